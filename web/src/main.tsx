@@ -1,7 +1,7 @@
 import { render } from "preact";
 import { useEffect, useRef, useState } from "preact/hooks";
 import { navigate, route, announcement, theme } from "./dom";
-import { Banner, Header, Totals } from "./app/header";
+import { Banner, Header, SectionBar } from "./app/header";
 import { Help } from "./app/help";
 import { startLiveUpdates } from "./cluster/live";
 import { NodePage } from "./views/node";
@@ -17,7 +17,7 @@ import "./style/zones.css";
 import "./style/states.css";
 import "./style/narrow.css";
 import { Empty } from "./components";
-import { VIEWS } from "./app/views";
+import { VIEWS, fullTitle } from "./app/views";
 
 function App() {
   const [help, setHelp] = useState(false);
@@ -27,7 +27,7 @@ function App() {
   const View = view === "node" ? NodePage : current?.component;
 
   useEffect(() => {
-    if (current) document.title = `${current.title}, peermon`;
+    if (current) document.title = `${fullTitle(current)}, peermon`;
     scrollTo(0, 0);
   }, [view, param]);
 
@@ -69,7 +69,7 @@ function App() {
         Skip to content
       </a>
       <Header onHelp={() => setHelp(true)} />
-      {view !== "overview" && <Totals />}
+      {view !== "overview" && <SectionBar />}
       <Banner />
       <main ref={main} id="main" tabIndex={-1} data-view={view}>
         {View ? (

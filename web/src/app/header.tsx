@@ -7,11 +7,12 @@ import { connection, partial } from "../cluster/live";
 import { StateMark } from "../components";
 import { type Node, table, tick, byName } from "../cluster/store";
 import * as u from "../units";
-import { VIEWS } from "./views";
+import { SECTIONS, sectionOf } from "./views";
 
 export function Header({ onHelp }: { onHelp: () => void }) {
   void tick.value;
   const localNode = table.list().find((n) => n.view.this);
+  const current = sectionOf(route.value.view)?.title;
   return (
     <header>
       <div class="brand">
@@ -44,12 +45,12 @@ export function Header({ onHelp }: { onHelp: () => void }) {
           </a>
         )}
       </div>
-      <nav aria-label="Views">
-        {VIEWS.map(({ path: view, title, badge: Badge }) => (
+      <nav aria-label="Sections">
+        {SECTIONS.map(({ title, views, badge: Badge }) => (
           <a
-            key={view}
-            href={`#/${view}`}
-            aria-current={route.value.view === view ? "page" : undefined}
+            key={title}
+            href={`#/${views[0]!.path}`}
+            aria-current={title === current ? "true" : undefined}
           >
             {title}
             {Badge && <Badge />}
@@ -66,6 +67,26 @@ export function Header({ onHelp }: { onHelp: () => void }) {
         </button>
       </div>
     </header>
+  );
+}
+
+/** Shows the views of the current section, if it has several, and the cluster totals. */
+export function SectionBar() {
+  const { view } = route.value;
+  const section = sectionOf(view);
+  return (
+    <div class="section-bar">
+      {section && section.views.length > 1 && (
+        <nav aria-label={`${section.title} views`}>
+          {section.views.map(({ path, title }) => (
+            <a key={path} href={`#/${path}`} aria-current={path === view ? "page" : undefined}>
+              {title}
+            </a>
+          ))}
+        </nav>
+      )}
+      <Totals />
+    </div>
   );
 }
 
@@ -151,7 +172,7 @@ export function Banner() {
 }
 
 /** Shows cluster-wide totals. */
-export function Totals() {
+function Totals() {
   void tick.value;
   const t = table.totals();
   const s = t.states;

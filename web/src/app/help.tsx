@@ -3,7 +3,7 @@
 import { useEffect, useRef } from "preact/hooks";
 import type { State } from "../api/client";
 import { STATE_SYMBOLS } from "../components";
-import { VIEWS } from "./views";
+import { VIEWS, fullTitle } from "./views";
 
 const STATES: [State, string][] = [
   ["alive", "Sending updates"],
@@ -14,7 +14,7 @@ const STATES: [State, string][] = [
 ];
 const KEYS: [string, string][] = [
   ["/", "Find a node, or filter the table"],
-  ...VIEWS.map(({ key, title }): [string, string] => [key, `Go to ${title}`]),
+  ...VIEWS.map((view): [string, string] => [view.key, `Go to ${fullTitle(view)}`]),
   ["arrows, j k, Home End", "Move in the table or heat map; PgUp and PgDn scroll the table"],
   ["Enter", "Open the selected node"],
   ["t", "Change the theme"],

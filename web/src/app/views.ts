@@ -1,4 +1,4 @@
-// The views in the navigation bar, in order.
+// The sections of the navigation bar and their views, in order.
 
 import type { ComponentType } from "preact";
 import { Watch } from "../views/watch";
@@ -21,21 +21,65 @@ export interface View {
   /** The keyboard shortcut. */
   key: string;
   component: ComponentType;
+}
+
+export interface Section {
+  title: string;
+  /** The section's link opens the first view. */
+  views: View[];
   /** Shown after the title. */
   badge?: ComponentType;
 }
 
-export const VIEWS: View[] = [
-  { path: "overview", title: "Overview", key: "o", component: Overview },
-  { path: "nodes", title: "Nodes", key: "n", component: Table },
-  { path: "targets", title: "Targets", key: "r", component: Targets },
-  { path: "explorer", title: "Explorer", key: "e", component: Explorer },
-  { path: "watch", title: "Watch", key: "l", component: Watch },
-  { path: "alerts", title: "Alerts", key: "a", component: Alerts, badge: AlertCount },
-  { path: "network", title: "Network", key: "p", component: Network },
-  { path: "services", title: "Services", key: "s", component: Services },
-  { path: "which", title: "Which machine?", key: "w", component: Placement },
-  { path: "zones", title: "Zones", key: "z", component: Zones },
-  { path: "daemon", title: "Daemon", key: "d", component: Daemon },
-  { path: "admin", title: "Admin", key: "m", component: Admin },
+export const SECTIONS: Section[] = [
+  single({ path: "overview", title: "Overview", key: "o", component: Overview }),
+  {
+    title: "Nodes",
+    views: [
+      { path: "nodes", title: "All nodes", key: "n", component: Table },
+      { path: "which", title: "Which machine?", key: "w", component: Placement },
+    ],
+  },
+  {
+    title: "Explorer",
+    views: [
+      { path: "explorer", title: "History", key: "e", component: Explorer },
+      { path: "watch", title: "Watch", key: "l", component: Watch },
+    ],
+  },
+  single({ path: "alerts", title: "Alerts", key: "a", component: Alerts }, AlertCount),
+  {
+    title: "Network",
+    views: [
+      { path: "network", title: "Paths", key: "p", component: Network },
+      { path: "zones", title: "Zones", key: "z", component: Zones },
+    ],
+  },
+  single({ path: "targets", title: "Targets", key: "r", component: Targets }),
+  single({ path: "services", title: "Services", key: "s", component: Services }),
+  {
+    title: "Administration",
+    views: [
+      { path: "admin", title: "Cluster", key: "m", component: Admin },
+      { path: "daemon", title: "Daemon", key: "d", component: Daemon },
+    ],
+  },
 ];
+
+export const VIEWS = SECTIONS.flatMap((section) => section.views);
+
+/** Returns the section that contains a view. The page of a node belongs to Nodes. */
+export function sectionOf(path: string): Section | undefined {
+  const listed = path === "node" ? "nodes" : path;
+  return SECTIONS.find(({ views }) => views.some((view) => view.path === listed));
+}
+
+/** Returns the title of a view, preceded by that of its section if they differ. */
+export function fullTitle({ path, title }: View): string {
+  const section = sectionOf(path)!.title;
+  return section === title ? title : `${section}: ${title}`;
+}
+
+function single(view: View, badge?: ComponentType): Section {
+  return { title: view.title, views: [view], badge };
+}
