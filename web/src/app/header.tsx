@@ -8,9 +8,11 @@ import { StateMark } from "../components";
 import { type Node, table, tick, byName } from "../cluster/store";
 import * as u from "../units";
 import { SECTIONS, sectionOf } from "./views";
+import { useAlertPolling } from "../cluster/alerts";
 
 export function Header({ onHelp }: { onHelp: () => void }) {
   void tick.value;
+  useAlertPolling();
   const localNode = table.list().find((n) => n.view.this);
   const current = sectionOf(route.value.view)?.title;
   return (

@@ -3,8 +3,9 @@
 import { useState } from "preact/hooks";
 import { useQuery } from "../../api/endpoints";
 import * as u from "../../units";
-import { type Alert, type AlertList, REFRESH_MS, chartUrl, needsAttention } from "./api";
+import { type Alert, type AlertList, REFRESH_MS, chartUrl } from "./api";
 import { SilenceForm } from "./silences";
+import { diagnosisUrl, needsAttention } from "../../cluster/alerts";
 
 const ROWS_MAX = 200;
 
@@ -36,6 +37,7 @@ export function Active() {
 function Row({ alert }: { alert: Alert }) {
   const [silencing, setSilencing] = useState(false);
   const { trend, processes } = alert.evidence;
+  const diagnosis = diagnosisUrl(alert);
   const age = u.seconds(Math.max(1, Date.now() / 1000 - alert.since));
   return (
     <li class="alert-row">
@@ -66,6 +68,7 @@ function Row({ alert }: { alert: Alert }) {
         {silencing && <SilenceForm labels={alert.labels} onDone={() => setSilencing(false)} />}
       </div>
       <div class="alert-buttons">
+        {diagnosis && <a href={diagnosis}>Diagnose</a>}
         <a href={chartUrl(alert)}>Chart</a>
         <button type="button" aria-pressed={silencing} onClick={() => setSilencing(!silencing)}>
           Silence

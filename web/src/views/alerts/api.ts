@@ -64,8 +64,6 @@ export interface Preview {
   warnings: string[];
 }
 
-export const needsAttention = (alert: Alert) => alert.state !== "pending" && !alert.suppressed;
-
 /** Returns a link to the chart of an alert's metric, from half an hour before it began. */
 export function chartUrl({ evidence, node, since }: Alert): string {
   const last = String(Math.round(Date.now() / 1000 - since + 1800));

@@ -4,13 +4,12 @@ import { useQuery } from "../../api/endpoints";
 import type { StoredEvent } from "../../components/history/api";
 import { EventList } from "../../components/history/parts";
 import { Active } from "./active";
-import { type AlertList, needsAttention } from "./api";
 import { Receivers } from "./receivers";
 import { Rules } from "./rules";
 import { Silences } from "./silences";
+import { firing } from "../../cluster/alerts";
 import "./alerts.css";
 
-const BADGE_REFRESH_MS = 5_000;
 const EVENTS_REFRESH_MS = 30_000;
 
 export function Alerts() {
@@ -31,10 +30,8 @@ export function Alerts() {
 }
 
 export function AlertCount() {
-  const firing = useQuery<AlertList>("alerts", {}, BADGE_REFRESH_MS).data?.alerts.filter(
-    needsAttention,
-  );
-  return firing?.[0] ? (
-    <span class={`alert-tag alert-count ${firing[0].severity}`}>{firing.length}</span>
+  const { alerts } = firing.value;
+  return alerts?.[0] ? (
+    <span class={`alert-tag alert-count ${alerts[0].severity}`}>{alerts.length}</span>
   ) : null;
 }

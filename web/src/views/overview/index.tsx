@@ -1,4 +1,4 @@
-// The Overview: cluster totals, the heat map, the best nodes and current problems.
+// The Overview: current problems, cluster totals, the heat map and the best nodes.
 
 import { MAP_COLUMNS, column as findColumn } from "../../cluster/columns";
 import { persisted, nodeUrl } from "../../dom";
@@ -8,8 +8,8 @@ import { Bar, Spark } from "../../components";
 import { type Node, best, table, tick, byName, collator } from "../../cluster/store";
 import * as u from "../../units";
 import { NoNodes } from "../../components/no-nodes";
-import { findProblem } from "../../cluster/problems";
 import { Rows, sortNodes } from "../../components/node-table";
+import { Problems } from "./problems";
 
 /** Clusters up to this size also get the full table below the map. */
 const INLINE_TABLE_MAX = 24;
@@ -33,6 +33,7 @@ export function Overview() {
   return (
     <>
       <h1 class="hidden">Overview</h1>
+      <Problems nodes={nodes} />
       <Cards />
       <div class="overview">
         <section class="panel map-panel" aria-label="Map">
@@ -75,7 +76,6 @@ export function Overview() {
         )}
         <div class="side">
           <BestNodes />
-          <Problems nodes={nodes} />
         </div>
       </div>
     </>
@@ -211,35 +211,6 @@ function BestNodes() {
             </li>
           ))}
         </ol>
-      )}
-    </section>
-  );
-}
-
-/** Maximum number of problems listed. */
-const LISTED_MAX = 6;
-function Problems({ nodes }: { nodes: Node[] }) {
-  const problems = nodes.flatMap((n) => {
-    const t = findProblem(n);
-    return t ? [{ n, ...t }] : [];
-  });
-  problems.sort((a, b) => Number(b.severe) - Number(a.severe));
-  return (
-    <section class="panel" aria-label="Problems">
-      <div class="panel-head">
-        <h2>Problems</h2>
-        {problems.length > LISTED_MAX && <span class="dim">{problems.length} nodes</span>}
-      </div>
-      {problems.length === 0 ? (
-        <p class="ok">✓ All nodes are healthy.</p>
-      ) : (
-        <ul class="problems">
-          {problems.slice(0, LISTED_MAX).map(({ n, message, severe }) => (
-            <li key={n.view.id} class={severe ? "severe" : ""}>
-              <a href={nodeUrl(n.view.id)}>{n.view.name}</a> <span class="dim">{message}</span>
-            </li>
-          ))}
-        </ul>
       )}
     </section>
   );
