@@ -1,10 +1,12 @@
-// The Zones view: a topology diagram and a summary of each zone.
+// The Zones view: a world map, a topology diagram and a summary of each zone.
 
 import { type ZoneView } from "../../api/client";
 import { Bar, Empty } from "../../components";
 import { type Node, table, tick, byName } from "../../cluster/store";
 import * as u from "../../units";
 import { usePolling } from "../../cluster/polling";
+import { findSites } from "./sites";
+import { useEffect, useState } from "preact/hooks";
 
 const POLL_INTERVAL_MS = 2_000;
 /** Maximum number of nodes drawn per zone. */
@@ -24,6 +26,7 @@ export function Zones() {
   return (
     <>
       <h1 class="hidden">Zones</h1>
+      <World zones={response} />
       <section class="panel" aria-label="Topology">
         <div class="panel-head">
           <h2>Topology</h2>
@@ -40,6 +43,34 @@ export function Zones() {
         ))}
       </div>
     </>
+  );
+}
+
+function World({ zones }: { zones: ZoneView[] }) {
+  void tick.value;
+  const nodes = table.list().sort(byName);
+  const sites = findSites(zones, nodes);
+  const [module, setModule] = useState<typeof import("./world") | "failed">();
+  useEffect(() => {
+    if (sites.length > 0) import("./world").then(setModule, () => setModule("failed"));
+  }, [sites.length > 0]);
+
+  const missing = zones.filter((zone) => !sites.some((site) => site.zone === zone));
+  return (
+    <section class="panel world-panel" aria-label="World map">
+      <h2>World map</h2>
+      {module === "failed" ? (
+        <p class="warn">Cannot load the map. Reload the page to try again.</p>
+      ) : (
+        module && sites.length > 0 && <module.WorldMap sites={sites} nodes={nodes} />
+      )}
+      {missing.length > 0 && (
+        <p class="dim">
+          No coordinates for {missing.map(({ name }) => name).join(", ")}. To show a zone here, give
+          its nodes the labels <code>latitude</code> and <code>longitude</code>, in decimal degrees.
+        </p>
+      )}
+    </section>
   );
 }
 
@@ -101,7 +132,7 @@ function Topology({ zones }: { zones: ZoneView[] }) {
     )
     .join("; ");
   return (
-    <div class="topology">
+    <div class="topology" tabIndex={0}>
       <svg
         viewBox={`0 0 ${WIDTH} ${height}`}
         role="img"
