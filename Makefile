@@ -25,6 +25,11 @@ web/node_modules/.package-lock.json: web/package-lock.json
 web/dist/index.html: web/node_modules/.package-lock.json $(shell find web/src web/index.html web/*.json web/*.mjs -type f)
 	cd web && npm run --silent build
 
+.PHONY: web-types
+web-types: web/node_modules/.package-lock.json ## Regenerate the web UI's API types from a built binary; PEERMON=target/debug/peermon
+	node web/api-types.mjs "$(or $(PEERMON),$(TARGET)/debug/peermon)"
+	cd web && npx tsc --noEmit
+
 # The web UI is optional. It is skipped if Node.js cannot be installed, or with WEB_UI=no.
 NODE_IS_NEW := process.exit(parseInt(process.versions.node) >= 18 ? 0 : 1)
 .PHONY: web-if-possible

@@ -3,6 +3,7 @@
 import { useEffect, useRef, useState } from "preact/hooks";
 import { ApiError, errorMessage, toApiError } from "./client";
 import { authorization, requestSignIn, setToken, token } from "./session";
+import type { Get, Post, Stream } from "./types";
 
 /** Request fields. In a query string, lists repeat their name and null values are omitted. */
 export type Params = object;
@@ -12,22 +13,30 @@ const QUERY_TIMEOUT_MS = 130_000;
 const RECONNECT_DELAY_MS = 2_000;
 
 /** Sends a GET request. */
-export async function query<T>(path: string, params: Params = {}, signal?: AbortSignal) {
+export async function query<P extends keyof Get>(
+  path: P,
+  params: Params = {},
+  signal?: AbortSignal,
+) {
   const timeout = AbortSignal.timeout(QUERY_TIMEOUT_MS);
   const response = await send(path, params, false, AbortSignal.any([signal ?? timeout, timeout]));
-  return (await response.json()) as T;
+  return (await response.json()) as Get[P];
 }
 
 /** Sends a POST request. If it needs a higher role, asks the user to sign in and tries again. */
-export async function control<T>(path: string, body: Params = {}, signal?: AbortSignal) {
-  return (await (await send(path, body, true, signal)).json()) as T;
+export async function control<P extends keyof Post>(
+  path: P,
+  body: Params = {},
+  signal?: AbortSignal,
+) {
+  return (await (await send(path, body, true, signal)).json()) as Post[P];
 }
 
 /** Calls `onItem` for each item of a stream. Resolves when it ends and rejects if it fails. */
-export async function subscribe<T>(
-  path: string,
+export async function subscribe<P extends keyof Stream>(
+  path: P,
   params: Params,
-  onItem: (item: T) => void,
+  onItem: (item: Stream[P]) => void,
   signal?: AbortSignal,
   { post = false } = {},
 ): Promise<void> {
@@ -41,7 +50,7 @@ export async function subscribe<T>(
       for (const event of events.filter((event) => !event.startsWith(":"))) {
         const data = JSON.parse(event.slice(event.indexOf("data:") + "data:".length));
         if (event.startsWith("event: error")) throw new ApiError(data.error.message, 503);
-        onItem(data as T);
+        onItem(data as Stream[P]);
       }
     }
   } finally {
@@ -53,9 +62,13 @@ export async function subscribe<T>(
  * Runs a query when its arguments change, and every `intervalMs` while the page is visible. A null
  * path disables it. If a repetition fails, `data` keeps the last response.
  */
-export function useQuery<T>(path: string | null, params: Params = {}, intervalMs?: number) {
+export function useQuery<P extends keyof Get>(
+  path: P | null,
+  params: Params = {},
+  intervalMs?: number,
+) {
   const key = JSON.stringify([path, params]);
-  const [state, setState] = useState<{ key: string; data?: T; error?: string }>();
+  const [state, setState] = useState<{ key: string; data?: Get[P]; error?: string }>();
   const [reloads, setReloads] = useState(0);
 
   useEffect(() => {
@@ -65,7 +78,7 @@ export function useQuery<T>(path: string | null, params: Params = {}, intervalMs
       if (document.hidden && !first) return intervalMs;
       first = false;
       try {
-        setState({ key, data: await query<T>(path, params, signal) });
+        setState({ key, data: await query(path, params, signal) });
       } catch (e) {
         if (signal.aborted) return undefined;
         setState((old) => ({ ...(old?.key === key ? old : { key }), error: errorMessage(e) }));
@@ -84,10 +97,10 @@ export function useQuery<T>(path: string | null, params: Params = {}, intervalMs
 }
 
 /** Holds a subscription, and reconnects after temporary failures. A null path disables it. */
-export function useSubscription<T>(
-  path: string | null,
+export function useSubscription<P extends keyof Stream>(
+  path: P | null,
   params: Params,
-  onItem: (item: T) => void,
+  onItem: (item: Stream[P]) => void,
   { post = false } = {},
 ) {
   const [error, setError] = useState<string>();
@@ -97,7 +110,7 @@ export function useSubscription<T>(
   useEffect(() => {
     setError(undefined);
     if (path === null) return;
-    const receive = (item: T) => {
+    const receive = (item: Stream[P]) => {
       setError(undefined);
       handler.current(item);
     };

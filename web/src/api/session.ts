@@ -4,11 +4,7 @@
 // it, and other services on the same host never receive it.
 
 import { signal } from "@preact/signals";
-
-export interface Caller {
-  identity: string;
-  role: "viewer" | "user" | "admin";
-}
+import type { Caller } from "./types";
 
 const STORAGE_KEY = "peermon.token";
 

@@ -1,9 +1,9 @@
 // The help dialog: symbols and keyboard shortcuts.
 
 import { useEffect, useRef } from "preact/hooks";
-import type { State } from "../api/client";
 import { STATE_SYMBOLS } from "../components";
 import { VIEWS, fullTitle } from "./views";
+import type { State } from "../api/types";
 
 const STATES: [State, string][] = [
   ["alive", "Sending updates"],

@@ -4,21 +4,14 @@ import { useEffect, useRef, useState } from "preact/hooks";
 import { ApiError, toApiError } from "../api/client";
 import { Command } from "../components";
 import { useAction, useQuery } from "../api/endpoints";
-import {
-  type Caller,
-  authorization,
-  caller,
-  requestSignIn,
-  setToken,
-  signInRequest,
-} from "../api/session";
+import { authorization, caller, requestSignIn, setToken, signInRequest } from "../api/session";
 import "../style/access.css";
 
 /** Interval at which a revoked token is noticed. */
 const REFRESH_MS = 30_000;
 
 export function Account() {
-  const { data } = useQuery<Caller>("whoami", {}, REFRESH_MS);
+  const { data } = useQuery("whoami", {}, REFRESH_MS);
   useEffect(() => void (caller.value = data ?? null), [data]);
   const name = /^token:(.*)/.exec(data?.identity ?? "")?.[1];
   const request = signInRequest.value;

@@ -3,9 +3,9 @@
 import { signal } from "@preact/signals";
 import { useEffect } from "preact/hooks";
 import { useQuery } from "../api/endpoints";
-import type { Alert, AlertList } from "../views/alerts/api";
 import { nodeUrl } from "../dom";
 import { table } from "./store";
+import type { Alert } from "../api/types";
 
 const REFRESH_MS = 5_000;
 
@@ -16,7 +16,7 @@ export const needsAttention = (alert: Alert) => alert.state !== "pending" && !al
 
 /** Keeps `firing` up to date. */
 export function useAlertPolling(): void {
-  const { data, error } = useQuery<AlertList>("alerts", {}, REFRESH_MS);
+  const { data, error } = useQuery("alerts", {}, REFRESH_MS);
   useEffect(() => {
     firing.value = { alerts: data?.alerts.filter(needsAttention), error };
   }, [data, error]);

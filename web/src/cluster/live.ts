@@ -1,19 +1,11 @@
 // The live event stream: connects, applies batches, detects stalls and reconnects.
 
 import { signal } from "@preact/signals";
-import {
-  type BestResponse,
-  type LiveUpdate,
-  ApiError,
-  type SeriesResponse,
-  type ZoneView,
-  REQUEST_TIMEOUT_MS,
-  get,
-  toApiError,
-} from "../api/client";
+import { ApiError, REQUEST_TIMEOUT_MS, get, toApiError } from "../api/client";
 import { authorization } from "../api/session";
 import { CELLS, CELL_SECONDS, TRACE_METRICS, best, backfillTrace, table, tick } from "./store";
 import { type TraceName, TRACES } from "./levels";
+import type { LiveUpdate } from "../api/types";
 
 export type Connection =
   | { state: "loading" }
@@ -229,7 +221,7 @@ function checkConnection(): void {
 async function pollBest(): Promise<void> {
   if (connection.value.state !== "live" || document.hidden) return;
   try {
-    best.value = (await get<BestResponse>("best", [["n", String(BEST_COUNT)]])).best;
+    best.value = (await get("best", [["n", String(BEST_COUNT)]])).best;
   } catch {
     // The stream reports connection problems.
   }
@@ -241,7 +233,7 @@ const ZONES_MS = 10_000;
 async function pollZones(): Promise<void> {
   if (connection.value.state !== "live" || document.hidden) return;
   try {
-    partial.value = (await get<ZoneView[]>("zones")).some((z) => z.partial);
+    partial.value = (await get("zones")).some((z) => z.partial);
   } catch {
     // The stream reports connection problems.
   }
@@ -264,7 +256,7 @@ async function backfill(): Promise<void> {
           ["seconds", String(CELLS * CELL_SECONDS)],
           ["points", String(CELLS)],
         ];
-        responses.push(await get<SeriesResponse>("series", query));
+        responses.push(await get("series", query));
       }
       if (run !== latestBackfill) return;
       backfillTrace(name, responses);

@@ -1,20 +1,21 @@
 import { useEffect, useState } from "preact/hooks";
 import { errorMessage, get } from "../api/client";
 import { connection } from "./live";
+import type { Get } from "../api/types";
 
 /** Polls an API endpoint while the component is mounted and the tab is visible. */
-export function usePolling<T>(
-  path: string,
+export function usePolling<P extends keyof Get>(
+  path: P,
   intervalMs: number,
-): { response: T | null; error: string } {
-  const [state, setState] = useState<{ response: T | null; error: string }>({
+): { response: Get[P] | null; error: string } {
+  const [state, setState] = useState<{ response: Get[P] | null; error: string }>({
     response: null,
     error: "",
   });
   useEffect(() => {
     const controller = new AbortController();
     const poll = () =>
-      get<T>(path, [], controller.signal).then(
+      get(path, [], controller.signal).then(
         (response) => setState({ response, error: "" }),
         (e: unknown) => {
           if (!controller.signal.aborted) setState((s) => ({ ...s, error: errorMessage(e) }));

@@ -16,7 +16,7 @@ export function findProblem(n: Node): { message: string; severe: boolean } | nul
   if (state === "left") return null;
   if (n.view.drained) return { message: `drained: ${n.view.drained}`, severe: false };
 
-  const notices = n.view.notices.filter((x) => x.topic.startsWith("health"));
+  const notices = (n.view.notices ?? []).filter((x) => x.topic.startsWith("health"));
   const health = n.vital("health");
   if (notices.length > 0 && health !== null && health < 1)
     return { message: notices.map((x) => x.text).join("; "), severe: health < 0.5 };

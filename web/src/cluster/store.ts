@@ -1,8 +1,8 @@
 // The client-side cluster table, with two minutes of history for sparklines.
 
 import { signal } from "@preact/signals";
-import type { BestNode, LiveUpdate, NodeView, SeriesResponse, State } from "../api/client";
 import { LEVELS, trafficLevel, type TraceName, TRACES } from "./levels";
+import type { BestNode, NodeView, SeriesResponse, State, LiveUpdate } from "../api/types";
 
 /** Seconds averaged per sparkline cell, and the number of cells retained. */
 export const CELL_SECONDS = 4;

@@ -2,10 +2,10 @@
 
 import { useState } from "preact/hooks";
 import type { ComponentChildren } from "preact";
-import type { State } from "../api/client";
 import { copy, announcement } from "../dom";
 import { CELLS, type Node } from "../cluster/store";
 import * as u from "../units";
+import type { State } from "../api/types";
 
 /** The same symbols as in `peermon top`. */
 export const STATE_SYMBOLS: Record<State, string> = {

@@ -3,32 +3,11 @@
 import { route } from "../../dom";
 import { useQuery } from "../../api/endpoints";
 import { table } from "../../cluster/store";
+import type { Get } from "../../api/types";
 
-export interface Series {
-  node: string;
-  metric: string;
-  labels: Record<string, string>;
-  unit: string;
-  /** Pairs of Unix seconds and value. */
-  points: [number, number][];
-  /** The minimum and maximum at each point. */
-  bands?: [number, number][];
-}
-
-export interface History {
-  from: number;
-  to: number;
-  step: number;
-  series: Series[];
-  unanswered: { node: string; error: string; covered_by: string[] }[];
-}
-
-export interface StoredEvent {
-  time: number;
-  kind: string;
-  node: string;
-  message: string;
-}
+export type Series = History["series"][number];
+export type History = Get["history"];
+export type StoredEvent = Get["history/events"]["events"][number];
 
 /** Seconds before now, or two times in Unix seconds. */
 export type Range = { last: number } | { from: number; to: number };
@@ -67,14 +46,14 @@ export function useHistory(selector: string[], nodes: string | null, range: Rang
     bands: !large,
     ...options,
   };
-  return useQuery<History>("history", params, large ? undefined : refreshMs(range));
+  return useQuery("history", params, large ? undefined : refreshMs(range));
 }
 
 export function useEvents(nodes: string | null, range: Range): StoredEvent[] {
   const kind = table.nodes.size > LARGE_CLUSTER ? "member." : "";
   const params = { nodes, ...range, kind, brief: true, limit: 100 };
   const interval = "last" in range ? 10_000 : undefined;
-  return useQuery<{ events: StoredEvent[] }>("history/events", params, interval).data?.events ?? [];
+  return useQuery("history/events", params, interval).data?.events ?? [];
 }
 
 /** Refreshes about once per step. */

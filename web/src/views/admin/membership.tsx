@@ -1,41 +1,22 @@
 // The panels for members and invitations.
 
 import { useState } from "preact/hooks";
-import type { State } from "../../api/client";
 import { Command, StateMark } from "../../components";
 import { control } from "../../api/endpoints";
 import { DASH } from "../../units";
 import { Action, Form, Panel, distance, useList } from "./panel";
 
-interface Member {
-  id: string;
-  name: string;
-  role: string;
-  state: State | null;
-  synchronised: boolean | null;
-  this: boolean;
-}
-
-interface Invitation {
-  id: string;
-  state: string;
-  expires: number;
-  reusable: boolean;
-  admin: boolean;
-  members: string[];
-}
-
 const ROWS_MAX = 100;
 
 export function Members() {
-  const list = useList<Member>("members");
+  const list = useList("members");
   const [filter, setFilter] = useState("");
   const [warnings, setWarnings] = useState<string[]>([]);
   const matching = list.items?.filter((m) => `${m.name} ${m.role} ${m.state}`.includes(filter));
   const localRole = list.items?.find((member) => member.this)?.role;
 
   const revoke = async (node: string) =>
-    setWarnings((await control<{ warnings: string[] }>("members/revoke", { node })).warnings);
+    setWarnings((await control("members/revoke", { node })).warnings);
 
   return (
     <Panel
@@ -101,7 +82,7 @@ export function Members() {
 }
 
 export function Invitations() {
-  const list = useList<Invitation>("invitations", { adminOnly: true });
+  const list = useList("invitations", { adminOnly: true });
   const [created, setCreated] = useState<{ id: string; token: string }>();
   const open = list.items?.filter((invitation) => invitation.state === "open");
 
@@ -124,7 +105,7 @@ export function Invitations() {
         label="Create invitation"
         submit={async ({ ttl, reusable, admin }) => {
           const request = { ttl_seconds: Number(ttl), reusable: !!reusable, admin: !!admin };
-          setCreated(await control<typeof created>("invite", request));
+          setCreated(await control("invite", request));
         }}
       >
         <select name="ttl" aria-label="Invitation lifetime">

@@ -3,32 +3,17 @@
 import { control } from "../../api/endpoints";
 import { DASH } from "../../units";
 import { Action, Form, Panel, useList } from "./panel";
+import type { Get } from "../../api/types";
 
-interface Instance {
-  node: string;
-  state: "running" | "pending" | "disabled" | "refused" | "unreachable";
-  reason: string | null;
-  usage: { dropped: number } | null;
-}
-
-interface Module {
-  name: string;
-  kind: "wasm" | "ebpf";
-  description: string;
-  sha256: string;
-  nodes: string;
-  inputs: string[];
-  params: Record<string, number>;
-  metrics: string[];
-  instances: Instance[];
-}
+type Instance = Module["instances"][number];
+type Module = Get["modules"][number];
 
 /** More nodes than this are shown as a count. */
 const NAMES_MAX = 4;
 const FILE_BYTES_MAX = 1 << 20;
 
 export function Modules() {
-  const list = useList<Module>("modules");
+  const list = useList("modules");
 
   const edit = async ({ name, params }: Module) => {
     const text = prompt(`Parameters of ${name}`, formatParams(params));

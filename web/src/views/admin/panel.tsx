@@ -6,15 +6,21 @@ import { useEffect } from "preact/hooks";
 import { useAction, useQuery } from "../../api/endpoints";
 import { caller } from "../../api/session";
 import * as u from "../../units";
+import type { Get } from "../../api/types";
 
 const REFRESH_MS = 3_000;
 /** Counts actions, because one can change several panels. */
 const actions = signal(0);
 
+type ListPath = { [P in keyof Get]: Get[P] extends unknown[] ? P : never }[keyof Get];
+
 /** Polls a list, and runs the actions that change it. */
-export function useList<T>(path: string, { adminOnly = false } = {}) {
+export function useList<P extends ListPath>(
+  path: P,
+  { adminOnly = false } = {},
+): List<Get[P][number]> {
   const locked = adminOnly && caller.value?.role !== "admin";
-  const list = useQuery<T[]>(locked ? null : path, {}, REFRESH_MS);
+  const list = useQuery(locked ? null : path, {}, REFRESH_MS);
   const { run, busy, error } = useAction();
   useEffect(() => {
     if (actions.value > 0) list.reload();
@@ -29,7 +35,13 @@ export function useList<T>(path: string, { adminOnly = false } = {}) {
   };
 }
 
-type List<T> = ReturnType<typeof useList<T>>;
+interface List<T> {
+  items: T[] | undefined;
+  locked: boolean;
+  busy: boolean;
+  error: string | undefined;
+  run(action: () => Promise<unknown>): Promise<boolean>;
+}
 
 export function Panel<T>(props: {
   title: string;

@@ -9,7 +9,7 @@ const OPTIONS = ["labels.", "collector_periods.", "without_collectors", "cpu_bud
 const NAMES_MAX = 4;
 
 export function Drains() {
-  const list = useList<{ node: string; reason: string; until: number | null }>("drains");
+  const list = useList("drains");
   return (
     <Panel
       title="Drained nodes"
@@ -43,7 +43,7 @@ export function Drains() {
 }
 
 export function Overrides() {
-  const list = useList<{ key: string; value: string; nodes: string[] | null }>("config/overrides");
+  const list = useList("config/overrides");
   return (
     <Panel
       title="Configuration overrides"
@@ -80,15 +80,8 @@ export function Overrides() {
   );
 }
 
-interface AuditEntry {
-  time: number;
-  author: string;
-  action: string;
-  detail: string;
-}
-
 export function Audit() {
-  const list = useList<AuditEntry>("audit", { adminOnly: true });
+  const list = useList("audit", { adminOnly: true });
   return (
     <Panel
       title="Audit log"

@@ -5,27 +5,23 @@ import { Command } from "../../components";
 import { control, useAction, useQuery } from "../../api/endpoints";
 import { caller } from "../../api/session";
 import * as u from "../../units";
+import type { Get } from "../../api/types";
 import "../../style/access.css";
 
-interface Token {
-  name: string;
-  role: string;
-  created_by: string;
-  expires: number | null;
-}
+type Token = Get["tokens"][number];
 
 const REFRESH_MS = 5_000;
 
 export function Tokens() {
   const isAdmin = caller.value?.role === "admin";
-  const tokens = useQuery<Token[]>(isAdmin ? "tokens" : null, {}, REFRESH_MS);
+  const tokens = useQuery(isAdmin ? "tokens" : null, {}, REFRESH_MS);
   const [created, setCreated] = useState<Token & { token: string }>();
   const { run, busy, error } = useAction();
 
   const create = async (form: HTMLFormElement) => {
     const { name, role, days } = Object.fromEntries(new FormData(form));
     const request = { name, role, ttl_seconds: Number(days) * 86_400 || null };
-    setCreated(await control<Token & { token: string }>("tokens/create", request));
+    setCreated(await control("tokens/create", request));
     form.reset();
     tokens.reload();
   };
@@ -104,7 +100,7 @@ export function Tokens() {
 }
 
 function expiry({ expires }: Token): string {
-  if (expires === null) return "never";
+  if (expires == null) return "never";
   const left = expires - Date.now() / 1000;
   return left > 0 ? `in ${u.seconds(left)}` : "expired";
 }

@@ -4,28 +4,6 @@ import { control, useAction, useQuery } from "../../api/endpoints";
 import { DASH } from "../../units";
 import { Action, Form, Panel, distance } from "./panel";
 
-interface NodeUpdate {
-  node: string;
-  version: string | null;
-  batch: number | null;
-  state: string;
-  up: boolean;
-  reason: string | null;
-}
-
-interface Status {
-  rollout: {
-    version: string;
-    state: string;
-    done: number;
-    total: number;
-    author: string;
-    started: number;
-  } | null;
-  available: string | null;
-  nodes: NodeUpdate[];
-}
-
 const REFRESH_MS = 2_000;
 const STATE_CLASSES: Record<string, string> = {
   installing: "warn",
@@ -35,7 +13,7 @@ const STATE_CLASSES: Record<string, string> = {
 };
 
 export function Updates() {
-  const { data, error, reload } = useQuery<Status>("updates", {}, REFRESH_MS);
+  const { data, error, reload } = useQuery("updates", {}, REFRESH_MS);
   const action = useAction();
   const enabled = data?.nodes.some(({ state }) => state !== "disabled");
   const list = {
@@ -80,7 +58,12 @@ export function Updates() {
       {data?.available && <p>Version {data.available} is available.</p>}
       {enabled && rollout?.state !== "running" && (
         <Form list={list} label="Roll out" submit={(fields) => control("updates/apply", fields)}>
-          <input name="url" aria-label="Release URL" placeholder="URL of a signed release" required />
+          <input
+            name="url"
+            aria-label="Release URL"
+            placeholder="URL of a signed release"
+            required
+          />
         </Form>
       )}
     </Panel>

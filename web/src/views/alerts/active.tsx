@@ -3,14 +3,15 @@
 import { useState } from "preact/hooks";
 import { useQuery } from "../../api/endpoints";
 import * as u from "../../units";
-import { type Alert, type AlertList, REFRESH_MS, chartUrl } from "./api";
+import { REFRESH_MS, chartUrl } from "./api";
 import { SilenceForm } from "./silences";
 import { diagnosisUrl, needsAttention } from "../../cluster/alerts";
+import type { Alert } from "../../api/types";
 
 const ROWS_MAX = 200;
 
 export function Active() {
-  const { data, error } = useQuery<AlertList>("alerts", {}, REFRESH_MS);
+  const { data, error } = useQuery("alerts", {}, REFRESH_MS);
   const alerts = data?.alerts ?? [];
   return (
     <section class="panel" aria-label="Current alerts">

@@ -26,7 +26,7 @@ export const exactDuration = (seconds: number) =>
   seconds > 0 && seconds % 60 === 0 ? `${seconds / 60}m` : `${seconds}s`;
 
 export function Editor(props: { rule: Rule; taken: string[]; onClose: () => void }) {
-  const [draft, setDraft] = useState({ ...props.rule, for: exactDuration(props.rule.for) });
+  const [draft, setDraft] = useState({ ...props.rule, for: exactDuration(props.rule.for ?? 0) });
   const [last, setLast] = useState("1h");
   const { run, busy, error } = useAction();
 
@@ -36,7 +36,7 @@ export function Editor(props: { rule: Rule; taken: string[]; onClose: () => void
     const timer = setTimeout(() => setSettled(condition), TYPING_PAUSE_MS);
     return () => clearTimeout(timer);
   }, [draft.when, draft.for, draft.clear]);
-  const preview = useQuery<Preview>(settled.when ? "alerts/preview" : null, { ...settled, last });
+  const preview = useQuery(settled.when ? "alerts/preview" : null, { ...settled, last });
 
   const save = async () => {
     const { name, source: _, ...fields } = draft;

@@ -1,7 +1,6 @@
 // The Alerts view, and its count in the navigation bar.
 
 import { useQuery } from "../../api/endpoints";
-import type { StoredEvent } from "../../components/history/api";
 import { EventList } from "../../components/history/parts";
 import { Active } from "./active";
 import { Receivers } from "./receivers";
@@ -14,7 +13,7 @@ const EVENTS_REFRESH_MS = 30_000;
 
 export function Alerts() {
   const recent = { kind: "alert.", last: 86_400, limit: 50, brief: true };
-  const events = useQuery<{ events: StoredEvent[] }>("history/events", recent, EVENTS_REFRESH_MS);
+  const events = useQuery("history/events", recent, EVENTS_REFRESH_MS);
   return (
     <div class="alerts">
       <h1 class="hidden">Alerts</h1>

@@ -6,7 +6,7 @@ import { control, useAction, useQuery } from "../../api/endpoints";
 import { REFRESH_MS, type Receiver } from "./api";
 
 export function Receivers() {
-  const { data, error } = useQuery<Receiver[]>("alerts/receivers", {}, REFRESH_MS);
+  const { data, error } = useQuery("alerts/receivers", {}, REFRESH_MS);
   return (
     <section class="panel" aria-label="Receivers">
       <h2>Receivers</h2>
@@ -33,7 +33,7 @@ function Row({ receiver }: { receiver: Receiver }) {
   const { run, busy, error } = useAction();
   const [accepted, setAccepted] = useState(false);
   const test = async () => {
-    const [trial] = await control<{ error: string | null }[]>("alerts/receivers/test", { name });
+    const [trial] = await control("alerts/receivers/test", { name });
     if (trial?.error) throw new Error(trial.error);
   };
   const problem = error ?? receiver.error ?? (owner ? null : "No node that may send is up.");

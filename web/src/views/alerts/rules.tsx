@@ -6,7 +6,7 @@ import { REFRESH_MS, type Rule } from "./api";
 import { Editor, NEW_RULE, exactDuration } from "./editor";
 
 export function Rules() {
-  const rules = useQuery<Rule[]>("alerts/rules", {}, 5 * REFRESH_MS);
+  const rules = useQuery("alerts/rules", {}, 5 * REFRESH_MS);
   const [editing, setEditing] = useState<Rule>();
   const { run, error } = useAction();
 
@@ -43,7 +43,7 @@ export function Rules() {
               <b>{rule.name}</b>{" "}
               <span class="dim">
                 {rule.source}
-                {rule.for > 0 && ` · for ${exactDuration(rule.for)}`}
+                {!!rule.for && ` · for ${exactDuration(rule.for)}`}
               </span>
               <p class="code dim">{rule.when}</p>
             </div>
@@ -63,4 +63,4 @@ export function Rules() {
   );
 }
 
-const VERBS = { default: "Disable", modified: "Reset", custom: "Remove" };
+const VERBS: Record<string, string> = { default: "Disable", modified: "Reset", custom: "Remove" };

@@ -8,7 +8,7 @@ import { type Labels, REFRESH_MS, type Silence } from "./api";
 const NAMES_MAX = 4;
 
 export function Silences() {
-  const { data, reload } = useQuery<Silence[]>("alerts/silences", {}, REFRESH_MS);
+  const { data, reload } = useQuery("alerts/silences", {}, REFRESH_MS);
   const [adding, setAdding] = useState(false);
   const { run, error } = useAction();
   const end = (name: string) =>

@@ -1,7 +1,6 @@
 // The Daemon view: status, counters and resource usage of the daemon and of this UI.
 
 import { useEffect, useState } from "preact/hooks";
-import type { Status } from "../../api/client";
 import { cost } from "../../cluster/live";
 import { Bar, Empty } from "../../components";
 import * as u from "../../units";
@@ -14,7 +13,7 @@ const LOOPBACK = /^(localhost|127\..*|\[::1\])$/;
 const CPU_TARGET = 0.005;
 
 export function Daemon() {
-  const { response: status, error } = usePolling<Status>("status", POLL_INTERVAL_MS);
+  const { response: status, error } = usePolling("status", POLL_INTERVAL_MS);
   const [text, setText] = useState("");
   const [showZeros, setShowZeros] = useState(false);
   if (!status)
@@ -35,10 +34,10 @@ export function Daemon() {
       <h1>
         peermon {status.version} {status.name && `on ${status.name}`}
       </h1>
-      {Object.keys(status.problems).length > 0 && (
+      {Object.keys(status.problems ?? {}).length > 0 && (
         <section class="panel daemon-problems" aria-label="Problems">
           <h2>Problems</h2>
-          {Object.entries(status.problems).map(([component, problem]) => (
+          {Object.entries(status.problems ?? {}).map(([component, problem]) => (
             <p key={component}>
               <b class="warn">{component}</b>: {problem}
             </p>
@@ -49,12 +48,10 @@ export function Daemon() {
         <div class="card">
           <h2>CPU</h2>
           <p class="big">
-            {status.cpu_ratio === null ? u.DASH : `${(status.cpu_ratio * 100).toFixed(2)} %`}
+            {status.cpu_ratio == null ? u.DASH : `${(status.cpu_ratio * 100).toFixed(2)} %`}
           </p>
           <Bar
-            level={
-              status.cpu_ratio === null ? null : Math.min(1, status.cpu_ratio / CPU_TARGET / 2)
-            }
+            level={status.cpu_ratio == null ? null : Math.min(1, status.cpu_ratio / CPU_TARGET / 2)}
             label="CPU usage in the last collection round"
           />
           <p class="dim">of one core, in the last round</p>
@@ -62,7 +59,7 @@ export function Daemon() {
         <div class="card">
           <h2>Memory</h2>
           <p class="big">
-            {status.resident_bytes === null ? u.DASH : u.bytes(status.resident_bytes)}
+            {status.resident_bytes == null ? u.DASH : u.bytes(status.resident_bytes)}
           </p>
           <p class="dim">
             resident
@@ -76,7 +73,7 @@ export function Daemon() {
           <p class="big">{u.rate(status.pace.cost_bytes)}</p>
           <p class="dim">
             estimated outbound
-            {status.pace.budget_bytes === null
+            {status.pace.budget_bytes == null
               ? ", no limit"
               : `, limit ${u.rate(status.pace.budget_bytes)}`}
           </p>
@@ -84,11 +81,11 @@ export function Daemon() {
         <div class="card">
           <h2>Freshness</h2>
           <p class="big">
-            {status.age_mean_seconds === null ? u.DASH : u.age(status.age_mean_seconds)}
+            {status.age_mean_seconds == null ? u.DASH : u.age(status.age_mean_seconds)}
           </p>
           <p class="dim">
-            mean age, max {status.age_max_seconds === null ? u.DASH : u.age(status.age_max_seconds)}
-            ; expected {u.seconds(status.pace.age_mean_seconds)} and{" "}
+            mean age, max {status.age_max_seconds == null ? u.DASH : u.age(status.age_max_seconds)};
+            expected {u.seconds(status.pace.age_mean_seconds)} and{" "}
             {u.seconds(status.pace.age_max_seconds)}
           </p>
         </div>
@@ -146,7 +143,7 @@ export function Daemon() {
                     <th scope="row">{l.name}</th>
                     <td>{l.address}</td>
                     <td class="number">
-                      {l.rtt_seconds === null ? u.DASH : u.seconds(l.rtt_seconds)}
+                      {l.rtt_seconds == null ? u.DASH : u.seconds(l.rtt_seconds)}
                     </td>
                     <td>{l.role}</td>
                   </tr>
@@ -238,7 +235,7 @@ function UiCost() {
       <p class="big">{u.rate(cost.value.bytes)}</p>
       <p class="dim">
         streamed, {cost.value.applyMs.toFixed(1)} ms per update
-        {heapBytes === null ? "" : `, ${u.bytes(heapBytes)} heap`}
+        {heapBytes == null ? "" : `, ${u.bytes(heapBytes)} heap`}
       </p>
     </div>
   );

@@ -4,7 +4,6 @@ import { useEffect, useMemo, useState } from "preact/hooks";
 import { Command, shellQuote } from "../../components";
 import { route } from "../../dom";
 import { useQuery } from "../../api/endpoints";
-import type { TargetList } from "../targets/api";
 import * as u from "../../units";
 import {
   type History,
@@ -43,13 +42,11 @@ export function Explorer() {
 
   const { data, error } = useHistory([metric], nodes, range, { by: by?.split(","), aggregate });
   const events = useEvents(nodes, range);
-  const stored = useQuery<string[]>("history/metrics").data ?? [];
+  const stored = useQuery("history/metrics").data ?? [];
   // This node may store nothing about a target that another node polls.
-  const targets = useQuery<TargetList>("targets").data?.targets.map(({ name }) => name) ?? [];
-  const polled = useQuery<{ series: { metric: string }[] }>(
-    nodes && targets.includes(nodes) ? "metrics" : null,
-    { node: nodes },
-  ).data?.series;
+  const targets = useQuery("targets").data?.targets.map(({ name }) => name) ?? [];
+  const polled = useQuery(nodes && targets.includes(nodes) ? "metrics" : null, { node: nodes }).data
+    ?.series;
   const metrics = polled ? [...new Set(polled.map((one) => one.metric))] : stored;
   const flags = Object.entries({ nodes, ...range, aggregate, by })
     .filter(([, value]) => value)

@@ -4,13 +4,10 @@ import { useEffect, useRef, useState } from "preact/hooks";
 import { navigate } from "../../dom";
 import { subscribe, useAction } from "../../api/endpoints";
 import { table, tick } from "../../cluster/store";
-import type { Pair, Report } from "./types";
+import type { Pair } from "./types";
+import type { Stream } from "../../api/types";
 
-interface Progress {
-  done: number;
-  total: number;
-  step: string;
-}
+type Progress = Extract<Stream["paths/run"], { progress: object }>["progress"];
 
 export function TestForm({ pair: [a, b], onChange }: { pair: Pair; onChange(pair: Pair): void }) {
   const [quick, setQuick] = useState(true);
@@ -24,9 +21,9 @@ export function TestForm({ pair: [a, b], onChange }: { pair: Pair; onChange(pair
   async function test() {
     const { signal } = (controller.current = new AbortController());
     const request = { a, b, quick, cap_bits_per_second: cap ? Number(cap) * 1e6 : null };
-    const onEvent = (event: { progress?: Progress; report?: Report }) => {
-      setProgress(event.progress);
-      if (event.report) navigate(`#/network/${event.report.id}`);
+    const onEvent = (event: Stream["paths/run"]) => {
+      setProgress("progress" in event ? event.progress : undefined);
+      if ("report" in event) navigate(`#/network/${event.report.id}`);
     };
     try {
       await subscribe("paths/run", request, onEvent, signal, { post: true });

@@ -7,7 +7,7 @@ import * as u from "../../units";
 import { TestForm } from "./form";
 import { Mesh } from "./mesh";
 import { ReportPanel } from "./report";
-import { type Pair, type TestSummary, VERDICTS } from "./types";
+import { type Pair, VERDICTS } from "./types";
 import "./network.css";
 
 export function Network() {
@@ -29,10 +29,10 @@ export function Network() {
 }
 
 function RecentTests() {
-  const { data, error } = useQuery<{ tests: TestSummary[]; warning: string | null }>("paths", {
+  const { data, error } = useQuery("paths", {
     limit: 20,
   });
-  const rate = (value: number | null) => (value === null ? u.DASH : u.bits(value));
+  const rate = (value: number | null | undefined) => (value == null ? u.DASH : u.bits(value));
   return (
     <section class="panel" aria-label="Recent tests">
       <h2>Recent tests</h2>

@@ -3,7 +3,8 @@
 import { Command } from "../../components";
 import { useQuery } from "../../api/endpoints";
 import * as u from "../../units";
-import type { Link, MeshView, Pair } from "./types";
+import type { Pair } from "./types";
+import type { MeshLink } from "../../api/types";
 
 const POLL_INTERVAL_MS = 5_000;
 /** Loss from which a link is drawn as bad. */
@@ -11,18 +12,18 @@ const HEAVY_LOSS = 0.2;
 
 interface Props {
   names: string[];
-  links: Link[];
+  links: MeshLink[];
   onSelect(pair: Pair): void;
 }
 
-const quality = ({ loss }: Link) => (loss >= HEAVY_LOSS ? "severe" : loss > 0 ? "warn" : "ok");
-const latency = ({ rtt_seconds: rtt }: Link) =>
-  rtt === null ? "no reply" : `${(rtt * 1000).toFixed(rtt < 0.001 ? 2 : 1)} ms`;
-const describe = (link: Link) =>
+const quality = ({ loss }: MeshLink) => (loss >= HEAVY_LOSS ? "severe" : loss > 0 ? "warn" : "ok");
+const latency = ({ rtt_seconds: rtt }: MeshLink) =>
+  rtt == null ? "no reply" : `${(rtt * 1000).toFixed(rtt < 0.001 ? 2 : 1)} ms`;
+const describe = (link: MeshLink) =>
   `${link.from} to ${link.to}: ${latency(link)}, ${u.percent(link.loss)} lost`;
 
 export function Mesh({ onSelect }: Pick<Props, "onSelect">) {
-  const { data, error } = useQuery<MeshView>("paths/mesh", {}, POLL_INTERVAL_MS);
+  const { data, error } = useQuery("paths/mesh", {}, POLL_INTERVAL_MS);
   if (error || !data?.links.length)
     return (
       <section class="panel">
@@ -69,7 +70,7 @@ export function Mesh({ onSelect }: Pick<Props, "onSelect">) {
 
 function Matrix({ names, links, onSelect }: Props) {
   const byPair = new Map(links.map((link) => [`${link.from} ${link.to}`, link]));
-  const cell = (link?: Link) =>
+  const cell = (link?: MeshLink) =>
     link && (
       <button
         class={quality(link)}

@@ -2,14 +2,16 @@
 
 import { Command, Empty } from "../../components";
 import { useQuery } from "../../api/endpoints";
-import { type Report, VERDICTS } from "./types";
+import { VERDICTS } from "./types";
 
 export function ReportPanel({ id }: { id: string }) {
-  const { data: report, error } = useQuery<Report>("paths/report", { id });
+  const { data: report, error } = useQuery("paths/report", { id });
   if (error) return <Empty title="Cannot load this test">{error}</Empty>;
   if (!report) return <p class="dim">Loading the test…</p>;
 
-  const [a, b] = [report.measurements.a.name, report.measurements.b.name];
+  // The document describes the measurements only as an object.
+  const hosts = report.measurements as Record<"a" | "b", { name: string }>;
+  const [a, b] = [hosts.a.name, hosts.b.name];
   const places = { host_a: a, host_b: b, network: "the network" };
   const verdict = VERDICTS[report.verdict];
   return (

@@ -1,17 +1,17 @@
 // The devices panel: CPUs, memory, disks, file systems, network interfaces and GPUs.
 
-import type { DeviceStats } from "../../api/client";
 import { colour } from "../../components/colour";
 import { dark } from "../../dom";
 import * as u from "../../units";
+import type { DeviceStats } from "../../api/types";
 
 /** With more CPUs than this, the bars are narrow and unlabelled. */
 const LABELLED_CPUS_MAX = 32;
 /** Maximum rows per table. */
 const ROWS_MAX = 12;
 
-const formatOrDash = (v: number | null, format: (v: number) => string) =>
-  v === null ? u.DASH : format(v);
+const formatOrDash = (v: number | null | undefined, format: (v: number) => string) =>
+  v == null ? u.DASH : format(v);
 
 export function Devices({ response }: { response: DeviceStats }) {
   // Replayed nodes have no device statistics.
@@ -37,10 +37,10 @@ export function Devices({ response }: { response: DeviceStats }) {
 
 function Cpus({ response: { cpus } }: { response: DeviceStats }) {
   const busiest = cpus.reduce((a, b) => ((b.busy ?? -1) > (a?.busy ?? -1) ? b : a), cpus[0]);
-  if (!busiest || busiest.busy === null) return null;
+  if (!busiest || busiest.busy == null) return null;
 
-  const kernel = busiest.system === null ? "" : `, ${u.percent(busiest.system)} system`;
-  const frequencies = cpus.map((c) => c.frequency).filter((f) => f !== null);
+  const kernel = busiest.system == null ? "" : `, ${u.percent(busiest.system)} system`;
+  const frequencies = cpus.map((c) => c.frequency).filter((f) => f != null);
   const ghz = (f: number) => (f / 1e9).toFixed(1);
   const [low, high] = [ghz(Math.min(...frequencies)), ghz(Math.max(...frequencies))];
   const summary = `${cpus.length} CPU${cpus.length === 1 ? "" : "s"}, busiest: CPU ${busiest.name} at ${u.percent(busiest.busy)}${kernel}`;
@@ -59,7 +59,7 @@ function Cpus({ response: { cpus } }: { response: DeviceStats }) {
           >
             {cpus.length <= LABELLED_CPUS_MAX && <small>{c.name}</small>}
             <i>
-              {c.busy !== null && (
+              {c.busy != null && (
                 <b
                   style={{
                     height: `${Math.max(2, c.busy * 100)}%`,
@@ -80,9 +80,9 @@ function Cpus({ response: { cpus } }: { response: DeviceStats }) {
 }
 
 function Memory({ response: { memory: m } }: { response: DeviceStats }) {
-  const cached = m.cached === null ? null : m.cached + (m.buffers ?? 0);
+  const cached = m.cached == null ? null : m.cached + (m.buffers ?? 0);
   const swapping = (m.swap_in ?? 0) + (m.swap_out ?? 0) >= 1;
-  const kinds: [string, number | null][] = [
+  const kinds: [string, number | null | undefined][] = [
     ["available", m.available],
     ["cache", cached],
     ["free", m.free],
@@ -91,10 +91,8 @@ function Memory({ response: { memory: m } }: { response: DeviceStats }) {
     ["dirty", m.dirty],
     ["swap used", m.swap_total ? m.swap_used : null],
   ];
-  const breakdown = kinds
-    .filter(([, v]) => v !== null)
-    .map(([name, v]) => `${name} ${u.bytes(v!)}`);
-  if (m.total === null || breakdown.length === 0) return null;
+  const breakdown = kinds.filter(([, v]) => v != null).map(([name, v]) => `${name} ${u.bytes(v!)}`);
+  if (m.total == null || breakdown.length === 0) return null;
   return (
     <p>
       Memory <b>{u.bytes(m.total)}</b>: {breakdown.join(", ")}
@@ -161,7 +159,7 @@ function Disks({ response: { disks } }: { response: DeviceStats }) {
           <td class="number">{formatOrDash(d.written, u.rate)}</td>
           <td class="number wide-only">
             {formatOrDash(
-              d.reads === null || d.writes === null ? null : d.reads + d.writes,
+              d.reads == null || d.writes == null ? null : d.reads + d.writes,
               u.integer,
             )}
           </td>

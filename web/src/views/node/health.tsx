@@ -1,11 +1,11 @@
 // The health panel of a node: failures, reachability, notices and probes.
 
-import type { HealthResponse } from "../../api/client";
 import { nodeUrl } from "../../dom";
 import { type Node, tick } from "../../cluster/store";
 import * as u from "../../units";
 import { findProblem } from "../../cluster/problems";
 import { usePolling } from "../../cluster/polling";
+import type { HealthResponse } from "../../api/types";
 
 const POLL_INTERVAL_MS = 2_000;
 /** Matches the topics of notices that report self-probe failures. */
@@ -13,12 +13,13 @@ const PROBE_TOPIC = /^health(\.|$)/;
 
 export function Health({ node, report }: { node: Node; report: HealthResponse | undefined }) {
   void tick.value;
-  const { response } = usePolling<HealthResponse>("health", POLL_INTERVAL_MS);
-  const failures = node.view.notices.filter((n) => PROBE_TOPIC.test(n.topic));
-  const others = node.view.notices.filter((n) => !failures.includes(n));
+  const { response } = usePolling("health", POLL_INTERVAL_MS);
+  const { notices = [] } = node.view;
+  const failures = notices.filter((n) => PROBE_TOPIC.test(n.topic));
+  const others = notices.filter((n) => !failures.includes(n));
   const health = node.vital("health");
   const problem = findProblem(node);
-  const shownAsFailure = problem !== null && failures.some((n) => problem.message.includes(n.text));
+  const shownAsFailure = problem != null && failures.some((n) => problem.message.includes(n.text));
   const peer = response?.peers.find((p) => p.id === node.view.id);
 
   return (
@@ -28,7 +29,7 @@ export function Health({ node, report }: { node: Node; report: HealthResponse | 
         <p class={problem.severe ? "severe" : "warn"}>{capitalise(problem.message)}.</p>
       )}
       {failures.map((n) => (
-        <p key={`${n.topic} ${n.text}`} class={health !== null && health < 0.5 ? "severe" : "warn"}>
+        <p key={`${n.topic} ${n.text}`} class={health != null && health < 0.5 ? "severe" : "warn"}>
           <b>{n.topic.replace(PROBE_TOPIC, "")}</b> {n.text}
           {typeof n.seconds === "number" && (
             <span class="dim"> for {u.seconds(node.currentDuration(n.seconds))}</span>
@@ -37,13 +38,13 @@ export function Health({ node, report }: { node: Node; report: HealthResponse | 
       ))}
       {!problem && failures.length === 0 && (
         <p class="ok">
-          ✓ {health === null ? "Up" : health >= 1 ? "Healthy" : `Health score ${u.percent(health)}`}
+          ✓ {health == null ? "Up" : health >= 1 ? "Healthy" : `Health score ${u.percent(health)}`}
         </p>
       )}
       {peer && (
         <p class="dim">
           Probes from the local node: <ProbeHistory text={peer.history} />
-          {peer.rtt_seconds !== null && ` round trip ${u.seconds(peer.rtt_seconds)}`}
+          {peer.rtt_seconds != null && ` round trip ${u.seconds(peer.rtt_seconds)}`}
           {peer.reachable === false && `, avoided for ${u.seconds(peer.seconds)}`}
           {peer.reaches_local === false && "; cannot reach the local node"}
         </p>
@@ -117,7 +118,7 @@ function Probes({ response }: { response: HealthResponse }) {
                   <ProbeHistory text={p.history} />
                 </td>
                 <td class="number">
-                  {p.mean_seconds === null ? u.DASH : u.seconds(p.mean_seconds)}
+                  {p.mean_seconds == null ? u.DASH : u.seconds(p.mean_seconds)}
                 </td>
                 <td class="warn">{p.reason?.text ?? ""}</td>
               </tr>
@@ -146,7 +147,7 @@ function Probes({ response }: { response: HealthResponse }) {
                     <ProbeHistory text={p.history} />
                   </td>
                   <td class="number">
-                    {p.rtt_seconds === null ? u.DASH : u.seconds(p.rtt_seconds)}
+                    {p.rtt_seconds == null ? u.DASH : u.seconds(p.rtt_seconds)}
                   </td>
                   <td class="warn">
                     {[

@@ -1,13 +1,25 @@
 // The stored history of one node: its main charts, its devices, its events and its processes.
 
 import { useMemo } from "preact/hooks";
-import type { ProcessesResponse } from "../../api/client";
 import { type Chart, ChartView } from "../../components/charts";
 import { useQuery } from "../../api/endpoints";
 import { Processes } from "./processes";
-import { type Range, type Series, type StoredEvent, useEvents, useHistory } from "../../components/history/api";
+import {
+  type Range,
+  type Series,
+  type StoredEvent,
+  useEvents,
+  useHistory,
+} from "../../components/history/api";
 import { align, groupBy, statistics } from "../../components/history/data";
-import { EventList, LINES_MAX, Notices, SeriesChart, localTime, zoomTo } from "../../components/history/parts";
+import {
+  EventList,
+  LINES_MAX,
+  Notices,
+  SeriesChart,
+  localTime,
+  zoomTo,
+} from "../../components/history/parts";
 
 /** Selectors and the titles of their charts, which have one line per device or user. */
 const DEVICE_CHARTS: Record<string, string> = {
@@ -101,7 +113,7 @@ function describe({ metric, labels }: Series) {
 }
 
 function StoredProcesses({ name, at }: { name: string; at: number }) {
-  const { data } = useQuery<ProcessesResponse & { time: number }>("history/processes", {
+  const { data } = useQuery("history/processes", {
     node: name,
     at,
   });

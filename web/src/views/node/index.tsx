@@ -1,13 +1,7 @@
 // The node view: health, charts, system information and claims.
 
 import { useEffect, useMemo, useRef, useState } from "preact/hooks";
-import {
-  type Metric,
-  type ClaimView,
-  type SeriesResponse,
-  get,
-  errorMessage,
-} from "../../api/client";
+import { get, errorMessage } from "../../api/client";
 import { type Chart, ChartView, type ChartData, type Zoom } from "../../components/charts";
 import { nodeUrl, route } from "../../dom";
 import { Health } from "./health";
@@ -23,6 +17,7 @@ import * as u from "../../units";
 import { Processes } from "./processes";
 import { type Reports, staleSeconds, useReports } from "./reports";
 import { NoNodes } from "../../components/no-nodes";
+import type { ClaimView, Metric, SeriesResponse } from "../../api/types";
 
 /** The length of the live charts. Longer ranges come from stored history. */
 const LIVE_SECONDS = 120;
@@ -264,7 +259,7 @@ function Charts({ node }: { node: Node }) {
       ...names.map((n): [string, string] => ["metric", n]),
     ];
 
-    get<SeriesResponse>("series", query, controller.signal).then(
+    get("series", query, controller.signal).then(
       (response) => {
         samples.current = fromSeries(response);
         setError("");
@@ -355,7 +350,7 @@ let registry: Promise<Metric[]> | undefined;
 
 /** Fetches the definitions of facts and caches them on success. */
 function fetchRegistry(): Promise<Metric[]> {
-  registry ??= get<Metric[]>("facts").catch((e: unknown) => {
+  registry ??= get("facts").catch((e: unknown) => {
     registry = undefined;
     throw e;
   });
@@ -430,7 +425,7 @@ function Claims({ node }: { node: Node }) {
   useEffect(() => {
     const controller = new AbortController();
     const poll = () =>
-      get<ClaimView[]>("claims", [], controller.signal).then(
+      get("claims", [], controller.signal).then(
         (all) => setClaims(all.filter((c) => c.node_id === node.view.id)),
         () => undefined,
       );

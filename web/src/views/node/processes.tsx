@@ -1,10 +1,10 @@
 // The processes panel: resource usage by process, user and GPU.
 
-import type { ProcessesResponse } from "../../api/client";
 import * as u from "../../units";
+import type { ProcessesResponse } from "../../api/types";
 
-const formatOrDash = (v: number | null, format: (v: number) => string) =>
-  v === null ? u.DASH : format(v);
+const formatOrDash = (v: number | null | undefined, format: (v: number) => string) =>
+  v == null ? u.DASH : format(v);
 /** Formats CPU usage as top(1) does, where 100 % is one CPU. */
 const formatCpu = (v: number) => `${(v * 100).toFixed(v < 0.1 ? 1 : 0)} %`;
 

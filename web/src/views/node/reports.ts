@@ -1,13 +1,8 @@
 // Polls the probes, processes and devices of the open node.
 
 import { useEffect, useState } from "preact/hooks";
-import {
-  type DeviceStats,
-  type HealthResponse,
-  type ProcessesResponse,
-  errorMessage,
-  get,
-} from "../../api/client";
+import { errorMessage, get } from "../../api/client";
+import type { DeviceStats, HealthResponse, ProcessesResponse } from "../../api/types";
 
 const POLL_INTERVAL_MS = 1_000;
 /** Age after which reports are marked as out of date. */
@@ -52,12 +47,11 @@ export function staleSeconds(reports: Reports): number | null {
 
 /** Sends one request at a time, so that a slow node cannot use up the browser's connections. */
 async function fetchReports(id: string, signal: AbortSignal): Promise<Reports> {
-  const path = `nodes/${encodeURIComponent(id)}`;
   const reports: Partial<Reports> = {};
   try {
-    reports.health = await get<HealthResponse>(`${path}/health`, [], signal);
-    reports.processes = await get<ProcessesResponse>(`${path}/processes`, [], signal);
-    reports.devices = await get<DeviceStats>(`${path}/devices`, [], signal);
+    reports.health = await get("nodes/{node}/health", [], signal, id);
+    reports.processes = await get("nodes/{node}/processes", [], signal, id);
+    reports.devices = await get("nodes/{node}/devices", [], signal, id);
   } catch (e) {
     reports.error = errorMessage(e);
   }

@@ -4,25 +4,12 @@ import { useState } from "preact/hooks";
 import { useQuery } from "../../api/endpoints";
 import { table } from "../../cluster/store";
 import * as u from "../../units";
-import { LARGE_CLUSTER, type StoredEvent, currentRange } from "../../components/history/api";
+import { LARGE_CLUSTER, currentRange } from "../../components/history/api";
 import { localTime } from "../../components/history/parts";
+import type { Get } from "../../api/types";
 
-interface ResourceReport {
-  resource: string;
-  saturated: { since: number; until: number | null } | null;
-  signals: { name: string; value: number; usual: number | null; threshold: number }[];
-  unit: string;
-  processes: { command: string | null; user: string | null; pids: number[]; usage: number }[];
-  users: { user: string; usage: number }[];
-}
-
-interface Explanation {
-  time: number;
-  summary: string[];
-  outage: object | null;
-  resources: ResourceReport[];
-  events: StoredEvent[];
-}
+type ResourceReport = Explanation["resources"][number];
+type Explanation = Get["why"];
 
 const REFRESH_MS = 10_000;
 
@@ -37,7 +24,7 @@ function WhyPanel({ name, at }: { name: string; at: number | null }) {
   // The search for events reaches every node, so a large cluster is asked only on request.
   const large = table.nodes.size > LARGE_CLUSTER;
   const [requested, setRequested] = useState(false);
-  const { data, error, loading, reload } = useQuery<Explanation>(
+  const { data, error, loading, reload } = useQuery(
     large && !requested ? null : "why",
     { node: name, at },
     large || at ? undefined : REFRESH_MS,
@@ -120,7 +107,7 @@ function ResourceRows({ report }: { report: ResourceReport }) {
         <tr key={name}>
           <th scope="row">{name}</th>
           <td class={value >= threshold ? "number warn" : "number"}>{u.percent(value)}</td>
-          <td class="number">{usual === null ? u.DASH : u.percent(usual)}</td>
+          <td class="number">{usual == null ? u.DASH : u.percent(usual)}</td>
           <td class="number">{u.percent(threshold)}</td>
           {index === 0 && <td rowSpan={signals.length}>{period ?? u.DASH}</td>}
           {index === 0 && (

@@ -6,7 +6,7 @@ import { connection } from "../../cluster/live";
 import { findProblem } from "../../cluster/problems";
 import type { Node } from "../../cluster/store";
 import { nodeUrl } from "../../dom";
-import type { Alert } from "../alerts/api";
+import type { Alert } from "../../api/types";
 
 /** Problems listed at first, and after the user asks for more. */
 const LISTED_FIRST = 6;

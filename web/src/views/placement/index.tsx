@@ -2,13 +2,14 @@
 // commands.
 
 import { useEffect, useState } from "preact/hooks";
-import { type BestResponse, get, ApiError, errorMessage } from "../../api/client";
+import { get, ApiError, errorMessage } from "../../api/client";
 import { nodeUrl, route, setQuery } from "../../dom";
 import { connection } from "../../cluster/live";
 import { Command, Empty, shellQuote } from "../../components";
 import { table, tick } from "../../cluster/store";
 import * as u from "../../units";
 import { ExpressionError } from "../../components/expression-error";
+import type { BestResponse } from "../../api/types";
 
 const DEBOUNCE_MS = 300;
 /** Maximum number of excluded nodes listed per reason. */
@@ -121,7 +122,7 @@ export function Placement() {
     if (errorCount > 0 || !live) return;
     const controller = new AbortController();
     const timer = setTimeout(() => {
-      get<BestResponse>("best", query, controller.signal).then(
+      get("best", query, controller.signal).then(
         (a) => {
           setResponse({ ...a, receivedAt: performance.now() });
           setError("");
@@ -290,9 +291,10 @@ export function Placement() {
 }
 
 function ExcludedNodes({ response }: { response: BestResponse }) {
-  if (response.left_out.length === 0) return null;
-  const reasons = new Map<string, BestResponse["left_out"]>();
-  for (const l of response.left_out) {
+  const { left_out: excluded = [] } = response;
+  if (excluded.length === 0) return null;
+  const reasons = new Map<string, typeof excluded>();
+  for (const l of excluded) {
     // Remove the rank from the reason, so that all lower-ranked nodes form one group.
     const reason = l.reason.replace(/, but ranked \d+ of .*/, ", but ranked lower");
     reasons.set(reason, [...(reasons.get(reason) ?? []), l]);
@@ -301,8 +303,7 @@ function ExcludedNodes({ response }: { response: BestResponse }) {
   return (
     <details class="left-out" open={response.best.length === 0}>
       <summary>
-        Excluded: {u.integer(response.left_out.length)}{" "}
-        {response.left_out.length === 1 ? "node" : "nodes"}
+        Excluded: {u.integer(excluded.length)} {excluded.length === 1 ? "node" : "nodes"}
       </summary>
       <dl>
         {[...reasons]

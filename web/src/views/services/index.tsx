@@ -5,22 +5,10 @@ import { Command, Empty } from "../../components";
 import { nodeUrl } from "../../dom";
 import { useQuery } from "../../api/endpoints";
 import { DASH } from "../../units";
+import type { Get } from "../../api/types";
 import "./services.css";
 
-interface Instance {
-  name: string;
-  port: number;
-  labels: Record<string, string>;
-  api_url: string | null;
-  owner: string;
-  health: keyof typeof HEALTH_CLASSES;
-  problem: string | null;
-  node: string;
-  node_id: string;
-  address: string;
-  load: number | null;
-  drained: boolean;
-}
+type Instance = Get["services"]["instances"][number];
 
 const HEALTH_CLASSES = { healthy: "ok", starting: "dim", failing: "state-down" };
 const COLUMNS = ["node", "address", "health", "load per CPU", "labels", "owner", "API"];
@@ -30,11 +18,7 @@ const ROWS_MAX = 500;
 
 export function Services() {
   const [filter, setFilter] = useState("");
-  const { data, error } = useQuery<{ instances: Instance[]; warnings: string[] }>(
-    "services",
-    {},
-    POLL_INTERVAL_MS,
-  );
+  const { data, error } = useQuery("services", {}, POLL_INTERVAL_MS);
 
   const matching = (data?.instances ?? []).filter((instance) =>
     [instance.name, instance.node, instance.health, labels(instance)].some((text) =>

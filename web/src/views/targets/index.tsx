@@ -4,7 +4,7 @@ import { Command, Empty } from "../../components";
 import { route } from "../../dom";
 import { useQuery } from "../../api/endpoints";
 import * as u from "../../units";
-import { POLL_INTERVAL_MS, type Source, type TargetList, targetUrl } from "./api";
+import { POLL_INTERVAL_MS, targetUrl } from "./api";
 import { TargetPage } from "./page";
 import { DataTable, Unanswered, UpMark } from "./parts";
 import "./style.css";
@@ -26,7 +26,7 @@ export function Targets() {
 }
 
 function TargetTable() {
-  const { data, error } = useQuery<TargetList>("targets", {}, POLL_INTERVAL_MS);
+  const { data, error } = useQuery("targets", {}, POLL_INTERVAL_MS);
   return (
     <section class="panel" aria-label="Targets">
       <h1>Polled devices and hosts</h1>
@@ -54,11 +54,7 @@ function TargetTable() {
 }
 
 function SourceTable() {
-  const { data, error } = useQuery<{ sources: Source[]; unanswered: Record<string, string> }>(
-    "sources",
-    {},
-    POLL_INTERVAL_MS,
-  );
+  const { data, error } = useQuery("sources", {}, POLL_INTERVAL_MS);
   if (!error && !data?.sources.length) return null;
   return (
     <section class="panel" aria-label="Sources">
@@ -73,7 +69,7 @@ function SourceTable() {
           source.kind,
           <code>{source.target}</code>,
           source.node ?? u.DASH,
-          source.interval === null ? u.DASH : u.seconds(source.interval),
+          source.interval == null ? u.DASH : u.seconds(source.interval),
           u.integer(source.series),
           source.error,
         ])}

@@ -3,21 +3,13 @@
 import { Bar, Command } from "../../components";
 import { useQuery } from "../../api/endpoints";
 import * as u from "../../units";
-import { POLL_INTERVAL_MS, type Port, type Target, type TargetList, chartUrl } from "./api";
+import { POLL_INTERVAL_MS, type Port, type Target, chartUrl } from "./api";
 import { DataTable, Unanswered, UpMark } from "./parts";
 
 const SERIES_MAX = 200;
 
-interface Series {
-  metric: string;
-  labels: Record<string, string>;
-  value: number;
-  unit: string;
-  help: string;
-}
-
 export function TargetPage({ name }: { name: string }) {
-  const { data, error } = useQuery<TargetList>("targets", { name }, POLL_INTERVAL_MS);
+  const { data, error } = useQuery("targets", { name }, POLL_INTERVAL_MS);
   const ports = data?.targets.flatMap((target) => target.ports) ?? [];
   return (
     <>
@@ -35,7 +27,17 @@ export function TargetPage({ name }: { name: string }) {
         <section class="panel" aria-label="Ports">
           <h2>Ports</h2>
           <DataTable
-            headings={["port", "state", "alias", "speed", "received", "sent", "use", "errors", "drops"]}
+            headings={[
+              "port",
+              "state",
+              "alias",
+              "speed",
+              "received",
+              "sent",
+              "use",
+              "errors",
+              "drops",
+            ]}
             numeric={["speed", "received", "sent", "errors", "drops"]}
             rows={ports.map((port) => portCells(name, port))}
           />
@@ -52,7 +54,7 @@ function Summary({ target }: { target: Target }) {
       <p>
         <UpMark up={target.up} /> · polled by {target.node} · source {target.source} ({target.kind})
         {!target.up &&
-          target.last_seen !== null &&
+          target.last_seen != null &&
           ` · last seen ${new Date(target.last_seen * 1000).toLocaleString()}`}
       </p>
       {target.error && <p class="field-error">{target.error}</p>}
@@ -69,28 +71,28 @@ function Summary({ target }: { target: Target }) {
 }
 
 function portCells(target: string, port: Port) {
-  const optional = (value: number | null, format: (value: number) => string) =>
-    value === null ? u.DASH : format(value);
-  const faults = (rate: number | null) => (
+  const optional = (value: number | null | undefined, format: (value: number) => string) =>
+    value == null ? u.DASH : format(value);
+  const faults = (rate: number | null | undefined) => (
     <span class={rate ? "warn" : ""}>{optional(rate, (value) => `${u.number(value)}/s`)}</span>
   );
   const { speed, rx_bytes: received, tx_bytes: sent } = port;
-  const use = speed && received !== null && sent !== null ? Math.max(received, sent) / speed : null;
+  const use = speed && received != null && sent != null ? Math.max(received, sent) / speed : null;
   return [
     <a href={chartUrl(target, `port.*.bytes{port="${port.port}"}`)}>{port.port}</a>,
-    port.up === null ? u.DASH : <UpMark up={port.up} expected />,
+    port.up == null ? u.DASH : <UpMark up={port.up} expected />,
     port.alias,
     optional(speed, (value) => u.bits(value * 8)),
     optional(received, u.rate),
     optional(sent, u.rate),
-    use !== null && <Bar level={Math.min(use, 1)} label={`${u.percent(use)} of the speed`} />,
+    use != null && <Bar level={Math.min(use, 1)} label={`${u.percent(use)} of the speed`} />,
     faults(port.errors),
     faults(port.drops),
   ];
 }
 
 function SeriesTable({ name }: { name: string }) {
-  const { data } = useQuery<{ series: Series[] }>("metrics", { node: name }, POLL_INTERVAL_MS);
+  const { data } = useQuery("metrics", { node: name }, POLL_INTERVAL_MS);
   const series = data?.series.filter(({ metric }) => !metric.startsWith("port.")) ?? [];
   if (series.length === 0) return null;
   return (

@@ -48,7 +48,7 @@ export function Watch() {
 }
 
 function Form({ query }: { query: URLSearchParams }) {
-  const { data } = useQuery<{ series: { metric: string }[] }>("metrics");
+  const { data } = useQuery("metrics");
   const field = (name: string, label: string, placeholder: string, choices: string[] = []) => (
     <div class={`field watch-${name}`}>
       <label for={`watch-${name}`}>{label}</label>

@@ -2,20 +2,10 @@
 
 import { useQuery } from "../../api/endpoints";
 import * as u from "../../units";
-import { type Definition, toArguments, watchUrl } from "./definition";
+import { toArguments, watchUrl } from "./definition";
+import type { Get } from "../../api/types";
 
-interface Channel {
-  name: string;
-  scope: keyof typeof SCOPES;
-  owner: string;
-  watch: Definition;
-  subscribers: number;
-  sources: number;
-  rate: number;
-  cost: number;
-  drops: number;
-  throttled: boolean;
-}
+type Channel = Get["channels"][number];
 
 const SCOPES = {
   cluster: "cluster-wide channel",
@@ -26,7 +16,7 @@ const SCOPES = {
 const POLL_INTERVAL_MS = 2_000;
 
 export function ChannelList() {
-  const { data, error } = useQuery<Channel[]>("channels", {}, POLL_INTERVAL_MS);
+  const { data, error } = useQuery("channels", {}, POLL_INTERVAL_MS);
   return (
     <section class="panel" aria-label="Channels">
       <h2>Channels and subscriptions</h2>
@@ -77,7 +67,7 @@ function ChannelRow({ name, scope, ...channel }: Channel) {
       </td>
       <td>{channel.owner}</td>
       <td>
-        <code>{toArguments(channel.watch)}</code>
+        <code>{toArguments({ ...channel.watch })}</code>
       </td>
       <td class="number">{channel.subscribers}</td>
       <td class="number">{channel.sources}</td>

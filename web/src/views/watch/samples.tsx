@@ -5,19 +5,10 @@ import { Spark } from "../../components";
 import { useSubscription } from "../../api/endpoints";
 import * as u from "../../units";
 import type { Definition } from "./definition";
+import type { Stream } from "../../api/types";
 
-interface Sample {
-  node: string;
-  metric: string;
-  labels: Record<string, string>;
-  value: number;
-  unit: string;
-}
-
-interface Update {
-  samples: Sample[];
-  notices: { event: string; node: string; message: string }[];
-}
+type Sample = Update["samples"][number];
+type Update = Stream["watch"];
 
 interface Row {
   latest: Sample;
@@ -65,7 +56,7 @@ class Received {
 export function Samples({ definition }: { definition: Definition }) {
   const [received] = useState(() => new Received());
   const [, redraw] = useState(0);
-  const { error } = useSubscription<Update>("watch", definition, (update) => received.add(update));
+  const { error } = useSubscription("watch", definition, (update) => received.add(update));
   useEffect(() => {
     const timer = setInterval(() => document.hidden || redraw(Date.now()), REDRAW_INTERVAL_MS);
     return () => clearInterval(timer);

@@ -1,12 +1,12 @@
 // The Zones view: a world map, a topology diagram and a summary of each zone.
 
-import { type ZoneView } from "../../api/client";
 import { Bar, Empty } from "../../components";
 import { type Node, table, tick, byName } from "../../cluster/store";
 import * as u from "../../units";
 import { usePolling } from "../../cluster/polling";
 import { findSites } from "./sites";
 import { useEffect, useState } from "preact/hooks";
+import type { ZoneView } from "../../api/types";
 
 const POLL_INTERVAL_MS = 2_000;
 /** Maximum number of nodes drawn per zone. */
@@ -14,7 +14,7 @@ const DOTS_MAX = 60;
 
 export function Zones() {
   void tick.value;
-  const { response, error } = usePolling<ZoneView[]>("zones", POLL_INTERVAL_MS);
+  const { response, error } = usePolling("zones", POLL_INTERVAL_MS);
   if (!response)
     return error ? (
       <Empty title="Cannot load zones">{error}</Empty>
@@ -223,7 +223,7 @@ function Zone({ zone }: { zone: ZoneView }) {
       <p>
         <b>{u.integer(t?.up ?? zone.nodes)}</b> up
         {t && t.down > 0 ? `, ${u.integer(t.down)} down` : ""},{" "}
-        {zone.age_seconds === null ? "no data yet" : `updated ${u.age(zone.age_seconds)} ago`},
+        {zone.age_seconds == null ? "no data yet" : `updated ${u.age(zone.age_seconds)} ago`},
         period {u.seconds(zone.period_seconds)}
       </p>
       {t && (

@@ -1,8 +1,7 @@
 // The positions of zones and the links between them.
 
-import type { ZoneView } from "../../api/client";
 import type { Node } from "../../cluster/store";
-import type { Link as MeshLink } from "../network/types";
+import type { ZoneView, MeshLink } from "../../api/types";
 
 export interface Site {
   zone: ZoneView;

@@ -7,7 +7,6 @@ import atlas from "world-atlas/land-110m.json?raw";
 import { useQuery } from "../../api/endpoints";
 import type { Node } from "../../cluster/store";
 import * as u from "../../units";
-import type { MeshView } from "../network/types";
 import { type Link, type Site, findLinks } from "./sites";
 
 const [WIDTH, HEIGHT] = [960, 440];
@@ -23,7 +22,7 @@ const topology = JSON.parse(atlas);
 const land = feature(topology, topology.objects.land);
 
 export function WorldMap({ sites, nodes }: { sites: Site[]; nodes: Node[] }) {
-  const mesh = useQuery<MeshView>("paths/mesh", {}, MESH_REFRESH_MS).data?.links ?? [];
+  const mesh = useQuery("paths/mesh", {}, MESH_REFRESH_MS).data?.links ?? [];
   const links = findLinks(sites, nodes, mesh);
   const positions = sites.map(({ position }) => position);
   const { project, path, coast } = useMemo(() => frame(positions), [positions.join()]);

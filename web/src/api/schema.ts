@@ -1,0 +1,1300 @@
+// Generated from the OpenAPI document by `make web-types`. Do not edit.
+
+/**
+ * @minItems 2
+ * @maxItems 2
+ */
+export type LiveRow = [{}, {}];
+
+export interface Responses {
+  get: {
+    alerts: {
+      alerts: Alert[];
+      unreachable: string[];
+    };
+    "alerts/preview": {
+      episodes: AlertEpisode[];
+      from: number;
+      to: number;
+      warnings: string[];
+    };
+    "alerts/receivers": ({
+      from?: string | null;
+      kind: "webhook" | "smtp" | "slack" | "ntfy" | "alertmanager" | "command" | "heartbeat";
+      link?: string | null;
+      nodes?: string | null;
+      routing?: AlertRouting;
+      target: string;
+      to?: string[];
+      [k: string]: unknown;
+    } & {
+      error?: string | null;
+      name: string;
+      owner?: string | null;
+      standbys: string[];
+    })[];
+    "alerts/rules": ({
+      action?: AlertAction;
+      advice?: string;
+      clear?: string | null;
+      enabled?: boolean;
+      flap_limit?: number;
+      for?: number;
+      labels?: {
+        [k: string]: string;
+      };
+      message?: string | null;
+      severity?: "info" | "warning" | "critical";
+      when?: string;
+      [k: string]: unknown;
+    } & {
+      name: string;
+      source: string;
+    })[];
+    "alerts/silences": {
+      author: string;
+      comment: string;
+      id: string;
+      match: {
+        [k: string]: string;
+      };
+      nodes: string[];
+      until: number;
+    }[];
+    audit: {
+      action: string;
+      author: string;
+      detail: string;
+      time: number;
+    }[];
+    best: BestResponse;
+    channels: {
+      cost: number;
+      drops: number;
+      name: string;
+      owner: string;
+      rate: number;
+      scope: "cluster" | "node" | "client" | "served";
+      sources: number;
+      subscribers: number;
+      throttled: boolean;
+      watch: Watch;
+    }[];
+    claims: ClaimView[];
+    config: {
+      applied: boolean;
+      error?: string | null;
+      node: string;
+      values: ConfigValue[];
+    }[];
+    "config/overrides": {
+      key: string;
+      nodes?: string[] | null;
+      value: string;
+    }[];
+    devices: DeviceStats;
+    doctor: {
+      checks: DoctorCheck[];
+      node: string;
+    };
+    drains: {
+      author?: string | null;
+      node: string;
+      reason: string;
+      until?: number | null;
+    }[];
+    facts: {
+      help: string;
+      kind: string;
+      name: string;
+      unit: string;
+    }[];
+    health: HealthResponse;
+    history: {
+      from: number;
+      series: HistorySeries[];
+      step: number;
+      to: number;
+      unanswered: UnansweredNode[];
+    };
+    "history/events": {
+      events: JournalEvent[];
+      truncated: boolean;
+      unanswered: UnansweredNode[];
+    };
+    "history/metrics": string[];
+    "history/processes": ProcessesResponse & {
+      time: number;
+    };
+    "history/report": {
+      from: number;
+      nodes: NodeUtilisation[];
+      to: number;
+      unanswered: UnansweredNode[];
+      users: UserTotals[];
+    };
+    invitations: {
+      admin: boolean;
+      author: string;
+      expires: number;
+      id: string;
+      members: string[];
+      reusable: boolean;
+      state: string;
+    }[];
+    keys: {
+      fingerprint: string;
+      held_by: number;
+      id: number;
+      sending: boolean;
+      total: number;
+    }[];
+    members: {
+      id: string;
+      invitation?: string | null;
+      name: string;
+      role: "root" | "admin" | "member" | "unadmitted" | "revoked";
+      state?: ("alive" | "suspect" | "down" | "left" | "stale") | null;
+      synchronised?: boolean | null;
+      this: boolean;
+    }[];
+    metrics: {
+      omitted: number;
+      series: (WatchSample & {
+        help: string;
+        kind: "gauge" | "counter" | "fact";
+      })[];
+    };
+    modules: {
+      deployed: number;
+      deployed_by: string;
+      description: string;
+      inputs: string[];
+      instances: ModuleInstance[];
+      kind: "wasm" | "ebpf";
+      metrics: string[];
+      name: string;
+      nodes: string;
+      params: {
+        [k: string]: number;
+      };
+      sha256: string;
+    }[];
+    nodes: NodeView[];
+    "nodes/{node}": NodeView;
+    "nodes/{node}/devices": DeviceStats;
+    "nodes/{node}/health": HealthResponse;
+    "nodes/{node}/processes": ProcessesResponse;
+    "nodes/{node}/status": Status;
+    "openapi.json": {};
+    paths: {
+      tests: PathTestSummary[];
+      warning?: string | null;
+    };
+    "paths/estimate": {
+      bits_per_second: number;
+      capped: boolean;
+      latest: number;
+      max_seconds: number;
+      min_seconds: number;
+      other_bits_per_second?: number | null;
+      seconds: number;
+      tests: number;
+    };
+    "paths/mesh": {
+      links: MeshLink[];
+      omitted: number;
+      schedules: {
+        [k: string]: MeshSchedule;
+      };
+      unanswered: string[];
+    };
+    "paths/report": {
+      baseline?: PathBaseline | null;
+      findings: PathFinding[];
+      id: string;
+      measurements: {};
+      overview: PathOverviewRow[];
+      partial: boolean;
+      summary: string;
+      time: number;
+      verdict: "ok" | "problem" | "inconclusive";
+    };
+    processes: ProcessesResponse;
+    "processes/search": {
+      nodes: ProcessesResponse[];
+      unanswered: {
+        [k: string]: string;
+      };
+    };
+    "prometheus/targets": ScrapeTarget[];
+    "prometheus/text": string;
+    report: {};
+    series: SeriesResponse;
+    services: {
+      instances: (ServiceRecord & {
+        address: string;
+        drained: boolean;
+        load?: number | null;
+        node: string;
+        node_id: string;
+      })[];
+      warnings: string[];
+    };
+    "services/prometheus": {
+      labels: {
+        [k: string]: string;
+      };
+      targets: string[];
+    }[];
+    settings: {
+      author: string;
+      key: string;
+      time: number;
+      value: unknown;
+    }[];
+    sources: {
+      sources: SourceView[];
+      unanswered: {
+        [k: string]: string;
+      };
+    };
+    sql: {
+      columns: string[];
+      events_truncated: boolean;
+      rows: unknown[][];
+      unanswered: UnansweredNode[];
+    };
+    status: Status;
+    targets: {
+      targets: TargetView[];
+      unanswered: {
+        [k: string]: string;
+      };
+    };
+    tokens: {
+      created: number;
+      created_by: string;
+      expires?: number | null;
+      name: string;
+      role: "viewer" | "user" | "admin";
+    }[];
+    updates: {
+      available?: string | null;
+      nodes: NodeUpdate[];
+      rollout?: RolloutView | null;
+    };
+    whoami: {
+      identity: string;
+      role: "viewer" | "user" | "admin";
+    };
+    why: {
+      events: JournalEvent[];
+      node: string;
+      outage?: Period | null;
+      resources: ResourceReport[];
+      summary: string[];
+      time: number;
+      unanswered: UnansweredNode[];
+    };
+    zones: ZoneView[];
+  };
+  post: {
+    "alerts/apply": {
+      warnings: string[];
+    };
+    "alerts/receivers/test": {
+      error?: string | null;
+      node: string;
+    }[];
+    "alerts/remove": {
+      warnings: string[];
+    };
+    "alerts/silences/create": {
+      author: string;
+      comment: string;
+      id: string;
+      match: {
+        [k: string]: string;
+      };
+      nodes: string[];
+      until: number;
+    };
+    announce: {
+      seconds?: number | null;
+      text: string;
+      topic: string;
+    }[];
+    best: {
+      best: BestNode[];
+      claims?: ClaimView[];
+      left_out?: ExcludedNode[];
+      nodes?: NodeView[];
+      per_node?: number | null;
+    };
+    "channels/create": {
+      cost: number;
+      drops: number;
+      name: string;
+      owner: string;
+      rate: number;
+      scope: "cluster" | "node" | "client" | "served";
+      sources: number;
+      subscribers: number;
+      throttled: boolean;
+      watch: Watch;
+    };
+    "channels/delete": {
+      cost: number;
+      drops: number;
+      name: string;
+      owner: string;
+      rate: number;
+      scope: "cluster" | "node" | "client" | "served";
+      sources: number;
+      subscribers: number;
+      throttled: boolean;
+      watch: Watch;
+    };
+    "channels/set": {
+      cost: number;
+      drops: number;
+      name: string;
+      owner: string;
+      rate: number;
+      scope: "cluster" | "node" | "client" | "served";
+      sources: number;
+      subscribers: number;
+      throttled: boolean;
+      watch: Watch;
+    };
+    claims: {
+      age_seconds: number;
+      by?: string | null;
+      by_id?: string | null;
+      cpus: number;
+      gpus: number;
+      left_seconds: number;
+      mem: number;
+      node: string;
+      node_id: string;
+      number: number;
+      own: boolean;
+      owner?: string | null;
+    };
+    "claims/cancel": {
+      age_seconds: number;
+      by?: string | null;
+      by_id?: string | null;
+      cpus: number;
+      gpus: number;
+      left_seconds: number;
+      mem: number;
+      node: string;
+      node_id: string;
+      number: number;
+      own: boolean;
+      owner?: string | null;
+    };
+    "config/set": {
+      key: string;
+      nodes?: string[] | null;
+      value: string;
+    }[];
+    drain: string[];
+    "invitations/revoke": {
+      admin: boolean;
+      author: string;
+      expires: number;
+      id: string;
+      members: string[];
+      reusable: boolean;
+      state: string;
+    };
+    invite: {
+      addresses: string[];
+      expires: number;
+      id: string;
+      token: string;
+    };
+    join: {
+      contacting: string[];
+      new_cluster: boolean;
+    };
+    "keys/rotate": {
+      fingerprint: string;
+      held_by: number;
+      id: number;
+      sending: boolean;
+      total: number;
+    }[];
+    "members/forget": string[];
+    "members/revoke": {
+      node: string;
+      warnings: string[];
+    };
+    "modules/deploy": {
+      deployed: number;
+      deployed_by: string;
+      description: string;
+      inputs: string[];
+      instances: ModuleInstance[];
+      kind: "wasm" | "ebpf";
+      metrics: string[];
+      name: string;
+      nodes: string;
+      params: {
+        [k: string]: number;
+      };
+      sha256: string;
+    };
+    "modules/remove": {
+      deployed: number;
+      deployed_by: string;
+      description: string;
+      inputs: string[];
+      instances: ModuleInstance[];
+      kind: "wasm" | "ebpf";
+      metrics: string[];
+      name: string;
+      nodes: string;
+      params: {
+        [k: string]: number;
+      };
+      sha256: string;
+    };
+    "modules/set": {
+      deployed: number;
+      deployed_by: string;
+      description: string;
+      inputs: string[];
+      instances: ModuleInstance[];
+      kind: "wasm" | "ebpf";
+      metrics: string[];
+      name: string;
+      nodes: string;
+      params: {
+        [k: string]: number;
+      };
+      sha256: string;
+    };
+    "paths/mesh/set": {
+      [k: string]: unknown;
+    };
+    "paths/ticket": {
+      expires: number;
+      url: string;
+    };
+    push: {
+      accepted: number;
+    };
+    "services/deregister": {
+      api_url?: string | null;
+      health: "healthy" | "starting" | "failing";
+      labels: {
+        [k: string]: string;
+      };
+      name: string;
+      owner: string;
+      port: number;
+      problem?: string | null;
+    };
+    "services/register": {
+      api_url?: string | null;
+      health: "healthy" | "starting" | "failing";
+      labels: {
+        [k: string]: string;
+      };
+      name: string;
+      owner: string;
+      port: number;
+      problem?: string | null;
+    };
+    "settings/import": string[];
+    "sources/add": {
+      dropped: number;
+      duration?: number | null;
+      error?: string | null;
+      in_settings: boolean;
+      interval?: number | null;
+      kind: string;
+      last_run?: number | null;
+      name: string;
+      node?: string | null;
+      received: number;
+      series: number;
+      state: "pending" | "ok" | "warning" | "failed";
+      target: string;
+    };
+    "sources/remove": {
+      [k: string]: unknown;
+    };
+    "tokens/create": TokenView & {
+      token: string;
+    };
+    "tokens/revoke": {
+      created: number;
+      created_by: string;
+      expires?: number | null;
+      name: string;
+      role: "viewer" | "user" | "admin";
+    };
+    undrain: string[];
+    "updates/apply": {
+      available?: string | null;
+      nodes: NodeUpdate[];
+      rollout?: RolloutView | null;
+    };
+    "updates/cancel": {
+      available?: string | null;
+      nodes: NodeUpdate[];
+      rollout?: RolloutView | null;
+    };
+    "updates/upload": {
+      bytes: number;
+    };
+    "watch/change": {
+      aggregate?: string | null;
+      allow_unknown?: boolean;
+      by?: string[];
+      channel?: string | null;
+      deadband?: string | null;
+      expr?: string | null;
+      function?: string | null;
+      interval?: number | null;
+      max?: number | null;
+      min?: number | null;
+      nodes?: string | null;
+      selector?: string[];
+      top?: number | null;
+      where?: string | null;
+      window?: number | null;
+    };
+  };
+  stream: {
+    files: {
+      text?: string | null;
+      time: number;
+    };
+    "files/members": {
+      nodes?: {
+        [k: string]: "alive" | "suspect" | "down" | "left" | "stale";
+      } | null;
+    };
+    live: LiveUpdate;
+    "paths/run":
+      | {
+          progress: {
+            done: number;
+            step: string;
+            total: number;
+          };
+        }
+      | {
+          report: PathReport;
+        };
+    "services/watch": (ServiceRecord & {
+      address: string;
+      drained: boolean;
+      load?: number | null;
+      node: string;
+      node_id: string;
+    }) & {
+      event: "added" | "changed" | "removed";
+      reason?: string | null;
+    };
+    wait: {
+      met: boolean;
+      nodes: string[];
+      notices: WatchNotice[];
+      time: number;
+    };
+    watch: {
+      id: number;
+      notices: WatchNotice[];
+      samples: WatchSample[];
+    };
+  };
+}
+export interface Alert {
+  advice: string;
+  evidence: AlertEvidence;
+  id: string;
+  labels: {
+    [k: string]: string;
+  };
+  message: string;
+  name: string;
+  node: string;
+  severity: "info" | "warning" | "critical";
+  since: number;
+  state: "pending" | "firing" | "flapping" | "resolved";
+  suppressed?: string | null;
+  unit?:
+    | (
+        | "ratio"
+        | "bytes"
+        | "bytes/s"
+        | "bits/s"
+        | "seconds"
+        | "1/s"
+        | "count"
+        | "hertz"
+        | "celsius"
+        | "watts"
+        | "rpm"
+        | "none"
+      )
+    | null;
+  value?: number | null;
+}
+export interface AlertEvidence {
+  metric?: string | null;
+  processes: string[];
+  trend: number[];
+}
+export interface AlertEpisode {
+  alert: Alert;
+  fired: number;
+  resolved?: number | null;
+}
+export interface AlertRouting {
+  group_by?: string[];
+  group_wait?: number;
+  match?: {
+    [k: string]: string;
+  };
+  repeat?: number;
+  severity?: "info" | "warning" | "critical";
+}
+export interface AlertAction {
+  attempts?: number;
+  cooldown?: number;
+  drain?: boolean;
+  escalate?: boolean;
+  run?: string | null;
+  timeout?: number;
+}
+export interface BestResponse {
+  best: BestNode[];
+  claims?: ClaimView[];
+  left_out?: ExcludedNode[];
+  nodes?: NodeView[];
+  per_node?: number | null;
+}
+export interface BestNode {
+  address: string;
+  age_seconds: number;
+  busy?: boolean;
+  id: string;
+  name: string;
+  reasons: string[];
+  score: number;
+}
+export interface ClaimView {
+  age_seconds: number;
+  by?: string | null;
+  by_id?: string | null;
+  cpus: number;
+  gpus: number;
+  left_seconds: number;
+  mem: number;
+  node: string;
+  node_id: string;
+  number: number;
+  own: boolean;
+  owner?: string | null;
+}
+export interface ExcludedNode {
+  id: string;
+  name: string;
+  reason: string;
+}
+export interface NodeView {
+  addresses: string[];
+  age_seconds?: number | null;
+  avoided?: string | null;
+  drained?: string | null;
+  facts: {
+    [k: string]: number | string;
+  };
+  id: string;
+  incarnation: number;
+  name: string;
+  notices?: NoticeView[];
+  period_seconds: number;
+  state: "alive" | "suspect" | "down" | "left" | "stale";
+  state_seconds: number;
+  this?: boolean;
+  vitals: {
+    [k: string]: number;
+  };
+  zone: string;
+}
+export interface NoticeView {
+  seconds?: number | null;
+  text: string;
+  topic: string;
+}
+export interface Watch {
+  aggregate?: string | null;
+  allow_unknown?: boolean;
+  by?: string[];
+  channel?: string | null;
+  deadband?: string | null;
+  expr?: string | null;
+  function?: string | null;
+  interval?: number | null;
+  max?: number | null;
+  min?: number | null;
+  nodes?: string | null;
+  selector?: string[];
+  top?: number | null;
+  where?: string | null;
+  window?: number | null;
+}
+export interface ConfigValue {
+  error?: string | null;
+  key: string;
+  source: string;
+  value: string;
+}
+export interface DeviceStats {
+  age_seconds: number;
+  cpus: CpuView[];
+  disks: DiskView[];
+  file_systems: FileSystemView[];
+  gpus?: GpuView[];
+  interfaces: InterfaceView[];
+  memory: MemoryView;
+  name: string;
+}
+export interface CpuView {
+  busy?: number | null;
+  frequency?: number | null;
+  iowait?: number | null;
+  name: string;
+  system?: number | null;
+}
+export interface DiskView {
+  busy?: number | null;
+  latency_seconds?: number | null;
+  name: string;
+  queue?: number | null;
+  read?: number | null;
+  reads?: number | null;
+  writes?: number | null;
+  written?: number | null;
+}
+export interface FileSystemView {
+  available?: number | null;
+  device: string;
+  kind: string;
+  mountpoint: string;
+  read_only: boolean;
+  responsive: boolean;
+  size?: number | null;
+  used?: number | null;
+}
+export interface GpuView {
+  busy?: number | null;
+  mem_total?: number | null;
+  mem_used?: number | null;
+  name: string;
+  power?: number | null;
+  temperature?: number | null;
+}
+export interface InterfaceView {
+  drops?: number | null;
+  errors?: number | null;
+  link?: boolean | null;
+  name: string;
+  received?: number | null;
+  received_bytes?: number | null;
+  sent?: number | null;
+  sent_bytes?: number | null;
+  speed?: number | null;
+}
+export interface MemoryView {
+  available?: number | null;
+  buffers?: number | null;
+  cached?: number | null;
+  dirty?: number | null;
+  free?: number | null;
+  kernel?: number | null;
+  shared?: number | null;
+  swap_in?: number | null;
+  swap_out?: number | null;
+  swap_total?: number | null;
+  swap_used?: number | null;
+  total?: number | null;
+}
+export interface DoctorCheck {
+  detail: string;
+  fix?: string | null;
+  name: string;
+  ok: boolean;
+}
+export interface HealthResponse {
+  inbound: Reachability;
+  name: string;
+  outbound: Reachability;
+  peers: PeerHealthView[];
+  probes: ProbeView[];
+  reasons: ReasonView[];
+  score: number;
+}
+export interface Reachability {
+  reachable: number;
+  total: number;
+}
+export interface PeerHealthView {
+  history: string;
+  http?: string | null;
+  id: string;
+  name: string;
+  reachable?: boolean | null;
+  reachable_ratio: number;
+  reaches_local?: boolean | null;
+  reason?: string | null;
+  rtt_seconds?: number | null;
+  seconds: number;
+}
+export interface ProbeView {
+  attempts: number;
+  history: string;
+  instance?: string | null;
+  mean_seconds?: number | null;
+  probe: string;
+  reason?: ReasonView | null;
+  seconds: number;
+}
+export interface ReasonView {
+  probe: string;
+  seconds: number;
+  severity: string;
+  text: string;
+}
+export interface HistorySeries {
+  bands?: number[][];
+  forecast?: HistoryForecast | null;
+  kind: "gauge" | "counter" | "fact";
+  labels: {
+    [k: string]: string;
+  };
+  metric: string;
+  node: string;
+  points: number[][];
+  unit:
+    | "ratio"
+    | "bytes"
+    | "bytes/s"
+    | "bits/s"
+    | "seconds"
+    | "1/s"
+    | "count"
+    | "hertz"
+    | "celsius"
+    | "watts"
+    | "rpm"
+    | "none";
+}
+export interface HistoryForecast {
+  limit?: number | null;
+  limit_time?: number | null;
+  r_squared: number;
+  slope: number;
+  time: number;
+  value: number;
+}
+export interface UnansweredNode {
+  covered_by: string[];
+  error: string;
+  node: string;
+}
+export interface JournalEvent {
+  data?: unknown;
+  kind: string;
+  message: string;
+  node: string;
+  time: number;
+}
+export interface ProcessesResponse {
+  gpus: GpuProcessView[];
+  name: string;
+  processes: ProcessView[];
+  tracked: number;
+  users: UserView[];
+}
+export interface GpuProcessView {
+  command?: string | null;
+  gpu: number;
+  mem?: number | null;
+  pid: number;
+  user?: string | null;
+}
+export interface ProcessView {
+  age_seconds: number;
+  command?: string | null;
+  cpus?: number | null;
+  mem: number;
+  parent?: number | null;
+  pid: number;
+  read?: number | null;
+  running_seconds?: number | null;
+  state?: string | null;
+  threads?: number | null;
+  user?: string | null;
+  written?: number | null;
+}
+export interface UserView {
+  cpus: number;
+  mem: number;
+  processes: number;
+  read: number;
+  user: string;
+  written: number;
+}
+export interface NodeUtilisation {
+  availability: number;
+  cpu_max?: number | null;
+  cpu_mean?: number | null;
+  gpu_mean?: number | null;
+  memory_max?: number | null;
+  memory_mean?: number | null;
+  node: string;
+  observed_seconds: number;
+}
+export interface UserTotals {
+  cpu_seconds: number;
+  memory_max: number;
+  nodes: number;
+  user: string;
+}
+export interface WatchSample {
+  labels: {
+    [k: string]: string;
+  };
+  metric: string;
+  node: string;
+  time: number;
+  unit:
+    | "ratio"
+    | "bytes"
+    | "bytes/s"
+    | "bits/s"
+    | "seconds"
+    | "1/s"
+    | "count"
+    | "hertz"
+    | "celsius"
+    | "watts"
+    | "rpm"
+    | "none";
+  value: number;
+}
+export interface ModuleInstance {
+  node: string;
+  reason?: string | null;
+  state: "running" | "pending" | "disabled" | "refused" | "unreachable";
+  usage?: ModuleUsage | null;
+}
+export interface ModuleUsage {
+  cpu_seconds: number;
+  dropped: number;
+  events: number;
+  samples_in: number;
+  samples_out: number;
+}
+export interface Status {
+  age_max_seconds?: number | null;
+  age_mean_seconds?: number | null;
+  api: string[];
+  budget: BudgetView;
+  clock_error_seconds: number;
+  clock_locked: boolean;
+  collectors: CollectorView[];
+  counters: {
+    [k: string]: number;
+  };
+  cpu_ratio?: number | null;
+  id: string;
+  incarnation: number;
+  links: LinkView[];
+  listen: string[];
+  name: string;
+  nodes: {
+    [k: string]: number;
+  };
+  pace: PaceView;
+  period_seconds: number;
+  problems?: {
+    [k: string]: string;
+  };
+  resident_bytes?: number | null;
+  seeds_waiting: string[];
+  uptime_seconds: number;
+  version: string;
+}
+export interface BudgetView {
+  cpu_ratio?: number | null;
+  reason?: string | null;
+  slowdown: number;
+  used_ratio?: number | null;
+}
+export interface CollectorView {
+  failure?: string | null;
+  interval_seconds: number;
+  name: string;
+  seconds: number;
+}
+export interface LinkView {
+  address: string;
+  name: string;
+  role: string;
+  rtt_seconds?: number | null;
+}
+export interface PaceView {
+  age_max_seconds: number;
+  age_mean_seconds: number;
+  budget_bytes?: number | null;
+  cost_bytes: number;
+}
+export interface PathTestSummary {
+  a: string;
+  b: string;
+  capped: boolean;
+  forward_bits_per_second?: number | null;
+  id: string;
+  reverse_bits_per_second?: number | null;
+  rule?: string | null;
+  time: number;
+  verdict: "ok" | "problem" | "inconclusive";
+}
+export interface MeshLink {
+  from: string;
+  jitter_seconds?: number | null;
+  loss: number;
+  rtt_seconds?: number | null;
+  to: string;
+}
+export interface MeshSchedule {
+  interval_seconds: number;
+  nodes: string;
+  zones: boolean;
+}
+export interface PathBaseline {
+  capped?: boolean;
+  forward_bits_per_second?: number | null;
+  reverse_bits_per_second?: number | null;
+  tests: number;
+}
+export interface PathFinding {
+  advice: string;
+  command?: string | null;
+  contact?: string | null;
+  direction?: ("forward" | "reverse") | null;
+  domain: "host_a" | "network" | "host_b";
+  evidence: string[];
+  rule: string;
+  severity: "info" | "warning" | "critical";
+  summary: string;
+}
+export interface PathOverviewRow {
+  forward: string;
+  label: string;
+  reverse: string;
+}
+export interface ScrapeTarget {
+  labels: {
+    [k: string]: string;
+  };
+  targets: string[];
+}
+export interface SeriesResponse {
+  end_seconds_ago: number;
+  retention_seconds: number;
+  series: Series[];
+  step_seconds: number;
+}
+export interface Series {
+  id: string;
+  metric: string;
+  node: string;
+  summary?: SeriesSummary | null;
+  values: (number | null)[];
+}
+export interface SeriesSummary {
+  last: number;
+  max: number;
+  mean: number;
+  min: number;
+}
+export interface ServiceRecord {
+  api_url?: string | null;
+  health: "healthy" | "starting" | "failing";
+  labels: {
+    [k: string]: string;
+  };
+  name: string;
+  owner: string;
+  port: number;
+  problem?: string | null;
+}
+export interface SourceView {
+  dropped: number;
+  duration?: number | null;
+  error?: string | null;
+  in_settings: boolean;
+  interval?: number | null;
+  kind: string;
+  last_run?: number | null;
+  name: string;
+  node?: string | null;
+  received: number;
+  series: number;
+  state: "pending" | "ok" | "warning" | "failed";
+  target: string;
+}
+export interface TargetView {
+  error?: string | null;
+  facts: {
+    [k: string]: string;
+  };
+  kind: string;
+  last_seen?: number | null;
+  name: string;
+  node: string;
+  ports: TargetPort[];
+  ports_total: number;
+  ports_up: number;
+  series: number;
+  source: string;
+  up: boolean;
+}
+export interface TargetPort {
+  alias?: string | null;
+  drops?: number | null;
+  errors?: number | null;
+  port: string;
+  rx_bytes?: number | null;
+  speed?: number | null;
+  tx_bytes?: number | null;
+  up?: boolean | null;
+}
+export interface NodeUpdate {
+  batch?: number | null;
+  node: string;
+  reason?: string | null;
+  state: "disabled" | "idle" | "waiting" | "installing" | "testing" | "done" | "failed";
+  up: boolean;
+  version?: string | null;
+}
+export interface RolloutView {
+  architecture: string;
+  author: string;
+  done: number;
+  id: number;
+  started: number;
+  state: "running" | "complete" | "stopped" | "cancelled";
+  total: number;
+  version: string;
+}
+export interface Period {
+  since: number;
+  until?: number | null;
+}
+export interface ResourceReport {
+  processes: ProgramUsage[];
+  resource: "cpu" | "memory" | "disk" | "space" | "network" | "gpu" | "hypervisor";
+  saturated?: Period | null;
+  signals: ResourceSignal[];
+  unit:
+    | "ratio"
+    | "bytes"
+    | "bytes/s"
+    | "bits/s"
+    | "seconds"
+    | "1/s"
+    | "count"
+    | "hertz"
+    | "celsius"
+    | "watts"
+    | "rpm"
+    | "none";
+  users: UserShare[];
+}
+export interface ProgramUsage {
+  before?: number | null;
+  command?: string | null;
+  pids: number[];
+  usage: number;
+  user?: string | null;
+}
+export interface ResourceSignal {
+  name: string;
+  threshold: number;
+  usual?: number | null;
+  value: number;
+}
+export interface UserShare {
+  usage: number;
+  user: string;
+}
+export interface ZoneView {
+  age_seconds?: number | null;
+  name: string;
+  nodes: number;
+  partial: boolean;
+  period_seconds: number;
+  relays: string[];
+  stale: boolean;
+  this: boolean;
+  totals?: ZoneTotals | null;
+}
+export interface ZoneTotals {
+  cpu_busy: number;
+  down: number;
+  gpus: number;
+  mem_available: number;
+  mem_total: number;
+  threads: number;
+  up: number;
+}
+export interface TokenView {
+  created: number;
+  created_by: string;
+  expires?: number | null;
+  name: string;
+  role: "viewer" | "user" | "admin";
+}
+export interface LiveUpdate {
+  ages: (number | null)[];
+  matches?: number[] | null;
+  metrics?: string[] | null;
+  nodes?: LiveNode[];
+  removed?: number[];
+  rows: LiveRow[];
+}
+export interface LiveNode {
+  index: number;
+  node: NodeView;
+}
+export interface PathReport {
+  baseline?: PathBaseline | null;
+  findings: PathFinding[];
+  id: string;
+  measurements: {};
+  overview: PathOverviewRow[];
+  partial: boolean;
+  summary: string;
+  time: number;
+  verdict: "ok" | "problem" | "inconclusive";
+}
+export interface WatchNotice {
+  amount?: number | null;
+  event: "unavailable" | "gap" | "dropped" | "throttled" | "no_match" | "changed";
+  message: string;
+  node: string;
+  time: number;
+}
