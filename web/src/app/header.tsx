@@ -74,6 +74,7 @@ export function Header({ onHelp }: { onHelp: () => void }) {
 
 /** Shows the views of the current section, if it has several, and the cluster totals. */
 export function SectionBar() {
+  void tick.value;
   const { view } = route.value;
   const section = sectionOf(view);
   return (
@@ -87,7 +88,7 @@ export function SectionBar() {
           ))}
         </nav>
       )}
-      <Totals />
+      {table.nodes.size > 0 && <Totals />}
     </div>
   );
 }

@@ -116,6 +116,11 @@ export function Empty({ title, children }: { title: string; children?: Component
   );
 }
 
+/** A placeholder for a panel whose first response has not arrived. */
+export function Loading() {
+  return <p class="dim">Loading…</p>;
+}
+
 /** A horizontal gauge for a level from 0 to 1. */
 export function Bar({ level, label }: { level: number | null; label: string }) {
   const width = `${((level ?? 0) * 100).toFixed(1)}%`;

@@ -49,11 +49,11 @@ export function useHistory(selector: string[], nodes: string | null, range: Rang
   return useQuery("history", params, large ? undefined : refreshMs(range));
 }
 
-export function useEvents(nodes: string | null, range: Range): StoredEvent[] {
+export function useEvents(nodes: string | null, range: Range): StoredEvent[] | undefined {
   const kind = table.nodes.size > LARGE_CLUSTER ? "member." : "";
   const params = { nodes, ...range, kind, brief: true, limit: 100 };
   const interval = "last" in range ? 10_000 : undefined;
-  return useQuery("history/events", params, interval).data?.events ?? [];
+  return useQuery("history/events", params, interval).data?.events;
 }
 
 /** Refreshes about once per step. */

@@ -78,7 +78,7 @@ export function Panel<T>(props: {
         </div>
       ) : (
         <p class="dim">
-          {locked ? "Sign in as an admin to see this." : items ? props.empty : "Loading…"}
+          {locked ? "Sign in as an admin to see this." : items ? props.empty : !error && "Loading…"}
         </p>
       )}
       {props.children}

@@ -7,6 +7,7 @@ import { REFRESH_MS, chartUrl } from "./api";
 import { SilenceForm } from "./silences";
 import { diagnosisUrl, needsAttention } from "../../cluster/alerts";
 import type { Alert } from "../../api/types";
+import { Loading } from "../../components";
 
 const ROWS_MAX = 200;
 
@@ -16,6 +17,7 @@ export function Active() {
   return (
     <section class="panel" aria-label="Current alerts">
       <h2>Current alerts</h2>
+      {!data && !error && <Loading />}
       {error && <p class="severe">{error}</p>}
       {!!data?.unreachable.length && (
         <p class="warn">Cannot fetch the alerts of {data.unreachable.join(", ")}.</p>

@@ -1,7 +1,7 @@
 // The receivers and their trial messages.
 
 import { useState } from "preact/hooks";
-import { Command } from "../../components";
+import { Command, Loading } from "../../components";
 import { control, useAction, useQuery } from "../../api/endpoints";
 import { REFRESH_MS, type Receiver } from "./api";
 
@@ -10,6 +10,7 @@ export function Receivers() {
   return (
     <section class="panel" aria-label="Receivers">
       <h2>Receivers</h2>
+      {!data && !error && <Loading />}
       {error && <p class="severe">{error}</p>}
       {data?.length === 0 && (
         <>

@@ -102,11 +102,11 @@ export function Explorer() {
             title={metric}
             history={data}
             series={series}
-            events={events}
+            events={events ?? []}
             live={"last" in range}
           />
         ))}
-      <EventList events={events} />
+      {events && <EventList events={events} />}
       <Command
         text={`peermon history ${shellQuote(metric)} ${flags.join(" ")}`}
         description="for this query"

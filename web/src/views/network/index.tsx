@@ -8,6 +8,7 @@ import { TestForm } from "./form";
 import { Mesh } from "./mesh";
 import { ReportPanel } from "./report";
 import { type Pair, VERDICTS } from "./types";
+import { Loading } from "../../components";
 import "./network.css";
 
 export function Network() {
@@ -36,6 +37,7 @@ function RecentTests() {
   return (
     <section class="panel" aria-label="Recent tests">
       <h2>Recent tests</h2>
+      {!data && !error && <Loading />}
       {(error || data?.warning) && <p class="warn">{error || data?.warning}</p>}
       {data?.tests.length === 0 && <p class="dim">No test has been run yet.</p>}
       {!!data?.tests.length && (

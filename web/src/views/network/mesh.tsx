@@ -34,7 +34,7 @@ export function Mesh({ onSelect }: Pick<Props, "onSelect">) {
             <Command text="peermon path mesh add cluster" description="to schedule probes" />
           </>
         ) : (
-          <p class="dim">{error ?? "Waiting for the first probes…"}</p>
+          <p class="dim">{error ?? (data ? "Waiting for the first probes…" : "Loading…")}</p>
         )}
       </section>
     );

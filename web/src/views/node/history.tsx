@@ -59,12 +59,12 @@ export function NodeHistory({
               samples={samples}
               zoom={null}
               onZoom={zoomTo}
-              events={events}
+              events={events ?? []}
             />
           ))}
-        <DeviceCharts name={name} range={range} events={events} />
+        <DeviceCharts name={name} range={range} events={events ?? []} />
       </div>
-      <EventList events={events} />
+      {events && <EventList events={events} />}
       {"to" in range && <StoredProcesses name={name} at={(range.from + range.to) / 2} />}
     </>
   );

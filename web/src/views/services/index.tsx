@@ -1,7 +1,7 @@
 // The instances of all registered services.
 
 import { useState } from "preact/hooks";
-import { Command, Empty } from "../../components";
+import { Command, Empty, Loading } from "../../components";
 import { nodeUrl } from "../../dom";
 import { useQuery } from "../../api/endpoints";
 import { DASH } from "../../units";
@@ -31,6 +31,7 @@ export function Services() {
   return (
     <div class="services">
       <h1>Services</h1>
+      {!data && !error && <Loading />}
       {error && <p class="field-error">{error}</p>}
       {data?.warnings.slice(0, 5).map((warning) => (
         <p class="warn">{warning}</p>

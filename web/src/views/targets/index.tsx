@@ -1,6 +1,6 @@
 // The Targets view: polled devices and hosts, and the sources that report them.
 
-import { Command, Empty } from "../../components";
+import { Command, Empty, Loading } from "../../components";
 import { route } from "../../dom";
 import { useQuery } from "../../api/endpoints";
 import * as u from "../../units";
@@ -30,6 +30,7 @@ function TargetTable() {
   return (
     <section class="panel" aria-label="Targets">
       <h1>Polled devices and hosts</h1>
+      {!data && !error && <Loading />}
       <Unanswered error={error} nodes={data?.unanswered} />
       {data?.targets.length === 0 && (
         <Empty title="Nothing is polled yet">

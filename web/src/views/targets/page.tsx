@@ -1,6 +1,6 @@
 // One target: its facts, ports and series.
 
-import { Bar, Command } from "../../components";
+import { Bar, Command, Loading } from "../../components";
 import { useQuery } from "../../api/endpoints";
 import * as u from "../../units";
 import { POLL_INTERVAL_MS, type Port, type Target, chartUrl } from "./api";
@@ -17,6 +17,7 @@ export function TargetPage({ name }: { name: string }) {
         <h1>
           <a href="#/targets">Targets</a> / {name}
         </h1>
+        {!data && !error && <Loading />}
         <Unanswered error={error} nodes={data?.unanswered} />
         {data?.targets.map((target) => (
           <Summary key={`${target.source} ${target.node}`} target={target} />
