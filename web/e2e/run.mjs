@@ -7,6 +7,7 @@ import { readFileSync } from "node:fs";
 import { createRequire } from "node:module";
 import { launch, open } from "./browser.mjs";
 import { startDemo } from "./demo.mjs";
+import { simulateZones } from "./zones.mjs";
 
 const [peermon] = process.argv.slice(2);
 if (!peermon) {
@@ -94,9 +95,11 @@ await step("overview: heat map, best nodes, tooltips and keyboard navigation", a
   await map.waitFor();
   await page.locator(".best-nodes li").first().waitFor();
   assert.match(await page.locator(".best-nodes li").first().innerText(), /available/);
-  const box = await map.boundingBox();
-  await page.mouse.move(box.x + 40, box.y + 40);
-  await page.locator(".tip", { hasText: "here-1" }).waitFor();
+  // A new problem can move the map away from the pointer.
+  await until("the tooltip appears", async () => {
+    await map.hover({ position: { x: 40, y: 40 } });
+    return page.locator(".tip", { hasText: "here-1" }).isVisible();
+  });
 
   await page.getByRole("combobox", { name: "Group by" }).selectOption("label.values");
   await page.getByRole("combobox", { name: "Colour by" }).selectOption("mem");
@@ -344,6 +347,8 @@ await step("the Services view lists and filters instances", async () => {
   await panel.getByText("healthy", { exact: true }).first().waitFor();
   await page.getByLabel("Filter services").fill("here-1");
   await panel.getByText("of 1 healthy").waitFor();
+  // Keyboard shortcuts do not apply while a field has focus.
+  await page.getByLabel("Filter services").blur();
 });
 
 await step("theme: follows the system, and an override survives a reload", async () => {
@@ -360,23 +365,49 @@ await step("theme: follows the system, and an override survives a reload", async
   await page.keyboard.press("?");
   await page.getByRole("dialog", { name: "Help" }).waitFor();
   await page.keyboard.press("Escape");
+
+  await page.emulateMedia({ colorScheme: "light" });
+  await page.locator("[data-theme-switch]").click();
 });
 
-const VIEWS = [
-  "#/",
-  "#/nodes",
-  "#/node/replay-file-server",
-  "#/node/here-1",
-  "#/which",
-  "#/services",
-  "#/zones",
-  "#/daemon",
-];
+/** Every view, and a selector that matches once its data has arrived. */
+const VIEWS = Object.entries({
+  "#/": ".problems-panel",
+  "#/nodes": ".rows",
+  "#/node/replay-file-server": ".node-head",
+  "#/node/here-1": ".probes",
+  "#/which": ".placement",
+  "#/explorer": ".explorer canvas",
+  "#/watch": "[aria-label=Channels] a",
+  "#/alerts": "[aria-label=Rules] .alert-row",
+  "#/network": ".path-fields",
+  "#/zones": ".topology",
+  "#/targets": "[aria-label=Sources] td",
+  "#/targets/example-switch": "[aria-label=Ports] td",
+  "#/services": "[aria-label=api]",
+  "#/admin": "[aria-label=Members] td",
+  "#/daemon": "text=gossip.rx.datagrams",
+});
 
-/** Waits for the view to load, then expands all collapsed sections. */
-async function waitForView() {
-  await page.locator("main .panel, main .rows").first().waitFor();
-  if (page.url().includes("#/node/here-1")) await page.locator(".probes").waitFor();
+/** Fails if axe finds a serious violation in `tab`. */
+async function checkAccessibility(tab, description, options = {}) {
+  if (await tab.evaluate(() => !window.axe)) await tab.evaluate(axe);
+  const results = await tab.evaluate(
+    (options) => axe.run(document, { resultTypes: ["violations"], ...options }),
+    options,
+  );
+  const serious = results.violations.filter((v) => ["serious", "critical"].includes(v.impact));
+  const messages = serious.map(
+    (v) =>
+      `${v.id}: ${v.help}: ${v.nodes.map((n) => `${n.target} ${n.failureSummary}`).join("; ")}`,
+  );
+  assert.deepEqual(messages, [], description);
+}
+
+/** Opens a view, waits for its data and expands all collapsed sections. */
+async function openView(hash, loaded) {
+  await visit(hash);
+  await main.locator(loaded).first().waitFor();
   await page.evaluate(() =>
     document.querySelectorAll("main details").forEach((d) => (d.open = true)),
   );
@@ -460,32 +491,88 @@ await step("the axes of an idle node have no duplicate labels", async () => {
   await tab.close();
 });
 
-await step("axe finds no serious accessibility violations in either theme", async () => {
-  for (const dark of [true, false]) {
-    if (!dark) {
-      await page.keyboard.press("t");
-      await page.keyboard.press("t");
+await step("the navigation leads to every view", async () => {
+  const visited = new Set(["#/"]);
+  const links = (name) => page.getByRole("navigation", { name }).getByRole("link");
+  await visit("#/overview");
+  for (const section of await links("Sections").all()) {
+    await section.click();
+    await section.and(page.locator("[aria-current]")).waitFor();
+    for (const link of [section, ...(await links(/views$/).all())])
+      visited.add(await link.getAttribute("href"));
+  }
+  visited.delete("#/overview");
+  const topLevel = VIEWS.map(([hash]) => hash).filter((hash) => hash.split("/").length === 2);
+  assert.deepEqual([...visited], topLevel);
+});
+
+await step("an alert on the overview leads to the diagnosis of its node", async () => {
+  const tab = await page.context().newPage();
+  const alert = (node, message, state) => ({ node, message, state, severity: "critical" });
+  const alerts = [alert("here-2", "too hot", "firing"), alert("here-1", "not yet", "pending")];
+  await tab.route("**/api/v1/alerts", (route) => route.fulfill({ json: { alerts } }));
+  await tab.goto(local.http);
+  const problem = tab.locator(".problems li.severe", { hasText: "too hot" });
+  await problem.waitFor();
+  assert.equal(await tab.getByText("not yet").count(), 0);
+  await problem.getByRole("link", { name: "here-2" }).click();
+  await tab.getByRole("heading", { name: "here-2" }).waitFor();
+  await tab.getByRole("region", { name: "Diagnosis" }).waitFor();
+  await tab.close();
+});
+
+await step("zones with coordinates appear on the world map with their links", async () => {
+  const tab = await page.context().newPage();
+  await simulateZones(tab, local.http);
+  await tab.goto(`${local.http}/#/zones`);
+  await tab.getByRole("img", { name: /^World map.*geneva to chicago: 104 ms/ }).waitFor();
+  await tab.getByText("No coordinates for lab.").waitFor();
+  assert.equal(await tab.locator(".world .site").count(), 4);
+  assert.equal(await tab.locator(".world .link").count(), 4);
+  assert.equal(await tab.locator(".world .link.stale").count(), 1);
+  await checkAccessibility(tab, "world map");
+  await tab.close();
+});
+
+await step("every view reports that it is loading or disconnected", async () => {
+  for (const [respond, status] of [
+    [() => {}, ".pill-loading"],
+    [(route) => route.abort(), ".banner"],
+  ]) {
+    const tab = await page.context().newPage();
+    tab.on("pageerror", (e) => violations.errors.push(e.stack));
+    await tab.route("**/api/**", respond);
+    for (const [hash] of VIEWS) {
+      await tab.goto(`${local.http}/${hash}`);
+      await tab
+        .locator(`main[data-view=${hash.split("/")[1] || "overview"}] > *`)
+        .first()
+        .waitFor({ state: "attached" });
+      await tab.locator(`${status}, .banner`).first().waitFor();
     }
-    for (const hash of VIEWS) {
-      await visit(hash);
-      await waitForView();
-      await page.evaluate(axe);
-      const results = await page.evaluate(() => axe.run(document, { resultTypes: ["violations"] }));
-      const serious = results.violations.filter((v) => ["serious", "critical"].includes(v.impact));
-      const messages = serious.map(
-        (v) =>
-          `${v.id}: ${v.help}: ${v.nodes.map((n) => `${n.target} ${n.failureSummary}`).join("; ")}`,
-      );
-      assert.deepEqual(messages, [], `${hash} ${dark ? "dark" : "light"}`);
-    }
+    await tab.close();
+  }
+});
+
+await step("axe finds no serious accessibility violations in any view or theme", async () => {
+  const setTheme = (name) =>
+    page.evaluate((name) => (document.documentElement.dataset.theme = name), name);
+  for (const [hash, loaded] of VIEWS) {
+    await openView(hash, loaded);
+    // The themes differ only in their colours.
+    await setTheme("dark");
+    await checkAccessibility(page, `${hash} dark`, {
+      runOnly: ["color-contrast", "link-in-text-block"],
+    });
+    await setTheme("light");
+    await checkAccessibility(page, `${hash} light`);
   }
 });
 
 await step("phone: no view overflows horizontally", async () => {
   await page.setViewportSize({ width: 390, height: 844 });
-  for (const hash of VIEWS) {
-    await visit(hash);
-    await waitForView();
+  for (const [hash, loaded] of VIEWS) {
+    await openView(hash, loaded);
     const overflow = await page.evaluate(() => document.documentElement.scrollWidth - innerWidth);
     assert.ok(overflow <= 0, `${hash} is ${overflow} pixels wider than the screen`);
   }
