@@ -4,6 +4,7 @@ import { execFileSync } from "node:child_process";
 import { mkdirSync } from "node:fs";
 import { launch, open } from "./browser.mjs";
 import { startDemo } from "./demo.mjs";
+import { simulateZones } from "./zones.mjs";
 
 const [peermon, outputDir, largeClusterUrl] = process.argv.slice(2);
 if (!peermon || !outputDir) {
@@ -14,12 +15,14 @@ mkdirSync(outputDir, { recursive: true });
 
 /** Each entry is [name, route, width, height, theme, whether it uses the large cluster]. */
 const SHOTS = [
-  ["overview", "#/", 1280, 760, "dark", false],
-  ["overview-large", "#/", 1280, 760, "dark", true],
-  ["nodes-large", "#/nodes", 1280, 560, "light", true],
-  ["node", "#/node/replay-file-server", 1280, 940, "dark", false],
-  ["failing", "#/node/here-2", 1280, 480, "light", false],
-  ["which", "#/which?n=2&cpus=1&mem=8G", 1280, 620, "light", false],
+  ["overview", "#/", 1440, 860, "dark", false],
+  ["overview-large", "#/", 1440, 760, "dark", true],
+  ["nodes-large", "#/nodes", 1440, 560, "light", true],
+  ["node", "#/node/replay-file-server", 1440, 940, "dark", false],
+  ["failing", "#/node/here-2", 1440, 480, "light", false],
+  ["which", "#/which?n=2&cpus=1&mem=8G", 1440, 620, "light", false],
+  ["ports", "#/targets/example-switch", 1440, 640, "light", false],
+  ["zones", "#/zones", 1440, 740, "light", false],
   ["phone", "#/", 390, 844, "dark", false],
 ];
 /** Long enough to fill the sparklines and charts. */
@@ -49,6 +52,7 @@ async function capture(name, hash, width, height, colorScheme, isLarge) {
   const base = isLarge ? largeClusterUrl : demo.nodes.get("here-1").http;
   if (!base) return;
   const { page, context } = await open(browser, base, { viewport: { width, height }, colorScheme });
+  if (name === "zones") await simulateZones(page, base);
   await page.goto(`${base}/${hash}`);
   await page.locator("main .panel, main .rows").first().waitFor();
   await page.waitForTimeout(4000);
