@@ -141,10 +141,10 @@ impl Scheduler {
 
     async fn assign(&mut self) {
         let host = Arc::clone(&self.manager.cx.host);
-        let mut candidates = Candidates::new();
+        let (mut candidates, table) = (Candidates::new(), host.table());
         for nodes in self.specs.values().filter_map(|spec| spec.nodes.as_ref()) {
             if !candidates.contains_key(nodes) {
-                candidates.insert(nodes.clone(), eligible(nodes, &host.table()));
+                candidates.insert(nodes.clone(), eligible(nodes, &table));
             }
         }
         if self.candidates.as_ref() == Some(&candidates) {
@@ -152,7 +152,8 @@ impl Scheduler {
         }
 
         let mut wanted = self.specs.clone();
-        wanted.retain(|_, spec| is_assigned(spec, &candidates, host.id()));
+        wanted.retain(|_, spec| is_assigned(spec, &candidates, &table));
+        drop(table);
         self.candidates = Some(candidates);
         self.stop(|old| {
             (wanted.get(&old.name))
@@ -246,11 +247,44 @@ pub(crate) fn eligible(nodes: &NodeSelector, table: &Snapshot) -> Vec<NodeId> {
     alive.map(|node| node.record.id).collect()
 }
 
-fn is_assigned(spec: &Spec, candidates: &Candidates, me: NodeId) -> bool {
+fn is_assigned(spec: &Spec, candidates: &Candidates, table: &Snapshot) -> bool {
     let Some(nodes) = spec.nodes.as_ref().map(|nodes| &candidates[nodes]) else {
         return true;
     };
+    nodes.contains(&table.me)
+        && (!spec.has_one_owner() || owner(spec, nodes, table) == Some(table.me))
+}
+
+/// Chooses the node that polls. A target that is a node polls itself only if no other can, because
+/// its checks would not cross the network and it would not be listed as a target.
+fn owner(spec: &Spec, nodes: &[NodeId], table: &Snapshot) -> Option<NodeId> {
+    let is_target =
+        |id: &NodeId| (table.node(id)).is_some_and(|node| node.record.name.as_str() == spec.name);
     let key = format!("{SETTINGS_PREFIX}{}", spec.name);
-    nodes.contains(&me)
-        && (!spec.has_one_owner() || rendezvous::rank(&key, nodes.iter().copied())[0] == me)
+    let ranked = rendezvous::rank(&key, nodes.iter().copied());
+    let other = ranked.iter().find(|id| !is_target(id));
+    other.or(ranked.first()).copied()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use peermon_runtime::testing::Cluster;
+
+    #[tokio::test]
+    async fn node_polls_itself_only_if_no_other_can() {
+        let cluster = Cluster::new(8, &[]);
+        let table = cluster.node(0).host.table();
+        for target in &table.nodes {
+            let (id, name) = (target.record.id, &target.record.name);
+            let definition = serde_json::json!({"kind": "tcp", "target": format!("{name}:22")});
+            let definition = serde_json::from_value(definition).expect("a definition");
+            let spec = Spec::new(definition, Origin::Settings).expect("a valid source");
+
+            assert_eq!(owner(&spec, &[id], &table), Some(id));
+            for other in table.nodes.iter().map(|node| node.record.id) {
+                assert_eq!(owner(&spec, &[id, other], &table), Some(other));
+            }
+        }
+    }
 }
