@@ -110,6 +110,16 @@ impl Sample {
     }
 }
 
+/// Decodes an option that is text, but may look like a number or Boolean, as in `contains=200`.
+pub(crate) fn text<'de, D: Deserializer<'de>>(deserializer: D) -> Result<String, D::Error> {
+    use serde_json::Value;
+    match Value::deserialize(deserializer)? {
+        Value::String(text) => Ok(text),
+        value @ (Value::Number(_) | Value::Bool(_)) => Ok(value.to_string()),
+        _ => Err(serde::de::Error::custom("expected a string")),
+    }
+}
+
 /// A credential: its text, `file:PATH` or `secret:NAME`. [`Env::secret`] returns its value.
 #[derive(Clone, PartialEq, Eq)]
 pub(crate) struct Secret(pub(crate) String);

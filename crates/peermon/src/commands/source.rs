@@ -158,12 +158,20 @@ impl Definition {
         for assignment in &self.set {
             let (key, text) = (assignment.split_once('='))
                 .ok_or_else(|| Failure::new("--set needs KEY=VALUE, such as --set tls=true"))?;
-            let parsed =
-                toml::from_str::<BTreeMap<String, serde_json::Value>>(&format!("v={text}"));
-            let value = parsed.ok().and_then(|mut table| table.remove("v"));
-            table[key.trim()] = value.unwrap_or_else(|| text.into());
+            table[key.trim()] = parse_value(text);
         }
         serde_json::from_value(table).map_err(|e| Failure::new(format!("invalid --set: {e}")))
+    }
+}
+
+/// Parses the value of `--set`. Text that TOML would alter, such as the password `0x1F`, is kept.
+fn parse_value(text: &str) -> serde_json::Value {
+    let parsed = toml::from_str::<BTreeMap<String, serde_json::Value>>(&format!("v={text}"));
+    let value = parsed.ok().and_then(|mut table| table.remove("v"));
+    let is_delimited = text.trim_start().starts_with(['"', '\'', '[', '{']);
+    match value {
+        Some(value) if is_delimited || value.to_string().as_str() == text => value,
+        _ => text.into(),
     }
 }
 
@@ -267,4 +275,30 @@ fn print_list(views: &[SourceView], output: &mut Output<'_>) -> Result<(), Failu
         ]);
     }
     table.print(output.out, output.screen)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use serde_json::json;
+
+    #[test]
+    fn values_are_toml_unless_that_alters_them() {
+        assert_eq!(parse_value("200"), json!(200));
+        assert_eq!(parse_value("true"), json!(true));
+        assert_eq!(parse_value("['a']"), json!(["a"]));
+        assert_eq!(parse_value(r#""a\n""#), json!("a\n"));
+        for text in [
+            "0x1F",
+            "1e5",
+            "1.10",
+            "+7",
+            "2026-01-01",
+            "7#a",
+            "nan",
+            "[a",
+        ] {
+            assert_eq!(parse_value(text), json!(text));
+        }
+    }
 }

@@ -31,6 +31,7 @@ struct Options {
     /// The expected status. The default is any below 400.
     status: Option<u16>,
     /// Text that the body must contain.
+    #[serde(deserialize_with = "crate::source::text")]
     contains: String,
     json: Vec<Pick>,
     password: Option<Secret>,

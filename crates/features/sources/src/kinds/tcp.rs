@@ -28,8 +28,10 @@ const ANSWER_BYTES_MAX: usize = 16 << 10;
 #[derive(Default, Deserialize)]
 #[serde(default, deny_unknown_fields)]
 struct Options {
+    #[serde(deserialize_with = "crate::source::text")]
     send: String,
     /// Text that the answer must contain.
+    #[serde(deserialize_with = "crate::source::text")]
     contains: String,
     tls: bool,
     ca_file: Option<PathBuf>,
@@ -104,6 +106,28 @@ impl Tcp {
                 let message = format!("the answer does not contain {contains:?}");
                 return Err(io::Error::other(message));
             }
+        }
+        Ok(())
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use crate::trial::testing::poll;
+    use serde_json::json;
+    use tokio::io::AsyncWriteExt;
+    use tokio::net::TcpListener;
+
+    #[tokio::test]
+    async fn expected_text_may_look_like_a_number() -> std::io::Result<()> {
+        let listener = TcpListener::bind("127.0.0.1:0").await?;
+        let target = listener.local_addr()?.to_string();
+        for (contains, warnings) in [(220, 0), (554, 1)] {
+            let check = poll(json!({"kind": "tcp", "target": target, "contains": contains}));
+            let greet = async { listener.accept().await?.0.write_all(b"220 ready").await };
+            let (test, greeted) = tokio::join!(check, greet);
+            greeted?;
+            assert_eq!((test.error, test.warnings.len()), (None, warnings));
         }
         Ok(())
     }
