@@ -109,7 +109,14 @@ pub(crate) fn run(
         } => {
             let mut source = definition.parse()?;
             (source.nodes, source.each) = (nodes.or(source.nodes), each || source.each);
+            let is_placed = source.each || source.nodes.is_some();
             let view = connect(connection)?.call(&AddSource { source, replace })?;
+            if !is_placed && view.interval.is_some() && is_loopback(&view.target) {
+                output.hint(
+                    "warning: one node of the cluster will poll its own loopback address; add the \
+                     source again with --replace and --each or --nodes",
+                )?;
+            }
             if args.json {
                 return output.json(&view);
             }
@@ -162,6 +169,13 @@ impl Definition {
         }
         serde_json::from_value(table).map_err(|e| Failure::new(format!("invalid --set: {e}")))
     }
+}
+
+/// Returns whether a URL or `HOST:PORT` means a different machine on each node.
+fn is_loopback(target: &str) -> bool {
+    let address = target.split_once("://").map_or(target, |(_, rest)| rest);
+    let host = address.split([':', '/']).next();
+    matches!(host, Some("localhost" | "127.0.0.1")) || address.starts_with("[::1]")
 }
 
 /// Parses the value of `--set`. Text that TOML would alter, such as the password `0x1F`, is kept.
@@ -281,6 +295,16 @@ fn print_list(views: &[SourceView], output: &mut Output<'_>) -> Result<(), Failu
 mod tests {
     use super::*;
     use serde_json::json;
+
+    #[test]
+    fn loopback_targets_are_recognised() {
+        for target in ["http://localhost/a", "127.0.0.1:161", "https://[::1]:8443/"] {
+            assert!(is_loopback(target), "{target}");
+        }
+        for target in ["http://db1/localhost", "localhost2:22", "raid", ""] {
+            assert!(!is_loopback(target), "{target}");
+        }
+    }
 
     #[test]
     fn values_are_toml_unless_that_alters_them() {
