@@ -24,6 +24,11 @@ pub(crate) async fn signature(url: &Url) -> Result<Release, String> {
     url.set_path(&format!("{}.minisig", url.path()));
     let bytes = http::fetch(client().get(url), SIGNATURE_BYTES_MAX)
         .await
+        .map_err(|error| match error {
+            // The body is usually an HTML page.
+            http::Error::Status(status, _) => format!("the server returned {status}"),
+            error => error.to_string(),
+        })
         .map_err(|error| format!("cannot download the release's .minisig file: {error}"))?;
     String::from_utf8_lossy(&bytes).into_owned().try_into()
 }
