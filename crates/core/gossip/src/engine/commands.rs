@@ -251,7 +251,6 @@ mod tests {
     use crate::outbox::Event;
     use crate::testing::{TestCluster, address, engine, secs};
     use crate::wire::packet::{Kind, put_section};
-    use ClusterTime;
 
     const HOSTILE: usize = 2;
 
