@@ -50,6 +50,14 @@ dist: ## Build the .deb, .rpm and tarball in target/dist; ARCHITECTURES="x86_64 
 	@$(MAKE) --no-print-directory web
 	packaging/dist.sh $(ARCHITECTURES)
 
+.PHONY: book
+book: check-docs $(if $(PEERMON),,build) ## Build the documentation in target/book (needs mdbook); PEERMON=target/debug/peermon
+	dev/xtask/book.py build "$(or $(PEERMON),$(TARGET)/release/peermon)" "$(TARGET)/book"
+
+.PHONY: check-docs
+check-docs: ## Check the links and test names in the documentation (needs Python)
+	dev/xtask/book.py check
+
 .PHONY: lint
 lint: ## Check formatting, clippy lints and repository rules
 	@dev/xtask/deps.sh build
