@@ -11,6 +11,8 @@ enum Layer {
     Base,
     /// Endpoints that frontends and several features share.
     Endpoints,
+    /// Below the other cores, which use its node sets.
+    Placement,
     Core,
     Node,
     Outbound,
@@ -28,6 +30,7 @@ const DIRECTORIES: &[(&str, Layer)] = &[
     ("crates/base/model", Layer::Model),
     ("crates/base/targets", Layer::Endpoints),
     ("crates/base", Layer::Base),
+    ("crates/core/placement", Layer::Placement),
     ("crates/core", Layer::Core),
     ("crates/node", Layer::Node),
     ("crates/adapters/outbound", Layer::Outbound),
@@ -47,6 +50,7 @@ const SANS_IO_LIBRARIES: &[&str] = &[
     "data-encoding",
     "futures-core",
     "ipnet",
+    "minijinja",
     "miniz_oxide",
     "pco",
     "postcard",
@@ -59,6 +63,7 @@ const SANS_IO_LIBRARIES: &[&str] = &[
     "strsim",
     "subtle",
     "thiserror",
+    "toml",
     "utoipa",
 ];
 
