@@ -89,7 +89,7 @@ fn grouped_command() -> clap::Command {
 /// Global options for connecting to the daemon.
 #[derive(clap::Args, Clone, Debug, Default)]
 pub(crate) struct ConnectArgs {
-    /// Daemon to connect to: http[s]://HOST:PORT or a socket path [default: $PEERMON_API, or the
+    /// Daemon to connect to: an HTTP or HTTPS URL, or a socket path [default: $PEERMON_API, or the
     /// local daemon]
     #[arg(
         long,
