@@ -130,6 +130,12 @@ fn every_series_of_node_exporter_is_scraped() -> Result<()> {
 
     let series = lab.source(0, "box", "ok")?["series"].as_u64();
     assert!(series > Some(200), "{series:?}");
+    // The target becomes known when the node's record is next published.
+    lab.expect(
+        0,
+        "metrics node_cpu_seconds_total --node box --json",
+        "idle",
+    )?;
     let list = lab.json(
         0,
         "metrics node_cpu_seconds_total{cpu=0,mode=idle} --node box",
@@ -245,6 +251,7 @@ fn nginx_is_checked_over_http_and_tls() -> Result<()> {
         &format!("source add tcp {tls} --name site --set=tls=true {trust}"),
     )?;
     lab.source(0, "site", "ok")?;
+    lab.expect(0, "metrics remaining --node site", "certificate.remaining")?;
     let seconds = lab.json(0, "metrics remaining --node site")?[0]["value"].as_f64();
     assert_eq!(
         seconds.map(|seconds| (seconds / 86_400.0).round()),
