@@ -26,12 +26,13 @@ const TIMEOUT: Duration = Duration::from_secs(30);
 /// Number of collector timings taken, one per second.
 const COLLECTOR_SAMPLES: usize = 15;
 
-/// Hosts of the three daemons: a peer whose host also runs the scrapers, an idle daemon and a
-/// scraped one.
+/// Hosts of the daemons: a peer whose host also runs the scrapers, an idle daemon, a scraped one
+/// and one without stored history.
 const SCRAPER_HOST: usize = 0;
 const IDLE_HOST: usize = 1;
 const SCRAPED_HOST: usize = 2;
-const DAEMONS: usize = 3;
+const NO_HISTORY_HOST: usize = 3;
+const DAEMONS: usize = 4;
 /// The API token, which is required on a non-loopback address.
 const TOKEN: &str = "0123456789abcdef0123456789abcdef";
 
@@ -69,8 +70,9 @@ pub(crate) fn run(peermon: &Path, duration: Duration) -> Result<()> {
             join,
             key: [1; 32],
             config: format!(
-                "discovery.enabled = false\napi.token_file = \"{}\"\n",
-                token.display()
+                "discovery.enabled = false\napi.token_file = \"{}\"\nhistory.enabled = {}\n",
+                token.display(),
+                host != NO_HISTORY_HOST
             ),
             flags: Vec::new(),
         };
@@ -84,6 +86,7 @@ pub(crate) fn run(peermon: &Path, duration: Duration) -> Result<()> {
     let (peer, seed) = daemon(SCRAPER_HOST, Vec::new(), None)?;
     let (idle, _) = daemon(IDLE_HOST, vec![seed], None)?;
     let (scraped, _) = daemon(SCRAPED_HOST, vec![seed], Some(http))?;
+    let (no_history, _) = daemon(NO_HISTORY_HOST, vec![seed], None)?;
     wait_for("the cluster to converge", TIMEOUT, || {
         let nodes = idle
             .client()
@@ -107,7 +110,7 @@ pub(crate) fn run(peermon: &Path, duration: Duration) -> Result<()> {
 
     println!(
         "measuring all monitors together at 1 Hz for {} s after a {} s warm-up; the peermon \
-         cluster has three nodes",
+         cluster has four nodes",
         duration.as_secs(),
         WARM_UP.as_secs()
     );
@@ -127,6 +130,11 @@ pub(crate) fn run(peermon: &Path, duration: Duration) -> Result<()> {
             "peermon daemon, scraped at 1 Hz",
             SCRAPED_HOST,
             pid(&scraped)?,
+        ),
+        subject(
+            "peermon daemon, history off",
+            NO_HISTORY_HOST,
+            pid(&no_history)?,
         ),
     ];
     subjects.extend(
