@@ -9,11 +9,12 @@ TARGET := $(or $(CARGO_TARGET_DIR),target)
 help: ## List the targets
 	@awk -F ':.*## ' '/^[a-z-]+:.*## /{printf "  make %-18s %s\n", $$1, $$2}' Makefile
 
+# The demo uses the development profile, which compiles in a fraction of the time.
 .PHONY: demo
 demo: web-if-possible ## Build and run a small cluster on loopback; stop it with Ctrl-C
 	@dev/xtask/deps.sh build
-	@cargo build --release --locked -p peermon
-	@exec "$(TARGET)/release/peermon" demo
+	@cargo build --locked -p peermon
+	@exec "$(TARGET)/debug/peermon" demo
 
 .PHONY: web
 web: web/dist/index.html ## Build the web UI, which the binary embeds (needs Node.js)
