@@ -3,7 +3,6 @@
 //! The limits are those of PID 1's cgroup and its ancestors. The daemon's own cgroup is irrelevant:
 //! a limit on its service does not apply to other programs on the node.
 
-use crate::collect::Round;
 use crate::file::read_trimmed;
 use crate::limits::CONTAINER_LIMITS_INTERVAL;
 use crate::root::Root;
@@ -63,19 +62,6 @@ impl CachedLimits {
             self.limits = Limits::read(&self.root);
         }
         &self.limits
-    }
-
-    /// Returns the fraction of the host's CPUs that the node may use, which is 1 on a host.
-    ///
-    /// Scaling the host's run queue by this keeps the load per CPU correct in a container.
-    pub(crate) fn cpu_fraction(&mut self, round: &Round) -> f64 {
-        let Some(limit) = &self.get(round.now).cpu else {
-            return 1.0;
-        };
-        let Ok(stat) = round.stat() else { return 1.0 };
-        let lines = stat.text().lines().skip(1);
-        let online = lines.take_while(|line| line.starts_with(b"cpu")).count();
-        (limit.cpus.ceil() / online as f64).min(1.0)
     }
 }
 

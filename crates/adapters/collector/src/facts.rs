@@ -1,13 +1,12 @@
 //! Collection of facts: static information about the host.
 
 use crate::addresses::interface_addresses;
-use crate::collect::speed_megabits;
 use crate::container::{self, Limits, MemoryLimit};
 use crate::ethtool::{DriverInfo, driver_info};
 use crate::file::{read_bounded, read_trimmed};
 use crate::limits::{FACT_INTERFACES_MAX, FILE_BYTES_MAX};
 use crate::root::Root;
-use crate::sysfs::is_link_up;
+use crate::sysfs::{is_link_up, speed_megabits};
 use crate::text::{lossy_str, parse_u64, split_fields};
 use peermon_model::{Facts, Value};
 use std::collections::HashSet;

@@ -36,6 +36,7 @@ pub mod probe;
 mod rate;
 pub mod replay;
 mod root;
+mod run_metrics;
 mod runner;
 mod sampler;
 mod schedule;

@@ -7,8 +7,8 @@ use std::sync::Arc;
 
 /// Declares a static for each metric, and a `METRICS` slice that lists them all.
 macro_rules! metrics {
-    ($($name:ident = $metric:expr;)*) => {
-        $(static $name: &peermon_model::Metric = $metric;)*
+    ($($vis:vis $name:ident = $metric:expr;)*) => {
+        $($vis static $name: &peermon_model::Metric = $metric;)*
         pub(crate) static METRICS: &[&peermon_model::Metric] = &[$($name),*];
     };
 }

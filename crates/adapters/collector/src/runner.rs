@@ -11,21 +11,15 @@ use crate::limits::{
     BACKOFF_ROUNDS_MAX, COLLECTOR_TIMEOUT, FACTS_TIMEOUT, HUNG_COLLECTORS_MAX, ROUND_TIMEOUT,
     SENSORS_INTERVAL, SYSTEM_WINDOW_MAX,
 };
-use crate::metrics::metrics;
+use crate::metrics::push_instance;
 use crate::root::Root;
+use crate::run_metrics::{DURATION, FAILURES, SUCCESS};
 use crate::schedule::{Demand, Schedule};
-use peermon_model::Unit::{Count, None as NoUnit, Seconds};
-use peermon_model::{CollectorReport, Facts, Instant, Metric, Sample, Samples, Selector};
+use peermon_model::{CollectorReport, Facts, Instant, Sample, Samples, Selector};
 use std::collections::BTreeMap;
 use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::sync::Arc;
 use std::time::Duration;
-
-metrics! {
-    DURATION = &Metric::gauge("collector.{}.seconds", Seconds, "Duration of the collector's last run.").prom("node_scrape_collector_duration_seconds", "collector", &[]);
-    SUCCESS = &Metric::gauge("collector.{}.success", NoUnit, "1 if the collector's last run succeeded, otherwise 0.").prom("node_scrape_collector_success", "collector", &[]);
-    FAILURES = &Metric::counter("collector.{}.failures", Count, "Number of failed collector runs.");
-}
 
 const DEFAULT_ROUND_INTERVAL: Duration = Duration::from_secs(1);
 
@@ -415,18 +409,10 @@ impl Source for Runner {
         round.reused.end = round.list.len();
 
         for (slot, report) in self.slots.iter().zip(&round.reports) {
-            let stats = [
-                (DURATION, slot.elapsed.as_secs_f64()),
-                (SUCCESS, f64::from(u8::from(report.failure.is_none()))),
-                (FAILURES, slot.failures as f64),
-            ];
-            let sample = |(metric, value)| Sample {
-                metric: peermon_model::MetricRef::Static(metric),
-                instance: Some(Arc::clone(&slot.label)),
-                labels: None,
-                value,
-            };
-            round.list.extend(stats.map(sample));
+            let (out, label) = (&mut round.list, &slot.label);
+            push_instance(out, DURATION, label, slot.elapsed.as_secs_f64());
+            push_instance(out, SUCCESS, label, report.failure.is_none());
+            push_instance(out, FAILURES, label, slot.failures);
         }
 
         self.samples_expected = round.list.len();

@@ -1,7 +1,7 @@
 //! Helpers for reading sysfs.
 
 use crate::CollectError;
-use crate::file::read_value;
+use crate::file::{read_trimmed, read_value};
 use crate::text::Text;
 use std::fs;
 use std::io;
@@ -35,8 +35,7 @@ pub(crate) fn numbered_entries(dir: &Path, prefix: &str, max: usize) -> Vec<(u64
 
 /// Returns whether a device is runtime-suspended. Reading its sensors would wake it.
 pub(crate) fn is_suspended(device: &Path) -> bool {
-    crate::file::read_trimmed(&device.join("power/runtime_status"))
-        .is_some_and(|s| s == "suspended")
+    read_trimmed(&device.join("power/runtime_status")).is_some_and(|s| s == "suspended")
 }
 
 /// Returns the last component of a path.
@@ -75,5 +74,14 @@ pub(crate) fn is_unavailable(contents: &[u8]) -> bool {
 
 /// Returns whether the network interface with this sysfs directory is up.
 pub(crate) fn is_link_up(interface: &Path) -> bool {
-    crate::file::read_trimmed(&interface.join("operstate")).is_some_and(|state| state == "up")
+    read_trimmed(&interface.join("operstate")).is_some_and(|state| state == "up")
+}
+
+/// Returns the link speed in Mbit/s, or `None` for disconnected and virtual links.
+pub(crate) fn speed_megabits(sys: &Path) -> Option<f64> {
+    // Older kernels print -1 (unknown) as 65535 or 4294967295.
+    read_trimmed(&sys.join("speed"))?
+        .parse::<f64>()
+        .ok()
+        .filter(|m| *m > 0.0 && *m != 65_535.0 && *m < 4_294_967_295.0)
 }

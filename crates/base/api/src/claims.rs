@@ -1,7 +1,7 @@
 //! Claims: short-lived reservations for jobs whose load is not yet visible in a node's metrics.
 
-use crate::{BestQuery, BestResponse, Call, Error, Role, Route, find_node};
-use peermon_model::{ClaimEntry, Instant, Resources, Snapshot, limits};
+use crate::{BestQuery, BestResponse, Call, ClaimView, Error, Role, Route, find_node};
+use peermon_model::{Resources, Snapshot, limits};
 use serde::{Deserialize, Serialize};
 use std::time::Duration;
 
@@ -163,73 +163,6 @@ impl ChooseRequest {
         };
         Ok(self.claim.amounts()?.unwrap_or(requested))
     }
-}
-
-/// An active claim.
-#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize, utoipa::ToSchema)]
-pub struct ClaimView {
-    /// Claim number, unique per originating node.
-    pub number: u16,
-    /// Name of the claimed node.
-    pub node: String,
-    /// ID of the claimed node.
-    pub node_id: String,
-    /// Name of the originating node, or null if unknown.
-    pub by: Option<String>,
-    /// ID of the originating node.
-    pub by_id: Option<String>,
-    /// Whether the local node created the claim. Only the originating node can renew or cancel it.
-    pub own: bool,
-    /// The user or token that created the claim. Only the originating node knows it.
-    pub owner: Option<String>,
-    /// Number of CPUs.
-    pub cpus: f64,
-    /// Memory in bytes.
-    pub mem: f64,
-    /// Number of GPUs.
-    pub gpus: f64,
-    /// Seconds since the claim was created or last renewed.
-    pub age_seconds: f64,
-    /// Seconds until the claim expires.
-    pub left_seconds: f64,
-}
-
-impl ClaimView {
-    /// Returns a view of `claim` at `now`, or `None` if it has expired or its node is unknown.
-    pub fn from_entry(claim: &ClaimEntry, snapshot: &Snapshot, now: Instant) -> Option<ClaimView> {
-        let age = claim.age + (now - snapshot.taken);
-        let remaining = claim.ttl.checked_sub(age).filter(|l| !l.is_zero())?;
-        let name = |id| snapshot.node(id).map(|n| n.record.name.to_string());
-
-        Some(ClaimView {
-            number: claim.number,
-            node: name(&claim.node)?,
-            node_id: claim.node.to_string(),
-            by: claim.by.as_ref().and_then(name),
-            by_id: claim.by.map(|id| id.to_string()),
-            owner: None,
-            own: claim.by == Some(snapshot.me),
-            cpus: claim.resources.cpus,
-            mem: claim.resources.mem,
-            gpus: claim.resources.gpus,
-            age_seconds: age.as_secs_f64(),
-            left_seconds: remaining.as_secs_f64(),
-        })
-    }
-}
-
-/// Returns the claims that are active at `now`, sorted by node, originator and number.
-pub fn claims(snapshot: &Snapshot, now: Instant) -> Vec<ClaimView> {
-    let mut views: Vec<ClaimView> = snapshot
-        .claims
-        .iter()
-        .filter_map(|c| ClaimView::from_entry(c, snapshot, now))
-        .collect();
-    views.sort_by(|a, b| {
-        (&a.node, &a.node_id, &a.by, &a.by_id, a.number)
-            .cmp(&(&b.node, &b.node_id, &b.by, &b.by_id, b.number))
-    });
-    views
 }
 
 impl ClaimRequest {

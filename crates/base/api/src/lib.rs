@@ -13,6 +13,7 @@ pub mod channels;
 mod claims;
 mod devices;
 mod endpoint;
+mod error;
 mod events;
 pub mod files;
 mod health;
@@ -29,9 +30,10 @@ mod view;
 
 pub use alerts::{Alert, AlertEvidence, AlertList, AlertSeverity, AlertState, ListAlerts};
 pub use caller::{Authenticate, Caller, Identity, Role};
-pub use claims::{CancelClaim, ChooseRequest, ClaimRequest, ClaimTerms, ClaimView, claims};
+pub use claims::{CancelClaim, ChooseRequest, ClaimRequest, ClaimTerms};
 pub use devices::*;
 pub use endpoint::*;
+pub use error::Error;
 pub use events::{Event, EventSink, EventStream, NextEvent};
 pub use health::{HealthResponse, PeerHealthView, ProbeView, Reachability, ReasonView};
 pub use journal::JournalEvent;
@@ -41,7 +43,7 @@ pub use report::{Report, ReportJson, ReportKind, ReportRequest, report};
 pub use series::{Aggregation, Series, SeriesQuery, SeriesResponse, SeriesSummary};
 pub use socket::{SYSTEM_SOCKET, user_socket};
 pub use types::*;
-pub use view::{find_node, list_nodes, select_nodes, zones};
+pub use view::{claims, find_node, list_nodes, select_nodes, zones};
 
 use peermon_model::{Registry, Samples};
 use std::sync::Arc;

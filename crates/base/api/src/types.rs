@@ -282,7 +282,36 @@ pub struct BestResponse {
     pub per_node: Option<usize>,
     /// The claims created by this request, in the order of `best`.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
-    pub claims: Vec<crate::ClaimView>,
+    pub claims: Vec<ClaimView>,
+}
+
+/// An active claim.
+#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize, utoipa::ToSchema)]
+pub struct ClaimView {
+    /// Claim number, unique per originating node.
+    pub number: u16,
+    /// Name of the claimed node.
+    pub node: String,
+    /// ID of the claimed node.
+    pub node_id: String,
+    /// Name of the originating node, or null if unknown.
+    pub by: Option<String>,
+    /// ID of the originating node.
+    pub by_id: Option<String>,
+    /// Whether the local node created the claim. Only the originating node can renew or cancel it.
+    pub own: bool,
+    /// The user or token that created the claim. Only the originating node knows it.
+    pub owner: Option<String>,
+    /// Number of CPUs.
+    pub cpus: f64,
+    /// Memory in bytes.
+    pub mem: f64,
+    /// Number of GPUs.
+    pub gpus: f64,
+    /// Seconds since the claim was created or last renewed.
+    pub age_seconds: f64,
+    /// Seconds until the claim expires.
+    pub left_seconds: f64,
 }
 
 /// The expected bandwidth and data freshness at the current publishing period.
@@ -435,64 +464,4 @@ pub struct MetricView {
     pub kind: String,
     /// One-sentence description.
     pub help: String,
-}
-
-/// An API error. The message names the problem and the next step, and the variant determines the
-/// HTTP status.
-#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error, Serialize, Deserialize)]
-#[serde(tag = "code", content = "message", rename_all = "snake_case")]
-pub enum Error {
-    /// The request is invalid (400).
-    #[error("{0}")]
-    BadRequest(String),
-    /// The token is missing or incorrect (401).
-    #[error("{0}")]
-    Unauthorised(String),
-    /// The caller's role does not allow the request (403).
-    #[error("{0}")]
-    Forbidden(String),
-    /// The resource does not exist (404).
-    #[error("{0}")]
-    NotFound(String),
-    /// More than one node has this name (409); the message lists their ids.
-    #[error("{0}")]
-    Ambiguous(String),
-    /// The request conflicts with the node's current state (409).
-    #[error("{0}")]
-    Conflict(String),
-    /// A limit was exceeded (429).
-    #[error("{0}")]
-    TooMany(String),
-    /// The daemon is unreachable or temporarily unable to respond (503).
-    #[error("{0}")]
-    Unavailable(String),
-}
-
-impl Error {
-    /// Returns the machine-readable error code, such as `not_found`.
-    pub const fn code(&self) -> &'static str {
-        match self {
-            Error::BadRequest(_) => "bad_request",
-            Error::Unauthorised(_) => "unauthorised",
-            Error::Forbidden(_) => "forbidden",
-            Error::NotFound(_) => "not_found",
-            Error::Ambiguous(_) => "ambiguous",
-            Error::Conflict(_) => "conflict",
-            Error::TooMany(_) => "too_many",
-            Error::Unavailable(_) => "unavailable",
-        }
-    }
-
-    /// Returns the HTTP status code.
-    pub const fn status(&self) -> u16 {
-        match self {
-            Error::BadRequest(_) => 400,
-            Error::Unauthorised(_) => 401,
-            Error::Forbidden(_) => 403,
-            Error::NotFound(_) => 404,
-            Error::Ambiguous(_) | Error::Conflict(_) => 409,
-            Error::TooMany(_) => 429,
-            Error::Unavailable(_) => 503,
-        }
-    }
 }

@@ -1,10 +1,12 @@
 //! Conversions from model types to API types.
 
 use crate::{
-    Error, FactValue, MetricView, NodeView, NodesQuery, NoticeView, State, ZoneTotals, ZoneView,
+    ClaimView, Error, FactValue, MetricView, NodeView, NodesQuery, NoticeView, State, ZoneTotals,
+    ZoneView,
 };
 use peermon_model::{
-    Instant, MemberState, Metric, NodeEntry, Notice, Snapshot, Value, ZoneEntry, ZoneSummary,
+    ClaimEntry, Instant, MemberState, Metric, NodeEntry, Notice, Snapshot, Value, ZoneEntry,
+    ZoneSummary,
 };
 use std::collections::BTreeMap;
 
@@ -253,6 +255,44 @@ impl From<&Metric> for MetricView {
             help: a.help.to_string(),
         }
     }
+}
+
+impl ClaimView {
+    /// Returns a view of `claim` at `now`, or `None` if it has expired or its node is unknown.
+    pub fn from_entry(claim: &ClaimEntry, snapshot: &Snapshot, now: Instant) -> Option<ClaimView> {
+        let age = claim.age + (now - snapshot.taken);
+        let remaining = claim.ttl.checked_sub(age).filter(|l| !l.is_zero())?;
+        let name = |id| snapshot.node(id).map(|n| n.record.name.to_string());
+
+        Some(ClaimView {
+            number: claim.number,
+            node: name(&claim.node)?,
+            node_id: claim.node.to_string(),
+            by: claim.by.as_ref().and_then(name),
+            by_id: claim.by.map(|id| id.to_string()),
+            owner: None,
+            own: claim.by == Some(snapshot.me),
+            cpus: claim.resources.cpus,
+            mem: claim.resources.mem,
+            gpus: claim.resources.gpus,
+            age_seconds: age.as_secs_f64(),
+            left_seconds: remaining.as_secs_f64(),
+        })
+    }
+}
+
+/// Returns the claims that are active at `now`, sorted by node, originator and number.
+pub fn claims(snapshot: &Snapshot, now: Instant) -> Vec<ClaimView> {
+    let mut views: Vec<ClaimView> = snapshot
+        .claims
+        .iter()
+        .filter_map(|c| ClaimView::from_entry(c, snapshot, now))
+        .collect();
+    views.sort_by(|a, b| {
+        (&a.node, &a.node_id, &a.by, &a.by_id, a.number)
+            .cmp(&(&b.node, &b.node_id, &b.by, &b.by_id, b.number))
+    });
+    views
 }
 
 #[cfg(test)]

@@ -1,8 +1,7 @@
 //! Aliases for other query languages. For example, LSF's `r1m` expands to `load.1 / cpu.threads`.
 
 use crate::ast::{Ast, BinaryOp, COMPARISON, Node};
-use crate::error::{Diagnostic, Span};
-use peermon_model::units::{self, UnitSuffix};
+use peermon_model::units::UnitSuffix;
 
 /// A name that expands to an expression.
 #[derive(Debug)]
@@ -52,34 +51,6 @@ impl Dialect {
             .find(|f| f.0 == word)
             .map_or(word, |f| f.1)
     }
-
-    /// Expands an alias, returning its tree and the number of nodes below the root.
-    pub(crate) fn expand(
-        &self,
-        word: &str,
-        span: Span,
-    ) -> Result<Option<(Ast, usize)>, Diagnostic> {
-        if let Some((_, hint)) = self.unsupported.iter().find(|r| r.0 == word) {
-            return Err(Diagnostic::new(span, format!("{word} is not supported")).hint(*hint));
-        }
-
-        let Some(alias) = self.aliases.iter().find(|a| a.name == word) else {
-            return Ok(None);
-        };
-        let mut ast = crate::parse::parse(alias.expansion, 0..alias.expansion.len(), &PLAIN)
-            .map_err(|e| {
-                Diagnostic::new(
-                    span,
-                    format!(
-                        "alias {word} expands to the invalid expression {:?}: {}",
-                        alias.expansion, e.message
-                    ),
-                )
-            })?;
-        let node_count = set_span(&mut ast, span);
-        ast.default_unit = units::find(alias.unit);
-        Ok(Some((ast, node_count - 1)))
-    }
 }
 
 /// Applies an alias's default unit to a bare number: `mem > 500` becomes `mem.available > 500MiB`.
@@ -105,18 +76,4 @@ fn with_unit(mut ast: Ast, unit: &'static UnitSuffix) -> Ast {
         _ => {}
     }
     ast
-}
-
-/// Sets the span of every node in the tree and returns the number of nodes.
-fn set_span(ast: &mut Ast, span: Span) -> usize {
-    ast.span = span;
-    1 + match &mut ast.node {
-        Node::Neg(a) | Node::Not(a) => set_span(a, span),
-        Node::Binary(_, a, b) => set_span(a, span) + set_span(b, span),
-        Node::In(a, list, _) => {
-            set_span(a, span) + list.iter_mut().map(|a| set_span(a, span)).sum::<usize>()
-        }
-        Node::Call(_, list) => list.iter_mut().map(|a| set_span(a, span)).sum(),
-        _ => 0,
-    }
 }

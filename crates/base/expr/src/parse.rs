@@ -1,11 +1,12 @@
 //! A precedence-climbing parser.
 
 use crate::ast::{Ast, BinaryOp, COMPARISON, FUNCTIONS, Function, Node};
-use crate::dialect::{Dialect, apply_default_unit};
+use crate::dialect::{Dialect, PLAIN, apply_default_unit};
 use crate::error::{Diagnostic, Span};
 use crate::lex::{Name, Token, tokenise};
 use crate::limits::{DEPTH_MAX, LENGTH_MAX, NODES_MAX};
 use crate::suggest;
+use peermon_model::units;
 use std::ops::Range;
 
 /// Parses the byte `range` of `text`.
@@ -286,7 +287,7 @@ impl Parser<'_> {
             Some("true") => return self.new_node(Node::Bool(true), span),
             Some("false") => return self.new_node(Node::Bool(false), span),
             Some(word) => {
-                if let Some((expansion, extra_nodes)) = self.dialect.expand(word, span)? {
+                if let Some((expansion, extra_nodes)) = expand_alias(self.dialect, word, span)? {
                     self.nodes += extra_nodes;
                     return Ok(Ast {
                         default_unit: expansion.default_unit,
@@ -440,5 +441,43 @@ impl Parser<'_> {
                 Diagnostic::new(span, "expected an operator").hint("join conditions with && or ||")
             }
         }
+    }
+}
+
+/// Expands an alias, returning its tree and the number of nodes below the root.
+fn expand_alias(
+    dialect: &Dialect,
+    word: &str,
+    span: Span,
+) -> Result<Option<(Ast, usize)>, Diagnostic> {
+    if let Some((_, hint)) = dialect.unsupported.iter().find(|r| r.0 == word) {
+        return Err(Diagnostic::new(span, format!("{word} is not supported")).hint(*hint));
+    }
+
+    let Some(alias) = dialect.aliases.iter().find(|a| a.name == word) else {
+        return Ok(None);
+    };
+    let text = alias.expansion;
+    let mut ast = parse(text, 0..text.len(), &PLAIN).map_err(|error| {
+        let reason = error.message;
+        let message = format!("alias {word} expands to the invalid expression {text:?}: {reason}");
+        Diagnostic::new(span, message)
+    })?;
+    let node_count = set_span(&mut ast, span);
+    ast.default_unit = units::find(alias.unit);
+    Ok(Some((ast, node_count - 1)))
+}
+
+/// Sets the span of every node in the tree and returns the number of nodes.
+fn set_span(ast: &mut Ast, span: Span) -> usize {
+    ast.span = span;
+    1 + match &mut ast.node {
+        Node::Neg(a) | Node::Not(a) => set_span(a, span),
+        Node::Binary(_, a, b) => set_span(a, span) + set_span(b, span),
+        Node::In(a, list, _) => {
+            set_span(a, span) + list.iter_mut().map(|a| set_span(a, span)).sum::<usize>()
+        }
+        Node::Call(_, list) => list.iter_mut().map(|a| set_span(a, span)).sum(),
+        _ => 0,
     }
 }

@@ -1,8 +1,7 @@
-//! Metric definitions and the registry that indexes them by name.
+//! Metric definitions.
 
 use serde::{Deserialize, Serialize};
 use std::borrow::Cow;
-use std::collections::BTreeMap;
 use std::sync::Arc;
 
 /// The base unit of a metric. Values are stored in base units and scaled only for display.
@@ -176,18 +175,6 @@ impl Metric {
         match_pattern(&self.name, name)
     }
 
-    /// Formats a value of this metric with its unit.
-    pub fn format(&self, value: f64) -> String {
-        // An MTU is conventionally written as 9000 B, not 8.8 KiB.
-        if self.name.ends_with(".mtu") {
-            return format!("{value:.0} B");
-        }
-        if self.unit == Unit::BytesPerSecond && crate::vitals::find(&self.name).is_some() {
-            return crate::units::vital_rate(value);
-        }
-        crate::units::format(self.unit, value)
-    }
-
     /// Returns the name with the instance filled in: `net.{}.rx.bytes` and `eth0` give
     /// `net.eth0.rx.bytes`.
     pub fn full_name(&self, instance: Option<&str>) -> Cow<'_, str> {
@@ -237,60 +224,6 @@ impl From<Metric> for MetricRef {
     }
 }
 
-/// Built-in metric definitions, indexed by name or name pattern.
-#[derive(Clone, Default, Debug)]
-pub struct Registry {
-    by_name: BTreeMap<&'static str, &'static Metric>,
-}
-
-impl Registry {
-    /// Creates a registry of the built-in facts and vitals and the metrics in `lists`.
-    ///
-    /// # Panics
-    ///
-    /// Panics if two metrics share a name but differ in unit or kind.
-    pub fn new<'a>(lists: impl IntoIterator<Item = &'a [&'static Metric]>) -> Self {
-        let mut by_name = BTreeMap::new();
-        let builtin = crate::facts::FACTS
-            .iter()
-            .map(|f| &f.metric)
-            .chain(crate::vitals::VITALS.iter().map(|v| &v.metric));
-        let extra = lists.into_iter().flat_map(|l| l.iter().copied());
-
-        for metric in builtin.chain(extra) {
-            let previous = by_name.insert(&*metric.name, metric);
-            assert!(
-                previous.is_none_or(|o| o.unit == metric.unit && o.kind == metric.kind),
-                "conflicting definitions of metric {}",
-                metric.name
-            );
-        }
-        Registry { by_name }
-    }
-
-    /// Returns all metrics, sorted by name.
-    pub fn iter(&self) -> impl Iterator<Item = &'static Metric> + '_ {
-        self.by_name.values().copied()
-    }
-
-    /// Resolves a full name such as `net.eth0.rx.bytes` to its metric and instance.
-    ///
-    /// An exact name takes precedence over patterns, and a longer pattern over a shorter one.
-    pub fn resolve<'a>(&self, name: &'a str) -> Option<(&'static Metric, Option<&'a str>)> {
-        if let Some(metric) = self.find(name) {
-            return Some((metric, None));
-        }
-        self.iter()
-            .filter_map(|metric| Some((metric, metric.match_name(name)?)))
-            .max_by_key(|(metric, _)| metric.name.len())
-    }
-
-    /// Returns the metric with exactly this name or name pattern.
-    pub fn find(&self, name: &str) -> Option<&'static Metric> {
-        self.by_name.get(name).copied()
-    }
-}
-
 /// Matches `name` against a pattern in which `{}` stands for a non-empty instance.
 ///
 /// Returns `None` if it does not match, and otherwise the instance, if the pattern has one. An
@@ -301,37 +234,4 @@ pub fn match_pattern<'a>(pattern: &str, name: &'a str) -> Option<Option<&'a str>
     };
     let instance = name.strip_prefix(prefix)?.strip_suffix(suffix)?;
     (!instance.is_empty()).then_some(Some(instance))
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn full_names_resolve_to_metric_and_instance() {
-        let registry = Registry::new([]);
-        assert_eq!(
-            registry
-                .resolve("nic.eth0.1.mtu")
-                .map(|(a, i)| (&*a.name, i)),
-            Some(("nic.{}.mtu", Some("eth0.1")))
-        );
-        assert_eq!(
-            registry.resolve("cpu.busy").map(|(a, i)| (&*a.name, i)),
-            Some(("cpu.busy", None))
-        );
-        assert_eq!(registry.resolve("nic..mtu"), None);
-        assert_eq!(registry.resolve("queue.length"), None);
-    }
-
-    #[test]
-    fn most_specific_pattern_wins() {
-        static SPACE: Metric = Metric::gauge("fs.{}.free", Unit::Bytes, "");
-        static INODES: Metric = Metric::gauge("fs.{}.inodes.free", Unit::Count, "");
-        let registry = Registry::new([&[&SPACE, &INODES][..]]);
-        assert_eq!(
-            registry.resolve("fs./data.inodes.free"),
-            Some((&INODES, Some("/data")))
-        );
-    }
 }

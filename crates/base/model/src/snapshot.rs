@@ -1,4 +1,4 @@
-use crate::{ClaimEntry, Instant, NodeId, PeerFault, Record, Vitals, ZoneEntry};
+use crate::{ClaimEntry, Instant, NodeId, PeerFault, Record, Vitals, ZoneName, limits};
 use std::fmt;
 use std::sync::Arc;
 use std::time::Duration;
@@ -59,6 +59,85 @@ pub struct NodeEntry {
     /// The reason the local node avoids this node, if it does.
     pub avoided: Option<PeerFault>,
 }
+
+/// Totals for a zone, published by one of its nodes. Resources count only nodes that are up.
+#[derive(Clone, Copy, PartialEq, Debug, Default)]
+pub struct ZoneSummary {
+    /// Number of nodes that are up.
+    pub up: u32,
+    /// Number of nodes that are down but still in the table.
+    pub down: u32,
+    /// Number of logical CPUs.
+    pub threads: u32,
+    /// Number of GPUs.
+    pub gpus: u32,
+    /// Total memory in bytes.
+    pub mem_total: f64,
+    /// Available memory in bytes.
+    pub mem_available: f64,
+    /// Utilisation over all CPUs, from 0 to 1.
+    pub cpu_busy: f64,
+}
+
+impl ZoneSummary {
+    /// Sums the resources of a zone's members. Missing values count as zero.
+    pub fn from_nodes(nodes: &[&NodeEntry]) -> Self {
+        let or_zero = |value: Option<f64>| value.filter(|v| v.is_finite()).unwrap_or(0.0);
+        let mut summary = ZoneSummary::default();
+        let (mut threads, mut busy_threads, mut gpus) = (0.0, 0.0, 0.0);
+
+        for node in nodes {
+            let fact = |name| or_zero(node.record.facts.number(name));
+            let vital = |name| or_zero(node.record.vital(&node.vitals, name));
+            match node.state {
+                MemberState::Alive | MemberState::Suspect => {
+                    summary.up += 1;
+                    summary.mem_total += fact("mem.total");
+                    summary.mem_available += vital("mem.available");
+                    threads += fact("cpu.threads");
+                    busy_threads += vital("cpu.busy") * fact("cpu.threads");
+                    gpus += fact("gpu.count");
+                }
+                MemberState::Down => summary.down += 1,
+                _ => {}
+            }
+        }
+
+        ZoneSummary {
+            threads: threads as u32,
+            gpus: gpus as u32,
+            cpu_busy: if threads > 0.0 {
+                busy_threads / threads
+            } else {
+                0.0
+            },
+            ..summary
+        }
+    }
+}
+
+/// One zone in a snapshot.
+#[derive(Clone, Debug)]
+pub struct ZoneEntry {
+    /// The zone's name.
+    pub name: ZoneName,
+    /// Whether this is the local node's zone.
+    pub is_local: bool,
+    /// Whether updates have stopped, because the zone is partitioned or entirely down.
+    pub stale: bool,
+    /// Age of the zone's newest row when the snapshot was taken. `None` until a row arrives.
+    pub age: Option<Duration>,
+    /// The expected time between rows from this zone.
+    pub period: Duration,
+    /// Whether the table holds only the zone's relays and best nodes.
+    pub partial: bool,
+    /// The nodes that forward the zone's rows to other zones, at most [`limits::RELAYS`].
+    pub relays: Vec<NodeId>,
+    /// The zone's summary, if one has been received.
+    pub summary: Option<ZoneSummary>,
+}
+
+const _: () = assert!(limits::RELAYS > 0);
 
 /// An immutable copy of the node table, shared by all readers.
 #[derive(Clone, Debug)]

@@ -25,6 +25,14 @@ pub(crate) struct Flow<'a> {
     pub(crate) opposite: &'a Leg,
 }
 
+impl Measurements {
+    /// Returns whether either direction ran at the test's own rate limit, so that its throughput
+    /// is only a lower bound.
+    pub fn is_capped(&self) -> bool {
+        Flow::both(self).iter().any(Flow::is_capped)
+    }
+}
+
 impl<'a> Flow<'a> {
     pub(crate) fn both(all: &'a Measurements) -> [Flow<'a>; 2] {
         [

@@ -21,5 +21,5 @@ pub mod units;
 pub use finding::{Direction, Domain, Finding, Severity};
 pub use host::{Dns, Endpoint, HostFacts, PcieLink, Usage};
 pub use measurements::*;
-pub use overview::OverviewRow;
-pub use report::{Baseline, Report, Verdict};
+pub use overview::{Baseline, OverviewRow};
+pub use report::{Report, Verdict};

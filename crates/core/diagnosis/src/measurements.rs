@@ -1,6 +1,5 @@
 //! The raw results of a path test. Anything that was not measured is `None`.
 
-use crate::flow::Flow;
 use crate::host::Endpoint;
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
@@ -26,14 +25,6 @@ pub struct Measurements {
     pub expected_bits_per_second: Option<f64>,
     /// Why the test ended early.
     pub interrupted: Option<String>,
-}
-
-impl Measurements {
-    /// Returns whether either direction ran at the test's own rate limit, so that its throughput
-    /// is only a lower bound.
-    pub fn is_capped(&self) -> bool {
-        Flow::both(self).iter().any(Flow::is_capped)
-    }
 }
 
 /// The measurements of one direction.

@@ -2,7 +2,7 @@
 
 use crate::flow::Flow;
 use crate::units::{bit_rate, delay};
-use crate::{Baseline, Direction, Measurements, Transfer};
+use crate::{Direction, Measurements, Transfer};
 use peermon_model::units::percent;
 use serde::{Deserialize, Serialize};
 use utoipa::ToSchema;
@@ -17,6 +17,21 @@ pub struct OverviewRow {
     pub forward: String,
     /// From B to A, or `-`.
     pub reverse: String,
+}
+
+/// The medians of earlier tests.
+#[derive(Clone, PartialEq, Debug, Serialize, Deserialize, ToSchema)]
+#[schema(as = PathBaseline)]
+pub struct Baseline {
+    /// The number of tests.
+    pub tests: usize,
+    /// Whether they reached their own rate limit.
+    #[serde(default)]
+    pub capped: bool,
+    /// Throughput from A to B.
+    pub forward_bits_per_second: Option<f64>,
+    /// Throughput from B to A.
+    pub reverse_bits_per_second: Option<f64>,
 }
 
 /// Returns the rows that have a value.

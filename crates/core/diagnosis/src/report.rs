@@ -2,7 +2,9 @@
 
 use crate::flow::Flow;
 use crate::units::{bit_rate, delay};
-use crate::{Domain, Finding, Measurements, OverviewRow, Severity, anonymize, overview, rules};
+use crate::{
+    Baseline, Domain, Finding, Measurements, OverviewRow, Severity, anonymize, overview, rules,
+};
 use peermon_model::Timestamp;
 use serde::{Deserialize, Serialize};
 use utoipa::ToSchema;
@@ -46,21 +48,6 @@ pub enum Verdict {
     Problem,
     /// The measurements support neither conclusion.
     Inconclusive,
-}
-
-/// The medians of earlier tests.
-#[derive(Clone, PartialEq, Debug, Serialize, Deserialize, ToSchema)]
-#[schema(as = PathBaseline)]
-pub struct Baseline {
-    /// The number of tests.
-    pub tests: usize,
-    /// Whether they reached their own rate limit.
-    #[serde(default)]
-    pub capped: bool,
-    /// Throughput from A to B.
-    pub forward_bits_per_second: Option<f64>,
-    /// Throughput from B to A.
-    pub reverse_bits_per_second: Option<f64>,
 }
 
 impl Report {

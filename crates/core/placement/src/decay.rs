@@ -1,7 +1,6 @@
 //! Decays a claim as its job appears in the node's metrics, so that the job is not counted twice.
 
-use crate::Claimed;
-use crate::claims::Reservation;
+use crate::reservation::{Claimed, Reservation};
 use peermon_model::Resources;
 use std::time::Duration;
 

@@ -1,4 +1,4 @@
-use crate::view::{memory_total, vital};
+use crate::node::{memory_total, vital};
 use crate::{Claimed, Headroom, PlacementView, RankBy, UnmetRequirement};
 use peermon_model::{MemberState, NodeEntry, Notice, PeerFault};
 use std::fmt;

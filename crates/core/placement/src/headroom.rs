@@ -3,8 +3,8 @@
 //! The load average lags by a minute, and a single sample is noisy. The estimate therefore follows
 //! a change as soon as two consecutive rows show it.
 
-use crate::claims::Reservation;
-use crate::view::{cpu_count, memory_total, vital};
+use crate::node::{cpu_count, memory_total, vital};
+use crate::reservation::Reservation;
 use peermon_model::{Contention, ContentionCodes, NodeEntry, units};
 use std::fmt;
 use std::time::Duration;

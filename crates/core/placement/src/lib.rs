@@ -43,16 +43,18 @@ mod eligible;
 pub mod group;
 mod headroom;
 pub mod lsf;
+mod node;
 pub mod nodeset;
 mod order;
 mod rank;
 mod requirements;
+mod reservation;
 mod rng;
 #[cfg(test)]
 mod tests;
 mod view;
 
-pub use claims::{Claimed, Claims};
+pub use claims::Claims;
 pub use eligible::{AGE_MAX_PERIODS, ASSUMED_MEMORY_RATIO, ExclusionReason, SYSTEM_CPU_MAX};
 pub use headroom::Headroom;
 pub use order::{Order, OrderedNode, OrderedNodes};
@@ -60,6 +62,7 @@ pub use rank::{
     JOB_THREADS, MEMORY_CAP_QUANTILE, PARALLEL_MEMORY_CAP_QUANTILE, RankedNode, Ranking, rank,
 };
 pub use requirements::{Label, NodeFilter, ParseLabelError, Requirements, UnmetRequirement};
+pub use reservation::Claimed;
 pub use view::{JOB_SECONDS, PlacementView};
 
 #[cfg(doc)]

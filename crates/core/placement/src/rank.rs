@@ -1,6 +1,6 @@
 use crate::eligible::Capacity;
+use crate::node::vital;
 use crate::rng::Rng;
-use crate::view::vital;
 use crate::{Claimed, ExclusionReason, Headroom, NodeFilter, PlacementView, Query, RankBy};
 use peermon_model::{Instant, Snapshot, units};
 use std::time::Duration;

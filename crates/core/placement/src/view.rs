@@ -1,7 +1,8 @@
 //! Node metrics adjusted for placement: a below-average load moves towards the cluster mean as it
 //! ages, and claimed resources are subtracted.
 
-use crate::claims::Reservation;
+use crate::node::{cpu_count, vital};
+use crate::reservation::Reservation;
 use crate::{Claimed, Claims, Headroom, NodeFilter, UnmetRequirement};
 use peermon_expr::{NodeKey, NodeRow, Row};
 use peermon_model::{Instant, MemberState, NodeEntry, Snapshot, facts, vitals};
@@ -217,27 +218,4 @@ impl Row<NodeKey> for AdjustedRow<'_> {
     fn boolean(&self, key: &NodeKey) -> Option<bool> {
         self.row.boolean(key)
     }
-}
-
-/// Returns a vital if it is present, finite and non-negative.
-pub(crate) fn vital(node: &NodeEntry, name: &str) -> Option<f64> {
-    node.record
-        .vital(&node.vitals, name)
-        .filter(|v| v.is_finite() && *v >= 0.0)
-}
-
-/// Returns the node's total memory in bytes, or 0 if it is unknown or invalid.
-pub(crate) fn memory_total(node: &NodeEntry) -> f64 {
-    let total = node.record.facts.number("mem.total");
-    total.filter(|t| t.is_finite() && *t > 0.0).unwrap_or(0.0)
-}
-
-/// Returns the node's CPU count, or 1 if it is unknown or invalid. The fallback errs towards making
-/// the node look busy.
-pub(crate) fn cpu_count(node: &NodeEntry) -> f64 {
-    node.record
-        .facts
-        .number("cpu.threads")
-        .filter(|n| n.is_finite() && *n >= 1.0)
-        .unwrap_or(1.0)
 }

@@ -8,7 +8,7 @@ use std::sync::LazyLock;
 pub(crate) fn value(name: &str, n: f64) -> String {
     static REGISTRY: LazyLock<Registry> = LazyLock::new(|| Registry::new([]));
     match REGISTRY.resolve(name) {
-        Some((metric, _)) => metric.format(n),
+        Some((metric, _)) => format_metric(metric, n),
         None => format(Unit::None, n),
     }
 }

@@ -16,7 +16,7 @@ pub(crate) fn find_metric(name: &str) -> Option<&'static Metric> {
 pub(crate) fn value(name: &str, n: f64) -> String {
     match find_metric(name) {
         Some(metric) if metric.name == "boot.time" => timestamp(n),
-        Some(metric) => metric.format(n),
+        Some(metric) => peermon_model::units::format_metric(metric, n),
         None => number(n),
     }
 }

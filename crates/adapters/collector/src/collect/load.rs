@@ -34,7 +34,7 @@ impl Collector for Load {
         let mut fields = split_fields(text.bytes);
         let load = text.parse_f64(fields.next(), "the 1-minute average")?;
         push(out, HOST_LOAD_1, load);
-        push(out, LOAD_1, load * self.limits.cpu_fraction(round));
+        push(out, LOAD_1, load * round.cpu_fraction(&mut self.limits));
 
         for (metric, field) in [
             (LOAD_5, "the 5-minute average"),

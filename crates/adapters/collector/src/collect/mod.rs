@@ -42,8 +42,8 @@ mod uptime;
 mod users;
 
 pub(crate) use filesystems::full_file_systems;
-pub(crate) use net::speed_megabits;
 
+use crate::container::CachedLimits;
 use crate::error::CollectError;
 use crate::file::PolledFile;
 use crate::limits::{
@@ -107,6 +107,19 @@ impl Round {
     /// hosts.
     pub(crate) fn stat(&self) -> Result<SharedText<'_>, CollectError> {
         self.stat.read(self.now)
+    }
+
+    /// Returns the fraction of the host's CPUs that the node may use, which is 1 on a host.
+    ///
+    /// Scaling the host's run queue by this keeps the load per CPU correct in a container.
+    fn cpu_fraction(&self, limits: &mut CachedLimits) -> f64 {
+        let Some(limit) = &limits.get(self.now).cpu else {
+            return 1.0;
+        };
+        let Ok(stat) = self.stat() else { return 1.0 };
+        let lines = stat.text().lines().skip(1);
+        let online = lines.take_while(|line| line.starts_with(b"cpu")).count();
+        (limit.cpus.ceil() / online as f64).min(1.0)
     }
 }
 
@@ -319,7 +332,7 @@ pub fn metric_lists() -> impl Iterator<Item = &'static [&'static Metric]> {
     COLLECTORS
         .iter()
         .map(|e| e.metrics)
-        .chain([crate::runner::METRICS])
+        .chain([crate::run_metrics::METRICS])
 }
 
 /// A file and its cached contents, with the time of the round in which they were read.

@@ -7,6 +7,7 @@ use crate::limits::{INTERFACES_MAX, LINK_INTERVAL};
 use crate::metrics::{metrics, push, push_instance, push_instance_opt, vital};
 use crate::rate::{RateTracker, per_second};
 use crate::root::Root;
+use crate::sysfs::speed_megabits;
 use crate::text::{Text, lossy_str, split_fields};
 use peermon_model::Unit::{BitsPerSecond, Bytes, BytesPerSecond, Count, None as NoUnit, PerSecond};
 use peermon_model::{Instant, Metric, Sample};
@@ -316,15 +317,6 @@ impl Interface {
         self.in_totals = &*self.name != "lo" && !is_stacked(&self.sys);
         self.is_physical = self.sys.join("device").exists();
     }
-}
-
-/// Returns the link speed in Mbit/s, or `None` for disconnected and virtual links.
-pub(crate) fn speed_megabits(sys: &Path) -> Option<f64> {
-    // Older kernels print -1 (unknown) as 65535 or 4294967295.
-    read_trimmed(&sys.join("speed"))?
-        .parse::<f64>()
-        .ok()
-        .filter(|m| *m > 0.0 && *m != 65_535.0 && *m < 4_294_967_295.0)
 }
 
 /// Returns whether the interface is layered on others, as bonds, bridges and VLANs are.

@@ -48,7 +48,7 @@ pub(super) fn make(setup: &Setup) -> Box<dyn Collector> {
 
 impl Collector for Procs {
     fn collect(&mut self, round: &Round, out: &mut Vec<Sample>) -> Result<(), CollectError> {
-        let cpu_fraction = self.limits.cpu_fraction(round);
+        let cpu_fraction = round.cpu_fraction(&mut self.limits);
         let mut counts = [None; 3];
         {
             let stat = round.stat()?;

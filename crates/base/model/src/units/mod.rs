@@ -24,4 +24,4 @@ pub use parse::{ParseError, parse_bytes, parse_duration, parse_percent};
 pub use short::{
     short_bytes, short_count, short_latency, short_number, short_percent, short_rate, short_seconds,
 };
-pub use vital::{short_vital_rate, vital_rate};
+pub use vital::{format_metric, short_vital_rate, vital_rate};

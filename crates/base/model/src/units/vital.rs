@@ -1,7 +1,21 @@
-//! Formatting of gossiped rates, whose quantisation cannot distinguish light traffic from none.
+//! Formatting that depends on the metric. In particular, the quantisation of gossiped rates cannot
+//! distinguish light traffic from none.
 
 use super::{rate, short_rate};
-use crate::vitals::RATE_FLOOR;
+use crate::metric::{Metric, Unit};
+use crate::vitals::{self, RATE_FLOOR};
+
+/// Formats a value of `metric` with its unit.
+pub fn format_metric(metric: &Metric, value: f64) -> String {
+    // An MTU is conventionally written as 9000 B, not 8.8 KiB.
+    if metric.name.ends_with(".mtu") {
+        return format!("{value:.0} B");
+    }
+    if metric.unit == Unit::BytesPerSecond && vitals::find(&metric.name).is_some() {
+        return vital_rate(value);
+    }
+    super::format(metric.unit, value)
+}
 
 /// Like [`rate`], but shows values below the quantisation floor as `<1 kB/s`.
 pub fn vital_rate(value: f64) -> String {
@@ -27,11 +41,11 @@ mod tests {
 
     #[test]
     fn light_traffic_is_not_shown_as_zero() {
-        let vital = crate::vitals::find("net.rx.rate").expect("built-in vital");
+        let vital = vitals::find("net.rx.rate").expect("built-in vital");
         for (measured, expected) in [(800.0, "<1 kB/s"), (1000.0, "1.0 kB/s")] {
             let code = vital.quantiser.encode(measured, None);
             let received = vital.quantiser.decode(code, None).expect("code is present");
-            assert_eq!(vital.metric.format(received), expected);
+            assert_eq!(format_metric(&vital.metric, received), expected);
         }
         assert_eq!(short_vital_rate(0.0), "<1k");
     }
