@@ -59,10 +59,20 @@ book: check-docs $(if $(PEERMON),,build) ## Build the documentation in target/bo
 check-docs: ## Check the links and test names in the documentation (needs Python)
 	dev/xtask/book.py check
 
+# rustfmt does not find modules that a macro declares.
+LISTED_MODULES := $(wildcard crates/adapters/collector/src/collect/*.rs \
+	crates/adapters/collector/src/collect/*/mod.rs crates/core/diagnosis/src/rules/*.rs)
+
+.PHONY: fmt
+fmt: ## Format the Rust code
+	cargo fmt --all
+	@rustfmt --edition 2024 $(LISTED_MODULES)
+
 .PHONY: lint
 lint: ## Check formatting, clippy lints and repository rules
 	@dev/xtask/deps.sh build
 	cargo fmt --all --check
+	@rustfmt --edition 2024 --check $(LISTED_MODULES)
 	cargo clippy --workspace --all-targets --locked -- -D warnings
 	cargo xtask all
 

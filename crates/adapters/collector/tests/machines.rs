@@ -108,12 +108,12 @@ fn two_rounds(base: &Path, later: &Path, elapsed: Duration) -> String {
     out
 }
 
-/// Formats all samples and failures, except for the nondeterministic collector durations.
+/// Formats all samples and failures, except for the statistics of the collectors themselves.
 fn render(samples: &Samples) -> Vec<String> {
     let shown = samples
         .list
         .iter()
-        .filter(|s| !(s.metric.name.starts_with("collector.") && s.name().ends_with(".seconds")));
+        .filter(|s| !s.metric.name.starts_with("collector."));
     let mut rows: Vec<String> = shown
         .map(|s| {
             let labels: Vec<_> = s

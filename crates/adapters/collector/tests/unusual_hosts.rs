@@ -124,6 +124,18 @@ fn interface(name: &str, received: u32) -> String {
 }
 
 #[test]
+fn entropy_pool_of_an_old_kernel_is_reported() {
+    let mut host = Host::new(&[
+        ("proc/sys/kernel/random/entropy_avail", "181\n"),
+        ("proc/sys/kernel/random/poolsize", "4096\n"),
+    ]);
+    host.check(
+        "entropy",
+        &[("entropy.available", 181.0), ("entropy.pool_size", 4096.0)],
+    );
+}
+
+#[test]
 fn cgroup_v2_limits_define_a_container_node() {
     let mut host = Host::new(&[
         MEMINFO,

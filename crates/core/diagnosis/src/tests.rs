@@ -72,6 +72,16 @@ fn hardware_faults_name_the_host() {
 }
 
 #[test]
+fn slow_dns_names_the_host() {
+    check("slow_dns", "beta", |path| {
+        path.b.dns = Some(Dns {
+            seconds: 5.0,
+            answered: true,
+        });
+    });
+}
+
+#[test]
 fn missing_or_stalled_measurements_are_inconclusive() {
     assert_eq!(diagnose(|_| {}).verdict, Verdict::Ok);
     assert_eq!(

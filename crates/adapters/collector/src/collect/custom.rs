@@ -10,6 +10,9 @@ use rustix::fs::{FileType, Mode, OFlags};
 use std::borrow::Cow;
 use std::path::{Path, PathBuf};
 
+/// Empty, because the configuration defines the metrics.
+pub(super) static METRICS: &[&Metric] = &[];
+
 /// A configured gauge whose value is the first number in a file.
 #[derive(Clone, Debug)]
 pub struct CustomMetric {

@@ -1,56 +1,11 @@
 //! The [`Collector`] trait and the list of built-in collectors.
 
-mod arp;
-mod bonding;
-mod cgroups;
-mod clocks;
-mod conntrack;
-mod cpu;
-pub(crate) mod custom;
-mod disks;
-mod drives;
-mod edac;
-mod entropy;
-mod fans;
-mod filesystems;
-mod gpu;
-mod infiniband;
-mod load;
-mod memory;
-mod net;
-mod networks;
-mod nfs;
-mod numa;
-mod os;
-mod perf;
-mod power_supply;
-mod pressure;
-mod process;
-pub(crate) mod processes;
-mod procs;
-mod raid;
-mod rings;
-mod schedstat;
-mod sensors;
-mod sockets;
-mod softnet;
-mod tcp;
-mod temperature;
-mod timex;
-mod udp_queues;
-mod uptime;
-mod users;
-
 pub(crate) use filesystems::full_file_systems;
 
 use crate::container::CachedLimits;
 use crate::error::CollectError;
 use crate::file::PolledFile;
-use crate::limits::{
-    CGROUPS_INTERVAL, CLOCKS_INTERVAL, FILE_SYSTEMS_INTERVAL, GPU_INTERVAL, HARDWARE_INTERVAL,
-    INFINIBAND_INTERVAL, KERNEL_TABLES_INTERVAL, NETWORKS_INTERVAL, NUMA_INTERVAL, RAID_INTERVAL,
-    RINGS_INTERVAL, SENSORS_INTERVAL, SYSTEM_WINDOW_MAX, TIMEX_INTERVAL,
-};
+use crate::limits::{self, SYSTEM_WINDOW_MAX};
 use crate::root::Root;
 use crate::text::Text;
 use peermon_model::{Instant, Metric, Sample, Samples};
@@ -96,9 +51,9 @@ impl Round {
 
     /// Returns a copy with the given collection interval.
     #[must_use]
-    pub fn with_interval(&self, with_interval: Duration) -> Self {
+    pub fn with_interval(&self, interval: Duration) -> Self {
         Round {
-            interval: with_interval,
+            interval,
             ..self.clone()
         }
     }
@@ -224,27 +179,24 @@ pub enum ScheduledBy {
     Collector,
 }
 
-const fn entry(
-    name: &'static str,
-    metrics: &'static [&'static Metric],
-    make: fn(&Setup) -> Box<dyn Collector>,
-) -> Entry {
-    Entry {
-        name,
-        metrics,
-        make,
-        interval: Duration::ZERO,
-        priority: Priority::OnDemand,
-        scheduled_by: ScheduledBy::Runner,
-    }
-}
-
 impl Entry {
-    const fn with_interval(self, with_interval: Duration) -> Self {
+    const fn new(
+        name: &'static str,
+        metrics: &'static [&'static Metric],
+        make: fn(&Setup) -> Box<dyn Collector>,
+    ) -> Self {
         Entry {
-            interval: with_interval,
-            ..self
+            name,
+            metrics,
+            make,
+            interval: Duration::ZERO,
+            priority: Priority::OnDemand,
+            scheduled_by: ScheduledBy::Runner,
         }
+    }
+
+    const fn with_interval(self, interval: Duration) -> Self {
+        Entry { interval, ..self }
     }
 
     const fn published(self) -> Self {
@@ -269,63 +221,62 @@ impl Entry {
     }
 }
 
-/// All collectors in execution order. Those that can block on hardware or the network come last.
-pub static COLLECTORS: &[Entry] = &[
-    entry("cpu", cpu::METRICS, cpu::make).published(),
-    entry("load", load::METRICS, load::make).published(),
-    entry("procs", procs::METRICS, procs::make).published(),
-    entry("memory", memory::METRICS, memory::make).published(),
-    entry("pressure", pressure::METRICS, pressure::make).published(),
-    entry("disks", disks::METRICS, disks::make).published(),
-    entry("tcp", tcp::METRICS, tcp::make),
-    entry("sockets", sockets::METRICS, sockets::make),
-    entry("softnet", softnet::METRICS, softnet::make),
-    entry("conntrack", conntrack::METRICS, conntrack::make),
-    entry("arp", arp::METRICS, arp::make).with_interval(KERNEL_TABLES_INTERVAL),
-    entry("udp_queues", udp_queues::METRICS, udp_queues::make)
-        .with_interval(KERNEL_TABLES_INTERVAL),
-    entry("nfs", nfs::METRICS, nfs::make).with_interval(KERNEL_TABLES_INTERVAL),
-    entry("schedstat", schedstat::METRICS, schedstat::make).with_interval(KERNEL_TABLES_INTERVAL),
-    entry("entropy", entropy::METRICS, entropy::make).with_interval(KERNEL_TABLES_INTERVAL),
-    entry("os", os::METRICS, os::make).with_interval(HARDWARE_INTERVAL),
-    entry("timex", timex::METRICS, timex::make).with_interval(TIMEX_INTERVAL),
-    entry("uptime", uptime::METRICS, uptime::make),
-    entry("process", process::METRICS, process::make),
-    entry("processes", processes::METRICS, processes::make).continuous(),
-    entry("users", users::METRICS, users::make).published(),
-    entry("perf", perf::METRICS, perf::make),
-    entry("numa", numa::METRICS, numa::make).with_interval(NUMA_INTERVAL),
-    entry("raid", raid::METRICS, raid::make).with_interval(RAID_INTERVAL),
-    entry("net", net::METRICS, net::make).published(),
-    entry("bonding", bonding::METRICS, bonding::make).with_interval(KERNEL_TABLES_INTERVAL),
-    entry("rings", rings::METRICS, rings::make).with_interval(RINGS_INTERVAL),
-    entry("infiniband", infiniband::METRICS, infiniband::make).with_interval(INFINIBAND_INTERVAL),
-    entry("networks", networks::METRICS, networks::make)
-        .with_interval(NETWORKS_INTERVAL)
-        .self_scheduled(),
-    entry("cgroups", cgroups::METRICS, cgroups::make).with_interval(CGROUPS_INTERVAL),
-    entry("clocks", clocks::METRICS, clocks::make)
-        .with_interval(CLOCKS_INTERVAL)
-        .self_scheduled(),
-    entry("power_supply", power_supply::METRICS, power_supply::make)
-        .with_interval(SENSORS_INTERVAL),
-    entry("edac", edac::METRICS, edac::make).with_interval(HARDWARE_INTERVAL),
-    entry("drives", drives::METRICS, drives::make).with_interval(HARDWARE_INTERVAL),
-    entry("sensors", sensors::METRICS, sensors::make).with_interval(HARDWARE_INTERVAL),
-    entry("fans", fans::METRICS, fans::make).with_interval(SENSORS_INTERVAL),
-    entry("temperature", temperature::METRICS, temperature::make)
-        .published()
-        .with_interval(SENSORS_INTERVAL),
-    entry("gpu", gpu::METRICS, gpu::make)
-        .published()
-        .with_interval(GPU_INTERVAL)
-        .self_scheduled(),
-    entry("filesystems", filesystems::METRICS, filesystems::make)
-        .published()
-        .with_interval(FILE_SYSTEMS_INTERVAL)
-        .self_scheduled(),
-    entry("custom", &[], custom::make).published(),
-];
+/// Declares each collector's module, which defines `METRICS` and `make`, and lists it in
+/// [`COLLECTORS`]. Methods of [`Entry`] can follow the name.
+macro_rules! collectors {
+    ($($name:ident $(.$method:ident($($argument:expr)?))*,)*) => {
+        $(pub(crate) mod $name;)*
+
+        /// All collectors in execution order.
+        pub static COLLECTORS: &[Entry] = &[$(
+            Entry::new(stringify!($name), $name::METRICS, $name::make)$(.$method($($argument)?))*,
+        )*];
+    };
+}
+
+// Collectors that can block on hardware or the network come last.
+collectors! {
+    cpu.published(),
+    load.published(),
+    procs.published(),
+    memory.published(),
+    pressure.published(),
+    disks.published(),
+    tcp,
+    sockets,
+    softnet,
+    conntrack,
+    arp.with_interval(limits::KERNEL_TABLES_INTERVAL),
+    udp_queues.with_interval(limits::KERNEL_TABLES_INTERVAL),
+    nfs.with_interval(limits::KERNEL_TABLES_INTERVAL),
+    schedstat.with_interval(limits::KERNEL_TABLES_INTERVAL),
+    entropy.with_interval(limits::KERNEL_TABLES_INTERVAL),
+    os.with_interval(limits::HARDWARE_INTERVAL),
+    timex.with_interval(limits::TIMEX_INTERVAL),
+    uptime,
+    process,
+    processes.continuous(),
+    users.published(),
+    perf,
+    numa.with_interval(limits::NUMA_INTERVAL),
+    raid.with_interval(limits::RAID_INTERVAL),
+    net.published(),
+    bonding.with_interval(limits::KERNEL_TABLES_INTERVAL),
+    rings.with_interval(limits::RINGS_INTERVAL),
+    infiniband.with_interval(limits::INFINIBAND_INTERVAL),
+    networks.with_interval(limits::NETWORKS_INTERVAL).self_scheduled(),
+    cgroups.with_interval(limits::CGROUPS_INTERVAL),
+    clocks.with_interval(limits::CLOCKS_INTERVAL).self_scheduled(),
+    power_supply.with_interval(limits::SENSORS_INTERVAL),
+    edac.with_interval(limits::HARDWARE_INTERVAL),
+    drives.with_interval(limits::HARDWARE_INTERVAL),
+    sensors.with_interval(limits::HARDWARE_INTERVAL),
+    fans.with_interval(limits::SENSORS_INTERVAL),
+    temperature.published().with_interval(limits::SENSORS_INTERVAL),
+    gpu.published().with_interval(limits::GPU_INTERVAL).self_scheduled(),
+    filesystems.published().with_interval(limits::FILE_SYSTEMS_INTERVAL).self_scheduled(),
+    custom.published(),
+}
 
 /// Returns the metrics of all collectors and of the runner, for [`peermon_model::Registry::new`].
 pub fn metric_lists() -> impl Iterator<Item = &'static [&'static Metric]> {
