@@ -3,24 +3,14 @@
 //!
 //! The check comes from CoDeeN. It evaluates collected samples, so it has no scheduled targets.
 
-use super::{Kind, ProbeContext, TargetSpec, probe_metrics};
+use super::{Kind, kind};
 use peermon_model::{Outcome, ProbeResult, Samples, Severity};
 use std::time::Duration;
 
 /// Threshold for `cpu.system.max3m`, from CoDeeN.
 const SYSTEM_CPU_MAX: f64 = 0.95;
 
-probe_metrics!("cpu", "checks system CPU usage");
-pub(super) const KIND: Kind = Kind {
-    name: "cpu",
-    failed: &FAILED,
-    time: &TIME,
-    discover,
-};
-
-fn discover(_: &ProbeContext) -> Vec<TargetSpec> {
-    Vec::new()
-}
+pub(super) const KIND: Kind = kind!("cpu", "checks system CPU usage", |_| Vec::new());
 
 /// Checks the peak system CPU usage. Returns `None` if the round does not include it.
 pub fn system_cpu(samples: &Samples) -> Option<ProbeResult> {

@@ -141,26 +141,34 @@ fn scaled_interval(interval: Duration, context: &ProbeContext) -> Duration {
         .min(INTERVAL_MAX)
 }
 
-/// Declares the `FAILED` and `TIME` metrics of a probe type.
-macro_rules! probe_metrics {
-    ($name:literal, $what:literal) => {
-        static FAILED: peermon_model::Metric = peermon_model::Metric::gauge(
-            concat!("probe.", $name, ".failed"),
-            peermon_model::Unit::Count,
+/// Creates a [`Kind`] from its name, what it does and its `discover` function. For a probe with
+/// several targets, `+ ".{}"` after the name adds the instance to the metric names.
+macro_rules! kind {
+    ($name:literal $(+ $instance:literal)?, $what:literal, $discover:expr) => {{
+        use peermon_model::{Metric, Unit};
+        static FAILED: Metric = Metric::gauge(
+            concat!("probe.", $name, $($instance,)? ".failed"),
+            Unit::Count,
             concat!(
                 "Number of late or failed runs among the last 32 of the probe that ",
                 $what,
                 "."
             ),
         );
-        static TIME: peermon_model::Metric = peermon_model::Metric::gauge(
-            concat!("probe.", $name, ".time"),
-            peermon_model::Unit::Seconds,
+        static TIME: Metric = Metric::gauge(
+            concat!("probe.", $name, $($instance,)? ".time"),
+            Unit::Seconds,
             concat!("Mean duration of the probe that ", $what, "."),
         );
-    };
+        Kind {
+            name: $name,
+            failed: &FAILED,
+            time: &TIME,
+            discover: $discover,
+        }
+    }};
 }
-use probe_metrics;
+use kind;
 
 /// Returns the metrics of all probe types.
 pub fn metrics() -> &'static [&'static Metric] {
@@ -173,17 +181,9 @@ mod tests {
     use super::*;
 
     #[test]
-    fn probe_names_are_unique_and_match_metrics() {
+    fn probe_names_are_unique() {
         for kind in KINDS {
             assert_eq!(KINDS.iter().filter(|k| k.name == kind.name).count(), 1);
-            for (metric, suffix) in [(kind.failed, ".failed"), (kind.time, ".time")] {
-                let rest = metric
-                    .name
-                    .strip_prefix("probe.")
-                    .and_then(|r| r.strip_prefix(kind.name))
-                    .and_then(|r| r.strip_suffix(suffix));
-                assert!(matches!(rest, Some("" | ".{}")), "{}", metric.name);
-            }
         }
     }
 

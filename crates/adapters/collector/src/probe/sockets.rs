@@ -1,6 +1,6 @@
 //! Checks that sockets can be created. This test from CoDeeN detects descriptor exhaustion.
 
-use super::{Kind, Probe, ProbeContext, ProbeOutcome, TargetSpec, probe_metrics};
+use super::{Kind, Probe, ProbeContext, ProbeOutcome, TargetSpec, kind};
 use peermon_model::Severity;
 use rustix::io::Errno;
 use rustix::net::{AddressFamily, SocketType, socket};
@@ -11,13 +11,7 @@ const SOCKETS: usize = 50;
 /// Time between runs, as in CoDeeN.
 const INTERVAL: Duration = Duration::from_secs(2);
 
-probe_metrics!("sockets", "opens and closes 50 sockets");
-pub(super) const KIND: Kind = Kind {
-    name: "sockets",
-    failed: &FAILED,
-    time: &TIME,
-    discover,
-};
+pub(super) const KIND: Kind = kind!("sockets", "opens and closes 50 sockets", discover);
 
 fn discover(_: &ProbeContext) -> Vec<TargetSpec> {
     vec![TargetSpec {

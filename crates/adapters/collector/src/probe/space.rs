@@ -2,18 +2,12 @@
 //!
 //! The check evaluates collected samples, so it has no scheduled targets.
 
-use super::{Kind, probe_metrics};
+use super::{Kind, kind};
 use crate::collect::full_file_systems;
 use peermon_model::{Outcome, ProbeResult, Samples, Severity};
 use std::time::Duration;
 
-probe_metrics!("space", "checks for full file systems");
-pub(super) const KIND: Kind = Kind {
-    name: "space",
-    failed: &FAILED,
-    time: &TIME,
-    discover: |_| Vec::new(),
-};
+pub(super) const KIND: Kind = kind!("space", "checks for full file systems", |_| Vec::new());
 
 /// Checks for full file systems. Returns `None` if the round has no file system usage.
 pub fn disk_space(samples: &Samples) -> Option<ProbeResult> {

@@ -1,7 +1,7 @@
 //! Checks that the system clock is synchronised. Clock skew breaks `make`, Kerberos and log
 //! correlation.
 
-use super::{Kind, Probe, ProbeContext, ProbeOutcome, TargetSpec, probe_metrics};
+use super::{Kind, Probe, ProbeContext, ProbeOutcome, TargetSpec, kind};
 use crate::adjtimex::{self, ClockState};
 use peermon_model::Severity;
 use std::time::Duration;
@@ -10,13 +10,7 @@ const INTERVAL: Duration = Duration::from_secs(10);
 /// Smallest offset reported as a fault.
 const OFFSET_MAX: Duration = Duration::from_secs(1);
 
-probe_metrics!("time", "checks clock synchronisation");
-pub(super) const KIND: Kind = Kind {
-    name: "time",
-    failed: &FAILED,
-    time: &TIME,
-    discover,
-};
+pub(super) const KIND: Kind = kind!("time", "checks clock synchronisation", discover);
 
 fn discover(_: &ProbeContext) -> Vec<TargetSpec> {
     vec![TargetSpec {

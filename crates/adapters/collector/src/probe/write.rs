@@ -1,6 +1,6 @@
 //! Checks that files can be written, since a full or read-only file system makes jobs fail.
 
-use super::{Kind, Probe, ProbeContext, ProbeOutcome, TargetSpec, probe_metrics};
+use super::{Kind, Probe, ProbeContext, ProbeOutcome, TargetSpec, kind};
 use peermon_model::{Outcome, Severity};
 use rustix::fs::{Mode, OFlags, StatVfsMountFlags};
 use rustix::io::Errno;
@@ -20,13 +20,7 @@ const COMPONENTS_MAX: usize = 256;
 /// Size of the test file: one block on most file systems.
 const FILE_BYTES: usize = 4096;
 
-probe_metrics!("write.{}", "writes and syncs a small file");
-pub(super) const KIND: Kind = Kind {
-    name: "write",
-    failed: &FAILED,
-    time: &TIME,
-    discover,
-};
+pub(super) const KIND: Kind = kind!("write" + ".{}", "writes and syncs a small file", discover);
 
 fn discover(context: &ProbeContext) -> Vec<TargetSpec> {
     let mounts =
