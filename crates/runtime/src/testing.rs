@@ -249,19 +249,13 @@ impl Host for MemoryHost {
     fn table(&self) -> Arc<Snapshot> {
         let members = self.network.members.borrow();
         let entry = |member: &Member| NodeEntry {
-            record: Arc::clone(&member.record),
             state: match members[self.index].reaches(member) {
                 true => MemberState::Alive,
                 false if member.record.left => MemberState::Left,
                 false => MemberState::Down,
             },
-            vitals: Default::default(),
-            previous: Default::default(),
-            period: member.record.period,
-            age: Some(Duration::ZERO),
             in_state: member.changed.elapsed(),
-            hidden: false,
-            avoided: None,
+            ..NodeEntry::new(Arc::clone(&member.record), Default::default())
         };
         Arc::new(Snapshot {
             taken: self.now(),
@@ -344,22 +338,11 @@ impl Host for MemoryHost {
 
 fn record(index: usize) -> Record {
     Record {
-        id: NodeId([index as u8; 32]),
         incarnation: Incarnation(0),
-        sequence: Default::default(),
-        salt: [0; 16],
-        name: format!("n{index}").parse().expect("a valid name"),
-        zone: Default::default(),
         addresses: vec![([127, 0, 0, 1], 0).into()],
-        period: Duration::from_secs(1),
-        budget: 0,
-        left: false,
-        listen_only: false,
-        key_held: 1,
-        facts: Default::default(),
-        custom: Vec::new(),
-        notices: Vec::new(),
-        facts_dropped: 0,
-        extensions: Default::default(),
+        ..Record::new(
+            NodeId([index as u8; 32]),
+            format!("n{index}").parse().expect("a valid name"),
+        )
     }
 }

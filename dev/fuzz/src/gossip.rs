@@ -6,8 +6,7 @@
 use crate::Target;
 use peermon_gossip::{Config, Deadbands, Destination, Engine, Event};
 use peermon_model::{
-    Extension, Facts, Incarnation, Instant, Record, Sequence, Slot, Snapshot, Value, Vitals,
-    ZoneSummary,
+    Extension, Facts, Instant, Record, Slot, Snapshot, Value, Vitals, ZoneSummary,
 };
 use peermon_trust::{
     ClusterKey, HelloKey, Keyring, NONCE_BYTES, NodeKey, PairKeys, SessionIdentity, TAG_BYTES,
@@ -197,23 +196,12 @@ fn engine(node: usize) -> Engine {
     let mut facts = Facts::default();
     facts.put("label.{}", Some("rack"), Value::text("r1"));
     let record = Record {
-        id: key.id(),
-        incarnation: Incarnation(1),
-        sequence: Sequence(0),
-        salt: [0; 16],
-        name: format!("n{node}").parse().expect("a valid name"),
         addresses: vec![address(node)],
-        period: Duration::from_secs(1),
-        budget: 0,
         zone: ZONES[node].parse().expect("a valid zone"),
-        left: false,
-        listen_only: false,
         key_held: KEY_ID,
         facts,
-        custom: Vec::new(),
-        notices: Vec::new(),
-        facts_dropped: 0,
         extensions: [(Extension::SETTINGS, vec![1; 8])].into(),
+        ..Record::new(key.id(), format!("n{node}").parse().expect("a valid name"))
     };
     let config = Config {
         seeds: Vec::from_iter((node > 0).then(|| address(0))),

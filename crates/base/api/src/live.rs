@@ -264,44 +264,26 @@ fn round_significant(v: f64) -> f64 {
 mod tests {
     use super::*;
     use crate::State;
-    use peermon_model::{Facts, Incarnation, Sequence, Value, vitals};
+    use peermon_model::{Facts, Sequence, Value, vitals};
     use std::time::Duration;
 
     fn entry(digit: u8, cpu: f64) -> NodeEntry {
         let mut facts = Facts::default();
         facts.put("mem.total", None, Value::Number(64e9));
         let record = Record {
-            id: NodeId([digit; 32]),
-            incarnation: Incarnation(1),
-            sequence: Sequence(1),
-            salt: [0; 16],
-            name: format!("n{digit}").parse().expect("a name"),
-            addresses: Vec::new(),
-            period: Duration::from_secs(1),
-            budget: 0,
-            zone: peermon_model::ZoneName::default(),
-            left: false,
-            listen_only: false,
-            key_held: 0,
             facts,
-            custom: Vec::new(),
-            notices: Vec::new(),
-            facts_dropped: 0,
-            extensions: Default::default(),
+            ..Record::new(
+                NodeId([digit; 32]),
+                format!("n{digit}").parse().expect("a name"),
+            )
         };
         let mut row = Vitals::default();
         let v = vitals::find("cpu.busy").expect("built in");
         row.put(v.slot, v.quantiser.encode(cpu, None));
         NodeEntry {
-            record: Arc::new(record),
-            state: MemberState::Alive,
-            vitals: row,
             age: Some(Duration::from_millis(440)),
             in_state: Duration::from_secs(9),
-            hidden: false,
-            avoided: None,
-            previous: Default::default(),
-            period: Duration::from_secs(1),
+            ..NodeEntry::new(Arc::new(record), row)
         }
     }
 

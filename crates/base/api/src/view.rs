@@ -299,8 +299,7 @@ pub fn claims(snapshot: &Snapshot, now: Instant) -> Vec<ClaimView> {
 mod tests {
     use super::*;
     use peermon_model::{
-        CustomVital, Facts, Incarnation, NodeId, Quantiser, Record, Sequence, Slot, Unit, Vitals,
-        vitals,
+        CustomVital, Facts, Incarnation, NodeId, Quantiser, Record, Slot, Unit, Vitals, vitals,
     };
     use std::sync::Arc;
     use std::time::Duration;
@@ -317,25 +316,17 @@ mod tests {
             quantiser: Quantiser::Count,
         };
         let record = Record {
-            id: NodeId(std::array::from_fn(|i| {
-                if i == 0 { first_byte } else { i as u8 }
-            })),
             incarnation: Incarnation(3),
-            sequence: Sequence(1),
-            salt: [0; 16],
-            name: name.parse().expect("a name"),
             addresses: vec!["10.0.0.1:19810".parse().expect("an address")],
-            period: Duration::from_secs(1),
-            budget: 0,
-            zone: peermon_model::ZoneName::default(),
-            left: false,
-            listen_only: false,
-            key_held: 0,
             facts,
             custom: vec![custom],
             notices: vec![Notice::new("maintenance", "new fan")],
-            facts_dropped: 0,
-            extensions: Default::default(),
+            ..Record::new(
+                NodeId(std::array::from_fn(|i| {
+                    if i == 0 { first_byte } else { i as u8 }
+                })),
+                name.parse().expect("a name"),
+            )
         };
         let mut row = Vitals::default();
         let mem = vitals::find("mem.available").expect("built in");
@@ -345,15 +336,10 @@ mod tests {
         row.put(Slot::custom(0).expect("a slot"), 7);
         let age = Some(Duration::from_millis(400));
         NodeEntry {
-            record: Arc::new(record),
             state,
-            vitals: row,
             age,
-            avoided: None,
-            previous: Default::default(),
             in_state: Duration::from_secs(9),
-            hidden: false,
-            period: Duration::from_secs(1),
+            ..NodeEntry::new(Arc::new(record), row)
         }
     }
 

@@ -1,10 +1,7 @@
 //! Runs the examples in `docs/expressions.md`.
 
 use peermon_expr::{Compiled, Expression, NodeRow, NodeSchema};
-use peermon_model::{
-    Facts, Incarnation, Instant, MemberState, NodeEntry, NodeId, Record, Sequence, Snapshot, Value,
-    Vitals, vitals,
-};
+use peermon_model::{Facts, Instant, NodeEntry, NodeId, Record, Snapshot, Value, Vitals, vitals};
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -27,23 +24,9 @@ fn example_snapshot() -> Snapshot {
     facts.put("label.{}", Some("gpu-type"), Value::text("a100"));
     facts.put("nic.{}.speed", Some("eth0"), Value::Number(25e9));
     let record = Record {
-        id: NodeId([7; 32]),
-        incarnation: Incarnation(1),
-        sequence: Sequence(1),
-        salt: [0; 16],
-        name: "gpu-07".parse().expect("a name"),
         zone: "rack-7".parse().expect("a zone"),
-        addresses: Vec::new(),
-        period: Duration::from_secs(1),
-        budget: 0,
-        left: false,
-        listen_only: false,
-        key_held: 1,
         facts,
-        custom: Vec::new(),
-        notices: Vec::new(),
-        facts_dropped: 0,
-        extensions: Default::default(),
+        ..Record::new(NodeId([7; 32]), "gpu-07".parse().expect("a name"))
     };
 
     let mut row = Vitals::default();
@@ -64,15 +47,9 @@ fn example_snapshot() -> Snapshot {
     }
 
     let node = NodeEntry {
-        record: Arc::new(record),
-        state: MemberState::Alive,
-        vitals: row,
-        period: Duration::from_secs(1),
         age: Some(Duration::from_millis(300)),
-        avoided: None,
-        previous: Default::default(),
         in_state: Duration::from_secs(7200),
-        hidden: false,
+        ..NodeEntry::new(Arc::new(record), row)
     };
     Snapshot {
         taken: Instant::from_millis(60_000),

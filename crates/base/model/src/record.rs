@@ -119,6 +119,30 @@ pub struct Record {
 }
 
 impl Record {
+    /// Creates the first record of a node in the default zone, with a period of one second and no
+    /// addresses, facts or budget.
+    pub fn new(id: NodeId, name: NodeName) -> Self {
+        Record {
+            id,
+            incarnation: Incarnation(1),
+            sequence: Sequence(0),
+            salt: [0; 16],
+            name,
+            zone: ZoneName::default(),
+            addresses: Vec::new(),
+            period: Duration::from_secs(1),
+            budget: 0,
+            left: false,
+            listen_only: false,
+            key_held: 1,
+            facts: Facts::default(),
+            custom: Vec::new(),
+            notices: Vec::new(),
+            facts_dropped: 0,
+            extensions: BTreeMap::new(),
+        }
+    }
+
     /// Returns a key that orders the records of one node. Higher is newer.
     pub fn rank(&self) -> (Incarnation, Sequence) {
         (self.incarnation, self.sequence)

@@ -60,6 +60,23 @@ pub struct NodeEntry {
     pub avoided: Option<PeerFault>,
 }
 
+impl NodeEntry {
+    /// Creates the entry of a live node whose row has just arrived.
+    pub fn new(record: Arc<Record>, vitals: Vitals) -> Self {
+        NodeEntry {
+            period: record.period,
+            record,
+            state: MemberState::Alive,
+            vitals,
+            previous: crate::ContentionCodes::default(),
+            age: Some(Duration::ZERO),
+            in_state: Duration::ZERO,
+            hidden: false,
+            avoided: None,
+        }
+    }
+}
+
 /// Totals for a zone, published by one of its nodes. Resources count only nodes that are up.
 #[derive(Clone, Copy, PartialEq, Debug, Default)]
 pub struct ZoneSummary {

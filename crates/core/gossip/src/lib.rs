@@ -15,23 +15,15 @@
 //!
 //! ```
 //! use peermon_gossip::{Config, Deadbands, Destination, Engine};
-//! use peermon_model::{Facts, Incarnation, Instant, Record, Sequence};
+//! use peermon_model::{Instant, Record};
 //! use peermon_trust::{ClusterKey, Keyring, NodeKey};
 //! use std::{net::SocketAddr, time::Duration};
 //!
 //! let address = |n: u8| SocketAddr::from(([127, 0, 0, n], 19810));
 //! let node = |n: u8, seeds: Vec<SocketAddr>| {
 //!     let key = NodeKey::from_seed(&[n; 32]);
-//!     let record = Record {
-//!         id: key.id(),
-//!         name: format!("node-{n}").parse().unwrap(),
-//!         addresses: vec![address(n)],
-//!         // ...
-//! #       incarnation: Incarnation(1), sequence: Sequence(0), salt: [0; 16],
-//! #       period: Duration::from_secs(1), budget: 0, zone: Default::default(), left: false,
-//! #       listen_only: false, key_held: 1, facts: Facts::default(), custom: vec![],
-//! #       notices: vec![], facts_dropped: 0, extensions: Default::default(),
-//!     };
+//!     let mut record = Record::new(key.id(), format!("node-{n}").parse().unwrap());
+//!     record.addresses.push(address(n));
 //!     let config = Config { seeds, discovery: false, ..Config::default() };
 //!     let keyring = Keyring::new(1, ClusterKey::new([9; 32]));
 //!     Engine::new(config, key, keyring, record, Deadbands::default(), [n; 32], Instant::ZERO)

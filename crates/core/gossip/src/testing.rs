@@ -9,9 +9,7 @@ use crate::members::{Member, SignedRecord};
 use crate::outbox::{Destination, Event};
 use crate::protocol::publisher::Deadbands;
 use crate::rng::Rng;
-use peermon_model::{
-    Facts, Incarnation, Instant, MemberState, Record, Sequence, Snapshot, Vitals, ZoneSummary,
-};
+use peermon_model::{Incarnation, Instant, MemberState, Record, Snapshot, Vitals, ZoneSummary};
 use peermon_trust::{ClusterKey, Keyring, NodeKey};
 use std::net::SocketAddr;
 use std::time::Duration;
@@ -28,23 +26,13 @@ pub(crate) fn address(n: usize) -> SocketAddr {
 fn identity(now: Instant, n: usize, zone: &str) -> (NodeKey, Record) {
     let key = NodeKey::from_seed(&[n as u8 + 1; 32]);
     let record = Record {
-        id: key.id(),
         incarnation: Incarnation(now.as_micros() as u32 + 1),
-        sequence: Sequence(0),
-        salt: [0; 16],
-        name: format!("node-{n}").parse().expect("valid node name"),
         addresses: vec![address(n)],
-        period: Duration::from_secs(1),
-        budget: 0,
         zone: zone.parse().expect("valid zone name"),
-        left: false,
-        listen_only: false,
-        key_held: 1,
-        facts: Facts::default(),
-        custom: vec![],
-        notices: vec![],
-        facts_dropped: 0,
-        extensions: Default::default(),
+        ..Record::new(
+            key.id(),
+            format!("node-{n}").parse().expect("valid node name"),
+        )
     };
     (key, record)
 }

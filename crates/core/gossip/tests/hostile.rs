@@ -2,7 +2,7 @@
 //! any state.
 
 use peermon_gossip::{Config, Deadbands, Destination, Engine, Transmit};
-use peermon_model::{Facts, Incarnation, Instant, NodeId, Record, Sequence, Vitals, vitals::Slot};
+use peermon_model::{Instant, NodeId, Record, Vitals, vitals::Slot};
 use peermon_trust::{ClusterKey, Keyring, NodeKey};
 use proptest::prelude::*;
 use std::net::SocketAddr;
@@ -19,23 +19,11 @@ fn engine(n: u8, secret: u8, seeds: Vec<SocketAddr>) -> Engine {
 fn engine_at(now: Instant, n: u8, secret: u8, seeds: Vec<SocketAddr>) -> Engine {
     let key = NodeKey::from_seed(&[n; 32]);
     let record = Record {
-        id: key.id(),
-        incarnation: Incarnation(1),
-        sequence: Sequence(0),
-        salt: [0; 16],
-        name: format!("node-{n}").parse().expect("valid node name"),
         addresses: vec![address(n)],
-        period: Duration::from_secs(1),
-        budget: 0,
-        zone: peermon_model::ZoneName::default(),
-        left: false,
-        listen_only: false,
-        key_held: 1,
-        facts: Facts::default(),
-        custom: vec![],
-        notices: vec![],
-        facts_dropped: 0,
-        extensions: Default::default(),
+        ..Record::new(
+            key.id(),
+            format!("node-{n}").parse().expect("valid node name"),
+        )
     };
     let config = Config {
         seeds,

@@ -1,7 +1,6 @@
 use crate::{AGE_MAX_PERIODS, ExclusionReason, Query, RankBy, RankedNode, rank};
 use peermon_model::{
-    ContentionCodes, Facts, Incarnation, Instant, MemberState, NodeEntry, NodeId, Record, Sequence,
-    Snapshot, Value, Vitals, vitals,
+    Facts, Instant, MemberState, NodeEntry, NodeId, Record, Snapshot, Value, Vitals, vitals,
 };
 use proptest::prelude::*;
 use std::sync::Arc;
@@ -53,23 +52,13 @@ fn entry(number: u8, m: &Machine) -> NodeEntry {
     }
 
     let record = Record {
-        id: NodeId([number; 32]),
-        incarnation: Incarnation(1),
-        sequence: Sequence(1),
-        salt: [0; 16],
-        name: format!("n{number}").parse().expect("a valid name"),
-        addresses: vec![],
-        period: Duration::from_secs(1),
-        budget: 0,
-        zone: peermon_model::ZoneName::default(),
         left: m.state == MemberState::Left,
         listen_only: m.listen_only,
-        key_held: 1,
         facts,
-        custom: vec![],
-        notices: vec![],
-        facts_dropped: 0,
-        extensions: Default::default(),
+        ..Record::new(
+            NodeId([number; 32]),
+            format!("n{number}").parse().expect("a valid name"),
+        )
     };
 
     let mut row = Vitals::default();
@@ -89,15 +78,11 @@ fn entry(number: u8, m: &Machine) -> NodeEntry {
     }
 
     NodeEntry {
-        period: Duration::from_secs(1),
-        record: Arc::new(record),
         state: m.state,
-        vitals: row,
         age: m.age.map(Duration::from_millis),
-        avoided: None,
-        previous: ContentionCodes::default(),
         in_state: Duration::from_secs(3),
         hidden: m.hidden,
+        ..NodeEntry::new(Arc::new(record), row)
     }
 }
 

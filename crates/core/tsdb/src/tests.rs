@@ -1,9 +1,7 @@
 use super::*;
 use peermon_model::quantity::ABSENT;
 use peermon_model::vitals::Slot;
-use peermon_model::{
-    Facts, Incarnation, MemberState, NodeEntry, Record, Sequence, Vitals, ZoneName,
-};
+use peermon_model::{NodeEntry, Record, Vitals};
 use proptest::prelude::*;
 
 fn at(seconds: f64) -> Instant {
@@ -25,37 +23,12 @@ fn snapshot_at(taken: f64, nodes: &[(u8, f64, u8)]) -> Snapshot {
     let mut snapshot = Snapshot::empty(NodeId([0; 32]));
     snapshot.taken = at(taken);
     for (id, age, code) in nodes {
-        let record = Record {
-            id: NodeId([*id; 32]),
-            incarnation: Incarnation(1),
-            sequence: Sequence(1),
-            salt: [0; 16],
-            name: format!("n{id}").parse().expect("a name"),
-            addresses: vec![],
-            period: Duration::from_secs(1),
-            budget: 0,
-            zone: ZoneName::default(),
-            left: false,
-            listen_only: false,
-            key_held: 1,
-            facts: Facts::default(),
-            custom: vec![],
-            notices: vec![],
-            facts_dropped: 0,
-            extensions: Default::default(),
-        };
+        let record = Record::new(NodeId([*id; 32]), format!("n{id}").parse().expect("a name"));
         let mut vitals = Vitals::default();
         vitals.put(Slot::new(0).expect("a slot"), *code);
         snapshot.nodes.push(NodeEntry {
-            record: Arc::new(record),
-            state: MemberState::Alive,
-            vitals,
-            period: Duration::from_secs(1),
             age: Some(Duration::from_secs_f64(*age)),
-            avoided: None,
-            previous: Default::default(),
-            in_state: Duration::ZERO,
-            hidden: false,
+            ..NodeEntry::new(Arc::new(record), vitals)
         });
     }
     snapshot

@@ -73,17 +73,11 @@ pub struct MemberRef<'a> {
 
 /// Creates an entry for `record` whose other fields the caller must fill in.
 fn placeholder_entry(record: &Arc<Record>) -> NodeEntry {
-    let (vitals, previous, period, age, in_state, hidden, avoided) = Default::default();
     NodeEntry {
-        record: Arc::clone(record),
         state: MemberState::Down,
-        vitals,
-        previous,
-        period,
-        age,
-        in_state,
-        hidden,
-        avoided,
+        period: Duration::ZERO,
+        age: None,
+        ..NodeEntry::new(Arc::clone(record), Default::default())
     }
 }
 

@@ -2,7 +2,7 @@
 
 use super::*;
 use crate::{Claims, PlacementView, Requirements, decay};
-use peermon_model::Resources;
+use peermon_model::{ContentionCodes, Resources};
 
 const GIB: f64 = (1u64 << 30) as f64;
 
