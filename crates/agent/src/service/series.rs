@@ -1,5 +1,5 @@
 use super::nodes::check_count;
-use peermon_api::{Aggregation, Error, Series, SeriesQuery, SeriesResponse, SeriesSummary};
+use peermon_api::{Error, Series, SeriesQuery, SeriesResponse, SeriesSummary};
 use peermon_model::quantity::Quantiser;
 use peermon_model::vitals::{self, Slot};
 use peermon_model::{Instant, NodeEntry, Snapshot};
@@ -82,12 +82,6 @@ pub(super) fn query_range(
         step,
         points,
     };
-    let aggregation = match query.aggregate {
-        Aggregation::Mean => peermon_tsdb::Aggregation::Mean,
-        Aggregation::Min => peermon_tsdb::Aggregation::Min,
-        Aggregation::Max => peermon_tsdb::Aggregation::Max,
-        Aggregation::Last => peermon_tsdb::Aggregation::Last,
-    };
 
     let mut series = Vec::with_capacity(nodes.len() * query.metric.len());
     for node in nodes {
@@ -101,7 +95,7 @@ pub(super) fn query_range(
             let decoder = Decoder::new(node, name);
             let value = |row: &Row| decoder.as_ref()?.value(stored.as_ref()?, row);
             let stale_after = node.period.mul_f64(STALE_AFTER_PERIODS);
-            let values = resample(&rows, &grid, stale_after, aggregation, value);
+            let values = resample(&rows, &grid, stale_after, query.aggregate, value);
 
             let record = &node.record;
             series.push(Series {

@@ -1,5 +1,6 @@
 //! Queries over the recent history of every node's vitals.
 
+use peermon_model::Aggregation;
 use serde::{Deserialize, Serialize};
 
 /// Parameters of a history query.
@@ -38,41 +39,6 @@ impl Default for SeriesQuery {
             seconds: 300.0,
             points: None,
             aggregate: Aggregation::Mean,
-        }
-    }
-}
-
-/// A function that combines the samples within one step.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize, utoipa::ToSchema)]
-#[serde(rename_all = "lowercase")]
-pub enum Aggregation {
-    /// The arithmetic mean.
-    #[default]
-    Mean,
-    /// The minimum.
-    Min,
-    /// The maximum.
-    Max,
-    /// The most recent sample.
-    Last,
-}
-
-impl Aggregation {
-    /// All aggregation functions.
-    pub const ALL: [Aggregation; 4] = [
-        Aggregation::Mean,
-        Aggregation::Min,
-        Aggregation::Max,
-        Aggregation::Last,
-    ];
-
-    /// Returns the name used in queries.
-    pub const fn name(self) -> &'static str {
-        match self {
-            Aggregation::Mean => "mean",
-            Aggregation::Min => "min",
-            Aggregation::Max => "max",
-            Aggregation::Last => "last",
         }
     }
 }

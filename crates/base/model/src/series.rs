@@ -129,3 +129,38 @@ impl utoipa::ToSchema for Timestamp {}
 fn micros(duration: Duration) -> i64 {
     i64::try_from(duration.as_micros()).unwrap_or(i64::MAX)
 }
+
+/// A function that combines the samples within one step.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize, utoipa::ToSchema)]
+#[serde(rename_all = "lowercase")]
+pub enum Aggregation {
+    /// The arithmetic mean.
+    #[default]
+    Mean,
+    /// The minimum.
+    Min,
+    /// The maximum.
+    Max,
+    /// The most recent sample.
+    Last,
+}
+
+impl Aggregation {
+    /// All aggregation functions.
+    pub const ALL: [Aggregation; 4] = [
+        Aggregation::Mean,
+        Aggregation::Min,
+        Aggregation::Max,
+        Aggregation::Last,
+    ];
+
+    /// Returns the name used in queries.
+    pub const fn name(self) -> &'static str {
+        match self {
+            Aggregation::Mean => "mean",
+            Aggregation::Min => "min",
+            Aggregation::Max => "max",
+            Aggregation::Last => "last",
+        }
+    }
+}

@@ -9,7 +9,7 @@ mod chunk;
 mod resample;
 
 pub use chunk::{CHUNK_ROWS, Chunk, Row};
-pub use resample::{Aggregation, Grid, resample};
+pub use resample::{Grid, resample};
 
 use chunk::ChunkEncoder;
 use peermon_model::vitals::SLOTS;

@@ -1,22 +1,8 @@
 //! Resampling of irregular rows to evenly spaced points.
 
 use crate::Row;
-use peermon_model::Instant;
+use peermon_model::{Aggregation, Instant};
 use std::time::Duration;
-
-/// The function that combines the values within one step.
-#[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
-pub enum Aggregation {
-    /// The arithmetic mean.
-    #[default]
-    Mean,
-    /// The minimum.
-    Min,
-    /// The maximum.
-    Max,
-    /// The most recent value.
-    Last,
-}
 
 /// A time range divided into equal steps.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]

@@ -1,7 +1,7 @@
 use super::*;
 use peermon_model::quantity::ABSENT;
 use peermon_model::vitals::Slot;
-use peermon_model::{NodeEntry, Record, Vitals};
+use peermon_model::{Aggregation, NodeEntry, Record, Vitals};
 use proptest::prelude::*;
 
 fn at(seconds: f64) -> Instant {
