@@ -21,10 +21,11 @@ pub(crate) const NO_LINK: LinkId = LinkId(u8::MAX);
 const _: () = assert!(consts::LINKS_MAX < NO_LINK.0 as usize);
 
 /// An index into the local list of zones.
-pub(crate) type ZoneIndex = u16;
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub(crate) struct ZoneIndex(pub(crate) u16);
 
 /// The index of the local node's zone.
-pub(crate) const LOCAL_ZONE: ZoneIndex = 0;
+pub(crate) const LOCAL_ZONE: ZoneIndex = ZoneIndex(0);
 
 /// The claimant's session tag and the claim number.
 pub(crate) type ClaimKey = (u32, u16);
@@ -41,6 +42,12 @@ impl From<Handle> for usize {
 impl From<LinkId> for usize {
     fn from(link_id: LinkId) -> usize {
         link_id.0.into()
+    }
+}
+
+impl From<ZoneIndex> for usize {
+    fn from(zone: ZoneIndex) -> usize {
+        zone.0.into()
     }
 }
 

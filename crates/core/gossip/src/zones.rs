@@ -170,12 +170,12 @@ impl Zones {
             self.list.push(Zone::new(name.clone(), now));
             Some(self.list.len() - 1)
         })?;
-        Some(position as ZoneIndex)
+        Some(ZoneIndex(position as u16))
     }
 
     /// Adds a member that has come up.
     pub(crate) fn insert(&mut self, zone_id: ZoneIndex, nid: u64, handle: Handle, now: Instant) {
-        let zone = &mut self.list[zone_id as usize];
+        let zone = &mut self.list[usize::from(zone_id)];
         if zone.up == 0 {
             // Time spent empty does not count towards staleness.
             (zone.last_heard, zone.newest) = (now, Version::NONE);
@@ -191,7 +191,7 @@ impl Zones {
         handle: Handle,
         up: impl Iterator<Item = (u64, Handle)>,
     ) {
-        let zone = &mut self.list[zone_id as usize];
+        let zone = &mut self.list[usize::from(zone_id)];
         zone.up = zone.up.saturating_sub(1);
         if zone.relays.iter().any(|r| r.1 == handle) {
             zone.relays.clear();
@@ -229,12 +229,12 @@ impl Zones {
     }
 
     pub(crate) fn is_stale(&self, zone_id: ZoneIndex) -> bool {
-        self.list[zone_id as usize].stale
+        self.list[usize::from(zone_id)].stale
     }
 
     /// Returns whether the zone is remote, has live members and is not stale.
     pub(crate) fn is_reachable(&self, zone_id: ZoneIndex) -> bool {
-        let zone = &self.list[zone_id as usize];
+        let zone = &self.list[usize::from(zone_id)];
         zone_id != LOCAL_ZONE && zone.up > 0 && !zone.stale
     }
 
@@ -248,7 +248,7 @@ impl Zones {
 
     /// Returns the member's position among its zone's relays, if it is one.
     pub(crate) fn relay_index(&self, zone_id: ZoneIndex, handle: Handle) -> Option<usize> {
-        let mut relays = self.list[zone_id as usize].relays.iter();
+        let mut relays = self.list[usize::from(zone_id)].relays.iter();
         relays.position(|r| r.1 == handle)
     }
 
@@ -271,7 +271,7 @@ impl Zones {
             return found;
         }
 
-        let local = &self.list[LOCAL_ZONE as usize];
+        let local = &self.list[usize::from(LOCAL_ZONE)];
         for ring in (0..RELAYS).filter(|ring| local.relay(*ring) == Some(LOCAL)) {
             let ring_position = |z: &Zone| mix(z.hash ^ mix(ring as u64 + 77));
             zones.sort_unstable_by_key(|z| (ring_position(z), z.hash));
@@ -294,15 +294,15 @@ impl Zones {
         used: impl Iterator<Item = ZoneIndex>,
     ) -> Option<ZoneIndex> {
         let mut free = vec![true; self.list.len()];
-        used.for_each(|zone_id| free[zone_id as usize] = false);
+        used.for_each(|zone_id| free[usize::from(zone_id)] = false);
         let zone_id = free.iter().position(|f| *f)?;
         self.list[zone_id] = Zone::new(name.clone(), now);
-        Some(zone_id as ZoneIndex)
+        Some(ZoneIndex(zone_id as u16))
     }
 
     /// Returns the indices of all other zones.
-    pub(crate) fn remote(&self) -> std::ops::Range<ZoneIndex> {
-        1..self.list.len() as ZoneIndex
+    pub(crate) fn remote(&self) -> impl Iterator<Item = ZoneIndex> + use<> {
+        (1..self.list.len() as u16).map(ZoneIndex)
     }
 
     pub(crate) fn has_remote(&self) -> bool {
@@ -310,18 +310,26 @@ impl Zones {
     }
 
     pub(crate) fn name(&self, zone_id: ZoneIndex) -> &ZoneName {
-        &self.list[zone_id as usize].name
+        &self.list[usize::from(zone_id)].name
     }
 
     pub(crate) fn local_relays(&self) -> impl Iterator<Item = Handle> {
-        self.list[LOCAL_ZONE as usize].relays.iter().map(|r| r.1)
+        self.list[usize::from(LOCAL_ZONE)]
+            .relays
+            .iter()
+            .map(|r| r.1)
     }
 
     /// Returns the expected interval between rows of a zone's members.
     pub(crate) fn period(&self, zone_id: ZoneIndex, period: Duration) -> Duration {
         match zone_id {
             LOCAL_ZONE => period,
-            _ => period * self.thinning.max(self.list[zone_id as usize].waves_per_row),
+            _ => {
+                period
+                    * self
+                        .thinning
+                        .max(self.list[usize::from(zone_id)].waves_per_row)
+            }
         }
     }
 
@@ -366,7 +374,7 @@ impl Zones {
         period: Duration,
         members: &Members,
     ) {
-        let zone = &mut self.list[zone_id as usize];
+        let zone = &mut self.list[usize::from(zone_id)];
         if !zone.stale && zone.count_row(wave_start, period) {
             let is_origin = |m: &&Member| m.zone == zone_id && m.last_heard >= zone.rows_since;
             let origins = members.up().filter(is_origin).count();
@@ -382,7 +390,7 @@ impl Zones {
         version: Version,
         fresh: bool,
     ) -> bool {
-        let zone = &mut self.list[zone_id as usize];
+        let zone = &mut self.list[usize::from(zone_id)];
         if !version.newer_than(zone.newest) {
             return false;
         }
@@ -413,7 +421,7 @@ impl Zones {
         period: Duration,
     ) -> bool {
         let timeout = self.timeout(zone_id, period);
-        let zone = &mut self.list[zone_id as usize];
+        let zone = &mut self.list[usize::from(zone_id)];
         let is_silent = now - zone.last_heard > timeout;
         if zone.up == 0 {
             // Exclude time spent empty from the rate estimate.
@@ -436,7 +444,7 @@ impl Zones {
         time: ClusterTime,
         zone_id: ZoneIndex,
     ) -> Option<Duration> {
-        let zone = &self.list[zone_id as usize];
+        let zone = &self.list[usize::from(zone_id)];
         zone.stale.then(|| match zone.newest {
             Version::NONE => now - zone.last_heard,
             newest => newest.age(time),
@@ -445,7 +453,7 @@ impl Zones {
 
     /// Returns whether a reconnection attempt is due, and if so schedules the next one.
     pub(crate) fn take_reconnect(&mut self, now: Instant, zone_id: ZoneIndex) -> bool {
-        let zone = &mut self.list[zone_id as usize];
+        let zone = &mut self.list[usize::from(zone_id)];
         let is_due = zone.reconnect_at <= now;
         if is_due {
             let delay = (now - zone.last_heard) / 4;
@@ -456,14 +464,14 @@ impl Zones {
 
     /// Resets a zone whose members have been removed.
     pub(crate) fn reset(&mut self, now: Instant, zone_id: ZoneIndex) {
-        let zone = &mut self.list[zone_id as usize];
+        let zone = &mut self.list[usize::from(zone_id)];
         (zone.stale, zone.summary) = (false, None);
         (zone.newest, zone.last_heard) = (Version::NONE, now);
     }
 
     /// Returns whether a remote member's rows have stopped while its zone is still active.
     pub(crate) fn has_timed_out(&self, now: Instant, member: &Member, period: Duration) -> bool {
-        let zone = &self.list[member.zone as usize];
+        let zone = &self.list[usize::from(member.zone)];
         let period = self.period(member.zone, period).max(member.record().period);
         let timeout = consts::SILENCE_PERIODS * period + Duration::from_secs(1);
         let behind = member.version == Version::NONE
@@ -507,7 +515,7 @@ impl Zones {
             return;
         }
         member.set_summary(version, summary);
-        let zone = &mut self.list[member.zone as usize];
+        let zone = &mut self.list[usize::from(member.zone)];
         if zone.summary.is_none_or(|s| version.newer_than(s.0)) {
             zone.summary = Some((version, summary));
         }
@@ -538,6 +546,7 @@ impl Zones {
             }
         };
         let all = (0..)
+            .map(ZoneIndex)
             .zip(&self.list)
             .filter(|(i, z)| *i == LOCAL_ZONE || z.up > 0 || z.summary.is_some());
         let mut entries: Vec<ZoneEntry> = all.map(entry).collect();

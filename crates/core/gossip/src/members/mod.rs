@@ -724,7 +724,11 @@ mod tests {
         let mut record = context().record().clone();
         record.id.0[..8].copy_from_slice(&nid.to_le_bytes());
         record.salt[..4].copy_from_slice(&tag.to_le_bytes());
-        Member::new(SignedRecord::new(record, Box::default()), 0, Instant::ZERO)
+        Member::new(
+            SignedRecord::new(record, Box::default()),
+            LOCAL_ZONE,
+            Instant::ZERO,
+        )
     }
 
     #[test]
