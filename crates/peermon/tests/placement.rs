@@ -795,7 +795,7 @@ fn node_sets_match_clustershell() -> Result<()> {
         Ok(String::from_utf8(out.stdout)?.trim_end().to_string())
     };
     let fold =
-        |names: &[String]| peermon_placement::nodeset::fold(names.iter().map(String::as_str)).text;
+        |names: &[String]| peermon_expr::nodeset::fold(names.iter().map(String::as_str)).text;
 
     // A fixed-seed LCG keeps the test deterministic.
     let mut state = 7u64;
@@ -835,7 +835,7 @@ fn node_sets_match_clustershell() -> Result<()> {
             "ClusterShell expanding {ours}"
         );
         let unfolded =
-            peermon_placement::nodeset::unfold(&theirs).map_err(|e| anyhow::anyhow!("{e}"))?;
+            peermon_expr::nodeset::unfold(&theirs).map_err(|e| anyhow::anyhow!("{e}"))?;
         assert_eq!(
             unfolded.iter().map(String::as_str).collect::<BTreeSet<_>>(),
             expected,
@@ -851,7 +851,7 @@ fn node_sets_match_clustershell() -> Result<()> {
         "r[1-3]n[1-2],r9n9",
         "n[1-3],n[5-9]&n[2-6]!n6",
     ] {
-        let ours = peermon_placement::nodeset::unfold(set).map_err(|e| anyhow::anyhow!("{e}"))?;
+        let ours = peermon_expr::nodeset::unfold(set).map_err(|e| anyhow::anyhow!("{e}"))?;
         assert_eq!(
             ours,
             nodeset(&["-e", "-S", ",", set])?

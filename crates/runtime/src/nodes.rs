@@ -1,9 +1,9 @@
 //! Resolves the value of `--nodes` against the cluster table.
 
 use peermon_api::Error;
-use peermon_expr::{Expression, NodeRow, NodeSchema};
+use peermon_expr::{Expression, NodeRow, NodeSchema, nodeset};
 use peermon_model::{MemberState, NodeEntry, Snapshot};
-use peermon_placement::{group, nodeset};
+use peermon_placement::group;
 use std::collections::{BTreeMap, BTreeSet};
 use std::str::FromStr;
 

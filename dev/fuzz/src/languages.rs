@@ -5,10 +5,10 @@ use crate::{Target, samples, text, texts};
 use peermon_alert::{AlertRule, CompiledRule, Seconds, replay};
 use peermon_api::history::HistorySeries;
 use peermon_expr::series::Evaluator;
-use peermon_expr::{Compiled, Expression, NodeSchema};
+use peermon_expr::{Compiled, Expression, NodeSchema, nodeset};
 use peermon_model::{IpPrefix, NodeId, NodeName, Selector, ZoneName, units};
 use peermon_placement::lsf::Lsf;
-use peermon_placement::{Label, Requirements, nodeset};
+use peermon_placement::{Label, Requirements};
 use peermon_runtime::NodeSelector;
 use std::collections::BTreeSet;
 

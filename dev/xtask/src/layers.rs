@@ -11,8 +11,6 @@ enum Layer {
     Base,
     /// Endpoints that frontends and several features share.
     Endpoints,
-    /// Below the other cores, which use its node sets.
-    Placement,
     Core,
     Node,
     Outbound,
@@ -30,7 +28,6 @@ const DIRECTORIES: &[(&str, Layer)] = &[
     ("crates/base/model", Layer::Model),
     ("crates/base/targets", Layer::Endpoints),
     ("crates/base", Layer::Base),
-    ("crates/core/placement", Layer::Placement),
     ("crates/core", Layer::Core),
     ("crates/node", Layer::Node),
     ("crates/adapters/outbound", Layer::Outbound),

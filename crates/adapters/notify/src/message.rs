@@ -2,8 +2,8 @@
 
 use peermon_alert::Notification;
 use peermon_api::{Alert, AlertSeverity, AlertState};
+use peermon_expr::nodeset;
 use peermon_model::{Timestamp, units};
-use peermon_placement::nodeset;
 use std::collections::BTreeSet;
 use time::OffsetDateTime;
 use time::format_description::well_known::Rfc3339;

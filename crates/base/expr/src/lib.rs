@@ -36,6 +36,7 @@ mod error;
 mod lex;
 pub mod limits;
 mod node;
+pub mod nodeset;
 mod parse;
 mod program;
 mod schema;

@@ -4,9 +4,9 @@ use crate::config::AlertRule;
 use crate::moment::Moment;
 use minijinja::value::Serde;
 use peermon_api::Alert;
+use peermon_expr::nodeset;
 use peermon_expr::series::Instance;
 use peermon_model::{Labels, NodeEntry, Usage, Value, units};
-use peermon_placement::nodeset;
 
 /// Processes listed as evidence, by CPU and again by memory.
 const TOP_PROCESSES: usize = 3;

@@ -44,7 +44,6 @@ pub mod group;
 mod headroom;
 pub mod lsf;
 mod node;
-pub mod nodeset;
 mod order;
 mod rank;
 mod requirements;

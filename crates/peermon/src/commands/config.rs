@@ -2,7 +2,7 @@ use crate::Failure;
 use crate::output::{Cell, Column, Output, Progress, Table};
 use peermon_admin::api::{GetConfig, NodeConfig, SetConfig};
 use peermon_api::{Connection, ConnectionExt};
-use peermon_placement::nodeset;
+use peermon_expr::nodeset;
 use std::collections::BTreeMap;
 use std::time::{Duration, Instant};
 

@@ -5,8 +5,8 @@ use crate::sort::sort_nodes;
 use clap::ValueEnum;
 use owo_colors::Style;
 use peermon_api::{Api, FactValue, NodeView, NodesQuery, Service, State};
+use peermon_expr::nodeset;
 use peermon_model::units::vital_rate;
-use peermon_placement::nodeset;
 use std::collections::BTreeSet;
 use std::io::Write;
 

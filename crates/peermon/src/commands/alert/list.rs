@@ -3,8 +3,8 @@ use crate::Failure;
 use crate::output::{Cell, Column, Output, Table, sanitise, seconds};
 use peermon_alerts::api::ListAlertReceivers;
 use peermon_api::{Alert, Api, ConnectionExt, ListAlerts};
+use peermon_expr::nodeset;
 use peermon_model::units;
-use peermon_placement::nodeset;
 use std::collections::BTreeMap;
 
 #[derive(clap::Args, Debug)]

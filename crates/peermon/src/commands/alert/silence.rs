@@ -4,8 +4,8 @@ use crate::clock::format_time;
 use crate::output::{Cell, Column, Output, Table};
 use peermon_alerts::api::{CreateSilence, ListAlertRules, ListSilences, Seconds};
 use peermon_api::{Api, ConnectionExt, NodesQuery};
+use peermon_expr::nodeset;
 use peermon_model::glob;
-use peermon_placement::nodeset;
 use std::collections::BTreeSet;
 
 /// Stop the notifications and actions of matching alerts for a while

@@ -3,7 +3,7 @@
 use super::{Format, Slots};
 use crate::Failure;
 use peermon_api::{BestNode, FactValue, NodeView};
-use peermon_placement::nodeset;
+use peermon_expr::nodeset;
 use serde_json::json;
 use std::collections::BTreeMap;
 

@@ -2,8 +2,8 @@ use crate::Failure;
 use crate::output::{Cell, Column, Output, Table, seconds};
 use owo_colors::Style;
 use peermon_api::{Connection, ConnectionExt};
+use peermon_expr::nodeset;
 use peermon_modules::api::{ListModules, ModuleState, ModuleUsage, ModuleView};
-use peermon_placement::nodeset;
 use std::collections::BTreeMap;
 
 /// List the modules and their state on each node

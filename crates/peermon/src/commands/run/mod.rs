@@ -10,7 +10,7 @@ use crate::selection::{SelectionArgs, connect_hosts, parse_count, warn_if_too_fe
 use crate::signals;
 use job::{Job, JobEvent, Outcome};
 use peermon_api::{Api, BestNode, ClaimView, NodeView, NodesQuery, State};
-use peermon_placement::nodeset;
+use peermon_expr::nodeset;
 use serde_json::json;
 use std::collections::{BTreeSet, VecDeque};
 use std::io::Write;

@@ -1,5 +1,5 @@
 use super::Index;
-use peermon_expr::Error;
+use crate::Error;
 use std::collections::BTreeSet;
 use std::ops::Range;
 

@@ -8,7 +8,7 @@
 //! difference). Use [`unfold_with`] to resolve groups such as `@up`.
 //!
 //! ```
-//! use peermon_placement::nodeset::{fold, unfold};
+//! use peermon_expr::nodeset::{fold, unfold};
 //!
 //! assert_eq!(fold(["node10", "node1", "node3", "node2"]).text, "node[1-3,10]");
 //! assert_eq!(unfold("node[08-10]!node09")?, ["node08", "node10"]);
