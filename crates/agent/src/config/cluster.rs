@@ -1,37 +1,37 @@
 //! Applies the values from `peermon config set` on top of the local configuration.
 
-use super::input::{Input, format_duration};
-use super::{Config, DefaultPaths, options};
+use super::declare::{Applied, OptionSpec};
+use super::options::{Config, OPTIONS};
 use peermon_admin::ConfigOverrides;
 use peermon_admin::api::ConfigValue;
 use std::collections::BTreeMap;
+use toml::Value;
 
-/// The options that an administrator can set. None of them names a file, an address or a program.
-const ALLOWED: [&str; 5] = [
-    "without_collectors",
-    "cpu_budget",
-    "probes.without",
-    "probes.cpu_window",
-    "log.level",
-];
-/// The options whose entries an administrator can set.
-const TABLES: [&str; 2] = ["labels", "collector_periods"];
+/// The source of a value that no layer has set.
+const DEFAULT: &str = "default";
+
+/// Returns the keys that an administrator can set, such as `log.level` and `labels.NAME`.
+pub fn cluster_keys() -> Vec<String> {
+    let key = |option: &OptionSpec<Config>| match option.example() {
+        Some(_) => format!("{}.NAME", option.key),
+        None => option.key.to_string(),
+    };
+    allowed().map(key).collect()
+}
 
 /// Returns the configuration with all valid overrides, and the origin of each value.
 pub(crate) fn apply(local: &Config, overrides: &ConfigOverrides) -> (Config, Vec<ConfigValue>) {
     let mut config = local.clone();
-    let mut values = current_values(local);
+    let mut values = local_values(local);
     for key in overrides.keys() {
-        values.entry(key.clone()).or_default();
+        values
+            .entry(key.clone())
+            .or_insert((String::new(), DEFAULT));
     }
 
     let mut report = Vec::new();
-    for (key, mut value) in values {
-        let source = local
-            .origin
-            .as_ref()
-            .and_then(|origin| origin.sources.get(&key));
-        let (mut source, mut error) = (source.copied().unwrap_or("default"), None);
+    for (key, (mut value, mut source)) in values {
+        let mut error = None;
         if let Some(wanted) = overrides.get(&key) {
             match set(&mut config, &key, wanted) {
                 Ok(()) => (value, source) = (wanted.clone(), ConfigValue::CLUSTER),
@@ -50,84 +50,63 @@ pub(crate) fn apply(local: &Config, overrides: &ConfigOverrides) -> (Config, Vec
 
 /// Checks overrides against the default configuration.
 pub(crate) fn check(overrides: &ConfigOverrides) -> Result<(), String> {
-    let mut config = Config::defaults(&DefaultPaths::for_current_user());
+    let mut config = Config::default();
     overrides
         .iter()
         .try_for_each(|(key, value)| set(&mut config, key, value))
 }
 
-/// Records which layer of the local configuration last changed each value.
-pub(super) struct SourceTracker {
-    values: BTreeMap<String, String>,
-    pub(super) sources: BTreeMap<String, &'static str>,
+fn allowed() -> impl Iterator<Item = &'static OptionSpec<Config>> {
+    OPTIONS.iter().filter(|o| o.applied == Applied::Cluster)
 }
 
-impl SourceTracker {
-    pub(super) fn new(defaults: &Config) -> Self {
-        SourceTracker {
-            values: current_values(defaults),
-            sources: BTreeMap::new(),
+/// Sets an option, or one entry of an option that is a table.
+fn set(config: &mut Config, key: &str, text: &str) -> Result<(), String> {
+    let change = allowed().find_map(|option| match (option.get)(config) {
+        Value::Table(mut table) => {
+            let name = key.strip_prefix(option.key)?.strip_prefix('.')?;
+            table.insert(name.into(), text.into());
+            Some((option.key, Value::Table(table)))
         }
-    }
+        _ => (key == option.key).then(|| (option.key, text.into())),
+    });
 
-    pub(super) fn record(&mut self, config: &Config, source: &'static str) {
-        for (key, value) in current_values(config) {
-            if self.values.insert(key.clone(), value.clone()) != Some(value) {
-                self.sources.insert(key, source);
-            }
-        }
-    }
-}
-
-fn set(config: &mut Config, key: &str, value: &str) -> Result<(), String> {
-    let (name, input) = match key.split_once('.') {
-        Some((table, entry)) if TABLES.contains(&table) => {
-            let mut entries = entries(config, table);
-            entries.insert(entry.into(), value.into());
-            let entries = entries
-                .into_iter()
-                .map(|(name, value)| (name, Input::String(value)));
-            (table, Input::Table(entries.collect()))
-        }
-        _ if ALLOWED.contains(&key) => (key, Input::String(value.into())),
-        _ => {
-            let allowed = format!("{}.NAME, {}", TABLES.join(".NAME, "), ALLOWED.join(", "));
-            return Err(format!(
-                "{key:?} cannot be set at run time; choose from {allowed}"
-            ));
-        }
+    let Some((key, value)) = change else {
+        let keys = cluster_keys().join(", ");
+        return Err(format!(
+            "{key:?} cannot be set at run time; choose from {keys}"
+        ));
     };
-
-    let option = options::find(name).expect("allowed options exist");
-    option
-        .apply(config, &input)
-        .map_err(|message| format!("{name} {message}"))
+    config.set(key, value).map_err(|error| error.to_string())
 }
 
-fn current_values(config: &Config) -> BTreeMap<String, String> {
+/// Returns the value and source of each key that an administrator can set.
+fn local_values(config: &Config) -> BTreeMap<String, (String, &'static str)> {
     let mut values = BTreeMap::new();
-    for option in ALLOWED.into_iter().filter_map(options::find) {
-        // Convert from TOML to the syntax that `set` accepts.
-        values.insert(
-            option.key.into(),
-            option.format(config).replace(['"', '[', ']', ' '], ""),
-        );
-    }
-    for table in TABLES {
-        for (name, value) in entries(config, table) {
-            values.insert(format!("{table}.{name}"), value);
+    for option in allowed() {
+        let source = config
+            .origin
+            .as_ref()
+            .and_then(|o| o.sources.get(option.key));
+        let source = source.copied().unwrap_or(DEFAULT);
+        let mut insert = |key, value: &Value| values.insert(key, (to_text(value), source));
+        match (option.get)(config) {
+            Value::Table(table) => {
+                for (name, value) in table {
+                    insert(format!("{}.{name}", option.key), &value);
+                }
+            }
+            value => drop(insert(option.key.to_string(), &value)),
         }
     }
     values
 }
 
-fn entries(config: &Config, table: &str) -> BTreeMap<String, String> {
-    if table == "labels" {
-        return config.labels.clone();
+/// Formats a value in the syntax that `peermon config set` accepts.
+fn to_text(value: &Value) -> String {
+    match value {
+        Value::String(text) => text.clone(),
+        Value::Array(items) => items.iter().map(to_text).collect::<Vec<_>>().join(","),
+        value => value.to_string(),
     }
-    config
-        .collector_periods
-        .iter()
-        .map(|(name, period)| (name.clone(), format_duration(*period)))
-        .collect()
 }

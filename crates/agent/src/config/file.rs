@@ -1,38 +1,129 @@
-//! Reads the TOML configuration file and reports errors with line numbers.
+//! Reads the TOML configuration file and finds the lines that errors refer to.
 
-use super::environment::Environment;
-use super::input::Input;
-use super::{Config, ConfigError, DefaultPaths, Overrides};
-use super::{options, sections};
-use std::io::Read;
+use super::error::{ConfigError, OptionError};
+use serde::Deserialize;
+use std::io::{ErrorKind, Read};
 use std::path::{Path, PathBuf};
-use toml::Spanned;
-use toml::de::{DeTable, DeValue};
+use toml::de::{DeTable, DeValue, ValueDeserializer};
+use toml::{Table, Value};
 
 /// Size limit, which stops a mistaken path (such as a disk image) from exhausting memory.
 const FILE_BYTES_MAX: u64 = 1 << 20;
+/// Locating an error takes quadratic time, so longer files get the line of the table instead.
+const LOCATE_LINES_MAX: usize = 1_000;
 
-/// Returns the path and contents of the configuration file.
-///
-/// A path given by flag or environment must exist. The default file is optional.
-pub(super) fn find(
-    overrides: &Overrides,
-    environment: &Environment,
-    paths: &DefaultPaths,
-) -> Result<Option<(PathBuf, String)>, ConfigError> {
-    let explicit = overrides.config.as_ref().or(environment.config.as_ref());
-    let path = explicit.unwrap_or(&paths.config);
-    match read(path) {
-        Ok(text) => Ok(Some((path.clone(), text))),
-        Err(e) if explicit.is_none() && e.kind() == std::io::ErrorKind::NotFound => Ok(None),
-        Err(source) => Err(ConfigError::Read {
-            path: path.clone(),
-            source,
-        }),
+/// A configuration file.
+pub(super) struct File {
+    pub(super) path: PathBuf,
+    pub(super) text: String,
+}
+
+/// A value in the file.
+pub(super) struct Entry {
+    /// Dotted key, such as `gossip.listen`.
+    pub(super) key: String,
+    pub(super) value: Value,
+    /// Byte offset of the key.
+    offset: usize,
+}
+
+impl File {
+    pub(super) fn read(path: PathBuf) -> Result<File, ConfigError> {
+        match read_limited(&path) {
+            Ok(text) => Ok(File { path, text }),
+            Err(source) => Err(ConfigError::Read { path, source }),
+        }
+    }
+
+    /// Like [`File::read`], but returns `None` if the file does not exist.
+    pub(super) fn read_optional(path: PathBuf) -> Result<Option<File>, ConfigError> {
+        match File::read(path) {
+            Err(ConfigError::Read { source, .. }) if source.kind() == ErrorKind::NotFound => {
+                Ok(None)
+            }
+            result => result.map(Some),
+        }
+    }
+
+    /// Returns the top-level values in file order. A table for whose name `is_split` returns true
+    /// yields an entry for each of its keys instead.
+    pub(super) fn entries(
+        &self,
+        is_split: impl Fn(&str) -> bool,
+    ) -> Result<Vec<Entry>, ConfigError> {
+        let syntax_error = |error: toml::de::Error| ConfigError::Syntax {
+            location: self.location(error.span().map_or(0, |span| span.start)),
+            message: error.message().to_string(),
+        };
+
+        let document = DeTable::parse(&self.text).map_err(syntax_error)?;
+        let mut entries = Vec::new();
+        for (key, value) in document.get_ref() {
+            let name: &str = key.get_ref();
+            let (prefix, pairs) = match value.get_ref() {
+                DeValue::Table(table) if is_split(name) => {
+                    (format!("{name}."), table.iter().collect())
+                }
+                _ => (String::new(), vec![(key, value)]),
+            };
+            for (key, value) in pairs {
+                let deserializer = ValueDeserializer::from(value.clone());
+                entries.push(Entry {
+                    key: format!("{prefix}{}", key.get_ref()),
+                    value: Value::deserialize(deserializer).map_err(syntax_error)?,
+                    offset: key.span().start,
+                });
+            }
+        }
+        entries.sort_by_key(|entry| entry.offset);
+        Ok(entries)
+    }
+
+    /// Returns the path and line of `error`, which `check` returns for the entry's value.
+    ///
+    /// Validation sees no positions. For an error inside a table, this finds the longest valid
+    /// prefix of the file, and then the first line after it that produces the same error.
+    pub(super) fn locate(
+        &self,
+        entry: &Entry,
+        error: &OptionError,
+        mut check: impl FnMut(Value) -> Result<(), OptionError>,
+    ) -> String {
+        if !entry.value.get(0).unwrap_or(&entry.value).is_table() {
+            return self.location(entry.offset);
+        }
+
+        let (mut end, mut found, mut parsed) = (self.text.len(), entry.offset, 0);
+        for line in self.text.split_inclusive('\n').rev() {
+            let prefix = &self.text[..end];
+            end -= line.len();
+            if line.trim().is_empty() || line.trim().starts_with('#') {
+                continue;
+            }
+
+            parsed += 1;
+            if parsed > LOCATE_LINES_MAX {
+                return self.location(entry.offset);
+            }
+            let Ok(mut table) = prefix.parse::<Table>() else {
+                continue;
+            };
+            match table.remove(&entry.key).map(&mut check) {
+                None | Some(Ok(())) => break,
+                Some(Err(other)) if other == *error => found = end,
+                Some(Err(_)) => {}
+            }
+        }
+        self.location(found)
+    }
+
+    fn location(&self, offset: usize) -> String {
+        let preceding = self.text.bytes().take(offset).filter(|b| *b == b'\n');
+        format!("{} line {}", self.path.display(), preceding.count() + 1)
     }
 }
 
-fn read(path: &Path) -> std::io::Result<String> {
+fn read_limited(path: &Path) -> std::io::Result<String> {
     let mut text = String::new();
     std::fs::File::open(path)?
         .take(FILE_BYTES_MAX + 1)
@@ -41,110 +132,4 @@ fn read(path: &Path) -> std::io::Result<String> {
         return Err(std::io::Error::other("file is larger than 1 MiB"));
     }
     Ok(text)
-}
-
-/// Parses `text` and applies its options to `config`.
-pub(super) fn apply(config: &mut Config, path: &Path, text: &str) -> Result<(), ConfigError> {
-    let location = |offset: usize| format!("{} line {}", path.display(), line_number(text, offset));
-    let table = DeTable::parse(text).map_err(|e| ConfigError::Syntax {
-        location: location(e.span().map_or(0, |s| s.start)),
-        message: e.message().to_string(),
-    })?;
-
-    // Sort by position so that the first error in the file is reported.
-    let mut entries = Vec::new();
-    flatten("", table.get_ref(), &mut entries);
-    entries.sort_by_key(|(offset, ..)| *offset);
-
-    for (offset, key, value) in entries {
-        let Some(option) = options::find(&key) else {
-            apply_section(config, text, key, offset, &location)?;
-            continue;
-        };
-        option
-            .apply(config, &value)
-            .map_err(|message| ConfigError::Value {
-                location: location(offset),
-                key,
-                message,
-            })?;
-    }
-    Ok(())
-}
-
-/// Validates and stores the feature section that contains `key`, which is at `offset` in `text`.
-fn apply_section(
-    config: &mut Config,
-    text: &str,
-    key: String,
-    offset: usize,
-    location: &dyn Fn(usize) -> String,
-) -> Result<(), ConfigError> {
-    let name = key.split('.').next();
-    let Some(section) = config.features.sections().find(|s| Some(s.key) == name) else {
-        let known = config.features.sections().map(|section| section.key);
-        let close = known
-            .filter(|known| strsim::osa_distance(known, &key) == 1)
-            .min();
-        return Err(ConfigError::Unknown {
-            location: location(offset),
-            suggestion: close.or_else(|| options::suggest(&key)),
-            key,
-        });
-    };
-
-    let file = text
-        .parse()
-        .map_err(|error: toml::de::Error| ConfigError::Syntax {
-            location: location(error.span().map_or(offset, |span| span.start)),
-            message: error.message().into(),
-        })?;
-    let value = sections::extract(section, file).map_err(|error| ConfigError::Value {
-        location: location(sections::locate(section, text, &error).unwrap_or(offset)),
-        key: section.key.into(),
-        message: format!("is invalid: {error}"),
-    })?;
-    config
-        .sections
-        .extend(value.map(|value| (section.key.to_string(), value)));
-    Ok(())
-}
-
-/// Collects `(byte offset, dotted key, value)` entries. Recurses into sections, but not into
-/// options whose value is a table, such as `labels`.
-fn flatten(prefix: &str, table: &DeTable<'_>, out: &mut Vec<(usize, String, Input)>) {
-    for (key, value) in table {
-        let full_key = format!("{prefix}{}", key.get_ref());
-        match value.get_ref() {
-            DeValue::Table(inner) if options::is_section(&full_key) => {
-                flatten(&format!("{full_key}."), inner, out);
-            }
-            _ => out.push((key.span().start, full_key, to_input(value))),
-        }
-    }
-}
-
-fn to_input(value: &Spanned<DeValue<'_>>) -> Input {
-    match value.get_ref() {
-        DeValue::String(s) => Input::String(s.to_string()),
-        DeValue::Integer(n) => i64::from_str_radix(n.as_str(), n.radix())
-            .map_or(Input::Other("a number that is too large"), Input::Integer),
-        DeValue::Float(x) => x
-            .as_str()
-            .parse()
-            .map_or(Input::Other("an invalid number"), Input::Float),
-        DeValue::Boolean(b) => Input::Boolean(*b),
-        DeValue::Datetime(_) => Input::Other("a date"),
-        DeValue::Array(items) => Input::List(items.iter().map(to_input).collect()),
-        DeValue::Table(t) => Input::Table(
-            t.iter()
-                .map(|(k, v)| (k.get_ref().to_string(), to_input(v)))
-                .collect(),
-        ),
-    }
-}
-
-/// Returns the 1-based line number of a byte offset.
-fn line_number(text: &str, offset: usize) -> usize {
-    1 + text.bytes().take(offset).filter(|b| *b == b'\n').count()
 }

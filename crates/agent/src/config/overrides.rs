@@ -1,7 +1,6 @@
-use super::input::Input;
-use super::options;
-use super::{Config, ConfigError};
+use super::sections::Features;
 use std::path::PathBuf;
+use toml::Value;
 
 /// Command-line options, which take precedence over the environment and the file.
 ///
@@ -16,8 +15,8 @@ pub struct Overrides {
     /// Path of the configuration file. If set, the file must exist.
     pub config: Option<PathBuf>,
     /// The features to start, whose sections the file may contain.
-    pub features: super::Features,
-    values: Vec<(String, Input)>,
+    pub features: Features,
+    pub(super) values: Vec<(String, Value)>,
 }
 
 impl Overrides {
@@ -25,7 +24,7 @@ impl Overrides {
     /// environment variable.
     pub fn set(&mut self, key: &str, value: impl Into<String>) -> &mut Self {
         self.values
-            .push((key.to_string(), Input::String(value.into())));
+            .push((key.to_string(), Value::String(value.into())));
         self
     }
 
@@ -37,30 +36,9 @@ impl Overrides {
     ) -> &mut Self {
         let items = values
             .into_iter()
-            .map(|v| Input::String(v.into()))
+            .map(|v| Value::String(v.into()))
             .collect();
-        self.values.push((key.to_string(), Input::List(items)));
+        self.values.push((key.to_string(), Value::Array(items)));
         self
-    }
-
-    pub(super) fn apply(&self, config: &mut Config) -> Result<(), ConfigError> {
-        for (key, value) in &self.values {
-            let location = "command line".to_string();
-            let Some(option) = options::find(key) else {
-                return Err(ConfigError::Unknown {
-                    location,
-                    key: key.clone(),
-                    suggestion: options::suggest(key),
-                });
-            };
-            option
-                .apply(config, value)
-                .map_err(|message| ConfigError::Value {
-                    location,
-                    key: key.clone(),
-                    message,
-                })?;
-        }
-        Ok(())
     }
 }

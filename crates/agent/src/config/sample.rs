@@ -1,4 +1,6 @@
-use super::{Config, DefaultPaths, Features, OPTIONS, options};
+use super::declare::{Applied, OptionSpec};
+use super::options::{Config, OPTIONS};
+use super::sections::Features;
 use std::fmt::Write;
 
 const HEADER: &str = "\
@@ -12,61 +14,50 @@ const HEADER: &str = "\
 # options require a restart.
 ";
 
-/// Generates the sample configuration, `packaging/peermon.toml`, from [`OPTIONS`] and `features`.
+/// Generates the sample configuration, `packaging/peermon.toml`.
 pub fn sample(features: Features) -> String {
-    let defaults = Config::defaults(&DefaultPaths::system());
-    let mut text = HEADER.to_string();
-    let mut section = "";
-    for option in OPTIONS {
-        let (in_section, leaf) = option.key.rsplit_once('.').unwrap_or(("", option.key));
-        if in_section != section {
-            // A feature that shares a table with built-in options must not repeat its header.
-            for shared in features.sections().filter(|s| s.key == section) {
-                let header = format!("[{section}]");
-                let lines = shared
-                    .sample
-                    .trim()
-                    .lines()
-                    .filter(|line| !line.ends_with(&header));
-                let _ = writeln!(text, "\n{}", lines.collect::<Vec<_>>().join("\n").trim());
-            }
-            section = in_section;
-            if !section.is_empty() {
-                let _ = write!(text, "\n[{section}]\n");
-            }
-        }
+    // TOML requires top-level keys to precede tables.
+    let mut options: Vec<_> = OPTIONS.iter().collect();
+    options.sort_by_key(|option| (option.example().is_some(), option.table().is_some()));
 
-        text.push('\n');
-        for line in option.help.lines() {
-            let _ = writeln!(text, "{}", format!("# {line}").trim_end());
+    let (mut text, mut table) = (HEADER.to_string(), None);
+    for option in options {
+        if let Some(name) = option.table().filter(|name| table != Some(*name)) {
+            let _ = write!(text, "\n[{name}]\n");
         }
-
-        let when = if option.reloadable {
-            "reload"
-        } else {
-            "restart"
-        };
-        // Arrays of tables cannot be set through the environment.
-        let file_only = option.example.is_some_and(|e| e.starts_with("[["));
-        let source = if file_only {
-            "No environment variable".to_string()
-        } else {
-            format!("Environment: {}", option.variable())
-        };
-        let _ = writeln!(text, "# {source}. Applied on {when}.");
-
-        match option.example {
-            None => {
-                let _ = writeln!(text, "#{leaf} = {}", option.format(&defaults));
-            }
-            Some(example) => example.lines().for_each(|line| {
-                let _ = writeln!(text, "## {line}");
-            }),
-        }
+        table = option.table();
+        write_option(&mut text, option);
     }
 
-    for section in features.sections().filter(|s| !options::is_section(s.key)) {
+    for section in features.sections() {
         let _ = writeln!(text, "\n{}", section.sample.trim());
     }
     text
+}
+
+fn write_option(text: &mut String, option: &OptionSpec<Config>) {
+    text.push('\n');
+    for line in option.description().lines() {
+        let _ = writeln!(text, "#{line}");
+    }
+
+    // Arrays of tables cannot be set through the environment.
+    let source = match option.example() {
+        Some(example) if example.starts_with("[[") => "No environment variable".to_string(),
+        _ => format!("Environment: {}", option.variable()),
+    };
+    let when = match option.applied {
+        Applied::Restart => "restart",
+        Applied::Reload | Applied::Cluster => "reload",
+    };
+    let _ = writeln!(text, "# {source}. Applied on {when}.");
+
+    if let Some(example) = option.example() {
+        for line in example.lines() {
+            let _ = writeln!(text, "## {}", line.trim());
+        }
+    } else {
+        let name = option.key.rsplit('.').next().unwrap_or_default();
+        let _ = writeln!(text, "#{name} = {}", (option.get)(&Config::default()));
+    }
 }

@@ -1,7 +1,9 @@
-use super::GOSSIP_PORT;
 use std::fmt;
 use std::net::{IpAddr, SocketAddr};
 use std::str::FromStr;
+
+/// Default UDP port for gossip.
+pub(super) const GOSSIP_PORT: u16 = 19810;
 
 /// A member to contact when joining the cluster.
 #[derive(Clone, PartialEq, Eq, PartialOrd, Ord, Hash, Debug)]
@@ -19,7 +21,7 @@ impl FromStr for Seed {
     type Err = ();
 
     /// Parses `ADDRESS`, `ADDRESS:PORT`, `[V6]:PORT`, `HOST` or `HOST:PORT`. The port defaults to
-    /// [`GOSSIP_PORT`].
+    /// 19810.
     fn from_str(s: &str) -> Result<Self, ()> {
         if let Ok(address) = s.parse::<SocketAddr>() {
             return if address.port() == 0 {

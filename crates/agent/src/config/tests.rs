@@ -1,10 +1,41 @@
+use super::declare::OptionSpec;
+use super::derived::node_name_from_host;
+use super::file::File;
+use super::options::OPTIONS;
 use super::*;
+use peermon_model::NodeName;
+use peermon_runtime::{Feature, Section};
 use proptest::prelude::*;
-use std::path::Path;
+use std::collections::BTreeMap;
+use std::time::Duration;
+
+#[derive(serde::Deserialize)]
+#[serde(deny_unknown_fields)]
+struct Poller {
+    #[serde(rename = "port")]
+    _port: u16,
+}
+
+const FEATURES: Features = Features(&[Feature {
+    name: "test",
+    sections: &[Section::new::<Vec<Poller>>("poll", "")],
+    start: |_| (),
+}]);
+
+fn defaults() -> Config {
+    Config {
+        features: FEATURES,
+        ..Config::default()
+    }
+}
 
 fn parse_file(text: &str) -> Result<Config, ConfigError> {
-    let mut config = Config::defaults(&DefaultPaths::system());
-    file::apply(&mut config, Path::new("p.toml"), text)?;
+    let file = File {
+        path: "p.toml".into(),
+        text: text.into(),
+    };
+    let mut config = defaults();
+    config.apply_file(&file, &mut BTreeMap::new())?;
     validate::check(&config)?;
     Ok(config)
 }
@@ -42,11 +73,8 @@ fn uncommented(sample: &str) -> String {
 #[test]
 fn sample_matches_defaults() {
     let text = uncommented(&sample(Features::default()));
-    assert_eq!(
-        parse_file(&text).expect("the sample is valid"),
-        Config::defaults(&DefaultPaths::system())
-    );
-    for option in OPTIONS.iter().filter(|o| o.example.is_none()) {
+    assert_eq!(parse_file(&text).expect("the sample is valid"), defaults());
+    for option in OPTIONS.iter().filter(|o| o.example().is_none()) {
         let leaf = option
             .key
             .rsplit('.')
@@ -68,11 +96,11 @@ fn sample_matches_defaults() {
 #[test]
 fn sample_examples_are_valid() {
     for option in OPTIONS {
-        if let Some(example) = option.example {
+        if let Some(example) = option.example() {
             let config = parse_file(example).unwrap_or_else(|e| panic!("{}: {e}", option.key));
             assert_ne!(
-                option.format(&config),
-                option.format(&Config::defaults(&DefaultPaths::system())),
+                (option.get)(&config),
+                (option.get)(&defaults()),
                 "{}",
                 option.key
             );
@@ -144,27 +172,31 @@ fn parses_all_value_types() {
     )
     .expect("valid input");
 
-    assert_eq!(config.name.as_ref().map(NodeName::as_str), Some("node-1"));
-    assert_eq!(config.period, Duration::from_millis(500));
     assert_eq!(
-        config.source,
+        config.node.name.as_ref().map(NodeName::as_str),
+        Some("node-1")
+    );
+    assert_eq!(config.node.period, Duration::from_millis(500));
+    assert_eq!(
+        config.collect.sample_source,
         ValueSource::Replay {
             trace: "/tmp/a@b".into(),
             offset: Duration::from_secs(90)
         }
     );
-    assert_eq!(config.join[1], Seed::Name("seed.lab".into(), 7000));
+    assert_eq!(config.node.join[1], Seed::Name("seed.lab".into(), 7000));
     let periods = config
+        .collect
         .collector_periods
         .iter()
         .map(|(k, d)| (k.as_str(), d.as_secs()));
     assert_eq!(
-        (periods.collect::<Vec<_>>(), config.cpu_budget),
+        (periods.collect::<Vec<_>>(), config.collect.cpu_budget),
         (vec![("cpu", 5), ("fans", 60)], Some(0.015))
     );
     assert_eq!(
         (
-            config.listen_only,
+            config.node.listen_only,
             config.discovery.enabled,
             config.api.http,
             config.api.socket.clone()
@@ -174,8 +206,8 @@ fn parses_all_value_types() {
     assert_eq!(config.facts().label("slot"), Some("7"));
     assert_eq!(
         (
-            config.notices.len(),
-            config.vitals.len(),
+            config.record.notice.len(),
+            config.record.vital.len(),
             config.gossip.members_max
         ),
         (1, 1, 50)
@@ -188,15 +220,10 @@ fn parses_all_value_types() {
 
 #[test]
 fn printed_config_round_trips() {
-    let to_toml = |config: &Config| {
-        OPTIONS
-            .iter()
-            .map(|o| format!("{} = {}\n", o.key, o.format(config)))
-            .collect::<String>()
-    };
+    let to_toml = |config: &Config| config.lines().join("\n");
     let examples: String = OPTIONS
         .iter()
-        .filter_map(|o| o.example)
+        .filter_map(OptionSpec::example)
         .map(|e| format!("{e}\n"))
         .collect();
     let floor = "[[vital]]\nmetric = \"x\"\nunit = \"bytes/s\"\nfloor = 0.5\n";
@@ -204,7 +231,10 @@ fn printed_config_round_trips() {
                 = [\"users\"]\ncpu_budget = \"off\"\ngossip.allow = [\"10.0.0.0/8\"]\ndns.listen \
                 = [\"127.0.0.1:53\"]\ndns.zone = \"a.b\"\ndns.name_servers = [\"c.d\"]\ndns.allow \
                 = [\"10.0.0.0/8\"]\n";
-    for text in [String::new(), format!("{more}{examples}{floor}")] {
+    for text in [
+        String::new(),
+        format!("{more}{examples}{floor}[[poll]]\nport = 1"),
+    ] {
         let config = parse_file(&text).expect("valid input");
         assert_eq!(
             parse_file(&to_toml(&config)).expect("valid input"),
@@ -218,7 +248,7 @@ fn printed_config_round_trips() {
 #[test]
 fn zero_budget_is_accepted() {
     for text in ["budget = 0", "budget = \"0\""] {
-        assert_eq!(parse_file(text).expect(text).budget, 0);
+        assert_eq!(parse_file(text).expect(text).node.budget, 0);
     }
 }
 
@@ -258,7 +288,7 @@ fn errors_describe_problem_and_location() {
         ("[gossip]\nmembers_max = 1", &["from 2 to 65534"]),
         (
             "[gossip]\nmembers_max = 99999999999999999999",
-            &["too large"],
+            &["line 2", "99999999999999999999"],
         ),
         ("[gossip]\nhide_after = \"2d\"", &["remove_after"]),
         (
@@ -317,10 +347,35 @@ fn errors_describe_problem_and_location() {
             &["\"cpu\"", "a duration"],
         ),
         ("collector_periods = \"cpu\"", &["NAME=PERIOD"]),
-        ("[[notice]]\ntopic = \"t\"", &["requires \"text\""]),
+        (
+            "probes.without = ['shh']",
+            &["self-probe", "did you mean \"ssh\"?"],
+        ),
+        (
+            "probes.write = ['tmp']",
+            &["probes.write must be an absolute path"],
+        ),
+        (
+            "[labels]\na = 1\nb = []\nc = 3",
+            &["line 3", "\"b\" must be a string"],
+        ),
+        (
+            "[[poll]]\nport = 1\n# comment\n[[poll]]\nport = 'x'\n[[poll]]\nport = 3",
+            &["line 5: poll is invalid: invalid type"],
+        ),
+        (
+            "[[poll]]\nport = 1\n[[poll]]\nport = 2\nhost = 1",
+            &["line 5: poll is invalid: unknown field `host`"],
+        ),
+        (
+            "[[poll]]\nport = 1\n[[poll]]\n[[poll]]\nport = 3",
+            &["line 3: poll is invalid: missing field `port`"],
+        ),
+        ("[[pol]]", &["did you mean \"poll\""]),
+        ("[[notice]]\ntopic = \"t\"", &["missing field `text`"]),
         (
             "[[notice]]\ntopic = \"t\"\ntext = \"x\"\nwhen = 3",
-            &["unknown field \"when\""],
+            &["line 4", "unknown field `when`"],
         ),
         (
             "[[vital]]\nmetric = \"cpu.busy\"\nunit = \"ratio\"",
@@ -386,9 +441,9 @@ fn errors_identify_variable_or_flag() {
     .expect("valid input");
     assert_eq!(
         (
-            config.join.len(),
-            config.labels.len(),
-            config.collector_periods.len()
+            config.node.join.len(),
+            config.record.labels.len(),
+            config.collect.collector_periods.len()
         ),
         (2, 2, 2)
     );
@@ -420,12 +475,19 @@ fn reload_rereads_file() {
     let reloaded = config.reload().expect("valid input");
     assert_eq!(
         (
-            reloaded.labels["a"].as_str(),
-            reloaded.name.as_ref().map(NodeName::as_str)
+            reloaded.record.labels["a"].as_str(),
+            reloaded.node.name.as_ref().map(NodeName::as_str)
         ),
         ("2", Some("n"))
     );
     assert_eq!(config.restart_needed(&reloaded), ["period"]);
+
+    let mut running = config.clone();
+    running.copy_reloadable(&reloaded);
+    assert_eq!(
+        (&running.node, &running.record),
+        (&config.node, &reloaded.record)
+    );
 
     std::fs::write(&file, "period = true").expect("write file");
     config.reload().expect_err("invalid input");
@@ -446,6 +508,50 @@ fn reload_rereads_file() {
         "{message}"
     );
     std::fs::write(&file, "").expect("unblock the reader");
+}
+
+#[test]
+fn cluster_overrides_replace_local_values() {
+    let file = Some("labels = { rack = 'a', row = 'b' }");
+    let variables = [("PEERMON_PROBES_WITHOUT", "ssh, all")];
+    let local = load(&Overrides::default(), file, &variables).expect("valid input");
+    let overrides = [
+        ("labels.rack", "c"),
+        ("cpu_budget", "lots"),
+        ("period", "2s"),
+    ];
+    let overrides = overrides.map(|(key, value)| (key.into(), value.into()));
+
+    let (config, values) = cluster::apply(&local, &overrides.into());
+    assert_eq!(config.facts().label("rack"), Some("c"));
+    assert_eq!(
+        (&config.node, &config.collect),
+        (&local.node, &local.collect)
+    );
+
+    let report: String = values
+        .iter()
+        .map(|v| format!("{} {} {} {:?}\n", v.key, v.value, v.source, v.error))
+        .collect();
+    for expected in [
+        "cpu_budget 1% default Some(\"cpu_budget must be",
+        "labels.rack c cluster None",
+        "labels.row b file None",
+        "probes.without ssh,all environment None",
+        "cannot be set at run time",
+    ] {
+        assert!(report.contains(expected), "{expected} is not in {report}");
+    }
+}
+
+/// A signed setting must not be able to make a node read a file or run a program.
+#[test]
+fn only_reviewed_options_can_be_set_by_the_cluster() {
+    assert_eq!(
+        cluster_keys().join(" "),
+        "without_collectors cpu_budget collector_periods.NAME probes.without probes.cpu_window \
+         log.level labels.NAME"
+    );
 }
 
 #[test]
@@ -496,8 +602,6 @@ proptest! {
 
     #[test]
     fn arbitrary_variable_does_not_panic(which in 0..OPTIONS.len(), value in ".{0,40}") {
-        let variable = OPTIONS[which].variable();
-        let mut config = Config::defaults(&DefaultPaths::system());
-        drop(environment::read([(variable.into(), value.into())]).apply(&mut config));
+        drop(defaults().set(OPTIONS[which].key, value.into()));
     }
 }

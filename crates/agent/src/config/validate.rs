@@ -1,6 +1,8 @@
 //! Validation of the merged configuration.
 
-use super::{Config, ConfigError};
+use super::error::ConfigError;
+use super::options::Config;
+use std::collections::BTreeSet;
 use std::time::Duration;
 
 /// The protocol encodes periods in units of 1/64 s.
@@ -15,13 +17,14 @@ pub(super) fn check(config: &Config) -> Result<(), ConfigError> {
     }
 
     if !config
+        .node
         .period
         .as_nanos()
         .is_multiple_of(PERIOD_STEP.as_nanos())
     {
         return invalid(format!(
             "period is {:?}; it must be a multiple of 15.625 ms (1/64 s), e.g. 500ms, 1s, 2s",
-            config.period
+            config.node.period
         ));
     }
 
@@ -58,12 +61,11 @@ pub(super) fn check(config: &Config) -> Result<(), ConfigError> {
         return invalid("dns.listen requires dns.zone, such as \"cluster.example.org\"".into());
     }
 
-    if let Some(v) = config.vitals.iter().enumerate().find(|(i, v)| {
-        config.vitals[..*i]
-            .iter()
-            .any(|w| w.published.name == v.published.name)
-    }) {
-        return invalid(format!("vital {:?} is defined twice", v.1.published.name));
+    let mut names = BTreeSet::new();
+    for name in config.record.vital.iter().map(|v| &v.published.name) {
+        if !names.insert(name) {
+            return invalid(format!("vital {name:?} is defined twice"));
+        }
     }
     Ok(())
 }

@@ -7,12 +7,8 @@ use std::collections::BTreeMap;
 use std::time::{Duration, Instant};
 
 /// Show or change options across the cluster at run time
-///
-/// The options are labels.NAME, collector_periods.NAME, without_collectors, cpu_budget,
-/// probes.without, probes.cpu_window and log.level. A value that is set here takes precedence over
-/// the local configuration. Nodes that are offline apply it when they return.
 #[derive(clap::Args, Debug)]
-#[command(after_help = "\
+#[command(long_about = long_about(), after_help = "\
 Examples:
   peermon config get
   peermon config set labels.rack r1 --nodes 'node-[1-8]'
@@ -100,6 +96,15 @@ pub(crate) fn run(
         ));
     }
     Ok(())
+}
+
+fn long_about() -> String {
+    format!(
+        "Show or change options across the cluster at run time\n\n\
+         The options are {}. A value that is set here takes precedence over the local \
+         configuration. Nodes that are offline apply it when they return.",
+        peermon_agent::config::cluster_keys().join(", ")
+    )
 }
 
 fn get(

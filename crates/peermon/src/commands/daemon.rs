@@ -3,7 +3,7 @@ use crate::cli::ConnectArgs;
 use crate::connect::read_token_file;
 use crate::features::FEATURES;
 use crate::output::Output;
-use peermon_agent::config::{DefaultPaths, OPTIONS, format_sections, sample};
+use peermon_agent::config::{DefaultPaths, sample};
 use peermon_agent::{Config, Daemon, Features, Overrides};
 use peermon_http::{Backend, Certificate, Server};
 use peermon_services::Catalogue;
@@ -113,7 +113,7 @@ pub(crate) fn run(
     }
 
     let (state_dir, sections) = match &config {
-        Ok(config) => (config.state_dir.clone(), config.sections.clone()),
+        Ok(config) => (config.node.state_dir.clone(), config.sections.clone()),
         Err(_) => read_config_leniently(args),
     };
     match peermon_updates::launch(&state_dir, &sections) {
@@ -164,7 +164,7 @@ fn serve(config: Config) -> Result<Stopped, Failure> {
     let socket = config.api.socket.clone();
     let (api, dns) = (config.api.clone(), dns_config(&config));
     let token = api.token_file.as_deref().map(read_token_file).transpose()?;
-    let state_dir = config.state_dir.clone();
+    let state_dir = config.node.state_dir.clone();
 
     let mut daemon = Daemon::start(config).map_err(failure_with_causes)?;
     let server = match start_http(&daemon, api, token, &state_dir) {
@@ -413,12 +413,7 @@ fn print_config(config: &Config, output: &mut Output<'_>) -> Result<(), Failure>
         ))?,
         None => output.line("# from the environment and the flags (no configuration file)")?,
     }
-    OPTIONS
-        .iter()
-        .try_for_each(|o| output.line(&format!("{} = {}", o.key, o.format(config))))?;
-    format_sections(&config.sections)
-        .iter()
-        .try_for_each(|line| output.line(line))
+    config.lines().iter().try_for_each(|line| output.line(line))
 }
 
 /// Asks the kernel to kill this process when its parent exits.

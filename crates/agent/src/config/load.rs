@@ -1,0 +1,230 @@
+//! Builds a configuration from its layers, and compares it with a reloaded one.
+
+use super::declare::{Applied, OptionSpec};
+use super::error::{ConfigError, OptionError, closest_match, one_line};
+use super::file::File;
+use super::options::{Config, OPTIONS, Origin};
+use super::overrides::Overrides;
+use super::paths::DefaultPaths;
+use super::{sections, validate};
+use std::collections::BTreeMap;
+use std::ffi::OsString;
+use std::path::PathBuf;
+use std::sync::mpsc::sync_channel;
+use std::time::Duration;
+use toml::Value;
+
+/// Timeout for reading the file during a reload.
+const RELOAD_TIMEOUT: Duration = Duration::from_secs(3);
+/// Variable that holds the path of the configuration file.
+const CONFIG_VARIABLE: &str = "PEERMON_CONFIG";
+/// Variables that are not options.
+const OTHER_VARIABLES: [&str; 3] = [CONFIG_VARIABLE, "PEERMON_API", "PEERMON_TOKEN"];
+
+/// The layer that set each key.
+type Sources = BTreeMap<String, &'static str>;
+
+impl Config {
+    /// Returns the default configuration for the given paths.
+    pub fn defaults(paths: &DefaultPaths) -> Self {
+        let mut config = Config::default();
+        config.node.state_dir.clone_from(&paths.state_dir);
+        config.api.socket = Some(paths.socket.clone());
+        config
+    }
+
+    /// Loads the configuration from the file, the environment and `overrides`.
+    ///
+    /// # Errors
+    ///
+    /// Returns the first problem found, with its location.
+    pub fn load(overrides: &Overrides) -> Result<Self, ConfigError> {
+        Self::load_with(
+            overrides,
+            &DefaultPaths::for_current_user(),
+            std::env::vars_os(),
+        )
+    }
+
+    /// Like [`Config::load`], with explicit default paths and environment.
+    ///
+    /// # Errors
+    ///
+    /// See [`Config::load`].
+    pub fn load_with(
+        overrides: &Overrides,
+        paths: &DefaultPaths,
+        environment: impl IntoIterator<Item = (OsString, OsString)>,
+    ) -> Result<Self, ConfigError> {
+        let variables: BTreeMap<String, OsString> = environment
+            .into_iter()
+            .filter_map(|(name, value)| Some((name.into_string().ok()?, value)))
+            .filter(|(name, _)| name.starts_with("PEERMON_"))
+            .collect();
+
+        // A path given by flag or environment must exist. The default file is optional.
+        let named = variables.get(CONFIG_VARIABLE).filter(|p| !p.is_empty());
+        let file = match overrides.config.clone().or(named.map(PathBuf::from)) {
+            Some(path) => Some(File::read(path)?),
+            None => File::read_optional(paths.config.clone())?,
+        };
+
+        let (mut config, mut sources) = (Config::defaults(paths), Sources::new());
+        config.features = overrides.features;
+        if let Some(file) = &file {
+            config.apply_file(file, &mut sources)?;
+        }
+        let warnings = config.apply_variables(variables, &mut sources)?;
+        config.apply_flags(overrides, &mut sources)?;
+        validate::check(&config)?;
+
+        config.origin = Some(Origin {
+            overrides: overrides.clone(),
+            file: file.map(|file| file.path),
+            warnings,
+            sources,
+        });
+        Ok(config)
+    }
+
+    /// Loads the configuration again with the same overrides. A configuration built in code is
+    /// returned unchanged.
+    ///
+    /// Blocks for at most 3 s, so that a hung read does not prevent later reloads.
+    ///
+    /// # Errors
+    ///
+    /// Fails like [`Config::load`], or with [`ConfigError::Read`] on timeout.
+    pub fn reload(&self) -> Result<Self, ConfigError> {
+        let Some(origin) = &self.origin else {
+            return Ok(self.clone());
+        };
+        let (overrides, owns_process) = (origin.overrides.clone(), self.owns_process);
+
+        let (result_tx, result_rx) = sync_channel(1);
+        let read = move || drop(result_tx.try_send(Config::load(&overrides)));
+        let started = std::thread::Builder::new()
+            .name("reload".into())
+            .spawn(read);
+        let result = started.and_then(|_| {
+            result_rx
+                .recv_timeout(RELOAD_TIMEOUT)
+                .map_err(|_| std::io::Error::other("timed out"))
+        });
+
+        let path = || {
+            origin
+                .file
+                .clone()
+                .unwrap_or_else(|| DefaultPaths::for_current_user().config)
+        };
+        Ok(Config {
+            owns_process,
+            ..result.map_err(|source| ConfigError::Read {
+                path: path(),
+                source,
+            })??
+        })
+    }
+
+    /// Returns the keys of options that differ in `other` and require a restart.
+    pub fn restart_needed(&self, other: &Config) -> Vec<&'static str> {
+        OPTIONS
+            .iter()
+            .filter(|o| o.applied == Applied::Restart && (o.get)(self) != (o.get)(other))
+            .map(|o| o.key)
+            .collect()
+    }
+
+    /// Takes the values of all built-in options that do not require a restart from `other`.
+    pub fn copy_reloadable(&mut self, other: &Config) {
+        for option in OPTIONS.iter().filter(|o| o.applied != Applied::Restart) {
+            (option.copy)(other, self);
+        }
+    }
+
+    /// Returns the options and feature sections as lines of TOML. Credentials are hidden.
+    pub fn lines(&self) -> Vec<String> {
+        OPTIONS
+            .iter()
+            .map(|o| format!("{} = {}", o.key, (o.get)(self)))
+            .chain(sections::format(&self.sections))
+            .collect()
+    }
+
+    /// Validates and stores a built-in option or the section of a feature.
+    pub(super) fn set(&mut self, key: &str, value: Value) -> Result<(), OptionError> {
+        let invalid = |key, message| OptionError::Value { key, message };
+        if let Some(option) = OPTIONS.iter().find(|o| o.key == key) {
+            return (option.set)(self, value).map_err(|message| invalid(option.key, message));
+        }
+
+        let Some(section) = self.features.sections().find(|s| s.key == key) else {
+            let known = (OPTIONS.iter().map(|o| o.key))
+                .chain(OPTIONS.iter().filter_map(OptionSpec::table))
+                .chain(self.features.sections().map(|s| s.key));
+            return Err(OptionError::Unknown {
+                key: key.into(),
+                suggestion: closest_match(key, known),
+            });
+        };
+        (section.validate)(value.clone()).map_err(|e| invalid(section.key, one_line(&e)))?;
+        self.sections.insert(key.into(), value);
+        Ok(())
+    }
+
+    pub(super) fn apply_file(
+        &mut self,
+        file: &File,
+        sources: &mut Sources,
+    ) -> Result<(), ConfigError> {
+        let is_split = |key: &str| OPTIONS.iter().any(|o| o.table() == Some(key));
+        for entry in file.entries(is_split)? {
+            if let Err(error) = self.set(&entry.key, entry.value.clone()) {
+                let location = file.locate(&entry, &error, |value| self.set(&entry.key, value));
+                return Err(ConfigError::Option { location, error });
+            }
+            sources.insert(entry.key, "file");
+        }
+        Ok(())
+    }
+
+    /// Returns warnings about unknown variables, which may belong to another program.
+    fn apply_variables(
+        &mut self,
+        variables: BTreeMap<String, OsString>,
+        sources: &mut Sources,
+    ) -> Result<Vec<String>, ConfigError> {
+        let mut warnings = Vec::new();
+        for (name, value) in variables {
+            let Some(key) = OPTIONS.iter().find(|o| o.variable() == name).map(|o| o.key) else {
+                if !OTHER_VARIABLES.contains(&name.as_str()) {
+                    warnings.push(format!("ignoring unknown environment variable {name}"));
+                }
+                continue;
+            };
+
+            let result = match value.to_str() {
+                Some(text) => self.set(key, text.into()),
+                None => Err(OptionError::Value {
+                    key,
+                    message: "must be UTF-8".into(),
+                }),
+            };
+            let location = format!("environment variable {name}");
+            result.map_err(|error| ConfigError::Option { location, error })?;
+            sources.insert(key.into(), "environment");
+        }
+        Ok(warnings)
+    }
+
+    fn apply_flags(&mut self, flags: &Overrides, sources: &mut Sources) -> Result<(), ConfigError> {
+        for (key, value) in &flags.values {
+            let location = "command line".to_string();
+            self.set(key, value.clone())
+                .map_err(|error| ConfigError::Option { location, error })?;
+            sources.insert(key.clone(), "flag");
+        }
+        Ok(())
+    }
+}

@@ -1,0 +1,477 @@
+//! The built-in options. CONTRIBUTING.md describes how to add one.
+
+use super::declare::{self, Applied, OptionSpec, options};
+use super::overrides::Overrides;
+use super::paths::DefaultPaths;
+use super::sections::Features;
+use super::seed::{GOSSIP_PORT, Seed};
+use super::syntax::{
+    AbsolutePath, AnyPath, AutoOrOff, Bandwidth, Boolean, Choice, CollectorName, CpuBudget, DAY,
+    Integer, List, Listener, MINUTE, MulticastGroup, Name, Networks, OneOf, Optional, Parsed,
+    ProbeName, ResolvedPath, SECOND, Size, Syntax, Time, ValueSource, WholeSeconds,
+};
+use super::tables::{CollectorPeriods, Labels, NoticeTable, VitalConfig, VitalTable};
+use peermon_collector::ProcessPrivacy;
+use peermon_collector::limits::SYSTEM_WINDOW_MAX;
+use peermon_model::{AllowList, NodeName, Notice, ZoneName, limits};
+use std::collections::BTreeMap;
+use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr, SocketAddrV4};
+use std::path::PathBuf;
+use std::time::Duration;
+
+const GOSSIP_LISTEN: [SocketAddr; 2] = [
+    SocketAddr::new(IpAddr::V4(Ipv4Addr::UNSPECIFIED), GOSSIP_PORT),
+    SocketAddr::new(IpAddr::V6(Ipv6Addr::UNSPECIFIED), GOSSIP_PORT),
+];
+const HTTP_PORT: u16 = 19811;
+/// A group in the administratively scoped range (RFC 2365).
+const DISCOVERY_GROUP: SocketAddrV4 = SocketAddrV4::new(Ipv4Addr::new(239, 255, 19, 81), 19812);
+/// Several times the typical usage (docs/footprint.md), so that throttling is rare.
+const CPU_BUDGET: f64 = 0.01;
+/// Maximum number of listen addresses. Each one is a socket to poll.
+const LISTEN_MAX: usize = 8;
+
+/// The daemon's configuration. The default has the system-wide paths.
+#[derive(Clone, PartialEq, Default, Debug)]
+pub struct Config {
+    /// The node's identity, publishing rate and seeds.
+    pub node: Node,
+    /// What the node collects, and the resources that it may use.
+    pub collect: Collect,
+    /// Self-probe options.
+    pub probes: Probes,
+    /// Gossip options.
+    pub gossip: Gossip,
+    /// LAN discovery options.
+    pub discovery: Discovery,
+    /// API options.
+    pub api: Api,
+    /// Limits of the in-memory history.
+    pub sparklines: Sparklines,
+    /// Options of the authoritative DNS server.
+    pub dns: Dns,
+    /// Log options.
+    pub log: Log,
+    /// Additions to the record that the node publishes.
+    pub record: Record,
+    /// The features to start.
+    pub features: Features,
+    /// The validated sections that belong to features.
+    pub sections: toml::Table,
+    /// Whether the daemon handles signals and notifies systemd. Set by the binary, not by an
+    /// option. Leave it unset when several daemons share a process.
+    pub owns_process: bool,
+    /// The inputs needed to reload this configuration, or `None` if it was built in code.
+    pub origin: Option<Origin>,
+}
+
+/// The inputs that a configuration was loaded from.
+#[derive(Clone, PartialEq, Debug)]
+pub struct Origin {
+    /// Command-line overrides.
+    pub overrides: Overrides,
+    /// The configuration file, if there was one.
+    pub file: Option<PathBuf>,
+    /// Non-fatal problems found while loading.
+    pub warnings: Vec<String>,
+    /// The last layer that set each key: `file`, `environment` or `flag`.
+    pub sources: BTreeMap<String, &'static str>,
+}
+
+options! {
+    /// The node's identity, publishing rate and seeds.
+    node, "" => pub struct Node {
+        /// Node name, or "" to use the host name. Up to 63 letters, digits, dots, dashes
+        /// and underscores. Nodes are identified by ID, so duplicate names work but are
+        /// confusing.
+        #[serde(with = "Optional::<Name<NodeName>>")]
+        name: Option<NodeName> = None, Restart;
+
+        /// Zone of this node, such as a rack or site, with the same syntax as `name`. Nodes
+        /// gossip within their zone, and automatically selected relays connect the zones. An
+        /// unreachable zone is shown as stale rather than down. Use zones where links are
+        /// slow, expensive or unreliable.
+        #[serde(with = "Name::<ZoneName>")]
+        zone: ZoneName = ZoneName::default(), Restart;
+
+        /// Private directory (mode 0700) for the node key, cluster keys, incarnation and
+        /// known peers. Each daemon needs its own. If it is copied to another machine, one of
+        /// the two generates a new identity. The default for non-root users is
+        /// $XDG_STATE_HOME/peermon.
+        #[serde(with = "AnyPath")]
+        state_dir: PathBuf = DefaultPaths::system().state_dir, Restart;
+
+        /// Interval for sampling and publishing vitals (125ms to 16s, a multiple of 1/64 s).
+        /// Use the same value on all nodes. A shorter period gives fresher values at
+        /// proportionally higher network and CPU cost. Failures are detected after two
+        /// periods.
+        #[serde(with = "Time::<125, { 16 * SECOND }>")]
+        period: Duration = Duration::from_secs(1), Restart;
+
+        /// Gossip bandwidth budget in bytes per second (500B to 1GB), or "0" for no limit.
+        /// The cluster uses the median of all budgets and doubles its publishing interval, up
+        /// to 16s, until the traffic fits. This also slows failure detection. Large changes
+        /// in vitals are still sent immediately.
+        #[serde(with = "Bandwidth")]
+        budget: u32 = 32_000, Restart;
+
+        /// Up to 64 seeds to contact at startup: ADDRESS, ADDRESS:PORT, HOST or HOST:PORT.
+        /// They are retried until they respond, and one is enough. Peers from earlier runs
+        /// are also tried. This node needs the cluster key, from `peermon join` or
+        /// cluster_key_file.
+        #[serde(with = "List::<Parsed<Seed>, 64>")]
+        join: Vec<Seed> = Vec::new(), Reload;
+
+        /// File with the cluster's root secret: 64 hexadecimal digits, mode 0600. Nodes that
+        /// share it form a cluster and are all administrators. The default is cluster.keys in
+        /// the state directory, created on first start.
+        #[serde(with = "Optional::<AnyPath>")]
+        cluster_key_file: Option<PathBuf> = None, Restart;
+
+        /// Receive and serve cluster data without publishing this host or making it eligible
+        /// for placement. Useful for login nodes and dashboards.
+        #[serde(with = "Boolean")]
+        listen_only: bool = false, Restart;
+    }
+
+    /// What the node collects, and the resources that it may use.
+    collect, "" => pub struct Collect {
+        /// Directory at which the host's root file system is mounted. Set this to monitor
+        /// the host from inside a container.
+        #[serde(with = "ResolvedPath")]
+        host_root: PathBuf = "/".into(), Restart;
+
+        /// Source of samples: "host" for this machine, or "replay:TRACE" to replay a
+        /// built-in trace or a trace file for demonstrations. "replay:TRACE@90s" starts 90
+        /// s into the trace. Replaying nodes publish the fact `source`.
+        #[serde(with = "ValueSource")]
+        sample_source: ValueSource = ValueSource::Host, Restart;
+
+        /// Collectors to disable, such as ["users", "temperature"]. `peermon status
+        /// --all` lists them. Their metrics, including any vitals, will be missing.
+        #[serde(with = "List::<CollectorName, 64>")]
+        without_collectors: Vec<String> = Vec::new(), Cluster;
+
+        /// CPU budget as a percentage of one CPU ("0.05%" to "100%"), or "off" for no
+        /// limit. Above the budget, collectors run up to 16 times less often and local
+        /// metrics can be up to 2 minutes old. Vitals, self-probes and gossip are not
+        /// throttled. Throttling is shown in `peermon status`, the log and the self.slowdown
+        /// metric.
+        #[serde(with = "CpuBudget")]
+        cpu_budget: Option<f64> = Some(CPU_BUDGET), Cluster;
+
+        /// Count CPU cycles, instructions and cache misses as perf.* ("auto" or "off").
+        /// Requires root or CAP_PERFMON. Most virtual machines have no such counters.
+        #[serde(with = "AutoOrOff")]
+        hardware_counters: bool = false, Reload;
+
+        /// Load eBPF programs ("auto" or "off"). They provide the kernel.* metrics: run
+        /// queue latency, disk latency, TCP round-trip times and retransmits. Requires Linux
+        /// 5.14 and either root or CAP_BPF and CAP_PERFMON. Programs that cannot be loaded
+        /// are skipped and logged. Costs about 0.1 to 0.5 µs per context switch and per TCP
+        /// segment.
+        #[serde(with = "AutoOrOff")]
+        ebpf: bool = false, Restart;
+
+        /// Use real-time priority (SCHED_FIFO 1) and lock memory, so that an overloaded node
+        /// still reports on time ("auto" or "off"). Requires CAP_SYS_NICE and
+        /// CAP_IPC_LOCK, or equivalent resource limits. Features that lack permission are
+        /// skipped and logged.
+        #[serde(with = "AutoOrOff")]
+        realtime: bool = false, Restart;
+
+        /// Per-process detail in `peermon ps` and /api/v1/processes: "names" includes
+        /// program and user names, "numbers" omits them, and "off" lists no processes.
+        /// The setting also applies to requests from other nodes.
+        #[serde(with = "OneOf::<ProcessPrivacy>")]
+        processes: ProcessPrivacy = ProcessPrivacy::default(), Reload;
+
+        /// Interval overrides for individual collectors (125ms to 1h, or up to 10s for those
+        /// that provide vitals). No collector runs more than once per `period`. `peermon
+        /// status --all` shows the current intervals. Environment syntax:
+        /// NAME=PERIOD,NAME=PERIOD.
+        ///
+        /// ```toml
+        /// [collector_periods]
+        /// cgroups = "1m"
+        /// fans = "30s"
+        /// ```
+        #[serde(with = "CollectorPeriods")]
+        collector_periods: BTreeMap<String, Duration> = BTreeMap::new(), Cluster;
+    }
+
+    /// Self-probe options.
+    probes, "probes." => pub struct Probes {
+        /// Self-probes to disable, such as ["ssh"] or ["all"]. `peermon health` lists
+        /// them. The probes determine the node's health score, which affects placement. The
+        /// `peers` probe cannot be disabled.
+        #[serde(with = "List::<ProbeName, 64>")]
+        without: Vec<String> = Vec::new(), Cluster;
+
+        /// How long the cpu probe fails after system CPU usage exceeds 95% (10s to 3m). A
+        /// shorter window makes the node eligible again sooner, but may miss a recurring
+        /// problem.
+        #[serde(with = "Time::<{ 10 * SECOND }, { SYSTEM_WINDOW_MAX.as_secs() * SECOND }>")]
+        cpu_window: Duration = SYSTEM_WINDOW_MAX, Cluster;
+
+        /// Directories that must be writable. A small file is created and removed on each of
+        /// their file systems once a minute, or sooner if one appears full or read-only.
+        /// Directories that are missing or that the daemon has no permission for are skipped.
+        /// With the packaged systemd unit, also add new directories to ReadWritePaths=.
+        #[serde(with = "List::<AbsolutePath, 64>")]
+        write: Vec<PathBuf> = vec!["/tmp".into(), "/var/tmp".into()], Reload;
+    }
+
+    /// Gossip options.
+    gossip, "gossip." => pub struct Gossip {
+        /// Up to 8 addresses for gossip (UDP) and peer connections (TCP). Allow both between
+        /// all nodes. Port 0 selects a free port. On hosts without IPv6, `[::]` is skipped with
+        /// a warning.
+        #[serde(with = "List::<Parsed<SocketAddr>, LISTEN_MAX>")]
+        listen: Vec<SocketAddr> = GOSSIP_LISTEN.to_vec(), Restart;
+
+        /// Up to 4 addresses that peers use to reach this node, in order of preference. An
+        /// empty list follows the interface addresses. Set this behind NAT or to select a
+        /// network.
+        #[serde(with = "List::<Parsed<SocketAddr>, { limits::ADDRESSES_MAX }>")]
+        advertise: Vec<SocketAddr> = Vec::new(), Reload;
+
+        /// Up to 256 networks to exchange gossip with, such as ["10.0.0.0/8",
+        /// "fd00::/8"]. An empty list allows all. Other packets are dropped before
+        /// decryption, so the list must cover every member. The cluster key is required in
+        /// any case.
+        #[serde(with = "Networks")]
+        allow: AllowList = AllowList::default(), Reload;
+
+        /// Hard limit on vitals traffic in bytes per second (1kB to 1GB), as a safeguard
+        /// against message storms. Excess updates wait for the next period. Suspicions and
+        /// acknowledgements are exempt. 1,000 nodes with a 1s period need about 8kB.
+        #[serde(with = "Size::<1_000, 1_000_000_000>")]
+        rate_max: f64 = 256e3, Restart;
+
+        /// Largest cluster in which zones exchange all their nodes (2 to 100000). In larger
+        /// clusters, each zone exports only its relays, best nodes and totals. Use the same
+        /// value on all nodes. Has no effect with a single zone.
+        #[serde(with = "Integer::<usize, 2, 100_000>")]
+        members_full: usize = limits::MEMBERS_FULL, Restart;
+
+        /// Maximum number of members (2 to 65534). Further members are rejected and counted.
+        /// This bounds memory use, which is about 2 kB per member.
+        #[serde(with = "Integer::<usize, 2, 65_534>")]
+        members_max: usize = limits::MEMBERS_MAX, Restart;
+
+        /// Time after which a node that is down or has left is hidden from default listings
+        /// (10s to 366d).
+        #[serde(with = "Time::<{ 10 * SECOND }, { 366 * DAY }>")]
+        hide_after: Duration = Duration::from_mins(10), Restart;
+
+        /// Time after which a node that is down or has left is removed (10s to 366d). Must be
+        /// longer than hide_after. Until then the node is pinged occasionally, which lets the
+        /// cluster recover from a partition.
+        #[serde(with = "Time::<{ 10 * SECOND }, { 366 * DAY }>")]
+        remove_after: Duration = Duration::from_hours(24), Restart;
+    }
+
+    /// LAN discovery options.
+    discovery, "discovery." => pub struct Discovery {
+        /// Discover members on the LAN by multicast. Optional if seeds are configured.
+        /// Announcements are small, infrequent and encrypted with the cluster key.
+        #[serde(with = "Boolean")]
+        enabled: bool = true, Restart;
+
+        /// IPv4 multicast group (in 224.0.0.0/4) and port for discovery. Use the same value
+        /// on all nodes. Groups in 239.255.0.0/16 are site-local.
+        #[serde(with = "MulticastGroup")]
+        group: SocketAddrV4 = DISCOVERY_GROUP, Restart;
+    }
+
+    /// API options.
+    api, "api." => pub struct Api {
+        /// Listen address of the HTTP API and web UI, or "" to disable them. A loopback
+        /// address is open to all local users; any other address requires api.token_file.
+        /// With 0.0.0.0 or `[::]`, peers poll /healthz and avoid this node if it stops
+        /// responding.
+        #[serde(with = "Listener")]
+        http: Option<SocketAddr> = Some((Ipv4Addr::LOCALHOST, HTTP_PORT).into()), Restart;
+
+        /// Unix socket of the API, or "" to disable it. Commands try the socket before
+        /// HTTP. The default for non-root users is $XDG_RUNTIME_DIR/peermon/peermon.sock.
+        #[serde(with = "Optional::<AnyPath>")]
+        socket: Option<PathBuf> = Some(DefaultPaths::system().socket), Restart;
+
+        /// File (mode 0600) whose first line is an admin token of at least 16 characters, or
+        /// "" for none. If set, HTTP requests need a token even on a loopback address. See
+        /// also `peermon token`.
+        #[serde(with = "Optional::<AnyPath>")]
+        token_file: Option<PathBuf> = None, Restart;
+
+        /// Group whose members have the admin role on the Unix socket, like root and the
+        /// daemon's own user. All other local users have the user role.
+        #[serde(with = "Optional::<Parsed<String>>")]
+        admin_group: Option<String> = None, Restart;
+
+        /// HTTPS address of the API and web UI, or "" to disable it. Unless it is
+        /// a loopback address, requests need a token from `peermon token create`.
+        #[serde(with = "Listener")]
+        https: Option<SocketAddr> = None, Restart;
+
+        /// PEM certificate chain for HTTPS, which is reloaded when it changes. With "", the
+        /// daemon creates the self-signed https.crt in its state directory.
+        #[serde(with = "Optional::<AnyPath>")]
+        tls_cert_file: Option<PathBuf> = None, Restart;
+
+        /// PEM private key for api.tls_cert_file.
+        #[serde(with = "Optional::<AnyPath>")]
+        tls_key_file: Option<PathBuf> = None, Restart;
+    }
+
+    /// Limits of the in-memory history.
+    sparklines, "sparklines." => pub struct Sparklines {
+        /// How long to keep the vitals of all nodes in memory for /api/v1/series (1m to 24h).
+        /// One hour takes 10 to 25 kB per node.
+        #[serde(with = "Time::<MINUTE, DAY>")]
+        retention: Duration = Duration::from_hours(1), Restart;
+
+        /// Memory limit for history (1MB to 16GB). At the limit, the oldest data is dropped
+        /// and counted in `peermon status`. The packaged systemd unit limits the daemon to
+        /// 256 MB, so raise MemoryMax= if you set more than 150MB.
+        #[serde(with = "Size::<1_000_000, 16_000_000_000>")]
+        bytes_max: f64 = 64e6, Restart;
+    }
+
+    /// Options of the authoritative DNS server.
+    dns, "dns." => pub struct Dns {
+        /// Up to 8 addresses to serve DNS on (UDP and TCP), such as ["10.0.0.8:53"]. An
+        /// empty list disables DNS. Port 53 requires CAP_NET_BIND_SERVICE. Avoid 0.0.0.0 on
+        /// hosts with several addresses, because replies may have the wrong source address.
+        #[serde(with = "List::<Parsed<SocketAddr>, LISTEN_MAX>")]
+        listen: Vec<SocketAddr> = Vec::new(), Restart;
+
+        /// DNS zone to serve, such as "cluster.example.org". It contains best.ZONE,
+        /// best-cpu.ZONE, best-mem.ZONE, NODE.ZONE and _peermon._udp.ZONE. Delegate the zone
+        /// to the serving nodes, or configure your resolvers to forward it.
+        #[serde(with = "Parsed::<String>")]
+        zone: String = String::new(), Restart;
+
+        /// TTL of DNS records, in whole seconds (0s to 5m). A longer TTL reduces queries, but
+        /// keeps failed nodes in caches and sends more clients to the same node.
+        #[serde(with = "WholeSeconds::<{ 5 * MINUTE }>")]
+        ttl: Duration = Duration::from_secs(5), Restart;
+
+        /// Number of nodes returned for a best-node query (1 to 16). More nodes give clients
+        /// a fallback, but clients that pick one at random may get a busier node.
+        #[serde(with = "Integer::<usize, 1, 16>")]
+        answers: usize = 3, Restart;
+
+        /// Host names of up to 8 name servers, as listed in the parent zone. The default is
+        /// ns.ZONE, which resolves to this node.
+        #[serde(with = "List::<Parsed<String>, 8>")]
+        name_servers: Vec<String> = Vec::new(), Restart;
+
+        /// Up to 256 networks that may send DNS queries. An empty list allows all. Other
+        /// queries are dropped and counted. The zone reveals node names, addresses and load,
+        /// so set this if untrusted hosts can reach the port.
+        #[serde(with = "Networks")]
+        allow: AllowList = AllowList::default(), Restart;
+
+        /// DNS queries per second per client network (/24 or /56), with bursts of twice as
+        /// many, or 0 for no limit. Excess queries are dropped or redirected to TCP. The
+        /// limit protects against reflection attacks, but can delay busy resolvers.
+        #[serde(with = "Integer::<u32, 0, 1_000_000>")]
+        rate_max: u32 = 100, Restart;
+    }
+
+    /// Log options.
+    #[derive(Copy)]
+    log, "log." => pub struct Log {
+        /// Minimum log level: error, warn, info, debug or trace. The last two log individual
+        /// packets, which costs CPU time and disk space.
+        #[serde(with = "OneOf::<LogLevel>")]
+        level: LogLevel = LogLevel::Info, Cluster;
+
+        /// Log format: text or json (one object per line). Logs go to standard error.
+        #[serde(with = "OneOf::<LogFormat>")]
+        format: LogFormat = LogFormat::Text, Restart;
+    }
+
+    /// Additions to the record that the node publishes.
+    record, "" => pub struct Record {
+        /// Up to 8 node labels, published as the facts `label.KEY`. Environment syntax:
+        /// KEY=VALUE,KEY=VALUE.
+        ///
+        /// ```toml
+        /// [labels]
+        /// rack = "r1"
+        /// owner = "physics"
+        /// ```
+        #[serde(with = "Labels")]
+        labels: BTreeMap<String, String> = BTreeMap::new(), Cluster;
+
+        /// Up to 4 notices shown on all nodes, each with a topic and up to 80 bytes of text.
+        ///
+        /// ```toml
+        /// [[notice]]
+        /// topic = "maintenance"
+        /// text = "down on Friday from 9 to 11"
+        /// ```
+        #[serde(with = "List::<NoticeTable, { limits::NOTICES_MAX }>")]
+        notice: Vec<Notice> = Vec::new(), Reload;
+
+        /// Up to 8 additional metrics to publish as vitals, at one byte per period each.
+        ///   metric  Full metric name.
+        ///   unit    ratio, bytes, bytes/s, bits/s, seconds, 1/s, count, hertz, celsius,
+        ///           watts or rpm.
+        ///   floor   Smallest non-zero value; larger values use steps of 9%. Required except
+        ///           for ratios, and for counts and temperatures below 255.
+        ///   file    File that starts with the value, if no collector provides it.
+        ///   factor  Multiplier that converts the number in the file to the unit.
+        ///
+        /// ```toml
+        /// [[vital]]
+        /// metric = "disk.sda.busy"
+        /// unit = "ratio"
+        ///
+        /// [[vital]]
+        /// metric = "room.temperature"
+        /// unit = "celsius"
+        /// file = "/run/sensors/room"
+        /// factor = 0.001
+        /// ```
+        #[serde(with = "List::<VitalTable, { limits::CUSTOM_VITALS_MAX }>")]
+        vital: Vec<VitalConfig> = Vec::new(), Reload;
+    }
+}
+
+/// Log severity.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+#[expect(missing_docs, reason = "the variants are self-explanatory")]
+pub enum LogLevel {
+    Error,
+    Warn,
+    Info,
+    Debug,
+    Trace,
+}
+
+impl Choice for LogLevel {
+    const NAMES: &[(&str, Self)] = &[
+        ("error", Self::Error),
+        ("warn", Self::Warn),
+        ("info", Self::Info),
+        ("debug", Self::Debug),
+        ("trace", Self::Trace),
+    ];
+}
+
+/// Log output format.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub enum LogFormat {
+    /// Human-readable text.
+    Text,
+    /// One JSON object per line.
+    Json,
+}
+
+impl Choice for LogFormat {
+    const NAMES: &[(&str, Self)] = &[("text", Self::Text), ("json", Self::Json)];
+}
