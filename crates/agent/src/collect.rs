@@ -174,14 +174,16 @@ fn builtin_trace_names() -> String {
 
 /// Creates the configured source: the host's collectors or a replayed trace.
 pub(crate) fn build_source(config: &Config) -> Result<Box<dyn Source>, SourceError> {
-    match &config.source {
+    match &config.collect.sample_source {
         ValueSource::Host => {
-            if config.host_root.parent().is_some() && !config.root().path("proc/stat").exists() {
-                return Err(SourceError::HostRoot(config.host_root.clone()));
+            if config.collect.host_root.parent().is_some()
+                && !config.root().path("proc/stat").exists()
+            {
+                return Err(SourceError::HostRoot(config.collect.host_root.clone()));
             }
 
             let host = Box::new(Runner::new(&config.root(), collector_config(config)?)?);
-            Ok(if config.ebpf {
+            Ok(if config.collect.ebpf {
                 ebpf::wrap_source(host)
             } else {
                 host
@@ -222,18 +224,23 @@ pub(crate) fn collector_config(config: &Config) -> Result<peermon_collector::Con
         ))
     };
     let custom = config
-        .vitals
+        .record
+        .vital
         .iter()
         .filter_map(custom)
         .collect::<Result<_, _>>()?;
-    let without = config.without_collectors.clone();
+    let without = config.collect.without_collectors.clone();
     let published = config
-        .vitals
+        .record
+        .vital
         .iter()
         .map(|v| v.published.name.to_string())
         .collect();
-    let (round, periods) = (Some(config.period), config.collector_periods.clone());
-    let (system_window, processes) = (Some(config.probes.cpu_window), config.processes);
+    let (round, periods) = (
+        Some(config.node.period),
+        config.collect.collector_periods.clone(),
+    );
+    let (system_window, processes) = (Some(config.probes.cpu_window), config.collect.processes);
     Ok(peermon_collector::Config {
         custom,
         disabled: without,
@@ -241,7 +248,7 @@ pub(crate) fn collector_config(config: &Config) -> Result<peermon_collector::Con
         intervals: periods,
         published,
         system_window,
-        hardware_counters: config.hardware_counters,
+        hardware_counters: config.collect.hardware_counters,
         processes,
     })
 }

@@ -106,8 +106,8 @@ fn wire(
     let host = Arc::new(DaemonHost {
         shared: Arc::clone(shared),
         transport: transport.clone(),
-        state_dir: config.state_dir.clone(),
-        host_root: config.host_root.clone(),
+        state_dir: config.node.state_dir.clone(),
+        host_root: config.collect.host_root.clone(),
     });
 
     let agent = Administration {

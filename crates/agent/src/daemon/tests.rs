@@ -37,13 +37,13 @@ impl TestCluster {
             state_dir: dir,
         };
         let mut config = Config::defaults(&paths);
-        config.name = Some(name.parse().expect("valid name"));
-        config.period = PERIOD;
+        config.node.name = Some(name.parse().expect("valid name"));
+        config.node.period = PERIOD;
         config.gossip.listen = vec!["127.0.0.1:0".parse().expect("valid address")];
         config.discovery.enabled = false;
         // Results must not depend on the health of the test host.
         config.probes.without = vec!["all".into()];
-        config.cluster_key_file = Some(self.key_file());
+        config.node.cluster_key_file = Some(self.key_file());
         config
     }
 
@@ -72,7 +72,7 @@ impl TestCluster {
 
     fn start(&self, name: &str, seeds: &[&Daemon]) -> Daemon {
         let mut config = self.config(name);
-        config.join = seeds
+        config.node.join = seeds
             .iter()
             .flat_map(|daemon| daemon.addresses())
             .map(Seed::Address)
@@ -272,7 +272,7 @@ fn exceeding_cpu_budget_throttles_collectors() {
     let cluster = TestCluster::new();
     let mut config = cluster.config("a");
     // This budget is impossible to meet.
-    config.cpu_budget = Some(1e-6);
+    config.collect.cpu_budget = Some(1e-6);
     let a = Daemon::start(config).expect("a");
 
     let status = || a.service().status().expect("request succeeds");
@@ -420,8 +420,8 @@ fn wrong_cluster_key_is_rejected_and_counted() {
     let mut config = cluster.config("outsider");
     let keys = cluster.0.path().join("other.keys");
     write_secret(&keys, &"7b".repeat(32));
-    config.cluster_key_file = Some(keys);
-    config.join = a.addresses().into_iter().map(Seed::Address).collect();
+    config.node.cluster_key_file = Some(keys);
+    config.node.join = a.addresses().into_iter().map(Seed::Address).collect();
     let outsider = Daemon::start(config).expect("start daemon");
 
     let dropped = || {
@@ -542,11 +542,9 @@ fn reload_applies_reloadable_options() {
 fn listen_only_node_is_not_listed() {
     let cluster = TestCluster::new();
     let a = cluster.start("a", &[]);
-    let mut config = Config {
-        listen_only: true,
-        ..cluster.config("watcher")
-    };
-    config.join = a.addresses().into_iter().map(Seed::Address).collect();
+    let mut config = cluster.config("watcher");
+    config.node.listen_only = true;
+    config.node.join = a.addresses().into_iter().map(Seed::Address).collect();
     let watcher = Daemon::start(config).expect("start daemon");
     wait_for_state(&watcher, "a", State::Alive);
     assert!(node(&a, "watcher").is_none() && node(&watcher, "watcher").is_none());
@@ -609,19 +607,22 @@ fn startup_errors_explain_cause() {
         assert!(e.contains(expected), "{e}");
     };
 
-    check(&|c| c.state_dir = cluster.state_dir("a"), "another daemon");
+    check(
+        &|c| c.node.state_dir = cluster.state_dir("a"),
+        "another daemon",
+    );
     check(&|c| c.gossip.listen = a.addresses(), "--listen");
     check(
-        &|c| c.cluster_key_file = Some(cluster.state_dir("nothing")),
+        &|c| c.node.cluster_key_file = Some(cluster.state_dir("nothing")),
         "does not exist",
     );
     check(
-        &|c| c.without_collectors = vec!["weather".into()],
+        &|c| c.collect.without_collectors = vec!["weather".into()],
         "weather",
     );
     check(
         &|c| {
-            c.source = crate::config::ValueSource::Replay {
+            c.collect.sample_source = crate::config::ValueSource::Replay {
                 trace: "no-such".into(),
                 offset: Duration::ZERO,
             }
@@ -635,13 +636,13 @@ fn replay_node_runs_despite_storage_failures() {
     let cluster = TestCluster::new();
     let mut config = cluster.config("a");
     let (trace, _) = peermon_collector::replay::BUILTIN[0];
-    config.source = crate::config::ValueSource::Replay {
+    config.collect.sample_source = crate::config::ValueSource::Replay {
         trace: trace.into(),
         offset: Duration::from_secs(3),
     };
     // Directories in place of the temporary files make writes fail, even for root.
     for f in ["incarnation.new/x", "peers.new/x"] {
-        std::fs::create_dir_all(config.state_dir.join(f)).expect("creation succeeds");
+        std::fs::create_dir_all(config.node.state_dir.join(f)).expect("creation succeeds");
     }
     let a = Daemon::start(config).expect("storage failures are not fatal");
     let b = cluster.start("b", &[&a]);
@@ -678,7 +679,7 @@ fn node_stays_alive_when_collectors_hang() {
     let gate = Arc::new(std::sync::Mutex::new(()));
     let guard = gate.lock().expect("not poisoned");
     let mut config = cluster.config("b");
-    config.join = a.addresses().into_iter().map(Seed::Address).collect();
+    config.node.join = a.addresses().into_iter().map(Seed::Address).collect();
     let (event_loop, shared) =
         event_loop::start_with(config, Box::new(HangingSource(Arc::clone(&gate), false)))
             .expect("start daemon");
@@ -1225,7 +1226,7 @@ fn address_shared_by_two_nodes_is_not_handed_out() {
 fn host_root_selects_the_monitored_host() {
     let cluster = TestCluster::new();
     let mut config = cluster.config("a");
-    config.host_root = cluster.0.path().join("host");
+    config.collect.host_root = cluster.0.path().join("host");
     assert!(Daemon::start(config.clone()).is_err(), "nothing is mounted");
 
     for (file, text) in [
@@ -1233,11 +1234,11 @@ fn host_root_selects_the_monitored_host() {
         ("proc/loadavg", "0 0 0 1/1 1"),
         ("etc/hostname", "outside"),
     ] {
-        let path = config.host_root.join(file);
+        let path = config.collect.host_root.join(file);
         std::fs::create_dir_all(path.parent().expect("has a parent")).expect("create directory");
         std::fs::write(path, text).expect("write file");
     }
-    config.name = None;
+    config.node.name = None;
     let daemon = Daemon::start(config).expect("daemon starts");
     let view = wait_for("the host's load", || {
         node(&daemon, "outside").filter(|view| view.vitals.contains_key("load.1"))

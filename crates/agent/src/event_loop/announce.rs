@@ -18,7 +18,7 @@ impl EventLoop {
             !(n.topic == notice.topic && n.text == notice.text) && *expiry > now
         });
         if !lease.is_zero() {
-            if self.config.notices.len() + self.announced.len() >= limits::NOTICES_MAX {
+            if self.config.record.notice.len() + self.announced.len() >= limits::NOTICES_MAX {
                 self.publish_notices(now);
                 return Err(Error::TooMany(format!(
                     "a node can publish at most {} notices, including configured ones; withdraw \
@@ -53,7 +53,8 @@ impl EventLoop {
 
     fn notices(&self) -> Vec<Notice> {
         self.config
-            .notices
+            .record
+            .notice
             .iter()
             .chain(self.announced.iter().map(|(n, _)| n))
             .cloned()

@@ -48,8 +48,8 @@ impl EventLoop {
         }
 
         // A listen-only node publishes no rows, so gossip never triggers a collection.
-        if self.config.listen_only && self.timers.listen_only_round <= now {
-            self.timers.listen_only_round = now + self.config.period;
+        if self.config.node.listen_only && self.timers.listen_only_round <= now {
+            self.timers.listen_only_round = now + self.config.node.period;
             self.collector.request_unpublished_round(self.demand(now));
         }
 

@@ -176,7 +176,7 @@ impl EventLoop {
 
     /// Runs until the daemon is stopped.
     pub(crate) fn run(mut self) {
-        if self.config.realtime {
+        if self.config.collect.realtime {
             enable_realtime();
         }
 

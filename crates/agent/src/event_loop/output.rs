@@ -140,7 +140,7 @@ impl EventLoop {
     pub(super) fn schedule_snapshot(&mut self, now: Instant) {
         if self.timers.snapshot.is_none() {
             let interval = self.timers.snapshot_interval;
-            let idle_interval = SNAPSHOT_IDLE_INTERVAL.min(self.config.period / 2);
+            let idle_interval = SNAPSHOT_IDLE_INTERVAL.min(self.config.node.period / 2);
             self.publish_within(
                 now,
                 if self.shared.has_snapshot_readers(now) {
@@ -168,7 +168,7 @@ impl EventLoop {
         if self.table_changed || self.shared.has_snapshot_readers(now) {
             self.publish_within(now, self.timers.snapshot_interval);
         } else {
-            self.timers.snapshot = Some(now + WAVE_DURATION.min(self.config.period / 4));
+            self.timers.snapshot = Some(now + WAVE_DURATION.min(self.config.node.period / 4));
         }
     }
 

@@ -73,7 +73,7 @@ impl ProberHandle {
                 sender.send(Message::Probe(now, report))
             })
         };
-        let probes = match config.source {
+        let probes = match config.collect.sample_source {
             ValueSource::Host if !config.probes.without.iter().any(|w| w == "all") => match start()
             {
                 Ok(probes) => Some(probes),
@@ -271,11 +271,6 @@ impl EventLoop {
     }
 }
 
-/// Returns the names of the probes that can be disabled.
-pub(crate) fn names() -> impl Iterator<Item = &'static str> {
-    KINDS.iter().map(|k| k.name)
-}
-
 /// Returns whether a notice topic is reserved for self-probes.
 pub(crate) fn is_reserved_topic(topic: &str) -> bool {
     topic.starts_with(Notice::HEALTH)
@@ -284,9 +279,4 @@ pub(crate) fn is_reserved_topic(topic: &str) -> bool {
 /// Returns the descriptors of the health and probe metrics.
 pub(super) fn metric_lists() -> [&'static [&'static Metric]; 2] {
     [METRICS, probe::metrics()]
-}
-
-/// Returns the default value of `probes.write`.
-pub(crate) fn default_write_dirs() -> Vec<std::path::PathBuf> {
-    ["/tmp", "/var/tmp"].map(Into::into).to_vec()
 }

@@ -121,19 +121,23 @@ impl EventLoop {
         }
 
         crate::log::set_level(new.log.level);
-        if new.join != self.config.join {
-            self.set_seeds(now, new.join.clone());
+        if new.node.join != self.config.node.join {
+            self.set_seeds(now, new.node.join.clone());
         }
-        if new.notices != self.config.notices {
-            self.config.notices.clone_from(&new.notices);
+        if new.record.notice != self.config.record.notice {
+            self.config.record.notice.clone_from(&new.record.notice);
             self.publish_notices(now);
         }
         if let Some(source) = source {
-            self.shared.warn_unknown_vitals(&new.vitals);
+            self.shared.warn_unknown_vitals(&new.record.vital);
             self.restart_collectors(source);
             self.node.handle_custom(
                 now,
-                new.vitals.iter().map(|v| v.published.clone()).collect(),
+                new.record
+                    .vital
+                    .iter()
+                    .map(|v| v.published.clone())
+                    .collect(),
             );
         }
         if new.probes != self.config.probes {
@@ -145,21 +149,14 @@ impl EventLoop {
 
         if new.sections != self.config.sections {
             self.config.sections.clone_from(&new.sections);
-            self.shared.features.sections.send_replace(new.sections);
+            self.shared
+                .features
+                .sections
+                .send_replace(new.sections.clone());
         }
 
-        // Copy only the reloadable options.
-        self.config.gossip.allow = new.gossip.allow;
-        self.config.vitals = new.vitals;
-        self.config.without_collectors = new.without_collectors;
-        self.config.collector_periods = new.collector_periods;
-        self.config.hardware_counters = new.hardware_counters;
-        self.config.processes = new.processes;
-        self.config.cpu_budget = new.cpu_budget;
-        self.budget.set_limit(new.cpu_budget);
-        self.config.labels = new.labels;
-        self.config.log.level = new.log.level;
-        self.config.gossip.advertise = new.gossip.advertise;
+        self.config.copy_reloadable(&new);
+        self.budget.set_limit(new.collect.cpu_budget);
 
         let config = Some(self.config.clone().into());
         self.shared.features.collector_config.store(config);
@@ -177,8 +174,8 @@ impl EventLoop {
     fn restart_collectors(&mut self, source: Box<dyn Source>) {
         match CollectorHandle::start(
             source,
-            self.config.period,
-            self.config.realtime,
+            self.config.node.period,
+            self.config.collect.realtime,
             &self.shared.bus,
             start::collector_callback(&self.shared.sender),
         ) {
@@ -210,21 +207,17 @@ fn load(
 ) -> Result<Box<LoadedConfig>, ReloadError> {
     let local = if reread { local.reload()? } else { local };
     let (new, values) = cluster::apply(&local, overrides);
-    let collectors_changed = new.vitals != current.vitals
-        || new.without_collectors != current.without_collectors
-        || new.collector_periods != current.collector_periods
-        || new.hardware_counters != current.hardware_counters
-        || new.processes != current.processes
+    let collectors_changed = new.record.vital != current.record.vital
+        || new.collect.without_collectors != current.collect.without_collectors
+        || new.collect.collector_periods != current.collect.collector_periods
+        || new.collect.hardware_counters != current.collect.hardware_counters
+        || new.collect.processes != current.collect.processes
         || new.probes.cpu_window != current.probes.cpu_window;
     let source = if collectors_changed {
         // Options that require a restart keep their current values.
-        let (period, source, ebpf) = (current.period, current.source.clone(), current.ebpf);
-        Some(collect::build_source(&Config {
-            period,
-            source,
-            ebpf,
-            ..new.clone()
-        })?)
+        let mut config = current.clone();
+        config.copy_reloadable(&new);
+        Some(collect::build_source(&config)?)
     } else {
         None
     };

@@ -24,6 +24,7 @@ impl EventLoop {
         // A reload may have removed this seed during the lookup.
         if !self
             .config
+            .node
             .join
             .iter()
             .any(|seed| seed.to_string() == resolved.name)
@@ -44,9 +45,12 @@ impl EventLoop {
         self.seeds
             .resolved
             .retain(|name, _| join.iter().any(|seed| seed.to_string() == *name));
-        self.config.join = join;
+        self.config.node.join = join;
         self.contact_seeds(now, previous);
-        self.resolver = Resolver::start(&self.config.join, start::resolver_callback(&self.shared));
+        self.resolver = Resolver::start(
+            &self.config.node.join,
+            start::resolver_callback(&self.shared),
+        );
     }
 
     /// Contacts the current seeds and stops contacting those that are only in `previous`.
@@ -62,7 +66,7 @@ impl EventLoop {
 
     fn configured_seeds(&self) -> Vec<SocketAddr> {
         let resolved = self.seeds.resolved.values().flatten().copied();
-        let addresses = resolve::addresses(&self.config.join)
+        let addresses = resolve::addresses(&self.config.node.join)
             .into_iter()
             .chain(resolved);
         remote_addresses(addresses, &self.sockets.bound(), &self.interfaces)

@@ -92,7 +92,10 @@ pub(crate) fn start_with(
         );
     }
 
-    let state = StateDir::open(&config.state_dir, config.cluster_key_file.as_deref())?;
+    let state = StateDir::open(
+        &config.node.state_dir,
+        config.node.cluster_key_file.as_deref(),
+    )?;
     let key = state.node_key()?;
     let (cluster, token) = (state.cluster()?, state.invitation()?);
     let policy = cluster.policy();
@@ -108,8 +111,8 @@ pub(crate) fn start_with(
 
     let collector = CollectorHandle::start(
         source,
-        config.period,
-        config.realtime,
+        config.node.period,
+        config.collect.realtime,
         &bus,
         collector_callback(&sender),
     )
@@ -134,7 +137,7 @@ pub(crate) fn start_with(
     let stored = state.next_incarnation(clock::unix_seconds());
     let now = clock::now();
     let state = start_state_worker(state, &sender)?;
-    let known = resolve::addresses(&config.join)
+    let known = resolve::addresses(&config.node.join)
         .into_iter()
         .chain(peers.iter().copied());
     let seeds = super::seeds::remote_addresses(known, &sockets.bound(), &interfaces);
@@ -175,10 +178,10 @@ pub(crate) fn start_with(
         restarting: AtomicBool::new(false),
         counter_sources: std::sync::Mutex::default(),
         claim_ledger: std::sync::Mutex::default(),
-        history: std::sync::Mutex::new(Head::new(config.history)),
+        history: std::sync::Mutex::new(Head::new(config.sparklines.limits())),
         rejected_requests: AtomicU64::new(0),
     });
-    shared.warn_unknown_vitals(&config.vitals);
+    shared.warn_unknown_vitals(&config.record.vital);
 
     let membership = Arc::new(Membership::new(
         &shared,
@@ -186,9 +189,9 @@ pub(crate) fn start_with(
         config.gossip.allow.clone(),
         policy,
     ));
-    let budget = CpuBudget::new(config.cpu_budget);
+    let budget = CpuBudget::new(config.collect.cpu_budget);
     let prober = super::probes::ProberHandle::start(&config, &shared.sender, now);
-    let resolver = Resolver::start(&config.join, resolver_callback(&shared));
+    let resolver = Resolver::start(&config.node.join, resolver_callback(&shared));
     let systemd = SystemdNotifier::new(config.owns_process);
     let timers = Timers::new(now, housekeeping::has_host_facts(&host_facts));
     let mut event_loop = EventLoop {
@@ -286,12 +289,12 @@ pub(super) fn node_config(
     peermon_node::Config {
         name: config.node_name(),
         addresses,
-        period: config.period,
-        budget: config.budget,
-        zone: config.zone.clone(),
+        period: config.node.period,
+        budget: config.node.budget,
+        zone: config.node.zone.clone(),
         seeds,
         allow: gossip.allow.clone(),
-        listen_only: config.listen_only,
+        listen_only: config.node.listen_only,
         discovery: config.discovery.enabled,
         families,
         rate_max: gossip.rate_max,
@@ -299,9 +302,14 @@ pub(super) fn node_config(
         members_max: gossip.members_max,
         hide_after: gossip.hide_after,
         remove_after: gossip.remove_after,
-        custom: config.vitals.iter().map(|v| v.published.clone()).collect(),
+        custom: config
+            .record
+            .vital
+            .iter()
+            .map(|v| v.published.clone())
+            .collect(),
         facts: merged_facts(config, host_facts),
-        notices: config.notices.clone(),
+        notices: config.record.notice.clone(),
     }
 }
 

@@ -28,7 +28,12 @@ pub(crate) fn start(cx: &Context, config: &Config, shared: &Arc<Shared>) {
     cx.bus
         .attach_host(shared.registry.clone(), Arc::new(sampling));
 
-    let mut cache = SeriesCache::new(Arc::clone(&cx.bus), cx.host.name(), config.period, None);
+    let mut cache = SeriesCache::new(
+        Arc::clone(&cx.bus),
+        cx.host.name(),
+        config.node.period,
+        None,
+    );
     let mut rounds = shared.features.rounds.subscribe();
     let context = cx.clone();
     cx.spawn(async move {
@@ -44,7 +49,8 @@ pub(crate) fn start(cx: &Context, config: &Config, shared: &Arc<Shared>) {
 /// Returns the values of the configured vitals that are pushed instead of collected.
 pub(crate) fn pushed_vitals(shared: &Shared, config: &Config) -> Vec<Sample> {
     let names: Vec<&str> = config
-        .vitals
+        .record
+        .vital
         .iter()
         .filter(|vital| vital.file.is_none())
         .map(|vital| &*vital.published.name)
@@ -126,7 +132,7 @@ impl FastSampling for HostSampling {
         let cache = SeriesCache::new(
             cx.bus,
             cx.host.name(),
-            config.period,
+            config.node.period,
             Some(demand.selectors.clone()),
         );
         let shared = self.shared.clone();
@@ -150,13 +156,13 @@ fn measure(cx: &Context, config: &Config, demand: &Demand) -> Option<Measure> {
     let collectors = collect::collector_config(config).ok()?;
     let mut sampler = Sampler::new(&config.root(), &collectors, selectors, *interval)?;
 
-    match config.source {
+    match config.collect.sample_source {
         ValueSource::Host => Some(Box::new(move |now, out| {
             sampler.sample(now, out);
             // Only the regular collector has seen the whole window.
             out.retain(|sample| sample.metric.name != "cpu.system.max3m");
         })),
-        ValueSource::Replay { .. } if *interval >= config.period => None,
+        ValueSource::Replay { .. } if *interval >= config.node.period => None,
         // A trace is constant between its steps.
         ValueSource::Replay { .. } => {
             let host = Arc::clone(&cx.host);

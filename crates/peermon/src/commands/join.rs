@@ -227,7 +227,7 @@ fn store_for_next_start(
     };
     flags.features = peermon_agent::Features(crate::features::FEATURES);
     let config = Config::load(&flags).map_err(|e| Failure::new(e.to_string()))?;
-    let dir = &config.state_dir;
+    let dir = &config.node.state_dir;
     store_invitation(dir, invitation).map_err(|e| Failure::new(e.to_string()))?;
 
     let addresses: Vec<_> = invitation
