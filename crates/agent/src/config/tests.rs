@@ -452,8 +452,10 @@ fn errors_identify_variable_or_flag() {
 
 #[test]
 fn only_explicit_config_file_must_exist() {
-    let mut named = Overrides::default();
-    named.config = Some("/nonexistent/peermon.toml".into());
+    let named = Overrides {
+        config: Some("/nonexistent/peermon.toml".into()),
+        ..Overrides::default()
+    };
     let message = load(&named, None, &[])
         .expect_err("file is missing")
         .to_string();
@@ -466,8 +468,10 @@ fn reload_rereads_file() {
     let dir = crate::testing::TempDir::new();
     let file = dir.path().join("c.toml");
     std::fs::write(&file, "[labels]\na = \"1\"").expect("write file");
-    let mut flags = Overrides::default();
-    flags.config = Some(file.clone());
+    let mut flags = Overrides {
+        config: Some(file.clone()),
+        ..Overrides::default()
+    };
     flags.set("name", "n");
     let config = Config::load(&flags).expect("valid input");
 
