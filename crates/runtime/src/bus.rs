@@ -1,10 +1,11 @@
 //! The sample bus: a bounded registry of series, their latest values, and delivery to consumers.
 
+use parking_lot::Mutex;
 use peermon_api::Error;
 use peermon_model::{Kind, Point, Selector, Series, SeriesId, SeriesKey, Timestamp, Unit};
 use std::borrow::Cow;
 use std::collections::{BTreeMap, HashMap};
-use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError};
+use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 use tokio::sync::{broadcast, watch};
 use tokio::time::Instant;
@@ -170,7 +171,7 @@ impl Bus {
     /// Returns [`Error::Conflict`] if another producer owns the series, and [`Error::TooMany`] if
     /// the producer or the node is at its limit.
     pub fn register(&self, producer: &Producer, spec: SeriesSpec) -> Result<Arc<Series>, Error> {
-        let registry = &mut *self.lock();
+        let registry = &mut *self.registry.lock();
         if let Some(entry) = registry
             .ids
             .get(&spec.key)
@@ -239,7 +240,7 @@ impl Bus {
     /// Records newly measured samples and sends them to all consumers.
     pub fn publish(&self, points: Vec<Point>) {
         let now = Instant::now();
-        let mut registry = self.lock();
+        let mut registry = self.registry.lock();
         for point in &points {
             if let Some(entry) = registry.entries.get_mut(&point.series.id) {
                 (entry.updated, entry.latest) = (now, Some((point.time, point.value)));
@@ -255,7 +256,7 @@ impl Bus {
 
     /// Returns the latest sample of each series that matches any selector, sorted by key.
     pub fn latest(&self, selectors: &[Selector]) -> Vec<Point> {
-        let registry = self.lock();
+        let registry = self.registry.lock();
         let matching = registry
             .ids
             .iter()
@@ -268,7 +269,7 @@ impl Bus {
     /// Returns the latest sample of each series that `keep` accepts, except the host's own, sorted
     /// by key.
     pub fn published(&self, keep: impl Fn(&SeriesKey) -> bool) -> Vec<Point> {
-        let registry = self.lock();
+        let registry = self.registry.lock();
         let matching = registry.ids.iter().filter(|(key, _)| keep(key));
         matching
             .filter_map(|(_, id)| registry.entries.get(id))
@@ -279,12 +280,12 @@ impl Bus {
 
     /// Returns whether the series is still registered.
     pub fn contains(&self, id: SeriesId) -> bool {
-        self.lock().entries.contains_key(&id)
+        self.registry.lock().entries.contains_key(&id)
     }
 
     /// Returns the description of a series.
     pub fn help(&self, id: SeriesId) -> Option<Cow<'static, str>> {
-        Some(self.lock().entries.get(&id)?.help.clone())
+        Some(self.registry.lock().entries.get(&id)?.help.clone())
     }
 
     /// Removes expired series. The agent calls this about once a second.
@@ -295,7 +296,7 @@ impl Bus {
             entries,
             counts,
             ..
-        } = &mut *self.lock();
+        } = &mut *self.registry.lock();
         for (_, entry) in entries.extract_if(|_, entry| now - entry.updated > entry.ttl) {
             ids.remove(&entry.series.key);
             counts.entry(entry.producer).and_modify(|count| *count -= 1);
@@ -314,9 +315,5 @@ impl Bus {
     /// Returns the current demands and notifications of changes.
     pub fn demands(&self) -> watch::Receiver<Vec<Arc<Demand>>> {
         self.demands.subscribe()
-    }
-
-    fn lock(&self) -> MutexGuard<'_, Registry> {
-        self.registry.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }

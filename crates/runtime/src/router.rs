@@ -1,13 +1,14 @@
 //! Maps paths to the handlers of typed endpoints.
 
 use futures_util::{FutureExt, StreamExt, future, stream};
+use parking_lot::Mutex;
 use peermon_api::{
     Call, Caller, Dispatch, EndpointInfo, Error, Identity, Reply, Route, Schemas, Stream,
     Subscribe, codec,
 };
 use peermon_model::NodeId;
 use std::collections::BTreeMap;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 use utoipa::ToSchema;
 use utoipa::openapi::{RefOr, Schema};
 
@@ -122,7 +123,7 @@ impl Router {
 
     /// Drops all handlers, whose state usually refers back to the router.
     pub(crate) fn clear(&self) {
-        let entries = std::mem::take(&mut *self.lock());
+        let entries = std::mem::take(&mut *self.0.lock());
         drop(entries);
     }
 
@@ -138,18 +139,15 @@ impl Router {
             info,
             handler,
         });
-        let previous = self.lock().insert((route.is_peer(), path.into()), entry);
+        let previous = self.0.lock().insert((route.is_peer(), path.into()), entry);
         assert!(previous.is_none(), "{path} is registered twice");
-    }
-
-    fn lock(&self) -> MutexGuard<'_, Entries> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
 
 impl Dispatch for Router {
     fn endpoints(&self) -> Vec<EndpointInfo> {
-        self.lock()
+        self.0
+            .lock()
             .values()
             .filter_map(|entry| entry.info)
             .collect()
@@ -157,7 +155,7 @@ impl Dispatch for Router {
 
     fn dispatch(&self, caller: Caller, path: &str, request: Vec<u8>) -> Reply {
         let is_peer = matches!(caller.identity, Identity::Peer(_));
-        let Some(entry) = self.lock().get(&(is_peer, path.into())).cloned() else {
+        let Some(entry) = self.0.lock().get(&(is_peer, path.into())).cloned() else {
             let message = format!("the daemon does not support {path:?}; check its version");
             return future::err(Error::NotFound(message)).boxed();
         };

@@ -7,13 +7,14 @@ use crate::target::{Target, no_daemon};
 use crate::{limits, tls};
 use hyper::body::Incoming;
 use hyper::{Request, StatusCode, header};
+use parking_lot::Mutex;
 use peermon_api::{Connection, Error, Method, Next, Receive, Route};
 use rustls::{ClientConfig, ClientConnection};
 use serde::Deserialize;
 use serde::de::DeserializeOwned;
 use std::io;
 use std::path::PathBuf;
-use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError};
+use std::sync::{Arc, OnceLock};
 use std::time::{Duration, Instant};
 
 /// A client for one daemon. Threads can share it, and its clones share their idle connections.
@@ -129,7 +130,7 @@ impl Client {
             .read_all(body, deadline)
             .map_err(|error| self.request_error(&error, timeout))?;
 
-        let mut idle = self.idle();
+        let mut idle = self.idle.lock();
         if idle.len() < limits::IDLE_CONNECTIONS_MAX {
             idle.push((Instant::now(), connection));
         }
@@ -174,7 +175,7 @@ impl Client {
 
     /// Returns an idle connection, or else a new one.
     fn connect(&self, deadline: Instant) -> Result<HttpConnection, Error> {
-        while let Some((since, mut connection)) = self.idle().pop() {
+        while let Some((since, mut connection)) = self.idle.lock().pop() {
             if since.elapsed() < limits::IDLE_CONNECTION_TIMEOUT && connection.is_reusable() {
                 return Ok(connection);
             }
@@ -213,10 +214,6 @@ impl Client {
         ClientConnection::new(config, name)
             .map(Some)
             .map_err(io::Error::other)
-    }
-
-    fn idle(&self) -> MutexGuard<'_, Vec<(Instant, HttpConnection)>> {
-        self.idle.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
     /// Extends the response timeout for routes that take longer than usual.

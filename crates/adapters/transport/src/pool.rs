@@ -9,11 +9,12 @@ use crate::limits::{
 use crate::tls;
 use futures_util::future::{BoxFuture, FutureExt, WeakShared};
 use futures_util::stream::{FuturesUnordered, StreamExt};
+use parking_lot::Mutex;
 use peermon_api::{Error, Route, Stream};
 use peermon_model::NodeId;
 use std::collections::HashMap;
 use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError, Weak};
+use std::sync::{Arc, Weak};
 use std::time::Duration;
 use tokio::sync::Notify;
 use tokio::time::{Instant, sleep, timeout, timeout_at};
@@ -116,7 +117,7 @@ impl Pool {
 
     pub(crate) fn maintain(&self) {
         let (now, local_id) = (Instant::now(), self.directory.key().id());
-        let mut state = self.lock();
+        let mut state = self.state.lock();
         state
             .attempts
             .retain(|_, attempt| attempt.upgrade().is_some());
@@ -142,7 +143,7 @@ impl Pool {
             return std::future::ready(Ok(connection)).boxed();
         }
 
-        let attempts = &mut self.lock().attempts;
+        let attempts = &mut self.state.lock().attempts;
         let running = attempts.get(&(peer, reach)).and_then(WeakShared::upgrade);
         if let Some(attempt) = running.filter(|attempt| attempt.peek().is_none()) {
             return attempt.boxed();
@@ -156,14 +157,14 @@ impl Pool {
     }
 
     fn current(&self, peer: NodeId) -> Option<Arc<Connection>> {
-        let mut state = self.lock();
+        let mut state = self.state.lock();
         let entry = state.current.get_mut(&peer)?;
         entry.used = Instant::now();
         (!entry.connection.is_closed()).then(|| Arc::clone(&entry.connection))
     }
 
     fn insert(&self, connection: &Arc<Connection>, idle_timeout: Duration) {
-        let mut state = self.lock();
+        let mut state = self.state.lock();
         let idle = state.current.iter().filter(|(_, entry)| entry.is_idle());
         if idle.clone().count() >= IDLE_CONNECTIONS_MAX
             && let Some((&peer, _)) = idle.min_by_key(|(_, entry)| entry.used + entry.idle_timeout)
@@ -189,7 +190,7 @@ impl Pool {
         target: Target,
         reach: Reach,
     ) -> Result<Arc<Connection>, Error> {
-        if self.lock().current.len() >= CONNECTIONS_MAX {
+        if self.state.lock().current.len() >= CONNECTIONS_MAX {
             self.directory.count("peer.dropped.limit");
             return Err(Error::TooMany(format!(
                 "this node already has {CONNECTIONS_MAX} peer connections; select fewer nodes"
@@ -288,10 +289,6 @@ impl Pool {
         .unwrap_or_else(|elapsed| Err(elapsed.into()))
         .inspect_err(|error| tracing::debug!(?peer, %error, "handshake in a tunnel failed"))
         .ok()
-    }
-
-    fn lock(&self) -> MutexGuard<'_, State> {
-        self.state.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
 

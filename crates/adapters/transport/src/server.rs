@@ -19,13 +19,14 @@ use hyper::server::conn::http2;
 use hyper::service::service_fn;
 use hyper::{Method, Request, Response};
 use hyper_util::rt::{TokioIo, TokioTimer};
+use parking_lot::Mutex;
 use peermon_api::{Caller, Dispatch, Error};
 use peermon_model::NodeId;
 use socket2::{Domain, Socket, Type};
 use std::convert::Infallible;
 use std::io;
 use std::net::{IpAddr, SocketAddr};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 use tokio::net::TcpListener;
 
 type Body = UnsyncBoxBody<Bytes, Infallible>;
@@ -78,16 +79,16 @@ impl Server {
         source: Option<IpAddr>,
     ) -> BoxFuture<'static, ()> {
         Box::pin(async move {
-            let (id, closed) = self.admission().add(source);
+            let (id, closed) = self.admission.lock().add(source);
             let connection = Box::pin(Arc::clone(&self).serve(id, io, Tasks(closed.clone())));
             let result = closed.run_until_cancelled(connection).await;
             tracing::debug!(?source, ?result, "peer connection closed");
-            self.admission().remove(id);
+            self.admission.lock().remove(id);
         })
     }
 
     pub(crate) fn maintain(&self) {
-        self.admission().maintain();
+        self.admission.lock().maintain();
     }
 
     async fn serve(
@@ -101,7 +102,7 @@ impl Server {
             .await;
         let stream = stream.inspect_err(|_| self.directory.count("peer.dropped.handshake"))?;
         let peer = tls::peer_id(stream.get_ref().1)?;
-        if self.admission().check(id, peer, "") == Access::Denied {
+        if self.admission.lock().check(id, peer, "") == Access::Denied {
             return Err(io::ErrorKind::PermissionDenied.into());
         }
 
@@ -175,7 +176,7 @@ impl Server {
         let for_guests =
             request.method() == Method::POST && request.uri().path().starts_with("/v1/guest/");
 
-        let mut admission = self.admission();
+        let mut admission = self.admission.lock();
         match admission.check(id, peer, proof) {
             Access::Member => Ok(MESSAGE_BYTES_MAX),
             Access::Guest if for_guests && admission.allow_guest_request(id) => {
@@ -237,12 +238,6 @@ impl Server {
             }
         });
         Ok(())
-    }
-
-    fn admission(&self) -> MutexGuard<'_, Admission> {
-        self.admission
-            .lock()
-            .unwrap_or_else(PoisonError::into_inner)
     }
 }
 

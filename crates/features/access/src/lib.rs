@@ -7,12 +7,13 @@ pub mod api;
 
 use api::{CallerView, CreateToken, CreatedToken, ListTokens, RevokeToken, TokenView, WhoAmI};
 use data_encoding::HEXLOWER;
+use parking_lot::Mutex;
 use peermon_api::{Authenticate, Caller, Error, Identity};
 use peermon_runtime::{Context, Feature, SettingsMap, now};
 use ring::rand::{SecureRandom, SystemRandom};
 use serde::{Deserialize, Serialize};
 use std::collections::{BTreeMap, HashMap};
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::Arc;
 use tokio::sync::watch;
 
 /// Serves the endpoints in [`api`].
@@ -56,7 +57,7 @@ impl Tokens {
 
 impl Authenticate for Tokens {
     fn authenticate(&self, token: &str) -> Option<Caller> {
-        let mut index = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut index = self.0.lock();
         if index.settings.has_changed().ok()? {
             let stored = index
                 .settings

@@ -5,6 +5,7 @@
 //! which is how it recovers from a missed key rotation.
 
 use crate::{Admin, random};
+use parking_lot::Mutex;
 use peermon_api::{Call, Error, Route};
 use peermon_model::{Extension, MemberState, NodeEntry, NodeId, Snapshot};
 use peermon_runtime::is_live;
@@ -12,7 +13,7 @@ use peermon_settings::{SignedEntry, Summary, is_root_proof};
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
 use std::net::SocketAddr;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 use std::time::Duration;
 use tokio::time::{Instant, sleep};
 
@@ -251,14 +252,14 @@ impl Replicator {
         if state.root().is_none() && !state.replica.trust().is_admitted(local) {
             return Some(not_admitted().to_string());
         }
-        let (address, digest, at) = (*lock(&self.refusal))?;
+        let (address, digest, at) = (*self.refusal.lock())?;
         let is_current = digest == state.replica.digest() && at.elapsed() < BACKOFF_MAX * 2;
         is_current.then(|| format!("{address} reports that {}", revoked()))
     }
 
     /// Pulls from a member in the background, so that a slow peer delays no other pull.
     fn pull(self: &Arc<Self>, peer: NodeId) {
-        let mut pulls = lock(&self.pulls);
+        let mut pulls = self.pulls.lock();
         if let Some(repeat) = pulls.get_mut(&peer) {
             *repeat = true;
             return;
@@ -274,7 +275,7 @@ impl Replicator {
                 Ok(entries) => this.merge(peer, entries),
                 Err(error) => tracing::debug!(?peer, %error, "cannot pull settings"),
             }
-            if lock(&this.pulls).remove(&peer) == Some(true) {
+            if this.pulls.lock().remove(&peer) == Some(true) {
                 this.pull(peer);
             }
         });
@@ -291,7 +292,7 @@ impl Replicator {
                 }
             }
             Err(error) if error == revoked() => {
-                *lock(&self.refusal) =
+                *self.refusal.lock() =
                     Some((address, store.state().replica.digest(), Instant::now()));
             }
             Err(error) => tracing::debug!(%address, %error, "cannot pull settings"),
@@ -362,10 +363,6 @@ fn down_addresses(table: &Snapshot) -> impl Iterator<Item = SocketAddr> {
         .iter()
         .filter(|node| node.state == MemberState::Down);
     down.filter_map(|node| node.record.addresses.first().copied())
-}
-
-fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
-    mutex.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
 #[cfg(test)]

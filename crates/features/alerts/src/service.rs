@@ -1,11 +1,12 @@
 //! The node's [`Alerter`], and the tasks that carry out its outputs.
 
 use crate::{delivery, settings, store};
+use parking_lot::{Mutex, MutexGuard};
 use peermon_alert::{Alerter, FetchReport, Moment, Output};
 use peermon_api::JournalEvent;
 use peermon_model::Extension;
 use peermon_runtime::{Context, now};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 use tokio::sync::{Notify, Semaphore};
 
 /// Action commands that run at once.
@@ -38,7 +39,7 @@ impl Service {
     }
 
     pub(crate) fn lock(&self) -> MutexGuard<'_, Alerter> {
-        self.alerter.lock().unwrap_or_else(PoisonError::into_inner)
+        self.alerter.lock()
     }
 
     /// Calls `function` with the alerter and the current time and table.

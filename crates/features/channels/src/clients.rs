@@ -2,7 +2,7 @@
 
 use crate::feed::Feed;
 use crate::inbox::{Inbox, notice};
-use crate::lock;
+use parking_lot::Mutex;
 use peermon_api::channels::{
     ChangeWatch, ChannelScope, ChannelView, Watch, WatchEvent, WatchNotice,
 };
@@ -11,7 +11,7 @@ use peermon_channel::Definition;
 use peermon_model::Point;
 use peermon_runtime::Context;
 use std::collections::{BTreeMap, BTreeSet};
-use std::sync::{Arc, Mutex};
+use std::sync::Arc;
 
 /// Each subscription has a queue of up to 3 MiB.
 const CLIENTS_MAX: usize = 2048;
@@ -60,7 +60,7 @@ impl Clients {
         caller: Caller,
         definition: Definition,
     ) -> Result<Subscription, Error> {
-        let (mut state, owner) = (lock(&self.state), caller.identity);
+        let (mut state, owner) = (self.state.lock(), caller.identity);
         let owned = state
             .clients
             .values()
@@ -100,7 +100,7 @@ impl Clients {
         caller: Caller,
         ChangeWatch { id, watch }: ChangeWatch,
     ) -> Result<Watch, Error> {
-        let mut state = lock(&self.state);
+        let mut state = self.state.lock();
         let client = state
             .clients
             .get(&id)
@@ -119,7 +119,7 @@ impl Clients {
 
     /// Replaces the definitions of the named channels, and updates their subscribers.
     pub(crate) fn set_channels(&self, channels: BTreeMap<String, Watch>) {
-        let mut state = lock(&self.state);
+        let mut state = self.state.lock();
         state.channels = channels;
         let followers = state
             .clients
@@ -146,7 +146,7 @@ impl Clients {
 
     /// Returns the statistics of a named channel, which are zero without subscribers.
     pub(crate) fn statistics(&self, channel: &str) -> ChannelView {
-        let state = lock(&self.state);
+        let state = self.state.lock();
         let client = state
             .clients
             .values()
@@ -158,7 +158,7 @@ impl Clients {
 
     /// Describes the unnamed subscriptions.
     pub(crate) fn views(&self) -> Vec<ChannelView> {
-        let state = lock(&self.state);
+        let state = self.state.lock();
         let unnamed = state
             .clients
             .iter()
@@ -241,7 +241,7 @@ impl Subscription {
 
     /// Returns the names of the selected nodes.
     pub(crate) fn selected(&self) -> BTreeSet<String> {
-        let state = lock(&self.clients.state);
+        let state = self.clients.state.lock();
         let client = state.clients.get(&self.id);
         client
             .map(|client| client.feed.fanout().selected().clone())
@@ -251,7 +251,7 @@ impl Subscription {
 
 impl Drop for Subscription {
     fn drop(&mut self) {
-        lock(&self.clients.state).clients.remove(&self.id);
+        self.clients.state.lock().clients.remove(&self.id);
     }
 }
 

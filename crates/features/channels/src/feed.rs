@@ -2,15 +2,16 @@
 
 use crate::fanout::Fanout;
 use crate::serve::{Open, Renew};
-use crate::{catalogue, lock, targets};
+use crate::{catalogue, targets};
 use futures_util::{StreamExt, TryFutureExt, stream};
+use parking_lot::{Mutex, MutexGuard};
 use peermon_api::{Error, Stream};
 use peermon_channel::{Action, Definition, Frame, LEASE, Link};
 use peermon_model::NodeId;
 use peermon_runtime::{Context, NodeSelector, is_live};
 use std::collections::BTreeMap;
 use std::hash::{BuildHasher, RandomState};
-use std::sync::{Arc, Mutex, MutexGuard};
+use std::sync::Arc;
 use std::time::Duration;
 use tokio::sync::{Semaphore, watch};
 use tokio::time::{Instant, MissedTickBehavior, interval_at, sleep, timeout};
@@ -66,7 +67,7 @@ impl Feed {
         let task = cx.spawn(async move {
             tokio::join!(feed.follow_nodes(), feed.aggregate(period), async {
                 sleep(NO_MATCH_DELAY).await;
-                lock(&feed.fanout).report_no_match(&feed.nodes.to_string());
+                feed.fanout.lock().report_no_match(&feed.nodes.to_string());
             });
         });
         Ok(Feed {
@@ -80,7 +81,7 @@ impl Feed {
     }
 
     pub(crate) fn fanout(&self) -> MutexGuard<'_, Fanout> {
-        lock(&self.shared.fanout)
+        self.shared.fanout.lock()
     }
 }
 
@@ -93,7 +94,7 @@ impl Shared {
         ticks.set_missed_tick_behavior(MissedTickBehavior::Skip);
         loop {
             ticks.tick().await;
-            lock(&self.fanout).send_aggregate();
+            self.fanout.lock().send_aggregate();
         }
     }
 
@@ -124,7 +125,7 @@ impl Shared {
             .map(|node| (node.record.id, (node.record.name.as_str(), true)))
             .collect();
 
-        let mut fanout = lock(&self.fanout);
+        let mut fanout = self.fanout.lock();
         fanout.set_selected(names);
         links.retain(|id, link| {
             // A node that fails leaves groups such as `up`, but its gap must still be reported.
@@ -199,7 +200,7 @@ impl Shared {
                 }
             }
             while let Some(event) = link.poll_event() {
-                lock(&self.fanout).handle_event(peer, event);
+                self.fanout.lock().handle_event(peer, event);
             }
 
             tokio::select! {
@@ -222,7 +223,7 @@ impl Shared {
         includes_node: bool,
     ) -> Result<Stream<Frame>, Error> {
         let _permit = self.opening.acquire().await;
-        let series_max = SERIES_MAX / lock(&self.fanout).selected().len().max(1);
+        let series_max = SERIES_MAX / self.fanout.lock().selected().len().max(1);
         let request = Open {
             lease,
             series_max,
@@ -235,7 +236,7 @@ impl Shared {
     /// Returns whether the source knows the lease.
     async fn renew(&self, peer: NodeId, lease: u64) -> Result<bool, Error> {
         let cost = self.cx.peer_call(peer, &Renew(lease)).await?;
-        lock(&self.fanout).set_cost(peer, cost.unwrap_or_default());
+        self.fanout.lock().set_cost(peer, cost.unwrap_or_default());
         Ok(cost.is_some())
     }
 }

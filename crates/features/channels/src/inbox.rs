@@ -1,12 +1,11 @@
 //! The bounded queue of one client.
 
-use crate::lock;
+use parking_lot::Mutex;
 use peermon_api::Error;
 use peermon_api::channels::{WatchEvent, WatchNotice};
 use peermon_channel::Queue;
 use peermon_model::Point;
 use std::collections::VecDeque;
-use std::sync::Mutex;
 use tokio::sync::Notify;
 
 /// Enough for a partition of a large cluster to begin and end.
@@ -32,7 +31,7 @@ struct State {
 impl Inbox {
     /// Queues samples, and returns the number of older ones that were dropped for them.
     pub(crate) fn send<'a>(&self, points: impl IntoIterator<Item = &'a Point>) -> u64 {
-        let mut state = lock(&self.state);
+        let mut state = self.state.lock();
         let before = state.points.dropped();
         for point in points {
             state.points.push(point.clone());
@@ -44,7 +43,7 @@ impl Inbox {
     }
 
     pub(crate) fn notify(&self, notice: WatchNotice) {
-        let mut state = lock(&self.state);
+        let mut state = self.state.lock();
         if state.notices.len() == NOTICES_MAX {
             state.notices.pop_front();
             state.dropped += 1;
@@ -55,7 +54,7 @@ impl Inbox {
 
     /// Ends the subscription with an error.
     pub(crate) fn close(&self, error: Error) {
-        lock(&self.state).error = Some(error);
+        self.state.lock().error = Some(error);
         self.wake();
     }
 
@@ -69,7 +68,7 @@ impl Inbox {
         node: &str,
     ) -> Result<(Vec<WatchNotice>, Vec<Point>), Error> {
         self.ready.notified().await;
-        let mut state = lock(&self.state);
+        let mut state = self.state.lock();
         if let Some(error) = state.error.take() {
             return Err(error);
         }

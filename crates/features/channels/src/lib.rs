@@ -20,7 +20,6 @@ mod streams;
 mod targets;
 
 use peermon_runtime::{Context, Feature};
-use std::sync::{Mutex, MutexGuard, PoisonError};
 
 /// Serves the requests in [`peermon_api::channels`].
 pub const FEATURE: Feature = Feature {
@@ -35,8 +34,4 @@ fn start(cx: &Context) {
     let clients = clients::Clients::new(cx);
     streams::start(cx, &clients);
     named::start(cx, clients, serve::Server::start(cx));
-}
-
-fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
-    mutex.lock().unwrap_or_else(PoisonError::into_inner)
 }

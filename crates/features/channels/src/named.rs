@@ -1,8 +1,9 @@
 //! Named channels: an administrator's in the cluster settings, and other users' on this node.
 
+use crate::catalogue;
 use crate::clients::{Clients, unknown_channel};
 use crate::serve::Server;
-use crate::{catalogue, lock};
+use parking_lot::Mutex;
 use peermon_api::channels::{
     ChannelScope, ChannelView, CreateChannel, DeleteChannel, ListChannels, SetChannel, Watch,
 };
@@ -10,7 +11,7 @@ use peermon_api::{Caller, Error, Role};
 use peermon_runtime::Context;
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
-use std::sync::{Arc, Mutex};
+use std::sync::Arc;
 
 const SETTINGS_PREFIX: &str = "channel/";
 /// These bound the memory of all definitions.
@@ -116,7 +117,7 @@ impl Channels {
     ) -> Result<ChannelView, Error> {
         let channel = self.find_owned(&caller, &name)?;
         if channel.is_local {
-            lock(&self.local).remove(&name);
+            self.local.lock().remove(&name);
         } else {
             let change = (format!("{SETTINGS_PREFIX}{name}"), None);
             self.cx.settings.write(&caller, vec![change]).await?;
@@ -145,7 +146,7 @@ impl Channels {
         catalogue::validate(&self.cx.bus, &channel.watch.clone().into())?;
 
         if channel.is_local {
-            lock(&self.local).insert(name.into(), channel.clone());
+            self.local.lock().insert(name.into(), channel.clone());
         } else {
             let change = (
                 format!("{SETTINGS_PREFIX}{name}"),
@@ -159,7 +160,7 @@ impl Channels {
 
     /// Returns all channels. A cluster-wide channel hides a local one of the same name.
     fn all(&self) -> BTreeMap<String, Channel> {
-        let mut all = lock(&self.local).clone();
+        let mut all = self.local.lock().clone();
         all.extend(
             self.cx
                 .settings

@@ -1,13 +1,13 @@
 //! Publishes application metrics.
 
-use crate::lock;
+use parking_lot::Mutex;
 use peermon_api::channels::{Push, PushSample, Pushed};
 use peermon_api::{Caller, Error};
 use peermon_model::limits::METRIC_NAME_BYTES_MAX;
 use peermon_model::{Kind, Point, SeriesKey, Unit};
 use peermon_runtime::{Context, Producer, SeriesSpec};
 use std::collections::HashSet;
-use std::sync::{Arc, Mutex};
+use std::sync::Arc;
 use std::time::Duration;
 
 /// The quota of each user or token.
@@ -114,7 +114,7 @@ impl Publisher {
     }
 
     fn check_name(&self, name: &str) -> Result<(), Error> {
-        let mut valid_names = lock(&self.valid_names);
+        let mut valid_names = self.valid_names.lock();
         if valid_names.contains(name) {
             return Ok(());
         }

@@ -1,10 +1,11 @@
 //! Runs subscriptions at their source, for any member including this node.
 
+use crate::catalogue;
 use crate::meter::Meter;
 use crate::targets::TargetFilter;
-use crate::{catalogue, lock};
 use futures_util::future::OptionFuture;
 use futures_util::{StreamExt, stream};
+use parking_lot::Mutex;
 use peermon_api::channels::{ChannelScope, ChannelView, Watch};
 use peermon_api::{Call, Error, Route, Stream, Subscribe};
 use peermon_channel::{Definition, Frame, Origin, Source};
@@ -14,7 +15,7 @@ use peermon_model::{Instant, NodeId};
 use peermon_runtime::{Batch, Context, Demand, DemandGuard, FastRound};
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
-use std::sync::{Arc, Mutex};
+use std::sync::Arc;
 use std::time::Duration;
 use tokio::sync::broadcast::{self, error::RecvError};
 use tokio::sync::mpsc;
@@ -85,11 +86,11 @@ impl Server {
     /// Describes the streams to other nodes.
     pub(crate) fn views(&self) -> Vec<ChannelView> {
         let table = self.cx.host.table();
-        let leases = lock(&self.leases);
+        let leases = self.leases.lock();
         let remote = leases.iter().filter(|((peer, _), _)| *peer != table.me);
         remote
             .map(|((peer, _), lease)| {
-                let lease = lock(lease);
+                let lease = lease.lock();
                 let status = lease.source.status();
                 ChannelView {
                     name: String::new(),
@@ -149,14 +150,14 @@ impl Server {
         self.step(&lease, |source, now, env| {
             source.handle_points(now, env, &initial, Origin::Initial);
         });
-        lock(&self.leases).insert(key, Arc::clone(&lease));
+        self.leases.lock().insert(key, Arc::clone(&lease));
 
         // A task of its own, so that the lease also expires while nobody polls the stream.
         let (sender, mut frames) = mpsc::channel(1);
         cx.spawn(async move {
             tracing::debug!(?peer, lease = key.1, "serving a subscription");
             self.run(&lease, inputs, sender).await;
-            lock(&self.leases).remove(&key);
+            self.leases.lock().remove(&key);
             tracing::debug!(?peer, lease = key.1, "subscription ended");
         });
         Ok(stream::poll_fn(move |task| frames.poll_recv(task))
@@ -165,15 +166,15 @@ impl Server {
     }
 
     async fn renew(self: Arc<Self>, peer: NodeId, Renew(id): Renew) -> Result<Option<f64>, Error> {
-        Ok(lock(&self.leases).get(&(peer, id)).map(|lease| {
-            let mut lease = lock(lease);
+        Ok(self.leases.lock().get(&(peer, id)).map(|lease| {
+            let mut lease = lease.lock();
             lease.source.handle_renewal(self.cx.host.now());
             lease.cost.per_second()
         }))
     }
 
     fn admit(&self, key @ (peer, _): LeaseKey) -> Result<(), Error> {
-        let leases = lock(&self.leases);
+        let leases = self.leases.lock();
         if leases.contains_key(&key) {
             return Err(Error::Conflict("the lease is already in use".into()));
         }
@@ -199,7 +200,7 @@ impl Server {
                 });
             }
             let (deadline, has_frame) = {
-                let source = &lock(lease).source;
+                let source = &lease.lock().source;
                 if source.is_expired(now) {
                     return cx.count("channel.leases.expired", 1);
                 }
@@ -212,14 +213,14 @@ impl Server {
                 biased;
                 () = frames.closed() => return,
                 Ok(permit) = frames.reserve(), if has_frame => {
-                    let mut lease = lock(lease);
+                    let mut lease = lease.lock();
                     let frame = lease.source.poll_frame().unwrap_or_default();
                     lease.samples.add(frame.sample_count() as f64);
                     permit.send(frame);
                     continue;
                 }
                 Some(round) = sampled => round.map(|round| {
-                    let mut lease = lock(lease);
+                    let mut lease = lease.lock();
                     lease.cost.add(round.cost.as_secs_f64());
                     lease.source.set_slowdown(round.slowdown);
                     (round.points, Origin::Sampler)
@@ -251,7 +252,7 @@ impl Server {
             cost,
             includes_node,
             ..
-        } = &mut *lock(lease);
+        } = &mut *lease.lock();
         let (now, target, table) = (
             host.now(),
             host.name(),

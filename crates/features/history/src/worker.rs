@@ -2,12 +2,13 @@
 
 use crate::config::Config;
 use crate::seconds;
+use parking_lot::Mutex;
 use peermon_api::{Error, JournalEvent};
 use peermon_model::units;
 use peermon_runtime::{Batch, Context, now};
 use peermon_storage::{self as storage, Limits, ProcessList, Store};
 use std::path::PathBuf;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 use std::time::{Duration, Instant};
 use tokio::sync::{mpsc, oneshot};
 
@@ -78,7 +79,7 @@ impl Worker {
                 owner.save();
                 while let Some(job) = receiver.blocking_recv() {
                     if owner.store.is_some() {
-                        let Queue { appends, .. } = std::mem::take(&mut *lock(&queue));
+                        let Queue { appends, .. } = std::mem::take(&mut *queue.lock());
                         appends.into_iter().for_each(|data| owner.append(data));
                     }
                     job(&mut owner);
@@ -94,7 +95,7 @@ impl Worker {
     /// Queues data without waking the thread, which appends it before its next job.
     pub(crate) fn append(&self, data: Append) {
         let records = data.events.len() + data.processes.len();
-        let mut queue = lock(&self.queue);
+        let mut queue = self.queue.lock();
         if queue.weight >= QUEUED_SAMPLES_MAX {
             self.cx.count(
                 "history.dropped.queue_full",
@@ -270,8 +271,4 @@ impl Owner {
         self.cx
             .set_problem("history.limit", (dropped > 0).then(|| problem.into()));
     }
-}
-
-fn lock(queue: &Mutex<Queue>) -> MutexGuard<'_, Queue> {
-    queue.lock().unwrap_or_else(PoisonError::into_inner)
 }

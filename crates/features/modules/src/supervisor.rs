@@ -5,12 +5,13 @@ use crate::config::{self, Config};
 use crate::deployment::{Deployment, MODULES_MAX};
 use crate::files::Files;
 use crate::worker;
+use parking_lot::Mutex;
 use peermon_api::{Call, Error, JournalEvent, Route};
 use peermon_model::{NodeId, Timestamp};
 use peermon_runtime::Context;
 use serde::{Deserialize, Serialize};
 use std::collections::{BTreeMap, BTreeSet};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 use std::time::Duration;
 use tokio::sync::watch;
 use tokio::task::JoinHandle;
@@ -89,7 +90,7 @@ impl Supervisor {
 
     fn reconcile(&self, deployments: &BTreeMap<String, Deployment>) {
         let config: Config = self.cx.config(config::KEY);
-        let mut instances = self.lock();
+        let mut instances = self.instances.lock();
         let mut previous = std::mem::take(&mut *instances);
 
         // Two sides of a partition can exceed the limit together.
@@ -117,16 +118,11 @@ impl Supervisor {
         _: GetReports,
     ) -> Result<BTreeMap<String, Report>, Error> {
         Ok(self
+            .instances
             .lock()
             .iter()
             .map(|(name, instance)| (name.clone(), instance.report()))
             .collect())
-    }
-
-    fn lock(&self) -> MutexGuard<'_, BTreeMap<String, Instance>> {
-        self.instances
-            .lock()
-            .unwrap_or_else(PoisonError::into_inner)
     }
 }
 

@@ -1,6 +1,7 @@
 //! What all kinds of test share on this node: the test slot, the ports and the host's facts.
 
 use crate::config::{self, Config};
+use parking_lot::Mutex;
 use peermon_api::Error;
 use peermon_diagnosis::Endpoint;
 use peermon_model::facts::Value;
@@ -9,7 +10,7 @@ use peermon_runtime::Context;
 use std::collections::HashMap;
 use std::io::{self, ErrorKind};
 use std::net::{IpAddr, Ipv4Addr, SocketAddr};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError, Weak};
+use std::sync::{Arc, Weak};
 use std::time::Duration;
 use tokio::net::TcpListener;
 use tokio::sync::OwnedMutexGuard;
@@ -82,7 +83,7 @@ impl Local {
     /// Returns the reflector on `address`, which runs for as long as anything holds it.
     pub(crate) fn reflector(&self, address: IpAddr) -> io::Result<Arc<Reflector>> {
         let port = self.config().port;
-        let mut reflectors = lock(&self.reflectors);
+        let mut reflectors = self.reflectors.lock();
         reflectors.retain(|_, reflector| reflector.strong_count() > 0);
         if let Some(running) = reflectors.get(&(address, port)).and_then(Weak::upgrade) {
             return Ok(running);
@@ -174,8 +175,4 @@ pub(crate) fn random_id<const N: usize>() -> Result<String, Error> {
     let bytes = random::<N>()
         .map_err(|error| Error::Unavailable(format!("cannot generate an ID: {error}")))?;
     Ok(data_encoding::HEXLOWER.encode(&bytes))
-}
-
-pub(crate) fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
-    mutex.lock().unwrap_or_else(PoisonError::into_inner)
 }

@@ -3,8 +3,9 @@
 //! A node that takes part advertises its reflector's port, so probing needs no peer connections.
 
 use crate::api::{MeshLink, MeshSchedule, MeshView, SetMeshSchedule, ShowMesh};
-use crate::local::{Local, lock};
+use crate::local::Local;
 use futures_util::{StreamExt, stream};
+use parking_lot::Mutex;
 use peermon_api::{Call, Caller, Error, Route};
 use peermon_diagnosis::{OneWay, Probes};
 use peermon_model::{
@@ -16,7 +17,7 @@ use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
 use std::net::SocketAddr;
 use std::ops::RangeInclusive;
-use std::sync::{Arc, Mutex};
+use std::sync::Arc;
 use std::time::Duration;
 use tokio::time::Instant;
 
@@ -140,7 +141,9 @@ impl Mesh {
     }
 
     async fn read_links(self: Arc<Self>, _: NodeId, _: ReadLinks) -> Result<Vec<MeshLink>, Error> {
-        Ok(lock(&self.links)
+        Ok(self
+            .links
+            .lock()
             .values()
             .map(|(link, _)| link.clone())
             .collect())
@@ -200,13 +203,14 @@ impl Mesh {
     }
 
     async fn round(&self, mut peers: Peers, started: Instant) {
-        lock(&self.links).retain(|name, _| peers.contains_key(name));
+        self.links.lock().retain(|name, _| peers.contains_key(name));
         // A throughput test would distort the results.
         if self.local.is_testing() {
             return;
         }
         peers.retain(|name, (_, interval)| {
-            lock(&self.links)
+            self.links
+                .lock()
                 .get(name)
                 .is_none_or(|(_, probed)| started - *probed >= *interval)
         });
@@ -221,7 +225,7 @@ impl Mesh {
                     ..Probes::default()
                 });
                 let link = self.publish(&name, &probes, interval);
-                lock(&self.links).insert(name, (link, started));
+                self.links.lock().insert(name, (link, started));
             })
             .await;
     }

@@ -1,8 +1,9 @@
 //! One end of a test.
 
-use crate::local::{Local, TEST_PORT, listen, lock, random_id};
+use crate::local::{Local, TEST_PORT, listen, random_id};
 use crate::protocol::{Action, Open, Opened, STEP_MARGIN, Step, Target};
 use futures_util::future::try_join_all;
+use parking_lot::Mutex;
 use peermon_api::{Error, Stream};
 use peermon_diagnosis::{Dns, HostFacts, Leg, Transfer};
 use peermon_model::NodeId;
@@ -12,7 +13,7 @@ use peermon_netprobe::{Pattern, disk, iperf3, on_thread, probe, random, route};
 use serde_json::{Value, json};
 use std::io;
 use std::net::{IpAddr, SocketAddr, TcpStream};
-use std::sync::{Arc, Mutex, OnceLock, Weak};
+use std::sync::{Arc, OnceLock, Weak};
 use std::time::{Duration, Instant};
 use tokio::sync::{Notify, mpsc};
 use tokio_stream::wrappers::ReceiverStream;
@@ -83,7 +84,7 @@ impl Sessions {
             renewed: Notify::new(),
             closed: CancellationToken::new(),
         });
-        *lock(&self.current) = Arc::downgrade(&session);
+        *self.current.lock() = Arc::downgrade(&session);
 
         let (sender, receiver) = mpsc::channel(1);
         sender
@@ -122,7 +123,9 @@ impl Sessions {
                 self.local.cx.host.name()
             ))
         };
-        let session = lock(&self.current)
+        let session = self
+            .current
+            .lock()
             .upgrade()
             .filter(|session| session.id == step.session && session.coordinator == coordinator)
             .ok_or_else(ended)?;
@@ -175,7 +178,7 @@ impl Session {
             Action::Usage => {
                 let interface = self.facts.interface.clone();
                 let now = on_thread(move |_| Ok(Counters::read(&interface))).await?;
-                let before = lock(&self.counters).replace(now.clone());
+                let before = self.counters.lock().replace(now.clone());
                 json!(now.since(before.as_ref().unwrap_or(&now)))
             }
             Action::Reach => json!(reach(target, self.facts.mtu).await),

@@ -1,14 +1,15 @@
 //! The measurement database. Reports are events, which history replicates and exports.
 
 use crate::api::{ListPathTests, PathTestSummary, PathTests, ShowPathTest};
-use crate::local::{lock, random_id};
+use crate::local::random_id;
+use parking_lot::Mutex;
 use peermon_api::history::StoredEventsQuery;
 use peermon_api::{Caller, Error, JournalEvent};
 use peermon_diagnosis::{Baseline, Measurements, Report, Verdict};
 use peermon_runtime::{Context, now};
 use serde::Deserialize;
 use std::collections::VecDeque;
-use std::sync::{Arc, Mutex};
+use std::sync::Arc;
 use std::time::Duration;
 
 const KIND: &str = "path.report";
@@ -57,7 +58,7 @@ impl Store {
             data: serde_json::json!({"summary": summary, "report": report}),
         });
 
-        let mut recent = lock(&self.recent);
+        let mut recent = self.recent.lock();
         recent.truncate(RECENT_MAX - 1);
         recent.push_front(report.clone());
         Ok(report)
@@ -106,7 +107,7 @@ impl Store {
 
     async fn show(self: Arc<Self>, _: Caller, request: ShowPathTest) -> Result<Report, Error> {
         let id = request.id;
-        if let Some(report) = lock(&self.recent).iter().find(|report| report.id == id) {
+        if let Some(report) = self.recent.lock().iter().find(|report| report.id == id) {
             return Ok(report.clone());
         }
 
@@ -148,7 +149,7 @@ impl Store {
             ),
         };
 
-        let mut tests: Vec<PathTestSummary> = lock(&self.recent).iter().map(summarise).collect();
+        let mut tests: Vec<PathTestSummary> = self.recent.lock().iter().map(summarise).collect();
         tests.extend(
             events
                 .iter()

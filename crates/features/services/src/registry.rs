@@ -4,6 +4,7 @@ use crate::api::{DeregisterService, RegisterService, ServiceHealth, ServiceRecor
 use crate::catalogue::{FetchServices, address_of};
 use crate::check::Checker;
 use crate::validate::{self, INSTANCES_MAX, TEXT_BYTES_MAX, USER_INSTANCES_MAX};
+use parking_lot::Mutex;
 use peermon_api::{Caller, Error, JournalEvent, Role};
 use peermon_model::{Extension, NodeId, Timestamp};
 use peermon_runtime::{Context, now};
@@ -11,7 +12,7 @@ use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
 use std::io;
 use std::net::SocketAddr;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 use std::time::Duration;
 use tokio::sync::Notify;
 use tokio::task::JoinHandle;
@@ -96,7 +97,7 @@ impl Registry {
         let owner = caller.identity.to_string();
         let key = (request.name.clone(), request.port);
         let owned = {
-            let leases = self.leases();
+            let leases = self.leases.lock();
             if let Some(lease) = leases.get(&key) {
                 lease.authorise(&caller)?;
             }
@@ -121,7 +122,7 @@ impl Registry {
         let missing = Error::NotFound(format!(
             "{name:?} is not registered on port {port} of this node; see `peermon service list`"
         ));
-        let (key, mut leases) = ((name, port), self.leases());
+        let (key, mut leases) = ((name, port), self.leases.lock());
         let lease = leases.get(&key).ok_or(missing)?;
         lease.authorise(&caller)?;
 
@@ -136,7 +137,7 @@ impl Registry {
         _: NodeId,
         _: FetchServices,
     ) -> Result<Vec<ServiceRecord>, Error> {
-        Ok(self.leases().values().map(Lease::record).collect())
+        Ok(self.leases.lock().values().map(Lease::record).collect())
     }
 
     /// Adds or renews a lease. A renewal with the same check keeps the check's result.
@@ -161,7 +162,7 @@ impl Registry {
         };
         validate::record(&lease.record())?;
 
-        let mut leases = self.leases();
+        let mut leases = self.leases.lock();
         let previous = leases.remove(&key);
         if leases.len() >= INSTANCES_MAX {
             return Err(Error::TooMany(format!(
@@ -194,7 +195,7 @@ impl Registry {
     async fn expire(self: Arc<Self>, key: Key, expires: Instant) {
         sleep_until(expires).await;
         self.emit("service.expired", &key, "the lease expired");
-        self.leases().remove(&key);
+        self.leases.lock().remove(&key);
         self.changed.notify_one();
     }
 
@@ -225,7 +226,7 @@ impl Registry {
         if let Err(reason) = &mut result {
             reason.truncate(reason.floor_char_boundary(TEXT_BYTES_MAX));
         }
-        let mut leases = self.leases();
+        let mut leases = self.leases.lock();
         let Some(lease) = leases.get_mut(key) else {
             return;
         };
@@ -247,14 +248,14 @@ impl Registry {
         loop {
             self.changed.notified().await;
             version += 1;
-            let value = (!self.leases().is_empty()).then(|| version.to_le_bytes().to_vec());
+            let value = (!self.leases.lock().is_empty()).then(|| version.to_le_bytes().to_vec());
             self.cx.host.advertise(Extension::SERVICES, value);
             sleep(ADVERTISE_PAUSE).await;
         }
     }
 
     async fn save(&self) -> io::Result<()> {
-        let saved: Vec<_> = self.leases().values().map(Lease::to_saved).collect();
+        let saved: Vec<_> = self.leases.lock().values().map(Lease::to_saved).collect();
         if saved.is_empty() {
             return Ok(());
         }
@@ -291,10 +292,6 @@ impl Registry {
             message: format!("service {name} on port {port}: {detail}"),
             data: serde_json::json!({ "name": name, "port": port }),
         });
-    }
-
-    fn leases(&self) -> MutexGuard<'_, BTreeMap<Key, Lease>> {
-        self.leases.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
 

@@ -2,9 +2,9 @@
 
 use crate::buffer::Buffer;
 use crate::config::{PERMISSIONS, Permissions};
-use crate::lock;
 use crate::source::{Sample, Secret};
 use crate::spec::{Origin, Spec};
+use parking_lot::{Mutex, MutexGuard};
 use peermon_api::JournalEvent;
 use peermon_model::{Instant, TokenBucket};
 use peermon_outbound::command;
@@ -14,7 +14,7 @@ use std::collections::BTreeSet;
 use std::net::{IpAddr, SocketAddr};
 use std::path::PathBuf;
 use std::process::Output;
-use std::sync::{Arc, Mutex, MutexGuard};
+use std::sync::Arc;
 use std::time::Duration;
 use tokio::net::UdpSocket;
 
@@ -107,7 +107,7 @@ impl Env {
         message: &str,
         data: serde_json::Value,
     ) {
-        if !lock(&self.0.events).try_take(1.0, self.now()) {
+        if !self.0.events.lock().try_take(1.0, self.now()) {
             self.count("source.dropped.events");
             return self.warn(format!(
                 "dropped events above {EVENT_RATE_MAX} per second; check the sender"
@@ -143,7 +143,7 @@ impl Env {
             None => secret.0.clone(),
         };
 
-        let mut secrets = lock(&self.0.secrets);
+        let mut secrets = self.0.secrets.lock();
         if secrets.len() >= SECRETS_MAX {
             secrets.clear();
         }
@@ -212,7 +212,7 @@ impl Env {
         let (counter, message) = if !spec.allow.allows(sender) {
             let message = format!("refused a message from {sender}, which is not in `allow`");
             ("source.dropped.not_allowed", message)
-        } else if !lock(&self.0.messages).try_take(1.0, self.now()) {
+        } else if !self.0.messages.lock().try_take(1.0, self.now()) {
             let rate = spec.rate_max;
             let message = format!("dropped messages above {rate} per second; raise `rate_max`");
             ("source.dropped.rate_limit", message)
@@ -228,7 +228,7 @@ impl Env {
 
     /// Removes credentials from a message, in case a server or library has repeated one.
     pub(crate) fn redact(&self, message: &str) -> String {
-        let secrets = lock(&self.0.secrets);
+        let secrets = self.0.secrets.lock();
         // Replacing a very short value would garble the message and reveal the value.
         let secrets = secrets.iter().filter(|secret| secret.len() > 3);
         secrets.fold(message.into(), |text, secret| {
@@ -237,7 +237,7 @@ impl Env {
     }
 
     pub(crate) fn buffer(&self) -> MutexGuard<'_, Buffer> {
-        lock(&self.0.buffer)
+        self.0.buffer.lock()
     }
 
     /// Polls once, within the timeout.

@@ -24,7 +24,6 @@ mod worker;
 pub use trial::Trial;
 
 use peermon_runtime::{Context, Feature};
-use std::sync::{Mutex, MutexGuard, PoisonError};
 
 /// Sources and targets.
 pub const FEATURE: Feature = Feature {
@@ -41,8 +40,4 @@ pub fn kinds() -> impl Iterator<Item = &'static str> {
 fn start(cx: &Context) {
     kinds::batch::reservations::start(cx);
     query::start(&manager::Manager::start(cx));
-}
-
-fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
-    mutex.lock().unwrap_or_else(PoisonError::into_inner)
 }

@@ -2,15 +2,15 @@
 
 use crate::api::{SourceDefinition, SourceState};
 use crate::config::{FileSources, SOURCES};
-use crate::lock;
 use crate::runner::{Pool, Runner};
 use crate::spec::{Origin, Spec};
 use crate::worker::Worker;
+use parking_lot::Mutex;
 use peermon_model::{Extension, MemberState, NodeId, Snapshot, rendezvous};
 use peermon_runtime::{Context, NodeSelector};
 use peermon_targets::Summary;
 use std::collections::BTreeMap;
-use std::sync::{Arc, Mutex, Weak};
+use std::sync::{Arc, Weak};
 use std::time::Duration;
 use tokio::sync::oneshot;
 use tokio::time::sleep;
@@ -85,7 +85,7 @@ impl Manager {
 
     /// Returns the sources that this node runs, sorted by name.
     pub(crate) fn runners(&self) -> Vec<Arc<Runner>> {
-        lock(&self.runners).values().cloned().collect()
+        self.runners.lock().values().cloned().collect()
     }
 
     /// Returns the sources in the cluster settings, or why this version cannot run them.
@@ -197,7 +197,10 @@ impl Scheduler {
             _worker: worker,
         };
         self.tasks.insert(spec.name.clone(), task);
-        lock(&self.manager.runners).insert(spec.name.clone(), runner);
+        self.manager
+            .runners
+            .lock()
+            .insert(spec.name.clone(), runner);
         Ok(())
     }
 
@@ -209,7 +212,7 @@ impl Scheduler {
             tracing::debug!(source = name, "stopping");
             task.handle.abort();
             (&mut task.handle).await.ok();
-            lock(&self.manager.runners).remove(&name);
+            self.manager.runners.lock().remove(&name);
         }
     }
 

@@ -2,12 +2,12 @@
 
 use crate::api::{SourceState, SourceView};
 use crate::env::Env;
-use crate::lock;
 use crate::source::Source;
 use crate::spec::Spec;
+use parking_lot::Mutex;
 use peermon_runtime::Context;
 use peermon_targets::Summary;
-use std::sync::{Arc, Mutex};
+use std::sync::Arc;
 use std::time::Duration;
 use tokio::sync::{Notify, Semaphore};
 use tokio::time::{Instant, MissedTickBehavior, interval, interval_at, sleep, sleep_until};
@@ -80,7 +80,7 @@ impl Runner {
     }
 
     pub(crate) fn status(&self) -> Status {
-        lock(&self.status).clone()
+        self.status.lock().clone()
     }
 
     /// Runs the source until the future is dropped. The first poll starts after `delay`.
@@ -120,14 +120,14 @@ impl Runner {
 
     async fn poll_once(&self, source: &mut dyn Source, has_failed: bool) -> Result<(), String> {
         // A check that times out reports its target as down, but does not fail.
-        let previous = lock(&self.status).view.duration.unwrap_or_default();
+        let previous = self.status.lock().view.duration.unwrap_or_default();
         let is_retry = has_failed || previous >= self.env.spec().timeout.as_secs_f64();
         let Pool { polls, retries, .. } = &*self.pool;
         let _permit = if is_retry { retries } else { polls }.acquire().await;
         let start = Instant::now();
         let result = self.env.poll(source).await;
 
-        let view = &mut lock(&self.status).view;
+        let view = &mut self.status.lock().view;
         view.duration = Some(start.elapsed().as_secs_f64());
         view.last_run = Some(peermon_runtime::now());
         result
@@ -164,7 +164,7 @@ impl Runner {
         let polled = buffer.targets.keys().filter(|name| **name != node);
         polled.for_each(|name| targets.insert(name));
 
-        let status = &mut *lock(&self.status);
+        let status = &mut *self.status.lock();
         let view = &mut status.view;
         (view.series, view.received, view.dropped) =
             (buffer.series.len(), buffer.received, buffer.dropped);

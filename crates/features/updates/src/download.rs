@@ -5,7 +5,7 @@ use crate::config::Config;
 use crate::release::{Release, SIGNATURE_BYTES_MAX};
 use crate::rollout::Rollout;
 use crate::store::Origin;
-use crate::{Updater, apply, launch, lock};
+use crate::{Updater, apply, launch};
 use peermon_api::Caller;
 use peermon_outbound::http;
 use reqwest::Client;
@@ -101,13 +101,13 @@ pub(crate) async fn check_periodically(updater: Arc<Updater>) {
 async fn check(updater: &Updater, config: &Config, url: &Url) -> Result<(), String> {
     let release = signature(url).await?;
     if release.version <= updater.version {
-        *lock(&updater.available) = None;
+        *updater.available.lock() = None;
         return Ok(());
     }
 
     let _receiving = updater.receiving.lock().await;
     from_url(updater, url, &release).await?;
-    *lock(&updater.available) = Some(release.version.clone());
+    *updater.available.lock() = Some(release.version.clone());
 
     // A release that failed or was cancelled is not tried again without an administrator.
     let is_new = Rollout::current(&updater.cx).is_none_or(|rollout| {

@@ -4,7 +4,7 @@ use crate::api::UpdatePhase;
 use crate::release::Release;
 use crate::rollout::{Report, Rollout};
 use crate::store::{Attempt, Failure, Origin, State};
-use crate::{Updater, apply, download, executable, health, launch, lock};
+use crate::{Updater, apply, download, executable, health, launch};
 use peermon_api::{Call, Error, JournalEvent, Route};
 use peermon_model::{NodeId, rendezvous};
 use peermon_runtime::now;
@@ -47,7 +47,7 @@ pub(crate) fn start(updater: &Arc<Updater>) {
         updater.cx.set_problem("update state", Some(problem));
         State::default()
     });
-    *lock(&updater.failure) = failure_at_start(updater, &state);
+    *updater.failure.lock() = failure_at_start(updater, &state);
     advertise_idle(updater);
     updater.cx.spawn(follow(Arc::clone(updater)));
 
@@ -87,7 +87,7 @@ async fn follow(updater: Arc<Updater>) {
     loop {
         advertise_idle(&updater);
         let rollout = Rollout::current(cx).filter(|rollout| !rollout.cancelled);
-        let failure = lock(&updater.failure).clone();
+        let failure = updater.failure.lock().clone();
         let failure = failure.filter(|f| rollout.as_ref().is_some_and(|r| r.id == f.rollout));
         let wanted = rollout.filter(|rollout| {
             failure.is_none()
@@ -229,7 +229,7 @@ async fn read(updater: Arc<Updater>, _: NodeId, request: ReadRelease) -> Result<
 /// Records a failure, which stops the rollout on all nodes.
 async fn give_up(updater: &Updater, rollout: u64, reason: String) {
     let failure = Some(Failure { rollout, reason });
-    lock(&updater.failure).clone_from(&failure);
+    updater.failure.lock().clone_from(&failure);
     let saved = updater.store.run(move |store| {
         store.save(&State {
             failure,
@@ -248,7 +248,7 @@ fn advertise_idle(updater: &Updater) {
             .host
             .advertise(peermon_model::Extension::UPDATES, None);
     }
-    let failed = lock(&updater.failure).as_ref().map(|f| f.rollout);
+    let failed = updater.failure.lock().as_ref().map(|f| f.rollout);
     advertise(updater, failed.map(|id| (id, UpdatePhase::Failed)));
 }
 

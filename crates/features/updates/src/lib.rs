@@ -21,8 +21,9 @@ mod store;
 pub use launch::{Launch, launch, restart, restart_requested, trial_parent};
 
 use config::Config;
+use parking_lot::Mutex;
 use peermon_runtime::{Context, Feature, Section};
-use std::sync::{Arc, Mutex};
+use std::sync::Arc;
 
 /// Signed updates.
 pub const FEATURE: Feature = Feature {
@@ -65,10 +66,4 @@ fn start(cx: &Context) {
     health::start(&updater);
     installer::start(&updater);
     cx.spawn(download::check_periodically(updater));
-}
-
-fn lock<T>(mutex: &Mutex<T>) -> std::sync::MutexGuard<'_, T> {
-    mutex
-        .lock()
-        .unwrap_or_else(std::sync::PoisonError::into_inner)
 }

@@ -1,8 +1,8 @@
 //! Reports the progress of a rollout from the cluster table.
 
+use crate::Updater;
 use crate::api::{GetUpdateStatus, NodeUpdate, RolloutView, UpdatePhase, UpdateStatus};
 use crate::rollout::{Report, Rollout};
-use crate::{Updater, lock};
 use peermon_api::{Call, Caller, Error, Route};
 use peermon_model::{NodeEntry, NodeId, Value};
 use peermon_runtime::is_live;
@@ -34,7 +34,7 @@ async fn get(updater: Arc<Updater>, _: Caller, _: GetUpdateStatus) -> Result<Upd
 }
 
 async fn failure(updater: Arc<Updater>, _: NodeId, _: GetFailure) -> Result<Option<String>, Error> {
-    Ok(lock(&updater.failure).clone().map(|failure| failure.reason))
+    Ok(updater.failure.lock().clone().map(|failure| failure.reason))
 }
 
 pub(crate) async fn status(updater: &Updater) -> UpdateStatus {
@@ -90,7 +90,7 @@ pub(crate) async fn status(updater: &Updater) -> UpdateStatus {
             architecture: rollout.release.architecture,
             author: rollout.author,
         }),
-        available: lock(&updater.available).as_ref().map(ToString::to_string),
+        available: updater.available.lock().as_ref().map(ToString::to_string),
         nodes,
     }
 }

@@ -3,11 +3,12 @@
 use crate::failure::{Failure, Result};
 use crate::layout::Item;
 use crate::source::{Content, Source};
-use crate::{lock, workers};
+use crate::workers;
 use fuser::Errno;
+use parking_lot::{Condvar, Mutex};
 use peermon_model::Timestamp;
 use std::collections::HashMap;
-use std::sync::{Arc, Condvar, Mutex, PoisonError};
+use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 /// Each subscription takes a thread and one of the user's streams. Further files are fetched on
@@ -44,24 +45,24 @@ impl Cache {
 
     /// Returns the cached contents and keeps their subscription alive.
     pub(crate) fn read(&self, item: &Item) -> Option<Arc<str>> {
-        let slots = lock(&self.slots);
-        let mut state = lock(&slots.get(item)?.state);
+        let slots = self.slots.lock();
+        let mut state = slots.get(item)?.state.lock();
         state.last_read = Instant::now();
         Some(state.content.clone()?.ok()?.text)
     }
 
     pub(crate) fn sample_time(&self, item: &Item) -> Option<Timestamp> {
-        let slots = lock(&self.slots);
-        let state = lock(&slots.get(item)?.state);
+        let slots = self.slots.lock();
+        let state = slots.get(item)?.state.lock();
         Some(state.content.clone()?.ok()?.time)
     }
 
     pub(crate) fn items(&self) -> Vec<Item> {
-        lock(&self.slots).keys().cloned().collect()
+        self.slots.lock().keys().cloned().collect()
     }
 
     pub(crate) fn unsubscribe(&self, item: &Item) {
-        lock(&self.slots).remove(item);
+        self.slots.lock().remove(item);
     }
 
     /// Returns the item's subscription, starting it with `open` if there is none.
@@ -71,7 +72,7 @@ impl Cache {
         has_controls: bool,
         open: impl FnOnce() -> Result<Box<dyn Source>> + Send + 'static,
     ) -> Result<Arc<Slot>> {
-        let mut slots = lock(&self.slots);
+        let mut slots = self.slots.lock();
         if let Some(slot) = slots.get(item) {
             return Ok(Arc::clone(slot));
         }
@@ -93,7 +94,10 @@ impl Cache {
         workers::spawn("subscription", move || {
             let result = open().and_then(|source| cache.follow(&own_slot, source, is_cached));
             // Failures are not cached: the next read subscribes again.
-            lock(&cache.slots).retain(|_, slot| !Arc::ptr_eq(slot, &own_slot));
+            cache
+                .slots
+                .lock()
+                .retain(|_, slot| !Arc::ptr_eq(slot, &own_slot));
             if let Err(failure) = result {
                 own_slot.store(Err(failure));
             }
@@ -107,7 +111,7 @@ impl Cache {
 
     fn follow(&self, slot: &Arc<Slot>, mut source: Box<dyn Source>, is_cached: bool) -> Result<()> {
         while Arc::strong_count(slot) > 1
-            && lock(&slot.state).last_read.elapsed() < self.idle_timeout
+            && slot.state.lock().last_read.elapsed() < self.idle_timeout
         {
             if let Some(content) = source.next()? {
                 slot.store(Ok(content));
@@ -123,12 +127,9 @@ impl Cache {
 impl Slot {
     /// Returns the contents, waiting up to [`FIRST_SAMPLE_TIMEOUT`] if there are none yet.
     pub(crate) fn wait(&self) -> Result<Arc<str>> {
-        let (state, _) = self
-            .changed
-            .wait_timeout_while(lock(&self.state), FIRST_SAMPLE_TIMEOUT, |s| {
-                s.content.is_none()
-            })
-            .unwrap_or_else(PoisonError::into_inner);
+        let mut state = self.state.lock();
+        self.changed
+            .wait_while_for(&mut state, |s| s.content.is_none(), FIRST_SAMPLE_TIMEOUT);
         let Some(content) = state.content.clone() else {
             return Err(Failure::new(
                 Errno::ENODATA,
@@ -140,7 +141,7 @@ impl Slot {
     }
 
     fn store(&self, content: Result<Content>) {
-        lock(&self.state).content = Some(content);
+        self.state.lock().content = Some(content);
         self.changed.notify_all();
     }
 }

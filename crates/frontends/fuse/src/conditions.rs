@@ -4,12 +4,13 @@ use crate::control::{clauses, parse_seconds};
 use crate::failure::{Failure, Result};
 use crate::layout::Name;
 use crate::members::Members;
-use crate::{Daemon, TICK, lock, workers};
+use crate::{Daemon, TICK, workers};
 use fuser::{Errno, PollNotifier};
+use parking_lot::{Condvar, Mutex};
 use peermon_api::channels::{Wait, WatchEvent};
 use peermon_api::{ConnectionExt, Next, Subscription};
 use std::collections::{BTreeMap, HashMap};
-use std::sync::{Arc, Condvar, Mutex};
+use std::sync::Arc;
 
 /// Each condition takes a thread and one of the user's streams.
 const CONDITIONS_MAX: usize = 128;
@@ -22,7 +23,7 @@ pub(crate) struct Conditions(Mutex<BTreeMap<(Name, Name), Arc<Condition>>>);
 
 impl Conditions {
     pub(crate) fn create(&self, node: &Name, name: &Name, owner: u32) -> Result<()> {
-        let mut all = lock(&self.0);
+        let mut all = self.0.lock();
         let owned = all
             .values()
             .filter(|condition| condition.owner == owner)
@@ -57,14 +58,15 @@ impl Conditions {
     }
 
     pub(crate) fn get(&self, node: &Name, name: &Name) -> Result<Arc<Condition>> {
-        lock(&self.0)
+        self.0
+            .lock()
             .get(&(node.clone(), name.clone()))
             .cloned()
             .ok_or_else(removed)
     }
 
     pub(crate) fn names(&self, node: &Name) -> Vec<String> {
-        let all = lock(&self.0);
+        let all = self.0.lock();
         all.keys()
             .filter(|key| key.0 == *node)
             .map(|(_, name)| name.to_string())
@@ -72,7 +74,7 @@ impl Conditions {
     }
 
     pub(crate) fn remove(&self, node: &Name, name: &Name) {
-        if let Some(condition) = lock(&self.0).remove(&(node.clone(), name.clone())) {
+        if let Some(condition) = self.0.lock().remove(&(node.clone(), name.clone())) {
             condition.restart(Err(removed()));
         }
     }
@@ -136,29 +138,27 @@ impl Condition {
     }
 
     pub(crate) fn times_met(&self) -> u64 {
-        lock(&self.state).times_met
+        self.state.lock().times_met
     }
 
     /// Returns whether the condition is true or has been since [`Self::times_met`] was read.
     pub(crate) fn met_since(&self, times_met: u64) -> Result<bool> {
-        lock(&self.state).met_since(times_met)
+        self.state.lock().met_since(times_met)
     }
 
     /// Waits up to [`TICK`] while [`Self::met_since`] is false.
     pub(crate) fn wait(&self, times_met: u64) {
         let pending = |state: &mut State| matches!(state.met_since(times_met), Ok(false));
-        drop(
-            self.changed
-                .wait_timeout_while(lock(&self.state), TICK, pending),
-        );
+        self.changed
+            .wait_while_for(&mut self.state.lock(), pending, TICK);
     }
 
     pub(crate) fn add_poller(&self, handle: u64, notifier: PollNotifier) {
-        lock(&self.state).pollers.insert(handle, notifier);
+        self.state.lock().pollers.insert(handle, notifier);
     }
 
     pub(crate) fn remove_poller(&self, handle: u64) {
-        lock(&self.state).pollers.remove(&handle);
+        self.state.lock().pollers.remove(&handle);
     }
 
     fn follow(
@@ -186,13 +186,13 @@ impl Condition {
     }
 
     fn is_current(self: &Arc<Self>, version: u64) -> bool {
-        Arc::strong_count(self) > 1 && lock(&self.state).version == version
+        Arc::strong_count(self) > 1 && self.state.lock().version == version
     }
 
     /// Ends the current expression and returns the version for the next.
     fn restart(&self, met: Result<bool>) -> u64 {
         let version = {
-            let mut state = lock(&self.state);
+            let mut state = self.state.lock();
             state.version += 1;
             state.version
         };
@@ -201,7 +201,7 @@ impl Condition {
     }
 
     fn update(&self, version: u64, met: Result<bool>) {
-        let mut state = lock(&self.state);
+        let mut state = self.state.lock();
         if state.version != version {
             return;
         }

@@ -3,11 +3,11 @@
 use crate::conditions::Condition;
 use crate::failure::{Failure, Result};
 use crate::layout::Entry;
-use crate::lock;
 use fuser::{Errno, FileHandle};
+use parking_lot::Mutex;
 use std::collections::HashMap;
+use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
-use std::sync::{Arc, Mutex};
 
 /// What a read of a true condition returns.
 const TRUE: &str = "true\n";
@@ -29,16 +29,16 @@ pub(crate) struct Handles {
 impl Handles {
     pub(crate) fn insert(&self, handle: Handle) -> FileHandle {
         let number = self.next.fetch_add(1, Relaxed);
-        lock(&self.open).insert(number, handle);
+        self.open.lock().insert(number, handle);
         FileHandle(number)
     }
 
     pub(crate) fn get(&self, number: FileHandle) -> Option<Handle> {
-        lock(&self.open).get(&number.0).cloned()
+        self.open.lock().get(&number.0).cloned()
     }
 
     pub(crate) fn remove(&self, number: FileHandle) {
-        if let Some(Handle::Condition(waiter)) = lock(&self.open).remove(&number.0) {
+        if let Some(Handle::Condition(waiter)) = self.open.lock().remove(&number.0) {
             waiter.condition.remove_poller(number.0);
         }
     }
@@ -56,13 +56,13 @@ impl Snapshot {
 
     /// Returns the contents for a read at `offset`, or `None` if they must be replaced first.
     pub(crate) fn text(&self, offset: u64) -> Option<Arc<str>> {
-        let (text, start_read) = &mut *lock(&self.0);
+        let (text, start_read) = &mut *self.0.lock();
         let rewound = offset == 0 && std::mem::replace(start_read, true);
         (!rewound).then(|| Arc::clone(text))
     }
 
     pub(crate) fn replace(&self, text: Arc<str>) {
-        lock(&self.0).0 = text;
+        self.0.lock().0 = text;
     }
 }
 
@@ -87,7 +87,7 @@ impl Waiter {
     /// Forgets earlier results.
     pub(crate) fn reset(&self) {
         self.times_seen.store(self.condition.times_met(), Relaxed);
-        *lock(&self.result_offset) = None;
+        *self.result_offset.lock() = None;
     }
 
     pub(crate) fn is_met(&self) -> Result<bool> {
@@ -96,7 +96,10 @@ impl Waiter {
 
     /// Returns the text at `offset`, or `None` if the read would block.
     pub(crate) fn try_read(&self, offset: u64) -> Result<Option<&'static str>> {
-        let consumed = lock(&self.result_offset).map_or(0, |start| offset.saturating_sub(start));
+        let consumed = self
+            .result_offset
+            .lock()
+            .map_or(0, |start| offset.saturating_sub(start));
         if consumed > 0 {
             return Ok(Some(TRUE.get(consumed as usize..).unwrap_or_default()));
         }
@@ -105,7 +108,7 @@ impl Waiter {
         }
 
         self.reset();
-        *lock(&self.result_offset) = Some(offset);
+        *self.result_offset.lock() = Some(offset);
         Ok(Some(TRUE))
     }
 

@@ -1,9 +1,8 @@
 use crate::layout::{Directory, Entry};
-use crate::lock;
 use fuser::INodeNo;
+use parking_lot::Mutex;
 use std::collections::HashMap;
 use std::hash::{BuildHasher, RandomState};
-use std::sync::Mutex;
 
 /// The entries that the kernel has looked up and not yet forgotten, with their lookup counts.
 #[derive(Default)]
@@ -25,20 +24,22 @@ impl Inodes {
         if number == INodeNo::ROOT {
             return Some(Entry::Directory(Directory::Root));
         }
-        lock(&self.known)
+        self.known
+            .lock()
             .get(&number)
             .map(|(entry, _)| entry.clone())
     }
 
     pub(crate) fn remember(&self, entry: &Entry) {
-        lock(&self.known)
+        self.known
+            .lock()
             .entry(self.number(entry))
             .or_insert_with(|| (entry.clone(), 0))
             .1 += 1;
     }
 
     pub(crate) fn forget(&self, number: INodeNo, lookups: u64) {
-        let mut known = lock(&self.known);
+        let mut known = self.known.lock();
         match known.get_mut(&number) {
             Some((_, count)) if *count > lookups => *count -= lookups,
             _ => drop(known.remove(&number)),

@@ -29,7 +29,7 @@ use rustix::io::Errno;
 use std::io;
 use std::path::Path;
 use std::process::Command;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 use std::thread::JoinHandle;
 use std::time::Duration;
 
@@ -116,8 +116,4 @@ pub fn unmount(directory: &Path) -> io::Result<()> {
     Err(io::Error::other(
         String::from_utf8_lossy(&output.stderr).trim(),
     ))
-}
-
-fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
-    mutex.lock().unwrap_or_else(PoisonError::into_inner)
 }

@@ -1,12 +1,13 @@
 //! Tracks the nodes' states and whether the daemon responds, so that requests can fail at once.
 
 use crate::failure::{Failure, Result};
-use crate::{Daemon, TICK, lock, workers};
+use crate::{Daemon, TICK, workers};
 use fuser::Errno;
+use parking_lot::Mutex;
 use peermon_api::files::WatchMembers;
 use peermon_api::{ConnectionExt, Next, State, Subscription};
 use std::collections::BTreeMap;
-use std::sync::{Arc, Mutex};
+use std::sync::Arc;
 
 const MISSED_HEARTBEATS_MAX: u32 = 4;
 
@@ -33,7 +34,7 @@ impl Members {
                             errno: Errno::ECONNREFUSED,
                             ..failure
                         };
-                        *lock(&members.outage) = Some(outage);
+                        *members.outage.lock() = Some(outage);
                         std::thread::sleep(TICK);
                     }
                 }
@@ -43,20 +44,20 @@ impl Members {
     }
 
     pub(crate) fn names(&self) -> Vec<String> {
-        lock(&self.states).keys().cloned().collect()
+        self.states.lock().keys().cloned().collect()
     }
 
     pub(crate) fn contains(&self, node: &str) -> bool {
-        lock(&self.states).contains_key(node)
+        self.states.lock().contains_key(node)
     }
 
     /// Fails if the daemon or the given node is unavailable.
     pub(crate) fn check(&self, node: Option<&str>) -> Result<()> {
-        if let Some(outage) = &*lock(&self.outage) {
+        if let Some(outage) = &*self.outage.lock() {
             return Err(outage.clone());
         }
         let Some(node) = node else { return Ok(()) };
-        let problem = match lock(&self.states).get(node) {
+        let problem = match self.states.lock().get(node) {
             Some(State::Alive | State::Suspect) => return Ok(()),
             Some(State::Down) => "is down",
             Some(State::Stale) => "is in an unreachable zone",
@@ -83,9 +84,9 @@ impl Members {
         };
 
         if let Some(states) = update.nodes {
-            *lock(&self.states) = states;
+            *self.states.lock() = states;
         }
-        *lock(&self.outage) = None;
+        *self.outage.lock() = None;
         Ok(subscription)
     }
 }

@@ -6,8 +6,9 @@ use crate::control::Control;
 use crate::failure::{Failure, Result};
 use crate::layout::{Directory, Entry, Item};
 use crate::members::Members;
-use crate::{Daemon, Options, lock, reports, source};
+use crate::{Daemon, Options, reports, source};
 use fuser::Errno;
+use parking_lot::Mutex;
 use peermon_api::ConnectionExt;
 use peermon_api::channels::{
     ChannelScope, CreateChannel, DeleteChannel, ListChannels, ListMetrics, SetChannel, Watch,
@@ -15,7 +16,7 @@ use peermon_api::channels::{
 use peermon_model::Timestamp;
 use peermon_targets::ListTargets;
 use std::collections::{BTreeMap, HashMap, VecDeque};
-use std::sync::{Arc, Mutex};
+use std::sync::Arc;
 use std::time::{SystemTime, UNIX_EPOCH};
 
 /// Files with changed controls: several on each node of a large cluster.
@@ -130,7 +131,7 @@ impl Tree {
             Entry::Control(Item::Channel(name), control) => control.format(&self.channel(name)?),
             Entry::Control(item, control) => control.format(&self.controls(item)),
             Entry::Error(directory) => {
-                let errors = lock(&self.errors);
+                let errors = self.errors.lock();
                 let is_root = *directory == Directory::Root;
                 let last = errors
                     .iter()
@@ -155,7 +156,9 @@ impl Tree {
         }
 
         let directory = error_directory(entry);
-        lock(&self.errors).retain(|(failed, _)| *failed != directory);
+        self.errors
+            .lock()
+            .retain(|(failed, _)| *failed != directory);
         Ok(())
     }
 
@@ -182,7 +185,7 @@ impl Tree {
     /// Stores the reason for a failure in the `error` files, and returns its number.
     pub(crate) fn record(&self, entry: &Entry, failure: Failure) -> Errno {
         let directory = error_directory(entry);
-        let mut errors = lock(&self.errors);
+        let mut errors = self.errors.lock();
         errors.retain(|(failed, _)| *failed != directory);
         errors.push_front((directory, failure.message));
         errors.truncate(ERRORS_MAX);
@@ -190,7 +193,7 @@ impl Tree {
     }
 
     fn set_control(&self, item: &Item, control: Control, text: &str) -> Result<()> {
-        let _editing = lock(&self.editing);
+        let _editing = self.editing.lock();
         if let Item::Channel(name) = item {
             let mut watch = self.channel(name)?;
             control.apply(&mut watch, text)?;
@@ -206,7 +209,7 @@ impl Tree {
         control.apply(&mut watch, text)?;
         source::validate(self.daemon()?, item, &watch)?;
 
-        let mut controls = lock(&self.controls);
+        let mut controls = self.controls.lock();
         controls.remove(item);
         if controls.len() >= CONTROLLED_MAX {
             let message = format!("{CONTROLLED_MAX} files have controls; reset some to `default`");
@@ -222,7 +225,7 @@ impl Tree {
     }
 
     fn subscribe(&self, item: &Item) -> Result<Arc<Slot>> {
-        let controls = lock(&self.controls);
+        let controls = self.controls.lock();
         let watch = self.with_defaults(item, controls.get(item));
         let has_controls = controls.contains_key(item) || matches!(item, Item::Channel(_));
         let (daemon, own_item) = (Arc::clone(&self.daemon), item.clone());
@@ -232,7 +235,7 @@ impl Tree {
     }
 
     fn controls(&self, item: &Item) -> Watch {
-        self.with_defaults(item, lock(&self.controls).get(item))
+        self.with_defaults(item, self.controls.lock().get(item))
     }
 
     fn with_defaults(&self, item: &Item, controls: Option<&Watch>) -> Watch {

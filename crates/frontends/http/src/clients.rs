@@ -1,10 +1,11 @@
 //! Divides the server's resources among clients, so that none can lock out another.
 
 use crate::limits;
+use parking_lot::Mutex;
 use std::cmp::Reverse;
 use std::collections::HashMap;
 use std::net::IpAddr;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError, Weak};
+use std::sync::{Arc, Weak};
 use std::time::Instant;
 use tokio::sync::{Notify, Semaphore};
 
@@ -38,7 +39,7 @@ pub(crate) struct Quotas(Mutex<HashMap<Client, Weak<Quota>>>);
 
 impl Quotas {
     pub(crate) fn get(&self, client: &Client) -> Arc<Quota> {
-        let mut quotas = lock(&self.0);
+        let mut quotas = self.0.lock();
         if let Some(quota) = quotas.get(client).and_then(Weak::upgrade) {
             return quota;
         }
@@ -92,11 +93,11 @@ impl Connections {
 
     /// Adds a connection, evicting another one if the set is full.
     pub(crate) fn admit(&self, client: Client) -> Arc<Slot> {
-        let mut slots = lock(&self.slots);
+        let mut slots = self.slots.lock();
         slots.retain(|slot| slot.strong_count() > 0);
         if slots.len() >= self.capacity {
             let open: Vec<_> = slots.iter().filter_map(Weak::upgrade).collect();
-            let usages: Vec<_> = open.iter().map(|slot| lock(&slot.usage).clone()).collect();
+            let usages: Vec<_> = open.iter().map(|slot| slot.usage.lock().clone()).collect();
             if let Some(index) = choose_eviction(&usages) {
                 open[index].evicted.notify_one();
                 slots.retain(|slot| slot.as_ptr() != Arc::as_ptr(&open[index]));
@@ -119,7 +120,7 @@ impl Connections {
 impl Slot {
     /// Records who uses the connection, and whether a request or stream is in progress.
     pub(crate) fn update(&self, client: Client, busy: bool) {
-        *lock(&self.usage) = Usage {
+        *self.usage.lock() = Usage {
             client,
             busy,
             since: Instant::now(),
@@ -158,10 +159,6 @@ fn choose_eviction(usages: &[Usage]) -> Option<usize> {
             )
         })
         .map(|(index, _)| index)
-}
-
-fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
-    mutex.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
 #[cfg(test)]

@@ -3,11 +3,10 @@
 use axum::Json;
 use axum::http::{HeaderValue, StatusCode, header};
 use axum::response::{IntoResponse, Response};
+use parking_lot::Mutex;
 use peermon_api::Error;
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
-use std::sync::Mutex;
-use std::sync::PoisonError;
 
 /// The body of an error response.
 #[derive(Debug, Serialize, Deserialize, utoipa::ToSchema)]
@@ -110,20 +109,12 @@ impl Counters {
     /// Increments a counter. `key` is `requests`, an error code, `connections` (evicted), `tls`,
     /// `accept` (failed) or `unread` (write timeout).
     pub(crate) fn increment(&self, key: &'static str) {
-        *self
-            .counts
-            .lock()
-            .unwrap_or_else(PoisonError::into_inner)
-            .entry(key)
-            .or_default() += 1;
+        *self.counts.lock().entry(key).or_default() += 1;
     }
 
     /// Returns the current counts.
     pub(crate) fn snapshot(&self) -> BTreeMap<&'static str, u64> {
-        self.counts
-            .lock()
-            .unwrap_or_else(PoisonError::into_inner)
-            .clone()
+        self.counts.lock().clone()
     }
 
     /// Returns the counts under their status names, such as `http.requests` and

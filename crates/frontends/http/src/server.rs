@@ -7,12 +7,13 @@ use crate::connection::{Acceptor, Listener};
 use crate::listen::{self, SocketFile, StartError};
 use crate::tls::Certificate;
 use crate::{limits, routes};
+use parking_lot::Mutex;
 use peermon_api::{Authenticate, Dispatch, Local};
 use rustix::process::{Resource, getrlimit};
 use std::collections::BTreeMap;
 use std::net::SocketAddr;
 use std::path::PathBuf;
-use std::sync::{Arc, Mutex, mpsc};
+use std::sync::{Arc, mpsc};
 use tokio::runtime::Handle;
 use tokio::sync::watch;
 
@@ -145,9 +146,10 @@ impl Server {
 impl Drop for Server {
     fn drop(&mut self) {
         self.app.stopping.send_replace(true);
-        if let Ok(closed) = self.closed.get_mut() {
-            closed.recv_timeout(limits::SHUTDOWN_TIMEOUT).ok();
-        }
+        self.closed
+            .get_mut()
+            .recv_timeout(limits::SHUTDOWN_TIMEOUT)
+            .ok();
     }
 }
 

@@ -2,10 +2,10 @@
 
 use crate::limits;
 use axum::http::{HeaderMap, header};
+use parking_lot::Mutex;
 use ring::digest::{SHA256, digest};
 use ring::rand::{SecureRandom, SystemRandom};
 use std::collections::BTreeMap;
-use std::sync::{Mutex, PoisonError};
 use std::time::Instant;
 
 /// Length of a session ID. 128 random bits cannot be guessed.
@@ -26,7 +26,7 @@ impl Sessions {
         SystemRandom::new().fill(&mut bytes).ok()?;
         let id = data_encoding::HEXLOWER.encode(&bytes);
 
-        let mut sessions = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut sessions = self.0.lock();
         sessions.retain(|_, (last_used, _)| {
             now.saturating_duration_since(*last_used) < limits::SESSION_IDLE_TIMEOUT
         });
@@ -42,7 +42,7 @@ impl Sessions {
 
     /// Resets a session's idle timer and returns its token, unless it is unknown or has expired.
     pub(crate) fn refresh(&self, id: &str, now: Instant) -> Option<String> {
-        let mut sessions = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut sessions = self.0.lock();
         match sessions.get_mut(&hash(id)) {
             Some((last_used, token))
                 if now.saturating_duration_since(*last_used) < limits::SESSION_IDLE_TIMEOUT =>
@@ -56,10 +56,7 @@ impl Sessions {
 
     /// Ends a session, if it exists.
     pub(crate) fn close(&self, id: &str) {
-        self.0
-            .lock()
-            .unwrap_or_else(PoisonError::into_inner)
-            .remove(&hash(id));
+        self.0.lock().remove(&hash(id));
     }
 }
 

@@ -4,9 +4,9 @@ use crate::limits;
 use futures_util::FutureExt;
 use futures_util::future::{BoxFuture, Shared};
 use nix::unistd::{Group, User, geteuid};
+use parking_lot::Mutex;
 use peermon_api::{Caller, Identity, Role};
 use std::collections::HashMap;
-use std::sync::{Mutex, PoisonError};
 use std::time::Instant;
 
 /// A cache of the user database, which may be on a slow or unreachable directory server.
@@ -43,7 +43,7 @@ impl Users {
 
     fn lookup(&self, uid: u32, gid: u32) -> Option<(Instant, Lookup)> {
         let is_pending = |lookup: &Lookup| lookup.clone().now_or_never().is_none();
-        let mut cache = self.cache.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut cache = self.cache.lock();
         cache.retain(|_, (at, lookup)| at.elapsed() < limits::USER_CACHE_TTL || is_pending(lookup));
         if let Some(entry) = cache.get(&(uid, gid)) {
             return Some(entry.clone());

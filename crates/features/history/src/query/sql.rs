@@ -4,6 +4,7 @@ use super::events::{self, EVENTS_MAX};
 use super::gather::{Gathered, gather};
 use super::scope::{SECONDS_MAX, Scope, duration};
 use crate::api::{SqlQuery, SqlResponse};
+use parking_lot::Mutex;
 use peermon_api::history::{StoredEvents, StoredEventsQuery, UnansweredNode};
 use peermon_api::{Caller, Error, NodesQuery, list_nodes};
 use peermon_model::{Selector, SeriesKey, Timestamp};
@@ -12,7 +13,7 @@ use peermon_storage::sql::{self, Scan, SeriesIter, Tables};
 use peermon_storage::{RangeQuery, SeriesData, SeriesFilter};
 use std::collections::BTreeMap;
 use std::ops::Range;
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::Arc;
 use std::time::Duration;
 use tokio::runtime::Handle;
 use tokio::sync::{Semaphore, oneshot};
@@ -96,10 +97,7 @@ impl Engine {
             .map_err(|error| Error::Unavailable(error.to_string()))?;
         let result = result.map_err(|error| Error::BadRequest(error.to_string()))?;
 
-        let unanswered = reader
-            .unanswered
-            .lock()
-            .unwrap_or_else(PoisonError::into_inner);
+        let unanswered = reader.unanswered.lock();
         Ok(SqlResponse {
             columns: result.columns,
             rows: result.rows,
@@ -194,10 +192,7 @@ impl Reader {
     }
 
     fn record(&self, nodes: Vec<UnansweredNode>) {
-        let mut unanswered = self
-            .unanswered
-            .lock()
-            .unwrap_or_else(PoisonError::into_inner);
+        let mut unanswered = self.unanswered.lock();
         unanswered.extend(nodes.into_iter().map(|entry| (entry.node.clone(), entry)));
     }
 }

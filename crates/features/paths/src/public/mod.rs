@@ -8,14 +8,15 @@ mod request;
 mod visit;
 
 use crate::api::{CreatePathTicket, PathTicket};
-use crate::local::{Local, listen, lock, random_id};
+use crate::local::{Local, listen, random_id};
 use crate::store::Store;
+use parking_lot::Mutex;
 use peermon_api::{Caller, Error};
 use peermon_diagnosis::export;
 use request::Request;
 use std::collections::HashMap;
 use std::net::SocketAddr;
-use std::sync::{Arc, Mutex};
+use std::sync::Arc;
 use std::time::{Duration, Instant};
 use tokio::net::{TcpListener, TcpStream};
 use tokio::sync::{Semaphore, mpsc};
@@ -70,7 +71,7 @@ impl Server {
                 "a ticket's lifetime must be from 1s to 24h".into(),
             ));
         }
-        if lock(&self.state).tickets.len() >= TICKETS_MAX {
+        if self.state.lock().tickets.len() >= TICKETS_MAX {
             return Err(Error::TooMany(format!(
                 "there are {TICKETS_MAX} unused tickets; wait until some expire"
             )));
@@ -85,7 +86,8 @@ impl Server {
             Duration::from_secs(request.ttl_seconds.into()),
         );
         let url = format!("http://{address}/?ticket={ticket}");
-        lock(&self.state)
+        self.state
+            .lock()
             .tickets
             .insert(ticket, Instant::now() + ttl);
         self.opened.notify_one();
@@ -103,7 +105,7 @@ impl Server {
             let problem = if needed {
                 self.open().err()
             } else {
-                lock(&self.state).listening = None;
+                self.state.lock().listening = None;
                 None
             };
             self.local
@@ -118,14 +120,14 @@ impl Server {
     }
 
     fn is_needed(&self) -> bool {
-        let (config, mut state) = (self.local.config(), lock(&self.state));
+        let (config, mut state) = (self.local.config(), self.state.lock());
         state.tickets.retain(|_, expires| *expires > Instant::now());
         state.test.take_if(|(_, queue)| queue.is_closed());
         config.enabled && (config.browser || !state.tickets.is_empty() || state.test.is_some())
     }
 
     fn open(self: &Arc<Self>) -> Result<SocketAddr, Error> {
-        let mut state = lock(&self.state);
+        let mut state = self.state.lock();
         if let Some((address, _)) = &state.listening {
             return Ok(*address);
         }
@@ -182,7 +184,9 @@ impl Server {
                 Err(error) => request.refuse(&error).await,
             },
             _ => {
-                let test = lock(&self.state)
+                let test = self
+                    .state
+                    .lock()
                     .test
                     .clone()
                     .filter(|(secret, _)| *secret == request.query.test);
@@ -211,10 +215,10 @@ impl Server {
                 "the ticket is invalid, used or expired; ask for a new one".into(),
             ))
         };
-        check(lock(&self.state).tickets.get(ticket).copied())?;
+        check(self.state.lock().tickets.get(ticket).copied())?;
         let slot = self.local.reserve().await?;
 
-        let mut state = lock(&self.state);
+        let mut state = self.state.lock();
         check(state.tickets.remove(ticket))?;
         let secret = random_id::<16>()?;
         let (queue, requests) = mpsc::channel(QUEUE_MAX);
