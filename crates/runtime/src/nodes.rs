@@ -108,6 +108,12 @@ pub fn is_live(node: &NodeEntry) -> bool {
     matches!(node.state, MemberState::Alive | MemberState::Suspect)
 }
 
+/// Returns the live nodes other than the local one.
+pub fn live_peers(table: &Snapshot) -> impl Iterator<Item = &NodeEntry> {
+    let nodes = table.nodes.iter();
+    nodes.filter(|node| is_live(node) && node.record.id != table.me)
+}
+
 /// Returns the members of a group, or `None` if there is no such group.
 fn group_members(snapshot: &Snapshot, name: &str) -> Option<Vec<String>> {
     let text = if name == "all" {

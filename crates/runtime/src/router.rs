@@ -3,7 +3,7 @@
 use futures_util::{FutureExt, StreamExt, future, stream};
 use parking_lot::Mutex;
 use peermon_api::{
-    Call, Caller, Dispatch, EndpointInfo, Error, Identity, Reply, Route, Schemas, Stream,
+    Call, Caller, Dispatch, EndpointInfo, Error, Identity, Message, Reply, Route, Schemas, Stream,
     Subscribe, codec,
 };
 use peermon_model::NodeId;
@@ -38,19 +38,16 @@ impl Router {
         R: Call<Response: ToSchema> + ToSchema,
         F: Future<Output = Result<R::Response, Error>> + Send + 'static,
     {
-        let state = state.clone();
         let info = EndpointInfo {
             route: R::ROUTE,
             streaming: false,
             schemas: schemas::<R, R::Response>,
         };
-        self.insert(
+        self.serve(
             R::ROUTE,
             Some(info),
-            Box::new(move |caller, bytes| {
-                let request = codec::decode_request(&R::ROUTE, bytes)?;
-                Ok(reply_once::<R>(handler(state.clone(), caller, request)))
-            }),
+            state,
+            move |state, caller, request| reply_once::<R>(handler(state, caller, request)),
         );
     }
 
@@ -61,19 +58,16 @@ impl Router {
         R: Subscribe<Item: ToSchema> + ToSchema,
         F: Future<Output = Result<Stream<R::Item>, Error>> + Send + 'static,
     {
-        let state = state.clone();
         let info = EndpointInfo {
             route: R::ROUTE,
             streaming: true,
             schemas: schemas::<R, R::Item>,
         };
-        self.insert(
+        self.serve(
             R::ROUTE,
             Some(info),
-            Box::new(move |caller, bytes| {
-                let request = codec::decode_request(&R::ROUTE, bytes)?;
-                Ok(reply_stream::<R>(handler(state.clone(), caller, request)))
-            }),
+            state,
+            move |state, caller, request| reply_stream::<R>(handler(state, caller, request)),
         );
     }
 
@@ -84,19 +78,9 @@ impl Router {
         R: Call,
         F: Future<Output = Result<R::Response, Error>> + Send + 'static,
     {
-        let state = state.clone();
-        self.insert(
-            R::ROUTE,
-            None,
-            Box::new(move |caller, bytes| {
-                let request = codec::decode_request(&R::ROUTE, bytes)?;
-                Ok(reply_once::<R>(handler(
-                    state.clone(),
-                    peer_id(&caller),
-                    request,
-                )))
-            }),
-        );
+        self.serve(R::ROUTE, None, state, move |state, caller, request| {
+            reply_once::<R>(handler(state, peer_id(&caller), request))
+        });
     }
 
     /// Serves a subscription to members, including this node.
@@ -106,25 +90,30 @@ impl Router {
         R: Subscribe,
         F: Future<Output = Result<Stream<R::Item>, Error>> + Send + 'static,
     {
-        let state = state.clone();
-        self.insert(
-            R::ROUTE,
-            None,
-            Box::new(move |caller, bytes| {
-                let request = codec::decode_request(&R::ROUTE, bytes)?;
-                Ok(reply_stream::<R>(handler(
-                    state.clone(),
-                    peer_id(&caller),
-                    request,
-                )))
-            }),
-        );
+        self.serve(R::ROUTE, None, state, move |state, caller, request| {
+            reply_stream::<R>(handler(state, peer_id(&caller), request))
+        });
     }
 
     /// Drops all handlers, whose state usually refers back to the router.
     pub(crate) fn clear(&self) {
         let entries = std::mem::take(&mut *self.0.lock());
         drop(entries);
+    }
+
+    fn serve<S: Clone + Send + Sync + 'static, R: Message>(
+        &self,
+        route: Route,
+        info: Option<EndpointInfo>,
+        state: &S,
+        reply: impl Fn(S, Caller, R) -> Reply + Send + Sync + 'static,
+    ) {
+        let state = state.clone();
+        let handler = move |caller, bytes: &[u8]| {
+            let request = codec::decode_request(&route, bytes)?;
+            Ok(reply(state.clone(), caller, request))
+        };
+        self.insert(route, info, Box::new(handler));
     }
 
     fn insert(&self, route: Route, info: Option<EndpointInfo>, handler: Handler) {

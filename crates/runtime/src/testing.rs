@@ -32,7 +32,6 @@ struct Member {
     record: Arc<Record>,
     context: Option<Context>,
     config: watch::Sender<toml::Table>,
-    samples: Option<Arc<Samples>>,
     isolated: bool,
     changed: tokio::time::Instant,
 }
@@ -64,7 +63,6 @@ impl Cluster {
             record: Arc::new(record(index)),
             context: None,
             config: watch::Sender::new(config.parse().expect("valid TOML")),
-            samples: None,
             isolated: false,
             changed: tokio::time::Instant::now(),
         };
@@ -144,12 +142,6 @@ impl Cluster {
     pub fn edit_record(&self, index: usize, edit: impl FnOnce(&mut Record)) {
         self.network
             .edit(index, |member| edit(Arc::make_mut(&mut member.record)));
-    }
-
-    /// Sets the value of [`Host::samples`].
-    pub fn set_samples(&self, index: usize, samples: Samples) {
-        self.network
-            .edit(index, |member| member.samples = Some(Arc::new(samples)));
     }
 }
 
@@ -288,7 +280,7 @@ impl Host for MemoryHost {
     }
 
     fn samples(&self) -> Option<Arc<Samples>> {
-        self.network.members.borrow()[self.index].samples.clone()
+        None
     }
 
     fn slowdown(&self) -> u32 {

@@ -7,7 +7,7 @@ use crate::api::{Join, Joined};
 use crate::{Admin, sync};
 use peermon_api::{Call, Caller, Error, JournalEvent, Route};
 use peermon_model::NodeId;
-use peermon_runtime::{is_live, now};
+use peermon_runtime::{Backoff, live_peers, now};
 use peermon_settings::{Body, Replica, SignedEntry, Statement, Summary, Token};
 use serde::{Deserialize, Serialize};
 use std::net::SocketAddr;
@@ -15,8 +15,8 @@ use std::time::Duration;
 
 /// Explicit addresses in a request.
 const ADDRESSES_MAX: usize = 32;
-/// Longest interval between attempts to use a saved token.
-const RETRY_INTERVAL_MAX: Duration = Duration::from_secs(30);
+/// The delays between attempts to use a saved token.
+const RETRY: Backoff = Backoff::new(Duration::from_secs(1), Duration::from_secs(30));
 
 /// Presents an admission in exchange for all entries.
 #[derive(Serialize, Deserialize)]
@@ -59,11 +59,7 @@ async fn join(admin: Admin, _: Caller, request: Join) -> Result<Joined, Error> {
     let cluster = admin.store.state().replica.cluster();
     let new_cluster = token.as_ref().is_some_and(|token| token.cluster != cluster);
     let table = admin.cx.host.table();
-    let peers = table
-        .nodes
-        .iter()
-        .filter(|n| is_live(n) && n.record.id != table.me)
-        .count();
+    let peers = live_peers(&table).count();
     if new_cluster && peers > 0 && !request.force {
         return Err(Error::Conflict(format!(
             "the token is for a different cluster, and this node's cluster has {peers} other \
@@ -84,7 +80,7 @@ async fn join(admin: Admin, _: Caller, request: Join) -> Result<Joined, Error> {
 
 async fn use_saved_token(admin: Admin, token: Token) {
     let cluster = admin.store.state().replica.cluster();
-    let mut delay = Duration::from_secs(1);
+    let mut backoff = RETRY;
 
     // A later `peermon join` takes precedence.
     while admin.store.state().replica.cluster() == cluster {
@@ -97,8 +93,7 @@ async fn use_saved_token(admin: Admin, token: Token) {
         if matches!(error, Error::Forbidden(_)) {
             return;
         }
-        tokio::time::sleep(delay).await;
-        delay = RETRY_INTERVAL_MAX.min(delay * 2);
+        tokio::time::sleep(backoff.next_delay()).await;
     }
 }
 

@@ -8,7 +8,7 @@ use crate::{Admin, random};
 use parking_lot::Mutex;
 use peermon_api::{Call, Error, Route};
 use peermon_model::{Extension, MemberState, NodeEntry, NodeId, Snapshot};
-use peermon_runtime::is_live;
+use peermon_runtime::{is_live, live_peers};
 use peermon_settings::{SignedEntry, Summary, is_root_proof};
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
@@ -213,11 +213,7 @@ impl Replicator {
             let table = self.admin.cx.host.table();
             let digest = self.admin.store.state().replica.digest();
 
-            let mut peers: Vec<_> = table
-                .nodes
-                .iter()
-                .filter(|n| is_live(n) && n.record.id != table.me)
-                .collect();
+            let mut peers: Vec<_> = live_peers(&table).collect();
             let first = usize::from_le_bytes(random()) % peers.len().max(1);
             peers.rotate_left(first);
             let source = peers.iter().find(|peer| {

@@ -9,7 +9,7 @@ use peermon_api::history::{
 };
 use peermon_api::{Caller, Error};
 use peermon_model::{Kind, MemberState, Timestamp, Unit, units, vitals};
-use peermon_runtime::{Context, NodeSelector, now};
+use peermon_runtime::{Context, NodeSelector, blocking, now};
 use std::collections::BTreeMap;
 use std::ops::Range;
 use std::sync::Arc;
@@ -51,8 +51,7 @@ async fn preview(
             membership_job(&cx, rule, request.nodes, range, &mut warnings).await?
         }
     };
-    let finished = tokio::task::spawn_blocking(move || (job(), turn)).await;
-    let (mut episodes, _) = finished.map_err(|error| Error::Unavailable(error.to_string()))?;
+    let (mut episodes, _) = blocking(move || (job(), turn)).await?;
 
     if episodes.len() > EPISODES_MAX {
         episodes.truncate(EPISODES_MAX);

@@ -1,9 +1,8 @@
 //! Keeps alert states and notification logs in the state directory.
 
 use peermon_alert::SavedState;
-use peermon_runtime::Context;
-use std::io::{self, Write};
-use std::path::Path;
+use peermon_runtime::{Context, write_durably};
+use std::io;
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::sync::{Mutex, watch};
@@ -63,7 +62,8 @@ impl Writer {
             return true;
         };
         let path = self.cx.host.state_dir().join(FILE);
-        let task = tokio::task::spawn_blocking(move || write(&path, &state));
+        let task =
+            tokio::task::spawn_blocking(move || write_durably(&path, &serde_json::to_vec(&state)?));
         let result = task.await.unwrap_or_else(|error| Err(error.into()));
 
         let problem = result
@@ -73,12 +73,4 @@ impl Writer {
         self.cx.set_problem("alerts.state", problem);
         result.is_ok()
     }
-}
-
-fn write(path: &Path, state: &SavedState) -> io::Result<()> {
-    let temporary = path.with_extension("new");
-    let mut file = std::fs::File::create(&temporary)?;
-    file.write_all(&serde_json::to_vec(state)?)?;
-    file.sync_all()?;
-    std::fs::rename(temporary, path)
 }

@@ -2,7 +2,7 @@
 
 use peermon_api::{Call, Caller, Error, Route, find_node};
 use peermon_model::NodeId;
-use peermon_runtime::Context;
+use peermon_runtime::{Context, blocking};
 use serde::{Deserialize, Serialize};
 use std::sync::Arc;
 use tokio::sync::Semaphore;
@@ -57,10 +57,9 @@ async fn serve(
 ) -> Result<String, Error> {
     // The worker holds the permit, so that cancelled requests cannot accumulate work.
     let permit = workers.acquire_owned().await;
-    let text = tokio::task::spawn_blocking(move || {
+    blocking(move || {
         let _permit = permit;
         render()
-    });
-    let stopping = |_| Error::Unavailable("the daemon is stopping".into());
-    text.await.map_err(stopping)?
+    })
+    .await?
 }

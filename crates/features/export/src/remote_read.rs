@@ -5,7 +5,7 @@ use peermon_api::history::{HistoryQuery, QUERY_TIMEOUT};
 use peermon_api::{Call, Caller, Error, Route};
 use peermon_backends::prometheus::{ReadQuery, ReadResponse, decode_read_request};
 use peermon_model::SeriesKey;
-use peermon_runtime::{Context, now};
+use peermon_runtime::{Context, blocking, now};
 use serde::{Deserialize, Serialize};
 
 /// Serves the history of all nodes to Prometheus, using its remote read protocol.
@@ -29,16 +29,14 @@ pub(crate) async fn serve(
         results.push(candidates(&cx, &caller, query).await?);
     }
 
-    let encode = tokio::task::spawn_blocking(move || {
+    blocking(move || {
         let mut response = ReadResponse::default();
         for (query, candidates) in queries.iter().zip(results) {
             response.push(cx.bus.builtin(), query, &candidates);
         }
         response.encode()
-    });
-    encode
-        .await
-        .map_err(|error| Error::Unavailable(error.to_string()))
+    })
+    .await
 }
 
 /// Returns a superset of the series that match `query`.

@@ -6,7 +6,7 @@ use crate::{builtin_selector, polled, ring, seconds, timestamp};
 use futures_util::{StreamExt, stream};
 use peermon_api::{Error, Route, Stream, Subscribe};
 use peermon_model::{NodeId, Point, Selector, Series, SeriesId, vitals};
-use peermon_runtime::{Context, now};
+use peermon_runtime::{Backoff, Context, now};
 use peermon_storage::{self as storage, LOCAL, ProcessList, RangeQuery, SeriesFilter, Store};
 use peermon_targets::Summary;
 use serde::{Deserialize, Serialize};
@@ -38,8 +38,8 @@ pub(crate) const OVERLAP: i64 = 5;
 const SERIES_MAX: usize = 4096;
 /// A stream that is silent for this long is reopened.
 const SILENCE_MAX: Duration = Duration::from_secs(20);
-/// The first and the longest delay before reopening a stream.
-const RETRY_MIN: Duration = Duration::from_secs(1);
+/// The delays before reopening a stream. They start again after it has lasted for the longest.
+const RETRY: Backoff = Backoff::new(Duration::from_secs(1), RETRY_MAX);
 const RETRY_MAX: Duration = Duration::from_secs(30);
 /// Limits how often the ring is sorted while membership changes.
 const REASSIGN_PAUSE: Duration = Duration::from_secs(1);
@@ -233,7 +233,7 @@ struct Replica {
 
 impl Replica {
     async fn run(self) {
-        let mut delay = RETRY_MIN;
+        let mut backoff = RETRY;
         loop {
             let started = tokio::time::Instant::now();
             if let Err(error) = self.receive().await {
@@ -241,10 +241,9 @@ impl Replica {
                 self.cx.count("history.replica.interruptions", 1);
             }
             if started.elapsed() > RETRY_MAX {
-                delay = RETRY_MIN;
+                backoff = RETRY;
             }
-            sleep(delay).await;
-            delay = RETRY_MAX.min(delay * 2);
+            sleep(backoff.next_delay()).await;
         }
     }
 

@@ -5,10 +5,10 @@ use crate::manifest::FILE_BYTES_MAX;
 use data_encoding::HEXLOWER;
 use peermon_api::{Call, Error, Route};
 use peermon_model::{NodeId, rendezvous};
-use peermon_runtime::{Context, is_live};
+use peermon_runtime::{Backoff, Context, blocking, live_peers, write_durably};
 use serde::{Deserialize, Serialize};
 use std::fs::{self, File};
-use std::io::{self, Read, Write};
+use std::io::Read;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
@@ -16,8 +16,7 @@ use tokio::sync::{Mutex, MutexGuard};
 
 /// Peers asked in one attempt, in addition to the node that deployed the module.
 const PEERS_PER_ATTEMPT: usize = 3;
-const RETRY_DELAY_MIN: Duration = Duration::from_millis(250);
-const RETRY_DELAY_MAX: Duration = Duration::from_secs(30);
+const RETRY: Backoff = Backoff::new(Duration::from_millis(250), Duration::from_secs(30));
 
 /// Asks a peer for a file.
 #[derive(Serialize, Deserialize)]
@@ -35,6 +34,8 @@ impl Call for FetchFile {
 pub(crate) struct Files {
     cx: Context,
     editing: Arc<Mutex<()>>,
+    /// Held while a file is stored, because two deployments can fetch one file at the same time.
+    saving: Arc<Mutex<()>>,
 }
 
 impl Files {
@@ -42,6 +43,7 @@ impl Files {
         let files = Files {
             cx: cx.clone(),
             editing: Arc::default(),
+            saving: Arc::default(),
         };
         cx.router.peer_call(&files, Files::serve);
         files
@@ -55,13 +57,17 @@ impl Files {
     /// Stores a file and returns its hash.
     pub(crate) async fn save(&self, bytes: Vec<u8>) -> Result<String, Error> {
         let directory = self.directory();
+        let saving = Arc::clone(&self.saving).lock_owned().await;
         blocking(move || {
+            let _saving = saving;
             let sha256 = hash(&bytes);
             if read(&directory, &sha256).is_none() {
-                write(&directory, &sha256, &bytes).map_err(|error| {
-                    let path = directory.display();
-                    Error::Unavailable(format!("cannot store the module in {path}: {error}"))
-                })?;
+                fs::create_dir_all(&directory)
+                    .and_then(|()| write_durably(&directory.join(&sha256), &bytes))
+                    .map_err(|error| {
+                        let path = directory.display();
+                        Error::Unavailable(format!("cannot store the module in {path}: {error}"))
+                    })?;
             }
             Ok(sha256)
         })
@@ -70,7 +76,7 @@ impl Files {
 
     /// Returns the file that an administrator signed, asking peers until one has it.
     pub(crate) async fn obtain(&self, deployment: &Deployment, report: impl Fn(String)) -> Vec<u8> {
-        let (mut attempt, mut delay) = (0, RETRY_DELAY_MIN);
+        let (mut attempt, mut backoff) = (0, RETRY);
         loop {
             if let Ok(bytes) = self.load(&deployment.sha256).await {
                 return bytes;
@@ -86,8 +92,8 @@ impl Files {
             report(format!(
                 "cannot get a file with the signed hash ({problem}); deploy the module again"
             ));
-            tokio::time::sleep(delay).await;
-            (attempt, delay) = (attempt + 1, RETRY_DELAY_MAX.min(delay * 2));
+            tokio::time::sleep(backoff.next_delay()).await;
+            attempt += 1;
         }
     }
 
@@ -140,15 +146,10 @@ impl Files {
     /// serves fewer nodes as the file spreads.
     fn sources(&self, deployment: &Deployment, attempt: u64) -> Vec<(NodeId, String)> {
         let table = self.cx.host.table();
-        let peers = || {
-            let live = table.nodes.iter().filter(|node| is_live(node));
-            live.filter(|node| node.record.id != table.me)
-        };
-
         let key = format!("{} {attempt}", table.me.short());
-        let mut ids = rendezvous::rank(&key, peers().map(|node| node.record.id));
+        let mut ids = rendezvous::rank(&key, live_peers(&table).map(|node| node.record.id));
         ids.truncate(PEERS_PER_ATTEMPT);
-        let origin = peers().find(|node| node.record.name.as_str() == deployment.origin);
+        let origin = live_peers(&table).find(|node| node.record.name.as_str() == deployment.origin);
         if let Some(id) = origin.map(|node| node.record.id)
             && !ids.contains(&id)
         {
@@ -169,15 +170,6 @@ pub(crate) fn is_hash(text: &str) -> bool {
     text.len() == 64 && HEXLOWER.decode(text.as_bytes()).is_ok()
 }
 
-/// Runs `work` off the shared runtime.
-pub(crate) async fn blocking<T: Send + 'static>(
-    work: impl FnOnce() -> T + Send + 'static,
-) -> Result<T, Error> {
-    tokio::task::spawn_blocking(work)
-        .await
-        .map_err(|error| Error::Unavailable(format!("a background task failed: {error}")))
-}
-
 fn hash(bytes: &[u8]) -> String {
     HEXLOWER.encode(ring::digest::digest(&ring::digest::SHA256, bytes).as_ref())
 }
@@ -193,15 +185,4 @@ fn read(directory: &Path, sha256: &str) -> Option<Vec<u8>> {
         return None;
     }
     Some(bytes)
-}
-
-fn write(directory: &Path, sha256: &str, bytes: &[u8]) -> io::Result<()> {
-    fs::create_dir_all(directory)?;
-    let path = directory.join(sha256);
-    // Two deployments of one file can be fetched at the same time.
-    let partial = path.with_extension(rustix::thread::gettid().as_raw_nonzero().to_string());
-    let mut file = File::create(&partial)?;
-    file.write_all(bytes)?;
-    file.sync_all()?;
-    fs::rename(partial, path)
 }

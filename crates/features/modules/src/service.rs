@@ -4,12 +4,12 @@ use crate::api::{
     DeployModule, ListModules, ModuleInstance, ModuleState, ModuleView, RemoveModule, SetModule,
 };
 use crate::deployment::{Deployment, KEY_PREFIX, MODULES_MAX};
-use crate::files::{Files, blocking};
+use crate::files::Files;
 use crate::manifest::{Manifest, change_params, check_name};
 use crate::supervisor::{GetReports, Report};
 use peermon_api::{Caller, Error};
 use peermon_model::{NodeEntry, NodeId, Timestamp};
-use peermon_runtime::{Context, NodeSelector, is_live, now};
+use peermon_runtime::{Context, NodeSelector, blocking, is_live, now};
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;

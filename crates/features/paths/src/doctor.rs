@@ -8,7 +8,7 @@ use peermon_diagnosis::tuning::{self, Check};
 use peermon_diagnosis::units::delay;
 use peermon_model::{MemberState, NodeId, Record, Snapshot, Timestamp, rendezvous, units};
 use peermon_netprobe::{Pattern, Reflector, on_thread, probe};
-use peermon_runtime::{Context, is_live, now};
+use peermon_runtime::{Context, is_live, live_peers, now};
 use serde::{Deserialize, Serialize};
 use std::io;
 use std::net::SocketAddr;
@@ -120,11 +120,7 @@ async fn run(cx: Context, _: Caller, request: RunDoctor) -> Result<DoctorReport,
 async fn examine(local: Arc<Local>, _: NodeId, request: Examine) -> Result<Vec<Check>, Error> {
     let cx = &local.cx;
     let table = cx.host.table();
-    let others = table
-        .nodes
-        .iter()
-        .filter(|node| is_live(node) && node.record.id != table.me)
-        .map(|node| node.record.id);
+    let others = live_peers(&table).map(|node| node.record.id);
     let peers = rendezvous::rank(&cx.host.name(), others);
     let peers: Vec<&Record> = peers
         .iter()

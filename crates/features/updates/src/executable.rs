@@ -2,8 +2,8 @@
 //! command-line tools are updated too. The daemon runs the release whether or not this succeeds.
 
 use crate::launch;
-use crate::store::rename_durably;
 use peermon_outbound::command;
+use peermon_runtime::{blocking, rename_durably};
 use std::fs;
 use std::io::{self, ErrorKind};
 use std::path::{Path, PathBuf};
@@ -26,7 +26,7 @@ pub(crate) async fn replace(release: PathBuf, suffix: String) {
     let path = installed.display().to_string();
     let result = async {
         require_unowned(&installed).await?;
-        let copy = tokio::task::spawn_blocking(move || copy_over(&release, &installed, &suffix));
+        let copy = blocking(move || copy_over(&release, &installed, &suffix));
         let copied = copy.await.map_err(|error| error.to_string())?;
         copied.map_err(|error| error.to_string())
     };

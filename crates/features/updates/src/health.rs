@@ -4,7 +4,7 @@ use crate::store::{Baseline, Store};
 use crate::{Updater, launch};
 use peermon_api::{Call, Error, Route};
 use peermon_model::{MemberState, NodeId, rendezvous};
-use peermon_runtime::{Context, is_live};
+use peermon_runtime::{Context, live_peers};
 use serde::{Deserialize, Serialize};
 use std::sync::Arc;
 use std::time::Duration;
@@ -35,7 +35,7 @@ pub(crate) fn start(updater: &Arc<Updater>) {
 /// Describes the node before an update.
 pub(crate) fn baseline(cx: &Context) -> Baseline {
     Baseline {
-        had_peers: !live_peers(cx).is_empty(),
+        had_peers: live_peers(&cx.host.table()).next().is_some(),
         problems: cx.problems().into_keys().collect(),
     }
 }
@@ -82,20 +82,15 @@ async fn check(cx: &Context, baseline: &Baseline) -> Result<(), String> {
         return Ok(());
     }
 
-    let peers = rendezvous::rank(&cx.host.id().to_string(), live_peers(cx));
+    let table = cx.host.table();
+    let ids = live_peers(&table).map(|node| node.record.id);
+    let peers = rendezvous::rank(&cx.host.id().to_string(), ids);
     for peer in peers.into_iter().take(WITNESSES_MAX) {
         if matches!(cx.peer_call(peer, &IsCallerAlive {}).await, Ok(true)) {
             return Ok(());
         }
     }
     Err("no peer confirms that the node is alive".into())
-}
-
-fn live_peers(cx: &Context) -> Vec<NodeId> {
-    let table = cx.host.table();
-    let live = table.nodes.iter().filter(|node| is_live(node));
-    let ids = live.map(|node| node.record.id);
-    ids.filter(|id| *id != table.me).collect()
 }
 
 async fn report(updater: &Updater, text: &str) {

@@ -4,6 +4,7 @@
 
 use crate::release::{RELEASE_BYTES_MAX, Release};
 use minisign_verify::PublicKey;
+use peermon_runtime::{blocking, rename_durably, write_durably};
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeSet;
 use std::fs::{self, DirBuilder, File};
@@ -73,8 +74,8 @@ impl Store {
         work: impl FnOnce(&Store) -> Result<T, String> + Send + 'static,
     ) -> Result<T, String> {
         let store = self.clone();
-        let task = tokio::task::spawn_blocking(move || work(&store));
-        task.await.map_err(|error| error.to_string())?
+        let result = blocking(move || work(&store)).await;
+        result.map_err(|error| error.to_string())?
     }
 
     pub(crate) fn directory(&self) -> &Path {
@@ -102,9 +103,7 @@ impl Store {
         let path = self.0.join(STATE);
         let write = || {
             create_directory(&self.0)?;
-            let temporary = path.with_extension("new");
-            fs::write(&temporary, serde_json::to_vec(state)?)?;
-            rename_durably(&temporary, &path)
+            write_durably(&path, &serde_json::to_vec(state)?)
         };
         write().map_err(|error| format!("cannot write {}: {error}", path.display()))
     }
@@ -187,13 +186,6 @@ impl Store {
             Origin::Peer => "peer",
         })
     }
-}
-
-/// Renames a file so that, even after a power failure, `to` has its old or its new contents.
-pub(crate) fn rename_durably(from: &Path, to: &Path) -> io::Result<()> {
-    File::open(from)?.sync_all()?;
-    fs::rename(from, to)?;
-    File::open(to.parent().unwrap_or(to))?.sync_all()
 }
 
 fn create_directory(path: &Path) -> io::Result<()> {
