@@ -3,6 +3,7 @@
 use crate::api::{ModuleKind, ModuleView};
 use crate::manifest::{Params, check_name};
 use crate::output::PREFIX;
+use data_encoding::HEXLOWER;
 use peermon_model::{Selector, Timestamp};
 use peermon_runtime::{Context, NodeSelector};
 use serde::{Deserialize, Serialize};
@@ -36,7 +37,7 @@ impl Deployment {
     pub(crate) fn all(cx: &Context) -> BTreeMap<String, Deployment> {
         let mut all = cx.settings.watch().borrow().list::<Deployment>(KEY_PREFIX);
         all.retain(|name, deployment| {
-            let is_valid = check_name(name).is_ok() && crate::files::is_hash(&deployment.sha256);
+            let is_valid = check_name(name).is_ok() && is_hash(&deployment.sha256);
             if !is_valid {
                 tracing::warn!(name, "ignoring a module with an invalid name or hash");
             }
@@ -65,4 +66,9 @@ impl Deployment {
             instances: Vec::new(),
         }
     }
+}
+
+/// Returns whether `text` is a SHA-256 hash, and so a safe file name.
+pub(crate) fn is_hash(text: &str) -> bool {
+    text.len() == 64 && HEXLOWER.decode(text.as_bytes()).is_ok()
 }

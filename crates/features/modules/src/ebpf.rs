@@ -1,8 +1,8 @@
 //! Publishes the maps of an eBPF module as counters, gauges and histograms.
 
+use crate::engine::Engine;
 use crate::manifest::{MetricDefinition, MetricType};
 use crate::output::{OutputSpec, Outputs};
-use crate::runner::Engine;
 use peermon_ebpf::Module;
 use peermon_model::{Instant, Kind, Point, Timestamp, Unit};
 use std::collections::BTreeMap;

@@ -1,6 +1,6 @@
 //! Stores module files by their hash, and exchanges them with peers.
 
-use crate::deployment::Deployment;
+use crate::deployment::{Deployment, is_hash};
 use crate::manifest::FILE_BYTES_MAX;
 use data_encoding::HEXLOWER;
 use peermon_api::{Call, Error, Route};
@@ -163,11 +163,6 @@ impl Files {
     fn directory(&self) -> PathBuf {
         self.cx.host.state_dir().join("modules")
     }
-}
-
-/// Returns whether `text` is a SHA-256 hash, and so a safe file name.
-pub(crate) fn is_hash(text: &str) -> bool {
-    text.len() == 64 && HEXLOWER.decode(text.as_bytes()).is_ok()
 }
 
 fn hash(bytes: &[u8]) -> String {

@@ -9,6 +9,7 @@ mod config;
 mod deployment;
 #[cfg(feature = "ebpf")]
 mod ebpf;
+mod engine;
 mod files;
 mod manifest;
 mod output;

@@ -8,6 +8,8 @@ use std::collections::{BTreeMap, BTreeSet};
 
 /// The size of a module's file. Every node stores every module.
 pub const FILE_BYTES_MAX: usize = 1 << 20;
+#[cfg(not(feature = "ebpf"))]
+pub(crate) const NO_EBPF: &str = "this build has no eBPF support; build it with default features";
 
 /// The version of the ABI in `docs/modules.md`.
 const ABI: u32 = 1;
@@ -116,7 +118,7 @@ impl Manifest {
                 (ModuleKind::Ebpf, text)
             }
             #[cfg(not(feature = "ebpf"))]
-            [0x7f, b'E', b'L', b'F', ..] => return Err(crate::runner::NO_EBPF.into()),
+            [0x7f, b'E', b'L', b'F', ..] => return Err(NO_EBPF.into()),
             _ => {
                 return Err(
                     "the file is neither a WebAssembly module nor an eBPF object; \

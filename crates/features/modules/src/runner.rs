@@ -1,33 +1,10 @@
 //! Runs one module of either kind, with time supplied by the caller.
 
 use crate::api::ModuleKind;
+use crate::engine::Engine;
 use crate::manifest::{Manifest, Params};
 use crate::output::Outputs;
 use peermon_model::{Instant, Point, Selector, Timestamp};
-
-#[cfg(not(feature = "ebpf"))]
-pub(crate) const NO_EBPF: &str = "this build has no eBPF support; build it with default features";
-
-/// The code of a module. An error is the reason to disable it.
-pub(crate) trait Engine {
-    /// Sets the parameters, in the order of the manifest.
-    fn set_params(&mut self, params: Vec<f64>) -> Result<(), String>;
-
-    fn handle_samples(
-        &mut self,
-        points: &[Point],
-        now: Instant,
-        outputs: &mut Outputs,
-    ) -> Result<(), String>;
-
-    /// Does the work of one second.
-    fn handle_tick(
-        &mut self,
-        time: Timestamp,
-        now: Instant,
-        outputs: &mut Outputs,
-    ) -> Result<(), String>;
-}
 
 /// A loaded module. All methods block.
 pub(crate) struct Runner {
@@ -56,7 +33,7 @@ impl Runner {
             #[cfg(feature = "ebpf")]
             ModuleKind::Ebpf => Box::new(crate::ebpf::Tracer::new(file, metrics, params)?),
             #[cfg(not(feature = "ebpf"))]
-            ModuleKind::Ebpf => return Err(NO_EBPF.into()),
+            ModuleKind::Ebpf => return Err(crate::manifest::NO_EBPF.into()),
         };
         Ok(Runner {
             outputs,

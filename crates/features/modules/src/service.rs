@@ -6,7 +6,8 @@ use crate::api::{
 use crate::deployment::{Deployment, KEY_PREFIX, MODULES_MAX};
 use crate::files::Files;
 use crate::manifest::{Manifest, change_params, check_name};
-use crate::supervisor::{GetReports, Report};
+use crate::supervisor::GetReports;
+use crate::worker::Report;
 use peermon_api::{Caller, Error};
 use peermon_model::{NodeEntry, NodeId, Timestamp};
 use peermon_runtime::{Context, NodeSelector, blocking, is_live, now};

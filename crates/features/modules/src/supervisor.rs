@@ -1,13 +1,13 @@
 //! Starts and stops modules on this node to match the cluster settings.
 
-use crate::api::{ModuleState, ModuleUsage};
+use crate::api::ModuleState;
 use crate::config::{self, Config};
 use crate::deployment::{Deployment, MODULES_MAX};
 use crate::files::Files;
-use crate::worker;
+use crate::worker::{self, Job, Report};
 use parking_lot::Mutex;
 use peermon_api::{Call, Error, JournalEvent, Route};
-use peermon_model::{NodeId, Timestamp};
+use peermon_model::NodeId;
 use peermon_runtime::Context;
 use serde::{Deserialize, Serialize};
 use std::collections::{BTreeMap, BTreeSet};
@@ -26,16 +26,6 @@ pub(crate) struct GetReports {}
 impl Call for GetReports {
     type Response = BTreeMap<String, Report>;
     const ROUTE: Route = Route::peer("modules/reports");
-}
-
-/// The state of a module on this node.
-#[derive(Clone, Default, Debug, Serialize, Deserialize)]
-pub(crate) struct Report {
-    /// The [`Deployment::revision`] that `state` is the result of.
-    pub(crate) revision: Timestamp,
-    pub(crate) state: ModuleState,
-    pub(crate) reason: Option<String>,
-    pub(crate) usage: Option<ModuleUsage>,
 }
 
 /// The responsibility of this node for a module.
@@ -158,7 +148,7 @@ impl Instance {
             duty,
             deployment,
             report,
-            task: cx.spawn(job.run(files.clone(), duty)),
+            task: cx.spawn(run(job, files.clone(), duty)),
         }
     }
 
@@ -203,39 +193,29 @@ impl Drop for Instance {
     }
 }
 
-/// The state that the task and the thread of an [`Instance`] share.
-#[derive(Clone)]
-pub(crate) struct Job {
-    pub(crate) cx: Context,
-    pub(crate) name: String,
-    pub(crate) deployment: watch::Receiver<Deployment>,
-    pub(crate) report: watch::Sender<Report>,
-}
-
-impl Job {
-    async fn run(self, files: Files, duty: Duty) {
-        let deployment = self.deployment.borrow().clone();
-        let waiting = |reason| self.report.send_modify(|r| r.reason = Some(reason));
-        let file = files.obtain(&deployment, waiting).await;
-        self.report.send_modify(|report| report.reason = None);
-        if duty != Duty::Run {
-            return;
-        }
-
-        let reason = worker::run(&self, file).await;
-        let problem = format!("disabled: {reason}");
-        self.cx.set_problem(&component(&self.name), Some(problem));
-        self.cx.emit(JournalEvent {
-            time: peermon_runtime::now(),
-            kind: "module.disabled".into(),
-            node: self.cx.host.name(),
-            message: format!("the module {} was disabled: {reason}", self.name),
-            data: serde_json::json!({ "module": self.name, "sha256": deployment.sha256 }),
-        });
-        self.report.send_modify(|report| {
-            (report.state, report.reason) = (ModuleState::Disabled, Some(reason));
-        });
+/// Obtains the file of a module and, if that is the duty of this node, runs it until it fails.
+async fn run(job: Job, files: Files, duty: Duty) {
+    let deployment = job.deployment.borrow().clone();
+    let waiting = |reason| job.report.send_modify(|r| r.reason = Some(reason));
+    let file = files.obtain(&deployment, waiting).await;
+    job.report.send_modify(|report| report.reason = None);
+    if duty != Duty::Run {
+        return;
     }
+
+    let reason = worker::run(&job, file).await;
+    let problem = format!("disabled: {reason}");
+    job.cx.set_problem(&component(&job.name), Some(problem));
+    job.cx.emit(JournalEvent {
+        time: peermon_runtime::now(),
+        kind: "module.disabled".into(),
+        node: job.cx.host.name(),
+        message: format!("the module {} was disabled: {reason}", job.name),
+        data: serde_json::json!({ "module": job.name, "sha256": deployment.sha256 }),
+    });
+    job.report.send_modify(|report| {
+        (report.state, report.reason) = (ModuleState::Disabled, Some(reason));
+    });
 }
 
 fn component(name: &str) -> String {

@@ -1,8 +1,8 @@
 //! Feeds samples to a WebAssembly module.
 
+use crate::engine::Engine;
 use crate::manifest::MetricDefinition;
 use crate::output::{OutputSpec, Outputs, PREFIX};
-use crate::runner::Engine;
 use peermon_model::{Instant, Point, Selector, Series, SeriesId, Timestamp, TokenBucket};
 use peermon_wasm::{Fault, Output, Sandbox};
 use std::collections::HashMap;

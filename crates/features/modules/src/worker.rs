@@ -1,20 +1,20 @@
 //! The thread that runs a module.
 
-use crate::api::{ModuleKind, ModuleState};
+use crate::api::{ModuleKind, ModuleState, ModuleUsage};
 use crate::deployment::Deployment;
 use crate::manifest::{Manifest, Params};
 use crate::output::Outputs;
 use crate::runner::Runner;
-use crate::supervisor::Job;
-use peermon_model::TokenBucket;
-use peermon_runtime::{Batch, Demand};
+use peermon_model::{Timestamp, TokenBucket};
+use peermon_runtime::{Batch, Context, Demand};
+use serde::{Deserialize, Serialize};
 use std::io::Write;
 use std::process::{Command, Stdio};
 use std::sync::Arc;
 use std::sync::mpsc::{self, RecvTimeoutError, TrySendError};
 use std::time::Duration;
 use tokio::sync::broadcast::error::RecvError;
-use tokio::sync::oneshot;
+use tokio::sync::{oneshot, watch};
 
 const TICK: Duration = Duration::from_secs(1);
 /// Batches that wait for a module. Later ones are dropped.
@@ -23,6 +23,25 @@ const BATCHES_MAX: usize = 256;
 /// throttles it long before; this covers instructions that are slow for their fuel.
 const CPU_SHARE_MAX: f64 = 0.25;
 const CPU_BURST_SECONDS: f64 = 5.0;
+
+/// The state that the task and the thread of a module share.
+#[derive(Clone)]
+pub(crate) struct Job {
+    pub(crate) cx: Context,
+    pub(crate) name: String,
+    pub(crate) deployment: watch::Receiver<Deployment>,
+    pub(crate) report: watch::Sender<Report>,
+}
+
+/// The state of a module on this node.
+#[derive(Clone, Default, Debug, Serialize, Deserialize)]
+pub(crate) struct Report {
+    /// The [`Deployment::revision`] that `state` is the result of.
+    pub(crate) revision: Timestamp,
+    pub(crate) state: ModuleState,
+    pub(crate) reason: Option<String>,
+    pub(crate) usage: Option<ModuleUsage>,
+}
 
 /// Runs a module until it fails, and returns the reason. Dropping the future stops the thread.
 pub(crate) async fn run(job: &Job, file: Vec<u8>) -> String {

@@ -1,6 +1,6 @@
 //! The series, targets and warnings of one source, within their limits.
 
-use crate::source::Sample;
+use crate::sample::Sample;
 use crate::spec::{Spec, is_name_character};
 use peermon_api::JournalEvent;
 use peermon_model::{Kind, Point, Series, SeriesKey, Timestamp, Unit};

@@ -1,11 +1,11 @@
-//! The `[sources]` and `[[source]]` sections of the local configuration.
+//! The `[[source]]` tables of the local configuration.
 
 use crate::api::SourceDefinition;
+use crate::kinds;
 use crate::spec::{Origin, Spec};
 use peermon_runtime::Section;
 use serde::Deserialize;
-use std::collections::{BTreeMap, BTreeSet};
-use std::path::PathBuf;
+use std::collections::BTreeSet;
 
 pub(crate) const SOURCES: Section = Section::new::<FileSources>(
     "source",
@@ -16,26 +16,6 @@ pub(crate) const SOURCES: Section = Section::new::<FileSources>(
 #interval = "30s"
 "#,
 );
-
-pub(crate) const PERMISSIONS: Section = Section::new::<Permissions>(
-    "sources",
-    r#"# Commands that sources added with `peermon source add` may run on this node, by name.
-# [sources.commands]
-# raid = ["/usr/lib/nagios/plugins/check_raid"]
-
-# Files that each hold a credential, which a source refers to as secret:NAME.
-# [sources.secrets]
-# switches = "/etc/peermon/switches.community"
-"#,
-);
-
-/// Cluster settings refer to these by name, so they cannot run or read anything else.
-#[derive(Debug, Default, Deserialize)]
-#[serde(default, deny_unknown_fields)]
-pub(crate) struct Permissions {
-    pub(crate) commands: BTreeMap<String, Vec<String>>,
-    pub(crate) secrets: BTreeMap<String, PathBuf>,
-}
 
 /// Valid `[[source]]` tables, with distinct names.
 #[derive(Default, Deserialize)]
@@ -48,7 +28,7 @@ impl TryFrom<Vec<SourceDefinition>> for FileSources {
     fn try_from(tables: Vec<SourceDefinition>) -> Result<FileSources, String> {
         let (mut specs, mut names) = (Vec::new(), BTreeSet::new());
         for (index, table) in tables.into_iter().enumerate() {
-            let spec = Spec::new(table, Origin::File)
+            let spec = kinds::validate(table, Origin::File)
                 .map_err(|error| format!("source {}: {error}", index + 1))?;
             if !names.insert(spec.name.clone()) {
                 return Err(format!(

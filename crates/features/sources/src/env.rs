@@ -1,8 +1,9 @@
 //! Lets a running source report results, read secrets, run commands and receive messages.
 
 use crate::buffer::Buffer;
-use crate::config::{PERMISSIONS, Permissions};
-use crate::source::{Sample, Secret};
+use crate::option::Secret;
+use crate::permissions::{PERMISSIONS, Permissions};
+use crate::sample::Sample;
 use crate::spec::{Origin, Spec};
 use parking_lot::{Mutex, MutexGuard};
 use peermon_api::JournalEvent;
@@ -15,7 +16,6 @@ use std::net::{IpAddr, SocketAddr};
 use std::path::PathBuf;
 use std::process::Output;
 use std::sync::Arc;
-use std::time::Duration;
 use tokio::net::UdpSocket;
 
 /// The size of a buffer that holds any UDP datagram.
@@ -238,19 +238,6 @@ impl Env {
 
     pub(crate) fn buffer(&self) -> MutexGuard<'_, Buffer> {
         self.0.buffer.lock()
-    }
-
-    /// Polls once, within the timeout.
-    pub(crate) async fn poll(&self, source: &mut dyn crate::source::Source) -> Result<(), String> {
-        let timeout = self.spec().timeout;
-        // The margin lets a source report its own, more specific, timeout.
-        let limit = timeout + Duration::from_millis(200);
-        match tokio::time::timeout(limit, source.run(self)).await {
-            Ok(result) => result.map_err(|error| crate::buffer::one_line(&self.redact(&error))),
-            Err(_) => Err(format!(
-                "timed out after {timeout:?}; check the target or raise `timeout`"
-            )),
-        }
     }
 
     fn count(&self, counter: &'static str) {

@@ -1,7 +1,7 @@
 //! Parses the Prometheus text format. Names may also contain dots.
 
 use crate::env::Env;
-use crate::source::Sample;
+use crate::sample::Sample;
 use peermon_model::{Kind, Labels, Unit};
 
 /// Bounds the work and memory for one sample.

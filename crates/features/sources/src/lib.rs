@@ -13,8 +13,11 @@ mod env;
 mod exposition;
 mod kinds;
 mod manager;
+mod option;
+mod permissions;
 mod query;
 mod runner;
+mod sample;
 mod source;
 mod spec;
 mod trial;
@@ -28,7 +31,7 @@ use peermon_runtime::{Context, Feature};
 /// Sources and targets.
 pub const FEATURE: Feature = Feature {
     name: "sources",
-    sections: &[config::SOURCES, config::PERMISSIONS],
+    sections: &[config::SOURCES, permissions::PERMISSIONS],
     start,
 };
 

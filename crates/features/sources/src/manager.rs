@@ -2,6 +2,7 @@
 
 use crate::api::{SourceDefinition, SourceState};
 use crate::config::{FileSources, SOURCES};
+use crate::kinds;
 use crate::runner::{Pool, Runner};
 use crate::spec::{Origin, Spec};
 use crate::worker::Worker;
@@ -93,7 +94,7 @@ impl Manager {
         let settings = self.cx.settings.watch();
         let definitions = settings.borrow().list(SETTINGS_PREFIX);
         let validate = |(name, definition): (String, SourceDefinition)| {
-            (name, Spec::new(definition, Origin::Settings))
+            (name, kinds::validate(definition, Origin::Settings))
         };
         definitions.into_iter().map(validate).collect()
     }
@@ -179,7 +180,7 @@ impl Scheduler {
             if listeners.count() >= LISTENERS_MAX {
                 return Err(format!("a node runs at most {LISTENERS_MAX} listeners"));
             }
-            start(spec.kind.name)?
+            start(spec.kind())?
         } else {
             let worker = self
                 .pollers
@@ -282,7 +283,7 @@ mod tests {
             let (id, name) = (target.record.id, &target.record.name);
             let definition = serde_json::json!({"kind": "tcp", "target": format!("{name}:22")});
             let definition = serde_json::from_value(definition).expect("a definition");
-            let spec = Spec::new(definition, Origin::Settings).expect("a valid source");
+            let spec = kinds::validate(definition, Origin::Settings).expect("a valid source");
 
             assert_eq!(owner(&spec, &[id], &table), Some(id));
             for other in table.nodes.iter().map(|node| node.record.id) {

@@ -2,6 +2,7 @@
 
 use crate::api::{AddSource, ListSources, RemoveSource, SourceList, SourceState, SourceView};
 use crate::buffer::Entry;
+use crate::kinds;
 use crate::manager::{Manager, SETTINGS_PREFIX, eligible};
 use crate::runner::Runner;
 use crate::spec::{Origin, Spec};
@@ -48,7 +49,7 @@ async fn add(
     request: AddSource,
 ) -> Result<SourceView, Error> {
     let cx = &manager.cx;
-    let spec = Spec::new(request.source, Origin::Settings).map_err(Error::BadRequest)?;
+    let spec = kinds::validate(request.source, Origin::Settings).map_err(Error::BadRequest)?;
     if let Some(nodes) = &spec.nodes {
         nodes.require(&cx.host.table())?;
     }
@@ -224,7 +225,7 @@ fn targets(runner: &Runner, node: &str, only: Option<&str>) -> Vec<TargetView> {
                 up: target.error.is_none(),
                 error: target.error.clone(),
                 source: spec.name.clone(),
-                kind: spec.kind.name.into(),
+                kind: spec.kind().into(),
                 node: node.into(),
                 last_seen: target.last_seen,
                 facts: target.facts.clone(),

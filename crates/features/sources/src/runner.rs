@@ -2,7 +2,8 @@
 
 use crate::api::{SourceState, SourceView};
 use crate::env::Env;
-use crate::source::Source;
+use crate::kinds;
+use crate::source::{self, Source};
 use crate::spec::Spec;
 use parking_lot::Mutex;
 use peermon_runtime::Context;
@@ -86,7 +87,7 @@ impl Runner {
     /// Runs the source until the future is dropped. The first poll starts after `delay`.
     pub(crate) async fn run(self: Arc<Self>, delay: Duration) {
         let spec = self.env.spec();
-        match spec.build() {
+        match kinds::build(spec) {
             Ok(mut source) if spec.is_listener() => self.listen(&mut *source).await,
             Ok(mut source) => self.poll(&mut *source, delay).await,
             Err(error) => self.publish(Some(&error)),
@@ -125,7 +126,7 @@ impl Runner {
         let Pool { polls, retries, .. } = &*self.pool;
         let _permit = if is_retry { retries } else { polls }.acquire().await;
         let start = Instant::now();
-        let result = self.env.poll(source).await;
+        let result = source::poll(source, &self.env).await;
 
         let view = &mut self.status.lock().view;
         view.duration = Some(start.elapsed().as_secs_f64());

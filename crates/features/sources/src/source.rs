@@ -1,11 +1,10 @@
 //! The interface that each kind of source implements.
 
+use crate::buffer::one_line;
 use crate::env::Env;
-use crate::spec::Spec;
+use crate::spec::{Mode, Spec};
 use async_trait::async_trait;
-use peermon_model::{Labels, Unit};
-use serde::{Deserialize, Deserializer};
-use std::borrow::Cow;
+use std::time::Duration;
 
 /// One configured source. It keeps its state between runs, and is dropped when it is removed,
 /// changed or moved to another node.
@@ -35,7 +34,7 @@ pub(crate) struct Kind {
     /// The value of `kind` in a definition.
     pub(crate) name: &'static str,
     pub(crate) mode: Mode,
-    /// The options of type [`Secret`].
+    /// The options of type [`crate::option::Secret`].
     pub(crate) secrets: &'static [&'static str],
     /// Validates the target and options. It does no I/O, and also runs on nodes that never poll.
     pub(crate) build: Build,
@@ -44,106 +43,15 @@ pub(crate) struct Kind {
 /// Creates a source.
 pub(crate) type Build = fn(&Spec) -> Result<Box<dyn Source>, String>;
 
-/// When and where a source runs.
-#[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub(crate) enum Mode {
-    /// At an interval. One node polls a cluster-wide source.
-    Poll,
-    /// At an interval, on each selected node.
-    PollEachNode,
-    /// Continuously, on each selected node. The target is the address to bind.
-    Listen {
-        /// The default port.
-        port: u16,
-    },
-}
-
-/// One value.
-#[derive(Clone, PartialEq, Debug)]
-pub(crate) struct Sample {
-    /// The device or host, or `None` for the source's own target.
-    pub(crate) target: Option<String>,
-    /// Characters other than letters, digits and dots are replaced with underscores.
-    pub(crate) metric: String,
-    pub(crate) labels: Labels,
-    pub(crate) unit: Unit,
-    pub(crate) kind: peermon_model::Kind,
-    pub(crate) help: Cow<'static, str>,
-    /// The value in base units. A sample that is not finite is skipped.
-    pub(crate) value: f64,
-}
-
-impl Sample {
-    pub(crate) fn gauge(metric: impl Into<String>, unit: Unit, value: f64) -> Sample {
-        Sample {
-            target: None,
-            metric: metric.into(),
-            labels: Labels::new(),
-            unit,
-            kind: peermon_model::Kind::Gauge,
-            help: Cow::Borrowed(""),
-            value,
-        }
-    }
-
-    /// Creates a sample of a running total.
-    pub(crate) fn counter(metric: impl Into<String>, unit: Unit, value: f64) -> Sample {
-        Sample {
-            kind: peermon_model::Kind::Counter,
-            ..Sample::gauge(metric, unit, value)
-        }
-    }
-
-    pub(crate) fn target(mut self, target: impl Into<String>) -> Sample {
-        self.target = Some(target.into());
-        self
-    }
-
-    pub(crate) fn label(mut self, name: impl Into<String>, value: impl Into<String>) -> Sample {
-        self.labels.insert(name.into(), value.into());
-        self
-    }
-
-    pub(crate) fn help(mut self, help: impl Into<Cow<'static, str>>) -> Sample {
-        self.help = help.into();
-        self
-    }
-}
-
-/// Decodes an option that is text, but may look like a number or Boolean, as in `contains=200`.
-pub(crate) fn text<'de, D: Deserializer<'de>>(deserializer: D) -> Result<String, D::Error> {
-    use serde_json::Value;
-    match Value::deserialize(deserializer)? {
-        Value::String(text) => Ok(text),
-        value @ (Value::Number(_) | Value::Bool(_)) => Ok(value.to_string()),
-        _ => Err(serde::de::Error::custom("expected a string")),
-    }
-}
-
-/// A credential: its text, `file:PATH` or `secret:NAME`. [`Env::secret`] returns its value.
-#[derive(Clone, PartialEq, Eq)]
-pub(crate) struct Secret(pub(crate) String);
-
-impl Secret {
-    /// Starts a reference to an entry of `[sources.secrets]`.
-    pub(crate) const NAMED: &str = "secret:";
-    /// Starts a path.
-    pub(crate) const FILE: &str = "file:";
-}
-
-impl std::fmt::Debug for Secret {
-    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        f.write_str("Secret")
-    }
-}
-
-impl<'de> Deserialize<'de> for Secret {
-    fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<Secret, D::Error> {
-        // The standard error for a wrong type would quote the value.
-        match serde_json::Value::deserialize(deserializer)? {
-            serde_json::Value::String(text) => Ok(Secret(text)),
-            serde_json::Value::Number(number) => Ok(Secret(number.to_string())),
-            _ => Err(serde::de::Error::custom("expected a string")),
-        }
+/// Polls once, within the timeout.
+pub(crate) async fn poll(source: &mut dyn Source, env: &Env) -> Result<(), String> {
+    let timeout = env.spec().timeout;
+    // The margin lets a source report its own, more specific, timeout.
+    let limit = timeout + Duration::from_millis(200);
+    match tokio::time::timeout(limit, source.run(env)).await {
+        Ok(result) => result.map_err(|error| one_line(&env.redact(&error))),
+        Err(_) => Err(format!(
+            "timed out after {timeout:?}; check the target or raise `timeout`"
+        )),
     }
 }

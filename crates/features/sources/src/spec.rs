@@ -1,8 +1,7 @@
 //! Validates a definition and fills in its defaults.
 
 use crate::api::{SourceDefinition, SourceView};
-use crate::kinds::KINDS;
-use crate::source::{Kind, Mode, Secret, Source};
+use crate::option::Secret;
 use peermon_model::limits::NAME_BYTES_MAX;
 use peermon_model::{AllowList, units};
 use peermon_runtime::NodeSelector;
@@ -31,12 +30,26 @@ pub(crate) enum Origin {
     Settings,
 }
 
-/// A valid definition.
+/// When and where a source runs.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub(crate) enum Mode {
+    /// At an interval. One node polls a cluster-wide source.
+    Poll,
+    /// At an interval, on each selected node.
+    PollEachNode,
+    /// Continuously, on each selected node. The target is the address to bind.
+    Listen {
+        /// The default port.
+        port: u16,
+    },
+}
+
+/// A valid definition. [`crate::kinds::validate`] creates it.
 #[derive(Clone)]
 pub(crate) struct Spec {
     pub(crate) definition: SourceDefinition,
     pub(crate) origin: Origin,
-    pub(crate) kind: &'static Kind,
+    pub(crate) mode: Mode,
     pub(crate) name: String,
     pub(crate) interval: Duration,
     pub(crate) timeout: Duration,
@@ -53,13 +66,18 @@ pub(crate) struct Spec {
 }
 
 impl Spec {
-    pub(crate) fn new(definition: SourceDefinition, origin: Origin) -> Result<Spec, String> {
-        let kind = find_kind(&definition.kind)?;
-        check_credentials(&definition, kind, origin)?;
+    /// Checks the settings that all kinds have. `secrets` names the options that are credentials.
+    pub(crate) fn new(
+        definition: SourceDefinition,
+        origin: Origin,
+        mode: Mode,
+        secrets: &[&str],
+    ) -> Result<Spec, String> {
+        check_credentials(&definition, secrets, origin)?;
 
         let interval = duration("interval", definition.interval.as_deref(), DEFAULT_INTERVAL)?;
         let timeout = DEFAULT_TIMEOUT.min(interval);
-        let ttl = match kind.mode {
+        let ttl = match mode {
             Mode::Listen { .. } => DEFAULT_TTL,
             Mode::Poll | Mode::PollEachNode => interval * 3,
         };
@@ -74,9 +92,9 @@ impl Spec {
             (None, Origin::File) => None,
         };
 
-        let mut spec = Spec {
+        let spec = Spec {
             origin,
-            kind,
+            mode,
             name: definition.name.clone().unwrap_or_default(),
             interval,
             timeout: duration("timeout", definition.timeout.as_deref(), timeout)?,
@@ -91,8 +109,11 @@ impl Spec {
         };
         spec.check_listener()?;
         spec.check_labels()?;
-        spec.identify(&*spec.build()?)?;
         Ok(spec)
+    }
+
+    pub(crate) fn kind(&self) -> &str {
+        &self.definition.kind
     }
 
     /// Returns the address, URL, path or command to read.
@@ -104,7 +125,7 @@ impl Spec {
     pub(crate) fn options<T: DeserializeOwned>(&self) -> Result<T, String> {
         let options = self.definition.options.clone().into_iter().collect();
         serde_path_to_error::deserialize(serde_json::Value::Object(options))
-            .map_err(|error| format!("invalid {} option: {error}", self.kind.name))
+            .map_err(|error| format!("invalid {} option: {error}", self.kind()))
     }
 
     /// Splits a target such as `switch1`, `10.0.0.1:161` or `[::1]:161` into its host and port.
@@ -125,8 +146,8 @@ impl Spec {
 
     /// Returns the address that a listener binds: `IP:PORT`, `IP`, `PORT` or nothing.
     pub(crate) fn address(&self) -> Result<SocketAddr, String> {
-        let Mode::Listen { port } = self.kind.mode else {
-            return Err(format!("{} is not a listener", self.kind.name));
+        let Mode::Listen { port } = self.mode else {
+            return Err(format!("{} is not a listener", self.kind()));
         };
         let text = self.target();
         let loopback = |port| SocketAddr::from((Ipv4Addr::LOCALHOST, port));
@@ -139,17 +160,13 @@ impl Spec {
             .ok_or_else(|| format!("invalid address {text:?}; write it like 127.0.0.1:{port}"))
     }
 
-    pub(crate) fn build(&self) -> Result<Box<dyn Source>, String> {
-        (self.kind.build)(self)
-    }
-
     pub(crate) fn is_listener(&self) -> bool {
-        matches!(self.kind.mode, Mode::Listen { .. })
+        matches!(self.mode, Mode::Listen { .. })
     }
 
     /// Returns whether only one of the selected nodes runs the source.
     pub(crate) fn has_one_owner(&self) -> bool {
-        self.nodes.is_some() && self.kind.mode == Mode::Poll && !self.definition.each
+        self.nodes.is_some() && self.mode == Mode::Poll && !self.definition.each
     }
 
     /// Returns the target without a URL's query or a command's arguments, which can be secret.
@@ -166,7 +183,7 @@ impl Spec {
     pub(crate) fn view(&self, node: Option<String>) -> SourceView {
         SourceView {
             name: self.name.clone(),
-            kind: self.kind.name.into(),
+            kind: self.kind().into(),
             target: self.public_target(),
             node,
             in_settings: self.origin == Origin::Settings,
@@ -202,12 +219,15 @@ impl Spec {
         Ok(())
     }
 
-    /// Chooses the source's name and its own target.
-    fn identify(&mut self, source: &dyn Source) -> Result<(), String> {
-        let host = source.host();
+    /// Chooses the source's name and its own target, given the host that it polls.
+    pub(crate) fn identify(
+        &mut self,
+        host: Option<&str>,
+        default_name: Option<&str>,
+    ) -> Result<(), String> {
         let remote = host.filter(|host| !is_loopback(host));
         if self.definition.name.is_none() {
-            let name = (remote.or(source.default_name())).unwrap_or(self.kind.name);
+            let name = remote.or(default_name).unwrap_or(self.kind());
             self.name = name.replace(|c| !is_name_character(c), "-");
         }
         if !(1..=NAME_BYTES_MAX).contains(&self.name.len())
@@ -222,9 +242,8 @@ impl Spec {
 
         let is_device = remote.is_some() || (host.is_some() && self.definition.name.is_some());
         self.has_host = host.is_some();
-        self.describes_node = self.kind.mode != Mode::Poll
-            || self.definition.each
-            || (self.nodes.is_none() && !is_device);
+        self.describes_node =
+            self.mode != Mode::Poll || self.definition.each || (self.nodes.is_none() && !is_device);
         Ok(())
     }
 }
@@ -239,25 +258,15 @@ fn is_loopback(host: &str) -> bool {
     host == "localhost" || ip.is_ok_and(|ip| ip.is_loopback())
 }
 
-fn find_kind(name: &str) -> Result<&'static Kind, String> {
-    KINDS.iter().find(|kind| kind.name == name).ok_or_else(|| {
-        let names: Vec<_> = KINDS.iter().map(|kind| kind.name).collect();
-        format!(
-            "unknown kind \"{name:.40}\"; use one of {}",
-            names.join(", ")
-        )
-    })
-}
-
 fn check_credentials(
     definition: &SourceDefinition,
-    kind: &Kind,
+    secrets: &[&str],
     origin: Origin,
 ) -> Result<(), String> {
     if url::Url::parse(&definition.target).is_ok_and(|url| url.password().is_some()) {
         return Err("the URL contains a password; use the `password` option instead".into());
     }
-    for key in kind.secrets.iter().filter(|_| origin == Origin::Settings) {
+    for key in secrets.iter().filter(|_| origin == Origin::Settings) {
         if let Some(value) = definition.options.get(*key)
             && !value.as_str().is_some_and(|v| v.starts_with(Secret::NAMED))
         {

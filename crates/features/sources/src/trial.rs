@@ -2,8 +2,9 @@
 
 use crate::api::{SourceDefinition, SourceTest, TestSample};
 use crate::env::Env;
-use crate::source::Source;
-use crate::spec::{Origin, Spec};
+use crate::kinds;
+use crate::source::{self, Source};
+use crate::spec::Origin;
 use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::Duration;
@@ -21,9 +22,9 @@ impl Trial {
     ///
     /// Fails if the definition is invalid.
     pub fn new(definition: SourceDefinition, node: &str) -> Result<Trial, String> {
-        let spec = Spec::new(definition, Origin::File)?;
+        let spec = kinds::validate(definition, Origin::File)?;
         Ok(Trial {
-            source: spec.build()?,
+            source: kinds::build(&spec)?,
             env: Env::new(Arc::new(spec), node, None),
         })
     }
@@ -45,7 +46,7 @@ impl Trial {
             }
         } else {
             tokio::select! {
-                result = self.env.poll(source) => result,
+                result = source::poll(source, &self.env) => result,
                 () = interrupted => Err("interrupted".into()),
             }
         };
@@ -87,15 +88,16 @@ pub(crate) mod testing {
     /// Creates a source and its environment from a definition in JSON, on a node named `here`.
     pub(crate) fn source(definition: serde_json::Value) -> (Box<dyn Source>, Env) {
         let definition = serde_json::from_value(definition).expect("a definition");
-        let spec = Spec::new(definition, Origin::File).unwrap_or_else(|error| panic!("{error}"));
-        let source = spec.build().expect("a valid source");
+        let spec =
+            kinds::validate(definition, Origin::File).unwrap_or_else(|error| panic!("{error}"));
+        let source = kinds::build(&spec).expect("a valid source");
         (source, Env::new(Arc::new(spec), "here", None))
     }
 
     /// Polls a source once.
     pub(crate) async fn poll(definition: serde_json::Value) -> SourceTest {
         let (mut source, env) = source(definition);
-        env.report(env.poll(&mut *source).await)
+        env.report(source::poll(&mut *source, &env).await)
     }
 
     /// Formats each sample as `target metric{labels} value`.

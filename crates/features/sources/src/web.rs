@@ -1,7 +1,8 @@
 //! The HTTP and TLS clients of the kinds that poll servers.
 
 use crate::env::Env;
-use crate::source::{Sample, Secret};
+use crate::option::Secret;
+use crate::sample::Sample;
 use crate::spec::Spec;
 use peermon_model::Unit;
 use peermon_outbound::http;

@@ -36,7 +36,7 @@ async fn upload(
     let _receiving = updater.receiving.lock().await;
     if request.offset == 0 {
         require_no_rollout(&updater)?;
-        make_room(&updater, &release)
+        download::make_room(&updater, &release)
             .await
             .map_err(Error::Unavailable)?;
     }
@@ -122,13 +122,6 @@ pub(crate) async fn begin(
         cancelled: false,
     };
     write(updater, caller, &rollout).await
-}
-
-/// Deletes the stored releases that are not needed, before `incoming` is received.
-pub(crate) async fn make_room(updater: &Updater, incoming: &Release) -> Result<(), String> {
-    let mut keep = vec![incoming.clone()];
-    keep.extend(Rollout::current(&updater.cx).map(|rollout| rollout.release));
-    updater.store.run(move |store| store.prune(&keep)).await
 }
 
 /// Returns the short IDs of the nodes to update, in order.

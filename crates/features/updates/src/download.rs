@@ -1,22 +1,16 @@
-//! Downloads a release over HTTP, on request or periodically.
+//! Downloads a release over HTTP.
 
-use crate::api::{ApplyUpdate, RolloutState};
-use crate::config::Config;
+use crate::Updater;
 use crate::release::{Release, SIGNATURE_BYTES_MAX};
 use crate::rollout::Rollout;
 use crate::store::Origin;
-use crate::{Updater, apply, launch};
-use peermon_api::Caller;
 use peermon_outbound::http;
 use reqwest::Client;
-use std::sync::Arc;
 use std::time::Duration;
 use url::Url;
 
 const READ_TIMEOUT: Duration = Duration::from_secs(20);
 const DOWNLOAD_TIMEOUT: Duration = Duration::from_mins(10);
-/// The longest wait before the first check, in which the node finds its peers.
-const FIRST_CHECK_DELAY: Duration = Duration::from_mins(1);
 
 /// Downloads the signature of the release at `url`.
 pub(crate) async fn signature(url: &Url) -> Result<Release, String> {
@@ -44,7 +38,7 @@ pub(crate) async fn from_url(
     if is_stored(updater, release).await {
         return Ok(());
     }
-    apply::make_room(updater, release).await?;
+    make_room(updater, release).await?;
 
     let failed = |error| format!("cannot download the release: {}", http::Error::from(error));
     let response = client().get(url.clone()).send().await;
@@ -71,55 +65,11 @@ pub(crate) async fn is_stored(updater: &Updater, release: &Release) -> bool {
     verified.await.is_ok()
 }
 
-/// Checks `update.url` for a newer release, if it is set.
-pub(crate) async fn check_periodically(updater: Arc<Updater>) {
-    let mut reloads = updater.cx.host.config();
-    let mut delay_max = FIRST_CHECK_DELAY;
-    loop {
-        let config = updater.config();
-        let url = config.url.as_ref();
-        let url = url.filter(|_| !config.keys.is_empty() && launch::trial().is_none());
-        let Some(url) = url else {
-            updater.cx.set_problem("update check", None);
-            if reloads.changed().await.is_err() {
-                return;
-            }
-            continue;
-        };
-
-        tokio::select! {
-            Ok(()) = reloads.changed() => delay_max = FIRST_CHECK_DELAY,
-            () = tokio::time::sleep(config.check_interval.min(delay_max)) => {
-                delay_max = Duration::MAX;
-                let result = Box::pin(check(&updater, &config, url)).await;
-                updater.cx.set_problem("update check", result.err());
-            }
-        }
-    }
-}
-
-async fn check(updater: &Updater, config: &Config, url: &Url) -> Result<(), String> {
-    let release = signature(url).await?;
-    if release.version <= updater.version {
-        *updater.available.lock() = None;
-        return Ok(());
-    }
-
-    let _receiving = updater.receiving.lock().await;
-    from_url(updater, url, &release).await?;
-    *updater.available.lock() = Some(release.version.clone());
-
-    // A release that failed or was cancelled is not tried again without an administrator.
-    let is_new = Rollout::current(&updater.cx).is_none_or(|rollout| {
-        let state = rollout.state(&rollout.participants(&updater.cx.host.table()));
-        rollout.release.version < release.version || state == RolloutState::Complete
-    });
-    if config.automatic && is_new {
-        apply::begin(updater, &Caller::DAEMON, release, &ApplyUpdate::default())
-            .await
-            .map_err(|error| format!("cannot start a rollout: {error}"))?;
-    }
-    Ok(())
+/// Deletes the stored releases that are not needed, before `incoming` is received.
+pub(crate) async fn make_room(updater: &Updater, incoming: &Release) -> Result<(), String> {
+    let mut keep = vec![incoming.clone()];
+    keep.extend(Rollout::current(&updater.cx).map(|rollout| rollout.release));
+    updater.store.run(move |store| store.prune(&keep)).await
 }
 
 /// Returns a client that follows redirects, which is safe because releases are signed.

@@ -1,6 +1,6 @@
 //! Decides whether a release on trial is healthy, and tells the launcher through a file.
 
-use crate::store::{Baseline, Store};
+use crate::store::{Baseline, PASSED, Store};
 use crate::{Updater, launch};
 use peermon_api::{Call, Error, Route};
 use peermon_model::{MemberState, NodeId, rendezvous};
@@ -10,8 +10,6 @@ use std::sync::Arc;
 use std::time::Duration;
 use tokio::time::Instant;
 
-/// The contents of the health file after the probation. Any other text is a problem.
-pub(crate) const PASSED: &str = "passed";
 const CHECK_INTERVAL: Duration = Duration::from_millis(500);
 /// The peers that one check asks. Some of them may be restarting too.
 const WITNESSES_MAX: usize = 3;

@@ -4,7 +4,7 @@ use crate::api::UpdatePhase;
 use crate::release::Release;
 use crate::rollout::{Report, Rollout};
 use crate::store::{Attempt, Failure, Origin, State};
-use crate::{Updater, apply, download, executable, health, launch};
+use crate::{Updater, download, executable, health, launch};
 use peermon_api::{Call, Error, JournalEvent, Route};
 use peermon_model::{NodeId, rendezvous};
 use peermon_runtime::now;
@@ -130,7 +130,7 @@ async fn install(updater: &Updater, rollout: &Rollout) -> Result<bool, String> {
 
     advertise(updater, Some((rollout.id, UpdatePhase::Installing)));
     if !download::is_stored(updater, release).await {
-        apply::make_room(updater, release).await?;
+        download::make_room(updater, release).await?;
         fetch(updater, rollout).await?;
     }
     let latest = Rollout::current(cx).filter(|latest| latest.id == rollout.id);

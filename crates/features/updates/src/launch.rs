@@ -5,9 +5,8 @@
 //! or runs the previous one. The process ID never changes.
 
 use crate::config::Config;
-use crate::health::PASSED;
 use crate::release::Release;
-use crate::store::{Attempt, Failure, State, Store};
+use crate::store::{Attempt, Failure, PASSED, State, Store};
 use rustix::process::{Pid, Signal, geteuid, kill_process};
 use sd_notify::NotifyState;
 use semver::Version;

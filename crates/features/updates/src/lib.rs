@@ -7,6 +7,7 @@
 
 pub mod api;
 mod apply;
+mod check;
 mod config;
 mod download;
 mod executable;
@@ -65,5 +66,5 @@ fn start(cx: &Context) {
     status::start(&updater);
     health::start(&updater);
     installer::start(&updater);
-    cx.spawn(download::check_periodically(updater));
+    cx.spawn(check::run(updater));
 }

@@ -15,6 +15,8 @@ use std::path::{Path, PathBuf};
 const STATE: &str = "state.json";
 /// The file in which a release on trial reports its health.
 const HEALTH: &str = "health";
+/// The contents of the health file after the probation. Any other text is a problem.
+pub(crate) const PASSED: &str = "passed";
 /// The name of each release's executable, which becomes the name of the process.
 const EXECUTABLE: &str = "peermon";
 

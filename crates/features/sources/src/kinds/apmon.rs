@@ -1,7 +1,10 @@
 //! Receives the UDP datagrams of MonALISA's ApMon libraries.
 
 use crate::env::{DATAGRAM_BYTES_MAX, Env};
-use crate::source::{Kind, Mode, Sample, Secret, Source};
+use crate::option::Secret;
+use crate::sample::Sample;
+use crate::source::{Kind, Source};
+use crate::spec::Mode;
 use async_trait::async_trait;
 use peermon_model::Unit;
 use serde::Deserialize;

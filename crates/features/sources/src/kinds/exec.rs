@@ -3,7 +3,8 @@
 use crate::command::{Command, failure};
 use crate::env::Env;
 use crate::exposition;
-use crate::source::{Kind, Mode, Source};
+use crate::source::{Kind, Source};
+use crate::spec::Mode;
 use async_trait::async_trait;
 
 pub(crate) const KIND: Kind = Kind {

@@ -1,8 +1,10 @@
 //! Checks a web server, and picks values from a JSON response.
 
 use crate::env::Env;
-use crate::source::{Kind, Mode, Sample, Secret, Source};
-use crate::spec::Spec;
+use crate::option::Secret;
+use crate::sample::Sample;
+use crate::source::{Kind, Source};
+use crate::spec::{Mode, Spec};
 use crate::web::{SECRETS, Server, push_duration, push_expiry};
 use async_trait::async_trait;
 use peermon_model::Unit;
@@ -31,7 +33,7 @@ struct Options {
     /// The expected status. The default is any below 400.
     status: Option<u16>,
     /// Text that the body must contain.
-    #[serde(deserialize_with = "crate::source::text")]
+    #[serde(deserialize_with = "crate::option::text")]
     contains: String,
     json: Vec<Pick>,
     password: Option<Secret>,

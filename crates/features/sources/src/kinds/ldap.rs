@@ -4,8 +4,10 @@
 //! stop the daemon, and then each node that takes over the source.
 
 use crate::env::Env;
-use crate::source::{Kind, Mode, Sample, Secret, Source};
-use crate::spec::Spec;
+use crate::option::Secret;
+use crate::sample::Sample;
+use crate::source::{Kind, Source};
+use crate::spec::{Mode, Spec};
 use async_trait::async_trait;
 use peermon_model::Unit;
 use serde::Deserialize;

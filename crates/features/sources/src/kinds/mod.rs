@@ -14,7 +14,9 @@ mod statsd;
 mod tcp;
 mod textfile;
 
-use crate::source::Kind;
+use crate::api::SourceDefinition;
+use crate::source::{Kind, Source};
+use crate::spec::{Origin, Spec};
 
 /// All kinds, sorted by name.
 #[rustfmt::skip]
@@ -39,10 +41,34 @@ pub(crate) const KINDS: &[Kind] = &[
     textfile::KIND,
 ];
 
+/// Checks a definition, including the options of its kind, and fills in its defaults.
+pub(crate) fn validate(definition: SourceDefinition, origin: Origin) -> Result<Spec, String> {
+    let kind = find(&definition.kind)?;
+    let mut spec = Spec::new(definition, origin, kind.mode, kind.secrets)?;
+    let source = (kind.build)(&spec)?;
+    spec.identify(source.host(), source.default_name())?;
+    Ok(spec)
+}
+
+/// Creates the source that `spec` describes.
+pub(crate) fn build(spec: &Spec) -> Result<Box<dyn Source>, String> {
+    (find(spec.kind())?.build)(spec)
+}
+
+fn find(name: &str) -> Result<&'static Kind, String> {
+    KINDS.iter().find(|kind| kind.name == name).ok_or_else(|| {
+        let names: Vec<_> = KINDS.iter().map(|kind| kind.name).collect();
+        format!(
+            "unknown kind \"{name:.40}\"; use one of {}",
+            names.join(", ")
+        )
+    })
+}
+
 /// Parses a large response on a worker thread.
 async fn blocking<T: Send + 'static>(
     work: impl FnOnce() -> Result<T, String> + Send + 'static,
 ) -> Result<T, String> {
-    let result = tokio::task::spawn_blocking(work).await;
+    let result = peermon_runtime::blocking(work).await;
     result.map_err(|error| error.to_string())?
 }

@@ -2,8 +2,9 @@
 
 use crate::command::{Command, failure};
 use crate::env::Env;
-use crate::source::{Kind, Mode, Sample, Source};
-use crate::spec::Spec;
+use crate::sample::Sample;
+use crate::source::{Kind, Source};
+use crate::spec::{Mode, Spec};
 use async_trait::async_trait;
 use peermon_model::Unit;
 use serde_json::json;

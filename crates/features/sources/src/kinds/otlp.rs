@@ -1,7 +1,9 @@
 //! Receives OpenTelemetry metrics: OTLP over HTTP, with protobuf encoding.
 
 use crate::env::Env;
-use crate::source::{Kind, Mode, Sample, Source};
+use crate::sample::Sample;
+use crate::source::{Kind, Source};
+use crate::spec::Mode;
 use async_trait::async_trait;
 use futures_util::StreamExt;
 use futures_util::stream::FuturesUnordered;

@@ -2,8 +2,9 @@
 
 use crate::env::Env;
 use crate::exposition;
-use crate::source::{Kind, Mode, Secret, Source};
-use crate::spec::Spec;
+use crate::option::Secret;
+use crate::source::{Kind, Source};
+use crate::spec::{Mode, Spec};
 use crate::web::{SECRETS, Server};
 use async_trait::async_trait;
 use peermon_model::glob;

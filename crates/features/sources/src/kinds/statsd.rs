@@ -1,8 +1,9 @@
 //! Receives StatsD datagrams, with the tags of DogStatsD.
 
 use crate::env::{DATAGRAM_BYTES_MAX, Env};
-use crate::source::{Kind, Mode, Sample, Source};
-use crate::spec::Spec;
+use crate::sample::Sample;
+use crate::source::{Kind, Source};
+use crate::spec::{Mode, Spec};
 use async_trait::async_trait;
 use peermon_model::{Labels, Unit};
 use serde::Deserialize;

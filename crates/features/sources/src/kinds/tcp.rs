@@ -1,8 +1,8 @@
 //! Checks that a TCP port accepts connections and gives the expected answer.
 
 use crate::env::Env;
-use crate::source::{Kind, Mode, Source};
-use crate::spec::Spec;
+use crate::source::{Kind, Source};
+use crate::spec::{Mode, Spec};
 use crate::web::{push_duration, push_expiry, tls_config};
 use async_trait::async_trait;
 use rustls::pki_types::ServerName;
@@ -28,10 +28,10 @@ const ANSWER_BYTES_MAX: usize = 16 << 10;
 #[derive(Default, Deserialize)]
 #[serde(default, deny_unknown_fields)]
 struct Options {
-    #[serde(deserialize_with = "crate::source::text")]
+    #[serde(deserialize_with = "crate::option::text")]
     send: String,
     /// Text that the answer must contain.
-    #[serde(deserialize_with = "crate::source::text")]
+    #[serde(deserialize_with = "crate::option::text")]
     contains: String,
     tls: bool,
     ca_file: Option<PathBuf>,

@@ -2,8 +2,9 @@
 
 use crate::env::Env;
 use crate::exposition;
-use crate::source::{Kind, Mode, Sample, Source};
-use crate::spec::Spec;
+use crate::sample::Sample;
+use crate::source::{Kind, Source};
+use crate::spec::{Mode, Spec};
 use async_trait::async_trait;
 use peermon_model::{Unit, units};
 use serde::Deserialize;

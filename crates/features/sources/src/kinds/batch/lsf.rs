@@ -2,7 +2,8 @@
 
 use super::{Commands, JobState, Node, Scheduler, State, Totals, report_queue};
 use crate::env::Env;
-use crate::source::{Kind, Sample};
+use crate::sample::Sample;
+use crate::source::Kind;
 use async_trait::async_trait;
 use peermon_model::Unit;
 use std::collections::BTreeMap;

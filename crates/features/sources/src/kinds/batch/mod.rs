@@ -9,8 +9,9 @@ pub(crate) mod slurm;
 mod tests;
 
 use crate::env::Env;
-use crate::source::{Kind, Mode, Sample, Source};
-use crate::spec::Spec;
+use crate::sample::Sample;
+use crate::source::{Kind, Source};
+use crate::spec::{Mode, Spec};
 use async_trait::async_trait;
 use peermon_model::Unit;
 use serde::Deserialize;

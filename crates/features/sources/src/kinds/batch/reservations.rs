@@ -153,7 +153,7 @@ fn find<'a>(objections: &'a Objections<'_>, name: &str) -> Option<&'a str> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::spec::{Origin, Spec};
+    use crate::spec::Origin;
     use peermon_runtime::{Feature, testing::Cluster};
     use std::sync::Arc;
 
@@ -176,7 +176,7 @@ mod tests {
         let cluster = Cluster::new(3, &[FEATURE]);
         let poll = async |index, objections: [(&str, Option<String>); 2]| {
             let definition = serde_json::from_str(r#"{"kind": "slurm"}"#).unwrap();
-            let spec = Arc::new(Spec::new(definition, Origin::File).unwrap());
+            let spec = Arc::new(crate::kinds::validate(definition, Origin::File).unwrap());
             let mut notifier = Notifier::default();
             let env = Env::new(spec, "poller", Some(cluster.node(index)));
             notifier.notify(&env, &objections.into());

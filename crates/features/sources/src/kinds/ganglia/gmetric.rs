@@ -2,8 +2,8 @@
 
 use super::{Metadata, NoOptions};
 use crate::env::{DATAGRAM_BYTES_MAX, Env};
-use crate::source::{Kind, Mode, Source};
-use crate::spec::Spec;
+use crate::source::{Kind, Source};
+use crate::spec::{Mode, Spec};
 use async_trait::async_trait;
 use std::collections::HashMap;
 

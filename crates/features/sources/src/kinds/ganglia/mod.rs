@@ -3,8 +3,9 @@
 pub(crate) mod gmetric;
 
 use crate::env::Env;
-use crate::source::{Kind, Mode, Sample, Source};
-use crate::spec::Spec;
+use crate::sample::Sample;
+use crate::source::{Kind, Source};
+use crate::spec::{Mode, Spec};
 use async_trait::async_trait;
 use peermon_model::Unit;
 use quick_xml::events::{BytesStart, Event};

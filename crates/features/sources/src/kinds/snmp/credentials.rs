@@ -1,7 +1,7 @@
 //! Communities and SNMPv3 users.
 
 use crate::env::Env;
-use crate::source::Secret;
+use crate::option::Secret;
 use async_snmp::{
     Auth, AuthProtocol, DesSaltState, MasterKeys, PersistedDesSaltState, PrivProtocol,
     SecurityLevel, UsmConfig,

@@ -3,7 +3,7 @@
 use super::agent::{Agent, Column, distinct, dotted, number, text};
 use super::counters::Counters;
 use crate::env::Env;
-use crate::source::Sample;
+use crate::sample::Sample;
 use async_snmp::{Oid, Value};
 use peermon_model::Unit;
 use serde::Deserialize;

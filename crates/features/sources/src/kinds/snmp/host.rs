@@ -2,7 +2,7 @@
 
 use super::agent::{Agent, distinct, number, text};
 use crate::env::Env;
-use crate::source::Sample;
+use crate::sample::Sample;
 use peermon_model::Unit::{self, Bytes, Count};
 
 const HOST: &[u32] = &[1, 3, 6, 1, 2, 1, 25];

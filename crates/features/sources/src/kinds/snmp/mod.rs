@@ -11,8 +11,9 @@ mod tests;
 pub(crate) mod trap;
 
 use crate::env::Env;
-use crate::source::{Kind, Mode, Sample, Source};
-use crate::spec::Spec;
+use crate::sample::Sample;
+use crate::source::{Kind, Source};
+use crate::spec::{Mode, Spec};
 use agent::Agent;
 use async_trait::async_trait;
 use counters::Counters;

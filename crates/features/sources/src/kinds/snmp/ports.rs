@@ -3,7 +3,7 @@
 use super::agent::{Agent, distinct, dotted, number, text};
 use super::counters::Counters;
 use crate::env::Env;
-use crate::source::Sample;
+use crate::sample::Sample;
 use peermon_model::Unit;
 
 const IF_TABLE: &[u32] = &[1, 3, 6, 1, 2, 1, 2, 2, 1];

@@ -169,7 +169,7 @@ async fn ports_keep_their_series_when_indices_change() {
     let (mut switch, env) = source(definition("snmp", &address, options));
     let mut poll = async |community| {
         std::fs::write(path("secret"), community).unwrap();
-        env.report(env.poll(&mut *switch).await)
+        env.report(crate::source::poll(&mut *switch, &env).await)
     };
     let expected = [
         r#"d port.up{alias="uplink",port="a"} 1;"#,

@@ -3,8 +3,8 @@
 use super::credentials::{self, Credentials, Login};
 use crate::buffer::one_line;
 use crate::env::Env;
-use crate::source::{Kind, Mode, Source};
-use crate::spec::Spec;
+use crate::source::{Kind, Source};
+use crate::spec::{Mode, Spec};
 use async_snmp::{
     AuthoritativeEngine, Notification, NotificationAcceptance, NotificationReceiver,
     NotificationReceiverBuilder, PersistedAuthoritativeEngine,

@@ -1,0 +1,41 @@
+//! Types of option that several kinds of source have.
+
+use serde::{Deserialize, Deserializer};
+
+/// Decodes an option that is text, but may look like a number or Boolean, as in `contains=200`.
+pub(crate) fn text<'de, D: Deserializer<'de>>(deserializer: D) -> Result<String, D::Error> {
+    use serde_json::Value;
+    match Value::deserialize(deserializer)? {
+        Value::String(text) => Ok(text),
+        value @ (Value::Number(_) | Value::Bool(_)) => Ok(value.to_string()),
+        _ => Err(serde::de::Error::custom("expected a string")),
+    }
+}
+
+/// A credential: its text, `file:PATH` or `secret:NAME`. `Env::secret` returns its value.
+#[derive(Clone, PartialEq, Eq)]
+pub(crate) struct Secret(pub(crate) String);
+
+impl Secret {
+    /// Starts a reference to an entry of `[sources.secrets]`.
+    pub(crate) const NAMED: &str = "secret:";
+    /// Starts a path.
+    pub(crate) const FILE: &str = "file:";
+}
+
+impl std::fmt::Debug for Secret {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        f.write_str("Secret")
+    }
+}
+
+impl<'de> Deserialize<'de> for Secret {
+    fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<Secret, D::Error> {
+        // The standard error for a wrong type would quote the value.
+        match serde_json::Value::deserialize(deserializer)? {
+            serde_json::Value::String(text) => Ok(Secret(text)),
+            serde_json::Value::Number(number) => Ok(Secret(number.to_string())),
+            _ => Err(serde::de::Error::custom("expected a string")),
+        }
+    }
+}

@@ -1,0 +1,56 @@
+//! The values that sources report.
+
+use peermon_model::{Kind, Labels, Unit};
+use std::borrow::Cow;
+
+/// One value.
+#[derive(Clone, PartialEq, Debug)]
+pub(crate) struct Sample {
+    /// The device or host, or `None` for the source's own target.
+    pub(crate) target: Option<String>,
+    /// Characters other than letters, digits and dots are replaced with underscores.
+    pub(crate) metric: String,
+    pub(crate) labels: Labels,
+    pub(crate) unit: Unit,
+    pub(crate) kind: Kind,
+    pub(crate) help: Cow<'static, str>,
+    /// The value in base units. A sample that is not finite is skipped.
+    pub(crate) value: f64,
+}
+
+impl Sample {
+    pub(crate) fn gauge(metric: impl Into<String>, unit: Unit, value: f64) -> Sample {
+        Sample {
+            target: None,
+            metric: metric.into(),
+            labels: Labels::new(),
+            unit,
+            kind: Kind::Gauge,
+            help: Cow::Borrowed(""),
+            value,
+        }
+    }
+
+    /// Creates a sample of a running total.
+    pub(crate) fn counter(metric: impl Into<String>, unit: Unit, value: f64) -> Sample {
+        Sample {
+            kind: Kind::Counter,
+            ..Sample::gauge(metric, unit, value)
+        }
+    }
+
+    pub(crate) fn target(mut self, target: impl Into<String>) -> Sample {
+        self.target = Some(target.into());
+        self
+    }
+
+    pub(crate) fn label(mut self, name: impl Into<String>, value: impl Into<String>) -> Sample {
+        self.labels.insert(name.into(), value.into());
+        self
+    }
+
+    pub(crate) fn help(mut self, help: impl Into<Cow<'static, str>>) -> Sample {
+        self.help = help.into();
+        self
+    }
+}
