@@ -1,7 +1,8 @@
 //! Column definitions and sort order of the node list.
 
-use crate::history::Trace;
-use crate::table::{Node, natural_cmp};
+use crate::table::Node;
+use crate::text::natural_cmp;
+use crate::trace::Trace;
 use crate::units;
 use peermon_api::State;
 use std::borrow::Cow;
@@ -44,6 +45,8 @@ use Content::{Clock, Level, Number, Text};
 pub(crate) type ColumnIndex = usize;
 
 pub(crate) const NAME: ColumnIndex = 0;
+/// Maximum width of the name column.
+const NAME_WIDTH_MAX: usize = 32;
 
 /// All columns, in display order.
 pub(crate) static COLUMNS: &[Column] = &[
@@ -113,9 +116,9 @@ pub(crate) static COLUMNS: &[Column] = &[
         default: true,
         trace: Some(Trace::Memory),
         content: Level(
-            |n| Trace::Memory.current(n),
+            |n| n.level(Trace::Memory),
             units::short_percent,
-            |n| Trace::Memory.current(n),
+            |n| n.level(Trace::Memory),
         ),
     },
     Column {
@@ -139,7 +142,7 @@ pub(crate) static COLUMNS: &[Column] = &[
         content: Level(
             |n| n.vital("load.1"),
             units::short_number,
-            |n| Trace::Load.current(n),
+            |n| n.level(Trace::Load),
         ),
     },
     Column {
@@ -396,7 +399,7 @@ impl Column {
     pub(crate) fn level(&self, n: &Node) -> Option<f64> {
         match self.content {
             Level(_, _, level) => level(n),
-            _ => self.trace.and_then(|t| t.current(n)),
+            _ => self.trace.and_then(|t| n.level(t)),
         }
     }
 
@@ -464,6 +467,78 @@ fn severity(n: &Node) -> u8 {
         State::Suspect => 3,
         State::Down => 4,
     }
+}
+
+/// The columns that the user has chosen, and what is known about their contents.
+#[derive(Debug)]
+pub(crate) struct Columns {
+    /// Whether each of [`COLUMNS`] is enabled.
+    enabled: Vec<bool>,
+    /// Whether any node has a value for each of [`COLUMNS`].
+    has_data: Vec<bool>,
+    name_width: usize,
+}
+
+impl Columns {
+    /// Enables the name and the columns in `names`, or the default columns if it is empty.
+    pub(crate) fn new(names: &[String]) -> Result<Columns, String> {
+        let defaults = || COLUMNS.iter().map(|c| c.default);
+        let mut enabled: Vec<bool> = defaults().map(|d| d && names.is_empty()).collect();
+        enabled[NAME] = true;
+        for name in names {
+            enabled[require(name)?] = true;
+        }
+        Ok(Columns {
+            enabled,
+            has_data: defaults().collect(),
+            name_width: 0,
+        })
+    }
+
+    /// Records which columns have values in a new table, and the width of its longest name.
+    pub(crate) fn update(&mut self, has_data: Vec<bool>, name_width: usize) {
+        self.has_data = has_data;
+        self.name_width = self.name_width.max(name_width.min(NAME_WIDTH_MAX));
+    }
+
+    pub(crate) fn toggle(&mut self, column: ColumnIndex) {
+        self.enabled[column] = !self.enabled[column];
+    }
+
+    pub(crate) fn is_enabled(&self, column: ColumnIndex) -> bool {
+        self.enabled[column]
+    }
+
+    pub(crate) fn has_data(&self, column: ColumnIndex) -> bool {
+        self.has_data[column]
+    }
+
+    /// Returns the columns that are enabled and have values, in display order.
+    pub(crate) fn shown(&self) -> impl Iterator<Item = ColumnIndex> {
+        (0..COLUMNS.len()).filter(|c| self.enabled[*c] && self.has_data[*c])
+    }
+
+    /// Returns the width of the longest name seen. It never shrinks, which keeps the layout stable.
+    pub(crate) fn name_width(&self) -> usize {
+        self.name_width
+    }
+}
+
+/// Like [`find`], with an error that lists the valid names.
+pub(crate) fn require(name: &str) -> Result<ColumnIndex, String> {
+    find(name).ok_or_else(|| {
+        let names: Vec<_> = COLUMNS.iter().map(|c| c.name).collect();
+        format!(
+            "unknown column {name:?}; valid columns: {}",
+            names.join(", ")
+        )
+    })
+}
+
+/// Returns whether a column has a scale and can therefore colour the heat map.
+pub(crate) fn has_level(index: ColumnIndex) -> bool {
+    let c = &COLUMNS[index];
+    c.trace.is_some() || matches!(c.content, Level(..))
 }
 
 #[cfg(test)]

@@ -5,79 +5,15 @@
 //! quantised to one byte, which is finer than both the display and the gossiped vitals.
 
 use crate::table::{Id, Node, Scales};
+use crate::trace::{Levels, STEPS, Trace, UNKNOWN, levels};
 use peermon_model::Instant;
 use std::collections::BTreeMap;
 
 /// Points retained per trace: two minutes, enough for the widest chart.
 pub(crate) const POINTS: usize = 120;
-/// Number of quantisation steps.
-const STEPS: f64 = 250.0;
-const UNKNOWN: u8 = 255;
 /// Longest interval between updates, in points, that is filled by repeating a value. Longer
 /// intervals appear as gaps.
 pub(crate) const HOLD_MAX: u64 = 5;
-
-/// A quantity whose history is recorded.
-#[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub(crate) enum Trace {
-    Cpu,
-    Memory,
-    Network,
-    Receive,
-    Send,
-    Pressure,
-    Load,
-    Disk,
-    Gpu,
-}
-
-impl Trace {
-    const ALL: [Trace; 9] = [
-        Trace::Cpu,
-        Trace::Memory,
-        Trace::Network,
-        Trace::Receive,
-        Trace::Send,
-        Trace::Pressure,
-        Trace::Load,
-        Trace::Disk,
-        Trace::Gpu,
-    ];
-
-    /// Computes the level from 0 to 1, given lookups for a node's vitals and numeric facts.
-    ///
-    /// Traffic uses a logarithmic scale from 1 kB/s to 10 GB/s. Load is divided by the number of
-    /// threads.
-    fn level(
-        self,
-        vital: &dyn Fn(&str) -> Option<f64>,
-        number: &dyn Fn(&str) -> Option<f64>,
-    ) -> Option<f64> {
-        let traffic = |rate: f64| (rate.max(1e3) / 1e3).log10() / 7.0;
-        let level = match self {
-            Trace::Cpu => vital("cpu.busy")?,
-            Trace::Memory => {
-                1.0 - vital("mem.available")? / number("mem.total").filter(|t| *t > 0.0)?
-            }
-            Trace::Network => traffic(vital("net.rx.rate")? + vital("net.tx.rate")?),
-            Trace::Receive => traffic(vital("net.rx.rate")?),
-            Trace::Send => traffic(vital("net.tx.rate")?),
-            Trace::Pressure => ["pressure.cpu", "pressure.memory", "pressure.io"]
-                .iter()
-                .filter_map(|p| vital(p))
-                .reduce(f64::max)?,
-            Trace::Load => vital("load.1")? / number("cpu.threads").filter(|t| *t > 0.0)?,
-            Trace::Disk => vital("disk.busy")?,
-            Trace::Gpu => vital("gpu.busy")?,
-        };
-        level.is_finite().then(|| level.clamp(0.0, 1.0))
-    }
-
-    /// Returns the current level for `node`.
-    pub(crate) fn current(self, node: &Node) -> Option<f64> {
-        self.level(&|name| node.vital(name), &|fact| node.number(fact))
-    }
-}
 
 /// Samples of one metric on one node, oldest first.
 #[derive(Clone, Debug)]
@@ -114,19 +50,6 @@ pub const METRICS: &[&str] = &[
     "disk.busy",
     "gpu.busy",
 ];
-
-/// One quantised level per trace.
-pub(crate) type Levels = [u8; Trace::ALL.len()];
-/// The levels of a node without any values.
-pub(crate) const UNKNOWN_LEVELS: Levels = [UNKNOWN; Trace::ALL.len()];
-
-/// Computes the quantised level of every trace.
-pub(crate) fn levels(
-    vital: &dyn Fn(&str) -> Option<f64>,
-    number: &dyn Fn(&str) -> Option<f64>,
-) -> Levels {
-    Trace::ALL.map(|t| t.level(vital, number).map_or(UNKNOWN, quantise))
-}
 
 /// History converted to levels. Like [`crate::PreparedTable`], it is built on the polling thread.
 #[derive(Clone, Debug, Default)]
@@ -300,8 +223,4 @@ fn point(now: Instant) -> u64 {
 
 fn slot(point: u64) -> usize {
     (point % POINTS as u64) as usize
-}
-
-fn quantise(level: f64) -> u8 {
-    (level * STEPS).round().clamp(0.0, STEPS) as u8
 }

@@ -1,8 +1,6 @@
-//! Layout and navigation of the heat map, which has one cell per node.
+//! The layout of the heat map, which has one cell per node.
 
-use crate::app::{App, Line, Selection};
-use crate::draw;
-use ratatui::layout::Position;
+use crate::list::Line;
 
 /// Candidate cell widths, including the gap, widest first.
 const CELL_WIDTHS: [usize; 6] = [16, 12, 8, 6, 2, 1];
@@ -12,7 +10,7 @@ const CELL_WIDTHS: [usize; 6] = [16, 12, 8, 6, 2, 1];
 pub(crate) enum Row {
     /// A group heading.
     Title(usize),
-    /// A half-open range of indices into `App::lines`.
+    /// A half-open range of indices into the lines of the list.
     Cells(usize, usize),
 }
 
@@ -46,8 +44,13 @@ impl Grid {
         best
     }
 
+    /// Returns the index of the first visible row, if the map is scrolled by `scroll` rows.
+    pub(crate) fn top(&self, scroll: usize, height: u16) -> usize {
+        scroll.min(self.rows.len().saturating_sub(height.into()))
+    }
+
     /// Returns the row and column of a line's cell.
-    fn locate(&self, line: usize) -> Option<(usize, usize)> {
+    pub(crate) fn locate(&self, line: usize) -> Option<(usize, usize)> {
         self.rows.iter().enumerate().find_map(|(i, r)| match r {
             Row::Cells(from, to) if (*from..*to).contains(&line) => Some((i, line - from)),
             _ => None,
@@ -65,86 +68,6 @@ fn rows(lines: &[Line], per_row: usize) -> Vec<Row> {
         }
     }
     rows
-}
-
-impl App {
-    pub(crate) fn grid(&self) -> Grid {
-        let body = draw::areas(self).body;
-        Grid::new(&self.lines, body.width as usize, body.height as usize)
-    }
-
-    /// Returns the index of the first visible row.
-    pub(crate) fn map_top(&self, grid: &Grid) -> usize {
-        self.top.min(
-            grid.rows
-                .len()
-                .saturating_sub(draw::areas(self).body.height as usize),
-        )
-    }
-
-    pub(crate) fn map_selection_at(&self, position: Position) -> Option<Selection> {
-        let (grid, body) = (self.grid(), draw::areas(self).body);
-        let row = grid
-            .rows
-            .get(self.map_top(&grid) + (position.y - body.y) as usize)?;
-        let Row::Cells(from, to) = row else {
-            return None;
-        };
-        let line = from + (position.x - body.x) as usize / grid.cell_width;
-        if line < *to {
-            self.selection_at(line)
-        } else {
-            None
-        }
-    }
-
-    /// Moves the cursor by `delta` cells.
-    pub(crate) fn move_map_cells(&mut self, delta: isize) {
-        let nodes: Vec<usize> = (0..self.lines.len())
-            .filter(|i| matches!(self.lines[*i], Line::Node(_)))
-            .collect();
-        let index = self
-            .cursor_line()
-            .and_then(|l| nodes.iter().position(|n| *n == l));
-        let target = index
-            .map_or(0, |index| index.saturating_add_signed(delta))
-            .min(nodes.len().saturating_sub(1));
-        if let Some(line) = nodes.get(target) {
-            self.cursor = self.selection_at(*line);
-            self.scroll_to_cursor();
-        }
-    }
-
-    /// Moves the cursor by `delta` rows, skipping group headings.
-    pub(crate) fn move_map_rows(&mut self, delta: isize) {
-        let grid = self.grid();
-        let Some((row, cell)) = self.cursor_line().and_then(|l| grid.locate(l)) else {
-            return self.move_map_cells(0);
-        };
-        let cells: Vec<usize> = (0..grid.rows.len())
-            .filter(|r| matches!(grid.rows[*r], Row::Cells(..)))
-            .collect();
-        let index = cells.iter().position(|r| *r == row).unwrap_or(0);
-        let target = index
-            .saturating_add_signed(delta)
-            .min(cells.len().saturating_sub(1));
-        if let Some(Row::Cells(from, end)) = cells.get(target).map(|r| &grid.rows[*r]) {
-            self.cursor = self.selection_at((from + cell).min(end - 1));
-            self.scroll_to_cursor();
-        }
-    }
-
-    pub(crate) fn scroll_map_to_cursor(&mut self) {
-        let (grid, rows) = (self.grid(), draw::areas(self).body.height as usize);
-        if let Some((row, _)) = self.cursor_line().and_then(|l| grid.locate(l)) {
-            if row < self.top {
-                self.top = row;
-            } else if row >= self.top + rows {
-                self.top = row + 1 - rows.max(1);
-            }
-        }
-        self.top = self.map_top(&grid);
-    }
 }
 
 #[cfg(test)]

@@ -1,7 +1,6 @@
 //! Pop-up menus for the sort column, the visible columns and the heat map metric.
 
-use crate::app::{App, Overlay, has_level};
-use crate::column::{COLUMNS, ColumnIndex, NAME};
+use crate::column::{COLUMNS, ColumnIndex, Columns, NAME, has_level};
 use ratatui::layout::Rect;
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -20,18 +19,14 @@ pub(crate) struct Menu {
 }
 
 impl Menu {
-    pub(crate) fn open(app: &App, kind: MenuKind) -> Menu {
+    /// Creates a menu in which `current` is selected, if it is listed.
+    pub(crate) fn new(kind: MenuKind, columns: &Columns, current: ColumnIndex) -> Menu {
         let is_listed = |c: &ColumnIndex| match kind {
-            MenuKind::Sort => app.has_data[*c],
+            MenuKind::Sort => columns.has_data(*c),
             MenuKind::Columns => *c != NAME,
-            MenuKind::Colour => app.has_data[*c] && has_level(*c),
+            MenuKind::Colour => columns.has_data(*c) && has_level(*c),
         };
         let items: Vec<ColumnIndex> = (0..COLUMNS.len()).filter(is_listed).collect();
-        let current = match kind {
-            MenuKind::Sort => app.sort,
-            MenuKind::Columns => NAME,
-            MenuKind::Colour => app.colour,
-        };
         Menu {
             kind,
             selected: items.iter().position(|c| *c == current).unwrap_or(0),
@@ -57,36 +52,5 @@ impl Menu {
     /// Returns the index of the first visible item in a menu of height `rows`.
     pub(crate) fn top(&self, rows: usize) -> usize {
         (self.selected + 1).saturating_sub(rows)
-    }
-}
-
-impl App {
-    /// Applies the selected item. The column menu stays open so that several columns can be
-    /// toggled.
-    pub(crate) fn apply_menu_choice(&mut self, menu: Menu) {
-        let Some(column) = menu.items.get(menu.selected).copied() else {
-            return self.overlay = Overlay::None;
-        };
-        match menu.kind {
-            MenuKind::Columns => {
-                self.enabled[column] = !self.enabled[column];
-                self.overlay = Overlay::Menu(menu);
-            }
-            MenuKind::Sort => {
-                self.overlay = Overlay::None;
-                self.sort_by(column);
-            }
-            MenuKind::Colour => {
-                self.colour = column;
-                self.overlay = Overlay::None;
-            }
-        }
-    }
-
-    /// Sorts by `column`, or reverses the order if it is already the sort column.
-    pub(crate) fn sort_by(&mut self, column: ColumnIndex) {
-        self.reversed = self.sort == column && !self.reversed;
-        self.sort = column;
-        self.rebuild_lines();
     }
 }

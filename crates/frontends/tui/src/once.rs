@@ -5,6 +5,7 @@ use crate::column::COLUMNS;
 use crate::draw;
 use crate::poller;
 use crate::table::{ClusterState, Totals};
+use crate::text::width;
 use crate::theme::Theme;
 use peermon_api::{Api, NodeView, ZoneView};
 use peermon_expr::Error as ExpressionError;
@@ -100,16 +101,16 @@ pub fn render_text(
         app.draw(&mut buffer);
 
         // Only the first chunk includes the header.
-        let from = if app.top == 0 { 0 } else { body.y };
-        let to = if app.lines.is_empty() {
+        let from = if app.list.top == 0 { 0 } else { body.y };
+        let to = if app.list.lines().is_empty() {
             body.bottom()
         } else {
-            body.y + (app.lines.len() - app.top).min(CHUNK_ROWS.into()) as u16
+            body.y + (app.list.lines().len() - app.list.top).min(CHUNK_ROWS.into()) as u16
         };
         (from..to).for_each(|y| append_row(&buffer, y, &mut text));
 
-        app.top += usize::from(body.height);
-        if app.top >= app.lines.len() {
+        app.list.top += usize::from(body.height);
+        if app.list.top >= app.list.lines().len() {
             text.truncate(text.trim_end().len());
             text.push('\n');
             return Ok(text);
@@ -135,13 +136,7 @@ pub fn report(service: &dyn Api, options: &Options) -> Result<Report, ReportErro
     };
 
     let t: &Totals = &table.totals;
-    let shown = app.lines.iter().filter_map(|l| {
-        if let crate::app::Line::Node(i) = l {
-            table.nodes.get(*i)
-        } else {
-            None
-        }
-    });
+    let shown = app.list.nodes(table);
     Ok(Report {
         totals: ReportTotals {
             up: t.up,
@@ -192,7 +187,7 @@ fn append_row(buffer: &Buffer, y: u16, text: &mut String) {
         let symbol = buffer[(x, y)].symbol();
         text.push_str(symbol);
         // A wide character covers the next cell.
-        x += (draw::width(symbol) as u16).max(1);
+        x += (width(symbol) as u16).max(1);
     }
     text.truncate(from + text[from..].trim_end().len());
     text.push('\n');

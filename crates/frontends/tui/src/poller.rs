@@ -4,8 +4,9 @@ use crate::app::{Input, RetiredTable};
 use crate::charts::{ChartPoller, ChartRequest};
 use crate::history::{Backfill, HOLD_MAX, HistorySeries, METRICS, RawHistory};
 use crate::node_poller::NodePoller;
+use crate::prepared::PreparedTable;
 use crate::processes::ProcessDetails;
-use crate::table::{ClusterState, PreparedTable};
+use crate::table::ClusterState;
 use crate::targets::TargetPoller;
 use peermon_api::{
     Alert, Api, BestQuery, ConnectionExt, Error, ListAlerts, NodesQuery, SeriesQuery, Service,

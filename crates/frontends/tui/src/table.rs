@@ -1,11 +1,10 @@
 //! The latest cluster table: nodes, zones and totals.
 
-use crate::column::COLUMNS;
-use crate::history::{self, Levels};
+use crate::text::{natural_cmp, sanitise};
+use crate::trace::{self, Levels, Trace};
 use peermon_api::{BestNode, FactValue, NodeView, State, ZoneView};
 use peermon_model::Instant;
 use std::borrow::Cow;
-use std::cmp::Ordering;
 use std::collections::{BTreeMap, BTreeSet};
 
 /// The result of one poll of the daemon.
@@ -26,44 +25,6 @@ impl ClusterState {
     }
 }
 
-/// A [`ClusterState`] that has been sanitised, sorted and summed for display.
-///
-/// With thousands of nodes this takes longer than a frame, so it is done on the polling thread.
-#[derive(Clone, Debug)]
-pub struct PreparedTable {
-    pub(crate) table: Table,
-    /// Whether any node has a value for each of [`crate::column::COLUMNS`].
-    pub(crate) has_data: Vec<bool>,
-    /// Display width of the longest node name.
-    pub(crate) name_width: usize,
-}
-
-impl From<ClusterState> for PreparedTable {
-    fn from(cluster: ClusterState) -> PreparedTable {
-        let table = Table::new(cluster);
-        let has_data = COLUMNS.iter().map(|c| c.has_data(&table.nodes)).collect();
-        let name_width = table
-            .nodes
-            .iter()
-            .map(|n| crate::draw::width(&n.view.name))
-            .max()
-            .unwrap_or(0);
-        PreparedTable {
-            table,
-            has_data,
-            name_width,
-        }
-    }
-}
-
-impl PreparedTable {
-    /// Returns the node capacities needed to convert history to levels.
-    pub fn scales(&self) -> Scales {
-        let node_scales = |n: &Node| (n.id, SCALE_FACTS.map(|fact| n.number(fact)));
-        Scales(self.table.nodes.iter().map(node_scales).collect())
-    }
-}
-
 /// The facts that memory usage and load are divided by.
 const SCALE_FACTS: [&str; 2] = ["mem.total", "cpu.threads"];
 
@@ -72,6 +33,11 @@ const SCALE_FACTS: [&str; 2] = ["mem.total", "cpu.threads"];
 pub struct Scales(BTreeMap<Id, [Option<f64>; SCALE_FACTS.len()]>);
 
 impl Scales {
+    pub(crate) fn new(nodes: &[Node]) -> Scales {
+        let node_scales = |n: &Node| (n.id, SCALE_FACTS.map(|fact| n.number(fact)));
+        Scales(nodes.iter().map(node_scales).collect())
+    }
+
     /// Returns one of the [`SCALE_FACTS`] of a node.
     pub(crate) fn number(&self, id: Id, fact: &str) -> Option<f64> {
         self.0.get(&id)?[SCALE_FACTS.iter().position(|s| *s == fact)?]
@@ -125,7 +91,7 @@ pub(crate) struct Table {
 }
 
 impl Table {
-    fn new(cluster: ClusterState) -> Table {
+    pub(crate) fn new(cluster: ClusterState) -> Table {
         let best: Vec<Id> = cluster.recommended().map(Id::new).collect();
         let all_busy = best.is_empty() && !cluster.best.is_empty();
         let mut nodes: Vec<Node> = cluster
@@ -182,10 +148,15 @@ impl Node {
             rank: best.iter().position(|b| *b == id),
             id,
             view,
-            levels: history::UNKNOWN_LEVELS,
+            levels: trace::UNKNOWN_LEVELS,
         };
-        node.levels = history::levels(&|name| node.vital(name), &|fact| node.number(fact));
+        node.levels = trace::levels(&|name| node.vital(name), &|fact| node.number(fact));
         node
+    }
+
+    /// Returns the current level of `trace`, from 0 to 1.
+    pub(crate) fn level(&self, trace: Trace) -> Option<f64> {
+        trace.level(&|name| self.vital(name), &|fact| self.number(fact))
     }
 
     pub(crate) fn vital(&self, name: &str) -> Option<f64> {
@@ -357,75 +328,14 @@ impl Totals {
     }
 }
 
-/// Removes control, zero-width and bidirectional formatting characters, so that remote strings
-/// cannot inject terminal escape sequences or disguise text.
-pub(crate) fn sanitise(text: &mut String) {
-    let is_unsafe = |c: char| {
-        c.is_control() || matches!(c as u32, 0x200b..=0x200f | 0x202a..=0x202e | 0x2060..=0x2069)
-    };
-    if text.contains(is_unsafe) {
-        text.retain(|c| !is_unsafe(c));
-    }
-}
-
-/// Compares strings in natural order, so that `node-2` comes before `node-10`.
-pub(crate) fn natural_cmp(a: &str, b: &str) -> Ordering {
-    let (mut x, mut y) = (a.as_bytes(), b.as_bytes());
-    while let (Some(p), Some(q)) = (x.first(), y.first()) {
-        if p.is_ascii_digit() && q.is_ascii_digit() {
-            let (m, n) = (count_digits(x), count_digits(y));
-            let (u, v) = (strip_leading_zeros(&x[..m]), strip_leading_zeros(&y[..n]));
-            let order = u.len().cmp(&v.len()).then_with(|| u.cmp(v));
-            if order != Ordering::Equal {
-                return order;
-            }
-            (x, y) = (&x[m..], &y[n..]);
-        } else if p == q {
-            (x, y) = (&x[1..], &y[1..]);
-        } else {
-            return p.cmp(q);
-        }
-    }
-    x.len().cmp(&y.len()).then_with(|| a.cmp(b))
-}
-
-fn count_digits(text: &[u8]) -> usize {
-    text.iter().take_while(|b| b.is_ascii_digit()).count()
-}
-
-fn strip_leading_zeros(number: &[u8]) -> &[u8] {
-    &number[number.iter().take_while(|b| **b == b'0').count()..]
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
-
-    #[test]
-    fn natural_order_compares_digits_numerically() {
-        let mut names = [
-            "node-10", "node-2", "a", "node-02", "node-1-b", "node", "node-1", "10", "9",
-        ];
-        names.sort_by(|a, b| natural_cmp(a, b));
-        assert_eq!(
-            names,
-            [
-                "9", "10", "a", "node", "node-1", "node-1-b", "node-02", "node-2", "node-10"
-            ]
-        );
-    }
 
     #[test]
     fn distinct_ids_stay_distinct_even_if_malformed() {
         assert_ne!(Id::new(&"ab".repeat(32)), Id::new(&"ac".repeat(32)));
         assert_ne!(Id::new("x"), Id::new("y"));
         assert_ne!(Id::new(""), Id::new("機械"));
-    }
-
-    #[test]
-    fn sanitise_removes_control_characters() {
-        let mut text = "a\u{1b}[31mb\u{202e}c\n".to_string();
-        sanitise(&mut text);
-        assert_eq!(text, "a[31mbc");
     }
 }

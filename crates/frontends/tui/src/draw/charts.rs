@@ -3,7 +3,7 @@
 use super::Painter;
 use crate::charts::{ChartData, Charts, PERIODS, TABS};
 use crate::plot::{Ink, Plot, format_time};
-use crate::table::sanitise;
+use crate::text::sanitise;
 use crate::theme::Role;
 use peermon_api::history::HistorySeries;
 use peermon_model::units;

@@ -2,7 +2,7 @@
 
 use super::section::{Item, Section, indent};
 use super::{Painter, spark, width};
-use crate::table::natural_cmp;
+use crate::text::natural_cmp;
 use crate::theme::Role;
 use crate::units;
 use peermon_api::{CpuView, DiskView, FileSystemView, GpuView, InterfaceView, MemoryView};

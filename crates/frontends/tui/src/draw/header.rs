@@ -1,8 +1,9 @@
 //! The header (cluster totals and connection status) and the footer (key hints).
 
 use super::{Painter, spark};
-use crate::app::{App, GroupBy, Page};
+use crate::app::{App, Page};
 use crate::column::COLUMNS;
+use crate::list::GroupBy;
 use crate::table::Totals;
 use crate::theme::Role;
 use crate::units;
@@ -211,7 +212,7 @@ fn connection_status(app: &App, width: u16) -> (String, bool) {
     let Some(age) = age else {
         return (String::new(), false);
     };
-    if app.paused {
+    if app.connection.is_paused() {
         return (format!(" paused, data {age} old "), false);
     }
     if width < super::FULL_HEADER_MIN_WIDTH {
@@ -222,11 +223,11 @@ fn connection_status(app: &App, width: u16) -> (String, bool) {
         .table
         .as_ref()
         .and_then(|t| t.nodes.iter().find(|n| n.view.this))
-        .map_or(&app.endpoint, |n| &n.view.name);
+        .map_or(app.connection.endpoint(), |n| &n.view.name);
     if app.non_interactive {
         return (format!("via {daemon} "), false);
     }
-    let interval = crate::app::REFRESH_INTERVALS[app.refresh];
+    let interval = app.refresh_interval().as_secs_f64();
     (
         format!("via {daemon} every {interval} s, {age:>4} old "),
         false,
@@ -237,7 +238,7 @@ fn connection_status(app: &App, width: u16) -> (String, bool) {
 pub(super) fn waiting(app: &App, painter: &mut Painter<'_>, area: Rect) {
     let message = match app.outage() {
         Some((_, Some((error, _)))) => error.to_string(),
-        _ => format!("Waiting for {} ...", app.endpoint),
+        _ => format!("Waiting for {} ...", app.connection.endpoint()),
     };
     let style = painter.style(Role::Dim);
     for (i, line) in wrap(&message, area.width.saturating_sub(2) as usize)
@@ -368,7 +369,7 @@ fn view_summary(app: &App) -> String {
         return String::new();
     };
     let mut parts = Vec::new();
-    if let Some(filter) = &app.filter {
+    if let Some(filter) = &app.list.filter {
         let table_age = app.table_age();
         let matching = table
             .nodes
@@ -381,13 +382,13 @@ fn view_summary(app: &App) -> String {
             filter.text
         ));
     }
-    match &app.group {
+    match app.list.group_by() {
         GroupBy::None => {}
         GroupBy::Zone => parts.push("by zone".into()),
         GroupBy::Label(key) => parts.push(format!("by {key}")),
     }
     if app.page == Page::Map {
-        parts.push(format!("sorted by {}", COLUMNS[app.sort].name));
+        parts.push(format!("sorted by {}", COLUMNS[app.list.sort].name));
     }
     if app.page.node().is_some() {
         parts.clear();

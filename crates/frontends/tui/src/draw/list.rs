@@ -2,11 +2,12 @@
 
 use super::header::{state_counts, state_symbol};
 use super::{Painter, spark, truncate_start};
-use crate::app::{App, GroupBy, GroupLine, Line};
+use crate::app::App;
 use crate::column::{COLUMNS, ColumnIndex, Content, NAME};
-use crate::history::Trace;
+use crate::list::{GroupBy, GroupLine, Line};
 use crate::table::{Node, Table};
 use crate::theme::Role;
+use crate::trace::Trace;
 use crate::units;
 use ratatui::layout::Rect;
 use ratatui::style::Style;
@@ -42,18 +43,17 @@ pub(super) struct Slot {
 
 /// Lays out the columns that fit in `width`, from left to right.
 pub(super) fn slots(app: &App, width: u16) -> Vec<Slot> {
-    let longest = (app.name_width as u16).max(COLUMNS[NAME].width);
+    let longest = (app.columns.name_width() as u16).max(COLUMNS[NAME].width);
     let name = longest.min(match width {
         0..60 => 12,
         60..100 => 16,
         _ => 24,
     });
     let mut remaining = width.saturating_sub(MARKER_WIDTH + name);
-    let is_shown = |c: &ColumnIndex| app.enabled[*c] && app.has_data[*c] && *c != NAME;
 
     // Columns and sparklines compete for space in order of priority.
     let mut candidates: Vec<(u8, ColumnIndex, bool)> = Vec::new();
-    for index in (0..COLUMNS.len()).filter(is_shown) {
+    for index in app.columns.shown().filter(|c| *c != NAME) {
         candidates.push((COLUMNS[index].priority, index, false));
         if let Some((_, priority)) = SPARK_PRIORITIES
             .iter()
@@ -143,10 +143,11 @@ pub(super) fn draw(app: &App, table: &Table, painter: &mut Painter<'_>, titles: 
 
     let cursor = app.cursor_line();
     let lines = app
-        .lines
+        .list
+        .lines()
         .iter()
         .enumerate()
-        .skip(app.top)
+        .skip(app.list.top)
         .take(body.height as usize);
     for (y, (i, line)) in (body.y..).zip(lines) {
         let row = Rect {
@@ -155,7 +156,7 @@ pub(super) fn draw(app: &App, table: &Table, painter: &mut Painter<'_>, titles: 
             ..body
         };
         match line {
-            Line::Group(g) => group(app, &app.groups[*g], painter, row),
+            Line::Group(g) => group(app, &app.list.groups()[*g], painter, row),
             Line::Node(n) => node(app, &table.nodes[*n], &slots, painter, row),
         }
         if cursor == Some(i) {
@@ -164,7 +165,7 @@ pub(super) fn draw(app: &App, table: &Table, painter: &mut Painter<'_>, titles: 
         }
     }
 
-    if app.lines.is_empty() {
+    if app.list.lines().is_empty() {
         let message = if table.nodes.is_empty() {
             "No nodes yet. Add machines with `peermon invite` and `peermon join`."
         } else {
@@ -185,7 +186,7 @@ fn titles(app: &App, slots: &[Slot], painter: &mut Painter<'_>, area: Rect) {
     painter.fill(area, style);
     for s in slots {
         let column = &COLUMNS[s.index];
-        if s.index != app.sort {
+        if s.index != app.list.sort {
             if column.is_right_aligned() {
                 painter.text_right(s.x, area.y, s.width(), column.title, style);
             } else {
@@ -195,7 +196,7 @@ fn titles(app: &App, slots: &[Slot], painter: &mut Painter<'_>, area: Rect) {
         }
 
         let style = style.patch(painter.style(Role::Accent));
-        let arrow = if column.sorts_descending() != app.reversed {
+        let arrow = if column.sorts_descending() != app.list.reversed {
             "▼"
         } else {
             "▲"
@@ -305,7 +306,7 @@ pub(super) fn age_style(n: &Node, table_age: f64, painter: &Painter<'_>) -> Styl
 /// Draws a group heading with its totals.
 pub(super) fn group(app: &App, g: &GroupLine, painter: &mut Painter<'_>, row: Rect) {
     let t = &g.totals;
-    let name = match (&app.group, g.name.as_str()) {
+    let name = match (app.list.group_by(), g.name.as_str()) {
         (GroupBy::Label(key), "") => format!("no {key}"),
         (_, "") => "no zone".to_string(),
         (GroupBy::Label(key), value) => format!("{key} {value}"),
@@ -345,7 +346,7 @@ pub(super) fn group(app: &App, g: &GroupLine, painter: &mut Painter<'_>, row: Re
         .table
         .iter()
         .flat_map(|t| &t.zones)
-        .find(|z| app.group == GroupBy::Zone && z.name == g.name);
+        .find(|z| *app.list.group_by() == GroupBy::Zone && z.name == g.name);
     if let Some(z) = zone.filter(|z| z.partial || z.stale) {
         let message = if z.stale {
             "  unreachable, last known values".to_string()

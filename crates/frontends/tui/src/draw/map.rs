@@ -1,10 +1,11 @@
 //! The heat map.
 
 use super::header::state_symbol;
-use super::{Painter, truncate_start};
-use crate::app::{App, Line, Selection};
+use super::{Painter, areas, truncate_start};
+use crate::app::App;
 use crate::column::COLUMNS;
-use crate::map::Row;
+use crate::list::{Line, Selection};
+use crate::map::{Grid, Row};
 use crate::table::{Node, Table};
 use crate::theme::Role;
 use peermon_api::State;
@@ -16,23 +17,29 @@ const SHADES: [&str; 9] = ["▁", "▁", "▂", "▃", "▄", "▅", "▆", "▇
 /// Width of the colour scale in the legend.
 const LEGEND_WIDTH: usize = 20;
 
+/// Lays out the cells for the current screen.
+pub(crate) fn grid(app: &App) -> Grid {
+    let body = areas(app).body;
+    Grid::new(app.list.lines(), body.width.into(), body.height.into())
+}
+
 pub(super) fn draw(app: &App, table: &Table, painter: &mut Painter<'_>, legend: Rect, body: Rect) {
     if legend.height > 0 {
         self::legend(app, table, painter, legend);
     }
 
-    let grid = app.grid();
+    let grid = grid(app);
     let cursor = app.cursor_line();
     let rows = grid
         .rows
         .iter()
-        .skip(app.map_top(&grid))
+        .skip(grid.top(app.list.top, body.height))
         .take(body.height as usize);
     for (y, row) in (body.y..).zip(rows) {
         match row {
             Row::Title(g) => super::list::group(
                 app,
-                &app.groups[*g],
+                &app.list.groups()[*g],
                 painter,
                 Rect {
                     y,
@@ -41,7 +48,7 @@ pub(super) fn draw(app: &App, table: &Table, painter: &mut Painter<'_>, legend: 
                 },
             ),
             Row::Cells(from, to) => {
-                for (i, line) in app.lines[*from..*to].iter().enumerate() {
+                for (i, line) in app.list.lines()[*from..*to].iter().enumerate() {
                     let Line::Node(n) = line else { continue };
                     let x = body.x + (i * grid.cell_width) as u16;
                     cell(
@@ -170,7 +177,7 @@ fn legend(app: &App, table: &Table, painter: &mut Painter<'_>, area: Rect) {
     }
 
     // Describe the selected node.
-    if let Some(Selection::Node(id)) = &app.cursor
+    if let Some(Selection::Node(id)) = &app.list.cursor
         && let Some(n) = table.find(*id)
     {
         let value = column.text(n, app.table_age()).unwrap_or("unknown".into());

@@ -16,6 +16,7 @@ mod targets;
 
 pub(crate) use charts::Grid as ChartGrid;
 pub(crate) use list::column_at;
+pub(crate) use map::grid as map_grid;
 pub(crate) use node::overflow as node_overflow;
 pub(crate) use overlay::help_overflow;
 pub(crate) use processes::{
@@ -24,11 +25,11 @@ pub(crate) use processes::{
 };
 
 use crate::app::{App, Overlay, Page};
+use crate::text::width;
 use crate::theme::{Palette, Role};
 use ratatui::buffer::Buffer;
 use ratatui::layout::Rect;
 use ratatui::style::Style;
-use ratatui::text::Span;
 
 /// Minimum terminal size for the three-line header with gauges.
 const FULL_HEADER_MIN_HEIGHT: u16 = 16;
@@ -132,15 +133,6 @@ fn truncate_start(name: &str, max_width: usize) -> std::borrow::Cow<'_, str> {
         .find(|t| width(t) < max_width)
         .unwrap_or("");
     format!("…{end}").into()
-}
-
-/// Returns the display width of `text` in cells.
-pub(crate) fn width(text: &str) -> usize {
-    if text.is_ascii() {
-        text.len()
-    } else {
-        Span::raw(text).width()
-    }
 }
 
 /// Draws into a buffer, clipping at its edges.

@@ -3,10 +3,11 @@
 use super::header::state_symbol;
 use super::section::{self, Item, Section};
 use super::{Painter, areas, devices, health, processes};
-use crate::app::{App, Page, UNRESPONSIVE_AFTER};
-use crate::history::Trace;
+use crate::app::{App, Page};
+use crate::connection::UNRESPONSIVE_AFTER;
 use crate::table::{Id, Node, Table};
 use crate::theme::Role;
+use crate::trace::Trace;
 use crate::units;
 use peermon_api::{FactValue, State, ZoneView};
 use peermon_model::vitals;
@@ -197,7 +198,7 @@ fn status(n: &Node) -> String {
 fn fetch_warning(app: &App) -> Section<'_> {
     let age = app.now - app.node.updated_at;
     let is_stale = app.node.stats.is_some()
-        && !app.paused
+        && !app.connection.is_paused()
         && age > app.refresh_interval() + UNRESPONSIVE_AFTER;
     let stale = is_stale.then(|| format!("Last updated {} ago.", units::age(age.as_secs_f64())));
 
@@ -276,7 +277,7 @@ fn resource_sections<'a>(app: &'a App, n: &'a Node) -> Vec<Section<'a>> {
         ))
     };
     let used = used_of_total(n.mem_used(), n.number("mem.total")).unwrap_or_default();
-    memory.gauge("used", Trace::Memory.current(n), |_| used.clone());
+    memory.gauge("used", n.level(Trace::Memory), |_| used.clone());
     memory.entry("available", n.vital("mem.available").map(units::bytes));
     memory.entry(
         "swap used",

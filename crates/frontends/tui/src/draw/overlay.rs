@@ -4,12 +4,52 @@ use super::Painter;
 use super::header::wrap;
 use crate::app::App;
 use crate::column::COLUMNS;
-use crate::keys::HELP;
 use crate::menu::{Menu, MenuKind};
 use crate::prompt::Prompt;
 use crate::theme::Role;
 use ratatui::layout::Rect;
 use ratatui::style::Style;
+
+/// The key reference, as (keys, description).
+const HELP: &[(&str, &str)] = &[
+    (
+        "up down  k j",
+        "Move one line; on the map also left and right (h l)",
+    ),
+    (
+        "PgUp PgDn",
+        "Move one page (Ctrl-B Ctrl-F); Home and End (G) jump to the first and last line",
+    ),
+    (
+        "Enter",
+        "Open a node, its process list or a process; collapse or expand a group",
+    ),
+    ("Esc", "Go back; in the list, clear the filter or selection"),
+    (
+        "s  S  < >",
+        "Sort: choose a column, reverse, previous or next column",
+    ),
+    (
+        "/",
+        "Filter by name or by an expression such as cpu.busy > 90%",
+    ),
+    ("g", "Cycle grouping: by zone, by each label, none"),
+    ("m", "Toggle the heat map; c chooses the metric"),
+    ("H", "Show the history of the selected node"),
+    ("T", "Show polled devices and their ports"),
+    ("c", "Choose columns"),
+    ("t", "Cycle themes: dark, light, plain"),
+    ("space", "Pause or resume"),
+    ("+ -", "Refresh faster or slower"),
+    ("left right", "Show the previous or next node or process"),
+    ("Ctrl-L  Ctrl-Z", "Redraw; suspend"),
+    ("q", "Quit"),
+    (
+        "mouse",
+        "Scroll with the wheel; click a heading to sort, click a row to select it, double-click \
+         to open it",
+    ),
+];
 
 /// Width of the key column in the key reference.
 const KEY_WIDTH: u16 = 18;
@@ -60,19 +100,19 @@ pub(super) fn menu(app: &App, menu: &Menu, painter: &mut Painter<'_>, screen: Re
     for (y, (i, index)) in (inner.y..).zip(menu.items.iter().enumerate().skip(top).take(rows)) {
         let column = &COLUMNS[*index];
         let active = match menu.kind {
-            MenuKind::Sort => app.sort == *index,
-            MenuKind::Columns => app.enabled[*index],
+            MenuKind::Sort => app.list.sort == *index,
+            MenuKind::Columns => app.columns.is_enabled(*index),
             MenuKind::Colour => app.colour == *index,
         };
         let symbol = match (menu.kind, active) {
-            (MenuKind::Sort, true) if column.sorts_descending() != app.reversed => "▼",
+            (MenuKind::Sort, true) if column.sorts_descending() != app.list.reversed => "▼",
             (MenuKind::Sort, true) => "▲",
             (_, true) => "●",
             (MenuKind::Columns, false) => "○",
             (_, false) => " ",
         };
 
-        let dim = if app.has_data[*index] {
+        let dim = if app.columns.has_data(*index) {
             Style::new()
         } else {
             painter.style(Role::Dim)

@@ -3,9 +3,9 @@
 use super::header::wrap;
 use super::{Painter, spark};
 use crate::app::App;
-use crate::history::Trace;
 use crate::table::Node;
 use crate::theme::Role;
+use crate::trace::Trace;
 use ratatui::layout::Rect;
 use ratatui::style::Style;
 
@@ -66,7 +66,7 @@ impl<'a> Section<'a> {
     }
 
     pub(super) fn chart(&mut self, app: &App, n: &Node, trace: Trace) {
-        if trace.current(n).is_some() && app.history.has_data() {
+        if n.level(trace).is_some() && app.history.has_data() {
             self.items.push(Item::Chart(trace));
         }
     }

@@ -1,8 +1,8 @@
 //! The targets screen.
 
 use super::{Painter, width};
-use crate::table::sanitise;
 use crate::targets::Targets;
+use crate::text::sanitise;
 use crate::theme::Role;
 use peermon_model::units;
 use peermon_targets::{TargetPort, TargetView};

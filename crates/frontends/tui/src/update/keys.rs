@@ -1,11 +1,12 @@
 //! Keyboard and mouse handling.
 
-use crate::app::{App, Effect, Line, Overlay, Page, REFRESH_INTERVALS, Selection};
+use super::processes::Move;
+use crate::app::{App, Effect, Overlay, Page};
 use crate::charts::Charts;
-use crate::column::COLUMNS;
+use crate::column::{ColumnIndex, NAME};
 use crate::draw;
+use crate::list::Selection;
 use crate::menu::{Menu, MenuKind};
-use crate::processes::Move;
 use crate::prompt::{Prompt, PromptOutcome};
 use crate::table::Id;
 use crate::targets::Targets;
@@ -20,47 +21,6 @@ const DOUBLE_CLICK: Duration = Duration::from_millis(400);
 /// Lines scrolled per wheel step.
 const WHEEL_LINES: usize = 3;
 
-/// The key reference, as (keys, description).
-pub(crate) const HELP: &[(&str, &str)] = &[
-    (
-        "up down  k j",
-        "Move one line; on the map also left and right (h l)",
-    ),
-    (
-        "PgUp PgDn",
-        "Move one page (Ctrl-B Ctrl-F); Home and End (G) jump to the first and last line",
-    ),
-    (
-        "Enter",
-        "Open a node, its process list or a process; collapse or expand a group",
-    ),
-    ("Esc", "Go back; in the list, clear the filter or selection"),
-    (
-        "s  S  < >",
-        "Sort: choose a column, reverse, previous or next column",
-    ),
-    (
-        "/",
-        "Filter by name or by an expression such as cpu.busy > 90%",
-    ),
-    ("g", "Cycle grouping: by zone, by each label, none"),
-    ("m", "Toggle the heat map; c chooses the metric"),
-    ("H", "Show the history of the selected node"),
-    ("T", "Show polled devices and their ports"),
-    ("c", "Choose columns"),
-    ("t", "Cycle themes: dark, light, plain"),
-    ("space", "Pause or resume"),
-    ("+ -", "Refresh faster or slower"),
-    ("left right", "Show the previous or next node or process"),
-    ("Ctrl-L  Ctrl-Z", "Redraw; suspend"),
-    ("q", "Quit"),
-    (
-        "mouse",
-        "Scroll with the wheel; click a heading to sort, click a row to select it, double-click \
-         to open it",
-    ),
-];
-
 /// A vertical cursor movement.
 #[derive(Clone, Copy)]
 enum Step {
@@ -71,7 +31,7 @@ enum Step {
 }
 
 impl App {
-    pub(crate) fn handle_key(&mut self, key: KeyEvent) -> bool {
+    pub(super) fn handle_key(&mut self, key: KeyEvent) -> bool {
         if key.kind == KeyEventKind::Release {
             return false;
         }
@@ -116,7 +76,7 @@ impl App {
             KeyCode::Enter if menu.kind == MenuKind::Columns => return,
             KeyCode::Enter | KeyCode::Char(' ') => return self.apply_menu_choice(menu),
             KeyCode::Char('S') if menu.kind == MenuKind::Sort => {
-                self.reversed = !self.reversed;
+                self.list.reversed = !self.list.reversed;
                 self.rebuild_lines();
             }
             KeyCode::Up | KeyCode::Char('k') => menu.selected = menu.selected.saturating_sub(1),
@@ -126,6 +86,42 @@ impl App {
             _ => {}
         }
         self.overlay = Overlay::Menu(menu);
+    }
+
+    fn open_menu(&mut self, kind: MenuKind) {
+        let current = match kind {
+            MenuKind::Sort => self.list.sort,
+            MenuKind::Columns => NAME,
+            MenuKind::Colour => self.colour,
+        };
+        self.overlay = Overlay::Menu(Menu::new(kind, &self.columns, current));
+    }
+
+    /// Applies the selected item. The column menu stays open so that several columns can be
+    /// toggled.
+    fn apply_menu_choice(&mut self, menu: Menu) {
+        let Some(column) = menu.items.get(menu.selected).copied() else {
+            return self.overlay = Overlay::None;
+        };
+        match menu.kind {
+            MenuKind::Columns => {
+                self.columns.toggle(column);
+                self.overlay = Overlay::Menu(menu);
+            }
+            MenuKind::Sort => {
+                self.overlay = Overlay::None;
+                self.sort_by(column);
+            }
+            MenuKind::Colour => {
+                self.colour = column;
+                self.overlay = Overlay::None;
+            }
+        }
+    }
+
+    fn sort_by(&mut self, column: ColumnIndex) {
+        self.list.sort_by(column);
+        self.rebuild_lines();
     }
 
     fn key_in_help(&mut self, scroll: usize, key: KeyEvent) {
@@ -144,7 +140,7 @@ impl App {
     /// Opens the history of the open node, the selected node or the local node.
     fn open_charts(&mut self) {
         let Some(table) = &self.table else { return };
-        let node = match (self.page.node(), &self.cursor) {
+        let node = match (self.page.node(), &self.list.cursor) {
             (Some(id), _) | (None, &Some(Selection::Node(id))) => table.find(id),
             _ => table.nodes.iter().find(|node| node.view.this),
         };
@@ -212,23 +208,29 @@ impl App {
             KeyCode::Char('m') => self.toggle_map(),
             KeyCode::Char('p') if matches!(self.page, Page::Node(..)) => self.enter(),
             code if self.page.node().is_some() => self.key_in_processes(code),
-            KeyCode::Char('s') => self.overlay = Overlay::Menu(Menu::open(self, MenuKind::Sort)),
-            KeyCode::Char('c') if self.page == Page::Map => {
-                self.overlay = Overlay::Menu(Menu::open(self, MenuKind::Colour));
-            }
-            KeyCode::Char('c') => self.overlay = Overlay::Menu(Menu::open(self, MenuKind::Columns)),
+            KeyCode::Char('s') => self.open_menu(MenuKind::Sort),
+            KeyCode::Char('c') if self.page == Page::Map => self.open_menu(MenuKind::Colour),
+            KeyCode::Char('c') => self.open_menu(MenuKind::Columns),
             KeyCode::Char('S') => {
-                self.reversed = !self.reversed;
+                self.list.reversed = !self.list.reversed;
                 self.rebuild_lines();
             }
             KeyCode::Char('<' | ',') => self.sort_by_adjacent(-1),
             KeyCode::Char('>' | '.') => self.sort_by_adjacent(1),
             KeyCode::Char('/') => {
-                let text = self.filter.as_ref().map_or("", |f| &f.text).to_string();
+                let text = self
+                    .list
+                    .filter
+                    .as_ref()
+                    .map_or("", |f| &f.text)
+                    .to_string();
                 self.overlay = Overlay::Prompt(Prompt::new(&text));
                 self.scroll_to_cursor();
             }
-            KeyCode::Char('g') => self.cycle_grouping(),
+            KeyCode::Char('g') => {
+                self.list.cycle_grouping(self.table.as_ref());
+                self.rebuild_lines();
+            }
             _ => {}
         }
     }
@@ -246,15 +248,12 @@ impl App {
     }
 
     fn toggle_pause(&mut self) {
-        self.paused = !self.paused;
-        self.emit(Effect::Pause(self.paused));
+        self.connection.toggle_pause();
+        self.emit(Effect::Pause(self.connection.is_paused()));
     }
 
     fn step_refresh_interval(&mut self, delta: isize) {
-        self.refresh = self
-            .refresh
-            .saturating_add_signed(delta)
-            .min(REFRESH_INTERVALS.len() - 1);
+        self.connection.step_interval(delta);
         self.emit(Effect::SetInterval(self.refresh_interval()));
     }
 
@@ -264,24 +263,22 @@ impl App {
         } else {
             Page::Map
         });
-        self.top = 0;
+        self.list.top = 0;
         self.scroll_to_cursor();
     }
 
     /// Sorts by the column to the left or right of the current sort column.
     fn sort_by_adjacent(&mut self, delta: isize) {
-        let visible: Vec<_> = (0..COLUMNS.len())
-            .filter(|c| self.enabled[*c] && self.has_data[*c])
-            .collect();
-        let index = visible.iter().position(|c| *c == self.sort);
+        let visible: Vec<_> = self.columns.shown().collect();
+        let index = visible.iter().position(|c| *c == self.list.sort);
         let next = index.map_or(0, |index| {
             index
                 .saturating_add_signed(delta)
                 .min(visible.len().saturating_sub(1))
         });
         if let Some(column) = visible.get(next) {
-            self.sort = *column;
-            self.reversed = false;
+            self.list.sort = *column;
+            self.list.reversed = false;
             self.rebuild_lines();
         }
     }
@@ -330,17 +327,17 @@ impl App {
             }
         }
 
-        let last = self.lines.len().saturating_sub(1);
+        let last = self.list.lines().len().saturating_sub(1);
         // Without a selection, start from the first visible line.
         let target = match (self.cursor_line(), step) {
             (_, Step::First) => 0,
             (_, Step::Last) => last,
-            (None, Step::Lines(_)) => self.top,
-            (None, Step::Pages(n)) => self.top.saturating_add_signed(n * page),
+            (None, Step::Lines(_)) => self.list.top,
+            (None, Step::Pages(n)) => self.list.top.saturating_add_signed(n * page),
             (Some(index), Step::Lines(n)) => index.saturating_add_signed(n),
             (Some(index), Step::Pages(n)) => index.saturating_add_signed(n * page),
         };
-        self.cursor = self.selection_at(target.min(last));
+        self.list.cursor = self.selection_at(target.min(last));
         self.scroll_to_cursor();
     }
 
@@ -349,36 +346,21 @@ impl App {
             Page::Map => self.move_map_cells(delta),
             Page::Node(id, _) => {
                 let Some(table) = &self.table else { return };
-                let shown: Vec<_> = self
-                    .lines
-                    .iter()
-                    .filter_map(|l| {
-                        if let Line::Node(i) = l {
-                            Some(table.nodes[*i].id)
-                        } else {
-                            None
-                        }
-                    })
-                    .collect();
-
+                let shown: Vec<_> = self.list.nodes(table).map(|node| node.id).collect();
                 let index = shown.iter().position(|n| *n == id);
                 let next = index
                     .map_or(0, |index| index.saturating_add_signed(delta))
                     .min(shown.len().saturating_sub(1));
                 if let Some(next) = shown.get(next) {
                     self.open_page(Page::Node(*next, 0));
-                    self.cursor = Some(Selection::Node(*next));
+                    self.list.cursor = Some(Selection::Node(*next));
                 }
             }
             Page::Process(id, _) => self.move_processes(id, Move::Rows(delta)),
             Page::Processes(id) => self.move_processes(id, Move::Sort(delta)),
             Page::List => {
-                if let Some(Selection::Group(name)) = &self.cursor {
-                    if delta < 0 {
-                        self.collapsed.insert(name.clone());
-                    } else {
-                        self.collapsed.remove(name);
-                    }
+                if let Some(Selection::Group(name)) = &self.list.cursor {
+                    self.list.set_collapsed(name.clone(), delta < 0);
                     self.rebuild_lines();
                 }
             }
@@ -397,16 +379,20 @@ impl App {
         }
 
         // Ignore a selection that the filter has hidden.
-        match self.cursor.clone().filter(|_| self.cursor_line().is_some()) {
+        match self
+            .list
+            .cursor
+            .clone()
+            .filter(|_| self.cursor_line().is_some())
+        {
             None => self.step(Step::Lines(0)),
             Some(Selection::Node(id)) => {
                 self.return_page = self.page;
                 self.open_page(Page::Node(id, 0));
             }
             Some(Selection::Group(name)) => {
-                if !self.collapsed.remove(&name) {
-                    self.collapsed.insert(name);
-                }
+                let collapsed = !self.list.is_collapsed(&name);
+                self.list.set_collapsed(name, collapsed);
                 self.rebuild_lines();
             }
         }
@@ -420,13 +406,13 @@ impl App {
                 _ => self.return_page,
             });
             self.scroll_to_process();
-        } else if self.filter.take().is_none() {
-            self.cursor = None;
+        } else if self.list.filter.take().is_none() {
+            self.list.cursor = None;
         }
         self.rebuild_lines();
     }
 
-    pub(crate) fn handle_mouse(&mut self, mouse: MouseEvent) -> bool {
+    pub(super) fn handle_mouse(&mut self, mouse: MouseEvent) -> bool {
         let position = Position {
             x: mouse.column,
             y: mouse.row,
@@ -451,14 +437,16 @@ impl App {
                 // A very short terminal has no body rows.
                 let rows = (draw::areas(self).body.height as usize).max(1);
                 let target = self
+                    .list
                     .top
                     .saturating_add_signed(direction * WHEEL_LINES as isize);
-                self.top = target.min(self.lines.len().saturating_sub(rows));
+                self.list.top = target.min(self.list.lines().len().saturating_sub(rows));
                 // Keep the cursor within the visible lines.
                 if let Some(line) = self.cursor_line() {
-                    self.cursor = self.selection_at(
-                        line.clamp(self.top, (self.top + rows).min(self.lines.len()) - 1),
-                    );
+                    self.list.cursor = self.selection_at(line.clamp(
+                        self.list.top,
+                        (self.list.top + rows).min(self.list.lines().len()) - 1,
+                    ));
                 }
             }
             (Overlay::Prompt(_), _) => {}
@@ -506,7 +494,7 @@ impl App {
                 return;
             }
             Page::List if areas.body.contains(position) => {
-                self.selection_at(self.top + (position.y - areas.body.y) as usize)
+                self.selection_at(self.list.top + (position.y - areas.body.y) as usize)
             }
             Page::Map if areas.body.contains(position) => self.map_selection_at(position),
             _ => return,
@@ -517,7 +505,7 @@ impl App {
             .last_click
             .take()
             .is_some_and(|(s, clicked_at)| s == selection && self.now - clicked_at < DOUBLE_CLICK);
-        self.cursor = Some(selection.clone());
+        self.list.cursor = Some(selection.clone());
         if is_double_click {
             self.enter();
         } else {
