@@ -28,7 +28,9 @@ mod sources;
 mod synthetic;
 
 use anyhow::{Context, Result, bail, ensure};
+use clap::builder::RangedU64ValueParser;
 use peermon_bench::table;
+use std::ops::RangeInclusive;
 use std::path::PathBuf;
 use std::process::ExitCode;
 use std::time::Duration;
@@ -65,7 +67,7 @@ Options:
 
 /// The most daemons that are practical on one machine.
 const NODES_MAX: u64 = 1000;
-/// The largest single zone with performance goals.
+/// The design size of a single zone.
 const HYBRID_NODES_MAX: u64 = 10_000;
 
 /// Command-line options.
@@ -86,27 +88,22 @@ fn main() -> ExitCode {
     }
 }
 
-fn usage(bench: &str) -> &'static str {
-    match bench {
-        "gossip" => gossip::USAGE,
-        "placement" => placement::USAGE,
-        "table" => synthetic::USAGE,
-        _ => USAGE,
-    }
+/// Returns a parser for a number in `range`.
+fn within(range: RangeInclusive<u64>) -> RangedU64ValueParser<usize> {
+    RangedU64ValueParser::new().range(range)
 }
 
 fn run() -> Result<()> {
     let mut args = std::env::args().skip(1);
     let bench = args.next().unwrap_or_default();
-    if std::env::args().any(|arg| arg == "--help") {
-        println!("{}", usage(&bench));
-        return Ok(());
-    }
-
     match bench.as_str() {
         "gossip" => return gossip::run(args),
         "placement" => return placement::run(args),
         "table" => return synthetic::run(args),
+        _ if std::env::args().any(|arg| arg == "--help") => {
+            println!("{USAGE}");
+            return Ok(());
+        }
         "modules" => return modules::run(),
         _ => {}
     }

@@ -1,6 +1,8 @@
 //! Serves the API of a large synthetic cluster, for timing commands and developing the UIs.
 
-use anyhow::{Context, Result, bail, ensure};
+use crate::within;
+use anyhow::{Context, Result, ensure};
+use clap::Parser;
 use peermon_agent::SnapshotService;
 use peermon_http::{Backend, Config, Server};
 use peermon_model::{
@@ -14,20 +16,6 @@ use std::process::{Command, Stdio};
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-pub(crate) const USAGE: &str = "\
-usage: peermon-bench table [OPTIONS]
-
-Serves a synthetic cluster that replays recorded load, until interrupted. Connect to it with
-`peermon --api FILE` or PEERMON_API=FILE.
-
-  --nodes N         Cluster size, 1 to 20000 [default: 2200]
-  --socket FILE     API socket [default: /tmp/peermon-table.sock]
-  --http ADDR:PORT  Also serve on this loopback address, without a token
-  --time N          Time N runs of `peermon best` and exit
-  --peermon FILE    Binary to time [default: target/release/peermon]";
-
-/// Twice the design size of a zone.
-const NODES_MAX: usize = 20_000;
 /// Time between snapshots.
 const REFRESH: Duration = Duration::from_millis(250);
 const PERIOD: Duration = Duration::from_secs(1);
@@ -36,16 +24,30 @@ const BEST_MS_MAX: f64 = 10.0;
 /// A fixed seed makes the cluster reproducible.
 const SEED: u64 = 1;
 
+/// Serves a synthetic cluster that replays recorded load, until interrupted. Connect to it with
+/// `peermon --api FILE` or PEERMON_API=FILE.
+#[derive(Parser)]
+#[command(name = "peermon-bench table", no_binary_name = true)]
 struct Options {
+    /// Cluster size, 1 to 20000
+    #[arg(long, default_value_t = 2_200, value_parser = within(1..=20_000))]
     nodes: usize,
+    /// API socket
+    #[arg(long, default_value = "/tmp/peermon-table.sock")]
     socket: PathBuf,
+    /// Also serve on this loopback address, without a token
+    #[arg(long)]
     http: Option<SocketAddr>,
+    /// Time this many runs of `peermon best` and exit
+    #[arg(long, value_parser = within(1..=1_000_000))]
     time: Option<usize>,
+    /// Binary to time
+    #[arg(long, default_value = "target/release/peermon")]
     peermon: PathBuf,
 }
 
 pub(crate) fn run(args: impl Iterator<Item = String>) -> Result<()> {
-    let options = parse(args)?;
+    let options = Options::parse_from(args);
     let machines = machines(options.nodes);
     let service =
         SnapshotService::new(machines[0].record.id).context("creating the snapshot service")?;
@@ -86,50 +88,6 @@ pub(crate) fn run(args: impl Iterator<Item = String>) -> Result<()> {
         std::thread::sleep(REFRESH);
         service.publish(snapshot(&machines));
     }
-}
-
-fn parse(mut args: impl Iterator<Item = String>) -> Result<Options> {
-    let mut options = Options {
-        nodes: 2_200,
-        socket: "/tmp/peermon-table.sock".into(),
-        http: None,
-        time: None,
-        peermon: "target/release/peermon".into(),
-    };
-
-    while let Some(arg) = args.next() {
-        let value = args
-            .next()
-            .with_context(|| format!("{arg} needs a value\n{USAGE}"))?;
-        let number = || {
-            value
-                .parse::<usize>()
-                .ok()
-                .filter(|n| *n > 0)
-                .with_context(|| format!("{arg} {value:?} is not a positive integer"))
-        };
-        match arg.as_str() {
-            "--nodes" => {
-                options.nodes = number()?;
-                ensure!(
-                    options.nodes <= NODES_MAX,
-                    "--nodes {value}: must be from 1 to {NODES_MAX}"
-                );
-            }
-            "--socket" => options.socket = value.into(),
-            "--http" => {
-                let address = value
-                    .parse()
-                    .ok()
-                    .with_context(|| format!("--http {value:?} is not ADDRESS:PORT"))?;
-                options.http = Some(address);
-            }
-            "--time" => options.time = Some(number()?),
-            "--peermon" => options.peermon = value.into(),
-            _ => bail!("unknown option {arg}\n{USAGE}"),
-        }
-    }
-    Ok(options)
 }
 
 /// Runs `peermon best` repeatedly and prints the median and 99th percentile latency.
@@ -295,22 +253,5 @@ mod tests {
                 .windows(2)
                 .all(|w| w[0].record.id < w[1].record.id)
         );
-    }
-
-    #[test]
-    fn invalid_options_are_reported() {
-        for (text, expected) in [
-            ("--nodes 0", "--nodes \"0\""),
-            ("--nodes 99999", "1 to 20000"),
-            ("--x 1", "--x"),
-            ("--time", "--time"),
-            ("--http x", "--http \"x\""),
-        ] {
-            let error = parse(text.split_whitespace().map(String::from))
-                .err()
-                .map(|e| e.to_string())
-                .unwrap_or_default();
-            assert!(error.contains(expected), "{text}: {error}");
-        }
     }
 }

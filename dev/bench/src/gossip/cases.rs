@@ -4,6 +4,8 @@ use super::cluster::{Cluster, JOINING_MAX};
 use super::figures::Figures;
 use super::scenario::{Scenario, Sink, Timing};
 use anyhow::{Context, Result};
+use clap::ValueEnum;
+use clap::builder::PossibleValue;
 use peermon_sim::World;
 use peermon_sim::baseline::{BaselineCluster, PeerMon, PeerMonOptions, Push, PushOptions};
 use std::time::Duration;
@@ -28,12 +30,12 @@ pub(crate) const WAVE: Protocol = Protocol {
     name: "wave (this project)",
     period: secs(1),
 };
-pub(crate) const PEERMON_SLOW: Protocol = Protocol {
+const PEERMON_SLOW: Protocol = Protocol {
     key: "peermon-10s",
     name: "PeerMon, 10 s",
     period: secs(10),
 };
-pub(crate) const PEERMON_FAST: Protocol = Protocol {
+const PEERMON_FAST: Protocol = Protocol {
     key: "peermon-1s",
     name: "PeerMon, 1 s",
     period: secs(1),
@@ -44,6 +46,16 @@ pub(crate) const PUSH: Protocol = Protocol {
     period: secs(1),
 };
 pub(crate) const PROTOCOLS: [Protocol; 4] = [WAVE, PEERMON_SLOW, PEERMON_FAST, PUSH];
+
+impl ValueEnum for Protocol {
+    fn value_variants<'a>() -> &'a [Protocol] {
+        &PROTOCOLS
+    }
+
+    fn to_possible_value(&self) -> Option<PossibleValue> {
+        Some(PossibleValue::new(self.key))
+    }
+}
 
 /// The steady-state conditions and their packet loss rates.
 pub(crate) const LOSSES: [(&str, f64); 4] = [
@@ -71,67 +83,23 @@ pub(crate) struct Case {
     pub(crate) run: Run,
 }
 
-#[derive(Clone, Copy, Debug, PartialEq)]
+#[derive(Clone, Copy, Debug, PartialEq, ValueEnum)]
 pub(crate) enum Run {
-    /// The steady state at 0 to 20% loss. Wave runs only the light rates here, except in a
-    /// [large](Case::is_large) cluster, where it runs all rates and a crash at 20%.
+    /// The steady state at 0 to 20% loss. Wave runs only the light rates here, except above 5,000
+    /// nodes, where it runs all rates and a crash at 20%.
     Losses,
     /// Wave at 5% and 20% loss, then a false-positive count and a crash at 20%. A separate run
     /// keeps the scheduled tree rebuild from being attributed to loss.
     HeavyLosses,
-    /// A mass join, crashes, a partition and stalls. Large clusters run only a crash.
+    /// A mass join, crashes, a partition and stalls.
     Events,
-    /// A mass join in a large wave cluster, run separately to limit memory use.
-    Join,
-    /// A partition in a large wave cluster, run separately with a short warm-up to save hours.
-    Partition,
     /// A mass join and a partition for wave at 20% loss.
     LossyEvents,
     /// Ten vitals change in every row.
     FullRows,
-    /// The period is shortened until wave uses as much bandwidth as PeerMon.
-    Budget,
 }
 
 impl Run {
-    pub(crate) const ALL: [Run; 8] = [
-        Run::Losses,
-        Run::HeavyLosses,
-        Run::Events,
-        Run::Join,
-        Run::Partition,
-        Run::LossyEvents,
-        Run::FullRows,
-        Run::Budget,
-    ];
-
-    /// Returns the identifier for `--runs`.
-    pub(crate) fn key(self) -> &'static str {
-        match self {
-            Run::Losses => "losses",
-            Run::HeavyLosses => "heavy-losses",
-            Run::Events => "events",
-            Run::Join => "join",
-            Run::Partition => "partition",
-            Run::LossyEvents => "lossy-events",
-            Run::FullRows => "full-rows",
-            Run::Budget => "bandwidth",
-        }
-    }
-
-    pub(crate) fn name(self) -> &'static str {
-        match self {
-            Run::Losses => "losses",
-            Run::HeavyLosses => "heavy losses",
-            Run::Events => "events",
-            Run::Join => "mass join",
-            Run::Partition => "partition",
-            Run::LossyEvents => "events at 20 % loss",
-            Run::FullRows => "full rows",
-            Run::Budget => "PeerMon's bandwidth",
-        }
-    }
-
     /// Returns the lowest loss rate that this run measures.
     pub(crate) fn min_loss(self) -> f64 {
         match self {
@@ -161,31 +129,17 @@ pub(crate) struct Plan {
     pub(crate) brief: bool,
 }
 
-/// Returns the period at which wave sends about 0.16 Mbit/s, as PeerMon does at 2,200 nodes. Only
-/// sizes that have this goal are defined.
-pub(crate) fn budget_period(nodes: usize) -> Option<Duration> {
-    match nodes {
-        500 => Some(Duration::from_millis(250)),
-        // 0.9 s, rounded up to a multiple of 1/64 s.
-        2_200 => Some(Duration::from_micros(58 * 15_625)),
-        _ => None,
-    }
-}
-
 /// Returns the cases for one protocol and cluster size.
 pub(crate) fn cases(nodes: usize, protocol: Protocol) -> Vec<Case> {
-    let mut runs = vec![Run::Losses, Run::Events];
-    if protocol == WAVE {
-        runs.push(Run::FullRows);
-        if nodes <= JOINING_MAX {
-            runs.extend([Run::HeavyLosses, Run::LossyEvents]);
-        } else {
-            runs.extend([Run::Join, Run::Partition]);
-        }
-        runs.extend(budget_period(nodes).map(|_| Run::Budget));
-    }
-    runs.into_iter()
-        .map(|run| Case {
+    let runs: &[Run] = if nodes > JOINING_MAX {
+        &[Run::Losses]
+    } else if protocol == WAVE {
+        Run::value_variants()
+    } else {
+        &[Run::Losses, Run::Events]
+    };
+    runs.iter()
+        .map(|&run| Case {
             nodes,
             protocol,
             run,
@@ -228,84 +182,48 @@ impl Case {
         let mut world = World::new(plan.seed);
         world.threads = plan.threads;
         world.allow_false_positives();
-        // The goals and reference results assume a fixed period.
         world.template.budget = NO_BUDGET;
-        match self.run {
-            Run::FullRows => world.stress = true,
-            Run::Budget => world.template.period = budget_period(self.nodes).unwrap_or(WAVE.period),
-            _ => return self.run_scenario(plan, world, sink),
-        }
-
-        // Keep the same durations in seconds: joining and clock synchronisation do not speed up
-        // with the period.
-        let (timing, period) = (self.timing(plan), world.template.period);
-        let periods = |n: u32| (timing.period * n).div_duration_f64(period).ceil() as u32;
-        let timing = Timing {
-            period,
-            warm_up: periods(timing.warm_up),
-            window: periods(timing.window),
-            timeout: periods(timing.timeout),
-            ..timing
-        };
-
-        let mut scenario = Scenario::start(world, self.nodes, timing, plan.seed, sink);
-        let condition = if self.run == Run::Budget {
-            "budget"
-        } else {
-            "full-rows"
-        };
-        scenario.steady(condition);
+        world.stress = self.run == Run::FullRows;
+        self.run_scenario(plan, world, sink);
     }
 
     fn run_scenario(&self, plan: &Plan, cluster: impl Cluster, sink: Sink<'_>) {
-        // In large clusters, joining nodes count towards the total so that it fits in memory.
-        let large = self.is_large();
-        let joining = if self.run == Run::Join || self.is_shortened() {
-            self.nodes / 11
-        } else {
-            0
-        };
-        let mut scenario = Scenario::start(
-            cluster,
-            self.nodes - joining,
-            self.timing(plan),
-            plan.seed,
-            sink,
-        );
+        let mut scenario = Scenario::start(cluster, self.nodes, self.timing(plan), plan.seed, sink);
+        match self.run {
+            Run::Losses | Run::HeavyLosses => self.run_losses(plan, &mut scenario),
+            Run::Events => {
+                scenario.join("join");
+                scenario.crash("crash", false);
+                scenario.partition("partition");
+                scenario.stalls("stalls");
+            }
+            Run::LossyEvents => {
+                scenario.set_loss(LOSSES[3].1);
+                scenario.join("join-20");
+                scenario.partition("partition-20");
+            }
+            Run::FullRows => scenario.steady("full-rows"),
+        }
+    }
 
-        if matches!(self.run, Run::Losses | Run::HeavyLosses) {
-            let heavy = self.run == Run::HeavyLosses;
-            let in_this_run = |loss: f64| {
-                loss <= plan.loss_max
-                    && (self.protocol != WAVE || large || (loss > LIGHT_LOSS_MAX) == heavy)
-            };
-            for (condition, loss) in LOSSES.into_iter().filter(|l| in_this_run(l.1)) {
-                if loss > 0.0 {
-                    scenario.set_loss(loss);
-                }
-                scenario.steady(condition);
+    fn run_losses(&self, plan: &Plan, scenario: &mut Scenario<'_, impl Cluster>) {
+        let (heavy, large) = (self.run == Run::HeavyLosses, self.is_large());
+        let in_this_run = |loss: f64| {
+            loss <= plan.loss_max
+                && (self.protocol != WAVE || large || (loss > LIGHT_LOSS_MAX) == heavy)
+        };
+        for (condition, loss) in LOSSES.into_iter().filter(|l| in_this_run(l.1)) {
+            if loss > 0.0 {
+                scenario.set_loss(loss);
             }
-            if (heavy || large) && plan.loss_max >= LOSSES[3].1 {
-                if heavy && !plan.watch.is_zero() {
-                    scenario.soak("watch-20", plan.watch);
-                }
-                scenario.crash("crash-20", true);
+            scenario.steady(condition);
+        }
+
+        if (heavy || large) && plan.loss_max >= LOSSES[3].1 {
+            if heavy && !plan.watch.is_zero() {
+                scenario.soak("watch-20", plan.watch);
             }
-        } else if self.run == Run::LossyEvents {
-            scenario.set_loss(LOSSES[3].1);
-            scenario.join("join-20");
-            scenario.partition("partition-20");
-        } else if self.run == Run::Join {
-            scenario.join("join");
-        } else if self.run == Run::Partition {
-            scenario.partition("partition");
-        } else if large {
-            scenario.crash("crash", true);
-        } else {
-            scenario.join("join");
-            scenario.crash("crash", false);
-            scenario.partition("partition");
-            scenario.stalls("stalls");
+            scenario.crash("crash-20", true);
         }
     }
 
@@ -313,12 +231,6 @@ impl Case {
     /// shortened.
     fn is_large(&self) -> bool {
         self.nodes > JOINING_MAX && self.protocol == WAVE
-    }
-
-    /// Returns `true` for a baseline's events in a large cluster. It never fully converges, so
-    /// every wait runs to its timeout.
-    fn is_shortened(&self) -> bool {
-        self.nodes > JOINING_MAX && self.protocol != WAVE && self.run == Run::Events
     }
 
     fn timing(&self, plan: &Plan) -> Timing {
@@ -331,10 +243,10 @@ impl Case {
 
         // Trees are rebuilt 3, 9 to 11, 27 to 44 and 81 to 176 periods after startup. The steady
         // state is measured between two rebuilds.
-        let (warm_up, settle, window) = match self.is_large() {
-            true if matches!(self.run, Run::Partition | Run::Join) => (5, 2, 2),
-            true => (13, 2, 2),
-            false => (45, 8, 12),
+        let (warm_up, settle, window) = if self.is_large() {
+            (13, 2, 2)
+        } else {
+            (45, 8, 12)
         };
         let timing = match self.protocol.key {
             "wave" => Timing {
@@ -344,14 +256,6 @@ impl Case {
                 window,
                 timeout: 20,
                 crashes,
-            },
-            _ if self.is_shortened() => Timing {
-                period,
-                warm_up: 5,
-                settle: 2,
-                window: 12,
-                timeout: 15,
-                crashes: 1,
             },
             // Baseline rows are up to 8 periods old and detection takes 10. Nodes have independent
             // phases, so one crash is representative.

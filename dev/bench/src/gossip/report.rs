@@ -2,101 +2,14 @@
 
 use super::cases::{LOSSES, PROTOCOLS, WAVE};
 use super::figures::Figures;
-use super::goals;
+use peermon_bench::table::Table;
 
-/// The display format of a result.
-#[derive(Clone, Copy, Debug, PartialEq)]
-pub(crate) enum Unit {
-    Seconds,
-    Kilobytes,
-    Bytes,
-    Number,
-    Ratio,
-    Percent,
-    Count,
-}
-
-impl Unit {
-    /// Returns the display format for a quantity key.
-    pub(crate) fn for_quantity(quantity: &str) -> Unit {
-        match quantity {
-            "sent"
-            | "received"
-            | "sent_first_second"
-            | "sent_peak"
-            | "sent_per_heal_second"
-            | "sent_per_second" => Unit::Kilobytes,
-            "row_bytes" => Unit::Bytes,
-            "datagrams" => Unit::Number,
-            "redundancy" | "rows_per_new" | "busiest" => Unit::Ratio,
-            "rows_missing" | "own_down" | "own_down_at_end" => Unit::Percent,
-            "false_suspect" | "false_down" | "later_suspect" | "later_down" | "stalls"
-            | "suspected" | "dead" => Unit::Count,
-            _ => Unit::Seconds,
-        }
-    }
-
-    pub(crate) fn format(self, v: f64) -> String {
-        if v.is_infinite() {
-            return "never".into();
-        }
-        match self {
-            // PeerMon's ages reach tens of seconds and need fewer decimals.
-            Unit::Seconds if v >= 10.0 => format!("{v:.1} s"),
-            Unit::Seconds => format!("{v:.3} s"),
-            Unit::Kilobytes => format!("{:.2} kB", v / 1e3),
-            Unit::Bytes => format!("{v:.1} B"),
-            Unit::Number => format!("{v:.0}"),
-            Unit::Ratio => format!("{v:.3}"),
-            Unit::Percent => format!("{:.1} %", 100.0 * v),
-            Unit::Count => format!("{v:.0}"),
-        }
-    }
-}
-
-/// A titled table of formatted cells.
-#[derive(Clone, Debug)]
-pub(crate) struct Table {
-    title: String,
-    pub(crate) headers: Vec<String>,
-    pub(crate) rows: Vec<Vec<String>>,
-}
-
-impl Table {
-    pub(crate) fn new(title: &str, headers: &[&str]) -> Self {
-        Table {
-            title: title.into(),
-            headers: headers.iter().map(|h| (*h).to_string()).collect(),
-            rows: Vec::new(),
-        }
-    }
-
-    pub(crate) fn print(&self) {
-        println!("\n{}", self.title);
-        let headers: Vec<&str> = self.headers.iter().map(String::as_str).collect();
-        let plain: Vec<Vec<String>> = self
-            .rows
-            .iter()
-            .map(|r| r.iter().map(|c| c.replace("**", "")).collect())
-            .collect();
-        crate::table::print(&headers, &plain);
-    }
-
-    fn markdown(&self) -> String {
-        let line = |cells: &[String]| format!("| {} |\n", cells.join(" | "));
-        let rule = vec!["---".to_string(); self.headers.len()];
-        let rows: String = self.rows.iter().map(|r| line(r)).collect();
-        format!("{}{}{rows}", line(&self.headers), line(&rule))
-    }
-}
-
-/// Returns the result tables for `sizes`, then the reference comparison and the goals.
+/// Returns the result tables for `sizes`.
 pub(crate) fn tables(figures: &Figures, sizes: &[usize]) -> Vec<Table> {
     let mut all: Vec<Table> = sizes
         .iter()
         .flat_map(|n| [steady(figures, *n), events(figures, *n)])
         .collect();
-    all.extend([goals::comparison(figures), goals::goal_table(figures)]);
     all.retain(|t| !t.rows.is_empty());
     all
 }
@@ -122,10 +35,7 @@ fn steady(figures: &Figures, nodes: usize) -> Table {
     );
 
     let conditions = LOSSES.map(|(c, loss)| (c, format!("{} %", 100.0 * loss)));
-    let extra = [
-        ("full-rows", "0 %, full rows".to_string()),
-        ("budget", "0 %, PeerMon's bandwidth".to_string()),
-    ];
+    let extra = [("full-rows", "0 %, full rows".to_string())];
     for p in PROTOCOLS {
         for (condition, name) in conditions.iter().chain(&extra) {
             let get = |quantity| figures.get(nodes, p.key, condition, quantity);
@@ -189,18 +99,32 @@ fn events(figures: &Figures, nodes: usize) -> Table {
                 continue;
             }
             let mut row = vec![
-                self::condition_label(condition).to_string(),
-                self::quantity_label(quantity).to_string(),
+                condition_label(condition).to_string(),
+                quantity_label(quantity).to_string(),
             ];
             row.extend(
                 cells
                     .into_iter()
-                    .map(|v| number(v, |v| Unit::for_quantity(quantity).format(v))),
+                    .map(|v| number(v, |v| format_event(quantity, v))),
             );
             table.rows.push(row);
         }
     }
     table
+}
+
+/// Formats a result of [`EVENTS`] in the unit of its quantity.
+fn format_event(quantity: &str, v: f64) -> String {
+    match quantity {
+        _ if v.is_infinite() => "never".into(),
+        "sent_first_second" | "sent_peak" | "sent_per_heal_second" | "sent_per_second" => {
+            format!("{:.2} kB", v / 1e3)
+        }
+        "own_down" | "own_down_at_end" => format!("{:.1} %", 100.0 * v),
+        "false_suspect" | "false_down" | "later_suspect" | "later_down" | "stalls"
+        | "suspected" | "dead" => count(v),
+        _ => format!("{} s", seconds(v)),
+    }
 }
 
 const CRASH: &[&str] = &[
@@ -242,32 +166,23 @@ const EVENTS: [(&str, &[&str]); 8] = [
     ("stalls", &["stalls", "suspected", "dead"]),
 ];
 
-pub(crate) fn condition_label(key: &str) -> &str {
+fn condition_label(key: &str) -> &str {
     match key {
-        "loss-0" => "no loss",
-        "loss-1" => "1 % loss",
-        "loss-5" => "5 % loss",
-        "loss-20" => "20 % loss",
         "crash" => "10 % crash at once",
-        "crash-20" | "partition-20" | "join-20" => "as above, 20 % loss",
+        "crash-20" => "10 % crash at once, 20 % loss",
+        "partition-20" | "join-20" => "as above, 20 % loss",
         "partition" => "30 s partition into halves",
         "join" => "10 % join within 0.2 s",
         "watch-20" => "sustained 20 % loss",
         "stalls" => "2 % stall for 0.1 to 0.9 s each second, 30 s",
-        "full-rows" => "full rows (12 B)",
-        "budget" => "PeerMon's bandwidth",
         other => other,
     }
 }
 
-pub(crate) fn quantity_label(key: &str) -> &str {
+fn quantity_label(key: &str) -> &str {
     match key {
-        "age_mean" => "age, mean",
         "age_p99" => "age, p99",
         "age_max" => "age, max",
-        "sent" => "sent per node per second",
-        "datagrams" => "datagrams sent per second",
-        "busiest" => "busiest node / mean",
         "suspect_mean" => "suspected by all, mean",
         "suspect_worst" => "suspected by all, worst",
         "dead_mean" => "detected by all, mean",
@@ -320,35 +235,10 @@ pub(crate) fn markdown(figures: &Figures) -> String {
             }
         }
     }
-
-    page += &format!(
-        "\n## Comparison with the reference simulation\n\n{REFERENCE}\n{}",
-        goals::comparison(figures).markdown()
-    );
-    page += &format!(
-        "\n## Goals\n\n{GOALS}\n{}",
-        goals::goal_table(figures).markdown()
-    );
     page
 }
 
 const INTRO: &str = include_str!("intro.md");
-
-const REFERENCE: &str = "\
-The reference is an idealised simulation that predates the implementation. Results more than 15 %
-worse are flagged. The reference differs in these ways:
-
-- Rows are 6 bytes in the loss runs, and 12 bytes in the events and for push.
-- Headers are 40 bytes for wave and 12 for the baselines, which have no network latency.
-- PeerMon orders entries by sampling time. Here it uses the TTL, as published, so its data is older.
-- Records are 60 bytes, against about 290 signed bytes here, and a new node publishes immediately
-  instead of in the next wave. Joins are therefore slower and more expensive here.
-";
-
-const GOALS: &str = "\
-The goals assume a period of 1 s. For the CPU and memory use of real daemons, run
-`make bench-footprint` and `make bench-hybrid`.
-";
 
 /// Formats a number below one million with a thousands separator.
 pub(crate) fn thousands(n: usize) -> String {

@@ -1,67 +1,40 @@
-use super::cases::{PEERMON_FAST, WAVE};
 use super::*;
 
-fn args(line: &str) -> impl Iterator<Item = String> {
-    line.split_whitespace()
-        .map(String::from)
-        .collect::<Vec<_>>()
-        .into_iter()
+fn options(line: &str) -> Options {
+    Options::try_parse_from(line.split_whitespace()).unwrap()
 }
 
-#[test]
-fn options_are_parsed_and_validated() {
-    let options = parse(args(
-        "--nodes 50,2200 --only wave,push --runs full-rows --seed 7 --jobs 3 --threads 2 --watch \
-         60 --loss 5 --out x",
-    ))
-    .unwrap();
-    assert_eq!(
-        (options.runs, options.loss_max, options.threads),
-        (vec![Run::FullRows], 0.05, 2)
-    );
-    assert_eq!(
-        (options.nodes, options.only, options.seed),
-        (vec![50, 2200], vec![WAVE, PUSH], 7)
-    );
-
-    let jobs = ["--nodes 2200", "--nodes 50,10000", "--jobs 2 --nodes 10000"]
-        .map(|line| parse(args(line)).unwrap().jobs);
-    assert_eq!(jobs, [2, 1, 2], "large clusters should default to one job");
-
-    for (line, expected) in [
-        ("--nodes 9", "from 10 to 10000"),
-        ("--nodes fifty", "\"fifty\" is not a number"),
-        ("--only serf", "expected one of wave, peermon-10s"),
-        (
-            "--runs none",
-            "expected one of losses, heavy-losses, events",
-        ),
-        ("--seed", "--seed needs a value"),
-        ("--fast 1", "unknown option --fast"),
-    ] {
-        let error = format!("{:#}", parse(args(line)).unwrap_err());
-        assert!(error.contains(expected), "{line}: {error}");
-    }
-}
-
-#[test]
-fn inapplicable_runs_are_rejected() {
-    let options = parse(args("--nodes 10000 --only wave --runs heavy-losses")).unwrap();
+fn measure_briefly(options: &Options, tsv_path: &Path) -> Result<Figures> {
     let plan = Plan {
-        seed: 1,
-        watch: Duration::ZERO,
-        loss_max: 0.2,
-        threads: 1,
         brief: true,
+        ..options.plan()
     };
-    let error = measure(
-        &mut Figures::default(),
-        &options,
-        &plan,
-        Path::new("nowhere"),
-    )
-    .unwrap_err();
-    assert!(error.to_string().contains("nothing to measure"), "{error}");
+    let mut figures = Figures::default();
+    measure(&mut figures, options, &plan, tsv_path)?;
+    Ok(figures)
+}
+
+#[test]
+fn large_clusters_default_to_one_job() {
+    let lines = ["--nodes 2200", "--nodes 50,10000", "--jobs 2 --nodes 10000"];
+    assert_eq!(lines.map(|line| options(line).jobs()), [2, 1, 2]);
+}
+
+#[test]
+fn impossible_selections_are_rejected() {
+    for (line, expected) in [
+        (
+            "--nodes 10000 --only wave --runs heavy-losses",
+            "nothing to measure",
+        ),
+        (
+            "--nodes 50 --only peermon-1s,push --runs events",
+            "--only wave",
+        ),
+    ] {
+        let error = measure_briefly(&options(line), Path::new("/dev/null")).unwrap_err();
+        assert!(error.to_string().contains(expected), "{line}: {error}");
+    }
 }
 
 #[test]
@@ -69,16 +42,7 @@ fn small_cluster_produces_all_results_and_report() {
     let directory = std::env::temp_dir().join(format!("peermon-gossip-{}", std::process::id()));
     std::fs::create_dir_all(&directory).unwrap();
     let tsv_path = directory.join("gossip-figures.tsv");
-    let options = parse(args("--nodes 10")).unwrap();
-    let plan = Plan {
-        seed: 1,
-        watch: Duration::from_secs(2),
-        loss_max: 0.2,
-        threads: 1,
-        brief: true,
-    };
-    let mut figures = Figures::default();
-    measure(&mut figures, &options, &plan, &tsv_path).unwrap();
+    let figures = measure_briefly(&options("--nodes 10 --watch 2"), &tsv_path).unwrap();
 
     for p in PROTOCOLS {
         let get = |condition: &str, quantity: &str| {
@@ -156,13 +120,8 @@ fn small_cluster_produces_all_results_and_report() {
 
     // Results are saved, and a second run reproduces them.
     assert_eq!(Figures::read(&tsv_path).unwrap().sizes(), [10]);
-    let mut repeated = Figures::default();
-    let options = Options {
-        only: vec![WAVE, PEERMON_FAST],
-        jobs: 1,
-        ..options
-    };
-    measure(&mut repeated, &options, &plan, &tsv_path).unwrap();
+    let options = options("--nodes 10 --watch 2 --only wave,peermon-1s --jobs 1");
+    let repeated = measure_briefly(&options, &tsv_path).unwrap();
     for (protocol, quantity) in [
         ("wave", "sent"),
         ("wave", "age_max"),
@@ -196,31 +155,6 @@ fn small_cluster_produces_all_results_and_report() {
         );
     }
     std::fs::remove_dir_all(&directory).unwrap();
-}
-
-#[test]
-fn push_requires_measured_row_size() {
-    let options = parse(
-        "--nodes 50 --only peermon-1s,push --runs events"
-            .split(' ')
-            .map(String::from),
-    )
-    .expect("options");
-    let plan = Plan {
-        seed: 1,
-        watch: Duration::ZERO,
-        loss_max: 0.2,
-        threads: 1,
-        brief: true,
-    };
-    let error = measure(
-        &mut Figures::default(),
-        &options,
-        &plan,
-        std::path::Path::new("/dev/null"),
-    )
-    .unwrap_err();
-    assert!(format!("{error:#}").contains("--only wave"), "{error:#}");
 }
 
 /// To regenerate the report in a few seconds, run:

@@ -3,29 +3,14 @@
 mod plot;
 mod report;
 
-use anyhow::{Context, Result, bail, ensure};
+use crate::within;
+use anyhow::{Context, Result, ensure};
+use clap::Parser;
 use peermon_placement::RankBy;
-use peermon_sim::jobs::{Decay, Kind, Outcome, Policy, Scenario};
+use peermon_sim::jobs::{Decay, Outcome, Policy, Scenario};
 use std::path::PathBuf;
 use std::sync::Mutex;
 
-pub(crate) const USAGE: &str = "\
-usage: peermon-bench placement [OPTIONS]
-
-Simulates jobs on shared machines under each placement policy. Prints the results and writes
-placement-figures.md and its plot.
-
-  --nodes LIST     Cluster sizes, 50 to 2000 [default: 50,500]
-  --seeds N        Repetitions at 50 nodes; larger sizes use proportionally fewer [default: 10]
-  --jobs N         Parallel runs [default: 2]
-  --out DIRECTORY  Output directory [default: docs/internals]";
-
-/// A burst needs at least 50 nodes. Larger clusters take hours.
-const NODES: std::ops::RangeInclusive<usize> = 50..=2_000;
-/// A sanity limit on parallelism.
-const JOBS_MAX: usize = 64;
-/// A sanity limit on run time.
-const SEEDS_MAX: u64 = 1_000;
 /// Users who submit a job in each burst.
 const BURST_USERS: usize = 50;
 /// Time for twelve bursts, four of each job kind.
@@ -160,16 +145,27 @@ impl Results {
     }
 }
 
-#[derive(Debug, PartialEq)]
+/// Simulates jobs on shared machines under each placement policy. Prints the results and writes
+/// placement-figures.md and its plot.
+#[derive(Debug, Parser)]
+#[command(name = "peermon-bench placement", no_binary_name = true)]
 struct Options {
+    /// Cluster sizes, 50 to 2000
+    #[arg(long, value_delimiter = ',', default_value = "50,500", value_parser = within(50..=2_000))]
     nodes: Vec<usize>,
+    /// Repetitions at 50 nodes; larger sizes use proportionally fewer
+    #[arg(long, default_value_t = 10, value_parser = clap::value_parser!(u64).range(1..=1_000))]
     seeds: u64,
+    /// Parallel runs
+    #[arg(long, default_value_t = 2, value_parser = within(1..=64))]
     jobs: usize,
+    /// Output directory
+    #[arg(long, default_value = "docs/internals")]
     out: PathBuf,
 }
 
 pub(crate) fn run(args: impl Iterator<Item = String>) -> Result<()> {
-    let options = parse(args)?;
+    let options = Options::parse_from(args);
     let out = &options.out;
     ensure!(
         out.is_dir(),
@@ -197,46 +193,6 @@ pub(crate) fn run(args: impl Iterator<Item = String>) -> Result<()> {
         out.display()
     );
     Ok(())
-}
-
-fn parse(mut args: impl Iterator<Item = String>) -> Result<Options> {
-    let mut options = Options {
-        nodes: vec![50, 500],
-        seeds: 10,
-        jobs: 2,
-        out: "docs/internals".into(),
-    };
-    while let Some(arg) = args.next() {
-        let value = args
-            .next()
-            .with_context(|| format!("{arg} needs a value\n{USAGE}"))?;
-        let number = |value: &str| {
-            value
-                .trim()
-                .parse::<u64>()
-                .with_context(|| format!("{arg} {value:?} is not a number"))
-        };
-        match arg.as_str() {
-            "--nodes" => {
-                options.nodes = value
-                    .split(',')
-                    .map(|n| Ok(number(n)? as usize))
-                    .collect::<Result<_>>()?;
-                let invalid = options.nodes.iter().find(|n| !NODES.contains(n));
-                ensure!(
-                    invalid.is_none(),
-                    "--nodes {value}: each must be from {} to {}",
-                    NODES.start(),
-                    NODES.end()
-                );
-            }
-            "--seeds" => options.seeds = number(&value)?.clamp(1, SEEDS_MAX),
-            "--jobs" => options.jobs = (number(&value)? as usize).clamp(1, JOBS_MAX),
-            "--out" => options.out = value.into(),
-            _ => bail!("unknown option {arg}\n{USAGE}"),
-        }
-    }
-    Ok(options)
 }
 
 /// Returns the number of clusters to simulate, so that every size runs a similar number of jobs.
@@ -299,40 +255,12 @@ fn measure(options: &Options) -> Vec<Results> {
     results
 }
 
-/// Returns the mean slowdown of one job kind, or of all jobs.
-fn mean(outcome: &Outcome, kind: Option<Kind>) -> f64 {
-    outcome.mean(kind)
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
 
-    fn options(text: &str) -> Result<Options> {
-        parse(text.split_whitespace().map(String::from))
-    }
-
     #[test]
-    fn options_are_parsed_and_validated() {
-        let parsed = options("--nodes 50,100 --seeds 3 --jobs 900 --out x").unwrap();
-        assert_eq!(
-            parsed,
-            Options {
-                nodes: vec![50, 100],
-                seeds: 3,
-                jobs: JOBS_MAX,
-                out: "x".into()
-            }
-        );
-        for (text, expected) in [
-            ("--nodes 5", "from 50 to 2000"),
-            ("--seeds x", "--seeds \"x\""),
-            ("--what 1", "--what"),
-            ("--out", "--out"),
-        ] {
-            let error = options(text).unwrap_err().to_string();
-            assert!(error.contains(expected), "{text}: {error}");
-        }
+    fn larger_sizes_use_fewer_clusters() {
         assert_eq!(
             (clusters(50, 10), clusters(500, 10), clusters(2_000, 10)),
             (10, 1, 1)

@@ -1,6 +1,6 @@
 //! An SVG bar chart of mean slowdown.
 
-use super::{Experiment, Results, mean};
+use super::{Experiment, Results};
 use peermon_sim::jobs::Kind;
 use std::fmt::Write;
 
@@ -41,7 +41,7 @@ fn panel(out: &mut String, results: &Results, top: f64) {
         results
             .policies
             .iter()
-            .flat_map(|p| Kind::ALL.map(|k| mean(&p.1, Some(k))))
+            .flat_map(|p| Kind::ALL.map(|k| p.1.mean(Some(k))))
             .filter(|v| v.is_finite())
     };
     let max = slowdowns().fold(1.2, f64::max) * 1.05;
@@ -79,7 +79,7 @@ fn panel(out: &mut String, results: &Results, top: f64) {
     for (i, (name, outcome)) in results.policies.iter().enumerate() {
         let x = left + step * (i as f64 + 0.1);
         for (j, (kind, colour)) in Kind::ALL.into_iter().zip(COLOURS).enumerate() {
-            let v = mean(outcome, Some(kind));
+            let v = outcome.mean(Some(kind));
             if v.is_finite() {
                 // Keep a slowdown of 1 visible as a thin line.
                 let (width, height) = (step * 0.8 / 3.0, bar_height(v).max(1.0));

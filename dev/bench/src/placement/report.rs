@@ -1,6 +1,7 @@
 //! Formats the results as terminal tables and as a Markdown report.
 
-use super::{BURST_USERS, BURSTS_SECONDS, Experiment, Results, clusters, mean};
+use super::{BURST_USERS, BURSTS_SECONDS, Experiment, Results, clusters};
+use peermon_bench::table::Table;
 use peermon_sim::jobs::{Kind, Outcome};
 
 /// PeerMon's published speed-ups over random choice, in the order of [`Kind::ALL`].
@@ -12,34 +13,6 @@ const DEFAULT_POLICY: &str = "both, claims";
 const RANDOM: &str = "random";
 const ORACLE: &str = "oracle";
 const MISSED: &str = "**missed**";
-
-/// A titled table of formatted cells.
-#[derive(Clone, Debug)]
-pub(super) struct Table {
-    title: String,
-    headers: Vec<String>,
-    rows: Vec<Vec<String>>,
-}
-
-impl Table {
-    pub(super) fn print(&self) {
-        println!("\n{}", self.title);
-        let headers: Vec<&str> = self.headers.iter().map(String::as_str).collect();
-        peermon_bench::table::print(&headers, &self.rows);
-    }
-
-    fn markdown(&self) -> String {
-        let line = |cells: &[String]| format!("| {} |\n", cells.join(" | "));
-        let rule = vec!["---".to_string(); self.headers.len()];
-        let rows: String = self.rows.iter().map(|r| line(r)).collect();
-        format!(
-            "\n### {}\n\n{}{}{rows}",
-            self.title,
-            line(&self.headers),
-            line(&rule)
-        )
-    }
-}
 
 impl Experiment {
     fn title(self) -> String {
@@ -74,18 +47,18 @@ pub(super) fn table(results: &Results) -> Table {
     let row = |(name, outcome): &(&str, Outcome)| {
         let mut row = vec![(*name).to_string()];
         for kind in Kind::ALL {
-            row.push(number(mean(outcome, Some(kind)), 3));
+            row.push(number(outcome.mean(Some(kind)), 3));
             row.push(number(outcome.quantile(Some(kind), 0.99), 2));
             row.push(match results.experiment {
                 Experiment::Bursts(_) => number(outcome.mean_peak_processes(kind), 1),
                 _ => random.map_or("-".into(), |r| {
-                    number(mean(r, Some(kind)) / mean(outcome, Some(kind)), 2)
+                    number(r.mean(Some(kind)) / outcome.mean(Some(kind)), 2)
                 }),
             });
         }
-        row.push(number(mean(outcome, None), 3));
+        row.push(number(outcome.mean(None), 3));
         row.push(oracle.map_or("-".into(), |best| {
-            percent(mean(outcome, None) / mean(best, None))
+            percent(outcome.mean(None) / best.mean(None))
         }));
         row
     };
@@ -111,14 +84,8 @@ pub(super) fn table(results: &Results) -> Table {
 fn goals(results: &[Results]) -> Table {
     let headers = [
         "goal", "nodes", "scenario", "job kind", "target", "measured", "verdict",
-    ]
-    .map(String::from)
-    .to_vec();
-    let mut table = Table {
-        title: "Results against goals".into(),
-        headers,
-        rows: Vec::new(),
-    };
+    ];
+    let mut table = Table::new("Results against goals", &headers);
     let mut add_row =
         |goal: &str, result: &Results, kind: Kind, limit: f64, value: f64, verdict: &str| {
             let cells = [
@@ -142,7 +109,7 @@ fn goals(results: &[Results]) -> Table {
             continue;
         };
         for (kind, goal) in Kind::ALL.into_iter().zip(SPEEDUP_GOALS) {
-            let slowdown = |outcome: &Outcome| mean(outcome, Some(kind));
+            let slowdown = |outcome: &Outcome| outcome.mean(Some(kind));
             let gap = slowdown(ours) / slowdown(oracle);
             let speedup = slowdown(random) / slowdown(ours);
             if matches!(result.experiment, Experiment::Stream(_)) {
@@ -215,10 +182,14 @@ pub(super) fn markdown(results: &[Results], seeds: u64) -> String {
         results
             .iter()
             .filter(|result| result.nodes == n)
-            .for_each(|result| page += &table(result).markdown());
+            .for_each(|result| page += &section(&table(result)));
     }
-    page += &format!("\n## Goals\n{}", goals(results).markdown());
+    page += &format!("\n## Goals\n{}", section(&goals(results)));
     page
+}
+
+fn section(table: &Table) -> String {
+    format!("\n### {}\n\n{}", table.title, table.markdown())
 }
 
 fn number(v: f64, digits: usize) -> String {
