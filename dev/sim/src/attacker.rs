@@ -1,6 +1,6 @@
 //! An attacker that can observe and inject traffic but does not have the cluster key.
 
-use crate::{Host, Rng};
+use crate::Rng;
 use peermon_model::Instant;
 use std::collections::VecDeque;
 use std::net::SocketAddr;
@@ -98,12 +98,12 @@ impl Attacker {
     pub(crate) fn forge(
         &mut self,
         now: Instant,
-        hosts: &[Host],
+        hosts: &[SocketAddr],
     ) -> Option<(SocketAddr, usize, Vec<u8>)> {
         let random_host = self.rng.below(hosts.len());
         let from = match self.rng.below(3) {
             0 => SocketAddr::from(EXTERNAL_ADDRESS),
-            _ => hosts[self.rng.below(hosts.len())].address,
+            _ => hosts[self.rng.below(hosts.len())],
         };
 
         let kind = self.rng.below(5);
@@ -148,7 +148,7 @@ impl Attacker {
             }
             _ => {
                 self.sent.reflected += 1;
-                let sender = hosts.iter().position(|h| h.address == capture.from);
+                let sender = hosts.iter().position(|host| *host == capture.from);
                 let to = if self.rng.random_bool(0.5) {
                     sender.unwrap_or(random_host)
                 } else {

@@ -1,10 +1,11 @@
 use crate::daemon::{Daemon, DaemonSpec};
-use crate::net::{Family, Testbed};
-use crate::wait::TestDir;
+use crate::net::{Family, RoutedPath, Testbed};
+use crate::wait::{TestDir, wait_for};
 use anyhow::Result;
 use peermon_api::{BestQuery, NodeView, Service, State};
-use std::net::{Ipv4Addr, SocketAddr};
-use std::path::PathBuf;
+use std::net::{Ipv4Addr, Ipv6Addr, SocketAddr};
+use std::path::{Path, PathBuf};
+use std::time::Duration;
 
 /// A [`Testbed`] with one daemon per host.
 #[derive(Debug)]
@@ -230,5 +231,42 @@ impl Cluster {
         if let Err(e) = test(&mut cluster) {
             panic!("{e:#}");
         }
+    }
+}
+
+impl RoutedPath {
+    /// Starts daemons `a` and `b` with additional `config`, and waits until they know each other.
+    pub fn start_daemons(
+        &self,
+        binary: &Path,
+        family: Family,
+        config: &str,
+    ) -> Result<[Daemon; 2]> {
+        let address = |side: usize| match family {
+            Family::Both => SocketAddr::new(self.hosts[side].address(), PORT),
+            Family::V6Only => (Ipv6Addr::new(0xfd77, side as u16, 0, 0, 0, 0, 0, 1), PORT).into(),
+        };
+        let [a, b] = [(0, "a"), (1, "b")].map(|(side, name)| {
+            let spec = DaemonSpec {
+                name: name.into(),
+                listen: address(side),
+                http: None,
+                join: vec![address(1 - side)],
+                key: KEY,
+                config: format!("{WITHOUT_PROBES}{config}"),
+                flags: Vec::new(),
+            };
+            Daemon::start(binary, Some(&self.hosts[side]), &self.directory, spec)
+        });
+
+        let (a, b) = (a?, b?);
+        wait_for("the daemons to meet", Duration::from_secs(60), || {
+            a.client()
+                .node("b")
+                .and(b.client().node("a"))
+                .map(drop)
+                .map_err(|error| error.to_string())
+        })?;
+        Ok([a, b])
     }
 }

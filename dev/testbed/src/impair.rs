@@ -1,5 +1,3 @@
-use crate::net::Host;
-use anyhow::Result;
 use std::fmt::Write;
 
 /// The network faults applied to one host. The default has none.
@@ -45,26 +43,4 @@ pub(crate) fn rules(impairment: &Impairment, blocked_macs: &[String]) -> String 
         );
     }
     text
-}
-
-/// Sets or removes a host's outgoing rate limit.
-pub(crate) fn limit_rate(host: &Host, impairment: &Impairment) -> Result<()> {
-    let Some(bits) = impairment.rate_bits else {
-        return host
-            .run(&["tc", "qdisc", "delete", "dev", "eth0", "root"])
-            .map(drop);
-    };
-
-    let rate = format!("{bits}bit");
-    let (bound, amount) = impairment
-        .queue_bytes
-        .map_or(("latency", "50ms".into()), |bytes| {
-            ("limit", bytes.to_string())
-        });
-    // Allow bursts of about ten full-size packets.
-    let limit = [
-        "tc", "qdisc", "replace", "dev", "eth0", "root", "tbf", "rate", &rate, "burst", "16kb",
-        bound, &amount,
-    ];
-    host.run(&limit).map(drop)
 }

@@ -5,6 +5,7 @@ pub use routed::RoutedPath;
 
 use crate::disk;
 use crate::impair::{self, Impairment};
+use crate::skip::{find_program, require_program};
 use crate::wait::{PREFIX, owner_is_gone, report, unique_name};
 use anyhow::{Context, Result, bail, ensure};
 use rustix::fs::FlockOperation;
@@ -172,7 +173,7 @@ impl Testbed {
     pub fn available_or_skip() -> bool {
         Self::PROGRAMS
             .iter()
-            .all(|(program, package)| crate::require_program(program, package).is_some())
+            .all(|(program, package)| require_program(program, package).is_some())
             && Self::available().map_err(crate::skip).is_ok()
     }
 
@@ -411,7 +412,7 @@ impl Testbed {
         let before = &self.impairments[to];
         if (impairment.rate_bits, impairment.queue_bytes) != (before.rate_bits, before.queue_bytes)
         {
-            impair::limit_rate(host, &impairment)?;
+            limit_rate(host, &impairment)?;
         }
         self.impairments[to] = impairment;
         Ok(())
@@ -638,21 +639,6 @@ fn command(program: &str) -> Command {
     Command::new(find_program(program).unwrap_or_else(|_| program.into()))
 }
 
-/// Locates `program` in `PATH` or in the standard system directories.
-///
-/// # Errors
-///
-/// Fails if the program is not installed.
-pub fn find_program(program: &str) -> Result<PathBuf> {
-    let path = std::env::var_os("PATH").unwrap_or_default();
-    let directories = std::env::split_paths(&path)
-        .chain(["/usr/sbin", "/sbin", "/usr/bin", "/bin"].map(PathBuf::from));
-    directories
-        .map(|p| p.join(program))
-        .find(|p| p.is_file())
-        .with_context(|| format!("{program} not found"))
-}
-
 /// Runs a command with `input` on its standard input, and returns its standard output.
 fn output(mut cmd: Command, input: &str) -> Result<String> {
     let command_line = format!("{cmd:?}");
@@ -679,4 +665,26 @@ fn output(mut cmd: Command, input: &str) -> Result<String> {
         );
     }
     Ok(String::from_utf8_lossy(&out.stdout).into_owned())
+}
+
+/// Sets or removes a host's outgoing rate limit.
+fn limit_rate(host: &Host, impairment: &Impairment) -> Result<()> {
+    let Some(bits) = impairment.rate_bits else {
+        return host
+            .run(&["tc", "qdisc", "delete", "dev", "eth0", "root"])
+            .map(drop);
+    };
+
+    let rate = format!("{bits}bit");
+    let (bound, amount) = impairment
+        .queue_bytes
+        .map_or(("latency", "50ms".into()), |bytes| {
+            ("limit", bytes.to_string())
+        });
+    // Allow bursts of about ten full-size packets.
+    let limit = [
+        "tc", "qdisc", "replace", "dev", "eth0", "root", "tbf", "rate", &rate, "burst", "16kb",
+        bound, &amount,
+    ];
+    host.run(&limit).map(drop)
 }

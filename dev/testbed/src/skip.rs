@@ -1,6 +1,7 @@
 //! Skipping tests whose prerequisites are missing.
 
-use crate::{find_program, report};
+use crate::report;
+use anyhow::{Context, Result};
 use std::fmt::Display;
 use std::fs::File;
 use std::io::Write;
@@ -51,6 +52,21 @@ pub fn require_program(program: &str, package: &str) -> Option<PathBuf> {
     path
 }
 
+/// Locates `program` in `PATH` or in the standard system directories.
+///
+/// # Errors
+///
+/// Fails if the program is not installed.
+pub fn find_program(program: &str) -> Result<PathBuf> {
+    let path = std::env::var_os("PATH").unwrap_or_default();
+    let directories = std::env::split_paths(&path)
+        .chain(["/usr/sbin", "/sbin", "/usr/bin", "/bin"].map(PathBuf::from));
+    directories
+        .map(|p| p.join(program))
+        .find(|p| p.is_file())
+        .with_context(|| format!("{program} not found"))
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -58,7 +74,7 @@ mod tests {
     use std::process::Command;
 
     #[test]
-    fn missing_program_fails_only_in_ci() -> anyhow::Result<()> {
+    fn missing_program_fails_only_in_ci() -> Result<()> {
         const NAME: &str = "skip::tests::missing_program_fails_only_in_ci";
         // The test runs itself in a child process to control the environment.
         if std::env::var_os("SKIP_TEST_CHILD").is_some() {

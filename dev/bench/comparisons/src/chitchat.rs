@@ -4,7 +4,7 @@
 
 use crate::network::Loopback;
 use crate::records::Records;
-use crate::systems::{DETECTION_TIMEOUT, JOIN_TIMEOUT, SETTLE};
+use crate::timing::{DETECTION_TIMEOUT, JOIN_TIMEOUT, SETTLE};
 use anyhow::{Context, Result, bail};
 use chitchat::transport::UdpTransport;
 use chitchat::{

@@ -6,6 +6,7 @@ mod network;
 mod records;
 mod serf;
 mod systems;
+mod timing;
 
 use anyhow::{Context, Result, bail, ensure};
 use peermon_bench::figures::{self, Figures};

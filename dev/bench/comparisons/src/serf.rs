@@ -2,7 +2,7 @@
 //! so that polling adds no traffic.
 
 use crate::network::Loopback;
-use crate::systems::{DETECTION_TIMEOUT, JOIN_TIMEOUT, SETTLE};
+use crate::timing::{DETECTION_TIMEOUT, JOIN_TIMEOUT, SETTLE};
 use anyhow::{Context, Result, ensure};
 use peermon_bench::detection::{Detection, put_detections};
 use peermon_bench::figures::Figures;

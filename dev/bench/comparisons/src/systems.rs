@@ -1,19 +1,13 @@
-//! The systems under comparison and their common settings.
+//! The systems under comparison.
 
 use crate::network::Loopback;
+use crate::timing::SETTLE;
 use crate::{chitchat, serf};
 use anyhow::{Context, Result};
 use peermon_bench::figures::Figures;
 use peermon_bench::fleet::Fleet;
 use std::path::Path;
 use std::time::Duration;
-
-/// Time for a new cluster to reach its steady state.
-pub(crate) const SETTLE: Duration = Duration::from_secs(20);
-/// Time allowed for the cluster to converge.
-pub(crate) const JOIN_TIMEOUT: Duration = Duration::from_secs(300);
-/// Time allowed for all nodes to detect a crash.
-pub(crate) const DETECTION_TIMEOUT: Duration = Duration::from_secs(180);
 
 /// A system under comparison.
 pub(crate) struct System {

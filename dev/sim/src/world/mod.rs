@@ -210,7 +210,8 @@ impl World {
         let Some(attacker) = &mut self.attacker else {
             return;
         };
-        if let Some((from, to, payload)) = attacker.forge(self.now, &self.hosts) {
+        let addresses: Vec<_> = self.hosts.iter().map(|host| host.address).collect();
+        if let Some((from, to, payload)) = attacker.forge(self.now, &addresses) {
             self.queue
                 .push(self.now, Step::Ingress { to, from, payload });
         }

@@ -1,12 +1,8 @@
 //! Two hosts joined by a router that limits and delays their traffic.
 
 use super::{Family, Host, delay, ip, remove_namespace};
-use crate::wait::unique_name;
-use crate::{Daemon, DaemonSpec, PORT, TestDir, WITHOUT_PROBES, wait_for};
+use crate::wait::{TestDir, unique_name};
 use anyhow::{Result, anyhow};
-use peermon_api::Service;
-use std::net::{Ipv6Addr, SocketAddr};
-use std::path::Path;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -21,7 +17,7 @@ pub struct RoutedPath {
     /// The router.
     pub router: Host,
     relays: Arc<()>,
-    directory: TestDir,
+    pub(crate) directory: TestDir,
 }
 
 impl RoutedPath {
@@ -101,41 +97,6 @@ impl RoutedPath {
                  ip $family rule add iif to{from} table 1{from}
              done"
         ))
-    }
-
-    /// Starts daemons `a` and `b` with additional `config`, and waits until they know each other.
-    pub fn start_daemons(
-        &self,
-        binary: &Path,
-        family: Family,
-        config: &str,
-    ) -> Result<[Daemon; 2]> {
-        let address = |side: usize| match family {
-            Family::Both => SocketAddr::new(self.hosts[side].address(), PORT),
-            Family::V6Only => (Ipv6Addr::new(0xfd77, side as u16, 0, 0, 0, 0, 0, 1), PORT).into(),
-        };
-        let [a, b] = [(0, "a"), (1, "b")].map(|(side, name)| {
-            let spec = DaemonSpec {
-                name: name.into(),
-                listen: address(side),
-                http: None,
-                join: vec![address(1 - side)],
-                key: [7; 32],
-                config: format!("{WITHOUT_PROBES}{config}"),
-                flags: Vec::new(),
-            };
-            Daemon::start(binary, Some(&self.hosts[side]), &self.directory, spec)
-        });
-
-        let (a, b) = (a?, b?);
-        wait_for("the daemons to meet", Duration::from_secs(60), || {
-            a.client()
-                .node("b")
-                .and(b.client().node("a"))
-                .map(drop)
-                .map_err(|error| error.to_string())
-        })?;
-        Ok([a, b])
     }
 }
 
