@@ -4,8 +4,6 @@ use peermon_api::history::{HistoryQuery, HistoryResponse, StoredEventsQuery};
 use peermon_api::{Connection, ConnectionExt, JournalEvent};
 use peermon_model::Timestamp;
 use ratatui::crossterm::event::KeyCode;
-use std::sync::Arc;
-use std::sync::mpsc::{Receiver, RecvTimeoutError, Sender, channel};
 use std::time::Duration;
 
 /// The periods that the keys 1 to 6 choose, with their lengths in minutes.
@@ -39,7 +37,7 @@ pub(crate) const TABS: [(&str, &[&str]); 7] = [
 ];
 /// About the number of dots across a chart.
 const POINTS: u32 = 240;
-const REFRESH_INTERVAL: Duration = Duration::from_secs(10);
+pub(crate) const REFRESH_INTERVAL: Duration = Duration::from_secs(10);
 
 /// What the history screen asks the daemon for.
 #[derive(Clone, PartialEq, Eq, Debug)]
@@ -136,34 +134,7 @@ impl Charts {
     }
 }
 
-/// A thread that repeats the newest request until the handle is dropped.
-pub(crate) struct ChartPoller {
-    pub(crate) requests: Sender<ChartRequest>,
-    pub(crate) answers: Receiver<ChartData>,
-}
-
-impl ChartPoller {
-    pub(crate) fn start(
-        daemon: Arc<dyn Connection>,
-        mut request: ChartRequest,
-    ) -> std::io::Result<ChartPoller> {
-        let ((requests, changes), (sender, answers)) = (channel(), channel());
-        std::thread::Builder::new()
-            .name("charts".into())
-            .spawn(move || {
-                while sender.send(fetch(&*daemon, request.clone())).is_ok() {
-                    match changes.recv_timeout(REFRESH_INTERVAL) {
-                        Ok(next) => request = changes.try_iter().last().unwrap_or(next),
-                        Err(RecvTimeoutError::Timeout) => {}
-                        Err(RecvTimeoutError::Disconnected) => return,
-                    }
-                }
-            })?;
-        Ok(ChartPoller { requests, answers })
-    }
-}
-
-fn fetch(daemon: &dyn Connection, request: ChartRequest) -> ChartData {
+pub(crate) fn fetch(daemon: &dyn Connection, request: ChartRequest) -> ChartData {
     let (nodes, to) = (Some(request.node.clone()), request.to);
     let last = Some(PERIODS[request.period].1 as f64 * 60.0);
     let history = daemon.call(&HistoryQuery {

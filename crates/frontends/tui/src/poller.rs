@@ -1,13 +1,13 @@
 //! Polls the daemon on a background thread, so that an unresponsive daemon cannot block the UI.
 
 use crate::app::{Input, RetiredTable};
-use crate::charts::{ChartPoller, ChartRequest};
+use crate::charts::{self, ChartRequest};
 use crate::history::{Backfill, HOLD_MAX, HistorySeries, METRICS, RawHistory};
 use crate::node_poller::NodePoller;
 use crate::prepared::PreparedTable;
 use crate::processes::ProcessDetails;
 use crate::table::ClusterState;
-use crate::targets::TargetPoller;
+use crate::targets;
 use peermon_api::{
     Alert, Api, BestQuery, ConnectionExt, Error, ListAlerts, NodesQuery, SeriesQuery, Service,
 };
@@ -104,12 +104,54 @@ impl Poller {
         NodePoller::start(Arc::clone(&self.service), id.into(), self.input_tx.clone())
     }
 
-    pub(crate) fn poll_charts(&self, request: ChartRequest) -> std::io::Result<ChartPoller> {
-        ChartPoller::start(self.service.clone(), request)
+    /// Polls for the history screen. See [`Poller::repeat`].
+    pub(crate) fn poll_charts(
+        &self,
+        request: ChartRequest,
+    ) -> std::io::Result<Sender<ChartRequest>> {
+        self.repeat(
+            "charts",
+            charts::REFRESH_INTERVAL,
+            request,
+            |daemon, request| Input::Charts(Box::new(charts::fetch(daemon, request))),
+        )
     }
 
-    pub(crate) fn poll_targets(&self, name: Option<String>) -> std::io::Result<TargetPoller> {
-        TargetPoller::start(self.service.clone(), name)
+    /// Polls for the targets screen. See [`Poller::repeat`].
+    pub(crate) fn poll_targets(
+        &self,
+        name: Option<String>,
+    ) -> std::io::Result<Sender<Option<String>>> {
+        self.repeat(
+            "targets",
+            targets::REFRESH_INTERVAL,
+            name,
+            |daemon, name| Input::Targets(targets::fetch(daemon, name)),
+        )
+    }
+
+    /// Starts a thread that repeats a request until the returned sender is dropped. A request that
+    /// is sent replaces the current one.
+    fn repeat<R: Clone + Send + 'static>(
+        &self,
+        name: &str,
+        interval: Duration,
+        mut request: R,
+        fetch: fn(&dyn Api, R) -> Input,
+    ) -> std::io::Result<Sender<R>> {
+        let (requests, changes) = channel();
+        let (daemon, inputs) = (Arc::clone(&self.service), self.input_tx.clone());
+        let run = move || {
+            while inputs.send(fetch(&*daemon, request.clone())).is_ok() {
+                match changes.recv_timeout(interval) {
+                    Ok(next) => request = changes.try_iter().last().unwrap_or(next),
+                    Err(RecvTimeoutError::Timeout) => {}
+                    Err(RecvTimeoutError::Disconnected) => return,
+                }
+            }
+        };
+        std::thread::Builder::new().name(name.into()).spawn(run)?;
+        Ok(requests)
     }
 
     pub(crate) fn inspect_process(&self, pid: u32, age_seconds: Option<u64>) {

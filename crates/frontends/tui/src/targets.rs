@@ -3,11 +3,9 @@
 use peermon_api::{Connection, ConnectionExt};
 use peermon_targets::{ListTargets, TargetList, TargetView};
 use ratatui::crossterm::event::KeyCode;
-use std::sync::Arc;
-use std::sync::mpsc::{Receiver, RecvTimeoutError, Sender, channel};
 use std::time::Duration;
 
-const REFRESH_INTERVAL: Duration = Duration::from_secs(3);
+pub(crate) const REFRESH_INTERVAL: Duration = Duration::from_secs(3);
 
 /// The answer to a request of the targets screen.
 #[derive(Clone, PartialEq, Debug)]
@@ -75,34 +73,10 @@ impl Targets {
     }
 }
 
-/// A thread that repeats one request until the handle is dropped.
-pub(crate) struct TargetPoller {
-    pub(crate) answers: Receiver<TargetData>,
-    _stop: Sender<()>,
-}
-
-impl TargetPoller {
-    pub(crate) fn start(
-        daemon: Arc<dyn Connection>,
-        name: Option<String>,
-    ) -> std::io::Result<Self> {
-        let ((_stop, stopped), (sender, answers)) = (channel(), channel());
-        let request = ListTargets { name };
-        let run = move || {
-            loop {
-                let data = TargetData {
-                    name: request.name.clone(),
-                    list: daemon.call(&request).map_err(|error| error.to_string()),
-                };
-                sender.send(data).ok();
-                if stopped.recv_timeout(REFRESH_INTERVAL) != Err(RecvTimeoutError::Timeout) {
-                    return;
-                }
-            }
-        };
-        std::thread::Builder::new()
-            .name("targets".into())
-            .spawn(run)?;
-        Ok(TargetPoller { answers, _stop })
+pub(crate) fn fetch(daemon: &dyn Connection, name: Option<String>) -> TargetData {
+    let request = ListTargets { name };
+    TargetData {
+        list: daemon.call(&request).map_err(|error| error.to_string()),
+        name: request.name,
     }
 }

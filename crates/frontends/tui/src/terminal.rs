@@ -1,11 +1,10 @@
 //! Terminal setup, restoration and the event loop.
 
 use crate::app::{App, Effect, Input, Options};
-use crate::charts::ChartPoller;
+use crate::charts::ChartRequest;
 use crate::node_poller::NodePoller;
 use crate::poller::{Poller, ProcessInspector};
 use crate::processes::NodeStats;
-use crate::targets::TargetPoller;
 use peermon_api::Api;
 use peermon_model::Instant;
 use ratatui::backend::CrosstermBackend;
@@ -20,6 +19,7 @@ use signal_hook::iterator::Signals;
 use std::io::{self, BufWriter, Stdout, Write};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::mpsc::Sender;
 use std::time::{Duration, Instant as Clock};
 
 /// Enables click and wheel reports (xterm modes 1000 and 1006). Motion reports stay off because
@@ -119,8 +119,8 @@ fn event_loop(
 ) -> io::Result<()> {
     let mut screen = Terminal::new(CrosstermBackend::new(BufWriter::new(io::stdout())))?;
     let mut node_poller: Option<NodePoller> = None;
-    let mut chart_poller: Option<ChartPoller> = None;
-    let mut target_poller: Option<TargetPoller> = None;
+    let mut chart_poller: Option<Sender<ChartRequest>> = None;
+    let mut _target_poller = None;
     let mut changed = true;
     let mut last_frame: Option<Clock> = None;
 
@@ -155,12 +155,6 @@ fn event_loop(
                 poller.discard(retired);
             }
         }
-        for data in chart_poller.iter().flat_map(|p| p.answers.try_iter()) {
-            changed |= app.handle(Input::Charts(Box::new(data)), now());
-        }
-        for data in target_poller.iter().flat_map(|p| p.answers.try_iter()) {
-            changed |= app.handle(Input::Targets(data), now());
-        }
         changed |= app.handle(Input::Tick, now());
 
         while let Some(effect) = app.poll_effect() {
@@ -176,11 +170,11 @@ fn event_loop(
                 Effect::PollNode(id) => node_poller = id.and_then(|id| poll_node(app, poller, id)),
                 Effect::PollCharts(None) => chart_poller = None,
                 Effect::PollCharts(Some(request)) => match &chart_poller {
-                    Some(running) => drop(running.requests.send(request)),
+                    Some(running) => drop(running.send(request)),
                     None => chart_poller = Some(poller.poll_charts(request)?),
                 },
-                Effect::PollTargets(name) => target_poller = Some(poller.poll_targets(name)?),
-                Effect::CloseTargets => target_poller = None,
+                Effect::PollTargets(name) => _target_poller = Some(poller.poll_targets(name)?),
+                Effect::CloseTargets => _target_poller = None,
                 Effect::InspectProcess(pid, age_seconds) => {
                     poller.inspect_process(pid, age_seconds);
                 }
