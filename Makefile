@@ -107,7 +107,7 @@ audit: ## Check dependencies against the RustSec advisories (needs internet acce
 	dev/xtask/cargo-deny.sh --workspace --locked check advisories
 
 .PHONY: bench
-bench: bench-footprint bench-cluster ## Run bench-footprint and bench-cluster
+bench: bench-footprint bench-scale ## Run bench-footprint and bench-scale
 
 .PHONY: bench-build
 bench-build:
@@ -155,10 +155,6 @@ bench-channels: bench-build ## Measure the latency, throughput and cost of subsc
 .PHONY: bench-modules
 bench-modules: bench-build ## Measure the cost per sample of WebAssembly modules (5 s)
 	@"$(TARGET)/release/peermon-bench" modules
-
-.PHONY: bench-cluster
-bench-cluster: bench-build ## Measure CPU use, traffic and data age of 100 local daemons (90 s)
-	@"$(TARGET)/release/peermon-bench" cluster --peermon "$(TARGET)/release/peermon"
 
 # Large simulations access gigabytes at random. These settings make glibc use huge pages for the heap.
 HUGE_PAGES := GLIBC_TUNABLES=glibc.malloc.hugetlb=1:glibc.malloc.top_pad=0x4000000:glibc.malloc.mmap_threshold=0x1000000

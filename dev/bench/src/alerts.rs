@@ -8,12 +8,12 @@ use anyhow::{Context, Result, ensure};
 use peermon_alerts::api::ApplyAlerts;
 use peermon_api::channels::{Push, PushSample};
 use peermon_api::{ConnectionExt, NodesQuery, Service};
-use peermon_bench::process::ProcessMonitor;
+use peermon_bench::process::{Process, ProcessMonitor};
 use peermon_bench::table;
 use peermon_testbed::{Daemon, DaemonSpec, TestDir, Webhook, find_program, wait_for};
 use serde_json::{Value, json};
 use std::path::Path;
-use std::process::{Child, Command, Stdio};
+use std::process::{Command, Stdio};
 use std::thread::sleep;
 use std::time::{Duration, Instant};
 
@@ -256,13 +256,13 @@ fn start_daemon(
     Ok(daemon)
 }
 
-fn start_alertmanager(directory: &TestDir, webhook: &Webhook) -> Result<(Server, String)> {
+fn start_alertmanager(directory: &TestDir, webhook: &Webhook) -> Result<(Process, String)> {
     let hook = json!({ "url": webhook.url("prometheus"), "send_resolved": false });
     let config = json!({
         "route": { "receiver": "prometheus", "group_wait": "0s", "group_by": ["..."] },
         "receivers": [{ "name": "prometheus", "webhook_configs": [hook] }],
     });
-    Server::start(
+    start_server(
         "prometheus-alertmanager",
         directory,
         &config,
@@ -275,7 +275,7 @@ fn start_prometheus(
     daemons: &[Daemon],
     rules: &[(&str, String)],
     alertmanagers: &[String],
-) -> Result<Server> {
+) -> Result<Process> {
     let rules: Vec<_> = rules
         .iter()
         .map(|(name, expr)| json!({ "alert": name, "expr": expr }))
@@ -293,7 +293,7 @@ fn start_prometheus(
         "scrape_configs": [{ "job_name": "nodes", "static_configs": targets }],
         "alerting": { "alertmanagers": [{ "static_configs": [{ "targets": alertmanagers }] }] },
     });
-    Ok(Server::start(
+    Ok(start_server(
         "prometheus",
         directory,
         &config,
@@ -302,38 +302,26 @@ fn start_prometheus(
     .0)
 }
 
-/// A process that is killed when dropped.
-struct Server(Child);
-
-impl Server {
-    /// Returns the server and its address.
-    fn start(
-        program: &str,
-        directory: &TestDir,
-        config: &Value,
-        flags: &[&str],
-    ) -> Result<(Server, String)> {
-        let (file, address) = (format!("{program}.yml"), free_address()?.to_string());
-        std::fs::write(directory.path().join(&file), config.to_string())?;
-        let child = Command::new(find_program(program).context("run `make deps`")?)
-            .args([
-                "--config.file",
-                &file,
-                "--web.listen-address",
-                &address,
-                "--log.level=error",
-            ])
-            .args(flags)
-            .current_dir(directory.path())
-            .stdin(Stdio::null())
-            .spawn()?;
-        Ok((Server(child), address))
-    }
-}
-
-impl Drop for Server {
-    fn drop(&mut self) {
-        self.0.kill().ok();
-        self.0.wait().ok();
-    }
+/// Returns the server and its address.
+fn start_server(
+    program: &str,
+    directory: &TestDir,
+    config: &Value,
+    flags: &[&str],
+) -> Result<(Process, String)> {
+    let (file, address) = (format!("{program}.yml"), free_address()?.to_string());
+    std::fs::write(directory.path().join(&file), config.to_string())?;
+    let child = Command::new(find_program(program).context("run `make deps`")?)
+        .args([
+            "--config.file",
+            &file,
+            "--web.listen-address",
+            &address,
+            "--log.level=error",
+        ])
+        .args(flags)
+        .current_dir(directory.path())
+        .stdin(Stdio::null())
+        .spawn()?;
+    Ok((Process(child), address))
 }

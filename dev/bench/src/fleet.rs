@@ -70,8 +70,6 @@ pub struct Cost {
     pub rows: f64,
     /// Rows received per new row.
     pub redundancy: f64,
-    /// Cluster clock steps per second. Zero in the steady state.
-    pub clock_steps: f64,
 }
 
 /// Samples of the age of the data that daemons hold about their peers.
@@ -405,7 +403,6 @@ impl Cost {
             row_bytes: rate("gossip.rows.sent.bytes")? / rate("gossip.rows.sent")?,
             rows,
             redundancy: rate("gossip.rows.received")? / rows,
-            clock_steps: rate("gossip.clock.steps")?,
         })
     }
 }

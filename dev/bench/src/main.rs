@@ -9,7 +9,6 @@
 
 mod alerts;
 mod channels;
-mod cluster;
 mod footprint;
 mod gossip;
 mod history;
@@ -48,7 +47,6 @@ Benchmarks:
   modules    Cost per sample of the example WebAssembly modules
   sources    Loss and cost of 50,000 StatsD or ApMon datagrams per second
   snmp       Cost of polling 500 SNMP targets (130 s, needs root)
-  cluster    Resource use, traffic and data age of many local daemons
   services   Gossip traffic with and without ten services per node, and time to appear
   settings   Time for a cluster setting to reach every daemon
   scale      Real daemons compared with the simulator; two cores can run 300
@@ -169,7 +167,6 @@ fn run() -> Result<()> {
         "soak" => soak::run(&options.peermon, seconds(2400)),
         "loaded" => loaded::run(&options.peermon, seconds(20)),
         "read" => read::run(&options.peermon, seconds(30)),
-        "cluster" => cluster::run(&options.peermon, options.nodes.unwrap_or(100), seconds(30)),
         "services" => services::run(&options.peermon, options.nodes.unwrap_or(100), seconds(30)),
         "settings" => settings::run(&options.peermon, options.nodes.unwrap_or(100), seconds(30)),
         "scale" => scale::run(&options.peermon, options.nodes.unwrap_or(300), seconds(30)),

@@ -1,12 +1,11 @@
 //! Measures the CPU time of a daemon that polls 500 SNMP targets, a tenth of them dead.
 
 use anyhow::{Context, Result, ensure};
-use peermon_bench::process::ProcessMonitor;
+use peermon_bench::process::{Process, ProcessMonitor};
 use peermon_testbed::{Cluster, Family, Testbed, find_program, wait_for};
 use serde_json::Value;
 use std::fmt::Write;
 use std::path::Path;
-use std::process::Child;
 use std::time::Duration;
 
 const TARGETS: usize = 500;
@@ -14,16 +13,6 @@ const DEAD: usize = TARGETS / 10;
 const VALUES_MIN: u64 = 200;
 const INTERVAL: Duration = Duration::from_mins(1);
 const CPU_MAX: f64 = 0.05;
-
-/// Kills a process on drop.
-struct Agent(Child);
-
-impl Drop for Agent {
-    fn drop(&mut self) {
-        self.0.kill().ok();
-        self.0.wait().ok();
-    }
-}
 
 pub(crate) fn run(peermon: &Path, duration: Duration) -> Result<()> {
     Testbed::available().map_err(anyhow::Error::msg)?;
@@ -42,7 +31,7 @@ pub(crate) fn run(peermon: &Path, duration: Duration) -> Result<()> {
     command
         .env("MIBS", "")
         .env("SNMP_PERSISTENT_DIR", directory);
-    let _agent = Agent(command.spawn()?);
+    let _agent = Process(command.spawn()?);
     wait_for("snmpd", INTERVAL, || {
         let poll = host.run(&[&program, "source", "test", "snmp", "127.0.0.1"]);
         poll.map(drop).map_err(|error| error.to_string())

@@ -6,6 +6,7 @@
 
 mod server;
 
+use crate::footprint::free_address;
 use anyhow::{Context, Result, ensure};
 use peermon_api::ConnectionExt;
 use peermon_api::archive::{LogPage, RawSeries};
@@ -17,7 +18,7 @@ use peermon_model::{Point, Timestamp, units};
 use peermon_storage::{LOCAL, Limits, RangeQuery, SeriesData, SeriesFilter, Store};
 use peermon_testbed::{Daemon, DaemonSpec, TestDir, wait_for};
 use server::{Product, Server};
-use std::net::{SocketAddr, TcpListener};
+use std::net::SocketAddr;
 use std::path::Path;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
@@ -401,8 +402,4 @@ fn with_cpu_time<T>(pid: u32, work: impl FnOnce() -> Result<T>) -> Result<(T, f6
         result,
         before.rates_until(&after).cpu * before.seconds_until(&after),
     ))
-}
-
-fn free_address() -> Result<SocketAddr> {
-    Ok(TcpListener::bind("127.0.0.1:0")?.local_addr()?)
 }

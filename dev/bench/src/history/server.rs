@@ -4,12 +4,13 @@ use anyhow::{Context, Result};
 use peermon_api::archive::LogPage;
 use peermon_backends::prometheus::RemoteWrite;
 use peermon_backends::{Endpoint, Writer};
+use peermon_bench::process::Process;
 use peermon_outbound::http;
 use peermon_testbed::TestDir;
 use serde_json::Value;
 use std::net::SocketAddr;
 use std::path::Path;
-use std::process::{Child, Command, Stdio};
+use std::process::{Command, Stdio};
 use std::time::Duration;
 use tokio::runtime::Runtime;
 
@@ -26,7 +27,7 @@ pub(super) enum Product {
 /// The server is killed on drop.
 pub(super) struct Server {
     product: Product,
-    child: Child,
+    child: Process,
     address: SocketAddr,
     writer: RemoteWrite,
     client: reqwest::Client,
@@ -67,7 +68,7 @@ impl Server {
             .with_context(|| format!("cannot start {program}; run `make deps`"))?;
         Ok(Server {
             product,
-            child,
+            child: Process(child),
             address,
             writer,
             client: http::client(),
@@ -77,7 +78,7 @@ impl Server {
     }
 
     pub(super) fn pid(&self) -> u32 {
-        self.child.id()
+        self.child.0.id()
     }
 
     pub(super) fn check_ready(&self) -> Result<()> {
@@ -128,13 +129,6 @@ impl Server {
         Ok(self
             .runtime
             .block_on(http::fetch(request, RESPONSE_BYTES_MAX))?)
-    }
-}
-
-impl Drop for Server {
-    fn drop(&mut self) {
-        self.child.kill().ok();
-        self.child.wait().ok();
     }
 }
 
