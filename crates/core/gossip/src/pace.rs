@@ -336,7 +336,7 @@ fn cost(members: usize, row_bytes: f64, period: Duration) -> f64 {
 
 /// Estimates the datagrams one node sends per wave, without deferred acknowledgements.
 ///
-/// Fitted to the simulator's `gossip` example, within 3 % for 50 to 2,200 members. Deferred
+/// Fitted to simulated clusters, within 3 % for 50 to 2,200 members. Deferred
 /// acknowledgements save about 10 % at the base period.
 fn datagrams(members: usize) -> f64 {
     let n = members.max(2) as f64;
@@ -369,7 +369,7 @@ mod tests {
 
     #[test]
     fn cost_estimate_matches_simulation() {
-        // Nodes, bytes per row and kB/s from `cargo run --release -p peermon-sim --example gossip`.
+        // Nodes, bytes per row and kB/s as measured in the simulator.
         for (n, row, measured) in [(100, 2.7, 2.10), (500, 2.7, 4.19)] {
             let expected = cost(n, row, Duration::from_secs(1)) / 1e3;
             assert!(
