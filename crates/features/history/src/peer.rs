@@ -58,7 +58,17 @@ impl Call for ReadProcesses {
     const ROUTE: Route = Route::peer_binary("history/processes");
 }
 
+/// Shows that a node responds, without reading its store.
+#[derive(Serialize, Deserialize)]
+pub(crate) struct Ping {}
+
+impl Call for Ping {
+    type Response = ();
+    const ROUTE: Route = Route::peer("history/ping");
+}
+
 pub(crate) fn register(cx: &Context, worker: &Worker) {
+    cx.router.peer_call(&(), |(), _, _: Ping| async { Ok(()) });
     cx.router.peer_subscribe(worker, samples);
     cx.router.peer_call(worker, events);
     cx.router

@@ -4,12 +4,12 @@ use peermon_api::archive::{ArchivedBucket, ArchivedSeries, ReadArchive, ReadLog}
 use peermon_api::history::{
     HistoryAggregate, HistoryQuery, HistoryResponse, HistorySource, StoredEventsQuery,
 };
-use peermon_api::{Error, JournalEvent};
+use peermon_api::{Call, Error, JournalEvent, Route};
 use peermon_history::FEATURE;
-use peermon_history::api::{SqlQuery, UsageReportQuery};
+use peermon_history::api::{SqlQuery, UsageReportQuery, WhyQuery};
 use peermon_model::{Kind, NodeId, Point, Series, SeriesId, SeriesKey, Timestamp, Unit, Value};
 use peermon_runtime::testing::{Cluster, eventually};
-use peermon_runtime::{Context, now};
+use peermon_runtime::{Context, Feature, now};
 use serde_json::json;
 use std::sync::Arc;
 use std::time::Duration;
@@ -386,6 +386,42 @@ async fn archive_supplies_what_the_embedded_store_lacks() -> TestResult {
             expected
         );
     }
+    Ok(())
+}
+
+#[tokio::test]
+async fn why_skips_and_names_a_live_peer_that_does_not_respond() -> TestResult {
+    #[derive(serde::Serialize, serde::Deserialize)]
+    struct Ping {}
+
+    impl Call for Ping {
+        type Response = ();
+        const ROUTE: Route = Route::peer("history/ping");
+    }
+
+    fn start(cx: &Context) {
+        match cx.host.name().as_str() {
+            "n1" => cx
+                .router
+                .peer_call(&(), |(), _, _: Ping| std::future::pending()),
+            _ => (FEATURE.start)(cx),
+        }
+    }
+
+    let cluster = Cluster::new(2, &[Feature { start, ..FEATURE }]);
+    publish(&cluster.node(0), "cpu.busy", ago(60), &[1.0; 60]).await;
+    let query = WhyQuery {
+        node: None,
+        at: None,
+    };
+    let found = cluster.node(0).call(&query).await?;
+
+    assert!(found.resources[0].saturated.is_some(), "{found:?}");
+    let unanswered = found.unanswered.iter().map(|u| (&*u.node, &*u.error));
+    assert_eq!(
+        Vec::from_iter(unanswered),
+        [("n1", "no response within 1 s")]
+    );
     Ok(())
 }
 

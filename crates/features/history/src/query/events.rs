@@ -32,6 +32,11 @@ pub(super) async fn serve(
     query: StoredEventsQuery,
 ) -> Result<StoredEvents, Error> {
     let scope = Scope::new(&cx, query.nodes.as_deref(), query.source)?;
+    read(&scope, query).await
+}
+
+/// Runs `query` on the targets and stores of `scope`.
+pub(super) async fn read(scope: &Scope, query: StoredEventsQuery) -> Result<StoredEvents, Error> {
     let limit = query.limit.unwrap_or(DEFAULT_LIMIT).min(EVENTS_MAX) as usize;
     let filter = EventFilter {
         range: time_range(query.from, query.to, query.last)?,
@@ -46,9 +51,9 @@ pub(super) async fn serve(
 
     let mut collector = Collector::default();
     if scope.source != HistorySource::Archive {
-        collector.read_embedded(&scope, filter.clone()).await;
+        collector.read_embedded(scope, filter.clone()).await;
     }
-    collector.read_archive(&scope, &filter).await?;
+    collector.read_archive(scope, &filter).await?;
     Ok(collector.finish(limit))
 }
 
@@ -80,7 +85,7 @@ impl Collector {
     /// Adds the events of `nodes`, and returns how many of them answered.
     async fn ask(&mut self, scope: &Scope, nodes: Vec<NodeId>, filter: &EventFilter) -> usize {
         let mut answered = 0;
-        for (id, answer) in scope.cx.fan_out(nodes, &ReadEvents(filter.clone())).await {
+        for (id, answer) in scope.fan_out(nodes, &ReadEvents(filter.clone())).await {
             let holder = scope.name(id);
             match answer {
                 Ok(page) => {

@@ -1,7 +1,7 @@
 //! Collects samples from the nodes, their replicas and the external store.
 
 use super::archive;
-use super::scope::{Scope, mark_covered, unanswered};
+use super::scope::{CONCURRENT_READS_MAX, Scope, mark_covered, unanswered};
 use crate::peer::{POINTS_MAX, READ_TIMEOUT, ReadSamples};
 use crate::ring;
 use futures_util::{StreamExt, stream};
@@ -15,9 +15,6 @@ use peermon_timeseries::union;
 use std::collections::btree_map::Entry;
 use std::collections::{BTreeMap, HashMap};
 use std::sync::atomic::{AtomicUsize, Ordering};
-
-/// Nodes that are read at the same time.
-const CONCURRENT_READS_MAX: usize = 64;
 
 /// The merged answers to one query.
 #[derive(Default)]
@@ -174,6 +171,7 @@ async fn read(
             .get_or_insert_with(|| vec![scope.name(id)]);
     }
 
+    scope.probe(id).await?;
     let mut items = scope.cx.peer_subscribe(id, &request).await?;
     let mut found = Vec::new();
     while let Some(data) = items.next().await.transpose()? {

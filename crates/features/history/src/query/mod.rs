@@ -3,6 +3,7 @@
 mod archive;
 mod events;
 mod gather;
+mod probes;
 mod processes;
 mod range;
 mod report;

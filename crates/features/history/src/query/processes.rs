@@ -1,8 +1,10 @@
 //! Finds the top processes of a node at a past time.
 
+use super::scope::Scope;
 use crate::api::{StoredProcesses, StoredProcessesQuery};
 use crate::peer::ReadProcesses;
 use crate::{ring, seconds, timestamp};
+use peermon_api::history::HistorySource;
 use peermon_api::{Caller, Error, find_node};
 use peermon_runtime::{Context, is_live};
 
@@ -11,13 +13,20 @@ pub(super) async fn serve(
     _: Caller,
     query: StoredProcessesQuery,
 ) -> Result<StoredProcesses, Error> {
-    let table = cx.host.table();
-    let name = query.node.unwrap_or_else(|| cx.host.name());
-    let member = find_node(&table, &name).ok();
+    find(&Scope::new(&cx, None, HistorySource::Auto)?, query).await
+}
+
+pub(super) async fn find(
+    scope: &Scope,
+    query: StoredProcessesQuery,
+) -> Result<StoredProcesses, Error> {
+    let table = &scope.table;
+    let name = query.node.unwrap_or_else(|| scope.cx.host.name());
+    let member = find_node(table, &name).ok();
     let name = member.map_or(name, |node| node.record.name.to_string());
 
     // Replicas are asked even if the node is up, because they have the last seconds before a crash.
-    let mut nodes = ring::holders(&table, std::slice::from_ref(&name));
+    let mut nodes = ring::holders(table, std::slice::from_ref(&name));
     nodes.extend(
         member
             .filter(|node| is_live(node))
@@ -30,7 +39,7 @@ pub(super) async fn serve(
 
     let mut lists = Vec::new();
     let mut advice = "check the name, the time, and that node's `processes` option".to_string();
-    for (id, answer) in cx.fan_out(nodes, &request).await {
+    for (id, answer) in scope.fan_out(nodes, &request).await {
         match answer {
             Ok(list) => lists.extend(list),
             Err(error) if member.is_some_and(|node| node.record.id == id) => {

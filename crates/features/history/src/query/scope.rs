@@ -1,7 +1,9 @@
 //! The times and nodes that a query covers.
 
-use peermon_api::Error;
+use super::probes::Probes;
+use futures_util::{StreamExt, stream};
 use peermon_api::history::{HistorySource, UnansweredNode};
+use peermon_api::{Call, Error};
 use peermon_model::{NodeId, Snapshot, Timestamp};
 use peermon_runtime::{Context, NodeSelector, is_live, now};
 use std::ops::Range;
@@ -10,6 +12,9 @@ use std::time::Duration;
 
 /// About a century. It bounds times and durations, so that sums of them cannot overflow.
 pub(super) const SECONDS_MAX: i64 = 3600 << 20;
+
+/// Nodes that are read at the same time.
+pub(super) const CONCURRENT_READS_MAX: usize = 64;
 
 /// Resolves the `from`, `to` and `last` parameters.
 pub(super) fn time_range(
@@ -59,6 +64,8 @@ pub(super) struct Scope {
     pub(super) down: Vec<UnansweredNode>,
     /// Selected names that are not members: former nodes, polled devices or mistakes.
     pub(super) unknown: Vec<String>,
+    /// If set, peers are probed before they are read.
+    pub(super) probes: Option<Probes>,
 }
 
 impl Scope {
@@ -105,6 +112,7 @@ impl Scope {
             live,
             down,
             unknown,
+            probes: None,
         })
     }
 
@@ -128,6 +136,33 @@ impl Scope {
             vec![target.into()]
         };
         Some(scope)
+    }
+
+    /// Fails if the scope has probes and they find that `id` is unreachable.
+    pub(super) async fn probe(&self, id: NodeId) -> Result<(), Error> {
+        match &self.probes {
+            Some(probes) if id != self.table.me => probes.check(&self.cx, id).await,
+            _ => Ok(()),
+        }
+    }
+
+    /// Calls the `nodes` concurrently, except for those that fail [`Scope::probe`].
+    pub(super) async fn fan_out<R: Call>(
+        &self,
+        nodes: Vec<NodeId>,
+        request: &R,
+    ) -> Vec<(NodeId, Result<R::Response, Error>)> {
+        let call = |id| async move {
+            match self.probe(id).await {
+                Ok(()) => (id, self.cx.peer_call(id, request).await),
+                Err(error) => (id, Err(error)),
+            }
+        };
+        let answers = stream::iter(nodes).map(call);
+        answers
+            .buffer_unordered(CONCURRENT_READS_MAX)
+            .collect()
+            .await
     }
 
     /// Returns the name of a member or of the local node.

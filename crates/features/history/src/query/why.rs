@@ -1,21 +1,25 @@
 //! Collects the history that explains why a node is slow or has stopped.
 
 use super::gather::{Gathered, gather};
+use super::probes::Probes;
 use super::scope::{SECONDS_MAX, Scope};
+use super::{events, processes};
 use crate::api::{Explanation, Period, ResourceReport, StoredProcessesQuery, WhyQuery};
+use crate::peer::READ_TIMEOUT;
 use crate::recorder::{HEARTBEAT, MEMORY_TOTAL};
 use crate::why::saturation::{Metrics, SIGNALS, assess};
 use crate::why::summary::{Question, summarise};
 use crate::why::{Capacity, RECENT, consumers, outage};
 use crate::{builtin_selector, seconds, timestamp};
-use peermon_api::history::{HistorySource, StoredEventsQuery};
-use peermon_api::{Caller, Error, JournalEvent, find_node};
-use peermon_model::Facts;
+use peermon_api::history::{HistorySource, StoredEvents, StoredEventsQuery};
+use peermon_api::{Caller, Error, find_node};
+use peermon_model::{Facts, NodeEntry, Timestamp};
 use peermon_runtime::{Context, now};
 use peermon_storage::{RangeQuery, SeriesFilter};
 use peermon_timeseries::Bucket;
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Range;
+use std::time::Duration;
 
 /// Seconds per point in the recent past. Before that, there is one point per minute.
 const STEP: i64 = 5;
@@ -27,6 +31,8 @@ const LIST_DISTANCE_MAX: u64 = 60;
 /// Seconds after the examined time in which events count, because failures are noticed late.
 const EVENTS_AFTER: i64 = 120;
 const EVENTS_MAX: u32 = 20;
+/// Enough to connect to another continent, or to have a peer dial back.
+const PROBE_TIMEOUT: Duration = Duration::from_secs(1);
 
 pub(super) async fn serve(cx: Context, _: Caller, query: WhyQuery) -> Result<Explanation, Error> {
     let table = cx.host.table();
@@ -36,18 +42,35 @@ pub(super) async fn serve(cx: Context, _: Caller, query: WhyQuery) -> Result<Exp
         .as_ref()
         .map_or(name, |node| node.record.name.to_string());
     let scope = Scope::new(&cx, None, HistorySource::Auto)?;
-    let scope = scope.only(&name).unwrap_or(scope);
+    let mut scope = scope.only(&name).unwrap_or(scope);
 
+    scope.probes = Some(Probes::new(PROBE_TIMEOUT));
+    let found = explain(&scope, &name, member.clone(), query.at).await?;
+    let is_unanswered = found.unanswered.iter().any(|entry| entry.node == name);
+    if found.resources.is_empty() && is_unanswered && !scope.live.is_empty() {
+        // No replica has the data, and the node may only be slow.
+        scope.probes = Some(Probes::new(READ_TIMEOUT));
+        return explain(&scope, &name, member, query.at).await;
+    }
+    Ok(found)
+}
+
+async fn explain(
+    scope: &Scope,
+    name: &str,
+    member: Result<&NodeEntry, Error>,
+    at: Option<Timestamp>,
+) -> Result<Explanation, Error> {
     let present = seconds(now());
-    let mut at = query.at.map_or(present, seconds).clamp(0, present);
+    let mut at = at.map_or(present, seconds).clamp(0, present);
     let is_now = present - at <= STEP;
-    let found = read(&scope, &[HEARTBEAT], at - HOUR..at + HOUR, STEP).await?;
+    let found = read(scope, &[HEARTBEAT], at - HOUR..at + HOUR, STEP).await?;
     let mut explanation = Explanation {
-        node: name,
+        node: name.into(),
         unanswered: found.unanswered.clone(),
         ..Explanation::default()
     };
-    let heartbeats = with_earlier_heartbeat(&scope, found, at).await?;
+    let heartbeats = with_earlier_heartbeat(scope, found, at).await?;
     let newest = heartbeats.last().map(|bucket| bucket.time);
     let facts = match member {
         Ok(node) => Some(&node.record.facts),
@@ -72,11 +95,18 @@ pub(super) async fn serve(cx: Context, _: Caller, query: WhyQuery) -> Result<Exp
     let time = explanation.outage.map_or(at, |o| seconds(o.since));
     explanation.time = timestamp(time);
 
-    let metrics = read_metrics(&scope, time).await?;
+    let metrics = read_metrics(scope, time).await?;
     let capacity = capacity(facts, &metrics);
     explanation.resources = assess(&metrics, capacity, time);
-    add_consumers(&cx, &explanation.node, &mut explanation.resources, time).await;
-    explanation.events = read_events(&cx, &explanation).await?;
+    add_consumers(scope, name, &mut explanation.resources, time).await;
+    let stored = read_events(scope, &explanation).await?;
+    explanation.events = stored.events;
+    // Events come from all nodes, so this adds the replicas and observers that were not reached.
+    for entry in stored.unanswered {
+        if explanation.unanswered.iter().all(|u| u.node != entry.node) {
+            explanation.unanswered.push(entry);
+        }
+    }
 
     let question = Question {
         at: timestamp(at),
@@ -156,7 +186,7 @@ fn capacity(facts: Option<&Facts>, metrics: &Metrics) -> Capacity {
     }
 }
 
-async fn add_consumers(cx: &Context, node: &str, reports: &mut [ResourceReport], time: i64) {
+async fn add_consumers(scope: &Scope, node: &str, reports: &mut [ResourceReport], time: i64) {
     let times = reports.iter().flat_map(|r| consumers::list_times(r, time));
     let times: BTreeSet<_> = times.flatten().collect();
     let mut lists = BTreeMap::new();
@@ -166,7 +196,7 @@ async fn add_consumers(cx: &Context, node: &str, reports: &mut [ResourceReport],
             at: timestamp(wanted),
         };
         // The summary says so if there is no list.
-        if let Ok(list) = cx.call(&request).await
+        if let Ok(list) = processes::find(scope, request).await
             && seconds(list.time).abs_diff(wanted) <= LIST_DISTANCE_MAX
         {
             lists.insert(wanted, list.usage);
@@ -182,16 +212,15 @@ async fn add_consumers(cx: &Context, node: &str, reports: &mut [ResourceReport],
 }
 
 /// Reads the events from shortly before the main saturation began.
-async fn read_events(cx: &Context, found: &Explanation) -> Result<Vec<JournalEvent>, Error> {
+async fn read_events(scope: &Scope, found: &Explanation) -> Result<StoredEvents, Error> {
     let main = found.resources.first().and_then(|report| report.saturated);
     let start = main.map_or(found.time, |period| period.since);
     let request = StoredEventsQuery {
-        nodes: Some(found.node.clone()),
         from: Some(timestamp(seconds(start) - RECENT)),
         to: Some(timestamp(seconds(found.time) + EVENTS_AFTER)),
         limit: Some(EVENTS_MAX),
         brief: true,
         ..StoredEventsQuery::default()
     };
-    Ok(cx.call(&request).await?.events)
+    events::read(scope, request).await
 }
