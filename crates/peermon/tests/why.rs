@@ -1,4 +1,4 @@
-//! `peermon why` with real processes that use the CPUs, memory and a disk.
+//! `peermon why` with real processes that saturate the CPUs, the memory and a disk.
 
 use anyhow::{Result, ensure};
 use peermon_history::api::{Explanation, Resource};
@@ -6,31 +6,94 @@ use peermon_testbed::{Daemon, DaemonSpec, TestDir, WITHOUT_PROBES, report, skip,
 use std::fs;
 use std::net::TcpListener;
 use std::os::unix::fs::PermissionsExt;
-use std::path::Path;
+use std::path::{Path, PathBuf};
 use std::process::Command;
 use std::time::Duration;
 
 const PROGRAM: &str = env!("CARGO_BIN_EXE_peermon");
 /// In its own PID namespace, a daemon does not see the busy processes of other tests.
-const UNSHARE: &str = "unshare --map-root-user --pid --fork --kill-child --mount-proc";
+const UNSHARE: &str = "unshare --pid --fork --kill-child --mount-proc";
+const CGROUP_ROOT: &str = "/sys/fs/cgroup";
 
 /// Starts the three programs and then the daemon, whose last two arguments are `--with-parent PID`.
 ///
-/// The CPUs are really saturated. To spare the machine, the namespace gets the `/proc/meminfo` of a
-/// small host that the memory hog would fill, and the writer does not try to saturate the disk.
+/// To spare the machine, they saturate a container: the memory hog fills 90% of its memory limit,
+/// and the writers wait for a throttled loop device, which is detached when they exit.
 const INIT: &str = r#"set -e
-sed -e 's/^MemTotal:.*/MemTotal: 327680 kB/' -e 's/^MemAvailable:.*/MemAvailable: 8192 kB/' \
-    /proc/meminfo > meminfo
-mount --bind meminfo /proc/meminfo
+truncate --size 1G disk
+disk=$(losetup --find --show disk)
+exec 3< "$disk"
+losetup --detach "$disk"
+device=$(cat "/sys/block/${disk#/dev/}/dev")
+
+limit() { [ ! -e "$1" ] || echo "$2" > "$1"; }
+while read -r cgroup; do
+    limit "$cgroup/memory.max" 768M
+    limit "$cgroup/memory.limit_in_bytes" 768M
+    limit "$cgroup/io.max" "$device wbps=2000000"
+    limit "$cgroup/blkio.throttle.write_bps_device" "$device 2000000"
+    echo 0 > "$cgroup/cgroup.procs"
+done < cgroups
+
 ln -s "$(command -v yes)" cpu-hog
 ln -s "$(command -v dd)" memory-hog
 ln -s "$(command -v dd)" disk-writer
-
-for _ in $(seq "$(nproc)"); do ./cpu-hog > /dev/null & done
-./memory-hog if=/dev/zero bs=256M count=1 | sleep 600 &
-while head -c 1M /dev/zero; do sleep 0.2; done | ./disk-writer of=data bs=1M iflag=fullblock &
+./memory-hog if=/dev/zero bs=692M count=1 | sleep 600 &
+# I/O pressure is an average over the busy CPUs, so each of them needs a writer.
+for cpu in $(seq 0 $(($(nproc --all) - 1))); do
+    taskset --cpu-list "$cpu" ./cpu-hog > /dev/null &
+    taskset --cpu-list "$cpu" ./disk-writer if=/dev/zero of="$disk" bs=64K oflag=direct &
+done
 exec "${@:1:$#-2}"
 "#;
+
+/// New cgroups with the memory and I/O controllers, which are removed on drop.
+struct Cgroups(Vec<PathBuf>);
+
+impl Cgroups {
+    /// Creates them as close to this process's own cgroups as possible, to stay within its limits.
+    fn new() -> Option<Cgroups> {
+        let membership = fs::read_to_string("/proc/self/cgroup").ok()?;
+        let own = |controller: &str| {
+            let marker = format!(":{controller}:/");
+            let (_, path) = membership
+                .lines()
+                .find_map(|line| line.split_once(&marker))?;
+            Some(Path::new(CGROUP_ROOT).join(controller).join(path))
+        };
+        let has_controllers = |cgroup: &&Path| {
+            let enabled = fs::read_to_string(cgroup.join("cgroup.subtree_control"));
+            enabled.is_ok_and(|enabled| enabled.contains("io memory"))
+        };
+        let parents: Vec<PathBuf> = match own("memory").zip(own("blkio")) {
+            Some(version_1) => vec![version_1.0, version_1.1],
+            None => vec![own("")?.ancestors().find(has_controllers)?.into()],
+        };
+
+        let mut cgroups = Cgroups(Vec::new());
+        for parent in parents {
+            let path = parent.join(format!("peermon-why-{}", std::process::id()));
+            fs::create_dir(&path).ok()?;
+            cgroups.0.push(path);
+        }
+        Some(cgroups)
+    }
+
+    /// Returns the directories, one per line.
+    fn list(&self) -> String {
+        let lines = self.0.iter().map(|path| path.to_string_lossy() + "\n");
+        lines.collect()
+    }
+}
+
+impl Drop for Cgroups {
+    fn drop(&mut self) {
+        for path in &self.0 {
+            let remove = || fs::remove_dir(path).map_err(|error| error.to_string());
+            wait_for("the programs to exit", Duration::from_secs(30), remove).ok();
+        }
+    }
+}
 
 fn start(program: &Path, directory: &TestDir, name: &str, seed: Option<&Daemon>) -> Result<Daemon> {
     let spec = DaemonSpec {
@@ -67,27 +130,32 @@ fn check_culprits(observer: &Daemon, is_down: bool) -> Result<()> {
         (Resource::Disk, "disk-writer"),
     ] {
         let report = found.resources.iter().find(|r| r.resource == resource);
-        let report = report.filter(|r| r.saturated.is_some() || resource == Resource::Disk);
+        let report = report.filter(|r| r.saturated.is_some());
         let first = report.and_then(|r| r.processes.first()?.command.as_deref());
         ensure!(first == Some(command), "{resource:?}: {json}");
     }
-    ensure!(
-        found.summary.concat().contains("cause is memory-hog"),
-        "{json}"
-    );
+    let summary = found.summary.concat();
+    for cause in ["cause is memory-hog", "disk (disk-writer)"] {
+        ensure!(summary.contains(cause), "{json}");
+    }
     Ok(())
 }
 
 #[test]
 fn names_the_cpu_hog_memory_hog_and_disk_writer_also_after_a_crash() -> Result<()> {
-    let probe = format!("{UNSHARE} test -e /proc/self/io");
-    if !Command::new("sh").args(["-c", &probe]).status()?.success() {
-        skip("needs user and PID namespaces, and I/O accounting");
+    let probe = format!("{UNSHARE} cat /proc/self/io /proc/pressure/io && losetup --find");
+    let is_supported = Command::new("sh")
+        .args(["-c", &probe])
+        .output()?
+        .status
+        .success();
+    let Some(cgroups) = Cgroups::new().filter(|_| is_supported) else {
+        skip("needs root, memory and I/O cgroups, a loop device, and I/O accounting and pressure");
         return Ok(());
-    }
+    };
 
-    // The temporary directory may be in memory, where writes do not count as disk I/O.
     let work = tempfile::tempdir_in(env!("CARGO_TARGET_TMPDIR"))?;
+    fs::write(work.path().join("cgroups"), cgroups.list())?;
     let wrapper = work.path().join("wrapper");
     let script = format!(
         "#!/bin/sh\ncd {:?}\nexec setpriv --pdeathsig KILL {UNSHARE} bash init {PROGRAM:?} \"$@\"\n",
