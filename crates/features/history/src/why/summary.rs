@@ -63,12 +63,12 @@ pub(crate) fn summarise(found: &Explanation, question: &Question) -> Vec<String>
     let others = saturated.map(|report| {
         let program = main_program(report, question.capacity);
         let program = program.map_or_else(String::new, |p| format!(" ({})", name(p)));
-        format!(
-            "In addition, it {}{program}.",
-            problem(found, report, question)
-        )
+        problem(found, report, question) + &program
     });
+    let others = others.reduce(|all, next| format!("{all} and {next}"));
     let notes: Vec<_> = others
+        .map(|text| format!("In addition, it {text}."))
+        .into_iter()
         .chain(earlier_outage(found, question))
         .chain(warning(found, question))
         .collect();
