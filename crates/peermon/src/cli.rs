@@ -1,90 +1,17 @@
-//! Argument parsing, global options and exit status.
+//! The flags that commands share. `docs/cli.md` gives the conventions for them.
+
+// A flattened struct has a plain comment, because clap would use a doc comment as the description
+// of the command.
 
 use crate::Failure;
-use crate::commands::Command;
-use crate::commands::compat::{AutoMpiGen, SmarterSsh};
-use crate::output::{Output, Screen, sanitise, wrap};
-use clap::{CommandFactory, FromArgMatches, Parser};
-use std::io::{self, BufWriter, Write};
+use crate::clock::parse_time;
+use crate::duration::parse_seconds;
+use clap::builder::{PossibleValuesParser, TypedValueParser};
+use peermon_model::Timestamp;
+use peermon_model::units::parse_duration;
+use serde::de::DeserializeOwned;
 use std::path::PathBuf;
-use std::process::ExitCode;
-
-/// The headings of `peermon --help`, and the commands under each.
-const GROUPS: &[(&str, &str)] = &[
-    ("Get started", "demo daemon invite join"),
-    (
-        "See what is happening",
-        "nodes top show ps devices metrics watch wait groups zones",
-    ),
-    (
-        "Find and explain problems",
-        "why health alert path doctor status",
-    ),
-    ("Look at the past", "history events report sql"),
-    (
-        "Choose machines for work",
-        "best ssh run hostfile claims dns",
-    ),
-    (
-        "Collect and share more data",
-        "push source targets service channel module mount enter",
-    ),
-    (
-        "Administer the cluster",
-        "members drain undrain revoke forget config settings key token whoami audit update",
-    ),
-    ("Get help", "completions man help"),
-];
-
-/// Peer-to-peer cluster monitoring and job placement
-///
-/// Run `peermon daemon` on every machine. The daemons exchange metrics, so each has a view of the
-/// whole cluster that is about a second old. The other commands query the local daemon.
-#[derive(Parser, Debug)]
-#[command(
-    name = "peermon",
-    version,
-    max_term_width = 100,
-    arg_required_else_help = true
-)]
-#[command(after_help = "\
-Examples:
-  peermon demo                      # try a small cluster on this machine
-  peermon daemon                    # run a node
-  peermon nodes                     # list all nodes
-  peermon top                       # monitor them interactively
-  peermon why node-7                # explain why a node is slow or down
-  peermon ssh                       # log in to the best node
-  peermon run -n 4 -- uptime        # run a command on the best four")]
-pub(crate) struct Cli {
-    #[command(flatten)]
-    pub(crate) connection: ConnectArgs,
-    #[command(subcommand)]
-    pub(crate) command: Command,
-}
-
-/// Returns the command line with its help grouped by [`GROUPS`], which clap cannot do itself.
-fn grouped_command() -> clap::Command {
-    // Building adds the `help` command.
-    let mut command = Cli::command();
-    command.build();
-    let styles = command.get_styles();
-    let (header, literal) = (styles.get_header(), styles.get_literal());
-
-    let mut template = String::from("{about-with-newline}\n{usage-heading} {usage}\n");
-    for (heading, names) in GROUPS {
-        template += &format!("\n{header}{heading}:{header:#}\n");
-        for found in names.split(' ').filter_map(|n| command.find_subcommand(n)) {
-            let (name, about) = (
-                found.get_name(),
-                found.get_about().cloned().unwrap_or_default(),
-            );
-            template += &format!("  {literal}{name:<12}{literal:#} {about}\n");
-        }
-    }
-    template += &format!("\n{header}Options:{header:#}\n{{options}}{{after-help}}");
-    Cli::command().help_template(template)
-}
+use std::time::{Duration, Instant};
 
 /// Global options for connecting to the daemon.
 #[derive(clap::Args, Clone, Debug, Default)]
@@ -106,182 +33,91 @@ pub(crate) struct ConnectArgs {
     pub(crate) ca_file: Option<PathBuf>,
 }
 
-/// The parsed command line. The name of the executable selects the syntax.
-enum Invocation {
-    Peermon(Cli),
-    SmarterSsh(SmarterSsh),
-    AutoMpiGen(AutoMpiGen),
+// The one node that a command shows.
+#[derive(clap::Args, Debug, Default)]
+pub(crate) struct NodeArg {
+    /// Node name or ID [default: this node]
+    #[arg(id = "node", value_name = "NODE")]
+    pub(crate) name: Option<String>,
 }
 
-impl Invocation {
-    fn parse() -> Invocation {
-        let name = std::env::args_os().next().map(PathBuf::from);
-        match name
-            .as_ref()
-            .and_then(|n| n.file_name())
-            .and_then(|n| n.to_str())
-        {
-            Some("smarterssh") => Invocation::SmarterSsh(SmarterSsh::parse()),
-            Some("autompigen") => Invocation::AutoMpiGen(AutoMpiGen::parse()),
-            _ => {
-                let cli = Cli::from_arg_matches(&grouped_command().get_matches());
-                Invocation::Peermon(cli.unwrap_or_else(|error| error.exit()))
-            }
-        }
-    }
+// The nodes that a command covers, if the default is all of them.
+#[derive(clap::Args, Clone, Debug, Default)]
+pub(crate) struct NodesArg {
+    /// Node name, node set or group [default: all]
+    #[arg(id = "nodes", long = "nodes", short = 'w', value_name = "SET")]
+    pub(crate) set: Option<String>,
+}
 
-    fn name(&self) -> &'static str {
-        match self {
-            Invocation::Peermon(_) => "peermon",
-            Invocation::SmarterSsh(_) => "smarterssh",
-            Invocation::AutoMpiGen(_) => "autompigen",
-        }
-    }
+// The start of a past period.
+#[derive(clap::Args, Clone, Copy, Debug, Default)]
+#[group(id = "start", multiple = false)]
+pub(crate) struct StartArgs {
+    /// Length of the period, such as 10m or 2d
+    #[arg(long, value_name = "DURATION", value_parser = parse_seconds)]
+    pub(crate) last: Option<f64>,
+    /// Start of the period: 03:00, '2026-01-31 03:00' or 2h (ago)
+    #[arg(long, visible_alias = "from", value_name = "TIME", value_parser = parse_time)]
+    pub(crate) since: Option<Timestamp>,
+}
 
-    fn run(self, output: &mut Output<'_>) -> Result<(), Failure> {
-        match self {
-            Invocation::Peermon(cli) => cli.command.run(&cli.connection, output),
-            Invocation::SmarterSsh(args) => args.run(output),
-            Invocation::AutoMpiGen(args) => args.run(output),
-        }
+// A past period.
+#[derive(clap::Args, Clone, Copy, Debug, Default)]
+pub(crate) struct PeriodArgs {
+    #[command(flatten)]
+    pub(crate) start: StartArgs,
+    /// End of the period [default: now]
+    #[arg(long, visible_alias = "to", value_name = "TIME", value_parser = parse_time)]
+    pub(crate) until: Option<Timestamp>,
+}
+
+impl StartArgs {
+    /// Returns `--last`, or `default` seconds if the start was not given in either way.
+    pub(crate) fn last_or(self, default: f64) -> Option<f64> {
+        self.last.or(self.since.is_none().then_some(default))
     }
 }
 
-/// Runs the command. Exits with 0 on success, 1 on failure and 2 on a usage error.
-pub(crate) fn main() -> ExitCode {
-    let invocation = Invocation::parse();
-    let name = invocation.name();
+// The end of a stream.
+#[derive(clap::Args, Clone, Copy, Debug, Default)]
+pub(crate) struct StopArgs {
+    /// Exit after this many samples or events
+    #[arg(long, short = 'n', value_name = "N")]
+    pub(crate) count: Option<usize>,
+    /// Exit after this time; fails if --count has not been reached
+    #[arg(long, visible_alias = "for", value_name = "DURATION", value_parser = parse_duration)]
+    pub(crate) timeout: Option<Duration>,
+}
 
-    let (stdout, stderr) = (io::stdout(), io::stderr());
-    let screen = Screen::detect(&stdout);
-    let mut out = BufWriter::new(stdout);
-    // Do not lock stderr: the daemon logs to it from other threads.
-    let mut hints = stderr;
-    let mut output = Output {
-        out: &mut out,
-        hints: &mut hints,
-        screen,
-    };
+impl StopArgs {
+    /// Returns the time at which a stream that starts now ends.
+    pub(crate) fn deadline(self) -> Option<Instant> {
+        self.timeout.map(|timeout| Instant::now() + timeout)
+    }
 
-    let result = invocation.run(&mut output);
-    let result = result.and_then(|()| Ok(out.flush()?));
-    match result {
-        Ok(()) | Err(Failure::OutputClosed) => ExitCode::SUCCESS,
-        Err(e) => {
-            // If these writes fail, the exit status still reports the error.
-            out.flush().ok();
-            let width = Screen::detect(&hints).width;
-            let text = format!("{name}: {e}");
-            let lines: Vec<_> = text
-                .lines()
-                .map(|line| wrap(&sanitise(line), width, 2))
-                .collect();
-            writeln!(hints, "{}", lines.join("\n")).ok();
-            ExitCode::FAILURE
+    /// Returns the command's result if the deadline passes after `seen` of the `items`.
+    pub(crate) fn timed_out(self, seen: usize, items: &str) -> Result<(), Failure> {
+        match self.count {
+            None => Ok(()),
+            Some(count) => Err(Failure::new(format!(
+                "timed out after {seen} of {count} {items}"
+            ))),
         }
     }
 }
 
-#[cfg(test)]
-mod tests {
-    use super::*;
+/// Parses `KEY=VALUE`.
+pub(crate) fn parse_label(text: &str) -> Result<(String, String), &'static str> {
+    let pair = text.split_once('=').filter(|(name, _)| !name.is_empty());
+    let (name, value) = pair.ok_or("expected KEY=VALUE")?;
+    Ok((name.into(), value.into()))
+}
 
-    #[test]
-    fn argument_definitions_are_valid() {
-        Cli::command().debug_assert();
-        SmarterSsh::command().debug_assert();
-        AutoMpiGen::command().debug_assert();
-    }
-
-    #[test]
-    fn every_command_is_in_one_group() {
-        let help = grouped_command().render_help().to_string();
-        for command in Cli::command().get_subcommands() {
-            let name = command.get_name();
-            let lines = help.matches(&format!("\n  {name} ")).count();
-            assert_eq!(lines, 1, "list {name} once in GROUPS");
-        }
-    }
-
-    #[test]
-    fn every_command_has_help_and_an_example() {
-        fn check(command: &clap::Command, path: &str) {
-            let help = command.clone().render_long_help().to_string();
-            assert!(help.contains("Example"), "{path} --help has no example");
-            assert!(command.get_about().is_some(), "{path} has no description");
-
-            let examples = command
-                .get_after_help()
-                .map(ToString::to_string)
-                .unwrap_or_default();
-            // clap wraps long lines, which would break a copied example.
-            assert!(
-                examples.lines().all(|l| l.len() <= 80),
-                "{path} has an example wider than 80 columns"
-            );
-
-            for arg in command.get_arguments().filter(|arg| !arg.is_hide_set()) {
-                assert!(
-                    arg.get_help().is_some()
-                        || ["help", "version"].contains(&arg.get_id().as_str()),
-                    "{path} {} has no help",
-                    arg.get_id()
-                );
-            }
-
-            command
-                .get_subcommands()
-                .filter(|c| c.get_name() != "help")
-                .for_each(|c| check(c, &format!("{path} {}", c.get_name())));
-        }
-
-        let mut cli = Cli::command();
-        cli.build();
-        check(&cli, "peermon");
-    }
-
-    #[test]
-    fn selection_headings_do_not_leak_into_other_options() {
-        for command in Cli::command().get_subcommands() {
-            for arg in command.get_arguments() {
-                if arg.is_positional() || arg.get_id() == "json" {
-                    assert_eq!(arg.get_help_heading(), None, "{}", command.get_name());
-                }
-            }
-        }
-    }
-
-    #[test]
-    fn every_command_that_prints_data_has_json() {
-        // `ssh` and `enter` exec another program, `daemon` has --log-format, and the rest print no
-        // data.
-        const EXEMPT: &[&str] = &[
-            "ssh",
-            "enter",
-            "daemon",
-            "push",
-            "mount",
-            "completions",
-            "man",
-            "help",
-        ];
-        fn check(command: &clap::Command, path: &str) {
-            let has_json = command
-                .get_arguments()
-                .any(|a| a.get_long() == Some("json"));
-            assert!(has_json, "{path} has no --json");
-            command
-                .get_subcommands()
-                .filter(|c| c.get_name() != "help")
-                .for_each(|c| check(c, &format!("{path} {}", c.get_name())));
-        }
-
-        let mut cli = Cli::command();
-        // Propagates global options to subcommands.
-        cli.build();
-        let commands = cli
-            .get_subcommands()
-            .filter(|c| !EXEMPT.contains(&c.get_name()));
-        commands.for_each(|c| check(c, c.get_name()));
-    }
+/// Returns a parser for an enum of the API, given the names of its variants in JSON.
+pub(crate) fn variant<T>(names: &'static [&'static str]) -> impl TypedValueParser<Value = T>
+where
+    T: DeserializeOwned + Clone + Send + Sync + 'static,
+{
+    PossibleValuesParser::new(names.iter().copied())
+        .try_map(|name| serde_json::from_value::<T>(name.into()))
 }

@@ -38,23 +38,4 @@ mod tests {
             assert!(parse(invalid).is_err(), "{invalid}");
         }
     }
-
-    #[test]
-    fn every_duration_flag_accepts_units() {
-        use clap::CommandFactory;
-
-        for command in crate::cli::Cli::command().get_subcommands() {
-            let flags = command.get_arguments().filter(|arg| {
-                arg.get_value_names()
-                    .is_some_and(|names| names[0] == "DURATION")
-            });
-            for flag in flags {
-                let value = clap::Arg::new("value").value_parser(flag.get_value_parser().clone());
-                let parsed = clap::Command::new("test")
-                    .arg(value)
-                    .try_get_matches_from(["test", "0.25m"]);
-                assert!(parsed.is_ok(), "{command} {}: {parsed:?}", flag.get_id());
-            }
-        }
-    }
 }

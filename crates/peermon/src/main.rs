@@ -9,6 +9,7 @@ mod duration;
 mod failure;
 mod features;
 mod group;
+mod invocation;
 mod output;
 mod process;
 mod selection;
@@ -23,6 +24,5 @@ use failure::Failure;
 use std::process::ExitCode;
 
 fn main() -> ExitCode {
-    commands::completions::complete_if_requested();
-    cli::main()
+    invocation::main()
 }

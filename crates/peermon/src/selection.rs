@@ -77,6 +77,14 @@ pub(crate) struct SelectionArgs {
     pub(crate) mem_delta: f64,
 }
 
+// The number of nodes to select.
+#[derive(clap::Args, Clone, Copy, Debug, Default)]
+pub(crate) struct CountArg {
+    /// Maximum number of nodes [default: 1, or the span in --select]
+    #[arg(short, long = "count", value_name = "N", value_parser = parse_count)]
+    pub(crate) n: Option<usize>,
+}
+
 /// The values of `--by`.
 #[derive(ValueEnum, Clone, Copy, Debug)]
 pub(crate) enum RankByArg {

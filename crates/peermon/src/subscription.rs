@@ -1,9 +1,10 @@
 //! Options and stream handling shared by `watch`, `wait` and `channel`.
 
 use crate::Failure;
+use crate::cli::NodesArg;
 use crate::duration::parse_seconds;
 use peermon_api::channels::{Watch, WatchSample};
-use peermon_api::{Error, Next, Subscribe, Subscription};
+use peermon_api::{Connection, ConnectionExt, Error, Next, Subscribe, Subscription};
 use peermon_channel::parse_quantity;
 use peermon_model::SeriesKey;
 use rustix::event::{PollFd, PollFlags, Timespec, poll};
@@ -11,15 +12,17 @@ use std::time::{Duration, Instant};
 
 /// How often an idle stream checks for a closed pipe.
 const POLL_INTERVAL: Duration = Duration::from_millis(500);
+/// Enough for the daemon to be restarted or upgraded.
+const RECONNECT_TIMEOUT: Duration = Duration::from_mins(1);
+const RECONNECT_INTERVAL: Duration = Duration::from_millis(250);
 const HANDLERS: &str = "Handlers, which run on the source nodes";
 
 #[derive(clap::Args, Clone, Debug)]
 pub(crate) struct WatchOptions {
     /// Series to select, such as cpu.busy or 'net.*.rx.bytes{device!=lo}'
     selector: Vec<String>,
-    /// Node name, node set or group [default: all]
-    #[arg(long, value_name = "SET")]
-    nodes: Option<String>,
+    #[command(flatten)]
+    nodes: NodesArg,
     /// Time between samples, from 10ms to 24h [default: every sample]
     #[arg(long, value_name = "DURATION", value_parser = parse_seconds)]
     interval: Option<f64>,
@@ -52,8 +55,8 @@ pub(crate) struct WatchOptions {
     /// Pass samples only while this holds; `value` is the sample's value
     #[arg(long = "where", value_name = "EXPR", help_heading = HANDLERS)]
     filter: Option<String>,
-    /// Pass only the K largest series of each node
-    #[arg(long, value_name = "K", help_heading = HANDLERS)]
+    /// Pass only the N largest series of each node
+    #[arg(long, value_name = "N", help_heading = HANDLERS)]
     top: Option<u32>,
     /// Pass only changes larger than an amount (10MiB) or a share of the last value (5%)
     #[arg(long, value_name = "CHANGE", help_heading = HANDLERS)]
@@ -73,7 +76,7 @@ impl WatchOptions {
             selector,
             expr,
             channel: base.channel,
-            nodes: given.nodes.or(base.nodes),
+            nodes: given.nodes.set.or(base.nodes),
             interval: given.interval.or(base.interval),
             min: given.min.or(base.min),
             max: given.max.or(base.max),
@@ -129,6 +132,24 @@ pub(crate) fn next_item<R: Subscribe>(
                     "the daemon closed the stream; check `peermon status`".into(),
                 )));
             }
+        }
+    }
+}
+
+/// Subscribes again once the daemon is back. Fails with the last error if it does not return.
+pub(crate) fn reconnect<R: Subscribe>(
+    client: &dyn Connection,
+    request: &R,
+    deadline: Option<Instant>,
+) -> Result<Subscription<R>, Error> {
+    let limit = Instant::now() + RECONNECT_TIMEOUT;
+    let deadline = deadline.map_or(limit, |deadline| deadline.min(limit));
+    loop {
+        std::thread::sleep(RECONNECT_INTERVAL);
+        match client.subscribe(request) {
+            // A daemon that has just started may not know the selected nodes yet.
+            Err(Error::Unavailable(_) | Error::NotFound(_)) if Instant::now() < deadline => {}
+            result => return result,
         }
     }
 }

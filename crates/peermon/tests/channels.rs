@@ -239,7 +239,7 @@ fn failed_subscribers_and_sources_affect_no_other_client() {
 }
 
 #[test]
-fn watch_and_push_survive_bad_lines_and_a_restart_of_their_daemon() {
+fn watch_wait_and_push_survive_bad_lines_and_a_restart_of_their_daemon() {
     Cluster::test(
         || start(1, ""),
         |cluster| {
@@ -257,6 +257,7 @@ fn watch_and_push_survive_bad_lines_and_a_restart_of_their_daemon() {
             };
             let logged = |text: &str| Ok(std::fs::read_to_string(log.path())?.contains(text));
             let mut watcher = spawn("watch app.x --min 1 --count 2 --timeout 3m --json")?;
+            let mut waiter = spawn("wait app.x==2 --allow-unknown --timeout 3m")?;
             let mut pusher = spawn("push app.x")?;
             let mut input = pusher.stdin.take().context("no pipe")?;
 
@@ -264,6 +265,9 @@ fn watch_and_push_survive_bad_lines_and_a_restart_of_their_daemon() {
             until("the first sample", || logged("\"value\":1.0"))?;
             ensure!(logged("line 1: expected a number")? && logged("line 2: lines are")?);
 
+            until("both subscriptions", || {
+                Ok(run(daemon, "channel list", "")?.matches("app.x").count() == 2)
+            })?;
             daemon.kill()?;
             writeln!(input, "0")?;
             until("the failed push", || logged("line 4: "))?;
@@ -271,6 +275,7 @@ fn watch_and_push_survive_bad_lines_and_a_restart_of_their_daemon() {
             until("the gap", || logged("\"event\":\"gap\""))?;
             writeln!(input, "2")?;
             ensure!(watcher.wait()?.success() && logged("\"value\":2.0")?);
+            ensure!(waiter.wait()?.success());
 
             drop(input);
             ensure!(!pusher.wait()?.success() && logged("errors: 3")?);

@@ -131,7 +131,7 @@ fn errors_name_the_invalid_argument() -> Result<()> {
     let cases: &[(&[&str], i32, &[&str])] = &[
         (&["nodse"], 2, &["nodse", "nodes"]),
         (&["top", "--theme", "pink"], 2, &["--theme", "pink", "dark"]),
-        (&["top", "--refresh", "0"], 2, &["--refresh", "0.5"]),
+        (&["top", "--interval", "0"], 2, &["--interval", "0.5"]),
         (
             &["history", "--last", "7 parsecs"],
             2,
@@ -141,6 +141,13 @@ fn errors_name_the_invalid_argument() -> Result<()> {
             &["history", "--aggregate", "median"],
             2,
             &["--aggregate", "min, max, sum"],
+        ),
+        (&["events", "--nodes", "a"], 2, &["--since"]),
+        (&["events", "--last", "1h", "-n", "1"], 2, &["--count"]),
+        (
+            &["report", "--last", "1h", "--from", "2h"],
+            2,
+            &["--last", "--since"],
         ),
         (&["best", "-n", "0"], 2, &["--count", "from 1 to 100000"]),
         (&["best", "--mem", "16"], 2, &["needs a unit", "16GiB"]),

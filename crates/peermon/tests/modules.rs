@@ -28,7 +28,7 @@ fn module_on_five_nodes_feeds_watch_history_and_an_alert() -> Result<()> {
 
     run(
         &nodes[0],
-        "module deploy examples/modules/stall.wasm --wait 0",
+        "module deploy examples/modules/stall.wasm --timeout 0",
     )?;
     shows(&nodes[1], "module list", "stall wasm n[1-5] running")?;
     run(&nodes[1], "alert add stalled --when module.stall.stalled>0")?;
@@ -114,7 +114,7 @@ fn misbehaving_modules_are_disabled_and_the_daemon_continues() -> Result<()> {
     ] {
         let file = assemble(dir.path(), name, body)?;
         fails(&node, &format!("module test {file} --for 1m"), reason)?;
-        run(&node, &format!("module deploy {file} --wait 0"))?;
+        run(&node, &format!("module deploy {file} --timeout 0"))?;
         shows(&node, "module list", &format!("{name} wasm n1 disabled"))?;
         for args in [
             "module list",
@@ -249,7 +249,10 @@ fn ebpf_example_counts_system_calls_and_leaves_nothing_loaded() -> Result<()> {
     shows(&node, "metrics module.syscalls.*", "duration.p99")?;
     assert_eq!(bpf_ids(&node)?, ids);
 
-    run(&node, "module deploy testdata/modules/damaged.o --wait 0")?;
+    run(
+        &node,
+        "module deploy testdata/modules/damaged.o --timeout 0",
+    )?;
     shows(&node, "module list", "the eBPF loader crashed")?;
     ensure!(!node.log().contains("panicked"));
 

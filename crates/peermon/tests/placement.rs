@@ -365,7 +365,7 @@ fn watched_hostfile_drops_a_stopped_node() {
     with_cluster(&[], |env, cluster| {
         let path = env.path("watched");
         let mut command = env.command(&[
-            "peermon", "hostfile", "-n", "3", "-f", "plain", "--watch", "1", &path,
+            "peermon", "hostfile", "-n", "3", "--format", "plain", "--watch", "1", &path,
         ]);
         let mut child = command.spawn().context("starting the watcher")?;
         let hosts = || std::fs::read_to_string(&path).map_err(|e| e.to_string());

@@ -11,10 +11,10 @@ use peermon_runtime::now;
 #[command(after_help = "\
 Examples:
   peermon audit
-  peermon audit -n 1000 --json")]
+  peermon audit --limit 1000 --json")]
 pub(crate) struct Args {
-    /// Number of entries
-    #[arg(short = 'n', long, default_value_t = 50)]
+    /// List at most this many of the newest entries
+    #[arg(long, value_name = "N", default_value_t = 50)]
     limit: usize,
     /// Print a JSON array: time, author, action, detail
     #[arg(long)]
@@ -28,9 +28,6 @@ pub(crate) fn run(
 ) -> Result<(), Failure> {
     let mut entries = daemon.call(&ListAudit {})?;
     entries.drain(..entries.len().saturating_sub(args.limit));
-    if args.json {
-        return output.json(&entries);
-    }
 
     let mut table = Table::new(&[
         Column::number("AGE", 255),
@@ -38,13 +35,13 @@ pub(crate) fn run(
         Column::text("ACTION", 255),
         Column::text("DETAIL", 255).wraps_to(20),
     ]);
-    for entry in entries {
+    for entry in &entries {
         table.row(vec![
             Cell::new(seconds(now().since(entry.time).as_secs_f64().ceil())),
-            Cell::new(entry.author),
-            Cell::new(entry.action),
-            Cell::new(entry.detail),
+            Cell::new(&entry.author),
+            Cell::new(&entry.action),
+            Cell::new(&entry.detail),
         ]);
     }
-    table.print(output.out, output.screen)
+    output.list(args.json, &entries, table, "No actions are recorded.")
 }

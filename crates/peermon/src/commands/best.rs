@@ -2,7 +2,7 @@ use crate::Failure;
 use crate::claiming::{choose_request, parse_claim_seconds};
 use crate::output::{Cell, Column, Output, Screen, Table, age, bytes, number, sanitise, wrap};
 use crate::selection::{
-    SelectionArgs, connect_hosts, no_eligible_nodes, parse_count, warn_if_busy, warn_if_too_few,
+    CountArg, SelectionArgs, connect_hosts, no_eligible_nodes, warn_if_busy, warn_if_too_few,
 };
 use owo_colors::Style;
 use peermon_api::{Api, BestNode, BestQuery, BestResponse, ConnectionExt, RankBy};
@@ -32,9 +32,8 @@ Examples:
   peermon best --explain            # explain the ranking
   peermon best -n 3 --json | jq -r '.[].name'")]
 pub(crate) struct Args {
-    /// Maximum number of nodes [default: 1, or the span in --select]
-    #[arg(short, long = "count", value_name = "N", value_parser = parse_count)]
-    n: Option<usize>,
+    #[command(flatten)]
+    count: CountArg,
     #[command(flatten)]
     choice: SelectionArgs,
     /// Reserve the requested --cpus, --mem and --gpus (or one CPU) for this long while the job
@@ -73,7 +72,7 @@ pub(crate) enum Ranking {
 pub(crate) fn run(args: &Args, service: &dyn Api, output: &mut Output<'_>) -> Result<(), Failure> {
     let query = BestQuery {
         explain: args.explain,
-        ..args.choice.query(args.n)
+        ..args.choice.query(args.count.n)
     };
     let custom_order = !query.order.is_empty()
         || query
@@ -121,7 +120,7 @@ pub(crate) fn run(args: &Args, service: &dyn Api, output: &mut Output<'_>) -> Re
     if args.json || args.explain {
         Ok(())
     } else {
-        warn_if_too_few(args.n, response.best.len(), output)
+        warn_if_too_few(args.count.n, response.best.len(), output)
     }
 }
 
@@ -301,7 +300,7 @@ mod tests {
     fn options_map_to_query_fields() {
         let query = |line: &str| {
             let args = args(line);
-            args.choice.query(args.n)
+            args.choice.query(args.count.n)
         };
         assert_eq!(query(""), BestQuery::default());
 

@@ -29,7 +29,7 @@ pub(crate) struct Args {
 #[derive(clap::Subcommand, Debug)]
 enum Action {
     /// Create a channel
-    #[command(after_help = "Example:\n  peermon channel create hot cpu.busy --min 90%")]
+    #[command(after_help = "Examples:\n  peermon channel create hot cpu.busy --min 90%")]
     Create {
         /// Channel name
         name: String,
@@ -37,7 +37,7 @@ enum Action {
         options: WatchOptions,
     },
     /// Change a channel or a running watch; its subscribers follow the change
-    #[command(after_help = "Example:\n  peermon channel set hot --interval 100ms")]
+    #[command(after_help = "Examples:\n  peermon channel set hot --interval 100ms")]
     Set {
         /// Channel name, or the number of a watch in `peermon channel list`
         name: String,
@@ -48,10 +48,10 @@ enum Action {
         reset: bool,
     },
     /// List channels and subscriptions with their rate, cost and drops
-    #[command(after_help = "Example:\n  peermon channel list --json")]
+    #[command(after_help = "Examples:\n  peermon channel list --json")]
     List,
     /// Delete a channel and end its subscriptions
-    #[command(after_help = "Example:\n  peermon channel delete hot")]
+    #[command(after_help = "Examples:\n  peermon channel delete hot")]
     Delete {
         /// Channel name
         name: String,
@@ -64,8 +64,7 @@ pub(crate) fn run(
     output: &mut Output<'_>,
 ) -> Result<(), Failure> {
     let (verb, view) = match args.action.unwrap_or(Action::List) {
-        Action::List if args.json => return output.json(&client.call(&ListChannels {})?),
-        Action::List => return print_list(&client.call(&ListChannels {})?, output),
+        Action::List => return print_list(&client.call(&ListChannels {})?, args.json, output),
         Action::Create { name, options } => {
             let watch = options.apply(Watch::default());
             ("Created", client.call(&CreateChannel { name, watch })?)
@@ -78,14 +77,12 @@ pub(crate) fn run(
         Action::Delete { name } => ("Deleted", client.call(&DeleteChannel { name })?),
     };
 
-    if args.json {
-        return output.json(&view);
-    }
     let place = match view.scope {
         ChannelScope::Cluster => "in the whole cluster",
         _ => "on this node",
     };
-    output.line(&format!("{verb} channel {} {place}.", view.name))
+    let text = format!("{verb} channel {} {place}.", view.name);
+    output.result(args.json, &view, &text)
 }
 
 fn set(
@@ -129,11 +126,7 @@ fn set(
     })
 }
 
-fn print_list(views: &[ChannelView], output: &mut Output<'_>) -> Result<(), Failure> {
-    if views.is_empty() {
-        return output.hint("No channels or subscriptions. See `peermon channel create --help`.");
-    }
-
+fn print_list(views: &[ChannelView], json: bool, output: &mut Output<'_>) -> Result<(), Failure> {
     let mut table = Table::new(&[
         Column::text("NAME", 255),
         Column::text("SCOPE", 100),
@@ -165,7 +158,12 @@ fn print_list(views: &[ChannelView], output: &mut Output<'_>) -> Result<(), Fail
             Cell::new(describe(&view.watch)),
         ]);
     }
-    table.print(output.out, output.screen)
+    output.list(
+        json,
+        views,
+        table,
+        "No channels or subscriptions. See `peermon channel create --help`.",
+    )
 }
 
 /// Formats a definition as the arguments of `peermon watch`.

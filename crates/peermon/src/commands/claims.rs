@@ -75,12 +75,6 @@ pub(crate) fn run(args: &Args, service: &dyn Api, output: &mut Output<'_>) -> Re
     }
 
     let claims = service.claims()?;
-    if args.json {
-        return output.json(&claims);
-    }
-    if claims.is_empty() {
-        return output.hint("No active claims.");
-    }
 
     let mut table = Table::new(&[
         Column::text("NODE", 255).shrinks_to(14),
@@ -111,7 +105,7 @@ pub(crate) fn run(args: &Args, service: &dyn Api, output: &mut Output<'_>) -> Re
             Cell::new(claim.number.to_string()),
         ]);
     }
-    table.print(output.out, output.screen)
+    output.list(args.json, &claims, table, "No active claims.")
 }
 
 /// Formats a CPU or GPU count, which may be fractional.

@@ -1,11 +1,11 @@
 //! Shell completion. The installed script calls back into `peermon` on each Tab press, so that
 //! candidates can come from the running daemon.
 
-use crate::cli::{Cli, ConnectArgs};
+use crate::cli::ConnectArgs;
 use crate::connect::connect_with_timeout;
 use crate::output::Output;
 use crate::{Failure, group, sort};
-use clap::{Arg, Command, CommandFactory};
+use clap::{Arg, Command};
 use clap_complete::env::Shells;
 use clap_complete::{ArgValueCompleter, CompleteEnv, CompletionCandidate, Shell};
 use peermon_api::{NodeView, NodesQuery, Service};
@@ -45,8 +45,8 @@ pub(crate) fn run(args: &Args, output: &mut Output<'_>) -> Result<(), Failure> {
 /// If called by the completion script, prints the candidates and exits the process.
 ///
 /// This modifies the environment, so it must run before any thread is started.
-pub(crate) fn complete_if_requested() {
-    CompleteEnv::with_factory(|| with_completers(Cli::command()))
+pub(crate) fn complete_if_requested(command: fn() -> Command) {
+    CompleteEnv::with_factory(|| with_completers(command()))
         .var(COMPLETE_ENV)
         .complete();
 }

@@ -1,4 +1,5 @@
 use crate::Failure;
+use crate::cli::NodeArg;
 use crate::output::{Cell, Column, Output, Table, bytes, number, percent, rate, seconds};
 use peermon_api::{CpuView, DeviceStats, DiskView, FileSystemView, GpuView, InterfaceView};
 use peermon_client::Client;
@@ -12,15 +13,15 @@ Examples:
   peermon devices node-7
   peermon devices node-7 --json | jq '.disks[] | select(.busy > 0.9)'")]
 pub(crate) struct Args {
-    /// Node name or ID [default: the local node]
-    node: Option<String>,
+    #[command(flatten)]
+    node: NodeArg,
     /// Print a JSON object: cpus, memory, disks, file_systems, interfaces, gpus
     #[arg(long)]
     json: bool,
 }
 
 pub(crate) fn run(args: &Args, client: &Client, output: &mut Output<'_>) -> Result<(), Failure> {
-    let stats: DeviceStats = peermon_api::report(client, args.node.as_deref())?;
+    let stats: DeviceStats = peermon_api::report(client, args.node.name.as_deref())?;
     if args.json {
         return output.json(&stats);
     }

@@ -1,6 +1,7 @@
 use crate::Failure;
+use crate::cli::NodeArg;
 use crate::duration::parse_seconds;
-use crate::output::{Cell, Column, Output, Screen, Table, sanitise};
+use crate::output::{Cell, Column, Output, Table, sanitise};
 use owo_colors::Style;
 use peermon_api::{Connection, ConnectionExt};
 use peermon_paths::api::RunDoctor;
@@ -15,8 +16,8 @@ Examples:
   peermon doctor
   peermon doctor node7 --rtt 80ms   # is node7 tuned for distant sites?")]
 pub(crate) struct Args {
-    /// Node to check [default: this node]
-    node: Option<String>,
+    #[command(flatten)]
+    node: NodeArg,
     /// Longest round trip to size TCP buffers for [default: a LAN]
     #[arg(long, value_name = "DURATION", value_parser = parse_seconds)]
     rtt: Option<f64>,
@@ -31,7 +32,7 @@ pub(crate) fn run(
     output: &mut Output<'_>,
 ) -> Result<(), Failure> {
     let report = client.call(&RunDoctor {
-        node: args.node.clone(),
+        node: args.node.name.clone(),
         rtt_seconds: args.rtt,
     })?;
     if args.json {
@@ -55,14 +56,7 @@ pub(crate) fn run(
             Cell::new(&check.detail),
         ]);
     }
-    // The cells are prose, so keep their spaces in a pipe too.
-    table.print(
-        output.out,
-        Screen {
-            terminal: true,
-            ..output.screen
-        },
-    )?;
+    output.prose_table(table)?;
 
     if report.checks.iter().all(|check| check.ok) {
         return output.line(&format!("\nNo problem found on {}.", report.node));

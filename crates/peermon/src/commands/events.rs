@@ -1,48 +1,44 @@
 use super::nodes::state_style;
 use crate::Failure;
-use crate::clock::{format_time, parse_time};
+use crate::cli::{PeriodArgs, StopArgs};
+use crate::clock::format_time;
 use crate::output::{Cell, Column, Output, Table, sanitise};
 use crate::stored::{ScopeArgs, warn_unanswered};
 use crate::subscription::is_stdout_closed;
+use clap::ArgGroup;
 use peermon_api::history::StoredEventsQuery;
 use peermon_api::{ConnectionExt, Event, NextEvent, Service};
 use peermon_client::Client;
-use peermon_model::Timestamp;
-use peermon_model::units::parse_duration;
 use std::time::{Duration, Instant};
 use time::OffsetDateTime;
 
 /// Stream nodes joining, leaving and failing, or list past events
 ///
-/// Prints one line per event, starting with its time in UTC, until interrupted. With --since, lists
-/// the stored events of all kinds in local time, and exits.
+/// Prints one line per event, starting with its time in UTC, until interrupted. With --since or
+/// --last, lists the stored events of all kinds in local time, and exits.
 #[derive(clap::Args, Debug, Default)]
-#[command(mut_group("ScopeArgs", |group| group.requires("since")))]
+#[command(group = ArgGroup::new("stored").multiple(true).requires("start"))]
+#[command(mut_group("stored", |g| g.args(["until", "nodes", "source", "kind", "limit"])))]
+#[command(mut_group("StopArgs", |g| g.conflicts_with_all(["start", "stored"])))]
 #[command(after_help = "\
 Examples:
   peermon events
   peermon events --since 2d --kind member.down
-  peermon events --count 1 --for 1m   # wait up to a minute for an event
+  peermon events -n 1 --timeout 1m    # wait up to a minute for an event
   peermon events --json | jq -c 'select(.state == \"down\")'")]
 pub(crate) struct Args {
-    /// List stored events since this time: 2d (ago), 03:00 or '2026-01-31 03:00'
-    #[arg(long, value_name = "TIME", value_parser = parse_time)]
-    since: Option<Timestamp>,
-    /// List stored events before this time [default: now]
-    #[arg(long, value_name = "TIME", value_parser = parse_time, requires = "since")]
-    until: Option<Timestamp>,
-    /// List stored events whose kind starts with this, such as member or alert.firing
-    #[arg(long, requires = "since")]
-    kind: Option<String>,
+    #[command(flatten)]
+    period: PeriodArgs,
     #[command(flatten)]
     scope: ScopeArgs,
-    /// Exit after this many events; with --since, list the newest ones (1000 by default)
+    /// List stored events whose kind starts with this, such as member or alert.firing
+    #[arg(long)]
+    kind: Option<String>,
+    /// List at most this many of the newest stored events [default: 1000]
     #[arg(long, value_name = "N")]
-    count: Option<u64>,
-    /// Exit after this time; fails if --count has not been reached
-    #[arg(long = "for", value_name = "DURATION", value_parser = parse_duration)]
-    #[arg(conflicts_with_all = ["since", "until", "kind", "nodes", "source"])]
-    timeout: Option<Duration>,
+    limit: Option<u32>,
+    #[command(flatten)]
+    stop: StopArgs,
     /// Print JSON Lines
     #[arg(long)]
     json: bool,
@@ -52,20 +48,21 @@ pub(crate) struct Args {
 const POLL_INTERVAL: Duration = Duration::from_millis(500);
 
 pub(crate) fn run(args: &Args, client: &Client, output: &mut Output<'_>) -> Result<(), Failure> {
-    match args.since {
-        Some(_) => list_stored(args, client, output),
-        None => stream(args, client, output),
+    match (args.period.start.since, args.period.start.last) {
+        (None, None) => stream(args, client, output),
+        _ => list_stored(args, client, output),
     }
 }
 
 fn list_stored(args: &Args, client: &Client, output: &mut Output<'_>) -> Result<(), Failure> {
     let stored = client.call(&StoredEventsQuery {
         kind: args.kind.clone().unwrap_or_default(),
-        nodes: args.scope.nodes.clone(),
+        nodes: args.scope.nodes.set.clone(),
         source: args.scope.source,
-        from: args.since,
-        to: args.until,
-        limit: args.count.map(|count| count.try_into().unwrap_or(u32::MAX)),
+        from: args.period.start.since,
+        to: args.period.until,
+        last: args.period.start.last,
+        limit: args.limit,
         brief: !args.json,
         ..StoredEventsQuery::default()
     })?;
@@ -96,28 +93,23 @@ fn list_stored(args: &Args, client: &Client, output: &mut Output<'_>) -> Result<
     }
 
     if stored.truncated {
-        output.hint("Older events were omitted; use --count, --until or --kind to see them.")?;
+        output.hint("Older events were omitted; use --limit, --until or --kind to see them.")?;
     }
     warn_unanswered(&stored.unanswered, output)
 }
 
 fn stream(args: &Args, service: &dyn Service, output: &mut Output<'_>) -> Result<(), Failure> {
     let stream = service.events()?;
-    let deadline = args.timeout.map(|t| Instant::now() + t);
+    let deadline = args.stop.deadline();
     let mut seen = 0;
 
     loop {
-        if args.count.is_some_and(|c| seen >= c) {
+        if args.stop.count.is_some_and(|c| seen >= c) {
             return Ok(());
         }
         let remaining = deadline.map(|e| e.saturating_duration_since(Instant::now()));
         if remaining.is_some_and(|l| l.is_zero()) {
-            return match args.count {
-                None => Ok(()),
-                Some(count) => Err(Failure::new(format!(
-                    "timed out after {seen} of {count} events"
-                ))),
-            };
+            return args.stop.timed_out(seen, "events");
         }
 
         match stream.next(remaining.unwrap_or(POLL_INTERVAL).min(POLL_INTERVAL)) {
@@ -140,8 +132,7 @@ fn stream(args: &Args, service: &dyn Service, output: &mut Output<'_>) -> Result
 
 fn print(event: &Event, json: bool, output: &mut Output<'_>) -> Result<(), Failure> {
     if json {
-        let line = serde_json::to_string(event).map_err(std::io::Error::from)?;
-        return output.line(&line);
+        return output.json_line(event);
     }
 
     let node_label = |name: &str, id: &str| {
@@ -204,7 +195,16 @@ mod tests {
     use crate::output::{Screen, capture};
     use crate::testing::FakeService;
 
-    fn follow(args: &Args) -> (String, Result<(), Failure>) {
+    fn follow(
+        count: Option<usize>,
+        timeout: Option<Duration>,
+        json: bool,
+    ) -> (String, Result<(), Failure>) {
+        let args = &Args {
+            stop: StopArgs { count, timeout },
+            json,
+            ..Args::default()
+        };
         let (out, _, result) = capture(Screen::PIPE, |o| {
             stream(args, &FakeService::five_nodes(), o)
         });
@@ -213,11 +213,7 @@ mod tests {
 
     #[test]
     fn prints_one_line_per_event() {
-        let (out, result) = follow(&Args {
-            count: Some(3),
-            timeout: None,
-            ..Args::default()
-        });
+        let (out, result) = follow(Some(3), None, false);
         result.expect("three events");
         // The position of the `Lost` event is unspecified.
         for line in [
@@ -227,22 +223,13 @@ mod tests {
             assert!(out.contains(line), "{out}");
         }
 
-        let (out, _) = follow(&Args {
-            count: Some(1),
-            timeout: None,
-            json: true,
-            ..Args::default()
-        });
+        let (out, _) = follow(Some(1), None, true);
         assert!(serde_json::from_str::<Event>(&out).is_ok(), "{out}");
     }
 
     #[test]
     fn closed_stream_and_timeout_are_errors() {
-        let (_, result) = follow(&Args {
-            count: None,
-            timeout: None,
-            ..Args::default()
-        });
+        let (_, result) = follow(None, None, false);
         assert!(
             result
                 .expect_err("the stream ended")
@@ -251,20 +238,8 @@ mod tests {
         );
 
         let zero = Some(Duration::ZERO);
-        assert!(
-            follow(&Args {
-                count: None,
-                timeout: zero,
-                ..Args::default()
-            })
-            .1
-            .is_ok()
-        );
-        let (_, result) = follow(&Args {
-            count: Some(9),
-            timeout: zero,
-            ..Args::default()
-        });
+        assert!(follow(None, zero, false).1.is_ok());
+        let (_, result) = follow(Some(9), zero, false);
         assert_eq!(
             result.expect_err("too few").to_string(),
             "timed out after 0 of 9 events"

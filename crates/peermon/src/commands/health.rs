@@ -1,4 +1,5 @@
 use crate::Failure;
+use crate::cli::NodeArg;
 use crate::output::{Cell, Column, Output, Table, sanitise, seconds};
 use owo_colors::Style;
 use peermon_api::{Api, HealthResponse};
@@ -16,22 +17,22 @@ Examples:
   peermon health --json | jq -r '.reasons[].text'
   peermon health --json | jq '.peers[] | select(.reachable == false)'")]
 pub(crate) struct Args {
-    /// Node name or ID [default: the local node]
-    node: Option<String>,
+    #[command(flatten)]
+    node: NodeArg,
     /// Print a JSON object: score, reasons, probes, outbound, inbound, peers
     #[arg(long)]
     json: bool,
 }
 
 pub(crate) fn run(args: &Args, service: &dyn Api, output: &mut Output<'_>) -> Result<(), Failure> {
-    let health: HealthResponse = peermon_api::report(service, args.node.as_deref())?;
+    let health: HealthResponse = peermon_api::report(service, args.node.name.as_deref())?;
     if args.json {
         return output.json(&health);
     }
 
     print_summary(&health, output)?;
     // Gossip problems explain why peers are avoided.
-    let status: peermon_api::Status = peermon_api::report(service, args.node.as_deref())?;
+    let status: peermon_api::Status = peermon_api::report(service, args.node.name.as_deref())?;
     for (component, problem) in &status.problems {
         if component.starts_with("gossip.") {
             output.entry("network", problem)?;
@@ -158,7 +159,14 @@ mod tests {
 
     fn health(json: bool, screen: Screen) -> String {
         let (out, _, result) = capture(screen, |o| {
-            run(&Args { node: None, json }, &FakeService::five_nodes(), o)
+            run(
+                &Args {
+                    node: NodeArg::default(),
+                    json,
+                },
+                &FakeService::five_nodes(),
+                o,
+            )
         });
         result.expect("command succeeds");
         out

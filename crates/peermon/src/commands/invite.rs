@@ -37,10 +37,10 @@ pub(crate) struct Args {
 #[derive(clap::Subcommand, Debug)]
 enum Action {
     /// List invitations
-    #[command(after_help = "Example:\n  peermon invite list --json")]
+    #[command(after_help = "Examples:\n  peermon invite list --json")]
     List,
     /// Stop an invitation from admitting more nodes
-    #[command(after_help = "Example:\n  peermon invite revoke 3fa81c07")]
+    #[command(after_help = "Examples:\n  peermon invite revoke 3fa81c07")]
     Revoke {
         /// ID from `peermon invite list`
         id: String,
@@ -54,21 +54,11 @@ pub(crate) fn run(
 ) -> Result<(), Failure> {
     match &args.action {
         None => create(args, daemon, output),
-        Some(Action::List) => {
-            let invitations = daemon.call(&ListInvitations {})?;
-            if args.json {
-                return output.json(&invitations);
-            }
-            print(&invitations, output)
-        }
+        Some(Action::List) => print(&daemon.call(&ListInvitations {})?, args.json, output),
         Some(Action::Revoke { id }) => {
             let invitation = daemon.call(&RevokeInvitation { id: id.clone() })?;
-            if args.json {
-                return output.json(&invitation);
-            }
-            output.line(&format!(
-                "Revoked invitation {id}. Nodes that used it remain members."
-            ))
+            let text = format!("Revoked invitation {id}. Nodes that used it remain members.");
+            output.result(args.json, &invitation, &text)
         }
     }
 }
@@ -102,7 +92,11 @@ fn create(args: &Args, daemon: &dyn Connection, output: &mut Output<'_>) -> Resu
     ))
 }
 
-fn print(invitations: &[InvitationView], output: &mut Output<'_>) -> Result<(), Failure> {
+fn print(
+    invitations: &[InvitationView],
+    json: bool,
+    output: &mut Output<'_>,
+) -> Result<(), Failure> {
     let mut table = Table::new(&[
         Column::text("ID", 255),
         Column::text("STATE", 255),
@@ -124,5 +118,5 @@ fn print(invitations: &[InvitationView], output: &mut Output<'_>) -> Result<(), 
             Cell::new(&invitation.author),
         ]);
     }
-    table.print(output.out, output.screen)
+    output.list(json, invitations, table, "No invitations.")
 }

@@ -20,10 +20,9 @@ Examples:
   peermon key                       # list key fingerprints
   peermon key rotate
   peermon key show-node-id")]
-#[command(args_conflicts_with_subcommands = true)]
 pub(crate) struct Args {
-    /// Print a JSON array: id, sending, held_by, total, fingerprint
-    #[arg(long)]
+    /// Print JSON; a key has id, sending, held_by, total and fingerprint
+    #[arg(long, global = true)]
     json: bool,
     #[command(subcommand)]
     action: Option<Action>,
@@ -32,18 +31,11 @@ pub(crate) struct Args {
 #[derive(clap::Subcommand, Debug)]
 enum Action {
     /// List gossip keys by fingerprint
-    #[command(after_help = "Example:\n  peermon key list --json")]
-    List {
-        /// Print a JSON array: id, sending, held_by, total, fingerprint
-        #[arg(long)]
-        json: bool,
-    },
+    #[command(after_help = "Examples:\n  peermon key list --json")]
+    List,
     /// Generate a new gossip key and switch the cluster to it
-    #[command(after_help = "Example:\n  peermon key rotate --wait")]
+    #[command(after_help = "Examples:\n  peermon key rotate --wait")]
     Rotate {
-        /// Print the resulting keys as a JSON array
-        #[arg(long)]
-        json: bool,
         /// Wait until the new key is in use
         #[arg(long)]
         wait: bool,
@@ -52,19 +44,15 @@ enum Action {
         quiet: bool,
     },
     /// Print this node's ID (its public key)
-    #[command(after_help = "Example:\n  peermon key show-node-id")]
-    ShowNodeId {
-        /// Print a JSON object: name, id
-        #[arg(long)]
-        json: bool,
-    },
+    #[command(after_help = "Examples:\n  peermon key show-node-id")]
+    ShowNodeId,
 }
 
 pub(crate) fn run(args: &Args, service: &Client, output: &mut Output<'_>) -> Result<(), Failure> {
+    let json = args.json;
     match args.action {
-        None => print(&service.call(&ListKeys {})?, args.json, output),
-        Some(Action::List { json }) => print(&service.call(&ListKeys {})?, json, output),
-        Some(Action::Rotate { json, wait, quiet }) => {
+        None | Some(Action::List) => print(&service.call(&ListKeys {})?, json, output),
+        Some(Action::Rotate { wait, quiet }) => {
             let mut keys = service.call(&RotateKey {})?;
             if wait {
                 keys =
@@ -78,7 +66,7 @@ pub(crate) fn run(args: &Args, service: &Client, output: &mut Output<'_>) -> Res
             }
             output.hint("The new key takes effect within seconds. Open invitations were revoked.")
         }
-        Some(Action::ShowNodeId { json }) => {
+        Some(Action::ShowNodeId) => {
             let status = service.status()?;
             match json {
                 true => output.json(&serde_json::json!({ "name": status.name, "id": status.id })),

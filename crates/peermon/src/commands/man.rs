@@ -1,7 +1,5 @@
 use crate::Failure;
-use crate::cli::Cli;
 use crate::output::Output;
-use clap::CommandFactory;
 use std::fs;
 use std::path::PathBuf;
 
@@ -18,10 +16,14 @@ pub(crate) struct Args {
     dir: Option<PathBuf>,
 }
 
-pub(crate) fn run(args: &Args, output: &mut Output<'_>) -> Result<(), Failure> {
+pub(crate) fn run(
+    args: &Args,
+    command: clap::Command,
+    output: &mut Output<'_>,
+) -> Result<(), Failure> {
     let Some(dir) = &args.dir else {
         let mut page = Vec::new();
-        clap_mangen::Man::new(Cli::command()).render(&mut page)?;
+        clap_mangen::Man::new(command).render(&mut page)?;
         return Ok(output.out.write_all(&page)?);
     };
 
@@ -32,5 +34,5 @@ pub(crate) fn run(args: &Args, output: &mut Output<'_>) -> Result<(), Failure> {
         ))
     };
     fs::create_dir_all(dir).map_err(to_failure)?;
-    clap_mangen::generate_to(Cli::command(), dir).map_err(to_failure)
+    clap_mangen::generate_to(command, dir).map_err(to_failure)
 }

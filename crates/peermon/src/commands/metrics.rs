@@ -17,7 +17,7 @@ pub(crate) struct Args {
     /// Part of a name, or a selector with `*` or labels
     pattern: Option<String>,
     /// Node or polled target [default: this node]
-    #[arg(long, alias = "nodes", value_name = "NAME")]
+    #[arg(long, alias = "nodes", value_name = "NODE")]
     node: Option<String>,
     /// List only pushed and polled metrics
     #[arg(long)]

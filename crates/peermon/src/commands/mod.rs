@@ -1,4 +1,4 @@
-//! The list of subcommands. Each has its own module.
+//! The command line and the list of subcommands.
 
 mod alert;
 mod audit;
@@ -8,6 +8,8 @@ mod claims;
 pub(crate) mod compat;
 pub(crate) mod completions;
 mod config;
+#[cfg(test)]
+mod conventions;
 mod daemon;
 mod demo;
 mod devices;
@@ -16,7 +18,6 @@ mod doctor;
 mod drain;
 mod enter;
 mod events;
-mod forget;
 mod groups;
 mod health;
 mod history;
@@ -34,7 +35,6 @@ mod path;
 mod ps;
 mod push;
 mod report;
-mod revoke;
 mod run;
 mod service;
 mod settings;
@@ -46,7 +46,6 @@ mod status;
 mod targets;
 mod token;
 mod top;
-mod undrain;
 mod update;
 mod wait;
 mod watch;
@@ -58,7 +57,84 @@ use crate::Failure;
 use crate::cli::ConnectArgs;
 use crate::connect::{connect, connect_trusted};
 use crate::output::Output;
-use clap::Subcommand;
+use clap::{CommandFactory, Parser, Subcommand};
+
+/// The headings of `peermon --help`, and the commands under each.
+const GROUPS: &[(&str, &str)] = &[
+    ("Get started", "demo daemon invite join"),
+    (
+        "See what is happening",
+        "nodes top show ps devices metrics watch wait groups zones",
+    ),
+    (
+        "Find and explain problems",
+        "why health alert path doctor status",
+    ),
+    ("Look at the past", "history events report sql"),
+    (
+        "Choose machines for work",
+        "best ssh run hostfile claims dns",
+    ),
+    (
+        "Collect and share more data",
+        "push source targets service channel module mount enter",
+    ),
+    (
+        "Administer the cluster",
+        "members drain undrain revoke forget config settings key token whoami audit update",
+    ),
+    ("Get help", "completions man help"),
+];
+
+/// Peer-to-peer cluster monitoring and job placement
+///
+/// Run `peermon daemon` on every machine. The daemons exchange metrics, so each has a view of the
+/// whole cluster that is about a second old. The other commands query the local daemon.
+#[derive(Parser, Debug)]
+#[command(
+    name = "peermon",
+    version,
+    max_term_width = 100,
+    arg_required_else_help = true
+)]
+#[command(after_help = "\
+Examples:
+  peermon demo                      # try a small cluster on this machine
+  peermon daemon                    # run a node
+  peermon nodes                     # list all nodes
+  peermon top                       # monitor them interactively
+  peermon why node-7                # explain why a node is slow or down
+  peermon ssh                       # log in to the best node
+  peermon run -n 4 -- uptime        # run a command on the best four")]
+pub(crate) struct Cli {
+    #[command(flatten)]
+    pub(crate) connection: ConnectArgs,
+    #[command(subcommand)]
+    pub(crate) command: Command,
+}
+
+/// Returns the command line with its help grouped by [`GROUPS`], which clap cannot do itself.
+pub(crate) fn grouped_command() -> clap::Command {
+    // Building adds the `help` command.
+    let mut command = Cli::command();
+    command.build();
+    let styles = command.get_styles();
+    let (header, literal) = (styles.get_header(), styles.get_literal());
+
+    let mut template = String::from("{about-with-newline}\n{usage-heading} {usage}\n");
+    for (heading, names) in GROUPS {
+        template += &format!("\n{header}{heading}:{header:#}\n");
+        for found in names.split(' ').filter_map(|n| command.find_subcommand(n)) {
+            let (name, about) = (
+                found.get_name(),
+                found.get_about().cloned().unwrap_or_default(),
+            );
+            template += &format!("  {literal}{name:<12}{literal:#} {about}\n");
+        }
+    }
+    template += &format!("\n{header}Options:{header:#}\n{{options}}{{after-help}}");
+    Cli::command().help_template(template)
+}
 
 /// A subcommand and its arguments.
 #[derive(Subcommand, Debug)]
@@ -101,10 +177,10 @@ pub(crate) enum Command {
     Status(status::Args),
     Zones(zones::Args),
     Members(members::Args),
-    Revoke(revoke::Args),
-    Forget(forget::Args),
+    Revoke(members::RevokeArgs),
+    Forget(members::ForgetArgs),
     Drain(drain::Args),
-    Undrain(undrain::Args),
+    Undrain(drain::UndrainArgs),
     Audit(audit::Args),
     Settings(settings::Args),
     Config(config::Args),
@@ -166,17 +242,17 @@ impl Command {
             Command::Whoami(args) => whoami::run(&args, &connect(connection)?, output),
             Command::Zones(args) => zones::run(&args, &connect(connection)?, output),
             Command::Members(args) => members::run(&args, &connect(connection)?, output),
-            Command::Revoke(args) => revoke::run(&args, &connect(connection)?, output),
-            Command::Forget(args) => forget::run(&args, &connect(connection)?, output),
+            Command::Revoke(args) => members::revoke(&args, &connect(connection)?, output),
+            Command::Forget(args) => members::forget(&args, &connect(connection)?, output),
             Command::Drain(args) => drain::run(&args, &connect(connection)?, output),
-            Command::Undrain(args) => undrain::run(&args, &connect(connection)?, output),
+            Command::Undrain(args) => drain::undrain(&args, &connect(connection)?, output),
             Command::Audit(args) => audit::run(&args, &connect(connection)?, output),
             Command::Settings(args) => settings::run(&args, &connect(connection)?, output),
             Command::Config(args) => config::run(&args, &connect(connection)?, output),
             Command::Key(args) => key::run(&args, &connect(connection)?, output),
             Command::Events(args) => events::run(&args, &connect(connection)?, output),
             Command::Completions(args) => completions::run(&args, output),
-            Command::Man(args) => man::run(&args, output),
+            Command::Man(args) => man::run(&args, Cli::command(), output),
         }
     }
 }

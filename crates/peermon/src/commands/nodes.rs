@@ -30,7 +30,7 @@ Examples:
   clush -w $(peermon nodes --fold --group idle) uptime
   peermon nodes --json | jq -r '.[] | select(.vitals[\"cpu.busy\"] < 0.1) | .name'")]
 pub(crate) struct Args {
-    /// Node set to list, such as 'node[1-3,10]' or '@idle!node7' (see `peermon groups`)
+    /// Node name, node set or group, such as 'node[1-3,10]' or '@idle!node7' [default: all]
     #[arg(value_name = "SET")]
     names: Option<String>,
     /// Filter by state; down and left imply --all
@@ -162,6 +162,24 @@ pub(super) fn retain_nodeset(
     set: &str,
     service: &dyn Service,
 ) -> Result<(), Failure> {
+    let all = service.nodes(&NodesQuery {
+        all: true,
+        ..NodesQuery::default()
+    })?;
+    let known: BTreeSet<&str> = all.iter().map(|n| n.name.as_str()).collect();
+    // As in the daemon, a group that stands alone needs no `@`, unless a node has its name.
+    let is_group = set == "all"
+        || (set.contains('=') && !set.contains('@'))
+        || group::BUILTIN_GROUPS.iter().any(|group| group.0 == set)
+        || all
+            .iter()
+            .any(|node| group::from_labels(node).contains(set));
+    let set = &if (is_group || set == "*") && !known.contains(set) {
+        format!("@{set}")
+    } else {
+        set.to_string()
+    };
+
     let mut group_error = None;
     let names = nodeset::unfold_with(set, |group| match group_members(group, service) {
         Ok(names) => Some(names),
@@ -180,17 +198,8 @@ pub(super) fn retain_nodeset(
     };
 
     nodes.retain(|n| names.contains(&n.name));
-    let found: BTreeSet<&str> = nodes.iter().map(|n| n.name.as_str()).collect();
-    if names.iter().all(|n| found.contains(n.as_str())) {
-        return Ok(());
-    }
 
     // A node that exists but was removed by another filter is not an error.
-    let all = service.nodes(&NodesQuery {
-        all: true,
-        ..NodesQuery::default()
-    })?;
-    let known: BTreeSet<&str> = all.iter().map(|n| n.name.as_str()).collect();
     let unknown = nodeset::fold(
         names
             .iter()
@@ -207,12 +216,12 @@ pub(super) fn retain_nodeset(
     }
 }
 
-/// Returns the names of a group's members. As in ClusterShell, `*` means all nodes.
+/// Returns the names of a group's members. `all` and ClusterShell's `*` mean all nodes.
 ///
 /// Fails if a member shares its name with a non-member, because the name would select both.
 fn group_members(group: &str, service: &dyn Service) -> Result<Vec<String>, Failure> {
     let all = service.nodes(&NodesQuery::default())?;
-    if group == "*" {
+    if matches!(group, "*" | "all") {
         return Ok(all.into_iter().map(|n| n.name).collect());
     }
 
@@ -507,6 +516,8 @@ mod tests {
             }),
             (String::new(), String::new(), Ok(()))
         );
+
+        assert_eq!(run(&named("all")), run(&folded));
 
         let error = run(&named("here-[1-4],x")).2.expect_err("unknown nodes");
         assert_eq!(

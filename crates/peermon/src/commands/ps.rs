@@ -1,4 +1,5 @@
 use crate::Failure;
+use crate::cli::NodeArg;
 use crate::clock::{format_time, parse_time};
 use crate::output::{Cell, Column, Output, Table, age, bytes, number, rate, sanitise};
 use peermon_api::{ConnectionExt, FindProcesses, ProcessView, ProcessesResponse, Status};
@@ -21,18 +22,18 @@ Examples:
   peermon ps --all --user ada       # every process of ada, on every node
   peermon ps --json | jq '.processes[] | select(.mem > 1e9)'")]
 pub(crate) struct Args {
-    /// Node name or ID [default: the local node]
-    node: Option<String>,
+    #[command(flatten)]
+    node: NodeArg,
     /// Search all nodes
     #[arg(long, short, conflicts_with_all = ["node", "nodes"])]
     all: bool,
-    /// Search these nodes: a name, a node set such as n[1-8], or a group
-    #[arg(long, value_name = "SET", conflicts_with = "node")]
+    /// Node name, node set or group to search
+    #[arg(long, short = 'w', value_name = "SET", conflicts_with = "node")]
     nodes: Option<String>,
-    /// Show all processes of this user, including idle ones
-    #[arg(long, short, value_name = "NAME|UID")]
+    /// Show all processes of this user name or ID, including idle ones
+    #[arg(long, short, value_name = "USER")]
     user: Option<String>,
-    /// Show the list recorded at this time: 03:00, '2026-01-31 03:00', 2h (ago) or now
+    /// Show the list recorded at this time: 03:00, '2026-01-31 03:00' or 2h (ago)
     #[arg(long, value_name = "TIME", value_parser = parse_time)]
     #[arg(conflicts_with_all = ["all", "nodes", "user"])]
     at: Option<Timestamp>,
@@ -52,7 +53,7 @@ pub(crate) fn run(args: &Args, client: &Client, output: &mut Output<'_>) -> Resu
         return search(args, client, output);
     }
 
-    let usage: ProcessesResponse = peermon_api::report(client, args.node.as_deref())?;
+    let usage: ProcessesResponse = peermon_api::report(client, args.node.name.as_deref())?;
     match () {
         () if args.json => output.json(&usage),
         () if args.users => print_users(&usage, output),
@@ -69,7 +70,7 @@ fn print_stored(
     client: &Client,
     output: &mut Output<'_>,
 ) -> Result<(), Failure> {
-    let node = args.node.clone();
+    let node = args.node.name.clone();
     let stored = client.call(&StoredProcessesQuery { node, at })?;
     if args.json {
         return output.json(&stored);
@@ -84,7 +85,7 @@ fn print_stored(
 }
 
 fn search(args: &Args, client: &Client, output: &mut Output<'_>) -> Result<(), Failure> {
-    let nodes = match args.nodes.clone().or(args.node.clone()) {
+    let nodes = match args.nodes.clone().or(args.node.name.clone()) {
         None if !args.all => Some(peermon_api::report::<Status>(client, None)?.name),
         nodes => nodes,
     };

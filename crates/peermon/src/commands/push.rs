@@ -29,8 +29,8 @@ pub(crate) struct Args {
     /// A number, such as 12, 40% or 2GiB
     #[arg(value_parser = parse_quantity, allow_negative_numbers = true)]
     value: Option<f64>,
-    /// Add a label; can be repeated
-    #[arg(long, value_name = "K=V", value_parser = parse_label)]
+    /// Add a label (repeatable)
+    #[arg(long, value_name = "KEY=VALUE", value_parser = parse_label)]
     label: Vec<(String, String)>,
     /// Base unit, such as bytes, seconds, ratio, count, bytes/s or 1/s
     #[arg(long, value_parser = parse_unit)]

@@ -1,7 +1,8 @@
 use crate::Failure;
+use crate::cli::PeriodArgs;
 use crate::clock::format_time;
 use crate::output::{Cell, Column, Output, Table, bytes, percent, seconds};
-use crate::stored::{PeriodArgs, ScopeArgs, warn_unanswered};
+use crate::stored::{ScopeArgs, warn_unanswered};
 use peermon_api::ConnectionExt;
 use peermon_client::Client;
 use peermon_history::api::{NodeUtilisation, UsageReportQuery, UserTotals};
@@ -15,7 +16,7 @@ use peermon_history::api::{NodeUtilisation, UsageReportQuery, UserTotals};
 #[command(after_help = "\
 Examples:
   peermon report --last 30d
-  peermon report --from 2026-01-01 --to 2026-02-01 --nodes rack=r1 --json")]
+  peermon report --since 2026-01-01 --until 2026-02-01 --nodes rack=r1 --json")]
 pub(crate) struct Args {
     #[command(flatten)]
     period: PeriodArgs,
@@ -29,13 +30,12 @@ pub(crate) struct Args {
 const DEFAULT_SECONDS: f64 = 30.0 * 86_400.0;
 
 pub(crate) fn run(args: &Args, client: &Client, output: &mut Output<'_>) -> Result<(), Failure> {
-    let PeriodArgs { last, from, to } = args.period;
     let report = client.call(&UsageReportQuery {
-        nodes: args.scope.nodes.clone(),
+        nodes: args.scope.nodes.set.clone(),
         source: args.scope.source,
-        from,
-        to,
-        last: last.or(from.is_none().then_some(DEFAULT_SECONDS)),
+        from: args.period.start.since,
+        to: args.period.until,
+        last: args.period.start.last_or(DEFAULT_SECONDS),
     })?;
 
     if args.json {

@@ -15,7 +15,7 @@ Examples:
   peermon show 3f9a                 # by ID prefix
   peermon show node-1 --json | jq '.vitals[\"load.1\"]'")]
 pub(crate) struct Args {
-    /// Node name, ID, or an ID prefix of at least 4 digits
+    /// Node name or ID; the first 4 digits of an ID are enough
     node: String,
     /// Print a JSON object, with numbers in base units
     #[arg(long)]

@@ -45,8 +45,8 @@ Examples:
     Add {
         #[command(flatten)]
         definition: Definition,
-        /// Nodes that may run the source [default: all]
-        #[arg(long, value_name = "NODES")]
+        /// Node name, node set or group that may run the source [default: all]
+        #[arg(long, short = 'w', value_name = "SET")]
         nodes: Option<String>,
         /// Run on each of those nodes instead of one
         #[arg(long)]
@@ -56,10 +56,10 @@ Examples:
         replace: bool,
     },
     /// List the sources of all nodes with their state and last error
-    #[command(after_help = "Example:\n  peermon source list --json")]
+    #[command(after_help = "Examples:\n  peermon source list --json")]
     List,
     /// Remove a source from the cluster settings
-    #[command(after_help = "Example:\n  peermon source remove db1")]
+    #[command(after_help = "Examples:\n  peermon source remove db1")]
     Remove {
         /// Source name
         name: String,
@@ -85,10 +85,10 @@ struct Definition {
     #[arg(long)]
     name: Option<String>,
     /// Time between polls [default: 30s]
-    #[arg(long, value_name = "DURATION")]
+    #[arg(long, value_name = "DURATION", value_parser = check_duration)]
     interval: Option<String>,
     /// Time limit of one poll [default: 10s, or the interval if shorter]
-    #[arg(long, value_name = "DURATION")]
+    #[arg(long, value_name = "DURATION", value_parser = check_duration)]
     timeout: Option<String>,
     /// Set any other key of a source; the value is TOML or plain text
     #[arg(long, value_name = "KEY=VALUE")]
@@ -125,18 +125,12 @@ pub(crate) fn run(
         }
         Action::Remove { name } => {
             connect(connection)?.call(&RemoveSource { name: name.clone() })?;
-            if args.json {
-                return output.json(&serde_json::json!({ "removed": name }));
-            }
-            output.line(&format!("Removed source {name}."))
+            let text = format!("Removed source {name}.");
+            output.result(args.json, &serde_json::json!({ "removed": name }), &text)
         }
         Action::List => {
             let list = connect(connection)?.call(&ListSources {})?;
-            if args.json {
-                output.json(&list.sources)?;
-            } else {
-                print_list(&list.sources, output)?;
-            }
+            print_list(&list.sources, args.json, output)?;
             list.unanswered.iter().try_for_each(|(node, error)| {
                 output.hint(&sanitise(&format!("{node} did not answer: {error}")))
             })
@@ -169,6 +163,11 @@ impl Definition {
         }
         serde_json::from_value(table).map_err(|e| Failure::new(format!("invalid --set: {e}")))
     }
+}
+
+/// Keeps the text of a valid duration, as it would be written in a configuration file.
+fn check_duration(text: &str) -> Result<String, units::ParseError> {
+    units::parse_duration(text).map(|_| text.into())
 }
 
 /// Returns whether a URL or `HOST:PORT` means a different machine on each node.
@@ -255,11 +254,7 @@ fn print_test(test: &SourceTest, output: &mut Output<'_>) -> Result<(), Failure>
     (test.warnings.iter()).try_for_each(|text| output.hint(&sanitise(&format!("warning: {text}"))))
 }
 
-fn print_list(views: &[SourceView], output: &mut Output<'_>) -> Result<(), Failure> {
-    if views.is_empty() {
-        return output.hint("No sources. See `peermon source add --help`.");
-    }
-
+fn print_list(views: &[SourceView], json: bool, output: &mut Output<'_>) -> Result<(), Failure> {
     let mut table = Table::new(&[
         Column::text("NAME", 255),
         Column::text("KIND", 100),
@@ -288,7 +283,12 @@ fn print_list(views: &[SourceView], output: &mut Output<'_>) -> Result<(), Failu
             Cell::new(view.error.as_deref().unwrap_or_default()),
         ]);
     }
-    table.print(output.out, output.screen)
+    output.list(
+        json,
+        views,
+        table,
+        "No sources. See `peermon source add --help`.",
+    )
 }
 
 #[cfg(test)]

@@ -42,7 +42,7 @@ pub(crate) struct Args {
 pub(crate) fn run(args: &Args, client: &Client, output: &mut Output<'_>) -> Result<(), Failure> {
     let response = client.call(&SqlQuery {
         sql: args.statement.clone(),
-        nodes: args.scope.nodes.clone(),
+        nodes: args.scope.nodes.set.clone(),
         timeout: args.timeout,
         source: args.scope.source,
     })?;

@@ -1,4 +1,5 @@
 use crate::Failure;
+use crate::cli::NodeArg;
 use crate::output::{Cell, Column, Output, Table, age, bytes, rate, seconds};
 use owo_colors::Style;
 use peermon_api::{Api, Status};
@@ -12,8 +13,8 @@ Examples:
   peermon status --all              # include all counters and collectors
   peermon status --json | jq .counters")]
 pub(crate) struct Args {
-    /// Node name or ID [default: the local node]
-    node: Option<String>,
+    #[command(flatten)]
+    node: NodeArg,
     /// Show all counters and collectors, not only errors
     #[arg(long, short)]
     all: bool,
@@ -23,7 +24,7 @@ pub(crate) struct Args {
 }
 
 pub(crate) fn run(args: &Args, service: &dyn Api, output: &mut Output<'_>) -> Result<(), Failure> {
-    let status: Status = match &args.node {
+    let status: Status = match &args.node.name {
         Some(node) => peermon_api::report(service, Some(node))?,
         // Unlike the report, this includes the HTTP server's counters.
         None => service.status()?,
@@ -263,7 +264,7 @@ mod tests {
         };
         check(
             Args {
-                node: None,
+                node: NodeArg::default(),
                 all: false,
                 json: false,
             },
@@ -272,7 +273,7 @@ mod tests {
         );
         check(
             Args {
-                node: None,
+                node: NodeArg::default(),
                 all: true,
                 json: false,
             },
@@ -286,7 +287,7 @@ mod tests {
         let (out, _, _) = capture(Screen::PIPE, |o| {
             run(
                 &Args {
-                    node: None,
+                    node: NodeArg::default(),
                     all: false,
                     json: true,
                 },

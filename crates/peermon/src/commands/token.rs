@@ -1,7 +1,7 @@
 use crate::Failure;
+use crate::cli::variant;
 use crate::duration::parse_seconds;
 use crate::output::{Cell, Column, Output, Table};
-use clap::builder::{PossibleValuesParser, TypedValueParser};
 use peermon_access::api::{CreateToken, ListTokens, RevokeToken, TokenView};
 use peermon_api::{Connection, ConnectionExt, Role};
 
@@ -31,7 +31,8 @@ enum Action {
         /// Name of the token in listings and in the audit log
         name: String,
         /// What the holder may do
-        #[arg(long, default_value = "viewer", value_parser = role_parser())]
+        #[arg(long, default_value = "viewer")]
+        #[arg(value_parser = variant::<Role>(&["viewer", "user", "admin"]))]
         role: Role,
         /// Time until the token expires [default: never]
         #[arg(long, value_name = "DURATION", value_parser = parse_seconds)]
@@ -68,28 +69,16 @@ pub(crate) fn run(
                 "Store this {role} token now; it cannot be shown again."
             ))
         }
-        Action::List => {
-            let tokens = daemon.call(&ListTokens {})?;
-            if args.json {
-                return output.json(&tokens);
-            }
-            print_list(&tokens, output)
-        }
+        Action::List => print_list(&daemon.call(&ListTokens {})?, args.json, output),
         Action::Revoke { name } => {
             let revoked = daemon.call(&RevokeToken { name })?;
-            if args.json {
-                return output.json(&revoked);
-            }
-            output.line(&format!("Revoked the token {}.", revoked.name))
+            let text = format!("Revoked the token {}.", revoked.name);
+            output.result(args.json, &revoked, &text)
         }
     }
 }
 
-fn print_list(tokens: &[TokenView], output: &mut Output<'_>) -> Result<(), Failure> {
-    if tokens.is_empty() {
-        return output.hint("No tokens. Create one with `peermon token create NAME`.");
-    }
-
+fn print_list(tokens: &[TokenView], json: bool, output: &mut Output<'_>) -> Result<(), Failure> {
     let now = peermon_runtime::now().as_seconds();
     let mut table = Table::new(&[
         Column::text("NAME", 255),
@@ -109,10 +98,10 @@ fn print_list(tokens: &[TokenView], output: &mut Output<'_>) -> Result<(), Failu
             }),
         ]);
     }
-    table.print(output.out, output.screen)
-}
-
-fn role_parser() -> impl TypedValueParser<Value = Role> {
-    PossibleValuesParser::new(["viewer", "user", "admin"])
-        .try_map(|name: String| serde_json::from_value::<Role>(name.into()))
+    output.list(
+        json,
+        tokens,
+        table,
+        "No tokens. Create one with `peermon token create NAME`.",
+    )
 }

@@ -21,7 +21,7 @@ use std::sync::Arc;
 Examples:
   peermon top
   peermon top --sort cpu
-  peermon top --where 'cpu.busy > 90%' --group zone
+  peermon top --where 'cpu.busy > 90%' --by zone
   peermon top --map mem             # heat map of memory usage
   peermon top --once | head -20
   peermon top --json | jq .totals")]
@@ -33,7 +33,7 @@ pub(crate) struct Args {
     #[arg(long = "where", value_name = "EXPR")]
     condition: Option<String>,
     /// Group by zone, or by this label
-    #[arg(long, value_name = "zone|LABEL")]
+    #[arg(long = "by", value_name = "LABEL")]
     group: Option<String>,
     /// Start in the map view, coloured by this column
     #[arg(long, value_name = "COLUMN", num_args = 0..=1, default_missing_value = "cpu")]
@@ -44,9 +44,9 @@ pub(crate) struct Args {
     /// Colour theme
     #[arg(long, value_enum, default_value = "dark", value_name = "THEME")]
     theme: ThemeArg,
-    /// Refresh interval
+    /// Time between refreshes
     #[arg(long, value_name = "DURATION", default_value = "1s", value_parser = parse_refresh)]
-    refresh: f64,
+    interval: f64,
     /// Do not capture the mouse, so that text can be selected
     #[arg(long)]
     no_mouse: bool,
@@ -115,7 +115,7 @@ fn options(args: &Args) -> Options {
             ThemeArg::Light => Theme::Light,
             ThemeArg::Plain => Theme::Plain,
         },
-        refresh: args.refresh,
+        refresh: args.interval,
         sort: args.sort.clone(),
         filter: args.condition.clone(),
         group: args.group.clone(),

@@ -48,7 +48,7 @@ Examples:
         #[arg(value_name = "FILE|URL")]
         release: String,
         /// Node name, node set or group [default: all nodes with updates enabled]
-        #[arg(long, value_name = "SET")]
+        #[arg(long, short = 'w', value_name = "SET")]
         nodes: Option<String>,
         /// Node to update first [default: the first by name, other than this one]
         #[arg(long, value_name = "NODE")]

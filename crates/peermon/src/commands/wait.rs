@@ -1,9 +1,9 @@
 use crate::Failure;
 use crate::duration::parse_seconds;
 use crate::output::{Output, sanitise};
-use crate::subscription::{Interruption, next_item};
+use crate::subscription::{Interruption, next_item, reconnect};
 use peermon_api::channels::Wait;
-use peermon_api::{Connection, ConnectionExt};
+use peermon_api::{Connection, ConnectionExt, Error};
 use peermon_model::units::parse_duration;
 use std::time::{Duration, Instant};
 
@@ -21,16 +21,16 @@ pub(crate) struct Args {
     /// The condition
     expr: String,
     /// Node name, node set or group [default: this node]
-    #[arg(long, value_name = "SET")]
+    #[arg(long, short = 'w', value_name = "SET")]
     nodes: Option<String>,
     /// Wait for all selected nodes instead of any
-    #[arg(long)]
+    #[arg(long, short)]
     all: bool,
     /// Require the condition to hold for this long
     #[arg(long = "for", value_name = "DURATION", value_parser = parse_seconds)]
     hold: Option<f64>,
     /// Hysteresis: once true, the condition counts as true until this one holds
-    #[arg(long, value_name = "EXPR")]
+    #[arg(long, value_name = "EXPR", allow_hyphen_values = true)]
     clear: Option<String>,
     /// Time between measurements of host metrics [default: their normal interval]
     #[arg(long, value_name = "DURATION", value_parser = parse_seconds)]
@@ -51,7 +51,7 @@ pub(crate) fn run(
     client: &dyn Connection,
     output: &mut Output<'_>,
 ) -> Result<(), Failure> {
-    let mut stream = client.subscribe(&Wait {
+    let request = Wait {
         expr: args.expr.clone(),
         nodes: args.nodes.clone(),
         all: args.all,
@@ -59,7 +59,8 @@ pub(crate) fn run(
         clear: args.clear.clone(),
         interval: args.interval,
         allow_unknown: args.allow_unknown,
-    })?;
+    };
+    let mut stream = client.subscribe(&request)?;
     let deadline = args.timeout.map(|timeout| Instant::now() + timeout);
     let mut holding = Vec::new();
 
@@ -67,6 +68,14 @@ pub(crate) fn run(
         let update = match next_item(&mut stream, deadline) {
             // Exiting with 0 would claim that the condition is true.
             Err(Interruption::OutputClosed) => continue,
+            // A restarted daemon knows few nodes at first, so --all could succeed too early.
+            Err(Interruption::Daemon(Error::Unavailable(_))) if !args.all => {
+                output
+                    .hint("lost the connection to the daemon; reconnecting")
+                    .ok();
+                stream = reconnect(client, &request, deadline)?;
+                continue;
+            }
             update => update?.ok_or_else(|| timed_out(&args.expr, &holding))?,
         };
         for notice in &update.notices {

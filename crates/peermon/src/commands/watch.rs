@@ -1,16 +1,13 @@
 use crate::Failure;
+use crate::cli::StopArgs;
 use crate::output::{Output, sanitise};
-use crate::subscription::{Interruption, WatchOptions, next_item, series_name};
+use crate::subscription::{Interruption, WatchOptions, next_item, reconnect, series_name};
 use peermon_api::channels::{Watch, WatchEvent, WatchNotice, WatchSample};
-use peermon_api::{Connection, ConnectionExt, Error, Subscription};
+use peermon_api::{Connection, ConnectionExt, Error};
 use peermon_model::Timestamp;
-use peermon_model::units::{self, parse_duration};
+use peermon_model::units;
 use std::time::{Duration, Instant};
 use time::{OffsetDateTime, UtcOffset};
-
-/// Enough for the daemon to be restarted or upgraded.
-const RECONNECT_TIMEOUT: Duration = Duration::from_mins(1);
-const RECONNECT_INTERVAL: Duration = Duration::from_millis(250);
 
 /// Stream any metric from any nodes
 ///
@@ -30,12 +27,8 @@ pub(crate) struct Args {
     /// Follow a named channel
     #[arg(long, value_name = "NAME")]
     channel: Option<String>,
-    /// Exit after this many samples
-    #[arg(long, value_name = "N")]
-    count: Option<usize>,
-    /// Exit after this time; fails if --count has not been reached
-    #[arg(long, alias = "for", value_name = "DURATION", value_parser = parse_duration)]
-    timeout: Option<Duration>,
+    #[command(flatten)]
+    stop: StopArgs,
     /// Print JSON Lines. Lines with an `event` field mark gaps, drops and throttling
     #[arg(long)]
     json: bool,
@@ -51,8 +44,8 @@ pub(crate) fn run(
         ..Watch::default()
     });
     let mut stream = client.subscribe(&request)?;
-    let deadline = args.timeout.map(|timeout| Instant::now() + timeout);
-    let count = args.count.unwrap_or(usize::MAX);
+    let deadline = args.stop.deadline();
+    let count = args.stop.count.unwrap_or(usize::MAX);
     let (mut seen, mut layout) = (0, Layout::default());
 
     while seen < count {
@@ -68,12 +61,7 @@ pub(crate) fn run(
             update => update?,
         };
         let Some(mut update) = update else {
-            return match args.count {
-                None => Ok(()),
-                Some(_) => Err(Failure::new(format!(
-                    "timed out after {seen} of {count} samples"
-                ))),
-            };
+            return args.stop.timed_out(seen, "samples");
         };
         for notice in &update.notices {
             print_notice(notice, args.json, output)?;
@@ -89,23 +77,6 @@ pub(crate) fn run(
         output.out.flush()?;
     }
     Ok(())
-}
-
-/// Subscribes again once the daemon is back. Fails with the last error if it does not return.
-fn reconnect(
-    client: &dyn Connection,
-    request: &Watch,
-    deadline: Option<Instant>,
-) -> Result<Subscription<Watch>, Error> {
-    let limit = Instant::now() + RECONNECT_TIMEOUT;
-    let deadline = deadline.map_or(limit, |deadline| deadline.min(limit));
-    loop {
-        std::thread::sleep(RECONNECT_INTERVAL);
-        match client.subscribe(request) {
-            Err(Error::Unavailable(_)) if Instant::now() < deadline => {}
-            result => return result,
-        }
-    }
 }
 
 /// Returns the notice for a gap in the samples of all nodes.

@@ -21,8 +21,6 @@ pub(crate) fn run(
     output: &mut Output<'_>,
 ) -> Result<(), Failure> {
     let caller = daemon.call(&WhoAmI {})?;
-    if args.json {
-        return output.json(&caller);
-    }
-    output.line(&format!("{} ({})", sanitise(&caller.identity), caller.role))
+    let text = format!("{} ({})", sanitise(&caller.identity), caller.role);
+    output.result(args.json, &caller, &text)
 }

@@ -1,4 +1,5 @@
 use crate::Failure;
+use crate::cli::NodeArg;
 use crate::clock::{format_time, parse_time};
 use crate::output::{Cell, Column, Output, Table, percent, sanitise, wrap};
 use crate::stored::warn_unanswered;
@@ -18,8 +19,8 @@ Examples:
   peermon why node-7 --at 03:00
   peermon why node-7 --json | jq '.resources[] | select(.saturated)'")]
 pub(crate) struct Args {
-    /// Node name or ID [default: the local node]
-    node: Option<String>,
+    #[command(flatten)]
+    node: NodeArg,
     /// Examine this time: 03:00, '2026-01-31 03:00' or 2h (ago) [default: now]
     #[arg(long, value_name = "TIME", value_parser = parse_time)]
     at: Option<Timestamp>,
@@ -30,7 +31,7 @@ pub(crate) struct Args {
 
 pub(crate) fn run(args: &Args, client: &Client, output: &mut Output<'_>) -> Result<(), Failure> {
     let found = client.call(&WhyQuery {
-        node: args.node.clone(),
+        node: args.node.name.clone(),
         at: args.at,
     })?;
     if args.json {
@@ -47,7 +48,7 @@ fn print(found: &Explanation, output: &mut Output<'_>) -> Result<(), Failure> {
     }
     if !found.resources.is_empty() {
         output.line(&format!("\nMeasurements at {}:", format_time(found.time)))?;
-        signal_table(&found.resources).print(output.out, output.screen)?;
+        output.prose_table(signal_table(&found.resources))?;
     }
 
     for report in &found.resources {
@@ -120,7 +121,7 @@ fn print_consumers(report: &ResourceReport, output: &mut Output<'_>) -> Result<(
             Cell::new(pids.join(",")),
         ]);
     }
-    table.print(output.out, output.screen)?;
+    output.prose_table(table)?;
 
     let users = report.users.iter();
     let users: Vec<_> = users

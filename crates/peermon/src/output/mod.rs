@@ -7,7 +7,7 @@ mod units;
 
 pub(crate) use progress::Progress;
 pub(crate) use table::{Cell, Column, Table};
-pub(crate) use text::{sanitise, wrap};
+pub(crate) use text::{format_labels, sanitise, wrap};
 pub(crate) use units::{
     age, bytes, find_metric, number, parse_bytes, percent, rate, seconds, value,
 };
@@ -135,6 +135,44 @@ impl Output<'_> {
     pub(crate) fn json(&mut self, value: &impl Serialize) -> Result<(), Failure> {
         serde_json::to_writer_pretty(&mut self.out, value).map_err(io::Error::from)?;
         Ok(writeln!(self.out)?)
+    }
+
+    /// Prints the result of a change: `value` if `json` is set, or else the sentence `text`.
+    pub(crate) fn result(
+        &mut self,
+        json: bool,
+        value: &impl Serialize,
+        text: &str,
+    ) -> Result<(), Failure> {
+        if json {
+            self.json(value)
+        } else {
+            self.paragraph(text)
+        }
+    }
+
+    /// Prints `items` if `json` is set, or else their `table`, or the hint `none` if it is empty.
+    pub(crate) fn list(
+        &mut self,
+        json: bool,
+        items: &[impl Serialize],
+        table: Table,
+        none: &str,
+    ) -> Result<(), Failure> {
+        match items {
+            _ if json => self.json(&items),
+            [] => self.hint(none),
+            _ => table.print(self.out, self.screen),
+        }
+    }
+
+    /// Prints a table in a report for people, whose cells keep their spaces in a pipe.
+    pub(crate) fn prose_table(&mut self, table: Table) -> Result<(), Failure> {
+        let screen = Screen {
+            terminal: true,
+            ..self.screen
+        };
+        table.print(self.out, screen)
     }
 
     /// Prints and flushes one JSON Lines record.

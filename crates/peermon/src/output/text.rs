@@ -1,5 +1,6 @@
 //! Measuring, sanitising, truncating and wrapping terminal text.
 
+use peermon_model::Labels;
 use unicode_truncate::UnicodeTruncateStr;
 use unicode_width::UnicodeWidthStr;
 
@@ -16,6 +17,12 @@ pub(crate) fn sanitise(text: &str) -> String {
                 && !matches!(*c as u32, 0x200b..=0x200f | 0x202a..=0x202e | 0x2060..=0x2069)
         })
         .collect()
+}
+
+/// Formats labels as `a=1,b=2`.
+pub(crate) fn format_labels(labels: &Labels) -> String {
+    let pairs = labels.iter().map(|(name, value)| format!("{name}={value}"));
+    pairs.collect::<Vec<_>>().join(",")
 }
 
 /// Truncates to `max_width` columns, ending with an ellipsis if anything was removed.

@@ -1,5 +1,6 @@
-use super::shared::{parse_label, print_change};
+use super::shared::print_change;
 use crate::Failure;
+use crate::cli::parse_label;
 use crate::output::Output;
 use peermon_alerts::api::{AlertAction, AlertRule, ApplyAlerts, ListAlertRules, Seconds};
 use peermon_api::{AlertSeverity, Api, ConnectionExt};
@@ -73,15 +74,8 @@ pub(super) fn run(args: Args, client: &dyn Api, output: &mut Output<'_>) -> Resu
         .into_iter()
         .find(|view| view.name == name);
     let (verb, base) = match (args.when, existing) {
-        (Some(when), None) => (
-            "Added",
-            AlertRule {
-                when,
-                ..AlertRule::default()
-            },
-        ),
-        (Some(when), Some(_)) => (
-            "Replaced",
+        (Some(when), existing) => (
+            existing.map_or("Added", |_| "Replaced"),
             AlertRule {
                 when,
                 ..AlertRule::default()

@@ -1,13 +1,17 @@
 use super::shared::text_cell;
 use crate::Failure;
-use crate::clock::{format_time, parse_time};
+use crate::cli::{NodesArg, PeriodArgs};
+use crate::clock::format_time;
 use crate::output::{Cell, Column, Output, Table};
 use crate::stored::warn_unanswered;
 use peermon_api::history::StoredEventsQuery;
 use peermon_api::{Api, ConnectionExt};
-use peermon_model::Timestamp;
+
+const DEFAULT_SECONDS: f64 = 86_400.0;
 
 /// Show when alerts fired and were resolved, and which actions ran
+///
+/// The default period is one day.
 #[derive(clap::Args, Debug)]
 #[command(after_help = "\
 Examples:
@@ -16,13 +20,10 @@ Examples:
 pub(super) struct Args {
     /// Show only this rule
     rule: Option<String>,
-    /// Start at this time, or this long ago
-    #[arg(long, alias = "last", value_name = "TIME")]
-    #[arg(default_value = "1d", value_parser = parse_time)]
-    since: Timestamp,
-    /// Node, node set or group [default: all]
-    #[arg(long, value_name = "SET")]
-    nodes: Option<String>,
+    #[command(flatten)]
+    period: PeriodArgs,
+    #[command(flatten)]
+    nodes: NodesArg,
     /// Print a JSON array: time, kind, node, message, and the alert as data
     #[arg(long)]
     json: bool,
@@ -31,8 +32,10 @@ pub(super) struct Args {
 pub(super) fn run(args: Args, client: &dyn Api, output: &mut Output<'_>) -> Result<(), Failure> {
     let stored = client.call(&StoredEventsQuery {
         kind: "alert.".into(),
-        nodes: args.nodes,
-        from: Some(args.since),
+        nodes: args.nodes.set,
+        from: args.period.start.since,
+        to: args.period.until,
+        last: args.period.start.last_or(DEFAULT_SECONDS),
         contains: args
             .rule
             .map(|rule| format!("\"alertname\":\"{rule}\""))
@@ -42,12 +45,6 @@ pub(super) fn run(args: Args, client: &dyn Api, output: &mut Output<'_>) -> Resu
     warn_unanswered(&stored.unanswered, output)?;
     if stored.truncated {
         output.hint("Only the latest events are shown. Name a rule or use --nodes.")?;
-    }
-    if args.json {
-        return output.json(&stored.events);
-    }
-    if stored.events.is_empty() {
-        return output.hint(&format!("No alerts since {}.", format_time(args.since)));
     }
 
     let mut table = Table::new(&[
@@ -62,5 +59,10 @@ pub(super) fn run(args: Args, client: &dyn Api, output: &mut Output<'_>) -> Resu
             Cell::new(&event.message),
         ]);
     }
-    table.print(output.out, output.screen)
+    output.list(
+        args.json,
+        &stored.events,
+        table,
+        "No alerts in this period.",
+    )
 }

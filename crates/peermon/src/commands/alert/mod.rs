@@ -7,7 +7,7 @@ mod list;
 mod receiver;
 mod remove;
 mod rules;
-pub(super) mod shared;
+mod shared;
 mod silence;
 mod test;
 

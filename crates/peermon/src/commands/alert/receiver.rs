@@ -1,7 +1,8 @@
 use super::remove;
-use super::shared::{format_labels, parse_label, print_change, text_cell};
+use super::shared::{print_change, text_cell};
 use crate::Failure;
-use crate::output::{Cell, Column, Output, Table};
+use crate::cli::parse_label;
+use crate::output::{Cell, Column, Output, Table, format_labels};
 use peermon_alerts::api::{
     AlertReceiver, AlertSettingKind, ApplyAlerts, ListAlertReceivers, ReceiverKind, Routing,
     Seconds, TestAlertReceiver,
@@ -44,7 +45,7 @@ enum Command {
         /// Name of the receiver
         name: String,
         /// Also send one from each standby
-        #[arg(long)]
+        #[arg(long, short)]
         all: bool,
         /// Print the result as JSON
         #[arg(long)]
@@ -93,8 +94,8 @@ struct AddArgs {
     /// Sender of mail [default: the first recipient]
     #[arg(long, value_name = "ADDRESS", requires = "smtp")]
     from: Option<String>,
-    /// Nodes that may send [default: all]
-    #[arg(long, value_name = "SET")]
+    /// Node name, node set or group that may send [default: all]
+    #[arg(long, short = 'w', value_name = "SET")]
     nodes: Option<String>,
     /// Address of the web UI in links [default: that of the sending node]
     #[arg(long, value_name = "URL")]
@@ -190,12 +191,6 @@ fn add(args: AddArgs, client: &dyn Api, output: &mut Output<'_>) -> Result<(), F
 
 fn list(json: bool, client: &dyn Api, output: &mut Output<'_>) -> Result<(), Failure> {
     let views = client.call(&ListAlertReceivers {})?;
-    if json {
-        return output.json(&views);
-    }
-    if views.is_empty() {
-        return output.hint("No receivers. See `peermon alert receiver add --help`.");
-    }
 
     let mut table = Table::new(&[
         Column::text("NAME", 255),
@@ -207,19 +202,24 @@ fn list(json: bool, client: &dyn Api, output: &mut Output<'_>) -> Result<(), Fai
         Column::text("STANDBYS", 150),
         Column::text("ERROR", 250).wraps_to(20),
     ]);
-    for view in views {
+    for view in &views {
         table.row(vec![
-            Cell::new(view.name),
+            Cell::new(&view.name),
             Cell::new(view.receiver.kind.name()),
-            Cell::new(view.receiver.target),
+            Cell::new(&view.receiver.target),
             Cell::new(view.receiver.routing.severity.name()),
             text_cell(&format_labels(&view.receiver.routing.matchers)),
-            text_cell(&view.owner.unwrap_or_default()),
+            text_cell(view.owner.as_deref().unwrap_or_default()),
             text_cell(&view.standbys.join(",")),
-            text_cell(&view.error.unwrap_or_default()),
+            text_cell(view.error.as_deref().unwrap_or_default()),
         ]);
     }
-    table.print(output.out, output.screen)
+    output.list(
+        json,
+        &views,
+        table,
+        "No receivers. See `peermon alert receiver add --help`.",
+    )
 }
 
 fn test(

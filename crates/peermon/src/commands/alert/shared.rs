@@ -1,27 +1,10 @@
-//! Parsing and formatting that the alert commands share.
+//! Formatting that the alert commands share.
 
 use crate::Failure;
 use crate::output::{Cell, Output, sanitise};
 use owo_colors::Style;
 use peermon_alerts::api::AlertChange;
 use peermon_api::AlertSeverity;
-use peermon_model::Labels;
-
-pub(crate) fn parse_label(text: &str) -> Result<(String, String), &'static str> {
-    let (name, value) = text
-        .split_once('=')
-        .filter(|(name, _)| !name.is_empty())
-        .ok_or("expected KEY=VALUE")?;
-    Ok((name.into(), value.into()))
-}
-
-pub(crate) fn format_labels(labels: &Labels) -> String {
-    labels
-        .iter()
-        .map(|(name, value)| format!("{name}={value}"))
-        .collect::<Vec<_>>()
-        .join(",")
-}
 
 pub(super) fn severity_cell(severity: AlertSeverity) -> Cell {
     Cell::new(severity.name()).styled(match severity {

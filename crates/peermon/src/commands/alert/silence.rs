@@ -1,7 +1,8 @@
-use super::shared::{format_labels, parse_label, text_cell};
+use super::shared::text_cell;
 use crate::Failure;
+use crate::cli::parse_label;
 use crate::clock::format_time;
-use crate::output::{Cell, Column, Output, Table};
+use crate::output::{Cell, Column, Output, Table, format_labels};
 use peermon_alerts::api::{CreateSilence, ListAlertRules, ListSilences, Seconds};
 use peermon_api::{Api, ConnectionExt, NodesQuery};
 use peermon_expr::nodeset;
@@ -14,14 +15,14 @@ use std::collections::BTreeSet;
 #[derive(clap::Args, Debug)]
 #[command(after_help = "\
 Examples:
-  peermon alert silence --nodes 'node[01-40]' --for 4h --comment 'rack move'
+  peermon alert silence --nodes 'node[01-40]' --for 4h --reason 'rack move'
   peermon alert silence 'filesystem-*' --match mountpoint=/scratch --for 2d")]
 pub(super) struct Args {
     /// Name of the rule
     #[arg(required_unless_present_any = ["nodes", "matchers"])]
     rule: Option<String>,
-    /// Node, node set or group
-    #[arg(long, alias = "node", value_name = "SET")]
+    /// Node name, node set or group to silence
+    #[arg(long, short = 'w', value_name = "SET", alias = "node")]
     nodes: Option<String>,
     /// Label that the alert must have (repeatable)
     #[arg(long = "match", value_name = "KEY=VALUE", value_parser = parse_label)]
@@ -29,9 +30,9 @@ pub(super) struct Args {
     /// How long the silence lasts
     #[arg(long = "for", value_name = "DURATION", default_value = "2h")]
     duration: Seconds,
-    /// The reason
-    #[arg(long, alias = "reason", value_name = "TEXT")]
-    comment: Option<String>,
+    /// Explanation that users see
+    #[arg(long, alias = "comment", value_name = "TEXT")]
+    reason: Option<String>,
     /// Print the silence as JSON
     #[arg(long)]
     json: bool,
@@ -63,7 +64,7 @@ pub(super) fn run(args: Args, client: &dyn Api, output: &mut Output<'_>) -> Resu
         matchers: args.matchers.into_iter().chain(by_rule).collect(),
         nodes: args.nodes,
         duration: args.duration,
-        comment: args.comment.unwrap_or_default(),
+        comment: args.reason.unwrap_or_default(),
     })?;
     warn_unknown_nodes(&silence.nodes, client, output)?;
     if args.json {
@@ -105,12 +106,6 @@ pub(super) fn list(
     output: &mut Output<'_>,
 ) -> Result<(), Failure> {
     let silences = client.call(&ListSilences {})?;
-    if args.json {
-        return output.json(&silences);
-    }
-    if silences.is_empty() {
-        return output.hint("No silences.");
-    }
 
     let mut table = Table::new(&[
         Column::text("ID", 255),
@@ -130,5 +125,5 @@ pub(super) fn list(
             text_cell(&silence.comment),
         ]);
     }
-    table.print(output.out, output.screen)
+    output.list(args.json, &silences, table, "No silences.")
 }

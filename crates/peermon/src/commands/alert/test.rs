@@ -1,14 +1,16 @@
 use super::shared::{print_notes, text_cell};
 use crate::Failure;
+use crate::cli::{NodesArg, StartArgs};
 use crate::clock::format_time;
 use crate::output::{Cell, Column, Output, Table, seconds};
 use peermon_alerts::api::{PreviewAlertRule, Seconds};
 use peermon_api::{Api, ConnectionExt};
 use peermon_model::units;
+use std::time::Duration;
 
 /// Replay a rule over history and show when it would have fired
 ///
-/// Nothing is sent and no action runs.
+/// The default period is 6 hours. Nothing is sent and no action runs.
 #[derive(clap::Args, Debug)]
 #[command(after_help = "\
 Examples:
@@ -27,37 +29,28 @@ pub(super) struct Args {
     /// Keep firing until this condition holds
     #[arg(long, value_name = "EXPR", allow_hyphen_values = true)]
     clear: Option<String>,
-    /// How far to look back [default: 6h]
-    #[arg(long, value_name = "DURATION")]
-    last: Option<Seconds>,
-    /// Node, node set or group [default: all]
-    #[arg(long, value_name = "SET")]
-    nodes: Option<String>,
+    #[command(flatten)]
+    start: StartArgs,
+    #[command(flatten)]
+    nodes: NodesArg,
     /// Print a JSON array: fired, resolved and alert
     #[arg(long)]
     json: bool,
 }
 
 pub(super) fn run(args: Args, client: &dyn Api, output: &mut Output<'_>) -> Result<(), Failure> {
-    let Args {
-        rule: name,
-        when,
-        hold,
-        clear,
-        last,
-        nodes,
-        json,
-    } = args;
+    let elapsed = |since| peermon_runtime::now().since(since);
+    let last = args.start.last.map(Duration::from_secs_f64);
     let preview = client.call(&PreviewAlertRule {
-        name,
-        when,
-        clear,
-        hold,
-        nodes,
-        last,
+        name: args.rule,
+        when: args.when,
+        clear: args.clear,
+        hold: args.hold,
+        nodes: args.nodes.set,
+        last: last.or(args.start.since.map(elapsed)).map(Seconds::from),
     })?;
     print_notes(&preview.warnings, output)?;
-    if json {
+    if args.json {
         return output.json(&preview.episodes);
     }
     if preview.episodes.is_empty() {

@@ -2,7 +2,7 @@
 
 use crate::Failure;
 use crate::clock::format_time;
-use crate::output::{Cell, Column, Output, Screen, Table, sanitise};
+use crate::output::{Cell, Column, Output, Table, format_labels, sanitise};
 use owo_colors::{AnsiColors, Style};
 use peermon_api::history::{HistoryResponse, HistorySeries};
 use peermon_model::{Timestamp, glob, units};
@@ -67,12 +67,7 @@ pub(super) fn name(series: &HistorySeries) -> String {
     if has_instance || series.labels.contains_key("fstype") || series.labels.is_empty() {
         return series.metric.clone();
     }
-    let labels: Vec<_> = series
-        .labels
-        .iter()
-        .map(|(name, value)| format!("{name}={value}"))
-        .collect();
-    format!("{}{{{}}}", series.metric, labels.join(","))
+    format!("{}{{{}}}", series.metric, format_labels(&series.labels))
 }
 
 fn print_plot(
@@ -123,14 +118,7 @@ fn print_statistics(group: &[&HistorySeries], output: &mut Output<'_>) -> Result
             cell(series.points.last().map(|point| point.1)),
         ]);
     }
-    // This is the chart's legend, so it is formatted for people even in a pipe.
-    table.print(
-        output.out,
-        Screen {
-            terminal: true,
-            ..output.screen
-        },
-    )
+    output.prose_table(table)
 }
 
 fn describe_forecast(series: &HistorySeries, now: Timestamp) -> Option<String> {

@@ -4,10 +4,11 @@ mod chart;
 mod follow;
 
 use crate::Failure;
+use crate::cli::{PeriodArgs, StartArgs, variant};
 use crate::clock::format_time;
 use crate::duration::parse_seconds;
 use crate::output::{Output, sanitise};
-use crate::stored::{PeriodArgs, ScopeArgs, print_csv, variant, warn_unanswered};
+use crate::stored::{ScopeArgs, print_csv, warn_unanswered};
 use peermon_api::ConnectionExt;
 use peermon_api::history::{HistoryAggregate, HistoryQuery, HistoryResponse, HistorySeries};
 use peermon_client::Client;
@@ -22,7 +23,7 @@ use peermon_model::{Selector, units};
 #[command(after_help = "\
 Examples:
   peermon history cpu.busy --nodes 'n[1-4]' --last 2d
-  peermon history mem.available --from 02:00 --to 04:00 --csv
+  peermon history mem.available --since 02:00 --until 04:00 --csv
   peermon history 'net.*.rx.bytes' --aggregate sum --by node
   peermon history 'fs.*.used' --last 7d --forecast
   peermon history load.1 --last 1m --follow")]
@@ -51,7 +52,7 @@ pub(crate) struct Args {
     #[arg(long, value_name = "DURATION", value_parser = parse_seconds, conflicts_with = "csv")]
     forecast: Option<Option<f64>>,
     /// Print the past and then new values, until interrupted
-    #[arg(long, short, conflicts_with_all = ["to", "forecast"])]
+    #[arg(long, short, conflicts_with_all = ["until", "forecast"])]
     follow: bool,
     /// List the metrics that this node has stored
     #[arg(long, conflicts_with_all = ["selectors", "nodes", "follow", "csv"])]
@@ -108,7 +109,7 @@ pub(crate) fn run(args: &Args, client: &Client, output: &mut Output<'_>) -> Resu
             print_points(args, series, output)
         });
     } else if is_chart {
-        if let Some(from) = late_start(&response).filter(|_| args.period.from.is_none()) {
+        if let Some(from) = late_start(&response).filter(|_| args.period.start.since.is_none()) {
             response = client.call(&HistoryQuery {
                 from: Some(from),
                 last: None,
@@ -126,7 +127,8 @@ pub(crate) fn run(args: &Args, client: &Client, output: &mut Output<'_>) -> Resu
 
 impl Args {
     fn query(&self) -> HistoryQuery {
-        let PeriodArgs { last, from, to } = self.period;
+        let StartArgs { last, since: from } = self.period.start;
+        let to = self.period.until;
         let end = to.unwrap_or_else(peermon_runtime::now);
         let length = from
             .map(|from| end.since(from).as_secs_f64())
@@ -134,7 +136,7 @@ impl Args {
             .unwrap_or(3600.0);
         HistoryQuery {
             selector: self.selectors.iter().map(ToString::to_string).collect(),
-            nodes: self.scope.nodes.clone(),
+            nodes: self.scope.nodes.set.clone(),
             source: self.scope.source,
             from,
             to,

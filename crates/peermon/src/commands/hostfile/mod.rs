@@ -7,7 +7,7 @@ use crate::Failure;
 use crate::claiming::{ClaimArgs, release_on_error};
 use crate::duration::whole_seconds;
 use crate::output::Output;
-use crate::selection::{SelectionArgs, connect_hosts, parse_count, select_nodes, warn_if_too_few};
+use crate::selection::{CountArg, SelectionArgs, connect_hosts, select_nodes, warn_if_too_few};
 use clap::ValueEnum;
 use format::Host;
 use peermon_api::{Api, BestQuery, BestResponse};
@@ -34,20 +34,13 @@ pub(crate) struct Args {
     #[arg(value_name = "FILE")]
     file: Option<PathBuf>,
     /// Output format
-    #[arg(
-        long,
-        short,
-        value_enum,
-        value_name = "FORMAT",
-        default_value = "openmpi"
-    )]
+    #[arg(long, value_enum, value_name = "FORMAT", default_value = "openmpi")]
     format: Format,
     /// Short for --format json
     #[arg(long, conflicts_with = "format")]
     json: bool,
-    /// Maximum number of nodes [default: 1, or the span in --select]
-    #[arg(short, long = "count", value_name = "N", value_parser = parse_count)]
-    n: Option<usize>,
+    #[command(flatten)]
+    count: CountArg,
     #[command(flatten)]
     selection: SelectionArgs,
     #[command(flatten)]
@@ -64,7 +57,7 @@ pub(crate) struct Args {
     #[arg(long, value_name = "LINE", required_if_eq("format", "template"))]
     template: Option<String>,
     /// SSH user for the ray and ansible formats
-    #[arg(long, value_name = "USER")]
+    #[arg(long, short, value_name = "USER")]
     user: Option<String>,
     /// Keep running and refresh the file at this interval
     #[arg(
@@ -165,7 +158,7 @@ pub(crate) fn run(args: &Args, service: &dyn Api, output: &mut Output<'_>) -> Re
         }
         Ok(text)
     })?;
-    warn_if_too_few(args.n, response.best.len(), output)?;
+    warn_if_too_few(args.count.n, response.best.len(), output)?;
 
     let (Some(path), Some(seconds)) = (&args.file, args.watch) else {
         return Ok(());
@@ -207,7 +200,7 @@ fn select(
 ) -> Result<BestResponse, Failure> {
     let query = BestQuery {
         include_nodes: true,
-        ..args.selection.query(args.n)
+        ..args.selection.query(args.count.n)
     };
     if args.watch.is_some() {
         // Claiming on each refresh would push the next selection to other nodes.
@@ -353,41 +346,45 @@ mod tests {
             );
         };
 
-        check("-f openmpi", "here-2 slots=8\nhere-1 slots=8\n");
-        check("-f openmpi --slots 2", "here-2 slots=2\nhere-1 slots=2\n");
-        check("-f mpich --slots threads", "here-2:8\nhere-1:8\n");
-        check("-f intel --slots gpus", "here-2:1\nhere-1:1\n");
+        check("--format openmpi", "here-2 slots=8\nhere-1 slots=8\n");
         check(
-            "-f openmpi --slots claim",
+            "--format openmpi --slots 2",
+            "here-2 slots=2\nhere-1 slots=2\n",
+        );
+        check("--format mpich --slots threads", "here-2:8\nhere-1:8\n");
+        check("--format intel --slots gpus", "here-2:1\nhere-1:1\n");
+        check(
+            "--format openmpi --slots claim",
             "here-2 slots=1\nhere-1 slots=1\n",
         );
         check(
-            "-f openmpi --slots claim --cpus 6",
+            "--format openmpi --slots claim --cpus 6",
             "here-2 slots=6\nhere-1 slots=6\n",
         );
-        check("-f slurm-nodelist", "here-[1-2]\n");
-        check("-f parallel", "8/here-2\n8/here-1\n");
-        check("-f parallel -I", "8/127.0.0.1\n8/127.0.0.1\n");
-        check("-f pdsh", "here-2\nhere-1\n");
-        check("-f dask", "here-2\nhere-1\n");
-        check("-f plain", "here-2\nhere-1\n");
+        check("--format slurm-nodelist", "here-[1-2]\n");
+        check("--format parallel", "8/here-2\n8/here-1\n");
+        check("--format parallel -I", "8/127.0.0.1\n8/127.0.0.1\n");
+        check("--format pdsh", "here-2\nhere-1\n");
+        check("--format dask", "here-2\nhere-1\n");
+        check("--format plain", "here-2\nhere-1\n");
         check(
-            "-f template --template {name}:{address}\\t{slots}:{load.1}:{os.arch}:{zone}",
+            "--format template --template {name}:{address}\\t{slots}:{load.1}:{os.arch}:{zone}",
             "here-2:127.0.0.1\t8:0.6::here\nhere-1:127.0.0.1\t8:0.6::here\n",
         );
         let ray = "cluster_name: peermon\nprovider:\n  type: local\n  head_ip: \"here-2\"\n  \
                    worker_ips: [\"here-1\"]\nauth:\n  ssh_user: \"u\"\nmin_workers: \
                    1\nmax_workers: 1\n";
-        check("-f ray --user u", ray);
+        check("--format ray --user u", ray);
 
         let json: serde_json::Value =
-            serde_json::from_str(&list(&["-f", "json"]).expect("a list").0).expect("JSON");
+            serde_json::from_str(&list(&["--format", "json"]).expect("a list").0).expect("JSON");
         assert_eq!(
             (&json[0]["host"], &json[0]["slots"]),
             (&"here-2".into(), &8.into())
         );
         let json: serde_json::Value =
-            serde_json::from_str(&list(&["-f", "ansible", "-I"]).expect("a list").0).expect("JSON");
+            serde_json::from_str(&list(&["--format", "ansible", "-I"]).expect("a list").0)
+                .expect("JSON");
         assert_eq!(json["best"]["hosts"][0], "here-2");
         assert_eq!(
             json["_meta"]["hostvars"]["here-2"]["ansible_host"],
@@ -397,7 +394,7 @@ mod tests {
 
     #[test]
     fn watched_file_is_stable_across_ties() {
-        let args = TestCli::try_parse_from("hostfile -n 1 -f plain --watch 5 x".split(' '))
+        let args = TestCli::try_parse_from("hostfile -n 1 --format plain --watch 5 x".split(' '))
             .expect("valid arguments")
             .args;
         let mut members = Vec::new();
@@ -427,8 +424,8 @@ mod tests {
     #[test]
     fn invalid_options_are_rejected() {
         for (line, message) in [
-            (&["-f", "template"][..], "--template"),
-            (&["-f", "lam"], "possible values: openmpi, mpich"),
+            (&["--format", "template"][..], "--template"),
+            (&["--format", "lam"], "possible values: openmpi, mpich"),
             (
                 &["--slots", "0"],
                 "cores, threads, gpus, claim or a number from 1",
@@ -440,11 +437,11 @@ mod tests {
             (&["--watch", "5"], "requires a file"),
             (&["--watch", "0", "x"], "expected 1s to 86400s"),
             (
-                &["-f", "template", "--template", "{name"],
+                &["--format", "template", "--template", "{name"],
                 "unclosed brace before \"name\"",
             ),
             (
-                &["-f", "template", "--template", "{nmae}"],
+                &["--format", "template", "--template", "{nmae}"],
                 "unknown metric nmae",
             ),
             (&["/nonexistent/hosts"], "cannot write /nonexistent/hosts"),

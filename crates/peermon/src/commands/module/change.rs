@@ -2,6 +2,7 @@
 
 use super::{FileArgs, list, parse_param};
 use crate::Failure;
+use crate::cli::NodesArg;
 use crate::output::{Output, Progress};
 use peermon_api::{Connection, ConnectionExt};
 use peermon_model::units::parse_duration;
@@ -24,9 +25,8 @@ Examples:
 pub(super) struct DeployArgs {
     #[command(flatten)]
     file: FileArgs,
-    /// Node name, node set or group [default: all]
-    #[arg(long, value_name = "NODES")]
-    nodes: Option<String>,
+    #[command(flatten)]
+    nodes: NodesArg,
     #[command(flatten)]
     wait: WaitArgs,
 }
@@ -45,8 +45,8 @@ pub(super) struct SetArgs {
     /// New values, such as 4, 5% or 2GiB
     #[arg(value_name = "KEY=VALUE", value_parser = parse_param)]
     params: Vec<(String, f64)>,
-    /// New node name, node set or group
-    #[arg(long, value_name = "NODES")]
+    /// Node name, node set or group to run on from now on
+    #[arg(long, short = 'w', value_name = "SET")]
     nodes: Option<String>,
     #[command(flatten)]
     wait: WaitArgs,
@@ -64,7 +64,7 @@ pub(super) struct RemoveArgs {
 struct WaitArgs {
     /// How long to wait for the nodes to apply the change; 0 returns at once
     #[arg(long, value_name = "DURATION", default_value = "30s", value_parser = parse_duration)]
-    wait: Duration,
+    timeout: Duration,
 }
 
 pub(super) fn deploy(
@@ -75,7 +75,7 @@ pub(super) fn deploy(
 ) -> Result<(), Failure> {
     let request = DeployModule::new(&args.file.name(), &args.file.read()?);
     let module = daemon.call(&DeployModule {
-        nodes: args.nodes,
+        nodes: args.nodes.set,
         inputs: args.file.input,
         params: args.file.param.into_iter().collect(),
         ..request
@@ -104,10 +104,8 @@ pub(super) fn remove(
     output: &mut Output<'_>,
 ) -> Result<(), Failure> {
     let module = daemon.call(&RemoveModule { name: args.name })?;
-    if json {
-        return output.json(&module);
-    }
-    output.line(&format!("Removed the module {}.", module.name))
+    let text = format!("Removed the module {}.", module.name);
+    output.result(json, &module, &text)
 }
 
 /// Waits until no node is pending, and prints the result.
@@ -127,7 +125,7 @@ fn report(
     };
 
     let (started, mut progress) = (Instant::now(), Progress::new(!json));
-    while started.elapsed() < args.wait {
+    while started.elapsed() < args.timeout {
         std::thread::sleep(POLL_INTERVAL);
         module = daemon.call(&request)?.pop().unwrap_or(module);
         let (pending, total) = (count(&module, ModuleState::Pending), module.instances.len());
@@ -144,7 +142,7 @@ fn report(
         list::print_details(&module, output)?;
     }
     let problem = match count(&module, ModuleState::Disabled) {
-        0 if args.wait.is_zero() || count(&module, ModuleState::Running) > 0 => return Ok(()),
+        0 if args.timeout.is_zero() || count(&module, ModuleState::Running) > 0 => return Ok(()),
         0 => "is not running on any node".into(),
         disabled => format!("was disabled on {disabled} of its nodes"),
     };

@@ -33,8 +33,8 @@ Examples:
 pub(super) struct Args {
     #[command(flatten)]
     file: FileArgs,
-    /// Read live samples from these nodes [default: the local node]
-    #[arg(long, value_name = "NODES")]
+    /// Node name, node set or group to read live samples from [default: this node]
+    #[arg(long, short = 'w', value_name = "SET")]
     nodes: Option<String>,
     /// How long to run
     #[arg(long = "for", value_name = "DURATION", default_value = "10s")]

@@ -11,7 +11,7 @@ pub(super) struct Args {
     /// Only tests of this host, or between these two
     #[arg(num_args = 0..=2)]
     host: Vec<String>,
-    /// Number of tests
+    /// List at most this many of the newest tests
     #[arg(long, value_name = "N", default_value_t = 50)]
     limit: usize,
 }
@@ -28,12 +28,6 @@ pub(super) fn run(
     })?;
     if let Some(warning) = &found.warning {
         output.hint(warning)?;
-    }
-    if json {
-        return output.json(&found.tests);
-    }
-    if found.tests.is_empty() {
-        return output.hint("No tests found. Run one with `peermon path A B`.");
     }
 
     let mut table = Table::new(&[
@@ -61,5 +55,10 @@ pub(super) fn run(
             Cell::new(test.rule.as_deref().unwrap_or(verdict)),
         ]);
     }
-    table.print(output.out, output.screen)
+    output.list(
+        json,
+        &found.tests,
+        table,
+        "No tests found. Run one with `peermon path A B`.",
+    )
 }

@@ -14,8 +14,8 @@ Examples:
 pub(super) struct Args {
     #[command(subcommand)]
     command: Option<Command>,
-    /// Only results from this node, node set or group
-    #[arg(long)]
+    /// Node name, node set or group whose results to show [default: all]
+    #[arg(long, short = 'w', value_name = "SET")]
     nodes: Option<String>,
 }
 
@@ -26,8 +26,8 @@ enum Command {
     Add {
         /// Name of the schedule
         name: String,
-        /// Node set or group whose members probe each other
-        #[arg(long, default_value = "all")]
+        /// Node name, node set or group whose members probe each other
+        #[arg(long, short = 'w', value_name = "SET", default_value = "all")]
         nodes: String,
         /// Use only one of these nodes in each zone
         #[arg(long)]
@@ -86,11 +86,7 @@ pub(super) fn run(
         schedule,
     };
     client.call(&request)?;
-    if json {
-        output.json(&request)
-    } else {
-        output.line(&format!("{verb} the schedule {name}."))
-    }
+    output.result(json, &request, &format!("{verb} the schedule {name}."))
 }
 
 fn print(view: &MeshView, output: &mut Output<'_>) -> Result<(), Failure> {

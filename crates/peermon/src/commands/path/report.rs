@@ -1,7 +1,7 @@
 //! Prints a report.
 
 use crate::Failure;
-use crate::output::{Cell, Column, Output, Screen, Table, sanitise, wrap};
+use crate::output::{Cell, Column, Output, Table, sanitise, wrap};
 use owo_colors::Style;
 use peermon_diagnosis::{Report, Severity, export};
 use std::path::PathBuf;
@@ -74,14 +74,7 @@ fn print_text(report: &Report, output: &mut Output<'_>) -> Result<(), Failure> {
             );
         }
         output.line("")?;
-        // The cells are prose, so keep their spaces in a pipe too.
-        table.print(
-            output.out,
-            Screen {
-                terminal: true,
-                ..output.screen
-            },
-        )?;
+        output.prose_table(table)?;
     }
 
     for finding in &report.findings {

@@ -6,7 +6,7 @@ use crate::Failure;
 use crate::claiming::{ClaimArgs, release};
 use crate::group;
 use crate::output::{Output, Progress, sanitise};
-use crate::selection::{SelectionArgs, connect_hosts, parse_count, warn_if_too_few};
+use crate::selection::{CountArg, SelectionArgs, connect_hosts, parse_count, warn_if_too_few};
 use crate::signals;
 use job::{Job, JobEvent, Outcome};
 use peermon_api::{Api, BestNode, ClaimView, NodeView, NodesQuery, State};
@@ -40,15 +40,14 @@ Examples:
   peermon run --group up -- uptime
   peermon run --group up --json -- uname -r | jq -r 'select(.line) | .line'")]
 pub(crate) struct Args {
-    /// Maximum number of nodes [default: 1, or the span in --select]
-    #[arg(short, long = "count", value_name = "N", value_parser = parse_count)]
-    n: Option<usize>,
+    #[command(flatten)]
+    count: CountArg,
     #[command(flatten)]
     selection: SelectionArgs,
     #[command(flatten)]
     claiming: ClaimArgs,
-    /// Run on a node set regardless of state, such as 'node[1-3,10]' or '@role=train!node7'.
-    /// --label, --zone and --where still apply
+    /// Node name, node set or group to run on, regardless of state. --label, --zone and --where
+    /// still apply
     #[arg(
         long,
         short = 'w',
@@ -89,7 +88,7 @@ const RANKING_OPTIONS: [&str; 8] = [
 
 pub(crate) fn run(args: &Args, service: &dyn Api, output: &mut Output<'_>) -> Result<(), Failure> {
     let targets = select_targets(args, service, output)?;
-    warn_if_too_few(args.n, targets.nodes.len(), output)?;
+    warn_if_too_few(args.count.n, targets.nodes.len(), output)?;
 
     let stop = register_signals()?;
     let mut outcomes = vec![None; targets.nodes.len()];
@@ -252,7 +251,7 @@ fn select_targets(
     if args.nodes.is_none() && args.group.is_none() {
         let response =
             args.claiming
-                .choose(service, &args.selection.query(args.n), None, output)?;
+                .choose(service, &args.selection.query(args.count.n), None, output)?;
         let claim = |c: &ClaimView| {
             (
                 c.number,

@@ -1,6 +1,6 @@
 //! `peermon service register` and `peermon service run`.
 
-use crate::commands::alert::shared::parse_label;
+use crate::cli::parse_label;
 use crate::duration::parse_seconds;
 use crate::output::{Output, seconds};
 use crate::{Failure, signals};

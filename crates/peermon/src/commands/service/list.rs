@@ -1,8 +1,7 @@
 //! The commands that find instances.
 
 use crate::Failure;
-use crate::commands::alert::shared::format_labels;
-use crate::output::{Cell, Column, Output, Table, sanitise};
+use crate::output::{Cell, Column, Output, Table, format_labels, sanitise};
 use crate::subscription::next_item;
 use owo_colors::Style;
 use peermon_api::{Api, BestQuery, BestResponse, ConnectionExt, ExcludedNode};

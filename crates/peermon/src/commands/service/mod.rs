@@ -72,10 +72,8 @@ pub(crate) fn run(args: Args, daemon: &dyn Api, output: &mut Output<'_>) -> Resu
         Action::Run { options, command } => lease::run(&options, &command, daemon, output),
         Action::Deregister { name, port } => {
             let removed = daemon.call(&DeregisterService { name, port })?;
-            if args.json {
-                return output.json(&removed);
-            }
-            output.line(&format!("Deregistered {} on port {port}.", removed.name))
+            let text = format!("Deregistered {} on port {port}.", removed.name);
+            output.result(args.json, &removed, &text)
         }
         Action::List { filter, healthy } => list::list(filter, healthy, args.json, daemon, output),
         Action::Watch(filter) => list::watch(filter, args.json, daemon, output),
