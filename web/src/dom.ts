@@ -72,6 +72,11 @@ function applyTheme(): void {
 theme.subscribe(applyTheme);
 prefersDark.addEventListener("change", applyTheme);
 
+const narrowScreen = matchMedia("(max-width: 620px)");
+/** Whether the phone layout of narrow.css is active. */
+export const narrow = signal(narrowScreen.matches);
+narrowScreen.addEventListener("change", () => (narrow.value = narrowScreen.matches));
+
 /** The status message for screen readers. */
 export const announcement = signal("");
 

@@ -56,6 +56,16 @@ export function seconds(v: number): string {
 /** Formats an age, with a resolution of at most 0.1 s. */
 export const age = (v: number) => (v < 9.95 ? `${fixed(v, 1)} s` : seconds(v));
 
+/** Formats Unix seconds as a local time, such as 2026-01-31 03:00:00. */
+export const localTime = (time: number) => new Date(time * 1000).toLocaleString("sv-SE");
+
+/** Formats a value that may be unknown. */
+export const optional = (v: number | null | undefined, format: (v: number) => string) =>
+  v == null ? DASH : format(v);
+
+/** Formats a count and a noun with a regular plural. */
+export const count = (n: number, noun: string) => `${integer(n)} ${noun}${n === 1 ? "" : "s"}`;
+
 /** Formats a value in the given base unit. */
 export function inUnit(v: number, unit: string): string {
   switch (unit) {

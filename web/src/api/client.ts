@@ -1,7 +1,6 @@
-// The HTTP API client.
+// Errors and event streams of the HTTP API.
 
-import { authorization, setToken } from "./session";
-import type { Get } from "./types";
+import { setToken } from "./session";
 
 /** An error response from the daemon. */
 export class ApiError extends Error {
@@ -34,26 +33,33 @@ export async function toApiError(response: Response): Promise<ApiError> {
 /** Longer than the daemon's own request timeout. */
 export const REQUEST_TIMEOUT_MS = 12_000;
 
-/** Sends a GET request. `node` replaces `{node}` in the path. */
-export async function get<P extends keyof Get>(
-  path: P,
-  query: [string, string][] = [],
-  signal?: AbortSignal,
-  node = "",
-): Promise<Get[P]> {
-  const url = `/api/v1/${path.replace("{node}", encodeURIComponent(node))}`;
-  const params = new URLSearchParams(query).toString();
-  const timeout = AbortSignal.timeout(REQUEST_TIMEOUT_MS);
-  const response = await fetch(`${url}${params ? `?${params}` : ""}`, {
-    signal: signal ? AbortSignal.any([signal, timeout]) : timeout,
-    headers: { accept: "application/json", ...authorization() },
-  });
-  if (!response.ok) throw await toApiError(response);
-  return (await response.json()) as Get[P];
+/** Reads server-sent events until the stream ends. `onChunk` gets the length of each chunk. */
+export async function readEvents<T>(
+  response: Response,
+  onEvent: (data: T) => void,
+  onChunk?: (length: number) => void,
+): Promise<void> {
+  const reader = response.body!.pipeThrough(new TextDecoderStream()).getReader();
+  let buffer = "";
+  try {
+    for (let chunk = await reader.read(); !chunk.done; chunk = await reader.read()) {
+      onChunk?.(chunk.value.length);
+      const events = (buffer + chunk.value).split("\n\n");
+      buffer = events.pop()!;
+      for (const event of events.filter((event) => event.includes("data:"))) {
+        const data = JSON.parse(event.slice(event.indexOf("data:") + "data:".length));
+        if (event.startsWith("event: error")) throw new ApiError(data.error.message, 503);
+        onEvent(data as T);
+      }
+    }
+  } finally {
+    reader.cancel().catch(() => {});
+  }
 }
 
-/** Returns a message for the user that describes a failed request. */
+/** Returns a message for the user that describes a failed request or action. */
 export function errorMessage(e: unknown): string {
-  if (e instanceof ApiError) return e.message;
-  return "cannot reach the daemon";
+  // These are the errors of `fetch`, whose messages differ between browsers.
+  const isNetworkError = e instanceof TypeError || e instanceof DOMException;
+  return e instanceof Error && !isNetworkError ? e.message : "cannot reach the daemon";
 }

@@ -1,11 +1,14 @@
 // Queries, control requests and subscriptions to any endpoint below /api/v1/.
 
 import { useEffect, useRef, useState } from "preact/hooks";
-import { ApiError, errorMessage, toApiError } from "./client";
+import { ApiError, errorMessage, readEvents, toApiError } from "./client";
 import { authorization, requestSignIn, setToken, token } from "./session";
 import type { Get, Post, Stream } from "./types";
 
-/** Request fields. In a query string, lists repeat their name and null values are omitted. */
+/**
+ * Request fields. In a query string, lists repeat their name and null values are omitted. `node`
+ * replaces `{node}` in a path that has it.
+ */
 export type Params = object;
 
 /** Longer than the daemon's time limit for any query. */
@@ -40,27 +43,13 @@ export async function subscribe<P extends keyof Stream>(
   signal?: AbortSignal,
   { post = false } = {},
 ): Promise<void> {
-  const response = await send(path, params, post, signal);
-  const reader = response.body!.pipeThrough(new TextDecoderStream()).getReader();
-  let buffer = "";
-  try {
-    for (let chunk = await reader.read(); !chunk.done; chunk = await reader.read()) {
-      const events = (buffer + chunk.value).split("\n\n");
-      buffer = events.pop()!;
-      for (const event of events.filter((event) => !event.startsWith(":"))) {
-        const data = JSON.parse(event.slice(event.indexOf("data:") + "data:".length));
-        if (event.startsWith("event: error")) throw new ApiError(data.error.message, 503);
-        onItem(data as Stream[P]);
-      }
-    }
-  } finally {
-    reader.cancel().catch(() => {});
-  }
+  await readEvents(await send(path, params, post, signal), onItem);
 }
 
 /**
  * Runs a query when its arguments change, and every `intervalMs` while the page is visible. A null
- * path disables it. If a repetition fails, `data` keeps the last response.
+ * path disables it. If a repetition fails, `data` keeps the last response. If the daemon is
+ * unreachable, the query is repeated until it answers.
  */
 export function useQuery<P extends keyof Get>(
   path: P | null,
@@ -82,6 +71,7 @@ export function useQuery<P extends keyof Get>(
       } catch (e) {
         if (signal.aborted) return undefined;
         setState((old) => ({ ...(old?.key === key ? old : { key }), error: errorMessage(e) }));
+        if (e instanceof TypeError) return RECONNECT_DELAY_MS;
       }
       return intervalMs;
     });
@@ -146,7 +136,7 @@ export function useAction() {
 }
 
 /** Runs `step` again after the delay that it returns, if any. Returns a function that stops it. */
-function repeat(step: (signal: AbortSignal) => Promise<number | undefined>) {
+export function repeat(step: (signal: AbortSignal) => Promise<number | undefined>) {
   const controller = new AbortController();
   let timer: number | undefined;
   const run = async () => {
@@ -162,7 +152,7 @@ function repeat(step: (signal: AbortSignal) => Promise<number | undefined>) {
 
 async function send(path: string, params: Params, post: boolean, signal?: AbortSignal) {
   for (;;) {
-    const response = await fetch(`/api/v1/${path}${post ? "" : queryString(params)}`, {
+    const response = await fetch(`/api/v1/${post ? path : withParams(path, params)}`, {
       method: post ? "POST" : "GET",
       headers: { ...authorization(), ...(post && { "content-type": "application/json" }) },
       body: post ? JSON.stringify(params) : null,
@@ -182,10 +172,11 @@ async function send(path: string, params: Params, post: boolean, signal?: AbortS
   }
 }
 
-function queryString(params: Params): string {
+function withParams(path: string, params: Params): string {
   const search = new URLSearchParams();
   for (const [name, values] of Object.entries(params)) {
-    for (const value of [values].flat()) if (value != null) search.append(name, String(value));
+    if (path.includes(`{${name}}`)) path = path.replace(`{${name}}`, encodeURIComponent(values));
+    else for (const value of [values].flat()) if (value != null) search.append(name, String(value));
   }
-  return search.size ? `?${search}` : "";
+  return search.size ? `${path}?${search}` : path;
 }

@@ -19,7 +19,8 @@ export function Account() {
   return (
     <>
       <button type="button" class="account" onClick={() => requestSignIn()}>
-        {name ? `${name} · ${data!.role}` : "Sign in"}
+        {name && <span class="wide-only">{name} · </span>}
+        {name ? data!.role : "Sign in"}
       </button>
       {request && <SignIn {...request} name={name} />}
     </>

@@ -1,7 +1,8 @@
 // The live event stream: connects, applies batches, detects stalls and reconnects.
 
 import { signal } from "@preact/signals";
-import { ApiError, REQUEST_TIMEOUT_MS, get, toApiError } from "../api/client";
+import { ApiError, REQUEST_TIMEOUT_MS, readEvents, toApiError } from "../api/client";
+import { query } from "../api/endpoints";
 import { authorization } from "../api/session";
 import { CELLS, CELL_SECONDS, TRACE_METRICS, best, backfillTrace, table, tick } from "./store";
 import { type TraceName, TRACES } from "./levels";
@@ -163,49 +164,33 @@ async function readStream(
   });
   if (!response.ok || !response.body) throw await toApiError(response);
 
-  const reader = response.body.pipeThrough(new TextDecoderStream()).getReader();
-  let buffer = "";
   let first = true;
-  for (;;) {
-    const { done, value } = await reader.read();
-    if (done) return;
-    if (first) onProgress();
+  const onBatch = (live: LiveUpdate) => {
+    const started = now();
+    table.applyBatch(live, first);
+    lastBatch = now();
+    cost.value = { ...cost.value, applyMs: lastBatch - started };
+    connection.value = connection.value.state === "live" ? connection.value : { state: "live" };
+    tick.value += 1;
 
-    bytes += value.length;
-    buffer += value;
-    for (let end = buffer.indexOf("\n\n"); end >= 0; end = buffer.indexOf("\n\n")) {
-      const live = parseBatch(buffer.slice(0, end));
-      buffer = buffer.slice(end + 2);
-      if (!live) continue;
-
-      const started = now();
-      table.applyBatch(live, first);
-      lastBatch = now();
-      cost.value = { ...cost.value, applyMs: lastBatch - started };
-      connection.value = connection.value.state === "live" ? connection.value : { state: "live" };
-      tick.value += 1;
-
-      if (first) {
-        onFirstBatch();
-        streamCount.value += 1;
-        onOpen();
-        void pollBest();
-        void pollZones();
-        void backfill();
-      }
-      first = false;
+    if (first) {
+      onFirstBatch();
+      streamCount.value += 1;
+      onOpen();
+      void pollBest();
+      void pollZones();
+      void backfill();
     }
-  }
+    first = false;
+  };
+  await readEvents(response, onBatch, (length) => {
+    if (first) onProgress();
+    bytes += length;
+  });
 }
 
 const streamUrl = (filter: string) =>
   `/api/v1/live?${new URLSearchParams(filter ? { where: filter } : {})}`;
-
-/** Parses the batch in a server-sent event, or returns null if it has no data. */
-function parseBatch(event: string): LiveUpdate | null {
-  const data = event.split("\n").find((line) => line.startsWith("data:"));
-  return data ? (JSON.parse(data.slice(5)) as LiveUpdate) : null;
-}
 
 /** Detects a stalled stream and keeps the displayed ages advancing during an outage. */
 function checkConnection(): void {
@@ -221,7 +206,7 @@ function checkConnection(): void {
 async function pollBest(): Promise<void> {
   if (connection.value.state !== "live" || document.hidden) return;
   try {
-    best.value = (await get("best", [["n", String(BEST_COUNT)]])).best;
+    best.value = (await query("best", { n: BEST_COUNT })).best;
   } catch {
     // The stream reports connection problems.
   }
@@ -233,7 +218,7 @@ const ZONES_MS = 10_000;
 async function pollZones(): Promise<void> {
   if (connection.value.state !== "live" || document.hidden) return;
   try {
-    partial.value = (await get("zones")).some((z) => z.partial);
+    partial.value = (await query("zones")).some((z) => z.partial);
   } catch {
     // The stream reports connection problems.
   }
@@ -251,12 +236,9 @@ async function backfill(): Promise<void> {
     try {
       const responses = [];
       for (const metric of TRACE_METRICS[name]) {
-        const query: [string, string][] = [
-          ["metric", metric],
-          ["seconds", String(CELLS * CELL_SECONDS)],
-          ["points", String(CELLS)],
-        ];
-        responses.push(await get("series", query));
+        responses.push(
+          await query("series", { metric, seconds: CELLS * CELL_SECONDS, points: CELLS }),
+        );
       }
       if (run !== latestBackfill) return;
       backfillTrace(name, responses);
@@ -284,10 +266,7 @@ export async function filter(expression: string): Promise<void> {
   if (expression) {
     // Validate the expression with a query that returns few nodes.
     try {
-      await get("nodes", [
-        ["where", expression],
-        ["state", "left"],
-      ]);
+      await query("nodes", { where: expression, state: "left" });
     } catch (e) {
       if (e instanceof ApiError && e.status === 400) {
         if (request === latestFilterRequest) filterError.value = e.message;

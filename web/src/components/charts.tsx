@@ -216,7 +216,7 @@ function options(
         label: l.label,
         stroke: css(l.colour),
         width: 1.5,
-        points: { show: false },
+        points: { show: false, filter: isolatedPoints, size: 4, fill: css(l.colour) },
         ...(i === 0 && !banded ? { fill: `${css(l.colour)}22` } : {}),
       })),
       ...chart.lines.flatMap(() => [0, 1].map(() => ({ width: 0, points: { show: false } }))),
@@ -254,6 +254,14 @@ function options(
       ],
     },
   };
+}
+
+/** Returns the indexes of samples that have a gap on both sides, which no line would show. */
+function isolatedPoints(p: uPlot, series: number): number[] {
+  const values = p.data[series] as Values;
+  const defined = [...values.keys()].filter((i) => values[i] !== undefined);
+  const isSample = (n: number) => values[defined[n] ?? -1] != null;
+  return defined.filter((_, n) => isSample(n) && !isSample(n - 1) && !isSample(n + 1));
 }
 
 const POWERS_OF_TWO = Array.from({ length: 60 }, (_, i) => 2 ** i);

@@ -116,9 +116,10 @@ export function Empty({ title, children }: { title: string; children?: Component
   );
 }
 
-/** A placeholder for a panel whose first response has not arrived. */
-export function Loading() {
-  return <p class="dim">Loading…</p>;
+/** Says that a query has failed, or that its first response has not arrived. */
+export function Status({ loading, error }: { loading: boolean; error: string | undefined }) {
+  if (error) return <p class="severe">Error: {error}</p>;
+  return loading ? <p class="dim">Loading…</p> : null;
 }
 
 /** A horizontal gauge for a level from 0 to 1. */

@@ -26,12 +26,15 @@ export function align(history: History, series: Series[], key = seriesKey): Char
   for (const one of series) {
     const indexes = one.points.map(([time]) => Math.round((time - from) / step));
     const intervals = indexes.slice(1).map((index, i) => index - indexes[i]!);
-    const gap = 3 * (intervals.sort((a, b) => a - b)[intervals.length >> 1] ?? 1);
+    const median = [...intervals].sort((a, b) => a - b)[intervals.length >> 1] ?? 1;
+    // Part of a series may have been sampled less often than the rest.
+    const nearby = (i: number) => Math.min(intervals[i - 1] ?? 0, intervals[i + 1] ?? 0);
+    const gap = (i: number) => 3 * Math.max(median, nearby(i));
     const column = (value: (i: number) => number) => {
       const values = times.map((): number | null | undefined => null);
       indexes.forEach((index, i) => {
         const next = indexes[i + 1] ?? times.length;
-        if (next - index <= gap) values.fill(undefined, index, next);
+        if (next - index <= gap(i)) values.fill(undefined, index, next);
         values[index] = value(i);
       });
       return values;

@@ -5,6 +5,7 @@ import { type Chart, ChartView, type Zoom } from "../charts";
 import * as u from "../../units";
 import { type History, type Range, type Series, type StoredEvent, setRange } from "./api";
 import { align, seriesKey } from "./data";
+import { Status } from "..";
 import "./history.css";
 
 /** The number of colours for lines. */
@@ -17,9 +18,6 @@ const PRESETS: [string, number][] = [
   ["7 d", 604_800],
   ["30 d", 2_592_000],
 ];
-
-/** Formats Unix seconds as a local time, such as 2026-01-31 03:00:00. */
-export const localTime = (time: number) => new Date(time * 1000).toLocaleString("sv-SE");
 
 export const zoomTo = (zoom: Zoom | null) =>
   zoom && setRange({ from: Math.floor(zoom.from), to: Math.ceil(zoom.to) });
@@ -51,7 +49,7 @@ export function RangePicker({ range, live }: { range: Range | null; live?: boole
 }
 
 function CustomRange({ range }: { range: Zoom }) {
-  const text = (time: number) => localTime(time).replace(" ", "T");
+  const text = (time: number) => u.localTime(time).replace(" ", "T");
   const [draft, setDraft] = useState({ from: text(range.from), to: text(range.to) });
   const [from, to] = [Date.parse(draft.from) / 1000, Date.parse(draft.to) / 1000];
   const submit = (event: Event) => {
@@ -80,13 +78,7 @@ function CustomRange({ range }: { range: Zoom }) {
 
 /** Explains a failed, pending, empty or incomplete result. */
 export function Notices({ data, error }: { data: History | undefined; error: string | undefined }) {
-  if (error)
-    return (
-      <p class="warn history-notice" role="alert">
-        Cannot load history: {error}
-      </p>
-    );
-  if (!data) return <p class="dim history-notice">Loading…</p>;
+  if (error || !data) return <Status loading error={error} />;
   const others = data.unanswered.slice(3).map(({ node }) => node);
   return (
     <>
@@ -139,7 +131,7 @@ export function EventList({ events }: { events: StoredEvent[] }) {
       <ul tabIndex={0}>
         {[...events].reverse().map(({ time, kind, node, message }) => (
           <li key={`${time} ${node} ${message}`} title={kind}>
-            <span class="dim">{localTime(time)}</span> {message}
+            <span class="dim">{u.localTime(time)}</span> {message}
             {!message.includes(node) && ` (${node})`}
           </li>
         ))}

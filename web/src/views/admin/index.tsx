@@ -10,7 +10,7 @@ import "./admin.css";
 export function Admin() {
   return (
     <>
-      <h1>Administration</h1>
+      <h1 class="hidden">Administration</h1>
       <div class="admin">
         <Members />
         <Invitations />

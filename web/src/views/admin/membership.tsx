@@ -5,6 +5,7 @@ import { Command, StateMark } from "../../components";
 import { control } from "../../api/endpoints";
 import { DASH } from "../../units";
 import { Action, Form, Panel, distance, useList } from "./panel";
+import { wideOnly } from "../../components/data-table";
 
 const ROWS_MAX = 100;
 
@@ -23,7 +24,7 @@ export function Members() {
       title="Members"
       list={{ ...list, items: matching?.slice(0, ROWS_MAX) }}
       empty="No member matches."
-      columns={["Name", "ID", "Role", "State", "Settings", "Actions"]}
+      columns={["Name", wideOnly("ID"), "Role", "State", wideOnly("Settings"), "Actions"]}
       row={(member) => [
         member.name,
         <code>{member.id.slice(0, 8)}</code>,

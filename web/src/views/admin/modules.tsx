@@ -4,6 +4,7 @@ import { control } from "../../api/endpoints";
 import { DASH } from "../../units";
 import { Action, Form, Panel, useList } from "./panel";
 import type { Get } from "../../api/types";
+import { wrapped } from "../../components/data-table";
 
 type Instance = Module["instances"][number];
 type Module = Get["modules"][number];
@@ -25,9 +26,9 @@ export function Modules() {
       title="Modules"
       list={list}
       empty="None. A module is WebAssembly or eBPF code that publishes metrics and events."
-      columns={["Module", "Nodes", "State", "Parameters", "Actions"]}
+      columns={[wrapped("Module"), "Nodes", wrapped("State"), wrapped("Parameters"), "Actions"]}
       row={(module) => [
-        <div class="module-cell" title={`SHA-256 ${module.sha256}`}>
+        <div title={`SHA-256 ${module.sha256}`}>
           <b>{module.name}</b> {module.kind === "wasm" ? "WebAssembly" : "eBPF"}
           <div class="dim">{module.description}</div>
           <div class="dim">
@@ -37,7 +38,7 @@ export function Modules() {
         </div>,
         module.nodes,
         <States instances={module.instances} />,
-        <div class="module-cell">{formatParams(module.params) || DASH}</div>,
+        formatParams(module.params) || DASH,
         <>
           {Object.keys(module.params).length > 0 && (
             <Action list={list} label="Edit" run={() => edit(module)} />
@@ -90,7 +91,7 @@ function States({ instances }: { instances: Instance[] }) {
       </div>
     );
   });
-  return <div class="module-cell">{lines.length ? lines : "No node matches."}</div>;
+  return <div>{lines.length ? lines : "No node matches."}</div>;
 }
 
 async function deploy(fields: Record<string, FormDataEntryValue>) {

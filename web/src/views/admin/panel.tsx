@@ -7,6 +7,8 @@ import { useAction, useQuery } from "../../api/endpoints";
 import { caller } from "../../api/session";
 import * as u from "../../units";
 import type { Get } from "../../api/types";
+import { type Column, DataTable } from "../../components/data-table";
+import { Status } from "../../components";
 
 const REFRESH_MS = 3_000;
 /** Counts actions, because one can change several panels. */
@@ -30,7 +32,8 @@ export function useList<P extends ListPath>(
     items: list.data,
     locked,
     busy,
-    error: error ?? list.error,
+    loadError: list.error,
+    error,
     run: (action: () => Promise<unknown>) => run(action).finally(() => actions.value++),
   };
 }
@@ -39,6 +42,8 @@ interface List<T> {
   items: T[] | undefined;
   locked: boolean;
   busy: boolean;
+  loadError: string | undefined;
+  /** The error of the last action. */
   error: string | undefined;
   run(action: () => Promise<unknown>): Promise<boolean>;
 }
@@ -46,41 +51,19 @@ interface List<T> {
 export function Panel<T>(props: {
   title: string;
   list: List<T>;
-  columns: string[];
+  columns: Column[];
   row: (item: T) => ComponentChildren[];
   empty: string;
   children?: ComponentChildren;
 }) {
-  const { items, locked, error } = props.list;
+  const { items, locked, loadError, error } = props.list;
   return (
     <section class="panel" aria-label={props.title}>
       <h2>{props.title}</h2>
-      {items?.length ? (
-        <div class="admin-rows" tabIndex={0}>
-          <table class="plain">
-            <thead>
-              <tr>
-                {props.columns.map((name) => (
-                  <th>{name}</th>
-                ))}
-              </tr>
-            </thead>
-            <tbody>
-              {items.map((item) => (
-                <tr>
-                  {props.row(item).map((cell) => (
-                    <td>{cell}</td>
-                  ))}
-                </tr>
-              ))}
-            </tbody>
-          </table>
-        </div>
-      ) : (
-        <p class="dim">
-          {locked ? "Sign in as an admin to see this." : items ? props.empty : !error && "Loading…"}
-        </p>
-      )}
+      <Status loading={!items && !locked} error={loadError} />
+      <DataTable columns={props.columns} rows={items?.map(props.row)} />
+      {locked && <p class="dim">Sign in as an admin to see this.</p>}
+      {items?.length === 0 && <p class="dim">{props.empty}</p>}
       {props.children}
       <div class="field-error" role="alert">
         {error}

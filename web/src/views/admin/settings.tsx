@@ -1,8 +1,9 @@
 // The panels for drains, configuration overrides and the audit log.
 
 import { control } from "../../api/endpoints";
-import { DASH } from "../../units";
+import { DASH, localTime } from "../../units";
 import { Action, Form, Panel, distance, useList } from "./panel";
+import { wrapped } from "../../components/data-table";
 
 const OPTIONS = ["labels.", "collector_periods.", "without_collectors", "cpu_budget", "log.level"];
 /** More nodes than this are shown as a count. */
@@ -15,7 +16,7 @@ export function Drains() {
       title="Drained nodes"
       list={list}
       empty="None. A drained node is monitored but never recommended."
-      columns={["Node", "Reason", "Ends in", "Actions"]}
+      columns={["Node", wrapped("Reason"), "Ends in", "Actions"]}
       row={({ node, reason, until }) => [
         node,
         reason,
@@ -87,9 +88,9 @@ export function Audit() {
       title="Audit log"
       list={{ ...list, items: list.items?.slice().reverse() }}
       empty="No administrative actions yet."
-      columns={["Age", "Author", "Action", "Detail"]}
+      columns={["Age", "Author", "Action", wrapped("Detail")]}
       row={({ time, author, action, detail }) => [
-        <span title={new Date(time * 1000).toLocaleString()}>{distance(time)}</span>,
+        <span title={localTime(time)}>{distance(time)}</span>,
         author,
         action,
         detail,

@@ -2,73 +2,47 @@
 
 import { useState } from "preact/hooks";
 import { Command } from "../../components";
-import { control, useAction, useQuery } from "../../api/endpoints";
-import { caller } from "../../api/session";
+import { control } from "../../api/endpoints";
 import * as u from "../../units";
 import type { Get } from "../../api/types";
-import "../../style/access.css";
+import { Action, Form, Panel, useList } from "./panel";
 
 type Token = Get["tokens"][number];
 
-const REFRESH_MS = 5_000;
-
 export function Tokens() {
-  const isAdmin = caller.value?.role === "admin";
-  const tokens = useQuery(isAdmin ? "tokens" : null, {}, REFRESH_MS);
+  const list = useList("tokens", { adminOnly: true });
   const [created, setCreated] = useState<Token & { token: string }>();
-  const { run, busy, error } = useAction();
-
-  const create = async (form: HTMLFormElement) => {
-    const { name, role, days } = Object.fromEntries(new FormData(form));
-    const request = { name, role, ttl_seconds: Number(days) * 86_400 || null };
-    setCreated(await control("tokens/create", request));
-    form.reset();
-    tokens.reload();
-  };
 
   const revoke = async (name: string) => {
-    if (!confirm(`Revoke the token ${name}? Whatever uses it will lose access.`)) return;
     await control("tokens/revoke", { name });
     if (created?.name === name) setCreated(undefined);
-    tokens.reload();
   };
 
   return (
-    <section class="panel tokens" aria-label="API tokens">
-      <h2>API tokens</h2>
-      {!isAdmin && <p class="dim">Sign in as an admin to see the tokens.</p>}
-      {!!tokens.data?.length && (
-        <table class="plain">
-          <thead>
-            <tr>
-              <th>Name</th>
-              <th>Role</th>
-              <th>Created by</th>
-              <th colSpan={2}>Expires</th>
-            </tr>
-          </thead>
-          <tbody>
-            {tokens.data.map((token) => (
-              <tr key={token.name}>
-                <td>{token.name}</td>
-                <td>{token.role}</td>
-                <td>{token.created_by}</td>
-                <td>{expiry(token)}</td>
-                <td>
-                  <button type="button" onClick={() => run(() => revoke(token.name))}>
-                    Revoke
-                  </button>
-                </td>
-              </tr>
-            ))}
-          </tbody>
-        </table>
-      )}
-      <form
-        class="access-row"
-        onSubmit={(event) => {
-          event.preventDefault();
-          void run(() => create(event.currentTarget));
+    <Panel
+      title="API tokens"
+      list={list}
+      empty="None. A token gives a browser or program access to the HTTP API."
+      columns={["Name", "Role", "Created by", "Expires", "Actions"]}
+      row={(token) => [
+        token.name,
+        token.role,
+        token.created_by,
+        expiry(token),
+        <Action
+          list={list}
+          label="Revoke"
+          question={`Revoke the token ${token.name}? Whatever uses it will lose access.`}
+          run={() => revoke(token.name)}
+        />,
+      ]}
+    >
+      <Form
+        list={list}
+        label="Create token"
+        submit={async ({ name, role, days }) => {
+          const request = { name, role, ttl_seconds: Number(days) * 86_400 || null };
+          setCreated(await control("tokens/create", request));
         }}
       >
         <input name="name" aria-label="Token name" placeholder="Name" required />
@@ -82,20 +56,14 @@ export function Tokens() {
           <option value="1">1 day</option>
           <option value="30">30 days</option>
         </select>
-        <button type="submit" disabled={busy}>
-          Create token
-        </button>
-      </form>
-      <div class="field-error" role="alert">
-        {error ?? tokens.error}
-      </div>
+      </Form>
       {created && (
         <>
           <p>Copy the token for {created.name} now; it cannot be shown again.</p>
           <Command text={created.token} description="the token" />
         </>
       )}
-    </section>
+    </Panel>
   );
 }
 

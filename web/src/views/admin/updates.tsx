@@ -20,7 +20,8 @@ export function Updates() {
     items: data && (enabled ? data.nodes : []),
     locked: false,
     busy: action.busy,
-    error: action.error ?? error,
+    loadError: error,
+    error: action.error,
     run: (request: () => Promise<unknown>) => action.run(request).finally(reload),
   };
   const rollout = data?.rollout;

@@ -7,18 +7,17 @@ import { REFRESH_MS, chartUrl } from "./api";
 import { SilenceForm } from "./silences";
 import { diagnosisUrl, needsAttention } from "../../cluster/alerts";
 import type { Alert } from "../../api/types";
-import { Loading } from "../../components";
+import { Status } from "../../components";
 
 const ROWS_MAX = 200;
 
 export function Active() {
-  const { data, error } = useQuery("alerts", {}, REFRESH_MS);
+  const { data, ...status } = useQuery("alerts", {}, REFRESH_MS);
   const alerts = data?.alerts ?? [];
   return (
     <section class="panel" aria-label="Current alerts">
       <h2>Current alerts</h2>
-      {!data && !error && <Loading />}
-      {error && <p class="severe">{error}</p>}
+      <Status {...status} />
       {!!data?.unreachable.length && (
         <p class="warn">Cannot fetch the alerts of {data.unreachable.join(", ")}.</p>
       )}

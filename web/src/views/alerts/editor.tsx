@@ -2,8 +2,8 @@
 
 import { useEffect, useState } from "preact/hooks";
 import { control, useAction, useQuery } from "../../api/endpoints";
-import { localTime } from "../../components/history/parts";
 import { type Preview, type Rule, SEVERITIES, type Severity, chartUrl } from "./api";
+import * as u from "../../units";
 
 const TYPING_PAUSE_MS = 600;
 const TIMELINES_MAX = 20;
@@ -140,7 +140,7 @@ function Timelines({ preview: { from, to, episodes, warnings } }: { preview: Pre
     <>
       <p>
         The rule would {episodes.length ? `have fired ${times}` : "not have fired"} since{" "}
-        {localTime(from)}.
+        {u.localTime(from)}.
       </p>
       {rows.slice(0, TIMELINES_MAX).map((first) => (
         <div class="alert-timeline" key={first.node}>
@@ -151,7 +151,7 @@ function Timelines({ preview: { from, to, episodes, warnings } }: { preview: Pre
               .map(({ fired, resolved, alert }) => (
                 <i
                   key={`${alert.id} ${fired}`}
-                  title={`${localTime(fired)}: ${alert.message}`}
+                  title={`${u.localTime(fired)}: ${alert.message}`}
                   style={{
                     right: share(to - (resolved ?? to)),
                     width: share((resolved ?? to) - fired),

@@ -1,17 +1,16 @@
 // The receivers and their trial messages.
 
 import { useState } from "preact/hooks";
-import { Command, Loading } from "../../components";
+import { Command, Status } from "../../components";
 import { control, useAction, useQuery } from "../../api/endpoints";
 import { REFRESH_MS, type Receiver } from "./api";
 
 export function Receivers() {
-  const { data, error } = useQuery("alerts/receivers", {}, REFRESH_MS);
+  const { data, ...status } = useQuery("alerts/receivers", {}, REFRESH_MS);
   return (
     <section class="panel" aria-label="Receivers">
       <h2>Receivers</h2>
-      {!data && !error && <Loading />}
-      {error && <p class="severe">{error}</p>}
+      <Status {...status} />
       {data?.length === 0 && (
         <>
           <p class="warn">

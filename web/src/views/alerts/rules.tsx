@@ -4,7 +4,7 @@ import { useState } from "preact/hooks";
 import { control, useAction, useQuery } from "../../api/endpoints";
 import { REFRESH_MS, type Rule } from "./api";
 import { Editor, NEW_RULE, exactDuration } from "./editor";
-import { Loading } from "../../components";
+import { Status } from "../../components";
 
 export function Rules() {
   const rules = useQuery("alerts/rules", {}, 5 * REFRESH_MS);
@@ -30,10 +30,10 @@ export function Rules() {
           New rule
         </button>
       </div>
-      {rules.loading && <Loading />}
-      {(error ?? rules.error) && (
+      <Status {...rules} />
+      {error && (
         <p class="severe" role="alert">
-          {error ?? rules.error}
+          {error}
         </p>
       )}
       {editing === NEW_RULE && <Editor rule={editing} taken={names} onClose={close} />}

@@ -4,12 +4,12 @@ import { useState } from "preact/hooks";
 import { control, useAction, useQuery } from "../../api/endpoints";
 import * as u from "../../units";
 import { type Labels, REFRESH_MS, type Silence } from "./api";
-import { Loading } from "../../components";
+import { Status } from "../../components";
 
 const NAMES_MAX = 4;
 
 export function Silences() {
-  const { data, loading, error: loadError, reload } = useQuery("alerts/silences", {}, REFRESH_MS);
+  const { data, reload, ...status } = useQuery("alerts/silences", {}, REFRESH_MS);
   const [adding, setAdding] = useState(false);
   const { run, error } = useAction();
   const end = (name: string) =>
@@ -22,8 +22,7 @@ export function Silences() {
           New silence
         </button>
       </div>
-      {loading && <Loading />}
-      {loadError && <p class="severe">{loadError}</p>}
+      <Status {...status} />
       {adding && <SilenceForm onDone={() => setAdding(false)} />}
       {data?.length === 0 && <p class="dim">Nothing is silenced.</p>}
       <ul>

@@ -2,9 +2,10 @@
 
 import { useEffect, useState } from "preact/hooks";
 import { cost } from "../../cluster/live";
-import { Bar, Empty } from "../../components";
+import { Bar, Status } from "../../components";
 import * as u from "../../units";
-import { usePolling } from "../../cluster/polling";
+import { useQuery } from "../../api/endpoints";
+import { DataTable, numeric, wrapped } from "../../components/data-table";
 
 const POLL_INTERVAL_MS = 1_000;
 /** Hosts that usually need no login. */
@@ -13,15 +14,10 @@ const LOOPBACK = /^(localhost|127\..*|\[::1\])$/;
 const CPU_TARGET = 0.005;
 
 export function Daemon() {
-  const { response: status, error } = usePolling("status", POLL_INTERVAL_MS);
+  const { data: status, error } = useQuery("status", {}, POLL_INTERVAL_MS);
   const [text, setText] = useState("");
   const [showZeros, setShowZeros] = useState(false);
-  if (!status)
-    return error ? (
-      <Empty title="Cannot load the daemon status">{error}</Empty>
-    ) : (
-      <p class="dim">Loading…</p>
-    );
+  if (!status) return <Status loading error={error} />;
 
   const counters = Object.entries(status.counters).filter(
     ([name, n]) => (showZeros || n > 0) && name.includes(text.trim()),
@@ -58,9 +54,7 @@ export function Daemon() {
         </div>
         <div class="card">
           <h2>Memory</h2>
-          <p class="big">
-            {status.resident_bytes == null ? u.DASH : u.bytes(status.resident_bytes)}
-          </p>
+          <p class="big">{u.optional(status.resident_bytes, u.bytes)}</p>
           <p class="dim">
             resident
             {status.counters["history.bytes"]
@@ -80,13 +74,10 @@ export function Daemon() {
         </div>
         <div class="card">
           <h2>Freshness</h2>
-          <p class="big">
-            {status.age_mean_seconds == null ? u.DASH : u.age(status.age_mean_seconds)}
-          </p>
+          <p class="big">{u.optional(status.age_mean_seconds, u.age)}</p>
           <p class="dim">
-            mean age, max {status.age_max_seconds == null ? u.DASH : u.age(status.age_max_seconds)};
-            expected {u.seconds(status.pace.age_mean_seconds)} and{" "}
-            {u.seconds(status.pace.age_max_seconds)}
+            mean age, max {u.optional(status.age_max_seconds, u.age)}; expected{" "}
+            {u.seconds(status.pace.age_mean_seconds)} and {u.seconds(status.pace.age_max_seconds)}
           </p>
         </div>
         <UiCost />
@@ -121,36 +112,18 @@ export function Daemon() {
             </form>
           )}
         </section>
-        <section class="panel peers" aria-label="Peers">
+        <section class="panel" aria-label="Peers">
           <h2>Peers</h2>
-          {status.links.length === 0 ? (
-            <p class="dim">No connected peers.</p>
-          ) : (
-            <table class="plain">
-              <thead>
-                <tr>
-                  <th scope="col">name</th>
-                  <th scope="col">address</th>
-                  <th scope="col" class="number">
-                    round trip
-                  </th>
-                  <th scope="col">role</th>
-                </tr>
-              </thead>
-              <tbody>
-                {status.links.map((l) => (
-                  <tr key={`${l.name} ${l.address}`}>
-                    <th scope="row">{l.name}</th>
-                    <td>{l.address}</td>
-                    <td class="number">
-                      {l.rtt_seconds == null ? u.DASH : u.seconds(l.rtt_seconds)}
-                    </td>
-                    <td>{l.role}</td>
-                  </tr>
-                ))}
-              </tbody>
-            </table>
-          )}
+          {status.links.length === 0 && <p class="dim">No connected peers.</p>}
+          <DataTable
+            columns={["Name", "Address", numeric("Round trip"), "Role"]}
+            rows={status.links.map((l) => [
+              l.name,
+              l.address,
+              u.optional(l.rtt_seconds, u.seconds),
+              l.role,
+            ])}
+          />
         </section>
         <section class="panel" aria-label="Collectors">
           <div class="panel-head">
@@ -159,26 +132,14 @@ export function Daemon() {
               {u.seconds(total)} per round{failing.length ? `, ${failing.length} failing` : ""}
             </span>
           </div>
-          <table class="plain">
-            <thead>
-              <tr>
-                <th scope="col">name</th>
-                <th scope="col" class="number">
-                  duration
-                </th>
-                <th scope="col">error</th>
-              </tr>
-            </thead>
-            <tbody>
-              {status.collectors.map((c) => (
-                <tr key={c.name}>
-                  <th scope="row">{c.name}</th>
-                  <td class="number">{u.seconds(c.seconds)}</td>
-                  <td class={c.failure ? "warn" : "dim"}>{c.failure ?? ""}</td>
-                </tr>
-              ))}
-            </tbody>
-          </table>
+          <DataTable
+            columns={["Name", numeric("Duration"), wrapped("Error")]}
+            rows={status.collectors.map((c) => [
+              c.name,
+              u.seconds(c.seconds),
+              <span class="warn">{c.failure}</span>,
+            ])}
+          />
         </section>
         <section class="panel" aria-label="Counters">
           <div class="panel-head">
@@ -199,18 +160,10 @@ export function Daemon() {
               Show zeros
             </label>
           </div>
-          <div class="scroll" tabIndex={0} role="group" aria-label="Counters">
-            <table class="plain">
-              <tbody>
-                {counters.map(([name, n]) => (
-                  <tr key={name}>
-                    <th scope="row">{name}</th>
-                    <td class="number">{u.integer(n)}</td>
-                  </tr>
-                ))}
-              </tbody>
-            </table>
-          </div>
+          <DataTable
+            columns={["Name", numeric("Value")]}
+            rows={counters.map(([name, n]) => [name, u.integer(n)])}
+          />
         </section>
       </div>
     </>

@@ -14,13 +14,7 @@ import {
   useEvents,
   useHistory,
 } from "../../components/history/api";
-import {
-  downloadCsv,
-  groupBy,
-  seriesKey,
-  seriesName,
-  statistics,
-} from "../../components/history/data";
+import { downloadCsv, groupBy, seriesName, statistics } from "../../components/history/data";
 import { Histogram } from "./histogram";
 import {
   EventList,
@@ -29,9 +23,9 @@ import {
   RangePicker,
   SeriesChart,
 } from "../../components/history/parts";
+import { DataTable, numeric, wrapped } from "../../components/data-table";
 
 const ROWS_MAX = 100;
-const STATISTICS = ["min", "mean", "max", "last"] as const;
 
 export function Explorer() {
   const { query } = route.value;
@@ -172,33 +166,16 @@ function Comparison(props: {
         height={300}
       />
       <div class="columns-2">
-        <section class="panel explorer-table" aria-label="Statistics" tabIndex={0}>
-          <table class="plain">
-            <thead>
-              <tr>
-                <th scope="col">series</th>
-                {STATISTICS.map((name) => (
-                  <th key={name} scope="col" class="number">
-                    {name}
-                  </th>
-                ))}
-              </tr>
-            </thead>
-            <tbody>
-              {rows.map((row, i) => (
-                <tr key={seriesKey(row.one)}>
-                  <th scope="row">
-                    <i style={{ background: `var(--c${i + 1})` }} /> {label(row.one)}
-                  </th>
-                  {STATISTICS.map((name) => (
-                    <td key={name} class="number">
-                      {u.inUnit(row[name], row.one.unit)}
-                    </td>
-                  ))}
-                </tr>
-              ))}
-            </tbody>
-          </table>
+        <section class="panel explorer-table" aria-label="Statistics">
+          <DataTable
+            columns={[wrapped("Series"), ...["Min", "Mean", "Max", "Last"].map(numeric)]}
+            rows={rows.map(({ one, min, mean, max, last }, i) => [
+              <>
+                <i style={{ background: `var(--c${i + 1})` }} /> {label(one)}
+              </>,
+              ...[min, mean, max, last].map((value) => u.inUnit(value, one.unit)),
+            ])}
+          />
           {series.length > ROWS_MAX && (
             <p class="dim">The CSV export has all {series.length} series.</p>
           )}

@@ -8,8 +8,13 @@ import { TestForm } from "./form";
 import { Mesh } from "./mesh";
 import { ReportPanel } from "./report";
 import { type Pair, VERDICTS } from "./types";
-import { Loading } from "../../components";
+import { Status } from "../../components";
+import { DataTable, numeric, wideOnly, wrapped } from "../../components/data-table";
+import { LARGE_CLUSTER } from "../../components/history/api";
+import { table } from "../../cluster/store";
 import "./network.css";
+
+const REFRESH_MS = 10_000;
 
 export function Network() {
   const id = route.value.param;
@@ -30,47 +35,38 @@ export function Network() {
 }
 
 function RecentTests() {
-  const { data, error } = useQuery("paths", {
-    limit: 20,
-  });
-  const rate = (value: number | null | undefined) => (value == null ? u.DASH : u.bits(value));
+  const { data, ...status } = useQuery(
+    "paths",
+    { limit: 20 },
+    table.nodes.size > LARGE_CLUSTER ? undefined : REFRESH_MS,
+  );
   return (
     <section class="panel" aria-label="Recent tests">
       <h2>Recent tests</h2>
-      {!data && !error && <Loading />}
-      {(error || data?.warning) && <p class="warn">{error || data?.warning}</p>}
+      <Status {...status} />
+      {data?.warning && <p class="warn">{data.warning}</p>}
       {data?.tests.length === 0 && <p class="dim">No test has been run yet.</p>}
-      {!!data?.tests.length && (
-        <table class="plain">
-          <thead>
-            <tr>
-              <th>Path</th>
-              <th>Time</th>
-              <th>Result</th>
-              <th class="number">Forward</th>
-              <th class="number">Reverse</th>
-            </tr>
-          </thead>
-          <tbody>
-            {data.tests.map((test) => (
-              <tr key={test.id}>
-                <th>
-                  <a href={`#/network/${test.id}`}>
-                    {test.a} to {test.b}
-                  </a>
-                </th>
-                <td>{new Date(test.time * 1000).toLocaleString()}</td>
-                <td class={VERDICTS[test.verdict].style}>
-                  {test.rule?.replaceAll("_", " ") ?? VERDICTS[test.verdict].label}
-                  {test.capped && " (capped)"}
-                </td>
-                <td class="number">{rate(test.forward_bits_per_second)}</td>
-                <td class="number">{rate(test.reverse_bits_per_second)}</td>
-              </tr>
-            ))}
-          </tbody>
-        </table>
-      )}
+      <DataTable
+        columns={[
+          wrapped("Path"),
+          wideOnly("Time"),
+          wrapped("Result"),
+          numeric("Forward"),
+          numeric("Reverse"),
+        ]}
+        rows={data?.tests.map((test) => [
+          <a href={`#/network/${test.id}`}>
+            {test.a} to {test.b}
+          </a>,
+          u.localTime(test.time),
+          <span class={VERDICTS[test.verdict].style}>
+            {test.rule?.replaceAll("_", " ") ?? VERDICTS[test.verdict].label}
+            {test.capped && " (capped)"}
+          </span>,
+          u.optional(test.forward_bits_per_second, u.bits),
+          u.optional(test.reverse_bits_per_second, u.bits),
+        ])}
+      />
     </section>
   );
 }

@@ -1,6 +1,6 @@
 // The latest mesh probes, as a matrix and as a graph.
 
-import { Command } from "../../components";
+import { Command, Status } from "../../components";
 import { useQuery } from "../../api/endpoints";
 import * as u from "../../units";
 import type { Pair } from "./types";
@@ -23,18 +23,19 @@ const describe = (link: MeshLink) =>
   `${link.from} to ${link.to}: ${latency(link)}, ${u.percent(link.loss)} lost`;
 
 export function Mesh({ onSelect }: Pick<Props, "onSelect">) {
-  const { data, error } = useQuery("paths/mesh", {}, POLL_INTERVAL_MS);
-  if (error || !data?.links.length)
+  const { data, ...status } = useQuery("paths/mesh", {}, POLL_INTERVAL_MS);
+  if (!data?.links.length)
     return (
       <section class="panel">
         <h2>Latency and loss</h2>
+        <Status {...status} />
         {data && Object.keys(data.schedules).length === 0 ? (
           <>
             <p class="dim">To measure latency and loss continuously, schedule light probes:</p>
             <Command text="peermon path mesh add cluster" description="to schedule probes" />
           </>
         ) : (
-          <p class="dim">{error ?? (data ? "Waiting for the first probes…" : "Loading…")}</p>
+          data && <p class="dim">Waiting for the first probes…</p>
         )}
       </section>
     );
@@ -49,6 +50,7 @@ export function Mesh({ onSelect }: Pick<Props, "onSelect">) {
           <h2>Latency and loss</h2>
           <span class="dim">Round trips from row to column. Select one to test it.</span>
         </div>
+        <Status {...status} />
         <Matrix {...props} />
         {data.unanswered.length > 0 && (
           <p class="warn">No answer from {data.unanswered.join(", ")}.</p>

@@ -3,6 +3,8 @@
 import { Command, Empty } from "../../components";
 import { useQuery } from "../../api/endpoints";
 import { VERDICTS } from "./types";
+import { DataTable, wrapped } from "../../components/data-table";
+import { localTime } from "../../units";
 
 export function ReportPanel({ id }: { id: string }) {
   const { data: report, error } = useQuery("paths/report", { id });
@@ -20,7 +22,7 @@ export function ReportPanel({ id }: { id: string }) {
         <h2>
           {a} to {b}: <span class={verdict.style}>{verdict.label}</span>
         </h2>
-        <span class="dim">{new Date(report.time * 1000).toLocaleString()}</span>
+        <span class="dim">{localTime(report.time)}</span>
         <a href="#/network">Close</a>
       </div>
       <div class="path-columns">
@@ -41,28 +43,10 @@ export function ReportPanel({ id }: { id: string }) {
             </div>
           ))}
         </div>
-        <table class="plain">
-          <thead>
-            <tr>
-              <th>Measurement</th>
-              <th>
-                {a} to {b}
-              </th>
-              <th>
-                {b} to {a}
-              </th>
-            </tr>
-          </thead>
-          <tbody>
-            {report.overview.map((row) => (
-              <tr key={row.label}>
-                <th>{row.label}</th>
-                <td>{row.forward}</td>
-                <td>{row.reverse}</td>
-              </tr>
-            ))}
-          </tbody>
-        </table>
+        <DataTable
+          columns={["Measurement", wrapped(`${a} to ${b}`), wrapped(`${b} to ${a}`)]}
+          rows={report.overview.map((row) => [row.label, row.forward, row.reverse])}
+        />
       </div>
     </section>
   );

@@ -1,17 +1,16 @@
 // The devices panel: CPUs, memory, disks, file systems, network interfaces and GPUs.
 
+import type { ComponentChildren } from "preact";
 import { colour } from "../../components/colour";
 import { dark } from "../../dom";
 import * as u from "../../units";
 import type { DeviceStats } from "../../api/types";
+import { type Column, DataTable, numeric, secondary, wrapped } from "../../components/data-table";
 
 /** With more CPUs than this, the bars are narrow and unlabelled. */
 const LABELLED_CPUS_MAX = 32;
 /** Maximum rows per table. */
 const ROWS_MAX = 12;
-
-const formatOrDash = (v: number | null | undefined, format: (v: number) => string) =>
-  v == null ? u.DASH : format(v);
 
 export function Devices({ response }: { response: DeviceStats }) {
   // Replayed nodes have no device statistics.
@@ -43,7 +42,7 @@ function Cpus({ response: { cpus } }: { response: DeviceStats }) {
   const frequencies = cpus.map((c) => c.frequency).filter((f) => f != null);
   const ghz = (f: number) => (f / 1e9).toFixed(1);
   const [low, high] = [ghz(Math.min(...frequencies)), ghz(Math.max(...frequencies))];
-  const summary = `${cpus.length} CPU${cpus.length === 1 ? "" : "s"}, busiest: CPU ${busiest.name} at ${u.percent(busiest.busy)}${kernel}`;
+  const summary = `${u.count(cpus.length, "CPU")}, busiest: CPU ${busiest.name} at ${u.percent(busiest.busy)}${kernel}`;
 
   return (
     <div class="cores">
@@ -55,7 +54,7 @@ function Cpus({ response: { cpus } }: { response: DeviceStats }) {
         {cpus.map((c) => (
           <span
             key={c.name}
-            title={`CPU ${c.name}: ${formatOrDash(c.busy, u.percent)} busy, ${formatOrDash(c.system, u.percent)} system, ${formatOrDash(c.iowait, u.percent)} I/O wait`}
+            title={`CPU ${c.name}: ${u.optional(c.busy, u.percent)} busy, ${u.optional(c.system, u.percent)} system, ${u.optional(c.iowait, u.percent)} I/O wait`}
           >
             {cpus.length <= LABELLED_CPUS_MAX && <small>{c.name}</small>}
             <i>
@@ -105,42 +104,13 @@ function Memory({ response: { memory: m } }: { response: DeviceStats }) {
   );
 }
 
-/** Columns that are hidden on narrow screens. */
-const WIDE_ONLY_COLUMNS = new Set(["operations/s", "speed", "errors/s", "type"]);
-
-/** Shows the first ROWS_MAX items and counts the rest. */
-function Table<T>({
-  title,
-  columns,
-  items,
-  row,
-}: {
-  title: string;
-  columns: string[];
-  items: T[];
-  row: (t: T) => preact.JSX.Element;
-}) {
-  if (items.length === 0) return null;
+/** Shows the first ROWS_MAX rows and counts the rest. */
+function Table({ columns, rows }: { columns: Column[]; rows: ComponentChildren[][] }) {
+  if (rows.length === 0) return null;
   return (
-    <div class="scroll" tabIndex={0} role="group" aria-label={title}>
-      <table class="plain">
-        <thead>
-          <tr>
-            <th scope="col">{title}</th>
-            {columns.map((c) => (
-              <th
-                key={c}
-                scope="col"
-                class={WIDE_ONLY_COLUMNS.has(c) ? "number wide-only" : "number"}
-              >
-                {c}
-              </th>
-            ))}
-          </tr>
-        </thead>
-        <tbody>{items.slice(0, ROWS_MAX).map(row)}</tbody>
-      </table>
-      {items.length > ROWS_MAX && <p class="dim">and {u.integer(items.length - ROWS_MAX)} more</p>}
+    <div>
+      <DataTable columns={columns} rows={rows.slice(0, ROWS_MAX)} />
+      {rows.length > ROWS_MAX && <p class="dim">and {u.integer(rows.length - ROWS_MAX)} more</p>}
     </div>
   );
 }
@@ -148,24 +118,20 @@ function Table<T>({
 function Disks({ response: { disks } }: { response: DeviceStats }) {
   return (
     <Table
-      title="disk"
-      columns={["busy", "reads", "writes", "operations/s", "latency"]}
-      items={disks}
-      row={(d) => (
-        <tr key={d.name}>
-          <th scope="row">{d.name}</th>
-          <td class="number">{formatOrDash(d.busy, u.percent)}</td>
-          <td class="number">{formatOrDash(d.read, u.rate)}</td>
-          <td class="number">{formatOrDash(d.written, u.rate)}</td>
-          <td class="number wide-only">
-            {formatOrDash(
-              d.reads == null || d.writes == null ? null : d.reads + d.writes,
-              u.integer,
-            )}
-          </td>
-          <td class="number">{formatOrDash(d.latency_seconds, u.seconds)}</td>
-        </tr>
-      )}
+      columns={[
+        "Disk",
+        ...["Busy", "Reads", "Writes"].map(numeric),
+        secondary("Operations/s"),
+        numeric("Latency"),
+      ]}
+      rows={disks.map((d) => [
+        d.name,
+        u.optional(d.busy, u.percent),
+        u.optional(d.read, u.rate),
+        u.optional(d.written, u.rate),
+        d.reads == null || d.writes == null ? u.DASH : u.integer(d.reads + d.writes),
+        u.optional(d.latency_seconds, u.seconds),
+      ])}
     />
   );
 }
@@ -173,25 +139,21 @@ function Disks({ response: { disks } }: { response: DeviceStats }) {
 function FileSystems({ response: { file_systems } }: { response: DeviceStats }) {
   // Unresponsive file systems come first, then the fullest.
   const urgency = (f: DeviceStats["file_systems"][number]) => (f.responsive ? (f.used ?? -1) : 2);
+  const sorted = [...file_systems].sort((a, b) => urgency(b) - urgency(a));
   return (
     <Table
-      title="file system"
-      columns={["used", "free", "size", "type"]}
-      items={[...file_systems].sort((a, b) => urgency(b) - urgency(a))}
-      row={(f) => (
-        <tr key={f.mountpoint} title={f.device}>
-          <th scope="row">{f.mountpoint}</th>
-          <td class={f.responsive ? "number" : "number severe"}>
-            {f.responsive ? formatOrDash(f.used, u.percent) : "no response"}
-          </td>
-          <td class="number">{formatOrDash(f.available, u.bytes)}</td>
-          <td class="number">{formatOrDash(f.size, u.bytes)}</td>
-          <td class="number wide-only">
-            {f.kind}
-            {f.read_only && ", read-only"}
-          </td>
-        </tr>
-      )}
+      columns={[
+        wrapped("File system"),
+        ...["Used", "Free", "Size"].map(numeric),
+        secondary("Type"),
+      ]}
+      rows={sorted.map((f) => [
+        <span title={f.device}>{f.mountpoint}</span>,
+        f.responsive ? u.optional(f.used, u.percent) : <span class="severe">no response</span>,
+        u.optional(f.available, u.bytes),
+        u.optional(f.size, u.bytes),
+        f.read_only ? `${f.kind}, read-only` : f.kind,
+      ])}
     />
   );
 }
@@ -199,19 +161,15 @@ function FileSystems({ response: { file_systems } }: { response: DeviceStats }) 
 function Gpus({ response: { gpus = [] } }: { response: DeviceStats }) {
   return (
     <Table
-      title="GPU"
-      columns={["busy", "used", "memory", "temperature", "power"]}
-      items={gpus}
-      row={(gpu) => (
-        <tr key={gpu.name}>
-          <th scope="row">{gpu.name}</th>
-          <td class="number">{formatOrDash(gpu.busy, u.percent)}</td>
-          <td class="number">{formatOrDash(gpu.mem_used, u.bytes)}</td>
-          <td class="number">{formatOrDash(gpu.mem_total, u.bytes)}</td>
-          <td class="number">{formatOrDash(gpu.temperature, (t) => `${u.integer(t)} °C`)}</td>
-          <td class="number">{formatOrDash(gpu.power, (w) => `${u.integer(w)} W`)}</td>
-        </tr>
-      )}
+      columns={["GPU", ...["Busy", "Used", "Memory", "Temperature", "Power"].map(numeric)]}
+      rows={gpus.map((gpu) => [
+        gpu.name,
+        u.optional(gpu.busy, u.percent),
+        u.optional(gpu.mem_used, u.bytes),
+        u.optional(gpu.mem_total, u.bytes),
+        u.optional(gpu.temperature, u.celsius),
+        u.optional(gpu.power, (watts) => u.inUnit(watts, "watts")),
+      ])}
     />
   );
 }
@@ -220,25 +178,28 @@ function Interfaces({ response: { interfaces } }: { response: DeviceStats }) {
   // Sort by total traffic. Interfaces without a link come last.
   const totalBytes = (i: DeviceStats["interfaces"][number]) =>
     i.link === false ? -1 : (i.received_bytes ?? 0) + (i.sent_bytes ?? 0);
+  const sorted = [...interfaces].sort((a, b) => totalBytes(b) - totalBytes(a));
   return (
     <Table
-      title="interface"
-      columns={["received", "sent", "speed", "drops/s", "errors/s"]}
-      items={[...interfaces].sort((a, b) => totalBytes(b) - totalBytes(a))}
-      row={(i) => (
-        <tr key={i.name}>
-          <th scope="row">
-            {i.name} {i.link === false && <span class="dim">no link</span>}
-          </th>
-          <td class="number">{formatOrDash(i.received, u.rate)}</td>
-          <td class="number">{formatOrDash(i.sent, u.rate)}</td>
-          <td class="number wide-only">{formatOrDash(i.speed, u.bits)}</td>
-          <td class={i.drops ? "number warn" : "number"}>{formatOrDash(i.drops, u.number)}</td>
-          <td class={i.errors ? "number wide-only warn" : "number wide-only"}>
-            {formatOrDash(i.errors, u.number)}
-          </td>
-        </tr>
-      )}
+      columns={[
+        "Interface",
+        numeric("Received"),
+        numeric("Sent"),
+        secondary("Speed"),
+        numeric("Drops/s"),
+        secondary("Errors/s"),
+      ]}
+      rows={sorted.map((i) => [
+        <>
+          {i.name} {i.link === false && <span class="dim">no link</span>}
+        </>,
+        u.optional(i.received, u.rate),
+        u.optional(i.sent, u.rate),
+        u.optional(i.speed, u.bits),
+        ...[i.drops, i.errors].map((rate) => (
+          <span class={rate ? "warn" : ""}>{u.optional(rate, u.number)}</span>
+        )),
+      ])}
     />
   );
 }

@@ -1,11 +1,13 @@
-// The health panel of a node: failures, reachability, notices and probes.
+// The health panel of a node: alerts, failures, reachability, notices and probes.
 
 import { nodeUrl } from "../../dom";
 import { type Node, tick } from "../../cluster/store";
 import * as u from "../../units";
 import { findProblem } from "../../cluster/problems";
-import { usePolling } from "../../cluster/polling";
+import { firing } from "../../cluster/alerts";
+import { useQuery } from "../../api/endpoints";
 import type { HealthResponse } from "../../api/types";
+import { DataTable, secondary, wrapped } from "../../components/data-table";
 
 const POLL_INTERVAL_MS = 2_000;
 /** Matches the topics of notices that report self-probe failures. */
@@ -13,7 +15,8 @@ const PROBE_TOPIC = /^health(\.|$)/;
 
 export function Health({ node, report }: { node: Node; report: HealthResponse | undefined }) {
   void tick.value;
-  const { response } = usePolling("health", POLL_INTERVAL_MS);
+  const response = useQuery("health", {}, POLL_INTERVAL_MS).data;
+  const alerts = firing.value.alerts?.filter((alert) => alert.node === node.view.name) ?? [];
   const { notices = [] } = node.view;
   const failures = notices.filter((n) => PROBE_TOPIC.test(n.topic));
   const others = notices.filter((n) => !failures.includes(n));
@@ -36,7 +39,15 @@ export function Health({ node, report }: { node: Node; report: HealthResponse | 
           )}
         </p>
       ))}
-      {!problem && failures.length === 0 && (
+      {alerts.map(({ id, name, message, severity, evidence }) => (
+        <p key={id} class={severity === "critical" ? "severe" : "warn"}>
+          <a href="#/alerts">Alert {name}</a>: {message}
+          {evidence.processes[0] && (
+            <span class="dim"> · top process: {evidence.processes[0]}</span>
+          )}
+        </p>
+      ))}
+      {!problem && failures.length + alerts.length === 0 && (
         <p class="ok">
           ✓ {health == null ? "Up" : health >= 1 ? "Healthy" : `Health score ${u.percent(health)}`}
         </p>
@@ -92,76 +103,39 @@ function Probes({ response }: { response: HealthResponse }) {
   return (
     <details class="probes" open={failing > 0}>
       <summary>
-        {response.probes.length} self-probes{failing > 0 && `, ${failing} failing`}; can reach{" "}
-        {response.outbound.reachable} of {response.outbound.total} peers, reachable from{" "}
-        {response.inbound.reachable} of {response.inbound.total}
+        {u.count(response.probes.length, "self-probe")}
+        {failing > 0 && `, ${failing} failing`}; can reach {response.outbound.reachable} of{" "}
+        {response.outbound.total} peers, reachable from {response.inbound.reachable} of{" "}
+        {response.inbound.total}
       </summary>
       <div class="columns-2">
-        <table class="plain">
-          <thead>
-            <tr>
-              <th scope="col">probe</th>
-              <th scope="col">last 32</th>
-              <th scope="col" class="number">
-                mean
-              </th>
-              <th scope="col">problem</th>
-            </tr>
-          </thead>
-          <tbody>
-            {response.probes.map((p) => (
-              <tr key={`${p.probe} ${p.instance}`}>
-                <th scope="row">
-                  {p.probe} <span class="dim">{p.instance}</span>
-                </th>
-                <td>
-                  <ProbeHistory text={p.history} />
-                </td>
-                <td class="number">
-                  {p.mean_seconds == null ? u.DASH : u.seconds(p.mean_seconds)}
-                </td>
-                <td class="warn">{p.reason?.text ?? ""}</td>
-              </tr>
-            ))}
-          </tbody>
-        </table>
-        {response.peers.length > 0 && (
-          <table class="plain">
-            <thead>
-              <tr>
-                <th scope="col">peer</th>
-                <th scope="col">last 32</th>
-                <th scope="col" class="number">
-                  round trip
-                </th>
-                <th scope="col">problem</th>
-              </tr>
-            </thead>
-            <tbody>
-              {response.peers.map((p) => (
-                <tr key={p.id}>
-                  <th scope="row">
-                    <a href={nodeUrl(p.id)}>{p.name}</a>
-                  </th>
-                  <td>
-                    <ProbeHistory text={p.history} />
-                  </td>
-                  <td class="number">
-                    {p.rtt_seconds == null ? u.DASH : u.seconds(p.rtt_seconds)}
-                  </td>
-                  <td class="warn">
-                    {[
-                      p.reason && `avoided for ${u.seconds(p.seconds)}: ${p.reason}`,
-                      p.reaches_local === false && "cannot reach this node",
-                    ]
-                      .filter(Boolean)
-                      .join("; ")}
-                  </td>
-                </tr>
-              ))}
-            </tbody>
-          </table>
-        )}
+        <DataTable
+          columns={["Probe", "Last 32", secondary("Mean"), wrapped("Problem")]}
+          rows={response.probes.map((p) => [
+            <>
+              {p.probe} <span class="dim">{p.instance}</span>
+            </>,
+            <ProbeHistory text={p.history} />,
+            u.optional(p.mean_seconds, u.seconds),
+            <span class="warn">{p.reason?.text}</span>,
+          ])}
+        />
+        <DataTable
+          columns={["Peer", "Last 32", secondary("Round trip"), wrapped("Problem")]}
+          rows={response.peers.map((p) => [
+            <a href={nodeUrl(p.id)}>{p.name}</a>,
+            <ProbeHistory text={p.history} />,
+            u.optional(p.rtt_seconds, u.seconds),
+            <span class="warn">
+              {[
+                p.reason && `avoided for ${u.seconds(p.seconds)}: ${p.reason}`,
+                p.reaches_local === false && "cannot reach this node",
+              ]
+                .filter(Boolean)
+                .join("; ")}
+            </span>,
+          ])}
+        />
       </div>
     </details>
   );

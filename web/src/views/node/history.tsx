@@ -12,14 +12,8 @@ import {
   useHistory,
 } from "../../components/history/api";
 import { align, groupBy, statistics } from "../../components/history/data";
-import {
-  EventList,
-  LINES_MAX,
-  Notices,
-  SeriesChart,
-  localTime,
-  zoomTo,
-} from "../../components/history/parts";
+import { EventList, LINES_MAX, Notices, SeriesChart, zoomTo } from "../../components/history/parts";
+import { localTime } from "../../units";
 
 /** Selectors and the titles of their charts, which have one line per device or user. */
 const DEVICE_CHARTS: Record<string, string> = {

@@ -1,7 +1,8 @@
 // The node view: health, charts, system information and claims.
 
 import { useEffect, useMemo, useRef, useState } from "preact/hooks";
-import { get, errorMessage } from "../../api/client";
+import { errorMessage } from "../../api/client";
+import { query, useQuery } from "../../api/endpoints";
 import { type Chart, ChartView, type ChartData, type Zoom } from "../../components/charts";
 import { nodeUrl, route } from "../../dom";
 import { Health } from "./health";
@@ -11,13 +12,13 @@ import { RangePicker } from "../../components/history/parts";
 import { Why } from "./why";
 import { connection, streamCount } from "../../cluster/live";
 import { Devices } from "./devices";
-import { Age, Command, Empty, StateMark, shellQuote } from "../../components";
+import { Age, Command, Empty, StateMark, Status, shellQuote } from "../../components";
 import { type Node, isBest, table, tick } from "../../cluster/store";
 import * as u from "../../units";
 import { Processes } from "./processes";
 import { type Reports, staleSeconds, useReports } from "./reports";
 import { NoNodes } from "../../components/no-nodes";
-import type { ClaimView, Metric, SeriesResponse } from "../../api/types";
+import type { SeriesResponse } from "../../api/types";
 
 /** The length of the live charts. Longer ranges come from stored history. */
 const LIVE_SECONDS = 120;
@@ -252,14 +253,14 @@ function Charts({ node }: { node: Node }) {
     const names = [...new Set(charts.flatMap((c) => c.lines.map((l) => l.metric)))].filter(
       (a) => table.metricIndex(a) !== undefined,
     );
-    const query: [string, string][] = [
-      ["node", node.view.id],
-      ["seconds", String(LIVE_SECONDS)],
-      ["points", String(LIVE_SECONDS)],
-      ...names.map((n): [string, string] => ["metric", n]),
-    ];
+    const params = {
+      node: node.view.id,
+      seconds: LIVE_SECONDS,
+      points: LIVE_SECONDS,
+      metric: names,
+    };
 
-    get("series", query, controller.signal).then(
+    query("series", params, controller.signal).then(
       (response) => {
         samples.current = fromSeries(response);
         setError("");
@@ -346,26 +347,11 @@ const GROUPS: [string, (name: string) => boolean][] = [
   ["Other", () => true],
 ];
 
-let registry: Promise<Metric[]> | undefined;
-
-/** Fetches the definitions of facts and caches them on success. */
-function fetchRegistry(): Promise<Metric[]> {
-  registry ??= get("facts").catch((e: unknown) => {
-    registry = undefined;
-    throw e;
-  });
-  return registry;
-}
-
 function Facts({ node }: { node: Node }) {
-  const [metrics, setMetrics] = useState<Metric[]>([]);
-  useEffect(() => {
-    fetchRegistry().then(setMetrics, () => undefined);
-  }, []);
-
+  const metrics = useQuery("facts").data;
   const patterns = useMemo(
     () =>
-      metrics.map((a) => ({
+      (metrics ?? []).map((a) => ({
         a,
         pattern: new RegExp(
           `^${a.name.replace(/[.*+?^$()|[\]\\]/g, "\\$&").replace("{}", "(.+)")}$`,
@@ -416,35 +402,23 @@ function Facts({ node }: { node: Node }) {
 function formatFact(name: string, value: number | string, unit: string | undefined): string {
   if (typeof value === "string") return value;
   // The timestamp comes from the node's own clock.
-  if (name === "boot.time") return new Date(value * 1000).toLocaleString("en-GB");
+  if (name === "boot.time") return u.localTime(value);
   return u.inUnit(value, unit ?? "none");
 }
 
 function Claims({ node }: { node: Node }) {
-  const [claims, setClaims] = useState<ClaimView[]>([]);
-  useEffect(() => {
-    const controller = new AbortController();
-    const poll = () =>
-      get("claims", [], controller.signal).then(
-        (all) => setClaims(all.filter((c) => c.node_id === node.view.id)),
-        () => undefined,
-      );
-    void poll();
-    const timer = setInterval(() => void (document.hidden || poll()), CLAIMS_MS);
-    return () => {
-      clearInterval(timer);
-      controller.abort();
-    };
-  }, [node.view.id]);
+  const all = useQuery("claims", {}, CLAIMS_MS);
+  const claims = all.data?.filter((c) => c.node_id === node.view.id);
 
   return (
     <section class="panel" aria-label="Claims">
       <h2>Claims</h2>
-      {claims.length === 0 ? (
+      <Status {...all} />
+      {claims?.length === 0 ? (
         <p class="dim">No resources are reserved on this node.</p>
       ) : (
         <ul class="claims">
-          {claims.map((c) => (
+          {claims?.map((c) => (
             <li key={`${c.by} ${c.number}`}>
               <b>
                 {[

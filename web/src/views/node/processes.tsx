@@ -2,15 +2,14 @@
 
 import * as u from "../../units";
 import type { ProcessesResponse } from "../../api/types";
+import { DataTable, numeric, secondary } from "../../components/data-table";
 
-const formatOrDash = (v: number | null | undefined, format: (v: number) => string) =>
-  v == null ? u.DASH : format(v);
 /** Formats CPU usage as top(1) does, where 100 % is one CPU. */
 const formatCpu = (v: number) => `${(v * 100).toFixed(v < 0.1 ? 1 : 0)} %`;
 
 /** Returns the details that have no column of their own. */
 function processTooltip(p: ProcessesResponse["processes"][number]): string {
-  const threads = p.threads ? `${p.threads} thread${p.threads === 1 ? "" : "s"}` : "";
+  const threads = p.threads ? u.count(p.threads, "thread") : "";
   const since =
     typeof p.running_seconds === "number" ? `running for ${u.seconds(p.running_seconds)}` : "";
   return [p.state, threads, since, p.parent && `parent ${p.parent}`].filter(Boolean).join(", ");
@@ -34,97 +33,47 @@ export function Processes({
         </span>
       </div>
       <div class="columns-2">
-        <div class="scroll" tabIndex={0} role="group" aria-label="Processes">
-          <table class="plain">
-            <thead>
-              <tr>
-                <th scope="col">process</th>
-                <th scope="col">user</th>
-                <th scope="col" class="number">
-                  CPU
-                </th>
-                <th scope="col" class="number">
-                  memory
-                </th>
-                <th scope="col" class="number wide-only">
-                  reads
-                </th>
-                <th scope="col" class="number wide-only">
-                  writes
-                </th>
-              </tr>
-            </thead>
-            <tbody>
-              {response.processes.map((p) => (
-                <tr key={p.pid} title={processTooltip(p)}>
-                  <th scope="row">
-                    {p.command ?? "hidden"} <span class="dim">{p.pid}</span>
-                  </th>
-                  <td>{p.user ?? "hidden"}</td>
-                  <td class="number">{formatOrDash(p.cpus, formatCpu)}</td>
-                  <td class="number">{u.bytes(p.mem)}</td>
-                  <td class="number wide-only">{formatOrDash(p.read, u.rate)}</td>
-                  <td class="number wide-only">{formatOrDash(p.written, u.rate)}</td>
-                </tr>
-              ))}
-            </tbody>
-          </table>
-        </div>
+        <DataTable
+          columns={[
+            "Process",
+            "User",
+            numeric("CPU"),
+            numeric("Memory"),
+            secondary("Reads"),
+            secondary("Writes"),
+          ]}
+          rows={response.processes.map((p) => [
+            <span title={processTooltip(p)}>
+              {p.command ?? "hidden"} <span class="dim">{p.pid}</span>
+            </span>,
+            p.user ?? "hidden",
+            u.optional(p.cpus, formatCpu),
+            u.bytes(p.mem),
+            u.optional(p.read, u.rate),
+            u.optional(p.written, u.rate),
+          ])}
+        />
         <div>
-          {response.users.length > 0 && (
-            <table class="plain">
-              <thead>
-                <tr>
-                  <th scope="col">user</th>
-                  <th scope="col" class="number">
-                    processes
-                  </th>
-                  <th scope="col" class="number">
-                    CPU
-                  </th>
-                  <th scope="col" class="number">
-                    memory
-                  </th>
-                </tr>
-              </thead>
-              <tbody>
-                {response.users.map((usage) => (
-                  <tr key={usage.user}>
-                    <th scope="row">{usage.user}</th>
-                    <td class="number">{u.integer(usage.processes)}</td>
-                    <td class="number">{formatCpu(usage.cpus)}</td>
-                    <td class="number">{u.bytes(usage.mem)}</td>
-                  </tr>
-                ))}
-              </tbody>
-            </table>
-          )}
-          {response.gpus.length > 0 && (
-            <table class="plain">
-              <thead>
-                <tr>
-                  <th scope="col">GPU</th>
-                  <th scope="col">process</th>
-                  <th scope="col">user</th>
-                  <th scope="col" class="number">
-                    memory
-                  </th>
-                </tr>
-              </thead>
-              <tbody>
-                {response.gpus.map((g) => (
-                  <tr key={`${g.gpu} ${g.pid}`}>
-                    <th scope="row">{g.gpu}</th>
-                    <td>
-                      {g.command ?? "hidden"} <span class="dim">{g.pid}</span>
-                    </td>
-                    <td>{g.user ?? "hidden"}</td>
-                    <td class="number">{formatOrDash(g.mem, u.bytes)}</td>
-                  </tr>
-                ))}
-              </tbody>
-            </table>
-          )}
+          <DataTable
+            columns={["User", ...["Processes", "CPU", "Memory"].map(numeric)]}
+            rows={response.users.map((usage) => [
+              usage.user,
+              u.integer(usage.processes),
+              formatCpu(usage.cpus),
+              u.bytes(usage.mem),
+            ])}
+          />
+          <DataTable
+            columns={["GPU", "Process", "User", numeric("Memory")]}
+            rows={response.gpus.map((g) => [
+              g.gpu,
+              <>
+                {g.command ?? "hidden"} <span class="dim">{g.pid}</span>
+              </>,
+              g.user ?? "hidden",
+              u.optional(g.mem, u.bytes),
+            ])}
+          />
         </div>
       </div>
     </section>

@@ -1,7 +1,8 @@
 // Polls the probes, processes and devices of the open node.
 
 import { useEffect, useState } from "preact/hooks";
-import { errorMessage, get } from "../../api/client";
+import { REQUEST_TIMEOUT_MS, errorMessage } from "../../api/client";
+import { query, repeat } from "../../api/endpoints";
 import type { DeviceStats, HealthResponse, ProcessesResponse } from "../../api/types";
 
 const POLL_INTERVAL_MS = 1_000;
@@ -22,19 +23,11 @@ export interface Reports {
 export function useReports(id: string): Reports | null {
   const [latest, setLatest] = useState<{ id: string; reports: Reports } | null>(null);
   useEffect(() => {
-    const controller = new AbortController();
-    let timer: number | undefined;
-    const poll = async () => {
-      const reports = document.hidden ? null : await fetchReports(id, controller.signal);
-      if (controller.signal.aborted) return;
-      if (reports) setLatest({ id, reports });
-      timer = window.setTimeout(poll, POLL_INTERVAL_MS);
-    };
-    void poll();
-    return () => {
-      clearTimeout(timer);
-      controller.abort();
-    };
+    return repeat(async (signal) => {
+      const reports = document.hidden ? null : await fetchReports(id, signal);
+      if (reports && !signal.aborted) setLatest({ id, reports });
+      return POLL_INTERVAL_MS;
+    });
   }, [id]);
   return latest?.id === id ? latest.reports : null;
 }
@@ -46,12 +39,13 @@ export function staleSeconds(reports: Reports): number | null {
 }
 
 /** Sends one request at a time, so that a slow node cannot use up the browser's connections. */
-async function fetchReports(id: string, signal: AbortSignal): Promise<Reports> {
+async function fetchReports(node: string, stop: AbortSignal): Promise<Reports> {
+  const signal = AbortSignal.any([stop, AbortSignal.timeout(REQUEST_TIMEOUT_MS)]);
   const reports: Partial<Reports> = {};
   try {
-    reports.health = await get("nodes/{node}/health", [], signal, id);
-    reports.processes = await get("nodes/{node}/processes", [], signal, id);
-    reports.devices = await get("nodes/{node}/devices", [], signal, id);
+    reports.health = await query("nodes/{node}/health", { node }, signal);
+    reports.processes = await query("nodes/{node}/processes", { node }, signal);
+    reports.devices = await query("nodes/{node}/devices", { node }, signal);
   } catch (e) {
     reports.error = errorMessage(e);
   }

@@ -5,7 +5,6 @@ import { useQuery } from "../../api/endpoints";
 import { table } from "../../cluster/store";
 import * as u from "../../units";
 import { LARGE_CLUSTER, currentRange } from "../../components/history/api";
-import { localTime } from "../../components/history/parts";
 import type { Get } from "../../api/types";
 
 type ResourceReport = Explanation["resources"][number];
@@ -35,7 +34,7 @@ function WhyPanel({ name, at }: { name: string; at: number | null }) {
   return (
     <section class="panel why" aria-label="Diagnosis">
       <div class="panel-head">
-        <h2>Diagnosis{at && ` for ${localTime(at)}`}</h2>
+        <h2>Diagnosis{at && ` for ${u.localTime(at)}`}</h2>
         {large && (
           <button type="button" onClick={explain}>
             Examine this node
@@ -58,19 +57,19 @@ function Evidence({ explanation }: { explanation: Explanation }) {
   const { time, resources, events } = explanation;
   return (
     <details>
-      <summary>Evidence at {localTime(time)}</summary>
+      <summary>Evidence at {u.localTime(time)}</summary>
       <div class="scroll" tabIndex={0} role="group" aria-label="Evidence">
         <table class="plain">
           <thead>
             <tr>
-              <th scope="col">signal</th>
-              {["value", "usual", "threshold"].map((title) => (
+              <th scope="col">Signal</th>
+              {["Value", "Usual", "Threshold"].map((title) => (
                 <th key={title} scope="col" class="number">
                   {title}
                 </th>
               ))}
-              <th scope="col">saturated</th>
-              <th scope="col">programs and users</th>
+              <th scope="col">Saturated</th>
+              <th scope="col">Programs and users</th>
             </tr>
           </thead>
           <tbody>
@@ -83,7 +82,7 @@ function Evidence({ explanation }: { explanation: Explanation }) {
       <ul>
         {events.map((event) => (
           <li key={`${event.time} ${event.message}`}>
-            <span class="dim">{localTime(event.time)}</span> {event.message}
+            <span class="dim">{u.localTime(event.time)}</span> {event.message}
           </li>
         ))}
       </ul>
@@ -98,8 +97,8 @@ function ResourceRows({ report }: { report: ResourceReport }) {
   const period =
     saturated &&
     (saturated.until
-      ? `${localTime(saturated.since)} to ${localTime(saturated.until)}`
-      : `since ${localTime(saturated.since)}`);
+      ? `${u.localTime(saturated.since)} to ${u.localTime(saturated.until)}`
+      : `since ${u.localTime(saturated.since)}`);
 
   return (
     <>
@@ -107,7 +106,7 @@ function ResourceRows({ report }: { report: ResourceReport }) {
         <tr key={name}>
           <th scope="row">{name}</th>
           <td class={value >= threshold ? "number warn" : "number"}>{u.percent(value)}</td>
-          <td class="number">{usual == null ? u.DASH : u.percent(usual)}</td>
+          <td class="number">{u.optional(usual, u.percent)}</td>
           <td class="number">{u.percent(threshold)}</td>
           {index === 0 && <td rowSpan={signals.length}>{period ?? u.DASH}</td>}
           {index === 0 && (

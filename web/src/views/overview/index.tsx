@@ -84,10 +84,12 @@ export function Overview() {
 
 const LABEL = /^label\./;
 
-/** Returns the available grouping keys: every label, and `zone` if there are several zones. */
+/** Returns the grouping keys: labels other than coordinates, and `zone` if there are several. */
 function groupings(nodes: Node[]): string[] {
   const labels = new Set<string>();
   for (const n of nodes) for (const name in n.view.facts) if (LABEL.test(name)) labels.add(name);
+  labels.delete("label.latitude");
+  labels.delete("label.longitude");
   const zones = nodes.some((n) => n.view.zone !== nodes[0]!.view.zone);
   return [...(zones ? ["zone"] : []), ...[...labels].sort(collator.compare)];
 }

@@ -33,6 +33,8 @@ const TITLE_HEIGHT = 22;
 const GAP = 8;
 /** Height that each group may always use, even if the map then scrolls. */
 const GROUP_ROW_HEIGHT = 34;
+/** Groups share a row only if each cell is wide enough for a name. */
+const ROW_CELL_WIDTH_MIN = 136;
 
 interface Cell {
   x: number;
@@ -44,11 +46,14 @@ interface Layout {
   height: number;
   cell: readonly [number, number];
   cells: Cell[];
-  titles: { y: number; text: string }[];
+  titles: { x: number; y: number; text: string }[];
 }
 
 function computeLayout(groups: [string, Node[]][], width: number, maxHeight: number): Layout {
   const titled = groups.length > 1;
+  const row = titled && computeRow(groups, width);
+  if (row) return row;
+
   const largestGroup = Math.max(...groups.map(([, nodes]) => nodes.length));
   // With many groups the map scrolls at any cell size, so do not shrink cells needlessly.
   const minHeight = titled ? groups.length * (TITLE_HEIGHT + GAP + GROUP_ROW_HEIGHT) : 0;
@@ -68,7 +73,7 @@ function computeLayout(groups: [string, Node[]][], width: number, maxHeight: num
     let y = 0;
     for (const [name, nodes] of groups) {
       if (titled) {
-        titles.push({ y, text: `${name}  ${nodes.length}` });
+        titles.push({ x: 0, y, text: `${name}  ${nodes.length}` });
         y += TITLE_HEIGHT;
       }
       nodes.forEach((node, i) =>
@@ -80,6 +85,22 @@ function computeLayout(groups: [string, Node[]][], width: number, maxHeight: num
       return { width, height: Math.max(y, 1), cell, cells, titles };
   }
   throw new Error("unreachable: the smallest size is always accepted");
+}
+
+/** Places all groups side by side, or returns null if their cells would be too narrow. */
+function computeRow(groups: [string, Node[]][], width: number): Layout | null {
+  const count = groups.reduce((sum, [, nodes]) => sum + nodes.length, 0);
+  const cellWidth = (width - GAP * (groups.length - 1)) / count;
+  if (cellWidth < ROW_CELL_WIDTH_MIN) return null;
+
+  const cell = [Math.min(cellWidth, SIZES[0]![0] * STRETCH), SIZES[1]![1]] as const;
+  const layout: Layout = { width, height: TITLE_HEIGHT + cell[1], cell, cells: [], titles: [] };
+  for (const [index, [name, nodes]] of groups.entries()) {
+    const x = () => layout.cells.length * cell[0] + index * GAP;
+    layout.titles.push({ x: x(), y: 0, text: `${name}  ${nodes.length}` });
+    for (const node of nodes) layout.cells.push({ x: x(), y: TITLE_HEIGHT, node });
+  }
+  return layout;
 }
 
 function draw(
@@ -111,7 +132,7 @@ function draw(
   ctx.textBaseline = "top";
   ctx.fillStyle = muted;
   ctx.font = `600 12px ${font}`;
-  for (const t of layout.titles) ctx.fillText(t.text, 0, t.y + 4);
+  for (const t of layout.titles) ctx.fillText(t.text, t.x, t.y + 4);
 
   const gap = w >= 28 ? 3 : w >= 12 ? 2 : 1;
   const radius = w >= 64 ? 7 : w >= 22 ? 4 : w >= 12 ? 2 : 0;

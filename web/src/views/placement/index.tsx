@@ -2,10 +2,11 @@
 // commands.
 
 import { useEffect, useState } from "preact/hooks";
-import { get, ApiError, errorMessage } from "../../api/client";
+import { errorMessage } from "../../api/client";
+import { query } from "../../api/endpoints";
 import { nodeUrl, route, setQuery } from "../../dom";
 import { connection } from "../../cluster/live";
-import { Command, Empty, shellQuote } from "../../components";
+import { Command, Empty, Status, shellQuote } from "../../components";
 import { table, tick } from "../../cluster/store";
 import * as u from "../../units";
 import { ExpressionError } from "../../components/expression-error";
@@ -58,14 +59,14 @@ const RANKINGS: [string, string][] = [
 ];
 
 interface ParsedForm {
-  query: [string, string][];
+  params: Record<string, string>;
   flags: string[];
   fieldErrors: Record<string, string>;
 }
 
 /** Validates the form and converts it to API parameters and command-line flags. */
 function parseForm(form: URLSearchParams): ParsedForm {
-  const query: [string, string][] = [["explain", "true"]];
+  const params: Record<string, string> = { explain: "true" };
   const flags: string[] = [];
   const fieldErrors: Record<string, string> = {};
 
@@ -82,9 +83,9 @@ function parseForm(form: URLSearchParams): ParsedForm {
         fieldErrors[f.name] = "a size such as 16G or 500MB";
         continue;
       }
-      query.push([f.name, String(amount)]);
+      params[f.name] = String(amount);
     } else {
-      query.push([f.name, text]);
+      params[f.name] = text;
     }
     flags.push(
       f.flag,
@@ -96,15 +97,15 @@ function parseForm(form: URLSearchParams): ParsedForm {
 
   const by = form.get("by");
   if (by && by !== "both" && !form.get("order")) {
-    query.push(["by", by]);
+    params.by = by;
     flags.push("--by", by);
   }
   const zone = form.get("zone");
   if (zone) {
-    query.push(["zone", zone]);
+    params.zone = zone;
     flags.push("--zone", shellQuote(zone));
   }
-  return { query, flags, fieldErrors };
+  return { params, flags, fieldErrors };
 }
 
 export function Placement() {
@@ -114,22 +115,21 @@ export function Placement() {
   const [response, setResponse] = useState<(BestResponse & { receivedAt: number }) | null>(null);
   const [error, setError] = useState("");
   const [refreshCount, setRefreshCount] = useState(0);
-  const { query, flags, fieldErrors } = parseForm(form);
+  const { params, flags, fieldErrors } = parseForm(form);
   const errorCount = Object.keys(fieldErrors).length;
   const live = connection.value.state === "live";
 
   useEffect(() => {
-    if (errorCount > 0 || !live) return;
+    if (errorCount > 0) return;
     const controller = new AbortController();
     const timer = setTimeout(() => {
-      get("best", query, controller.signal).then(
+      query("best", params, controller.signal).then(
         (a) => {
           setResponse({ ...a, receivedAt: performance.now() });
           setError("");
         },
         (e: unknown) => {
-          if (!controller.signal.aborted)
-            setError(e instanceof ApiError ? e.message : errorMessage(e));
+          if (!controller.signal.aborted) setError(errorMessage(e));
         },
       );
     }, DEBOUNCE_MS);
@@ -234,8 +234,7 @@ export function Placement() {
       </form>
       <section class="panel results" aria-label="Results" aria-live="polite">
         <h2>Best nodes</h2>
-        {error && !errorField && <p class="warn">{error}</p>}
-        {!response && !error && <p class="dim">Loading…</p>}
+        <Status loading={!response && !error && errorCount === 0} error={errorField ? "" : error} />
         {response && (
           <>
             {response.best.length > 0 && response.best.every((b) => b.busy) && (

@@ -1,24 +1,33 @@
 // The instances of all registered services.
 
 import { useState } from "preact/hooks";
-import { Command, Empty, Loading } from "../../components";
+import { Command, Empty, Status } from "../../components";
 import { nodeUrl } from "../../dom";
 import { useQuery } from "../../api/endpoints";
 import { DASH } from "../../units";
 import type { Get } from "../../api/types";
+import { DataTable, wrapped } from "../../components/data-table";
 import "./services.css";
 
 type Instance = Get["services"]["instances"][number];
 
 const HEALTH_CLASSES = { healthy: "ok", starting: "dim", failing: "state-down" };
-const COLUMNS = ["node", "address", "health", "load per CPU", "labels", "owner", "API"];
+const COLUMNS = [
+  "Node",
+  "Address",
+  wrapped("Health"),
+  "Load per CPU",
+  wrapped("Labels"),
+  "Owner",
+  "API",
+];
 const POLL_INTERVAL_MS = 2_000;
 /** More rows than this would make the page slow. */
 const ROWS_MAX = 500;
 
 export function Services() {
   const [filter, setFilter] = useState("");
-  const { data, error } = useQuery("services", {}, POLL_INTERVAL_MS);
+  const { data, ...status } = useQuery("services", {}, POLL_INTERVAL_MS);
 
   const matching = (data?.instances ?? []).filter((instance) =>
     [instance.name, instance.node, instance.health, labels(instance)].some((text) =>
@@ -31,8 +40,7 @@ export function Services() {
   return (
     <div class="services">
       <h1>Services</h1>
-      {!data && !error && <Loading />}
-      {error && <p class="field-error">{error}</p>}
+      <Status {...status} />
       {data?.warnings.slice(0, 5).map((warning) => (
         <p class="warn">{warning}</p>
       ))}
@@ -40,7 +48,7 @@ export function Services() {
         <Empty title="No services are registered">
           <Command
             text="peermon service run web --port 8000 -- python3 -m http.server 8000"
-            description="Run a program and register it while it runs"
+            description="that runs and registers a program"
           />
         </Empty>
       ) : (
@@ -78,57 +86,34 @@ function Service(props: { name: string; instances: Instance[]; shown: Instance[]
           {healthy} of {props.instances.length} healthy
         </span>
       </h2>
-      <div class="scroll" tabIndex={0}>
-        <table class="plain">
-          <thead>
-            <tr>
-              {COLUMNS.map((title) => (
-                <th key={title} scope="col">
-                  {title}
-                </th>
-              ))}
-            </tr>
-          </thead>
-          <tbody>
-            {props.shown.map((instance) => (
-              <Row key={`${instance.node_id}:${instance.port}`} instance={instance} />
-            ))}
-          </tbody>
-        </table>
-      </div>
+      <DataTable columns={COLUMNS} rows={props.shown.map(cells)} />
     </section>
   );
 }
 
-function Row({ instance }: { instance: Instance }) {
+function cells(instance: Instance) {
   const { address, port, health, problem } = instance;
-  return (
-    <tr>
-      <th scope="row">
-        <a href={nodeUrl(instance.node_id)}>{instance.node}</a>
-        {instance.drained && <span class="warn"> drained</span>}
-      </th>
-      <td>
-        <code>{address.includes(":") ? `[${address}]:${port}` : `${address}:${port}`}</code>
-      </td>
-      <td>
-        <span class={HEALTH_CLASSES[health]}>{health}</span>
-        {problem && <div class="dim">{problem}</div>}
-      </td>
-      <td>{instance.load?.toFixed(2) ?? DASH}</td>
-      <td>{labels(instance) || DASH}</td>
-      <td>{instance.owner}</td>
-      <td>
-        {instance.api_url ? (
-          <a href={instance.api_url} rel="noreferrer">
-            description
-          </a>
-        ) : (
-          DASH
-        )}
-      </td>
-    </tr>
-  );
+  return [
+    <>
+      <a href={nodeUrl(instance.node_id)}>{instance.node}</a>
+      {instance.drained && <span class="warn"> drained</span>}
+    </>,
+    <code>{address.includes(":") ? `[${address}]:${port}` : `${address}:${port}`}</code>,
+    <>
+      <span class={HEALTH_CLASSES[health]}>{health}</span>
+      {problem && <div class="dim">{problem}</div>}
+    </>,
+    instance.load?.toFixed(2) ?? DASH,
+    labels(instance) || DASH,
+    instance.owner,
+    instance.api_url ? (
+      <a href={instance.api_url} rel="noreferrer">
+        description
+      </a>
+    ) : (
+      DASH
+    ),
+  ];
 }
 
 function labels(instance: Instance): string {

@@ -1,12 +1,13 @@
 // The Targets view: polled devices and hosts, and the sources that report them.
 
-import { Command, Empty, Loading } from "../../components";
+import { Command, Empty, Status } from "../../components";
 import { route } from "../../dom";
 import { useQuery } from "../../api/endpoints";
 import * as u from "../../units";
 import { POLL_INTERVAL_MS, targetUrl } from "./api";
 import { TargetPage } from "./page";
-import { DataTable, Unanswered, UpMark } from "./parts";
+import { Unanswered, UpMark } from "./parts";
+import { DataTable, numeric, wrapped } from "../../components/data-table";
 import "./style.css";
 
 export function Targets() {
@@ -26,20 +27,27 @@ export function Targets() {
 }
 
 function TargetTable() {
-  const { data, error } = useQuery("targets", {}, POLL_INTERVAL_MS);
+  const { data, ...status } = useQuery("targets", {}, POLL_INTERVAL_MS);
   return (
     <section class="panel" aria-label="Targets">
       <h1>Polled devices and hosts</h1>
-      {!data && !error && <Loading />}
-      <Unanswered error={error} nodes={data?.unanswered} />
+      <Status {...status} />
+      <Unanswered nodes={data?.unanswered} />
       {data?.targets.length === 0 && (
         <Empty title="Nothing is polled yet">
           <Command text="peermon source add snmp switch1" description="to poll a switch" />
         </Empty>
       )}
       <DataTable
-        headings={["target", "state", "kind", "polled by", "ports up", "series", "detail"]}
-        numeric={["ports up", "series"]}
+        columns={[
+          "Target",
+          "State",
+          "Kind",
+          "Polled by",
+          numeric("Ports up"),
+          numeric("Series"),
+          wrapped("Detail"),
+        ]}
         rows={data?.targets.map((target) => [
           <a href={targetUrl(target.name)}>{target.name}</a>,
           <UpMark up={target.up} />,
@@ -55,22 +63,31 @@ function TargetTable() {
 }
 
 function SourceTable() {
-  const { data, error } = useQuery("sources", {}, POLL_INTERVAL_MS);
-  if (!error && !data?.sources.length) return null;
+  const { data, ...status } = useQuery("sources", {}, POLL_INTERVAL_MS);
+  if (!status.error && !data?.sources.length) return null;
   return (
     <section class="panel" aria-label="Sources">
       <h2>Sources</h2>
-      <Unanswered error={error} nodes={data?.unanswered} />
+      <Status {...status} />
+      <Unanswered nodes={data?.unanswered} />
       <DataTable
-        headings={["source", "state", "kind", "reads", "node", "interval", "series", "error"]}
-        numeric={["interval", "series"]}
+        columns={[
+          "Source",
+          "State",
+          "Kind",
+          wrapped("Reads"),
+          "Node",
+          numeric("Interval"),
+          numeric("Series"),
+          wrapped("Error"),
+        ]}
         rows={data?.sources.map((source) => [
           source.name,
           <span class={`source-${source.state}`}>{source.state}</span>,
           source.kind,
           <code>{source.target}</code>,
           source.node ?? u.DASH,
-          source.interval == null ? u.DASH : u.seconds(source.interval),
+          u.optional(source.interval, u.seconds),
           u.integer(source.series),
           source.error,
         ])}

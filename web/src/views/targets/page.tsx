@@ -1,15 +1,16 @@
 // One target: its facts, ports and series.
 
-import { Bar, Command, Loading } from "../../components";
+import { Bar, Command, Status, shellQuote } from "../../components";
 import { useQuery } from "../../api/endpoints";
 import * as u from "../../units";
 import { POLL_INTERVAL_MS, type Port, type Target, chartUrl } from "./api";
-import { DataTable, Unanswered, UpMark } from "./parts";
+import { Unanswered, UpMark } from "./parts";
+import { DataTable, numeric, secondary, wideOnly } from "../../components/data-table";
 
 const SERIES_MAX = 200;
 
 export function TargetPage({ name }: { name: string }) {
-  const { data, error } = useQuery("targets", { name }, POLL_INTERVAL_MS);
+  const { data, ...status } = useQuery("targets", { name }, POLL_INTERVAL_MS);
   const ports = data?.targets.flatMap((target) => target.ports) ?? [];
   return (
     <>
@@ -17,29 +18,26 @@ export function TargetPage({ name }: { name: string }) {
         <h1>
           <a href="#/targets">Targets</a> / {name}
         </h1>
-        {!data && !error && <Loading />}
-        <Unanswered error={error} nodes={data?.unanswered} />
+        <Status {...status} />
+        <Unanswered nodes={data?.unanswered} />
         {data?.targets.map((target) => (
           <Summary key={`${target.source} ${target.node}`} target={target} />
         ))}
-        <Command text={`peermon targets ${name}`} description="for this target" />
+        <Command text={`peermon targets ${shellQuote(name)}`} description="for this target" />
       </section>
       {ports.length > 0 && (
         <section class="panel" aria-label="Ports">
           <h2>Ports</h2>
           <DataTable
-            headings={[
-              "port",
-              "state",
-              "alias",
-              "speed",
-              "received",
-              "sent",
-              "use",
-              "errors",
-              "drops",
+            columns={[
+              "Port",
+              "State",
+              wideOnly("Alias"),
+              secondary("Speed"),
+              ...["Received", "Sent"].map(numeric),
+              "Use",
+              ...["Errors", "Drops"].map(numeric),
             ]}
-            numeric={["speed", "received", "sent", "errors", "drops"]}
             rows={ports.map((port) => portCells(name, port))}
           />
         </section>
@@ -54,9 +52,7 @@ function Summary({ target }: { target: Target }) {
     <>
       <p>
         <UpMark up={target.up} /> · polled by {target.node} · source {target.source} ({target.kind})
-        {!target.up &&
-          target.last_seen != null &&
-          ` · last seen ${new Date(target.last_seen * 1000).toLocaleString()}`}
+        {!target.up && target.last_seen != null && ` · last seen ${u.localTime(target.last_seen)}`}
       </p>
       {target.error && <p class="field-error">{target.error}</p>}
       <dl>
@@ -72,10 +68,8 @@ function Summary({ target }: { target: Target }) {
 }
 
 function portCells(target: string, port: Port) {
-  const optional = (value: number | null | undefined, format: (value: number) => string) =>
-    value == null ? u.DASH : format(value);
   const faults = (rate: number | null | undefined) => (
-    <span class={rate ? "warn" : ""}>{optional(rate, (value) => `${u.number(value)}/s`)}</span>
+    <span class={rate ? "warn" : ""}>{u.optional(rate, (value) => `${u.number(value)}/s`)}</span>
   );
   const { speed, rx_bytes: received, tx_bytes: sent } = port;
   const use = speed && received != null && sent != null ? Math.max(received, sent) / speed : null;
@@ -83,9 +77,9 @@ function portCells(target: string, port: Port) {
     <a href={chartUrl(target, `port.*.bytes{port="${port.port}"}`)}>{port.port}</a>,
     port.up == null ? u.DASH : <UpMark up={port.up} expected />,
     port.alias,
-    optional(speed, (value) => u.bits(value * 8)),
-    optional(received, u.rate),
-    optional(sent, u.rate),
+    u.optional(speed, (value) => u.bits(value * 8)),
+    u.optional(received, u.rate),
+    u.optional(sent, u.rate),
     use != null && <Bar level={Math.min(use, 1)} label={`${u.percent(use)} of the speed`} />,
     faults(port.errors),
     faults(port.drops),
@@ -100,8 +94,12 @@ function SeriesTable({ name }: { name: string }) {
     <section class="panel" aria-label="Metrics">
       <h2>Metrics</h2>
       <DataTable
-        headings={["metric", "labels", "value", "description"]}
-        numeric={["value"]}
+        columns={[
+          "Metric",
+          "Labels",
+          numeric("Value"),
+          { title: "Description", class: "wrap wide-only" },
+        ]}
         rows={series.slice(0, SERIES_MAX).map(({ metric, labels, value, unit, help }) => [
           <a href={chartUrl(name, metric)}>{metric}</a>,
           Object.entries(labels)
@@ -112,7 +110,10 @@ function SeriesTable({ name }: { name: string }) {
         ])}
       />
       {series.length > SERIES_MAX && (
-        <Command text={`peermon metrics --node ${name}`} description="that lists all series" />
+        <Command
+          text={`peermon metrics --node ${shellQuote(name)}`}
+          description="that lists all series"
+        />
       )}
     </section>
   );

@@ -29,7 +29,7 @@ export function Watch() {
             <Samples definition={definition} />
             <Command
               text={`peermon watch ${toArguments(definition)}`}
-              description="the watch command"
+              description="for this subscription"
             />
           </>
         ) : (
@@ -80,13 +80,13 @@ function Form({ query }: { query: URLSearchParams }) {
       {field(
         "selector",
         "Metric",
-        "such as net.*.rx.bytes",
+        "e.g. net.*.rx.bytes",
         data?.series.map(({ metric }) => metric),
       )}
       {field("nodes", "Nodes", "all")}
       {field("interval", "Interval in seconds", "every sample", ["0.1", "1", "10"])}
       {field("function", "Function", "none", ["rate", "avg", "min", "max", "p95", "ewma"])}
-      {field("where", "Only where", "such as value > 90%")}
+      {field("where", "Only where", "e.g. value > 2")}
       {field("aggregate", "Across nodes", "separately", ["sum", "avg", "min", "max", "count"])}
       <button type="submit">Watch</button>
       {query.size > 0 && (

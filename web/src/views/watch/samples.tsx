@@ -6,6 +6,7 @@ import { useSubscription } from "../../api/endpoints";
 import * as u from "../../units";
 import type { Definition } from "./definition";
 import type { Stream } from "../../api/types";
+import { DataTable, numeric, secondary, wrapped } from "../../components/data-table";
 
 type Sample = Update["samples"][number];
 type Update = Stream["watch"];
@@ -77,37 +78,22 @@ export function Samples({ definition }: { definition: Definition }) {
         </p>
       ))}
       {received.truncated && <p class="warn">Only the first {ROWS_MAX} series are shown.</p>}
-      {rows.length === 0 ? (
-        <p class="dim">{received.waiting}</p>
-      ) : (
-        <div class="scroll" tabIndex={0}>
-          <table class="plain samples">
-            <thead>
-              <tr>
-                <th scope="col">node</th>
-                <th scope="col">series</th>
-                <th scope="col" class="number">
-                  value
-                </th>
-                <th scope="col">last {VALUES_MAX} samples</th>
-                <th scope="col" class="number">
-                  received
-                </th>
-              </tr>
-            </thead>
-            <tbody>
-              {rows.map(([key, row]) => (
-                <SeriesRow key={key} {...row} />
-              ))}
-            </tbody>
-          </table>
-        </div>
-      )}
+      {rows.length === 0 && <p class="dim">{received.waiting}</p>}
+      <DataTable
+        columns={[
+          "Node",
+          wrapped("Series"),
+          numeric("Value"),
+          `Last ${VALUES_MAX} samples`,
+          secondary("Received"),
+        ]}
+        rows={rows.map(([, row]) => cells(row))}
+      />
     </>
   );
 }
 
-function SeriesRow({ latest, values, receivedAt }: Row) {
+function cells({ latest, values, receivedAt }: Row) {
   const known = values.filter((value) => value !== null);
   const low = Math.min(0, ...known);
   const span = Math.max(latest.unit === "ratio" ? 1 : 0, ...known) - low || 1;
@@ -116,19 +102,13 @@ function SeriesRow({ latest, values, receivedAt }: Row) {
     return value == null ? null : (value - low) / span;
   };
   const labels = Object.entries(latest.labels).map((label) => label.join("="));
-  return (
-    <tr>
-      <th scope="row">{latest.node === "*" ? "all selected" : latest.node}</th>
-      <td>
-        {latest.metric} <span class="dim">{labels.join(", ")}</span>
-      </td>
-      <td class="number">
-        <b>{u.inUnit(latest.value, latest.unit)}</b>
-      </td>
-      <td>
-        <Spark levelAt={levelAt} cells={VALUES_MAX} />
-      </td>
-      <td class="number dim">{u.age((Date.now() - receivedAt) / 1000)} ago</td>
-    </tr>
-  );
+  return [
+    latest.node === "*" ? "all selected" : latest.node,
+    <>
+      {latest.metric} <span class="dim">{labels.join(", ")}</span>
+    </>,
+    <b>{u.inUnit(latest.value, latest.unit)}</b>,
+    <Spark levelAt={levelAt} cells={VALUES_MAX} />,
+    <span class="dim">{u.age((Date.now() - receivedAt) / 1000)} ago</span>,
+  ];
 }

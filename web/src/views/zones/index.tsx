@@ -1,9 +1,9 @@
 // The Zones view: a world map, a topology diagram and a summary of each zone.
 
-import { Bar, Empty } from "../../components";
+import { Bar, Empty, Status } from "../../components";
 import { type Node, table, tick, byName } from "../../cluster/store";
 import * as u from "../../units";
-import { usePolling } from "../../cluster/polling";
+import { useQuery } from "../../api/endpoints";
 import { findSites } from "./sites";
 import { useEffect, useState } from "preact/hooks";
 import type { ZoneView } from "../../api/types";
@@ -14,20 +14,15 @@ const DOTS_MAX = 60;
 
 export function Zones() {
   void tick.value;
-  const { response, error } = usePolling("zones", POLL_INTERVAL_MS);
-  if (!response)
-    return error ? (
-      <Empty title="Cannot load zones">{error}</Empty>
-    ) : (
-      <p class="dim">Loading zones…</p>
-    );
+  const { data: response, error } = useQuery("zones", {}, POLL_INTERVAL_MS);
+  if (!response) return <Status loading error={error} />;
   if (response.length === 0)
     return <Empty title="No zones">This daemon does not belong to a zone.</Empty>;
   return (
     <>
       <h1 class="hidden">Zones</h1>
       <World zones={response} />
-      <section class="panel" aria-label="Topology">
+      <section class="panel wide-only" aria-label="Topology">
         <div class="panel-head">
           <h2>Topology</h2>
           <span class="legend">
@@ -136,7 +131,7 @@ function Topology({ zones }: { zones: ZoneView[] }) {
       <svg
         viewBox={`0 0 ${WIDTH} ${height}`}
         role="img"
-        aria-label={`${zones.length} ${zones.length === 1 ? "zone" : "zones"}. ${summary}`}
+        aria-label={`${u.count(zones.length, "zone")}. ${summary}`}
       >
         {outer.map((d) => (
           <line

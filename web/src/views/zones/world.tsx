@@ -1,20 +1,23 @@
 // The world map of zones. It is loaded on demand, because of the size of the coastlines.
 
-import { geoEqualEarth, geoInterpolate, geoPath } from "d3-geo";
+import { geoEqualEarth, geoPath } from "d3-geo";
 import { useMemo } from "preact/hooks";
 import { feature } from "topojson-client";
 import atlas from "world-atlas/land-110m.json?raw";
 import { useQuery } from "../../api/endpoints";
 import type { Node } from "../../cluster/store";
+import { narrow } from "../../dom";
 import * as u from "../../units";
 import { type Link, type Site, findLinks } from "./sites";
 
-const [WIDTH, HEIGHT] = [960, 440];
-/** The space around the outermost zones, for their names. */
-const MARGIN = 70;
+/** The size of the map, and the space around the outermost zones for their names. */
+const WIDE = { width: 960, height: 400, margin: 60 };
+const NARROW = { width: 340, height: 190, margin: 44 };
 /** Limits the zoom to what the resolution of the coastlines allows. */
 const SCALE_MAX = 1100;
-const MESH_REFRESH_MS = 30_000;
+/** The height of a link's curve, relative to its width. */
+const ARC_RISE = 0.15;
+const MESH_REFRESH_MS = 10_000;
 /** The mean loss from which a link is highlighted. */
 const LOSSY = 0.01;
 
@@ -25,24 +28,24 @@ export function WorldMap({ sites, nodes }: { sites: Site[]; nodes: Node[] }) {
   const mesh = useQuery("paths/mesh", {}, MESH_REFRESH_MS).data?.links ?? [];
   const links = findLinks(sites, nodes, mesh);
   const positions = sites.map(({ position }) => position);
-  const { project, path, coast } = useMemo(() => frame(positions), [positions.join()]);
+  const size = narrow.value ? NARROW : WIDE;
+  const { project, coast } = useMemo(() => frame(positions, size), [positions.join(), size]);
   const summary = [...sites.map(describeSite), ...links.map(describeLink)].join("; ");
 
   return (
     <div class="topology world" tabIndex={0} role="img" aria-label={`World map. ${summary}`}>
-      <svg viewBox={`0 0 ${WIDTH} ${HEIGHT}`} aria-hidden="true">
+      <svg viewBox={`0 0 ${size.width} ${size.height}`} aria-hidden="true">
         <path class="land" d={coast} />
         {links.map((link) => {
-          const [a, b] = [link.ends[0].position, link.ends[1].position];
-          const [x, y] = project(geoInterpolate(a, b)(0.5));
+          const { d, x, y } = arc(project(link.ends[0].position), project(link.ends[1].position));
           return (
             <g key={link.ends.map(({ zone }) => zone.name).join()}>
               <title>{describeLink(link)}</title>
               <path
                 class={`link ${isStale(link) ? "stale" : loss(link) >= LOSSY ? "lossy" : ""}`}
-                d={path({ type: "LineString", coordinates: [a, b] }) ?? ""}
+                d={d}
               />
-              <text x={x} y={y - 5}>
+              <text x={x} y={y + 13}>
                 {quality(link)}
               </text>
             </g>
@@ -67,16 +70,22 @@ export function WorldMap({ sites, nodes }: { sites: Site[]; nodes: Node[] }) {
 }
 
 /** Returns a projection that shows all `positions`, and the coastlines in it. */
-function frame(positions: Site["position"][]) {
+function frame(positions: Site["position"][], { width, height, margin }: typeof WIDE) {
   const points = { type: "MultiPoint" as const, coordinates: positions };
-  const projection = geoEqualEarth().fitSize([WIDTH - 2 * MARGIN, HEIGHT - 2 * MARGIN], points);
+  const projection = geoEqualEarth().fitSize([width - 2 * margin, height - 2 * margin], points);
   projection.scale(Math.min(projection.scale(), SCALE_MAX)).translate([0, 0]);
 
   const path = geoPath(projection).digits(1);
   const [[left, top], [right, bottom]] = path.bounds(points);
-  projection.translate([(WIDTH - left - right) / 2, (HEIGHT - top - bottom) / 2]);
+  projection.translate([(width - left - right) / 2, (height - top - bottom) / 2]);
   const project = (position: Site["position"]) => projection(position)!;
-  return { project, path, coast: path(land) ?? "" };
+  return { project, coast: path(land) ?? "" };
+}
+
+/** Returns a curve between two points, and its middle. A great circle could leave the map. */
+function arc([x1, y1]: Site["position"], [x2, y2]: Site["position"]) {
+  const [x, y] = [(x1 + x2) / 2, (y1 + y2) / 2 - Math.abs(x2 - x1) * ARC_RISE];
+  return { d: `M${x1} ${y1}Q${x} ${2 * y - (y1 + y2) / 2} ${x2} ${y2}`, x, y };
 }
 
 function describeSite({ zone: { name, stale, totals, nodes } }: Site): string {
