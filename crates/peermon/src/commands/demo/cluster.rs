@@ -14,10 +14,22 @@ use std::time::{Duration, Instant};
 
 /// Number of nodes that publish real metrics.
 const REAL_NODES: usize = 2;
+/// The zone of the nodes that publish real metrics.
+const LOCAL_SITE: Site = Site("geneva", 46.2, 6.1);
+/// The zones of the other nodes, which take them in turn.
+const REPLAY_SITES: [Site; 3] = [
+    Site("tokyo", 35.7, 139.7),
+    Site("chicago", 41.9, -87.6),
+    Site("chicago", 41.9, -87.6),
+];
 /// Grace period between SIGTERM and SIGKILL.
 const STOP_TIMEOUT: Duration = Duration::from_secs(5);
 /// Number of log lines shown when a daemon exits early.
 const LOG_LINES: usize = 12;
+
+/// The name, latitude and longitude of an invented zone.
+#[derive(Clone, Copy, Debug)]
+struct Site(&'static str, f64, f64);
 
 /// A daemon in the demo cluster.
 #[derive(Debug)]
@@ -201,23 +213,7 @@ fn start_member(
     http: SocketAddr,
     seed: Option<SocketAddr>,
 ) -> Result<Member, Failure> {
-    let traces = peermon_collector::replay::BUILTIN;
-    let (name, trace) = match i.checked_sub(REAL_NODES) {
-        None => (format!("here-{}", i + 1), None),
-        Some(r) => {
-            let trace = traces[r % traces.len()].0;
-            let round = r / traces.len();
-            (
-                if round == 0 {
-                    format!("replay-{trace}")
-                } else {
-                    format!("replay-{trace}-{}", round + 1)
-                },
-                Some(trace),
-            )
-        }
-    };
-
+    let (name, trace, site) = identity(i);
     let home = dir.join(&name);
     let socket = home.join("sock");
     let log = home.join("log");
@@ -230,9 +226,9 @@ fn start_member(
     let errors = log_file
         .try_clone()
         .map_err(|e| io_failure(&format!("open {}", log.display()), &e))?;
-    // An empty file keeps the daemon from loading this machine's configuration.
     let config = home.join("peermon.toml");
-    File::create(&config).map_err(|e| io_failure(&format!("create {}", config.display()), &e))?;
+    write_private(&config, &configuration(trace, site))
+        .map_err(|e| io_failure(&format!("write {}", config.display()), &e))?;
 
     if name == super::history::NODE {
         let state = home.join("state");
@@ -252,8 +248,6 @@ fn start_member(
             command.env_remove(variable);
         }
     }
-    // Keep the demo isolated from the local network.
-    command.env("PEERMON_DISCOVERY_ENABLED", "false");
 
     command.arg("daemon").args([
         "--name",
@@ -280,14 +274,6 @@ fn start_member(
     if let Some(trace) = trace {
         command.args(["--replay", trace]);
     }
-    command.args([
-        "--label",
-        if trace.is_some() {
-            "values=replayed"
-        } else {
-            "values=real"
-        },
-    ]);
 
     // Use a separate process group so that Ctrl-C reaches only the parent, which then cleans up.
     command
@@ -308,6 +294,35 @@ fn start_member(
         child,
         status: None,
     })
+}
+
+/// Returns the name, trace and zone of the `i`th node.
+fn identity(i: usize) -> (String, Option<&'static str>, Site) {
+    let Some(replay) = i.checked_sub(REAL_NODES) else {
+        return (format!("here-{}", i + 1), None, LOCAL_SITE);
+    };
+    let traces = peermon_collector::replay::BUILTIN;
+    let trace = traces[replay % traces.len()].0;
+    let name = match replay / traces.len() {
+        0 => format!("replay-{trace}"),
+        round => format!("replay-{trace}-{}", round + 1),
+    };
+    (name, Some(trace), REPLAY_SITES[replay % REPLAY_SITES.len()])
+}
+
+/// Returns a node's configuration file, which keeps the demo isolated from the local network.
+fn configuration(trace: Option<&str>, Site(zone, latitude, longitude): Site) -> String {
+    let values = if trace.is_some() { "replayed" } else { "real" };
+    format!(
+        r#"zone = "{zone}"
+discovery.enabled = false
+
+[labels]
+values = "{values}"
+latitude = "{latitude}"
+longitude = "{longitude}"
+"#
+    )
 }
 
 fn io_failure(action: &str, e: &io::Error) -> Failure {

@@ -182,7 +182,8 @@ fn print_overview(members: &[Member], token: &str, output: &mut Output<'_>) -> R
     )?;
     if members.iter().any(|m| m.trace.is_some()) {
         output.paragraph(
-            "here-* nodes publish this machine's metrics; replay-* nodes replay recorded traces.",
+            "here-* nodes publish this machine's metrics; replay-* nodes replay recorded traces. \
+             The locations of the zones are invented.",
         )?;
     }
     if members.iter().any(|m| m.name == history::NODE) {
