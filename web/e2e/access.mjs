@@ -21,7 +21,7 @@ try {
   await submit("wrong");
   await dialog.getByText("incorrect").waitFor();
   await submit(token);
-  await page.locator(".tokens tr", { hasText: "grafana" }).waitFor();
+  await page.getByRole("rowheader", { name: "grafana" }).waitFor();
   assert.deepEqual(await context.cookies(), []);
 
   for (const width of [1440, 800, 360]) {

@@ -64,10 +64,7 @@ class Daemon {
 
   start() {
     const [program, ...args] = this.argv;
-    this.restarted = spawn(program, args, {
-      stdio: "ignore",
-      env: { ...env, PEERMON_DISCOVERY_ENABLED: "false" },
-    });
+    this.restarted = spawn(program, args, { stdio: "ignore", env });
   }
 
   stop() {

@@ -20,6 +20,9 @@ try {
   await click(panel, "Deploy");
   await panel.getByText("neither a WebAssembly module nor").waitFor();
   await panel.getByLabel("Module file").setInputFiles(example("anomaly.wasm"));
+  await panel.getByLabel("Module parameters").fill("window");
+  await click(panel, "Deploy");
+  await panel.getByText("expected a parameter such as").waitFor();
   await panel.getByLabel("Module parameters").fill("window=30");
   await click(panel, "Deploy");
   await row.getByText("window=30").waitFor();

@@ -7,7 +7,6 @@ import { readFileSync } from "node:fs";
 import { createRequire } from "node:module";
 import { launch, open } from "./browser.mjs";
 import { startDemo } from "./demo.mjs";
-import { simulateZones } from "./zones.mjs";
 
 const [peermon] = process.argv.slice(2);
 if (!peermon) {
@@ -91,6 +90,7 @@ await step("overview: heat map, best nodes, tooltips and keyboard navigation", a
   const first = await pressure.innerText();
   await until("the totals update", async () => (await pressure.innerText()) !== first || first);
 
+  await page.getByRole("combobox", { name: "Group by" }).selectOption("label.values");
   const map = page.getByRole("application", { name: /Map of 5 nodes, coloured by CPU/ });
   await map.waitFor();
   await page.locator(".best-nodes li").first().waitFor();
@@ -101,7 +101,6 @@ await step("overview: heat map, best nodes, tooltips and keyboard navigation", a
     return page.locator(".tip", { hasText: "here-1" }).isVisible();
   });
 
-  await page.getByRole("combobox", { name: "Group by" }).selectOption("label.values");
   await page.getByRole("combobox", { name: "Colour by" }).selectOption("mem");
   await page.getByRole("application", { name: /coloured by Memory/ }).focus();
   await page.keyboard.press("End");
@@ -109,7 +108,12 @@ await step("overview: heat map, best nodes, tooltips and keyboard navigation", a
     .locator(".map [aria-live]", { hasText: /^replay-idle-desktop, alive, Memory/ })
     .waitFor({ state: "attached" });
 
-  // This label puts the replayed nodes in a second group. Arrow keys must cross between groups.
+  // This label puts the replayed nodes in a second group, which a narrow window shows below the
+  // first. Arrow keys must cross between groups.
+  const canvas = page.locator(".map canvas");
+  const { height } = await canvas.boundingBox();
+  await page.setViewportSize({ width: 600, height: 900 });
+  await until("the groups are stacked", async () => (await canvas.boundingBox()).height > height);
   await page.keyboard.press("Home");
   await page.locator(".map [aria-live]", { hasText: /^here-1/ }).waitFor({ state: "attached" });
   await page.keyboard.press("ArrowDown");
@@ -117,6 +121,8 @@ await step("overview: heat map, best nodes, tooltips and keyboard navigation", a
   await page.keyboard.press("End");
   await page.keyboard.press("Enter");
   await page.getByRole("heading", { name: /replay-idle-desktop/ }).waitFor();
+  await page.getByText("✓ Healthy").waitFor();
+  await page.setViewportSize({ width: 1440, height: 900 });
 });
 
 await step("node: history, synchronised charts, facts and health", async () => {
@@ -150,7 +156,7 @@ await step("node: history, synchronised charts, facts and health", async () => {
   await page.getByRole("button", { name: "10 min" }).click();
 
   await page.getByText("Xeon").waitFor();
-  await page.getByText("✓ Healthy").waitFor();
+  await page.locator(".health p", { hasText: "Alert example-queue: The render queue" }).waitFor();
   await page.getByText("No resources are reserved on this node").waitFor();
   await page
     .getByRole("img", { name: /^\d+ of \d+ succeeded/ })
@@ -335,7 +341,7 @@ await step("placement: ranking, reasons, commands and validation", async () => {
 
 await step("the Zones and Daemon views show data", async () => {
   await visit("#/zones");
-  await page.getByRole("img", { name: /1 zone\. default: 5 up, relays/ }).waitFor();
+  await page.getByRole("img", { name: /^3 zones\..*chicago: 2 up, relays/ }).waitFor();
   await visit("#/daemon");
   await page.getByRole("heading", { name: /peermon \d.* on here-1/ }).waitFor();
   await page.getByText("gossip.rx.datagrams").waitFor();
@@ -374,24 +380,28 @@ await step("theme: follows the system, and an override survives a reload", async
 const VIEWS = Object.entries({
   "#/": ".problems-panel",
   "#/nodes": ".rows",
-  "#/node/replay-file-server": ".node-head",
-  "#/node/here-1": ".probes",
-  "#/which": ".placement",
+  "#/node/replay-busy-compute?last=86400": ".event-list",
+  "#/node/here-1": ".processes",
+  "#/which": ".ranking",
   "#/explorer": ".explorer canvas",
-  "#/watch": "[aria-label=Channels] a",
+  "#/watch?selector=cpu.busy": ".spark",
   "#/alerts": "[aria-label=Rules] .alert-row",
-  "#/network": ".path-fields",
-  "#/zones": ".topology",
+  "#/network": ".path-matrix",
+  "#/zones": ".world",
   "#/targets": "[aria-label=Sources] td",
   "#/targets/example-switch": "[aria-label=Ports] td",
   "#/services": "[aria-label=api]",
-  "#/admin": "[aria-label=Members] td",
+  "#/admin": "[aria-label='Audit log'] td",
   "#/daemon": "text=gossip.rx.datagrams",
 });
 
 /** Fails if axe finds a serious violation in `tab`. */
 async function checkAccessibility(tab, description, options = {}) {
   if (await tab.evaluate(() => !window.axe)) await tab.evaluate(axe);
+  // axe skips the contrast of text on a gradient, such as the shadow of a scrollable table.
+  await tab
+    .locator(".scroll")
+    .evaluateAll((all) => all.forEach((e) => (e.style.background = "none")));
   const results = await tab.evaluate(
     (options) => axe.run(document, { resultTypes: ["violations"], ...options }),
     options,
@@ -414,12 +424,12 @@ async function openView(hash, loaded) {
 }
 
 /** Opens a tab whose cluster is one idle node with the given vitals, saturated if `busy`. */
-async function openWithNode(vitals, busy) {
+async function openWithNode(vitals, busy, facts = {}) {
   const [node] = await (await fetch(`${local.http}/api/v1/nodes`)).json();
   const values = { health: 1, "net.rx.rate": 0, "net.tx.rate": 0, ...vitals };
   const update = {
     metrics: Object.keys(values),
-    nodes: [{ index: 0, node: { ...node, notices: [] } }],
+    nodes: [{ index: 0, node: { ...node, facts: { ...node.facts, ...facts }, notices: [] } }],
     rows: [[0, Object.values(values)]],
     ages: [0],
   };
@@ -502,13 +512,22 @@ await step("the navigation leads to every view", async () => {
       visited.add(await link.getAttribute("href"));
   }
   visited.delete("#/overview");
-  const topLevel = VIEWS.map(([hash]) => hash).filter((hash) => hash.split("/").length === 2);
+  const topLevel = VIEWS.map(([hash]) => hash.split("?")[0]).filter(
+    (hash) => hash.split("/").length === 2,
+  );
   assert.deepEqual([...visited], topLevel);
 });
 
 await step("an alert on the overview leads to the diagnosis of its node", async () => {
   const tab = await page.context().newPage();
-  const alert = (node, message, state) => ({ node, message, state, severity: "critical" });
+  const evidence = { processes: ["stress (PID 7)"] };
+  const alert = (node, message, state) => ({
+    node,
+    message,
+    state,
+    evidence,
+    severity: "critical",
+  });
   const alerts = [alert("here-2", "too hot", "firing"), alert("here-1", "not yet", "pending")];
   await tab.route("**/api/v1/alerts", (route) => route.fulfill({ json: { alerts } }));
   await tab.goto(local.http);
@@ -517,20 +536,31 @@ await step("an alert on the overview leads to the diagnosis of its node", async 
   assert.equal(await tab.getByText("not yet").count(), 0);
   await problem.getByRole("link", { name: "here-2" }).click();
   await tab.getByRole("heading", { name: "here-2" }).waitFor();
+  await tab.locator(".health p", { hasText: /too hot.*stress/ }).waitFor();
   await tab.getByRole("region", { name: "Diagnosis" }).waitFor();
   await tab.close();
 });
 
-await step("zones with coordinates appear on the world map with their links", async () => {
-  const tab = await page.context().newPage();
-  await simulateZones(tab, local.http);
+await step("the world map shows the zones and the round-trip times between them", async () => {
+  await visit("#/zones");
+  await until("the mesh has measured all three links", async () => {
+    const labels = await page.locator(".world .link + text").allTextContents();
+    return labels.filter((label) => /^[\d.]+ ms/.test(label)).length === 3 || labels;
+  });
+  assert.equal(await page.locator(".world .site").count(), 3);
+});
+
+await step("the world map marks a lossy link and a zone without valid coordinates", async () => {
+  const lossy = await page.context().newPage();
+  const links = [{ from: "here-1", to: "replay-file-server", rtt_seconds: 0.104, loss: 0.03 }];
+  await lossy.route("**/api/v1/paths/mesh", (route) => route.fulfill({ json: { links } }));
+  await lossy.goto(`${local.http}/#/zones`);
+  await lossy.locator(".world .link.lossy + text", { hasText: "104 ms, 3.0 % loss" }).waitFor();
+  await lossy.close();
+
+  const tab = await openWithNode({}, false, { "label.latitude": "north", "label.longitude": "6" });
   await tab.goto(`${local.http}/#/zones`);
-  await tab.getByRole("img", { name: /^World map.*geneva to chicago: 104 ms/ }).waitFor();
-  await tab.getByText("No coordinates for lab.").waitFor();
-  assert.equal(await tab.locator(".world .site").count(), 4);
-  assert.equal(await tab.locator(".world .link").count(), 4);
-  assert.equal(await tab.locator(".world .link.stale").count(), 1);
-  await checkAccessibility(tab, "world map");
+  await tab.getByText(/No coordinates for .*geneva/).waitFor();
   await tab.close();
 });
 
@@ -545,27 +575,59 @@ await step("every view reports that it is loading or disconnected", async () => 
     for (const [hash] of VIEWS) {
       await tab.goto(`${local.http}/${hash}`);
       await tab
-        .locator(`main[data-view=${hash.split("/")[1] || "overview"}] > *`)
+        .locator(`main[data-view=${hash.split(/[/?]/)[1] || "overview"}] > *`)
         .first()
         .waitFor({ state: "attached" });
       await tab.locator(`${status}, .banner`).first().waitFor();
+      if (status === ".banner")
+        await tab.getByText("Loading").first().waitFor({ state: "detached" });
     }
     await tab.close();
   }
 });
 
+await step("a panel that failed to load recovers by itself", async () => {
+  const tab = await page.context().newPage();
+  await tab.route("**/api/v1/history?*", (route) => route.abort(), { times: 1 });
+  const to = Math.round(Date.now() / 1000);
+  await tab.goto(`${local.http}/#/explorer?from=${to - 600}&to=${to}`);
+  await tab.locator(".explorer canvas").waitFor();
+  await tab.close();
+});
+
 await step("axe finds no serious accessibility violations in any view or theme", async () => {
+  await page.goto(demo.adminUrl);
+  await page.locator(".account", { hasText: "admin" }).waitFor();
+  await visit("#/network");
+  const report = await page.getByLabel("Recent tests").getByRole("link").getAttribute("href");
+  VIEWS.push([report, "[aria-label='Test result']"]);
+
   const setTheme = (name) =>
     page.evaluate((name) => (document.documentElement.dataset.theme = name), name);
-  for (const [hash, loaded] of VIEWS) {
-    await openView(hash, loaded);
+  const check = async (description) => {
     // The themes differ only in their colours.
     await setTheme("dark");
-    await checkAccessibility(page, `${hash} dark`, {
+    await checkAccessibility(page, `${description} dark`, {
       runOnly: ["color-contrast", "link-in-text-block"],
     });
     await setTheme("light");
-    await checkAccessibility(page, `${hash} light`);
+    await checkAccessibility(page, `${description} light`);
+  };
+  for (const [hash, loaded] of VIEWS) {
+    await openView(hash, loaded);
+    if (hash === "#/alerts")
+      for (const name of ["New silence", "New rule"])
+        await page.getByRole("button", { name }).click();
+    await check(hash);
+  }
+
+  await openView("#/missing", "text=Page not found");
+  await check("an unknown page");
+  for (const button of ["[aria-label=Help].icon", ".account"]) {
+    await page.locator(button).click();
+    await page.getByRole("dialog").waitFor();
+    await check(`the dialog of ${button}`);
+    await page.keyboard.press("Escape");
   }
 });
 
@@ -581,8 +643,8 @@ await step("phone: no view overflows horizontally", async () => {
 
 await step("a killed node is shown as down in the overview and the table", async () => {
   await visit("#/");
-  demo.nodes.get("replay-idle-desktop").signal("SIGKILL");
-  await page.locator(".problems li", { hasText: "replay-idle-desktop down for" }).waitFor();
+  demo.nodes.get("replay-busy-compute").signal("SIGKILL");
+  await page.locator(".problems li", { hasText: "replay-busy-compute down for" }).waitFor();
   await until("its tile is opaque magenta", () =>
     page.locator(".map canvas").evaluate((canvas) => {
       const { data } = canvas.getContext("2d").getImageData(0, 0, canvas.width, canvas.height);
@@ -594,9 +656,15 @@ await step("a killed node is shown as down in the overview and the table", async
   await until(
     "the row shows the node as down",
     async () =>
-      (await row("replay-idle-desktop").innerText()).includes("down") ||
-      (await row("replay-idle-desktop").innerText()),
+      (await row("replay-busy-compute").innerText()).includes("down") ||
+      (await row("replay-busy-compute").innerText()),
   );
+});
+
+await step("a zone whose only node is killed is unreachable on the world map", async () => {
+  await visit("#/zones");
+  demo.nodes.get("replay-idle-desktop").signal("SIGKILL");
+  await page.getByRole("img", { name: /^World map.*tokyo: unreachable.*no updates/ }).waitFor();
 });
 
 await step("a suspended daemon is reported until it resumes", async () => {

@@ -2,9 +2,9 @@
 
 import { execFileSync } from "node:child_process";
 import { mkdirSync } from "node:fs";
+import { setTimeout as sleep } from "node:timers/promises";
 import { launch, open } from "./browser.mjs";
 import { startDemo } from "./demo.mjs";
-import { simulateZones } from "./zones.mjs";
 
 const [peermon, outputDir, largeClusterUrl] = process.argv.slice(2);
 if (!peermon || !outputDir) {
@@ -14,15 +14,18 @@ if (!peermon || !outputDir) {
 mkdirSync(outputDir, { recursive: true });
 
 /** Each entry is [name, route, width, height, theme, whether it uses the large cluster]. */
-const SHOTS = [
-  ["overview", "#/", 1440, 860, "dark", false],
+const HEALTHY_SHOTS = [
   ["overview-large", "#/", 1440, 760, "dark", true],
   ["nodes-large", "#/nodes", 1440, 560, "light", true],
-  ["node", "#/node/replay-file-server", 1440, 940, "dark", false],
-  ["failing", "#/node/here-2", 1440, 480, "light", false],
+  ["node", "#/node/replay-file-server", 1440, 926, "dark", false],
   ["which", "#/which?n=2&cpus=1&mem=8G", 1440, 620, "light", false],
   ["ports", "#/targets/example-switch", 1440, 640, "light", false],
-  ["zones", "#/zones", 1440, 740, "light", false],
+  ["zones", "#/zones", 1440, 666, "light", false],
+];
+/** These are taken while the self-probes of one node fail. */
+const FAILING_SHOTS = [
+  ["overview", "#/", 1440, 750, "dark", false],
+  ["failing", "#/node/here-2", 1440, 428, "light", false],
   ["phone", "#/", 390, 844, "dark", false],
 ];
 /** Long enough to fill the sparklines and charts. */
@@ -34,15 +37,14 @@ const FAIL_MS = 30_000;
 const demo = await startDemo(peermon);
 const browser = await launch();
 console.log(`waiting ${WARMUP_MS / 1000} s for the charts to fill`);
-await new Promise((resolve) => setTimeout(resolve, WARMUP_MS - FAIL_MS));
-execFileSync("prlimit", [
-  "--pid",
-  String(demo.nodes.get("here-2").pid),
-  `--nofile=${OPEN_FILES_MAX}:${OPEN_FILES_MAX}`,
-]);
-await new Promise((resolve) => setTimeout(resolve, FAIL_MS));
 try {
-  for (const shot of SHOTS) await capture(...shot);
+  await sleep(WARMUP_MS);
+  for (const shot of HEALTHY_SHOTS) await capture(...shot);
+
+  const pid = String(demo.nodes.get("here-2").pid);
+  execFileSync("prlimit", ["--pid", pid, `--nofile=${OPEN_FILES_MAX}:${OPEN_FILES_MAX}`]);
+  await sleep(FAIL_MS);
+  for (const shot of FAILING_SHOTS) await capture(...shot);
 } finally {
   await browser.close();
   await demo.stop();
@@ -52,10 +54,15 @@ async function capture(name, hash, width, height, colorScheme, isLarge) {
   const base = isLarge ? largeClusterUrl : demo.nodes.get("here-1").http;
   if (!base) return;
   const { page, context } = await open(browser, base, { viewport: { width, height }, colorScheme });
-  if (name === "zones") await simulateZones(page, base);
+  // The synthetic cluster serves only the table.
+  if (isLarge) await page.route("**/api/v1/alerts", (r) => r.fulfill({ json: { alerts: [] } }));
   await page.goto(`${base}/${hash}`);
   await page.locator("main .panel, main .rows").first().waitFor();
   await page.waitForTimeout(4000);
+  await page
+    .getByText(/^(Loading|Examining).*…$/)
+    .first()
+    .waitFor({ state: "detached" });
   await page.screenshot({ path: `${outputDir}/${name}.png` });
   await context.close();
 }
