@@ -15,8 +15,8 @@ Examples:
   peermon config set collector_periods.cgroups 1m
   peermon config unset labels.rack")]
 pub(crate) struct Args {
-    /// Name, node set or group [default: all, including nodes that join later]
-    #[arg(long, value_name = "SET", global = true)]
+    /// Node name, node set or group [default: all, including nodes that join later]
+    #[arg(short = 'w', long, value_name = "SET", global = true)]
     nodes: Option<String>,
     /// Print a JSON array: node, applied, error, values
     #[arg(long, global = true)]

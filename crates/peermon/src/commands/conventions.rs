@@ -16,8 +16,6 @@ const EXCEPTIONS: &[(&str, &str)] = &[
     ("label", "best ssh run hostfile dns service"),
     // Also sorts by metrics.
     ("sort", "nodes"),
-    // Has no short form.
-    ("nodes", "config"),
 ];
 
 /// Calls `check` with the path, such as `alert add`, and the definition of each subcommand.
