@@ -1,21 +1,17 @@
-//! Discovers probe targets, schedules their runs, and reports results and timeouts.
+//! Discovers probe targets and runs them on worker threads, as their [`ProbeTimer`]s direct.
 
 use super::{KINDS, Kind, Probe, ProbeContext, ProbeOutcome, Report, TargetSpec};
 use crate::limits::{HUNG_PROBES_MAX, PROBE_TARGETS_MAX, THREAD_STACK_BYTES};
 use crate::pool::Pool;
-use peermon_model::{Outcome, ProbeResult};
+use peermon_health::{ProbeAction, ProbeTimer, ProbeTiming};
+use peermon_model::{Instant, Outcome, ProbeResult, Severity};
 use std::io;
 use std::sync::Arc;
 use std::sync::mpsc::{Receiver, RecvTimeoutError, Sender, channel};
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 /// Interval between discoveries of targets, since mounts and name servers can change.
 const DISCOVERY_INTERVAL: Duration = Duration::from_secs(2);
-/// Interval between runs after a failure, so that recovery is detected quickly.
-const RECOVERY_INTERVAL: Duration = Duration::from_secs(1);
-/// Number of runs at [`RECOVERY_INTERVAL`] after a failure. It matches the number of successes that
-/// `peermon-health` requires.
-const RECOVERY_RUNS: u32 = 12;
 
 /// Identifies a probe target. IDs are never reused.
 type TargetId = u64;
@@ -102,25 +98,14 @@ impl Drop for Probes {
     }
 }
 
-/// Scheduling state of one probe target.
+/// One probe target.
 struct Target {
     id: TargetId,
     kind: &'static Kind,
     spec: TargetSpec,
-    due: Instant,
+    timer: ProbeTimer,
     /// `None` while a run is in progress.
     probe: Option<Box<dyn Probe>>,
-    started: Instant,
-    /// Outcome already reported for the current run. The next overdue report is sent at
-    /// `report_at`.
-    reported: Outcome,
-    report_at: Instant,
-    /// Remaining runs at [`RECOVERY_INTERVAL`].
-    recovery_runs: u32,
-    has_succeeded: bool,
-    /// Whether the last report was a timeout, which must be withdrawn if the next run has no
-    /// result.
-    timeout_reported: bool,
 }
 
 struct Scheduler {
@@ -135,9 +120,11 @@ struct Scheduler {
 
 impl Scheduler {
     fn run(mut self, messages: &Receiver<Message>) {
-        let mut next_discovery = Instant::now();
+        let started = std::time::Instant::now();
+        let clock = || Instant::ZERO + started.elapsed();
+        let mut next_discovery = Instant::ZERO;
         loop {
-            let now = Instant::now();
+            let now = clock();
             if next_discovery <= now {
                 next_discovery = now + DISCOVERY_INTERVAL;
                 if !self.discover(now) {
@@ -148,19 +135,10 @@ impl Scheduler {
                 return;
             }
 
-            let deadlines = self.targets.iter().map(|t| {
-                if t.probe.is_some() {
-                    t.due
-                } else {
-                    t.report_at
-                }
-            });
-            let mut next = deadlines
-                .chain([next_discovery])
-                .min()
-                .unwrap_or(next_discovery)
-                .saturating_duration_since(now);
-            if let Some(wait) = self.pool.grow_if_stalled(now, HUNG_PROBES_MAX) {
+            let deadlines = self.targets.iter().map(|t| t.timer.deadline());
+            let mut next = deadlines.fold(next_discovery, Instant::min) - now;
+            let system_now = started + (now - Instant::ZERO);
+            if let Some(wait) = self.pool.grow_if_stalled(system_now, HUNG_PROBES_MAX) {
                 next = next.min(wait);
             }
 
@@ -170,7 +148,7 @@ impl Scheduler {
                     probe,
                     result,
                     elapsed,
-                }) => self.handle_done(Instant::now(), id, probe, result, elapsed),
+                }) => self.handle_done(clock(), id, probe, result, elapsed),
                 Ok(Message::Context(context)) => {
                     self.context = Arc::new(context);
                     true
@@ -198,23 +176,17 @@ impl Scheduler {
                 };
                 if let Some(i) = self.targets.iter().position(same) {
                     let mut target = self.targets.swap_remove(i);
+                    target.timer.set_timing(timing(&spec));
                     target.spec = spec;
                     current.push(target);
                 } else if current.len() < PROBE_TARGETS_MAX {
                     self.next_id += 1;
-                    let probe = Some((spec.make)());
                     current.push(Target {
                         id: self.next_id,
                         kind,
+                        timer: ProbeTimer::new(now, timing(&spec)),
+                        probe: Some((spec.make)()),
                         spec,
-                        due: now,
-                        probe,
-                        started: now,
-                        reported: Outcome::Good,
-                        report_at: now,
-                        recovery_runs: 0,
-                        has_succeeded: false,
-                        timeout_reported: false,
                     });
                 }
             }
@@ -230,37 +202,14 @@ impl Scheduler {
     fn poll_targets(&mut self, now: Instant) -> bool {
         let mut running = true;
         for target in &mut self.targets {
-            if target.probe.is_some() && target.due <= now {
-                target.started = now;
-                target.reported = Outcome::Good;
-                target.report_at = now + target.spec.late_after;
-                if let Some(probe) = target.probe.take() {
-                    let (id, context) = (target.id, Arc::clone(&self.context));
-                    let results = self.results.clone();
-                    self.pool
-                        .submit(move || run_probe(id, probe, &context, &results));
-                }
-            } else if target.probe.is_none() && target.report_at <= now {
-                let elapsed = now - target.started;
-                let outcome = if elapsed >= target.spec.timeout {
-                    Outcome::Failed
-                } else {
-                    Outcome::Late
-                };
-                target.reported = outcome;
-                target.recovery_runs = RECOVERY_RUNS;
-                // Report again when the timeout expires, and then once per interval.
-                let next_report = if outcome == Outcome::Late {
-                    target.started + target.spec.timeout
-                } else {
-                    now + target.spec.interval
-                };
-                target.report_at = next_report;
-                if target.is_suppressed() {
-                    continue;
-                }
-                target.timeout_reported = true;
-                running &= (self.report)(Report::Result(target.result(outcome, elapsed, None)));
+            let action = target.timer.poll(now);
+            if let Some(ProbeAction::ReportSlow(outcome, elapsed)) = action {
+                running &= (self.report)(target.slow(outcome, elapsed));
+            } else if let Some(probe) = target.probe.take_if(|_| action == Some(ProbeAction::Run)) {
+                let (id, context) = (target.id, Arc::clone(&self.context));
+                let results = self.results.clone();
+                self.pool
+                    .submit(move || run_probe(id, probe, &context, &results));
             }
         }
         running
@@ -280,85 +229,55 @@ impl Scheduler {
         };
         target.probe = Some(probe);
 
-        let waited = now - target.started;
-        let timing = if waited >= target.spec.timeout {
-            Outcome::Failed
-        } else if waited >= target.spec.late_after {
-            Outcome::Late
-        } else {
-            Outcome::Good
-        };
-
-        let (outcome, result) = match result {
-            // A run without a result is reported only if it was slow.
-            None if timing == Outcome::Good => {
-                target.due = now + target.spec.interval;
-                target.recovery_runs = target.recovery_runs.saturating_sub(1);
-                let was_reported = std::mem::take(&mut target.timeout_reported);
-                return !was_reported
-                    || (self.report)(Report::Removed(
-                        target.kind.name,
-                        target.spec.instance.clone(),
-                    ));
+        let outcome = result.as_ref().map(|result| result.outcome);
+        (self.report)(match (target.timer.handle_done(now, outcome), result) {
+            (Some(ProbeAction::ReportResult), Some(result)) => {
+                target.report(result.outcome, result.severity, &result.message, elapsed)
             }
-            None => (timing, None),
-            Some(t) if t.outcome >= timing => (t.outcome, Some(t)),
-            Some(_) => (timing, None),
-        };
-
-        let failed = outcome != Outcome::Good && !target.is_suppressed();
-        target.recovery_runs = if failed {
-            RECOVERY_RUNS
-        } else {
-            target.recovery_runs.saturating_sub(1)
-        };
-        target.has_succeeded |= outcome == Outcome::Good;
-        let interval = if target.recovery_runs > 0 {
-            target.spec.interval.min(RECOVERY_INTERVAL)
-        } else {
-            target.spec.interval
-        };
-        // Scheduling from the start time keeps targets aligned, so they share one wake-up.
-        target.due = (target.started + interval).max(now + interval / 2);
-
-        target.timeout_reported = result.is_none();
-        let already_reported = outcome == target.reported && outcome != Outcome::Good;
-        if already_reported || target.is_suppressed() {
-            return true;
-        }
-        (self.report)(Report::Result(target.result(outcome, elapsed, result)))
+            (Some(ProbeAction::ReportSlow(outcome, _)), _) => target.slow(outcome, elapsed),
+            (Some(ProbeAction::Withdraw), _) => {
+                Report::Removed(target.kind.name, target.spec.instance.clone())
+            }
+            _ => return true,
+        })
     }
 }
 
 impl Target {
-    /// Returns whether this is an optional target that has never succeeded.
-    fn is_suppressed(&self) -> bool {
-        self.spec.optional && !self.has_succeeded
+    fn slow(&self, outcome: Outcome, elapsed: Duration) -> Report {
+        let spec = &self.spec;
+        self.report(outcome, spec.severity, &spec.timeout_message, elapsed)
     }
 
-    fn result(
+    fn report(
         &self,
         outcome: Outcome,
+        severity: Severity,
+        message: &str,
         elapsed: Duration,
-        result: Option<ProbeOutcome>,
-    ) -> ProbeResult {
-        let (severity, message) = match result {
-            Some(t) => (t.severity, t.message),
-            None => (self.spec.severity, self.spec.timeout_message.clone()),
-        };
+    ) -> Report {
         let message = if outcome == Outcome::Good {
-            String::new()
+            ""
         } else {
             message
         };
-        ProbeResult {
+        Report::Result(ProbeResult {
             probe: self.kind.name,
             instance: self.spec.instance.clone(),
             outcome,
             severity,
             elapsed,
             message: message.into(),
-        }
+        })
+    }
+}
+
+fn timing(spec: &TargetSpec) -> ProbeTiming {
+    ProbeTiming {
+        interval: spec.interval,
+        late_after: spec.late_after,
+        timeout: spec.timeout,
+        optional: spec.optional,
     }
 }
 
@@ -369,7 +288,7 @@ fn run_probe(
     context: &ProbeContext,
     results: &Sender<Message>,
 ) {
-    let started = Instant::now();
+    let started = std::time::Instant::now();
     let result = probe.run(context);
     let done = Message::Done {
         id,
@@ -384,7 +303,7 @@ fn run_probe(
 #[cfg(test)]
 mod tests {
     use super::*;
-    use peermon_model::{Metric, Severity, Unit};
+    use peermon_model::{Metric, Unit};
     use std::sync::Mutex;
     use std::sync::mpsc;
 
