@@ -30,6 +30,7 @@
 mod cache;
 mod counters;
 pub mod ddns;
+mod error;
 pub mod limits;
 mod names;
 mod rate;
@@ -40,7 +41,8 @@ mod services;
 mod zone;
 
 pub use counters::Counters;
+pub use error::StartError;
 pub use responder::{Responder, Transport};
-pub use server::{Config, Server, StartError};
+pub use server::{Config, Server};
 pub use services::{ServiceLookup, ServiceTarget};
 pub use zone::Zone;

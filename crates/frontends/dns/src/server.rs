@@ -1,6 +1,7 @@
 //! UDP and TCP listeners for the [`Responder`].
 
 use crate::counters::{Counter, Counters};
+use crate::error::StartError;
 use crate::limits::{
     ANSWERS_MAX, CONNECTIONS_MAX, CONNECTIONS_PER_ADDRESS_MAX, RATE_SLIP, REQUEST_BYTES_MAX,
     TCP_IDLE_TIMEOUT, TCP_WRITE_TIMEOUT,
@@ -40,45 +41,6 @@ pub struct Config {
     pub allow: AllowList,
     /// Requests per second for each client network. Zero disables the limit.
     pub rate_max: u32,
-}
-
-/// An error that prevented the server from starting.
-#[derive(Debug, thiserror::Error)]
-pub enum StartError {
-    /// A DNS name is invalid.
-    #[error("{name:?} is not a DNS name: {reason}; expected a name such as cluster.example.org")]
-    Name {
-        /// The invalid name.
-        name: String,
-        /// The parse error.
-        reason: String,
-    },
-    /// [`Config::answers`] is out of range.
-    #[error("dns.answers must be 1 to {ANSWERS_MAX}, got {0}")]
-    Answers(usize),
-    /// An address could not be bound.
-    #[error("cannot listen for DNS on {address} ({protocol}): {source}; {}", hint(.source))]
-    Bind {
-        /// The requested address.
-        address: SocketAddr,
-        /// UDP or TCP.
-        protocol: &'static str,
-        /// The underlying error.
-        source: io::Error,
-    },
-    /// A socket could not be registered with the runtime.
-    #[error("cannot poll the DNS sockets: {0}; check the limits on files and memory")]
-    Register(io::Error),
-}
-
-fn hint(e: &io::Error) -> &'static str {
-    match e.kind() {
-        io::ErrorKind::PermissionDenied => {
-            "ports below 1024 need CAP_NET_BIND_SERVICE; grant it or use another port"
-        }
-        io::ErrorKind::AddrInUse => "stop the other name server, or change dns.listen",
-        _ => "set dns.listen to a local address",
-    }
 }
 
 /// Number of attempts to find a port that is free for both UDP and TCP.

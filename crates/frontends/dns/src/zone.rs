@@ -1,5 +1,6 @@
 //! Zone settings and conversion between absolute and relative names.
-use crate::server::StartError;
+
+use crate::error::StartError;
 use hickory_proto::rr::Name;
 use std::net::IpAddr;
 
@@ -81,7 +82,11 @@ impl Zone {
 }
 
 /// Parses a fully qualified name. The trailing dot is optional.
-pub(crate) fn parse_name(text: &str) -> Result<Name, StartError> {
+///
+/// # Errors
+///
+/// Returns [`StartError::Name`] if the name is invalid.
+pub fn parse_name(text: &str) -> Result<Name, StartError> {
     let invalid = |reason: String| StartError::Name {
         name: text.chars().take(80).collect(),
         reason,

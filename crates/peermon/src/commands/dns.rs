@@ -3,19 +3,18 @@ use crate::duration::whole_seconds;
 use crate::output::{Output, sanitise};
 use crate::selection::SelectionArgs;
 use crate::signals;
-use peermon_api::{
-    Announcement, Api, BestNode, BestQuery, ConnectionExt, NextEvent, NodeView, NodesQuery,
-};
-use peermon_dns::ddns::exchange::{ExchangeError, NameServer, RecordSet};
-use peermon_dns::ddns::{self, ClusterView, Key, Leadership, NAME_BYTES_MAX, TOPIC, Updater};
+use peermon_api::{Api, BestNode, BestQuery, ConnectionExt, EventStream, NextEvent, NodesQuery};
+use peermon_dns::ddns::election::{ClusterView, Election, NAME_BYTES_MAX, announcement};
+use peermon_dns::ddns::exchange::NameServer;
+use peermon_dns::ddns::{self, Action, Key, Name, Settings, Updater, format_addresses};
 use peermon_dns::limits::ANSWERS_MAX;
+use peermon_model::Instant;
 use std::collections::BTreeSet;
 use std::net::{IpAddr, SocketAddr, ToSocketAddrs};
 use std::os::unix::fs::PermissionsExt as _;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::time::{Duration, Instant};
 
 /// Point a DNS name at the best nodes, using signed updates (RFC 2136, TSIG)
 ///
@@ -75,6 +74,15 @@ pub(crate) struct Args {
 }
 
 impl Args {
+    fn settings(&self) -> Settings {
+        Settings {
+            name: self.name.clone(),
+            count: self.count.into(),
+            ttl: self.ttl,
+            adopt: self.adopt,
+        }
+    }
+
     /// Prints and flushes a status message.
     fn report(
         &self,
@@ -96,24 +104,10 @@ impl Args {
 }
 
 const DNS_PORT: u16 = 53;
-/// Maximum time between iterations of the update loop.
-const POLL_INTERVAL: Duration = Duration::from_secs(1);
-/// Lifetime of the updater's announcement; long enough to survive a few late renewals.
-const LEASE: Duration = Duration::from_secs(5);
-/// Maximum age of the cached ranking.
-const RANKING_AGE_MAX: Duration = Duration::from_secs(3);
-/// Maximum age of the cached node list. Events normally invalidate it sooner.
-const NODES_AGE_MAX: Duration = Duration::from_secs(30);
-/// How often the leader rereads the records to detect external changes.
-const VERIFY_INTERVAL: Duration = Duration::from_secs(5);
-/// Retry delays after a transient error and after one that needs an operator.
-const RETRY_DELAYS: (Duration, Duration) = (Duration::from_secs(2), Duration::from_secs(30));
-/// Limit on how often the delay doubles when an updater steps down repeatedly.
-const BACKOFF_DOUBLINGS_MAX: u32 = 7;
 
 pub(crate) fn run(args: &Args, service: &dyn Api, output: &mut Output<'_>) -> Result<(), Failure> {
     let name = ddns::parse_name(&args.name).map_err(failure)?;
-    if ddns::announcement(&name).len() > NAME_BYTES_MAX {
+    if announcement(&name).len() > NAME_BYTES_MAX {
         return Err(Failure::new(format!(
             "{} is longer than {NAME_BYTES_MAX} bytes; use a shorter name",
             args.name
@@ -137,7 +131,8 @@ pub(crate) fn run(args: &Args, service: &dyn Api, output: &mut Output<'_>) -> Re
 
     // Report configuration errors now: a standby may not send an update for months.
     server.check().map_err(failure)?;
-    check_ownership(args, &server.read().map_err(failure)?).map_err(failure)?;
+    let records = server.read().map_err(failure)?;
+    args.settings().check_ownership(&records).map_err(failure)?;
 
     let stop = Arc::new(AtomicBool::new(false));
     for signal in signals::termination_signals() {
@@ -145,21 +140,36 @@ pub(crate) fn run(args: &Args, service: &dyn Api, output: &mut Output<'_>) -> Re
         registered.map_err(|e| Failure::new(format!("cannot handle signal {signal}: {e}")))?;
     }
 
-    let mut update_loop = UpdateLoop::new(args, service, server, &name);
-    args.report(
-        &format!(
-            "managing {} in zone {} on {}",
-            name,
-            update_loop.server.zone(),
-            args.server
-        ),
-        None,
-        output,
-    )?;
+    let text = format!(
+        "managing {name} in zone {} on {}",
+        server.zone(),
+        args.server
+    );
+    args.report(&text, None, output)?;
+    let mut driver = Driver {
+        args,
+        service,
+        server,
+        updater: Updater::new(&name, args.settings(), Instant::ZERO),
+        events: None,
+        started: std::time::Instant::now(),
+    };
     while !stop.load(Ordering::Relaxed) {
-        update_loop.step(output)?;
+        if let Some(text) = driver.run_round() {
+            args.report(&text, driver.updater.written(), output)?;
+        }
+        driver.wait();
     }
-    update_loop.shutdown(output)
+
+    // The lease expires even if the withdrawal fails.
+    drop(service.call(&driver.updater.withdrawal()));
+    if !driver.updater.has_standby() {
+        output.hint(&format!(
+            "No other node manages {}; its records will no longer be updated.",
+            args.name
+        ))?;
+    }
+    Ok(())
 }
 
 fn failure(e: impl std::error::Error) -> Failure {
@@ -213,38 +223,16 @@ fn resolve_server(text: &str) -> Result<SocketAddr, Failure> {
         .ok_or_else(|| to_failure("no address found".into()))
 }
 
-/// Fails if the name has addresses that peermon did not create, unless `--adopt` is set.
-fn check_ownership(args: &Args, records: &RecordSet) -> Result<(), ExchangeError> {
-    if args.adopt || records.writer().is_some() || records.addresses.is_empty() {
-        return Ok(());
-    }
-    Err(ExchangeError::Unmanaged {
-        name: args.name.clone(),
-        addresses: format_addresses(&records.addresses),
-    })
-}
-
-fn format_addresses(addresses: &BTreeSet<IpAddr>) -> String {
-    match addresses.len() {
-        0 => "no address".into(),
-        _ => addresses
-            .iter()
-            .map(ToString::to_string)
-            .collect::<Vec<_>>()
-            .join(", "),
-    }
-}
-
 /// Sends (or, with `--dry-run`, prints) a single update without leader election.
 fn update_once(
     args: &Args,
     service: &dyn Api,
     server: &NameServer,
-    name: &impl std::fmt::Display,
+    name: &Name,
     output: &mut Output<'_>,
 ) -> Result<(), Failure> {
     let records = server.read().map_err(failure)?;
-    check_ownership(args, &records).map_err(failure)?;
+    args.settings().check_ownership(&records).map_err(failure)?;
 
     let (nodes, best) = (
         service.nodes(&NodesQuery::default())?,
@@ -257,13 +245,11 @@ fn update_once(
     }
 
     let id = service.status()?.id;
-    let fqdn = ddns::parse_name(&args.name).map_err(failure)?;
     let view = ClusterView {
         nodes: &nodes,
         best: &best,
     };
-    let desired = Updater::new(&fqdn, peermon_model::Instant::ZERO)
-        .desired_addresses(view, args.count.into());
+    let desired = Election::new(name, Instant::ZERO).desired_addresses(view, args.count.into());
 
     if args.dry_run {
         let script = server.script(&records, &desired, args.ttl, &id);
@@ -279,315 +265,96 @@ fn update_once(
     )
 }
 
-fn retry_after(e: &ExchangeError) -> Duration {
-    if e.is_transient() {
-        RETRY_DELAYS.0
-    } else {
-        RETRY_DELAYS.1
-    }
-}
-
 fn ranking(args: &Args, service: &dyn Api) -> Result<Vec<BestNode>, Failure> {
     Ok(service
         .best(&args.selection.query(Some(BestQuery::N_MAX)))?
         .best)
 }
 
-/// State of a running `peermon dns` command.
-struct UpdateLoop<'a> {
+/// Performs the I/O of an [`Updater`].
+struct Driver<'a> {
     args: &'a Args,
     service: &'a dyn Api,
     server: NameServer,
     updater: Updater,
-    announcement: Announcement,
-    started: Instant,
-    events: Option<peermon_api::EventStream>,
-    nodes: Vec<NodeView>,
-    best: Vec<BestNode>,
-    nodes_at: Option<Instant>,
-    best_at: Option<Instant>,
-    /// An event arrived after `nodes` was fetched.
-    stale: bool,
-    read_at: Option<Instant>,
-    written: Option<BTreeSet<IpAddr>>,
-    not_before: Instant,
-    /// This node gave up leadership after a failed update and is waiting for the server to recover.
-    stepped_down: bool,
-    /// Step-downs since the last successful update. Drives the backoff, because a server can accept
-    /// the permission check yet reject every update.
-    step_downs: u32,
-    last_message: String,
+    events: Option<EventStream>,
+    started: std::time::Instant,
 }
 
-impl<'a> UpdateLoop<'a> {
-    fn new(args: &'a Args, service: &'a dyn Api, server: NameServer, name: &ddns::Name) -> Self {
-        let now = Instant::now();
-        UpdateLoop {
-            args,
-            service,
-            server,
-            updater: Updater::new(name, peermon_model::Instant::ZERO),
-            announcement: Announcement {
-                topic: TOPIC.into(),
-                text: ddns::announcement(name),
-                seconds: LEASE.as_secs_f64(),
-            },
-            started: now,
-            events: None,
-            nodes: Vec::new(),
-            best: Vec::new(),
-            nodes_at: None,
-            best_at: None,
-            stale: true,
-            read_at: None,
-            written: None,
-            not_before: now,
-            stepped_down: false,
-            step_downs: 0,
-            last_message: String::new(),
+impl Driver<'_> {
+    fn now(&self) -> Instant {
+        Instant::ZERO + self.started.elapsed()
+    }
+
+    /// Runs one round and returns its status message, if any.
+    fn run_round(&mut self) -> Option<String> {
+        let mut action = match self.refresh() {
+            Ok(()) => self.updater.poll(self.now()),
+            Err(error) => self.updater.handle_daemon_error(&error),
+        };
+        loop {
+            action = match action {
+                Action::Check => {
+                    let result = self.server.check();
+                    self.updater.handle_check(self.now(), result)
+                }
+                Action::Read => {
+                    let result = self.server.read();
+                    self.updater.handle_read(self.now(), result)
+                }
+                Action::Write(u) => {
+                    let result =
+                        self.server
+                            .write(&u.current, &u.addresses, self.args.ttl, &u.writer);
+                    self.updater.handle_write(self.now(), u, result)
+                }
+                Action::Withdraw(message) => {
+                    let succeeded = self.service.call(&self.updater.withdrawal()).is_ok();
+                    self.updater
+                        .handle_withdrawal(self.now(), message, succeeded)
+                }
+                Action::Done(message) => return message,
+            };
         }
     }
 
-    /// Runs one iteration, then blocks until the next is due.
-    fn step(&mut self, output: &mut Output<'_>) -> Result<(), Failure> {
-        let started = Instant::now();
-        let line = match self.refresh() {
-            Ok(()) => self.reconcile(),
-            // The daemon may be restarting. Another updater can take over meanwhile.
-            Err(e) => Some(format!("cannot query the local daemon: {e}")),
-        };
-        if let Some(line) = line.filter(|l| *l != self.last_message) {
-            self.args.report(&line, self.written.as_ref(), output)?;
-            self.last_message = line;
+    /// Renews the announcement and fetches the data that is out of date.
+    fn refresh(&mut self) -> Result<(), Failure> {
+        if let Some(announcement) = self.updater.begin_round(self.now()) {
+            self.service.call(&announcement)?;
         }
-
-        self.wait(started + POLL_INTERVAL);
+        if self.events.is_none() {
+            self.events = Some(self.service.events()?);
+            self.updater.handle_connected(self.now());
+        }
+        if self.updater.needs_nodes(self.now()) {
+            let nodes = self.service.nodes(&NodesQuery::default())?;
+            self.updater.handle_nodes(self.now(), nodes);
+        }
+        if self.updater.needs_ranking(self.now()) {
+            let best = ranking(self.args, self.service)?;
+            self.updater.handle_ranking(self.now(), best);
+        }
         Ok(())
     }
 
-    /// Blocks until `deadline` or a cluster event. Bursts of events are coalesced.
-    fn wait(&mut self, deadline: Instant) {
+    /// Blocks until the next round is due.
+    fn wait(&mut self) {
         loop {
-            let remaining = deadline.saturating_duration_since(Instant::now());
-            let event = match &self.events {
-                Some(stream) => stream.next(remaining),
-                None => {
-                    std::thread::sleep(remaining);
-                    NextEvent::Timeout
-                }
+            let remaining = self.updater.deadline() - self.now();
+            let Some(events) = &self.events else {
+                return std::thread::sleep(remaining);
             };
-            match event {
+            match events.next(remaining) {
                 NextEvent::Timeout => return,
                 NextEvent::Closed => self.events = None,
                 NextEvent::Event(_) => {
-                    let first = !std::mem::replace(&mut self.stale, true);
-                    if first && self.best_at.is_none_or(|at| at.elapsed() >= POLL_INTERVAL) {
+                    if self.updater.handle_event(self.now()) {
                         return;
                     }
                 }
             }
         }
-    }
-
-    /// Renews the announcement and refetches cached data that is out of date.
-    fn refresh(&mut self) -> Result<(), Failure> {
-        if !self.stepped_down {
-            self.service.call(&self.announcement)?;
-        }
-        if self.events.is_none() {
-            self.events = Some(self.service.events()?);
-            self.stale = true;
-            // A restarted daemon needs time to learn about the other updaters.
-            self.updater
-                .restart(peermon_model::Instant::ZERO + self.started.elapsed());
-        }
-
-        let expired = |at: Option<Instant>, max_age| at.is_none_or(|at| at.elapsed() >= max_age);
-        if self.stale || expired(self.nodes_at, NODES_AGE_MAX) {
-            self.stale = false;
-            self.nodes = self.service.nodes(&NodesQuery::default())?;
-            self.nodes_at = Some(Instant::now());
-            self.best_at = None;
-        }
-        if expired(self.best_at, RANKING_AGE_MAX) {
-            self.best = ranking(self.args, self.service)?;
-            self.best_at = Some(Instant::now());
-        }
-        Ok(())
-    }
-
-    /// Withdraws the announcement so that another updater, if there is one, takes over.
-    fn step_down(&mut self) {
-        let view = ClusterView {
-            nodes: &self.nodes,
-            best: &self.best,
-        };
-        // The lease expires even if the withdrawal fails.
-        self.stepped_down =
-            self.updater.has_standby(view) && self.service.call(&self.withdrawal()).is_ok();
-        if self.stepped_down {
-            let pause = self.not_before.saturating_duration_since(Instant::now());
-            self.not_before += pause * ((1 << self.step_downs) - 1);
-            self.step_downs = (self.step_downs + 1).min(BACKOFF_DOUBLINGS_MAX);
-        }
-    }
-
-    /// Rejoins the election if the name server accepts updates again. Returns whether it did.
-    fn try_resume(&mut self, now: peermon_model::Instant) -> bool {
-        // Skip the backoff if no other updater is left.
-        if Instant::now() < self.not_before
-            && self.updater.has_standby(ClusterView {
-                nodes: &self.nodes,
-                best: &self.best,
-            })
-        {
-            return false;
-        }
-        match self.server.check() {
-            Ok(()) => {
-                self.stepped_down = false;
-                self.updater.restart(now);
-                true
-            }
-            Err(e) => {
-                self.not_before = Instant::now() + retry_after(&e);
-                false
-            }
-        }
-    }
-
-    fn withdrawal(&self) -> Announcement {
-        Announcement {
-            seconds: 0.0,
-            ..self.announcement.clone()
-        }
-    }
-
-    /// Updates the records if this node is the leader. Returns a status message, if any.
-    fn reconcile(&mut self) -> Option<String> {
-        let now = peermon_model::Instant::ZERO + self.started.elapsed();
-        let name = &self.args.name;
-        if self.stepped_down {
-            return self.try_resume(now).then(|| {
-                format!("the name server accepts updates again; resuming management of {name}")
-            });
-        }
-
-        let view = ClusterView {
-            nodes: &self.nodes,
-            best: &self.best,
-        };
-        let leadership = self.updater.leadership(view, now);
-        if leadership != Leadership::Leader {
-            self.written = None;
-        }
-
-        match leadership {
-            Leadership::Starting => None,
-            Leadership::NotAnnounced => Some(
-                "cannot announce this updater: the node is listen-only or its record is full"
-                    .into(),
-            ),
-            Leadership::Follower(other, id) => Some(format!(
-                "{other} ({}) manages {name}; standing by",
-                id.get(..8).unwrap_or(&id)
-            )),
-            Leadership::Yielding(id) => Some(format!(
-                "unreachable node {id} manages {name}; yielding for {} s",
-                ddns::YIELD_DURATION.as_secs()
-            )),
-            Leadership::Leader if Instant::now() < self.not_before => None,
-            Leadership::Leader => match self.update(now) {
-                Ok(line) => {
-                    self.step_downs = 0;
-                    line
-                }
-                Err(e) => {
-                    self.written = None;
-                    self.not_before = Instant::now() + retry_after(&e);
-                    // Stepping down cannot help with errors that every updater would get.
-                    if !matches!(
-                        e,
-                        ExchangeError::Conflict(_)
-                            | ExchangeError::Unmanaged { .. }
-                            | ExchangeError::Alias { .. }
-                    ) {
-                        self.step_down();
-                    }
-                    let suffix = if self.stepped_down {
-                        "; handing over to another updater"
-                    } else {
-                        ""
-                    };
-                    Some(format!("{name} could not be updated: {e}{suffix}"))
-                }
-            },
-        }
-    }
-
-    fn update(&mut self, now: peermon_model::Instant) -> Result<Option<String>, ExchangeError> {
-        let view = ClusterView {
-            nodes: &self.nodes,
-            best: &self.best,
-        };
-        let desired = self.updater.desired_addresses(view, self.args.count.into());
-        let due = self
-            .read_at
-            .is_none_or(|at| at.elapsed() >= VERIFY_INTERVAL);
-        if self.written.as_ref() == Some(&desired) && !due {
-            return Ok(None);
-        }
-
-        let records = self.server.read()?;
-        self.read_at = Some(Instant::now());
-        check_ownership(self.args, &records)?;
-        let local_id = self.nodes.iter().find(|n| n.this).map_or("", |n| &n.id);
-        if !self.updater.may_overwrite(&records, view, local_id, now) {
-            return Ok(None);
-        }
-
-        let written_by_us = records.writer() == Some(local_id);
-        if written_by_us
-            && records.addresses == desired
-            && (desired.is_empty() || records.ttl == self.args.ttl)
-        {
-            let first = self.written.replace(desired).is_none();
-            return Ok(first.then(|| {
-                format!(
-                    "{} is {}",
-                    self.args.name,
-                    format_addresses(&records.addresses)
-                )
-            }));
-        }
-
-        self.server
-            .write(&records, &desired, self.args.ttl, local_id)?;
-        self.updater.record_write();
-        let line = format!(
-            "{} is now {} (was {})",
-            self.args.name,
-            format_addresses(&desired),
-            format_addresses(&records.addresses)
-        );
-        self.written = Some(desired);
-        Ok(Some(line))
-    }
-
-    /// Withdraws the announcement so that another updater takes over immediately.
-    fn shutdown(&mut self, output: &mut Output<'_>) -> Result<(), Failure> {
-        // The lease expires even if the withdrawal fails.
-        drop(self.service.call(&self.withdrawal()));
-        if !self.updater.has_standby(ClusterView {
-            nodes: &self.nodes,
-            best: &self.best,
-        }) {
-            output.hint(&format!(
-                "No other node manages {}; its records will no longer be updated.",
-                self.args.name
-            ))?;
-        }
-        Ok(())
     }
 }
 

@@ -3,7 +3,7 @@
 //! It uses only TCP, which detects a stopped server quickly and needs no retransmission or
 //! truncation handling.
 
-use super::Key;
+use super::key::Key;
 use hickory_proto::op::{Message, MessageType, OpCode, Query, ResponseCode};
 use hickory_proto::rr::rdata::tsig::TsigError;
 use hickory_proto::rr::rdata::{A, AAAA, TXT};
