@@ -40,13 +40,11 @@
 
 mod administration;
 mod budget;
-mod claim_ledger;
 mod clock;
 mod collect;
 pub mod config;
 mod daemon;
 mod ebpf;
-mod event;
 mod event_loop;
 mod fact_definitions;
 mod feature_metrics;

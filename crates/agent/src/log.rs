@@ -10,16 +10,19 @@ use std::io::IsTerminal;
 use std::sync::OnceLock;
 use std::time::Duration;
 use tracing_appender::non_blocking::{ErrorCounter, NonBlockingBuilder, WorkerGuard};
-use tracing_subscriber::filter::{LevelFilter, filter_fn};
+use tracing_subscriber::filter::{LevelFilter, Targets};
 use tracing_subscriber::layer::SubscriberExt;
 use tracing_subscriber::util::SubscriberInitExt;
 use tracing_subscriber::{Registry, fmt, reload};
 
-static LEVEL: OnceLock<reload::Handle<LevelFilter, Registry>> = OnceLock::new();
+static LEVEL: OnceLock<reload::Handle<Targets, Registry>> = OnceLock::new();
 static DROPPED: OnceLock<ErrorCounter> = OnceLock::new();
 
 /// Capacity of the line queue. Further lines are dropped and counted.
 const LINES_MAX: usize = 1024;
+
+/// Default interval between repeats of a message caused by peers or disk errors.
+const REPEAT_INTERVAL: Duration = Duration::from_mins(1);
 
 /// Distinct messages that one rate limiter allows per interval, which bounds its memory.
 const KEYS_MAX: usize = 64;
@@ -65,9 +68,7 @@ pub fn init(log: Log) -> Option<LogGuard> {
     let dropped = writer.error_counter();
 
     let layer = fmt::layer().with_writer(writer).with_target(false);
-    // The SNMP library logs every timeout and invalid datagram. Sources report their own errors.
-    let quiet = filter_fn(|metadata| !metadata.target().starts_with("async_snmp"));
-    let registry = tracing_subscriber::registry().with(filter).with(quiet);
+    let registry = tracing_subscriber::registry().with(filter);
     let installed = match log.format {
         LogFormat::Text => registry
             .with(layer.with_ansi(std::io::stderr().is_terminal()))
@@ -96,14 +97,25 @@ pub(crate) fn set_level(level: LogLevel) {
     }
 }
 
-fn filter(level: LogLevel) -> LevelFilter {
-    match level {
+fn filter(level: LogLevel) -> Targets {
+    let level = match level {
         LogLevel::Error => LevelFilter::ERROR,
         LogLevel::Warn => LevelFilter::WARN,
         LogLevel::Info => LevelFilter::INFO,
         LogLevel::Debug => LevelFilter::DEBUG,
         LogLevel::Trace => LevelFilter::TRACE,
-    }
+    };
+    // The HTTP/2 library logs every frame at the debug level, which would hide the daemon's events.
+    let http2 = if level == LevelFilter::DEBUG {
+        LevelFilter::INFO
+    } else {
+        level
+    };
+    Targets::new()
+        .with_default(level)
+        .with_target("h2", http2)
+        // The SNMP library logs every timeout and invalid datagram. Sources report their own errors.
+        .with_target("async_snmp", LevelFilter::OFF)
 }
 
 /// Allows each distinct message once per interval, so that repeats cannot flood the log.
@@ -112,6 +124,12 @@ pub(crate) struct LogRateLimiter<K> {
     interval: Duration,
     /// For each key, the next time it may be logged and the number of suppressed repeats.
     recent: BTreeMap<K, (Instant, u64)>,
+}
+
+impl<K: Ord> Default for LogRateLimiter<K> {
+    fn default() -> Self {
+        Self::new(REPEAT_INTERVAL)
+    }
 }
 
 impl<K: Ord> LogRateLimiter<K> {

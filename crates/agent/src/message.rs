@@ -4,7 +4,8 @@ use crate::state::{Job, StateError};
 use peermon_admin::ConfigOverrides;
 use peermon_admin::api::ConfigValue;
 use peermon_api::{self as api, NoticeView};
-use peermon_model::{Facts, Instant, NodeId, Notice, Resources, Samples};
+use peermon_model::{Facts, Instant, NodeId, Notice, Samples};
+use peermon_node::claims::ClaimOperation;
 use peermon_trust as trust;
 use std::net::SocketAddr;
 use std::sync::mpsc::{Receiver, SyncSender, sync_channel};
@@ -52,6 +53,8 @@ pub(crate) enum Message {
     },
     /// Modifies claims. Replies with the claim numbers once a snapshot includes the change.
     Claim(ClaimOperation, Reply<Result<Vec<u16>, api::Error>>),
+    /// Publishes a snapshot with all known claims.
+    PublishSnapshot(Reply<Result<(), api::Error>>),
     /// Reloads the configuration.
     Reload(Reply<Result<(), ReloadError>>),
     /// The API is ready for requests.
@@ -91,18 +94,6 @@ impl std::fmt::Debug for LoadedConfig {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         f.debug_struct("LoadedConfig").finish_non_exhaustive()
     }
-}
-
-/// An operation on the local node's claims.
-#[derive(Debug)]
-pub(crate) enum ClaimOperation {
-    Create(Vec<NodeId>, Resources, Duration),
-    /// Replaces the claims with the given numbers.
-    Replace(Vec<u16>, Vec<NodeId>, Resources, Duration),
-    /// Changes nothing, but publishes a snapshot with all known claims.
-    PublishSnapshot,
-    Renew(u16, Option<Resources>, Duration),
-    Cancel(u16),
 }
 
 /// The sending half of a reply channel.

@@ -3,7 +3,6 @@
 //! Snapshots, samples and status are replaced atomically, so reading them never blocks the loop.
 
 use crate::budget::CpuBudget;
-use crate::claim_ledger::ClaimLedger;
 use crate::clock;
 use crate::config::VitalConfig;
 use crate::located::LocatedNodes;
@@ -12,7 +11,7 @@ use crate::message::Message;
 use arc_swap::{ArcSwap, ArcSwapOption};
 use peermon_api::{Event, EventSink, EventStream};
 use peermon_model::{Extension, Instant, NodeId, Registry, Samples, Snapshot};
-use peermon_node::{EXTENSION_BYTES_MAX, PaceInfo};
+use peermon_node::{ClaimLedger, EXTENSION_BYTES_MAX, PaceInfo};
 use peermon_runtime::{Bus, Context};
 use std::collections::BTreeMap;
 use std::net::SocketAddr;
@@ -94,6 +93,36 @@ pub(crate) struct FeatureState {
 }
 
 impl Shared {
+    /// Creates the state of a daemon that has published nothing yet.
+    pub(crate) fn new(
+        id: NodeId,
+        sender: Sender<Message>,
+        registry: Registry,
+        history: peermon_tsdb::Limits,
+    ) -> Self {
+        let now = clock::now();
+        Shared {
+            snapshot: ArcSwap::from_pointee(Snapshot::empty(id)),
+            snapshot_read_at: AtomicU64::default(),
+            samples: ArcSwapOption::empty(),
+            samples_read_at: AtomicU64::new(now.as_micros()),
+            status: ArcSwap::from_pointee(DaemonStatus::initial(id)),
+            api: ArcSwap::default(),
+            features: FeatureState::default(),
+            bus: Arc::default(),
+            fanout: Fanout::default(),
+            sender,
+            registry,
+            started: now,
+            stopped: AtomicBool::new(false),
+            restarting: AtomicBool::new(false),
+            counter_sources: Mutex::default(),
+            claim_ledger: Mutex::default(),
+            history: Mutex::new(peermon_tsdb::Head::new(history)),
+            rejected_requests: AtomicU64::new(0),
+        }
+    }
+
     /// Returns the features' context, or `None` if the runtime is not running.
     pub(crate) fn context(&self) -> Option<Context> {
         self.features.context.load().as_deref().cloned()
@@ -219,7 +248,7 @@ pub(crate) struct DaemonStatus {
 
 impl DaemonStatus {
     /// Returns a placeholder for use until the event loop publishes a status.
-    pub(crate) fn initial(id: NodeId) -> Self {
+    fn initial(id: NodeId) -> Self {
         DaemonStatus {
             id,
             name: String::new(),

@@ -1,18 +1,15 @@
 //! A service without a daemon, for benchmarks and frontend development.
 
 use crate::clock;
-use crate::mailbox::{Sender, mailbox};
+use crate::mailbox::mailbox;
 use crate::message::Message;
 use crate::service::LocalService;
-use crate::shared::{DaemonStatus, Fanout, Shared};
-use arc_swap::{ArcSwap, ArcSwapOption};
+use crate::shared::Shared;
 use peermon_api::Local;
-use peermon_model::{Instant, NodeId, Registry, Samples, Snapshot};
-use peermon_tsdb::{Head, Limits};
+use peermon_model::{Instant, NodeId, Registry, Snapshot};
+use peermon_tsdb::Limits;
 use std::io;
 use std::sync::Arc;
-use std::sync::Mutex;
-use std::sync::atomic::{AtomicBool, AtomicU64};
 use std::time::Duration;
 
 /// A read-only service backed by the last published snapshot.
@@ -32,37 +29,15 @@ impl SnapshotService {
     pub fn new(local_id: NodeId) -> io::Result<SnapshotService> {
         // Drop the receiver so that every send fails immediately.
         let (sender, _) = mailbox::<Message>(1)?;
-        Ok(Self::with_sender(local_id, sender))
-    }
-
-    fn with_sender(local_id: NodeId, sender: Sender<Message>) -> SnapshotService {
-        let now = clock::now();
-        let shared = Shared {
-            snapshot: ArcSwap::from_pointee(Snapshot::empty(local_id)),
-            snapshot_read_at: AtomicU64::default(),
-            samples: ArcSwapOption::from_pointee((Arc::new(Samples::default()), now)),
-            samples_read_at: AtomicU64::new(now.as_micros()),
-            status: ArcSwap::from_pointee(DaemonStatus::initial(local_id)),
-            api: ArcSwap::default(),
-            features: Default::default(),
-            bus: Arc::default(),
-            fanout: Fanout::default(),
-            sender,
-            registry: Registry::new(peermon_collector::metric_lists()),
-            started: now,
-            stopped: AtomicBool::new(false),
-            restarting: AtomicBool::new(false),
-            counter_sources: Mutex::default(),
-            claim_ledger: Mutex::default(),
-            history: Mutex::new(Head::new(Limits {
-                retention: Duration::from_hours(1),
-                bytes_max: 256_000_000,
-            })),
-            rejected_requests: AtomicU64::new(0),
+        let registry = Registry::new(peermon_collector::metric_lists());
+        let history = Limits {
+            retention: Duration::from_hours(1),
+            bytes_max: 256_000_000,
         };
-        SnapshotService {
-            shared: Arc::new(shared),
-        }
+        let shared = Arc::new(Shared::new(local_id, sender, registry, history));
+        let samples = (Arc::default(), clock::now());
+        shared.samples.store(Some(Arc::new(samples)));
+        Ok(SnapshotService { shared })
     }
 
     /// Returns the current time on the clock that snapshots must use.

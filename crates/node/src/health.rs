@@ -1,10 +1,12 @@
 //! Connects health tracking to gossip: publishes the local score and problems, probes peers and
 //! marks unreachable ones in snapshots.
 
-use crate::Node;
-use peermon_gossip::Event;
-use peermon_health::{LocalHealth, PeerStatus, PeerView, Peers, ProbeState, Problem};
-use peermon_model::{Instant, NodeId, Notice, Outcome, ProbeResult, Severity, Snapshot, limits};
+use crate::record::RecordSpec;
+use peermon_gossip::{Engine, Event};
+use peermon_health::{LocalHealth, PeerStatus, Peers, Problem};
+use peermon_model::{
+    Instant, NodeId, Notice, Outcome, PeerFault, ProbeResult, Severity, Snapshot, limits,
+};
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -32,7 +34,7 @@ pub(crate) struct Health {
     /// Cluster time minus local time, in seconds, when the timestamps were last checked.
     clock_offset: i64,
     /// Notices from the configuration and the API.
-    pub(crate) notices: Vec<Notice>,
+    notices: Vec<Notice>,
 }
 
 impl Health {
@@ -49,106 +51,84 @@ impl Health {
         }
     }
 
-    pub(crate) fn deadline(&self, probes: bool) -> Instant {
+    pub(crate) fn deadline(&self, engine: &Engine) -> Instant {
         let next_publish = if self.dirty {
             self.next_publish
         } else {
             Instant::NEVER
         };
-        if probes {
+        if probes_peers(engine) {
             self.peers.deadline().min(next_publish)
         } else {
             next_publish
         }
     }
 
-    pub(crate) fn score(&self, now: Instant) -> f64 {
-        self.local.score(now)
+    pub(crate) fn local(&self) -> &LocalHealth {
+        &self.local
     }
-}
 
-impl Node {
+    pub(crate) fn peers(&self) -> &Peers {
+        &self.peers
+    }
+
+    /// Replaces the user-defined notices and publishes them.
+    pub(crate) fn set_notices(
+        &mut self,
+        engine: &mut Engine,
+        spec: &mut RecordSpec,
+        now: Instant,
+        notices: Vec<Notice>,
+    ) {
+        self.notices = notices;
+        self.publish_notices(engine, spec, now);
+    }
+
     /// Records the result of a self-probe.
-    pub fn handle_probe(&mut self, now: Instant, result: &ProbeResult) {
-        self.health.dirty |= self.health.local.record(now, result);
+    pub(crate) fn handle_probe(&mut self, now: Instant, result: &ProbeResult) {
+        self.dirty |= self.local.record(now, result);
     }
 
     /// Discards the state of a probe whose target no longer exists.
-    pub fn remove_probe(&mut self, now: Instant, probe: &'static str, instance: Option<&Arc<str>>) {
-        self.health.dirty |= self.health.local.remove(now, probe, instance);
-    }
-
-    /// Returns the health score, from 0 (unusable) to 1 (healthy).
-    pub fn health_score(&self, now: Instant) -> f64 {
-        self.health.score(now)
-    }
-
-    /// Returns the current self-probe problems, most severe first.
-    pub fn problems(&self) -> Vec<&Problem> {
-        self.health.local.problems()
-    }
-
-    /// Iterates over the self-probes as `(name, instance, state)`.
-    pub fn probes(&self) -> impl Iterator<Item = (&'static str, Option<&Arc<str>>, &ProbeState)> {
-        self.health.local.probes()
-    }
-
-    /// Returns the reachability details of a live peer, or `None` for the local node.
-    pub fn peer(&self, now: Instant, id: &NodeId) -> Option<PeerView> {
-        if *id == self.id() {
-            return None;
-        }
-
-        self.health
-            .peers
-            .view(now, id)
-            .or_else(|| self.engine.up_since(id).map(PeerView::unknown))
-    }
-
-    /// Returns `(reachable, total)` over the peers whose reachability is known.
-    pub fn outbound(&self) -> (usize, usize) {
-        self.health.peers.outbound()
-    }
-
-    /// Returns `(reachable, total)` over the recent reports from peers about this node.
-    pub fn inbound(&self, now: Instant) -> (usize, usize) {
-        self.health.peers.inbound(now)
-    }
-
-    /// Iterates over the peers whose last HTTP probe failed, in ID order.
-    pub fn http_failures(&self) -> impl Iterator<Item = (NodeId, peermon_model::PeerFault)> {
-        self.health.peers.http_failures()
+    pub(crate) fn remove_probe(
+        &mut self,
+        now: Instant,
+        probe: &'static str,
+        instance: Option<&Arc<str>>,
+    ) {
+        self.dirty |= self.local.remove(now, probe, instance);
     }
 
     /// Records the result of an HTTP probe. `fault` is `None` on success.
-    pub fn handle_http_probe(
+    pub(crate) fn handle_http_probe(
         &mut self,
+        engine: &Engine,
         now: Instant,
         id: &NodeId,
-        fault: Option<peermon_model::PeerFault>,
+        fault: Option<PeerFault>,
     ) {
-        if self.is_peer(id) {
-            self.health.peers.handle_http_probe(now, id, fault);
+        if is_peer(engine, id) {
+            self.peers.handle_http_probe(now, id, fault);
         }
     }
 
     /// Consumes probe events and returns all others.
-    pub(crate) fn intercept_event(&mut self, event: Event) -> Option<Event> {
+    pub(crate) fn intercept_event(&mut self, engine: &Engine, event: Event) -> Option<Event> {
         match event {
-            Event::ProbeAcked { id, .. } | Event::Probed { id, .. } if !self.is_peer(&id) => {}
+            Event::ProbeAcked { id, .. } | Event::Probed { id, .. } if !is_peer(engine, &id) => {}
             Event::ProbeAcked {
                 id,
                 at,
                 rtt,
                 reaches_local,
-            } => self.health.peers.handle_ack(at, &id, rtt, reaches_local),
+            } => self.peers.handle_ack(at, &id, rtt, reaches_local),
             Event::Probed {
                 id,
                 at,
                 reaches_local,
-            } => self.health.peers.handle_probe(at, &id, reaches_local),
+            } => self.peers.handle_probe(at, &id, reaches_local),
             Event::Member { .. } | Event::Zone { .. } => {
-                self.health.membership_changed = true;
+                self.membership_changed = true;
                 return Some(event);
             }
             other => return Some(other),
@@ -156,82 +136,65 @@ impl Node {
         None
     }
 
-    /// Returns cluster time minus local time, in seconds.
-    fn clock_offset(&self, now: Instant) -> i64 {
-        (self.engine.cluster_time(now).0 as i64 - now.as_micros() as i64).div_euclid(1_000_000)
-    }
-
     /// Shifts notice timestamps when the cluster clock steps forward, as it does on joining an
     /// older cluster. This preserves their age.
-    fn adjust_notice_times(&mut self, now: Instant) {
-        let clock_offset = self.clock_offset(now);
-        let step = clock_offset - std::mem::replace(&mut self.health.clock_offset, clock_offset);
-        if step <= TIMESTAMP_TOLERANCE.into() || self.spec.notices.iter().all(|n| n.since == 0) {
+    fn adjust_notice_times(&mut self, engine: &mut Engine, spec: &mut RecordSpec, now: Instant) {
+        let clock_offset =
+            (engine.cluster_time(now).0 as i64 - now.as_micros() as i64).div_euclid(1_000_000);
+        let step = clock_offset - std::mem::replace(&mut self.clock_offset, clock_offset);
+        if step <= TIMESTAMP_TOLERANCE.into() || spec.notices.iter().all(|n| n.since == 0) {
             return;
         }
 
         let step = u32::try_from(step).unwrap_or(u32::MAX);
-        let mut notices = self.spec.notices.clone();
+        let mut notices = spec.notices.clone();
         notices
             .iter_mut()
             .filter(|n| n.since > 0)
             .for_each(|n| n.since = n.since.saturating_add(step));
-        self.update_record(now, |spec| spec.notices = notices);
+        spec.update(engine, now, |spec| spec.notices = notices);
     }
 
     /// Sends due probes and publishes changed notices.
-    pub(crate) fn handle_health_timeout(&mut self, now: Instant) {
-        self.adjust_notice_times(now);
-        if self.probes_peers() && self.health.peers.deadline() <= now {
-            self.probe_peers(now);
+    pub(crate) fn handle_timeout(
+        &mut self,
+        engine: &mut Engine,
+        spec: &mut RecordSpec,
+        now: Instant,
+    ) {
+        self.adjust_notice_times(engine, spec, now);
+        if probes_peers(engine) && self.peers.deadline() <= now {
+            self.probe_peers(engine, now);
         }
-        if self.health.dirty && self.health.next_publish <= now {
-            self.health.dirty = false;
-            self.health.next_publish = now + PUBLISH_INTERVAL;
-            self.publish_notices(now);
+        if self.dirty && self.next_publish <= now {
+            self.dirty = false;
+            self.next_publish = now + PUBLISH_INTERVAL;
+            self.publish_notices(engine, spec, now);
         }
     }
 
-    /// Returns whether this node probes its peers. Peers would not respond to a listen-only or
-    /// departed node.
-    pub(crate) fn probes_peers(&self) -> bool {
-        let record = self.engine.record();
-        !record.listen_only && !record.left
-    }
-
-    /// Returns whether `id` is a live member other than the local node.
-    fn is_peer(&self, id: &NodeId) -> bool {
-        *id != self.id() && self.engine.up_since(id).is_some()
-    }
-
-    fn probe_peers(&mut self, now: Instant) {
-        let is_round_due = self.health.peers.is_round_due(now);
+    fn probe_peers(&mut self, engine: &mut Engine, now: Instant) {
+        let is_round_due = self.peers.is_round_due(now);
         if is_round_due {
-            if std::mem::take(&mut self.health.membership_changed) {
-                let others = self.engine.peers_up();
-                self.health
-                    .peers
-                    .update_membership(others, |id| self.engine.up_since(id).is_some());
+            if std::mem::take(&mut self.membership_changed) {
+                let others = engine.peers_up();
+                self.peers
+                    .update_membership(others, |id| engine.up_since(id).is_some());
             }
-            for (id, sent, lost) in self.engine.take_loss_stats() {
-                if self.is_peer(&id) {
-                    self.health.peers.handle_link_stats(now, &id, sent, lost);
+            for (id, sent, lost) in engine.take_loss_stats() {
+                if is_peer(engine, &id) {
+                    self.peers.handle_link_stats(now, &id, sent, lost);
                 }
             }
         }
 
-        for id in self
-            .health
-            .peers
-            .poll_probes(now, |id| self.engine.next_up_after(id))
-        {
-            self.engine
-                .probe(now, &id, is_reachable(self.health.peers.reachability(&id)));
+        for id in self.peers.poll_probes(now, |id| engine.next_up_after(id)) {
+            engine.probe(now, &id, is_reachable(self.peers.reachability(&id)));
         }
 
         if is_round_due {
-            for (id, reachability) in self.health.peers.take_changes() {
-                self.engine.set_reachable(&id, is_reachable(reachability));
+            for (id, reachability) in self.peers.take_changes() {
+                engine.set_reachable(&id, is_reachable(reachability));
             }
 
             let result = self.connectivity_result(now);
@@ -239,7 +202,7 @@ impl Node {
                 r.probe == PEERS_PROBE
                     && (result.outcome == Outcome::Good || result.severity < r.severity)
             };
-            if self.health.local.problems().iter().any(improved) {
+            if self.local.problems().iter().any(improved) {
                 // PeerStatus already has hysteresis, so clear the problem immediately.
                 self.remove_probe(now, PEERS_PROBE, None);
             }
@@ -249,15 +212,15 @@ impl Node {
 
     /// Evaluates the `peers` probe. If most paths fail, the problem is probably local.
     fn connectivity_result(&self, now: Instant) -> ProbeResult {
-        let quorum = (self.health.peers.up() / 2).clamp(*QUORUM.start(), *QUORUM.end());
+        let quorum = (self.peers.up() / 2).clamp(*QUORUM.start(), *QUORUM.end());
         let is_minority =
             |(reachable, total): (usize, usize)| total >= quorum && reachable * 2 < total;
 
         // Avoid scanning thousands of peers when none has a problem.
-        let has_problems = self.health.peers.has_problems();
-        let (message, severity) = if has_problems && is_minority(self.health.peers.inbound(now)) {
+        let has_problems = self.peers.has_problems();
+        let (message, severity) = if has_problems && is_minority(self.peers.inbound(now)) {
             ("unreachable from most peers", Severity::Avoid)
-        } else if has_problems && is_minority(self.health.peers.outbound()) {
+        } else if has_problems && is_minority(self.peers.outbound()) {
             // Stay eligible, because nodes in a minority partition can only use each other.
             ("cannot reach most peers", Severity::Degraded)
         } else {
@@ -279,10 +242,10 @@ impl Node {
     }
 
     /// Publishes the user notices and current health problems in the record.
-    pub(crate) fn publish_notices(&mut self, now: Instant) {
-        self.adjust_notice_times(now);
-        let clock = (self.engine.cluster_time(now).0 / 1_000_000).min(u64::from(u32::MAX)) as u32;
-        let old = self.spec.notices.clone();
+    fn publish_notices(&mut self, engine: &mut Engine, spec: &mut RecordSpec, now: Instant) {
+        self.adjust_notice_times(engine, spec, now);
+        let clock = (engine.cluster_time(now).0 / 1_000_000).min(u64::from(u32::MAX)) as u32;
+        let old = spec.notices.clone();
         let since = |n: &Notice, at: u32| {
             let same = old.iter().find(|o| o.topic == n.topic && o.text == n.text);
             same.map(|o| o.since)
@@ -290,12 +253,11 @@ impl Node {
                 .unwrap_or(at)
         };
 
-        let user_notices = self.health.notices.iter().map(|n| Notice {
+        let user_notices = self.notices.iter().map(|n| Notice {
             since: since(n, clock),
             ..n.clone()
         });
         let health_notices = self
-            .health
             .local
             .problems()
             .into_iter()
@@ -317,17 +279,29 @@ impl Node {
             });
 
         let notices: Vec<Notice> = user_notices.chain(health_notices).collect();
-        self.update_record(now, |spec| spec.notices = notices);
+        spec.update(engine, now, |spec| spec.notices = notices);
     }
 
     /// Marks the peers that this node avoids in `snapshot`.
     pub(crate) fn mark_avoided(&self, snapshot: &mut Snapshot) {
-        for (id, fault) in self.health.peers.avoided() {
+        for (id, fault) in self.peers.avoided() {
             if let Ok(i) = snapshot.nodes.binary_search_by(|n| n.record.id.cmp(&id)) {
                 snapshot.nodes[i].avoided = Some(fault);
             }
         }
     }
+}
+
+/// Returns whether this node probes its peers. Peers would not respond to a listen-only or departed
+/// node.
+fn probes_peers(engine: &Engine) -> bool {
+    let record = engine.record();
+    !record.listen_only && !record.left
+}
+
+/// Returns whether `id` is a live member other than the local node.
+fn is_peer(engine: &Engine, id: &NodeId) -> bool {
+    *id != engine.record().id && engine.up_since(id).is_some()
 }
 
 fn is_reachable(reachability: PeerStatus) -> Option<bool> {

@@ -2,6 +2,7 @@
 //!
 //! [`Node`] combines the gossip engine with health tracking. It quantises samples into rows,
 //! publishes facts and notices in a signed record, and exposes the cluster state as snapshots.
+//! [`best`] ranks the nodes in a snapshot, and a [`Bidder`] selects and claims them.
 //!
 //! The caller supplies time, randomness, datagrams and samples. After each `handle_*` call, drain
 //! [`Node::poll_transmit`] and [`Node::poll_event`]. Call [`Node::handle_timeout`] at
@@ -25,25 +26,44 @@
 //! assert_eq!(node.snapshot(now).nodes[0].state, MemberState::Alive);
 //! ```
 
+pub mod best;
+mod bidder;
+pub mod claims;
 mod health;
+mod ledger;
+pub mod parameters;
+mod probes;
+mod record;
+mod report;
 mod row;
 mod zone;
 
+pub use bidder::Bidder;
+pub use ledger::ClaimLedger;
+pub use probes::{HttpProbe, PeerSample, PeerSampler};
+pub use report::HEALTH_METRICS;
+
 pub use peermon_gossip::{
-    ClaimError, ClockInfo, Destination, EXTENSION_BYTES_MAX, Event, LinkInfo, LinkRole, PERIODS,
-    PROTOCOL_VERSION, PaceInfo, SendError, SharedRecords, SignedRecord, Transmit, datagram_version,
+    ClaimError, ClockInfo, Counters, Destination, EXTENSION_BYTES_MAX, Event, LinkInfo, LinkRole,
+    PERIODS, PROTOCOL_VERSION, PaceInfo, SendError, SharedRecords, SignedRecord, Transmit,
+    datagram_version,
 };
 
-pub use peermon_health::{DEPTH, History, PeerStatus, PeerView, ProbeState, Problem};
+pub use peermon_health::{DEPTH, History, ProbeState};
 
+use claims::ClaimOperation;
+use peermon_api::HealthResponse;
 use peermon_gossip::{ClusterTime, Engine};
 use peermon_model::{
     AllowList, CustomVital, Extension, Facts, Incarnation, Instant, NodeId, NodeName, Notice,
-    Record, Resources, Samples, Sequence, Snapshot, Vitals, ZoneName, limits,
+    PeerFault, ProbeResult, Record, Resources, Samples, Sequence, Snapshot, Vitals, ZoneName,
+    limits,
 };
 use peermon_trust::{ClusterKey, Keyring, NodeKey};
+use record::RecordSpec;
 use std::collections::BTreeMap;
 use std::net::SocketAddr;
+use std::sync::Arc;
 use std::time::Duration;
 
 /// Initial settings of a node. See [`peermon_gossip::Config`] for details of the gossip options.
@@ -144,21 +164,8 @@ pub struct Node {
     engine: Engine,
     spec: RecordSpec,
     health: health::Health,
+    http: probes::HttpSchedule,
     exporter: zone::ZoneExporter,
-}
-
-/// The desired contents of the local record.
-///
-/// The published record may omit facts to meet its size limit. This copy allows them to be restored
-/// when space becomes available.
-#[derive(Clone, PartialEq, Debug)]
-struct RecordSpec {
-    name: NodeName,
-    facts: Facts,
-    addresses: Vec<SocketAddr>,
-    custom: Vec<CustomVital>,
-    notices: Vec<Notice>,
-    extensions: BTreeMap<Extension, Vec<u8>>,
 }
 
 impl Node {
@@ -232,22 +239,18 @@ impl Node {
             engine,
             spec,
             health,
+            http: probes::HttpSchedule::new(now),
             exporter: zone::ZoneExporter::default(),
         }
     }
 
     /// Shares decoded records with other nodes in this process, to save memory in simulations.
-    pub fn share_records(&mut self, shared: std::sync::Arc<dyn SharedRecords>) {
+    pub fn share_records(&mut self, shared: Arc<dyn SharedRecords>) {
         self.engine.share_records(shared);
     }
 
     /// Installs a cluster time and member records without joining, for simulations.
-    pub fn preload(
-        &mut self,
-        now: Instant,
-        time: ClusterTime,
-        records: &[std::sync::Arc<SignedRecord>],
-    ) {
+    pub fn preload(&mut self, now: Instant, time: ClusterTime, records: &[Arc<SignedRecord>]) {
         self.engine.preload(now, time, records);
     }
 
@@ -265,7 +268,7 @@ impl Node {
             self.engine.record(),
             &self.spec.custom,
             samples,
-            self.health.score(now),
+            self.health.local().score(now),
         );
         self.handle_row(now, &row);
     }
@@ -278,25 +281,27 @@ impl Node {
 
     /// Updates the host's facts and publishes them if they changed.
     pub fn handle_facts(&mut self, now: Instant, facts: Facts) {
-        self.update_record(now, |spec| spec.facts = facts);
+        self.spec
+            .update(&mut self.engine, now, |spec| spec.facts = facts);
     }
 
     /// Replaces the user-defined notices.
     pub fn handle_notices(&mut self, now: Instant, notices: Vec<Notice>) {
-        self.health.notices = truncated(notices, limits::NOTICES_MAX);
-        self.publish_notices(now);
+        let notices = truncated(notices, limits::NOTICES_MAX);
+        self.health
+            .set_notices(&mut self.engine, &mut self.spec, now, notices);
     }
 
     /// Updates the advertised addresses.
     pub fn handle_addresses(&mut self, now: Instant, addresses: Vec<SocketAddr>) {
-        self.update_record(now, |spec| {
+        self.spec.update(&mut self.engine, now, |spec| {
             spec.addresses = truncated(addresses, limits::ADDRESSES_MAX);
         });
     }
 
     /// Replaces the custom vital definitions.
     pub fn handle_custom(&mut self, now: Instant, custom: Vec<CustomVital>) {
-        self.update_record(now, |spec| {
+        self.spec.update(&mut self.engine, now, |spec| {
             spec.custom = truncated(custom, limits::CUSTOM_VITALS_MAX);
         });
     }
@@ -308,38 +313,14 @@ impl Node {
 
     /// Replaces the record's extensions. Values over [`EXTENSION_BYTES_MAX`] are omitted.
     pub fn handle_extensions(&mut self, now: Instant, extensions: BTreeMap<Extension, Vec<u8>>) {
-        self.update_record(now, |spec| spec.extensions = extensions);
+        self.spec
+            .update(&mut self.engine, now, |spec| spec.extensions = extensions);
     }
 
     /// Renames the node.
     pub fn handle_name(&mut self, now: Instant, name: NodeName) {
-        self.update_record(now, |spec| spec.name = name);
-    }
-
-    /// Applies `change` and publishes a new record if the contents differ.
-    fn update_record(&mut self, now: Instant, change: impl FnOnce(&mut RecordSpec)) {
-        let previous = self.spec.clone();
-        change(&mut self.spec);
-        if self.spec != previous {
-            let RecordSpec {
-                name,
-                facts,
-                addresses,
-                custom,
-                notices,
-                extensions,
-            } = self.spec.clone();
-            let record = Record {
-                name,
-                facts,
-                addresses,
-                custom,
-                notices,
-                extensions,
-                ..self.engine.record().clone()
-            };
-            self.engine.publish_record(now, record);
-        }
+        self.spec
+            .update(&mut self.engine, now, |spec| spec.name = name);
     }
 
     /// Executes a command.
@@ -351,6 +332,48 @@ impl Node {
             Command::RotateKey(key, overlap) => self.engine.rotate_key(now, key, overlap),
             Command::Block(blocked) => self.engine.set_blocked(now, blocked),
         }
+    }
+
+    /// Records the result of a self-probe.
+    pub fn handle_probe(&mut self, now: Instant, result: &ProbeResult) {
+        self.health.handle_probe(now, result);
+    }
+
+    /// Discards the state of a probe whose target no longer exists.
+    pub fn remove_probe(&mut self, now: Instant, probe: &'static str, instance: Option<&Arc<str>>) {
+        self.health.remove_probe(now, probe, instance);
+    }
+
+    /// Passes the next HTTP probe to `start`, if one is due. Call about once a second.
+    ///
+    /// If `start` returns `false`, the same peer is offered again.
+    pub fn poll_http_probe(
+        &mut self,
+        now: Instant,
+        snapshot: &Snapshot,
+        start: impl FnOnce(HttpProbe) -> bool,
+    ) {
+        for id in self.http.poll(now, snapshot, self.health.peers(), start) {
+            self.handle_http_probe(now, &id, None);
+        }
+    }
+
+    /// Records the result of an HTTP probe. `fault` is `None` on success.
+    pub fn handle_http_probe(&mut self, now: Instant, id: &NodeId, fault: Option<PeerFault>) {
+        self.health.handle_http_probe(&self.engine, now, id, fault);
+    }
+
+    /// Applies an operation on the local claims and returns the claim numbers.
+    ///
+    /// # Errors
+    ///
+    /// Fails if a node or claim is unknown, or a limit is reached. Nothing changes on error.
+    pub fn handle_claim(
+        &mut self,
+        now: Instant,
+        operation: ClaimOperation,
+    ) -> Result<Vec<u16>, peermon_api::Error> {
+        operation.apply(&mut self.engine, now)
     }
 
     /// Claims `resources` on each of `nodes` for `duration` and returns the claim numbers.
@@ -417,14 +440,15 @@ impl Node {
     /// Processes expired timers.
     pub fn handle_timeout(&mut self, now: Instant) {
         self.engine.handle_timeout(now);
-        self.handle_health_timeout(now);
+        self.health
+            .handle_timeout(&mut self.engine, &mut self.spec, now);
     }
 
     /// Returns the time at which [`Node::handle_timeout`] must next be called.
     pub fn deadline(&self) -> Instant {
         self.engine
             .deadline()
-            .min(self.health.deadline(self.probes_peers()))
+            .min(self.health.deadline(&self.engine))
     }
 
     /// Returns the next datagram to send.
@@ -435,7 +459,7 @@ impl Node {
     /// Returns the next event.
     pub fn poll_event(&mut self) -> Option<Event> {
         while let Some(event) = self.engine.poll_event() {
-            if let Some(event) = self.intercept_event(event) {
+            if let Some(event) = self.health.intercept_event(&self.engine, event) {
                 return Some(event);
             }
         }
@@ -445,14 +469,34 @@ impl Node {
     /// Returns the current cluster state.
     pub fn snapshot(&self, now: Instant) -> Snapshot {
         let mut snapshot = self.engine.snapshot(now);
-        self.mark_avoided(&mut snapshot);
+        self.health.mark_avoided(&mut snapshot);
         snapshot
     }
 
     /// Updates an earlier snapshot in place, reusing its allocations.
     pub fn refresh(&self, now: Instant, snapshot: &mut Snapshot) {
         self.engine.refresh(now, snapshot);
-        self.mark_avoided(snapshot);
+        self.health.mark_avoided(snapshot);
+    }
+
+    /// Iterates over the self-probes as `(name, instance, state)`.
+    pub fn probes(&self) -> impl Iterator<Item = (&'static str, Option<&Arc<str>>, &ProbeState)> {
+        self.health.local().probes()
+    }
+
+    /// Returns `(reachable, total)` over the peers whose reachability is known.
+    pub fn outbound(&self) -> (usize, usize) {
+        self.health.peers().outbound()
+    }
+
+    /// Builds the health report for the local node and its peers in `snapshot`.
+    pub fn health_report(&self, now: Instant, snapshot: &Snapshot) -> HealthResponse {
+        report::build(&self.health, &self.engine, snapshot, now)
+    }
+
+    /// Appends the [`HEALTH_METRICS`] to `samples`.
+    pub fn add_health_metrics(&self, now: Instant, samples: &mut Samples) {
+        report::add_metrics(&self.health, now, samples);
     }
 
     /// Returns the local node's ID.

@@ -1,6 +1,6 @@
 use crate::clock;
 use crate::config::Config;
-use crate::event_loop::{self, EventLoop, StartError};
+use crate::event_loop::{self, StartError, Started};
 use crate::message::{Message, REPLY_TIMEOUT, ReloadError, reply_channel};
 use crate::runtime::Runtime;
 use crate::service::LocalService;
@@ -33,17 +33,16 @@ impl Daemon {
     /// Fails if the state directory, a socket or the sample source cannot be opened. Nothing is
     /// left running.
     pub fn start(config: Config) -> Result<Self, StartError> {
-        let (event_loop, shared) = event_loop::start(config)?;
-        Self::launch(event_loop, shared)
+        let source = crate::collect::build_source(&config)?;
+        Self::launch(event_loop::start(config, source)?)
     }
 
-    fn launch(mut event_loop: EventLoop, shared: Arc<Shared>) -> Result<Self, StartError> {
-        let runtime = event_loop
-            .start_runtime()
-            .map_err(|source| StartError::System {
-                operation: "start the runtime",
-                source,
-            })?;
+    fn launch(started: Started) -> Result<Self, StartError> {
+        let Started {
+            event_loop,
+            shared,
+            runtime,
+        } = started;
         let thread = std::thread::Builder::new()
             .name("peermon".into())
             .stack_size(STACK_BYTES)

@@ -680,10 +680,9 @@ fn node_stays_alive_when_collectors_hang() {
     let guard = gate.lock().expect("not poisoned");
     let mut config = cluster.config("b");
     config.node.join = a.addresses().into_iter().map(Seed::Address).collect();
-    let (event_loop, shared) =
-        event_loop::start_with(config, Box::new(HangingSource(Arc::clone(&gate), false)))
-            .expect("start daemon");
-    let b = Daemon::launch(event_loop, shared).expect("start threads");
+    let started = event_loop::start(config, Box::new(HangingSource(Arc::clone(&gate), false)))
+        .expect("start daemon");
+    let b = Daemon::launch(started).expect("start threads");
 
     let events = a.service().events().expect("subscribe to events");
     wait_for("rounds are late", || {

@@ -1,9 +1,11 @@
-//! Explains why gossip with a peer fails: a small path MTU, or another protocol version.
+//! Explains why gossip with a peer fails: dropped datagrams, silent seeds, a small path MTU, or
+//! another protocol version.
 
+use crate::log::LogRateLimiter;
 use crate::shared::Shared;
 use peermon_model::{Instant, MemberState, NodeEntry, Snapshot};
-use peermon_node::{Node, PROTOCOL_VERSION, datagram_version};
-use std::collections::BTreeMap;
+use peermon_node::{Counters, Node, PROTOCOL_VERSION, datagram_version};
+use std::collections::{BTreeMap, VecDeque};
 use std::net::SocketAddr;
 use std::time::Duration;
 
@@ -15,12 +17,21 @@ const REQUIRED_PAYLOAD: usize = 1_172;
 const ADDRESSES_MAX: usize = 64;
 /// A problem is cleared after this long without new evidence.
 const LIFETIME: Duration = Duration::from_mins(1);
+/// Remembered senders of undecryptable datagrams. One member among them is enough.
+const SENDERS_MAX: usize = 8;
+const SENDER_RETENTION: Duration = Duration::from_secs(3);
 
 /// Recent evidence of problems, by peer address.
 #[derive(Default)]
 pub(super) struct Diagnostics {
     too_big: Observations<usize>,
     versions: Observations<u8>,
+    /// Recent senders of datagrams that could not be decrypted, newest first.
+    unknown_senders: VecDeque<(SocketAddr, Instant)>,
+    /// The seeds that had not responded at the previous report.
+    seeds_waiting: Vec<SocketAddr>,
+    drop_log: LogRateLimiter<(SocketAddr, &'static str)>,
+    seed_log: LogRateLimiter<Vec<SocketAddr>>,
 }
 
 impl Diagnostics {
@@ -31,10 +42,57 @@ impl Diagnostics {
         }
     }
 
-    /// Records the version of a received datagram if it is not supported.
-    pub(super) fn check_version(&mut self, now: Instant, from: SocketAddr, datagram: &[u8]) {
-        if let Some(version) = datagram_version(datagram).filter(|v| *v != PROTOCOL_VERSION) {
+    /// Passes a datagram to the node, and records the reason if the node drops it.
+    pub(super) fn deliver(
+        &mut self,
+        now: Instant,
+        node: &mut Node,
+        from: SocketAddr,
+        datagram: &mut [u8],
+    ) {
+        let version = datagram_version(datagram).filter(|v| *v != PROTOCOL_VERSION);
+        if let Some(version) = version {
             self.versions.insert(now, from, version);
+        }
+
+        let before = *node.engine().counters();
+        node.handle_datagram(now, from, datagram);
+        let after = node.engine().counters();
+
+        if undecryptable(after) > undecryptable(&before) {
+            self.unknown_senders.retain(|(address, _)| *address != from);
+            self.unknown_senders.push_front((from, now));
+            self.unknown_senders.truncate(SENDERS_MAX);
+        }
+        if tracing::enabled!(tracing::Level::DEBUG)
+            && let Some(reason) = drop_reason(&before, after)
+            && let Some(suppressed) = self.drop_log.check(now, (from, reason))
+        {
+            tracing::debug!(%from, reason, version, suppressed, "dropped gossip");
+        }
+    }
+
+    /// Returns the recent senders of undecryptable datagrams. They may have a newer key.
+    pub(super) fn unknown_senders(&self, now: Instant) -> impl Iterator<Item = SocketAddr> {
+        self.unknown_senders
+            .iter()
+            .filter(move |(_, at)| now - *at < SENDER_RETENTION)
+            .map(|(address, _)| *address)
+    }
+
+    /// Logs the seeds that have been silent since the previous call, if the node has no peers.
+    pub(super) fn report_seeds(&mut self, now: Instant, node: &Node) {
+        let mut seeds = std::mem::replace(&mut self.seeds_waiting, node.seeds_waiting());
+        seeds.retain(|seed| self.seeds_waiting.contains(seed));
+        if !seeds.is_empty()
+            && node.links(now).is_empty()
+            && let Some(suppressed) = self.seed_log.check(now, seeds.clone())
+        {
+            tracing::debug!(
+                ?seeds,
+                suppressed,
+                "cannot join: no seed responds; check UDP and the seeds' logs"
+            );
         }
     }
 
@@ -77,6 +135,31 @@ impl Diagnostics {
         });
         shared.set_problem("gossip.version", version);
     }
+}
+
+fn undecryptable(counters: &Counters) -> u64 {
+    counters.dropped_key + counters.dropped_forged
+}
+
+/// Describes the drop between two readings of the counters, if it can prevent a join.
+fn drop_reason(before: &Counters, after: &Counters) -> Option<&'static str> {
+    let drops = |c: &Counters| {
+        [
+            (c.dropped_address, "the address is not in gossip.allow"),
+            (c.dropped_version, "unsupported protocol version"),
+            (undecryptable(c), "another cluster, or a wrong or old key"),
+            (
+                c.dropped_refused,
+                "node revoked, not in gossip.allow, or above the member limit",
+            ),
+            (c.dropped_record, "invalid node record"),
+            (c.dropped_zone, "too many zones"),
+            (c.dropped_links, "too many links"),
+            (c.dropped_busy, "too many joins in progress"),
+        ]
+    };
+    let mut pairs = drops(before).into_iter().zip(drops(after));
+    pairs.find_map(|((old, _), (new, reason))| (new > old).then_some(reason))
 }
 
 #[derive(Default)]

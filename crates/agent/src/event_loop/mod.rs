@@ -1,52 +1,47 @@
 //! The event loop: polls sockets and timers, passes inputs to the node and performs the node's
 //! output.
+//!
+//! [`EventLoop`] only routes between the node and the components in the submodules. Each component
+//! owns its state and timers, and none refers to the loop.
 
 mod address_filter;
-mod announce;
-mod claim;
+mod collectors;
 mod diagnostics;
 mod drains;
-mod handle;
-mod housekeeping;
+mod facts;
 mod http_probe;
+mod identity;
+mod inputs;
 mod member_log;
-mod output;
+mod network;
+mod notices;
 pub(crate) mod probes;
+mod publisher;
 mod reload;
 mod seeds;
+mod shutdown;
 mod start;
-mod trust;
+mod stats;
+mod store;
 
 pub use start::StartError;
-pub(crate) use start::start;
-#[cfg(test)]
-pub(crate) use start::start_with;
+pub(crate) use start::{Started, start};
 
-use crate::budget::CpuBudget;
-use crate::clock::{self, SuspendDetector, timespec};
-use crate::collect::CollectorHandle;
 use crate::config::Config;
-use crate::event::Event;
-use crate::log::LogRateLimiter;
-use crate::mailbox::Mailbox;
-use crate::message::Message;
-use crate::net::interfaces::Interface;
-use crate::net::resolve::Resolver;
-use crate::net::{AddressWatch, DATAGRAM_BYTES_MAX, Sockets};
-use crate::peers::Membership;
-use crate::realtime;
-use crate::runtime::Runtime;
+use crate::message::{AdminRequest, LoadedConfig, Message};
+use crate::net::DATAGRAM_BYTES_MAX;
 use crate::shared::Shared;
-use crate::signals::Signals;
-use crate::state::StateWorker;
+use crate::signals::Signal;
+use crate::state::StateDir;
 use crate::systemd::SystemdNotifier;
-use peermon_admin::{Policy, State};
-use peermon_model::{Facts, Incarnation, Instant, NodeId, Snapshot};
-use peermon_node::Node;
-use peermon_settings::Token;
-use rustix::event::{PollFd, PollFlags, poll};
+use crate::{clock, feed, realtime, self_metrics};
+use facts::HostFacts;
+use identity::PolicyChange;
+use network::Network;
+use peermon_model::{Instant, MemberState, Samples};
+use peermon_node::{Command, Event, Node};
 use seeds::Seeds;
-use std::net::SocketAddr;
+use shutdown::Shutdown;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
@@ -58,270 +53,542 @@ const DATAGRAM_BATCH: usize = 64;
 const DATAGRAMS_MAX: usize = 1_024;
 /// Reading datagrams pauses once a timer is overdue by this much.
 const TIMER_DELAY_MAX: Duration = Duration::from_millis(100);
-/// Maximum mailbox messages per iteration.
-const MESSAGE_BATCH: usize = 16;
-/// Housekeeping interval.
+/// Interval between runs of the periodic tasks.
 const TICK: Duration = Duration::from_secs(1);
-/// Time allowed for retransmitting the leave announcement before exiting.
-const LEAVE_LINGER: Duration = Duration::from_millis(300);
-/// Time allowed for features to stop, slightly more than their own limit.
-const FEATURES_STOP_TIMEOUT: Duration = Duration::from_secs(6);
-/// Minimum interval between address checks, which debounces netlink notifications.
-const ADDRESS_CHECK_INTERVAL_MIN: Duration = Duration::from_millis(500);
-/// Maximum `poll` timeout. The timeout does not advance while the host is suspended.
-const POLL_TIMEOUT_MAX: Duration = Duration::from_secs(1);
 
 /// The I/O driver that owns the node.
 pub(crate) struct EventLoop {
     node: Node,
-    id: NodeId,
-    incarnation: Incarnation,
-    /// The policy that the node enforces.
-    policy: Arc<Policy>,
-    /// The stored settings and token, until the runtime takes them.
-    cluster: Option<(State, Option<Token>)>,
-    unknown_senders: trust::UnknownSenders,
-    drains: drains::DrainMarker,
-    layers: reload::Layers,
-    config: Config,
-    /// Facts from the collectors, excluding those from the configuration.
-    host_facts: Facts,
-    state: StateWorker,
-    sockets: Sockets,
-    addresses: Vec<SocketAddr>,
-    interfaces: Vec<Interface>,
-    address_filter: address_filter::AddressFilter,
+    identity: identity::Identity,
+    notices: notices::Notices,
+    store: store::Store,
+    inputs: inputs::Inputs,
+    network: Network,
     seeds: Seeds,
-    watch: Option<AddressWatch>,
-    signals: Option<Signals>,
-    mailbox: Mailbox<Message>,
-    collector: CollectorHandle,
-    budget: CpuBudget,
-    prober: probes::ProberHandle,
-    http_prober: http_probe::HttpProbeHandle,
-    resolver: Resolver,
-    membership: Arc<Membership>,
-    reloads: reload::Reloads,
     diagnostics: diagnostics::Diagnostics,
-    shared: Arc<Shared>,
+    collectors: collectors::Collectors,
+    facts: HostFacts,
+    probes: probes::SelfProbes,
+    http_prober: http_probe::HttpProber,
+    publisher: publisher::Publisher,
     systemd: SystemdNotifier,
-    suspend: SuspendDetector,
-    timers: Timers,
-    stats: LoopStats,
-    logs: LogLimiters,
-    /// Temporary notices and their expiry times.
-    announced: Vec<(peermon_model::Notice, Instant)>,
-    /// Events held back until a snapshot reflects them.
-    pending_events: Vec<peermon_api::Event>,
-    /// An old snapshot whose allocations can be reused.
-    spare_snapshot: Option<Snapshot>,
-    /// Time at which to exit, once shutdown has begun.
-    stop_at: Option<Instant>,
-    /// The earliest time at which the leave announcement can be considered delivered.
-    linger_until: Instant,
-    /// Whether a member's state or record has changed since the last snapshot.
-    table_changed: bool,
-}
-
-/// Deadlines of the event loop's periodic tasks.
-struct Timers {
-    tick: Instant,
-    /// Next collection on a listen-only node.
-    listen_only_round: Instant,
-    addresses: Instant,
-    addresses_last: Instant,
-    facts: Instant,
-    peers: Instant,
-    /// Next check for deleted state files.
-    restore: Instant,
-    /// Next snapshot, or `None` if nothing has changed.
-    snapshot: Option<Instant>,
-    snapshot_last: Instant,
-    /// Minimum interval between snapshots.
-    snapshot_interval: Duration,
-    /// Time and process CPU time at the previous status update.
-    cpu_baseline: (Instant, Duration),
-}
-
-/// Event loop counters.
-#[derive(Default)]
-struct LoopStats {
-    iterations: u64,
-    snapshots: u64,
-    /// Maximum timer delay since the previous round.
-    delay: Duration,
-    state_failures: u64,
-    suspends: u64,
-    identity_changes: u64,
-    reloads: u64,
-}
-
-/// Rate limiters for log messages that can repeat indefinitely.
-struct LogLimiters {
-    state: LogRateLimiter<String>,
-    send: LogRateLimiter<SocketAddr>,
-    discovery: LogRateLimiter<String>,
-    members: member_log::MemberLog,
-    budget: LogRateLimiter<()>,
+    reloader: reload::Reloader,
+    stats: stats::Stats,
+    shared: Arc<Shared>,
+    next_tick: Instant,
+    shutdown: Option<Shutdown>,
 }
 
 impl EventLoop {
-    /// Starts the runtime and the features, whose extensions become part of the first record.
-    pub(crate) fn start_runtime(&mut self) -> std::io::Result<Runtime> {
-        let cluster = self.cluster.take().expect("the runtime starts once");
-        let runtime = Runtime::start(&self.config, &self.shared, &self.membership, cluster)?;
-        self.publish_extensions(clock::now());
-        Ok(runtime)
-    }
-
     /// Runs until the daemon is stopped.
     pub(crate) fn run(mut self) {
-        if self.config.collect.realtime {
+        if self.reloader.config().collect.realtime {
             enable_realtime();
         }
 
         let mut buffer = [0; DATAGRAM_BYTES_MAX];
         tracing::info!(
-            id = %self.id,
-            incarnation = self.incarnation.0,
-            name = %self.config.node_name(),
-            listen = ?self.sockets.bound(),
+            id = %self.node.id(),
+            incarnation = self.identity.incarnation().0,
+            name = %self.node.record().name,
+            listen = ?self.network.sockets().bound(),
             "started"
         );
-        loop {
-            let ready = self.wait();
-            self.run_once(&ready, &mut buffer);
-            if self.stop_at.is_some_and(|at| clock::now() >= at) {
-                break;
-            }
+        while self.exit_at().is_none_or(|at| clock::now() < at) {
+            self.run_once(&mut buffer);
         }
 
-        self.store(crate::state::StateDir::restore);
-        self.store_peers();
-        self.publish(clock::now());
-        self.logs.members.flush();
+        let now = clock::now();
+        self.store.write(StateDir::restore);
+        self.seeds.store_peers(now, &self.node, &mut self.store);
+        self.publisher.publish(now, &self.node);
+        self.publisher.flush_log();
         tracing::info!("stopped");
     }
 
-    /// Handles ready inputs and expired timers, with a limit per input so that none is starved.
-    fn run_once(&mut self, ready: &Ready, buffer: &mut [u8; DATAGRAM_BYTES_MAX]) {
-        self.stats.iterations += 1;
+    /// Waits for inputs and timers, and handles them with a limit per input so that none is starved.
+    fn run_once(&mut self, buffer: &mut [u8; DATAGRAM_BYTES_MAX]) {
+        let ready = self.inputs.wait(&self.network, self.deadline());
+        self.stats.record_iteration();
 
         for index in ready.sockets() {
-            for count in 0..DATAGRAMS_MAX {
-                let batch_done = count > 0 && count.is_multiple_of(DATAGRAM_BATCH);
-                if batch_done && self.node.deadline() + TIMER_DELAY_MAX <= clock::now() {
-                    break;
-                }
-                let Some((length, from)) = self.sockets.receive(index, buffer) else {
-                    break;
-                };
-                self.handle(Event::Datagram {
-                    from,
-                    bytes: &mut buffer[..length],
-                });
-            }
+            self.read_socket(index, buffer);
             // Send the replies before reading the next socket.
             self.flush();
         }
-
-        if ready.signal {
-            while let Some(signal) = self.signals.as_mut().and_then(Signals::take) {
-                self.handle(Event::Signal(signal));
-            }
+        while ready.signal
+            && let Some(signal) = self.inputs.take_signal()
+        {
+            self.dispatch(|this, now| match signal {
+                Signal::Stop => this.stop(now, true),
+                Signal::Reload => this.reloader.reload(None, &this.systemd),
+            });
         }
-
         if ready.mailbox {
-            self.mailbox.reset();
-            for count in 1..=MESSAGE_BATCH {
-                let Some(message) = self.mailbox.try_recv() else {
-                    break;
-                };
-                self.handle(Event::Message(message));
-                if count == MESSAGE_BATCH {
-                    // Handle any remaining messages in the next iteration.
-                    self.mailbox.wake();
-                }
+            for message in self.inputs.take_messages() {
+                self.dispatch(|this, now| this.handle_message(now, message));
             }
         }
-
         if ready.addresses {
-            if let Some(watch) = &self.watch {
-                watch.drain();
-            }
-            self.timers.addresses =
-                clock::now().max(self.timers.addresses_last + ADDRESS_CHECK_INTERVAL_MIN);
+            self.network.schedule_check(clock::now());
         }
 
         let now = clock::now();
         if self.node.deadline() <= now {
-            self.handle(Event::Timeout);
+            self.dispatch(Self::handle_timeout);
         }
-        if self.collector.deadline().is_some_and(|due| due <= now) {
-            self.handle(Event::SamplesLate);
+        if self
+            .collectors
+            .thread()
+            .deadline()
+            .is_some_and(|due| due <= now)
+        {
+            self.dispatch(Self::handle_samples_timeout);
         }
-        if self.timers.addresses <= now {
-            self.handle(Event::AddressesChanged);
+        if self.network.deadline() <= now {
+            self.dispatch(Self::check_addresses);
         }
-        if self.timers.tick <= now {
-            self.handle(Event::Tick);
+        if self.next_tick <= now {
+            self.dispatch(Self::tick);
         }
 
         self.flush();
-        self.publish_if_due(clock::now());
+        self.publisher.publish_if_due(clock::now(), &self.node);
     }
 
-    /// Blocks until an input is ready or a timer expires.
-    fn wait(&self) -> Ready {
-        let mut ready = Ready::default();
-        let now = clock::now();
+    fn deadline(&self) -> Instant {
         let deadlines = [
             Some(self.node.deadline()),
-            Some(self.timers.tick),
-            Some(self.timers.addresses),
-            self.timers.snapshot,
-            self.collector.deadline(),
-            self.stop_at,
+            Some(self.network.deadline()),
+            self.publisher.deadline(),
+            self.collectors.thread().deadline(),
+            self.exit_at(),
         ];
-        let next = deadlines
+        deadlines
             .into_iter()
             .flatten()
-            .min()
-            .unwrap_or(Instant::NEVER);
-        let timeout = timespec((next - now).min(POLL_TIMEOUT_MAX));
+            .fold(self.next_tick, Instant::min)
+    }
 
-        let mut fds: Vec<PollFd<'_>> = Vec::with_capacity(16);
-        let input = |fd| PollFd::from_borrowed_fd(fd, PollFlags::IN);
-        fds.push(input(self.mailbox.waker()));
-        let signals = self
-            .signals
-            .as_ref()
-            .map(|s| (fds.len(), fds.push(input(s.fd()))).0);
-        let watch = self
-            .watch
-            .as_ref()
-            .map(|w| (fds.len(), fds.push(input(w.fd()))).0);
-        let first_socket = fds.len();
-        fds.extend(self.sockets.fds().map(input));
+    fn exit_at(&self) -> Option<Instant> {
+        self.shutdown.as_ref().map(Shutdown::deadline)
+    }
 
-        if poll(&mut fds, Some(&timeout)).is_err() {
-            // After `EINTR` or `ENOMEM`, try the inputs anyway. They are all non-blocking.
-            return Ready {
-                mailbox: true,
-                signal: true,
-                addresses: false,
-                sockets: u32::MAX >> (32 - (fds.len() - first_socket)),
+    /// Runs the handler of one input, then handles the node's events.
+    fn dispatch(&mut self, handler: impl FnOnce(&mut Self, Instant)) {
+        let now = clock::now();
+        handler(self, now);
+
+        while let Some(event) = self.node.poll_event() {
+            match event {
+                Event::SampleDue => self.collectors.request_round(now),
+                Event::Incarnation(next) => self.identity.set_incarnation(next, &mut self.store),
+                Event::DuplicateId { addresses } => {
+                    let sender = self.shared.sender.clone();
+                    self.identity
+                        .request_key(&addresses, &mut self.store, sender);
+                }
+                event => self.publisher.handle_event(now, &self.node, event),
+            }
+        }
+    }
+
+    fn read_socket(&mut self, index: usize, buffer: &mut [u8; DATAGRAM_BYTES_MAX]) {
+        for count in 0..DATAGRAMS_MAX {
+            let batch_done = count > 0 && count.is_multiple_of(DATAGRAM_BATCH);
+            if batch_done && self.node.deadline() + TIMER_DELAY_MAX <= clock::now() {
+                break;
+            }
+            let Some((length, from)) = self.network.receive(index, buffer) else {
+                break;
             };
+            let datagram = &mut buffer[..length];
+            self.dispatch(|this, now| {
+                this.diagnostics
+                    .deliver(now, &mut this.node, from, datagram);
+                this.publisher.schedule(now);
+            });
+        }
+    }
+
+    fn flush(&mut self) {
+        self.network.flush(&mut self.node, &mut self.diagnostics);
+    }
+
+    fn handle_timeout(&mut self, now: Instant) {
+        self.stats.record_delay(now - self.node.deadline());
+        self.node.handle_timeout(now);
+        self.publisher.schedule(now);
+    }
+
+    /// Sending a reply fails harmlessly if the caller has timed out.
+    fn handle_message(&mut self, now: Instant, message: Message) {
+        let node = &mut self.node;
+        match message {
+            Message::Samples(mut samples) => {
+                // A late round is served locally but not gossiped.
+                let on_time = self.collectors.complete_round();
+                self.process_samples(now, &mut samples, on_time);
+                self.collectors.share(now, samples);
+            }
+            Message::Facts(facts) => {
+                if self.facts.update(now, facts) {
+                    self.publish_facts(now);
+                }
+            }
+            Message::Probe(started, report) => {
+                self.probes.handle_report(now, node, started, report);
+                self.publisher.schedule(now);
+            }
+            Message::HttpProbed(id, fault) => {
+                node.handle_http_probe(now, &id, fault);
+                self.publisher.schedule(now);
+            }
+            Message::SeedResolved(seed) => {
+                self.seeds.handle_resolved(now, node, &self.network, seed);
+            }
+            Message::StoreFailed(error) => self.store.handle_error(&error),
+            Message::ExtensionsChanged => self.publish_extensions(now),
+            Message::FeaturesStopped => {
+                if let Some(shutdown) = &mut self.shutdown {
+                    shutdown.handle_features_stopped();
+                }
+            }
+            Message::ConfigLoaded(loaded) => {
+                let result = loaded.map(|loaded| self.apply_config(now, *loaded));
+                self.reloader.finish(result, &self.systemd);
+            }
+            Message::Health(reply) => {
+                let report = node.health_report(now, &self.shared.snapshot.load());
+                reply.try_send(Ok(report)).ok();
+            }
+            Message::Admin(request) => self.handle_admin(now, request),
+            Message::NodeKey(key) => {
+                if self.identity.set_key(key) {
+                    self.restart_node(now);
+                }
+            }
+            Message::Announce {
+                notice,
+                lease,
+                reply,
+            } => {
+                let result = self.notices.announce(now, notice, lease);
+                self.publish_notices(now);
+                reply.try_send(result).ok();
+            }
+            Message::Claim(operation, reply) => {
+                let result = node.handle_claim(now, operation);
+                // The claim rate limit also bounds the rate of these snapshots.
+                if result.is_ok() {
+                    self.publisher.publish(now, node);
+                }
+                reply.try_send(result).ok();
+            }
+            Message::PublishSnapshot(reply) => {
+                self.publisher.publish(now, node);
+                reply.try_send(Ok(())).ok();
+            }
+            Message::Reload(reply) => self.reloader.reload(Some(reply), &self.systemd),
+            Message::Serving => {
+                let api = self.shared.api.load();
+                let api = if api.is_empty() {
+                    "none".to_string()
+                } else {
+                    api.join(", ")
+                };
+                tracing::info!(%api, "ready");
+                self.systemd.ready();
+            }
+            Message::Stop { leave } => self.stop(now, leave),
+        }
+    }
+
+    fn handle_admin(&mut self, now: Instant, request: AdminRequest) {
+        self.enforce_policy(now);
+        match request {
+            AdminRequest::Refresh => self.publisher.mark_table_changed(now),
+            AdminRequest::Contact(addresses, reply) => {
+                self.seeds
+                    .add_peers(now, &mut self.node, &mut self.store, addresses);
+                self.publish_all(now);
+                reply.send(()).ok();
+            }
+            AdminRequest::Store(job) => self.store.write(job),
+            AdminRequest::SetConfig(overrides, reply) => {
+                self.reloader.set_overrides(overrides, &self.systemd);
+                reply.send(()).ok();
+            }
+            AdminRequest::GetConfig(reply) => drop(reply.send(self.reloader.values())),
+        }
+    }
+
+    /// Gossips an empty row after the collectors time out.
+    fn handle_samples_timeout(&mut self, now: Instant) {
+        let mut empty = self.collectors.abandon_round();
+        self.process_samples(now, &mut empty, true);
+        self.collectors.share_abandoned(now, empty);
+    }
+
+    /// Adds daemon and probe metrics, then gossips the vitals if `publish` is set.
+    fn process_samples(&mut self, now: Instant, samples: &mut Samples, publish: bool) {
+        let delay = self.stats.take_delay().as_secs_f64();
+        self_metrics::add(samples, &self.counters(), delay, self.collectors.budget());
+        self.probes.handle_samples(now, &mut self.node, samples);
+        if publish {
+            // Pushed values belong in the row, but are already on the bus.
+            let collected = samples.list.len();
+            let pushed = feed::pushed_vitals(&self.shared, self.reloader.config());
+            samples.list.extend(pushed);
+            self.node.handle_samples(now, samples);
+            samples.list.truncate(collected);
+            self.publisher.schedule_after_row(now);
+        }
+    }
+
+    fn check_addresses(&mut self, now: Instant) {
+        if self
+            .network
+            .check_addresses(self.reloader.config(), now, &mut self.node)
+        {
+            // A seed address that used to be local may now belong to a peer.
+            let seeds = self.seeds.addresses(&self.network);
+            self.node.handle_command(now, Command::Contact(seeds));
+        }
+    }
+
+    /// Runs the periodic tasks.
+    fn tick(&mut self, now: Instant) {
+        self.next_tick = now + TICK;
+        if self.stats.check_suspend() {
+            self.network.schedule_check(now);
+            self.facts.refresh_by(now);
         }
 
-        let is_ready = |i: usize| !fds[i].revents().is_empty();
-        ready.mailbox = is_ready(0);
-        ready.signal = signals.is_some_and(is_ready);
-        ready.addresses = watch.is_some_and(is_ready);
-        for i in first_socket..fds.len() {
-            ready.sockets |= u32::from(is_ready(i)) << (i - first_socket);
+        self.collectors.tick(now);
+        // The host name can change after startup, for example through DHCP.
+        if let Some(name) = self.reloader.config().current_node_name(self.facts.get()) {
+            self.node.handle_name(now, name);
         }
-        ready
+        if self.facts.poll_refresh(now) {
+            self.collectors.thread().request_facts();
+        }
+        self.seeds.tick(now, &self.node, &mut self.store);
+        self.store.tick(now);
+
+        self.enforce_policy(now);
+        if self.node.engine().is_clock_exhausted(now) {
+            tracing::error!("a member advanced the cluster clock to its limit; rejoining");
+            self.seeds.store_peers(now, &self.node, &mut self.store);
+            self.restart_node(now);
+        }
+
+        self.publisher.flush_log();
+        self.publish_extensions(now);
+        self.diagnostics.report(now, &self.node, &self.shared);
+        self.diagnostics.report_seeds(now, &self.node);
+        if self.notices.expire(now) {
+            self.publish_notices(now);
+        }
+
+        let table = self.shared.snapshot.load();
+        self.probes.tick(now, &table);
+        let submit = |probe| self.http_prober.submit(probe, &self.shared.sender);
+        self.node.poll_http_probe(now, &table, submit);
+        self.collectors.enforce_cpu_budget(now);
+        self.publish_status(now);
+        self.systemd.ping_watchdog(now, || {
+            let alive = table.nodes.iter().filter(|n| n.state == MemberState::Alive);
+            format!("{} of {} nodes alive", alive.count(), table.nodes.len())
+        });
+    }
+
+    /// Passes the reloadable options to the components.
+    fn apply_config(&mut self, now: Instant, loaded: LoadedConfig) {
+        let restarts = self.reloader.adopt(loaded);
+        let (config, node) = (self.reloader.config(), &mut self.node);
+
+        self.seeds
+            .configure(now, node, &self.network, &config.node.join);
+        if let Some(source) = restarts.source {
+            self.shared.warn_unknown_vitals(&config.record.vital);
+            if let Err(error) = self.collectors.restart(config, source) {
+                tracing::error!(%error, "cannot restart the collectors; keeping the current ones");
+            } else {
+                // The `cpu` probe depends on samples that may no longer be collected.
+                node.remove_probe(now, "cpu", None);
+                self.facts.handle_collector_restart(now);
+            }
+            node.handle_custom(
+                now,
+                config
+                    .record
+                    .vital
+                    .iter()
+                    .map(|v| v.published.clone())
+                    .collect(),
+            );
+        }
+        self.collectors.set_cpu_limit(config.collect.cpu_budget);
+        if restarts.probes {
+            self.probes
+                .restart(config, self.shared.sender.clone(), now, node);
+        }
+        let allow = &config.gossip.allow;
+        self.identity.membership().set_allow(allow.clone());
+        node.handle_allow(allow.clone());
+
+        if self.notices.configure(config.record.notice.clone()) {
+            self.publish_notices(now);
+        }
+        self.publish_facts(now);
+        self.check_addresses(now);
+        tracing::info!("configuration reloaded");
+        self.publish_all(now);
+    }
+
+    fn enforce_policy(&mut self, now: Instant) {
+        match self.identity.enforce_policy(now, &mut self.node) {
+            None => {}
+            Some(PolicyChange::Key) => self.publish_status(now),
+            Some(PolicyChange::Forgotten) => self.restart_node(now),
+            Some(PolicyChange::Cluster) => {
+                self.flush();
+                self.seeds.clear_peers();
+                self.restart_node(now);
+            }
+        }
+    }
+
+    /// Replaces the node with a new incarnation, which rejoins with an empty member list.
+    fn restart_node(&mut self, now: Instant) {
+        self.identity.advance_incarnation(&mut self.store);
+        let config = node_config(
+            self.reloader.config(),
+            &self.facts,
+            &self.network,
+            &self.seeds,
+        );
+        self.node = self.identity.new_node(config, now);
+
+        self.publish_notices(now);
+        self.publish_extensions(now);
+        self.publish_all(now);
+    }
+
+    /// Begins shutdown. A second request stops the daemon immediately.
+    fn stop(&mut self, now: Instant, leave: bool) {
+        if let Some(shutdown) = &mut self.shutdown {
+            return shutdown.force(now);
+        }
+        let shutdown = Shutdown::begin(now, leave, &mut self.node, &self.shared, &self.systemd);
+        self.shutdown = Some(shutdown);
+    }
+
+    fn publish_notices(&mut self, now: Instant) {
+        self.node.handle_notices(now, self.notices.all());
+        self.publisher.schedule(now);
+    }
+
+    fn publish_facts(&mut self, now: Instant) {
+        let facts = self.facts.merged(&self.reloader.config().facts());
+        self.node.handle_facts(now, facts);
+        self.publisher.schedule(now);
+    }
+
+    /// Passes the features' record extensions to the node.
+    fn publish_extensions(&mut self, now: Instant) {
+        let extensions = self.shared.features.extensions.borrow().clone();
+        if extensions != self.node.record().extensions {
+            self.node.handle_extensions(now, extensions);
+            self.publisher.mark_table_changed(now);
+        }
+    }
+
+    /// Publishes a snapshot and the status immediately.
+    fn publish_all(&mut self, now: Instant) {
+        self.publisher.publish(now, &self.node);
+        self.publish_status(now);
+    }
+
+    fn publish_status(&mut self, now: Instant) {
+        self.identity.membership().set_keyring(self.node.keyring());
+
+        let (incarnation, counters) = (self.identity.incarnation(), self.counters());
+        let budget = self.collectors.budget();
+        let mut status = self.stats.status(
+            now,
+            &self.node,
+            incarnation,
+            &self.network,
+            budget,
+            counters,
+        );
+        status
+            .unreached
+            .extend(self.diagnostics.unknown_senders(now));
+        self.shared.status.store(Arc::new(status));
+    }
+
+    /// Returns the counters of the node and the components.
+    fn counters(&self) -> Vec<(&'static str, u64)> {
+        let (mut counters, sockets) = (self.node.counters(), self.network.sockets());
+        counters.extend(self.stats.counters());
+        counters.extend([
+            ("peermon.loop.snapshots", self.publisher.published()),
+            ("peermon.rounds.late", self.collectors.thread().late_rounds),
+            ("peermon.state.failures", self.store.failures()),
+            ("peermon.identities", self.identity.key_changes()),
+            ("peermon.reloads", self.reloader.applied()),
+            ("peermon.sockets.reopened", sockets.reopened),
+            ("peermon.sockets.errors", sockets.receive_errors),
+            ("peermon.dropped.oversized", sockets.oversized),
+            ("peermon.dropped.log", crate::log::dropped_lines()),
+        ]);
+        counters
+    }
+}
+
+impl Drop for EventLoop {
+    /// Releases waiting clients, even after a panic.
+    fn drop(&mut self) {
+        self.shared.stopped.store(true, Ordering::Release);
+        self.shared.fanout.close();
+    }
+}
+
+/// Builds the node's configuration from the daemon's.
+fn node_config(
+    config: &Config,
+    facts: &HostFacts,
+    network: &Network,
+    seeds: &Seeds,
+) -> peermon_node::Config {
+    let gossip = &config.gossip;
+    peermon_node::Config {
+        name: config.node_name(),
+        addresses: network.addresses().to_vec(),
+        period: config.node.period,
+        budget: config.node.budget,
+        zone: config.node.zone.clone(),
+        seeds: seeds.all(network),
+        allow: gossip.allow.clone(),
+        listen_only: config.node.listen_only,
+        discovery: config.discovery.enabled,
+        families: network.sockets().families(),
+        rate_max: gossip.rate_max,
+        members_full: gossip.members_full,
+        members_max: gossip.members_max,
+        hide_after: gossip.hide_after,
+        remove_after: gossip.remove_after,
+        custom: config
+            .record
+            .vital
+            .iter()
+            .map(|v| v.published.clone())
+            .collect(),
+        facts: facts.merged(&config.facts()),
+        notices: config.record.notice.clone(),
     }
 }
 
@@ -339,29 +606,5 @@ fn enable_realtime() {
     match realtime::lock_memory() {
         Ok(()) => tracing::info!("memory locked"),
         Err(reason) => tracing::warn!(reason, "cannot lock memory"),
-    }
-}
-
-impl Drop for EventLoop {
-    /// Releases waiting clients, even after a panic.
-    fn drop(&mut self) {
-        self.shared.stopped.store(true, Ordering::Release);
-        self.shared.fanout.close();
-    }
-}
-
-/// The inputs that are ready to read.
-#[derive(Clone, Copy, Default, Debug)]
-struct Ready {
-    mailbox: bool,
-    signal: bool,
-    addresses: bool,
-    /// One bit per socket (at most nine).
-    sockets: u32,
-}
-
-impl Ready {
-    fn sockets(self) -> impl Iterator<Item = usize> {
-        (0..32).filter(move |i| self.sockets >> i & 1 == 1)
     }
 }

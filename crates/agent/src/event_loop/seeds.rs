@@ -1,98 +1,225 @@
 //! Maintains the addresses used to join the cluster: configured seeds and previously known peers.
 
-use super::{EventLoop, start};
+use super::network::Network;
+use super::store::Store;
 use crate::config::Seed;
-use crate::net::interfaces;
+use crate::message::Message;
 use crate::net::resolve::{self, ResolvedSeed, Resolver};
-use peermon_model::Instant;
-use peermon_node::Command;
+use crate::shared::Shared;
+use crate::state::PEERS_MAX;
+use peermon_model::{Instant, MemberState};
+use peermon_node::{Command, Node};
 use std::collections::BTreeMap;
 use std::net::SocketAddr;
+use std::sync::Arc;
+use std::time::Duration;
 
-/// Seed addresses learned at run time.
-#[derive(Default, Debug)]
+/// Interval between writes of the peer list, long enough to let a disk spin down.
+const STORE_INTERVAL: Duration = Duration::from_mins(10);
+/// The first peers are stored early in case the daemon restarts soon.
+const STORE_INITIAL_DELAY: Duration = Duration::from_secs(30);
+
 pub(super) struct Seeds {
+    shared: Arc<Shared>,
+    configured: Vec<Seed>,
+    _resolver: Resolver,
     /// Latest addresses of each seed host name.
-    pub(super) resolved: BTreeMap<String, Vec<SocketAddr>>,
+    resolved: BTreeMap<String, Vec<SocketAddr>>,
     /// Peers saved in the state directory.
-    pub(super) peers: Vec<SocketAddr>,
+    peers: Vec<SocketAddr>,
+    next_store: Instant,
 }
 
-impl EventLoop {
+impl Seeds {
+    /// Starts resolving the seeds that are host names.
+    pub(super) fn start(
+        configured: Vec<Seed>,
+        peers: Vec<SocketAddr>,
+        shared: &Arc<Shared>,
+        now: Instant,
+    ) -> Self {
+        Seeds {
+            shared: Arc::clone(shared),
+            _resolver: start_resolver(&configured, shared),
+            configured,
+            resolved: BTreeMap::new(),
+            peers,
+            next_store: now + STORE_INITIAL_DELAY,
+        }
+    }
+
+    /// Returns the addresses of the configured seeds and stored peers.
+    pub(super) fn all(&self, network: &Network) -> Vec<SocketAddr> {
+        network.remote(self.addresses(network).iter().chain(&self.peers).copied())
+    }
+
+    /// Returns the addresses of the configured seeds.
+    pub(super) fn addresses(&self, network: &Network) -> Vec<SocketAddr> {
+        let resolved = self.resolved.values().flatten().copied();
+        network.remote(
+            resolve::addresses(&self.configured)
+                .into_iter()
+                .chain(resolved),
+        )
+    }
+
     /// Updates the addresses of a seed after a DNS lookup.
-    pub(super) fn handle_resolved_seed(&mut self, now: Instant, resolved: ResolvedSeed) {
+    pub(super) fn handle_resolved(
+        &mut self,
+        now: Instant,
+        node: &mut Node,
+        network: &Network,
+        seed: ResolvedSeed,
+    ) {
         // A reload may have removed this seed during the lookup.
-        if !self
-            .config
-            .node
-            .join
-            .iter()
-            .any(|seed| seed.to_string() == resolved.name)
-        {
+        if !contains(&self.configured, &seed.name) {
             return;
         }
 
-        let previous = self.configured_seeds();
-        self.seeds
-            .resolved
-            .insert(resolved.name, resolved.addresses);
-        self.contact_seeds(now, previous);
+        if self.resolved.get(&seed.name) != Some(&seed.addresses) {
+            tracing::debug!(seed = seed.name, addresses = ?seed.addresses, "resolved a seed");
+        }
+        let previous = self.addresses(network);
+        self.resolved.insert(seed.name, seed.addresses);
+        self.replace(now, node, network, previous);
     }
 
     /// Replaces the configured seeds.
-    pub(super) fn set_seeds(&mut self, now: Instant, join: Vec<Seed>) {
-        let previous = self.configured_seeds();
-        self.seeds
-            .resolved
-            .retain(|name, _| join.iter().any(|seed| seed.to_string() == *name));
-        self.config.node.join = join;
-        self.contact_seeds(now, previous);
-        self.resolver = Resolver::start(
-            &self.config.node.join,
-            start::resolver_callback(&self.shared),
-        );
+    pub(super) fn configure(
+        &mut self,
+        now: Instant,
+        node: &mut Node,
+        network: &Network,
+        seeds: &[Seed],
+    ) {
+        if self.configured == seeds {
+            return;
+        }
+
+        let previous = self.addresses(network);
+        self.configured = seeds.to_vec();
+        self.resolved.retain(|name, _| contains(seeds, name));
+        self.replace(now, node, network, previous);
+        self._resolver = start_resolver(seeds, &self.shared);
     }
 
     /// Contacts the current seeds and stops contacting those that are only in `previous`.
-    pub(super) fn contact_seeds(&mut self, now: Instant, mut previous: Vec<SocketAddr>) {
-        let seeds = self.configured_seeds();
+    fn replace(
+        &self,
+        now: Instant,
+        node: &mut Node,
+        network: &Network,
+        mut previous: Vec<SocketAddr>,
+    ) {
+        let seeds = self.addresses(network);
         let alone = self.shared.snapshot.load().nodes.len() <= 1;
         // An isolated node keeps trying its stored peers.
-        previous.retain(|a| !(seeds.contains(a) || alone && self.seeds.peers.contains(a)));
+        previous.retain(|a| !(seeds.contains(a) || alone && self.peers.contains(a)));
 
-        self.command(now, Command::Forget(previous));
-        self.command(now, Command::Contact(seeds));
+        node.handle_command(now, Command::Forget(previous));
+        node.handle_command(now, Command::Contact(seeds));
     }
 
-    fn configured_seeds(&self) -> Vec<SocketAddr> {
-        let resolved = self.seeds.resolved.values().flatten().copied();
-        let addresses = resolve::addresses(&self.config.node.join)
-            .into_iter()
-            .chain(resolved);
-        remote_addresses(addresses, &self.sockets.bound(), &self.interfaces)
+    /// Contacts addresses now and after a restart.
+    pub(super) fn add_peers(
+        &mut self,
+        now: Instant,
+        node: &mut Node,
+        store: &mut Store,
+        addresses: Vec<SocketAddr>,
+    ) {
+        if addresses.is_empty() {
+            return;
+        }
+
+        self.peers.retain(|peer| !addresses.contains(peer));
+        self.peers.splice(..0, addresses.iter().copied());
+        self.peers.truncate(PEERS_MAX);
+        let peers = self.peers.clone();
+        store.write(move |state| state.store_peers(&peers));
+
+        // Reset the backoff and status of known addresses, so that the caller sees a fresh attempt.
+        node.handle_command(now, Command::Forget(addresses.clone()));
+        node.handle_command(now, Command::Contact(addresses));
     }
 
-    /// Returns the configured seeds and stored peers.
-    pub(super) fn all_seeds(&self) -> Vec<SocketAddr> {
-        let addresses = self
-            .configured_seeds()
-            .into_iter()
-            .chain(self.seeds.peers.iter().copied());
-        remote_addresses(addresses, &self.sockets.bound(), &self.interfaces)
+    /// Forgets the peers of a cluster that this node has left.
+    pub(super) fn clear_peers(&mut self) {
+        self.peers.clear();
+    }
+
+    pub(super) fn tick(&mut self, now: Instant, node: &Node, store: &mut Store) {
+        if self.next_store <= now {
+            self.next_store = now + STORE_INTERVAL;
+            self.store_peers(now, node, store);
+        }
+    }
+
+    /// Stores peer addresses for the next start, if they have changed.
+    pub(super) fn store_peers(&mut self, now: Instant, node: &Node, store: &mut Store) {
+        let peers = current_peers(now, node);
+        if peers.is_empty() {
+            return;
+        }
+
+        self.peers.clone_from(&peers);
+        store.write(move |state| {
+            if same_addresses(&peers, &state.peers()) {
+                return Ok(());
+            }
+            state.store_peers(&peers)
+        });
     }
 }
 
-/// Removes duplicates and the daemon's own addresses.
-pub(super) fn remote_addresses(
-    addresses: impl Iterator<Item = SocketAddr>,
-    bound: &[SocketAddr],
-    interfaces: &[interfaces::Interface],
-) -> Vec<SocketAddr> {
-    let mut seeds = Vec::new();
-    for address in addresses {
-        if !seeds.contains(&address) && !interfaces::is_local(&address, bound, interfaces) {
-            seeds.push(address);
+fn start_resolver(seeds: &[Seed], shared: &Shared) -> Resolver {
+    let sender = shared.sender.clone();
+    Resolver::start(seeds, move |seed| sender.send(Message::SeedResolved(seed)))
+}
+
+fn contains(seeds: &[Seed], name: &str) -> bool {
+    seeds.iter().any(|seed| seed.to_string() == name)
+}
+
+/// Returns the addresses to store. Neighbours come first because they responded most recently.
+fn current_peers(now: Instant, node: &Node) -> Vec<SocketAddr> {
+    let snapshot = node.snapshot(now);
+    let alive = snapshot
+        .nodes
+        .iter()
+        .filter(|n| n.state == MemberState::Alive && n.record.id != node.id());
+    let mut peers: Vec<SocketAddr> = node.links(now).iter().map(|l| l.address).collect();
+    for address in alive.filter_map(|n| n.record.addresses.first()) {
+        if !peers.contains(address) {
+            peers.push(*address);
+        }
+        if peers.len() >= PEERS_MAX {
+            break;
         }
     }
-    seeds
+    peers.truncate(PEERS_MAX);
+    peers
+}
+
+fn same_addresses(a: &[SocketAddr], b: &[SocketAddr]) -> bool {
+    let sorted = |l: &[SocketAddr]| {
+        let mut l = l.to_vec();
+        l.sort_unstable();
+        l
+    };
+    sorted(a) == sorted(b)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn address_comparison_ignores_order() {
+        let (a, b) = (
+            SocketAddr::from(([10, 0, 0, 1], 1)),
+            SocketAddr::from(([10, 0, 0, 2], 1)),
+        );
+        assert!(same_addresses(&[a, b], &[b, a]) && !same_addresses(&[a], &[a, b]));
+    }
 }

@@ -3,6 +3,8 @@
 use super::dial_back::Requests;
 use super::membership::Membership;
 use super::versions;
+use crate::clock;
+use crate::log::LogRateLimiter;
 use crate::shared::Shared;
 use peermon_api::Error;
 use peermon_model::{MemberState, NodeEntry, NodeId, rendezvous};
@@ -10,7 +12,7 @@ use peermon_runtime::is_live;
 use peermon_transport::{Access, Directory, Target};
 use peermon_trust::NodeKey;
 use std::net::IpAddr;
-use std::sync::Arc;
+use std::sync::{Arc, Mutex, PoisonError};
 
 /// Relays to try for a peer. Each one may gossip a request to dial back.
 const RELAYS_MAX: usize = 4;
@@ -20,6 +22,7 @@ pub(crate) struct PeerDirectory {
     shared: Arc<Shared>,
     membership: Arc<Membership>,
     pub(super) dial_back: Arc<Requests>,
+    refusal_log: Mutex<LogRateLimiter<IpAddr>>,
 }
 
 impl PeerDirectory {
@@ -28,6 +31,7 @@ impl PeerDirectory {
             shared: Arc::clone(shared),
             membership: Arc::clone(membership),
             dial_back: Arc::default(),
+            refusal_log: Mutex::default(),
         }
     }
 }
@@ -38,7 +42,19 @@ impl Directory for PeerDirectory {
     }
 
     fn allows(&self, address: IpAddr) -> bool {
-        self.membership.allows(address)
+        if self.membership.allows(address) {
+            return true;
+        }
+
+        let mut log = self
+            .refusal_log
+            .lock()
+            .unwrap_or_else(PoisonError::into_inner);
+        if let Some(suppressed) = log.check(clock::now(), address) {
+            let reason = "the address is not in gossip.allow";
+            tracing::debug!(from = %address, reason, suppressed, "refused a peer connection");
+        }
+        false
     }
 
     fn proof(&self) -> String {
@@ -57,7 +73,9 @@ impl Directory for PeerDirectory {
                 Error::Unavailable(format!("node {id} is not a member; see `peermon nodes`"))
             })?;
             let mut target = located.target;
-            target.addresses.retain(|address| self.allows(address.ip()));
+            target
+                .addresses
+                .retain(|address| self.membership.allows(address.ip()));
             return Ok(target);
         };
 
@@ -72,7 +90,7 @@ impl Directory for PeerDirectory {
         versions::check(&node.record).map_err(Error::Unavailable)?;
 
         let mut addresses = node.record.addresses.clone();
-        addresses.retain(|address| self.allows(address.ip()));
+        addresses.retain(|address| self.membership.allows(address.ip()));
         Ok(Target { name, addresses })
     }
 

@@ -29,7 +29,7 @@ fn announce(service: &LocalService, announcement: &Announcement) -> Result<Vec<N
     };
 
     let topic: Box<str> = validate("topic", &announcement.topic, TOPIC_BYTES_MAX)?;
-    if crate::event_loop::probes::is_reserved_topic(&topic) {
+    if topic.starts_with(Notice::HEALTH) {
         return Err(Error::BadRequest(format!(
             "topics starting with {:?} are reserved for self-probes; choose another topic",
             Notice::HEALTH

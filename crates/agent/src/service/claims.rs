@@ -1,15 +1,14 @@
 //! Claim requests, and placement that claims the selected nodes.
 
-use super::best::Bidder;
-use super::{LocalService, best};
-use crate::claim_ledger::{ClaimLedger, Demand};
+use super::{LocalService, random_seed};
 use crate::clock;
-use crate::message::{ClaimOperation, Message};
+use crate::message::Message;
 use peermon_api::{
     BestResponse, Caller, CancelClaim, ChooseRequest, ClaimRequest, ClaimView, Error,
 };
-use peermon_model::{ClaimEntry, NodeId, Resources, limits};
-use peermon_placement::bidding;
+use peermon_model::{ClaimEntry, Resources};
+use peermon_node::claims::{ClaimOperation, Demand, local_claim, no_such_claim};
+use peermon_node::{Bidder, ClaimLedger};
 use peermon_runtime::Router;
 use std::sync::{Arc, MutexGuard, PoisonError};
 use tokio::sync::{Mutex, Semaphore};
@@ -17,8 +16,6 @@ use tokio::sync::{Mutex, Semaphore};
 /// Maximum number of requests that wait for competing bids at the same time. Local requests see
 /// each other's claims even without bidding.
 const PENDING_BIDS_MAX: usize = 2;
-/// Maximum number of nodes that one request claims.
-const NODES_MAX: usize = limits::CLAIMS_PER_NODE_MAX / 2;
 
 pub(super) fn register(router: &Router, service: &LocalService) {
     let claims = Claims {
@@ -55,41 +52,31 @@ impl Claims {
         .await
     }
 
-    /// Claims from other daemons take time to arrive. So if there are alternative nodes, this
-    /// publishes a bid, waits for competing bids and then selects again.
+    /// Runs the rounds of a [`Bidder`].
     async fn choose(
         self,
         caller: Caller,
         mut request: ChooseRequest,
     ) -> Result<BestResponse, Error> {
         request.query.apply_default_count();
-        let (bidder, wanted, bids) = (caller.clone(), request.clone(), self.bids.clone());
+        let (user, wanted, bids) = (caller.clone(), request.clone(), self.bids.clone());
         let first_round = self.in_turn(move |service| {
-            let (mut response, mut demand, has_alternatives) =
-                service.select(&wanted, Vec::new())?;
-            let should_bid =
-                has_alternatives && (1..=bidding::BID_NODES_MAX).contains(&demand.nodes.len());
-            let permit = bids.try_acquire_owned().ok().filter(|_| should_bid);
-            if permit.is_some() {
-                demand.duration = bidding::BID_TTL;
-            }
-            response.claims = service.commit(&bidder, &demand)?;
-            Ok((response, permit))
+            let (mut bidder, permit) = (Bidder::default(), bids.try_acquire_owned().ok());
+            let response = service.select(&user, &wanted, &mut bidder, permit.is_some())?;
+            let wait = bidder.handle_claims(response.claims.iter().map(|c| c.number).collect());
+            Ok((response, bidder, wait.zip(permit)))
         });
-        let (response, permit) = first_round.await?;
-        if permit.is_none() {
+        let (response, mut bidder, wait) = first_round.await?;
+        let Some((wait, permit)) = wait else {
             return Ok(response);
-        }
+        };
 
-        tokio::time::sleep(bidding::BID_WAIT).await;
+        tokio::time::sleep(wait).await;
         drop(permit);
 
-        let bid = response.claims.iter().map(|claim| claim.number).collect();
         self.in_turn(move |service| {
-            service.call(|reply| Message::Claim(ClaimOperation::PublishSnapshot, reply))?;
-            let (mut response, demand, _) = service.select(&request, bid)?;
-            response.claims = service.commit(&caller, &demand)?;
-            Ok(response)
+            service.call(Message::PublishSnapshot)?;
+            service.select(&caller, &request, &mut bidder, false)
         })
         .await
     }
@@ -143,52 +130,29 @@ impl LocalService {
             .ok_or_else(|| Error::Conflict("the claim expired immediately; try again".into()))
     }
 
-    /// Ranks the nodes. Returns the claims to make, and whether other nodes were eligible too.
+    /// Ranks the nodes and claims the best ones.
     fn select(
         &self,
+        caller: &Caller,
         request: &ChooseRequest,
-        bid: Vec<u16>,
-    ) -> Result<(BestResponse, Demand, bool), Error> {
-        let (resources, duration) = (request.amounts()?, request.claim.duration()?);
-        let max_nodes = request.max_nodes.unwrap_or(usize::MAX);
-        let (response, has_alternatives) = best::choose(
+        bidder: &mut Bidder,
+        may_bid: bool,
+    ) -> Result<BestResponse, Error> {
+        let (mut response, demand) = bidder.select(
             &self.snapshot(),
-            &request.query,
+            request,
             clock::now(),
-            crate::state::random(),
-            Some(Bidder {
-                bid: &bid,
-                max_nodes,
-            }),
+            random_seed(),
+            may_bid,
         )?;
-
-        let chosen = response.best.iter().take(max_nodes);
-        let nodes: Vec<NodeId> = chosen.filter_map(|node| node.id.parse().ok()).collect();
-        check_claim_count(nodes.len())?;
-        let demand = Demand {
-            nodes,
-            resources,
-            duration,
-            replaces: bid,
-        };
-        Ok((response, demand, has_alternatives))
+        response.claims = self.commit(caller, &demand)?;
+        Ok(response)
     }
 
     /// Makes claims within the caller's quotas.
     fn commit(&self, caller: &Caller, demand: &Demand) -> Result<Vec<ClaimView>, Error> {
-        let (nodes, resources, duration) =
-            (demand.nodes.clone(), demand.resources, demand.duration);
-        let operation = match &demand.replaces[..] {
-            [] if nodes.is_empty() => return Ok(Vec::new()),
-            [] => ClaimOperation::Create(nodes, resources, duration),
-            &[number]
-                if self
-                    .local_claim(number)
-                    .is_some_and(|old| nodes == [old.node]) =>
-            {
-                ClaimOperation::Renew(number, Some(resources), duration)
-            }
-            previous => ClaimOperation::Replace(previous.to_vec(), nodes, resources, duration),
+        let Some(operation) = demand.operation(&self.snapshot()) else {
+            return Ok(Vec::new());
         };
 
         self.ledger()
@@ -199,23 +163,17 @@ impl LocalService {
     }
 
     fn owned_claim(&self, caller: &Caller, number: u16) -> Result<ClaimEntry, Error> {
-        let claim = self.local_claim(number).ok_or_else(no_such_claim)?;
+        let claim = local_claim(&self.snapshot(), number).cloned();
+        let claim = claim.ok_or_else(no_such_claim)?;
         self.ledger().check_owner(caller, number)?;
         Ok(claim)
-    }
-
-    fn local_claim(&self, number: u16) -> Option<ClaimEntry> {
-        let snapshot = self.snapshot();
-        let is_wanted =
-            |claim: &&ClaimEntry| claim.number == number && claim.by == Some(snapshot.me);
-        snapshot.claims.iter().find(is_wanted).cloned()
     }
 
     /// Returns the active local claims with the given numbers.
     fn local_claims(&self, numbers: &[u16]) -> Vec<ClaimView> {
         let (snapshot, now) = (self.snapshot(), clock::now());
         let view =
-            |number: &u16| ClaimView::from_entry(&self.local_claim(*number)?, &snapshot, now);
+            |number: &u16| ClaimView::from_entry(local_claim(&snapshot, *number)?, &snapshot, now);
         self.with_owners(numbers.iter().filter_map(view).collect())
     }
 
@@ -224,35 +182,5 @@ impl LocalService {
             .claim_ledger
             .lock()
             .unwrap_or_else(PoisonError::into_inner)
-    }
-}
-
-/// Commands that claim implicitly continue without claims after [`Error::TooMany`].
-fn check_claim_count(nodes: usize) -> Result<(), Error> {
-    if nodes > NODES_MAX {
-        return Err(Error::TooMany(format!(
-            "cannot claim {nodes} nodes at once (maximum {NODES_MAX}); select them without claiming"
-        )));
-    }
-    Ok(())
-}
-
-fn no_such_claim() -> Error {
-    let message = "no such claim: it has expired or belongs to another daemon; run `peermon \
-                   claims` to list active claims";
-    Error::NotFound(message.into())
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn exceeding_claim_limit_returns_too_many() {
-        assert_eq!(check_claim_count(256), Ok(()));
-        assert!(matches!(
-            check_claim_count(257),
-            Err(Error::TooMany(message)) if message.contains("257 nodes")
-        ));
     }
 }

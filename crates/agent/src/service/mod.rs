@@ -1,7 +1,6 @@
 //! The daemon's implementation of the API.
 
 mod announce;
-mod best;
 mod claims;
 mod nodes;
 mod reports;
@@ -71,6 +70,12 @@ impl LocalService {
     }
 }
 
+/// Returns a seed that breaks ties between nodes.
+fn random_seed() -> u64 {
+    let bytes: [u8; 32] = crate::state::random();
+    u64::from_le_bytes(std::array::from_fn(|i| bytes[i]))
+}
+
 impl Service for LocalService {
     fn nodes(&self, query: &NodesQuery) -> Result<Vec<NodeView>, Error> {
         nodes::list(&self.snapshot(), query, clock::now())
@@ -83,12 +88,7 @@ impl Service for LocalService {
     }
 
     fn best(&self, query: &BestQuery) -> Result<BestResponse, Error> {
-        best::rank(
-            &self.snapshot(),
-            query,
-            clock::now(),
-            crate::state::random(),
-        )
+        peermon_node::best::rank(&self.snapshot(), query, clock::now(), random_seed())
     }
 
     fn zones(&self) -> Result<Vec<ZoneView>, Error> {

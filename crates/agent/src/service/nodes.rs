@@ -1,10 +1,8 @@
 use peermon_api::{Error, LiveQuery, LiveReader, LiveUpdate, NodeView, NodesQuery, select_nodes};
-use peermon_expr::{Expression, NodeRow, NodeSchema};
+use peermon_expr::{NodeRow, NodeSchema};
 use peermon_model::{Instant, NodeEntry, Snapshot};
+use peermon_node::parameters::compile_all;
 use std::cmp::Ordering;
-
-/// Maximum repetitions of one query parameter. Typical queries have two or three.
-pub(super) const EXPRESSIONS_MAX: usize = 16;
 
 /// Returns the nodes that match `query`, in the requested order.
 pub(super) fn list(
@@ -80,38 +78,6 @@ pub(super) fn live(
     ))
 }
 
-/// Parses and compiles the expressions of a parameter. Errors are prefixed with its name.
-pub(super) fn compile_all<T>(
-    name: &str,
-    values: &[String],
-    compile: impl Fn(&Expression) -> Result<T, peermon_expr::Error>,
-) -> Result<Vec<T>, Error> {
-    check_count(name, values)?;
-    values
-        .iter()
-        .map(|t| {
-            t.parse::<Expression>()
-                .and_then(|e| compile(&e))
-                .map_err(|e| bad_parameter(name, &e))
-        })
-        .collect()
-}
-
-/// Rejects a parameter with more than [`EXPRESSIONS_MAX`] values.
-pub(super) fn check_count(name: &str, values: &[String]) -> Result<(), Error> {
-    if values.len() > EXPRESSIONS_MAX {
-        return Err(Error::BadRequest(format!(
-            "{name} is given {} times; the maximum is {EXPRESSIONS_MAX}",
-            values.len()
-        )));
-    }
-    Ok(())
-}
-
-pub(super) fn bad_parameter(name: &str, reason: &dyn std::fmt::Display) -> Error {
-    Error::BadRequest(format!("{name}: {reason}"))
-}
-
 fn highest_first(a: &[Option<f64>], b: &[Option<f64>]) -> Ordering {
     let mut pairs = a.iter().zip(b).map(|(a, b)| match (a, b) {
         (Some(a), Some(b)) => b.total_cmp(a),
@@ -124,6 +90,7 @@ fn highest_first(a: &[Option<f64>], b: &[Option<f64>]) -> Ordering {
 mod tests {
     use super::*;
     use peermon_model::NodeId;
+    use peermon_node::parameters::EXPRESSIONS_MAX;
 
     #[test]
     fn errors_identify_parameter() {

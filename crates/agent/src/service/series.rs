@@ -1,8 +1,8 @@
-use super::nodes::check_count;
 use peermon_api::{Error, Series, SeriesQuery, SeriesResponse, SeriesSummary};
 use peermon_model::quantity::Quantiser;
 use peermon_model::vitals::{self, Slot};
 use peermon_model::{Instant, NodeEntry, Snapshot};
+use peermon_node::parameters::check_count;
 use peermon_tsdb::{Grid, Head, Row, SeriesView, resample};
 use std::sync::{Mutex, PoisonError};
 use std::time::Duration;

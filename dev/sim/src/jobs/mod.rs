@@ -24,9 +24,10 @@ use crate::queue::Queue;
 use job::Job;
 use machine::{LOAD_SECONDS, Machine, Resource};
 use peermon_model::Instant;
-use peermon_placement::bidding;
+use peermon_node::Bidder;
 use policy::{Claim, View};
-use publisher::{PERIOD, Publisher};
+use publisher::{PERIOD, Publisher, id};
+use std::time::Duration;
 
 /// The arrival pattern of jobs.
 #[derive(Clone, Copy, PartialEq, Debug)]
@@ -104,8 +105,7 @@ const MEMORY: (f64, f64) = (8e9, 512e9);
 
 #[derive(Clone, Copy)]
 enum Step {
-    Submit(usize),
-    Settle(usize),
+    Place(usize),
     Grow(usize, usize),
     End(usize, u32),
     Background(usize, Resource),
@@ -121,6 +121,8 @@ struct Simulation<'a> {
     jobs: Vec<Job>,
     /// Per job, the number of processes still running.
     running: Vec<usize>,
+    /// Per job, the state of its placement.
+    bidders: Vec<Bidder>,
     claims: Vec<Claim>,
     last_claim_number: u16,
     queue: Queue<Step>,
@@ -168,7 +170,7 @@ impl<'a> Simulation<'a> {
         };
         jobs.iter()
             .enumerate()
-            .for_each(|(i, j)| queue.push(instant(j.at), Step::Submit(i)));
+            .for_each(|(i, j)| queue.push(instant(j.at), Step::Place(i)));
 
         let running = vec![0; jobs.len()];
         let unfinished = jobs.len();
@@ -177,6 +179,7 @@ impl<'a> Simulation<'a> {
             policy,
             machines,
             publishers,
+            bidders: vec![Bidder::default(); jobs.len()],
             jobs,
             running,
             claims: Vec::new(),
@@ -209,14 +212,7 @@ impl<'a> Simulation<'a> {
 
     fn step(&mut self, now: f64, step: Step) {
         match step {
-            Step::Submit(job) if self.policy.bids() => {
-                self.choose(now, job, bidding::BID_TTL.as_secs_f64());
-                self.queue.push(
-                    instant(now + bidding::BID_WAIT.as_secs_f64()),
-                    Step::Settle(job),
-                );
-            }
-            Step::Submit(job) | Step::Settle(job) => self.place(now, job),
+            Step::Place(job) => self.place(now, job),
             Step::Grow(i, job) => {
                 if let Some(next) = self.machines[i].grow(now, job) {
                     self.queue.push(instant(next), Step::Grow(i, job));
@@ -255,8 +251,8 @@ impl<'a> Simulation<'a> {
         }
     }
 
-    /// Selects machines for a job and claims them for `ttl` seconds, replacing any earlier bid.
-    fn choose(&mut self, now: f64, number: usize, ttl: f64) -> Vec<usize> {
+    /// Runs one round of a placement, and starts the job if its claims are final.
+    fn place(&mut self, now: f64, number: usize) {
         let job = self.jobs[number];
         self.claims
             .retain(|c| now - c.at < c.ttl && now - c.cancelled_at < self.scenario.claim_delay);
@@ -268,32 +264,38 @@ impl<'a> Simulation<'a> {
             row_delay: self.scenario.row_delay,
             claim_delay: self.scenario.claim_delay,
         };
-        let chosen = self.policy.choose(&view, number, &job);
+        let bidder = &mut self.bidders[number];
+        let chosen = self.policy.choose(&view, bidder.bid(), &job);
+        let demand = bidder.demand(
+            chosen.iter().copied().map(id).collect(),
+            self.policy.claims(&job),
+            Duration::from_secs_f64(CLAIM_SECONDS),
+            self.policy.bids(),
+        );
 
-        let resources = self.policy.claims(&job);
         self.claims
             .iter_mut()
-            .filter(|c| c.job == number)
+            .filter(|c| demand.replaces.contains(&c.number))
             .for_each(|c| c.cancelled_at = now);
+        let mut numbers = Vec::new();
         for target in &chosen {
             self.last_claim_number = self.last_claim_number.wrapping_add(1);
+            numbers.push(self.last_claim_number);
             self.claims.push(Claim {
                 at: now,
-                ttl,
+                ttl: demand.duration.as_secs_f64(),
                 cancelled_at: f64::INFINITY,
-                job: number,
                 number: self.last_claim_number,
                 from: job.from,
                 target: *target,
-                resources,
+                resources: demand.resources,
             });
         }
-        chosen
-    }
+        if let Some(wait) = bidder.handle_claims(numbers) {
+            let next_round = instant(now + wait.as_secs_f64());
+            return self.queue.push(next_round, Step::Place(number));
+        }
 
-    fn place(&mut self, now: f64, number: usize) {
-        let chosen = self.choose(now, number, CLAIM_SECONDS);
-        let job = self.jobs[number];
         self.running[number] = chosen.len();
         self.outcome
             .record_placement(self.scenario, number, &chosen);

@@ -84,8 +84,6 @@ pub(crate) struct Claim {
     pub(crate) at: f64,
     pub(crate) ttl: f64,
     pub(crate) cancelled_at: f64,
-    /// Index of the job that made the claim.
-    pub(crate) job: usize,
     pub(crate) number: u16,
     pub(crate) from: usize,
     pub(crate) target: usize,
@@ -112,8 +110,8 @@ pub(crate) struct View<'a> {
 }
 
 impl Policy {
-    /// Selects one machine for each process of `job`, whose index is `number`.
-    pub(crate) fn choose(self, view: &View<'_>, number: usize, job: &Job) -> Vec<usize> {
+    /// Selects one machine for each process of `job`. `bid` holds the claim numbers of its bid.
+    pub(crate) fn choose(self, view: &View<'_>, bid: &[u16], job: &Job) -> Vec<usize> {
         let (n, width) = (view.machines.len(), job.width());
         match self {
             Policy::Random => fill_randomly(Vec::new(), n, width, job.seed),
@@ -187,25 +185,14 @@ impl Policy {
                 let (claimed, seed) = match claims {
                     None => (Claims::default(), job.seed),
                     Some(Decay::Daemon) if self.bids() => {
-                        let own_bid: Vec<u16> = view
-                            .claims
-                            .iter()
-                            .filter(|c| c.job == number && c.cancelled_at > view.now)
-                            .map(|c| c.number)
-                            .collect();
                         let ids = |claims: &Claims, n: usize, seed: u64| {
                             rank(claims, n, seed)
                                 .into_iter()
                                 .map(|i| snapshot.nodes[i].record.id)
                                 .collect()
                         };
-                        let prediction = bidding::predict_claims(
-                            &snapshot,
-                            snapshot.taken,
-                            &own_bid,
-                            job.seed,
-                            ids,
-                        );
+                        let prediction =
+                            bidding::predict_claims(&snapshot, snapshot.taken, bid, job.seed, ids);
                         (prediction.claims, prediction.seed)
                     }
                     Some(Decay::Daemon) => {

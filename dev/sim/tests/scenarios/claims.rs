@@ -1,8 +1,9 @@
 //! Propagation of claims, and their effect on concurrent placements.
 
 use crate::{cluster, counter, ms, secs};
+use peermon_api::{BestQuery, ChooseRequest, ClaimTerms};
 use peermon_model::{Instant, NodeId, Resources, Snapshot};
-use peermon_placement::{Claims, PlacementView, Query, Requirements, bidding, rank};
+use peermon_node::{Bidder, best};
 use peermon_sim::{Rng, Workload, World};
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -26,22 +27,6 @@ fn snapshot_of(world: &World, i: usize) -> (Snapshot, Instant) {
     )
 }
 
-fn best(snapshot: &Snapshot, now: Instant, seed: u64, claims: bool) -> NodeId {
-    let query = Query::default();
-    let ranking = if claims {
-        let claims = Claims::from_snapshot(snapshot, now);
-        let match_all = Requirements::default()
-            .compile(snapshot)
-            .expect("empty requirements compile");
-        PlacementView::new(snapshot, now)
-            .with_claims(&claims)
-            .rank(&query, &match_all, seed)
-    } else {
-        rank(snapshot, &query, now, seed)
-    };
-    snapshot.nodes[ranking.best[0].index].record.id
-}
-
 /// Makes every host place one job within `window`. Returns the number of jobs on each selected
 /// node, in descending order.
 fn place_jobs(world: &mut World, window: Duration, claims: bool) -> Vec<usize> {
@@ -57,7 +42,11 @@ fn place_jobs(world: &mut World, window: Duration, claims: bool) -> Vec<usize> {
         let delay = (start + at) - world.now;
         world.run_for(delay);
         let (snapshot, now) = snapshot_of(world, i);
-        let node = best(&snapshot, now, rng.next_u64(), claims);
+        let ranking = best::rank(&snapshot, &BestQuery::default(), now, rng.next_u64());
+        let node: NodeId = ranking.expect("a valid query").best[0]
+            .id
+            .parse()
+            .expect("an ID");
         *jobs.entry(node).or_default() += 1;
         if claims {
             world
@@ -114,44 +103,31 @@ fn place_jobs_with_bids(world: &mut World) -> Vec<usize> {
     let n = world.hosts.len();
     let mut rng = Rng::new(9);
     let mut jobs = BTreeMap::<NodeId, usize>::new();
-    let mut bids = vec![Vec::new(); n];
-    for settle in [false, true] {
-        for (i, bid) in bids.iter_mut().enumerate() {
+    let request = ChooseRequest {
+        claim: ClaimTerms {
+            cpus: Some(JOB.cpus),
+            mem: Some(JOB.mem),
+            ..ClaimTerms::default()
+        },
+        ..ChooseRequest::default()
+    };
+    let mut bidders = vec![Bidder::default(); n];
+    for _round in 0..2 {
+        let mut wait = Duration::ZERO;
+        for (i, bidder) in bidders.iter_mut().enumerate() {
             let (snapshot, now) = snapshot_of(world, i);
-            let match_all = Requirements::default()
-                .compile(&snapshot)
-                .expect("empty requirements compile");
-            let choose = |claims: &Claims, n: usize, seed: u64| -> Vec<NodeId> {
-                let view = PlacementView::new(&snapshot, now).with_claims(claims);
-                let best = view
-                    .rank(
-                        &Query {
-                            n,
-                            ..Query::default()
-                        },
-                        &match_all,
-                        seed,
-                    )
-                    .best;
-                best.iter()
-                    .map(|c| snapshot.nodes[c.index].record.id)
-                    .collect()
-            };
-            let prediction = bidding::predict_claims(&snapshot, now, bid, rng.next_u64(), choose);
-            let node = choose(&prediction.claims, 1, prediction.seed);
-            if settle {
-                *jobs.entry(node[0]).or_default() += 1;
+            let selection = bidder.select(&snapshot, &request, now, rng.next_u64(), true);
+            let (_, demand) = selection.expect("a valid request");
+            let operation = demand.operation(&snapshot).expect("a node is eligible");
+            let numbers = world.with_node(i, |n, now| n.handle_claim(now, operation));
+            match bidder.handle_claims(numbers.expect("the node is running").expect("a claim")) {
+                Some(duration) => wait = duration,
+                None => *jobs.entry(demand.nodes[0]).or_default() += 1,
             }
-
-            let ttl = if settle { secs(60) } else { bidding::BID_TTL };
-            let previous = std::mem::take(bid);
-            let result = world.with_node(i, |n, now| {
-                n.replace_claims(now, &previous, &node, &JOB, ttl)
-            });
-            *bid = result.expect("the node is running").expect("a claim");
         }
-        world.run_for(bidding::BID_WAIT);
+        world.run_for(wait);
     }
+    assert_eq!(jobs.values().sum::<usize>(), n);
 
     let mut jobs: Vec<usize> = jobs.into_values().collect();
     jobs.sort_unstable_by(|a, b| b.cmp(a));

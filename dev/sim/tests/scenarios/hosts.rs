@@ -2,6 +2,7 @@
 
 use crate::{cluster, down_reports, ms, secs, suspect_reports};
 use peermon_model::MemberState::{Alive, Down, Left, Suspect};
+use peermon_model::{PeerFault, Value};
 use peermon_node::Command;
 use peermon_sim::World;
 
@@ -561,4 +562,41 @@ fn node_with_one_reachable_peer_stays_alive() {
             "only host {gateway} is reachable"
         );
     }
+}
+
+#[test]
+fn http_probes_alternate_between_all_peers_and_a_failing_one() {
+    let mut world = cluster(3, 5);
+    for host in 1..4 {
+        world.with_node(host, |node, now| {
+            let mut facts = node.record().facts.clone();
+            facts.put("api.port", None, Value::Number(80.0));
+            node.handle_facts(now, facts);
+        });
+    }
+    world.run_for(secs(5));
+
+    let (failing, mut probed) = (world.hosts[1].id, Vec::new());
+    // A port that has never responded does not count as failing.
+    world.with_node(0, |node, now| node.handle_http_probe(now, &failing, None));
+    for _ in 0..18 {
+        world.with_node(0, |node, now| {
+            node.poll_http_probe(now, &node.snapshot(now), |probe| {
+                probed.push(probe.id);
+                true
+            });
+            node.handle_http_probe(now, &failing, Some(PeerFault::Data));
+        });
+        world.run_for(ms(1_100));
+    }
+
+    let count = |host: usize| {
+        probed
+            .iter()
+            .filter(|id| **id == world.hosts[host].id)
+            .count()
+    };
+    assert_eq!([0, 1, 2, 3, 4].map(count).iter().sum::<usize>(), 9);
+    assert!(count(1) >= 5 && count(2) >= 1 && count(3) >= 1);
+    assert_eq!((count(0), count(4)), (0, 0));
 }

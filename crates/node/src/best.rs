@@ -1,4 +1,6 @@
-use super::nodes::{bad_parameter, check_count, compile_all};
+//! Answers placement queries from a snapshot.
+
+use crate::parameters::{bad_parameter, check_count, compile_all};
 use peermon_api::{BestNode, BestQuery, BestResponse, Error, ExcludedNode, NodeView, RankBy};
 use peermon_expr::{Expression, NodeSchema};
 use peermon_model::{Instant, NodeId, Snapshot};
@@ -10,34 +12,38 @@ use peermon_placement::{
 };
 use std::time::Duration;
 
-/// Returns the best nodes in a snapshot, taking claims into account.
-pub(super) fn rank(
+/// Returns the best nodes in a snapshot, taking claims into account. `seed` breaks ties.
+///
+/// # Errors
+///
+/// Fails if the query is invalid.
+pub fn rank(
     snapshot: &Snapshot,
     query: &BestQuery,
     now: Instant,
-    entropy: [u8; 32],
+    seed: u64,
 ) -> Result<BestResponse, Error> {
-    choose(snapshot, query, now, entropy, None).map(|chosen| chosen.0)
+    choose(snapshot, query, now, seed, None).map(|chosen| chosen.0)
 }
 
 /// A caller that intends to claim the selected nodes.
 #[derive(Clone, Copy, Debug)]
-pub(super) struct Bidder<'a> {
+pub(crate) struct Claimant<'a> {
     /// Claim numbers of the caller's bid. Without a bid, it is ordered after all other bidders.
-    pub(super) bid: &'a [u16],
+    pub(crate) bid: &'a [u16],
     /// Maximum number of nodes to claim.
-    pub(super) max_nodes: usize,
+    pub(crate) max_nodes: usize,
 }
 
-/// Like [`rank`], but a `bidder` also accounts for the predicted claims of earlier bidders.
+/// Like [`rank`], but a `claimant` also accounts for the predicted claims of earlier bidders.
 ///
 /// The returned flag indicates whether there are eligible nodes beyond those selected.
-pub(super) fn choose(
+pub(crate) fn choose(
     snapshot: &Snapshot,
     query: &BestQuery,
     now: Instant,
-    entropy: [u8; 32],
-    bidder: Option<Bidder<'_>>,
+    seed: u64,
+    claimant: Option<Claimant<'_>>,
 ) -> Result<(BestResponse, bool), Error> {
     let lsf = query
         .select
@@ -82,9 +88,8 @@ pub(super) fn choose(
         .map_err(|e| bad_parameter("select", &e))?;
     let order = order(snapshot, query, lsf.as_ref())?;
 
-    let seed = u64::from_le_bytes(entropy[..8].try_into().expect("the slice has eight bytes"));
     // Rank the nodes as a group only if the caller will claim several of them.
-    let ranking = to_placement(query, n, bidder.is_some_and(|b| n.min(b.max_nodes) > 1));
+    let ranking = to_placement(query, n, claimant.is_some_and(|b| n.min(b.max_nodes) > 1));
     let top_nodes = |claims: &Claims, n: usize, seed: u64| -> Vec<NodeId> {
         let view = PlacementView::new(snapshot, now).with_claims(claims);
         let id = |i: usize| snapshot.nodes[i].record.id;
@@ -112,7 +117,7 @@ pub(super) fn choose(
         }
     };
 
-    let Prediction { claims, seed } = match bidder {
+    let Prediction { claims, seed } = match claimant {
         Some(b) => bidding::predict_claims(snapshot, now, b.bid, seed, top_nodes),
         None => Prediction {
             claims: Claims::from_snapshot(snapshot, now),
@@ -319,7 +324,7 @@ mod tests {
         let check = |change: fn(&mut BestQuery), expected: &str| {
             let mut query = BestQuery::default();
             change(&mut query);
-            let e = rank(&empty, &query, Instant::ZERO, [0; 32])
+            let e = rank(&empty, &query, Instant::ZERO, 0)
                 .expect_err(expected)
                 .to_string();
             assert!(e.contains(expected), "{e}");
@@ -373,7 +378,7 @@ mod tests {
             "select: column",
         );
         assert_eq!(
-            rank(&empty, &BestQuery::default(), Instant::ZERO, [0; 32]),
+            rank(&empty, &BestQuery::default(), Instant::ZERO, 0),
             Ok(BestResponse::default())
         );
     }

@@ -3,6 +3,7 @@
 //! The gossip engine limits the number and rate of a daemon's claims. The quotas keep one user to a
 //! part of each, and do not apply to admins.
 
+use crate::claims::Demand;
 use peermon_api::{Caller, Error, Identity, Role};
 use peermon_model::{Instant, NodeId, Resources, Snapshot, TokenBucket};
 use std::collections::BTreeMap;
@@ -16,28 +17,25 @@ const CLAIMS_PER_SECOND: f64 = 4.0;
 /// a batch of jobs that is larger than the cluster.
 const OVERCOMMIT_MAX: f64 = 2.0;
 
+/// The owners of local claims, and the rate at which each user makes them.
 #[derive(Debug, Default)]
-pub(crate) struct ClaimLedger {
+pub struct ClaimLedger {
     owners: BTreeMap<u16, (Identity, Instant)>,
     rates: BTreeMap<Identity, (TokenBucket, Instant)>,
 }
 
-/// Equal claims on several nodes.
-pub(crate) struct Demand {
-    pub(crate) nodes: Vec<NodeId>,
-    pub(crate) resources: Resources,
-    pub(crate) duration: Duration,
-    /// The numbers of the claims that these supersede.
-    pub(crate) replaces: Vec<u16>,
-}
-
 impl ClaimLedger {
-    pub(crate) fn owner(&self, number: u16) -> Option<&Identity> {
+    /// Returns the user who made a claim.
+    pub fn owner(&self, number: u16) -> Option<&Identity> {
         self.owners.get(&number).map(|(owner, _)| owner)
     }
 
     /// Checks that `caller` may renew or cancel a claim.
-    pub(crate) fn check_owner(&self, caller: &Caller, number: u16) -> Result<(), Error> {
+    ///
+    /// # Errors
+    ///
+    /// Fails unless the caller is its owner or an admin.
+    pub fn check_owner(&self, caller: &Caller, number: u16) -> Result<(), Error> {
         let owner = self.owner(number).unwrap_or(&Identity::Daemon);
         if caller.role == Role::Admin || *owner == caller.identity {
             return Ok(());
@@ -48,7 +46,11 @@ impl ClaimLedger {
     }
 
     /// Checks `demand` against the caller's quotas, and counts it against the rate.
-    pub(crate) fn admit(
+    ///
+    /// # Errors
+    ///
+    /// Returns [`Error::TooMany`] if a quota would be exceeded.
+    pub fn admit(
         &mut self,
         caller: &Caller,
         demand: &Demand,
@@ -97,13 +99,7 @@ impl ClaimLedger {
     }
 
     /// Records the claims that were made for `demand`. A renewed claim keeps its owner.
-    pub(crate) fn record(
-        &mut self,
-        caller: &Caller,
-        demand: &Demand,
-        numbers: &[u16],
-        now: Instant,
-    ) {
+    pub fn record(&mut self, caller: &Caller, demand: &Demand, numbers: &[u16], now: Instant) {
         for number in numbers {
             let mut entry = (caller.identity.clone(), now + demand.duration);
             if demand.replaces.contains(number)
