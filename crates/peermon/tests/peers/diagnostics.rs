@@ -1,8 +1,8 @@
-//! Problems that `peermon status` explains.
+//! Problems that `peermon status` and the debug log explain.
 
-use crate::{drop_incoming, hosts, start_all, wait_for_output};
-use anyhow::Result;
-use peermon_testbed::{Cluster, Signal};
+use crate::{TIMEOUT, drop_incoming, hosts, start_all, wait_for_output};
+use anyhow::{Result, ensure};
+use peermon_testbed::{Cluster, Signal, wait_for};
 use std::net::UdpSocket;
 
 /// Makes the first node gossip a new record that takes about 900 bytes.
@@ -60,6 +60,58 @@ fn member_with_another_gossip_version_is_named() {
 
             let expected = format!("node-2 ({from}) uses gossip protocol version 9");
             wait_for_output(cluster, 0, "status", &expected)
+        },
+    );
+}
+
+#[test]
+fn debug_log_explains_failed_joins() {
+    Cluster::test(
+        || hosts(3),
+        |cluster| {
+            let [seed, stranger, refused] = [0, 1, 2].map(|host| cluster.spec(host).listen);
+            for host in 0..3 {
+                let mut spec = cluster.spec(host);
+                spec.config += "log.level = \"debug\"\n";
+                spec.join = vec![seed];
+                match host {
+                    0 => {
+                        spec.config += &format!(
+                            "gossip.allow = [\"{}\", \"{}\"]\n",
+                            seed.ip(),
+                            stranger.ip()
+                        )
+                    }
+                    1 => spec.key = [0xEE; 32],
+                    _ => {}
+                }
+                cluster.add(spec)?;
+            }
+
+            let not_allowed = "reason=\"the address is not in gossip.allow";
+            for (daemon, expected) in [
+                (
+                    0,
+                    format!("dropped gossip from={stranger} reason=\"another cluster"),
+                ),
+                (0, format!("dropped gossip from={refused} {not_allowed}")),
+                (
+                    0,
+                    format!("peer connection from={} {not_allowed}", refused.ip()),
+                ),
+                (1, "error=the node belongs to another cluster".into()),
+                (2, "no seed responds".into()),
+            ] {
+                wait_for(&expected, TIMEOUT, || {
+                    let log = cluster.daemons[daemon].log();
+                    log.contains(&expected).then_some(()).ok_or(log)
+                })?;
+            }
+            ensure!(
+                !cluster.daemons[1].log().contains("frame="),
+                "HTTP/2 frames are logged"
+            );
+            Ok(())
         },
     );
 }
