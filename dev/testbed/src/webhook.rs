@@ -1,4 +1,4 @@
-//! An HTTP server on loopback that records the requests it gets.
+//! An HTTP server that records the requests it gets.
 
 use anyhow::Result;
 use std::io::{BufRead, BufReader, Read, Write};
@@ -10,6 +10,7 @@ use std::time::{Duration, Instant};
 #[derive(Debug)]
 pub struct Webhook {
     address: SocketAddr,
+    listener: TcpListener,
     state: Arc<Mutex<State>>,
 }
 
@@ -34,26 +35,37 @@ struct State {
 }
 
 impl Webhook {
-    /// Starts a server on a free port.
+    /// Starts a server on a free loopback port.
     ///
     /// # Errors
     ///
     /// Fails if no port can be bound.
     pub fn start() -> Result<Webhook> {
-        let listener = TcpListener::bind("127.0.0.1:0")?;
+        Webhook::bind(([127, 0, 0, 1], 0).into())
+    }
+
+    /// Starts a server in the calling thread's network namespace.
+    ///
+    /// # Errors
+    ///
+    /// Fails if `address` cannot be bound.
+    pub fn bind(address: SocketAddr) -> Result<Webhook> {
+        let listener = TcpListener::bind(address)?;
         let webhook = Webhook {
             address: listener.local_addr()?,
+            listener: listener.try_clone()?,
             state: Arc::default(),
         };
         let state = Arc::clone(&webhook.state);
         std::thread::spawn(move || {
             for stream in listener
                 .incoming()
-                .flatten()
                 .take_while(|_| !lock(&state).is_stopped)
+                .flatten()
             {
-                // Tests kill senders in the middle of a request.
-                serve(&stream, &state).ok();
+                let state = Arc::clone(&state);
+                // Tests kill or disconnect senders in the middle of a request.
+                std::thread::spawn(move || serve(&stream, &state).ok());
             }
         });
         Ok(webhook)
@@ -78,7 +90,8 @@ impl Webhook {
 impl Drop for Webhook {
     fn drop(&mut self) {
         lock(&self.state).is_stopped = true;
-        TcpStream::connect(self.address).ok();
+        // This interrupts `accept`, even if the server is in another network namespace.
+        rustix::net::shutdown(&self.listener, rustix::net::Shutdown::Both).ok();
     }
 }
 
