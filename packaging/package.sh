@@ -14,6 +14,9 @@ Writes the given formats (by default, all) and SHA256SUMS to DIRECTORY.
   --generator FILE  A peermon that runs on this machine, if BINARY does not
   --licences FILE   Licences of the libraries in BINARY
   --fast            Compress as little as possible, for tests
+
+The maintainer of the .deb is $DEBFULLNAME <$DEBEMAIL>. The defaults are Git's user.name and
+user.email, and then the current user at this host.
 END
     exit 2
 }
@@ -68,6 +71,16 @@ stage() { # PREFIX ZSH_DIRECTORY
     chmod -R u=rwX,go=rX "$1"
 }
 
+maintainer() {
+    local name=${DEBFULLNAME:-} email=${DEBEMAIL:-}
+    if [[ $email =~ ^(.*[^\ ])\ *\<(.*)\>$ ]]; then # Debian's tools also accept "NAME <ADDRESS>"
+        name=${name:-${BASH_REMATCH[1]}} email=${BASH_REMATCH[2]}
+    fi
+    [ -n "$name" ] || name=$(git -C "$here" config user.name 2>/dev/null) || true
+    [ -n "$email" ] || email=$(git -C "$here" config user.email 2>/dev/null) || true
+    echo "${name:-$(id -un)} <${email:-$(id -un)@$(uname -n)}>"
+}
+
 build_deb() {
     local root=$work/deb compression=-Zxz # dpkg in Debian 10 and 11 cannot read zstd
     [ "$level" != 0 ] || compression=-Znone
@@ -79,6 +92,7 @@ build_deb() {
     echo /etc/peermon/peermon.toml >"$root/DEBIAN/conffiles"
     (cd "$root" && find usr -type f -print0 | sort -z | xargs -0 md5sum >DEBIAN/md5sums)
     sed -e "s/@VERSION@/$version-$release/" -e "s/@ARCH@/$deb_arch/" \
+        -e "s/@MAINTAINER@/$(maintainer | sed 's|[/&\\]|\\&|g')/" \
         -e "s/@GLIBC@/$("$here/check-glibc.sh" "$binary")/" \
         -e "s/@SIZE@/$(du -sk "$root" | cut -f 1)/" "$here/deb/control" >"$root/DEBIAN/control"
     dpkg-deb --root-owner-group "$compression" --build "$root" \
