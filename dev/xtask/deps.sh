@@ -79,6 +79,7 @@ if [ "$level" = test ] || [ "$level" = comparisons ]; then
     need victoria-metrics victoria-metrics
     python3 -c "import ensurepip" >/dev/null 2>&1 || missing+=(python3-venv) # for counterparts from PyPI
     need /usr/lib/nagios/plugins/check_disk monitoring-plugins-basic
+    need ping iputils-ping
     need nginx nginx-light
     need icecast2 icecast2
     need iperf3 iperf3

@@ -1,5 +1,7 @@
 //! Tests the packaged unit with systemd running as PID 1 in a container.
 
+#[path = "systemd/features.rs"]
+mod features;
 #[path = "systemd/fleet.rs"]
 mod fleet;
 #[path = "systemd/packages.rs"]

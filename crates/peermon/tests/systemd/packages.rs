@@ -1,8 +1,10 @@
 //! Installs, upgrades and removes each kind of package, and checks the drop-ins.
 
+use super::features::NEED_DROP_INS;
 use super::{Container, PACKAGING};
 use anyhow::{Result, ensure};
 use peermon_testbed::{TestDir, Testbed, require_program};
+use std::collections::BTreeSet;
 use std::path::{Path, PathBuf};
 use std::process::Command;
 
@@ -44,7 +46,11 @@ pub(super) fn build(directory: &TestDir, format: &str, release: u32) -> Result<P
 }
 
 /// Starts a container that has one package of this format per release, as `/tmp/RELEASE.FORMAT`.
-fn container_with(directory: &TestDir, format: &str, releases: u32) -> Result<Container> {
+pub(super) fn container_with(
+    directory: &TestDir,
+    format: &str,
+    releases: u32,
+) -> Result<Container> {
     let mut unshare = Command::new("unshare");
     unshare.arg("--net");
     let container = Container::boot(unshare, directory, "node", "")?;
@@ -178,7 +184,7 @@ fn tarball_installs_under_usr_local() -> Result<()> {
 }
 
 /// Replaces the enabled drop-ins with those that match a shell pattern, and restarts the daemon.
-fn enable_drop_ins(container: &Container, pattern: &str) -> Result<()> {
+pub(super) fn enable_drop_ins(container: &Container, pattern: &str) -> Result<()> {
     container.shell(&format!(
         "mkdir -p /etc/systemd/system/peermon.service.d
         cd /etc/systemd/system/peermon.service.d
@@ -215,6 +221,11 @@ const DROP_INS: &[(&str, &str, &str)] = &[
         "",
         "peermon ps node --user root | grep -E 'B/s .* systemd$'",
     ),
+    (
+        "large",
+        "",
+        "systemctl show -p MemoryMax peermon | grep =2147483648",
+    ),
     ("unconfined", "", "log | grep '^set-user-ID 0'"),
 ];
 
@@ -248,7 +259,10 @@ fn drop_ins_allow_what_the_unit_blocks() -> Result<()> {
         return Ok(());
     }
     let packaged = std::fs::read_dir(Path::new(PACKAGING).join("drop-ins"))?;
-    assert_eq!(packaged.count(), DROP_INS.len());
+    let tested: BTreeSet<_> = (DROP_INS.iter().map(|(name, ..)| *name))
+        .chain(NEED_DROP_INS.map(|(_, name)| name))
+        .collect();
+    assert_eq!(packaged.count(), tested.len());
     let directory = TestDir::new()?;
     let container = container_with(&directory, "deb", 1)?;
     container.shell("dpkg --install /tmp/1.deb")?;
