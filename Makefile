@@ -93,6 +93,11 @@ test: deps ## Run everything that CI runs
 test-long: deps web-if-possible ## Run the slow tests that `make test` leaves out
 	cargo test --workspace --locked --lib --bins --tests --no-fail-fast -- --ignored --test-threads 1
 
+.PHONY: soak
+soak: deps $(if $(PEERMON),,build) ## Run 20 daemons under faults for DURATION (900) seconds (root); PEERMON=FILE SEED=N
+	SOAK_PEERMON="$(abspath $(or $(PEERMON),$(TARGET)/release/peermon))" SOAK_DURATION="$(DURATION)" SOAK_SEED="$(SEED)" \
+		cargo test --locked -p peermon --test netns -- --ignored soak::
+
 .PHONY: fuzz
 fuzz: ## Fuzz each parser for DURATION (10) seconds; TARGETS="dns-query stamp"
 	@dev/xtask/deps.sh fuzz
@@ -131,10 +136,6 @@ bench-install: build deps ## Measure the time from the .deb to a secured three-n
 .PHONY: bench-path
 bench-path: bench-build ## Compare the throughput of path tests with iperf3 (60 s, root)
 	@"$(TARGET)/release/peermon-bench" path --peermon "$(TARGET)/release/peermon"
-
-.PHONY: bench-soak
-bench-soak: bench-build ## Check for memory growth at eight times the usual sample rate (40 min)
-	@"$(TARGET)/release/peermon-bench" soak --peermon "$(TARGET)/release/peermon"
 
 .PHONY: bench-history
 bench-history: bench-build ## Compare history with Prometheus and VictoriaMetrics (2 min); OPTIONS="--seconds 3600"

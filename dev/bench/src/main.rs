@@ -22,7 +22,6 @@ mod scale;
 mod services;
 mod settings;
 mod snmp;
-mod soak;
 mod sources;
 mod synthetic;
 
@@ -39,7 +38,6 @@ usage: peermon-bench BENCHMARK [--peermon FILE] [--seconds N] [--nodes N]
 
 Benchmarks:
   footprint  CPU and memory at 1 Hz, compared with node_exporter, gmond and Netdata
-  soak       Memory growth at eight times the normal rate, with restarting peers
   loaded     Latency with 8 busy loops per core, with and without real-time priority (needs root)
   read       Shared memory, FUSE and the API compared with /proc/loadavg (needs root)
   channels   Latency, throughput and cost of subscriptions, compared with bare TCP (60 s)
@@ -60,7 +58,7 @@ Benchmarks:
 Options:
   --peermon FILE  Binary to measure [default: target/release/peermon]
   --store DIR     For history: use the samples in the store of a stopped daemon
-  --seconds N     Duration [default: footprint 60, soak 2400, loaded 20, hybrid 120, others 30]
+  --seconds N     Duration [default: footprint 60, loaded 20, hybrid 120, others 30]
   --nodes N       Cluster size, 2 to 1000, or up to 10000 for hybrid [default: 100, scale 300]";
 
 /// The most daemons that are practical on one machine.
@@ -164,7 +162,6 @@ fn run() -> Result<()> {
         "alerts" => alerts::run(&options.peermon, seconds(30)),
         "sources" => sources::run(&options.peermon, seconds(30)),
         "snmp" => snmp::run(&options.peermon, seconds(60)),
-        "soak" => soak::run(&options.peermon, seconds(2400)),
         "loaded" => loaded::run(&options.peermon, seconds(20)),
         "read" => read::run(&options.peermon, seconds(30)),
         "services" => services::run(&options.peermon, options.nodes.unwrap_or(100), seconds(30)),

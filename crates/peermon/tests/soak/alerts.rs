@@ -1,0 +1,245 @@
+//! Raises numbered alerts, and checks that each receiver hears of their start and their end.
+
+use super::{NODES, TICK};
+use anyhow::Result;
+use peermon_alerts::api::ListAlertReceivers;
+use peermon_api::ConnectionExt;
+use peermon_api::channels::{Push, PushSample};
+use peermon_testbed::{Daemon, Webhook, report};
+use serde_json::Value;
+use std::collections::BTreeMap;
+use std::time::{Duration, Instant};
+
+/// Only the stable daemons send to the first receiver, and only the others to the second.
+const RECEIVERS: [&str; 2] = ["stable", "killed"];
+const RAISE_INTERVAL: Duration = Duration::from_secs(2);
+/// A notification that takes longer is lost. This covers two consecutive network faults.
+const DEADLINE: Duration = Duration::from_secs(150);
+/// How long a condition stays true after its notifications have arrived.
+const HOLD: Duration = Duration::from_secs(10);
+/// The lifetime in seconds of a series that is no longer pushed.
+const TTL: f64 = 30.0;
+
+pub(super) struct Alerts<'a> {
+    inbox: Inbox<'a>,
+    open: Vec<Alert>,
+    raised: usize,
+    next_raise: Instant,
+    /// The time that each alert took to reach both receivers.
+    delays: Vec<Duration>,
+    interrupted: usize,
+    resolved: usize,
+    reported_down: usize,
+    lost: Vec<String>,
+}
+
+struct Alert {
+    number: usize,
+    node: usize,
+    phase: Phase,
+    /// The start of the phase, or the last time that the node was down.
+    since: Instant,
+    was_killed: bool,
+}
+
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+enum Phase {
+    Raised,
+    Delivered,
+    Cleared,
+}
+
+impl<'a> Alerts<'a> {
+    pub(super) fn new(webhook: &'a Webhook) -> Self {
+        Alerts {
+            inbox: Inbox {
+                webhook,
+                read: 0,
+                is_firing: BTreeMap::new(),
+                duplicates: 0,
+            },
+            open: Vec::new(),
+            raised: 0,
+            next_raise: Instant::now(),
+            delays: Vec::new(),
+            interrupted: 0,
+            resolved: 0,
+            reported_down: 0,
+            lost: Vec::new(),
+        }
+    }
+
+    pub(super) fn is_waiting(&self) -> bool {
+        !self.open.is_empty()
+    }
+
+    /// Raises an alert on each running daemon in turn.
+    pub(super) fn raise_if_due(&mut self, daemons: &[Daemon]) {
+        let now = Instant::now();
+        let mut nodes = (self.raised..self.raised + NODES).map(|node| node % NODES);
+        if now >= self.next_raise
+            && let Some(node) = nodes.find(|node| daemons[*node].pid().is_some())
+        {
+            self.next_raise += RAISE_INTERVAL;
+            self.raised += 1;
+            self.open.push(Alert {
+                number: self.raised,
+                node,
+                phase: Phase::Raised,
+                since: now,
+                was_killed: false,
+            });
+        }
+    }
+
+    /// Reads new notifications, and pushes the condition of every open alert.
+    pub(super) fn advance(&mut self, daemons: &[Daemon]) -> Result<()> {
+        self.inbox.read()?;
+        for mut alert in std::mem::take(&mut self.open) {
+            let daemon = &daemons[alert.node];
+            if daemon.pid().is_none() {
+                (alert.since, alert.was_killed) = (Instant::now(), true);
+            }
+
+            let (subject, elapsed) = (format!("alert {}", alert.number), alert.since.elapsed());
+            match alert.phase {
+                Phase::Raised if self.inbox.all_have(&subject, true) => {
+                    self.delays.push(elapsed);
+                    (alert.phase, alert.since) = (Phase::Delivered, Instant::now());
+                }
+                Phase::Delivered if elapsed >= HOLD => {
+                    (alert.phase, alert.since) = (Phase::Cleared, Instant::now());
+                }
+                Phase::Cleared if self.inbox.all_have(&subject, false) => {
+                    self.resolved += 1;
+                    self.interrupted += usize::from(alert.was_killed);
+                    continue;
+                }
+                phase if elapsed >= DEADLINE => {
+                    let (node, states) = (daemon.name(), self.inbox.states(&subject));
+                    self.lost.push(format!(
+                        "{subject} on {node}: {phase:?}, but firing at {RECEIVERS:?} is {states:?}"
+                    ));
+                    continue;
+                }
+                _ => {}
+            }
+            alert.push(daemon);
+            self.open.push(alert);
+        }
+        Ok(())
+    }
+
+    /// Returns whether the `node-down` alert of a killed node has arrived, or is now lost.
+    pub(super) fn check_node_down(&mut self, node: &str, elapsed: Duration) -> bool {
+        if self.inbox.all_have(&format!("node-down {node}"), true) {
+            self.reported_down += 1;
+        } else if elapsed >= DEADLINE {
+            self.lost.push(format!("{node} was not reported as down"));
+        } else {
+            return false;
+        }
+        true
+    }
+
+    /// Waits until nothing is firing, prints the results and returns the lost notifications.
+    pub(super) fn finish(mut self) -> Result<Vec<String>> {
+        let start = Instant::now();
+        self.inbox.read()?;
+        while self.inbox.firing().next().is_some() && start.elapsed() < DEADLINE {
+            std::thread::sleep(TICK);
+            self.inbox.read()?;
+        }
+        let unresolved = self.inbox.firing();
+        self.lost.extend(
+            unresolved.map(|(receiver, subject)| format!("{subject} is unresolved at {receiver}")),
+        );
+
+        self.delays.sort_unstable();
+        let delay = |index: usize| self.delays.get(index).map_or(0.0, Duration::as_secs_f64);
+        report(&format!(
+            "alerts: {} raised, {} delivered (median {:.0} s, maximum {:.0} s), {} resolved \
+             ({} across a kill of their node)\n        \
+             {} dead nodes reported, {} duplicate notifications, {} lost",
+            self.raised,
+            self.delays.len(),
+            delay(self.delays.len() / 2),
+            delay(self.delays.len().saturating_sub(1)),
+            self.resolved,
+            self.interrupted,
+            self.reported_down,
+            self.inbox.duplicates,
+            self.lost.len(),
+        ));
+        Ok(self.lost)
+    }
+}
+
+impl Alert {
+    fn push(&self, daemon: &Daemon) {
+        let sample = PushSample {
+            metric: "soak.alarm".into(),
+            value: f64::from(self.phase != Phase::Cleared),
+            labels: [("number".into(), self.number.to_string())].into(),
+            ..PushSample::default()
+        };
+        // The daemon may be down or starting. The next tick pushes again.
+        drop(daemon.client().call(&Push {
+            samples: vec![sample],
+            ttl: Some(TTL),
+        }));
+    }
+}
+
+/// Returns the index of the daemon that sends to the receiver `killed`, as the first daemon sees it.
+pub(super) fn sender(daemons: &[Daemon]) -> Option<usize> {
+    let receivers = daemons[0].client().call(&ListAlertReceivers {}).ok()?;
+    let receiver = receivers.iter().find(|r| r.name == RECEIVERS[1])?;
+    (daemons.iter()).position(|daemon| Some(daemon.name()) == receiver.owner.as_deref())
+}
+
+/// What the receivers were last told about the numbered alerts and about `node-down`.
+struct Inbox<'a> {
+    webhook: &'a Webhook,
+    read: usize,
+    /// The state by receiver and subject.
+    is_firing: BTreeMap<(String, String), bool>,
+    duplicates: usize,
+}
+
+impl Inbox<'_> {
+    fn read(&mut self) -> Result<()> {
+        let text = |value: &Value| value.as_str().unwrap_or_default().to_owned();
+        let requests = self.webhook.requests().split_off(self.read);
+        self.read += requests.len();
+        // A sender that is killed after it has connected leaves an empty request.
+        for request in requests.iter().filter(|r| r.accepted && !r.body.is_empty()) {
+            let payload: Value = serde_json::from_str(&request.body)?;
+            for alert in payload["alerts"].as_array().into_iter().flatten() {
+                let labels = &alert["labels"];
+                let subject = match labels["alertname"].as_str() {
+                    Some("soak") => format!("alert {}", text(&labels["number"])),
+                    Some("node-down") => format!("node-down {}", text(&labels["node"])),
+                    _ => continue,
+                };
+                let key = (text(&payload["receiver"]), subject);
+                let is_firing = alert["status"] == "firing";
+                let previous = self.is_firing.insert(key, is_firing);
+                self.duplicates += usize::from(previous == Some(is_firing));
+            }
+        }
+        Ok(())
+    }
+
+    fn states(&self, subject: &str) -> [Option<bool>; 2] {
+        RECEIVERS.map(|name| self.is_firing.get(&(name.into(), subject.into())).copied())
+    }
+
+    fn all_have(&self, subject: &str, is_firing: bool) -> bool {
+        self.states(subject) == [Some(is_firing); 2]
+    }
+
+    fn firing(&self) -> impl Iterator<Item = &(String, String)> {
+        (self.is_firing.iter()).filter_map(|(key, is_firing)| is_firing.then_some(key))
+    }
+}

@@ -1,0 +1,209 @@
+//! Injects the faults that a seed selects.
+
+use super::alerts::{self, Alerts};
+use super::{NODES, STABLE};
+use anyhow::Result;
+use peermon_testbed::{Cluster, Impairment, Webhook, report};
+use std::collections::{BTreeMap, VecDeque};
+use std::fs::File;
+use std::hash::{DefaultHasher, Hash, Hasher};
+use std::io::Write;
+use std::ops::Range;
+use std::time::Duration;
+
+/// A kill is skipped while this many daemons are down.
+const DOWN_MAX: usize = 4;
+
+pub(super) struct Faults<'a> {
+    webhook: &'a Webhook,
+    /// The remaining faults and their times, in order.
+    plan: VecDeque<(Duration, Fault)>,
+    /// The killed daemons, with the time of each kill.
+    down: Vec<(usize, Duration, Restart)>,
+    counts: BTreeMap<&'static str, usize>,
+}
+
+#[derive(Debug)]
+enum Fault {
+    Kill(usize, Restart),
+    /// Kills the daemon that currently sends to the receiver `killed`.
+    KillSender(Restart),
+    /// Separates these hosts from the others, and so from the receiver.
+    Partition(Vec<usize>),
+    /// Drops this percentage of the packets that each host receives.
+    Loss(u8),
+    ReceiverOutage,
+    Heal,
+}
+
+#[derive(Clone, Copy, Debug)]
+enum Restart {
+    After(Duration),
+    /// Waits until the receivers have the `node-down` alert.
+    WhenReported,
+}
+
+impl<'a> Faults<'a> {
+    pub(super) fn new(seed: u64, duration: Duration, webhook: &'a Webhook) -> Self {
+        let mut plan = kills(Random(seed, "kills", 0), duration);
+        plan.extend(network_faults(Random(seed, "network", 0), duration));
+        plan.sort_by_key(|(time, _)| *time);
+        Faults {
+            webhook,
+            plan: plan.into(),
+            down: Vec::new(),
+            counts: BTreeMap::new(),
+        }
+    }
+
+    pub(super) fn is_active(&self) -> bool {
+        !self.plan.is_empty() || !self.down.is_empty()
+    }
+
+    /// Injects the faults and restarts the daemons that are due at `now`.
+    pub(super) fn advance(
+        &mut self,
+        now: Duration,
+        cluster: &mut Cluster,
+        alerts: &mut Alerts<'_>,
+    ) -> Result<()> {
+        for (node, since, restart) in std::mem::take(&mut self.down) {
+            let is_due = match restart {
+                Restart::After(delay) => now >= since + delay,
+                Restart::WhenReported => {
+                    alerts.check_node_down(cluster.daemons[node].name(), now - since)
+                }
+            };
+            if is_due {
+                log(cluster, &format!("restart node-{}", node + 1))?;
+                cluster.daemons[node].restart()?;
+            } else {
+                self.down.push((node, since, restart));
+            }
+        }
+
+        while self.plan.front().is_some_and(|(time, _)| *time <= now) {
+            let (_, fault) = self.plan.pop_front().expect("the plan is not empty");
+            log(cluster, &format!("{fault:?}"))?;
+            self.inject(now, fault, cluster)?;
+        }
+        Ok(())
+    }
+
+    pub(super) fn report(&self) {
+        let counts: Vec<_> = (self.counts.iter())
+            .map(|(kind, count)| format!("{count} {kind}"))
+            .collect();
+        report(&format!("faults: {}", counts.join(", ")));
+    }
+
+    fn inject(&mut self, now: Duration, fault: Fault, cluster: &mut Cluster) -> Result<()> {
+        let kind = match fault {
+            Fault::Kill(node, restart) => return self.kill(now, node, restart, cluster),
+            Fault::KillSender(restart) => {
+                let node = alerts::sender(&cluster.daemons).unwrap_or(STABLE);
+                return self.kill(now, node, restart, cluster);
+            }
+            Fault::Partition(side) => {
+                cluster.testbed.partition(&side)?;
+                "partitions"
+            }
+            Fault::Loss(loss_percent) => {
+                cluster.testbed.impair_all(&Impairment {
+                    loss_percent,
+                    ..Impairment::default()
+                })?;
+                "periods of loss"
+            }
+            Fault::ReceiverOutage => {
+                self.webhook.set_failing(true);
+                "receiver outages"
+            }
+            Fault::Heal => {
+                self.webhook.set_failing(false);
+                return cluster.testbed.heal();
+            }
+        };
+        *self.counts.entry(kind).or_default() += 1;
+        Ok(())
+    }
+
+    fn kill(
+        &mut self,
+        now: Duration,
+        node: usize,
+        restart: Restart,
+        cluster: &mut Cluster,
+    ) -> Result<()> {
+        if self.down.len() < DOWN_MAX && cluster.daemons[node].pid().is_some() {
+            log(cluster, &format!("kill node-{}", node + 1))?;
+            cluster.daemons[node].kill()?;
+            self.down.push((node, now, restart));
+            *self.counts.entry("kills").or_default() += 1;
+        }
+        Ok(())
+    }
+}
+
+fn kills(mut random: Random, duration: Duration) -> Vec<(Duration, Fault)> {
+    let mut plan = Vec::new();
+    let mut time = random.seconds(5..20);
+    while time < duration {
+        let restart = match random.pick(0..3) {
+            0 => Restart::WhenReported,
+            _ => Restart::After(random.seconds(0..15)),
+        };
+        let fault = match random.pick(0..4) {
+            0 => Fault::KillSender(restart),
+            _ => Fault::Kill(random.pick(STABLE..NODES), restart),
+        };
+        plan.push((time, fault));
+        time += random.seconds(5..20);
+    }
+    plan
+}
+
+/// The kinds of fault take turns, so that a short run has each of them.
+fn network_faults(mut random: Random, duration: Duration) -> Vec<(Duration, Fault)> {
+    let mut plan = Vec::new();
+    let mut time = random.seconds(5..15);
+    while time < duration {
+        let fault = match plan.len() / 2 % 5 {
+            0 | 3 => {
+                let (first, size) = (random.pick(0..NODES), random.pick(1..NODES * 3 / 4));
+                Fault::Partition((first..first + size).map(|node| node % NODES).collect())
+            }
+            1 | 4 => Fault::Loss(random.pick(5..31) as u8),
+            _ => Fault::ReceiverOutage,
+        };
+        let end = duration.min(time + random.seconds(10..40));
+        plan.extend([(time, fault), (end, Fault::Heal)]);
+        time = end + random.seconds(15..30);
+    }
+    plan
+}
+
+/// Appends a line to the file `faults`, with a time in the format of the daemons' logs.
+fn log(cluster: &Cluster, line: &str) -> Result<()> {
+    let path = cluster.directory.path().join("faults");
+    let mut file = File::options().create(true).append(true).open(path)?;
+    let now = time::OffsetDateTime::now_utc();
+    Ok(writeln!(file, "{}T{}Z {line}", now.date(), now.time())?)
+}
+
+/// Random numbers from a seed, the name of a sequence and a position in it.
+#[derive(Hash)]
+struct Random(u64, &'static str, u64);
+
+impl Random {
+    fn pick(&mut self, range: Range<usize>) -> usize {
+        self.2 += 1;
+        let mut hasher = DefaultHasher::new();
+        self.hash(&mut hasher);
+        range.start + hasher.finish() as usize % range.len()
+    }
+
+    fn seconds(&mut self, range: Range<usize>) -> Duration {
+        Duration::from_secs(self.pick(range) as u64)
+    }
+}
