@@ -14,8 +14,9 @@ const NAME_BYTES_MAX: usize = 64;
 const ANNOTATION_BYTES_MAX: usize = 1_024;
 /// Alertmanager resolves an alert that is not repeated, by default after five minutes.
 const KEEPALIVE: Duration = Duration::from_mins(1);
-/// Metrics of this feature that are absent from the bus at times.
-const INTERMITTENT: [&str; 4] = [
+/// Metrics of the default rules that are absent from the bus at times.
+const INTERMITTENT: [&str; 5] = [
+    "source.up",
     "cluster.isolated",
     "health.problem",
     "clock.skew",

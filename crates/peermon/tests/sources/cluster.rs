@@ -134,6 +134,14 @@ fn alert_of_a_dead_poller_is_resolved_after_the_failover() -> Result<()> {
 }
 
 #[test]
+fn failing_target_raises_the_default_alert() -> Result<()> {
+    let (lab, _) = start_with_switch()?;
+    lab.run(0, "alert add target-down --for 1s")?;
+    lab.write("switch.sh", "exit 1")?;
+    lab.expect(0, "alert list --json", "is failing on sw1")
+}
+
+#[test]
 fn polled_series_work_in_commands_alerts_and_files() -> Result<()> {
     let (lab, poller) = start_with_switch()?;
     let other = (poller + 1) % 3;
