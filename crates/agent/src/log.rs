@@ -114,7 +114,7 @@ fn filter(level: LogLevel) -> Targets {
     Targets::new()
         .with_default(level)
         .with_target("h2", http2)
-        // The SNMP library logs every timeout and invalid datagram. Sources report their own errors.
+        // The SNMP library logs every timeout and invalid datagram. Sources report these errors.
         .with_target("async_snmp", LevelFilter::OFF)
 }
 

@@ -106,7 +106,7 @@ impl EventLoop {
         tracing::info!("stopped");
     }
 
-    /// Waits for inputs and timers, and handles them with a limit per input so that none is starved.
+    /// Waits for inputs and timers, and handles them. Each input has a limit, so none is starved.
     fn run_once(&mut self, buffer: &mut [u8; DATAGRAM_BYTES_MAX]) {
         let ready = self.inputs.wait(&self.network, self.deadline());
         self.stats.record_iteration();

@@ -80,7 +80,7 @@ fn debug_log_explains_failed_joins() {
                             "gossip.allow = [\"{}\", \"{}\"]\n",
                             seed.ip(),
                             stranger.ip()
-                        )
+                        );
                     }
                     1 => spec.key = [0xEE; 32],
                     _ => {}

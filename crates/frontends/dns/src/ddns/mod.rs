@@ -1,8 +1,8 @@
 //! Dynamic DNS: points a name on an external server at the best nodes.
 //!
 //! Several nodes can run an updater for the same name. Each announces itself with a gossip notice,
-//! and the live one with the lowest [`election::election_rank`] leads. An updater whose updates fail
-//! withdraws its notice until it recovers.
+//! and the live one with the lowest [`election::election_rank`] leads. An updater whose updates
+//! fail withdraws its notice until it recovers.
 //!
 //! During a partition there may be two leaders. Updates are therefore conditional (RFC 2136
 //! prerequisites) and include a TXT marker that names the writer. A leader that is overwritten by
