@@ -24,6 +24,7 @@ set_up() {
     echo 'from_file 1' >/srv/textfile/a.prom
     install -m 640 -g adm <(echo error) /var/log/app.log
 
+    useradd --shell /bin/sh --home-dir / --password '*' polled
     ssh-keygen -q -t ed25519 -N '' -f /etc/peermon/id
     chown peermon /etc/peermon/id
     ssh-keygen -q -t ed25519 -N '' -f /tmp/host-key
@@ -54,7 +55,7 @@ export = [
 ]
 source = [
   { kind = "exec", target = "echo from_exec 1" },
-  { kind = "exec", name = "ssh", target = "echo from_ssh 1", ssh = "root@localhost", ssh_options = ["-i", "/etc/peermon/id"] },
+  { kind = "exec", name = "ssh", target = "echo from_ssh 1", ssh = "polled@localhost", ssh_options = ["-i", "/etc/peermon/id"] },
   { kind = "exec", name = "file", target = "sh -c 'grep -q error /var/log/app.log && echo from_log 1'" },
   { kind = "exec", name = "journal", target = "sh -c 'journalctl -n 1 _PID=1 | grep -q systemd.1 && echo from_journal 1'" },
   { kind = "nagios", target = "$plugins/check_disk -w 1 -c 1 -p /" },
