@@ -26,7 +26,7 @@ configure() { # WEBHOOK_URL
     # A flapping alert is neither resolved nor sent again, and nodes fail here every few minutes.
     peermon alert add node-down --flap-limit 0
     peermon channel create busy cpu.busy --interval 1s
-    peermon module deploy "$repository/examples/modules/anomaly.wasm" --wait 0
+    peermon module deploy "$repository/examples/modules/anomaly.wasm" --timeout 0
     peermon path mesh add soak --nodes all --interval 10s
 }
 

@@ -78,8 +78,8 @@ END
     peermon alert receiver add hook --webhook http://localhost:8000/hook
     peermon alert receiver add command --command notify --nodes node
     peermon alert add test --when 'from_exec > 0' --run act
-    peermon module deploy /tmp/anomaly.wasm --nodes node --wait 0
-    peermon module deploy /tmp/syscalls.o --nodes node --wait 0
+    peermon module deploy /tmp/anomaly.wasm --nodes node --timeout 0
+    peermon module deploy /tmp/syscalls.o --nodes node --timeout 0
     peermon path mesh add all --nodes all --interval 5s
     as_nobody peermon service register web --port 8000 --check tcp --ttl 1h
 }
