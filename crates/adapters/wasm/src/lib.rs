@@ -91,6 +91,9 @@ impl Sandbox {
             // Otherwise the first call of each function would pay for its translation.
             .compilation_mode(CompilationMode::Eager);
         let engine = Engine::new(&config);
+        // wasmi 2.0.6 validates while it translates, and panics on some invalid code, such as
+        // instructions after the end of a function.
+        Module::validate(&engine, bytes).map_err(|error| invalid(&error))?;
         let module = Module::new(&engine, bytes).map_err(|error| invalid(&error))?;
         check_interface(&module)?;
 
