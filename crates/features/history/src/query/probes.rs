@@ -12,6 +12,9 @@ use std::sync::Arc;
 use std::time::Duration;
 use tokio::sync::{Mutex, OnceCell};
 
+/// Enough to connect to another continent, or to have a peer dial back.
+pub(super) const PROBE_TIMEOUT: Duration = Duration::from_secs(1);
+
 type Outcome = OnceCell<Result<(), Error>>;
 
 /// The peers that a query has probed. Clones share the results.
@@ -44,7 +47,7 @@ impl Probes {
             Ok(_) => Ok(()),
             Err(_) => Err(Error::Unavailable(format!(
                 "no response within {} s",
-                self.timeout.as_secs()
+                self.timeout.as_secs_f64()
             ))),
         }
     }

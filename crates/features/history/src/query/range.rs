@@ -1,6 +1,7 @@
 //! Range queries: the choice of step, grouping and forecasts.
 
 use super::gather::gather;
+use super::probes::{PROBE_TIMEOUT, Probes};
 use super::scope::{Scope, duration, time_range};
 use crate::{ceil_seconds, timestamp};
 use peermon_api::history::{
@@ -16,6 +17,8 @@ use std::collections::{BTreeMap, HashMap};
 /// Bounds the cost of matching.
 const SELECTORS_MAX: usize = 64;
 const DEFAULT_POINTS: u32 = 1000;
+/// The longest range, in seconds, that counts as a poll for new values.
+const POLL_SPAN_MAX: u64 = 120;
 /// The automatic steps below one day, in seconds.
 const STEPS: [u64; 17] = [
     1, 2, 5, 10, 15, 30, 60, 120, 300, 600, 900, 1800, 3600, 7200, 10_800, 21_600, 43_200,
@@ -27,7 +30,8 @@ pub(super) async fn serve(
     query: HistoryQuery,
 ) -> Result<HistoryResponse, Error> {
     let times = time_range(query.from, query.to, query.last)?;
-    let step = choose_step(&query, times.end.since(times.start).as_secs())?;
+    let span = times.end.since(times.start).as_secs();
+    let step = choose_step(&query, span)?;
     let horizon = query
         .forecast
         .map(|seconds| duration("forecast", seconds))
@@ -36,7 +40,12 @@ pub(super) async fn serve(
         selectors: selectors(&query)?,
         ..SeriesFilter::default()
     };
-    let scope = Scope::new(&cx, query.nodes.as_deref(), query.source)?;
+    let mut scope = Scope::new(&cx, query.nodes.as_deref(), query.source)?;
+    // A client that polls, such as `history --follow`, asks again for what a skipped peer has.
+    let has_fixed_step = query.step.is_some() || query.raw;
+    if has_fixed_step && query.from.is_some() && query.to.is_none() && span <= POLL_SPAN_MAX {
+        scope.probes = Some(Probes::new(PROBE_TIMEOUT));
+    }
 
     let from = ceil_seconds(times.start) / step.max(1) * step.max(1);
     let range = from..ceil_seconds(times.end);

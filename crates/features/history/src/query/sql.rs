@@ -2,8 +2,10 @@
 
 use super::events::{self, EVENTS_MAX};
 use super::gather::{Gathered, gather};
+use super::probes::{PROBE_TIMEOUT, Probes};
 use super::scope::{SECONDS_MAX, Scope, duration};
 use crate::api::{SqlQuery, SqlResponse};
+use crate::peer::READ_TIMEOUT;
 use parking_lot::Mutex;
 use peermon_api::history::{StoredEvents, StoredEventsQuery, UnansweredNode};
 use peermon_api::{Caller, Error, NodesQuery, list_nodes};
@@ -40,7 +42,7 @@ impl Engine {
         }
     }
 
-    pub(super) async fn serve(self, caller: Caller, query: SqlQuery) -> Result<SqlResponse, Error> {
+    pub(super) async fn serve(self, _: Caller, query: SqlQuery) -> Result<SqlResponse, Error> {
         let timeout = duration("timeout", query.timeout.unwrap_or(DEFAULT_TIMEOUT_SECONDS))?;
         if timeout > TIMEOUT_MAX {
             return Err(Error::BadRequest(format!(
@@ -48,7 +50,10 @@ impl Engine {
             )));
         }
         let permit = self.statements.acquire_owned().await;
-        let scope = Scope::new(&self.cx, query.nodes.as_deref(), query.source)?;
+        let mut scope = Scope::new(&self.cx, query.nodes.as_deref(), query.source)?;
+        // A statement makes several reads, and an unresponsive peer must not use up its time.
+        let probe_timeout = (timeout / 4).clamp(PROBE_TIMEOUT, READ_TIMEOUT / 2);
+        scope.probes = Some(Probes::new(probe_timeout));
         let all = NodesQuery {
             all: true,
             ..NodesQuery::default()
@@ -59,13 +64,11 @@ impl Engine {
         let mut stored = StoredEvents::default();
         if query.sql.to_lowercase().contains("events") {
             let request = StoredEventsQuery {
-                nodes: query.nodes,
                 from: Some(Timestamp(0)),
                 limit: Some(EVENTS_MAX),
-                source: query.source,
                 ..StoredEventsQuery::default()
             };
-            stored = events::serve(self.cx, caller, request).await?;
+            stored = events::read(&scope, request).await?;
         }
 
         let reader = Arc::new(Reader {
@@ -185,7 +188,7 @@ impl Reader {
 
         let result = receiver
             .blocking_recv()
-            .map_err(|_| "reading samples exceeded the time limit")?;
+            .map_err(|_| "reading samples exceeded the time limit; select fewer nodes")?;
         let Gathered { series, unanswered } = result.map_err(|error| error.to_string())?;
         self.record(unanswered);
         Ok(series)

@@ -1,7 +1,7 @@
 //! Collects the history that explains why a node is slow or has stopped.
 
 use super::gather::{Gathered, gather};
-use super::probes::Probes;
+use super::probes::{PROBE_TIMEOUT, Probes};
 use super::scope::{SECONDS_MAX, Scope};
 use super::{events, processes};
 use crate::api::{Explanation, Period, ResourceReport, StoredProcessesQuery, WhyQuery};
@@ -19,7 +19,6 @@ use peermon_storage::{RangeQuery, SeriesFilter};
 use peermon_timeseries::Bucket;
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Range;
-use std::time::Duration;
 
 /// Seconds per point in the recent past. Before that, there is one point per minute.
 const STEP: i64 = 5;
@@ -31,8 +30,6 @@ const LIST_DISTANCE_MAX: u64 = 60;
 /// Seconds after the examined time in which events count, because failures are noticed late.
 const EVENTS_AFTER: i64 = 120;
 const EVENTS_MAX: u32 = 20;
-/// Enough to connect to another continent, or to have a peer dial back.
-const PROBE_TIMEOUT: Duration = Duration::from_secs(1);
 
 pub(super) async fn serve(cx: Context, _: Caller, query: WhyQuery) -> Result<Explanation, Error> {
     let table = cx.host.table();
