@@ -32,7 +32,14 @@ pub(super) async fn serve(
     query: StoredEventsQuery,
 ) -> Result<StoredEvents, Error> {
     let scope = Scope::new(&cx, query.nodes.as_deref(), query.source)?;
-    read(&scope, query).await
+    let mut stored = read(&scope, query).await?;
+    if stored.events.is_empty() {
+        for name in &scope.unknown {
+            let entry = unanswered(name, "not a member".into());
+            stored.unanswered.push(entry);
+        }
+    }
+    Ok(stored)
 }
 
 /// Runs `query` on the targets and stores of `scope`.
