@@ -21,6 +21,15 @@ pub(crate) fn parse_time(text: &str) -> Result<Timestamp, String> {
     Ok(Timestamp((time.unix_timestamp_nanos() / 1000) as i64))
 }
 
+/// Like [`parse_time`], but rejects the future. A minute is allowed for clocks that differ.
+pub(crate) fn parse_past_time(text: &str) -> Result<Timestamp, String> {
+    let time = parse_time(text)?;
+    if time.since(peermon_runtime::now()).as_secs() > 60 {
+        return Err("that time is in the future; check the date and the time zone".into());
+    }
+    Ok(time)
+}
+
 fn parse(
     text: &str,
     now: OffsetDateTime,
@@ -56,7 +65,7 @@ fn parse(
         };
         return Some(local(date, time));
     }
-    let (date, time) = text.split_once([' ', 'T']).unwrap_or((text, "00:00"));
+    let (date, time) = text.split_once([' ', 'T', '_']).unwrap_or((text, "00:00"));
     let date = Date::parse(date, format_description!("[year]-[month]-[day]")).ok()?;
     Some(local(date, time_of_day(time)?))
 }
@@ -86,11 +95,14 @@ mod tests {
             ("2d", Some(datetime!(2026-01-29 09:00 +2))),
             ("2026-01-02", Some(datetime!(2026-01-02 00:00 +2))),
             ("2026-01-02T03:00:00Z", Some(datetime!(2026-01-02 05:00 +2))),
+            ("2026-01-02_03:00", Some(datetime!(2026-01-02 03:00 +2))),
             ("1700000000", Some(datetime!(2023-11-14 22:13:20 UTC))),
             ("300", None),
             ("25:00", None),
         ] {
             assert_eq!(parse(text, now, |_| offset!(+2)), expected, "{text}");
         }
+        assert!(parse_past_time("now").is_ok());
+        assert!(parse_past_time("9000-01-01").is_err());
     }
 }

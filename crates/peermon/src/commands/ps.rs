@@ -1,6 +1,6 @@
 use crate::Failure;
 use crate::cli::NodeArg;
-use crate::clock::{format_time, parse_time};
+use crate::clock::{format_time, parse_past_time};
 use crate::output::{Cell, Column, Output, Table, age, bytes, number, rate, sanitise};
 use peermon_api::{ConnectionExt, FindProcesses, ProcessView, ProcessesResponse, Status};
 use peermon_client::Client;
@@ -34,7 +34,7 @@ pub(crate) struct Args {
     #[arg(long, short, value_name = "USER")]
     user: Option<String>,
     /// Show the list recorded at this time: 03:00, '2026-01-31 03:00' or 2h (ago)
-    #[arg(long, value_name = "TIME", value_parser = parse_time)]
+    #[arg(long, value_name = "TIME", value_parser = parse_past_time)]
     #[arg(conflicts_with_all = ["all", "nodes", "user"])]
     at: Option<Timestamp>,
     /// Show totals per user

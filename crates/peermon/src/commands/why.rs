@@ -1,6 +1,6 @@
 use crate::Failure;
 use crate::cli::NodeArg;
-use crate::clock::{format_time, parse_time};
+use crate::clock::{format_time, parse_past_time};
 use crate::output::{Cell, Column, Output, Table, percent, sanitise, wrap};
 use crate::stored::warn_unanswered;
 use peermon_api::ConnectionExt;
@@ -22,7 +22,7 @@ pub(crate) struct Args {
     #[command(flatten)]
     node: NodeArg,
     /// Examine this time: 03:00, '2026-01-31 03:00' or 2h (ago) [default: now]
-    #[arg(long, value_name = "TIME", value_parser = parse_time)]
+    #[arg(long, value_name = "TIME", value_parser = parse_past_time)]
     at: Option<Timestamp>,
     /// Print a JSON object: node, time, summary, outage, resources, events, unanswered
     #[arg(long)]
