@@ -59,7 +59,7 @@ pub enum OptionError {
 fn hint(suggestion: &Option<&'static str>) -> String {
     match suggestion {
         Some(key) => format!("; did you mean {key:?}?"),
-        None => "; see packaging/peermon.toml for all options".to_string(),
+        None => "; `peermon daemon --print-sample-config` lists all options".to_string(),
     }
 }
 

@@ -269,7 +269,7 @@ fn errors_describe_problem_and_location() {
             &["line 1", "\"gosip\"", "\"gossip\""],
         ),
         ("rate_max = \"1kB\"", &["\"gossip.rate_max\""]),
-        ("zzzzzz = 1", &["packaging/peermon.toml"]),
+        ("zzzzzz = 1", &["--print-sample-config"]),
         (
             "period = \"5 parsecs\"",
             &["line 1", "period", "125ms", "16s", "parsecs"],
