@@ -390,7 +390,7 @@ async fn archive_supplies_what_the_embedded_store_lacks() -> TestResult {
 }
 
 #[tokio::test]
-async fn why_skips_and_names_a_live_peer_that_does_not_respond() -> TestResult {
+async fn queries_skip_and_name_a_live_peer_that_does_not_respond() -> TestResult {
     #[derive(serde::Serialize, serde::Deserialize)]
     struct Ping {}
 
@@ -410,11 +410,11 @@ async fn why_skips_and_names_a_live_peer_that_does_not_respond() -> TestResult {
 
     let cluster = Cluster::new(2, &[Feature { start, ..FEATURE }]);
     publish(&cluster.node(0), "cpu.busy", ago(60), &[1.0; 60]).await;
-    let query = WhyQuery {
+    let why = WhyQuery {
         node: None,
         at: None,
     };
-    let found = cluster.node(0).call(&query).await?;
+    let found = cluster.node(0).call(&why).await?;
 
     assert!(found.resources[0].saturated.is_some(), "{found:?}");
     let unanswered = found.unanswered.iter().map(|u| (&*u.node, &*u.error));
@@ -422,6 +422,22 @@ async fn why_skips_and_names_a_live_peer_that_does_not_respond() -> TestResult {
         Vec::from_iter(unanswered),
         [("n1", "no response within 1 s")]
     );
+
+    let statement = SqlQuery {
+        sql: "SELECT count(*) FROM samples WHERE metric = 'cpu.busy'".into(),
+        ..Default::default()
+    };
+    let result = cluster.node(0).call(&statement).await?;
+    assert_eq!(result.rows, [[json!(60)]]);
+    assert_eq!(result.unanswered[0].error, "no response within 2.5 s");
+
+    let poll = HistoryQuery {
+        from: Some(now() - Duration::from_secs(30)),
+        last: None,
+        ..query("cpu.busy")
+    };
+    let response = cluster.node(0).call(&poll).await?;
+    assert_eq!(response.unanswered[0].error, "no response within 1 s");
     Ok(())
 }
 

@@ -14,8 +14,8 @@ Examples:
   peermon audit --limit 1000 --json")]
 pub(crate) struct Args {
     /// List at most this many of the newest entries
-    #[arg(long, value_name = "N", default_value_t = 50)]
-    limit: usize,
+    #[arg(long, value_name = "N", default_value = "50")]
+    limit: std::num::NonZeroUsize,
     /// Print a JSON array: time, author, action, detail
     #[arg(long)]
     json: bool,
@@ -27,7 +27,7 @@ pub(crate) fn run(
     output: &mut Output<'_>,
 ) -> Result<(), Failure> {
     let mut entries = daemon.call(&ListAudit {})?;
-    entries.drain(..entries.len().saturating_sub(args.limit));
+    entries.drain(..entries.len().saturating_sub(args.limit.get()));
 
     let mut table = Table::new(&[
         Column::number("AGE", 255),

@@ -12,8 +12,8 @@ pub(super) struct Args {
     #[arg(num_args = 0..=2)]
     host: Vec<String>,
     /// List at most this many of the newest tests
-    #[arg(long, value_name = "N", default_value_t = 50)]
-    limit: usize,
+    #[arg(long, value_name = "N", default_value = "50")]
+    limit: std::num::NonZeroUsize,
 }
 
 pub(super) fn run(
@@ -24,7 +24,7 @@ pub(super) fn run(
 ) -> Result<(), Failure> {
     let found = client.call(&ListPathTests {
         host: args.host.clone(),
-        limit: Some(args.limit),
+        limit: Some(args.limit.get()),
     })?;
     if let Some(warning) = &found.warning {
         output.hint(warning)?;
