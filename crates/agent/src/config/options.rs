@@ -36,7 +36,7 @@ const LISTEN_MAX: usize = 8;
 pub struct Config {
     /// The node's identity, publishing rate and seeds.
     pub node: Node,
-    /// What the node collects, and the resources that it may use.
+    /// Collection options and resource limits.
     pub collect: Collect,
     /// Self-probe options.
     pub probes: Probes,
@@ -134,7 +134,7 @@ options! {
         listen_only: bool = false, Restart;
     }
 
-    /// What the node collects, and the resources that it may use.
+    /// Collection options and resource limits.
     collect, "" => pub struct Collect {
         /// Directory at which the host's root file system is mounted. Set this to monitor
         /// the host from inside a container.

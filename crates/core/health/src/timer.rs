@@ -20,7 +20,7 @@ pub struct ProbeTiming {
     pub optional: bool,
 }
 
-/// What the owner of a [`ProbeTimer`] must do.
+/// An action that a [`ProbeTimer`] requests from its caller.
 #[derive(Clone, Copy, Debug, PartialEq)]
 pub enum ProbeAction {
     /// Start a run, and call [`ProbeTimer::handle_done`] when it finishes.

@@ -198,7 +198,7 @@ pub(super) fn sender(daemons: &[Daemon]) -> Option<usize> {
     (daemons.iter()).position(|daemon| Some(daemon.name()) == receiver.owner.as_deref())
 }
 
-/// What the receivers were last told about the numbered alerts and about `node-down`.
+/// The last state of each numbered alert, and of `node-down`, at each receiver.
 struct Inbox<'a> {
     webhook: &'a Webhook,
     read: usize,

@@ -1,4 +1,4 @@
-//! What the failure detector knows about one peer: its last packet and its unanswered pings.
+//! The failure detector's state for one peer: its last packet and its unanswered pings.
 
 use crate::config::consts;
 use peermon_model::Instant;

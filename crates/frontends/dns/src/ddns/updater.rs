@@ -24,7 +24,7 @@ const RETRY_DELAYS: (Duration, Duration) = (Duration::from_secs(2), Duration::fr
 /// Limit on how often the delay doubles when an updater steps down repeatedly.
 const BACKOFF_DOUBLINGS_MAX: u32 = 7;
 
-/// What an [`Updater`] publishes.
+/// The configuration of an [`Updater`].
 #[derive(Clone, Debug)]
 pub struct Settings {
     /// The name as the user wrote it, for messages.
