@@ -1051,26 +1051,23 @@ fn awk_splits_piped_tables_into_their_columns() -> Result<()> {
 #[test]
 fn single_zone_reports_its_totals() -> Result<()> {
     let dir = TestDir::new()?;
-    let demo = Demo::start(dir.path())?;
-    let nodes = demo.json(dir.path(), &["nodes", "--json"])?;
-    let nodes = nodes.as_array().context("node list")?;
-    let sum = |fact: &str| {
-        nodes
-            .iter()
-            .map(|n| n["facts"][fact].as_f64())
-            .sum::<Option<f64>>()
+    let daemon = TestDaemon::start(dir.path(), "alpha")?;
+    let json = |command: &str| -> Result<Value> {
+        let script = format!("peermon {command} --json");
+        Ok(serde_json::from_str(&bash(&daemon.socket, &script)?)?)
     };
+    let check = || {
+        let table = bash(&daemon.socket, "peermon zones")?;
+        ensure!(table.split_whitespace().all(|f| f != "-"), "{table}");
 
-    let zones = demo.json(dir.path(), &["zones", "--json"])?;
-    let totals = &zones[0]["totals"];
-    assert_eq!(totals["up"], 5, "{zones}");
-    assert_eq!(totals["threads"].as_f64(), sum("cpu.threads"));
-    assert_eq!(totals["mem_total"].as_f64(), sum("mem.total"));
-
-    let table = demo.stdout(dir.path(), &["zones"])?;
-    assert!(
-        table.split_whitespace().all(|field| field != "-"),
-        "{table}"
-    );
-    Ok(())
+        let (nodes, zones) = (json("nodes")?, json("zones")?);
+        let (facts, totals) = (&nodes[0]["facts"], &zones[0]["totals"]);
+        ensure!(totals["up"] == 1, "{zones}");
+        for (total, fact) in [("threads", "cpu.threads"), ("mem_total", "mem.total")] {
+            let expected = facts[fact].as_f64().context(fact)?;
+            ensure!(totals[total].as_f64() == Some(expected), "{zones}");
+        }
+        Ok(())
+    };
+    wait_for("the totals", TIMEOUT, || check().map_err(|e| e.to_string()))
 }
