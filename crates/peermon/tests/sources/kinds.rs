@@ -75,9 +75,10 @@ fn plugins_and_scripts_run_locally_and_over_ssh() -> Result<()> {
     let (mut lab, address) = (Lab::new()?, free_address()?);
     let key = lab.path("key");
     output(Command::new("ssh-keygen").args(["-t", "ed25519", "-N", "", "-f", &key]))?;
+    // With SHLVL set, Bash skips root's ~/.bashrc, which can be slow.
     let config = format!(
         "ListenAddress {address}\nHostKey {key}\nAuthorizedKeysFile {key}.pub\nStrictModes no\n\
-         PidFile none\nUsePAM yes\n"
+         PidFile none\nUsePAM yes\nSetEnv SHLVL=1\n"
     );
     std::fs::create_dir_all("/run/sshd")?;
     let config = lab.write("sshd_config", &config)?;
