@@ -1069,5 +1069,6 @@ fn single_zone_reports_its_totals() -> Result<()> {
         }
         Ok(())
     };
-    wait_for("the totals", TIMEOUT, || check().map_err(|e| e.to_string()))
+    wait_for("the totals", TIMEOUT, || check().map_err(|e| e.to_string()))?;
+    Ok(())
 }
