@@ -1,6 +1,7 @@
 """Decodes OTLP requests with the official message definitions and appends them to otlp.jsonl."""
 
 import json
+import signal
 from contextlib import suppress
 from http.server import BaseHTTPRequestHandler, HTTPServer
 
@@ -33,5 +34,7 @@ class Handler(BaseHTTPRequestHandler):
         self.end_headers()
 
 
+# A shell starts background jobs with SIGINT ignored, and the test stops this server with it.
+signal.signal(signal.SIGINT, signal.default_int_handler)
 with suppress(KeyboardInterrupt):
     HTTPServer(("127.0.0.1", 4318), Handler).serve_forever()

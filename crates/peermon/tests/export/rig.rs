@@ -139,6 +139,13 @@ impl Server {
         if let Some(mut child) = self.child.take() {
             rustix::process::kill_process(rustix::process::Pid::from_child(&child), Signal::INT)
                 .ok();
+            let exited = until("the server to exit", || {
+                ensure!(child.try_wait()?.is_some(), "still running");
+                Ok(())
+            });
+            if exited.is_err() {
+                child.kill().ok();
+            }
             child.wait().ok();
         }
     }
