@@ -237,7 +237,7 @@ pub(crate) fn collector_config(config: &Config) -> Result<peermon_collector::Con
         .map(|v| v.published.name.to_string())
         .collect();
     let (round, periods) = (
-        Some(config.node.period),
+        Some(config.engine.period),
         config.collect.collector_periods.clone(),
     );
     let (system_window, processes) = (Some(config.probes.cpu_window), config.collect.processes);

@@ -44,9 +44,9 @@ pub use probes::{HttpProbe, PeerSample, PeerSampler};
 pub use report::HEALTH_METRICS;
 
 pub use peermon_gossip::{
-    ClaimError, ClockInfo, Counters, Destination, EXTENSION_BYTES_MAX, Event, LinkInfo, LinkRole,
-    PERIODS, PROTOCOL_VERSION, PaceInfo, SendError, SharedRecords, SignedRecord, Transmit,
-    datagram_version,
+    ClaimError, ClockInfo, Config as GossipConfig, Counters, Destination, EXTENSION_BYTES_MAX,
+    Event, LinkInfo, LinkRole, PERIODS, PROTOCOL_VERSION, PaceInfo, SendError, SharedRecords,
+    SignedRecord, Transmit, datagram_version,
 };
 
 pub use peermon_health::{DEPTH, History, ProbeState};
@@ -66,7 +66,7 @@ use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::Duration;
 
-/// Initial settings of a node. See [`peermon_gossip::Config`] for details of the gossip options.
+/// Initial settings of a node.
 #[derive(Clone, Debug)]
 pub struct Config {
     /// Node name.
@@ -75,30 +75,8 @@ pub struct Config {
     pub zone: ZoneName,
     /// Addresses to advertise, best first. Truncated to [`limits::ADDRESSES_MAX`].
     pub addresses: Vec<SocketAddr>,
-    /// Whether IPv4 and IPv6 sockets are available, in that order.
-    pub families: (bool, bool),
-    /// Sampling interval, and the publishing interval if the budget allows.
-    pub period: Duration,
-    /// Gossip bandwidth budget in bytes per second, or 0 for no limit.
-    pub budget: u32,
-    /// Addresses to contact in order to join.
-    pub seeds: Vec<SocketAddr>,
-    /// Networks allowed as datagram sources and as addresses in records.
-    pub allow: AllowList,
-    /// Whether to receive cluster data without being listed as a member.
-    pub listen_only: bool,
-    /// Whether to send multicast discovery announcements.
-    pub discovery: bool,
-    /// Rate limit for rows, in bytes per second.
-    pub rate_max: f64,
-    /// Largest cluster in which zones exchange all their nodes.
-    pub members_full: usize,
-    /// Maximum number of members.
-    pub members_max: usize,
-    /// Time after which a down or departed node is hidden.
-    pub hide_after: Duration,
-    /// Time after which a down or departed node is removed.
-    pub remove_after: Duration,
+    /// Options of the gossip engine, and the seeds to contact.
+    pub gossip: GossipConfig,
     /// Custom vitals. Truncated to [`limits::CUSTOM_VITALS_MAX`].
     pub custom: Vec<CustomVital>,
     /// Static host information.
@@ -110,23 +88,11 @@ pub struct Config {
 impl Config {
     /// Returns the default configuration, without addresses or seeds.
     pub fn named(name: NodeName) -> Self {
-        let defaults = peermon_gossip::Config::default();
         Config {
             name,
             zone: ZoneName::default(),
             addresses: Vec::new(),
-            families: defaults.families,
-            period: defaults.period,
-            budget: defaults.budget,
-            seeds: defaults.seeds,
-            allow: defaults.allow,
-            listen_only: defaults.listen_only,
-            discovery: defaults.discovery,
-            rate_max: defaults.rate_max,
-            members_full: defaults.members_full,
-            members_max: defaults.members_max,
-            hide_after: defaults.hide_after,
-            remove_after: defaults.remove_after,
+            gossip: GossipConfig::default(),
             custom: Vec::new(),
             facts: Facts::default(),
             notices: Vec::new(),
@@ -194,10 +160,10 @@ impl Node {
             name: spec.name.clone(),
             zone: config.zone,
             addresses: spec.addresses.clone(),
-            period: config.period,
-            budget: config.budget,
+            period: config.gossip.period,
+            budget: config.gossip.budget,
             left: false,
-            listen_only: config.listen_only,
+            listen_only: config.gossip.listen_only,
             key_held: keyring.newest(),
             facts: spec.facts.clone(),
             custom: spec.custom.clone(),
@@ -206,28 +172,13 @@ impl Node {
             extensions: Default::default(),
         };
 
-        let gossip = peermon_gossip::Config {
-            period: config.period,
-            budget: config.budget,
-            seeds: config.seeds,
-            allow: config.allow,
-            listen_only: config.listen_only,
-            discovery: config.discovery,
-            families: config.families,
-            rate_max: config.rate_max,
-            members_full: config.members_full,
-            members_max: config.members_max,
-            hide_after: config.hide_after,
-            remove_after: config.remove_after,
-        };
-
         let health = health::Health::new(
             now,
             record.id,
             truncated(config.notices, limits::NOTICES_MAX),
         );
         let engine = Engine::new(
-            gossip,
+            config.gossip,
             identity.key,
             keyring,
             record,

@@ -21,7 +21,25 @@ pub(crate) const FEATURES: &[Feature] = &[
 
 #[cfg(test)]
 mod tests {
-    use peermon_agent::{Features, config::sample};
+    use peermon_agent::config::{DefaultPaths, sample};
+    use peermon_agent::{Config, Features, Overrides};
+
+    #[test]
+    fn every_default_and_example_in_the_sample_is_valid() {
+        let features = Features(super::FEATURES);
+        let uncomment = |line: &str| match line.strip_prefix('#') {
+            Some(rest) if !rest.starts_with(' ') => format!("{}\n", rest.trim_start_matches("# ")),
+            _ => String::new(),
+        };
+        let text: String = sample(features).lines().map(uncomment).collect();
+        assert!(text.contains("history.size_max = \"1GiB\"") && text.contains("[[export]]"));
+
+        let file = tempfile::NamedTempFile::new().expect("a temporary file");
+        std::fs::write(&file, text).expect("write the file");
+        let mut flags = Overrides::default();
+        (flags.config, flags.features) = (Some(file.path().into()), features);
+        Config::load_with(&flags, &DefaultPaths::system(), []).expect("the sample is valid");
+    }
 
     #[test]
     fn committed_sample_configuration_is_up_to_date() {

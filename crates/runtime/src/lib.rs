@@ -8,7 +8,6 @@
 //! thread.
 
 mod bus;
-pub mod config;
 mod context;
 mod feature;
 mod file;
@@ -21,7 +20,7 @@ pub mod testing;
 
 pub use bus::{Batch, Bus, Demand, DemandGuard, FastRound, FastSampling, Producer, SeriesSpec};
 pub use context::{Context, now};
-pub use feature::{Feature, Section};
+pub use feature::Feature;
 pub use file::{rename_durably, write_durably};
 pub use host::Host;
 pub use nodes::{NodeSelector, is_live, live_peers};

@@ -51,14 +51,14 @@ fn report(seed: u64, scenario: impl FnOnce(&mut World)) {
 
 /// Starts a cluster whose configuration depends on the seed, and injects every fault twice.
 fn run_faults(world: &mut World, seed: u64) {
-    world.template.remove_after = secs(25);
-    world.template.discovery = seed % 4 == 2;
+    world.template.gossip.remove_after = secs(25);
+    world.template.gossip.discovery = seed % 4 == 2;
     world.unroutable_first_address = seed == 4 || seed == 5;
     match seed {
-        2 | 3 => world.template.budget = 600,
-        6 => world.template.rate_max = 8e3,
-        7 | 9 => world.template.members_full = 15,
-        8 => world.template.members_max = 20,
+        2 | 3 => world.template.gossip.budget = 600,
+        6 => world.template.gossip.rate_max = 8e3,
+        7 | 9 => world.template.gossip.members_full = 15,
+        8 => world.template.gossip.members_max = 20,
         _ => {}
     }
     if seed % 2 == 1 {
@@ -107,9 +107,9 @@ fn inject_fault(world: &mut World, fault: u64) {
         }
         11 => world.network.path(host, other).payload_max = 600,
         12 => {
-            world.template.listen_only = true;
+            world.template.gossip.listen_only = true;
             world.mass_join(1, host);
-            world.template.listen_only = false;
+            world.template.gossip.listen_only = false;
         }
         _ => {
             let blocked = [(world.hosts[other].id, Incarnation(1))];

@@ -171,7 +171,7 @@ fn measure_row_bytes(nodes: usize, workload: Workload) -> f64 {
     world.workload = workload;
     world.start_cluster(nodes);
     world.run_until_converged(Duration::from_secs(60));
-    let period = world.template.period;
+    let period = world.template.gossip.period;
     world.run_for(period * WARM_UP);
 
     let before = totals(&world);

@@ -41,11 +41,11 @@ fn main() -> Result<(), String> {
     world.allow_false_positives();
     let full_zones = args.get(5).copied().unwrap_or(zones);
     if let Some(budget) = args.get(2).filter(|b| **b > 0) {
-        world.template.budget = *budget as u32;
+        world.template.gossip.budget = *budget as u32;
     }
     let warm_up = args.get(3).map_or(60, |s| *s as u64);
     if let Some(full) = args.get(4) {
-        world.template.members_full = *full;
+        world.template.gossip.members_full = *full;
     }
 
     for z in 0..zones {

@@ -10,7 +10,7 @@ use crate::machine::{Machine, Workload, facts};
 use crate::{Rng, record_cache::RecordCache};
 use peermon_gossip::{Destination, Engine, Event, LinkRole};
 use peermon_model::{Incarnation, Instant};
-use peermon_node::{Config, Identity, Node};
+use peermon_node::{Config, GossipConfig, Identity, Node};
 use peermon_trust::{Keyring, NodeKey};
 use std::collections::VecDeque;
 use std::net::SocketAddr;
@@ -72,8 +72,11 @@ impl ClusterEmulator {
             let config = Config {
                 addresses: vec![*address],
                 facts: facts(i),
-                discovery: false,
-                budget: 0,
+                gossip: GossipConfig {
+                    discovery: false,
+                    budget: 0,
+                    ..GossipConfig::default()
+                },
                 ..defaults
             };
             let seed = std::array::from_fn(|_| rng.next_u64() as u8);
@@ -289,7 +292,10 @@ mod tests {
         let mut emulator = ClusterEmulator::new(others, *guest_address, [2; 32], now);
         let config = Config {
             addresses: vec![*guest_address],
-            seeds: vec![others[0]],
+            gossip: GossipConfig {
+                seeds: vec![others[0]],
+                ..GossipConfig::default()
+            },
             ..Config::named("guest".parse().expect("a valid name"))
         };
         let identity = Identity {

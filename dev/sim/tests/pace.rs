@@ -36,7 +36,7 @@ fn periods(w: &World) -> Vec<Duration> {
 fn period_adapts_to_budget_and_cluster_size() {
     let (n, budget) = (120, 1_000);
     let mut world = World::new(31);
-    world.template.budget = budget;
+    world.template.gossip.budget = budget;
     world.start_cluster(n);
     world.run_until_converged(secs(10));
     world.run_until(secs(120), "all publish every 4 s", |w| {
@@ -81,7 +81,7 @@ fn period_adapts_to_budget_and_cluster_size() {
     assert!(bytes < f64::from(budget), "{bytes} B/s sent");
 
     let ages = {
-        world.template.period = secs(4);
+        world.template.gossip.period = secs(4);
         world.measure_ages(6, n)
     };
     let predicted = (pace.age_mean.as_secs_f64(), pace.age_max.as_secs_f64());
@@ -125,7 +125,7 @@ fn period_adapts_to_budget_and_cluster_size() {
 #[test]
 fn joiner_adopts_its_neighbours_period() {
     let mut world = World::new(32);
-    world.template.budget = 600;
+    world.template.gossip.budget = 600;
     world.start_cluster(60);
     world.run_until(secs(120), "all publish every 4 s", |w| {
         periods(w).iter().all(|p| *p == secs(4))
@@ -148,7 +148,7 @@ fn joiner_adopts_its_neighbours_period() {
 #[test]
 fn large_changes_and_notices_are_sent_immediately() {
     let mut world = World::new(33);
-    world.template.budget = 600;
+    world.template.gossip.budget = 600;
     world.start_cluster(30);
     let seeds = vec![world.hosts[0].address];
     // Use an idle host, because busy hosts exhaust their budget for triggered updates.
@@ -223,7 +223,7 @@ fn large_changes_and_notices_are_sent_immediately() {
 #[test]
 fn joining_a_slow_cluster_causes_no_false_positives() {
     let mut world = World::new(34);
-    world.template.budget = 400;
+    world.template.gossip.budget = 400;
     world.start_cluster(120);
     world.run_until(secs(300), "all publish every 8 s", |w| {
         periods(w).iter().all(|p| *p == secs(8))

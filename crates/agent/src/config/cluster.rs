@@ -1,7 +1,7 @@
 //! Applies the values from `peermon config set` on top of the local configuration.
 
-use super::declare::{Applied, OptionSpec};
-use super::options::{Config, OPTIONS};
+use super::options::Config;
+use peermon_options::{Applied, OptionSpec};
 use peermon_admin::ConfigOverrides;
 use peermon_admin::api::ConfigValue;
 use std::collections::BTreeMap;
@@ -12,7 +12,7 @@ const DEFAULT: &str = "default";
 
 /// Returns the keys that an administrator can set, such as `log.level` and `labels.NAME`.
 pub fn cluster_keys() -> Vec<String> {
-    let key = |option: &OptionSpec<Config>| match option.example() {
+    let key = |option: &OptionSpec| match option.example() {
         Some(_) => format!("{}.NAME", option.key),
         None => option.key.to_string(),
     };
@@ -56,13 +56,14 @@ pub(crate) fn check(overrides: &ConfigOverrides) -> Result<(), String> {
         .try_for_each(|(key, value)| set(&mut config, key, value))
 }
 
-fn allowed() -> impl Iterator<Item = &'static OptionSpec<Config>> {
-    OPTIONS.iter().filter(|o| o.applied == Applied::Cluster)
+fn allowed() -> impl Iterator<Item = &'static OptionSpec> {
+    let options = Config::default().options().into_iter();
+    options.filter(|o| o.applied == Applied::Cluster)
 }
 
 /// Sets an option, or one entry of an option that is a table.
 fn set(config: &mut Config, key: &str, text: &str) -> Result<(), String> {
-    let change = allowed().find_map(|option| match (option.get)(config) {
+    let change = allowed().find_map(|option| match config.get(option) {
         Value::Table(mut table) => {
             let name = key.strip_prefix(option.key)?.strip_prefix('.')?;
             table.insert(name.into(), text.into());
@@ -90,7 +91,7 @@ fn local_values(config: &Config) -> BTreeMap<String, (String, &'static str)> {
             .and_then(|o| o.sources.get(option.key));
         let source = source.copied().unwrap_or(DEFAULT);
         let mut insert = |key, value: &Value| values.insert(key, (to_text(value), source));
-        match (option.get)(config) {
+        match config.get(option) {
             Value::Table(table) => {
                 for (name, value) in table {
                     insert(format!("{}.{name}", option.key), &value);

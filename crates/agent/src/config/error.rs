@@ -93,8 +93,3 @@ fn edit_distance(a: &str, b: &str) -> usize {
     let prefix = |text: &str| text.chars().take(64).collect::<String>();
     strsim::osa_distance(&prefix(a), &prefix(b))
 }
-
-/// Formats a deserialisation error, with the key that it occurred in, as one line.
-pub(super) fn one_line(error: &toml::de::Error) -> String {
-    error.to_string().trim().replace('\n', " ")
-}

@@ -1,6 +1,7 @@
 //! Reads the TOML configuration file and finds the lines that errors refer to.
 
 use super::error::{ConfigError, OptionError};
+use super::sections;
 use serde::Deserialize;
 use std::io::{ErrorKind, Read};
 use std::path::{Path, PathBuf};
@@ -105,10 +106,10 @@ impl File {
             if parsed > LOCATE_LINES_MAX {
                 return self.location(entry.offset);
             }
-            let Ok(mut table) = prefix.parse::<Table>() else {
+            let Ok(table) = prefix.parse::<Table>() else {
                 continue;
             };
-            match table.remove(&entry.key).map(&mut check) {
+            match sections::get(&table, &entry.key).cloned().map(&mut check) {
                 None | Some(Ok(())) => break,
                 Some(Err(other)) if other == *error => found = end,
                 Some(Err(_)) => {}

@@ -1,12 +1,12 @@
 //! Builds a configuration from its layers, and compares it with a reloaded one.
 
-use super::declare::{Applied, OptionSpec};
-use super::error::{ConfigError, OptionError, closest_match, one_line};
+use super::error::{ConfigError, OptionError, closest_match};
 use super::file::File;
-use super::options::{Config, OPTIONS, Origin};
+use super::options::{Config, Origin};
 use super::overrides::Overrides;
 use super::paths::DefaultPaths;
 use super::{sections, validate};
+use peermon_options::{Applied, OptionSpec};
 use std::collections::BTreeMap;
 use std::ffi::OsString;
 use std::path::PathBuf;
@@ -129,48 +129,37 @@ impl Config {
 
     /// Returns the keys of options that differ in `other` and require a restart.
     pub fn restart_needed(&self, other: &Config) -> Vec<&'static str> {
-        OPTIONS
-            .iter()
-            .filter(|o| o.applied == Applied::Restart && (o.get)(self) != (o.get)(other))
+        (self.options().into_iter())
+            .filter(|o| o.applied == Applied::Restart && self.get(o) != other.get(o))
             .map(|o| o.key)
             .collect()
     }
 
-    /// Takes the values of all built-in options that do not require a restart from `other`.
-    pub fn copy_reloadable(&mut self, other: &Config) {
-        for option in OPTIONS.iter().filter(|o| o.applied != Applied::Restart) {
-            (option.copy)(other, self);
-        }
-    }
-
-    /// Returns the options and feature sections as lines of TOML. Credentials are hidden.
+    /// Returns the options as lines of TOML. Credentials in the options of features are hidden.
     pub fn lines(&self) -> Vec<String> {
-        OPTIONS
-            .iter()
-            .map(|o| format!("{} = {}", o.key, (o.get)(self)))
-            .chain(sections::format(&self.sections))
-            .collect()
+        let line = |option: &OptionSpec| {
+            let mut value = self.get(option);
+            if sections::get(&self.sections, option.key).is_some() {
+                sections::hide_secrets(option.key, &mut value, false);
+            }
+            format!("{} = {value}", option.key)
+        };
+        self.options().into_iter().map(line).collect()
     }
 
-    /// Validates and stores a built-in option or the section of a feature.
+    /// Validates and stores the value of the option `key`.
     pub(super) fn set(&mut self, key: &str, value: Value) -> Result<(), OptionError> {
-        let invalid = |key, message| OptionError::Value { key, message };
-        if let Some(option) = OPTIONS.iter().find(|o| o.key == key) {
-            return (option.set)(self, value).map_err(|message| invalid(option.key, message));
-        }
-
-        let Some(section) = self.features.sections().find(|s| s.key == key) else {
-            let known = (OPTIONS.iter().map(|o| o.key))
-                .chain(OPTIONS.iter().filter_map(OptionSpec::table))
-                .chain(self.features.sections().map(|s| s.key));
+        let options = self.options();
+        let Some(option) = options.iter().find(|o| o.key == key) else {
+            let tables = options.iter().filter_map(|o| o.table());
             return Err(OptionError::Unknown {
                 key: key.into(),
-                suggestion: closest_match(key, known),
+                suggestion: closest_match(key, options.iter().map(|o| o.key).chain(tables)),
             });
         };
-        (section.validate)(value.clone()).map_err(|e| invalid(section.key, one_line(&e)))?;
-        self.sections.insert(key.into(), value);
-        Ok(())
+        let key = option.key;
+        self.store(option, value)
+            .map_err(|message| OptionError::Value { key, message })
     }
 
     pub(super) fn apply_file(
@@ -178,7 +167,8 @@ impl Config {
         file: &File,
         sources: &mut Sources,
     ) -> Result<(), ConfigError> {
-        let is_split = |key: &str| OPTIONS.iter().any(|o| o.table() == Some(key));
+        let options = self.options();
+        let is_split = |key: &str| options.iter().any(|o| o.table() == Some(key));
         for entry in file.entries(is_split)? {
             if let Err(error) = self.set(&entry.key, entry.value.clone()) {
                 let location = file.locate(&entry, &error, |value| self.set(&entry.key, value));
@@ -195,9 +185,9 @@ impl Config {
         variables: BTreeMap<String, OsString>,
         sources: &mut Sources,
     ) -> Result<Vec<String>, ConfigError> {
-        let mut warnings = Vec::new();
+        let (options, mut warnings) = (self.options(), Vec::new());
         for (name, value) in variables {
-            let Some(key) = OPTIONS.iter().find(|o| o.variable() == name).map(|o| o.key) else {
+            let Some(key) = options.iter().find(|o| o.variable() == name).map(|o| o.key) else {
                 if !OTHER_VARIABLES.contains(&name.as_str()) {
                     warnings.push(format!("ignoring unknown environment variable {name}"));
                 }

@@ -1,12 +1,11 @@
 //! Daemon configuration.
 //!
-//! `options.rs` declares every built-in option as a field of a `serde` struct. [`Config::load`]
-//! starts from their defaults and applies the file, the environment and the flags, in that order.
-//! Values from `peermon config set` are applied last. Each layer sets one key at a time, so that an
-//! error can name its line or variable.
+//! Each option is a field of a `serde` struct, declared in `options.rs`, in the gossip engine or in
+//! a feature. [`Config::load`] starts from their defaults and applies the file, the environment and
+//! the flags, in that order. Values from `peermon config set` are applied last. Each layer sets one
+//! key at a time, so that an error can name its line or variable.
 
 pub(crate) mod cluster;
-mod declare;
 mod derived;
 mod error;
 mod file;

@@ -1,15 +1,17 @@
-//! The built-in options. CONTRIBUTING.md describes how to add one.
+//! The daemon's own options. CONTRIBUTING.md describes how to add one.
 
-use super::declare::{self, Applied, OptionSpec, options};
 use super::overrides::Overrides;
 use super::paths::DefaultPaths;
-use super::sections::Features;
+use super::sections::{self, Features};
 use super::seed::{GOSSIP_PORT, Seed};
 use super::syntax::{
-    AbsolutePath, AnyPath, AutoOrOff, Bandwidth, Boolean, Choice, CollectorName, CpuBudget, DAY,
-    Integer, List, Listener, MINUTE, MulticastGroup, Name, Networks, OneOf, Optional, Parsed,
-    ProbeName, ResolvedPath, SECOND, Size, Syntax, Time, ValueSource, WholeSeconds,
+    CollectorName, CpuBudget, MulticastGroup, Privacy, ProbeName, ResolvedPath, ValueSource,
 };
+use peermon_options::syntax::{
+    AbsolutePath, AnyPath, AutoOrOff, Choice, DAY, FromText, Integer, List, Listener, MINUTE,
+    Networks, OneOf, Optional, Parsed, SECOND, Size, Syntax, Time, WholeSeconds,
+};
+use peermon_options::{Applied, OptionSpec, Options, Value, options};
 use super::tables::{CollectorPeriods, Labels, NoticeTable, VitalConfig, VitalTable};
 use peermon_collector::ProcessPrivacy;
 use peermon_collector::limits::SYSTEM_WINDOW_MAX;
@@ -34,14 +36,16 @@ const LISTEN_MAX: usize = 8;
 /// The daemon's configuration. The default has the system-wide paths.
 #[derive(Clone, PartialEq, Default, Debug)]
 pub struct Config {
-    /// The node's identity, publishing rate and seeds.
+    /// The node's identity and seeds.
     pub node: Node,
     /// Collection options and resource limits.
     pub collect: Collect,
     /// Self-probe options.
     pub probes: Probes,
-    /// Gossip options.
+    /// Addresses for gossip and peer connections.
     pub gossip: Gossip,
+    /// The options that the gossip engine declares.
+    pub engine: peermon_node::GossipConfig,
     /// LAN discovery options.
     pub discovery: Discovery,
     /// API options.
@@ -56,13 +60,69 @@ pub struct Config {
     pub record: Record,
     /// The features to start.
     pub features: Features,
-    /// The validated sections that belong to features.
+    /// The validated values of the features' options, without their defaults.
     pub sections: toml::Table,
     /// Whether the daemon handles signals and notifies systemd. Set by the binary, not by an
     /// option. Leave it unset when several daemons share a process.
     pub owns_process: bool,
     /// The inputs needed to reload this configuration, or `None` if it was built in code.
     pub origin: Option<Origin>,
+}
+
+/// Names the fields of [`Config`] that hold options, in the order of the sample configuration.
+macro_rules! groups {
+    ($($field:ident),+) => {
+        impl Config {
+            fn groups(&self) -> Vec<&dyn Options> {
+                vec![$(&self.$field),+]
+            }
+
+            fn groups_mut(&mut self) -> Vec<&mut dyn Options> {
+                vec![$(&mut self.$field),+]
+            }
+
+            fn copy_reloadable_groups(&mut self, other: &Config) {
+                $(self.$field.copy_reloadable(&other.$field);)+
+            }
+        }
+    };
+}
+groups!(node, collect, probes, gossip, engine, discovery, api, sparklines, dns, log, record);
+
+impl Config {
+    /// Describes all options, including those of the features.
+    pub(super) fn options(&self) -> Vec<&'static OptionSpec> {
+        let built_in = self.groups().into_iter().flat_map(|group| group.specs());
+        built_in.chain(self.features.options()).collect()
+    }
+
+    pub(super) fn get(&self, option: &OptionSpec) -> Value {
+        (self.groups().iter().find_map(|group| group.get(option.key)))
+            .or_else(|| sections::get(&self.sections, option.key).cloned())
+            .unwrap_or_else(option.default)
+    }
+
+    /// Validates and stores a value. An error leaves the configuration unchanged.
+    pub(super) fn store(&mut self, option: &OptionSpec, value: Value) -> Result<(), String> {
+        let mut groups = self.groups_mut().into_iter();
+        if let Some(result) = groups.find_map(|group| group.set(option.key, value.clone())) {
+            return result;
+        }
+        (option.check)(value.clone())?;
+        sections::set(&mut self.sections, option.key, Some(value));
+        Ok(())
+    }
+
+    /// Takes the values of all options that do not require a restart from `other`.
+    pub fn copy_reloadable(&mut self, other: &Config) {
+        self.copy_reloadable_groups(other);
+        for option in self.features.options() {
+            if option.applied != Applied::Restart {
+                let value = sections::get(&other.sections, option.key).cloned();
+                sections::set(&mut self.sections, option.key, value);
+            }
+        }
+    }
 }
 
 /// The inputs that a configuration was loaded from.
@@ -79,19 +139,19 @@ pub struct Origin {
 }
 
 options! {
-    /// The node's identity, publishing rate and seeds.
-    node, "" => pub struct Node {
+    /// The node's identity and seeds.
+    "" => pub struct Node {
         /// Node name, or "" to use the host name. Up to 63 letters, digits, dots, dashes
         /// and underscores. Nodes are identified by ID, so duplicate names work but are
         /// confusing.
-        #[serde(with = "Optional::<Name<NodeName>>")]
+        #[serde(with = "Optional::<FromText<NodeName>>")]
         name: Option<NodeName> = None, Restart;
 
         /// Zone of this node, such as a rack or site, with the same syntax as `name`. Nodes
         /// gossip within their zone, and automatically selected relays connect the zones. An
         /// unreachable zone is shown as stale rather than down. Use zones where links are
         /// slow, expensive or unreliable.
-        #[serde(with = "Name::<ZoneName>")]
+        #[serde(with = "FromText::<ZoneName>")]
         zone: ZoneName = ZoneName::default(), Restart;
 
         /// Private directory (mode 0700) for the node key, cluster keys, incarnation and
@@ -100,20 +160,6 @@ options! {
         /// $XDG_STATE_HOME/peermon.
         #[serde(with = "AnyPath")]
         state_dir: PathBuf = DefaultPaths::system().state_dir, Restart;
-
-        /// Interval for sampling and publishing vitals (125ms to 16s, a multiple of 1/64 s).
-        /// Use the same value on all nodes. A shorter period gives fresher values at
-        /// proportionally higher network and CPU cost. Failures are detected after two
-        /// periods.
-        #[serde(with = "Time::<125, { 16 * SECOND }>")]
-        period: Duration = Duration::from_secs(1), Restart;
-
-        /// Gossip bandwidth budget in bytes per second (500B to 1GB), or "0" for no limit.
-        /// The cluster uses the median of all budgets and doubles its publishing interval, up
-        /// to 16s, until the traffic fits. This also slows failure detection. Large changes
-        /// in vitals are still sent immediately.
-        #[serde(with = "Bandwidth")]
-        budget: u32 = 32_000, Restart;
 
         /// Up to 64 seeds to contact at startup: ADDRESS, ADDRESS:PORT, HOST or HOST:PORT.
         /// They are retried until they respond, and one is enough. Peers from earlier runs
@@ -127,15 +173,10 @@ options! {
         /// the state directory, created on first start.
         #[serde(with = "Optional::<AnyPath>")]
         cluster_key_file: Option<PathBuf> = None, Restart;
-
-        /// Receive and serve cluster data without publishing this host or making it eligible
-        /// for placement. Useful for login nodes and dashboards.
-        #[serde(with = "Boolean")]
-        listen_only: bool = false, Restart;
     }
 
     /// Collection options and resource limits.
-    collect, "" => pub struct Collect {
+    "" => pub struct Collect {
         /// Directory at which the host's root file system is mounted. Set this to monitor
         /// the host from inside a container.
         #[serde(with = "ResolvedPath")]
@@ -183,7 +224,7 @@ options! {
         /// Per-process detail in `peermon ps` and /api/v1/processes: "names" includes
         /// program and user names, "numbers" omits them, and "off" lists no processes.
         /// The setting also applies to requests from other nodes.
-        #[serde(with = "OneOf::<ProcessPrivacy>")]
+        #[serde(with = "Privacy")]
         processes: ProcessPrivacy = ProcessPrivacy::default(), Reload;
 
         /// Interval overrides for individual collectors (125ms to 1h, or up to 10s for those
@@ -201,7 +242,7 @@ options! {
     }
 
     /// Self-probe options.
-    probes, "probes." => pub struct Probes {
+    "probes." => pub struct Probes {
         /// Self-probes to disable, such as ["ssh"] or ["all"]. `peermon health` lists
         /// them. The probes determine the node's health score, which affects placement. The
         /// `peers` probe cannot be disabled.
@@ -222,8 +263,8 @@ options! {
         write: Vec<PathBuf> = vec!["/tmp".into(), "/var/tmp".into()], Reload;
     }
 
-    /// Gossip options.
-    gossip, "gossip." => pub struct Gossip {
+    /// Addresses for gossip and peer connections.
+    "gossip." => pub struct Gossip {
         /// Up to 8 addresses for gossip (UDP) and peer connections (TCP). Allow both between
         /// all nodes. Port 0 selects a free port. On hosts without IPv6, `[::]` is skipped with
         /// a warning.
@@ -235,50 +276,10 @@ options! {
         /// network.
         #[serde(with = "List::<Parsed<SocketAddr>, { limits::ADDRESSES_MAX }>")]
         advertise: Vec<SocketAddr> = Vec::new(), Reload;
-
-        /// Up to 256 networks to exchange gossip with, such as ["10.0.0.0/8",
-        /// "fd00::/8"]. An empty list allows all. Other packets are dropped before
-        /// decryption, so the list must cover every member. The cluster key is required in
-        /// any case.
-        #[serde(with = "Networks")]
-        allow: AllowList = AllowList::default(), Reload;
-
-        /// Hard limit on vitals traffic in bytes per second (1kB to 1GB), as a safeguard
-        /// against message storms. Excess updates wait for the next period. Suspicions and
-        /// acknowledgements are exempt. 1,000 nodes with a 1s period need about 8kB.
-        #[serde(with = "Size::<1_000, 1_000_000_000>")]
-        rate_max: f64 = 256e3, Restart;
-
-        /// Largest cluster in which zones exchange all their nodes (2 to 100000). In larger
-        /// clusters, each zone exports only its relays, best nodes and totals. Use the same
-        /// value on all nodes. Has no effect with a single zone.
-        #[serde(with = "Integer::<usize, 2, 100_000>")]
-        members_full: usize = limits::MEMBERS_FULL, Restart;
-
-        /// Maximum number of members (2 to 65534). Further members are rejected and counted.
-        /// This bounds memory use, which is about 2 kB per member.
-        #[serde(with = "Integer::<usize, 2, 65_534>")]
-        members_max: usize = limits::MEMBERS_MAX, Restart;
-
-        /// Time after which a node that is down or has left is hidden from default listings
-        /// (10s to 366d).
-        #[serde(with = "Time::<{ 10 * SECOND }, { 366 * DAY }>")]
-        hide_after: Duration = Duration::from_mins(10), Restart;
-
-        /// Time after which a node that is down or has left is removed (10s to 366d). Must be
-        /// longer than hide_after. Until then the node is pinged occasionally, which lets the
-        /// cluster recover from a partition.
-        #[serde(with = "Time::<{ 10 * SECOND }, { 366 * DAY }>")]
-        remove_after: Duration = Duration::from_hours(24), Restart;
     }
 
     /// LAN discovery options.
-    discovery, "discovery." => pub struct Discovery {
-        /// Discover members on the LAN by multicast. Optional if seeds are configured.
-        /// Announcements are small, infrequent and encrypted with the cluster key.
-        #[serde(with = "Boolean")]
-        enabled: bool = true, Restart;
-
+    "discovery." => pub struct Discovery {
         /// IPv4 multicast group (in 224.0.0.0/4) and port for discovery. Use the same value
         /// on all nodes. Groups in 239.255.0.0/16 are site-local.
         #[serde(with = "MulticastGroup")]
@@ -286,7 +287,7 @@ options! {
     }
 
     /// API options.
-    api, "api." => pub struct Api {
+    "api." => pub struct Api {
         /// Listen address of the HTTP API and web UI, or "" to disable them. A loopback
         /// address is open to all local users; any other address requires api.token_file.
         /// With 0.0.0.0 or `[::]`, peers poll /healthz and avoid this node if it stops
@@ -326,7 +327,7 @@ options! {
     }
 
     /// Limits of the in-memory history.
-    sparklines, "sparklines." => pub struct Sparklines {
+    "sparklines." => pub struct Sparklines {
         /// How long to keep the vitals of all nodes in memory for /api/v1/series (1m to 24h).
         /// One hour takes 10 to 25 kB per node.
         #[serde(with = "Time::<MINUTE, DAY>")]
@@ -340,7 +341,7 @@ options! {
     }
 
     /// Options of the authoritative DNS server.
-    dns, "dns." => pub struct Dns {
+    "dns." => pub struct Dns {
         /// Up to 8 addresses to serve DNS on (UDP and TCP), such as ["10.0.0.8:53"]. An
         /// empty list disables DNS. Port 53 requires CAP_NET_BIND_SERVICE. Avoid 0.0.0.0 on
         /// hosts with several addresses, because replies may have the wrong source address.
@@ -383,7 +384,7 @@ options! {
 
     /// Log options.
     #[derive(Copy)]
-    log, "log." => pub struct Log {
+    "log." => pub struct Log {
         /// Minimum log level: error, warn, info, debug or trace. The last two log individual
         /// packets, which costs CPU time and disk space.
         #[serde(with = "OneOf::<LogLevel>")]
@@ -395,7 +396,7 @@ options! {
     }
 
     /// Additions to the record that the node publishes.
-    record, "" => pub struct Record {
+    "" => pub struct Record {
         /// Up to 8 node labels, published as the facts `label.KEY`. Environment syntax:
         /// KEY=VALUE,KEY=VALUE.
         ///

@@ -14,7 +14,7 @@ use toml::Value;
 pub struct Overrides {
     /// Path of the configuration file. If set, the file must exist.
     pub config: Option<PathBuf>,
-    /// The features to start, whose sections the file may contain.
+    /// The features to start, whose options may also be set.
     pub features: Features,
     pub(super) values: Vec<(String, Value)>,
 }

@@ -1,13 +1,14 @@
-use super::declare::{Applied, OptionSpec};
-use super::options::{Config, OPTIONS};
+use super::options::Config;
 use super::sections::Features;
+use peermon_options::{Applied, OptionSpec};
 use std::fmt::Write;
 
 const HEADER: &str = "\
 # Sample peermon configuration, showing every option with its default value.
 #
 # To change an option, remove the `#` before it. To use an example table, remove `## ` from
-# each of its lines. Flags override environment variables, which override this file.
+# each of its lines. `log.level = "debug"` is the same as `level = "debug"` under `[log]`;
+# put such tables at the end. Flags override environment variables, which override this file.
 #
 # Check the file with `peermon daemon --print-config`. `systemctl reload peermon` (SIGHUP)
 # applies the options marked \"reload\" and reports errors in `peermon status`. The other
@@ -16,29 +17,31 @@ const HEADER: &str = "\
 
 /// Generates the sample configuration, `packaging/peermon.toml`.
 pub fn sample(features: Features) -> String {
-    // TOML requires top-level keys to precede tables.
-    let mut options: Vec<_> = OPTIONS.iter().collect();
-    options.sort_by_key(|option| (option.example().is_some(), option.table().is_some()));
+    let config = Config {
+        features,
+        ..Config::default()
+    };
+    let all = config.options();
 
-    let (mut text, mut table) = (HEADER.to_string(), None);
-    for option in options {
-        if let Some(name) = option.table().filter(|name| table != Some(*name)) {
-            let _ = write!(text, "\n[{name}]\n");
-        }
-        table = option.table();
+    // The sample has dotted keys instead of table headers, so that any one line can be uncommented
+    // and any table can be appended. Dotted keys must precede the example tables.
+    let mut sorted = all.clone();
+    sorted.sort_by_key(|option| {
+        let table = all.iter().position(|o| o.table() == option.table());
+        (option.example().is_some(), table)
+    });
+
+    let mut text = HEADER.to_string();
+    for option in sorted {
         write_option(&mut text, option);
-    }
-
-    for section in features.sections() {
-        let _ = writeln!(text, "\n{}", section.sample.trim());
     }
     text
 }
 
-fn write_option(text: &mut String, option: &OptionSpec<Config>) {
+fn write_option(text: &mut String, option: &OptionSpec) {
     text.push('\n');
     for line in option.description().lines() {
-        let _ = writeln!(text, "#{line}");
+        let _ = writeln!(text, "# {}", line.strip_prefix(' ').unwrap_or(line));
     }
 
     // Arrays of tables cannot be set through the environment.
@@ -57,7 +60,6 @@ fn write_option(text: &mut String, option: &OptionSpec<Config>) {
             let _ = writeln!(text, "## {}", line.trim());
         }
     } else {
-        let name = option.key.rsplit('.').next().unwrap_or_default();
-        let _ = writeln!(text, "#{name} = {}", (option.get)(&Config::default()));
+        let _ = writeln!(text, "#{} = {}", option.key, (option.default)());
     }
 }

@@ -1,6 +1,7 @@
-//! The parts of the configuration file that belong to features.
+//! The options of features. Their values are kept as TOML, which each feature deserialises.
 
-use peermon_runtime::{Feature, Section};
+use peermon_options::OptionSpec;
+use peermon_runtime::Feature;
 use toml::{Table, Value};
 
 /// A value is hidden if its key contains one of these words.
@@ -22,8 +23,8 @@ const HIDDEN: &str = "(hidden)";
 pub struct Features(pub &'static [Feature]);
 
 impl Features {
-    pub(super) fn sections(self) -> impl Iterator<Item = &'static Section> {
-        self.0.iter().flat_map(|feature| feature.sections)
+    pub(super) fn options(self) -> impl Iterator<Item = &'static OptionSpec> {
+        self.0.iter().flat_map(|feature| feature.options).copied().flatten()
     }
 }
 
@@ -36,26 +37,31 @@ impl PartialEq for Features {
     }
 }
 
-/// Formats feature sections as lines of TOML with dotted keys. Credentials are hidden.
-pub(super) fn format(sections: &Table) -> Vec<String> {
-    let mut lines = Vec::new();
-    for (section, mut value) in sections.clone() {
-        hide_secrets(&mut value, false);
-        match value {
-            Value::Table(table) => {
-                lines.extend(
-                    table
-                        .iter()
-                        .map(|(key, value)| format!("{section}.{key} = {value}")),
-                );
-            }
-            value => lines.push(format!("{section} = {value}")),
-        }
+/// Returns the value of a dotted key.
+pub(super) fn get<'a>(table: &'a Table, key: &str) -> Option<&'a Value> {
+    match key.split_once('.') {
+        Some((section, key)) => table.get(section)?.get(key),
+        None => table.get(key),
     }
-    lines
 }
 
-fn hide_secrets(value: &mut Value, is_secret: bool) {
+/// Stores the value of a dotted key, or removes it. No empty section remains.
+pub(super) fn set(table: &mut Table, key: &str, value: Option<Value>) {
+    match (key.split_once('.'), value) {
+        (None, Some(value)) => drop(table.insert(key.into(), value)),
+        (None, None) => drop(table.remove(key)),
+        (Some((name, key)), value) => {
+            let section = table.get(name).and_then(Value::as_table);
+            let mut section = section.cloned().unwrap_or_default();
+            set(&mut section, key, value);
+            set(table, name, (!section.is_empty()).then(|| section.into()));
+        }
+    }
+}
+
+/// Replaces the credentials in the value of `key`. `is_secret` is inherited from enclosing tables.
+pub(super) fn hide_secrets(key: &str, value: &mut Value, mut is_secret: bool) {
+    is_secret |= SECRET_WORDS.iter().any(|word| key.contains(word)) && !key.ends_with("_file");
     match value {
         Value::String(text) if is_secret || text.contains("password=") => *text = HIDDEN.into(),
         // A URL can have credentials in any part but its scheme; webhooks have them in the path.
@@ -66,13 +72,14 @@ fn hide_secrets(value: &mut Value, is_secret: bool) {
                 *text = format!("{scheme}://{HIDDEN}");
             }
         }
-        Value::Array(items) => items
-            .iter_mut()
-            .for_each(|item| hide_secrets(item, is_secret)),
+        Value::Array(items) => {
+            for item in items {
+                hide_secrets(key, item, is_secret);
+            }
+        }
         Value::Table(table) => {
             for (key, value) in table {
-                let matches = SECRET_WORDS.iter().any(|word| key.contains(word));
-                hide_secrets(value, is_secret || (matches && !key.ends_with("_file")));
+                hide_secrets(key, value, is_secret);
             }
         }
         _ => {}
@@ -87,7 +94,9 @@ mod tests {
     fn credentials_are_hidden() {
         let text = "[[store]]\npassword = 'XX'\nurl = 'postgres://a:XX@db'\nhook = 'https://h/XX'\n\
                     headers = { A = 'XX' }\ntoken_file = '/etc/t'";
-        let shown = format(&text.parse().expect("valid TOML")).concat();
+        let mut value = Value::Table(text.parse().expect("valid TOML"));
+        hide_secrets("", &mut value, false);
+        let shown = value.to_string();
         assert!(!shown.contains("XX") && shown.contains("/etc/t"), "{shown}");
     }
 }

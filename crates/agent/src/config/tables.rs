@@ -1,9 +1,9 @@
 //! The syntax of options whose values are tables: collector periods, labels, notices and custom
 //! vitals.
 
-use super::error::one_line;
-use super::syntax::{
-    AbsolutePath, CollectorName, Optional, Syntax, duration, format_duration, items, mismatch, text,
+use super::syntax::CollectorName;
+use peermon_options::syntax::{
+    AbsolutePath, Optional, Syntax, duration, format_duration, from_value, items, mismatch, text,
 };
 use peermon_collector::limits::{INTERVAL_MAX, PUBLISHED_INTERVAL_MAX};
 use peermon_collector::{COLLECTORS, interval_max};
@@ -98,7 +98,7 @@ impl Syntax for NoticeTable {
     type Output = Notice;
 
     fn parse(value: &Value) -> Result<Notice, String> {
-        let NoticeTable { topic, text } = value.clone().try_into().map_err(|e| one_line(&e))?;
+        let NoticeTable { topic, text } = from_value(value.clone())?;
         check_text("topic", &topic, TOPIC_BYTES_MAX)?;
         check_text("text", &text, limits::NOTICE_TEXT_BYTES_MAX)?;
         Ok(Notice::new(topic, text))
@@ -144,7 +144,7 @@ impl Syntax for VitalTable {
     type Output = VitalConfig;
 
     fn parse(value: &Value) -> Result<VitalConfig, String> {
-        let table: VitalTable = value.clone().try_into().map_err(|e| one_line(&e))?;
+        let table: VitalTable = from_value(value.clone())?;
         let (name, unit) = (table.metric, table.unit);
         check_text("metric", &name, limits::METRIC_NAME_BYTES_MAX)?;
         let invalid = |problem: &str| Err(format!("{name:?} {problem}"));

@@ -1,10 +1,10 @@
-use super::declare::OptionSpec;
 use super::derived::node_name_from_host;
 use super::file::File;
-use super::options::OPTIONS;
 use super::*;
 use peermon_model::NodeName;
-use peermon_runtime::{Feature, Section};
+use peermon_options::syntax::{Boolean, Integer, Syntax};
+use peermon_options::{OptionSpec, options};
+use peermon_runtime::Feature;
 use proptest::prelude::*;
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -16,9 +16,21 @@ struct Poller {
     _port: u16,
 }
 
+options! {
+    "cache." => struct Cache {
+        /// Whether to cache.
+        #[serde(with = "Boolean")]
+        enabled: bool = true, Restart;
+
+        /// Number of entries.
+        #[serde(with = "Integer::<u32, 1, 100>")]
+        entries: u32 = 10, Reload;
+    }
+}
+
 const FEATURES: Features = Features(&[Feature {
     name: "test",
-    sections: &[Section::new::<Vec<Poller>>("poll", "")],
+    options: &[Cache::OPTIONS, &[OptionSpec::tables::<Vec<Poller>>("poll", "Pollers.")]],
     start: |_| (),
 }]);
 
@@ -74,14 +86,9 @@ fn uncommented(sample: &str) -> String {
 fn sample_matches_defaults() {
     let text = uncommented(&sample(Features::default()));
     assert_eq!(parse_file(&text).expect("the sample is valid"), defaults());
-    for option in OPTIONS.iter().filter(|o| o.example().is_none()) {
-        let leaf = option
-            .key
-            .rsplit('.')
-            .next()
-            .expect("rsplit yields at least one item");
+    for option in Config::default().options().iter().filter(|o| o.example().is_none()) {
         assert!(
-            text.lines().any(|l| l.starts_with(&format!("{leaf} = "))),
+            text.lines().any(|l| l.starts_with(&format!("{} = ", option.key))),
             "{} is not in the sample",
             option.key
         );
@@ -95,12 +102,12 @@ fn sample_matches_defaults() {
 
 #[test]
 fn sample_examples_are_valid() {
-    for option in OPTIONS {
+    for option in defaults().options() {
         if let Some(example) = option.example() {
             let config = parse_file(example).unwrap_or_else(|e| panic!("{}: {e}", option.key));
             assert_ne!(
-                (option.get)(&config),
-                (option.get)(&defaults()),
+                config.get(option),
+                defaults().get(option),
                 "{}",
                 option.key
             );
@@ -114,8 +121,7 @@ fn flags_override_environment_and_file() {
         assert_eq!(
             load(flags, file, variables)
                 .expect("valid input")
-                .gossip
-                .rate_max,
+.engine.rate_max,
             rate_max
         );
     };
@@ -176,7 +182,7 @@ fn parses_all_value_types() {
         config.node.name.as_ref().map(NodeName::as_str),
         Some("node-1")
     );
-    assert_eq!(config.node.period, Duration::from_millis(500));
+    assert_eq!(config.engine.period, Duration::from_millis(500));
     assert_eq!(
         config.collect.sample_source,
         ValueSource::Replay {
@@ -196,8 +202,8 @@ fn parses_all_value_types() {
     );
     assert_eq!(
         (
-            config.node.listen_only,
-            config.discovery.enabled,
+            config.engine.listen_only,
+            config.engine.discovery,
             config.api.http,
             config.api.socket.clone()
         ),
@@ -208,7 +214,7 @@ fn parses_all_value_types() {
         (
             config.record.notice.len(),
             config.record.vital.len(),
-            config.gossip.members_max
+            config.engine.members_max
         ),
         (1, 1, 50)
     );
@@ -221,9 +227,7 @@ fn parses_all_value_types() {
 #[test]
 fn printed_config_round_trips() {
     let to_toml = |config: &Config| config.lines().join("\n");
-    let examples: String = OPTIONS
-        .iter()
-        .filter_map(OptionSpec::example)
+    let examples: String = defaults().options().into_iter().filter_map(OptionSpec::example)
         .map(|e| format!("{e}\n"))
         .collect();
     let floor = "[[vital]]\nmetric = \"x\"\nunit = \"bytes/s\"\nfloor = 0.5\n";
@@ -236,19 +240,18 @@ fn printed_config_round_trips() {
         format!("{more}{examples}{floor}[[poll]]\nport = 1"),
     ] {
         let config = parse_file(&text).expect("valid input");
-        assert_eq!(
-            parse_file(&to_toml(&config)).expect("valid input"),
-            config,
-            "{}",
-            to_toml(&config)
-        );
+        let reparsed = parse_file(&to_toml(&config)).expect("valid input");
+        assert_eq!(reparsed.lines(), config.lines());
+        // Printing makes the defaults of features explicit.
+        let sections = config.sections.clone();
+        assert_eq!(Config { sections, ..reparsed }, config);
     }
 }
 
 #[test]
 fn zero_budget_is_accepted() {
     for text in ["budget = 0", "budget = \"0\""] {
-        assert_eq!(parse_file(text).expect(text).node.budget, 0);
+        assert_eq!(parse_file(text).expect(text).engine.budget, 0);
     }
 }
 
@@ -371,6 +374,8 @@ fn errors_describe_problem_and_location() {
             "[[poll]]\nport = 1\n[[poll]]\n[[poll]]\nport = 3",
             &["line 3: poll is invalid: missing field `port`"],
         ),
+        ("[cache]\n\nentries = 0", &["line 3: cache.entries must be"]),
+        ("cache.entires = 1", &["did you mean \"cache.entries\""]),
         ("[[pol]]", &["did you mean \"poll\""]),
         ("[[notice]]\ntopic = \"t\"", &["missing field `text`"]),
         (
@@ -489,8 +494,8 @@ fn reload_rereads_file() {
     let mut running = config.clone();
     running.copy_reloadable(&reloaded);
     assert_eq!(
-        (&running.node, &running.record),
-        (&config.node, &reloaded.record)
+        (&running.engine, &running.record),
+        (&config.engine, &reloaded.record)
     );
 
     std::fs::write(&file, "period = true").expect("write file");
@@ -515,6 +520,26 @@ fn reload_rereads_file() {
 }
 
 #[test]
+fn feature_options_follow_the_environment_and_reloads() {
+    let flags = Overrides {
+        features: FEATURES,
+        ..Overrides::default()
+    };
+    let cache = |config: &Config| -> (bool, u32) {
+        let cache: Cache = config.sections["cache"].clone().try_into().expect("valid");
+        (cache.enabled, cache.entries)
+    };
+    let file = Some("[cache]\nenabled = false\nentries = 2");
+    let mut running = load(&flags, file, &[("PEERMON_CACHE_ENTRIES", "3")]).expect("valid input");
+    assert_eq!(cache(&running), (false, 3));
+
+    let reloaded = load(&flags, None, &[]).expect("valid input");
+    assert_eq!(running.restart_needed(&reloaded), ["cache.enabled"]);
+    running.copy_reloadable(&reloaded);
+    assert_eq!(cache(&running), (false, 10));
+}
+
+#[test]
 fn cluster_overrides_replace_local_values() {
     let file = Some("labels = { rack = 'a', row = 'b' }");
     let variables = [("PEERMON_PROBES_WITHOUT", "ssh, all")];
@@ -529,8 +554,8 @@ fn cluster_overrides_replace_local_values() {
     let (config, values) = cluster::apply(&local, &overrides.into());
     assert_eq!(config.facts().label("rack"), Some("c"));
     assert_eq!(
-        (&config.node, &config.collect),
-        (&local.node, &local.collect)
+        (&config.engine, &config.collect),
+        (&local.engine, &local.collect)
     );
 
     let report: String = values
@@ -575,7 +600,7 @@ fn host_names_are_sanitised() {
 /// Generates lines that resemble configuration, some of them valid.
 fn lines() -> impl Strategy<Value = String> {
     let keys = prop::sample::select(
-        OPTIONS
+        defaults().options()
             .iter()
             .map(|o| o.key)
             .chain(["gossip", "[gossip]", "[[notice]]", "[labels]", "x"])
@@ -605,7 +630,7 @@ proptest! {
     }
 
     #[test]
-    fn arbitrary_variable_does_not_panic(which in 0..OPTIONS.len(), value in ".{0,40}") {
-        drop(defaults().set(OPTIONS[which].key, value.into()));
+    fn arbitrary_variable_does_not_panic(which in 0..defaults().options().len(), value in ".{0,40}") {
+        drop(defaults().set(defaults().options()[which].key, value.into()));
     }
 }

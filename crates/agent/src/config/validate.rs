@@ -17,18 +17,18 @@ pub(super) fn check(config: &Config) -> Result<(), ConfigError> {
     }
 
     if !config
-        .node
+        .engine
         .period
         .as_nanos()
         .is_multiple_of(PERIOD_STEP.as_nanos())
     {
         return invalid(format!(
             "period is {:?}; it must be a multiple of 15.625 ms (1/64 s), e.g. 500ms, 1s, 2s",
-            config.node.period
+            config.engine.period
         ));
     }
 
-    if config.gossip.hide_after >= config.gossip.remove_after {
+    if config.engine.hide_after >= config.engine.remove_after {
         return invalid("gossip.hide_after must be shorter than gossip.remove_after".into());
     }
 

@@ -38,9 +38,9 @@ impl TestCluster {
         };
         let mut config = Config::defaults(&paths);
         config.node.name = Some(name.parse().expect("valid name"));
-        config.node.period = PERIOD;
+        config.engine.period = PERIOD;
         config.gossip.listen = vec!["127.0.0.1:0".parse().expect("valid address")];
-        config.discovery.enabled = false;
+        config.engine.discovery = false;
         // Results must not depend on the health of the test host.
         config.probes.without = vec!["all".into()];
         config.node.cluster_key_file = Some(self.key_file());
@@ -543,7 +543,7 @@ fn listen_only_node_is_not_listed() {
     let cluster = TestCluster::new();
     let a = cluster.start("a", &[]);
     let mut config = cluster.config("watcher");
-    config.node.listen_only = true;
+    config.engine.listen_only = true;
     config.node.join = a.addresses().into_iter().map(Seed::Address).collect();
     let watcher = Daemon::start(config).expect("start daemon");
     wait_for_state(&watcher, "a", State::Alive);

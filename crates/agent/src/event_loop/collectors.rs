@@ -39,8 +39,8 @@ impl Collectors {
         Ok(Collectors {
             shared: Arc::clone(shared),
             thread,
-            period: config.node.period,
-            listen_only_round: config.node.listen_only.then_some(Instant::ZERO),
+            period: config.engine.period,
+            listen_only_round: config.engine.listen_only.then_some(Instant::ZERO),
             budget: CpuBudget::new(config.collect.cpu_budget),
             budget_log: LogRateLimiter::default(),
         })
@@ -166,7 +166,7 @@ fn spawn(config: &Config, source: Box<dyn Source>, shared: &Shared) -> io::Resul
     };
     CollectorHandle::start(
         source,
-        config.node.period,
+        config.engine.period,
         config.collect.realtime,
         &shared.bus,
         respond,

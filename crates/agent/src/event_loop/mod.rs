@@ -434,7 +434,7 @@ impl EventLoop {
             self.probes
                 .restart(config, self.shared.sender.clone(), now, node);
         }
-        let allow = &config.gossip.allow;
+        let allow = &config.engine.allow;
         self.identity.membership().set_allow(allow.clone());
         node.handle_allow(allow.clone());
 
@@ -564,23 +564,15 @@ fn node_config(
     network: &Network,
     seeds: &Seeds,
 ) -> peermon_node::Config {
-    let gossip = &config.gossip;
     peermon_node::Config {
         name: config.node_name(),
         addresses: network.addresses().to_vec(),
-        period: config.node.period,
-        budget: config.node.budget,
         zone: config.node.zone.clone(),
-        seeds: seeds.all(network),
-        allow: gossip.allow.clone(),
-        listen_only: config.node.listen_only,
-        discovery: config.discovery.enabled,
-        families: network.sockets().families(),
-        rate_max: gossip.rate_max,
-        members_full: gossip.members_full,
-        members_max: gossip.members_max,
-        hide_after: gossip.hide_after,
-        remove_after: gossip.remove_after,
+        gossip: peermon_node::GossipConfig {
+            seeds: seeds.all(network),
+            families: network.sockets().families(),
+            ..config.engine.clone()
+        },
         custom: config
             .record
             .vital

@@ -163,7 +163,7 @@ impl Network {
 
     /// Opens the discovery socket, if enabled. Discovery is optional, so failures are only logged.
     fn open_discovery(&mut self, config: &Config, now: Instant) {
-        if config.discovery.enabled
+        if config.engine.discovery
             && let Err(error) = self
                 .sockets
                 .open_discovery(config.discovery.group, &self.interfaces)

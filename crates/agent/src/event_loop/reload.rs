@@ -122,13 +122,12 @@ impl Reloader {
             tracing::warn!(options = %restart.join(", "), "changed options require a restart");
         }
         crate::log::set_level(new.log.level);
-        if new.sections != config.sections {
-            config.sections.clone_from(&new.sections);
-            features.sections.send_replace(new.sections.clone());
-        }
         let probes = new.probes != config.probes;
         config.copy_reloadable(&new);
 
+        if *features.sections.borrow() != config.sections {
+            features.sections.send_replace(config.sections.clone());
+        }
         features.collector_config.store(Some(config.clone().into()));
         Restarts { source, probes }
     }

@@ -111,7 +111,7 @@ pub(crate) fn start(config: Config, source: Box<dyn Source>) -> Result<Started, 
     }
 
     let now = clock::now();
-    let membership = Membership::new(&shared, key, config.gossip.allow.clone(), cluster.policy());
+    let membership = Membership::new(&shared, key, config.engine.allow.clone(), cluster.policy());
     let identity = Identity::new(Arc::new(membership), stored.incarnation);
     let facts = HostFacts::new(now, facts);
     let seeds = Seeds::start(config.node.join.clone(), peers, &shared, now);
@@ -128,7 +128,7 @@ pub(crate) fn start(config: Config, source: Box<dyn Source>) -> Result<Started, 
         facts,
         probes: SelfProbes::start(&config, shared.sender.clone(), now),
         http_prober: Default::default(),
-        publisher: Publisher::new(&shared, config.node.period, now),
+        publisher: Publisher::new(&shared, config.engine.period, now),
         systemd: SystemdNotifier::new(config.owns_process),
         reloader: Reloader::new(config, &shared),
         stats: Stats::new(now),

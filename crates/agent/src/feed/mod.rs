@@ -31,7 +31,7 @@ pub(crate) fn start(cx: &Context, config: &Config, shared: &Arc<Shared>) {
     let mut cache = SeriesCache::new(
         Arc::clone(&cx.bus),
         cx.host.name(),
-        config.node.period,
+        config.engine.period,
         None,
     );
     let mut rounds = shared.features.rounds.subscribe();
@@ -132,7 +132,7 @@ impl FastSampling for HostSampling {
         let cache = SeriesCache::new(
             cx.bus,
             cx.host.name(),
-            config.node.period,
+            config.engine.period,
             Some(demand.selectors.clone()),
         );
         let shared = self.shared.clone();
@@ -162,7 +162,7 @@ fn measure(cx: &Context, config: &Config, demand: &Demand) -> Option<Measure> {
             // Only the regular collector has seen the whole window.
             out.retain(|sample| sample.metric.name != "cpu.system.max3m");
         })),
-        ValueSource::Replay { .. } if *interval >= config.node.period => None,
+        ValueSource::Replay { .. } if *interval >= config.engine.period => None,
         // A trace is constant between its steps.
         ValueSource::Replay { .. } => {
             let host = Arc::clone(&cx.host);

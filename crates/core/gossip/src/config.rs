@@ -1,65 +1,79 @@
 //! Engine configuration and protocol constants.
 use peermon_model::{AllowList, limits};
+use peermon_options::options;
+use peermon_options::syntax::{
+    Bandwidth, Boolean, DAY, Integer, Networks, SECOND, Size, Syntax, Time,
+};
 use std::net::SocketAddr;
 use std::time::Duration;
 
-/// Gossip configuration of one node. All nodes of a cluster should use the same `period`.
-#[derive(Clone, Debug)]
-pub struct Config {
-    /// Time between samples, and between published rows while the budget allows.
-    ///
-    /// Must be a multiple of 1/64 s from 125 ms to 16 s. Halving it doubles the traffic. Default: 1
-    /// s.
-    pub period: Duration,
-    /// Target send rate in bytes per second, including IP and UDP headers, or 0 for unlimited.
-    ///
-    /// The cluster uses the median of its members' budgets, and doubles the publishing period (up
-    /// to 16 s) until the traffic fits. Default: 32 kB/s.
-    pub budget: u32,
-    /// Addresses through which to join the cluster, retried indefinitely. Default: none.
-    pub seeds: Vec<SocketAddr>,
-    /// Address prefixes accepted as datagram sources and in records. Default: all.
-    pub allow: AllowList,
-    /// Whether to receive the table without becoming a member. Default: `false`.
-    pub listen_only: bool,
-    /// Whether to announce this node on the multicast discovery group. Default: `true`.
-    pub discovery: bool,
-    /// Whether the caller has an IPv4 and an IPv6 socket, respectively.
-    pub families: (bool, bool),
-    /// Send rate limit in bytes per second, including IP and UDP headers.
-    ///
-    /// Above it, rows, records and claims are delayed. Suspicions and acknowledgements are exempt.
-    /// Default: 256 kB/s.
-    pub rate_max: f64,
-    /// Largest cluster size at which every zone exports all of its nodes.
-    ///
-    /// Above it, a zone exports only its relays, its best nodes and a summary. Default: 5,000.
-    pub members_full: usize,
-    /// Capacity of the member table. Further nodes are rejected and counted. Default: 20,000.
-    pub members_max: usize,
-    /// Time after which a failed or departed node is hidden from listings. Default: 10 min.
-    pub hide_after: Duration,
-    /// Time after which a failed or departed node is removed from the table and reconnection
-    /// attempts stop. Default: 24 h.
-    pub remove_after: Duration,
-}
+options! {
+    /// Gossip configuration of one node. Each doc comment is also the help text of an option.
+    "gossip." => pub struct Config {
+        /// Interval for sampling and publishing vitals (125ms to 16s, a multiple of 1/64 s).
+        /// Use the same value on all nodes. A shorter period gives fresher values at
+        /// proportionally higher network and CPU cost. Failures are detected after two
+        /// periods.
+        #[serde(with = "Time::<125, { 16 * SECOND }>")]
+        period as "period": Duration = Duration::from_secs(1), Restart;
 
-impl Default for Config {
-    fn default() -> Self {
-        Config {
-            period: Duration::from_secs(1),
-            budget: 32_000,
-            seeds: Vec::new(),
-            allow: AllowList::default(),
-            listen_only: false,
-            discovery: true,
-            families: (true, true),
-            rate_max: 256e3,
-            members_full: peermon_model::limits::MEMBERS_FULL,
-            members_max: limits::MEMBERS_MAX,
-            hide_after: Duration::from_secs(600),
-            remove_after: Duration::from_secs(24 * 3600),
-        }
+        /// Gossip bandwidth budget in bytes per second (500B to 1GB), or "0" for no limit.
+        /// The cluster uses the median of all budgets and doubles its publishing interval, up
+        /// to 16s, until the traffic fits. This also slows failure detection. Large changes
+        /// in vitals are still sent immediately.
+        #[serde(with = "Bandwidth")]
+        budget as "budget": u32 = 32_000, Restart;
+
+        /// Receive and serve cluster data without publishing this host or making it eligible
+        /// for placement. Useful for login nodes and dashboards.
+        #[serde(with = "Boolean")]
+        listen_only as "listen_only": bool = false, Restart;
+
+        /// Discover members on the LAN by multicast. Optional if seeds are configured.
+        /// Announcements are small, infrequent and encrypted with the cluster key.
+        #[serde(with = "Boolean")]
+        discovery as "discovery.enabled": bool = true, Restart;
+
+        /// Up to 256 networks to exchange gossip with, such as ["10.0.0.0/8",
+        /// "fd00::/8"]. An empty list allows all. Other packets are dropped before
+        /// decryption, so the list must cover every member. The cluster key is required in
+        /// any case.
+        #[serde(with = "Networks")]
+        allow: AllowList = AllowList::default(), Reload;
+
+        /// Hard limit on vitals traffic in bytes per second (1kB to 1GB), as a safeguard
+        /// against message storms. Excess updates wait for the next period. Suspicions and
+        /// acknowledgements are exempt. 1,000 nodes with a 1s period need about 8kB.
+        #[serde(with = "Size::<1_000, 1_000_000_000>")]
+        rate_max: f64 = 256e3, Restart;
+
+        /// Largest cluster in which zones exchange all their nodes (2 to 100000). In larger
+        /// clusters, each zone exports only its relays, best nodes and totals. Use the same
+        /// value on all nodes. Has no effect with a single zone.
+        #[serde(with = "Integer::<usize, 2, 100_000>")]
+        members_full: usize = limits::MEMBERS_FULL, Restart;
+
+        /// Maximum number of members (2 to 65534). Further members are rejected and counted.
+        /// This bounds memory use, which is about 2 kB per member.
+        #[serde(with = "Integer::<usize, 2, 65_534>")]
+        members_max: usize = limits::MEMBERS_MAX, Restart;
+
+        /// Time after which a node that is down or has left is hidden from default listings
+        /// (10s to 366d).
+        #[serde(with = "Time::<{ 10 * SECOND }, { 366 * DAY }>")]
+        hide_after: Duration = Duration::from_mins(10), Restart;
+
+        /// Time after which a node that is down or has left is removed (10s to 366d). Must be
+        /// longer than hide_after. Until then the node is pinged occasionally, which lets the
+        /// cluster recover from a partition.
+        #[serde(with = "Time::<{ 10 * SECOND }, { 366 * DAY }>")]
+        remove_after: Duration = Duration::from_hours(24), Restart;
+    }
+    other_fields {
+        /// Addresses through which to join the cluster, retried indefinitely.
+        seeds: Vec<SocketAddr> = Vec::new();
+        /// Whether the caller has an IPv4 and an IPv6 socket, respectively.
+        families: (bool, bool) = (true, true);
     }
 }
 

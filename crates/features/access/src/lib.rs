@@ -19,7 +19,7 @@ use tokio::sync::watch;
 /// Serves the endpoints in [`api`].
 pub const FEATURE: Feature = Feature {
     name: "access",
-    sections: &[],
+    options: &[],
     start: |cx| {
         cx.router.call(&(), whoami);
         cx.router.call(&(cx.clone(), Arc::default()), create);

@@ -1,33 +1,39 @@
 //! The `[alerts]` section of the local configuration.
 
-use peermon_runtime::{Context, Section};
-use serde::Deserialize;
+use peermon_options::options;
+use peermon_options::syntax::{Syntax, TableOf};
+use peermon_runtime::Context;
 use std::collections::BTreeMap;
 use std::path::PathBuf;
 
-pub(crate) const SECTION: Section = Section::new::<Config>(
-    "alerts",
-    r#"# Commands that alert actions and receivers may run on this node, by name.
-# [alerts.commands]
-# restart-web = ["systemctl", "restart", "nginx"]
+const KEY: &str = "alerts";
 
-# Files that each hold the URL of a receiver, which refers to one as secret:NAME.
-# [alerts.secrets]
-# chat = "/etc/peermon/chat.url"
-"#,
-);
+options! {
+    /// Cluster settings refer to these by name, so they cannot run or read anything else.
+    "alerts." => pub(crate) struct Config {
+        /// Commands that alert actions and receivers may run on this node, by name.
+        ///
+        /// ```toml
+        /// [alerts.commands]
+        /// restart-web = ["systemctl", "restart", "nginx"]
+        /// ```
+        #[serde(with = "TableOf::<BTreeMap<String, Vec<String>>>")]
+        commands: BTreeMap<String, Vec<String>> = BTreeMap::new(), Reload;
 
-/// Cluster settings refer to these by name, so they cannot run or read anything else.
-#[derive(Debug, Default, Deserialize)]
-#[serde(default, deny_unknown_fields)]
-struct Config {
-    commands: BTreeMap<String, Vec<String>>,
-    secrets: BTreeMap<String, PathBuf>,
+        /// Files that each hold the URL of a receiver, which refers to one as secret:NAME.
+        ///
+        /// ```toml
+        /// [alerts.secrets]
+        /// chat = "/etc/peermon/chat.url"
+        /// ```
+        #[serde(with = "TableOf::<BTreeMap<String, PathBuf>>")]
+        secrets: BTreeMap<String, PathBuf> = BTreeMap::new(), Reload;
+    }
 }
 
 /// Returns the program and arguments of an allowed command.
 pub(crate) fn command(cx: &Context, name: &str) -> Result<Vec<String>, String> {
-    cx.config::<Config>(SECTION.key)
+    cx.config::<Config>(KEY)
         .commands
         .remove(name)
         .ok_or_else(|| missing(cx, name, "commands"))
@@ -36,7 +42,7 @@ pub(crate) fn command(cx: &Context, name: &str) -> Result<Vec<String>, String> {
 /// Reads a secret. It is not cached, so the file can be replaced at any time.
 pub(crate) async fn secret(cx: &Context, name: &str) -> Result<String, String> {
     let path = cx
-        .config::<Config>(SECTION.key)
+        .config::<Config>(KEY)
         .secrets
         .remove(name)
         .ok_or_else(|| missing(cx, name, "secrets"))?;

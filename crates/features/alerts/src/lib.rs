@@ -21,7 +21,7 @@ use peermon_runtime::{Context, Feature};
 /// The alerts feature.
 pub const FEATURE: Feature = Feature {
     name: "alerts",
-    sections: &[config::SECTION],
+    options: &[config::Config::OPTIONS],
     start,
 };
 

@@ -24,7 +24,7 @@ use peermon_runtime::{Context, Feature};
 /// Serves the requests in [`peermon_api::channels`].
 pub const FEATURE: Feature = Feature {
     name: "channels",
-    sections: &[],
+    options: &[],
     start,
 };
 

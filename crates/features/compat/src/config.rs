@@ -1,26 +1,33 @@
 //! The `[compat]` section.
 
-use peermon_model::{AllowList, IpPrefix};
-use serde::{Deserialize, Deserializer, de::Error};
+use peermon_model::AllowList;
+use peermon_options::options;
+use peermon_options::syntax::{Listener, Networks, Parsed, Syntax};
 use std::net::{IpAddr, SocketAddr};
 
 pub(crate) const KEY: &str = "compat";
-pub(crate) const SAMPLE: &str = r#"# Ports for other monitors' clients, closed by default. See docs/outputs.md.
-# [compat]
-# ganglia_listen = "127.0.0.1:8649"  # XML for gmetad and gstat
-# ganglia_cluster = "peermon"        # the cluster's name in Ganglia
-# peermon_listen = "127.0.0.1:1981"  # for the original PeerMon's clients
-# allow = ["10.0.0.0/8"]             # clients other than loopback
-"#;
 
-#[derive(Default, Deserialize)]
-#[serde(default, deny_unknown_fields)]
-pub(crate) struct Config {
-    pub(crate) ganglia_listen: Option<SocketAddr>,
-    pub(crate) ganglia_cluster: Option<String>,
-    pub(crate) peermon_listen: Option<SocketAddr>,
-    #[serde(deserialize_with = "prefixes")]
-    allow: AllowList,
+options! {
+    "compat." => pub(crate) struct Config {
+        /// Address that serves Ganglia XML to gmetad and gstat, such as "127.0.0.1:8649", or
+        /// "" for none. See docs/outputs.md.
+        #[serde(with = "Listener")]
+        ganglia_listen: Option<SocketAddr> = None, Reload;
+
+        /// Name of the cluster in Ganglia.
+        #[serde(with = "Parsed::<String>")]
+        ganglia_cluster: String = "peermon".into(), Reload;
+
+        /// Address for clients of the original PeerMon, such as "127.0.0.1:1981", or "" for
+        /// none.
+        #[serde(with = "Listener")]
+        peermon_listen: Option<SocketAddr> = None, Reload;
+
+        /// Up to 256 networks that may connect to these addresses, such as ["10.0.0.0/8"].
+        /// Loopback is always allowed. Neither protocol has authentication.
+        #[serde(with = "Networks")]
+        allow: AllowList = AllowList::default(), Reload;
+    }
 }
 
 impl Config {
@@ -29,13 +36,6 @@ impl Config {
         client.to_canonical().is_loopback()
             || self.allow.0.iter().any(|prefix| prefix.contains(client))
     }
-}
-
-fn prefixes<'de, D: Deserializer<'de>>(deserializer: D) -> Result<AllowList, D::Error> {
-    let texts = Vec::<String>::deserialize(deserializer)?;
-    let prefixes = texts.iter().map(|text| text.parse::<IpPrefix>());
-    let prefixes: Result<_, _> = prefixes.collect();
-    prefixes.map(AllowList).map_err(Error::custom)
 }
 
 #[cfg(test)]

@@ -34,7 +34,7 @@ const STANDARD: &[(&str, &str, &str, &str, f64)] = &[
 
 fn encode(table: &Snapshot, now: Instant, config: &Config) -> Vec<u8> {
     let mut xml = String::new();
-    let cluster = config.ganglia_cluster.as_deref().unwrap_or("peermon");
+    let cluster = config.ganglia_cluster.as_str();
     let time = peermon_runtime::now().as_seconds() as u64;
     write_cluster(&mut xml, table, now, cluster, time).expect("writing to a string succeeds");
     xml.into_bytes()

@@ -10,12 +10,12 @@ mod original;
 
 pub use node_metrics::serve_metrics;
 
-use peermon_runtime::{Feature, Section};
+use peermon_runtime::Feature;
 
 /// The TCP ports for Ganglia XML and for the original PeerMon's clients.
 pub const FEATURE: Feature = Feature {
     name: "compat",
-    sections: &[Section::new::<config::Config>(config::KEY, config::SAMPLE)],
+    options: &[config::Config::OPTIONS],
     start: |cx| {
         for port in [ganglia::PORT, original::PORT] {
             cx.spawn(listener::run(cx.clone(), port));

@@ -3,22 +3,29 @@
 use peermon_backends::prometheus::RemoteWrite;
 use peermon_backends::{Command, Endpoint, Otlp, Store, Writer};
 use peermon_model::{Registry, Selector};
+use peermon_options::OptionSpec;
+use peermon_options::syntax::{DAY, Syntax, Time};
 use peermon_runtime::NodeSelector;
-use peermon_runtime::config::duration;
 use serde::Deserialize;
 use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
 use url::Url;
 
-pub(crate) const SAMPLE: &str = r#"# Copies history to another system; see docs/export.md. Repeat the table for each destination.
-# Set exactly one of store, remote_write, otlp and command.
-#[[export]]
-#store = "postgres://peermon@db.example.org/metrics"
-#secret_file = "/etc/peermon/db-password"
-#metrics = ["*"]
-#interval = "10s"
-"#;
+pub(crate) const EXPORTS: OptionSpec = OptionSpec::tables::<Exports>(
+    "export",
+    r#"Copies history to another system; see docs/export.md. Repeat the table for each destination.
+Set exactly one of store, remote_write, otlp and command.
+```toml
+[[export]]
+store = "postgres://peermon@db.example.org/metrics"
+secret_file = "/etc/peermon/db-password"
+metrics = ["*"]
+interval = "10s"
+```"#,
+);
+
+type Period = Time<0, { 3_660 * DAY }>;
 
 /// Valid tables, with distinct names.
 #[derive(Default, Deserialize)]
@@ -47,9 +54,9 @@ pub(crate) struct Options {
     secret_file: Option<PathBuf>,
     pub(crate) nodes: Option<NodeSelector>,
     pub(crate) metrics: Vec<Selector>,
-    #[serde(deserialize_with = "duration")]
+    #[serde(with = "Period")]
     pub(crate) interval: Duration,
-    #[serde(deserialize_with = "duration")]
+    #[serde(with = "Period")]
     pub(crate) backfill: Duration,
     pub(crate) read_only: bool,
 }

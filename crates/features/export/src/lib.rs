@@ -13,12 +13,12 @@ use archive::Archive;
 use config::{Export, Exports};
 use exporter::Exporter;
 use futures_util::future::join_all;
-use peermon_runtime::{Context, Feature, Section};
+use peermon_runtime::{Context, Feature};
 
 /// External stores, writers and Prometheus remote read.
 pub const FEATURE: Feature = Feature {
     name: "export",
-    sections: &[Section::new::<Exports>("export", config::SAMPLE)],
+    options: &[&[config::EXPORTS]],
     start,
 };
 

@@ -13,7 +13,7 @@ use peermon_runtime::Feature;
 /// Serves [`peermon_api::files`], on which `peermon mount` and `peermon enter` rely.
 pub const FEATURE: Feature = Feature {
     name: "files",
-    sections: &[table::SECTION],
+    options: &[table::Config::OPTIONS],
     start: |cx| {
         procfs::start(cx);
         cx.router.subscribe(cx, members::watch);

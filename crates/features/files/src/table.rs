@@ -1,7 +1,9 @@
 //! Copies the cluster table to shared memory.
 
 use peermon_model::Snapshot;
-use peermon_runtime::{Context, Section};
+use peermon_options::options;
+use peermon_options::syntax::{Boolean, Syntax};
+use peermon_runtime::Context;
 use peermon_shm::{Row, Writer, table_path};
 use std::io;
 use std::path::{Path, PathBuf};
@@ -12,20 +14,14 @@ const INTERVAL_MAX: Duration = Duration::from_secs(1);
 /// Time for the gossip thread to finish the table of a new period.
 const TABLE_DELAY: Duration = Duration::from_millis(20);
 
-pub(crate) const SECTION: Section = Section::new::<Config>(
-    "shared_memory",
-    "\
-[shared_memory]
-# Publish the cluster table in a memory-mapped file next to the API socket.
-# Applied on restart.
-#enabled = true
-",
-);
+const KEY: &str = "shared_memory";
 
-#[derive(Default, serde::Deserialize)]
-#[serde(deny_unknown_fields)]
-struct Config {
-    enabled: Option<bool>,
+options! {
+    "shared_memory." => pub(crate) struct Config {
+        /// Publish the cluster table in a memory-mapped file next to the API socket.
+        #[serde(with = "Boolean")]
+        enabled: bool = true, Restart;
+    }
 }
 
 /// Publishes the table next to the API socket until the daemon stops, unless it is disabled.
@@ -33,7 +29,7 @@ struct Config {
 /// Call this within the runtime, once the socket is bound: owning the socket is what makes this
 /// daemon the only writer.
 pub fn share_table(cx: &Context, socket: PathBuf) {
-    if cx.config::<Config>(SECTION.key).enabled.unwrap_or(true) {
+    if cx.config::<Config>(KEY).enabled {
         cx.spawn(run(cx.clone(), socket));
     }
 }
@@ -45,7 +41,7 @@ async fn run(cx: Context, socket: PathBuf) {
         let update = tokio::task::spawn_blocking(move || {
             let problem = publish(&task_cx, &socket, &mut writer).err();
             let describe = |error| format!("cannot write {:?}: {error}", table_path(&socket));
-            task_cx.set_problem(SECTION.key, problem.map(describe));
+            task_cx.set_problem(KEY, problem.map(describe));
             writer
         });
         writer = update.await.unwrap_or_default();

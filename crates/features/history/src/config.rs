@@ -1,68 +1,51 @@
 //! The `[history]` section of the configuration.
 
-use peermon_runtime::config::{duration, size};
+use peermon_options::syntax::{AnyPath, Boolean, DAY, Size, Syntax, TableOf, Time};
+use peermon_options::{Value, options};
 use peermon_storage::Limits;
-use serde::de::Error;
-use serde::{Deserialize, Deserializer};
+use serde::{Deserialize, Serialize};
 use std::path::PathBuf;
 use std::time::Duration;
 
 /// The smallest size limit that leaves room for data beside the write-ahead log.
 const SIZE_MIN: u64 = 16 << 20;
 
-pub(crate) const SAMPLE: &str = r#"# The history on this node's disk. Applied on restart.
-#[history]
-#enabled = true
-# Exchange copies of the main metrics, events and top processes with other nodes.
-#replicate = true
-# A directory used for nothing else. A relative path starts at the state directory.
-#directory = "history"
-# The limit for all files in the directory, at least 16MiB.
-#size_max = "1GiB"
-# How long to keep samples, 1-minute rollups and 1-hour rollups.
-#retention = { raw = "2d", minute = "60d", hour = "730d" }
-"#;
+options! {
+    "history." => pub(crate) struct Config {
+        /// Store this node's history on disk. See docs/history.md.
+        #[serde(with = "Boolean")]
+        enabled: bool = true, Restart;
 
-#[derive(Debug, Deserialize)]
-#[serde(default, deny_unknown_fields)]
-pub(crate) struct Config {
-    pub(crate) enabled: bool,
-    pub(crate) replicate: bool,
-    pub(crate) directory: PathBuf,
-    #[serde(deserialize_with = "size_limit")]
-    pub(crate) size_max: u64,
-    #[serde(deserialize_with = "retention")]
-    pub(crate) retention: [Duration; 3],
-}
+        /// Exchange copies of the main metrics, events and top processes with other nodes.
+        #[serde(with = "Boolean")]
+        replicate: bool = true, Restart;
 
-impl Default for Config {
-    fn default() -> Config {
-        let Limits {
-            retention,
-            size_max,
-        } = Limits::default();
-        Config {
-            enabled: true,
-            replicate: true,
-            directory: "history".into(),
-            size_max,
-            retention,
-        }
+        /// Directory for the history, used for nothing else. A relative path starts at the
+        /// state directory.
+        #[serde(with = "AnyPath")]
+        directory: PathBuf = "history".into(), Restart;
+
+        /// Limit for all files in the directory (16MiB to 100TB). At the limit, the oldest
+        /// data is deleted early.
+        #[serde(with = "Size::<SIZE_MIN, 100_000_000_000_000>")]
+        size_max: f64 = Limits::default().size_max as f64, Restart;
+
+        /// How long to keep samples (raw), 1-minute rollups and 1-hour rollups.
+        #[serde(with = "RetentionTable")]
+        retention: [Duration; 3] = Limits::default().retention, Restart;
     }
 }
 
-#[derive(Deserialize)]
-#[serde(
-    default,
-    deny_unknown_fields,
-    expecting = "a table with the keys raw, minute and hour"
-)]
+type Period = Time<0, { 10_000 * DAY }>;
+
+#[derive(Serialize, Deserialize)]
+#[serde(default, deny_unknown_fields)]
 struct Retention {
-    #[serde(deserialize_with = "duration")]
+    #[serde(with = "Period")]
     raw: Duration,
-    #[serde(deserialize_with = "duration")]
+    #[serde(with = "Period")]
     minute: Duration,
-    #[serde(deserialize_with = "duration")]
+    #[serde(with = "Period")]
     hour: Duration,
 }
 
@@ -73,22 +56,22 @@ impl Default for Retention {
     }
 }
 
-fn retention<'de, D: Deserializer<'de>>(deserializer: D) -> Result<[Duration; 3], D::Error> {
-    let Retention { raw, minute, hour } = Retention::deserialize(deserializer)?;
-    if raw > minute || minute > hour {
-        return Err(Error::custom(
-            "rollups must outlast finer data; set raw <= minute <= hour",
-        ));
-    }
-    Ok([raw, minute, hour])
-}
+/// The syntax of `history.retention`.
+struct RetentionTable;
 
-fn size_limit<'de, D: Deserializer<'de>>(deserializer: D) -> Result<u64, D::Error> {
-    match size(deserializer)? {
-        bytes @ SIZE_MIN.. => Ok(bytes),
-        _ => Err(Error::custom(
-            "history needs at least 16MiB; to turn it off, set enabled = false",
-        )),
+impl Syntax for RetentionTable {
+    type Output = [Duration; 3];
+
+    fn parse(value: &Value) -> Result<Self::Output, String> {
+        let Retention { raw, minute, hour } = TableOf::parse(value)?;
+        if raw > minute || minute > hour {
+            return Err("rollups must outlast finer data; set raw <= minute <= hour".into());
+        }
+        Ok([raw, minute, hour])
+    }
+
+    fn format(&[raw, minute, hour]: &Self::Output) -> Value {
+        TableOf::format(&Retention { raw, minute, hour })
     }
 }
 

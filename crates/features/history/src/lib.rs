@@ -19,13 +19,13 @@ mod worker;
 use config::Config;
 use peermon_model::Extension;
 use peermon_model::{Selector, Timestamp};
-use peermon_runtime::{Context, Feature, Section, now};
+use peermon_runtime::{Context, Feature, now};
 use worker::Worker;
 
 /// The history feature.
 pub const FEATURE: Feature = Feature {
     name: "history",
-    sections: &[Section::new::<Config>("history", config::SAMPLE)],
+    options: &[Config::OPTIONS],
     start,
 };
 

@@ -68,7 +68,7 @@ impl Worker {
             directory: cx.host.state_dir().join(&config.directory),
             limits: Limits {
                 retention: config.retention,
-                size_max: config.size_max,
+                size_max: config.size_max as u64,
             },
             store: None,
             clock_stepped: None,

@@ -1,31 +1,22 @@
 //! The `[modules]` section of the configuration.
 
 use crate::api::ModuleKind;
-use serde::Deserialize;
+use peermon_options::options;
+use peermon_options::syntax::{Boolean, Syntax};
 
 pub(crate) const KEY: &str = "modules";
-pub(crate) const SAMPLE: &str = "\
-# The modules that administrators may run on this node. See docs/modules.md.
-#[modules]
-# WebAssembly modules run in a sandbox.
-#wasm = true
-# eBPF modules can read the memory of the kernel and of every process.
-#ebpf = false
-";
 
-#[derive(Deserialize)]
-#[serde(default, deny_unknown_fields)]
-pub(crate) struct Config {
-    wasm: bool,
-    ebpf: bool,
-}
+options! {
+    "modules." => pub(crate) struct Config {
+        /// Let administrators run WebAssembly modules on this node. They run in a sandbox. See
+        /// docs/modules.md.
+        #[serde(with = "Boolean")]
+        wasm: bool = true, Reload;
 
-impl Default for Config {
-    fn default() -> Config {
-        Config {
-            wasm: true,
-            ebpf: false,
-        }
+        /// Let administrators run eBPF modules on this node. They can read the memory of the
+        /// kernel and of every process.
+        #[serde(with = "Boolean")]
+        ebpf: bool = false, Reload;
     }
 }
 

@@ -26,12 +26,12 @@ pub use manifest::{FILE_BYTES_MAX, Manifest, MetricDefinition, MetricType, Param
 pub use output::Emitted;
 pub use trial::Trial;
 
-use peermon_runtime::{Context, Feature, Section};
+use peermon_runtime::{Context, Feature};
 
 /// Modules.
 pub const FEATURE: Feature = Feature {
     name: "modules",
-    sections: &[Section::new::<config::Config>(config::KEY, config::SAMPLE)],
+    options: &[config::Config::OPTIONS],
     start,
 };
 

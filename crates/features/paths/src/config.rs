@@ -1,69 +1,72 @@
 //! The `[path]` section.
 
-use serde::{Deserialize, Deserializer, de::Error};
+use peermon_options::syntax::{
+    AnyPath, Boolean, Integer, MINUTE, Optional, Parsed, SECOND, Syntax, Time, text,
+};
+use peermon_options::{Value, options};
 use std::net::SocketAddr;
 use std::path::PathBuf;
 use std::time::Duration;
 
 pub(crate) const KEY: &str = "path";
-pub(crate) const SAMPLE: &str = r#"# Network path tests. See docs/paths.md.
-# [path]
-# enabled = true                     # take part in tests and in the mesh
-# port = 19813                       # TCP and UDP, open only while in use
-# max_rate = "1G"                    # bits per second; unlimited by default
-# max_duration = "30s"               # of one transfer
-# contact = "ops@example.org"        # shown for findings about this host
-# network_contact = "noc@example.org"
-# disk_dir = "/scratch"              # for --disk; the state directory by default
-# reflector = false                  # always answer STAMP probes
-# browser = false                    # serve the browser test without tickets
-# public_listen = "0.0.0.0:19814"    # for hosts outside the cluster
-"#;
 
-#[derive(Deserialize)]
-#[serde(default, deny_unknown_fields)]
-pub(crate) struct Config {
-    pub(crate) enabled: bool,
-    pub(crate) port: Option<u16>,
-    #[serde(deserialize_with = "bit_rate")]
-    pub(crate) max_rate: Option<f64>,
-    #[serde(deserialize_with = "duration")]
-    pub(crate) max_duration: Duration,
-    pub(crate) contact: Option<String>,
-    pub(crate) network_contact: Option<String>,
-    pub(crate) disk_dir: Option<PathBuf>,
-    pub(crate) reflector: bool,
-    pub(crate) browser: bool,
-    pub(crate) public_listen: Option<SocketAddr>,
-}
+options! {
+    "path." => pub(crate) struct Config {
+        /// Take part in network path tests and in the mesh. See docs/paths.md.
+        #[serde(with = "Boolean")]
+        enabled: bool = true, Reload;
 
-impl Default for Config {
-    fn default() -> Self {
-        Config {
-            enabled: true,
-            port: None,
-            max_rate: None,
-            max_duration: Duration::from_secs(30),
-            contact: None,
-            network_contact: None,
-            disk_dir: None,
-            reflector: false,
-            browser: false,
-            public_listen: None,
-        }
+        /// TCP and UDP port for tests, open only while in use. With "", the port is 19813, or
+        /// any free port if that one is taken.
+        #[serde(with = "Optional::<Integer<u16, 0, 65_535>>")]
+        port: Option<u16> = None, Reload;
+
+        /// Rate limit of a transfer in bits per second, such as "1G", or "" for no limit.
+        #[serde(with = "Optional::<BitRate>")]
+        max_rate: Option<f64> = None, Reload;
+
+        /// Time limit of one transfer (1s to 1m).
+        #[serde(with = "Time::<SECOND, MINUTE>")]
+        max_duration: Duration = Duration::from_secs(30), Reload;
+
+        /// Contact shown with findings about this host, such as "ops@example.org".
+        #[serde(with = "Optional::<Parsed<String>>")]
+        contact: Option<String> = None, Reload;
+
+        /// Contact shown with findings about the network, such as "noc@example.org".
+        #[serde(with = "Optional::<Parsed<String>>")]
+        network_contact: Option<String> = None, Reload;
+
+        /// Directory that `peermon path --disk` measures, or "" for the state directory.
+        #[serde(with = "Optional::<AnyPath>")]
+        disk_dir: Option<PathBuf> = None, Reload;
+
+        /// Always answer STAMP probes, not only during tests.
+        #[serde(with = "Boolean")]
+        reflector: bool = false, Reload;
+
+        /// Serve the browser test to visitors who have no ticket.
+        #[serde(with = "Boolean")]
+        browser: bool = false, Reload;
+
+        /// Listen address for tests with hosts outside the cluster, such as "0.0.0.0:19814".
+        /// With "", the node's advertised address is used. Open only while in use.
+        #[serde(with = "Optional::<Parsed<SocketAddr>>")]
+        public_listen: Option<SocketAddr> = None, Reload;
     }
 }
 
-fn bit_rate<'de, D: Deserializer<'de>>(deserializer: D) -> Result<Option<f64>, D::Error> {
-    peermon_diagnosis::units::parse_bit_rate(&String::deserialize(deserializer)?)
-        .map(Some)
-        .map_err(Error::custom)
-}
+/// Bits per second, such as `2.5G`.
+struct BitRate;
 
-fn duration<'de, D: Deserializer<'de>>(deserializer: D) -> Result<Duration, D::Error> {
-    let duration = peermon_runtime::config::duration(deserializer)?;
-    if !crate::protocol::DURATIONS.contains(&duration.as_secs_f64()) {
-        return Err(Error::custom("expected 1s to 60s"));
+impl Syntax for BitRate {
+    type Output = f64;
+
+    fn parse(value: &Value) -> Result<f64, String> {
+        peermon_diagnosis::units::parse_bit_rate(text(value)?)
     }
-    Ok(duration)
+
+    fn format(rate: &f64) -> Value {
+        rate.to_string().into()
+    }
 }

@@ -16,12 +16,12 @@ mod public;
 mod session;
 mod store;
 
-use peermon_runtime::{Context, Feature, Section};
+use peermon_runtime::{Context, Feature};
 
 /// Path tests.
 pub const FEATURE: Feature = Feature {
     name: "paths",
-    sections: &[Section::new::<config::Config>(config::KEY, config::SAMPLE)],
+    options: &[config::Config::OPTIONS],
     start,
 };
 

@@ -20,7 +20,7 @@ use peermon_runtime::{Context, Feature};
 /// Service discovery.
 pub const FEATURE: Feature = Feature {
     name: "services",
-    sections: &[],
+    options: &[],
     start,
 };
 

@@ -3,18 +3,19 @@
 use crate::api::SourceDefinition;
 use crate::kinds;
 use crate::spec::{Origin, Spec};
-use peermon_runtime::Section;
+use peermon_options::OptionSpec;
 use serde::Deserialize;
 use std::collections::BTreeSet;
 
-pub(crate) const SOURCES: Section = Section::new::<FileSources>(
+pub(crate) const SOURCES: OptionSpec = OptionSpec::tables::<FileSources>(
     "source",
-    r#"# Reads metrics from another system; see docs/sources.md. Repeat the table for each source.
-#[[source]]
-#kind = "prometheus"
-#target = "http://db1:9187/metrics"
-#interval = "30s"
-"#,
+    r#"Reads metrics from another system; see docs/sources.md. Repeat the table for each source.
+```toml
+[[source]]
+kind = "prometheus"
+target = "http://db1:9187/metrics"
+interval = "30s"
+```"#,
 );
 
 /// Valid `[[source]]` tables, with distinct names.

@@ -2,7 +2,7 @@
 
 use crate::buffer::Buffer;
 use crate::option::Secret;
-use crate::permissions::{PERMISSIONS, Permissions};
+use crate::permissions::{self, Permissions};
 use crate::sample::Sample;
 use crate::spec::{Origin, Spec};
 use parking_lot::{Mutex, MutexGuard};
@@ -251,7 +251,7 @@ impl Env {
     }
 
     fn permissions(&self) -> Permissions {
-        let read = |cx: &Context| cx.config(PERMISSIONS.key);
+        let read = |cx: &Context| cx.config(permissions::KEY);
         self.context().map(read).unwrap_or_default()
     }
 

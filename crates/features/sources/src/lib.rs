@@ -31,7 +31,7 @@ use peermon_runtime::{Context, Feature};
 /// Sources and targets.
 pub const FEATURE: Feature = Feature {
     name: "sources",
-    sections: &[config::SOURCES, permissions::PERMISSIONS],
+    options: &[&[config::SOURCES], permissions::Permissions::OPTIONS],
     start,
 };
 

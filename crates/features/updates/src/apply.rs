@@ -175,7 +175,7 @@ fn plan(table: &Snapshot, release: &Release, request: &ApplyUpdate) -> Result<Ve
 }
 
 fn trusted_keys(updater: &Updater) -> Result<Vec<PublicKey>, Error> {
-    let keys = updater.config().keys;
+    let keys = updater.config().public_keys();
     if keys.is_empty() {
         return Err(Error::Conflict(
             "updates are disabled on this node; add a minisign public key to update.keys".into(),

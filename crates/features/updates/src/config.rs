@@ -1,39 +1,52 @@
 //! The `[update]` section.
 
 use minisign_verify::PublicKey;
-use serde::{Deserialize, Deserializer, de::Error};
+use peermon_options::syntax::{
+    Boolean, DAY, FromText, List, Optional, SECOND, Syntax, Time, mismatch, text,
+};
+use peermon_options::{Value, options};
 use std::time::Duration;
 use url::Url;
 
 pub(crate) const KEY: &str = "update";
-pub(crate) const SAMPLE: &str = r#"# Signed updates, which are off until a key is listed. See docs/updates.md.
-# [update]
-# keys = []                  # minisign public keys, such as "RWQf6LRC..."
-# probation = "30s"          # how long a new release must stay healthy
-# timeout = "2m"             # extra time for it to become healthy
-# replace_executable = true  # also replace the installed file, unless a package owns it
-# url = "https://example.org/peermon-x86_64"    # check this release periodically
-# check_interval = "6h"
-# automatic = false          # roll out what the check finds; needs an administrator node
-"#;
 
 /// The options that the launcher reads. It ignores the others, which may be newer than it is.
 const LAUNCHER_OPTIONS: [&str; 3] = ["keys", "probation", "timeout"];
 
-#[derive(Deserialize)]
-#[serde(default, deny_unknown_fields)]
-pub(crate) struct Config {
-    #[serde(deserialize_with = "keys")]
-    pub(crate) keys: Vec<PublicKey>,
-    #[serde(deserialize_with = "duration")]
-    pub(crate) probation: Duration,
-    #[serde(deserialize_with = "duration")]
-    pub(crate) timeout: Duration,
-    pub(crate) replace_executable: bool,
-    pub(crate) url: Option<Url>,
-    #[serde(deserialize_with = "duration")]
-    pub(crate) check_interval: Duration,
-    pub(crate) automatic: bool,
+type Period = Time<SECOND, { 30 * DAY }>;
+
+options! {
+    "update." => pub(crate) struct Config {
+        /// Up to 64 minisign public keys that may sign releases, such as ["RWQf6LRC..."].
+        /// Updates are off until a key is listed. See docs/updates.md.
+        #[serde(with = "List::<Key, 64>")]
+        keys: Vec<String> = Vec::new(), Reload;
+
+        /// How long a new release must stay healthy before it is accepted (1s to 30d).
+        #[serde(with = "Period")]
+        probation: Duration = Duration::from_secs(30), Reload;
+
+        /// Extra time for a new release to become healthy (1s to 30d).
+        #[serde(with = "Period")]
+        timeout: Duration = Duration::from_mins(2), Reload;
+
+        /// Also replace the installed executable, unless a package owns it.
+        #[serde(with = "Boolean")]
+        replace_executable: bool = true, Reload;
+
+        /// URL of a release to check periodically, such as
+        /// `https://example.org/peermon-x86_64`, or "" for none.
+        #[serde(with = "Optional::<FromText<Url>>")]
+        url: Option<Url> = None, Reload;
+
+        /// Time between checks of update.url (1s to 30d).
+        #[serde(with = "Period")]
+        check_interval: Duration = Duration::from_hours(6), Reload;
+
+        /// Roll out a newer release when the check finds one. Requires an administrator node.
+        #[serde(with = "Boolean")]
+        automatic: bool = false, Reload;
+    }
 }
 
 impl Config {
@@ -44,36 +57,30 @@ impl Config {
         section.retain(|key, _| LAUNCHER_OPTIONS.contains(&key));
         section.try_into()
     }
-}
 
-impl Default for Config {
-    fn default() -> Self {
-        Config {
-            keys: Vec::new(),
-            probation: Duration::from_secs(30),
-            timeout: Duration::from_mins(2),
-            replace_executable: true,
-            url: None,
-            check_interval: Duration::from_hours(6),
-            automatic: false,
-        }
+    /// Returns the keys that may sign releases.
+    pub(crate) fn public_keys(&self) -> Vec<PublicKey> {
+        let keys = self.keys.iter().map(|key| PublicKey::from_base64(key));
+        keys.flatten().collect()
     }
 }
 
-fn keys<'de, D: Deserializer<'de>>(deserializer: D) -> Result<Vec<PublicKey>, D::Error> {
-    let invalid = |_| Error::custom("expected the second line of a minisign public key file");
-    Vec::<String>::deserialize(deserializer)?
-        .iter()
-        .map(|key| PublicKey::from_base64(key).map_err(invalid))
-        .collect()
-}
+/// A minisign public key in base64.
+struct Key;
 
-fn duration<'de, D: Deserializer<'de>>(deserializer: D) -> Result<Duration, D::Error> {
-    let duration = peermon_runtime::config::duration(deserializer)?;
-    if !(Duration::from_secs(1)..=Duration::from_hours(30 * 24)).contains(&duration) {
-        return Err(Error::custom("expected 1s to 30d"));
+impl Syntax for Key {
+    type Output = String;
+
+    fn parse(value: &Value) -> Result<String, String> {
+        let key = text(value)?;
+        PublicKey::from_base64(key)
+            .map(|_| key.into())
+            .map_err(|_| mismatch("the second line of a minisign public key file", value))
     }
-    Ok(duration)
+
+    fn format(key: &String) -> Value {
+        key.as_str().into()
+    }
 }
 
 #[cfg(test)]

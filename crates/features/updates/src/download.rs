@@ -33,7 +33,7 @@ pub(crate) async fn from_url(
     url: &Url,
     release: &Release,
 ) -> Result<(), String> {
-    let keys = updater.config().keys;
+    let keys = updater.config().public_keys();
     release.check_key(&keys)?;
     if is_stored(updater, release).await {
         return Ok(());
@@ -60,7 +60,11 @@ pub(crate) async fn from_url(
 
 /// Returns whether this node has a copy of the release that it can verify.
 pub(crate) async fn is_stored(updater: &Updater, release: &Release) -> bool {
-    let (store, release, keys) = (&updater.store, release.clone(), updater.config().keys);
+    let (store, release, keys) = (
+        &updater.store,
+        release.clone(),
+        updater.config().public_keys(),
+    );
     let verified = store.run(move |store| release.verify(&store.executable(&release), &keys));
     verified.await.is_ok()
 }

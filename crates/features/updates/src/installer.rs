@@ -126,7 +126,7 @@ async fn install(updater: &Updater, rollout: &Rollout) -> Result<bool, String> {
         let wanted = &release.architecture;
         return Err(format!("the release is for {wanted}, not {ARCH}"));
     }
-    release.check_key(&updater.config().keys)?;
+    release.check_key(&updater.config().public_keys())?;
 
     advertise(updater, Some((rollout.id, UpdatePhase::Installing)));
     if !download::is_stored(updater, release).await {
@@ -206,7 +206,7 @@ async fn fetch_from(updater: &Updater, peer: NodeId, release: &Release) -> Resul
         let bytes = updater.cx.peer_call(peer, &request).await;
         let (release, bytes) = (request.release, bytes.map_err(|e| e.to_string())?);
         if bytes.is_empty() {
-            let keys = updater.config().keys;
+            let keys = updater.config().public_keys();
             return store
                 .run(move |store| store.complete(&release, Origin::Peer, &keys))
                 .await;

@@ -237,7 +237,7 @@ fn pause() {
 /// Verifies a stored release, which is done before every execution, and prepares to run it.
 fn verified_command(store: &Store, config: &Config, release: &Release) -> Result<Command, String> {
     let path = store.executable(release);
-    release.verify(&path, &config.keys)?;
+    release.verify(&path, &config.public_keys())?;
     let mut command = command(&path);
     command.env(VERSION_ENV, release.version.to_string());
     command.envs(installed_executable().map(|path| (LAUNCHER_ENV, path)));

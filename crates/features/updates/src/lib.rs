@@ -23,13 +23,13 @@ pub use launch::{Launch, launch, restart, restart_requested, trial_parent};
 
 use config::Config;
 use parking_lot::Mutex;
-use peermon_runtime::{Context, Feature, Section};
+use peermon_runtime::{Context, Feature};
 use std::sync::Arc;
 
 /// Signed updates.
 pub const FEATURE: Feature = Feature {
     name: "updates",
-    sections: &[Section::new::<Config>(config::KEY, config::SAMPLE)],
+    options: &[Config::OPTIONS],
     start,
 };
 

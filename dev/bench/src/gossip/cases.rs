@@ -182,7 +182,7 @@ impl Case {
         let mut world = World::new(plan.seed);
         world.threads = plan.threads;
         world.allow_false_positives();
-        world.template.budget = NO_BUDGET;
+        world.template.gossip.budget = NO_BUDGET;
         world.stress = self.run == Run::FullRows;
         self.run_scenario(plan, world, sink);
     }

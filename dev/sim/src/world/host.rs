@@ -292,7 +292,7 @@ impl World {
         } else {
             vec![real]
         };
-        config.seeds = seeds;
+        config.gossip.seeds = seeds;
 
         let mut entropy = [0; 32];
         entropy

@@ -123,12 +123,10 @@ impl World {
         let mut lines = Vec::new();
         for (i, host) in self.hosts.iter().enumerate() {
             let Some(node) = &host.node else { continue };
-            for n in node
-                .snapshot(self.local_time(i))
-                .nodes
-                .iter()
-                .filter(|n| n.age.is_none_or(|a| a > self.template.period * 3 / 2))
-            {
+            for n in node.snapshot(self.local_time(i)).nodes.iter().filter(|n| {
+                n.age
+                    .is_none_or(|a| a > self.template.gossip.period * 3 / 2)
+            }) {
                 let j = self.model.host(n.record.id.nid());
                 if self.hosts[j].node.is_some() {
                     lines.push(format!(
@@ -145,8 +143,8 @@ impl World {
     /// divide the period, which avoids aliasing.
     pub fn measure_ages(&mut self, periods: u32, observers: usize) -> Ages {
         let mut ages = Ages::default();
-        let step = self.template.period.mul_f64(0.018_034);
-        let end = self.now + self.template.period * periods;
+        let step = self.template.gossip.period.mul_f64(0.018_034);
+        let end = self.now + self.template.gossip.period * periods;
         while self.now < end {
             self.run_for(step);
             ages.extend(self.ages(observers));

@@ -98,7 +98,7 @@ impl World {
     /// Creates a world without hosts.
     pub fn new(seed: u64) -> Self {
         let mut template = Config::named("template".parse().expect("a valid name"));
-        template.discovery = false;
+        template.gossip.discovery = false;
         World {
             now: Instant::ZERO,
             hosts: Vec::new(),

@@ -289,7 +289,7 @@ fn clusters_with_the_same_key_merge() {
 #[test]
 fn discovery_needs_no_seed() {
     let mut world = World::new(18);
-    world.template.discovery = true;
+    world.template.gossip.discovery = true;
     (0..6).for_each(|_| {
         world.add_host(vec![]);
     });
@@ -299,8 +299,8 @@ fn discovery_needs_no_seed() {
 #[test]
 fn down_member_is_hidden_then_removed() {
     let mut world = World::new(20);
-    world.template.hide_after = secs(20);
-    world.template.remove_after = secs(60);
+    world.template.gossip.hide_after = secs(20);
+    world.template.gossip.remove_after = secs(60);
     world.start_cluster(6);
     world.run_until_converged(secs(5));
 
@@ -473,9 +473,9 @@ fn deltas_do_not_cross_incarnations() {
 fn busy_seed_is_not_declared_down() {
     for seed in 60..63 {
         let mut world = World::new(seed);
-        let default_rate = std::mem::replace(&mut world.template.rate_max, 32e3);
+        let default_rate = std::mem::replace(&mut world.template.gossip.rate_max, 32e3);
         world.start_cluster(1);
-        world.template.rate_max = default_rate;
+        world.template.gossip.rate_max = default_rate;
 
         world.mass_join(199, 0);
         let elapsed = world.run_until_converged(secs(15));
@@ -493,9 +493,9 @@ fn busy_seed_is_not_declared_down() {
 fn exhausted_seed_loses_no_joiners() {
     for seed in 60..66 {
         let mut world = World::new(seed);
-        let default_rate = std::mem::replace(&mut world.template.rate_max, 8e3);
+        let default_rate = std::mem::replace(&mut world.template.gossip.rate_max, 8e3);
         world.start_cluster(1);
-        world.template.rate_max = default_rate;
+        world.template.gossip.rate_max = default_rate;
 
         world.mass_join(199, 0);
         let elapsed = world.run_until_converged(secs(6));
@@ -509,7 +509,7 @@ fn exhausted_seed_loses_no_joiners() {
 #[test]
 fn resumed_host_does_not_resurrect_removed_member() {
     let mut world = World::new(46);
-    world.template.remove_after = secs(20);
+    world.template.gossip.remove_after = secs(20);
     world.start_cluster(8);
     world.run_until_converged(secs(5));
     world.run_for(secs(5));
@@ -538,7 +538,7 @@ fn resumed_host_does_not_resurrect_removed_member() {
 fn node_with_one_reachable_peer_stays_alive() {
     for gateway in 0..6 {
         let mut world = World::new(47);
-        world.template.discovery = false;
+        world.template.gossip.discovery = false;
         world.start_cluster(15);
         world.run_until_converged(secs(5));
 

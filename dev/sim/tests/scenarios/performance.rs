@@ -139,8 +139,8 @@ fn two_hundred_nodes_meet_age_and_bandwidth_targets() {
 #[test]
 fn short_period_causes_few_grafts() {
     let mut world = World::new(22);
-    world.template.period = ms(250);
-    world.template.budget = 0;
+    world.template.gossip.period = ms(250);
+    world.template.gossip.budget = 0;
     world.start_cluster(150);
     world.run_until_converged(secs(10));
     world.run_for(secs(10));

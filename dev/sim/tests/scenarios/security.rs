@@ -91,7 +91,7 @@ fn key_rotation_does_not_disrupt_the_cluster() {
 #[test]
 fn listen_only_node_sees_cluster_but_is_invisible() {
     let mut world = cluster(17, 30);
-    world.template.listen_only = true;
+    world.template.gossip.listen_only = true;
     let seed = world.hosts[0].address;
     let listener = world.add_host(vec![seed]);
     world.run_until(secs(5), "the listener sees every member", |w| {
@@ -136,7 +136,7 @@ fn listen_only_node_sees_cluster_but_is_invisible() {
     });
 
     // Links to temporary neighbours must be closed after churn.
-    world.template.listen_only = false;
+    world.template.gossip.listen_only = false;
     for i in 5..15 {
         world.crash(i);
         world.run_for(secs(5));

@@ -248,7 +248,7 @@ fn partitioned_zone_is_stale_rather_than_down() {
 #[test]
 fn absent_zone_is_removed_and_can_rejoin() {
     let mut world = World::new(8);
-    world.template.remove_after = secs(30);
+    world.template.gossip.remove_after = secs(30);
     let zones = start_zones(&mut world, &[6, 6, 6]);
     world.run_until_converged(secs(10));
 
@@ -351,7 +351,7 @@ fn zones_of_mixed_sizes_stay_fresh() {
 #[test]
 fn large_cluster_exports_only_best_nodes() {
     let mut world = World::new(6);
-    world.template.members_full = 80;
+    world.template.gossip.members_full = 80;
     let zones = start_zones(&mut world, &[40, 50, 40]);
 
     let partial = |w: &World, i: usize, own: usize| {
@@ -408,7 +408,7 @@ fn large_cluster_exports_only_best_nodes() {
 #[test]
 fn partially_exported_zone_recovers_from_partition() {
     let mut world = World::new(9);
-    world.template.members_full = 80;
+    world.template.gossip.members_full = 80;
     let zones = start_zones(&mut world, &[40, 50, 40]);
 
     let fresh_count = |w: &World, observer: usize, z: usize, max_age| {
@@ -459,7 +459,7 @@ fn partially_exported_zone_recovers_from_partition() {
 #[ignore = "slow; run by make test-long"]
 fn unexported_nodes_are_removed_everywhere() {
     let mut world = World::new(1);
-    world.template.members_full = 100;
+    world.template.gossip.members_full = 100;
     for z in 0..12 {
         world.start_zone_via(&format!("zone-{z}"), 20, z);
         world.run_for(Duration::from_millis(500));
@@ -493,8 +493,8 @@ fn unexported_nodes_are_removed_everywhere() {
 #[ignore = "slow; run by make test-long"]
 fn joiner_does_not_export_before_initial_sync() {
     let mut world = World::new(1);
-    world.template.members_full = 75;
-    world.template.rate_max = 20e3;
+    world.template.gossip.members_full = 75;
+    world.template.gossip.rate_max = 20e3;
     world.start_zone_via("zone-0", 100, 0);
     world.run_for(Duration::from_millis(250));
     for z in 1..20 {
@@ -534,7 +534,7 @@ fn joiner_does_not_export_before_initial_sync() {
 #[ignore = "slow; run by make test-long"]
 fn exported_nodes_are_stable_and_reachable() {
     let mut world = World::new(3);
-    world.template.members_full = 100;
+    world.template.gossip.members_full = 100;
     for z in 0..4 {
         world.start_zone_via(&format!("zone-{z}"), 60, z);
         world.run_for(Duration::from_millis(500));
@@ -593,7 +593,7 @@ fn exported_nodes_are_stable_and_reachable() {
 #[test]
 fn unexported_seed_is_not_rejoined_repeatedly() {
     let mut world = World::new(11);
-    world.template.members_full = 80;
+    world.template.gossip.members_full = 80;
     let zones = start_zones(&mut world, &[50, 22, 22, 22]);
 
     // Host 0 is every node's seed, but is too busy in this run to be exported.
@@ -647,7 +647,7 @@ fn unexported_seed_is_not_rejoined_repeatedly() {
 #[test]
 fn zones_stay_within_the_budget() {
     let mut world = World::new(7);
-    world.template.budget = 2_000;
+    world.template.gossip.budget = 2_000;
     world.workload = Workload::RandomWalk;
     let zones = start_zones(&mut world, &[40, 40, 40, 40]);
     world.run_until_converged(secs(20));
@@ -758,7 +758,7 @@ fn zones_connect_despite_unroutable_first_address() {
 #[test]
 fn restarted_node_does_not_resurrect_removed_zone() {
     let mut world = World::new(48);
-    world.template.remove_after = secs(60);
+    world.template.gossip.remove_after = secs(60);
     let zones = start_zones(&mut world, &[6, 6, 6]);
     world.run_until_converged(secs(10));
 

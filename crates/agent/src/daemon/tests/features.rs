@@ -4,12 +4,13 @@ use super::{TestCluster, wait_for};
 use crate::{Config, Daemon, Features};
 use peermon_api::Route;
 use peermon_model::Extension;
-use peermon_runtime::{Context, Feature, Section};
+use peermon_options::OptionSpec;
+use peermon_runtime::{Context, Feature};
 use std::time::Duration;
 
 const FEATURES: Features = Features(&[Feature {
     name: "example",
-    sections: &[Section::new::<u32>("example", "")],
+    options: &[&[OptionSpec::tables::<u32>("example", "")]],
     start: |cx| cx.on_shutdown(save(cx.clone())),
 }]);
 

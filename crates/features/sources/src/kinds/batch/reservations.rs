@@ -159,7 +159,7 @@ mod tests {
 
     const FEATURE: Feature = Feature {
         name: "reservations",
-        sections: &[],
+        options: &[],
         start,
     };
 
