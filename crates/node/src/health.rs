@@ -3,7 +3,7 @@
 
 use crate::record::RecordSpec;
 use peermon_gossip::{Engine, Event};
-use peermon_health::{LocalHealth, PeerStatus, Peers, Problem};
+use peermon_health::{LocalHealth, PeerStatus, Peers, ProbeReport, Problem};
 use peermon_model::{
     Instant, NodeId, Notice, Outcome, PeerFault, ProbeResult, Severity, Snapshot, limits,
 };
@@ -82,6 +82,22 @@ impl Health {
     ) {
         self.notices = notices;
         self.publish_notices(engine, spec, now);
+    }
+
+    /// Applies the reports of the self-probe schedule.
+    pub(crate) fn handle_reports(
+        &mut self,
+        now: Instant,
+        reports: impl IntoIterator<Item = ProbeReport>,
+    ) {
+        for report in reports {
+            match report {
+                ProbeReport::Result(result) => self.handle_probe(now, &result),
+                ProbeReport::Removed(probe, instance) => {
+                    self.remove_probe(now, probe, instance.as_ref());
+                }
+            }
+        }
     }
 
     /// Records the result of a self-probe.

@@ -5,8 +5,8 @@
 //! [`best`] ranks the nodes in a snapshot, and a [`Bidder`] selects and claims them.
 //!
 //! The caller supplies time, randomness, datagrams and samples. After each `handle_*` call, drain
-//! [`Node::poll_transmit`] and [`Node::poll_event`]. Call [`Node::handle_timeout`] at
-//! [`Node::deadline`].
+//! [`Node::poll_transmit`], [`Node::poll_event`] and [`Node::poll_self_probe`]. Call
+//! [`Node::handle_timeout`] at [`Node::deadline`].
 //!
 //! ```
 //! use peermon_model::{Incarnation, Instant, MemberState};
@@ -49,11 +49,14 @@ pub use peermon_gossip::{
     SignedRecord, Transmit, datagram_version,
 };
 
-pub use peermon_health::{DEPTH, History, ProbeState};
+pub use peermon_health::{
+    DEPTH, History, ProbeId, ProbeOutcome, ProbeState, ProbeTarget, ProbeTiming,
+};
 
 use claims::ClaimOperation;
 use peermon_api::HealthResponse;
 use peermon_gossip::{ClusterTime, Engine};
+use peermon_health::ProbeSchedule;
 use peermon_model::{
     AllowList, CustomVital, Extension, Facts, Incarnation, Instant, NodeId, NodeName, Notice,
     PeerFault, ProbeResult, Record, Resources, Samples, Sequence, Snapshot, Vitals, ZoneName,
@@ -130,6 +133,7 @@ pub struct Node {
     engine: Engine,
     spec: RecordSpec,
     health: health::Health,
+    self_probes: ProbeSchedule,
     http: probes::HttpSchedule,
     exporter: zone::ZoneExporter,
 }
@@ -190,6 +194,7 @@ impl Node {
             engine,
             spec,
             health,
+            self_probes: ProbeSchedule::default(),
             http: probes::HttpSchedule::new(now),
             exporter: zone::ZoneExporter::default(),
         }
@@ -285,7 +290,32 @@ impl Node {
         }
     }
 
-    /// Records the result of a self-probe.
+    /// Replaces the self-probe targets that the node schedules, and discards the results of those
+    /// that no longer exist.
+    pub fn handle_probe_targets(&mut self, now: Instant, targets: &[ProbeTarget]) {
+        let removed = self.self_probes.set_targets(now, targets);
+        self.health.handle_reports(now, removed);
+    }
+
+    /// Returns a self-probe target to run. The node reports the run as late or failed until its
+    /// result is passed to [`Node::handle_self_probe`].
+    pub fn poll_self_probe(&mut self) -> Option<ProbeId> {
+        self.self_probes.poll_run()
+    }
+
+    /// Ends a run that took `elapsed`. `result` is `None` if the run was inconclusive.
+    pub fn handle_self_probe(
+        &mut self,
+        now: Instant,
+        id: ProbeId,
+        result: Option<ProbeOutcome>,
+        elapsed: Duration,
+    ) {
+        let report = self.self_probes.handle_done(now, id, result, elapsed);
+        self.health.handle_reports(now, report);
+    }
+
+    /// Records the result of a self-probe that needs no schedule, because it only reads samples.
     pub fn handle_probe(&mut self, now: Instant, result: &ProbeResult) {
         self.health.handle_probe(now, result);
     }
@@ -391,6 +421,8 @@ impl Node {
     /// Processes expired timers.
     pub fn handle_timeout(&mut self, now: Instant) {
         self.engine.handle_timeout(now);
+        let overdue = self.self_probes.handle_timeout(now);
+        self.health.handle_reports(now, overdue);
         self.health
             .handle_timeout(&mut self.engine, &mut self.spec, now);
     }
@@ -400,6 +432,7 @@ impl Node {
         self.engine
             .deadline()
             .min(self.health.deadline(&self.engine))
+            .min(self.self_probes.deadline())
     }
 
     /// Returns the next datagram to send.

@@ -1,6 +1,7 @@
 //! Simulated machines that replay recorded vitals or generate synthetic ones.
 
 use crate::Rng;
+use crate::probe::Mount;
 use crate::traces::Series;
 use peermon_model::vitals::Slot;
 use peermon_model::{Facts, Value, Vitals};
@@ -95,6 +96,8 @@ pub(crate) struct Machine {
     rng: Rng,
     /// Whether every vital changes in every period, which is the protocol's worst case.
     pub(crate) stress: bool,
+    /// The network file system to probe, if any.
+    pub(crate) mount: Option<Mount>,
 }
 
 impl Machine {
@@ -138,6 +141,7 @@ impl Machine {
             rng: Rng::new(levels[0].to_bits()),
             levels,
             stress: false,
+            mount: None,
         }
     }
 

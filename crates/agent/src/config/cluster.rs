@@ -1,9 +1,9 @@
 //! Applies the values from `peermon config set` on top of the local configuration.
 
 use super::options::Config;
-use peermon_options::{Applied, OptionSpec};
 use peermon_admin::ConfigOverrides;
 use peermon_admin::api::ConfigValue;
+use peermon_options::{Applied, OptionSpec};
 use std::collections::BTreeMap;
 use toml::Value;
 

@@ -7,15 +7,15 @@ use super::seed::{GOSSIP_PORT, Seed};
 use super::syntax::{
     CollectorName, CpuBudget, MulticastGroup, Privacy, ProbeName, ResolvedPath, ValueSource,
 };
+use super::tables::{CollectorPeriods, Labels, NoticeTable, VitalConfig, VitalTable};
+use peermon_collector::ProcessPrivacy;
+use peermon_collector::limits::SYSTEM_WINDOW_MAX;
+use peermon_model::{AllowList, NodeName, Notice, ZoneName, limits};
 use peermon_options::syntax::{
     AbsolutePath, AnyPath, AutoOrOff, Choice, DAY, FromText, Integer, List, Listener, MINUTE,
     Networks, OneOf, Optional, Parsed, SECOND, Size, Syntax, Time, WholeSeconds,
 };
 use peermon_options::{Applied, OptionSpec, Options, Value, options};
-use super::tables::{CollectorPeriods, Labels, NoticeTable, VitalConfig, VitalTable};
-use peermon_collector::ProcessPrivacy;
-use peermon_collector::limits::SYSTEM_WINDOW_MAX;
-use peermon_model::{AllowList, NodeName, Notice, ZoneName, limits};
 use std::collections::BTreeMap;
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr, SocketAddrV4};
 use std::path::PathBuf;
@@ -87,7 +87,9 @@ macro_rules! groups {
         }
     };
 }
-groups!(node, collect, probes, gossip, engine, discovery, api, sparklines, dns, log, record);
+groups!(
+    node, collect, probes, gossip, engine, discovery, api, sparklines, dns, log, record
+);
 
 impl Config {
     /// Describes all options, including those of the features.

@@ -7,8 +7,8 @@ const HEADER: &str = "\
 # Sample peermon configuration, showing every option with its default value.
 #
 # To change an option, remove the `#` before it. To use an example table, remove `## ` from
-# each of its lines. `log.level = "debug"` is the same as `level = "debug"` under `[log]`;
-# put such tables at the end. Flags override environment variables, which override this file.
+# each of its lines. The key `log.level` is the same as `level` in a table `[log]`; put any
+# tables at the end. Flags override environment variables, which override this file.
 #
 # Check the file with `peermon daemon --print-config`. `systemctl reload peermon` (SIGHUP)
 # applies the options marked \"reload\" and reports errors in `peermon status`. The other

@@ -24,7 +24,11 @@ pub struct Features(pub &'static [Feature]);
 
 impl Features {
     pub(super) fn options(self) -> impl Iterator<Item = &'static OptionSpec> {
-        self.0.iter().flat_map(|feature| feature.options).copied().flatten()
+        self.0
+            .iter()
+            .flat_map(|feature| feature.options)
+            .copied()
+            .flatten()
     }
 }
 

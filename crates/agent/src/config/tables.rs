@@ -2,12 +2,12 @@
 //! vitals.
 
 use super::syntax::CollectorName;
-use peermon_options::syntax::{
-    AbsolutePath, Optional, Syntax, duration, format_duration, from_value, items, mismatch, text,
-};
 use peermon_collector::limits::{INTERVAL_MAX, PUBLISHED_INTERVAL_MAX};
 use peermon_collector::{COLLECTORS, interval_max};
 use peermon_model::{CustomVital, Notice, Quantiser, Unit, limits};
+use peermon_options::syntax::{
+    AbsolutePath, Optional, Syntax, duration, format_duration, from_value, items, mismatch, text,
+};
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
 use std::path::PathBuf;

@@ -30,7 +30,10 @@ options! {
 
 const FEATURES: Features = Features(&[Feature {
     name: "test",
-    options: &[Cache::OPTIONS, &[OptionSpec::tables::<Vec<Poller>>("poll", "Pollers.")]],
+    options: &[
+        Cache::OPTIONS,
+        &[OptionSpec::tables::<Vec<Poller>>("poll", "Pollers.")],
+    ],
     start: |_| (),
 }]);
 
@@ -86,9 +89,14 @@ fn uncommented(sample: &str) -> String {
 fn sample_matches_defaults() {
     let text = uncommented(&sample(Features::default()));
     assert_eq!(parse_file(&text).expect("the sample is valid"), defaults());
-    for option in Config::default().options().iter().filter(|o| o.example().is_none()) {
+    for option in Config::default()
+        .options()
+        .iter()
+        .filter(|o| o.example().is_none())
+    {
         assert!(
-            text.lines().any(|l| l.starts_with(&format!("{} = ", option.key))),
+            text.lines()
+                .any(|l| l.starts_with(&format!("{} = ", option.key))),
             "{} is not in the sample",
             option.key
         );
@@ -105,12 +113,7 @@ fn sample_examples_are_valid() {
     for option in defaults().options() {
         if let Some(example) = option.example() {
             let config = parse_file(example).unwrap_or_else(|e| panic!("{}: {e}", option.key));
-            assert_ne!(
-                config.get(option),
-                defaults().get(option),
-                "{}",
-                option.key
-            );
+            assert_ne!(config.get(option), defaults().get(option), "{}", option.key);
         }
     }
 }
@@ -121,7 +124,8 @@ fn flags_override_environment_and_file() {
         assert_eq!(
             load(flags, file, variables)
                 .expect("valid input")
-.engine.rate_max,
+                .engine
+                .rate_max,
             rate_max
         );
     };
@@ -227,7 +231,10 @@ fn parses_all_value_types() {
 #[test]
 fn printed_config_round_trips() {
     let to_toml = |config: &Config| config.lines().join("\n");
-    let examples: String = defaults().options().into_iter().filter_map(OptionSpec::example)
+    let examples: String = defaults()
+        .options()
+        .into_iter()
+        .filter_map(OptionSpec::example)
         .map(|e| format!("{e}\n"))
         .collect();
     let floor = "[[vital]]\nmetric = \"x\"\nunit = \"bytes/s\"\nfloor = 0.5\n";
@@ -244,7 +251,13 @@ fn printed_config_round_trips() {
         assert_eq!(reparsed.lines(), config.lines());
         // Printing makes the defaults of features explicit.
         let sections = config.sections.clone();
-        assert_eq!(Config { sections, ..reparsed }, config);
+        assert_eq!(
+            Config {
+                sections,
+                ..reparsed
+            },
+            config
+        );
     }
 }
 
@@ -600,7 +613,8 @@ fn host_names_are_sanitised() {
 /// Generates lines that resemble configuration, some of them valid.
 fn lines() -> impl Strategy<Value = String> {
     let keys = prop::sample::select(
-        defaults().options()
+        defaults()
+            .options()
             .iter()
             .map(|o| o.key)
             .chain(["gossip", "[gossip]", "[[notice]]", "[labels]", "x"])

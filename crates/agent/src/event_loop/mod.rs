@@ -179,6 +179,7 @@ impl EventLoop {
         let now = clock::now();
         handler(self, now);
 
+        self.probes.start_runs(&mut self.node);
         while let Some(event) = self.node.poll_event() {
             match event {
                 Event::SampleDue => self.collectors.request_round(now),
@@ -471,6 +472,7 @@ impl EventLoop {
         );
         self.node = self.identity.new_node(config, now);
 
+        self.probes.attach(now, &mut self.node);
         self.publish_notices(now);
         self.publish_extensions(now);
         self.publish_all(now);

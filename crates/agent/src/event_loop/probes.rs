@@ -1,16 +1,18 @@
-//! Connects the self-probes to the node: forwards their results and supplies them with cluster
-//! context.
+//! Connects the self-probes to the node: runs those that it schedules, forwards their results and
+//! supplies them with cluster context.
 
 use crate::config::{Config, ValueSource};
 use crate::mailbox::Sender;
 use crate::message::Message;
 use peermon_collector::probe::{self, KINDS, ProbeContext, Probes, Report};
 use peermon_model::{Instant, MetricRef, Sample, Samples, Snapshot};
-use peermon_node::{Node, PeerSampler};
+use peermon_node::{Node, PeerSampler, ProbeTarget};
 
 /// Handle to the self-probe threads.
 pub(super) struct SelfProbes {
     probes: Option<Probes>,
+    /// The targets last reported, for a node that restarts.
+    targets: Vec<ProbeTarget>,
     disabled: Vec<String>,
     /// The part of the context that comes from the configuration.
     context: ProbeContext,
@@ -43,6 +45,7 @@ impl SelfProbes {
         }
         SelfProbes {
             probes,
+            targets: Vec::new(),
             disabled,
             context,
             sampler: PeerSampler::new(now),
@@ -59,6 +62,7 @@ impl SelfProbes {
         node: &mut Node,
     ) {
         *self = Self::start(config, sender, now);
+        self.attach(now, node);
         let stale = node
             .probes()
             .map(|(name, instance, _)| (name, instance.cloned()));
@@ -67,8 +71,22 @@ impl SelfProbes {
         }
     }
 
+    /// Gives the current targets to `node`.
+    pub(super) fn attach(&self, now: Instant, node: &mut Node) {
+        node.handle_probe_targets(now, &self.targets);
+    }
+
+    /// Starts the runs that are due.
+    pub(super) fn start_runs(&self, node: &mut Node) {
+        while let Some(probes) = &self.probes
+            && let Some(id) = node.poll_self_probe()
+        {
+            probes.run(id);
+        }
+    }
+
     pub(super) fn handle_report(
-        &self,
+        &mut self,
         now: Instant,
         node: &mut Node,
         started: Instant,
@@ -77,8 +95,11 @@ impl SelfProbes {
         match report {
             // Ignore probes replaced by a reload, because their failures would never be cleared.
             _ if started != self.started => {}
-            Report::Result(result) => node.handle_probe(now, &result),
-            Report::Removed(name, instance) => node.remove_probe(now, name, instance.as_ref()),
+            Report::Targets(targets) => {
+                self.targets = targets;
+                self.attach(now, node);
+            }
+            Report::Done(id, result, elapsed) => node.handle_self_probe(now, id, result, elapsed),
         }
     }
 

@@ -1,7 +1,7 @@
 //! Derives node health from probe results. This crate performs no I/O.
 //!
 //! - [`History`] holds the last 32 outcomes of a probe.
-//! - [`ProbeTimer`] schedules the runs of a self-probe and detects slow ones.
+//! - [`ProbeSchedule`] schedules the runs of the self-probes and detects slow ones.
 //! - [`LocalHealth`] turns self-probe results into a list of problems and a health score.
 //! - [`Peers`] schedules peer probes and tracks reachability in both directions.
 //!
@@ -13,12 +13,14 @@
 mod history;
 mod local;
 mod peers;
+mod schedule;
 mod timer;
 
 pub use history::{DEPTH, History};
 pub use local::{LocalHealth, ProbeState, Problem, RECOVERY};
 pub use peers::{PeerStatus, PeerView, Peers};
-pub use timer::{ProbeAction, ProbeTimer, ProbeTiming};
+pub use schedule::{ProbeId, ProbeOutcome, ProbeReport, ProbeSchedule, ProbeTarget};
+pub use timer::ProbeTiming;
 
 /// Consecutive successes needed to clear a failure, as in CoDeeN.
 pub const RECOVERY_STREAK: u32 = 12;

@@ -8,7 +8,7 @@ use std::time::Duration;
 const RECOVERY_INTERVAL: Duration = Duration::from_secs(1);
 
 /// The timing rules of one probe target.
-#[derive(Clone, Copy, Debug)]
+#[derive(Clone, Copy, PartialEq, Debug)]
 pub struct ProbeTiming {
     /// Time between runs while the target is healthy.
     pub interval: Duration,
@@ -22,7 +22,7 @@ pub struct ProbeTiming {
 
 /// An action that a [`ProbeTimer`] requests from its caller.
 #[derive(Clone, Copy, Debug, PartialEq)]
-pub enum ProbeAction {
+pub(crate) enum ProbeAction {
     /// Start a run, and call [`ProbeTimer::handle_done`] when it finishes.
     Run,
     /// Report the result that the run returned.
@@ -35,7 +35,7 @@ pub enum ProbeAction {
 
 /// The schedule of one probe target.
 #[derive(Debug)]
-pub struct ProbeTimer {
+pub(crate) struct ProbeTimer {
     timing: ProbeTiming,
     /// Time of the next run or, during a run, of the next report that it is slow.
     deadline: Instant,
@@ -50,7 +50,7 @@ pub struct ProbeTimer {
 
 impl ProbeTimer {
     /// Creates a timer whose first run is due at `now`.
-    pub fn new(now: Instant, timing: ProbeTiming) -> Self {
+    pub(crate) fn new(now: Instant, timing: ProbeTiming) -> Self {
         ProbeTimer {
             timing,
             deadline: now,
@@ -62,17 +62,17 @@ impl ProbeTimer {
     }
 
     /// Replaces the rules, starting with the next deadline.
-    pub fn set_timing(&mut self, timing: ProbeTiming) {
+    pub(crate) fn set_timing(&mut self, timing: ProbeTiming) {
         self.timing = timing;
     }
 
     /// Returns the time at which [`ProbeTimer::poll`] must next be called.
-    pub fn deadline(&self) -> Instant {
+    pub(crate) fn deadline(&self) -> Instant {
         self.deadline
     }
 
     /// Starts a due run, or reports an overdue one.
-    pub fn poll(&mut self, now: Instant) -> Option<ProbeAction> {
+    pub(crate) fn poll(&mut self, now: Instant) -> Option<ProbeAction> {
         if now < self.deadline {
             return None;
         }
@@ -99,7 +99,11 @@ impl ProbeTimer {
     }
 
     /// Ends the run and schedules the next. `result` is `None` if the run was inconclusive.
-    pub fn handle_done(&mut self, now: Instant, result: Option<Outcome>) -> Option<ProbeAction> {
+    pub(crate) fn handle_done(
+        &mut self,
+        now: Instant,
+        result: Option<Outcome>,
+    ) -> Option<ProbeAction> {
         let (started, reported) = self.run.take()?;
         let speed = match now - started {
             waited if waited >= self.timing.timeout => Outcome::Failed,

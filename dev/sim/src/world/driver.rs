@@ -136,6 +136,9 @@ impl Host {
         }
 
         let Some(node) = &mut self.node else { return };
+        if let Some(mount) = self.machine.mount {
+            mount.run_probe(node, local);
+        }
         if node.engine().local_version() != self.published {
             let (version, row) = node.engine().local_row();
             self.published = version;

@@ -1,6 +1,7 @@
 use super::World;
 use crate::clock::HostClock;
 use crate::machine::{Machine, facts};
+use crate::probe::Mount;
 use peermon_gossip::Version;
 use peermon_model::{Incarnation, Instant, MemberState, NodeId, ZoneName};
 use peermon_node::{Identity, Node};
@@ -279,6 +280,14 @@ impl World {
         i
     }
 
+    /// Gives host `i` a network file system for its node to probe, or changes the state of it.
+    pub fn set_mount(&mut self, i: usize, mount: Mount) {
+        self.hosts[i].machine.mount = Some(mount);
+        self.with_node(i, |node, now| {
+            node.handle_probe_targets(now, &[Mount::target()])
+        });
+    }
+
     /// Starts or restarts the daemon on host `i`.
     pub fn start(&mut self, i: usize, seeds: Vec<SocketAddr>) {
         let mut config = self.template.clone();
@@ -312,6 +321,9 @@ impl World {
         };
         let mut node = Node::new(config, identity, host.keyring.clone(), entropy, now);
         node.share_records(self.record_cache.clone());
+        if host.machine.mount.is_some() {
+            node.handle_probe_targets(now, &[Mount::target()]);
+        }
         host.node = Some(node);
         host.wake_at = Instant::NEVER;
         self.drain(i);

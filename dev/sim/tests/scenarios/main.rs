@@ -7,6 +7,7 @@ mod clocks;
 mod hosts;
 mod network;
 mod performance;
+mod probes;
 mod security;
 mod settings;
 mod zones;

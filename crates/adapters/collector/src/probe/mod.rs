@@ -1,7 +1,7 @@
 //! Self-probes: active checks for faults that passive metrics do not reveal.
 //!
-//! Probes can block indefinitely, so they run in a thread pool while a scheduler reports overdue
-//! runs as late or failed. `peermon-health` turns the results into a health score.
+//! Probes can block indefinitely, so they run in a thread pool. `peermon-health` decides when they
+//! run, reports overdue runs as late or failed, and turns the results into a health score.
 
 mod cpu;
 mod fork;
@@ -10,7 +10,7 @@ mod kmsg;
 mod limits;
 mod mounts;
 mod resolver;
-mod schedule;
+mod runner;
 mod sockets;
 mod space;
 mod ssh;
@@ -19,10 +19,11 @@ mod write;
 
 pub use cpu::system_cpu;
 pub use http::probe_http;
-pub use schedule::Probes;
+pub use runner::{Probes, Report};
 pub use space::disk_space;
 
-use peermon_model::{Metric, Outcome, ProbeResult, Severity};
+use peermon_health::ProbeOutcome;
+use peermon_model::{Metric, Severity};
 use std::net::IpAddr;
 use std::path::PathBuf;
 use std::sync::Arc;
@@ -77,40 +78,6 @@ struct TargetSpec {
 trait Probe: Send {
     /// Runs the check, which may block. Returns `None` if it is inapplicable or inconclusive.
     fn run(&mut self, context: &ProbeContext) -> Option<ProbeOutcome>;
-}
-
-/// The result of one completed run.
-struct ProbeOutcome {
-    outcome: Outcome,
-    severity: Severity,
-    message: String,
-}
-
-impl ProbeOutcome {
-    fn good() -> Option<ProbeOutcome> {
-        Some(ProbeOutcome {
-            outcome: Outcome::Good,
-            severity: Severity::Degraded,
-            message: String::new(),
-        })
-    }
-
-    fn failed(severity: Severity, message: impl Into<String>) -> Option<ProbeOutcome> {
-        Some(ProbeOutcome {
-            outcome: Outcome::Failed,
-            severity,
-            message: message.into(),
-        })
-    }
-}
-
-/// An event from the probe scheduler.
-#[derive(Debug)]
-pub enum Report {
-    /// A run finished or became overdue.
-    Result(ProbeResult),
-    /// Earlier results for this probe and instance no longer apply, for example after an unmount.
-    Removed(&'static str, Option<Arc<str>>),
 }
 
 /// All probe types.

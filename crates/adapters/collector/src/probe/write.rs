@@ -69,7 +69,7 @@ enum FileSystemId {
 
 /// Returns the file system that contains `dir`, or `None` if `dir` is not a directory.
 ///
-/// Symlinks are resolved manually, stopping at the first remote mount. This runs on the scheduler
+/// Symlinks are resolved manually, stopping at the first remote mount. This runs on the discovery
 /// thread, where a dead server would block all probes.
 fn file_system_id(dir: &Path, mounts: &[(PathBuf, bool)]) -> io::Result<Option<FileSystemId>> {
     // On a tie, `max_by_key` returns the last mount, which shadows the others.

@@ -1,0 +1,328 @@
+//! Discovers probe targets, and runs them on worker threads when the node asks.
+
+use super::{KINDS, Kind, Probe, ProbeContext, TargetSpec};
+use crate::limits::{HUNG_PROBES_MAX, PROBE_TARGETS_MAX, THREAD_STACK_BYTES};
+use crate::pool::Pool;
+use peermon_health::{ProbeId, ProbeOutcome, ProbeTarget, ProbeTiming};
+use std::io;
+use std::sync::Arc;
+use std::sync::mpsc::{Receiver, RecvTimeoutError, Sender, channel};
+use std::time::{Duration, Instant};
+
+/// Interval between discoveries of targets, since mounts and name servers can change.
+const DISCOVERY_INTERVAL: Duration = Duration::from_secs(2);
+
+/// Callback that receives reports. It returns `false` to stop the runner.
+type ReportFn = Box<dyn Fn(Report) -> bool + Send>;
+
+/// An event from [`Probes`].
+#[derive(Debug)]
+pub enum Report {
+    /// The list of targets has changed. An ID is never reused for another target.
+    Targets(Vec<ProbeTarget>),
+    /// A run has finished, with this result and duration. `None` means it was inconclusive.
+    Done(ProbeId, Option<ProbeOutcome>, Duration),
+}
+
+/// A message to the runner thread.
+enum Message {
+    Run(ProbeId),
+    /// A worker returns a probe with the report of its run.
+    Done(ProbeId, Box<dyn Probe>, Report),
+    Context(ProbeContext),
+    Shutdown,
+}
+
+/// Handle to the probe runner thread.
+///
+/// Dropping it stops the runner. Blocked workers exit when their probe returns.
+#[derive(Debug)]
+pub struct Probes(Sender<Message>);
+
+impl Probes {
+    /// Starts discovering the targets of all probes that are not named in `disabled`.
+    ///
+    /// `report` is called on the runner thread, and returns `false` to stop probing.
+    ///
+    /// # Errors
+    ///
+    /// Returns an error if the thread cannot be spawned.
+    pub fn start(
+        disabled: &[String],
+        context: ProbeContext,
+        report: impl Fn(Report) -> bool + Send + 'static,
+    ) -> io::Result<Self> {
+        let kinds = KINDS
+            .iter()
+            .filter(|k| !disabled.iter().any(|w| w == k.name))
+            .collect();
+        Self::start_kinds(kinds, context, Box::new(report))
+    }
+
+    fn start_kinds(
+        kinds: Vec<&'static Kind>,
+        context: ProbeContext,
+        report: ReportFn,
+    ) -> io::Result<Self> {
+        let (sender, receiver) = channel();
+        let results = sender.clone();
+        let work = move || {
+            let runner = Runner {
+                kinds,
+                context: Arc::new(context),
+                targets: Vec::new(),
+                next_id: 0,
+                pool: Pool::new("probe"),
+                results,
+                report,
+            };
+            runner.serve(&receiver);
+        };
+        std::thread::Builder::new()
+            .name("probes".into())
+            .stack_size(THREAD_STACK_BYTES)
+            .spawn(work)?;
+        Ok(Probes(sender))
+    }
+
+    /// Starts a run of a target, unless it no longer exists or is still running.
+    pub fn run(&self, id: ProbeId) {
+        self.0.send(Message::Run(id)).ok();
+    }
+
+    /// Replaces the context for subsequent runs.
+    pub fn set_context(&self, context: ProbeContext) {
+        // Sending fails only if the runner has already stopped.
+        self.0.send(Message::Context(context)).ok();
+    }
+}
+
+impl Drop for Probes {
+    fn drop(&mut self) {
+        self.0.send(Message::Shutdown).ok();
+    }
+}
+
+/// One probe target.
+struct Target {
+    description: ProbeTarget,
+    /// `None` while a run is in progress.
+    probe: Option<Box<dyn Probe>>,
+}
+
+struct Runner {
+    kinds: Vec<&'static Kind>,
+    context: Arc<ProbeContext>,
+    targets: Vec<Target>,
+    next_id: u64,
+    pool: Pool,
+    results: Sender<Message>,
+    report: ReportFn,
+}
+
+impl Runner {
+    fn serve(mut self, messages: &Receiver<Message>) {
+        let mut next_discovery = Instant::now();
+        loop {
+            let now = Instant::now();
+            if next_discovery <= now {
+                next_discovery = now + DISCOVERY_INTERVAL;
+                if let Some(targets) = self.discover()
+                    && !(self.report)(Report::Targets(targets))
+                {
+                    return;
+                }
+            }
+
+            let stall_check = self.pool.grow_if_stalled(now, HUNG_PROBES_MAX);
+            let wait = stall_check
+                .unwrap_or(Duration::MAX)
+                .min(next_discovery - now);
+            match messages.recv_timeout(wait) {
+                Ok(Message::Run(id)) => self.start_run(id),
+                Ok(Message::Done(id, probe, report)) => {
+                    if let Some(target) = self.target(id) {
+                        target.probe = Some(probe);
+                    }
+                    if !(self.report)(report) {
+                        return;
+                    }
+                }
+                Ok(Message::Context(context)) => self.context = Arc::new(context),
+                Ok(Message::Shutdown) | Err(RecvTimeoutError::Disconnected) => return,
+                Err(RecvTimeoutError::Timeout) => {}
+            }
+        }
+    }
+
+    /// Updates the list of targets, and returns it if it has changed.
+    fn discover(&mut self) -> Option<Vec<ProbeTarget>> {
+        let before = self.descriptions();
+        let mut old = std::mem::take(&mut self.targets);
+        for kind in &self.kinds {
+            for spec in (kind.discover)(&self.context) {
+                // The message includes details such as the SSH port, so it is part of the identity.
+                let same = |Target { description: t, .. }: &Target| {
+                    (t.probe, &t.instance, &t.timeout_message, t.severity)
+                        == (
+                            kind.name,
+                            &spec.instance,
+                            &spec.timeout_message,
+                            spec.severity,
+                        )
+                };
+                let (id, probe) = if let Some(index) = old.iter().position(same) {
+                    let target = old.swap_remove(index);
+                    (target.description.id, target.probe)
+                } else if self.targets.len() < PROBE_TARGETS_MAX {
+                    self.next_id += 1;
+                    (ProbeId(self.next_id), Some((spec.make)()))
+                } else {
+                    continue;
+                };
+                let description = describe(id, kind, spec);
+                self.targets.push(Target { description, probe });
+            }
+        }
+        Some(self.descriptions()).filter(|after| *after != before)
+    }
+
+    fn descriptions(&self) -> Vec<ProbeTarget> {
+        self.targets.iter().map(|t| t.description.clone()).collect()
+    }
+
+    fn target(&mut self, id: ProbeId) -> Option<&mut Target> {
+        self.targets.iter_mut().find(|t| t.description.id == id)
+    }
+
+    fn start_run(&mut self, id: ProbeId) {
+        let Some(mut probe) = self.target(id).and_then(|target| target.probe.take()) else {
+            return;
+        };
+        let (context, results) = (Arc::clone(&self.context), self.results.clone());
+        self.pool.submit(move || {
+            let started = Instant::now();
+            let result = probe.run(&context);
+            let report = Report::Done(id, result, started.elapsed());
+            // The runner may have stopped in the meantime.
+            results.send(Message::Done(id, probe, report)).ok();
+        });
+    }
+}
+
+fn describe(id: ProbeId, kind: &Kind, spec: TargetSpec) -> ProbeTarget {
+    ProbeTarget {
+        id,
+        probe: kind.name,
+        instance: spec.instance,
+        timing: ProbeTiming {
+            interval: spec.interval,
+            late_after: spec.late_after,
+            timeout: spec.timeout,
+            optional: spec.optional,
+        },
+        severity: spec.severity,
+        timeout_message: spec.timeout_message,
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use peermon_model::{Metric, Severity, Unit};
+    use std::sync::Mutex;
+
+    static METRIC: Metric = Metric::gauge("probe.test.failed", Unit::Count, "A test.");
+    static KIND: Kind = Kind {
+        name: "test",
+        failed: &METRIC,
+        time: &METRIC,
+        discover,
+    };
+    /// The probe of port 0 blocks while this is locked.
+    static GATE: Mutex<()> = Mutex::new(());
+
+    struct OnPort(usize);
+
+    impl Probe for OnPort {
+        fn run(&mut self, context: &ProbeContext) -> Option<ProbeOutcome> {
+            let _open = (self.0 == 0).then(|| GATE.lock());
+            let message = format!("port {} with {} members", self.0, context.members);
+            ProbeOutcome::failed(Severity::Avoid, message)
+        }
+    }
+
+    /// Returns a target on port 0, and one whose port is the number of members.
+    fn discover(context: &ProbeContext) -> Vec<TargetSpec> {
+        let spec = |(name, port): (&str, usize)| TargetSpec {
+            instance: Some(name.into()),
+            interval: Duration::from_secs(1),
+            late_after: Duration::from_secs(1),
+            timeout: Duration::from_secs(1),
+            timeout_message: format!("port {port} hangs"),
+            severity: Severity::Avoid,
+            optional: false,
+            make: Box::new(move || Box::new(OnPort(port))),
+        };
+        [("fixed", 0), ("moving", context.members)].map(spec).into()
+    }
+
+    fn context(members: usize) -> ProbeContext {
+        ProbeContext {
+            members,
+            ..ProbeContext::default()
+        }
+    }
+
+    fn start() -> (Probes, Receiver<Report>) {
+        let (sender, reports) = channel();
+        let report = Box::new(move |report| sender.send(report).is_ok());
+        let probes = Probes::start_kinds(vec![&KIND], context(1), report);
+        (probes.expect("a thread"), reports)
+    }
+
+    fn next_targets(reports: &Receiver<Report>) -> (ProbeId, ProbeId) {
+        match reports.recv().expect("the runner is running") {
+            Report::Targets(targets) => (targets[0].id, targets[1].id),
+            other => panic!("expected targets, not {other:?}"),
+        }
+    }
+
+    fn next_message(reports: &Receiver<Report>) -> String {
+        match reports.recv().expect("the runner is running") {
+            Report::Done(_, Some(result), _) => result.message,
+            other => panic!("expected a result, not {other:?}"),
+        }
+    }
+
+    #[test]
+    fn changed_port_recreates_only_its_probe() {
+        let (probes, reports) = start();
+        let (fixed, old) = next_targets(&reports);
+
+        probes.set_context(context(2));
+        let (same, new) = next_targets(&reports);
+        assert!(same == fixed && new != old);
+
+        probes.run(old);
+        probes.run(new);
+        assert_eq!(next_message(&reports), "port 2 with 2 members");
+    }
+
+    #[test]
+    fn hung_probe_does_not_block_others_or_run_twice() {
+        let closed = GATE.lock();
+        let (probes, reports) = start();
+        let (hung, other) = next_targets(&reports);
+
+        for id in [hung, hung, other] {
+            probes.run(id);
+        }
+        assert_eq!(next_message(&reports), "port 1 with 1 members");
+
+        drop(closed);
+        assert_eq!(next_message(&reports), "port 0 with 1 members");
+        drop(probes);
+        assert!(reports.recv().is_err(), "no further reports");
+    }
+}
