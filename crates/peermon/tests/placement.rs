@@ -314,6 +314,8 @@ fn dask_ssh_starts_a_scheduler_and_workers() {
         let out = std::fs::File::create(&log)?;
         let mut child = env
             .command(&args)
+            // Python buffers output to a file, so the lines would not arrive until it exits.
+            .env("PYTHONUNBUFFERED", "1")
             .stdout(out.try_clone()?)
             .stderr(out)
             .spawn()
