@@ -94,7 +94,7 @@ groups!(
 impl Config {
     /// Describes all options, including those of the features.
     pub(super) fn options(&self) -> Vec<&'static OptionSpec> {
-        let built_in = self.groups().into_iter().flat_map(|group| group.specs());
+        let built_in = self.groups().into_iter().flat_map(Options::specs);
         built_in.chain(self.features.options()).collect()
     }
 
