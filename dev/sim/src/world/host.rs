@@ -284,7 +284,7 @@ impl World {
     pub fn set_mount(&mut self, i: usize, mount: Mount) {
         self.hosts[i].machine.mount = Some(mount);
         self.with_node(i, |node, now| {
-            node.handle_probe_targets(now, &[Mount::target()])
+            node.handle_probe_targets(now, &[Mount::target()]);
         });
     }
 
