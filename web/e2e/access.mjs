@@ -1,7 +1,7 @@
 // Tests signing in and the navigation bar. Usage: `node e2e/access.mjs URL ADMIN_TOKEN`.
 
 import assert from "node:assert/strict";
-import { launch, open } from "./browser.mjs";
+import { checkAccessibility, launch, open } from "./browser.mjs";
 
 const [url, token] = process.argv.slice(2);
 const browser = await launch();
@@ -20,6 +20,7 @@ try {
   await dialog.getByText("needs the admin role").waitFor();
   await submit("wrong");
   await dialog.getByText("incorrect").waitFor();
+  await checkAccessibility(page, "the sign-in dialog");
   await submit(token);
   await page.getByRole("rowheader", { name: "grafana" }).waitFor();
   assert.deepEqual(await context.cookies(), []);

@@ -1,7 +1,11 @@
 // Launches headless Chromium and records errors and external requests.
 
+import assert from "node:assert/strict";
 import { existsSync, readFileSync } from "node:fs";
+import { createRequire } from "node:module";
 import { chromium } from "playwright-core";
+
+const axe = readFileSync(createRequire(import.meta.url).resolve("axe-core/axe.min.js"), "utf8");
 
 const CHROMIUM_PATHS = [
   process.env.CHROMIUM,
@@ -64,4 +68,23 @@ export async function open(browser, base, options = {}) {
   });
   page.setDefaultTimeout(20_000);
   return { page, context, violations };
+}
+
+/** Fails if axe finds a serious violation in `tab`. */
+export async function checkAccessibility(tab, description, options = {}) {
+  if (await tab.evaluate(() => !window.axe)) await tab.evaluate(axe);
+  // axe skips the contrast of text on a gradient, such as the shadow of a scrollable table.
+  await tab
+    .locator(".scroll")
+    .evaluateAll((all) => all.forEach((e) => (e.style.background = "none")));
+  const results = await tab.evaluate(
+    (options) => axe.run(document, { resultTypes: ["violations"], ...options }),
+    options,
+  );
+  const serious = results.violations.filter((v) => ["serious", "critical"].includes(v.impact));
+  const messages = serious.map(
+    (v) =>
+      `${v.id}: ${v.help}: ${v.nodes.map((n) => `${n.target} ${n.failureSummary}`).join("; ")}`,
+  );
+  assert.deepEqual(messages, [], description);
 }

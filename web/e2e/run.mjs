@@ -3,9 +3,7 @@
 
 import assert from "node:assert/strict";
 import { execFileSync } from "node:child_process";
-import { readFileSync } from "node:fs";
-import { createRequire } from "node:module";
-import { launch, open } from "./browser.mjs";
+import { checkAccessibility, launch, open } from "./browser.mjs";
 import { startDemo } from "./demo.mjs";
 
 const [peermon] = process.argv.slice(2);
@@ -13,7 +11,6 @@ if (!peermon) {
   console.error("usage: node e2e/run.mjs PEERMON (a binary built with the web UI)");
   process.exit(2);
 }
-const axe = readFileSync(createRequire(import.meta.url).resolve("axe-core/axe.min.js"), "utf8");
 const started = Date.now();
 
 const demo = await startDemo(peermon);
@@ -394,25 +391,6 @@ const VIEWS = Object.entries({
   "#/admin": "[aria-label='Audit log'] td",
   "#/daemon": "text=gossip.rx.datagrams",
 });
-
-/** Fails if axe finds a serious violation in `tab`. */
-async function checkAccessibility(tab, description, options = {}) {
-  if (await tab.evaluate(() => !window.axe)) await tab.evaluate(axe);
-  // axe skips the contrast of text on a gradient, such as the shadow of a scrollable table.
-  await tab
-    .locator(".scroll")
-    .evaluateAll((all) => all.forEach((e) => (e.style.background = "none")));
-  const results = await tab.evaluate(
-    (options) => axe.run(document, { resultTypes: ["violations"], ...options }),
-    options,
-  );
-  const serious = results.violations.filter((v) => ["serious", "critical"].includes(v.impact));
-  const messages = serious.map(
-    (v) =>
-      `${v.id}: ${v.help}: ${v.nodes.map((n) => `${n.target} ${n.failureSummary}`).join("; ")}`,
-  );
-  assert.deepEqual(messages, [], description);
-}
 
 /** Opens a view, waits for its data and expands all collapsed sections. */
 async function openView(hash, loaded) {

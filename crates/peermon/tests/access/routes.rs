@@ -9,7 +9,7 @@ use std::process::Command;
 const FILE_TOKEN: &str = "0123456789abcdef";
 
 /// Returns a file that holds [`FILE_TOKEN`], and the configuration that uses it.
-fn token_file() -> anyhow::Result<(tempfile::NamedTempFile, String)> {
+pub(crate) fn token_file() -> anyhow::Result<(tempfile::NamedTempFile, String)> {
     let file = tempfile::NamedTempFile::new()?;
     std::fs::write(&file, FILE_TOKEN)?;
     let config = format!("api.token_file = {:?}", file.path());

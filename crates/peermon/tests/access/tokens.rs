@@ -73,17 +73,29 @@ fn tokens_expire_and_are_validated() {
     });
 }
 
-#[test]
-fn browser_signs_in_when_an_action_needs_a_role() {
+/// Runs a script in `web/e2e` against a daemon with this configuration.
+fn run_in_browser(script: &str, config: &str) {
     if !peermon_http::has_web_ui() {
         return skip_unless_ci("the web UI is not embedded: run `make web` and rebuild");
     }
     if require_program("chromium", "chromium").is_none() {
         return;
     }
-    with_cluster(1, "", |cluster| {
+    with_cluster(1, config, |cluster| {
         let token = create_token(&cluster.daemons[0], Role::Admin);
-        let script = concat!(env!("CARGO_MANIFEST_DIR"), "/../../web/e2e/access.mjs");
-        run(Command::new("node").args([script, HTTP, &token])).map(drop)
+        let script = format!("{}/../../web/e2e/{script}", env!("CARGO_MANIFEST_DIR"));
+        run(Command::new("node").args([&script, HTTP, &token])).map(drop)
     });
+}
+
+#[test]
+fn browser_signs_in_when_an_action_needs_a_role() {
+    run_in_browser("access.mjs", "");
+}
+
+#[test]
+fn browser_logs_in_when_every_request_needs_a_token() -> anyhow::Result<()> {
+    let (_file, config) = crate::routes::token_file()?;
+    run_in_browser("login.mjs", &config);
+    Ok(())
 }

@@ -1,0 +1,32 @@
+// Tests the login page of a daemon that requires a token. Usage: `node e2e/login.mjs URL TOKEN`.
+
+import assert from "node:assert/strict";
+import { checkAccessibility, launch, open } from "./browser.mjs";
+
+const [url, token] = process.argv.slice(2);
+const browser = await launch();
+try {
+  for (const [colorScheme, width] of [
+    ["light", 1440],
+    ["dark", 360],
+  ]) {
+    const viewport = { width, height: 800 };
+    const { page, violations } = await open(browser, url, { colorScheme, viewport });
+    const submit = async (text) => {
+      await page.getByLabel("API token").fill(text);
+      await page.getByRole("button", { name: "Log in" }).click();
+    };
+
+    await page.goto(url);
+    await submit("wrong");
+    await page.getByRole("alert").getByText("Incorrect token.").waitFor();
+    await checkAccessibility(page, `login ${colorScheme}`);
+    assert.ok((await page.evaluate(() => document.documentElement.scrollWidth)) <= width);
+
+    await submit(token);
+    await page.locator("main[data-view=overview]").waitFor();
+    assert.deepEqual(violations, { externalRequests: [], errors: [] });
+  }
+} finally {
+  await browser.close();
+}
