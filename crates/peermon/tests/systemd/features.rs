@@ -12,7 +12,7 @@ pub(super) const NEED_DROP_INS: [(&str, &str); 3] = [
     ("check_log_files", "system-logs"),
 ];
 
-const PROGRAMS: [(&str, &str); 9] = [
+const PROGRAMS: [(&str, &str); 13] = [
     (
         "/usr/lib/nagios/plugins/check_ping",
         "monitoring-plugins-basic",
@@ -25,6 +25,10 @@ const PROGRAMS: [(&str, &str); 9] = [
     ("curl", "curl"),
     ("dig", "bind9-dnsutils"),
     ("fusermount3", "fuse3"),
+    ("psql", "postgresql"),
+    ("slapd", "slapd"),
+    ("ldapsearch", "ldap-utils"),
+    ("slurmctld", "slurmctld"),
 ];
 
 #[test]

@@ -17,6 +17,27 @@ has_sample() { peermon watch "$1" --count 1 --timeout 3s --json | grep -E "\"val
 
 as_nobody() { runuser --user nobody -- "$@"; }
 
+start_postgres() {
+    local programs=$(printf '%s\n' /usr/lib/postgresql/*/bin | tail -n 1)
+    install -d -o nobody /srv/postgres
+    as_nobody "$programs/initdb" --no-sync --username peermon --auth trust /srv/postgres
+    systemd-run --uid nobody "$programs/postgres" -D /srv/postgres -F -c unix_socket_directories=
+}
+
+start_slapd() {
+    printf '%s\n' 'include /etc/ldap/schema/core.schema' 'database monitor' >/tmp/slapd.conf
+    systemd-run /usr/sbin/slapd -d0 -f /tmp/slapd.conf -h ldap://127.0.0.1
+}
+
+start_slurm() {
+    mkdir -p /etc/slurm /srv/slurm
+    printf '%s\n' ClusterName=test SlurmctldHost=localhost AuthType=auth/none CredType=cred/none \
+        StateSaveLocation=/srv/slurm ProctrackType=proctrack/linuxproc \
+        'NodeName=worker NodeAddr=127.0.0.1 CPUs=1' 'PartitionName=main Nodes=worker' \
+        >/etc/slurm/slurm.conf
+    systemd-run /usr/sbin/slurmctld -D
+}
+
 set_up() {
     dpkg --install /tmp/1.deb
     mknod -m 666 /dev/fuse c 10 229
@@ -33,6 +54,10 @@ set_up() {
     echo "localhost $(cat /tmp/host-key.pub)" >/etc/ssh/ssh_known_hosts
     systemd-run /usr/sbin/snmpd -f -C --rocommunity=public 127.0.0.1:161
     systemd-run iperf3 --server
+    systemd-run --unit mail /usr/bin/python3 -um aiosmtpd --nosetuid --listen 127.0.0.1:25
+    start_postgres
+    start_slapd
+    start_slurm
     systemd-run --unit webhook python3 -uc '
 from http.server import *
 class Handler(BaseHTTPRequestHandler):
@@ -52,6 +77,7 @@ alerts.commands = { act = ["touch", "$state/acted"], notify = ["touch", "$state/
 export = [
   { command = ["tee", "$state/exported"], metrics = ["load.1"], interval = "2s" },
   { remote_write = "http://localhost:8000/write", metrics = ["load.1"], interval = "2s" },
+  { store = "postgres://peermon@127.0.0.1/postgres", metrics = ["load.1"], interval = "2s" },
 ]
 source = [
   { kind = "exec", target = "echo from_exec 1" },
@@ -64,6 +90,8 @@ source = [
   { kind = "snmp", name = "switch", target = "127.0.0.1", interval = "5s" },
   { kind = "http", name = "web", target = "http://localhost:19811/metrics", interval = "5s" },
   { kind = "ganglia", name = "gmond", target = "127.0.0.1:8649", interval = "5s" },
+  { kind = "ldap", target = "ldap://127.0.0.1", base = "cn=Connections,cn=Monitor", interval = "5s" },
+  { kind = "slurm", interval = "5s" },
   { kind = "snmptrap", target = "127.0.0.1:1162" },
   { kind = "statsd" },
 ]
@@ -76,6 +104,7 @@ END
         --join 127.0.0.1
 
     peermon alert receiver add hook --webhook http://localhost:8000/hook
+    peermon alert receiver add mail --smtp smtp://127.0.0.1 --to ops@example.org
     peermon alert receiver add command --command notify --nodes node
     peermon alert add test --when 'from_exec > 0' --run act
     peermon module deploy /tmp/anomaly.wasm --nodes node --timeout 0
@@ -96,14 +125,18 @@ check_ganglia() { has_sample ganglia.load_one; }
 check_history() { as_nobody peermon sql 'SELECT DISTINCT metric FROM samples' | grep from_exec; }
 check_http_source() { has_sample check.http.status 200; }
 check_https() { curl -sSf --cacert $state/https.crt https://localhost:19443/api/v1/nodes; }
+check_ldap() { has_sample ldap.entries; }
 check_log_files() { has_sample from_log && has_sample from_journal; }
+check_mail() { journalctl --unit mail | grep 'To: ops@example.org'; }
 check_mesh() { has_sample 'path.rtt{peer=peer}'; }
 check_mount() { as_nobody cat /cluster/{node,peer}/{loadavg,net/dev,metrics/mem.available}; }
 check_nagios() { has_sample 'nagios.status{check=check_disk}' 0; }
 check_path_iperf3() { peermon path node iperf3://127.0.0.1:5201 --quick --rate 10M; }
 check_ping() { has_sample 'nagios.status{check=check_ping}' 0; }
+check_postgres() { psql -h 127.0.0.1 -U peermon postgres -c 'SELECT metric FROM peermon.samples' | grep load.1; }
 check_service() { peermon service list web --healthy | grep healthy; }
 check_shared_memory() { as_nobody grep -a peer /run/peermon/peermon.sock.table; }
+check_slurm() { has_sample batch.nodes; }
 check_snmp() { has_sample port.rx.bytes; }
 check_statsd() { echo 'from.statsd:1|c' >/dev/udp/127.0.0.1/8125 && has_sample from.statsd; }
 check_textfile() { has_sample from_file; }
