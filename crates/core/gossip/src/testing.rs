@@ -3,14 +3,17 @@
 use crate::config::Config;
 use crate::context::Context;
 use crate::engine::Engine;
-use crate::ids::{Handle, LOCAL_ZONE, LinkId};
+use crate::ids::{Handle, LOCAL, LOCAL_ZONE, LinkId};
 use crate::keys::Keys;
-use crate::members::{Member, SignedRecord};
-use crate::outbox::{Destination, Event};
+use crate::members::Member;
+use crate::outbox::{Destination, Event, Transmit};
 use crate::protocol::publisher::Deadbands;
 use crate::rng::Rng;
+use crate::time::Version;
+use crate::wire::packet::{HELLO_HEADER, Header, Kind, LINK_HEADER};
+use crate::wire::rows::Row;
 use peermon_model::{Incarnation, Instant, MemberState, Record, Snapshot, Vitals, ZoneSummary};
-use peermon_trust::{ClusterKey, Keyring, NodeKey};
+use peermon_trust::{ClusterKey, HelloKey, Keyring, NodeKey, PairKeys};
 use std::net::SocketAddr;
 use std::time::Duration;
 
@@ -39,15 +42,21 @@ fn identity(now: Instant, n: usize, zone: &str) -> (NodeKey, Record) {
 
 /// Creates the context of node 0, for testing a component without an engine.
 pub(crate) fn context() -> Context {
-    let (key, record) = identity(Instant::ZERO, 0, "a");
-    let keys = Keys::new(key, Keyring::new(1, ClusterKey::new([9; 32])), [0; 32]);
+    context_of(0)
+}
+
+/// Creates the context of node `n`.
+pub(crate) fn context_of(n: usize) -> Context {
+    let (key, record) = identity(Instant::ZERO, n, "a");
+    let keyring = Keyring::new(1, ClusterKey::new([9; 32]));
+    let keys = Keys::new(key, keyring, [n as u8; 32]);
     Context::new(Config::default(), keys, record, Rng::new(1), Instant::ZERO)
 }
 
 /// Adds node `n` as a live member with a ring link.
 pub(crate) fn add_peer(cx: &mut Context, n: usize) -> (Handle, LinkId) {
     let now = Instant::ZERO;
-    let signed = SignedRecord::new(identity(now, n, "a").1, Box::default());
+    let signed = context_of(n).members.at(LOCAL).signed.clone();
     let mut member = Member::new(signed, LOCAL_ZONE, now);
     member.set_state(MemberState::Alive, now);
     let (peer, handle) = (member.identity(), cx.members.insert(member));
@@ -57,6 +66,54 @@ pub(crate) fn add_peer(cx: &mut Context, n: usize) -> (Handle, LinkId) {
         .open(now, peer, Some(handle), address(n), 1, &cx.members);
     cx.links[link_id].ring = true;
     (handle, link_id)
+}
+
+/// Stores a row without values for a member.
+pub(crate) fn set_row(cx: &mut Context, handle: Handle, version: Version) {
+    cx.members.at_mut(handle).apply_row(&Row {
+        handle: handle.0,
+        version,
+        mask: 0,
+        full: true,
+        codes: [0; _],
+    });
+}
+
+/// Drains the events of a context.
+pub(crate) fn events(cx: &mut Context) -> Vec<Event> {
+    std::iter::from_fn(|| cx.outbox.poll_event()).collect()
+}
+
+/// A datagram as its receiver sees it after decryption.
+pub(crate) struct Datagram {
+    pub(crate) to: Destination,
+    pub(crate) kind: Kind,
+    pub(crate) body: Vec<u8>,
+}
+
+/// Drains and decrypts the datagrams of a context.
+pub(crate) fn sent(cx: &mut Context) -> Vec<Datagram> {
+    let transmits: Vec<_> = std::iter::from_fn(|| cx.outbox.poll_transmit()).collect();
+    transmits.into_iter().map(|t| decrypt(cx, t)).collect()
+}
+
+fn decrypt(cx: &Context, Transmit { to, mut payload }: Transmit) -> Datagram {
+    let ring = cx.keys.ring();
+    let key = ring.key(ring.sending()).expect("key is in the keyring");
+    let (kind, body) = match Header::read(&payload).expect("valid header") {
+        Header::Hello { kind, nonce, .. } => {
+            let key = HelloKey::derive(key);
+            (kind, key.open(nonce, &mut payload, HELLO_HEADER))
+        }
+        Header::Link { kind, counter, .. } => {
+            let link = cx.links.iter().find(|l| to == Destination::Peer(l.addr));
+            let peer = link.expect("link is open").session.peer();
+            let keys = PairKeys::derive(key, peer, &cx.keys.identity());
+            (kind, keys.open(counter, &mut payload, LINK_HEADER))
+        }
+    };
+    let body = body.expect("authentic datagram").to_vec();
+    Datagram { to, kind, body }
 }
 
 /// Creates the engine of node `n`.

@@ -659,3 +659,116 @@ fn cookie_input(from: SocketAddr, sender: &SenderInfo) -> Vec<u8> {
     bytes.extend_from_slice(&sender.identity.salt);
     bytes
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::testing::{Datagram, address, context_of, secs, sent};
+
+    const START: Instant = Instant::ZERO;
+
+    struct Node {
+        cx: Context,
+        joiner: Joiner,
+    }
+
+    impl Node {
+        fn new(n: usize, seeds: &[SocketAddr]) -> Self {
+            let cookie_key = CookieKey::new(&[n as u8; 32]);
+            Node {
+                cx: context_of(n),
+                joiner: Joiner::new(seeds, cookie_key, START),
+            }
+        }
+
+        /// Returns a cookie request to node 1.
+        fn request(&mut self) -> Datagram {
+            self.joiner.connect(&mut self.cx, START, address(1), false);
+            sent(&mut self.cx).remove(0)
+        }
+
+        /// Handles a datagram from the address of node `from`.
+        fn receive<'a>(
+            &mut self,
+            now: Instant,
+            from: usize,
+            datagram: &'a Datagram,
+        ) -> Option<Handshake<'a>> {
+            let hello = Hello::read(datagram.kind, &datagram.body).expect("valid message");
+            let key_id = self.cx.keys.ring().sending();
+            self.joiner.advance_window(now);
+            self.joiner
+                .handle_hello(&mut self.cx, now, address(from), key_id, hello)
+        }
+    }
+
+    /// Returns nodes 0 and 1, and the cookie with which node 1 has responded to node 0.
+    fn begin_handshake() -> (Node, Node, Datagram) {
+        let (mut node, mut seed) = (Node::new(0, &[]), Node::new(1, &[]));
+        seed.receive(START, 0, &node.request());
+        let cookie = sent(&mut seed.cx).remove(0);
+        (node, seed, cookie)
+    }
+
+    #[test]
+    fn join_needs_a_recent_cookie_for_its_address() {
+        let (mut node, mut seed, cookie) = begin_handshake();
+        let Some(Handshake::Offer(offer)) = node.receive(START, 1, &cookie) else {
+            panic!("the cookie is an offer");
+        };
+        let key_id = node.cx.keys.ring().sending();
+        node.joiner
+            .send_join(&mut node.cx, START, address(1), key_id, &offer);
+        let join = sent(&mut node.cx).remove(0);
+
+        let expired = START + 2 * consts::COOKIE_SLOT;
+        for (now, from, expected) in [(START, 2, false), (START, 0, true), (expired, 0, false)] {
+            let handshake = seed.receive(now, from, &join);
+            let admitted = matches!(handshake, Some(Handshake::Join(_, _, true)));
+            assert_eq!(admitted, expected, "from node {from} at {now:?}");
+        }
+    }
+
+    #[test]
+    fn cookie_is_accepted_once_and_only_in_time() {
+        for (delay, expected) in [(secs(1), [true, false]), (HANDSHAKE_TIMEOUT, [false; 2])] {
+            let (mut node, _, cookie) = begin_handshake();
+            let offers = expected.map(|_| node.receive(START + delay, 1, &cookie).is_some());
+            assert_eq!(offers, expected, "after {delay:?}");
+        }
+    }
+
+    #[test]
+    fn cookie_requests_are_limited_per_second() {
+        let (request, mut seed) = (Node::new(0, &[]).request(), Node::new(1, &[]));
+        let limit = consts::HELLOS_PER_SECOND as usize;
+        for (now, requests, cookies) in [(START, limit + 1, limit), (START + secs(1), 1, 1)] {
+            for _ in 0..requests {
+                seed.receive(now, 0, &request);
+            }
+            assert_eq!(sent(&mut seed.cx).len(), cookies);
+        }
+    }
+
+    #[test]
+    fn silent_seed_is_retried_with_exponential_backoff() {
+        let Node { mut cx, mut joiner } = Node::new(0, &[address(1)]);
+        let mut attempts = Vec::new();
+        while joiner.deadline() < START + secs(60) {
+            let now = joiner.deadline();
+            joiner.handle_contact_timers(&mut cx, now);
+            let requests = sent(&mut cx).into_iter();
+            let to_seed = requests.filter(|d| d.to == Destination::Peer(address(1)));
+            attempts.extend(to_seed.map(|_| now));
+        }
+
+        let backoffs = [0.25, 0.5, 1.0, 2.0, 4.0, 8.0, 10.0, 10.0];
+        for (i, backoff) in backoffs.into_iter().enumerate() {
+            let delay = (attempts[i + 1] - attempts[i]).as_secs_f64();
+            assert!(
+                (0.75..=1.25).contains(&(delay / backoff)),
+                "retry {i} after {delay} s"
+            );
+        }
+    }
+}

@@ -467,3 +467,106 @@ fn is_shared_wave_active(cx: &Context, link_id: LinkId) -> bool {
     let peer_period = cx.peer_period(&cx.links[link_id]);
     cx.waves.is_active() && !cx.pace.is_slowed() && peer_period <= cx.period()
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::outbox::Outbox;
+    use crate::testing::{Datagram, add_peer, context, sent, set_row};
+    use crate::wire::packet::LinkPreamble;
+    use crate::wire::rows::RowReader;
+    use section::{DICT, GRAFT, RECORD, ROWS, ROWS_DEFERRED_ACK};
+
+    const START: Instant = Instant::ZERO;
+    const PEER: Handle = Handle(1);
+    const OTHER: Handle = Handle(2);
+    /// The link to [`PEER`].
+    const LINK: LinkId = LinkId(0);
+
+    fn context_with_rows() -> Context {
+        let mut cx = context();
+        for n in [1, 2] {
+            let (handle, _) = add_peer(&mut cx, n);
+            set_row(&mut cx, handle, Version(60));
+        }
+        cx
+    }
+
+    fn flush(cx: &mut Context, now: Instant) -> Vec<Datagram> {
+        PacketBuilder::default().flush(cx, &Claims::new(START), now, LINK);
+        sent(cx)
+    }
+
+    fn sections(datagram: &Datagram) -> impl Iterator<Item = (u8, Reader<'_>)> {
+        let mut reader = Reader(&datagram.body);
+        LinkPreamble::read(&mut reader).expect("valid preamble");
+        std::iter::from_fn(move || packet::next_section(&mut reader).expect("valid section"))
+    }
+
+    /// Flushes the link after `prepare` and compares the types of the sections sent.
+    #[track_caller]
+    fn check(prepare: impl Fn(&mut Context), expected: &[u8]) -> Context {
+        let mut cx = context_with_rows();
+        prepare(&mut cx);
+        let packets = flush(&mut cx, START);
+        let kinds: Vec<u8> = packets.iter().flat_map(sections).map(|s| s.0).collect();
+        assert_eq!(kinds, expected);
+        cx
+    }
+
+    #[test]
+    fn row_follows_its_record_and_is_not_sent_to_its_origin() {
+        check(
+            |cx| cx.links[LINK].queue.push_row(OTHER),
+            &[DICT, ROWS_DEFERRED_ACK],
+        );
+        check(
+            |cx| cx.links[LINK].introduce(OTHER),
+            &[DICT, RECORD, ROWS_DEFERRED_ACK],
+        );
+        check(|cx| cx.links[LINK].queue.push_row(PEER), &[]);
+    }
+
+    #[test]
+    fn rate_limit_delays_rows_and_records_but_not_grafts() {
+        let prepare = |cx: &mut Context| {
+            cx.outbox = Outbox::new(1.0, START);
+            cx.ping(START, LINK);
+            cx.links[LINK].introduce(OTHER);
+            cx.links[LINK].queue.graft(OTHER, Version::NONE);
+        };
+        let cx = check(prepare, &[DICT, GRAFT]);
+        let queue = &cx.links[LINK].queue;
+        assert!(queue.is_row_queued(OTHER) && queue.is_record_queued(OTHER));
+    }
+
+    #[test]
+    fn flush_stops_at_a_full_window() {
+        let mut cx = context_with_rows();
+        for _ in 0..=consts::WINDOW {
+            cx.links[LINK]
+                .queue
+                .unreliable
+                .push((section::WANT, vec![0; 1_000]));
+        }
+        assert_eq!(flush(&mut cx, START).len(), consts::WINDOW);
+        assert!(cx.links[LINK].has_work());
+    }
+
+    #[test]
+    fn lost_row_is_replaced_by_the_current_one() {
+        let mut cx = check(
+            |cx| cx.links[LINK].introduce(OTHER),
+            &[DICT, RECORD, ROWS_DEFERRED_ACK],
+        );
+        set_row(&mut cx, OTHER, Version(64));
+        let now = cx.links[LINK].deadline();
+        assert_eq!(cx.links[LINK].handle_loss_timeout(now), 1);
+
+        let packets = flush(&mut cx, now);
+        let (_, body) = sections(&packets[0]).find(|s| s.0 == ROWS).expect("rows");
+        let rows = RowReader::new(body.0, cx.now_version(now)).flatten();
+        let versions: Vec<_> = rows.map(|row| (row.handle, row.version)).collect();
+        assert_eq!(versions, [(OTHER.0, Version(64))]);
+    }
+}

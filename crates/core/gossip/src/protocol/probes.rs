@@ -186,3 +186,85 @@ impl Probes {
         cx.send_connectionless(to, key_id, Kind::ProbeAck, |out| ack.write(out));
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::testing::{Datagram, add_peer, address, context, context_of, events, secs, sent};
+
+    const START: Instant = Instant::ZERO;
+
+    /// Probes node 1, which must be a member.
+    fn probe(probes: &mut Probes, cx: &mut Context, now: Instant) -> Datagram {
+        probes.send(cx, now, &context_of(1).record().id, Some(true));
+        sent(cx).remove(0)
+    }
+
+    /// Delivers a datagram twice, and returns the responses.
+    fn receive_twice(
+        probes: &mut Probes,
+        cx: &mut Context,
+        now: Instant,
+        datagram: &Datagram,
+    ) -> Vec<Datagram> {
+        let key_id = cx.keys.ring().sending();
+        for _ in 0..2 {
+            probes.receive(cx, now, address(0), datagram.kind, key_id, &datagram.body);
+        }
+        sent(cx)
+    }
+
+    #[test]
+    fn probe_reports_round_trip_time_and_reachability_once() {
+        let (mut cx, mut probes, mut peer) = (context(), Probes::new(START), context_of(1));
+        add_peer(&mut cx, 1);
+        add_peer(&mut peer, 0);
+        peer.members
+            .set_reachable(cx.record().id.nid(), Some(false));
+
+        let request = probe(&mut probes, &mut cx, START);
+        let acks = receive_twice(&mut Probes::new(START), &mut peer, START, &request);
+        receive_twice(&mut probes, &mut cx, START + secs(2), &acks[0]);
+
+        let probed = Event::Probed {
+            id: cx.record().id,
+            at: START,
+            reaches_local: Some(true),
+        };
+        assert_eq!(events(&mut peer), [probed]);
+        let acked = Event::ProbeAcked {
+            id: peer.record().id,
+            at: START + secs(2),
+            rtt: secs(2),
+            reaches_local: Some(false),
+        };
+        assert_eq!(events(&mut cx), [acked]);
+    }
+
+    #[test]
+    fn replayed_probe_is_not_acknowledged() {
+        let mut cx = context();
+        add_peer(&mut cx, 1);
+        let request = probe(&mut Probes::new(START), &mut cx, START);
+        for (node, delay, expected) in [
+            (1, VALIDITY, 1),
+            (1, VALIDITY + secs(1), 0),
+            (2, secs(0), 0),
+        ] {
+            let (mut peer, mut probes) = (context_of(node), Probes::new(START));
+            let acks = receive_twice(&mut probes, &mut peer, START + delay, &request);
+            assert_eq!(acks.len(), expected, "node {node} after {delay:?}");
+        }
+    }
+
+    #[test]
+    fn only_the_first_retry_avoids_the_address_of_the_link() {
+        let (mut cx, mut probes) = (context(), Probes::new(START));
+        let (_, link_id) = add_peer(&mut cx, 1);
+        cx.links[link_id].addr = address(9);
+        for (millis, to) in [(0, 9), (2_000, 9), (2_100, 1), (2_200, 9)] {
+            let request = probe(&mut probes, &mut cx, Instant::from_millis(millis));
+            assert_eq!(request.to, Destination::Peer(address(to)), "at {millis} ms");
+        }
+    }
+}

@@ -172,3 +172,74 @@ impl Publisher {
         true
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::testing::{add_peer, context};
+
+    const NOW: Instant = Instant::ZERO;
+
+    fn publisher() -> Publisher {
+        Publisher::new(Deadbands {
+            publish: [3; SLOTS],
+            trigger: [5; SLOTS],
+        })
+    }
+
+    /// Publishes one row per sample and compares the published values.
+    #[track_caller]
+    fn check(samples: &[u8], expected: &[u8]) {
+        let (mut cx, mut publisher, mut published) = (context(), publisher(), Vec::new());
+        for (version, sample) in (1..).zip(samples) {
+            publisher.submit(&mut cx, NOW, &[*sample; SLOTS].into());
+            assert!(publisher.publish_version(&mut cx, NOW, Version(version), &[]));
+            published.push(cx.members.at(LOCAL).codes[0]);
+        }
+        assert_eq!(published, expected);
+    }
+
+    #[test]
+    fn value_changes_when_it_leaves_its_deadband() {
+        check(&[10, 12, 8, 13, 11, 10], &[10, 10, 10, 13, 13, 10]);
+        check(&[10, ABSENT, 11], &[10, ABSENT, 11]);
+    }
+
+    #[test]
+    fn small_change_is_published_with_the_next_keyframe() {
+        const WAIT: usize = consts::KEYFRAME_PERIODS as usize;
+        check(
+            &[&[10][..], &[11; WAIT]].concat(),
+            &[&[10; WAIT][..], &[11]].concat(),
+        );
+    }
+
+    #[test]
+    fn large_change_triggers_at_most_two_rows_per_round() {
+        let (mut cx, mut publisher) = (context(), publisher());
+        assert!(cx.begin_round(NOW));
+        assert!(publisher.submit(&mut cx, NOW, &[10; SLOTS].into()));
+        publisher.publish_version(&mut cx, NOW, Version(1), &[]);
+        for (sample, expected) in [
+            (14, false),
+            (ABSENT, false),
+            (15, true),
+            (5, true),
+            (20, false),
+        ] {
+            let publishes = publisher.submit(&mut cx, NOW, &[sample; SLOTS].into());
+            assert_eq!(publishes, expected, "sample {sample}");
+        }
+    }
+
+    #[test]
+    fn only_a_newer_version_is_queued_for_neighbours() {
+        let (mut cx, mut publisher) = (context(), publisher());
+        let (_, link_id) = add_peer(&mut cx, 1);
+        for (version, expected) in [(5, true), (5, false), (4, false), (6, true)] {
+            let published = publisher.publish_version(&mut cx, NOW, Version(version), &[]);
+            let queued = cx.links[link_id].queue.take_dirty() == [LOCAL];
+            assert_eq!([published, queued], [expected; 2], "version {version}");
+        }
+    }
+}

@@ -41,7 +41,7 @@ impl ReceivedRecord {
 }
 
 /// The decision about a received record.
-#[derive(Debug)]
+#[derive(PartialEq, Eq, Debug)]
 pub(crate) enum Admission {
     /// The table has this record or a newer one.
     Known(Handle),
@@ -239,4 +239,91 @@ pub(crate) fn expire_members(cx: &mut Context, now: Instant) -> Vec<Handle> {
         };
         matches!(m.state, MemberState::Down | MemberState::Left) && m.time_in_state(now) > retention
     })
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::testing::{add_peer, context, context_of, events, secs};
+
+    const START: Instant = Instant::ZERO;
+
+    /// Returns the record of node `n` after `edit`, with a valid signature if `authentic` is set.
+    fn received(n: usize, authentic: bool, edit: impl Fn(&mut Record)) -> ReceivedRecord {
+        let cx = context_of(n);
+        let mut record = cx.record().clone();
+        edit(&mut record);
+        let mut bytes = record::sign(&mut record, cx.keys.node_key());
+        *bytes.last_mut().expect("a signature") ^= u8::from(!authentic);
+        Records::default()
+            .decode_record(&bytes)
+            .expect("valid record")
+    }
+
+    #[test]
+    fn only_a_newer_authentic_record_is_stored() {
+        let known = || Some(Admission::Known(Handle(1)));
+        // `corrects` is whether the stored record is sent back to the peer.
+        for (sequence, authentic, expected, corrects) in [
+            (0, true, known(), true),
+            (1, true, known(), false),
+            (2, true, Some(Admission::New { evict: None }), false),
+            (2, false, None, false),
+        ] {
+            let mut cx = context();
+            let (peer, link_id) = add_peer(&mut cx, 1);
+            let record = received(1, authentic, |r| r.sequence = Sequence(sequence));
+            let admission = Records::default().admit(&mut cx, START, &record, None, Some(link_id));
+            assert_eq!(admission, expected, "sequence {sequence}");
+            assert_eq!(cx.links[link_id].queue.is_record_queued(peer), corrects);
+        }
+    }
+
+    #[test]
+    fn full_table_evicts_the_member_that_has_been_gone_longest() {
+        // The members that fail, in order, and the one that is evicted.
+        for (failed, victim) in [(&[][..], None), (&[1, 2], Some(1)), (&[2, 1], Some(2))] {
+            let (mut cx, mut now) = (context(), START);
+            let peers = [1, 2].map(|n| add_peer(&mut cx, n).0);
+            cx.config.members_max = cx.members.len();
+            for n in failed {
+                cx.members
+                    .at_mut(peers[n - 1])
+                    .set_state(MemberState::Down, now);
+                now += secs(1);
+            }
+
+            let admission =
+                Records::default().admit(&mut cx, now, &received(3, true, |_| {}), None, None);
+            let evict = victim.map(|n: usize| peers[n - 1]);
+            assert_eq!(admission, evict.map(|_| Admission::New { evict }));
+        }
+    }
+
+    #[test]
+    fn conflicting_own_record_is_superseded_at_most_once_a_second() {
+        let (mut cx, mut records) = (context(), Records::default());
+        let (_, link_id) = add_peer(&mut cx, 1);
+        for (seconds, incarnation, authentic, raised) in [
+            (0, 7, false, None),
+            (0, 7, true, Some(8)),
+            (0, 9, true, None),
+            (1, 7, true, None),
+            (1, 9, true, Some(10)),
+        ] {
+            let edit =
+                |r: &mut Record| (r.salt, r.incarnation) = ([0; 16], Incarnation(incarnation));
+            let before = cx.record().incarnation;
+            records.handle_own(
+                &mut cx,
+                START + secs(seconds),
+                &received(0, authentic, edit),
+            );
+
+            let raised = raised.map(Incarnation);
+            assert_eq!(cx.record().incarnation, raised.unwrap_or(before));
+            assert_eq!(events(&mut cx), raised.map(Event::Incarnation).as_slice());
+            assert_eq!(cx.links[link_id].queue.pop_record(), raised.map(|_| LOCAL));
+        }
+    }
 }

@@ -1,5 +1,5 @@
 //! Tree repair: finds the rows that a wave did not deliver. Rows are periodic, so a timer replaces
-//! the IHAVE messages of Plumtree.
+//! the IHAVE messages of Plumtree (Leitão et al., 2007).
 //!
 //! In a slow cluster, rows are late rather than lost, and requesting them only adds load. Each node
 //! therefore counts its spurious requests and, while they dominate, skips the early checks of each
@@ -177,4 +177,77 @@ fn oldest_row(cx: &Context, now: Version) -> Option<Version> {
         (v != Version::NONE).then(|| now.ticks_since(v).max(max))
     })?;
     Some(now.earlier(max_lag.unsigned_abs()))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::testing::{add_peer, context, set_row};
+    use peermon_model::MemberState::{self, Alive, Down};
+
+    /// The time of the first check in a wave.
+    const NOW: Instant = Instant::from_millis(5_150);
+
+    /// Returns the number of grafts at each check, for a peer whose row is `age` waves old.
+    fn grafts(repair: &mut TreeRepair, state: MemberState, age: Option<u32>) -> [usize; 3] {
+        let mut cx = context();
+        let (peer, _) = add_peer(&mut cx, 1);
+        cx.members.at_mut(peer).set_state(state, NOW);
+        if let Some(age) = age {
+            let current = cx.now_version(cx.wave_start(NOW));
+            let version = current.earlier(age * ticks(cx.period()));
+            set_row(&mut cx, peer, version);
+        }
+        repair.invalidate_oldest();
+        [0, 1, 2].map(|stage| repair.overdue(&cx, NOW, stage).iter().map(|o| o.1).sum())
+    }
+
+    #[test]
+    fn live_member_without_a_current_row_is_overdue() {
+        for (state, age, expected) in [
+            (Alive, Some(0), 0),
+            (Alive, Some(1), 2),
+            (Alive, None, 2),
+            (Down, Some(1), 0),
+        ] {
+            let actual = grafts(&mut TreeRepair::default(), state, age);
+            assert_eq!(actual, [expected; 3], "{state:?} with age {age:?}");
+        }
+    }
+
+    #[test]
+    fn early_checks_are_skipped_while_requests_are_spurious() {
+        let (mut repair, requested, other) = (TreeRepair::default(), LinkId(0), LinkId(1));
+        // A number of waves, the link that delivers their rows, and the grafts afterwards.
+        for (waves, delivering, expected) in [
+            (consts::REPAIR_BACKOFF_WAVES - 1, other, [2, 2, 2]),
+            (1, other, [0, 2, 2]),
+            (consts::REPAIR_BACKOFF_WAVES * 2, other, [0, 0, 1]),
+            (consts::REPAIR_RECOVERY_WAVES - 1, requested, [0, 0, 1]),
+            (1, requested, [0, 2, 2]),
+        ] {
+            for _ in 0..waves {
+                for origin in (1..=consts::REPAIR_SAMPLES_MIN as u16).map(Handle) {
+                    repair.begin_request(origin);
+                    repair.on_graft_sent(origin, requested);
+                    repair.on_row_received(origin, delivering);
+                }
+                repair.begin_wave(consts::REPAIR_SAMPLES_MIN);
+            }
+            assert_eq!(grafts(&mut repair, Alive, Some(1)), expected);
+            assert_eq!(grafts(&mut repair, Alive, None), [2; 3], "first row");
+        }
+    }
+
+    #[test]
+    fn link_is_exhausted_by_two_requests_in_one_wave() {
+        let (mut repair, origin) = (TreeRepair::default(), Handle(1));
+        for (link_id, expected) in [(0, false), (1, false), (0, true)] {
+            repair.begin_request(origin);
+            repair.on_graft_sent(origin, LinkId(link_id));
+            assert_eq!(repair.is_exhausted(origin, LinkId(link_id)), expected);
+        }
+        repair.begin_wave(2);
+        assert!(!repair.is_exhausted(origin, LinkId(0)));
+    }
 }
