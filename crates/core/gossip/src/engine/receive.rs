@@ -326,7 +326,7 @@ impl Engine {
 
         // A record of a new session may have closed the link.
         if let Some(link) = self.cx.links.get_mut(link_id)
-            && !link.queue.prunes.is_empty()
+            && link.queue.has_prunes()
         {
             link.flush_by(now + consts::PRUNE_DELAY);
         }

@@ -76,7 +76,7 @@ fn suspicion_queue_is_bounded_on_blocked_link() {
     cluster.run(secs(600));
     assert!(cluster.is_converged(), "one monitor is not a quorum");
     let links = cluster.running().flat_map(|e| e.cx.links.iter());
-    let max = links.map(|l| l.queue.suspicions.len()).max();
+    let max = links.map(|l| l.queue.suspicions().len()).max();
     assert!(max.is_some_and(|n| n <= 256), "{max:?}");
 }
 

@@ -144,10 +144,10 @@ impl Link {
     /// A stalled link keeps only the most recent ones. Its peer detects the other failures by
     /// timeout.
     pub(crate) fn queue_suspicions(&mut self, handle: Handle, mask: SuspicionMask) {
-        if self.is_stalled() && self.queue.suspicions.len() >= consts::STALLED_SUSPICIONS_MAX {
-            self.queue.suspicions.pop();
+        if self.is_stalled() && self.queue.suspicions().len() >= consts::STALLED_SUSPICIONS_MAX {
+            self.queue.suspicions_mut().pop();
         }
-        self.queue.suspicions.push(handle, mask);
+        self.queue.suspicions_mut().push(handle, mask);
     }
 
     /// Drops an unusable row and asks the peer to define its handle again.

@@ -9,6 +9,10 @@ use crate::time::Version;
 use crate::wire::packet::section;
 use std::collections::BTreeSet;
 
+/// Maximum number of unreliable sections. Dropping more is safe, because a later fingerprint
+/// mismatch restarts the exchange.
+const UNRELIABLE_MAX: usize = 64;
+
 #[derive(Debug, Default)]
 pub(crate) struct SendQueue {
     /// Whether rows have been queued since the last flush.
@@ -20,14 +24,14 @@ pub(crate) struct SendQueue {
     /// Origins to request, with the locally stored version. Sorted by handle, without duplicates.
     grafts: Vec<(Handle, Version)>,
     /// Origins whose next row is marked for flooding.
-    pub(crate) explore: BitSet,
-    pub(crate) prunes: Vec<Handle>,
-    pub(crate) suspicions: PendingSuspicions,
-    pub(crate) claims: BTreeSet<ClaimKey>,
+    explore: BitSet,
+    prunes: Vec<Handle>,
+    suspicions: PendingSuspicions,
+    claims: BTreeSet<ClaimKey>,
     /// Whether all existing claims have been sent or queued.
-    pub(crate) claims_synced: bool,
+    claims_synced: bool,
     /// Sections that are not retransmitted if lost, as type and body.
-    pub(crate) unreliable: Vec<(u8, Vec<u8>)>,
+    unreliable: Vec<(u8, Vec<u8>)>,
 }
 
 impl SendQueue {
@@ -43,6 +47,20 @@ impl SendQueue {
 
     pub(crate) fn is_row_queued(&self, handle: Handle) -> bool {
         self.dirty.get(handle)
+    }
+
+    /// Marks an origin's next row for flooding.
+    pub(crate) fn explore(&mut self, handle: Handle) {
+        self.explore.set(handle);
+    }
+
+    pub(crate) fn is_exploring(&self, handle: Handle) -> bool {
+        self.explore.get(handle)
+    }
+
+    /// Returns whether an origin's row is marked for flooding, and clears the mark.
+    pub(crate) fn take_exploring(&mut self, handle: Handle) -> bool {
+        self.explore.clear(handle)
     }
 
     /// Drains the queued rows and returns their handles in ascending order.
@@ -83,6 +101,75 @@ impl SendQueue {
         if !self.unreliable.iter().any(|s| s.0 == section::HASH) {
             self.unreliable.push((section::HASH, hash.to_vec()));
         }
+    }
+
+    /// Queues a section that is not retransmitted. Returns `false` if the queue is full.
+    pub(crate) fn push_unreliable(&mut self, kind: u8, body: Vec<u8>) -> bool {
+        let has_room = self.unreliable.len() < UNRELIABLE_MAX;
+        if has_room {
+            self.unreliable.push((kind, body));
+        }
+        has_room
+    }
+
+    /// Visits the unreliable sections in order, and removes those for which `keep` returns `false`.
+    pub(crate) fn retain_unreliable(&mut self, keep: impl FnMut(&(u8, Vec<u8>)) -> bool) {
+        self.unreliable.retain(keep);
+    }
+
+    pub(crate) fn push_claim(&mut self, key: ClaimKey) {
+        self.claims.insert(key);
+    }
+
+    pub(crate) fn cancel_claim(&mut self, key: ClaimKey) {
+        self.claims.remove(&key);
+    }
+
+    pub(crate) fn pop_claim(&mut self) -> Option<ClaimKey> {
+        self.claims.pop_first()
+    }
+
+    pub(crate) fn retain_claims(&mut self, keep: impl FnMut(&ClaimKey) -> bool) {
+        self.claims.retain(keep);
+    }
+
+    /// Notes that a claim was not queued, so that the peer needs [`Self::sync_claims`] again.
+    pub(crate) fn skip_claim(&mut self) {
+        self.claims_synced = false;
+    }
+
+    pub(crate) fn has_synced_claims(&self) -> bool {
+        self.claims_synced
+    }
+
+    /// Queues `keys`, which must be all the claims that the peer should have.
+    pub(crate) fn sync_claims(&mut self, keys: Vec<ClaimKey>) {
+        self.claims_synced = true;
+        self.claims.extend(keys);
+    }
+
+    pub(crate) fn suspicions(&self) -> &PendingSuspicions {
+        &self.suspicions
+    }
+
+    pub(crate) fn suspicions_mut(&mut self) -> &mut PendingSuspicions {
+        &mut self.suspicions
+    }
+
+    /// Queues a PRUNE, which stops an origin's rows.
+    pub(crate) fn prune(&mut self, handle: Handle) {
+        self.prunes.push(handle);
+    }
+
+    pub(crate) fn has_prunes(&self) -> bool {
+        !self.prunes.is_empty()
+    }
+
+    /// Drains the queued prunes and returns them in ascending order, without duplicates.
+    pub(crate) fn take_prunes(&mut self) -> Vec<Handle> {
+        self.prunes.sort_unstable();
+        self.prunes.dedup();
+        std::mem::take(&mut self.prunes)
     }
 
     /// Queues a GRAFT, which requests an origin's rows newer than `version`. Ignores duplicates.

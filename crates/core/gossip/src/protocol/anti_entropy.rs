@@ -150,9 +150,7 @@ fn send_set_query(cx: &mut Context, now: Instant, link_id: LinkId, depth: u8, pr
 
 fn send_unreliable(cx: &mut Context, now: Instant, link_id: LinkId, kind: u8, body: Vec<u8>) {
     let link = &mut cx.links[link_id];
-    // Dropping is safe, because a later fingerprint mismatch restarts the exchange.
-    if link.queue.unreliable.len() < 64 {
-        link.queue.unreliable.push((kind, body));
+    if link.queue.push_unreliable(kind, body) {
         link.flush_by(now + consts::URGENT_DELAY);
     }
 }
@@ -290,9 +288,9 @@ mod tests {
         let (mut cx, mut anti_entropy) = (context(), AntiEntropy::default());
         let (_, link_id) = add_peer(&mut cx, 1);
         let equal = cx.members.fingerprint(false);
-        for (hash, queries) in [(1, 0), (equal, 0), (1, 0), (1, 1)] {
+        for (hash, queries) in [(1, false), (equal, false), (1, false), (1, true)] {
             anti_entropy.handle_fingerprint(&mut cx, Instant::ZERO, link_id, hash);
-            assert_eq!(cx.links[link_id].queue.unreliable.len(), queries);
+            assert_eq!(cx.links[link_id].has_work(), queries);
         }
     }
 }

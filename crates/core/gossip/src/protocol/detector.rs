@@ -200,7 +200,7 @@ pub(crate) fn read_suspicions(
         .into_iter()
         .filter_map(|(suspicion, short)| Some((lookup(suspicion.nid, short)?, suspicion)))
         .collect();
-    let queues = cx.links.iter().map(|link| &link.queue.suspicions);
+    let queues = cx.links.iter().map(|link| link.queue.suspicions());
     for queue in queues.filter(|queue| !queue.is_empty()) {
         prefetch(suspicions.iter().map(|t| queue.get(t.0)));
     }
@@ -221,7 +221,7 @@ pub(crate) fn handle_suspicion(
     if let Some(peer) = from {
         // Do not send the peer a suspicion that it already has.
         let mask = member.mask_of(&suspicion);
-        cx.links[peer].queue.suspicions.remove(handle, mask);
+        cx.links[peer].queue.suspicions_mut().remove(handle, mask);
     }
 
     if !member.is_up() || member.version.newer_than(suspicion.at) {
@@ -341,7 +341,7 @@ pub(crate) fn send_recent_failures(cx: &mut Context, now: Instant, link_id: Link
     }
 
     failed.truncate(consts::DOWN_REPORTS_MAX);
-    let queue = &mut cx.links[link_id].queue.suspicions;
+    let queue = cx.links[link_id].queue.suspicions_mut();
     failed.into_iter().for_each(|h| queue.push(h, ZONE_DOWN));
 }
 

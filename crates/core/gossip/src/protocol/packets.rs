@@ -81,10 +81,8 @@ impl PacketBuilder {
         let (mut bases, mut deferred_bases) = (None, None);
         let (mut next_row, mut next_deferred) = (0, 0);
 
-        let mut prunes = std::mem::take(&mut link.queue.prunes);
+        let prunes = link.queue.take_prunes();
         let grafts = link.queue.take_grafts();
-        prunes.sort_unstable();
-        prunes.dedup();
         if link.recovery.can_send() {
             let referenced = prunes.iter().copied().chain(grafts.iter().map(|g| g.0));
             cx.members
@@ -148,7 +146,7 @@ impl PacketBuilder {
         let link = &mut cx.links[link_id];
         let rows = dirty[next_row..].iter().chain(&deferred[next_deferred..]);
         rows.for_each(|h| link.queue.push_row(*h));
-        link.queue.prunes.extend(prunes);
+        prunes.iter().for_each(|h| link.queue.prune(*h));
         grafts.iter().for_each(|g| link.queue.graft(g.0, g.1));
 
         if !sent_any && owes_ack {
@@ -171,7 +169,7 @@ impl PacketBuilder {
         reports.for_each(|h| handles.put(&mut buffer, h));
         self.add_section(section::UNKNOWN, &buffer);
 
-        link.queue.unreliable.retain(|(kind, body)| {
+        link.queue.retain_unreliable(|(kind, body)| {
             // Drop anti-entropy messages while tokens are short. A later fingerprint restarts the
             // exchange.
             let anti_entropy = [section::SET_QUERY, section::SET_LIST, section::WANT];
@@ -189,9 +187,9 @@ impl PacketBuilder {
     fn write_suspicions(&mut self, cx: &mut Context, link_id: LinkId, body: &mut Vec<u8>) {
         let local_id = cx.keys.identity().id.nid() as u32;
         let capacity = self.remaining().saturating_sub(4 + section_header(1000));
-        let pending = &cx.links[link_id].queue.suspicions;
+        let pending = cx.links[link_id].queue.suspicions();
         if pending.is_empty() {
-            cx.links[link_id].queue.suspicions = Default::default();
+            *cx.links[link_id].queue.suspicions_mut() = Default::default();
             return;
         }
 
@@ -203,7 +201,7 @@ impl PacketBuilder {
         // Collect the candidates first, because they are encoded relative to the newest version.
         let (mut batch, mut suspicions) = (Vec::new(), Vec::new());
         while suspicions.len() * SUSPICION_BYTES < capacity
-            && let Some((handle, mask)) = cx.links[link_id].queue.suspicions.pop()
+            && let Some((handle, mask)) = cx.links[link_id].queue.suspicions_mut().pop()
         {
             let before = suspicions.len();
             let member = cx.members.get(handle).into_iter();
@@ -228,7 +226,10 @@ impl PacketBuilder {
 
         self.add_section(section::SUSPICION, body);
         for (handle, mask, _) in batch.drain(written..).rev() {
-            cx.links[link_id].queue.suspicions.push_front(handle, mask);
+            cx.links[link_id]
+                .queue
+                .suspicions_mut()
+                .push_front(handle, mask);
         }
         let sent = batch.iter().filter(|x| x.2 > 0);
         self.sent.suspicions.extend(sent.map(|x| (x.0, x.1)));
@@ -331,7 +332,7 @@ impl PacketBuilder {
                 summaries.extend_from_slice(&s.0.0.to_le_bytes());
                 packet::put_summary(&mut summaries, &s.1);
             }
-            if link.queue.explore.clear(handle) {
+            if link.queue.take_exploring(handle) {
                 handles.put(&mut explore_body, handle.0);
             }
             writer.push(&Row {
@@ -447,7 +448,7 @@ impl PacketBuilder {
 fn base_versions(cx: &Context, link_id: LinkId, dirty: &[Handle]) -> Vec<Version> {
     let link = &cx.links[link_id];
     prefetch(dirty.iter().map(|h| {
-        link.peer_versions.raw(*h) ^ u16::from(link.dict.is_acked(*h) ^ link.queue.explore.get(*h))
+        link.peer_versions.raw(*h) ^ u16::from(link.dict.is_acked(*h) ^ link.queue.is_exploring(*h))
     }));
     cx.members.prefetch(dirty.iter().copied());
     cx.members
@@ -546,8 +547,7 @@ mod tests {
         for _ in 0..=consts::WINDOW {
             cx.links[LINK]
                 .queue
-                .unreliable
-                .push((section::WANT, vec![0; 1_000]));
+                .push_unreliable(section::WANT, vec![0; 1_000]);
         }
         assert_eq!(flush(&mut cx, START).len(), consts::WINDOW);
         assert!(cx.links[LINK].has_work());

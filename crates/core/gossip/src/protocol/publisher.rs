@@ -159,7 +159,7 @@ impl Publisher {
             if link.ring || link.peer_ring {
                 link.eager.set(LOCAL);
                 if explores {
-                    link.queue.explore.set(LOCAL);
+                    link.queue.explore(LOCAL);
                 }
             }
             if link.eager.get(LOCAL) {

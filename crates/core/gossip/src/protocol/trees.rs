@@ -201,7 +201,7 @@ impl Trees {
                 if allowed && link.member != Some(origin) && row.version.newer_than(known) {
                     if row.explores && floods {
                         link.eager.set(origin);
-                        link.queue.explore.set(origin);
+                        link.queue.explore(origin);
                     }
                     link.queue.push_row(origin);
                 }
@@ -224,7 +224,7 @@ impl Trees {
         link.peer_versions.advance(origin, version);
         if version != member.version {
             if parent != link_id && !from_origin {
-                link.queue.prunes.push(origin);
+                link.queue.prune(origin);
             }
             return;
         }
@@ -234,7 +234,7 @@ impl Trees {
         if parent != link_id && cx.links.get(parent).is_some_and(is_retiring) {
             // This link takes over from a retiring parent.
             self.set_parent(cx, origin, link_id);
-            cx.links[parent].queue.prunes.push(origin);
+            cx.links[parent].queue.prune(origin);
         } else if parent == link_id || from_origin {
             // The link is already the best path.
         } else if self.has_busier_parent(cx, link_id, origin) {
@@ -243,12 +243,12 @@ impl Trees {
             let old = &mut cx.links[parent];
             old.eager.clear(origin);
             old.queue.cancel_row(origin);
-            old.queue.prunes.push(origin);
+            old.queue.prune(origin);
         } else {
             let link = &mut cx.links[link_id];
             // A local copy that is already in flight acts as the prune.
             if !link.eager.clear(origin) || link.queue.is_row_queued(origin) {
-                link.queue.prunes.push(origin);
+                link.queue.prune(origin);
             }
         }
         cx.links[link_id].queue.cancel_row(origin);
@@ -381,7 +381,7 @@ impl Trees {
             cx.links[new_parent].queue.graft(origin, version);
             cx.links[new_parent].flush_by(now + consts::URGENT_DELAY);
             if is_finished {
-                cx.links[link_id].queue.prunes.push(origin);
+                cx.links[link_id].queue.prune(origin);
                 self.set_parent(cx, origin, new_parent);
             }
         }
@@ -408,7 +408,7 @@ impl Trees {
         (member.version, member.codes) = (source.version, source.codes);
         (member.changes, member.last_heard) = (source.changes, now);
         if let Some(link) = cx.links.get_mut(member.parent) {
-            link.queue.prunes.push(origin);
+            link.queue.prune(origin);
         }
         self.set_parent(cx, origin, NO_LINK);
         for link in cx.links.iter_mut() {
@@ -471,7 +471,7 @@ pub(crate) fn prefetch_peer_handles(
     prefetch(local_handles.clone().map(|h| h.0));
     prefetch(local_handles.clone().map(|origin| {
         link.peer_versions.raw(origin)
-            ^ u16::from(link.queue.is_row_queued(origin) ^ link.queue.explore.get(origin))
+            ^ u16::from(link.queue.is_row_queued(origin) ^ link.queue.is_exploring(origin))
     }));
     cx.members.prefetch(local_handles);
 }
