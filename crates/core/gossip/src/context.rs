@@ -105,8 +105,8 @@ impl Context {
     pub(crate) fn add_to_rings(&mut self, now: Instant, handle: Handle) {
         self.members.toggle_fingerprint(handle);
         let member = self.members.at(handle);
-        self.zones.insert(member.zone, member.nid(), handle, now);
-        if member.zone == LOCAL_ZONE {
+        self.zones.insert(member.zone(), member.nid(), handle, now);
+        if member.zone() == LOCAL_ZONE {
             self.overlay.insert(member.nid(), handle);
         }
     }
@@ -114,10 +114,11 @@ impl Context {
     /// Reverses [`Self::add_to_rings`] for a member that is no longer up.
     pub(crate) fn remove_from_rings(&mut self, handle: Handle) {
         self.members.toggle_fingerprint(handle);
-        let (nid, zone) = (self.members.at(handle).nid(), self.members.at(handle).zone);
+        let member = self.members.at(handle);
+        let (nid, zone) = (member.nid(), member.zone());
         // A listener is neither a relay nor on any ring.
         let is_on_rings = |h: Handle| h != LOCAL || !self.config.listen_only;
-        let is_left = |(h, m): &(Handle, &Member)| m.is_up() && m.zone == zone && is_on_rings(*h);
+        let is_left = |(h, m): &(Handle, &Member)| m.is_up() && m.zone() == zone && is_on_rings(*h);
         let members = &self.members;
         let up = || members.iter().filter(is_left).map(|(h, m)| (m.nid(), h));
         self.zones.remove(zone, handle, up());
@@ -132,7 +133,7 @@ impl Context {
         self.outbox.emit(Event::Member {
             id: record.id,
             name: record.name.clone(),
-            state: member.state,
+            state: member.state(),
             incarnation: record.incarnation,
         });
     }
@@ -161,7 +162,7 @@ impl Context {
 
     /// Returns the expected interval between a member's rows.
     pub(crate) fn member_period(&self, member: &Member) -> Duration {
-        let period = self.zones.period(member.zone, self.period());
+        let period = self.zones.period(member.zone(), self.period());
         period.max(member.record().period)
     }
 
@@ -212,7 +213,7 @@ impl Context {
         let mean = |all: Vec<i64>| all.iter().sum::<i64>().checked_div(all.len() as i64);
 
         let relays = self.zones.local_relays();
-        let parents = relays.filter_map(|h| self.links.get(self.members.at(h).parent));
+        let parents = relays.filter_map(|h| self.links.get(self.members.at(h).parent()));
         let inside = mean(parents.filter_map(offset).collect()).filter(|_| self.zones.has_remote());
         let inter_zone = self.links.iter().filter(|l| l.is_inter_zone());
         let across = mean(inter_zone.filter_map(offset).collect()).filter(|_| self.is_relay());
@@ -254,7 +255,7 @@ impl Context {
         if !link.is_inter_zone() || handle == LOCAL {
             return true;
         }
-        self.members.get(handle).is_some_and(|m| match m.zone {
+        self.members.get(handle).is_some_and(|m| match m.zone() {
             // Members are sent back into their own zone only to bootstrap a joining node.
             zone if zone == link.zone => link.is_bootstrap(),
             zone => self.zones.is_exported(zone, handle),
@@ -266,13 +267,13 @@ impl Context {
     /// With partial exports, a remote member needs a fresh row. Otherwise neighbours would keep
     /// reintroducing members that are no longer exported.
     pub(crate) fn is_current(&self, member: &Member, now: Instant) -> bool {
-        member.zone == LOCAL_ZONE || !self.is_partial() || self.is_fresh(member, now)
+        member.zone() == LOCAL_ZONE || !self.is_partial() || self.is_fresh(member, now)
     }
 
     /// Returns whether a member's row is less than three periods old.
     pub(crate) fn is_fresh(&self, member: &Member, now: Instant) -> bool {
-        member.version != Version::NONE
-            && member.version.age(self.clock.at(now)) < 3 * self.member_period(member)
+        member.version() != Version::NONE
+            && member.version().age(self.clock.at(now)) < 3 * self.member_period(member)
     }
 
     /// Returns `false` only for the local node when it is a listener.

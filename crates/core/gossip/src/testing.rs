@@ -56,7 +56,7 @@ pub(crate) fn context_of(n: usize) -> Context {
 /// Adds node `n` as a live member with a ring link.
 pub(crate) fn add_peer(cx: &mut Context, n: usize) -> (Handle, LinkId) {
     let now = Instant::ZERO;
-    let signed = context_of(n).members.at(LOCAL).signed.clone();
+    let signed = context_of(n).members.at(LOCAL).signed().clone();
     let mut member = Member::new(signed, LOCAL_ZONE, now);
     member.set_state(MemberState::Alive, now);
     let (peer, handle) = (member.identity(), cx.members.insert(member));

@@ -346,8 +346,8 @@ impl Zones {
         member: &Member,
         period: Duration,
     ) -> Option<u32> {
-        (self.thinning > 1 && self.relay_index(member.zone, handle) != Some(0)).then(|| {
-            let wave = u64::from(member.version.0 / ticks(period).max(1));
+        (self.thinning > 1 && self.relay_index(member.zone(), handle) != Some(0)).then(|| {
+            let wave = u64::from(member.version().0 / ticks(period).max(1));
             (wave.wrapping_add(mix(member.nid())) % u64::from(self.thinning)) as u32
         })
     }
@@ -376,7 +376,7 @@ impl Zones {
     ) {
         let zone = &mut self.list[usize::from(zone_id)];
         if !zone.stale && zone.count_row(wave_start, period) {
-            let is_origin = |m: &&Member| m.zone == zone_id && m.last_heard >= zone.rows_since;
+            let is_origin = |m: &&Member| m.zone() == zone_id && m.last_heard() >= zone.rows_since;
             let origins = members.up().filter(is_origin).count();
             zone.update_estimate(wave_start, period, origins);
         }
@@ -471,12 +471,14 @@ impl Zones {
 
     /// Returns whether a remote member's rows have stopped while its zone is still active.
     pub(crate) fn has_timed_out(&self, now: Instant, member: &Member, period: Duration) -> bool {
-        let zone = &self.list[usize::from(member.zone)];
-        let period = self.period(member.zone, period).max(member.record().period);
+        let zone = &self.list[usize::from(member.zone())];
+        let period = self
+            .period(member.zone(), period)
+            .max(member.record().period);
         let timeout = consts::SILENCE_PERIODS * period + Duration::from_secs(1);
-        let behind = member.version == Version::NONE
-            || zone.newest.ticks_since(member.version) > ticks(timeout) as i32;
-        member.is_up() && !zone.stale && behind && now - member.last_heard > timeout
+        let behind = member.version() == Version::NONE
+            || zone.newest.ticks_since(member.version()) > ticks(timeout) as i32;
+        member.is_up() && !zone.stale && behind && now - member.last_heard() > timeout
     }
 
     pub(crate) fn exports(&self) -> Option<&[Handle]> {
@@ -497,7 +499,7 @@ impl Zones {
         let Some(mut added) = self.exported.clone() else {
             let up = members
                 .iter()
-                .filter(|(_, m)| m.zone == LOCAL_ZONE && m.is_up());
+                .filter(|(_, m)| m.zone() == LOCAL_ZONE && m.is_up());
             return up.map(|(h, _)| h).collect();
         };
         added.retain(|h| old.binary_search(h).is_err());
@@ -515,7 +517,7 @@ impl Zones {
             return;
         }
         member.set_summary(version, summary);
-        let zone = &mut self.list[usize::from(member.zone)];
+        let zone = &mut self.list[usize::from(member.zone())];
         if zone.summary.is_none_or(|s| version.newer_than(s.0)) {
             zone.summary = Some((version, summary));
         }
@@ -529,7 +531,7 @@ impl Zones {
         partial: bool,
         members: &Members,
     ) -> Vec<ZoneEntry> {
-        let local_version = members.at(LOCAL).version;
+        let local_version = members.at(LOCAL).version();
         let entry = |(zone_id, z): (ZoneIndex, &Zone)| {
             let is_local = zone_id == LOCAL_ZONE;
             let newest = if is_local { local_version } else { z.newest };

@@ -99,15 +99,13 @@ impl Engine {
         let member = self.cx.members.at(handle);
         let new_session = signed.record.salt != member.record().salt;
         let left = signed.record.left;
-        let zone_changed = member.zone != zone;
+        let zone_changed = member.zone() != zone;
 
         if zone_changed {
             if member.is_up() {
                 self.deactivate(now, handle, MemberState::Left);
             }
-            let member = self.cx.members.at_mut(handle);
-            member.zone = zone;
-            member.clear_summary();
+            self.cx.members.at_mut(handle).move_to_zone(zone);
         }
 
         let was_up = self.cx.members.at(handle).is_up();
@@ -145,7 +143,7 @@ impl Engine {
         } else if !self.cx.members.at(handle).is_up() && (new_session || zone_changed) {
             self.mark_alive(now, handle);
         } else if new_session {
-            self.cx.members.at_mut(handle).last_heard = now;
+            self.cx.members.at_mut(handle).reset_silence(now);
             trees::set_eager_on_all_links(&mut self.cx, handle);
             self.update_ring_links(now);
             self.cx.emit_member_event(handle);
@@ -173,7 +171,7 @@ impl Engine {
     pub(super) fn zone_index(&mut self, name: &ZoneName, now: Instant) -> Option<ZoneIndex> {
         let cx = &mut self.cx;
         cx.zones.index(name, now).or_else(|| {
-            let of_members = cx.members.iter().map(|(_, m)| m.zone);
+            let of_members = cx.members.iter().map(|(_, m)| m.zone());
             let used = of_members.chain(cx.links.iter().map(|l| l.zone));
             let zone_id = cx.zones.reuse_index(name, now, used)?;
             self.joiner.forget_zone(zone_id);
@@ -207,7 +205,7 @@ impl Engine {
 
     /// Declares a member down and, on a relay, reports the failure to other zones.
     pub(super) fn declare_down(&mut self, now: Instant, handle: Handle) {
-        if self.cx.members.at(handle).zone == LOCAL_ZONE && self.cx.is_relay() {
+        if self.cx.members.at(handle).zone() == LOCAL_ZONE && self.cx.is_relay() {
             detector::flood_zone_down(&mut self.cx, now, None, handle);
         }
         self.declare_down_locally(now, handle);
@@ -216,9 +214,7 @@ impl Engine {
     /// Declares a member down without notifying other zones.
     pub(super) fn declare_down_locally(&mut self, now: Instant, handle: Handle) {
         let version = self.cx.now_version(now);
-        let member = self.cx.members.at_mut(handle);
-        member.cold_mut().down_at = version;
-        member.schedule_reconnect(now + consts::RECONNECT_MIN);
+        self.cx.members.at_mut(handle).record_failure(now, version);
         self.leave_rings(now, handle, MemberState::Down);
     }
 
@@ -253,7 +249,7 @@ impl Engine {
         }
 
         member.set_state(MemberState::Alive, now);
-        member.last_heard = now;
+        member.reset_silence(now);
         member.clear_suspicions();
 
         self.cx.add_to_rings(now, handle);

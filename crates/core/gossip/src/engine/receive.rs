@@ -189,7 +189,7 @@ impl Engine {
         link.listener = listener;
         link.on_packet_received(now);
         if let Some(handle) = member {
-            link.bind(handle, self.cx.members.at(handle).zone);
+            link.bind(handle, self.cx.members.at(handle).zone());
         }
 
         // A repeated or replayed join must not trigger another transfer.
@@ -260,7 +260,7 @@ impl Engine {
             return None;
         };
 
-        let was_down = member.state == MemberState::Down;
+        let was_down = member.state() == MemberState::Down;
         let link_id = self.open_link(now, peer, handle, from, key_id)?;
         self.cx.links[link_id].session.accept(counter);
         if was_down {
@@ -525,7 +525,7 @@ impl Engine {
         }
 
         detector::handle_row(cx, now, origin);
-        match cx.members.at(origin).zone {
+        match cx.members.at(origin).zone() {
             LOCAL_ZONE => cx.charge_row(now, row.version),
             zone_id => self.on_remote_row(now, zone_id, row.version),
         }
@@ -541,8 +541,8 @@ impl Engine {
         cx.zones.count_row(zone_id, wave_start, period, &cx.members);
         if cx.zones.on_row(now, zone_id, version, fresh) {
             // Give the other members' rows time to arrive.
-            for handle in cx.members.peers(|m| m.zone == zone_id && m.is_up()) {
-                cx.members.at_mut(handle).last_heard = now;
+            for handle in cx.members.peers(|m| m.zone() == zone_id && m.is_up()) {
+                cx.members.at_mut(handle).reset_silence(now);
             }
             self.on_zone_changed(now, zone_id, false);
         }

@@ -98,7 +98,7 @@ fn zone_is_removed_when_all_members_leave() {
         cluster.run(secs(1));
         cluster.engines[i] = None;
     }
-    let departed = |m: &Member| m.state == MemberState::Left;
+    let departed = |m: &Member| m.state() == MemberState::Left;
     assert_eq!(cluster.engine(0).cx.members.peers(departed).len(), 2);
     cluster.run_until(secs(10), "the zone is gone", |c| zones(c) == 1);
 }

@@ -146,7 +146,7 @@ impl Engine {
 
         let (cx, partial) = (&self.cx, self.is_partial());
         let timed_out = |m: &Member| cx.zones.has_timed_out(now, m, cx.period());
-        for handle in cx.members.peers(|m| m.zone != LOCAL_ZONE && timed_out(m)) {
+        for handle in cx.members.peers(|m| m.zone() != LOCAL_ZONE && timed_out(m)) {
             if partial {
                 // The member is probably just no longer exported.
                 self.deactivate(now, handle, MemberState::Left);
@@ -249,7 +249,7 @@ impl Engine {
     fn maintain_stale_zone(&mut self, now: Instant, zone_id: ZoneIndex, silence: Duration) {
         let cx = &mut self.cx;
         if silence > cx.config.remove_after {
-            for handle in cx.members.peers(|m| m.zone == zone_id) {
+            for handle in cx.members.peers(|m| m.zone() == zone_id) {
                 self.deactivate(now, handle, MemberState::Left);
                 self.remove_member(now, handle);
             }
@@ -258,7 +258,7 @@ impl Engine {
 
         // Neighbours may still be receiving the zone's rows. Stop shortly before removal, when a
         // graft could reintroduce the member to them.
-        let up = cx.members.peers(|m| m.zone == zone_id && m.is_up());
+        let up = cx.members.peers(|m| m.zone() == zone_id && m.is_up());
         if silence + REMOVAL_QUIET_PERIODS * cx.period() < cx.config.remove_after
             && let Some(origin) = cx.rng.choose(&up)
         {

@@ -103,18 +103,18 @@ impl Engine {
             nodes.clear();
             nodes.reserve_exact(self.cx.members.len());
             let members = listed.clone().map(|(h, _)| cx.members.at(*h));
-            nodes.extend(members.map(|m| placeholder_entry(&m.signed.record)));
+            nodes.extend(members.map(|m| placeholder_entry(&m.signed().record)));
         }
 
         let local_period = self.cx.period();
         for (node, &(handle, period)) in nodes.iter_mut().zip(listed) {
             let member = self.cx.members.at(handle);
             node.state = self.visible_state(handle, member);
-            let zone_period = self.cx.zones.period(member.zone, local_period);
+            let zone_period = self.cx.zones.period(member.zone(), local_period);
             node.period = Duration::from_micros(period.into()).max(zone_period);
-            node.vitals = member.codes.into();
-            node.previous = member.previous;
-            node.age = (member.version != Version::NONE).then(|| member.version.age(clock));
+            node.vitals = (*member.codes()).into();
+            node.previous = member.previous();
+            node.age = (member.version() != Version::NONE).then(|| member.version().age(clock));
             node.in_state = member.time_in_state(now);
             node.hidden = !member.is_up() && node.in_state > self.cx.config.hide_after;
             node.avoided = None;
@@ -135,9 +135,9 @@ impl Engine {
     }
 
     fn visible_state(&self, handle: Handle, member: &Member) -> MemberState {
-        match member.state {
+        match member.state() {
             _ if handle == LOCAL && self.cx.leaving => MemberState::Left,
-            MemberState::Alive | MemberState::Suspect if self.cx.zones.is_stale(member.zone) => {
+            MemberState::Alive | MemberState::Suspect if self.cx.zones.is_stale(member.zone()) => {
                 MemberState::Stale
             }
             state => state,
@@ -147,7 +147,7 @@ impl Engine {
     /// Returns whether a member is expected to respond. Stale zones are excluded, so that their
     /// nodes are not penalised after a partition heals.
     fn is_probe_target(&self, handle: Handle, member: &Member) -> bool {
-        member.is_up() && self.cx.is_listed(handle) && !self.cx.zones.is_stale(member.zone)
+        member.is_up() && self.cx.is_listed(handle) && !self.cx.zones.is_stale(member.zone())
     }
 
     /// Returns when a live member entered its current state, or `None` if it is not up or its zone
@@ -156,7 +156,7 @@ impl Engine {
         let handle = self.cx.members.handle(id.nid())?;
         let member = self.cx.members.at(handle);
         self.is_probe_target(handle, member)
-            .then_some(member.state_since)
+            .then_some(member.state_since())
     }
 
     /// Returns the next live peer after `id` in nid order, wrapping around and skipping stale
@@ -215,34 +215,36 @@ impl Engine {
     /// Returns the origin, version and values of every stored row.
     pub fn rows(&self) -> impl Iterator<Item = (NodeId, Version, Vitals)> + '_ {
         let members = self.cx.members.iter().map(|(_, m)| m);
-        let with_row = members.filter(|m| m.version != Version::NONE);
-        with_row.map(|m| (m.record().id, m.version, m.codes.into()))
+        let with_row = members.filter(|m| m.version() != Version::NONE);
+        with_row.map(|m| (m.record().id, m.version(), (*m.codes()).into()))
     }
 
     /// Returns a borrowed view of every member.
     pub fn states(&self) -> impl Iterator<Item = MemberRef<'_>> + '_ {
         self.cx.members.iter().map(|(_, m)| MemberRef {
             nid: m.nid(),
-            state: m.state,
+            state: m.state(),
             incarnation: m.record().incarnation,
-            version: m.version,
-            codes: &m.codes,
+            version: m.version(),
+            codes: m.codes(),
         })
     }
 
     /// Returns the state and row version of the member with this nid.
     pub fn state_of(&self, nid: u64) -> Option<(MemberState, Version)> {
-        self.cx.members.by_nid(nid).map(|m| (m.state, m.version))
+        let member = self.cx.members.by_nid(nid)?;
+        Some((member.state(), member.version()))
     }
 
     /// Returns the last published row and its version, which is [`Version::NONE`] before the first.
     pub fn local_row(&self) -> (Version, Vitals) {
-        (self.local_version(), self.cx.members.at(LOCAL).codes.into())
+        let local = self.cx.members.at(LOCAL);
+        (local.version(), (*local.codes()).into())
     }
 
     /// Returns the version of the last published row.
     pub fn local_version(&self) -> Version {
-        self.cx.members.at(LOCAL).version
+        self.cx.members.at(LOCAL).version()
     }
 
     /// Returns the number of live members, including this node unless it is a listener.
@@ -283,7 +285,7 @@ impl Engine {
 
     /// Returns the current local record with its signed encoding.
     pub fn signed_record(&self) -> &Arc<SignedRecord> {
-        &self.cx.members.at(LOCAL).signed
+        self.cx.members.at(LOCAL).signed()
     }
 
     /// Returns whether this node relays rows to other zones.

@@ -426,7 +426,7 @@ impl Links {
             // Avoid fragmentation from incremental growth.
             link.peer_versions.reserve(members.len());
             link.dict.reserve(members.len());
-            link.bind(handle, members.at(handle).zone);
+            link.bind(handle, members.at(handle).zone());
         }
 
         let free = self.slots.iter().position(Option::is_none);

@@ -79,11 +79,11 @@ impl SignedRecord {
 ///
 /// A partition allocates it for half the members, so the rarest fields are boxed separately.
 #[derive(Clone, Debug)]
-pub(crate) struct MemberCold {
+struct MemberCold {
     /// Time of the next reconnection attempt while the member is down.
-    pub(crate) reconnect_at: Instant,
+    reconnect_at: Instant,
     /// Only a row newer than this version revives the member.
-    pub(crate) down_at: Version,
+    down_at: Version,
     confirmations: Confirmations,
     ext: Option<Box<MemberColdExt>>,
 }
@@ -116,22 +116,22 @@ static EMPTY_COLD: MemberCold = MemberCold {
 #[derive(Clone, Debug)]
 #[repr(C)]
 pub(crate) struct Member {
-    pub(crate) version: Version,
-    pub(crate) zone: ZoneIndex,
-    pub(crate) state: MemberState,
+    version: Version,
+    zone: ZoneIndex,
+    state: MemberState,
     /// The occupied slots of [`Confirmations::reporters`].
     suspicion_mask: SuspicionMask,
-    pub(crate) signed: Arc<SignedRecord>,
+    signed: Arc<SignedRecord>,
     cold: Option<Box<MemberCold>>,
     /// Time of the last evidence of liveness, from a row or record.
-    pub(crate) last_heard: Instant,
-    pub(crate) state_since: Instant,
-    pub(crate) changes: ChangeLog,
-    pub(crate) codes: [u8; SLOTS],
+    last_heard: Instant,
+    state_since: Instant,
+    changes: ChangeLog,
+    codes: [u8; SLOTS],
     /// The contention vitals of the previous row.
-    pub(crate) previous: ContentionCodes,
+    previous: ContentionCodes,
     /// The link that delivers this member's rows.
-    pub(crate) parent: LinkId,
+    parent: LinkId,
 }
 
 /// A member's reachability and last responding address, packed into one byte.
@@ -172,6 +172,68 @@ impl Member {
             cold: None,
             zone,
         }
+    }
+
+    pub(crate) fn version(&self) -> Version {
+        self.version
+    }
+
+    pub(crate) fn zone(&self) -> ZoneIndex {
+        self.zone
+    }
+
+    pub(crate) fn state(&self) -> MemberState {
+        self.state
+    }
+
+    pub(crate) fn state_since(&self) -> Instant {
+        self.state_since
+    }
+
+    pub(crate) fn last_heard(&self) -> Instant {
+        self.last_heard
+    }
+
+    pub(crate) fn signed(&self) -> &Arc<SignedRecord> {
+        &self.signed
+    }
+
+    pub(crate) fn codes(&self) -> &[u8; SLOTS] {
+        &self.codes
+    }
+
+    pub(crate) fn previous(&self) -> ContentionCodes {
+        self.previous
+    }
+
+    pub(crate) fn parent(&self) -> LinkId {
+        self.parent
+    }
+
+    /// Sets the link that delivers this member's rows, and returns the previous one.
+    pub(crate) fn replace_parent(&mut self, link_id: LinkId) -> LinkId {
+        std::mem::replace(&mut self.parent, link_id)
+    }
+
+    /// Moves the member to another zone and discards its summary of the old one.
+    pub(crate) fn move_to_zone(&mut self, zone: ZoneIndex) {
+        self.zone = zone;
+        self.clear_summary();
+    }
+
+    /// Records evidence that the member was alive at `at`, unless there is later evidence.
+    pub(crate) fn on_heard(&mut self, at: Instant) {
+        self.last_heard = self.last_heard.max(at);
+    }
+
+    /// Restarts the member's timeout.
+    pub(crate) fn reset_silence(&mut self, now: Instant) {
+        self.last_heard = now;
+    }
+
+    /// Excludes a pause of the local process from the member's silence.
+    pub(crate) fn handle_local_pause(&mut self, now: Instant, pause: Duration) {
+        self.last_heard = (self.last_heard + pause).min(now);
     }
 
     pub(crate) fn set_state(&mut self, state: MemberState, now: Instant) {
@@ -223,11 +285,11 @@ impl Member {
         self.suspicion_mask = 0;
     }
 
-    pub(crate) fn cold(&self) -> &MemberCold {
+    fn cold(&self) -> &MemberCold {
         self.cold.as_deref().unwrap_or(&EMPTY_COLD)
     }
 
-    pub(crate) fn cold_mut(&mut self) -> &mut MemberCold {
+    fn cold_mut(&mut self) -> &mut MemberCold {
         self.cold
             .get_or_insert_with(|| Box::new(EMPTY_COLD.clone()))
     }
@@ -275,7 +337,7 @@ impl Member {
         self.ext_mut().summary = Some((since, summary));
     }
 
-    pub(crate) fn clear_summary(&mut self) {
+    fn clear_summary(&mut self) {
         if let Some(ext) = self.cold.as_mut().and_then(|r| r.ext.as_mut()) {
             ext.summary = None;
         }
@@ -283,6 +345,32 @@ impl Member {
 
     pub(crate) fn schedule_reconnect(&mut self, at: Instant) {
         self.cold_mut().reconnect_at = at;
+    }
+
+    pub(crate) fn is_reconnect_due(&self, now: Instant) -> bool {
+        self.state == MemberState::Down && self.cold().reconnect_at <= now
+    }
+
+    /// Records a failure at `version` and schedules the first reconnection attempt.
+    pub(crate) fn record_failure(&mut self, now: Instant, version: Version) {
+        self.cold_mut().down_at = version;
+        self.schedule_reconnect(now + consts::RECONNECT_MIN);
+    }
+
+    /// Returns whether the member is down and failed before `version`.
+    pub(crate) fn failed_before(&self, version: Version) -> bool {
+        self.state == MemberState::Down && version.newer_than(self.cold().down_at)
+    }
+
+    /// Returns the fields changed after `known`, or `None` if a full row is needed.
+    pub(crate) fn changes_since(&self, known: Version) -> Option<u32> {
+        self.changes.since(known)
+    }
+
+    /// Replaces the row with that of `source`, as if it had just arrived.
+    pub(crate) fn copy_row(&mut self, source: &Member, now: Instant) {
+        (self.version, self.codes) = (source.version, source.codes);
+        (self.changes, self.last_heard) = (source.changes, now);
     }
 
     /// Returns the mask of fields that have a value.

@@ -85,15 +85,15 @@ pub(crate) fn start_sync(cx: &mut Context, now: Instant, link_id: LinkId, full_t
     let visible = current.filter(|(h, _)| cx.is_visible_to(link, *h));
     // Include members that are joining concurrently and have no row yet.
     let has_rows = |m: &Member| {
-        m.is_up() && (cx.is_fresh(m, now) || (full_table && m.version == Version::NONE))
+        m.is_up() && (cx.is_fresh(m, now) || (full_table && m.version() == Version::NONE))
     };
     let fresh: Vec<(Handle, bool)> = visible.map(|(h, m)| (h, has_rows(m))).collect();
 
     // Fingerprints cover only live members, so departures during a partition must be sent
     // explicitly.
-    let is_departed = |m: &Member| !full_table && m.state == MemberState::Left;
+    let is_departed = |m: &Member| !full_table && m.state() == MemberState::Left;
     let departures = cx.members.iter().filter(|(_, m)| is_departed(m));
-    let mut left: Vec<(Instant, Handle)> = departures.map(|(h, m)| (m.state_since, h)).collect();
+    let mut left: Vec<(Instant, Handle)> = departures.map(|(h, m)| (m.state_since(), h)).collect();
     left.sort_unstable_by_key(|(since, _)| std::cmp::Reverse(*since));
     left.truncate(LEFT_MAX);
     left.retain(|(_, h)| cx.is_visible_to(link, *h));
@@ -125,7 +125,7 @@ fn in_range(cx: &Context, depth: u8, prefix: u32) -> impl Iterator<Item = (Handl
     let partial = cx.is_partial();
     cx.members.iter().filter(move |(h, m)| {
         m.is_up()
-            && (!partial || m.zone == LOCAL_ZONE)
+            && (!partial || m.zone() == LOCAL_ZONE)
             && cx.is_listed(*h)
             && (depth == 0 || hash_prefix(m.nid(), depth) == prefix)
     })
@@ -210,7 +210,7 @@ pub(crate) fn read_set_list(cx: &mut Context, input: Section<'_>) -> Result<(), 
             want.extend_from_slice(&nid.to_le_bytes());
         } else if !member.is_up() && handle != LOCAL {
             // The peer considers the member up. A fresh row will revive it.
-            cx.links[link_id].queue.graft(handle, member.version);
+            cx.links[link_id].queue.graft(handle, member.version());
         }
     }
 

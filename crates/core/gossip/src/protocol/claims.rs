@@ -364,7 +364,7 @@ fn claim_tags(cx: &Context, nodes: &[NodeId]) -> Result<Vec<u32>, ClaimError> {
 /// Returns whether `claim` is relevant to the peer. Another zone needs only claims on its own
 /// nodes and on exported nodes.
 fn forwards_claim(cx: &Context, link: &Link, claim: &Claim) -> bool {
-    let is_known = |h| cx.members.at(h).zone == link.zone || cx.is_visible_to(link, h);
+    let is_known = |h| cx.members.at(h).zone() == link.zone || cx.is_visible_to(link, h);
     !link.is_inter_zone() || member_by_tag(cx, claim.node).is_some_and(is_known)
 }
 

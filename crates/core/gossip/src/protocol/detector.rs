@@ -45,7 +45,7 @@ impl Detector {
     pub(crate) fn handle_local_pause(&mut self, cx: &mut Context, now: Instant, pause: Duration) {
         self.stalled_until = now + cx.period();
         for member in cx.members.iter_mut() {
-            member.last_heard = (member.last_heard + pause).min(now);
+            member.handle_local_pause(now, pause);
         }
         cx.links.iter_mut().for_each(|l| l.liveness.stop_pings());
     }
@@ -82,10 +82,10 @@ impl Detector {
         }
 
         let is_other =
-            |(h, m): &(Handle, &Member)| *h != LOCAL && m.zone == LOCAL_ZONE && m.is_up();
+            |(h, m): &(Handle, &Member)| *h != LOCAL && m.zone() == LOCAL_ZONE && m.is_up();
         let others = cx.members.iter().filter(is_other);
-        self.oldest_heard = others.map(|(_, m)| m.last_heard).min().unwrap_or(now);
-        let timeout_periods = |m: &Member| match m.version {
+        self.oldest_heard = others.map(|(_, m)| m.last_heard()).min().unwrap_or(now);
+        let timeout_periods = |m: &Member| match m.version() {
             Version::NONE => consts::SILENCE_PERIODS_NEWCOMER,
             _ => consts::SILENCE_PERIODS,
         };
@@ -96,9 +96,9 @@ impl Detector {
         let period = slowest_peer.unwrap_or_default().max(cx.period());
 
         let has_timed_out = |m: &Member| {
-            let silent = now - m.last_heard;
+            let silent = now - m.last_heard();
             // Test the member's own period last, because reading its record misses the cache.
-            m.zone == LOCAL_ZONE
+            m.zone() == LOCAL_ZONE
                 && m.is_up()
                 && silent > period
                 && silent > timeout_periods(m) * cx.member_period(m).max(period)
@@ -132,19 +132,19 @@ pub(crate) fn suspect(
     handle: Handle,
 ) -> Option<Suspicion> {
     let (link, member) = (&cx.links[link_id], cx.members.at(handle));
-    let grace_periods = match member.version {
+    let grace_periods = match member.version() {
         Version::NONE => consts::JOIN_GRACE_PERIODS,
         _ => consts::GRACE_PERIODS,
     };
-    if !link.liveness.ever_heard() && now - member.last_heard < grace_periods * cx.period() {
+    if !link.liveness.ever_heard() && now - member.last_heard() < grace_periods * cx.period() {
         return None;
     }
 
     // If its current row arrived through other peers, only the direct path has failed.
     let extra_period = cx.peer_period(link).saturating_sub(cx.period());
     let since_wave = now - cx.wave_start(now) + consts::SILENT_SLACK + extra_period;
-    let has_row = member.version != Version::NONE && cx.clock.is_locked();
-    if has_row && member.version.age(cx.clock.at(now)) < since_wave {
+    let has_row = member.version() != Version::NONE && cx.clock.is_locked();
+    if has_row && member.version().age(cx.clock.at(now)) < since_wave {
         return None;
     }
 
@@ -224,7 +224,7 @@ pub(crate) fn handle_suspicion(
         cx.links[peer].queue.suspicions_mut().remove(handle, mask);
     }
 
-    if !member.is_up() || member.version.newer_than(suspicion.at) {
+    if !member.is_up() || member.version().newer_than(suspicion.at) {
         return None;
     }
     if suspicion.at.ticks_since(cx.now_version(now)) > consts::FUTURE_TICKS {
@@ -232,12 +232,12 @@ pub(crate) fn handle_suspicion(
         return None;
     }
 
-    let (state, zone) = (member.state, member.zone);
+    let (state, zone) = (member.state(), member.zone());
     if suspicion.level == SuspicionLevel::ZoneDown || zone != LOCAL_ZONE {
         // No failure can be detected this soon after a row. Such a report comes from a relay that
         // is partitioned from its own zone.
         let two_periods = 2 * cx.period().max(member.record().period);
-        let is_silent = now - member.last_heard >= cx.member_period(member).min(two_periods);
+        let is_silent = now - member.last_heard() >= cx.member_period(member).min(two_periods);
         let is_report = suspicion.level == SuspicionLevel::ZoneDown && zone != LOCAL_ZONE;
         return (is_report && is_silent).then_some(Verdict::Reported);
     }
@@ -265,11 +265,11 @@ pub(crate) fn handle_suspicion(
 /// Clears the suspicions that a member's new row refutes.
 pub(crate) fn handle_row(cx: &mut Context, now: Instant, origin: Handle) {
     let member = cx.members.at_mut(origin);
-    if !member.refutes(member.version) {
+    if !member.refutes(member.version()) {
         return;
     }
     member.clear_suspicions();
-    if member.state == MemberState::Suspect {
+    if member.state() == MemberState::Suspect {
         member.set_state(MemberState::Alive, now);
         cx.emit_member_event(origin);
     }
@@ -281,14 +281,12 @@ pub(crate) fn handle_row(cx: &mut Context, now: Instant, origin: Handle) {
 /// Returns whether a new row shows that a down member is alive.
 pub(crate) fn revives(cx: &Context, now: Instant, origin: Handle, version: Version) -> bool {
     let member = cx.members.at(origin);
-    member.state == MemberState::Down
-        && version.newer_than(member.cold().down_at)
-        && version.age(cx.clock.at(now)) < 3 * cx.member_period(member)
+    member.failed_before(version) && version.age(cx.clock.at(now)) < 3 * cx.member_period(member)
 }
 
 /// Returns the version of a row that refutes a suspicion against the local node, if needed.
 pub(crate) fn refutation(cx: &mut Context, now: Instant, suspected_at: Version) -> Option<Version> {
-    let (published, version) = (cx.members.at(LOCAL).version, cx.now_version(now));
+    let (published, version) = (cx.members.at(LOCAL).version(), cx.now_version(now));
     let is_future = suspected_at.ticks_since(version) > consts::FUTURE_TICKS;
     let is_needed = !published.newer_than(suspected_at) && !is_future;
     cx.counters.refutations += u64::from(is_needed);
@@ -302,7 +300,7 @@ pub(crate) fn flood_zone_down(
     from: Option<LinkId>,
     handle: Handle,
 ) {
-    let zone = cx.members.at(handle).zone;
+    let zone = cx.members.at(handle).zone();
     flood_suspicions(cx, now, from, (handle, ZONE_DOWN), |link| {
         link.zone != zone || zone != LOCAL_ZONE && !link.is_inter_zone()
     });
@@ -330,9 +328,9 @@ fn flood_suspicions(
 /// it could do so.
 pub(crate) fn send_recent_failures(cx: &mut Context, now: Instant, link_id: LinkId) {
     let failed_recently = |m: &Member| {
-        m.zone == LOCAL_ZONE
-            && m.state == MemberState::Down
-            && now - m.state_since < consts::DOWN_REPORT_WINDOW
+        m.zone() == LOCAL_ZONE
+            && m.state() == MemberState::Down
+            && now - m.state_since() < consts::DOWN_REPORT_WINDOW
     };
     let mut failed = cx.members.peers(failed_recently);
     // If most of the zone appears down, the local node is probably the one that is partitioned.

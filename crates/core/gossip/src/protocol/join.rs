@@ -13,7 +13,7 @@ use crate::outbox::{Destination, Event};
 use crate::time::Version;
 use crate::wire::packet::{Hello, REDIRECT_ADDRESSES_MAX, SenderInfo};
 use crate::wire::put_address;
-use peermon_model::{Instant, MemberState};
+use peermon_model::Instant;
 use peermon_trust::CookieKey;
 use std::collections::VecDeque;
 use std::net::SocketAddr;
@@ -279,7 +279,7 @@ impl Joiner {
             let (addr, by_nid) = (seed.addr, seed.nid.and_then(|n| cx.members.handle(n)));
             let is_reachable = |h| {
                 let member = cx.members.at(h);
-                let heard = member.version != Version::NONE && !cx.zones.is_stale(member.zone);
+                let heard = member.version() != Version::NONE && !cx.zones.is_stale(member.zone());
                 member.is_up() && (h == LOCAL || cx.links.to_member(h).is_some() || heard)
             };
             let member = by_nid.filter(|h| is_reachable(*h)).or_else(|| {
@@ -287,7 +287,7 @@ impl Joiner {
                 all.find(|(h, m)| m.record().addresses.contains(&addr) && is_reachable(*h))
                     .map(|(h, _)| h)
             });
-            let zone = member.map(|h| cx.members.at(h).zone).or(seed.zone);
+            let zone = member.map(|h| cx.members.at(h).zone()).or(seed.zone);
             // With partial exports, a live seed in another zone may be missing from the table.
             let is_unexported =
                 || cx.is_partial() && zone.is_some_and(|z| cx.zones.is_reachable(z));
@@ -333,15 +333,16 @@ impl Joiner {
 
         // Only relays reconnect to members of other zones.
         let relay = cx.is_relay();
-        let is_responsible = |m: &Member| m.zone == LOCAL_ZONE || relay;
-        let is_due = |m: &Member| m.state == MemberState::Down && m.cold().reconnect_at <= now;
-        let candidates = cx.members.peers(|m| is_due(m) && is_responsible(m));
+        let is_responsible = |m: &Member| m.zone() == LOCAL_ZONE || relay;
+        let candidates = cx
+            .members
+            .peers(|m| m.is_reconnect_due(now) && is_responsible(m));
         let Some(handle) = cx.rng.choose(&candidates) else {
             return;
         };
 
         let member = cx.members.at_mut(handle);
-        let minutes = ((now - member.state_since).as_secs() / 60).min(10) as u32;
+        let minutes = ((now - member.state_since()).as_secs() / 60).min(10) as u32;
         let delay = consts::RECONNECT_MIN * (1 << minutes);
         member.schedule_reconnect(now + delay.min(consts::RECONNECT_MAX));
 
@@ -358,7 +359,7 @@ impl Joiner {
     /// Nodes in a small partition have few ring neighbours left, and would otherwise declare each
     /// other down before the rings reform.
     pub(crate) fn contact_random_members(&mut self, cx: &mut Context, now: Instant) {
-        let mut candidates = cx.members.peers(|m| m.zone == LOCAL_ZONE && m.is_up());
+        let mut candidates = cx.members.peers(|m| m.zone() == LOCAL_ZONE && m.is_up());
         candidates.retain(|h| cx.links.to_member(*h).is_none());
         for _ in 0..consts::ISOLATED_CONTACTS.min(candidates.len()) {
             let handle = candidates.swap_remove(cx.rng.below(candidates.len()));
@@ -592,7 +593,7 @@ impl Joiner {
         if wants_table {
             self.initial_sync = InitialSync::new(now, consts::INITIAL_SYNC_MAX);
         }
-        let local_record = Arc::clone(&cx.members.at(LOCAL).signed);
+        let local_record = Arc::clone(cx.members.at(LOCAL).signed());
         let hello = Hello::Join {
             from: sender_info(cx, now),
             cookie: offer.cookie,

@@ -244,9 +244,9 @@ impl PacketBuilder {
             // zones that have removed it.
             let exported = !cx.links[link_id].is_inter_zone()
                 || handle == LOCAL
-                || cx.zones.is_exported(member.zone, handle);
-            let newcomer = member.version == Version::NONE
-                && now - member.last_heard < 3 * cx.member_period(member);
+                || cx.zones.is_exported(member.zone(), handle);
+            let newcomer = member.version() == Version::NONE
+                && now - member.last_heard() < 3 * cx.member_period(member);
             // After a long local pause, other nodes may have removed members not heard from since.
             let unconfirmed = handle != LOCAL && cx.members.is_unconfirmed(member);
             if !exported || unconfirmed || !(newcomer || cx.is_current(member, now)) {
@@ -258,7 +258,7 @@ impl PacketBuilder {
             } else {
                 1 + member.time_in_state(now).as_secs()
             };
-            let bytes = varint_len(downtime) + member.signed.bytes.len();
+            let bytes = varint_len(downtime) + member.signed().bytes.len();
             if section_header(1000) + bytes > self.remaining() {
                 // Skip a record that exceeds an empty packet, so that it cannot block the queue.
                 if self.body.is_empty() {
@@ -270,7 +270,7 @@ impl PacketBuilder {
 
             let mut body = Vec::with_capacity(bytes);
             put_varint(&mut body, downtime);
-            body.extend_from_slice(&member.signed.bytes);
+            body.extend_from_slice(&member.signed().bytes);
             self.add_section(section::RECORD, &body);
             self.sent.records.push(handle);
         }
@@ -302,7 +302,7 @@ impl PacketBuilder {
             let link = &mut cx.links[link_id];
             let known = link.peer_versions.version(handle);
             let is_needed =
-                |m: &&Member| m.version.newer_than(known) && link.member != Some(handle);
+                |m: &&Member| m.version().newer_than(known) && link.member != Some(handle);
             let Some(member) = cx.members.get(handle).filter(is_needed) else {
                 consumed += 1;
                 continue;
@@ -313,7 +313,7 @@ impl PacketBuilder {
             } else {
                 varint_len(handle.0.into()) + packet::DICT_BYTES
             };
-            let changed = member.changes.since(known);
+            let changed = member.changes_since(known);
             let mask = changed.unwrap_or_else(|| member.present_fields());
             let max_row_bytes = rows::max_row_bytes(mask.count_ones()) + rows::FRAME_BYTES;
             let summary = member
@@ -337,15 +337,15 @@ impl PacketBuilder {
             }
             writer.push(&Row {
                 handle: handle.0,
-                version: member.version,
+                version: member.version(),
                 mask,
                 full: changed.is_none(),
-                codes: member.codes,
+                codes: *member.codes(),
             });
             if dict_bytes > 0 {
                 self.add_dict_entry(handle, member);
             }
-            self.sent.rows.push((handle, member.version));
+            self.sent.rows.push((handle, member.version()));
             consumed += 1;
         }
 
@@ -456,7 +456,8 @@ fn base_versions(cx: &Context, link_id: LinkId, dirty: &[Handle]) -> Vec<Version
 
     let mut bases = vec![Version::NONE; dirty.len() + 1];
     for (i, handle) in dirty.iter().enumerate().rev() {
-        let version = cx.members.get(*handle).map_or(Version::NONE, |m| m.version);
+        let member = cx.members.get(*handle);
+        let version = member.map_or(Version::NONE, Member::version);
         bases[i] = Version::newest([bases[i + 1], version].into_iter());
     }
     bases

@@ -5,9 +5,10 @@ use crate::config::consts;
 use crate::context::Context;
 use crate::ids::{LOCAL, LOCAL_ZONE};
 use crate::time::Version;
+use crate::wire::rows::Row;
 use peermon_model::quantity::ABSENT;
 use peermon_model::vitals::SLOTS;
-use peermon_model::{ContentionCodes, Instant, Vitals, ZoneSummary};
+use peermon_model::{Instant, Vitals, ZoneSummary};
 
 /// Change thresholds for each vital slot, in quantisation steps.
 #[derive(Clone, Copy, Debug)]
@@ -82,7 +83,7 @@ impl Publisher {
     /// Returns whether the latest sample differs enough from the published row to trigger an
     /// update.
     fn has_significant_change(&self, cx: &Context) -> bool {
-        let published = &cx.members.at(LOCAL).codes;
+        let published = cx.members.at(LOCAL).codes();
         let moved = |i: usize| {
             let (threshold, old, new) = (self.deadbands.trigger[i], published[i], self.measured[i]);
             threshold > 0 && old != ABSENT && new != ABSENT && old.abs_diff(new) >= threshold
@@ -106,33 +107,34 @@ impl Publisher {
 
         let member = cx.members.at_mut(LOCAL);
         // Versions must increase. One that appears far older has wrapped during a long pause.
-        if member.version != Version::NONE
-            && (-(1 << 20)..=0).contains(&version.ticks_since(member.version))
+        if member.version() != Version::NONE
+            && (-(1 << 20)..=0).contains(&version.ticks_since(member.version()))
         {
             return false;
         }
 
-        member.previous = ContentionCodes::from_row(&member.codes);
-        let mut fields = 0;
-        for i in 0..SLOTS {
-            let (old, new) = (member.codes[i], self.measured[i]);
+        let (full, mut mask) = (std::mem::take(&mut self.send_full_row), 0);
+        let mut codes = *member.codes();
+        for (i, code) in codes.iter_mut().enumerate() {
+            let (old, new) = (*code, self.measured[i]);
             let is_measured = old != ABSENT && new != ABSENT;
             let moved = !is_measured || old.abs_diff(new) >= self.deadbands.publish[i];
             self.periods_since_change[i] += 1;
             if old != new && (moved || self.periods_since_change[i] >= consts::KEYFRAME_PERIODS) {
-                member.codes[i] = new;
-                fields |= 1 << i;
+                *code = new;
                 self.periods_since_change[i] = 0;
             }
+            mask |= u32::from(full || *code != old) << i;
         }
 
-        if std::mem::take(&mut self.send_full_row) {
-            member.changes.restart(version);
-        } else {
-            member.changes.record(version, fields);
-        }
-        member.version = version;
-        member.last_heard = now;
+        member.apply_row(&Row {
+            handle: LOCAL.0,
+            version,
+            mask,
+            full,
+            codes,
+        });
+        member.reset_silence(now);
         if let Some(summary) = self.summary.take() {
             cx.zones.apply_summary(member, version, summary);
         }
@@ -194,7 +196,7 @@ mod tests {
         for (version, sample) in (1..).zip(samples) {
             publisher.submit(&mut cx, NOW, &[*sample; SLOTS].into());
             assert!(publisher.publish_version(&mut cx, NOW, Version(version), &[]));
-            published.push(cx.members.at(LOCAL).codes[0]);
+            published.push(cx.members.at(LOCAL).codes()[0]);
         }
         assert_eq!(published, expected);
     }

@@ -231,13 +231,14 @@ pub(crate) fn expire_members(cx: &mut Context, now: Instant) -> Vec<Handle> {
     cx.members.peers(|m| {
         // Remove these early: if the member returns but is not exported, the entry would
         // stay wrong.
-        let maybe_unexported = m.state == MemberState::Left && m.zone != LOCAL_ZONE && partial;
+        let maybe_unexported = m.state() == MemberState::Left && m.zone() != LOCAL_ZONE && partial;
         let retention = if maybe_unexported {
             consts::DOWN_REPORT_WINDOW
         } else {
             cx.config.remove_after
         };
-        matches!(m.state, MemberState::Down | MemberState::Left) && m.time_in_state(now) > retention
+        matches!(m.state(), MemberState::Down | MemberState::Left)
+            && m.time_in_state(now) > retention
     })
 }
 

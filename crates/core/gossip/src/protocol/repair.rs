@@ -133,15 +133,15 @@ impl TreeRepair {
 
         let is_overdue = |m: &Member| {
             // The backoff does not apply to a member's first row.
-            if stage < first_stage && m.version != Version::NONE {
+            if stage < first_stage && m.version() != Version::NONE {
                 return false;
             }
-            let older_than = |timeout| ticks(m.version.age(clock)) > ticks(timeout);
+            let older_than = |timeout| ticks(m.version().age(clock)) > ticks(timeout);
             // Test the member's own period last, because reading its record misses the cache.
             m.is_up()
-                && (m.version == Version::NONE || older_than(max_age))
-                && !(m.zone != LOCAL_ZONE && cx.zones.is_stale(m.zone))
-                && (m.version == Version::NONE
+                && (m.version() == Version::NONE || older_than(max_age))
+                && !(m.zone() != LOCAL_ZONE && cx.zones.is_stale(m.zone()))
+                && (m.version() == Version::NONE
                     || older_than(max_age + cx.member_period(m).saturating_sub(period)))
         };
 
@@ -151,11 +151,11 @@ impl TreeRepair {
         let is_unexported = |m: &Member| {
             let timeout = consts::UNEXPORTED_PERIODS * cx.member_period(m) + max_age;
             partial
-                && m.zone != LOCAL_ZONE
-                && m.version != Version::NONE
-                && ticks(m.version.age(clock)) > ticks(timeout)
+                && m.zone() != LOCAL_ZONE
+                && m.version() != Version::NONE
+                && ticks(m.version().age(clock)) > ticks(timeout)
         };
-        let request_count = |m: &Member| match m.version {
+        let request_count = |m: &Member| match m.version() {
             Version::NONE => 2,
             _ if is_unexported(m) => usize::from(stage == first_stage),
             _ if first_stage == CHECK_STAGES.len() - 1 => 1,
@@ -172,7 +172,7 @@ impl TreeRepair {
 /// row.
 fn oldest_row(cx: &Context, now: Version) -> Option<Version> {
     let peers = cx.members.iter().filter(|(h, m)| *h != LOCAL && m.is_up());
-    let mut rows = peers.map(|(_, m)| m.version);
+    let mut rows = peers.map(|(_, m)| m.version());
     let max_lag = rows.try_fold(0, |max, v| {
         (v != Version::NONE).then(|| now.ticks_since(v).max(max))
     })?;

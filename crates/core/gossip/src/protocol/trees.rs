@@ -78,7 +78,7 @@ impl Trees {
                 return None;
             }
         };
-        let stored = cx.members.at(origin).version;
+        let stored = cx.members.at(origin).version();
         if version.ticks_since(latest) > consts::FUTURE_TICKS {
             cx.counters.dropped_future += 1;
             link.reject_row(row.handle, now);
@@ -129,7 +129,7 @@ impl Trees {
             return false;
         }
 
-        member.last_heard = member.last_heard.max(now.before(delay));
+        member.on_heard(now.before(delay));
         cx.counters.rows_new += 1;
         self.repair.on_row_received(origin, link_id);
         true
@@ -145,7 +145,8 @@ impl Trees {
         explores: bool,
     ) {
         self.set_parent(cx, origin, link_id);
-        let Member { version, zone, .. } = *cx.members.at(origin);
+        let member = cx.members.at(origin);
+        let (version, zone) = (member.version(), member.zone());
         let link = &mut cx.links[link_id];
         link.peer_versions.advance(origin, version);
         link.queue.cancel_row(origin);
@@ -219,10 +220,10 @@ impl Trees {
         version: Version,
     ) {
         let member = cx.members.at(origin);
-        let (parent, link) = (member.parent, &mut cx.links[link_id]);
+        let (parent, link) = (member.parent(), &mut cx.links[link_id]);
         let from_origin = link.member == Some(origin);
         link.peer_versions.advance(origin, version);
-        if version != member.version {
+        if version != member.version() {
             if parent != link_id && !from_origin {
                 link.queue.prune(origin);
             }
@@ -257,7 +258,7 @@ impl Trees {
     /// Returns whether switching an origin's parent to this link balances the load. The row must
     /// still be queued for that peer, or both ends might prune each other.
     fn has_busier_parent(&self, cx: &Context, link_id: LinkId, origin: Handle) -> bool {
-        let parent = cx.members.at(origin).parent;
+        let parent = cx.members.at(origin).parent();
         let old = cx.links.get(parent);
         let origins = |id: LinkId| self.origins_per_link.get(usize::from(id)).map_or(0, |n| *n);
         let mut queued = cx.links.select(|l| l.queue.is_row_queued(origin));
@@ -268,7 +269,7 @@ impl Trees {
     }
 
     pub(crate) fn set_parent(&mut self, cx: &mut Context, origin: Handle, link_id: LinkId) {
-        let old = std::mem::replace(&mut cx.members.at_mut(origin).parent, link_id);
+        let old = cx.members.at_mut(origin).replace_parent(link_id);
         if let Some(origins) = self.origins_per_link.get_mut(usize::from(old)) {
             *origins = origins.saturating_sub(1);
         }
@@ -281,7 +282,7 @@ impl Trees {
     pub(crate) fn request_missing_rows(&mut self, cx: &mut Context, now: Instant, stage: usize) {
         let links = graft_candidates(cx);
         for (origin, count) in self.repair.overdue(cx, now, stage) {
-            if cx.members.at(origin).version != Version::NONE {
+            if cx.members.at(origin).version() != Version::NONE {
                 self.repair.begin_request(origin);
             }
             self.graft_on(cx, &links, now, origin, count);
@@ -307,7 +308,7 @@ impl Trees {
         count: usize,
     ) {
         let member = cx.members.at(origin);
-        let (version, parent, zone) = (member.version, member.parent, member.zone);
+        let (version, parent, zone) = (member.version(), member.parent(), member.zone());
         let links = &links[usize::from(zone == LOCAL_ZONE)];
         if links.is_empty() {
             return;
@@ -340,7 +341,7 @@ impl Trees {
     /// Finds new parents for the origins whose parent link has closed.
     pub(crate) fn on_link_closed(&mut self, cx: &mut Context, now: Instant, link_id: LinkId) {
         let links = graft_candidates(cx);
-        for origin in cx.members.peers(|m| m.parent == link_id) {
+        for origin in cx.members.peers(|m| m.parent() == link_id) {
             self.set_parent(cx, origin, NO_LINK);
             if cx.members.at(origin).is_up() {
                 self.graft_on(cx, &links, now, origin, 2);
@@ -366,7 +367,7 @@ impl Trees {
             return;
         }
 
-        let origins = cx.members.peers(|m| m.parent == link_id && m.is_up());
+        let origins = cx.members.peers(|m| m.parent() == link_id && m.is_up());
         let is_finished = !is_first_call
             && (origins.is_empty() || now - since >= consts::RETIRE_PERIODS_MAX * cx.period());
         for origin in origins {
@@ -377,7 +378,7 @@ impl Trees {
                 .rng
                 .choose(&non_children)
                 .unwrap_or_else(|| others[cx.rng.below(others.len())]);
-            let version = cx.members.at(origin).version;
+            let version = cx.members.at(origin).version();
             cx.links[new_parent].queue.graft(origin, version);
             cx.links[new_parent].flush_by(now + consts::URGENT_DELAY);
             if is_finished {
@@ -405,9 +406,8 @@ impl Trees {
         forward: bool,
     ) {
         let member = cx.members.at_mut(origin);
-        (member.version, member.codes) = (source.version, source.codes);
-        (member.changes, member.last_heard) = (source.changes, now);
-        if let Some(link) = cx.links.get_mut(member.parent) {
+        member.copy_row(source, now);
+        if let Some(link) = cx.links.get_mut(member.parent()) {
             link.queue.prune(origin);
         }
         self.set_parent(cx, origin, NO_LINK);
@@ -439,7 +439,7 @@ fn graft_candidates(cx: &Context) -> [Vec<LinkId>; 2] {
 /// Requests a row directly from its origin over a non-ring link. This is the only path for a
 /// node that cannot reach its ring neighbours.
 fn graft_from_origin(cx: &mut Context, now: Instant, origin: Handle) {
-    let (version, cutoff) = (cx.members.at(origin).version, now.before(cx.period()));
+    let (version, cutoff) = (cx.members.at(origin).version(), now.before(cx.period()));
     let is_direct_link = |l: &Link| {
         l.member == Some(origin)
             && !l.is_inter_zone()
@@ -517,7 +517,8 @@ pub(crate) fn read_grafts(cx: &mut Context, input: Section<'_>) -> Result<(), Ma
             continue;
         };
 
-        let (version, up) = (cx.members.at(origin).version, cx.members.at(origin).is_up());
+        let member = cx.members.at(origin);
+        let (version, up) = (member.version(), member.is_up());
         if !cx.is_visible_to(&cx.links[link_id], origin) {
             continue;
         }
@@ -541,7 +542,7 @@ pub(crate) fn read_grafts(cx: &mut Context, input: Section<'_>) -> Result<(), Ma
 /// Returns whether thinning has selected one of an origin's rows since `peer_version`.
 fn is_export_due(cx: &Context, origin: Handle, peer_version: Version) -> bool {
     let (member, period) = (cx.members.at(origin), cx.period());
-    let lag = member.version.ticks_since(peer_version);
+    let lag = member.version().ticks_since(peer_version);
     let waves = cx.zones.waves_since_export(origin, member, period);
     peer_version == Version::NONE || waves.is_none_or(|waves| lag > (waves * ticks(period)) as i32)
 }
@@ -559,7 +560,7 @@ mod tests {
 
         cx.links.close(parent, &mut cx.members);
         trees.on_link_closed(&mut cx, Instant::ZERO, parent);
-        assert_eq!(cx.members.at(origin).parent, NO_LINK);
+        assert_eq!(cx.members.at(origin).parent(), NO_LINK);
         let grafts = cx.links[other].queue.take_grafts();
         assert_eq!(grafts, [(origin, Version::NONE)]);
     }
