@@ -168,9 +168,9 @@ impl Context {
 
     /// Returns the publishing period of a link's peer.
     pub(crate) fn peer_period(&self, link: &Link) -> Duration {
-        let member = link.member.and_then(|h| self.members.get(h));
+        let member = link.member().and_then(|h| self.members.get(h));
         let base = member.map_or(self.config.period, |m| m.record().period);
-        link.pace
+        link.pace()
             .map_or(base.max(self.period()), |p| p.period(base))
     }
 
@@ -193,8 +193,8 @@ impl Context {
         if self.pace.is_decision_due(time) {
             let budget = self.members.median_budget();
             self.zones.decide_thinning(budget, self.period());
-            let ring = self.links.iter().filter(|l| l.ring);
-            let paces: Vec<PeerPace> = ring.filter_map(|l| l.pace).collect();
+            let ring = self.links.iter().filter(|l| l.is_ring());
+            let paces: Vec<PeerPace> = ring.filter_map(Link::pace).collect();
             self.pace
                 .decide(now, self.load(), budget, &self.counters, &paces);
         }
@@ -208,8 +208,8 @@ impl Context {
     /// links that deliver the relays' rows. Relays also move towards other zones.
     pub(crate) fn slew_clock(&mut self, now: Instant) {
         let recent = now.before(3 * self.period());
-        let is_recent = |l: &Link| l.liveness.last_heard() >= recent;
-        let offset = |l: &Link| l.timestamps.offset().filter(|_| is_recent(l));
+        let is_recent = |l: &Link| l.liveness().last_heard() >= recent;
+        let offset = |l: &Link| l.timestamps().offset().filter(|_| is_recent(l));
         let mean = |all: Vec<i64>| all.iter().sum::<i64>().checked_div(all.len() as i64);
 
         let relays = self.zones.local_relays();
@@ -222,7 +222,7 @@ impl Context {
         let mut offsets: Vec<i64> = self.links.iter().filter_map(offset).collect();
         let adjustment = self.clock.slew(&mut offsets, (inside, bias));
         for link in self.links.iter_mut() {
-            link.timestamps.shift(adjustment);
+            link.on_clock_slew(adjustment);
         }
     }
 
@@ -257,7 +257,7 @@ impl Context {
         }
         self.members.get(handle).is_some_and(|m| match m.zone() {
             // Members are sent back into their own zone only to bootstrap a joining node.
-            zone if zone == link.zone => link.is_bootstrap(),
+            zone if zone == link.zone() => link.is_bootstrap(),
             zone => self.zones.is_exported(zone, handle),
         })
     }
@@ -297,13 +297,13 @@ impl Context {
     /// Switches a link to the peer's next usable address, in case the peer moved or an interface
     /// failed.
     pub(crate) fn try_other_address(&mut self, link_id: LinkId) {
-        let Some(handle) = self.links[link_id].member else {
+        let Some(handle) = self.links[link_id].member() else {
             return;
         };
         let (usable, link) = (self.addresses(handle), &mut self.links[link_id]);
-        if usable.iter().any(|a| *a != link.addr) {
-            let current = usable.iter().position(|a| *a == link.addr);
-            link.addr = usable[current.map_or(0, |i| (i + 1) % usable.len())];
+        if usable.iter().any(|a| *a != link.addr()) {
+            let current = usable.iter().position(|a| *a == link.addr());
+            link.set_addr(usable[current.map_or(0, |i| (i + 1) % usable.len())]);
         }
     }
 
@@ -317,22 +317,22 @@ impl Context {
         sections: &[u8],
     ) -> (u64, usize) {
         let (keyring, link) = (self.keys.ring(), &mut self.links[link_id]);
-        let (sending, peer_key) = (keyring.sending(), link.session.peer_key());
-        let member = link.member.and_then(|h| self.members.get(h));
+        let (sending, peer_key) = (keyring.sending(), link.session().peer_key());
+        let member = link.member().and_then(|h| self.members.get(h));
         let peer_has_key =
             peer_key == sending || member.is_some_and(|m| m.record().key_held == sending);
         let is_usable = peer_has_key || keyring.key(peer_key).is_none();
         let key_id = if is_usable { sending } else { peer_key };
         let cluster_key = keyring.key(key_id).expect("key is in the keyring");
 
-        let counter = link.session.take_counters(1);
-        let (ack, ack_bitmap) = link.session.acks();
-        let (echo, echo_delay) = link.timestamps.echo(now);
+        let counter = link.session_mut().take_counters(1);
+        let (ack, ack_bitmap) = link.session().acks();
+        let (echo, echo_delay) = link.timestamps().echo(now);
         let overhead = LINK_HEADER + packet::PREAMBLE_BYTES + 4 + peermon_trust::TAG_BYTES;
         let mut payload = Vec::with_capacity(overhead + dict.len() + sections.len());
         Header::Link {
             kind,
-            ring: link.ring,
+            ring: link.is_ring(),
             key_id,
             tag: self.keys.tag(),
             counter,
@@ -352,10 +352,10 @@ impl Context {
         payload.extend_from_slice(sections);
 
         let local = self.keys.identity();
-        let keys = link.session.keys(&local, key_id, cluster_key);
+        let keys = link.session_mut().keys(&local, key_id, cluster_key);
         keys.seal(counter, &mut payload, LINK_HEADER);
-        link.recovery.on_ack_sent();
-        let (to, bytes) = (Destination::Peer(link.addr), payload.len());
+        link.recovery_mut().on_ack_sent();
+        let (to, bytes) = (Destination::Peer(link.addr()), payload.len());
         self.outbox.transmit(to, payload, &mut self.counters);
         (counter, bytes)
     }

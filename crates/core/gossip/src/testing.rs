@@ -64,7 +64,7 @@ pub(crate) fn add_peer(cx: &mut Context, n: usize) -> (Handle, LinkId) {
     let link_id = cx
         .links
         .open(now, peer, Some(handle), address(n), 1, &cx.members);
-    cx.links[link_id].ring = true;
+    cx.links[link_id].set_ring(true);
     (handle, link_id)
 }
 
@@ -106,8 +106,8 @@ fn decrypt(cx: &Context, Transmit { to, mut payload }: Transmit) -> Datagram {
             (kind, key.open(nonce, &mut payload, HELLO_HEADER))
         }
         Header::Link { kind, counter, .. } => {
-            let link = cx.links.iter().find(|l| to == Destination::Peer(l.addr));
-            let peer = link.expect("link is open").session.peer();
+            let link = cx.links.iter().find(|l| to == Destination::Peer(l.addr()));
+            let peer = link.expect("link is open").session().peer();
             let keys = PairKeys::derive(key, peer, &cx.keys.identity());
             (kind, keys.open(counter, &mut payload, LINK_HEADER))
         }

@@ -187,8 +187,9 @@ impl Engine {
     /// Returns each ring neighbour's id and the packets sent and lost since the last call.
     pub fn take_loss_stats(&mut self) -> Vec<(NodeId, u32, u32)> {
         let links = self.cx.links.iter_mut();
-        let ring = links.filter(|l| l.ring && l.member.is_some() && l.liveness.ever_heard());
-        let stats = ring.map(|l| (l.session.peer().id, l.recovery.take_stats()));
+        let ring =
+            links.filter(|l| l.is_ring() && l.member().is_some() && l.liveness().ever_heard());
+        let stats = ring.map(|l| (l.session().peer().id, l.recovery_mut().take_stats()));
         stats.map(|(id, (sent, lost))| (id, sent, lost)).collect()
     }
 
@@ -219,7 +220,7 @@ impl Engine {
         }
 
         for link_id in self.cx.links.ids() {
-            let peer = self.cx.links[link_id].session.peer().id;
+            let peer = self.cx.links[link_id].session().peer().id;
             if self.cx.keys.is_revoked(peer) {
                 self.drop_link(now, link_id);
             }
@@ -230,7 +231,7 @@ impl Engine {
     /// which would block that member until it restarts.
     fn on_key_removed(&mut self) {
         for link in self.cx.links.iter_mut() {
-            link.session.reset_keys();
+            link.session_mut().reset_keys();
         }
         for member in self.cx.members.iter_mut() {
             member.clear_replay_floor();
@@ -337,7 +338,7 @@ mod tests {
     fn forged_packet_counters_end_with_the_key() {
         let mut cluster = cluster();
         for link in cluster.engine_mut(0).cx.links.iter_mut() {
-            link.session.accept((1 << 40) - 1);
+            link.session_mut().accept((1 << 40) - 1);
         }
         cluster.run(secs(20));
         assert_eq!(cluster.engine(0).members_up(), 1);

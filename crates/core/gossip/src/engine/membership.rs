@@ -4,6 +4,7 @@ use super::Engine;
 use crate::config::consts;
 use crate::context::Context;
 use crate::ids::{Handle, LOCAL, LOCAL_ZONE, LinkId, NO_LINK, ZoneIndex};
+use crate::link::Link;
 use crate::members::{Member, SignedRecord};
 use crate::outbox::Event;
 use crate::protocol::detector::Verdict;
@@ -172,7 +173,7 @@ impl Engine {
         let cx = &mut self.cx;
         cx.zones.index(name, now).or_else(|| {
             let of_members = cx.members.iter().map(|(_, m)| m.zone());
-            let used = of_members.chain(cx.links.iter().map(|l| l.zone));
+            let used = of_members.chain(cx.links.iter().map(Link::zone));
             let zone_id = cx.zones.reuse_index(name, now, used)?;
             self.joiner.forget_zone(zone_id);
             Some(zone_id)
@@ -273,10 +274,8 @@ impl Engine {
             neighbours.extend(self.cx.zones.remote_neighbours());
         }
         for link in self.cx.links.iter_mut() {
-            let is_neighbour = link.member.is_some_and(|h| neighbours.contains(&h));
-            if std::mem::replace(&mut link.ring, is_neighbour) && !is_neighbour {
-                link.cancel_flooded_records();
-            }
+            let is_neighbour = link.member().is_some_and(|h| neighbours.contains(&h));
+            link.set_ring(is_neighbour);
         }
 
         for handle in neighbours {
@@ -296,9 +295,9 @@ impl Engine {
             let key_id = self.keyring().sending();
             if let Some(link_id) = self.open_link(now, identity, Some(handle), addr, key_id) {
                 let link = &mut self.cx.links[link_id];
-                link.ring = true;
-                link.eager.set(LOCAL);
-                link.queue.push_row(LOCAL);
+                link.set_ring(true);
+                link.start_forwarding(LOCAL);
+                link.queue_mut().push_row(LOCAL);
                 link.flush_by(now + consts::URGENT_DELAY);
                 let inter_zone = link.is_inter_zone();
                 if inter_zone {

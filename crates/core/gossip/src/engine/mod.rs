@@ -105,8 +105,8 @@ impl Engine {
             SendError::Unreachable => self.cx.counters.send_unreachable += 1,
             SendError::TooBig => {
                 self.cx.counters.send_too_big += 1;
-                let links = self.cx.links.iter_mut().filter(|l| l.addr == to);
-                links.for_each(|l| l.recovery.reduce_payload());
+                let links = self.cx.links.iter_mut().filter(|l| l.addr() == to);
+                links.for_each(|l| l.recovery_mut().reduce_payload());
             }
         }
     }
@@ -155,9 +155,7 @@ impl Engine {
                 // again only after hearing from them.
                 self.cx.members.mark_unconfirmed(now);
             }
-            for link in self.cx.links.iter_mut() {
-                link.timestamps.clear_offsets();
-            }
+            self.cx.links.iter_mut().for_each(Link::on_clock_step);
             self.cx.schedule_wave(now, Duration::ZERO);
             self.republish(now);
         }

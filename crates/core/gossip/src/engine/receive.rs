@@ -130,7 +130,7 @@ impl Engine {
     ) -> Option<LinkId> {
         let existing = self.cx.links.to_session(&peer);
         let link_id = existing.or_else(|| self.open_link(now, peer, member, from, key_id))?;
-        self.cx.links[link_id].addr = from;
+        self.cx.links[link_id].set_addr(from);
         Some(link_id)
     }
 
@@ -158,7 +158,7 @@ impl Engine {
         self.cx.outbox.refill(now);
         // Accept a repeated join even when busy, because it may have to restart a stalled transfer.
         let existing = self.cx.links.to_session(&sender.identity);
-        let in_progress = existing.is_some_and(|l| self.cx.links[l].synced.is_some());
+        let in_progress = existing.is_some_and(|l| self.cx.links[l].synced().is_some());
         if wants_table && !in_progress && is_busy(&self.cx, 2) {
             self.cx.counters.dropped_busy += 1;
             return;
@@ -185,26 +185,24 @@ impl Engine {
         };
 
         let link = &mut self.cx.links[link_id];
-        link.session.set_peer_key(key_id);
-        link.listener = listener;
-        link.on_packet_received(now);
+        link.on_join(now, key_id, listener);
         if let Some(handle) = member {
             link.bind(handle, self.cx.members.at(handle).zone());
         }
 
         // A repeated or replayed join must not trigger another transfer.
         let is_recent = |at: Instant| now - at < Duration::from_secs(5);
-        if link.synced.is_some_and(is_recent) {
+        if link.synced().is_some_and(is_recent) {
             return;
         }
-        link.queue.push_record(LOCAL);
+        link.queue_mut().push_record(LOCAL);
         if let Some(handle) = superseded {
-            link.queue.push_record(handle);
+            link.queue_mut().push_record(handle);
         }
         anti_entropy::start_sync(&mut self.cx, now, link_id, wants_table);
         if let Some(handle) = member {
             let is_neighbour = self.cx.overlay.neighbours().contains(&handle);
-            self.cx.links[link_id].ring = is_neighbour && !self.cx.config.listen_only;
+            self.cx.links[link_id].set_ring(is_neighbour && !self.cx.config.listen_only);
         }
     }
 
@@ -227,16 +225,16 @@ impl Engine {
         let local = self.cx.keys.identity();
         if let Some(link_id) = self.cx.links.with_tag(tag) {
             let link = &mut self.cx.links[link_id];
-            if !link.session.received().is_new(counter) {
+            if !link.session().received().is_new(counter) {
                 self.cx.counters.dropped_replayed += 1;
                 return None;
             }
-            let keys = link.session.keys(&local, key_id, cluster_key);
+            let keys = link.session_mut().keys(&local, key_id, cluster_key);
             let Some(body) = keys.open(counter, datagram, LINK_HEADER) else {
                 self.cx.counters.dropped_forged += 1;
                 return None;
             };
-            link.session.accept(counter);
+            link.session_mut().accept(counter);
             return Some((link_id, body));
         }
 
@@ -262,7 +260,7 @@ impl Engine {
 
         let was_down = member.state() == MemberState::Down;
         let link_id = self.open_link(now, peer, handle, from, key_id)?;
-        self.cx.links[link_id].session.accept(counter);
+        self.cx.links[link_id].session_mut().accept(counter);
         if was_down {
             anti_entropy::start_sync(&mut self.cx, now, link_id, false);
         }
@@ -289,26 +287,8 @@ impl Engine {
         };
 
         let link = &mut self.cx.links[link_id];
-        let newest = counter + 1 == link.session.received().next();
-        if newest {
-            // Only the newest packet may update the peer's address and flags.
-            link.addr = from;
-            if std::mem::replace(&mut link.peer_ring, ring) && !ring && !link.ring {
-                link.cancel_flooded_records();
-            }
-            link.session.set_peer_key(key_id);
-        }
-
-        link.dict.begin_packet(counter);
-        let was_stalled = link.is_stalled();
-        link.on_packet_received(now);
-        if was_stalled {
-            link.flush_by(now + Duration::from_millis(1));
-        }
-
-        if let Some(rtt) = link.timestamps.record(now, &self.cx.clock, &preamble) {
-            link.recovery.update_rtt(rtt);
-        }
+        let newest = link.on_header(now, from, ring, key_id, counter);
+        link.on_timestamps(now, &self.cx.clock, &preamble);
         // Do not add half the RTT here. A paused peer inflates the RTT, and nodes would push each
         // other's clocks forward indefinitely.
         self.step_clock(now, preamble.time);
@@ -318,7 +298,7 @@ impl Engine {
             self.cx.send_on(now, link_id, Kind::Pong, &[], &[]);
         }
         if !reader.is_empty() {
-            let recovery = &mut self.cx.links[link_id].recovery;
+            let recovery = self.cx.links[link_id].recovery_mut();
             recovery.schedule_ack(now, packet::is_ack_deferrable(reader));
             let result = self.read_sections(now, link_id, preamble.time.version(), reader);
             self.cx.counters.dropped_malformed += u64::from(result.is_err());
@@ -326,7 +306,7 @@ impl Engine {
 
         // A record of a new session may have closed the link.
         if let Some(link) = self.cx.links.get_mut(link_id)
-            && link.queue.has_prunes()
+            && link.queue().has_prunes()
         {
             link.flush_by(now + consts::PRUNE_DELAY);
         }
@@ -341,7 +321,7 @@ impl Engine {
     ) -> Result<(), Malformed> {
         let mut has_new_rows = false;
         let mut rows_read = 0;
-        let serial = self.cx.links[link_id].session.serial();
+        let serial = self.cx.links[link_id].session().serial();
         let mut exploring: Vec<u16> = Vec::new();
 
         while let Some((kind, body)) = packet::next_section(&mut reader)? {
@@ -350,7 +330,7 @@ impl Engine {
             }
             let (cx, input) = (&mut self.cx, Section(now, link_id, body));
             match kind {
-                section::DICT => cx.links[link_id].dict.read(body, &cx.members)?,
+                section::DICT => cx.links[link_id].dict_mut().read(body, &cx.members)?,
                 section::RECORD => self.read_record(input)?,
                 section::EXPLORE => {
                     let (mut body, mut handles) = (body, HandleDeltas::default());
@@ -391,7 +371,7 @@ impl Engine {
             };
             // Delay even full datagrams. Otherwise long, busy paths would be the fastest and would
             // win when trees are rebuilt.
-            for link in self.cx.links.iter_mut().filter(|l| l.queue.has_rows()) {
+            for link in self.cx.links.iter_mut().filter(|l| l.queue().has_rows()) {
                 link.flush_by(now + delay);
             }
         }
@@ -401,13 +381,13 @@ impl Engine {
     /// Returns whether the link with this serial was closed, even if its id has been reused.
     fn is_link_closed(&self, link_id: LinkId, serial: u64) -> bool {
         let link = self.cx.links.get(link_id);
-        link.is_none_or(|l| l.session.serial() != serial)
+        link.is_none_or(|l| l.session().serial() != serial)
     }
 
     fn read_suspicions(&mut self, input: Section<'_>) -> Result<(), Malformed> {
         let Section(now, link_id, reader) = input;
         let suspicions = detector::read_suspicions(&self.cx, reader)?;
-        let serial = self.cx.links[link_id].session.serial();
+        let serial = self.cx.links[link_id].session().serial();
         for (handle, suspicion) in suspicions.iter().filter(|t| t.0 != LOCAL) {
             if self.is_link_closed(link_id, serial) {
                 break;
@@ -431,7 +411,7 @@ impl Engine {
         let (cx, hash) = (&mut self.cx, reader.u64()?);
         if !reader.is_empty() {
             let (pace, load) = (PeerPace::decode(reader.array()?), cx.load());
-            cx.links[link_id].pace = Some(pace);
+            cx.links[link_id].set_pace(pace);
             cx.pace.follow(pace, load, || cx.members.median_budget());
         }
         self.anti_entropy.handle_fingerprint(cx, now, link_id, hash);
@@ -454,8 +434,8 @@ impl Engine {
 
         if let (Some(handle), Some(link)) = (stored, self.cx.links.get_mut(link_id)) {
             let session = self.cx.members.at(handle).session_id();
-            link.dict.resolve(session, handle);
-            link.queue.cancel_record(handle);
+            link.dict_mut().resolve(session, handle);
+            link.queue_mut().cancel_record(handle);
         }
         Ok(())
     }
@@ -468,7 +448,8 @@ impl Engine {
             let version = Version(reader.u32()?);
             let summary = read_summary(&mut reader)?;
             let future = version.ticks_since(self.cx.now_version(now)) > consts::FUTURE_TICKS;
-            if let HandleMapping::Member(handle) = self.cx.links[link_id].dict.mapping(peer_handle)
+            if let HandleMapping::Member(handle) =
+                self.cx.links[link_id].dict().mapping(peer_handle)
                 && handle != LOCAL
                 && !future
             {

@@ -66,8 +66,8 @@ fn full_table_still_parses_packets_from_larger_cluster() {
 #[test]
 fn suspicion_queue_is_bounded_on_blocked_link() {
     let mut cluster = TestCluster::new(&["a"; 6]);
-    let neighbour = cluster.engine(0).cx.links.iter().find(|l| l.ring);
-    let id = neighbour.expect("a ring neighbour").session.peer().id;
+    let neighbour = cluster.engine(0).cx.links.iter().find(|l| l.is_ring());
+    let id = neighbour.expect("a ring neighbour").session().peer().id;
     let other = (1..6)
         .find(|i| cluster.engine(*i).record().id == id)
         .expect("neighbour is in the cluster");
@@ -76,7 +76,7 @@ fn suspicion_queue_is_bounded_on_blocked_link() {
     cluster.run(secs(600));
     assert!(cluster.is_converged(), "one monitor is not a quorum");
     let links = cluster.running().flat_map(|e| e.cx.links.iter());
-    let max = links.map(|l| l.queue.suspicions().len()).max();
+    let max = links.map(|l| l.queue().suspicions().len()).max();
     assert!(max.is_some_and(|n| n <= 256), "{max:?}");
 }
 
@@ -139,7 +139,7 @@ fn clock_step_does_not_inflate_rtt() {
     for _ in 0..3_000 {
         cluster.run(Duration::from_millis(1));
         let links = cluster.running().flat_map(|e| e.cx.links.iter());
-        let longest = links.filter_map(|l| l.recovery.srtt()).max();
+        let longest = links.filter_map(|l| l.recovery().srtt()).max();
         assert!(
             longest.is_some_and(|rtt| rtt < Duration::from_millis(20)),
             "{longest:?} after {:?}",
@@ -283,8 +283,8 @@ fn member_evicts_listener_at_link_limit() {
                 salt: [n; 16],
             };
             if let Some(link_id) = engine.open_link(now, identity, None, address(99), key) {
-                engine.cx.links[link_id].listener = true;
-                engine.cx.links[link_id].on_packet_received(now);
+                let link = &mut engine.cx.links[link_id];
+                link.on_join(now, link.session().peer_key(), true);
             }
         }
     }
@@ -345,7 +345,7 @@ fn vm_restored_from_snapshot_stays_alive() {
     let restored = cluster.engine_mut(4);
     restored.cx.clock = Clock::new(now);
     let links = restored.cx.links.iter_mut();
-    links.for_each(|l| l.session.rewind());
+    links.for_each(|l| l.session_mut().rewind());
 
     cluster.run(secs(3));
     for _ in 0..100 {
@@ -360,12 +360,12 @@ fn neighbours_reconnect_after_both_change_address() {
     let mut cluster = TestCluster::new(&["a"; 3]);
     for i in 0..2 {
         let links = cluster.engine_mut(i).cx.links.iter_mut();
-        links.for_each(|l| l.addr = address(99));
+        links.for_each(|l| l.set_addr(address(99)));
     }
     cluster.run(secs(5));
     for i in 0..2 {
         let links = &cluster.engine(i).cx.links;
-        assert!(links.iter().all(|l| l.addr != address(99)));
+        assert!(links.iter().all(|l| l.addr() != address(99)));
     }
 }
 

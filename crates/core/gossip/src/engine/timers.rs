@@ -70,16 +70,16 @@ impl Engine {
             return;
         };
         self.cx.counters.resent += link.handle_loss_timeout(now);
-        if link.recovery.owes_ack(now) || (link.is_flush_due(now) && !link.is_stalled()) {
+        if link.recovery().owes_ack(now) || (link.is_flush_due(now) && !link.is_stalled()) {
             self.flush(now, link_id);
         }
 
         let cx = &mut self.cx;
-        if now >= cx.links[link_id].liveness.ping_at()
+        if now >= cx.links[link_id].liveness().ping_at()
             && let Some(handle) = self.detector.ping(cx, now, link_id)
         {
-            let addr = cx.links[link_id].addr;
-            if !cx.links[link_id].liveness.ever_heard() {
+            let addr = cx.links[link_id].addr();
+            if !cx.links[link_id].liveness().ever_heard() {
                 // The peer cannot decrypt link packets without this node's record, which it may
                 // lack after a join or merge. It can still respond to a handshake.
                 self.joiner.connect(cx, now, addr, true);
@@ -164,7 +164,7 @@ impl Engine {
         }
         for link_id in self.cx.links.ids() {
             // Let retiring links time out.
-            if self.cx.links[link_id].retiring_since == Instant::NEVER {
+            if self.cx.links[link_id].retiring_since() == Instant::NEVER {
                 self.cx.send_on(now, link_id, Kind::Ping, &[], &[]);
             }
         }
@@ -206,7 +206,7 @@ impl Engine {
     fn finish_initial_sync(&mut self, now: Instant) {
         self.update_ring_links(now);
         for link in self.cx.links.iter_mut().filter(|l| l.is_monitored()) {
-            link.queue.push_row(LOCAL);
+            link.queue_mut().push_row(LOCAL);
             link.flush_by(now + consts::URGENT_DELAY);
         }
     }
@@ -232,13 +232,13 @@ impl Engine {
         // needs a handshake.
         for link_id in self.cx.links.ids() {
             let link = &self.cx.links[link_id];
-            let is_overdue = now - link.liveness.opened() > consts::HANDSHAKE_AFTER;
-            if link.ring && !link.liveness.ever_heard() && is_overdue {
+            let is_overdue = now - link.liveness().opened() > consts::HANDSHAKE_AFTER;
+            if link.is_ring() && !link.liveness().ever_heard() && is_overdue {
                 // The first addresses are often private to the remote site.
                 self.cx.try_other_address(link_id);
-                let to = self.cx.links[link_id].addr;
+                let to = self.cx.links[link_id].addr();
                 self.joiner.connect(&mut self.cx, now, to, true);
-            } else if link.is_inter_zone() && link.ring && link.is_stalled() {
+            } else if link.is_inter_zone() && link.is_ring() && link.is_stalled() {
                 // Inter-zone links have no failure detection, so nothing else would end the stall.
                 self.cx.try_other_address(link_id);
                 self.cx.ping(now, link_id);

@@ -175,20 +175,20 @@ impl Engine {
 
     /// Returns the status of all open links.
     pub fn links(&self, now: Instant) -> Vec<LinkInfo> {
-        let role = |l: &Link| match (l.listener, l.ring || l.peer_ring) {
+        let role = |l: &Link| match (l.is_listener(), l.is_on_either_ring()) {
             (true, _) => LinkRole::Listener,
             (_, true) => LinkRole::Ring,
             _ => LinkRole::Extra,
         };
         let name = |h| self.cx.members.at(h).record().name.clone();
         let info = |l: &Link| LinkInfo {
-            name: l.member.map(name),
-            short_id: l.session.peer().id.short(),
-            address: l.addr,
-            rtt: l.recovery.srtt(),
+            name: l.member().map(name),
+            short_id: l.session().peer().id.short(),
+            address: l.addr(),
+            rtt: l.recovery().srtt(),
             role: role(l),
-            silent: now - l.liveness.last_heard(),
-            blocked_size: l.recovery.blocked_size(),
+            silent: now - l.liveness().last_heard(),
+            blocked_size: l.recovery().blocked_size(),
         };
         self.cx.links.iter().map(info).collect()
     }

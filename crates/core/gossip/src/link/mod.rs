@@ -11,7 +11,7 @@ mod session;
 mod suspicions;
 
 use crate::bitset::BitSet;
-use crate::clock::ClockSamples;
+use crate::clock::{Clock, ClockSamples};
 use crate::config::consts;
 use crate::ids::{Handle, LOCAL_ZONE, LinkId, SuspicionMask, ZoneIndex, tag};
 use crate::members::Members;
@@ -45,29 +45,29 @@ pub(crate) struct Link {
     /// The session tag in the peer's packets.
     tag: u32,
     /// The peer's handle, or `None` if it is a listener or its record has not arrived.
-    pub(crate) member: Option<Handle>,
-    pub(crate) liveness: Liveness,
-    pub(crate) recovery: Recovery,
-    pub(crate) session: Session,
-    pub(crate) queue: SendQueue,
-    pub(crate) dict: Dictionary,
-    pub(crate) peer_versions: PeerVersions,
-    pub(crate) timestamps: ClockSamples,
+    member: Option<Handle>,
+    liveness: Liveness,
+    recovery: Recovery,
+    session: Session,
+    queue: SendQueue,
+    dict: Dictionary,
+    peer_versions: PeerVersions,
+    timestamps: ClockSamples,
     /// Origins whose rows are forwarded to this peer (Plumtree's eager push).
-    pub(crate) eager: BitSet,
-    pub(crate) pace: Option<PeerPace>,
+    eager: BitSet,
+    pace: Option<PeerPace>,
     /// Time at which trees started moving off this link, or `NEVER`.
-    pub(crate) retiring_since: Instant,
+    retiring_since: Instant,
     /// Start time of the last synchronisation.
-    pub(crate) synced: Option<Instant>,
-    pub(crate) addr: SocketAddr,
+    synced: Option<Instant>,
+    addr: SocketAddr,
     /// The peer's zone, assumed to be local until its record arrives.
-    pub(crate) zone: ZoneIndex,
-    pub(crate) listener: bool,
+    zone: ZoneIndex,
+    listener: bool,
     /// Whether this node considers the peer a ring neighbour.
-    pub(crate) ring: bool,
+    ring: bool,
     /// Whether the peer considers this node a ring neighbour.
-    pub(crate) peer_ring: bool,
+    peer_ring: bool,
 }
 
 /// What to do with a link that is no longer needed.
@@ -103,6 +103,109 @@ impl Link {
         }
     }
 
+    pub(crate) fn member(&self) -> Option<Handle> {
+        self.member
+    }
+
+    pub(crate) fn addr(&self) -> SocketAddr {
+        self.addr
+    }
+
+    pub(crate) fn zone(&self) -> ZoneIndex {
+        self.zone
+    }
+
+    pub(crate) fn is_listener(&self) -> bool {
+        self.listener
+    }
+
+    pub(crate) fn is_ring(&self) -> bool {
+        self.ring
+    }
+
+    pub(crate) fn pace(&self) -> Option<PeerPace> {
+        self.pace
+    }
+
+    pub(crate) fn synced(&self) -> Option<Instant> {
+        self.synced
+    }
+
+    pub(crate) fn retiring_since(&self) -> Instant {
+        self.retiring_since
+    }
+
+    pub(crate) fn peer_versions(&self) -> &PeerVersions {
+        &self.peer_versions
+    }
+
+    pub(crate) fn timestamps(&self) -> &ClockSamples {
+        &self.timestamps
+    }
+
+    pub(crate) fn liveness(&self) -> &Liveness {
+        &self.liveness
+    }
+
+    pub(crate) fn liveness_mut(&mut self) -> &mut Liveness {
+        &mut self.liveness
+    }
+
+    pub(crate) fn recovery(&self) -> &Recovery {
+        &self.recovery
+    }
+
+    pub(crate) fn recovery_mut(&mut self) -> &mut Recovery {
+        &mut self.recovery
+    }
+
+    pub(crate) fn session(&self) -> &Session {
+        &self.session
+    }
+
+    pub(crate) fn session_mut(&mut self) -> &mut Session {
+        &mut self.session
+    }
+
+    pub(crate) fn queue(&self) -> &SendQueue {
+        &self.queue
+    }
+
+    pub(crate) fn queue_mut(&mut self) -> &mut SendQueue {
+        &mut self.queue
+    }
+
+    pub(crate) fn dict(&self) -> &Dictionary {
+        &self.dict
+    }
+
+    pub(crate) fn dict_mut(&mut self) -> &mut Dictionary {
+        &mut self.dict
+    }
+
+    pub(crate) fn set_addr(&mut self, addr: SocketAddr) {
+        self.addr = addr;
+    }
+
+    pub(crate) fn set_pace(&mut self, pace: PeerPace) {
+        self.pace = Some(pace);
+    }
+
+    /// Sets whether this node considers the peer a ring neighbour.
+    pub(crate) fn set_ring(&mut self, ring: bool) {
+        if std::mem::replace(&mut self.ring, ring) && !ring {
+            self.cancel_flooded_records();
+        }
+    }
+
+    pub(crate) fn begin_sync(&mut self, now: Instant) {
+        self.synced = Some(now);
+    }
+
+    pub(crate) fn begin_retiring(&mut self, now: Instant) {
+        self.retiring_since = now;
+    }
+
     /// Associates the link with a member once its record is known.
     pub(crate) fn bind(&mut self, handle: Handle, zone: ZoneIndex) {
         self.member = Some(handle);
@@ -111,7 +214,12 @@ impl Link {
 
     /// Returns whether this is a temporary inter-zone link, such as one to a seed in another zone.
     pub(crate) fn is_bootstrap(&self) -> bool {
-        self.is_inter_zone() && !self.ring && !self.peer_ring
+        self.is_inter_zone() && !self.is_on_either_ring()
+    }
+
+    /// Returns whether either end considers the other a ring neighbour.
+    pub(crate) fn is_on_either_ring(&self) -> bool {
+        self.ring || self.peer_ring
     }
 
     /// Returns whether the peer is in another zone.
@@ -126,7 +234,7 @@ impl Link {
 
     /// Returns whether the link can be part of a tree. Other links carry only requested rows.
     pub(crate) fn carries_rows(&self) -> bool {
-        (self.ring || self.peer_ring) && !self.listener
+        self.is_on_either_ring() && !self.listener
     }
 
     /// Returns whether loss is low enough for acknowledgements to wait for the peer's next row.
@@ -160,7 +268,7 @@ impl Link {
 
     /// Returns whether claims are flooded over this link.
     pub(crate) fn carries_claims(&self) -> bool {
-        self.ring || self.peer_ring || self.listener
+        self.is_on_either_ring() || self.listener
     }
 
     pub(crate) fn is_stalled(&self) -> bool {
@@ -188,6 +296,37 @@ impl Link {
         self.flush_at = Instant::NEVER;
     }
 
+    /// Returns whether an origin's rows are forwarded to the peer.
+    pub(crate) fn is_eager(&self, origin: Handle) -> bool {
+        self.eager.get(origin)
+    }
+
+    pub(crate) fn start_forwarding(&mut self, origin: Handle) {
+        self.eager.set(origin);
+    }
+
+    /// Stops forwarding an origin's rows, and returns whether they were forwarded.
+    pub(crate) fn stop_forwarding(&mut self, origin: Handle) -> bool {
+        self.eager.clear(origin)
+    }
+
+    /// Records that the peer has an origin's row, which can then be a delta base.
+    pub(crate) fn on_row_received(&mut self, origin: Handle, version: Version) {
+        self.peer_versions.advance(origin, version);
+    }
+
+    /// Forwards an origin's rows after `version`, which overrides the peer's stored version.
+    pub(crate) fn on_graft(&mut self, origin: Handle, version: Version) {
+        self.eager.set(origin);
+        self.peer_versions.set(origin, version);
+    }
+
+    /// Disregards the rows in flight of these origins when they are acknowledged or lost.
+    pub(crate) fn forget_rows_in_flight(&mut self, origins: &BitSet) {
+        let in_flight = self.recovery.in_flight();
+        in_flight.for_each(|s| s.rows.retain(|r| !origins.get(r.0)));
+    }
+
     /// Queues a member's record and row, and forwards its future rows.
     pub(crate) fn introduce(&mut self, handle: Handle) {
         self.queue.push_record(handle);
@@ -197,7 +336,7 @@ impl Link {
 
     /// Cancels queued records when the link leaves the rings. Keeps the local record and any table
     /// transfer.
-    pub(crate) fn cancel_flooded_records(&mut self) {
+    fn cancel_flooded_records(&mut self) {
         if self.synced.is_none() && !self.listener {
             self.queue.cancel_other_records();
         }
@@ -243,8 +382,59 @@ impl Link {
         }
     }
 
+    /// Handles the peer's join message.
+    pub(crate) fn on_join(&mut self, now: Instant, key_id: u8, listener: bool) {
+        self.session.set_peer_key(key_id);
+        self.listener = listener;
+        self.on_packet_received(now);
+    }
+
+    /// Applies the header of an accepted packet, and returns whether it is the peer's newest.
+    pub(crate) fn on_header(
+        &mut self,
+        now: Instant,
+        from: SocketAddr,
+        ring: bool,
+        key_id: u8,
+        counter: u64,
+    ) -> bool {
+        let newest = counter + 1 == self.session.received().next();
+        if newest {
+            // Only the newest packet may update the peer's address and flags.
+            self.addr = from;
+            if std::mem::replace(&mut self.peer_ring, ring) && !ring && !self.ring {
+                self.cancel_flooded_records();
+            }
+            self.session.set_peer_key(key_id);
+        }
+
+        self.dict.begin_packet(counter);
+        let was_stalled = self.is_stalled();
+        self.on_packet_received(now);
+        if was_stalled {
+            self.flush_by(now + Duration::from_millis(1));
+        }
+        newest
+    }
+
+    /// Updates the clock offset and the RTT from a packet's timestamps.
+    pub(crate) fn on_timestamps(&mut self, now: Instant, clock: &Clock, preamble: &LinkPreamble) {
+        if let Some(rtt) = self.timestamps.record(now, clock, preamble) {
+            self.recovery.update_rtt(rtt);
+        }
+    }
+
+    /// Corrects the clock offset after the local clock was slewed by `adjustment` microseconds.
+    pub(crate) fn on_clock_slew(&mut self, adjustment: i64) {
+        self.timestamps.shift(adjustment);
+    }
+
+    pub(crate) fn on_clock_step(&mut self) {
+        self.timestamps.clear_offsets();
+    }
+
     /// Resets failure detection and ends any stall.
-    pub(crate) fn on_packet_received(&mut self, now: Instant) {
+    fn on_packet_received(&mut self, now: Instant) {
         if self.is_stalled() {
             // The engine would mistake a deadline in the past for a local pause.
             self.flush_at = self.flush_at.max(now);
@@ -301,7 +491,7 @@ impl Link {
     ) -> Option<Expiry> {
         let timeout = consts::IDLE_PERIODS * period.max(Duration::from_millis(500));
         let silence = now - self.liveness.last_heard();
-        let on_ring = self.ring || self.peer_ring;
+        let on_ring = self.is_on_either_ring();
         if on_ring {
             self.retiring_since = Instant::NEVER;
         }

@@ -100,7 +100,7 @@ impl Recovery {
         }
     }
 
-    pub(crate) fn in_flight(&mut self) -> impl Iterator<Item = &mut SentPacket> {
+    pub(super) fn in_flight(&mut self) -> impl Iterator<Item = &mut SentPacket> {
         self.unacked.iter_mut()
     }
 
@@ -131,7 +131,7 @@ impl Recovery {
         self.srtt.map(|srtt| srtt + 4 * self.rttvar)
     }
 
-    pub(crate) fn update_rtt(&mut self, rtt: Duration) {
+    pub(super) fn update_rtt(&mut self, rtt: Duration) {
         match self.srtt {
             None => {
                 self.srtt = Some(rtt);
@@ -172,7 +172,7 @@ impl Recovery {
     }
 
     /// Removes and returns the acknowledged packets.
-    pub(crate) fn on_ack_received(
+    pub(super) fn on_ack_received(
         &mut self,
         now: Instant,
         ack: u16,

@@ -52,7 +52,7 @@ impl Session {
         self.peer_key
     }
 
-    pub(crate) fn set_peer_key(&mut self, key_id: u8) {
+    pub(super) fn set_peer_key(&mut self, key_id: u8) {
         self.peer_key = key_id;
     }
 

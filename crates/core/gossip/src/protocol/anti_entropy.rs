@@ -102,19 +102,20 @@ pub(crate) fn start_sync(cx: &mut Context, now: Instant, link_id: LinkId, full_t
     // next row.
     let hash = cx.pace.is_slowed().then(|| hash_section(cx));
     let link = &mut cx.links[link_id];
-    link.synced = Some(now);
+    link.begin_sync(now);
     if let Some(hash) = hash {
-        link.queue.push_hash(&hash);
+        link.queue_mut().push_hash(&hash);
     }
 
-    left.iter().for_each(|(_, h)| link.queue.push_record(*h));
+    left.iter()
+        .for_each(|(_, h)| link.queue_mut().push_record(*h));
     for (handle, has_row) in fresh {
         if full_table {
-            link.queue.push_record(handle);
+            link.queue_mut().push_record(handle);
         }
         if has_row {
-            link.eager.set(handle);
-            link.queue.push_row(handle);
+            link.start_forwarding(handle);
+            link.queue_mut().push_row(handle);
         }
     }
     link.flush_by(now);
@@ -150,7 +151,7 @@ fn send_set_query(cx: &mut Context, now: Instant, link_id: LinkId, depth: u8, pr
 
 fn send_unreliable(cx: &mut Context, now: Instant, link_id: LinkId, kind: u8, body: Vec<u8>) {
     let link = &mut cx.links[link_id];
-    if link.queue.push_unreliable(kind, body) {
+    if link.queue_mut().push_unreliable(kind, body) {
         link.flush_by(now + consts::URGENT_DELAY);
     }
 }
@@ -205,12 +206,14 @@ pub(crate) fn read_set_list(cx: &mut Context, input: Section<'_>) -> Result<(), 
         let member = cx.members.at(handle);
         let local_rank = member.record().rank();
         if local_rank > rank {
-            cx.links[link_id].queue.push_record(handle);
+            cx.links[link_id].queue_mut().push_record(handle);
         } else if local_rank < rank {
             want.extend_from_slice(&nid.to_le_bytes());
         } else if !member.is_up() && handle != LOCAL {
             // The peer considers the member up. A fresh row will revive it.
-            cx.links[link_id].queue.graft(handle, member.version());
+            cx.links[link_id]
+                .queue_mut()
+                .graft(handle, member.version());
         }
     }
 
@@ -256,8 +259,8 @@ pub(crate) fn read_unknown(cx: &mut Context, input: Section<'_>) -> Result<(), M
             let link = &mut cx.links[link_id];
             link.forget_sent(handle);
             if current {
-                link.queue.push_record(handle);
-                link.queue.push_row(handle);
+                link.queue_mut().push_record(handle);
+                link.queue_mut().push_row(handle);
                 link.flush_by(now + consts::URGENT_DELAY);
             }
         }

@@ -211,7 +211,7 @@ impl Claims {
         let stored = self.table.get(&key).map(|h| h.version);
         if stored == Some(claim.version) {
             // The peer already has this version.
-            cx.links[link_id].queue.cancel_claim(key);
+            cx.links[link_id].queue_mut().cancel_claim(key);
         }
         if stored.is_some_and(|version| !claim.version.newer_than(version))
             || claim.remaining_ticks(now_version) == 0
@@ -247,12 +247,12 @@ impl Claims {
             let delay = cx.rng.jittered(consts::CLAIM_DELAY);
             let link = &mut cx.links[link_id];
             if Some(link_id) == from {
-                link.queue.cancel_claim(key);
+                link.queue_mut().cancel_claim(key);
             } else if !carries {
                 // The link needs a full sync if it later becomes a ring link.
-                link.queue.skip_claim();
+                link.queue_mut().skip_claim();
             } else if forwards {
-                link.queue.push_claim(key);
+                link.queue_mut().push_claim(key);
                 link.flush_by(now + delay);
             }
         }
@@ -261,13 +261,13 @@ impl Claims {
     /// Queues all unexpired claims on a link that has started to carry claims.
     pub(crate) fn sync_claims(&self, cx: &mut Context, now: Instant, link_id: LinkId) {
         let link = &cx.links[link_id];
-        if !link.carries_claims() || link.queue.has_synced_claims() {
+        if !link.carries_claims() || link.queue().has_synced_claims() {
             return;
         }
         let now_version = cx.now_version(now);
         let is_due = |c: &&Claim| c.remaining_ticks(now_version) > 0 && forwards_claim(cx, link, c);
         let keys: Vec<ClaimKey> = self.table.values().filter(is_due).map(Claim::key).collect();
-        cx.links[link_id].queue.sync_claims(keys);
+        cx.links[link_id].queue_mut().sync_claims(keys);
     }
 
     /// Encodes as many queued claims as fit into `space` bytes, and adds their keys to `sent`.
@@ -281,14 +281,14 @@ impl Claims {
     ) -> Vec<u8> {
         let now_version = cx.now_version(now);
         let mut body = Vec::new();
-        while let Some(key) = cx.links[link_id].queue.pop_claim() {
+        while let Some(key) = cx.links[link_id].queue_mut().pop_claim() {
             // Send the current state, which may have changed since the claim was queued.
             let stored = self.table.get(&key);
             let Some(claim) = stored.filter(|c| c.remaining_ticks(now_version) > 0) else {
                 continue;
             };
             if body.len() + CLAIM_BYTES_MAX + section_header(1000) > space {
-                cx.links[link_id].queue.push_claim(key);
+                cx.links[link_id].queue_mut().push_claim(key);
                 break;
             }
             claim.write(&mut body);
@@ -304,7 +304,8 @@ impl Claims {
         self.remove_expired_claims(cx, now);
         let table = &self.table;
         for link in cx.links.iter_mut() {
-            link.queue.retain_claims(|key| table.contains_key(key));
+            link.queue_mut()
+                .retain_claims(|key| table.contains_key(key));
         }
     }
 
@@ -364,7 +365,7 @@ fn claim_tags(cx: &Context, nodes: &[NodeId]) -> Result<Vec<u32>, ClaimError> {
 /// Returns whether `claim` is relevant to the peer. Another zone needs only claims on its own
 /// nodes and on exported nodes.
 fn forwards_claim(cx: &Context, link: &Link, claim: &Claim) -> bool {
-    let is_known = |h| cx.members.at(h).zone() == link.zone || cx.is_visible_to(link, h);
+    let is_known = |h| cx.members.at(h).zone() == link.zone() || cx.is_visible_to(link, h);
     !link.is_inter_zone() || member_by_tag(cx, claim.node).is_some_and(is_known)
 }
 

@@ -47,7 +47,9 @@ impl Detector {
         for member in cx.members.iter_mut() {
             member.handle_local_pause(now, pause);
         }
-        cx.links.iter_mut().for_each(|l| l.liveness.stop_pings());
+        cx.links
+            .iter_mut()
+            .for_each(|l| l.liveness_mut().stop_pings());
     }
 
     pub(crate) fn is_suppressed(&self, now: Instant) -> bool {
@@ -59,18 +61,18 @@ impl Detector {
         let isolated = is_isolated(cx, now);
         let max_pings = consts::PINGS + u8::from(isolated) * consts::ISOLATED_EXTRA_PINGS;
         let link = &mut cx.links[link_id];
-        let Some(attempt) = link.liveness.next_ping(now, max_pings) else {
+        let Some(attempt) = link.liveness_mut().next_ping(now, max_pings) else {
             let is_excused = self.is_suppressed(now) || isolated || cx.config.listen_only;
-            return link.member.filter(|_| !is_excused);
+            return link.member().filter(|_| !is_excused);
         };
 
-        let (known_addr, ever_heard) = (link.addr, link.liveness.ever_heard());
+        let (known_addr, ever_heard) = (link.addr(), link.liveness().ever_heard());
         if !ever_heard || attempt > consts::PINGS / 2 {
             cx.try_other_address(link_id);
         }
         cx.ping(now, link_id);
         if ever_heard {
-            cx.links[link_id].addr = known_addr;
+            cx.links[link_id].set_addr(known_addr);
         }
         None
     }
@@ -90,7 +92,7 @@ impl Detector {
             _ => consts::SILENCE_PERIODS,
         };
         // A node that has just joined may still use a shorter period than the cluster.
-        let is_paced = |l: &&Link| !l.is_inter_zone() && l.pace.is_some();
+        let is_paced = |l: &&Link| !l.is_inter_zone() && l.pace().is_some();
         let paced = cx.links.iter().filter(is_paced);
         let slowest_peer = paced.map(|l| cx.peer_period(l)).max();
         let period = slowest_peer.unwrap_or_default().max(cx.period());
@@ -118,8 +120,8 @@ pub(crate) fn ping_silent_neighbours(cx: &mut Context, now: Instant, wave_start:
             now.before(period * 5 / 4 + extra_period + consts::TIMER_TOLERANCE)
         };
         let link = &mut cx.links[link_id];
-        if link.is_monitored() && link.member.is_some() && link.liveness.last_heard() < since {
-            link.liveness.start_pings(now);
+        if link.is_monitored() && link.member().is_some() && link.liveness().last_heard() < since {
+            link.liveness_mut().start_pings(now);
         }
     }
 }
@@ -136,7 +138,7 @@ pub(crate) fn suspect(
         Version::NONE => consts::JOIN_GRACE_PERIODS,
         _ => consts::GRACE_PERIODS,
     };
-    if !link.liveness.ever_heard() && now - member.last_heard() < grace_periods * cx.period() {
+    if !link.liveness().ever_heard() && now - member.last_heard() < grace_periods * cx.period() {
         return None;
     }
 
@@ -150,7 +152,7 @@ pub(crate) fn suspect(
 
     // A two-node cluster has no second monitor, so it waits one more wave.
     let confirm_after = if cx.overlay.len() == 2 { 3 } else { 2 };
-    let level = if cx.links[link_id].liveness.count_silent_wave() < confirm_after {
+    let level = if cx.links[link_id].liveness_mut().count_silent_wave() < confirm_after {
         SuspicionLevel::Suspect
     } else {
         SuspicionLevel::Confirm
@@ -171,7 +173,7 @@ pub(crate) fn is_isolated(cx: &Context, now: Instant) -> bool {
     let local_id = cx.keys.identity().id.nid() as u32;
     let is_confirmed = |h| cx.members.at(h).is_suspected_by_other_than(local_id);
     let is_silent =
-        |l: &Link| l.liveness.last_heard() < cutoff && !l.member.is_some_and(is_confirmed);
+        |l: &Link| l.liveness().last_heard() < cutoff && !l.member().is_some_and(is_confirmed);
     let monitored = || cx.links.iter().filter(|l| l.is_monitored());
     let (total, silent) = (
         monitored().count(),
@@ -200,7 +202,7 @@ pub(crate) fn read_suspicions(
         .into_iter()
         .filter_map(|(suspicion, short)| Some((lookup(suspicion.nid, short)?, suspicion)))
         .collect();
-    let queues = cx.links.iter().map(|link| link.queue.suspicions());
+    let queues = cx.links.iter().map(|link| link.queue().suspicions());
     for queue in queues.filter(|queue| !queue.is_empty()) {
         prefetch(suspicions.iter().map(|t| queue.get(t.0)));
     }
@@ -221,7 +223,10 @@ pub(crate) fn handle_suspicion(
     if let Some(peer) = from {
         // Do not send the peer a suspicion that it already has.
         let mask = member.mask_of(&suspicion);
-        cx.links[peer].queue.suspicions_mut().remove(handle, mask);
+        cx.links[peer]
+            .queue_mut()
+            .suspicions_mut()
+            .remove(handle, mask);
     }
 
     if !member.is_up() || member.version().newer_than(suspicion.at) {
@@ -274,7 +279,7 @@ pub(crate) fn handle_row(cx: &mut Context, now: Instant, origin: Handle) {
         cx.emit_member_event(origin);
     }
     if let Some(direct_link) = cx.links.to_member(origin) {
-        cx.links[direct_link].liveness.on_refuted();
+        cx.links[direct_link].liveness_mut().on_refuted();
     }
 }
 
@@ -302,7 +307,7 @@ pub(crate) fn flood_zone_down(
 ) {
     let zone = cx.members.at(handle).zone();
     flood_suspicions(cx, now, from, (handle, ZONE_DOWN), |link| {
-        link.zone != zone || zone != LOCAL_ZONE && !link.is_inter_zone()
+        link.zone() != zone || zone != LOCAL_ZONE && !link.is_inter_zone()
     });
 }
 
@@ -339,7 +344,7 @@ pub(crate) fn send_recent_failures(cx: &mut Context, now: Instant, link_id: Link
     }
 
     failed.truncate(consts::DOWN_REPORTS_MAX);
-    let queue = cx.links[link_id].queue.suspicions_mut();
+    let queue = cx.links[link_id].queue_mut().suspicions_mut();
     failed.into_iter().for_each(|h| queue.push(h, ZONE_DOWN));
 }
 

@@ -193,7 +193,7 @@ impl Joiner {
 
     /// Extends the initial sync after a record has arrived.
     pub(crate) fn extend_sync(&mut self, now: Instant, links: &Links) {
-        let rtts = links.iter().filter_map(|l| l.recovery.rtt_bound());
+        let rtts = links.iter().filter_map(|l| l.recovery().rtt_bound());
         let (rtt, sync) = (rtts.max().unwrap_or_default(), &mut self.initial_sync);
         let earliest = sync.started + rtt * consts::INITIAL_SYNC_RTTS;
         sync.deadline = sync.deadline.max(earliest);
@@ -296,9 +296,9 @@ impl Joiner {
             // Retry if no record arrives in time. The seed may have dropped the link or reached its
             // rate limit.
             let linked = cx.links.iter().any(|l| {
-                l.addr == addr
-                    && l.liveness.ever_heard()
-                    && (cx.members.len() > 1 || now - l.liveness.opened() < consts::TABLE_TIMEOUT)
+                l.addr() == addr
+                    && l.liveness().ever_heard()
+                    && (cx.members.len() > 1 || now - l.liveness().opened() < consts::TABLE_TIMEOUT)
             });
 
             let backoff = self.seeds[i].backoff;
@@ -612,9 +612,12 @@ fn send_hello(cx: &mut Context, to: Destination, key_id: u8, hello: &Hello<'_>) 
 /// Returns whether table transfers or temporary links have reached `factor` times their limit, or
 /// the rate limit does not cover one more transfer.
 pub(crate) fn is_busy(cx: &Context, factor: usize) -> bool {
-    let is_transfer = |l: &Link| l.queue.records() > TRANSFER_THRESHOLD && l.synced.is_some();
+    let is_transfer = |l: &Link| l.queue().records() > TRANSFER_THRESHOLD && l.synced().is_some();
     let transfers = cx.links.select(is_transfer).count();
-    let extra_links = cx.links.select(|l| !l.ring && !l.listener).count();
+    let extra_links = cx
+        .links
+        .select(|l| !l.is_ring() && !l.is_listener())
+        .count();
     // A sole transfer needs only a positive balance above the reserve.
     let records = if transfers == 0 { 0 } else { transfers + 1 } * cx.members.len();
     let available = cx.outbox.tokens_above(consts::ROWS_RESERVE_SECONDS);

@@ -37,14 +37,14 @@ impl PacketBuilder {
         now: Instant,
         link_id: LinkId,
     ) {
-        let owes_ack = cx.links[link_id].recovery.owes_ack(now);
+        let owes_ack = cx.links[link_id].recovery().owes_ack(now);
         cx.links[link_id].clear_flush_timer();
         if cx.links[link_id].is_stalled() && !owes_ack {
             return;
         }
 
         claims.sync_claims(cx, now, link_id);
-        let urgent = cx.links[link_id].queue.is_urgent() || owes_ack;
+        let urgent = cx.links[link_id].queue().is_urgent() || owes_ack;
 
         cx.outbox.refill(now);
         let rate_limited = cx.outbox.is_over_limit() && cx.links[link_id].has_work();
@@ -58,7 +58,7 @@ impl PacketBuilder {
 
         // The last tokens are reserved for rows.
         let defers_records = cx.outbox.tokens_above(consts::ROWS_RESERVE_SECONDS) < 0.0;
-        if defers_records && !rate_limited && cx.links[link_id].queue.records() > 0 {
+        if defers_records && !rate_limited && cx.links[link_id].queue().records() > 0 {
             cx.counters.dropped_rate += 1;
             cx.links[link_id].flush_by(now + consts::RATE_LIMIT_RETRY);
         }
@@ -67,33 +67,33 @@ impl PacketBuilder {
         // useless before its own record. The local row is also the heartbeat, so it is deferred
         // only if it is the first on an intra-zone link and records can be sent.
         let link = &mut cx.links[link_id];
-        let mut dirty = link.queue.take_dirty();
+        let mut dirty = link.queue_mut().take_dirty();
         let may_wait = |h: Handle| {
             h != LOCAL
-                || !(defers_records || link.is_inter_zone() || link.peer_versions.has_any(LOCAL))
+                || !(defers_records || link.is_inter_zone() || link.peer_versions().has_any(LOCAL))
         };
         let deferred: Vec<Handle> = dirty
             .extract_if(.., |h| {
-                may_wait(*h) && (rate_limited || link.queue.is_record_queued(*h))
+                may_wait(*h) && (rate_limited || link.queue().is_record_queued(*h))
             })
             .collect();
         // Computed lazily, because thousands of rows may be waiting behind a full window.
         let (mut bases, mut deferred_bases) = (None, None);
         let (mut next_row, mut next_deferred) = (0, 0);
 
-        let prunes = link.queue.take_prunes();
-        let grafts = link.queue.take_grafts();
-        if link.recovery.can_send() {
+        let prunes = link.queue_mut().take_prunes();
+        let grafts = link.queue_mut().take_grafts();
+        if link.recovery().can_send() {
             let referenced = prunes.iter().copied().chain(grafts.iter().map(|g| g.0));
             cx.members
-                .prefetch_with_cold(referenced.filter(|h| !link.dict.is_acked(*h)));
+                .prefetch_with_cold(referenced.filter(|h| !link.dict().is_acked(*h)));
         }
         let grafts_base = Version::newest(grafts.iter().map(|g| g.1));
         let (mut prunes, mut grafts) = (prunes.as_slice(), grafts.as_slice());
 
         let mut sent_any = false;
-        while cx.links[link_id].recovery.can_send() {
-            self.capacity = cx.links[link_id].recovery.max_payload()
+        while cx.links[link_id].recovery().can_send() {
+            self.capacity = cx.links[link_id].recovery().max_payload()
                 - packet::LINK_HEADER
                 - packet::PREAMBLE_BYTES
                 - peermon_trust::TAG_BYTES
@@ -112,7 +112,7 @@ impl PacketBuilder {
             next_row += self.write_rows(cx, now, link_id, &dirty[next_row..], bases[next_row]);
             if !defers_records && next_row == dirty.len() {
                 self.write_records(cx, now, link_id);
-                if cx.links[link_id].queue.records() == 0 {
+                if cx.links[link_id].queue().records() == 0 {
                     let bases =
                         deferred_bases.get_or_insert_with(|| base_versions(cx, link_id, &deferred));
                     let (rest, base) = (&deferred[next_deferred..], bases[next_deferred]);
@@ -138,16 +138,16 @@ impl PacketBuilder {
             // recovery.
             sent.rows.shrink_to_fit();
             sent.grafts.shrink_to_fit();
-            cx.links[link_id].recovery.on_packet_sent(now, sent);
+            cx.links[link_id].recovery_mut().on_packet_sent(now, sent);
             sent_any = true;
         }
 
         // Requeue everything that did not fit into the window.
         let link = &mut cx.links[link_id];
         let rows = dirty[next_row..].iter().chain(&deferred[next_deferred..]);
-        rows.for_each(|h| link.queue.push_row(*h));
-        prunes.iter().for_each(|h| link.queue.prune(*h));
-        grafts.iter().for_each(|g| link.queue.graft(g.0, g.1));
+        rows.for_each(|h| link.queue_mut().push_row(*h));
+        prunes.iter().for_each(|h| link.queue_mut().prune(*h));
+        grafts.iter().for_each(|g| link.queue_mut().graft(g.0, g.1));
 
         if !sent_any && owes_ack {
             cx.counters.acks += 1;
@@ -165,11 +165,11 @@ impl PacketBuilder {
         let link = &mut cx.links[link_id];
         let mut handles = HandleDeltas::default();
         let max_reports = self.remaining().saturating_sub(3) / 3;
-        let reports = link.dict.take_reports(max_reports);
+        let reports = link.dict_mut().take_reports(max_reports);
         reports.for_each(|h| handles.put(&mut buffer, h));
         self.add_section(section::UNKNOWN, &buffer);
 
-        link.queue.retain_unreliable(|(kind, body)| {
+        link.queue_mut().retain_unreliable(|(kind, body)| {
             // Drop anti-entropy messages while tokens are short. A later fingerprint restarts the
             // exchange.
             let anti_entropy = [section::SET_QUERY, section::SET_LIST, section::WANT];
@@ -187,9 +187,9 @@ impl PacketBuilder {
     fn write_suspicions(&mut self, cx: &mut Context, link_id: LinkId, body: &mut Vec<u8>) {
         let local_id = cx.keys.identity().id.nid() as u32;
         let capacity = self.remaining().saturating_sub(4 + section_header(1000));
-        let pending = cx.links[link_id].queue.suspicions();
+        let pending = cx.links[link_id].queue().suspicions();
         if pending.is_empty() {
-            *cx.links[link_id].queue.suspicions_mut() = Default::default();
+            *cx.links[link_id].queue_mut().suspicions_mut() = Default::default();
             return;
         }
 
@@ -201,7 +201,7 @@ impl PacketBuilder {
         // Collect the candidates first, because they are encoded relative to the newest version.
         let (mut batch, mut suspicions) = (Vec::new(), Vec::new());
         while suspicions.len() * SUSPICION_BYTES < capacity
-            && let Some((handle, mask)) = cx.links[link_id].queue.suspicions_mut().pop()
+            && let Some((handle, mask)) = cx.links[link_id].queue_mut().suspicions_mut().pop()
         {
             let before = suspicions.len();
             let member = cx.members.get(handle).into_iter();
@@ -227,7 +227,7 @@ impl PacketBuilder {
         self.add_section(section::SUSPICION, body);
         for (handle, mask, _) in batch.drain(written..).rev() {
             cx.links[link_id]
-                .queue
+                .queue_mut()
                 .suspicions_mut()
                 .push_front(handle, mask);
         }
@@ -236,7 +236,7 @@ impl PacketBuilder {
     }
 
     fn write_records(&mut self, cx: &mut Context, now: Instant, link_id: LinkId) {
-        while let Some(handle) = cx.links[link_id].queue.pop_record() {
+        while let Some(handle) = cx.links[link_id].queue_mut().pop_record() {
             let Some(member) = cx.members.get(handle) else {
                 continue;
             };
@@ -264,7 +264,7 @@ impl PacketBuilder {
                 if self.body.is_empty() {
                     continue;
                 }
-                cx.links[link_id].queue.push_record(handle);
+                cx.links[link_id].queue_mut().push_record(handle);
                 return;
             }
 
@@ -300,15 +300,15 @@ impl PacketBuilder {
 
         for &handle in dirty {
             let link = &mut cx.links[link_id];
-            let known = link.peer_versions.version(handle);
+            let known = link.peer_versions().version(handle);
             let is_needed =
-                |m: &&Member| m.version().newer_than(known) && link.member != Some(handle);
+                |m: &&Member| m.version().newer_than(known) && link.member() != Some(handle);
             let Some(member) = cx.members.get(handle).filter(is_needed) else {
                 consumed += 1;
                 continue;
             };
 
-            let dict_bytes = if link.dict.is_acked(handle) {
+            let dict_bytes = if link.dict().is_acked(handle) {
                 0
             } else {
                 varint_len(handle.0.into()) + packet::DICT_BYTES
@@ -332,7 +332,7 @@ impl PacketBuilder {
                 summaries.extend_from_slice(&s.0.0.to_le_bytes());
                 packet::put_summary(&mut summaries, &s.1);
             }
-            if link.queue.take_exploring(handle) {
+            if link.queue_mut().take_exploring(handle) {
                 handles.put(&mut explore_body, handle.0);
             }
             writer.push(&Row {
@@ -411,7 +411,7 @@ impl PacketBuilder {
     /// full.
     fn define(&mut self, cx: &Context, link_id: LinkId, handle: Handle, used: usize) -> bool {
         let is_defined =
-            cx.links[link_id].dict.is_acked(handle) || self.sent.dict.contains(&handle);
+            cx.links[link_id].dict().is_acked(handle) || self.sent.dict.contains(&handle);
         let undefined = cx.members.get(handle).filter(|_| !is_defined);
         let dict_bytes = undefined.map_or(0, |_| varint_len(handle.0.into()) + packet::DICT_BYTES);
         if used + dict_bytes + section_header(1000) > self.remaining() {
@@ -448,11 +448,12 @@ impl PacketBuilder {
 fn base_versions(cx: &Context, link_id: LinkId, dirty: &[Handle]) -> Vec<Version> {
     let link = &cx.links[link_id];
     prefetch(dirty.iter().map(|h| {
-        link.peer_versions.raw(*h) ^ u16::from(link.dict.is_acked(*h) ^ link.queue.is_exploring(*h))
+        link.peer_versions().raw(*h)
+            ^ u16::from(link.dict().is_acked(*h) ^ link.queue().is_exploring(*h))
     }));
     cx.members.prefetch(dirty.iter().copied());
     cx.members
-        .prefetch_with_cold(dirty.iter().copied().filter(|h| !link.dict.is_acked(*h)));
+        .prefetch_with_cold(dirty.iter().copied().filter(|h| !link.dict().is_acked(*h)));
 
     let mut bases = vec![Version::NONE; dirty.len() + 1];
     for (i, handle) in dirty.iter().enumerate().rev() {
@@ -519,14 +520,14 @@ mod tests {
     #[test]
     fn row_follows_its_record_and_is_not_sent_to_its_origin() {
         check(
-            |cx| cx.links[LINK].queue.push_row(OTHER),
+            |cx| cx.links[LINK].queue_mut().push_row(OTHER),
             &[DICT, ROWS_DEFERRED_ACK],
         );
         check(
             |cx| cx.links[LINK].introduce(OTHER),
             &[DICT, RECORD, ROWS_DEFERRED_ACK],
         );
-        check(|cx| cx.links[LINK].queue.push_row(PEER), &[]);
+        check(|cx| cx.links[LINK].queue_mut().push_row(PEER), &[]);
     }
 
     #[test]
@@ -535,10 +536,10 @@ mod tests {
             cx.outbox = Outbox::new(1.0, START);
             cx.ping(START, LINK);
             cx.links[LINK].introduce(OTHER);
-            cx.links[LINK].queue.graft(OTHER, Version::NONE);
+            cx.links[LINK].queue_mut().graft(OTHER, Version::NONE);
         };
         let cx = check(prepare, &[DICT, GRAFT]);
-        let queue = &cx.links[LINK].queue;
+        let queue = cx.links[LINK].queue();
         assert!(queue.is_row_queued(OTHER) && queue.is_record_queued(OTHER));
     }
 
@@ -547,7 +548,7 @@ mod tests {
         let mut cx = context_with_rows();
         for _ in 0..=consts::WINDOW {
             cx.links[LINK]
-                .queue
+                .queue_mut()
                 .push_unreliable(section::WANT, vec![0; 1_000]);
         }
         assert_eq!(flush(&mut cx, START).len(), consts::WINDOW);

@@ -97,7 +97,7 @@ impl Probes {
     /// Retries use other advertised addresses, since some may be unroutable. An address known to
     /// work gets two of three attempts, to tolerate a lost packet.
     fn probe_address(&self, cx: &mut Context, now: Instant, handle: Handle) -> Option<SocketAddr> {
-        let linked = cx.links.to_member(handle).map(|l| cx.links[l].addr);
+        let linked = cx.links.to_member(handle).map(|l| cx.links[l].addr());
         let member = cx.members.at(handle);
         let id = member.record().id;
         let is_retry = |p: &&PendingProbe| p.id == id && now - p.sent_at < RETRY_WINDOW;
@@ -261,7 +261,7 @@ mod tests {
     fn only_the_first_retry_avoids_the_address_of_the_link() {
         let (mut cx, mut probes) = (context(), Probes::new(START));
         let (_, link_id) = add_peer(&mut cx, 1);
-        cx.links[link_id].addr = address(9);
+        cx.links[link_id].set_addr(address(9));
         for (millis, to) in [(0, 9), (2_000, 9), (2_100, 1), (2_200, 9)] {
             let request = probe(&mut probes, &mut cx, Instant::from_millis(millis));
             assert_eq!(request.to, Destination::Peer(address(to)), "at {millis} ms");

@@ -154,20 +154,21 @@ impl Publisher {
         let passes = cx.passes_thinning(LOCAL);
         let exported = cx.zones.is_exported(LOCAL_ZONE, LOCAL);
         for link in cx.links.iter_mut() {
-            if link.is_inter_zone() && !(exported && (passes || !link.peer_versions.has_any(LOCAL)))
+            if link.is_inter_zone()
+                && !(exported && (passes || !link.peer_versions().has_any(LOCAL)))
             {
                 continue;
             }
-            if link.ring || link.peer_ring {
-                link.eager.set(LOCAL);
+            if link.is_on_either_ring() {
+                link.start_forwarding(LOCAL);
                 if explores {
-                    link.queue.explore(LOCAL);
+                    link.queue_mut().explore(LOCAL);
                 }
             }
-            if link.eager.get(LOCAL) {
-                link.queue.push_row(LOCAL);
+            if link.is_eager(LOCAL) {
+                link.queue_mut().push_row(LOCAL);
                 link.flush_by(now);
-                link.queue.push_hash(hash);
+                link.queue_mut().push_hash(hash);
             }
         }
 
@@ -240,7 +241,7 @@ mod tests {
         let (_, link_id) = add_peer(&mut cx, 1);
         for (version, expected) in [(5, true), (5, false), (4, false), (6, true)] {
             let published = publisher.publish_version(&mut cx, NOW, Version(version), &[]);
-            let queued = cx.links[link_id].queue.take_dirty() == [LOCAL];
+            let queued = cx.links[link_id].queue_mut().take_dirty() == [LOCAL];
             assert_eq!([published, queued], [expected; 2], "version {version}");
         }
     }

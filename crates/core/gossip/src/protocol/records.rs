@@ -126,7 +126,7 @@ impl Records {
                     && let Some(link) = from.and_then(|l| cx.links.get_mut(l))
                 {
                     // The peer's copy is outdated.
-                    link.queue.push_record(handle);
+                    link.queue_mut().push_record(handle);
                     link.flush_by(now + consts::URGENT_DELAY);
                 }
                 return Some(Admission::Known(handle));
@@ -200,12 +200,12 @@ pub(crate) fn flood_record(cx: &mut Context, now: Instant, handle: Handle, from:
         let delay = cx.rng.jittered(consts::RECORD_DELAY);
         let link = &mut cx.links[i];
         // Non-ring peers get other nodes' records from their own neighbours.
-        let floods = link.is_inter_zone() || link.member.is_some_and(|m| neighbours.contains(&m));
+        let floods = link.is_inter_zone() || link.member().is_some_and(|m| neighbours.contains(&m));
         if Some(i) != from
             && visible
-            && (link.carries_rows() && floods || link.listener || handle == LOCAL)
+            && (link.carries_rows() && floods || link.is_listener() || handle == LOCAL)
         {
-            link.queue.push_record(handle);
+            link.queue_mut().push_record(handle);
             link.flush_by(now + delay);
         }
     }
@@ -276,7 +276,7 @@ mod tests {
             let record = received(1, authentic, |r| r.sequence = Sequence(sequence));
             let admission = Records::default().admit(&mut cx, START, &record, None, Some(link_id));
             assert_eq!(admission, expected, "sequence {sequence}");
-            assert_eq!(cx.links[link_id].queue.is_record_queued(peer), corrects);
+            assert_eq!(cx.links[link_id].queue().is_record_queued(peer), corrects);
         }
     }
 
@@ -324,7 +324,10 @@ mod tests {
             let raised = raised.map(Incarnation);
             assert_eq!(cx.record().incarnation, raised.unwrap_or(before));
             assert_eq!(events(&mut cx), raised.map(Event::Incarnation).as_slice());
-            assert_eq!(cx.links[link_id].queue.pop_record(), raised.map(|_| LOCAL));
+            assert_eq!(
+                cx.links[link_id].queue_mut().pop_record(),
+                raised.map(|_| LOCAL)
+            );
         }
     }
 }

@@ -66,11 +66,13 @@ impl Trees {
         cx.counters.rows_received += 1;
         let (version, latest) = (row.version, cx.now_version(now));
         let link = &mut cx.links[link_id];
-        let origin = match link.dict.mapping(row.handle) {
+        let origin = match link.dict().mapping(row.handle) {
             HandleMapping::Member(LOCAL) => return None,
-            HandleMapping::Member(origin) if !link.dict.lacks_base(row.handle, row.full) => origin,
+            HandleMapping::Member(origin) if !link.dict_mut().lacks_base(row.handle, row.full) => {
+                origin
+            }
             HandleMapping::Pending(session) if cx.rejected.contains_session(session, now) => {
-                link.dict.record_dropped_row(row.handle);
+                link.dict_mut().record_dropped_row(row.handle);
                 return None;
             }
             HandleMapping::Member(_) | HandleMapping::Unknown | HandleMapping::Pending(..) => {
@@ -86,14 +88,14 @@ impl Trees {
             self.handle_duplicate_row(cx, link_id, origin, version);
         } else if stored == Version::NONE && !row.full {
             cx.counters.dropped_missing_base += 1;
-            link.dict.record_dropped_row(row.handle);
-            link.queue.graft(origin, Version::NONE);
+            link.dict_mut().record_dropped_row(row.handle);
+            link.queue_mut().graft(origin, Version::NONE);
             link.flush_by(now + consts::URGENT_DELAY);
         } else if stored == Version::NONE && cx.members.predates_removal(version) {
             // If this member was removed earlier, peers may still use a newer row as their delta
             // base.
             cx.counters.dropped_outdated += 1;
-            link.peer_versions.advance(origin, version);
+            link.on_row_received(origin, version);
         } else {
             return Some(origin);
         }
@@ -125,7 +127,7 @@ impl Trees {
         member.apply_row(row);
         if !member.is_up() {
             // The row is too old to revive the member, but the peer will use it as a delta base.
-            cx.links[link_id].peer_versions.advance(origin, version);
+            cx.links[link_id].on_row_received(origin, version);
             return false;
         }
 
@@ -148,8 +150,8 @@ impl Trees {
         let member = cx.members.at(origin);
         let (version, zone) = (member.version(), member.zone());
         let link = &mut cx.links[link_id];
-        link.peer_versions.advance(origin, version);
-        link.queue.cancel_row(origin);
+        link.on_row_received(origin, version);
+        link.queue_mut().cancel_row(origin);
 
         let exported = cx.zones.is_exported(zone, origin);
         let passes_thinning = exported && cx.passes_thinning(origin);
@@ -179,32 +181,33 @@ impl Trees {
             let mut count = 0;
             for (n, row) in forwards.iter().enumerate() {
                 selected[count] = n;
-                count += usize::from(link.eager.get(row.origin) | (row.explores & floods));
+                count += usize::from(link.is_eager(row.origin) | (row.explores & floods));
             }
             let selected = &selected[..count];
             prefetch(selected.iter().map(|n| {
-                link.peer_versions.raw(forwards[*n].origin)
-                    ^ u16::from(link.queue.is_row_queued(forwards[*n].origin))
+                link.peer_versions().raw(forwards[*n].origin)
+                    ^ u16::from(link.queue().is_row_queued(forwards[*n].origin))
             }));
 
             for row in selected.iter().map(|n| &forwards[*n]) {
                 let origin = row.origin;
-                let known = link.peer_versions.version(origin);
+                let known = link.peer_versions().version(origin);
                 // Another zone gets only exported rows that pass thinning, and its own only when
                 // bootstrapping.
                 let allowed = !link.is_inter_zone()
-                    || if row.zone == link.zone {
+                    || if row.zone == link.zone() {
                         link.is_bootstrap()
                     } else {
-                        row.exported && (row.passes_thinning || !link.peer_versions.has_any(origin))
+                        row.exported
+                            && (row.passes_thinning || !link.peer_versions().has_any(origin))
                     };
                 // Never send a row back to its origin.
-                if allowed && link.member != Some(origin) && row.version.newer_than(known) {
+                if allowed && link.member() != Some(origin) && row.version.newer_than(known) {
                     if row.explores && floods {
-                        link.eager.set(origin);
-                        link.queue.explore(origin);
+                        link.start_forwarding(origin);
+                        link.queue_mut().explore(origin);
                     }
-                    link.queue.push_row(origin);
+                    link.queue_mut().push_row(origin);
                 }
             }
         }
@@ -221,38 +224,38 @@ impl Trees {
     ) {
         let member = cx.members.at(origin);
         let (parent, link) = (member.parent(), &mut cx.links[link_id]);
-        let from_origin = link.member == Some(origin);
-        link.peer_versions.advance(origin, version);
+        let from_origin = link.member() == Some(origin);
+        link.on_row_received(origin, version);
         if version != member.version() {
             if parent != link_id && !from_origin {
-                link.queue.prune(origin);
+                link.queue_mut().prune(origin);
             }
             return;
         }
 
         self.repair.on_row_received(origin, link_id);
-        let is_retiring = |l: &Link| l.retiring_since != Instant::NEVER;
+        let is_retiring = |l: &Link| l.retiring_since() != Instant::NEVER;
         if parent != link_id && cx.links.get(parent).is_some_and(is_retiring) {
             // This link takes over from a retiring parent.
             self.set_parent(cx, origin, link_id);
-            cx.links[parent].queue.prune(origin);
+            cx.links[parent].queue_mut().prune(origin);
         } else if parent == link_id || from_origin {
             // The link is already the best path.
         } else if self.has_busier_parent(cx, link_id, origin) {
             self.set_parent(cx, origin, link_id);
-            cx.links[link_id].eager.clear(origin);
+            cx.links[link_id].stop_forwarding(origin);
             let old = &mut cx.links[parent];
-            old.eager.clear(origin);
-            old.queue.cancel_row(origin);
-            old.queue.prune(origin);
+            old.stop_forwarding(origin);
+            old.queue_mut().cancel_row(origin);
+            old.queue_mut().prune(origin);
         } else {
             let link = &mut cx.links[link_id];
             // A local copy that is already in flight acts as the prune.
-            if !link.eager.clear(origin) || link.queue.is_row_queued(origin) {
-                link.queue.prune(origin);
+            if !link.stop_forwarding(origin) || link.queue().is_row_queued(origin) {
+                link.queue_mut().prune(origin);
             }
         }
-        cx.links[link_id].queue.cancel_row(origin);
+        cx.links[link_id].queue_mut().cancel_row(origin);
     }
 
     /// Returns whether switching an origin's parent to this link balances the load. The row must
@@ -261,10 +264,10 @@ impl Trees {
         let parent = cx.members.at(origin).parent();
         let old = cx.links.get(parent);
         let origins = |id: LinkId| self.origins_per_link.get(usize::from(id)).map_or(0, |n| *n);
-        let mut queued = cx.links.select(|l| l.queue.is_row_queued(origin));
-        old.is_some_and(|l| l.member != Some(origin))
+        let mut queued = cx.links.select(|l| l.queue().is_row_queued(origin));
+        old.is_some_and(|l| l.member() != Some(origin))
             && origins(link_id) + 1 < origins(parent)
-            && cx.links[link_id].queue.is_row_queued(origin)
+            && cx.links[link_id].queue().is_row_queued(origin)
             && queued.any(|id| id != link_id && id != parent)
     }
 
@@ -323,7 +326,7 @@ impl Trees {
                 let link = &mut cx.links[link_id];
                 if link_id != parent
                     && !exhausted
-                    && (!link.eager.get(origin) || (zone != LOCAL_ZONE && link.zone == zone))
+                    && (!link.is_eager(origin) || (zone != LOCAL_ZONE && link.zone() == zone))
                 {
                     break;
                 }
@@ -333,7 +336,7 @@ impl Trees {
             cx.counters.grafts += 1;
             self.repair.on_graft_sent(origin, link_id);
             let link = &mut cx.links[link_id];
-            link.queue.graft(origin, version);
+            link.queue_mut().graft(origin, version);
             link.flush_by(now + consts::URGENT_DELAY);
         }
     }
@@ -354,7 +357,7 @@ impl Trees {
     /// An origin is pruned here once its rows arrive elsewhere, or after a timeout, because the new
     /// parent may itself depend on this node.
     pub(crate) fn retire_link(&mut self, cx: &mut Context, now: Instant, link_id: LinkId) {
-        let since = cx.links[link_id].retiring_since;
+        let since = cx.links[link_id].retiring_since();
         let is_first_call = since == Instant::NEVER;
         if !is_first_call && now - since < consts::RETIRE_PERIODS * cx.period() {
             return;
@@ -373,25 +376,25 @@ impl Trees {
         for origin in origins {
             // Grafting from a child would create a cycle.
             let mut non_children = others.clone();
-            non_children.retain(|l| !cx.links[*l].eager.get(origin));
+            non_children.retain(|l| !cx.links[*l].is_eager(origin));
             let new_parent = cx
                 .rng
                 .choose(&non_children)
                 .unwrap_or_else(|| others[cx.rng.below(others.len())]);
             let version = cx.members.at(origin).version();
-            cx.links[new_parent].queue.graft(origin, version);
+            cx.links[new_parent].queue_mut().graft(origin, version);
             cx.links[new_parent].flush_by(now + consts::URGENT_DELAY);
             if is_finished {
-                cx.links[link_id].queue.prune(origin);
+                cx.links[link_id].queue_mut().prune(origin);
                 self.set_parent(cx, origin, new_parent);
             }
         }
 
         let link = &mut cx.links[link_id];
         if is_first_call {
-            link.retiring_since = now;
+            link.begin_retiring(now);
         } else if is_finished {
-            link.eager.clear(LOCAL);
+            link.stop_forwarding(LOCAL);
             link.flush_by(now + consts::PRUNE_DELAY);
         }
     }
@@ -408,12 +411,12 @@ impl Trees {
         let member = cx.members.at_mut(origin);
         member.copy_row(source, now);
         if let Some(link) = cx.links.get_mut(member.parent()) {
-            link.queue.prune(origin);
+            link.queue_mut().prune(origin);
         }
         self.set_parent(cx, origin, NO_LINK);
         for link in cx.links.iter_mut() {
-            if forward && link.liveness.ever_heard() {
-                link.queue.push_row(origin);
+            if forward && link.liveness().ever_heard() {
+                link.queue_mut().push_row(origin);
                 link.flush_by(now);
             }
         }
@@ -429,7 +432,7 @@ fn graft_candidates(cx: &Context) -> [Vec<LinkId>; 2] {
         };
         let links = usable(|l| !l.is_stalled() && l.carries_rows());
         if links.is_empty() {
-            usable(|l| !l.listener)
+            usable(|l| !l.is_listener())
         } else {
             links
         }
@@ -441,14 +444,14 @@ fn graft_candidates(cx: &Context) -> [Vec<LinkId>; 2] {
 fn graft_from_origin(cx: &mut Context, now: Instant, origin: Handle) {
     let (version, cutoff) = (cx.members.at(origin).version(), now.before(cx.period()));
     let is_direct_link = |l: &Link| {
-        l.member == Some(origin)
+        l.member() == Some(origin)
             && !l.is_inter_zone()
             && !l.carries_rows()
-            && l.liveness.ever_heard()
-            && l.liveness.last_heard() > cutoff
+            && l.liveness().ever_heard()
+            && l.liveness().last_heard() > cutoff
     };
     if let Some(link) = cx.links.iter_mut().find(|l| is_direct_link(l)) {
-        link.queue.graft(origin, version);
+        link.queue_mut().graft(origin, version);
         link.flush_by(now + consts::URGENT_DELAY);
     }
 }
@@ -456,7 +459,7 @@ fn graft_from_origin(cx: &mut Context, now: Instant, origin: Handle) {
 /// Floods an origin's rows on all links until prunes have shaped its tree.
 pub(crate) fn set_eager_on_all_links(cx: &mut Context, handle: Handle) {
     for link in cx.links.iter_mut() {
-        link.eager.set(handle);
+        link.start_forwarding(handle);
     }
 }
 
@@ -467,11 +470,11 @@ pub(crate) fn prefetch_peer_handles(
     peer_handles: impl Iterator<Item = u16> + Clone,
 ) {
     let link = &cx.links[link_id];
-    let local_handles = peer_handles.map(|h| link.dict.raw_mapping(h));
+    let local_handles = peer_handles.map(|h| link.dict().raw_mapping(h));
     prefetch(local_handles.clone().map(|h| h.0));
     prefetch(local_handles.clone().map(|origin| {
-        link.peer_versions.raw(origin)
-            ^ u16::from(link.queue.is_row_queued(origin) ^ link.queue.is_exploring(origin))
+        link.peer_versions().raw(origin)
+            ^ u16::from(link.queue().is_row_queued(origin) ^ link.queue().is_exploring(origin))
     }));
     cx.members.prefetch(local_handles);
 }
@@ -482,15 +485,15 @@ pub(crate) fn read_prunes(cx: &mut Context, input: Section<'_>) -> Result<(), Ma
     while !reader.is_empty() {
         let peer_handle = handles.read(&mut reader)?;
         let link = &mut cx.links[link_id];
-        match link.dict.mapping(peer_handle) {
-            HandleMapping::Member(origin) if origin != LOCAL || !(link.ring || link.peer_ring) => {
-                link.eager.clear(origin);
-                link.queue.cancel_row(origin);
+        match link.dict().mapping(peer_handle) {
+            HandleMapping::Member(origin) if origin != LOCAL || !link.is_on_either_ring() => {
+                link.stop_forwarding(origin);
+                link.queue_mut().cancel_row(origin);
             }
             HandleMapping::Member(_) => {}
             // Without a report, the peer would repeat the prune indefinitely.
             HandleMapping::Unknown | HandleMapping::Pending(..) => {
-                link.dict.report_unknown(peer_handle, now);
+                link.dict_mut().report_unknown(peer_handle, now);
             }
         }
     }
@@ -512,8 +515,10 @@ pub(crate) fn read_grafts(cx: &mut Context, input: Section<'_>) -> Result<(), Ma
         if peer_version.newer_than(latest) {
             peer_version = Version::NONE;
         }
-        let HandleMapping::Member(origin) = cx.links[link_id].dict.mapping(peer_handle) else {
-            cx.links[link_id].dict.report_unknown(peer_handle, now);
+        let HandleMapping::Member(origin) = cx.links[link_id].dict().mapping(peer_handle) else {
+            cx.links[link_id]
+                .dict_mut()
+                .report_unknown(peer_handle, now);
             continue;
         };
 
@@ -524,18 +529,16 @@ pub(crate) fn read_grafts(cx: &mut Context, input: Section<'_>) -> Result<(), Ma
         }
         let due = !cx.links[link_id].is_inter_zone() || is_export_due(cx, origin, peer_version);
         let link = &mut cx.links[link_id];
-        link.eager.set(origin);
         // The version in a graft overrides both the stored version and rows in flight.
         grafted.set(origin);
-        link.peer_versions.set(origin, peer_version);
+        link.on_graft(origin, peer_version);
         if up && due && version.newer_than(peer_version) {
-            link.queue.push_row(origin);
+            link.queue_mut().push_row(origin);
             link.flush_by(now + consts::URGENT_DELAY);
         }
     }
 
-    let in_flight = cx.links[link_id].recovery.in_flight();
-    in_flight.for_each(|s| s.rows.retain(|r| !grafted.get(r.0)));
+    cx.links[link_id].forget_rows_in_flight(&grafted);
     Ok(())
 }
 
@@ -561,7 +564,7 @@ mod tests {
         cx.links.close(parent, &mut cx.members);
         trees.on_link_closed(&mut cx, Instant::ZERO, parent);
         assert_eq!(cx.members.at(origin).parent(), NO_LINK);
-        let grafts = cx.links[other].queue.take_grafts();
+        let grafts = cx.links[other].queue_mut().take_grafts();
         assert_eq!(grafts, [(origin, Version::NONE)]);
     }
 }

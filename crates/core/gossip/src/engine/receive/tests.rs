@@ -1,6 +1,7 @@
 //! Robustness against authenticated members that send invalid sections.
 
 use crate::ids::{LinkId, tag};
+use crate::link::Link;
 use crate::testing::{TestCluster, secs};
 use crate::time::Version;
 use crate::wire::Reader;
@@ -119,7 +120,7 @@ fn parsing_stops_when_suspicion_closes_the_link() {
         .cx
         .links
         .get(LinkId(0))
-        .and_then(|l| l.member)
+        .and_then(Link::member)
         .expect("link has a member");
     let node_index = |h| {
         (0..ZONES.len()).find(|i| {
