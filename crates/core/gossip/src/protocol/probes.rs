@@ -260,11 +260,15 @@ mod tests {
     #[test]
     fn only_the_first_retry_avoids_the_address_of_the_link() {
         let (mut cx, mut probes) = (context(), Probes::new(START));
-        let (_, link_id) = add_peer(&mut cx, 1);
+        let (peer, link_id) = add_peer(&mut cx, 1);
+        let mut record = cx.members.at(peer).record().clone();
+        record.addresses.push(address(2));
+        cx.members.replace_record(peer, context_of(1).sign(record));
         cx.links[link_id].set_addr(address(9));
-        for (millis, to) in [(0, 9), (2_000, 9), (2_100, 1), (2_200, 9)] {
+        for (millis, expected) in [(0, true), (2_000, true), (2_100, false), (2_200, true)] {
             let request = probe(&mut probes, &mut cx, Instant::from_millis(millis));
-            assert_eq!(request.to, Destination::Peer(address(to)), "at {millis} ms");
+            let uses_link = request.to == Destination::Peer(address(9));
+            assert_eq!(uses_link, expected, "at {millis} ms");
         }
     }
 }

@@ -198,8 +198,15 @@ mod tests {
             let version = current.earlier(age * ticks(cx.period()));
             set_row(&mut cx, peer, version);
         }
+        if state == Down {
+            // Without an overdue live peer, the table would not be scanned.
+            add_peer(&mut cx, 2);
+        }
         repair.invalidate_oldest();
-        [0, 1, 2].map(|stage| repair.overdue(&cx, NOW, stage).iter().map(|o| o.1).sum())
+        [0, 1, 2].map(|stage| {
+            let overdue = repair.overdue(&cx, NOW, stage);
+            overdue.iter().find(|o| o.0 == peer).map_or(0, |o| o.1)
+        })
     }
 
     #[test]
