@@ -9,6 +9,7 @@ const LOSSES_MIN: u8 = 8;
 #[derive(Debug, Default)]
 pub(crate) struct BlackHoleDetector {
     smallest_lost: Option<u16>,
+    /// Counts only after a smaller packet has arrived. Earlier losses may be due to an outage.
     losses: u8,
     smaller_acked: bool,
 }
@@ -17,7 +18,7 @@ impl BlackHoleDetector {
     pub(crate) fn on_lost(&mut self, bytes: usize) {
         if bytes >= SIZE_MIN {
             self.smallest_lost = Some(self.smallest_lost.unwrap_or(u16::MAX).min(bytes as u16));
-            self.losses = self.losses.saturating_add(1);
+            self.losses = self.losses.saturating_add(self.smaller_acked.into());
         }
     }
 
@@ -30,7 +31,7 @@ impl BlackHoleDetector {
 
     /// Returns the smallest payload size that is consistently lost, in bytes.
     pub(crate) fn blocked_size(&self) -> Option<usize> {
-        let confirmed = self.smaller_acked && self.losses >= LOSSES_MIN;
+        let confirmed = self.losses >= LOSSES_MIN;
         self.smallest_lost.filter(|_| confirmed).map(usize::from)
     }
 }
@@ -46,6 +47,9 @@ mod tests {
         assert_eq!(detector.blocked_size(), None, "nothing arrives");
 
         detector.on_acked(80);
+        assert_eq!(detector.blocked_size(), None, "an outage has ended");
+
+        (900..910).for_each(|bytes| detector.on_lost(bytes));
         assert_eq!(detector.blocked_size(), Some(900));
 
         detector.on_acked(905);
