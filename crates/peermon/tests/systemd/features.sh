@@ -30,12 +30,14 @@ start_slapd() {
 }
 
 start_slurm() {
+    # Slurm resolves names with AI_ADDRCONFIG, which fails if 127.0.0.1 is the only address.
+    ip address add 127.0.0.9/8 dev lo
     mkdir -p /etc/slurm /srv/slurm
     printf '%s\n' ClusterName=test SlurmctldHost=localhost AuthType=auth/none CredType=cred/none \
         StateSaveLocation=/srv/slurm ProctrackType=proctrack/linuxproc \
         'NodeName=worker NodeAddr=127.0.0.1 CPUs=1' 'PartitionName=main Nodes=worker' \
         >/etc/slurm/slurm.conf
-    systemd-run /usr/sbin/slurmctld -D
+    systemd-run --unit slurm /usr/sbin/slurmctld -D
 }
 
 set_up() {
