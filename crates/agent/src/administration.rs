@@ -7,11 +7,10 @@ use crate::shared::Shared;
 use crate::state::{StateDir, StateError};
 use async_trait::async_trait;
 use peermon_admin::api::{ConfigValue, GossipKey};
-use peermon_admin::{Agent, ConfigOverrides, Policy};
+use peermon_admin::{Agent, ConfigOverrides, Drains, Policy};
 use peermon_api::{Error, Route};
 use peermon_model::{MemberState, NodeId};
 use peermon_trust::NodeKey;
-use std::collections::BTreeMap;
 use std::net::SocketAddr;
 use std::sync::Arc;
 use tokio::sync::oneshot;
@@ -120,7 +119,7 @@ impl Agent for Administration {
         self.wake();
     }
 
-    fn set_drains(&self, drains: BTreeMap<String, String>) {
+    fn set_drains(&self, drains: Drains) {
         if **self.shared.features.drains.load() != drains {
             self.shared.features.drains.store(Arc::new(drains));
             self.wake();

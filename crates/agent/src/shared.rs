@@ -84,8 +84,8 @@ pub(crate) struct FeatureState {
     /// The extensions that the local record should have.
     pub(crate) extensions: watch::Sender<BTreeMap<Extension, Vec<u8>>>,
     pub(crate) located: LocatedNodes,
-    /// The reasons for administrators' drains, by node name.
-    pub(crate) drains: ArcSwap<BTreeMap<String, String>>,
+    /// The drains in the cluster settings.
+    pub(crate) drains: ArcSwap<peermon_admin::Drains>,
     /// The latest collection round, for the sample bus.
     pub(crate) rounds: watch::Sender<Arc<Samples>>,
     /// The configuration from which samplers build their collectors.

@@ -28,6 +28,15 @@ pub(crate) struct ConnectArgs {
     /// File containing the HTTP API token
     #[arg(long, global = true, value_name = "FILE", help_heading = "Daemon")]
     pub(crate) token_file: Option<PathBuf>,
+    /// File containing your key from `peermon admin add` [default: $PEERMON_ADMIN_KEY]
+    #[arg(
+        long,
+        global = true,
+        value_name = "FILE",
+        help_heading = "Daemon",
+        conflicts_with = "token_file"
+    )]
+    pub(crate) admin_key: Option<PathBuf>,
     /// Certificate of an HTTPS daemon, or of its issuer [default: the system's authorities]
     #[arg(long, global = true, value_name = "FILE", help_heading = "Daemon")]
     pub(crate) ca_file: Option<PathBuf>,

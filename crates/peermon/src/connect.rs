@@ -5,7 +5,7 @@ use crate::cli::ConnectArgs;
 use peermon_agent::PID;
 use peermon_agent::config::DefaultPaths;
 use peermon_api::Error;
-use peermon_client::{Client, Target, Timeouts};
+use peermon_client::{AdminKey, Client, Target, Timeouts};
 use std::path::Path;
 use std::time::{Duration, Instant};
 
@@ -17,6 +17,10 @@ const STARTUP_GRACE: Duration = Duration::from_millis(500);
 const STARTUP_TIMEOUT: Duration = Duration::from_secs(5);
 /// Environment variable holding the API token, as an alternative to `--token-file`.
 const TOKEN_ENV: &str = "PEERMON_TOKEN";
+/// Environment variable holding an administrator key, or the name of its file.
+const ADMIN_KEY_ENV: &str = "PEERMON_ADMIN_KEY";
+/// Size of a key file, including comments.
+const KEY_FILE_BYTES_MAX: u64 = 4096;
 
 /// Returns a client for the configured daemon, or for the first one at a default location.
 pub(crate) fn connect(connection: &ConnectArgs) -> Result<Client, Failure> {
@@ -64,6 +68,7 @@ pub(crate) fn find_trusted(connection: &ConnectArgs) -> Result<Option<Client>, F
 
 fn client(connection: &ConnectArgs, target: Target, timeouts: Timeouts) -> Result<Client, Failure> {
     let client = Client::with_timeouts(target, token(connection)?, timeouts)?;
+    let client = client.with_admin_key(admin_key(connection)?);
     Ok(client.with_ca_file(connection.ca_file.clone()))
 }
 
@@ -112,6 +117,37 @@ fn token(connection: &ConnectArgs) -> Result<Option<String>, Failure> {
         Some(file) => read_token_file(file).map(Some),
         None => Ok(std::env::var(TOKEN_ENV).ok().filter(|t| !t.is_empty())),
     }
+}
+
+/// Returns the administrator key. A flag takes precedence over the environment.
+fn admin_key(connection: &ConnectArgs) -> Result<Option<AdminKey>, Failure> {
+    if let Some(file) = &connection.admin_key {
+        return read_admin_key(file, &format!("the key file {}", file.display())).map(Some);
+    }
+
+    let value = std::env::var(ADMIN_KEY_ENV).unwrap_or_default();
+    if value.is_empty() || connection.token_file.is_some() {
+        return Ok(None);
+    }
+    match value.parse() {
+        Ok(key) => Ok(Some(key)),
+        Err(error) if value.trim().starts_with(AdminKey::PREFIX) => {
+            Err(Failure::new(format!("invalid {ADMIN_KEY_ENV}: {error}")))
+        }
+        // The value is not quoted, because it may be a damaged key.
+        Err(_) => {
+            let description = format!("the key file named by {ADMIN_KEY_ENV}");
+            read_admin_key(Path::new(&value), &description).map(Some)
+        }
+    }
+}
+
+fn read_admin_key(file: &Path, description: &str) -> Result<AdminKey, Failure> {
+    let text = std::fs::File::open(file)
+        .and_then(|file| std::io::read_to_string(std::io::Read::take(file, KEY_FILE_BYTES_MAX)))
+        .map_err(|error| Failure::new(format!("cannot read {description}: {error}")))?;
+    text.parse()
+        .map_err(|error| Failure::new(format!("{description} is invalid: {error}")))
 }
 
 /// Reads an API token from the first line of `file`.

@@ -12,6 +12,7 @@ mod group;
 mod invocation;
 mod output;
 mod process;
+mod secret;
 mod selection;
 mod signals;
 mod sort;

@@ -1,6 +1,6 @@
 //! Resolves the value of `--nodes` against the cluster table.
 
-use peermon_api::Error;
+use peermon_api::{Caller, Error, Identity};
 use peermon_expr::{Expression, NodeRow, NodeSchema, nodeset};
 use peermon_model::{MemberState, NodeEntry, Snapshot};
 use peermon_placement::group;
@@ -64,6 +64,39 @@ impl NodeSelector {
             )));
         }
         Ok(nodes)
+    }
+
+    /// Returns whether `name` can be selected, for a client that does not trust a table.
+    ///
+    /// Any node can be in a group. A word without `@` is a name, unless it is a built-in group.
+    pub fn may_select(&self, name: &str) -> bool {
+        let is_builtin = group::BUILTIN_GROUPS.iter().any(|group| group.0 == self.0);
+        let literal = || nodeset::unfold_with(&self.0, |_| None).unwrap_or_default();
+        self.0.contains('@')
+            || self.0 == "all"
+            || is_builtin
+            || literal().iter().any(|literal| literal == name)
+    }
+
+    /// Like [`NodeSelector::names`], for a change that `caller` may have to sign.
+    ///
+    /// # Errors
+    ///
+    /// Returns [`Error::BadRequest`] if the client would refuse the names. See
+    /// [`NodeSelector::may_select`].
+    pub fn names_to_change(
+        &self,
+        table: &Snapshot,
+        caller: &Caller,
+    ) -> Result<BTreeSet<String>, Error> {
+        let names = self.names(table);
+        let signs = matches!(caller.identity, Identity::Administrator { .. });
+        if signs && names.first().is_some_and(|name| !self.may_select(name)) {
+            return Err(Error::BadRequest(format!(
+                "no node is named {self}; to select the nodes with that label, write @{self}"
+            )));
+        }
+        Ok(names)
     }
 
     /// Returns whether the local node is selected.

@@ -2,7 +2,7 @@
 
 use async_trait::async_trait;
 use peermon_api::{Caller, Error};
-use peermon_model::Timestamp;
+use peermon_model::{NodeId, Timestamp};
 use serde::de::DeserializeOwned;
 use std::collections::BTreeMap;
 use tokio::sync::watch;
@@ -18,8 +18,13 @@ pub trait Settings: Send + Sync {
     ///
     /// # Errors
     ///
-    /// Returns [`Error::Forbidden`] unless both the caller and this node are administrators.
+    /// Returns [`Error::Forbidden`] unless the caller has the admin role, and one of these holds: the
+    /// caller has an administrator key, this node is an administrator, or every key is one of this
+    /// node's [`NodeSetting`](peermon_api::statement::NodeSetting)s.
     async fn write(&self, caller: &Caller, changes: Vec<Change>) -> Result<(), Error>;
+
+    /// Returns the name of the person with this administrator key, unless it is revoked.
+    fn administrator(&self, key: NodeId) -> Option<String>;
 }
 
 /// A key such as `alert/rule/disk-full` and its new value, or `None` to delete it.

@@ -201,6 +201,10 @@ impl Settings for MemorySettings {
         });
         Ok(())
     }
+
+    fn administrator(&self, _: NodeId) -> Option<String> {
+        None
+    }
 }
 
 impl Network {

@@ -4,7 +4,8 @@ use crate::{Target, text};
 use data_encoding::Specification;
 use peermon_model::Timestamp;
 use peermon_settings::{
-    Body, Invitation, Replica, Revocation, RootSecret, SignedEntry, Statement, Token,
+    AdminKey, Appointment, Body, Invitation, Replica, Revocation, RootSecret, SignedEntry,
+    Statement, Token, admission_request,
 };
 use peermon_trust::{NodeKey, digest64};
 
@@ -26,7 +27,7 @@ pub(crate) const ENTRY: Target = Target {
 
         replica.gossip_key();
         replica.set("k".into(), None, Timestamp(0)).ok();
-        replica.adopt(key(2).id(), Timestamp(0));
+        replica.kept(key(2).id(), Timestamp(0));
         let mut copy = Replica::new(root.cluster(), root.initial_key());
         copy.merge(replica.missing_from(copy.summary()));
         (replica.bodies().count() > 0).then_some(())
@@ -37,6 +38,7 @@ pub(crate) const ENTRY: Target = Target {
             expires: Timestamp(9),
             reusable: false,
             admin: true,
+            issuer: root().cluster(),
             initial_key: *root().initial_key().secret(),
         };
         let set = Statement::Set {
@@ -48,9 +50,17 @@ pub(crate) const ENTRY: Target = Target {
             nodes: [(key(2).id(), "n2".into())].into(),
             ..Revocation::default()
         };
+        let cluster = root().cluster();
+        let admission = admission_request(cluster, &key(1), key(2).id(), "a", cluster);
+        let appointment = Appointment {
+            key: key(3).id(),
+            name: "ada".into(),
+            rank: 1,
+        };
         let lines = [
             (0, Statement::Invite(invitation)),
-            (1, Statement::Admit(key(2).id())),
+            (0, Statement::Admit(admission)),
+            (0, Statement::Appoint(appointment)),
             (2, set),
             (0, Statement::Revoke(revocation)),
         ]
@@ -62,7 +72,7 @@ pub(crate) const ENTRY: Target = Target {
             };
             format!("{signer}{}", serde_json::json!(body))
         });
-        vec![lines[..3].join("\n").into(), lines.join("\n").into()]
+        vec![lines[..4].join("\n").into(), lines.join("\n").into()]
     },
 };
 
@@ -71,6 +81,7 @@ pub(crate) const TOKEN: Target = Target {
     run: |input| {
         // The input is tried as a token, and then as the content of one with a valid checksum.
         text(input).map(str::parse::<Token>);
+        text(input).map(str::parse::<AdminKey>);
         let mut base32 = Specification::new();
         base32.symbols.push_str("0123456789abcdefghjkmnpqrstvwxyz");
         let bytes = [input, &digest64(input).to_le_bytes()[..4]].concat();

@@ -4,10 +4,12 @@ use crate::events::EventReader;
 use crate::http::HttpConnection;
 use crate::socket::Socket;
 use crate::target::{Target, no_daemon};
-use crate::{limits, tls};
+use crate::{AdminKey, limits, signing, tls};
 use hyper::body::Incoming;
 use hyper::{Request, StatusCode, header};
 use parking_lot::Mutex;
+use peermon_api::signing::{CHALLENGE_PATH, Challenge};
+use peermon_api::statement::Body;
 use peermon_api::{Connection, Error, Method, Next, Receive, Route};
 use rustls::{ClientConfig, ClientConnection};
 use serde::Deserialize;
@@ -22,6 +24,7 @@ use std::time::{Duration, Instant};
 pub struct Client {
     target: Target,
     token: Option<String>,
+    admin_key: Option<AdminKey>,
     timeouts: Timeouts,
     ca_file: Option<PathBuf>,
     tls: Arc<OnceLock<Result<Arc<ClientConfig>, String>>>,
@@ -77,6 +80,14 @@ impl Client {
                            from `peermon token create` or the daemon's api.token_file";
             return Err(Error::BadRequest(message.into()));
         }
+        if token
+            .as_ref()
+            .is_some_and(|t| t.starts_with(AdminKey::PREFIX))
+        {
+            let message = "this is an administrator key, which must not be sent as a token; pass \
+                           it with --admin-key or PEERMON_ADMIN_KEY";
+            return Err(Error::BadRequest(message.into()));
+        }
 
         let non_zero = |d: Duration| d.max(Duration::from_millis(1));
         let timeouts = Timeouts {
@@ -87,6 +98,7 @@ impl Client {
         Ok(Client {
             target,
             token,
+            admin_key: None,
             timeouts,
             ca_file: None,
             tls: Arc::default(),
@@ -108,6 +120,11 @@ impl Client {
             idle: Arc::default(),
             ..self
         }
+    }
+
+    /// Acts as the person who has this key, instead of using a token. The key is never sent.
+    pub fn with_admin_key(self, admin_key: Option<AdminKey>) -> Client {
+        Client { admin_key, ..self }
     }
 
     pub(crate) fn get<T: DeserializeOwned>(&self, path: &str) -> Result<T, Error> {
@@ -152,7 +169,11 @@ impl Client {
         if !body.is_empty() {
             request = request.header(header::CONTENT_TYPE, "application/json");
         }
-        if let Some(token) = &self.token {
+        if let Some(key) = self.admin_key.as_ref().filter(|_| path != CHALLENGE_PATH) {
+            let Challenge { challenge } = self.get(CHALLENGE_PATH)?;
+            let proof = signing::authorization(key, challenge, method, path, &body);
+            request = request.header(header::AUTHORIZATION, proof);
+        } else if let Some(token) = &self.token {
             request = request.header(header::AUTHORIZATION, format!("Bearer {token}"));
         }
         let request = request
@@ -225,7 +246,7 @@ impl Client {
     /// Converts an error response back into the daemon's [`Error`].
     fn decode_error(&self, status: u16, body: &[u8]) -> Error {
         #[derive(Deserialize)]
-        struct Body {
+        struct Response {
             error: Detail,
         }
         #[derive(Deserialize)]
@@ -234,7 +255,7 @@ impl Client {
             message: String,
         }
 
-        let Ok(Body {
+        let Ok(Response {
             error: Detail { code, message },
         }) = serde_json::from_slice(body)
         else {
@@ -311,6 +332,20 @@ impl Connection for Client {
     fn send(&self, route: &Route, request: Vec<u8>) -> Result<Vec<u8>, Error> {
         let (method, path, body) = to_http(route, request)?;
         self.fetch(method, &path, body, self.timeout(route))
+    }
+
+    fn send_and_sign(
+        &self,
+        route: &Route,
+        request: Vec<u8>,
+        approve: &dyn Fn(&Body) -> bool,
+    ) -> Result<Vec<u8>, Error> {
+        match &self.admin_key {
+            Some(key) if route.method == Method::Control => {
+                signing::call(self, key, route, &request, approve)
+            }
+            _ => self.send(route, request),
+        }
     }
 
     fn open(&self, route: &Route, request: Vec<u8>) -> Result<Receive, Error> {

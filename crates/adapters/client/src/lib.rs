@@ -24,11 +24,13 @@ mod client;
 mod events;
 mod http;
 mod service;
+mod signing;
 mod socket;
 mod target;
 mod tls;
 
 pub use client::{Client, Timeouts};
+pub use peermon_settings::AdminKey;
 pub use target::Target;
 
 /// Size limits and default timeouts.

@@ -19,7 +19,12 @@ const RELOAD_TIMEOUT: Duration = Duration::from_secs(3);
 /// Variable that holds the path of the configuration file.
 const CONFIG_VARIABLE: &str = "PEERMON_CONFIG";
 /// Variables that are not options.
-const OTHER_VARIABLES: [&str; 3] = [CONFIG_VARIABLE, "PEERMON_API", "PEERMON_TOKEN"];
+const OTHER_VARIABLES: [&str; 4] = [
+    CONFIG_VARIABLE,
+    "PEERMON_ADMIN_KEY",
+    "PEERMON_API",
+    "PEERMON_TOKEN",
+];
 
 /// The layer that set each key.
 type Sources = BTreeMap<String, &'static str>;

@@ -2,8 +2,8 @@
 //!
 //! A drain therefore takes effect even if the drained node is overloaded or never learns of it.
 
+use peermon_admin::Drains;
 use peermon_model::{Extension, Record, Snapshot};
-use std::collections::BTreeMap;
 use std::hash::{DefaultHasher, Hash, Hasher};
 use std::sync::Arc;
 
@@ -15,9 +15,9 @@ pub(super) struct DrainMarker {
 }
 
 impl DrainMarker {
-    /// Marks the nodes in a freshly refreshed snapshot, given the reasons by name.
-    pub(super) fn apply(&mut self, snapshot: &mut Snapshot, drains: &BTreeMap<String, String>) {
-        if drains.is_empty() {
+    /// Marks the nodes in a freshly refreshed snapshot.
+    pub(super) fn apply(&mut self, snapshot: &mut Snapshot, drains: &Drains) {
+        if *drains == Drains::default() {
             return;
         }
 
@@ -31,7 +31,8 @@ impl DrainMarker {
             self.generation = snapshot.generation;
             self.replacements.clear();
             for (index, node) in snapshot.nodes.iter().enumerate() {
-                if let Some(reason) = drains.get(node.record.name.as_str()) {
+                let by_name = drains.by_name.get(node.record.name.as_str());
+                if let Some(reason) = by_name.or_else(|| drains.by_id.get(&node.record.id)) {
                     let mut record = Record::clone(&node.record);
                     record
                         .extensions

@@ -39,17 +39,20 @@ impl Caller {
             return Ok(());
         }
         Err(Error::Forbidden(format!(
-            "this needs the {role} role, but {} has the {} role; run the command as root or use \
-             a token with that role",
+            "this needs the {role} role, but {} has the {} role; run the command as root, or \
+             pass --admin-key or a token with that role",
             self.identity, self.role
         )))
     }
 }
 
-/// The API tokens that a server accepts.
+/// The API tokens and administrator keys that a server accepts. No method blocks.
 pub trait Authenticate: Send + Sync {
-    /// Returns the holder of `token`, or `None` if it is unknown, expired or revoked. Never blocks.
+    /// Returns the holder of `token`, or `None` if it is unknown, expired or revoked.
     fn authenticate(&self, token: &str) -> Option<Caller>;
+
+    /// Returns the person with this public key, or `None` if it is unknown or revoked.
+    fn administrator(&self, key: NodeId) -> Option<Caller>;
 }
 
 /// How a caller was identified.
@@ -61,6 +64,13 @@ pub enum Identity {
     User(String),
     /// The holder of the API token with this name.
     Token(String),
+    /// A person with an administrator key, which signs in the client.
+    Administrator {
+        /// The person's name.
+        name: String,
+        /// The public key.
+        key: NodeId,
+    },
     /// A TCP client without credentials.
     Anonymous,
     /// Another member, on a peer connection.
@@ -73,6 +83,7 @@ impl fmt::Display for Identity {
             Identity::Daemon => f.write_str("(daemon)"),
             Identity::User(name) => f.write_str(name),
             Identity::Token(name) => write!(f, "token:{name}"),
+            Identity::Administrator { name, .. } => write!(f, "admin:{name}"),
             Identity::Anonymous => f.write_str("(anonymous)"),
             Identity::Peer(id) => write!(f, "node:{}", id.short()),
         }

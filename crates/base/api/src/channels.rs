@@ -1,5 +1,6 @@
 //! Subscriptions, conditions, pushed metrics and named channels.
 
+use crate::statement::Body;
 use crate::{Call, Role, Route, Subscribe};
 use peermon_model::{Kind, Labels, Timestamp, Unit};
 use serde::{Deserialize, Serialize};
@@ -252,6 +253,15 @@ pub struct MetricSeries {
     pub help: String,
 }
 
+/// The start of the keys of named channels in the cluster settings.
+pub const SETTINGS_PREFIX: &str = "channel/";
+
+/// Returns whether `body` stores `watch` as the channel `name`.
+fn stores_channel(body: &Body, name: &str, watch: &Watch) -> bool {
+    let stored = body.value::<serde_json::Value>(SETTINGS_PREFIX, name);
+    stored.is_some_and(|stored| stored["watch"] == serde_json::json!(watch))
+}
+
 /// Creates a named channel. An administrator's is cluster-wide and persistent.
 #[derive(Clone, Default, PartialEq, Debug, Serialize, Deserialize, ToSchema)]
 #[serde(deny_unknown_fields)]
@@ -265,6 +275,10 @@ pub struct CreateChannel {
 impl Call for CreateChannel {
     type Response = ChannelView;
     const ROUTE: Route = Route::control("channels/create", Role::User);
+
+    fn asks_for(&self, body: &Body) -> bool {
+        stores_channel(body, &self.name, &self.watch)
+    }
 }
 
 /// Replaces the definition of a named channel. Its subscribers follow the change.
@@ -280,6 +294,10 @@ pub struct SetChannel {
 impl Call for SetChannel {
     type Response = ChannelView;
     const ROUTE: Route = Route::control("channels/set", Role::User);
+
+    fn asks_for(&self, body: &Body) -> bool {
+        stores_channel(body, &self.name, &self.watch)
+    }
 }
 
 /// Deletes a named channel and ends its subscriptions.
@@ -293,6 +311,10 @@ pub struct DeleteChannel {
 impl Call for DeleteChannel {
     type Response = ChannelView;
     const ROUTE: Route = Route::control("channels/delete", Role::User);
+
+    fn asks_for(&self, body: &Body) -> bool {
+        body.deleted(SETTINGS_PREFIX) == Some(&self.name)
+    }
 }
 
 /// Lists named channels and the subscriptions that this node receives and serves.

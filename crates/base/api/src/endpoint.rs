@@ -3,6 +3,7 @@
 //! A request type declares its route once, by implementing [`Call`] or [`Subscribe`]. The HTTP
 //! route, the role check, the OpenAPI entry and the client all follow from that declaration.
 
+use crate::statement::Body;
 use crate::{Caller, Error, Role};
 use futures_core::future::BoxFuture;
 use futures_core::stream::BoxStream;
@@ -23,6 +24,14 @@ pub trait Call: Message {
     type Response: Message;
     /// Where the request is served, and to whom.
     const ROUTE: Route;
+
+    /// Returns whether this request asks for the change in `body`.
+    ///
+    /// A client with an administrator key signs only such statements, because it does not trust the
+    /// node that prepared them. A request that changes cluster settings must implement this.
+    fn asks_for(&self, _body: &Body) -> bool {
+        false
+    }
 }
 
 /// A request with a stream of responses. Dropping the stream cancels the work behind it.
@@ -223,6 +232,17 @@ pub trait Connection: Send + Sync {
     /// Sends an encoded [`Call`] and returns the encoded response.
     fn send(&self, route: &Route, request: Vec<u8>) -> Result<Vec<u8>, Error>;
 
+    /// Like [`Connection::send`]. A connection that has an administrator key also signs the
+    /// statements that `approve` accepts.
+    fn send_and_sign(
+        &self,
+        route: &Route,
+        request: Vec<u8>,
+        _approve: &dyn Fn(&Body) -> bool,
+    ) -> Result<Vec<u8>, Error> {
+        self.send(route, request)
+    }
+
     /// Sends an encoded [`Subscribe`] request.
     fn open(&self, route: &Route, request: Vec<u8>) -> Result<Receive, Error>;
 }
@@ -234,7 +254,8 @@ pub type Receive = Box<dyn FnMut(Duration) -> Result<Next<Vec<u8>>, Error> + Sen
 pub trait ConnectionExt: Connection {
     /// Sends a request and waits for its response.
     fn call<R: Call>(&self, request: &R) -> Result<R::Response, Error> {
-        let response = self.send(&R::ROUTE, codec::encode_request(&R::ROUTE, request)?)?;
+        let encoded = codec::encode_request(&R::ROUTE, request)?;
+        let response = self.send_and_sign(&R::ROUTE, encoded, &|body| request.asks_for(body))?;
         codec::decode_response(&R::ROUTE, &response)
     }
 

@@ -24,7 +24,9 @@ mod processes;
 pub mod prometheus;
 mod report;
 mod series;
+pub mod signing;
 mod socket;
+pub mod statement;
 mod types;
 mod view;
 

@@ -531,10 +531,11 @@ fn suppression(
     origin: Option<NodeId>,
     node: Option<&NodeEntry>,
 ) -> Option<String> {
+    let member = origin.or(node.map(|node| node.record.id));
     if let Some(silence) = policy
         .silences
         .values()
-        .find(|silence| silence.covers(alert, now))
+        .find(|silence| silence.covers(alert, member, now))
     {
         return Some(format!("silenced by {}", silence.id));
     }

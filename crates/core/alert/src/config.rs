@@ -161,11 +161,17 @@ pub struct Silence {
     pub author: String,
     /// Why it was created.
     pub comment: String,
+    /// The ID of the member that silenced itself. The silence covers no other member's alerts.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    #[schema(value_type = Option<String>)]
+    pub member: Option<NodeId>,
 }
 
 impl Silence {
-    pub(crate) fn covers(&self, alert: &Alert, now: Timestamp) -> bool {
+    /// `member` raised the alert or, for an alert from the cluster table, is its subject.
+    pub(crate) fn covers(&self, alert: &Alert, member: Option<NodeId>, now: Timestamp) -> bool {
         now < self.until
+            && self.member.is_none_or(|only| Some(only) == member)
             && (self.nodes.is_empty() || self.nodes.contains(&alert.node))
             && matches(&self.matchers, alert)
     }

@@ -1,9 +1,15 @@
 //! Entries and their signatures.
 
-use peermon_model::{NodeId, Timestamp};
-use peermon_trust::{NodeKey, derive_secret, verify};
+use crate::{Admission, Body, NodeSetting, Statement};
+use data_encoding::HEXLOWER;
+use peermon_model::{NodeId, NodeName};
+use peermon_trust::{NodeKey, SIGNATURE_BYTES, derive_secret, verify};
 use serde::{Deserialize, Serialize};
-use std::collections::{BTreeMap, BTreeSet};
+
+/// Size of an admission. Any member can sign one.
+const ADMISSION_BYTES_MAX: usize = 768;
+/// Size of a setting that a member signs for itself.
+pub(crate) const NODE_SETTING_BYTES_MAX: usize = 1536;
 
 /// An entry as it is sent and stored. It may not have been verified.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
@@ -18,10 +24,16 @@ impl SignedEntry {
     /// Signs `body`. The signature is valid in one cluster only.
     pub fn new(cluster: NodeId, key: &NodeKey, body: &Body) -> Self {
         let body = serde_json::to_string(body).expect("all map keys are strings");
+        let signature = key.sign(&message(cluster, &body)).to_vec();
+        SignedEntry::from_parts(key.id(), body, signature)
+    }
+
+    /// Combines a body, as JSON, with a signature that was made elsewhere. Nothing is verified.
+    pub fn from_parts(signer: NodeId, body: String, signature: Vec<u8>) -> Self {
         SignedEntry {
-            signer: key.id().0,
-            signature: key.sign(&message(cluster, &body)).to_vec(),
+            signer: signer.0,
             body,
+            signature,
         }
     }
 
@@ -30,11 +42,11 @@ impl SignedEntry {
         self.decode().filter(|_| self.verify(cluster))
     }
 
-    pub(crate) fn decode(&self) -> Option<(NodeId, Body)> {
+    fn decode(&self) -> Option<(NodeId, Body)> {
         Some((NodeId(self.signer), serde_json::from_str(&self.body).ok()?))
     }
 
-    pub(crate) fn verify(&self, cluster: NodeId) -> bool {
+    fn verify(&self, cluster: NodeId) -> bool {
         verify(
             &NodeId(self.signer),
             &message(cluster, &self.body),
@@ -46,79 +58,98 @@ impl SignedEntry {
         derive_secret(&self.signer, self.body.as_bytes(), 0)
     }
 
-    pub(crate) fn bytes(&self) -> usize {
+    /// Returns the size in bytes.
+    pub fn bytes(&self) -> usize {
         self.signer.len() + self.body.len() + self.signature.len()
     }
 }
 
-/// The signed part of an entry.
-#[derive(Clone, PartialEq, Debug, Serialize, Deserialize)]
-pub struct Body {
-    /// The user and node that made the statement. In an admission, the new member's name.
-    pub author: String,
-    /// The time on the author's clock.
-    pub time: Timestamp,
-    /// The content.
-    pub statement: Statement,
+/// A decoded entry.
+#[derive(Debug)]
+pub(crate) struct Entry {
+    pub(crate) signed: SignedEntry,
+    pub(crate) signer: NodeId,
+    pub(crate) body: Body,
+    pub(crate) hash: [u8; 32],
 }
 
-/// The content of an entry. All but admissions must be signed by an administrator.
-#[derive(Clone, PartialEq, Debug, Serialize, Deserialize)]
-#[serde(rename_all = "snake_case")]
-pub enum Statement {
-    /// Writes or deletes a setting.
-    Set {
-        /// The setting's key.
-        key: String,
-        /// The highest version of a key wins.
-        version: u64,
-        /// The value as JSON, or `None` for a tombstone.
-        value: Option<String>,
-    },
-    /// Records an administrative action.
-    Audit {
-        /// A dotted name, such as `key.rotate`.
-        action: String,
-        /// What the action applied to.
-        detail: String,
-    },
-    /// Allows a key to sign admissions.
-    Invite(Invitation),
-    /// Makes a node a member. Signed with the key of an invitation.
-    Admit(NodeId),
-    /// Withdraws access.
-    Revoke(Revocation),
+impl Entry {
+    /// Decodes an entry without verifying it. Returns `None` if it is malformed.
+    pub(crate) fn decode(signed: SignedEntry) -> Option<Entry> {
+        if signed.signature.len() != SIGNATURE_BYTES {
+            return None;
+        }
+        let (signer, body) = signed.decode()?;
+        if matches!(body.statement, Statement::Admit(_))
+            && (signed.bytes() > ADMISSION_BYTES_MAX || body.author.parse::<NodeName>().is_err())
+        {
+            return None;
+        }
+        Some(Entry {
+            hash: signed.hash(),
+            signed,
+            signer,
+            body,
+        })
+    }
+
+    /// Verifies the signature and, in an admission, the invitation's signature too.
+    pub(crate) fn verify(&self, cluster: NodeId) -> bool {
+        self.signed.verify(cluster)
+            && match &self.body.statement {
+                Statement::Admit(admission) => {
+                    is_admission_request(cluster, admission, &self.body.author, self.signer)
+                }
+                _ => true,
+            }
+    }
+
+    /// Returns whether this is a small setting that a node wrote for itself.
+    pub(crate) fn is_node_setting(&self) -> bool {
+        let Statement::Set { key, .. } = &self.body.statement else {
+            return false;
+        };
+        self.signed.bytes() <= NODE_SETTING_BYTES_MAX
+            && NodeSetting::parse(key).is_some_and(|(_, node)| node == self.signer)
+    }
 }
 
-/// The terms of an invitation.
-#[derive(Clone, PartialEq, Debug, Serialize, Deserialize)]
-pub struct Invitation {
-    /// The public half of the key in the token.
-    pub id: NodeId,
-    /// The time after which members refuse the token.
-    pub expires: Timestamp,
-    /// Whether more than one node may use it.
-    pub reusable: bool,
-    /// Whether it admits administrators. Only the root key can sign such an invitation.
-    pub admin: bool,
-    /// The gossip key before any rotation, which new members cannot derive themselves.
-    pub initial_key: [u8; 32],
-}
-
-/// A withdrawal of access.
+/// Asks for the admission of `node` under `name`, with the key in an invitation's token.
 ///
-/// Its parts form one entry, so that no member can know the new key without knowing who must not
-/// receive it.
-#[derive(Clone, Default, PartialEq, Debug, Serialize, Deserialize)]
-pub struct Revocation {
-    /// The revoked nodes and their names.
-    pub nodes: BTreeMap<NodeId, String>,
-    /// The closed invitations, each with the nodes whose admissions remain valid.
-    pub invitations: BTreeMap<NodeId, BTreeSet<NodeId>>,
-    /// A random contribution to the gossip key.
-    pub key_share: Option<[u8; 32]>,
+/// The result is valid only in an entry that `admitter` signs.
+pub fn admission_request(
+    cluster: NodeId,
+    invitation: &NodeKey,
+    node: NodeId,
+    name: &str,
+    admitter: NodeId,
+) -> Admission {
+    let signature = invitation.sign(&request_message(cluster, node, name, admitter));
+    Admission {
+        node,
+        invitation: invitation.id(),
+        request: HEXLOWER.encode(&signature),
+    }
 }
 
-fn message(cluster: NodeId, body: &str) -> Vec<u8> {
+/// Verifies the result of [`admission_request`].
+pub fn is_admission_request(
+    cluster: NodeId,
+    admission: &Admission,
+    name: &str,
+    admitter: NodeId,
+) -> bool {
+    let message = request_message(cluster, admission.node, name, admitter);
+    let signature = HEXLOWER.decode(admission.request.as_bytes());
+    signature.is_ok_and(|signature| verify(&admission.invitation, &message, &signature))
+}
+
+fn request_message(cluster: NodeId, node: NodeId, name: &str, admitter: NodeId) -> Vec<u8> {
+    let purpose = b"peermon admission\0".as_slice();
+    [purpose, &cluster.0, &node.0, &admitter.0, name.as_bytes()].concat()
+}
+
+/// Returns the bytes that the signature of an entry covers.
+pub(crate) fn message(cluster: NodeId, body: &str) -> Vec<u8> {
     [b"peermon setting\0".as_slice(), &cluster.0, body.as_bytes()].concat()
 }

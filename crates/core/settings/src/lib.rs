@@ -6,7 +6,9 @@
 //!
 //! This crate performs no I/O. `SECURITY.md` describes the threat model.
 
+mod admin_key;
 mod entry;
+mod people;
 mod replica;
 mod root;
 #[cfg(test)]
@@ -14,8 +16,13 @@ mod tests;
 mod token;
 mod trust;
 
-pub use entry::{Body, Invitation, Revocation, SignedEntry, Statement};
+pub use admin_key::{AdminKey, ParseAdminKeyError};
+pub use entry::{SignedEntry, admission_request, is_admission_request};
+pub use peermon_api::statement::{
+    Admission, Appointment, Body, EntryId, Invitation, NodeSetting, Revocation, Statement,
+};
+pub use people::{Person, is_person_name};
 pub use replica::{Error, Replica, Summary};
 pub use root::{RootSecret, is_root_proof};
 pub use token::{ParseTokenError, Token};
-pub use trust::{InvitationState, Trust};
+pub use trust::{InvitationState, Spent, Trust};

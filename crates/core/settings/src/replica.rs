@@ -1,19 +1,25 @@
 //! One member's copy of the entries.
 
-use crate::entry::{Body, SignedEntry, Statement};
+use crate::entry::{Entry, NODE_SETTING_BYTES_MAX, SignedEntry};
 use crate::trust::Trust;
-use peermon_model::{NodeId, NodeName, Timestamp};
+use crate::{Body, EntryId, NodeSetting, Statement};
+use peermon_model::{NodeId, Timestamp};
 use peermon_trust::{ClusterKey, derive_secret, digest64};
 use serde::{Deserialize, Serialize};
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
-/// Size of all entries. They must fit in one 4 MiB response, with room left for revocations.
+/// Size of the entries that administrators sign. With the next two limits, all entries fit in one
+/// 8 MiB response, with room left for revocations.
 const BYTES_MAX: usize = 3 << 20;
+/// Size of all admissions: about 4,000. Members sign them, so they must not use the space above.
+const ADMISSIONS_BYTES_MAX: usize = 2 << 20;
+/// Size of all settings that members sign for themselves.
+const NODE_SETTINGS_BYTES_MAX: usize = 2 << 20;
 const KEY_BYTES_MAX: usize = 256;
 const VALUE_BYTES_MAX: usize = 64 << 10;
-/// Size of an admission, which is the only entry that a non-administrator can sign.
-const ADMISSION_BYTES_MAX: usize = 512;
+/// Size of the value of a [`NodeSetting`], which leaves room for the rest of its entry.
+const NODE_VALUE_BYTES_MAX: usize = NODE_SETTING_BYTES_MAX / 2;
 /// Audit entries that are kept. The oldest are dropped.
 const AUDIT_MAX: usize = 1000;
 /// How far ahead of the clock a version may be for a writer to build on it. The bound moves with
@@ -41,11 +47,11 @@ pub enum Error {
     /// The key is empty, too long or contains a control character.
     #[error("the key of a setting must be 1 to {KEY_BYTES_MAX} bytes of printable text")]
     InvalidKey,
-    /// The value of this key is too large.
-    #[error("the value of {0} is larger than {VALUE_BYTES_MAX} bytes; split or shorten it")]
-    TooLarge(String),
-    /// This administrator wrote a version that no clock can have produced.
-    #[error("administrator {0} gave this setting an invalid version; revoke that node")]
+    /// The value of this key is larger than this many bytes.
+    #[error("the value of {0} is larger than {1} bytes; split or shorten it")]
+    TooLarge(String, usize),
+    /// This key signed a version that no clock can have produced.
+    #[error("the node or person with the ID {0} gave this setting an invalid version; revoke it")]
     InvalidVersion(NodeId),
 }
 
@@ -55,16 +61,17 @@ enum Slot {
     /// Sorts first, so that the oldest audit entry is the first entry of the map.
     Audit(Timestamp, [u8; 32]),
     Setting(String),
-    Admission(NodeId, NodeId),
+    /// The invitation, the node and the signer.
+    Admission(NodeId, NodeId, NodeId),
     Immutable([u8; 32]),
 }
 
-#[derive(Debug)]
-struct Entry {
-    signed: SignedEntry,
-    signer: NodeId,
-    body: Body,
-    hash: [u8; 32],
+/// The limit that an entry counts against.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+enum Budget {
+    Administrators,
+    Admissions,
+    NodeSettings,
 }
 
 impl Replica {
@@ -74,7 +81,7 @@ impl Replica {
             cluster,
             initial_key,
             entries: BTreeMap::new(),
-            trust: Trust::new(cluster, &[]),
+            trust: Trust::evaluate(cluster, &[]).0,
             summary: Summary::default(),
         }
     }
@@ -118,17 +125,15 @@ impl Replica {
         self.entries.values().map(|entry| &entry.body)
     }
 
-    /// Returns the size of all entries in bytes.
-    pub fn bytes(&self) -> usize {
-        self.entries
-            .values()
-            .map(|entry| entry.signed.bytes())
-            .sum()
+    /// Like [`Self::bodies`], with the key that signed each.
+    pub fn signed_bodies(&self) -> impl Iterator<Item = (NodeId, &Body)> {
+        let entries = self.entries.values();
+        entries.map(|entry| (entry.signer, &entry.body))
     }
 
     /// Returns whether writers should refuse everything except deletions and revocations.
     pub fn is_full(&self) -> bool {
-        self.bytes() > BYTES_MAX
+        self.bytes(Budget::Administrators) > BYTES_MAX
     }
 
     /// Returns a hash of all entries, or `None` if there are none.
@@ -168,11 +173,12 @@ impl Replica {
             return Err(Error::InvalidKey);
         }
         let value = value.map(|value| value.to_string());
-        if value
-            .as_ref()
-            .is_some_and(|value| value.len() > VALUE_BYTES_MAX)
-        {
-            return Err(Error::TooLarge(key));
+        let limit = match NodeSetting::parse(&key) {
+            Some(_) => NODE_VALUE_BYTES_MAX,
+            None => VALUE_BYTES_MAX,
+        };
+        if value.as_ref().is_some_and(|value| value.len() > limit) {
+            return Err(Error::TooLarge(key, limit));
         }
 
         let mut version = version_at(now);
@@ -189,89 +195,169 @@ impl Replica {
         })
     }
 
-    /// Returns the entries of an administrator. They become invalid when it is revoked, unless
-    /// they are signed again.
-    pub fn adopt(&self, administrator: NodeId, now: Timestamp) -> Vec<Body> {
-        let mut bodies = Vec::new();
-        for entry in self
-            .entries
-            .values()
-            .filter(|entry| entry.signer == administrator)
-        {
-            let mut body = entry.body.clone();
-            if let Statement::Set { version, .. } = &mut body.statement
-                && *version > version_at(now) + VERSION_LEAD_MAX
-            {
-                *version = version_at(now);
+    /// Returns the [`crate::Revocation::kept`] that leaves an administrator's changes in force, and
+    /// the keys of the settings that it omits because their versions could never be superseded.
+    pub fn kept(&self, administrator: NodeId, now: Timestamp) -> (BTreeSet<EntryId>, Vec<String>) {
+        let mut kept = BTreeSet::new();
+        let mut omitted = Vec::new();
+        for entry in self.entries.values() {
+            if entry.signer != administrator || entry.budget() != Budget::Administrators {
+                continue;
             }
-            bodies.push(body);
+            match &entry.body.statement {
+                Statement::Set { key, version, .. }
+                    if *version > version_at(now) + VERSION_LEAD_MAX =>
+                {
+                    omitted.push(key.clone());
+                }
+                _ => drop(kept.insert(entry.hash.into())),
+            }
         }
-        bodies
+        (kept, omitted)
     }
 
-    /// Adds entries from any source, and drops those that lose their authority as a result.
+    /// Returns entries with which `node` can verify that it was revoked. They contain no secret.
+    pub fn revocation_notice(&self, node: NodeId) -> Vec<SignedEntry> {
+        let is_relevant = |entry: &&Arc<Entry>| match &entry.body.statement {
+            Statement::Appoint(_) => true,
+            Statement::Revoke(revocation) => {
+                revocation.key_share.is_none() && revocation.nodes.contains_key(&node)
+            }
+            _ => false,
+        };
+        let entries = self.entries.values().filter(is_relevant);
+        entries.map(|entry| entry.signed.clone()).collect()
+    }
+
+    /// Returns whether `entries` contain an administrator's revocation of `node`.
+    pub fn is_revocation_notice(&self, entries: &[SignedEntry], node: NodeId) -> bool {
+        let id = node.to_string();
+        let may_revoke =
+            |entry: &SignedEntry| entry.body.contains(r#""revoke":"#) && entry.body.contains(&id);
+        if !entries.iter().any(may_revoke) {
+            return false;
+        }
+        let mut merged = self.clone();
+        merged.merge_from_stranger(entries.to_vec());
+        merged.trust.revoked().contains_key(&node)
+    }
+
+    /// Adds entries from a member, and drops those that lose their authority as a result.
     ///
     /// Returns the number of entries refused as unauthorised or over a limit. If one is forged, all
     /// are refused.
-    pub fn merge(&mut self, mut entries: Vec<SignedEntry>) -> usize {
+    pub fn merge(&mut self, entries: Vec<SignedEntry>) -> usize {
+        self.merge_if(entries, |_, _| true)
+    }
+
+    /// Like [`Self::merge`], for a peer that is not known to be a member. It can only pass on what
+    /// administrators decided, which includes the admissions of administrator nodes.
+    pub fn merge_from_stranger(&mut self, entries: Vec<SignedEntry>) -> usize {
+        self.merge_if(entries, |trust, entry| match &entry.body.statement {
+            Statement::Admit(admission) => trust
+                .invitation(admission.invitation)
+                .is_some_and(|invitation| invitation.terms.admin),
+            _ => !entry.is_node_setting(),
+        })
+    }
+
+    fn merge_if(
+        &mut self,
+        mut entries: Vec<SignedEntry>,
+        is_wanted: impl Fn(&Trust, &Entry) -> bool,
+    ) -> usize {
         let mut known: BTreeSet<_> = self.entries.values().map(|entry| entry.hash).collect();
         entries.retain(|entry| known.insert(entry.hash()));
         let offered = entries.len();
-        let mut incoming: Vec<_> = entries.into_iter().filter_map(Entry::decode).collect();
+        if offered == 0 {
+            return 0;
+        }
 
         // An entry may depend on others in the same batch for its authority.
-        let trust = self.evaluate(&incoming);
-        let is_authorised = |entry: &Entry| trust.authorises(entry.signer, &entry.body.statement);
-        incoming.retain(is_authorised);
+        let mut all: Vec<_> = self.entries.values().cloned().collect();
+        let stored = all.len();
+        all.extend(entries.into_iter().filter_map(Entry::decode).map(Arc::new));
+        let (trust, authorised) = Trust::evaluate(self.cluster, &all);
+        let incoming = authorised.iter().filter(|index| **index >= stored);
+        let mut incoming: Vec<_> = incoming.map(|index| &all[*index]).collect();
 
-        // Verify from the root down, so that an outsider cannot cause thousands of verifications.
-        incoming.sort_by_key(|entry| trust.depth(entry.signer));
-        if !incoming
-            .iter()
-            .all(|entry| entry.signed.verify(self.cluster))
-        {
+        // They are ordered from the root down, so an outsider cannot cause many verifications.
+        if !incoming.iter().all(|entry| entry.verify(self.cluster)) {
             return offered;
         }
-        self.entries.retain(|_, entry| is_authorised(entry));
+        incoming.retain(|entry| is_wanted(&trust, entry));
+        if incoming.is_empty() {
+            return offered;
+        }
 
-        let mut refused = offered - incoming.len();
-        let mut bytes = self.bytes();
+        self.retain(&authorised);
+        let inserted = self.insert(&incoming);
+        self.trim_audit_log();
+
+        // What was left out above may have been the authority for other entries.
+        let all: Vec<_> = self.entries.values().cloned().collect();
+        let (trust, authorised) = Trust::evaluate(self.cluster, &all);
+        self.retain(&authorised);
+        self.trust = trust;
+        self.summary = self.summarise();
+        offered - inserted
+    }
+
+    /// Keeps the entries at these positions.
+    fn retain(&mut self, positions: &[usize]) {
+        let positions = BTreeSet::from_iter(positions);
+        let mut position = 0;
+        self.entries.retain(|_, _| {
+            position += 1;
+            positions.contains(&(position - 1))
+        });
+    }
+
+    /// Stores each entry unless its slot has a later one. Returns how many were within the limits.
+    fn insert(&mut self, incoming: &[&Arc<Entry>]) -> usize {
+        let mut admissions = self.bytes(Budget::Admissions);
+        let mut node_settings = self.bytes(Budget::NodeSettings);
+        let mut accepted = incoming.len();
         for entry in incoming {
-            bytes += entry.signed.bytes();
-            if bytes > BYTES_MAX && trust.invitation(entry.signer).is_some_and(|i| !i.closed) {
-                refused += 1;
+            let slot = entry.slot();
+            let current = self.entries.get(&slot);
+            let rank = |entry: &Entry| (entry.version(), entry.hash);
+            if current.is_some_and(|current| rank(current) > rank(entry)) {
                 continue;
             }
 
-            let slot = entry.slot();
-            let rank = |entry: &Entry| (entry.version(), entry.hash);
-            if self
-                .entries
-                .get(&slot)
-                .is_none_or(|current| rank(current) < rank(&entry))
-            {
-                self.entries.insert(slot, Arc::new(entry));
+            let limited = match entry.budget() {
+                Budget::Administrators => None,
+                Budget::Admissions => Some((&mut admissions, ADMISSIONS_BYTES_MAX)),
+                Budget::NodeSettings => Some((&mut node_settings, NODE_SETTINGS_BYTES_MAX)),
+            };
+            if let Some((used, limit)) = limited {
+                let replaced = current.filter(|current| current.budget() == entry.budget());
+                let freed = replaced.map_or(0, |current| current.signed.bytes());
+                let needed = *used - freed + entry.signed.bytes();
+                if needed > limit {
+                    accepted -= 1;
+                    continue;
+                }
+                *used = needed;
             }
+            self.entries.insert(slot, Arc::clone(entry));
         }
+        accepted
+    }
 
-        let audited = self
-            .entries
-            .keys()
-            .filter(|slot| matches!(slot, Slot::Audit(..)))
-            .count();
+    fn trim_audit_log(&mut self) {
+        let slots = self.entries.keys();
+        let audited = slots.filter(|slot| matches!(slot, Slot::Audit(..))).count();
         for _ in AUDIT_MAX..audited {
             self.entries.pop_first();
         }
-
-        self.trust = self.evaluate(&[]);
-        self.summary = self.summarise();
-        refused
     }
 
-    fn evaluate(&self, incoming: &[Entry]) -> Trust {
-        let all = self.entries.values().map(Arc::as_ref).chain(incoming);
-        let entries: Vec<_> = all.map(|entry| (entry.signer, &entry.body)).collect();
-        Trust::new(self.cluster, &entries)
+    fn bytes(&self, budget: Budget) -> usize {
+        let entries = self.entries.values();
+        let counted = entries.filter(|entry| entry.budget() == budget);
+        counted.map(|entry| entry.signed.bytes()).sum()
     }
 
     fn summarise(&self) -> Summary {
@@ -284,27 +370,24 @@ impl Replica {
 }
 
 impl Entry {
-    fn decode(signed: SignedEntry) -> Option<Entry> {
-        let (signer, body) = signed.decode()?;
-        if matches!(body.statement, Statement::Admit(_))
-            && (signed.bytes() > ADMISSION_BYTES_MAX || body.author.parse::<NodeName>().is_err())
-        {
-            return None;
+    fn budget(&self) -> Budget {
+        match self.body.statement {
+            Statement::Admit(_) => Budget::Admissions,
+            _ if self.is_node_setting() => Budget::NodeSettings,
+            _ => Budget::Administrators,
         }
-        Some(Entry {
-            hash: signed.hash(),
-            signed,
-            signer,
-            body,
-        })
     }
 
     fn slot(&self) -> Slot {
         match &self.body.statement {
             Statement::Set { key, .. } => Slot::Setting(key.clone()),
             Statement::Audit { .. } => Slot::Audit(self.body.time, self.hash),
-            Statement::Admit(node) => Slot::Admission(self.signer, *node),
-            Statement::Invite(_) | Statement::Revoke(_) => Slot::Immutable(self.hash),
+            Statement::Admit(admission) => {
+                Slot::Admission(admission.invitation, admission.node, self.signer)
+            }
+            Statement::Appoint(_) | Statement::Invite(_) | Statement::Revoke(_) => {
+                Slot::Immutable(self.hash)
+            }
         }
     }
 

@@ -23,7 +23,7 @@ impl Token {
     /// Maximum number of addresses, which keeps the token short enough to paste.
     pub const ADDRESSES_MAX: usize = 4;
 
-    /// Returns the key that signs admissions.
+    /// Returns the key that asks for admission.
     pub fn key(&self) -> NodeKey {
         NodeKey::from_seed(&self.seed)
     }
@@ -32,7 +32,7 @@ impl Token {
 const PREFIX: &str = "pm1-";
 
 /// Crockford's Base32, which reads the letters `o`, `i` and `l` as the digits they resemble.
-static BASE32: LazyLock<Encoding> = LazyLock::new(|| {
+pub(crate) static BASE32: LazyLock<Encoding> = LazyLock::new(|| {
     let mut spec = Specification::new();
     spec.symbols.push_str("0123456789abcdefghjkmnpqrstvwxyz");
     spec.translate.from.push_str("oil");

@@ -1,5 +1,7 @@
 //! The endpoints for tokens.
 
+use crate::{KEY_PREFIX, Stored};
+use peermon_api::statement::Body;
 use peermon_api::{Call, Role, Route};
 use serde::{Deserialize, Serialize};
 use utoipa::ToSchema;
@@ -17,7 +19,7 @@ impl Call for WhoAmI {
 /// A caller, as the daemon sees it.
 #[derive(Debug, Serialize, Deserialize, ToSchema)]
 pub struct CallerView {
-    /// A user name, `token:NAME` or `(anonymous)`.
+    /// A user name, `token:NAME`, `admin:NAME` or `(anonymous)`.
     pub identity: String,
     /// What the caller may do.
     pub role: Role,
@@ -33,18 +35,36 @@ pub struct CreateToken {
     pub role: Role,
     /// Seconds until the token expires. By default it is valid until it is revoked.
     pub ttl_seconds: Option<f64>,
+    /// The SHA-256 hash, in hexadecimal, of a token with 256 random bits that the client generated,
+    /// so that the daemon never sees it. By default, the daemon generates the token.
+    pub sha256: Option<String>,
 }
 
 impl Call for CreateToken {
     type Response = CreatedToken;
     const ROUTE: Route = Route::control("tokens/create", Role::Admin);
+
+    fn asks_for(&self, body: &Body) -> bool {
+        let Some(Stored { sha256, view }) = body.value(KEY_PREFIX, &self.name) else {
+            return false;
+        };
+        let latest = self
+            .ttl_seconds
+            .map(|ttl| body.time.as_seconds() + ttl + 1.0);
+        let ends_in_time =
+            latest.is_none_or(|latest| view.expires.is_some_and(|time| time <= latest));
+        Some(sha256) == self.sha256
+            && view.name == self.name
+            && view.role == self.role
+            && ends_in_time
+    }
 }
 
 /// A new token.
 #[derive(Debug, Serialize, Deserialize, ToSchema)]
 pub struct CreatedToken {
-    /// The secret, which cannot be retrieved again.
-    pub token: String,
+    /// The secret, which cannot be retrieved again, unless the client generated it.
+    pub token: Option<String>,
     /// The token's properties.
     #[serde(flatten)]
     pub view: TokenView,
@@ -71,6 +91,10 @@ pub struct RevokeToken {
 impl Call for RevokeToken {
     type Response = TokenView;
     const ROUTE: Route = Route::control("tokens/revoke", Role::Admin);
+
+    fn asks_for(&self, body: &Body) -> bool {
+        body.deleted(KEY_PREFIX) == Some(&self.name)
+    }
 }
 
 /// The properties of an API token.

@@ -8,8 +8,9 @@ pub mod api;
 use api::{CallerView, CreateToken, CreatedToken, ListTokens, RevokeToken, TokenView, WhoAmI};
 use data_encoding::HEXLOWER;
 use parking_lot::Mutex;
-use peermon_api::{Authenticate, Caller, Error, Identity};
-use peermon_runtime::{Context, Feature, SettingsMap, now};
+use peermon_api::{Authenticate, Caller, Error, Identity, Role};
+use peermon_model::NodeId;
+use peermon_runtime::{Context, Feature, Settings, SettingsMap, now};
 use ring::rand::{SecureRandom, SystemRandom};
 use serde::{Deserialize, Serialize};
 use std::collections::{BTreeMap, HashMap};
@@ -35,29 +36,35 @@ const NAME_BYTES_MAX: usize = 64;
 /// Ten years. A longer-lived token can omit the expiry.
 const TTL_SECONDS_MAX: f64 = 3650.0 * 86_400.0;
 
-/// Checks tokens against the current cluster settings.
-pub struct Tokens(Mutex<Index>);
+/// Checks tokens and administrator keys against the current cluster settings.
+pub struct Credentials {
+    settings: Arc<dyn Settings>,
+    tokens: Mutex<Index>,
+}
 
 struct Index {
     settings: watch::Receiver<SettingsMap>,
     by_hash: HashMap<String, TokenView>,
 }
 
-impl Tokens {
+impl Credentials {
     /// Follows the settings of `cx`.
-    pub fn new(cx: &Context) -> Tokens {
+    pub fn new(cx: &Context) -> Credentials {
         let mut settings = cx.settings.watch();
         settings.mark_changed();
-        Tokens(Mutex::new(Index {
-            settings,
-            by_hash: HashMap::new(),
-        }))
+        Credentials {
+            settings: Arc::clone(&cx.settings),
+            tokens: Mutex::new(Index {
+                settings,
+                by_hash: HashMap::new(),
+            }),
+        }
     }
 }
 
-impl Authenticate for Tokens {
+impl Authenticate for Credentials {
     fn authenticate(&self, token: &str) -> Option<Caller> {
-        let mut index = self.0.lock();
+        let mut index = self.tokens.lock();
         if index.settings.has_changed().ok()? {
             let stored = index
                 .settings
@@ -73,6 +80,14 @@ impl Authenticate for Tokens {
         is_current(view).then(|| Caller {
             identity: Identity::Token(view.name.clone()),
             role: view.role,
+        })
+    }
+
+    fn administrator(&self, key: NodeId) -> Option<Caller> {
+        let name = self.settings.administrator(key)?;
+        Some(Caller {
+            identity: Identity::Administrator { name, key },
+            role: Role::Admin,
         })
     }
 }
@@ -100,11 +115,10 @@ async fn create(
     let _exclusive = creating.lock().await;
     validate(&request, &stored(&cx))?;
 
-    let mut secret = [0; 32];
-    SystemRandom::new()
-        .fill(&mut secret)
-        .map_err(|_| Error::Unavailable("cannot generate a random token; try again".into()))?;
-    let token = format!("pmt_{}", HEXLOWER.encode(&secret));
+    let (token, sha256) = match request.sha256 {
+        Some(sha256) => (None, sha256),
+        None => generate().map(|(token, sha256)| (Some(token), sha256))?,
+    };
 
     let created = now().as_seconds();
     let view = TokenView {
@@ -115,7 +129,7 @@ async fn create(
         expires: request.ttl_seconds.map(|ttl| created + ttl),
     };
     let entry = Stored {
-        sha256: hash(&token),
+        sha256,
         view: view.clone(),
     };
     let change = (
@@ -124,6 +138,21 @@ async fn create(
     );
     cx.settings.write(&caller, vec![change]).await?;
     Ok(CreatedToken { token, view })
+}
+
+/// Returns a new token, and its hash for [`CreateToken::sha256`].
+///
+/// # Errors
+///
+/// Returns [`Error::Unavailable`] if the system has no random numbers.
+pub fn generate() -> Result<(String, String), Error> {
+    let mut secret = [0; 32];
+    SystemRandom::new()
+        .fill(&mut secret)
+        .map_err(|_| Error::Unavailable("cannot generate a random token; try again".into()))?;
+    let token = format!("pmt_{}", HEXLOWER.encode(&secret));
+    let sha256 = hash(&token);
+    Ok((token, sha256))
 }
 
 async fn list(cx: Context, _: Caller, _: ListTokens) -> Result<Vec<TokenView>, Error> {
@@ -156,6 +185,11 @@ fn validate(request: &CreateToken, existing: &BTreeMap<String, Stored>) -> Resul
         .is_some_and(|ttl| !(1.0..=TTL_SECONDS_MAX).contains(&ttl))
     {
         let message = "a token's lifetime must be 1 second to 10 years; omit it for no expiry";
+        return Err(Error::BadRequest(message.into()));
+    }
+    let is_hash = |text: &String| text.len() == 64 && HEXLOWER.decode(text.as_bytes()).is_ok();
+    if !request.sha256.as_ref().is_none_or(is_hash) {
+        let message = "sha256 must be 64 lower-case hexadecimal digits";
         return Err(Error::BadRequest(message.into()));
     }
 

@@ -34,8 +34,8 @@ pub trait Agent: Send + Sync {
     /// Passes a policy to the gossip thread.
     fn enforce(&self, policy: Policy);
 
-    /// Marks nodes as drained in the cluster table, given the reasons by node name.
-    fn set_drains(&self, drains: BTreeMap<String, String>);
+    /// Marks nodes as drained in the cluster table.
+    fn set_drains(&self, drains: Drains);
 
     /// Gossips to `addresses`. The last policy is in force when the call returns.
     async fn contact(&self, addresses: Vec<SocketAddr>) -> Result<(), Error>;
@@ -75,6 +75,15 @@ impl dyn Agent {
         let (peer, response) = self.send(address, R::ROUTE, request).await?;
         Ok((peer, codec::decode_response(&R::ROUTE, &response)?))
     }
+}
+
+/// The reasons why nodes are drained.
+#[derive(Clone, Default, PartialEq, Eq, Hash, Debug)]
+pub struct Drains {
+    /// The drains by administrators, by node name.
+    pub by_name: BTreeMap<String, String>,
+    /// The drains that members wrote for themselves. A member can choose its name, but not its ID.
+    pub by_id: BTreeMap<NodeId, String>,
 }
 
 /// Who may take part in gossip.

@@ -1,7 +1,12 @@
 //! The requests and responses of the administration endpoints.
 
+use crate::config::CONFIG;
+use crate::drain::{self, DRAIN, UNDRAIN};
+use crate::state::FORGOTTEN;
+use peermon_api::statement::{Body, NodeSetting, Statement};
 use peermon_api::{Call, Error, Role, Route, State};
 use peermon_model::{NodeId, Timestamp};
+use peermon_runtime::NodeSelector;
 use serde::{Deserialize, Serialize};
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -19,11 +24,30 @@ pub struct Invite {
     /// Whether the new node becomes an administrator.
     #[serde(default)]
     pub admin: bool,
+    /// The public half of a key that the client generated for the token, so that the daemon never
+    /// sees the token. By default, the daemon generates the key.
+    #[schema(value_type = Option<String>)]
+    pub key: Option<NodeId>,
+}
+
+impl Invite {
+    pub(crate) const DEFAULT_TTL_SECONDS: f64 = 86_400.0;
 }
 
 impl Call for Invite {
     type Response = NewInvitation;
     const ROUTE: Route = Route::control("invite", Role::Admin);
+
+    fn asks_for(&self, body: &Body) -> bool {
+        let Statement::Invite(terms) = &body.statement else {
+            return false;
+        };
+        let ttl = self.ttl_seconds.unwrap_or(Self::DEFAULT_TTL_SECONDS);
+        Some(terms.id) == self.key
+            && terms.admin == self.admin
+            && terms.reusable == self.reusable
+            && lasts_at_most(body, terms.expires, ttl)
+    }
 }
 
 /// An invitation with its token, which cannot be retrieved later.
@@ -31,8 +55,11 @@ impl Call for Invite {
 pub struct NewInvitation {
     /// The ID in the list of invitations.
     pub id: String,
-    /// The secret argument of `peermon join`.
-    pub token: String,
+    /// The secret argument of `peermon join`, unless the client generated its key.
+    pub token: Option<String>,
+    /// The cluster ID.
+    #[schema(value_type = String)]
+    pub cluster: NodeId,
     /// The members that the new node will contact.
     pub addresses: Vec<String>,
     /// The expiry time.
@@ -60,6 +87,11 @@ pub struct RevokeInvitation {
 impl Call for RevokeInvitation {
     type Response = InvitationView;
     const ROUTE: Route = Route::control("invitations/revoke", Role::Admin);
+
+    fn asks_for(&self, body: &Body) -> bool {
+        matches!(&body.statement, Statement::Revoke(revocation)
+if revocation.nodes.is_empty() && revocation.people.is_empty() && revocation.invitations.keys().all(|id| id.short() == self.id))
+    }
 }
 
 /// An invitation.
@@ -179,15 +211,98 @@ pub struct Revoke {
 impl Call for Revoke {
     type Response = Revoked;
     const ROUTE: Route = Route::control("members/revoke", Role::Admin);
+
+    fn asks_for(&self, body: &Body) -> bool {
+        matches!(&body.statement, Statement::Revoke(revocation)
+if revocation.people.is_empty() && is_only(&self.node, &revocation.nodes))
+    }
 }
 
 /// The result of a revocation.
 #[derive(Clone, PartialEq, Debug, Serialize, Deserialize, ToSchema)]
 pub struct Revoked {
-    /// The name and short ID of the node.
+    /// The name and short ID of the node or person.
     pub node: String,
     /// Side effects, and remaining risks that need attention.
     pub warnings: Vec<String>,
+}
+
+/// Makes a person an administrator. The client generates the key and keeps its private half.
+#[derive(Clone, Debug, Serialize, Deserialize, ToSchema)]
+#[serde(deny_unknown_fields)]
+pub struct AddAdministrator {
+    /// Up to 64 letters, digits, dots, dashes and underscores.
+    pub name: String,
+    /// An Ed25519 public key, in hexadecimal.
+    #[schema(value_type = String, pattern = "^[0-9a-f]{64}$")]
+    pub key: NodeId,
+}
+
+impl Call for AddAdministrator {
+    type Response = AddedAdministrator;
+    const ROUTE: Route = Route::control("administrators/add", Role::Admin);
+
+    fn asks_for(&self, body: &Body) -> bool {
+        matches!(&body.statement, Statement::Appoint(terms)
+            if terms.key == self.key && terms.name == self.name)
+    }
+}
+
+/// A new administrator.
+#[derive(Clone, PartialEq, Debug, Serialize, Deserialize, ToSchema)]
+pub struct AddedAdministrator {
+    /// The person's name.
+    pub name: String,
+    /// The public key.
+    #[schema(value_type = String)]
+    pub id: NodeId,
+    /// The ID of the cluster for which the key signs.
+    #[schema(value_type = String)]
+    pub cluster: NodeId,
+}
+
+/// Lists the people who are or were administrators. Each can revoke those after it.
+#[derive(Clone, Default, Debug, Serialize, Deserialize, ToSchema)]
+#[serde(deny_unknown_fields)]
+pub struct ListAdministrators {}
+
+impl Call for ListAdministrators {
+    type Response = Vec<AdministratorView>;
+    const ROUTE: Route = Route::query("administrators");
+}
+
+/// A person with an administrator key.
+#[derive(Clone, PartialEq, Debug, Serialize, Deserialize, ToSchema)]
+pub struct AdministratorView {
+    /// The person's name.
+    pub name: String,
+    /// The public key.
+    #[schema(value_type = String)]
+    pub id: NodeId,
+    /// Who added the person.
+    pub added_by: String,
+    /// When that was.
+    pub added: Timestamp,
+    /// Whether the key has been revoked.
+    pub revoked: bool,
+}
+
+/// Revokes a person's key permanently, rotates the gossip key and revokes open invitations.
+#[derive(Clone, Default, Debug, Serialize, Deserialize, ToSchema)]
+#[serde(deny_unknown_fields)]
+pub struct RevokeAdministrator {
+    /// A name, or at least 4 digits of an ID.
+    pub name: String,
+}
+
+impl Call for RevokeAdministrator {
+    type Response = Revoked;
+    const ROUTE: Route = Route::control("administrators/revoke", Role::Admin);
+
+    fn asks_for(&self, body: &Body) -> bool {
+        matches!(&body.statement, Statement::Revoke(revocation)
+            if revocation.nodes.is_empty() && is_only(&self.name, &revocation.people))
+    }
 }
 
 /// Removes a dead node from the cluster table, and returns its name and short ID.
@@ -201,6 +316,10 @@ pub struct Forget {
 impl Call for Forget {
     type Response = Vec<String>;
     const ROUTE: Route = Route::control("members/forget", Role::Admin);
+
+    fn asks_for(&self, body: &Body) -> bool {
+        body.change::<u32>(FORGOTTEN).is_some()
+    }
 }
 
 /// Lists the gossip keys, oldest first and without their secrets.
@@ -221,6 +340,11 @@ pub struct RotateKey {}
 impl Call for RotateKey {
     type Response = Vec<GossipKey>;
     const ROUTE: Route = Route::control("keys/rotate", Role::Admin);
+
+    fn asks_for(&self, body: &Body) -> bool {
+        matches!(&body.statement, Statement::Revoke(revocation)
+if revocation.nodes.is_empty() && revocation.people.is_empty())
+    }
 }
 
 /// A gossip key.
@@ -253,6 +377,18 @@ pub struct Drain {
 impl Call for Drain {
     type Response = Vec<String>;
     const ROUTE: Route = Route::control("drain", Role::Admin);
+
+    fn asks_for(&self, body: &Body) -> bool {
+        let Some((name, Some(drain))) = body.change::<drain::Stored>(DRAIN) else {
+            return false;
+        };
+        let ends_in_time = self.seconds.is_none_or(|seconds| {
+            drain
+                .until
+                .is_some_and(|until| lasts_at_most(body, until, seconds))
+        });
+        may_select(&self.nodes, name) && drain.reason == self.reason.trim() && ends_in_time
+    }
 }
 
 /// Ends drains, and returns the names of the nodes.
@@ -266,6 +402,14 @@ pub struct Undrain {
 impl Call for Undrain {
     type Response = Vec<String>;
     const ROUTE: Route = Route::control("undrain", Role::Admin);
+
+    fn asks_for(&self, body: &Body) -> bool {
+        let marked = body.change::<Timestamp>(UNDRAIN).map(|(name, _)| name);
+        match body.deleted(DRAIN).or(marked) {
+            Some(name) => may_select(&self.nodes, name),
+            None => body.deleted(NodeSetting::DRAIN_PREFIX).is_some(),
+        }
+    }
 }
 
 /// Lists the drained nodes.
@@ -306,6 +450,12 @@ pub struct SetConfig {
 impl Call for SetConfig {
     type Response = Vec<ConfigOverride>;
     const ROUTE: Route = Route::control("config/set", Role::Admin);
+
+    fn asks_for(&self, body: &Body) -> bool {
+        // The option's values for other nodes are rewritten too.
+        let change = body.change::<ConfigOverride>(&format!("{CONFIG}{}/", self.key));
+        change.is_some_and(|(_, rule)| rule.is_none_or(|rule| rule.key == self.key))
+    }
 }
 
 /// Lists the configuration overrides.
@@ -409,9 +559,15 @@ pub struct ImportSettings {
 impl Call for ImportSettings {
     type Response = Vec<String>;
     const ROUTE: Route = Route::control("settings/import", Role::Admin);
+
+    fn asks_for(&self, body: &Body) -> bool {
+        body.change::<serde_json::Value>("")
+            .is_some_and(|(key, value)| self.settings.get(key) == Some(&value.unwrap_or_default()))
+    }
 }
 
-/// Lists the last 1,000 administrative actions and the joins of current members, oldest first.
+/// Lists the last 1,000 administrative actions, all joins, and the latest changes that members
+/// made to themselves, oldest first.
 #[derive(Clone, Default, Debug, Serialize, Deserialize, ToSchema)]
 #[serde(deny_unknown_fields)]
 pub struct ListAudit {}
@@ -442,4 +598,23 @@ pub(crate) fn lifetime(seconds: f64) -> Result<Duration, Error> {
         ));
     }
     Ok(Duration::from_secs_f64(seconds))
+}
+
+/// Returns whether `text` is this name, or at least 4 digits of this ID.
+pub(crate) fn identifies(text: &str, id: NodeId, name: &str) -> bool {
+    name == text || (text.len() >= 4 && id.to_string().starts_with(text))
+}
+
+fn is_only(text: &str, revoked: &BTreeMap<NodeId, String>) -> bool {
+    revoked.len() == 1 && revoked.iter().all(|(id, name)| identifies(text, *id, name))
+}
+
+fn may_select(nodes: &str, name: &str) -> bool {
+    let selector = nodes.parse::<NodeSelector>();
+    selector.is_ok_and(|selector| selector.may_select(name))
+}
+
+/// Allows a second for rounding.
+fn lasts_at_most(body: &Body, end: Timestamp, seconds: f64) -> bool {
+    end.since(body.time).as_secs_f64() <= seconds + 1.0
 }

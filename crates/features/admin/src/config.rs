@@ -11,7 +11,7 @@ use serde::{Deserialize, Serialize};
 use serde_json::json;
 use std::collections::{BTreeMap, BTreeSet};
 
-const CONFIG: &str = "config/";
+pub(crate) const CONFIG: &str = "config/";
 
 /// Overrides by option and node set, so that concurrent changes to different nodes both survive.
 type Rules = BTreeMap<String, ConfigOverride>;
@@ -103,7 +103,7 @@ async fn set(
     let mut transaction = admin.store.begin(&caller).await?;
     let SetConfig { key, value, nodes } = request;
     let names = match &nodes {
-        Some(nodes) if value.is_some() => Some(admin.known_names(nodes)?),
+        Some(nodes) if value.is_some() => Some(admin.known_names(nodes, &caller)?),
         Some(nodes) => Some(nodes.parse::<NodeSelector>()?.names(&admin.cx.host.table())),
         None => None,
     };

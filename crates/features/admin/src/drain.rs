@@ -1,26 +1,31 @@
-//! Takes nodes out of placement. Drains apply to names, so they survive a reinstallation.
+//! Takes nodes out of placement.
+//!
+//! An administrator's drain applies to a name, so it survives a reinstallation. A member's own drain
+//! applies to its ID, so it cannot affect another node.
 
-use crate::Admin;
 use crate::api::{self, Drain, DrainView, ListDrains, Undrain};
+use crate::store::not_an_administrator;
+use crate::{Admin, Drains};
 use peermon_api::{Caller, Error};
-use peermon_model::{Extension, Timestamp};
+use peermon_model::{Extension, NodeId, Timestamp};
 use peermon_runtime::{NodeSelector, SettingsMap, now};
+use peermon_settings::NodeSetting;
 use serde::{Deserialize, Serialize};
 use serde_json::json;
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-const DRAIN: &str = "drain/";
-/// A change of this setting ends a drain that the node began itself, as alert actions do.
-const UNDRAIN: &str = "undrain/";
+pub(crate) const DRAIN: &str = "drain/";
+/// A change of this setting ends a drain that an alert began.
+pub(crate) const UNDRAIN: &str = "undrain/";
 const REASON_BYTES_MAX: usize = 200;
 /// Longest time between checks for expiry, in case the wall clock is stepped.
 const CHECK_INTERVAL_MAX: Duration = Duration::from_mins(1);
 
 #[derive(Serialize, Deserialize)]
-struct Stored {
-    reason: String,
-    until: Option<Timestamp>,
+pub(crate) struct Stored {
+    pub(crate) reason: String,
+    pub(crate) until: Option<Timestamp>,
 }
 
 pub(crate) fn start(admin: &Admin) {
@@ -41,17 +46,24 @@ pub(crate) fn start(admin: &Admin) {
 
 /// Passes the active drains to the agent, and returns the time until the next check.
 fn apply(admin: &Admin) -> Duration {
-    let drains = active(&admin.cx.settings.watch().borrow());
-    let remaining = drains
+    let (by_name, by_id) = active(admin);
+    let ends = by_name
         .values()
-        .filter_map(|drain| Some(drain.until?.since(now())));
+        .chain(by_id.values())
+        .filter_map(|drain| drain.until);
+    let remaining = ends.map(|until| until.since(now()));
     let delay = remaining.fold(CHECK_INTERVAL_MAX, Duration::min);
-    admin.agent.set_drains(
-        drains
+
+    admin.agent.set_drains(Drains {
+        by_name: by_name
             .into_iter()
             .map(|(name, drain)| (name, drain.reason))
             .collect(),
-    );
+        by_id: by_id
+            .into_iter()
+            .map(|(id, drain)| (id, drain.reason))
+            .collect(),
+    });
     delay
 }
 
@@ -61,20 +73,27 @@ async fn apply_now(admin: &Admin) -> Result<(), Error> {
     admin.agent.contact(Vec::new()).await
 }
 
-fn active(settings: &SettingsMap) -> BTreeMap<String, DrainView> {
+/// Returns the drains by administrators, and those that members wrote for themselves.
+fn active(admin: &Admin) -> (BTreeMap<String, DrainView>, BTreeMap<NodeId, DrainView>) {
+    let settings = admin.cx.settings.watch();
+    let settings = settings.borrow();
+    let own = unexpired(&settings, NodeSetting::DRAIN_PREFIX).into_iter();
+    let by_id = own.filter_map(|(id, drain)| Some((id.parse().ok()?, drain)));
+    (unexpired(&settings, DRAIN), by_id.collect())
+}
+
+fn unexpired(settings: &SettingsMap, prefix: &str) -> BTreeMap<String, DrainView> {
     let mut drains = BTreeMap::new();
-    for (node, Stored { reason, until }) in settings.list(DRAIN) {
+    for (node, Stored { reason, until }) in settings.list(prefix) {
         if until.is_none_or(|until| until > now()) {
-            let author = Some(settings.0[&format!("{DRAIN}{node}")].author.clone());
-            drains.insert(
-                node.clone(),
-                DrainView {
-                    node,
-                    reason,
-                    until,
-                    author,
-                },
-            );
+            let drain = DrainView {
+                node: node.clone(),
+                // Any member can write one, and it is printed on terminals.
+                reason: reason.replace(char::is_control, " "),
+                until,
+                author: Some(settings.0[&format!("{prefix}{node}")].author.clone()),
+            };
+            drains.insert(node, drain);
         }
     }
     drains
@@ -82,9 +101,14 @@ fn active(settings: &SettingsMap) -> BTreeMap<String, DrainView> {
 
 /// Returns the active drains, including those that nodes began themselves.
 fn all(admin: &Admin) -> Vec<DrainView> {
-    let mut drains = active(&admin.cx.settings.watch().borrow());
+    let (mut drains, mut by_id) = active(admin);
     for node in &admin.cx.host.table().nodes {
-        if let Some(reason) = node.record.extensions.get(&Extension::DRAINED) {
+        if let Some(drain) = by_id.remove(&node.record.id) {
+            let node = node.record.name.to_string();
+            drains
+                .entry(node.clone())
+                .or_insert(DrainView { node, ..drain });
+        } else if let Some(reason) = node.record.extensions.get(&Extension::DRAINED) {
             drains
                 .entry(node.record.name.to_string())
                 .or_insert_with_key(|name| DrainView {
@@ -103,7 +127,7 @@ async fn list(admin: Admin, _: Caller, _: ListDrains) -> Result<Vec<DrainView>, 
 }
 
 async fn drain(admin: Admin, caller: Caller, request: Drain) -> Result<Vec<String>, Error> {
-    let mut transaction = admin.store.begin(&caller).await?;
+    let mut transaction = admin.store.begin_local(&caller).await?;
     let reason = request.reason.trim();
     if reason.is_empty() || reason.len() > REASON_BYTES_MAX || reason.contains(char::is_control) {
         return Err(Error::BadRequest(format!(
@@ -116,9 +140,14 @@ async fn drain(admin: Admin, caller: Caller, request: Drain) -> Result<Vec<Strin
         until: duration.map(|duration| transaction.time + duration),
     };
 
-    let names = Vec::from_iter(admin.known_names(&request.nodes)?);
-    for name in &names {
-        transaction.set(format!("{DRAIN}{name}"), Some(json!(stored)))?;
+    let names = Vec::from_iter(admin.known_names(&request.nodes, &caller)?);
+    if !transaction.is_administrator() && names == [admin.agent.name()] {
+        let key = NodeSetting::Drain.key(transaction.signer());
+        transaction.set(key, Some(json!(stored)))?;
+    } else {
+        for name in &names {
+            transaction.set(format!("{DRAIN}{name}"), Some(json!(stored)))?;
+        }
     }
     transaction
         .commit("drain", format!("{}: {reason}", request.nodes))
@@ -128,11 +157,14 @@ async fn drain(admin: Admin, caller: Caller, request: Drain) -> Result<Vec<Strin
 }
 
 async fn undrain(admin: Admin, caller: Caller, request: Undrain) -> Result<Vec<String>, Error> {
-    let mut transaction = admin.store.begin(&caller).await?;
-    let selected = request
-        .nodes
-        .parse::<NodeSelector>()?
-        .names(&admin.cx.host.table());
+    let mut transaction = admin.store.begin_local(&caller).await?;
+    let table = admin.cx.host.table();
+    let selector: NodeSelector = request.nodes.parse()?;
+    let selected = selector.names_to_change(&table, &caller)?;
+    if !transaction.is_administrator() && !selected.iter().eq([&admin.agent.name()]) {
+        return Err(not_an_administrator());
+    }
+
     let drained = all(&admin).into_iter().map(|drain| drain.node);
     let names: Vec<_> = drained.filter(|name| selected.contains(name)).collect();
     if names.is_empty() {
@@ -142,9 +174,26 @@ async fn undrain(admin: Admin, caller: Caller, request: Undrain) -> Result<Vec<S
         )));
     }
 
-    for name in &names {
-        transaction.set(format!("{DRAIN}{name}"), None)?;
-        transaction.set(format!("{UNDRAIN}{name}"), Some(json!(transaction.time)))?;
+    let (by_name, by_id) = active(&admin);
+    let time = Some(json!(transaction.time));
+    if transaction.is_administrator() {
+        for name in &names {
+            transaction.set(format!("{DRAIN}{name}"), None)?;
+            transaction.set(format!("{UNDRAIN}{name}"), time.clone())?;
+        }
+    } else if let Some(drain) = by_name.get(&names[0]) {
+        return Err(Error::Forbidden(format!(
+            "{} drained this node, and only an administrator can end that; pass --admin-key",
+            drain.author.as_deref().unwrap_or_default()
+        )));
+    } else if !by_id.contains_key(&table.me) {
+        transaction.set(NodeSetting::Undrain.key(table.me), time)?;
+    }
+    for record in table.nodes.iter().map(|node| &node.record) {
+        let may_end = transaction.is_administrator() || record.id == table.me;
+        if may_end && by_id.contains_key(&record.id) && selected.contains(record.name.as_str()) {
+            transaction.set(NodeSetting::Drain.key(record.id), None)?;
+        }
     }
     transaction.commit("undrain", request.nodes).await?;
     apply_now(&admin).await?;

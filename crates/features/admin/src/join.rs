@@ -1,14 +1,17 @@
 //! Joins a cluster with an invitation.
 //!
-//! The new node signs its own admission with the token's key, and any member checks it against the
-//! replicated invitation. No administrator has to be online, and the token is never sent.
+//! The new node signs a request with the token's key. Any member checks it against the replicated
+//! invitation and countersigns it. No administrator has to be online, and the token is never sent.
 
 use crate::api::{Join, Joined};
 use crate::{Admin, sync};
-use peermon_api::{Call, Caller, Error, JournalEvent, Route};
+use peermon_api::{Call, Caller, Error, Identity, JournalEvent, Route};
 use peermon_model::NodeId;
 use peermon_runtime::{Backoff, live_peers, now};
-use peermon_settings::{Body, Replica, SignedEntry, Statement, Summary, Token};
+use peermon_settings::{
+    Admission, Body, Replica, SignedEntry, Spent, Statement, Summary, Token, admission_request,
+    is_admission_request,
+};
 use serde::{Deserialize, Serialize};
 use std::net::SocketAddr;
 use std::time::Duration;
@@ -18,24 +21,54 @@ const ADDRESSES_MAX: usize = 32;
 /// The delays between attempts to use a saved token.
 const RETRY: Backoff = Backoff::new(Duration::from_secs(1), Duration::from_secs(30));
 
-/// Presents an admission in exchange for all entries.
+/// Asks for the key with which a member countersigns admissions.
 #[derive(Serialize, Deserialize)]
-struct Enrol(SignedEntry);
+struct GetAdmitter;
+
+impl Call for GetAdmitter {
+    type Response = NodeId;
+    const ROUTE: Route = Route::peer_binary("guest/admitter");
+}
+
+/// Asks for admission, and for all entries.
+#[derive(Serialize, Deserialize)]
+struct Enrol {
+    name: String,
+    admission: Admission,
+}
+
+/// The response to [`Enrol`]. The new node cannot trust its sender yet, so it contains no text.
+#[derive(Serialize, Deserialize)]
+enum Enrolment {
+    Admitted(Vec<SignedEntry>),
+    UnknownInvitation,
+    Spent(Spent),
+    /// The node's key is revoked, as these entries should prove.
+    NodeRevoked(Vec<SignedEntry>),
+    /// This member may not admit the node, or has no space for it.
+    Unable,
+}
 
 impl Call for Enrol {
-    type Response = Vec<SignedEntry>;
+    type Response = Enrolment;
     const ROUTE: Route = Route::peer_binary("guest/enrol");
 }
 
 pub(crate) fn start(admin: &Admin, token: Option<Token>) {
     admin.cx.router.call(admin, join);
+    admin.cx.router.peer_call(admin, admitter);
     admin.cx.router.peer_call(admin, admit);
     if let Some(token) = token {
         admin.cx.spawn(use_saved_token(admin.clone(), token));
     }
 }
 
-async fn join(admin: Admin, _: Caller, request: Join) -> Result<Joined, Error> {
+async fn join(admin: Admin, caller: Caller, request: Join) -> Result<Joined, Error> {
+    if matches!(caller.identity, Identity::Administrator { .. }) {
+        return Err(Error::Forbidden(
+            "an administrator key cannot move a node; run `peermon join` as root on it".into(),
+        ));
+    }
     let token = request
         .token
         .as_deref()
@@ -120,22 +153,44 @@ async fn use_token(admin: &Admin, token: &Token) -> Result<(), Error> {
 
 /// Tries the addresses in order, so that one member sees competing uses of a single-use token.
 async fn enrol(admin: &Admin, token: &Token) -> Result<Replica, Error> {
-    let (key, local) = (token.key(), admin.agent.node_key().id());
-    let body = Body {
-        author: admin.agent.name(),
-        time: now(),
-        statement: Statement::Admit(local),
-    };
-    let request = Enrol(SignedEntry::new(token.cluster, &key, &body));
-
+    let local = admin.agent.node_key().id();
     let mut lines = vec!["cannot join the cluster:".to_string()];
     for &address in &token.addresses {
-        let reason = match admin.agent.call(address, &request).await {
-            Ok((_, entries)) => match Replica::invited(token.cluster, key.id(), entries) {
-                Some(replica) if replica.trust().is_admitted(local) => return Ok(replica),
-                _ => "the response is not signed by the cluster's administrators".into(),
-            },
-            Err(error @ Error::Forbidden(_)) => return Err(error),
+        let reason = match request_admission(admin, token, address).await {
+            Ok(Enrolment::Admitted(entries)) => {
+                match Replica::invited(token.cluster, token.key().id(), entries) {
+                    Some(replica) if replica.trust().is_admitted(local) => return Ok(replica),
+                    _ => "the response is not signed by the cluster's administrators".into(),
+                }
+            }
+            Ok(Enrolment::Spent(spent)) => {
+                return Err(Error::Forbidden(format!(
+                    "the invitation is already {}, according to {address}; get a new one from \
+                     `peermon invite` (with --reusable for several nodes)",
+                    spent.name()
+                )));
+            }
+            Ok(Enrolment::NodeRevoked(notice)) => {
+                let state = admin.store.state();
+                let empty = Replica::new(token.cluster, state.replica.initial_key().clone());
+                let is_same_cluster = state.replica.cluster() == token.cluster;
+                let known = if is_same_cluster {
+                    &state.replica
+                } else {
+                    &empty
+                };
+                if known.is_revocation_notice(&notice, local) {
+                    return Err(sync::revoked());
+                }
+                "it refuses this node's key; see `peermon members` on a member".into()
+            }
+            Ok(Enrolment::UnknownInvitation) => {
+                "the invitation is unknown there; get a new one from `peermon invite`".into()
+            }
+            Ok(Enrolment::Unable) => "it cannot admit this node; only the node that created an \
+                                      --admin invitation accepts it, and a cluster has room for \
+                                      about 4,000 admissions"
+                .into(),
             Err(error) => error.to_string(),
         };
         lines.push(format!("  {address}: {reason}"));
@@ -143,52 +198,76 @@ async fn enrol(admin: &Admin, token: &Token) -> Result<Replica, Error> {
     Err(Error::Unavailable(lines.join("\n")))
 }
 
-async fn admit(admin: Admin, peer: NodeId, request: Enrol) -> Result<Vec<SignedEntry>, Error> {
+async fn request_admission(
+    admin: &Admin,
+    token: &Token,
+    address: SocketAddr,
+) -> Result<Enrolment, Error> {
+    let (_, admitter) = admin.agent.call(address, &GetAdmitter).await?;
+    let local = admin.agent.node_key().id();
+    let name = admin.agent.name();
+    let admission = admission_request(token.cluster, &token.key(), local, &name, admitter);
+    let (_, enrolment) = admin
+        .agent
+        .call(address, &Enrol { name, admission })
+        .await?;
+    Ok(enrolment)
+}
+
+async fn admitter(admin: Admin, _: NodeId, _: GetAdmitter) -> Result<NodeId, Error> {
     let state = admin.store.state();
+    Ok(state.admitting_key(admin.agent.node_key()).id())
+}
+
+async fn admit(
+    admin: Admin,
+    peer: NodeId,
+    Enrol { name, admission }: Enrol,
+) -> Result<Enrolment, Error> {
+    let state = admin.store.state();
+    let cluster = state.replica.cluster();
     let trust = state.replica.trust();
-    let unknown = || {
-        Error::NotFound(
-            "the invitation is unknown there; get a new one from `peermon invite`".into(),
-        )
+    let key = state.admitting_key(admin.agent.node_key());
+
+    let invitation = trust.invitation(admission.invitation).filter(|_| {
+        admission.node == peer && is_admission_request(cluster, &admission, &name, key.id())
+    });
+    let Some(invitation) = invitation else {
+        return Ok(Enrolment::UnknownInvitation);
     };
-    let (signer, body) = request
-        .0
-        .open(state.replica.cluster())
-        .ok_or_else(unknown)?;
-    let invitation = trust.invitation(signer).ok_or_else(unknown)?;
-    if body.statement != Statement::Admit(peer) {
-        return Err(Error::Forbidden("the admission is for another node".into()));
-    }
     if trust.revoked().contains_key(&peer) {
-        return Err(sync::revoked());
+        return Ok(Enrolment::NodeRevoked(
+            state.replica.revocation_notice(peer),
+        ));
     }
 
     // A node may repeat its request, for example if the response was lost.
     if !invitation.members.contains_key(&peer) {
-        if let Some(reason) = invitation.refusal(now()) {
+        let time = now();
+        if let Some(spent) = invitation.spent(time) {
             admin.cx.count("settings.refused.invitation", 1);
-            return Err(Error::Forbidden(format!(
-                "the invitation is already {reason}; get a new one from `peermon invite` (with \
-                 --reusable for several nodes)"
-            )));
+            return Ok(Enrolment::Spent(spent));
         }
-        if admin.store.merge(vec![request.0], Duration::ZERO) > 0 {
-            return Err(Error::TooMany(
-                "the cluster settings are full; see `peermon settings` on a member".into(),
-            ));
+        let body = Body {
+            author: name,
+            time,
+            statement: Statement::Admit(admission),
+        };
+        let entry = SignedEntry::new(cluster, &key, &body);
+        if admin.store.merge(vec![entry], Duration::ZERO) > 0 {
+            admin.cx.count("settings.refused.admission", 1);
+            return Ok(Enrolment::Unable);
         }
 
         admin.cx.emit(JournalEvent {
-            time: now(),
+            time,
             kind: "admin.join".into(),
             node: body.author,
-            message: format!("joined with invitation {}", signer.short()),
+            message: format!("joined with invitation {}", invitation.terms.id.short()),
             data: serde_json::json!({ "id": peer }),
         });
     }
-    Ok(admin
-        .store
-        .state()
-        .replica
-        .missing_from(&Summary::default()))
+    let state = admin.store.state();
+    let entries = state.replica.missing_from(&Summary::default());
+    Ok(Enrolment::Admitted(entries))
 }

@@ -10,16 +10,18 @@ mod drain;
 mod invitations;
 mod join;
 mod members;
+mod people;
 mod settings;
+mod signing;
 mod state;
 mod store;
 mod sync;
 
-pub use agent::{Agent, ConfigOverrides, Policy};
+pub use agent::{Agent, ConfigOverrides, Drains, Policy};
 pub use state::State;
 pub use store::Store;
 
-use peermon_api::Error;
+use peermon_api::{Caller, Error};
 use peermon_runtime::{Context, NodeSelector};
 use peermon_settings::Token;
 use std::collections::BTreeSet;
@@ -35,14 +37,15 @@ struct Admin {
 
 impl Admin {
     /// Resolves a node set. A name that is not in the table is an error, since it may be a typo.
-    fn known_names(&self, nodes: &str) -> Result<BTreeSet<String>, Error> {
+    fn known_names(&self, nodes: &str, caller: &Caller) -> Result<BTreeSet<String>, Error> {
         let (selector, table) = (nodes.parse::<NodeSelector>()?, self.cx.host.table());
         let nodes = selector.require(&table)?;
         let known = nodes
             .iter()
             .map(|node| node.record.name.to_string())
             .collect();
-        if let Some(name) = selector.names(&table).difference(&known).next() {
+        let named = selector.names_to_change(&table, caller)?;
+        if let Some(name) = named.difference(&known).next() {
             return Err(Error::NotFound(format!(
                 "no node is named {name:?}; see `peermon nodes --all`"
             )));
@@ -66,7 +69,9 @@ pub fn start(cx: &Context, store: Arc<Store>, token: Option<Token>) {
     invitations::start(&admin);
     join::start(&admin, token);
     members::start(&admin);
+    people::start(&admin);
     settings::start(&admin);
+    signing::start(&admin);
     sync::start(&admin);
 
     cx.on_shutdown(async move {

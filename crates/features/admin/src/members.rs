@@ -2,13 +2,14 @@
 
 use crate::api::{
     Forget, GossipKey, ListKeys, ListMembers, MemberRole, MemberView, Revoke, Revoked, RotateKey,
+    identifies,
 };
-use crate::state::FORGOTTEN;
+use crate::state::{FORGOTTEN, State};
 use crate::{Admin, random, sync};
 use peermon_api::{Caller, Error};
 use peermon_model::{MemberState, NodeId};
 use peermon_runtime::{is_live, now};
-use peermon_settings::{Statement, Trust};
+use peermon_settings::{Revocation, Statement, Trust};
 use std::collections::BTreeMap;
 
 pub(crate) fn start(admin: &Admin) {
@@ -25,7 +26,7 @@ async fn list(admin: Admin, _: Caller, _: ListMembers) -> Result<Vec<MemberView>
 }
 
 /// Combines the cluster table with the admissions, which include listen-only nodes.
-fn members(admin: &Admin) -> Vec<MemberView> {
+pub(crate) fn members(admin: &Admin) -> Vec<MemberView> {
     let (table, state) = (admin.cx.host.table(), admin.store.state());
     let trust = state.replica.trust();
 
@@ -83,8 +84,7 @@ fn members(admin: &Admin) -> Vec<MemberView> {
 fn find(admin: &Admin, text: &str) -> Result<MemberView, Error> {
     let mut found = members(admin);
     found.retain(|member| {
-        let has_prefix = text.len() >= 4 && member.id.to_string().starts_with(text);
-        member.role != MemberRole::Revoked && (member.name == text || has_prefix)
+        member.role != MemberRole::Revoked && identifies(text, member.id, &member.name)
     });
 
     match &found[..] {
@@ -105,42 +105,55 @@ async fn revoke(admin: Admin, caller: Caller, request: Revoke) -> Result<Revoked
     let state = transaction.state.clone();
     let trust = state.replica.trust();
 
-    let revocation = trust.rotation([(member.id, member.name.clone())].into(), random());
     if member.this {
         return Err(Error::Conflict(
-            "a node cannot revoke itself; run the command on another administrator".into(),
+            "a node cannot revoke itself; run the command on another node".into(),
         ));
     }
-    if trust.is_administrator(member.id) {
-        state.require_root()?;
-        transaction.adopt(member.id);
+    let is_administrator = trust.is_administrator(member.id);
+    if is_administrator {
+        transaction.require_person_or_root()?;
     }
 
+    let nodes = BTreeMap::from([(member.id, member.name.clone())]);
+    let (kept, omitted) = state.replica.kept(member.id, transaction.time);
+    transaction.push(Statement::Revoke(Revocation {
+        nodes: nodes.clone(),
+        kept,
+        ..trust.rotation(random())
+    }));
+    // The revoked node must not see the new key, so it gets this as proof.
+    transaction.push(Statement::Revoke(Revocation {
+        nodes,
+        ..Revocation::default()
+    }));
     let node = format!("{} ({})", member.name, member.id.short());
-    transaction.push(Statement::Revoke(revocation));
     transaction.commit("revoke", node.clone()).await?;
 
-    let warnings = warnings(&member, trust, admin.store.state().replica.trust());
+    let mut warnings = remaining_risks(&member, &state);
+    if is_administrator {
+        warnings.extend(remaining_changes(&member.name, &omitted));
+    }
+    warnings.extend(closed_invitations(
+        trust,
+        admin.store.state().replica.trust(),
+    ));
     Ok(Revoked { node, warnings })
 }
 
-/// Describes the side effects of a revocation, and what it cannot guarantee.
-fn warnings(member: &MemberView, before: &Trust, after: &Trust) -> Vec<String> {
+/// Describes what the revocation of a member cannot guarantee.
+fn remaining_risks(member: &MemberView, state: &State) -> Vec<String> {
     let name = &member.name;
+    let trust = state.replica.trust();
     let mut warnings = Vec::new();
     if member.role == MemberRole::Root {
         warnings.push(format!(
-            "{name} holds the root secret, so whoever controls it can return as an administrator \
+            "{name} holds the root secret, so anyone who controls it can return as an administrator \
              with a new node key. If it is not trusted, replace the root secret; see \
              docs/administration.md."
         ));
     }
-    if before.is_administrator(member.id) {
-        warnings.push(format!(
-            "Changes made by {name} remain; review them with `peermon audit`."
-        ));
-    }
-    if before
+    if trust
         .invitations()
         .any(|i| i.terms.reusable && i.members.len() > 1 && i.members.contains_key(&member.id))
     {
@@ -150,12 +163,41 @@ fn warnings(member: &MemberView, before: &Trust, after: &Trust) -> Vec<String> {
         ));
     }
 
+    let admitted = state.replica.signed_bodies().filter(|(signer, body)| {
+        *signer == member.id
+            && matches!(&body.statement, Statement::Admit(a) if trust.is_admitted(a.node))
+    });
+    let admitted: Vec<_> = admitted.map(|(_, body)| body.author.as_str()).collect();
+    if !admitted.is_empty() {
+        let admitted = admitted.join(", ");
+        warnings.push(format!(
+            "{name} admitted these nodes, which remain members: {admitted}."
+        ));
+    }
+    warnings
+}
+
+/// Describes what happened to the changes of a revoked administrator.
+pub(crate) fn remaining_changes(name: &str, omitted: &[String]) -> Vec<String> {
+    let mut warnings = vec![format!(
+        "Changes made by {name} remain; review them with `peermon audit`."
+    )];
+    if !omitted.is_empty() {
+        let omitted = omitted.join(", ");
+        warnings.push(format!(
+            "These settings had invalid versions and were removed; set them again: {omitted}."
+        ));
+    }
+    warnings
+}
+
+/// Describes the effect of a key rotation on invitations.
+pub(crate) fn closed_invitations(before: &Trust, after: &Trust) -> Vec<String> {
     let open = |trust: &Trust| {
-        trust
-            .invitations()
-            .filter(|i| i.refusal(now()).is_none())
-            .count()
+        let invitations = trust.invitations();
+        invitations.filter(|i| i.spent(now()).is_none()).count()
     };
+    let mut warnings = Vec::new();
     if open(after) < open(before) {
         warnings
             .push("Open invitations were revoked; create new ones with `peermon invite`.".into());
@@ -200,7 +242,7 @@ async fn rotate(admin: Admin, caller: Caller, _: RotateKey) -> Result<Vec<Gossip
     let mut transaction = admin.store.begin(&caller).await?;
     let replica = &transaction.state.replica;
     let detail = format!("replaced key {}", replica.gossip_key().fingerprint());
-    let rotation = replica.trust().rotation(BTreeMap::new(), random());
+    let rotation = replica.trust().rotation(random());
     transaction.push(Statement::Revoke(rotation));
     transaction.commit("key.rotate", detail).await?;
 

@@ -3,7 +3,7 @@
 use crate::Admin;
 use crate::api::{AuditEntry, ImportSettings, ListAudit, ListSettings, SettingView};
 use peermon_api::{Caller, Error};
-use peermon_settings::Statement;
+use peermon_settings::{Admission, NodeSetting, Statement};
 use tokio::sync::broadcast::error::RecvError;
 
 pub(crate) fn start(admin: &Admin) {
@@ -52,15 +52,44 @@ async fn import(
 
 async fn audit(admin: Admin, _: Caller, _: ListAudit) -> Result<Vec<AuditEntry>, Error> {
     let mut entries = Vec::new();
-    for body in admin.store.state().replica.bodies() {
+    let state = admin.store.state();
+    for (signer, body) in state.replica.signed_bodies() {
         let (action, detail) = match &body.statement {
             Statement::Audit { action, detail } => (action.clone(), detail.clone()),
-            Statement::Admit(id) => ("join".into(), format!("{} ({})", body.author, id.short())),
+            Statement::Admit(Admission {
+                node, invitation, ..
+            }) => {
+                let admitter = if signer == state.replica.cluster() {
+                    "the root key".into()
+                } else {
+                    signer.short()
+                };
+                let detail = format!(
+                    "{} ({}) with invitation {}, admitted by {admitter}",
+                    body.author,
+                    node.short(),
+                    invitation.short()
+                );
+                ("join".into(), detail)
+            }
+            // Members cannot write audit entries, so their latest changes stand in for them.
+            Statement::Set { key, value, .. } => match NodeSetting::parse(key) {
+                Some((setting, node)) if node == signer => {
+                    let action = match (setting, value) {
+                        (NodeSetting::Drain, Some(_)) => "drain",
+                        (NodeSetting::Drain | NodeSetting::Undrain, _) => "undrain",
+                        (NodeSetting::Silence(_), Some(_)) => "silence",
+                        (NodeSetting::Silence(_), None) => "unsilence",
+                    };
+                    (action.into(), format!("its own node ({})", node.short()))
+                }
+                _ => continue,
+            },
             _ => continue,
         };
         entries.push(AuditEntry {
             time: body.time,
-            author: body.author.clone(),
+            author: state.author(signer, body),
             action,
             detail,
         });

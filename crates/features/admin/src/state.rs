@@ -1,10 +1,9 @@
 //! The cluster that a node belongs to, and its stored form.
 
 use crate::agent::Policy;
-use peermon_api::Error;
 use peermon_model::{Incarnation, NodeId};
 use peermon_runtime::{Setting, SettingsMap};
-use peermon_settings::{Replica, RootSecret, SignedEntry, Statement, Summary};
+use peermon_settings::{Body, NodeSetting, Replica, RootSecret, SignedEntry, Statement, Summary};
 use peermon_trust::{ClusterKey, NodeKey};
 use serde::{Deserialize, Serialize};
 use std::time::Duration;
@@ -64,7 +63,7 @@ impl State {
 
         let mut replica = Replica::new(cluster, ClusterKey::new(initial_key));
         // Skipping a damaged entry could undo a revocation.
-        if replica.merge(entries) > 0 && !replica.is_full() {
+        if replica.merge(entries) > 0 {
             return None;
         }
         Some(State {
@@ -113,7 +112,7 @@ impl State {
 
     pub(crate) fn settings(&self) -> SettingsMap {
         let mut settings = SettingsMap::default();
-        for body in self.replica.bodies() {
+        for (signer, body) in self.replica.signed_bodies() {
             if let Statement::Set {
                 key,
                 value: Some(value),
@@ -123,7 +122,7 @@ impl State {
             {
                 let setting = Setting {
                     value,
-                    author: body.author.clone(),
+                    author: self.author(signer, body),
                     time: body.time,
                 };
                 settings.0.insert(key.clone(), setting);
@@ -139,26 +138,34 @@ impl State {
             .filter(|root| root.cluster() == self.replica.cluster())
     }
 
-    pub(crate) fn require_root(&self) -> Result<(), Error> {
-        self.root().map(drop).ok_or_else(|| {
-            Error::Forbidden(
-                "adding or revoking an administrator needs the root secret; run the command on \
-                 the node that created the cluster"
-                    .into(),
-            )
-        })
+    /// Returns the key with which this node signs as an administrator, if it is one.
+    pub(crate) fn administrator_key(&self, node_key: NodeKey) -> Option<NodeKey> {
+        match self.root() {
+            Some(root) => Some(root.key().clone()),
+            None => (self.replica.trust().is_administrator(node_key.id())).then_some(node_key),
+        }
     }
 
-    /// Returns the key with which this node signs entries.
-    pub(crate) fn signing_key(&self, node_key: NodeKey) -> Result<NodeKey, Error> {
-        match self.root() {
-            Some(root) => Ok(root.key().clone()),
-            None if self.replica.trust().is_administrator(node_key.id()) => Ok(node_key),
-            None => Err(Error::Forbidden(
-                "this node is not an administrator; run the command on a node that `peermon \
-                 members` lists as root or admin"
-                    .into(),
-            )),
+    /// Returns the key with which this node countersigns admissions.
+    pub(crate) fn admitting_key(&self, node_key: NodeKey) -> NodeKey {
+        self.root().map_or(node_key, |root| root.key().clone())
+    }
+
+    /// Returns who made a statement. A member's own account of its name is not trusted.
+    pub(crate) fn author(&self, signer: NodeId, body: &Body) -> String {
+        let trust = self.replica.trust();
+        let is_own = match &body.statement {
+            Statement::Set { key, .. } => {
+                NodeSetting::parse(key).is_some_and(|(_, id)| id == signer)
+            }
+            _ => false,
+        };
+        if !is_own {
+            return body.author.clone();
         }
+
+        let user = body.author.split('@').next().unwrap_or_default();
+        let name = trust.invitations().find_map(|i| i.members.get(&signer));
+        format!("{user}@{}", name.cloned().unwrap_or_else(|| signer.short()))
     }
 }

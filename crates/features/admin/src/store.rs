@@ -1,12 +1,13 @@
 //! Signs, stores and publishes changes to the node's [`State`].
 
 use crate::agent::Agent;
+use crate::signing::ClientSigner;
 use crate::state::State;
 use async_trait::async_trait;
-use peermon_api::{Caller, Error, JournalEvent, Role};
+use peermon_api::{Caller, Error, Identity, JournalEvent, Role};
 use peermon_model::{NodeId, Timestamp};
 use peermon_runtime::{Change, Context, Settings, SettingsMap, now};
-use peermon_settings::{Body, Replica, SignedEntry, Statement};
+use peermon_settings::{Body, NodeSetting, Person, Replica, SignedEntry, Statement};
 use peermon_trust::NodeKey;
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -33,18 +34,26 @@ pub struct Store {
     saved: Mutex<Option<u64>>,
 }
 
-/// Changes by an administrator, which take effect together or not at all.
+/// Changes that take effect together or not at all.
 pub(crate) struct Transaction<'a> {
     /// The state at the start.
     pub(crate) state: Arc<State>,
     pub(crate) time: Timestamp,
     store: &'a Store,
     saved: MutexGuard<'a, Option<u64>>,
-    key: NodeKey,
+    signer: Signer,
     author: String,
-    entries: Vec<SignedEntry>,
-    /// Whether the size limit applies. Deletions and revocations are always possible.
-    is_limited: bool,
+    statements: Vec<Statement>,
+}
+
+/// Who signs a transaction.
+enum Signer {
+    /// This node, with the root key or as an administrator node.
+    Administrator(NodeKey),
+    /// This node, which may only change its own [`NodeSetting`]s.
+    Member(NodeKey),
+    /// The client, which holds the private half of this key.
+    Client(NodeId, ClientSigner),
 }
 
 impl Store {
@@ -75,20 +84,37 @@ impl Store {
         self.events.subscribe()
     }
 
-    /// Starts a transaction if both the caller and this node are administrators.
+    /// Starts a transaction if the caller has an administrator key, or if both the caller and this
+    /// node are administrators.
     pub(crate) async fn begin(&self, caller: &Caller) -> Result<Transaction<'_>, Error> {
+        let transaction = self.begin_local(caller).await?;
+        if !transaction.is_administrator() {
+            return Err(not_an_administrator());
+        }
+        Ok(transaction)
+    }
+
+    /// Like [`Self::begin`], but also on a member, which can change its own [`NodeSetting`]s.
+    pub(crate) async fn begin_local(&self, caller: &Caller) -> Result<Transaction<'_>, Error> {
         caller.require(Role::Admin)?;
         let saved = self.saved.lock().await;
         let state = self.state();
+        let signer = match caller.identity {
+            // Never lend this node's authority: another node may be relaying the request.
+            Identity::Administrator { key, .. } => Signer::Client(key, ClientSigner::current()?),
+            _ => match state.administrator_key(self.agent.node_key()) {
+                Some(key) => Signer::Administrator(key),
+                None => Signer::Member(self.agent.node_key()),
+            },
+        };
         Ok(Transaction {
-            key: state.signing_key(self.agent.node_key())?,
+            signer,
             author: format!("{}@{}", caller.identity, self.agent.name()),
             time: now(),
             store: self,
             saved,
             state,
-            entries: Vec::new(),
-            is_limited: false,
+            statements: Vec::new(),
         })
     }
 
@@ -97,11 +123,24 @@ impl Store {
     ///
     /// If the gossip key changes, the previous one stays valid for `overlap`.
     pub(crate) fn merge(&self, entries: Vec<SignedEntry>, overlap: Duration) -> usize {
+        self.update(overlap, |replica| replica.merge(entries))
+    }
+
+    /// Like [`Self::merge`], for the entries of a peer that is not known to be a member.
+    pub(crate) fn merge_from_stranger(
+        &self,
+        entries: Vec<SignedEntry>,
+        overlap: Duration,
+    ) -> usize {
+        self.update(overlap, |replica| replica.merge_from_stranger(entries))
+    }
+
+    fn update(&self, overlap: Duration, merge: impl FnOnce(&mut Replica) -> usize) -> usize {
         let mut refused = 0;
         let changed = self.state.send_if_modified(|state| {
             let state = Arc::make_mut(state);
             let (digest, key) = (state.replica.digest(), state.replica.gossip_key());
-            refused = state.replica.merge(entries);
+            refused = merge(&mut state.replica);
             if state.replica.gossip_key() != key {
                 state.overlap_end = Instant::now() + overlap.min(KEY_OVERLAP);
             }
@@ -180,7 +219,7 @@ impl Settings for Store {
     }
 
     async fn write(&self, caller: &Caller, changes: Vec<Change>) -> Result<(), Error> {
-        let mut transaction = self.begin(caller).await?;
+        let mut transaction = self.begin_local(caller).await?;
         let mut details = Vec::new();
         for (key, value) in BTreeMap::from_iter(changes) {
             let verb = if value.is_some() { "set" } else { "delete" };
@@ -193,82 +232,173 @@ impl Settings for Store {
         }
         transaction.commit("settings", details.join(", ")).await
     }
+
+    fn administrator(&self, key: NodeId) -> Option<String> {
+        let state = self.state();
+        if key == state.replica.cluster() {
+            return Some(Person::ROOT_NAME.into());
+        }
+        Some(state.replica.trust().person(key)?.name.clone())
+    }
 }
 
 impl Transaction<'_> {
+    /// Returns the key that will sign.
+    pub(crate) fn signer(&self) -> NodeId {
+        match &self.signer {
+            Signer::Administrator(key) | Signer::Member(key) => key.id(),
+            Signer::Client(key, _) => *key,
+        }
+    }
+
+    /// Returns whether the signer may change more than this node's own settings.
+    pub(crate) fn is_administrator(&self) -> bool {
+        !matches!(self.signer, Signer::Member(_))
+    }
+
+    /// Checks that the signer may add and revoke administrators.
+    pub(crate) fn require_person_or_root(&self) -> Result<(), Error> {
+        let replica = &self.state.replica;
+        if self.signer() == replica.cluster() || replica.trust().person(self.signer()).is_some() {
+            return Ok(());
+        }
+        Err(Error::Forbidden(
+            "adding or revoking an administrator needs the root secret or a personal key; pass \
+             --admin-key, or run the command on the node that created the cluster"
+                .into(),
+        ))
+    }
+
     /// Writes or deletes a setting. Each key may be used once.
     pub(crate) fn set(
         &mut self,
         key: String,
         value: Option<serde_json::Value>,
     ) -> Result<(), Error> {
+        let is_own = NodeSetting::parse(&key).is_some_and(|(_, node)| node == self.signer());
+        if !self.is_administrator() && !is_own {
+            return Err(not_an_administrator());
+        }
         let statement = self.state.replica.set(key, value, self.time);
         self.push(statement.map_err(|error| Error::BadRequest(error.to_string()))?);
         Ok(())
     }
 
     pub(crate) fn push(&mut self, statement: Statement) {
-        self.is_limited |= matches!(
-            statement,
-            Statement::Set { value: Some(_), .. } | Statement::Invite(_)
-        );
-        self.sign(&Body {
-            author: self.author.clone(),
-            time: self.time,
-            statement,
-        });
+        self.statements.push(statement);
     }
 
-    /// Keeps the entries of an administrator that is being revoked.
-    pub(crate) fn adopt(&mut self, administrator: NodeId) {
-        for body in self.state.replica.adopt(administrator, self.time) {
-            self.sign(&body);
-        }
-    }
-
-    /// Adds an audit entry, then stores and publishes the changes.
+    /// Adds an audit entry, then signs, stores and publishes the changes.
     pub(crate) async fn commit(mut self, action: &str, mut detail: String) -> Result<(), Error> {
         if detail.len() > DETAIL_BYTES_MAX {
             detail.truncate(detail.floor_char_boundary(DETAIL_BYTES_MAX));
             detail.push_str("...");
         }
-        self.push(Statement::Audit {
-            action: action.into(),
-            detail: detail.clone(),
-        });
-
-        let mut state = State::clone(&self.store.state());
-        if state.replica.merge(self.entries.clone()) > 0 {
-            return Err(Error::Forbidden(
-                "this node is no longer an administrator".into(),
-            ));
+        // Deletions and revocations are always possible, and members have their own limit.
+        let is_limited = self.is_administrator() && self.statements.iter().any(is_addition);
+        // A member could push the actions of others out of the audit log.
+        if self.is_administrator() {
+            self.push(Statement::Audit {
+                action: action.into(),
+                detail: detail.clone(),
+            });
         }
-        if self.is_limited && state.replica.is_full() {
+
+        let Transaction {
+            store,
+            mut saved,
+            signer,
+            author,
+            time,
+            ..
+        } = self;
+        let body = |statement| Body {
+            author: author.clone(),
+            time,
+            statement,
+        };
+        let bodies: Vec<_> = self.statements.into_iter().map(body).collect();
+        let entries: Vec<_> = match &signer {
+            Signer::Administrator(key) | Signer::Member(key) => {
+                let cluster = self.state.replica.cluster();
+                let sign = |body| SignedEntry::new(cluster, key, body);
+                bodies.iter().map(sign).collect()
+            }
+            Signer::Client(key, client) => {
+                // A slow client must not delay the storing of other changes.
+                drop(saved);
+                let entries = sign_in_client(*key, client, &bodies).await?;
+                saved = store.saved.lock().await;
+                entries
+            }
+        };
+
+        let mut state = State::clone(&store.state());
+        if state.replica.merge(entries.clone()) > 0 {
+            return Err(signer.refused());
+        }
+        if is_limited && state.replica.is_full() {
             return Err(Error::TooMany(
                 "the cluster settings are full; find unused ones with `peermon settings`".into(),
             ));
         }
-        self.store.save_ahead(&mut self.saved, &state).await?;
-        self.store.merge(self.entries, KEY_OVERLAP);
+        store.save_ahead(&mut saved, &state).await?;
+        store.merge(entries, KEY_OVERLAP);
 
-        let author = self.author;
         tracing::info!(author, action, detail, "administrative action");
         let event = JournalEvent {
-            time: self.time,
+            time,
             kind: format!("admin.{action}"),
-            node: self.store.agent.name(),
+            node: store.agent.name(),
             message: format!("{detail} (by {author})"),
             data: serde_json::json!({ "author": author }),
         };
-        self.store.events.send(event).ok();
+        store.events.send(event).ok();
         Ok(())
     }
+}
 
-    fn sign(&mut self, body: &Body) {
-        self.entries.push(SignedEntry::new(
-            self.state.replica.cluster(),
-            &self.key,
-            body,
-        ));
+impl Signer {
+    /// Returns the error for entries that the replica did not accept.
+    fn refused(&self) -> Error {
+        let cause = match self {
+            Signer::Administrator(_) => "this node is no longer an administrator",
+            Signer::Member(_) => {
+                "this node is not admitted, or the space for members' own settings is full; see \
+                 `peermon status`, or pass --admin-key"
+            }
+            Signer::Client(..) => {
+                "a signature is invalid, or the key was revoked; see `peermon admin list`"
+            }
+        };
+        Error::Forbidden(format!("nothing was changed: {cause}"))
     }
+}
+
+pub(crate) fn not_an_administrator() -> Error {
+    Error::Forbidden(
+        "this node is not an administrator, so without a key it can only drain and silence itself; \
+         pass --admin-key with a key from `peermon admin add`, or run the command on a node that \
+         `peermon members` lists as root or admin"
+            .into(),
+    )
+}
+
+fn is_addition(statement: &Statement) -> bool {
+    matches!(
+        statement,
+        Statement::Set { value: Some(_), .. } | Statement::Invite(_) | Statement::Appoint(_)
+    )
+}
+
+async fn sign_in_client(
+    key: NodeId,
+    client: &ClientSigner,
+    bodies: &[Body],
+) -> Result<Vec<SignedEntry>, Error> {
+    let encode = |body| serde_json::to_string(body).expect("all map keys are strings");
+    let bodies: Vec<_> = bodies.iter().map(encode).collect();
+    let signatures = client.sign(bodies.clone()).await?;
+    let entry = |(body, signature)| SignedEntry::from_parts(key, body, signature);
+    Ok(bodies.into_iter().zip(signatures).map(entry).collect())
 }

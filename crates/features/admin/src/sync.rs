@@ -69,15 +69,15 @@ struct Replicator {
     admin: Admin,
     /// The pulls in progress, and whether each must be repeated.
     pulls: Mutex<BTreeMap<NodeId, bool>>,
-    /// The last unverified report that this node is revoked, with the local digest at the time.
-    refusal: Mutex<Option<(SocketAddr, Option<u64>, Instant)>>,
+    /// The local digest and the time when a peer last proved that this node is revoked.
+    revoked: Mutex<Option<(Option<u64>, Instant)>>,
 }
 
 pub(crate) fn start(admin: &Admin) {
     let replicator = Arc::new(Replicator {
         admin: admin.clone(),
         pulls: Mutex::default(),
-        refusal: Mutex::default(),
+        revoked: Mutex::default(),
     });
     admin.cx.router.peer_call(admin, serve);
     admin.cx.router.peer_call(&replicator, Replicator::changed);
@@ -101,8 +101,8 @@ pub(crate) fn advertises_root(node: &NodeEntry) -> bool {
 
 pub(crate) fn revoked() -> Error {
     Error::Forbidden(
-        "this node was revoked; to join again, stop it, empty its state directory and use a new \
-         invitation"
+        "this node was revoked; to join again, stop it, delete node.key in its state directory \
+         and use a new invitation"
             .into(),
     )
 }
@@ -126,7 +126,10 @@ async fn serve(admin: Admin, peer: NodeId, request: Pull) -> Result<Entries, Err
 
     if trust.revoked().contains_key(&peer) {
         admin.cx.count("settings.refused.revoked", 1);
-        return Err(revoked());
+        return Ok(Entries {
+            entries: state.replica.revocation_notice(peer),
+            overlap: Duration::ZERO,
+        });
     }
     // Having the gossip key is not enough: any member can run further nodes with it.
     if !trust.is_admitted(peer)
@@ -248,9 +251,9 @@ impl Replicator {
         if state.root().is_none() && !state.replica.trust().is_admitted(local) {
             return Some(not_admitted().to_string());
         }
-        let (address, digest, at) = (*self.refusal.lock())?;
+        let (digest, at) = (*self.revoked.lock())?;
         let is_current = digest == state.replica.digest() && at.elapsed() < BACKOFF_MAX * 2;
-        is_current.then(|| format!("{address} reports that {}", revoked()))
+        is_current.then(|| revoked().to_string())
     }
 
     /// Pulls from a member in the background, so that a slow peer delays no other pull.
@@ -287,10 +290,6 @@ impl Replicator {
                     agent.contact(vec![address]).await.ok();
                 }
             }
-            Err(error) if error == revoked() => {
-                *self.refusal.lock() =
-                    Some((address, store.state().replica.digest(), Instant::now()));
-            }
             Err(error) => tracing::debug!(%address, %error, "cannot pull settings"),
         }
     }
@@ -312,10 +311,18 @@ impl Replicator {
             return;
         }
 
+        // The notice is not stored, because the revocation may itself turn out to be invalid.
+        let state = store.state();
+        let table = cx.host.table();
+        if state.replica.is_revocation_notice(&entries, table.me) {
+            *self.revoked.lock() = Some((state.replica.digest(), Instant::now()));
+            return;
+        }
+
         // A revoked holder of the root secret can still make valid signatures. Use its entries only
         // if they show that the administrator who revoked it had lost its own authority.
-        let state = store.state();
-        if state.replica.trust().revoked().contains_key(&peer) {
+        let trust = state.replica.trust();
+        if trust.revoked().contains_key(&peer) {
             let mut merged = state.replica.clone();
             merged.merge(entries.clone());
             if merged.trust().revoked().contains_key(&peer) {
@@ -323,10 +330,13 @@ impl Replicator {
             }
         }
 
-        cx.count(
-            "settings.dropped.invalid",
-            store.merge(entries, overlap) as u64,
-        );
+        let is_member = trust.is_admitted(peer) || table.node(&peer).is_some_and(is_live);
+        let refused = if is_member {
+            store.merge(entries, overlap)
+        } else {
+            store.merge_from_stranger(entries, overlap)
+        };
+        cx.count("settings.dropped.invalid", refused as u64);
     }
 }
 

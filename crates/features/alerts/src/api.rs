@@ -4,8 +4,11 @@ pub use peermon_alert::replay::AlertEpisode;
 pub use peermon_alert::{AlertAction, AlertRule, Routing, Seconds, Silence};
 pub use peermon_notify::ReceiverKind;
 
+use crate::settings::{DRAIN_LIMIT, RECEIVERS, RULES, SILENCES};
+use peermon_api::statement::{Body, NodeSetting};
 use peermon_api::{Call, Role, Route};
 use peermon_model::Timestamp;
+use peermon_runtime::NodeSelector;
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -30,6 +33,25 @@ pub struct ApplyAlerts {
 impl Call for ApplyAlerts {
     type Response = AlertChange;
     const ROUTE: Route = Route::control("alerts/apply", Role::Admin);
+
+    fn asks_for(&self, body: &Body) -> bool {
+        if let Some((name, stored)) = body.change::<AlertRule>(RULES) {
+            return match (self.rules.get(name), stored) {
+                // A rule that is disabled by name alone is stored with its default definition.
+                (Some(rule), Some(stored)) => *rule == stored || (!rule.enabled && !stored.enabled),
+                (Some(_), None) => self.prune || peermon_alert::default_rules().contains_key(name),
+                (None, stored) => self.prune && stored.is_none(),
+            };
+        }
+        if let Some((name, Some(mut stored))) = body.change::<AlertReceiver>(RECEIVERS) {
+            return self.receivers.get(name).is_some_and(|receiver| {
+                // The default interval depends on the kind.
+                stored.routing.repeat = receiver.routing.repeat;
+                stored == *receiver
+            });
+        }
+        self.drain_limit.is_some() && body.value(DRAIN_LIMIT, "") == self.drain_limit
+    }
 }
 
 /// The result of a change.
@@ -55,6 +77,21 @@ pub struct RemoveAlertSetting {
 impl Call for RemoveAlertSetting {
     type Response = AlertChange;
     const ROUTE: Route = Route::control("alerts/remove", Role::Admin);
+
+    fn asks_for(&self, body: &Body) -> bool {
+        match self.kind {
+            AlertSettingKind::Rule => {
+                body.change::<AlertRule>(RULES).is_some_and(|(name, rule)| {
+                    name == self.name && rule.is_none_or(|rule| !rule.enabled && !self.reset)
+                })
+            }
+            AlertSettingKind::Receiver => body.deleted(RECEIVERS) == Some(&self.name),
+            AlertSettingKind::Silence => {
+                body.deleted(SILENCES) == Some(&self.name)
+                    || body.deleted(NodeSetting::SILENCE_PREFIX).is_some()
+            }
+        }
+    }
 }
 
 /// A kind of alert setting.
@@ -186,6 +223,24 @@ pub struct CreateSilence {
 impl Call for CreateSilence {
     type Response = Silence;
     const ROUTE: Route = Route::control("alerts/silences/create", Role::Admin);
+
+    fn asks_for(&self, body: &Body) -> bool {
+        let silence = match body.change::<Silence>(SILENCES) {
+            Some((_, Some(silence))) => silence,
+            // Expired silences are deleted at the same time.
+            change => return change.is_some(),
+        };
+        let selector = self
+            .nodes
+            .as_ref()
+            .and_then(|nodes| nodes.parse::<NodeSelector>().ok());
+        let has_requested_nodes = selector.is_none_or(|selector| {
+            !silence.nodes.is_empty() && silence.nodes.iter().all(|name| selector.may_select(name))
+        });
+        has_requested_nodes
+            && silence.matchers == self.matchers
+            && silence.until.since(body.time) <= self.duration.get() + Duration::from_secs(1)
+    }
 }
 
 /// Lists the silences that have not ended.

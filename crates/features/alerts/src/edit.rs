@@ -4,6 +4,7 @@ use crate::api::{AlertChange, AlertSettingKind, ApplyAlerts, CreateSilence, Remo
 use crate::settings::{self, DRAIN_LIMIT, RECEIVERS, RULES, SILENCES};
 use crate::validate;
 use peermon_alert::{AlertRule, Silence, default_rules};
+use peermon_api::statement::NodeSetting;
 use peermon_api::{Caller, Error};
 use peermon_runtime::{Context, NodeSelector, now};
 use serde_json::{Value, json};
@@ -81,7 +82,9 @@ async fn remove(
         AlertSettingKind::Receiver => (RECEIVERS, "receiver list"),
         AlertSettingKind::Silence => (SILENCES, "silences"),
     };
-    let key = format!("{prefix}{name}");
+    let mut silences = settings::silences(&cx).into_iter();
+    let silence = silences.find(|(_, s)| kind == AlertSettingKind::Silence && s.id == name);
+    let key = silence.map_or_else(|| format!("{prefix}{name}"), |(key, _)| key);
     let default = default_rules()
         .remove(&name)
         .filter(|_| kind == AlertSettingKind::Rule);
@@ -110,7 +113,9 @@ async fn remove(
 
 async fn silence(cx: Context, caller: Caller, request: CreateSilence) -> Result<Silence, Error> {
     let nodes = match &request.nodes {
-        Some(nodes) => nodes.parse::<NodeSelector>()?.names(&cx.host.table()),
+        Some(nodes) => nodes
+            .parse::<NodeSelector>()?
+            .names_to_change(&cx.host.table(), &caller)?,
         None => BTreeSet::new(),
     };
     if nodes.is_empty() && (request.nodes.is_some() || request.matchers.is_empty()) {
@@ -129,6 +134,7 @@ async fn silence(cx: Context, caller: Caller, request: CreateSilence) -> Result<
         until: now() + request.duration.get(),
         author: caller.identity.to_string(),
         comment: request.comment,
+        member: None,
     };
     let mut changes = Changes::from([(format!("{SILENCES}{}", silence.id), Some(json!(silence)))]);
     for (id, old) in settings::list::<Silence>(&cx, SILENCES) {
@@ -138,7 +144,43 @@ async fn silence(cx: Context, caller: Caller, request: CreateSilence) -> Result<
     }
 
     check_limits(&cx, &changes)?;
-    cx.settings.write(&caller, Vec::from_iter(changes)).await?;
+    match cx.settings.write(&caller, Vec::from_iter(changes)).await {
+        Err(Error::Forbidden(_)) if silence.nodes.iter().eq([&cx.host.name()]) => {
+            silence_this_member(&cx, &caller, silence).await
+        }
+        result => result.map(|()| silence),
+    }
+}
+
+/// Stores a silence as one of this node's own settings, which needs no administrator.
+async fn silence_this_member(
+    cx: &Context,
+    caller: &Caller,
+    silence: Silence,
+) -> Result<Silence, Error> {
+    let member = cx.host.id();
+    let existing = settings::silences(cx);
+    let key = |slot| NodeSetting::Silence(slot).key(member);
+    let is_free = |slot: &u8| {
+        existing
+            .get(&key(*slot))
+            .is_none_or(|old| old.until < now())
+    };
+    let slot = (0..NodeSetting::SILENCES).find(is_free).ok_or_else(|| {
+        Error::TooMany(format!(
+            "a node can have {} silences of its own; end one with `peermon alert unsilence`, or \
+             pass --admin-key",
+            NodeSetting::SILENCES
+        ))
+    })?;
+
+    let silence = Silence {
+        id: settings::member_silence_id(member, slot),
+        member: Some(member),
+        ..silence
+    };
+    let change = (key(slot), Some(json!(silence)));
+    cx.settings.write(caller, vec![change]).await?;
     Ok(silence)
 }
 

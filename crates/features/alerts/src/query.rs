@@ -68,7 +68,7 @@ async fn rules(cx: Context, _: Caller, _: ListAlertRules) -> Result<Vec<AlertRul
 }
 
 async fn silences(cx: Context, _: Caller, _: ListSilences) -> Result<Vec<Silence>, Error> {
-    let silences = settings::list::<Silence>(&cx, settings::SILENCES).into_values();
+    let silences = settings::silences(&cx).into_values();
     Ok(silences.filter(|silence| now() < silence.until).collect())
 }
 

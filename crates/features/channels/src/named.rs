@@ -4,6 +4,7 @@ use crate::catalogue;
 use crate::clients::{Clients, unknown_channel};
 use crate::serve::Server;
 use parking_lot::Mutex;
+use peermon_api::channels::SETTINGS_PREFIX;
 use peermon_api::channels::{
     ChannelScope, ChannelView, CreateChannel, DeleteChannel, ListChannels, SetChannel, Watch,
 };
@@ -13,7 +14,6 @@ use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-const SETTINGS_PREFIX: &str = "channel/";
 /// These bound the memory of all definitions.
 const CHANNELS_MAX: usize = 1024;
 const CHANNELS_PER_USER_MAX: usize = 64;

@@ -10,6 +10,8 @@ use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
 
 pub(crate) const KEY_PREFIX: &str = "module/";
+/// The start of the keys of [`Adjustment`]s.
+pub(crate) const ADJUSTMENT_PREFIX: &str = "module-set/";
 /// Modules in a cluster. Each can take a thread, 8 MiB of memory and 1 MiB of disk on every node.
 pub(crate) const MODULES_MAX: usize = 16;
 
@@ -31,6 +33,16 @@ pub(crate) struct Deployment {
     pub(crate) revision: Timestamp,
 }
 
+/// A change to a deployment. It is a separate setting so that signing it cannot approve other code.
+#[derive(Clone, PartialEq, Debug, Serialize, Deserialize)]
+pub(crate) struct Adjustment {
+    /// The [`Deployment::deployed`] that it applies to.
+    pub(crate) deployed: Timestamp,
+    pub(crate) nodes: String,
+    pub(crate) params: Params,
+    pub(crate) revision: Timestamp,
+}
+
 impl Deployment {
     /// Returns the deployments by name. `peermon settings import` can write invalid ones, which are
     /// skipped.
@@ -43,6 +55,21 @@ impl Deployment {
             }
             is_valid
         });
+
+        let adjustments = cx
+            .settings
+            .watch()
+            .borrow()
+            .list::<Adjustment>(ADJUSTMENT_PREFIX);
+        for (name, adjustment) in adjustments {
+            if let Some(deployment) = all.get_mut(&name)
+                && deployment.deployed == adjustment.deployed
+            {
+                deployment.nodes = adjustment.nodes;
+                deployment.params = adjustment.params;
+                deployment.revision = adjustment.revision;
+            }
+        }
         all
     }
 

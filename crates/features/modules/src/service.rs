@@ -3,7 +3,7 @@
 use crate::api::{
     DeployModule, ListModules, ModuleInstance, ModuleState, ModuleView, RemoveModule, SetModule,
 };
-use crate::deployment::{Deployment, KEY_PREFIX, MODULES_MAX};
+use crate::deployment::{ADJUSTMENT_PREFIX, Adjustment, Deployment, KEY_PREFIX, MODULES_MAX};
 use crate::files::Files;
 use crate::manifest::{Manifest, change_params, check_name};
 use crate::supervisor::GetReports;
@@ -105,8 +105,15 @@ impl Service {
         }
         deployment.revision = next_revision(Some(&deployment));
 
-        self.write(&caller, &request.name, Some(&deployment))
-            .await?;
+        let adjustment = Adjustment {
+            deployed: deployment.deployed,
+            nodes: deployment.nodes.clone(),
+            params: deployment.params.clone(),
+            revision: deployment.revision,
+        };
+        let key = format!("{ADJUSTMENT_PREFIX}{}", request.name);
+        let change = (key, Some(serde_json::json!(adjustment)));
+        self.cx.settings.write(&caller, vec![change]).await?;
         Ok(deployment.into_view(request.name))
     }
 
@@ -190,8 +197,19 @@ impl Service {
         deployment: Option<&Deployment>,
     ) -> Result<(), Error> {
         let value = deployment.map(|deployment| serde_json::json!(deployment));
-        let change = (format!("{KEY_PREFIX}{name}"), value);
-        self.cx.settings.write(caller, vec![change]).await
+        let mut changes = vec![(format!("{KEY_PREFIX}{name}"), value)];
+        let adjustment = format!("{ADJUSTMENT_PREFIX}{name}");
+        if self
+            .cx
+            .settings
+            .watch()
+            .borrow()
+            .0
+            .contains_key(&adjustment)
+        {
+            changes.push((adjustment, None));
+        }
+        self.cx.settings.write(caller, changes).await
     }
 }
 

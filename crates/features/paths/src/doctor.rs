@@ -3,6 +3,7 @@
 use crate::api::{DoctorReport, RunDoctor};
 use crate::local::{Local, TEST_PORT, listen};
 use futures_util::future::join_all;
+use peermon_api::signing::{AdministratorCount, CountAdministrators};
 use peermon_api::{Call, Caller, Error, Route, find_node};
 use peermon_diagnosis::tuning::{self, Check};
 use peermon_diagnosis::units::delay;
@@ -132,6 +133,9 @@ async fn examine(local: Arc<Local>, _: NodeId, request: Examine) -> Result<Vec<C
         check_inbound(&local, &table, &peers)
     );
     let mut checks = vec![check_cluster(&table)];
+    if let Ok(count) = cx.peer_call(table.me, &CountAdministrators {}).await {
+        checks.push(check_administrators(&table, count));
+    }
     checks.extend(outbound);
     checks.extend(inbound);
 
@@ -189,6 +193,23 @@ fn check_cluster(table: &Snapshot) -> Check {
         format!("{live} alive, {down} down"),
         "check that they run, and allow the gossip port over UDP in both directions",
     )
+}
+
+/// Checks that the cluster can still be administered after the loss of any one machine.
+fn check_administrators(table: &Snapshot, count: AdministratorCount) -> Check {
+    let AdministratorCount { people, nodes } = count;
+    let is_alone = table.nodes.len() == 1 && nodes == 1;
+    let ok = people > 0 || nodes > 1 || is_alone;
+    let detail = match nodes {
+        _ if ok => format!("personal keys: {people}; administrator nodes that are up: {nodes}"),
+        0 => "no administrator node is up, and no person has a key".into(),
+        _ => "only one node can administer; if it fails, no one can silence its alerts".into(),
+    };
+    let fix = match nodes {
+        0 => "peermon admin add NAME --admin-key BACKUP-OF-cluster.keys > NAME.key",
+        _ => "on the first node: peermon admin add NAME > NAME.key, and keep that file elsewhere",
+    };
+    Check::new("administrators", ok, detail, fix)
 }
 
 async fn check_peer(cx: &Context, peer: &Record) -> Check {

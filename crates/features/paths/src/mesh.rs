@@ -21,7 +21,7 @@ use std::sync::Arc;
 use std::time::Duration;
 use tokio::time::Instant;
 
-const PREFIX: &str = "path/mesh/";
+pub(crate) const PREFIX: &str = "path/mesh/";
 const SCHEDULES_MAX: usize = 16;
 /// Peers that a node probes per schedule, so that total traffic grows linearly.
 const PEERS_MAX: usize = 16;

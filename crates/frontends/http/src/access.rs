@@ -1,5 +1,6 @@
 //! Identifies the caller of a request.
 
+use crate::challenge::Challenges;
 use crate::clients::Client;
 use crate::error::ApiError;
 use crate::origin;
@@ -7,6 +8,7 @@ use crate::sessions::{Sessions, session_id};
 use crate::users::Users;
 use axum::http::request::Parts;
 use axum::http::{HeaderMap, StatusCode, Version, header};
+use peermon_api::signing::{CHALLENGE_PATH, RequestProof};
 use peermon_api::{Authenticate, Caller, Error, Identity, Role};
 use std::net::{IpAddr, SocketAddr};
 use std::sync::Arc;
@@ -14,7 +16,13 @@ use std::time::Instant;
 use subtle::ConstantTimeEq;
 
 /// Paths that need no authentication.
-pub(crate) const PUBLIC_PATHS: &[&str] = &["/healthz", "/login", "/login.css", "/logout"];
+pub(crate) const PUBLIC_PATHS: &[&str] = &[
+    "/healthz",
+    "/login",
+    "/login.css",
+    "/logout",
+    CHALLENGE_PATH,
+];
 
 const ANONYMOUS: Caller = Caller {
     identity: Identity::Anonymous,
@@ -40,6 +48,7 @@ impl Transport {
         match (self, identity) {
             (Transport::Unix { uid, .. }, _) => Client::User(uid),
             (_, Identity::Token(name)) => Client::Token(name.clone()),
+            (_, Identity::Administrator { .. }) => Client::Token(identity.to_string()),
             (Transport::Tcp { peer, .. }, _) => Client::Address(peer.ip().to_canonical()),
         }
     }
@@ -51,6 +60,7 @@ pub(crate) enum Credential {
     None,
     Token(String),
     Session(String),
+    Key(RequestProof),
 }
 
 /// The tokens, sessions and local users that the server accepts.
@@ -59,6 +69,7 @@ pub(crate) struct Access {
     tokens: Option<Arc<dyn Authenticate>>,
     users: Users,
     pub(crate) sessions: Sessions,
+    pub(crate) challenges: Challenges,
 }
 
 impl Access {
@@ -72,6 +83,7 @@ impl Access {
             tokens,
             users: Users::new(admin_group),
             sessions: Sessions::default(),
+            challenges: Challenges::new(),
         }
     }
 
@@ -86,7 +98,10 @@ impl Access {
             return Ok((ANONYMOUS, Credential::None));
         }
 
-        if let Some(token) = bearer_token(&request.headers) {
+        if let Some(proof) = authorization(&request.headers, RequestProof::SCHEME) {
+            return Ok(self.authenticate_key(proof, request)?);
+        }
+        if let Some(token) = authorization(&request.headers, "bearer") {
             let message = "incorrect token; it may have expired or been revoked, so check \
                            `peermon token list` or the daemon's api.token_file";
             let caller = self
@@ -119,6 +134,28 @@ impl Access {
         Err(Error::Unauthorised(message.into()).into())
     }
 
+    fn authenticate_key(
+        &self,
+        proof: &str,
+        request: &Parts,
+    ) -> Result<(Caller, Credential), Error> {
+        let unknown = || {
+            Error::Unauthorised(
+                "this node does not accept the administrator key; it may be revoked or belong to \
+                 another cluster, so check `peermon admin list` without it"
+                    .into(),
+            )
+        };
+        let proof = RequestProof::parse(proof).ok_or_else(unknown)?;
+        let caller = self.key_holder(&proof).ok_or_else(unknown)?;
+        self.challenges.check(&proof, request)?;
+        Ok((caller, Credential::Key(proof)))
+    }
+
+    fn key_holder(&self, proof: &RequestProof) -> Option<Caller> {
+        self.tokens.as_ref()?.administrator(proof.key)
+    }
+
     /// Returns whether even reading requires a token.
     pub(crate) fn needs_token(&self, transport: Transport) -> bool {
         match transport {
@@ -135,6 +172,7 @@ impl Access {
             Credential::None => true,
             Credential::Token(token) => self.token_holder(token).is_some(),
             Credential::Session(id) => self.session_holder(id).is_some(),
+            Credential::Key(proof) => self.key_holder(proof).is_some(),
         }
     }
 
@@ -160,11 +198,11 @@ impl Access {
     }
 }
 
-/// Returns the bearer token. Other schemes, such as Basic, are meant for a reverse proxy.
-fn bearer_token(headers: &HeaderMap) -> Option<&str> {
+/// Returns the credentials for one scheme. Others, such as Basic, are meant for a reverse proxy.
+fn authorization<'a>(headers: &'a HeaderMap, wanted: &str) -> Option<&'a str> {
     let value = headers.get(header::AUTHORIZATION)?.to_str().ok()?;
     let (scheme, token) = value.split_once(' ').unwrap_or((value, ""));
-    scheme.eq_ignore_ascii_case("bearer").then(|| token.trim())
+    scheme.eq_ignore_ascii_case(wanted).then(|| token.trim())
 }
 
 /// Prevents DNS rebinding by accepting only local names and addresses in the `Host` header.

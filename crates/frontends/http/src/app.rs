@@ -104,7 +104,13 @@ impl Scope {
             Limited::new(body, bytes_max).collect().await
         };
         match timeout(self.app.timeouts.body, read).await {
-            Ok(Ok(body)) => Ok(body.to_bytes()),
+            Ok(Ok(body)) => {
+                let body = body.to_bytes();
+                if let Credential::Key(proof) = &self.credential {
+                    crate::challenge::check_body(proof, &body)?;
+                }
+                Ok(body)
+            }
             Ok(Err(error)) if error.is::<LengthLimitError>() => Err(too_large()),
             Ok(Err(error)) => {
                 Err(Error::BadRequest(format!("cannot read the request body: {error}")).into())

@@ -20,6 +20,7 @@
 mod access;
 mod app;
 mod assets;
+mod challenge;
 mod clients;
 mod connection;
 mod endpoints;

@@ -54,6 +54,8 @@ pub const SESSION_IDLE_TIMEOUT: Duration = Duration::from_hours(12);
 /// Minimum length of a configured token. Failed attempts cause no lockout, which anyone could
 /// trigger for others, so a token must be too long to guess.
 pub const TOKEN_BYTES_MIN: usize = 16;
+/// Time for which a request that an administrator key signed is valid.
+pub const CHALLENGE_LIFETIME: Duration = Duration::from_mins(1);
 /// Time between checks that the token of an open stream is still valid.
 pub const CREDENTIAL_CHECK_INTERVAL: Duration = Duration::from_secs(1);
 

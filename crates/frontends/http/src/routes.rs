@@ -11,6 +11,7 @@ use axum::extract::rejection::PathRejection;
 use axum::http::{HeaderMap, HeaderValue, Method, StatusCode, Uri, header};
 use axum::response::{IntoResponse, Response};
 use axum::routing::get;
+use peermon_api::signing::Challenge;
 use peermon_api::{
     Aggregation, BestQuery, BestResponse, Call, ClaimView, DeviceStats, EndpointInfo, Error, Event,
     HealthResponse, LiveQuery, LiveUpdate, Local, NodeView, NodesQuery, ProcessesResponse, RankBy,
@@ -18,6 +19,7 @@ use peermon_api::{
 };
 use std::collections::BTreeMap;
 use std::fmt::Write;
+use std::time::Instant;
 use utoipa::OpenApi;
 use utoipa_axum::router::{OpenApiRouter, UtoipaMethodRouter};
 use utoipa_axum::routes;
@@ -73,6 +75,7 @@ const ROUTES: &[Route] = &[
     || routes!(index),
     || routes!(login_form, log_in),
     || routes!(log_out),
+    || routes!(challenge),
     || routes!(nodes),
     || routes!(node),
     || routes!(node_processes),
@@ -186,6 +189,14 @@ async fn log_in(scope: Scope, method: Method, headers: HeaderMap, body: Body) ->
 async fn log_out(scope: Scope, method: Method, headers: HeaderMap) -> ApiResult {
     origin::check_cookie_request(&method, &headers)?;
     Ok(login::log_out(&scope.app.access, scope.transport, &headers))
+}
+
+/// Returns a challenge for an administrator key to sign with a request.
+#[utoipa::path(get, path = "/api/v1/challenge", responses(
+    (status = 200, description = "A value that is valid for a minute", body = Challenge)))]
+async fn challenge(scope: Scope) -> Response {
+    let challenge = scope.app.access.challenges.issue(Instant::now());
+    json_response(to_json(&Challenge { challenge }))
 }
 
 async fn login_style() -> Response {

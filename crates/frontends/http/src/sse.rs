@@ -138,7 +138,7 @@ async fn interrupted(scope: Scope) -> Error {
     tokio::select! {
         () = scope.app.stopped() => Error::Unavailable("the daemon is stopping".into()),
         () = revoked, if !matches!(scope.credential, Credential::None) => {
-            Error::Unauthorised("the token or session is no longer valid; use a new one".into())
+            Error::Unauthorised("the token, key or session is no longer valid; use a new one".into())
         }
     }
 }

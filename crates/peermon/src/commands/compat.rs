@@ -111,6 +111,7 @@ const HOSTFILE_MEM_DELTA: f64 = 1e8;
 impl CommonArgs {
     fn connection(&self) -> ConnectArgs {
         ConnectArgs {
+            admin_key: None,
             ca_file: None,
             api: self.port.map(|p| format!("http://127.0.0.1:{p}")),
             token_file: None,

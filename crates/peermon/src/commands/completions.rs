@@ -157,6 +157,7 @@ fn with_completers(command: Command) -> Command {
 fn fetch_nodes() -> Result<Vec<NodeView>, Failure> {
     let value_of = |flag: &str| std::env::args_os().skip_while(|arg| arg != flag).nth(1);
     let connection = ConnectArgs {
+        admin_key: None,
         ca_file: None,
         api: value_of("--api").and_then(|api| api.into_string().ok()),
         token_file: value_of("--token-file").map(Into::into),

@@ -270,7 +270,9 @@ fn start_http(
     let backend = Backend {
         service: daemon.service(),
         endpoints: daemon.context().router,
-        tokens: Some(Arc::new(peermon_access::Tokens::new(&daemon.context()))),
+        tokens: Some(Arc::new(peermon_access::Credentials::new(
+            &daemon.context(),
+        ))),
         runtime: daemon.runtime(),
     };
     Server::start(config, backend).map_err(failure_with_causes)

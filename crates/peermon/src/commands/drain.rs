@@ -11,6 +11,8 @@ use std::time::Duration;
 /// Take nodes out of placement, or list the drained nodes
 ///
 /// A drained node is still monitored, but is never recommended. Running jobs are not affected.
+/// Root on any member can drain that node. Draining others needs --admin-key, or an administrator
+/// node.
 #[derive(clap::Args, Debug)]
 #[command(after_help = "\
 Examples:

@@ -1,14 +1,19 @@
 use crate::Failure;
 use crate::output::{Cell, Column, Output, Table, seconds};
-use peermon_admin::api::{InvitationView, Invite, ListInvitations, RevokeInvitation};
+use peermon_admin::api::{
+    InvitationView, Invite, ListInvitations, NewInvitation, RevokeInvitation,
+};
 use peermon_api::{Connection, ConnectionExt};
 use peermon_model::units::parse_duration;
 use peermon_runtime::now;
+use peermon_settings::Token;
+use peermon_trust::NodeKey;
 use std::time::Duration;
 
 /// Print a token that lets another machine join this cluster
 ///
-/// Run it on an administrator node. By default, the token admits one node within a day. Treat it
+/// Run it on an administrator node, or on any member with --admin-key.
+/// By default, the token admits one node within a day. Treat it
 /// like a password until then. Only the token is written to standard output.
 #[derive(clap::Args, Debug)]
 #[command(after_help = "\
@@ -64,16 +69,28 @@ pub(crate) fn run(
 }
 
 fn create(args: &Args, daemon: &dyn Connection, output: &mut Output<'_>) -> Result<(), Failure> {
+    // The daemon gets only the public key, so it cannot use the invitation itself.
+    let seed = crate::secret::random()?;
     let invitation = daemon.call(&Invite {
+        key: Some(NodeKey::from_seed(&seed).id()),
         ttl_seconds: Some(args.ttl.as_secs_f64()),
         reusable: args.reusable,
         admin: args.admin,
     })?;
+    let addresses = invitation.addresses.iter();
+    let token = Token {
+        addresses: addresses.filter_map(|text| text.parse().ok()).collect(),
+        cluster: invitation.cluster,
+        seed,
+    };
     if args.json {
-        return output.json(&invitation);
+        return output.json(&NewInvitation {
+            token: Some(token.to_string()),
+            ..invitation
+        });
     }
 
-    output.line(&invitation.token)?;
+    output.line(&token.to_string())?;
     if !output.screen.terminal {
         return Ok(());
     }

@@ -74,10 +74,16 @@ pub(crate) fn run(
         .map_err(|e| Failure::new(e.to_string()))?;
 
     match (find_trusted(connection)?, invitation) {
-        (Some(daemon), _) => join_now(args, token, &daemon, output),
+        // A key in the environment is for the cluster that this node has yet to join.
+        (Some(daemon), _) => join_now(args, token, &daemon.with_admin_key(None), output),
         (None, Some(invitation)) => store_for_next_start(args, &invitation, output),
         // `--address` alone needs a daemon; `connect` reports if there is none.
-        (None, None) => join_now(args, token, &connect(connection)?, output),
+        (None, None) => join_now(
+            args,
+            token,
+            &connect(connection)?.with_admin_key(None),
+            output,
+        ),
     }
 }
 

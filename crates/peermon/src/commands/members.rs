@@ -7,8 +7,9 @@ use peermon_api::{Connection, ConnectionExt};
 
 /// List members and their roles
 ///
-/// Nodes with the role root or admin can invite, revoke and change settings. Unlike `nodes`, this
-/// includes invited nodes that only listen or have been gone for long, and revoked nodes.
+/// Nodes with the role root or admin can invite, revoke and change settings without a personal
+/// key. Unlike `nodes`, this includes invited nodes that only listen or have been gone for long,
+/// and revoked nodes.
 #[derive(clap::Args, Debug)]
 #[command(after_help = "\
 Examples:

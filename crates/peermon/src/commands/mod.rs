@@ -1,5 +1,6 @@
 //! The command line and the list of subcommands.
 
+mod admin;
 mod alert;
 mod audit;
 mod best;
@@ -81,7 +82,7 @@ const GROUPS: &[(&str, &str)] = &[
     ),
     (
         "Administer the cluster",
-        "members drain undrain revoke forget config settings key token whoami audit update",
+        "admin members drain undrain revoke forget config settings key token whoami audit update",
     ),
     ("Get help", "completions man help"),
 ];
@@ -176,6 +177,7 @@ pub(crate) enum Command {
     Service(service::Args),
     Status(status::Args),
     Zones(zones::Args),
+    Admin(admin::Args),
     Members(members::Args),
     Revoke(members::RevokeArgs),
     Forget(members::ForgetArgs),
@@ -241,6 +243,7 @@ impl Command {
             Command::Token(args) => token::run(args, &connect_trusted(connection)?, output),
             Command::Whoami(args) => whoami::run(&args, &connect(connection)?, output),
             Command::Zones(args) => zones::run(&args, &connect(connection)?, output),
+            Command::Admin(args) => admin::run(args, &connect_trusted(connection)?, output),
             Command::Members(args) => members::run(&args, &connect(connection)?, output),
             Command::Revoke(args) => members::revoke(&args, &connect(connection)?, output),
             Command::Forget(args) => members::forget(&args, &connect(connection)?, output),

@@ -56,15 +56,19 @@ pub(crate) fn run(
 ) -> Result<(), Failure> {
     match args.action {
         Action::Create { name, role, ttl } => {
-            let created = daemon.call(&CreateToken {
+            // The daemon gets only the hash, so it cannot use the token on other nodes.
+            let (token, sha256) = peermon_access::generate()?;
+            let mut created = daemon.call(&CreateToken {
+                sha256: Some(sha256),
                 name,
                 role,
                 ttl_seconds: ttl,
             })?;
             if args.json {
+                created.token = Some(token);
                 return output.json(&created);
             }
-            output.line(&created.token)?;
+            output.line(&token)?;
             output.hint(&format!(
                 "Store this {role} token now; it cannot be shown again."
             ))

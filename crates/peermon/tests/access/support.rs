@@ -69,8 +69,9 @@ pub(crate) fn create_token(daemon: &Daemon, role: Role) -> String {
         name: role.to_string(),
         role,
         ttl_seconds: None,
+        sha256: None,
     };
-    daemon.client().call(&request).unwrap().token
+    daemon.client().call(&request).unwrap().token.unwrap()
 }
 
 pub(crate) fn client(address: &str, token: &str) -> Client {

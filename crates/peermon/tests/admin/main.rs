@@ -2,5 +2,7 @@
 
 mod harness;
 mod membership;
+mod people;
 mod settings;
+mod strangers;
 mod web;

@@ -139,6 +139,8 @@ fn only_administrators_change_the_cluster() -> Result<()> {
     let root = start(&dir, "root")?;
     let plain = start_invited(&dir, "plain", &root.run("invite")?)?;
     let deputy = start_invited(&dir, "deputy", &root.run("invite --admin")?)?;
+    plain.sees("deputy plain root")?;
+    deputy.sees("deputy plain root")?;
     for command in [
         "invite",
         "invite revoke 00000000",
@@ -147,13 +149,14 @@ fn only_administrators_change_the_cluster() -> Result<()> {
         "key rotate",
         "drain root --reason x",
         "undrain root",
+        "admin add ada",
+        "alert silence --nodes root",
         "config set labels.a b",
         "token create t --role admin",
     ] {
         plain.fails(command, "not an administrator")?;
     }
 
-    deputy.sees("deputy plain root")?;
     deputy.fails("invite --admin", "needs the root secret")?;
     let guest = start_invited(&dir, "guest", &deputy.run("invite")?)?;
     deputy.run("drain plain --reason kept")?;

@@ -1,43 +1,70 @@
 //! The administration view, in headless Chromium.
 
-use crate::harness::{Cli, start_root, start_with};
+use crate::harness::{Cli, start, start_root, start_with};
 use anyhow::{Result, ensure};
-use peermon_testbed::{TestDir, require_program, skip_unless_ci};
+use peermon_testbed::{Daemon, TestDir, require_program, skip_unless_ci};
+use std::path::Path;
 use std::process::Command;
 
-#[test]
-fn administration_view_changes_the_cluster() -> Result<()> {
+const HTTP_PORT: u16 = 19842;
+
+fn has_browser() -> bool {
     if !peermon_http::has_web_ui() {
         skip_unless_ci("the web UI is not embedded: run `make web` and rebuild");
-        return Ok(());
+        return false;
     }
-    let (Some(node), Some(_)) = (
-        require_program("node", "nodejs"),
-        require_program("chromium", "chromium"),
-    ) else {
-        return Ok(());
-    };
+    require_program("node", "nodejs").is_some() && require_program("chromium", "chromium").is_some()
+}
 
-    let dir = TestDir::new()?;
-    let first = start_with(&dir, "node-1", |spec| {
-        spec.http = Some((spec.listen.ip(), 19842).into());
-    })?;
-    let _second = start_root(&dir, "node-2", &first)?;
-    first.sees("node-1 node-2")?;
-    let token = first.run("token create browser --role admin")?;
+fn start_with_http(dir: &TestDir, name: &str) -> Result<Daemon> {
+    start_with(dir, name, |spec| {
+        spec.http = Some((spec.listen.ip(), HTTP_PORT).into());
+    })
+}
 
-    let output = Command::new(node)
-        .arg(concat!(
-            env!("CARGO_MANIFEST_DIR"),
-            "/../../web/e2e/admin.mjs"
-        ))
-        .arg(format!("http://{}:19842", first.spec().listen.ip()))
-        .args([token.trim(), "node-2"])
+fn run_script(script: &str, daemon: &Daemon, secret: &str, peer: &str) -> Result<()> {
+    let scripts = Path::new(env!("CARGO_MANIFEST_DIR")).join("../../web/e2e");
+    let output = Command::new("node")
+        .arg(scripts.join(script))
+        .arg(format!("http://{}:{HTTP_PORT}", daemon.spec().listen.ip()))
+        .args([secret.trim(), peer])
         .output()?;
     ensure!(
         output.status.success(),
         "{}",
         String::from_utf8_lossy(&output.stderr)
     );
+    Ok(())
+}
+
+#[test]
+fn administration_view_changes_the_cluster() -> Result<()> {
+    if !has_browser() {
+        return Ok(());
+    }
+    let dir = TestDir::new()?;
+    let first = start_with_http(&dir, "node-1")?;
+    let _second = start_root(&dir, "node-2", &first)?;
+    first.sees("node-1 node-2")?;
+    let token = first.run("token create browser --role admin")?;
+
+    run_script("admin.mjs", &first, &token, "node-2")?;
     first.shows("audit", "token:browser@node-1 revoke node-2")
+}
+
+#[test]
+fn browser_signs_with_a_key_through_a_member() -> Result<()> {
+    if !has_browser() {
+        return Ok(());
+    }
+    let dir = TestDir::new()?;
+    let mut first = start(&dir, "node-1")?;
+    let key = first.run("admin add ada")?;
+    let member = start_with_http(&dir, "node-2")?;
+    member.run(&format!("join {}", first.run("invite")?))?;
+    member.sees("node-1 node-2")?;
+    first.kill()?;
+
+    run_script("admin-key.mjs", &member, &key, "node-1")?;
+    member.shows("audit", "admin:ada@node-2 drain node-1")
 }

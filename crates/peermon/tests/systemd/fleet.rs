@@ -74,6 +74,10 @@ fn packages_form_a_cluster() -> Result<()> {
     }
     lap("joined with single-use invitations");
 
+    let key = nodes[0].shell("peermon admin add ada 2>/dev/null")?;
+    nodes[2].wait_for_output(&["peermon", "admin", "list"], "ada")?;
+    nodes[2].shell(&format!("PEERMON_ADMIN_KEY={} peermon invite", key.trim()))?;
+
     wait_for_cluster(&nodes)?;
     lap("every node shows the history of all nodes");
 
@@ -143,9 +147,15 @@ fn ansible_role_forms_a_cluster() -> Result<()> {
         )
     };
 
-    // The third node is added later, in a run that leaves out the first.
-    let log = play(&["--limit", "node-1,node-2"])? + &play(&["--limit", "node-3"])?;
-    ensure!(!log.contains("pm1-"), "the log contains a token: {log}");
+    // The third node is added later through the second, with the key from the first run.
+    let log = play(&["--limit", "node-1,node-2"])?
+        + &play(&["--limit", "node-3", "-e", "peermon_first_node=node-2"])?;
+    ensure!(
+        !log.contains("pm1-") && !log.contains("pmk1-"),
+        "the log contains a secret: {log}"
+    );
+    ensure!(directory.path().join("peermon-admin.key").exists());
+    nodes[2].wait_for_output(&["peermon", "audit"], "admin:ansible@node-2")?;
     wait_for_cluster(&nodes)?;
     wait_for_all(&nodes[0], "nodes", |node| {
         node["facts"]["label.rack"] == "r1"

@@ -1,4 +1,5 @@
 use crate::Failure;
+use crate::secret::random;
 use peermon_api::{NodesQuery, Service, State};
 use peermon_client::{Client, Target};
 
@@ -345,17 +346,7 @@ fn private_dir() -> Result<PathBuf, Failure> {
     Ok(dir)
 }
 
-fn random() -> Result<[u8; 32], Failure> {
-    let mut bytes = [0; 32];
-    let result = rustix::rand::getrandom(&mut bytes, rustix::rand::GetRandomFlags::empty());
-    match result {
-        Ok(n) if n == bytes.len() => Ok(bytes),
-        Ok(_) => Err(Failure::new("getrandom returned too few bytes")),
-        Err(e) => Err(io_failure("get random bytes", &e.into())),
-    }
-}
-
-fn write_private(path: &Path, text: &str) -> io::Result<()> {
+pub(super) fn write_private(path: &Path, text: &str) -> io::Result<()> {
     OpenOptions::new()
         .write(true)
         .create_new(true)

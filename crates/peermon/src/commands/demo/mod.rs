@@ -96,6 +96,7 @@ pub(crate) fn run(args: &Args, output: &mut Output<'_>) -> Result<(), Failure> {
     services::seed(&cluster.members)?;
     paths::seed(&cluster.members)?;
     sources::seed(&cluster.members)?;
+    add_administrator(&cluster.members[0])?;
     let token = create_admin_token(&cluster.members[0])?;
     if args.json {
         let nodes: Vec<_> = cluster.members.iter().map(Member::to_json).collect();
@@ -111,14 +112,36 @@ pub(crate) fn run(args: &Args, output: &mut Output<'_>) -> Result<(), Failure> {
     shutdown(args, cluster, output)
 }
 
+/// Makes "ada" an administrator, and stores her key next to the member's socket.
+fn add_administrator(member: &Member) -> Result<(), Failure> {
+    let seed = crate::secret::random()?;
+    let added = member
+        .client()?
+        .call(&peermon_admin::api::AddAdministrator {
+            name: "ada".into(),
+            key: peermon_trust::NodeKey::from_seed(&seed).id(),
+        })?;
+    let key = peermon_settings::AdminKey::encode(added.cluster, &seed);
+    let path = admin_key_file(member);
+    cluster::write_private(&path, &key)
+        .map_err(|error| Failure::new(format!("cannot write {}: {error}", path.display())))
+}
+
+fn admin_key_file(member: &Member) -> std::path::PathBuf {
+    member.socket.with_file_name("ada.key")
+}
+
 /// Returns a token with which the web UI can change the demo cluster.
 fn create_admin_token(member: &Member) -> Result<String, Failure> {
+    let (token, sha256) = peermon_access::generate()?;
     let request = peermon_access::api::CreateToken {
+        sha256: Some(sha256),
         name: "demo".into(),
         role: Role::Admin,
         ttl_seconds: None,
     };
-    Ok(member.client()?.call(&request)?.token)
+    member.client()?.call(&request)?;
+    Ok(token)
 }
 
 fn shutdown(args: &Args, cluster: Cluster, output: &mut Output<'_>) -> Result<(), Failure> {
@@ -248,8 +271,10 @@ Try in another terminal, after:
   {peermon} history cpu.busy --last 1d
   {peermon} alert
   {peermon} path list
+  {peermon} audit --admin-key {key}
 
 Ctrl-C stops the demo.",
         socket = first.socket.display(),
+        key = admin_key_file(first).display(),
     ))
 }

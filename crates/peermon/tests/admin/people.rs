@@ -1,0 +1,414 @@
+//! Administration with personal keys, and what root on a member can do without one.
+
+use crate::harness::{BINARY, Cli, start, start_invited, start_with};
+use anyhow::{Context, Result, ensure};
+use peermon_access::api::{CreateToken, WhoAmI};
+use peermon_admin::api::{Drain, Invite, Revoke};
+use peermon_api::signing::{Signatures, SignedCall, SigningStep};
+use peermon_api::statement::{Appointment, Body, Invitation, Revocation, Statement};
+use peermon_api::{Call, Connection, ConnectionExt, Error, Role};
+use peermon_client::{AdminKey, Client, Target};
+use peermon_model::{NodeId, Timestamp};
+use peermon_testbed::{Daemon, TestDir};
+use serde_json::json;
+use std::fs;
+use std::io::{BufRead, BufReader, Read, Write};
+use std::net::{TcpListener, TcpStream};
+use std::os::unix::fs::PermissionsExt;
+use std::process::Command;
+
+/// Runs `admin add`, and returns the flag with which commands use the new key.
+fn add_person(dir: &TestDir, daemon: &Daemon, name: &str, sponsor: &str) -> Result<String> {
+    let file = dir.path().join(format!("{name}.key"));
+    fs::write(&file, daemon.run(&format!("admin add {name} {sponsor}"))?)?;
+    Ok(format!("--admin-key {}", file.display()))
+}
+
+#[test]
+fn person_administers_through_a_member_after_the_first_node_dies() -> Result<()> {
+    let dir = TestDir::new()?;
+    let mut first = start(&dir, "first")?;
+    let token = first.run("invite --reusable")?;
+    let second = start_invited(&dir, "second", &token)?;
+    let third = start_invited(&dir, "third", &token)?;
+    second.shows("doctor", "administrators warning only one node")?;
+
+    let ada = add_person(&dir, &first, "ada", "")?;
+    second.shows("doctor", "administrators ok")?;
+    third.shows("admin list", "ada")?;
+    second.sees("first second third")?;
+    first.kill()?;
+
+    assert_eq!(second.run(&format!("whoami {ada}"))?, "admin:ada (admin)\n");
+    second.run(&format!("alert silence --nodes first --reason dead {ada}"))?;
+    third.shows("alert silences", "first - admin:ada dead")?;
+    second.run(&format!("drain third --reason disk --for 1h {ada}"))?;
+    third.shows("drain", "admin:ada@second disk")?;
+
+    let fourth = start_invited(&dir, "fourth", &second.run(&format!("invite {ada}"))?)?;
+    let deputy = start_invited(
+        &dir,
+        "deputy",
+        &second.run(&format!("invite --admin {ada}"))?,
+    )?;
+    deputy.run("config set labels.site north")?;
+    second.run(&format!("revoke third {ada}"))?;
+    second.run(&format!("revoke first {ada}"))?;
+    fourth.sees("deputy fourth second")?;
+    fourth.shows("audit", "admin:ada@second revoke third")?;
+    third.shows("status", "this node was revoked")?;
+
+    // The member has gained nothing.
+    second.fails("drain fourth --reason x", "not an administrator")?;
+    second.fails("invite", "not an administrator")
+}
+
+#[test]
+fn people_add_and_revoke_those_after_them() -> Result<()> {
+    let dir = TestDir::new()?;
+    let mut first = start(&dir, "first")?;
+    let ada = add_person(&dir, &first, "ada", "")?;
+    let member = start_invited(&dir, "member", &first.run("invite")?)?;
+    first.stop()?;
+
+    let grace = add_person(&dir, &member, "grace", &ada)?;
+    member.fails(
+        &format!("admin add grace {ada}"),
+        "already an administrator",
+    )?;
+    member.run(&format!("drain member --reason kept {grace}"))?;
+    member.fails(&format!("admin revoke ada {grace}"), "above ada")?;
+    member.run(&format!("admin revoke grace {ada}"))?;
+    member.fails(&format!("undrain member {grace}"), "may be revoked")?;
+    member.shows("drain", "admin:grace@member kept")?;
+
+    // A backup of the root secret works as a key.
+    let backup = first.state_dir().join("cluster.keys");
+    member.run(&format!(
+        "admin revoke ada --admin-key {}",
+        backup.display()
+    ))?;
+    first.restart()?;
+    first.shows("audit", "admin:root@member admin.revoke ada")?;
+    first.fails(&format!("audit {ada}"), "may be revoked")
+}
+
+#[test]
+fn key_is_private_and_can_come_from_the_environment() -> Result<()> {
+    let dir = TestDir::new()?;
+    let first = start(&dir, "first")?;
+    let peermon = |args: &[&str]| {
+        let mut command = Command::new(BINARY);
+        command.arg("--api").arg(first.socket()).args(args);
+        command
+    };
+    let file = dir.path().join("ada.key");
+    let output = peermon(&["admin", "add", "ada"])
+        .stdout(fs::File::create(&file)?)
+        .output()?;
+    ensure!(output.status.success(), "{output:?}");
+    assert_eq!(file.metadata()?.permissions().mode() & 0o777, 0o600);
+
+    let key = fs::read_to_string(&file)?;
+    for value in [key.as_ref(), file.as_os_str()] {
+        let output = peermon(&["whoami"])
+            .env("PEERMON_ADMIN_KEY", value)
+            .output()?;
+        assert_eq!(output.stdout, b"admin:ada (admin)\n");
+    }
+    for damaged in [&key[..60], &key[1..]] {
+        let output = peermon(&["whoami"])
+            .env("PEERMON_ADMIN_KEY", damaged)
+            .output()?;
+        let error = String::from_utf8(output.stderr)?;
+        assert!(error.contains("PEERMON_ADMIN_KEY") && !error.contains(&key[20..40]));
+    }
+    Ok(())
+}
+
+#[test]
+fn every_administrative_command_works_with_a_key() -> Result<()> {
+    let dir = TestDir::new()?;
+    let first = start(&dir, "first")?;
+    let ada = add_person(&dir, &first, "ada", "")?;
+    let member = start_invited(&dir, "member", &first.run("invite")?)?;
+    member.sees("first member")?;
+    drop(first);
+    member.sees("member")?;
+
+    let settings = dir.path().join("settings.json");
+    fs::write(&settings, r#"{"a": [1.5], "b": null}"#)?;
+    let rules = dir.path().join("rules.toml");
+    fs::write(&rules, "[rules.hot]\nwhen = 'cpu.busy > 2'\nfor = '90s'")?;
+    let module = concat!(
+        env!("CARGO_MANIFEST_DIR"),
+        "/../../examples/modules/anomaly.wasm"
+    );
+    let id = |command: &str| -> Result<String> {
+        let created = member.json(&format!("{command} {ada}"))?;
+        Ok(created["id"].as_str().context("no ID")?.into())
+    };
+
+    for command in [
+        "alert add low --when mem.available<1 --for 5m",
+        "alert remove node-down",
+        "alert reset node-down",
+        "alert remove low",
+        &format!("alert apply {} --prune", rules.display()),
+        "alert receiver add ops --alertmanager http://127.0.0.1:1/",
+        "alert receiver remove ops",
+        &format!(
+            "alert unsilence {}",
+            id("alert silence node-down --nodes all")?
+        ),
+        &format!("invite revoke {}", id("invite --reusable --ttl 90m")?),
+        "invite list",
+        "channel create busy cpu.busy",
+        "channel set busy mem.available",
+        "channel delete busy",
+        "config set labels.rack r1 --nodes member",
+        "drain @rack --reason move",
+        "undrain all",
+        "config unset labels.rack",
+        &format!("module deploy {module}"),
+        "module set anomaly --nodes member",
+        "module remove anomaly",
+        "path mesh add all --nodes all",
+        "path mesh remove all",
+        "source add tcp 127.0.0.1:1 --name port",
+        "source remove port",
+        "token create web --role admin --ttl 1h",
+        "token list",
+        "token revoke web",
+        &format!("settings --import {}", settings.display()),
+        "forget first",
+        "key rotate",
+    ] {
+        member.run(&format!("{command} {ada}"))?;
+    }
+    member.shows("audit", "admin:ada@member settings set channel/busy")
+}
+
+#[test]
+fn root_on_a_member_drains_and_silences_only_that_node() -> Result<()> {
+    let dir = TestDir::new()?;
+    let first = start(&dir, "first")?;
+    let mut member = start_invited(&dir, "member", &first.run("invite")?)?;
+    member.sees("first member")?;
+    for command in [
+        "drain first --reason x",
+        "drain all --reason x",
+        "alert silence --nodes first,member",
+        "alert silence node-down",
+    ] {
+        member.fails(command, "not an administrator")?;
+    }
+
+    member.run("drain member --reason reboot")?;
+    first.shows("drain", "@member reboot")?;
+    first.shows("nodes", "drained")?;
+    member.run("undrain member")?;
+    first.omits("nodes", "drained")?;
+
+    first.run("drain member --reason disk")?;
+    member.shows("drain", "disk")?;
+    member.fails("undrain member", "only an administrator can end that")?;
+    first.run("undrain member")?;
+
+    // The silence is in force while the node is off.
+    let silence = member.json("alert silence --nodes member --reason reboot")?;
+    let id = silence["id"].as_str().context("no ID")?;
+    first.shows("alert silences", id)?;
+    member.kill()?;
+    first.shows("alert list --json", &format!("silenced by {id}"))?;
+    first.run(&format!("alert unsilence {id}"))?;
+    first.omits("alert list --json", "silenced by")?;
+
+    member.restart()?;
+    member.sees("first member")?;
+    member.run("drain member --reason again")?;
+    first.shows("audit", "@member drain its own node")?;
+    first.run("revoke member")?;
+    first.omits("settings", "again")
+}
+
+/// Returns the head and body of the first request that `client` authenticates.
+fn capture(key: AdminKey, challenge: &str) -> Result<(String, String)> {
+    let listener = TcpListener::bind("127.0.0.1:0")?;
+    let target = Target::parse(&format!("http://{}", listener.local_addr()?))?;
+    let client = Client::new(target, None)?.with_admin_key(Some(key));
+    let request = Drain {
+        nodes: "first".into(),
+        reason: "aaa".into(),
+        seconds: None,
+    };
+    std::thread::spawn(move || client.call(&request));
+
+    let mut stream = BufReader::new(listener.accept()?.0);
+    let read_head = |stream: &mut BufReader<TcpStream>| -> Result<String> {
+        let mut head = String::new();
+        while !head.ends_with("\r\n\r\n") {
+            ensure!(stream.read_line(&mut head)? > 0, "the client has gone");
+        }
+        Ok(head)
+    };
+    read_head(&mut stream)?;
+    stream.get_mut().write_all(challenge.as_bytes())?;
+
+    let head = read_head(&mut stream)?;
+    let length = head
+        .lines()
+        .find_map(|l| l.strip_prefix("content-length: "));
+    let mut body = vec![0; length.context("no length")?.parse()?];
+    stream.read_exact(&mut body)?;
+    Ok((head, String::from_utf8(body)?))
+}
+
+#[test]
+fn node_that_relays_a_signed_request_gains_nothing() -> Result<()> {
+    let dir = TestDir::new()?;
+    let first = start_with(&dir, "first", |spec| {
+        spec.http = Some((spec.listen.ip(), 19842).into());
+    })?;
+    let key: AdminKey = first.run("admin add ada")?.parse()?;
+    let send = |request: &str| -> Result<String> {
+        let mut stream = TcpStream::connect((first.spec().listen.ip(), 19842))?;
+        let request = request.replacen("\r\n", "\r\nconnection: close\r\n", 1);
+        stream.write_all(request.as_bytes())?;
+        Ok(std::io::read_to_string(stream)?)
+    };
+
+    // The hostile node passes on a challenge of the node that has the root secret.
+    let challenge = send("GET /api/v1/challenge HTTP/1.1\r\nhost: localhost\r\n\r\n")?;
+    let (head, body) = capture(key.clone(), &challenge.replace("connection: close\r\n", ""))?;
+    for altered in [
+        format!("{head}{}", body.replace("aaa", "bbb")),
+        format!("{}{body}", head.replace("signed/call", "tokens/create")),
+    ] {
+        assert!(send(&altered)?.starts_with("HTTP/1.1 401"), "{altered}");
+    }
+
+    // Unchanged, the request only yields statements, which that node does not sign itself.
+    let response = send(&format!("{head}{body}"))?;
+    assert!(response.contains(r#""step":"sign""#), "{response}");
+    assert_eq!(first.run("drain")?, "");
+
+    // Signatures are verified, and belong to the person who made the call.
+    let ada = first.client().with_admin_key(Some(key));
+    assert_eq!(ada.call(&WhoAmI {})?.identity, "admin:ada");
+    let call = SignedCall {
+        path: "keys/rotate".into(),
+        request: json!({}),
+    };
+    let step = ada.send(&SignedCall::ROUTE, serde_json::to_vec(&call)?)?;
+    let SigningStep::Sign { id, bodies } = serde_json::from_slice(&step)? else {
+        panic!("nothing to sign");
+    };
+    let forged = Signatures {
+        id,
+        signatures: vec!["00".repeat(64); bodies.len()],
+    };
+    assert!(matches!(
+        first.client().call(&forged),
+        Err(Error::NotFound(_))
+    ));
+    let result = ada.send(&Signatures::ROUTE, serde_json::to_vec(&forged)?);
+    assert!(matches!(result, Err(Error::Forbidden(_))), "{result:?}");
+    first.omits("audit", "key.rotate")
+}
+
+#[test]
+fn requests_do_not_ask_for_what_a_hostile_node_would_add() {
+    let body = |statement| Body {
+        author: "admin:ada@n1".into(),
+        time: Timestamp(0),
+        statement,
+    };
+    let set = |key: &str, value: serde_json::Value| {
+        body(Statement::Set {
+            key: key.into(),
+            version: 1,
+            value: Some(value.to_string()),
+        })
+    };
+    let invite = |id, admin| {
+        body(Statement::Invite(Invitation {
+            id,
+            expires: Timestamp::from_seconds(60.0),
+            reusable: false,
+            admin,
+            issuer: id,
+            initial_key: [0; 32],
+        }))
+    };
+    let ours = NodeId([1; 32]);
+    let theirs = NodeId([2; 32]);
+    let revoke = |names: &[&str]| {
+        let nodes = names.iter().zip([ours, theirs]);
+        body(Statement::Revoke(Revocation {
+            nodes: nodes.map(|(name, id)| (id, name.to_string())).collect(),
+            ..Revocation::default()
+        }))
+    };
+    let token = |sha256: &str, role: &str| {
+        let stored =
+            json!({"sha256": sha256, "name": "t", "role": role, "created_by": "", "created": 0});
+        set("token/t", stored)
+    };
+    let appoint = body(Statement::Appoint(Appointment {
+        key: theirs,
+        name: "x".into(),
+        rank: 1,
+    }));
+
+    fn check(request: &impl Call, requested: &Body, others: &[&Body]) {
+        assert!(request.asks_for(requested), "{requested:?}");
+        for other in others {
+            assert!(!request.asks_for(other), "{other:?}");
+        }
+    }
+
+    let drain = Drain {
+        nodes: "n[1-2]".into(),
+        reason: "disk".into(),
+        seconds: Some(60.0),
+    };
+    let stored = json!({"reason": "disk", "until": 60});
+    let endless = set("drain/n1", json!({"reason": "disk"}));
+    let other_node = set("drain/n3", stored.clone());
+    let admin_token = token("b", "admin");
+    check(
+        &drain,
+        &set("drain/n2", stored),
+        &[&other_node, &endless, &admin_token, &appoint],
+    );
+
+    let request = Invite {
+        key: Some(ours),
+        ..Invite::default()
+    };
+    check(
+        &request,
+        &invite(ours, false),
+        &[&invite(theirs, false), &invite(ours, true)],
+    );
+
+    let request = Revoke { node: "n1".into() };
+    check(
+        &request,
+        &revoke(&["n1"]),
+        &[&revoke(&["n2"]), &revoke(&["n1", "n1"]), &appoint],
+    );
+
+    let request = CreateToken {
+        name: "t".into(),
+        role: Role::Viewer,
+        ttl_seconds: None,
+        sha256: Some("a".into()),
+    };
+    check(
+        &request,
+        &token("a", "viewer"),
+        &[&token("b", "viewer"), &token("a", "admin")],
+    );
+}
