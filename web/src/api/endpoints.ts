@@ -2,7 +2,7 @@
 
 import { useEffect, useRef, useState } from "preact/hooks";
 import { ApiError, errorMessage, readEvents, toApiError } from "./client";
-import { authorization, requestSignIn, setToken, token } from "./session";
+import { adminKey, authorization, requestSignIn, setToken, token } from "./session";
 import type { Get, Post, Stream } from "./types";
 
 /**
@@ -32,7 +32,23 @@ export async function control<P extends keyof Post>(
   body: Params = {},
   signal?: AbortSignal,
 ) {
-  return (await (await send(path, body, true, signal)).json()) as Post[P];
+  const post = async (path: string, body: Params) => (await send(path, body, true, signal)).json();
+  for (;;) {
+    const key = adminKey.peek();
+    if (!key) {
+      const response = await attempt(path, body, true, signal);
+      if (response) return (await response.json()) as Post[P];
+      continue;
+    }
+
+    let step: Post["signed/call"] = await post("signed/call", { path, request: body });
+    if (step.step === "sign") {
+      const signatures = step.bodies.map(key.signStatement);
+      step = await post("signed/signatures", { id: step.id, signatures });
+    }
+    if (step.step === "sign") throw new ApiError("the daemon asked for a second signature", 409);
+    return step.response as Post[P];
+  }
 }
 
 /** Calls `onItem` for each item of a stream. Resolves when it ends and rejects if it fails. */
@@ -75,7 +91,7 @@ export function useQuery<P extends keyof Get>(
       }
       return intervalMs;
     });
-  }, [key, intervalMs, reloads, token.value]);
+  }, [key, intervalMs, reloads, token.value, adminKey.value]);
 
   const current = state?.key === key ? state : undefined;
   return {
@@ -152,24 +168,35 @@ export function repeat(step: (signal: AbortSignal) => Promise<number | undefined
 
 async function send(path: string, params: Params, post: boolean, signal?: AbortSignal) {
   for (;;) {
-    const response = await fetch(`/api/v1/${post ? path : withParams(path, params)}`, {
-      method: post ? "POST" : "GET",
-      headers: { ...authorization(), ...(post && { "content-type": "application/json" }) },
-      body: post ? JSON.stringify(params) : null,
-      signal: signal ?? null,
-    });
-    if (response.ok) return response;
-
-    const role = response.headers.get("x-required-role");
-    if (!role && response.status === 401 && token.peek()) {
-      // The token has expired or was revoked.
-      setToken(null);
-    } else if (!role) {
-      throw await toApiError(response);
-    } else if (!post || !(await requestSignIn(`This action needs the ${role} role.`))) {
-      throw new ApiError(`sign in with a token that has the ${role} role`, 403);
-    }
+    const response = await attempt(path, params, post, signal);
+    if (response) return response;
   }
+}
+
+/** Sends a request once. Resolves to null if it should be repeated with the new credentials. */
+async function attempt(path: string, params: Params, post: boolean, signal?: AbortSignal) {
+  const url = `/api/v1/${post ? path : withParams(path, params)}`;
+  const method = post ? "POST" : "GET";
+  const body = post ? JSON.stringify(params) : null;
+  const credentials = (await adminKey.peek()?.authorization(method, url, body)) ?? authorization();
+  const response = await fetch(url, {
+    method,
+    headers: { ...credentials, ...(post && { "content-type": "application/json" }) },
+    body,
+    signal: signal ?? null,
+  });
+  if (response.ok) return response;
+
+  const role = response.headers.get("x-required-role");
+  if (!role && response.status === 401 && credentials.authorization) {
+    // The token or key has expired or was revoked.
+    setToken(null);
+  } else if (!role) {
+    throw await toApiError(response);
+  } else if (!post || !(await requestSignIn(`This action needs the ${role} role.`))) {
+    throw new ApiError(`sign in with a key or token that has the ${role} role`, 403);
+  }
+  return null;
 }
 
 function withParams(path: string, params: Params): string {

@@ -8,6 +8,13 @@ export type LiveRow = [{}, {}];
 
 export interface Responses {
   get: {
+    administrators: {
+      added: number;
+      added_by: string;
+      id: string;
+      name: string;
+      revoked: boolean;
+    }[];
     alerts: {
       alerts: Alert[];
       unreachable: string[];
@@ -58,6 +65,7 @@ export interface Responses {
       match: {
         [k: string]: string;
       };
+      member?: string | null;
       nodes: string[];
       until: number;
     }[];
@@ -68,6 +76,7 @@ export interface Responses {
       time: number;
     }[];
     best: BestResponse;
+    challenge: Challenge;
     channels: {
       cost: number;
       drops: number;
@@ -300,6 +309,15 @@ export interface Responses {
     zones: ZoneView[];
   };
   post: {
+    "administrators/add": {
+      cluster: string;
+      id: string;
+      name: string;
+    };
+    "administrators/revoke": {
+      node: string;
+      warnings: string[];
+    };
     "alerts/apply": {
       warnings: string[];
     };
@@ -317,6 +335,7 @@ export interface Responses {
       match: {
         [k: string]: string;
       };
+      member?: string | null;
       nodes: string[];
       until: number;
     };
@@ -413,9 +432,10 @@ export interface Responses {
     };
     invite: {
       addresses: string[];
+      cluster: string;
       expires: number;
       id: string;
-      token: string;
+      token?: string | null;
     };
     join: {
       contacting: string[];
@@ -511,6 +531,26 @@ export interface Responses {
       problem?: string | null;
     };
     "settings/import": string[];
+    "signed/call":
+      | {
+          bodies: string[];
+          id: number;
+          step: "sign";
+        }
+      | {
+          response: unknown;
+          step: "done";
+        };
+    "signed/signatures":
+      | {
+          bodies: string[];
+          id: number;
+          step: "sign";
+        }
+      | {
+          response: unknown;
+          step: "done";
+        };
     "sources/add": {
       dropped: number;
       duration?: number | null;
@@ -530,7 +570,7 @@ export interface Responses {
       [k: string]: unknown;
     };
     "tokens/create": TokenView & {
-      token: string;
+      token?: string | null;
     };
     "tokens/revoke": {
       created: number;
@@ -735,6 +775,9 @@ export interface NoticeView {
   seconds?: number | null;
   text: string;
   topic: string;
+}
+export interface Challenge {
+  challenge: string;
 }
 export interface Watch {
   aggregate?: string | null;

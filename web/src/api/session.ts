@@ -1,4 +1,4 @@
-// The API token of this browser tab.
+// The API token or administrator key of this browser tab.
 //
 // The token is sent in a header and never in a cookie, so other sites cannot make the browser use
 // it, and other services on the same host never receive it.
@@ -6,9 +6,18 @@
 import { signal } from "@preact/signals";
 import type { Caller } from "./types";
 
+export interface AdminKey {
+  /** Returns the header that identifies the person in one request. */
+  authorization(method: string, url: string, body: string | null): Promise<Record<string, string>>;
+  /** Returns the signature of a statement, in hexadecimal. */
+  signStatement(body: string): string;
+}
+
 const STORAGE_KEY = "peermon.token";
 
 export const token = signal(initialToken());
+/** The key signs in the browser. It is never sent or stored, so reloading the page forgets it. */
+export const adminKey = signal<AdminKey | null>(null);
 /** Who the daemon takes this tab to be, or null until it has answered. */
 export const caller = signal<Caller | null>(null);
 /** The request that the sign-in dialog is showing. */
@@ -20,6 +29,7 @@ addEventListener("hashchange", () => {
 });
 
 export function setToken(value: string | null) {
+  adminKey.value = null;
   token.value = value;
   store(value);
 }

@@ -1,19 +1,27 @@
-// The account button in the header, and the dialog that asks for a token.
+// The account button in the header, and the dialog that asks for a key or token.
 
 import { useEffect, useRef, useState } from "preact/hooks";
 import { ApiError, toApiError } from "../api/client";
 import { Command } from "../components";
 import { useAction, useQuery } from "../api/endpoints";
-import { authorization, caller, requestSignIn, setToken, signInRequest } from "../api/session";
+import {
+  adminKey,
+  authorization,
+  caller,
+  requestSignIn,
+  setToken,
+  signInRequest,
+} from "../api/session";
 import "../style/access.css";
 
 /** Interval at which a revoked token is noticed. */
 const REFRESH_MS = 30_000;
+const WHOAMI = "/api/v1/whoami";
 
 export function Account() {
   const { data } = useQuery("whoami", {}, REFRESH_MS);
   useEffect(() => void (caller.value = data ?? null), [data]);
-  const name = /^token:(.*)/.exec(data?.identity ?? "")?.[1];
+  const name = /^(?:token|admin):(.*)/.exec(data?.identity ?? "")?.[1];
   const request = signInRequest.value;
 
   return (
@@ -34,12 +42,8 @@ function SignIn(props: { reason: string; name: string | undefined; finish(ok: bo
   useEffect(() => dialog.current!.showModal(), []);
 
   const signIn = async () => {
-    const token = text.trim();
-    const rejected = new ApiError("This token is incorrect, expired or revoked.", 401);
-    if (!/^[!-~]+$/.test(token)) throw rejected;
-    const response = await fetch("/api/v1/whoami", { headers: authorization(token) });
-    if (!response.ok) throw response.status === 401 ? rejected : await toApiError(response);
-    setToken(token);
+    const secret = text.trim();
+    await (/^pmk1-/i.test(secret) ? signInWithKey(secret) : signInWithToken(secret));
     props.finish(true);
   };
 
@@ -56,7 +60,7 @@ function SignIn(props: { reason: string; name: string | undefined; finish(ok: bo
         {props.reason && <strong>{props.reason} </strong>}
         {props.name
           ? `You are signed in as ${props.name}, with the ${caller.value?.role} role.`
-          : "Without a token, you can view the cluster but not change it."}
+          : "Without signing in, you can view the cluster but not change it."}
       </p>
       <form
         onSubmit={(event) => {
@@ -64,7 +68,7 @@ function SignIn(props: { reason: string; name: string | undefined; finish(ok: bo
           void run(signIn);
         }}
       >
-        <label for="api-token">API token</label>
+        <label for="api-token">Administrator key or API token</label>
         <input
           id="api-token"
           type="password"
@@ -77,11 +81,15 @@ function SignIn(props: { reason: string; name: string | undefined; finish(ok: bo
         <div class="field-error" role="alert">
           {error}
         </div>
-        <p class="dim">This tab keeps the token until you close it. An admin can create one:</p>
-        <Command
-          text="peermon token create web --role admin --ttl 8h"
-          description="the command that creates a token"
-        />
+        <p class="dim">
+          A key changes the cluster through any node. It stays in this page until you reload it, so
+          enter it only on a node that you trust. An administrator can create one:
+        </p>
+        <Command text="peermon admin add NAME" description="the command that creates a key" />
+        <p class="dim">
+          A token changes the cluster only on an administrator node. This tab keeps it until you
+          close it.
+        </p>
         <div class="access-row">
           <button type="submit" disabled={busy}>
             Sign in
@@ -98,4 +106,25 @@ function SignIn(props: { reason: string; name: string | undefined; finish(ok: bo
       </form>
     </dialog>
   );
+}
+
+async function signInWithKey(text: string) {
+  const rejected = new ApiError("This key is incomplete, revoked or for another cluster.", 401);
+  const key = (await import("../api/admin-key")).parseAdminKey(text);
+  if (!key) throw rejected;
+  await verify(await key.authorization("GET", WHOAMI, null), rejected);
+  setToken(null);
+  adminKey.value = key;
+}
+
+async function signInWithToken(token: string) {
+  const rejected = new ApiError("This token is incorrect, expired or revoked.", 401);
+  if (!/^[!-~]+$/.test(token)) throw rejected;
+  await verify(authorization(token), rejected);
+  setToken(token);
+}
+
+async function verify(headers: Record<string, string>, rejected: ApiError) {
+  const response = await fetch(WHOAMI, { headers });
+  if (!response.ok) throw response.status === 401 ? rejected : await toApiError(response);
 }

@@ -1,7 +1,7 @@
 // The administration view.
 
 import { Tokens } from "./tokens";
-import { Invitations, Members } from "./membership";
+import { Administrators, Invitations, Members } from "./membership";
 import { Modules } from "./modules";
 import { Audit, Drains, Overrides } from "./settings";
 import { Updates } from "./updates";
@@ -13,6 +13,7 @@ export function Admin() {
       <h1 class="hidden">Administration</h1>
       <div class="admin">
         <Members />
+        <Administrators />
         <Invitations />
         <Drains />
         <Overrides />

@@ -1,9 +1,10 @@
-// The panels for members and invitations.
+// The panels for members, administrators and invitations.
 
 import { useState } from "preact/hooks";
 import { Command, StateMark } from "../../components";
 import { control } from "../../api/endpoints";
-import { DASH } from "../../units";
+import { adminKey } from "../../api/session";
+import { DASH, localTime } from "../../units";
 import { Action, Form, Panel, distance, useList } from "./panel";
 import { wideOnly } from "../../components/data-table";
 
@@ -72,9 +73,41 @@ export function Members() {
           run={() => control("keys/rotate")}
         />
       </form>
-      {localRole === "member" && (
-        <p class="warn">To make changes, open this page on a node with the role root or admin.</p>
+      {localRole === "member" && !adminKey.value && (
+        <p class="warn">To make changes through this node, sign in with an administrator key.</p>
       )}
+      {warnings.map((warning) => (
+        <p class="warn">{warning}</p>
+      ))}
+    </Panel>
+  );
+}
+
+export function Administrators() {
+  const list = useList("administrators");
+  const [warnings, setWarnings] = useState<string[]>([]);
+  const revoke = async (name: string) =>
+    setWarnings((await control("administrators/revoke", { name })).warnings);
+
+  return (
+    <Panel
+      title="Administrators"
+      list={{ ...list, items: list.items?.filter((person) => !person.revoked) }}
+      empty="No person has a key, so only administrator nodes can change the cluster."
+      columns={["Name", wideOnly("Added"), wideOnly("Added by"), "Actions"]}
+      row={({ id, name, added, added_by }) => [
+        name,
+        localTime(added),
+        added_by,
+        <Action
+          list={list}
+          label="Revoke"
+          question={`Revoke the key of ${name}? This cannot be undone.`}
+          run={() => revoke(id)}
+        />,
+      ]}
+    >
+      <Command text="peermon admin add NAME > NAME.key" description="the command that adds one" />
       {warnings.map((warning) => (
         <p class="warn">{warning}</p>
       ))}
@@ -84,7 +117,7 @@ export function Members() {
 
 export function Invitations() {
   const list = useList("invitations", { adminOnly: true });
-  const [created, setCreated] = useState<{ id: string; token: string }>();
+  const [created, setCreated] = useState<{ id: string; token?: string | null }>();
   const open = list.items?.filter((invitation) => invitation.state === "open");
 
   return (

@@ -11,7 +11,7 @@ type Token = Get["tokens"][number];
 
 export function Tokens() {
   const list = useList("tokens", { adminOnly: true });
-  const [created, setCreated] = useState<Token & { token: string }>();
+  const [created, setCreated] = useState<Token & { token?: string | null }>();
 
   const revoke = async (name: string) => {
     await control("tokens/revoke", { name });
@@ -57,7 +57,7 @@ export function Tokens() {
           <option value="30">30 days</option>
         </select>
       </Form>
-      {created && (
+      {created?.token && (
         <>
           <p>Copy the token for {created.name} now; it cannot be shown again.</p>
           <Command text={created.token} description="the token" />
