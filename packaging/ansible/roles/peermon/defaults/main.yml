@@ -1,8 +1,12 @@
 # Path of the .deb or .rpm on the control node. Set it per group if the hosts need different ones.
 peermon_package: ""
 
-# The administrator node that invites the others. It must be the same host in every run.
+# The node that creates the cluster and invites the others. If it is lost, name any other member.
 peermon_first_node: "{{ groups['peermon'][0] }}"
+
+# The administrator whose key the role creates, and the key's file on the control node.
+peermon_admin_name: ansible
+peermon_admin_key_file: "{{ hostvars[peermon_first_node].inventory_dir | default(playbook_dir, true) }}/peermon-admin.key"
 
 # Content of /etc/peermon/peermon.toml, or "" to leave the file alone.
 peermon_config: ""

@@ -14,11 +14,18 @@
   ansible.builtin.set_fact:
     peermon_is_new: "{{ (peermon_status.stdout | from_json).id not in peermon_members.stdout }}"
 
+# A first node that can administer is never given the key. Another one reads it from standard input.
 - name: Admit the new nodes
+  vars:
+    peermon_needs_key: "{{ (peermon_members.stdout | from_json | selectattr('this') | first).role == 'member' }}"
+    peermon_key_flag: "{{ '--admin-key /dev/stdin' if peermon_needs_key | bool else '' }}"
+    peermon_key_input: "{{ lookup('file', peermon_admin_key_file) if peermon_needs_key | bool else '' }}"
   when: ansible_play_batch | map('extract', hostvars, 'peermon_is_new') | select | list | length > 0
   block:
     - name: Create an invitation
-      ansible.builtin.command: peermon invite --reusable --ttl {{ peermon_invitation_ttl }} --json
+      ansible.builtin.command:
+        cmd: peermon invite --reusable --ttl {{ peermon_invitation_ttl }} --json {{ peermon_key_flag }}
+        stdin: "{{ peermon_key_input }}"
       delegate_to: "{{ peermon_first_node }}"
       run_once: true
       register: peermon_invitation
@@ -37,10 +44,13 @@
       no_log: true
 
     - name: Revoke the invitation
-      ansible.builtin.command: peermon invite revoke {{ (peermon_invitation.stdout | from_json).id }}
+      ansible.builtin.command:
+        cmd: peermon invite revoke {{ (peermon_invitation.stdout | from_json).id }} {{ peermon_key_flag }}
+        stdin: "{{ peermon_key_input }}"
       delegate_to: "{{ peermon_first_node }}"
       run_once: true
       changed_when: true
+      no_log: true
 
     # no_log hides the token, but also the error.
     - name: Report a failure to join
