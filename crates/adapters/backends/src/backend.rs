@@ -80,12 +80,6 @@ pub enum Error {
     Invalid(String),
 }
 
-impl From<peermon_outbound::http::Error> for Error {
-    fn from(error: peermon_outbound::http::Error) -> Error {
-        Error::Unavailable(error.to_string())
-    }
-}
-
 impl From<serde_json::Error> for Error {
     fn from(error: serde_json::Error) -> Error {
         Error::Unavailable(format!("unexpected data in the store: {error}"))

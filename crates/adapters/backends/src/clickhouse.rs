@@ -119,7 +119,7 @@ impl ClickHouse {
         for server in &self.servers {
             for statement in &statements {
                 let request = self.endpoint.post(server).await?.body(statement.clone());
-                http::fetch(request, RESPONSE_BYTES_MAX).await?;
+                self.fetch(request).await?;
             }
         }
         Ok(())
@@ -142,10 +142,15 @@ impl ClickHouse {
                 ("output_format_json_quote_64bit_integers", "0"),
                 ("max_execution_time", "20"),
             ]);
-        let response = http::fetch(request, RESPONSE_BYTES_MAX).await;
+        let response = self.fetch(request).await;
         // A server that failed may come back empty.
         self.has_tables.store(response.is_ok(), Ordering::Relaxed);
-        Ok(response?)
+        response
+    }
+
+    async fn fetch(&self, request: reqwest::RequestBuilder) -> Result<Vec<u8>, Error> {
+        let response = http::fetch(request, RESPONSE_BYTES_MAX).await;
+        response.map_err(|error| Error::Unavailable(self.endpoint.describe(&error)))
     }
 
     async fn select<T: DeserializeOwned>(&self, sql: &str) -> Result<Vec<T>, Error> {

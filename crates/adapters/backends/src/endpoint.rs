@@ -1,7 +1,7 @@
 //! The address and credentials of a server.
 
 use crate::backend::Error;
-use peermon_outbound::http;
+use peermon_outbound::{http, secret};
 use percent_encoding::percent_decode_str;
 use reqwest::{Client, RequestBuilder, StatusCode};
 use std::path::PathBuf;
@@ -35,13 +35,30 @@ impl Endpoint {
         let Some(path) = &self.secret_file else {
             return Ok(self.url.password().map(decode));
         };
-        match tokio::fs::read_to_string(path).await {
-            Ok(secret) => Ok(Some(secret.trim().into())),
-            Err(error) => Err(Error::Unavailable(format!(
-                "cannot read {}: {error}",
-                path.display()
-            ))),
+        let secret = secret::read(path).await;
+        (secret.map(Some)).map_err(|error| Error::Unavailable(error.to_string()))
+    }
+
+    /// Describes a failed request. Every viewer can read the result in `peermon status`.
+    ///
+    /// The server's reply could repeat a credential, so it is only logged if one was sent.
+    pub(crate) fn describe(&self, error: &http::Error) -> String {
+        let http::Error::Status(_, reply) = error else {
+            return error.to_string();
+        };
+        let url = &self.url;
+        let has_credential = self.secret_file.is_some()
+            || !url.username().is_empty()
+            || url.password().is_some()
+            || url.query().is_some();
+        let repeats_path = url.path().len() > 1 && reply.contains(url.path());
+        if !has_credential && !repeats_path {
+            return format!("{error}: {reply}");
         }
+
+        let server = secret::redact_url(url.as_str());
+        tracing::debug!(server, reply, "{error}");
+        format!("{error}; set log.level to debug to log its reply")
     }
 
     /// Starts a POST request to `url` with this endpoint's credentials.
@@ -80,12 +97,34 @@ impl Endpoint {
                 http::Error::Status(
                     StatusCode::BAD_REQUEST | StatusCode::CONFLICT | StatusCode::PAYLOAD_TOO_LARGE,
                     _,
-                ) => Error::Invalid(error.to_string()),
-                _ => error.into(),
+                ) => Error::Invalid(self.describe(&error)),
+                _ => Error::Unavailable(self.describe(&error)),
             })
     }
 }
 
 fn decode(text: &str) -> String {
     percent_decode_str(text).decode_utf8_lossy().into()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn reply_is_shown_only_if_it_cannot_repeat_a_credential() {
+        let error = http::Error::Status(StatusCode::NOT_FOUND, "no /hunter2 here".into());
+        for (url, secret_file, is_shown) in [
+            ("http://db/write", None, true),
+            ("http://db/write", Some("token"), false),
+            ("http://ann:hunter2@db/write", None, false),
+            ("http://db/write?key=hunter2", None, false),
+            ("http://db/hunter2", None, false),
+        ] {
+            let endpoint = Endpoint::new(url.parse().expect("a URL"), secret_file.map(Into::into));
+            let text = endpoint.describe(&error);
+            assert!(text.contains("404"), "{text}");
+            assert_eq!(text.contains("hunter2"), is_shown, "{url}: {text}");
+        }
+    }
 }

@@ -14,8 +14,9 @@ pub enum Error {
     /// There was no complete response.
     #[error("{0}")]
     Connection(String),
-    /// The server returned this status and message.
-    #[error("the server returned {0}: {1}")]
+    /// The server returned this status and text. The message omits the text, which can repeat a
+    /// credential or come from a server that the reader of the message cannot reach.
+    #[error("the server returned {0}")]
     Status(StatusCode, String),
     /// The response exceeded this many bytes.
     #[error("the response is larger than {0} bytes")]
@@ -41,20 +42,24 @@ pub fn client() -> Client {
         .expect("the client options are valid")
 }
 
-/// Returns a TLS configuration that trusts the system's authorities, or those in `SSL_CERT_FILE`.
-pub fn tls_config() -> ClientConfig {
+/// Returns the system's authorities, or those in `SSL_CERT_FILE`.
+pub fn system_roots() -> Arc<RootCertStore> {
     static ROOTS: LazyLock<Arc<RootCertStore>> = LazyLock::new(|| {
         let mut roots = RootCertStore::empty();
         roots.add_parsable_certificates(rustls_native_certs::load_native_certs().certs);
         Arc::new(roots)
     });
+    Arc::clone(&ROOTS)
+}
 
+/// Returns a TLS configuration that trusts [`system_roots`].
+pub fn tls_config() -> ClientConfig {
     #[expect(deprecated, reason = "see docs/decisions/0019-raw-public-keys.md")]
     let provider = Arc::new(rustls::crypto::ring::default_provider());
     ClientConfig::builder_with_provider(provider)
         .with_safe_default_protocol_versions()
         .expect("ring supports the default versions")
-        .with_root_certificates(Arc::clone(&ROOTS))
+        .with_root_certificates(system_roots())
         .with_no_client_auth()
 }
 

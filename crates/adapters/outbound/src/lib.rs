@@ -2,6 +2,7 @@
 
 pub mod command;
 pub mod http;
+pub mod secret;
 
 /// Formats an error with those of its causes that it does not already mention.
 pub fn describe(error: &dyn std::error::Error) -> String {

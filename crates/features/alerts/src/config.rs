@@ -46,10 +46,8 @@ pub(crate) async fn secret(cx: &Context, name: &str) -> Result<String, String> {
         .secrets
         .remove(name)
         .ok_or_else(|| missing(cx, name, "secrets"))?;
-    match tokio::fs::read_to_string(&path).await {
-        Ok(text) => Ok(text.trim().into()),
-        Err(error) => Err(format!("cannot read {}: {error}", path.display())),
-    }
+    let secret = peermon_outbound::secret::read(&path).await;
+    secret.map_err(|error| error.to_string())
 }
 
 fn missing(cx: &Context, name: &str, table: &str) -> String {

@@ -108,19 +108,7 @@ async fn receivers(
 /// Removes the credentials, path and query of a URL. Any of them can be a secret.
 fn redact(mut receiver: AlertReceiver) -> AlertReceiver {
     if receiver.kind != ReceiverKind::Command && !receiver.target.starts_with(settings::SECRET) {
-        let origin = receiver.kind.parse_url(&receiver.target).map(|url| {
-            let port = url
-                .port()
-                .map(|port| format!(":{port}"))
-                .unwrap_or_default();
-            let path = if url.path().len() > 1 { "/..." } else { "" };
-            format!(
-                "{}://{}{port}{path}",
-                url.scheme(),
-                url.host_str().unwrap_or_default()
-            )
-        });
-        receiver.target = origin.unwrap_or_default();
+        receiver.target = peermon_outbound::secret::redact_url(&receiver.target);
     }
     receiver
 }
