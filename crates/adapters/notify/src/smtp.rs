@@ -82,5 +82,45 @@ pub(crate) async fn send(
         .send(mail)
         .await
         .map(drop)
-        .map_err(|error| describe(&error))
+        .map_err(|error| describe_failure(server, &error))
+}
+
+/// Describes a failure for viewers. The server's text is omitted if it could repeat a credential,
+/// or come from a service that only this node can reach.
+fn describe_failure(server: &Url, error: &lettre::transport::smtp::Error) -> String {
+    let host = server.host_str().unwrap_or_default();
+    let address = host.trim_matches(['[', ']']).parse::<std::net::IpAddr>();
+    let is_local = host == "localhost" || address.is_ok_and(|ip| ip.to_canonical().is_loopback());
+    match error.status() {
+        Some(code) if is_local || server.password().is_some() => {
+            format!("the server returned {code}")
+        }
+        None if error.is_response() => "the reply is not SMTP; check the port and scheme".into(),
+        _ => describe(error),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use std::io::Write;
+
+    #[tokio::test]
+    async fn reply_of_a_local_service_is_not_quoted() -> std::io::Result<()> {
+        for (greeting, expected) in [("hunter2\r\n", "not SMTP"), ("554 hunter2\r\n", "554")] {
+            let listener = std::net::TcpListener::bind("127.0.0.1:0")?;
+            let server = format!("smtp://{}", listener.local_addr()?);
+            std::thread::spawn(move || listener.accept()?.0.write_all(greeting.as_bytes()));
+
+            let builder = AsyncSmtpTransport::<Tokio1Executor>::from_url(&server);
+            let transport = builder.expect("a URL").build::<Tokio1Executor>();
+            let error = transport.test_connection().await.expect_err("a refusal");
+            let text = describe_failure(&server.parse().expect("a URL"), &error);
+            assert!(
+                text.contains(expected) && !text.contains("hunter2"),
+                "{text}"
+            );
+        }
+        Ok(())
+    }
 }
