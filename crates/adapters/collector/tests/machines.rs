@@ -346,7 +346,7 @@ const MALFORMED_FILES: &[(&str, &str, &str)] = &[
     (
         "dev/room",
         "cold\n",
-        "custom: /dev/room: cannot parse the first field: expected a number, found \"cold\"",
+        "custom: /dev/room: the first field is not a number",
     ),
 ];
 

@@ -2,11 +2,11 @@
 
 use super::{Collector, Round, Setup};
 use crate::error::{CollectError, ConfigError, FirstError};
-use crate::limits::{CUSTOM_VALUES_MAX, VALUE_FILE_BYTES_MAX};
+use crate::limits::{CUSTOM_VALUES_MAX, FILE_BYTES_MAX};
 use crate::text::{Text, split_fields};
+use peermon_localfile::Access;
 use peermon_model::limits::METRIC_NAME_BYTES_MAX;
 use peermon_model::{Kind, Metric, MetricRef, Sample, Unit};
-use rustix::fs::{FileType, Mode, OFlags};
 use std::borrow::Cow;
 use std::path::{Path, PathBuf};
 
@@ -129,30 +129,17 @@ impl Collector for Custom {
     }
 }
 
-/// Reads the first number in a file. FIFOs and terminals are rejected because they could block.
+/// Reads the first number in a file, which an ordinary user may be able to replace.
 fn read(path: &Path) -> Result<f64, CollectError> {
-    let read_error = |e: rustix::io::Errno| CollectError::read(path, e.into());
-    let file = rustix::fs::open(
-        path,
-        OFlags::RDONLY | OFlags::CLOEXEC | OFlags::NONBLOCK,
-        Mode::empty(),
-    )
-    .map_err(read_error)?;
-    let stat = rustix::fs::fstat(&file).map_err(read_error)?;
-    if FileType::from_raw_mode(stat.st_mode) != FileType::RegularFile {
-        return Err(CollectError::Other(format!(
-            "cannot read a custom metric from {}: not a regular file",
-            path.display()
-        )));
-    }
-
-    let mut bytes = [0; VALUE_FILE_BYTES_MAX];
-    let length = rustix::io::pread(&file, &mut bytes, 0).map_err(read_error)?;
+    let bytes = peermon_localfile::read(path, Access::Configured, FILE_BYTES_MAX as u64)
+        .map_err(|error| CollectError::read(path, std::io::Error::other(error)))?;
     let text = Text {
         file: path,
-        bytes: &bytes[..length],
+        bytes: &bytes,
     };
+    // The parser's error would quote the file.
     text.parse_f64(split_fields(text.bytes).next(), "the first field")
+        .map_err(|_| CollectError::Other(format!("{}: the first field is not a number", path.display())))
 }
 
 #[cfg(test)]
