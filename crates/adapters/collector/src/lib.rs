@@ -32,6 +32,7 @@ pub mod limits;
 mod metrics;
 mod mounts;
 mod pool;
+mod privacy;
 pub mod probe;
 mod rate;
 pub mod replay;

@@ -300,6 +300,29 @@ fn sweeps_stop_when_usage_is_explained_and_are_rate_limited_otherwise() {
 }
 
 #[test]
+fn hidepid_hides_names_unless_they_are_configured() {
+    for (privacy, table, option, named) in [
+        (ProcessPrivacy::Auto, "mounts", "hidepid=off", true),
+        (ProcessPrivacy::Auto, "mounts", "hidepid=2", false),
+        (ProcessPrivacy::Auto, "mounts", "hidepid=noaccess", false),
+        (ProcessPrivacy::Auto, "1/mounts", "hidepid=invisible", false),
+        (ProcessPrivacy::Names, "mounts", "hidepid=2", true),
+    ] {
+        let mut host = test_host(privacy);
+        let base = host.dir.path().to_path_buf();
+        write_process(&base, 1, "secret", 1, 1, None);
+        let has_names = |usage: &Usage| usage.processes.iter().any(|p| p.command.is_some());
+        host.run_until(has_names);
+
+        let mounts = format!("proc /proc proc rw 0 0\nproc /proc proc rw,gid=4,{option} 0 0\n");
+        fs::write(base.join("proc").join(table), mounts).unwrap();
+        let usage = (0..30).filter_map(|_| host.round().usage).last().unwrap();
+        assert_eq!(has_names(&usage), named, "{option}");
+        assert_eq!(usage.users.is_empty(), !named, "{option}");
+    }
+}
+
+#[test]
 fn privacy_level_limits_reported_details() {
     for (privacy, listed, named) in [
         (ProcessPrivacy::Names, true, true),

@@ -225,7 +225,8 @@ options! {
 
         /// Per-process detail in `peermon ps` and /api/v1/processes: "names" includes
         /// program and user names, "numbers" omits them, and "off" lists no processes.
-        /// The setting also applies to requests from other nodes.
+        /// "auto" means "numbers" if /proc is mounted with hidepid, and otherwise "names".
+        /// The setting also applies to requests from other nodes, history and alerts.
         #[serde(with = "Privacy")]
         processes: ProcessPrivacy = ProcessPrivacy::default(), Reload;
 

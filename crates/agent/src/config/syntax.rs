@@ -19,6 +19,7 @@ pub(super) struct Privacy(ProcessPrivacy);
 
 impl Choice for Privacy {
     const NAMES: &[(&str, Self)] = &[
+        ("auto", Self(ProcessPrivacy::Auto)),
         ("names", Self(ProcessPrivacy::Names)),
         ("numbers", Self(ProcessPrivacy::Numbers)),
         ("off", Self(ProcessPrivacy::Off)),

@@ -130,7 +130,7 @@ impl Lister {
             // The collector applies the privacy setting, so reveal users only if it does.
             Some(_) if top.users.is_empty() => {
                 return Err(Error::Forbidden(
-                    "the `processes` option hides user names".into(),
+                    "hidepid or the `processes` option hides user names".into(),
                 ));
             }
             Some(user) => (Arc::new(self.scan(user).await?), 0.0),

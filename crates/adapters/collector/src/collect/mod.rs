@@ -133,8 +133,10 @@ impl Setup {
 /// does.
 #[derive(Clone, Copy, Default, PartialEq, Eq, Debug)]
 pub enum ProcessPrivacy {
-    /// Report PIDs, users, program names and resource usage. Arguments are never reported.
+    /// `Numbers` if `/proc` is mounted with `hidepid`, and otherwise `Names`.
     #[default]
+    Auto,
+    /// Report PIDs, users, program names and resource usage. Arguments are never reported.
     Names,
     /// Report only PIDs and resource usage.
     Numbers,

@@ -13,6 +13,7 @@ use crate::limits::{
     COLLECTOR_TIMEOUT, GPU_DETECT_INTERVAL, GPU_READING_TTL, GPU_TIMEOUT, GPUS_MAX,
 };
 use crate::metrics::{metrics, push, push_instance, push_instance_opt, push_opt, vital};
+use crate::privacy::Privacy;
 use crate::root::Root;
 use crate::user_names::UserNames;
 use peermon_model::Unit::{Bytes, Celsius, Count, Ratio, Watts};
@@ -109,7 +110,7 @@ impl GpuFacts {
 
 struct Gpus {
     root: Root,
-    privacy: ProcessPrivacy,
+    privacy: Privacy,
     users: UserNames,
     facts: GpuFacts,
     /// Drivers that have no query in progress, with their indices.
@@ -165,7 +166,7 @@ impl Gpus {
 
         Gpus {
             root: setup.root.clone(),
-            privacy: setup.processes,
+            privacy: Privacy::new(setup),
             users: UserNames::new(setup.root.path("etc/passwd")),
             facts: setup.gpus.clone(),
             readings: drivers.iter().map(|_| None).collect(),
@@ -197,7 +198,8 @@ impl Gpus {
     }
 
     fn describe_processes(&mut self, gpus: &[Gpu], now: Instant) -> Option<Arc<[GpuUsage]>> {
-        if self.privacy == ProcessPrivacy::Off || gpus.iter().all(|g| g.processes.is_none()) {
+        let privacy = self.privacy.level(now);
+        if privacy == ProcessPrivacy::Off || gpus.iter().all(|g| g.processes.is_none()) {
             return None;
         }
 
@@ -206,7 +208,7 @@ impl Gpus {
         for (gpu, device) in gpus.iter().enumerate() {
             for process in device.processes.iter().flatten() {
                 let dir = self.root.path("proc").join(process.pid.to_string());
-                let names = self.privacy == ProcessPrivacy::Names;
+                let names = privacy == ProcessPrivacy::Names;
                 let user = names
                     .then(|| std::fs::metadata(&dir).ok())
                     .flatten()

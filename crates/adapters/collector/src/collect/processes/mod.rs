@@ -16,6 +16,7 @@ use crate::limits::{
     PROCESSES_INTERVAL, PROCESSES_MAX, PROCESSES_PER_ROUND, PROCESSES_PER_SWEEP,
 };
 use crate::metrics::{metrics, push, push_opt};
+use crate::privacy::Privacy;
 use crate::root::Root;
 use crate::text::{parse_u64, split_fields};
 use crate::user_names::UserNames;
@@ -35,7 +36,7 @@ const SWEEP_THRESHOLD: f64 = 0.25;
 
 struct Processes {
     root: Root,
-    privacy: ProcessPrivacy,
+    privacy: Privacy,
     proc: Option<ProcReader>,
     tracked: HashMap<u32, TrackedProcess>,
     hot: Vec<u32>,
@@ -70,7 +71,7 @@ struct TrackedProcess {
 pub(super) fn make(setup: &Setup) -> Box<dyn Collector> {
     Box::new(Processes {
         root: setup.root.clone(),
-        privacy: setup.processes,
+        privacy: Privacy::new(setup),
         proc: None,
         tracked: HashMap::new(),
         hot: Vec::new(),
@@ -93,7 +94,8 @@ pub(super) fn make(setup: &Setup) -> Box<dyn Collector> {
 
 impl Collector for Processes {
     fn collect(&mut self, round: &Round, out: &mut Vec<Sample>) -> Result<(), CollectError> {
-        if self.privacy == ProcessPrivacy::Off {
+        let privacy = self.privacy.level(round.now);
+        if privacy == ProcessPrivacy::Off {
             return Ok(());
         }
 
@@ -124,7 +126,7 @@ impl Collector for Processes {
             self.usage = Some(Arc::new(rank::usage(
                 &self.tracked,
                 &mut self.users,
-                self.privacy,
+                privacy,
                 clock,
             )));
         }
