@@ -121,7 +121,7 @@ pub struct SourceView {
     pub name: String,
     /// The kind.
     pub kind: String,
-    /// The target, without a URL's query or a command's arguments.
+    /// The target, without a URL's user, path and query, or a command's arguments.
     pub target: String,
     /// The node that runs it, if any.
     pub node: Option<String>,

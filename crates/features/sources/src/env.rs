@@ -7,13 +7,14 @@ use crate::sample::Sample;
 use crate::spec::{Origin, Spec};
 use parking_lot::{Mutex, MutexGuard};
 use peermon_api::JournalEvent;
+use peermon_localfile::Access;
 use peermon_model::{Instant, TokenBucket};
-use peermon_outbound::command;
+use peermon_outbound::{command, secret};
 use peermon_runtime::Context;
 use rustix::net::sockopt;
 use std::collections::BTreeSet;
 use std::net::{IpAddr, SocketAddr};
-use std::path::PathBuf;
+use std::path::{Component, Path, PathBuf};
 use std::process::Output;
 use std::sync::Arc;
 use tokio::net::UdpSocket;
@@ -136,10 +137,7 @@ impl Env {
             None => secret.0.strip_prefix(Secret::FILE).map(PathBuf::from),
         };
         let value = match path {
-            Some(path) => match tokio::fs::read_to_string(&path).await {
-                Ok(text) => text.trim().into(),
-                Err(error) => return Err(format!("cannot read {}: {error}", path.display())),
-            },
+            Some(path) => secret::read(&path).await.map_err(|e| e.to_string())?,
             None => secret.0.clone(),
         };
 
@@ -149,6 +147,36 @@ impl Env {
         }
         secrets.insert(value.clone());
         Ok(value)
+    }
+
+    /// Returns the privileges with which the source may read `path`. Every path in a definition
+    /// must be read through [`peermon_localfile`] with this result.
+    pub(crate) fn access(&self, path: &Path) -> Access {
+        let directories = self.permissions().directories;
+        let is_allowed = directories.iter().any(|allowed| path.starts_with(allowed))
+            && !path.components().any(|part| part == Component::ParentDir);
+        if self.spec().origin == Origin::File || is_allowed {
+            Access::Configured
+        } else {
+            Access::Public
+        }
+    }
+
+    /// Checks that the source may write bytes of its own choice to a connected `server`.
+    ///
+    /// A service on a loopback address often obeys whoever can connect to it.
+    pub(crate) fn permit_sending(&self, server: SocketAddr) -> Result<(), String> {
+        if self.spec().origin == Origin::File
+            || !server.ip().to_canonical().is_loopback()
+            || self.permissions().loopback_ports.contains(&server.port())
+        {
+            return Ok(());
+        }
+        Err(
+            "this node does not allow `send` to a loopback address; add the port to \
+             sources.loopback_ports in its configuration"
+                .into(),
+        )
     }
 
     /// Returns the command line to run for `argv`.

@@ -36,6 +36,8 @@ pub(crate) fn push_all(env: &Env, text: &str, keep: impl Fn(&str) -> bool) -> Re
 }
 
 /// Returns each sample, or the reason why its line is invalid, with its line number.
+///
+/// Reasons never quote the text. Every viewer can read them, and the text may not be metrics.
 pub(crate) fn samples(text: &str) -> impl Iterator<Item = (usize, Result<Sample, String>)> {
     let mut family = Family::default();
     text.lines().zip(1..).filter_map(move |(line, number)| {
@@ -118,13 +120,13 @@ fn parse_line(line: &str) -> Result<Sample, String> {
         rest = inside;
         take_labels(&mut rest, &mut labels)?;
     } else if !rest.starts_with([' ', '\t']) {
-        return Err(format!("expected a space and a value after {name:.60}"));
+        return Err("expected a space and a value after the name".into());
     }
 
     // A timestamp and an exemplar may follow. Samples get the time of the poll.
     let mut words = rest.split_whitespace().take_while(|word| *word != "#");
     let value = words.next().ok_or("the value is missing")?;
-    let value = (value.parse()).map_err(|_| format!("\"{value:.40}\" is not a number"))?;
+    let value = (value.parse()).map_err(|_| "the value is not a number")?;
     if words
         .next()
         .is_some_and(|time| time.parse::<f64>().is_err())
@@ -156,7 +158,7 @@ fn take_labels(rest: &mut &str, labels: &mut Labels) -> Result<(), String> {
         let name = take_name(rest).ok_or("expected a label name or `}`")?;
         let quoted = (rest.trim_start().strip_prefix('='))
             .and_then(|after| after.trim_start().strip_prefix('"'))
-            .ok_or_else(|| format!("expected =\"VALUE\" after the label {name:.60}"))?;
+            .ok_or("expected =\"VALUE\" after a label name")?;
 
         let (mut value, mut characters) = (String::new(), quoted.chars());
         loop {
@@ -171,7 +173,7 @@ fn take_labels(rest: &mut &str, labels: &mut Labels) -> Result<(), String> {
         }
         *rest = characters.as_str();
         if labels.insert(name.into(), value).is_some() {
-            return Err(format!("the label {name:.60} is repeated"));
+            return Err("a label is repeated".into());
         }
     }
 }
@@ -224,6 +226,19 @@ mod tests {
         ] {
             let actual = describe(text);
             assert!(actual.contains(expected), "{text}: {actual}");
+        }
+    }
+
+    #[test]
+    fn reasons_do_not_quote_the_text() {
+        for text in [
+            "key",
+            "key key",
+            "a{key} 1",
+            "a{key=\"\",key=\"\"} 1",
+            "a 1 key",
+        ] {
+            assert!(!describe(text).contains("key"), "{text}");
         }
     }
 

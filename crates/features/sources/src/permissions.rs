@@ -1,15 +1,26 @@
 //! The `[sources]` section of the local configuration.
 
 use peermon_options::options;
-use peermon_options::syntax::{Syntax, TableOf};
+use peermon_options::syntax::{AbsolutePath, Integer, List, Syntax, TableOf};
 use std::collections::BTreeMap;
 use std::path::PathBuf;
 
 pub(crate) const KEY: &str = "sources";
 
 options! {
-    /// Cluster settings refer to these by name, so they cannot run or read anything else.
+    /// What sources from the cluster settings may run, read and send on this node.
     "sources." => pub(crate) struct Permissions {
+        /// Up to 64 directories below which sources added with `peermon source add` may read text
+        /// files and certificates with the daemon's privileges. Elsewhere, they can read only what
+        /// all users can.
+        #[serde(with = "List::<AbsolutePath, 64>")]
+        directories: Vec<PathBuf> = Vec::new(), Reload;
+
+        /// Up to 64 ports on loopback addresses to which a tcp source added with `peermon source
+        /// add` may write its `send` text.
+        #[serde(with = "List::<Integer<u16, 1, 65_535>, 64>")]
+        loopback_ports: Vec<u16> = Vec::new(), Reload;
+
         /// Commands that sources added with `peermon source add` may run on this node, by name.
         ///
         /// ```toml

@@ -20,6 +20,7 @@ const SERIES_MAX: u32 = 100_000;
 const LABELS_MAX: usize = 8;
 const LABEL_BYTES_MAX: usize = 128;
 const DURATION_MAX: Duration = Duration::from_hours(7 * 24);
+const PRIVILEGED_PORTS: std::ops::Range<u16> = 1..1024;
 
 /// Where a source is defined.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -169,14 +170,18 @@ impl Spec {
         self.nodes.is_some() && self.mode == Mode::Poll && !self.definition.each
     }
 
-    /// Returns the target without a URL's query or a command's arguments, which can be secret.
+    /// Returns the target without the parts of a URL or command line that can be secret.
     pub(crate) fn public_target(&self) -> String {
-        match self.address() {
-            Ok(address) => address.to_string(),
-            Err(_) => (self.target().split(['?', ' ']).next())
-                .unwrap_or_default()
-                .into(),
+        if let Ok(address) = self.address() {
+            return address.to_string();
         }
+        let first_word = self.target().split_whitespace().next().unwrap_or_default();
+        // URL parsers accept spellings such as `https:host/path`.
+        let url = peermon_outbound::secret::redact_url(self.target());
+        if !url.is_empty() || first_word.contains("://") {
+            return url;
+        }
+        first_word.into()
     }
 
     /// Describes a source that has not run yet.
@@ -193,8 +198,17 @@ impl Spec {
     }
 
     fn check_listener(&self) -> Result<(), String> {
-        if self.is_listener() {
-            return self.address().map(drop);
+        if let Mode::Listen { port: usual } = self.mode {
+            let port = self.address()?.port();
+            // A privileged daemon could otherwise be made to take the port of a system service.
+            if self.origin == Origin::Settings && PRIVILEGED_PORTS.contains(&port) && port != usual
+            {
+                return Err(format!(
+                    "cluster settings cannot open the privileged port {port}; choose one from \
+                     1024 on, or use a [[source]] table"
+                ));
+            }
+            return Ok(());
         }
         if !self.definition.allow.is_empty() || self.definition.rate_max.is_some() {
             return Err("allow and rate_max apply only to listeners".into());
@@ -288,4 +302,35 @@ fn duration(key: &str, text: Option<&str>, default: Duration) -> Result<Duration
         return Err(format!("{key} must be from 1s to 7d"));
     }
     Ok(value)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use serde_json::json;
+
+    fn validate(kind: &str, target: &str, origin: Origin) -> Result<Spec, String> {
+        let definition = json!({"kind": kind, "target": target});
+        crate::kinds::validate(serde_json::from_value(definition).unwrap(), origin)
+    }
+
+    #[test]
+    fn viewers_see_no_part_of_a_target_that_can_be_secret() {
+        for (kind, target, expected) in [
+            ("http", "https://key@a.org/key?key", "https://a.org/..."),
+            ("http", " https:key@a.org:8443#key", "https://a.org:8443"),
+            ("exec", "/bin/check\thttps://a.org/key", "/bin/check"),
+            ("tcp", "mail:25", "mail:25"),
+        ] {
+            let spec = validate(kind, target, Origin::File).unwrap();
+            assert_eq!(spec.view(None).target, expected);
+        }
+    }
+
+    #[test]
+    fn setting_cannot_take_the_port_of_a_system_service() {
+        assert!(validate("otlp", "0.0.0.0:22", Origin::Settings).is_err());
+        assert!(validate("otlp", "0.0.0.0:22", Origin::File).is_ok());
+        assert!(validate("snmptrap", "0.0.0.0:162", Origin::Settings).is_ok());
+    }
 }

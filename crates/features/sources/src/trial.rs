@@ -100,6 +100,16 @@ pub(crate) mod testing {
         env.report(source::poll(&mut *source, &env).await)
     }
 
+    /// Polls a source from the cluster settings once, on a node with this configuration.
+    pub(crate) async fn poll_setting(definition: serde_json::Value, config: &str) -> SourceTest {
+        let definition = serde_json::from_value(definition).expect("a definition");
+        let spec = kinds::validate(definition, Origin::Settings).expect("a valid definition");
+        let mut source = kinds::build(&spec).expect("a valid source");
+        let cluster = peermon_runtime::testing::Cluster::new(0, &[]);
+        let env = Env::new(Arc::new(spec), "here", Some(cluster.add(config)));
+        env.report(source::poll(&mut *source, &env).await)
+    }
+
     /// Formats each sample as `target metric{labels} value`.
     pub(crate) fn lines(test: &SourceTest) -> Vec<String> {
         let line = |sample: &TestSample| {

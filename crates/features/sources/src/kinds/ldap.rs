@@ -43,6 +43,9 @@ fn build(spec: &Spec) -> Result<Box<dyn Source>, String> {
     let options: Options = spec.options()?;
     let url = Url::parse(spec.target()).ok();
     let url = url.filter(|url| matches!(url.scheme(), "ldap" | "ldaps") && url.path().len() < 2);
+    // `ldapsearch` accepts a list of URLs, which could include that of a Unix socket.
+    let is_separator = |c: char| c == ',' || c.is_whitespace();
+    let url = url.filter(|_| !spec.target().contains(is_separator));
     let host = url.as_ref().and_then(Url::host_str);
     let host = host.ok_or("write the target as ldap://HOST or ldaps://HOST, and set `base`")?;
     if options.bind_dn.is_some() != options.password.is_some() {
@@ -131,5 +134,17 @@ mod tests {
             lines(&env.report(parse(ldif, &env))),
             [r#"d ldap.Mds_Cpu_Free{dn="cn=é"} 7"#, "d ldap.entries 2"]
         );
+    }
+
+    #[test]
+    fn target_cannot_hide_a_second_url() {
+        for target in [
+            "ldap://d?,ldapi://%2Frun%2Fa",
+            "ldap://d# ldapi://%2Frun%2Fa",
+        ] {
+            let definition = json!({"kind": "ldap", "target": target, "base": "o=g"});
+            let definition = serde_json::from_value(definition).unwrap();
+            assert!(crate::Trial::new(definition, "here").is_err(), "{target}");
+        }
     }
 }

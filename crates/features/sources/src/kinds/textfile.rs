@@ -6,12 +6,13 @@ use crate::sample::Sample;
 use crate::source::{Kind, Source};
 use crate::spec::{Mode, Spec};
 use async_trait::async_trait;
+use peermon_localfile::{Access, Directory};
 use peermon_model::{Unit, units};
 use serde::Deserialize;
 use std::collections::HashSet;
-use std::fs::{self, File};
+use std::ffi::OsStr;
 use std::hash::BuildHasher;
-use std::io::{self, Read};
+use std::io;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 use tokio::task::JoinHandle;
@@ -65,8 +66,10 @@ fn build(spec: &Spec) -> Result<Box<dyn Source>, String> {
 impl Source for TextFiles {
     async fn run(&mut self, env: &Env) -> Result<(), String> {
         let directory = self.directory.clone();
-        let reading = (self.reading)
-            .get_or_insert_with(|| tokio::task::spawn_blocking(move || read_all(&directory)));
+        let access = env.access(&directory);
+        let reading = (self.reading).get_or_insert_with(|| {
+            tokio::task::spawn_blocking(move || read_all(&directory, access))
+        });
         let files = reading.await;
         self.reading = None;
 
@@ -127,43 +130,44 @@ impl TextFiles {
 }
 
 /// Reads the files, smallest first, so that one that reaches a limit does not hide the others.
-fn read_all(directory: &Path) -> Result<Vec<TextFile>, String> {
-    let unreadable = |error| format!("cannot read {}: {error}", directory.display());
-    let mut paths = Vec::new();
-    for entry in fs::read_dir(directory).map_err(unreadable)? {
-        let path = entry.map_err(unreadable)?.path();
-        if path.extension().is_some_and(|suffix| suffix == "prom") {
-            paths.push((path.metadata().map_or(0, |data| data.len()), path));
+fn read_all(path: &Path, access: Access) -> Result<Vec<TextFile>, String> {
+    let hint = match access {
+        Access::Configured => "",
+        Access::Public => "; change that, or add it to the node's sources.directories",
+    };
+    let unreadable = |error| format!("cannot read {}: {error}{hint}", path.display());
+    let directory = Directory::open(path, access).map_err(unreadable)?;
+
+    let mut names = Vec::new();
+    for name in directory.names().map_err(unreadable)? {
+        let name = name.map_err(unreadable)?;
+        if Path::new(&name).extension() == Some("prom".as_ref()) {
+            names.push((directory.size(&name), name));
         }
-        if paths.len() > FILES_MAX {
+        if names.len() > FILES_MAX {
             return Err(format!("the directory has more than {FILES_MAX} files"));
         }
     }
-    paths.sort();
+    names.sort();
 
     let mut budget = BYTES_MAX;
-    let files = paths.iter().map(|(_, path)| TextFile {
-        name: (path.file_name().unwrap_or_default().to_string_lossy()).into(),
-        contents: read(path, &mut budget),
+    let files = names.iter().map(|(_, name)| TextFile {
+        name: name.to_string_lossy().into(),
+        contents: read(&directory, name, &mut budget),
     });
     Ok(files.collect())
 }
 
-fn read(path: &Path, budget: &mut u64) -> io::Result<(Duration, String)> {
-    let metadata = path.metadata()?;
-    // Opening a FIFO would block.
-    if !metadata.is_file() {
-        return Err(io::Error::other("not a regular file"));
-    }
-    let Some(remaining) = budget.checked_sub(metadata.len()) else {
+fn read(directory: &Directory, name: &OsStr, budget: &mut u64) -> io::Result<(Duration, String)> {
+    let file = directory.file(name).map_err(io::Error::other)?;
+    if file.metadata().len() > *budget {
         let message = format!("the files exceed {} MiB together", BYTES_MAX >> 20);
         return Err(io::Error::other(message));
-    };
+    }
 
-    let mut bytes = Vec::new();
-    File::open(path)?.take(*budget).read_to_end(&mut bytes)?;
-    *budget = remaining;
-    let age = metadata.modified()?.elapsed().unwrap_or_default();
+    let age = file.metadata().modified()?.elapsed().unwrap_or_default();
+    let bytes = file.read(*budget).map_err(io::Error::other)?;
+    *budget -= bytes.len() as u64;
     Ok((age, String::from_utf8_lossy(&bytes).into()))
 }
 
@@ -171,8 +175,10 @@ fn read(path: &Path, budget: &mut u64) -> io::Result<(Duration, String)> {
 mod tests {
     use super::*;
     use crate::api::SourceTest;
-    use crate::trial::testing::{lines, poll};
+    use crate::trial::testing::{lines, poll, poll_setting};
     use serde_json::json;
+    use std::fs::{self, File, Permissions};
+    use std::os::unix::fs::{PermissionsExt, symlink};
     use std::time::SystemTime;
 
     /// Polls files that are given as their name, age in hours and contents.
@@ -212,7 +218,7 @@ mod tests {
     async fn bad_line_is_named_and_the_others_are_kept() {
         let (lines, test) = check(&[("a.prom", 0, "a 1\nb one\nc 3")]).await;
         assert_eq!(lines, ["here a 1", "here c 3"]);
-        assert_eq!(test.warnings, ["a.prom:2: \"one\" is not a number"]);
+        assert_eq!(test.warnings, ["a.prom:2: the value is not a number"]);
     }
 
     #[tokio::test]
@@ -231,5 +237,57 @@ mod tests {
             test.error
                 .is_some_and(|e| e.starts_with("a.prom:17: more than 20 series"))
         );
+    }
+
+    fn set_mode(path: &Path, mode: u32) {
+        fs::set_permissions(path, Permissions::from_mode(mode)).unwrap();
+    }
+
+    #[tokio::test]
+    async fn links_do_not_disclose_a_private_file() {
+        let directory = tempfile::tempdir_in("/tmp").unwrap();
+        let path = |name| directory.path().join(name);
+        set_mode(directory.path(), 0o1777);
+        for (name, text, mode) in [("key", "hunter 2", 0o600), ("a.prom", "a 1", 0o644)] {
+            fs::write(path(name), text).unwrap();
+            set_mode(&path(name), mode);
+        }
+        symlink(path("key"), path("soft.prom")).unwrap();
+        fs::hard_link(path("key"), path("hard.prom")).unwrap();
+
+        let definition = json!({"kind": "textfile", "target": directory.path()});
+        for test in [
+            poll(definition.clone()).await,
+            poll_setting(definition, "").await,
+        ] {
+            assert!(lines(&test).contains(&"here a 1".into()));
+            assert_eq!(test.warnings.len(), 2, "{test:?}");
+            assert!(!format!("{test:?}").contains("hunter"), "{test:?}");
+        }
+    }
+
+    #[tokio::test]
+    async fn setting_reads_a_private_directory_only_if_the_node_allows_it() {
+        let directory = tempfile::tempdir().unwrap();
+        let root = directory.path();
+        set_mode(root, 0o700);
+        fs::write(root.join("a.prom"), "a 1").unwrap();
+        fs::create_dir(root.join("sub")).unwrap();
+
+        for (target, allowed, is_read) in [
+            ("", "", true),
+            ("", "sub", false),
+            ("sub/..", "sub", false),
+            ("missing", "sub", false),
+        ] {
+            let definition = json!({"kind": "textfile", "target": root.join(target)});
+            let config = format!("sources.directories = [{:?}]", root.join(allowed));
+            let test = poll_setting(definition, &config).await;
+            assert_eq!(lines(&test).contains(&"here a 1".into()), is_read);
+            let is_refused = test
+                .error
+                .is_some_and(|e| e.contains("is missing, or is not"));
+            assert_eq!(is_refused, !is_read, "{target}");
+        }
     }
 }

@@ -80,7 +80,8 @@ fn parse(bytes: &[u8], env: &Env) -> Result<(), String> {
 
     loop {
         let event = reader.read_event();
-        match event.map_err(|error| format!("invalid XML: {error}"))? {
+        // The parser's error would quote the reply.
+        match event.map_err(|_| format!("invalid XML at byte {}", reader.error_position()))? {
             Event::Start(element) | Event::Empty(element) => match element.name().0 {
                 "CLUSTER" => cluster = Attributes::of(&element).text("NAME").into(),
                 "HOST" => host = Some(read_host(&Attributes::of(&element), &cluster, env)),
