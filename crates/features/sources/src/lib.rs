@@ -20,6 +20,7 @@ mod runner;
 mod sample;
 mod source;
 mod spec;
+mod tls;
 mod trial;
 mod web;
 mod worker;

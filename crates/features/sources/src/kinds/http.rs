@@ -5,12 +5,12 @@ use crate::option::Secret;
 use crate::sample::Sample;
 use crate::source::{Kind, Source};
 use crate::spec::{Mode, Spec};
-use crate::web::{SECRETS, Server, push_duration, push_expiry};
+use crate::tls::Trust;
+use crate::web::{SECRETS, Server, push_duration};
 use async_trait::async_trait;
 use peermon_model::Unit;
 use peermon_outbound::http;
 use reqwest::RequestBuilder;
-use reqwest::tls::TlsInfo;
 use serde::Deserialize;
 use serde_json::Value;
 use std::collections::BTreeMap;
@@ -39,6 +39,7 @@ struct Options {
     password: Option<Secret>,
     token: Option<Secret>,
     ca_file: Option<PathBuf>,
+    insecure_skip_verify: bool,
 }
 
 /// A value to take from the response.
@@ -77,7 +78,11 @@ fn build(spec: &Spec) -> Result<Box<dyn Source>, String> {
         }
     }
     let (password, token) = (options.password.take(), options.token.take());
-    let server = Server::new(spec, password, token, options.ca_file.take())?;
+    let trust = Trust {
+        ca_file: options.ca_file.take(),
+        insecure_skip_verify: options.insecure_skip_verify,
+    };
+    let server = Server::new(spec, password, token, trust)?;
     Ok(Box::new(Http { server, options }))
 }
 
@@ -88,8 +93,10 @@ impl Source for Http {
     }
 
     async fn run(&mut self, env: &Env) -> Result<(), String> {
-        let request = self.server.get(env).await?;
-        let body = match self.check(env, request).await {
+        let (request, handshake) = self.server.get(env).await?;
+        let result = self.check(env, request).await;
+        handshake.push_expiry(env)?;
+        let body = match result {
             Ok(_) if self.options.json.is_empty() => return Ok(()),
             Ok(body) => body,
             Err(problem) => {
@@ -113,10 +120,6 @@ impl Http {
         let describe = |error| http::Error::from(error).to_string();
         let start = Instant::now();
         let mut response = request.send().await.map_err(describe)?;
-        let tls = response.extensions().get::<TlsInfo>();
-        if let Some(certificate) = tls.and_then(TlsInfo::peer_certificate) {
-            push_expiry(env, certificate)?;
-        }
         let mut body = Vec::new();
         while body.len() <= BODY_BYTES_MAX
             && let Some(chunk) = response.chunk().await.map_err(describe)?

@@ -3,7 +3,8 @@
 use crate::env::Env;
 use crate::source::{Kind, Source};
 use crate::spec::{Mode, Spec};
-use crate::web::{push_duration, push_expiry, tls_config};
+use crate::tls::{Handshake, Trust};
+use crate::web::push_duration;
 use async_trait::async_trait;
 use rustls::pki_types::ServerName;
 use serde::Deserialize;
@@ -35,23 +36,29 @@ struct Options {
     contains: String,
     tls: bool,
     ca_file: Option<PathBuf>,
+    insecure_skip_verify: bool,
 }
 
 struct Tcp {
     host: String,
     port: u16,
+    trust: Trust,
     options: Options,
 }
 
 fn build(spec: &Spec) -> Result<Box<dyn Source>, String> {
     let (host, port) = spec.host_and_port(None)?;
-    let options: Options = spec.options()?;
-    if options.ca_file.is_some() && !options.tls {
-        return Err("ca_file needs tls = true".into());
+    let mut options: Options = spec.options()?;
+    if (options.ca_file.is_some() || options.insecure_skip_verify) && !options.tls {
+        return Err("ca_file and insecure_skip_verify need tls = true".into());
     }
     Ok(Box::new(Tcp {
         host,
         port,
+        trust: Trust {
+            ca_file: options.ca_file.take(),
+            insecure_skip_verify: options.insecure_skip_verify,
+        },
         options,
     }))
 }
@@ -65,12 +72,15 @@ impl Source for Tcp {
     async fn run(&mut self, env: &Env) -> Result<(), String> {
         let mut tls = None;
         if self.options.tls {
-            let config = tls_config(self.options.ca_file.as_deref()).await?;
-            tls = Some(TlsConnector::from(Arc::new(config)));
+            tls = Some(Handshake::prepare(&self.trust, env).await?);
         }
 
         let (start, timeout) = (Instant::now(), env.spec().timeout);
-        let problem = match tokio::time::timeout(timeout, self.check(env, tls)).await {
+        let result = tokio::time::timeout(timeout, self.check(env, tls.as_ref())).await;
+        if let Some(handshake) = tls {
+            handshake.push_expiry(env)?;
+        }
+        let problem = match result {
             Ok(Ok(())) => return push_duration(env, start),
             Ok(Err(error)) => error.to_string(),
             Err(_) => format!("timed out after {timeout:?}"),
@@ -81,17 +91,18 @@ impl Source for Tcp {
 }
 
 impl Tcp {
-    async fn check(&self, env: &Env, tls: Option<TlsConnector>) -> io::Result<()> {
+    async fn check(&self, env: &Env, tls: Option<&Handshake>) -> io::Result<()> {
         let stream = TcpStream::connect((&*self.host, self.port)).await?;
-        let Some(tls) = tls else {
+        if !self.options.send.is_empty() {
+            (env.permit_sending(stream.peer_addr()?)).map_err(io::Error::other)?;
+        }
+        let Some(handshake) = tls else {
             return self.exchange(stream).await;
         };
 
         let name = ServerName::try_from(self.host.clone()).map_err(io::Error::other)?;
-        let stream = Box::new(Box::pin(tls.connect(name, stream)).await?);
-        if let Some([certificate, ..]) = stream.get_ref().1.peer_certificates() {
-            push_expiry(env, certificate).map_err(io::Error::other)?;
-        }
+        let connector = TlsConnector::from(Arc::new(handshake.config()));
+        let stream = Box::new(Box::pin(connector.connect(name, stream)).await?);
         self.exchange(stream).await
     }
 
@@ -113,9 +124,9 @@ impl Tcp {
 
 #[cfg(test)]
 mod tests {
-    use crate::trial::testing::poll;
+    use crate::trial::testing::{poll, poll_setting};
     use serde_json::json;
-    use tokio::io::AsyncWriteExt;
+    use tokio::io::{AsyncReadExt, AsyncWriteExt};
     use tokio::net::TcpListener;
 
     #[tokio::test]
@@ -128,6 +139,29 @@ mod tests {
             let (test, greeted) = tokio::join!(check, greet);
             greeted?;
             assert_eq!((test.error, test.warnings.len()), (None, warnings));
+        }
+        Ok(())
+    }
+
+    #[tokio::test]
+    async fn setting_writes_to_a_loopback_port_only_if_the_node_allows_it() -> std::io::Result<()> {
+        let listener = TcpListener::bind("127.0.0.1:0").await?;
+        let port = listener.local_addr()?.port();
+        for (host, allowed, expected) in [
+            ("localhost", 1, ""),
+            ("0.0.0.0", 1, ""),
+            ("localhost", port, "stop"),
+        ] {
+            let target = format!("{host}:{port}");
+            let definition = json!({"kind": "tcp", "target": target, "send": "stop"});
+            let config = format!("sources.loopback_ports = [{allowed}]");
+            let test = poll_setting(definition, &config).await;
+
+            let mut received = String::new();
+            let (mut stream, _) = listener.accept().await?;
+            stream.read_to_string(&mut received).await?;
+            assert_eq!(received, expected);
+            assert_eq!(test.warnings.is_empty(), allowed == port, "{test:?}");
         }
         Ok(())
     }

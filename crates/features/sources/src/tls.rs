@@ -1,0 +1,262 @@
+//! The TLS client of one poll.
+//!
+//! Nothing is kept between polls, so a check sees what a new client would see.
+
+use crate::env::Env;
+use crate::sample::Sample;
+use parking_lot::Mutex;
+use peermon_localfile::Access;
+use peermon_model::Unit;
+use peermon_outbound::http;
+use rustls::client::danger::{HandshakeSignatureValid, ServerCertVerified, ServerCertVerifier};
+use rustls::client::{Resumption, verify_server_cert_signed_by_trust_anchor, verify_server_name};
+use rustls::crypto::{WebPkiSupportedAlgorithms, verify_tls12_signature, verify_tls13_signature};
+use rustls::pki_types::pem::PemObject;
+use rustls::pki_types::{CertificateDer, ServerName, UnixTime};
+use rustls::server::ParsedCertificate;
+use rustls::{
+    CertificateError, ClientConfig, DigitallySignedStruct, RootCertStore, SignatureScheme,
+};
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
+use x509_parser::certificate::X509Certificate;
+
+/// Several times the size of a bundle of all public authorities.
+const CA_FILE_BYTES_MAX: u64 = 1 << 20;
+/// Bounds the verifications that are spent on finding certificates that a chain does not need.
+const OMISSIONS_MAX: usize = 8;
+
+/// The options that decide which servers are trusted.
+#[derive(Default)]
+pub(crate) struct Trust {
+    /// The certificates to trust in place of the system's authorities.
+    pub(crate) ca_file: Option<PathBuf>,
+    /// Whether to accept any certificate.
+    pub(crate) insecure_skip_verify: bool,
+}
+
+/// The settings and the result of one TLS connection.
+pub(crate) struct Handshake(Arc<Verifier>);
+
+impl Handshake {
+    /// Reads the trusted certificates.
+    pub(crate) async fn prepare(trust: &Trust, env: &Env) -> Result<Handshake, String> {
+        let mut verifier = Verifier {
+            roots: http::system_roots(),
+            named: Vec::new(),
+            accepts_any: trust.insecure_skip_verify,
+            algorithms: (http::tls_config().crypto_provider()).signature_verification_algorithms,
+            expiry: Mutex::default(),
+        };
+        if let Some(path) = trust.ca_file.clone() {
+            let access = env.access(&path);
+            let read = peermon_runtime::blocking(move || read_ca_file(&path, access));
+            verifier.named = read.await.map_err(|error| error.to_string())??;
+
+            let mut roots = RootCertStore::empty();
+            roots.add_parsable_certificates(verifier.named.iter().cloned());
+            verifier.roots = Arc::new(roots);
+        }
+        Ok(Handshake(Arc::new(verifier)))
+    }
+
+    /// Returns the configuration for the connection.
+    pub(crate) fn config(&self) -> ClientConfig {
+        let mut config = http::tls_config();
+        // A server does not present its certificate in a resumed session.
+        config.resumption = Resumption::disabled();
+        config.dangerous().set_certificate_verifier(self.0.clone());
+        config
+    }
+
+    /// Pushes the time until the server's chain expires, even if the chain was refused.
+    pub(crate) fn push_expiry(&self, env: &Env) -> Result<(), String> {
+        let Some(expiry) = *self.0.expiry.lock() else {
+            return Ok(());
+        };
+        let seconds = (expiry as f64 - peermon_runtime::now().as_seconds()).floor();
+        let sample = Sample::gauge("check.certificate.remaining", Unit::Seconds, seconds);
+        env.push(sample.help("Time until the first certificate in the server's chain expires."))
+    }
+}
+
+fn read_ca_file(path: &Path, access: Access) -> Result<Vec<CertificateDer<'static>>, String> {
+    let shown = path.display();
+    let certificates = peermon_localfile::read(path, access, CA_FILE_BYTES_MAX).map(|bytes| {
+        // The parser's errors would quote the file.
+        let certificates = CertificateDer::pem_slice_iter(&bytes).map_while(Result::ok);
+        Vec::from_iter(certificates.filter(|der| parse(der).is_some()))
+    });
+    match (certificates, access) {
+        (Ok(certificates), _) if !certificates.is_empty() => Ok(certificates),
+        (_, Access::Public) => Err(format!(
+            "cannot use {shown}: ca_file must be a PEM file that all users can read, or one below \
+             the node's sources.directories"
+        )),
+        (Ok(_), Access::Configured) => Err(format!("{shown} has no certificate in the PEM format")),
+        (Err(error), Access::Configured) => Err(format!("cannot read {shown}: {error}")),
+    }
+}
+
+/// Verifies a server's chain, and records when it expires.
+#[derive(Debug)]
+struct Verifier {
+    roots: Arc<RootCertStore>,
+    /// The certificates in `ca_file`.
+    named: Vec<CertificateDer<'static>>,
+    accepts_any: bool,
+    algorithms: WebPkiSupportedAlgorithms,
+    /// In Unix seconds.
+    expiry: Mutex<Option<i64>>,
+}
+
+impl ServerCertVerifier for Verifier {
+    fn verify_server_cert(
+        &self,
+        leaf: &CertificateDer<'_>,
+        intermediates: &[CertificateDer<'_>],
+        name: &ServerName<'_>,
+        _ocsp_response: &[u8],
+        now: UnixTime,
+    ) -> Result<ServerCertVerified, rustls::Error> {
+        let issued = self.verify_issuer(leaf, intermediates, now);
+        let chain = match issued {
+            Ok(()) => self.needed(leaf, intermediates, now),
+            Err(_) => intermediates.to_vec(),
+        };
+        let expiry = self.earliest_expiry(leaf, &chain);
+        *self.expiry.lock() = expiry;
+        if self.accepts_any {
+            return Ok(ServerCertVerified::assertion());
+        }
+
+        issued?;
+        // rustls does not check the expiry of a trusted certificate, but other clients do.
+        if expiry.is_some_and(|expiry| expiry < now.as_secs().cast_signed()) {
+            return Err(CertificateError::Expired.into());
+        }
+        if !(self.is_named(leaf) && has_only_common_name(leaf, name)) {
+            verify_server_name(&ParsedCertificate::try_from(leaf)?, name)?;
+        }
+        Ok(ServerCertVerified::assertion())
+    }
+
+    fn verify_tls12_signature(
+        &self,
+        message: &[u8],
+        certificate: &CertificateDer<'_>,
+        signature: &DigitallySignedStruct,
+    ) -> Result<HandshakeSignatureValid, rustls::Error> {
+        if self.accepts_any {
+            return Ok(HandshakeSignatureValid::assertion());
+        }
+        verify_tls12_signature(message, certificate, signature, &self.algorithms)
+    }
+
+    fn verify_tls13_signature(
+        &self,
+        message: &[u8],
+        certificate: &CertificateDer<'_>,
+        signature: &DigitallySignedStruct,
+    ) -> Result<HandshakeSignatureValid, rustls::Error> {
+        if self.accepts_any {
+            return Ok(HandshakeSignatureValid::assertion());
+        }
+        verify_tls13_signature(message, certificate, signature, &self.algorithms)
+    }
+
+    fn supported_verify_schemes(&self) -> Vec<SignatureScheme> {
+        self.algorithms.supported_schemes()
+    }
+}
+
+impl Verifier {
+    fn is_named(&self, certificate: &CertificateDer<'_>) -> bool {
+        self.named.iter().any(|named| **named == **certificate)
+    }
+
+    /// Checks that `leaf` is trusted itself, or that it leads to a trusted authority.
+    fn verify_issuer(
+        &self,
+        leaf: &CertificateDer<'_>,
+        intermediates: &[CertificateDer<'_>],
+        now: UnixTime,
+    ) -> Result<(), rustls::Error> {
+        // A self-signed certificate usually claims to be an authority, which rustls refuses.
+        if self.is_named(leaf) {
+            let start = parse(leaf).map(|leaf| leaf.validity().not_before.timestamp());
+            return match start > Some(now.as_secs().cast_signed()) {
+                true => Err(CertificateError::NotValidYet.into()),
+                false => Ok(()),
+            };
+        }
+        verify_server_cert_signed_by_trust_anchor(
+            &ParsedCertificate::try_from(leaf)?,
+            &self.roots,
+            intermediates,
+            now,
+            self.algorithms.all,
+        )
+    }
+
+    /// Omits the certificates that a client does not need, such as an old cross-signed one.
+    fn needed<'a>(
+        &self,
+        leaf: &CertificateDer<'_>,
+        intermediates: &[CertificateDer<'a>],
+        now: UnixTime,
+    ) -> Vec<CertificateDer<'a>> {
+        let mut chain = intermediates.to_vec();
+        chain.sort_by_cached_key(|certificate| not_after(certificate));
+        for _ in 0..OMISSIONS_MAX {
+            match chain.split_first() {
+                Some((_, rest)) if self.verify_issuer(leaf, rest, now).is_ok() => chain.remove(0),
+                _ => break,
+            };
+        }
+        chain
+    }
+
+    /// Returns the earliest expiry of the chain and of its issuers in `ca_file`, in Unix seconds.
+    fn earliest_expiry(
+        &self,
+        leaf: &CertificateDer<'_>,
+        intermediates: &[CertificateDer<'_>],
+    ) -> Option<i64> {
+        let expiry = |of: &X509Certificate<'_>| of.validity().not_after.timestamp();
+        let named: Vec<_> = self.named.iter().filter_map(|der| parse(der)).collect();
+        let mut chain: Vec<_> = intermediates.iter().filter_map(|der| parse(der)).collect();
+        chain.push(parse(leaf)?);
+
+        // A file can have both the old and the renewed certificate of an authority.
+        let issuers = chain.iter().filter_map(|certificate| {
+            let issuer = certificate.issuer().as_raw();
+            let matching = named.iter().filter(|n| n.subject().as_raw() == issuer);
+            matching.map(expiry).max()
+        });
+        chain.iter().map(expiry).chain(issuers).min()
+    }
+}
+
+/// Returns whether a certificate has no alternative names, and has `name` as its common name.
+fn has_only_common_name(der: &[u8], name: &ServerName<'_>) -> bool {
+    let Some(certificate) = parse(der) else {
+        return false;
+    };
+    let common = certificate.subject().iter_common_name().next();
+    let common = common.and_then(|common| common.as_str().ok());
+    matches!(certificate.subject_alternative_name(), Ok(None))
+        && common.is_some_and(|common| common.eq_ignore_ascii_case(&name.to_str()))
+}
+
+fn not_after(der: &[u8]) -> Option<i64> {
+    Some(parse(der)?.validity().not_after.timestamp())
+}
+
+fn parse(der: &[u8]) -> Option<X509Certificate<'_>> {
+    let (_, certificate) = x509_parser::parse_x509_certificate(der).ok()?;
+    Some(certificate)
+}
+
+#[cfg(test)]
+mod tests;
