@@ -2,6 +2,9 @@
 //!
 //! The sender connects and presents the receiver's token. It sends load only after the receiver
 //! has answered with a second secret, which shows that it agreed to the test.
+//!
+//! Both send hashes of the secrets. Whoever chooses a token can therefore neither choose the bytes
+//! that a sender writes, nor make it take the greeting of another service for agreement.
 
 use crate::{on_thread, sys};
 use peermon_diagnosis::{Delay, TcpInfo, Transfer};
@@ -58,7 +61,7 @@ pub async fn connect(target: SocketAddr, token: Token, fill_queue: bool) -> io::
         .await
         .map_err(timed_out)??;
 
-    stream.write_all(&token[0]).await?;
+    stream.write_all(&hash(token[0])).await?;
     expect_secret(&mut stream, token[1]).await?;
     stream.into_std()
 }
@@ -76,7 +79,7 @@ pub async fn serve(listener: tokio::net::TcpListener, token: Token, limit: Load)
         };
         connections.spawn(async move {
             expect_secret(&mut stream, token[0]).await?;
-            stream.write_all(&token[1]).await?;
+            stream.write_all(&hash(token[1])).await?;
             let stream = stream.into_std()?;
             on_thread(move |cancel| receive(&stream, limit, u64::MAX, cancel)).await
         });
@@ -218,11 +221,16 @@ pub fn rtt(stream: &impl std::os::fd::AsRawFd) -> Option<f64> {
 async fn expect_secret(stream: &mut tokio::net::TcpStream, expected: [u8; 16]) -> io::Result<()> {
     let mut secret = [0; 16];
     tokio::time::timeout(CONNECT_TIMEOUT, stream.read_exact(&mut secret)).await??;
-    if secret.ct_eq(&expected).into() {
+    if secret.ct_eq(&hash(expected)).into() {
         Ok(())
     } else {
         Err(io::Error::other("the other end did not agree to this test"))
     }
+}
+
+fn hash(secret: [u8; 16]) -> [u8; 16] {
+    let digest = ring::digest::digest(&ring::digest::SHA256, &secret);
+    *digest.as_ref().first_chunk().expect("SHA-256 has 32 bytes")
 }
 
 fn ignore_timeout(result: io::Result<usize>) -> io::Result<Option<usize>> {
@@ -340,5 +348,23 @@ mod tests {
         assert!(connect(address, [[0; 16], [2; 16]], false).await.is_err());
         assert!(connect(address, [[1; 16], [0; 16]], false).await.is_err());
         connect(address, [[1; 16], [2; 16]], false).await.map(drop)
+    }
+
+    #[tokio::test]
+    async fn greeting_of_another_service_is_not_agreement() -> io::Result<()> {
+        let token = [*b"chosen by a peer", *b"SSH-2.0-OpenSSH_"];
+        let listener = tokio::net::TcpListener::bind("127.0.0.1:0").await?;
+        let service = async {
+            let (mut stream, _) = listener.accept().await?;
+            let mut received = [0; 16];
+            stream.read_exact(&mut received).await?;
+            stream.write_all(&token[1]).await.map(|()| received)
+        };
+
+        let (connection, received) =
+            tokio::join!(connect(listener.local_addr()?, token, false), service);
+        assert!(connection.is_err());
+        assert_ne!(received?, token[0]);
+        Ok(())
     }
 }
