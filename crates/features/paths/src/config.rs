@@ -1,7 +1,8 @@
 //! The `[path]` section.
 
+use peermon_model::AllowList;
 use peermon_options::syntax::{
-    AnyPath, Boolean, Integer, MINUTE, Optional, Parsed, SECOND, Syntax, Time, text,
+    AnyPath, Boolean, Integer, MINUTE, Networks, Optional, Parsed, SECOND, Syntax, Time, text,
 };
 use peermon_options::{Value, options};
 use std::net::SocketAddr;
@@ -28,6 +29,20 @@ options! {
         /// Time limit of one transfer (1s to 1m).
         #[serde(with = "Time::<SECOND, MINUTE>")]
         max_duration: Duration = Duration::from_secs(30), Reload;
+
+        /// Time per hour for which this node sends test load, whoever asks for it (1s to 1h).
+        #[serde(with = "Time::<SECOND, { 60 * MINUTE }>")]
+        load_per_hour: Duration = Duration::from_mins(10), Reload;
+
+        /// Time per hour of the tests that one user who is not an administrator may start through
+        /// this node (0s to 1h).
+        #[serde(with = "Time::<0, { 60 * MINUTE }>")]
+        user_time_per_hour: Duration = Duration::from_mins(5), Reload;
+
+        /// Up to 256 networks with iperf3 or STAMP servers against which any member may make this
+        /// node run a test. Other servers can be tested only by an administrator on this node.
+        #[serde(with = "Networks")]
+        servers: AllowList = AllowList::default(), Reload;
 
         /// Contact shown with findings about this host, such as "ops@example.org".
         #[serde(with = "Optional::<Parsed<String>>")]

@@ -1,6 +1,7 @@
 //! Runs the sub-tests of a plan on both ends and collects the measurements.
 
 use crate::api::{PathEvent, RunPathTest};
+use crate::local::Local;
 use crate::plan::{Plan, SubTest};
 use crate::protocol::{Action, Open, Opened, STEP_MARGIN, Step, Target};
 use crate::store::Store;
@@ -24,16 +25,16 @@ const ONE_STREAM: Action = Action::Tcp {
 };
 /// The highest UDP rate in bits per second that is chosen automatically.
 const UDP_DEFAULT_MAX: f64 = 1e8;
-/// UDP does not slow down by itself, so it may exceed what the path carries only by this factor.
-const UDP_OVERLOAD_MAX: f64 = 1.25;
 
 pub(crate) async fn run(
-    (cx, store): (Context, Arc<Store>),
+    (local, store): (Arc<Local>, Arc<Store>),
     caller: Caller,
     request: RunPathTest,
 ) -> Result<Stream<PathEvent>, Error> {
+    let cx = &local.cx;
     let plan = Plan::new(&cx.host.table(), &caller, &request).await?;
-    let (mut test, sessions) = Test::open(&cx, &plan, request).await?;
+    let (mut test, sessions) = Test::open(cx, &plan, request).await?;
+    local.charge_user(&caller, plan.subtests.iter().map(|(_, time)| *time).sum())?;
     let (events, receiver) = mpsc::channel(plan.subtests.len() + 1);
 
     cx.spawn(async move {
@@ -115,6 +116,7 @@ impl Test {
             let open = Open {
                 own: plan.addresses[index].ip(),
                 other: plan.addresses[1 - index].ip(),
+                member: plan.nodes[1 - index],
             };
             let mut stream = cx.peer_subscribe(node, &open).await?;
             let opened = stream.next().await.ok_or_else(|| {
@@ -233,8 +235,7 @@ impl Test {
                     .request
                     .udp_bits_per_second
                     .unwrap_or(half.min(UDP_DEFAULT_MAX))
-                    .min(cap.unwrap_or(f64::MAX))
-                    .min(UDP_OVERLOAD_MAX * highest_rate(&self.ends[end].leg));
+                    .min(cap.unwrap_or(f64::MAX));
                 self.ends[end].leg.udp = self.step(end, Action::Udp, duration, Some(rate)).await?;
             }
             SubTest::Iperf3(direction) => {
@@ -324,18 +325,4 @@ impl Test {
             interrupted: error.map(|error| error.to_string()),
         }
     }
-}
-
-/// Returns the most bits per second that this direction was seen to carry.
-fn highest_rate(leg: &Leg) -> f64 {
-    let trains = leg
-        .route
-        .as_ref()
-        .and_then(|route| route.capacity_bits_per_second);
-    [&leg.tcp, &leg.parallel]
-        .into_iter()
-        .flatten()
-        .map(|transfer| transfer.bits_per_second)
-        .chain(trains)
-        .fold(0.0, f64::max)
 }

@@ -2,6 +2,7 @@
 
 use crate::api::{DoctorReport, RunDoctor};
 use crate::local::{Local, TEST_PORT, listen};
+use crate::permit::can_be_peer;
 use futures_util::future::join_all;
 use peermon_api::signing::{AdministratorCount, CountAdministrators};
 use peermon_api::{Call, Caller, Error, Route, find_node};
@@ -307,6 +308,7 @@ async fn connect_back(cx: Context, caller: NodeId, request: ConnectBack) -> Resu
     let address = table
         .node(&caller)
         .and_then(|node| node.record.addresses.first().copied())
+        .filter(|to| can_be_peer(&table, to.ip()))
         .filter(|to| own.is_some_and(|own| own.iter().any(|a| a.is_ipv4() == to.is_ipv4())))
         .ok_or_else(|| Error::NotFound("the nodes have no IP version in common".into()))?;
 

@@ -3,18 +3,24 @@
 //! The daemon that receives a request coordinates the test. It opens a session on each end, asks
 //! them to run one sub-test after another, and diagnoses and stores the results.
 
+#![cfg_attr(test, allow(clippy::unwrap_used))]
+
 pub mod api;
+mod budget;
 mod config;
 mod coordinator;
 mod doctor;
 mod estimate;
 mod local;
 mod mesh;
+mod permit;
 mod plan;
 mod protocol;
 mod public;
 mod session;
 mod store;
+#[cfg(test)]
+mod tests;
 
 use peermon_runtime::{Context, Feature};
 
@@ -33,7 +39,7 @@ fn start(cx: &Context) {
     doctor::start(&local);
     public::start(&local, &store);
 
-    let state = (cx.clone(), store);
-    cx.router.subscribe(&state, coordinator::run);
-    cx.router.call(&state, estimate::estimate);
+    cx.router
+        .call(&(cx.clone(), store.clone()), estimate::estimate);
+    cx.router.subscribe(&(local, store), coordinator::run);
 }

@@ -1,8 +1,9 @@
 //! What all kinds of test share on this node: the test slot, the ports and the host's facts.
 
+use crate::budget::HourlyBudget;
 use crate::config::{self, Config};
 use parking_lot::Mutex;
-use peermon_api::Error;
+use peermon_api::{Caller, Error, Identity, Role};
 use peermon_diagnosis::Endpoint;
 use peermon_model::facts::Value;
 use peermon_netprobe::{Reflector, host, on_thread, random, unspecified};
@@ -27,6 +28,9 @@ pub(crate) struct Local {
     pub(crate) cx: Context,
     slot: Arc<tokio::sync::Mutex<()>>,
     reflectors: Mutex<HashMap<Binding, Weak<Reflector>>>,
+    load: Mutex<HourlyBudget>,
+    /// One entry for each local account or token that has started a test.
+    users: Mutex<HashMap<Identity, HourlyBudget>>,
 }
 
 impl Local {
@@ -35,6 +39,8 @@ impl Local {
             cx: cx.clone(),
             slot: Arc::default(),
             reflectors: Mutex::default(),
+            load: Mutex::default(),
+            users: Mutex::default(),
         })
     }
 
@@ -73,6 +79,39 @@ impl Local {
                     self.cx.host.name()
                 ))
             })
+    }
+
+    /// Accounts for load that this node is about to send.
+    pub(crate) fn charge_load(&self, time: Duration) -> Result<(), Error> {
+        let limit = self.config().load_per_hour;
+        if self.load.lock().try_spend(time, limit, self.cx.host.now()) {
+            return Ok(());
+        }
+        self.cx.count("path.refused.load_limit", 1);
+        Err(Error::TooMany(format!(
+            "{} sends test load for at most {limit:?} per hour; try again later or raise its \
+             path.load_per_hour",
+            self.cx.host.name()
+        )))
+    }
+
+    /// Accounts for a test that `caller` starts, so that one user cannot use up a node's load.
+    pub(crate) fn charge_user(&self, caller: &Caller, time: Duration) -> Result<(), Error> {
+        if caller.role == Role::Admin {
+            return Ok(());
+        }
+        let limit = self.config().user_time_per_hour;
+        let mut users = self.users.lock();
+        let budget = users.entry(caller.identity.clone()).or_default();
+        if budget.try_spend(time, limit, self.cx.host.now()) {
+            return Ok(());
+        }
+        self.cx.count("path.refused.user_limit", 1);
+        Err(Error::TooMany(format!(
+            "{} may run tests for {limit:?} per hour (path.user_time_per_hour); try a shorter \
+             test, or again later",
+            caller.identity
+        )))
     }
 
     /// Returns whether a test is running.

@@ -4,6 +4,7 @@
 
 use crate::api::{MeshLink, MeshSchedule, MeshView, SetMeshSchedule, ShowMesh};
 use crate::local::Local;
+use crate::permit::can_be_peer;
 use futures_util::{StreamExt, stream};
 use parking_lot::Mutex;
 use peermon_api::{Call, Caller, Error, Route};
@@ -319,7 +320,8 @@ fn assigned_peers(table: &Snapshot, schedules: &BTreeMap<String, MeshSchedule>) 
         let peers = assigned.get_or_insert_default();
         let interval = Duration::from_secs(schedule.interval_seconds.max(1).into());
         for index in peer_indices(own, members.len()) {
-            let Some(address) = reflector_of(members[index]) else {
+            let address = reflector_of(members[index]);
+            let Some(address) = address.filter(|to| can_be_peer(table, to.ip())) else {
                 continue;
             };
             let entry = peers

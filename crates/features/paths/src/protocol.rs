@@ -2,6 +2,7 @@
 
 use peermon_api::{Call, Route, Subscribe};
 use peermon_diagnosis::Endpoint;
+use peermon_model::NodeId;
 use peermon_netprobe::tcp::Token;
 use serde::{Deserialize, Serialize};
 use std::net::{IpAddr, SocketAddr};
@@ -18,6 +19,8 @@ pub(crate) const STEP_MARGIN: Duration = Duration::from_secs(15);
 pub(crate) struct Open {
     pub(crate) own: IpAddr,
     pub(crate) other: IpAddr,
+    /// The node at `other`, or `None` for a server outside the cluster.
+    pub(crate) member: Option<NodeId>,
 }
 
 impl Subscribe for Open {
@@ -35,11 +38,20 @@ pub(crate) struct Opened {
 }
 
 /// How to reach one end. Only members have a token.
-#[derive(Clone, Debug, Serialize, Deserialize, Copy)]
+#[derive(Clone, Debug, Serialize, Deserialize, Copy, PartialEq)]
 pub(crate) struct Target {
     pub(crate) udp: SocketAddr,
     pub(crate) tcp: SocketAddr,
     pub(crate) token: Option<Token>,
+}
+
+/// Asks a node how to reach it, if it has a session with the caller as the other end.
+#[derive(Clone, Debug, Serialize, Deserialize)]
+pub(crate) struct ReadTarget {}
+
+impl Call for ReadTarget {
+    type Response = Option<Target>;
+    const ROUTE: Route = Route::peer("paths/target");
 }
 
 /// Runs one action in a session. The node applies its own limits to `duration` and `rate`.

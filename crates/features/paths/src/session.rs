@@ -1,7 +1,8 @@
 //! One end of a test.
 
 use crate::local::{Local, TEST_PORT, listen, random_id};
-use crate::protocol::{Action, Open, Opened, STEP_MARGIN, Step, Target};
+use crate::permit;
+use crate::protocol::{Action, Open, Opened, ReadTarget, STEP_MARGIN, Step, Target};
 use futures_util::future::try_join_all;
 use parking_lot::Mutex;
 use peermon_api::{Error, Stream};
@@ -25,6 +26,14 @@ const IDLE_INTERVAL: Duration = Duration::from_micros(1500);
 const LIGHT_INTERVAL: Duration = Duration::from_millis(20);
 /// Fits the smallest IPv6 MTU.
 const UDP_PAYLOAD: usize = 1200;
+/// The lowest rate in bits per second. To some tools, zero means no limit.
+const RATE_MIN: f64 = 1e5;
+/// UDP does not slow down by itself, so it may exceed what the path carries only by this factor.
+const UDP_OVERLOAD_MAX: f64 = 1.25;
+/// The least that a transfer counts as, because even an empty one sends a burst.
+const LOAD_TIME_MIN: Duration = Duration::from_millis(500);
+/// The longest that the disk is written and read.
+const DISK_TIME: Duration = Duration::from_secs(3);
 /// A session ends after this long even if its coordinator keeps it busy.
 const LIFETIME: Duration = Duration::from_secs(300);
 
@@ -35,6 +44,7 @@ pub(crate) fn start(local: &Arc<Local>) {
     });
     local.cx.router.peer_subscribe(&sessions, Sessions::open);
     local.cx.router.peer_call(&sessions, Sessions::step);
+    local.cx.router.peer_call(&sessions, Sessions::read_target);
 }
 
 struct Sessions {
@@ -45,12 +55,26 @@ struct Sessions {
 struct Session {
     id: String,
     coordinator: NodeId,
+    open: Open,
+    /// How to reach this end.
+    target: Target,
+    /// Held during a measurement, so that parallel ones cannot multiply the limits.
+    path: tokio::sync::Mutex<KnownPath>,
     facts: HostFacts,
     started: Instant,
     counters: Mutex<Option<Counters>>,
     dns: OnceLock<Dns>,
     renewed: Notify,
     closed: CancellationToken,
+}
+
+/// What this end has verified about the path to the other.
+#[derive(Default)]
+struct KnownPath {
+    target: Option<Target>,
+    has_reflector: bool,
+    /// The most bits per second that the path was seen to carry.
+    highest_rate: f64,
 }
 
 impl Sessions {
@@ -60,6 +84,7 @@ impl Sessions {
         open: Open,
     ) -> Result<Stream<Opened>, Error> {
         let local = &self.local;
+        permit::session(local, coordinator, &open)?;
         let slot = local.reserve().await?;
         let config = local.config();
         let failed = |error| local.failure("open its test port (path.port)", &error);
@@ -77,6 +102,9 @@ impl Sessions {
         let session = Arc::new(Session {
             id: random_id::<8>()?,
             coordinator,
+            open: open.clone(),
+            target,
+            path: Default::default(),
             facts: endpoint.facts.clone(),
             started: Instant::now(),
             counters: Mutex::default(),
@@ -131,12 +159,21 @@ impl Sessions {
             .ok_or_else(ended)?;
         session.renewed.notify_one();
 
-        let result = session
+        session
             .closed
             .run_until_cancelled(session.perform(&self.local, &step))
             .await
-            .ok_or_else(ended)?;
-        result.map_err(|error| self.local.failure("complete the measurement", &error))
+            .ok_or_else(ended)?
+    }
+
+    async fn read_target(
+        self: Arc<Self>,
+        caller: NodeId,
+        _: ReadTarget,
+    ) -> Result<Option<Target>, Error> {
+        let session = self.current.lock().upgrade();
+        let session = session.filter(|session| session.open.member == Some(caller));
+        Ok(session.map(|session| session.target))
     }
 }
 
@@ -163,17 +200,59 @@ impl Session {
         }
     }
 
-    async fn perform(&self, local: &Local, step: &Step) -> io::Result<Value> {
-        let (config, target) = (local.config(), step.target);
+    /// Checks a step against this node's own rules and limits, and runs it.
+    async fn perform(&self, local: &Local, step: &Step) -> Result<Value, Error> {
+        let failed = |error| local.failure("complete the measurement", &error);
+        let config = local.config();
+        let rate = step
+            .rate
+            .into_iter()
+            .chain(config.max_rate)
+            .reduce(f64::min);
         let load = Load {
             duration: step.duration.min(config.max_duration),
-            bits_per_second: step
-                .rate
-                .into_iter()
-                .chain(config.max_rate)
-                .reduce(f64::min),
+            bits_per_second: rate.map(|rate| rate.max(RATE_MIN)),
         };
+        if matches!(step.action, Action::Usage | Action::Dns) {
+            // These send nothing, and must also work while a cancelled measurement ends.
+            let mut unused = KnownPath::default();
+            return (self.measure(local, step, load, &mut unused).await).map_err(failed);
+        }
 
+        permit::action(local, &self.open, step.action)?;
+        let mut path = self
+            .path
+            .try_lock()
+            .map_err(|_| Error::Conflict(format!("{} is still measuring", local.cx.host.name())))?;
+        if path.target != Some(step.target) {
+            permit::target(local, self.coordinator, &self.open, step.target).await?;
+            *path = KnownPath {
+                target: Some(step.target),
+                ..KnownPath::default()
+            };
+        }
+
+        match step.action {
+            Action::Latency if !path.has_reflector => {
+                return Err(permit::refuse(local, "has found no reflector there"));
+            }
+            Action::Tcp { .. } | Action::Udp | Action::Iperf3 { .. } => {
+                local.charge_load(load.duration.max(LOAD_TIME_MIN))?;
+            }
+            Action::Disk => local.charge_load(DISK_TIME)?,
+            _ => {}
+        }
+        (self.measure(local, step, load, &mut path).await).map_err(failed)
+    }
+
+    async fn measure(
+        &self,
+        local: &Local,
+        step: &Step,
+        load: Load,
+        path: &mut KnownPath,
+    ) -> io::Result<Value> {
+        let target = step.target;
         Ok(match step.action {
             Action::Usage => {
                 let interface = self.facts.interface.clone();
@@ -181,7 +260,15 @@ impl Session {
                 let before = self.counters.lock().replace(now.clone());
                 json!(now.since(before.as_ref().unwrap_or(&now)))
             }
-            Action::Reach => json!(reach(target, self.facts.mtu).await),
+            Action::Reach => {
+                let leg = reach(target, self.facts.mtu).await;
+                if let Some(route) = &leg.route {
+                    path.has_reflector = route.reachable;
+                    let capacity = route.capacity_bits_per_second.unwrap_or_default();
+                    path.highest_rate = path.highest_rate.max(capacity);
+                }
+                json!(leg)
+            }
             Action::Latency => {
                 let stateful = target.token.is_some();
                 let interval = if stateful {
@@ -198,11 +285,16 @@ impl Session {
             Action::Tcp {
                 streams,
                 fill_queue,
-            } => json!(transfer(target, load, streams, fill_queue).await?),
+            } => {
+                let transfer = transfer(target, load, streams, fill_queue).await?;
+                path.highest_rate = path.highest_rate.max(transfer.bits_per_second);
+                json!(transfer)
+            }
             Action::Udp => {
                 let receiver = connect(target, false).await?.peer_addr()?;
                 let receiver = SocketAddr::new(receiver.ip(), target.udp.port());
-                let rate = load.bits_per_second.unwrap_or(0.0).max(1e5);
+                let rate = load.bits_per_second.unwrap_or(0.0);
+                let rate = rate.min(UDP_OVERLOAD_MAX * path.highest_rate).max(RATE_MIN);
                 let interval = Duration::from_secs_f64(UDP_PAYLOAD as f64 * 8.0 / rate);
                 let pattern = Pattern {
                     size: UDP_PAYLOAD,
@@ -220,7 +312,8 @@ impl Session {
             }
             Action::Handshake => json!(iperf3::idle_rtt(target.tcp).await),
             Action::Disk => {
-                let directory = config.disk_dir.unwrap_or_else(|| local.cx.host.state_dir());
+                let configured = local.config().disk_dir;
+                let directory = configured.unwrap_or_else(|| local.cx.host.state_dir());
                 json!(on_thread(move |cancel| disk::measure(&directory, cancel)).await?)
             }
             Action::Dns => {

@@ -1,0 +1,104 @@
+//! Decides to which addresses this node sends test traffic.
+//!
+//! Any member can coordinate a test, so the node that sends makes these checks itself.
+
+use crate::local::{Local, TEST_PORT};
+use crate::protocol::{Action, Open, ReadTarget, Target};
+use peermon_api::Error;
+use peermon_model::{NodeId, Snapshot};
+use std::net::{IpAddr, Ipv4Addr};
+
+/// Checks the two addresses of a new session.
+pub(crate) fn session(local: &Local, coordinator: NodeId, open: &Open) -> Result<(), Error> {
+    let table = local.cx.host.table();
+    if !advertises(&table, table.me, open.own) {
+        return Err(refuse(local, "listens only on its own addresses"));
+    }
+
+    if let Some(member) = open.member {
+        if member == table.me
+            || !advertises(&table, member, open.other)
+            || !can_be_peer(&table, open.other)
+        {
+            return Err(refuse(
+                local,
+                "does not know the other node by that address",
+            ));
+        }
+        return Ok(());
+    }
+
+    // This node has checked the role of its own caller, but cannot check that of another node's.
+    let servers = local.config().servers.0;
+    if coordinator == table.me || servers.iter().any(|prefix| prefix.contains(open.other)) {
+        return Ok(());
+    }
+    Err(refuse(
+        local,
+        "does not let other nodes direct it to a server outside the cluster; run the command on \
+         that node, or add the server to its path.servers",
+    ))
+}
+
+/// Checks that `target` is the other end of the session.
+pub(crate) async fn target(
+    local: &Local,
+    coordinator: NodeId,
+    open: &Open,
+    target: Target,
+) -> Result<(), Error> {
+    let wrong = || refuse(local, "sends only to the other end of the test");
+    if target.tcp.ip() != open.other
+        || target.udp.ip() != open.other
+        || target.token.is_some() != open.member.is_some()
+    {
+        return Err(wrong());
+    }
+
+    // A member speaks for its own ports. The usual ones need no confirmation, so that a test
+    // also works between nodes that cannot open a peer connection.
+    let Some(member) = open.member.filter(|member| *member != coordinator) else {
+        return Ok(());
+    };
+    let usual = [Some(TEST_PORT), local.config().port];
+    let ports = [target.tcp.port(), target.udp.port()];
+    if ports.iter().all(|port| usual.contains(&Some(*port)))
+        || local.cx.peer_call(member, &ReadTarget {}).await? == Some(target)
+    {
+        return Ok(());
+    }
+    Err(wrong())
+}
+
+/// Checks that `action` suits the kind of host at the other end.
+pub(crate) fn action(local: &Local, open: &Open, action: Action) -> Result<(), Error> {
+    match action {
+        Action::Iperf3 { .. } | Action::Handshake if open.member.is_some() => {
+            Err(refuse(local, "does not use iperf3 with a member"))
+        }
+        _ => Ok(()),
+    }
+}
+
+/// Returns whether an address that another node advertises can be that node's.
+///
+/// A loopback address can be only in a cluster that runs on one machine.
+pub(crate) fn can_be_peer(table: &Snapshot, address: IpAddr) -> bool {
+    let address = address.to_canonical();
+    if address.is_loopback() {
+        let own = table.node(&table.me).map(|node| &node.record.addresses);
+        return own.is_some_and(|own| own.iter().any(|own| own.ip().is_loopback()));
+    }
+    !address.is_unspecified() && !address.is_multicast() && address != Ipv4Addr::BROADCAST
+}
+
+/// Counts a refusal, and returns an error that says what this node `does`.
+pub(crate) fn refuse(local: &Local, does: &str) -> Error {
+    local.cx.count("path.refused.not_allowed", 1);
+    Error::Forbidden(format!("{} {does}", local.cx.host.name()))
+}
+
+fn advertises(table: &Snapshot, node: NodeId, address: IpAddr) -> bool {
+    let addresses = table.node(&node).map(|node| &node.record.addresses);
+    addresses.is_some_and(|addresses| addresses.iter().any(|known| known.ip() == address))
+}
