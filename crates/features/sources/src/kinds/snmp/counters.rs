@@ -1,5 +1,6 @@
 //! Turns SNMP counters, which wrap and reset, into totals that a float holds exactly.
 
+use super::agent::is_placeholder;
 use async_snmp::Value;
 use std::collections::HashMap;
 use std::time::{Duration, Instant};
@@ -13,12 +14,17 @@ const INCREASE_MAX: f64 = (1_u64 << 31) as f64;
 const ABSENT_POLLS_MAX: u64 = 5;
 /// Bounds the memory if a device reports new names in every poll.
 const COUNTERS_MAX: usize = 100_000;
+/// Polls in which only the 32-bit counter advances before the 64-bit one counts as stuck. One can
+/// be due to an agent that refreshes its two tables at different times.
+const STALLS_MAX: u32 = 2;
 
 /// The counters of one device.
 #[derive(Default)]
 pub(super) struct Counters {
     /// By metric and row name. Indices can change when a device restarts.
     known: HashMap<(String, String), Counter>,
+    /// The counters that the device has in both widths, by the same key.
+    pairs: HashMap<(String, String), Pair>,
     uptime: Option<(u32, Instant)>,
     poll: u64,
     /// The last poll at which the agent's uptime had started again.
@@ -32,6 +38,15 @@ struct Counter {
     total: u64,
     poll: u64,
     time: Option<Instant>,
+}
+
+/// The last values of a counter in both widths.
+struct Pair {
+    wide: u64,
+    narrow: u64,
+    /// The polls since the 64-bit counter last changed in which it should have.
+    stalls: u32,
+    poll: u64,
 }
 
 impl Counters {
@@ -49,17 +64,74 @@ impl Counters {
         self.uptime = uptime.map(|ticks| (ticks, now));
         let poll = self.poll;
         self.known.retain(|_, c| poll - c.poll <= ABSENT_POLLS_MAX);
+        self.pairs.retain(|_, p| poll - p.poll <= ABSENT_POLLS_MAX);
+    }
+
+    /// Like [`Counters::total`], for a counter that can exist in both widths. The 64-bit value is
+    /// used unless it is a placeholder or stuck. Returns `None` while that is uncertain.
+    pub(super) fn total_of_either(
+        &mut self,
+        (metric, row): (&str, &str),
+        wide: Option<&Value>,
+        narrow: Option<&Value>,
+        rate_max: Option<f64>,
+    ) -> Option<f64> {
+        let usable_narrow = narrow.filter(|value| !is_placeholder(value));
+        let (Some(wide), Some(narrow)) = (wide, usable_narrow) else {
+            return self.total((metric, row), wide.or(narrow)?, rate_max);
+        };
+        let key = (metric.to_string(), row.to_string());
+        let mut pair = Pair {
+            wide: wide.as_u64().unwrap_or(u64::MAX),
+            narrow: narrow.as_u64().unwrap_or_default(),
+            stalls: 0,
+            poll: self.poll,
+        };
+
+        let is_blank = pair.wide == u64::MAX || (pair.wide == 0 && pair.narrow != 0);
+        let mut is_stalled = is_blank;
+        match self.pairs.get(&key) {
+            None if self.pairs.len() >= COUNTERS_MAX => return None,
+            None if is_blank => pair.stalls = STALLS_MAX,
+            Some(last) if is_blank || pair.wide == last.wide => {
+                is_stalled |= pair.narrow != last.narrow;
+                pair.stalls = last.stalls.saturating_add(is_stalled.into());
+            }
+            _ => {}
+        }
+        let is_stuck = pair.stalls >= STALLS_MAX;
+        if is_stuck && let Some(counter) = self.known.get_mut(&key).filter(|c| c.is_wide) {
+            // Continue the total from the previous 32-bit value.
+            counter.is_wide = false;
+            counter.raw = self.pairs.get(&key).unwrap_or(&pair).narrow;
+        }
+        self.pairs.insert(key, pair);
+
+        match (is_stuck, is_stalled) {
+            (true, _) => self.total((metric, row), narrow, rate_max),
+            (false, true) => None,
+            (false, false) => self.total((metric, row), wide, rate_max),
+        }
+    }
+
+    /// Returns whether the last total of a counter came from a 32-bit value.
+    pub(super) fn is_narrow(&self, (metric, row): (&str, &str)) -> bool {
+        let counter = self.known.get(&(metric.into(), row.into()));
+        counter.is_some_and(|counter| !counter.is_wide)
     }
 
     /// Returns the total of a counter that increases by at most `rate_max` per second.
     ///
-    /// Returns `None` for a 32-bit value if the same counter recently had 64 bits.
+    /// Returns `None` for a placeholder, and for a 32-bit value if the same counter recently had 64 bits.
     pub(super) fn total(
         &mut self,
         (metric, row): (&str, &str),
         value: &Value,
         rate_max: Option<f64>,
     ) -> Option<f64> {
+        if is_placeholder(value) {
+            return None;
+        }
         let (raw, is_wide) = (value.as_u64()?, matches!(value, Value::Counter64(_)));
         let key = (metric.to_string(), row.to_string());
         let total = match self.known.get(&key) {
@@ -155,5 +227,39 @@ mod tests {
     #[test]
     fn cleared_counter_is_not_a_wrap() {
         check(&[(0, Counter32(5), Some(5)), (3000, Counter32(1), Some(1))]);
+    }
+
+    /// Each step has the 64-bit value, the 32-bit value and the expected total.
+    fn check_pair(steps: &[(u64, u32, Option<u64>)]) {
+        let mut counters = Counters::default();
+        for &(wide, narrow, expected) in steps {
+            counters.begin(None, Instant::now());
+            let [wide, narrow] = [Counter64(wide), Counter32(narrow)];
+            let total = counters.total_of_either(("m", "row"), Some(&wide), Some(&narrow), None);
+            assert_eq!(total.map(|total| total as u64), expected, "{narrow:?}");
+        }
+    }
+
+    #[test]
+    fn stuck_wide_counter_gives_way_to_the_narrow_one() {
+        check_pair(&[(0, 100, Some(100)), (0, 150, Some(150))]);
+        check_pair(&[
+            (9000, 100, Some(9000)),
+            (9000, 150, None),
+            (9000, 200, Some(9050)),
+            (9000, 250, Some(9100)),
+        ]);
+    }
+
+    #[test]
+    fn late_or_briefly_blank_wide_counter_is_kept() {
+        check_pair(&[
+            (9000, 100, Some(9000)),
+            (9000, 150, None),
+            (9000, 150, Some(9000)),
+            (9050, 150, Some(9050)),
+            (0, 200, None),
+            (9150, 250, Some(9150)),
+        ]);
     }
 }

@@ -1,6 +1,6 @@
 //! Values and table columns that the definition names by OID.
 
-use super::agent::{Agent, Column, distinct, dotted, number, text};
+use super::agent::{Agent, Column, distinct, dotted, is_placeholder, number, text};
 use super::counters::Counters;
 use crate::env::Env;
 use crate::sample::Sample;
@@ -21,6 +21,9 @@ pub(super) struct CustomOid {
     names: Option<NumericOid>,
     scale: Option<f64>,
     unit: Option<Unit>,
+    /// Values with which the device says that it has no reading, before scaling.
+    #[serde(default)]
+    ignore: Vec<f64>,
 }
 
 #[derive(Deserialize)]
@@ -70,6 +73,9 @@ impl CustomOid {
         let (unit, scale) = (self.unit.unwrap_or(Unit::None), self.scale.unwrap_or(1.0));
         for (index, row) in distinct(rows.collect()) {
             let value = &values[index];
+            if is_placeholder(value) || number(value).is_some_and(|n| self.ignore.contains(&n)) {
+                continue;
+            }
             let sample = if matches!(value, Value::Counter32(_) | Value::Counter64(_)) {
                 let total = counters.total((&self.metric, &row), value, None);
                 total.map(|total| Sample::counter(&self.metric, unit, total * scale))

@@ -1,6 +1,6 @@
 //! The host profile: HOST-RESOURCES-MIB and Net-SNMP's UCD-SNMP-MIB.
 
-use super::agent::{Agent, distinct, number, text};
+use super::agent::{Agent, distinct, is_placeholder, number, text};
 use crate::env::Env;
 use crate::sample::Sample;
 use peermon_model::Unit::{self, Bytes, Count};
@@ -8,6 +8,7 @@ use peermon_model::Unit::{self, Bytes, Count};
 const HOST: &[u32] = &[1, 3, 6, 1, 2, 1, 25];
 const UCD: &[u32] = &[1, 3, 6, 1, 4, 1, 2021];
 const FIXED_DISK: &[u32] = &[1, 3, 6, 1, 2, 1, 25, 2, 1, 4];
+const UNKNOWN_BLOCKS: i32 = -1;
 
 /// The metric, its help text, its unit, its MIB, the rest of its OID, and a factor.
 type Scalar = (
@@ -33,14 +34,19 @@ const SCALARS: &[Scalar] = &[
 pub(super) async fn poll(agent: &Agent, env: &Env) -> Result<(), String> {
     for &(metric, help, unit, mib, rest, factor) in SCALARS {
         let value = agent.get(&[mib, rest].concat()).await?;
-        if let Some(value) = value.as_ref().and_then(number) {
+        let value = value.as_ref().and_then(number);
+        // Agents that do not know a value send a negative one, or no memory.
+        let is_known = |value: &f64| *value > 0.0 || (*value == 0.0 && metric != "host.mem.total");
+        if let Some(value) = value.filter(is_known) {
             env.push(Sample::gauge(metric, unit, value * factor).help(help))?;
         }
     }
 
     let percentages = agent.walk(HOST, &[3, 3, 1, 2]).await?;
+    let percentages = percentages.values().filter_map(number);
+    let percentages: Vec<_> = percentages.filter(|p| (0.0..=100.0).contains(p)).collect();
     if !percentages.is_empty() {
-        let mean = percentages.values().filter_map(number).sum::<f64>() / percentages.len() as f64;
+        let mean = percentages.iter().sum::<f64>() / percentages.len() as f64;
         let busy = Sample::gauge("host.cpu.busy", Unit::Ratio, mean / 100.0);
         env.push(busy.help("Fraction of CPU time that was not idle in the last minute."))?;
     }
@@ -64,8 +70,11 @@ async fn file_systems(agent: &Agent, env: &Env) -> Result<(), String> {
         let counts = agent.walk(HOST, &[2, 3, 1, column]).await?;
         for (index, mount) in &disks {
             // Some agents overflow the signed count on a large file system.
-            let blocks = counts.get(*index).and_then(async_snmp::Value::as_i32);
-            if let Some((blocks, size)) = blocks.zip(block_sizes.get(*index).and_then(number)) {
+            let blocks = counts.get(*index).filter(|value| !is_placeholder(value));
+            let blocks = blocks.and_then(async_snmp::Value::as_i32);
+            let blocks = blocks.filter(|blocks| *blocks != UNKNOWN_BLOCKS);
+            let size = block_sizes.get(*index).and_then(number);
+            if let Some((blocks, size)) = blocks.zip(size.filter(|size| *size > 0.0)) {
                 let bytes = f64::from(blocks.cast_unsigned()) * size;
                 let sample = Sample::gauge(metric, Bytes, bytes);
                 env.push(sample.help(help).label("mount", mount))?;

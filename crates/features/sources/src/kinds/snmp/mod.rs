@@ -1,11 +1,14 @@
 //! Polls a device with SNMP v1, v2c or v3.
 
 mod agent;
+mod bulk;
 mod counters;
 mod credentials;
 mod custom;
 mod host;
 mod ports;
+#[cfg(test)]
+mod quirks;
 #[cfg(test)]
 mod tests;
 pub(crate) mod trap;
@@ -14,13 +17,14 @@ use crate::env::Env;
 use crate::sample::Sample;
 use crate::source::{Kind, Source};
 use crate::spec::{Mode, Spec};
-use agent::Agent;
+use agent::{Agent, Walking};
 use async_trait::async_trait;
 use counters::Counters;
 use credentials::{Credentials, Login};
 use custom::CustomOid;
 use peermon_model::Unit;
 use serde::Deserialize;
+use std::sync::Arc;
 use std::time::Instant;
 
 pub(crate) const KIND: Kind = Kind {
@@ -42,6 +46,9 @@ struct Options {
     profile: Option<Profile>,
     #[serde(default)]
     oids: Vec<CustomOid>,
+    /// Whether to accept the rows of a table in any order.
+    #[serde(default)]
+    allow_nonincreasing_oids: bool,
     /// The other options. Serde cannot deny unknown fields in a flattened structure.
     #[serde(flatten)]
     credentials: serde_json::Value,
@@ -64,6 +71,7 @@ struct Snmp {
     credentials: Credentials,
     login: Option<Login>,
     counters: Counters,
+    walking: Arc<Walking>,
 }
 
 fn build(spec: &Spec) -> Result<Box<dyn Source>, String> {
@@ -77,6 +85,10 @@ fn build(spec: &Spec) -> Result<Box<dyn Source>, String> {
         credentials: Credentials::new(options.credentials)?,
         login: None,
         counters: Counters::default(),
+        walking: Arc::new(Walking {
+            allow_nonincreasing_oids: options.allow_nonincreasing_oids,
+            bulk_size: Default::default(),
+        }),
     }))
 }
 
@@ -88,7 +100,8 @@ impl Source for Snmp {
 
     async fn run(&mut self, env: &Env) -> Result<(), String> {
         let login = self.credentials.login(env, &mut self.login).await?;
-        let agent = Agent::connect(&self.host, self.port, login, env.spec().timeout).await?;
+        let timeout = env.spec().timeout;
+        let agent = Agent::connect(&self.host, self.port, login, timeout, &self.walking).await?;
 
         let ticks = agent.get(SYS_UP_TIME).await?.and_then(|v| v.as_u32());
         self.counters.begin(ticks, Instant::now());

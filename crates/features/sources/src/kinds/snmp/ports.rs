@@ -68,25 +68,27 @@ pub(super) async fn poll(agent: &Agent, counters: &mut Counters, env: &Env) -> R
             Some(column) => agent.walk(IF_X_TABLE, &[column]).await?,
             None => Default::default(),
         };
-        let narrow = match ports.keys().all(|index| wide.contains_key(*index)) {
-            true => Default::default(),
-            false => agent.walk(IF_TABLE, &[narrow]).await?,
-        };
+        // Only the 32-bit counter shows whether the 64-bit one is maintained.
+        let narrow = agent.walk(IF_TABLE, &[narrow]).await?;
 
         let interval = env.spec().interval.as_secs_f64();
         let can_wrap = |index| speed(index).is_some_and(|s| s * interval > f64::from(u32::MAX));
-        if is_bytes && wide.is_empty() && ports.keys().any(|i| is_up(i) && can_wrap(i)) {
-            env.warn("32-bit counters can wrap between polls; use version 2c or 3, or poll faster");
-        }
-
+        let mut has_fast_narrow = false;
         let unit = if is_bytes { Unit::Bytes } else { Unit::Count };
         for (index, port) in &ports {
-            let value = wide.get(*index).or_else(|| narrow.get(*index));
+            let key = (metric, port.as_str());
             let rate_max = speed(index).filter(|_| is_bytes);
-            if let Some(total) = value.and_then(|v| counters.total((metric, port), v, rate_max)) {
+            let total =
+                counters.total_of_either(key, wide.get(*index), narrow.get(*index), rate_max);
+            if let Some(total) = total {
                 let sample = Sample::counter(metric, unit, total);
                 env.push(sample.help(help).label("port", port))?;
             }
+            has_fast_narrow |=
+                is_bytes && is_up(index) && can_wrap(index) && counters.is_narrow(key);
+        }
+        if has_fast_narrow {
+            env.warn("32-bit counters can wrap between polls; use version 2c or 3, or poll faster");
         }
     }
     Ok(())
