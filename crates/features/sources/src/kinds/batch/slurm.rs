@@ -38,7 +38,7 @@ impl Scheduler for Slurm {
         let arguments = ["--all", "--noheader", "--format=%R,%a"];
         let queues = commands.run("sinfo", &arguments, |t| Ok(t.to_string()));
         let queues = queues.await?;
-        let arguments = ["--all", "--array", "--noheader", "--format=%T,%C,%P"];
+        let arguments = ["--all", "--array", "--noheader", "--format=%T,%C,%P|%r"];
         let (mut jobs, mut cpus) = commands.run("squeue", &arguments, parse_jobs).await?;
 
         for (queue, state) in queues.lines().filter_map(|line| line.split_once(',')) {
@@ -109,23 +109,34 @@ fn parse_text(text: &str) -> Result<Vec<Node>, String> {
     text.lines().map(node).collect()
 }
 
-/// Parses lines such as `PENDING,8,short,long`. A job counts towards its first partition.
+/// Parses lines such as `PENDING,8,short,long|Resources`. A job counts towards its first partition.
 fn parse_jobs(text: &str) -> Result<(Totals, Totals), String> {
     let (mut jobs, mut cpus) = (Totals::default(), Totals::default());
     for line in text.lines() {
-        let [state, count, queue, ..] = line.split(',').collect::<Vec<_>>()[..] else {
+        let (job, reason) = line.split_once('|').unwrap_or((line, ""));
+        let [state, count, queue, ..] = job.split(',').collect::<Vec<_>>()[..] else {
             return Err(format!("unexpected line \"{line:.80}\""));
         };
         let state = match state {
+            "PENDING" | "REQUEUED" if is_hold(reason) => JobState::Held,
             "PENDING" | "REQUEUED" => JobState::Pending,
             "RUNNING" | "COMPLETING" | "CONFIGURING" => JobState::Running,
-            "SUSPENDED" | "STOPPED" | "REQUEUE_HOLD" | "RESV_DEL_HOLD" => JobState::Held,
+            "SUSPENDED" | "STOPPED" | "REQUEUE_HOLD" | "RESV_DEL_HOLD" | "SPECIAL_EXIT" => {
+                JobState::Held
+            }
             _ => continue,
         };
         jobs.add(queue, state, 1.0);
         cpus.add(queue, state, count.parse().unwrap_or_default());
     }
     Ok((jobs, cpus))
+}
+
+/// Recognises reasons such as `JobHeldUser`, `JobHoldMaxRequeue` and `launch failed requeued held`.
+fn is_hold(reason: &str) -> bool {
+    reason.starts_with("JobHeld")
+        || reason.starts_with("JobHold")
+        || reason.split([' ', '_']).any(|word| word == "held")
 }
 
 /// Returns a string, or the strings in a list.

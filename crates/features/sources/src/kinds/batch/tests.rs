@@ -69,6 +69,25 @@ async fn slurm_is_read_in_all_its_formats() {
 }
 
 #[tokio::test]
+async fn held_slurm_jobs_are_not_pending() {
+    let jobs = "RUNNING,2,q|None\nPENDING,4,q,r|ReqNodeNotAvail, UnavailableNodes:held1\n\
+        PENDING,1,q|JobHeldUser\nPENDING,1,q,r|JobHeldAdmin\n\
+        PENDING,1,q|launch failed requeued held\n";
+    let outputs = [
+        ("sinfo *%N*", "a,mixed,2/6/0/8,none\n"),
+        ("sinfo *%R*", "q,up\n"),
+        ("squeue *%r", jobs),
+    ];
+    let expected = [
+        "jobs{queue='q',state='running'} 1",
+        "jobs{queue='q',state='pending'} 1",
+        "jobs{queue='q',state='held'} 3",
+        "jobs.cpus{queue='q',state='pending'} 4",
+    ];
+    check("slurm", &outputs, &expected).await;
+}
+
+#[tokio::test]
 async fn pbs_job_with_invalid_json_does_not_break_the_source() {
     let nodes = r#"{"pbs_version": "23", "nodes": {"a": {"state": "free",
         "resources_available": {"ncpus": 4}, "resources_assigned": {"ncpus": 1}}}}"#;
