@@ -153,7 +153,7 @@ fn cluster_settings_run_only_allowed_commands_and_hold_no_credentials() -> Resul
     )?;
     for name in ["inline", "named"] {
         let error = lab.source(0, name, "failed")?["error"].to_string();
-        ensure!(error.contains("Bearer [secret]"), "{error}");
+        assert_eq!(error, "\"the server returned 403 Forbidden\"");
     }
 
     let mut seen = lab.daemons[0].log();
