@@ -49,7 +49,9 @@ pub use record::{CustomVital, Extension, Notice, Record, Sequence};
 pub use registry::Registry;
 pub use sample::{CollectorReport, Sample, Samples};
 pub use selector::{ParseSelectorError, Selector, glob};
-pub use series::{Aggregation, Labels, Point, Series, SeriesId, SeriesKey, Timestamp};
+pub use series::{
+    Aggregation, Labels, Point, Series, SeriesId, SeriesKey, Timestamp, labels_bytes,
+};
 pub use snapshot::{MemberState, NodeEntry, Snapshot, ZoneEntry, ZoneSummary};
 pub use time::Instant;
 pub use token_bucket::TokenBucket;

@@ -11,6 +11,20 @@ use std::time::Duration;
 /// Label names and values.
 pub type Labels = BTreeMap<String, String>;
 
+/// The allocator's overhead for one short string.
+const ALLOCATION_BYTES: usize = 24;
+/// A node of a `BTreeMap` of strings, which holds at least five entries.
+const MAP_NODE_BYTES: usize = 560;
+
+/// Estimates the heap memory of a set of labels, in bytes.
+pub fn labels_bytes(labels: &Labels) -> usize {
+    let text: usize = labels
+        .iter()
+        .map(|(name, value)| name.len() + value.len() + 2 * ALLOCATION_BYTES)
+        .sum();
+    text + labels.len().div_ceil(5) * MAP_NODE_BYTES
+}
+
 /// The identity of a series.
 #[derive(Clone, PartialEq, Eq, PartialOrd, Ord, Hash, Debug, Serialize, Deserialize)]
 pub struct SeriesKey {
@@ -48,6 +62,14 @@ pub struct Series {
     pub unit: Unit,
     /// Gauge or counter.
     pub kind: Kind,
+}
+
+impl Series {
+    /// Estimates the memory of one copy of the series, in bytes.
+    pub fn memory_bytes(&self) -> usize {
+        let names = self.key.target.len() + self.key.metric.len();
+        size_of::<Series>() + names + 3 * ALLOCATION_BYTES + labels_bytes(&self.key.labels)
+    }
 }
 
 /// A sample of a registered series.
