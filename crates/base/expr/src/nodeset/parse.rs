@@ -6,13 +6,22 @@ use std::ops::Range;
 /// Maximum number of names that a set may expand to. It bounds the work that a short input can
 /// cause, and exceeds any supported cluster size.
 pub const NAMES_MAX: usize = 100_000;
+/// Maximum memory of the names that a set spells out: about 50,000 names such as `n123`. A name
+/// can be as long as the input, so their number does not bound it.
+const BYTES_MAX: usize = 8 << 20;
+/// The memory of a name, and of each of its segments, without their text.
+const PART_BYTES: usize = 48;
+/// Maximum number of digits around a pair of brackets. Each index gets a copy of them.
+const AFFIX_DIGITS_MAX: usize = 64;
+/// Maximum number of groups in a set. Each is evaluated for every node.
+const GROUPS_MAX: usize = 64;
 
 /// Expands a node set into a naturally sorted list of names.
 ///
 /// # Errors
 ///
 /// Returns an error with the position in `text` if the syntax is invalid, the set contains a group,
-/// or it expands to more than [`NAMES_MAX`] names.
+/// or it expands to more than [`NAMES_MAX`] names or 8 MiB.
 pub fn unfold(text: &str) -> Result<Vec<String>, Error> {
     unfold_with(text, |_| None)
 }
@@ -33,6 +42,8 @@ pub fn unfold_with(
 
     let mut operator = ',';
     let mut expanded = 0;
+    let mut bytes = 0;
+    let mut groups = 0;
     let mut offset = 0;
     loop {
         let end = term_end(text, offset)?;
@@ -47,6 +58,12 @@ pub fn unfold_with(
                 .with_hint("for example: node[1-3],node10"));
         }
 
+        groups += usize::from(text[range.clone()].starts_with('@'));
+        if groups > GROUPS_MAX {
+            let message = format!("node set has more than {GROUPS_MAX} groups");
+            return Err(Error::new(text, range, message));
+        }
+
         let group = text[range.clone()]
             .strip_prefix('@')
             .filter(|g| !g.is_empty())
@@ -57,14 +74,25 @@ pub fn unfold_with(
                 check_limit(text, range, expanded)?;
                 names.iter().map(|name| split_name(name)).collect()
             }
-            None => expand_term(text, range, &mut expanded)?,
+            None => expand_term(text, range, &mut expanded, &mut bytes)?,
         };
 
+        // Each operator takes time in proportion to its term, not to the set so far.
         match operator {
             ',' => set.extend(names),
-            '!' => set.retain(|n| !names.contains(n)),
-            '&' => set.retain(|n| names.contains(n)),
-            _ => set = set.symmetric_difference(&names).cloned().collect(),
+            '!' => {
+                for name in &names {
+                    set.remove(name);
+                }
+            }
+            '&' => set = names.into_iter().filter(|n| set.contains(n)).collect(),
+            _ => {
+                for name in names {
+                    if !set.remove(&name) {
+                        set.insert(name);
+                    }
+                }
+            }
         }
 
         let Some(next) = text[end..].chars().next() else {
@@ -132,7 +160,16 @@ fn expand_term(
     text: &str,
     range: Range<usize>,
     expanded: &mut usize,
+    bytes: &mut usize,
 ) -> Result<BTreeSet<Vec<Segment>>, Error> {
+    let name_bytes = name_bytes(&text[range.clone()]);
+    let check_bytes = |count: usize| match bytes.saturating_add(count.saturating_mul(name_bytes)) {
+        total @ ..=BYTES_MAX => Ok(total),
+        _ => Err(Error::new(text, range.clone(), "node set is too large")
+            .with_hint("use fewer or shorter names, or a group such as @up")),
+    };
+    check_bytes(1)?;
+
     let mut names: Vec<Vec<Segment>> = vec![Vec::new()];
     let mut offset = range.start;
     while offset < range.end {
@@ -167,13 +204,14 @@ fn expand_term(
             &text[open - prefix_len..open],
             &text[close + 1..close + 1 + suffix_len],
         );
+        if prefix_len + suffix_len > AFFIX_DIGITS_MAX {
+            return Err(Error::new(text, range, "too many digits next to a range"));
+        }
         let indices = expand_ranges(text, open + 1..close, affixes, names.len(), expanded)?;
         // Check before allocating: the product grows exponentially with the number of brackets.
-        check_limit(
-            text,
-            range.clone(),
-            expanded.saturating_add(names.len().saturating_mul(indices.len())),
-        )?;
+        let count = names.len().saturating_mul(indices.len());
+        check_limit(text, range.clone(), expanded.saturating_add(count))?;
+        check_bytes(count)?;
         names = names
             .iter()
             .flat_map(|n| {
@@ -185,9 +223,20 @@ fn expand_term(
         offset = close + 1 + suffix_len;
     }
 
+    *bytes = check_bytes(names.len())?;
     *expanded += names.len();
     check_limit(text, range, *expanded)?;
     Ok(names.into_iter().collect())
+}
+
+/// Estimates the memory of each name that `term` expands to.
+fn name_bytes(term: &str) -> usize {
+    let literals = term.split(['[', ']']).step_by(2);
+    let example = Vec::from_iter(literals).join("0");
+    let segments = example
+        .as_bytes()
+        .chunk_by(|a, b| a.is_ascii_digit() == b.is_ascii_digit());
+    example.len() + (1 + segments.count()) * PART_BYTES
 }
 
 /// Rejects characters that are not allowed in names.

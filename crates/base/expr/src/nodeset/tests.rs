@@ -117,11 +117,13 @@ fn unfold_matches_clustershell() {
     check_error("n1 n2", "invalid character in node name", " ");
     check_error("n1,@up", "unknown group", "@up");
     let many = "a[1,2]".repeat(40);
-    check_error(
-        &many,
-        &format!("node set expands to more than {NAMES_MAX} names"),
-        &many,
-    );
+    check_error(&many, "node set is too large", &many);
+    let digits = format!("{}[1-9000]", "1".repeat(2000));
+    check_error(&digits, "too many digits next to a range", &digits);
+    let long = format!("n[1-9000]{}", "x".repeat(2000));
+    check_error(&long, "node set is too large", &long);
+    let groups = unfold_with(&["@a"; 65].join(","), |_| Some(Vec::new()));
+    assert!(groups.is_err_and(|error| error.to_string().contains("more than 64 groups")));
     check_error(
         "n[0-99999999999999999]",
         &format!("node set expands to more than {NAMES_MAX} names"),

@@ -5,7 +5,7 @@ use crate::NodeKey;
 use crate::ast::WindowFunction;
 use crate::limits::SERIES_MAX;
 use peermon_model::units::Dimension;
-use peermon_model::{Labels, Point, Selector, SeriesId, SeriesKey, Timestamp};
+use peermon_model::{Labels, Point, Selector, SeriesId, SeriesKey, Timestamp, labels_bytes};
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
@@ -14,6 +14,10 @@ use std::time::Duration;
 const ABSENT_RETENTION: Duration = Duration::from_hours(24);
 /// A sample that goes back further than this follows a clock step, and is used.
 const REORDER_MAX: Duration = Duration::from_secs(5);
+/// The memory of a series in the maps of an input, without its target and labels.
+const ENTRY_BYTES: usize = 256;
+/// The memory of a full window.
+const WINDOW_BYTES: usize = 1024;
 
 /// The target and labels for which an expression has one result.
 #[derive(Clone, PartialEq, Eq, PartialOrd, Ord, Debug, Default)]
@@ -43,6 +47,7 @@ pub(super) struct Input {
     entries: BTreeMap<Arc<Instance>, Entry>,
     /// The distinct sets of label names in `entries`.
     label_names: BTreeSet<Vec<String>>,
+    memory_bytes: usize,
 }
 
 #[derive(Clone, Debug, Default)]
@@ -72,19 +77,26 @@ impl Input {
             by_id: BTreeMap::new(),
             entries: BTreeMap::new(),
             label_names: BTreeSet::new(),
+            memory_bytes: 0,
         }
     }
 
-    pub(super) fn push(&mut self, point: &Point) -> Pushed {
+    pub(super) fn memory_bytes(&self) -> usize {
+        self.memory_bytes
+    }
+
+    /// Records a sample. That of a new series is dropped unless `has_room` is set.
+    pub(super) fn push(&mut self, point: &Point, has_room: bool) -> Pushed {
         let series = &point.series;
         let mut pushed = Pushed::Updated;
         if !self.by_id.contains_key(&series.id) {
             let Some(instance) = instance_of(&self.selector, &series.key) else {
                 return Pushed::Ignored;
             };
-            if self.by_id.len().max(self.entries.len()) >= SERIES_MAX {
+            if !has_room || self.by_id.len().max(self.entries.len()) >= SERIES_MAX {
                 return Pushed::Dropped;
             }
+            self.memory_bytes += self.entry_bytes(&instance);
             self.label_names
                 .insert(instance.labels.keys().cloned().collect());
             self.by_id.insert(series.id, Arc::new(instance));
@@ -117,6 +129,7 @@ impl Input {
 
     /// Removes series that have expired and left the window. Returns whether there were any.
     pub(super) fn retain(&mut self, now: Timestamp, exists: &dyn Fn(SeriesId) -> bool) -> bool {
+        let known = self.by_id.len();
         self.by_id.retain(|id, _| exists(*id));
         let retention = self
             .window
@@ -133,6 +146,11 @@ impl Input {
                     .latest
                     .is_some_and(|(time, _)| now.since(time) < retention)
         });
+        if self.by_id.len() < known || self.entries.len() < before {
+            let ended = self.instances().filter(|i| !live.contains(i));
+            let instances = self.by_id.values().chain(ended);
+            self.memory_bytes = instances.map(|i| self.entry_bytes(i)).sum();
+        }
         if self.entries.len() == before {
             return false;
         }
@@ -161,6 +179,11 @@ impl Input {
 
     pub(super) fn last_seen(&self, instance: &Instance) -> Option<Timestamp> {
         Some(self.find(instance)?.latest?.0)
+    }
+
+    fn entry_bytes(&self, instance: &Instance) -> usize {
+        let window = self.window.map_or(0, |_| WINDOW_BYTES);
+        ENTRY_BYTES + window + instance.target.len() + labels_bytes(&instance.labels)
     }
 
     /// Returns the series whose labels are those of `instance`, or a subset of them.

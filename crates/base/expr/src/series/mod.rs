@@ -16,6 +16,7 @@ pub use plan::Units;
 pub use window::Line;
 
 use crate::ast::{Ast, COMPARISON, Node};
+use crate::limits::SERIES_BYTES_MAX;
 use crate::{Compiled, Dimension, Error, Expression, Measure, NodeKey, NodeRow, Row, Schema, Type};
 use aggregate::Aggregate;
 use input::{Input, Pushed};
@@ -155,9 +156,15 @@ impl Evaluator {
         names
     }
 
-    /// Returns the number of points ignored because of [`crate::limits::SERIES_MAX`].
+    /// Returns the number of points ignored because of [`crate::limits::SERIES_MAX`] or
+    /// [`SERIES_BYTES_MAX`].
     pub fn dropped(&self) -> u64 {
         self.dropped
+    }
+
+    /// Estimates the memory of the series that the expression has recorded, in bytes.
+    pub fn memory_bytes(&self) -> usize {
+        self.inputs.iter().map(Input::memory_bytes).sum()
     }
 
     /// Returns whether any selector matches the series.
@@ -170,9 +177,10 @@ impl Evaluator {
     /// Records a sample, and returns whether the expression uses it.
     pub fn push(&mut self, point: &Point) -> bool {
         self.started.get_or_insert(point.time);
+        let has_room = self.memory_bytes() < SERIES_BYTES_MAX;
         let mut used = false;
         for input in &mut self.inputs {
-            match input.push(point) {
+            match input.push(point, has_room) {
                 Pushed::Ignored => {}
                 Pushed::Updated => used = true,
                 Pushed::Added => (used, self.instances) = (true, None),

@@ -1,5 +1,5 @@
 use super::*;
-use crate::limits::SERIES_MAX;
+use crate::limits::{SERIES_BYTES_MAX, SERIES_MAX};
 use peermon_model::{Kind, SeriesKey};
 
 fn compile(text: &str) -> Result<Evaluator, Error> {
@@ -163,4 +163,21 @@ fn series_are_limited_and_expire() {
 
     evaluator.retain(at(1).now, |_| false);
     assert_eq!(evaluator.evaluate(at(1))[0].value, None);
+}
+
+#[test]
+fn selectors_share_one_memory_limit() -> Result<(), Error> {
+    let windows: Vec<_> = (1..=20)
+        .map(|n| format!("avg_over_time(a.x, {n}m)"))
+        .collect();
+    let mut evaluator = compile(&windows.join(" + "))?;
+    for id in 0..1000 {
+        evaluator.push(&point(id, &format!("a.x n={id}"), 0, 1.0));
+    }
+    assert!(evaluator.dropped() > 0);
+    assert!(evaluator.memory_bytes() < SERIES_BYTES_MAX + (1 << 20));
+
+    evaluator.retain(at(3600).now, |_| false);
+    assert_eq!(evaluator.memory_bytes(), 0);
+    Ok(())
 }
