@@ -1,6 +1,6 @@
 //! A feature's handle to the daemon.
 
-use crate::{Bus, Host, Router, Settings};
+use crate::{Bus, Host, MemoryBudget, Router, Settings};
 use futures_util::StreamExt;
 use peermon_api::{
     Call, Caller, Dispatch, Error, JournalEvent, Reply, Route, Stream, Subscribe, codec,
@@ -31,6 +31,8 @@ pub struct Context {
     pub settings: Arc<dyn Settings>,
     /// The samples produced on this node.
     pub bus: Arc<Bus>,
+    /// The memory for queries and subscriptions.
+    pub memory: MemoryBudget,
     /// The daemon's endpoints.
     pub router: Arc<Router>,
     events: broadcast::Sender<Arc<JournalEvent>>,
@@ -48,6 +50,7 @@ impl Context {
             host,
             settings,
             bus: Arc::default(),
+            memory: MemoryBudget::default(),
             router: Arc::default(),
             events: broadcast::Sender::new(EVENTS_MAX),
             problems: watch::Sender::default(),
@@ -166,7 +169,11 @@ impl Context {
 
     /// Returns all counters.
     pub fn counters(&self) -> BTreeMap<&'static str, u64> {
-        self.counters.borrow().clone()
+        let mut counters = self.counters.borrow().clone();
+        if let refused @ 1.. = self.memory.refused() {
+            counters.insert("query.refused.memory", refused);
+        }
+        counters
     }
 
     /// Runs a task until it finishes or the daemon has stopped.
