@@ -1,11 +1,12 @@
 //! Maps series to the numbers under which their chunks are stored.
 
-use crate::error::Result;
+use crate::error::{Error, Result};
 use peermon_model::{Kind, Point, Selector, Series, SeriesId, SeriesKey, Unit};
 use rusqlite::{Connection, OptionalExtension, params};
 use serde::{Deserialize, Serialize};
 use std::collections::{BTreeMap, HashMap, HashSet};
 use std::sync::Arc;
+use std::time::Instant;
 
 /// Cached results of [`Catalog::select`]. Replicas and writers repeat the same few filters.
 const SELECTIONS_MAX: usize = 4;
@@ -76,36 +77,11 @@ impl Catalog {
             return Ok(Arc::clone(cached));
         }
 
-        let mut statement = db.prepare_cached(
-            "SELECT id, target, metric, labels, type FROM series
-             WHERE metric BETWEEN ?1 AND ?1 || char(0x10ffff) AND (?2 OR origin = '')",
-        )?;
         let mut found = BTreeMap::new();
-        for selector in &filter.selectors {
-            let prefix = selector.name().split('*').next();
-            let mut rows = statement.query(params![prefix, filter.replicas])?;
-            while let Some(row) = rows.next()? {
-                let key = SeriesKey {
-                    target: row.get(1)?,
-                    metric: row.get(2)?,
-                    labels: serde_json::from_str(&row.get::<_, String>(3)?)?,
-                };
-                let targets = filter.targets.as_ref();
-                if selector.matches(&key) && targets.is_none_or(|t| t.contains(&key.target)) {
-                    let id = SeriesId(row.get::<_, u32>(0)?.into());
-                    let (unit, kind) = serde_json::from_str(&row.get::<_, String>(4)?)?;
-                    found.insert(
-                        id,
-                        Arc::new(Series {
-                            id,
-                            key,
-                            unit,
-                            kind,
-                        }),
-                    );
-                }
-            }
-        }
+        scan(db, filter, None, |series| {
+            found.insert(series.id, series);
+            Ok(())
+        })?;
 
         let selection: Selection = found.into_values().collect();
         self.selections
@@ -113,6 +89,53 @@ impl Catalog {
         self.selections.truncate(SELECTIONS_MAX);
         Ok(selection)
     }
+}
+
+/// Visits each matching series once, without keeping them in memory.
+pub(crate) fn scan(
+    db: &Connection,
+    filter: &SeriesFilter,
+    deadline: Option<Instant>,
+    mut visit: impl FnMut(Arc<Series>) -> Result<()>,
+) -> Result<()> {
+    let mut statement = db.prepare_cached(
+        "SELECT id, target, metric, labels, type FROM series
+         WHERE metric BETWEEN ?1 AND ?1 || char(0x10ffff) AND (?2 OR origin = '')",
+    )?;
+    let check_deadline = || match deadline {
+        Some(deadline) if Instant::now() >= deadline => Err(Error::TimedOut),
+        _ => Ok(()),
+    };
+
+    let mut visited = HashSet::new();
+    for selector in &filter.selectors {
+        check_deadline()?;
+        let prefix = selector.name().split('*').next();
+        let mut rows = statement.query(params![prefix, filter.replicas])?;
+        while let Some(row) = rows.next()? {
+            check_deadline()?;
+            let number: u32 = row.get(0)?;
+            let key = SeriesKey {
+                target: row.get(1)?,
+                metric: row.get(2)?,
+                labels: serde_json::from_str(&row.get::<_, String>(3)?)?,
+            };
+            let targets = filter.targets.as_ref();
+            if selector.matches(&key)
+                && targets.is_none_or(|t| t.contains(&key.target))
+                && visited.insert(number)
+            {
+                let (unit, kind) = serde_json::from_str(&row.get::<_, String>(4)?)?;
+                visit(Arc::new(Series {
+                    id: SeriesId(number.into()),
+                    key,
+                    unit,
+                    kind,
+                }))?;
+            }
+        }
+    }
+    Ok(())
 }
 
 /// Returns the kind of a series, or `None` if it has been deleted.

@@ -19,6 +19,7 @@ const BUDGET_MIN: i64 = 4 << 20;
 /// Opens or creates the database and upgrades its schema.
 pub(crate) fn open(directory: &Path) -> Result<Connection> {
     fs::create_dir_all(directory)?;
+    crate::sql::install();
     let db = Connection::open(directory.join(FILE))?;
     // Closing a corrupt database must not modify it.
     db.set_db_config(DbConfig::SQLITE_DBCONFIG_NO_CKPT_ON_CLOSE, true)?;

@@ -22,6 +22,9 @@ pub enum Error {
         "the query matches more than {0} points; use a longer step, a shorter range or fewer series"
     )]
     TooManyPoints(usize),
+    /// A query reached its deadline.
+    #[error("reading the store took too long; use a longer step, a shorter range or fewer series")]
+    TimedOut,
 }
 
 impl Error {

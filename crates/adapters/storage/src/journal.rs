@@ -76,6 +76,11 @@ pub struct ProcessList {
 }
 
 impl ProcessList {
+    /// Returns the memory of the compressed list, in bytes.
+    pub fn memory_bytes(&self) -> usize {
+        size_of::<ProcessList>() + self.data.len()
+    }
+
     /// Compresses a list.
     pub fn new(time: i64, usage: &ProcessesResponse) -> ProcessList {
         let json = serde_json::to_vec(usage).expect("API types serialise to JSON");

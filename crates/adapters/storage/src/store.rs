@@ -1,7 +1,7 @@
 //! The store's interface.
 
 use crate::blocks::{self, Block, Blocks, LOG, WIDTHS};
-use crate::catalog::{Catalog, SeriesFilter};
+use crate::catalog::{self, Catalog, SeriesFilter};
 use crate::compaction::{Compactor, Limits, SPANS};
 use crate::database;
 use crate::error::{Error, Result};
@@ -15,6 +15,7 @@ use serde::{Deserialize, Serialize};
 use std::ops::Range;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
+use std::time::Instant;
 
 /// The head becomes a block at this size, or at a sixteenth of the size limit if that is less.
 const HEAD_BYTES_TARGET: i64 = 8 << 20;
@@ -60,6 +61,11 @@ pub struct SeriesData {
 }
 
 impl SeriesData {
+    /// Estimates the memory of the series and its buckets, in bytes.
+    pub fn memory_bytes(&self) -> usize {
+        self.series.memory_bytes() + size_of_val(self.buckets.as_slice())
+    }
+
     /// Returns the times and values of a query without a step. A rollup gives the mean of a gauge
     /// or the last value of a counter.
     pub fn samples(&self) -> impl Iterator<Item = (i64, f64)> {
@@ -189,53 +195,33 @@ impl Store {
     ///
     /// Returns [`Error::TooManyPoints`] if the result has more than `points_max` buckets.
     pub fn read(&mut self, query: &RangeQuery, points_max: usize) -> Result<Vec<SeriesData>> {
-        let RangeQuery {
-            filter,
-            range,
-            step,
-            ..
-        } = query;
-        let width = WIDTHS
-            .into_iter()
-            .rfind(|width| *step > 0 && step % width == 0);
-        let lookback = if *step > 0 { RATE_LOOKBACK } else { 0 };
-        let [gauges, counters] = [range.start, range.start.saturating_sub(lookback)].map(|from| {
-            (
-                from,
-                self.blocks.cover(&(from..range.end), width.unwrap_or(1)),
-            )
-        });
-        let reads_head = self.head.oldest().is_some_and(|oldest| oldest < range.end);
-
-        let (mut result, mut points) = (Vec::new(), 0);
-        for series in self.catalog.select(&self.db, filter)?.iter() {
-            let (from, cover) = if series.kind == Kind::Counter {
-                &counters
-            } else {
-                &gauges
-            };
-            let number = series.id.0 as u32;
-            let mut resampler = query.resampler(series.kind);
-            self.blocks
-                .scan(&self.db, cover, number, |bucket| resampler.push(bucket))?;
-            if reads_head {
-                self.head
-                    .scan(number, *from, |bucket| resampler.push(bucket));
-            }
-
-            let buckets = resampler.finish();
-            points += buckets.len();
-            if points > points_max {
-                return Err(Error::TooManyPoints(points_max));
-            }
-            if !buckets.is_empty() {
-                result.push(SeriesData {
-                    series: Arc::clone(series),
-                    buckets,
-                });
-            }
+        let selection = self.catalog.select(&self.db, &query.filter)?;
+        let mut reader = Reader::new(self, query, points_max);
+        for series in selection.iter() {
+            reader.add(Arc::clone(series), 0)?;
         }
-        Ok(result)
+        Ok(reader.result)
+    }
+
+    /// Like [`Store::read`], for a query that a client or a peer has chosen. The description of
+    /// each series counts towards `points_max`, so the result takes at most 40 bytes per point.
+    ///
+    /// # Errors
+    ///
+    /// Also returns [`Error::TimedOut`] at `deadline`.
+    pub fn read_untrusted(
+        &self,
+        query: &RangeQuery,
+        points_max: usize,
+        deadline: Instant,
+    ) -> Result<Vec<SeriesData>> {
+        let mut reader = Reader::new(self, query, points_max);
+        catalog::scan(&self.db, &query.filter, Some(deadline), |series| {
+            let weight = series.memory_bytes().div_ceil(size_of::<Bucket>());
+            reader.add(series, weight)
+        })?;
+        reader.result.sort_by_key(|data| data.series.id);
+        Ok(reader.result)
     }
 
     /// Returns the end of a range that starts at `from` and holds at most about `points` samples
@@ -304,5 +290,76 @@ impl Store {
     /// Returns how many samples, events and process lists were dropped since the last call.
     pub fn take_dropped(&mut self) -> u64 {
         std::mem::take(&mut self.dropped)
+    }
+}
+
+/// Collects the result of a [`RangeQuery`].
+struct Reader<'a> {
+    store: &'a Store,
+    query: &'a RangeQuery,
+    /// The first second to read, and the blocks from then on.
+    gauges: (i64, Vec<Block>),
+    counters: (i64, Vec<Block>),
+    points: usize,
+    points_max: usize,
+    result: Vec<SeriesData>,
+}
+
+impl<'a> Reader<'a> {
+    fn new(store: &'a Store, query: &'a RangeQuery, points_max: usize) -> Reader<'a> {
+        let RangeQuery { range, step, .. } = query;
+        let width = WIDTHS
+            .into_iter()
+            .rfind(|width| *step > 0 && step % width == 0);
+        let lookback = if *step > 0 { RATE_LOOKBACK } else { 0 };
+        let cover = |from| {
+            let blocks = store.blocks.cover(&(from..range.end), width.unwrap_or(1));
+            (from, blocks)
+        };
+        Reader {
+            store,
+            query,
+            gauges: cover(range.start),
+            counters: cover(range.start.saturating_sub(lookback)),
+            points: 0,
+            points_max,
+            result: Vec::new(),
+        }
+    }
+
+    /// Reads a series. If it has data, it counts as `weight` points in addition to its buckets.
+    fn add(&mut self, series: Arc<Series>, weight: usize) -> Result<()> {
+        let Store {
+            db, blocks, head, ..
+        } = self.store;
+        let (from, cover) = match series.kind {
+            Kind::Counter => &self.counters,
+            _ => &self.gauges,
+        };
+        let number = series.id.0 as u32;
+
+        // One series alone can be much larger than the limit.
+        let room = self.points_max - self.points;
+        let mut resampler = self.query.resampler(series.kind);
+        let mut push = |bucket| {
+            if resampler.bucket_count() <= room {
+                resampler.push(bucket);
+            }
+        };
+        blocks.scan(db, cover, number, &mut push)?;
+        if head.oldest().is_some_and(|t| t < self.query.range.end) {
+            head.scan(number, *from, &mut push);
+        }
+
+        match resampler.bucket_count() {
+            0 => return Ok(()),
+            count if count + weight > room => return Err(Error::TooManyPoints(self.points_max)),
+            _ => {}
+        }
+        let mut buckets = resampler.finish();
+        buckets.shrink_to_fit();
+        self.points += buckets.len() + weight;
+        self.result.push(SeriesData { series, buckets });
+        Ok(())
     }
 }

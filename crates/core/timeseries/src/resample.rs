@@ -111,6 +111,11 @@ impl Resampler {
         }
     }
 
+    /// Returns the number of output buckets so far.
+    pub fn bucket_count(&self) -> usize {
+        self.output.len()
+    }
+
     /// Returns the result, oldest first. [`Mode::Counter`] keeps the order of measurement instead,
     /// because sorting samples from before and after a clock step would create false resets.
     pub fn finish(mut self) -> Vec<Bucket> {

@@ -5,9 +5,9 @@ use crate::worker::Worker;
 use crate::{builtin_selector, ceil_seconds, seconds, timestamp};
 use futures_util::{StreamExt, stream};
 use peermon_api::archive::{LogPage, RawSeries, ReadLog};
-use peermon_api::{Call, Caller, Error, Route, Stream, Subscribe};
+use peermon_api::{Call, Caller, Error, Identity, Route, Stream, Subscribe};
 use peermon_model::{NodeId, Timestamp, units};
-use peermon_runtime::{Context, now};
+use peermon_runtime::{Context, Owner, now};
 use peermon_storage::{
     self as storage, EventFilter, EventPage, LOCAL, ProcessList, RangeQuery, SeriesData,
     SeriesFilter, Store,
@@ -15,10 +15,12 @@ use peermon_storage::{
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeSet;
 use std::sync::Arc;
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
-/// Points per query, which take 80 MB.
-pub(crate) const POINTS_MAX: usize = 2_000_000;
+/// Points in one read of the store, which take 16 MB.
+pub(crate) const POINTS_MAX: usize = 400_000;
+/// The time for which one read may occupy the store's thread, which also records.
+const STORE_TIME_MAX: Duration = Duration::from_secs(5);
 /// The time limit for reading one node's store.
 pub(crate) const READ_TIMEOUT: Duration = Duration::from_secs(10);
 /// Points per message, which keeps it below the transport's limit.
@@ -69,47 +71,47 @@ impl Call for Ping {
 
 pub(crate) fn register(cx: &Context, worker: &Worker) {
     cx.router.peer_call(&(), |(), _, _: Ping| async { Ok(()) });
-    cx.router.peer_subscribe(worker, samples);
+    cx.router
+        .peer_subscribe(&(cx.clone(), worker.clone()), samples);
     cx.router.peer_call(worker, events);
     cx.router
         .peer_call(&(cx.clone(), worker.clone()), processes);
     cx.router.peer_call(worker, log);
-    cx.router.call(worker, metrics);
+    cx.router.call(&(cx.host.id(), worker.clone()), metrics);
 }
 
 async fn samples(
-    worker: Worker,
-    _: NodeId,
-    request: ReadSamples,
+    (cx, worker): (Context, Worker),
+    from: NodeId,
+    ReadSamples(query): ReadSamples,
 ) -> Result<Stream<SeriesData>, Error> {
-    let found = worker
-        .run(move |store| store.read(&request.0, POINTS_MAX))
-        .await?;
-    let items = found
-        .into_iter()
-        .flat_map(|SeriesData { series, buckets }| {
-            let parts = buckets.chunks(MESSAGE_POINTS);
-            parts
-                .map(|part| {
-                    Ok(SeriesData {
-                        series: Arc::clone(&series),
-                        buckets: part.to_vec(),
-                    })
-                })
-                .collect::<Vec<_>>()
+    let job = move |store: &mut Store| {
+        store.read_untrusted(&query, POINTS_MAX, Instant::now() + STORE_TIME_MAX)
+    };
+    let (found, slot) = worker.read(from, job).await?;
+    let mut memory = cx.memory.reservation(Owner::from(&Identity::Peer(from)));
+    memory.grow(found.iter().map(SeriesData::memory_bytes).sum())?;
+
+    let items = found.into_iter().flat_map(move |data| {
+        memory.shrink(data.memory_bytes());
+        let parts = data.buckets.chunks(MESSAGE_POINTS).map(|part| SeriesData {
+            series: Arc::clone(&data.series),
+            buckets: part.to_vec(),
         });
-    Ok(stream::iter(items).boxed())
+        Vec::from_iter(parts)
+    });
+    // The member's next read waits until it has received this one.
+    Ok(slot.hold_for(stream::iter(items).map(Ok)))
 }
 
-async fn events(worker: Worker, _: NodeId, request: ReadEvents) -> Result<EventPage, Error> {
-    worker
-        .run(move |store| store.search_events(&request.0))
-        .await
+async fn events(worker: Worker, from: NodeId, request: ReadEvents) -> Result<EventPage, Error> {
+    let job = move |store: &mut Store| store.search_events(&request.0);
+    Ok(worker.read(from, job).await?.0)
 }
 
 async fn processes(
     (cx, worker): (Context, Worker),
-    _: NodeId,
+    from: NodeId,
     ReadProcesses { node, at }: ReadProcesses,
 ) -> Result<Option<ProcessList>, Error> {
     let origin = if node == cx.host.name() {
@@ -117,23 +119,28 @@ async fn processes(
     } else {
         node
     };
-    worker
-        .run(move |store| store.processes_near(&origin, seconds(at)))
-        .await
+    let job = move |store: &mut Store| store.processes_near(&origin, seconds(at));
+    Ok(worker.read(from, job).await?.0)
 }
 
-async fn metrics(worker: Worker, _: Caller, _: StoredMetricsQuery) -> Result<Vec<String>, Error> {
+async fn metrics(
+    (local, worker): (NodeId, Worker),
+    _: Caller,
+    _: StoredMetricsQuery,
+) -> Result<Vec<String>, Error> {
     let filter = SeriesFilter {
         selectors: vec![builtin_selector("*")],
         targets: None,
         replicas: true,
     };
-    let series = worker.run(move |store| store.series(&filter)).await?;
+    let (series, _) = worker
+        .read(local, move |store| store.series(&filter))
+        .await?;
     let names: BTreeSet<_> = series.iter().map(|series| &series.key.metric).collect();
     Ok(names.into_iter().cloned().collect())
 }
 
-async fn log(worker: Worker, _: NodeId, request: ReadLog) -> Result<LogPage, Error> {
+async fn log(worker: Worker, from: NodeId, request: ReadLog) -> Result<LogPage, Error> {
     let settled = timestamp(seconds(now()) - SETTLE_SECONDS);
     let ahead = request.from.since(settled);
     if ahead > AHEAD_MAX {
@@ -149,9 +156,8 @@ async fn log(worker: Worker, _: NodeId, request: ReadLog) -> Result<LogPage, Err
             ..LogPage::default()
         });
     }
-    worker
-        .run(move |store| log_page(store, request, settled))
-        .await
+    let job = move |store: &mut Store| log_page(store, request, settled);
+    Ok(worker.read(from, job).await?.0)
 }
 
 fn log_page(

@@ -6,9 +6,9 @@
 
 use crate::worker::{Append, Worker};
 use futures_util::{StreamExt, stream};
-use peermon_api::{Error, Route, Stream, Subscribe};
+use peermon_api::{Error, Identity, Route, Stream, Subscribe};
 use peermon_model::{NodeId, Point, Series, SeriesId, Timestamp};
-use peermon_runtime::{Batch, Context};
+use peermon_runtime::{Batch, Context, Slots};
 use serde::{Deserialize, Serialize};
 use std::collections::{HashMap, HashSet};
 use std::sync::Arc;
@@ -40,11 +40,16 @@ struct Update {
     samples: Vec<(SeriesId, Timestamp, f64)>,
 }
 
-pub(crate) fn start(cx: &Context) {
-    cx.router.peer_subscribe(cx, serve);
+pub(crate) fn start(cx: &Context, streams: Slots) {
+    cx.router.peer_subscribe(&(cx.clone(), streams), serve);
 }
 
-async fn serve(cx: Context, _: NodeId, _: ReplicatePolled) -> Result<Stream<Update>, Error> {
+async fn serve(
+    (cx, streams): (Context, Slots),
+    peer: NodeId,
+    _: ReplicatePolled,
+) -> Result<Stream<Update>, Error> {
+    let slot = streams.acquire(&Identity::Peer(peer)).await;
     let name = cx.host.name();
     let sender = Sender {
         batches: cx.bus.subscribe(),
@@ -58,7 +63,7 @@ async fn serve(cx: Context, _: NodeId, _: ReplicatePolled) -> Result<Stream<Upda
         Some((stream::iter(updates), sender))
     });
     let updates = updates.flatten().map(Ok);
-    Ok(updates.take_until(sleep(STREAM_DURATION)).boxed())
+    Ok(slot.hold_for(updates.take_until(sleep(STREAM_DURATION))))
 }
 
 struct Sender {

@@ -4,9 +4,9 @@ use crate::recorder::{HEARTBEAT, MEMORY_TOTAL, USER_CPUS, USER_MEMORY};
 use crate::worker::{Append, Worker};
 use crate::{builtin_selector, polled, ring, seconds, timestamp};
 use futures_util::{StreamExt, stream};
-use peermon_api::{Error, Route, Stream, Subscribe};
+use peermon_api::{Error, Identity, Route, Stream, Subscribe};
 use peermon_model::{NodeId, Point, Selector, Series, SeriesId, vitals};
-use peermon_runtime::{Backoff, Context, now};
+use peermon_runtime::{Backoff, Context, Slots, now};
 use peermon_storage::{self as storage, LOCAL, ProcessList, RangeQuery, SeriesFilter, Store};
 use peermon_targets::Summary;
 use serde::{Deserialize, Serialize};
@@ -30,6 +30,10 @@ const METRICS: [&str; 6] = [
 pub(crate) const BACKFILL: i64 = 86_400;
 /// Samples per update during a backfill.
 const PAGE_POINTS: usize = 20_000;
+/// Streams that a node serves, each with a page in memory. Two peers need two each, and those of a
+/// broken connection stay open until it times out.
+const STREAMS_MAX: usize = 32;
+const STREAMS_PER_PEER_MAX: usize = 8;
 /// The pause between those updates, which keeps a backfill from competing with jobs.
 pub(crate) const BACKFILL_PAUSE: Duration = Duration::from_millis(100);
 /// Seconds that each update reads again, to find samples that were published late.
@@ -66,8 +70,10 @@ struct Update {
 }
 
 pub(crate) fn start(cx: &Context, worker: &Worker, ticks: watch::Receiver<()>) {
-    cx.router.peer_subscribe(&(worker.clone(), ticks), serve);
-    polled::start(cx);
+    let streams = Slots::new(STREAMS_MAX, STREAMS_PER_PEER_MAX);
+    cx.router
+        .peer_subscribe(&(worker.clone(), ticks, streams.clone()), serve);
+    polled::start(cx, streams);
     cx.spawn(assign(cx.clone(), worker.clone()));
 }
 
@@ -78,10 +84,11 @@ pub(crate) fn selectors() -> Vec<Selector> {
 }
 
 async fn serve(
-    (worker, ticks): (Worker, watch::Receiver<()>),
-    _: NodeId,
+    (worker, ticks, streams): (Worker, watch::Receiver<()>, Slots),
+    peer: NodeId,
     request: Replicate,
 ) -> Result<Stream<Update>, Error> {
+    let slot = streams.acquire(&Identity::Peer(peer)).await;
     let state = (worker, ticks, Cursor::new(request.from));
     let updates = stream::try_unfold(state, |(worker, mut ticks, mut cursor)| async move {
         if cursor.behind {
@@ -94,7 +101,7 @@ async fn serve(
             .await?;
         Ok(Some((update, (worker, ticks, cursor))))
     });
-    Ok(updates.boxed())
+    Ok(slot.hold_for(updates))
 }
 
 /// What the sender of a stream has sent.

@@ -3,9 +3,9 @@
 use crate::config::Config;
 use crate::seconds;
 use parking_lot::Mutex;
-use peermon_api::{Error, JournalEvent};
-use peermon_model::units;
-use peermon_runtime::{Batch, Context, now};
+use peermon_api::{Error, Identity, JournalEvent};
+use peermon_model::{NodeId, units};
+use peermon_runtime::{Batch, Context, Slot, Slots, now};
 use peermon_storage::{self as storage, Limits, ProcessList, Store};
 use std::path::PathBuf;
 use std::sync::Arc;
@@ -14,6 +14,9 @@ use tokio::sync::{mpsc, oneshot};
 
 /// Jobs that can wait for the thread. Further callers wait for room.
 const JOBS_MAX: usize = 64;
+/// Reads in progress, and those of one node. With one each, no node can fill the queue of jobs.
+const READS_MAX: usize = JOBS_MAX / 2;
+const READS_PER_NODE_MAX: usize = 1;
 /// Samples that can wait for the thread: about 12 MB.
 const QUEUED_SAMPLES_MAX: usize = 500_000;
 /// An event or a process list counts as this many queued samples.
@@ -47,6 +50,7 @@ pub(crate) struct Worker {
     cx: Context,
     jobs: mpsc::Sender<Job>,
     queue: Arc<Mutex<Queue>>,
+    reads: Slots,
 }
 
 impl Worker {
@@ -57,6 +61,7 @@ impl Worker {
             cx: cx.clone(),
             jobs,
             queue: Arc::default(),
+            reads: Slots::new(READS_MAX, READS_PER_NODE_MAX),
         };
         if !config.enabled {
             return worker;
@@ -113,6 +118,17 @@ impl Worker {
         job: impl FnOnce(&mut Store) -> Result<T, storage::Error> + Send + 'static,
     ) -> Result<T, Error> {
         self.submit(|owner| owner.with_store(job)).await?
+    }
+
+    /// Like [`Worker::run`], for a request from the member `node`. Members take turns, and a turn
+    /// lasts until the returned slot is dropped.
+    pub(crate) async fn read<T: Send + 'static>(
+        &self,
+        node: NodeId,
+        job: impl FnOnce(&mut Store) -> Result<T, storage::Error> + Send + 'static,
+    ) -> Result<(T, Slot), Error> {
+        let slot = self.reads.acquire(&Identity::Peer(node)).await;
+        self.run(move |store| Ok((job(store)?, slot))).await
     }
 
     /// Saves the store, or tries again to open it. Failures appear in `peermon status`.
@@ -202,7 +218,7 @@ impl Owner {
     ) -> Result<T, Error> {
         let cause = match self.store.as_mut().map(job) {
             Some(Ok(value)) => return Ok(value),
-            Some(Err(error @ storage::Error::TooManyPoints(_))) => {
+            Some(Err(error @ (storage::Error::TooManyPoints(_) | storage::Error::TimedOut))) => {
                 return Err(Error::TooMany(error.to_string()));
             }
             Some(Err(error)) => {

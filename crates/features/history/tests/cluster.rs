@@ -4,12 +4,12 @@ use peermon_api::archive::{ArchivedBucket, ArchivedSeries, ReadArchive, ReadLog}
 use peermon_api::history::{
     HistoryAggregate, HistoryQuery, HistoryResponse, HistorySource, StoredEventsQuery,
 };
-use peermon_api::{Call, Error, JournalEvent, Route};
+use peermon_api::{Call, Caller, Error, Identity, JournalEvent, Role, Route};
 use peermon_history::FEATURE;
 use peermon_history::api::{SqlQuery, UsageReportQuery, WhyQuery};
 use peermon_model::{Kind, NodeId, Point, Series, SeriesId, SeriesKey, Timestamp, Unit, Value};
 use peermon_runtime::testing::{Cluster, eventually};
-use peermon_runtime::{Context, Feature, now};
+use peermon_runtime::{Context, Feature, Owner, now};
 use serde_json::json;
 use std::sync::Arc;
 use std::time::Duration;
@@ -483,4 +483,59 @@ async fn invalid_queries_are_explained() {
             .to_string();
         assert!(error.contains(expected), "{error}");
     }
+}
+
+const ANONYMOUS: Caller = Caller {
+    identity: Identity::Anonymous,
+    role: Role::Viewer,
+};
+
+fn statement(sql: &str) -> SqlQuery {
+    SqlQuery {
+        sql: sql.into(),
+        ..Default::default()
+    }
+}
+
+#[tokio::test]
+async fn one_caller_cannot_hold_all_sql_slots() -> TestResult {
+    let cluster = Cluster::new(1, &[FEATURE]);
+    let cx = cluster.node(0);
+    let endless = SqlQuery {
+        timeout: Some(2.0),
+        ..statement("WITH n AS (SELECT 1 UNION ALL SELECT 1 FROM n) SELECT count(*) FROM n")
+    };
+    let backlog = [(); 12].map(|()| Box::pin(cx.call_as(ANONYMOUS, &endless)));
+    let mut backlog = futures_util::stream::FuturesUnordered::from_iter(backlog);
+
+    let quick = statement("SELECT 1");
+    tokio::select! {
+        biased;
+        _ = futures_util::StreamExt::next(&mut backlog) => panic!("the statement waited for a slot"),
+        result = cx.call(&quick) => assert_eq!(result?.rows, [[json!(1)]]),
+    }
+    Ok(())
+}
+
+#[tokio::test]
+async fn memory_limit_falls_on_the_caller_that_reached_it() -> TestResult {
+    let cluster = Cluster::new(1, &[FEATURE]);
+    let cx = cluster.node(0);
+    publish(&cx, "app.x", ago(30_000), &vec![1.0; 30_000]).await;
+    let mut held = cx.memory.reservation(Owner::from(&ANONYMOUS.identity));
+    held.grow(31 << 20)?;
+
+    let sum = statement("SELECT sum(value) FROM samples WHERE metric = 'app.x'");
+    let refusals = [
+        cx.call_as(ANONYMOUS, &query("app.x")).await.err(),
+        cx.call_as(ANONYMOUS, &sum).await.err(),
+    ];
+    for error in refusals {
+        assert!(error.is_some_and(|error| error.to_string().contains("memory limit")));
+    }
+    assert_eq!(cx.counters()["query.refused.memory"], 2);
+
+    assert_eq!(values(&cx.call(&query("app.x")).await?).len(), 30_000);
+    assert_eq!(cx.call(&sum).await?.rows, [[json!(30_000.0)]]);
+    Ok(())
 }

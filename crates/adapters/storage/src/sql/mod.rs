@@ -1,24 +1,33 @@
 //! Read-only SQL over samples, nodes and events.
 //!
-//! Each statement runs in its own in-memory database, so it cannot reach or lock a store's file.
+//! Each statement runs in its own temporary database, so it cannot reach or lock a store's file.
 
+mod limiter;
 mod samples;
 
+pub(crate) use limiter::install;
 pub use samples::{Scan, SeriesIter, Source};
 
+use limiter::{FILE_BYTES_MAX, FILE_SYSTEM, HEAP_BYTES_MAX, Limiter, infallibly};
 use peermon_api::{JournalEvent, NodeView};
 use rusqlite::hooks::{AuthAction, AuthContext, Authorization};
 use rusqlite::limits::Limit;
 use rusqlite::types::ValueRef;
-use rusqlite::{Connection, ErrorCode, params};
+use rusqlite::{Connection, ErrorCode, OpenFlags, params};
 use serde_json::{Value, json};
+use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 /// The size of a result in memory.
-const RESULT_BYTES_MAX: usize = 32 << 20;
-/// Limits that bound the memory of one row, and the stack and time used by the planner.
+const RESULT_BYTES_MAX: usize = 16 << 20;
+/// The memory of a row or a string in a result, without its contents.
+const ALLOCATION_BYTES: usize = 48;
+/// The longest JSON escape sequence, which a control character becomes in the response.
+const ESCAPE_BYTES: usize = 6;
+/// Limits that bound the stack and time used by the planner, and the time of one function call,
+/// which can be quadratic in the length of its arguments and cannot be interrupted.
 const LIMITS: [(Limit, i32); 5] = [
-    (Limit::SQLITE_LIMIT_LENGTH, 1 << 20),
+    (Limit::SQLITE_LIMIT_LENGTH, 128 << 10),
     (Limit::SQLITE_LIMIT_SQL_LENGTH, 16 << 10),
     (Limit::SQLITE_LIMIT_COLUMN, 64),
     (Limit::SQLITE_LIMIT_EXPR_DEPTH, 100),
@@ -26,6 +35,9 @@ const LIMITS: [(Limit, i32); 5] = [
 ];
 /// Virtual machine instructions between checks of the time limit.
 const INSTRUCTIONS_PER_CHECK: i32 = 200;
+
+/// Asks for more bytes of memory, which the statement and its result keep. It must not use SQLite.
+pub type Reserve = Arc<dyn Fn(usize) -> Result<(), peermon_api::Error> + Send + Sync>;
 
 /// The data that a statement can read.
 pub struct Tables {
@@ -56,8 +68,23 @@ pub enum SqlError {
     #[error("the statement exceeded its time limit; add conditions on metric, node or time")]
     TimedOut,
     /// The result is too large.
-    #[error("the result is larger than 32 MiB; add LIMIT or GROUP BY")]
+    #[error("the result is larger than {} MiB; add LIMIT or GROUP BY", RESULT_BYTES_MAX >> 20)]
     TooLarge,
+    /// The statement reached the limit of its heap.
+    #[error("the statement exceeded its memory limit of {} MiB; simplify it", HEAP_BYTES_MAX >> 20)]
+    OutOfMemory,
+    /// The statement reached the limit of its temporary files.
+    #[error(
+        "the statement exceeded its limit of {} MiB for temporary files; sort or group fewer rows",
+        FILE_BYTES_MAX >> 20
+    )]
+    FilesTooLarge,
+    /// [`Reserve`] failed.
+    #[error(transparent)]
+    Refused(peermon_api::Error),
+    /// Other code in this process initialised SQLite, so the limits cannot be installed.
+    #[error("SQL is unavailable because its limits cannot be enforced; report this as a bug")]
+    Unlimited,
     /// The statement is invalid, or its samples could not be read.
     #[error("{0}; `peermon sql --help` lists the tables")]
     Failed(rusqlite::Error),
@@ -73,13 +100,31 @@ impl From<rusqlite::Error> for SqlError {
     }
 }
 
-/// Runs one `SELECT` statement for at most `timeout`.
+/// Runs one `SELECT` statement for at most `timeout`, with the memory that `reserve` grants.
 ///
 /// # Errors
 ///
 /// See [`SqlError`].
-pub fn execute(sql: &str, tables: Tables, timeout: Duration) -> Result<Rows, SqlError> {
+pub fn execute(
+    sql: &str,
+    tables: Tables,
+    timeout: Duration,
+    reserve: &Reserve,
+) -> Result<Rows, SqlError> {
     let deadline = Instant::now() + timeout;
+    let limiter = Limiter::start(deadline, Arc::clone(reserve))?;
+    let result = open(tables, deadline)
+        .map_err(SqlError::from)
+        .and_then(|db| select(&db, sql, reserve));
+
+    result.map_err(|error| match limiter.exceeded() {
+        Some(limit) => limit,
+        None if Instant::now() >= deadline => SqlError::TimedOut,
+        None => error,
+    })
+}
+
+fn open(tables: Tables, deadline: Instant) -> rusqlite::Result<Connection> {
     let mut db = load(tables)?;
     for (limit, value) in LIMITS {
         db.set_limit(limit, value)?;
@@ -89,19 +134,17 @@ pub fn execute(sql: &str, tables: Tables, timeout: Duration) -> Result<Rows, Sql
         INSTRUCTIONS_PER_CHECK,
         Some(move || Instant::now() >= deadline),
     )?;
-
-    match select(&db, sql) {
-        Err(_) if Instant::now() >= deadline => Err(SqlError::TimedOut),
-        result => result,
-    }
+    Ok(db)
 }
 
 fn load(tables: Tables) -> rusqlite::Result<Connection> {
-    let db = Connection::open_in_memory()?;
+    // A database without a name moves to a temporary file when it outgrows its cache.
+    let db = Connection::open_with_flags_and_vfs("", OpenFlags::default(), FILE_SYSTEM)?;
     samples::register(&db, tables.samples)?;
     // `LIKE` patterns become selectors, which are case-sensitive.
     db.execute_batch(
         "PRAGMA case_sensitive_like = ON;
+         PRAGMA journal_mode = OFF;
          CREATE TABLE nodes (name TEXT, id TEXT, zone TEXT, state TEXT, facts TEXT, vitals TEXT);
          CREATE TABLE events (time REAL, node TEXT, kind TEXT, message TEXT, data TEXT)",
     )?;
@@ -145,7 +188,7 @@ fn authorise(context: AuthContext<'_>) -> Authorization {
     }
 }
 
-fn select(db: &Connection, sql: &str) -> Result<Rows, SqlError> {
+fn select(db: &Connection, sql: &str, reserve: &Reserve) -> Result<Rows, SqlError> {
     let mut statement = db.prepare(sql)?;
     let columns: Vec<_> = statement.column_names().map(String::from).collect();
     if columns.is_empty() || !statement.readonly() {
@@ -153,23 +196,33 @@ fn select(db: &Connection, sql: &str) -> Result<Rows, SqlError> {
     }
 
     let mut cursor = statement.query([])?;
-    let (mut rows, mut bytes) = (Vec::new(), 0);
+    let mut rows = Vec::new();
+    let mut total_bytes = 0;
     while let Some(row) = cursor.next()? {
         let mut values = Vec::with_capacity(columns.len());
+        let mut bytes = ALLOCATION_BYTES;
         for index in 0..columns.len() {
-            let value = match row.get_ref(index)? {
+            let value = match infallibly(|| row.get_ref(index))? {
                 ValueRef::Null => Value::Null,
                 ValueRef::Integer(number) => number.into(),
                 ValueRef::Real(number) => number.into(),
                 ValueRef::Text(text) | ValueRef::Blob(text) => String::from_utf8_lossy(text).into(),
             };
-            bytes += size_of::<Value>() + value.as_str().map_or(0, str::len);
+            bytes += size_of::<Value>() + value.as_str().map_or(0, text_bytes);
+            if total_bytes + bytes > RESULT_BYTES_MAX {
+                return Err(SqlError::TooLarge);
+            }
             values.push(value);
         }
-        if bytes > RESULT_BYTES_MAX {
-            return Err(SqlError::TooLarge);
-        }
+        reserve(bytes).map_err(SqlError::Refused)?;
+        total_bytes += bytes;
         rows.push(values);
     }
     Ok(Rows { columns, rows })
+}
+
+/// Returns the memory of a string in a result, allowing for its growth when it is encoded.
+fn text_bytes(text: &str) -> usize {
+    let controls = text.bytes().filter(u8::is_ascii_control).count();
+    ALLOCATION_BYTES + text.len() + controls * (ESCAPE_BYTES - 1)
 }

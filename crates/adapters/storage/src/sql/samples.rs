@@ -5,6 +5,7 @@
     reason = "rusqlite's virtual table traits are unsafe to implement"
 )]
 
+use super::limiter::infallibly;
 use crate::SeriesData;
 use peermon_model::Series;
 use rusqlite::types::Value;
@@ -184,19 +185,23 @@ unsafe impl VTabCursor for Cursor {
         };
         let plan = plan.unwrap_or_default().to_string_lossy();
         for (index, condition) in plan.split_whitespace().enumerate() {
-            scan.narrow(condition, values.get(index)?);
+            scan.narrow(condition, infallibly(|| values.get(index))?);
         }
 
+        // Release the memory of the previous scan first.
+        self.samples = Vec::new();
+        self.remaining = Box::new(std::iter::empty());
         self.remaining = (self.source)(scan).map_err(failure)?;
-        self.samples.clear();
         self.next()
     }
 
     fn next(&mut self) -> Result<()> {
         self.index += 1;
-        while self.eof()
-            && let Some(data) = self.remaining.next()
-        {
+        while self.eof() {
+            self.samples = Vec::new();
+            let Some(data) = self.remaining.next() else {
+                break;
+            };
             let data = data.map_err(failure)?;
             (self.samples, self.index) = (data.samples().collect(), 0);
             self.series = Some(data.series);

@@ -1,10 +1,11 @@
 use crate::{event, series};
 use peermon_model::{Kind, glob};
 use peermon_storage::SeriesData;
-use peermon_storage::sql::{Scan, SeriesIter, SqlError, Tables, execute};
+use peermon_storage::sql::{Reserve, Scan, SeriesIter, SqlError, Tables, execute};
 use peermon_timeseries::Bucket;
 use serde_json::{Value, json};
 use std::sync::Arc;
+use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::Duration;
 
 /// Serves the metrics `a.x` and `b.x`, with the values 0 to 9 at the times 0 to 9. Reading `broken`
@@ -30,13 +31,18 @@ fn source(scan: Scan) -> Result<SeriesIter, String> {
 }
 
 fn run(sql: &str, timeout: Duration) -> Result<Value, SqlError> {
+    let unlimited: Reserve = Arc::new(|_| Ok(()));
+    run_with(sql, timeout, &unlimited)
+}
+
+fn run_with(sql: &str, timeout: Duration, reserve: &Reserve) -> Result<Value, SqlError> {
     let events = vec![event(4, "member.down", json!({ "a": 1 }))];
     let tables = Tables {
         samples: Arc::new(source),
         nodes: Vec::new(),
         events,
     };
-    Ok(json!(execute(sql, tables, timeout)?.rows))
+    Ok(json!(execute(sql, tables, timeout, reserve)?.rows))
 }
 
 #[test]
@@ -97,4 +103,60 @@ fn endless_statement_times_out() {
         run(sql, Duration::from_millis(50)),
         Err(SqlError::TimedOut)
     ));
+}
+
+/// Returns a statement that sorts `rows` values of `bytes` each.
+fn sort(rows: usize, bytes: usize) -> String {
+    format!(
+        "WITH n(i) AS (SELECT 1 UNION ALL SELECT i + 1 FROM n LIMIT {rows})
+         SELECT count(*) FROM (SELECT zeroblob({bytes}) || i FROM n GROUP BY 1)"
+    )
+}
+
+#[test]
+fn parse_tree_registers_and_temporary_files_are_limited() {
+    let doubling = (0..14).map(|i| {
+        let next = i + 1;
+        format!(", t{next} AS (SELECT a FROM t{i} UNION ALL SELECT a FROM t{i})")
+    });
+    let parse_tree = format!(
+        "WITH t0 AS (SELECT 1 IN ({}) a){} SELECT count(*) FROM t14",
+        ["1"; 200].join(","),
+        String::from_iter(doubling)
+    );
+    let values = (0..300).map(|i| format!("zeroblob(100{i:03}) || ''"));
+    let registers = format!("SELECT max({}) IS NULL", Vec::from_iter(values).join(","));
+
+    for (sql, expected) in [
+        (parse_tree, "memory limit"),
+        (registers, "memory limit"),
+        (sort(5000, 60_000), "temporary files"),
+    ] {
+        let error = run(&sql, Duration::from_mins(1)).expect_err(expected);
+        assert!(error.to_string().contains(expected), "{error}");
+    }
+}
+
+#[test]
+fn sort_can_be_larger_than_the_heap() {
+    let result = run(&sort(20_000, 1000), Duration::from_mins(1));
+    assert_eq!(result.expect("a result"), json!([[20_000]]));
+}
+
+#[test]
+fn refused_memory_is_an_error_wherever_it_is_needed() {
+    let sql = "SELECT zeroblob(120000), zeroblob(120001), zeroblob(120002) FROM samples
+               WHERE metric = 'a.x' AND node != zeroblob(120000) AND time < 2";
+    for granted in 0.. {
+        let requests = AtomicUsize::new(0);
+        let reserve: Reserve = Arc::new(move |_| {
+            let is_granted = requests.fetch_add(1, Ordering::Relaxed) < granted;
+            let refusal = peermon_api::Error::TooMany("no memory".into());
+            is_granted.then_some(()).ok_or(refusal)
+        });
+        match run_with(sql, Duration::from_mins(1), &reserve) {
+            Ok(_) => return assert!(granted > 2),
+            Err(error) => assert!(matches!(error, SqlError::Refused(_)), "{error}"),
+        }
+    }
 }

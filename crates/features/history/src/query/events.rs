@@ -1,14 +1,15 @@
 //! Event queries.
 
-use super::archive;
 use super::scope::{Scope, mark_covered, time_range, unanswered};
+use super::{Queries, archive};
 use crate::peer::ReadEvents;
 use crate::ring;
+use futures_util::StreamExt;
 use peermon_api::archive::ReadArchivedEvents;
 use peermon_api::history::{HistorySource, StoredEvents, StoredEventsQuery};
 use peermon_api::{Caller, Error, JournalEvent};
 use peermon_model::{NodeId, Timestamp};
-use peermon_runtime::Context;
+use peermon_runtime::Reservation;
 use peermon_storage::{EventFilter, LOCAL, StoredEvent};
 use serde_json::{Value, json};
 use std::collections::{BTreeMap, BTreeSet, HashMap};
@@ -21,17 +22,21 @@ const DEFAULT_LIMIT: u32 = 1000;
 const OBSERVED_KINDS: [&str; 2] = ["member.", "health."];
 /// Nodes that are asked for those kinds. With their replicas, they hold up to 12 nodes' views.
 const OBSERVERS_MAX: usize = 4;
-/// Nodes that are asked at once. Each answer can be a megabyte.
-const BATCH_NODES: usize = 64;
+/// The memory of an event besides its text and data.
+const EVENT_BYTES: usize = 512;
+/// The memory of up to five members of a JSON object, without their text.
+const OBJECT_BYTES: usize = 640;
 /// Observations by different nodes within this time are one event.
 const MERGE_WINDOW: Duration = Duration::from_secs(15);
 
 pub(super) async fn serve(
-    cx: Context,
-    _: Caller,
+    queries: Queries,
+    caller: Caller,
     query: StoredEventsQuery,
 ) -> Result<StoredEvents, Error> {
-    let scope = Scope::new(&cx, query.nodes.as_deref(), query.source)?;
+    let scope = queries
+        .begin(&caller, query.nodes.as_deref(), query.source)
+        .await?;
     let mut stored = read(&scope, query).await?;
     if stored.events.is_empty() {
         for name in &scope.unknown {
@@ -56,7 +61,11 @@ pub(super) async fn read(scope: &Scope, query: StoredEventsQuery) -> Result<Stor
         limit: limit * 3,
     };
 
-    let mut collector = Collector::default();
+    let mut collector = Collector {
+        found: BTreeMap::new(),
+        result: StoredEvents::default(),
+        memory: scope.reservation(),
+    };
     if scope.source != HistorySource::Archive {
         collector.read_embedded(scope, filter.clone()).await;
     }
@@ -64,11 +73,11 @@ pub(super) async fn read(scope: &Scope, query: StoredEventsQuery) -> Result<Stor
     Ok(collector.finish(limit))
 }
 
-#[derive(Default)]
 struct Collector {
     /// Events and their origins. The key (time, kind, node and message) removes exact copies.
     found: BTreeMap<(Timestamp, [String; 3]), (String, JournalEvent)>,
     result: StoredEvents,
+    memory: Reservation,
 }
 
 impl Collector {
@@ -83,16 +92,16 @@ impl Collector {
 
         if !is_observed(&filter.kind) {
             filter.except_kinds = OBSERVED_KINDS.map(String::from).into();
-            for batch in nodes.as_slice().chunks(BATCH_NODES) {
-                self.ask(scope, batch.to_vec(), &filter).await;
-            }
+            self.ask(scope, nodes.collect(), &filter).await;
         }
     }
 
     /// Adds the events of `nodes`, and returns how many of them answered.
     async fn ask(&mut self, scope: &Scope, nodes: Vec<NodeId>, filter: &EventFilter) -> usize {
         let mut answered = 0;
-        for (id, answer) in scope.fan_out(nodes, &ReadEvents(filter.clone())).await {
+        let request = ReadEvents(filter.clone());
+        let mut answers = scope.fan_out(nodes, &request);
+        while let Some((id, answer)) = answers.next().await {
             let holder = scope.name(id);
             match answer {
                 Ok(page) => {
@@ -151,11 +160,21 @@ impl Collector {
             event.time,
             [&event.kind, &event.node, &event.message].map(String::clone),
         );
-        self.found.entry(key).or_insert((origin.into(), event));
-        if self.found.len() > filter.limit * OBSERVERS_MAX {
-            self.found.pop_first();
-            self.result.truncated = true;
+        if self.found.contains_key(&key) {
+            return;
         }
+
+        // At either limit, older events make room.
+        let bytes = event_bytes(origin, &event);
+        while self.found.len() >= filter.limit * OBSERVERS_MAX || self.memory.grow(bytes).is_err() {
+            self.result.truncated = true;
+            let Some(oldest) = self.found.first_entry().filter(|first| *first.key() < key) else {
+                return;
+            };
+            let (origin, event) = oldest.remove();
+            self.memory.shrink(event_bytes(&origin, &event));
+        }
+        self.found.insert(key, (origin.into(), event));
     }
 
     /// Keeps the first observation of each event. A repeat by one observer is a new event.
@@ -179,6 +198,25 @@ impl Collector {
         result.truncated |= excess > 0;
         result
     }
+}
+
+/// Estimates the memory of an entry of [`Collector::found`].
+fn event_bytes(origin: &str, event: &JournalEvent) -> usize {
+    let text = event.kind.len() + event.node.len() + event.message.len();
+    EVENT_BYTES + origin.len() + 2 * text + json_bytes(&event.data)
+}
+
+fn json_bytes(value: &Value) -> usize {
+    let contents = match value {
+        Value::String(text) => text.len(),
+        Value::Array(items) => items.iter().map(json_bytes).sum(),
+        Value::Object(members) => {
+            let sizes = members.iter().map(|(name, v)| name.len() + json_bytes(v));
+            members.len().div_ceil(5) * OBJECT_BYTES + sizes.sum::<usize>()
+        }
+        _ => 0,
+    };
+    size_of::<Value>() + contents
 }
 
 fn is_observed(kind: &str) -> bool {

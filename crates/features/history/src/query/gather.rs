@@ -1,31 +1,40 @@
 //! Collects samples from the nodes, their replicas and the external store.
 
 use super::archive;
-use super::scope::{CONCURRENT_READS_MAX, Scope, mark_covered, unanswered};
-use crate::peer::{POINTS_MAX, READ_TIMEOUT, ReadSamples};
+use super::scope::{CONCURRENT_READS_MAX, NAME_BYTES, Scope, mark_covered, unanswered};
+use crate::peer::{READ_TIMEOUT, ReadSamples};
 use crate::ring;
 use futures_util::{StreamExt, stream};
+use parking_lot::Mutex;
 use peermon_api::Error;
 use peermon_api::history::{HistorySource, UnansweredNode};
 use peermon_model::{NodeId, SeriesKey};
-use peermon_runtime::is_live;
-use peermon_storage::{self as storage, RangeQuery, SeriesData};
+use peermon_runtime::{Reservation, is_live};
+use peermon_storage::{RangeQuery, SeriesData};
 use peermon_targets::Summary;
 use peermon_timeseries::union;
 use std::collections::btree_map::Entry;
-use std::collections::{BTreeMap, HashMap};
-use std::sync::atomic::{AtomicUsize, Ordering};
+use std::collections::{BTreeMap, HashMap, HashSet};
+use std::sync::Arc;
+
+/// The memory of a bucket and of the point that it becomes in a response.
+const POINT_BYTES: usize = 64;
 
 /// The merged answers to one query.
-#[derive(Default)]
 pub(super) struct Gathered {
     pub(super) series: BTreeMap<SeriesKey, SeriesData>,
     pub(super) unanswered: Vec<UnansweredNode>,
+    /// Covers everything that was received. Keep it for as long as the series.
+    pub(super) memory: Arc<Mutex<Reservation>>,
 }
 
 /// Runs `query` on the targets of `scope`.
 pub(super) async fn gather(scope: &Scope, mut query: RangeQuery) -> Result<Gathered, Error> {
-    let mut result = Gathered::default();
+    let mut result = Gathered {
+        series: BTreeMap::new(),
+        unanswered: Vec::new(),
+        memory: Arc::new(Mutex::new(scope.reservation())),
+    };
     if scope.source != HistorySource::Archive {
         result.read_embedded(scope, query.clone()).await?;
         if result.unanswered.is_empty() && scope.unknown.is_empty() {
@@ -36,11 +45,13 @@ pub(super) async fn gather(scope: &Scope, mut query: RangeQuery) -> Result<Gathe
     if !query.range.is_empty() {
         query.filter.targets = scope.targets.clone();
         let found = archive::samples(scope, &query, &mut result.unanswered).await?;
+        result.memory.lock().grow(found.iter().map(cost).sum())?;
         result.add(archive::NAME, found, query.step);
     }
 
+    let found: HashSet<_> = result.series.keys().map(|key| &key.target).collect();
     for name in &scope.unknown {
-        if !result.series.keys().any(|key| key.target == *name) {
+        if !found.contains(name) {
             result
                 .unanswered
                 .push(unanswered(name, "not a member".into()));
@@ -52,9 +63,8 @@ pub(super) async fn gather(scope: &Scope, mut query: RangeQuery) -> Result<Gathe
 
 impl Gathered {
     async fn read_embedded(&mut self, scope: &Scope, mut query: RangeQuery) -> Result<(), Error> {
-        let points = AtomicUsize::new(0);
         self.unanswered = scope.down.clone();
-        let failed = self.ask(scope, scope.live.clone(), &query, &points).await?;
+        let failed = self.ask(scope, scope.live.clone(), &query).await?;
         for (id, error) in &failed {
             self.unanswered
                 .push(unanswered(&scope.name(*id), error.to_string()));
@@ -63,7 +73,7 @@ impl Gathered {
         // Another node may poll a member, for example through a batch scheduler.
         let members = scope.targets.iter().flatten();
         let members: Vec<_> = members
-            .filter(|name| !scope.unknown.contains(name))
+            .filter(|name| scope.unknown.binary_search(name).is_err())
             .cloned()
             .collect();
         let nodes = scope.table.nodes.iter();
@@ -73,7 +83,7 @@ impl Gathered {
             .filter(|id| !failed.contains_key(id));
         let pollers = pollers.collect();
         query.filter.targets = Some(members);
-        self.ask(scope, pollers, &query, &points).await?;
+        self.ask(scope, pollers, &query).await?;
 
         let missing = self.unanswered.iter().map(|entry| &entry.node);
         let missing: Vec<_> = missing.chain(&scope.unknown).cloned().collect();
@@ -87,7 +97,7 @@ impl Gathered {
                 });
             query.filter.targets = (!has_polled).then_some(missing);
             query.filter.replicas = true;
-            self.ask(scope, holders, &query, &points).await?;
+            self.ask(scope, holders, &query).await?;
         }
         Ok(())
     }
@@ -98,11 +108,11 @@ impl Gathered {
         scope: &Scope,
         nodes: Vec<NodeId>,
         query: &RangeQuery,
-        points: &AtomicUsize,
     ) -> Result<BTreeMap<NodeId, Error>, Error> {
+        let memory = &Arc::clone(&self.memory);
         let mut answers = stream::iter(nodes)
             .map(|id| async move {
-                let answer = tokio::time::timeout(READ_TIMEOUT, read(scope, id, query, points));
+                let answer = tokio::time::timeout(READ_TIMEOUT, read(scope, id, query, memory));
                 (
                     id,
                     answer
@@ -155,12 +165,12 @@ impl Gathered {
     }
 }
 
-/// Reads one node's store. `points` counts what the whole query has received.
+/// Reads one node's store. `memory` grows with each item, so it also covers unfinished reads.
 async fn read(
     scope: &Scope,
     id: NodeId,
     query: &RangeQuery,
-    points: &AtomicUsize,
+    memory: &Mutex<Reservation>,
 ) -> Result<Vec<SeriesData>, Error> {
     let mut request = ReadSamples(query.clone());
     if scope.targets.is_some() {
@@ -172,16 +182,19 @@ async fn read(
     }
 
     scope.probe(id).await?;
+    let mut request_memory = scope.reservation();
+    let targets = request.0.filter.targets.iter().flatten();
+    request_memory.grow(targets.map(|name| name.len() + NAME_BYTES).sum())?;
     let mut items = scope.cx.peer_subscribe(id, &request).await?;
     let mut found = Vec::new();
     while let Some(data) = items.next().await.transpose()? {
-        let count = data.buckets.len().max(1);
-        if points.fetch_add(count, Ordering::Relaxed) + count > POINTS_MAX {
-            return Err(Error::TooMany(
-                storage::Error::TooManyPoints(POINTS_MAX).to_string(),
-            ));
-        }
+        memory.lock().grow(cost(&data))?;
         found.push(data);
     }
     Ok(found)
+}
+
+/// Returns the memory of a series in a result, whose key is a second copy of its description.
+fn cost(data: &SeriesData) -> usize {
+    2 * data.series.memory_bytes() + data.buckets.len() * POINT_BYTES
 }

@@ -11,13 +11,45 @@ mod scope;
 mod sql;
 mod why;
 
-use peermon_runtime::Context;
+use peermon_api::history::HistorySource;
+use peermon_api::{Caller, Error};
+use peermon_runtime::{Context, Slots};
+use scope::Scope;
+
+/// Queries in progress, and those of one caller. Most of them wait for other nodes.
+const QUERIES_MAX: usize = 32;
+const QUERIES_PER_CALLER_MAX: usize = 6;
 
 pub(crate) fn register(cx: &Context) {
-    cx.router.call(cx, range::serve);
-    cx.router.call(cx, events::serve);
-    cx.router.call(cx, processes::serve);
-    cx.router.call(cx, report::serve);
-    cx.router.call(cx, why::serve);
-    cx.router.call(&sql::Engine::new(cx), sql::Engine::serve);
+    let queries = Queries {
+        cx: cx.clone(),
+        slots: Slots::new(QUERIES_MAX, QUERIES_PER_CALLER_MAX),
+    };
+    cx.router.call(&queries, range::serve);
+    cx.router.call(&queries, events::serve);
+    cx.router.call(&queries, processes::serve);
+    cx.router.call(&queries, report::serve);
+    cx.router.call(&queries, why::serve);
+    cx.router
+        .call(&sql::Engine::new(queries), sql::Engine::serve);
+}
+
+/// Admits queries of all kinds.
+#[derive(Clone)]
+struct Queries {
+    cx: Context,
+    slots: Slots,
+}
+
+impl Queries {
+    /// Waits for the caller's turn, which lasts until the scope and its clones are dropped.
+    async fn begin(
+        &self,
+        caller: &Caller,
+        nodes: Option<&str>,
+        source: HistorySource,
+    ) -> Result<Scope, Error> {
+        let slot = self.slots.acquire(&caller.identity).await;
+        Scope::new(&self.cx, &caller.identity, slot, nodes, source)
+    }
 }

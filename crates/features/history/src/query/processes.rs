@@ -1,19 +1,22 @@
 //! Finds the top processes of a node at a past time.
 
+use super::Queries;
 use super::scope::Scope;
 use crate::api::{StoredProcesses, StoredProcessesQuery};
 use crate::peer::ReadProcesses;
 use crate::{ring, seconds, timestamp};
+use futures_util::StreamExt;
 use peermon_api::history::HistorySource;
 use peermon_api::{Caller, Error, find_node};
-use peermon_runtime::{Context, is_live};
+use peermon_runtime::is_live;
 
 pub(super) async fn serve(
-    cx: Context,
-    _: Caller,
+    queries: Queries,
+    caller: Caller,
     query: StoredProcessesQuery,
 ) -> Result<StoredProcesses, Error> {
-    find(&Scope::new(&cx, None, HistorySource::Auto)?, query).await
+    let scope = queries.begin(&caller, None, HistorySource::Auto).await?;
+    find(&scope, query).await
 }
 
 pub(super) async fn find(
@@ -39,9 +42,15 @@ pub(super) async fn find(
 
     let mut lists = Vec::new();
     let mut advice = "check the name, the time, and that node's `processes` option".to_string();
-    for (id, answer) in scope.fan_out(nodes, &request).await {
+    let mut memory = scope.reservation();
+    let mut answers = scope.fan_out(nodes, &request);
+    while let Some((id, answer)) = answers.next().await {
         match answer {
-            Ok(list) => lists.extend(list),
+            Ok(None) => {}
+            Ok(Some(list)) => {
+                memory.grow(list.memory_bytes())?;
+                lists.push(list);
+            }
             Err(error) if member.is_some_and(|node| node.record.id == id) => {
                 advice = error.to_string();
             }

@@ -1,6 +1,7 @@
 //! Range queries: the choice of step, grouping and forecasts.
 
-use super::gather::gather;
+use super::Queries;
+use super::gather::{Gathered, gather};
 use super::probes::{PROBE_TIMEOUT, Probes};
 use super::scope::{Scope, duration, time_range};
 use crate::{ceil_seconds, timestamp};
@@ -9,7 +10,7 @@ use peermon_api::history::{
 };
 use peermon_api::{Caller, Error};
 use peermon_model::{Kind, Labels, Record, Selector, SeriesKey, Timestamp, Unit};
-use peermon_runtime::Context;
+use peermon_runtime::blocking;
 use peermon_storage::{RangeQuery, SeriesData, SeriesFilter};
 use peermon_timeseries::{Bucket, Trend};
 use std::collections::{BTreeMap, HashMap};
@@ -17,6 +18,10 @@ use std::collections::{BTreeMap, HashMap};
 /// Bounds the cost of matching.
 const SELECTORS_MAX: usize = 64;
 const DEFAULT_POINTS: u32 = 1000;
+/// An automatic step keeps all nodes and selectors together below this, so that they fit in memory.
+const AUTOMATIC_POINTS_MAX: usize = 200_000;
+/// The additional memory of a point that has a band.
+const BAND_BYTES: usize = 48;
 /// The longest range, in seconds, that counts as a poll for new values.
 const POLL_SPAN_MAX: u64 = 120;
 /// The automatic steps below one day, in seconds.
@@ -25,13 +30,12 @@ const STEPS: [u64; 17] = [
 ];
 
 pub(super) async fn serve(
-    cx: Context,
-    _: Caller,
+    queries: Queries,
+    caller: Caller,
     query: HistoryQuery,
 ) -> Result<HistoryResponse, Error> {
     let times = time_range(query.from, query.to, query.last)?;
     let span = times.end.since(times.start).as_secs();
-    let step = choose_step(&query, span)?;
     let horizon = query
         .forecast
         .map(|seconds| duration("forecast", seconds))
@@ -40,7 +44,11 @@ pub(super) async fn serve(
         selectors: selectors(&query)?,
         ..SeriesFilter::default()
     };
-    let mut scope = Scope::new(&cx, query.nodes.as_deref(), query.source)?;
+    let mut scope = queries
+        .begin(&caller, query.nodes.as_deref(), query.source)
+        .await?;
+    let expected_series = (scope.live.len() + scope.down.len()) * filter.selectors.len();
+    let step = choose_step(&query, span, expected_series)?;
     // A client that polls, such as `history --follow`, asks again for what a skipped peer has.
     let has_fixed_step = query.step.is_some() || query.raw;
     if has_fixed_step && query.from.is_some() && query.to.is_none() && span <= POLL_SPAN_MAX {
@@ -63,6 +71,41 @@ pub(super) async fn serve(
         scope.require_member()?;
     }
 
+    if query.bands {
+        let points: usize = found.series.values().map(|data| data.buckets.len()).sum();
+        found.memory.lock().grow(points * BAND_BYTES)?;
+    }
+
+    blocking(move || {
+        let Gathered {
+            series,
+            unanswered,
+            memory: _memory,
+        } = found;
+        let groups = group(series, &scope, &query);
+        let series = groups.into_iter().map(|(key, members)| {
+            let mut series = combine(key, &members, &query, step);
+            series.forecast =
+                horizon.and_then(|horizon| forecast(&series, step, times.end + horizon));
+            series
+        });
+        HistoryResponse {
+            from: timestamp(from),
+            to: times.end,
+            step: step as f64,
+            series: series.collect(),
+            unanswered,
+        }
+    })
+    .await
+}
+
+/// Collects the series that are combined into each result.
+fn group(
+    series: BTreeMap<SeriesKey, SeriesData>,
+    scope: &Scope,
+    query: &HistoryQuery,
+) -> BTreeMap<SeriesKey, Vec<SeriesData>> {
     let records = scope
         .table
         .nodes
@@ -70,25 +113,13 @@ pub(super) async fn serve(
         .map(|node| (node.record.name.as_str(), &*node.record));
     let records: HashMap<_, _> = records.collect();
     let mut groups: BTreeMap<SeriesKey, Vec<SeriesData>> = BTreeMap::new();
-    for (mut key, data) in found.series {
+    for (mut key, data) in series {
         if !query.by.is_empty() || query.aggregate == HistoryAggregate::Sum {
             key = group_key(&key, records.get(key.target.as_str()).copied(), &query.by);
         }
         groups.entry(key).or_default().push(data);
     }
-
-    let series = groups.into_iter().map(|(key, members)| {
-        let mut series = combine(key, &members, &query, step);
-        series.forecast = horizon.and_then(|horizon| forecast(&series, step, times.end + horizon));
-        series
-    });
-    Ok(HistoryResponse {
-        from: timestamp(from),
-        to: times.end,
-        step: step as f64,
-        series: series.collect(),
-        unanswered: found.unanswered,
-    })
+    groups
 }
 
 fn selectors(query: &HistoryQuery) -> Result<Vec<Selector>, Error> {
@@ -104,7 +135,7 @@ fn selectors(query: &HistoryQuery) -> Result<Vec<Selector>, Error> {
     parsed.map_err(|error| Error::BadRequest(error.to_string()))
 }
 
-fn choose_step(query: &HistoryQuery, span: u64) -> Result<i64, Error> {
+fn choose_step(query: &HistoryQuery, span: u64, expected_series: usize) -> Result<i64, Error> {
     if query.raw {
         if query.step.is_some() || !query.by.is_empty() || query.aggregate != HistoryAggregate::Mean
         {
@@ -123,7 +154,9 @@ fn choose_step(query: &HistoryQuery, span: u64) -> Result<i64, Error> {
         return Ok(step as i64);
     }
 
-    let least = span.div_ceil(query.points.unwrap_or(DEFAULT_POINTS).max(1).into());
+    let points = query.points.unwrap_or(DEFAULT_POINTS) as usize;
+    let points = points.min(AUTOMATIC_POINTS_MAX / expected_series.max(1));
+    let least = span.div_ceil(points.max(1) as u64);
     let step = STEPS.into_iter().find(|step| *step >= least);
     Ok(step.unwrap_or(least.next_multiple_of(86_400)) as i64)
 }

@@ -1,5 +1,6 @@
 //! The usage report.
 
+use super::Queries;
 use super::gather::{Gathered, gather};
 use super::scope::{SECONDS_MAX, Scope, time_range};
 use crate::api::{NodeUtilisation, UsageReport, UsageReportQuery, UserTotals};
@@ -7,7 +8,7 @@ use crate::recorder::{HEARTBEAT, MEMORY_TOTAL, TICK, USER_CPUS, USER_MEMORY};
 use crate::{builtin_selector, ceil_seconds};
 use peermon_api::{Caller, Error};
 use peermon_model::{Labels, SeriesKey};
-use peermon_runtime::{Context, now};
+use peermon_runtime::now;
 use peermon_storage::{RangeQuery, SeriesFilter};
 use peermon_timeseries::Bucket;
 use std::collections::{BTreeMap, BTreeSet};
@@ -26,8 +27,8 @@ const METRICS: [&str; 7] = [
 const HEARTBEAT_LAG: i64 = 5;
 
 pub(super) async fn serve(
-    cx: Context,
-    _: Caller,
+    queries: Queries,
+    caller: Caller,
     query: UsageReportQuery,
 ) -> Result<UsageReport, Error> {
     let present = now();
@@ -36,7 +37,9 @@ pub(super) async fn serve(
         Some(query.to.unwrap_or(present).min(present)),
         query.last,
     )?;
-    let scope = Scope::new(&cx, query.nodes.as_deref(), query.source)?;
+    let scope = queries
+        .begin(&caller, query.nodes.as_deref(), query.source)
+        .await?;
 
     // The bounds are moved to those of the rollups that are read.
     let (from, to) = (ceil_seconds(times.start), ceil_seconds(times.end));

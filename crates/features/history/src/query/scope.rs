@@ -1,11 +1,11 @@
 //! The times and nodes that a query covers.
 
 use super::probes::Probes;
-use futures_util::{StreamExt, stream};
+use futures_util::{Stream, StreamExt, stream};
 use peermon_api::history::{HistorySource, UnansweredNode};
-use peermon_api::{Call, Error};
+use peermon_api::{Call, Error, Identity};
 use peermon_model::{NodeId, Snapshot, Timestamp};
-use peermon_runtime::{Context, NodeSelector, is_live, now};
+use peermon_runtime::{Context, NodeSelector, Owner, Reservation, Slot, is_live, now};
 use std::ops::Range;
 use std::sync::Arc;
 use std::time::Duration;
@@ -15,6 +15,11 @@ pub(super) const SECONDS_MAX: i64 = 3600 << 20;
 
 /// Nodes that are read at the same time.
 pub(super) const CONCURRENT_READS_MAX: usize = 64;
+/// Nodes that are called at the same time. Each answer can be a megabyte.
+const CONCURRENT_CALLS_MAX: usize = 16;
+/// The memory of a selected name besides its text, and the copies that a query makes of it.
+pub(super) const NAME_BYTES: usize = 48;
+const NAME_COPIES: usize = 6;
 
 /// Resolves the `from`, `to` and `last` parameters.
 pub(super) fn time_range(
@@ -62,15 +67,20 @@ pub(super) struct Scope {
     pub(super) live: Vec<NodeId>,
     /// The selected members that cannot.
     pub(super) down: Vec<UnansweredNode>,
-    /// Selected names that are not members: former nodes, polled devices or mistakes.
+    /// Selected names that are not members: former nodes, polled devices or mistakes. Sorted.
     pub(super) unknown: Vec<String>,
     /// If set, peers are probed before they are read.
     pub(super) probes: Option<Probes>,
+    owner: Owner,
+    /// The caller's slot, and the memory of the names above.
+    _held: Arc<(Slot, Reservation)>,
 }
 
 impl Scope {
     pub(super) fn new(
         cx: &Context,
+        caller: &Identity,
+        slot: Slot,
         nodes: Option<&str>,
         source: HistorySource,
     ) -> Result<Scope, Error> {
@@ -89,6 +99,10 @@ impl Scope {
                 .filter(|node| node.hidden && !node.record.listen_only);
             selected.extend(hidden.filter(|node| names.insert(node.record.name.to_string())));
         }
+        let owner = Owner::from(caller);
+        let mut memory = cx.memory.reservation(owner.clone());
+        let bytes: usize = names.iter().map(|name| name.len() + NAME_BYTES).sum();
+        memory.grow(bytes * NAME_COPIES)?;
         let targets = nodes.map(|_| names.iter().cloned().collect());
 
         let (mut live, mut down) = (Vec::new(), Vec::new());
@@ -113,7 +127,14 @@ impl Scope {
             down,
             unknown,
             probes: None,
+            owner,
+            _held: Arc::new((slot, memory)),
         })
+    }
+
+    /// Returns an empty reservation that counts against the caller.
+    pub(super) fn reservation(&self) -> Reservation {
+        self.cx.memory.reservation(self.owner.clone())
     }
 
     /// Returns the part of this scope that concerns one target.
@@ -147,22 +168,19 @@ impl Scope {
     }
 
     /// Calls the `nodes` concurrently, except for those that fail [`Scope::probe`].
-    pub(super) async fn fan_out<R: Call>(
+    pub(super) fn fan_out<R: Call>(
         &self,
         nodes: Vec<NodeId>,
         request: &R,
-    ) -> Vec<(NodeId, Result<R::Response, Error>)> {
-        let call = |id| async move {
+    ) -> impl Stream<Item = (NodeId, Result<R::Response, Error>)> {
+        let call = move |id| async move {
             match self.probe(id).await {
                 Ok(()) => (id, self.cx.peer_call(id, request).await),
                 Err(error) => (id, Err(error)),
             }
         };
         let answers = stream::iter(nodes).map(call);
-        answers
-            .buffer_unordered(CONCURRENT_READS_MAX)
-            .collect()
-            .await
+        answers.buffer_unordered(CONCURRENT_CALLS_MAX)
     }
 
     /// Returns the name of a member or of the local node.

@@ -1,5 +1,6 @@
 //! Connects the SQL engine to the cluster's stores.
 
+use super::Queries;
 use super::events::{self, EVENTS_MAX};
 use super::gather::{Gathered, gather};
 use super::probes::{PROBE_TIMEOUT, Probes};
@@ -9,48 +10,58 @@ use crate::peer::READ_TIMEOUT;
 use parking_lot::Mutex;
 use peermon_api::history::{StoredEvents, StoredEventsQuery, UnansweredNode};
 use peermon_api::{Caller, Error, NodesQuery, list_nodes};
-use peermon_model::{Selector, SeriesKey, Timestamp};
-use peermon_runtime::Context;
-use peermon_storage::sql::{self, Scan, SeriesIter, Tables};
-use peermon_storage::{RangeQuery, SeriesData, SeriesFilter};
+use peermon_model::{Selector, Timestamp};
+use peermon_runtime::Slots;
+use peermon_storage::sql::{self, Scan, SeriesIter, SqlError, Tables};
+use peermon_storage::{RangeQuery, SeriesFilter};
 use std::collections::BTreeMap;
 use std::ops::Range;
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::runtime::Handle;
-use tokio::sync::{Semaphore, oneshot};
+use tokio::sync::oneshot;
 use tokio::time::{Instant, timeout_at};
 
-/// Statements that run at once. Each can occupy a CPU until its time limit.
-const STATEMENTS_MAX: usize = 2;
+/// Statements that run at once. Each can occupy a CPU until its time limit. A local user can also
+/// be the anonymous caller, and must still leave one for others.
+const STATEMENTS_MAX: usize = 3;
+const STATEMENTS_PER_CALLER_MAX: usize = 1;
+/// The time after which the caller no longer waits for a statement that has reached its limit.
+const OVERRUN_MAX: Duration = Duration::from_secs(2);
 const DEFAULT_TIMEOUT_SECONDS: f64 = 10.0;
 const TIMEOUT_MAX: Duration = Duration::from_secs(50);
 /// A scan of more samples than this reads one series at a time, to bound its memory.
-const SINGLE_READ_SAMPLES_MAX: f64 = 250_000.0;
+const SINGLE_READ_SAMPLES_MAX: f64 = 100_000.0;
+/// A join can ask for any number of names of any length. These bound the list of unknown ones.
+const UNANSWERED_MAX: usize = 4096;
+const NAME_BYTES_MAX: usize = 256;
 
 #[derive(Clone)]
 pub(super) struct Engine {
-    cx: Context,
-    statements: Arc<Semaphore>,
+    queries: Queries,
+    statements: Slots,
 }
 
 impl Engine {
-    pub(super) fn new(cx: &Context) -> Engine {
+    pub(super) fn new(queries: Queries) -> Engine {
         Engine {
-            cx: cx.clone(),
-            statements: Arc::new(Semaphore::new(STATEMENTS_MAX)),
+            queries,
+            statements: Slots::new(STATEMENTS_MAX, STATEMENTS_PER_CALLER_MAX),
         }
     }
 
-    pub(super) async fn serve(self, _: Caller, query: SqlQuery) -> Result<SqlResponse, Error> {
+    pub(super) async fn serve(self, caller: Caller, query: SqlQuery) -> Result<SqlResponse, Error> {
         let timeout = duration("timeout", query.timeout.unwrap_or(DEFAULT_TIMEOUT_SECONDS))?;
         if timeout > TIMEOUT_MAX {
             return Err(Error::BadRequest(format!(
                 "`timeout` must be at most {TIMEOUT_MAX:?}"
             )));
         }
-        let permit = self.statements.acquire_owned().await;
-        let mut scope = Scope::new(&self.cx, query.nodes.as_deref(), query.source)?;
+        let slot = self.statements.acquire(&caller.identity).await;
+        let mut scope = self
+            .queries
+            .begin(&caller, query.nodes.as_deref(), query.source)
+            .await?;
         // A statement makes several reads, and an unresponsive peer must not use up its time.
         let probe_timeout = (timeout / 4).clamp(PROBE_TIMEOUT, READ_TIMEOUT / 2);
         scope.probes = Some(Probes::new(probe_timeout));
@@ -58,7 +69,7 @@ impl Engine {
             all: true,
             ..NodesQuery::default()
         };
-        let nodes = list_nodes(&scope.table, &all, self.cx.host.now());
+        let nodes = list_nodes(&scope.table, &all, scope.cx.host.now());
 
         // Reading events involves every node, so skip it for statements that cannot need them.
         let mut stored = StoredEvents::default();
@@ -71,6 +82,8 @@ impl Engine {
             stored = events::read(&scope, request).await?;
         }
 
+        let memory = Mutex::new(scope.reservation());
+        let reserve: sql::Reserve = Arc::new(move |bytes| memory.lock().grow(bytes));
         let reader = Arc::new(Reader {
             scope,
             runtime: Handle::current(),
@@ -91,14 +104,20 @@ impl Engine {
         let thread = std::thread::Builder::new()
             .name("sql".into())
             .spawn(move || {
-                sender.send(sql::execute(&query.sql, tables, timeout)).ok();
-                drop(permit);
+                let result = sql::execute(&query.sql, tables, timeout, &reserve);
+                // The reservation covers the result until the runtime has it.
+                sender.send((result, reserve, slot)).ok();
             });
         thread.map_err(|error| Error::Unavailable(format!("cannot start a thread: {error}")))?;
-        let result = receiver
-            .await
-            .map_err(|error| Error::Unavailable(error.to_string()))?;
-        let result = result.map_err(|error| Error::BadRequest(error.to_string()))?;
+        let result = match timeout_at(reader.deadline + OVERRUN_MAX, receiver).await {
+            Ok(Ok((result, ..))) => result,
+            Ok(Err(error)) => return Err(Error::Unavailable(error.to_string())),
+            Err(_) => Err(SqlError::TimedOut),
+        };
+        let result = result.map_err(|error| match error {
+            SqlError::Refused(error) => error,
+            error => Error::BadRequest(error.to_string()),
+        })?;
 
         let unanswered = reader.unanswered.lock();
         Ok(SqlResponse {
@@ -129,43 +148,48 @@ impl Reader {
 
         // Rollups give the series and their sizes cheaply, but only for whole hours.
         let hours = range.start..range.end.saturating_add(3600).min(SECONDS_MAX);
-        let summaries = self.read(node.as_deref(), &metric, hours, SECONDS_MAX)?;
-        let buckets = summaries.values().flat_map(|data| &data.buckets);
+        let Some(summaries) = self.read(node.as_deref(), &metric, hours, SECONDS_MAX)? else {
+            return Ok(Box::new(std::iter::empty()));
+        };
+        let buckets = summaries.series.values().flat_map(|data| &data.buckets);
         if buckets.map(|bucket| bucket.count as f64).sum::<f64>() <= SINGLE_READ_SAMPLES_MAX {
+            drop(summaries);
             let found = self.read(node.as_deref(), &metric, range, 0)?;
-            return Ok(Box::new(found.into_values().map(Ok)));
+            return Ok(iterate(found));
         }
 
         let reader = Arc::clone(self);
-        let mut names: Vec<_> = summaries
-            .into_keys()
-            .map(|key| (key.target, key.metric))
-            .collect();
+        let keys = summaries.series.into_keys();
+        let mut names: Vec<_> = keys.map(|key| (key.target, key.metric)).collect();
         names.dedup();
-        Ok(Box::new(names.into_iter().flat_map(
-            move |(node, metric)| match reader.read(Some(&node), &metric, range.clone(), 0) {
-                Ok(found) => {
-                    let exact = found
-                        .into_values()
-                        .filter(|data| data.series.key.metric == metric);
-                    exact.map(Ok).collect()
+        let memory = summaries.memory;
+        let read_one = move |(node, metric): (String, String)| -> SeriesIter {
+            let _memory = &memory;
+            match reader.read(Some(&node), &metric, range.clone(), 0) {
+                Ok(mut found) => {
+                    if let Some(found) = &mut found {
+                        found.series.retain(|key, _| key.metric == metric);
+                    }
+                    iterate(found)
                 }
-                Err(error) => vec![Err(error)],
-            },
-        )))
+                Err(error) => Box::new(std::iter::once(Err(error))),
+            }
+        };
+        Ok(Box::new(names.into_iter().flat_map(read_one)))
     }
 
+    /// Returns `None` if no series can match.
     fn read(
         &self,
         node: Option<&str>,
         metric: &str,
         range: Range<i64>,
         step: i64,
-    ) -> Result<BTreeMap<SeriesKey, SeriesData>, String> {
+    ) -> Result<Option<Gathered>, String> {
         let scope = node.map_or_else(|| Some(self.scope.clone()), |node| self.scope.only(node));
         let pattern = metric.replace(|c: char| !c.is_alphanumeric() && !"._-/".contains(c), "*");
         let (Some(scope), Ok(selector)) = (scope, pattern.parse::<Selector>()) else {
-            return Ok(BTreeMap::new());
+            return Ok(None);
         };
 
         let filter = SeriesFilter {
@@ -189,13 +213,28 @@ impl Reader {
         let result = receiver
             .blocking_recv()
             .map_err(|_| "reading samples exceeded the time limit; select fewer nodes")?;
-        let Gathered { series, unanswered } = result.map_err(|error| error.to_string())?;
-        self.record(unanswered);
-        Ok(series)
+        let mut found = result.map_err(|error| error.to_string())?;
+        self.record(std::mem::take(&mut found.unanswered));
+        Ok(Some(found))
     }
 
     fn record(&self, nodes: Vec<UnansweredNode>) {
         let mut unanswered = self.unanswered.lock();
-        unanswered.extend(nodes.into_iter().map(|entry| (entry.node.clone(), entry)));
+        for entry in nodes {
+            if unanswered.len() < UNANSWERED_MAX && entry.node.len() <= NAME_BYTES_MAX {
+                unanswered.insert(entry.node.clone(), entry);
+            }
+        }
     }
+}
+
+/// Returns the series of a read, which keep their reservation until the iterator is dropped.
+fn iterate(found: Option<Gathered>) -> SeriesIter {
+    let Some(Gathered { series, memory, .. }) = found else {
+        return Box::new(std::iter::empty());
+    };
+    Box::new(series.into_values().map(move |data| {
+        let _memory = &memory;
+        Ok(data)
+    }))
 }

@@ -3,7 +3,7 @@
 use super::gather::{Gathered, gather};
 use super::probes::{PROBE_TIMEOUT, Probes};
 use super::scope::{SECONDS_MAX, Scope};
-use super::{events, processes};
+use super::{Queries, events, processes};
 use crate::api::{Explanation, Period, ResourceReport, StoredProcessesQuery, WhyQuery};
 use crate::peer::READ_TIMEOUT;
 use crate::recorder::{HEARTBEAT, MEMORY_TOTAL};
@@ -14,7 +14,7 @@ use crate::{builtin_selector, seconds, timestamp};
 use peermon_api::history::{HistorySource, StoredEvents, StoredEventsQuery};
 use peermon_api::{Caller, Error, find_node};
 use peermon_model::{Facts, NodeEntry, Timestamp};
-use peermon_runtime::{Context, now};
+use peermon_runtime::now;
 use peermon_storage::{RangeQuery, SeriesFilter};
 use peermon_timeseries::Bucket;
 use std::collections::{BTreeMap, BTreeSet};
@@ -31,14 +31,18 @@ const LIST_DISTANCE_MAX: u64 = 60;
 const EVENTS_AFTER: i64 = 120;
 const EVENTS_MAX: u32 = 20;
 
-pub(super) async fn serve(cx: Context, _: Caller, query: WhyQuery) -> Result<Explanation, Error> {
-    let table = cx.host.table();
-    let name = query.node.unwrap_or_else(|| cx.host.name());
+pub(super) async fn serve(
+    queries: Queries,
+    caller: Caller,
+    query: WhyQuery,
+) -> Result<Explanation, Error> {
+    let scope = queries.begin(&caller, None, HistorySource::Auto).await?;
+    let table = queries.cx.host.table();
+    let name = query.node.unwrap_or_else(|| queries.cx.host.name());
     let member = find_node(&table, &name);
     let name = member
         .as_ref()
         .map_or(name, |node| node.record.name.to_string());
-    let scope = Scope::new(&cx, None, HistorySource::Auto)?;
     let mut scope = scope.only(&name).unwrap_or(scope);
 
     scope.probes = Some(Probes::new(PROBE_TIMEOUT));
