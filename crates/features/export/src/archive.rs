@@ -1,22 +1,23 @@
 //! Reads from the external store on behalf of any node, so that only some nodes need credentials.
 
 use peermon_api::archive::{ArchivedSeries, ReadArchive, ReadArchivedEvents};
-use peermon_api::{Call, Error, JournalEvent};
+use peermon_api::{Call, Error, Identity, JournalEvent};
 use peermon_backends::Store;
 use peermon_model::{Extension, NodeId, rendezvous};
-use peermon_runtime::{Context, is_live};
+use peermon_runtime::{Context, Slots, is_live};
 use std::sync::Arc;
-use tokio::sync::{Semaphore, watch};
+use tokio::sync::watch;
 
 /// Concurrent queries, each of which uses a database connection. Others wait.
 const QUERIES_MAX: usize = 4;
+const QUERIES_PER_NODE_MAX: usize = 2;
 
 /// The state of the archive endpoints.
 #[derive(Clone)]
 pub(crate) struct Archive {
     cx: Context,
     store: watch::Sender<Option<Arc<dyn Store>>>,
-    queries: Arc<Semaphore>,
+    queries: Slots,
 }
 
 impl Archive {
@@ -24,7 +25,7 @@ impl Archive {
         let archive = Archive {
             cx: cx.clone(),
             store: watch::Sender::default(),
-            queries: Arc::new(Semaphore::new(QUERIES_MAX)),
+            queries: Slots::new(QUERIES_MAX, QUERIES_PER_NODE_MAX),
         };
         cx.router.peer_call(&archive, Archive::samples);
         cx.router.peer_call(&archive, Archive::events);
@@ -46,7 +47,7 @@ impl Archive {
         let Some(store) = self.store() else {
             return self.forward(from, &query).await;
         };
-        let _permit = self.queries.acquire().await;
+        let _slot = self.queries.acquire(&Identity::Peer(from)).await;
         peermon_backends::read(&*store, &query)
             .await
             .map(Some)
@@ -61,7 +62,7 @@ impl Archive {
         let Some(store) = self.store() else {
             return self.forward(from, &query).await;
         };
-        let _permit = self.queries.acquire().await;
+        let _slot = self.queries.acquire(&Identity::Peer(from)).await;
         store.events(&query).await.map(Some).map_err(api_error)
     }
 

@@ -24,7 +24,7 @@ pub const FEATURE: Feature = Feature {
 
 fn start(cx: &Context) {
     let archive = Archive::register(cx);
-    cx.router.call(cx, remote_read::serve);
+    remote_read::register(cx);
     cx.spawn(run(cx.clone(), archive));
 }
 

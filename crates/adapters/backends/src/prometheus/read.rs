@@ -14,8 +14,11 @@ const REQUEST_BYTES_MAX: usize = 256 << 10;
 const QUERIES_MAX: usize = 4;
 /// Label matchers in one query.
 const MATCHERS_MAX: usize = 16;
-/// The size of one compiled pattern.
-const REGEX_BYTES_MAX: usize = 2 << 20;
+/// The memory of all patterns of a request, including what a search allocates.
+const PATTERNS_BYTES_MAX: usize = 16 << 20;
+/// The compiled size of a pattern: a part for each byte, and a fixed part for counted repetitions.
+const COMPILED_BYTES_PER_BYTE: usize = 48;
+const COMPILED_BYTES_BASE: usize = 64 << 10;
 
 /// Decodes the body of a remote read request.
 ///
@@ -38,17 +41,21 @@ pub fn decode_read_request(body: &[u8]) -> Result<Vec<ReadQuery>, Error> {
         return Err(invalid("it has too many queries or matchers"));
     }
 
+    let mut room = PATTERNS_BYTES_MAX;
     queries
         .into_iter()
         .map(|query| {
+            let room_before = room;
+            let matchers = query
+                .matchers
+                .into_iter()
+                .map(|matcher| Matcher::new(matcher, &mut room))
+                .collect::<Result<_, _>>()?;
             Ok(ReadQuery {
                 from: Timestamp(query.start_ms.saturating_mul(1000).max(0)),
                 to: Timestamp(query.end_ms.saturating_add(1).saturating_mul(1000)),
-                matchers: query
-                    .matchers
-                    .into_iter()
-                    .map(Matcher::new)
-                    .collect::<Result<_, _>>()?,
+                matchers,
+                memory_bytes: room_before - room,
             })
         })
         .collect()
@@ -61,6 +68,8 @@ pub struct ReadQuery {
     pub from: Timestamp,
     /// The end, exclusive.
     pub to: Timestamp,
+    /// The most memory that its patterns can use, in bytes.
+    pub memory_bytes: usize,
     matchers: Vec<Matcher>,
 }
 
@@ -113,8 +122,15 @@ pub struct ReadResponse(wire::ReadResponse);
 
 impl ReadResponse {
     /// Appends the result of `query`: those of `candidates` that match it.
-    pub fn push(&mut self, registry: &Registry, query: &ReadQuery, candidates: &[RawSeries]) {
-        let converted = candidates.iter().map(|raw| series::convert(registry, raw));
+    pub fn push<'a>(
+        &mut self,
+        registry: &Registry,
+        query: &ReadQuery,
+        candidates: impl IntoIterator<Item = &'a RawSeries>,
+    ) {
+        let converted = candidates
+            .into_iter()
+            .map(|raw| series::convert(registry, raw));
         let matching = converted.filter(|series| {
             query
                 .matchers
@@ -141,19 +157,11 @@ struct Matcher {
 }
 
 impl Matcher {
-    fn new(matcher: wire::Matcher) -> Result<Matcher, Error> {
+    fn new(matcher: wire::Matcher, room: &mut usize) -> Result<Matcher, Error> {
         // The operators =, !=, =~ and !~ are numbered from 0.
         let regex = match matcher.operator {
             0 | 1 => None,
-            2 | 3 => {
-                let pattern = format!("^(?s:{})$", matcher.value);
-                Some(
-                    RegexBuilder::new(&pattern)
-                        .size_limit(REGEX_BYTES_MAX)
-                        .build()
-                        .map_err(invalid)?,
-                )
-            }
+            2 | 3 => Some(compile(&matcher.value, room)?),
             _ => return Err(invalid("unknown matcher type")),
         };
         Ok(Matcher {
@@ -172,6 +180,61 @@ impl Matcher {
     }
 }
 
+/// Compiles an anchored pattern, and subtracts the most memory that it can use from `room`.
+fn compile(pattern: &str, room: &mut usize) -> Result<Regex, Error> {
+    let compiled_bytes = COMPILED_BYTES_BASE + pattern.len() * COMPILED_BYTES_PER_BYTE;
+    // For each state, a search allocates a position for every group, including the whole match.
+    // The library's size limit does not count this.
+    let room_after = |groups: usize| {
+        room.checked_sub(compiled_bytes.saturating_mul(groups + 2))
+            .ok_or_else(|| {
+                invalid(
+                    "its patterns need too much memory; shorten them, and write groups as (?:...)",
+                )
+            })
+    };
+    room_after(1)?;
+
+    let regex = RegexBuilder::new(&format!("^(?s:{pattern})$"))
+        .size_limit(compiled_bytes)
+        .build()
+        .map_err(invalid)?;
+    *room = room_after(regex.captures_len())?;
+    Ok(regex)
+}
+
 fn invalid(cause: impl std::fmt::Display) -> Error {
     Error::Invalid(format!("invalid remote read request: {cause}"))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn is_accepted(patterns: &[String]) -> bool {
+        let matcher = |pattern: &String| wire::Matcher {
+            operator: 2,
+            name: "instance".into(),
+            value: pattern.clone(),
+        };
+        let query = wire::Query {
+            matchers: patterns.iter().map(matcher).collect(),
+            ..wire::Query::default()
+        };
+        let request = wire::ReadRequest {
+            queries: vec![query],
+        };
+        decode_read_request(&wire::encode(&request)).is_ok()
+    }
+
+    #[test]
+    fn patterns_of_a_request_share_one_memory_limit() {
+        let names = (0..2000).map(|n| format!(r"node-{n}\.example\.org"));
+        let all_nodes = format!("({})", Vec::from_iter(names).join("|"));
+        assert!(is_accepted(&[all_nodes, "(a|b)-(.{1,255})".into()]));
+
+        assert!(!is_accepted(&["()".repeat(2500)]));
+        assert!(!is_accepted(&["(?:.{200}){200}".into()]));
+        assert!(!is_accepted(&vec!["(a)".repeat(30); MATCHERS_MAX]));
+    }
 }
