@@ -9,12 +9,11 @@ use peermon_api::history::{
 };
 use peermon_api::{Caller, Error};
 use peermon_model::{Kind, MemberState, Timestamp, Unit, units, vitals};
-use peermon_runtime::{Context, NodeSelector, blocking, now};
-use std::collections::BTreeMap;
+use peermon_runtime::{Context, NodeSelector, Owner, Slots, blocking, now};
+use std::collections::{BTreeMap, HashSet};
 use std::ops::Range;
 use std::sync::Arc;
 use std::time::Duration;
-use tokio::sync::Mutex;
 
 const DEFAULT_PERIOD: Duration = Duration::from_hours(6);
 /// Points per metric over all nodes. Longer periods are replayed from averages.
@@ -23,19 +22,25 @@ const POINTS_MAX: usize = 200_000;
 const DEFAULT_POINTS: usize = 2_000;
 /// Averages that a window should hold, so that rates and trends are known.
 const POINTS_PER_WINDOW: usize = 6;
+/// Replays in progress, and those of one caller.
+const REPLAYS_MAX: usize = 3;
+const REPLAYS_PER_CALLER_MAX: usize = 1;
+/// The memory of a replay's samples and windows.
+const REPLAY_BYTES: usize = 12 << 20;
+/// Series times distinct sample times in one replay, which takes seconds.
+const EVALUATIONS_MAX: usize = 5_000_000;
 
 /// A replay that is ready to run on another thread.
 type Job = Box<dyn FnOnce() -> Vec<AlertEpisode> + Send>;
 
 pub(crate) fn register(cx: &Context) {
-    // Replays take turns, which bounds their memory and CPU use.
-    cx.router
-        .call(&(cx.clone(), Arc::new(Mutex::new(()))), preview);
+    let slots = Slots::new(REPLAYS_MAX, REPLAYS_PER_CALLER_MAX);
+    cx.router.call(&(cx.clone(), slots), preview);
 }
 
 async fn preview(
-    (cx, turn): (Context, Arc<Mutex<()>>),
-    _: Caller,
+    (cx, slots): (Context, Slots),
+    caller: Caller,
     request: PreviewAlertRule,
 ) -> Result<AlertPreview, Error> {
     let rule = compile(&cx, &request)?;
@@ -43,15 +48,17 @@ async fn preview(
     let from = to - request.last.map_or(DEFAULT_PERIOD, Seconds::get);
     let range = from - rule.window() - rule.rule().hold.get()..to;
 
-    let turn = turn.lock_owned().await;
+    let slot = slots.acquire(&caller.identity).await;
+    let mut memory = cx.memory.reservation(Owner::from(&caller.identity));
+    memory.grow(REPLAY_BYTES)?;
     let mut warnings = Vec::new();
     let job = match rule.scope() {
-        Scope::Local => series_job(&cx, rule, request.nodes, range, &mut warnings).await?,
+        Scope::Local => series_job(&cx, &caller, rule, request.nodes, range, &mut warnings).await?,
         Scope::Members | Scope::Cluster => {
-            membership_job(&cx, rule, request.nodes, range, &mut warnings).await?
+            membership_job(&cx, &caller, rule, request.nodes, range, &mut warnings).await?
         }
     };
-    let (mut episodes, _) = blocking(move || (job(), turn)).await?;
+    let (mut episodes, ..) = blocking(move || (job(), slot, memory)).await?;
 
     if episodes.len() > EPISODES_MAX {
         episodes.truncate(EPISODES_MAX);
@@ -99,6 +106,7 @@ fn compile(cx: &Context, request: &PreviewAlertRule) -> Result<CompiledRule, Err
 /// Reads samples as stored if `exact` is set and there are few enough, and otherwise averages.
 async fn read_history(
     cx: &Context,
+    caller: &Caller,
     query: HistoryQuery,
     exact: bool,
     window: Duration,
@@ -120,8 +128,11 @@ async fn read_history(
     let for_window = (span * POINTS_PER_WINDOW).checked_div(window.as_secs() as usize);
     let points = for_window.unwrap_or_default().max(DEFAULT_POINTS);
     let finest = query((!exact || span > points_max).then_some(points));
-    let response = match cx.call(&finest).await {
-        Err(Error::TooMany(_)) => cx.call(&query(Some(DEFAULT_POINTS))).await?,
+    let response = match cx.call_as(caller.clone(), &finest).await {
+        Err(Error::TooMany(_)) => {
+            cx.call_as(caller.clone(), &query(Some(DEFAULT_POINTS)))
+                .await?
+        }
         result => result?,
     };
 
@@ -144,6 +155,7 @@ async fn read_history(
 
 async fn series_job(
     cx: &Context,
+    caller: &Caller,
     rule: CompiledRule,
     nodes: Option<String>,
     range: Range<Timestamp>,
@@ -156,7 +168,7 @@ async fn series_job(
         nodes,
         ..HistoryQuery::default()
     };
-    let response = read_history(cx, query, true, rule.window(), &range, warnings).await?;
+    let response = read_history(cx, caller, query, true, rule.window(), &range, warnings).await?;
 
     let mut by_target = BTreeMap::<String, Vec<HistorySeries>>::new();
     for mut series in response.series {
@@ -168,6 +180,12 @@ async fn series_job(
             .or_default()
             .push(series);
     }
+    let evaluations = by_target.values().map(|series| evaluations(series));
+    if evaluations.sum::<usize>() > EVALUATIONS_MAX {
+        return Err(Error::TooMany(
+            "the replay would take too long; choose a shorter period or fewer series".into(),
+        ));
+    }
     Ok(Box::new(move || {
         (by_target.iter())
             .flat_map(|(target, series)| {
@@ -176,6 +194,13 @@ async fn series_job(
             .take(EPISODES_MAX + 1)
             .collect()
     }))
+}
+
+/// Returns the work of replaying one target, whose series are all evaluated at each sample time.
+fn evaluations(series: &[HistorySeries]) -> usize {
+    let points = series.iter().flat_map(|series| &series.points);
+    let times: HashSet<_> = points.map(|(time, _)| time).collect();
+    times.len() * series.len()
 }
 
 /// Turns the rates that history returns for a counter back into a total.
@@ -190,6 +215,7 @@ fn integrate(series: &mut HistorySeries, step: f64) {
 
 async fn membership_job(
     cx: &Context,
+    caller: &Caller,
     rule: CompiledRule,
     nodes: Option<String>,
     range: Range<Timestamp>,
@@ -209,7 +235,8 @@ async fn membership_job(
             ..HistoryQuery::default()
         };
         // Every distinct time costs an evaluation over all nodes.
-        let response = read_history(cx, query, false, Duration::ZERO, &range, warnings).await?;
+        let response =
+            read_history(cx, caller, query, false, Duration::ZERO, &range, warnings).await?;
         if response.series.is_empty() {
             return Ok(Box::new(Vec::new));
         }
@@ -223,7 +250,7 @@ async fn membership_job(
         brief: true,
         ..StoredEventsQuery::default()
     };
-    let stored = cx.call(&query).await?;
+    let stored = cx.call_as(caller.clone(), &query).await?;
     warn_unanswered(&stored.unanswered, warnings);
     if stored.truncated {
         warnings
