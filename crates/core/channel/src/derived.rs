@@ -1,5 +1,6 @@
 //! Turns the results of an expression or condition into series.
 
+use crate::HANDLER_BYTES_MAX;
 use peermon_expr::series::{Environment, Evaluator, Instance};
 use peermon_model::{Instant, Kind, Point, Series, SeriesId, SeriesKey, Unit};
 use std::collections::BTreeMap;
@@ -17,6 +18,9 @@ pub(crate) struct Derived {
     /// Present for conditions.
     hold: Option<Duration>,
     outputs: BTreeMap<Arc<Instance>, Output>,
+    /// The memory of the series of `outputs`.
+    outputs_bytes: usize,
+    dropped: u64,
     last_id: u64,
     deadline: Instant,
 }
@@ -41,6 +45,8 @@ impl Derived {
             clear,
             hold,
             outputs: BTreeMap::new(),
+            outputs_bytes: 0,
+            dropped: 0,
             last_id: 0,
             deadline: Instant::ZERO,
         }
@@ -51,7 +57,12 @@ impl Derived {
     }
 
     pub(crate) fn dropped(&self) -> u64 {
-        self.expression.dropped()
+        self.dropped + self.expression.dropped()
+    }
+
+    pub(crate) fn memory_bytes(&self) -> usize {
+        let clear = self.clear.as_ref().map_or(0, Evaluator::memory_bytes);
+        self.expression.memory_bytes() + clear + self.outputs_bytes
     }
 
     pub(crate) fn result_count(&self) -> usize {
@@ -80,9 +91,14 @@ impl Derived {
                 continue;
             };
             let instance = outcome.instance;
-            let mut output = previous
-                .remove(&instance)
-                .unwrap_or_else(|| self.new_output(&instance));
+            let mut output = match previous.remove(&instance) {
+                Some(output) => output,
+                None if self.outputs_bytes < HANDLER_BYTES_MAX => self.new_output(&instance),
+                None => {
+                    self.dropped += 1;
+                    continue;
+                }
+            };
 
             if let Some(hold) = self.hold {
                 let is_latched =
@@ -113,6 +129,9 @@ impl Derived {
             self.outputs.insert(instance, output);
         }
 
+        for ended in previous.values() {
+            self.outputs_bytes -= ended.series.memory_bytes();
+        }
         points.extend(previous.into_values().map(|output| Point {
             series: output.series,
             time,
@@ -137,6 +156,7 @@ impl Derived {
             },
             kind: Kind::Gauge,
         };
+        self.outputs_bytes += series.memory_bytes();
         Output {
             series: Arc::new(series),
             value: None,

@@ -11,6 +11,8 @@ use std::sync::Arc;
 const FRAME_SAMPLES_MAX: usize = 4096;
 /// Bounds the size of a frame, since one description can take over a kilobyte.
 const FRAME_SERIES_MAX: usize = 128;
+/// The memory of a series in the subscriber's maps, with its latest sample.
+const ENTRY_BYTES: usize = 96;
 
 /// A batch of samples.
 #[derive(Clone, Default, PartialEq, Debug, Serialize, Deserialize)]
@@ -80,21 +82,29 @@ impl Encoder {
 #[derive(Debug, Default)]
 pub(crate) struct Decoder {
     series: BTreeMap<SeriesId, Arc<Series>>,
+    memory_bytes: usize,
     time: i64,
 }
 
 impl Decoder {
+    pub(crate) fn memory_bytes(&self) -> usize {
+        self.memory_bytes
+    }
+
     pub(crate) fn decode(&mut self, frame: Frame) -> Result<Vec<Point>, &'static str> {
         if frame.reset {
             self.series.clear();
+            self.memory_bytes = 0;
         }
         if frame.samples.len() > FRAME_SAMPLES_MAX
             || self.series.len() + frame.series.len() > SERIES_MAX + FRAME_SERIES_MAX
         {
             return Err("it sent an oversized frame");
         }
-        self.series
-            .extend(frame.series.into_iter().map(|series| (series.id, series)));
+        for series in frame.series {
+            self.memory_bytes += ENTRY_BYTES + series.memory_bytes();
+            self.series.insert(series.id, series);
+        }
 
         let mut points = Vec::with_capacity(frame.samples.len());
         for (id, elapsed, value) in frame.samples {

@@ -31,3 +31,6 @@ pub use source::Source;
 pub const LEASE: std::time::Duration = std::time::Duration::from_secs(15);
 /// Series of one subscription on one source.
 pub const SERIES_MAX: usize = 20_000;
+/// The memory of the series of one handler. Further series are dropped, which bounds what a source
+/// allocates in one step, before its caller can check [`Source::memory_bytes`].
+const HANDLER_BYTES_MAX: usize = 8 << 20;

@@ -10,6 +10,8 @@ use std::time::Duration;
 pub const RENEWAL_INTERVAL: Duration = Duration::from_secs(LEASE.as_secs() / 3);
 const BACKOFF_MIN: Duration = Duration::from_millis(250);
 const BACKOFF_MAX: Duration = Duration::from_secs(8);
+/// A stream that exceeded a limit is expensive to open, and likely to exceed it again.
+const REFUSAL_BACKOFF: Duration = Duration::from_mins(1);
 
 /// Keeps a stream from one source open.
 #[derive(Debug)]
@@ -125,6 +127,20 @@ impl Link {
         self.state = State::Closing;
         if !std::mem::replace(&mut self.is_interrupted, true) {
             self.events.push_back(LinkEvent::Interrupted(reason.into()));
+        }
+    }
+
+    /// Like [`Link::handle_failure`], for a limit at either end. The next attempt is a minute later.
+    pub fn handle_refusal(&mut self, reason: &str) {
+        self.backoff = REFUSAL_BACKOFF;
+        self.handle_failure(reason);
+    }
+
+    /// Estimates the memory of the series that the source has described, in bytes.
+    pub fn memory_bytes(&self) -> usize {
+        match &self.state {
+            State::Open { decoder, .. } => decoder.memory_bytes(),
+            State::Waiting { .. } | State::Closing => 0,
         }
     }
 

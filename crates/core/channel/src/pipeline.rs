@@ -1,8 +1,9 @@
 //! The per-series handlers: interval or window, range, condition, top-k and deadband.
 
+use crate::HANDLER_BYTES_MAX;
 use crate::plan::{Deadband, Handlers};
 use crate::queue::Queue;
-use crate::window::Window;
+use crate::window::{Function, Window};
 use peermon_expr::series::{Environment, Evaluator};
 use peermon_model::{Instant, Point, Series, SeriesId, Timestamp};
 use std::collections::BTreeMap;
@@ -11,6 +12,8 @@ use std::time::Duration;
 
 /// Values kept for the percentiles of all series together. Larger windows are subsampled.
 const PERCENTILE_VALUES_MAX: usize = 1 << 19;
+/// The memory of a series in the maps of a source, which are about half full.
+const STATE_BYTES: usize = 2 * size_of::<State>() + 64;
 /// How early or late a sample may be and still count as on time, up to a tenth of the interval.
 const JITTER_MAX: Duration = Duration::from_millis(100);
 
@@ -36,6 +39,10 @@ pub(crate) struct Sink<'a> {
 pub(crate) struct Pipeline {
     handlers: Handlers,
     states: BTreeMap<SeriesId, State>,
+    /// The memory of `states`, without the values of percentiles.
+    states_bytes: usize,
+    /// The values that percentiles have received in this period.
+    percentile_values: usize,
     series_max: usize,
     dropped: u64,
     period_ends: Instant,
@@ -46,6 +53,7 @@ pub(crate) struct Pipeline {
 #[derive(Debug)]
 struct State {
     output: Arc<Series>,
+    memory_bytes: usize,
     window: Window,
     /// When the interval allows the next sample.
     due: Instant,
@@ -67,6 +75,8 @@ impl Pipeline {
         Pipeline {
             handlers,
             states: BTreeMap::new(),
+            states_bytes: 0,
+            percentile_values: 0,
             series_max,
             dropped: 0,
             period_ends,
@@ -80,6 +90,12 @@ impl Pipeline {
 
     pub(crate) fn dropped(&self) -> u64 {
         self.dropped
+    }
+
+    pub(crate) fn memory_bytes(&self) -> usize {
+        // A vector can be twice as large as its contents.
+        let values = 2 * self.percentile_values.min(PERCENTILE_VALUES_MAX);
+        self.states_bytes + values * size_of::<f64>()
     }
 
     pub(crate) fn deadline(&self) -> Instant {
@@ -96,18 +112,21 @@ impl Pipeline {
         let (handlers, id, count) = (&self.handlers, point.series.id, self.states.len());
         if !point.value.is_finite() {
             if let Some(mut state) = self.states.remove(&id) {
+                self.states_bytes -= state.memory_bytes;
                 state.mark_stale(sink);
             }
             return;
         }
-        if count >= self.series_max && !self.states.contains_key(&id) {
+        let is_full = count >= self.series_max || self.states_bytes >= HANDLER_BYTES_MAX;
+        if is_full && !self.states.contains_key(&id) {
             self.dropped += 1;
             return;
         }
-        let state = self
-            .states
-            .entry(id)
-            .or_insert_with(|| State::new(handlers, &point.series));
+        let state = self.states.entry(id).or_insert_with(|| {
+            let state = State::new(handlers, &point.series);
+            self.states_bytes += state.memory_bytes;
+            state
+        });
 
         let age = match origin {
             Origin::Initial => sink.environment.now.since(point.time),
@@ -115,6 +134,7 @@ impl Pipeline {
         };
         if let Some(function) = handlers.function {
             if age <= handlers.period {
+                self.percentile_values += usize::from(matches!(function, Function::Percentile(_)));
                 let values_max = PERCENTILE_VALUES_MAX / count.max(1);
                 state
                     .window
@@ -144,6 +164,7 @@ impl Pipeline {
             return;
         }
 
+        self.percentile_values = 0;
         let period = self.handlers.period;
         self.period_ends = (self.period_ends + period).max(now + period / 2);
         if let Some(function) = self.handlers.function {
@@ -163,6 +184,7 @@ impl Pipeline {
         self.states.retain(|id, state| {
             let keep = state.held.is_some() || !state.window.is_empty() || exists(*id);
             if !keep {
+                self.states_bytes -= state.memory_bytes;
                 state.mark_stale(sink);
             }
             keep
@@ -204,8 +226,10 @@ impl State {
             Some(function) => Arc::new(function.output(input)),
             None => Arc::clone(input),
         };
+        let copy_bytes = handlers.function.map_or(0, |_| output.memory_bytes());
         State {
             output,
+            memory_bytes: STATE_BYTES + copy_bytes,
             window: Window::default(),
             due: Instant::ZERO,
             held: None,

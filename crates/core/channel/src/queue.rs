@@ -5,6 +5,8 @@ use std::collections::VecDeque;
 
 /// The capacity of a [`Queue`], which is 3 MiB when full.
 pub const QUEUE_SAMPLES_MAX: usize = 1 << 17;
+/// The capacity that an empty queue keeps.
+const IDLE_CAPACITY: usize = 64;
 
 /// A queue that drops its oldest samples when it is full.
 #[derive(Debug, Default)]
@@ -25,7 +27,29 @@ impl Queue {
 
     /// Removes the oldest sample.
     pub fn pop(&mut self) -> Option<Point> {
-        self.points.pop_front()
+        let point = self.points.pop_front();
+        if self.points.is_empty() {
+            self.points.shrink_to(IDLE_CAPACITY);
+        }
+        point
+    }
+
+    /// Drops the older half of the samples, rounded up, and frees their memory.
+    pub fn drop_older_half(&mut self) {
+        let count = self.points.len().div_ceil(2);
+        self.points.drain(..count);
+        self.points.shrink_to_fit();
+        self.dropped += count as u64;
+    }
+
+    /// Returns the memory of the queue in bytes, without that of the series.
+    pub fn memory_bytes(&self) -> usize {
+        self.points.capacity() * size_of::<Point>()
+    }
+
+    /// Returns the number of samples.
+    pub fn len(&self) -> usize {
+        self.points.len()
     }
 
     /// Returns whether the queue is empty.

@@ -175,6 +175,13 @@ impl Source {
         }
     }
 
+    /// Estimates the memory that depends on the series and samples, in bytes.
+    pub fn memory_bytes(&self) -> usize {
+        let derived = self.derived.as_ref().map_or(0, Derived::memory_bytes);
+        let filter = self.filter.as_ref().map_or(0, Evaluator::memory_bytes);
+        derived + filter + self.pipeline.memory_bytes() + self.queue.memory_bytes()
+    }
+
     /// Returns whether there is anything to send.
     pub fn has_frame(&self) -> bool {
         !self.queue.is_empty() || self.reported != Some(self.status())

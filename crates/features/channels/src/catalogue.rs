@@ -14,6 +14,8 @@ use std::slice;
 const LISTED_MAX: usize = 10_000;
 /// A definition is copied to every source.
 const DEFINITION_BYTES_MAX: usize = 16 * 1024;
+/// The memory of a compiled definition for each byte of its JSON.
+const PLAN_BYTES_PER_BYTE: usize = 16;
 
 #[derive(Serialize, Deserialize)]
 struct ListLocal(ListMetrics);
@@ -28,8 +30,22 @@ pub(crate) fn start(cx: &Context) {
     cx.router.peer_call(cx, list_local);
 }
 
+/// Estimates the memory of a definition and its plan, in bytes.
+pub(crate) fn plan_bytes(definition: &Definition) -> usize {
+    encoded_bytes(definition) * PLAN_BYTES_PER_BYTE
+}
+
+fn encoded_bytes(definition: &Definition) -> usize {
+    serde_json::to_vec(definition).map_or(0, |json| json.len())
+}
+
 /// Compiles a definition with the units of this node's metrics.
 pub(crate) fn compile(bus: &Bus, definition: &Definition) -> Result<Plan, Error> {
+    if encoded_bytes(definition) > DEFINITION_BYTES_MAX {
+        return Err(Error::BadRequest(format!(
+            "a subscription is limited to {DEFINITION_BYTES_MAX} bytes; use wildcards and node sets"
+        )));
+    }
     Plan::new(
         definition,
         &|selector| match bus.builtin().resolve(selector.name()) {
@@ -46,11 +62,6 @@ pub(crate) fn compile(bus: &Bus, definition: &Definition) -> Result<Plan, Error>
 /// Like [`compile`], but also parses the node set and rejects misspelled built-in names. Other
 /// unknown names are accepted, because they may be pushed later or on another node.
 pub(crate) fn validate(bus: &Bus, definition: &Definition) -> Result<(Plan, NodeSelector), Error> {
-    if serde_json::json!(definition).to_string().len() > DEFINITION_BYTES_MAX {
-        return Err(Error::BadRequest(format!(
-            "a subscription is limited to {DEFINITION_BYTES_MAX} bytes; use wildcards and node sets"
-        )));
-    }
     let plan = compile(bus, definition)?;
     let nodes = definition
         .watch

@@ -9,11 +9,11 @@ use peermon_api::channels::{
 use peermon_api::{Caller, Error, Identity, Role};
 use peermon_channel::Definition;
 use peermon_model::Point;
-use peermon_runtime::Context;
+use peermon_runtime::{Context, Owner};
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
-/// Each subscription has a queue of up to 3 MiB.
+/// Each subscription has a task and a connection. Its data counts against the memory budget.
 const CLIENTS_MAX: usize = 2048;
 const CLIENTS_PER_USER_MAX: usize = 384;
 
@@ -74,8 +74,8 @@ impl Clients {
         }
 
         let channel = definition.watch.channel.clone();
-        let feed = state.feed(&self.cx, definition)?;
-        let inbox = Arc::<Inbox>::default();
+        let inbox = Arc::new(Inbox::new(self.cx.memory.reservation(Owner::from(&owner)))?);
+        let feed = state.feed(&self.cx, definition, &owner)?;
         feed.fanout().attach(&inbox);
         state.last_id += 1;
         let id = state.last_id;
@@ -177,7 +177,12 @@ impl Clients {
 
 impl State {
     /// Returns the feed for a definition or a channel's name, starting it if necessary.
-    fn feed(&self, cx: &Context, mut definition: Definition) -> Result<Arc<Feed>, Error> {
+    fn feed(
+        &self,
+        cx: &Context,
+        mut definition: Definition,
+        owner: &Identity,
+    ) -> Result<Arc<Feed>, Error> {
         if let Some(name) = definition.watch.channel.take() {
             if definition.watch != Watch::default() {
                 return Err(Error::BadRequest(
@@ -197,14 +202,17 @@ impl State {
             .find(|client| *client.feed.definition() == definition)
         {
             Some(client) => Ok(Arc::clone(&client.feed)),
-            None => Feed::start(cx, &definition).map(Arc::new),
+            None => Feed::start(cx, &definition, owner.into()).map(Arc::new),
         }
     }
 
     /// Moves a client to the feed for `watch`. The other clients of its old feed are unaffected.
     fn redirect(&mut self, cx: &Context, id: u64, watch: Watch) -> Result<(), Error> {
         let channel = watch.channel.clone();
-        let feed = self.feed(cx, watch.into())?;
+        let Some(owner) = self.clients.get(&id).map(|client| &client.owner) else {
+            return Ok(());
+        };
+        let feed = self.feed(cx, watch.into(), owner)?;
         let Some(client) = self.clients.get_mut(&id) else {
             return Ok(());
         };

@@ -3,6 +3,7 @@
 use crate::catalogue;
 use crate::inbox::{Inbox, notice};
 use crate::meter::Meter;
+use peermon_api::Error;
 use peermon_api::channels::{ChannelView, WatchEvent, WatchNotice};
 use peermon_channel::{LinkEvent, Plan, SERIES_MAX, Status};
 use peermon_model::{NodeId, Point, SeriesId, units};
@@ -69,6 +70,7 @@ impl Fanout {
                 self.sources
                     .values()
                     .flat_map(|source| source.latest.values()),
+                0,
             );
         }
         inbox.wake();
@@ -77,6 +79,13 @@ impl Fanout {
 
     pub(crate) fn detach(&mut self, inbox: &Arc<Inbox>) {
         self.inboxes.retain(|other| !Arc::ptr_eq(other, inbox));
+    }
+
+    /// Ends the subscriptions of all clients with an error.
+    pub(crate) fn close(&self, error: &Error) {
+        for inbox in &self.inboxes {
+            inbox.close(error.clone());
+        }
     }
 
     pub(crate) fn selected(&self) -> &BTreeSet<String> {
@@ -218,13 +227,16 @@ impl Fanout {
     }
 
     fn deliver(&mut self, points: &[Point]) {
+        // Each result of an aggregate has a series of its own, which only the queues keep.
+        let own = points.iter().filter(|_| self.plan.aggregate().is_some());
+        let series_bytes = own.map(|point| point.series.memory_bytes()).max();
         let points = points
             .iter()
             .filter(|point| self.is_condition || point.value.is_finite());
         let dropped: u64 = self
             .inboxes
             .iter()
-            .map(|inbox| inbox.send(points.clone()))
+            .map(|inbox| inbox.send(points.clone(), series_bytes.unwrap_or(0)))
             .sum();
         if dropped > 0 {
             self.drops = self.drops.saturating_add(dropped);

@@ -8,7 +8,7 @@ use parking_lot::{Mutex, MutexGuard};
 use peermon_api::{Error, Stream};
 use peermon_channel::{Action, Definition, Frame, LEASE, Link};
 use peermon_model::NodeId;
-use peermon_runtime::{Context, NodeSelector, is_live};
+use peermon_runtime::{Context, NodeSelector, Owner, Reservation, is_live};
 use std::collections::BTreeMap;
 use std::hash::{BuildHasher, RandomState};
 use std::sync::Arc;
@@ -19,6 +19,8 @@ use tokio_util::task::AbortOnDropHandle;
 
 /// Series of all sources together. Each gets an equal share.
 const SERIES_MAX: usize = 100_000;
+/// The memory of the task and the stream for one source.
+const LINK_BYTES: usize = 3072;
 /// Streams that are being opened at once.
 const OPENING_MAX: usize = 64;
 /// Groups such as `idle` change without a change of membership.
@@ -39,6 +41,8 @@ pub(crate) struct Feed {
 struct Shared {
     cx: Context,
     definition: Definition,
+    /// The client that started the feed, whose share of memory it uses.
+    owner: Owner,
     nodes: NodeSelector,
     fanout: Mutex<Fanout>,
     opening: Semaphore,
@@ -52,12 +56,17 @@ struct LinkTask {
 }
 
 impl Feed {
-    pub(crate) fn start(cx: &Context, definition: &Definition) -> Result<Feed, Error> {
+    pub(crate) fn start(
+        cx: &Context,
+        definition: &Definition,
+        owner: Owner,
+    ) -> Result<Feed, Error> {
         let (plan, nodes) = catalogue::validate(&cx.bus, definition)?;
         let period = plan.aggregate().map(|(_, period)| period);
         let shared = Arc::new(Shared {
             cx: cx.clone(),
             definition: definition.clone(),
+            owner,
             nodes,
             fanout: Mutex::new(Fanout::new(cx, plan, definition.trigger.is_some())),
             opening: Semaphore::new(OPENING_MAX),
@@ -101,14 +110,21 @@ impl Shared {
     async fn follow_nodes(self: &Arc<Self>) {
         let mut changes = self.cx.host.table_changes();
         let mut links = BTreeMap::new();
+        let mut memory = self.cx.memory.reservation(self.owner.clone());
         loop {
-            self.select_nodes(&mut links);
+            if let Err(error) = self.select_nodes(&mut links, &mut memory) {
+                self.fanout.lock().close(&error);
+            }
             sleep(SELECTION_PAUSE).await;
             timeout(SELECTION_INTERVAL, changes.changed()).await.ok();
         }
     }
 
-    fn select_nodes(self: &Arc<Self>, links: &mut BTreeMap<NodeId, LinkTask>) {
+    fn select_nodes(
+        self: &Arc<Self>,
+        links: &mut BTreeMap<NodeId, LinkTask>,
+        memory: &mut Reservation,
+    ) -> Result<(), Error> {
         let (table, local_name) = (self.cx.host.table(), self.cx.host.name());
         let names = self.nodes.names(&table);
         let nodes = self.nodes.select(&table).into_iter();
@@ -124,6 +140,10 @@ impl Shared {
             .filter(|node| !selected.contains_key(&node.record.id))
             .map(|node| (node.record.id, (node.record.name.as_str(), true)))
             .collect();
+
+        let plan_bytes = catalogue::plan_bytes(&self.definition);
+        let links_bytes = (selected.len() + pollers.len()) * LINK_BYTES;
+        memory.resize(plan_bytes + links_bytes + targets::names_bytes(&names))?;
 
         let mut fanout = self.fanout.lock();
         fanout.set_selected(names);
@@ -166,6 +186,7 @@ impl Shared {
             link.is_live
                 .send_if_modified(|old| std::mem::replace(old, is_live) != is_live);
         }
+        Ok(())
     }
 
     async fn run_link(
@@ -176,11 +197,16 @@ impl Shared {
     ) {
         let host = &self.cx.host;
         let mut link = Link::new(host.now());
+        let mut memory = self.cx.memory.reservation(self.owner.clone());
         let mut lease = 0;
         let mut frames = stream::pending().boxed();
         let mut renewal = stream::empty().boxed();
 
         loop {
+            if let Err(error) = memory.resize(link.memory_bytes()) {
+                link.handle_refusal(&error.to_string());
+                memory.shrink(usize::MAX);
+            }
             let now = host.now();
             link.handle_liveness(now, *liveness.borrow_and_update());
             while let Some(action) = link.poll_action(now) {
@@ -206,6 +232,7 @@ impl Shared {
             tokio::select! {
                 frame = frames.next() => match frame {
                     Some(Ok(frame)) => link.handle_frame(host.now(), frame),
+                    Some(Err(Error::TooMany(reason))) => link.handle_refusal(&reason),
                     Some(Err(error)) => link.handle_failure(&error.to_string()),
                     None => link.handle_failure("it closed the stream"),
                 },
@@ -229,6 +256,7 @@ impl Shared {
             series_max,
             includes_node,
             definition: self.definition.clone(),
+            user: self.owner.user.clone(),
         };
         self.cx.peer_subscribe(peer, &request).await
     }

@@ -5,6 +5,7 @@ use peermon_api::Error;
 use peermon_api::channels::{WatchEvent, WatchNotice};
 use peermon_channel::Queue;
 use peermon_model::Point;
+use peermon_runtime::Reservation;
 use std::collections::VecDeque;
 use tokio::sync::Notify;
 
@@ -12,30 +13,78 @@ use tokio::sync::Notify;
 const NOTICES_MAX: usize = 4096;
 /// Keeps each server-sent event below a megabyte.
 const BATCH_MAX: usize = 512;
+/// Always reserved, so that a client that keeps up loses nothing when its owner is at its limit.
+const BYTES_MIN: usize = 4096;
+/// The memory of a typical notice.
+const NOTICE_BYTES: usize = 256;
 
-#[derive(Default)]
 pub(crate) struct Inbox {
     state: Mutex<State>,
     ready: Notify,
 }
 
-#[derive(Default)]
 struct State {
     points: Queue,
     notices: VecDeque<WatchNotice>,
     /// Samples and notices dropped since the client last read.
     dropped: u64,
     error: Option<Error>,
+    /// The memory of each queued sample's series, if nothing else accounts for it.
+    series_bytes: usize,
+    memory: Reservation,
+}
+
+impl State {
+    /// Adjusts the reservation, dropping the oldest samples and then notices until it fits.
+    fn fit(&mut self) {
+        loop {
+            let samples = self.points.memory_bytes() + self.points.len() * self.series_bytes;
+            let bytes = samples + self.notices.len() * NOTICE_BYTES;
+            if self.memory.resize(bytes.max(BYTES_MIN)).is_ok() {
+                return;
+            }
+            if self.points.memory_bytes() > 0 {
+                self.points.drop_older_half();
+            } else {
+                self.notices.pop_front();
+                self.dropped += 1;
+            }
+        }
+    }
 }
 
 impl Inbox {
-    /// Queues samples, and returns the number of older ones that were dropped for them.
-    pub(crate) fn send<'a>(&self, points: impl IntoIterator<Item = &'a Point>) -> u64 {
+    /// Creates a queue whose contents count against `memory`.
+    pub(crate) fn new(mut memory: Reservation) -> Result<Inbox, Error> {
+        memory.resize(BYTES_MIN)?;
+        let state = State {
+            points: Queue::default(),
+            notices: VecDeque::new(),
+            dropped: 0,
+            error: None,
+            series_bytes: 0,
+            memory,
+        };
+        Ok(Inbox {
+            state: Mutex::new(state),
+            ready: Notify::new(),
+        })
+    }
+
+    /// Queues samples, each of which keeps `series_bytes` of memory alive. Returns the number of
+    /// older ones that were dropped for them.
+    pub(crate) fn send<'a>(
+        &self,
+        points: impl IntoIterator<Item = &'a Point>,
+        series_bytes: usize,
+    ) -> u64 {
         let mut state = self.state.lock();
         let before = state.points.dropped();
+        state.series_bytes = state.series_bytes.max(series_bytes);
         for point in points {
             state.points.push(point.clone());
         }
+        state.fit();
         let dropped = state.points.dropped() - before;
         state.dropped += dropped;
         self.wake();
@@ -49,6 +98,9 @@ impl Inbox {
             state.dropped += 1;
         }
         state.notices.push_back(notice);
+        let before = state.points.dropped();
+        state.fit();
+        state.dropped += state.points.dropped() - before;
         self.wake();
     }
 
@@ -88,6 +140,11 @@ impl Inbox {
         let points = std::iter::from_fn(|| state.points.pop())
             .take(BATCH_MAX)
             .collect();
+        if state.points.is_empty() {
+            state.series_bytes = 0;
+        }
+        state.notices.shrink_to_fit();
+        state.fit();
         if !state.points.is_empty() || !state.notices.is_empty() {
             self.wake();
         }

@@ -8,11 +8,11 @@ use futures_util::{StreamExt, stream};
 use parking_lot::Mutex;
 use peermon_api::channels::{ChannelScope, ChannelView, Watch};
 use peermon_api::{Call, Error, Route, Stream, Subscribe};
-use peermon_channel::{Definition, Frame, Origin, Source};
+use peermon_channel::{Definition, Frame, LEASE, Origin, Source};
 use peermon_expr::NodeRow;
 use peermon_expr::series::Environment;
 use peermon_model::{Instant, NodeId};
-use peermon_runtime::{Batch, Context, Demand, DemandGuard, FastRound};
+use peermon_runtime::{Batch, Context, Demand, DemandGuard, FastRound, Owner, Reservation};
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -23,6 +23,8 @@ use tokio::sync::mpsc;
 /// Enough for every node of a large cluster to follow two channels.
 const LEASES_MAX: usize = 4096;
 const LEASES_PER_PEER_MAX: usize = 1024;
+/// The memory of a lease's task and stream.
+const LEASE_BYTES: usize = 2048;
 /// Time between checks for expired series.
 const MAINTENANCE_INTERVAL: Duration = Duration::from_secs(1);
 
@@ -34,6 +36,8 @@ pub(crate) struct Open {
     pub(crate) definition: Definition,
     /// False if the source is asked only for the targets that it polls.
     pub(crate) includes_node: bool,
+    /// The client whose share of memory the lease uses.
+    pub(crate) user: String,
 }
 
 impl Subscribe for Open {
@@ -69,7 +73,17 @@ struct Inputs {
     bus: broadcast::Receiver<Batch>,
     sampler: Option<broadcast::Receiver<FastRound>>,
     targets: TargetFilter,
+    /// Covers the lease, of which `fixed_bytes` do not depend on its input.
+    memory: Reservation,
+    fixed_bytes: usize,
     _demand: DemandGuard,
+}
+
+impl Inputs {
+    fn account_for(&mut self, source: &Source) -> Result<(), Error> {
+        let bytes = self.fixed_bytes + self.targets.memory_bytes() + source.memory_bytes();
+        self.memory.resize(bytes)
+    }
 }
 
 impl Server {
@@ -113,6 +127,13 @@ impl Server {
     async fn open(self: Arc<Self>, peer: NodeId, request: Open) -> Result<Stream<Frame>, Error> {
         let (cx, key) = (self.cx.clone(), (peer, request.lease));
         self.admit(key)?;
+        let fixed_bytes =
+            LEASE_BYTES + request.user.len() + catalogue::plan_bytes(&request.definition);
+        let mut memory = cx.memory.reservation(Owner {
+            peer: (peer != cx.host.id()).then_some(peer),
+            user: request.user,
+        });
+        memory.grow(fixed_bytes)?;
         let plan = catalogue::compile(&cx.bus, &request.definition)?;
         let demand = Demand {
             selectors: plan.inputs(),
@@ -133,10 +154,12 @@ impl Server {
             _ => cx.bus.latest(&demand.selectors),
         };
         let initial = targets.apply(&cx, &initial);
-        let inputs = Inputs {
+        let mut inputs = Inputs {
             targets,
             bus,
             sampler,
+            memory,
+            fixed_bytes,
             _demand: cx.bus.demand(demand),
         };
 
@@ -150,19 +173,24 @@ impl Server {
         self.step(&lease, |source, now, env| {
             source.handle_points(now, env, &initial, Origin::Initial);
         });
+        inputs.account_for(&lease.lock().source)?;
         self.leases.lock().insert(key, Arc::clone(&lease));
 
         // A task of its own, so that the lease also expires while nobody polls the stream.
         let (sender, mut frames) = mpsc::channel(1);
         cx.spawn(async move {
             tracing::debug!(?peer, lease = key.1, "serving a subscription");
-            self.run(&lease, inputs, sender).await;
+            let result = self.run(&lease, inputs, &sender).await;
             self.leases.lock().remove(&key);
+            drop(lease);
+            if let Err(error) = result {
+                tokio::time::timeout(LEASE, sender.send(Err(error)))
+                    .await
+                    .ok();
+            }
             tracing::debug!(?peer, lease = key.1, "subscription ended");
         });
-        Ok(stream::poll_fn(move |task| frames.poll_recv(task))
-            .map(Ok)
-            .boxed())
+        Ok(stream::poll_fn(move |task| frames.poll_recv(task)).boxed())
     }
 
     async fn renew(self: Arc<Self>, peer: NodeId, Renew(id): Renew) -> Result<Option<f64>, Error> {
@@ -188,7 +216,13 @@ impl Server {
         Ok(())
     }
 
-    async fn run(&self, lease: &Mutex<Lease>, mut inputs: Inputs, frames: mpsc::Sender<Frame>) {
+    /// Serves a lease until it ends, or fails if it exceeds its owner's share of memory.
+    async fn run(
+        &self,
+        lease: &Mutex<Lease>,
+        mut inputs: Inputs,
+        frames: &mpsc::Sender<Result<Frame, Error>>,
+    ) -> Result<(), Error> {
         let cx = &self.cx;
         let mut maintain_at = cx.host.now();
         loop {
@@ -202,8 +236,10 @@ impl Server {
             let (deadline, has_frame) = {
                 let source = &lease.lock().source;
                 if source.is_expired(now) {
-                    return cx.count("channel.leases.expired", 1);
+                    cx.count("channel.leases.expired", 1);
+                    return Ok(());
                 }
+                inputs.account_for(source)?;
                 (source.deadline().min(maintain_at), source.has_frame())
             };
 
@@ -211,12 +247,12 @@ impl Server {
                 OptionFuture::from(inputs.sampler.as_mut().map(broadcast::Receiver::recv));
             let input = tokio::select! {
                 biased;
-                () = frames.closed() => return,
+                () = frames.closed() => return Ok(()),
                 Ok(permit) = frames.reserve(), if has_frame => {
                     let mut lease = lease.lock();
                     let frame = lease.source.poll_frame().unwrap_or_default();
                     lease.samples.add(frame.sample_count() as f64);
-                    permit.send(frame);
+                    permit.send(Ok(frame));
                     continue;
                 }
                 Some(round) = sampled => round.map(|round| {
@@ -235,7 +271,7 @@ impl Server {
                 Err(RecvError::Lagged(batches)) => {
                     self.step(lease, |source, _, _| source.handle_missed(batches));
                 }
-                Err(RecvError::Closed) => return,
+                Err(RecvError::Closed) => return Ok(()),
             }
         }
     }

@@ -6,6 +6,14 @@ use peermon_targets::Summary;
 use std::borrow::Cow;
 use std::collections::BTreeSet;
 
+/// The memory of a name in a set, without its text.
+const NAME_BYTES: usize = 64;
+
+/// Estimates the memory of a set of names, in bytes.
+pub(crate) fn names_bytes(names: &BTreeSet<String>) -> usize {
+    names.iter().map(|name| NAME_BYTES + name.len()).sum()
+}
+
 /// Returns the live nodes that may poll one of the targets.
 pub(crate) fn pollers<'a>(
     table: &'a Snapshot,
@@ -24,6 +32,7 @@ pub(crate) struct TargetFilter {
     selector: Option<NodeSelector>,
     /// The selected names, once a sample of a polled target has appeared.
     names: Option<BTreeSet<String>>,
+    memory_bytes: usize,
 }
 
 impl TargetFilter {
@@ -33,7 +42,13 @@ impl TargetFilter {
             includes_node,
             selector,
             names: None,
+            memory_bytes: 0,
         }
+    }
+
+    /// Estimates the memory of the selected names, in bytes.
+    pub(crate) fn memory_bytes(&self) -> usize {
+        self.memory_bytes
     }
 
     pub(crate) fn apply<'a>(&mut self, cx: &Context, points: &'a [Point]) -> Cow<'a, [Point]> {
@@ -43,7 +58,11 @@ impl TargetFilter {
         let mut is_selected = |point: &&Point| match &point.series.key.target {
             target if *target == self.node => self.includes_node,
             target => (self.names)
-                .get_or_insert_with(|| selector.names(&cx.host.table()))
+                .get_or_insert_with(|| {
+                    let names = selector.names(&cx.host.table());
+                    self.memory_bytes = names_bytes(&names);
+                    names
+                })
                 .contains(target),
         };
         if points.iter().all(|point| is_selected(&point)) {

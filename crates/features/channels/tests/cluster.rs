@@ -3,7 +3,7 @@
 use anyhow::{Context as _, Result};
 use futures_util::StreamExt;
 use peermon_api::channels::*;
-use peermon_api::{Caller, Error, Identity, Role, Stream};
+use peermon_api::{Caller, Dispatch, Error, Identity, Role, Stream};
 use peermon_channel::{LEASE, QUEUE_SAMPLES_MAX};
 use peermon_model::Value;
 use peermon_runtime::Context;
@@ -310,5 +310,60 @@ async fn users_own_their_channels_and_series() -> Result<()> {
         let result = cx.call_as(user("bob"), &samples(metric, &[1.0])).await;
         assert!(matches!(result, Err(Error::Conflict(_))), "{metric}");
     }
+    Ok(())
+}
+
+#[tokio::test(start_paused = true)]
+async fn windows_of_one_user_cannot_take_the_memory_of_another() -> Result<()> {
+    let cluster = cluster(2);
+    let source = cluster.node(1);
+    let labelled = |index: u32| PushSample {
+        metric: "app.x".into(),
+        labels: [("a".into(), index.to_string())].into(),
+        ..PushSample::default()
+    };
+    let samples = (0..5000).map(labelled).collect();
+    source.call(&Push { samples, ttl: None }).await?;
+
+    let here = cluster.node(0);
+    let mut refused = 0;
+    let mut streams = Vec::new();
+    for window in 1000..1008 {
+        let query = format!("selector=app.x&function=avg&window={window}");
+        let reply = here.router.dispatch(user("ann"), "watch", query.into());
+        let mut stream = reply.await?;
+        let updates = String::from_utf8(drain(&mut stream).await?.concat())?;
+        refused += usize::from(updates.contains("memory limit"));
+        streams.push(stream);
+    }
+    assert!((1..8).contains(&refused), "{refused}");
+    assert!(source.memory.used() <= 32 << 20);
+
+    let mut other = here.subscribe(&watch()).await?;
+    let updates = drain(&mut other).await?;
+    assert_eq!(updates.iter().flat_map(|u| &u.samples).count(), 5000);
+
+    drop((streams, other));
+    sleep(LEASE * 2).await;
+    assert_eq!([here.memory.used(), source.memory.used()], [0, 0]);
+    Ok(())
+}
+
+#[tokio::test(start_paused = true)]
+async fn queues_of_stalled_clients_stay_within_their_share() -> Result<()> {
+    let cluster = cluster(1);
+    let cx = cluster.node(0);
+    push(&cx, &[0.0]).await?;
+    let mut stalled = Vec::new();
+    for _ in 0..30 {
+        stalled.push(cx.subscribe(&watch()).await?);
+    }
+    sleep(Duration::from_secs(1)).await;
+
+    let point = cx.bus.published(|_| true).remove(0);
+    cx.bus.publish(vec![point; QUEUE_SAMPLES_MAX / 2]);
+    sleep(Duration::from_secs(1)).await;
+    assert!(cx.memory.used() <= 32 << 20);
+    assert!(cx.counters()["channel.dropped.slow_client"] > 0);
     Ok(())
 }
