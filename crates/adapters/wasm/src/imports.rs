@@ -1,19 +1,15 @@
 //! The functions that a module can import.
 
-use crate::{CALL_EVENTS_MAX, CALL_SAMPLES_MAX, MEMORY_BYTES_MAX, MESSAGE_BYTES_MAX, Output};
-use wasmi::{Caller, Engine, Error, Extern, Linker, StoreLimits, StoreLimitsBuilder};
+use crate::limiter::Limiter;
+use crate::{CALL_EVENTS_MAX, CALL_SAMPLES_MAX, MESSAGE_BYTES_MAX, Output};
+use wasmi::{Caller, Engine, Error, Extern, Linker};
 
 pub(crate) const MODULE: &str = "peermon";
 pub(crate) const NAMES: [&str; 3] = ["param", "emit", "event"];
 
-/// One element for each function that a module may have.
-const TABLE_ELEMENTS_MAX: usize = 10_000;
-/// Compilers produce one table for indirect calls, and sometimes one for references.
-const TABLES_MAX: usize = 2;
-
 /// The host's state for one module.
 pub(crate) struct Guest {
-    pub(crate) limits: StoreLimits,
+    pub(crate) limits: Limiter,
     pub(crate) params: Vec<f64>,
     pub(crate) outputs: Vec<Output>,
     call_samples: usize,
@@ -22,14 +18,8 @@ pub(crate) struct Guest {
 
 impl Guest {
     pub(crate) fn new() -> Guest {
-        let limits = StoreLimitsBuilder::new()
-            .memory_size(MEMORY_BYTES_MAX)
-            .tables(TABLES_MAX)
-            .table_elements(TABLE_ELEMENTS_MAX)
-            .trap_on_grow_failure(true)
-            .build();
         Guest {
-            limits,
+            limits: Limiter::new(),
             params: Vec::new(),
             outputs: Vec::new(),
             call_samples: 0,

@@ -4,6 +4,7 @@
 //! network, clocks or randomness. Calls block until the module returns or runs out of fuel.
 
 mod imports;
+mod limiter;
 
 use imports::Guest;
 use wasmi::{
@@ -13,8 +14,10 @@ use wasmi::{
 
 /// The fuel for one call. One unit is about one instruction, so this is a few milliseconds.
 pub const CALL_FUEL_MAX: u64 = 1_000_000;
-/// The size of a module's memory. Sixteen modules fit in half of the packaged unit's `MemoryMax`.
+/// The size of a module's memory.
 pub const MEMORY_BYTES_MAX: usize = 8 << 20;
+/// The memory of all modules in a process: an eighth of the packaged unit's `MemoryMax`.
+pub const TOTAL_MEMORY_BYTES_MAX: usize = 32 << 20;
 /// Samples that one call may emit: one for each series that a module can have.
 pub const CALL_SAMPLES_MAX: usize = 4096;
 /// Events that one call may emit. A module that needs more should summarise them.
@@ -36,7 +39,7 @@ pub enum Fault {
     #[error("{0} ran out of fuel after about {CALL_FUEL_MAX} instructions; check for a loop")]
     OutOfFuel(&'static str),
     /// The module asked for too much memory, or for too large a table.
-    #[error("the module exceeded the memory limit of {} MiB", MEMORY_BYTES_MAX >> 20)]
+    #[error("the module exceeded the memory limit of {} MiB, or of {} MiB for all modules", MEMORY_BYTES_MAX >> 20, TOTAL_MEMORY_BYTES_MAX >> 20)]
     OutOfMemory,
     /// A call trapped, or misused an imported function.
     #[error("{0} trapped: {1}")]
