@@ -8,7 +8,7 @@ use async_trait::async_trait;
 use futures_util::StreamExt;
 use futures_util::stream::FuturesUnordered;
 use http_body_util::{BodyExt, Full, Limited};
-use hyper::body::{Bytes, Incoming};
+use hyper::body::{Body, Bytes, Incoming};
 use hyper::header::{CONTENT_ENCODING, CONTENT_TYPE, HeaderValue};
 use hyper::server::conn::http1;
 use hyper::{Method, Request, Response, StatusCode};
@@ -21,6 +21,7 @@ use std::io::Read;
 use std::net::IpAddr;
 use std::time::Duration;
 use tokio::net::{TcpListener, TcpStream};
+use tokio::sync::Semaphore;
 
 pub(crate) const KIND: Kind = Kind {
     name: "otlp",
@@ -30,8 +31,10 @@ pub(crate) const KIND: Kind = Kind {
 };
 
 const PROTOBUF: &str = "application/x-protobuf";
-/// The size of a request, before and after decompression.
-const BODY_BYTES_MAX: usize = 4 << 20;
+/// The size of a request, before and after decompression. Decoding can take twelve times as much.
+const BODY_BYTES_MAX: usize = 2 << 20;
+/// The bodies that one source receives at once. Further requests wait.
+const RECEIVING_BYTES_MAX: usize = 4 * BODY_BYTES_MAX;
 /// Further connections wait in the kernel's queue.
 const CONNECTIONS_MAX: usize = 32;
 /// The time limit of a connection, which carries one request.
@@ -51,13 +54,14 @@ impl Source for Otlp {
         let address = env.spec().address()?;
         let listener = (TcpListener::bind(address).await)
             .map_err(|error| format!("cannot listen on {address}: {error}"))?;
+        let receiving = Semaphore::new(RECEIVING_BYTES_MAX);
         let mut connections = FuturesUnordered::new();
         loop {
             tokio::select! {
                 accepted = listener.accept(), if connections.len() < CONNECTIONS_MAX => {
                     let (stream, peer) = accepted.map_err(|e| format!("cannot accept: {e}"))?;
                     if env.admit(peer.ip()) {
-                        connections.push(serve(env.clone(), stream, peer.ip()));
+                        connections.push(serve(env.clone(), &receiving, stream, peer.ip()));
                     }
                 }
                 Some(()) = connections.next() => {}
@@ -66,8 +70,9 @@ impl Source for Otlp {
     }
 }
 
-async fn serve(env: Env, stream: TcpStream, peer: IpAddr) {
-    let service = hyper::service::service_fn(move |request| respond(env.clone(), request, peer));
+async fn serve(env: Env, receiving: &Semaphore, stream: TcpStream, peer: IpAddr) {
+    let service =
+        hyper::service::service_fn(move |request| respond(env.clone(), receiving, request, peer));
     let connection = http1::Builder::new()
         .timer(TokioTimer::new())
         .keep_alive(false)
@@ -77,9 +82,14 @@ async fn serve(env: Env, stream: TcpStream, peer: IpAddr) {
 
 async fn respond(
     env: Env,
+    receiving: &Semaphore,
     request: Request<Incoming>,
     peer: IpAddr,
 ) -> Result<Response<Full<Bytes>>, Infallible> {
+    let declared = request.body().size_hint().upper().unwrap_or(u64::MAX);
+    let _permit = receiving
+        .acquire_many(declared.min(BODY_BYTES_MAX as u64) as u32)
+        .await;
     let result = read_body(request).await.and_then(|body| {
         let invalid = |error| (StatusCode::BAD_REQUEST, format!("invalid OTLP: {error}"));
         read_request(&env, &body).map_err(invalid)
