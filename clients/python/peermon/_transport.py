@@ -6,14 +6,17 @@ import json
 import math
 import os
 import socket
+import stat
 import time
 from collections.abc import Generator, Iterator, Mapping
 from contextlib import ExitStack, closing, contextmanager
 from http.client import HTTPConnection, HTTPException, HTTPResponse, HTTPSConnection
+from pathlib import Path
 from typing import Any
 from urllib.parse import urlencode, urlsplit
 
 DEFAULT_PORT = 19811
+SYSTEM_SOCKET = "/run/peermon/peermon.sock"
 # The daemon sends a keep-alive every 15 s.
 STREAM_IDLE_SECONDS = 45.0
 
@@ -105,15 +108,32 @@ class UnixConnection(HTTPConnection):
 
 
 def find_daemon() -> str:
-    """Return the system socket, the user's socket or loopback HTTP, like the command line."""
+    """Return the system socket or the user's socket, like the command line.
+
+    The HTTP port is never a default: while the daemon is stopped, any local user can listen on it.
+    """
     user = os.getenv("XDG_RUNTIME_DIR") or os.getenv("XDG_STATE_HOME") or "~/.local/state"
-    for directory in ("/run", os.path.expanduser(user)):
-        path = f"{directory}/peermon/peermon.sock"
+    for path in (SYSTEM_SOCKET, f"{os.path.expanduser(user)}/peermon/peermon.sock"):
         with socket.socket(socket.AF_UNIX) as probe:
             probe.settimeout(1)
-            if probe.connect_ex(path) == 0:
-                return path
-    return f"http://127.0.0.1:{DEFAULT_PORT}"
+            if probe.connect_ex(path) != 0:
+                continue
+        if path != SYSTEM_SOCKET and not is_private(Path(path)):
+            hint = "set XDG_RUNTIME_DIR to a directory of your own, or set PEERMON_API"
+            raise Error(f"another user can replace the socket {path}; {hint}", "unauthorised")
+        return path
+    return SYSTEM_SOCKET
+
+
+def is_private(path: Path) -> bool:
+    """Return whether only root and this user can replace any part of `path`."""
+    for form in (path.absolute(), path.resolve()):
+        for part in (form, *form.parents):
+            file = part.lstat()
+            is_open = file.st_mode & (stat.S_IWOTH | stat.S_ISVTX) == stat.S_IWOTH
+            if file.st_uid not in (0, os.geteuid()) or (stat.S_ISDIR(file.st_mode) and is_open):
+                return False
+    return True
 
 
 def encode_query(query: Mapping[str, object]) -> str:

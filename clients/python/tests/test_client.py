@@ -1,17 +1,36 @@
 """Run by crates/peermon/tests/files, which starts the nodes `local` and `remote`."""
 
 import os
+import socket
+import tempfile
 import threading
 import time
 import unittest
+from unittest import mock
 
 import peermon
+from peermon import _transport
 
 local = peermon.Client()
 remote = peermon.Client(os.environ["REMOTE_API"])
 
 
 class ClientTest(unittest.TestCase):
+    def test_default_address_is_one_that_other_users_cannot_take(self) -> None:
+        with (
+            tempfile.TemporaryDirectory() as home,
+            socket.socket(socket.AF_UNIX) as listener,
+            mock.patch.dict(os.environ, XDG_RUNTIME_DIR=home),
+            mock.patch.object(_transport, "SYSTEM_SOCKET", f"{home}/none"),
+        ):
+            self.assertEqual(_transport.find_daemon(), f"{home}/none")
+            os.mkdir(f"{home}/peermon")
+            listener.bind(f"{home}/peermon/peermon.sock")
+            listener.listen()
+            self.assertEqual(_transport.find_daemon(), listener.getsockname())
+            os.chmod(f"{home}/peermon", 0o777)
+            self.assertRaises(peermon.Error, _transport.find_daemon)
+
     def test_nodes_and_best_apply_conditions(self) -> None:
         self.assertEqual([node.name for node in local.nodes()], ["local", "remote"])
         (node,) = local.nodes(where='name == "remote"')

@@ -3,11 +3,13 @@ use crate::limits;
 use peermon_api::{Error, SYSTEM_SOCKET, user_socket};
 use std::env;
 use std::fmt;
+use std::fs;
 use std::io;
 use std::net::{TcpStream, ToSocketAddrs};
 use std::os::fd::OwnedFd;
+use std::os::unix::fs::MetadataExt;
 use std::os::unix::net::UnixStream;
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 /// The address of a daemon's API.
@@ -83,8 +85,10 @@ impl Target {
         Ok(Target::Unix(path.into()))
     }
 
-    /// Returns the default addresses in search order: the system socket, the user's socket, and
-    /// loopback HTTP.
+    /// Returns the default addresses in search order: the system socket and the user's socket.
+    ///
+    /// The daemon's HTTP port is not among them. While the daemon is stopped, any local user can
+    /// listen on it, receive tokens and forge answers.
     pub fn defaults() -> Vec<Target> {
         let root = rustix::process::geteuid().is_root();
         let user = if root {
@@ -93,17 +97,7 @@ impl Target {
             user_socket(|name| env::var_os(name).map(PathBuf::from))
         };
         let system = PathBuf::from(SYSTEM_SOCKET);
-        let http = Target::Http {
-            host: "127.0.0.1".into(),
-            port: DEFAULT_PORT,
-            tls: false,
-        };
-        [system]
-            .into_iter()
-            .chain(user)
-            .map(Target::Unix)
-            .chain([http])
-            .collect()
+        [system].into_iter().chain(user).map(Target::Unix).collect()
     }
 
     /// Selects a daemon: `explicit` (`--api`), else `environment` (`PEERMON_API`), else the first
@@ -114,7 +108,8 @@ impl Target {
     /// # Errors
     ///
     /// - [`Error::BadRequest`] if the configured address is invalid.
-    /// - [`Error::Unauthorised`] if the only socket found is inaccessible to this user.
+    /// - [`Error::Unauthorised`] if the only socket found is inaccessible to this user, or if
+    ///   another user could have created it.
     /// - [`Error::Unavailable`] if no candidate accepts a connection.
     pub fn find(
         explicit: Option<&str>,
@@ -131,7 +126,7 @@ impl Target {
         let (mut tried, mut denied) = (Vec::new(), None);
         for candidate in candidates {
             match candidate.connect(limits::CONNECT_TIMEOUT) {
-                Ok(_) => return Ok(candidate.clone()),
+                Ok(_) => return candidate.check_owner().map(|()| candidate.clone()),
                 // An inaccessible directory gives the same error even if it contains no socket.
                 Err(e)
                     if e.kind() == io::ErrorKind::PermissionDenied && candidate.socket_exists() =>
@@ -149,6 +144,20 @@ impl Target {
             )));
         }
         Err(no_daemon(&tried.join(" or ")))
+    }
+
+    /// Fails if this is a socket that another user could have created, as with `HOME=/tmp`. The
+    /// system socket belongs to the daemon's user, in a directory that only root can create.
+    fn check_owner(&self) -> Result<(), Error> {
+        match self {
+            Target::Unix(path) if path != Path::new(SYSTEM_SOCKET) && !is_private(path) => {
+                Err(Error::Unauthorised(format!(
+                    "another user can replace the socket {self}; set XDG_RUNTIME_DIR to a \
+                     directory of your own, or select the socket with --api if you trust it"
+                )))
+            }
+            _ => Ok(()),
+        }
     }
 
     /// Returns whether this is a socket path that the current user can see.
@@ -185,6 +194,26 @@ impl Target {
             }
         }
     }
+}
+
+/// Returns whether every part of `path`, before and after resolving links, belongs to root or this
+/// user, and is in a directory where others cannot replace it.
+fn is_private(path: &Path) -> bool {
+    const WORLD_WRITABLE: u32 = 0o002;
+    const STICKY: u32 = 0o1000;
+
+    let user = rustix::process::geteuid().as_raw();
+    let is_trusted = |part: &Path| {
+        fs::symlink_metadata(part).is_ok_and(|file| {
+            let is_open =
+                file.is_dir() && file.mode() & (WORLD_WRITABLE | STICKY) == WORLD_WRITABLE;
+            [0, user].contains(&file.uid()) && !is_open
+        })
+    };
+    let forms = [std::path::absolute(path), path.canonicalize()];
+    forms
+        .into_iter()
+        .all(|form| form.is_ok_and(|form| form.ancestors().all(is_trusted)))
 }
 
 /// Returns the error for an unreachable daemon.
@@ -345,12 +374,12 @@ mod tests {
     }
 
     #[test]
-    fn defaults_end_with_loopback() {
+    fn defaults_are_only_sockets() {
         let candidates = Target::defaults();
         assert_eq!(
             candidates.first(),
             Some(&Target::Unix("/run/peermon/peermon.sock".into()))
         );
-        assert_eq!(candidates.last(), Some(&http("127.0.0.1", 19811)));
+        assert!(candidates.iter().all(|c| matches!(c, Target::Unix(_))));
     }
 }

@@ -400,6 +400,28 @@ fn find_selects_the_first_reachable_candidate() {
     );
 }
 
+#[test]
+fn find_refuses_a_socket_that_another_user_can_replace() {
+    use std::os::unix::fs::PermissionsExt;
+
+    let directory = temp_path("shared");
+    std::fs::create_dir(&directory).unwrap();
+    let socket = directory.join("peermon.sock");
+    let _listener = std::os::unix::net::UnixListener::bind(&socket).unwrap();
+    let find = || Target::find(None, None, &[Target::Unix(socket.clone())]);
+    let set_mode = |mode| std::fs::set_permissions(&directory, PermissionsExt::from_mode(mode));
+
+    set_mode(0o777).unwrap();
+    assert!(matches!(find(), Err(Error::Unauthorised(_))));
+    set_mode(0o1777).unwrap();
+    assert!(find().is_ok());
+    // Only root can give a file away.
+    if std::os::unix::fs::chown(&socket, Some(65_534), None).is_ok() {
+        assert!(matches!(find(), Err(Error::Unauthorised(_))));
+    }
+    std::fs::remove_dir_all(&directory).unwrap();
+}
+
 /// Starts a server that replies to one request with `response`, then closes unless `keep_open` is
 /// set.
 fn serve_once(response: Vec<u8>, keep_open: bool) -> Target {
