@@ -31,13 +31,18 @@ const RESPONSE_BYTES_MAX: u64 = 1 << 20;
 const PINGS: usize = 10;
 
 fn main() -> ExitCode {
-    match run().and_then(|text| io::stdout().write_all(text.as_bytes())) {
+    match run().and_then(|text| io::stdout().write_all(printable(&text).as_bytes())) {
         Ok(()) => ExitCode::SUCCESS,
         Err(error) => {
-            eprintln!("error: {error}");
+            eprintln!("error: {}", printable(&error.to_string()));
             ExitCode::FAILURE
         }
     }
+}
+
+/// Removes control characters, with which a server could send commands to the terminal.
+fn printable(text: &str) -> String {
+    text.replace(|c: char| c.is_control() && !matches!(c, '\n' | '\t'), "")
 }
 
 fn run() -> io::Result<String> {

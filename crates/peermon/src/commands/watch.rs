@@ -107,12 +107,10 @@ fn print_json_lines(
     items: &[impl serde::Serialize],
     output: &mut Output<'_>,
 ) -> Result<(), Failure> {
-    let mut lines = Vec::new();
     for item in items {
-        serde_json::to_writer(&mut lines, item).map_err(std::io::Error::from)?;
-        lines.push(b'\n');
+        output.line(&serde_json::to_string(item).map_err(std::io::Error::from)?)?;
     }
-    Ok(output.out.write_all(&lines)?)
+    Ok(())
 }
 
 /// The widths of the columns, which grow to fit what has been printed.

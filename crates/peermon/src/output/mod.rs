@@ -90,9 +90,9 @@ pub(crate) struct Output<'a> {
 }
 
 impl Output<'_> {
-    /// Prints a line unchanged.
+    /// Prints a line, with escapes for control characters other than colours.
     pub(crate) fn line(&mut self, text: &str) -> Result<(), Failure> {
-        Ok(writeln!(self.out, "{text}")?)
+        Ok(writeln!(self.out, "{}", text::escape(text))?)
     }
 
     /// Prints text wrapped to the terminal width.
@@ -126,15 +126,18 @@ impl Output<'_> {
         // Standard output is buffered, so the hint would otherwise overtake what it refers to.
         self.out.flush()?;
         for line in text.lines() {
-            writeln!(self.hints, "{}", wrap(line, self.screen.width, 0))?;
+            writeln!(
+                self.hints,
+                "{}",
+                wrap(&text::escape(line), self.screen.width, 0)
+            )?;
         }
         Ok(())
     }
 
     /// Prints a value as JSON, indented.
     pub(crate) fn json(&mut self, value: &impl Serialize) -> Result<(), Failure> {
-        serde_json::to_writer_pretty(&mut self.out, value).map_err(io::Error::from)?;
-        Ok(writeln!(self.out)?)
+        self.line(&serde_json::to_string_pretty(value).map_err(io::Error::from)?)
     }
 
     /// Prints the result of a change: `value` if `json` is set, or else the sentence `text`.
@@ -197,4 +200,22 @@ pub(crate) fn capture(
     });
     let text = |v| String::from_utf8(v).expect("commands print UTF-8");
     (text(out), text(hints), result)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn control_characters_are_escaped_in_json_and_lines() {
+        let (out, hints, _) = capture(Screen::PIPE, |output| {
+            output.json(&"a\u{9b}2J")?;
+            output.json_line(&"\u{7f}\u{202e}é")?;
+            output.line("\u{1b}[31mred\u{1b}[2J")?;
+            output.hint("\u{9d}")
+        });
+        let expected = "\"a\\u009b2J\"\n\"\\u007f\\u202eé\"\n\u{1b}[31mred\\u001b[2J\n";
+        assert_eq!(out, expected);
+        assert_eq!(hints, "\\u009d\n");
+    }
 }

@@ -1,6 +1,7 @@
 //! Measuring, sanitising, truncating and wrapping terminal text.
 
 use peermon_model::Labels;
+use std::borrow::Cow;
 use unicode_truncate::UnicodeTruncateStr;
 use unicode_width::UnicodeWidthStr;
 
@@ -11,12 +12,39 @@ pub(crate) fn width(text: &str) -> usize {
 
 /// Removes control and bidirectional characters, so that peers cannot inject escape sequences.
 pub(crate) fn sanitise(text: &str) -> String {
-    text.chars()
-        .filter(|c| {
-            !c.is_control()
-                && !matches!(*c as u32, 0x200b..=0x200f | 0x202a..=0x202e | 0x2060..=0x2069)
-        })
-        .collect()
+    text.chars().filter(|c| !is_unprintable(*c)).collect()
+}
+
+/// Replaces what [`sanitise`] removes with JSON escapes such as `\u009b`, but keeps newlines, tabs
+/// and colours. The meaning of a JSON document does not change.
+pub(super) fn escape(text: &str) -> Cow<'_, str> {
+    let is_escaped = |(index, c): (usize, char)| {
+        is_unprintable(c) && !matches!(c, '\n' | '\t') && !starts_with_colour(&text[index..])
+    };
+    if !text.char_indices().any(is_escaped) {
+        return text.into();
+    }
+
+    let mut escaped = String::with_capacity(text.len());
+    for (index, c) in text.char_indices() {
+        if is_escaped((index, c)) {
+            escaped += &format!("\\u{:04x}", u32::from(c));
+        } else {
+            escaped.push(c);
+        }
+    }
+    escaped.into()
+}
+
+fn is_unprintable(c: char) -> bool {
+    c.is_control() || matches!(c as u32, 0x200b..=0x200f | 0x202a..=0x202e | 0x2060..=0x2069)
+}
+
+fn starts_with_colour(text: &str) -> bool {
+    text.strip_prefix("\u{1b}[").is_some_and(|rest| {
+        let rest = rest.trim_start_matches(|c: char| c.is_ascii_digit() || c == ';');
+        rest.starts_with('m')
+    })
 }
 
 /// Formats labels as `a=1,b=2`.
