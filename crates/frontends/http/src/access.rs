@@ -93,7 +93,7 @@ impl Access {
         request: &Parts,
         transport: Transport,
     ) -> Result<(Caller, Credential), ApiError> {
-        origin::check_fetch_metadata(&request.method, &request.headers)?;
+        origin::check_fetch_metadata(&request.method, request.uri.path(), &request.headers)?;
         if self.needs_token(transport) && PUBLIC_PATHS.contains(&request.uri.path()) {
             return Ok((ANONYMOUS, Credential::None));
         }
@@ -260,7 +260,8 @@ fn is_local_host(authority: &str, local: SocketAddr) -> bool {
         return false;
     };
     match name.parse::<IpAddr>() {
-        Ok(ip) => ip.to_canonical().is_loopback() || ip.to_canonical() == local.ip().to_canonical(),
+        // Browsers send no `Sec-Fetch-*` headers to an IPv4-mapped address, so it must not match.
+        Ok(ip) => ip.is_loopback() || ip == local.ip().to_canonical(),
         Err(_) => name.eq_ignore_ascii_case("localhost") || name.eq_ignore_ascii_case("localhost."),
     }
 }

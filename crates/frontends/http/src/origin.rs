@@ -2,28 +2,37 @@
 //! that browsers send.
 
 use crate::error::ApiError;
+use crate::login;
 use axum::http::{HeaderMap, HeaderValue, Method, StatusCode, header};
 
 /// Says whether a request is same-origin. Browsers send it only to HTTPS and loopback URLs.
 const SITE: &str = "sec-fetch-site";
 const MODE: &str = "sec-fetch-mode";
 const DESTINATION: &str = "sec-fetch-dest";
+/// The pages that another site may link to. They do no work on behalf of the request.
+const LINKABLE_PATHS: [&str; 2] = ["/", login::PATH];
 
-/// Rejects requests that the browser marks as cross-origin, except top-level navigation.
-pub(crate) fn check_fetch_metadata(method: &Method, headers: &HeaderMap) -> Result<(), ApiError> {
+/// Rejects requests that the browser marks as cross-origin, except links to the web UI.
+pub(crate) fn check_fetch_metadata(
+    method: &Method,
+    path: &str,
+    headers: &HeaderMap,
+) -> Result<(), ApiError> {
     let header_is = |name: &str, expected: &str| {
         headers
             .get(name)
             .is_some_and(|v| v.as_bytes() == expected.as_bytes())
     };
+    let is_link = is_safe(method)
+        && LINKABLE_PATHS.contains(&path)
+        && header_is(MODE, "navigate")
+        && header_is(DESTINATION, "document");
+    if is_link { Ok(()) } else { check_site(headers) }
+}
+
+fn check_site(headers: &HeaderMap) -> Result<(), ApiError> {
     match headers.get(SITE).map(HeaderValue::as_bytes) {
         None | Some(b"same-origin" | b"none") => Ok(()),
-        _ if is_safe(method)
-            && header_is(MODE, "navigate")
-            && header_is(DESTINATION, "document") =>
-        {
-            Ok(())
-        }
         _ => Err(forbidden("cross-origin requests are not allowed")),
     }
 }
@@ -45,7 +54,7 @@ pub(crate) fn check_write_origin(method: &Method, headers: &HeaderMap) -> Result
         return Ok(());
     }
 
-    check_fetch_metadata(method, headers)?;
+    check_site(headers)?;
     // The browser has already compared the origins, which also works if a proxy rewrites `Host`.
     if headers.contains_key(SITE) {
         return Ok(());
@@ -113,7 +122,7 @@ mod tests {
             (Method::GET, frame, false),
         ] {
             assert_eq!(
-                check_fetch_metadata(&method, &headers(input)).is_ok(),
+                check_fetch_metadata(&method, "/", &headers(input)).is_ok(),
                 allowed,
                 "{method} {input}"
             );

@@ -274,6 +274,12 @@ fn all_responses_have_security_headers() {
         BROWSER,
     ];
     assert_eq!(env.tcp.request("GET", "/", &link, "").status, 200);
+    for path in ["/api/v1/nodes", "/metrics", "/metrics/cluster"] {
+        let response = env.tcp.request("GET", path, &link, "");
+        response.expect_error(403, "forbidden");
+    }
+    let mapped = b"GET /metrics HTTP/1.0\r\nHost: [::ffff:7f00:1]\r\n\r\n";
+    assert_eq!(Response::parse(&env.tcp.send_raw(mapped)).status, 403);
 }
 
 #[test]
