@@ -4,7 +4,7 @@ use crate::limits;
 use parking_lot::Mutex;
 use std::cmp::Reverse;
 use std::collections::HashMap;
-use std::net::IpAddr;
+use std::net::{IpAddr, Ipv4Addr};
 use std::sync::{Arc, Weak};
 use std::time::Instant;
 use tokio::sync::{Notify, Semaphore};
@@ -39,6 +39,13 @@ pub(crate) struct Quotas(Mutex<HashMap<Client, Weak<Quota>>>);
 
 impl Quotas {
     pub(crate) fn get(&self, client: &Client) -> Arc<Quota> {
+        // Any local user can connect from millions of loopback addresses.
+        let client = match client {
+            Client::Address(address) if address.to_canonical().is_loopback() => {
+                &Client::Address(Ipv4Addr::LOCALHOST.into())
+            }
+            client => client,
+        };
         let mut quotas = self.0.lock();
         if let Some(quota) = quotas.get(client).and_then(Weak::upgrade) {
             return quota;
@@ -99,7 +106,7 @@ impl Connections {
             let open: Vec<_> = slots.iter().filter_map(Weak::upgrade).collect();
             let usages: Vec<_> = open.iter().map(|slot| slot.usage.lock().clone()).collect();
             if let Some(index) = choose_eviction(&usages) {
-                open[index].evicted.notify_one();
+                open[index].evict();
                 slots.retain(|slot| slot.as_ptr() != Arc::as_ptr(&open[index]));
             }
         }
@@ -125,6 +132,16 @@ impl Slot {
             busy,
             since: Instant::now(),
         };
+    }
+
+    /// Returns the client that last used the connection.
+    pub(crate) fn client(&self) -> Client {
+        self.usage.lock().client.clone()
+    }
+
+    /// Closes the connection.
+    pub(crate) fn evict(&self) {
+        self.evicted.notify_one();
     }
 
     /// Waits until the connection must be closed.
@@ -191,6 +208,13 @@ mod tests {
     fn new_connection_survives_among_busy_ones() {
         assert_eq!(evicted("BBBb"), Some(0));
         assert_eq!(evicted("BBB1"), Some(0));
+    }
+
+    #[test]
+    fn loopback_addresses_share_one_quota() {
+        let quotas = Quotas::default();
+        let get = |last| quotas.get(&Client::Address([127, 0, 0, last].into()));
+        assert!(Arc::ptr_eq(&get(1), &get(9)));
     }
 
     #[test]

@@ -5,6 +5,7 @@ use crate::app::{App, Scope};
 use crate::clients::{Connections, Slot};
 use crate::error::{ApiError, ErrorCode};
 use crate::stream::GuardedStream;
+use crate::unread::Unread;
 use crate::{assets, limits, login};
 use axum::Router;
 use axum::body::Body;
@@ -46,6 +47,7 @@ pub(crate) struct Acceptor {
     pub(crate) app: Arc<App>,
     pub(crate) router: Router,
     pub(crate) connections: Arc<Connections>,
+    pub(crate) unread: Unread,
     pub(crate) tls: Option<watch::Receiver<Arc<rustls::ServerConfig>>>,
     /// Lets the server wait until the last connection has closed.
     pub(crate) _open: std::sync::mpsc::Sender<()>,
@@ -144,7 +146,8 @@ async fn serve(
         // `poll_without_shutdown` requires an `Unpin` future.
         Box::pin(async move {
             let response = handle_request(request.map(Body::new), transport, &acceptor, &slot);
-            Ok::<_, Infallible>(response.await)
+            let response = response.await;
+            Ok::<_, Infallible>(response.map(|body| acceptor.unread.track(body, &slot)))
         })
     });
 

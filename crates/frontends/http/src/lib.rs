@@ -12,7 +12,7 @@
 //! - A session cookie gives the viewer role, and so does a loopback listener unless
 //!   [`Config::token`] is set.
 //! - Other TCP requests can reach only `/healthz` and the login pages.
-//! - Cross-origin browser requests are rejected.
+//! - Cross-origin browser requests are rejected, except for links to the web UI.
 //!
 //! The web UI is embedded if `web/dist` exists at build time (see [`has_web_ui`]). Browsers receive
 //! it at `/`; other clients receive a list of endpoints.
@@ -40,9 +40,10 @@ mod shape;
 mod sse;
 mod stream;
 mod tls;
+mod unread;
 mod users;
 
 pub use assets::has_web_ui;
 pub use listen::StartError;
-pub use server::{Backend, Config, Server};
+pub use server::{Backend, Config, ListenerState, Server};
 pub use tls::Certificate;

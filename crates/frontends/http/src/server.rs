@@ -6,16 +6,22 @@ use crate::clients::{Connections, Quotas};
 use crate::connection::{Acceptor, Listener};
 use crate::listen::{self, SocketFile, StartError};
 use crate::tls::Certificate;
+use crate::unread::Unread;
 use crate::{limits, routes};
 use parking_lot::Mutex;
 use peermon_api::{Authenticate, Dispatch, Local};
 use rustix::process::{Resource, getrlimit};
 use std::collections::BTreeMap;
+use std::io::ErrorKind;
 use std::net::SocketAddr;
 use std::path::PathBuf;
 use std::sync::{Arc, mpsc};
+use std::time::Duration;
 use tokio::runtime::Handle;
 use tokio::sync::watch;
+
+/// Time between attempts to bind a port that is in use.
+const BIND_RETRY_INTERVAL: Duration = Duration::from_secs(1);
 
 /// Listen addresses and authentication settings.
 #[derive(Clone, Debug, Default)]
@@ -46,9 +52,18 @@ pub struct Backend {
     pub runtime: Handle,
 }
 
+/// The state of one configured address.
+#[derive(Clone, Debug)]
+pub enum ListenerState {
+    /// The server listens at this URL or socket path.
+    Serving(String),
+    /// Another process has the port, as this message explains. The server keeps trying.
+    Waiting(String),
+}
+
 /// A running HTTP server. Dropping it is equivalent to [`Server::stop`].
 pub struct Server {
-    urls: Vec<String>,
+    states: watch::Sender<Vec<ListenerState>>,
     app: Arc<App>,
     /// Disconnects when all listeners and connections have closed.
     closed: Mutex<mpsc::Receiver<()>>,
@@ -58,9 +73,12 @@ pub struct Server {
 impl Server {
     /// Binds all addresses and starts serving.
     ///
+    /// Any local user can take a TCP port, so one that is in use is not an error. The server binds
+    /// it when it becomes free; see [`Server::listeners`].
+    ///
     /// # Errors
     ///
-    /// Fails if a socket cannot be bound, or the token or certificate is invalid. Sockets that were
+    /// Fails if a socket cannot be bound for another reason, or the token or certificate is invalid. Sockets that were
     /// already bound are released.
     pub fn start(config: Config, backend: Backend) -> Result<Server, StartError> {
         let _runtime = backend.runtime.enter();
@@ -75,25 +93,24 @@ impl Server {
             limits::UNIX_CONNECTIONS_MAX.min(files / 2),
         ));
 
-        let (mut listeners, mut urls, mut socket) = (Vec::new(), Vec::new(), None);
-        for address in config.tcp {
-            let (listener, address) = listen::bind_tcp(address)?;
-            listeners.push((Listener::Tcp(listener, address), tcp.clone(), None));
-            urls.push(format!("http://{address}"));
-        }
+        let mut addresses: Vec<_> = config.tcp.into_iter().map(|a| (a, None)).collect();
         if let Some((address, certificate)) = config.https {
             let (sender, tls) = watch::channel(certificate.load().map_err(StartError::Tls)?);
-            let (listener, address) = listen::bind_tcp(address)?;
-            listeners.push((Listener::Tcp(listener, address), tcp, Some(tls)));
-            urls.push(format!("https://{address}"));
+            addresses.push((address, Some(tls)));
             tokio::spawn(certificate.reload(sender));
         }
-        if let Some(path) = config.unix {
-            let (listener, file) = listen::bind_unix(&path)?;
-            listeners.push((Listener::Unix(listener), unix, None));
-            urls.push(path.display().to_string());
-            socket = Some(file);
+        let mut ports = Vec::new();
+        let mut states = Vec::new();
+        for (address, tls) in addresses {
+            let (listener, state) = try_bind(address, tls.is_some())?;
+            ports.push((address, listener, tls));
+            states.push(state);
         }
+        let socket = config.unix.as_deref().map(listen::bind_unix).transpose()?;
+        let (unix_listener, socket) = socket.unzip();
+        let paths = config.unix.iter().map(|path| path.display().to_string());
+        states.extend(paths.map(ListenerState::Serving));
+        let states = watch::Sender::new(states);
 
         let router = routes::router(&backend.endpoints.endpoints());
         let app = Arc::new(App {
@@ -106,27 +123,48 @@ impl Server {
             stopping: watch::Sender::new(false),
         });
         let (open, closed) = mpsc::channel();
-        for (listener, connections, tls) in listeners {
-            let acceptor = Arc::new(Acceptor {
+        let unread = Unread::default();
+        let acceptor = |connections, tls| {
+            Arc::new(Acceptor {
                 app: app.clone(),
                 router: router.clone(),
                 connections,
+                unread: unread.clone(),
                 tls,
                 _open: open.clone(),
-            });
-            tokio::spawn(acceptor.run(listener));
+            })
+        };
+        for (index, (address, listener, tls)) in ports.into_iter().enumerate() {
+            let acceptor = acceptor(tcp.clone(), tls);
+            match listener {
+                Some(listener) => tokio::spawn(acceptor.run(listener)),
+                None => tokio::spawn(serve_when_free(acceptor, address, states.clone(), index)),
+            };
+        }
+        if let Some(listener) = unix_listener {
+            tokio::spawn(acceptor(unix, None).run(Listener::Unix(listener)));
         }
         Ok(Server {
-            urls,
+            states,
             app,
             closed: Mutex::new(closed),
             _socket: socket,
         })
     }
 
-    /// Returns the URL of each TCP listener, followed by the Unix socket path.
+    /// Returns the URL of each TCP listener that is bound, followed by the Unix socket path.
     pub fn urls(&self) -> Vec<String> {
-        self.urls.clone()
+        let states = self.states.borrow();
+        let urls = states.iter().filter_map(|state| match state {
+            ListenerState::Serving(url) => Some(url.clone()),
+            ListenerState::Waiting(_) => None,
+        });
+        urls.collect()
+    }
+
+    /// Returns the states of all configured addresses, and notifications of changes.
+    pub fn listeners(&self) -> watch::Receiver<Vec<ListenerState>> {
+        self.states.subscribe()
     }
 
     /// Returns the number of `requests` and the number of errors by reason.
@@ -155,6 +193,45 @@ impl Drop for Server {
 
 impl std::fmt::Debug for Server {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        f.debug_tuple("Server").field(&self.urls).finish()
+        f.debug_tuple("Server").field(&self.urls()).finish()
+    }
+}
+
+/// Binds a TCP address. There is no listener if the port is in use.
+fn try_bind(
+    address: SocketAddr,
+    tls: bool,
+) -> Result<(Option<Listener>, ListenerState), StartError> {
+    match listen::bind_tcp(address) {
+        Ok((listener, address)) => {
+            let scheme = if tls { "https" } else { "http" };
+            let state = ListenerState::Serving(format!("{scheme}://{address}"));
+            Ok((Some(Listener::Tcp(listener, address)), state))
+        }
+        Err(error) => match &error {
+            StartError::Tcp { source, .. } if source.kind() == ErrorKind::AddrInUse => {
+                Ok((None, ListenerState::Waiting(error.to_string())))
+            }
+            _ => Err(error),
+        },
+    }
+}
+
+/// Waits until `address` can be bound, updates entry `index` of `states`, and serves it.
+async fn serve_when_free(
+    acceptor: Arc<Acceptor>,
+    address: SocketAddr,
+    states: watch::Sender<Vec<ListenerState>>,
+    index: usize,
+) {
+    loop {
+        tokio::select! {
+            () = acceptor.app.stopped() => return,
+            () = tokio::time::sleep(BIND_RETRY_INTERVAL) => {}
+        }
+        if let Ok((Some(listener), state)) = try_bind(address, acceptor.tls.is_some()) {
+            states.send_modify(|states| states[index] = state);
+            return acceptor.run(listener).await;
+        }
     }
 }

@@ -290,3 +290,23 @@ fn server_survives_random_bytes() {
 fn server_survives_random_requests() {
     fuzz(arbitrary_request(), |request| request.clone().into_bytes());
 }
+
+#[test]
+fn unread_responses_are_limited_in_total() {
+    let env = setup();
+    let body = format!(r#"{{"value":"{}"}}"#, "x".repeat(1_000_000));
+    let request = format!(
+        "POST /api/v1/echo HTTP/1.1\r\nHost: localhost\r\nContent-Length: {}\r\n\r\n{body}",
+        body.len()
+    );
+    let _stalled = [(); 24].map(|()| {
+        let mut stream = env.unix.connect();
+        stream.write_all(request.as_bytes()).unwrap();
+        stream
+    });
+
+    wait_until("connections are closed", || {
+        env.server().counters().get("connections") >= Some(&6)
+    });
+    assert_eq!(env.unix.get("/metrics").status, 200);
+}

@@ -4,7 +4,6 @@ use crate::fake::FakeService;
 use crate::harness::{Endpoint, TIMEOUT, TempDir, setup, wait_until};
 use peermon_http::{Config, Server, StartError};
 use std::io::Read;
-use std::net::TcpListener;
 use std::os::unix::fs::PermissionsExt;
 use std::os::unix::net::{UnixListener, UnixStream};
 use std::path::Path;
@@ -44,8 +43,8 @@ fn short_or_malformed_token_is_refused() {
 
 #[test]
 fn bind_error_names_the_address() {
-    let taken = TcpListener::bind("127.0.0.1:0").unwrap();
-    let address = taken.local_addr().unwrap().to_string();
+    // This address is reserved for documentation, so no host has it.
+    let address = "192.0.2.1:19811".to_string();
     let dir = TempDir::new();
     let socket = dir.0.join("s");
     let e = start(&["127.0.0.1:0", &address], Some(&socket), None)

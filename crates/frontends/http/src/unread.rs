@@ -1,0 +1,138 @@
+//! Bounds the memory of responses that clients have not read yet.
+
+use crate::clients::{Client, Slot};
+use crate::limits;
+use axum::body::{Body, Bytes, HttpBody};
+use hyper::body::{Frame, SizeHint};
+use parking_lot::Mutex;
+use std::cmp::Reverse;
+use std::collections::{BTreeMap, HashMap};
+use std::pin::Pin;
+use std::sync::{Arc, Weak};
+use std::task::{Context, Poll};
+
+/// The parts of responses that have been produced but not yet written to their sockets.
+#[derive(Clone, Default)]
+pub(crate) struct Unread(Arc<Mutex<Chunks>>);
+
+#[derive(Default)]
+struct Chunks {
+    /// Oldest first.
+    by_id: BTreeMap<u64, Chunk>,
+    last_id: u64,
+    bytes: usize,
+}
+
+struct Chunk {
+    bytes: usize,
+    client: Client,
+    connection: Weak<Slot>,
+}
+
+impl Unread {
+    /// Counts each chunk of `body` until it has been written to `connection`.
+    pub(crate) fn track(&self, body: Body, connection: &Arc<Slot>) -> Body {
+        Body::new(TrackedBody {
+            body,
+            unread: self.clone(),
+            connection: Arc::clone(connection),
+        })
+    }
+
+    fn add(&self, data: Bytes, connection: &Arc<Slot>) -> Bytes {
+        if data.len() <= limits::SMALL_RESPONSE_BYTES_MAX {
+            return data;
+        }
+        let mut chunks = self.0.lock();
+        chunks.last_id += 1;
+        chunks.bytes += data.len();
+        let id = chunks.last_id;
+        let chunk = Chunk {
+            bytes: data.len(),
+            client: connection.client(),
+            connection: Arc::downgrade(connection),
+        };
+        chunks.by_id.insert(id, chunk);
+
+        while let Some(chunk) = chunks.choose_eviction().and_then(|id| chunks.remove(id)) {
+            if let Some(connection) = chunk.connection.upgrade() {
+                connection.evict();
+            }
+        }
+        Bytes::from_owner(TrackedData {
+            data,
+            id,
+            unread: self.clone(),
+        })
+    }
+}
+
+impl Chunks {
+    fn remove(&mut self, id: u64) -> Option<Chunk> {
+        let chunk = self.by_id.remove(&id)?;
+        self.bytes -= chunk.bytes;
+        Some(chunk)
+    }
+
+    /// Returns the oldest chunk of the client with the most bytes, if the limit is exceeded.
+    fn choose_eviction(&self) -> Option<u64> {
+        let excess = self.bytes.checked_sub(limits::UNREAD_BYTES_MAX)?;
+        if self.by_id.values().any(|chunk| chunk.bytes >= excess) {
+            return None;
+        }
+
+        let mut held = HashMap::<&Client, usize>::new();
+        for chunk in self.by_id.values() {
+            *held.entry(&chunk.client).or_default() += chunk.bytes;
+        }
+        let chunks = self.by_id.iter();
+        let (id, _) = chunks.max_by_key(|(id, chunk)| (held[&chunk.client], Reverse(**id)))?;
+        Some(*id)
+    }
+}
+
+struct TrackedBody {
+    body: Body,
+    unread: Unread,
+    connection: Arc<Slot>,
+}
+
+impl HttpBody for TrackedBody {
+    type Data = Bytes;
+    type Error = axum::Error;
+
+    fn poll_frame(
+        mut self: Pin<&mut Self>,
+        cx: &mut Context<'_>,
+    ) -> Poll<Option<Result<Frame<Bytes>, axum::Error>>> {
+        let polled = Pin::new(&mut self.body).poll_frame(cx);
+        polled.map_ok(|frame| frame.map_data(|data| self.unread.add(data, &self.connection)))
+    }
+
+    fn is_end_stream(&self) -> bool {
+        self.body.is_end_stream()
+    }
+
+    fn size_hint(&self) -> SizeHint {
+        self.body.size_hint()
+    }
+}
+
+/// A chunk's data, which hyper drops when it has written all of it.
+struct TrackedData {
+    data: Bytes,
+    id: u64,
+    unread: Unread,
+}
+
+impl AsRef<[u8]> for TrackedData {
+    fn as_ref(&self) -> &[u8] {
+        &self.data
+    }
+}
+
+impl Drop for TrackedData {
+    fn drop(&mut self) {
+        self.unread.0.lock().remove(self.id);
+    }
+}
