@@ -10,6 +10,7 @@ mod failure;
 mod features;
 mod group;
 mod invocation;
+mod listeners;
 mod output;
 mod process;
 mod secret;

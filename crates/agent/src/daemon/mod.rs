@@ -85,6 +85,12 @@ impl Daemon {
         self.shared.sender.try_send(Message::Serving);
     }
 
+    /// Returns a function that replaces the API endpoints that `peermon status` shows.
+    pub fn api_setter(&self) -> impl Fn(Vec<String>) + Send + use<> {
+        let shared = Arc::clone(&self.shared);
+        move |api| shared.api.store(Arc::new(api))
+    }
+
     /// Adds a frontend's counters to `peermon status`.
     pub fn register_counters(
         &self,

@@ -2,6 +2,7 @@ use crate::Failure;
 use crate::cli::ConnectArgs;
 use crate::connect::read_token_file;
 use crate::features::FEATURES;
+use crate::listeners;
 use crate::output::Output;
 use peermon_agent::config::{DefaultPaths, sample};
 use peermon_agent::{Config, Daemon, Features, Overrides};
@@ -39,7 +40,7 @@ pub(crate) struct Args {
     /// HTTPS API address; the certificate is self-signed unless one is configured
     #[arg(long, value_name = "ADDR:PORT")]
     https: Option<String>,
-    /// Unix socket for the API, which commands prefer to HTTP
+    /// Unix socket for the API, which commands use by default
     #[arg(long, value_name = "PATH")]
     socket: Option<PathBuf>,
     /// Directory for the node key, cluster keys and known peers
@@ -175,33 +176,17 @@ fn serve(config: Config) -> Result<Stopped, Failure> {
         }
     };
 
-    let dns_server = match dns
-        .map(|dns| {
-            let services = Some(service_lookup(&daemon));
-            peermon_dns::Server::start(&dns, daemon.service(), services, &daemon.runtime())
-        })
-        .transpose()
-    {
-        Ok(dns_server) => dns_server,
-        Err(e) => {
-            server.stop();
-            daemon.stop();
-            return Err(failure_with_causes(e));
-        }
-    };
-
-    let mut urls = server.urls();
-    if let Some(dns_server) = &dns_server {
-        urls.extend(dns_server.addresses().iter().map(|a| format!("dns://{a}")));
-        let counters = dns_server.counters();
-        daemon.register_counters(move || counters.iter().collect());
-    }
     if let Some(socket) = socket {
         let runtime = daemon.runtime();
         let _entered = runtime.enter();
         peermon_files::share_table(&daemon.context(), socket);
     }
-    daemon.notify_ready(urls);
+    let dns = dns.map(|config| (config, service_lookup(&daemon)));
+    if let Err(e) = listeners::start(&daemon, &server, dns) {
+        server.stop();
+        daemon.stop();
+        return Err(failure_with_causes(e));
+    }
 
     // A signal takes precedence over a restart that is already in progress.
     let signalled = Arc::new(AtomicBool::new(false));
@@ -215,7 +200,6 @@ fn serve(config: Config) -> Result<Stopped, Failure> {
     });
 
     daemon.join();
-    drop(dns_server);
     server.stop();
     let is_restarting = daemon.stop_handle().is_restarting();
     drop(daemon);

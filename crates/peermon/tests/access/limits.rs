@@ -5,6 +5,7 @@ use peermon_api::{Role, Service};
 use peermon_http::limits;
 use rustix::process::{Resource, getrlimit, setrlimit};
 use std::io::{Read, Write};
+use std::net::TcpListener;
 
 const EVENTS: &str = "GET /api/v1/events";
 const PARTIAL_REQUESTS: [&str; 3] = [
@@ -99,6 +100,33 @@ fn wrong_tokens_do_not_lock_out_the_right_one() {
             }
         });
         assert_eq!(status(tcp(), "GET /metrics", &bearer(&token)), 200);
+        Ok(())
+    });
+}
+
+#[test]
+fn daemon_runs_without_ports_that_a_user_has_taken() {
+    const DNS: &str = "127.0.0.1:19853";
+    let config = format!("dns.listen = [\"{DNS}\"]\ndns.zone = \"example.org\"");
+    with_cluster(1, &config, |cluster| {
+        let daemon = &mut cluster.daemons[0];
+        daemon.stop()?;
+        let squatters = as_user(NOBODY, || {
+            [HTTP.trim_start_matches("http://"), DNS].map(|a| TcpListener::bind(a).unwrap())
+        });
+        daemon.restart()?;
+
+        let mentions =
+            |text: &str| peermon(daemon, "status --json").is_ok_and(|s| s.contains(text));
+        let problems = ["cannot listen for HTTP", "cannot listen for DNS"];
+        until("both problems", || problems.into_iter().all(mentions))?;
+        assert!(!mentions(HTTP));
+
+        drop(squatters);
+        until("both ports", || {
+            mentions(HTTP) && mentions("dns://") && !problems.into_iter().any(mentions)
+        })?;
+        assert_eq!(status(tcp(), "GET /metrics", ""), 200);
         Ok(())
     });
 }
