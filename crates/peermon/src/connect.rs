@@ -24,11 +24,7 @@ const KEY_FILE_BYTES_MAX: u64 = 4096;
 
 /// Returns a client for the configured daemon, or for the first one at a default location.
 pub(crate) fn connect(connection: &ConnectArgs) -> Result<Client, Failure> {
-    client(
-        connection,
-        find_target(connection, &Target::defaults())?,
-        Timeouts::default(),
-    )
+    client(connection, find_target(connection)?, Timeouts::default())
 }
 
 /// Like [`connect`], but does not wait for a daemon to start, and limits requests to `timeout`.
@@ -50,16 +46,9 @@ pub(crate) fn connect_with_timeout(
     client(connection, target, timeouts)
 }
 
-/// Like [`connect`], but skips the default TCP port. Use it for requests that carry secrets.
-///
-/// While the daemon is stopped, any local user could listen on that port and impersonate it.
-pub(crate) fn connect_trusted(connection: &ConnectArgs) -> Result<Client, Failure> {
-    client(connection, trusted_target(connection)?, Timeouts::default())
-}
-
-/// Like [`connect_trusted`], but returns `None` if no daemon is configured or found.
-pub(crate) fn find_trusted(connection: &ConnectArgs) -> Result<Option<Client>, Failure> {
-    match trusted_target(connection) {
+/// Like [`connect`], but returns `None` if no daemon is configured or found.
+pub(crate) fn connect_if_running(connection: &ConnectArgs) -> Result<Option<Client>, Failure> {
+    match find_target(connection) {
         Ok(target) => Ok(Some(client(connection, target, Timeouts::default())?)),
         Err(Error::Unavailable(_)) => Ok(None),
         Err(e) => Err(e.into()),
@@ -72,21 +61,15 @@ fn client(connection: &ConnectArgs, target: Target, timeouts: Timeouts) -> Resul
     Ok(client.with_ca_file(connection.ca_file.clone()))
 }
 
-fn trusted_target(connection: &ConnectArgs) -> Result<Target, Error> {
-    let mut sockets = Target::defaults();
-    sockets.retain(|t| matches!(t, Target::Unix(_)));
-    find_target(connection, &sockets)
-}
-
 /// Locates the daemon, blocking for up to [`STARTUP_TIMEOUT`] if it is still starting.
-fn find_target(connection: &ConnectArgs, candidates: &[Target]) -> Result<Target, Error> {
+fn find_target(connection: &ConnectArgs) -> Result<Target, Error> {
     let environment = std::env::var(API_ENV).ok();
     let started = Instant::now();
     loop {
         let found = Target::find(
             connection.api.as_deref(),
             environment.as_deref(),
-            candidates,
+            &Target::defaults(),
         );
         if !matches!(found, Err(Error::Unavailable(_)))
             || started.elapsed()

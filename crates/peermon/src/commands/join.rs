@@ -1,6 +1,6 @@
 use crate::Failure;
 use crate::cli::ConnectArgs;
-use crate::connect::{connect, find_trusted};
+use crate::connect::{connect, connect_if_running};
 use crate::output::Output;
 use crate::output::Progress;
 use peermon_admin::api::{Join, Joined};
@@ -73,7 +73,7 @@ pub(crate) fn run(
         .transpose()
         .map_err(|e| Failure::new(e.to_string()))?;
 
-    match (find_trusted(connection)?, invitation) {
+    match (connect_if_running(connection)?, invitation) {
         // A key in the environment is for the cluster that this node has yet to join.
         (Some(daemon), _) => join_now(args, token, &daemon.with_admin_key(None), output),
         (None, Some(invitation)) => store_for_next_start(args, &invitation, output),

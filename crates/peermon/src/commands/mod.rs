@@ -56,7 +56,7 @@ mod zones;
 
 use crate::Failure;
 use crate::cli::ConnectArgs;
-use crate::connect::{connect, connect_trusted};
+use crate::connect::connect;
 use crate::output::Output;
 use clap::{CommandFactory, Parser, Subcommand};
 
@@ -205,7 +205,7 @@ impl Command {
         match self {
             Command::Daemon(args) => daemon::run(&args, connection, output),
             Command::Demo(args) => demo::run(&args, output),
-            Command::Invite(args) => invite::run(&args, &connect_trusted(connection)?, output),
+            Command::Invite(args) => invite::run(&args, &connect(connection)?, output),
             Command::Join(args) => join::run(&args, connection, output),
             Command::Nodes(args) => nodes::run(&args, &connect(connection)?, output),
             Command::Top(args) => top::run(&args, connection, output),
@@ -240,10 +240,10 @@ impl Command {
             Command::Service(args) => service::run(args, &connect(connection)?, output),
             Command::Update(args) => update::run(args, &connect(connection)?, output),
             Command::Status(args) => status::run(&args, &connect(connection)?, output),
-            Command::Token(args) => token::run(args, &connect_trusted(connection)?, output),
+            Command::Token(args) => token::run(args, &connect(connection)?, output),
             Command::Whoami(args) => whoami::run(&args, &connect(connection)?, output),
             Command::Zones(args) => zones::run(&args, &connect(connection)?, output),
-            Command::Admin(args) => admin::run(args, &connect_trusted(connection)?, output),
+            Command::Admin(args) => admin::run(args, &connect(connection)?, output),
             Command::Members(args) => members::run(&args, &connect(connection)?, output),
             Command::Revoke(args) => members::revoke(&args, &connect(connection)?, output),
             Command::Forget(args) => members::forget(&args, &connect(connection)?, output),

@@ -15,7 +15,7 @@ pub(super) use list::{firing, summarise};
 
 use crate::Failure;
 use crate::cli::ConnectArgs;
-use crate::connect::{connect, connect_trusted};
+use crate::connect::connect;
 use crate::output::Output;
 use peermon_alerts::api::AlertSettingKind;
 
@@ -70,11 +70,7 @@ pub(crate) fn run(
     output: &mut Output<'_>,
 ) -> Result<(), Failure> {
     let command = args.command.unwrap_or(Command::List(args.list));
-    // The URL of a receiver can be a secret.
-    let client = &match command {
-        Command::Apply(_) | Command::Receiver(_) => connect_trusted(connection)?,
-        _ => connect(connection)?,
-    };
+    let client = &connect(connection)?;
     match command {
         Command::List(args) => list::run(&args, client, output),
         Command::History(args) => history::run(args, client, output),

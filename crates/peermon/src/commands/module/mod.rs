@@ -6,7 +6,7 @@ mod test;
 
 use crate::Failure;
 use crate::cli::ConnectArgs;
-use crate::connect::{connect, connect_trusted};
+use crate::connect::connect;
 use crate::output::Output;
 use peermon_modules::FILE_BYTES_MAX;
 use std::io::Read;
@@ -46,13 +46,13 @@ pub(crate) fn run(
     connection: &ConnectArgs,
     output: &mut Output<'_>,
 ) -> Result<(), Failure> {
-    let (json, admin) = (args.json, || connect_trusted(connection));
+    let json = args.json;
     match args.action {
         Action::Test(args) => test::run(&args, json, connection, output),
-        Action::Deploy(args) => change::deploy(args, json, &admin()?, output),
-        Action::Set(args) => change::set(args, json, &admin()?, output),
+        Action::Deploy(args) => change::deploy(args, json, &connect(connection)?, output),
+        Action::Set(args) => change::set(args, json, &connect(connection)?, output),
         Action::List(args) => list::run(args, json, &connect(connection)?, output),
-        Action::Remove(args) => change::remove(args, json, &admin()?, output),
+        Action::Remove(args) => change::remove(args, json, &connect(connection)?, output),
     }
 }
 
