@@ -146,6 +146,12 @@ impl Route {
 /// The serialisation of messages. Every function fails with a message that names the cause.
 pub mod codec {
     use super::{Error, Message, Method, Route};
+    use crate::limited::Allowance;
+
+    /// Maximum memory of a decoded request from a peer, in bytes. A full notification log fits.
+    pub const REQUEST_MEMORY_MAX: usize = 16 << 20;
+    /// Maximum memory of a decoded response from a peer: three times its largest encoded size.
+    const RESPONSE_MEMORY_MAX: usize = 48 << 20;
 
     /// Encodes a request.
     pub fn encode_request<T: Message>(route: &Route, request: &T) -> Result<Vec<u8>, Error> {
@@ -159,13 +165,12 @@ pub mod codec {
 
     /// Decodes a request.
     pub fn decode_request<T: Message>(route: &Route, bytes: &[u8]) -> Result<T, Error> {
-        let request = if route.method == Method::Query {
-            serde_path_to_error::deserialize(serde_html_form::Deserializer::from_bytes(bytes))
-                .map_err(|e| e.to_string())
-        } else {
-            decode(route, bytes)
-        };
-        request.map_err(|e| Error::BadRequest(format!("invalid request: {e}")))
+        let invalid = |cause| Error::BadRequest(format!("invalid request: {cause}"));
+        if route.method != Method::Query {
+            return decode(route, bytes, REQUEST_MEMORY_MAX, invalid);
+        }
+        serde_path_to_error::deserialize(serde_html_form::Deserializer::from_bytes(bytes))
+            .map_err(|e| invalid(e.to_string()))
     }
 
     /// Encodes a response.
@@ -181,20 +186,45 @@ pub mod codec {
 
     /// Decodes a response.
     pub fn decode_response<T: Message>(route: &Route, bytes: &[u8]) -> Result<T, Error> {
-        decode(route, bytes).map_err(|e| {
+        decode(route, bytes, RESPONSE_MEMORY_MAX, |e| {
             Error::Unavailable(format!(
                 "invalid response: {e}; check that both ends run the same version of peermon"
             ))
         })
     }
 
-    fn decode<T: Message>(route: &Route, bytes: &[u8]) -> Result<T, String> {
-        match route.method {
+    /// Decodes a message. One from a peer may take at most `memory_max` bytes.
+    fn decode<T: Message>(
+        route: &Route,
+        bytes: &[u8],
+        memory_max: usize,
+        invalid: fn(String) -> Error,
+    ) -> Result<T, Error> {
+        let allowance = Allowance::new(if route.is_peer() {
+            memory_max
+        } else {
+            usize::MAX
+        });
+        let message = match route.method {
             Method::PeerBinary | Method::Raw { .. } => {
-                postcard::from_bytes(bytes).map_err(|e| e.to_string())
+                let mut decoder = postcard::Deserializer::from_bytes(bytes);
+                T::deserialize(allowance.limit(&mut decoder)).map_err(|e| e.to_string())
             }
-            _ => serde_json::from_slice(bytes).map_err(|e| e.to_string()),
+            _ => {
+                let mut decoder = serde_json::Deserializer::from_slice(bytes);
+                T::deserialize(allowance.limit(&mut decoder))
+                    .and_then(|message| decoder.end().map(|()| message))
+                    .map_err(|e| e.to_string())
+            }
+        };
+
+        if allowance.is_exceeded() {
+            return Err(Error::TooMany(format!(
+                "the decoded message exceeds the limit of {memory_max} bytes between nodes; \
+                 select less data"
+            )));
         }
+        message.map_err(invalid)
     }
 }
 

@@ -19,6 +19,7 @@ pub mod files;
 mod health;
 pub mod history;
 mod journal;
+mod limited;
 mod live;
 mod processes;
 pub mod prometheus;
