@@ -1,7 +1,9 @@
 //! Tracks incoming connections, and limits those of members and of others separately.
 
 use crate::directory::{Access, Directory};
-use crate::limits::{CONNECTIONS_MAX, GUEST_REQUESTS_MAX, GUEST_TIMEOUT, GUESTS_MAX};
+use crate::limits::{
+    CONNECTIONS_MAX, GUEST_REQUESTS_MAX, GUEST_TIMEOUT, GUESTS_MAX, MEMBER_CONNECTIONS_MAX,
+};
 use peermon_model::NodeId;
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, HashMap};
@@ -81,6 +83,7 @@ impl Admission {
                 if let Some(member) = self.members.get_mut(&id) {
                     proof.clone_into(&mut member.proof);
                 } else if let Some(guest) = self.guests.remove(&id) {
+                    self.make_room_for(peer);
                     if self.members.len() >= CONNECTIONS_MAX {
                         self.directory.count("peer.dropped.limit");
                         return Access::Denied;
@@ -120,6 +123,20 @@ impl Admission {
         self.members.retain(|_, member| {
             self.directory.access(member.peer, &member.proof) == Access::Member
         });
+    }
+
+    /// Closes a member's oldest connection if it may have no more. That one is probably dead.
+    fn make_room_for(&mut self, peer: NodeId) {
+        let mut own = self
+            .members
+            .iter()
+            .filter(|(_, member)| member.peer == peer);
+        if let Some((&oldest, _)) = own.next()
+            && own.count() + 1 >= MEMBER_CONNECTIONS_MAX
+        {
+            self.remove(oldest);
+            self.directory.count("peer.dropped.limit");
+        }
     }
 
     /// Closes the oldest connection of the address that has the most. Refusing new connections

@@ -1,32 +1,34 @@
 //! The requesting end of one connection.
 
+use crate::budget::{Meter, Owner};
 use crate::limits::{
-    ATTEMPT_DELAY, CONNECTION_WINDOW, HANDSHAKE_TIMEOUT, MESSAGE_BYTES_MAX, PING_INTERVAL,
-    PING_TIMEOUT, STREAM_WINDOW, STREAMS_MAX,
+    ATTEMPT_DELAY, CONNECTION_WINDOW, GUEST_RESPONSE_BYTES_MAX, HANDSHAKE_TIMEOUT,
+    HEADER_BYTES_MAX, MESSAGE_BYTES_MAX, REQUEST_BYTES_MAX, RESET_STREAMS_MAX, SEND_BUFFER_BYTES,
+    SOCKET_UNSENT_BYTES_MAX, STREAM_WINDOW, STREAMS_MAX,
 };
-use crate::tasks::Tasks;
+use crate::paced::Paced;
+use crate::stream::{Duplex, Incoming, Outgoing, receive};
 use crate::{frame, tls};
-use futures_util::stream::{self, FuturesUnordered, StreamExt, TryStreamExt};
-use http_body_util::{BodyExt, Full};
-use hyper::body::{Bytes, Incoming};
-use hyper::client::conn::http2;
-use hyper::http::request::Builder;
-use hyper::rt::Executor;
-use hyper::{Request, Response};
-use hyper_util::rt::{TokioIo, TokioTimer};
+use bytes::Bytes;
+use futures_util::stream::{self, FuturesUnordered, StreamExt};
+use h2::client::{ResponseFuture, SendRequest};
+use http::Request;
+use http::request::Builder;
 use peermon_api::{Error, Stream};
 use peermon_model::NodeId;
 use peermon_trust::NodeKey;
+use socket2::SockRef;
 use std::io;
-use std::net::SocketAddr;
+use std::net::{IpAddr, SocketAddr};
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::io::{AsyncRead, AsyncWrite};
 use tokio::net::TcpStream;
+use tokio::task::JoinHandle;
 use tokio::time::{sleep, timeout};
 use tokio_rustls::TlsConnector;
-use tokio_util::io::{InspectReader, StreamReader};
 use tokio_util::sync::CancellationToken;
+use tokio_util::task::AbortOnDropHandle;
 
 /// The header that carries [`crate::Directory::proof`].
 pub(crate) const PROOF_HEADER: &str = "peermon-proof";
@@ -62,11 +64,13 @@ impl Tunnel {
 }
 
 /// An authenticated connection. Each open stream holds a reference, and the last one closes it.
-#[derive(Debug)]
 pub(crate) struct Connection {
     peer: NodeId,
-    sender: http2::SendRequest<Full<Bytes>>,
-    closed: CancellationToken,
+    sender: SendRequest<Bytes>,
+    meter: Meter,
+    driver: JoinHandle<Option<()>>,
+    /// The size limit of one item of a response.
+    item_bytes_max: usize,
 }
 
 impl Connection {
@@ -75,6 +79,7 @@ impl Connection {
     pub(crate) async fn dial(
         key: &NodeKey,
         peer: Option<NodeId>,
+        owner: Owner,
         addresses: &[SocketAddr],
         on_accept: &(dyn Fn() + Sync),
     ) -> Result<Arc<Self>, String> {
@@ -84,9 +89,10 @@ impl Connection {
             let attempt = timeout(HANDSHAKE_TIMEOUT, async move {
                 sleep(ATTEMPT_DELAY * index).await;
                 let stream = TcpStream::connect(address).await?;
-                stream.set_nodelay(true)?;
+                configure(&stream);
                 on_accept();
-                Box::pin(Self::handshake(connector, Box::new(stream))).await
+                let source = Some(address.ip());
+                Box::pin(Self::handshake(connector, Box::new(stream), owner, source)).await
             });
             attempts.push(async move { (address, attempt.await) });
         }
@@ -105,36 +111,56 @@ impl Connection {
         Err(error)
     }
 
-    /// Performs the TLS and HTTP/2 handshakes.
+    /// Performs the TLS and HTTP/2 handshakes. `source` is the peer's address, if it is known.
     pub(crate) async fn handshake(
         connector: &TlsConnector,
         io: Box<dyn Io>,
+        owner: Owner,
+        source: Option<IpAddr>,
     ) -> io::Result<Arc<Self>> {
+        let meter = Meter::open(owner, source, CancellationToken::new());
         let name = "peer".try_into().expect("a valid DNS name");
-        let stream = connector.connect(name, io).await?;
+        let stream = meter
+            .closed()
+            .run_until_cancelled(connector.connect(name, io));
+        let mut stream = stream.await.ok_or(io::ErrorKind::OutOfMemory)??;
+        stream.get_mut().1.set_buffer_limit(Some(SEND_BUFFER_BYTES));
         let peer = tls::peer_id(stream.get_ref().1)?;
 
-        let closed = CancellationToken::new();
-        let tasks = Tasks(closed.clone());
-        let (sender, driver) = http2::Builder::new(tasks.clone())
-            .timer(TokioTimer::new())
+        let (window, item_bytes_max) = match owner {
+            Owner::Guests => (STREAM_WINDOW, GUEST_RESPONSE_BYTES_MAX),
+            Owner::Unlisted | Owner::Member(_) => (CONNECTION_WINDOW, MESSAGE_BYTES_MAX),
+        };
+        let stream = Paced::new(stream, b"", &meter);
+        let activity = stream.activity();
+        let handshake = h2::client::Builder::new()
+            .enable_push(false)
             // Requests may be sent before the server's settings arrive.
             .initial_max_send_streams(STREAMS_MAX as usize)
-            .initial_stream_window_size(STREAM_WINDOW)
-            .initial_connection_window_size(CONNECTION_WINDOW)
+            .initial_window_size(STREAM_WINDOW)
+            .initial_connection_window_size(window)
+            .max_header_list_size(HEADER_BYTES_MAX)
+            .max_send_buffer_size(SEND_BUFFER_BYTES)
+            .max_concurrent_reset_streams(RESET_STREAMS_MAX)
             // Frames that are in flight when a stream is cancelled must not close the connection.
             .max_local_error_reset_streams(None)
-            .keep_alive_interval(PING_INTERVAL)
-            .keep_alive_timeout(PING_TIMEOUT)
-            .keep_alive_while_idle(true)
-            .handshake(TokioIo::new(stream))
-            .await
-            .map_err(io::Error::other)?;
-        tasks.execute(driver);
+            .handshake(stream);
+        let (sender, mut connection) = handshake.await.map_err(io::Error::other)?;
+
+        let pings = connection.ping_pong().expect("taken only once");
+        let driver = meter.spawn(async move {
+            let result = tokio::select! {
+                result = connection => result.map_err(io::Error::other),
+                error = activity.keep_alive(pings) => Err(error),
+            };
+            tracing::debug!(?peer, ?result, "peer connection closed");
+        });
         Ok(Arc::new(Connection {
             peer,
             sender,
-            closed,
+            meter,
+            driver,
+            item_bytes_max,
         }))
     }
 
@@ -143,12 +169,12 @@ impl Connection {
     }
 
     pub(crate) fn is_closed(&self) -> bool {
-        self.closed.is_cancelled() || self.sender.is_closed()
+        self.meter.closed().is_cancelled() || self.driver.is_finished()
     }
 
     /// Closes the connection. Its open streams end with an error.
     pub(crate) fn close(&self) {
-        self.closed.cancel();
+        self.meter.closed().cancel();
     }
 
     /// Sends a request. `name` identifies the peer in errors.
@@ -159,58 +185,99 @@ impl Connection {
         proof: &str,
         body: Vec<u8>,
     ) -> Result<Stream<Vec<u8>>, Error> {
-        if body.len() > MESSAGE_BYTES_MAX {
-            return Err(frame::too_large("request", MESSAGE_BYTES_MAX));
+        if body.len() > REQUEST_BYTES_MAX {
+            return Err(frame::too_large("request", REQUEST_BYTES_MAX));
         }
         let request = Request::post(format!("https://peer/v1/{path}"));
-        let response = self.request(name, request, proof, body).await?;
+        let (response, mut outgoing) = self.start(name, request, proof, &self.meter).await?;
+        // If the peer has already refused the request, the response says why.
+        outgoing.finish(body).ok();
+        drop(outgoing);
+        let incoming = self.response(name, response, &self.meter).await?;
 
-        let state = Some((items(name, response), self));
+        let state = Some((self, incoming, name.to_owned()));
         let until_error = stream::unfold(state, |state| async {
-            let (mut items, connection) = state?;
-            let item = items.next().await?;
-            let state = item.is_ok().then_some((items, connection));
+            let (connection, mut incoming, name) = state?;
+            let item = connection.read(&name, &mut incoming).await?;
+            let state = item.is_ok().then_some((connection, incoming, name));
             Some((item, state))
         });
         Ok(until_error.fuse().boxed())
     }
 
-    /// Opens a byte stream inside this connection.
+    /// Opens a byte stream inside this connection. Its memory is charged to `payer`, if given.
     pub(crate) async fn tunnel(
         self: Arc<Self>,
         name: &str,
         tunnel: Tunnel,
         proof: &str,
-    ) -> Result<Box<dyn Io>, Error> {
+        payer: Option<&Meter>,
+    ) -> Result<Duplex, Error> {
+        let meter = payer.unwrap_or(&self.meter);
         let request = Request::connect(tunnel.authority());
-        let response = self.request(name, request, proof, Vec::new()).await?;
-        let stream = hyper::upgrade::on(response).await;
-        let stream = TokioIo::new(stream.map_err(|error| lost(name, &error))?);
-
-        let keep_open = move |_: &[u8]| {
-            let _connection = &self;
-        };
-        Ok(Box::new(InspectReader::new(stream, keep_open)))
+        let (response, outgoing) = self.start(name, request, proof, meter).await?;
+        let incoming = self.response(name, response, meter).await?;
+        Ok(tokio::io::join(incoming, outgoing))
     }
 
-    async fn request(
+    /// Sends the headers of a request.
+    async fn start(
         &self,
         name: &str,
         request: Builder,
         proof: &str,
-        body: Vec<u8>,
-    ) -> Result<Response<Incoming>, Error> {
-        let request = request.header(PROOF_HEADER, proof).body(body.into());
+        meter: &Meter,
+    ) -> Result<(ResponseFuture, Outgoing), Error> {
+        let request = request.header(PROOF_HEADER, proof).body(());
         let request = request.expect("paths and proofs are printable ASCII");
-        let response = self.sender.clone().send_request(request).await;
-        let response = response.map_err(|error| lost(name, &error))?;
+        let sender = self.sender.clone().ready().await;
+        let started = sender.and_then(|mut sender| sender.send_request(request, false));
+        let (response, stream) = started.map_err(|error| self.lost(name, &error))?;
+        Ok((response, Outgoing::new(stream, meter)))
+    }
 
-        let status = response.status();
+    /// Waits for a successful response, whose body keeps the connection open.
+    async fn response(
+        self: &Arc<Self>,
+        name: &str,
+        response: ResponseFuture,
+        meter: &Meter,
+    ) -> Result<Incoming, Error> {
+        // A task takes what the peer sends, even while the caller does not poll this future.
+        let connection = Arc::clone(self);
+        let task_meter = meter.clone();
+        let task = AbortOnDropHandle::new(meter.spawn(async move {
+            let (head, body) = response.await?.into_parts();
+            Ok::<_, h2::Error>((head.status, receive(body, &task_meter, connection)))
+        }));
+        let Ok(Some(response)) = task.await else {
+            return Err(self.lost(name, &"closed"));
+        };
+        let (status, mut incoming) = response.map_err(|error| self.lost(name, &error))?;
+
         if status.is_success() {
-            return Ok(response);
+            return Ok(incoming);
         }
-        let error = items(name, response).next().await.and_then(Result::err);
-        Err(error.unwrap_or_else(|| lost(name, &status)))
+        let error = self.read(name, &mut incoming).await.and_then(Result::err);
+        Err(error.unwrap_or_else(|| self.lost(name, &status)))
+    }
+
+    async fn read(&self, name: &str, incoming: &mut Incoming) -> Option<frame::Item> {
+        let item = frame::read(incoming, &self.meter, self.item_bytes_max).await;
+        item.unwrap_or_else(|error| Some(Err(self.lost(name, &error))))
+    }
+
+    fn lost(&self, name: &str, cause: &dyn std::fmt::Display) -> Error {
+        if self.meter.is_evicted() {
+            return Error::TooMany(format!(
+                "closed the connection to {name}, because peers hold too much of this node's \
+                 memory; select less data, or try again later"
+            ));
+        }
+        Error::Unavailable(format!(
+            "lost the connection to {name} ({cause}); check that it is running and that \
+             `peermon nodes` there lists this node"
+        ))
     }
 }
 
@@ -220,12 +287,11 @@ impl Drop for Connection {
     }
 }
 
-fn items(name: &str, response: Response<Incoming>) -> Stream<Vec<u8>> {
-    let name = name.to_owned();
-    let chunks = TryStreamExt::map_err(response.into_body().into_data_stream(), io::Error::other);
-    frame::decode(StreamReader::new(chunks))
-        .map(move |item| item.map_err(|error| lost(&name, &error))?)
-        .boxed()
+/// Sets the options of a connected socket. It works without them.
+pub(crate) fn configure(stream: &TcpStream) {
+    stream.set_nodelay(true).ok();
+    let socket = SockRef::from(stream);
+    socket.set_tcp_notsent_lowat(SOCKET_UNSENT_BYTES_MAX).ok();
 }
 
 pub(crate) fn connect_error(address: SocketAddr, cause: &dyn std::fmt::Display) -> String {
@@ -239,12 +305,5 @@ pub(crate) fn connect_error(address: SocketAddr, cause: &dyn std::fmt::Display) 
 pub(crate) fn timed_out(name: &str, timeout: Duration) -> Error {
     Error::Unavailable(format!(
         "no response from {name} within {timeout:?}; check the node's load and the network"
-    ))
-}
-
-fn lost(name: &str, cause: &dyn std::fmt::Display) -> Error {
-    Error::Unavailable(format!(
-        "lost the connection to {name} ({cause}); check that it is running and that \
-         `peermon nodes` there lists this node"
     ))
 }

@@ -5,15 +5,21 @@
 //!
 //! A peer that cannot be dialled is asked to dial back, or is reached through a relay. Both use
 //! an HTTP/2 `CONNECT` tunnel in place of the TCP stream, so TLS still runs from end to end.
+//!
+//! The memory that peers can make a process hold is bounded, separately for non-members and for
+//! each member. When a budget is exceeded, connections of its heaviest user are closed.
 
 mod admission;
+mod budget;
 mod connection;
 mod directory;
 mod frame;
 mod limits;
+mod paced;
 mod pool;
 mod server;
-mod tasks;
+mod stream;
+pub mod testing;
 #[cfg(test)]
 mod tests;
 mod tls;
@@ -21,6 +27,7 @@ mod tls;
 pub use directory::{Access, Directory, Target};
 pub use server::bind;
 
+use budget::Owner;
 use connection::{Connection, Tunnel};
 use futures_util::StreamExt;
 use peermon_api::{Dispatch, Error, Reply, Route};
@@ -35,6 +42,7 @@ use tokio::net::TcpListener;
 /// One node's peer connections. All methods need a tokio runtime.
 #[derive(Clone)]
 pub struct Transport {
+    directory: Arc<dyn Directory>,
     pool: Arc<Pool>,
     server: Arc<Server>,
 }
@@ -43,8 +51,16 @@ impl Transport {
     /// Creates a transport that serves the peer endpoints of `dispatch`.
     pub fn new(directory: Arc<dyn Directory>, dispatch: Arc<dyn Dispatch>) -> Self {
         let pool = Arc::new(Pool::new(Arc::clone(&directory)));
-        let server = Arc::new(Server::new(directory, dispatch, Arc::clone(&pool)));
-        Transport { pool, server }
+        let server = Arc::new(Server::new(
+            Arc::clone(&directory),
+            dispatch,
+            Arc::clone(&pool),
+        ));
+        Transport {
+            directory,
+            pool,
+            server,
+        }
     }
 
     /// Accepts connections until the future is dropped. Limits apply across all listeners.
@@ -68,16 +84,22 @@ impl Transport {
     pub async fn dial_back(&self, peer: NodeId) -> Result<(), Error> {
         let tunnel = self
             .pool
-            .tunnel(peer, Reach::Direct, Tunnel::Reverse)
+            .tunnel(peer, Reach::Direct, Tunnel::Reverse, None)
             .await?;
-        Arc::clone(&self.server).accept(tunnel, None).await;
+        Arc::clone(&self.server)
+            .accept(Box::new(tunnel), None)
+            .await;
         Ok(())
     }
 
-    /// Closes idle connections and those of former members. Call it about once a second.
+    /// Closes idle connections and those of former members, and reports what the memory budgets
+    /// have dropped. Call it about once a second.
     pub fn maintain(&self) {
         self.pool.maintain();
         self.server.maintain();
+        for (name, count) in budget::take_counts() {
+            (0..count).for_each(|_| self.directory.count(name));
+        }
     }
 }
 
@@ -90,9 +112,12 @@ impl std::fmt::Debug for Transport {
 /// Sends one request on a new connection, and returns the ID and response of the node that
 /// answered. If `peer` is `None`, any node is accepted, and the caller must decide to trust it.
 ///
+/// The response may have up to 8 MiB, and uses the memory budget of non-members.
+///
 /// # Errors
 ///
-/// Fails like [`Transport::send`].
+/// Fails like [`Transport::send`]. If `peer` is `None`, an error keeps only its kind: anyone could
+/// have written its message.
 pub async fn call_once(
     key: NodeKey,
     peer: Option<NodeId>,
@@ -100,17 +125,32 @@ pub async fn call_once(
     route: &Route,
     request: Vec<u8>,
 ) -> Result<(NodeId, Vec<u8>), Error> {
-    let connection = Box::pin(Connection::dial(&key, peer, addresses, &|| ())).await;
-    let connection = connection.map_err(Error::Unavailable)?;
-    let peer = connection.peer();
-    let name = format!("node {}", peer.short());
+    let connection = Connection::dial(&key, peer, Owner::Guests, addresses, &|| ());
+    let connection = Box::pin(connection).await.map_err(Error::Unavailable)?;
+    let responder = connection.peer();
+    let name = format!("node {}", responder.short());
 
     let response = tokio::time::timeout(route.timeout, async {
         let mut items = connection.send(&name, route.path, "", request).await?;
         items.next().await.transpose()
     });
-    match response.await.unwrap_or(Ok(None))? {
-        Some(response) => Ok((peer, response)),
-        None => Err(connection::timed_out(&name, route.timeout)),
+    match response.await.unwrap_or(Ok(None)) {
+        Ok(Some(response)) => Ok((responder, response)),
+        Ok(None) => Err(connection::timed_out(&name, route.timeout)),
+        Err(error) if peer.is_none() => Err(with_local_message(error, &name)),
+        Err(error) => Err(error),
     }
+}
+
+/// Replaces the message of an error from an unknown node.
+fn with_local_message(mut error: Error, name: &str) -> Error {
+    let outcome = match error {
+        Error::BadRequest(_) => "did not understand the request; check its version",
+        Error::NotFound(_) => "does not know what was requested; check its cluster and version",
+        Error::TooMany(_) => "is busy, or its response is too large; try again later",
+        Error::Unavailable(_) => "did not complete its response; check its log",
+        _ => "refused the request; check its log",
+    };
+    *frame::message_mut(&mut error) = format!("{name} {outcome}");
+    error
 }

@@ -25,21 +25,65 @@ pub(crate) const ACCEPT_BACKOFF: Duration = Duration::from_millis(250);
 
 /// Maximum connections in each direction: twice the size of the largest supported cluster.
 pub(crate) const CONNECTIONS_MAX: usize = 4_096;
+/// Maximum incoming connections of one member, which needs one for each way of connecting.
+pub(crate) const MEMBER_CONNECTIONS_MAX: usize = 16;
 /// Maximum idle outgoing connections, which bounds the memory that a fan-out leaves in use.
 pub(crate) const IDLE_CONNECTIONS_MAX: usize = 128;
 /// Maximum connections that are not known to be a member's, in addition to [`CONNECTIONS_MAX`].
 pub(crate) const GUESTS_MAX: usize = 256;
 /// Maximum requests served on a non-member's connection.
 pub(crate) const GUEST_REQUESTS_MAX: usize = 4;
+/// Requests on a non-member's connection, served or refused, after which it is closed.
+pub(crate) const GUEST_STREAMS_MAX: usize = 64;
+/// Maximum size of a response to or from a non-member. All cluster settings must fit.
+pub(crate) const GUEST_RESPONSE_BYTES_MAX: usize = 8 << 20;
 /// Maximum size of a non-member's request.
 pub(crate) const GUEST_REQUEST_BYTES_MAX: usize = 64 << 10;
 /// Maximum concurrent requests on a connection, enough to relay to every node. Others wait.
 pub(crate) const STREAMS_MAX: u32 = 2_048;
-/// Maximum size of a request, or of one item of a response.
+/// Maximum size of a request. The largest is a receiver's full notification log.
+pub(crate) const REQUEST_BYTES_MAX: usize = 8 << 20;
+/// Maximum size of an error frame. It fits the longest message, with every character escaped.
+pub(crate) const ERROR_BYTES_MAX: usize = 8 << 10;
+/// Longer error messages are shortened.
+pub(crate) const ERROR_MESSAGE_BYTES_MAX: usize = 4_000;
+/// Maximum size of the headers of a request or response, which hold a path and a proof.
+pub(crate) const HEADER_BYTES_MAX: u32 = 2 << 10;
+/// Cancelled streams that a connection remembers, in order to ignore their late frames.
+pub(crate) const RESET_STREAMS_MAX: usize = 32;
+/// Unsent bytes in a stream, and in the TLS layer, after which the writer waits.
+pub(crate) const SEND_BUFFER_BYTES: usize = 16 << 10;
+/// Unsent bytes in a socket. The kernel would otherwise queue megabytes for each slow reader.
+pub(crate) const SOCKET_UNSENT_BYTES_MAX: u32 = 32 << 10;
+/// Maximum size of one item of a response.
 pub(crate) const MESSAGE_BYTES_MAX: usize = 16 << 20;
 /// Unread bytes per stream, after which the sender waits.
 pub(crate) const STREAM_WINDOW: u32 = 256 << 10;
-/// Larger than all stream windows together, so that stalled streams cannot stall the others.
+/// Larger than all stream windows together, so that stalled streams cannot stall the others. The
+/// connection of a non-member has only the window of one stream.
 pub(crate) const CONNECTION_WINDOW: u32 = 2 * STREAMS_MAX * STREAM_WINDOW;
 /// TCP segment size that fits every path on which gossip works, even if MTU discovery is broken.
 pub(crate) const SEGMENT_BYTES_MAX: u32 = 1_200;
+
+/// Memory for all non-members together: two of their largest responses.
+pub(crate) const GUEST_BUDGET: usize = 16 << 20;
+/// Memory for all members together, beyond their allowances.
+pub(crate) const MEMBERS_BUDGET: usize = 64 << 20;
+/// Memory for one member. Two of the largest responses fit, and a third still fits for the others.
+pub(crate) const MEMBER_BUDGET: usize = 40 << 20;
+/// Memory that each listed member can always use: a connection each way, with a few streams. This
+/// part grows with the cluster, so that a subscription to all nodes is not limited by its size.
+pub(crate) const MEMBER_ALLOWANCE: usize = 160 << 10;
+/// Memory of evicted connections that may be waiting to be freed when another handler starts.
+pub(crate) const EVICTED_BYTES_MAX: usize = 8 << 20;
+/// Connections older than this count as equally old when one is chosen for eviction.
+pub(crate) const WEIGHT_AGE_MAX: Duration = Duration::from_secs(10);
+/// The estimated memory of a connection's TLS and HTTP/2 state and buffers.
+pub(crate) const CONNECTION_BYTES: usize = 56 << 10;
+/// The estimated memory of a stream's task and handler.
+pub(crate) const STREAM_BYTES: usize = 4 << 10;
+/// The estimated memory of a stream or queued frame in the HTTP/2 library. Its tables never shrink,
+/// so a connection is charged for the largest number that it has had at once.
+pub(crate) const SLOT_BYTES: usize = 1 << 10;
+/// The estimated memory of a decoded request per encoded byte. An empty string takes 24.
+pub(crate) const DECODED_BYTES_PER_BYTE: usize = 32;

@@ -1,11 +1,13 @@
 //! Finds a way to each peer, and reuses the connection.
 
+use crate::budget::{Meter, Owner};
 use crate::connection::{self, Connection, Io, Tunnel};
 use crate::directory::{Directory, Target};
 use crate::limits::{
     ATTEMPT_DELAY, CONNECT_TIMEOUT, CONNECTIONS_MAX, FALLBACK_DELAY, HANDSHAKE_TIMEOUT,
     IDLE_CONNECTIONS_MAX, IDLE_TIMEOUT, REVERSE_IDLE_TIMEOUT,
 };
+use crate::stream::Duplex;
 use crate::tls;
 use futures_util::future::{BoxFuture, FutureExt, WeakShared};
 use futures_util::stream::{FuturesUnordered, StreamExt};
@@ -92,17 +94,18 @@ impl Pool {
             .map_err(|_| connection::timed_out(&target.name, route.timeout))?
     }
 
-    /// Opens a tunnel on the connection to `peer`.
+    /// Opens a tunnel on the connection to `peer`. Its memory is charged to `payer`, if given.
     pub(crate) async fn tunnel(
         self: &Arc<Self>,
         peer: NodeId,
         reach: Reach,
         tunnel: Tunnel,
-    ) -> Result<Box<dyn Io>, Error> {
+        payer: Option<&Meter>,
+    ) -> Result<Duplex, Error> {
         let target = self.directory.target(peer)?;
         let connection = self.get(peer, &target, reach).await?;
         connection
-            .tunnel(&target.name, tunnel, &self.directory.proof())
+            .tunnel(&target.name, tunnel, &self.directory.proof(), payer)
             .await
     }
 
@@ -201,7 +204,9 @@ impl Pool {
         let mut cause = String::new();
         let direct = async {
             let (key, on_accept) = (self.directory.key(), || accepted.store(true, Relaxed));
-            let result = Connection::dial(&key, Some(peer), &target.addresses, &on_accept).await;
+            let owner = Owner::Member(peer);
+            let result =
+                Connection::dial(&key, Some(peer), owner, &target.addresses, &on_accept).await;
             failed.notify_one();
             result.map_err(|error| cause = error)
         };
@@ -271,9 +276,11 @@ impl Pool {
         relay: NodeId,
         peer: NodeId,
     ) -> Option<Arc<Connection>> {
-        let tunnel = self.tunnel(relay, Reach::Direct, Tunnel::To(peer)).await;
+        let tunnel = self
+            .tunnel(relay, Reach::Direct, Tunnel::To(peer), None)
+            .await;
         let tunnel = tunnel.inspect_err(|error| tracing::debug!(?relay, %error, "relay failed"));
-        let connection = self.handshake(peer, tunnel.ok()?).await?;
+        let connection = self.handshake(peer, Box::new(tunnel.ok()?)).await?;
         self.insert(&connection, IDLE_TIMEOUT);
         self.directory.count("peer.connected.relay");
         Some(connection)
@@ -281,9 +288,10 @@ impl Pool {
 
     async fn handshake(&self, peer: NodeId, io: Box<dyn Io>) -> Option<Arc<Connection>> {
         let connector = tls::connector(tls::credentials(self.directory.key()), Some(peer));
+        let owner = Owner::member(&*self.directory, peer);
         timeout(
             HANDSHAKE_TIMEOUT,
-            Box::pin(Connection::handshake(&connector, io)),
+            Box::pin(Connection::handshake(&connector, io, owner, None)),
         )
         .await
         .unwrap_or_else(|elapsed| Err(elapsed.into()))

@@ -1,35 +1,37 @@
 //! Accepts connections, and serves requests and tunnels.
 
 use crate::admission::{Admission, ConnectionId};
-use crate::connection::{Io, PROOF_HEADER, Tunnel};
+use crate::budget::{Buffer, Meter, Owner};
+use crate::connection::{self, Io, PROOF_HEADER, Tunnel};
 use crate::directory::{Access, Directory};
 use crate::limits::{
-    ACCEPT_BACKOFF, CONNECTION_WINDOW, CONNECTIONS_MAX, GUEST_REQUEST_BYTES_MAX, MESSAGE_BYTES_MAX,
-    PING_INTERVAL, PING_TIMEOUT, SEGMENT_BYTES_MAX, STREAM_WINDOW, STREAMS_MAX,
+    ACCEPT_BACKOFF, CONNECTION_WINDOW, CONNECTIONS_MAX, DECODED_BYTES_PER_BYTE,
+    GUEST_REQUEST_BYTES_MAX, GUEST_RESPONSE_BYTES_MAX, GUEST_STREAMS_MAX, HEADER_BYTES_MAX,
+    MESSAGE_BYTES_MAX, PING_TIMEOUT, REQUEST_BYTES_MAX, RESET_STREAMS_MAX, SEGMENT_BYTES_MAX,
+    SEND_BUFFER_BYTES, STREAM_BYTES, STREAM_WINDOW, STREAMS_MAX,
 };
+use crate::paced::{PREFACE, Paced};
 use crate::pool::{Pool, Reach};
-use crate::tasks::Tasks;
+use crate::stream::{Duplex, Outgoing, receive};
 use crate::{frame, tls};
+use bytes::Bytes;
 use futures_util::future::{BoxFuture, FutureExt};
 use futures_util::{Stream, StreamExt};
-use http_body_util::combinators::UnsyncBoxBody;
-use http_body_util::{BodyExt, Full, StreamBody};
-use hyper::body::{Bytes, Frame, Incoming};
-use hyper::server::conn::http2;
-use hyper::service::service_fn;
-use hyper::{Method, Request, Response};
-use hyper_util::rt::{TokioIo, TokioTimer};
+use h2::RecvStream;
+use h2::server::SendResponse;
+use http::request::Parts;
+use http::{Method, Response};
 use parking_lot::Mutex;
-use peermon_api::{Caller, Dispatch, Error};
+use peermon_api::{Caller, Dispatch, Error, codec};
 use peermon_model::NodeId;
 use socket2::{Domain, Socket, Type};
-use std::convert::Infallible;
+use std::future::poll_fn;
 use std::io;
 use std::net::{IpAddr, SocketAddr};
 use std::sync::Arc;
+use tokio::io::AsyncWriteExt;
 use tokio::net::TcpListener;
-
-type Body = UnsyncBoxBody<Bytes, Infallible>;
+use tokio::time::timeout;
 
 /// The accepting side of peer connections.
 pub(crate) struct Server {
@@ -37,6 +39,38 @@ pub(crate) struct Server {
     dispatch: Arc<dyn Dispatch>,
     pool: Arc<Pool>,
     admission: Mutex<Admission>,
+}
+
+/// An incoming connection whose peer has proved its ID.
+#[derive(Clone)]
+struct Client {
+    id: ConnectionId,
+    peer: NodeId,
+    meter: Meter,
+}
+
+/// What a client has asked for, and may have.
+enum Operation {
+    Call { path: String, sizes: Sizes },
+    Tunnel(Tunnel),
+}
+
+/// The size limits of a request and of each item of its response.
+#[derive(Clone, Copy)]
+struct Sizes {
+    request: usize,
+    response: usize,
+}
+
+impl Sizes {
+    const MEMBER: Sizes = Sizes {
+        request: REQUEST_BYTES_MAX,
+        response: MESSAGE_BYTES_MAX,
+    };
+    const GUEST: Sizes = Sizes {
+        request: GUEST_REQUEST_BYTES_MAX,
+        response: GUEST_RESPONSE_BYTES_MAX,
+    };
 }
 
 impl Server {
@@ -58,7 +92,7 @@ impl Server {
         loop {
             match listener.accept().await {
                 Ok((stream, from)) if self.directory.allows(from.ip()) => {
-                    stream.set_nodelay(true).ok();
+                    connection::configure(&stream);
                     tokio::spawn(Arc::clone(&self).accept(Box::new(stream), Some(from.ip())));
                     // Let handshakes finish, so that a burst of members does not evict its own.
                     tokio::task::yield_now().await;
@@ -80,7 +114,8 @@ impl Server {
     ) -> BoxFuture<'static, ()> {
         Box::pin(async move {
             let (id, closed) = self.admission.lock().add(source);
-            let connection = Box::pin(Arc::clone(&self).serve(id, io, Tasks(closed.clone())));
+            let meter = Meter::open(Owner::Guests, source, closed.clone());
+            let connection = Box::pin(self.serve(id, io, meter));
             let result = closed.run_until_cancelled(connection).await;
             tracing::debug!(?source, ?result, "peer connection closed");
             self.admission.lock().remove(id);
@@ -92,171 +127,300 @@ impl Server {
     }
 
     async fn serve(
-        self: Arc<Self>,
+        self: &Arc<Self>,
         id: ConnectionId,
         io: Box<dyn Io>,
-        tasks: Tasks,
+        meter: Meter,
     ) -> io::Result<()> {
-        let stream = tls::acceptor(tls::credentials(self.directory.key()))
-            .accept(io)
-            .await;
-        let stream = stream.inspect_err(|_| self.directory.count("peer.dropped.handshake"))?;
+        let acceptor = tls::acceptor(tls::credentials(self.directory.key()));
+        let stream = Box::pin(acceptor.accept(io)).await;
+        let mut stream = stream.inspect_err(|_| self.directory.count("peer.dropped.handshake"))?;
+        stream.get_mut().1.set_buffer_limit(Some(SEND_BUFFER_BYTES));
         let peer = tls::peer_id(stream.get_ref().1)?;
-        if self.admission.lock().check(id, peer, "") == Access::Denied {
+        let access = self.admission.lock().check(id, peer, "");
+        if access == Access::Denied {
             return Err(io::ErrorKind::PermissionDenied.into());
         }
+        if access == Access::Member {
+            meter.set_owner(Owner::member(&*self.directory, peer));
+        }
 
-        let service = service_fn(move |request| {
-            Arc::clone(&self)
-                .respond(id, peer, request)
-                .map(into_response)
-                .boxed()
-        });
-        http2::Builder::new(tasks)
-            .timer(TokioTimer::new())
-            .auto_date_header(false)
+        // The peer may prove its membership with any request, and the number of streams cannot be
+        // raised later. A guest's streams are therefore counted in `accept_requests`.
+        let paced = Paced::new(&mut stream, PREFACE, &meter);
+        let activity = paced.activity();
+        let handshake = h2::server::Builder::new()
             .max_concurrent_streams(STREAMS_MAX)
-            // A client may cancel all its requests at once.
-            .max_pending_accept_reset_streams(STREAMS_MAX as usize)
-            .initial_stream_window_size(STREAM_WINDOW)
-            .initial_connection_window_size(CONNECTION_WINDOW)
-            .keep_alive_interval(PING_INTERVAL)
-            .keep_alive_timeout(PING_TIMEOUT)
-            .serve_connection(TokioIo::new(stream), service)
-            .await
-            .map_err(io::Error::other)
+            .initial_window_size(STREAM_WINDOW)
+            .initial_connection_window_size(STREAM_WINDOW)
+            .max_header_list_size(HEADER_BYTES_MAX)
+            .max_send_buffer_size(SEND_BUFFER_BYTES)
+            .max_concurrent_reset_streams(RESET_STREAMS_MAX)
+            // Frames that are in flight when a tunnel ends must not close the connection.
+            .max_local_error_reset_streams(None)
+            .handshake(paced);
+        let connection = Box::pin(timeout(PING_TIMEOUT, handshake)).await?;
+        let mut connection = Box::new(connection.map_err(io::Error::other)?);
+        let pings = connection.ping_pong().expect("taken only once");
+        let client = Client { id, peer, meter };
+        let ending = tokio::select! {
+            ending = self.accept_requests(&mut connection, &client, access) => ending?,
+            error = activity.keep_alive(pings) => return Err(error),
+        };
+
+        drop(connection);
+        if ending == Ending::TooManyStreams {
+            // Closing with unread data would reset the connection, and discard the refusals that
+            // tell the guest what is wrong. Its time limit still applies.
+            self.directory.count("peer.dropped.limit");
+            stream.shutdown().await?;
+            tokio::io::copy(stream.get_mut().0, &mut tokio::io::sink()).await?;
+        }
+        Ok(())
+    }
+
+    /// Starts a task for each request.
+    async fn accept_requests(
+        self: &Arc<Self>,
+        connection: &mut h2::server::Connection<impl Io, Bytes>,
+        client: &Client,
+        mut access: Access,
+    ) -> io::Result<Ending> {
+        if access == Access::Member {
+            connection.set_target_window_size(CONNECTION_WINDOW);
+        }
+
+        let mut guest_streams = 0;
+        while let Some(accepted) = connection.accept().await {
+            let (request, responder) = accepted.map_err(io::Error::other)?;
+            let (head, body) = request.into_parts();
+            let proof = head.headers.get(PROOF_HEADER);
+            let proof = proof
+                .and_then(|proof| proof.to_str().ok())
+                .unwrap_or_default();
+
+            let previous = access;
+            access = self.admission.lock().check(client.id, client.peer, proof);
+            if access != Access::Member {
+                guest_streams += 1;
+                if guest_streams > GUEST_STREAMS_MAX {
+                    return Ok(Ending::TooManyStreams);
+                }
+            } else if previous != Access::Member {
+                client
+                    .meter
+                    .set_owner(Owner::member(&*self.directory, client.peer));
+                connection.set_target_window_size(CONNECTION_WINDOW);
+            }
+
+            let operation = self.authorise(client, access, &head);
+            let charge = client.meter.charge(STREAM_BYTES)?;
+            let response = Arc::clone(self).respond(client.clone(), operation, body, responder);
+            client.meter.spawn(response.map(|_| drop(charge)));
+        }
+        Ok(Ending::Closed)
+    }
+
+    /// Checks that the client may make this request.
+    fn authorise(&self, client: &Client, access: Access, head: &Parts) -> Result<Operation, Error> {
+        let path = head.uri.path().strip_prefix("/v1/");
+        let path = path.filter(|_| head.method == Method::POST);
+        let for_guests = path.is_some_and(|path| path.starts_with("guest/"));
+        let sizes = match access {
+            Access::Member => Sizes::MEMBER,
+            Access::Guest if for_guests && self.admission.lock().allow_guest_request(client.id) => {
+                Sizes::GUEST
+            }
+            Access::Guest | Access::Denied => {
+                self.directory.count("peer.dropped.not_member");
+                return Err(Error::Forbidden(format!(
+                    "node {} is not a member of the peer's cluster; join it with a token from \
+                     `peermon invite`",
+                    client.peer.short()
+                )));
+            }
+        };
+
+        if head.method == Method::CONNECT {
+            let tunnel = head.uri.host().and_then(Tunnel::parse);
+            return tunnel.map(Operation::Tunnel).ok_or_else(unsupported);
+        }
+        let path = path.ok_or_else(unsupported)?.into();
+        Ok(Operation::Call { path, sizes })
     }
 
     async fn respond(
         self: Arc<Self>,
-        id: ConnectionId,
-        peer: NodeId,
-        request: Request<Incoming>,
-    ) -> Result<Body, Error> {
-        let limit = self.authorise(id, peer, &request)?;
-        if request.method() == Method::CONNECT {
-            return self
-                .open_tunnel(peer, request)
-                .await
-                .map(|()| Body::default());
-        }
-
-        let (head, body) = request.into_parts();
-        let (&Method::POST, Some(path)) = (&head.method, head.uri.path().strip_prefix("/v1/"))
-        else {
-            return Err(unsupported());
+        client: Client,
+        operation: Result<Operation, Error>,
+        body: RecvStream,
+        responder: SendResponse<Bytes>,
+    ) -> io::Result<()> {
+        let responder = Responder {
+            stream: responder,
+            meter: client.meter.clone(),
         };
-        let body = self.read_body(body, limit).await?;
-        let mut items = self
+        match operation {
+            Ok(Operation::Call { path, sizes }) => {
+                self.serve_call(&client, &path, sizes, body, responder)
+                    .await
+            }
+            Ok(Operation::Tunnel(tunnel)) => {
+                Box::pin(self.serve_tunnel(&client, tunnel, body, responder)).await
+            }
+            Err(error) => responder.refuse(error),
+        }
+    }
+
+    async fn serve_call(
+        &self,
+        client: &Client,
+        path: &str,
+        sizes: Sizes,
+        body: RecvStream,
+        mut responder: Responder,
+    ) -> io::Result<()> {
+        let Some(body) = read_body(body, &client.meter, sizes.request).await? else {
+            self.directory.count("peer.dropped.oversized");
+            return responder.refuse(frame::too_large("request", sizes.request));
+        };
+        client.meter.wait_for_evictions().await;
+
+        // The handler keeps the decoded request, which can be much larger.
+        let body = body.into_vec();
+        let decoded = (body.len() * DECODED_BYTES_PER_BYTE).min(codec::REQUEST_MEMORY_MAX);
+        let request_charge = client.meter.charge(decoded)?;
+        let reply = self
             .dispatch
-            .dispatch(Caller::peer(peer), path, body)
-            .await?;
+            .dispatch(Caller::peer(client.peer), path, body);
+        let mut items = match responder.unless_cancelled(reply).await? {
+            Ok(items) => items,
+            Err(error) => return responder.refuse(error),
+        };
 
         // End a call in the same frame as its response, so that the client need not cancel it.
+        let mut outgoing = responder.start(200)?;
         if items.size_hint() == (1, Some(1))
             && let Some(Some(item)) = items.next().now_or_never()
         {
-            return Ok(Full::new(frame::encode(item)).boxed_unsync());
+            drop(request_charge);
+            return outgoing.finish(frame::encode(item, sizes.response));
         }
-        let frames = items.map(|item| Ok(Frame::data(frame::encode(item))));
-        Ok(StreamBody::new(frames).boxed_unsync())
-    }
-
-    /// Checks that the peer may make this request, and returns the size limit of its body.
-    fn authorise(
-        &self,
-        id: ConnectionId,
-        peer: NodeId,
-        request: &Request<Incoming>,
-    ) -> Result<usize, Error> {
-        let proof = request.headers().get(PROOF_HEADER);
-        let proof = proof
-            .and_then(|proof| proof.to_str().ok())
-            .unwrap_or_default();
-        let for_guests =
-            request.method() == Method::POST && request.uri().path().starts_with("/v1/guest/");
-
-        let mut admission = self.admission.lock();
-        match admission.check(id, peer, proof) {
-            Access::Member => Ok(MESSAGE_BYTES_MAX),
-            Access::Guest if for_guests && admission.allow_guest_request(id) => {
-                Ok(GUEST_REQUEST_BYTES_MAX)
-            }
-            Access::Guest | Access::Denied => {
-                self.directory.count("peer.dropped.not_member");
-                Err(Error::Forbidden(format!(
-                    "node {} is not a member of the peer's cluster; join it with a token from \
-                     `peermon invite`",
-                    peer.short()
-                )))
-            }
-        }
-    }
-
-    async fn read_body(&self, body: Incoming, limit: usize) -> Result<Vec<u8>, Error> {
-        let (mut chunks, mut bytes) = (body.into_data_stream(), Vec::new());
-        while let Some(chunk) = chunks.next().await {
-            let chunk = chunk.map_err(|error| Error::BadRequest(error.to_string()))?;
-            if bytes.len() + chunk.len() > limit {
-                self.directory.count("peer.dropped.oversized");
-                return Err(frame::too_large("request", limit));
-            }
-            bytes.extend_from_slice(&chunk);
-        }
-        Ok(bytes)
-    }
-
-    async fn open_tunnel(
-        self: Arc<Self>,
-        peer: NodeId,
-        request: Request<Incoming>,
-    ) -> Result<(), Error> {
-        let tunnel = request
-            .uri()
-            .host()
-            .and_then(Tunnel::parse)
-            .ok_or_else(unsupported)?;
-        let onward = match tunnel {
-            Tunnel::To(target) if target != self.directory.key().id() => {
-                Some(self.pool.tunnel(target, Reach::DialBack, tunnel).await?)
-            }
-            _ => None,
-        };
-
-        tokio::spawn(async move {
-            let Ok(stream) = hyper::upgrade::on(request).await else {
-                return;
+        loop {
+            outgoing.ready().await?;
+            client.meter.wait_for_evictions().await;
+            let item = tokio::select! {
+                item = items.next() => item,
+                () = outgoing.cancelled() => return Ok(()),
             };
-            let io = Box::new(TokioIo::new(stream));
-            match (onward, tunnel) {
-                (Some(onward), _) => {
-                    self.directory.count("peer.relayed");
-                    splice(io, onward).await;
-                }
-                (None, Tunnel::To(_)) => self.accept(io, None).await,
-                (None, Tunnel::Reverse) => self.pool.add_reverse(peer, io).await,
+            match item {
+                Some(item) => outgoing.send(frame::encode(item, sizes.response))?,
+                None => return outgoing.finish(Vec::new()),
             }
-        });
+        }
+    }
+
+    async fn serve_tunnel(
+        self: Arc<Self>,
+        client: &Client,
+        tunnel: Tunnel,
+        body: RecvStream,
+        mut responder: Responder,
+    ) -> io::Result<()> {
+        let incoming = receive(body, &client.meter, ());
+        if let Tunnel::To(target) = tunnel
+            && target != self.directory.key().id()
+        {
+            // The client pays for both halves, so that it cannot use up the target's budget.
+            let onward = (self.pool).tunnel(target, Reach::DialBack, tunnel, Some(&client.meter));
+            let onward = match responder.unless_cancelled(onward).await? {
+                Ok(onward) => onward,
+                Err(error) => return responder.refuse(error),
+            };
+            self.directory.count("peer.relayed");
+            splice(tokio::io::join(incoming, responder.start(200)?), onward).await;
+            return Ok(());
+        }
+
+        let io = Box::new(tokio::io::join(incoming, responder.start(200)?));
+        match tunnel {
+            Tunnel::To(_) => drop(tokio::spawn(self.accept(io, None))),
+            Tunnel::Reverse => self.pool.add_reverse(client.peer, io).await,
+        }
         Ok(())
     }
 }
 
-/// Copies bytes in both directions until either stream ends.
-async fn splice(first: Box<dyn Io>, second: Box<dyn Io>) {
-    let (mut from_first, mut to_first) = tokio::io::split(first);
-    let (mut from_second, mut to_second) = tokio::io::split(second);
-    tokio::select! {
-        _ = tokio::io::copy(&mut from_first, &mut to_second) => {}
-        _ = tokio::io::copy(&mut from_second, &mut to_first) => {}
+/// Why a connection accepts no more requests.
+#[derive(PartialEq, Eq)]
+enum Ending {
+    Closed,
+    TooManyStreams,
+}
+
+/// A response that has not begun.
+struct Responder {
+    stream: SendResponse<Bytes>,
+    meter: Meter,
+}
+
+impl Responder {
+    /// Runs `work`, and fails if the client cancels the request first.
+    async fn unless_cancelled<T>(&mut self, work: impl Future<Output = T>) -> io::Result<T> {
+        tokio::select! {
+            result = work => Ok(result),
+            _ = poll_fn(|cx| self.stream.poll_reset(cx)) => Err(io::ErrorKind::BrokenPipe.into()),
+        }
+    }
+
+    fn start(mut self, status: u16) -> io::Result<Outgoing> {
+        let response = Response::builder().status(status).body(());
+        let stream = (self.stream).send_response(response.expect("a valid status"), false);
+        Ok(Outgoing::new(
+            stream.map_err(io::Error::other)?,
+            &self.meter,
+        ))
+    }
+
+    fn refuse(self, error: Error) -> io::Result<()> {
+        let mut outgoing = self.start(error.status())?;
+        outgoing.finish(frame::encode(Err(error), MESSAGE_BYTES_MAX))
     }
 }
 
-fn into_response(result: Result<Body, Error>) -> hyper::http::Result<Response<Body>> {
-    result.map(Response::new).or_else(|error| {
-        Response::builder()
-            .status(error.status())
-            .body(Full::new(frame::encode(Err(error))).boxed_unsync())
-    })
+/// Reads a request, or returns `None` if it has more than `limit` bytes.
+///
+/// An oversized request is discarded to its end, so that a client that sends before it reads gets
+/// the error. One that no node would send is cut short.
+async fn read_body(
+    mut body: RecvStream,
+    meter: &Meter,
+    limit: usize,
+) -> io::Result<Option<Buffer>> {
+    let mut kept = Some(Buffer::new(meter)?);
+    let mut length = 0;
+    while length <= MESSAGE_BYTES_MAX
+        && let Some(chunk) = body.data().await
+    {
+        let chunk = chunk.map_err(io::Error::other)?;
+        body.flow_control().release_capacity(chunk.len()).ok();
+        length += chunk.len();
+        match &mut kept {
+            Some(buffer) if length <= limit => buffer.extend(&chunk, limit)?,
+            _ => kept = None,
+        }
+    }
+    Ok(kept)
+}
+
+/// Copies bytes in both directions until either stream ends.
+async fn splice(first: Duplex, second: Duplex) {
+    let (mut from_first, mut to_first) = first.into_inner();
+    let (mut from_second, mut to_second) = second.into_inner();
+    tokio::select! {
+        _ = tokio::io::copy_buf(&mut from_first, &mut to_second) => {}
+        _ = tokio::io::copy_buf(&mut from_second, &mut to_first) => {}
+    }
 }
 
 fn unsupported() -> Error {

@@ -1,8 +1,12 @@
 //! Tests of real transports on loopback.
 
+mod hostile;
+
+use crate::budget::{Meter, Owner};
 use crate::connection::Connection;
 use crate::limits::{
-    GUEST_REQUEST_BYTES_MAX, GUESTS_MAX, IDLE_TIMEOUT, MESSAGE_BYTES_MAX, STREAM_WINDOW,
+    GUEST_REQUEST_BYTES_MAX, GUESTS_MAX, IDLE_TIMEOUT, MESSAGE_BYTES_MAX, REQUEST_BYTES_MAX,
+    STREAM_WINDOW,
 };
 use crate::{Access, Directory, Target, Transport, bind, call_once, frame, tls};
 use futures_util::future::{self, FutureExt, join_all};
@@ -20,12 +24,15 @@ use std::time::Duration;
 use tokio::io::AsyncReadExt;
 use tokio::net::{TcpSocket, TcpStream};
 use tokio::time::{sleep, timeout};
+use tokio_util::sync::CancellationToken;
 
 const CLIENT: u8 = 1;
 const SERVER: u8 = 2;
 const RELAY: u8 = 3;
 const OUTSIDER: u8 = 4;
 const DENIED_ADDRESS: [u8; 4] = [127, 0, 0, 9];
+/// Makes a node that no table lists a member.
+const PROOF: &str = "proof";
 const TIMEOUT: Duration = Duration::from_secs(60);
 
 fn key(node: u8) -> NodeKey {
@@ -138,7 +145,14 @@ impl Dispatch for Network {
         let items = match path {
             "echo" | "guest/echo" => once(body),
             "caller" => once(caller.identity.to_string().into()),
-            "large" => once(vec![0; MESSAGE_BYTES_MAX + 1]),
+            "zeros" | "guest/zeros" => {
+                let length = String::from_utf8_lossy(&body).parse().expect("a length");
+                once(vec![0; length])
+            }
+            "busy" => {
+                let held = stream::pending().inspect(count).boxed();
+                return future::pending().map(|()| Ok(held)).boxed();
+            }
             "repeat" => stream::repeat(Ok(body)).inspect(count).boxed(),
             "silent" => stream::pending().inspect(count).boxed(),
             "fail" => once(body)
@@ -165,12 +179,17 @@ impl Directory for View {
         String::new()
     }
 
-    fn access(&self, peer: NodeId, _: &str) -> Access {
-        self.1.nodes()[&peer].access
+    fn access(&self, peer: NodeId, proof: &str) -> Access {
+        match self.1.nodes().get(&peer) {
+            Some(node) => node.access,
+            None if proof == PROOF => Access::Member,
+            None => Access::Guest,
+        }
     }
 
     fn target(&self, peer: NodeId) -> Result<Target, Error> {
-        let node = &self.1.nodes()[&peer];
+        let nodes = self.1.nodes();
+        let node = nodes.get(&peer).ok_or(Error::NotFound(peer.short()))?;
         let target = Target {
             name: peer.short(),
             addresses: node.addresses.clone(),
@@ -376,7 +395,7 @@ async fn member_id_without_its_private_key_is_refused() -> io::Result<()> {
     let stream = Box::new(network.connect_from([127, 0, 0, 1]).await?);
 
     // In TLS 1.3 the client may finish its handshake before the server rejects it.
-    if let Ok(connection) = Connection::handshake(&connector, stream).await {
+    if let Ok(connection) = Connection::handshake(&connector, stream, Owner::Guests, None).await {
         assert!(connection.send("", "echo", "", vec![]).await.is_err());
     }
     assert_eq!(network.counter("peer.dropped.handshake"), 1);
@@ -405,35 +424,51 @@ async fn server_with_another_key_is_refused() {
 
 #[tokio::test]
 async fn messages_are_limited_in_size() -> Result<(), Error> {
-    let (network, body) = (Network::new(), vec![0; MESSAGE_BYTES_MAX + 1]);
+    let network = Network::new();
+    let zeros = async |length: usize| {
+        let length = length.to_string();
+        network.call(CLIENT, "zeros", length.as_bytes()).await
+    };
     assert!(matches!(
-        network.call(CLIENT, "large", b"").await,
+        zeros(MESSAGE_BYTES_MAX + 1).await,
         Err(Error::TooMany(_))
     ));
+    assert_eq!(zeros(MESSAGE_BYTES_MAX).await?.len(), MESSAGE_BYTES_MAX);
+
+    let body = vec![0; REQUEST_BYTES_MAX + 1];
     assert!(matches!(
         network.call(CLIENT, "echo", &body).await,
         Err(Error::TooMany(_))
     ));
     assert_eq!(
         network.call(CLIENT, "echo", &body[1..]).await?.len(),
-        MESSAGE_BYTES_MAX
+        REQUEST_BYTES_MAX
     );
     Ok(())
 }
 
 #[tokio::test]
+async fn long_error_is_shortened_to_fit_its_frame() {
+    let meter = Meter::open(Owner::Guests, None, CancellationToken::new());
+    let encoded = frame::encode(Err(Error::Conflict("\"".repeat(100_000))), 0);
+    let decoded = frame::read(&mut &encoded[..], &meter, 0).await;
+    assert!(
+        matches!(decoded, Ok(Some(Err(Error::Conflict(_))))),
+        "{decoded:?}"
+    );
+}
+
+#[tokio::test]
 async fn malformed_frames_are_errors() {
-    for (bytes, expected) in [
+    let meter = Meter::open(Owner::Guests, None, CancellationToken::new());
+    for (mut bytes, expected) in [
         (&[255, 255, 255, 255][..], "too big"),
         (&[0, 0, 0, 9, 0], "remaining"),
         (&[0, 0, 0, 1, 7], "unknown frame"),
         (&[0, 0, 0, 0], "unknown frame"),
     ] {
-        let error = frame::decode(bytes)
-            .next()
-            .await
-            .expect("a frame")
-            .expect_err(expected);
+        let frame = frame::read(&mut bytes, &meter, MESSAGE_BYTES_MAX).await;
+        let error = frame.expect_err(expected);
         assert!(error.to_string().contains(expected), "{error}");
     }
 }
