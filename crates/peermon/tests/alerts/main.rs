@@ -6,4 +6,5 @@ mod delivery;
 mod lab;
 mod receivers;
 mod rules;
+mod under_attack;
 mod web;

@@ -1,0 +1,354 @@
+//! A daemon under the packaged memory limit, attacked from all sides at once.
+//!
+//! To test a release build, as root:
+//!
+//! ```text
+//! ATTACK_PEERMON=$PWD/target/release/peermon cargo test -p peermon --test alerts -- --ignored under_attack
+//! ```
+
+use crate::lab::{BINARY, Lab, eventually};
+use anyhow::{Context, Result, ensure};
+use futures_util::future::{FutureExt, LocalBoxFuture, join_all};
+use peermon_testbed::{report, skip};
+use peermon_transport::testing::{HostilePeer, Session, error_frame, item_frame, provoke_dial};
+use std::fs;
+use std::io;
+use std::net::SocketAddr;
+use std::path::{Path, PathBuf};
+use std::time::Duration;
+use tokio::io::AsyncWriteExt;
+use tokio::net::{TcpSocket, TcpStream};
+use tokio::time::{sleep, timeout};
+
+/// `MemoryMax=` in the packaged unit.
+const MEMORY_MAX: usize = 256 << 20;
+/// One round of an attack holds what it has taken for this long.
+const ROUND: Duration = Duration::from_secs(10);
+/// The attacks must have run into each of these limits before the alert fires.
+const COUNTERS: [&str; 4] = [
+    "peer.dropped.guest_memory",
+    "peer.dropped.member_memory",
+    "peer.dropped.oversized",
+    "peer.dropped.limit",
+];
+
+#[test]
+#[ignore = "slow; needs root for a memory cgroup"]
+fn daemon_delivers_an_alert_within_its_memory_limit() -> Result<()> {
+    let cgroup = match Cgroup::create() {
+        Ok(cgroup) => cgroup,
+        Err(error) => {
+            skip(format!("cannot create a memory cgroup: {error:#}"));
+            return Ok(());
+        }
+    };
+    let binary = std::env::var("ATTACK_PEERMON").unwrap_or_else(|_| BINARY.into());
+    let processes = cgroup.path.join("cgroup.procs");
+    let mut lab = Lab::start(0)?;
+    lab.add_wrapped(
+        &format!("shift; echo $$ >{processes:?} && exec {binary:?} \"$@\""),
+        "",
+    )?;
+    lab.add(binary.as_ref(), "")?;
+    lab.add_webhook("--group-wait 0 --nodes n0")?;
+    lab.run(0, "alert add queue --when 'app.queue > 5'")?;
+
+    let victim = lab.daemons[0].spec();
+    let attacker = Attacker {
+        gossip: victim.listen,
+        http: victim.http.context("no HTTP address")?,
+        member: HostilePeer::member(&lab.daemons[1].state_dir())?,
+    };
+    let runtime = tokio::runtime::Builder::new_current_thread()
+        .enable_all()
+        .build()?;
+    let delivered = std::thread::scope(|scope| {
+        let observer = scope.spawn(|| observe(&lab));
+        runtime.block_on(attacker.run_until(|| observer.is_finished()));
+        observer.join().expect("the observer does not panic")
+    });
+
+    report(&format!(
+        "peak memory of the cgroup: {} MiB",
+        cgroup.peak()? >> 20
+    ));
+    let exit = lab.daemons[0].try_wait()?;
+    ensure!(exit.is_none(), "the daemon ended with {exit:?}");
+    delivered
+}
+
+/// Waits for the attacks to take effect, and then for an alert to be delivered.
+fn observe(lab: &Lab) -> Result<()> {
+    eventually(|| {
+        let status: serde_json::Value = serde_json::from_str(&lab.run(0, "status --json")?)?;
+        for name in COUNTERS {
+            ensure!(status["counters"][name].as_u64() > Some(0), "no {name}");
+        }
+        Ok(())
+    })?;
+    // This is the length of the load, in which the attacks overlap in different phases.
+    std::thread::sleep(2 * ROUND);
+
+    lab.run(0, "push app.queue 9")?;
+    lab.expect_messages("queue", &[("FIRING", "n0")])
+}
+
+struct Attacker {
+    gossip: SocketAddr,
+    http: SocketAddr,
+    member: HostilePeer,
+}
+
+impl Attacker {
+    async fn run_until(&self, is_done: impl Fn() -> bool) {
+        let attacks = [
+            repeat(|| self.outsider_huge_replies()),
+            repeat(|| self.outsider_unread_refusals()),
+            repeat(|| self.outsider_idle_connections()),
+            repeat(|| self.member_unfinished_requests()),
+            repeat(|| self.member_unread_responses()),
+            repeat(|| self.member_expanding_requests()),
+            repeat(|| self.anonymous_sql()),
+            repeat(|| self.anonymous_regex()),
+        ];
+        let done = async {
+            while !is_done() {
+                sleep(Duration::from_millis(100)).await;
+            }
+        };
+        tokio::select! {
+            _ = join_all(attacks) => {}
+            () = done => {}
+        }
+    }
+
+    /// Makes the daemon dial several strangers, which send a huge error or most of a large item.
+    async fn outsider_huge_replies(&self) -> io::Result<()> {
+        let tree = error_frame(format!("[{}0]", r#"{"":0},"#.repeat(2_000_000)).as_bytes());
+        let item = item_frame(&vec![0; 8 << 20]);
+        let unfinished = &item[..item.len() - 1];
+        let reply = async |body: &[u8]| {
+            let listener = provoke_dial(self.gossip).await?;
+            let mut session = HostilePeer::outsider().accept(&listener).await?;
+            let stream = session.begin_response().await?;
+            session.send(stream, body).await?;
+            session.wait_until_closed().await;
+            io::Result::Ok(())
+        };
+        join_all([&tree[..], unfinished, unfinished, unfinished].map(|body| reply(body))).await;
+        Ok(())
+    }
+
+    async fn outsider_unread_refusals(&self) -> io::Result<()> {
+        let guests = (0..120).map(|_| self.unread(HostilePeer::outsider(), "x"));
+        hold(join_all(guests).await).await
+    }
+
+    async fn outsider_idle_connections(&self) -> io::Result<()> {
+        let mut streams = Vec::new();
+        for host in 0..400 {
+            let socket = TcpSocket::new_v4()?;
+            socket.bind(([127, 0, 2, host as u8], 0).into())?;
+            let mut stream = socket.connect(self.gossip).await?;
+            stream.write_all(b"\x16\x03\x01\x10").await?;
+            streams.push(stream);
+        }
+        hold(streams).await
+    }
+
+    async fn member_unfinished_requests(&self) -> io::Result<()> {
+        let body = vec![0; 7 << 20];
+        let upload = async || {
+            let mut session = self.member.connect(self.gossip).await?;
+            for _ in 0..6 {
+                let stream = session.open("history/ping").await?;
+                session.send(stream, &body).await?;
+            }
+            io::Result::Ok(session)
+        };
+        hold(join_all((0..8).map(|_| upload())).await).await
+    }
+
+    async fn member_unread_responses(&self) -> io::Result<()> {
+        // Let the unfinished requests grow first, because new connections replace old ones.
+        sleep(ROUND / 2).await;
+        let sessions = (0..100).map(|_| self.unread(self.member.clone(), "alerts/peer/report"));
+        hold(join_all(sessions).await).await
+    }
+
+    /// Sends a list of short strings, which take many times their size once decoded.
+    async fn member_expanding_requests(&self) -> io::Result<()> {
+        let body = format!(
+            r#"{{"from":0,"selectors":[{}"*"]}}"#,
+            r#""*","#.repeat(2_000_000)
+        );
+        let mut session = self.member.connect(self.gossip).await?;
+        session.request("history/log", body.as_bytes()).await?;
+        hold(session).await
+    }
+
+    /// Opens as many requests as a member may, and lets no response through.
+    async fn unread(&self, peer: HostilePeer, path: &str) -> io::Result<Session> {
+        let mut session = peer.connect(self.gossip).await?;
+        session.set_window(0).await?;
+        for _ in 0..2_048 {
+            session.request(path, b"{}").await?;
+        }
+        Ok(session)
+    }
+
+    /// Sends short statements that need hundreds of megabytes to compile, evaluate or sort.
+    async fn anonymous_sql(&self) -> io::Result<()> {
+        let mut doubling = format!("with v0 as (select 0 in ({}0) as x)", "0,".repeat(200));
+        for level in 0..14 {
+            let next = level + 1;
+            doubling +=
+                &format!(", v{next} as (select x from v{level} union all select x from v{level})");
+        }
+        doubling += " select count(*) from v14";
+        let column = |column: u32| {
+            let values =
+                (0..100).map(|index| format!("zeroblob({})||''", 990_000 + 100 * column + index));
+            format!("min({}) is null", values.collect::<Vec<_>>().join(","))
+        };
+        let wide = format!("select {}", [0, 1, 2, 3].map(column).join(","));
+        let sorted = "with recursive n(i) as (select 0 union all select i + 1 from n limit 600) \
+            select length(b) from (select i, randomblob(900000) as b from n order by b) \
+            limit 1 offset 599";
+
+        let requests = [doubling.as_str(), &wide, sorted].map(|sql| {
+            let escape = |byte: u8| match byte {
+                b' ' => "+".to_string(),
+                b'+' | b'|' | b'\'' => format!("%{byte:02X}"),
+                _ => char::from(byte).to_string(),
+            };
+            let sql: String = sql.bytes().map(escape).collect();
+            self.http(
+                format!("GET /api/v1/sql?timeout=10&sql={sql} HTTP/1.0\r\n"),
+                Vec::new(),
+            )
+        });
+        join_all(requests).await;
+        Ok(())
+    }
+
+    /// Sends a Prometheus remote read whose regular expression has thousands of groups.
+    async fn anonymous_regex(&self) -> io::Result<()> {
+        let pattern = "()".repeat(2_500) + "x";
+        let is_regex = vec![0x08, 2];
+        let matcher = [
+            is_regex,
+            field(2, b"__name__"),
+            field(3, pattern.as_bytes()),
+        ]
+        .concat();
+        let now = std::time::UNIX_EPOCH
+            .elapsed()
+            .map_err(io::Error::other)?
+            .as_millis() as usize;
+        let range = [vec![0x08], varint(now - 60_000), vec![0x10], varint(now)].concat();
+        let request = field(1, &[range, field(3, &matcher)].concat());
+        let body = snap::raw::Encoder::new().compress_vec(&request)?;
+
+        let head = "POST /api/v1/read HTTP/1.0\r\nContent-Type: application/x-protobuf\r\n\
+            Content-Encoding: snappy\r\n";
+        self.http(head.into(), body).await
+    }
+
+    async fn http(&self, head: String, body: Vec<u8>) -> io::Result<()> {
+        let head = format!(
+            "{head}Host: {}\r\nContent-Length: {}\r\n\r\n",
+            self.http,
+            body.len()
+        );
+        let mut stream = TcpStream::connect(self.http).await?;
+        stream.write_all(&[head.as_bytes(), &body].concat()).await?;
+        tokio::io::copy(&mut stream, &mut tokio::io::sink())
+            .await
+            .map(drop)
+    }
+}
+
+/// Runs rounds of an attack forever. Errors are expected, because the daemon closes connections.
+fn repeat<'a, F: Future>(round: impl Fn() -> F + 'a) -> LocalBoxFuture<'a, ()>
+where
+    F: 'a,
+{
+    Box::pin(async move {
+        loop {
+            timeout(2 * ROUND, round().boxed_local()).await.ok();
+            sleep(Duration::from_secs(1)).await;
+        }
+    })
+}
+
+async fn hold(_connections: impl Sized) -> io::Result<()> {
+    sleep(ROUND).await;
+    Ok(())
+}
+
+/// Encodes a length-delimited field of a protobuf message.
+fn field(number: u8, value: &[u8]) -> Vec<u8> {
+    [&[number << 3 | 2][..], &varint(value.len()), value].concat()
+}
+
+fn varint(mut number: usize) -> Vec<u8> {
+    let mut bytes = Vec::new();
+    while number >= 128 {
+        bytes.push(number as u8 | 128);
+        number >>= 7;
+    }
+    bytes.push(number as u8);
+    bytes
+}
+
+/// A memory cgroup without swap, which is removed on drop.
+struct Cgroup {
+    path: PathBuf,
+    peak_file: &'static str,
+}
+
+impl Cgroup {
+    fn create() -> Result<Cgroup> {
+        let name = format!("peermon-test-{}", std::process::id());
+        let memberships = fs::read_to_string("/proc/self/cgroup")?;
+        let version_1 = memberships
+            .lines()
+            .find_map(|line| line.split_once(":memory:/"));
+        let limit = MEMORY_MAX.to_string();
+
+        if let Some((_, own)) = version_1 {
+            let path = Path::new("/sys/fs/cgroup/memory").join(own).join(name);
+            let cgroup = Cgroup::at(path, "memory.max_usage_in_bytes")?;
+            fs::write(cgroup.path.join("memory.limit_in_bytes"), limit)?;
+            fs::write(cgroup.path.join("memory.swappiness"), "0")?;
+            return Ok(cgroup);
+        }
+        // In version 2, a cgroup that has processes cannot limit its children, except at the root.
+        let cgroup = Cgroup::at(Path::new("/sys/fs/cgroup").join(name), "memory.peak")?;
+        fs::write(cgroup.path.join("memory.max"), limit)?;
+        // This file is missing if the kernel has no swap.
+        fs::write(cgroup.path.join("memory.swap.max"), "0").ok();
+        Ok(cgroup)
+    }
+
+    fn at(path: PathBuf, peak_file: &'static str) -> Result<Cgroup> {
+        fs::create_dir(&path)?;
+        let cgroup = Cgroup { path, peak_file };
+        cgroup.peak()?;
+        Ok(cgroup)
+    }
+
+    /// Returns the highest usage so far, in bytes.
+    fn peak(&self) -> Result<u64> {
+        Ok(fs::read_to_string(self.path.join(self.peak_file))?
+            .trim()
+            .parse()?)
+    }
+}
+
+impl Drop for Cgroup {
+    fn drop(&mut self) {
+        fs::remove_dir(&self.path).ok();
+    }
+}
