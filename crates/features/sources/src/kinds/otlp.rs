@@ -7,7 +7,7 @@ use crate::spec::Mode;
 use async_trait::async_trait;
 use futures_util::StreamExt;
 use futures_util::stream::FuturesUnordered;
-use http_body_util::{BodyExt, Full, Limited};
+use http_body_util::{BodyExt, Full};
 use hyper::body::{Body, Bytes, Incoming};
 use hyper::header::{CONTENT_ENCODING, CONTENT_TYPE, HeaderValue};
 use hyper::server::conn::http1;
@@ -19,6 +19,7 @@ use serde::Deserialize;
 use std::convert::Infallible;
 use std::io::Read;
 use std::net::IpAddr;
+use std::sync::Arc;
 use std::time::Duration;
 use tokio::net::{TcpListener, TcpStream};
 use tokio::sync::Semaphore;
@@ -33,8 +34,12 @@ pub(crate) const KIND: Kind = Kind {
 const PROTOBUF: &str = "application/x-protobuf";
 /// The size of a request, before and after decompression. Decoding can take twelve times as much.
 const BODY_BYTES_MAX: usize = 2 << 20;
-/// The bodies that one source receives at once. Further requests wait.
-const RECEIVING_BYTES_MAX: usize = 4 * BODY_BYTES_MAX;
+/// The size of all requests that are being received. Senders of further ones are asked to retry.
+const BODIES_BYTES_MAX: usize = 4 * BODY_BYTES_MAX;
+/// The read buffer of a connection, which must fit the headers.
+const BUFFER_BYTES_MAX: usize = 32 << 10;
+/// The attributes that are read from one list. It is far more than a series may have as labels.
+const ATTRIBUTES_MAX: usize = 256;
 /// Further connections wait in the kernel's queue.
 const CONNECTIONS_MAX: usize = 32;
 /// The time limit of a connection, which carries one request.
@@ -54,14 +59,14 @@ impl Source for Otlp {
         let address = env.spec().address()?;
         let listener = (TcpListener::bind(address).await)
             .map_err(|error| format!("cannot listen on {address}: {error}"))?;
-        let receiving = Semaphore::new(RECEIVING_BYTES_MAX);
+        let budget = Arc::new(Semaphore::new(BODIES_BYTES_MAX));
         let mut connections = FuturesUnordered::new();
         loop {
             tokio::select! {
                 accepted = listener.accept(), if connections.len() < CONNECTIONS_MAX => {
                     let (stream, peer) = accepted.map_err(|e| format!("cannot accept: {e}"))?;
                     if env.admit(peer.ip()) {
-                        connections.push(serve(env.clone(), &receiving, stream, peer.ip()));
+                        connections.push(serve(env.clone(), Arc::clone(&budget), stream, peer.ip()));
                     }
                 }
                 Some(()) = connections.next() => {}
@@ -70,27 +75,24 @@ impl Source for Otlp {
     }
 }
 
-async fn serve(env: Env, receiving: &Semaphore, stream: TcpStream, peer: IpAddr) {
+async fn serve(env: Env, budget: Arc<Semaphore>, stream: TcpStream, peer: IpAddr) {
     let service =
-        hyper::service::service_fn(move |request| respond(env.clone(), receiving, request, peer));
+        hyper::service::service_fn(|request| respond(env.clone(), &budget, request, peer));
     let connection = http1::Builder::new()
         .timer(TokioTimer::new())
         .keep_alive(false)
+        .max_buf_size(BUFFER_BYTES_MAX)
         .serve_connection(TokioIo::new(stream), service);
     drop(tokio::time::timeout(CONNECTION_TIMEOUT, connection).await);
 }
 
 async fn respond(
     env: Env,
-    receiving: &Semaphore,
+    budget: &Semaphore,
     request: Request<Incoming>,
     peer: IpAddr,
 ) -> Result<Response<Full<Bytes>>, Infallible> {
-    let declared = request.body().size_hint().upper().unwrap_or(u64::MAX);
-    let _permit = receiving
-        .acquire_many(declared.min(BODY_BYTES_MAX as u64) as u32)
-        .await;
-    let result = read_body(request).await.and_then(|body| {
+    let result = read_body(request, budget).await.and_then(|body| {
         let invalid = |error| (StatusCode::BAD_REQUEST, format!("invalid OTLP: {error}"));
         read_request(&env, &body).map_err(invalid)
     });
@@ -121,7 +123,7 @@ async fn respond(
     Ok(response)
 }
 
-async fn read_body(request: Request<Incoming>) -> Result<Vec<u8>, HttpError> {
+async fn read_body(request: Request<Incoming>, budget: &Semaphore) -> Result<Vec<u8>, HttpError> {
     let (head, body) = request.into_parts();
     if head.method != Method::POST || head.uri.path() != "/v1/metrics" {
         return Err((StatusCode::NOT_FOUND, "expected POST /v1/metrics".into()));
@@ -131,18 +133,13 @@ async fn read_body(request: Request<Incoming>) -> Result<Vec<u8>, HttpError> {
         return Err((StatusCode::UNSUPPORTED_MEDIA_TYPE, message.into()));
     }
 
-    let too_large = || {
-        let message = format!("the body is incomplete or exceeds {BODY_BYTES_MAX} bytes");
-        (StatusCode::PAYLOAD_TOO_LARGE, message)
-    };
-    let body = Limited::new(body, BODY_BYTES_MAX).collect().await;
-    let body = body.map_err(|_| too_large())?.to_bytes();
+    let body = receive(body, budget).await?;
     if head
         .headers
         .get(CONTENT_ENCODING)
         .is_none_or(|e| e != "gzip")
     {
-        return Ok(body.into());
+        return Ok(body);
     }
     let mut plain = Vec::new();
     let mut decoder = flate2::read::GzDecoder::new(&*body).take(BODY_BYTES_MAX as u64 + 1);
@@ -151,6 +148,36 @@ async fn read_body(request: Request<Incoming>) -> Result<Vec<u8>, HttpError> {
         Ok(_) => Err(too_large()),
         Err(error) => Err((StatusCode::BAD_REQUEST, format!("invalid gzip: {error}"))),
     }
+}
+
+/// Reads a body, and takes a permit from `budget` for each byte until it is complete.
+async fn receive(
+    mut body: impl Body<Data = Bytes> + Unpin,
+    budget: &Semaphore,
+) -> Result<Vec<u8>, HttpError> {
+    let busy = |_| {
+        let message = format!("requests in progress exceed {BODIES_BYTES_MAX} bytes; try again");
+        (StatusCode::SERVICE_UNAVAILABLE, message)
+    };
+    let mut bytes = Vec::new();
+    let mut permits = budget.try_acquire_many(0).map_err(busy)?;
+    while let Some(frame) = body.frame().await {
+        let data = frame
+            .map_err(|_| too_large())?
+            .into_data()
+            .unwrap_or_default();
+        if bytes.len() + data.len() > BODY_BYTES_MAX {
+            return Err(too_large());
+        }
+        permits.merge(budget.try_acquire_many(data.len() as u32).map_err(busy)?);
+        bytes.extend_from_slice(&data);
+    }
+    Ok(bytes)
+}
+
+fn too_large() -> HttpError {
+    let message = format!("the body is incomplete or exceeds {BODY_BYTES_MAX} bytes");
+    (StatusCode::PAYLOAD_TOO_LARGE, message)
 }
 
 /// Pushes the samples of a request, and returns what was refused.
@@ -253,6 +280,9 @@ fn labels(attributes: &[Vec<u8>]) -> Result<Labels, prost::DecodeError> {
             .or(value.integer.map(|number| number.to_string()))
             .or(value.double.map(|number| number.to_string()));
         labels.extend(text.map(|text| (key, text)));
+        if labels.len() >= ATTRIBUTES_MAX {
+            break;
+        }
     }
     Ok(labels)
 }
@@ -405,4 +435,30 @@ struct Rejected {
 struct Status {
     #[prost(string, tag = "2")]
     message: String,
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use futures_util::{FutureExt, stream};
+    use http_body_util::StreamBody;
+    use hyper::body::Frame;
+
+    #[tokio::test]
+    async fn unfinished_requests_share_one_budget() {
+        let budget = Semaphore::new(100);
+        let sixty = || Bytes::from_static(&[0; 60]);
+        let frames = stream::iter([Ok::<_, Infallible>(Frame::data(sixty()))]);
+        let stalled = StreamBody::new(frames.chain(stream::pending()));
+        let mut stalled = Box::pin(receive(stalled, &budget));
+        assert_eq!((&mut stalled).now_or_never(), None);
+
+        let refused = receive(Full::new(sixty()), &budget).await;
+        assert_eq!(
+            refused.expect_err("no room").0,
+            StatusCode::SERVICE_UNAVAILABLE
+        );
+        drop(stalled);
+        assert_eq!(receive(Full::new(sixty()), &budget).await, Ok(vec![0; 60]));
+    }
 }

@@ -25,6 +25,10 @@ const DEFAULT_PERIOD: Duration = Duration::from_secs(10);
 const VALUES_MAX: usize = 1 << 20;
 /// Bounds the memory of a timer or set.
 const LINE_BYTES_MAX: usize = 1024;
+/// The memory for the names and tags of all timers and sets in one period.
+const KEYS_BYTES_MAX: usize = 16 << 20;
+/// The estimated memory of a tag, apart from its text.
+const TAG_BYTES: usize = 160;
 
 #[derive(Deserialize)]
 #[serde(deny_unknown_fields)]
@@ -36,6 +40,7 @@ struct StatsD {
     timers: HashMap<Key, (Unit, Vec<f64>)>,
     sets: HashMap<Key, HashSet<u64>>,
     values: usize,
+    keys_bytes: usize,
 }
 
 type Key = (String, Labels);
@@ -94,7 +99,11 @@ impl StatsD {
         }
         if kind == "s" {
             self.reserve(env, self.sets.len(), name)?;
-            let set = self.sets.entry((name.into(), labels)).or_default();
+            let key = (name.into(), labels);
+            if !self.sets.contains_key(&key) {
+                self.reserve_key(line, &key)?;
+            }
+            let set = self.sets.entry(key).or_default();
             set.insert(set.hasher().hash_one(text));
             return Ok(());
         }
@@ -121,7 +130,11 @@ impl StatsD {
         let count = Sample::counter([name, ".count"].concat(), Unit::Count, weight);
         env.add(labelled(labels.clone(), count))?;
         self.reserve(env, self.timers.len(), name)?;
-        let timer = self.timers.entry((name.into(), labels));
+        let key = (name.into(), labels);
+        if !self.timers.contains_key(&key) {
+            self.reserve_key(line, &key)?;
+        }
+        let timer = self.timers.entry(key);
         timer.or_insert((unit, Vec::new())).1.push(value);
         Ok(())
     }
@@ -141,6 +154,18 @@ impl StatsD {
             ));
         }
         self.values += 1;
+        Ok(())
+    }
+
+    /// Counts the memory of a new timer or set, which can be many times the size of its line.
+    fn reserve_key(&mut self, line: &str, (name, labels): &Key) -> Result<(), String> {
+        let bytes = self.keys_bytes + line.len() + labels.len() * TAG_BYTES;
+        if bytes > KEYS_BYTES_MAX {
+            return Err(format!(
+                "timers and sets need more than {KEYS_BYTES_MAX} bytes, at {name:.60}; use fewer tags"
+            ));
+        }
+        self.keys_bytes = bytes;
         Ok(())
     }
 
@@ -204,6 +229,18 @@ mod tests {
         ];
         assert_eq!(lines(&test), expected);
         assert_eq!(test.warnings.len(), 4);
+    }
+
+    #[test]
+    fn sets_with_many_tags_stop_at_the_memory_limit() {
+        let (_, env) = source(json!({"kind": "statsd"}));
+        let mut statsd = StatsD::default();
+        let tags: String = (0..250).map(|tag| format!("{tag},")).collect();
+        for id in 0..500 {
+            statsd.read(&env, format!("s{id}:1|s|#{tags}").as_bytes());
+        }
+        assert!(statsd.sets.len() < 500);
+        assert!(env.report(Ok(())).warnings[0].starts_with("timers and sets need more"));
     }
 
     #[test]
