@@ -31,6 +31,7 @@ pub struct WebhookRequest {
 struct State {
     requests: Vec<WebhookRequest>,
     is_failing: bool,
+    retry_after: Option<Duration>,
     is_stopped: bool,
 }
 
@@ -81,6 +82,11 @@ impl Webhook {
         lock(&self.state).is_failing = is_failing;
     }
 
+    /// Adds a `Retry-After` header to all later responses.
+    pub fn set_retry_after(&self, delay: Duration) {
+        lock(&self.state).retry_after = Some(delay);
+    }
+
     /// Returns the requests so far, oldest first.
     pub fn requests(&self) -> Vec<WebhookRequest> {
         lock(&self.state).requests.clone()
@@ -127,6 +133,10 @@ fn serve(mut stream: &TcpStream, state: &Mutex<State>) -> Result<()> {
     } else {
         "503 Service Unavailable"
     };
-    let response = format!("HTTP/1.1 {status}\r\nContent-Length: 0\r\nConnection: close\r\n\r\n");
+    let retry_after = (state.retry_after)
+        .map(|delay| format!("Retry-After: {}\r\n", delay.as_secs()))
+        .unwrap_or_default();
+    let response =
+        format!("HTTP/1.1 {status}\r\n{retry_after}Content-Length: 0\r\nConnection: close\r\n\r\n");
     Ok(stream.write_all(response.as_bytes())?)
 }

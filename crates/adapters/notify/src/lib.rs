@@ -6,8 +6,11 @@ mod alertmanager;
 pub mod command;
 mod message;
 mod ntfy;
+mod post;
 mod slack;
 mod smtp;
+#[cfg(test)]
+mod tests;
 mod webhook;
 
 pub use message::Message;
@@ -15,10 +18,34 @@ pub use smtp::Envelope;
 
 use peermon_outbound::http;
 use serde::{Deserialize, Serialize};
+use std::time::Duration;
 use url::Url;
 
-/// Only the status of a response matters.
-const RESPONSE_BYTES_MAX: usize = 4096;
+/// A message that reached its receiver.
+#[derive(Debug, Default)]
+pub struct Delivery {
+    /// Describes each mail address that was refused while others were accepted.
+    pub refusals: Vec<String>,
+}
+
+/// A failed attempt.
+#[derive(Debug, thiserror::Error)]
+#[error("{message}")]
+pub struct Error {
+    /// The cause.
+    pub message: String,
+    /// How long the server asks to wait before the next attempt, up to 5 minutes.
+    pub retry_after: Option<Duration>,
+}
+
+impl From<String> for Error {
+    fn from(message: String) -> Error {
+        Error {
+            message,
+            retry_after: None,
+        }
+    }
+}
 
 /// How a receiver is reached.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize, utoipa::ToSchema)]
@@ -78,29 +105,29 @@ impl ReceiverKind {
 ///
 /// # Errors
 ///
-/// Fails unless the server accepts the message.
+/// Fails unless the server accepts the message: for mail, to at least one address, and for chat
+/// and push services, at least in a shortened form.
 pub async fn send(
     kind: ReceiverKind,
     url: &Url,
     envelope: &Envelope,
     message: &Message,
-) -> Result<(), String> {
+) -> Result<Delivery, Error> {
     let client = http::client();
     let request = match kind {
         ReceiverKind::Webhook => client.post(url.clone()).json(&webhook::payload(message)),
-        ReceiverKind::Slack => client.post(url.clone()).json(&slack::payload(message)),
-        ReceiverKind::Ntfy => ntfy::request(&client, url, message),
+        ReceiverKind::Slack => {
+            let request = |text: &str| client.post(url.clone()).json(&slack::payload(text));
+            return post::send_text(&slack::text(message), request, message).await;
+        }
+        ReceiverKind::Ntfy => {
+            let request = |text: &str| ntfy::request(&client, url, message, text);
+            return post::send_text(&ntfy::text(message), request, message).await;
+        }
         ReceiverKind::Alertmanager => alertmanager::request(&client, url, message),
         ReceiverKind::Heartbeat => client.get(url.clone()),
         ReceiverKind::Smtp => return Box::pin(smtp::send(url, envelope, message)).await,
-        ReceiverKind::Command => return Err("a command receiver has no URL".into()),
+        ReceiverKind::Command => return Err(String::from("a command receiver has no URL").into()),
     };
-
-    let request = request.header("Idempotency-Key", &message.notification.id);
-    match http::fetch(request, RESPONSE_BYTES_MAX).await {
-        Ok(_) | Err(http::Error::TooLarge(_)) => Ok(()),
-        // Error pages often repeat the path of the request.
-        Err(http::Error::Status(status, _)) => Err(format!("the server returned {status}")),
-        Err(error) => Err(error.to_string()),
-    }
+    post::send(request, message).await
 }

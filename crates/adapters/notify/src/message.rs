@@ -90,6 +90,16 @@ impl Message {
         paragraphs.join("\n\n")
     }
 
+    /// Cuts `text` to at most `bytes_max` bytes, and then ends it with a link to all alerts.
+    pub(crate) fn shorten(&self, text: &str, bytes_max: usize) -> String {
+        if text.len() <= bytes_max {
+            return text.into();
+        }
+        let ending = format!("\n... shortened; see {}/#/alerts", self.base_url);
+        let ending = truncate(&ending, bytes_max / 2);
+        [truncate(text, bytes_max - ending.len()), ending].concat()
+    }
+
     /// Returns the address of a chart from half an hour before the alert to half an hour from now.
     pub(crate) fn link(&self, alert: &Alert) -> String {
         let encode = |text: &str| byte_serialize(text.as_bytes()).collect::<String>();
@@ -158,17 +168,17 @@ pub(crate) fn truncate(text: &str, bytes: usize) -> &str {
 }
 
 #[cfg(test)]
-mod tests {
+pub(crate) mod tests {
     use super::*;
     use std::sync::Arc;
 
-    fn body(node: &str) -> String {
+    pub(crate) fn message(node: &str, text: &str) -> Message {
         let alert = Alert {
             node: node.into(),
-            message: "the queue is long".into(),
+            message: text.into(),
             ..Alert::default()
         };
-        let message = Message {
+        Message {
             notification: Notification {
                 id: String::new(),
                 receiver: String::new(),
@@ -178,8 +188,11 @@ mod tests {
             sender: "sender".into(),
             base_url: String::new(),
             time: Timestamp(0),
-        };
-        message.body()
+        }
+    }
+
+    fn body(node: &str) -> String {
+        message(node, "the queue is long").body()
     }
 
     #[test]

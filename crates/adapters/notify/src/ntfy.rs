@@ -9,7 +9,16 @@ use url::Url;
 const BODY_BYTES_MAX: usize = 4_000;
 const TITLE_BYTES_MAX: usize = 250;
 
-pub(crate) fn request(client: &Client, topic: &Url, message: &Message) -> RequestBuilder {
+pub(crate) fn text(message: &Message) -> String {
+    message.shorten(&message.body(), BODY_BYTES_MAX)
+}
+
+pub(crate) fn request(
+    client: &Client,
+    topic: &Url,
+    message: &Message,
+    text: &str,
+) -> RequestBuilder {
     let priority = match (message.is_firing(), message.severity()) {
         (true, AlertSeverity::Critical) => "urgent",
         (true, AlertSeverity::Warning) => "default",
@@ -25,5 +34,5 @@ pub(crate) fn request(client: &Client, topic: &Url, message: &Message) -> Reques
             ("priority", priority),
             ("click", &link.unwrap_or_default()),
         ])
-        .body(truncate(&message.body(), BODY_BYTES_MAX).to_string())
+        .body(text.to_string())
 }

@@ -1,14 +1,19 @@
 //! Mail.
 
 use crate::message::{Message, truncate};
+use crate::{Delivery, Error};
 use lettre::message::header::ContentType;
 use lettre::message::{Mailbox, MessageBuilder};
-use lettre::{AsyncSmtpTransport, AsyncTransport, Tokio1Executor};
+use lettre::transport::smtp;
+use lettre::{Address, AsyncSmtpTransport, AsyncTransport, Tokio1Executor};
 use peermon_outbound::describe;
 use url::Url;
 
 /// Keeps a long node set within the line length that SMTP allows.
 const SUBJECT_BYTES_MAX: usize = 250;
+
+/// Replies that concern the connection or the login, whichever the recipients are (RFC 4954).
+const SESSION_FAILURES: [u16; 7] = [421, 432, 454, 530, 534, 535, 538];
 
 /// The addresses of a mail.
 #[derive(Clone, Debug, Default)]
@@ -60,7 +65,7 @@ pub(crate) async fn send(
     server: &Url,
     envelope: &Envelope,
     message: &Message,
-) -> Result<(), String> {
+) -> Result<Delivery, Error> {
     // Mail systems discard a repeated ID forever, but a notification's ID is unique for a week.
     let day = message.time.as_seconds() as i64 / 86_400;
     let mail = envelope
@@ -78,16 +83,52 @@ pub(crate) async fn send(
     let transport = builder
         .map_err(|error| describe(&error))?
         .build::<Tokio1Executor>();
-    transport
-        .send(mail)
-        .await
-        .map(drop)
-        .map_err(|error| describe_failure(server, &error))
+
+    // The library gives up at the first refused recipient, and does not say which it was. Halving
+    // the list finds it with few connections.
+    let sender = mail.envelope().from();
+    let recipients = mail.envelope().to();
+    let content = mail.formatted();
+    let mut refusals = Vec::new();
+    let mut pending = vec![recipients];
+    while let Some(group) = pending.pop() {
+        let envelope = lettre::address::Envelope::new(sender.cloned(), group.to_vec());
+        let envelope = envelope.map_err(|error| describe(&error))?;
+        match (transport.send_raw(&envelope, &content).await, group) {
+            (Ok(_), _) => {}
+            (Err(error), _) if !may_concern_recipient(&error, group) => {
+                return Err(describe_failure(server, &error).into());
+            }
+            (Err(error), [address]) => {
+                refusals.push(format!(
+                    "mail to {address} was refused: {}",
+                    describe_failure(server, &error)
+                ));
+            }
+            (Err(_), _) => {
+                let (first, second) = group.split_at(group.len() / 2);
+                pending.extend([second, first]);
+            }
+        }
+    }
+
+    if refusals.len() == recipients.len() {
+        return Err(refusals.join("; ").into());
+    }
+    Ok(Delivery { refusals })
+}
+
+fn may_concern_recipient(error: &smtp::Error, group: &[Address]) -> bool {
+    match error.status() {
+        Some(code) => !SESSION_FAILURES.contains(&code.into()),
+        // The library itself refuses an international address that the server does not support.
+        None => error.is_client() && group.iter().any(|to| !to.to_string().is_ascii()),
+    }
 }
 
 /// Describes a failure for viewers. The server's text is omitted if it could repeat a credential,
 /// or come from a service that only this node can reach.
-fn describe_failure(server: &Url, error: &lettre::transport::smtp::Error) -> String {
+fn describe_failure(server: &Url, error: &smtp::Error) -> String {
     let host = server.host_str().unwrap_or_default();
     let address = host.trim_matches(['[', ']']).parse::<std::net::IpAddr>();
     let is_local = host == "localhost" || address.is_ok_and(|ip| ip.to_canonical().is_loopback());

@@ -5,7 +5,7 @@ use crate::{config, settings};
 use peermon_alert::{AlertAction, Notification, SEND_TIMEOUT};
 use peermon_api::{Alert, AlertSeverity, AlertState, JournalEvent};
 use peermon_model::Labels;
-use peermon_notify::{Envelope, Message, command};
+use peermon_notify::{Delivery, Envelope, Error, Message, command};
 use peermon_runtime::{Context, now};
 use std::sync::Arc;
 
@@ -15,15 +15,16 @@ pub(crate) const PROBLEM_PREFIX: &str = "alerts.receiver.";
 const DEFAULT_HTTP_PORT: u16 = 19811;
 
 /// Makes one attempt to deliver a notification, and records the result in the daemon's status.
-pub(crate) async fn send(cx: &Context, notification: Notification) -> Result<(), String> {
+pub(crate) async fn send(cx: &Context, notification: Notification) -> Result<Delivery, Error> {
     let name = notification.receiver.clone();
     let receiver = settings::receivers(cx)
         .remove(&name)
-        .ok_or("the receiver does not exist")?;
+        .ok_or("the receiver does not exist".to_string())?;
     let message = message(cx, notification, receiver.link.as_deref());
 
     let result = tokio::time::timeout(SEND_TIMEOUT, attempt(cx, receiver, &message)).await;
-    let result = result.unwrap_or_else(|_| Err(format!("no response within {SEND_TIMEOUT:?}")));
+    let result =
+        result.unwrap_or_else(|_| Err(format!("no response within {SEND_TIMEOUT:?}").into()));
     tracing::debug!(receiver = name, ?result, "{}", message.subject());
     cx.count(
         if result.is_ok() {
@@ -33,8 +34,25 @@ pub(crate) async fn send(cx: &Context, notification: Notification) -> Result<(),
         },
         1,
     );
-    cx.set_problem(&format!("{PROBLEM_PREFIX}{name}"), result.clone().err());
+    if let Ok(Delivery { refusals }) = &result
+        && !refusals.is_empty()
+    {
+        cx.count("alerts.dropped.recipients", refusals.len() as u64);
+    }
+    cx.set_problem(&format!("{PROBLEM_PREFIX}{name}"), problem(&result));
     result
+}
+
+/// Describes what went wrong, even if some of the recipients got the message.
+fn problem(result: &Result<Delivery, Error>) -> Option<String> {
+    match result {
+        Ok(Delivery { refusals }) if refusals.is_empty() => None,
+        Ok(Delivery { refusals }) => Some(format!(
+            "{}; the other addresses got the message",
+            refusals.join("; ")
+        )),
+        Err(error) => Some(error.to_string()),
+    }
 }
 
 /// Sends a trial message, or a heartbeat.
@@ -54,7 +72,8 @@ pub(crate) async fn send_trial(cx: &Context, receiver: &str) -> Result<(), Strin
         message: format!("This is a test of the receiver {receiver}. Nothing is wrong."),
         ..Alert::default()
     };
-    send(cx, single(receiver, Arc::new(alert), 1)).await
+    let result = send(cx, single(receiver, Arc::new(alert), 1)).await;
+    problem(&result).map_or(Ok(()), Err)
 }
 
 /// Runs an action's command, and records the result in history.
@@ -103,14 +122,15 @@ pub(crate) fn record(cx: &Context, kind: &str, alert: &Alert, text: &str) {
     });
 }
 
-async fn attempt(cx: &Context, receiver: AlertReceiver, message: &Message) -> Result<(), String> {
+async fn attempt(
+    cx: &Context,
+    receiver: AlertReceiver,
+    message: &Message,
+) -> Result<Delivery, Error> {
     if receiver.kind == ReceiverKind::Command {
-        return command::run(
-            &config::command(cx, &receiver.target)?,
-            message,
-            SEND_TIMEOUT,
-        )
-        .await;
+        let argv = config::command(cx, &receiver.target)?;
+        command::run(&argv, message, SEND_TIMEOUT).await?;
+        return Ok(Delivery::default());
     }
     let url = match receiver.target.strip_prefix(settings::SECRET) {
         Some(name) => config::secret(cx, name).await?,

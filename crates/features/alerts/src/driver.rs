@@ -87,6 +87,7 @@ impl Driver {
             if receivers.get(name) != Some(old) {
                 cx.set_problem(&format!("{}{name}", delivery::PROBLEM_PREFIX), None);
                 self.heartbeats.remove(name);
+                self.service.end_pause(name);
             }
         }
         (self.receivers, self.table_changed) = (receivers, true);

@@ -2,12 +2,14 @@
 
 use crate::{delivery, settings, store};
 use parking_lot::{Mutex, MutexGuard};
-use peermon_alert::{Alerter, FetchReport, Moment, Output};
+use peermon_alert::{Alerter, FetchReport, Moment, Notification, Output};
 use peermon_api::JournalEvent;
 use peermon_model::Extension;
 use peermon_runtime::{Context, now};
+use std::collections::HashMap;
 use std::sync::Arc;
 use tokio::sync::{Notify, Semaphore};
+use tokio::time::Instant;
 
 /// Action commands that run at once.
 const ACTIONS_RUNNING_MAX: usize = 4;
@@ -21,6 +23,8 @@ pub(crate) struct Service {
     changed: Notify,
     actions_running: Semaphore,
     actions_queued: Semaphore,
+    /// Until when each receiver has asked, with `Retry-After`, not to be sent anything.
+    pauses: Mutex<HashMap<String, Instant>>,
 }
 
 impl Service {
@@ -35,6 +39,7 @@ impl Service {
             changed: Notify::new(),
             actions_running: Semaphore::new(ACTIONS_RUNNING_MAX),
             actions_queued: Semaphore::new(ACTIONS_QUEUED_MAX),
+            pauses: Mutex::default(),
         })
     }
 
@@ -56,6 +61,26 @@ impl Service {
     /// Waits for a call to [`Service::update`].
     pub(crate) async fn changed(&self) {
         self.changed.notified().await;
+    }
+
+    /// Forgets a receiver's `Retry-After`, because its settings have changed.
+    pub(crate) fn end_pause(&self, receiver: &str) {
+        self.pauses.lock().remove(receiver);
+    }
+
+    /// Returns whether the notification was delivered. During a pause it fails without a request,
+    /// so the alerter keeps it and tries again.
+    async fn deliver(&self, notification: Notification) -> bool {
+        let receiver = notification.receiver.clone();
+        if self.pauses.lock().get(&receiver) > Some(&Instant::now()) {
+            return false;
+        }
+
+        let result = delivery::send(&self.cx, notification).await;
+        if let Some(delay) = result.as_ref().err().and_then(|error| error.retry_after) {
+            self.pauses.lock().insert(receiver, Instant::now() + delay);
+        }
+        result.is_ok()
     }
 
     pub(crate) fn execute(self: &Arc<Self>, outputs: Vec<Output>) {
@@ -94,7 +119,7 @@ impl Service {
             }
             Output::Send(notification) => {
                 let receiver = notification.receiver.clone();
-                let delivered = Box::pin(delivery::send(cx, notification)).await.is_ok();
+                let delivered = Box::pin(self.deliver(notification)).await;
                 self.update(|alerter, moment| alerter.handle_sent(moment, &receiver, delivered));
             }
             Output::Run(action, alert, attempt) => {

@@ -4,6 +4,7 @@ use crate::lab::{BINARY, Lab, contains, eventually, free_address, http_get};
 use anyhow::{Result, ensure};
 use peermon_testbed::{require_program, skip_unless_ci};
 use std::process::{Child, Command, Stdio};
+use std::time::Duration;
 
 /// Kills a server when dropped.
 struct Server(Child);
@@ -64,7 +65,7 @@ fn mail_server_accepts_messages_over_tls_with_a_password() -> Result<()> {
         &format!("log.level = 'debug'\nalerts.secrets.mail = {secret:?}"),
     )?;
     for (name, url) in [
-        ("file", "secret:mail --nodes n0".into()),
+        ("file", "secret:mail --nodes n0 --to gone@x.test".into()),
         ("tls", format!("smtps://ops:hunter2@{tls}")),
         ("wrong", format!("smtp://ops:hunter3@{starttls}")),
         (
@@ -90,6 +91,8 @@ fn mail_server_accepts_messages_over_tls_with_a_password() -> Result<()> {
     ] {
         eventually(|| contains(&std::fs::read_to_string(lab.path("mail.txt"))?, text))?;
     }
+
+    lab.expect(0, "alert receiver list", "mail to gone@x.test was refused")?;
 
     for command in [
         "alert receiver list",
@@ -165,6 +168,24 @@ fn alertmanager_accepts_alerts_and_sends_the_same_webhook_fields() -> Result<()>
         ensure!(!http_get(address, "/api/v2/alerts")?.contains("on_call"));
         Ok(())
     })
+}
+
+#[test]
+fn receiver_gets_no_request_until_its_retry_after_has_passed() -> Result<()> {
+    const DELAY: Duration = Duration::from_secs(2);
+    let lab = Lab::start(1)?;
+    lab.webhook.set_failing(true);
+    lab.webhook.set_retry_after(DELAY);
+    lab.add_webhook("--group-wait 0")?;
+    lab.run(0, "alert add queue --when 'app.queue > 5'")?;
+    lab.run(0, "push app.queue 9")?;
+
+    lab.expect(0, "alert receiver list", "waiting 2 s")?;
+    lab.webhook.set_failing(false);
+    lab.expect_messages("queue", &[("FIRING", "n0")])?;
+    let requests = lab.webhook.requests();
+    ensure!(requests[1].time - requests[0].time >= DELAY);
+    Ok(())
 }
 
 #[test]

@@ -10,6 +10,12 @@ from aiosmtpd.smtp import SMTP, AuthResult
 
 
 class Handler:
+    async def handle_RCPT(self, server, session, envelope, address, options):
+        if address.startswith("gone@"):
+            return "550 no such user"
+        envelope.rcpt_tos.append(address)
+        return "250 OK"
+
     async def handle_DATA(self, server, session, envelope):
         mail = email.message_from_bytes(envelope.content, policy=email.policy.default)
         with open("mail.txt", "a", encoding="utf-8") as file:

@@ -1,0 +1,72 @@
+//! Delivery over HTTP.
+
+use crate::message::Message;
+use crate::{Delivery, Error};
+use peermon_outbound::http;
+use reqwest::header::RETRY_AFTER;
+use reqwest::{RequestBuilder, Response, StatusCode};
+use std::time::{Duration, UNIX_EPOCH};
+
+/// The longest delay that a server can ask for, so that a wrong value cannot stop alerts for long.
+const RETRY_AFTER_MAX: Duration = Duration::from_mins(5);
+/// The sizes in bytes to which a refused text is shortened, in turn. Services that imitate Slack
+/// have limits from 2,000 characters up, and those that a site runs itself can be set lower.
+const SHORTER_TEXT_BYTES: [usize; 2] = [1_900, 450];
+/// The statuses with which services refuse a text that is too long.
+const TOO_LONG: [StatusCode; 3] = [
+    StatusCode::BAD_REQUEST,
+    StatusCode::PAYLOAD_TOO_LARGE,
+    StatusCode::UNPROCESSABLE_ENTITY,
+];
+
+/// Sends one request.
+pub(crate) async fn send(request: RequestBuilder, message: &Message) -> Result<Delivery, Error> {
+    outcome(&attempt(request, message).await?, message)
+}
+
+/// Sends a text for people, and shortens it if the service refuses it.
+pub(crate) async fn send_text(
+    text: &str,
+    request: impl Fn(&str) -> RequestBuilder,
+    message: &Message,
+) -> Result<Delivery, Error> {
+    let mut response = attempt(request(text), message).await?;
+    for bytes_max in SHORTER_TEXT_BYTES {
+        if TOO_LONG.contains(&response.status()) && text.len() > bytes_max {
+            response = attempt(request(&message.shorten(text, bytes_max)), message).await?;
+        }
+    }
+    outcome(&response, message)
+}
+
+async fn attempt(request: RequestBuilder, message: &Message) -> Result<Response, Error> {
+    let request = request.header("Idempotency-Key", &message.notification.id);
+    let response = request.send().await;
+    response.map_err(|error| http::Error::from(error).to_string().into())
+}
+
+/// Ignores the body, because error pages often repeat the path of the request.
+fn outcome(response: &Response, message: &Message) -> Result<Delivery, Error> {
+    let status = response.status();
+    if status.is_success() {
+        return Ok(Delivery::default());
+    }
+
+    let header = response.headers().get(RETRY_AFTER);
+    let retry_after = header.and_then(|value| parse_delay(value.to_str().ok()?, message));
+    let advice = retry_after.map(|delay| format!("; waiting {} s as it asks", delay.as_secs()));
+    Err(Error {
+        message: format!("the server returned {status}{}", advice.unwrap_or_default()),
+        retry_after,
+    })
+}
+
+/// Parses seconds or a date (RFC 9110, section 10.2.3). Some services send fractions of seconds.
+fn parse_delay(text: &str, message: &Message) -> Option<Duration> {
+    let seconds = text.parse::<f64>().ok().or_else(|| {
+        let date = httpdate::parse_http_date(text).ok()?;
+        Some(date.duration_since(UNIX_EPOCH).ok()?.as_secs_f64() - message.time.as_seconds())
+    })?;
+    (seconds > 0.0)
+        .then(|| Duration::from_secs_f64(seconds.ceil().min(RETRY_AFTER_MAX.as_secs_f64())))
+}

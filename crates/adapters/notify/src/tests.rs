@@ -1,0 +1,141 @@
+//! Deliveries to scripted servers.
+
+use crate::message::tests::message;
+use crate::{Delivery, Envelope, Error, ReceiverKind, send};
+use std::io::{self, BufRead, BufReader, Read, Write};
+use std::net::{SocketAddr, TcpListener, TcpStream};
+use std::sync::mpsc;
+use std::time::Duration;
+
+/// Serves connections on a thread. Returns the address, and the texts that `serve` accepts.
+fn server(
+    serve: impl Fn(&TcpStream, &mpsc::Sender<String>) -> io::Result<()> + Send + 'static,
+) -> (SocketAddr, mpsc::Receiver<String>) {
+    let listener = TcpListener::bind("127.0.0.1:0").expect("a free port");
+    let address = listener.local_addr().expect("bound");
+    let (sender, accepted) = mpsc::channel();
+    std::thread::spawn(move || {
+        for stream in listener.incoming().flatten() {
+            serve(&stream, &sender).ok();
+        }
+    });
+    (address, accepted)
+}
+
+/// Starts an HTTP server that answers bodies of more than `limit` bytes with `refusal`.
+fn http_server(limit: usize, refusal: String) -> (SocketAddr, mpsc::Receiver<String>) {
+    server(move |mut stream, accepted| {
+        let mut reader = BufReader::new(stream);
+        let mut head = String::new();
+        while reader.read_line(&mut head)? > "\r\n".len() {}
+        let length = head
+            .lines()
+            .find_map(|line| line.strip_prefix("content-length: ")?.parse().ok());
+        let body = io::read_to_string(reader.take(length.unwrap_or(0)))?;
+
+        let mut status = refusal.as_str();
+        if body.len() <= limit {
+            accepted.send(body).ok();
+            status = "200 OK";
+        }
+        write!(stream, "HTTP/1.1 {status}\r\nConnection: close\r\n\r\n")
+    })
+}
+
+/// Starts a mail server that refuses recipients called `gone` or `full`.
+fn mail_server() -> (SocketAddr, mpsc::Receiver<String>) {
+    server(|mut stream, accepted| {
+        let mut lines = BufReader::new(stream).lines().map_while(Result::ok);
+        let mut recipients = Vec::new();
+        stream.write_all(b"220 ready\r\n")?;
+        while let Some(line) = lines.next() {
+            let reply = match line.strip_prefix("RCPT TO:") {
+                Some(to) if to.starts_with("<gone") => "550 no such user\r\n",
+                Some(to) if to.starts_with("<full") => "452 mailbox full\r\n",
+                Some(to) => {
+                    recipients.push(to.to_string());
+                    "250 OK\r\n"
+                }
+                None if line == "DATA" => {
+                    stream.write_all(b"354 continue\r\n")?;
+                    lines.find(|line| line == ".");
+                    accepted.send(recipients.concat()).ok();
+                    "250 OK\r\n"
+                }
+                None => "250 OK\r\n",
+            };
+            stream.write_all(reply.as_bytes())?;
+        }
+        Ok(())
+    })
+}
+
+async fn post(kind: ReceiverKind, server: SocketAddr, text: &str) -> Result<Delivery, Error> {
+    let url = kind.parse_url(&format!("http://{server}/topic"))?;
+    send(kind, &url, &Envelope::default(), &message("n1", text)).await
+}
+
+async fn mail(server: SocketAddr, names: &[&str]) -> Result<Delivery, Error> {
+    let kind = ReceiverKind::Smtp;
+    let url = kind.parse_url(&format!("smtp://{server}"))?;
+    let to = names.iter().map(|name| format!("{name}@x.test")).collect();
+    send(kind, &url, &Envelope { from: None, to }, &message("n1", "")).await
+}
+
+#[tokio::test]
+async fn refused_addresses_are_reported_and_block_no_others() -> Result<(), Error> {
+    let (server, accepted) = mail_server();
+    let delivery = mail(server, &["ann", "gone", "bob", "eve", "full"]).await?;
+    let recipients: String = accepted.try_iter().collect();
+    assert_eq!(recipients, "<ann@x.test><bob@x.test><eve@x.test>");
+    let [gone, full] = &delivery.refusals[..] else {
+        panic!("{delivery:?}");
+    };
+    assert!(
+        gone.contains("gone@x.test") && gone.contains("550"),
+        "{gone}"
+    );
+    assert!(
+        full.contains("full@x.test") && full.contains("452"),
+        "{full}"
+    );
+
+    let error = mail(server, &["gone", "full"]).await;
+    error.expect_err("nobody got the mail");
+    Ok(())
+}
+
+#[tokio::test]
+async fn retry_after_is_returned_within_its_limit() {
+    for (header, seconds) in [
+        ("30", Some(30)),
+        ("1.5", Some(2)),
+        ("Thu, 01 Jan 1970 00:01:00 GMT", Some(60)),
+        ("99999999999999999999999", Some(300)),
+        ("-1", None),
+        ("NaN", None),
+        ("soon", None),
+    ] {
+        let (server, _) = http_server(0, format!("429 Too Many Requests\r\nRetry-After: {header}"));
+        let error = post(ReceiverKind::Webhook, server, "").await;
+        let delay = error.expect_err("refused").retry_after;
+        assert_eq!(delay, seconds.map(Duration::from_secs), "{header}");
+    }
+}
+
+#[tokio::test]
+async fn text_that_a_service_finds_too_long_is_shortened() -> Result<(), Error> {
+    for (kind, limit, refusal) in [
+        (ReceiverKind::Slack, 2_000, "400 Bad Request"),
+        (ReceiverKind::Ntfy, 500, "413 Payload Too Large"),
+    ] {
+        let (server, accepted) = http_server(limit, refusal.into());
+        post(kind, server, &"<é".repeat(1_000)).await?;
+        let text: String = accepted.try_iter().collect();
+        assert!(
+            text.len() > limit / 2 && text.contains("/#/alerts"),
+            "{text}"
+        );
+    }
+    Ok(())
+}
