@@ -135,7 +135,7 @@ impl Attacker {
             session.wait_until_closed().await;
             io::Result::Ok(())
         };
-        join_all([&tree[..], unfinished, unfinished, unfinished].map(|body| reply(body))).await;
+        join_all([&tree[..], unfinished, unfinished, unfinished].map(reply)).await;
         Ok(())
     }
 
@@ -270,10 +270,7 @@ impl Attacker {
 }
 
 /// Runs rounds of an attack forever. Errors are expected, because the daemon closes connections.
-fn repeat<'a, F: Future>(round: impl Fn() -> F + 'a) -> LocalBoxFuture<'a, ()>
-where
-    F: 'a,
-{
+fn repeat<'a, F: Future + 'a>(round: impl Fn() -> F + 'a) -> LocalBoxFuture<'a, ()> {
     Box::pin(async move {
         loop {
             timeout(2 * ROUND, round().boxed_local()).await.ok();
