@@ -99,7 +99,10 @@ fn debug_log_explains_failed_joins() {
                     0,
                     format!("peer connection from={} {not_allowed}", refused.ip()),
                 ),
-                (1, "error=the node belongs to another cluster".into()),
+                (
+                    1,
+                    "does not know what was requested; check its cluster".into(),
+                ),
                 (2, "no seed responds".into()),
             ] {
                 wait_for(&expected, TIMEOUT, || {
