@@ -6,6 +6,7 @@ use peermon_api::{Reply, Route};
 use peermon_model::{Extension, Instant, NodeId, Samples, Snapshot};
 use peermon_runtime::Host;
 use peermon_transport::Transport;
+use std::collections::BTreeSet;
 use std::path::PathBuf;
 use std::sync::Arc;
 use tokio::sync::watch;
@@ -37,6 +38,10 @@ impl Host for DaemonHost {
 
     fn table_changes(&self) -> watch::Receiver<()> {
         self.shared.features.table_changes.subscribe()
+    }
+
+    fn revoked(&self) -> watch::Receiver<BTreeSet<NodeId>> {
+        self.shared.features.revoked.subscribe()
     }
 
     fn advertise(&self, extension: Extension, value: Option<Vec<u8>>) {

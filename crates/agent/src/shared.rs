@@ -13,7 +13,7 @@ use peermon_api::{Event, EventSink, EventStream};
 use peermon_model::{Extension, Instant, NodeId, Registry, Samples, Snapshot};
 use peermon_node::{ClaimLedger, EXTENSION_BYTES_MAX, PaceInfo};
 use peermon_runtime::{Bus, Context};
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::net::SocketAddr;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError};
@@ -58,6 +58,8 @@ pub(crate) struct Shared {
     pub(crate) started: Instant,
     /// Set when the event loop exits.
     pub(crate) stopped: AtomicBool,
+    /// Set if the event loop or the runtime thread has panicked.
+    pub(crate) failed: AtomicBool,
     /// Set if the process will run the daemon again after it has stopped.
     pub(crate) restarting: AtomicBool,
     /// Frontend counters, shown by `peermon status`.
@@ -79,6 +81,8 @@ pub(crate) struct FeatureState {
     pub(crate) context: ArcSwapOption<Context>,
     /// Notified after a snapshot in which a member's state or record has changed.
     pub(crate) table_changes: watch::Sender<()>,
+    /// The nodes that the current policy revokes.
+    pub(crate) revoked: watch::Sender<BTreeSet<NodeId>>,
     /// The feature sections of the configuration.
     pub(crate) sections: watch::Sender<toml::Table>,
     /// The extensions that the local record should have.
@@ -115,6 +119,7 @@ impl Shared {
             registry,
             started: now,
             stopped: AtomicBool::new(false),
+            failed: AtomicBool::new(false),
             restarting: AtomicBool::new(false),
             counter_sources: Mutex::default(),
             claim_ledger: Mutex::default(),

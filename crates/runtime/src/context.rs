@@ -1,7 +1,10 @@
 //! A feature's handle to the daemon.
 
+use crate::panic::{self, Restarts};
 use crate::{Bus, Host, MemoryBudget, Router, Settings};
 use futures_util::StreamExt;
+use futures_util::future::BoxFuture;
+use parking_lot::Mutex;
 use peermon_api::{
     Call, Caller, Dispatch, Error, JournalEvent, Reply, Route, Stream, Subscribe, codec,
 };
@@ -14,6 +17,9 @@ use tokio::sync::{broadcast, watch};
 use tokio::task::JoinHandle;
 use tokio_util::sync::CancellationToken;
 use tokio_util::task::TaskTracker;
+
+/// How far ahead of this node's clock another node's times may be. It allows for a wrong time zone.
+pub const CLOCK_LEAD_MAX: Duration = Duration::from_hours(24);
 
 /// Events that a reader may fall behind by. A partition produces one per node.
 const EVENTS_MAX: usize = 2048;
@@ -38,6 +44,7 @@ pub struct Context {
     events: broadcast::Sender<Arc<JournalEvent>>,
     problems: watch::Sender<BTreeMap<String, String>>,
     counters: watch::Sender<BTreeMap<&'static str, u64>>,
+    restarts: Arc<Mutex<Restarts>>,
     stopping: CancellationToken,
     stopped: CancellationToken,
     cleanups: TaskTracker,
@@ -55,6 +62,7 @@ impl Context {
             events: broadcast::Sender::new(EVENTS_MAX),
             problems: watch::Sender::default(),
             counters: watch::Sender::default(),
+            restarts: Arc::default(),
             stopping: CancellationToken::new(),
             stopped: CancellationToken::new(),
             cleanups: TaskTracker::new(),
@@ -156,9 +164,13 @@ impl Context {
         });
     }
 
-    /// Returns the current problems by component.
+    /// Returns the current problems by component, including recent restarts and the settings that
+    /// do not fully apply.
     pub fn problems(&self) -> BTreeMap<String, String> {
-        self.problems.borrow().clone()
+        let mut problems = self.problems.borrow().clone();
+        problems.extend(self.restarts.lock().problems());
+        problems.extend(self.settings.watch().borrow().problems());
+        problems
     }
 
     /// Adds to a counter, such as `channel.dropped.queue_full`.
@@ -176,9 +188,33 @@ impl Context {
         counters
     }
 
-    /// Runs a task until it finishes or the daemon has stopped.
+    /// Runs a task until it finishes, panics or the daemon has stopped. For a task that the daemon
+    /// needs to keep running, use [`Context::supervise`].
     pub fn spawn(&self, task: impl Future<Output = ()> + Send + 'static) -> JoinHandle<()> {
         self.spawn_boxed(Box::pin(task))
+    }
+
+    /// Like [`Context::spawn`], but starts the task again if it panics. `part` names it in
+    /// `peermon status`. The task must not register endpoints.
+    pub fn supervise<S, F>(
+        &self,
+        part: &str,
+        state: &S,
+        task: impl Fn(S) -> F + Send + 'static,
+    ) -> JoinHandle<()>
+    where
+        S: Clone + Send + 'static,
+        F: Future<Output = ()> + Send + 'static,
+    {
+        let state = state.clone();
+        self.supervise_boxed(part.into(), Box::new(move || Box::pin(task(state.clone()))))
+    }
+
+    /// Shows in `peermon status` that `part` panicked and is being restarted. Returns the time to
+    /// wait before the restart, which doubles from 1 s to 30 s.
+    pub fn report_panic(&self, part: &str) -> Duration {
+        tracing::warn!(part, "restarting after a panic");
+        self.restarts.lock().record(part)
     }
 
     /// Runs `cleanup` on a clean stop, while the other tasks are still running.
@@ -210,13 +246,35 @@ impl Context {
     }
 
     // Not generic, so that tokio's task code is compiled once.
-    fn spawn_boxed(&self, task: futures_util::future::BoxFuture<'static, ()>) -> JoinHandle<()> {
+    fn spawn_boxed(&self, task: BoxFuture<'static, ()>) -> JoinHandle<()> {
         let stopped = self.stopped.clone();
         tokio::spawn(async move {
             tokio::select! {
                 biased;
                 () = stopped.cancelled() => {}
                 () = task => {}
+            }
+        })
+    }
+
+    fn supervise_boxed(
+        &self,
+        part: String,
+        task: Box<dyn Fn() -> BoxFuture<'static, ()> + Send>,
+    ) -> JoinHandle<()> {
+        let cx = self.clone();
+        self.spawn(async move {
+            loop {
+                let started = panic::catch(|| {
+                    panic::checkpoint("task", &part);
+                    task()
+                });
+                if let Ok(running) = started
+                    && panic::catch_async(running).await.is_ok()
+                {
+                    return;
+                }
+                tokio::time::sleep(cx.report_panic(&part)).await;
             }
         })
     }

@@ -2,6 +2,7 @@
 
 use peermon_api::{Reply, Route};
 use peermon_model::{Extension, Instant, NodeId, Samples, Snapshot};
+use std::collections::BTreeSet;
 use std::path::PathBuf;
 use std::sync::Arc;
 use tokio::sync::watch;
@@ -22,6 +23,10 @@ pub trait Host: Send + Sync {
 
     /// Returns a receiver that is notified after a member's state or record changes in the table.
     fn table_changes(&self) -> watch::Receiver<()>;
+
+    /// Returns the revoked nodes and notifications of changes. The set is complete when features
+    /// start. A feature deletes whatever it has stored on behalf of these nodes.
+    fn revoked(&self) -> watch::Receiver<BTreeSet<NodeId>>;
 
     /// Sets or removes an extension of this node's record. Each change is gossiped to all nodes.
     fn advertise(&self, extension: Extension, value: Option<Vec<u8>>);

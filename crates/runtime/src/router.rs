@@ -1,5 +1,6 @@
 //! Maps paths to the handlers of typed endpoints.
 
+use crate::panic::{self, Panicked};
 use futures_util::{FutureExt, StreamExt, future, stream};
 use parking_lot::Mutex;
 use peermon_api::{
@@ -8,6 +9,7 @@ use peermon_api::{
 };
 use peermon_model::NodeId;
 use std::collections::BTreeMap;
+use std::panic::AssertUnwindSafe;
 use std::sync::Arc;
 use utoipa::ToSchema;
 use utoipa::openapi::{RefOr, Schema};
@@ -16,7 +18,7 @@ use utoipa::openapi::{RefOr, Schema};
 ///
 /// A handler is an async function of its state, the caller and the request, such as
 /// `async fn list(self: Arc<Self>, caller: Caller, request: List) -> Result<_, Error>`.
-/// Registering a path twice panics.
+/// Registering a path twice panics. If a handler or its stream panics, the caller gets an error.
 #[derive(Default)]
 pub struct Router(Mutex<Entries>);
 
@@ -149,7 +151,8 @@ impl Dispatch for Router {
             return future::err(Error::NotFound(message)).boxed();
         };
 
-        Box::pin(async move {
+        let path = entry.route.path;
+        let reply = async move {
             let Route {
                 path,
                 role,
@@ -163,6 +166,13 @@ impl Dispatch for Router {
                     "the {path} request timed out after {timeout:?}; check `peermon status`"
                 ))
             })?
+        };
+
+        let failure = move || Error::Unavailable(format!("the {path} request {Panicked}"));
+        Box::pin(async move {
+            let items = panic::catch_async(reply).await.map_err(|_| failure())??;
+            let items = AssertUnwindSafe(items).catch_unwind();
+            Ok(items.map(move |item| item.map_err(|_| failure())?).boxed())
         })
     }
 }

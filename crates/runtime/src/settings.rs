@@ -1,11 +1,17 @@
 //! Access to cluster settings.
 
+use crate::decode_tolerantly;
 use async_trait::async_trait;
+use parking_lot::Mutex;
 use peermon_api::{Caller, Error};
 use peermon_model::{NodeId, Timestamp};
 use serde::de::DeserializeOwned;
 use std::collections::BTreeMap;
+use std::sync::Arc;
 use tokio::sync::watch;
+
+/// Settings that `peermon status` names. An upgrade can add a field to thousands.
+const PROBLEMS_MAX: usize = 20;
 
 /// The replicated map of entries signed by an administrator. Every member can read all of it.
 #[async_trait]
@@ -31,8 +37,17 @@ pub trait Settings: Send + Sync {
 pub type Change = (String, Option<serde_json::Value>);
 
 /// Cluster settings by key.
-#[derive(Clone, Default, PartialEq, Debug)]
-pub struct SettingsMap(pub BTreeMap<String, Setting>);
+#[derive(Clone, Default, Debug)]
+pub struct SettingsMap(pub BTreeMap<String, Setting>, Arc<Mutex<Problems>>);
+
+/// What readers have found wrong, by key. A problem applies only while the setting is unchanged.
+type Problems = BTreeMap<String, (Setting, String)>;
+
+impl PartialEq for SettingsMap {
+    fn eq(&self, other: &Self) -> bool {
+        self.0 == other.0
+    }
+}
 
 /// One cluster setting.
 #[derive(Clone, PartialEq, Debug)]
@@ -46,19 +61,112 @@ pub struct Setting {
 }
 
 impl SettingsMap {
-    /// Returns the values whose keys start with `prefix`, by the rest of the key. Values that this
-    /// version cannot decode are logged and skipped.
+    /// Returns the values whose keys start with `prefix`, by the rest of the key.
+    ///
+    /// Unknown fields are ignored, and values that this version cannot decode are skipped.
+    /// `peermon status` shows both, provided that the caller lists them again after each change.
     pub fn list<T: DeserializeOwned>(&self, prefix: &str) -> BTreeMap<String, T> {
         let mut values = BTreeMap::new();
-        for (key, setting) in self.0.range(prefix.to_string()..) {
+        for (key, _) in self.0.range(prefix.to_string()..) {
             let Some(name) = key.strip_prefix(prefix) else {
                 break;
             };
-            match T::deserialize(&setting.value) {
-                Ok(value) => drop(values.insert(name.to_string(), value)),
-                Err(error) => tracing::warn!(key, %error, "ignoring an invalid cluster setting"),
-            }
+            values.extend(self.get(key).map(|value| (name.to_string(), value)));
         }
         values
+    }
+
+    /// Returns one value, decoded as in [`SettingsMap::list`].
+    pub fn get<T: DeserializeOwned>(&self, key: &str) -> Option<T> {
+        match decode_tolerantly(&self.0.get(key)?.value) {
+            Ok((value, ignored)) => {
+                self.report_ignored(key, &ignored);
+                Some(value)
+            }
+            Err(error) => {
+                self.report_skipped(key, &error.to_string());
+                None
+            }
+        }
+    }
+
+    /// Reports that a setting takes effect without these fields, if there are any.
+    pub fn report_ignored(&self, key: &str, fields: &[String]) {
+        if !fields.is_empty() {
+            let fields = fields.join(", ");
+            let problem = format!(
+                "ignoring the unknown fields {fields:.200}; upgrade this node, or remove them"
+            );
+            self.report(key, problem, &fields);
+        }
+    }
+
+    /// Reports that a setting has no effect. `cause` is only logged, because it can quote a secret.
+    pub fn report_skipped(&self, key: &str, cause: &str) {
+        let problem = "skipped, because this version cannot use it; see the daemon's log, and \
+                       upgrade this node or correct the setting";
+        self.report(key, problem.into(), cause);
+    }
+
+    /// Returns the reported problems of the current settings, by component.
+    pub(crate) fn problems(&self) -> Vec<(String, String)> {
+        let mut problems = self.1.lock();
+        problems.retain(|key, (setting, _)| self.0.get(key) == Some(setting));
+
+        let mut shown: Vec<_> = (problems.iter().take(PROBLEMS_MAX))
+            .map(|(key, (_, problem))| (format!("setting {key}"), problem.clone()))
+            .collect();
+        if let others @ 1.. = problems.len() - shown.len() {
+            let problem = format!("{others} more have problems; see the daemon's log");
+            shown.push(("other settings".into(), problem));
+        }
+        shown
+    }
+
+    fn report(&self, key: &str, problem: String, cause: &str) {
+        let Some(setting) = self.0.get(key) else {
+            return;
+        };
+        let entry = (setting.clone(), problem);
+        if self.1.lock().insert(key.into(), entry.clone()).as_ref() != Some(&entry) {
+            tracing::warn!(key, cause, "cannot fully apply a cluster setting");
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::testing::Cluster;
+    use serde_json::json;
+
+    #[derive(serde::Deserialize)]
+    #[serde(deny_unknown_fields)]
+    struct Rule {
+        limit: u8,
+    }
+
+    #[tokio::test]
+    async fn ignored_fields_and_skipped_settings_are_problems_until_fixed() -> Result<(), Error> {
+        let cluster = Cluster::new(1, &[]);
+        let cx = cluster.node(0);
+        let write = async |key: &str, value| {
+            let changes = vec![(key.into(), value)];
+            cx.settings.write(&Caller::DAEMON, changes).await
+        };
+        write("rule/new", Some(json!({"limit": 1, "colour": "red"}))).await?;
+        write("rule/bad", Some(json!({"limit": "secret"}))).await?;
+
+        let rules = cx.settings.watch().borrow().list::<Rule>("rule/");
+        assert_eq!((rules.len(), rules["new"].limit), (1, 1));
+        let problems = cx.problems();
+        assert!(problems["setting rule/new"].contains("colour"));
+        assert!(problems["setting rule/bad"].contains("skipped"));
+        assert!(!problems["setting rule/bad"].contains("secret"));
+
+        write("rule/new", Some(json!({"limit": 1}))).await?;
+        write("rule/bad", None).await?;
+        assert!(cx.problems().is_empty());
+        Ok(())
     }
 }

@@ -1,5 +1,6 @@
 //! Helpers for background tasks.
 
+use crate::panic::Panicked;
 use peermon_api::Error;
 use std::time::Duration;
 
@@ -7,13 +8,17 @@ use std::time::Duration;
 ///
 /// # Errors
 ///
-/// Returns [`Error::Unavailable`] if the daemon stops before the work starts.
+/// Returns [`Error::Unavailable`] if the work panics, or the daemon stops before it starts.
 pub async fn blocking<T: Send + 'static>(
     work: impl FnOnce() -> T + Send + 'static,
 ) -> Result<T, Error> {
-    tokio::task::spawn_blocking(work)
-        .await
-        .map_err(|error| Error::Unavailable(format!("a background task failed: {error}")))
+    tokio::task::spawn_blocking(work).await.map_err(|error| {
+        Error::Unavailable(if error.is_panic() {
+            format!("a background task {Panicked}")
+        } else {
+            "the daemon is stopping".into()
+        })
+    })
 }
 
 /// Delays between attempts, which double up to a limit.

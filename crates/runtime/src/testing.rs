@@ -7,6 +7,7 @@ use peermon_api::{Caller, Dispatch, Error, Reply, Role, Route};
 use peermon_model::{
     Extension, Incarnation, Instant, MemberState, NodeEntry, NodeId, Record, Samples, Snapshot,
 };
+use std::collections::BTreeSet;
 use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
@@ -24,6 +25,7 @@ pub struct Cluster {
 struct Network {
     members: watch::Sender<Vec<Member>>,
     changes: watch::Sender<()>,
+    revoked: watch::Sender<BTreeSet<NodeId>>,
     started: tokio::time::Instant,
     directory: tempfile::TempDir,
 }
@@ -42,6 +44,7 @@ impl Cluster {
         let network = Network {
             members: watch::Sender::default(),
             changes: watch::Sender::default(),
+            revoked: watch::Sender::default(),
             started: tokio::time::Instant::now(),
             directory: tempfile::tempdir().expect("a temporary directory"),
         };
@@ -118,6 +121,15 @@ impl Cluster {
             (feature.start)(&context);
         }
         context
+    }
+
+    /// Revokes a node, which stops it and removes it from all tables.
+    pub fn revoke(&self, index: usize) {
+        let id = self.network.members.borrow()[index].record.id;
+        self.network.revoked.send_modify(|revoked| {
+            revoked.insert(id);
+        });
+        self.crash(index);
     }
 
     /// Separates the nodes in `side` from the others. An empty list heals the partition.
@@ -253,15 +265,21 @@ impl Host for MemoryHost {
             in_state: member.changed.elapsed(),
             ..NodeEntry::new(Arc::clone(&member.record), Default::default())
         };
+        let revoked = self.network.revoked.borrow();
+        let listed = members.iter().filter(|m| !revoked.contains(&m.record.id));
         Arc::new(Snapshot {
             taken: self.now(),
-            nodes: members.iter().map(entry).collect(),
+            nodes: listed.map(entry).collect(),
             ..Snapshot::empty(self.id())
         })
     }
 
     fn table_changes(&self) -> watch::Receiver<()> {
         self.network.changes.subscribe()
+    }
+
+    fn revoked(&self) -> watch::Receiver<BTreeSet<NodeId>> {
+        self.network.revoked.subscribe()
     }
 
     fn advertise(&self, extension: Extension, value: Option<Vec<u8>>) {

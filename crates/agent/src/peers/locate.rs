@@ -60,7 +60,9 @@ pub(super) async fn resolve(
         .buffer_unordered(LOOKUPS_MAX);
 
     while let Some((relay, answer)) = answers.next().await {
-        if let Ok(Location { id, mut addresses }) = answer {
+        if let Ok(Location { id, mut addresses }) = answer
+            && !cx.host.revoked().borrow().contains(&id)
+        {
             addresses.truncate(limits::ADDRESSES_MAX);
             let target = Target {
                 name: node.into(),

@@ -10,6 +10,7 @@ use peermon_runtime::is_live;
 use peermon_transport::Access;
 use peermon_trust::{Keyring, NodeKey};
 use ring::{hkdf, hmac};
+use std::collections::BTreeSet;
 use std::net::IpAddr;
 use std::sync::Arc;
 
@@ -32,6 +33,7 @@ impl Membership {
         allow: AllowList,
         policy: Policy,
     ) -> Self {
+        publish_revoked(shared, &policy);
         Membership {
             shared: Arc::clone(shared),
             key: ArcSwap::from_pointee(key),
@@ -85,6 +87,7 @@ impl Membership {
             self.key_expiry
                 .store(Arc::new(clock::now() + policy.overlap));
         }
+        publish_revoked(&self.shared, &policy);
         self.policy.store(Arc::new(policy));
     }
 
@@ -98,6 +101,15 @@ impl Membership {
 
     pub(crate) fn set_keyring(&self, keyring: &Keyring) {
         self.proof_keys.store(Arc::new(ProofKeys::new(keyring)));
+    }
+}
+
+/// Tells the features which nodes are revoked.
+fn publish_revoked(shared: &Shared, policy: &Policy) {
+    let blocked = policy.blocked.keys().copied();
+    let revoked: BTreeSet<_> = blocked.filter(|id| policy.is_revoked(*id)).collect();
+    if *shared.features.revoked.borrow() != revoked {
+        shared.features.revoked.send_replace(revoked);
     }
 }
 

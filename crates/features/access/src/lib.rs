@@ -26,6 +26,7 @@ pub const FEATURE: Feature = Feature {
         cx.router.call(&(cx.clone(), Arc::default()), create);
         cx.router.call(cx, list);
         cx.router.call(cx, revoke);
+        cx.supervise("tokens", cx, check_stored);
     },
 };
 
@@ -35,6 +36,15 @@ const TOKENS_MAX: usize = 256;
 const NAME_BYTES_MAX: usize = 64;
 /// Ten years. A longer-lived token can omit the expiry.
 const TTL_SECONDS_MAX: f64 = 3650.0 * 86_400.0;
+
+/// Decodes the tokens after each change, so that `peermon status` shows those that are skipped.
+async fn check_stored(cx: Context) {
+    let mut settings = cx.settings.watch();
+    settings.mark_changed();
+    while settings.changed().await.is_ok() {
+        settings.borrow().list::<Stored>(KEY_PREFIX);
+    }
+}
 
 /// Checks tokens and administrator keys against the current cluster settings.
 pub struct Credentials {

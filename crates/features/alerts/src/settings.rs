@@ -82,7 +82,7 @@ pub(crate) fn policy(cx: &Context) -> Policy {
         rules: rules(cx),
         receivers: receivers.collect(),
         silences: silences(cx),
-        drain_limit: get(cx, DRAIN_LIMIT).and_then(|limit| serde_json::from_value(limit).ok()),
+        drain_limit: cx.settings.watch().borrow().get(DRAIN_LIMIT),
         undrain: undrains
             .iter()
             .filter_map(|key| Some(get(cx, key)?.to_string()))

@@ -47,11 +47,13 @@ impl Deployment {
     /// Returns the deployments by name. `peermon settings import` can write invalid ones, which are
     /// skipped.
     pub(crate) fn all(cx: &Context) -> BTreeMap<String, Deployment> {
-        let mut all = cx.settings.watch().borrow().list::<Deployment>(KEY_PREFIX);
+        let settings = cx.settings.watch();
+        let settings = settings.borrow();
+        let mut all = settings.list::<Deployment>(KEY_PREFIX);
         all.retain(|name, deployment| {
             let is_valid = check_name(name).is_ok() && is_hash(&deployment.sha256);
             if !is_valid {
-                tracing::warn!(name, "ignoring a module with an invalid name or hash");
+                settings.report_skipped(&format!("{KEY_PREFIX}{name}"), "invalid name or hash");
             }
             is_valid
         });
