@@ -18,7 +18,7 @@ use peermon_targets::Summary as Polled;
 use serde::{Deserialize, Serialize};
 use std::cell::LazyCell;
 use std::cmp::Reverse;
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -46,6 +46,9 @@ pub struct Alerter {
     notifiers: BTreeMap<String, Notifier>,
     /// The IDs of the members that receivers have been told about, which outlast the table's.
     notified_members: BTreeMap<String, NodeId>,
+    revoked: BTreeSet<NodeId>,
+    /// Alerts in other nodes' reports that exceeded a limit.
+    dropped: usize,
     drain: Drain,
     changes: Vec<(Scope, Arc<Alert>)>,
     summary: Option<Summary>,
@@ -77,6 +80,8 @@ impl Alerter {
             reports: Reports::default(),
             notifiers: notifiers.collect(),
             notified_members: BTreeMap::new(),
+            revoked: BTreeSet::new(),
+            dropped: 0,
             drain: saved.drain,
             roster: saved.roster,
             roster_due: moment.now + WARM_UP,
@@ -109,9 +114,28 @@ impl Alerter {
         for name in policy.receivers.keys() {
             self.notifiers
                 .entry(name.clone())
-                .or_insert_with(|| Notifier::new(name, Log::default()));
+                .or_insert_with(|| Notifier::new(name, Log::default()))
+                .handle_revoked(&self.revoked);
         }
         self.policy = policy;
+    }
+
+    /// Takes the set of all revoked nodes. What they wrote is removed, and their alerts are resolved.
+    pub fn handle_revoked(&mut self, revoked: BTreeSet<NodeId>) {
+        for notifier in self.notifiers.values_mut() {
+            notifier.handle_revoked(&revoked);
+        }
+        self.revoked = revoked;
+    }
+
+    /// Returns how many alerts and log entries from other nodes were dropped since the last call.
+    pub fn take_dropped(&mut self) -> usize {
+        let entries: usize = self
+            .notifiers
+            .values_mut()
+            .map(Notifier::take_dropped)
+            .sum();
+        std::mem::take(&mut self.dropped) + entries
     }
 
     /// Reacts to a change of membership. `eligible` returns the nodes that may send to a receiver.
@@ -140,7 +164,7 @@ impl Alerter {
 
     /// Takes the result of [`Output::Fetch`], which is `None` on failure.
     pub fn handle_report(&mut self, moment: &Moment<'_>, from: NodeId, report: Option<Report>) {
-        self.reports.handle_report(moment, from, report);
+        self.dropped += self.reports.handle_report(moment, from, report);
     }
 
     /// Answers another node. Returns `None` if this node does not know the receiver yet.
@@ -181,7 +205,9 @@ impl Alerter {
     pub fn step(&mut self, moment: &Moment<'_>) -> Vec<Output> {
         if moment.now >= self.roster_due {
             self.roster_due = moment.now + ROSTER_INTERVAL;
-            self.unsaved |= self.roster.update(moment, &self.policy.removed);
+            self.unsaved |= self
+                .roster
+                .update(moment, &(&self.policy.removed | &self.revoked));
         }
 
         let uptime = moment.now - self.started;
@@ -437,7 +463,8 @@ impl Alerter {
             }
         }
 
-        let is_forgotten = |id: &NodeId| self.policy.removed.contains(id);
+        let is_forgotten =
+            |id: &NodeId| self.policy.removed.contains(id) || self.revoked.contains(id);
         let is_isolated = !moment.isolated_from().is_empty();
         let is_observable = |Sourced { origin, alert }: &Sourced| match origin {
             Some(id) if *id == me => true,
@@ -483,9 +510,12 @@ impl Alerter {
             if let Some(reason) = suppression(&self.policy, moment.wall, &alert, origin, node) {
                 Arc::make_mut(&mut alert).suppressed = Some(reason);
             }
-            alerts.insert(alert.id.clone(), Sourced { origin, alert });
+            insert(&mut alerts, Sourced { origin, alert });
         };
 
+        for rule in self.rules().filter(|rule| rule.scope() != Scope::Local) {
+            rule.alerts().for_each(|alert| add(None, Arc::clone(alert)));
+        }
         for node in moment.members().filter(|node| is_live(node)) {
             let reported = match self.reports.get(moment.now, node) {
                 _ if node.record.id == moment.table.me => self.report().alerts,
@@ -496,11 +526,30 @@ impl Alerter {
                 add(Some(node.record.id), alert);
             }
         }
-        for rule in self.rules().filter(|rule| rule.scope() != Scope::Local) {
-            rule.alerts().for_each(|alert| add(None, Arc::clone(alert)));
-        }
         alerts
     }
+}
+
+/// Adds an alert without hiding another. Nodes that poll the same target report the same alert,
+/// but a node can also reuse the ID of a different one, which then gets a suffix.
+fn insert(alerts: &mut BTreeMap<String, Sourced>, mut new: Sourced) {
+    let is_active = |alert: &Alert| alert.state.is_firing() && alert.suppressed.is_none();
+    while let Some(Sourced { alert: old, origin }) = alerts.get(&new.alert.id) {
+        let alert = &new.alert;
+        let is_same = old.name == alert.name
+            && old.node == alert.node
+            && old.severity == alert.severity
+            && old.labels == alert.labels;
+        if is_same || *origin == new.origin {
+            if is_active(old) && !is_active(alert) {
+                return;
+            }
+            break;
+        }
+        let suffix = new.origin.map(|id| id.short()).unwrap_or_default();
+        Arc::make_mut(&mut new.alert).id += &format!("-{suffix}");
+    }
+    alerts.insert(new.alert.id.clone(), new);
 }
 
 /// Returns whether the alert is about a target that a failed node polled, and its new poller has had

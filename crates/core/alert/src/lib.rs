@@ -31,6 +31,14 @@ pub use protocol::{FetchReport, Notification, Output, Report, SyncLog, SyncReply
 pub use rule::{CompiledRule, Scope};
 pub use summary::clock_skew;
 
+/// How far ahead of this node's clock another node's times may be. It allows for a wrong time zone.
+const CLOCK_LEAD_MAX: std::time::Duration = std::time::Duration::from_hours(24);
+
+/// Returns about how many bytes of data a value holds.
+fn encoded_size(value: &impl serde::Serialize) -> usize {
+    postcard::to_stdvec(value).map_or(usize::MAX, |bytes| bytes.len())
+}
+
 /// Hashes strings with FNV-1a, which gives the same result in every build.
 fn stable_hash<T: AsRef<str>>(parts: impl IntoIterator<Item = T>) -> u64 {
     parts.into_iter().fold(0xcbf2_9ce4_8422_2325, |hash, part| {

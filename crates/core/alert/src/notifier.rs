@@ -2,6 +2,8 @@
 //!
 //! Before every attempt, a node merges its log with those of the receiver's notifiers and takes a
 //! lease from each. A notifier that does not answer is skipped: a duplicate is better than a loss.
+//!
+//! Only current and recent notifiers can change the log or hold the lease.
 
 use crate::config::Routing;
 use crate::log::{Log, Sourced};
@@ -25,12 +27,23 @@ const CLAIM_WAIT: Duration = Duration::from_secs(3);
 const LEASE: Duration = Duration::from_secs(30);
 const BACKOFF_MAX: Duration = Duration::from_secs(15);
 const SYNC_RETRY: Duration = Duration::from_secs(5);
+/// Time for a node that is no longer a notifier to hand over its log.
+const HANDOVER: Duration = Duration::from_mins(5);
+/// An owner that standbys have kept from sending for this long sends without their leases.
+const BLOCKED_MAX: Duration = Duration::from_secs(45);
 
 #[derive(Debug, Default)]
 pub(crate) struct Notifier {
     receiver: String,
     /// The owner, then the standbys. A restarted node may have lost its log.
     notifiers: Vec<(NodeId, Incarnation)>,
+    /// The recent notifiers, and when their [`HANDOVER`] ends.
+    former: BTreeMap<NodeId, Instant>,
+    revoked: BTreeSet<NodeId>,
+    /// Since when this node has been the owner with a message due, and has not tried to send.
+    blocked_since: Option<Instant>,
+    /// Entries from other nodes that were not stored, since the last [`Notifier::take_dropped`].
+    dropped: usize,
     log: Log,
     outbox: Outbox,
     phase: Phase,
@@ -84,6 +97,19 @@ impl Notifier {
         std::mem::take(&mut self.log_changed)
     }
 
+    pub(crate) fn take_dropped(&mut self) -> usize {
+        std::mem::take(&mut self.dropped)
+    }
+
+    /// Removes the entries and the lease of revoked nodes, and refuses them from now on.
+    pub(crate) fn handle_revoked(&mut self, revoked: &BTreeSet<NodeId>) {
+        self.revoked.clone_from(revoked);
+        self.log_changed |= self.log.withdraw(revoked);
+        self.outbox.withdraw(revoked);
+        self.granted
+            .take_if(|lease| revoked.contains(&lease.holder));
+    }
+
     pub(crate) fn overflow(&self) -> usize {
         self.outbox.overflow()
     }
@@ -115,7 +141,10 @@ impl Notifier {
             .collect();
 
         if notifiers != self.notifiers {
-            self.notifiers = notifiers;
+            let previous = std::mem::replace(&mut self.notifiers, notifiers);
+            self.former.retain(|_, until| moment.now < *until);
+            self.former
+                .extend(previous.iter().map(|(id, _)| (*id, moment.now + HANDOVER)));
             if !self.log.is_empty() {
                 self.share_log(moment.now);
             }
@@ -150,6 +179,11 @@ impl Notifier {
         let mut group = self
             .outbox
             .next_group(now, STANDBY_DELAY * position, routing);
+        let is_due = self.position(me) == Some(0) && !group.is_empty();
+        self.blocked_since = is_due.then(|| self.blocked_since.unwrap_or(now));
+        if self.is_blocked(now) {
+            self.abandon_lease(now, |_| true);
+        }
         if matches!(self.phase, Phase::Idle) {
             for (peer, _) in self
                 .unsynced
@@ -196,6 +230,7 @@ impl Notifier {
             }
             outputs.push(Output::Send(self.notification(&group, routing)));
             self.phase = Phase::Sending(group);
+            self.blocked_since = None;
         }
     }
 
@@ -205,7 +240,12 @@ impl Notifier {
         from: NodeId,
         request: &SyncLog,
     ) -> SyncReply {
-        self.merge(moment.now, &request.log);
+        let is_entitled = self.is_entitled(moment.now, from);
+        if is_entitled {
+            self.merge(moment, from, &request.log);
+        } else {
+            self.dropped += request.log.len();
+        }
         self.expire_lease(moment);
         self.abandon_lease(moment.now, |lease| {
             lease.holder == from && lease.incarnation != request.incarnation
@@ -237,12 +277,20 @@ impl Notifier {
                 Phase::Claiming { .. } => !outranks,
                 Phase::Sending(_) => false,
             };
-        if granted {
+        // Any other node gets the same answer, because it may be right about who the notifiers are.
+        if granted && is_entitled && !self.is_blocked(moment.now) {
+            let is_logged = |id: &&String| self.log.get(id).is_some();
+            let resolving = request
+                .resolving
+                .iter()
+                .filter(is_logged)
+                .cloned()
+                .collect();
             self.release(moment.now);
             self.granted = Some(Lease {
                 holder: from,
                 incarnation: request.incarnation,
-                resolving: request.resolving.clone(),
+                resolving,
                 serial: request.serial,
                 until: moment.now + LEASE,
             });
@@ -261,18 +309,19 @@ impl Notifier {
         reply: Option<&SyncReply>,
     ) {
         match reply {
-            Some(reply) => self.merge(moment.now, &reply.log),
+            Some(reply) => self.merge(moment, from, &reply.log),
             None if self.position(from).is_some() => {
                 self.unsynced.entry(from).or_insert(moment.now + SYNC_RETRY);
             }
             None => {}
         }
 
+        let is_blocked = self.is_blocked(moment.now);
         if let Phase::Claiming { waiting, .. } = &mut self.phase
             && request.serial == self.serial
         {
             waiting.remove(&from);
-            if reply.is_some_and(|reply| !reply.granted) {
+            if reply.is_some_and(|reply| !reply.granted) && !is_blocked {
                 let position = self.position(moment.table.me).unwrap_or(NOTIFIERS as u32);
                 self.retry_at = Some(moment.now + Duration::from_secs(1) + CLAIM_WAIT * position);
                 self.release(moment.now);
@@ -297,6 +346,16 @@ impl Notifier {
             self.failures += 1;
         }
         self.release(moment.now);
+    }
+
+    fn is_entitled(&self, now: Instant, node: NodeId) -> bool {
+        let is_recent = self.former.get(&node).is_some_and(|until| now < *until);
+        (self.position(node).is_some() || is_recent) && !self.revoked.contains(&node)
+    }
+
+    fn is_blocked(&self, now: Instant) -> bool {
+        self.blocked_since
+            .is_some_and(|since| now - since >= BLOCKED_MAX)
     }
 
     fn expire_lease(&mut self, moment: &Moment<'_>) {
@@ -337,9 +396,11 @@ impl Notifier {
             .extend(self.notifiers.iter().map(|(peer, _)| (*peer, now)));
     }
 
-    fn merge(&mut self, now: Instant, log: &Log) {
-        for id in self.log.merge(log) {
-            self.outbox.handle_delivered_elsewhere(now, id);
+    fn merge(&mut self, moment: &Moment<'_>, from: NodeId, log: &Log) {
+        let merged = self.log.merge(moment.wall, from, log, &self.revoked);
+        self.dropped += merged.dropped;
+        for id in merged.changed {
+            self.outbox.handle_delivered_elsewhere(moment.now, id);
             self.log_changed = true;
         }
     }

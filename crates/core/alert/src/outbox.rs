@@ -1,11 +1,11 @@
 //! The difference between the current alerts and what one receiver has been told.
 
 use crate::config::Routing;
-use crate::log::{ENTRIES_MAX, Log, Sourced};
+use crate::log::{Entry, Log, Sourced};
 use crate::moment::Moment;
 use peermon_api::{Alert, AlertState};
-use peermon_model::Instant;
-use std::collections::BTreeMap;
+use peermon_model::{Instant, NodeId};
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -24,12 +24,16 @@ pub(crate) struct View<'a> {
 pub(crate) struct Outbox {
     changes: BTreeMap<String, Change>,
     settling: BTreeMap<String, Instant>,
+    /// When a change of each author was last attempted.
+    served: BTreeMap<Option<NodeId>, Instant>,
     overflow: usize,
 }
 
 #[derive(Debug)]
 struct Change {
     sourced: Sourced,
+    /// The node whose report or log entry caused the change, or `None` for this node's table.
+    author: Option<NodeId>,
     since: Instant,
     attempted: Option<Instant>,
 }
@@ -52,7 +56,7 @@ impl Outbox {
         routing: &Routing,
     ) {
         self.settling.retain(|_, until| moment.now < *until);
-        let mut room = ENTRIES_MAX.saturating_sub(log.firing().count());
+        let mut room = log.room();
         self.overflow = 0;
 
         let mut wanted = Vec::new();
@@ -61,14 +65,22 @@ impl Outbox {
             if !alert.state.is_firing() || alert.suppressed.is_some() || !routing.accepts(alert) {
                 continue;
             }
-            match log.get(id).filter(|entry| entry.firing.is_some()) {
+            // Another node chooses the IDs in its report, so the ID alone proves nothing.
+            let is_same =
+                |sent: &Sourced| sent.alert.name == alert.name && sent.alert.node == alert.node;
+            match log
+                .get(id)
+                .filter(|entry| entry.firing.as_ref().is_some_and(is_same))
+            {
                 Some(entry)
                     if !entry.in_doubt && moment.wall.since(entry.time) < routing.repeat.get() => {}
-                Some(_) => wanted.push(sourced.clone()),
-                None if room == 0 => self.overflow += 1,
-                None => {
+                Some(entry) if entry.sender().is_none() => {
+                    wanted.push((sourced.clone(), sourced.origin));
+                }
+                _ if room == 0 => self.overflow += 1,
+                _ => {
                     room -= 1;
-                    wanted.push(sourced.clone());
+                    wanted.push((sourced.clone(), sourced.origin));
                 }
             }
         }
@@ -76,12 +88,13 @@ impl Outbox {
             if !view.alerts.contains_key(&sent.alert.id) && (view.is_observable)(sent) {
                 let mut resolved = sent.clone();
                 Arc::make_mut(&mut resolved.alert).state = AlertState::Resolved;
-                wanted.push(resolved);
+                let sender = log.get(&sent.alert.id).and_then(Entry::sender);
+                wanted.push((resolved, sender.or(sent.origin)));
             }
         }
 
         let mut previous = std::mem::take(&mut self.changes);
-        for sourced in wanted {
+        for (sourced, author) in wanted {
             let id = sourced.alert.id.clone();
             let (since, attempted) = previous
                 .remove(&id)
@@ -90,6 +103,7 @@ impl Outbox {
                 id,
                 Change {
                     sourced,
+                    author,
                     since,
                     attempted,
                 },
@@ -111,10 +125,20 @@ impl Outbox {
                 && (change.attempted.is_some() || is_refreshing)
         });
         self.changes.extend(kept.take(room));
+
+        let authors: BTreeSet<_> = self.changes.values().map(|change| change.author).collect();
+        self.served.retain(|author, _| authors.contains(author));
+    }
+
+    /// Forgets the changes that these nodes caused.
+    pub(crate) fn withdraw(&mut self, revoked: &BTreeSet<NodeId>) {
+        self.changes
+            .retain(|_, change| !change.author.is_some_and(|id| revoked.contains(&id)));
     }
 
     /// Returns a group in which a change has waited for `delay` on top of the grouping delay.
-    /// Groups take turns, so that a message that the receiver rejects does not block the others.
+    /// Authors and their groups take turns, so that neither a node with many alerts nor a message
+    /// that the receiver rejects blocks the others.
     pub(crate) fn next_group(
         &self,
         now: Instant,
@@ -126,7 +150,13 @@ impl Outbox {
             .map(|(_, change)| change);
         let first = (settled.clone())
             .filter(|change| now - change.since >= routing.group_wait.get() + delay)
-            .min_by_key(|change| (change.attempted, change.since));
+            .min_by_key(|change| {
+                (
+                    self.served.get(&change.author),
+                    change.attempted,
+                    change.since,
+                )
+            });
 
         let key = |alert: &Alert| (alert.state.is_firing(), routing.group(alert));
         let Some(group) = first.map(|change| key(&change.sourced.alert)) else {
@@ -142,6 +172,7 @@ impl Outbox {
     pub(crate) fn handle_attempt(&mut self, now: Instant, id: &str) {
         if let Some(change) = self.changes.get_mut(id) {
             change.attempted = Some(now);
+            self.served.insert(change.author, now);
         }
     }
 

@@ -1,5 +1,6 @@
 //! A cache of other nodes' alerts, which is refreshed when their gossiped summaries change.
 
+use crate::CLOCK_LEAD_MAX;
 use crate::moment::{Moment, is_live};
 use crate::protocol::Report;
 use crate::summary::Summary;
@@ -11,6 +12,10 @@ use std::time::Duration;
 
 /// Alerts that one node reports. The most severe are kept.
 pub(crate) const ALERTS_PER_NODE_MAX: usize = 256;
+/// The size of one node's alerts together. The most severe are kept.
+const REPORT_BYTES_MAX: usize = 1 << 20;
+/// An ID has 16 bytes, and stays in the log for a week after its alert has ended.
+const ID_BYTES_MAX: usize = 64;
 /// Concurrent requests, which bounds the connections opened when a rule fires everywhere.
 const FETCHES_MAX: usize = 32;
 /// A report this recent is trusted over the summary, which may still be on its way.
@@ -104,21 +109,38 @@ impl Reports {
         wanted.into_iter().map(|(_, id, _)| id).collect()
     }
 
+    /// Returns the number of alerts that exceeded a limit.
     pub(crate) fn handle_report(
         &mut self,
         moment: &Moment<'_>,
         from: NodeId,
         report: Option<Report>,
-    ) {
+    ) -> usize {
         let cached = self.0.entry(from).or_default();
         cached.in_flight = false;
         cached.failing_since = report
             .is_none()
             .then(|| cached.failing_since.unwrap_or(moment.wall));
-        if let Some(mut report) = report {
-            report.alerts.truncate(ALERTS_PER_NODE_MAX);
-            cached.report = Some((moment.now, report));
-        }
+        let Some(mut report) = report else {
+            return 0;
+        };
+
+        let count = report.alerts.len();
+        let mut bytes = 0_usize;
+        report.alerts.truncate(ALERTS_PER_NODE_MAX);
+        report.alerts.retain_mut(|alert| {
+            let since = alert
+                .since
+                .min(moment.wall + CLOCK_LEAD_MAX)
+                .max(Timestamp(0));
+            Arc::make_mut(alert).since = since;
+            bytes = bytes.saturating_add(crate::encoded_size(alert));
+            bytes <= REPORT_BYTES_MAX && alert.id.len() <= ID_BYTES_MAX
+        });
+        report.alerts.shrink_to_fit();
+        let dropped = count - report.alerts.len();
+        cached.report = Some((moment.now, report));
+        dropped
     }
 
     /// Forgets nodes that are down or no longer have alerts.

@@ -3,7 +3,7 @@
 use crate::api::{AlertReceiver, ReceiverKind};
 use crate::metrics::Metrics;
 use crate::service::Service;
-use crate::{delivery, settings, store};
+use crate::{delivery, settings};
 use peermon_alert::{Alerter, Scope, default_rules};
 use peermon_model::Selector;
 use peermon_runtime::{Batch, Demand, DemandGuard, NodeSelector, now};
@@ -30,7 +30,10 @@ pub(crate) async fn run(service: Arc<Service>) {
         cx.settings.watch(),
         cx.host.table_changes(),
     );
-    let saved = store::spawn_writer(&cx);
+    let mut revoked = cx.host.revoked();
+    revoked.mark_changed();
+    let _guard = service.guard();
+    service.repair();
     let mut driver = Driver {
         service: Arc::clone(&service),
         receivers: BTreeMap::new(),
@@ -43,10 +46,11 @@ pub(crate) async fn run(service: Arc<Service>) {
     driver.apply_settings();
 
     loop {
-        driver.step();
-        if let Some(state) = service.lock().poll_save() {
-            saved.send_replace(Some(state));
+        if service.repair() {
+            driver.apply_settings();
         }
+        driver.step();
+        service.save();
 
         let stepped = Instant::now();
         let mut next_step = stepped + STEP_INTERVAL_MAX;
@@ -57,6 +61,9 @@ pub(crate) async fn run(service: Arc<Service>) {
                 Ok(()) = settings.changed() => {
                     driver.apply_settings();
                     break;
+                }
+                Ok(()) = revoked.changed() => {
+                    service.lock().handle_revoked(revoked.borrow().clone());
                 }
                 Ok(()) = table.changed() => driver.table_changed = true,
                 batch = batches.recv() => if !driver.handle_batch(batch) {
@@ -140,7 +147,11 @@ impl Driver {
                     }
                 });
             }
+            peermon_runtime::panic::checkpoint("alerts", "step");
             let outputs = alerter.step(moment);
+            if let dropped @ 1.. = alerter.take_dropped() {
+                cx.count("alerts.dropped.from_peers", dropped as u64);
+            }
 
             let is_upkeep_due = Instant::now() >= self.next_upkeep;
             self.metrics.publish(cx, alerter, moment, is_upkeep_due);
@@ -202,4 +213,80 @@ fn demands(alerter: &Alerter) -> Vec<Demand> {
             interval,
         })
         .collect()
+}
+
+#[cfg(test)]
+mod tests {
+    use crate::api::ListAlertRules;
+    use peermon_alert::SyncLog;
+    use peermon_api::{Caller, Error, ListAlerts};
+    use peermon_model::{Kind, Labels, NodeId, Point, Series, SeriesId, SeriesKey, Unit};
+    use peermon_runtime::testing::{Cluster, eventually};
+    use serde_json::json;
+    use std::sync::Arc;
+
+    #[tokio::test]
+    async fn rule_with_unknown_fields_fires_and_is_shown_in_status() -> Result<(), Error> {
+        let cluster = Cluster::new(1, &[crate::FEATURE]);
+        let cx = cluster.node(0);
+        let rule = json!({"when": "app.x > 0", "runbook": "x", "action": {"retries": 2}});
+        let change = ("alert/rule/new".into(), Some(rule));
+        cx.settings.write(&Caller::DAEMON, vec![change]).await?;
+
+        let rules = cx.call(&ListAlertRules {}).await?;
+        assert!(rules.iter().any(|rule| rule.name == "new"));
+        let series = Arc::new(Series {
+            id: SeriesId(0),
+            key: SeriesKey {
+                target: cx.host.name(),
+                metric: "app.x".into(),
+                labels: Labels::new(),
+            },
+            unit: Unit::None,
+            kind: Kind::Gauge,
+        });
+        eventually("the alert", async || {
+            cx.bus.publish(vec![Point {
+                series: Arc::clone(&series),
+                time: peermon_runtime::now(),
+                value: 1.0,
+            }]);
+            let list = cx.call(&ListAlerts::default()).await.ok()?;
+            list.alerts.into_iter().find(|alert| alert.name == "new")
+        })
+        .await;
+        assert!(cx.problems()["setting alert/rule/new"].contains("runbook, action.retries"));
+        Ok(())
+    }
+
+    #[tokio::test]
+    async fn revocation_removes_a_nodes_entries_from_the_disk() -> Result<(), Error> {
+        let cluster = Cluster::new(2, &[crate::FEATURE]);
+        let cx = cluster.node(0);
+        let receiver = json!({"kind": "webhook", "target": "http://127.0.0.1:9/"});
+        let change = ("alert/receiver/ops".into(), Some(receiver));
+        cx.settings.write(&Caller::DAEMON, vec![change]).await?;
+
+        let entry = json!({"time": peermon_runtime::now(), "sequence": 1, "in_doubt": false});
+        let request = json!({
+            "receiver": "ops", "serial": 1, "incarnation": 1, "claim": false, "resolving": [],
+            "members": [], "is_retry": false, "log": {"forged": entry},
+        });
+        let request: SyncLog = serde_json::from_value(request).expect("a valid request");
+        let file = cx.host.state_dir().join("alerts.json");
+        let is_stored = || Some(std::fs::read_to_string(&file).ok()?.contains("forged"));
+        eventually("the entry to be stored", async || {
+            cluster
+                .node(1)
+                .peer_call(NodeId([0; 32]), &request)
+                .await
+                .ok()?;
+            is_stored()?.then_some(())
+        })
+        .await;
+
+        cluster.revoke(1);
+        eventually("its removal", async || (!is_stored()?).then_some(())).await;
+        Ok(())
+    }
 }

@@ -30,5 +30,5 @@ fn start(cx: &Context) {
     query::register(&service);
     edit::register(cx);
     preview::register(cx);
-    cx.spawn(driver::run(service));
+    cx.supervise("alerts", &service, driver::run);
 }

@@ -2,13 +2,14 @@
 
 use crate::{delivery, settings, store};
 use parking_lot::{Mutex, MutexGuard};
-use peermon_alert::{Alerter, FetchReport, Moment, Notification, Output};
+use peermon_alert::{Alerter, FetchReport, Moment, Notification, Output, SavedState};
 use peermon_api::JournalEvent;
 use peermon_model::Extension;
-use peermon_runtime::{Context, now};
-use std::collections::HashMap;
+use peermon_runtime::{Context, now, panic};
 use std::sync::Arc;
-use tokio::sync::{Notify, Semaphore};
+use std::sync::atomic::{AtomicBool, Ordering};
+use tokio::sync::{Notify, Semaphore, watch};
+use std::collections::HashMap;
 use tokio::time::Instant;
 
 /// Action commands that run at once.
@@ -20,6 +21,10 @@ const ACTIONS_QUEUED_MAX: usize = 256;
 pub(crate) struct Service {
     pub(crate) cx: Context,
     alerter: Mutex<Alerter>,
+    /// The latest state to store, or `None` if it has not changed since the start.
+    saved: watch::Sender<Option<SavedState>>,
+    /// Whether a panic may have left the alerter inconsistent.
+    is_damaged: AtomicBool,
     changed: Notify,
     actions_running: Semaphore,
     actions_queued: Semaphore,
@@ -30,12 +35,11 @@ pub(crate) struct Service {
 impl Service {
     /// Loads the saved state at once, because peers must never see an empty report or log instead.
     pub(crate) fn new(cx: &Context) -> Arc<Service> {
-        let alerter = at_present(cx, |moment| {
-            Alerter::new(moment, settings::policy(cx), store::load(cx))
-        });
         Arc::new(Service {
             cx: cx.clone(),
-            alerter: Mutex::new(alerter),
+            alerter: Mutex::new(restore(cx, store::load(cx))),
+            saved: store::spawn_writer(cx),
+            is_damaged: AtomicBool::new(false),
             changed: Notify::new(),
             actions_running: Semaphore::new(ACTIONS_RUNNING_MAX),
             actions_queued: Semaphore::new(ACTIONS_QUEUED_MAX),
@@ -49,7 +53,30 @@ impl Service {
 
     /// Calls `function` with the alerter and the current time and table.
     pub(crate) fn with<T>(&self, function: impl FnOnce(&mut Alerter, &Moment<'_>) -> T) -> T {
+        let _guard = self.guard();
         at_present(&self.cx, |moment| function(&mut self.lock(), moment))
+    }
+
+    /// Returns a guard that marks the alerter as damaged if a panic drops it.
+    pub(crate) fn guard(&self) -> PanicGuard<'_> {
+        PanicGuard(self)
+    }
+
+    /// Replaces a damaged alerter, as a restart of the daemon would. Returns whether it did.
+    pub(crate) fn repair(&self) -> bool {
+        let is_damaged = self.is_damaged.swap(false, Ordering::Relaxed);
+        if is_damaged {
+            let saved = self.saved.borrow().clone();
+            *self.lock() = restore(&self.cx, saved.unwrap_or_else(|| store::load(&self.cx)));
+        }
+        is_damaged
+    }
+
+    /// Passes the state to the task that stores it, if it has changed.
+    pub(crate) fn save(&self) {
+        if let Some(state) = self.lock().poll_save() {
+            self.saved.send_replace(Some(state));
+        }
     }
 
     /// Like [`Service::with`], and has the alerter stepped soon afterwards.
@@ -119,7 +146,12 @@ impl Service {
             }
             Output::Send(notification) => {
                 let receiver = notification.receiver.clone();
-                let delivered = Box::pin(self.deliver(notification)).await;
+                let result = panic::catch_async(Box::pin(self.deliver(notification))).await;
+                if let Err(error) = result {
+                    let component = format!("{}{receiver}", delivery::PROBLEM_PREFIX);
+                    cx.set_problem(&component, Some(format!("the delivery {error}")));
+                }
+                let delivered = matches!(result, Ok(true));
                 self.update(|alerter, moment| alerter.handle_sent(moment, &receiver, delivered));
             }
             Output::Run(action, alert, attempt) => {
@@ -131,6 +163,25 @@ impl Service {
             }
         }
     }
+}
+
+/// See [`Service::guard`].
+pub(crate) struct PanicGuard<'a>(&'a Service);
+
+impl Drop for PanicGuard<'_> {
+    fn drop(&mut self) {
+        if std::thread::panicking() {
+            self.0.is_damaged.store(true, Ordering::Relaxed);
+        }
+    }
+}
+
+fn restore(cx: &Context, saved: SavedState) -> Alerter {
+    let mut alerter = at_present(cx, |moment| {
+        Alerter::new(moment, settings::policy(cx), saved)
+    });
+    alerter.handle_revoked(cx.host.revoked().borrow().clone());
+    alerter
 }
 
 fn at_present<T>(cx: &Context, function: impl FnOnce(&Moment<'_>) -> T) -> T {

@@ -37,6 +37,7 @@ pub(crate) fn spawn_writer(cx: &Context) -> watch::Sender<Option<SavedState>> {
     cx.on_shutdown(async move {
         on_shutdown.flush().await;
     });
+    // A panic while writing stays on the worker thread, and is retried like any other failure.
     cx.spawn(async move {
         while changes.changed().await.is_ok() {
             while !writer.flush().await {

@@ -1,5 +1,6 @@
 //! Runs alerters on simulated gossip nodes, with crashes, partitions and an unreliable receiver.
 
+mod hostile;
 mod sim;
 
 use peermon_alert::{AlertRule, Policy, Routing, default_rules};

@@ -29,6 +29,7 @@ pub(crate) struct Sim {
     /// Crash the next node that delivers a message, before it can tell anyone.
     pub(crate) crash_next_sender: bool,
     policy: Policy,
+    revoked: BTreeSet<NodeId>,
     /// The time at which each event is due, and the host that started it.
     events: Vec<(Instant, usize, Event)>,
     partitioned_at: BTreeSet<Instant>,
@@ -47,6 +48,8 @@ pub(crate) struct Host {
     /// The wall-clock time at the start of the simulation.
     pub(crate) clock: Timestamp,
     pub(crate) extensions: BTreeMap<Extension, Vec<u8>>,
+    /// Alerts that the host adds to its reports.
+    pub(crate) forged_alerts: Vec<serde_json::Value>,
     name: String,
     alerter: Option<Alerter>,
     disk: SavedState,
@@ -91,6 +94,7 @@ impl Sim {
             attempted_ids: BTreeSet::new(),
             crash_next_sender: false,
             policy,
+            revoked: BTreeSet::new(),
             events: Vec::new(),
             partitioned_at: BTreeSet::new(),
             endings: Vec::new(),
@@ -128,6 +132,34 @@ impl Sim {
             if let Some(alerter) = &mut host.alerter {
                 alerter.handle_policy(self.policy.clone());
             }
+        }
+    }
+
+    /// Stops a node and removes it from all tables, as `peermon revoke` does.
+    pub(crate) fn revoke(&mut self, index: usize) {
+        self.crash(index);
+        let id = self.world.hosts[index].id;
+        self.revoked.insert(id);
+        for host in &mut self.hosts {
+            host.unaware_of = Some(id);
+            if let Some(alerter) = &mut host.alerter {
+                alerter.handle_revoked(self.revoked.clone());
+            }
+        }
+    }
+
+    /// Sends all other hosts a log from `sender`, with a claim to the lease if `claim` is set.
+    pub(crate) fn forge_sync(&mut self, sender: usize, claim: bool, log: &serde_json::Value) {
+        let request = serde_json::json!({
+            "receiver": "hook", "serial": u64::MAX, "incarnation": 0, "claim": claim,
+            "resolving": [], "members": [], "is_retry": true, "log": log,
+        });
+        let request: SyncLog = serde_json::from_value(request).expect("a valid request");
+        let id = self.world.hosts[sender].id;
+        for host in (0..self.hosts.len()).filter(|host| *host != sender) {
+            self.with(host, |alerter, moment| {
+                alerter.handle_sync(moment, id, &request)
+            });
         }
     }
 
@@ -326,6 +358,13 @@ impl Sim {
             }
             Event::Request(Output::Fetch(peer)) => {
                 let (due, report) = self.call(host, peer, |alerter, _| alerter.report());
+                let forged = &self.hosts[self.index(peer)].forged_alerts;
+                let report = report.map(|report| {
+                    let mut json = serde_json::json!(report);
+                    let alerts = json["alerts"].as_array_mut().expect("a list");
+                    alerts.extend_from_slice(forged);
+                    serde_json::from_value(json).expect("a valid report")
+                });
                 self.events.push((due, host, Event::Report(peer, report)));
             }
             Event::Request(Output::Sync(peer, request)) => {
@@ -408,9 +447,11 @@ impl Sim {
             table: &table,
             usage: None,
         };
-        let alerter = host
-            .alerter
-            .get_or_insert_with(|| Alerter::new(&moment, self.policy.clone(), host.disk.clone()));
+        let alerter = host.alerter.get_or_insert_with(|| {
+            let mut alerter = Alerter::new(&moment, self.policy.clone(), host.disk.clone());
+            alerter.handle_revoked(self.revoked.clone());
+            alerter
+        });
         Some(function(alerter, &moment))
     }
 
