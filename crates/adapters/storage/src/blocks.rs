@@ -223,6 +223,13 @@ pub(crate) fn erase_unused(db: &Connection) -> Result<()> {
     Ok(())
 }
 
+/// Deletes the chunks of one series.
+pub(crate) fn erase_series(db: &Connection, series: u32) -> Result<()> {
+    let sql = "DELETE FROM chunks WHERE id IN (SELECT id << 32 | ? FROM blocks WHERE width > 0)";
+    db.prepare_cached(sql)?.execute([series])?;
+    Ok(())
+}
+
 fn erase(db: &Connection, id: i64) -> Result<()> {
     // Small transactions bound the write-ahead log.
     let batch = "DELETE FROM chunks WHERE id IN

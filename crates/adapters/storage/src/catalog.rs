@@ -1,6 +1,7 @@
 //! Maps series to the numbers under which their chunks are stored.
 
 use crate::error::{Error, Result};
+use crate::origin;
 use peermon_model::{Kind, Point, Selector, Series, SeriesId, SeriesKey, Unit};
 use rusqlite::{Connection, OptionalExtension, params};
 use serde::{Deserialize, Serialize};
@@ -12,6 +13,8 @@ use std::time::Instant;
 const SELECTIONS_MAX: usize = 4;
 /// New series per transaction, which bounds the write-ahead log.
 const BATCH_SERIES: usize = 256;
+/// Another node may have this fraction of the series. A store normally holds copies of two.
+const AUTHOR_SERIES_DIVISOR: i64 = 4;
 
 /// Chooses stored series.
 #[derive(Clone, Default, PartialEq, Eq, Debug, Serialize, Deserialize)]
@@ -24,6 +27,13 @@ pub struct SeriesFilter {
     pub replicas: bool,
 }
 
+/// Whether a selection without replicas has this node's samples that came back from replicas.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub(crate) enum Restored {
+    Include,
+    Omit,
+}
+
 /// Series whose `id` is their number in the store.
 type Selection = Arc<[Arc<Series>]>;
 
@@ -32,7 +42,7 @@ pub(crate) struct Catalog {
     /// Numbers by the address of the series, which the `Arc` keeps from being reused. `None` marks
     /// a series that exceeded the limit.
     numbers: HashMap<usize, (Arc<Series>, Option<u32>)>,
-    selections: Vec<(SeriesFilter, Selection)>,
+    selections: Vec<(SeriesFilter, Restored, Selection)>,
 }
 
 impl Catalog {
@@ -55,7 +65,18 @@ impl Catalog {
             !self.numbers.contains_key(&address) && seen.insert(address)
         };
         let new: Vec<_> = points.iter().filter(is_new).collect();
+        let author = origin::author(origin);
+        if author.is_some() && !new.is_empty() {
+            // Each new stream defines its series again, so forget those that no caller holds.
+            self.numbers
+                .retain(|_, (series, _)| Arc::strong_count(series) > 1);
+        }
 
+        let mut share = author.map(|author| Share {
+            pattern: origin::received("*", author),
+            series_max: series_max / AUTHOR_SERIES_DIVISOR,
+            used: None,
+        });
         for batch in new.chunks(BATCH_SERIES) {
             self.selections.clear();
             let transaction = db.unchecked_transaction()?;
@@ -63,7 +84,7 @@ impl Catalog {
             let mut room = series_max - count;
             let mut numbers = Vec::new();
             for point in batch {
-                let number = upsert(db, origin, point, &mut room)?;
+                let number = upsert(db, origin, point, &mut room, share.as_mut())?;
                 numbers.push((address(&point.series), (Arc::clone(&point.series), number)));
             }
             transaction.commit()?;
@@ -72,20 +93,28 @@ impl Catalog {
         Ok(())
     }
 
-    pub(crate) fn select(&mut self, db: &Connection, filter: &SeriesFilter) -> Result<Selection> {
-        if let Some((_, cached)) = self.selections.iter().find(|entry| entry.0 == *filter) {
+    pub(crate) fn select(
+        &mut self,
+        db: &Connection,
+        filter: &SeriesFilter,
+        restored: Restored,
+    ) -> Result<Selection> {
+        let mut selections = self.selections.iter();
+        if let Some((.., cached)) =
+            selections.find(|entry| entry.0 == *filter && entry.1 == restored)
+        {
             return Ok(Arc::clone(cached));
         }
 
         let mut found = BTreeMap::new();
-        scan(db, filter, None, |series| {
+        scan(db, filter, restored, None, |series| {
             found.insert(series.id, series);
             Ok(())
         })?;
 
         let selection: Selection = found.into_values().collect();
         self.selections
-            .insert(0, (filter.clone(), Arc::clone(&selection)));
+            .insert(0, (filter.clone(), restored, Arc::clone(&selection)));
         self.selections.truncate(SELECTIONS_MAX);
         Ok(selection)
     }
@@ -95,12 +124,14 @@ impl Catalog {
 pub(crate) fn scan(
     db: &Connection,
     filter: &SeriesFilter,
+    restored: Restored,
     deadline: Option<Instant>,
     mut visit: impl FnMut(Arc<Series>) -> Result<()>,
 ) -> Result<()> {
     let mut statement = db.prepare_cached(
         "SELECT id, target, metric, labels, type FROM series
-         WHERE metric BETWEEN ?1 AND ?1 || char(0x10ffff) AND (?2 OR origin = '')",
+         WHERE metric BETWEEN ?1 AND ?1 || char(0x10ffff)
+         AND (?2 OR origin = '' OR (?3 AND origin GLOB '/*'))",
     )?;
     let check_deadline = || match deadline {
         Some(deadline) if Instant::now() >= deadline => Err(Error::TimedOut),
@@ -111,7 +142,7 @@ pub(crate) fn scan(
     for selector in &filter.selectors {
         check_deadline()?;
         let prefix = selector.name().split('*').next();
-        let mut rows = statement.query(params![prefix, filter.replicas])?;
+        let mut rows = statement.query(params![prefix, filter.replicas, restored == Restored::Include])?;
         while let Some(row) = rows.next()? {
             check_deadline()?;
             let number: u32 = row.get(0)?;
@@ -138,6 +169,31 @@ pub(crate) fn scan(
     Ok(())
 }
 
+/// The number of series that one other node may have, under any of its names.
+struct Share {
+    /// Matches the node's origins.
+    pattern: String,
+    series_max: i64,
+    /// Counted when it is first needed.
+    used: Option<i64>,
+}
+
+impl Share {
+    /// Reserves room for a series, if necessary by deleting one of the node's that is unused.
+    fn take(&mut self, db: &Connection, day: i64) -> Result<bool> {
+        let count = "SELECT count(*) FROM series WHERE origin GLOB ?";
+        let used = match self.used {
+            Some(used) => used,
+            None => db.query_row(count, [&self.pattern], |row| row.get(0))?,
+        };
+        self.used = Some((used + 1).min(self.series_max));
+
+        let evict = "DELETE FROM series WHERE id = (SELECT id FROM series
+                     WHERE last_day < ? - 2 AND origin GLOB ? ORDER BY last_day LIMIT 1)";
+        Ok(used < self.series_max || db.execute(evict, params![day, self.pattern])? > 0)
+    }
+}
+
 /// Returns the kind of a series, or `None` if it has been deleted.
 pub(crate) fn kind(db: &Connection, number: u32) -> Result<Option<Kind>> {
     let mut statement = db.prepare_cached("SELECT type FROM series WHERE id = ?")?;
@@ -150,7 +206,13 @@ fn address(series: &Arc<Series>) -> usize {
     Arc::as_ptr(series).addr()
 }
 
-fn upsert(db: &Connection, origin: &str, point: &Point, room: &mut i64) -> Result<Option<u32>> {
+fn upsert(
+    db: &Connection,
+    origin: &str,
+    point: &Point,
+    room: &mut i64,
+    share: Option<&mut Share>,
+) -> Result<Option<u32>> {
     let Series {
         key, unit, kind, ..
     } = &*point.series;
@@ -167,6 +229,11 @@ fn upsert(db: &Connection, origin: &str, point: &Point, room: &mut i64) -> Resul
         return Ok(Some(number));
     }
 
+    if let Some(share) = share
+        && !share.take(db, day)?
+    {
+        return Ok(None);
+    }
     let evict = "DELETE FROM series WHERE id =
                  (SELECT id FROM series WHERE last_day < ? - 2 ORDER BY last_day LIMIT 1)";
     if *room <= 0 && db.execute(evict, [day])? == 0 {

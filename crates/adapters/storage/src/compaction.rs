@@ -49,9 +49,12 @@ impl Compactor<'_> {
     pub(crate) fn seal(&mut self, head: &Head, now: i64) -> Result<()> {
         let log: Vec<_> = self.blocks.tier(LOG).collect();
         let period = log.first().map_or(now, |log| log.period);
+        let db = self.db;
         let block = self.write(WIDTHS[0], period, head.series(), |_, series| {
             let mut samples = Vec::new();
-            head.scan(series, i64::MIN, |sample| samples.push(sample));
+            if catalog::kind(db, series)?.is_some() {
+                head.scan(series, i64::MIN, |sample| samples.push(sample));
+            }
             Ok(samples)
         })?;
         self.blocks.publish(self.db, block, &log)

@@ -2,14 +2,15 @@
 
 use crate::blocks::BATCH_BYTES;
 use crate::error::Result;
+use crate::origin;
 use flate2::Compression;
 use flate2::read::ZlibDecoder;
 use flate2::write::ZlibEncoder;
 use peermon_api::{JournalEvent, ProcessesResponse};
-use peermon_model::Timestamp;
+use peermon_model::{NodeId, Timestamp};
 use rusqlite::{Connection, OptionalExtension, params};
 use serde::{Deserialize, Serialize};
-use std::collections::{BTreeMap, VecDeque};
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::io::{Read, Write};
 use std::ops::Range;
 
@@ -27,13 +28,15 @@ const ROW_BYTES: usize = 100;
 const BATCH_ROWS: i64 = 64;
 /// Batches deleted per expiry. It is several times what an hour adds.
 const EXPIRY_BATCHES: usize = 64;
+/// Another node keeps this fraction of a table that must shrink. A store normally has copies of two.
+const AUTHOR_BYTES_DIVISOR: i64 = 3;
 
 /// An event and its source.
 #[derive(Clone, PartialEq, Debug, Serialize, Deserialize)]
 pub struct StoredEvent {
     /// A number that increases with each stored event.
     pub id: i64,
-    /// The node that emitted the event, or [`LOCAL`](crate::LOCAL).
+    /// The name of the node that emitted the event, or [`LOCAL`](crate::LOCAL).
     pub origin: String,
     /// The event.
     pub event: JournalEvent,
@@ -92,6 +95,11 @@ impl ProcessList {
         }
     }
 
+    /// Returns the compressed size in bytes.
+    pub fn size(&self) -> usize {
+        self.data.len()
+    }
+
     /// Decompresses the list, or returns `None` if it is damaged.
     pub fn decode(&self) -> Option<ProcessesResponse> {
         let mut json = Vec::new();
@@ -127,6 +135,14 @@ impl Journal {
                 .insert((origin.into(), list.time / SLOT_SECONDS), list);
         }
         has_room
+    }
+
+    /// Forgets the unsaved data of these nodes.
+    pub(crate) fn withdraw(&mut self, authors: &BTreeSet<NodeId>) {
+        let is_kept =
+            |origin: &str| !origin::author(origin).is_some_and(|id| authors.contains(&id));
+        self.events.retain(|(origin, _)| is_kept(origin));
+        self.lists.retain(|(origin, _), _| is_kept(origin));
     }
 
     pub(crate) fn save_events(&mut self, db: &Connection) -> Result<()> {
@@ -182,7 +198,8 @@ impl Journal {
         range: Range<i64>,
     ) -> Result<Vec<ProcessList>> {
         let mut statement = db.prepare_cached(
-            "SELECT time, data FROM processes WHERE slot BETWEEN ? AND ? AND origin = ?",
+            "SELECT time, data FROM processes WHERE slot BETWEEN ?1 AND ?2
+             AND instr(origin || '/', ?3 || '/') = 1",
         )?;
         let values = params![range.start / SLOT_SECONDS, range.end / SLOT_SECONDS, origin];
         let mut lists: Vec<_> = statement
@@ -202,8 +219,8 @@ impl Journal {
         time: i64,
     ) -> Result<Option<ProcessList>> {
         let slot = time / SLOT_SECONDS;
-        let earlier = "SELECT time, data FROM processes WHERE slot < ? AND origin = ?
-                       ORDER BY slot DESC LIMIT 1";
+        let earlier = "SELECT time, data FROM processes WHERE slot < ?1
+                       AND instr(origin || '/', ?2 || '/') = 1 ORDER BY slot DESC LIMIT 1";
         let mut lists = self.lists(db, origin, slot * SLOT_SECONDS..time + SLOT_SECONDS)?;
         lists.extend(
             db.query_row(earlier, params![slot, origin], read_list)
@@ -223,7 +240,7 @@ impl Journal {
     fn unsaved_lists(&self, origin: &str) -> impl Iterator<Item = &ProcessList> {
         self.lists
             .iter()
-            .filter(move |(key, _)| key.0 == origin)
+            .filter(move |(key, _)| crate::origin::name(&key.0) == origin)
             .map(|(_, list)| list)
     }
 }
@@ -298,7 +315,7 @@ fn read_page(
         bytes += ROW_BYTES + event.message.len() + data.len();
         page.events.push(StoredEvent {
             id: row.get(0)?,
-            origin: row.get(2)?,
+            origin: origin::name(&row.get::<_, String>(2)?).into(),
             event,
         });
     }
@@ -323,29 +340,87 @@ impl Table {
     /// Deletes a limited number of rows from before `cutoff`, in Unix seconds.
     pub(crate) fn expire(self, db: &Connection, cutoff: i64) -> Result<()> {
         for _ in 0..EXPIRY_BATCHES {
-            if self.delete_oldest(db, cutoff, BATCH_ROWS)? == 0 {
+            if self.delete_oldest(db, "*", cutoff, BATCH_ROWS)? == 0 {
                 break;
             }
         }
         Ok(())
     }
 
-    /// Deletes the oldest rows so that about `bytes_max` remain.
+    /// Deletes the oldest rows so that about `bytes_max` remain, starting with those of other nodes
+    /// that exceed their share.
     pub(crate) fn shrink(self, db: &Connection, bytes_max: i64) -> Result<()> {
+        if self.size(db)?.1 <= bytes_max {
+            return Ok(());
+        }
+
+        let text = match self {
+            Table::Events => "kind || node || message || data",
+            Table::Processes => "data",
+        };
+        let sql = format!(
+            "SELECT substr(origin, instr(origin, '/')), count(*),
+                    sum(octet_length({text}) + {ROW_BYTES})
+             FROM {} WHERE instr(origin, '/') GROUP BY 1",
+            self.name()
+        );
+        let authors: Vec<(String, i64, i64)> = (db.prepare(&sql)?)
+            .query_map([], |row| row.try_into())?
+            .collect::<rusqlite::Result<_>>()?;
+        for (suffix, rows, bytes) in authors {
+            let share = bytes_max / AUTHOR_BYTES_DIVISOR;
+            self.delete_excess(db, &format!("*{suffix}"), (rows, bytes), share)?;
+        }
+        self.delete_excess(db, "*", self.size(db)?, bytes_max)
+    }
+
+    /// Deletes all rows of one origin.
+    pub(crate) fn withdraw(self, db: &Connection, origin: &str) -> Result<()> {
+        let table = self.name();
+        let ids: Vec<i64> = db
+            .prepare(&format!("SELECT rowid FROM {table} WHERE origin = ?"))?
+            .query_map([origin], |row| row.get(0))?
+            .collect::<rusqlite::Result<_>>()?;
+        for batch in ids.chunks(BATCH_ROWS as usize) {
+            let sql =
+                format!("DELETE FROM {table} WHERE rowid IN (SELECT value FROM json_each(?))");
+            db.execute(&sql, [serde_json::to_string(batch)?])?;
+        }
+        Ok(())
+    }
+
+    /// Returns the number of rows and their bytes.
+    fn size(self, db: &Connection) -> Result<(i64, i64)> {
         let sql = format!(
             "SELECT (SELECT count(*) FROM {}), pgsize FROM dbstat('main', 1) WHERE name = ?",
             self.name()
         );
-        let (rows, bytes): (i64, i64) = db.query_row(&sql, [self.name()], |row| row.try_into())?;
+        Ok(db.query_row(&sql, [self.name()], |row| row.try_into())?)
+    }
+
+    fn delete_excess(
+        self,
+        db: &Connection,
+        origins: &str,
+        (rows, bytes): (i64, i64),
+        bytes_max: i64,
+    ) -> Result<()> {
         let mut excess = (rows as f64 * (1.0 - bytes_max as f64 / bytes as f64)) as i64;
         while excess > 0 {
-            self.delete_oldest(db, i64::MAX, excess.min(BATCH_ROWS))?;
+            self.delete_oldest(db, origins, i64::MAX, excess.min(BATCH_ROWS))?;
             excess -= BATCH_ROWS;
         }
         Ok(())
     }
 
-    fn delete_oldest(self, db: &Connection, cutoff: i64, count: i64) -> Result<usize> {
+    /// Deletes rows whose origin matches the pattern `origins`.
+    fn delete_oldest(
+        self,
+        db: &Connection,
+        origins: &str,
+        cutoff: i64,
+        count: i64,
+    ) -> Result<usize> {
         let table = self.name();
         let (column, cutoff) = match self {
             Table::Events => ("time", cutoff.saturating_mul(1_000_000)),
@@ -353,9 +428,10 @@ impl Table {
         };
         let sql = format!(
             "DELETE FROM {table} WHERE rowid IN
-             (SELECT rowid FROM {table} WHERE {column} < ? ORDER BY {column} LIMIT ?)"
+             (SELECT rowid FROM {table} WHERE {column} < ? AND origin GLOB ?
+              ORDER BY {column} LIMIT ?)"
         );
-        Ok(db.execute(&sql, [cutoff, count])?)
+        Ok(db.execute(&sql, params![cutoff, origins, count])?)
     }
 
     fn name(self) -> &'static str {

@@ -11,6 +11,7 @@ mod database;
 mod error;
 mod head;
 mod journal;
+pub mod origin;
 pub mod sql;
 mod store;
 
@@ -19,7 +20,5 @@ pub use compaction::Limits;
 pub use database::{set_aside, set_aside_files};
 pub use error::Error;
 pub use journal::{EventFilter, EventPage, ProcessList, StoredEvent};
+pub use origin::LOCAL;
 pub use store::{RangeQuery, SeriesData, Store};
-
-/// The origin of a node's own data. The origin of a replica is the name of the node it came from.
-pub const LOCAL: &str = "";

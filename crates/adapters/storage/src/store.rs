@@ -1,17 +1,19 @@
 //! The store's interface.
 
 use crate::blocks::{self, Block, Blocks, LOG, WIDTHS};
-use crate::catalog::{self, Catalog, SeriesFilter};
+use crate::catalog::{self, Catalog, Restored, SeriesFilter};
 use crate::compaction::{Compactor, Limits, SPANS};
 use crate::database;
 use crate::error::{Error, Result};
 use crate::head::Head;
-use crate::journal::{self, EventFilter, EventPage, Journal, ProcessList};
+use crate::journal::{self, EventFilter, EventPage, Journal, ProcessList, Table};
+use crate::origin;
 use peermon_api::JournalEvent;
-use peermon_model::{Kind, Point, Series, Timestamp};
+use peermon_model::{Kind, NodeId, Point, Series, Timestamp};
 use peermon_timeseries::{Bucket, Mode, Resampler};
 use rusqlite::Connection;
 use serde::{Deserialize, Serialize};
+use std::collections::{BTreeSet, HashMap};
 use std::ops::Range;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
@@ -23,6 +25,10 @@ const HEAD_BYTES_TARGET: i64 = 8 << 20;
 const HEAD_BYTES_MAX: i64 = 32 << 20;
 /// The store holds one series for this many bytes of its size limit.
 const BYTES_PER_SERIES: i64 = 2048;
+/// Another node may append samples of this fraction of the size limit in each [`QUOTA_PERIOD`], so
+/// that it cannot replace this node's history with its own.
+const AUTHOR_BYTES_DIVISOR: i64 = 4;
+const QUOTA_PERIOD: i64 = 12 * 3600;
 /// Seconds before a range in which to look for the base of a counter's first rate.
 const RATE_LOOKBACK: i64 = 3600;
 
@@ -90,6 +96,9 @@ pub struct Store {
     blocks: Blocks,
     head: Head,
     journal: Journal,
+    /// The bytes of samples that each other node has appended in `quota_period`.
+    appended: HashMap<NodeId, i64>,
+    quota_period: i64,
     dropped: u64,
 }
 
@@ -108,26 +117,66 @@ impl Store {
             catalog: Catalog::default(),
             blocks,
             journal: Journal::default(),
+            appended: HashMap::new(),
+            quota_period: 0,
             dropped: 0,
         })
     }
 
     /// Appends finite samples, keeping one per series and second. Reuse the `Arc` of each series,
-    /// and use it with only one origin.
+    /// and use it with only one [`origin`].
     ///
     /// If new series cannot be registered, the samples of the others are still appended.
     pub fn append(&mut self, origin: &str, points: &[Point]) -> Result<()> {
         let series_max = self.budget / BYTES_PER_SERIES;
         let registered = self.catalog.register(&self.db, origin, points, series_max);
+        let author = origin::author(origin);
+        let before = self.head.bytes();
+        let bytes_max = author.map_or(HEAD_BYTES_MAX, |author| {
+            let appended = self.appended.get(&author).copied().unwrap_or_default();
+            HEAD_BYTES_MAX.min(before + self.budget / AUTHOR_BYTES_DIVISOR - appended)
+        });
+
         for point in points.iter().filter(|point| point.value.is_finite()) {
             match self.catalog.number(&point.series) {
-                Some(number) if self.head.bytes() < HEAD_BYTES_MAX => {
+                Some(number) if self.head.bytes() < bytes_max => {
                     self.head.push(number, point.time, point.value);
                 }
                 _ => self.dropped += 1,
             }
         }
+        if let Some(author) = author {
+            *self.appended.entry(author).or_default() += self.head.bytes() - before;
+        }
         registered
+    }
+
+    /// Deletes everything that these nodes have sent. Their most recent samples become unreadable at
+    /// once, and leave the file within an hour. It reads whole tables, so call it rarely.
+    pub fn withdraw(&mut self, authors: &BTreeSet<NodeId>) -> Result<()> {
+        self.journal.withdraw(authors);
+        self.catalog = Catalog::default();
+        let db = &self.db;
+        let all = "SELECT origin FROM series UNION SELECT origin FROM events
+                   UNION SELECT origin FROM processes";
+        let mut origins: Vec<String> = (db.prepare(all)?)
+            .query_map([], |row| row.get(0))?
+            .collect::<rusqlite::Result<_>>()?;
+        origins.retain(|origin| origin::author(origin).is_some_and(|id| authors.contains(&id)));
+
+        for origin in origins {
+            Table::Events.withdraw(db, &origin)?;
+            Table::Processes.withdraw(db, &origin)?;
+            let numbers: Vec<u32> = db
+                .prepare("SELECT id FROM series WHERE origin = ?")?
+                .query_map([&origin], |row| row.get(0))?
+                .collect::<rusqlite::Result<_>>()?;
+            for number in numbers {
+                blocks::erase_series(db, number)?;
+                db.execute("DELETE FROM series WHERE id = ?", [number])?;
+            }
+        }
+        Ok(())
     }
 
     /// Saves events, ignoring exact duplicates. After an error, [`Store::save`] tries again.
@@ -149,6 +198,10 @@ impl Store {
     /// Writes all appended data, and compresses, summarises and deletes older data when it is due.
     pub fn save(&mut self, now: i64) -> Result<()> {
         self.budget = database::budget(&self.directory, self.limits.size_max);
+        if std::mem::replace(&mut self.quota_period, now / QUOTA_PERIOD) != self.quota_period {
+            self.appended.clear();
+        }
+
         let db = &self.db;
         let log = self.blocks.tier(LOG).next();
         let should_seal = self.is_head_full()
@@ -195,7 +248,22 @@ impl Store {
     ///
     /// Returns [`Error::TooManyPoints`] if the result has more than `points_max` buckets.
     pub fn read(&mut self, query: &RangeQuery, points_max: usize) -> Result<Vec<SeriesData>> {
-        let selection = self.catalog.select(&self.db, &query.filter)?;
+        self.read_series(query, Restored::Include, points_max)
+    }
+
+    /// Like [`Store::read`], but without the samples that were restored from replicas. Use it for
+    /// data that is passed on as this node's own, and so could not be withdrawn.
+    pub fn read_own(&mut self, query: &RangeQuery, points_max: usize) -> Result<Vec<SeriesData>> {
+        self.read_series(query, Restored::Omit, points_max)
+    }
+
+    fn read_series(
+        &mut self,
+        query: &RangeQuery,
+        restored: Restored,
+        points_max: usize,
+    ) -> Result<Vec<SeriesData>> {
+        let selection = self.catalog.select(&self.db, &query.filter, restored)?;
         let mut reader = Reader::new(self, query, points_max);
         for series in selection.iter() {
             reader.add(Arc::clone(series), 0)?;
@@ -216,7 +284,7 @@ impl Store {
         deadline: Instant,
     ) -> Result<Vec<SeriesData>> {
         let mut reader = Reader::new(self, query, points_max);
-        catalog::scan(&self.db, &query.filter, Some(deadline), |series| {
+        catalog::scan(&self.db, &query.filter, Restored::Include, Some(deadline), |series| {
             let weight = series.memory_bytes().div_ceil(size_of::<Bucket>());
             reader.add(series, weight)
         })?;
@@ -227,7 +295,7 @@ impl Store {
     /// Returns the end of a range that starts at `from` and holds at most about `points` samples
     /// or rollups. Periods without data do not count.
     pub fn page_end(&mut self, filter: &SeriesFilter, from: i64, points: usize) -> Result<i64> {
-        let series = self.catalog.select(&self.db, filter)?.len();
+        let series = self.catalog.select(&self.db, filter, Restored::Omit)?.len();
         let buckets = (points / series.max(1)).max(1) as i64;
         let cover = self.blocks.cover(&(from..i64::MAX), 1);
         let starts = cover.iter().map(|block| (block.first, block.width));
@@ -239,7 +307,7 @@ impl Store {
 
     /// Lists stored series.
     pub fn series(&mut self, filter: &SeriesFilter) -> Result<Arc<[Arc<Series>]>> {
-        self.catalog.select(&self.db, filter)
+        self.catalog.select(&self.db, filter, Restored::Include)
     }
 
     /// Returns the matching events of all origins, newest first.
@@ -257,7 +325,7 @@ impl Store {
         journal::after(&self.db, id, from)
     }
 
-    /// Returns the process lists in `range`, oldest first.
+    /// Returns the process lists of the node with this [`origin::name`] in `range`, oldest first.
     pub fn processes(&self, origin: &str, range: Range<i64>) -> Result<Vec<ProcessList>> {
         self.journal.lists(&self.db, origin, range)
     }

@@ -6,6 +6,12 @@ use peermon_model::{Timestamp, Unit};
 use serde::{Deserialize, Serialize};
 use utoipa::ToSchema;
 
+/// The field in a stored event's data that names the node that recorded it, if that is not the
+/// node that it concerns.
+pub const REPORTED_BY: &str = "reported_by";
+/// The field in a stored event's data that names the node whose replica supplied it.
+pub const COPY_FROM: &str = "copy_from";
+
 /// Lists the names of the metrics in this node's store, including its replicas.
 #[derive(Clone, Debug, Serialize, Deserialize, ToSchema)]
 #[serde(deny_unknown_fields)]

@@ -18,9 +18,14 @@ mod worker;
 
 use config::Config;
 use peermon_model::Extension;
-use peermon_model::{Selector, Timestamp};
+use peermon_model::{Selector, SeriesKey, Timestamp};
 use peermon_runtime::{Context, Feature, now};
 use worker::Worker;
+
+/// The size of the name and labels of a replicated series.
+const KEY_BYTES_MAX: usize = 4096;
+/// The memory that a label takes besides its text.
+const LABEL_BYTES: usize = 48;
 
 /// The history feature.
 pub const FEATURE: Feature = Feature {
@@ -39,7 +44,10 @@ fn start(cx: &Context) {
         let started = seconds(now());
         let ticks = recorder::start(cx, &worker);
         if config.replicate {
-            cx.spawn(restore::run(cx.clone(), worker.clone(), started));
+            let store = worker.clone();
+            cx.supervise("history restore", cx, move |cx| {
+                restore::run(cx, store.clone(), started)
+            });
             return replica::start(cx, &worker, ticks);
         }
     }
@@ -62,4 +70,13 @@ fn timestamp(seconds: i64) -> Timestamp {
 
 fn builtin_selector(text: &str) -> Selector {
     text.parse().expect("built-in selectors are valid")
+}
+
+/// Returns whether the name and labels of another node's series are of a size to store.
+fn is_storable(key: &SeriesKey) -> bool {
+    let labels = key
+        .labels
+        .iter()
+        .map(|(name, value)| name.len() + value.len() + LABEL_BYTES);
+    key.target.len() + key.metric.len() + labels.sum::<usize>() <= KEY_BYTES_MAX
 }

@@ -187,7 +187,7 @@ fn log_page(
         totals: true,
     };
     let series = store
-        .read(&query, POINTS_MAX)?
+        .read_own(&query, POINTS_MAX)?
         .into_iter()
         .map(|data| RawSeries {
             key: data.series.key.clone(),

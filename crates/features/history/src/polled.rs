@@ -134,7 +134,7 @@ async fn receive(cx: &Context, worker: &Worker, id: NodeId, name: &str) -> Resul
             let members: HashSet<_> = names.collect();
             let polled = series
                 .into_iter()
-                .filter(|s| !members.contains(&*s.key.target));
+                .filter(|s| !members.contains(&*s.key.target) && crate::is_storable(&s.key));
             let room = SERIES_MAX - known.len();
             known.extend(polled.take(room).map(|series| (series.id, series)));
         }
@@ -147,11 +147,12 @@ async fn receive(cx: &Context, worker: &Worker, id: NodeId, name: &str) -> Resul
                 value,
             })
         });
-        worker.append(Append {
-            origin: name.into(),
+        let data = Append {
+            origin: peermon_storage::origin::received(name, id),
             points: points.collect(),
             ..Append::default()
-        });
+        };
+        worker.append_received(data).await?;
     }
     Ok(())
 }

@@ -47,13 +47,18 @@ pub(crate) fn start(cx: &Context, worker: &Worker) -> watch::Receiver<()> {
     });
 
     let (ticks, receiver) = watch::channel(());
-    let sampler = Sampler {
-        cx: cx.clone(),
-        series: HashMap::new(),
-        previous: 0,
-    };
-    cx.spawn(sampler.run(worker.clone(), ticks));
-    cx.spawn(save_periodically(cx.clone(), worker.clone()));
+    let state = (cx.clone(), worker.clone());
+    cx.supervise("history recorder", &state, move |(cx, worker)| {
+        let sampler = Sampler {
+            cx,
+            series: HashMap::new(),
+            previous: 0,
+        };
+        sampler.run(worker, ticks.clone())
+    });
+    cx.supervise("history saver", &state, |(cx, worker)| {
+        save_periodically(cx, worker)
+    });
 
     let worker = worker.clone();
     cx.on_shutdown(async move {
@@ -70,19 +75,26 @@ pub(crate) fn start(cx: &Context, worker: &Worker) -> watch::Receiver<()> {
 fn forward<T: Clone + Send + 'static>(
     cx: &Context,
     worker: &Worker,
-    mut receiver: broadcast::Receiver<T>,
+    receiver: broadcast::Receiver<T>,
     convert: fn(T) -> Append,
 ) {
-    let (counters, worker) = (cx.clone(), worker.clone());
-    cx.spawn(async move {
-        loop {
-            match receiver.recv().await {
-                Ok(item) => worker.append(convert(item)),
-                Err(RecvError::Lagged(count)) => counters.count("history.dropped.lagged", count),
-                Err(RecvError::Closed) => return,
+    // A restarted task continues with the same receiver, so that it misses nothing.
+    let receiver = Arc::new(tokio::sync::Mutex::new(receiver));
+    let state = (cx.clone(), worker.clone(), receiver);
+    cx.supervise(
+        "history recorder",
+        &state,
+        move |(cx, worker, receiver)| async move {
+            let mut receiver = receiver.lock().await;
+            loop {
+                match receiver.recv().await {
+                    Ok(item) => worker.append(convert(item)),
+                    Err(RecvError::Lagged(count)) => cx.count("history.dropped.lagged", count),
+                    Err(RecvError::Closed) => return,
+                }
             }
-        }
-    });
+        },
+    );
 }
 
 async fn save_periodically(cx: Context, worker: Worker) {

@@ -14,8 +14,8 @@ use std::collections::HashMap;
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::sync::watch;
-use tokio::task::JoinSet;
 use tokio::time::{sleep, timeout};
+use tokio_util::task::AbortOnDropHandle;
 
 /// Replicated in addition to the vitals.
 const METRICS: [&str; 6] = [
@@ -74,7 +74,8 @@ pub(crate) fn start(cx: &Context, worker: &Worker, ticks: watch::Receiver<()>) {
     cx.router
         .peer_subscribe(&(worker.clone(), ticks, streams.clone()), serve);
     polled::start(cx, streams);
-    cx.spawn(assign(cx.clone(), worker.clone()));
+    let worker = worker.clone();
+    cx.supervise("history replicas", cx, move |cx| assign(cx, worker.clone()));
 }
 
 /// Returns the metrics that are replicated.
@@ -151,7 +152,7 @@ impl Cursor {
         };
 
         let mut update = Update::default();
-        for data in store.read(&query, usize::MAX)? {
+        for data in store.read_own(&query, usize::MAX)? {
             let sent = self.sample_times.entry(data.series.id).or_insert_with(|| {
                 update.series.push(Arc::clone(&data.series));
                 i64::MIN
@@ -183,7 +184,7 @@ impl Cursor {
 }
 
 /// The data that a task copies from a node.
-#[derive(PartialEq, Eq, Hash)]
+#[derive(Clone, Copy, PartialEq, Eq, Hash)]
 enum Content {
     Own,
     Polled,
@@ -192,38 +193,29 @@ enum Content {
 /// Keeps tasks running for each node that this node should copy.
 async fn assign(cx: Context, worker: Worker) {
     let mut changes = cx.host.table_changes();
-    let mut tasks = JoinSet::new();
     let mut running = HashMap::new();
     loop {
         let mut previous = std::mem::take(&mut running);
         for source in ring::sources(&cx.host.table()) {
-            let (id, name) = (source.record.id, source.record.name.to_string());
-            if Summary::polls_any(source) {
-                let key = (id, source.record.incarnation, Content::Polled);
+            let replica = Replica {
+                cx: cx.clone(),
+                worker: worker.clone(),
+                id: source.record.id,
+                name: source.record.name.to_string(),
+            };
+            let polled = Summary::polls_any(source).then_some(Content::Polled);
+            for content in polled.into_iter().chain([Content::Own]) {
+                let key = (replica.id, source.record.incarnation, content);
                 let task = previous.remove(&key).unwrap_or_else(|| {
-                    tasks.spawn(polled::copy(cx.clone(), worker.clone(), id, name.clone()))
+                    let copy = move |replica: Replica| replica.copy(content);
+                    AbortOnDropHandle::new(cx.supervise("history replica", &replica, copy))
                 });
                 running.insert(key, task);
             }
-
-            let key = (id, source.record.incarnation, Content::Own);
-            let task = previous.remove(&key).unwrap_or_else(|| {
-                tasks.spawn(
-                    Replica {
-                        cx: cx.clone(),
-                        worker: worker.clone(),
-                        id,
-                        name,
-                    }
-                    .run(),
-                )
-            });
-            running.insert(key, task);
         }
-        previous.values().for_each(tokio::task::AbortHandle::abort);
+        drop(previous);
 
         sleep(REASSIGN_PAUSE).await;
-        while tasks.try_join_next().is_some() {}
         if changes.changed().await.is_err() {
             return;
         }
@@ -231,6 +223,7 @@ async fn assign(cx: Context, worker: Worker) {
 }
 
 /// The receiver of one node's data.
+#[derive(Clone)]
 struct Replica {
     cx: Context,
     worker: Worker,
@@ -239,6 +232,13 @@ struct Replica {
 }
 
 impl Replica {
+    async fn copy(self, content: Content) {
+        match content {
+            Content::Own => self.run().await,
+            Content::Polled => polled::copy(self.cx, self.worker, self.id, self.name).await,
+        }
+    }
+
     async fn run(self) {
         let mut backoff = RETRY;
         loop {
@@ -272,8 +272,11 @@ impl Replica {
             // A member must not be able to write the history of another node.
             let own = series
                 .into_iter()
-                .filter(|series| series.key.target == self.name);
-            known.extend(own.map(|series| (series.id, series)));
+                .filter(|series| series.key.target == self.name && crate::is_storable(&series.key));
+            known.extend(
+                own.take(SERIES_MAX - known.len())
+                    .map(|series| (series.id, series)),
+            );
 
             let mut points = Vec::new();
             for (id, samples) in samples {
@@ -289,17 +292,13 @@ impl Replica {
             let events = serde_json::from_str(&events)
                 .map_err(|error| Error::Unavailable(format!("invalid events: {error}")))?;
 
-            let is_backfill = points.len() > PAGE_POINTS / 20;
-            let origin = self.name.clone();
-            self.worker.append(Append {
-                origin,
+            let data = Append {
+                origin: storage::origin::received(&self.name, self.id),
                 points: points.into(),
                 events,
                 processes,
-            });
-            if is_backfill {
-                self.worker.run(|_| Ok(())).await?;
-            }
+            };
+            self.worker.append_received(data).await?;
         }
         Ok(())
     }

@@ -12,7 +12,7 @@ use futures_util::TryStreamExt;
 use peermon_api::Error;
 use peermon_model::{NodeId, Point, SeriesKey};
 use peermon_runtime::Context;
-use peermon_storage::{RangeQuery, SeriesData, SeriesFilter};
+use peermon_storage::{RangeQuery, SeriesData, SeriesFilter, origin};
 use std::collections::{BTreeSet, HashMap};
 use std::ops::Range;
 use std::sync::Arc;
@@ -58,9 +58,12 @@ async fn attempt(cx: &Context, worker: &Worker, started: i64) -> Result<(), Erro
     let stored = worker
         .run(move |store| store.read(&own, POINTS_MAX))
         .await?;
-    let mut newest: HashMap<_, _> = (stored.iter())
-        .filter_map(|data| Some((data.series.key.clone(), data.buckets.last()?.time)))
-        .collect();
+    let mut newest = HashMap::new();
+    for data in &stored {
+        let time = data.buckets.last().map_or(0, |bucket| bucket.time);
+        let last = newest.entry(data.series.key.clone()).or_insert(time);
+        *last = time.max(*last);
+    }
 
     let mut result = Ok(());
     for holder in holders(cx) {
@@ -109,6 +112,7 @@ async fn copy(
 
         cx.count("history.restored", points.len() as u64);
         worker.append(Append {
+            origin: origin::received(origin::LOCAL, holder),
             points: points.into(),
             ..Append::default()
         });
@@ -145,7 +149,9 @@ async fn read(
     found.retain_mut(|data| {
         data.buckets.retain(|bucket| range.contains(&bucket.time));
         let key = &data.series.key;
-        key.target == name && filter.selectors.iter().any(|one| one.matches(key))
+        key.target == name
+            && crate::is_storable(key)
+            && filter.selectors.iter().any(|one| one.matches(key))
     });
     Ok(found)
 }

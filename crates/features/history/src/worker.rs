@@ -1,26 +1,33 @@
 //! The thread that owns the store, so that a slow or failing disk affects only history.
 
 use crate::config::Config;
-use crate::seconds;
+use crate::{seconds, timestamp};
 use parking_lot::Mutex;
 use peermon_api::{Error, Identity, JournalEvent};
 use peermon_model::{NodeId, units};
-use peermon_runtime::{Batch, Context, Slot, Slots, now};
-use peermon_storage::{self as storage, Limits, ProcessList, Store};
+use peermon_runtime::{Batch, CLOCK_LEAD_MAX, Context, Slot, Slots, now, panic};
+use peermon_storage::{self as storage, Limits, ProcessList, Store, origin};
+use std::collections::BTreeSet;
 use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
-use tokio::sync::{mpsc, oneshot};
+use tokio::sync::{mpsc, oneshot, watch};
 
 /// Jobs that can wait for the thread. Further callers wait for room.
 const JOBS_MAX: usize = 64;
 /// Reads in progress, and those of one node. With one each, no node can fill the queue of jobs.
 const READS_MAX: usize = JOBS_MAX / 2;
 const READS_PER_NODE_MAX: usize = 1;
-/// Samples that can wait for the thread: about 12 MB.
+/// Samples that can wait for the thread: about 12 MB. Other nodes' data has its own such limit.
 const QUEUED_SAMPLES_MAX: usize = 500_000;
 /// An event or a process list counts as this many queued samples.
 const RECORD_WEIGHT: usize = 100;
+/// Above this many queued samples of other nodes, their streams wait for the thread.
+const RECEIVED_SAMPLES_WAIT: usize = 1_000;
+/// The age of the oldest data from another node: a backfill, plus `CLOCK_LEAD_MAX`.
+const RECEIVED_AGE_MAX: Duration = Duration::from_hours(48);
+/// The size of another node's event or process list, which leaves room for a path report.
+const RECORD_BYTES_MAX: usize = 512 << 10;
 /// The clock counts as stepped back when it is this many seconds before the previous save.
 const CLOCK_TOLERANCE: i64 = 2;
 /// How long `peermon status` reports a clock step.
@@ -29,7 +36,7 @@ const CLOCK_NOTICE: Duration = Duration::from_hours(1);
 /// Data for the store.
 #[derive(Debug, Default)]
 pub(crate) struct Append {
-    /// Empty for this node's own data.
+    /// See [`origin`]. Empty for this node's own data.
     pub(crate) origin: String,
     pub(crate) points: Batch,
     pub(crate) events: Vec<JournalEvent>,
@@ -39,7 +46,8 @@ pub(crate) struct Append {
 #[derive(Debug, Default)]
 struct Queue {
     appends: Vec<Append>,
-    weight: usize,
+    own_weight: usize,
+    received_weight: usize,
 }
 
 type Job = Box<dyn FnOnce(&mut Owner) + Send>;
@@ -77,17 +85,15 @@ impl Worker {
             },
             store: None,
             clock_stepped: None,
+            revoked: cx.host.revoked(),
+            restart_at: None,
         };
         let thread = std::thread::Builder::new()
             .name("history".into())
             .spawn(move || {
-                owner.save();
+                owner.run(&queue, Box::new(Owner::save));
                 while let Some(job) = receiver.blocking_recv() {
-                    if owner.store.is_some() {
-                        let Queue { appends, .. } = std::mem::take(&mut *queue.lock());
-                        appends.into_iter().for_each(|data| owner.append(data));
-                    }
-                    job(&mut owner);
+                    owner.run(&queue, job);
                 }
             });
         if let Err(error) = thread {
@@ -101,15 +107,51 @@ impl Worker {
     pub(crate) fn append(&self, data: Append) {
         let records = data.events.len() + data.processes.len();
         let mut queue = self.queue.lock();
-        if queue.weight >= QUEUED_SAMPLES_MAX {
+        let weight = if data.origin == origin::LOCAL {
+            &mut queue.own_weight
+        } else {
+            &mut queue.received_weight
+        };
+        if *weight >= QUEUED_SAMPLES_MAX {
             self.cx.count(
                 "history.dropped.queue_full",
                 (data.points.len() + records) as u64,
             );
             return;
         }
-        queue.weight += 1 + data.points.len() + records * RECORD_WEIGHT;
+        *weight += 1 + data.points.len() + records * RECORD_WEIGHT;
         queue.appends.push(data);
+    }
+
+    /// Queues another node's data, without what has an implausible time or size. It waits for the
+    /// thread after a large amount, so that one node cannot fill the queue.
+    pub(crate) async fn append_received(&self, mut data: Append) -> Result<(), Error> {
+        let count = |data: &Append| data.points.len() + data.events.len() + data.processes.len();
+        let before = count(&data);
+        let times = now() - RECEIVED_AGE_MAX..now() + CLOCK_LEAD_MAX;
+        let points = data
+            .points
+            .iter()
+            .filter(|point| times.contains(&point.time));
+        data.points = points.cloned().collect();
+        data.events.retain(|event| {
+            let is_small =
+                serde_json::to_vec(event).is_ok_and(|json| json.len() <= RECORD_BYTES_MAX);
+            is_small && times.contains(&event.time)
+        });
+        data.processes.retain(|list| {
+            list.size() <= RECORD_BYTES_MAX && times.contains(&timestamp(list.time))
+        });
+        if let dropped @ 1.. = before - count(&data) {
+            self.cx
+                .count("history.replica.dropped.invalid", dropped as u64);
+        }
+
+        self.append(data);
+        if self.queue.lock().received_weight > RECEIVED_SAMPLES_WAIT {
+            self.run(|_| Ok(())).await?;
+        }
+        Ok(())
     }
 
     /// Runs `job` on the store, which then includes all data queued so far.
@@ -146,11 +188,11 @@ impl Worker {
                 sender.send(job(owner)).ok();
             }
         });
-        self.jobs.send(job).await.ok();
-        let message = "history is off; set history.enabled = true on that node";
-        receiver
-            .await
-            .map_err(|_| Error::Unavailable(message.into()))
+        let off = "history is off; set history.enabled = true on that node";
+        let sent = self.jobs.send(job).await;
+        sent.map_err(|_| Error::Unavailable(off.into()))?;
+        let failure = |_| Error::Unavailable(format!("the history store {}", panic::Panicked));
+        receiver.await.map_err(failure)
     }
 }
 
@@ -161,9 +203,47 @@ struct Owner {
     limits: Limits,
     store: Option<Store>,
     clock_stepped: Option<Instant>,
+    /// Marked as seen once the store holds nothing from these nodes.
+    revoked: watch::Receiver<BTreeSet<NodeId>>,
+    /// When to open the store again after a panic.
+    restart_at: Option<Instant>,
 }
 
 impl Owner {
+    /// Appends the queued data and runs a job. After a panic, the store is opened again, which
+    /// loses the samples since the last save.
+    fn run(&mut self, queue: &Mutex<Queue>, job: Job) {
+        let result = panic::catch(|| {
+            panic::checkpoint("thread", "history");
+            if self
+                .restart_at
+                .take_if(|time| *time <= Instant::now())
+                .is_some()
+            {
+                self.open();
+            }
+            if self.store.is_some() {
+                self.withdraw_revoked();
+                let Queue { appends, .. } = std::mem::take(&mut *queue.lock());
+                appends.into_iter().for_each(|data| self.append(data));
+            }
+            job(self);
+        });
+        if result.is_err() {
+            self.store = None;
+            self.restart_at = Some(Instant::now() + self.cx.report_panic("history store"));
+        }
+    }
+
+    fn withdraw_revoked(&mut self) {
+        if self.revoked.has_changed().unwrap_or(false) {
+            let revoked = self.revoked.borrow_and_update().clone();
+            if !revoked.is_empty() && self.with_store(|store| store.withdraw(&revoked)).is_err() {
+                self.revoked.mark_changed();
+            }
+        }
+    }
+
     fn append(&mut self, data: Append) {
         let Append {
             origin,
@@ -171,6 +251,10 @@ impl Owner {
             events,
             processes,
         } = data;
+        if origin::author(&origin).is_some_and(|id| self.revoked.borrow().contains(&id)) {
+            return;
+        }
+
         let appended = self.with_store(|store| {
             for list in processes {
                 store.append_processes(&origin, list);
@@ -187,7 +271,7 @@ impl Owner {
     }
 
     fn save(&mut self) {
-        if self.store.is_none() {
+        if self.store.is_none() && self.restart_at.is_none() {
             self.open();
         }
 
@@ -205,6 +289,7 @@ impl Owner {
             match Store::open(&self.directory, self.limits) {
                 Ok(store) => {
                     self.store = Some(store);
+                    self.revoked.mark_changed();
                     break;
                 }
                 Err(error) => self.handle_failure(&error),

@@ -539,3 +539,64 @@ async fn memory_limit_falls_on_the_caller_that_reached_it() -> TestResult {
     assert_eq!(cx.call(&sum).await?.rows, [[json!(30_000.0)]]);
     Ok(())
 }
+
+#[tokio::test]
+async fn replica_names_its_sources_omits_future_times_and_ends_with_revocation() -> TestResult {
+    let cluster = Cluster::new(2, &[FEATURE]);
+    let future = now() + Duration::from_hours(25);
+    emit(&cluster.node(0), future, "alert.future").await;
+    emit(&cluster.node(0), ago(20), "alert.firing").await;
+    publish(&cluster.node(0), "cpu.busy", ago(20), &[0.5]).await;
+    wait_for_copy(&cluster, 1).await;
+
+    let events = StoredEventsQuery {
+        from: Some(ago(100)),
+        to: Some(future + Duration::from_secs(1)),
+        ..Default::default()
+    };
+    let stored = cluster.node(1).call(&events).await?.events;
+    assert_eq!(stored.len(), 1, "{stored:?}");
+    assert_eq!(
+        stored[0].data,
+        json!({"reported_by": "n0", "copy_from": "n1"})
+    );
+
+    // The holder learns of the revocation only when it returns.
+    cluster.stop(1).await;
+    cluster.revoke(0);
+    let cx = cluster.restart(1);
+    let samples = HistoryQuery {
+        nodes: Some("n[0-1]".into()),
+        ..query("cpu.busy")
+    };
+    let samples = eventually("the store", async || {
+        let response = cx.call(&samples).await.ok()?;
+        let is_answered = response.unanswered.iter().all(|entry| entry.node != "n1");
+        is_answered.then_some(response)
+    })
+    .await;
+    assert!(samples.series.is_empty());
+    assert!(cx.call(&events).await?.events.is_empty());
+    Ok(())
+}
+
+#[tokio::test]
+async fn restored_samples_end_with_the_revocation_of_their_holder() -> TestResult {
+    let cluster = Cluster::new(2, &[FEATURE]);
+    publish(&cluster.node(0), "cpu.busy", ago(20), &[0.5]).await;
+    wait_for_copy(&cluster, 1).await;
+    cluster.partition(&[]);
+    let directory = cluster.node(0).host.state_dir().join("history");
+    cluster.crash(0);
+    std::fs::remove_dir_all(directory).expect("the store exists");
+
+    let cx = cluster.restart(0);
+    eventually("the restored sample", async || {
+        let response = cx.call(&query("cpu.busy")).await.ok()?;
+        (response.unanswered.is_empty() && values(&response) == [0.5]).then_some(())
+    })
+    .await;
+    cluster.revoke(1);
+    assert!(cx.call(&query("cpu.busy")).await?.series.is_empty());
+    Ok(())
+}

@@ -9,6 +9,7 @@ use clap::ArgGroup;
 use peermon_api::history::StoredEventsQuery;
 use peermon_api::{ConnectionExt, Event, NextEvent, Service};
 use peermon_client::Client;
+use peermon_history::api::{COPY_FROM, REPORTED_BY};
 use std::time::{Duration, Instant};
 use time::OffsetDateTime;
 
@@ -79,12 +80,18 @@ fn list_stored(args: &Args, client: &Client, output: &mut Output<'_>) -> Result<
             Column::text("TIME", 255),
             Column::text("NODE", 100),
             Column::text("KIND", 150),
+            Column::text("FROM", 120),
             Column::text("MESSAGE", 250).wraps_to(20),
         ]);
         for event in stored.events {
             let time = format_time(event.time).replace(' ', "T");
+            let reporter = event.data[REPORTED_BY].as_str().unwrap_or(&event.node);
+            let from = match event.data[COPY_FROM].as_str() {
+                Some(holder) => format!("{reporter} via {holder}"),
+                None => reporter.into(),
+            };
             table.row(
-                [time, event.node, event.kind, event.message]
+                [time, event.node, event.kind, from, event.message]
                     .map(Cell::new)
                     .into(),
             );

@@ -1,8 +1,8 @@
 use crate::{event, series};
 use peermon_api::ProcessesResponse;
-use peermon_model::{Kind, Point, Series, Timestamp};
+use peermon_model::{Kind, NodeId, Point, Series, Timestamp};
 use peermon_storage::{
-    Error, EventFilter, LOCAL, Limits, ProcessList, RangeQuery, SeriesFilter, Store,
+    Error, EventFilter, LOCAL, Limits, ProcessList, RangeQuery, SeriesFilter, Store, origin,
 };
 use peermon_timeseries::Bucket;
 use serde_json::json;
@@ -344,4 +344,102 @@ fn closest_process_list_is_found() {
         }
         fixture.store.save(500).expect("save");
     }
+}
+
+const HOSTILE: NodeId = NodeId([1; 32]);
+
+fn small_store() -> Fixture {
+    Fixture::new(Limits {
+        size_max: 8 << 20,
+        ..Limits::default()
+    })
+}
+
+fn point(series: &Arc<Series>, time: i64) -> Point {
+    Point {
+        series: Arc::clone(series),
+        time: Timestamp::from_seconds(time as f64),
+        value: noise(time),
+    }
+}
+
+fn all_events() -> EventFilter {
+    EventFilter {
+        range: Timestamp(0)..Timestamp(i64::MAX),
+        limit: 10_000,
+        ..EventFilter::default()
+    }
+}
+
+#[test]
+fn withdrawal_follows_the_id_of_the_author_and_not_its_name() -> Result<(), Error> {
+    let mut fixture = small_store();
+    let usage = ProcessesResponse::new("n1".into(), None, None, 0.0);
+    for (author, time) in [(HOSTILE, START), (NodeId([2; 32]), START + 60)] {
+        let origin = origin::received("n1", author);
+        let store = &mut fixture.store;
+        store.append(&origin, &[point(&series("gauge", Kind::Gauge), time)])?;
+        store.append_events(&origin, vec![event(time, "test", json!(null))])?;
+        store.append_processes(&origin, ProcessList::new(time, &usage));
+    }
+    fixture.store.save(START + 60)?;
+    fixture.store.withdraw(&[HOSTILE].into())?;
+
+    let mut store = Fixture::open(fixture.close(), Limits::default());
+    let replicas = SeriesFilter {
+        replicas: true,
+        ..filter("gauge")
+    };
+    assert_eq!(store.store.series(&replicas)?.len(), 1);
+    let events = store.store.search_events(&all_events())?.events;
+    assert_eq!((events.len(), events[0].origin.as_str()), (1, "n1"));
+    assert_eq!(store.store.processes("n1", ALWAYS)?.len(), 1);
+    Ok(())
+}
+
+#[test]
+fn another_node_cannot_take_all_series_under_several_names() -> Result<(), Error> {
+    let mut fixture = small_store();
+    for name in ["a", "b", "c", "d", "e"] {
+        let flood = (0..1000).map(|n| point(&series(&format!("m{n}"), Kind::Gauge), START));
+        let origin = origin::received(name, HOSTILE);
+        fixture.store.append(&origin, &Vec::from_iter(flood))?;
+    }
+    fixture.record(START..START + 1, 1);
+    assert_eq!(fixture.sample_count(), 1);
+    Ok(())
+}
+
+#[test]
+fn another_node_has_a_quota_of_samples() -> Result<(), Error> {
+    let mut fixture = small_store();
+    let gauge = series("gauge", Kind::Gauge);
+    let origin = origin::received("n1", HOSTILE);
+    let flood: Vec<_> = (0..500_000).map(|n| point(&gauge, START + n)).collect();
+    fixture.store.append(&origin, &flood)?;
+    assert!(fixture.store.take_dropped() > 0);
+
+    fixture.store.save(START + DAY)?;
+    fixture.store.append(&origin, &flood[..1])?;
+    assert_eq!(fixture.store.take_dropped(), 0);
+    Ok(())
+}
+
+#[test]
+fn events_of_another_node_do_not_replace_older_local_ones() -> Result<(), Error> {
+    let mut fixture = small_store();
+    let store = &mut fixture.store;
+    store.append_events(LOCAL, vec![event(START, "local", json!(null))])?;
+    for time in START + 1..START + 100 {
+        let large = event(time, "flood", json!("x".repeat(100_000)));
+        store.append_events(&origin::received("n1", HOSTILE), vec![large])?;
+        store.save(time)?;
+    }
+
+    let local = EventFilter {
+        kind: "local".into(),
+        ..all_events()
+    };
+    assert_eq!(store.search_events(&local)?.events.len(), 1);
+    Ok(())
 }

@@ -2,6 +2,7 @@
 
 use super::scope::{Scope, mark_covered, time_range, unanswered};
 use super::{Queries, archive};
+use crate::api::{COPY_FROM, REPORTED_BY};
 use crate::peer::ReadEvents;
 use crate::ring;
 use futures_util::StreamExt;
@@ -107,13 +108,16 @@ impl Collector {
                 Ok(page) => {
                     answered += 1;
                     self.result.truncated |= page.truncated;
-                    for StoredEvent { origin, event, .. } in page.events {
+                    let events = page.events.into_iter().take(filter.limit);
+                    for stored in events.filter(|stored| filter.range.contains(&stored.event.time))
+                    {
+                        let StoredEvent {
+                            origin, mut event, ..
+                        } = stored;
                         mark_covered(&mut self.result.unanswered, &origin, &holder);
-                        self.add(
-                            if origin == LOCAL { &holder } else { &origin },
-                            event,
-                            filter,
-                        );
+                        let origin = if origin == LOCAL { &holder } else { &origin };
+                        attribute(&mut event, origin, &holder);
+                        self.add(origin, event, filter);
                     }
                 }
                 Err(error) => self
@@ -160,8 +164,14 @@ impl Collector {
             event.time,
             [&event.kind, &event.node, &event.message].map(String::clone),
         );
-        if self.found.contains_key(&key) {
-            return;
+        if let Some((old_origin, old)) = self.found.get(&key) {
+            // The original is better evidence than a copy.
+            let is_copy = |event: &JournalEvent| event.data.get(COPY_FROM).is_some();
+            if !is_copy(old) || is_copy(&event) || origin == archive::NAME {
+                return;
+            }
+            self.memory.shrink(event_bytes(old_origin, old));
+            self.found.remove(&key);
         }
 
         // At either limit, older events make room.
@@ -217,6 +227,23 @@ fn json_bytes(value: &Value) -> usize {
         _ => 0,
     };
     size_of::<Value>() + contents
+}
+
+/// Records in an event's data who vouches for it, unless the node that it concerns supplied it. Any
+/// member can claim anything about another, and `origin` is only the word of `holder`.
+fn attribute(event: &mut JournalEvent, origin: &str, holder: &str) {
+    let claims = [
+        (REPORTED_BY, (origin != event.node).then_some(origin)),
+        (COPY_FROM, (holder != origin).then_some(holder)),
+    ];
+    for (field, node) in claims {
+        match (node, &mut event.data) {
+            (Some(node), data @ (Value::Object(_) | Value::Null)) => data[field] = node.into(),
+            (Some(node), other) => *other = json!({ field: node, "value": other.take() }),
+            (None, Value::Object(data)) => drop(data.remove(field)),
+            (None, _) => {}
+        }
+    }
 }
 
 fn is_observed(kind: &str) -> bool {
