@@ -42,6 +42,8 @@ pub fn kinds() -> impl Iterator<Item = &'static str> {
 }
 
 fn start(cx: &Context) {
-    kinds::batch::reservations::start(cx);
-    query::start(&manager::Manager::start(cx));
+    let manager = manager::Manager::new(cx);
+    manager.start();
+    kinds::batch::reservations::start(&manager);
+    query::start(&manager);
 }

@@ -4,7 +4,7 @@ use crate::api::{SourceDefinition, SourceState};
 use crate::config::{FileSources, SOURCES};
 use crate::kinds;
 use crate::runner::{Pool, Runner};
-use crate::spec::{Origin, Spec};
+use crate::spec::Spec;
 use crate::worker::Worker;
 use parking_lot::Mutex;
 use peermon_model::{Extension, MemberState, NodeId, Snapshot, rendezvous};
@@ -13,8 +13,8 @@ use peermon_targets::Summary;
 use std::collections::BTreeMap;
 use std::sync::{Arc, Weak};
 use std::time::Duration;
-use tokio::sync::oneshot;
 use tokio::time::sleep;
+use tokio_util::sync::CancellationToken;
 use tokio_util::task::AbortOnDropHandle;
 
 /// Starts the key of each source in the cluster settings.
@@ -59,29 +59,26 @@ struct Task {
 }
 
 impl Manager {
-    pub(crate) fn start(cx: &Context) -> Arc<Manager> {
-        let manager = Arc::new(Manager {
+    pub(crate) fn new(cx: &Context) -> Arc<Manager> {
+        Arc::new(Manager {
             cx: cx.clone(),
             runners: Mutex::default(),
-        });
-        let scheduler = Scheduler {
-            manager: Arc::clone(&manager),
-            pool: Arc::default(),
-            specs: BTreeMap::new(),
-            candidates: None,
-            tasks: BTreeMap::new(),
-            pollers: Weak::new(),
-            advertised: None,
-        };
+        })
+    }
 
-        let (stop, stopped) = oneshot::channel();
-        let task = cx.spawn(scheduler.run(stopped));
+    /// Starts running the sources that are assigned to this node.
+    pub(crate) fn start(self: &Arc<Self>) {
+        let cx = &self.cx;
+        let stop = CancellationToken::new();
+        let stopped = stop.clone();
+        let task = cx.supervise("sources", self, move |manager| {
+            Scheduler::new(manager).run(stopped.clone())
+        });
         // Commands must be killed before the process exits.
         cx.on_shutdown(async move {
-            stop.send(()).ok();
+            stop.cancel();
             task.await.ok();
         });
-        manager
     }
 
     /// Returns the sources that this node runs, sorted by name.
@@ -92,11 +89,32 @@ impl Manager {
     /// Returns the sources in the cluster settings, or why this version cannot run them.
     pub(crate) fn settings(&self) -> BTreeMap<String, Result<Spec, String>> {
         let settings = self.cx.settings.watch();
-        let definitions = settings.borrow().list(SETTINGS_PREFIX);
+        let settings = settings.borrow();
         let validate = |(name, definition): (String, SourceDefinition)| {
-            (name, kinds::validate(definition, Origin::Settings))
+            let key = format!("{SETTINGS_PREFIX}{name}");
+            let spec = kinds::validate_stored(definition);
+            match &spec {
+                Ok(spec) => {
+                    let ignored = spec.ignored.iter().flat_map(|set| set.lock().clone());
+                    settings.report_ignored(&key, &Vec::from_iter(ignored));
+                }
+                Err(error) => settings.report_skipped(&key, error),
+            }
+            (name, spec)
         };
+        let definitions = settings.list(SETTINGS_PREFIX);
         definitions.into_iter().map(validate).collect()
+    }
+
+    /// Returns one source, from the local configuration or else the cluster settings.
+    pub(crate) fn find(&self, name: &str) -> Option<Spec> {
+        let stored = || {
+            let key = format!("{SETTINGS_PREFIX}{name}");
+            let definition = self.cx.settings.watch().borrow().get(&key)?;
+            kinds::validate_stored(definition).ok()
+        };
+        let local = self.file().into_iter().find(|spec| spec.name == name);
+        local.or_else(stored)
     }
 
     /// Returns the sources in the local configuration.
@@ -106,7 +124,21 @@ impl Manager {
 }
 
 impl Scheduler {
-    async fn run(mut self, mut stopped: oneshot::Receiver<()>) {
+    fn new(manager: Arc<Manager>) -> Scheduler {
+        // The sources of a scheduler that panicked have stopped with it.
+        manager.runners.lock().clear();
+        Scheduler {
+            manager,
+            pool: Arc::default(),
+            specs: BTreeMap::new(),
+            candidates: None,
+            tasks: BTreeMap::new(),
+            pollers: Weak::new(),
+            advertised: None,
+        }
+    }
+
+    async fn run(mut self, stopped: CancellationToken) {
         let (cx, pool) = (self.manager.cx.clone(), Arc::clone(&self.pool));
         let (mut settings, mut config) = (cx.settings.watch(), cx.host.config());
         let mut table = cx.host.table_changes();
@@ -123,7 +155,7 @@ impl Scheduler {
                 Ok(()) = table.changed(), if reads_table => {}
                 () = sleep(SELECTION_INTERVAL), if reads_table => {}
                 () = pool.changed.notified() => {}
-                _ = &mut stopped => break,
+                () = stopped.cancelled() => break,
             }
         }
 
@@ -251,12 +283,20 @@ pub(crate) fn eligible(nodes: &NodeSelector, table: &Snapshot) -> Vec<NodeId> {
     alive.map(|node| node.record.id).collect()
 }
 
+/// Returns whether `node` runs a source, according to this node's definition and table.
+pub(crate) fn is_poller(spec: &Spec, node: NodeId, table: &Snapshot) -> bool {
+    match &spec.nodes {
+        Some(nodes) => is_chosen(spec, node, &eligible(nodes, table), table),
+        None => node == table.me,
+    }
+}
+
 fn is_assigned(spec: &Spec, candidates: &Candidates, table: &Snapshot) -> bool {
-    let Some(nodes) = spec.nodes.as_ref().map(|nodes| &candidates[nodes]) else {
-        return true;
-    };
-    nodes.contains(&table.me)
-        && (!spec.has_one_owner() || owner(spec, nodes, table) == Some(table.me))
+    (spec.nodes.as_ref()).is_none_or(|nodes| is_chosen(spec, table.me, &candidates[nodes], table))
+}
+
+fn is_chosen(spec: &Spec, node: NodeId, nodes: &[NodeId], table: &Snapshot) -> bool {
+    nodes.contains(&node) && (!spec.has_one_owner() || owner(spec, nodes, table) == Some(node))
 }
 
 /// Chooses the node that polls. A target that is a node polls itself only if no other can, because
@@ -273,7 +313,35 @@ fn owner(spec: &Spec, nodes: &[NodeId], table: &Snapshot) -> Option<NodeId> {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::api::AddSource;
+    use crate::spec::Origin;
+    use peermon_api::{Caller, Error};
     use peermon_runtime::testing::Cluster;
+    use serde_json::json;
+
+    #[tokio::test]
+    async fn unknown_option_is_ignored_in_settings_but_refused_in_requests() -> Result<(), Error> {
+        let cluster = Cluster::new(1, &[]);
+        let cx = cluster.node(0);
+        let manager = Manager::new(&cx);
+        crate::query::start(&manager);
+
+        for (kind, is_known) in [("tcp", true), ("snmp", true), ("future", false)] {
+            let value = json!({"kind": kind, "target": "127.0.0.1:9", "name": kind, "colour": 1});
+            let request = AddSource {
+                source: serde_json::from_value(value.clone()).expect("a definition"),
+                replace: false,
+            };
+            assert!(matches!(cx.call(&request).await, Err(Error::BadRequest(_))));
+
+            let change = (format!("{SETTINGS_PREFIX}{kind}"), Some(value));
+            cx.settings.write(&Caller::DAEMON, vec![change]).await?;
+            assert_eq!(manager.settings()[kind].is_ok(), is_known, "{kind}");
+            let problem = &cx.problems()[&format!("setting source/{kind}")];
+            assert!(problem.contains(if is_known { "colour" } else { "skipped" }));
+        }
+        Ok(())
+    }
 
     #[tokio::test]
     async fn node_polls_itself_only_if_no_other_can() {

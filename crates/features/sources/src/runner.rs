@@ -6,7 +6,7 @@ use crate::kinds;
 use crate::source::{self, Source};
 use crate::spec::Spec;
 use parking_lot::Mutex;
-use peermon_runtime::Context;
+use peermon_runtime::{Context, panic};
 use peermon_targets::Summary;
 use std::sync::Arc;
 use std::time::Duration;
@@ -85,8 +85,21 @@ impl Runner {
     }
 
     /// Runs the source until the future is dropped. The first poll starts after `delay`.
+    ///
+    /// A source that panics is reported as failed, and is created again after a pause.
     pub(crate) async fn run(self: Arc<Self>, delay: Duration) {
+        while let Err(error) = panic::catch_async(Box::pin(self.build_and_run(delay))).await {
+            let part = format!("source {}", self.env.spec().name);
+            let pause = self.cx.report_panic(&part);
+            // The samples that caused the panic may still be waiting.
+            panic::catch(|| self.publish(Some(&format!("the source {error}")))).ok();
+            sleep(pause).await;
+        }
+    }
+
+    async fn build_and_run(&self, delay: Duration) {
         let spec = self.env.spec();
+        panic::checkpoint("source", &spec.name);
         match kinds::build(spec) {
             Ok(mut source) if spec.is_listener() => self.listen(&mut *source).await,
             Ok(mut source) => self.poll(&mut *source, delay).await,

@@ -2,11 +2,14 @@
 
 use crate::api::{SourceDefinition, SourceView};
 use crate::option::Secret;
+use parking_lot::Mutex;
 use peermon_model::limits::NAME_BYTES_MAX;
 use peermon_model::{AllowList, units};
 use peermon_runtime::NodeSelector;
 use serde::de::DeserializeOwned;
+use std::collections::BTreeSet;
 use std::net::{IpAddr, Ipv4Addr, SocketAddr};
+use std::sync::Arc;
 use std::time::Duration;
 
 const DEFAULT_INTERVAL: Duration = Duration::from_secs(30);
@@ -64,6 +67,8 @@ pub(crate) struct Spec {
     pub(crate) describes_node: bool,
     /// Whether the source polls a host.
     pub(crate) has_host: bool,
+    /// Collects the unknown options of a stored definition. If `None`, they are errors.
+    pub(crate) ignored: Option<Arc<Mutex<BTreeSet<String>>>>,
 }
 
 impl Spec {
@@ -106,6 +111,7 @@ impl Spec {
             nodes,
             describes_node: false,
             has_host: false,
+            ignored: None,
             definition,
         };
         spec.check_listener()?;
@@ -125,8 +131,23 @@ impl Spec {
     /// Decodes the options of the kind. `T` should deny unknown fields.
     pub(crate) fn options<T: DeserializeOwned>(&self) -> Result<T, String> {
         let options = self.definition.options.clone().into_iter().collect();
-        serde_path_to_error::deserialize(serde_json::Value::Object(options))
-            .map_err(|error| format!("invalid {} option: {error}", self.kind()))
+        self.decode(&serde_json::Value::Object(options))
+    }
+
+    /// Like [`Spec::options`], for a part of them.
+    pub(crate) fn decode<T: DeserializeOwned>(
+        &self,
+        options: &serde_json::Value,
+    ) -> Result<T, String> {
+        let invalid =
+            |error: &dyn std::fmt::Display| format!("invalid {} option: {error}", self.kind());
+        let Some(ignored) = &self.ignored else {
+            return serde_path_to_error::deserialize(options).map_err(|error| invalid(&error));
+        };
+        let (decoded, unknown) =
+            peermon_runtime::decode_tolerantly(options).map_err(|error| invalid(&error))?;
+        ignored.lock().extend(unknown);
+        Ok(decoded)
     }
 
     /// Splits a target such as `switch1`, `10.0.0.1:161` or `[::1]:161` into its host and port.

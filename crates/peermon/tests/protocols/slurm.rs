@@ -60,7 +60,11 @@ fn placement_avoids_allocated_and_drained_nodes() -> Result<()> {
              source = [{{ kind = 'slurm', interval = '1s', timeout = '30s' }}]"
         );
         // n0 polls, n1 belongs to Slurm, and n2 knows nothing about it.
-        let _others = [daemon(directory, 0, &config)?, daemon(directory, 1, "")?];
+        let consent = "source = [{ kind = 'slurm', nodes = 'n0' }]";
+        let _others = [
+            daemon(directory, 0, &config)?,
+            daemon(directory, 1, consent)?,
+        ];
         let observer = daemon(directory, 2, "")?;
         await_metrics(&[&["batch_nodes", r#"state="idle""#, " 1;"]])?;
         await_placement(&observer, 3, "")?;

@@ -1,7 +1,6 @@
 //! Reads numbers from the result of an LDAP search.
 //!
-//! This runs `ldapsearch`, because the `ldap3` crate panics on a malformed response. That would
-//! stop the daemon, and then each node that takes over the source.
+//! This runs `ldapsearch`, because the `ldap3` crate panics on a malformed response.
 
 use crate::env::Env;
 use crate::option::Secret;

@@ -44,8 +44,20 @@ pub(crate) const KINDS: &[Kind] = &[
 /// Checks a definition, including the options of its kind, and fills in its defaults.
 pub(crate) fn validate(definition: SourceDefinition, origin: Origin) -> Result<Spec, String> {
     let kind = find(&definition.kind)?;
-    let mut spec = Spec::new(definition, origin, kind.mode, kind.secrets)?;
-    let source = (kind.build)(&spec)?;
+    complete(Spec::new(definition, origin, kind.mode, kind.secrets)?)
+}
+
+/// Like [`validate`] for a definition in the cluster settings, whose unknown options may be those
+/// of a newer version. They are collected in [`Spec::ignored`].
+pub(crate) fn validate_stored(definition: SourceDefinition) -> Result<Spec, String> {
+    let kind = find(&definition.kind)?;
+    let mut spec = Spec::new(definition, Origin::Settings, kind.mode, kind.secrets)?;
+    spec.ignored = Some(std::sync::Arc::default());
+    complete(spec)
+}
+
+fn complete(mut spec: Spec) -> Result<Spec, String> {
+    let source = build(&spec)?;
     spec.identify(source.host(), source.default_name())?;
     Ok(spec)
 }

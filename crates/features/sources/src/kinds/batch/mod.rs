@@ -38,6 +38,12 @@ const fn kind<S: Scheduler>(name: &'static str) -> Kind {
     }
 }
 
+/// Returns whether sources of this kind read a batch scheduler.
+fn is_scheduler(kind: &str) -> bool {
+    let schedulers = [htcondor::KIND, lsf::KIND, pbs::KIND, slurm::KIND];
+    schedulers.iter().any(|scheduler| scheduler.name == kind)
+}
+
 /// A machine, as the scheduler sees it.
 #[derive(Debug)]
 struct Node {

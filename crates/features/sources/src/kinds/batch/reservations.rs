@@ -2,14 +2,19 @@
 //!
 //! The polling node sends each affected node a lease. That node advertises the reason in its own
 //! record, so placement sees it everywhere. This is not a drain, which would silence its alerts.
+//!
+//! A node accepts a lease only from the poller of a scheduler that it knows from the cluster
+//! settings or its own configuration.
 
 use crate::env::Env;
+use crate::manager::{self, Manager};
 use futures_util::{StreamExt, stream};
 use peermon_api::{Call, Error, Route};
 use peermon_model::{Extension, MemberState, NodeEntry, NodeId};
 use peermon_runtime::Context;
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
+use std::sync::Arc;
 use std::time::Duration;
 use tokio::sync::watch;
 use tokio::time::Instant;
@@ -39,17 +44,43 @@ impl Call for Reserve {
     const ROUTE: Route = Route::peer("sources/reserve");
 }
 
-/// The text to advertise and its expiry, by source.
-type Leases = BTreeMap<String, (String, Instant)>;
+/// The leases on this node, by source.
+type Leases = BTreeMap<String, Lease>;
 
-/// Accepts leases on this node.
-pub(crate) fn start(cx: &Context) {
-    let leases = watch::Sender::new(Leases::new());
-    cx.router.peer_call(&leases, reserve);
-    cx.spawn(advertise(cx.clone(), leases));
+#[derive(Clone)]
+struct Lease {
+    author: NodeId,
+    text: String,
+    expiry: Instant,
 }
 
-async fn reserve(leases: watch::Sender<Leases>, _: NodeId, request: Reserve) -> Result<(), Error> {
+/// Accepts leases on this node.
+pub(crate) fn start(manager: &Arc<Manager>) {
+    let cx = &manager.cx;
+    let leases = watch::Sender::new(Leases::new());
+    cx.router
+        .peer_call(&(Arc::clone(manager), leases.clone()), reserve);
+    cx.supervise("reservations", cx, move |cx| advertise(cx, leases.clone()));
+}
+
+async fn reserve(
+    (manager, leases): (Arc<Manager>, watch::Sender<Leases>),
+    author: NodeId,
+    request: Reserve,
+) -> Result<(), Error> {
+    let table = manager.cx.host.table();
+    let spec = manager.find(&request.source).filter(|spec| {
+        super::is_scheduler(spec.kind()) && manager::is_poller(spec, author, &table)
+    });
+    let Some(spec) = spec else {
+        manager.cx.count("sources.refused.reservations", 1);
+        return Err(Error::Forbidden(
+            "that node does not know this one as the scheduler's poller; add the source with \
+             `peermon source add`, or to that node's configuration with `nodes` naming the poller"
+                .into(),
+        ));
+    };
+
     let is_full =
         |leases: &Leases| leases.len() >= LEASES_MAX && !leases.contains_key(&request.source);
     let length = request.text.as_ref().map_or(0, String::len);
@@ -59,10 +90,18 @@ async fn reserve(leases: watch::Sender<Leases>, _: NodeId, request: Reserve) -> 
         )));
     }
 
-    let expiry = Instant::now() + request.lease.min(LEASE_MAX);
+    let longest = LEASE_MAX.min(spec.interval * LEASE_POLLS);
+    let expiry = Instant::now() + request.lease.min(longest);
     leases.send_modify(|leases| {
         match request.text {
-            Some(text) => leases.insert(request.source, (text, expiry)),
+            Some(text) => leases.insert(
+                request.source,
+                Lease {
+                    author,
+                    text,
+                    expiry,
+                },
+            ),
             None => leases.remove(&request.source),
         };
     });
@@ -71,16 +110,24 @@ async fn reserve(leases: watch::Sender<Leases>, _: NodeId, request: Reserve) -> 
 
 async fn advertise(cx: Context, leases: watch::Sender<Leases>) {
     let mut changes = leases.subscribe();
+    let mut revoked = cx.host.revoked();
     loop {
-        leases.send_modify(|leases| leases.retain(|_, lease| lease.1 > Instant::now()));
+        let is_valid = |lease: &Lease| {
+            lease.expiry > Instant::now() && !revoked.borrow().contains(&lease.author)
+        };
+        leases.send_modify(|leases| leases.retain(|_, lease| is_valid(lease)));
         let first = changes.borrow_and_update().values().next().cloned();
-        let (text, expiry) = first.unzip();
-        let text = text.map(|text| text.replace(char::is_control, " ").into_bytes());
-        cx.host.advertise(Extension::SCHEDULER, text);
+        let text = (first.as_ref()).map(|lease| lease.text.replace(char::is_control, " "));
+        cx.host
+            .advertise(Extension::SCHEDULER, text.map(String::into_bytes));
 
-        match expiry {
-            Some(expiry) => drop(tokio::time::timeout_at(expiry, changes.changed()).await),
-            None => drop(changes.changed().await),
+        let expiry = first
+            .as_ref()
+            .map_or_else(Instant::now, |lease| lease.expiry);
+        tokio::select! {
+            () = tokio::time::sleep_until(expiry), if first.is_some() => {}
+            _ = changes.changed() => {}
+            Ok(()) = revoked.changed() => {}
         }
     }
 }
@@ -155,13 +202,60 @@ mod tests {
     use super::*;
     use crate::spec::Origin;
     use peermon_runtime::{Feature, testing::Cluster};
-    use std::sync::Arc;
 
     const FEATURE: Feature = Feature {
         name: "reservations",
         options: &[],
-        start,
+        start: |cx| start(&Manager::new(cx)),
     };
+
+    /// Returns three nodes, which know a scheduler that `nodes` may poll.
+    fn cluster(nodes: &str) -> Cluster {
+        let cluster = Cluster::new(0, &[FEATURE]);
+        let config = format!(
+            "source = [{{ kind = 'slurm', nodes = '{nodes}' }}, \
+             {{ kind = 'tcp', name = 'web', target = 'web:80', nodes = '{nodes}' }}]"
+        );
+        for _ in 0..3 {
+            cluster.add(&config);
+        }
+        cluster
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn lease_needs_the_poller_and_ends_with_its_revocation_or_ten_intervals() {
+        let cluster = cluster("n0");
+        let target = cluster.node(1).host;
+        let reserve = async |index, source: &str| {
+            let request = Reserve {
+                source: source.into(),
+                text: Some("held".into()),
+                lease: LEASE_MAX,
+            };
+            cluster.node(index).peer_call(target.id(), &request).await
+        };
+        let is_reserved_after = async |seconds| {
+            tokio::time::sleep(Duration::from_secs(seconds)).await;
+            let table = target.table();
+            let record = &table.node(&table.me).unwrap().record;
+            record.extensions.contains_key(&Extension::SCHEDULER)
+        };
+
+        for (index, source) in [(2, "slurm"), (0, "unknown"), (0, "web")] {
+            assert!(matches!(
+                reserve(index, source).await,
+                Err(Error::Forbidden(_))
+            ));
+        }
+        reserve(0, "slurm").await.unwrap();
+        assert!(is_reserved_after(1).await);
+        assert!(!is_reserved_after(360).await);
+
+        reserve(0, "slurm").await.unwrap();
+        assert!(is_reserved_after(1).await);
+        cluster.revoke(0);
+        assert!(!is_reserved_after(1).await);
+    }
 
     #[test]
     fn either_name_may_omit_the_domain() {
@@ -173,7 +267,8 @@ mod tests {
 
     #[tokio::test(start_paused = true)]
     async fn lease_is_ended_by_another_node_or_expires() {
-        let cluster = Cluster::new(3, &[FEATURE]);
+        let cluster = cluster("n[0-1]");
+        cluster.crash(1);
         let poll = async |index, objections: [(&str, Option<String>); 2]| {
             let definition = serde_json::from_str(r#"{"kind": "slurm"}"#).unwrap();
             let spec = Arc::new(crate::kinds::validate(definition, Origin::File).unwrap());
@@ -183,7 +278,7 @@ mod tests {
             tokio::time::sleep(Duration::from_secs(1)).await;
         };
         let reserved = || {
-            let table = cluster.node(1).host.table();
+            let table = cluster.node(2).host.table();
             let records = table.nodes.iter().map(|node| &node.record);
             let texts = records.filter_map(|record| record.extensions.get(&Extension::SCHEDULER));
             let mut texts: Vec<_> = texts
@@ -193,9 +288,10 @@ mod tests {
             texts
         };
 
-        poll(0, [("n1", Some("a".into())), ("n2", Some("b".into()))]).await;
-        assert_eq!(reserved(), ["slurm: a", "slurm: b"]);
+        poll(0, [("n0", None), ("n2", Some("b".into()))]).await;
+        assert_eq!(reserved(), ["slurm: b"]);
         cluster.crash(0);
+        cluster.restart(1);
         poll(1, [("n1", Some("a".into())), ("n2", None)]).await;
         assert_eq!(reserved(), ["slurm: a"]);
         tokio::time::sleep(Duration::from_mins(6)).await;

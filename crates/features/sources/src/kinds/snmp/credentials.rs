@@ -2,6 +2,7 @@
 
 use crate::env::Env;
 use crate::option::Secret;
+use crate::spec::Spec;
 use async_snmp::{
     Auth, AuthProtocol, DesSaltState, MasterKeys, PersistedDesSaltState, PrivProtocol,
     SecurityLevel, UsmConfig,
@@ -43,9 +44,8 @@ enum Version {
 
 impl Credentials {
     /// Decodes and validates the options.
-    pub(super) fn new(options: serde_json::Value) -> Result<Credentials, String> {
-        let this: Credentials = serde_path_to_error::deserialize(options)
-            .map_err(|error| format!("invalid SNMP option: {error}"))?;
+    pub(super) fn new(spec: &Spec, options: &serde_json::Value) -> Result<Credentials, String> {
+        let this: Credentials = spec.decode(options)?;
         this.protocols()?;
         if (this.version()? == Version::V3) != this.user.is_some() {
             return Err("version 3 needs `user`, and other versions need `community`".into());

@@ -82,7 +82,7 @@ fn build(spec: &Spec) -> Result<Box<dyn Source>, String> {
         port,
         profile: options.profile.unwrap_or(Profile::Interfaces),
         oids: options.oids,
-        credentials: Credentials::new(options.credentials)?,
+        credentials: Credentials::new(spec, &options.credentials)?,
         login: None,
         counters: Counters::default(),
         walking: Arc::new(Walking {

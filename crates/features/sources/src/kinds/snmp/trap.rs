@@ -36,7 +36,7 @@ const STANDARD_NAMES: [&str; 5] = [
 struct Traps(Credentials);
 
 fn build(spec: &Spec) -> Result<Box<dyn Source>, String> {
-    Ok(Box::new(Traps(Credentials::new(spec.options()?)?)))
+    Ok(Box::new(Traps(Credentials::new(spec, &spec.options()?)?)))
 }
 
 #[async_trait]
