@@ -6,7 +6,7 @@ use futures_util::future::join_all;
 use peermon_api::archive::{LogPage, ReadLog};
 use peermon_backends::Error;
 use peermon_model::NodeId;
-use peermon_runtime::{Context, is_live, now};
+use peermon_runtime::{CLOCK_LEAD_MAX, Context, is_live, now};
 use std::time::Duration;
 
 /// Nodes whose pages are read concurrently and held in memory.
@@ -99,6 +99,12 @@ impl Exporter {
             from: cursor.from,
         };
         let mut page = self.cx.peer_call(id, &request).await?;
+        // The position never moves back, and would outlast the node that set it.
+        if page.next > now() + CLOCK_LEAD_MAX {
+            return Err(peermon_api::Error::Unavailable(
+                "its clock is more than a day ahead; correct it".into(),
+            ));
+        }
         if page.next <= cursor.from {
             (page.next, page.more) = (cursor.from, false);
         }
@@ -169,5 +175,29 @@ impl Exporter {
 impl Drop for Exporter {
     fn drop(&mut self) {
         self.cx.set_problem(&self.component(), None);
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use peermon_runtime::testing::Cluster;
+
+    #[tokio::test]
+    async fn node_cannot_move_its_position_far_into_the_future() {
+        let cluster = Cluster::new(2, &[]);
+        let cx = cluster.node(0);
+        let peer = cluster.node(1);
+        peer.router.peer_call(&(), |(), _, _: ReadLog| async {
+            Ok(LogPage {
+                next: now() + CLOCK_LEAD_MAX * 2,
+                ..LogPage::default()
+            })
+        });
+
+        let options = serde_json::from_str(r#"{"command": ["true"]}"#).expect("valid options");
+        let export = Export::new(options, cx.bus.builtin()).expect("a valid export");
+        let page = Exporter::new(&cx, export).read(peer.host.id(), "n1").await;
+        assert!(page.is_err_and(|error| error.to_string().contains("ahead")));
     }
 }

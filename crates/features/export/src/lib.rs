@@ -25,7 +25,7 @@ pub const FEATURE: Feature = Feature {
 fn start(cx: &Context) {
     let archive = Archive::register(cx);
     remote_read::register(cx);
-    cx.spawn(run(cx.clone(), archive));
+    cx.supervise("export", cx, move |cx| run(cx, archive.clone()));
 }
 
 /// Runs the configured exports, and restarts them when their configuration changes.
