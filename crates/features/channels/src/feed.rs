@@ -72,8 +72,7 @@ impl Feed {
             opening: Semaphore::new(OPENING_MAX),
         });
 
-        let feed = Arc::clone(&shared);
-        let task = cx.spawn(async move {
+        let task = cx.supervise("subscription", &shared, move |feed| async move {
             tokio::join!(feed.follow_nodes(), feed.aggregate(period), async {
                 sleep(NO_MATCH_DELAY).await;
                 feed.fanout.lock().report_no_match(&feed.nodes.to_string());
@@ -174,9 +173,9 @@ impl Shared {
             let link = links.entry(id).or_insert_with(|| {
                 fanout.add_source(id, name);
                 let (is_live, liveness) = watch::channel(is_live);
-                let task = self
-                    .cx
-                    .spawn(Arc::clone(self).run_link(id, includes_node, liveness));
+                let task = self.cx.supervise("subscription", self, move |feed| {
+                    feed.run_link(id, includes_node, liveness.clone())
+                });
                 LinkTask {
                     includes_node,
                     is_live,

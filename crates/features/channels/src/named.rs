@@ -46,9 +46,10 @@ pub(crate) fn start(cx: &Context, clients: Arc<Clients>, server: Arc<Server>) {
     cx.router.call(&channels, Channels::delete);
     cx.router.call(&channels, Channels::list);
 
-    let mut settings = cx.settings.watch();
     channels.update_clients();
-    cx.spawn(async move {
+    cx.supervise("channels", &channels, |channels| async move {
+        let mut settings = channels.cx.settings.watch();
+        settings.mark_changed();
         while settings.changed().await.is_ok() {
             channels.update_clients();
         }

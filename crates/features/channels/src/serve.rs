@@ -25,6 +25,8 @@ const LEASES_MAX: usize = 4096;
 const LEASES_PER_PEER_MAX: usize = 1024;
 /// The memory of a lease's task and stream.
 const LEASE_BYTES: usize = 2048;
+/// Leases with a sampler that one other node may hold: half of the samplers that a node runs.
+const SAMPLERS_PER_PEER_MAX: usize = 32;
 /// Time between checks for expired series.
 const MAINTENANCE_INTERVAL: Duration = Duration::from_secs(1);
 
@@ -65,6 +67,7 @@ struct Lease {
     watch: Watch,
     source: Source,
     includes_node: bool,
+    has_sampler: bool,
     samples: Meter,
     cost: Meter,
 }
@@ -142,7 +145,10 @@ impl Server {
         let nodes = request.definition.watch.nodes.as_deref().map(str::parse);
         let mut targets = TargetFilter::new(&cx, nodes.transpose()?, request.includes_node);
         let sampler = match plan.interval().filter(|_| request.includes_node) {
-            Some(_) => cx.bus.sample_faster(&demand)?,
+            Some(_) => {
+                self.admit_sampler(peer)?;
+                cx.bus.sample_faster(&demand)?
+            }
             None => None,
         };
         let bus = cx.bus.subscribe();
@@ -166,6 +172,7 @@ impl Server {
         let lease = Arc::new(Mutex::new(Lease {
             watch: request.definition.watch,
             includes_node: request.includes_node,
+            has_sampler: inputs.sampler.is_some(),
             source: Source::new(plan, request.series_max, cx.host.now()),
             samples: Meter::default(),
             cost: Meter::default(),
@@ -180,7 +187,9 @@ impl Server {
         let (sender, mut frames) = mpsc::channel(1);
         cx.spawn(async move {
             tracing::debug!(?peer, lease = key.1, "serving a subscription");
-            let result = self.run(&lease, inputs, &sender).await;
+            // After a panic, the stream ends and the subscriber opens another.
+            let served = Box::pin(self.run(&lease, inputs, &sender));
+            let result = peermon_runtime::panic::catch_async(served).await.unwrap_or(Ok(()));
             self.leases.lock().remove(&key);
             drop(lease);
             if let Err(error) = result {
@@ -212,6 +221,19 @@ impl Server {
             return Err(Error::TooMany(
                 "the node serves too many subscriptions; see `peermon channel list` on it".into(),
             ));
+        }
+        Ok(())
+    }
+
+    fn admit_sampler(&self, peer: NodeId) -> Result<(), Error> {
+        let leases = self.leases.lock();
+        let held = leases.range((peer, 0)..=(peer, u64::MAX));
+        let samplers = held.filter(|(_, lease)| lease.lock().has_sampler).count();
+        if peer != self.cx.host.id() && samplers >= SAMPLERS_PER_PEER_MAX {
+            return Err(Error::TooMany(format!(
+                "the node is already sampling for {SAMPLERS_PER_PEER_MAX} subscriptions of this \
+                 one; omit the interval or see `peermon channel list`"
+            )));
         }
         Ok(())
     }
@@ -315,5 +337,59 @@ impl Server {
         if let dropped @ 1.. = source.status().dropped - dropped_before {
             self.cx.count("channel.dropped.source", dropped);
         }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use peermon_runtime::FastSampling;
+    use peermon_runtime::testing::Cluster;
+
+    #[derive(Debug)]
+    struct Unlimited(broadcast::Sender<FastRound>);
+
+    impl FastSampling for Unlimited {
+        fn start(&self, _: &Demand) -> Result<Option<broadcast::Receiver<FastRound>>, Error> {
+            Ok(Some(self.0.subscribe()))
+        }
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn one_node_cannot_take_all_samplers() -> Result<(), Error> {
+        let cluster = Cluster::new(3, &[crate::FEATURE]);
+        let source = cluster.node(0);
+        let sampling = Arc::new(Unlimited(broadcast::Sender::new(1)));
+        source
+            .bus
+            .attach_host(peermon_model::Registry::new([]), sampling);
+        let open = async |index, lease| {
+            let watch = Watch {
+                selector: vec!["app.x".into()],
+                interval: Some(0.1),
+                ..Watch::default()
+            };
+            let request = Open {
+                lease,
+                series_max: 1,
+                definition: Definition {
+                    watch,
+                    trigger: None,
+                },
+                includes_node: true,
+            };
+            cluster
+                .node(index)
+                .peer_subscribe(source.host.id(), &request)
+                .await
+        };
+
+        let mut streams = Vec::new();
+        for lease in 0..SAMPLERS_PER_PEER_MAX as u64 {
+            streams.push(open(1, lease).await?);
+        }
+        assert!(matches!(open(1, u64::MAX).await, Err(Error::TooMany(_))));
+        assert!(open(2, 0).await.is_ok());
+        Ok(())
     }
 }
