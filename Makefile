@@ -98,6 +98,11 @@ soak: deps $(if $(PEERMON),,build) ## Run 20 daemons under faults for DURATION (
 	SOAK_PEERMON="$(abspath $(or $(PEERMON),$(TARGET)/release/peermon))" SOAK_DURATION="$(DURATION)" SOAK_SEED="$(SEED)" \
 		cargo test --locked -p peermon --test netns -- --ignored soak::
 
+.PHONY: test-panics
+test-panics: $(if $(PEERMON),,build) ## Check that the release build survives panics in its parts; PEERMON=FILE
+	PANIC_PEERMON="$(abspath $(or $(PEERMON),$(TARGET)/release/peermon))" \
+		cargo test --locked -p peermon --test sources panics
+
 .PHONY: fuzz
 fuzz: ## Fuzz each parser for DURATION (10) seconds; TARGETS="dns-query stamp"
 	@dev/xtask/deps.sh fuzz

@@ -6,7 +6,7 @@ use peermon_collector::limits::TRACE_BYTES_MAX;
 use peermon_collector::replay::{self, Replay, TraceError};
 use peermon_collector::{CustomMetric, Demand, Runner, Source};
 use peermon_model::{CollectorReport, Facts, Instant, Samples, Selector};
-use peermon_runtime::Bus;
+use peermon_runtime::{Bus, panic};
 use std::io::{self, Read};
 use std::path::Path;
 use std::sync::Arc;
@@ -48,8 +48,11 @@ pub(crate) struct CollectorHandle {
 
 impl CollectorHandle {
     /// Spawns the thread. `respond` receives each result and returns `false` to stop the thread.
+    ///
+    /// If the source panics outside a collector, `rebuild` replaces it. Rounds time out meanwhile.
     pub(crate) fn start(
         mut source: Box<dyn Source>,
+        rebuild: impl Fn() -> Option<Box<dyn Source>> + Send + 'static,
         period: Duration,
         realtime: bool,
         bus: &Bus,
@@ -65,16 +68,24 @@ impl CollectorHandle {
             }
 
             for request in receiver {
-                let response = match request {
+                let response = panic::catch(|| match request {
                     Request::Round(demand) => {
                         if demands.has_changed().unwrap_or(false) {
                             let wanted = wanted(&demands.borrow_and_update());
                             source.set_wanted(&wanted);
                         }
+                        panic::checkpoint("thread", "collect");
                         source.set_demand(demand);
                         Response::Samples(source.round(clock::now()))
                     }
                     Request::Facts => Response::Facts(source.facts()),
+                });
+                let Ok(response) = response else {
+                    if let Ok(Some(new)) = panic::catch(&rebuild) {
+                        source = new;
+                        demands.mark_changed();
+                    }
+                    continue;
                 };
                 if !respond(response) {
                     return;
@@ -250,6 +261,7 @@ pub(crate) fn collector_config(config: &Config) -> Result<peermon_collector::Con
         system_window,
         hardware_counters: config.collect.hardware_counters,
         processes,
+        before_run: Some(|name| panic::checkpoint("collector", name)),
     })
 }
 

@@ -56,6 +56,7 @@ mod log;
 mod mailbox;
 mod message;
 mod net;
+mod panics;
 mod peers;
 mod realtime;
 mod runtime;

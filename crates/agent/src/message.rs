@@ -117,6 +117,9 @@ pub enum ReloadError {
     /// The host has run out of threads.
     #[error("cannot start a thread to read the configuration: {0}")]
     Thread(std::io::Error),
+    /// A bug. The current configuration remains in use.
+    #[error("the reload {0}")]
+    Panicked(#[from] peermon_runtime::panic::Panicked),
     /// The event loop did not reply.
     #[error("the daemon is not responding; it may be shutting down")]
     NoResponse,

@@ -3,16 +3,18 @@
 use crate::administration::Administration;
 use crate::config::Config;
 use crate::host::DaemonHost;
+use crate::message::Message;
 use crate::peers::{self, Membership, PeerDirectory};
 use crate::shared::Shared;
-use crate::{feature_metrics, journal};
+use crate::{feature_metrics, journal, panics};
 use peermon_admin::{State, Store};
-use peermon_runtime::{Context, Router};
+use peermon_runtime::{Context, Router, panic};
 use peermon_settings::Token;
 use peermon_transport::Transport;
 use rustix::process::{Resource, getrlimit, setrlimit};
 use std::io;
 use std::sync::Arc;
+use std::sync::atomic::Ordering;
 use std::thread::JoinHandle;
 use std::time::Duration;
 use tokio::runtime::{Builder, Handle};
@@ -68,10 +70,19 @@ impl Runtime {
         };
 
         let (stop, stopped) = oneshot::channel();
+        let shared = Arc::clone(shared);
         let thread = std::thread::Builder::new()
             .name("runtime".into())
             .spawn(move || {
-                runtime.block_on(stopped).ok();
+                let served = panic::catch(|| {
+                    panic::checkpoint("thread", "runtime");
+                    runtime.block_on(stopped).ok();
+                });
+                // Tokio confines the panics of tasks, so the runtime itself has failed.
+                if served.is_err() {
+                    shared.failed.store(true, Ordering::Release);
+                    shared.sender.send(Message::Stop { leave: false });
+                }
                 // Do not wait for hung workers.
                 runtime.shutdown_background();
             })?;
@@ -132,16 +143,23 @@ fn wire(
     peermon_admin::start(&cx, store, token);
     for feature in config.features.0 {
         tracing::debug!(feature = feature.name, "starting");
-        (feature.start)(&cx);
+        // It is not tried again, because it may have registered endpoints and started tasks.
+        if let Err(error) = panic::catch(|| (feature.start)(&cx)) {
+            let problem = format!("does not work, because its start {error}");
+            cx.set_problem(&format!("feature {}", feature.name), Some(problem));
+        }
     }
-    cx.spawn(journal::run(cx.clone()));
-    cx.spawn(maintain(cx.clone(), transport));
+    cx.supervise("member events", &cx, journal::run);
+    cx.supervise("maintenance", &cx, move |cx| {
+        maintain(cx, transport.clone())
+    });
     cx
 }
 
 async fn maintain(cx: Context, transport: Transport) {
     let mut metrics = feature_metrics::Publisher::default();
     loop {
+        panics::report(&cx);
         cx.bus.expire();
         transport.maintain();
         metrics.publish(&cx);

@@ -22,6 +22,9 @@ mod subscription;
 #[cfg(test)]
 mod testing;
 
+#[cfg(panic = "abort")]
+compile_error!("the daemon restarts a part that panics, so build it with panic = \"unwind\"");
+
 use failure::Failure;
 use std::process::ExitCode;
 

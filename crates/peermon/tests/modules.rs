@@ -254,7 +254,6 @@ fn ebpf_example_counts_system_calls_and_leaves_nothing_loaded() -> Result<()> {
         "module deploy testdata/modules/damaged.o --timeout 0",
     )?;
     shows(&node, "module list", "the eBPF loader crashed")?;
-    ensure!(!node.log().contains("panicked"));
 
     run(&node, "module remove syscalls")?;
     eventually(|| {

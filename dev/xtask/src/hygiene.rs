@@ -1,4 +1,5 @@
-//! Checks that no file contains a machine-specific path, a download URL or a stub.
+//! Checks that no file contains a machine-specific path, a download URL, a stub, or a profile that
+//! aborts on a panic.
 
 use crate::metadata;
 use anyhow::{Context, Result, ensure};
@@ -35,6 +36,11 @@ const BANS: &[Ban] = &[
         text: "unimplemented!(",
         suffixes: SOURCES,
         reason: "a stub; implement or remove it",
+    },
+    Ban {
+        text: "panic = \"abort\"",
+        suffixes: &[".toml"],
+        reason: "the daemon restarts a part that panics, which needs unwinding",
     },
     Ban {
         text: "FIXME",

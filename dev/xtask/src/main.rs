@@ -33,7 +33,7 @@ const CHECKS: &[Check] = &[
     },
     Check {
         name: "hygiene",
-        description: "no machine-specific paths, stubs or download URLs",
+        description: "no machine-specific paths, stubs, download URLs or aborting profiles",
         run: hygiene::check,
     },
 ];

@@ -54,6 +54,8 @@ pub struct Config {
     pub hardware_counters: bool,
     /// Level of detail reported for individual processes.
     pub processes: ProcessPrivacy,
+    /// Called with a collector's name before each of its runs, so that tests can inject faults.
+    pub before_run: Option<fn(&str)>,
 }
 
 /// Runs the collectors of a host.
@@ -115,6 +117,7 @@ struct Task {
     entry: Entry,
     setup: Setup,
     collector: Box<dyn Collector>,
+    before_run: Option<fn(&str)>,
     interval: Duration,
     out: Vec<Sample>,
 }
@@ -135,6 +138,7 @@ impl Runner {
             system_window,
             hardware_counters,
             processes,
+            before_run,
         } = config;
         let names = || COLLECTORS.iter().map(|e| e.name);
         if let Some(given) = disabled
@@ -165,6 +169,10 @@ impl Runner {
 
         let round = round.unwrap_or(DEFAULT_ROUND_INTERVAL);
         for slot in &mut runner.slots {
+            if let Some(task) = &mut slot.task {
+                task.before_run = before_run;
+            }
+
             // A published name can be an instance of a template such as `fs.{}.used`.
             let provides = |name: &String| {
                 slot.entry
@@ -219,7 +227,11 @@ impl Runner {
             samples_expected: 0,
             facts_executor: TimeoutExecutor::new(
                 "peermon-facts",
-                |facts, root| *facts = facts::gather(root),
+                |facts, root| {
+                    if let Ok(gathered) = catch_unwind(AssertUnwindSafe(|| facts::gather(root))) {
+                        *facts = gathered;
+                    }
+                },
                 facts_timeouts,
             ),
             facts: Facts::default(),
@@ -462,6 +474,7 @@ impl Task {
     fn new(entry: Entry, setup: &Setup) -> Self {
         Task {
             collector: (entry.make)(setup),
+            before_run: None,
             interval: Duration::ZERO,
             out: Vec::new(),
             setup: setup.clone(),
@@ -473,6 +486,9 @@ impl Task {
         self.out.clear();
         let round = round.with_interval(self.interval);
         match catch_unwind(AssertUnwindSafe(|| {
+            if let Some(before_run) = self.before_run {
+                before_run(self.entry.name);
+            }
             self.collector.collect(&round, &mut self.out)
         })) {
             Ok(result) => result.map_err(|e| e.to_string()),

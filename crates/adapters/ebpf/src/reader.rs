@@ -3,6 +3,7 @@
 use crate::capture::{Capture, Probe};
 use crate::error::LoadError;
 use peermon_model::{CollectorReport, Instant, Sample, Samples};
+use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::mpsc::{Receiver, RecvTimeoutError, SyncSender, TryRecvError, sync_channel};
@@ -83,7 +84,11 @@ impl Reader {
             for now in request_rx {
                 let started = std::time::Instant::now();
                 let mut samples = Vec::new();
-                let failure = read(now, &mut samples).err();
+                let result = catch_unwind(AssertUnwindSafe(|| read(now, &mut samples)));
+                let failure = match result {
+                    Ok(result) => result.err(),
+                    Err(_) => Some("panicked; please report this bug and include the log".into()),
+                };
                 if response_tx
                     .send(Response {
                         samples,
@@ -273,15 +278,13 @@ mod tests {
         let failure = std::iter::repeat_with(|| round(&mut panicking, 1).1)
             .find(|t| !t.contains("timed out"));
         assert!(
-            failure
-                .as_ref()
-                .is_some_and(|t| t.contains("thread exited")),
+            failure.as_ref().is_some_and(|t| t.contains("panicked")),
             "{failure:?}"
         );
         for second in 1..4 {
             assert_eq!(round(&mut unloaded, second), (vec![], String::new()));
             assert!(
-                round(&mut panicking, second).1.contains("thread exited"),
+                round(&mut panicking, second).1.contains("panicked"),
                 "{second}"
             );
         }

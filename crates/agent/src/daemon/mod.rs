@@ -33,6 +33,9 @@ impl Daemon {
     /// Fails if the state directory, a socket or the sample source cannot be opened. Nothing is
     /// left running.
     pub fn start(config: Config) -> Result<Self, StartError> {
+        if config.owns_process {
+            crate::panics::install_hook();
+        }
         let source = crate::collect::build_source(&config)?;
         Self::launch(event_loop::start(config, source)?)
     }
@@ -46,7 +49,10 @@ impl Daemon {
         let thread = std::thread::Builder::new()
             .name("peermon".into())
             .stack_size(STACK_BYTES)
-            .spawn(move || event_loop.run());
+            .spawn(move || {
+                peermon_runtime::panic::checkpoint("thread", "gossip");
+                event_loop.run();
+            });
         let thread = thread.map_err(|source| StartError::System {
             operation: "start the event loop thread",
             source,
@@ -130,6 +136,12 @@ impl Daemon {
         self.shared.stopped.load(Ordering::Acquire)
     }
 
+    /// Returns whether the daemon stopped because the gossip or runtime thread panicked. Call it
+    /// after [`Daemon::join`]. Other panics do not stop the daemon.
+    pub fn has_failed(&self) -> bool {
+        self.shared.failed.load(Ordering::Acquire)
+    }
+
     /// Leaves the cluster and blocks until the daemon has stopped, normally for about 300 ms.
     pub fn stop(mut self) {
         send_stop(&self.shared, true);
@@ -146,7 +158,7 @@ impl Daemon {
         if let Some(thread) = self.thread.take()
             && thread.join().is_err()
         {
-            tracing::error!("the event loop panicked");
+            self.shared.failed.store(true, Ordering::Release);
         }
     }
 }

@@ -156,7 +156,11 @@ impl Collectors {
     }
 }
 
-fn spawn(config: &Config, source: Box<dyn Source>, shared: &Shared) -> io::Result<CollectorHandle> {
+fn spawn(
+    config: &Config,
+    source: Box<dyn Source>,
+    shared: &Arc<Shared>,
+) -> io::Result<CollectorHandle> {
     let sender = shared.sender.clone();
     let respond = move |response| {
         sender.send(match response {
@@ -164,8 +168,18 @@ fn spawn(config: &Config, source: Box<dyn Source>, shared: &Shared) -> io::Resul
             Response::Facts(facts) => Message::Facts(facts),
         })
     };
+    let weak = Arc::downgrade(shared);
+    let own_config = config.clone();
+    let rebuild = move || {
+        let cx = weak.upgrade().and_then(|shared| shared.context());
+        // The first round can precede the start of the runtime.
+        let pause = cx.map_or(own_config.engine.period, |cx| cx.report_panic("collectors"));
+        std::thread::sleep(pause);
+        crate::collect::build_source(&own_config).ok()
+    };
     CollectorHandle::start(
         source,
+        rebuild,
         config.engine.period,
         config.collect.realtime,
         &shared.bus,

@@ -32,8 +32,11 @@ fn start(sender: Sender<Message>) -> Option<SyncSender<HttpProbe>> {
     let (tasks, receiver) = sync_channel::<HttpProbe>(1);
     let work = move || {
         for task in receiver {
-            let fault = probe_http(&task.name, &task.addresses).err();
-            if !sender.send(Message::HttpProbed(task.id, fault)) {
+            // A panic says nothing about the peer.
+            let result = peermon_runtime::panic::catch(|| probe_http(&task.name, &task.addresses));
+            if let Ok(result) = result
+                && !sender.send(Message::HttpProbed(task.id, result.err()))
+            {
                 return;
             }
         }

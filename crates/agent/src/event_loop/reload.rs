@@ -94,7 +94,9 @@ impl Reloader {
         let (local, overrides, reread) = (self.local.clone(), self.overrides.clone(), self.reread);
         self.reread &= self.requests.len() > 1;
         let read = move || {
-            let loaded = load(local, reread, &overrides, &current);
+            let loaded =
+                peermon_runtime::panic::catch(|| load(local, reread, &overrides, &current));
+            let loaded = loaded.unwrap_or_else(|error| Err(error.into()));
             sender.send(Message::ConfigLoaded(loaded))
         };
         let thread = std::thread::Builder::new().name("reload".into());

@@ -64,7 +64,8 @@ impl Samplers {
 
         let (sender, receiver) = broadcast::channel(ROUNDS_MAX);
         let (samplers, rounds, interval) = (self.clone(), sender.clone(), demand.interval);
-        let work = move || {
+        let ended = (self.clone(), sender.clone());
+        let sample = move || {
             let (mut due, mut used) = (clock::now(), clock::thread_time());
             let (mut count, mut slowdown, mut review_at) = (0.0, 1, due + REVIEW_INTERVAL);
             let mut samples = Vec::new();
@@ -100,6 +101,15 @@ impl Samplers {
             }
         };
 
+        // After a panic, the subscriptions end, and reopening them starts a new sampler.
+        let work = move || {
+            if peermon_runtime::panic::catch(sample).is_err() {
+                let (samplers, sender) = ended;
+                samplers
+                    .lock()
+                    .retain(|(_, other)| !other.same_channel(&sender));
+            }
+        };
         std::thread::Builder::new()
             .name("sampler".into())
             .spawn(work)

@@ -13,7 +13,8 @@ use peermon_model::{Metric, Sample, Samples, vitals};
 use peermon_runtime::{Bus, Context, Demand, FastRound, FastSampling};
 use series::SeriesCache;
 use std::sync::{Arc, Weak};
-use tokio::sync::broadcast;
+use std::time::Duration;
+use tokio::sync::{broadcast, watch};
 
 /// Publishes each collection round on the bus, and serves requests for faster sampling.
 pub(crate) fn start(cx: &Context, config: &Config, shared: &Arc<Shared>) {
@@ -28,22 +29,21 @@ pub(crate) fn start(cx: &Context, config: &Config, shared: &Arc<Shared>) {
     cx.bus
         .attach_host(shared.registry.clone(), Arc::new(sampling));
 
-    let mut cache = SeriesCache::new(
-        Arc::clone(&cx.bus),
-        cx.host.name(),
-        config.engine.period,
-        None,
-    );
-    let mut rounds = shared.features.rounds.subscribe();
-    let context = cx.clone();
-    cx.spawn(async move {
-        while rounds.changed().await.is_ok() {
-            let round = Arc::clone(&rounds.borrow_and_update());
-            cache.set_target(context.host.name());
-            publish(&context.bus, &mut cache, &round);
-            context.count("bus.dropped.host_series", cache.take_refused());
-        }
+    let period = config.engine.period;
+    let rounds = shared.features.rounds.subscribe();
+    cx.supervise("host samples", cx, move |cx| {
+        forward(cx, period, rounds.clone())
     });
+}
+
+async fn forward(cx: Context, period: Duration, mut rounds: watch::Receiver<Arc<Samples>>) {
+    let mut cache = SeriesCache::new(Arc::clone(&cx.bus), cx.host.name(), period, None);
+    while rounds.changed().await.is_ok() {
+        let round = Arc::clone(&rounds.borrow_and_update());
+        cache.set_target(cx.host.name());
+        publish(&cx.bus, &mut cache, &round);
+        cx.count("bus.dropped.host_series", cache.take_refused());
+    }
 }
 
 /// Returns the values of the configured vitals that are pushed instead of collected.

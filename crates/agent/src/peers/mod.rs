@@ -29,10 +29,19 @@ pub(crate) fn start(
     transport: &Transport,
 ) {
     for &address in &shared.status.load().listen {
-        cx.spawn(listen(cx.clone(), transport.clone(), address));
+        let transport = transport.clone();
+        cx.supervise("peer listener", cx, move |cx| {
+            listen(cx, transport.clone(), address)
+        });
     }
-    cx.spawn(Arc::clone(&directory.dial_back).advertise(cx.clone()));
-    cx.spawn(dial_back::answer(cx.clone(), transport.clone()));
+    let requests = Arc::clone(&directory.dial_back);
+    cx.supervise("dial-back requests", cx, move |cx| {
+        Arc::clone(&requests).advertise(cx)
+    });
+    let transport = transport.clone();
+    cx.supervise("dial-back answers", cx, move |cx| {
+        dial_back::answer(cx, transport.clone())
+    });
     versions::start(cx);
     locate::register(cx);
     processes::register(cx, shared);

@@ -11,7 +11,7 @@ const NEWEST: u8 = 1;
 pub(super) fn start(cx: &Context) {
     cx.host
         .advertise(Extension::VERSIONS, Some(vec![OLDEST, NEWEST]));
-    cx.spawn(report(cx.clone()));
+    cx.supervise("version check", cx, report);
 }
 
 /// Checks that a node supports one of the local versions. One that advertises none is tried anyway.

@@ -38,8 +38,7 @@ impl LocalService {
         self,
         work: impl FnOnce(&LocalService) -> Result<T, Error> + Send + 'static,
     ) -> Result<T, Error> {
-        let result = tokio::task::spawn_blocking(move || work(&self)).await;
-        result.map_err(|_| Error::Unavailable("the daemon is stopping".into()))?
+        peermon_runtime::blocking(move || work(&self)).await?
     }
 
     fn snapshot(&self) -> Arc<Snapshot> {

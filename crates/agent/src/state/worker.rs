@@ -38,7 +38,8 @@ impl StateWorker {
 
         let work = move || {
             for job in receiver {
-                if let Err(error) = job(&state) {
+                // Jobs are independent, so the thread continues after a panic.
+                if let Ok(Err(error)) = peermon_runtime::panic::catch(|| job(&state)) {
                     on_error(error);
                 }
             }

@@ -18,7 +18,7 @@ pub const FEATURE: Feature = Feature {
     options: &[config::Config::OPTIONS],
     start: |cx| {
         for port in [ganglia::PORT, original::PORT] {
-            cx.spawn(listener::run(cx.clone(), port));
+            cx.supervise(port.option, cx, move |cx| listener::run(cx, port));
         }
     },
 };

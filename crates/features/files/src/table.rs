@@ -30,7 +30,7 @@ options! {
 /// daemon the only writer.
 pub fn share_table(cx: &Context, socket: PathBuf) {
     if cx.config::<Config>(KEY).enabled {
-        cx.spawn(run(cx.clone(), socket));
+        cx.supervise("shared table", cx, move |cx| run(cx, socket.clone()));
     }
 }
 

@@ -51,7 +51,7 @@ pub(crate) fn start(cx: &Context, files: &Files) {
         instances: Mutex::default(),
     });
     cx.router.peer_call(&supervisor, Supervisor::reports);
-    cx.spawn(supervisor.run());
+    cx.supervise("modules", &supervisor, Supervisor::run);
 }
 
 impl Supervisor {
@@ -196,14 +196,20 @@ impl Drop for Instance {
 /// Obtains the file of a module and, if that is the duty of this node, runs it until it fails.
 async fn run(job: Job, files: Files, duty: Duty) {
     let deployment = job.deployment.borrow().clone();
-    let waiting = |reason| job.report.send_modify(|r| r.reason = Some(reason));
-    let file = files.obtain(&deployment, waiting).await;
-    job.report.send_modify(|report| report.reason = None);
-    if duty != Duty::Run {
-        return;
-    }
+    let reason = loop {
+        let waiting = |reason| job.report.send_modify(|r| r.reason = Some(reason));
+        let file = files.obtain(&deployment, waiting).await;
+        job.report.send_modify(|report| report.reason = None);
+        if duty != Duty::Run {
+            return;
+        }
 
-    let reason = worker::run(&job, file).await;
+        if let Ok(reason) = worker::run(&job, file).await {
+            break reason;
+        }
+        job.report.send_replace(Report::default());
+        tokio::time::sleep(job.cx.report_panic(&component(&job.name))).await;
+    };
     let problem = format!("disabled: {reason}");
     job.cx.set_problem(&component(&job.name), Some(problem));
     job.cx.emit(JournalEvent {

@@ -2,14 +2,13 @@
 
 use crate::api::{ModuleKind, ModuleState, ModuleUsage};
 use crate::deployment::Deployment;
-use crate::manifest::{Manifest, Params};
+use crate::manifest::Manifest;
 use crate::output::Outputs;
 use crate::runner::Runner;
 use peermon_model::{Timestamp, TokenBucket};
+use peermon_runtime::panic::{self, Panicked};
 use peermon_runtime::{Batch, Context, Demand};
 use serde::{Deserialize, Serialize};
-use std::io::Write;
-use std::process::{Command, Stdio};
 use std::sync::Arc;
 use std::sync::mpsc::{self, RecvTimeoutError, TrySendError};
 use std::time::Duration;
@@ -44,7 +43,11 @@ pub(crate) struct Report {
 }
 
 /// Runs a module until it fails, and returns the reason. Dropping the future stops the thread.
-pub(crate) async fn run(job: &Job, file: Vec<u8>) -> String {
+///
+/// # Errors
+///
+/// Fails if the thread panics, which is not the module's fault.
+pub(crate) async fn run(job: &Job, file: Vec<u8>) -> Result<String, Panicked> {
     let cx = &job.cx;
     let inputs = job.deployment.borrow().inputs.clone();
     let (queue, batches) = mpsc::sync_channel(BATCHES_MAX);
@@ -66,14 +69,14 @@ pub(crate) async fn run(job: &Job, file: Vec<u8>) -> String {
         .name(format!("module-{}", job.name))
         .spawn(move || finished.send(work(own_job, file, &batches)).ok());
     if let Err(error) = thread {
-        return format!("cannot start a thread: {error}");
+        return Ok(format!("cannot start a thread: {error}"));
     }
 
     loop {
         tokio::select! {
             result = &mut result => {
-                let reason = result.ok().and_then(Result::err);
-                return reason.unwrap_or_else(|| "its thread ended unexpectedly".into());
+                let reason = result.map_err(|_| Panicked)?.err();
+                return Ok(reason.unwrap_or_else(|| "its thread ended unexpectedly".into()));
             }
             batch = published.recv(), if has_inputs => {
                 let dropped = match batch.map(|batch| queue.try_send(batch)) {
@@ -90,6 +93,7 @@ pub(crate) async fn run(job: &Job, file: Vec<u8>) -> String {
 fn work(mut job: Job, file: Vec<u8>, batches: &mpsc::Receiver<Batch>) -> Result<(), String> {
     let deployment = job.deployment.borrow_and_update().clone();
     job.report.send_modify(|r| r.revision = deployment.revision);
+    panic::checkpoint("module", &job.name);
     let mut runner = load(&job, &file, deployment)?;
     drop(file);
     job.report.send_modify(|r| r.state = ModuleState::Running);
@@ -137,38 +141,16 @@ fn load(job: &Job, file: &[u8], deployment: Deployment) -> Result<Runner, String
         let expected = deployment.kind;
         return Err(format!("the file is of the kind {kind}, not {expected}"));
     }
-    if kind == ModuleKind::Ebpf {
-        try_in_child_process(file, &deployment.params)?;
-    }
 
     let now = job.cx.host.now();
     let outputs = Outputs::new(Arc::clone(&job.cx.bus), &job.name, job.cx.host.name(), now);
     let Deployment { inputs, params, .. } = deployment;
-    Runner::start(file, (kind, manifest), inputs, &params, outputs, now)
-}
-
-/// Runs `peermon module test` on an eBPF module, because the loader panics on some damaged files.
-fn try_in_child_process(file: &[u8], params: &Params) -> Result<(), String> {
-    let failure = |error| format!("cannot check the module in a child process: {error}");
-    let mut child = Command::new("/proc/self/exe")
-        .args(["module", "test", "/dev/stdin", "--for=0s"])
-        .args(params.iter().map(|(k, v)| format!("--param={k}={v}")))
-        .stdin(Stdio::piped())
-        .stdout(Stdio::null())
-        .stderr(Stdio::null())
-        .spawn()
-        .map_err(failure)?;
-    let written = child.stdin.take().map(|mut stdin| stdin.write_all(file));
-    let status = child.wait().map_err(failure)?;
-    written.transpose().map_err(failure)?;
-
-    match status.code() {
-        // An ordinary error will occur again in this process, with its message.
-        Some(0 | 1) => Ok(()),
-        _ => Err(format!(
-            "the eBPF loader crashed on the file ({status}); compile it again"
-        )),
+    let start = || Runner::start(file, (kind, manifest), inputs, &params, outputs, now);
+    if kind != ModuleKind::Ebpf {
+        return start();
     }
+    // The loader panics on some damaged files, so trying again would not help.
+    panic::catch(start).map_err(|_| "the eBPF loader crashed on the file; compile it again")?
 }
 
 fn publish(job: &Job, outputs: &mut Outputs) {

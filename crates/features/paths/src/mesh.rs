@@ -42,7 +42,7 @@ pub(crate) fn start(local: &Arc<Local>) {
     local.cx.router.call(&mesh, Mesh::set);
     local.cx.router.call(&mesh, Mesh::show);
     local.cx.router.peer_call(&mesh, Mesh::read_links);
-    local.cx.spawn(mesh.run());
+    local.cx.supervise("mesh", &mesh, Mesh::run);
 }
 
 struct Mesh {

@@ -52,8 +52,8 @@ impl Catalogue {
     /// Returns a catalogue that stays up to date, for callers that cannot wait.
     pub fn follow(cx: &Context) -> Catalogue {
         let catalogue = Catalogue::new(cx);
-        let mut updates = catalogue.updates();
-        cx.spawn(async move {
+        cx.supervise("service catalogue", &catalogue, |catalogue| async move {
+            let mut updates = catalogue.updates();
             loop {
                 updates.next().await;
             }

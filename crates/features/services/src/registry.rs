@@ -42,7 +42,7 @@ pub(crate) fn start(cx: &Context) {
     cx.router.call(&registry, Registry::register);
     cx.router.call(&registry, Registry::deregister);
     cx.router.peer_call(&registry, Registry::fetch);
-    cx.spawn(Arc::clone(&registry).advertise());
+    cx.supervise("service registry", &registry, Registry::advertise);
     cx.on_shutdown(async move {
         if let Err(error) = registry.save().await {
             tracing::warn!(%error, "cannot write {FILE}; the services will not be restored");
@@ -180,8 +180,13 @@ impl Registry {
         let expiry = Arc::clone(self).expire(key.clone(), lease.expires);
         lease.expiry = Some(Task(self.cx.spawn(expiry)));
         if let (Some(check), None) = (&lease.request.check, &lease.checks) {
-            let checks = Arc::clone(self).run_checks(key.clone(), check.clone(), interval);
-            lease.checks = Some(Task(self.cx.spawn(checks)));
+            let state = (Arc::clone(self), key.clone(), check.clone());
+            let task = self
+                .cx
+                .supervise("service check", &state, move |(registry, key, check)| {
+                    registry.run_checks(key, check, interval)
+                });
+            lease.checks = Some(Task(task));
         }
 
         let record = lease.record();

@@ -26,7 +26,7 @@ impl Call for IsCallerAlive {
 pub(crate) fn start(updater: &Arc<Updater>) {
     updater.cx.router.peer_call(&updater.cx, is_caller_alive);
     if launch::trial().is_some() {
-        updater.cx.spawn(monitor(Arc::clone(updater)));
+        updater.cx.supervise("update probation", updater, monitor);
     }
 }
 

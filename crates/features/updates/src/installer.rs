@@ -49,7 +49,7 @@ pub(crate) fn start(updater: &Arc<Updater>) {
     });
     *updater.failure.lock() = failure_at_start(updater, &state);
     advertise_idle(updater);
-    updater.cx.spawn(follow(Arc::clone(updater)));
+    updater.cx.supervise("update installer", updater, follow);
 
     if let Some(current) = state.current.filter(|_| launch::is_release())
         && updater.config().replace_executable

@@ -66,5 +66,5 @@ fn start(cx: &Context) {
     status::start(&updater);
     health::start(&updater);
     installer::start(&updater);
-    cx.spawn(check::run(updater));
+    cx.supervise("update check", &updater, check::run);
 }

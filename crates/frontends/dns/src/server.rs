@@ -16,6 +16,7 @@ use socket2::{Domain, Socket, Type};
 use std::collections::HashMap;
 use std::io;
 use std::net::{IpAddr, SocketAddr};
+use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
@@ -203,7 +204,9 @@ impl Shared {
             .duration_since(UNIX_EPOCH)
             .map_or(0, |d| d.as_secs());
         // The 32-bit serial wraps in 2106, which serial arithmetic (RFC 1982) allows.
-        lock(&self.responder).respond(request, transport, self.now(), unix as u32)
+        let respond = || lock(&self.responder).respond(request, transport, self.now(), unix as u32);
+        // A panic must not end the task that serves all UDP clients.
+        catch_unwind(AssertUnwindSafe(respond)).ok()?
     }
 
     fn within_rate(&self, client: IpAddr, transport: Transport) -> bool {
@@ -250,7 +253,8 @@ async fn serve_udp(socket: UdpSocket, shared: Arc<Shared>) {
             .increment(Counter::RateLimited)
             .is_multiple_of(RATE_SLIP)
         {
-            lock(&shared.responder).truncated_response(request)
+            let truncate = || lock(&shared.responder).truncated_response(request);
+            catch_unwind(AssertUnwindSafe(truncate)).unwrap_or_default()
         } else {
             None
         };

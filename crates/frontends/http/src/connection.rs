@@ -12,6 +12,7 @@ use axum::body::Body;
 use axum::http::{HeaderName, HeaderValue, StatusCode, header};
 use axum::response::{IntoResponse, Response};
 use flate2::{Compression, write::GzEncoder};
+use futures_util::FutureExt;
 use hyper::body::Body as _;
 use hyper::server::conn::http1;
 use hyper::service::service_fn;
@@ -21,6 +22,7 @@ use std::convert::Infallible;
 use std::future::poll_fn;
 use std::io::{self, Write};
 use std::net::SocketAddr;
+use std::panic::AssertUnwindSafe;
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt};
@@ -301,7 +303,16 @@ async fn handle_request(
     counters.increment("requests");
     let is_browser = assets::accepts_html(request.headers());
 
-    let mut response = match route(request, transport, acceptor, slot).await {
+    let routed = AssertUnwindSafe(route(request, transport, acceptor, slot)).catch_unwind();
+    let routed = routed.await.unwrap_or_else(|_| {
+        let message = "internal error; see the daemon's log";
+        Err(ApiError::new(
+            StatusCode::INTERNAL_SERVER_ERROR,
+            "internal",
+            message,
+        ))
+    });
+    let mut response = match routed {
         Ok(response) => response,
         Err(error) if error.status == StatusCode::UNAUTHORIZED && is_browser => {
             login::redirect(login::PATH)

@@ -223,8 +223,7 @@ impl TerminalGuard {
         enable_raw_mode()?;
         let guard = TerminalGuard;
 
-        // Restore the terminal before a panic message is printed. Unlike `Drop`, a hook also runs
-        // when panics abort.
+        // Restore the terminal before a panic message is printed. `Drop` runs only afterwards.
         let previous_hook = std::panic::take_hook();
         std::panic::set_hook(Box::new(move |info| {
             restore();

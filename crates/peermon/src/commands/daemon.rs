@@ -91,6 +91,9 @@ pub(crate) struct Args {
     /// Exit when the parent process, which must have this PID, exits
     #[arg(long, hide = true, value_name = "PID")]
     with_parent: Option<i32>,
+    /// For testing: panic once in a part, such as collector:load or source:NAME (repeatable)
+    #[arg(long, hide = true, value_name = "KIND:NAME")]
+    inject_panic: Vec<String>,
 }
 
 pub(crate) fn run(
@@ -125,6 +128,7 @@ pub(crate) fn run(
 
     let mut config = config?;
     config.owns_process = true;
+    peermon_runtime::panic::inject(&args.inject_panic);
     match serve(config)? {
         Stopped::Finally => Ok(()),
         Stopped::ForUpdate => Err(Failure::new(format!(
@@ -202,7 +206,14 @@ fn serve(config: Config) -> Result<Stopped, Failure> {
     daemon.join();
     server.stop();
     let is_restarting = daemon.stop_handle().is_restarting();
+    let has_failed = daemon.has_failed();
     drop(daemon);
+    if has_failed {
+        return Err(Failure::new(
+            "the daemon stopped after a panic; start it again, and please report this bug with its \
+             log",
+        ));
+    }
     Ok(match is_restarting && !signalled.load(Ordering::SeqCst) {
         true => Stopped::ForUpdate,
         false => Stopped::Finally,

@@ -30,6 +30,18 @@ impl Lab {
 
     /// Starts another daemon, and waits until it sees the others.
     pub(crate) fn start(&mut self, config: &str) -> Result<()> {
+        self.launch(Path::new(PROGRAM), config, Vec::new())?;
+        let index = self.daemons.len() - 1;
+        (0..=index).try_for_each(|other| self.expect(index, "nodes", &format!("n{other}")))
+    }
+
+    /// Starts another daemon without waiting for it.
+    pub(crate) fn launch(
+        &mut self,
+        program: &Path,
+        config: &str,
+        flags: Vec<String>,
+    ) -> Result<()> {
         let index = self.daemons.len();
         let spec = DaemonSpec {
             name: format!("n{index}"),
@@ -38,11 +50,11 @@ impl Lab {
             join: Vec::from_iter(self.daemons.first().map(|seed| seed.spec().listen)),
             key: [45; 32],
             config: format!("discovery.enabled = false\n{WITHOUT_PROBES}\n{config}"),
-            flags: Vec::new(),
+            flags,
         };
-        let daemon = Daemon::start(Path::new(PROGRAM), None, &self.directory, spec)?;
+        let daemon = Daemon::start(program, None, &self.directory, spec)?;
         self.daemons.push(daemon);
-        (0..=index).try_for_each(|other| self.expect(index, "nodes", &format!("n{other}")))
+        Ok(())
     }
 
     /// Starts a server, and waits until it accepts connections.

@@ -4,3 +4,4 @@ mod cluster;
 mod kinds;
 mod lab;
 mod limits;
+mod panics;

@@ -4,7 +4,9 @@ use super::{KINDS, Kind, Probe, ProbeContext, TargetSpec};
 use crate::limits::{HUNG_PROBES_MAX, PROBE_TARGETS_MAX, THREAD_STACK_BYTES};
 use crate::pool::Pool;
 use peermon_health::{ProbeId, ProbeOutcome, ProbeTarget, ProbeTiming};
+use peermon_model::Severity;
 use std::io;
+use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::sync::Arc;
 use std::sync::mpsc::{Receiver, RecvTimeoutError, Sender, channel};
 use std::time::{Duration, Instant};
@@ -27,8 +29,8 @@ pub enum Report {
 /// A message to the runner thread.
 enum Message {
     Run(ProbeId),
-    /// A worker returns a probe with the report of its run.
-    Done(ProbeId, Box<dyn Probe>, Report),
+    /// A worker returns a probe with the report of its run. A probe that panicked is not returned.
+    Done(ProbeId, Option<Box<dyn Probe>>, Report),
     Context(ProbeContext),
     Shutdown,
 }
@@ -108,6 +110,7 @@ struct Target {
     description: ProbeTarget,
     /// `None` while a run is in progress.
     probe: Option<Box<dyn Probe>>,
+    make: Box<dyn Fn() -> Box<dyn Probe>>,
 }
 
 struct Runner {
@@ -142,7 +145,7 @@ impl Runner {
                 Ok(Message::Run(id)) => self.start_run(id),
                 Ok(Message::Done(id, probe, report)) => {
                     if let Some(target) = self.target(id) {
-                        target.probe = Some(probe);
+                        target.probe = Some(probe.unwrap_or_else(&target.make));
                     }
                     if !(self.report)(report) {
                         return;
@@ -160,7 +163,8 @@ impl Runner {
         let before = self.descriptions();
         let mut old = std::mem::take(&mut self.targets);
         for kind in &self.kinds {
-            for spec in (kind.discover)(&self.context) {
+            let specs = catch_unwind(AssertUnwindSafe(|| (kind.discover)(&self.context)));
+            for spec in specs.unwrap_or_default() {
                 // The message includes details such as the SSH port, so it is part of the identity.
                 let same = |Target { description: t, .. }: &Target| {
                     (t.probe, &t.instance, &t.timeout_message, t.severity)
@@ -180,8 +184,12 @@ impl Runner {
                 } else {
                     continue;
                 };
-                let description = describe(id, kind, spec);
-                self.targets.push(Target { description, probe });
+                let description = describe(id, kind, &spec);
+                self.targets.push(Target {
+                    description,
+                    probe,
+                    make: spec.make,
+                });
             }
         }
         Some(self.descriptions()).filter(|after| *after != before)
@@ -202,7 +210,15 @@ impl Runner {
         let (context, results) = (Arc::clone(&self.context), self.results.clone());
         self.pool.submit(move || {
             let started = Instant::now();
-            let result = probe.run(&context);
+            let result = catch_unwind(AssertUnwindSafe(|| probe.run(&context)));
+            let probe = result.is_ok().then_some(probe);
+            // A bug must neither look healthy nor exclude the node from placement.
+            let result = result.unwrap_or_else(|_| {
+                ProbeOutcome::failed(
+                    Severity::Degraded,
+                    "the probe panicked; see the daemon's log",
+                )
+            });
             let report = Report::Done(id, result, started.elapsed());
             // The runner may have stopped in the meantime.
             results.send(Message::Done(id, probe, report)).ok();
@@ -210,11 +226,11 @@ impl Runner {
     }
 }
 
-fn describe(id: ProbeId, kind: &Kind, spec: TargetSpec) -> ProbeTarget {
+fn describe(id: ProbeId, kind: &Kind, spec: &TargetSpec) -> ProbeTarget {
     ProbeTarget {
         id,
         probe: kind.name,
-        instance: spec.instance,
+        instance: spec.instance.clone(),
         timing: ProbeTiming {
             interval: spec.interval,
             late_after: spec.late_after,
@@ -222,14 +238,14 @@ fn describe(id: ProbeId, kind: &Kind, spec: TargetSpec) -> ProbeTarget {
             optional: spec.optional,
         },
         severity: spec.severity,
-        timeout_message: spec.timeout_message,
+        timeout_message: spec.timeout_message.clone(),
     }
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
-    use peermon_model::{Metric, Severity, Unit};
+    use peermon_model::{Metric, Unit};
     use std::sync::Mutex;
 
     static METRIC: Metric = Metric::gauge("probe.test.failed", Unit::Count, "A test.");
@@ -242,10 +258,14 @@ mod tests {
     /// The probe of port 0 blocks while this is locked.
     static GATE: Mutex<()> = Mutex::new(());
 
+    /// The number of members at which probes panic.
+    const PANICKING: usize = 13;
+
     struct OnPort(usize);
 
     impl Probe for OnPort {
         fn run(&mut self, context: &ProbeContext) -> Option<ProbeOutcome> {
+            assert!(context.members != PANICKING, "a deliberate panic");
             let _open = (self.0 == 0).then(|| GATE.lock());
             let message = format!("port {} with {} members", self.0, context.members);
             ProbeOutcome::failed(Severity::Avoid, message)
@@ -324,5 +344,18 @@ mod tests {
         assert_eq!(next_message(&reports), "port 0 with 1 members");
         drop(probes);
         assert!(reports.recv().is_err(), "no further reports");
+    }
+
+    #[test]
+    fn probe_that_panics_fails_and_runs_again() {
+        let (probes, reports) = start();
+        next_targets(&reports);
+        probes.set_context(context(PANICKING));
+        let (_, moving) = next_targets(&reports);
+
+        for _ in 0..2 {
+            probes.run(moving);
+            assert!(next_message(&reports).contains("panicked"));
+        }
     }
 }

@@ -40,7 +40,9 @@ pub(crate) fn start(local: &Arc<Local>, store: &Arc<Store>) {
         opened: tokio::sync::Notify::new(),
     });
     local.cx.router.call(&server, Server::create_ticket);
-    local.cx.spawn(server.maintain());
+    local
+        .cx
+        .supervise("public path tests", &server, Server::maintain);
 }
 
 struct Server {
