@@ -30,7 +30,7 @@ pub(crate) fn start(admin: &Admin) {
     admin.cx.router.call(admin, set);
     admin.cx.router.call(admin, list);
     admin.cx.router.peer_call(admin, values);
-    admin.cx.spawn(follow(admin.clone()));
+    admin.cx.supervise("configuration overrides", admin, follow);
 }
 
 /// Applies the overrides for this node whenever they change.

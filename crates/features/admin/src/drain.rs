@@ -33,15 +33,17 @@ pub(crate) fn start(admin: &Admin) {
     admin.cx.router.call(admin, undrain);
     admin.cx.router.call(admin, list);
 
+    // Apply the stored drains before any request is served.
+    apply(admin);
+    admin.cx.supervise("drains", admin, follow);
+}
+
+async fn follow(admin: Admin) {
     let mut settings = admin.cx.settings.watch();
-    let mut delay = apply(admin);
-    let task = admin.clone();
-    admin.cx.spawn(async move {
-        loop {
-            tokio::time::timeout(delay, settings.changed()).await.ok();
-            delay = apply(&task);
-        }
-    });
+    loop {
+        let delay = apply(&admin);
+        tokio::time::timeout(delay, settings.changed()).await.ok();
+    }
 }
 
 /// Passes the active drains to the agent, and returns the time until the next check.

@@ -19,7 +19,7 @@ pub(crate) fn start(admin: &Admin) {
     admin.cx.router.call(admin, invite);
     admin.cx.router.call(admin, list);
     admin.cx.router.call(admin, revoke);
-    admin.cx.spawn(close_spent(admin.clone()));
+    admin.cx.supervise("invitations", admin, close_spent);
 }
 
 async fn invite(admin: Admin, caller: Caller, request: Invite) -> Result<NewInvitation, Error> {
