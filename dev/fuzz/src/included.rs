@@ -33,6 +33,40 @@ pub(crate) mod backend {
     }
 }
 
+/// Replaces the memory accounting of `peermon-transport`.
+pub(crate) mod budget {
+    use std::io;
+
+    pub(crate) struct Meter;
+
+    impl Meter {
+        pub(crate) fn count(&self, _: &'static str) {}
+    }
+
+    pub(crate) struct Buffer(Vec<u8>);
+
+    impl Buffer {
+        pub(crate) fn new(_: &Meter) -> io::Result<Buffer> {
+            Ok(Buffer(Vec::new()))
+        }
+
+        pub(crate) fn extend(&mut self, data: &[u8], _: usize) -> io::Result<()> {
+            self.0.extend_from_slice(data);
+            Ok(())
+        }
+
+        pub(crate) fn into_vec(self) -> Vec<u8> {
+            self.0
+        }
+    }
+
+    impl AsRef<[u8]> for Buffer {
+        fn as_ref(&self) -> &[u8] {
+            &self.0
+        }
+    }
+}
+
 /// Replaces the error type of `peermon-fuse`.
 pub(crate) mod failure {
     pub(crate) type Result<T> = std::result::Result<T, Failure>;

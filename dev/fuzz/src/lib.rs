@@ -12,7 +12,7 @@ mod settings;
 mod storage;
 
 // The included files refer to these by their paths in their own crates.
-use included::{backend, failure, limits};
+use included::{backend, budget, failure, limits};
 
 /// A parser, with the code that uses its result.
 #[derive(Debug)]

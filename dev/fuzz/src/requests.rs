@@ -1,9 +1,8 @@
 //! Requests from API clients, and responses from peers.
 
 use crate::included::control::Control;
-use crate::included::{frame, query, read};
+use crate::included::{budget, frame, query, read};
 use crate::{Target, block_on, samples, text, texts};
-use futures_util::TryStreamExt;
 use peermon_api::archive::RawSeries;
 use peermon_api::channels::{Wait, Watch};
 use peermon_api::{Error, Subscribe, codec};
@@ -82,18 +81,31 @@ pub(crate) const CONTROL_FILE: Target = Target {
     seeds: || texts(&["100ms\n", "-1.5 .. 4KiB", "top 2; p95 1m; where value > 1"]),
 };
 
+/// Small, so that the fuzzer also reaches the code that skips an oversized item.
+const ITEM_BYTES_MAX: usize = 64;
+
 pub(crate) const PEER_FRAME: Target = Target {
     name: "peer-frame",
-    run: |input| {
-        let items = frame::decode(input).try_collect::<Vec<_>>();
-        block_on(items).ok().map(drop)
+    run: |mut input| {
+        block_on(async {
+            while frame::read(&mut input, &budget::Meter, ITEM_BYTES_MAX)
+                .await
+                .ok()?
+                .is_some()
+            {}
+            Some(())
+        })
     },
     seeds: || {
         let items = [
             Ok(b"item".to_vec()),
             Err(Error::NotFound("a\u{1b}b".into())),
         ];
-        vec![items.map(frame::encode).concat()]
+        vec![
+            items
+                .map(|item| frame::encode(item, ITEM_BYTES_MAX))
+                .concat(),
+        ]
     },
 };
 
