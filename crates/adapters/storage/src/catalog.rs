@@ -142,7 +142,11 @@ pub(crate) fn scan(
     for selector in &filter.selectors {
         check_deadline()?;
         let prefix = selector.name().split('*').next();
-        let mut rows = statement.query(params![prefix, filter.replicas, restored == Restored::Include])?;
+        let mut rows = statement.query(params![
+            prefix,
+            filter.replicas,
+            restored == Restored::Include
+        ])?;
         while let Some(row) = rows.next()? {
             check_deadline()?;
             let number: u32 = row.get(0)?;

@@ -284,10 +284,16 @@ impl Store {
         deadline: Instant,
     ) -> Result<Vec<SeriesData>> {
         let mut reader = Reader::new(self, query, points_max);
-        catalog::scan(&self.db, &query.filter, Restored::Include, Some(deadline), |series| {
-            let weight = series.memory_bytes().div_ceil(size_of::<Bucket>());
-            reader.add(series, weight)
-        })?;
+        catalog::scan(
+            &self.db,
+            &query.filter,
+            Restored::Include,
+            Some(deadline),
+            |series| {
+                let weight = series.memory_bytes().div_ceil(size_of::<Bucket>());
+                reader.add(series, weight)
+            },
+        )?;
         reader.result.sort_by_key(|data| data.series.id);
         Ok(reader.result)
     }

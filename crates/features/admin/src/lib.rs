@@ -57,7 +57,11 @@ impl Admin {
 /// Registers the endpoints and starts replication. `token` is an invitation that was saved while
 /// the daemon was stopped.
 pub fn start(cx: &Context, store: Arc<Store>, token: Option<Token>) {
-    cx.supervise("settings store", &(Arc::clone(&store), cx.clone()), |(store, cx)| store.keep_saved(cx));
+    cx.supervise(
+        "settings store",
+        &(Arc::clone(&store), cx.clone()),
+        |(store, cx)| store.keep_saved(cx),
+    );
     let admin = Admin {
         cx: cx.clone(),
         agent: store.agent(),

@@ -83,7 +83,9 @@ pub(crate) fn start(admin: &Admin) {
     admin.cx.router.peer_call(&replicator, Replicator::changed);
     admin.cx.supervise("settings notifications", admin, notify);
     admin.cx.supervise("settings digest", admin, advertise);
-    admin.cx.supervise("settings repair", &replicator, Replicator::repair);
+    admin
+        .cx
+        .supervise("settings repair", &replicator, Replicator::repair);
 }
 
 /// Returns the digest in a node's record.

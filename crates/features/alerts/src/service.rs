@@ -6,10 +6,10 @@ use peermon_alert::{Alerter, FetchReport, Moment, Notification, Output, SavedSta
 use peermon_api::JournalEvent;
 use peermon_model::Extension;
 use peermon_runtime::{Context, now, panic};
+use std::collections::HashMap;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use tokio::sync::{Notify, Semaphore, watch};
-use std::collections::HashMap;
 use tokio::time::Instant;
 
 /// Action commands that run at once.

@@ -189,7 +189,9 @@ impl Server {
             tracing::debug!(?peer, lease = key.1, "serving a subscription");
             // After a panic, the stream ends and the subscriber opens another.
             let served = Box::pin(self.run(&lease, inputs, &sender));
-            let result = peermon_runtime::panic::catch_async(served).await.unwrap_or(Ok(()));
+            let result = peermon_runtime::panic::catch_async(served)
+                .await
+                .unwrap_or(Ok(()));
             self.leases.lock().remove(&key);
             drop(lease);
             if let Err(error) = result {
@@ -377,6 +379,7 @@ mod tests {
                     trigger: None,
                 },
                 includes_node: true,
+                user: String::new(),
             };
             cluster
                 .node(index)

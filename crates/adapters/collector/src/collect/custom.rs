@@ -139,7 +139,12 @@ fn read(path: &Path) -> Result<f64, CollectError> {
     };
     // The parser's error would quote the file.
     text.parse_f64(split_fields(text.bytes).next(), "the first field")
-        .map_err(|_| CollectError::Other(format!("{}: the first field is not a number", path.display())))
+        .map_err(|_| {
+            CollectError::Other(format!(
+                "{}: the first field is not a number",
+                path.display()
+            ))
+        })
 }
 
 #[cfg(test)]
