@@ -52,7 +52,7 @@ fn module_on_five_nodes_feeds_watch_history_and_an_alert() -> Result<()> {
         shows(
             &nodes[4],
             "events --since 1h --kind module",
-            &format!("{name} module.event stall: job.progress has"),
+            &format!("{name} module.event {name} stall: job.progress has"),
         )?;
     }
     eventually(|| {
