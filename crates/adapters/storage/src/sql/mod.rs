@@ -4,6 +4,7 @@
 
 mod limiter;
 mod samples;
+mod trim;
 
 pub(crate) use limiter::install;
 pub use samples::{Scan, SeriesIter, Source};
@@ -141,6 +142,7 @@ fn load(tables: Tables) -> rusqlite::Result<Connection> {
     // A database without a name moves to a temporary file when it outgrows its cache.
     let db = Connection::open_with_flags_and_vfs("", OpenFlags::default(), FILE_SYSTEM)?;
     samples::register(&db, tables.samples)?;
+    trim::register(&db)?;
     // `LIKE` patterns become selectors, which are case-sensitive.
     db.execute_batch(
         "PRAGMA case_sensitive_like = ON;
@@ -179,6 +181,10 @@ fn authorise(context: AuthContext<'_>) -> Authorization {
     match context.action {
         AuthAction::Function {
             function_name: "load_extension" | "fts3_tokenizer",
+        } => Authorization::Deny,
+        // One call can take from seconds to a minute, and cannot be interrupted.
+        AuthAction::Function {
+            function_name: "unhex" | "json_patch" | "jsonb_patch",
         } => Authorization::Deny,
         AuthAction::Select
         | AuthAction::Read { .. }

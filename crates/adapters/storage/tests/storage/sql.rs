@@ -84,6 +84,8 @@ fn writes_and_oversized_results_are_refused() {
         ("PRAGMA hard_heap_limit = 1", "read-only"),
         ("", "empty"),
         ("SELECT load_extension('x')", "not authorized"),
+        ("SELECT UNHEX('41', ' ')", "not authorized"),
+        ("SELECT json_patch('{}', '{}')", "not authorized"),
         ("SELECT zeroblob(1e9)", "too big"),
         ("SELECT * FROM samples", "unreadable"),
         (
@@ -94,6 +96,16 @@ fn writes_and_oversized_results_are_refused() {
         let error = run(sql, Duration::from_mins(1)).expect_err(sql).to_string();
         assert!(error.contains(expected), "{sql}: {error}");
     }
+}
+
+#[test]
+fn trim_accepts_long_lists_of_characters() {
+    let sql = "SELECT trim('äxbä', 'bä'), ltrim('aba', 'a'), rtrim(10.0, '0'), trim('a', NULL),
+               trim(printf('%.*c', 100000, 'a'), printf('%.*c', 100000, 'b') || 'a')";
+    assert_eq!(
+        run(sql, Duration::from_mins(1)).expect(sql),
+        json!([["x", "ba", "10.", null, ""]])
+    );
 }
 
 #[test]
