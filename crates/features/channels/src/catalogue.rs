@@ -7,8 +7,8 @@ use peermon_channel::{Definition, Plan};
 use peermon_model::{Kind, NodeId, Point, Selector};
 use peermon_runtime::{Bus, Context, NodeSelector};
 use serde::{Deserialize, Serialize};
+use std::cell::LazyCell;
 use std::collections::BTreeSet;
-use std::slice;
 
 /// Keeps a list to a few megabytes.
 const LISTED_MAX: usize = 10_000;
@@ -46,12 +46,13 @@ pub(crate) fn compile(bus: &Bus, definition: &Definition) -> Result<Plan, Error>
             "a subscription is limited to {DEFINITION_BYTES_MAX} bytes; use wildcards and node sets"
         )));
     }
+    let all = LazyCell::new(|| all_latest(bus));
     Plan::new(
         definition,
         &|selector| match bus.builtin().resolve(selector.name()) {
             Some((metric, _)) => Some(metric.unit),
             None => {
-                let unit = bus.latest(slice::from_ref(selector)).first()?.series.unit;
+                let unit = first_match(&all, selector)?.series.unit;
                 // A value pushed without a unit may be compared with anything.
                 (unit != peermon_model::Unit::None).then_some(unit)
             }
@@ -70,13 +71,14 @@ pub(crate) fn validate(bus: &Bus, definition: &Definition) -> Result<(Plan, Node
         .unwrap_or("@all")
         .parse()?;
 
+    let all = LazyCell::new(|| all_latest(bus));
     for selector in plan
         .inputs()
         .iter()
         .filter(|_| !definition.watch.allow_unknown)
     {
         let name = selector.name();
-        if name.contains('*') || !bus.latest(slice::from_ref(selector)).is_empty() {
+        if name.contains('*') || first_match(&all, selector).is_some() {
             continue;
         }
         let problem = match bus.builtin().resolve(name) {
@@ -97,9 +99,20 @@ pub(crate) fn validate(bus: &Bus, definition: &Definition) -> Result<(Plan, Node
     Ok((plan, nodes))
 }
 
+/// Reads the bus once, since an expression can have hundreds of selectors.
+fn all_latest(bus: &Bus) -> Vec<Point> {
+    bus.latest("*".parse().ok().as_slice())
+}
+
+fn first_match<'a>(points: &'a [Point], selector: &Selector) -> Option<&'a Point> {
+    points
+        .iter()
+        .find(|point| selector.matches(&point.series.key))
+}
+
 /// Explains that no source has a series for `selectors`, with a suggestion if there is one.
 pub(crate) fn describe_no_match(bus: &Bus, selectors: &[Selector]) -> String {
-    let all = bus.latest("*".parse().ok().as_slice());
+    let all = all_latest(bus);
     let names = || {
         all.iter()
             .take(LISTED_MAX)
