@@ -8,6 +8,7 @@
 //! no longer passes the filters.
 
 mod aggregate;
+mod complexity;
 mod derived;
 mod frame;
 mod link;

@@ -1,6 +1,7 @@
 //! Validates and compiles the definition of a subscription.
 
 use crate::aggregate::Aggregate;
+use crate::complexity::count_terms;
 use crate::window::Function;
 use peermon_api::Error;
 use peermon_api::channels::{Wait, Watch};
@@ -69,6 +70,8 @@ pub struct Plan {
     pub(crate) expression: Option<Evaluator>,
     pub(crate) filter: Option<Evaluator>,
     pub(crate) clear: Option<Evaluator>,
+    /// The names and numbers in all three expressions.
+    pub(crate) terms: usize,
     /// Present for conditions.
     pub(crate) hold: Option<Duration>,
     pub(crate) handlers: Handlers,
@@ -161,7 +164,9 @@ impl Plan {
         let Trigger { hold, clear } = trigger.clone().unwrap_or_default();
         let hold = seconds("for", hold.filter(|hold| *hold != 0.0))?;
         let aggregate = watch.aggregate.as_deref();
+        let expressions = [&watch.expr, &watch.filter, &clear].into_iter().flatten();
         Ok(Plan {
+            terms: expressions.map(|text| count_terms(text)).sum(),
             name: watch.expr.clone().unwrap_or_default(),
             expression: evaluator(watch.expr.as_deref(), trigger.is_some(), units)?,
             filter: evaluator(watch.filter.as_deref(), true, units)?,

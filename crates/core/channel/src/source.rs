@@ -1,17 +1,21 @@
 //! The producing end of a subscription.
 
+use crate::complexity::Complexity;
 use crate::derived::Derived;
 use crate::frame::{Encoder, Frame, Status};
 use crate::pipeline::{Origin, Pipeline, Sink};
 use crate::plan::Plan;
 use crate::queue::Queue;
 use crate::{LEASE, SERIES_MAX};
+use peermon_api::Error;
 use peermon_expr::series::{Environment, Evaluator};
 use peermon_model::{Instant, Point, Selector, SeriesId};
 use std::collections::BTreeSet;
 
 /// Results of an expression per batch of input. Beyond this, intermediate values are skipped.
 const BATCH_RESULTS_MAX: usize = 50_000;
+/// Samples between two chances to pause, unless an expression must see them together.
+const ROUND_SAMPLES_MAX: usize = 1024;
 
 /// Runs the handlers of one subscription and queues their output, until the lease expires.
 #[derive(Debug)]
@@ -21,6 +25,9 @@ pub struct Source {
     filter: Option<Evaluator>,
     /// Whether the filter needs samples and has had none, as with a misspelled name.
     filter_lacks_input: bool,
+    complexity: Option<Complexity>,
+    /// The results of the batch that is being handled.
+    batch_results: usize,
     pipeline: Pipeline,
     /// The series that a sampler provides. Their samples on the bus are ignored.
     sampled: BTreeSet<SeriesId>,
@@ -38,6 +45,8 @@ impl Source {
     pub fn new(plan: Plan, series_max: usize, now: Instant) -> Source {
         let series_max = series_max.min(SERIES_MAX);
         Source {
+            complexity: Complexity::new(&plan),
+            batch_results: 0,
             selectors: plan.selectors,
             derived: plan
                 .expression
@@ -74,6 +83,15 @@ impl Source {
         now >= self.expires
     }
 
+    /// Checks that the source still handles its input.
+    ///
+    /// # Errors
+    ///
+    /// Returns [`Error::TooMany`] once one evaluation of its expressions would take too long.
+    pub fn check(&self) -> Result<(), Error> {
+        self.complexity.as_ref().map_or(Ok(()), Complexity::check)
+    }
+
     /// Returns the time at which to call [`Source::handle_timeout`] and check the lease.
     pub fn deadline(&self) -> Instant {
         let derived = self
@@ -91,26 +109,32 @@ impl Source {
         points: &[Point],
         origin: Origin,
     ) {
-        if origin == Origin::Sampler {
-            self.sampled
-                .extend(points.iter().map(|point| point.series.id));
-        }
-        if !self.reads_table() {
-            return self.handle_round(now, environment, points, origin);
-        }
+        self.handle_points_while(now, environment, points, origin, || true);
+    }
 
-        // Expressions must see the values of one round together, but every value of a series that
-        // occurs several times.
-        let (mut start, mut results) = (0, 0);
-        let mut seen = BTreeSet::new();
-        for (index, point) in points.iter().enumerate() {
-            if !seen.insert(point.series.id) && results < BATCH_RESULTS_MAX {
-                self.handle_round(now, environment, &points[start..index], origin);
-                results += self.derived.as_ref().map_or(0, Derived::result_count);
-                (start, seen) = (index, BTreeSet::from([point.series.id]));
+    /// Like [`Source::handle_points`], but pauses between two rounds if `has_time` returns false.
+    ///
+    /// Returns the number of samples handled. Pass the rest before any other input.
+    pub fn handle_points_while(
+        &mut self,
+        now: Instant,
+        environment: Environment<'_>,
+        points: &[Point],
+        origin: Origin,
+        mut has_time: impl FnMut() -> bool,
+    ) -> usize {
+        let mut rest = points;
+        while !rest.is_empty() {
+            let round;
+            (round, rest) = rest.split_at(self.round_len(rest));
+            self.handle_round(now, environment, round, origin);
+            self.batch_results += self.derived.as_ref().map_or(0, Derived::result_count);
+            if !rest.is_empty() && !has_time() {
+                return points.len() - rest.len();
             }
         }
-        self.handle_round(now, environment, &points[start..], origin);
+        self.batch_results = 0;
+        points.len()
     }
 
     /// Ends windows and releases held samples, if they are due.
@@ -145,6 +169,9 @@ impl Source {
     /// Forgets the series for which `exists` is false.
     pub fn retain(&mut self, environment: Environment<'_>, exists: impl Fn(SeriesId) -> bool) {
         self.sampled.retain(|id| exists(*id));
+        if let Some(complexity) = &mut self.complexity {
+            complexity.retain(&exists);
+        }
         for evaluator in self
             .derived
             .iter_mut()
@@ -177,9 +204,7 @@ impl Source {
 
     /// Estimates the memory that depends on the series and samples, in bytes.
     pub fn memory_bytes(&self) -> usize {
-        let derived = self.derived.as_ref().map_or(0, Derived::memory_bytes);
-        let filter = self.filter.as_ref().map_or(0, Evaluator::memory_bytes);
-        derived + filter + self.pipeline.memory_bytes() + self.queue.memory_bytes()
+        self.evaluators_bytes() + self.pipeline.memory_bytes() + self.queue.memory_bytes()
     }
 
     /// Returns whether there is anything to send.
@@ -198,6 +223,24 @@ impl Source {
         Some(frame)
     }
 
+    fn evaluators_bytes(&self) -> usize {
+        let derived = self.derived.as_ref().map_or(0, Derived::memory_bytes);
+        derived + self.filter.as_ref().map_or(0, Evaluator::memory_bytes)
+    }
+
+    /// Expressions must see the values of one round together, but every value of a series that
+    /// occurs several times.
+    fn round_len(&self, points: &[Point]) -> usize {
+        if !self.reads_table() {
+            return points.len().min(ROUND_SAMPLES_MAX);
+        }
+        let skips_values = self.batch_results >= BATCH_RESULTS_MAX;
+        let mut seen = BTreeSet::new();
+        let mut repeats = (0..points.len()).filter(|index| !seen.insert(points[*index].series.id));
+        let end = repeats.nth(if skips_values { ROUND_SAMPLES_MAX } else { 0 });
+        end.unwrap_or(points.len())
+    }
+
     fn handle_round(
         &mut self,
         now: Instant,
@@ -205,6 +248,17 @@ impl Source {
         points: &[Point],
         origin: Origin,
     ) {
+        if origin == Origin::Sampler {
+            self.sampled
+                .extend(points.iter().map(|point| point.series.id));
+        }
+        let held_bytes = self.evaluators_bytes();
+        if let Some(complexity) = &mut self.complexity
+            && !complexity.admit(points, &self.selectors, held_bytes, environment)
+        {
+            return;
+        }
+
         let is_used =
             |point: &&Point| origin == Origin::Sampler || !self.sampled.contains(&point.series.id);
         let points = points.iter().filter(is_used);

@@ -174,3 +174,39 @@ fn bounds_of_a_ratio_must_not_exceed_one() {
         assert_eq!(plan.is_ok(), is_valid, "{query}");
     }
 }
+
+#[test]
+fn expensive_evaluations_are_refused_before_they_start() {
+    let windows = Vec::from_iter((1..=90).map(|s| format!("avg_over_time(app.x,{s}s)"))).join("-");
+    for (expression, series, label_sets, is_accepted) in [
+        ("rate(app.x,1m)/rate(app.y,1m)", 4900, 1, true),
+        (&windows, 100, 1, true),
+        (&windows, 4900, 1, false),
+        ("app.x-app.y", 1000, 1000, false),
+    ] {
+        let (now, environment) = at(0);
+        let labelled = |index: u64| {
+            let mut point = point(index, environment.now, 1.0);
+            let key = &mut Arc::make_mut(&mut point.series).key;
+            key.metric = "app.x".into();
+            key.labels = [(format!("l{}", index % label_sets), index.to_string())].into();
+            point
+        };
+        let points = Vec::from_iter((0..series).map(labelled));
+        let mut source = source::<Watch>(&format!("expr={expression}"));
+        source.handle_points(now, environment, &points, Origin::Bus);
+        assert_eq!(source.check().is_ok(), is_accepted, "{expression}");
+        assert_eq!(source.memory_bytes() > 0, is_accepted, "{expression}");
+    }
+}
+
+#[test]
+fn batch_can_be_paused_between_rounds() {
+    let (now, environment) = at(0);
+    let points = [1.0, 2.0, 3.0].map(|value| point(0, environment.now, value));
+    let mut source = source::<Watch>("expr=app.s0-1");
+    let handled = source.handle_points_while(now, environment, &points, Origin::Bus, || false);
+    assert_eq!(handled, 1);
+    source.handle_points(now, environment, &points[handled..], Origin::Bus);
+    assert_eq!(drain(&mut source), "0 1 2");
+}

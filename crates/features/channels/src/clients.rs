@@ -1,5 +1,6 @@
-//! The subscriptions of this node's clients. Those with the same definition share a feed.
+//! The subscriptions of this node's clients. Those with the same owner and definition share a feed.
 
+use crate::cpu::CpuBudget;
 use crate::feed::Feed;
 use crate::inbox::{Inbox, notice};
 use parking_lot::Mutex;
@@ -19,6 +20,7 @@ const CLIENTS_PER_USER_MAX: usize = 384;
 
 pub(crate) struct Clients {
     cx: Context,
+    cpu: Arc<CpuBudget>,
     state: Mutex<State>,
 }
 
@@ -44,9 +46,10 @@ pub(crate) struct Subscription {
 }
 
 impl Clients {
-    pub(crate) fn new(cx: &Context) -> Arc<Clients> {
+    pub(crate) fn new(cx: &Context, cpu: &Arc<CpuBudget>) -> Arc<Clients> {
         Arc::new(Clients {
             cx: cx.clone(),
+            cpu: Arc::clone(cpu),
             state: Mutex::default(),
         })
     }
@@ -55,7 +58,18 @@ impl Clients {
         self.cx.host.name()
     }
 
-    pub(crate) fn subscribe(
+    pub(crate) async fn subscribe(
+        self: &Arc<Self>,
+        caller: Caller,
+        definition: Definition,
+    ) -> Result<Subscription, Error> {
+        let account = self.cpu.account(&Owner::from(&caller.identity));
+        account.check()?;
+        let add = || account.check().and_then(|()| self.add(caller, definition));
+        account.run(add).await
+    }
+
+    fn add(
         self: &Arc<Self>,
         caller: Caller,
         definition: Definition,
@@ -75,7 +89,7 @@ impl Clients {
 
         let channel = definition.watch.channel.clone();
         let inbox = Arc::new(Inbox::new(self.cx.memory.reservation(Owner::from(&owner)))?);
-        let feed = state.feed(&self.cx, definition, &owner)?;
+        let feed = state.feed(self, definition, &owner)?;
         feed.fanout().attach(&inbox);
         state.last_id += 1;
         let id = state.last_id;
@@ -113,7 +127,7 @@ impl Clients {
         if client.owner != caller.identity {
             caller.require(Role::Admin)?;
         }
-        state.redirect(&self.cx, id, watch.clone())?;
+        state.redirect(&self, id, watch.clone())?;
         Ok(watch)
     }
 
@@ -131,7 +145,7 @@ impl Clients {
 
         for (id, channel) in followers {
             if let Err(error) = state.redirect(
-                &self.cx,
+                self,
                 id,
                 Watch {
                     channel,
@@ -147,13 +161,15 @@ impl Clients {
     /// Returns the statistics of a named channel, which are zero without subscribers.
     pub(crate) fn statistics(&self, channel: &str) -> ChannelView {
         let state = self.state.lock();
-        let client = state
-            .clients
-            .values()
-            .find(|client| client.channel.as_deref() == Some(channel));
-        client
-            .map(|client| client.feed.fanout().statistics())
-            .unwrap_or_default()
+        let clients = state.clients.values();
+        let mut followers = clients.filter(|client| client.channel.as_deref() == Some(channel));
+        let Some(first) = followers.next() else {
+            return ChannelView::default();
+        };
+        ChannelView {
+            subscribers: 1 + followers.count(),
+            ..first.feed.fanout().statistics()
+        }
     }
 
     /// Describes the unnamed subscriptions.
@@ -177,9 +193,11 @@ impl Clients {
 
 impl State {
     /// Returns the feed for a definition or a channel's name, starting it if necessary.
+    ///
+    /// Owners do not share feeds, because one that exceeds its limits would interrupt the others.
     fn feed(
         &self,
-        cx: &Context,
+        node: &Clients,
         mut definition: Definition,
         owner: &Identity,
     ) -> Result<Arc<Feed>, Error> {
@@ -199,20 +217,20 @@ impl State {
         match self
             .clients
             .values()
-            .find(|client| *client.feed.definition() == definition)
+            .find(|client| client.owner == *owner && *client.feed.definition() == definition)
         {
             Some(client) => Ok(Arc::clone(&client.feed)),
-            None => Feed::start(cx, &definition, owner.into()).map(Arc::new),
+            None => Feed::start(&node.cx, &node.cpu, &definition, owner.into()).map(Arc::new),
         }
     }
 
     /// Moves a client to the feed for `watch`. The other clients of its old feed are unaffected.
-    fn redirect(&mut self, cx: &Context, id: u64, watch: Watch) -> Result<(), Error> {
+    fn redirect(&mut self, node: &Clients, id: u64, watch: Watch) -> Result<(), Error> {
         let channel = watch.channel.clone();
         let Some(owner) = self.clients.get(&id).map(|client| &client.owner) else {
             return Ok(());
         };
-        let feed = self.feed(cx, watch.into(), owner)?;
+        let feed = self.feed(node, watch.into(), owner)?;
         let Some(client) = self.clients.get_mut(&id) else {
             return Ok(());
         };
@@ -221,9 +239,12 @@ impl State {
         if !Arc::ptr_eq(&feed, &client.feed) {
             client.feed.fanout().detach(&client.inbox);
             let message = "the subscription was changed".into();
-            client
-                .inbox
-                .notify(notice(WatchEvent::Changed, &cx.host.name(), message, None));
+            client.inbox.notify(notice(
+                WatchEvent::Changed,
+                &node.node_name(),
+                message,
+                None,
+            ));
             feed.fanout().attach(&client.inbox);
             client.feed = feed;
         }
@@ -245,6 +266,11 @@ impl Subscription {
     /// Waits for the next batch, which may be empty. The first call returns at once.
     pub(crate) async fn receive(&self) -> Result<(Vec<WatchNotice>, Vec<Point>), Error> {
         self.inbox.receive(&self.clients.node_name()).await
+    }
+
+    /// Prepares a batch for the client, in turn with those of other clients.
+    pub(crate) async fn deliver<T>(&self, prepare: impl FnOnce() -> T) -> T {
+        self.clients.cpu.deliveries.run(prepare).await
     }
 
     /// Returns the names of the selected nodes.

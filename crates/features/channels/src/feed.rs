@@ -1,5 +1,6 @@
 //! Keeps a stream open to each node that a subscription selects.
 
+use crate::cpu::{Account, CpuBudget};
 use crate::fanout::Fanout;
 use crate::serve::{Open, Renew};
 use crate::{catalogue, targets};
@@ -41,8 +42,10 @@ pub(crate) struct Feed {
 struct Shared {
     cx: Context,
     definition: Definition,
-    /// The client that started the feed, whose share of memory it uses.
+    /// The client whose shares of memory and CPU time the feed uses.
     owner: Owner,
+    account: Account,
+    cpu: Arc<CpuBudget>,
     nodes: NodeSelector,
     fanout: Mutex<Fanout>,
     opening: Semaphore,
@@ -58,6 +61,7 @@ struct LinkTask {
 impl Feed {
     pub(crate) fn start(
         cx: &Context,
+        cpu: &Arc<CpuBudget>,
         definition: &Definition,
         owner: Owner,
     ) -> Result<Feed, Error> {
@@ -66,6 +70,8 @@ impl Feed {
         let shared = Arc::new(Shared {
             cx: cx.clone(),
             definition: definition.clone(),
+            account: cpu.account(&owner),
+            cpu: Arc::clone(cpu),
             owner,
             nodes,
             fanout: Mutex::new(Fanout::new(cx, plan, definition.trigger.is_some())),
@@ -75,7 +81,8 @@ impl Feed {
         let task = cx.supervise("subscription", &shared, move |feed| async move {
             tokio::join!(feed.follow_nodes(), feed.aggregate(period), async {
                 sleep(NO_MATCH_DELAY).await;
-                feed.fanout.lock().report_no_match(&feed.nodes.to_string());
+                let report = || feed.fanout.lock().report_no_match(&feed.nodes.to_string());
+                feed.account.run(report).await;
             });
         });
         Ok(Feed {
@@ -94,6 +101,14 @@ impl Feed {
 }
 
 impl Shared {
+    /// Does work within the owner's share of CPU time. A failure ends the subscriptions.
+    async fn evaluate(&self, work: impl FnOnce() -> Result<(), Error>) {
+        let checked = || self.account.check().and_then(|()| work());
+        if let Err(error) = self.account.run(checked).await {
+            self.fanout.lock().close(&error);
+        }
+    }
+
     async fn aggregate(&self, period: Option<Duration>) {
         let Some(period) = period else {
             return;
@@ -102,7 +117,11 @@ impl Shared {
         ticks.set_missed_tick_behavior(MissedTickBehavior::Skip);
         loop {
             ticks.tick().await;
-            self.fanout.lock().send_aggregate();
+            self.evaluate(|| {
+                self.fanout.lock().send_aggregate();
+                Ok(())
+            })
+            .await;
         }
     }
 
@@ -111,9 +130,8 @@ impl Shared {
         let mut links = BTreeMap::new();
         let mut memory = self.cx.memory.reservation(self.owner.clone());
         loop {
-            if let Err(error) = self.select_nodes(&mut links, &mut memory) {
-                self.fanout.lock().close(&error);
-            }
+            self.evaluate(|| self.select_nodes(&mut links, &mut memory))
+                .await;
             sleep(SELECTION_PAUSE).await;
             timeout(SELECTION_INTERVAL, changes.changed()).await.ok();
         }
@@ -225,7 +243,8 @@ impl Shared {
                 }
             }
             while let Some(event) = link.poll_event() {
-                self.fanout.lock().handle_event(peer, event);
+                let deliver = || self.fanout.lock().handle_event(peer, event);
+                self.cpu.deliveries.run(deliver).await;
             }
 
             tokio::select! {

@@ -9,6 +9,7 @@
 
 mod catalogue;
 mod clients;
+mod cpu;
 mod fanout;
 mod feed;
 mod inbox;
@@ -31,7 +32,8 @@ pub const FEATURE: Feature = Feature {
 fn start(cx: &Context) {
     catalogue::start(cx);
     push::start(cx);
-    let clients = clients::Clients::new(cx);
+    let cpu = cpu::CpuBudget::new();
+    let clients = clients::Clients::new(cx, &cpu);
     streams::start(cx, &clients);
-    named::start(cx, clients, serve::Server::start(cx));
+    named::start(cx, clients, serve::Server::start(cx, &cpu));
 }

@@ -1,6 +1,7 @@
 //! Runs subscriptions at their source, for any member including this node.
 
 use crate::catalogue;
+use crate::cpu::{Account, CpuBudget, SLICE};
 use crate::meter::Meter;
 use crate::targets::TargetFilter;
 use futures_util::future::OptionFuture;
@@ -11,9 +12,10 @@ use peermon_api::{Call, Error, Route, Stream, Subscribe};
 use peermon_channel::{Definition, Frame, LEASE, Origin, Source};
 use peermon_expr::NodeRow;
 use peermon_expr::series::Environment;
-use peermon_model::{Instant, NodeId};
+use peermon_model::{Instant, NodeId, Point};
 use peermon_runtime::{Batch, Context, Demand, DemandGuard, FastRound, Owner, Reservation};
 use serde::{Deserialize, Serialize};
+use std::borrow::Cow;
 use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
@@ -38,7 +40,7 @@ pub(crate) struct Open {
     pub(crate) definition: Definition,
     /// False if the source is asked only for the targets that it polls.
     pub(crate) includes_node: bool,
-    /// The client whose share of memory the lease uses.
+    /// The client whose shares of memory and CPU time the lease uses.
     pub(crate) user: String,
 }
 
@@ -58,6 +60,7 @@ impl Call for Renew {
 
 pub(crate) struct Server {
     cx: Context,
+    cpu: Arc<CpuBudget>,
     leases: Mutex<BTreeMap<LeaseKey, Arc<Mutex<Lease>>>>,
 }
 
@@ -79,20 +82,23 @@ struct Inputs {
     /// Covers the lease, of which `fixed_bytes` do not depend on its input.
     memory: Reservation,
     fixed_bytes: usize,
+    account: Arc<Account>,
     _demand: DemandGuard,
 }
 
 impl Inputs {
-    fn account_for(&mut self, source: &Source) -> Result<(), Error> {
+    /// Reserves the memory of the lease, and of the samples that it has copied to handle them.
+    fn account_for(&mut self, source: &Source, copied: usize) -> Result<(), Error> {
         let bytes = self.fixed_bytes + self.targets.memory_bytes() + source.memory_bytes();
-        self.memory.resize(bytes)
+        self.memory.resize(bytes + copied * size_of::<Point>())
     }
 }
 
 impl Server {
-    pub(crate) fn start(cx: &Context) -> Arc<Server> {
+    pub(crate) fn start(cx: &Context, cpu: &Arc<CpuBudget>) -> Arc<Server> {
         let server = Arc::new(Server {
             cx: cx.clone(),
+            cpu: Arc::clone(cpu),
             leases: Mutex::default(),
         });
         cx.router.peer_subscribe(&server, Server::open);
@@ -128,14 +134,29 @@ impl Server {
     }
 
     async fn open(self: Arc<Self>, peer: NodeId, request: Open) -> Result<Stream<Frame>, Error> {
+        let owner = Owner {
+            peer: (peer != self.cx.host.id()).then_some(peer),
+            user: request.user.clone(),
+        };
+        let account = Arc::new(self.cpu.account(&owner));
+        self.count_refusal(account.check())?;
+        let start = || self.start_lease(peer, request, owner, Arc::clone(&account));
+        account.run(start).await
+    }
+
+    fn start_lease(
+        self: Arc<Self>,
+        peer: NodeId,
+        request: Open,
+        owner: Owner,
+        account: Arc<Account>,
+    ) -> Result<Stream<Frame>, Error> {
         let (cx, key) = (self.cx.clone(), (peer, request.lease));
+        self.count_refusal(account.check())?;
         self.admit(key)?;
         let fixed_bytes =
             LEASE_BYTES + request.user.len() + catalogue::plan_bytes(&request.definition);
-        let mut memory = cx.memory.reservation(Owner {
-            peer: (peer != cx.host.id()).then_some(peer),
-            user: request.user,
-        });
+        let mut memory = cx.memory.reservation(owner);
         memory.grow(fixed_bytes)?;
         let plan = catalogue::compile(&cx.bus, &request.definition)?;
         let demand = Demand {
@@ -143,7 +164,7 @@ impl Server {
             interval: plan.interval().unwrap_or(Duration::from_secs(1)),
         };
         let nodes = request.definition.watch.nodes.as_deref().map(str::parse);
-        let mut targets = TargetFilter::new(&cx, nodes.transpose()?, request.includes_node);
+        let targets = TargetFilter::new(&cx, nodes.transpose()?, request.includes_node);
         let sampler = match plan.interval().filter(|_| request.includes_node) {
             Some(_) => {
                 self.admit_sampler(peer)?;
@@ -159,13 +180,13 @@ impl Server {
                 .published(|key| demand.selectors.iter().any(|s| s.matches(key))),
             _ => cx.bus.latest(&demand.selectors),
         };
-        let initial = targets.apply(&cx, &initial);
         let mut inputs = Inputs {
             targets,
             bus,
             sampler,
             memory,
             fixed_bytes,
+            account,
             _demand: cx.bus.demand(demand),
         };
 
@@ -177,10 +198,7 @@ impl Server {
             samples: Meter::default(),
             cost: Meter::default(),
         }));
-        self.step(&lease, |source, now, env| {
-            source.handle_points(now, env, &initial, Origin::Initial);
-        });
-        inputs.account_for(&lease.lock().source)?;
+        inputs.account_for(&lease.lock().source, initial.len())?;
         self.leases.lock().insert(key, Arc::clone(&lease));
 
         // A task of its own, so that the lease also expires while nobody polls the stream.
@@ -188,7 +206,7 @@ impl Server {
         cx.spawn(async move {
             tracing::debug!(?peer, lease = key.1, "serving a subscription");
             // After a panic, the stream ends and the subscriber opens another.
-            let served = Box::pin(self.run(&lease, inputs, &sender));
+            let served = Box::pin(self.run(&lease, inputs, initial, &sender));
             let result = peermon_runtime::panic::catch_async(served)
                 .await
                 .unwrap_or(Ok(()));
@@ -240,22 +258,31 @@ impl Server {
         Ok(())
     }
 
-    /// Serves a lease until it ends, or fails if it exceeds its owner's share of memory.
+    /// Serves a lease until it ends, or fails if it exceeds its owner's share of memory or CPU time.
     async fn run(
         &self,
         lease: &Mutex<Lease>,
         mut inputs: Inputs,
+        initial: Vec<Point>,
         frames: &mpsc::Sender<Result<Frame, Error>>,
     ) -> Result<(), Error> {
         let cx = &self.cx;
+        self.handle_batch(lease, &mut inputs, &initial, Origin::Initial)
+            .await?;
+        drop(initial);
+
         let mut maintain_at = cx.host.now();
         loop {
             let now = cx.host.now();
             if now >= maintain_at {
-                maintain_at = now + MAINTENANCE_INTERVAL;
-                self.step(lease, |source, _, env| {
-                    source.retain(env, |id| cx.bus.contains(id));
-                });
+                let maintain = || {
+                    self.step(lease, &inputs.account, |source, now, env| {
+                        source.retain(env, |id| cx.bus.contains(id));
+                        source.handle_timeout(now, env);
+                    })
+                };
+                inputs.account.run(maintain).await?;
+                maintain_at = cx.host.now() + MAINTENANCE_INTERVAL;
             }
             let (deadline, has_frame) = {
                 let source = &lease.lock().source;
@@ -263,7 +290,7 @@ impl Server {
                     cx.count("channel.leases.expired", 1);
                     return Ok(());
                 }
-                inputs.account_for(source)?;
+                inputs.account_for(source, 0)?;
                 (source.deadline().min(maintain_at), source.has_frame())
             };
 
@@ -289,23 +316,64 @@ impl Server {
                 () = tokio::time::sleep(deadline.since(now)) => Ok((Batch::default(), Origin::Bus)),
             };
             match input {
-                Ok((points, origin)) => self.step(lease, |source, now, env| {
-                    source.handle_points(now, env, &inputs.targets.apply(cx, &points), origin);
-                }),
+                Ok((points, origin)) => {
+                    self.handle_batch(lease, &mut inputs, &points, origin)
+                        .await?;
+                }
                 Err(RecvError::Lagged(batches)) => {
-                    self.step(lease, |source, _, _| source.handle_missed(batches));
+                    lease.lock().source.handle_missed(batches);
+                    cx.count("channel.dropped.source", batches);
                 }
                 Err(RecvError::Closed) => return Ok(()),
             }
         }
     }
 
-    /// Gives the source one input, runs its timers, and accounts for the time and drops.
+    /// Gives the source a batch in as many pieces as it takes, and then runs its timers.
+    async fn handle_batch(
+        &self,
+        lease: &Mutex<Lease>,
+        inputs: &mut Inputs,
+        batch: &[Point],
+        origin: Origin,
+    ) -> Result<(), Error> {
+        let mut selected = None;
+        let mut handled = 0;
+        loop {
+            let piece = || {
+                let points = selected.get_or_insert_with(|| inputs.targets.apply(&self.cx, batch));
+                self.step(lease, &inputs.account, |source, now, env| {
+                    let started = std::time::Instant::now();
+                    let has_time = || started.elapsed() < SLICE;
+                    let rest = &points[handled..];
+                    handled += source.handle_points_while(now, env, rest, origin, has_time);
+                    if handled == points.len() {
+                        source.handle_timeout(now, env);
+                    }
+                })
+            };
+            inputs.account.run(piece).await?;
+
+            let Some(points) = selected.as_ref().filter(|points| handled < points.len()) else {
+                return Ok(());
+            };
+            let is_copy = origin == Origin::Initial || matches!(points, Cow::Owned(_));
+            inputs.account_for(&lease.lock().source, if is_copy { batch.len() } else { 0 })?;
+        }
+    }
+
+    fn count_refusal(&self, result: Result<(), Error>) -> Result<(), Error> {
+        result.inspect_err(|_| self.cx.count("channel.refused.cpu", 1))
+    }
+
+    /// Gives the source one input, and accounts for the time and drops.
     fn step(
         &self,
         lease: &Mutex<Lease>,
+        account: &Account,
         input: impl FnOnce(&mut Source, Instant, Environment<'_>),
-    ) {
+    ) -> Result<(), Error> {
+        self.count_refusal(account.check())?;
         let host = &self.cx.host;
         let Lease {
             source,
@@ -333,12 +401,12 @@ impl Server {
 
         let dropped_before = source.status().dropped;
         input(source, now, environment);
-        source.handle_timeout(now, environment);
 
         cost.add(host.now().since(now).as_secs_f64());
         if let dropped @ 1.. = source.status().dropped - dropped_before {
             self.cx.count("channel.dropped.source", dropped);
         }
+        self.count_refusal(source.check())
     }
 }
 

@@ -21,10 +21,12 @@ async fn watch(
     caller: Caller,
     request: Watch,
 ) -> Result<Stream<WatchUpdate>, Error> {
-    let subscription = clients.subscribe(caller, request.into())?;
+    let subscription = clients.subscribe(caller, request.into()).await?;
     let updates = stream::try_unfold(subscription, |subscription| async move {
         let (notices, points) = subscription.receive().await?;
-        let samples = points.iter().map(to_sample).collect();
+        let samples = subscription
+            .deliver(|| points.iter().map(to_sample).collect())
+            .await;
         Ok(Some((
             WatchUpdate {
                 id: subscription.id(),
@@ -51,7 +53,7 @@ async fn wait(
     request.nodes.get_or_insert_with(|| clients.node_name());
     let waiter = Waiter {
         all: request.all,
-        subscription: clients.subscribe(caller, request.into())?,
+        subscription: clients.subscribe(caller, request.into()).await?,
         pending: VecDeque::new(),
         holding: BTreeMap::new(),
         reported: None,
