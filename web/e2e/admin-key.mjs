@@ -17,7 +17,7 @@ try {
   // The first action asks for the key, and then completes.
   await page.goto(`${url}/#/alerts`);
   await click(page, "New silence");
-  await page.getByLabel("Nodes").fill(peer);
+  await page.getByRole("textbox", { name: "Nodes" }).fill(peer);
   await page.getByLabel("Comment").fill("power supply");
   await click(page, "Create silence");
 

@@ -105,6 +105,12 @@ fn token(connection: &ConnectArgs) -> Result<Option<String>, Failure> {
 /// Returns the administrator key. A flag takes precedence over the environment.
 fn admin_key(connection: &ConnectArgs) -> Result<Option<AdminKey>, Failure> {
     if let Some(file) = &connection.admin_key {
+        if file.to_string_lossy().starts_with(AdminKey::PREFIX) {
+            return Err(Failure::new(format!(
+                "--admin-key takes the name of a file, because other users can see arguments; to \
+                 pass the key itself, set {ADMIN_KEY_ENV}"
+            )));
+        }
         return read_admin_key(file, &format!("the key file {}", file.display())).map(Some);
     }
 

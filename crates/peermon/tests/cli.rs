@@ -757,14 +757,14 @@ fn demo_serves_every_command_and_cleans_up() -> Result<()> {
 }
 
 #[test]
-fn demo_suggests_five_commands_that_have_something_to_show() -> Result<()> {
+fn demo_suggests_commands_that_have_something_to_show() -> Result<()> {
     let dir = TestDir::new()?;
     let demo = Demo::start(dir.path())?;
     let suggested = demo.banner.lines().skip_while(|l| !l.contains("export "));
     let commands: Vec<_> = suggested
         .filter_map(|l| Some(l.split_once("peermon ")?.1))
         .collect();
-    assert_eq!(commands.len(), 5, "{}", demo.banner);
+    assert_eq!(commands.len(), 6, "{}", demo.banner);
 
     let expected = [
         "app.queue",
@@ -772,6 +772,7 @@ fn demo_suggests_five_commands_that_have_something_to_show() -> Result<()> {
         "replay-busy-compute",
         "example-queue",
         "replay-file-server",
+        "admin.add",
     ];
     for (command, expected) in commands.into_iter().zip(expected) {
         // `top` needs a terminal, so the application metric is checked in its place.

@@ -1,6 +1,7 @@
 //! The personal key that `peermon admin add` prints.
 
 use crate::entry::message;
+use crate::replica::version_at;
 use crate::token::BASE32;
 use crate::{Body, RootSecret, Statement};
 use data_encoding::HEXLOWER;
@@ -14,8 +15,6 @@ use std::time::Duration;
 /// It stops that node from hiding an audit entry in the past, or making a change that wins over
 /// those of other partitions for long.
 const CLOCK_DIFFERENCE_MAX: Duration = Duration::from_hours(48);
-/// Versions up to this one can always be superseded.
-const VERSION_MAX: u64 = 1 << 62;
 /// Size of an audit entry, whose text the node chooses.
 const AUDIT_BYTES_MAX: usize = 4096;
 
@@ -78,7 +77,17 @@ impl AdminKey {
                     audit_entries += 1;
                     audit_entries == 1 && text.len() <= AUDIT_BYTES_MAX
                 }
-                Statement::Set { version, .. } if version > VERSION_MAX => false,
+                // The limit moves with the clock, so every signed version can be superseded.
+                Statement::Set { version, .. }
+                    if version > version_at(now + CLOCK_DIFFERENCE_MAX) =>
+                {
+                    return Err(Error::Conflict(
+                        "nothing was signed, because the change would be dated more than two days \
+                         ahead. If other nodes give the same result, the setting was last written \
+                         with a wrong clock; change it as root on an administrator node"
+                            .into(),
+                    ));
+                }
                 _ => approve(&body),
             };
             if !is_approved {

@@ -403,6 +403,6 @@ impl Entry {
     }
 }
 
-fn version_at(time: Timestamp) -> u64 {
+pub(crate) fn version_at(time: Timestamp) -> u64 {
     time.0.max(0) as u64
 }

@@ -496,7 +496,7 @@ fn admin_key_signs_only_approved_statements() {
     );
     for extra in [
         text(appointment(210)),
-        text(setting(u64::MAX, None)),
+        text(setting(1 << 60, None)),
         audit.clone(),
         "{".into(),
     ] {

@@ -236,6 +236,22 @@ pub struct AddAdministrator {
     /// An Ed25519 public key, in hexadecimal.
     #[schema(value_type = String, pattern = "^[0-9a-f]{64}$")]
     pub key: NodeId,
+    /// The lowest rank that the person may get: the client's time in Unix seconds. It stops the node
+    /// from placing the person above those who were added earlier.
+    #[serde(default)]
+    pub rank_min: u32,
+}
+
+impl AddAdministrator {
+    /// Returns a request to add the person now.
+    pub fn new(name: String, key: NodeId) -> AddAdministrator {
+        let rank_min = peermon_runtime::now().as_seconds().ceil() as u32;
+        AddAdministrator {
+            name,
+            key,
+            rank_min,
+        }
+    }
 }
 
 impl Call for AddAdministrator {
@@ -244,7 +260,7 @@ impl Call for AddAdministrator {
 
     fn asks_for(&self, body: &Body) -> bool {
         matches!(&body.statement, Statement::Appoint(terms)
-            if terms.key == self.key && terms.name == self.name)
+            if terms.key == self.key && terms.name == self.name && terms.rank >= self.rank_min)
     }
 }
 
@@ -452,9 +468,25 @@ impl Call for SetConfig {
     const ROUTE: Route = Route::control("config/set", Role::Admin);
 
     fn asks_for(&self, body: &Body) -> bool {
-        // The option's values for other nodes are rewritten too.
-        let change = body.change::<ConfigOverride>(&format!("{CONFIG}{}/", self.key));
-        change.is_some_and(|(_, rule)| rule.is_none_or(|rule| rule.key == self.key))
+        let prefix = format!("{CONFIG}{}/", self.key);
+        let rule = match body.change::<ConfigOverride>(&prefix) {
+            Some((_, Some(rule))) if rule.key == self.key => rule,
+            Some((scope, None)) => return scope != "all" || self.nodes.is_none(),
+            _ => return false,
+        };
+        let has_value = Some(&rule.value) == self.value.as_ref();
+        let (Some(requested), Some(names)) = (&self.nodes, &rule.nodes) else {
+            return has_value && self.nodes.is_none() && rule.nodes.is_none();
+        };
+
+        // The requested nodes are also removed from the option's other values. Only the node knows
+        // the members of a group, which may select any name.
+        let is_group = may_select(requested, "");
+        let selected = names
+            .iter()
+            .filter(|name| may_select(requested, name))
+            .count();
+        is_group || selected == 0 || (has_value && selected == names.len())
     }
 }
 

@@ -1,13 +1,13 @@
 //! Creates, lists, revokes and closes invitations.
 
 use crate::api::{self, InvitationView, Invite, ListInvitations, NewInvitation, RevokeInvitation};
-use crate::{Admin, random};
+use crate::{Admin, State, random, sync};
 use peermon_api::{Caller, Error};
-use peermon_model::{MemberState, NodeId, Snapshot, units};
+use peermon_model::{NodeId, Snapshot, units};
 use peermon_runtime::{is_live, now};
 use peermon_settings::{Body, Invitation, InvitationState, SignedEntry, Spent, Statement, Token};
 use peermon_trust::NodeKey;
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::net::SocketAddr;
 use std::time::Duration;
 use tokio::time::Instant;
@@ -162,7 +162,8 @@ async fn close_spent(admin: Admin) {
                 let seen = first_seen
                     .entry(invitation.terms.id)
                     .or_insert_with(Instant::now);
-                if is_final(invitation, seen.elapsed(), &table) {
+                let is_current = || agrees_with_most_members(&state, &table);
+                if is_final(invitation, seen.elapsed(), is_current) {
                     closures.push(sign_closure(cluster, &key, invitation));
                 }
                 is_waiting = true;
@@ -187,20 +188,37 @@ async fn close_spent(admin: Admin) {
 }
 
 /// Returns whether an invitation that this node has known for `known_for` can have no further use.
-fn is_final(invitation: &InvitationState, known_for: Duration, table: &Snapshot) -> bool {
+fn is_final(
+    invitation: &InvitationState,
+    known_for: Duration,
+    is_current: impl FnOnce() -> bool,
+) -> bool {
     // Its lifetime is also measured here, so that a wrong wall clock closes nothing.
     let lifetime = invitation.terms.expires.since(invitation.created);
-    // On the small side of a partition, this node would exclude nodes that joined on the other.
-    let live = table.nodes.iter().filter(|node| is_live(node)).count();
-    let down = table
-        .nodes
-        .iter()
-        .filter(|n| n.state == MemberState::Down && !n.hidden);
     match invitation.spent(now()) {
         Some(Spent::Used) => true,
-        Some(Spent::Expired) => known_for > lifetime + CLOSING_DELAY && live >= down.count(),
+        Some(Spent::Expired) => known_for > lifetime + CLOSING_DELAY && is_current(),
         Some(Spent::Revoked) | None => false,
     }
+}
+
+/// Returns whether most other members are up and have the same entries as this node. Otherwise it
+/// may not know of nodes that have joined, and closing their invitation would exclude them.
+fn agrees_with_most_members(state: &State, table: &Snapshot) -> bool {
+    // The table alone is not enough: after a restart, it lacks the members that are still down.
+    let invitations = state.replica.trust().invitations();
+    let admitted = invitations.flat_map(|invitation| invitation.members.keys().copied());
+    let listed = table.nodes.iter().filter(|node| !node.hidden);
+    let mut others: BTreeSet<_> = admitted.chain(listed.map(|node| node.record.id)).collect();
+    let forgotten = state.policy().blocked;
+    others
+        .retain(|id| *id != table.me && (table.node(id).is_some() || !forgotten.contains_key(id)));
+
+    let agreeing = others
+        .iter()
+        .filter_map(|id| table.node(id))
+        .filter(|node| is_live(node) && sync::advertised_digest(node) == state.replica.digest());
+    others.is_empty() || 2 * agreeing.count() > others.len()
 }
 
 /// Holders of the root secret sign identical entries, so the cluster stores only one.
@@ -222,5 +240,66 @@ fn view(invitation: &InvitationState) -> InvitationView {
         admin: invitation.terms.admin,
         author: invitation.author.clone(),
         members: invitation.members.values().cloned().collect(),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use peermon_model::{Extension, MemberState, NodeEntry, Record};
+    use peermon_settings::{RootSecret, admission_request};
+    use std::sync::Arc;
+
+    #[test]
+    fn node_that_may_have_missed_a_join_closes_nothing() {
+        let root = RootSecret::new(&[0; 32]);
+        let cluster = root.cluster();
+        let token = NodeKey::from_seed(&[1; 32]);
+        let member = NodeId([2; 32]);
+        let statements = [
+            Statement::Invite(Invitation {
+                id: token.id(),
+                expires: now() + Duration::from_hours(1),
+                reusable: true,
+                admin: false,
+                issuer: cluster,
+                initial_key: [0; 32],
+            }),
+            Statement::Admit(admission_request(cluster, &token, member, "n2", cluster)),
+        ];
+        let sign = |statement| {
+            let body = Body {
+                author: "n2".into(),
+                time: now(),
+                statement,
+            };
+            SignedEntry::new(cluster, root.key(), &body)
+        };
+        let mut state = State::new(root.clone());
+        assert_eq!(state.replica.merge(statements.map(sign).into()), 0);
+
+        let table_with = |member_state, digest: u64| {
+            let mut record = Record::new(member, "n2".parse().expect("a valid name"));
+            record
+                .extensions
+                .insert(Extension::SETTINGS, digest.to_le_bytes().into());
+            let node = NodeEntry {
+                state: member_state,
+                ..NodeEntry::new(Arc::new(record), Default::default())
+            };
+            Snapshot {
+                nodes: [node].into_iter().collect(),
+                ..Snapshot::empty(cluster)
+            }
+        };
+        let digest = state.replica.digest().expect("there are entries");
+        for (table, expected) in [
+            (Snapshot::empty(cluster), false),
+            (table_with(MemberState::Down, digest), false),
+            (table_with(MemberState::Alive, !digest), false),
+            (table_with(MemberState::Alive, digest), true),
+        ] {
+            assert_eq!(agrees_with_most_members(&state, &table), expected);
+        }
     }
 }

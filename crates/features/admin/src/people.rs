@@ -21,7 +21,11 @@ pub(crate) fn start(admin: &Admin) {
 async fn add(
     admin: Admin,
     caller: Caller,
-    AddAdministrator { name, key }: AddAdministrator,
+    AddAdministrator {
+        name,
+        key,
+        rank_min,
+    }: AddAdministrator,
 ) -> Result<AddedAdministrator, Error> {
     let mut transaction = admin.store.begin(&caller).await?;
     transaction.require_person_or_root()?;
@@ -51,7 +55,7 @@ async fn add(
     transaction.push(Statement::Appoint(Appointment {
         key,
         name: name.clone(),
-        rank: last.unwrap_or(0).saturating_add(1),
+        rank: last.unwrap_or(0).saturating_add(1).max(rank_min),
     }));
     transaction.commit("admin.add", detail).await?;
     Ok(AddedAdministrator {

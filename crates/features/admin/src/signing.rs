@@ -109,6 +109,13 @@ impl Requests {
             )));
         }
 
+        // The change would appear to succeed, and reach no other node.
+        if let Some(problem) = self.cx.problems().remove(crate::sync::PROBLEM) {
+            return Err(Error::Conflict(format!(
+                "use another node, because {problem}"
+            )));
+        }
+
         let identity = caller.identity.clone();
         let body = call.request.to_string().into_bytes();
         let reply = self.cx.router.dispatch(caller, &call.path, body);

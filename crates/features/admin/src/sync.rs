@@ -33,6 +33,9 @@ const ADDRESSES_PER_ROUND: usize = 3;
 /// large clusters combine more changes.
 const ADVERTISE_DELAY_PER_NODE: Duration = Duration::from_millis(20);
 const BACKOFF_MAX: Duration = Duration::from_mins(1);
+/// Time for which a member must refuse this node before that is reported. A new admission takes a
+/// moment to reach every member.
+const REFUSED_MIN: Duration = Duration::from_secs(10);
 /// Addresses or digests with a backoff timer.
 const BACKOFFS_MAX: usize = 256;
 
@@ -71,6 +74,8 @@ struct Replicator {
     pulls: Mutex<BTreeMap<NodeId, bool>>,
     /// The local digest and the time when a peer last proved that this node is revoked.
     revoked: Mutex<Option<(Option<u64>, Instant)>>,
+    /// The members that refuse to send their entries, with the first and the latest time.
+    refused: Mutex<BTreeMap<NodeId, (Instant, Instant)>>,
 }
 
 pub(crate) fn start(admin: &Admin) {
@@ -78,6 +83,7 @@ pub(crate) fn start(admin: &Admin) {
         admin: admin.clone(),
         pulls: Mutex::default(),
         revoked: Mutex::default(),
+        refused: Mutex::default(),
     });
     admin.cx.router.peer_call(admin, serve);
     admin.cx.router.peer_call(&replicator, Replicator::changed);
@@ -245,6 +251,9 @@ impl Replicator {
             }
 
             self.admin.cx.set_problem(PROBLEM, self.problem(table.me));
+            self.admin
+                .cx
+                .set_problem("admission", self.admission_problem(&table));
         }
     }
 
@@ -256,6 +265,20 @@ impl Replicator {
         let (digest, at) = (*self.revoked.lock())?;
         let is_current = digest == state.replica.digest() && at.elapsed() < BACKOFF_MAX * 2;
         is_current.then(|| revoked().to_string())
+    }
+
+    /// A node whose admission was dropped cannot learn that from the entries, which it no longer gets.
+    fn admission_problem(&self, table: &Snapshot) -> Option<String> {
+        let mut refused = self.refused.lock();
+        refused.retain(|_, (_, latest)| latest.elapsed() < BACKOFF_MAX * 2);
+        let mut lasting = refused
+            .iter()
+            .filter(|(_, (first, latest))| *latest - *first >= REFUSED_MIN);
+        let name = &lasting.find_map(|(peer, _)| table.node(peer))?.record.name;
+        Some(format!(
+            "{name} does not count this node as a member, and sends it no settings or new keys; if \
+             `peermon members` there lists it as unadmitted, run `peermon join` with a new invitation"
+        ))
     }
 
     /// Pulls from a member in the background, so that a slow peer delays no other pull.
@@ -273,7 +296,14 @@ impl Replicator {
         let this = Arc::clone(self);
         self.admin.cx.spawn(async move {
             match this.admin.cx.peer_call(peer, &this.request()).await {
-                Ok(entries) => this.merge(peer, entries),
+                Ok(entries) => {
+                    this.refused.lock().remove(&peer);
+                    this.merge(peer, entries);
+                }
+                Err(Error::Forbidden(_)) => {
+                    let now = Instant::now();
+                    this.refused.lock().entry(peer).or_insert((now, now)).1 = now;
+                }
                 Err(error) => tracing::debug!(?peer, %error, "cannot pull settings"),
             }
             if this.pulls.lock().remove(&peer) == Some(true) {

@@ -227,7 +227,7 @@ impl Call for CreateSilence {
     fn asks_for(&self, body: &Body) -> bool {
         let silence = match body.change::<Silence>(SILENCES) {
             Some((_, Some(silence))) => silence,
-            // Expired silences are deleted at the same time.
+            // At the limit, a silence that has ended makes room.
             change => return change.is_some(),
         };
         let selector = self

@@ -137,10 +137,15 @@ async fn silence(cx: Context, caller: Caller, request: CreateSilence) -> Result<
         member: None,
     };
     let mut changes = Changes::from([(format!("{SILENCES}{}", silence.id), Some(json!(silence)))]);
-    for (id, old) in settings::list::<Silence>(&cx, SILENCES) {
-        if old.until < now() {
-            changes.insert(format!("{SILENCES}{id}"), None);
+    // Only this node's clock says that a silence has ended, so delete no more than is necessary.
+    let mut ended = Vec::from_iter(settings::list::<Silence>(&cx, SILENCES));
+    ended.retain(|(_, old)| old.until < now());
+    ended.sort_by_key(|(_, old)| old.until);
+    for (id, _) in ended {
+        if check_limits(&cx, &changes).is_ok() {
+            break;
         }
+        changes.insert(format!("{SILENCES}{id}"), None);
     }
 
     check_limits(&cx, &changes)?;

@@ -78,10 +78,7 @@ fn add(
     output: &mut Output<'_>,
 ) -> Result<(), Failure> {
     let seed = secret::random()?;
-    let added = daemon.call(&AddAdministrator {
-        name,
-        key: NodeKey::from_seed(&seed).id(),
-    })?;
+    let added = daemon.call(&AddAdministrator::new(name, NodeKey::from_seed(&seed).id()))?;
     let key = AdminKey::encode(added.cluster, &seed);
 
     secret::protect_stdout();

@@ -3,7 +3,7 @@
 use crate::harness::{BINARY, Cli, start, start_invited, start_with};
 use anyhow::{Context, Result, ensure};
 use peermon_access::api::{CreateToken, WhoAmI};
-use peermon_admin::api::{Drain, Invite, Revoke};
+use peermon_admin::api::{AddAdministrator, Drain, Invite, Revoke, SetConfig};
 use peermon_api::signing::{Signatures, SignedCall, SigningStep};
 use peermon_api::statement::{Appointment, Body, Invitation, Revocation, Statement};
 use peermon_api::{Call, Connection, ConnectionExt, Error, Role};
@@ -57,6 +57,7 @@ fn person_administers_through_a_member_after_the_first_node_dies() -> Result<()>
     fourth.sees("deputy fourth second")?;
     fourth.shows("audit", "admin:ada@second revoke third")?;
     third.shows("status", "this node was revoked")?;
+    third.fails(&format!("key rotate {ada}"), "use another node")?;
 
     // The member has gained nothing.
     second.fails("drain fourth --reason x", "not an administrator")?;
@@ -116,6 +117,8 @@ fn key_is_private_and_can_come_from_the_environment() -> Result<()> {
             .output()?;
         assert_eq!(output.stdout, b"admin:ada (admin)\n");
     }
+    let output = peermon(&["whoami", "--admin-key", &key]).output()?;
+    assert!(!output.status.success() && !String::from_utf8(output.stderr)?.contains(&key[20..40]));
     for damaged in [&key[..60], &key[1..]] {
         let output = peermon(&["whoami"])
             .env("PEERMON_ADMIN_KEY", damaged)
@@ -139,7 +142,7 @@ fn every_administrative_command_works_with_a_key() -> Result<()> {
     let settings = dir.path().join("settings.json");
     fs::write(&settings, r#"{"a": [1.5], "b": null}"#)?;
     let rules = dir.path().join("rules.toml");
-    fs::write(&rules, "[rules.hot]\nwhen = 'cpu.busy > 2'\nfor = '90s'")?;
+    fs::write(&rules, "[rules.hot]\nwhen = 'cpu.busy > 99%'\nfor = '90s'")?;
     let module = concat!(
         env!("CARGO_MANIFEST_DIR"),
         "/../../examples/modules/anomaly.wasm"
@@ -150,7 +153,7 @@ fn every_administrative_command_works_with_a_key() -> Result<()> {
     };
 
     for command in [
-        "alert add low --when mem.available<1 --for 5m",
+        "alert add low --when mem.available<1GiB --for 5m",
         "alert remove node-down",
         "alert reset node-down",
         "alert remove low",
@@ -392,6 +395,25 @@ fn requests_do_not_ask_for_what_a_hostile_node_would_add() {
         &invite(ours, false),
         &[&invite(theirs, false), &invite(ours, true)],
     );
+
+    let request = SetConfig {
+        key: "k".into(),
+        value: Some("a".into()),
+        nodes: Some("n1".into()),
+    };
+    let rule = |value: &str, nodes| {
+        set(
+            "config/k/1",
+            json!({"key": "k", "value": value, "nodes": nodes}),
+        )
+    };
+    let other_value = rule("b", json!(["n1"]));
+    check(
+        &request,
+        &rule("a", json!(["n1"])),
+        &[&other_value, &rule("a", json!(null))],
+    );
+    assert!(!AddAdministrator::new("x".into(), theirs).asks_for(&appoint));
 
     let request = Revoke { node: "n1".into() };
     check(

@@ -129,12 +129,16 @@ fn node_key(daemon: &Daemon) -> Result<NodeKey> {
 fn spent_invitations_admit_no_one_even_with_a_members_help() -> Result<()> {
     let dir = TestDir::new()?;
     let first = start(&dir, "first")?;
-    let mut spent = Vec::new();
-    for flags in ["--ttl 1s", "--ttl 1s --admin", "", "--admin"] {
-        spent.push(first.run(&format!("invite {flags}"))?);
-    }
-    let member = start_invited(&dir, "member", &spent[2])?;
-    let _deputy = start_invited(&dir, "deputy", &spent[3])?;
+    let mut spent = vec![first.run("invite")?, first.run("invite --admin")?];
+    let member = start_invited(&dir, "member", &spent[0])?;
+    let mut deputy = start_invited(&dir, "deputy", &spent[1])?;
+    first.sees("deputy first member")?;
+    // The first node is then the only one that closes invitations.
+    deputy.stop()?;
+    first.sees("first member")?;
+    first.run("forget deputy")?;
+    spent.push(first.run("invite --ttl 1s")?);
+    spent.push(first.run("invite --ttl 1s --admin")?);
     let open: Token = first.run("invite")?.parse()?;
     first.shows("status --json", r#""settings.invitations.closed": 4"#)?;
 

@@ -115,12 +115,9 @@ pub(crate) fn run(args: &Args, output: &mut Output<'_>) -> Result<(), Failure> {
 /// Makes "ada" an administrator, and stores her key next to the member's socket.
 fn add_administrator(member: &Member) -> Result<(), Failure> {
     let seed = crate::secret::random()?;
-    let added = member
-        .client()?
-        .call(&peermon_admin::api::AddAdministrator {
-            name: "ada".into(),
-            key: peermon_trust::NodeKey::from_seed(&seed).id(),
-        })?;
+    let id = peermon_trust::NodeKey::from_seed(&seed).id();
+    let request = peermon_admin::api::AddAdministrator::new("ada".into(), id);
+    let added = member.client()?.call(&request)?;
     let key = peermon_settings::AdminKey::encode(added.cluster, &seed);
     let path = admin_key_file(member);
     cluster::write_private(&path, &key)
