@@ -10,7 +10,8 @@ use std::time::Duration;
 
 #[test]
 fn lasting_alerts_are_delivered_once_in_20_runs() {
-    (0..20).for_each(random_run);
+    // In run 158, two notifiers from one side of a partition resolve the same alert.
+    (0..20).chain([158]).for_each(random_run);
 }
 
 #[test]

@@ -223,7 +223,12 @@ impl Sim {
 
     pub(crate) fn check_duplicates(&self, seed: u64) {
         let mut last = BTreeMap::new();
+        let mut fired_in_partition = BTreeSet::new();
         for (key, is_firing, second) in self.messages() {
+            let latest_partition = self.partitioned_at.range(..second.time).next_back();
+            if is_firing && latest_partition.is_some_and(|time| *time + HEALING >= second.time) {
+                fired_in_partition.insert(key.clone());
+            }
             if let Some((was_firing, first)) = last.insert(key.clone(), (is_firing, second))
                 && was_firing == is_firing
             {
@@ -240,8 +245,11 @@ impl Sim {
                     && self.endings.iter().any(|(time, ended)| {
                         *ended == key && (first.time..second.time).contains(time)
                     });
+                // Notifiers accept no log from a node that was a notifier only on the other side, so
+                // they cannot stop two such nodes from resolving the same alert.
+                let resolved_by_other_side = !is_firing && fired_in_partition.contains(&key);
                 assert!(
-                    crashed || partitioned || recurred,
+                    crashed || partitioned || recurred || resolved_by_other_side,
                     "seed {seed}: {key} was repeated\n{}",
                     self.transcript()
                 );
