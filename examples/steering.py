@@ -41,7 +41,7 @@ class Worker:
 
 def work(api: str | None, job: str, index: int, tasks: Queue[int]) -> None:
     client = peermon.Client(api)
-    labels = {"job": job, "worker": str(index)}
+    labels = {"run": job, "worker": str(index)}
     done = 0
     while True:
         tasks.get()
@@ -76,7 +76,7 @@ def coordinate(apis: list[str | None], tasks: int, steer: bool) -> None:
     workers = [Worker(apis[i % len(apis)], job, i, tasks) for i in range(WORKERS)]
 
     time_limit = 30 + 2 * tasks * TASK_SECONDS * SLOWDOWN
-    for sample in peermon.Client().watch(f'steering.*{{job="{job}"}}', duration=time_limit):
+    for sample in peermon.Client().watch(f'steering.*{{run="{job}"}}', duration=time_limit):
         worker = workers[int(sample.labels["worker"])]
         if sample.metric == "steering.done":
             worker.done = int(sample.value)

@@ -67,7 +67,7 @@ def unknown_tests():
 def repository_files(pattern):
     options = ["-z", "--cached", "--others", "--exclude-standard"]
     names = output("git", "-C", ROOT, "ls-files", *options, pattern)
-    return [ROOT / name for name in names.split("\0") if name]
+    return [ROOT / name for name in names.split("\0") if name and (ROOT / name).exists()]
 
 
 def links(page):
@@ -154,27 +154,30 @@ def option_reference(binary):
 
 
 def metric_reference(binary):
-    metrics = {metric_pattern(series): series for host in HOSTS for series in collect(binary, host)}
+    metrics, labels = {}, {}
+    for host in HOSTS:
+        for series in collect(binary, host):
+            metrics[series["metric"]] = series
+            labels.setdefault(series["metric"], set()).update(series["labels"])
+    short_names = json.loads((ROOT / "web/src/short-names.json").read_text())
+
     page, group = "", None
-    for name in sorted(metrics, key=lambda name: name.split(".")):
-        if name.split(".")[0] != group:
-            group = name.split(".")[0]
-            page += f"\n## {group}\n\n| Metric | Kind | Unit | Description |\n{'| --- ' * 4}|\n"
+    for name in sorted(metrics, key=lambda name: (metric_group(name), name)):
+        if metric_group(name) != group:
+            group = metric_group(name)
+            page += f"\n## {group}\n\n| Metric | Labels | Kind | Unit | Description |\n"
+            page += f"{'| --- ' * 5}|\n"
         series = metrics[name]
+        title = f"`{name}` (`{short_names[name]}`)" if name in short_names else f"`{name}`"
+        label_list = ", ".join(f"`{label}`" for label in sorted(labels[name]))
         description = html.escape(series["help"]).replace("|", "\\|").replace("*", "\\*")
-        page += f"| `{name}` | {series['kind']} | {series['unit']} | {description} |\n"
+        page += f"| {title} | {label_list} | {series['kind']} | {series['unit']} | {description} |\n"
     return page
 
 
-def metric_pattern(series):
-    """Returns the metric's name, with `*` in place of a device or other instance."""
-    name, labels = series["metric"], series["labels"]
-    if "mountpoint" in labels:
-        return re.sub(r"^fs\..*?\.(files\.free|\w+)$", r"fs.*.\1", name)
-    for value in labels.values():
-        if f".{value}." in name:
-            return name.replace(f".{value}.", ".*.", 1)
-    return name
+def metric_group(name):
+    """Returns the subject of a metric, such as `disk` for `node_disk_io_now`."""
+    return re.match(r"(?:node_|peermon_)?([a-z]*)", name)[1]
 
 
 def collect(binary, host):

@@ -32,7 +32,11 @@ try {
   const download = page.waitForEvent("download");
   await page.getByRole("button", { name: "Export CSV" }).click();
   const csv = readFileSync(await (await download).path(), "utf8");
-  assert.match(csv, /^time,node,metric,labels,value\n\d+,replay-file-server,load.1,{},\d/);
+  assert.match(csv, /^time,node,metric,labels,value\n\d+,replay-file-server,peermon_load_1,{},\d/);
+
+  // A scraped series has the name and labels that its exporter gave it.
+  await page.goto(`${base}/#/explorer?metric=http_requests_total&nodes=example-app`);
+  await chart(/^http_requests_total: example-app code=200 \d.*example-app code=500 \d/);
 
   // The link of an alert about the whole cluster has no node.
   await page.goto(`${base}/#/explorer?metric=cpu.busy&nodes=`);
@@ -41,6 +45,7 @@ try {
 
   await page.goto(`${base}/#/node/here-1?last=4`);
   await chart(/^Each CPU/);
+  await chart(/^CPU.*: busy \d/);
   await page.getByRole("button", { name: "Custom" }).click();
   await page.getByRole("heading", { name: /^Processes at/ }).waitFor();
 

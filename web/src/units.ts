@@ -66,8 +66,20 @@ export const optional = (v: number | null | undefined, format: (v: number) => st
 /** Formats a count and a noun with a regular plural. */
 export const count = (n: number, noun: string) => `${integer(n)} ${noun}${n === 1 ? "" : "s"}`;
 
+/** Converts a sample value, which JSON gives as a string if it is not finite. */
+export const toNumber = (v: number | string) =>
+  typeof v === "number" ? v : Number(v.replace("Inf", "Infinity"));
+
+/** Returns the text of a value that is not finite. */
+export const specialName = (v: number) =>
+  Number.isFinite(v) ? null : Number.isNaN(v) ? "NaN" : v > 0 ? "+Inf" : "-Inf";
+
 /** Formats a value in the given base unit. */
-export function inUnit(v: number, unit: string): string {
+export function inUnit(v: number | string, unit: string): string {
+  if (typeof v === "string") return v;
+  const special = specialName(v);
+  if (special) return special;
+
   switch (unit) {
     case "bytes":
       return bytes(v);

@@ -27,3 +27,8 @@ test("does not show light gossiped traffic as zero", () => {
   assert.equal(units.vitalRate(0), "<1 kB/s");
   assert.equal(units.vitalRate(1000), "1.0 kB/s");
 });
+
+test("keeps values that are not finite", () => {
+  for (const text of ["NaN", "+Inf", "-Inf"])
+    assert.equal(units.inUnit(units.toNumber(text), "bytes"), text);
+});

@@ -8,7 +8,8 @@ from itertools import islice
 from typing import Literal
 
 from ._transport import Transport, find_daemon
-from ._types import Candidate, History, Node, Notice, Sample, Series, Unanswered, decode
+from ._types import Candidate, History, Node, Notice, Sample, Series, Unanswered
+from ._types import decode, decode_value, encode_value
 
 
 def log_notice(notice: Notice) -> None:
@@ -77,6 +78,8 @@ class Client:
             for update in updates:
                 for notice in decode(Notice, update["notices"]):
                     on_notice(notice)
+                for sample in update["samples"]:
+                    sample["value"] = decode_value(sample["value"])
                 yield from decode(Sample, update["samples"])
 
         with closing(updates):
@@ -117,11 +120,10 @@ class Client:
     ) -> None:
         """Publish a sample on the daemon's node. Its series expires after `ttl` (300) seconds.
 
-        Raises `ValueError` if `value` is not finite.
+        The daemon adds the label `pushed_by` for an unprivileged user.
         """
-        sample = dict(
-            metric=metric, value=float(value), labels=dict(labels or {}), unit=unit, kind=kind
-        )
+        number = encode_value(float(value))
+        sample = dict(metric=metric, value=number, labels=dict(labels or {}), unit=unit, kind=kind)
         self._transport.post("push", {"samples": [sample], "ttl": ttl})
 
     def history(
@@ -144,5 +146,7 @@ class Client:
         time_range = {"last": last, "from": start, "to": end, "step": step}
         query = dict(selector=selectors, nodes=nodes, raw=raw, aggregate=aggregate, by=by)
         response = self._transport.get("history", {**query, **time_range})
+        for item in response["series"]:
+            item["points"] = [[time, decode_value(value)] for time, value in item["points"]]
         series = decode(Series, response["series"])
         return History(response["step"], series, decode(Unanswered, response["unanswered"]))

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import math
 from dataclasses import dataclass
 from typing import Any, Literal, TypeVar
 
@@ -88,3 +89,15 @@ class History:
 def decode(cls: type[T], items: list[dict[str, Any]]) -> list[T]:
     """Convert JSON objects, ignoring fields that a newer daemon may have added."""
     return [cls(**{name: item[name] for name in cls.__annotations__}) for item in items]
+
+
+def decode_value(value: float | str) -> float:
+    """Convert a sample value, which JSON gives as a string if it is not finite."""
+    return math.nan if value == "stale" else float(value)
+
+
+def encode_value(value: float) -> float | str:
+    """Convert a sample value to its JSON form."""
+    if math.isinf(value):
+        return "+Inf" if value > 0 else "-Inf"
+    return "NaN" if math.isnan(value) else value

@@ -1,5 +1,6 @@
 """Run by crates/peermon/tests/files, which starts the nodes `local` and `remote`."""
 
+import math
 import os
 import socket
 import tempfile
@@ -47,6 +48,11 @@ class ClientTest(unittest.TestCase):
             self.assertLess(time.monotonic(), deadline)
             time.sleep(0.1)
         self.assertEqual(found[0].points[0][1], 1.5)
+
+    def test_infinite_value_stays_a_float(self) -> None:
+        remote.push("app.limit", -math.inf)
+        (sample,) = local.watch("app.limit", nodes="remote", count=1, duration=20)
+        self.assertEqual(sample.value, -math.inf)
 
     def test_wait_times_out_and_then_wakes(self) -> None:
         remote.push("app.ready", 0)

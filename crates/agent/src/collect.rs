@@ -1,6 +1,7 @@
 //! The collector thread. The event loop sends it requests and never blocks on the results.
 
 use crate::config::{Config, ValueSource, VitalConfig};
+use crate::feed::RoundTimes;
 use crate::{clock, ebpf, realtime};
 use peermon_collector::limits::TRACE_BYTES_MAX;
 use peermon_collector::replay::{self, Replay, TraceError};
@@ -67,6 +68,7 @@ impl CollectorHandle {
                 realtime::raise_thread_priority(true).ok();
             }
 
+            let mut times = RoundTimes::default();
             for request in receiver {
                 let response = panic::catch(|| match request {
                     Request::Round(demand) => {
@@ -76,7 +78,9 @@ impl CollectorHandle {
                         }
                         panic::checkpoint("thread", "collect");
                         source.set_demand(demand);
-                        Response::Samples(source.round(clock::now()))
+                        let time = times.next(peermon_runtime::now(), period);
+                        let round = source.round(clock::now());
+                        Response::Samples(Samples { time, ..round })
                     }
                     Request::Facts => Response::Facts(source.facts()),
                 });
@@ -141,7 +145,7 @@ impl CollectorHandle {
             self.timeout.as_millis()
         );
         Samples {
-            list: Vec::new(),
+            time: peermon_runtime::now().whole_millis(),
             reports: vec![CollectorReport {
                 collector: "all",
                 duration: self.timeout,
@@ -245,7 +249,7 @@ pub(crate) fn collector_config(config: &Config) -> Result<peermon_collector::Con
         .record
         .vital
         .iter()
-        .map(|v| v.published.name.to_string())
+        .map(VitalConfig::selector)
         .collect();
     let (round, periods) = (
         Some(config.engine.period),

@@ -1,6 +1,6 @@
 //! Describes facts, so that clients can format their values.
 
-use peermon_api::{Call, Caller, Error, MetricView, Route};
+use peermon_api::{Call, Caller, Error, FactDefinition, Route};
 use peermon_model::facts::FACTS;
 use serde::{Deserialize, Serialize};
 
@@ -10,10 +10,10 @@ use serde::{Deserialize, Serialize};
 pub(crate) struct ListFacts {}
 
 impl Call for ListFacts {
-    type Response = Vec<MetricView>;
+    type Response = Vec<FactDefinition>;
     const ROUTE: Route = Route::query("facts");
 }
 
-pub(crate) async fn list((): (), _: Caller, _: ListFacts) -> Result<Vec<MetricView>, Error> {
-    Ok(FACTS.iter().map(|fact| (&fact.metric).into()).collect())
+pub(crate) async fn list((): (), _: Caller, _: ListFacts) -> Result<Vec<FactDefinition>, Error> {
+    Ok(FACTS.iter().map(Into::into).collect())
 }

@@ -47,7 +47,6 @@ mod daemon;
 mod ebpf;
 mod event_loop;
 mod fact_definitions;
-mod feature_metrics;
 mod feed;
 mod host;
 mod journal;

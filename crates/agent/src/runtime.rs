@@ -6,7 +6,7 @@ use crate::host::DaemonHost;
 use crate::message::Message;
 use crate::peers::{self, Membership, PeerDirectory};
 use crate::shared::Shared;
-use crate::{feature_metrics, journal, panics};
+use crate::{clock, feed, journal, panics};
 use peermon_admin::{State, Store};
 use peermon_runtime::{Context, Router, panic};
 use peermon_settings::Token;
@@ -150,19 +150,20 @@ fn wire(
         }
     }
     cx.supervise("member events", &cx, journal::run);
+    let shared = Arc::clone(shared);
     cx.supervise("maintenance", &cx, move |cx| {
-        maintain(cx, transport.clone())
+        maintain(cx, Arc::clone(&shared), transport.clone())
     });
     cx
 }
 
-async fn maintain(cx: Context, transport: Transport) {
-    let mut metrics = feature_metrics::Publisher::default();
+async fn maintain(cx: Context, shared: Arc<Shared>, transport: Transport) {
     loop {
         panics::report(&cx);
         cx.bus.expire();
         transport.maintain();
-        metrics.publish(&cx);
+        shared.collisions.expire(&shared, clock::now());
+        shared.publish_daemon_series(feed::daemon::INTERVAL);
         tokio::time::sleep(MAINTENANCE_INTERVAL).await;
     }
 }

@@ -6,18 +6,18 @@ use std::borrow::Cow;
 use std::sync::OnceLock;
 
 static DELAY: Metric = Metric::gauge(
-    "peermon.loop.delay",
+    "peermon_loop_delay_seconds",
     Unit::Seconds,
     "Maximum event loop timer delay since the previous round.",
 );
 
 static BUDGET: Metric = Metric::gauge(
-    "self.cpu.budget",
+    "peermon_daemon_cpu_budget_ratio",
     Unit::Ratio,
     "CPU budget of the daemon, as a fraction of one CPU.",
 );
 static SLOWDOWN: Metric = Metric::gauge(
-    "self.slowdown",
+    "peermon_daemon_slowdown",
     Unit::None,
     "Factor applied to the intervals of deferrable collectors to meet the CPU budget.",
 );
@@ -67,52 +67,39 @@ pub(crate) fn metrics(
 ) -> &'static [&'static Metric] {
     ALL.get_or_init(|| {
         let counters = COUNTERS.iter().copied().chain(node_counters);
-        let entry = |(name, help): (&'static str, &'static str)| {
-            let (name, help) = (Cow::Borrowed(name), Cow::Borrowed(help));
-            let unit = if name.ends_with("bytes") {
-                Unit::Bytes
-            } else {
-                Unit::Count
-            };
-            Metric {
-                name,
-                unit,
-                kind: Kind::Counter,
-                help,
-                prometheus: None,
-            }
-        };
+        let define = |(name, help): (&str, &'static str)| counter(name, help.into());
         [&DELAY, &BUDGET, &SLOWDOWN]
             .into_iter()
-            .chain(COUNTER_METRICS.get_or_init(|| counters.map(entry).collect()))
+            .chain(COUNTER_METRICS.get_or_init(|| counters.map(define).collect()))
             .collect()
     })
 }
 
-/// Appends the daemon's metrics to a round of samples.
-pub(crate) fn add(
-    samples: &mut Samples,
-    counters: &[(&'static str, u64)],
-    delay_seconds: f64,
-    budget: &CpuBudget,
-) {
-    let sample = |metric, value| Sample {
-        metric: peermon_model::MetricRef::Static(metric),
-        instance: None,
-        labels: None,
-        value,
+/// Defines the metric of a counter in the status: `gossip.rx.bytes` becomes
+/// `peermon_gossip_rx_bytes_total`.
+pub(crate) fn counter(name: &str, help: Cow<'static, str>) -> Metric {
+    let subject = name.strip_prefix("peermon.").unwrap_or(name);
+    let subject = subject.strip_suffix(".total").unwrap_or(subject);
+    let unit = if subject.ends_with("bytes") {
+        Unit::Bytes
+    } else {
+        Unit::Count
     };
-    samples.list.push(sample(&DELAY, delay_seconds));
-    samples
-        .list
-        .extend(budget.limit().map(|limit| sample(&BUDGET, limit)));
-    samples.list.push(sample(&SLOWDOWN, budget.slowdown()));
-
-    for metric in ALL.get().into_iter().flatten() {
-        if let Some((_, count)) = counters.iter().find(|(name, _)| *name == metric.name) {
-            samples.list.push(sample(metric, *count as f64));
-        }
+    Metric {
+        name: format!("peermon_{}_total", subject.replace(['.', '-'], "_")).into(),
+        unit,
+        kind: Kind::Counter,
+        help,
+        labels: &[],
     }
+}
+
+/// Appends the metrics of the event loop and the CPU budget to a round of samples.
+pub(crate) fn add(samples: &mut Samples, delay_seconds: f64, budget: &CpuBudget) {
+    let list = &mut samples.list;
+    list.push(Sample::new(&DELAY, delay_seconds));
+    list.extend(budget.limit().map(|limit| Sample::new(&BUDGET, limit)));
+    list.push(Sample::new(&SLOWDOWN, budget.slowdown()));
 }
 
 /// Returns the resident set size of this process, in bytes.
@@ -128,33 +115,22 @@ mod tests {
 
     #[test]
     fn daemon_metrics_are_registered_and_sampled() {
-        let registry = peermon_model::Registry::new([metrics([].into_iter())]);
+        let counters = peermon_node::Counters::default();
+        let counters = counters.iter().map(|(name, help, _)| (name, help));
+        let registry = peermon_model::Registry::new([metrics(counters)]);
         let mut samples = Samples::default();
-        add(
-            &mut samples,
-            &[("peermon.loop.iterations", 7)],
-            0.25,
-            &CpuBudget::new(Some(0.01)),
-        );
-        assert_eq!(
-            (
-                samples.value("peermon.loop.iterations"),
-                samples.value("peermon.loop.delay")
-            ),
-            (Some(7.0), Some(0.25))
-        );
-        assert_eq!(
-            (
-                samples.value("self.cpu.budget"),
-                samples.value("self.slowdown")
-            ),
-            (Some(0.01), Some(1.0))
-        );
-        assert!(
-            COUNTERS
-                .iter()
-                .all(|(name, _)| registry.find(name).is_some())
-        );
+        add(&mut samples, 0.25, &CpuBudget::new(Some(0.01)));
+
+        for (name, value) in [
+            ("peermon_loop_delay_seconds", 0.25),
+            ("peermon_daemon_cpu_budget_ratio", 0.01),
+            ("peermon_daemon_slowdown", 1.0),
+        ] {
+            assert_eq!(samples.value(name), Some(value));
+            assert!(registry.find(name).is_some(), "{name}");
+        }
+        assert!(registry.find("peermon_loop_iterations_total").is_some());
+        assert!(registry.find("peermon_gossip_rx_bytes_total").is_some());
     }
 
     #[test]

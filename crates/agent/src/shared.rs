@@ -5,12 +5,14 @@
 use crate::budget::CpuBudget;
 use crate::clock;
 use crate::config::VitalConfig;
+use crate::feed::Collisions;
+use crate::feed::daemon::DaemonPublisher;
 use crate::located::LocatedNodes;
 use crate::mailbox::Sender;
 use crate::message::Message;
 use arc_swap::{ArcSwap, ArcSwapOption};
 use peermon_api::{Event, EventSink, EventStream};
-use peermon_model::{Extension, Instant, NodeId, Registry, Samples, Snapshot};
+use peermon_model::{Extension, Facts, Instant, NodeId, Registry, Samples, Snapshot, Timestamp};
 use peermon_node::{ClaimLedger, EXTENSION_BYTES_MAX, PaceInfo};
 use peermon_runtime::{Bus, Context};
 use std::collections::{BTreeMap, BTreeSet};
@@ -18,7 +20,7 @@ use std::net::SocketAddr;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError};
 use std::time::Duration;
-use tokio::sync::watch;
+use tokio::sync::{mpsc, watch};
 
 /// Maximum event streams. Exceeds the number of HTTP connections, so that only the quotas of
 /// individual clients are ever reached.
@@ -48,6 +50,10 @@ pub(crate) struct Shared {
     pub(crate) features: FeatureState,
     /// The samples produced on this node.
     pub(crate) bus: Arc<Bus>,
+    /// Publishes the daemon's own series. The event loop never takes this lock.
+    daemon_series: Mutex<DaemonPublisher>,
+    /// The names that collide on `/metrics`.
+    pub(crate) collisions: Collisions,
     /// Event subscribers.
     pub(crate) fanout: Fanout,
     /// Channel to the event loop.
@@ -90,8 +96,8 @@ pub(crate) struct FeatureState {
     pub(crate) located: LocatedNodes,
     /// The drains in the cluster settings.
     pub(crate) drains: ArcSwap<peermon_admin::Drains>,
-    /// The latest collection round, for the sample bus.
-    pub(crate) rounds: watch::Sender<Arc<Samples>>,
+    /// Carries collection rounds to the sample bus.
+    pub(crate) rounds: OnceLock<mpsc::Sender<Arc<Samples>>>,
     /// The configuration from which samplers build their collectors.
     pub(crate) collector_config: ArcSwapOption<crate::config::Config>,
 }
@@ -105,6 +111,7 @@ impl Shared {
         history: peermon_tsdb::Limits,
     ) -> Self {
         let now = clock::now();
+        let bus = Arc::<Bus>::default();
         Shared {
             snapshot: ArcSwap::from_pointee(Snapshot::empty(id)),
             snapshot_read_at: AtomicU64::default(),
@@ -113,7 +120,9 @@ impl Shared {
             status: ArcSwap::from_pointee(DaemonStatus::initial(id)),
             api: ArcSwap::default(),
             features: FeatureState::default(),
-            bus: Arc::default(),
+            daemon_series: Mutex::new(DaemonPublisher::new(Arc::clone(&bus))),
+            collisions: Collisions::default(),
+            bus,
             fanout: Fanout::default(),
             sender,
             registry,
@@ -161,17 +170,21 @@ impl Shared {
 
     /// Warns about custom vitals that match no metric, which usually indicates a typo.
     pub(crate) fn warn_unknown_vitals(&self, vitals: &[VitalConfig]) {
-        for name in vitals
-            .iter()
-            .filter(|v| v.file.is_none())
-            .map(|v| &*v.published.name)
-        {
-            if self.registry.resolve(name).is_none() {
-                tracing::warn!(
-                    vital = name,
-                    "no collector provides this vital; push it, check its name or set `file`"
-                );
-            }
+        for vital in vitals.iter().filter(|v| v.file.is_none()) {
+            let name = &*vital.published.name;
+            let selector = vital.selector();
+            let mut metrics = self.registry.iter();
+            let problem = match metrics.find(|metric| selector.matches_name(&metric.name)) {
+                None if vital.series.is_some() => {
+                    "`series` matches no built-in metric; `peermon metrics` lists them"
+                }
+                None => "no collector provides this vital; push it, check its name or set `file`",
+                Some(metric) if vital.series.is_none() && !metric.labels.is_empty() => {
+                    "this metric has labels; select its series with `series`"
+                }
+                Some(_) => continue,
+            };
+            tracing::warn!(vital = name, "{problem}");
         }
     }
 
@@ -180,6 +193,14 @@ impl Shared {
         self.samples_read_at
             .store(clock::now().as_micros(), Ordering::Relaxed);
         self.samples.load_full()
+    }
+
+    /// Publishes the daemon's own series, unless the last samples are newer than `age_max`.
+    pub(crate) fn publish_daemon_series(&self, age_max: Duration) {
+        // Poisoning is harmless: the next round replaces one that was interrupted.
+        let publisher = self.daemon_series.lock();
+        let mut publisher = publisher.unwrap_or_else(PoisonError::into_inner);
+        publisher.publish(self, age_max);
     }
 
     /// Returns whether samples were read recently.
@@ -219,7 +240,7 @@ impl Shared {
 }
 
 /// A callback that returns a frontend's counters.
-pub(crate) struct CounterSource(pub(crate) Box<dyn Fn() -> Vec<(&'static str, u64)> + Send>);
+pub(crate) struct CounterSource(pub(crate) Box<dyn Fn() -> Vec<(String, u64)> + Send>);
 
 impl std::fmt::Debug for CounterSource {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
@@ -230,8 +251,11 @@ impl std::fmt::Debug for CounterSource {
 /// The daemon's status, refreshed about once a second.
 #[derive(Clone, Debug)]
 pub(crate) struct DaemonStatus {
+    /// When the counters were read.
+    pub(crate) time: Timestamp,
     pub(crate) id: NodeId,
     pub(crate) name: String,
+    pub(crate) facts: Facts,
     pub(crate) incarnation: u32,
     pub(crate) pace: PaceInfo,
     pub(crate) listen: Vec<SocketAddr>,
@@ -255,8 +279,10 @@ impl DaemonStatus {
     /// Returns a placeholder for use until the event loop publishes a status.
     fn initial(id: NodeId) -> Self {
         DaemonStatus {
+            time: Timestamp::default(),
             id,
             name: String::new(),
+            facts: Facts::default(),
             incarnation: 0,
             pace: PaceInfo::default(),
             listen: Vec::new(),

@@ -4,30 +4,30 @@ use crate::health::Health;
 use peermon_api::{HealthResponse, PeerHealthView, ProbeView, Reachability, ReasonView};
 use peermon_gossip::Engine;
 use peermon_health::{PeerStatus, PeerView, Problem};
-use peermon_model::{Instant, Metric, MetricRef, Record, Sample, Samples, Snapshot, Unit};
+use peermon_model::{Instant, Metric, Record, Sample, Samples, Snapshot, Unit};
 
 static SCORE: Metric = Metric::gauge(
-    "health.score",
+    "peermon_health_score_ratio",
     Unit::Ratio,
     "Health score from the self-probes, from 0 (unusable) to 1 (healthy).",
 );
 static REACHABLE: Metric = Metric::gauge(
-    "peers.reachable",
+    "peermon_peers_reachable",
     Unit::Count,
     "Peers that this node can reach reliably.",
 );
 static KNOWN: Metric = Metric::gauge(
-    "peers.known",
+    "peermon_peers_known",
     Unit::Count,
     "Peers whose reachability from this node is known.",
 );
 static REACHABLE_BY: Metric = Metric::gauge(
-    "peers.reachable_by",
+    "peermon_peers_reachable_by",
     Unit::Count,
     "Peers that report this node as reachable.",
 );
 static KNOWN_BY: Metric = Metric::gauge(
-    "peers.known_by",
+    "peermon_peers_known_by",
     Unit::Count,
     "Peers that recently reported whether they can reach this node.",
 );
@@ -44,12 +44,9 @@ pub(crate) fn add_metrics(health: &Health, now: Instant, samples: &mut Samples) 
         (&REACHABLE_BY, inbound.0 as f64),
         (&KNOWN_BY, inbound.1 as f64),
     ];
-    samples.list.extend(values.map(|(metric, value)| Sample {
-        metric: MetricRef::Static(metric),
-        instance: None,
-        labels: None,
-        value,
-    }));
+    samples
+        .list
+        .extend(values.map(|(metric, value)| Sample::new(metric, value)));
 }
 
 pub(crate) fn build(

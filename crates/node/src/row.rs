@@ -22,7 +22,7 @@ pub(crate) fn deadbands() -> Deadbands {
         bands.publish[vital.slot.index()] = vital.dead_band;
         let trigger = TRIGGER_THRESHOLDS
             .iter()
-            .find(|(name, _)| *name == vital.metric.name);
+            .find(|(name, _)| *name == vital.name);
         bands.trigger[vital.slot.index()] = trigger.map_or(0, |(_, steps)| *steps);
     }
     bands
@@ -38,7 +38,7 @@ pub(crate) fn quantise(
 ) -> Vitals {
     let mut row = Vitals::default();
     for vital in VITALS {
-        let is_health = vital.metric.name == "health";
+        let is_health = vital.name == "health";
         let value = if is_health {
             Some(collector_success_ratio(samples).min(score))
         } else {
@@ -62,26 +62,10 @@ pub(crate) fn quantise(
     row
 }
 
-/// Looks up a sample by full name. Samples without an instance are tried first, as that needs no
-/// allocation.
+/// Returns the value of the metric without labels that has this name.
 fn find_value(samples: &Samples, name: &str) -> Option<f64> {
-    let plain = samples
-        .list
-        .iter()
-        .find(|s| s.instance.is_none() && s.metric.name == name);
-    plain.map(|s| s.value).or_else(|| {
-        let with_instance = || {
-            samples
-                .list
-                .iter()
-                .find(|s| s.instance.is_some() && s.name() == name)
-        };
-        VITALS
-            .iter()
-            .all(|vital| vital.metric.name != name)
-            .then(with_instance)?
-            .map(|s| s.value)
-    })
+    let mut plain = samples.list.iter().filter(|s| s.metric.labels.is_empty());
+    plain.find(|s| s.metric.name == name).map(|s| s.value)
 }
 
 fn collector_success_ratio(samples: &Samples) -> f64 {
@@ -103,7 +87,7 @@ mod tests {
     use peermon_model::{CollectorReport, Facts, Metric, Quantiser, Sample, Unit, Value, vitals};
     use std::time::Duration;
 
-    static SDA: Metric = Metric::gauge("disk.{}.busy", Unit::Ratio, "Busy.");
+    static CUSTOM: Metric = Metric::gauge("pool.used", Unit::Ratio, "Used.");
 
     #[test]
     fn samples_map_to_slots() {
@@ -112,7 +96,7 @@ mod tests {
         facts.put("mem.total", None, Value::Number(8e9));
         config.facts = facts;
         config.custom = vec![CustomVital {
-            name: "disk.sda.busy".into(),
+            name: "pool.used".into(),
             unit: Unit::Ratio,
             quantiser: Quantiser::Ratio,
         }];
@@ -130,22 +114,14 @@ mod tests {
             peermon_model::Instant::ZERO,
         );
 
-        let sample = |name: &str, value| Sample {
-            metric: (&vitals::find(name).expect("built-in vital").metric).into(),
-            instance: None,
-            labels: None,
-            value,
+        let sample = |name: &str, value| {
+            Sample::new(&vitals::find(name).expect("built-in vital").metric, value)
         };
         let samples = Samples {
             list: vec![
                 sample("cpu.busy", 0.25),
                 sample("mem.available", 2e9),
-                Sample {
-                    metric: (&SDA).into(),
-                    instance: Some("sda".into()),
-                    labels: None,
-                    value: 0.5,
-                },
+                Sample::new(&CUSTOM, 0.5),
             ],
             reports: vec![
                 CollectorReport {
@@ -176,7 +152,7 @@ mod tests {
                 ("cpu.busy".into(), 0.25),
                 ("mem.available".into(), 2e9),
                 ("health".into(), 0.5),
-                ("disk.sda.busy".into(), 0.5)
+                ("pool.used".into(), 0.5)
             ]
         );
 

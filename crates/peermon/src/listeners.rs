@@ -42,7 +42,11 @@ pub(crate) fn start(
     }
 
     let counters = Arc::clone(&listeners.dns_counters);
-    daemon.register_counters(move || counters.get().iter().flat_map(|c| c.iter()).collect());
+    daemon.register_counters(move || {
+        let counts = counters.get().into_iter().flat_map(|c| c.iter());
+        counts.map(|(name, n)| (name.to_string(), n)).collect()
+    });
+    daemon.register_counters(http.status_counters());
     let (urls, mut is_waiting) = listeners.report();
     daemon.notify_ready(urls);
 

@@ -76,8 +76,8 @@ pub(crate) fn column_names() -> impl Iterator<Item = &'static str> {
 
 /// Returns the names of the built-in vitals and facts.
 pub(crate) fn builtin_metrics() -> impl Iterator<Item = &'static str> {
-    let vitals = VITALS.iter().map(|vital| &*vital.metric.name);
-    vitals.chain(FACTS.iter().map(|fact| &*fact.metric.name))
+    let vitals = VITALS.iter().map(|vital| vital.name);
+    vitals.chain(FACTS.iter().map(|fact| fact.name))
 }
 
 fn number(value: f64) -> Option<Key<'static>> {

@@ -3,10 +3,9 @@
 use crate::Failure;
 use crate::cli::NodesArg;
 use crate::duration::parse_seconds;
-use peermon_api::channels::{Watch, WatchSample};
+use peermon_api::channels::Watch;
 use peermon_api::{Connection, ConnectionExt, Error, Next, Subscribe, Subscription};
 use peermon_channel::parse_quantity;
-use peermon_model::SeriesKey;
 use rustix::event::{PollFd, PollFlags, Timespec, poll};
 use std::time::{Duration, Instant};
 
@@ -19,7 +18,7 @@ const HANDLERS: &str = "Handlers, which run on the source nodes";
 
 #[derive(clap::Args, Clone, Debug)]
 pub(crate) struct WatchOptions {
-    /// Series to select, such as cpu.busy or 'net.*.rx.bytes{device!=lo}'
+    /// Series to select, such as cpu.busy or 'node_network_up{device!="lo"}'
     selector: Vec<String>,
     #[command(flatten)]
     nodes: NodesArg,
@@ -94,18 +93,6 @@ impl WatchOptions {
             allow_unknown: given.allow_unknown || base.allow_unknown,
         }
     }
-}
-
-/// Formats a sample's metric and labels, omitting labels that only repeat a part of the name.
-pub(crate) fn series_name(sample: &WatchSample) -> String {
-    let mut labels = sample.labels.clone();
-    labels.retain(|_, value| !sample.metric.contains(&format!(".{value}.")));
-    SeriesKey {
-        target: String::new(),
-        metric: sample.metric.clone(),
-        labels,
-    }
-    .to_string()
 }
 
 /// Waits for the next item. Returns `None` at the deadline.

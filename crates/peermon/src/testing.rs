@@ -407,15 +407,15 @@ impl Connection for FakeService {
                 let CancelClaim { number } = decode(route, &bytes)?;
                 encode(route, &self.cancel_claim(number)?)
             }
-            "report" => {
-                let ReportRequest { kind, node } = decode(route, &bytes)?;
-                node.map(|node| self.node(&node)).transpose()?;
-                match kind {
-                    ReportKind::Processes => encode(route, &self.processes()?),
-                    ReportKind::Devices => encode(route, &DeviceStats::default()),
-                    ReportKind::Health => encode(route, &self.health()?),
-                    ReportKind::Status => encode(route, &self.status()?),
-                }
+            "processes" => encode(route, &self.processes()?),
+            "devices" => encode(route, &DeviceStats::default()),
+            "health" => encode(route, &self.health()?),
+            "status" => encode(route, &self.status()?),
+            path if path.starts_with("nodes/{node}/") => {
+                let peermon_api::GetNode { node } = decode(route, &bytes)?;
+                self.node(&node)?;
+                let local = Route::query(path.trim_start_matches("nodes/{node}/"));
+                self.send(&local, Vec::new())
             }
             path => Err(Error::NotFound(path.into())),
         }

@@ -296,7 +296,7 @@ fn bad_input_and_a_flood_of_series_get_clear_errors() {
                 ("wait mem.avialable>1GiB --timeout 5s", "", "mem.available"),
                 ("wait app.never>1 --timeout 200ms", "", "timed out"),
                 ("watch cpu.busy --min 90 --timeout 5s", "", "such as 90%"),
-                ("push net.eth9.rx.bytes 1", "", "built-in"),
+                ("push node_network_up 1", "", "built-in"),
                 ("push", "app.x 1\napp.x many", "line 2"),
             ] {
                 let error = run(daemon, arguments, input).err().context(arguments)?;
@@ -397,7 +397,7 @@ fn pushed_metrics_work_like_built_in_ones_and_expire() {
             );
             socket.write_all(b"GET /metrics HTTP/1.0\r\nHost: localhost\r\n\r\n")?;
             socket.read_to_string(&mut page)?;
-            ensure!(page.contains("peermon_app_queue{name=\"b,c\",site=\"a\"} 2.5"));
+            ensure!(page.contains("app_queue{name=\"b,c\",site=\"a\"} 2.5"));
 
             run(source, "push app.x 7 --ttl 100ms", "")?;
             until("expiry", || {

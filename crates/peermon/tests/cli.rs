@@ -764,12 +764,14 @@ fn demo_suggests_commands_that_have_something_to_show() -> Result<()> {
     let commands: Vec<_> = suggested
         .filter_map(|l| Some(l.split_once("peermon ")?.1))
         .collect();
-    assert_eq!(commands.len(), 6, "{}", demo.banner);
+    assert_eq!(commands.len(), 8, "{}", demo.banner);
 
     let expected = [
         "app.queue",
         "sample-train",
         "replay-busy-compute",
+        r#"http_requests_total{code="200",job="example-app"}"#,
+        r#"up{job="example-app"}"#,
         "example-queue",
         "replay-file-server",
         "admin.add",

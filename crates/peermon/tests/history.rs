@@ -198,7 +198,7 @@ fn write_day(directory: &TestDir, end: Timestamp) -> Result<()> {
     let labels = [("mountpoint".into(), "/data".into())].into();
     let key = SeriesKey {
         target: "n1".into(),
-        metric: "fs.example.used".into(),
+        metric: "peermon_filesystem_used_ratio".into(),
         labels,
     };
     let series = Arc::new(Series {
@@ -206,6 +206,7 @@ fn write_day(directory: &TestDir, end: Timestamp) -> Result<()> {
         key,
         unit: Unit::Ratio,
         kind: Kind::Gauge,
+        producer: None,
     });
     let points = (0..1440).rev().map(|minutes| Point {
         series: Arc::clone(&series),
@@ -228,7 +229,7 @@ fn clock_behind_the_store_is_reported_and_recording_continues() -> Result<()> {
     wait_for_output(&daemon, "status", "the clock stepped back")?;
     wait_for_output(
         &daemon,
-        "sql SELECT count(*) FROM samples WHERE metric = 'fs.example.used'",
+        "sql SELECT count(*) FROM samples WHERE labels ->> 'mountpoint' = '/data' AND labels ->> 'device' IS NULL",
         "1440",
     )
 }
@@ -249,7 +250,10 @@ fn dead_node_is_readable_until_5_seconds_before_its_death() -> Result<()> {
     victim.kill()?;
     wait_for_output(&survivor, "events --since 1h --nodes n3", "n3 is down")?;
 
-    let history = json(&survivor, "history mem.available --nodes n3 --last 5m")?;
+    let history = json(
+        &survivor,
+        "history mem.available --nodes n3 --last 5m --raw",
+    )?;
     let copy: Vec<(Timestamp, f64)> = serde_json::from_value(history[0]["points"].clone())?;
     ensure!(
         copy.last().is_some_and(|point| point.0 >= deadline),
@@ -286,14 +290,14 @@ fn commands_print_stored_data_and_follow_new_samples() -> Result<()> {
 
     for (line, expected) in [
         (
-            "history fs.example.* --last 1d --forecast",
+            "history *_used_ratio{mountpoint=/data} --last 1d --forecast",
             "n1: /data is full in 3",
         ),
         (
-            "history fs.example.* --csv",
-            r#",n1,fs.example.used,"{""mountpoint"":""/data""}",0.7"#,
+            "history *_used_ratio{mountpoint=/data} --csv",
+            r#",n1,peermon_filesystem_used_ratio,"{""mountpoint"":""/data""}",0.7"#,
         ),
-        ("history --list", "\ncpu.busy\n"),
+        ("history --list", "\npeermon_cpu_busy_ratio\n"),
         ("history --by rakc", "no series or node has the label"),
         ("history no.such.metric", "No samples match"),
         (
@@ -305,15 +309,19 @@ fn commands_print_stored_data_and_follow_new_samples() -> Result<()> {
         wait_for_output(&daemon, line, expected)?;
     }
 
-    let mut follow = command(&daemon, "history mem.available --follow --csv");
+    let mut follow = command(&daemon, "history mem.available --follow --raw --csv");
     let mut child = follow.stdout(Stdio::piped()).spawn()?;
     let lines = BufReader::new(child.stdout.take().context("no output")?).lines();
     let followed: Vec<String> = lines.skip(1).take(past + 4).collect::<Result<_, _>>()?;
     child.wait()?;
 
     let stored = record(&daemon, 0.0)?.into_iter().take(past + 4);
-    let stored =
-        stored.map(|(time, value)| format!("{},n1,mem.available,{{}},{value}", time.as_seconds()));
+    let stored = stored.map(|(time, value)| {
+        format!(
+            "{},n1,peermon_mem_available_bytes,{{}},{value}",
+            time.as_seconds()
+        )
+    });
     ensure!(followed == stored.collect::<Vec<_>>(), "{followed:?}");
     Ok(())
 }

@@ -93,13 +93,13 @@ impl Context {
         request: &R,
     ) -> Result<R::Response, Error> {
         let request = codec::encode_request(&R::ROUTE, request)?;
-        receive::<R>(self.router.dispatch(caller, R::ROUTE.path, request)).await
+        receive::<R>(self.dispatch(caller, &R::ROUTE, request)).await
     }
 
     /// Subscribes to an API endpoint of this daemon, with the admin role.
     pub async fn subscribe<R: Subscribe>(&self, request: &R) -> Result<Stream<R::Item>, Error> {
         let request = codec::encode_request(&R::ROUTE, request)?;
-        receive_stream::<R>(self.router.dispatch(Caller::DAEMON, R::ROUTE.path, request)).await
+        receive_stream::<R>(self.dispatch(Caller::DAEMON, &R::ROUTE, request)).await
     }
 
     /// Calls a peer endpoint of any member, including this node.
@@ -279,10 +279,14 @@ impl Context {
         })
     }
 
+    fn dispatch(&self, caller: Caller, route: &Route, request: Vec<u8>) -> Reply {
+        self.router
+            .dispatch(caller, route.method, route.path, request)
+    }
+
     fn send(&self, peer: NodeId, route: &Route, request: Vec<u8>) -> Reply {
         if peer == self.host.id() {
-            self.router
-                .dispatch(Caller::peer(peer), route.path, request)
+            self.dispatch(Caller::peer(peer), route, request)
         } else {
             self.host.send(peer, route, request)
         }

@@ -4,13 +4,14 @@ use crate::panic::{self, Panicked};
 use futures_util::{FutureExt, StreamExt, future, stream};
 use parking_lot::Mutex;
 use peermon_api::{
-    Call, Caller, Dispatch, EndpointInfo, Error, Identity, Message, Reply, Route, Schemas, Stream,
-    Subscribe, codec,
+    Call, Caller, Dispatch, EndpointInfo, Error, Identity, Message, Method, Reply, Route, Schemas,
+    Stream, Subscribe, codec,
 };
 use peermon_model::NodeId;
 use std::collections::BTreeMap;
 use std::panic::AssertUnwindSafe;
 use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
 use utoipa::ToSchema;
 use utoipa::openapi::{RefOr, Schema};
 
@@ -18,12 +19,20 @@ use utoipa::openapi::{RefOr, Schema};
 ///
 /// A handler is an async function of its state, the caller and the request, such as
 /// `async fn list(self: Arc<Self>, caller: Caller, request: List) -> Result<_, Error>`.
-/// Registering a path twice panics. If a handler or its stream panics, the caller gets an error.
+/// Registering a route twice panics. If a handler or its stream panics, the caller gets an error.
 #[derive(Default)]
-pub struct Router(Mutex<Entries>);
+pub struct Router {
+    entries: Mutex<BTreeMap<Key, Arc<Entry>>>,
+    is_stopped: AtomicBool,
+}
 
-/// Keyed by whether the endpoint is for peers, and by path.
-type Entries = BTreeMap<(bool, String), Arc<Entry>>;
+#[derive(PartialEq, Eq, PartialOrd, Ord)]
+struct Key {
+    is_peer: bool,
+    path: String,
+    is_get: bool,
+}
+
 type Handler = Box<dyn Fn(Caller, &[u8]) -> Result<Reply, Error> + Send + Sync>;
 
 struct Entry {
@@ -40,17 +49,23 @@ impl Router {
         R: Call<Response: ToSchema> + ToSchema,
         F: Future<Output = Result<R::Response, Error>> + Send + 'static,
     {
-        let info = EndpointInfo {
-            route: R::ROUTE,
-            streaming: false,
-            schemas: schemas::<R, R::Response>,
+        let reply = move |state, caller, request| reply_once::<R>(handler(state, caller, request));
+        self.serve(R::ROUTE, Some(call_info::<R>()), state, reply);
+    }
+
+    /// Like [`Router::call`], but the handler returns the response already encoded. Use it to encode
+    /// a large response on a worker thread, or to pass on the response of another node.
+    pub fn call_encoded<S, R, F>(&self, state: &S, handler: fn(S, Caller, R) -> F)
+    where
+        S: Clone + Send + Sync + 'static,
+        R: Call<Response: ToSchema> + ToSchema,
+        F: Future<Output = Result<Vec<u8>, Error>> + Send + 'static,
+    {
+        let reply = move |state, caller, request| -> Reply {
+            let response = handler(state, caller, request);
+            Box::pin(async move { Ok(once(response.await?)) })
         };
-        self.serve(
-            R::ROUTE,
-            Some(info),
-            state,
-            move |state, caller, request| reply_once::<R>(handler(state, caller, request)),
-        );
+        self.serve(R::ROUTE, Some(call_info::<R>()), state, reply);
     }
 
     /// Serves a subscription to API clients.
@@ -60,17 +75,20 @@ impl Router {
         R: Subscribe<Item: ToSchema> + ToSchema,
         F: Future<Output = Result<Stream<R::Item>, Error>> + Send + 'static,
     {
-        let info = EndpointInfo {
-            route: R::ROUTE,
-            streaming: true,
-            schemas: schemas::<R, R::Item>,
-        };
-        self.serve(
-            R::ROUTE,
-            Some(info),
-            state,
-            move |state, caller, request| reply_stream::<R>(handler(state, caller, request)),
-        );
+        let reply =
+            move |state, caller, request| reply_stream::<R>(handler(state, caller, request));
+        self.serve(R::ROUTE, Some(subscribe_info::<R>()), state, reply);
+    }
+
+    /// Like [`Router::subscribe`], but the handler's items are already encoded.
+    pub fn subscribe_encoded<S, R, F>(&self, state: &S, handler: fn(S, Caller, R) -> F)
+    where
+        S: Clone + Send + Sync + 'static,
+        R: Subscribe<Item: ToSchema> + ToSchema,
+        F: Future<Output = Result<Stream<Vec<u8>>, Error>> + Send + 'static,
+    {
+        let reply = move |state, caller, request| handler(state, caller, request).boxed();
+        self.serve(R::ROUTE, Some(subscribe_info::<R>()), state, reply);
     }
 
     /// Serves a request to members, including this node.
@@ -99,7 +117,8 @@ impl Router {
 
     /// Drops all handlers, whose state usually refers back to the router.
     pub(crate) fn clear(&self) {
-        let entries = std::mem::take(&mut *self.0.lock());
+        self.is_stopped.store(true, Ordering::Relaxed);
+        let entries = std::mem::take(&mut *self.entries.lock());
         drop(entries);
     }
 
@@ -130,25 +149,40 @@ impl Router {
             info,
             handler,
         });
-        let previous = self.0.lock().insert((route.is_peer(), path.into()), entry);
+        let key = Key {
+            is_peer: route.is_peer(),
+            path: path.into(),
+            is_get: route.method.is_get(),
+        };
+        let previous = self.entries.lock().insert(key, entry);
         assert!(previous.is_none(), "{path} is registered twice");
     }
 }
 
 impl Dispatch for Router {
     fn endpoints(&self) -> Vec<EndpointInfo> {
-        self.0
+        self.entries
             .lock()
             .values()
             .filter_map(|entry| entry.info)
             .collect()
     }
 
-    fn dispatch(&self, caller: Caller, path: &str, request: Vec<u8>) -> Reply {
-        let is_peer = matches!(caller.identity, Identity::Peer(_));
-        let Some(entry) = self.0.lock().get(&(is_peer, path.into())).cloned() else {
-            let message = format!("the daemon does not support {path:?}; check its version");
-            return future::err(Error::NotFound(message)).boxed();
+    fn dispatch(&self, caller: Caller, method: Method, path: &str, request: Vec<u8>) -> Reply {
+        let key = Key {
+            is_peer: matches!(caller.identity, Identity::Peer(_)),
+            path: path.into(),
+            is_get: method.is_get(),
+        };
+        let Some(entry) = self.entries.lock().get(&key).cloned() else {
+            let error = if self.is_stopped.load(Ordering::Relaxed) {
+                Error::Unavailable("the daemon is stopping".into())
+            } else {
+                Error::NotFound(format!(
+                    "the daemon does not support {path:?}; check its version"
+                ))
+            };
+            return future::err(error).boxed();
         };
 
         let path = entry.route.path;
@@ -182,8 +216,12 @@ fn reply_once<R: Call>(
 ) -> Reply {
     Box::pin(async move {
         let bytes = codec::encode_response(&R::ROUTE, &response.await?)?;
-        Ok(stream::iter([Ok(bytes)]).boxed())
+        Ok(once(bytes))
     })
+}
+
+fn once(response: Vec<u8>) -> Stream<Vec<u8>> {
+    stream::iter([Ok(response)]).boxed()
 }
 
 fn reply_stream<R: Subscribe>(
@@ -201,6 +239,24 @@ fn peer_id(caller: &Caller) -> NodeId {
     match caller.identity {
         Identity::Peer(id) => id,
         _ => unreachable!("only peers are routed to peer endpoints"),
+    }
+}
+
+fn call_info<R: Call<Response: ToSchema> + ToSchema>() -> EndpointInfo {
+    EndpointInfo {
+        route: R::ROUTE,
+        streaming: false,
+        event_name: |_| None,
+        schemas: schemas::<R, R::Response>,
+    }
+}
+
+fn subscribe_info<R: Subscribe<Item: ToSchema> + ToSchema>() -> EndpointInfo {
+    EndpointInfo {
+        route: R::ROUTE,
+        streaming: true,
+        event_name: R::event_name,
+        schemas: schemas::<R, R::Item>,
     }
 }
 

@@ -323,7 +323,8 @@ impl Host for MemoryHost {
 
     fn send(&self, peer: NodeId, route: &Route, request: Vec<u8>) -> Reply {
         let (from, to) = (self.index, usize::from(peer.0[0]));
-        let (caller, path) = (Caller::peer(self.id()), route.path);
+        let caller = Caller::peer(self.id());
+        let Route { method, path, .. } = *route;
         let mut members = self.network.members.subscribe();
         Box::pin(async move {
             let (context, incarnation) = {
@@ -344,7 +345,10 @@ impl Host for MemoryHost {
                     .await
                     .ok();
             };
-            let responses = context.router.dispatch(caller, path, request).await?;
+            let responses = context
+                .router
+                .dispatch(caller, method, path, request)
+                .await?;
             Ok(responses.take_until(disconnected).boxed())
         })
     }

@@ -1,18 +1,27 @@
 //! Ownership, limits and expiry of series on the sample bus.
 
 use peermon_api::Error;
-use peermon_model::{Kind, Point, SeriesKey, Timestamp, Unit};
-use peermon_runtime::{Bus, Demand, Producer, SeriesSpec};
+use peermon_model::{Kind, Point, Producer, ProducerKind, Selector, SeriesKey, Timestamp, Unit};
+use peermon_runtime::{Bus, Demand, SeriesSpec};
 use std::time::Duration;
 
 const TTL: Duration = Duration::from_secs(10);
 
 /// Publishes one sample for a producer that may have two series.
 fn publish(bus: &Bus, producer: &str, metric: &str) -> Result<Point, Error> {
-    let key = SeriesKey {
-        target: "n0".into(),
-        metric: metric.into(),
-        labels: [].into(),
+    publish_key(bus, producer, SeriesKey::new("n0", metric))
+}
+
+fn publish_key(bus: &Bus, producer: &str, key: SeriesKey) -> Result<Point, Error> {
+    let producer = Producer {
+        kind: match producer {
+            "host" => ProducerKind::Host,
+            "scrape" => ProducerKind::Source,
+            "statsd" => ProducerKind::Listener,
+            _ => ProducerKind::User,
+        },
+        name: producer.into(),
+        series_max: 2,
     };
     let spec = SeriesSpec {
         key,
@@ -21,16 +30,9 @@ fn publish(bus: &Bus, producer: &str, metric: &str) -> Result<Point, Error> {
         help: "".into(),
         ttl: TTL,
     };
-    let series = bus.register(
-        &Producer {
-            name: producer.into(),
-            series_max: 2,
-        },
-        spec,
-    )?;
     let point = Point {
-        series,
-        time: Timestamp(1),
+        series: bus.register(&producer, spec)?,
+        time: Timestamp(1000),
         value: 1.0,
     };
     bus.publish(vec![point.clone()]);
@@ -41,12 +43,50 @@ fn publish(bus: &Bus, producer: &str, metric: &str) -> Result<Point, Error> {
 fn series_belong_to_their_producer() -> Result<(), Error> {
     let bus = Bus::default();
     let mut batches = bus.subscribe();
-    let points = [publish(&bus, Bus::HOST, "a")?, publish(&bus, "ann", "b")?];
+    let points = [publish(&bus, "host", "a")?, publish(&bus, "ann", "b")?];
 
     assert!(matches!(publish(&bus, "ann", "a"), Err(Error::Conflict(_))));
     assert_eq!(batches.try_recv().as_deref(), Ok(&points[..1]));
-    assert_eq!(bus.latest("*".parse().ok().as_slice()), points);
-    assert_eq!(bus.published(|_| true), points[1..]);
+    assert_eq!(bus.select(&[Selector::all()]), points);
+
+    let taken_back = publish(&bus, "host", "b")?;
+    assert_eq!(bus.select(&[Selector::named("b")]), [taken_back]);
+    Ok(())
+}
+
+#[tokio::test(start_paused = true)]
+async fn listener_cannot_imitate_a_source() -> Result<(), Error> {
+    let bus = Bus::default();
+    let key = |job| SeriesKey::new("n0", "nginx_up").with_label("job", job);
+    let early = publish_key(&bus, "statsd", key("statsd"))?;
+    publish_key(&bus, "scrape", key("scrape"))?;
+    assert_eq!(bus.publish(vec![early.clone()]), [early]);
+
+    // The name stays claimed while the source's target is down.
+    tokio::time::advance(TTL * 2).await;
+    bus.expire();
+    let forged = publish_key(&bus, "statsd", key("statsd"));
+    assert!(matches!(forged, Err(Error::Conflict(_))));
+    publish_key(&bus, "statsd", key("statsd").with_label("pushed_by", "s"))?;
+    Ok(())
+}
+
+#[tokio::test(start_paused = true)]
+async fn series_end_with_one_marker() -> Result<(), Error> {
+    let bus = Bus::default();
+    let ended = publish(&bus, "ann", "a")?.series;
+    let expired = publish(&bus, "ann", "b")?.series;
+    let mut batches = bus.subscribe();
+
+    bus.publish(vec![Point::end(ended.clone(), Timestamp(2000)); 2]);
+    tokio::time::advance(TTL * 2).await;
+    bus.expire();
+
+    for series in [ended, expired] {
+        let batch = batches.try_recv().expect("a batch");
+        assert!(matches!(&*batch, [point] if point.is_end() && point.series == series));
+    }
+    assert_eq!(bus.select(&[Selector::all()]), []);
     Ok(())
 }
 

@@ -32,11 +32,11 @@ const CONDITIONS: [(&str, &str); 4] = [
         "avg_over_time(node_memory_MemAvailable_bytes[5m]) < N",
     ),
     (
-        "rate(net.*.rx.bytes, 1m) > 1NTB/s",
+        "rate(node_network_receive_bytes_total, 1m) > 1NTB/s",
         "rate(node_network_receive_bytes_total[1m]) > 1Ne12",
     ),
     (
-        "fs.*.available / fs.*.size > 1N",
+        "node_filesystem_avail_bytes / node_filesystem_size_bytes > 1N",
         "node_filesystem_avail_bytes / node_filesystem_size_bytes > 1N",
     ),
 ];

@@ -22,15 +22,15 @@ const BATCH: usize = 2000;
 const BATCHES_IN_FLIGHT: usize = 16;
 const HOST_METRICS: [&str; 10] = [
     "cpu.busy",
-    "cpu.user",
-    "cpu.system",
+    "peermon_cpu_user_ratio",
+    "peermon_cpu_system_ratio",
     "cpu.iowait",
     "cpu.steal",
     "load.1",
-    "load.5",
+    "node_load5",
     "mem.available",
-    "net.lo.rx.bytes",
-    "net.lo.tx.bytes",
+    "node_network_receive_bytes_total{device=lo}",
+    "node_network_transmit_bytes_total{device=lo}",
 ];
 
 pub(crate) fn run(peermon: &Path, duration: Duration) -> Result<()> {

@@ -61,9 +61,11 @@ pub(crate) fn run(args: impl Iterator<Item = String>) -> Result<()> {
     let runtime = tokio::runtime::Builder::new_current_thread()
         .enable_all()
         .build()?;
+    let router = peermon_runtime::Router::default();
+    peermon_runtime::serve_table(&router, service.service());
     let backend = Backend {
         service: service.service(),
-        endpoints: std::sync::Arc::new(peermon_runtime::Router::default()),
+        endpoints: std::sync::Arc::new(router),
         tokens: None,
         runtime: runtime.handle().clone(),
     };

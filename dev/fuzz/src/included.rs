@@ -9,14 +9,10 @@ pub(crate) mod control;
 pub(crate) mod frame;
 #[path = "../../../crates/adapters/transport/src/limits.rs"]
 pub(crate) mod limits;
-#[path = "../../../crates/frontends/http/src/query.rs"]
-pub(crate) mod query;
 #[path = "../../../crates/adapters/backends/src/prometheus/read.rs"]
 pub(crate) mod read;
 #[path = "../../../crates/features/paths/src/public/request.rs"]
 mod request;
-#[path = "../../../crates/adapters/backends/src/prometheus/series.rs"]
-mod series;
 #[path = "../../../crates/adapters/backends/src/prometheus/wire.rs"]
 mod wire;
 

@@ -6,7 +6,7 @@ use peermon_alert::{AlertRule, CompiledRule, Seconds, replay};
 use peermon_api::history::HistorySeries;
 use peermon_expr::series::Evaluator;
 use peermon_expr::{Compiled, Expression, NodeSchema, nodeset};
-use peermon_model::{IpPrefix, NodeId, NodeName, Selector, ZoneName, units};
+use peermon_model::{Escaping, IpPrefix, NodeId, NodeName, Selector, SeriesKey, ZoneName, units};
 use peermon_placement::lsf::Lsf;
 use peermon_placement::{Label, Requirements};
 use peermon_runtime::NodeSelector;
@@ -40,7 +40,7 @@ pub(crate) const EXPRESSION: Target = Target {
             "cpu.busy < 20% && mem.available > 2GiB || !(label.rack == 'r1')",
             "state in (\"down\", \"stale\") && known(load.1)",
             "-max(app.queue{queue!=mail}, default(cpu.busy, 0)) / 1e3",
-            "rate(net.*.rx.bytes, 2s) + predict_linear(app.queue, 6h, 1d)",
+            "rate(node_network_receive_bytes_total, 2s) + predict_linear(app.queue, 6h, 1d)",
             "absent(app.queue, 25h) || count(cpu.busy > 0.5) < 3",
         ])
     },
@@ -95,8 +95,41 @@ pub(crate) const SELECTOR: Target = Target {
         }
         Some(())
     },
-    seeds: || texts(&["cpu.busy", "net.*.rx.*{device!=lo, rack='r*'}"]),
+    seeds: || {
+        texts(&[
+            "cpu.busy",
+            "node_network_*{device!=lo, rack=r*}",
+            r#"{"a b", "c.d"=~"e|f\\.g", queue!~'m.+\u00e9'}"#,
+        ])
+    },
 };
+
+/// The names that a producer chose. Each line is a metric, and then its labels after commas.
+pub(crate) const SERIES_NAMES: Target = Target {
+    name: "series-names",
+    run: |input| {
+        let keys: BTreeSet<SeriesKey> = text(input)?.lines().filter_map(series_key).collect();
+        let keys: Vec<&SeriesKey> = keys.iter().collect();
+        for key in &keys {
+            // A series with many labels exceeds the limits of a selector.
+            if let Ok(selector) = key.to_string().parse::<Selector>() {
+                assert!(selector.matches(key), "{key}");
+            }
+        }
+        for escaping in Escaping::ALL {
+            assert_eq!(escaping.apply(&keys).keys.len(), keys.len());
+        }
+        keys.first().map(drop)
+    },
+    seeds: || texts(&["a.b,c.d,c_d\na_b,job,pushed.by\nU__a_2e_b\n1:é,a:b"]),
+};
+
+fn series_key(line: &str) -> Option<SeriesKey> {
+    let mut names = line.split(',').filter(|name| !name.is_empty());
+    let metric = names.next()?.into();
+    let labels = names.map(|name| (name.into(), name.into())).collect();
+    Some(SeriesKey::received("n0", "app", metric, labels))
+}
 
 pub(crate) const NODE_SET: Target = Target {
     name: "node-set",

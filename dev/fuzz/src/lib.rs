@@ -37,6 +37,7 @@ pub const TARGETS: &[Target] = &[
     languages::LSF,
     languages::NODE_SET,
     languages::SELECTOR,
+    languages::SERIES_NAMES,
     languages::VALUES,
     modules::WASM,
     paths::MEASUREMENTS,

@@ -10,7 +10,7 @@ pub(crate) const WASM: Target = Target {
     run: |input| {
         // An eBPF object would be loaded into the kernel.
         input.starts_with(b"\0asm").then_some(())?;
-        let mut trial = Trial::start("fuzz", input, &["cpu.*".into()], &BTreeMap::new()).ok()?;
+        let mut trial = Trial::start("fuzz", input, &["cpu.busy".into()], &BTreeMap::new()).ok()?;
         // Enough rounds for the examples to emit samples and events.
         for (round, value) in (0..).step_by(30).zip([0.0, 0.0, 0.0, 0.0, 0.0, 9.0]) {
             let series = &samples::points(round)[0].series;

@@ -1,27 +1,34 @@
 //! Requests from API clients, and responses from peers.
 
 use crate::included::control::Control;
-use crate::included::{budget, frame, query, read};
+use crate::included::{budget, frame, read};
 use crate::{Target, block_on, samples, text, texts};
 use peermon_api::archive::RawSeries;
 use peermon_api::channels::{Wait, Watch};
-use peermon_api::{Error, Subscribe, codec};
+use peermon_api::select::Select;
+use peermon_api::{BestQuery, Call, Error, LiveQuery, NodesQuery, SeriesQuery, Subscribe, codec};
 use peermon_channel::{Definition, Frame, Link, Origin, Plan, Source};
-use peermon_model::{Instant, Registry, vitals};
+use peermon_model::{Escaping, Instant};
 
 pub(crate) const API_QUERY: Target = Target {
     name: "api-query",
     run: |input| {
-        let uri = format!("/?{}", text(input)?).parse().ok()?;
         let accepted = [
-            query::nodes(&uri).is_ok(),
-            query::best(&uri).is_ok(),
-            query::series(&uri).is_ok(),
-            query::live(&uri).is_ok(),
+            codec::decode_request::<NodesQuery>(&NodesQuery::ROUTE, input).is_ok(),
+            codec::decode_request::<BestQuery>(&BestQuery::ROUTE, input).is_ok(),
+            codec::decode_request::<SeriesQuery>(&SeriesQuery::ROUTE, input).is_ok(),
+            codec::decode_request::<LiveQuery>(&LiveQuery::ROUTE, input).is_ok(),
+            codec::decode_request::<Select>(&Select::ROUTE, input).is_ok(),
         ];
         accepted.contains(&true).then_some(())
     },
-    seeds: || texts(&["state=alive&all=true", "n=3&by=mem&explain=true&cpus=2"]),
+    seeds: || {
+        texts(&[
+            "state=alive&all=true",
+            "n=3&by=mem&explain=true&cpus=2",
+            "selector=up{job=a}&from=1.5",
+        ])
+    },
 };
 
 /// The query string of a subscription or a condition.
@@ -36,7 +43,7 @@ pub(crate) const WATCH: Target = Target {
     seeds: || {
         texts(&[
             "selector=app.*&min=1&max=9&deadband=5%25&where=value>1&top=1&interval=1",
-            "selector=net.*&function=p95&window=2&aggregate=sum&by=device",
+            "selector=node_network_*&function=p95&window=2&aggregate=sum&by=device",
             "expr=cpu.busy>1&for=1&clear=cpu.busy<1",
         ])
     },
@@ -113,11 +120,9 @@ pub(crate) const REMOTE_READ: Target = Target {
     name: "remote-read",
     run: |input| {
         // The input is tried as the body, and then as the content of a valid body.
-        read::decode_read_request(input).ok();
+        read::decode_read_request(input, Escaping::AllowUtf8).ok();
         let body = snap::raw::Encoder::new().compress_vec(input).ok()?;
 
-        let busy = vitals::find("cpu.busy").expect("a built-in vital");
-        let registry = Registry::new([&[&busy.metric][..]]);
         let candidates = samples::points(1).into_iter().map(|point| RawSeries {
             key: point.series.key.clone(),
             unit: point.series.unit,
@@ -127,9 +132,10 @@ pub(crate) const REMOTE_READ: Target = Target {
         let candidates: Vec<_> = candidates.collect();
 
         let mut response = read::ReadResponse::default();
-        for query in read::decode_read_request(&body).ok()? {
-            query.selectors(&registry);
-            response.push(&registry, &query, &candidates);
+        for query in read::decode_read_request(&body, Escaping::Values).ok()? {
+            let mut selected = candidates.clone();
+            selected.retain(|series| query.selector.matches(&series.key));
+            response.push(&selected, Escaping::Values);
         }
         response.encode();
         Some(())
@@ -145,7 +151,7 @@ pub(crate) const REMOTE_READ: Target = Target {
         };
         let query = [
             vec![8, 1, 16, 100],
-            matcher(0, b"__name__", b"peermon_app_queue"),
+            matcher(0, b"__name__", b"U__app_2e_queue"),
             matcher(2, b"queue", b"m(a|b)+.*"),
         ];
         vec![field(1, &query.concat())]

@@ -27,8 +27,12 @@ pub(crate) fn environment(round: u32) -> Environment<'static> {
 
 pub(crate) fn points(round: u32) -> Vec<Point> {
     let series = [
-        ("cpu.busy", None, Kind::Gauge),
-        ("net.eth0.rx.bytes", Some(("device", "eth0")), Kind::Counter),
+        ("peermon_cpu_busy_ratio", None, Kind::Gauge),
+        (
+            "node_network_receive_bytes_total",
+            Some(("device", "eth0")),
+            Kind::Counter,
+        ),
         ("app.queue", Some(("queue", "mail")), Kind::Gauge),
         ("app.queue", Some(("queue", "render")), Kind::Gauge),
     ];
@@ -43,6 +47,7 @@ pub(crate) fn points(round: u32) -> Vec<Point> {
             },
             unit: Unit::None,
             kind,
+            producer: None,
         }),
         time: time(round),
         value: f64::from(round * id),

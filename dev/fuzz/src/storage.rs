@@ -20,7 +20,7 @@ pub(crate) const BUFFER: Target = Target {
     run: |input| {
         let mut buffer = Buffer::default();
         buffer.restore(input, |_, _| {});
-        let last = buffer.last_time()?;
+        let (last, _) = buffer.last()?;
         buffer.push(last.saturating_add(1), 1.0);
         buffer.scan(0, |_, _| {});
         Some(())

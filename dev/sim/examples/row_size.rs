@@ -94,7 +94,7 @@ fn main() -> Result<(), std::num::ParseIntError> {
                 mark[1]
             )
         });
-        println!("{:17} {}", v.metric.name, cells.join(" "));
+        println!("{:17} {}", v.name, cells.join(" "));
     }
 
     println!("\nfields per second by keyframe policy; mixed workload");
@@ -122,7 +122,7 @@ fn main() -> Result<(), std::num::ParseIntError> {
         let i = v.slot.index();
         println!(
             "{:17} {:3.0} {:3.0}",
-            v.metric.name,
+            v.name,
             100.0 * moves[i] / changed,
             100.0 * to_small_code[i] / moves[i]
         );
@@ -139,7 +139,7 @@ fn print_row(name: &str, row_bytes: f64, workloads: &[(&Series, f64)], bands: &D
     let unchanged = weighted_mean(workloads, |s| unchanged(s, bands));
     let mut top: Vec<_> = VITALS
         .iter()
-        .map(|v| (filtered[v.slot.index()], &*v.metric.name))
+        .map(|v| (filtered[v.slot.index()], v.name))
         .collect();
     top.sort_by(|a, b| b.0.total_cmp(&a.0));
     let top: Vec<_> = top

@@ -110,6 +110,7 @@ fn simulate(seed: u64, has_faults: bool) -> Totals {
         key,
         unit: Unit::Count,
         kind: Kind::Counter,
+        producer: None,
     });
 
     let steps = FAULTY_STEPS + RECOVERY_STEPS;

@@ -114,7 +114,6 @@ export interface Responses {
     }[];
     facts: {
       help: string;
-      kind: string;
       name: string;
       unit: string;
     }[];
@@ -171,7 +170,7 @@ export interface Responses {
       omitted: number;
       series: (WatchSample & {
         help: string;
-        kind: "gauge" | "counter" | "fact";
+        kind: "gauge" | "counter";
       })[];
     };
     modules: {
@@ -237,8 +236,10 @@ export interface Responses {
       };
     };
     "prometheus/targets": ScrapeTarget[];
-    "prometheus/text": string;
-    report: {};
+    select: {
+      series: SelectedSeries[];
+      unanswered: UnansweredNode[];
+    };
     series: SeriesResponse;
     services: {
       instances: (ServiceRecord & {
@@ -339,18 +340,8 @@ export interface Responses {
       nodes: string[];
       until: number;
     };
-    announce: {
-      seconds?: number | null;
-      text: string;
-      topic: string;
-    }[];
-    best: {
-      best: BestNode[];
-      claims?: ClaimView[];
-      left_out?: ExcludedNode[];
-      nodes?: NodeView[];
-      per_node?: number | null;
-    };
+    announce: NoticeView[];
+    best: BestResponse;
     "channels/create": {
       cost: number;
       drops: number;
@@ -387,34 +378,8 @@ export interface Responses {
       throttled: boolean;
       watch: Watch;
     };
-    claims: {
-      age_seconds: number;
-      by?: string | null;
-      by_id?: string | null;
-      cpus: number;
-      gpus: number;
-      left_seconds: number;
-      mem: number;
-      node: string;
-      node_id: string;
-      number: number;
-      own: boolean;
-      owner?: string | null;
-    };
-    "claims/cancel": {
-      age_seconds: number;
-      by?: string | null;
-      by_id?: string | null;
-      cpus: number;
-      gpus: number;
-      left_seconds: number;
-      mem: number;
-      node: string;
-      node_id: string;
-      number: number;
-      own: boolean;
-      owner?: string | null;
-    };
+    claims: ClaimView;
+    "claims/cancel": ClaimView;
     "config/set": {
       key: string;
       nodes?: string[] | null;
@@ -612,6 +577,27 @@ export interface Responses {
     };
   };
   stream: {
+    events:
+      | {
+          event: "member";
+          id: string;
+          incarnation: number;
+          name: string;
+          state: "alive" | "suspect" | "down" | "left" | "stale";
+          time_ms: number;
+        }
+      | {
+          event: "record";
+          id: string;
+          incarnation: number;
+          name: string;
+          sequence: number;
+          time_ms: number;
+        }
+      | {
+          count: number;
+          event: "lost";
+        };
     files: {
       text?: string | null;
       time: number;
@@ -666,6 +652,7 @@ export interface Alert {
   message: string;
   name: string;
   node: string;
+  producer?: string | null;
   severity: "info" | "warning" | "critical";
   since: number;
   state: "pending" | "firing" | "flapping" | "resolved";
@@ -919,15 +906,15 @@ export interface ReasonView {
   text: string;
 }
 export interface HistorySeries {
-  bands?: number[][];
+  bands?: (number | ("NaN" | "+Inf" | "-Inf" | "stale"))[][];
   forecast?: HistoryForecast | null;
-  kind: "gauge" | "counter" | "fact";
+  kind: "gauge" | "counter";
   labels: {
     [k: string]: string;
   };
   metric: string;
   node: string;
-  points: number[][];
+  points: (number | ("NaN" | "+Inf" | "-Inf" | "stale"))[][];
   unit:
     | "ratio"
     | "bytes"
@@ -1034,7 +1021,7 @@ export interface WatchSample {
     | "watts"
     | "rpm"
     | "none";
-  value: number;
+  value: number | ("NaN" | "+Inf" | "-Inf" | "stale");
 }
 export interface ModuleInstance {
   node: string;
@@ -1153,6 +1140,28 @@ export interface ScrapeTarget {
     [k: string]: string;
   };
   targets: string[];
+}
+export interface SelectedSeries {
+  kind: "gauge" | "counter";
+  labels: {
+    [k: string]: string;
+  };
+  metric: string;
+  node: string;
+  points: (number | ("NaN" | "+Inf" | "-Inf" | "stale"))[][];
+  unit:
+    | "ratio"
+    | "bytes"
+    | "bytes/s"
+    | "bits/s"
+    | "seconds"
+    | "1/s"
+    | "count"
+    | "hertz"
+    | "celsius"
+    | "watts"
+    | "rpm"
+    | "none";
 }
 export interface SeriesResponse {
   end_seconds_ago: number;

@@ -1,35 +1,47 @@
 //! The traits that backends implement, and the parts that all stores share.
 
+use crate::search::Candidates;
 use async_trait::async_trait;
 use peermon_api::JournalEvent;
-use peermon_api::archive::{
-    ArchivedBucket, ArchivedSeries, LogPage, ReadArchive, ReadArchivedEvents,
-};
-use peermon_model::{Kind, Selector, SeriesKey, Unit};
-use serde::{Deserialize, Serialize};
-use std::collections::BTreeMap;
-
-/// Series in one query: ten for each node of the largest cluster.
-const SERIES_MAX: usize = 20_000;
-/// Buckets in one response, so that it fits in one frame of a peer connection.
-const BUCKETS_MAX: usize = 300_000;
-/// Series IDs in one statement. ClickHouse limits statements to 256 KiB.
-const IDS_MAX: usize = 5000;
+use peermon_api::archive::{ArchivedBucket, LogPage, ReadArchive, ReadArchivedEvents};
+use peermon_model::escaping::Collision;
+use peermon_model::{Kind, SeriesKey, Timestamp, Unit, float};
+use serde::Serialize;
+use std::collections::BTreeSet;
 
 /// A destination for samples and events.
 #[async_trait]
 pub trait Writer: Send + Sync {
     /// Writes a page. After [`Error::Unavailable`], the caller retries with the same data.
-    async fn write(&self, page: &LogPage) -> Result<(), Error>;
+    async fn write(&self, page: &LogPage) -> Result<WriteReport, Error>;
+}
+
+/// What did not arrive unchanged in a write that must not be retried.
+#[derive(Debug, Default)]
+pub struct WriteReport {
+    /// The samples that the destination refused.
+    pub rejection: Option<Rejection>,
+    /// The names that could not have their usual escaped form.
+    pub collisions: BTreeSet<Collision>,
+}
+
+/// Samples that a destination refused.
+#[derive(Debug)]
+pub struct Rejection {
+    /// Their number.
+    pub samples: u64,
+    /// The reason for some of them.
+    pub reason: String,
 }
 
 /// A database. It creates its tables on first use, and writing data twice has no visible effect.
 #[async_trait]
 pub trait Store: Writer {
-    /// Lists up to `limit` series whose target and metric name match the query.
-    async fn series(&self, query: &ReadArchive, limit: usize) -> Result<Vec<StoredSeries>, Error>;
+    /// Lists a page of series in the order of their IDs, which may repeat.
+    async fn series(&self, candidates: &Candidates<'_>) -> Result<Vec<StoredSeries>, Error>;
 
-    /// Returns up to `limit` buckets of these series, with their IDs, oldest first.
+    /// Returns up to `limit` buckets of these series, with their IDs, oldest first. A step has
+    /// separate buckets for its finite, infinite and NaN samples.
     async fn buckets(
         &self,
         ids: &[i64],
@@ -42,8 +54,10 @@ pub trait Store: Writer {
 }
 
 /// The definition of a series in a store.
-#[derive(Clone, Debug, Serialize, Deserialize)]
+#[derive(Clone, Debug)]
 pub struct StoredSeries {
+    /// The ID that its samples refer to.
+    pub id: i64,
     /// The target, metric and labels.
     pub key: SeriesKey,
     /// The base unit.
@@ -55,9 +69,11 @@ pub struct StoredSeries {
 impl StoredSeries {
     /// Decodes the columns `node`, `metric`, `labels`, `unit` and `kind`.
     pub(crate) fn from_row(
+        id: i64,
         [target, metric, labels, unit, kind]: [String; 5],
     ) -> Result<Self, Error> {
         Ok(StoredSeries {
+            id,
             key: SeriesKey {
                 target,
                 metric,
@@ -86,61 +102,6 @@ impl From<serde_json::Error> for Error {
     }
 }
 
-/// Returns the matching series that have samples in the query's range, sorted by key.
-///
-/// # Errors
-///
-/// Returns [`Error::Invalid`] if the result would be too large.
-pub async fn read(store: &dyn Store, query: &ReadArchive) -> Result<Vec<ArchivedSeries>, Error> {
-    let stored = store.series(query, SERIES_MAX + 1).await?;
-    if stored.len() > SERIES_MAX {
-        return Err(Error::Invalid(format!(
-            "more than {SERIES_MAX} series match; select fewer nodes or metrics"
-        )));
-    }
-    let mut by_id = BTreeMap::new();
-    for StoredSeries { key, unit, kind } in stored {
-        if query
-            .selectors
-            .iter()
-            .any(|selector| selector.matches(&key))
-        {
-            by_id.insert(
-                id(&key),
-                ArchivedSeries {
-                    key,
-                    unit,
-                    kind,
-                    buckets: Vec::new(),
-                },
-            );
-        }
-    }
-
-    let ids: Vec<_> = by_id.keys().copied().collect();
-    let mut remaining = BUCKETS_MAX;
-    for ids in ids.chunks(IDS_MAX) {
-        let buckets = store.buckets(ids, query, remaining + 1).await?;
-        remaining = remaining.checked_sub(buckets.len()).ok_or_else(|| {
-            Error::Invalid(format!(
-                "the result exceeds {BUCKETS_MAX} points; use a longer step"
-            ))
-        })?;
-        for (id, bucket) in buckets {
-            by_id
-                .entry(id)
-                .and_modify(|series| series.buckets.push(bucket));
-        }
-    }
-
-    let mut series: Vec<_> = by_id
-        .into_values()
-        .filter(|series| !series.buckets.is_empty())
-        .collect();
-    series.sort_by(|a, b| a.key.cmp(&b.key));
-    Ok(series)
-}
-
 /// Derives a non-negative row ID from the content, so that writers need no coordination.
 pub(crate) fn id(value: &impl Serialize) -> i64 {
     let digest = ring::digest::digest(&ring::digest::SHA256, json(value).as_bytes());
@@ -151,9 +112,21 @@ pub(crate) fn json(value: &impl Serialize) -> String {
     serde_json::to_string(value).expect("series and events serialise to JSON")
 }
 
-/// Converts a selector's name to a pattern for SQL's `LIKE`.
-pub(crate) fn like_pattern(selector: &Selector) -> String {
-    selector.name().replace('_', "\\_").replace('*', "%")
+/// Returns the value for a nullable column. A marker is NULL, which SQL's aggregates ignore.
+pub(crate) fn nullable(value: f64) -> Option<f64> {
+    (!float::is_stale(value)).then_some(value)
+}
+
+/// Returns the bucket that marks the end of a series.
+pub(crate) fn end_bucket(time: Timestamp) -> ArchivedBucket {
+    ArchivedBucket {
+        time,
+        last: float::STALE,
+        min: float::STALE,
+        max: float::STALE,
+        sum: float::STALE,
+        count: 0,
+    }
 }
 
 /// Returns the width of a bucket in microseconds.

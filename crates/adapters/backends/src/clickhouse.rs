@@ -3,8 +3,11 @@
 //! `ReplacingMergeTree` removes repeated rows only when it merges parts, so queries remove them
 //! too. In a cluster, each table is a `Distributed` table, sharded by ID.
 
-use crate::backend::{Error, Store, StoredSeries, Writer, id, json, like_pattern, step_micros};
+use crate::backend::{
+    Error, Store, StoredSeries, WriteReport, Writer, end_bucket, id, json, nullable, step_micros,
+};
 use crate::endpoint::Endpoint;
+use crate::search::{Candidates, Filter};
 use async_trait::async_trait;
 use peermon_api::JournalEvent;
 use peermon_api::archive::{ArchivedBucket, LogPage, ReadArchive, ReadArchivedEvents};
@@ -17,8 +20,11 @@ use url::Url;
 
 /// Exceeds the size of the largest permitted result.
 const RESPONSE_BYTES_MAX: usize = 64 << 20;
+/// The 64-bit columns of a bucket.
+const BUCKET_COLUMNS: usize = 7;
 
-/// The name, columns and layout of each table. Times are Unix microseconds.
+/// The name, columns and layout of each table. Times are Unix microseconds, and a NULL value
+/// marks the end of a series.
 const TABLES: [(&str, &str, &str); 3] = [
     (
         "series",
@@ -27,7 +33,7 @@ const TABLES: [(&str, &str, &str); 3] = [
     ),
     (
         "points",
-        "id Int64, time Int64, value Float64",
+        "id Int64, time Int64, value Nullable(Float64)",
         "PARTITION BY toYYYYMM(toDateTime(intDiv(time, 1000000))) ORDER BY (id, time)",
     ),
     (
@@ -141,6 +147,8 @@ impl ClickHouse {
                 ("insert_distributed_sync", "1"),
                 ("output_format_json_quote_64bit_integers", "0"),
                 ("max_execution_time", "20"),
+                // Otherwise a late error is appended to a response that has the status 200.
+                ("wait_end_of_query", "1"),
             ]);
         let response = self.fetch(request).await;
         // A server that failed may come back empty.
@@ -169,7 +177,7 @@ impl ClickHouse {
 #[async_trait]
 impl Writer for ClickHouse {
     // Uses RowBinary because ClickHouse rounds numbers that it parses from text.
-    async fn write(&self, page: &LogPage) -> Result<(), Error> {
+    async fn write(&self, page: &LogPage) -> Result<WriteReport, Error> {
         let (mut definitions, mut points, mut events) = (Vec::new(), Vec::new(), Vec::new());
         for series in &page.series {
             let (key, id) = (&series.key, id(&series.key));
@@ -181,12 +189,11 @@ impl Writer for ClickHouse {
                 series.kind.name(),
             ];
             push_row(&mut definitions, &[id], &strings);
-            for (time, value) in &series.points {
-                push_row(
-                    &mut points,
-                    &[id, time.0, value.to_bits().cast_signed()],
-                    &[],
-                );
+            for &(time, value) in &series.points {
+                push_row(&mut points, &[id, time.0], &[]);
+                let value = nullable(value);
+                points.push(u8::from(value.is_none()));
+                points.extend(value.into_iter().flat_map(f64::to_le_bytes));
             }
         }
         for event in &page.events {
@@ -210,30 +217,28 @@ impl Writer for ClickHouse {
                     .await?;
             }
         }
-        Ok(())
+        Ok(WriteReport::default())
     }
 }
 
 #[async_trait]
 impl Store for ClickHouse {
-    async fn series(&self, query: &ReadArchive, limit: usize) -> Result<Vec<StoredSeries>, Error> {
-        let patterns = query
-            .selectors
-            .iter()
-            .map(|selector| quote(&like_pattern(selector)));
-        let metrics = patterns.fold("0".to_string(), |sql, pattern| {
-            sql + " OR metric LIKE " + &pattern
-        });
+    async fn series(&self, candidates: &Candidates<'_>) -> Result<Vec<StoredSeries>, Error> {
+        let mut conditions = vec!["0".to_string()];
+        conditions.extend(candidates.filters.iter().map(condition));
         let sql = format!(
-            "SELECT DISTINCT node, metric, labels, unit, kind FROM series
-             WHERE ({metrics}) {} LIMIT {limit}",
-            node_filter(&query.targets)
+            "SELECT DISTINCT id, node, metric, labels, unit, kind FROM series
+             WHERE id > {} AND ({}) {} ORDER BY id LIMIT {}",
+            candidates.after,
+            conditions.join(" OR "),
+            node_filter(candidates.targets),
+            candidates.limit
         );
-        self.select(&sql)
-            .await?
-            .into_iter()
-            .map(StoredSeries::from_row)
-            .collect()
+        let rows = self.select(&sql).await?.into_iter();
+        rows.map(|(id, node, metric, labels, unit, kind)| {
+            StoredSeries::from_row(id, [node, metric, labels, unit, kind])
+        })
+        .collect()
     }
 
     async fn buckets(
@@ -244,28 +249,25 @@ impl Store for ClickHouse {
     ) -> Result<Vec<(i64, ArchivedBucket)>, Error> {
         let ids = ids.iter().map(i64::to_string).collect::<Vec<_>>().join(",");
         let (from, to, step) = (query.from.0, query.to.0, step_micros(query));
+        let with_markers = u8::from(query.step.is_zero());
+        let value = "assumeNotNull(value)";
+        // RowBinary keeps NaN and infinities, which JSON would turn into null.
         let sql = format!(
-            "SELECT id, max(time) AS latest, argMax(value, time),
-                    min(value), max(value), sum(value), count()
+            "SELECT id, max(time) AS latest, countIf(isNotNull(value)), argMax({value}, time),
+                    min({value}), max({value}), sum({value})
              FROM points FINAL WHERE id IN ({ids}) AND time >= {from} AND time < {to}
-             GROUP BY id, intDiv(time, {step}) ORDER BY latest LIMIT {limit}"
+                 AND (isNotNull(value) OR {with_markers})
+             GROUP BY id, intDiv(time, {step}), isFinite({value}), isNaN({value})
+             ORDER BY latest LIMIT {limit} FORMAT RowBinary"
         );
-        let rows = self.select(&sql).await?.into_iter();
-        Ok(rows
-            .map(|(id, time, last, min, max, sum, count)| {
-                (
-                    id,
-                    ArchivedBucket {
-                        time: Timestamp(time),
-                        last,
-                        min,
-                        max,
-                        sum,
-                        count,
-                    },
-                )
-            })
-            .collect())
+
+        let body = self.execute(sql.into()).await?;
+        if !body.len().is_multiple_of(8 * BUCKET_COLUMNS) {
+            return Err(Error::Unavailable("the response is incomplete".into()));
+        }
+        let (columns, _) = body.as_chunks();
+        let (rows, _) = columns.as_chunks();
+        Ok(rows.iter().map(bucket).collect())
     }
 
     async fn events(&self, query: &ReadArchivedEvents) -> Result<Vec<JournalEvent>, Error> {
@@ -293,6 +295,41 @@ impl Store for ClickHouse {
         })
         .collect()
     }
+}
+
+/// Decodes a row of the query for buckets.
+fn bucket(row: &[[u8; 8]; BUCKET_COLUMNS]) -> (i64, ArchivedBucket) {
+    let [id, time, count, last, min, max, sum] = *row;
+    let id = i64::from_le_bytes(id);
+    let time = Timestamp(i64::from_le_bytes(time));
+    let count = u64::from_le_bytes(count);
+    if count == 0 {
+        return (id, end_bucket(time));
+    }
+
+    let bucket = ArchivedBucket {
+        time,
+        last: f64::from_le_bytes(last),
+        min: f64::from_le_bytes(min),
+        max: f64::from_le_bytes(max),
+        sum: f64::from_le_bytes(sum),
+        count,
+    };
+    (id, bucket)
+}
+
+/// Converts a filter to SQL, without `LIKE`, in which parts of a name would be wildcards.
+fn condition(filter: &Filter<'_>) -> String {
+    let mut parts = vec![match (filter.prefix, filter.is_whole_name) {
+        (name, true) => format!("metric = {}", quote(name)),
+        ("", false) => "1".into(),
+        (prefix, false) => format!("startsWith(metric, {})", quote(prefix)),
+    }];
+    for (name, value) in &filter.labels {
+        let entry = format!("{}:{}", json(name), json(value));
+        parts.push(format!("position(labels, {}) > 0", quote(&entry)));
+    }
+    format!("({})", parts.join(" AND "))
 }
 
 /// Appends a RowBinary row of 64-bit columns followed by string columns.

@@ -1,8 +1,9 @@
 //! The writer that runs an external command.
 
-use crate::backend::{Error, Writer};
+use crate::backend::{Error, WriteReport, Writer};
 use async_trait::async_trait;
 use peermon_api::archive::LogPage;
+use peermon_model::Float;
 use serde_json::json;
 use std::time::Duration;
 
@@ -15,12 +16,12 @@ pub struct Command(pub Vec<String>);
 
 #[async_trait]
 impl Writer for Command {
-    async fn write(&self, page: &LogPage) -> Result<(), Error> {
+    async fn write(&self, page: &LogPage) -> Result<WriteReport, Error> {
         let samples = page.series.iter().flat_map(|series| {
             series.points.iter().map(|(time, value)| {
                 json!({
                     "type": "sample", "node": series.key.target, "metric": series.key.metric,
-                    "labels": series.key.labels, "time": time, "value": value,
+                    "labels": series.key.labels, "time": time, "value": Float(*value),
                 })
             })
         });
@@ -36,7 +37,7 @@ impl Writer for Command {
 
         let output = peermon_outbound::command::run(&self.0, &[], input.as_bytes(), TIMEOUT).await;
         output
-            .map(drop)
+            .map(|_| WriteReport::default())
             .map_err(|error| Error::Unavailable(error.to_string()))
     }
 }

@@ -9,11 +9,14 @@ mod endpoint;
 mod otlp;
 mod postgres;
 pub mod prometheus;
+mod search;
+mod split;
 
-pub use backend::{Error, Store, StoredSeries, Writer, read};
+pub use backend::{Error, Rejection, Store, StoredSeries, WriteReport, Writer};
 pub use command::Command;
 pub use endpoint::Endpoint;
 pub use otlp::Otlp;
+pub use search::{Candidates, Filter, read};
 
 use std::sync::Arc;
 

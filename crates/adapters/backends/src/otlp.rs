@@ -1,91 +1,112 @@
 //! The OpenTelemetry writer: OTLP over HTTP, with protobuf encoding.
+//!
+//! Series are converted as in OpenTelemetry's specification for Prometheus compatibility.
 
-use crate::backend::{Error, Writer};
+use crate::backend::{Error, Rejection, WriteReport, Writer};
 use crate::endpoint::Endpoint;
+use crate::split;
 use async_trait::async_trait;
 use peermon_api::archive::{LogPage, RawSeries};
-use peermon_model::{Kind, Unit};
+use peermon_model::names::JOB;
+use peermon_model::{Kind, Unit, float};
 use prost::Message;
 use std::collections::BTreeMap;
 
 /// The aggregation temporality of a counter.
 const CUMULATIVE: i32 = 2;
+/// The flag of a point that marks the end of a series.
+const NO_RECORDED_VALUE: u32 = 1;
 
-/// Sends samples to a URL that usually ends in `/v1/metrics`. Each target is one resource.
+/// Sends samples to a URL that usually ends in `/v1/metrics`. Each job of a target is one resource.
 pub struct Otlp(pub Endpoint);
 
 #[async_trait]
 impl Writer for Otlp {
-    async fn write(&self, page: &LogPage) -> Result<(), Error> {
-        let mut by_target = BTreeMap::<&str, Vec<Metric>>::new();
-        for series in &page.series {
-            by_target
-                .entry(&series.key.target)
-                .or_default()
-                .push(metric(series));
-        }
-        let resources = by_target.into_iter().map(|(target, metrics)| {
-            let attributes = vec![
-                attribute("service.name", "peermon"),
-                attribute("service.instance.id", target),
-                attribute("host.name", target),
-            ];
-            ResourceMetrics {
-                resource: Some(Resource { attributes }),
-                scopes: vec![ScopeMetrics { metrics }],
-            }
-        });
-        let request = Request {
-            resources: resources.collect(),
+    async fn write(&self, page: &LogPage) -> Result<WriteReport, Error> {
+        let post = |part: Vec<usize>| {
+            self.post(request(part.into_iter().map(|index| &page.series[index])))
         };
-
-        let response = self.0.post_protobuf(&[], request.encode_to_vec()).await?;
-        match Response::decode(&*response)
-            .unwrap_or_default()
-            .partial_success
-        {
-            Some(PartialSuccess {
-                rejected: rejected @ 1..,
-                message,
-            }) => Err(Error::Invalid(format!(
-                "the server rejected {rejected} samples: {message:.300}"
-            ))),
-            _ => Ok(()),
-        }
+        Ok(WriteReport {
+            rejection: split::send(&page.series, post).await?,
+            ..WriteReport::default()
+        })
     }
 }
 
-fn metric(series: &RawSeries) -> Metric {
-    let attributes: Vec<_> = series
-        .key
-        .labels
-        .iter()
-        .map(|(name, value)| attribute(name, value))
-        .collect();
-    let points = series.points.iter().map(|(time, value)| DataPoint {
-        time_ns: time.0.unsigned_abs().saturating_mul(1000),
-        value: Some(*value),
-        attributes: attributes.clone(),
-    });
-    let points = points.collect();
+impl Otlp {
+    /// Returns the part that the server rejected while it accepted the rest.
+    async fn post(&self, request: Request) -> Result<Option<Rejection>, Error> {
+        let body = self.0.post_protobuf(&[], request.encode_to_vec()).await?;
+        let response = Response::decode(&*body).unwrap_or_default();
+        let partial = response.partial_success.filter(|p| p.rejected > 0);
+        Ok(partial.map(|partial| Rejection {
+            samples: partial.rejected.unsigned_abs(),
+            reason: format!("{:.300}", partial.message),
+        }))
+    }
+}
 
-    let (gauge, sum) = match series.kind {
-        Kind::Counter => (
-            None,
-            Some(Sum {
+fn request<'a>(series: impl Iterator<Item = &'a RawSeries>) -> Request {
+    let mut by_resource = BTreeMap::<_, BTreeMap<_, Vec<_>>>::new();
+    for series in series {
+        let key = &series.key;
+        let metrics = by_resource
+            .entry((key.label(JOB), &key.target))
+            .or_default();
+        let identity = (&key.metric, series.kind.name(), ucum(series.unit));
+        metrics.entry(identity).or_default().push(series);
+    }
+
+    let resources = by_resource.into_iter().map(|((job, instance), metrics)| {
+        let attributes = vec![
+            attribute("service.name", job),
+            attribute("service.instance.id", instance),
+        ];
+        let metrics = metrics.values().map(|series| metric(series)).collect();
+        ResourceMetrics {
+            resource: Some(Resource { attributes }),
+            scopes: vec![ScopeMetrics { metrics }],
+        }
+    });
+    Request {
+        resources: resources.collect(),
+    }
+}
+
+/// Converts one or more series that have the same name, kind and unit.
+fn metric(series: &[&RawSeries]) -> Metric {
+    let points = series.iter().flat_map(|one| data_points(one)).collect();
+    let mut metric = Metric {
+        name: series[0].key.metric.clone(),
+        unit: ucum(series[0].unit).into(),
+        gauge: None,
+        sum: None,
+    };
+    match series[0].kind {
+        Kind::Gauge => metric.gauge = Some(Gauge { points }),
+        Kind::Counter => {
+            metric.sum = Some(Sum {
                 points,
                 temporality: CUMULATIVE,
                 is_monotonic: true,
-            }),
-        ),
-        Kind::Gauge | Kind::Fact => (Some(Gauge { points }), None),
-    };
-    Metric {
-        name: series.key.metric.clone(),
-        unit: ucum(series.unit).into(),
-        gauge,
-        sum,
+            });
+        }
     }
+    metric
+}
+
+fn data_points(series: &RawSeries) -> impl Iterator<Item = DataPoint> {
+    let labels = series.key.labels.iter().filter(|(name, _)| *name != JOB);
+    let attributes: Vec<_> = labels.map(|(name, value)| attribute(name, value)).collect();
+    series.points.iter().map(move |&(time, value)| {
+        let is_end = float::is_stale(value);
+        DataPoint {
+            time_ns: time.0.unsigned_abs().saturating_mul(1000),
+            value: (!is_end).then_some(value),
+            attributes: attributes.clone(),
+            flags: if is_end { NO_RECORDED_VALUE } else { 0 },
+        }
+    })
 }
 
 fn attribute(key: &str, value: &str) -> Attribute {
@@ -176,6 +197,8 @@ struct DataPoint {
     value: Option<f64>,
     #[prost(message, repeated, tag = "7")]
     attributes: Vec<Attribute>,
+    #[prost(uint32, tag = "8")]
+    flags: u32,
 }
 
 #[derive(Clone, PartialEq, prost::Message)]

@@ -1,18 +1,23 @@
 //! The PostgreSQL store.
 
-use crate::backend::{Error, Store, StoredSeries, Writer, id, json, like_pattern, step_micros};
+use crate::backend::{
+    Error, Store, StoredSeries, WriteReport, Writer, end_bucket, id, json, nullable, step_micros,
+};
 use crate::endpoint::Endpoint;
+use crate::search::Candidates;
 use async_trait::async_trait;
 use peermon_api::JournalEvent;
 use peermon_api::archive::{ArchivedBucket, LogPage, ReadArchive, ReadArchivedEvents};
-use peermon_model::Timestamp;
+use peermon_model::{SeriesKey, Timestamp};
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 use tokio_postgres::config::SslMode;
-use tokio_postgres::{Client, Config};
+use tokio_postgres::{Client, Config, Row};
 use tokio_postgres_rustls::MakeRustlsConnect;
 use tokio_util::task::AbortOnDropHandle;
 
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(5);
+/// Huge values are divided by this power of two for summing, because an overflow is an error.
+const HUGE_SCALE: f64 = 4_294_967_296.0;
 
 /// Connects for each operation, because a large cluster has more nodes than PostgreSQL allows
 /// connections.
@@ -65,23 +70,23 @@ impl Postgres {
 
 #[async_trait]
 impl Writer for Postgres {
-    async fn write(&self, page: &LogPage) -> Result<(), Error> {
+    async fn write(&self, page: &LogPage) -> Result<WriteReport, Error> {
         let (client, _connection) = self.connect().await?;
 
         let mut definitions = Vec::new();
         let (mut ids, mut times, mut values) = (Vec::new(), Vec::new(), Vec::new());
         for series in &page.series {
-            let (key, id) = (&series.key, id(&series.key));
-            let labels: peermon_model::Labels =
-                key.labels.iter().map(|(k, v)| (text(k), text(v))).collect();
+            let id = id(&series.key);
+            let key = storable(&series.key);
             definitions.push(serde_json::json!({
-                "id": id, "node": key.target, "metric": text(&key.metric), "labels": labels,
+                "id": id, "node": key.target, "metric": key.metric, "labels": key.labels,
                 "unit": series.unit, "kind": series.kind,
+                "exact_key": (key != series.key).then(|| json(&series.key)),
             }));
             for &(time, value) in &series.points {
                 ids.push(id);
                 times.push(system_time(time));
-                values.push(value);
+                values.push(nullable(value));
             }
         }
 
@@ -106,31 +111,37 @@ impl Writer for Postgres {
                 )
                 .await?;
         }
-        Ok(())
+        Ok(WriteReport::default())
     }
 }
 
 #[async_trait]
 impl Store for Postgres {
-    async fn series(&self, query: &ReadArchive, limit: usize) -> Result<Vec<StoredSeries>, Error> {
+    async fn series(&self, candidates: &Candidates<'_>) -> Result<Vec<StoredSeries>, Error> {
         let (client, _connection) = self.connect().await?;
-        let patterns: Vec<_> = query.selectors.iter().map(like_pattern).collect();
-        let sql = "SELECT node, metric, labels::text, unit, kind FROM peermon.series
-                   WHERE metric LIKE ANY($1) AND (node = ANY($2) OR cardinality($2) = 0) LIMIT $3";
-        let rows = client
-            .query(sql, &[&patterns, &query.targets, &(limit as i64)])
-            .await?;
-        rows.iter()
-            .map(|row| {
-                StoredSeries::from_row([
-                    row.try_get(0)?,
-                    row.try_get(1)?,
-                    row.try_get(2)?,
-                    row.try_get(3)?,
-                    row.try_get(4)?,
-                ])
+        let filters = candidates.filters.iter().map(|filter| {
+            serde_json::json!({
+                "prefix": text(filter.prefix),
+                "is_whole_name": filter.is_whole_name,
+                "required": filter.labels,
             })
-            .collect()
+        });
+        let filters = json(&Vec::from_iter(filters));
+        let targets: Vec<_> = candidates.targets.iter().map(|name| text(name)).collect();
+
+        let sql = "WITH filters AS MATERIALIZED (
+                       SELECT * FROM jsonb_to_recordset($1::text::jsonb)
+                           AS (prefix text, is_whole_name boolean, required jsonb))
+                   SELECT id, node, metric, labels::text, unit, kind, exact_key FROM peermon.series
+                   WHERE id > $2 AND (node = ANY($3) OR cardinality($3) = 0) AND EXISTS (
+                       SELECT FROM filters WHERE starts_with(metric, prefix)
+                           AND (metric = prefix OR NOT is_whole_name) AND labels @> required)
+                   ORDER BY id LIMIT $4";
+        let limit = candidates.limit as i64;
+        let rows = client
+            .query(sql, &[&filters, &candidates.after, &targets, &limit])
+            .await?;
+        rows.iter().map(stored_series).collect()
     }
 
     async fn buckets(
@@ -141,30 +152,27 @@ impl Store for Postgres {
     ) -> Result<Vec<(i64, ArchivedBucket)>, Error> {
         let (client, _connection) = self.connect().await?;
         // Arrays compare by their first element, so the largest pair holds the last value.
-        let sql = "SELECT id, max(micros), (max(ARRAY[micros::float8, value]))[2],
-                          min(value), max(value), sum(value), count(*)
+        // PostgreSQL sorts NaN above all numbers, and takes it to equal itself.
+        let sql = "SELECT id, max(micros), count(value), (max(ARRAY[micros::float8, value]))[2],
+                          min(value), max(value),
+                          coalesce(sum(value) FILTER (WHERE abs(value) < 1e290), 0),
+                          coalesce(sum(value / $7) FILTER (WHERE abs(value) >= 1e290), 0)
                    FROM peermon.points, int8(extract(epoch FROM time) * 1000000) AS micros
-                   WHERE id = ANY($1) AND time >= $2 AND time < $3
-                   GROUP BY id, micros / $4 ORDER BY 2 LIMIT $5";
+                   WHERE id = ANY($1) AND time >= $2 AND time < $3 AND (value IS NOT NULL OR $6)
+                   GROUP BY id, micros / $4, abs(value) < 'Infinity', value = 'NaN'
+                   ORDER BY 2 LIMIT $5";
         let (from, to) = (system_time(query.from), system_time(query.to));
+        let step = step_micros(query);
+        let limit = limit as i64;
+        let with_markers = query.step.is_zero();
         let rows = client
             .query(
                 sql,
-                &[&ids, &from, &to, &step_micros(query), &(limit as i64)],
+                &[&ids, &from, &to, &step, &limit, &with_markers, &HUGE_SCALE],
             )
             .await?;
         rows.iter()
-            .map(|row| {
-                let bucket = ArchivedBucket {
-                    time: Timestamp(row.try_get(1)?),
-                    last: row.try_get(2)?,
-                    min: row.try_get(3)?,
-                    max: row.try_get(4)?,
-                    sum: row.try_get(5)?,
-                    count: row.try_get::<_, i64>(6)?.unsigned_abs(),
-                };
-                Ok((row.try_get(0)?, bucket))
-            })
+            .map(|row| Ok((row.try_get(0)?, bucket(row)?)))
             .collect()
     }
 
@@ -206,6 +214,45 @@ impl Store for Postgres {
 impl From<tokio_postgres::Error> for Error {
     fn from(error: tokio_postgres::Error) -> Error {
         Error::Unavailable(peermon_outbound::describe(&error))
+    }
+}
+
+fn stored_series(row: &Row) -> Result<StoredSeries, Error> {
+    let columns = [
+        row.try_get(1)?,
+        row.try_get(2)?,
+        row.try_get(3)?,
+        row.try_get(4)?,
+        row.try_get(5)?,
+    ];
+    let mut series = StoredSeries::from_row(row.try_get(0)?, columns)?;
+    if let Some(exact_key) = row.try_get(6)? {
+        series.key = serde_json::from_str(exact_key)?;
+    }
+    Ok(series)
+}
+
+fn bucket(row: &Row) -> Result<ArchivedBucket, Error> {
+    let time = Timestamp(row.try_get(1)?);
+    let count = row.try_get::<_, i64>(2)?.unsigned_abs();
+    if count == 0 {
+        return Ok(end_bucket(time));
+    }
+    Ok(ArchivedBucket {
+        time,
+        last: row.try_get(3)?,
+        min: row.try_get(4)?,
+        max: row.try_get(5)?,
+        sum: row.try_get::<_, f64>(6)? + row.try_get::<_, f64>(7)? * HUGE_SCALE,
+        count,
+    })
+}
+
+fn storable(key: &SeriesKey) -> SeriesKey {
+    SeriesKey {
+        target: text(&key.target),
+        metric: text(&key.metric),
+        labels: key.labels.iter().map(|(k, v)| (text(k), text(v))).collect(),
     }
 }
 

@@ -9,13 +9,16 @@ CREATE TABLE IF NOT EXISTS peermon.series (
     metric text NOT NULL,
     labels jsonb NOT NULL,
     unit text NOT NULL,
-    kind text NOT NULL
+    kind text NOT NULL,
+    -- The node, metric and labels as JSON, if they contain NUL, which the columns above cannot.
+    exact_key text
 );
 
 CREATE TABLE IF NOT EXISTS peermon.points (
     id bigint NOT NULL,
     time timestamptz NOT NULL,
-    value double precision NOT NULL,
+    -- NULL marks the end of the series.
+    value double precision,
     PRIMARY KEY (id, time)
 );
 
@@ -30,4 +33,5 @@ CREATE TABLE IF NOT EXISTS peermon.events (
 );
 
 CREATE OR REPLACE VIEW peermon.samples AS
-SELECT time, node, metric, labels, value FROM peermon.points JOIN peermon.series USING (id);
+SELECT time, node, metric, labels, value FROM peermon.points JOIN peermon.series USING (id)
+WHERE value IS NOT NULL;

@@ -13,7 +13,6 @@ use peermon_api::statement::Body;
 use peermon_api::{Connection, Error, Method, Next, Receive, Route};
 use rustls::{ClientConfig, ClientConnection};
 use serde::Deserialize;
-use serde::de::DeserializeOwned;
 use std::io;
 use std::path::PathBuf;
 use std::sync::{Arc, OnceLock};
@@ -127,12 +126,6 @@ impl Client {
         Client { admin_key, ..self }
     }
 
-    pub(crate) fn get<T: DeserializeOwned>(&self, path: &str) -> Result<T, Error> {
-        let bytes = self.fetch("GET", path, Vec::new(), self.timeouts.response)?;
-        serde_json::from_slice(&bytes)
-            .map_err(|e| self.unexpected_response(&format!("invalid JSON for {path} ({e})")))
-    }
-
     /// Sends a request, reads the whole response and keeps the connection for reuse.
     fn fetch(
         &self,
@@ -170,8 +163,7 @@ impl Client {
             request = request.header(header::CONTENT_TYPE, "application/json");
         }
         if let Some(key) = self.admin_key.as_ref().filter(|_| path != CHALLENGE_PATH) {
-            let Challenge { challenge } = self.get(CHALLENGE_PATH)?;
-            let proof = signing::authorization(key, challenge, method, path, &body);
+            let proof = signing::authorization(key, self.challenge()?, method, path, &body);
             request = request.header(header::AUTHORIZATION, proof);
         } else if let Some(token) = &self.token {
             request = request.header(header::AUTHORIZATION, format!("Bearer {token}"));
@@ -192,6 +184,13 @@ impl Client {
         }
         let bytes = connection.read_all(body, deadline).map_err(failed)?;
         Err(self.decode_error(head.status.as_u16(), &bytes))
+    }
+
+    fn challenge(&self) -> Result<String, Error> {
+        let bytes = self.fetch("GET", CHALLENGE_PATH, Vec::new(), self.timeouts.response)?;
+        serde_json::from_slice(&bytes)
+            .map(|Challenge { challenge }| challenge)
+            .map_err(|e| self.unexpected_response(&format!("invalid challenge ({e})")))
     }
 
     /// Returns an idle connection, or else a new one.
@@ -369,6 +368,11 @@ impl Connection for Client {
             end
         }))
     }
+
+    fn invalid_response(&self, route: &Route, cause: &str) -> Error {
+        let path = route.path;
+        self.unexpected_response(&format!("invalid JSON for /api/v1/{path} ({cause})"))
+    }
 }
 
 /// Returns the method, path and body for an encoded request.
@@ -376,12 +380,32 @@ fn to_http(route: &Route, request: Vec<u8>) -> Result<(&'static str, String, Vec
     let path = format!("/api/v1/{}", route.path);
     match route.method {
         Method::Query => {
-            let query = String::from_utf8_lossy(&request);
-            Ok(("GET", format!("{path}?{query}"), Vec::new()))
+            let target = query_target(path, &String::from_utf8_lossy(&request))?;
+            Ok(("GET", target, Vec::new()))
         }
         Method::Control => Ok(("POST", path, request)),
         _ => Err(Error::BadRequest(format!(
             "{path} is not part of the JSON API"
         ))),
     }
+}
+
+/// Moves the parameters that `path` names from `query` into it, and appends the others.
+fn query_target(mut path: String, query: &str) -> Result<String, Error> {
+    let mut others = Vec::new();
+    for pair in query.split('&') {
+        let (name, value) = pair.split_once('=').unwrap_or((pair, ""));
+        let placeholder = format!("{{{name}}}");
+        if !path.contains(&placeholder) {
+            others.push(pair);
+        } else if value.is_empty() {
+            return Err(Error::BadRequest(format!(
+                "the {name} name is empty; give a name or ID"
+            )));
+        } else {
+            // Only a query string writes a space as a plus sign.
+            path = path.replace(&placeholder, &value.replace('+', "%20"));
+        }
+    }
+    Ok(format!("{path}?{}", others.join("&")))
 }

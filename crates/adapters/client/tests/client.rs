@@ -109,6 +109,7 @@ fn client_results_match_direct_service_calls() {
             "many",
             "unavailable",
             "a/b?c#d%20 é\n",
+            "a+b&node={node}",
             &"b".repeat(64),
         ] {
             assert_eq!(client.node(name), env.fake.node(name), "{name}");
@@ -164,17 +165,7 @@ fn client_results_match_direct_service_calls() {
             assert_eq!(client.series(&query), env.fake.series(&query));
         }
 
-        let mut status = client.status();
-        let http = status.as_mut().map(|s| {
-            s.counters
-                .extract_if(.., |name, _| name.starts_with("http."))
-                .count()
-        });
-        assert!(
-            matches!(http, Ok(1..)),
-            "status should include HTTP counters: {http:?}"
-        );
-        assert_eq!(status, env.fake.status());
+        assert_eq!(client.status(), env.fake.status());
         assert_eq!(client.claims(), env.fake.claims());
         assert_eq!(report(client, Some("alpha")), env.fake.health());
 
@@ -189,15 +180,9 @@ fn client_results_match_direct_service_calls() {
 #[test]
 fn http_errors_map_to_api_errors() {
     let env = setup(None);
-    let bad = env
-        .tcp
-        .best(&BestQuery {
-            n: 0,
-            ..Default::default()
-        })
-        .unwrap_err();
+    let bad = env.tcp.send(&BestQuery::ROUTE, "n=x".into()).unwrap_err();
     assert!(
-        matches!(&bad, Error::BadRequest(m) if m.contains("invalid n \"0\"")),
+        matches!(&bad, Error::BadRequest(m) if m.contains("invalid n \"x\"")),
         "{bad}"
     );
     let echo = Echo {

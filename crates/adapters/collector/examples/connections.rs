@@ -71,7 +71,7 @@ fn main() -> Result<(), Box<dyn Error>> {
 
             let connections: f64 = out
                 .iter()
-                .filter(|s| s.name().ends_with(".connections"))
+                .filter(|s| s.metric.name == "peermon_tcp_network_connections")
                 .map(|s| s.value)
                 .sum();
             if spent < Duration::from_micros(50) && reported == Some(connections) && rounds > 0 {

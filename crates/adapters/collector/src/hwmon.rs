@@ -12,6 +12,9 @@ use peermon_model::{Metric, Sample};
 use std::collections::{BTreeMap, HashSet};
 use std::path::{Path, PathBuf};
 
+/// The labels of a sensor's metrics.
+pub(crate) const LABELS: &[&str] = &["chip", "sensor"];
+
 /// A hardware monitoring chip.
 pub(crate) struct Chip {
     /// The unique `chip` label, such as `platform_coretemp_0`.
@@ -77,7 +80,8 @@ impl Chip {
 /// One input of a chip, such as `temp1`.
 pub(crate) struct Sensor<'a> {
     chip: &'a Chip,
-    name: String,
+    /// The `sensor` label.
+    pub(crate) name: String,
 }
 
 impl Sensor<'_> {
@@ -86,20 +90,9 @@ impl Sensor<'_> {
         self.chip.dir.join(format!("{}_{property}", self.name))
     }
 
-    /// Returns a sample with the labels `chip` and `sensor`.
+    /// Returns a sample of a metric that has [`LABELS`].
     pub(crate) fn sample(&self, metric: &'static Metric, value: f64) -> Sample {
-        Sample {
-            metric: metric.into(),
-            instance: Some(format!("{}.{}", self.chip.id, self.name).into()),
-            labels: Some(
-                [
-                    ("chip", self.chip.id.clone()),
-                    ("sensor", self.name.clone()),
-                ]
-                .into(),
-            ),
-            value,
-        }
+        Sample::labelled(metric, [&self.chip.id, &self.name], value)
     }
 }
 

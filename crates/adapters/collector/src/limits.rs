@@ -120,8 +120,6 @@ pub const CGROUPS_INTERVAL: Duration = Duration::from_secs(10);
 pub const CGROUPS_MAX: usize = 64;
 /// Maximum number of cgroups listed per level. A typical host has a few hundred.
 pub const CGROUP_ENTRIES_MAX: usize = 4096;
-/// Maximum length of a cgroup name, which must fit within a 64-byte metric name.
-pub const CGROUP_NAME_BYTES_MAX: usize = 40;
 /// Minimum interval between dumps of all TCP connections.
 pub const NETWORKS_INTERVAL: Duration = Duration::from_secs(10);
 /// Minimum pause after a dump, as a multiple of its duration. This limits dumps to 0.1% of a CPU.

@@ -18,6 +18,7 @@
 use crate::limits::TRACE_BYTES_MAX;
 use crate::runner::Source;
 use peermon_model::facts;
+use peermon_model::names::short_name;
 use peermon_model::vitals::{self, VITALS};
 use peermon_model::{CollectorReport, Facts, Instant, Metric, Sample, Samples, Unit, Value};
 use std::io::{self, Write};
@@ -155,12 +156,7 @@ impl Source for Replay {
         let step = (now - started).as_nanos() / STEP.as_nanos();
         let row = &self.rows[(step % self.rows.len() as u128) as usize];
         let sample = |(metric, value): (&&'static Metric, &Option<f64>)| {
-            Some(Sample {
-                metric: (*metric).into(),
-                instance: None,
-                labels: None,
-                value: (*value)?,
-            })
+            Some(Sample::new(*metric, (*value)?))
         };
 
         // Report one successful collector, because a round without reports counts as unhealthy.
@@ -193,7 +189,7 @@ fn parse_columns(names: &str) -> Result<Vec<&'static Metric>, String> {
         .enumerate()
         .find(|(i, a)| metrics[..*i].iter().any(|b| b.name == a.name))
     {
-        Some((_, duplicate)) => Err(format!("duplicate column {}", duplicate.name)),
+        Some((_, duplicate)) => Err(format!("duplicate column {}", short_name(&duplicate.name))),
         None if metrics.is_empty() => Err("expected at least one vital".into()),
         None => Ok(metrics),
     }
@@ -223,13 +219,13 @@ fn parse_fact(facts: &mut Facts, line: &str) -> Result<(), String> {
         .ok_or("expected \"fact NAME VALUE\"")?;
     let (kind, instance) = facts::resolve(name).ok_or_else(|| format!("unknown fact {name:?}"))?;
 
-    let value = if kind.metric.unit == Unit::None {
+    let value = if kind.unit == Unit::None {
         Value::text(value)
     } else {
         let number = value.trim().parse().ok().filter(|n: &f64| n.is_finite());
         Value::Number(number.ok_or_else(|| format!("{name} must be a number, found {value:?}"))?)
     };
-    facts.put(&kind.metric.name, instance, value);
+    facts.put(kind.name, instance, value);
     Ok(())
 }
 
@@ -252,15 +248,11 @@ pub fn record(
         writeln!(out, "# {line}")?;
     }
     writeln!(out, "{HEADER}")?;
-    for f in source
-        .facts()
-        .iter()
-        .filter(|f| f.kind.metric.name != "source")
-    {
+    for f in source.facts().iter().filter(|f| f.kind.name != "source") {
         writeln!(
             out,
             "fact {} {}",
-            f.kind.metric.full_name(f.instance.as_deref()),
+            f.kind.full_name(f.instance.as_deref()),
             f.value
         )?;
     }
@@ -272,7 +264,7 @@ pub fn record(
     let available = |s: &Samples| {
         VITALS
             .iter()
-            .map(|v| &*v.metric.name)
+            .map(|v| v.name)
             .filter(|n| s.value(n).is_some())
             .collect::<Vec<_>>()
     };

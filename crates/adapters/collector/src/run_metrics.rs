@@ -5,9 +5,13 @@ use peermon_model::Metric;
 use peermon_model::Unit::{Count, None as NoUnit, Seconds};
 
 metrics! {
-    pub(crate) DURATION = &Metric::gauge("collector.{}.seconds", Seconds, "Duration of the collector's last run.")
-        .prom("node_scrape_collector_duration_seconds", "collector", &[]);
-    pub(crate) SUCCESS = &Metric::gauge("collector.{}.success", NoUnit, "1 if the collector's last run succeeded, otherwise 0.")
-        .prom("node_scrape_collector_success", "collector", &[]);
-    pub(crate) FAILURES = &Metric::counter("collector.{}.failures", Count, "Number of failed collector runs.");
+    pub(crate) DURATION = &Metric::gauge("node_scrape_collector_duration_seconds", Seconds,
+        "Duration of the collector's last run.")
+        .with_labels(&["collector"]);
+    pub(crate) SUCCESS = &Metric::gauge("node_scrape_collector_success", NoUnit,
+        "1 if the collector's last run succeeded, otherwise 0.")
+        .with_labels(&["collector"]);
+    pub(crate) FAILURES = &Metric::counter("peermon_collector_failures_total", Count,
+        "Number of failed collector runs.")
+        .with_labels(&["collector"]);
 }

@@ -11,14 +11,13 @@ use crate::limits::{
     BACKOFF_ROUNDS_MAX, COLLECTOR_TIMEOUT, FACTS_TIMEOUT, HUNG_COLLECTORS_MAX, ROUND_TIMEOUT,
     SENSORS_INTERVAL, SYSTEM_WINDOW_MAX,
 };
-use crate::metrics::push_instance;
+use crate::metrics::{push_labelled, remove_duplicates};
 use crate::root::Root;
 use crate::run_metrics::{DURATION, FAILURES, SUCCESS};
 use crate::schedule::{Demand, Schedule};
-use peermon_model::{CollectorReport, Facts, Instant, Sample, Samples, Selector};
+use peermon_model::{CollectorReport, Facts, Instant, LabelValues, Sample, Samples, Selector};
 use std::collections::BTreeMap;
 use std::panic::{AssertUnwindSafe, catch_unwind};
-use std::sync::Arc;
 use std::time::Duration;
 
 const DEFAULT_ROUND_INTERVAL: Duration = Duration::from_secs(1);
@@ -46,8 +45,8 @@ pub struct Config {
     pub round: Option<Duration>,
     /// Interval overrides by collector name, each at most [`crate::interval_max`].
     pub intervals: BTreeMap<String, Duration>,
-    /// Full names of additional gossiped metrics. Their collectors are never slowed down.
-    pub published: Vec<String>,
+    /// The series behind custom vitals. Their collectors are never slowed down.
+    pub published: Vec<Selector>,
     /// Window for peak system CPU usage. Defaults to [`SYSTEM_WINDOW_MAX`].
     pub system_window: Option<Duration>,
     /// Whether to open hardware performance counters.
@@ -78,7 +77,7 @@ pub struct Runner {
 /// Scheduling state and statistics of one collector.
 struct Slot {
     entry: Entry,
-    label: Arc<str>,
+    labels: LabelValues,
     /// `None` while a worker thread owns the collector.
     task: Option<Task>,
     schedule: Schedule,
@@ -173,14 +172,7 @@ impl Runner {
                 task.before_run = before_run;
             }
 
-            // A published name can be an instance of a template such as `fs.{}.used`.
-            let provides = |name: &String| {
-                slot.entry
-                    .metrics
-                    .iter()
-                    .any(|m| m.match_name(name).is_some())
-            };
-            let priority = if published.iter().any(provides) {
+            let priority = if published.iter().any(|s| slot.entry.provides(s)) {
                 Priority::Published
             } else {
                 slot.entry.priority
@@ -203,7 +195,7 @@ impl Runner {
     ) -> Self {
         let new_slot = |entry: Entry| Slot {
             entry,
-            label: entry.name.into(),
+            labels: [entry.name].into(),
             task: Some(Task::new(entry, &setup)),
             schedule: Schedule::new(&entry, entry.priority, None, DEFAULT_ROUND_INTERVAL),
             last_run: None,
@@ -421,10 +413,10 @@ impl Source for Runner {
         round.reused.end = round.list.len();
 
         for (slot, report) in self.slots.iter().zip(&round.reports) {
-            let (out, label) = (&mut round.list, &slot.label);
-            push_instance(out, DURATION, label, slot.elapsed.as_secs_f64());
-            push_instance(out, SUCCESS, label, report.failure.is_none());
-            push_instance(out, FAILURES, label, slot.failures);
+            let out = &mut round.list;
+            push_labelled(out, DURATION, &slot.labels, slot.elapsed.as_secs_f64());
+            push_labelled(out, SUCCESS, &slot.labels, report.failure.is_none());
+            push_labelled(out, FAILURES, &slot.labels, slot.failures);
         }
 
         self.samples_expected = round.list.len();
@@ -437,10 +429,9 @@ impl Source for Runner {
 
     fn set_wanted(&mut self, wanted: &[(Selector, Duration)]) {
         for slot in &mut self.slots {
-            let metrics = slot.entry.metrics;
             let intervals = wanted
                 .iter()
-                .filter(|(selector, _)| metrics.iter().any(|metric| selector.may_match(metric)))
+                .filter(|(selector, _)| slot.entry.provides(selector))
                 .map(|(_, interval)| *interval);
             slot.schedule.set_wanted(intervals.min());
         }
@@ -491,7 +482,10 @@ impl Task {
             }
             self.collector.collect(&round, &mut self.out)
         })) {
-            Ok(result) => result.map_err(|e| e.to_string()),
+            Ok(result) => {
+                remove_duplicates(&mut self.out);
+                result.map_err(|e| e.to_string())
+            }
             Err(_) => {
                 // The collector's state may be inconsistent after a panic, so recreate it.
                 self.out.clear();
@@ -509,6 +503,7 @@ impl Task {
 mod tests {
     use super::*;
     use crate::CollectError;
+    use crate::metrics::value_of;
     use std::sync::{Condvar, Mutex};
 
     /// Whether [`Gated`] blocks. This is process-wide state, so only one test may use it.
@@ -529,12 +524,7 @@ mod tests {
                     .wait_while(blocked, |c| *c)
                     .expect("lock is not poisoned"),
             );
-            out.push(Sample {
-                metric: SUCCESS.into(),
-                instance: Some("gated".into()),
-                labels: None,
-                value: 7.0,
-            });
+            out.push(Sample::labelled(SUCCESS, ["gated"], 7.0));
             Ok(())
         }
     }
@@ -544,12 +534,7 @@ mod tests {
     impl Collector for Counting {
         fn collect(&mut self, _: &Round, out: &mut Vec<Sample>) -> Result<(), CollectError> {
             self.0 += 1.0;
-            out.push(Sample {
-                metric: FAILURES.into(),
-                instance: Some("rounds".into()),
-                labels: None,
-                value: self.0,
-            });
+            out.push(Sample::labelled(FAILURES, ["rounds"], self.0));
             Ok(())
         }
     }
@@ -594,10 +579,16 @@ mod tests {
             seconds += 1;
             runner.round(Instant::from_millis(seconds * 1000))
         };
-        let (gated, rounds) = ("collector.gated.success", "collector.rounds.failures");
+        let (gated, rounds) = (
+            "node_scrape_collector_success{collector=gated}",
+            "peermon_collector_failures_total{collector=rounds}",
+        );
         let samples = round(&mut runner);
         assert_eq!(
-            (samples.value(gated), samples.value(rounds)),
+            (
+                value_of(&samples.list, gated),
+                value_of(&samples.list, rounds)
+            ),
             (Some(7.0), Some(1.0))
         );
 
@@ -605,15 +596,18 @@ mod tests {
         for n in 2..5 {
             let samples = round(&mut runner);
             assert_eq!(
-                samples.value(rounds),
+                value_of(&samples.list, rounds),
                 Some(f64::from(n)),
                 "the other collector keeps its state"
             );
-            assert_eq!(samples.value(gated), Some(0.0));
+            assert_eq!(value_of(&samples.list, gated), Some(0.0));
             let message = samples.reports[0].failure.as_deref().unwrap_or_default();
             assert!(message.starts_with("timed out"), "{message}");
             assert_eq!(
-                samples.value("collector.gated.failures"),
+                value_of(
+                    &samples.list,
+                    "peermon_collector_failures_total{collector=gated}"
+                ),
                 Some(f64::from(n - 1))
             );
             assert_eq!(
@@ -628,7 +622,7 @@ mod tests {
             .map(|_| round(&mut runner))
             .find(|samples| samples.reports[0].failure.is_none())
             .expect("collector recovers");
-        assert_eq!(recovered.value(gated), Some(7.0));
+        assert_eq!(value_of(&recovered.list, gated), Some(7.0));
         assert_eq!(runner.executor.hung().count(), 0);
     }
 
@@ -645,8 +639,11 @@ mod tests {
             let rounds = seconds.map(|s| runner.round(Instant::from_millis(s * 1000)));
             rounds
                 .map(|s| {
-                    s.value("collector.rounds.failures")
-                        .expect("sample is present in every round") as u64
+                    value_of(
+                        &s.list,
+                        "peermon_collector_failures_total{collector=rounds}",
+                    )
+                    .expect("sample is present in every round") as u64
                 })
                 .collect::<Vec<_>>()
         };
@@ -681,9 +678,11 @@ mod tests {
             slowdown: 16.0,
         });
         let rounds = (0..5).map(|s| {
-            runner
-                .round(Instant::from_millis(s * 1000))
-                .value("collector.rounds.failures")
+            let samples = runner.round(Instant::from_millis(s * 1000));
+            value_of(
+                &samples.list,
+                "peermon_collector_failures_total{collector=rounds}",
+            )
         });
         assert_eq!(
             rounds.last(),
@@ -727,7 +726,7 @@ mod tests {
             [("rings", 5), ("cpu", 2)].map(|(n, s)| (n.to_string(), Duration::from_secs(s)));
         let mut configured = host(Config {
             intervals: intervals.into(),
-            published: vec!["tcp.established".into()],
+            published: vec![Selector::named("node_netstat_Tcp_CurrEstab")],
             round: Some(Duration::from_secs(4)),
             ..Config::default()
         });
@@ -767,9 +766,18 @@ mod tests {
                     .as_deref()
                     .is_some_and(|f| f.contains("panicked"))
             );
-            assert_eq!(samples.value("collector.rounds.failures"), Some(n as f64));
             assert_eq!(
-                samples.value("collector.panicking.failures"),
+                value_of(
+                    &samples.list,
+                    "peermon_collector_failures_total{collector=rounds}"
+                ),
+                Some(n as f64)
+            );
+            assert_eq!(
+                value_of(
+                    &samples.list,
+                    "peermon_collector_failures_total{collector=panicking}"
+                ),
                 Some(n as f64)
             );
         }

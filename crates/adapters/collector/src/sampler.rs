@@ -2,9 +2,10 @@
 
 use crate::collect::custom::CustomMetric;
 use crate::collect::{COLLECTORS, Collector, Entry, Round, Setup};
+use crate::metrics::remove_duplicates;
 use crate::root::Root;
 use crate::runner::Config;
-use peermon_model::{Instant, Sample, Selector};
+use peermon_model::{Instant, Metric, Sample, Selector};
 use std::time::Duration;
 
 /// Collectors that scan large tables, run programs or wake hardware. They keep their own pace.
@@ -30,7 +31,8 @@ impl Sampler {
             let normal = configured.unwrap_or(entry.interval);
             let custom = config.custom.iter().filter(|_| entry.name == "custom");
             let custom = custom.map(CustomMetric::metric);
-            let is_selected = |metric| selectors.iter().any(|s| s.may_match(metric));
+            let is_selected =
+                |metric: &Metric| selectors.iter().any(|s| s.matches_name(&metric.name));
 
             interval < normal.max(config.round.unwrap_or_default())
                 && !NEVER_FASTER.contains(&entry.name)
@@ -51,6 +53,7 @@ impl Sampler {
         for collector in &mut self.collectors {
             // The runner's instance meets the same errors and reports them.
             collector.collect(&round, &mut samples).ok();
+            remove_duplicates(&mut samples);
             out.append(&mut samples);
         }
     }

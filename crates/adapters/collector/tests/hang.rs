@@ -1,10 +1,12 @@
 //! Tests that an unresponsive file system affects only its own metrics, and recovers.
 #![allow(clippy::unwrap_used)]
 
+mod select;
 mod support;
 
 use peermon_collector::{Config, FileSystemSize, Root, Runner, Source, limits};
 use peermon_model::{Instant, Samples};
+use select::Select;
 use std::fs;
 use std::path::Path;
 use std::sync::{Arc, Condvar, Mutex};
@@ -84,8 +86,8 @@ fn run_until(
         let file_systems: Vec<_> = samples
             .list
             .iter()
-            .filter(|sample| sample.metric.name.starts_with("fs."))
-            .map(|sample| (sample.name(), sample.value))
+            .filter(|sample| sample.metric.name.contains("filesystem"))
+            .map(|sample| (sample.key("node").to_string(), sample.value))
             .collect();
         assert!(
             std::time::Instant::now() < deadline,
@@ -101,30 +103,38 @@ fn dead_mount_is_skipped_and_recovers() {
     let mounts = "/dev/a / ext4 rw 0 0\nnas:/x /net/x nfs rw 0 0\nnas:/y /net/y nfs rw 0 0\n";
     let mut host = new_runner(dir.path(), mounts, &server);
     let samples = run_until(&mut host, &mut now, |samples| {
-        samples.value("fs.net-x.size").is_some() && samples.value("fs.net-y.size").is_some()
+        samples
+            .value_of("node_filesystem_size_bytes{mountpoint=/net/x}")
+            .is_some()
+            && samples
+                .value_of("node_filesystem_size_bytes{mountpoint=/net/y}")
+                .is_some()
     });
     assert_eq!(
         (
-            samples.value("fs.root.size"),
-            samples.value("fs.hung"),
-            samples.value("fs.net-x.error")
+            samples.value_of("node_filesystem_size_bytes{mountpoint=/}"),
+            samples.value_of("peermon_filesystems_hung"),
+            samples.value_of("node_filesystem_device_error{mountpoint=/net/x}")
         ),
         (Some(1000.0), Some(0.0), Some(0.0))
     );
 
     server.set_dead(true);
     let samples = run_until(&mut host, &mut now, |samples| {
-        samples.value("fs.hung") == Some(1.0) && samples.value("fs.root.size").is_some()
+        samples.value_of("peermon_filesystems_hung") == Some(1.0)
+            && samples
+                .value_of("node_filesystem_size_bytes{mountpoint=/}")
+                .is_some()
     });
     assert_eq!(
-        samples.value("fs.net-x.size"),
+        samples.value_of("node_filesystem_size_bytes{mountpoint=/net/x}"),
         None,
         "an unresponsive mount has no size"
     );
     assert_eq!(
         (
-            samples.value("fs.net-x.error"),
-            samples.value("fs.net-y.error")
+            samples.value_of("node_filesystem_device_error{mountpoint=/net/x}"),
+            samples.value_of("node_filesystem_device_error{mountpoint=/net/y}")
         ),
         (Some(1.0), Some(1.0))
     );
@@ -140,16 +150,26 @@ fn dead_mount_is_skipped_and_recovers() {
 
     // The server's other mount is skipped, so only one thread is stuck.
     let samples = run_until(&mut host, &mut now, |samples| {
-        samples.value("fs.root.size").is_some()
+        samples
+            .value_of("node_filesystem_size_bytes{mountpoint=/}")
+            .is_some()
     });
-    assert_eq!(samples.value("fs.hung"), Some(1.0));
+    assert_eq!(samples.value_of("peermon_filesystems_hung"), Some(1.0));
 
     server.set_dead(false);
     let samples = run_until(&mut host, &mut now, |samples| {
-        samples.value("fs.net-x.size").is_some() && samples.value("fs.net-y.size").is_some()
+        samples
+            .value_of("node_filesystem_size_bytes{mountpoint=/net/x}")
+            .is_some()
+            && samples
+                .value_of("node_filesystem_size_bytes{mountpoint=/net/y}")
+                .is_some()
     });
     assert_eq!(
-        (samples.value("fs.hung"), failure(&samples, "filesystems")),
+        (
+            samples.value_of("peermon_filesystems_hung"),
+            failure(&samples, "filesystems")
+        ),
         (Some(0.0), None)
     );
 }
@@ -170,21 +190,17 @@ fn slow_mounts_are_queried_in_rotation() {
     });
     let mut host = Runner::new(&root, Config::default()).unwrap();
 
-    let count = |samples: &Samples, suffix: &str, value: f64| {
+    let count = |samples: &Samples, name: &str, value: f64| {
         samples
             .list
             .iter()
-            .filter(|sample| {
-                sample.name().starts_with("fs.net-")
-                    && sample.name().ends_with(suffix)
-                    && sample.value == value
-            })
+            .filter(|sample| sample.metric.name == name && sample.value == value)
             .count()
     };
     let samples = run_until(&mut host, &mut now, |samples| {
-        count(samples, ".size", 1000.0) == MOUNTS
+        count(samples, "node_filesystem_size_bytes", 1000.0) == MOUNTS
     });
-    assert_eq!(count(&samples, ".error", 1.0), 0);
+    assert_eq!(count(&samples, "node_filesystem_device_error", 1.0), 0);
 }
 
 #[test]
@@ -206,17 +222,21 @@ fn dead_servers_do_not_hide_local_disks() {
 
     let limit = (limits::HUNG_STATFS_MAX - limits::HUNG_STATFS_LOCAL) as f64;
     let samples = run_until(&mut host, &mut now, |samples| {
-        samples.value("fs.hung") >= Some(limit) && samples.value("fs.net-39.error") == Some(1.0)
+        samples.value_of("peermon_filesystems_hung") >= Some(limit)
+            && samples.value_of("node_filesystem_device_error{mountpoint=/net/39}") == Some(1.0)
     });
     assert_eq!(
-        (samples.value("fs.39.error"), samples.value("fs.root.size")),
+        (
+            samples.value_of("node_filesystem_device_error{mountpoint=/39}"),
+            samples.value_of("node_filesystem_size_bytes{mountpoint=/}")
+        ),
         (None, Some(1000.0))
     );
     for _ in 0..5 {
         now += Duration::from_secs(10);
         let samples = host.round(now);
         assert!(
-            samples.value("fs.hung").unwrap() <= limits::HUNG_STATFS_MAX as f64,
+            samples.value_of("peermon_filesystems_hung").unwrap() <= limits::HUNG_STATFS_MAX as f64,
             "stuck threads are bounded"
         );
     }

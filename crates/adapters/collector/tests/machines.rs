@@ -1,6 +1,7 @@
 //! Runs all collectors against the fixtures in `testdata/`, with snapshots and malformed input.
 #![allow(clippy::unwrap_used)]
 
+mod select;
 mod support;
 
 use peermon_collector::{
@@ -8,6 +9,7 @@ use peermon_collector::{
 };
 use peermon_model::{Instant, Samples, Unit};
 use proptest::prelude::*;
+use select::Select;
 use std::cell::RefCell;
 use std::collections::{BTreeSet, HashMap};
 use std::fmt::Write;
@@ -37,6 +39,52 @@ fn fixtures_match_snapshots() {
 
         insta::assert_snapshot!(*name, actual);
     }
+}
+
+/// The runner removes duplicates, so this calls the collectors directly.
+#[test]
+fn fixtures_yield_distinct_series_of_declared_metrics() {
+    for name in FIXTURES {
+        let dir = copy_fixture(name);
+        let setup = Setup::new(&root(dir.path()), []);
+        let mut collectors: Vec<_> = COLLECTORS.iter().map(|e| (e.make)(&setup)).collect();
+
+        for second in [1, 2] {
+            let round = Round::new(Instant::from_millis(second * 1000), &setup);
+            let mut keys = BTreeSet::new();
+            for (entry, collector) in COLLECTORS.iter().zip(&mut collectors) {
+                let mut samples = Vec::new();
+                // The snapshots cover failures.
+                collector.collect(&round, &mut samples).ok();
+                for sample in samples {
+                    let key = sample.key(name);
+                    assert!(entry.metrics.iter().any(|m| sample.metric.is(m)), "{key}");
+                    assert!(keys.insert(key.clone()), "{name} has {key} twice");
+                }
+            }
+            copy_over(&fixture(name).join("later"), dir.path());
+        }
+    }
+}
+
+#[test]
+fn devices_with_equal_labels_yield_one_series() {
+    let dir = copy_fixture("small-vm");
+    let counters = " 1".repeat(16) + "\n";
+    let lines = [
+        b"h\nh\neth\xfe:",
+        counters.as_bytes(),
+        b"eth\xff:",
+        counters.as_bytes(),
+    ];
+    fs::write(dir.path().join("proc/net/dev"), lines.concat()).unwrap();
+
+    let mut runner = Runner::new(&root(dir.path()), Config::default()).unwrap();
+    let round = runner.round(Instant::ZERO);
+    assert_eq!(
+        round.value_of("node_network_receive_bytes_total"),
+        Some(1.0)
+    );
 }
 
 /// Returns a root for the fixture at `base`, with file system sizes from its `statfs` file.
@@ -78,12 +126,12 @@ fn two_rounds(base: &Path, later: &Path, elapsed: Duration) -> String {
     for f in runner
         .facts()
         .iter()
-        .filter(|f| f.kind.metric.name != "peermon.version")
+        .filter(|f| f.kind.name != "peermon.version")
     {
         writeln!(
             out,
             "{} {}",
-            f.kind.metric.full_name(f.instance.as_deref()),
+            f.kind.full_name(f.instance.as_deref()),
             f.value
         )
         .unwrap();
@@ -99,7 +147,7 @@ fn two_rounds(base: &Path, later: &Path, elapsed: Duration) -> String {
 
     let names = |rows: &[String]| {
         rows.iter()
-            .filter_map(|l| Some(l.split_once(['{', ' '])?.0.to_string()))
+            .filter_map(|l| Some(l.rsplit_once(' ')?.0.to_string()))
             .collect::<BTreeSet<_>>()
     };
     for removed in names(&first).difference(&names(&second)) {
@@ -113,27 +161,16 @@ fn render(samples: &Samples) -> Vec<String> {
     let shown = samples
         .list
         .iter()
-        .filter(|s| !s.metric.name.starts_with("collector."));
+        .filter(|s| s.label("collector").is_none());
     let mut rows: Vec<String> = shown
         .map(|s| {
-            let labels: Vec<_> = s
-                .labels
-                .iter()
-                .flat_map(|l| l.iter())
-                .map(|(k, v)| format!("{k}={v:?}"))
-                .collect();
-            let labels = if labels.is_empty() {
-                String::new()
-            } else {
-                format!("{{{}}}", labels.join(","))
-            };
             // Six decimal places catch errors but hide floating-point rounding differences.
             let value = if s.value.fract() == 0.0 {
                 format!("{}", s.value)
             } else {
                 format!("{:.6}", s.value)
             };
-            format!("{}{labels} {value}", s.name())
+            format!("{} {value}", s.key("node"))
         })
         .collect();
     rows.extend(
@@ -147,9 +184,21 @@ fn render(samples: &Samples) -> Vec<String> {
 
 /// Fixture, metric and expected rate after ten seconds, for collectors with longer intervals.
 const SLOW_RATES: &[(&str, &str, f64)] = &[
-    ("large-numa", "infiniband.mlx5_0.1.rx.rate", 1e8),
-    ("large-numa", "infiniband.mlx5_0.1.tx.rate", 0.0),
-    ("large-numa", "cgroup.user.slice.cpu.used", 2.5),
+    (
+        "large-numa",
+        "peermon_infiniband_receive_bytes_per_second{device=mlx5_0,port=1}",
+        1e8,
+    ),
+    (
+        "large-numa",
+        "peermon_infiniband_transmit_bytes_per_second{device=mlx5_0,port=1}",
+        0.0,
+    ),
+    (
+        "large-numa",
+        "peermon_cgroup_cpu_used{cgroup=/user.slice}",
+        2.5,
+    ),
 ];
 
 #[test]
@@ -158,17 +207,21 @@ fn rates_cover_the_collection_interval() {
         let (source, dir) = (fixture(name), tempfile::tempdir().unwrap());
         copy_over(&source, dir.path());
         let mut runner = Runner::new(&root(dir.path()), Config::default()).unwrap();
-        assert_eq!(runner.round(Instant::ZERO).value(metric), None, "{metric}");
+        assert_eq!(
+            runner.round(Instant::ZERO).value_of(metric),
+            None,
+            "{metric}"
+        );
         copy_over(&source.join("later"), dir.path());
         let at = |s| Instant::ZERO + Duration::from_secs(s);
         assert_eq!(
-            runner.round(at(1)).value(metric),
+            runner.round(at(1)).value_of(metric),
             None,
             "{metric} is not read every second"
         );
         for s in [10, 11] {
             assert_eq!(
-                runner.round(at(s)).value(metric),
+                runner.round(at(s)).value_of(metric),
                 Some(*expected),
                 "{metric}"
             );
@@ -548,8 +601,14 @@ fn amd_gpu_handles_suspend_and_junction_temperature() {
         .unwrap()
         .round(Instant::ZERO);
     assert_eq!(
-        (round.value("gpu.0.busy"), round.value("gpu.0.temperature")),
+        (
+            round.value_of("peermon_gpu_device_busy_ratio{gpu=0}"),
+            round.value_of("peermon_gpu_temperature_celsius{gpu=0}")
+        ),
         (Some(0.0), None)
     );
-    assert_eq!(round.value("gpu.1.temperature"), Some(48.0));
+    assert_eq!(
+        round.value_of("peermon_gpu_temperature_celsius{gpu=1}"),
+        Some(48.0)
+    );
 }

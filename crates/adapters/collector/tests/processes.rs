@@ -193,7 +193,7 @@ fn scan_is_incremental_but_busy_processes_are_always_sampled() {
     }
 
     let mut rounds = 0;
-    while host.round().value("procs.watched").unwrap() < f64::from(PROCESS_COUNT) {
+    while host.round().value("peermon_procs_watched").unwrap() < f64::from(PROCESS_COUNT) {
         rounds += 1;
         assert!(rounds < 2 * PROCESS_COUNT, "the scan finds every process");
     }
@@ -335,7 +335,7 @@ fn privacy_level_limits_reported_details() {
         host.round();
         let round = host.round();
         assert_eq!(
-            round.value("procs.watched").is_some(),
+            round.value("peermon_procs_watched").is_some(),
             listed,
             "{privacy:?}"
         );

@@ -1,8 +1,11 @@
 //! Tests of containers, faulty devices, very large hosts, old kernels and other architectures.
 #![allow(clippy::unwrap_used)]
 
+mod select;
+
 use peermon_collector::{COLLECTORS, Collector, FileSystemSize, Root, Round, Setup, facts, probe};
 use peermon_model::{Instant, Outcome, Samples, Value};
+use select::Select;
 use std::collections::HashMap;
 use std::fs;
 use std::path::PathBuf;
@@ -84,7 +87,11 @@ impl Host {
     fn file_systems(&mut self) -> Samples {
         loop {
             let samples = self.collect("filesystems");
-            if samples.value("fs.hung") == Some(0.0) && samples.value("fs.root.size").is_some() {
+            if samples.value_of("peermon_filesystems_hung") == Some(0.0)
+                && samples
+                    .value_of("node_filesystem_size_bytes{mountpoint=/}")
+                    .is_some()
+            {
                 return samples;
             }
             assert!(
@@ -99,7 +106,7 @@ impl Host {
     fn check(&mut self, collector: &'static str, expected: &[(&str, f64)]) {
         let samples = self.collect(collector);
         for (name, value) in expected {
-            assert_eq!(samples.value(name), Some(*value), "{name}");
+            assert_eq!(samples.value_of(name), Some(*value), "{name}");
         }
     }
 
@@ -131,7 +138,10 @@ fn entropy_pool_of_an_old_kernel_is_reported() {
     ]);
     host.check(
         "entropy",
-        &[("entropy.available", 181.0), ("entropy.pool_size", 4096.0)],
+        &[
+            ("node_entropy_available_bits", 181.0),
+            ("node_entropy_pool_size_bits", 4096.0),
+        ],
     );
 }
 
@@ -152,7 +162,10 @@ fn cgroup_v2_limits_define_a_container_node() {
     assert_eq!(host.fact("cpu.threads"), 2.0);
     host.check(
         "memory",
-        &[("mem.available", 2.0 * GIB), ("mem.info.total", 16.0 * GIB)],
+        &[
+            ("mem.available", 2.0 * GIB),
+            ("node_memory_MemTotal_bytes", 16.0 * GIB),
+        ],
     );
 
     host.collect("cpu");
@@ -166,7 +179,7 @@ fn cgroup_v2_limits_define_a_container_node() {
 
     host.write("proc/loadavg", "6.0 6.0 6.0 8/99 1");
     host.write("proc/stat", &(stat_with_8_cpus(0, 0) + "procs_running 8"));
-    host.check("load", &[("load.1", 1.5), ("load.host.1", 6.0)]);
+    host.check("load", &[("load.1", 1.5), ("node_load1", 6.0)]);
     host.check("procs", &[("procs.running", 2.0)]);
 }
 
@@ -216,7 +229,10 @@ fn cpu_counters_decrease_only_on_reset() {
         ("cpu1 0 0 0 10 100", 1.0),
     ] {
         host.write("proc/stat", stat);
-        host.check("cpu", &[("cpu.1.iowait.seconds", iowait)]);
+        host.check(
+            "cpu",
+            &[("node_cpu_seconds_total{cpu=1,mode=iowait}", iowait)],
+        );
     }
 }
 
@@ -226,13 +242,13 @@ fn faulty_device_does_not_hide_the_next() {
         (
             "edac",
             "devices/system/edac/mc/mc#/ce_count",
-            "mem.errors.corrected",
+            "peermon_mem_errors_corrected_total",
             5000.0,
         ),
         (
             "fans",
             "class/hwmon/hwmon#/fan1_input",
-            "fan.hwmon1.fan1.speed",
+            "node_hwmon_fan_rpm{chip=hwmon1,sensor=fan1}",
             5000.0,
         ),
         (
@@ -244,13 +260,13 @@ fn faulty_device_does_not_hide_the_next() {
         (
             "cgroups",
             "fs/cgroup/pids/g#/pids.current",
-            "cgroup.g1.procs",
+            "peermon_cgroup_procs{cgroup=/g1}",
             5000.0,
         ),
         (
             "infiniband",
             "class/infiniband/hca#/ports/1/counters/port_rcv_data",
-            "infiniband.hca1.1.rx.bytes",
+            "node_infiniband_port_data_received_bytes_total{device=hca1,port=1}",
             20_000.0,
         ),
     ] {
@@ -272,7 +288,7 @@ fn limit_and_bad_line_do_not_hide_the_network_card() {
             "proc/net/dev",
             &format!("h\nh\nbad: x\n{others}{}", interface("eno1", received)),
         );
-        assert_eq!(host.collect("net").value("net.rx.rate"), rate);
+        assert_eq!(host.collect("net").value_of("net.rx.rate"), rate);
     }
 }
 
@@ -285,7 +301,11 @@ fn disk_rates_survive_many_changing_loop_devices() {
             "proc/diskstats",
             &format!("{others}8 0 sda x\n8 16 sdb 0 0 0 0 0 0 0 0 0 {busy_ms} 0"),
         );
-        assert_eq!(host.collect("disks").value("disk.sdb.busy"), busy);
+        assert_eq!(
+            host.collect("disks")
+                .value_of("peermon_disk_device_busy_ratio{device=sdb}"),
+            busy
+        );
     }
 }
 
@@ -301,7 +321,10 @@ fn limits_keep_the_hottest_sensor_and_largest_cgroup() {
         host.write(&format!("sys/fs/cgroup/a{i}/memory.current"), "1");
     }
     host.check("temperature", &[("temperature.max", 90.0)]);
-    host.check("cgroups", &[("cgroup.z.mem.used", 900.0)]);
+    host.check(
+        "cgroups",
+        &[("peermon_cgroup_mem_used_bytes{cgroup=/z}", 900.0)],
+    );
 }
 
 #[test]
@@ -309,8 +332,14 @@ fn limit_and_filters_keep_real_disks() {
     let mounts = repeat("tmpfs /run/pod# tmpfs rw", 300)
         + "/dev/a / ext4 rw\n/dev/b /var/lib/docker xfs rw\nshm /var/lib/docker/x tmpfs rw";
     let samples = Host::new(&[("proc/mounts", &mounts)]).file_systems();
-    assert_eq!(samples.value("fs.var-lib-docker.used"), Some(0.5));
-    assert_eq!(samples.value("fs.var-lib-docker-x.used"), None);
+    assert_eq!(
+        samples.value_of("peermon_filesystem_used_ratio{mountpoint=/var/lib/docker}"),
+        Some(0.5)
+    );
+    assert_eq!(
+        samples.value_of("peermon_filesystem_used_ratio{mountpoint=/var/lib/docker/x}"),
+        None
+    );
 }
 
 #[test]
@@ -325,7 +354,7 @@ fn full_writable_local_file_systems_are_problems() {
     ] {
         let mounts = format!("/dev/a / ext4 rw\n{mount}");
         let samples = Host::new(&[("proc/mounts", &mounts)]).file_systems();
-        assert_eq!(samples.value("fs.used.max"), Some(used), "{mount}");
+        assert_eq!(samples.value_of("fs.used.max"), Some(used), "{mount}");
 
         let result = probe::disk_space(&samples).unwrap();
         assert_eq!(result.outcome == Outcome::Failed, culprit.is_some());
@@ -339,14 +368,14 @@ fn raid_arrays_have_exactly_one_state() {
         ("active (auto-read-only)", "", "active"),
         ("inactive", "", "inactive"),
         ("active", "[=>..] recovery = 40.0% (4/10)", "recovering"),
-        ("active", "resync=DELAYED", "resyncing"),
-        ("active", "[=>..] check = 40.0% (4/10)", "checking"),
+        ("active", "resync=DELAYED", "resync"),
+        ("active", "[=>..] check = 40.0% (4/10)", "check"),
     ] {
         let mdstat = format!("md0 : {status} raid1 sda[0]\n 10 blocks [2/1]\n {details}");
         let samples = Host::new(&[("proc/mdstat", &mdstat)]).collect("raid");
-        for state in ["active", "inactive", "recovering", "resyncing", "checking"] {
+        for state in ["active", "inactive", "recovering", "resync", "check"] {
             assert_eq!(
-                samples.value(&format!("raid.md0.{state}")),
+                samples.value_of(&format!("node_md_state{{device=md0,state={state}}}")),
                 Some(f64::from(state == expected))
             );
         }
@@ -359,7 +388,10 @@ fn limit_keeps_degraded_arrays() {
         + "md98 : broken raid0 sdb[0]\nmd99 : active raid1 sdc[0] sdd[1](W)(F)\n [2/1]";
     Host::new(&[("proc/mdstat", &mdstat)]).check(
         "raid",
-        &[("raid.degraded", 2.0), ("raid.md99.disks.failed", 1.0)],
+        &[
+            ("peermon_raid_degraded", 2.0),
+            ("node_md_disks{device=md99,state=failed}", 1.0),
+        ],
     );
 }
 
@@ -382,17 +414,29 @@ fn sensors_are_named_by_device_and_unique() {
     host.check(
         "temperature",
         &[
-            ("temperature.pci0000:40_0000:40:01_0.temp1", 41.0),
-            ("temperature.soc_thermal.temp1", 42.0),
-            ("temperature.soc_thermal_hwmon2.temp1", 43.0),
+            (
+                "node_hwmon_temp_celsius{chip=pci0000:40_0000:40:01_0,sensor=temp1}",
+                41.0,
+            ),
+            (
+                "node_hwmon_temp_celsius{chip=soc_thermal,sensor=temp1}",
+                42.0,
+            ),
+            (
+                "node_hwmon_temp_celsius{chip=soc_thermal_hwmon2,sensor=temp1}",
+                43.0,
+            ),
         ],
     );
     host.check(
         "sensors",
         &[
-            ("sensor.soc_thermal.chip", 1.0),
-            ("sensor.soc_thermal.temp1.critical", 99.0),
-            ("cooling.0.state", -1.0),
+            ("node_hwmon_chip_names{chip=soc_thermal}", 1.0),
+            (
+                "node_hwmon_temp_crit_celsius{chip=soc_thermal,sensor=temp1}",
+                99.0,
+            ),
+            ("node_cooling_device_cur_state{name=0}", -1.0),
         ],
     );
 }
@@ -449,8 +493,15 @@ fn mounted_host_is_read_through_its_own_namespaces() {
     host.link("etc/os-release", "/store/os-release");
     host.setup = Setup::new(&Root::host_at(host.dir.path()), []);
 
-    host.check("net", &[("net.eth0.rx.bytes", 2.0)]);
-    assert_eq!(host.file_systems().value("fs.store.error"), Some(0.0));
+    host.check(
+        "net",
+        &[("node_network_receive_bytes_total{device=eth0}", 2.0)],
+    );
+    assert_eq!(
+        host.file_systems()
+            .value_of("node_filesystem_device_error{mountpoint=/store}"),
+        Some(0.0)
+    );
     let facts = facts::gather(&host.setup.root);
     assert_eq!(facts.value("host.name"), Some(&Value::text("host")));
     assert_eq!(facts.value("os.name"), Some(&Value::text("HostOS")));

@@ -103,8 +103,8 @@ fn measure(seconds: u32) -> Result<(), Box<dyn Error>> {
         "read: median {median:.0} µs of CPU time per period, {} samples",
         samples.len()
     );
-    for s in samples.iter().filter(|s| s.instance.is_none()) {
-        println!("{:<24} {:.9}", s.name(), s.value);
+    for s in samples.iter().filter(|s| s.metric.labels.is_empty()) {
+        println!("{:<44} {:.9}", s.metric.name, s.value);
     }
     Ok(())
 }

@@ -6,9 +6,8 @@ use crate::metrics::{self, HistogramMetrics};
 use aya::maps::{Array, Map, MapData, MapError, PerCpuArray};
 use aya::programs::BtfTracePoint;
 use aya::{Btf, Ebpf, EbpfLoader, include_bytes_aligned};
-use peermon_model::{Instant, Metric, Sample};
+use peermon_model::{Instant, LabelValues, Metric, Sample};
 use std::fmt;
-use std::sync::Arc;
 use std::time::Duration;
 
 /// The compiler that built the eBPF object, or the reason the prebuilt object was used.
@@ -86,9 +85,9 @@ pub struct Capture {
     states: Vec<HistogramState>,
     /// Time and value of the previous retransmit count.
     retransmits: Option<(Instant, u64)>,
-    dropped: [(Probe, Arc<str>); 2],
-    bucket_labels: Vec<(usize, Arc<str>)>,
-    inf_label: Arc<str>,
+    dropped: [(Probe, LabelValues); 2],
+    bucket_labels: Vec<(usize, LabelValues)>,
+    inf_label: LabelValues,
 }
 
 /// A histogram's map index, metrics and previous reading.
@@ -173,7 +172,7 @@ impl Capture {
             metrics,
             previous: Histogram::EMPTY,
         });
-        let label = |power: &usize| (*power, format!("{}", (*power as f64).exp2() / 1e9).into());
+        let label = |power: &usize| (*power, [format!("{}", (*power as f64).exp2() / 1e9)].into());
         Ok(Capture {
             states: states.filter(|r| probes.contains(&r.probe)).collect(),
             histograms: take_map(&mut bpf, "histograms")?,
@@ -182,11 +181,11 @@ impl Capture {
             epoch: 0,
             retransmits: None,
             dropped: [
-                (Probe::RunQueue, "runq".into()),
-                (Probe::Block, "block".into()),
+                (Probe::RunQueue, ["runq"].into()),
+                (Probe::Block, ["block"].into()),
             ],
             bucket_labels: BUCKET_POWERS.iter().map(label).collect(),
-            inf_label: "+Inf".into(),
+            inf_label: ["+Inf"].into(),
             bpf,
             probes,
             rejected,
@@ -230,8 +229,8 @@ impl Capture {
             }
 
             if let Some(cumulative) = &state.metrics.cumulative {
-                let bucket = |label: &Arc<str>, n: u64| {
-                    sample(cumulative.bucket, Some(Arc::clone(label)), n as f64)
+                let bucket = |label: &LabelValues, n: u64| {
+                    Sample::labelled(cumulative.bucket, label, n as f64)
                 };
                 out.extend(
                     self.bucket_labels
@@ -240,8 +239,8 @@ impl Capture {
                 );
                 let count = total.count();
                 out.push(bucket(&self.inf_label, count));
-                out.push(sample(cumulative.sum, None, total.sum as f64 / 1e9));
-                out.push(sample(cumulative.count, None, count as f64));
+                out.push(Sample::new(cumulative.sum, total.sum as f64 / 1e9));
+                out.push(Sample::new(cumulative.count, count as f64));
             }
             state.previous = total;
         }
@@ -256,9 +255,9 @@ impl Capture {
 
         for ((probe, label), index) in self.dropped.iter().zip([RUNQ_DROPS, BLOCK_DROPS]) {
             if self.probes.contains(probe) {
-                out.push(sample(
+                out.push(Sample::labelled(
                     metrics::DROPPED,
-                    Some(Arc::clone(label)),
+                    label,
                     self.counter(index)? as f64,
                 ));
             }
@@ -401,17 +400,8 @@ fn per_second(n: u64, elapsed: Duration) -> Option<f64> {
     (!elapsed.is_zero()).then(|| n as f64 / elapsed.as_secs_f64())
 }
 
-fn sample(metric: &'static Metric, instance: Option<Arc<str>>, value: f64) -> Sample {
-    Sample {
-        metric: metric.into(),
-        instance,
-        labels: None,
-        value,
-    }
-}
-
 fn push_if_some(out: &mut Vec<Sample>, metric: &'static Metric, value: Option<f64>) {
-    out.extend(value.map(|v| sample(metric, None, v)));
+    out.extend(value.map(|v| Sample::new(metric, v)));
 }
 
 #[cfg(test)]

@@ -13,125 +13,119 @@ macro_rules! metrics {
 
 metrics! {
     RUNQ_P50 = Metric::gauge(
-        "kernel.runq.p50",
+        "peermon_kernel_runq_p50_seconds",
         Seconds,
         "Median time that runnable tasks waited for a CPU in the last period.",
     );
     RUNQ_P99 = Metric::gauge(
-        "kernel.runq.p99",
+        "peermon_kernel_runq_p99_seconds",
         Seconds,
         "99th percentile of the time that runnable tasks waited for a CPU in the last period.",
     );
     RUNQ_MAX = Metric::gauge(
-        "kernel.runq.max",
+        "peermon_kernel_runq_max_seconds",
         Seconds,
         "Longest time that a runnable task waited for a CPU in the last period.",
     );
     RUNQ_BUCKET = Metric::counter(
-        "kernel.runq.bucket.{}",
+        "peermon_kernel_runq_seconds_bucket",
         Count,
         "Cumulative histogram of run queue latency, with bounds in seconds.",
     )
-    .prom("peermon_kernel_runq_seconds_bucket", "le", &[]);
+    .with_labels(&["le"]);
     RUNQ_SUM = Metric::counter(
-        "kernel.runq.seconds",
+        "peermon_kernel_runq_seconds_sum",
         Seconds,
         "Total time that runnable tasks waited for a CPU.",
-    )
-    .prom("peermon_kernel_runq_seconds_sum", "", &[]);
+    );
     RUNQ_COUNT = Metric::counter(
-        "kernel.runq.count",
+        "peermon_kernel_runq_seconds_count",
         Count,
         "Number of run queue waits.",
-    )
-    .prom("peermon_kernel_runq_seconds_count", "", &[]);
+    );
     BLOCK_P50 = Metric::gauge(
-        "kernel.block.p50",
+        "peermon_kernel_block_p50_seconds",
         Seconds,
         "Median block I/O latency in the last period.",
     );
     BLOCK_P99 = Metric::gauge(
-        "kernel.block.p99",
+        "peermon_kernel_block_p99_seconds",
         Seconds,
         "99th percentile of block I/O latency in the last period.",
     );
     BLOCK_MAX = Metric::gauge(
-        "kernel.block.max",
+        "peermon_kernel_block_max_seconds",
         Seconds,
         "Highest block I/O latency in the last period.",
     );
     BLOCK_BUCKET = Metric::counter(
-        "kernel.block.bucket.{}",
+        "peermon_kernel_block_seconds_bucket",
         Count,
         "Cumulative histogram of block I/O latency, with bounds in seconds.",
     )
-    .prom("peermon_kernel_block_seconds_bucket", "le", &[]);
+    .with_labels(&["le"]);
     BLOCK_SUM = Metric::counter(
-        "kernel.block.seconds",
+        "peermon_kernel_block_seconds_sum",
         Seconds,
         "Total latency of completed block I/O requests.",
-    )
-    .prom("peermon_kernel_block_seconds_sum", "", &[]);
+    );
     BLOCK_COUNT = Metric::counter(
-        "kernel.block.count",
+        "peermon_kernel_block_seconds_count",
         Count,
         "Number of completed block I/O requests.",
-    )
-    .prom("peermon_kernel_block_seconds_count", "", &[]);
+    );
     RTT_P50 = Metric::gauge(
-        "kernel.tcp.rtt.p50",
+        "peermon_kernel_tcp_rtt_p50_seconds",
         Seconds,
         "Median smoothed RTT of remote TCP connections, over the segments received in the last \
          period.",
     );
     RTT_P99 = Metric::gauge(
-        "kernel.tcp.rtt.p99",
+        "peermon_kernel_tcp_rtt_p99_seconds",
         Seconds,
         "99th percentile of the smoothed RTT of remote TCP connections, over the segments \
          received in the last period.",
     );
     RTT_BUCKET = Metric::counter(
-        "kernel.tcp.rtt.bucket.{}",
+        "peermon_kernel_tcp_rtt_seconds_bucket",
         Count,
         "Cumulative histogram of the smoothed RTT per TCP segment received from other hosts, with \
          bounds in seconds.",
     )
-    .prom("peermon_kernel_tcp_rtt_seconds_bucket", "le", &[]);
+    .with_labels(&["le"]);
     RTT_SUM = Metric::counter(
-        "kernel.tcp.rtt.seconds",
+        "peermon_kernel_tcp_rtt_seconds_sum",
         Seconds,
         "Sum of the smoothed RTT over all TCP segments received from other hosts.",
-    )
-    .prom("peermon_kernel_tcp_rtt_seconds_sum", "", &[]);
+    );
     RTT_COUNT = Metric::counter(
-        "kernel.tcp.rtt.count",
+        "peermon_kernel_tcp_rtt_seconds_count",
         Count,
         "TCP segments received from other hosts.",
-    )
-    .prom("peermon_kernel_tcp_rtt_seconds_count", "", &[]);
+    );
     LOCAL_P50 = Metric::gauge(
-        "kernel.tcp.local.rtt.p50",
+        "peermon_kernel_tcp_local_rtt_p50_seconds",
         Seconds,
         "Median smoothed RTT of local TCP connections, over the segments received in the last \
          period.",
     );
     LOCAL_P99 = Metric::gauge(
-        "kernel.tcp.local.rtt.p99",
+        "peermon_kernel_tcp_local_rtt_p99_seconds",
         Seconds,
         "99th percentile of the smoothed RTT of local TCP connections, over the segments received \
          in the last period.",
     );
     RETRANSMITS = Metric::gauge(
-        "kernel.tcp.retransmits",
+        "peermon_kernel_tcp_retransmits_per_second",
         PerSecond,
         "TCP segments retransmitted per second.",
     );
     DROPPED = Metric::counter(
-        "kernel.{}.dropped",
+        "peermon_kernel_dropped_total",
         Count,
         "Events not measured because the eBPF map of in-flight events was full.",
     )
-    .prom("peermon_kernel_dropped_total", "part", &[]);
+    .with_labels(&["part"]);
 }
 
 /// The metrics derived from one histogram.
@@ -178,42 +172,4 @@ pub(crate) fn histogram_metrics() -> [HistogramMetrics; 4] {
             cumulative: None,
         },
     ]
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-    use peermon_model::limits::METRIC_NAME_BYTES_MAX;
-    use std::collections::BTreeSet;
-
-    #[test]
-    fn names_are_valid_and_unique() {
-        let mut seen = BTreeSet::new();
-        for metric in METRICS {
-            assert!(
-                metric.name.len() <= METRIC_NAME_BYTES_MAX && metric.help.ends_with('.'),
-                "{}: {}",
-                metric.name,
-                metric.help
-            );
-            assert!(
-                metric.name.starts_with("kernel.") && seen.insert(&*metric.name),
-                "{}",
-                metric.name
-            );
-            if let Some(p) = metric.prometheus {
-                assert!(
-                    p.name.starts_with("peermon_kernel_") && seen.insert(p.name),
-                    "{}",
-                    p.name
-                );
-                assert_eq!(
-                    p.instance_label.is_empty(),
-                    !metric.name.contains("{}"),
-                    "{}",
-                    metric.name
-                );
-            }
-        }
-    }
 }

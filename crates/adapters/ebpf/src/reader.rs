@@ -215,12 +215,7 @@ mod tests {
         let mut reader = Reader::with_loader(move || {
             let _: Result<(), _> = loaded.recv();
             Some(move |now: Instant, samples: &mut Vec<Sample>| {
-                samples.push(Sample {
-                    metric: RETRANSMITS.into(),
-                    instance: None,
-                    labels: None,
-                    value: now.as_secs_f64(),
-                });
+                samples.push(Sample::new(RETRANSMITS, now.as_secs_f64()));
                 match now.as_secs_f64() {
                     2.0 => gate.recv().map_err(|e| e.to_string()),
                     5.0 => Err("refused".into()),

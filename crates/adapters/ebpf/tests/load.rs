@@ -71,13 +71,16 @@ struct Round(Vec<Sample>);
 
 impl Round {
     fn value(&self, name: &str) -> Option<f64> {
-        self.0.iter().find(|s| s.name() == name).map(|s| s.value)
+        self.0
+            .iter()
+            .find(|s| s.metric.name == name)
+            .map(|s| s.value)
     }
 
     fn named(&self) -> Vec<(String, f64)> {
         self.0
             .iter()
-            .map(|s| (s.name().into_owned(), s.value))
+            .map(|s| (s.key("node").to_string(), s.value))
             .collect()
     }
 }
@@ -104,12 +107,12 @@ fn oversubscription_raises_run_queue_latency() {
     let previous = Cell::new((Clock::now(), f64::INFINITY));
     let (p50, max) = read_until(&mut capture, busy, |r| {
         let (p50, p99, max) = (
-            r.value("kernel.runq.p50")?,
-            r.value("kernel.runq.p99")?,
-            r.value("kernel.runq.max")?,
+            r.value("peermon_kernel_runq_p50_seconds")?,
+            r.value("peermon_kernel_runq_p99_seconds")?,
+            r.value("peermon_kernel_runq_max_seconds")?,
         );
         assert!(0.0 < p50 && p50 <= p99 && p99 <= max, "{:?}", r.named());
-        let seconds = r.value("kernel.runq.seconds")?;
+        let seconds = r.value("peermon_kernel_runq_seconds_sum")?;
         let (then, old) = previous.replace((Clock::now(), seconds));
         let waiting = (seconds - old) / then.elapsed().as_secs_f64();
         (max > 1e-3 && waiting > 2.0 * cpus as f64).then_some((p50, max))
@@ -147,12 +150,12 @@ fn fsync_records_block_latency() {
     };
     let (p50, max) = read_until(&mut capture, write, |r| {
         let (p50, p99, max) = (
-            r.value("kernel.block.p50")?,
-            r.value("kernel.block.p99")?,
-            r.value("kernel.block.max")?,
+            r.value("peermon_kernel_block_p50_seconds")?,
+            r.value("peermon_kernel_block_p99_seconds")?,
+            r.value("peermon_kernel_block_max_seconds")?,
         );
         assert!(p50 <= p99 && p99 <= max, "{:?}", r.named());
-        (r.value("kernel.block.count")? > 20.0).then_some((p50, max))
+        (r.value("peermon_kernel_block_seconds_count")? > 20.0).then_some((p50, max))
     });
     std::fs::remove_file(&path).ok();
 
@@ -229,7 +232,7 @@ fn local_rtt_is_reported_separately() {
         let p50 = read_until(
             &mut capture,
             |stop| ping_pong(stop, address, address),
-            |r| r.value("kernel.tcp.local.rtt.p50"),
+            |r| r.value("peermon_kernel_tcp_local_rtt_p50_seconds"),
         );
         assert!(1e-7 < p50 && p50 < 1.0, "{address}: {p50}");
     }
@@ -295,7 +298,7 @@ fn remote_tcp_in_namespace() {
     let p50 = read_until(
         &mut capture,
         |stop| ping_pong(stop, from, to),
-        |r| r.value("kernel.tcp.rtt.p50"),
+        |r| r.value("peermon_kernel_tcp_rtt_p50_seconds"),
     );
     assert!(1e-7 < p50 && p50 < 1.0, "{p50}");
 
@@ -305,7 +308,8 @@ fn remote_tcp_in_namespace() {
             .expect_err("connection should time out");
     };
     read_until(&mut capture, connect_to_black_hole, |r| {
-        r.value("kernel.tcp.retransmits").filter(|rate| *rate > 0.0)
+        r.value("peermon_kernel_tcp_retransmits_per_second")
+            .filter(|rate| *rate > 0.0)
     });
 }
 

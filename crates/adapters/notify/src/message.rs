@@ -108,7 +108,7 @@ impl Message {
             .evidence
             .metric
             .as_deref()
-            .filter(|metric| *metric != "cluster.isolated");
+            .filter(|metric| *metric != peermon_alert::ISOLATED.name);
         let nodes = match alert.node.as_str() {
             "" => String::new(),
             node => format!("&nodes={}", encode(node)),

@@ -70,7 +70,8 @@ fn annotations(alert: &Alert) -> Labels {
         .collect()
 }
 
-/// Converts label names to the form that Prometheus allows.
+/// Converts label names to the form that Prometheus allows. Names that would become the same get
+/// trailing underscores, because Alertmanager identifies an alert by its labels.
 pub(crate) fn valid_names(labels: &Labels) -> Labels {
     let convert = |name: &str| {
         let prefix = if name.starts_with(|c: char| !c.is_ascii_digit()) {
@@ -83,10 +84,17 @@ pub(crate) fn valid_names(labels: &Labels) -> Labels {
             name.replace(|c: char| !c.is_ascii_alphanumeric(), "_")
         )
     };
-    labels
-        .iter()
-        .map(|(name, value)| (convert(name), value.clone()))
-        .collect()
+    let mut valid = Labels::new();
+    for (name, value) in labels {
+        let mut converted = convert(name);
+        while converted != *name
+            && (labels.contains_key(&converted) || valid.contains_key(&converted))
+        {
+            converted.push('_');
+        }
+        valid.insert(converted, value.clone());
+    }
+    valid
 }
 
 fn common(maps: impl Iterator<Item = Labels>) -> Labels {
@@ -95,4 +103,19 @@ fn common(maps: impl Iterator<Item = Labels>) -> Labels {
         common
     };
     maps.reduce(intersect).unwrap_or_default()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn converted_label_names_stay_distinct() {
+        let labels = ["a-b", "a.b", "a_b"].map(|name| (name.into(), name.into()));
+        let valid = valid_names(&labels.into());
+        assert_eq!(
+            json!(valid),
+            json!({"a_b": "a_b", "a_b_": "a-b", "a_b__": "a.b"})
+        );
+    }
 }

@@ -69,7 +69,15 @@ pub fn tls_config() -> ClientConfig {
 ///
 /// Fails unless the status is 2xx and the body has at most `bytes_max` bytes.
 pub async fn fetch(request: RequestBuilder, bytes_max: usize) -> Result<Vec<u8>, Error> {
-    let mut response = request.send().await?;
+    read(request.send().await?, bytes_max).await
+}
+
+/// Returns the body of a response.
+///
+/// # Errors
+///
+/// Fails like [`fetch`].
+pub async fn read(mut response: reqwest::Response, bytes_max: usize) -> Result<Vec<u8>, Error> {
     let mut body = Vec::new();
     while body.len() <= bytes_max
         && let Some(chunk) = response.chunk().await?

@@ -93,7 +93,7 @@ fn c_header_lists_the_vitals_in_slot_order() {
     let vitals = peermon_model::vitals::VITALS;
     let expected: Vec<_> = vitals
         .iter()
-        .map(|vital| vital.metric.name.replace('.', "_"))
+        .map(|vital| vital.name.replace('.', "_"))
         .collect();
     assert_eq!(
         fields.skip(3).take(vitals.len()).collect::<Vec<_>>(),

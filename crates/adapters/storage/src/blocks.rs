@@ -12,8 +12,8 @@ use std::ops::Range;
 
 /// The width of the block that holds the saved parts of the head.
 pub(crate) const LOG: i64 = 0;
-/// Seconds per bucket in each tier.
-pub(crate) const WIDTHS: [i64; 3] = [1, 60, 3600];
+/// Milliseconds per bucket in each tier. The first holds samples, which have about this interval.
+pub(crate) const WIDTHS: [i64; 3] = [1000, 60_000, 3_600_000];
 /// Data per transaction, which bounds the write-ahead log.
 pub(crate) const BATCH_BYTES: usize = 128 << 10;
 
@@ -22,7 +22,9 @@ pub(crate) const BATCH_BYTES: usize = 128 << 10;
 pub(crate) struct Block {
     pub(crate) id: i64,
     pub(crate) width: i64,
+    /// When writing began, in Unix seconds.
     pub(crate) period: i64,
+    /// The times of the oldest and the newest sample, in Unix milliseconds.
     pub(crate) first: i64,
     pub(crate) last: i64,
     pub(crate) bytes: i64,

@@ -20,11 +20,23 @@ const AUTHOR_SERIES_DIVISOR: i64 = 4;
 #[derive(Clone, Default, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub struct SeriesFilter {
     /// A series must match one of these.
+    #[serde(deserialize_with = "peermon_api::select::deserialize_selectors")]
     pub selectors: Vec<Selector>,
     /// The targets to include, or `None` for all.
     pub targets: Option<Vec<String>>,
     /// Whether to include replicas of other nodes' series.
     pub replicas: bool,
+}
+
+impl SeriesFilter {
+    /// Returns whether a series has one of the targets and matches a selector.
+    pub fn matches(&self, key: &SeriesKey) -> bool {
+        self.has_target(&key.target) && self.selectors.iter().any(|one| one.matches(key))
+    }
+
+    fn has_target(&self, target: &String) -> bool {
+        self.targets.as_ref().is_none_or(|all| all.contains(target))
+    }
 }
 
 /// Whether a selection without replicas has this node's samples that came back from replicas.
@@ -128,9 +140,10 @@ pub(crate) fn scan(
     deadline: Option<Instant>,
     mut visit: impl FnMut(Arc<Series>) -> Result<()>,
 ) -> Result<()> {
+    // Text is compared by bytes, and UTF-8 never contains 0xff.
     let mut statement = db.prepare_cached(
         "SELECT id, target, metric, labels, type FROM series
-         WHERE metric BETWEEN ?1 AND ?1 || char(0x10ffff)
+         WHERE metric BETWEEN ?1 AND ?1 || x'ff'
          AND (?2 OR origin = '' OR (?3 AND origin GLOB '/*'))",
     )?;
     let check_deadline = || match deadline {
@@ -139,9 +152,12 @@ pub(crate) fn scan(
     };
 
     let mut visited = HashSet::new();
-    for selector in &filter.selectors {
+    let scans = filter.selectors.iter().flat_map(|selector| {
+        let prefixes = selector.name_prefixes().into_iter();
+        prefixes.map(move |prefix| (selector, prefix))
+    });
+    for (selector, prefix) in scans {
         check_deadline()?;
-        let prefix = selector.name().split('*').next();
         let mut rows = statement.query(params![
             prefix,
             filter.replicas,
@@ -150,22 +166,20 @@ pub(crate) fn scan(
         while let Some(row) = rows.next()? {
             check_deadline()?;
             let number: u32 = row.get(0)?;
-            let key = SeriesKey {
-                target: row.get(1)?,
-                metric: row.get(2)?,
-                labels: serde_json::from_str(&row.get::<_, String>(3)?)?,
-            };
-            let targets = filter.targets.as_ref();
-            if selector.matches(&key)
-                && targets.is_none_or(|t| t.contains(&key.target))
-                && visited.insert(number)
-            {
+            let mut key = SeriesKey::new(row.get::<_, String>(1)?, row.get::<_, String>(2)?);
+            if !selector.matches_name(&key.metric) || !filter.has_target(&key.target) {
+                continue;
+            }
+
+            key.labels = serde_json::from_str(&row.get::<_, String>(3)?)?;
+            if selector.matches(&key) && visited.insert(number) {
                 let (unit, kind) = serde_json::from_str(&row.get::<_, String>(4)?)?;
                 visit(Arc::new(Series {
                     id: SeriesId(number.into()),
                     key,
                     unit,
                     kind,
+                    producer: None,
                 }))?;
             }
         }

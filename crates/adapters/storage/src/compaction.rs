@@ -81,7 +81,8 @@ impl Compactor<'_> {
         let cutoffs = limits
             .retention
             .map(|retention| now - retention.as_secs() as i64);
-        for (width, cutoff) in WIDTHS.into_iter().zip(cutoffs) {
+        for (width, seconds) in WIDTHS.into_iter().zip(cutoffs) {
+            let cutoff = seconds.saturating_mul(1000);
             let Some(oldest) = self.oldest_deletable(width) else {
                 continue;
             };

@@ -3,21 +3,24 @@
 use crate::blocks::{BATCH_BYTES, Block, Blocks, LOG};
 use crate::error::Result;
 use peermon_model::Timestamp;
-use peermon_timeseries::{Bucket, Buffer};
+use peermon_timeseries::{Bucket, Buffer, Throttle};
 use rusqlite::Connection;
 use std::collections::BTreeMap;
-
-/// A sample this close to the next second counts for that second if its own is taken. Otherwise,
-/// jitter would drop samples that are collected close to whole seconds.
-const JITTER_MICROS: i64 = 100_000;
 
 /// The time of a save, and the new bytes of each series.
 type LogEntry<'a> = (i64, Vec<(u32, &'a [u8])>);
 
 #[derive(Debug, Default)]
+struct Recent {
+    buffer: Buffer,
+    throttle: Throttle,
+}
+
+#[derive(Debug, Default)]
 pub(crate) struct Head {
-    buffers: BTreeMap<u32, Buffer>,
+    series: BTreeMap<u32, Recent>,
     bytes: usize,
+    /// The time of the oldest sample, in Unix milliseconds.
     oldest: Option<i64>,
     /// The number of the next log entry.
     sequence: u32,
@@ -40,9 +43,10 @@ impl Head {
                 break;
             };
             for (series, bytes) in parts {
-                head.buffers
+                head.series
                     .entry(series)
                     .or_default()
+                    .buffer
                     .restore(bytes, |time, _| {
                         head.oldest = Some(head.oldest.unwrap_or(time).min(time));
                     });
@@ -53,24 +57,22 @@ impl Head {
         Ok(head)
     }
 
-    /// Appends a sample unless the series already has one for that second.
+    /// Appends a sample or end marker, as far as the series' [`Throttle`] allows.
     pub(crate) fn push(&mut self, series: u32, time: Timestamp, value: f64) {
-        let buffer = self.buffers.entry(series).or_default();
-        let mut second = time.0.div_euclid(1_000_000);
-        let rounded = time.0.saturating_add(JITTER_MICROS).div_euclid(1_000_000);
-        match buffer.last_time() {
-            Some(last) if last == rounded => return,
-            Some(last) if last == second => second = rounded,
-            _ => {}
-        }
-
-        self.bytes += buffer.push(second, value);
-        self.oldest = Some(self.oldest.unwrap_or(second).min(second));
+        let time = time.as_millis();
+        let Recent { buffer, throttle } = self.series.entry(series).or_default();
+        self.bytes += throttle.push(buffer, time, value);
+        self.oldest = Some(self.oldest.unwrap_or(time).min(time));
     }
 
-    /// Appends the unsaved samples to `log`.
+    /// Appends the unsaved samples to `log`, including those that throttles hold.
     pub(crate) fn save(&mut self, db: &Connection, log: &Block, now: i64) -> Result<()> {
-        let buffers = self.buffers.iter_mut();
+        for Recent { buffer, throttle } in self.series.values_mut() {
+            self.bytes += throttle.flush(buffer);
+        }
+
+        let buffers = self.series.iter_mut();
+        let buffers = buffers.map(|(series, recent)| (series, &mut recent.buffer));
         let mut changed = buffers.filter(|(_, buffer)| !buffer.unsaved().is_empty());
         loop {
             let (mut batch, mut bytes) = (Vec::new(), 0);
@@ -102,13 +104,16 @@ impl Head {
 
     /// Visits the samples of a series from the time `from` on, and possibly earlier ones.
     pub(crate) fn scan(&self, series: u32, from: i64, mut visit: impl FnMut(Bucket)) {
-        if let Some(buffer) = self.buffers.get(&series) {
+        if let Some(Recent { buffer, throttle }) = self.series.get(&series) {
             buffer.scan(from, |time, value| visit(Bucket::sample(time, value)));
+            for (time, value) in throttle.held() {
+                visit(Bucket::sample(time, value));
+            }
         }
     }
 
     pub(crate) fn series(&self) -> impl Iterator<Item = u32> {
-        self.buffers.keys().copied()
+        self.series.keys().copied()
     }
 
     /// Returns the size of the samples and their log entries' headers.

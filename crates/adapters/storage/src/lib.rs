@@ -2,7 +2,8 @@
 //!
 //! A [`Store`] holds a node's samples, events and process lists, and its replicas of other nodes'
 //! data. `docs/internals/storage.md` describes the layout. All calls block, and the caller supplies
-//! the time, in Unix seconds.
+//! the time. Times that are plain integers are Unix seconds, except in buckets and blocks, which
+//! use milliseconds.
 
 mod blocks;
 mod catalog;

@@ -12,10 +12,10 @@ CREATE INDEX series_by_day ON series (last_day);
 
 CREATE TABLE blocks (
     id INTEGER PRIMARY KEY AUTOINCREMENT,
-    width INTEGER NOT NULL,     -- seconds per bucket: 1, 60 or 3600; 0 for the log
+    width INTEGER NOT NULL,     -- milliseconds per bucket: 1000, 60000 or 3600000; 0 for the log
     live INTEGER NOT NULL,      -- 0 while the block is being written or deleted
-    period INTEGER NOT NULL,    -- when writing began
-    first INTEGER NOT NULL DEFAULT 0,
+    period INTEGER NOT NULL,    -- when writing began, in seconds
+    first INTEGER NOT NULL DEFAULT 0,  -- milliseconds, like last
     last INTEGER NOT NULL DEFAULT 0,
     bytes INTEGER NOT NULL DEFAULT 0,
     parent INTEGER              -- the rollup that includes this block

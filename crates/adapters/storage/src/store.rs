@@ -9,7 +9,7 @@ use crate::head::Head;
 use crate::journal::{self, EventFilter, EventPage, Journal, ProcessList, Table};
 use crate::origin;
 use peermon_api::JournalEvent;
-use peermon_model::{Kind, NodeId, Point, Series, Timestamp};
+use peermon_model::{Kind, NodeId, Point, Series, Timestamp, float};
 use peermon_timeseries::{Bucket, Mode, Resampler};
 use rusqlite::Connection;
 use serde::{Deserialize, Serialize};
@@ -17,7 +17,7 @@ use std::collections::{BTreeSet, HashMap};
 use std::ops::Range;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
-use std::time::Instant;
+use std::time::{Duration, Instant};
 
 /// The head becomes a block at this size, or at a sixteenth of the size limit if that is less.
 const HEAD_BYTES_TARGET: i64 = 8 << 20;
@@ -29,18 +29,18 @@ const BYTES_PER_SERIES: i64 = 2048;
 /// that it cannot replace this node's history with its own.
 const AUTHOR_BYTES_DIVISOR: i64 = 4;
 const QUOTA_PERIOD: i64 = 12 * 3600;
-/// Seconds before a range in which to look for the base of a counter's first rate.
-const RATE_LOOKBACK: i64 = 3600;
+/// Milliseconds before a range in which to look for the base of a counter's first rate.
+const RATE_LOOKBACK: i64 = 3_600_000;
 
 /// A request for samples.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub struct RangeQuery {
     /// The series.
     pub filter: SeriesFilter,
-    /// Unix seconds.
-    pub range: Range<i64>,
-    /// Seconds per bucket, or 0 for the finest data that is stored.
-    pub step: i64,
+    /// The times of the samples.
+    pub range: Range<Timestamp>,
+    /// The width of a bucket, or zero for the finest data that is stored, with its end markers.
+    pub step: Duration,
     /// Whether the buckets of a counter summarise its values instead of its rates.
     pub totals: bool,
 }
@@ -48,13 +48,26 @@ pub struct RangeQuery {
 impl RangeQuery {
     /// Returns the resampler that answers this query for one series.
     pub fn resampler(&self, kind: Kind) -> Resampler {
-        let mode = match (self.step, kind) {
+        let mode = match (self.step_millis(), kind) {
             (0, _) => Mode::Raw,
             (_, Kind::Counter) if !self.totals => Mode::Rate,
             _ => Mode::Gauge,
         };
-        Resampler::new(mode, self.step, self.range.clone())
+        Resampler::new(mode, self.step_millis(), self.range_millis())
     }
+
+    /// Returns the step in milliseconds.
+    pub fn step_millis(&self) -> i64 {
+        i64::try_from(self.step.as_millis()).unwrap_or(i64::MAX)
+    }
+
+    fn range_millis(&self) -> Range<i64> {
+        ceil_millis(self.range.start)..ceil_millis(self.range.end)
+    }
+}
+
+fn ceil_millis(time: Timestamp) -> i64 {
+    (time + Duration::from_micros(999)).as_millis()
 }
 
 /// The result of a [`RangeQuery`] for one series.
@@ -72,13 +85,23 @@ impl SeriesData {
         self.series.memory_bytes() + size_of_val(self.buckets.as_slice())
     }
 
-    /// Returns the times and values of a query without a step. A rollup gives the mean of a gauge
-    /// or the last value of a counter.
-    pub fn samples(&self) -> impl Iterator<Item = (i64, f64)> {
-        self.buckets.iter().map(|bucket| match self.series.kind {
-            Kind::Counter => (bucket.time, bucket.max),
-            _ => (bucket.time, bucket.mean()),
+    /// Returns the times and values of a query without a step, including end markers. A rollup
+    /// gives the mean of a gauge or the last value of a counter.
+    pub fn samples(&self) -> impl Iterator<Item = (Timestamp, f64)> {
+        self.buckets.iter().map(|bucket| {
+            let value = match self.series.kind {
+                // Dividing would turn an end marker into an ordinary NaN.
+                _ if bucket.count == 1 => bucket.sum,
+                Kind::Counter => bucket.max,
+                Kind::Gauge => bucket.mean(),
+            };
+            (Timestamp::from_millis(bucket.time), value)
         })
+    }
+
+    /// Like [`SeriesData::samples`], without end markers.
+    pub fn measurements(&self) -> impl Iterator<Item = (Timestamp, f64)> {
+        self.samples().filter(|(_, value)| !float::is_stale(*value))
     }
 }
 
@@ -123,8 +146,8 @@ impl Store {
         })
     }
 
-    /// Appends finite samples, keeping one per series and second. Reuse the `Arc` of each series,
-    /// and use it with only one [`origin`].
+    /// Appends samples and end markers. A flood is thinned to about one sample per series and
+    /// second. Reuse the `Arc` of each series, and use it with only one [`origin`].
     ///
     /// If new series cannot be registered, the samples of the others are still appended.
     pub fn append(&mut self, origin: &str, points: &[Point]) -> Result<()> {
@@ -137,7 +160,7 @@ impl Store {
             HEAD_BYTES_MAX.min(before + self.budget / AUTHOR_BYTES_DIVISOR - appended)
         });
 
-        for point in points.iter().filter(|point| point.value.is_finite()) {
+        for point in points {
             match self.catalog.number(&point.series) {
                 Some(number) if self.head.bytes() < bytes_max => {
                     self.head.push(number, point.time, point.value);
@@ -300,15 +323,21 @@ impl Store {
 
     /// Returns the end of a range that starts at `from` and holds at most about `points` samples
     /// or rollups. Periods without data do not count.
-    pub fn page_end(&mut self, filter: &SeriesFilter, from: i64, points: usize) -> Result<i64> {
+    pub fn page_end(
+        &mut self,
+        filter: &SeriesFilter,
+        from: Timestamp,
+        points: usize,
+    ) -> Result<Timestamp> {
+        let from = ceil_millis(from);
         let series = self.catalog.select(&self.db, filter, Restored::Omit)?.len();
         let buckets = (points / series.max(1)).max(1) as i64;
-        let cover = self.blocks.cover(&(from..i64::MAX), 1);
+        let cover = self.blocks.cover(&(from..i64::MAX), WIDTHS[0]);
         let starts = cover.iter().map(|block| (block.first, block.width));
         let ends = starts
-            .chain(self.head.oldest().map(|oldest| (oldest, 1)))
+            .chain(self.head.oldest().map(|oldest| (oldest, WIDTHS[0])))
             .map(|(first, width)| first.max(from).saturating_add(buckets * width));
-        Ok(ends.min().unwrap_or(i64::MAX))
+        Ok(Timestamp::from_millis(ends.min().unwrap_or(i64::MAX)))
     }
 
     /// Lists stored series.
@@ -371,7 +400,7 @@ impl Store {
 struct Reader<'a> {
     store: &'a Store,
     query: &'a RangeQuery,
-    /// The first second to read, and the blocks from then on.
+    /// The first millisecond to read, and the blocks from then on.
     gauges: (i64, Vec<Block>),
     counters: (i64, Vec<Block>),
     points: usize,
@@ -381,13 +410,16 @@ struct Reader<'a> {
 
 impl<'a> Reader<'a> {
     fn new(store: &'a Store, query: &'a RangeQuery, points_max: usize) -> Reader<'a> {
-        let RangeQuery { range, step, .. } = query;
+        let range = query.range_millis();
+        let step = query.step_millis();
         let width = WIDTHS
             .into_iter()
-            .rfind(|width| *step > 0 && step % width == 0);
-        let lookback = if *step > 0 { RATE_LOOKBACK } else { 0 };
+            .rfind(|width| step > 0 && step % width == 0);
+        let lookback = if step > 0 { RATE_LOOKBACK } else { 0 };
         let cover = |from| {
-            let blocks = store.blocks.cover(&(from..range.end), width.unwrap_or(1));
+            let blocks = store
+                .blocks
+                .cover(&(from..range.end), width.unwrap_or(WIDTHS[0]));
             (from, blocks)
         };
         Reader {
@@ -421,7 +453,10 @@ impl<'a> Reader<'a> {
             }
         };
         blocks.scan(db, cover, number, &mut push)?;
-        if head.oldest().is_some_and(|t| t < self.query.range.end) {
+        if head
+            .oldest()
+            .is_some_and(|t| t < self.query.range_millis().end)
+        {
             head.scan(number, *from, &mut push);
         }
 

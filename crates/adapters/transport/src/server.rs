@@ -290,9 +290,12 @@ impl Server {
         let body = body.into_vec();
         let decoded = (body.len() * DECODED_BYTES_PER_BYTE).min(codec::REQUEST_MEMORY_MAX);
         let request_charge = client.meter.charge(decoded)?;
-        let reply = self
-            .dispatch
-            .dispatch(Caller::peer(client.peer), path, body);
+        let reply = self.dispatch.dispatch(
+            Caller::peer(client.peer),
+            peermon_api::Method::Peer,
+            path,
+            body,
+        );
         let mut items = match responder.unless_cancelled(reply).await? {
             Ok(items) => items,
             Err(error) => return responder.refuse(error),

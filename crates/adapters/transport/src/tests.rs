@@ -11,7 +11,7 @@ use crate::limits::{
 use crate::{Access, Directory, Target, Transport, bind, call_once, frame, tls};
 use futures_util::future::{self, FutureExt, join_all};
 use futures_util::{StreamExt, stream};
-use peermon_api::{Caller, Dispatch, EndpointInfo, Error, Reply, Route, Stream};
+use peermon_api::{Caller, Dispatch, EndpointInfo, Error, Method, Reply, Route, Stream};
 use peermon_model::NodeId;
 use peermon_trust::NodeKey;
 use rustls::sign::CertifiedKey;
@@ -136,7 +136,7 @@ impl Dispatch for Network {
         Vec::new()
     }
 
-    fn dispatch(&self, caller: Caller, path: &str, body: Vec<u8>) -> Reply {
+    fn dispatch(&self, caller: Caller, _: Method, path: &str, body: Vec<u8>) -> Reply {
         let produced = Arc::clone(&self.produced);
         let count = move |_: &_| {
             produced.fetch_add(1, Relaxed);

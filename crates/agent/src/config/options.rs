@@ -198,17 +198,17 @@ options! {
         /// CPU budget as a percentage of one CPU ("0.05%" to "100%"), or "off" for no
         /// limit. Above the budget, collectors run up to 16 times less often and local
         /// metrics can be up to 2 minutes old. Vitals, self-probes and gossip are not
-        /// throttled. Throttling is shown in `peermon status`, the log and the self.slowdown
-        /// metric.
+        /// throttled. Throttling is shown in `peermon status`, the log and the metric
+        /// peermon_daemon_slowdown.
         #[serde(with = "CpuBudget")]
         cpu_budget: Option<f64> = Some(CPU_BUDGET), Cluster;
 
-        /// Count CPU cycles, instructions and cache misses as perf.* ("auto" or "off").
-        /// Requires root or CAP_PERFMON. Most virtual machines have no such counters.
+        /// Count CPU cycles, instructions and cache misses as peermon_perf_* ("auto" or
+        /// "off"). Requires root or CAP_PERFMON. Most virtual machines have no such counters.
         #[serde(with = "AutoOrOff")]
         hardware_counters: bool = false, Reload;
 
-        /// Load eBPF programs ("auto" or "off"). They provide the kernel.* metrics: run
+        /// Load eBPF programs ("auto" or "off"). They provide peermon_kernel_*: run
         /// queue latency, disk latency, TCP round-trip times and retransmits. Requires Linux
         /// 5.14 and either root or CAP_BPF and CAP_PERFMON. Programs that cannot be loaded
         /// are skipped and logged. Costs about 0.1 to 0.5 µs per context switch and per TCP
@@ -422,17 +422,20 @@ options! {
         notice: Vec<Notice> = Vec::new(), Reload;
 
         /// Up to 8 additional metrics to publish as vitals, at one byte per period each.
-        ///   metric  Full metric name.
+        ///   metric  Name of the vital, and of the metric without labels that provides it.
         ///   unit    ratio, bytes, bytes/s, bits/s, seconds, 1/s, count, hertz, celsius,
         ///           watts or rpm.
         ///   floor   Smallest non-zero value; larger values use steps of 9%. Required except
         ///           for ratios, and for counts and temperatures below 255.
+        ///   series  Selector for built-in series that provide the value instead. If several
+        ///           match, the highest value counts.
         ///   file    File that starts with the value, if no collector provides it.
         ///   factor  Multiplier that converts the number in the file to the unit.
         ///
         /// ```toml
         /// [[vital]]
-        /// metric = "disk.sda.busy"
+        /// metric = "sda.busy"
+        /// series = 'peermon_disk_device_busy_ratio{device="sda"}'
         /// unit = "ratio"
         ///
         /// [[vital]]

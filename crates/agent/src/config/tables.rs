@@ -4,7 +4,9 @@
 use super::syntax::CollectorName;
 use peermon_collector::limits::{INTERVAL_MAX, PUBLISHED_INTERVAL_MAX};
 use peermon_collector::{COLLECTORS, interval_max};
-use peermon_model::{CustomVital, Notice, Quantiser, Unit, limits};
+use peermon_model::{
+    CustomVital, Metric, Notice, Quantiser, Sample, Samples, Selector, Unit, limits,
+};
 use peermon_options::syntax::{
     AbsolutePath, Optional, Syntax, duration, format_duration, from_value, items, mismatch, text,
 };
@@ -115,10 +117,33 @@ impl Syntax for NoticeTable {
 pub struct VitalConfig {
     /// Name, unit and quantiser.
     pub published: CustomVital,
+    /// The built-in series that provide the value, if they are not named like the vital.
+    pub series: Option<Selector>,
     /// A file whose contents start with the value, or `None` if a collector provides it.
     pub file: Option<PathBuf>,
     /// Multiplier that converts the number in the file to the base unit.
     pub factor: f64,
+}
+
+impl VitalConfig {
+    /// Returns the selector for the series that provide the value.
+    pub(crate) fn selector(&self) -> Selector {
+        let named = || Selector::named(&self.published.name);
+        self.series.clone().unwrap_or_else(named)
+    }
+
+    /// Returns the highest value that `series` selects in a round of `node`, under the vital's name.
+    pub(crate) fn selected_sample(&self, node: &str, round: &Samples) -> Option<Sample> {
+        let selector = self.series.as_ref()?;
+        let selected = round.list.iter().filter(|sample| {
+            selector.matches_name(&sample.metric.name) && selector.matches(&sample.key(node))
+        });
+        let highest = selected.map(|sample| sample.value).reduce(f64::max)?;
+
+        let mut metric = Metric::gauge("", self.published.unit, "");
+        metric.name = self.published.name.to_string().into();
+        Some(Sample::new(metric, highest))
+    }
 }
 
 /// A `[[vital]]` table.
@@ -131,6 +156,7 @@ pub(super) struct VitalTable {
     metric: String,
     unit: Unit,
     floor: Option<f64>,
+    series: Option<Selector>,
     #[serde(
         default,
         with = "Optional::<AbsolutePath>",
@@ -150,6 +176,12 @@ impl Syntax for VitalTable {
         let invalid = |problem: &str| Err(format!("{name:?} {problem}"));
         if peermon_model::vitals::find(&name).is_some() {
             return invalid("is already a built-in vital");
+        }
+        if name.contains('{') {
+            return invalid("must be a plain name; put the selector in `series`");
+        }
+        if table.series.is_some() && table.file.is_some() {
+            return invalid("sets both `series` and `file`; remove one of them");
         }
 
         let quantiser = match (unit, table.floor) {
@@ -179,6 +211,7 @@ impl Syntax for VitalTable {
                 unit,
                 quantiser,
             },
+            series: table.series,
             file: table.file,
             factor,
         })
@@ -192,6 +225,7 @@ impl Syntax for VitalTable {
                 Quantiser::Log { floor } => Some(floor),
                 _ => None,
             },
+            series: vital.series.clone(),
             file: vital.file.clone(),
             factor: vital.file.as_ref().map(|_| vital.factor),
         };

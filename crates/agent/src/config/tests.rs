@@ -176,7 +176,8 @@ fn parses_all_value_types() {
         topic = "maintenance"
         text = "soon"
         [[vital]]
-        metric = "disk.sda.busy"
+        metric = "sda.busy"
+        series = 'peermon_disk_device_busy_ratio{device="sda"}'
         unit = "ratio"
         "#,
     )
@@ -412,6 +413,18 @@ fn errors_describe_problem_and_location() {
             "[[vital]]\nmetric = \"x\"\nunit = \"ratio\"\nfactor = 2",
             &["without `file`"],
         ),
+        (
+            "[[vital]]\nmetric = \"x{a=b}\"\nunit = \"ratio\"",
+            &["selector in `series`"],
+        ),
+        (
+            "[[vital]]\nmetric = \"x\"\nunit = \"ratio\"\nseries = \"y{\"",
+            &["invalid selector"],
+        ),
+        (
+            "[[vital]]\nmetric = \"x\"\nunit = \"ratio\"\nseries = \"y\"\nfile = \"/y\"",
+            &["both `series` and `file`"],
+        ),
     ];
 
     for (text, expected) in cases {
@@ -646,5 +659,35 @@ proptest! {
     #[test]
     fn arbitrary_variable_does_not_panic(which in 0..defaults().options().len(), value in ".{0,40}") {
         drop(defaults().set(defaults().options()[which].key, value.into()));
+    }
+}
+
+#[test]
+fn vital_is_the_highest_of_its_series() {
+    use peermon_model::{Metric, Sample, Samples, Unit};
+    use peermon_options::syntax::Syntax;
+
+    static BUSY: Metric = Metric::gauge("busy", Unit::Ratio, "").with_labels(&["device"]);
+    let disks = [("sda", 0.1), ("sdb", 0.2), ("vda", 0.9)];
+    let round = Samples {
+        list: disks
+            .map(|(disk, value)| Sample::labelled(&BUSY, [disk], value))
+            .into(),
+        ..Samples::default()
+    };
+
+    for (series, expected) in [
+        ("busy{device=sda}", Some(0.1)),
+        ("busy{device=sd*}", Some(0.2)),
+        ("busy{device=sdc}", None),
+    ] {
+        let table = format!("metric = 'x'\nunit = 'ratio'\nseries = '{series}'");
+        let table: toml::Table = table.parse().expect("valid TOML");
+        let vital = super::tables::VitalTable::parse(&table.into()).expect("a valid vital");
+        let selected = Samples {
+            list: Vec::from_iter(vital.selected_sample("n1", &round)),
+            ..Samples::default()
+        };
+        assert_eq!(selected.value("x"), expected, "{series}");
     }
 }

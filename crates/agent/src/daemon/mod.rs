@@ -98,10 +98,7 @@ impl Daemon {
     }
 
     /// Adds a frontend's counters to `peermon status`.
-    pub fn register_counters(
-        &self,
-        counts: impl Fn() -> Vec<(&'static str, u64)> + Send + 'static,
-    ) {
+    pub fn register_counters(&self, counts: impl Fn() -> Vec<(String, u64)> + Send + 'static) {
         let mut sources = self
             .shared
             .counter_sources

@@ -187,8 +187,17 @@ fn daemons_form_cluster_and_serve_requests() {
                 && status.counters.contains_key("gossip.dropped.replayed")
         );
         daemon.service().ready().expect("ready");
-        let (samples, _) = daemon.service().samples().expect("samples are available");
-        assert!(samples.value("peermon.loop.delay").is_some() && samples.value("load.1").is_some());
+        for name in [
+            "up",
+            "load.1",
+            "cpu.threads",
+            "peermon_loop_delay_seconds",
+            "peermon_loop_iterations_total",
+            "peermon_history_rows",
+            "peermon_daemon_links",
+        ] {
+            wait_for(name, || daemon.latest(name));
+        }
     }
 
     assert!(a.service().node("b").expect("entry exists").name == "b");
@@ -196,7 +205,12 @@ fn daemons_form_cluster_and_serve_requests() {
         a.service().node("missing"),
         Err(Error::NotFound(_))
     ));
-    assert!(a.service().registry().find("gossip.rx.bytes").is_some());
+    assert!(
+        a.shared
+            .registry
+            .find("peermon_gossip_rx_bytes_total")
+            .is_some()
+    );
 }
 
 #[test]
@@ -298,16 +312,29 @@ fn exceeding_cpu_budget_throttles_collectors() {
 
     let throttled = wait_for("longer collector intervals", || {
         // Read the samples, so that the longer idle interval does not apply.
-        a.service().samples()?;
+        a.service().latest();
         let slowed = PERIOD.as_secs_f64() * 2.0..=PERIOD.as_secs_f64() * 16.0;
         Some(status()).filter(|s| slowed.contains(&interval(s, "uptime")))
     });
     assert_eq!(interval(&throttled, "cpu"), PERIOD.as_secs_f64());
-    let (samples, _) = a.service().samples().expect("samples are available");
-    assert!(
-        samples.value("self.slowdown").is_some_and(|s| s > 1.0)
-            && samples.value("self.cpu.budget") == Some(1e-6)
-    );
+    assert!(a.latest("peermon_daemon_slowdown").is_some_and(|s| s > 1.0));
+    assert_eq!(a.latest("peermon_daemon_cpu_budget_ratio"), Some(1e-6));
+}
+
+#[test]
+fn collisions_are_counted_and_shown_for_a_while() {
+    let cluster = TestCluster::new();
+    let a = cluster.start("a", &[]);
+    a.service().report_collisions(2, "a.b");
+    assert!(a.context().problems()["metrics"].contains("a.b"));
+    let count = wait_for("the counter", || {
+        a.latest("peermon_metrics_collisions_total")
+    });
+    assert_eq!(count, 2.0);
+
+    let later = crate::clock::now() + Duration::from_mins(2);
+    a.shared.collisions.expire(&a.shared, later);
+    assert!(!a.context().problems().contains_key("metrics"));
 }
 
 #[test]
@@ -510,7 +537,7 @@ fn reload_applies_reloadable_options() {
     std::fs::write(
         &file,
         "period = \"1s\"\n[labels]\nrack = \"r2\"\n[[notice]]\ntopic = \"maintenance\"\ntext = \
-         \"soon\"\n[[vital]]\nmetric = \"load.5\"\nunit = \"1/s\"\nfloor = 0.01\n",
+         \"soon\"\n[[vital]]\nmetric = \"node_load5\"\nunit = \"1/s\"\nfloor = 0.01\n",
     )
     .expect("write file");
     b.reload().expect("reload succeeds");
@@ -1250,16 +1277,18 @@ fn host_root_selects_the_monitored_host() {
 }
 
 impl Daemon {
+    /// Returns the latest value of a series of the metric with this name or alias.
+    fn latest(&self, name: &str) -> Option<f64> {
+        let selector = peermon_model::Selector::named(name);
+        let mut points = self.service().latest().into_iter();
+        Some(points.find(|p| selector.matches(&p.series.key))?.value)
+    }
+
     fn call<R: peermon_api::Call>(&self, request: &R) -> Result<R::Response, Error> {
         self.runtime().block_on(self.context().call(request))
     }
 
     fn report<T: peermon_api::Report>(&self) -> T {
-        let request = peermon_api::ReportRequest {
-            kind: T::KIND,
-            node: None,
-        };
-        let json = self.call(&request).expect("request succeeds");
-        serde_json::from_str(json.0.get()).expect("valid report")
+        self.call(&T::Local::default()).expect("request succeeds")
     }
 }

@@ -94,7 +94,7 @@ impl Collectors {
         let samples = Arc::new(samples);
         let latest = (Arc::clone(&samples), now);
         self.shared.samples.store(Some(Arc::new(latest)));
-        self.shared.features.rounds.send_replace(samples);
+        crate::feed::send(&self.shared, samples);
     }
 
     /// Makes an abandoned round available to the API.

@@ -334,12 +334,17 @@ impl EventLoop {
     /// Adds daemon and probe metrics, then gossips the vitals if `publish` is set.
     fn process_samples(&mut self, now: Instant, samples: &mut Samples, publish: bool) {
         let delay = self.stats.take_delay().as_secs_f64();
-        self_metrics::add(samples, &self.counters(), delay, self.collectors.budget());
+        self_metrics::add(samples, delay, self.collectors.budget());
         self.probes.handle_samples(now, &mut self.node, samples);
         if publish {
-            // Pushed values belong in the row, but are already on the bus.
+            // Pushed and selected values belong in the row, but are already series.
             let collected = samples.list.len();
-            let pushed = feed::pushed_vitals(&self.shared, self.reloader.config());
+            let config = self.reloader.config();
+            for vital in &config.record.vital {
+                let selected = vital.selected_sample(self.node.record().name.as_str(), samples);
+                samples.list.extend(selected);
+            }
+            let pushed = feed::pushed_vitals(&self.shared, config);
             samples.list.extend(pushed);
             self.node.handle_samples(now, samples);
             samples.list.truncate(collected);

@@ -5,7 +5,7 @@ use crate::config::{Config, ValueSource};
 use crate::mailbox::Sender;
 use crate::message::Message;
 use peermon_collector::probe::{self, KINDS, ProbeContext, Probes, Report};
-use peermon_model::{Instant, MetricRef, Sample, Samples, Snapshot};
+use peermon_model::{Instant, LabelValues, Sample, Samples, Snapshot};
 use peermon_node::{Node, PeerSampler, ProbeTarget};
 
 /// Handle to the self-probe threads.
@@ -119,20 +119,15 @@ impl SelfProbes {
     /// Appends the probe and health metrics, then evaluates the probes that only need `samples`.
     pub(super) fn handle_samples(&self, now: Instant, node: &mut Node, samples: &mut Samples) {
         for (name, instance, state) in node.probes() {
-            let Some(kind) = KINDS.iter().find(|kind| kind.name == name) else {
+            if !KINDS.iter().any(|kind| kind.name == name) {
                 continue;
-            };
-            let sample = |metric, value| Sample {
-                metric: MetricRef::Static(metric),
-                instance: instance.cloned(),
-                labels: None,
-                value,
-            };
+            }
+            let labels = LabelValues::from([name, instance.map_or("", |target| &**target)]);
+            let sample = |metric, value| Sample::labelled(metric, &labels, value);
             let failed = state.history.failed() + state.history.late();
-            samples.list.push(sample(kind.failed, f64::from(failed)));
-            samples
-                .list
-                .extend(state.mean.map(|mean| sample(kind.time, mean)));
+            samples.list.push(sample(&probe::FAILED, f64::from(failed)));
+            let duration = state.mean.map(|mean| sample(&probe::DURATION, mean));
+            samples.list.extend(duration);
         }
         node.add_health_metrics(now, samples);
 

@@ -26,7 +26,7 @@ use crate::state::{StateDir, StateError};
 use crate::systemd::SystemdNotifier;
 use crate::{clock, ebpf, self_metrics};
 use peermon_collector::{Source, probe};
-use peermon_model::{Facts, Registry};
+use peermon_model::{Facts, Metric, Registry};
 use peermon_node::{Counters, HEALTH_METRICS};
 use std::io;
 use std::os::unix::fs::PermissionsExt;
@@ -172,8 +172,58 @@ fn log_warnings(config: &Config) {
 
 /// Returns all metrics that the daemon collects.
 fn registry() -> Registry {
+    Registry::new(metric_lists())
+}
+
+fn metric_lists() -> impl Iterator<Item = &'static [&'static Metric]> {
     let counters = Counters::default();
     let own = self_metrics::metrics(counters.iter().map(|(name, help, _)| (name, help)));
-    let others = [ebpf::METRICS, own, HEALTH_METRICS, probe::metrics()];
-    Registry::new(peermon_collector::metric_lists().chain(others))
+    let status = crate::feed::daemon::METRICS;
+    let others = [ebpf::METRICS, own, status, HEALTH_METRICS, probe::metrics()];
+    peermon_collector::metric_lists().chain(others)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use peermon_model::{Escaping, Kind, names};
+    use std::collections::{BTreeMap, BTreeSet};
+
+    #[test]
+    fn built_in_metrics_follow_the_naming_conventions() {
+        for metric in registry().iter() {
+            let name = &*metric.name;
+            assert!(names::is_valid(name), "{name}");
+            assert_eq!(Escaping::Underscores.metric_name(name), name);
+            assert!(metric.help.ends_with('.'), "the help of {name}");
+
+            // node_exporter's names are kept even where they break the conventions.
+            if !name.starts_with("node_") && name != names::UP {
+                assert!(
+                    name.starts_with("peermon_") || name.starts_with("process_"),
+                    "{name}"
+                );
+                let suffixes = ["_total", "_bucket", "_sum", "_count"];
+                let has_suffix = suffixes.iter().any(|suffix| name.ends_with(suffix));
+                assert_eq!(has_suffix, metric.kind == Kind::Counter, "{name}");
+            }
+
+            let mut labels = BTreeSet::from(names::RESERVED_LABELS);
+            for label in metric.labels {
+                let is_legacy = label.chars().all(|c| c.is_ascii_lowercase() || c == '_');
+                assert!(is_legacy && labels.insert(label), "{label} of {name}");
+            }
+        }
+    }
+
+    #[test]
+    fn each_name_has_one_definition() {
+        let aliased = names::aliases().map(|(_, metric)| metric);
+        let mut by_name = BTreeMap::new();
+        for metric in metric_lists().flatten().copied().chain(aliased) {
+            // A collector lists the definition of each vital that it provides.
+            let first = *by_name.entry(&metric.name).or_insert(metric);
+            assert!(std::ptr::eq(first, metric), "{}", metric.name);
+        }
+    }
 }

@@ -90,8 +90,10 @@ impl Stats {
         });
 
         DaemonStatus {
+            time: peermon_runtime::now().whole_millis(),
             id: node.id(),
             name: node.record().name.to_string(),
+            facts: node.record().facts.clone(),
             incarnation: incarnation.0,
             pace: node.pace(),
             listen: network.sockets().bound(),

@@ -1,10 +1,11 @@
 //! Threads that measure host metrics at the intervals that subscribers ask for.
 
+use super::RoundTimes;
 use super::series::SeriesCache;
 use crate::clock;
 use peermon_api::Error;
-use peermon_model::{Instant, Sample};
-use peermon_runtime::{Demand, FastRound};
+use peermon_model::{Instant, Point, Sample, Timestamp};
+use peermon_runtime::{Demand, FastRound, Host};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 use tokio::sync::broadcast;
@@ -18,6 +19,27 @@ const REVIEW_INTERVAL: Duration = Duration::from_secs(5);
 
 /// Appends one round of samples.
 pub(super) type Measure = Box<dyn FnMut(Instant, &mut Vec<Sample>) + Send>;
+
+/// Measures the series of one demand.
+pub(super) struct Sampler {
+    pub(super) measure: Measure,
+    pub(super) cache: SeriesCache,
+    pub(super) host: Arc<dyn Host>,
+    /// The period of the regular rounds, whose series these points share.
+    pub(super) period: Duration,
+}
+
+impl Sampler {
+    fn round(&mut self, now: Instant, time: Timestamp) -> Vec<Point> {
+        let mut samples = Vec::new();
+        (self.measure)(now, &mut samples);
+        self.cache.begin(now, &self.host.name(), self.period);
+        for sample in &samples {
+            self.cache.add(sample, time);
+        }
+        self.cache.take_points()
+    }
+}
 
 /// The daemon's CPU budget.
 pub(super) struct Budget {
@@ -47,8 +69,7 @@ impl Samplers {
     pub(super) fn join(
         &self,
         demand: &Demand,
-        mut measure: Measure,
-        mut cache: SeriesCache,
+        mut sampler: Sampler,
         budget: impl Fn() -> Option<Budget> + Send + 'static,
     ) -> Result<broadcast::Receiver<FastRound>, Error> {
         let mut running = self.lock();
@@ -66,17 +87,16 @@ impl Samplers {
         let (samplers, rounds, interval) = (self.clone(), sender.clone(), demand.interval);
         let ended = (self.clone(), sender.clone());
         let sample = move || {
-            let (mut due, mut used) = (clock::now(), clock::thread_time());
-            let (mut count, mut slowdown, mut review_at) = (0.0, 1, due + REVIEW_INTERVAL);
-            let mut samples = Vec::new();
+            let mut due = clock::now();
+            let mut used = clock::thread_time();
+            let mut count = 0.0;
+            let mut slowdown = 1;
+            let mut review_at = due + REVIEW_INTERVAL;
+            let mut times = RoundTimes::default();
             while !samplers.remove_if_unused(&rounds) {
-                let (now, time) = (clock::now(), peermon_runtime::now());
-                measure(now, &mut samples);
-                cache.refresh(now);
-                let points = samples
-                    .drain(..)
-                    .filter_map(|sample| cache.point(&sample, time))
-                    .collect();
+                let now = clock::now();
+                let time = times.next(peermon_runtime::now(), interval);
+                let points = sampler.round(now, time).into();
                 let cost = clock::thread_time().saturating_sub(used);
                 used += cost;
                 count += 1.0;

@@ -1,7 +1,14 @@
-//! Connects the host's collectors to the sample bus.
+//! Connects the host's collectors and the daemon's own metrics to the sample bus.
 
+mod collisions;
+pub(crate) mod daemon;
 mod fast;
+mod rounds;
 mod series;
+mod time;
+
+pub(crate) use collisions::Collisions;
+pub(crate) use time::RoundTimes;
 
 use crate::config::{Config, ValueSource};
 use crate::shared::Shared;
@@ -9,12 +16,16 @@ use crate::{clock, collect};
 use fast::{Budget, Measure, Samplers};
 use peermon_api::Error;
 use peermon_collector::Sampler;
-use peermon_model::{Metric, Sample, Samples, vitals};
-use peermon_runtime::{Bus, Context, Demand, FastRound, FastSampling};
+use peermon_model::{Kind, Metric, ProducerKind, Sample, Samples, names};
+use peermon_runtime::{Context, Demand, FastRound, FastSampling};
+use rounds::RoundPublisher;
 use series::SeriesCache;
 use std::sync::{Arc, Weak};
 use std::time::Duration;
-use tokio::sync::{broadcast, watch};
+use tokio::sync::{Mutex, broadcast, mpsc};
+
+/// Rounds that the runtime may fall behind the collectors by.
+const ROUNDS_MAX: usize = 8;
 
 /// Publishes each collection round on the bus, and serves requests for faster sampling.
 pub(crate) fn start(cx: &Context, config: &Config, shared: &Arc<Shared>) {
@@ -29,30 +40,59 @@ pub(crate) fn start(cx: &Context, config: &Config, shared: &Arc<Shared>) {
     cx.bus
         .attach_host(shared.registry.clone(), Arc::new(sampling));
 
-    let period = config.engine.period;
-    let rounds = shared.features.rounds.subscribe();
-    cx.supervise("host samples", cx, move |cx| {
-        forward(cx, period, rounds.clone())
-    });
+    let (sender, rounds) = mpsc::channel(ROUNDS_MAX);
+    shared.features.rounds.set(sender).ok();
+    let feed = Feed {
+        cx: cx.clone(),
+        shared: Arc::clone(shared),
+        period: config.engine.period,
+        rounds: Arc::new(Mutex::new(rounds)),
+    };
+    cx.supervise("host samples", &feed, Feed::run);
 }
 
-async fn forward(cx: Context, period: Duration, mut rounds: watch::Receiver<Arc<Samples>>) {
-    let mut cache = SeriesCache::new(Arc::clone(&cx.bus), cx.host.name(), period, None);
-    while rounds.changed().await.is_ok() {
-        let round = Arc::clone(&rounds.borrow_and_update());
-        cache.set_target(cx.host.name());
-        publish(&cx.bus, &mut cache, &round);
-        cx.count("bus.dropped.host_series", cache.take_refused());
+/// Queues a round for the bus, without blocking.
+pub(crate) fn send(shared: &Shared, round: Arc<Samples>) {
+    let rounds = shared.features.rounds.get();
+    if rounds.is_some_and(|rounds| rounds.try_send(round).is_err())
+        && let Some(cx) = shared.context()
+    {
+        cx.count("bus.dropped.rounds", 1);
     }
 }
 
-/// Returns the values of the configured vitals that are pushed instead of collected.
+#[derive(Clone)]
+struct Feed {
+    cx: Context,
+    shared: Arc<Shared>,
+    period: Duration,
+    /// Shared with the task that takes over after a panic.
+    rounds: Arc<Mutex<mpsc::Receiver<Arc<Samples>>>>,
+}
+
+impl Feed {
+    async fn run(self) {
+        let mut publisher = RoundPublisher::new(Arc::clone(&self.cx.bus));
+        let mut rounds = self.rounds.lock().await;
+        while let Some(round) = rounds.recv().await {
+            let status = self.shared.status.load_full();
+            let period = self.period.max(status.pace.period);
+            let refused = publisher.publish(clock::now(), &status.name, period, &round);
+            self.cx.count("bus.dropped.host_series", refused);
+        }
+    }
+}
+
+/// Returns the values of the configured vitals that no collector provides.
+///
+/// Only a series of this node with no label but `job` counts. That excludes those with
+/// `pushed_by`, so an unprivileged user cannot influence placement.
 pub(crate) fn pushed_vitals(shared: &Shared, config: &Config) -> Vec<Sample> {
     let names: Vec<&str> = config
         .record
         .vital
         .iter()
-        .filter(|vital| vital.file.is_none())
+        .filter(|vital| vital.file.is_none() && vital.series.is_none())
         .map(|vital| &*vital.published.name)
         .collect();
     if names.is_empty() {
@@ -60,53 +100,19 @@ pub(crate) fn pushed_vitals(shared: &Shared, config: &Config) -> Vec<Sample> {
     }
 
     let status = shared.status.load();
-    let points = shared.bus.published(|key| {
-        key.labels.is_empty() && key.target == status.name && names.contains(&key.metric.as_str())
+    let points = shared.bus.latest(|series| {
+        let key = &series.key;
+        names.contains(&key.metric.as_str())
+            && key.target == status.name
+            && key.labels.keys().all(|label| label == names::JOB)
+            && series.producer_kind() != Some(ProducerKind::Host)
     });
     let samples = points.iter().map(|point| {
         let mut metric = Metric::gauge("", point.series.unit, "");
         metric.name = point.series.key.metric.clone().into();
-        Sample {
-            metric: metric.into(),
-            instance: None,
-            labels: None,
-            value: point.value,
-        }
+        Sample::new(metric, point.value)
     });
     samples.collect()
-}
-
-fn publish(bus: &Bus, cache: &mut SeriesCache, round: &Samples) {
-    let time = peermon_runtime::now();
-    let is_refresh = cache.refresh(clock::now());
-    let mut points = Vec::with_capacity(round.list.len() - round.reused.len() + 1);
-    for (index, sample) in round.list.iter().chain(&health(round)).enumerate() {
-        if !round.reused.contains(&index) {
-            points.extend(cache.point(sample, time));
-        } else if is_refresh {
-            cache.point(sample, time);
-        }
-    }
-    bus.publish(points);
-}
-
-/// Returns the `health` vital, which no collector provides.
-fn health(round: &Samples) -> Option<Sample> {
-    let score = round
-        .list
-        .iter()
-        .rfind(|sample| sample.metric.name == "health.score")?;
-    let working = round
-        .reports
-        .iter()
-        .filter(|report| report.failure.is_none());
-    let working = working.count() as f64 / round.reports.len().max(1) as f64;
-    Some(Sample {
-        metric: (&vitals::find("health")?.metric).into(),
-        instance: None,
-        labels: None,
-        value: score.value.min(working),
-    })
 }
 
 #[derive(Debug)]
@@ -129,12 +135,13 @@ impl FastSampling for HostSampling {
             return Ok(None);
         };
 
-        let cache = SeriesCache::new(
-            cx.bus,
-            cx.host.name(),
-            config.engine.period,
-            Some(demand.selectors.clone()),
-        );
+        let selectors = Some(demand.selectors.clone());
+        let sampler = fast::Sampler {
+            measure,
+            cache: SeriesCache::new(cx.bus, rounds::producer(), selectors),
+            host: Arc::clone(&cx.host),
+            period: config.engine.period,
+        };
         let shared = self.shared.clone();
         let budget = move || {
             let limit = shared.upgrade()?.status.load().budget.limit()?;
@@ -143,7 +150,7 @@ impl FastSampling for HostSampling {
                 slowdown: cx.host.slowdown(),
             })
         };
-        self.samplers.join(demand, measure, cache, budget).map(Some)
+        self.samplers.join(demand, sampler, budget).map(Some)
     }
 }
 
@@ -160,14 +167,15 @@ fn measure(cx: &Context, config: &Config, demand: &Demand) -> Option<Measure> {
         ValueSource::Host => Some(Box::new(move |now, out| {
             sampler.sample(now, out);
             // Only the regular collector has seen the whole window.
-            out.retain(|sample| sample.metric.name != "cpu.system.max3m");
+            out.retain(|sample| sample.metric.name != "peermon_cpu_system_max3m_ratio");
         })),
         ValueSource::Replay { .. } if *interval >= config.engine.period => None,
-        // A trace is constant between its steps.
+        // A trace is constant between its steps. Repeating a counter would distort its rate.
         ValueSource::Replay { .. } => {
             let host = Arc::clone(&cx.host);
             Some(Box::new(move |_, out| {
                 out.extend_from_slice(&host.samples().unwrap_or_default().list);
+                out.retain(|sample| sample.metric.kind == Kind::Gauge);
             }))
         }
     }

@@ -3,10 +3,14 @@
 use super::locate;
 use crate::service::LocalService;
 use crate::shared::Shared;
-use peermon_api::{Call, Caller, Error, ReportJson, ReportKind, ReportRequest, Route, codec};
+use peermon_api::{
+    Call, Caller, DeviceStats, Error, HealthResponse, ProcessesResponse, Report, ReportKind, Route,
+    Status, codec,
+};
 use peermon_model::NodeId;
 use peermon_runtime::Context;
 use serde::{Deserialize, Serialize};
+use serde_json::value::RawValue;
 use std::sync::Arc;
 use tokio::sync::Semaphore;
 
@@ -25,27 +29,39 @@ impl Call for GetReport {
 }
 
 pub(super) fn register(cx: &Context, shared: &Arc<Shared>) {
-    cx.router.call(shared, fetch);
+    // The local status is one of the table's endpoints.
+    cx.router.call_encoded(cx, local::<ProcessesResponse>);
+    cx.router.call_encoded(cx, local::<DeviceStats>);
+    cx.router.call_encoded(cx, local::<HealthResponse>);
+    cx.router.call_encoded(shared, remote::<ProcessesResponse>);
+    cx.router.call_encoded(shared, remote::<DeviceStats>);
+    cx.router.call_encoded(shared, remote::<HealthResponse>);
+    cx.router.call_encoded(shared, remote::<Status>);
+
     let workers = Arc::new(Semaphore::new(WORKERS_MAX));
     cx.router
         .peer_call(&(LocalService(Arc::clone(shared)), workers), serve);
 }
 
-/// Returns a report from any node.
-async fn fetch(
+async fn local<T: Report>(cx: Context, _: Caller, _: T::Local) -> Result<Vec<u8>, Error> {
+    fetch::<T>(&cx, cx.host.id()).await
+}
+
+async fn remote<T: Report>(
     shared: Arc<Shared>,
     _: Caller,
-    request: ReportRequest,
-) -> Result<ReportJson, Error> {
+    request: T::Remote,
+) -> Result<Vec<u8>, Error> {
     let cx = shared.context().ok_or_else(not_running)?;
-    let peer = match &request.node {
-        Some(node) => locate::resolve(&cx, &shared.features.located, node).await?,
-        None => cx.host.id(),
-    };
-    let json = cx
-        .peer_call(peer, &GetReport { kind: request.kind })
-        .await?;
-    codec::decode_response(&ReportRequest::ROUTE, &json)
+    let peer = locate::resolve(&cx, &shared.features.located, T::node(&request)).await?;
+    fetch::<T>(&cx, peer).await
+}
+
+/// Returns a report exactly as its node sent it, since that node may run another version.
+async fn fetch<T: Report>(cx: &Context, peer: NodeId) -> Result<Vec<u8>, Error> {
+    let json = cx.peer_call(peer, &GetReport { kind: T::KIND }).await?;
+    codec::decode_response::<Box<RawValue>>(&T::Remote::ROUTE, &json)?;
+    Ok(json)
 }
 
 fn not_running() -> Error {

@@ -5,7 +5,7 @@ mod claims;
 mod nodes;
 mod reports;
 mod series;
-mod status;
+pub(crate) mod status;
 
 use crate::clock;
 use crate::message::{Message, REPLY_TIMEOUT, Reply, reply_channel};
@@ -14,20 +14,22 @@ use peermon_api::{
     BestQuery, BestResponse, ClaimView, Error, EventStream, LiveQuery, LiveReader, LiveUpdate,
     Local, NodeView, NodesQuery, SeriesQuery, SeriesResponse, Service, Status, ZoneView,
 };
-use peermon_model::{Registry, Samples, Snapshot};
+use peermon_model::{Point, SeriesId, Snapshot};
 
+use std::borrow::Cow;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
-/// Implements [`Service`] and [`Local`] on published snapshots. Endpoints go through the event
+/// Implements [`Service`] and [`Local`] on published snapshots. Changes go through the event
 /// loop.
 #[derive(Clone, Debug)]
 pub(crate) struct LocalService(pub(crate) Arc<Shared>);
 
-/// Registers the endpoints for claims and notices.
+/// Registers the endpoints for the table, claims and notices.
 pub(crate) fn register(router: &peermon_runtime::Router, shared: &Arc<Shared>) {
     let service = LocalService(Arc::clone(shared));
+    peermon_runtime::serve_table(router, Arc::new(service.clone()));
     claims::register(router, &service);
     router.call(&service, announce::serve);
 }
@@ -99,7 +101,8 @@ impl Service for LocalService {
     }
 
     fn status(&self) -> Result<Status, Error> {
-        Ok(status::build(&self.0, clock::now()))
+        self.0.mark_snapshot_read(clock::now());
+        Ok(status::build(&self.0, &self.0.status.load(), clock::now()))
     }
 
     fn events(&self) -> Result<EventStream, Error> {
@@ -116,21 +119,19 @@ impl Service for LocalService {
 }
 
 impl Local for LocalService {
-    fn samples(&self) -> Option<(Arc<Samples>, Duration)> {
-        let latest = self.0.read_samples()?;
-        Some((Arc::clone(&latest.0), clock::now() - latest.1))
+    fn latest(&self) -> Vec<Point> {
+        self.0.read_samples();
+        // A scraper takes the values as current.
+        self.0.publish_daemon_series(Duration::from_secs(1));
+        self.0.bus.latest(|_| true)
     }
 
-    fn published(&self) -> Vec<(peermon_model::Point, String)> {
-        let bus = &self.0.bus;
-        let points = bus.published(|_| true).into_iter();
-        points
-            .filter_map(|point| bus.help(point.series.id).map(|help| (point, help.into())))
-            .collect()
+    fn help(&self, series: SeriesId) -> Option<Cow<'static, str>> {
+        self.0.bus.help(series)
     }
 
-    fn registry(&self) -> &Registry {
-        &self.0.registry
+    fn report_collisions(&self, count: usize, example: &str) {
+        self.0.collisions.report(&self.0, count, example);
     }
 
     fn live(&self, reader: &mut LiveReader, query: &LiveQuery) -> Result<LiveUpdate, Error> {

@@ -4,6 +4,7 @@ use super::LocalService;
 use crate::clock;
 use crate::message::Message;
 use peermon_api::{DeviceStats, Error, ProcessesResponse, ReportKind, Service};
+use peermon_model::{ProducerKind, Series};
 
 impl LocalService {
     /// Returns a report as JSON. May wait for the event loop.
@@ -33,15 +34,10 @@ impl LocalService {
 
     pub(crate) fn devices(&self) -> Result<DeviceStats, Error> {
         let latest = self.0.read_samples();
+        let age = latest.map_or(0.0, |latest| (clock::now() - latest.1).as_secs_f64());
         let name = self.0.status.load().name.clone();
-        Ok(match latest {
-            Some(latest) => {
-                DeviceStats::from_samples(name, &latest.0, (clock::now() - latest.1).as_secs_f64())
-            }
-            None => DeviceStats {
-                name,
-                ..DeviceStats::default()
-            },
-        })
+        let is_host = |series: &Series| series.producer_kind() == Some(ProducerKind::Host);
+        let points = self.0.bus.latest(is_host);
+        Ok(DeviceStats::from_points(name, &points, age))
     }
 }

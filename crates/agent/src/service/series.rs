@@ -68,7 +68,7 @@ pub(super) fn query_range(
                 .iter()
                 .any(|n| n.record.custom.iter().any(|c| *c.name == **name))
         {
-            let names: Vec<&str> = vitals::VITALS.iter().map(|v| &*v.metric.name).collect();
+            let names: Vec<&str> = vitals::VITALS.iter().map(|v| v.name).collect();
             return Err(Error::BadRequest(format!(
                 "unknown vital {name:?}; available vitals: {}",
                 names.join(", ")

@@ -1,12 +1,13 @@
-use crate::shared::Shared;
+use crate::shared::{DaemonStatus, Shared};
 use peermon_api::{BudgetView, CollectorView, LinkView, PaceView, State, Status};
 use peermon_model::{Instant, MemberState};
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
-/// Builds the status response from the latest published state.
-pub(super) fn build(shared: &Shared, now: Instant) -> Status {
-    let (status, snapshot) = (shared.status.load_full(), shared.read_snapshot());
+/// Builds the status response from the latest published state. This does not count as reading the
+/// snapshot.
+pub(crate) fn build(shared: &Shared, status: &DaemonStatus, now: Instant) -> Status {
+    let snapshot = shared.snapshot.load_full();
     let visible = || {
         snapshot
             .nodes
@@ -39,11 +40,7 @@ pub(super) fn build(shared: &Shared, now: Instant) -> Status {
         .unwrap_or_else(std::sync::PoisonError::into_inner)
         .iter()
     {
-        counters.extend(
-            (source.0)()
-                .into_iter()
-                .map(|(name, n)| (name.to_string(), n)),
-        );
+        counters.extend((source.0)());
     }
     counters.insert(
         "peermon.requests.refused".to_string(),

@@ -43,13 +43,16 @@ pub struct Alert {
     pub severity: AlertSeverity,
     /// The labels of the node, series and rule, with `alertname`, `node` and `severity`.
     pub labels: BTreeMap<String, String>,
+    /// The source, module or user whose series raised the alert, or null for the host.
+    pub producer: Option<String>,
     /// When the condition became true, in Unix seconds.
     pub since: Timestamp,
     /// What is wrong, in one line.
     pub message: String,
     /// What to check.
     pub advice: String,
-    /// The number that the rule compared when the state last changed, in base units.
+    /// The number that the rule compared when the state last changed, in base units. Null if it is
+    /// unknown or infinite.
     pub value: Option<f64>,
     /// The unit of `value` and of the trend.
     pub unit: Option<Unit>,

@@ -13,6 +13,7 @@ const READ_TIMEOUT: Duration = Duration::from_secs(20);
 #[derive(Clone, PartialEq, Debug, Serialize, Deserialize)]
 pub struct ReadLog {
     /// The series to include.
+    #[serde(deserialize_with = "crate::select::deserialize_selectors")]
     pub selectors: Vec<Selector>,
     /// The start of the page, inclusive. The node skips ahead over periods without data.
     pub from: Timestamp,
@@ -45,7 +46,9 @@ pub struct RawSeries {
     pub unit: Unit,
     /// Gauge or counter.
     pub kind: Kind,
-    /// Times and finite values, oldest first.
+    /// Times and values, oldest first. A value can be NaN, infinite or the marker that ends the
+    /// series.
+    #[serde(with = "peermon_model::float::points")]
     pub points: Vec<(Timestamp, f64)>,
 }
 
@@ -86,6 +89,10 @@ pub struct ArchivedSeries {
 }
 
 /// A summary of the samples in one step. Counters are summarised as stored, not as rates.
+///
+/// With a step of zero, the end of a series is a bucket whose `count` is 0 and whose `last` is
+/// [`peermon_model::float::STALE`]. Longer steps leave such markers out, and include NaN and
+/// infinite samples only if there are no others.
 #[derive(Clone, Copy, PartialEq, Debug, Serialize, Deserialize)]
 pub struct ArchivedBucket {
     /// The time of the last sample.

@@ -2,7 +2,7 @@
 
 use crate::statement::Body;
 use crate::{Call, Role, Route, Subscribe};
-use peermon_model::{Kind, Labels, Timestamp, Unit};
+use peermon_model::{Float, Kind, Labels, Timestamp, Unit};
 use serde::{Deserialize, Serialize};
 use utoipa::ToSchema;
 
@@ -13,7 +13,7 @@ use utoipa::ToSchema;
 #[derive(Clone, Default, PartialEq, Debug, Serialize, Deserialize, ToSchema)]
 #[serde(default, deny_unknown_fields)]
 pub struct Watch {
-    /// Series selectors, such as `net.*.rx.bytes{device!=lo}`.
+    /// Series selectors, such as `node_network_up{device!="lo"}`.
     pub selector: Vec<String>,
     /// An expression to compute instead of selectors, such as `load.1 / cpu.count`.
     pub expr: Option<String>,
@@ -43,7 +43,7 @@ pub struct Watch {
     pub top: Option<u32>,
     /// Combines series across nodes: `sum`, `avg`, `min`, `max` or `count`.
     pub aggregate: Option<String>,
-    /// Groups `aggregate` by these series labels, node labels, or `node`.
+    /// Groups `aggregate` by these series labels, node labels, `instance` (or `node`) or `metric`.
     pub by: Vec<String>,
     /// Accepts metric names that look like misspellings of built-in ones.
     pub allow_unknown: bool,
@@ -78,6 +78,8 @@ pub struct WatchSample {
     /// The time of measurement in Unix seconds, on the source's clock.
     pub time: Timestamp,
     /// The value in base units.
+    #[serde(with = "peermon_model::float")]
+    #[schema(value_type = Float)]
     pub value: f64,
     /// The base unit.
     pub unit: Unit,
@@ -171,6 +173,8 @@ pub struct WaitUpdate {
 }
 
 /// Publishes application metrics on this node.
+///
+/// Unless the caller is an administrator, the series get a `pushed_by` label with its name.
 #[derive(Clone, Default, PartialEq, Debug, Serialize, Deserialize, ToSchema)]
 #[serde(deny_unknown_fields)]
 pub struct Push {
@@ -189,9 +193,11 @@ impl Call for Push {
 #[derive(Clone, Default, PartialEq, Debug, Serialize, Deserialize, ToSchema)]
 #[serde(deny_unknown_fields)]
 pub struct PushSample {
-    /// A dotted name, such as `app.queue.length`.
+    /// Any name of up to 256 bytes, such as `app.queue.length`.
     pub metric: String,
     /// The value in base units.
+    #[serde(with = "peermon_model::float")]
+    #[schema(value_type = Float)]
     pub value: f64,
     /// The labels.
     #[serde(default, skip_serializing_if = "Labels::is_empty")]
@@ -219,11 +225,11 @@ pub struct Pushed {
 #[derive(Clone, Default, PartialEq, Eq, Debug, Serialize, Deserialize, ToSchema)]
 #[serde(default, deny_unknown_fields)]
 pub struct ListMetrics {
-    /// A selector. Without `*` or labels, it matches any part of a name.
+    /// A selector. Without `*` or labels, it matches any part of a name or short name.
     pub pattern: Option<String>,
     /// The node's name. Defaults to this node.
     pub node: Option<String>,
-    /// Omits the metrics of the host's collectors.
+    /// Omits the metrics of the host and the daemon.
     pub pushed: bool,
 }
 

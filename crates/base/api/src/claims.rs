@@ -5,6 +5,15 @@ use peermon_model::{Resources, Snapshot, limits};
 use serde::{Deserialize, Serialize};
 use std::time::Duration;
 
+/// Lists all active claims in the cluster.
+#[derive(Clone, Debug, Serialize, Deserialize, utoipa::ToSchema)]
+pub struct ListClaims {}
+
+impl Call for ListClaims {
+    type Response = Vec<ClaimView>;
+    const ROUTE: Route = Route::query("claims");
+}
+
 /// Creates or renews a claim.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize, utoipa::ToSchema)]
 #[serde(deny_unknown_fields, default)]

@@ -1,9 +1,8 @@
 //! Per-device statistics of the local host. These are not gossiped.
 
-use peermon_model::{Sample, Samples};
+use peermon_model::{Point, SeriesKey};
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
-use std::sync::Arc;
 
 /// Statistics for each device of a host.
 ///
@@ -14,15 +13,15 @@ pub struct DeviceStats {
     pub name: String,
     /// Age of the data in seconds. File system usage and CPU frequencies may be up to 30 s older.
     pub age_seconds: f64,
-    /// Logical CPUs, in kernel order.
+    /// Logical CPUs, sorted by number.
     pub cpus: Vec<CpuView>,
     /// Memory usage.
     pub memory: MemoryView,
-    /// Block devices, including composite ones such as RAID arrays, in kernel order.
+    /// Block devices, including composite ones such as RAID arrays, in order of appearance.
     pub disks: Vec<DiskView>,
     /// File systems, sorted by mount point.
     pub file_systems: Vec<FileSystemView>,
-    /// Network interfaces, in kernel order.
+    /// Network interfaces, in order of appearance.
     pub interfaces: Vec<InterfaceView>,
     /// GPUs, in driver order.
     #[serde(default)]
@@ -156,20 +155,29 @@ pub struct InterfaceView {
 }
 
 impl DeviceStats {
-    /// Groups `samples` by device.
-    pub fn from_samples(name: String, samples: &Samples, age_seconds: f64) -> Self {
+    /// Groups the latest samples of one host's collectors by device. Values that are not finite
+    /// count as unknown.
+    pub fn from_points(name: String, points: &[Point], age_seconds: f64) -> Self {
+        // Series are registered in the order in which the kernel lists the devices.
+        let mut points: Vec<_> = points.iter().filter(|p| p.value.is_finite()).collect();
+        points.sort_by_key(|point| point.series.id);
+
         let mut builder = StatsBuilder::default();
-        samples
-            .list
-            .iter()
-            .for_each(|sample| builder.add_sample(sample));
+        for point in &points {
+            builder.add_device(&point.series.key);
+        }
+        for point in &points {
+            builder.add_value(&point.series.key, point.value);
+        }
+
+        let mut cpus = builder.cpus.list;
+        cpus.sort_by_key(|cpu| cpu.name.parse::<u32>().ok());
         let mut file_systems = builder.file_systems.list;
         file_systems.sort_by(|a, b| a.mountpoint.cmp(&b.mountpoint));
-
         DeviceStats {
             name,
             age_seconds,
-            cpus: builder.cpus.list,
+            cpus,
             memory: builder.memory,
             disks: builder.disks.list,
             file_systems,
@@ -180,38 +188,24 @@ impl DeviceStats {
 }
 
 /// Devices of one type, in order of first appearance.
+#[derive(Default)]
 struct DeviceList<T> {
     list: Vec<T>,
-    indices: BTreeMap<Arc<str>, usize>,
+    indices: BTreeMap<String, usize>,
 }
 
-impl<T> Default for DeviceList<T> {
-    fn default() -> Self {
-        DeviceList {
-            list: Vec::new(),
-            indices: BTreeMap::new(),
+impl<T: Default> DeviceList<T> {
+    /// Returns the device with this name, adding it if necessary.
+    fn add(&mut self, name: &str) -> &mut T {
+        let index = *self.indices.entry(name.into()).or_insert(self.list.len());
+        if index == self.list.len() {
+            self.list.push(T::default());
         }
+        &mut self.list[index]
     }
-}
 
-impl<T> DeviceList<T> {
-    /// Returns the device named `instance`. A missing device is added only if `create` is given.
-    fn get_or_create(
-        &mut self,
-        instance: &Arc<str>,
-        create: Option<impl FnOnce() -> T>,
-    ) -> Option<&mut T> {
-        let index = match (self.indices.get(instance), create) {
-            (Some(index), _) => *index,
-            (None, None) => return None,
-            (None, Some(create)) => {
-                self.list.push(create());
-                self.indices
-                    .insert(Arc::clone(instance), self.list.len() - 1);
-                self.list.len() - 1
-            }
-        };
-        self.list.get_mut(index)
+    fn get(&mut self, name: &str) -> Option<&mut T> {
+        self.list.get_mut(*self.indices.get(name)?)
     }
 }
 
@@ -226,152 +220,141 @@ struct StatsBuilder {
 }
 
 impl StatsBuilder {
-    fn add_sample(&mut self, sample: &Sample) {
-        let name = &*sample.metric.name;
-        match (name.split_once(".{}."), &sample.instance) {
-            (None, None) => self.add_memory(name, sample.value),
-            (Some(("cpu", suffix)), Some(i)) => self.add_cpu(i, suffix, sample.value),
-            (Some(("disk", suffix)), Some(i)) => self.add_disk(i, suffix, sample.value),
-            (Some(("fs", suffix)), Some(i)) => self.add_file_system(i, suffix, sample),
-            (Some(("gpu", suffix)), Some(i)) => self.add_gpu(i, suffix, sample.value),
-            (Some(("net", suffix)), Some(i)) => self.add_interface(i, suffix, sample.value),
-            _ => {}
-        }
-    }
-
-    fn add_gpu(&mut self, instance: &Arc<str>, suffix: &str, value: f64) {
-        let create = || GpuView {
-            name: instance.to_string(),
-            ..GpuView::default()
-        };
-        let Some(gpu) = self.gpus.get_or_create(instance, Some(create)) else {
-            return;
-        };
-        match suffix {
-            "busy" => gpu.busy = Some(value),
-            "mem.used" => gpu.mem_used = Some(value as u64),
-            "mem.total" => gpu.mem_total = Some(value as u64),
-            "temperature" => gpu.temperature = Some(value),
-            "power" => gpu.power = Some(value),
-            _ => {}
-        }
-    }
-
-    fn add_memory(&mut self, name: &str, value: f64) {
-        let m = &mut self.memory;
-        let field = match name {
-            "mem.info.total" => &mut m.total,
-            "mem.available" => &mut m.available,
-            "mem.free" => &mut m.free,
-            "mem.buffers" => &mut m.buffers,
-            "mem.cached" => &mut m.cached,
-            "mem.shared" => &mut m.shared,
-            "mem.slab" => &mut m.kernel,
-            "mem.dirty" => &mut m.dirty,
-            "swap.info.total" => &mut m.swap_total,
-            "swap.used" => &mut m.swap_used,
-            "swap.in.rate" => return m.swap_in = Some(value),
-            "swap.out.rate" => return m.swap_out = Some(value),
-            _ => return,
-        };
-        *field = Some(value as u64);
-    }
-
-    fn add_cpu(&mut self, instance: &Arc<str>, suffix: &str, value: f64) {
-        // Only time counters prove that a CPU exists. A cached frequency can outlive its CPU.
-        let create = || CpuView {
-            name: instance.to_string(),
-            ..CpuView::default()
-        };
-        let Some(cpu) = self.cpus.get_or_create(
-            instance,
-            matches!(suffix, "busy" | "user.seconds").then_some(create),
-        ) else {
-            return;
-        };
-        match suffix {
-            "busy" => cpu.busy = Some(value),
-            "system" => cpu.system = Some(value),
-            "iowait" => cpu.iowait = Some(value),
-            "frequency" => cpu.frequency = Some(value),
-            _ => {}
-        }
-    }
-
-    fn add_disk(&mut self, instance: &Arc<str>, suffix: &str, value: f64) {
-        let create = || DiskView {
-            name: instance.to_string(),
-            ..DiskView::default()
-        };
-        let Some(disk) = self.disks.get_or_create(instance, Some(create)) else {
-            return;
-        };
-        match suffix {
-            "busy" => disk.busy = Some(value),
-            "read.rate" => disk.read = Some(value),
-            "write.rate" => disk.written = Some(value),
-            "reads.rate" => disk.reads = Some(value),
-            "writes.rate" => disk.writes = Some(value),
-            "latency" => disk.latency_seconds = Some(value),
-            "queue" => disk.queue = Some(value),
-            _ => {}
-        }
-    }
-
-    fn add_file_system(&mut self, instance: &Arc<str>, suffix: &str, sample: &Sample) {
-        let create = || FileSystemView {
-            mountpoint: instance.to_string(),
-            responsive: true,
-            ..FileSystemView::default()
-        };
-        let Some(fs) = self.file_systems.get_or_create(instance, Some(create)) else {
-            return;
-        };
-
-        for (label, value) in sample.labels.iter().flat_map(|l| l.iter()) {
-            let field = match *label {
-                "mountpoint" => &mut fs.mountpoint,
-                "device" => &mut fs.device,
-                "fstype" => &mut fs.kind,
-                _ => continue,
-            };
-            if field != value {
-                field.clone_from(value);
+    /// Adds the device that a series proves to exist. Series that are read less often, such as a
+    /// CPU's frequency, can outlive their device.
+    fn add_device(&mut self, key: &SeriesKey) {
+        let device = key.label("device");
+        match key.metric.as_str() {
+            "node_cpu_seconds_total" | "peermon_cpu_thread_busy_ratio" => {
+                self.cpus.add(key.label("cpu")).name = key.label("cpu").into();
             }
-        }
-
-        match suffix {
-            "size" => fs.size = Some(sample.value as u64),
-            "available" => fs.available = Some(sample.value as u64),
-            "used" => fs.used = Some(sample.value),
-            "read_only" => fs.read_only = sample.value != 0.0,
-            "error" => fs.responsive = sample.value == 0.0,
+            "node_disk_reads_completed_total" | "peermon_disk_device_busy_ratio" => {
+                self.disks.add(device).name = device.into();
+            }
+            "node_network_receive_bytes_total" => self.interfaces.add(device).name = device.into(),
+            "node_filesystem_device_error" | "node_filesystem_size_bytes" => {
+                *self.file_systems.add(key.label("mountpoint")) = FileSystemView {
+                    mountpoint: key.label("mountpoint").into(),
+                    device: device.into(),
+                    kind: key.label("fstype").into(),
+                    responsive: true,
+                    ..FileSystemView::default()
+                };
+            }
+            name if name.starts_with("peermon_gpu_") && key.labels.contains_key("gpu") => {
+                self.gpus.add(key.label("gpu")).name = key.label("gpu").into();
+            }
             _ => {}
         }
     }
 
-    fn add_interface(&mut self, instance: &Arc<str>, suffix: &str, value: f64) {
-        // Only the byte counter proves that an interface exists. Cached queue and ring sizes can
-        // outlive it.
-        let create = || InterfaceView {
-            name: instance.to_string(),
-            ..InterfaceView::default()
-        };
-        let Some(net) = self
-            .interfaces
-            .get_or_create(instance, (suffix == "rx.bytes").then_some(create))
-        else {
-            return;
-        };
-        match suffix {
-            "rx.rate" => net.received = Some(value),
-            "tx.rate" => net.sent = Some(value),
-            "rx.bytes" => net.received_bytes = Some(value as u64),
-            "tx.bytes" => net.sent_bytes = Some(value as u64),
-            "drops.rate" => net.drops = Some(value),
-            "errors.rate" => net.errors = Some(value),
-            "speed" => net.speed = Some(value),
-            "carrier" => net.link = Some(value != 0.0),
+    fn add_value(&mut self, key: &SeriesKey, value: f64) {
+        let name = key.metric.as_str();
+        self.memory.set(name, value);
+        if let Some(cpu) = self.cpus.get(key.label("cpu")) {
+            cpu.set(name, value);
+        }
+        if let Some(disk) = self.disks.get(key.label("device")) {
+            disk.set(name, value);
+        }
+        if let Some(interface) = self.interfaces.get(key.label("device")) {
+            interface.set(name, value);
+        }
+        if let Some(file_system) = self.file_systems.get(key.label("mountpoint")) {
+            file_system.set(name, value);
+        }
+        if let Some(gpu) = self.gpus.get(key.label("gpu")) {
+            gpu.set(name, value);
+        }
+    }
+}
+
+impl GpuView {
+    fn set(&mut self, metric: &str, value: f64) {
+        match metric {
+            "peermon_gpu_device_busy_ratio" => self.busy = Some(value),
+            "peermon_gpu_device_mem_used_bytes" => self.mem_used = Some(value as u64),
+            "peermon_gpu_device_mem_total_bytes" => self.mem_total = Some(value as u64),
+            "peermon_gpu_temperature_celsius" => self.temperature = Some(value),
+            "peermon_gpu_power_watts" => self.power = Some(value),
+            _ => {}
+        }
+    }
+}
+
+impl MemoryView {
+    fn set(&mut self, metric: &str, value: f64) {
+        let bytes = Some(value as u64);
+        match metric {
+            "node_memory_MemTotal_bytes" => self.total = bytes,
+            "peermon_mem_available_bytes" => self.available = bytes,
+            "node_memory_MemFree_bytes" => self.free = bytes,
+            "node_memory_Buffers_bytes" => self.buffers = bytes,
+            "node_memory_Cached_bytes" => self.cached = bytes,
+            "node_memory_Shmem_bytes" => self.shared = bytes,
+            "node_memory_Slab_bytes" => self.kernel = bytes,
+            "node_memory_Dirty_bytes" => self.dirty = bytes,
+            "node_memory_SwapTotal_bytes" => self.swap_total = bytes,
+            "peermon_swap_used_bytes" => self.swap_used = bytes,
+            "peermon_swap_in_bytes_per_second" => self.swap_in = Some(value),
+            "peermon_swap_out_bytes_per_second" => self.swap_out = Some(value),
+            _ => {}
+        }
+    }
+}
+
+impl CpuView {
+    fn set(&mut self, metric: &str, value: f64) {
+        match metric {
+            "peermon_cpu_thread_busy_ratio" => self.busy = Some(value),
+            "peermon_cpu_thread_system_ratio" => self.system = Some(value),
+            "peermon_cpu_thread_iowait_ratio" => self.iowait = Some(value),
+            "node_cpu_scaling_frequency_hertz" => self.frequency = Some(value),
+            _ => {}
+        }
+    }
+}
+
+impl DiskView {
+    fn set(&mut self, metric: &str, value: f64) {
+        match metric {
+            "peermon_disk_device_busy_ratio" => self.busy = Some(value),
+            "peermon_disk_read_bytes_per_second" => self.read = Some(value),
+            "peermon_disk_write_bytes_per_second" => self.written = Some(value),
+            "peermon_disk_reads_per_second" => self.reads = Some(value),
+            "peermon_disk_writes_per_second" => self.writes = Some(value),
+            "peermon_disk_latency_seconds" => self.latency_seconds = Some(value),
+            "node_disk_io_now" => self.queue = Some(value),
+            _ => {}
+        }
+    }
+}
+
+impl FileSystemView {
+    fn set(&mut self, metric: &str, value: f64) {
+        match metric {
+            "node_filesystem_size_bytes" => self.size = Some(value as u64),
+            "node_filesystem_avail_bytes" => self.available = Some(value as u64),
+            "peermon_filesystem_used_ratio" => self.used = Some(value),
+            "node_filesystem_readonly" => self.read_only = value != 0.0,
+            "node_filesystem_device_error" => self.responsive = value == 0.0,
+            _ => {}
+        }
+    }
+}
+
+impl InterfaceView {
+    fn set(&mut self, metric: &str, value: f64) {
+        match metric {
+            "peermon_network_receive_bytes_per_second" => self.received = Some(value),
+            "peermon_network_transmit_bytes_per_second" => self.sent = Some(value),
+            "node_network_receive_bytes_total" => self.received_bytes = Some(value as u64),
+            "node_network_transmit_bytes_total" => self.sent_bytes = Some(value as u64),
+            "peermon_network_drops_per_second" => self.drops = Some(value),
+            "peermon_network_errors_per_second" => self.errors = Some(value),
+            // The kernel reports an unknown speed as a negative number.
+            "node_network_speed_bytes" if value > 0.0 => self.speed = Some(value * 8.0),
+            "node_network_carrier" => self.link = Some(value != 0.0),
             _ => {}
         }
     }
@@ -380,76 +363,54 @@ impl StatsBuilder {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use peermon_model::Metric;
-    use peermon_model::Unit::None as NoUnit;
+    use peermon_model::{Kind, Series, SeriesId, Timestamp, Unit};
 
-    const fn gauge(name: &'static str) -> Metric {
-        Metric::gauge(name, NoUnit, "")
-    }
-    static METRICS: [Metric; 17] = [
-        gauge("cpu.{}.busy"),
-        gauge("cpu.{}.user.seconds"),
-        gauge("cpu.{}.system"),
-        gauge("cpu.{}.frequency"),
-        gauge("cpu.core.{}.throttles"),
-        gauge("cpu.busy"),
-        gauge("mem.info.total"),
-        gauge("swap.in.rate"),
-        gauge("disk.{}.read.ops"),
-        gauge("disk.{}.latency"),
-        gauge("fs.{}.size"),
-        gauge("fs.{}.used"),
-        gauge("fs.{}.error"),
-        gauge("net.{}.rx.bytes"),
-        gauge("net.{}.drops.rate"),
-        gauge("net.{}.rx.ring"),
-        gauge("net.{}.carrier"),
-    ];
-
-    /// Builds statistics from `(metric, instance, value)` tuples, adding labels to file system
-    /// samples.
+    /// Builds statistics from metric names, labels written as `a=1,b=2`, and values.
     fn device_stats(samples: &[(&str, &str, f64)]) -> DeviceStats {
-        let sample = |(name, instance, value): &(&str, &str, f64)| Sample {
-            metric: METRICS
-                .iter()
-                .find(|a| a.name == *name)
-                .expect("metric should be registered")
-                .into(),
-            instance: (!instance.is_empty()).then(|| (*instance).into()),
-            labels: name.starts_with("fs").then(|| {
-                [
-                    ("mountpoint", format!("/{instance}")),
-                    ("fstype", "ext4".into()),
-                ]
-                .into()
-            }),
-            value: *value,
-        };
-        let samples = Samples {
-            list: samples.iter().map(sample).collect(),
-            ..Samples::default()
-        };
-        DeviceStats::from_samples("a".into(), &samples, 0.5)
+        let mut points = Vec::new();
+        for (id, (metric, labels, value)) in (0..).zip(samples) {
+            let mut key = SeriesKey::new("a", *metric);
+            for (name, value) in labels.split(',').filter_map(|pair| pair.split_once('=')) {
+                key = key.with_label(name, value);
+            }
+            let series = Series {
+                id: SeriesId(id),
+                key,
+                unit: Unit::None,
+                kind: Kind::Gauge,
+                producer: None,
+            };
+            points.push(Point {
+                series: series.into(),
+                time: Timestamp(0),
+                value: *value,
+            });
+        }
+        DeviceStats::from_points("a".into(), &points, 0.5)
     }
 
     #[test]
     fn samples_are_grouped_by_device() {
+        let first_mount = "mountpoint=/a,fstype=ext4";
+        let second_mount = "mountpoint=/b,fstype=ext4";
         let stats = device_stats(&[
-            ("cpu.busy", "", 0.3),
-            ("cpu.{}.user.seconds", "0", 8.0),
-            ("cpu.{}.busy", "1", 0.5),
-            ("cpu.{}.system", "1", 0.25),
-            ("cpu.{}.frequency", "1", 3e9),
-            ("mem.info.total", "", 64.0),
-            ("swap.in.rate", "", 1.5),
-            ("disk.{}.read.ops", "sda", 7.0),
-            ("disk.{}.latency", "sda", 0.01),
-            ("fs.{}.size", "b", 100.0),
-            ("fs.{}.error", "b", 0.0),
-            ("fs.{}.error", "a", 1.0),
-            ("net.{}.rx.bytes", "eth0", 9.0),
-            ("net.{}.drops.rate", "eth0", 2.0),
-            ("net.{}.carrier", "eth0", 0.0),
+            ("peermon_cpu_busy_ratio", "", 0.3),
+            ("node_cpu_scaling_frequency_hertz", "cpu=10", 3e9),
+            ("peermon_cpu_thread_busy_ratio", "cpu=10", 0.5),
+            ("peermon_cpu_thread_system_ratio", "cpu=10", 0.25),
+            ("node_cpu_seconds_total", "cpu=2,mode=user", 8.0),
+            ("node_memory_MemTotal_bytes", "", 64.0),
+            ("node_memory_MemFree_bytes", "", f64::NAN),
+            ("peermon_swap_in_bytes_per_second", "", 1.5),
+            ("node_disk_reads_completed_total", "device=sda", 7.0),
+            ("peermon_disk_latency_seconds", "device=sda", 0.01),
+            ("node_filesystem_size_bytes", second_mount, 100.0),
+            ("node_filesystem_device_error", second_mount, 0.0),
+            ("node_filesystem_device_error", first_mount, 1.0),
+            ("node_network_receive_bytes_total", "device=eth0", 9.0),
+            ("peermon_network_drops_per_second", "device=eth0", 2.0),
+            ("node_network_carrier", "device=eth0", 0.0),
+            ("node_network_speed_bytes", "device=eth0", 125e6),
         ]);
 
         assert_eq!((stats.name.as_str(), stats.age_seconds), ("a", 0.5));
@@ -461,9 +422,9 @@ mod tests {
             busy: Some(0.5),
             system: Some(0.25),
             frequency: Some(3e9),
-            ..cpu("1")
+            ..cpu("10")
         };
-        assert_eq!(stats.cpus, [cpu("0"), second]);
+        assert_eq!(stats.cpus, [cpu("2"), second]);
         assert_eq!(
             stats.memory,
             MemoryView {
@@ -498,6 +459,7 @@ mod tests {
             received_bytes: Some(9),
             drops: Some(2.0),
             link: Some(false),
+            speed: Some(1e9),
             ..InterfaceView::default()
         };
         assert_eq!(stats.interfaces, [eth0]);
@@ -506,9 +468,9 @@ mod tests {
     #[test]
     fn cached_samples_do_not_recreate_removed_devices() {
         let stats = device_stats(&[
-            ("cpu.{}.frequency", "7", 3e9),
-            ("cpu.core.{}.throttles", "0", 1.0),
-            ("net.{}.rx.ring", "veth9", 512.0),
+            ("node_cpu_scaling_frequency_hertz", "cpu=7", 3e9),
+            ("node_cpu_core_throttles_total", "core=0", 1.0),
+            ("node_network_speed_bytes", "device=veth9", 512.0),
         ]);
         assert_eq!(
             stats,

@@ -40,12 +40,18 @@ pub trait Subscribe: Message {
     type Item: Message;
     /// Where the request is served, and to whom.
     const ROUTE: Route;
+
+    /// Returns the name of the server-sent event for an encoded item, unless it is the default one.
+    fn event_name(_item: &[u8]) -> Option<&'static str> {
+        None
+    }
 }
 
 /// The path, encoding and access rule of an endpoint.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct Route {
-    /// The unique path below `/api/v1/`, such as `alerts/rules`.
+    /// The path below `/api/v1/`, such as `alerts/rules`. A query and a control request may share
+    /// one. In a query, a segment such as `{node}` holds the request's field of that name.
     pub path: &'static str,
     /// How requests are sent.
     pub method: Method,
@@ -53,6 +59,10 @@ pub struct Route {
     pub role: Role,
     /// The time limit for the response, or for opening the stream.
     pub timeout: Duration,
+    /// The query parameter that defaults to the request's `Host` header.
+    pub host_parameter: Option<&'static str>,
+    /// Whether the stream follows the whole cluster table. A client may open fewer of these.
+    pub is_table_stream: bool,
 }
 
 /// How a request is sent.
@@ -60,9 +70,15 @@ pub struct Route {
 pub enum Method {
     /// HTTP GET with a query string. The request's fields must be scalars or lists of scalars.
     Query,
+    /// Like [`Method::Query`], but the response is a `String`, which is the body of the response.
+    Text {
+        /// The media type of the response.
+        content_type: &'static str,
+    },
     /// HTTP POST with a JSON body.
     Control,
-    /// HTTP POST in another system's format. The request and response each wrap a `Vec<u8>`.
+    /// HTTP POST in another system's format. The request wraps a [`RawRequest`], and the response
+    /// is a `Vec<u8>`.
     Raw {
         /// The media type of both bodies.
         content_type: &'static str,
@@ -75,6 +91,24 @@ pub enum Method {
     PeerBinary,
 }
 
+/// What an endpoint with [`Method::Raw`] receives of an HTTP request.
+#[derive(Clone, Debug, Default, Serialize, serde::Deserialize, utoipa::ToSchema)]
+pub struct RawRequest {
+    /// The body, still compressed.
+    pub body: Vec<u8>,
+    /// The URL's query string, without `?`.
+    pub query: String,
+    /// The `User-Agent` header, or empty.
+    pub user_agent: String,
+}
+
+impl Method {
+    /// Returns whether requests are HTTP GET with a query string.
+    pub const fn is_get(self) -> bool {
+        matches!(self, Method::Query | Method::Text { .. })
+    }
+}
+
 impl Route {
     /// Declares a read-only endpoint that viewers may call.
     pub const fn query(path: &'static str) -> Route {
@@ -83,6 +117,16 @@ impl Route {
             method: Method::Query,
             role: Role::Viewer,
             timeout: Duration::from_secs(10),
+            host_parameter: None,
+            is_table_stream: false,
+        }
+    }
+
+    /// Declares a read-only endpoint that returns text. See [`Method::Text`].
+    pub const fn text(path: &'static str, content_type: &'static str) -> Route {
+        Route {
+            method: Method::Text { content_type },
+            ..Route::query(path)
         }
     }
 
@@ -137,6 +181,28 @@ impl Route {
         Route { timeout, ..self }
     }
 
+    /// Makes the query parameter `name` default to the request's `Host` header.
+    pub const fn host_parameter(self, name: &'static str) -> Route {
+        Route {
+            host_parameter: Some(name),
+            ..self
+        }
+    }
+
+    /// Marks a stream that follows the whole cluster table.
+    pub const fn table_stream(self) -> Route {
+        Route {
+            is_table_stream: true,
+            ..self
+        }
+    }
+
+    /// Returns the names of the fields that are sent in the path.
+    pub fn path_parameters(&self) -> impl Iterator<Item = &'static str> + use<> {
+        let segments = self.path.split('/');
+        segments.filter_map(|segment| segment.strip_prefix('{')?.strip_suffix('}'))
+    }
+
     /// Returns whether the endpoint is served to members instead of API clients.
     pub const fn is_peer(&self) -> bool {
         matches!(self.method, Method::Peer | Method::PeerBinary)
@@ -151,11 +217,11 @@ pub mod codec {
     /// Maximum memory of a decoded request from a peer, in bytes. A full notification log fits.
     pub const REQUEST_MEMORY_MAX: usize = 16 << 20;
     /// Maximum memory of a decoded response from a peer: three times its largest encoded size.
-    const RESPONSE_MEMORY_MAX: usize = 48 << 20;
+    pub(super) const RESPONSE_MEMORY_MAX: usize = 48 << 20;
 
     /// Encodes a request.
     pub fn encode_request<T: Message>(route: &Route, request: &T) -> Result<Vec<u8>, Error> {
-        if route.method != Method::Query {
+        if !route.method.is_get() {
             return encode_response(route, request);
         }
         serde_html_form::to_string(request)
@@ -166,7 +232,7 @@ pub mod codec {
     /// Decodes a request.
     pub fn decode_request<T: Message>(route: &Route, bytes: &[u8]) -> Result<T, Error> {
         let invalid = |cause| Error::BadRequest(format!("invalid request: {cause}"));
-        if route.method != Method::Query {
+        if !route.method.is_get() {
             return decode(route, bytes, REQUEST_MEMORY_MAX, invalid);
         }
         serde_path_to_error::deserialize(serde_html_form::Deserializer::from_bytes(bytes))
@@ -186,19 +252,23 @@ pub mod codec {
 
     /// Decodes a response.
     pub fn decode_response<T: Message>(route: &Route, bytes: &[u8]) -> Result<T, Error> {
-        decode(route, bytes, RESPONSE_MEMORY_MAX, |e| {
-            Error::Unavailable(format!(
-                "invalid response: {e}; check that both ends run the same version of peermon"
-            ))
+        decode(route, bytes, RESPONSE_MEMORY_MAX, |cause| {
+            invalid_response(&cause)
         })
     }
 
+    pub(super) fn invalid_response(cause: &str) -> Error {
+        Error::Unavailable(format!(
+            "invalid response: {cause}; check that both ends run the same version of peermon"
+        ))
+    }
+
     /// Decodes a message. One from a peer may take at most `memory_max` bytes.
-    fn decode<T: Message>(
+    pub(super) fn decode<T: Message>(
         route: &Route,
         bytes: &[u8],
         memory_max: usize,
-        invalid: fn(String) -> Error,
+        invalid: impl FnOnce(String) -> Error,
     ) -> Result<T, Error> {
         let allowance = Allowance::new(if route.is_peer() {
             memory_max
@@ -244,6 +314,8 @@ pub struct EndpointInfo {
     pub route: Route,
     /// Whether the request implements [`Subscribe`].
     pub streaming: bool,
+    /// See [`Subscribe::event_name`].
+    pub event_name: fn(&[u8]) -> Option<&'static str>,
     /// Returns the schemas of the request and response, and adds those they refer to.
     pub schemas: fn(&mut Schemas) -> [RefOr<Schema>; 2],
 }
@@ -254,7 +326,10 @@ pub trait Dispatch: Send + Sync {
     fn endpoints(&self) -> Vec<EndpointInfo>;
 
     /// Checks the caller's role and serves an encoded request within the route's time limit.
-    fn dispatch(&self, caller: Caller, path: &str, request: Vec<u8>) -> Reply;
+    ///
+    /// `method` chooses between a query and a control request with the same path. Only the caller's
+    /// identity chooses between the endpoints for members and those for API clients.
+    fn dispatch(&self, caller: Caller, method: Method, path: &str, request: Vec<u8>) -> Reply;
 }
 
 /// A blocking connection to the daemon's endpoints. [`ConnectionExt`] has the typed methods.
@@ -275,6 +350,11 @@ pub trait Connection: Send + Sync {
 
     /// Sends an encoded [`Subscribe`] request.
     fn open(&self, route: &Route, request: Vec<u8>) -> Result<Receive, Error>;
+
+    /// Returns the error for a response that cannot be decoded.
+    fn invalid_response(&self, _route: &Route, cause: &str) -> Error {
+        codec::invalid_response(cause)
+    }
 }
 
 /// Waits up to the given time for the next encoded response. Dropping it ends the subscription.
@@ -286,7 +366,9 @@ pub trait ConnectionExt: Connection {
     fn call<R: Call>(&self, request: &R) -> Result<R::Response, Error> {
         let encoded = codec::encode_request(&R::ROUTE, request)?;
         let response = self.send_and_sign(&R::ROUTE, encoded, &|body| request.asks_for(body))?;
-        codec::decode_response(&R::ROUTE, &response)
+        codec::decode(&R::ROUTE, &response, codec::RESPONSE_MEMORY_MAX, |cause| {
+            self.invalid_response(&R::ROUTE, &cause)
+        })
     }
 
     /// Opens a stream.

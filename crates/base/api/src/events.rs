@@ -1,4 +1,5 @@
 //! Cluster events and the bounded channel that delivers them to a subscriber.
+use crate::{Route, Subscribe};
 use serde::{Deserialize, Serialize};
 use std::sync::mpsc::{
     Receiver, RecvTimeoutError, SyncSender, TryRecvError, TrySendError, sync_channel,
@@ -6,6 +7,22 @@ use std::sync::mpsc::{
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError, atomic::AtomicU64, atomic::Ordering};
 use std::task::{Context, Poll, Waker};
 use std::time::Duration;
+
+/// Streams membership and record changes.
+///
+/// The server-sent events are named `member`, `record` and `lost`.
+#[derive(Clone, Debug, Serialize, Deserialize, utoipa::ToSchema)]
+pub struct WatchEvents {}
+
+impl Subscribe for WatchEvents {
+    type Item = Event;
+    const ROUTE: Route = Route::query("events").table_stream();
+
+    fn event_name(item: &[u8]) -> Option<&'static str> {
+        let event: Event = serde_json::from_slice(item).ok()?;
+        Some(event.kind())
+    }
+}
 
 /// A change in the cluster, as delivered to subscribers.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize, utoipa::ToSchema)]

@@ -1,7 +1,7 @@
 //! Queries over stored samples and events.
 
 use crate::{Call, JournalEvent, Route};
-use peermon_model::{Kind, Labels, Timestamp, Unit};
+use peermon_model::{Float, Kind, Labels, Timestamp, Unit};
 use serde::{Deserialize, Serialize};
 use std::time::Duration;
 use utoipa::ToSchema;
@@ -13,9 +13,9 @@ pub const QUERY_TIMEOUT: Duration = Duration::from_mins(1);
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize, ToSchema)]
 #[serde(deny_unknown_fields, default)]
 pub struct HistoryQuery {
-    /// A selector such as `cpu.busy` or `net.*.rx.bytes`. Repeatable. At least one is required.
+    /// A selector such as `cpu.busy` or `node_network_up{device!="lo"}`. Repeatable. At least one is required.
     pub selector: Vec<String>,
-    /// A node name, node set or group. Defaults to all nodes.
+    /// A node name, node set or group. Defaults to the nodes that `instance` matchers allow.
     pub nodes: Option<String>,
     /// The start in Unix seconds, inclusive.
     pub from: Option<Timestamp>,
@@ -31,8 +31,8 @@ pub struct HistoryQuery {
     pub raw: bool,
     /// Combines the samples of a step, and the series of a group.
     pub aggregate: HistoryAggregate,
-    /// Combines series that agree on this label of the series or its node. Repeatable. `node` is
-    /// the node's name, and `metric` gives one series per metric.
+    /// Combines series that agree on this label of the series or its node. Repeatable.
+    /// `instance` or `node` is the node's name, and `metric` gives one series per metric.
     pub by: Vec<String>,
     /// Includes the lowest and highest sample of each step.
     pub bands: bool,
@@ -100,7 +100,7 @@ pub struct HistorySeries {
     pub node: String,
     /// The metric name.
     pub metric: String,
-    /// The labels.
+    /// The other labels. `job` is omitted if it is `node`, unless the query groups by it.
     #[schema(value_type = std::collections::BTreeMap<String, String>)]
     pub labels: Labels,
     /// The base unit of the values.
@@ -108,16 +108,37 @@ pub struct HistorySeries {
     /// Gauge or counter. The values of a counter are rates per second unless the query is `raw`.
     pub kind: Kind,
     /// `[time, value]` pairs, oldest first. The time is the start of the step, in Unix seconds.
-    /// Steps without samples are omitted.
-    #[schema(value_type = Vec<Vec<f64>>)]
+    /// Steps without samples are omitted. A step is NaN or infinite only if all its samples are.
+    #[serde(with = "peermon_model::float::points")]
+    #[schema(value_type = Vec<Vec<Float>>)]
     pub points: Vec<(Timestamp, f64)>,
     /// `[min, max]` for each point, if requested.
-    #[serde(default, skip_serializing_if = "Vec::is_empty")]
-    #[schema(value_type = Vec<Vec<f64>>)]
+    #[serde(default, skip_serializing_if = "Vec::is_empty", with = "bands")]
+    #[schema(value_type = Vec<Vec<Float>>)]
     pub bands: Vec<(f64, f64)>,
     /// The linear prediction, if requested and there are enough points.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub forecast: Option<HistoryForecast>,
+}
+
+/// Serialises the bounds of bands as [`Float`]s.
+mod bands {
+    use peermon_model::Float;
+    use serde::{Deserialize, Deserializer, Serializer};
+
+    pub(super) fn serialize<S: Serializer>(
+        bands: &[(f64, f64)],
+        serializer: S,
+    ) -> Result<S::Ok, S::Error> {
+        serializer.collect_seq(bands.iter().map(|&(min, max)| (Float(min), Float(max))))
+    }
+
+    pub(super) fn deserialize<'de, D: Deserializer<'de>>(
+        deserializer: D,
+    ) -> Result<Vec<(f64, f64)>, D::Error> {
+        let bands = Vec::<(Float, Float)>::deserialize(deserializer)?;
+        Ok(bands.into_iter().map(|(min, max)| (min.0, max.0)).collect())
+    }
 }
 
 /// A least-squares line through a series.

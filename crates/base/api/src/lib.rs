@@ -1,8 +1,9 @@
 //! The interface between the daemon and its frontends.
 //!
-//! [`Service`] reads the local copy of the cluster table. Everything that waits or changes state is
-//! an endpoint: a request type that implements [`Call`] or [`Subscribe`], and is served
-//! asynchronously on behalf of a [`Caller`]. A client has both, as an [`Api`].
+//! Every request is an endpoint: a type that implements [`Call`] or [`Subscribe`], and is served on
+//! behalf of a [`Caller`]. [`Service`] has a method for each endpoint that reads the cluster table,
+//! so that a frontend works the same inside the daemon and through a client. A client has both, as
+//! an [`Api`].
 //!
 //! The doc comments of the serialisable types also appear in the OpenAPI document.
 
@@ -12,6 +13,7 @@ mod caller;
 pub mod channels;
 mod claims;
 mod devices;
+mod discovery;
 mod endpoint;
 mod error;
 mod events;
@@ -22,8 +24,8 @@ mod journal;
 mod limited;
 mod live;
 mod processes;
-pub mod prometheus;
 mod report;
+pub mod select;
 mod series;
 pub mod signing;
 mod socket;
@@ -33,25 +35,25 @@ mod view;
 
 pub use alerts::{Alert, AlertEvidence, AlertList, AlertSeverity, AlertState, ListAlerts};
 pub use caller::{Authenticate, Caller, Identity, Role};
-pub use claims::{CancelClaim, ChooseRequest, ClaimRequest, ClaimTerms};
+pub use claims::{CancelClaim, ChooseRequest, ClaimRequest, ClaimTerms, ListClaims};
 pub use devices::*;
+pub use discovery::{ListScrapeTargets, ScrapeTarget, scrape_targets};
 pub use endpoint::*;
 pub use error::Error;
-pub use events::{Event, EventSink, EventStream, NextEvent};
+pub use events::{Event, EventSink, EventStream, NextEvent, WatchEvents};
 pub use health::{HealthResponse, PeerHealthView, ProbeView, Reachability, ReasonView};
 pub use journal::JournalEvent;
 pub use live::{LiveNode, LiveQuery, LiveReader, LiveRow, LiveUpdate};
 pub use peermon_model::Aggregation;
 pub use processes::*;
-pub use report::{Report, ReportJson, ReportKind, ReportRequest, report};
+pub use report::*;
 pub use series::{Series, SeriesQuery, SeriesResponse, SeriesSummary};
 pub use socket::{SYSTEM_SOCKET, user_socket};
 pub use types::*;
 pub use view::{claims, find_node, list_nodes, select_nodes, zones};
 
-use peermon_model::{Registry, Samples};
-use std::sync::Arc;
-use std::time::Duration;
+use peermon_model::{Point, SeriesId};
+use std::borrow::Cow;
 
 /// Reads a node's view of the cluster. Every role may call every method.
 ///
@@ -90,16 +92,16 @@ impl<T: Service + Connection> Api for T {}
 
 /// Extends [`Service`] with data that is only available inside the daemon process.
 pub trait Local: Service {
-    /// Returns this host's latest samples and their age, or `None` before the first collection.
-    fn samples(&self) -> Option<(Arc<Samples>, Duration)>;
+    /// Returns the latest sample of every series on this node, sorted by key. This counts as
+    /// demand for the collectors that only run while their metrics are read.
+    fn latest(&self) -> Vec<Point>;
 
-    /// Returns the latest sample and help text of each series that was pushed or polled.
-    fn published(&self) -> Vec<(peermon_model::Point, String)> {
-        Vec::new()
-    }
+    /// Returns the description of a series, or `None` if it has ended.
+    fn help(&self, series: SeriesId) -> Option<Cow<'static, str>>;
 
-    /// Returns the registry of all known metrics.
-    fn registry(&self) -> &Registry;
+    /// Reports that a response of `/metrics` could not show `count` series as they are. The
+    /// `example` describes one of them.
+    fn report_collisions(&self, count: usize, example: &str);
 
     /// Returns the changes to the node table since the last call with this `reader`.
     fn live(&self, reader: &mut LiveReader, query: &LiveQuery) -> Result<LiveUpdate, Error>;

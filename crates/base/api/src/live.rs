@@ -1,15 +1,16 @@
 //! Incremental updates of the node table, for user interfaces that refresh continuously.
 
-use crate::{NodeView, NodesQuery, select_nodes};
+use crate::{NodeView, NodesQuery, Route, Subscribe, select_nodes};
 use peermon_model::{Instant, MemberState, NodeEntry, NodeId, PeerFault, Record, Snapshot, Vitals};
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
-/// Parameters of a live update stream.
-#[derive(Clone, Debug, PartialEq, Serialize, Deserialize, utoipa::ToSchema, utoipa::IntoParams)]
-#[into_params(parameter_in = Query)]
+/// Streams the node table and then its changes.
+///
+/// The server-sent events are named `live`.
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize, utoipa::ToSchema)]
 #[serde(deny_unknown_fields, default)]
 pub struct LiveQuery {
     /// Seconds between updates, from 0.25 to 60.
@@ -18,6 +19,15 @@ pub struct LiveQuery {
     /// are still sent.
     #[serde(rename = "where", skip_serializing_if = "Vec::is_empty")]
     pub conditions: Vec<String>,
+}
+
+impl Subscribe for LiveQuery {
+    type Item = LiveUpdate;
+    const ROUTE: Route = Route::query("live").table_stream();
+
+    fn event_name(_: &[u8]) -> Option<&'static str> {
+        Some("live")
+    }
 }
 
 impl LiveQuery {

@@ -1,11 +1,10 @@
 //! Reports: details of one node that gossip does not carry, fetched from that node on demand.
 
 use crate::{
-    Call, Connection, DeviceStats, Error, HealthResponse, Message, ProcessesResponse, Route,
-    Status, codec,
+    Call, Connection, ConnectionExt, DeviceStats, Error, HealthResponse, Message,
+    ProcessesResponse, Route, Status,
 };
 use serde::{Deserialize, Serialize};
-use serde_json::value::RawValue;
 use utoipa::ToSchema;
 
 /// Returns a report from `node`, or from the local node if `node` is `None`.
@@ -15,45 +14,30 @@ use utoipa::ToSchema;
 /// Fails like [`crate::Service::node`], or with [`Error::Unavailable`] if the node is down or
 /// cannot be reached over TCP within a few seconds.
 pub fn report<T: Report>(daemon: &dyn Connection, node: Option<&str>) -> Result<T, Error> {
-    let route = &ReportRequest::ROUTE;
-    let request = ReportRequest {
-        kind: T::KIND,
-        node: node.map(Into::into),
-    };
-    let response = daemon.send(route, codec::encode_request(route, &request)?)?;
-    codec::decode_response(route, &response)
+    match node {
+        Some(node) => daemon.call(&T::remote(node)),
+        None => daemon.call(&T::Local::default()),
+    }
 }
-
-/// Fetches the processes, devices, health or status of any node.
-#[derive(Clone, Debug, Serialize, Deserialize, ToSchema)]
-#[serde(deny_unknown_fields)]
-pub struct ReportRequest {
-    /// The report to fetch.
-    pub kind: ReportKind,
-    /// Name or ID of the node. Defaults to the local node.
-    #[serde(skip_serializing_if = "Option::is_none")]
-    pub node: Option<String>,
-}
-
-impl Call for ReportRequest {
-    type Response = ReportJson;
-    const ROUTE: Route = Route::query("report");
-}
-
-/// A report of the requested kind, exactly as its node sent it.
-#[derive(Debug, Serialize, Deserialize, ToSchema)]
-#[schema(value_type = Object)]
-pub struct ReportJson(pub Box<RawValue>);
 
 /// A response type that can be requested from any node.
-pub trait Report: Message {
-    /// Identifies the report in requests.
+pub trait Report: Message + ToSchema {
+    /// Identifies the report between nodes.
     const KIND: ReportKind;
+    /// The request for the local node's report.
+    type Local: Call<Response = Self> + ToSchema + Default;
+    /// The request for any node's report.
+    type Remote: Call<Response = Self> + ToSchema;
+
+    /// Returns the request for the node with this name or ID.
+    fn remote(node: &str) -> Self::Remote;
+
+    /// Returns the name or ID in a request.
+    fn node(request: &Self::Remote) -> &str;
 }
 
 /// The kinds of report. Peers exchange the position in this list, so add new kinds at the end.
-#[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize, ToSchema)]
-#[serde(rename_all = "snake_case")]
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub enum ReportKind {
     /// The processes and users that use the most resources.
     Processes,
@@ -65,18 +49,78 @@ pub enum ReportKind {
     Status,
 }
 
-impl Report for ProcessesResponse {
-    const KIND: ReportKind = ReportKind::Processes;
+/// Declares a report with its two endpoints, `PATH` and `nodes/{node}/PATH`.
+macro_rules! declare_report {
+    (
+        $kind:ident: $response:ty, path = $path:literal;
+        $(#[$local_doc:meta])* $local:ident;
+        $(#[$remote_doc:meta])* $remote:ident;
+    ) => {
+        $(#[$local_doc])*
+        #[derive(Clone, Debug, Default, Serialize, Deserialize, ToSchema)]
+        pub struct $local {}
+
+        impl Call for $local {
+            type Response = $response;
+            const ROUTE: Route = Route::query($path);
+        }
+
+        $(#[$remote_doc])*
+        #[derive(Clone, Debug, Serialize, Deserialize, ToSchema)]
+        pub struct $remote {
+            /// Node name or ID.
+            pub node: String,
+        }
+
+        impl Call for $remote {
+            type Response = $response;
+            const ROUTE: Route = Route::query(concat!("nodes/{node}/", $path));
+        }
+
+        impl Report for $response {
+            const KIND: ReportKind = ReportKind::$kind;
+            type Local = $local;
+            type Remote = $remote;
+
+            fn remote(node: &str) -> $remote {
+                $remote { node: node.into() }
+            }
+
+            fn node(request: &$remote) -> &str {
+                &request.node
+            }
+        }
+    };
 }
 
-impl Report for DeviceStats {
-    const KIND: ReportKind = ReportKind::Devices;
+declare_report! {
+    Processes: ProcessesResponse, path = "processes";
+    /// Lists the processes and users that use the most resources on this host.
+    GetProcesses;
+    /// Fetches the top processes and users of any node.
+    GetNodeProcesses;
 }
 
-impl Report for HealthResponse {
-    const KIND: ReportKind = ReportKind::Health;
+declare_report! {
+    Devices: DeviceStats, path = "devices";
+    /// Returns this host's CPU, memory, disk, file system and network statistics.
+    GetDevices;
+    /// Fetches the device statistics of any node.
+    GetNodeDevices;
 }
 
-impl Report for Status {
-    const KIND: ReportKind = ReportKind::Status;
+declare_report! {
+    Health: HealthResponse, path = "health";
+    /// Returns the results of self-probes and peer probes.
+    GetHealth;
+    /// Fetches the probe results of any node.
+    GetNodeHealth;
+}
+
+declare_report! {
+    Status: Status, path = "status";
+    /// Returns the daemon's status, resource usage and counters.
+    GetStatus;
+    /// Fetches the daemon status of any node.
+    GetNodeStatus;
 }

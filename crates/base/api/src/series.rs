@@ -1,11 +1,11 @@
 //! Queries over the recent history of every node's vitals.
 
+use crate::{Call, Route};
 use peermon_model::Aggregation;
 use serde::{Deserialize, Serialize};
 
-/// Parameters of a history query.
-#[derive(Clone, Debug, PartialEq, Serialize, Deserialize, utoipa::ToSchema, utoipa::IntoParams)]
-#[into_params(parameter_in = Query)]
+/// Returns the recent history of vitals.
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize, utoipa::ToSchema)]
 #[serde(deny_unknown_fields, default)]
 pub struct SeriesQuery {
     /// Node name or ID. Repeatable. Defaults to all nodes.
@@ -20,6 +20,11 @@ pub struct SeriesQuery {
     pub points: Option<usize>,
     /// Function that combines the samples within each step.
     pub aggregate: Aggregation,
+}
+
+impl Call for SeriesQuery {
+    type Response = SeriesResponse;
+    const ROUTE: Route = Route::query("series");
 }
 
 impl SeriesQuery {

@@ -1,6 +1,6 @@
 //! Request and response types for nodes, zones, placement, status and cluster administration.
 use crate::{Call, Role, Route};
-use serde::{Deserialize, Serialize};
+use serde::{Deserialize, Deserializer, Serialize, de};
 use std::collections::BTreeMap;
 
 /// The membership state of a node.
@@ -21,11 +21,8 @@ pub enum State {
     Stale,
 }
 
-/// Filters and sort order for a node list.
-#[derive(
-    Clone, Debug, Default, PartialEq, Serialize, Deserialize, utoipa::ToSchema, utoipa::IntoParams,
-)]
-#[into_params(parameter_in = Query)]
+/// Lists the nodes in the cluster.
+#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize, utoipa::ToSchema)]
 #[serde(deny_unknown_fields)]
 pub struct NodesQuery {
     /// Include only nodes in this state.
@@ -40,6 +37,23 @@ pub struct NodesQuery {
     /// Expressions to sort by, in descending order. Defaults to sorting by name.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub order: Vec<String>,
+}
+
+impl Call for NodesQuery {
+    type Response = Vec<NodeView>;
+    const ROUTE: Route = Route::query("nodes");
+}
+
+/// Returns a node by name, ID, or an ID prefix of at least 4 digits.
+#[derive(Clone, Debug, Serialize, Deserialize, utoipa::ToSchema)]
+pub struct GetNode {
+    /// Node name or ID.
+    pub node: String,
+}
+
+impl Call for GetNode {
+    type Response = NodeView;
+    const ROUTE: Route = Route::query("nodes/{node}");
 }
 
 /// The value of a fact.
@@ -89,6 +103,15 @@ pub struct NodeView {
     /// Whether this is the local node, which served the request.
     #[serde(default)]
     pub this: bool,
+}
+
+/// Lists the zones, starting with the local one.
+#[derive(Clone, Debug, Serialize, Deserialize, utoipa::ToSchema)]
+pub struct ListZones {}
+
+impl Call for ListZones {
+    type Response = Vec<ZoneView>;
+    const ROUTE: Route = Route::query("zones");
 }
 
 /// A zone as seen from the local node.
@@ -182,14 +205,18 @@ pub enum RankBy {
     Both,
 }
 
-/// Requirements and ranking criteria for selecting nodes.
-#[derive(Clone, Debug, PartialEq, Serialize, Deserialize, utoipa::ToSchema, utoipa::IntoParams)]
-#[into_params(parameter_in = Query)]
+/// Ranks the eligible nodes for a job, best first.
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize, utoipa::ToSchema)]
 #[serde(deny_unknown_fields, default)]
 pub struct BestQuery {
-    /// Number of nodes to return. Defaults to the `span` in `select`, or 1. In a JSON body, 0 also
-    /// selects the default.
-    #[serde(default)]
+    /// Number of nodes to return. Defaults to the `span` in `select`, or 1.
+    // 0 stands for a missing value.
+    #[serde(
+        default,
+        deserialize_with = "positive",
+        skip_serializing_if = "is_zero"
+    )]
+    #[schema(minimum = 1)]
     pub n: usize,
     /// Ranking criterion.
     pub by: RankBy,
@@ -230,6 +257,11 @@ pub struct BestQuery {
     pub include_nodes: bool,
 }
 
+impl Call for BestQuery {
+    type Response = BestResponse;
+    const ROUTE: Route = Route::query("best");
+}
+
 impl BestQuery {
     /// Maximum number of nodes in a response.
     pub const N_MAX: usize = 100_000;
@@ -264,6 +296,20 @@ impl Default for BestQuery {
             include_nodes: false,
         }
     }
+}
+
+fn positive<'de, D: Deserializer<'de>>(deserializer: D) -> Result<usize, D::Error> {
+    match usize::deserialize(deserializer)? {
+        0 => Err(de::Error::custom(format!(
+            "expected an integer from 1 to {}, not 0",
+            BestQuery::N_MAX
+        ))),
+        n => Ok(n),
+    }
+}
+
+fn is_zero(n: &usize) -> bool {
+    *n == 0
 }
 
 /// The result of ranking nodes.
@@ -453,15 +499,13 @@ pub struct CollectorView {
     pub failure: Option<String>,
 }
 
-/// The description of a metric.
+/// The description of a fact.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize, utoipa::ToSchema)]
-pub struct MetricView {
-    /// Dotted name, with `{}` as a placeholder for the instance.
+pub struct FactDefinition {
+    /// Short name, with `{}` as a placeholder for an interface name or a label key.
     pub name: String,
     /// Base unit, such as `bytes`, `seconds` or `ratio`.
     pub unit: String,
-    /// `gauge`, `counter` or `fact`.
-    pub kind: String,
     /// One-sentence description.
     pub help: String,
 }

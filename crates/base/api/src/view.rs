@@ -1,12 +1,12 @@
 //! Conversions from model types to API types.
 
 use crate::{
-    ClaimView, Error, FactValue, MetricView, NodeView, NodesQuery, NoticeView, State, ZoneTotals,
-    ZoneView,
+    ClaimView, Error, FactDefinition, FactValue, NodeView, NodesQuery, NoticeView, State,
+    ZoneTotals, ZoneView,
 };
+use peermon_model::facts::FactKind;
 use peermon_model::{
-    ClaimEntry, Instant, MemberState, Metric, NodeEntry, Notice, Snapshot, Value, ZoneEntry,
-    ZoneSummary,
+    ClaimEntry, Instant, MemberState, NodeEntry, Notice, Snapshot, Value, ZoneEntry, ZoneSummary,
 };
 use std::collections::BTreeMap;
 
@@ -149,7 +149,7 @@ impl NodeView {
             facts: facts
                 .map(|f| {
                     (
-                        f.kind.metric.full_name(f.instance.as_deref()).into_owned(),
+                        f.kind.full_name(f.instance.as_deref()).into_owned(),
                         (&f.value).into(),
                     )
                 })
@@ -246,13 +246,12 @@ impl From<&Notice> for NoticeView {
     }
 }
 
-impl From<&Metric> for MetricView {
-    fn from(a: &Metric) -> MetricView {
-        MetricView {
-            name: a.name.to_string(),
-            unit: a.unit.name().to_string(),
-            kind: a.kind.name().to_string(),
-            help: a.help.to_string(),
+impl From<&FactKind> for FactDefinition {
+    fn from(fact: &FactKind) -> FactDefinition {
+        FactDefinition {
+            name: fact.name.into(),
+            unit: fact.unit.name().into(),
+            help: fact.help.into(),
         }
     }
 }

@@ -375,7 +375,7 @@ impl fmt::Display for Name {
             if i > 0 {
                 f.write_str(".")?;
             }
-            if &**s == "*" || s.chars().all(|c| c.is_ascii_alphanumeric() || c == '_') {
+            if &**s == "*" || s.chars().all(crate::lex::is_name_char) {
                 f.write_str(s)?;
             } else {
                 fmt_quoted(f, s)?;

@@ -30,7 +30,7 @@ pub(crate) enum Token {
     Number(f64, Option<&'static UnitSuffix>),
     Text(Box<str>),
     Name(Name),
-    /// A name with a wildcard or label matchers.
+    /// A name with a wildcard or label matchers. With matchers, the name can be empty.
     Selector(Name, Box<str>),
     /// An operator, a bracket or a comma.
     Symbol(&'static str),
@@ -70,6 +70,11 @@ fn is_word_char(c: char) -> bool {
     c.is_ascii_alphanumeric() || c == '_'
 }
 
+/// Recording rules have colons in their names.
+pub(crate) fn is_name_char(c: char) -> bool {
+    is_word_char(c) || c == ':'
+}
+
 impl<'a> Lexer<'a> {
     fn rest(&self) -> &'a str {
         &self.text[self.pos..]
@@ -100,8 +105,14 @@ impl<'a> Lexer<'a> {
         if c == '"' || c == '\'' {
             return self.quoted().map(Token::Text);
         }
-        if c.is_ascii_alphabetic() || c == '_' {
+        if is_name_char(c) {
             return self.name();
+        }
+        if c == '{' {
+            let name = Name {
+                segments: Vec::new(),
+            };
+            return Ok(Token::Selector(name, self.matchers()?.into()));
         }
         if let Some(symbol) = SYMBOLS.iter().find(|s| self.rest().starts_with(**s)) {
             self.pos += symbol.len();
@@ -117,7 +128,7 @@ impl<'a> Lexer<'a> {
             '&' => error.hint("use && or `and`"),
             '|' => error.hint("use || or `or`"),
             '%' => error.hint("a percent sign must follow a number: 80%"),
-            '{' | '[' => error.hint("use parentheses for grouping"),
+            '[' => error.hint("use parentheses for grouping, and rate(x, 5m) for a window"),
             _ => error,
         })
     }
@@ -236,7 +247,7 @@ impl<'a> Lexer<'a> {
     }
 
     fn name(&mut self) -> Result<Token, Diagnostic> {
-        let mut segments: Vec<Box<str>> = vec![self.take_while(is_word_char).into()];
+        let mut segments: Vec<Box<str>> = vec![self.take_while(is_name_char).into()];
         while self.peek() == Some('.') {
             self.pos += 1;
             let from = self.pos;
@@ -246,7 +257,7 @@ impl<'a> Lexer<'a> {
                     self.pos += 1;
                     "*".into()
                 }
-                _ => self.take_while(is_word_char).into(),
+                _ => self.take_while(is_name_char).into(),
             };
             if segment.is_empty() {
                 return Err(Diagnostic::new(
@@ -271,19 +282,26 @@ impl<'a> Lexer<'a> {
         if self.peek() != Some('{') {
             return Ok("");
         }
-        loop {
-            self.take_while(|c| !matches!(c, '}' | '"' | '\'') && !c.is_control());
-            match self.peek() {
-                Some('}') => break,
-                Some('"' | '\'') => drop(self.quoted()?),
-                _ => {
-                    let span = Span::new(start, self.pos);
-                    return Err(Diagnostic::new(span, "unclosed brace").hint("add a closing }"));
+
+        // The selector's own parser checks and unescapes the strings.
+        let mut quote = None;
+        let mut is_escaped = false;
+        for (i, c) in self.rest().char_indices() {
+            match (quote, c) {
+                _ if c.is_control() => break,
+                _ if is_escaped => is_escaped = false,
+                (None, '}') => {
+                    self.pos += i + 1;
+                    return Ok(&self.text[start..self.pos]);
                 }
+                (None, '"' | '\'' | '`') => quote = Some(c),
+                (Some('"' | '\''), '\\') => is_escaped = true,
+                (Some(open), _) if c == open => quote = None,
+                _ => {}
             }
         }
-        self.pos += 1;
-        Ok(&self.text[start..self.pos])
+        let span = Span::new(start, self.text.len());
+        Err(Diagnostic::new(span, "unclosed brace").hint("add a closing }"))
     }
 }
 

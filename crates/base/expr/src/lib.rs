@@ -224,7 +224,8 @@ pub struct Measure<K> {
 impl<K> Measure<K> {
     /// Evaluates the expression for `row`, or returns `None` if the result is unknown.
     ///
-    /// The value is finite and in base units. Data rates are in bytes per second.
+    /// The value is in base units, with data rates in bytes per second. It is finite unless
+    /// [`Row::HAS_INFINITIES`] is set.
     pub fn value<R: Row<K>>(&self, row: &R) -> Option<f64> {
         self.program.number(self.root, row)
     }

@@ -1,9 +1,9 @@
 //! The schema and row type for evaluating expressions against nodes.
 
 use crate::schema::{Row, Schema, Type};
-use peermon_model::metric::match_pattern;
+use peermon_model::facts::match_pattern;
 use peermon_model::{
-    Instant, MemberState, NodeEntry, Quantiser, Snapshot, Unit, Value, facts, vitals,
+    Instant, MemberState, NodeEntry, Quantiser, Snapshot, Unit, Value, facts, names, vitals,
 };
 use std::time::Duration;
 
@@ -123,16 +123,17 @@ impl Schema for NodeSchema {
     type Key = NodeKey;
 
     fn find(&self, name: &str) -> Option<(NodeKey, Type)> {
+        let name = names::short_name(name);
         if let Some((_, key, ty, _)) = NODE_NAMES.iter().find(|n| n.0 == name) {
             return Some((key.clone(), *ty));
         }
-        if let Some(i) = vitals::VITALS.iter().position(|v| v.metric.name == name) {
+        if let Some(i) = vitals::VITALS.iter().position(|v| v.name == name) {
             let v = &vitals::VITALS[i];
             let scale = match v.quantiser {
                 Quantiser::FractionOf(fact) => facts::find(fact).map(|f| f.code),
                 _ => None,
             };
-            return Some((NodeKey::Vital(i, scale), Type::from_metric(&v.metric)));
+            return Some((NodeKey::Vital(i, scale), Type::Number(v.metric.unit)));
         }
         if let Some((name, unit)) = self.custom.iter().find(|c| *c.0 == *name) {
             return Some((NodeKey::Custom(name.clone(), *unit), Type::Number(*unit)));
@@ -143,13 +144,13 @@ impl Schema for NodeSchema {
 
         let (kind, instance) = facts::resolve(name)?;
         let key = NodeKey::Fact(kind.code, instance.map(Into::into));
-        Some((key, Type::from_metric(&kind.metric)))
+        Some((key, Type::from_fact(kind)))
     }
 
     fn names(&self, visit: &mut dyn FnMut(&str)) {
         NODE_NAMES.iter().for_each(|n| visit(n.0));
-        vitals::VITALS.iter().for_each(|v| visit(&v.metric.name));
-        facts::FACTS.iter().for_each(|f| visit(&f.metric.name));
+        vitals::VITALS.iter().for_each(|v| visit(v.name));
+        facts::FACTS.iter().for_each(|f| visit(f.name));
         visit(NOTICE);
         self.custom.iter().for_each(|c| visit(&c.0));
     }

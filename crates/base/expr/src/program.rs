@@ -104,7 +104,7 @@ impl<K> Program<K> {
     }
 
     pub(crate) fn number<R: Row<K>>(&self, id: OpId, row: &R) -> Option<f64> {
-        Some(self.evaluator(row).number(id)).filter(|n| n.is_finite())
+        Some(self.evaluator(row).number(id)).filter(|n| !n.is_nan())
     }
 
     pub(crate) fn boolean<R: Row<K>>(&self, id: OpId, row: &R) -> Option<bool> {
@@ -168,19 +168,19 @@ struct Evaluator<'a, K, R> {
 
 impl<'a, K, R: Row<K>> Evaluator<'a, K, R> {
     fn number(&self, id: OpId) -> f64 {
-        let n = match &self.program.numbers[usize::from(id)] {
-            NumberOp::Constant(n) => return *n,
+        match &self.program.numbers[usize::from(id)] {
+            NumberOp::Constant(n) => *n,
             NumberOp::Metric(a, scale) => {
-                self.row
-                    .number(&self.program.inputs[usize::from(*a)].key)
-                    .unwrap_or(f64::NAN)
-                    * scale
+                let number = self.row.number(&self.program.inputs[usize::from(*a)].key);
+                let scaled = number.map(|n| n * scale);
+                let known = scaled.filter(|n| n.is_finite() || R::HAS_INFINITIES);
+                known.unwrap_or(f64::NAN)
             }
             NumberOp::Neg(a) => -self.number(*a),
-            NumberOp::Add(a, b) => self.number(*a) + self.number(*b),
-            NumberOp::Sub(a, b) => self.number(*a) - self.number(*b),
-            NumberOp::Mul(a, b) => self.number(*a) * self.number(*b),
-            NumberOp::Div(a, b) => self.number(*a) / self.number(*b),
+            NumberOp::Add(a, b) => self.arithmetic(*a, *b, |a, b| a + b),
+            NumberOp::Sub(a, b) => self.arithmetic(*a, *b, |a, b| a - b),
+            NumberOp::Mul(a, b) => self.arithmetic(*a, *b, |a, b| a * b),
+            NumberOp::Div(a, b) => self.arithmetic(*a, *b, |a, b| a / b),
             // `f64::min` ignores NaN, but an unknown operand must give an unknown result.
             NumberOp::Min(a, b) => {
                 let (a, b) = (self.number(*a), self.number(*b));
@@ -195,7 +195,10 @@ impl<'a, K, R: Row<K>> Evaluator<'a, K, R> {
             NumberOp::Ceil(a) => self.number(*a).ceil(),
             NumberOp::Round(a) => self.number(*a).round(),
             NumberOp::Sqrt(a) => self.number(*a).sqrt(),
-            NumberOp::Log2(a) => self.number(*a).log2(),
+            NumberOp::Log2(a) => match self.number(*a) {
+                0.0 => f64::NAN,
+                n => n.log2(),
+            },
             NumberOp::If(c, a, b) => match self.boolean(*c) {
                 Some(true) => self.number(*a),
                 Some(false) => self.number(*b),
@@ -205,10 +208,19 @@ impl<'a, K, R: Row<K>> Evaluator<'a, K, R> {
                 let n = self.number(*a);
                 if n.is_nan() { self.number(*b) } else { n }
             }
-        };
+        }
+    }
 
-        // Division by zero, overflow and non-finite inputs all become unknown.
-        if n.is_finite() { n } else { f64::NAN }
+    /// Applies an operator. Only an infinite operand gives an infinite result: overflow and
+    /// division by zero are unknown.
+    fn arithmetic(&self, a: OpId, b: OpId, operator: impl Fn(f64, f64) -> f64) -> f64 {
+        let (a, b) = (self.number(a), self.number(b));
+        let result = operator(a, b);
+        if result.is_finite() || a.is_infinite() || b.is_infinite() {
+            result
+        } else {
+            f64::NAN
+        }
     }
 
     fn boolean(&self, id: OpId) -> Option<bool> {

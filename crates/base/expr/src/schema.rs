@@ -1,7 +1,8 @@
 //! The traits that supply names at compile time and values at evaluation time.
 
+use peermon_model::Unit;
+use peermon_model::facts::FactKind;
 use peermon_model::units::Dimension;
-use peermon_model::{Kind, Metric, Unit};
 
 /// The type of a name.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -19,11 +20,11 @@ pub enum Type {
 }
 
 impl Type {
-    /// Returns the type of a metric. Facts without a unit are strings and all others are numbers.
-    pub fn from_metric(metric: &Metric) -> Type {
-        match (metric.kind, metric.unit) {
-            (Kind::Fact, Unit::None) => Type::Text,
-            (_, unit) => Type::Number(unit),
+    /// Returns the type of a fact. Those without a unit are strings.
+    pub fn from_fact(fact: &FactKind) -> Type {
+        match fact.unit {
+            Unit::None => Type::Text,
+            unit => Type::Number(unit),
         }
     }
 }
@@ -45,7 +46,10 @@ pub trait Schema {
 
 /// The values for one evaluation. Each method returns `None` for a missing value.
 pub trait Row<K> {
-    /// Returns a number in the unit declared by the schema. Non-finite values count as unknown.
+    /// Whether an infinite number is a measurement. Otherwise it counts as unknown.
+    const HAS_INFINITIES: bool = false;
+
+    /// Returns a number in the unit declared by the schema. NaN counts as unknown.
     fn number(&self, key: &K) -> Option<f64>;
 
     /// Returns a string.

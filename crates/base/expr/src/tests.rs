@@ -415,10 +415,10 @@ fn errors_have_message_span_and_hint() {
         "use && or `and`",
     );
     check(
-        "me {",
-        "unexpected character '{'",
-        "{",
-        "use parentheses for grouping",
+        "me [",
+        "unexpected character '['",
+        "[",
+        "use parentheses for grouping, and rate(x, 5m) for a window",
     );
     check(
         "1 < load.1 < 3",

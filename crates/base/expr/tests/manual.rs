@@ -131,8 +131,13 @@ fn errors_match_the_guide() {
 #[test]
 fn every_metric_and_property_resolves() {
     let schema = NodeSchema::new();
-    for metric in peermon_model::Registry::new([]).iter() {
-        let name = metric.full_name(Some("x"));
+    let long = peermon_model::names::aliases().map(|(_, metric)| metric.name.clone());
+    let vitals = vitals::VITALS.iter().map(|vital| vital.name.into());
+    let facts = peermon_model::facts::FACTS.iter();
+    for name in long
+        .chain(vitals)
+        .chain(facts.map(|fact| fact.full_name(Some("x"))))
+    {
         let text = format!("known({name})");
         text.parse::<Expression>()
             .and_then(|e| e.condition(&schema))

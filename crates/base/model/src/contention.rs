@@ -68,7 +68,7 @@ mod tests {
     #[test]
     fn slots_match_the_fields() {
         assert_eq!(
-            CONTENTION_SLOTS.map(|slot| &*VITALS[slot].metric.name),
+            CONTENTION_SLOTS.map(|slot| VITALS[slot].name),
             [
                 "cpu.busy",
                 "procs.running",

@@ -2,6 +2,7 @@
 
 use crate::limits;
 use crate::metric::{Metric, Unit};
+use std::borrow::Cow;
 use std::fmt;
 use std::sync::Arc;
 
@@ -49,25 +50,91 @@ impl fmt::Display for Value {
 pub struct FactKind {
     /// Identifier on the wire. Codes are never reused.
     pub code: u8,
-    /// Name, unit and description.
-    pub metric: Metric,
+    /// The short name. `{}` stands for an interface name or a label key, as in `nic.{}.mtu`.
+    pub name: &'static str,
+    /// The base unit. A fact without one is a string.
+    pub unit: Unit,
+    /// A one-sentence description.
+    pub help: &'static str,
+    /// The metric under which the fact is also a series, with `name` as its alias.
+    pub metric: Option<Metric>,
+}
+
+impl FactKind {
+    /// Returns the name with the instance filled in: `nic.{}.mtu` and `eth0` give `nic.eth0.mtu`.
+    pub fn full_name(&self, instance: Option<&str>) -> Cow<'static, str> {
+        match instance {
+            Some(instance) => self.name.replacen("{}", instance, 1).into(),
+            None => self.name.into(),
+        }
+    }
 }
 
 const fn fact(code: u8, name: &'static str, unit: Unit, help: &'static str) -> FactKind {
     FactKind {
         code,
-        metric: Metric::fact(name, unit, help),
+        name,
+        unit,
+        help,
+        metric: None,
+    }
+}
+
+/// Defines a numeric fact that is also a series.
+const fn series(
+    code: u8,
+    name: &'static str,
+    metric: &'static str,
+    unit: Unit,
+    help: &'static str,
+) -> FactKind {
+    FactKind {
+        code,
+        name,
+        unit,
+        help,
+        metric: Some(Metric::gauge(metric, unit, help)),
     }
 }
 
 /// All facts, most important first. An oversized record drops facts from the end.
 pub static FACTS: &[FactKind] = &[
     fact(1, "host.name", Unit::None, "Host name."),
-    fact(2, "cpu.threads", Unit::Count, "Number of logical CPUs."),
-    fact(3, "cpu.cores", Unit::Count, "Number of physical CPU cores."),
-    fact(4, "cpu.sockets", Unit::Count, "Number of CPU sockets."),
-    fact(5, "mem.total", Unit::Bytes, "Total usable memory."),
-    fact(6, "swap.total", Unit::Bytes, "Total swap space."),
+    series(
+        2,
+        "cpu.threads",
+        "peermon_cpu_threads",
+        Unit::Count,
+        "Number of logical CPUs.",
+    ),
+    series(
+        3,
+        "cpu.cores",
+        "peermon_cpu_cores",
+        Unit::Count,
+        "Number of physical CPU cores.",
+    ),
+    series(
+        4,
+        "cpu.sockets",
+        "peermon_cpu_sockets",
+        Unit::Count,
+        "Number of CPU sockets.",
+    ),
+    series(
+        5,
+        "mem.total",
+        "peermon_mem_total_bytes",
+        Unit::Bytes,
+        "Total usable memory.",
+    ),
+    series(
+        6,
+        "swap.total",
+        "peermon_swap_total_bytes",
+        Unit::Bytes,
+        "Total swap space.",
+    ),
     fact(7, "cpu.model", Unit::None, "CPU model name."),
     fact(
         8,
@@ -83,9 +150,10 @@ pub static FACTS: &[FactKind] = &[
         Unit::None,
         "Hypervisor or container type, or none on bare metal.",
     ),
-    fact(
+    series(
         12,
         "boot.time",
+        "peermon_boot_time_seconds",
         Unit::Seconds,
         "Boot time in Unix seconds, by the node's clock.",
     ),
@@ -102,10 +170,17 @@ pub static FACTS: &[FactKind] = &[
         Unit::None,
         "TCP port of the HTTP API, if it listens on all addresses.",
     ),
-    fact(15, "gpu.count", Unit::Count, "Number of GPUs."),
-    fact(
+    series(
+        15,
+        "gpu.count",
+        "peermon_gpus",
+        Unit::Count,
+        "Number of GPUs.",
+    ),
+    series(
         16,
         "gpu.mem.total",
+        "peermon_gpu_mem_total_bytes",
         Unit::Bytes,
         "Total memory of all GPUs.",
     ),
@@ -164,15 +239,17 @@ pub static FACTS: &[FactKind] = &[
         Unit::None,
         "Minimum, default and maximum TCP send buffer size in bytes.",
     ),
-    fact(
+    series(
         43,
         "tcp.rmem_max",
+        "peermon_tcp_rmem_max_bytes",
         Unit::Bytes,
         "Largest receive buffer that a program can request.",
     ),
-    fact(
+    series(
         44,
         "tcp.wmem_max",
+        "peermon_tcp_wmem_max_bytes",
         Unit::Bytes,
         "Largest send buffer that a program can request.",
     ),
@@ -193,14 +270,26 @@ pub static FACTS: &[FactKind] = &[
 
 /// Returns the fact definition with this name or name pattern.
 pub fn find(name: &str) -> Option<&'static FactKind> {
-    FACTS.iter().find(|f| f.metric.name == name)
+    FACTS.iter().find(|f| f.name == name)
 }
 
 /// Resolves a full name such as `nic.eth0.mtu` to its definition and instance.
 pub fn resolve(name: &str) -> Option<(&'static FactKind, Option<&str>)> {
     FACTS
         .iter()
-        .find_map(|kind| Some((kind, kind.metric.match_name(name)?)))
+        .find_map(|kind| Some((kind, match_pattern(kind.name, name)?)))
+}
+
+/// Matches `name` against a pattern in which `{}` stands for a non-empty instance.
+///
+/// Returns `None` if it does not match, and otherwise the instance, if the pattern has one. An
+/// instance may contain dots.
+pub fn match_pattern<'a>(pattern: &str, name: &'a str) -> Option<Option<&'a str>> {
+    let Some((prefix, suffix)) = pattern.split_once("{}") else {
+        return (pattern == name).then_some(None);
+    };
+    let instance = name.strip_prefix(prefix)?.strip_suffix(suffix)?;
+    (!instance.is_empty()).then_some(Some(instance))
 }
 
 /// A fact published by a node.
@@ -275,7 +364,7 @@ impl Facts {
     pub fn value(&self, name: &str) -> Option<&Value> {
         self.list
             .iter()
-            .find(|f| f.instance.is_none() && f.kind.metric.name == name)
+            .find(|f| f.instance.is_none() && f.kind.name == name)
             .map(|f| &f.value)
     }
 
@@ -311,7 +400,7 @@ mod tests {
 
         let names: Vec<_> = f
             .iter()
-            .map(|f| f.kind.metric.full_name(f.instance.as_deref()).into_owned())
+            .map(|f| f.kind.full_name(f.instance.as_deref()).into_owned())
             .collect();
         assert_eq!(
             names,
@@ -326,9 +415,9 @@ mod tests {
             assert!(
                 FACTS[..i]
                     .iter()
-                    .all(|b| b.code != a.code && b.metric.name != a.metric.name),
+                    .all(|b| b.code != a.code && b.name != a.name),
                 "{}",
-                a.metric.name
+                a.name
             );
         }
     }

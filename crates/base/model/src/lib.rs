@@ -16,12 +16,16 @@
 
 mod claim;
 mod contention;
+pub mod escaping;
 pub mod facts;
+pub mod float;
 mod id;
 pub mod limits;
 pub mod metric;
+pub mod names;
 mod prefix;
 mod probe;
+mod producer;
 pub mod quantity;
 mod record;
 mod registry;
@@ -39,16 +43,19 @@ mod zone;
 
 pub use claim::{ClaimEntry, Resources};
 pub use contention::{Contention, ContentionCodes};
+pub use escaping::Escaping;
 pub use facts::{Fact, Facts, Value};
+pub use float::Float;
 pub use id::{Incarnation, NodeId, NodeName, ParseNodeIdError, ParseNodeNameError};
-pub use metric::{Kind, Metric, MetricRef, Prometheus, Unit};
+pub use metric::{Kind, Metric, MetricRef, Unit};
 pub use prefix::{AllowList, IpPrefix, ParsePrefixError};
 pub use probe::{Outcome, PeerFault, ProbeResult, Severity};
+pub use producer::{Producer, ProducerKind};
 pub use quantity::Quantiser;
 pub use record::{CustomVital, Extension, Notice, Record, Sequence};
 pub use registry::Registry;
-pub use sample::{CollectorReport, Sample, Samples};
-pub use selector::{ParseSelectorError, Selector, glob};
+pub use sample::{CollectorReport, LabelValues, Sample, Samples};
+pub use selector::{MatchOperator, Matcher, ParseSelectorError, Selector, glob};
 pub use series::{
     Aggregation, Labels, Point, Series, SeriesId, SeriesKey, Timestamp, labels_bytes,
 };

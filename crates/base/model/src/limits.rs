@@ -18,7 +18,7 @@ pub const NOTICES_MAX: usize = 4;
 pub const FINDINGS_MAX: usize = 4;
 /// Maximum length of a notice's text.
 pub const NOTICE_TEXT_BYTES_MAX: usize = 80;
-/// Maximum length of a full metric name.
+/// Maximum length of the name of a custom vital.
 pub const METRIC_NAME_BYTES_MAX: usize = 64;
 /// Maximum labels (`key=value`) per node.
 pub const LABELS_MAX: usize = 8;

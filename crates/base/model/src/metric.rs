@@ -65,8 +65,6 @@ pub enum Kind {
     Gauge,
     /// A value that only increases. It resets when the host or the daemon restarts.
     Counter,
-    /// Static host information: a string, or a number that rarely changes.
-    Fact,
 }
 
 impl Kind {
@@ -75,113 +73,59 @@ impl Kind {
         match self {
             Kind::Gauge => "gauge",
             Kind::Counter => "counter",
-            Kind::Fact => "fact",
         }
     }
-}
-
-/// The Prometheus name and labels of a metric, usually those of its node_exporter equivalent.
-#[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub struct Prometheus {
-    /// The metric's name, e.g. `node_cpu_seconds_total`.
-    pub name: &'static str,
-    /// Constant labels, e.g. `mode="idle"`.
-    pub labels: &'static [(&'static str, &'static str)],
-    /// The label that holds the instance, e.g. `cpu`. Empty if the metric has no instances.
-    pub instance_label: &'static str,
-    /// Whether to expose the metric as `untyped`, as node_exporter does for some counters.
-    pub untyped: bool,
 }
 
 /// The definition of a metric.
+///
+/// ```
+/// use peermon_model::{Metric, Unit};
+///
+/// static CPU: Metric = Metric::counter("node_cpu_seconds_total", Unit::Seconds, "CPU time.")
+///     .with_labels(&["cpu", "mode"]);
+/// ```
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Metric {
-    /// Lower-case dotted name, most general segment first. `{}` is a placeholder for the instance,
-    /// as in `net.{}.rx.bytes`.
+    /// The name: node_exporter's if it has the metric, and otherwise `peermon_`, the subject, the
+    /// base unit and, for a counter, `_total`.
     pub name: Cow<'static, str>,
     /// Base unit of the values.
     pub unit: Unit,
-    /// Gauge, counter or fact.
+    /// Gauge or counter.
     pub kind: Kind,
     /// A one-sentence description.
     pub help: Cow<'static, str>,
-    /// Explicit Prometheus name and labels, if any.
-    pub prometheus: Option<Prometheus>,
+    /// The names of the labels. A [`Sample`](crate::Sample) has a value for each.
+    pub labels: &'static [&'static str],
 }
 
 impl Metric {
-    /// Defines a gauge.
+    /// Defines a gauge without labels.
     pub const fn gauge(name: &'static str, unit: Unit, help: &'static str) -> Self {
-        Metric {
-            name: Cow::Borrowed(name),
-            unit,
-            kind: Kind::Gauge,
-            help: Cow::Borrowed(help),
-            prometheus: None,
-        }
+        Metric::new(name, unit, Kind::Gauge, help)
     }
 
-    /// Defines a counter.
+    /// Defines a counter without labels.
     pub const fn counter(name: &'static str, unit: Unit, help: &'static str) -> Self {
+        Metric::new(name, unit, Kind::Counter, help)
+    }
+
+    const fn new(name: &'static str, unit: Unit, kind: Kind, help: &'static str) -> Self {
         Metric {
             name: Cow::Borrowed(name),
             unit,
-            kind: Kind::Counter,
+            kind,
             help: Cow::Borrowed(help),
-            prometheus: None,
-        }
-    }
-
-    /// Defines a fact.
-    pub const fn fact(name: &'static str, unit: Unit, help: &'static str) -> Self {
-        Metric {
-            name: Cow::Borrowed(name),
-            unit,
-            kind: Kind::Fact,
-            help: Cow::Borrowed(help),
-            prometheus: None,
-        }
-    }
-
-    /// Sets the Prometheus name, the instance label (empty for none) and the constant labels.
-    pub const fn prom(
-        mut self,
-        name: &'static str,
-        instance_label: &'static str,
-        labels: &'static [(&'static str, &'static str)],
-    ) -> Self {
-        self.prometheus = Some(Prometheus {
-            name,
-            labels,
-            instance_label,
-            untyped: false,
-        });
-        self
-    }
-
-    /// Sets the Prometheus name and marks the metric as `untyped`.
-    pub const fn prom_untyped(mut self, name: &'static str) -> Self {
-        self.prometheus = Some(Prometheus {
-            name,
             labels: &[],
-            instance_label: "",
-            untyped: true,
-        });
-        self
-    }
-
-    /// Matches a full name against this metric. See [`match_pattern`].
-    pub fn match_name<'a>(&self, name: &'a str) -> Option<Option<&'a str>> {
-        match_pattern(&self.name, name)
-    }
-
-    /// Returns the name with the instance filled in: `net.{}.rx.bytes` and `eth0` give
-    /// `net.eth0.rx.bytes`.
-    pub fn full_name(&self, instance: Option<&str>) -> Cow<'_, str> {
-        match instance {
-            Some(i) => Cow::Owned(self.name.replacen("{}", i, 1)),
-            None => Cow::Borrowed(&*self.name),
         }
+    }
+
+    /// Sets the names of the labels.
+    #[must_use]
+    pub const fn with_labels(mut self, labels: &'static [&'static str]) -> Self {
+        self.labels = labels;
+        self
     }
 }
 
@@ -222,16 +166,4 @@ impl From<Metric> for MetricRef {
     fn from(metric: Metric) -> Self {
         MetricRef::Shared(Arc::new(metric))
     }
-}
-
-/// Matches `name` against a pattern in which `{}` stands for a non-empty instance.
-///
-/// Returns `None` if it does not match, and otherwise the instance, if the pattern has one. An
-/// instance may contain dots.
-pub fn match_pattern<'a>(pattern: &str, name: &'a str) -> Option<Option<&'a str>> {
-    let Some((prefix, suffix)) = pattern.split_once("{}") else {
-        return (pattern == name).then_some(None);
-    };
-    let instance = name.strip_prefix(prefix)?.strip_suffix(suffix)?;
-    (!instance.is_empty()).then_some(Some(instance))
 }

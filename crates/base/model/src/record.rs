@@ -170,7 +170,7 @@ impl Record {
             let value = v
                 .quantiser
                 .decode(row.code(v.slot), self.scale(&v.quantiser))?;
-            Some((&*v.metric.name, v.metric.unit, value))
+            Some((v.name, v.metric.unit, value))
         });
         let custom = self.custom.iter().enumerate().filter_map(|(i, c)| {
             let value = c

@@ -1,29 +1,25 @@
-use crate::facts::FACTS;
 use crate::metric::Metric;
-use crate::vitals::VITALS;
+use crate::names;
 use std::collections::BTreeMap;
 
-/// Built-in metric definitions, indexed by name or name pattern.
+/// Built-in metric definitions, indexed by name.
 #[derive(Clone, Default, Debug)]
 pub struct Registry {
     by_name: BTreeMap<&'static str, &'static Metric>,
 }
 
 impl Registry {
-    /// Creates a registry of the built-in facts and vitals and the metrics in `lists`.
+    /// Creates a registry of the metrics of facts and vitals, and those in `lists`.
     ///
     /// # Panics
     ///
     /// Panics if two metrics share a name but differ in unit or kind.
     pub fn new<'a>(lists: impl IntoIterator<Item = &'a [&'static Metric]>) -> Self {
         let mut by_name = BTreeMap::new();
-        let builtin = FACTS
-            .iter()
-            .map(|f| &f.metric)
-            .chain(VITALS.iter().map(|v| &v.metric));
+        let aliased = names::aliases().map(|(_, metric)| metric);
         let extra = lists.into_iter().flat_map(|l| l.iter().copied());
 
-        for metric in builtin.chain(extra) {
+        for metric in aliased.chain(extra) {
             let previous = by_name.insert(&*metric.name, metric);
             assert!(
                 previous.is_none_or(|o| o.unit == metric.unit && o.kind == metric.kind),
@@ -39,21 +35,21 @@ impl Registry {
         self.by_name.values().copied()
     }
 
-    /// Resolves a full name such as `net.eth0.rx.bytes` to its metric and instance.
-    ///
-    /// An exact name takes precedence over patterns, and a longer pattern over a shorter one.
-    pub fn resolve<'a>(&self, name: &'a str) -> Option<(&'static Metric, Option<&'a str>)> {
-        if let Some(metric) = self.find(name) {
-            return Some((metric, None));
-        }
-        self.iter()
-            .filter_map(|metric| Some((metric, metric.match_name(name)?)))
-            .max_by_key(|(metric, _)| metric.name.len())
+    /// Returns the metric with this name or alias.
+    pub fn find(&self, name: &str) -> Option<&'static Metric> {
+        let named = self.by_name.get(name).copied();
+        named.or_else(|| names::resolve_alias(name))
     }
 
-    /// Returns the metric with exactly this name or name pattern.
-    pub fn find(&self, name: &str) -> Option<&'static Metric> {
-        self.by_name.get(name).copied()
+    /// Returns whether a name belongs to peermon, so that users and listeners may not push it.
+    pub fn is_reserved(&self, name: &str) -> bool {
+        // `node.load1` is `node_load1` for a scraper that needs escaping.
+        let escaped = crate::Escaping::Underscores.metric_name(name);
+        // Every program has its own `process_` metrics.
+        (self.by_name.contains_key(&*escaped) && !escaped.starts_with("process_"))
+            || names::resolve_alias(name).is_some()
+            || escaped.starts_with("peermon_")
+            || matches!(&*escaped, names::UP | "source_up")
     }
 }
 
@@ -62,31 +58,23 @@ mod tests {
     use super::*;
     use crate::Unit;
 
+    static LOAD: Metric = Metric::gauge("node_load1", Unit::Count, "");
+
     #[test]
-    fn full_names_resolve_to_metric_and_instance() {
-        let registry = Registry::new([]);
-        assert_eq!(
-            registry
-                .resolve("nic.eth0.1.mtu")
-                .map(|(a, i)| (&*a.name, i)),
-            Some(("nic.{}.mtu", Some("eth0.1")))
-        );
-        assert_eq!(
-            registry.resolve("cpu.busy").map(|(a, i)| (&*a.name, i)),
-            Some(("cpu.busy", None))
-        );
-        assert_eq!(registry.resolve("nic..mtu"), None);
-        assert_eq!(registry.resolve("queue.length"), None);
+    fn names_and_aliases_are_found() {
+        let registry = Registry::new([&[&LOAD][..]]);
+        let find = |name| registry.find(name).map(|metric| &*metric.name);
+        assert_eq!(find("node_load1"), Some("node_load1"));
+        assert_eq!(find("cpu.busy"), Some("peermon_cpu_busy_ratio"));
+        assert_eq!(find("queue.length"), None);
     }
 
     #[test]
-    fn most_specific_pattern_wins() {
-        static SPACE: Metric = Metric::gauge("fs.{}.free", Unit::Bytes, "");
-        static INODES: Metric = Metric::gauge("fs.{}.inodes.free", Unit::Count, "");
-        let registry = Registry::new([&[&SPACE, &INODES][..]]);
-        assert_eq!(
-            registry.resolve("fs./data.inodes.free"),
-            Some((&INODES, Some("/data")))
-        );
+    fn names_that_imitate_the_host_are_reserved() {
+        let registry = Registry::new([&[&LOAD][..]]);
+        for name in ["up", "node_load1", "node.load1", "cpu.busy", "peermon.x"] {
+            assert!(registry.is_reserved(name), "{name}");
+        }
+        assert!(!registry.is_reserved("node_reboot_required"));
     }
 }

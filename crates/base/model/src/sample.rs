@@ -1,6 +1,6 @@
 use crate::metric::MetricRef;
 use crate::usage::{GpuUsage, Usage};
-use std::borrow::Cow;
+use crate::{Labels, SeriesKey, Timestamp};
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -9,18 +9,88 @@ use std::time::Duration;
 pub struct Sample {
     /// The metric's definition.
     pub metric: MetricRef,
-    /// The instance, such as an interface, disk or CPU. `None` for host-wide metrics.
-    pub instance: Option<Arc<str>>,
-    /// Additional Prometheus labels, e.g. a file system's device and type.
-    pub labels: Option<Arc<[(&'static str, String)]>>,
+    /// The values of the metric's labels.
+    pub labels: LabelValues,
     /// The value in base units.
     pub value: f64,
 }
 
 impl Sample {
-    /// Returns the metric name with the instance filled in.
-    pub fn name(&self) -> Cow<'_, str> {
-        self.metric.full_name(self.instance.as_deref())
+    /// Creates a sample of a metric without labels.
+    pub fn new(metric: impl Into<MetricRef>, value: f64) -> Sample {
+        Sample::labelled(metric, LabelValues::default(), value)
+    }
+
+    /// Creates a sample with one value for each label of the metric.
+    pub fn labelled(
+        metric: impl Into<MetricRef>,
+        labels: impl Into<LabelValues>,
+        value: f64,
+    ) -> Sample {
+        let sample = Sample {
+            metric: metric.into(),
+            labels: labels.into(),
+            value,
+        };
+        debug_assert_eq!(
+            sample.metric.labels.len(),
+            sample.labels.iter().count(),
+            "the labels of {}",
+            sample.metric.name
+        );
+        sample
+    }
+
+    /// Returns the value of a label, or `None` if the metric does not have it.
+    pub fn label(&self, name: &str) -> Option<&str> {
+        self.label_pairs()
+            .find_map(|(n, v)| (n == name).then_some(v))
+    }
+
+    /// Returns the key of the sample's series on the node `target`.
+    pub fn key(&self, target: &str) -> SeriesKey {
+        let pairs = self.label_pairs().filter(|(_, value)| !value.is_empty());
+        SeriesKey {
+            target: target.into(),
+            metric: self.metric.name.to_string(),
+            labels: Labels::from_iter(pairs.map(|(name, value)| (name.into(), value.into()))),
+        }
+    }
+
+    fn label_pairs(&self) -> impl Iterator<Item = (&'static str, &str)> {
+        self.metric.labels.iter().copied().zip(self.labels.iter())
+    }
+}
+
+/// The values of a metric's labels, in the order of their names. An empty value omits its label.
+///
+/// Clones share the text, so a collector can keep one for each device.
+#[derive(Clone, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash)]
+pub struct LabelValues(Option<Arc<[Box<str>]>>);
+
+impl LabelValues {
+    /// Returns the values.
+    pub fn iter(&self) -> impl Iterator<Item = &str> {
+        self.0.iter().flat_map(|all| all.iter().map(AsRef::as_ref))
+    }
+}
+
+impl<T: AsRef<str>> FromIterator<T> for LabelValues {
+    fn from_iter<I: IntoIterator<Item = T>>(values: I) -> Self {
+        let values: Arc<[Box<str>]> = values.into_iter().map(|v| v.as_ref().into()).collect();
+        LabelValues((!values.is_empty()).then_some(values))
+    }
+}
+
+impl<T: AsRef<str>, const N: usize> From<[T; N]> for LabelValues {
+    fn from(values: [T; N]) -> Self {
+        values.into_iter().collect()
+    }
+}
+
+impl From<&LabelValues> for LabelValues {
+    fn from(values: &LabelValues) -> Self {
+        values.clone()
     }
 }
 
@@ -40,6 +110,8 @@ pub struct CollectorReport {
 /// The output of one collection round.
 #[derive(Clone, Debug, Default, PartialEq)]
 pub struct Samples {
+    /// When the round began. A collector has no clock, so its caller sets this.
+    pub time: Timestamp,
     /// The samples.
     pub list: Vec<Sample>,
     /// The part of `list` that repeats earlier rounds because its collectors were not due.
@@ -53,8 +125,10 @@ pub struct Samples {
 }
 
 impl Samples {
-    /// Returns the value of the sample with this full name.
+    /// Returns the value of the first sample of the metric with this name or alias.
     pub fn value(&self, name: &str) -> Option<f64> {
-        self.list.iter().find(|s| s.name() == name).map(|s| s.value)
+        let name = crate::names::resolve_alias(name).map_or(name, |metric| &metric.name);
+        let sample = self.list.iter().find(|sample| sample.metric.name == name);
+        sample.map(|sample| sample.value)
     }
 }

@@ -1,63 +1,145 @@
-//! Selectors, which choose series by metric name and labels.
+//! Selectors, which choose series by name and labels.
 
-use crate::{Metric, SeriesKey};
+mod matcher;
+mod parse;
+#[cfg(test)]
+mod tests;
+
+pub use matcher::{MatchOperator, Matcher, glob};
+
+use crate::SeriesKey;
+use crate::names::{NAME_LABEL, Quoted};
 use serde::{Deserialize, Serialize};
+use std::cmp::Ordering;
 use std::fmt;
+use std::hash::{Hash, Hasher};
 use std::str::FromStr;
+use std::sync::Arc;
 
-/// Bounds the cost of matching.
-const SELECTOR_BYTES_MAX: usize = 1024;
+/// Enough for a list of 2,000 long host names.
+const TEXT_BYTES_MAX: usize = 128 << 10;
+/// Together, these bound the cost of matching one series.
+const MATCHERS_MAX: usize = 17;
+const PATTERN_BYTES_MAX: usize = 1024;
 
-/// A metric name with optional label matchers, such as `net.*.rx.bytes{device!="lo"}`.
+/// A Prometheus series selector, such as `node_network_up{device!~"lo|veth.*"}`.
 ///
-/// In names and label values, `*` matches any text. A missing label has the empty value.
-#[derive(Clone, PartialEq, Eq, PartialOrd, Ord, Hash, Debug, Serialize, Deserialize)]
+/// Quoted values have Prometheus's meaning: patterns are anchored at both ends, and a missing label
+/// has the empty value. There are three additions, none of which is valid PromQL:
+///
+/// - A name may contain dots without being quoted.
+/// - The short name of a vital or fact, such as `cpu.busy`, also selects its series.
+/// - A value need not be quoted. In an unquoted name or value, `*` matches any text.
+///
+/// Selectors are compared by their text, and are cheap to clone.
+#[derive(Clone, Debug, Serialize, Deserialize)]
 #[serde(try_from = "String", into = "String")]
 pub struct Selector {
-    text: String,
-    name: String,
-    matchers: Vec<Matcher>,
-}
-
-#[derive(Clone, PartialEq, Eq, PartialOrd, Ord, Hash, Debug)]
-struct Matcher {
-    label: String,
-    value: String,
-    negated: bool,
+    text: Arc<str>,
+    matchers: Arc<[Matcher]>,
 }
 
 /// An error parsing a [`Selector`].
 #[derive(Clone, PartialEq, Eq, Debug, thiserror::Error)]
-#[error("invalid selector: {0}; write it like cpu.busy or net.*.rx.bytes{{device!=lo}}")]
+#[error("invalid selector: {0}; write it like cpu.busy or node_network_up{{device!=\"lo\"}}")]
 pub struct ParseSelectorError(String);
 
 impl Selector {
-    /// Returns the pattern for the metric name.
-    pub fn name(&self) -> &str {
-        &self.name
+    /// Returns the selector `*`, which matches every series.
+    pub fn all() -> Selector {
+        Selector {
+            text: "*".into(),
+            matchers: Arc::default(),
+        }
     }
 
-    /// Returns whether the name of some instance of `metric` could match.
-    pub fn may_match(&self, metric: &Metric) -> bool {
-        let Some((prefix, suffix)) = metric.name.split_once("{}") else {
-            return glob(&self.name, &metric.name);
-        };
-        match self.name.split_once('*').zip(self.name.rsplit_once('*')) {
-            None => metric.match_name(&self.name).is_some(),
-            Some(((start, _), (_, end))) => {
-                (start.starts_with(prefix) || prefix.starts_with(start))
-                    && (end.ends_with(suffix) || suffix.ends_with(end))
+    /// Returns the selector for the series with this name or alias.
+    pub fn named(name: &str) -> Selector {
+        Selector {
+            text: SeriesKey::new("", name).to_string().into(),
+            matchers: [Matcher::equal(NAME_LABEL, name)].into(),
+        }
+    }
+
+    /// Builds a selector from label names, operators and values. `__name__` is the metric name.
+    ///
+    /// # Errors
+    ///
+    /// Fails if a pattern is invalid, or if the selector is too large.
+    pub fn from_matchers<'a>(
+        matchers: impl IntoIterator<Item = (&'a str, MatchOperator, &'a str)>,
+    ) -> Result<Selector, ParseSelectorError> {
+        let parts: Vec<String> = matchers
+            .into_iter()
+            .map(|(label, operator, value)| format!("{}{operator}{}", Quoted(label), Quoted(value)))
+            .collect();
+        if parts.is_empty() {
+            return Ok(Selector::all());
+        }
+        format!("{{{}}}", parts.join(",")).parse()
+    }
+
+    /// Returns whether the series matches. `instance` is its target.
+    pub fn matches(&self, key: &SeriesKey) -> bool {
+        self.matchers
+            .iter()
+            .all(|matcher| matcher.matches(key.label(matcher.label())))
+    }
+
+    /// Returns whether a series with this metric name could match.
+    pub fn matches_name(&self, name: &str) -> bool {
+        self.matches_label(NAME_LABEL, name)
+    }
+
+    /// Returns whether a series with this value of `label` could match.
+    pub fn matches_label(&self, label: &str, value: &str) -> bool {
+        self.matchers_of(label).all(|m| m.matches(value))
+    }
+
+    /// Returns the matchers, including those for `__name__`.
+    pub fn matchers(&self) -> &[Matcher] {
+        &self.matchers
+    }
+
+    /// Returns the metric name if the selector requires one. An alias is resolved.
+    pub fn name(&self) -> Option<&str> {
+        let name = self.required_value(NAME_LABEL)?;
+        Some(crate::names::resolve_alias(name).map_or(name, |metric| &metric.name))
+    }
+
+    /// Returns the value that `label` must equal, as it was written.
+    pub fn required_value(&self, label: &str) -> Option<&str> {
+        self.matchers_of(label).find_map(Matcher::required_value)
+    }
+
+    /// Returns all values of `label` that can match, or `None` if they cannot be listed.
+    pub fn possible_values(&self, label: &str) -> Option<&[String]> {
+        self.matchers_of(label).find_map(Matcher::possible_values)
+    }
+
+    /// Returns texts such that every matching metric name starts with one of them.
+    pub fn name_prefixes(&self) -> Vec<&str> {
+        match self.possible_values(NAME_LABEL) {
+            Some(names) => names.iter().map(String::as_str).collect(),
+            None => {
+                let prefixes = self.matchers_of(NAME_LABEL).map(Matcher::prefix);
+                vec![prefixes.max_by_key(|p| p.len()).unwrap_or_default()]
             }
         }
     }
 
-    /// Returns whether the series has a matching metric name and labels.
-    pub fn matches(&self, key: &SeriesKey) -> bool {
-        glob(&self.name, &key.metric)
-            && self.matchers.iter().all(|matcher| {
-                let value = key.labels.get(&matcher.label).map_or("", String::as_str);
-                glob(&matcher.value, value) != matcher.negated
-            })
+    /// Returns whether the selector has a matcher for `label`.
+    pub fn mentions(&self, label: &str) -> bool {
+        self.matchers_of(label).next().is_some()
+    }
+
+    /// Returns the most memory that the selector and its searches use, in bytes.
+    pub fn memory_bytes(&self) -> usize {
+        self.text.len() + (self.matchers.iter().map(Matcher::memory_bytes)).sum::<usize>()
+    }
+
+    fn matchers_of(&self, label: &str) -> impl Iterator<Item = &Matcher> {
+        self.matchers.iter().filter(move |m| m.label() == label)
     }
 }
 
@@ -65,7 +147,11 @@ impl FromStr for Selector {
     type Err = ParseSelectorError;
 
     fn from_str(text: &str) -> Result<Self, Self::Err> {
-        parse(text.trim()).map_err(ParseSelectorError)
+        let text = text.trim();
+        Ok(Selector {
+            matchers: parse::matchers(text).map_err(ParseSelectorError)?.into(),
+            text: text.into(),
+        })
     }
 }
 
@@ -79,7 +165,7 @@ impl TryFrom<String> for Selector {
 
 impl From<Selector> for String {
     fn from(selector: Selector) -> String {
-        selector.text
+        selector.text.to_string()
     }
 }
 
@@ -89,126 +175,28 @@ impl fmt::Display for Selector {
     }
 }
 
-/// Matches `text` against a pattern in which `*` stands for any text.
-pub fn glob(pattern: &str, text: &str) -> bool {
-    let Some((prefix, rest)) = pattern.split_once('*') else {
-        return pattern == text;
-    };
-    let (middle, suffix) = rest.rsplit_once('*').unwrap_or(("", rest));
-    let Some(text) = text
-        .strip_prefix(prefix)
-        .and_then(|t| t.strip_suffix(suffix))
-    else {
-        return false;
-    };
-    middle
-        .split('*')
-        .try_fold(text, |text, part| Some(text.split_once(part)?.1))
-        .is_some()
+impl PartialEq for Selector {
+    fn eq(&self, other: &Self) -> bool {
+        self.text == other.text
+    }
 }
 
-fn parse(text: &str) -> Result<Selector, String> {
-    if text.len() > SELECTOR_BYTES_MAX {
-        return Err(format!("it is longer than {SELECTOR_BYTES_MAX} bytes"));
-    }
-    let (name, mut rest) = match text.split_once('{') {
-        Some((name, rest)) => (
-            name,
-            rest.strip_suffix('}').ok_or("expected `}` at the end")?,
-        ),
-        None => (text, ""),
-    };
-    if name.is_empty() {
-        return Err("the metric name is missing".into());
-    }
-    let is_allowed = |c: char| c.is_alphanumeric() || "._-*/:@+#".contains(c);
-    if let Some(c) = name.chars().find(|c| !is_allowed(*c)) {
-        return Err(format!("unexpected {c:?} in {name:?}"));
-    }
+impl Eq for Selector {}
 
-    let mut matchers = Vec::new();
-    while !rest.trim().is_empty() {
-        matchers.push(parse_matcher(&mut rest)?);
+impl PartialOrd for Selector {
+    fn partial_cmp(&self, other: &Self) -> Option<Ordering> {
+        Some(self.cmp(other))
     }
-    Ok(Selector {
-        text: text.into(),
-        name: name.into(),
-        matchers,
-    })
 }
 
-/// Consumes `label=value` or `label!=value`, and the comma after it.
-fn parse_matcher(rest: &mut &str) -> Result<Matcher, String> {
-    let (label, value) = rest.split_once('=').ok_or("expected `=` after the label")?;
-    let negated = label.ends_with('!');
-    let label = label.strip_suffix('!').unwrap_or(label).trim();
-    if label.is_empty()
-        || !label
-            .chars()
-            .all(|c| c.is_alphanumeric() || "._-".contains(c))
-    {
-        return Err(format!("{label:?} is not a label name"));
+impl Ord for Selector {
+    fn cmp(&self, other: &Self) -> Ordering {
+        self.text.cmp(&other.text)
     }
-
-    let value = value.trim_start();
-    let (value, after) = match value.chars().next() {
-        Some('~' | '=') => return Err("the operators are = and !=, with * as a wildcard".into()),
-        Some(quote @ ('"' | '\'')) => value[1..].split_once(quote).ok_or("unclosed quote")?,
-        _ => {
-            let (value, after) = value.split_at(value.find(',').unwrap_or(value.len()));
-            (value.trim_end(), after)
-        }
-    };
-    *rest = match after.trim() {
-        "" => "",
-        after => after
-            .strip_prefix(',')
-            .ok_or("expected `,` between labels")?,
-    };
-    Ok(Matcher {
-        label: label.into(),
-        value: value.into(),
-        negated,
-    })
 }
 
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn selectors_match_names_and_labels() {
-        let key = SeriesKey {
-            target: "n1".into(),
-            metric: "net.eth0.rx.bytes".into(),
-            labels: [("device".into(), "eth0".into())].into(),
-        };
-        for (text, expected) in [
-            ("*", true),
-            ("net.*.rx.*", true),
-            ("net.*.tx.*", false),
-            ("net.eth0", false),
-            ("net.*{device=eth*, rack=''}", true),
-            ("net.*{device!=\"eth0\"}", false),
-            (&key.to_string(), true),
-        ] {
-            assert_eq!(parse(text).map(|s| s.matches(&key)), Ok(expected), "{text}");
-        }
-    }
-
-    #[test]
-    fn malformed_selectors_are_rejected() {
-        for text in [
-            "",
-            "a b",
-            "a{",
-            "a{b}",
-            "a{=c}",
-            "a{b=\"c}",
-            "a{b=~c}",
-            "a{b='c' d=e}",
-        ] {
-            assert!(parse(text).is_err(), "{text}");
-        }
+impl Hash for Selector {
+    fn hash<H: Hasher>(&self, state: &mut H) {
+        self.text.hash(state);
     }
 }

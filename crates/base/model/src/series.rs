@@ -1,6 +1,7 @@
 //! Series and their timestamped, full-precision samples.
 
-use crate::{Kind, Unit};
+use crate::names::{self, INSTANCE, JOB, NAME_LABEL, NODE_JOB, Quoted, RESERVED_LABELS};
+use crate::{Kind, Producer, Unit, float};
 use serde::{Deserialize, Deserializer, Serialize, Serializer};
 use std::collections::BTreeMap;
 use std::fmt;
@@ -25,25 +26,105 @@ pub fn labels_bytes(labels: &Labels) -> usize {
     text + labels.len().div_ceil(5) * MAP_NODE_BYTES
 }
 
-/// The identity of a series.
+/// The identity of a series: a Prometheus name and labels.
+///
+/// The labels `__name__` and `instance` have their own fields. `job` is in `labels` unless it is
+/// [`NODE_JOB`], which most series have. [`SeriesKey::label`] hides both details.
 #[derive(Clone, PartialEq, Eq, PartialOrd, Ord, Hash, Debug, Serialize, Deserialize)]
 pub struct SeriesKey {
-    /// The name of the node, or of a device or host that a node polls.
+    /// The `instance` label: the name of the node, or of a device or host that a node polls.
     pub target: String,
-    /// The full metric name, such as `net.eth0.rx.bytes`.
+    /// The metric name, exactly as its producer gave it.
     pub metric: String,
-    /// The labels. An instance in the metric name is also a label, such as `device="eth0"`.
+    /// The other labels. No value is empty.
     pub labels: Labels,
 }
 
-/// Formats the metric and labels, without the target, as `name{key="value"}`.
+impl SeriesKey {
+    /// Creates the key of a series without labels.
+    pub fn new(target: impl Into<String>, metric: impl Into<String>) -> SeriesKey {
+        SeriesKey {
+            target: target.into(),
+            metric: metric.into(),
+            labels: Labels::new(),
+        }
+    }
+
+    /// Creates the key of a series whose name and labels came from outside the daemon.
+    ///
+    /// As in a Prometheus scrape, labels with empty values are omitted, and those that only the
+    /// daemon may set get the prefix `exported_`.
+    pub fn received(target: &str, job: &str, metric: String, mut labels: Labels) -> SeriesKey {
+        labels.retain(|_, value| !value.is_empty());
+        for reserved in RESERVED_LABELS {
+            if let Some((mut name, value)) = labels.remove_entry(reserved) {
+                name.insert_str(0, "exported_");
+                while labels.contains_key(&name) {
+                    name.insert_str(0, "exported_");
+                }
+                labels.insert(name, value);
+            }
+        }
+        if job != NODE_JOB {
+            labels.insert(JOB.into(), job.into());
+        }
+        SeriesKey {
+            target: target.into(),
+            metric,
+            labels,
+        }
+    }
+
+    /// Adds a label that the daemon has chosen. An empty value adds nothing.
+    #[must_use]
+    pub fn with_label(mut self, name: &str, value: &str) -> SeriesKey {
+        if !value.is_empty() {
+            self.labels.insert(name.into(), value.into());
+        }
+        self
+    }
+
+    /// Returns the value of any label, including `__name__`, `instance` and `job`. It is empty if
+    /// the series does not have the label.
+    pub fn label(&self, name: &str) -> &str {
+        match (name, self.labels.get(name)) {
+            (NAME_LABEL, _) => &self.metric,
+            (INSTANCE, _) => &self.target,
+            (_, Some(value)) => value,
+            (JOB, None) => NODE_JOB,
+            (_, None) => "",
+        }
+    }
+
+    /// Returns all labels, including `__name__`, `instance` and `job`.
+    pub fn all_labels(&self) -> Labels {
+        let mut labels = self.labels.clone();
+        labels
+            .extend([NAME_LABEL, INSTANCE, JOB].map(|name| (name.into(), self.label(name).into())));
+        labels
+    }
+}
+
+/// Formats the metric and labels, without the target, as the selector `name{key="value"}`.
 impl fmt::Display for SeriesKey {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str(&self.metric)?;
-        for (i, (name, value)) in self.labels.iter().enumerate() {
-            write!(f, "{}{name}={value:?}", if i == 0 { '{' } else { ',' })?;
+        let mut separator = '{';
+        if self.metric.chars().all(names::is_bare_name_char) {
+            f.write_str(&self.metric)?;
+        } else {
+            write!(f, "{{{}", Quoted(&self.metric))?;
+            separator = ',';
         }
-        f.write_str(if self.labels.is_empty() { "" } else { "}" })
+
+        for (name, value) in &self.labels {
+            if name.chars().all(names::is_bare_label_char) {
+                write!(f, "{separator}{name}={}", Quoted(value))?;
+            } else {
+                write!(f, "{separator}{}={}", Quoted(name), Quoted(value))?;
+            }
+            separator = ',';
+        }
+        f.write_str(if separator == ',' { "}" } else { "" })
     }
 }
 
@@ -62,9 +143,17 @@ pub struct Series {
     pub unit: Unit,
     /// Gauge or counter.
     pub kind: Kind,
+    /// The owner, or `None` if the series was read from a store or received from a peer.
+    #[serde(skip)]
+    pub producer: Option<Producer>,
 }
 
 impl Series {
+    /// Returns the kind of the producer, if it is known.
+    pub fn producer_kind(&self) -> Option<crate::ProducerKind> {
+        Some(self.producer.as_ref()?.kind)
+    }
+
     /// Estimates the memory of one copy of the series, in bytes.
     pub fn memory_bytes(&self) -> usize {
         let names = self.key.target.len() + self.key.metric.len();
@@ -77,10 +166,26 @@ impl Series {
 pub struct Point {
     /// The series.
     pub series: Arc<Series>,
-    /// The time of measurement, on the clock of the node that measured it.
+    /// The millisecond at which its poll began, on the clock of the node that measured it.
     pub time: Timestamp,
-    /// The value in base units.
+    /// The value in base units. It can be NaN or infinite, or [`float::STALE`].
     pub value: f64,
+}
+
+impl Point {
+    /// Creates the marker that ends a series.
+    pub fn end(series: Arc<Series>, time: Timestamp) -> Point {
+        Point {
+            series,
+            time,
+            value: float::STALE,
+        }
+    }
+
+    /// Returns whether this is the marker that ends the series, and not a measurement.
+    pub fn is_end(&self) -> bool {
+        float::is_stale(self.value)
+    }
 }
 
 /// Wall-clock time in microseconds since the Unix epoch. JSON represents it as seconds.
@@ -96,6 +201,22 @@ impl Timestamp {
     /// Returns Unix seconds.
     pub fn as_seconds(self) -> f64 {
         self.0 as f64 / 1e6
+    }
+
+    /// Converts from Unix milliseconds, saturating on overflow.
+    pub fn from_millis(millis: i64) -> Self {
+        Timestamp(millis.saturating_mul(1000))
+    }
+
+    /// Returns Unix milliseconds, rounding down.
+    pub fn as_millis(self) -> i64 {
+        self.0.div_euclid(1000)
+    }
+
+    /// Rounds down to the millisecond, which is the precision of samples.
+    #[must_use]
+    pub fn whole_millis(self) -> Self {
+        Timestamp::from_millis(self.as_millis())
     }
 
     /// Returns the time since `earlier`, or zero if `earlier` is later.
@@ -184,5 +305,29 @@ impl Aggregation {
             Aggregation::Max => "max",
             Aggregation::Last => "last",
         }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_producer_cannot_set_the_labels_of_the_daemon() {
+        let labels = [
+            ("instance", "n2"),
+            ("job", "a"),
+            ("exported_job", "b"),
+            ("pushed_by", "root"),
+            ("empty", ""),
+        ];
+        let labels = labels.map(|(name, value)| (name.into(), value.into()));
+        let key = SeriesKey::received("n1", "app", "x".into(), labels.into());
+
+        assert_eq!(key.label(INSTANCE), "n1");
+        assert_eq!(
+            key.to_string(),
+            r#"x{exported_exported_job="a",exported_instance="n2",exported_job="b",exported_pushed_by="root",job="app"}"#
+        );
     }
 }

@@ -34,7 +34,9 @@ impl Slot {
 /// A built-in vital.
 #[derive(Debug)]
 pub struct Vital {
-    /// Name, unit and description.
+    /// The short name, such as `cpu.busy`. Placement uses it, and selectors accept it as an alias.
+    pub name: &'static str,
+    /// The metric that holds the vital at full precision.
     pub metric: Metric,
     /// The position in the row.
     pub slot: Slot,
@@ -48,13 +50,15 @@ pub struct Vital {
 const fn vital(
     slot: usize,
     name: &'static str,
+    metric_name: &'static str,
     unit: Unit,
     quantiser: Quantiser,
     dead_band: u8,
     help: &'static str,
 ) -> Vital {
     Vital {
-        metric: Metric::gauge(name, unit, help),
+        name,
+        metric: Metric::gauge(metric_name, unit, help),
         slot: Slot(slot as u8),
         quantiser,
         dead_band,
@@ -70,6 +74,7 @@ pub static VITALS: &[Vital] = &[
     vital(
         0,
         "cpu.busy",
+        "peermon_cpu_busy_ratio",
         Unit::Ratio,
         Quantiser::Ratio,
         4,
@@ -78,6 +83,7 @@ pub static VITALS: &[Vital] = &[
     vital(
         1,
         "mem.available",
+        "peermon_mem_available_bytes",
         Unit::Bytes,
         Quantiser::FractionOf("mem.total"),
         2,
@@ -86,6 +92,7 @@ pub static VITALS: &[Vital] = &[
     vital(
         2,
         "disk.busy",
+        "peermon_disk_busy_ratio",
         Unit::Ratio,
         Quantiser::Ratio,
         10,
@@ -94,6 +101,7 @@ pub static VITALS: &[Vital] = &[
     vital(
         3,
         "net.rx.rate",
+        "peermon_net_rx_bytes_per_second",
         Unit::BytesPerSecond,
         RATE,
         4,
@@ -102,6 +110,7 @@ pub static VITALS: &[Vital] = &[
     vital(
         4,
         "net.tx.rate",
+        "peermon_net_tx_bytes_per_second",
         Unit::BytesPerSecond,
         RATE,
         4,
@@ -110,6 +119,7 @@ pub static VITALS: &[Vital] = &[
     vital(
         5,
         "load.1",
+        "peermon_load_1",
         Unit::Count,
         Quantiser::Log { floor: 1.0 / 64.0 },
         2,
@@ -118,6 +128,7 @@ pub static VITALS: &[Vital] = &[
     vital(
         6,
         "cpu.iowait",
+        "peermon_cpu_iowait_ratio",
         Unit::Ratio,
         Quantiser::Ratio,
         5,
@@ -126,6 +137,7 @@ pub static VITALS: &[Vital] = &[
     vital(
         7,
         "cpu.system.max3m",
+        "peermon_cpu_system_max3m_ratio",
         Unit::Ratio,
         Quantiser::Ratio,
         2,
@@ -135,6 +147,7 @@ pub static VITALS: &[Vital] = &[
     vital(
         8,
         "swap.used",
+        "peermon_swap_used_bytes",
         Unit::Bytes,
         Quantiser::FractionOf("swap.total"),
         2,
@@ -143,6 +156,7 @@ pub static VITALS: &[Vital] = &[
     vital(
         9,
         "pressure.cpu",
+        "peermon_pressure_cpu_ratio",
         Unit::Ratio,
         Quantiser::Ratio,
         10,
@@ -151,6 +165,7 @@ pub static VITALS: &[Vital] = &[
     vital(
         10,
         "pressure.memory",
+        "peermon_pressure_memory_ratio",
         Unit::Ratio,
         Quantiser::Ratio,
         4,
@@ -159,6 +174,7 @@ pub static VITALS: &[Vital] = &[
     vital(
         11,
         "pressure.io",
+        "peermon_pressure_io_ratio",
         Unit::Ratio,
         Quantiser::Ratio,
         10,
@@ -167,6 +183,7 @@ pub static VITALS: &[Vital] = &[
     vital(
         12,
         "procs.running",
+        "peermon_procs_running",
         Unit::Count,
         Quantiser::Count,
         4,
@@ -175,6 +192,7 @@ pub static VITALS: &[Vital] = &[
     vital(
         13,
         "cpu.steal",
+        "peermon_cpu_steal_ratio",
         Unit::Ratio,
         Quantiser::Ratio,
         4,
@@ -183,6 +201,7 @@ pub static VITALS: &[Vital] = &[
     vital(
         14,
         "users.logged_in",
+        "peermon_users_logged_in",
         Unit::Count,
         Quantiser::Count,
         1,
@@ -191,6 +210,7 @@ pub static VITALS: &[Vital] = &[
     vital(
         15,
         "gpu.busy",
+        "peermon_gpu_busy_ratio",
         Unit::Ratio,
         Quantiser::Ratio,
         4,
@@ -199,6 +219,7 @@ pub static VITALS: &[Vital] = &[
     vital(
         16,
         "gpu.mem.used",
+        "peermon_gpu_mem_used_ratio",
         Unit::Ratio,
         Quantiser::Ratio,
         2,
@@ -207,6 +228,7 @@ pub static VITALS: &[Vital] = &[
     vital(
         17,
         "temperature.max",
+        "peermon_temperature_max_celsius",
         Unit::Celsius,
         Quantiser::Count,
         2,
@@ -215,6 +237,7 @@ pub static VITALS: &[Vital] = &[
     vital(
         18,
         "health",
+        "peermon_health_ratio",
         Unit::Ratio,
         Quantiser::Ratio,
         1,
@@ -223,6 +246,7 @@ pub static VITALS: &[Vital] = &[
     vital(
         19,
         "fs.used.max",
+        "peermon_fs_used_max_ratio",
         Unit::Ratio,
         Quantiser::Ratio,
         2,
@@ -230,9 +254,9 @@ pub static VITALS: &[Vital] = &[
     ),
 ];
 
-/// Returns the built-in vital with this name.
+/// Returns the built-in vital with this short name.
 pub fn find(name: &str) -> Option<&'static Vital> {
-    VITALS.iter().find(|v| v.metric.name == name)
+    VITALS.iter().find(|v| v.name == name)
 }
 
 /// A row of quantised vitals. Missing values are [`ABSENT`].
@@ -279,7 +303,7 @@ mod tests {
     #[test]
     fn slots_are_dense_and_unique() {
         for (i, v) in VITALS.iter().enumerate() {
-            assert_eq!(v.slot.index(), i, "{}", v.metric.name);
+            assert_eq!(v.slot.index(), i, "{}", v.name);
         }
         assert_eq!(VITALS.len(), FIRST_CUSTOM);
         assert_eq!(

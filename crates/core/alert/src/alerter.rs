@@ -2,12 +2,13 @@
 
 use crate::config::Policy;
 use crate::drain::Drain;
+use crate::fairness::{Claim, interleave};
 use crate::log::{Log, Sourced};
 use crate::moment::{Moment, is_live};
 use crate::notifier::Notifier;
 use crate::outbox::View;
 use crate::protocol::{Output, Report, SyncLog, SyncReply};
-use crate::reports::{ALERTS_PER_NODE_MAX, Reports};
+use crate::reports::{self, Reports};
 use crate::roster::Roster;
 use crate::rule::{CompiledRule, SavedAlert, Scope};
 use crate::rules::{Rules, keep_own_changes};
@@ -216,9 +217,9 @@ impl Alerter {
             .extend(self.rules.evaluate(moment, uptime, &unlisted));
         self.unsaved |= !self.changes.is_empty();
         keep_own_changes(moment, &mut self.changes);
-        let mut outputs: Vec<_> = self
-            .changes
-            .drain(..)
+        let changes = std::mem::take(&mut self.changes);
+        let mut outputs: Vec<_> = interleave(changes, |(_, alert)| Claim::from(&**alert))
+            .into_iter()
             .map(|(_, alert)| Output::Record(alert))
             .collect();
 
@@ -271,20 +272,15 @@ impl Alerter {
                 "rule {name} matches too many series and ignored {count} samples"
             ));
         }
-        if let excess @ 1.. = self
-            .local_alerts()
-            .count()
-            .saturating_sub(ALERTS_PER_NODE_MAX)
-        {
+        let (_, excess) = reports::choose(self.local_alerts());
+        for alerts in excess.describe() {
             problems.push(format!(
-                "{excess} alerts exceed the limit per node and are not reported"
+                "{alerts} exceed the limit per node and are not reported"
             ));
         }
         for (name, notifier) in &self.notifiers {
-            if let excess @ 1.. = notifier.overflow() {
-                problems.push(format!(
-                    "{excess} alerts exceed the limit of receiver {name}"
-                ));
+            for alerts in notifier.overflow().describe() {
+                problems.push(format!("{alerts} exceed the limit of receiver {name}"));
             }
             if notifier.notifiers().next().is_none() {
                 problems.push(format!("no node that may send to receiver {name} is up"));
@@ -298,15 +294,7 @@ impl Alerter {
 
     /// Answers [`FetchReport`](crate::FetchReport).
     pub fn report(&self) -> Report {
-        let mut alerts: Vec<_> = self.local_alerts().cloned().collect();
-        alerts.sort_by_key(|alert| {
-            (
-                Reverse((alert.state.is_firing(), alert.severity)),
-                alert.since,
-            )
-        });
-        alerts.truncate(ALERTS_PER_NODE_MAX);
-
+        let (alerts, _) = reports::choose(self.local_alerts());
         let versions: Vec<_> = (alerts.iter().filter(|alert| alert.state.is_firing()))
             .map(|a| {
                 format!(

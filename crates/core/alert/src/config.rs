@@ -33,7 +33,7 @@ pub fn default_rules() -> BTreeMap<String, AlertRule> {
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize, ToSchema)]
 #[serde(default, deny_unknown_fields)]
 pub struct AlertRule {
-    /// The condition, such as `fs.*.used > 90%`.
+    /// The condition, such as `peermon_filesystem_used_ratio > 90%`.
     pub when: String,
     /// How long the condition must hold before the alert fires.
     #[serde(rename = "for")]

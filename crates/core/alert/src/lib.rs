@@ -10,6 +10,7 @@ mod alerter;
 mod config;
 mod describe;
 mod drain;
+mod fairness;
 mod log;
 mod moment;
 mod notifier;
@@ -29,6 +30,7 @@ pub use moment::Moment;
 pub use notifier::SEND_TIMEOUT;
 pub use protocol::{FetchReport, Notification, Output, Report, SyncLog, SyncReply};
 pub use rule::{CompiledRule, Scope};
+pub use rules::ISOLATED;
 pub use summary::clock_skew;
 
 /// How far ahead of this node's clock another node's times may be. It allows for a wrong time zone.

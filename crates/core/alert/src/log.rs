@@ -1,6 +1,7 @@
 //! The record of what a receiver was last told about each alert.
 
 use crate::CLOCK_LEAD_MAX;
+use crate::fairness::{Claim, interleave};
 use peermon_api::{Alert, AlertEvidence};
 use peermon_model::{NodeId, Timestamp};
 use serde::{Deserialize, Serialize};
@@ -95,10 +96,10 @@ impl Log {
         self.0.values().filter_map(|entry| entry.firing.as_ref())
     }
 
-    /// Returns how many more firing alerts this node can record.
-    pub(crate) fn room(&self) -> usize {
+    /// Returns the firing alerts that this node delivered, which count towards [`ENTRIES_MAX`].
+    pub(crate) fn own_firing(&self) -> impl Iterator<Item = &Sourced> {
         let own = self.0.values().filter(|entry| entry.sender().is_none());
-        ENTRIES_MAX.saturating_sub(own.filter(|entry| entry.firing.is_some()).count())
+        own.filter_map(|entry| entry.firing.as_ref())
     }
 
     pub(crate) fn next_sequence(&self, id: &str) -> u32 {
@@ -185,7 +186,7 @@ impl Log {
         self.0.len() < before
     }
 
-    /// Removes old entries and, above the limit, this node's oldest resolved ones.
+    /// Removes old entries and, above the limit, this node's least important ones.
     pub(crate) fn expire(&mut self, now: Timestamp) {
         self.0.retain(|_, entry| now.since(entry.time) < RETENTION);
 
@@ -218,16 +219,17 @@ impl Log {
     }
 }
 
-/// Returns the IDs with firing entries first, then those that were relayed least, then the newest.
+/// Returns the IDs with firing entries first, then those that were relayed least, then the newest
+/// of the host and of each other producer in turn.
 fn by_importance<'a>(entries: impl Iterator<Item = (&'a String, &'a Entry)>) -> Vec<String> {
+    let class = |entry: &Entry| (entry.firing.is_none(), entry.authors.len());
     let mut entries: Vec<_> = entries.collect();
-    entries.sort_by_key(|(_, entry)| {
-        (
-            entry.firing.is_none(),
-            entry.authors.len(),
-            Reverse(entry.time),
-        )
+    entries.sort_by_key(|(_, entry)| (class(entry), Reverse(entry.time)));
+    let mut entries = interleave(entries, |(_, entry)| Claim {
+        producer: (entry.firing.as_ref()).and_then(|sent| sent.alert.producer.as_deref()),
+        weight: 1,
     });
+    entries.sort_by_key(|(_, entry)| class(entry));
     entries.into_iter().map(|(id, _)| id.clone()).collect()
 }
 
@@ -279,7 +281,7 @@ mod tests {
         let flood = delivered("forged", ENTRIES_MAX, NOW + Duration::from_hours(1));
         let merged = log.merge(NOW, HOSTILE, &flood, &BTreeSet::new());
 
-        assert_eq!((merged.dropped, log.room()), (100, ENTRIES_MAX));
+        assert_eq!((merged.dropped, log.own_firing().count()), (100, 0));
         assert_eq!(
             log.0.keys().filter(|id| id.starts_with("real")).count(),
             100

@@ -6,6 +6,7 @@
 //! Only current and recent notifiers can change the log or hold the lease.
 
 use crate::config::Routing;
+use crate::fairness::{Claim, Excess, interleave};
 use crate::log::{Log, Sourced};
 use crate::moment::{Moment, is_live, rank};
 use crate::outbox::{Outbox, View};
@@ -110,7 +111,7 @@ impl Notifier {
             .take_if(|lease| revoked.contains(&lease.holder));
     }
 
-    pub(crate) fn overflow(&self) -> usize {
+    pub(crate) fn overflow(&self) -> &Excess {
         self.outbox.overflow()
     }
 
@@ -441,7 +442,8 @@ impl Notifier {
             id: format!("{id:016x}"),
             receiver: self.receiver.clone(),
             group: routing.group(&group[0].alert),
-            alerts,
+            // A message for people describes only its first alerts.
+            alerts: interleave(alerts, |(alert, _)| Claim::from(&**alert)),
         }
     }
 }

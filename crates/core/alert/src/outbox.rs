@@ -1,7 +1,8 @@
 //! The difference between the current alerts and what one receiver has been told.
 
 use crate::config::Routing;
-use crate::log::{Entry, Log, Sourced};
+use crate::fairness::{Claim, Excess, interleave};
+use crate::log::{ENTRIES_MAX, Entry, Log, Sourced};
 use crate::moment::Moment;
 use peermon_api::{Alert, AlertState};
 use peermon_model::{Instant, NodeId};
@@ -26,7 +27,26 @@ pub(crate) struct Outbox {
     settling: BTreeMap<String, Instant>,
     /// When a change of each author was last attempted.
     served: BTreeMap<Option<NodeId>, Instant>,
-    overflow: usize,
+    /// The same for each producer of an author.
+    served_producers: BTreeMap<Option<NodeId>, BTreeMap<Option<String>, Instant>>,
+    overflow: Excess,
+}
+
+/// An alert that has or needs an entry in the log.
+enum Candidate<'a> {
+    Logged(&'a Sourced),
+    New(&'a Sourced),
+    /// A change that is no longer current, but was not delivered.
+    Kept(Change),
+}
+
+impl Candidate<'_> {
+    fn claim(&self) -> Claim<'_> {
+        match self {
+            Candidate::Logged(sourced) | Candidate::New(sourced) => Claim::from(&*sourced.alert),
+            Candidate::Kept(change) => Claim::from(&*change.sourced.alert),
+        }
+    }
 }
 
 #[derive(Debug)]
@@ -43,9 +63,9 @@ impl Outbox {
         self.changes.is_empty()
     }
 
-    /// Returns the number of alerts that wait for room in the log.
-    pub(crate) fn overflow(&self) -> usize {
-        self.overflow
+    /// Returns the alerts that wait for room in the log.
+    pub(crate) fn overflow(&self) -> &Excess {
+        &self.overflow
     }
 
     pub(crate) fn update(
@@ -56,9 +76,8 @@ impl Outbox {
         routing: &Routing,
     ) {
         self.settling.retain(|_, until| moment.now < *until);
-        let mut room = log.room();
-        self.overflow = 0;
 
+        let mut candidates: Vec<_> = log.own_firing().map(Candidate::Logged).collect();
         let mut wanted = Vec::new();
         for (id, sourced) in view.alerts {
             let alert = &sourced.alert;
@@ -77,11 +96,7 @@ impl Outbox {
                 Some(entry) if entry.sender().is_none() => {
                     wanted.push((sourced.clone(), sourced.origin));
                 }
-                _ if room == 0 => self.overflow += 1,
-                _ => {
-                    room -= 1;
-                    wanted.push((sourced.clone(), sourced.origin));
-                }
+                _ => candidates.push(Candidate::New(sourced)),
             }
         }
         for sent in log.firing() {
@@ -93,26 +108,13 @@ impl Outbox {
             }
         }
 
-        let mut previous = std::mem::take(&mut self.changes);
-        for (sourced, author) in wanted {
-            let id = sourced.alert.id.clone();
-            let (since, attempted) = previous
-                .remove(&id)
-                .map_or((moment.now, None), |old| (old.since, old.attempted));
-            self.changes.insert(
-                id,
-                Change {
-                    sourced,
-                    author,
-                    since,
-                    attempted,
-                },
-            );
-        }
-
         // A receiver that was down must still hear of alerts that have ended in the meantime. A
         // change also keeps its place while its node's report is being fetched again.
-        let kept = previous.into_iter().filter(|(id, change)| {
+        let mut previous = std::mem::take(&mut self.changes);
+        for (sourced, author) in wanted {
+            self.insert(moment.now, &mut previous, sourced, author);
+        }
+        let kept = previous.extract_if(.., |id, change| {
             let is_refreshing = !(view.is_observable)(&change.sourced)
                 && change
                     .sourced
@@ -124,10 +126,65 @@ impl Outbox {
                 .is_none_or(|current| !current.alert.state.is_firing())
                 && (change.attempted.is_some() || is_refreshing)
         });
-        self.changes.extend(kept.take(room));
+        candidates.extend(kept.map(|(_, change)| Candidate::Kept(change)));
+        self.admit(moment.now, &mut previous, candidates);
 
-        let authors: BTreeSet<_> = self.changes.values().map(|change| change.author).collect();
-        self.served.retain(|author, _| authors.contains(author));
+        let mut authors = BTreeMap::<_, BTreeSet<_>>::new();
+        for change in self.changes.values() {
+            let producers = authors.entry(change.author).or_default();
+            producers.insert(&change.sourced.alert.producer);
+        }
+        self.served.retain(|author, _| authors.contains_key(author));
+        self.served_producers.retain(|author, served| {
+            served.retain(|producer, _| authors.get(author).is_some_and(|p| p.contains(producer)));
+            !served.is_empty()
+        });
+    }
+
+    /// Queues the candidates within their producers' shares of the log. If the log is full, it
+    /// makes room for them by the same order.
+    fn admit(
+        &mut self,
+        now: Instant,
+        previous: &mut BTreeMap<String, Change>,
+        mut candidates: Vec<Candidate<'_>>,
+    ) {
+        if candidates.len() > ENTRIES_MAX {
+            candidates = interleave(candidates, Candidate::claim);
+        }
+        self.overflow = Excess::default();
+        for (position, candidate) in candidates.into_iter().enumerate() {
+            match (candidate, position < ENTRIES_MAX) {
+                (Candidate::New(sourced), true) => {
+                    self.insert(now, previous, sourced.clone(), sourced.origin);
+                }
+                (Candidate::Kept(change), true) => {
+                    self.changes.insert(change.sourced.alert.id.clone(), change);
+                }
+                (Candidate::New(sourced), false) => self.overflow.add(&sourced.alert),
+                (Candidate::Kept(change), false) => self.overflow.add(&change.sourced.alert),
+                (Candidate::Logged(_), _) => {}
+            }
+        }
+    }
+
+    /// Queues a change, which keeps its place if it was queued before.
+    fn insert(
+        &mut self,
+        now: Instant,
+        previous: &mut BTreeMap<String, Change>,
+        sourced: Sourced,
+        author: Option<NodeId>,
+    ) {
+        let id = sourced.alert.id.clone();
+        let old = previous.remove(&id);
+        let change = Change {
+            sourced,
+            author,
+            since: old.as_ref().map_or(now, |old| old.since),
+            attempted: old.and_then(|old| old.attempted),
+        };
+        self.changes.insert(id, change);
     }
 
     /// Forgets the changes that these nodes caused.
@@ -137,8 +194,8 @@ impl Outbox {
     }
 
     /// Returns a group in which a change has waited for `delay` on top of the grouping delay.
-    /// Authors and their groups take turns, so that neither a node with many alerts nor a message
-    /// that the receiver rejects blocks the others.
+    /// Authors, their producers and their groups take turns, so that neither a flood of alerts nor a
+    /// message that the receiver rejects blocks the others.
     pub(crate) fn next_group(
         &self,
         now: Instant,
@@ -151,8 +208,10 @@ impl Outbox {
         let first = (settled.clone())
             .filter(|change| now - change.since >= routing.group_wait.get() + delay)
             .min_by_key(|change| {
+                let producers = self.served_producers.get(&change.author);
                 (
                     self.served.get(&change.author),
+                    producers.and_then(|served| served.get(&change.sourced.alert.producer)),
                     change.attempted,
                     change.since,
                 )
@@ -173,6 +232,8 @@ impl Outbox {
         if let Some(change) = self.changes.get_mut(id) {
             change.attempted = Some(now);
             self.served.insert(change.author, now);
+            let producers = self.served_producers.entry(change.author).or_default();
+            producers.insert(change.sourced.alert.producer.clone(), now);
         }
     }
 
@@ -183,5 +244,103 @@ impl Outbox {
     pub(crate) fn handle_delivered_elsewhere(&mut self, now: Instant, id: String) {
         self.changes.remove(&id);
         self.settling.insert(id, now + SETTLE);
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::config::Seconds;
+    use peermon_model::{Snapshot, Timestamp};
+
+    const NODE: NodeId = NodeId([1; 32]);
+    const FLOODER: Option<&str> = Some("source statsd");
+
+    /// One receiver that gets the alerts of one node.
+    #[derive(Default)]
+    struct Receiver {
+        alerts: BTreeMap<String, Sourced>,
+        outbox: Outbox,
+        log: Log,
+        millis: u64,
+    }
+
+    impl Receiver {
+        /// Raises alerts that share a message.
+        fn raise(&mut self, producer: Option<&str>, rule: &str, count: usize) {
+            for index in 0..count {
+                let alert = Alert {
+                    id: format!("{rule}{index}"),
+                    name: rule.into(),
+                    labels: [("alertname".into(), rule.into())].into(),
+                    producer: producer.map(Into::into),
+                    state: AlertState::Firing,
+                    ..Alert::default()
+                };
+                let sourced = Sourced {
+                    origin: Some(NODE),
+                    alert: Arc::new(alert),
+                };
+                self.alerts.insert(sourced.alert.id.clone(), sourced);
+            }
+        }
+
+        /// Delivers the next message, and returns its rule and its number of alerts.
+        fn deliver(&mut self) -> Option<(String, usize)> {
+            self.millis += 1;
+            let moment = Moment {
+                now: Instant::from_millis(self.millis),
+                wall: Timestamp::from_millis(self.millis as i64),
+                name: "n1",
+                table: &Snapshot::empty(NODE),
+                usage: None,
+            };
+            let view = View {
+                alerts: &self.alerts,
+                is_observable: &|_| true,
+            };
+            let routing = Routing {
+                group_wait: Seconds::default(),
+                ..Routing::default()
+            };
+            self.log.expire(moment.wall);
+            self.outbox.update(&moment, &view, &self.log, &routing);
+
+            let group = self.outbox.next_group(moment.now, Duration::ZERO, &routing);
+            for sourced in &group {
+                self.outbox.handle_attempt(moment.now, &sourced.alert.id);
+                self.log.record(moment.wall, sourced);
+                self.outbox.handle_delivered(&sourced.alert.id);
+            }
+            Some((group.first()?.alert.name.clone(), group.len()))
+        }
+    }
+
+    #[test]
+    fn full_log_makes_room_for_the_host_and_other_producers() {
+        let mut receiver = Receiver::default();
+        receiver.raise(FLOODER, "flood", ENTRIES_MAX + 10);
+        assert_eq!(receiver.deliver(), Some(("flood".into(), ENTRIES_MAX)));
+
+        receiver.raise(None, "host", 3_000);
+        assert_eq!(receiver.deliver(), Some(("host".into(), 3_000)));
+        receiver.raise(Some("source web"), "web", 5);
+        assert_eq!(receiver.deliver(), Some(("web".into(), 5)));
+
+        assert_eq!(receiver.deliver(), None, "nothing is repeated");
+        assert_eq!(receiver.log.len(), ENTRIES_MAX);
+        let overflow = Vec::from_iter(receiver.outbox.overflow().describe());
+        assert_eq!(overflow, ["3015 alerts of source statsd"]);
+    }
+
+    #[test]
+    fn producers_of_one_node_take_turns() {
+        let mut receiver = Receiver::default();
+        for index in 0..10 {
+            receiver.raise(FLOODER, &format!("flood{index}-"), 1);
+        }
+        receiver.deliver();
+        receiver.raise(None, "host", 1);
+        assert_eq!(receiver.deliver(), Some(("host".into(), 1)));
     }
 }

@@ -5,7 +5,8 @@ use crate::rule::CompiledRule;
 use peermon_api::Alert;
 use peermon_api::history::HistorySeries;
 use peermon_model::{
-    MemberState, Point, Series, SeriesId, SeriesKey, Slot, Snapshot, Timestamp, Vitals,
+    MemberState, Point, Series, SeriesId, SeriesKey, Slot, Snapshot, Timestamp, Vitals, names,
+    vitals,
 };
 use serde::{Deserialize, Serialize};
 use std::collections::{BTreeMap, BTreeSet};
@@ -60,6 +61,7 @@ pub fn over_series(
             key,
             unit: stored.unit,
             kind: stored.kind,
+            producer: None,
         });
         points.extend(stored.points.iter().map(|&(time, value)| Point {
             series: Arc::clone(&series),
@@ -148,7 +150,9 @@ pub fn over_membership(
 fn vital_codes(table: &Snapshot, stored: &[HistorySeries]) -> Vec<(Timestamp, usize, Slot, u8)> {
     let mut codes = Vec::new();
     for series in stored {
-        let Some(vital) = peermon_model::vitals::find(&series.metric) else {
+        // A series with labels only has the name of a vital, as when a source scrapes peermon.
+        let vital = vitals::find(names::short_name(&series.metric));
+        let Some(vital) = vital.filter(|_| series.labels.is_empty()) else {
             continue;
         };
         for (position, node) in table.nodes.iter().enumerate() {

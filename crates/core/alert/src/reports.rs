@@ -1,19 +1,23 @@
 //! A cache of other nodes' alerts, which is refreshed when their gossiped summaries change.
 
 use crate::CLOCK_LEAD_MAX;
+use crate::fairness::{Claim, Excess, interleave};
 use crate::moment::{Moment, is_live};
 use crate::protocol::Report;
 use crate::summary::Summary;
 use peermon_api::{Alert, AlertState};
 use peermon_model::{Instant, NodeEntry, NodeId, Timestamp};
+use std::cmp::Reverse;
 use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
-/// Alerts that one node reports. The most severe are kept.
-pub(crate) const ALERTS_PER_NODE_MAX: usize = 256;
-/// The size of one node's alerts together. The most severe are kept.
+/// Alerts that one node reports.
+const ALERTS_PER_NODE_MAX: usize = 256;
+/// The size of one node's alerts together.
 const REPORT_BYTES_MAX: usize = 1 << 20;
+/// More than the size of an alert without its texts.
+const ALERT_BASE_BYTES: usize = 512;
 /// An ID has 16 bytes, and stays in the log for a week after its alert has ended.
 const ID_BYTES_MAX: usize = 64;
 /// Concurrent requests, which bounds the connections opened when a rule fires everywhere.
@@ -24,6 +28,48 @@ const REFETCH: Duration = Duration::from_secs(1);
 const RETRY: Duration = Duration::from_secs(5);
 /// How long requests must fail before that is itself an alert.
 const UNREACHABLE_AFTER: Duration = Duration::from_secs(30);
+
+/// Chooses the alerts that fit in a report. Firing alerts come before pending ones. Among each, the
+/// host's come first and other producers get equal shares, in which the most severe are kept.
+pub(crate) fn choose<'a>(
+    alerts: impl Iterator<Item = &'a Arc<Alert>>,
+) -> (Vec<Arc<Alert>>, Excess) {
+    let mut alerts: Vec<_> = alerts.map(|alert| (alert, weight(alert))).collect();
+    alerts.sort_by_key(|(alert, _)| {
+        let urgency = (alert.state.is_firing(), alert.severity);
+        (Reverse(urgency), alert.since)
+    });
+    let mut alerts = interleave(alerts, |(alert, weight)| Claim {
+        producer: alert.producer.as_deref(),
+        weight: *weight,
+    });
+    alerts.sort_by_key(|(alert, _)| !alert.state.is_firing());
+
+    let mut chosen = Vec::new();
+    let mut excess = Excess::default();
+    let mut room = REPORT_BYTES_MAX;
+    for (alert, weight) in alerts {
+        if weight <= room {
+            room -= weight;
+            chosen.push(Arc::clone(alert));
+        } else {
+            excess.add(alert);
+        }
+    }
+    (chosen, excess)
+}
+
+/// Returns what an alert takes of [`REPORT_BYTES_MAX`]. The minimum also limits their number.
+fn weight(alert: &Alert) -> usize {
+    let labels = alert.labels.iter().flat_map(|(name, value)| [name, value]);
+    let texts = [&alert.name, &alert.node, &alert.message, &alert.advice];
+    let bytes: usize = (labels.chain(texts).chain(&alert.producer))
+        .chain(&alert.evidence.processes)
+        .chain(&alert.evidence.metric)
+        .map(|text| text.len() + size_of::<u16>())
+        .sum();
+    (ALERT_BASE_BYTES + bytes).max(REPORT_BYTES_MAX / ALERTS_PER_NODE_MAX)
+}
 
 #[derive(Debug, Default)]
 pub(crate) struct Reports(BTreeMap<NodeId, Cached>);

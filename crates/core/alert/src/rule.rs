@@ -2,16 +2,19 @@
 
 use crate::config::AlertRule;
 use crate::describe::{alert_labels, message, top_processes};
+use crate::fairness::{Claim, interleave};
 use crate::moment::Moment;
 use crate::state::{Lifecycle, Reading};
 use peermon_api::{Alert, AlertEvidence, AlertState};
-use peermon_expr::series::{Environment, Evaluator, Instance, Outcome, Units};
+use peermon_expr::series::{Environment, Evaluator, Instance, Outcome, Units, share_name};
 use peermon_model::{Labels, NodeEntry, Point, Selector, Series, SeriesId, Timestamp};
 use serde::{Deserialize, Serialize};
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 
+/// The alerts of a rule that are remembered after their series have ended.
+const ENDED_MAX: usize = 4_096;
 const TREND_POINTS: usize = 10;
 const TREND_INTERVAL: Duration = Duration::from_secs(30);
 /// The least time that a restored alert waits for its data to return.
@@ -40,10 +43,14 @@ pub struct CompiledRule {
     clear: Option<Evaluator>,
     instances: BTreeMap<Arc<Instance>, Tracked>,
     round: u64,
+    /// The alerts that were forgotten because of [`ENDED_MAX`].
+    forgotten: u64,
 }
 
 #[derive(Clone, Debug, Default)]
 struct Tracked {
+    /// The owner of the instance's series, or `None` for the host.
+    producer: Option<Arc<str>>,
     lifecycle: Lifecycle,
     alert: Option<Arc<Alert>>,
     trend: Vec<f64>,
@@ -61,6 +68,7 @@ struct Tracked {
 pub(crate) struct SavedAlert {
     target: String,
     labels: Labels,
+    producer: Option<Arc<str>>,
     lifecycle: Lifecycle,
     alert: Option<Arc<Alert>>,
 }
@@ -75,6 +83,7 @@ impl CompiledRule {
         let compile = |field: &str, text: &str| {
             text.parse()
                 .and_then(|expression| Evaluator::condition(&expression, units))
+                .map(Evaluator::ignoring_pushed_series)
                 .map_err(|error| format!("rule {name}, `{field}`, {error}"))
         };
         let when = compile("when", &rule.when)?;
@@ -104,6 +113,7 @@ impl CompiledRule {
             clear,
             instances: BTreeMap::new(),
             round: 0,
+            forgotten: 0,
         };
         compiled
             .check()
@@ -168,10 +178,12 @@ impl CompiledRule {
         &self.rule
     }
 
-    /// Returns the series that the rule reads.
+    /// Returns the rule's selectors. One that does not mention `pushed_by` ignores series with it.
     pub fn selectors(&self) -> Vec<Selector> {
-        let distinct: BTreeSet<_> = self.evaluators().flat_map(Evaluator::selectors).collect();
-        distinct.into_iter().collect()
+        let mut selectors: Vec<_> = self.evaluators().flat_map(Evaluator::selectors).collect();
+        selectors.sort();
+        selectors.dedup();
+        selectors
     }
 
     /// Returns the longest window.
@@ -184,7 +196,7 @@ impl CompiledRule {
 
     /// Returns the number of samples ignored because the rule matches too many series.
     pub fn dropped(&self) -> u64 {
-        self.when.dropped()
+        self.when.dropped() + self.forgotten
     }
 
     /// Returns whether the rule aggregates over the cluster table.
@@ -264,30 +276,54 @@ impl CompiledRule {
             }
         }
 
-        let missing = self
-            .instances
-            .iter()
-            .filter(|(_, tracked)| tracked.round != self.round);
-        for instance in missing
-            .map(|(instance, _)| Arc::clone(instance))
-            .collect::<Vec<_>>()
-        {
+        self.update_ended(moment, &mut changes);
+        changes
+    }
+
+    /// Updates the instances that had no result in this round.
+    fn update_ended(&mut self, moment: &Moment<'_>, changes: &mut Vec<Arc<Alert>>) {
+        let mut ended: Vec<_> = (self.instances.iter())
+            .filter(|(_, tracked)| tracked.round != self.round)
+            .collect();
+        ended.sort_by_key(|(_, tracked)| !tracked.lifecycle.is_firing());
+        let ended = interleave(ended, |(_, tracked)| Claim {
+            producer: tracked.producer.as_deref(),
+            weight: 1,
+        });
+        let ended: Vec<_> = ended.into_iter().map(|(i, _)| Arc::clone(i)).collect();
+
+        for (position, instance) in ended.into_iter().enumerate() {
             let outcome = Outcome {
                 instance,
+                producer: None,
                 value: None,
                 subject: None,
             };
             changes.extend(self.update(moment, &outcome, Reading::Unknown, None));
-            if self.instances[&outcome.instance].lifecycle.is_idle() {
+
+            let tracked = &self.instances[&outcome.instance];
+            if tracked.lifecycle.is_idle() {
                 self.instances.remove(&outcome.instance);
+            } else if position >= ENDED_MAX && tracked.producer.is_some() {
+                changes.extend(tracked.alert.clone().and_then(resolve));
+                self.instances.remove(&outcome.instance);
+                self.forgotten += 1;
             }
         }
-        changes
     }
 
     fn read(&self, outcome: &Outcome, environment: Environment<'_>) -> Reading {
+        // Unlike a missing series, NaN does not end an alert after a while.
+        let unknown = || {
+            if self.evaluators().any(|e| e.reads_nan(&outcome.instance)) {
+                Reading::Between
+            } else {
+                Reading::Unknown
+            }
+        };
         let is_clear = match (outcome.holds(), &self.clear) {
             (Some(true), _) => return Reading::Bad,
+            (None, _) if self.when.reads_nan(&outcome.instance) => return Reading::Between,
             (holds, None) => holds.map(|_| true),
             (_, Some(clear)) => clear
                 .evaluate_at(&outcome.instance, environment)
@@ -296,7 +332,7 @@ impl CompiledRule {
         match is_clear {
             Some(true) => Reading::Good,
             Some(false) => Reading::Between,
-            None => Reading::Unknown,
+            None => unknown(),
         }
     }
 
@@ -317,21 +353,21 @@ impl CompiledRule {
         }
         let tracked = self.instances.entry(Arc::clone(instance)).or_default();
         tracked.round = self.round;
+        if outcome.producer.is_some() {
+            tracked.producer = share_name(outcome.producer.as_ref()).cloned();
+        }
         if reading == Reading::Unknown && tracked.restored_until > Some(moment.wall) {
             return None;
         }
         tracked.restored_until = None;
-        tracked.record_trend(moment.wall, outcome.subject);
+        // JSON has no infinities, so only the message shows them.
+        let value = outcome.subject.filter(|value| value.is_finite());
+        tracked.record_trend(moment.wall, value);
 
         let before = tracked.lifecycle.state();
         tracked.lifecycle.update(moment.wall, reading, &self.rule);
         let Some(state) = tracked.lifecycle.state() else {
-            let mut alert = tracked
-                .alert
-                .take()
-                .filter(|alert| alert.state.is_firing())?;
-            Arc::make_mut(&mut alert).state = AlertState::Resolved;
-            return Some(alert);
+            return tracked.alert.take().and_then(resolve);
         };
 
         let suppressed = tracked
@@ -362,28 +398,25 @@ impl CompiledRule {
             state,
             severity: self.rule.severity,
             labels: alert_labels(&self.name, &self.rule, instance, node),
+            producer: tracked.producer.as_deref().map(Into::into),
             since: tracked.lifecycle.since(),
             message: String::new(),
             advice: self.rule.advice.clone(),
-            value: outcome.subject,
+            value,
             unit: Some(self.when.unit()),
             evidence: AlertEvidence {
                 trend: tracked
                     .trend
                     .iter()
                     .copied()
-                    .chain(
-                        outcome
-                            .subject
-                            .filter(|_| tracked.trend_time != moment.wall),
-                    )
+                    .chain(value.filter(|_| tracked.trend_time != moment.wall))
                     .collect(),
                 processes: usage.map(top_processes).unwrap_or_default(),
                 metric: self.when.selectors().first().map(ToString::to_string),
             },
             suppressed,
         };
-        alert.message = message(&self.rule, &alert, instance, moment);
+        alert.message = message(&self.rule, &alert, outcome, moment);
         (tracked.alert, tracked.outdated) = (Some(Arc::new(alert)), false);
         tracked
             .alert
@@ -437,6 +470,7 @@ impl CompiledRule {
         kept.map(|(instance, tracked)| SavedAlert {
             target: instance.target.clone(),
             labels: instance.labels.clone(),
+            producer: tracked.producer.clone(),
             lifecycle: tracked.lifecycle.clone(),
             alert: tracked.alert.clone(),
         })
@@ -453,11 +487,13 @@ impl CompiledRule {
         for SavedAlert {
             target,
             labels,
+            producer,
             lifecycle,
             alert,
         } in saved
         {
             let tracked = Tracked {
+                producer,
                 lifecycle,
                 alert,
                 restored_until,
@@ -467,6 +503,15 @@ impl CompiledRule {
                 .insert(Arc::new(Instance { target, labels }), tracked);
         }
     }
+}
+
+/// Returns the resolution of an alert that was firing.
+fn resolve(mut alert: Arc<Alert>) -> Option<Arc<Alert>> {
+    if !alert.state.is_firing() {
+        return None;
+    }
+    Arc::make_mut(&mut alert).state = AlertState::Resolved;
+    Some(alert)
 }
 
 impl Tracked {

@@ -5,7 +5,7 @@ use crate::moment::{Moment, is_live, rank};
 use crate::rule::{CompiledRule, Scope};
 use peermon_api::{Alert, AlertState};
 use peermon_model::{
-    Instant, Kind, Labels, NodeEntry, Point, Series, SeriesId, SeriesKey, Timestamp, Unit,
+    Instant, Metric, NodeEntry, Point, Series, SeriesId, SeriesKey, Timestamp, Unit,
 };
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -17,8 +17,15 @@ const ACTIVE_INTERVAL: Duration = Duration::from_millis(500);
 const IDLE_INTERVAL: Duration = Duration::from_secs(3);
 /// Time for a starting node to learn the table, before which counts would be too low.
 const CLUSTER_WARM_UP: Duration = Duration::from_secs(10);
-/// The series `cluster.isolated`, which only rules can read.
-const ISOLATED: SeriesId = SeriesId(u64::MAX);
+/// An ID that the bus never assigns.
+const ISOLATED_ID: SeriesId = SeriesId(u64::MAX);
+
+/// A metric that only rules can read.
+pub static ISOLATED: Metric = Metric::gauge(
+    "peermon_cluster_isolated",
+    Unit::None,
+    "1 if the node has lost all its peers at once, otherwise 0.",
+);
 
 #[derive(Debug, Default)]
 pub(crate) struct Rules {
@@ -97,7 +104,7 @@ impl Rules {
             .any(|scheduled| !scheduled.has_run && scheduled.rule.name() == name)
     }
 
-    /// Passes a sample to the rules that read it, and returns whether there are any.
+    /// Passes a sample or the end of a series to the rules that read it, and returns whether there are any.
     pub(crate) fn push(&mut self, point: &Point) -> bool {
         let readers = self.readers.entry(point.series.id).or_insert_with(|| {
             (0..self.rules.len())
@@ -108,7 +115,11 @@ impl Rules {
             self.rules[*index].rule.push(point);
             self.rules[*index].due = Instant::ZERO;
         }
-        !readers.is_empty()
+        let is_read = !readers.is_empty();
+        if point.is_end() {
+            self.readers.remove(&point.series.id);
+        }
+        is_read
     }
 
     pub(crate) fn retain(&mut self, now: Timestamp, exists: &dyn Fn(SeriesId) -> bool) {
@@ -185,16 +196,12 @@ pub(crate) fn keep_own_changes(moment: &Moment<'_>, changes: &mut Vec<(Scope, Ar
 }
 
 fn isolation_point(moment: &Moment<'_>, is_isolated: bool) -> Point {
-    let key = SeriesKey {
-        target: moment.name.into(),
-        metric: "cluster.isolated".into(),
-        labels: Labels::new(),
-    };
     let series = Arc::new(Series {
-        id: ISOLATED,
-        key,
-        unit: Unit::None,
-        kind: Kind::Gauge,
+        id: ISOLATED_ID,
+        key: SeriesKey::new(moment.name, &*ISOLATED.name),
+        unit: ISOLATED.unit,
+        kind: ISOLATED.kind,
+        producer: None,
     });
     Point {
         series,

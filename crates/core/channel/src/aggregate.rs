@@ -1,5 +1,6 @@
 //! Combines the series of many nodes.
 
+use peermon_model::names::{INSTANCE, JOB, NAME_LABEL};
 use peermon_model::{Facts, Kind, Point, Selector, Series, SeriesId, SeriesKey, Timestamp, Unit};
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -43,6 +44,8 @@ impl Aggregate {
     }
 
     /// Returns one sample per group, given each series' latest sample and its node's facts.
+    ///
+    /// As in PromQL, NaN makes a sum or average NaN, and a minimum or maximum ignores it.
     pub fn evaluate<'a>(
         &self,
         time: Timestamp,
@@ -64,8 +67,8 @@ impl Aggregate {
             let (value, unit) = match self.operation {
                 Operation::Sum => (values.sum::<f64>(), unit),
                 Operation::Average => (values.sum::<f64>() / count, unit),
-                Operation::Min => (values.fold(f64::INFINITY, f64::min), unit),
-                Operation::Max => (values.fold(f64::NEG_INFINITY, f64::max), unit),
+                Operation::Min => (values.fold(f64::NAN, f64::min), unit),
+                Operation::Max => (values.fold(f64::NAN, f64::max), unit),
                 Operation::Count => (count, Unit::Count),
             };
             let series = Arc::new(Series {
@@ -73,6 +76,7 @@ impl Aggregate {
                 key,
                 unit,
                 kind: Kind::Gauge,
+                producer: None,
             });
             points.push(Point {
                 series,
@@ -85,21 +89,27 @@ impl Aggregate {
 
     fn group(&self, key: &SeriesKey, facts: Option<&Facts>) -> SeriesKey {
         let selector = self.selectors.iter().find(|selector| selector.matches(key));
-        let mut group = SeriesKey {
-            target: "*".into(),
-            metric: selector.map_or(key.metric.as_str(), Selector::name).into(),
-            labels: BTreeMap::new(),
-        };
+        let metric = selector.map_or_else(|| key.metric.clone(), result_name);
+        let mut group = SeriesKey::new("*", metric);
         for name in &self.by {
             let own = key.labels.get(name).map(String::as_str);
-            match (name.as_str(), own.or_else(|| facts?.label(name))) {
-                ("node", _) => group.target.clone_from(&key.target),
-                ("metric", _) => group.metric.clone_from(&key.metric),
-                (_, value) => group
-                    .labels
-                    .extend(value.map(|value| (name.clone(), value.into()))),
+            match (name.as_str(), own) {
+                ("node" | INSTANCE, _) => group.target.clone_from(&key.target),
+                ("metric", _) | (NAME_LABEL, None) => group.metric.clone_from(&key.metric),
+                (JOB, _) => group = group.with_label(JOB, key.label(JOB)),
+                _ => {
+                    let value = own.or_else(|| facts?.label(name));
+                    group = group.with_label(name, value.unwrap_or_default());
+                }
             }
         }
         group
     }
+}
+
+/// Returns the name that a selector requires, or else its text.
+fn result_name(selector: &Selector) -> String {
+    selector
+        .name()
+        .map_or_else(|| selector.to_string(), Into::into)
 }

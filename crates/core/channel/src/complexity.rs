@@ -1,7 +1,7 @@
 //! Estimates the work of one evaluation, which cannot be interrupted once it has started.
 
 use peermon_api::Error;
-use peermon_expr::series::{Environment, Evaluator, instance_of};
+use peermon_expr::series::{Environment, Evaluator, Instance};
 use peermon_model::{Point, Selector, SeriesId};
 use std::collections::BTreeSet;
 
@@ -32,11 +32,13 @@ impl Complexity {
     pub(crate) fn new(plan: &crate::Plan) -> Option<Complexity> {
         let per_series = || plan.filter.iter().chain(&plan.clear);
         let evaluators = per_series().chain(&plan.expression);
-        let operands: BTreeSet<_> = evaluators.flat_map(Evaluator::selectors).collect();
+        let mut operands: Vec<_> = evaluators.flat_map(Evaluator::selectors).collect();
+        operands.sort();
+        operands.dedup();
         (plan.terms > 0).then(|| Complexity {
             terms: plan.terms,
             joins: operands.len() > 1 || per_series().next().is_some(),
-            operands: Vec::from_iter(operands),
+            operands,
             repeats_aggregates: per_series().any(Evaluator::has_aggregates),
             series: BTreeSet::new(),
             label_sets: BTreeSet::new(),
@@ -87,18 +89,16 @@ impl Complexity {
 
     fn record(&mut self, point: &Point, filtered: &[Selector]) {
         let series = &point.series;
-        if self.series.contains(&series.id) {
+        if point.is_end() || self.series.contains(&series.id) {
             return;
         }
         let mut is_used = filtered.iter().any(|s| s.matches(&series.key));
-        for operand in &self.operands {
-            if self.joins
-                && let Some(instance) = instance_of(operand, &series.key)
-            {
-                self.label_sets
-                    .insert(instance.labels.into_keys().collect());
+        for operand in self.operands.iter().filter(|o| o.matches(&series.key)) {
+            is_used = true;
+            if self.joins {
+                let labels = Instance::new(operand, &series.key).labels;
+                self.label_sets.insert(labels.into_keys().collect());
             }
-            is_used |= operand.matches(&series.key);
         }
         if is_used {
             self.series.insert(series.id);

@@ -87,10 +87,14 @@ impl Derived {
         let mut points = Vec::new();
 
         for outcome in self.expression.evaluate(environment) {
-            let Some(mut value) = outcome.value.filter(|value| value.is_finite()) else {
-                continue;
-            };
             let instance = outcome.instance;
+            let mut value = match outcome.value {
+                Some(value) => value,
+                None if !self.expression.is_condition() && self.expression.reads_nan(&instance) => {
+                    f64::NAN
+                }
+                None => continue,
+            };
             let mut output = match previous.remove(&instance) {
                 Some(output) => output,
                 None if self.outputs_bytes < HANDLER_BYTES_MAX => self.new_output(&instance),
@@ -119,7 +123,9 @@ impl Derived {
                 }
             }
 
-            if output.value.replace(value) != Some(value) || (has_input && self.hold.is_none()) {
+            let has_changed =
+                output.value.replace(value).map(f64::to_bits) != Some(value.to_bits());
+            if has_changed || (has_input && self.hold.is_none()) {
                 points.push(Point {
                     series: Arc::clone(&output.series),
                     time,
@@ -132,11 +138,8 @@ impl Derived {
         for ended in previous.values() {
             self.outputs_bytes -= ended.series.memory_bytes();
         }
-        points.extend(previous.into_values().map(|output| Point {
-            series: output.series,
-            time,
-            value: f64::NAN,
-        }));
+        let ended = previous.into_values();
+        points.extend(ended.map(|output| Point::end(output.series, time)));
         points
     }
 
@@ -155,6 +158,7 @@ impl Derived {
                 self.expression.unit()
             },
             kind: Kind::Gauge,
+            producer: None,
         };
         self.outputs_bytes += series.memory_bytes();
         Output {

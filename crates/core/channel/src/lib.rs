@@ -4,8 +4,8 @@
 //! source on the subscriber's node. The source runs the handlers of a [`Plan`] and produces
 //! [`Frame`]s. The link renews the lease, reopens the stream after a failure, and reports the gap.
 //!
-//! A sample whose value is NaN is a staleness marker, as in Prometheus: its series has expired or
-//! no longer passes the filters.
+//! A source sends a [`Point::end`](peermon_model::Point::end) when a series has ended or no longer
+//! passes the filters.
 
 mod aggregate;
 mod complexity;

@@ -63,6 +63,8 @@ struct State {
     candidate: Option<(Timestamp, f64)>,
     /// The last sample sent, unless it has been marked stale.
     sent: Option<(Timestamp, f64)>,
+    /// Whether the state remains only to handle the last samples of a series that has ended.
+    has_ended: bool,
 }
 
 impl Pipeline {
@@ -110,12 +112,8 @@ impl Pipeline {
         sink: &mut Sink<'_>,
     ) {
         let (handlers, id, count) = (&self.handlers, point.series.id, self.states.len());
-        if !point.value.is_finite() {
-            if let Some(mut state) = self.states.remove(&id) {
-                self.states_bytes -= state.memory_bytes;
-                state.mark_stale(sink);
-            }
-            return;
+        if point.is_end() {
+            return self.end(id, sink);
         }
         let is_full = count >= self.series_max || self.states_bytes >= HANDLER_BYTES_MAX;
         if is_full && !self.states.contains_key(&id) {
@@ -182,13 +180,25 @@ impl Pipeline {
     /// Marks expired series as stale, once their last samples have been handled.
     pub(crate) fn retain(&mut self, exists: impl Fn(SeriesId) -> bool, sink: &mut Sink<'_>) {
         self.states.retain(|id, state| {
-            let keep = state.held.is_some() || !state.window.is_empty() || exists(*id);
+            let keep = state.has_pending_samples() || (!state.has_ended && exists(*id));
             if !keep {
                 self.states_bytes -= state.memory_bytes;
                 state.mark_stale(sink);
             }
             keep
         });
+    }
+
+    fn end(&mut self, id: SeriesId, sink: &mut Sink<'_>) {
+        let Some(state) = self.states.get_mut(&id) else {
+            return;
+        };
+        state.has_ended = true;
+        if !state.has_pending_samples() {
+            self.states_bytes -= state.memory_bytes;
+            state.mark_stale(sink);
+            self.states.remove(&id);
+        }
     }
 
     fn release_held(&mut self, now: Instant, pace: Duration, sink: &mut Sink<'_>) {
@@ -208,12 +218,13 @@ impl Pipeline {
         let mut ranking: Vec<_> = states
             .filter_map(|state| Some((state.candidate?, state)))
             .collect();
-        ranking.sort_by(|((_, a), _), ((_, b), _)| b.total_cmp(a));
+        ranking
+            .sort_by(|((_, a), _), ((_, b), _)| a.is_nan().cmp(&b.is_nan()).then(b.total_cmp(a)));
 
         for (rank, (sample, state)) in ranking.into_iter().enumerate() {
             if rank >= top {
                 state.mark_stale(sink);
-            } else if state.sent != Some(sample) {
+            } else if !state.has_sent(sample) {
                 state.send(&self.handlers, sample, sink);
             }
         }
@@ -235,7 +246,17 @@ impl State {
             held: None,
             candidate: None,
             sent: None,
+            has_ended: false,
         }
+    }
+
+    fn has_pending_samples(&self) -> bool {
+        self.held.is_some() || !self.window.is_empty()
+    }
+
+    fn has_sent(&self, (time, value): (Timestamp, f64)) -> bool {
+        self.sent
+            .is_some_and(|sent| sent.0 == time && sent.1.to_bits() == value.to_bits())
     }
 
     /// Schedules the next sample. Jitter does not accumulate, and a pause earns no burst.
@@ -252,7 +273,8 @@ impl State {
         let holds = |filter: &Evaluator| {
             filter.evaluate_for(&self.point(sample), sink.environment) == Some(1.0)
         };
-        if !(handlers.range.contains(&sample.1) && sink.filter.is_none_or(holds)) {
+        let is_in_range = (handlers.range.as_ref()).is_none_or(|range| range.contains(&sample.1));
+        if !(is_in_range && sink.filter.is_none_or(holds)) {
             self.candidate = None;
             self.mark_stale(sink);
         } else if handlers.top.is_some() {
@@ -268,7 +290,8 @@ impl State {
                 Deadband::Absolute(amount) => amount,
                 Deadband::Relative(ratio) => ratio * last.abs(),
             };
-            if (sample.1 - last).abs() <= threshold {
+            let is_small = last.is_finite() && (sample.1 - last).abs() <= threshold;
+            if is_small || sample.1.to_bits() == last.to_bits() {
                 return;
             }
         }
@@ -278,7 +301,7 @@ impl State {
 
     fn mark_stale(&mut self, sink: &mut Sink<'_>) {
         if let Some((time, _)) = self.sent.take() {
-            sink.queue.push(self.point((time, f64::NAN)));
+            sink.queue.push(Point::end(Arc::clone(&self.output), time));
         }
     }
 

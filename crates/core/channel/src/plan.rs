@@ -85,7 +85,8 @@ pub(crate) struct Handlers {
     pub(crate) function: Option<Function>,
     /// The length of a window, and the time between rankings.
     pub(crate) period: Duration,
-    pub(crate) range: RangeInclusive<f64>,
+    /// NaN is outside every range.
+    pub(crate) range: Option<RangeInclusive<f64>>,
     pub(crate) top: Option<usize>,
     pub(crate) deadband: Option<Deadband>,
 }
@@ -108,14 +109,15 @@ impl Plan {
 
     /// Returns the selectors of all series that the subscription reads.
     pub fn inputs(&self) -> Vec<Selector> {
-        let evaluators = [&self.expression, &self.filter, &self.clear]
-            .into_iter()
-            .flatten();
-        let mut inputs: Vec<_> = evaluators.flat_map(Evaluator::selectors).collect();
-        inputs.extend_from_slice(&self.selectors);
+        let mut inputs: Vec<_> = self.all_selectors().collect();
         inputs.sort();
         inputs.dedup();
         inputs
+    }
+
+    /// Returns the most memory that the selectors use, in bytes.
+    pub fn selectors_bytes(&self) -> usize {
+        self.all_selectors().map(|s| s.memory_bytes()).sum()
     }
 
     /// Returns the requested time between measurements.
@@ -126,6 +128,15 @@ impl Plan {
     /// Returns the aggregate and the time between its results.
     pub fn aggregate(&self) -> Option<(&Aggregate, Duration)> {
         Some((self.aggregate.as_ref()?, self.handlers.period))
+    }
+
+    fn all_selectors(&self) -> impl Iterator<Item = Selector> {
+        let evaluators = [&self.expression, &self.filter, &self.clear];
+        let operands = evaluators
+            .into_iter()
+            .flatten()
+            .flat_map(Evaluator::selectors);
+        operands.chain(self.selectors.iter().cloned())
     }
 
     fn compile(
@@ -149,11 +160,17 @@ impl Plan {
             pace: interval.filter(|_| trigger.is_none()),
             function: watch.function.as_deref().map(str::parse).transpose()?,
             period,
-            range: watch.min.unwrap_or(f64::MIN)..=watch.max.unwrap_or(f64::MAX),
+            range: (watch.min.or(watch.max)).map(|_| {
+                watch.min.unwrap_or(f64::NEG_INFINITY)..=watch.max.unwrap_or(f64::INFINITY)
+            }),
             top: watch.top.map(|top| top as usize),
             deadband: watch.deadband.as_deref().map(parse_deadband).transpose()?,
         };
-        if handlers.range.is_empty() {
+        if handlers
+            .range
+            .as_ref()
+            .is_some_and(RangeInclusive::is_empty)
+        {
             return Err("min and max must be numbers, and min must not exceed max".into());
         }
 
@@ -242,9 +259,8 @@ fn check_ratio_bounds(
     selectors: &[Selector],
     units: Units<'_>,
 ) -> Result<(), String> {
-    let is_ratio = |selector: &Selector| {
-        !selector.name().contains('*') && units(selector) == Some(Unit::Ratio)
-    };
+    let is_ratio =
+        |selector: &Selector| selector.name().is_some() && units(selector) == Some(Unit::Ratio);
     let bound = watch
         .min
         .into_iter()

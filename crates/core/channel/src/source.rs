@@ -180,16 +180,14 @@ impl Source {
         {
             evaluator.retain(environment.now, &exists);
         }
-        if self.derived.is_none() {
-            self.pipeline.retain(
-                exists,
-                &mut Sink {
-                    environment,
-                    filter: None,
-                    queue: &mut self.queue,
-                },
-            );
-        }
+        let sink = &mut Sink {
+            environment,
+            filter: None,
+            queue: &mut self.queue,
+        };
+        // The results of an expression have IDs of their own, and always end with a marker.
+        let is_derived = self.derived.is_some();
+        self.pipeline.retain(|id| is_derived || exists(id), sink);
     }
 
     /// Returns the current state.
@@ -259,8 +257,9 @@ impl Source {
             return;
         }
 
-        let is_used =
-            |point: &&Point| origin == Origin::Sampler || !self.sampled.contains(&point.series.id);
+        let is_used = |point: &&Point| {
+            origin == Origin::Sampler || point.is_end() || !self.sampled.contains(&point.series.id)
+        };
         let points = points.iter().filter(is_used);
         if let Some(filter) = &mut self.filter {
             for point in points.clone() {

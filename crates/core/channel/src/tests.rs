@@ -3,6 +3,7 @@ use crate::*;
 use peermon_api::channels::{Wait, Watch};
 use peermon_api::{Subscribe, codec};
 use peermon_expr::series::Environment;
+use peermon_model::float::STALE;
 use peermon_model::{Instant, Kind, Point, Series, SeriesId, SeriesKey, Timestamp, Unit};
 use std::sync::Arc;
 
@@ -27,6 +28,7 @@ fn point(index: u64, time: Timestamp, value: f64) -> Point {
         key,
         unit: Unit::None,
         kind: Kind::Counter,
+        producer: None,
     };
     Point {
         series: Arc::new(series),
@@ -48,9 +50,12 @@ fn drain(source: &mut Source) -> String {
     let mut decoder = Decoder::default();
     let values: Vec<_> = std::iter::from_fn(|| source.poll_frame())
         .flat_map(|frame| decoder.decode(frame).expect("a valid frame"))
-        .map(|point| ((point.value * 100.0).round() / 100.0).to_string())
+        .map(|point| match point.value {
+            _ if point.is_end() => "stale".into(),
+            value => ((value * 100.0).round() / 100.0).to_string(),
+        })
         .collect();
-    values.join(" ").replace("NaN", "stale")
+    values.join(" ")
 }
 
 /// Feeds one word of `input` per second, with commas between the values of different series.
@@ -62,9 +67,10 @@ fn check<R: Subscribe + Into<Definition>>(query: &str, input: &str, expected: &s
         if millis % 1000 == 500
             && let Some(round) = rounds.next()
         {
-            let values = round
-                .split(',')
-                .map(|value| value.parse().expect("a number"));
+            let values = round.split(',').map(|value| match value {
+                "end" => STALE,
+                _ => value.parse().expect("a number"),
+            });
             let points: Vec<_> = values
                 .zip(0..)
                 .map(|(value, index)| point(index, environment.now, value))
@@ -98,6 +104,47 @@ fn handlers_filter_and_summarise() {
         ("top=2", "1,5,3 9,5,3", "5 3 9 5 stale"),
     ] {
         check::<Watch>(&format!("selector=app.*&{handlers}"), input, expected);
+    }
+}
+
+#[test]
+fn special_values_are_samples_and_an_end_is_not() {
+    for (handlers, input, expected) in [
+        ("", "NaN inf -inf end", "NaN inf -inf stale"),
+        ("min=2", "inf NaN", "inf stale"),
+        ("deadband=10%25", "1 inf inf 1 NaN NaN 1", "1 inf 1 NaN 1"),
+        ("top=1", "NaN,1", "1"),
+        ("top=1", "NaN", "NaN"),
+        ("interval=3", "1 2 end", "1 2"),
+        ("function=max&window=3", "1 inf NaN", "inf"),
+        ("function=avg&window=3", "1 3 end", "2"),
+        ("function=rate&window=4", "10 NaN inf 13", "1"),
+    ] {
+        check::<Watch>(&format!("selector=app.*&{handlers}"), input, expected);
+    }
+    check::<Watch>("expr=app.s0 * 2", "1 NaN inf end", "2 NaN inf stale");
+    check::<Wait>("expr=app.s0>5", "inf NaN 9 end", "1 stale 1 stale");
+}
+
+#[test]
+fn aggregates_group_by_instance_and_job() {
+    let points = [("n0", ""), ("n0", "web"), ("n1", "web")].map(|(node, job)| {
+        let mut point = point(0, Timestamp(0), 1.0);
+        Arc::make_mut(&mut point.series).key = SeriesKey::new(node, "up").with_label("job", job);
+        point
+    });
+    for (by, expected) in [
+        ("instance", "n0 up 2, n1 up 1"),
+        ("job", r#"* up{job="node"} 1, * up{job="web"} 2"#),
+    ] {
+        let plan = plan::<Watch>(&format!("selector=up&aggregate=sum&by={by}")).expect(by);
+        let (aggregate, _) = plan.aggregate().expect("an aggregate");
+        let sums = aggregate.evaluate(Timestamp(0), points.iter().map(|point| (point, None)));
+        let describe = |p: &Point| format!("{} {} {}", p.series.key.target, p.series.key, p.value);
+        assert_eq!(
+            Vec::from_iter(sums.iter().map(describe)).join(", "),
+            expected
+        );
     }
 }
 

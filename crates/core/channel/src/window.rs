@@ -75,6 +75,7 @@ impl Window {
         self.count == 0
     }
 
+    /// Adds a sample. NaN is skipped, and so is an infinity in a rate or moving average.
     pub(crate) fn add(
         &mut self,
         function: Function,
@@ -83,6 +84,10 @@ impl Window {
         values_max: usize,
     ) {
         let value = point.value;
+        let needs_finite = matches!(function, Function::Rate | Function::Ewma);
+        if value.is_nan() || (needs_finite && value.is_infinite()) {
+            return;
+        }
         let previous = self.previous.replace((point.time, value));
         let previous = previous.map(|(time, old)| (point.time.since(time).as_secs_f64(), old));
 
@@ -126,6 +131,8 @@ impl Window {
         let value = match function {
             Function::Average => self.result / count as f64,
             Function::Min | Function::Max | Function::Ewma => self.result,
+            // Samples of one millisecond count towards the next window.
+            Function::Rate if self.seconds == 0.0 => return None,
             Function::Rate => take(&mut self.result) / take(&mut self.seconds),
             Function::Percentile(percent) => {
                 let mut values = take(&mut self.values);
@@ -135,6 +142,6 @@ impl Window {
                 *values.get(rank.saturating_sub(1))?
             }
         };
-        value.is_finite().then_some((time, value))
+        Some((time, value))
     }
 }

@@ -53,7 +53,7 @@ mod tests {
             let NodeKey::Vital(index, _) = key else {
                 return Some(8.0);
             };
-            match &*VITALS[*index].metric.name {
+            match VITALS[*index].name {
                 "load.1" | "cpu.busy" => Some(0.0),
                 name => (name == self.0).then_some(0.6),
             }

@@ -1,8 +1,8 @@
 //! A lossless encoding that is cheap to append to.
 //!
 //! Each entry starts with one byte. `1nnnnnnn` repeats the previous interval and value `n` times.
-//! `0isssbbb` is one sample: a new interval follows if `i` is set, and then `b + 1` bytes of the
-//! XOR with the previous value, shifted right by `s` bytes.
+//! `0isssbbb` is one sample: the change of the interval follows if `i` is set, and then `b + 1`
+//! bytes of the XOR with the previous value, shifted right by `s` bytes.
 
 const REPEAT: u8 = 0x80;
 const NEW_INTERVAL: u8 = 0x40;
@@ -50,7 +50,8 @@ impl Buffer {
             self.bytes.push((shift << 3 | last_byte) as u8);
             if !same_interval {
                 self.bytes[before] |= NEW_INTERVAL;
-                postcard::to_io(&interval, &mut self.bytes).expect("a vector accepts all writes");
+                let change = interval.wrapping_sub(self.end.interval);
+                postcard::to_io(&change, &mut self.bytes).expect("a vector accepts all writes");
             }
             self.bytes
                 .extend(&shifted.to_le_bytes()[..=last_byte as usize]);
@@ -67,9 +68,9 @@ impl Buffer {
         self.bytes.len() - before
     }
 
-    /// Returns the time of the sample that was appended last.
-    pub fn last_time(&self) -> Option<i64> {
-        (!self.bytes.is_empty()).then_some(self.end.time)
+    /// Returns the time and value of the sample that was appended last.
+    pub fn last(&self) -> Option<(i64, f64)> {
+        (!self.bytes.is_empty()).then_some((self.end.time, f64::from_bits(self.end.bits)))
     }
 
     /// Returns the bytes added since [`Buffer::mark_saved`].
@@ -119,7 +120,9 @@ impl Buffer {
         }
 
         if header & NEW_INTERVAL != 0 {
-            (position.interval, rest) = postcard::take_from_bytes(rest).ok()?;
+            let (change, after) = postcard::take_from_bytes(rest).ok()?;
+            position.interval = position.interval.wrapping_add(change);
+            rest = after;
         }
         let (value, rest) = rest.split_at_checked(usize::from(header & 7) + 1)?;
         let shifted = value

@@ -125,7 +125,8 @@ impl Floats {
             let scale = 10u64.pow(decimals.into()) as f64;
             let exact = |value: &f64| {
                 let scaled = (value * scale).round() as i64;
-                (scaled as f64 / scale == *value).then_some(scaled)
+                // Comparing bits tells -0 from 0.
+                ((scaled as f64 / scale).to_bits() == value.to_bits()).then_some(scaled)
             };
             if let Some(scaled) = values.iter().map(exact).collect::<Option<Vec<_>>>() {
                 return Floats::Decimal(decimals, Integers::encode(&scaled));
@@ -173,6 +174,7 @@ fn decompress<T: Number>(bytes: &[u8]) -> Option<Vec<T>> {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use peermon_model::float::STALE;
     use proptest::prelude::*;
 
     proptest! {
@@ -193,10 +195,38 @@ mod tests {
     }
 
     #[test]
+    fn special_values_keep_their_bits() {
+        let specials = [-0.0, f64::NAN, f64::INFINITY, f64::NEG_INFINITY, STALE];
+        // The compressor has separate modes for multiples of a number and for short mantissas.
+        for (special, factor) in specials
+            .into_iter()
+            .flat_map(|s| [(s, 0.1), (s, 1.0), (s, 0.0)])
+        {
+            for length in [1, 3, 3600] {
+                let mut values: Vec<_> = (0..length)
+                    .map(|i| f64::from(i * i % 977) * factor)
+                    .collect();
+                values[length as usize / 2] = special;
+                let buckets: Vec<_> = (0..)
+                    .zip(&values)
+                    .map(|(t, v)| Bucket::sample(t, *v))
+                    .collect();
+
+                let mut decoded = Vec::new();
+                decode(&encode(&buckets), |bucket| {
+                    decoded.push(bucket.sum.to_bits());
+                });
+                let expected = values.iter().map(|value| value.to_bits());
+                assert!(expected.eq(decoded), "{special} among {length}");
+            }
+        }
+    }
+
+    #[test]
     fn constant_series_takes_a_few_bytes_per_hour() {
         let hour: Vec<_> = (0..3600)
-            .map(|i| Bucket::sample(1_800_000_000 + i, 0.25))
+            .map(|i| Bucket::sample(1_800_000_000_123 + 1000 * i, 0.25))
             .collect();
-        assert!(encode(&hour).len() < 24);
+        assert!(encode(&hour).len() < 28);
     }
 }

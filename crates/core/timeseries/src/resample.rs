@@ -1,21 +1,24 @@
 //! Summarises samples in steps that start at multiples of their width.
 
+use peermon_model::float::is_stale;
 use serde::{Deserialize, Serialize};
 use std::cmp::Reverse;
 use std::ops::Range;
 
-/// A summary of one or more samples.
+/// A summary of one or more samples, or an end marker.
+///
+/// It includes NaN and infinite samples only if there are no others.
 #[derive(Clone, Copy, PartialEq, Debug, Serialize, Deserialize)]
 pub struct Bucket {
-    /// The time of the newest sample.
+    /// The time of the newest sample, in Unix milliseconds.
     pub time: i64,
     /// The lowest value.
     pub min: f64,
     /// The highest value.
     pub max: f64,
-    /// The sum of the values. For a rate, the counter's increase.
+    /// The sum of the values. For a rate, 1,000 times the counter's increase.
     pub sum: f64,
-    /// The number of samples. For a rate, the seconds covered.
+    /// The number of samples. For a rate, the milliseconds covered.
     pub count: u64,
 }
 
@@ -36,12 +39,33 @@ impl Bucket {
         self.sum / self.count as f64
     }
 
-    /// Adds the samples of `other`.
+    /// Returns whether the samples are finite. Their sum can still overflow.
+    pub fn is_finite(&self) -> bool {
+        self.min.is_finite()
+    }
+
+    /// Returns whether this is the marker that ends a series.
+    pub fn is_end(&self) -> bool {
+        is_stale(self.sum)
+    }
+
+    /// Adds the samples of `other`. Neither may be an end marker.
     pub fn merge(&mut self, other: &Bucket) {
+        match (self.is_finite(), other.is_finite()) {
+            (true, false) => return,
+            (false, true) => {
+                *self = *other;
+                return;
+            }
+            (true, true) => self.sum += other.sum,
+            // Infinities of both signs add up to NaN, but a measured NaN must not hide one.
+            (false, false) if self.min.is_nan() => self.sum = other.sum,
+            (false, false) if other.min.is_nan() => {}
+            (false, false) => self.sum += other.sum,
+        }
         self.time = self.time.max(other.time);
         self.min = self.min.min(other.min);
         self.max = self.max.max(other.max);
-        self.sum += other.sum;
         self.count = self.count.saturating_add(other.count);
     }
 }
@@ -51,11 +75,13 @@ impl Bucket {
 pub enum Mode {
     /// The input, without summarising it. Of several buckets with one time, the first is kept.
     Raw,
-    /// One summary per step.
+    /// One summary per step. End markers are omitted.
     Gauge,
-    /// One summary per step and another after each reset, so that no increase is lost.
+    /// One summary per step and another after each reset. End markers, and the first sample of a
+    /// series, stay separate. The result therefore has the same increases as the input.
     Counter,
-    /// One summary per step of a counter's rate per second. A decrease is a reset to zero.
+    /// One summary per step of a counter's rate per second. A decrease is a reset to zero. No rate
+    /// spans an end marker, and samples that are not finite count as themselves.
     Rate,
 }
 
@@ -67,12 +93,13 @@ pub struct Resampler {
     range: Range<i64>,
     /// The step of the last output bucket.
     window: Range<i64>,
+    /// The last finite bucket of a counter since it began.
     previous: Option<Bucket>,
     output: Vec<Bucket>,
 }
 
 impl Resampler {
-    /// Creates a resampler for `range`, with steps of `step` seconds (at least 1).
+    /// Creates a resampler for `range`, with steps of `step` milliseconds (at least 1).
     pub fn new(mode: Mode, step: i64, range: Range<i64>) -> Resampler {
         Resampler {
             mode,
@@ -87,26 +114,56 @@ impl Resampler {
     /// Adds the next bucket in the order of measurement. One from before the range is used only as
     /// the base of the first rate.
     #[inline]
-    pub fn push(&mut self, mut bucket: Bucket) {
-        if self.mode == Mode::Rate {
-            match self.previous.replace(bucket) {
-                Some(previous) if previous.time < bucket.time => bucket = rate(&previous, &bucket),
-                _ => return,
+    pub fn push(&mut self, bucket: Bucket) {
+        match self.mode {
+            Mode::Raw => self.add_separately(bucket),
+            Mode::Gauge if bucket.is_end() => {}
+            Mode::Gauge => self.add(bucket),
+            Mode::Counter | Mode::Rate if bucket.is_end() => {
+                self.previous = None;
+                if self.mode == Mode::Counter {
+                    self.add_separately(bucket);
+                }
+            }
+            Mode::Counter | Mode::Rate if !bucket.is_finite() => self.add(bucket),
+            Mode::Counter => match self.previous.replace(bucket) {
+                None => self.add_separately(bucket),
+                Some(previous) => {
+                    if bucket.min < previous.max {
+                        self.window = 0..0;
+                    }
+                    self.add(bucket);
+                }
+            },
+            Mode::Rate => {
+                if let Some(previous) = self.previous.replace(bucket)
+                    && previous.time < bucket.time
+                {
+                    self.add(rate(&previous, &bucket));
+                }
             }
         }
+    }
+
+    #[inline]
+    fn add(&mut self, bucket: Bucket) {
         if !self.range.contains(&bucket.time) {
             return;
         }
-
-        if self.mode != Mode::Raw
-            && self.window.contains(&bucket.time)
+        if self.window.contains(&bucket.time)
             && let Some(last) = self.output.last_mut()
-            && (self.mode != Mode::Counter || bucket.min >= last.max)
         {
             last.merge(&bucket);
         } else {
             let start = bucket.time - bucket.time.rem_euclid(self.step);
             self.window = start..start.saturating_add(self.step);
+            self.output.push(bucket);
+        }
+    }
+
+    fn add_separately(&mut self, bucket: Bucket) {
+        if self.range.contains(&bucket.time) {
+            self.window = 0..0;
             self.output.push(bucket);
         }
     }
@@ -136,11 +193,12 @@ impl Resampler {
     }
 }
 
-/// Adds another copy of a series. Where both have a step, the one with more samples is kept.
+/// Adds another copy of a series. Where both have a step, the one with more finite samples is
+/// kept.
 pub fn union(buckets: &mut Vec<Bucket>, copy: Vec<Bucket>, step: i64) {
     let index = |bucket: &Bucket| bucket.time.div_euclid(step.max(1));
     buckets.extend(copy);
-    buckets.sort_by_key(|bucket| (index(bucket), Reverse(bucket.count)));
+    buckets.sort_by_key(|bucket| (index(bucket), Reverse((bucket.is_finite(), bucket.count))));
     buckets.dedup_by_key(|bucket| index(bucket));
 }
 
@@ -150,7 +208,8 @@ fn rate(previous: &Bucket, next: &Bucket) -> Bucket {
     } else {
         previous.max
     };
-    let (sum, count) = (next.max - base, next.time.abs_diff(previous.time));
+    let sum = (next.max - base) * 1000.0;
+    let count = next.time.abs_diff(previous.time);
     Bucket {
         sum,
         count,
@@ -161,16 +220,18 @@ fn rate(previous: &Bucket, next: &Bucket) -> Bucket {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use peermon_model::float::STALE;
 
+    /// Converts from seconds.
     fn samples(points: &[(i64, f64)]) -> Vec<Bucket> {
         points
             .iter()
-            .map(|&(time, value)| Bucket::sample(time, value))
+            .map(|&(time, value)| Bucket::sample(time * 1000, value))
             .collect()
     }
 
     fn resample(mode: Mode, step: i64, input: &[Bucket]) -> Vec<Bucket> {
-        let mut resampler = Resampler::new(mode, step, 0..1000);
+        let mut resampler = Resampler::new(mode, step * 1000, 0..i64::MAX);
         input.iter().for_each(|bucket| resampler.push(*bucket));
         resampler.finish()
     }
@@ -185,6 +246,60 @@ mod tests {
         let rollup = resample(Mode::Counter, 60, &counter);
         for input in [counter, rollup] {
             assert_eq!(means(&resample(Mode::Rate, 60, &input)), [2.0, 1.0]);
+        }
+    }
+
+    #[test]
+    fn steady_counter_with_jitter_has_a_steady_rate() {
+        let times = (0..7200).map(|second| second * 1000 + second * 7919 % 900);
+        let counter: Vec<_> = times.map(|t| Bucket::sample(t, t as f64)).collect();
+        let rollup = resample(Mode::Counter, 60, &counter);
+        for (input, step) in [(&counter, 1), (&counter, 7), (&rollup, 60), (&rollup, 3600)] {
+            let rates = resample(Mode::Rate, step, input);
+            assert!(!rates.is_empty());
+            for rate in rates {
+                assert_eq!([rate.min, rate.mean(), rate.max], [1000.0; 3]);
+            }
+        }
+    }
+
+    #[test]
+    fn special_values_show_only_in_steps_without_others() {
+        let input = samples(&[
+            (0, f64::NAN),
+            (1, 2.0),
+            (2, f64::INFINITY),
+            (3, 4.0),
+            (4, STALE),
+            (10, f64::NAN),
+            (20, f64::NAN),
+            (21, f64::NEG_INFINITY),
+            (22, f64::NAN),
+            (30, STALE),
+        ]);
+        let found = means(&resample(Mode::Gauge, 10, &input));
+        assert_eq!(format!("{found:?}"), "[3.0, NaN, -inf]");
+        assert!(resample(Mode::Raw, 0, &input)[4].is_end());
+    }
+
+    #[test]
+    fn special_values_are_not_resets_and_no_rate_spans_an_end() {
+        let counter = samples(&[
+            (0, 100.0),
+            (10, 110.0),
+            (20, f64::NAN),
+            (30, 130.0),
+            (60, f64::NAN),
+            (120, f64::INFINITY),
+            (130, 230.0),
+            (140, STALE),
+            (150, 9000.0),
+            (160, 9010.0),
+        ]);
+        let rollup = resample(Mode::Counter, 60, &counter);
+        for input in [counter, rollup] {
+            let rates = means(&resample(Mode::Rate, 60, &input));
+            assert_eq!(format!("{rates:?}"), "[1.0, NaN, 1.0]");
         }
     }
 
@@ -204,7 +319,7 @@ mod tests {
             10,
             &samples(&[(11, 2.0), (12, 4.0), (21, 5.0)]),
         );
-        union(&mut first, second, 10);
+        union(&mut first, second, 10_000);
         assert_eq!(means(&first), [1.0, 3.0, 5.0]);
     }
 }

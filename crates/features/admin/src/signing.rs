@@ -118,7 +118,10 @@ impl Requests {
 
         let identity = caller.identity.clone();
         let body = call.request.to_string().into_bytes();
-        let reply = self.cx.router.dispatch(caller, &call.path, body);
+        let reply = self
+            .cx
+            .router
+            .dispatch(caller, Method::Control, &call.path, body);
         let response = async {
             let stopping = || Error::Unavailable("the daemon is stopping".into());
             reply.await?.next().await.ok_or_else(stopping)?

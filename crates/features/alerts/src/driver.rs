@@ -7,7 +7,7 @@ use crate::{delivery, settings};
 use peermon_alert::{Alerter, Scope, default_rules};
 use peermon_model::Selector;
 use peermon_runtime::{Batch, Demand, DemandGuard, NodeSelector, now};
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::sync::broadcast::error::RecvError;
@@ -103,7 +103,7 @@ impl Driver {
         alerter.handle_policy(settings::policy(cx));
         let demands = demands(&alerter);
         for demand in &demands {
-            alerter.handle_points(&cx.bus.latest(&demand.selectors));
+            alerter.handle_points(&cx.bus.select(&demand.selectors));
         }
         self.demands = demands
             .into_iter()
@@ -123,7 +123,7 @@ impl Driver {
                     .rules()
                     .flat_map(peermon_alert::CompiledRule::selectors)
                     .collect();
-                alerter.handle_points(&cx.bus.latest(&selectors))
+                alerter.handle_points(&cx.bus.select(&selectors))
             }
             Err(RecvError::Closed) => false,
         }
@@ -189,7 +189,7 @@ impl Driver {
 /// Asks for about five samples per hold time or window of each rule.
 fn demands(alerter: &Alerter) -> Vec<Demand> {
     let defaults = default_rules();
-    let mut by_interval = BTreeMap::<Duration, BTreeSet<Selector>>::new();
+    let mut by_interval = BTreeMap::<Duration, Vec<Selector>>::new();
     for rule in alerter.rules().filter(|rule| rule.scope() == Scope::Local) {
         let span = if rule.window().is_zero() {
             rule.rule().hold.get()
@@ -208,9 +208,13 @@ fn demands(alerter: &Alerter) -> Vec<Demand> {
     }
     by_interval
         .into_iter()
-        .map(|(interval, selectors)| Demand {
-            selectors: Vec::from_iter(selectors),
-            interval,
+        .map(|(interval, mut selectors)| {
+            selectors.sort();
+            selectors.dedup();
+            Demand {
+                selectors,
+                interval,
+            }
         })
         .collect()
 }
@@ -220,10 +224,12 @@ mod tests {
     use crate::api::ListAlertRules;
     use peermon_alert::SyncLog;
     use peermon_api::{Caller, Error, ListAlerts};
-    use peermon_model::{Kind, Labels, NodeId, Point, Series, SeriesId, SeriesKey, Unit};
+    use peermon_model::{Metric, NodeId, Point, Producer, ProducerKind, Unit};
+    use peermon_runtime::SeriesSpec;
     use peermon_runtime::testing::{Cluster, eventually};
     use serde_json::json;
     use std::sync::Arc;
+    use std::time::Duration;
 
     #[tokio::test]
     async fn rule_with_unknown_fields_fires_and_is_shown_in_status() -> Result<(), Error> {
@@ -235,16 +241,14 @@ mod tests {
 
         let rules = cx.call(&ListAlertRules {}).await?;
         assert!(rules.iter().any(|rule| rule.name == "new"));
-        let series = Arc::new(Series {
-            id: SeriesId(0),
-            key: SeriesKey {
-                target: cx.host.name(),
-                metric: "app.x".into(),
-                labels: Labels::new(),
-            },
-            unit: Unit::None,
-            kind: Kind::Gauge,
-        });
+        let producer = Producer {
+            kind: ProducerKind::User,
+            name: "user root".into(),
+            series_max: 1,
+        };
+        let metric = Metric::gauge("app.x", Unit::None, "");
+        let spec = SeriesSpec::of(&metric, &cx.host.name(), &[], Duration::from_mins(5));
+        let series = cx.bus.register(&producer, spec)?;
         eventually("the alert", async || {
             cx.bus.publish(vec![Point {
                 series: Arc::clone(&series),

@@ -3,6 +3,7 @@
 //! This crate connects [`peermon_alert`] to cluster settings, the sample bus, peer connections and
 //! receivers, and serves the endpoints in [`api`].
 
+mod actions;
 pub mod api;
 mod config;
 mod delivery;

@@ -1,8 +1,8 @@
 //! Series that describe alerts, and those that the default rules need and no collector produces.
 
 use peermon_alert::{Alerter, Moment, clock_skew};
-use peermon_model::{Kind, Labels, Notice, Point, SeriesKey, Unit};
-use peermon_runtime::{Context, Producer, SeriesSpec};
+use peermon_model::{Metric, Notice, Point, Producer, ProducerKind, Unit};
+use peermon_runtime::{Context, SeriesSpec};
 use std::collections::BTreeMap;
 use std::time::Duration;
 
@@ -10,27 +10,41 @@ const TTL: Duration = Duration::from_secs(30);
 /// Enough for one series per rule.
 const SERIES_MAX: usize = 2_000;
 
-/// The name and help text of a metric.
-type Definition = (&'static str, &'static str);
-
-const FIRING: Definition = (
-    "alerts.firing",
+static FIRING: Metric = Metric::gauge(
+    "peermon_alerts_firing",
+    Unit::Count,
     "Number of firing alerts of a rule that this node evaluates.",
+)
+.with_labels(&["alertname", "severity"]);
+static RULES: Metric = Metric::gauge(
+    "peermon_alert_rules",
+    Unit::Count,
+    "Number of enabled alert rules.",
 );
-const RULES: Definition = ("alerts.rules", "Number of enabled alert rules.");
-const PROBLEM: Definition = (
-    "health.problem",
+static PROBLEM: Metric = Metric::gauge(
+    "peermon_health_problem",
+    Unit::Count,
     "1 while a self-probe reports this problem.",
-);
-const SKEW: Definition = (
-    "clock.skew",
+)
+.with_labels(&["probe", "problem"]);
+static SKEW: Metric = Metric::gauge(
+    "peermon_clock_skew_seconds",
+    Unit::Seconds,
     "How far the clock is ahead of other nodes in the zone.",
 );
 
-#[derive(Debug, Default)]
+/// The metrics of this feature, some of which have series only at times.
+pub(crate) static ALL: [&Metric; 5] = [&FIRING, &RULES, &PROBLEM, &SKEW, &peermon_alert::ISOLATED];
+
+/// Counts by the values of two labels.
+type Counts = BTreeMap<[String; 2], usize>;
+
+#[derive(Debug, Default, PartialEq)]
 pub(crate) struct Metrics {
+    rules: usize,
     /// The counts that were above zero when last published.
-    counts: BTreeMap<(Definition, Labels), usize>,
+    firing: Counts,
+    problems: Counts,
 }
 
 impl Metrics {
@@ -42,38 +56,34 @@ impl Metrics {
         moment: &Moment<'_>,
         refresh: bool,
     ) {
-        let counts = counts(alerter, moment);
-        if counts == self.counts && !refresh {
+        let current = Metrics::measure(alerter, moment);
+        if current == *self && !refresh {
             return;
         }
+        let previous = std::mem::replace(self, current);
 
-        // A count that has ended is published once more as zero, and then expires.
-        let mut values = std::mem::replace(&mut self.counts, counts.clone());
-        values.values_mut().for_each(|count| *count = 0);
-        values.extend(counts);
-        let values = values
-            .into_iter()
-            .map(|(series, count)| (series, Unit::Count, count as f64));
-        let skew = clock_skew(moment).map(|skew| ((SKEW, Labels::new()), Unit::Seconds, skew));
+        let spec = |metric, labels: &[&str]| SeriesSpec::of(metric, moment.name, labels, TTL);
+        let mut samples = vec![(spec(&RULES, &[]), self.rules as f64)];
+        samples.extend(clock_skew(moment).map(|skew| (spec(&SKEW, &[]), skew)));
+        for (metric, old, new) in [
+            (&FIRING, &previous.firing, &self.firing),
+            (&PROBLEM, &previous.problems, &self.problems),
+        ] {
+            // A count that has ended is published once more as zero, and then expires.
+            let ended = old.keys().filter(|labels| !new.contains_key(*labels));
+            for labels @ [first, second] in new.keys().chain(ended) {
+                let count = new.get(labels).copied().unwrap_or(0);
+                samples.push((spec(metric, &[first, second]), count as f64));
+            }
+        }
 
         let producer = Producer {
+            kind: ProducerKind::Daemon,
             name: "alerts".into(),
             series_max: SERIES_MAX,
         };
         let mut points = Vec::new();
-        for (((metric, help), labels), unit, value) in values.chain(skew) {
-            let key = SeriesKey {
-                target: moment.name.into(),
-                metric: metric.into(),
-                labels,
-            };
-            let spec = SeriesSpec {
-                key,
-                unit,
-                kind: Kind::Gauge,
-                help: help.into(),
-                ttl: TTL,
-            };
+        for (spec, value) in samples {
             match cx.bus.register(&producer, spec) {
                 Ok(series) => points.push(Point {
                     series,
@@ -85,42 +95,25 @@ impl Metrics {
         }
         cx.bus.publish(points);
     }
-}
 
-fn counts(alerter: &Alerter, moment: &Moment<'_>) -> BTreeMap<(Definition, Labels), usize> {
-    let labels = |pairs: [(&str, &str); 2]| {
-        Labels::from(pairs.map(|(name, value)| (name.into(), value.into())))
-    };
-    let mut counts = BTreeMap::from([((RULES, Labels::new()), alerter.rules().count())]);
-    for rule in alerter.rules() {
-        if let firing @ 1.. = rule
-            .alerts()
-            .filter(|alert| alert.state.is_firing())
-            .count()
-        {
-            let pairs = [
-                ("alertname", rule.name()),
-                ("severity", rule.rule().severity.name()),
-            ];
-            counts.insert((FIRING, labels(pairs)), firing);
+    fn measure(alerter: &Alerter, moment: &Moment<'_>) -> Metrics {
+        let mut metrics = Metrics::default();
+        for rule in alerter.rules() {
+            metrics.rules += 1;
+            let alerts = rule.alerts().filter(|alert| alert.state.is_firing());
+            if let count @ 1.. = alerts.count() {
+                let labels = [rule.name(), rule.rule().severity.name()];
+                metrics.firing.insert(labels.map(Into::into), count);
+            }
         }
-    }
 
-    for notice in moment
-        .table
-        .node(&moment.table.me)
-        .iter()
-        .flat_map(|me| &me.record.notices)
-    {
-        if let Some(probe) = notice.topic.strip_prefix(Notice::HEALTH) {
-            counts.insert(
-                (
-                    PROBLEM,
-                    labels([("probe", probe), ("problem", &notice.text)]),
-                ),
-                1,
-            );
+        let me = moment.table.node(&moment.table.me);
+        for notice in me.iter().flat_map(|me| &me.record.notices) {
+            if let Some(probe) = notice.topic.strip_prefix(Notice::HEALTH) {
+                let labels = [probe, &notice.text];
+                metrics.problems.insert(labels.map(Into::into), 1);
+            }
         }
+        metrics
     }
-    counts
 }

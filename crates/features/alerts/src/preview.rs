@@ -8,7 +8,8 @@ use peermon_api::history::{
     HistoryQuery, HistoryResponse, HistorySeries, StoredEventsQuery, UnansweredNode,
 };
 use peermon_api::{Caller, Error};
-use peermon_model::{Kind, MemberState, Timestamp, Unit, units, vitals};
+use peermon_model::names::PUSHED_BY;
+use peermon_model::{Kind, MemberState, Selector, Timestamp, Unit, units, vitals};
 use peermon_runtime::{Context, NodeSelector, Owner, Slots, blocking, now};
 use std::collections::{BTreeMap, HashSet};
 use std::ops::Range;
@@ -162,9 +163,13 @@ async fn series_job(
     warnings: &mut Vec<String>,
 ) -> Result<Job, Error> {
     let table = cx.host.table();
+    let selectors = rule.selectors();
+    let ignored = |selector| validate::describe_ignored(cx, rule.name(), selector);
+    warnings.extend(selectors.iter().filter_map(ignored));
+
     // Unlike `@all`, the default includes polled targets and nodes that have been down for long.
     let query = HistoryQuery {
-        selector: rule.selectors().iter().map(ToString::to_string).collect(),
+        selector: selectors.iter().map(without_ignored).collect(),
         nodes,
         ..HistoryQuery::default()
     };
@@ -196,6 +201,15 @@ async fn series_job(
     }))
 }
 
+/// Leaves out the series that a rule ignores, so that they do not count towards any limit.
+fn without_ignored(selector: &Selector) -> String {
+    if selector.mentions(PUSHED_BY) {
+        selector.to_string()
+    } else {
+        validate::with_pushed_by(selector, "")
+    }
+}
+
 /// Returns the work of replaying one target, whose series are all evaluated at each sample time.
 fn evaluations(series: &[HistorySeries]) -> usize {
     let points = series.iter().flat_map(|series| &series.points);
@@ -206,7 +220,8 @@ fn evaluations(series: &[HistorySeries]) -> usize {
 /// Turns the rates that history returns for a counter back into a total.
 fn integrate(series: &mut HistorySeries, step: f64) {
     let mut total = 0.0;
-    for (_, value) in &mut series.points {
+    let values = series.points.iter_mut().map(|(_, value)| value);
+    for value in values.filter(|value| value.is_finite()) {
         total += *value * step;
         *value = total;
     }
@@ -222,11 +237,11 @@ async fn membership_job(
     warnings: &mut Vec<String>,
 ) -> Result<Job, Error> {
     let AlertRule { when, clear, .. } = rule.rule();
-    let is_read = |name: &String| clear.iter().chain([when]).any(|text| text.contains(name));
-    let names = vitals::VITALS
-        .iter()
-        .map(|vital| vital.metric.name.to_string());
-    let selector: Vec<_> = names.filter(is_read).collect();
+    let is_read = |name: &str| clear.iter().chain([when]).any(|text| text.contains(name));
+    let selector: Vec<_> = (vitals::VITALS.iter())
+        .filter(|vital| is_read(vital.name) || is_read(&vital.metric.name))
+        .map(|vital| vital.name.to_string())
+        .collect();
     let mut series = Vec::new();
     if !selector.is_empty() {
         let query = HistoryQuery {

@@ -1,5 +1,6 @@
 //! The node's [`Alerter`], and the tasks that carry out its outputs.
 
+use crate::actions::Actions;
 use crate::{delivery, settings, store};
 use parking_lot::{Mutex, MutexGuard};
 use peermon_alert::{Alerter, FetchReport, Moment, Notification, Output, SavedState};
@@ -9,13 +10,8 @@ use peermon_runtime::{Context, now, panic};
 use std::collections::HashMap;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
-use tokio::sync::{Notify, Semaphore, watch};
+use tokio::sync::{Notify, watch};
 use tokio::time::Instant;
-
-/// Action commands that run at once.
-const ACTIONS_RUNNING_MAX: usize = 4;
-/// Action commands that run or wait to run.
-const ACTIONS_QUEUED_MAX: usize = 256;
 
 #[derive(Debug)]
 pub(crate) struct Service {
@@ -26,8 +22,7 @@ pub(crate) struct Service {
     /// Whether a panic may have left the alerter inconsistent.
     is_damaged: AtomicBool,
     changed: Notify,
-    actions_running: Semaphore,
-    actions_queued: Semaphore,
+    actions: Actions,
     /// Until when each receiver has asked, with `Retry-After`, not to be sent anything.
     pauses: Mutex<HashMap<String, Instant>>,
 }
@@ -41,8 +36,7 @@ impl Service {
             saved: store::spawn_writer(cx),
             is_damaged: AtomicBool::new(false),
             changed: Notify::new(),
-            actions_running: Semaphore::new(ACTIONS_RUNNING_MAX),
-            actions_queued: Semaphore::new(ACTIONS_QUEUED_MAX),
+            actions: Actions::new(),
             pauses: Mutex::default(),
         })
     }
@@ -155,11 +149,11 @@ impl Service {
                 self.update(|alerter, moment| alerter.handle_sent(moment, &receiver, delivered));
             }
             Output::Run(action, alert, attempt) => {
-                let Ok(_queued) = self.actions_queued.try_acquire() else {
-                    return cx.count("alerts.dropped.actions", 1);
-                };
-                let _running = self.actions_running.acquire().await;
-                delivery::run_action(cx, &action, alert, attempt).await;
+                let producer = alert.producer.clone();
+                let command = delivery::run_action(cx, &action, alert, attempt);
+                if !self.actions.run(producer, command).await {
+                    cx.count("alerts.dropped.actions", 1);
+                }
             }
         }
     }

@@ -1,10 +1,11 @@
 //! Checks rules and receivers before they are stored.
 
 use crate::api::{AlertReceiver, ReceiverKind};
+use crate::metrics;
 use crate::settings::SECRET;
 use peermon_alert::{AlertRule, CompiledRule, Routing};
-use peermon_expr::series::instance_of;
-use peermon_model::{Selector, Unit};
+use peermon_model::names::{self, NAME_LABEL, PUSHED_BY, Quoted};
+use peermon_model::{Point, Selector, Unit};
 use peermon_notify::Envelope;
 use peermon_runtime::{Context, NodeSelector};
 use std::time::Duration;
@@ -14,16 +15,9 @@ const NAME_BYTES_MAX: usize = 64;
 const ANNOTATION_BYTES_MAX: usize = 1_024;
 /// Alertmanager resolves an alert that is not repeated, by default after five minutes.
 const KEEPALIVE: Duration = Duration::from_mins(1);
-/// Metrics of the default rules that are absent from the bus at times.
-const INTERMITTENT: [&str; 5] = [
-    "source.up",
-    "cluster.isolated",
-    "health.problem",
-    "clock.skew",
-    "alerts.firing",
-];
 
-/// Compiles a rule with the units that this node knows, and warns about unknown metrics.
+/// Compiles a rule with the units that this node knows, and warns about selectors that match
+/// nothing.
 pub(crate) fn rule(
     cx: &Context,
     name: &str,
@@ -44,10 +38,16 @@ pub(crate) fn rule(
 
     let compiled = CompiledRule::new(name, rule, &|selector| unit(cx, selector))?;
     for selector in compiled.selectors() {
-        let metric = selector.name();
-        if unit(cx, &selector).is_some() || INTERMITTENT.contains(&metric) {
+        // A default rule reads these, even on a node without sources.
+        let is_status = matches!(selector.name(), Some(names::UP | "source.up"));
+        if is_status || unit(cx, &selector).is_some() {
             continue;
         }
+        if let Some(warning) = describe_ignored(cx, name, &selector) {
+            warnings.push(warning);
+            continue;
+        }
+        let metric = selector.name().unwrap_or_default();
         if let Some((intended, start)) = misspelling_of(cx, metric).zip(rule.when.find(metric)) {
             let error = peermon_expr::Error::new(
                 &rule.when,
@@ -62,6 +62,30 @@ pub(crate) fn rule(
         ));
     }
     Ok(compiled)
+}
+
+/// Explains how to select pushed series, if the selector matches only such series and ignores them.
+pub(crate) fn describe_ignored(cx: &Context, rule: &str, selector: &Selector) -> Option<String> {
+    let points = cx.bus.select(std::slice::from_ref(selector));
+    if points.iter().any(|point| is_read(selector, point)) {
+        return None;
+    }
+    let user = points.first()?.series.key.label(PUSHED_BY);
+    Some(format!(
+        "rule {rule} ignores the series of {selector}, because {user} pushed them and is not an \
+         administrator; to use them, write {}",
+        with_pushed_by(selector, user)
+    ))
+}
+
+/// Returns the text of a selector that also requires this value of `pushed_by`.
+pub(crate) fn with_pushed_by(selector: &Selector, value: &str) -> String {
+    let text = selector.to_string();
+    let matcher = format!("{PUSHED_BY}={}", Quoted(value));
+    match text.split_once('{') {
+        Some((name, rest)) => format!("{name}{{{matcher}, {rest}"),
+        None => format!("{text}{{{matcher}}}"),
+    }
 }
 
 /// Checks a receiver, and fills in the defaults that depend on its kind.
@@ -133,29 +157,30 @@ fn check_name(name: &str) -> Result<(), String> {
     ))
 }
 
+/// Returns whether a rule reads a series that matches its selector.
+fn is_read(selector: &Selector, point: &Point) -> bool {
+    selector.mentions(PUSHED_BY) || !point.series.key.labels.contains_key(PUSHED_BY)
+}
+
 fn unit(cx: &Context, selector: &Selector) -> Option<Unit> {
-    let builtin = cx
-        .bus
-        .builtin()
-        .resolve(selector.name())
-        .map(|(metric, _)| metric.unit);
-    builtin.or_else(|| {
-        let points = cx.bus.latest(std::slice::from_ref(selector));
-        let point = points
-            .iter()
-            .find(|point| instance_of(selector, &point.series.key).is_some())?;
+    let declared = |name: &String| {
+        let own = metrics::ALL.into_iter().find(|metric| metric.name == *name);
+        Some(own.or_else(|| cx.bus.builtin().find(name))?.unit)
+    };
+    let names = selector.possible_values(NAME_LABEL).unwrap_or_default();
+    names.iter().find_map(declared).or_else(|| {
+        let points = cx.bus.select(std::slice::from_ref(selector));
+        let point = points.iter().find(|point| is_read(selector, point))?;
         Some(point.series.unit)
     })
 }
 
 /// Returns the built-in metric of the same family that is one keystroke away. Any other unknown
 /// name may be an application's metric that does not exist yet.
-fn misspelling_of(cx: &Context, name: &str) -> Option<String> {
-    let builtin = cx.bus.builtin();
-    let mut names = builtin.iter().map(|metric| metric.name.replace("{}", "*"));
-    names.find(|known| {
-        known.split('.').next() == name.split('.').next()
-            && known.matches('*').count() == name.matches('*').count()
-            && strsim::osa_distance(known, name) == 1
-    })
+fn misspelling_of(cx: &Context, name: &str) -> Option<&'static str> {
+    let family = |name| str::split(name, ['.', '_']).next();
+    let long = cx.bus.builtin().iter().map(|metric| &*metric.name);
+    let short = names::aliases().map(|(alias, _)| alias);
+    long.chain(short)
+        .find(|known| family(*known) == family(name) && strsim::osa_distance(known, name) == 1)
 }

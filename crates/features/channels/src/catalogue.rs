@@ -4,7 +4,7 @@ use crate::targets;
 use peermon_api::channels::{ListMetrics, MetricList, MetricSeries, WatchSample};
 use peermon_api::{Call, Caller, Error, Route};
 use peermon_channel::{Definition, Plan};
-use peermon_model::{Kind, NodeId, Point, Selector};
+use peermon_model::{NodeId, Point, ProducerKind, Selector, SeriesKey, Unit, facts, names};
 use peermon_runtime::{Bus, Context, NodeSelector};
 use serde::{Deserialize, Serialize};
 use std::cell::LazyCell;
@@ -30,7 +30,7 @@ pub(crate) fn start(cx: &Context) {
     cx.router.peer_call(cx, list_local);
 }
 
-/// Estimates the memory of a definition and its plan, in bytes.
+/// Estimates the memory of a definition and its plan, without [`Plan::selectors_bytes`].
 pub(crate) fn plan_bytes(definition: &Definition) -> usize {
     encoded_bytes(definition) * PLAN_BYTES_PER_BYTE
 }
@@ -47,17 +47,14 @@ pub(crate) fn compile(bus: &Bus, definition: &Definition) -> Result<Plan, Error>
         )));
     }
     let all = LazyCell::new(|| all_latest(bus));
-    Plan::new(
-        definition,
-        &|selector| match bus.builtin().resolve(selector.name()) {
-            Some((metric, _)) => Some(metric.unit),
-            None => {
-                let unit = first_match(&all, selector)?.series.unit;
-                // A value pushed without a unit may be compared with anything.
-                (unit != peermon_model::Unit::None).then_some(unit)
-            }
-        },
-    )
+    Plan::new(definition, &|selector| {
+        let builtin = selector.name().and_then(|name| bus.builtin().find(name));
+        builtin.map(|metric| metric.unit).or_else(|| {
+            let unit = first_match(&all, selector)?.series.unit;
+            // A value pushed without a unit may be compared with anything.
+            (unit != Unit::None).then_some(unit)
+        })
+    })
 }
 
 /// Like [`compile`], but also parses the node set and rejects misspelled built-in names. Other
@@ -77,20 +74,25 @@ pub(crate) fn validate(bus: &Bus, definition: &Definition) -> Result<(Plan, Node
         .iter()
         .filter(|_| !definition.watch.allow_unknown)
     {
-        let name = selector.name();
-        if name.contains('*') || first_match(&all, selector).is_some() {
+        let Some(name) = selector.name() else {
+            continue;
+        };
+        if bus.builtin().find(name).is_some() || first_match(&all, selector).is_some() {
             continue;
         }
-        let problem = match bus.builtin().resolve(name) {
-            Some((metric, _)) => (metric.kind == Kind::Fact
-                && definition.watch.selector.iter().any(|text| text == name))
-            .then(|| format!("{name} is a fact, which has no samples; see `peermon show`")),
-            None => nearest(name, bus.builtin().iter().map(|metric| &*metric.name)).map(|known| {
+        let problem = if facts::resolve(name).is_some() {
+            let is_watched = definition.watch.selector.iter().any(|text| text == name);
+            is_watched
+                .then(|| format!("{name} is a fact, which has no samples; see `peermon show`"))
+        } else {
+            let long = bus.builtin().iter().map(|metric| &*metric.name);
+            let short = names::aliases().map(|(alias, _)| alias);
+            nearest(name, long.chain(short)).map(|known| {
                 format!(
                     "unknown metric {name}; did you mean {known}? If it is a pushed metric, \
-                 add --allow-unknown"
+                     add --allow-unknown"
                 )
-            }),
+            })
         };
         if let Some(problem) = problem {
             return Err(Error::BadRequest(problem));
@@ -101,7 +103,7 @@ pub(crate) fn validate(bus: &Bus, definition: &Definition) -> Result<(Plan, Node
 
 /// Reads the bus once, since an expression can have hundreds of selectors.
 fn all_latest(bus: &Bus) -> Vec<Point> {
-    bus.latest("*".parse().ok().as_slice())
+    bus.latest(|_| true)
 }
 
 fn first_match<'a>(points: &'a [Point], selector: &Selector) -> Option<&'a Point> {
@@ -120,10 +122,8 @@ pub(crate) fn describe_no_match(bus: &Bus, selectors: &[Selector]) -> String {
     };
     // Leave out the selectors that match here, unless all of them do.
     let is_known = |selector: &&Selector| {
-        let is_fact = bus
-            .builtin()
-            .resolve(selector.name())
-            .is_some_and(|(metric, _)| metric.kind == Kind::Fact);
+        let is_fact =
+            (selector.name()).is_some_and(|name| facts::resolve(names::short_name(name)).is_some());
         is_fact || all.iter().any(|point| selector.matches(&point.series.key))
     };
     let (known, unknown): (Vec<_>, Vec<_>) = selectors.iter().partition(is_known);
@@ -131,7 +131,7 @@ pub(crate) fn describe_no_match(bus: &Bus, selectors: &[Selector]) -> String {
 
     let hint = selectors
         .first()
-        .and_then(|selector| nearest(selector.name(), names()));
+        .and_then(|selector| nearest(selector.name()?, names()));
     let hint = hint.map_or("see `peermon metrics`".into(), |name| {
         format!("did you mean {name}?")
     });
@@ -214,23 +214,30 @@ async fn list_local(
     _: NodeId,
     ListLocal(request): ListLocal,
 ) -> Result<MetricList, Error> {
-    let pattern = match request.pattern.unwrap_or_default() {
-        pattern if pattern.contains(['*', '{']) => pattern,
-        part => format!("*{part}*"),
-    };
-    let selector = pattern
-        .parse::<Selector>()
+    let pattern = request.pattern.unwrap_or_default();
+    let selector = (pattern.contains(['*', '{']))
+        .then(|| pattern.parse::<Selector>())
+        .transpose()
         .map_err(|error| Error::BadRequest(error.to_string()))?;
-    let mut points = if request.pushed {
-        cx.bus
-            .published(|key| selector.matches(key) && !key.metric.starts_with("peermon."))
-    } else {
-        cx.bus.latest(&[selector])
+    let matches = |key: &SeriesKey| match &selector {
+        Some(selector) => selector.matches(key),
+        None => key.metric.contains(&pattern),
     };
-    points.retain(|point| {
-        let target = &point.series.key.target;
-        point.value.is_finite() && request.node.as_ref().is_none_or(|node| node == target)
+    let matches_short_name = |key: &SeriesKey| {
+        let short = names::short_name(&key.metric);
+        short != key.metric
+            && matches(&SeriesKey {
+                metric: short.into(),
+                ..key.clone()
+            })
+    };
+
+    let mut points = cx.bus.latest(|series| {
+        let is_built_in = (series.producer_kind()).is_some_and(ProducerKind::is_built_in);
+        let is_on_node = (request.node.as_ref()).is_none_or(|node| *node == series.key.target);
+        is_on_node && !(request.pushed && is_built_in)
     });
+    points.retain(|point| matches(&point.series.key) || matches_short_name(&point.series.key));
 
     let describe = |point: &Point| MetricSeries {
         sample: to_sample(point),

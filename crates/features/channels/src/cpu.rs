@@ -304,7 +304,12 @@ mod tests {
             role: Role::User,
         };
         let account = budget.account(&Owner::from(&ann.identity));
-        let reply = cx.router.dispatch(ann, "watch", "selector=app.x".into());
+        let reply = cx.router.dispatch(
+            ann,
+            peermon_api::Method::Query,
+            "watch",
+            "selector=app.x".into(),
+        );
         let ended = reply.await?;
         let request = Watch {
             selector: vec!["app.x".into()],

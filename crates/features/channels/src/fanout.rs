@@ -232,7 +232,7 @@ impl Fanout {
         let series_bytes = own.map(|point| point.series.memory_bytes()).max();
         let points = points
             .iter()
-            .filter(|point| self.is_condition || point.value.is_finite());
+            .filter(|point| self.is_condition || !point.is_end());
         let dropped: u64 = self
             .inboxes
             .iter()
@@ -254,10 +254,10 @@ impl Fanout {
 impl SourceState {
     fn record(&mut self, points: &[Point]) {
         for point in points {
-            if point.value.is_finite() {
-                self.latest.insert(point.series.id, point.clone());
-            } else {
+            if point.is_end() {
                 self.latest.remove(&point.series.id);
+            } else {
+                self.latest.insert(point.series.id, point.clone());
             }
         }
         // This happens only if the source has dropped staleness markers.
@@ -271,10 +271,7 @@ impl SourceState {
         (self.status, self.cost) = (None, 0.0);
         let latest = std::mem::take(&mut self.latest).into_values();
         latest
-            .map(|point| Point {
-                value: f64::NAN,
-                ..point
-            })
+            .map(|point| Point::end(point.series, point.time))
             .collect()
     }
 

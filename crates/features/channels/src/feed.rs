@@ -42,6 +42,8 @@ pub(crate) struct Feed {
 struct Shared {
     cx: Context,
     definition: Definition,
+    /// The memory of the definition and its plan.
+    plan_bytes: usize,
     /// The client whose shares of memory and CPU time the feed uses.
     owner: Owner,
     account: Account,
@@ -70,6 +72,7 @@ impl Feed {
         let shared = Arc::new(Shared {
             cx: cx.clone(),
             definition: definition.clone(),
+            plan_bytes: catalogue::plan_bytes(definition) + plan.selectors_bytes(),
             account: cpu.account(&owner),
             cpu: Arc::clone(cpu),
             owner,
@@ -158,9 +161,8 @@ impl Shared {
             .map(|node| (node.record.id, (node.record.name.as_str(), true)))
             .collect();
 
-        let plan_bytes = catalogue::plan_bytes(&self.definition);
         let links_bytes = (selected.len() + pollers.len()) * LINK_BYTES;
-        memory.resize(plan_bytes + links_bytes + targets::names_bytes(&names))?;
+        memory.resize(self.plan_bytes + links_bytes + targets::names_bytes(&names))?;
 
         let mut fanout = self.fanout.lock();
         fanout.set_selected(names);

@@ -1,13 +1,10 @@
 //! Publishes application metrics.
 
-use parking_lot::Mutex;
 use peermon_api::channels::{Push, PushSample, Pushed};
-use peermon_api::{Caller, Error};
-use peermon_model::limits::METRIC_NAME_BYTES_MAX;
-use peermon_model::{Kind, Point, SeriesKey, Unit};
-use peermon_runtime::{Context, Producer, SeriesSpec};
-use std::collections::HashSet;
-use std::sync::Arc;
+use peermon_api::{Caller, Error, Role};
+use peermon_model::names::{self, NAME_BYTES_MAX, NODE_JOB, PUSHED_BY, Quoted};
+use peermon_model::{Kind, Point, Producer, ProducerKind, SeriesKey, Timestamp, Unit, float};
+use peermon_runtime::{Bus, Context, SeriesSpec};
 use std::time::Duration;
 
 /// The quota of each user or token.
@@ -17,85 +14,95 @@ const LABELS_MAX: usize = 16;
 const LABEL_BYTES_MAX: usize = 512;
 const HELP_BYTES_MAX: usize = 256;
 const DEFAULT_TTL: Duration = Duration::from_mins(5);
-
-struct Publisher {
-    cx: Context,
-    /// Names that have passed the comparison with all built-in patterns, which is slow.
-    valid_names: Mutex<HashSet<String>>,
-}
+const DEFAULT_HELP: &str = "Pushed metric.";
 
 pub(crate) fn start(cx: &Context) {
-    let publisher = Arc::new(Publisher {
-        cx: cx.clone(),
-        valid_names: Mutex::default(),
-    });
-    cx.router.call(&publisher, Publisher::push);
+    cx.router.call(cx, push);
 }
 
-impl Publisher {
-    async fn push(self: Arc<Self>, caller: Caller, request: Push) -> Result<Pushed, Error> {
-        let ttl = peermon_channel::seconds("ttl", request.ttl).map_err(Error::BadRequest)?;
-        let producer = Producer {
+async fn push(cx: Context, caller: Caller, request: Push) -> Result<Pushed, Error> {
+    let ttl = peermon_channel::seconds("ttl", request.ttl).map_err(Error::BadRequest)?;
+    let publisher = Publisher {
+        bus: &cx.bus,
+        producer: Producer {
+            kind: ProducerKind::User,
             name: format!("user {}", caller.identity).into(),
             series_max: SERIES_MAX,
-        };
-        let (target, total) = (self.cx.host.name(), request.samples.len());
+        },
+        pushed_by: (caller.role < Role::Admin).then(|| caller.identity.to_string()),
+        target: cx.host.name(),
+        time: peermon_runtime::now(),
+        ttl: ttl.unwrap_or(DEFAULT_TTL),
+    };
 
-        let mut points = Vec::with_capacity(total);
-        let mut first_error = None;
-        for sample in request.samples {
-            match self.register(&producer, &target, ttl.unwrap_or(DEFAULT_TTL), sample) {
+    let total = request.samples.len();
+    let mut points = Vec::with_capacity(total);
+    let mut first_error = None;
+    for sample in request.samples {
+        match publisher.register(sample) {
+            Ok(point) => points.push(point),
+            Err(error) => {
+                first_error.get_or_insert(error);
+                // A flood of new names must not hold up other clients.
+                tokio::task::coop::consume_budget().await;
+            }
+        }
+    }
+
+    let mut accepted = points.len();
+    // A series with a short lifetime can end between its registration and its sample.
+    while !points.is_empty() {
+        for point in cx.bus.publish(std::mem::take(&mut points)) {
+            match publisher.register_again(&point) {
                 Ok(point) => points.push(point),
                 Err(error) => {
                     first_error.get_or_insert(error);
-                    // A flood of new names must not hold up other clients.
-                    tokio::task::coop::consume_budget().await;
+                    accepted -= 1;
                 }
             }
         }
-        let accepted = points.len();
-        self.cx.bus.publish(points);
-
-        let Some(mut error) = first_error else {
-            return Ok(Pushed { accepted });
-        };
-        self.cx.count("push.refused", (total - accepted) as u64);
-        if total > 1
-            && let Error::BadRequest(text) | Error::Conflict(text) | Error::TooMany(text) =
-                &mut error
-        {
-            *text = format!(
-                "{} of {total} samples were refused: {text}",
-                total - accepted
-            );
-        }
-        Err(error)
     }
 
-    fn register(
-        &self,
-        producer: &Producer,
-        target: &str,
-        ttl: Duration,
-        sample: PushSample,
-    ) -> Result<Point, Error> {
+    let Some(mut error) = first_error else {
+        return Ok(Pushed { accepted });
+    };
+    let refused = total - accepted;
+    cx.count("push.refused", refused as u64);
+    if total > 1
+        && let Error::BadRequest(text) | Error::Conflict(text) | Error::TooMany(text) = &mut error
+    {
+        *text = format!("{refused} of {total} samples were refused: {text}");
+    }
+    Err(error)
+}
+
+/// What the samples of one request have in common.
+struct Publisher<'a> {
+    bus: &'a Bus,
+    producer: Producer,
+    /// The caller's name, unless it is an administrator.
+    pushed_by: Option<String>,
+    target: String,
+    time: Timestamp,
+    ttl: Duration,
+}
+
+impl Publisher<'_> {
+    fn register(&self, sample: PushSample) -> Result<Point, Error> {
         self.check_name(&sample.metric)?;
         check_details(&sample).map_err(|problem| {
-            Error::BadRequest(format!("cannot push {}: {problem}", sample.metric))
+            Error::BadRequest(format!("cannot push {}: {problem}", Quoted(&sample.metric)))
         })?;
 
+        let key = SeriesKey::received(&self.target, NODE_JOB, sample.metric, sample.labels);
         let spec = SeriesSpec {
-            key: SeriesKey {
-                target: target.into(),
-                metric: sample.metric,
-                labels: sample.labels,
-            },
+            key: key.with_label(PUSHED_BY, self.pushed_by.as_deref().unwrap_or_default()),
             unit: sample.unit.unwrap_or(Unit::None),
             kind: sample.kind.unwrap_or(Kind::Gauge),
-            help: sample.help.map_or("Pushed metric.".into(), Into::into),
-            ttl,
+            help: sample.help.map_or(DEFAULT_HELP.into(), Into::into),
+            ttl: self.ttl,
         };
-        let series = self.cx.bus.register(producer, spec)?;
+        let series = self.bus.register(&self.producer, spec)?;
         if sample.unit.is_some_and(|unit| unit != series.unit)
             || sample.kind.is_some_and(|kind| kind != series.kind)
         {
@@ -108,36 +115,40 @@ impl Publisher {
         }
         Ok(Point {
             series,
-            time: peermon_runtime::now(),
+            time: self.time,
             value: sample.value,
         })
     }
 
+    fn register_again(&self, point: &Point) -> Result<Point, Error> {
+        let spec = SeriesSpec {
+            key: point.series.key.clone(),
+            unit: point.series.unit,
+            kind: point.series.kind,
+            help: DEFAULT_HELP.into(),
+            // The same delay must not end it again.
+            ttl: self.ttl + peermon_runtime::now().since(self.time),
+        };
+        Ok(Point {
+            series: self.bus.register(&self.producer, spec)?,
+            // The series' end marker is later than the start of the request.
+            time: peermon_runtime::now(),
+            value: point.value,
+        })
+    }
+
     fn check_name(&self, name: &str) -> Result<(), Error> {
-        let mut valid_names = self.valid_names.lock();
-        if valid_names.contains(name) {
-            return Ok(());
-        }
-
-        if name.len() > METRIC_NAME_BYTES_MAX
-            || !starts_with_letter(name)
-            || !name.split('.').all(is_word)
-        {
+        if !names::is_valid(name) {
             return Err(Error::BadRequest(format!(
-                "invalid metric name \"{name:.80}\"; use up to {METRIC_NAME_BYTES_MAX} letters, \
-                 digits, dots and underscores, such as app.queue.length"
+                "a metric name must have 1 to {NAME_BYTES_MAX} bytes, such as app.queue.length"
             )));
         }
-        if name.starts_with("peermon.") || self.cx.bus.builtin().resolve(name).is_some() {
+        if self.bus.builtin().is_reserved(name) {
             return Err(Error::Conflict(format!(
-                "{name} is reserved for a built-in metric; choose another name, such as app.{name}"
+                "{} is reserved for a built-in metric; choose another name or add a prefix",
+                Quoted(name)
             )));
         }
-
-        if valid_names.len() >= SERIES_MAX {
-            valid_names.clear();
-        }
-        valid_names.insert(name.into());
         Ok(())
     }
 }
@@ -150,31 +161,17 @@ fn check_details(sample: &PushSample) -> Result<(), String> {
         .sum();
     Err(if labels.len() > LABELS_MAX || bytes > LABEL_BYTES_MAX {
         format!("the limit is {LABELS_MAX} labels with {LABEL_BYTES_MAX} bytes in total")
-    } else if let Some(name) = labels
-        .keys()
-        .find(|name| !starts_with_letter(name) || !is_word(name))
-    {
-        format!("invalid label name {name:?}; use a letter, then letters, digits and underscores")
+    } else if !labels.keys().all(|name| names::is_valid(name)) {
+        format!("a label name must have 1 to {NAME_BYTES_MAX} bytes")
     } else if sample
         .help
         .as_ref()
         .is_some_and(|help| help.len() > HELP_BYTES_MAX)
     {
         format!("the help text is limited to {HELP_BYTES_MAX} bytes")
-    } else if sample.kind == Some(Kind::Fact) {
-        "the kind must be gauge or counter".into()
+    } else if float::is_stale(sample.value) {
+        "`stale` is not a value; to end a series early, push it with a short ttl".into()
     } else {
         return Ok(());
     })
-}
-
-fn starts_with_letter(text: &str) -> bool {
-    text.starts_with(|c: char| c.is_ascii_alphabetic())
-}
-
-fn is_word(text: &str) -> bool {
-    !text.is_empty()
-        && text
-            .bytes()
-            .all(|byte| byte.is_ascii_alphanumeric() || byte == b'_')
 }

@@ -12,7 +12,7 @@ use peermon_api::{Call, Error, Route, Stream, Subscribe};
 use peermon_channel::{Definition, Frame, LEASE, Origin, Source};
 use peermon_expr::NodeRow;
 use peermon_expr::series::Environment;
-use peermon_model::{Instant, NodeId, Point};
+use peermon_model::{Instant, NodeId, Point, ProducerKind};
 use peermon_runtime::{Batch, Context, Demand, DemandGuard, FastRound, Owner, Reservation};
 use serde::{Deserialize, Serialize};
 use std::borrow::Cow;
@@ -154,11 +154,13 @@ impl Server {
         let (cx, key) = (self.cx.clone(), (peer, request.lease));
         self.count_refusal(account.check())?;
         self.admit(key)?;
-        let fixed_bytes =
+        let mut fixed_bytes =
             LEASE_BYTES + request.user.len() + catalogue::plan_bytes(&request.definition);
         let mut memory = cx.memory.reservation(owner);
         memory.grow(fixed_bytes)?;
         let plan = catalogue::compile(&cx.bus, &request.definition)?;
+        fixed_bytes += plan.selectors_bytes();
+        memory.resize(fixed_bytes)?;
         let demand = Demand {
             selectors: plan.inputs(),
             interval: plan.interval().unwrap_or(Duration::from_secs(1)),
@@ -173,13 +175,12 @@ impl Server {
             None => None,
         };
         let bus = cx.bus.subscribe();
-        let initial = match sampler {
+        let mut initial = cx.bus.select(&demand.selectors);
+        if sampler.is_some() && demand.interval < Duration::from_secs(1) {
             // The sampler is about to provide newer values of the host's metrics.
-            Some(_) if demand.interval < Duration::from_secs(1) => cx
-                .bus
-                .published(|key| demand.selectors.iter().any(|s| s.matches(key))),
-            _ => cx.bus.latest(&demand.selectors),
-        };
+            initial.retain(|point| point.series.producer_kind() != Some(ProducerKind::Host));
+        }
+        initial.shrink_to_fit();
         let mut inputs = Inputs {
             targets,
             bus,

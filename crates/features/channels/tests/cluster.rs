@@ -5,9 +5,9 @@ use futures_util::StreamExt;
 use peermon_api::channels::*;
 use peermon_api::{Caller, Dispatch, Error, Identity, Role, Stream};
 use peermon_channel::{LEASE, QUEUE_SAMPLES_MAX};
-use peermon_model::Value;
-use peermon_runtime::Context;
+use peermon_model::{Point, Producer, ProducerKind, Value, float, vitals};
 use peermon_runtime::testing::Cluster;
+use peermon_runtime::{Context, SeriesSpec};
 use std::time::Duration;
 use tokio::time::{sleep, timeout};
 
@@ -173,7 +173,7 @@ async fn stalled_client_loses_only_its_own_samples() -> Result<()> {
     let (mut stalled, mut reading) = (cx.subscribe(&watch()).await?, cx.subscribe(&watch()).await?);
     drain(&mut reading).await?;
 
-    let batch = vec![cx.bus.published(|_| true).remove(0); QUEUE_SAMPLES_MAX / 2];
+    let batch = vec![cx.bus.latest(|_| true).remove(0); QUEUE_SAMPLES_MAX / 2];
     for _ in 0..2 {
         cx.bus.publish(batch.clone());
         let updates = drain(&mut reading).await?;
@@ -284,7 +284,7 @@ async fn subscribers_follow_a_cluster_wide_channel() -> Result<()> {
 }
 
 #[tokio::test(start_paused = true)]
-async fn users_own_their_channels_and_series() -> Result<()> {
+async fn users_own_their_channels() -> Result<()> {
     let cluster = cluster(2);
     let cx = cluster.node(0);
     cx.call_as(
@@ -304,11 +304,89 @@ async fn users_own_their_channels_and_series() -> Result<()> {
         Err(Error::Forbidden(_))
     ));
     cx.call_as(user("ann"), &delete).await?;
+    Ok(())
+}
 
-    cx.call_as(user("ann"), &samples("app.x", &[1.0])).await?;
-    for metric in ["app.x", "cpu.busy", "peermon.problems"] {
-        let result = cx.call_as(user("bob"), &samples(metric, &[1.0])).await;
+/// Lists the series whose names match, with their values.
+async fn listed(cx: &Context, pattern: &str) -> Result<Vec<String>> {
+    let request = ListMetrics {
+        pattern: Some(pattern.into()),
+        ..ListMetrics::default()
+    };
+    let describe = |MetricSeries { sample, .. }| {
+        format!("{} {:?} {}", sample.metric, sample.labels, sample.value)
+    };
+    let series = cx.call(&request).await?.series;
+    Ok(series.into_iter().map(describe).collect())
+}
+
+#[tokio::test(start_paused = true)]
+async fn pushes_keep_their_names_and_only_the_daemon_sets_pushed_by() -> Result<()> {
+    let cluster = cluster(1);
+    let cx = cluster.node(0);
+    let mut request = samples("größe:m² x", &[f64::INFINITY]);
+    request.samples[0].labels = [("a.b", "1"), ("pushed_by", "root")]
+        .map(|(name, value)| (name.into(), value.into()))
+        .into();
+    cx.call(&request).await?;
+    cx.call_as(user("ann"), &request).await?;
+    assert_eq!(
+        listed(&cx, "m² ").await?,
+        [
+            r#"größe:m² x {"a.b": "1", "exported_pushed_by": "root"} inf"#,
+            r#"größe:m² x {"a.b": "1", "exported_pushed_by": "root", "pushed_by": "ann"} inf"#,
+        ]
+    );
+
+    for metric in ["up", "source.up", "cpu.busy", "peermon_problems"] {
+        let result = cx.call(&samples(metric, &[1.0])).await;
         assert!(matches!(result, Err(Error::Conflict(_))), "{metric}");
+    }
+    for request in [samples("", &[1.0]), samples("app.x", &[float::STALE])] {
+        assert!(matches!(cx.call(&request).await, Err(Error::BadRequest(_))));
+    }
+    Ok(())
+}
+
+#[tokio::test(start_paused = true)]
+async fn watch_shows_special_values_but_not_the_end_of_a_series() -> Result<()> {
+    let cluster = cluster(2);
+    let source = cluster.node(1);
+    let mut stream = cluster.node(0).subscribe(&watch()).await?;
+    drain(&mut stream).await?;
+    push(&source, &[f64::NAN, f64::NEG_INFINITY]).await?;
+    let series = source.bus.latest(|_| true).remove(0).series;
+    source
+        .bus
+        .publish(vec![Point::end(series, peermon_runtime::now())]);
+    assert_eq!(received(&mut stream).await?, "n1=NaN n1=-inf");
+
+    let mut later = cluster.node(0).subscribe(&watch()).await?;
+    assert_eq!(received(&mut later).await?, "");
+    Ok(())
+}
+
+#[tokio::test(start_paused = true)]
+async fn vitals_are_listed_by_either_name() -> Result<()> {
+    let cluster = cluster(1);
+    let cx = cluster.node(0);
+    let host = Producer {
+        kind: ProducerKind::Host,
+        name: "host".into(),
+        series_max: 1,
+    };
+    let metric = &vitals::find("cpu.busy").context("a vital")?.metric;
+    let series = cx
+        .bus
+        .register(&host, SeriesSpec::of(metric, "n0", &[], LEASE))?;
+    cx.bus.publish(vec![Point {
+        series,
+        time: peermon_runtime::now(),
+        value: 0.5,
+    }]);
+    for pattern in ["cpu.bu", "cpu.*", "busy_ratio"] {
+        let list = listed(&cx, pattern).await?;
+        assert_eq!(list, ["peermon_cpu_busy_ratio {} 0.5"], "{pattern}");
     }
     Ok(())
 }
@@ -330,7 +408,12 @@ async fn windows_of_one_user_cannot_take_the_memory_of_another() -> Result<()> {
     let mut streams = Vec::new();
     for window in 1000..1008 {
         let query = format!("selector=app.x&function=avg&window={window}");
-        let reply = here.router.dispatch(user("ann"), "watch", query.into());
+        let reply = here.router.dispatch(
+            user("ann"),
+            peermon_api::Method::Query,
+            "watch",
+            query.into(),
+        );
         let mut stream = reply.await?;
         let updates = String::from_utf8(drain(&mut stream).await?.concat())?;
         refused += usize::from(updates.contains("memory limit"));
@@ -360,7 +443,7 @@ async fn queues_of_stalled_clients_stay_within_their_share() -> Result<()> {
     }
     sleep(Duration::from_secs(1)).await;
 
-    let point = cx.bus.published(|_| true).remove(0);
+    let point = cx.bus.latest(|_| true).remove(0);
     cx.bus.publish(vec![point; QUEUE_SAMPLES_MAX / 2]);
     sleep(Duration::from_secs(1)).await;
     assert!(cx.memory.used() <= 32 << 20);

@@ -1,10 +1,11 @@
 //! Reads from the external store on behalf of any node, so that only some nodes need credentials.
 
 use peermon_api::archive::{ArchivedSeries, ReadArchive, ReadArchivedEvents};
+use peermon_api::select::check_selectors;
 use peermon_api::{Call, Error, Identity, JournalEvent};
 use peermon_backends::Store;
-use peermon_model::{Extension, NodeId, rendezvous};
-use peermon_runtime::{Context, Slots, is_live};
+use peermon_model::{Extension, NodeId, Selector, rendezvous};
+use peermon_runtime::{Context, Owner, Slots, is_live};
 use std::sync::Arc;
 use tokio::sync::watch;
 
@@ -44,6 +45,10 @@ impl Archive {
         from: NodeId,
         query: ReadArchive,
     ) -> Result<Option<Vec<ArchivedSeries>>, Error> {
+        check_selectors(&query.selectors)?;
+        let mut memory = (self.cx.memory).reservation(Owner::from(&Identity::Peer(from)));
+        memory.grow(query.selectors.iter().map(Selector::memory_bytes).sum())?;
+
         let Some(store) = self.store() else {
             return self.forward(from, &query).await;
         };

@@ -1,8 +1,9 @@
 //! The `[[export]]` tables of the configuration.
 
+use peermon_api::select::check_selectors;
 use peermon_backends::prometheus::RemoteWrite;
 use peermon_backends::{Command, Endpoint, Otlp, Store, Writer};
-use peermon_model::{Registry, Selector};
+use peermon_model::{Escaping, Selector};
 use peermon_options::OptionSpec;
 use peermon_options::syntax::{DAY, Syntax, Time};
 use peermon_runtime::NodeSelector;
@@ -52,6 +53,7 @@ pub(crate) struct Options {
     otlp: Option<String>,
     command: Vec<String>,
     secret_file: Option<PathBuf>,
+    escaping: Option<Escaping>,
     pub(crate) nodes: Option<NodeSelector>,
     pub(crate) metrics: Vec<Selector>,
     #[serde(with = "Period")]
@@ -70,8 +72,9 @@ impl Default for Options {
             otlp: None,
             command: Vec::new(),
             secret_file: None,
+            escaping: None,
             nodes: None,
-            metrics: vec!["*".parse().expect("a valid selector")],
+            metrics: vec![Selector::all()],
             interval: Duration::from_secs(10),
             backfill: Duration::from_mins(5),
             read_only: false,
@@ -85,7 +88,7 @@ impl TryFrom<Vec<Options>> for Exports {
     fn try_from(tables: Vec<Options>) -> Result<Exports, String> {
         let mut exports = Vec::<Export>::new();
         for options in tables {
-            let export = Export::new(options, &Registry::default())?;
+            let export = Export::new(options)?;
             if exports.iter().any(|other| other.name == export.name) {
                 return Err(format!(
                     "two exports are named {:?}; set `name` on one of them",
@@ -101,8 +104,7 @@ impl TryFrom<Vec<Options>> for Exports {
 }
 
 impl Export {
-    /// `registry` provides the Prometheus names of built-in metrics.
-    pub(crate) fn new(options: Options, registry: &Registry) -> Result<Export, String> {
+    pub(crate) fn new(options: Options) -> Result<Export, String> {
         let mut store = None;
         let (kind, writer): (_, Arc<dyn Writer>) = match (
             &options.store,
@@ -117,10 +119,10 @@ impl Export {
             }
             (None, Some(url), None, []) => (
                 "remote_write",
-                Arc::new(RemoteWrite {
-                    endpoint: options.http_endpoint(url)?,
-                    registry: registry.clone(),
-                }),
+                Arc::new(RemoteWrite::new(
+                    options.http_endpoint(url)?,
+                    options.escaping.unwrap_or_default(),
+                )),
             ),
             (None, None, Some(url), []) => ("otlp", Arc::new(Otlp(options.http_endpoint(url)?))),
             (None, None, None, [_, ..]) => ("command", Arc::new(Command(options.command.clone()))),
@@ -143,6 +145,10 @@ impl Export {
         if options.read_only && store.is_none() {
             return Err("read_only applies only to a store".into());
         }
+        if options.escaping.is_some() && options.remote_write.is_none() {
+            return Err("escaping applies only to remote_write".into());
+        }
+        check_selectors(&options.metrics).map_err(|error| format!("metrics: {error}"))?;
         Ok(Export {
             name,
             writer,
@@ -187,6 +193,14 @@ mod tests {
             (json!([{"otlp": "collector:4318"}]), "must start with http"),
             (json!([{"command": ["a"], "name": "../a"}]), "invalid name"),
             (json!([{"command": ["a"], "interval": "0s"}]), "at least 1s"),
+            (
+                json!([{"command": ["a"], "escaping": "dots"}]),
+                "only to remote_write",
+            ),
+            (
+                json!([{"remote_write": "http://a", "escaping": "utf8"}]),
+                "allow-utf-8",
+            ),
             (
                 json!([{"command": ["a"]}, {"command": ["b"]}]),
                 "two exports",

@@ -4,15 +4,19 @@ use crate::config::Export;
 use crate::cursor::{Cursor, Cursors};
 use futures_util::future::join_all;
 use peermon_api::archive::{LogPage, ReadLog};
-use peermon_backends::Error;
+use peermon_backends::{Error, WriteReport};
 use peermon_model::NodeId;
 use peermon_runtime::{CLOCK_LEAD_MAX, Context, is_live, now};
+use std::collections::BTreeMap;
 use std::time::Duration;
+use tokio::time::Instant;
 
 /// Nodes whose pages are read concurrently and held in memory.
 const PAGES_MAX: usize = 16;
 /// Ends a write to a server that accepted the connection and then stopped responding.
 const WRITE_TIMEOUT: Duration = Duration::from_mins(1);
+/// How long `peermon status` shows a rejection or a collision after the last batch that had one.
+const NOTICE_DURATION: Duration = Duration::from_mins(10);
 
 /// One running export.
 pub(crate) struct Exporter {
@@ -21,6 +25,8 @@ pub(crate) struct Exporter {
     cursors: Cursors,
     /// The latest problem of the current round.
     problem: Option<String>,
+    /// The problems that outlast their round: their components, and when they end.
+    notices: BTreeMap<String, Instant>,
 }
 
 impl Exporter {
@@ -32,6 +38,7 @@ impl Exporter {
             export,
             cursors,
             problem: None,
+            notices: BTreeMap::new(),
         }
     }
 
@@ -44,6 +51,7 @@ impl Exporter {
                 false
             });
             self.cx.set_problem(&self.component(), self.problem.take());
+            self.expire_notices(Instant::now());
             if !is_behind {
                 tokio::time::sleep(self.export.options.interval).await;
             }
@@ -135,15 +143,10 @@ impl Exporter {
             .map(|series| series.points.len() as u64)
             .sum();
         if samples > 0 || !merged.events.is_empty() {
-            match tokio::time::timeout(WRITE_TIMEOUT, self.export.writer.write(&merged)).await {
-                Ok(Ok(())) => self.cx.count("export.samples", samples),
-                Ok(Err(Error::Invalid(reason))) => {
-                    self.cx.count("export.dropped.rejected", samples);
-                    self.problem = Some(format!("skipped a batch of {samples} samples: {reason}"));
-                }
-                Ok(Err(error)) => return Err(error),
-                Err(_) => return Err(Error::Unavailable("timed out".into())),
-            }
+            let write = tokio::time::timeout(WRITE_TIMEOUT, self.export.writer.write(&merged));
+            let timed_out = |_| Error::Unavailable("timed out".into());
+            let report = write.await.map_err(timed_out)??;
+            self.record(samples, report);
         }
 
         for (node, page) in pages {
@@ -157,6 +160,42 @@ impl Exporter {
             .await;
         }
         Ok(())
+    }
+
+    /// Counts a batch of `samples`, and reports what did not arrive unchanged.
+    fn record(&mut self, samples: u64, report: WriteReport) {
+        let mut rejected = 0;
+        if let Some(rejection) = report.rejection {
+            rejected = rejection.samples.min(samples);
+            self.cx.count("export.dropped.rejected", rejected);
+            let reason = rejection.reason;
+            let text = format!("skipped {rejected} of {samples} samples: {reason}");
+            self.notice("rejected", text);
+        }
+        self.cx.count("export.samples", samples - rejected);
+
+        if let Some(first) = report.collisions.first() {
+            let count = report.collisions.len();
+            self.cx.count("export.name_collisions", count as u64);
+            let text = format!(
+                "{first} (collisions: {count}); rename one, or set escaping to \"values\" or \
+                 \"allow-utf-8\""
+            );
+            self.notice("names", text);
+        }
+    }
+
+    fn notice(&mut self, topic: &str, text: String) {
+        let component = format!("{}.{topic}", self.component());
+        self.cx.set_problem(&component, Some(text));
+        self.notices
+            .insert(component, Instant::now() + NOTICE_DURATION);
+    }
+
+    fn expire_notices(&mut self, now: Instant) {
+        for (component, _) in self.notices.extract_if(.., |_, end| *end <= now) {
+            self.cx.set_problem(&component, None);
+        }
     }
 
     async fn save(&mut self, node: &str, cursor: Cursor) {
@@ -175,13 +214,52 @@ impl Exporter {
 impl Drop for Exporter {
     fn drop(&mut self) {
         self.cx.set_problem(&self.component(), None);
+        self.expire_notices(Instant::now() + NOTICE_DURATION);
     }
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
+    use peermon_backends::Rejection;
+    use peermon_model::escaping::Collision;
     use peermon_runtime::testing::Cluster;
+
+    fn exporter(cx: &Context) -> Exporter {
+        let options = serde_json::from_str(r#"{"command": ["true"]}"#).expect("valid options");
+        Exporter::new(cx, Export::new(options).expect("a valid export"))
+    }
+
+    #[tokio::test]
+    async fn rejections_and_collisions_are_counted_and_outlast_their_batch() {
+        let cluster = Cluster::new(1, &[]);
+        let cx = cluster.node(0);
+        let mut exporter = exporter(&cx);
+        let collision = Collision {
+            name: "a.b".into(),
+            usual: "a_b".into(),
+            used: "U__a_2e_b".into(),
+        };
+        let report = WriteReport {
+            rejection: Some(Rejection {
+                samples: 3,
+                reason: "too old".into(),
+            }),
+            collisions: [collision].into(),
+        };
+
+        exporter.record(10, report);
+        exporter.record(10, WriteReport::default());
+        exporter.expire_notices(Instant::now());
+        assert_eq!(cx.counters()["export.samples"], 17);
+        assert_eq!(cx.counters()["export.dropped.rejected"], 3);
+        assert_eq!(cx.counters()["export.name_collisions"], 1);
+        assert!(cx.problems()["export.command.rejected"].contains("too old"));
+        assert!(cx.problems()["export.command.names"].contains("U__a_2e_b"));
+
+        exporter.expire_notices(Instant::now() + NOTICE_DURATION);
+        assert_eq!(cx.problems(), BTreeMap::new());
+    }
 
     #[tokio::test]
     async fn node_cannot_move_its_position_far_into_the_future() {
@@ -195,9 +273,7 @@ mod tests {
             })
         });
 
-        let options = serde_json::from_str(r#"{"command": ["true"]}"#).expect("valid options");
-        let export = Export::new(options, cx.bus.builtin()).expect("a valid export");
-        let page = Exporter::new(&cx, export).read(peer.host.id(), "n1").await;
+        let page = exporter(&cx).read(peer.host.id(), "n1").await;
         assert!(page.is_err_and(|error| error.to_string().contains("ahead")));
     }
 }

@@ -34,7 +34,7 @@ async fn run(cx: Context, archive: Archive) {
     loop {
         let current = config.borrow().get("export").cloned();
         let Exports(tables) = cx.config("export");
-        let build = |options| Export::new(options, cx.bus.builtin()).expect("tables are validated");
+        let build = |options| Export::new(options).expect("tables are validated");
         let exports: Vec<_> = tables.into_iter().map(build).collect();
         archive.set_store(exports.iter().find_map(|export| export.store.clone()));
 

@@ -1,27 +1,27 @@
 //! The Prometheus remote read endpoint.
 
 use peermon_api::archive::RawSeries;
-use peermon_api::history::{HistoryQuery, QUERY_TIMEOUT};
-use peermon_api::{Call, Caller, Error, Route};
+use peermon_api::history::QUERY_TIMEOUT;
+use peermon_api::select::Select;
+use peermon_api::{Call, Caller, Error, RawRequest, Route};
 use peermon_backends::prometheus::{ReadQuery, ReadResponse, decode_read_request};
-use peermon_model::{SeriesKey, labels_bytes};
+use peermon_model::{Escaping, labels_bytes};
 use peermon_runtime::{Context, Owner, Slots, blocking, now};
 use serde::{Deserialize, Serialize};
-use std::time::{Duration, Instant};
 
-/// Requests in progress, and those of one caller. Each can occupy a CPU until its time limit.
+/// Requests in progress, and those of one caller. Each holds its whole result in memory.
 const REQUESTS_MAX: usize = 6;
 const REQUESTS_PER_CALLER_MAX: usize = 2;
-/// The time for matching the patterns of a request against all candidates.
-const MATCH_TIME_MAX: Duration = Duration::from_secs(5);
-/// The memory of a candidate's point in all forms that it takes, and that of its series without
+/// The memory of a point in all forms that it takes, and that of its series without
 /// its own labels.
 const POINT_BYTES: usize = 64;
 const SERIES_BYTES: usize = 768;
+/// The clients that discard a whole result if a name in it has a character such as a dot.
+const LEGACY_USER_AGENTS: [&str; 2] = ["Prometheus/1.", "Prometheus/2."];
 
 /// Serves the history of all nodes to Prometheus, using its remote read protocol.
 #[derive(Serialize, Deserialize, utoipa::ToSchema)]
-pub(crate) struct RemoteRead(Vec<u8>);
+pub(crate) struct RemoteRead(RawRequest);
 
 impl Call for RemoteRead {
     type Response = Vec<u8>;
@@ -37,83 +37,100 @@ pub(crate) fn register(cx: &Context) {
 async fn serve(
     (cx, slots): (Context, Slots),
     caller: Caller,
-    RemoteRead(body): RemoteRead,
+    RemoteRead(request): RemoteRead,
 ) -> Result<Vec<u8>, Error> {
+    let escaping = escaping(&request)?;
     let mut memory = cx.memory.reservation(Owner::from(&caller.identity));
     // The router keeps a second copy of the body.
-    memory.grow(2 * body.len())?;
+    memory.grow(2 * request.body.len())?;
     let slot = slots.acquire(&caller.identity).await;
 
-    let queries = decode_read_request(&body).map_err(|e| Error::BadRequest(e.to_string()))?;
-    memory.grow(queries.iter().map(|query| query.memory_bytes).sum())?;
+    let queries = decode_read_request(&request.body, escaping)
+        .map_err(|error| Error::BadRequest(error.to_string()))?;
+    memory.grow(queries.iter().map(|q| q.selector.memory_bytes()).sum())?;
     let mut results = Vec::new();
-    for query in &queries {
-        let found = candidates(&cx, &caller, query).await?;
+    for query in queries {
+        let found = select(&cx, &caller, query).await?;
         memory.grow(found.iter().map(cost).sum())?;
         results.push(found);
     }
 
     blocking(move || {
         let _held = (slot, memory);
-        let deadline = Instant::now() + MATCH_TIME_MAX;
         let mut response = ReadResponse::default();
-        for (query, candidates) in queries.iter().zip(results) {
-            let in_time = candidates.iter().take_while(|_| Instant::now() < deadline);
-            response.push(cx.bus.builtin(), query, in_time);
+        for series in results {
+            response.push(&series, escaping);
         }
-        if Instant::now() >= deadline {
-            cx.count("export.remote_read.timed_out", 1);
-            return Err(Error::TooMany(
-                "matching the patterns took too long; simplify them, or name the metric".into(),
-            ));
-        }
-        Ok(response.encode())
+        response.encode()
     })
-    .await?
+    .await
+}
+
+/// Chooses the escaping of names. Only a reversible one lets a client ask for the names it gets.
+fn escaping(request: &RawRequest) -> Result<Escaping, Error> {
+    let is_legacy = (LEGACY_USER_AGENTS.iter()).any(|agent| request.user_agent.starts_with(agent));
+    match &*request.query {
+        "" if is_legacy => Ok(Escaping::Values),
+        "" | "escaping=allow-utf-8" => Ok(Escaping::AllowUtf8),
+        "escaping=values" => Ok(Escaping::Values),
+        _ => Err(Error::BadRequest(
+            "unknown parameters; use escaping=allow-utf-8, escaping=values or none".into(),
+        )),
+    }
 }
 
 fn cost(series: &RawSeries) -> usize {
     SERIES_BYTES + 2 * labels_bytes(&series.key.labels) + series.points.len() * POINT_BYTES
 }
 
-/// Returns a superset of the series that match `query`.
-async fn candidates(
-    cx: &Context,
-    caller: &Caller,
-    query: &ReadQuery,
-) -> Result<Vec<RawSeries>, Error> {
-    let request = HistoryQuery {
-        selector: query.selectors(cx.bus.builtin()),
-        nodes: query.exact("instance").map(String::from),
+async fn select(cx: &Context, caller: &Caller, query: ReadQuery) -> Result<Vec<RawSeries>, Error> {
+    let request = Select {
+        selector: vec![query.selector],
         from: Some(query.from),
         to: Some(query.to.min(now())),
-        raw: true,
-        ..HistoryQuery::default()
+        ..Select::default()
     };
-    if request.selector.is_empty() || request.from >= request.to {
+    if request.from >= request.to {
         return Ok(Vec::new());
     }
 
-    let response = match cx.call_as(caller.clone(), &request).await {
+    let selection = match cx.call_as(caller.clone(), &request).await {
         // Prometheus also sends queries about metrics and instances that are not ours.
-        Err(Error::NotFound(_) | Error::BadRequest(_)) => return Ok(Vec::new()),
-        response => response?,
+        Err(Error::NotFound(_)) => return Ok(Vec::new()),
+        selection => selection?,
     };
     // The protocol has no way to mark a result as partial.
     cx.count(
         "export.remote_read.unanswered_nodes",
-        response.unanswered.len() as u64,
+        selection.unanswered.len() as u64,
     );
+    Ok(selection.series.into_iter().map(Into::into).collect())
+}
 
-    let series = response.series.into_iter().map(|series| RawSeries {
-        key: SeriesKey {
-            target: series.node,
-            metric: series.metric,
-            labels: series.labels,
-        },
-        unit: series.unit,
-        kind: series.kind,
-        points: series.points,
-    });
-    Ok(series.collect())
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn names_are_exact_unless_the_client_needs_escaping() {
+        for (user_agent, query, expected) in [
+            ("", "", Some(Escaping::AllowUtf8)),
+            ("Prometheus/3.1.0", "", Some(Escaping::AllowUtf8)),
+            ("Prometheus/2.42.0", "", Some(Escaping::Values)),
+            (
+                "Prometheus/2.55.0",
+                "escaping=allow-utf-8",
+                Some(Escaping::AllowUtf8),
+            ),
+            ("proxy", "escaping=values", Some(Escaping::Values)),
+            ("", "escaping=underscores", None),
+        ] {
+            let request = RawRequest {
+                query: query.into(),
+                user_agent: user_agent.into(),
+                ..RawRequest::default()
+            };
+            assert_eq!(escaping(&request).ok(), expected, "{user_agent} {query}");
+        }
+    }
 }

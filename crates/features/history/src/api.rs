@@ -71,7 +71,7 @@ impl Call for SqlQuery {
 pub struct SqlResponse {
     /// The column names.
     pub columns: Vec<String>,
-    /// One value per column in each row.
+    /// One value per column in each row. Infinities are the strings `+Inf` and `-Inf`.
     pub rows: Vec<Vec<serde_json::Value>>,
     /// Whether `events` held only the newest events.
     pub events_truncated: bool,

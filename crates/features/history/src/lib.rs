@@ -1,8 +1,9 @@
 //! Durable history: recording, replicas and cluster-wide queries.
 //!
 //! Each node records its samples, events and top processes in an embedded store, and keeps a copy
-//! of the main data of two other nodes. A query reads each node's own store, then the replicas of
-//! nodes that did not answer, then the external store if there is one.
+//! of the main data of two other nodes. Every query for samples uses `query::select`, which reads
+//! each node's latest values or own store, then the replicas of nodes that did not answer, then the
+//! external store if there is one.
 
 pub mod api;
 mod config;
@@ -17,9 +18,11 @@ mod why;
 mod worker;
 
 use config::Config;
-use peermon_model::Extension;
-use peermon_model::{Selector, SeriesKey, Timestamp};
+use peermon_model::names::{self, JOB, NAME_LABEL, NODE_JOB, PUSHED_BY};
+use peermon_model::{Extension, MatchOperator, Selector, SeriesKey, Timestamp};
 use peermon_runtime::{Context, Feature, now};
+use peermon_timeseries::Bucket;
+use std::ops::Range;
 use worker::Worker;
 
 /// The size of the name and labels of a replicated series.
@@ -54,7 +57,7 @@ fn start(cx: &Context) {
     cx.host.advertise(Extension::NO_REPLICAS, Some(Vec::new()));
 }
 
-/// Converts to the store's Unix seconds, rounding down.
+/// Converts to Unix seconds, rounding down.
 fn seconds(time: Timestamp) -> i64 {
     time.0.div_euclid(1_000_000)
 }
@@ -68,8 +71,30 @@ fn timestamp(seconds: i64) -> Timestamp {
     Timestamp(seconds.saturating_mul(1_000_000))
 }
 
-fn builtin_selector(text: &str) -> Selector {
-    text.parse().expect("built-in selectors are valid")
+/// Converts a range of Unix seconds.
+fn timestamps(range: Range<i64>) -> Range<Timestamp> {
+    timestamp(range.start)..timestamp(range.end)
+}
+
+/// Returns the time of a bucket's newest sample.
+fn bucket_time(bucket: &Bucket) -> Timestamp {
+    Timestamp::from_millis(bucket.time)
+}
+
+/// Returns the long name of a vital or fact, and any other name unchanged.
+fn long_name(name: &str) -> &str {
+    names::resolve_alias(name).map_or(name, |metric| &metric.name)
+}
+
+/// Selects the host's own series of a metric, and none that a source or a user gave that name.
+fn host_selector(name: &str) -> Selector {
+    let labels = [
+        (NAME_LABEL, long_name(name)),
+        (JOB, NODE_JOB),
+        (PUSHED_BY, ""),
+    ];
+    Selector::from_matchers(labels.map(|(label, value)| (label, MatchOperator::Equal, value)))
+        .expect("built-in selectors are valid")
 }
 
 /// Returns whether the name and labels of another node's series are of a size to store.

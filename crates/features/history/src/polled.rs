@@ -53,7 +53,7 @@ async fn serve(
     let name = cx.host.name();
     let sender = Sender {
         batches: cx.bus.subscribe(),
-        pending: Some(cx.bus.published(|key| key.target != name).into()),
+        pending: Some(cx.bus.latest(|series| series.key.target != name).into()),
         sent: HashSet::new(),
         name,
         cx,

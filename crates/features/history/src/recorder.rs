@@ -1,12 +1,11 @@
 //! Feeds this node's samples, events and top processes to the store.
 
 use crate::worker::{Append, Worker};
-use crate::{builtin_selector, seconds, timestamp};
+use crate::{seconds, timestamp};
 use peermon_api::ProcessesResponse;
-use peermon_model::{Kind, Point, Series, SeriesId, SeriesKey, Unit};
-use peermon_runtime::{Context, Demand, now};
+use peermon_model::{Metric, Point, Producer, ProducerKind, Selector, Unit};
+use peermon_runtime::{Context, Demand, SeriesSpec, now};
 use peermon_storage::ProcessList;
-use std::collections::HashMap;
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::sync::broadcast::{self, error::RecvError};
@@ -15,14 +14,29 @@ use tokio::time::{MissedTickBehavior, interval, sleep, timeout};
 
 /// The time between process lists, and between updates of replicas.
 pub(crate) const TICK: Duration = Duration::from_secs(2);
-/// A series with the Unix time for every second in which the daemon was running.
-pub(crate) const HEARTBEAT: &str = "history.heartbeat";
-/// The CPUs in use by each top user, sampled every [`TICK`].
-pub(crate) const USER_CPUS: &str = "user.cpus";
-/// The resident memory of each top user.
-pub(crate) const USER_MEMORY: &str = "user.mem";
-/// The size of the memory, which is a fact and therefore not on the bus.
+/// The fact that holds the size of the memory.
 pub(crate) const MEMORY_TOTAL: &str = "mem.total";
+/// The label of [`USER_CPUS`] and [`USER_MEMORY`].
+pub(crate) const USER_LABEL: &str = "user";
+
+pub(crate) static HEARTBEAT: Metric = Metric::gauge(
+    "peermon_history_heartbeat_seconds",
+    Unit::Seconds,
+    "The Unix time, recorded for every second in which the daemon was running.",
+);
+/// Sampled every [`TICK`].
+pub(crate) static USER_CPUS: Metric = Metric::gauge(
+    "peermon_user_cpus",
+    Unit::Count,
+    "CPUs in use by one of the top users.",
+)
+.with_labels(&[USER_LABEL]);
+pub(crate) static USER_MEMORY: Metric = Metric::gauge(
+    "peermon_user_memory_bytes",
+    Unit::Bytes,
+    "Resident memory of one of the top users.",
+)
+.with_labels(&[USER_LABEL]);
 
 /// Bounds what a crash loses. Shorter intervals write more to the disk.
 const SAVE_INTERVAL: Duration = Duration::from_secs(10);
@@ -32,8 +46,10 @@ const SAVE_TIMEOUT: Duration = Duration::from_mins(1);
 const DEMAND_INTERVAL: Duration = Duration::from_secs(30);
 /// A pause of more seconds than this between ticks counts as downtime.
 const PAUSE_MAX: i64 = 10;
-/// The size at which the cache of derived series is cleared.
-const DERIVED_SERIES_MAX: usize = 1024;
+/// The series of a user end this long after the user was last among the top ones.
+const SERIES_TTL: Duration = Duration::from_secs(10);
+/// Far more than the users that can be among the top ones within [`SERIES_TTL`].
+const SERIES_MAX: usize = 4096;
 
 /// Starts recording, and returns a receiver that is notified after each tick.
 pub(crate) fn start(cx: &Context, worker: &Worker) -> watch::Receiver<()> {
@@ -51,7 +67,11 @@ pub(crate) fn start(cx: &Context, worker: &Worker) -> watch::Receiver<()> {
     cx.supervise("history recorder", &state, move |(cx, worker)| {
         let sampler = Sampler {
             cx,
-            series: HashMap::new(),
+            producer: Producer {
+                kind: ProducerKind::Daemon,
+                name: "history".into(),
+                series_max: SERIES_MAX,
+            },
             previous: 0,
         };
         sampler.run(worker, ticks.clone())
@@ -107,17 +127,17 @@ async fn save_periodically(cx: Context, worker: Worker) {
     }
 }
 
-/// Records what is not on the bus.
+/// Publishes the heartbeat and the usage by user, and records the top processes.
 struct Sampler {
     cx: Context,
-    series: HashMap<SeriesKey, Arc<Series>>,
+    producer: Producer,
     /// The time of the previous tick.
     previous: i64,
 }
 
 impl Sampler {
     async fn run(mut self, worker: Worker, ticks: watch::Sender<()>) {
-        let selectors = vec![builtin_selector("*")];
+        let selectors = vec![Selector::all()];
         let _demand = self.cx.bus.demand(Demand {
             selectors,
             interval: DEMAND_INTERVAL,
@@ -127,6 +147,8 @@ impl Sampler {
         loop {
             timer.tick().await;
             worker.append(self.sample(seconds(now())));
+            // Let the published samples reach the queue before replicas read the store.
+            tokio::task::yield_now().await;
             ticks.send_replace(());
             // Empty the queue, which fills quickly while someone watches at a high rate.
             timeout(TICK, worker.run(|_| Ok(()))).await.ok();
@@ -140,33 +162,21 @@ impl Sampler {
         } else {
             time
         };
-        let mut points: Vec<_> = (first..=time)
-            .map(|second| Point {
-                time: timestamp(second),
-                ..self.point(HEARTBEAT, Unit::None, None, second as f64)
-            })
-            .collect();
-
-        if time / 60 != previous / 60 {
-            let table = self.cx.host.table();
-            let total = table
-                .node(&table.me)
-                .and_then(|me| me.record.facts.number(MEMORY_TOTAL));
-            points.extend(total.map(|total| self.point(MEMORY_TOTAL, Unit::Bytes, None, total)));
+        let mut points = Vec::new();
+        for second in first..=time {
+            points.extend(self.point(&HEARTBEAT, &[], second, second as f64));
         }
 
         let usage = self.processes();
         for user in usage.iter().flat_map(|usage| &usage.users) {
-            points.push(self.point(USER_CPUS, Unit::Count, Some(&user.user), user.cpus));
-            points.push(self.point(USER_MEMORY, Unit::Bytes, Some(&user.user), user.mem as f64));
+            points.extend(self.point(&USER_CPUS, &[&user.user], time, user.cpus));
+            points.extend(self.point(&USER_MEMORY, &[&user.user], time, user.mem as f64));
         }
-        let processes = usage
-            .iter()
-            .map(|usage| ProcessList::new(time, usage))
-            .collect();
+        self.cx.bus.publish(points);
+
+        let lists = usage.iter().map(|usage| ProcessList::new(time, usage));
         Append {
-            points: points.into(),
-            processes,
+            processes: lists.collect(),
             ..Append::default()
         }
     }
@@ -196,31 +206,17 @@ impl Sampler {
         Some(usage)
     }
 
-    fn point(&mut self, metric: &str, unit: Unit, user: Option<&str>, value: f64) -> Point {
-        if self.series.len() >= DERIVED_SERIES_MAX {
-            self.series.clear();
-        }
-        let labels = user
-            .map(|user| ("user".into(), user.into()))
-            .into_iter()
-            .collect();
-        let key = SeriesKey {
-            target: self.cx.host.name(),
-            metric: metric.into(),
-            labels,
+    /// Returns a sample at the Unix second `time`. A whole second compresses better.
+    fn point(&self, metric: &Metric, labels: &[&str], time: i64, value: f64) -> Option<Point> {
+        let spec = SeriesSpec::of(metric, &self.cx.host.name(), labels, SERIES_TTL);
+        let Ok(series) = self.cx.bus.register(&self.producer, spec) else {
+            self.cx.count("history.dropped.refused", 1);
+            return None;
         };
-        let series = self.series.entry(key).or_insert_with_key(|key| {
-            Arc::new(Series {
-                id: SeriesId(0),
-                key: key.clone(),
-                unit,
-                kind: Kind::Gauge,
-            })
-        });
-        Point {
-            series: Arc::clone(series),
-            time: timestamp(self.previous),
+        Some(Point {
+            series,
+            time: timestamp(time),
             value,
-        }
+        })
     }
 }

@@ -2,12 +2,14 @@
 
 use crate::recorder::{HEARTBEAT, MEMORY_TOTAL, USER_CPUS, USER_MEMORY};
 use crate::worker::{Append, Worker};
-use crate::{builtin_selector, polled, ring, seconds, timestamp};
+use crate::{bucket_time, host_selector, polled, ring, seconds, timestamp, timestamps};
 use futures_util::{StreamExt, stream};
 use peermon_api::{Error, Identity, Route, Stream, Subscribe};
-use peermon_model::{NodeId, Point, Selector, Series, SeriesId, vitals};
+use peermon_model::{NodeId, Point, Selector, Series, SeriesId, SeriesKey, Timestamp, vitals};
 use peermon_runtime::{Backoff, Context, Slots, now};
-use peermon_storage::{self as storage, LOCAL, ProcessList, RangeQuery, SeriesFilter, Store};
+use peermon_storage::{
+    self as storage, LOCAL, ProcessList, RangeQuery, SeriesData, SeriesFilter, Store,
+};
 use peermon_targets::Summary;
 use serde::{Deserialize, Serialize};
 use std::collections::HashMap;
@@ -17,14 +19,11 @@ use tokio::sync::watch;
 use tokio::time::{sleep, timeout};
 use tokio_util::task::AbortOnDropHandle;
 
-/// Replicated in addition to the vitals.
-const METRICS: [&str; 6] = [
-    HEARTBEAT,
+/// Replicated in addition to the vitals and the recorder's series.
+const METRICS: [&str; 3] = [
     MEMORY_TOTAL,
-    USER_CPUS,
-    USER_MEMORY,
-    "fs.*.used",
-    "health.score",
+    "peermon_filesystem_used_ratio",
+    "peermon_health_score_ratio",
 ];
 /// Seconds of history that a new replica receives.
 pub(crate) const BACKFILL: i64 = 86_400;
@@ -63,7 +62,7 @@ impl Subscribe for Replicate {
 struct Update {
     /// The series that appear for the first time in this stream.
     series: Vec<Arc<Series>>,
-    samples: Vec<(SeriesId, Vec<(i64, f64)>)>,
+    samples: Vec<(SeriesId, Vec<(Timestamp, f64)>)>,
     /// A JSON array, because postcard cannot represent the data of events.
     events: String,
     processes: Vec<ProcessList>,
@@ -80,8 +79,21 @@ pub(crate) fn start(cx: &Context, worker: &Worker, ticks: watch::Receiver<()>) {
 
 /// Returns the metrics that are replicated.
 pub(crate) fn selectors() -> Vec<Selector> {
-    let vitals = vitals::VITALS.iter().map(|vital| &*vital.metric.name);
-    vitals.chain(METRICS).map(builtin_selector).collect()
+    let vitals = vitals::VITALS.iter().map(|vital| vital.name);
+    let recorded = [&HEARTBEAT, &USER_CPUS, &USER_MEMORY].map(|metric| &*metric.name);
+    let names = vitals.chain(METRICS).chain(recorded);
+    names.map(host_selector).collect()
+}
+
+/// Returns the time of the newest sample of each series.
+pub(crate) fn newest_times(found: &[SeriesData]) -> HashMap<SeriesKey, Timestamp> {
+    let mut newest = HashMap::new();
+    for data in found {
+        let time = data.buckets.last().map(bucket_time).unwrap_or_default();
+        let last = newest.entry(data.series.key.clone()).or_insert(time);
+        *last = time.max(*last);
+    }
+    newest
 }
 
 async fn serve(
@@ -108,10 +120,10 @@ async fn serve(
 /// What the sender of a stream has sent.
 struct Cursor {
     filter: SeriesFilter,
-    /// The start of the next read.
+    /// The start of the next read, in Unix seconds.
     from: i64,
     behind: bool,
-    sample_times: HashMap<SeriesId, i64>,
+    sample_times: HashMap<SeriesId, Timestamp>,
     processes_time: i64,
     events_from: i64,
     event_id: i64,
@@ -141,13 +153,12 @@ impl Cursor {
             // The clock stepped back.
             *self = Cursor::new(present);
         }
-        let to = store
-            .page_end(&self.filter, self.from, PAGE_POINTS)?
-            .min(present);
+        let page_end = store.page_end(&self.filter, timestamp(self.from), PAGE_POINTS)?;
+        let to = seconds(page_end).min(present);
         let query = RangeQuery {
             filter: self.filter.clone(),
-            range: self.from..to,
-            step: 0,
+            range: timestamps(self.from..to),
+            step: Duration::ZERO,
             totals: true,
         };
 
@@ -155,7 +166,7 @@ impl Cursor {
         for data in store.read_own(&query, usize::MAX)? {
             let sent = self.sample_times.entry(data.series.id).or_insert_with(|| {
                 update.series.push(Arc::clone(&data.series));
-                i64::MIN
+                Timestamp(i64::MIN)
             });
             let new: Vec<_> = data.samples().filter(|(time, _)| *time > *sent).collect();
             *sent = new.last().map_or(*sent, |(time, _)| *time);
@@ -255,8 +266,16 @@ impl Replica {
     }
 
     async fn receive(&self) -> Result<(), Error> {
+        // The copy is complete up to its newest heartbeat, and may have some later samples.
+        let oldest = timestamp(seconds(now()) - 2 * BACKFILL);
+        let heartbeats = self
+            .newest(vec![host_selector(&HEARTBEAT.name)], oldest)
+            .await?;
+        let from = heartbeats.into_values().max().unwrap_or(oldest);
+        let stored = self.newest(selectors(), from).await?;
+
         let request = Replicate {
-            from: self.newest_heartbeat().await?,
+            from: seconds(from),
         };
         let mut updates = self.cx.peer_subscribe(self.id, &request).await?;
         let mut known = HashMap::new();
@@ -283,9 +302,13 @@ impl Replica {
                 let Some(series) = known.get(&id) else {
                     continue;
                 };
-                points.extend(samples.into_iter().map(|(time, value)| Point {
+                let newest = stored.get(&series.key);
+                let is_stored =
+                    |time| newest.is_some_and(|newest| (from..=*newest).contains(&time));
+                let new = samples.into_iter().filter(|(time, _)| !is_stored(*time));
+                points.extend(new.map(|(time, value)| Point {
                     series: Arc::clone(series),
-                    time: timestamp(time),
+                    time,
                     value,
                 }));
             }
@@ -303,25 +326,23 @@ impl Replica {
         Ok(())
     }
 
-    /// Returns the time up to which the copy is complete, or 0 if there is no recent copy.
-    async fn newest_heartbeat(&self) -> Result<i64, Error> {
-        let filter = SeriesFilter {
-            selectors: vec![builtin_selector(HEARTBEAT)],
-            targets: Some(vec![self.name.clone()]),
-            replicas: true,
-        };
-        let range = seconds(now()) - 2 * BACKFILL..i64::MAX;
+    /// Returns the time of the newest copied sample of each series that has one since `from`.
+    async fn newest(
+        &self,
+        selectors: Vec<Selector>,
+        from: Timestamp,
+    ) -> Result<HashMap<SeriesKey, Timestamp>, Error> {
         let query = RangeQuery {
-            filter,
-            range,
-            step: BACKFILL,
+            filter: SeriesFilter {
+                selectors,
+                targets: Some(vec![self.name.clone()]),
+                replicas: true,
+            },
+            range: from..Timestamp(i64::MAX),
+            step: Duration::from_secs(BACKFILL as u64),
             totals: true,
         };
-        let found = self
-            .worker
-            .run(move |store| store.read(&query, usize::MAX))
-            .await?;
-        let buckets = found.iter().flat_map(|data| &data.buckets);
-        Ok(buckets.map(|bucket| bucket.time).max().unwrap_or(0))
+        let job = move |store: &mut Store| Ok(newest_times(&store.read(&query, usize::MAX)?));
+        self.worker.run(job).await
     }
 }

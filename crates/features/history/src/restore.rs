@@ -7,10 +7,10 @@ use crate::peer::{POINTS_MAX, READ_TIMEOUT, ReadSamples};
 use crate::recorder::HEARTBEAT;
 use crate::replica::{self, BACKFILL, BACKFILL_PAUSE, OVERLAP};
 use crate::worker::{Append, Worker};
-use crate::{ring, timestamp};
+use crate::{bucket_time, ring, seconds, timestamps};
 use futures_util::TryStreamExt;
 use peermon_api::Error;
-use peermon_model::{NodeId, Point, SeriesKey};
+use peermon_model::{NodeId, Point, SeriesKey, Timestamp};
 use peermon_runtime::Context;
 use peermon_storage::{RangeQuery, SeriesData, SeriesFilter, origin};
 use std::collections::{BTreeSet, HashMap};
@@ -58,12 +58,7 @@ async fn attempt(cx: &Context, worker: &Worker, started: i64) -> Result<(), Erro
     let stored = worker
         .run(move |store| store.read(&own, POINTS_MAX))
         .await?;
-    let mut newest = HashMap::new();
-    for data in &stored {
-        let time = data.buckets.last().map_or(0, |bucket| bucket.time);
-        let last = newest.entry(data.series.key.clone()).or_insert(time);
-        *last = time.max(*last);
-    }
+    let mut newest = replica::newest_times(&stored);
 
     let mut result = Ok(());
     for holder in holders(cx) {
@@ -78,19 +73,19 @@ async fn copy(
     worker: &Worker,
     holder: NodeId,
     started: i64,
-    newest: &mut HashMap<SeriesKey, i64>,
+    newest: &mut HashMap<SeriesKey, Timestamp>,
 ) -> Result<(), Error> {
-    let heartbeat = newest.iter().find(|(key, _)| key.metric == HEARTBEAT);
-    let from = heartbeat.map_or(started - BACKFILL, |(_, time)| time - OVERLAP);
+    let heartbeat = newest.iter().find(|(key, _)| key.metric == HEARTBEAT.name);
+    let from = heartbeat.map_or(started - BACKFILL, |(_, time)| seconds(*time) - OVERLAP);
 
     let mut pages = BTreeSet::new();
     for data in read(cx, holder, from..started, PAGE).await? {
         let last = newest.get(&data.series.key).copied();
-        let times = data.buckets.iter().map(|bucket| bucket.time);
+        let times = data.buckets.iter().map(bucket_time);
         pages.extend(
             times
                 .filter(|time| Some(*time) > last)
-                .map(|time| time / PAGE * PAGE),
+                .map(|time| seconds(time) / PAGE * PAGE),
         );
     }
 
@@ -99,11 +94,12 @@ async fn copy(
         for data in read(cx, holder, page.max(from)..started.min(page + PAGE), 0).await? {
             let last = newest.entry(data.series.key.clone()).or_default();
             for bucket in data.buckets.iter().filter(|bucket| bucket.count == 1) {
-                if bucket.time > *last {
-                    *last = bucket.time;
+                let time = bucket_time(bucket);
+                if time > *last {
+                    *last = time;
                     points.push(Point {
                         series: Arc::clone(&data.series),
-                        time: timestamp(bucket.time),
+                        time,
                         value: bucket.sum,
                     });
                 }
@@ -145,17 +141,16 @@ async fn read(
         .await
         .map_err(|_| Error::Unavailable("timed out".into()))??;
 
-    let (RangeQuery { filter, range, .. }, name) = (&request.0, cx.host.name());
+    let RangeQuery { filter, range, .. } = &request.0;
     found.retain_mut(|data| {
-        data.buckets.retain(|bucket| range.contains(&bucket.time));
-        let key = &data.series.key;
-        key.target == name
-            && crate::is_storable(key)
-            && filter.selectors.iter().any(|one| one.matches(key))
+        data.buckets
+            .retain(|bucket| range.contains(&bucket_time(bucket)));
+        crate::is_storable(&data.series.key) && filter.matches(&data.series.key)
     });
     Ok(found)
 }
 
+/// Returns the query for this node's replicated series. Both numbers are in seconds.
 fn query(cx: &Context, range: Range<i64>, step: i64) -> RangeQuery {
     RangeQuery {
         filter: SeriesFilter {
@@ -163,8 +158,8 @@ fn query(cx: &Context, range: Range<i64>, step: i64) -> RangeQuery {
             targets: Some(vec![cx.host.name()]),
             replicas: true,
         },
-        range,
-        step,
+        range: timestamps(range),
+        step: Duration::from_secs(step as u64),
         totals: true,
     }
 }

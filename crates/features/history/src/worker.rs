@@ -13,6 +13,9 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 use tokio::sync::{mpsc, oneshot, watch};
 
+/// The error of a node without a store.
+pub(crate) const HISTORY_OFF: &str = "history is off; set history.enabled = true on that node";
+
 /// Jobs that can wait for the thread. Further callers wait for room.
 const JOBS_MAX: usize = 64;
 /// Reads in progress, and those of one node. With one each, no node can fill the queue of jobs.
@@ -59,6 +62,7 @@ pub(crate) struct Worker {
     jobs: mpsc::Sender<Job>,
     queue: Arc<Mutex<Queue>>,
     reads: Slots,
+    is_enabled: bool,
 }
 
 impl Worker {
@@ -70,6 +74,7 @@ impl Worker {
             jobs,
             queue: Arc::default(),
             reads: Slots::new(READS_MAX, READS_PER_NODE_MAX),
+            is_enabled: config.enabled,
         };
         if !config.enabled {
             return worker;
@@ -169,8 +174,18 @@ impl Worker {
         node: NodeId,
         job: impl FnOnce(&mut Store) -> Result<T, storage::Error> + Send + 'static,
     ) -> Result<(T, Slot), Error> {
-        let slot = self.reads.acquire(&Identity::Peer(node)).await;
+        let slot = self.turn(node).await;
         self.run(move |store| Ok((job(store)?, slot))).await
+    }
+
+    /// Waits until the member `node` may read.
+    pub(crate) async fn turn(&self, node: NodeId) -> Slot {
+        self.reads.acquire(&Identity::Peer(node)).await
+    }
+
+    /// Returns whether this node has a store.
+    pub(crate) fn is_enabled(&self) -> bool {
+        self.is_enabled
     }
 
     /// Saves the store, or tries again to open it. Failures appear in `peermon status`.
@@ -188,9 +203,8 @@ impl Worker {
                 sender.send(job(owner)).ok();
             }
         });
-        let off = "history is off; set history.enabled = true on that node";
         let sent = self.jobs.send(job).await;
-        sent.map_err(|_| Error::Unavailable(off.into()))?;
+        sent.map_err(|_| Error::Unavailable(HISTORY_OFF.into()))?;
         let failure = |_| Error::Unavailable(format!("the history store {}", panic::Panicked));
         receiver.await.map_err(failure)
     }

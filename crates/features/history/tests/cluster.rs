@@ -4,12 +4,16 @@ use peermon_api::archive::{ArchivedBucket, ArchivedSeries, ReadArchive, ReadLog}
 use peermon_api::history::{
     HistoryAggregate, HistoryQuery, HistoryResponse, HistorySource, StoredEventsQuery,
 };
+use peermon_api::select::{Select, Selection};
 use peermon_api::{Call, Caller, Error, Identity, JournalEvent, Role, Route};
 use peermon_history::FEATURE;
 use peermon_history::api::{SqlQuery, UsageReportQuery, WhyQuery};
-use peermon_model::{Kind, NodeId, Point, Series, SeriesId, SeriesKey, Timestamp, Unit, Value};
+use peermon_model::float::STALE;
+use peermon_model::{
+    Kind, NodeId, Point, Producer, ProducerKind, Series, SeriesKey, Timestamp, Unit, Value, names,
+};
 use peermon_runtime::testing::{Cluster, eventually};
-use peermon_runtime::{Context, Feature, Owner, now};
+use peermon_runtime::{Context, Feature, Owner, SeriesSpec, now};
 use serde_json::json;
 use std::sync::Arc;
 use std::time::Duration;
@@ -20,29 +24,35 @@ fn ago(seconds: u64) -> Timestamp {
     Timestamp(now().0 / 1_000_000 * 1_000_000) - Duration::from_secs(seconds)
 }
 
-/// Publishes one value per second. `name` is a metric, optionally followed by ` label=value`.
-async fn publish(cx: &Context, name: &str, start: Timestamp, values: &[f64]) {
+/// Registers a metric or the vital with a short name, optionally followed by ` label=value`.
+fn register(cx: &Context, name: &str) -> Arc<Series> {
     let (metric, label) = name.split_once(' ').unwrap_or((name, ""));
-    let labels = label
-        .split_once('=')
-        .map(|(name, value)| (name.into(), value.into()));
-    let (unit, kind) = if metric.ends_with("bytes") {
+    let metric = names::resolve_alias(metric).map_or(metric, |vital| &vital.name);
+    let (label, value) = label.split_once('=').unwrap_or_default();
+    let (unit, kind) = if metric.ends_with("_total") {
         (Unit::Bytes, Kind::Counter)
     } else {
         (Unit::Ratio, Kind::Gauge)
     };
-    let key = SeriesKey {
-        target: cx.host.name(),
-        metric: metric.into(),
-        labels: labels.into_iter().collect(),
-    };
-    let series = Arc::new(Series {
-        id: SeriesId(0),
-        key,
+    let spec = SeriesSpec {
+        key: SeriesKey::new(cx.host.name(), metric).with_label(label, value),
         unit,
         kind,
-    });
+        help: "".into(),
+        ttl: Duration::from_hours(1),
+    };
+    // With the recorder's name, a test can add earlier heartbeats.
+    let producer = Producer {
+        kind: ProducerKind::Daemon,
+        name: "history".into(),
+        series_max: usize::MAX,
+    };
+    cx.bus.register(&producer, spec).expect("a new series")
+}
 
+/// Publishes one value per second. See [`register`] for the name.
+async fn publish(cx: &Context, name: &str, start: Timestamp, values: &[f64]) {
+    let series = register(cx, name);
     let points = values.iter().zip(0..).map(|(&value, offset)| Point {
         series: Arc::clone(&series),
         time: start + Duration::from_secs(offset),
@@ -88,11 +98,11 @@ async fn counters_become_rates_and_are_grouped() -> TestResult {
             .facts
             .put("label.{}", Some("rack"), Value::text("r1"));
     });
-    publish(&cx, "net.a.bytes device=a", start, &[50.0, 51.0, 2.0]).await;
-    publish(&cx, "net.b.bytes device=b", start, &[0.0, 10.0, 30.0]).await;
+    publish(&cx, "net.a.bytes_total device=a", start, &[50.0, 51.0, 2.0]).await;
+    publish(&cx, "net.a.bytes_total device=b", start, &[0.0, 10.0, 30.0]).await;
     publish(
         &cluster.node(1),
-        "net.a.bytes device=a",
+        "net.a.bytes_total device=a",
         start,
         &[0.0, 100.0, 300.0],
     )
@@ -105,6 +115,12 @@ async fn counters_become_rates_and_are_grouped() -> TestResult {
             "node",
             vec![11.0, 22.0, 100.0, 200.0],
         ),
+        (
+            HistoryAggregate::Sum,
+            "instance",
+            vec![11.0, 22.0, 100.0, 200.0],
+        ),
+        (HistoryAggregate::Sum, "job", vec![111.0, 222.0]),
         (
             HistoryAggregate::Max,
             "device",
@@ -125,6 +141,116 @@ async fn counters_become_rates_and_are_grouped() -> TestResult {
         assert_eq!(values(&response), expected, "by {by}");
         assert_eq!(response.series[0].unit, Unit::BytesPerSecond);
     }
+    Ok(())
+}
+
+fn select(selector: &str, from: Option<Timestamp>) -> Select {
+    Select {
+        selector: vec![selector.parse().expect("a selector")],
+        from,
+        ..Select::default()
+    }
+}
+
+fn bits(points: &[(Timestamp, f64)]) -> Vec<(Timestamp, u64)> {
+    points.iter().map(|(t, v)| (*t, v.to_bits())).collect()
+}
+
+fn nodes(selection: &Selection) -> Vec<&str> {
+    selection.series.iter().map(|one| &*one.node).collect()
+}
+
+#[tokio::test]
+async fn special_values_and_milliseconds_reach_every_reader() -> TestResult {
+    let cluster = Cluster::new(2, &[FEATURE]);
+    let cx = cluster.node(0);
+    let start = ago(100) + Duration::from_millis(123);
+    let published = [-0.0, f64::NAN, f64::INFINITY, STALE];
+    publish(&cx, "cpu.busy", start, &published).await;
+    let times = (0..).map(|second| start + Duration::from_secs(second));
+    let expected = bits(&Vec::from_iter(times.zip(published)));
+
+    let request = select("cpu.busy", Some(start));
+    assert_eq!(bits(&cx.call(&request).await?.series[0].points), expected);
+    let log = ReadLog {
+        selectors: request.selector.clone(),
+        from: start,
+    };
+    let page = cx.peer_call(cx.host.id(), &log).await?;
+    assert_eq!(bits(&page.series[0].points), expected);
+
+    let raw = HistoryQuery {
+        raw: true,
+        step: None,
+        ..query("cpu.busy")
+    };
+    assert_eq!(bits(&cx.call(&raw).await?.series[0].points), expected[..3]);
+    let steps = HistoryQuery {
+        bands: true,
+        ..query("cpu.busy")
+    };
+    let bands = &cx.call(&steps).await?.series[0].bands;
+    assert_eq!(format!("{:?}", &bands[1..]), "[(NaN, NaN), (inf, inf)]");
+
+    wait_for_copy(&cluster, 3).await;
+    let copy = cluster.node(1).call(&request).await?;
+    assert_eq!(bits(&copy.series[0].points), expected);
+    Ok(())
+}
+
+#[tokio::test]
+async fn latest_values_need_no_store_and_instance_matchers_choose_the_nodes() -> TestResult {
+    let cluster = Cluster::new(2, &[FEATURE]);
+    let without_store = cluster.add("history.enabled = false");
+    let cx = cluster.node(0);
+    publish(&cx, "app_x", ago(20), &[1.0, 2.0]).await;
+    publish(&cx, "app_x state=ended", ago(20), &[1.0, STALE]).await;
+    publish(&without_store, "app_x", ago(20), &[3.0, 4.0]).await;
+    cluster.partition(&[1]);
+
+    let latest = cx.call(&select("app_x", None)).await?;
+    let values = latest.series.iter().flat_map(|one| &one.points);
+    assert_eq!(Vec::from_iter(values.map(|point| point.1)), [2.0, 4.0]);
+    assert_eq!(latest.unanswered.len(), 1);
+
+    for (selector, expected) in [
+        (r#"app_x{instance="n2"}"#, vec!["n2"]),
+        (r#"app_x{instance=~"n0|n2"}"#, vec!["n0", "n2"]),
+        (r#"app_x{instance="switch"}"#, vec![]),
+    ] {
+        let found = cx.call(&select(selector, None)).await?;
+        assert_eq!(nodes(&found), expected);
+        assert_eq!(found.unanswered, [], "{selector}");
+    }
+
+    for (from, expected) in [(ago(60), vec!["n2"]), (ago(10), vec![])] {
+        let found = cx.call(&select("app_x{instance=n2}", Some(from))).await?;
+        assert_eq!(nodes(&found), expected);
+        assert!(found.unanswered[0].error.contains("history is off"));
+    }
+    Ok(())
+}
+
+#[tokio::test]
+async fn log_waits_for_a_slow_poll() -> TestResult {
+    let cluster = Cluster::new(1, &[FEATURE]);
+    let cx = cluster.node(0);
+    let began = ago(30);
+    let poll = cx.bus.begin_poll(began);
+    let mut request = ReadLog {
+        selectors: select("app_x", None).selector,
+        from: ago(60),
+    };
+    request.from = cx.peer_call(cx.host.id(), &request).await?.next;
+    assert_eq!(request.from, began);
+
+    publish(&cx, "app_x", began, &[1.0]).await;
+    drop(poll);
+    eventually("the sample", async || {
+        let mut page = cx.peer_call(cx.host.id(), &request).await.ok()?;
+        page.series.pop()
+    })
+    .await;
     Ok(())
 }
 
@@ -167,6 +293,16 @@ async fn replicas_backfill_after_joining_and_after_a_partition() -> TestResult {
         &vec![0.5; 25_000],
     )
     .await;
+    for label in ["job=app", "pushed_by=eve"] {
+        // These are not the host's series, so they are not copied.
+        publish(
+            &cluster.node(0),
+            &format!("cpu.busy {label}"),
+            ago(50),
+            &[1.0],
+        )
+        .await;
+    }
     cluster.add("");
     cluster.add("history.enabled = false");
     wait_for_copy(&cluster, 25_000).await;
@@ -309,9 +445,12 @@ async fn report_counts_downtime_since_the_first_heartbeat() -> TestResult {
     let heartbeats: Vec<_> = (0..3000)
         .map(|i| start.as_seconds() + f64::from(i))
         .collect();
-    publish(&cx, "history.heartbeat", start, &heartbeats).await;
+    publish(&cx, "peermon_history_heartbeat_seconds", start, &heartbeats).await;
     publish(&cx, "cpu.busy", start, &[0.25, 0.75]).await;
-    publish(&cx, "user.cpus user=ada", start, &[4.0; 10]).await;
+    publish(&cx, "peermon_user_cpus user=ada", start, &[4.0; 10]).await;
+    for label in ["job=app", "pushed_by=eve", "user=eve"] {
+        publish(&cx, &format!("cpu.busy {label}"), start, &[1.0; 10]).await;
+    }
 
     for (last, availability) in [(86_400.0, 0.75), (2000.0, 0.5)] {
         let report = cx
@@ -335,6 +474,7 @@ async fn report_counts_downtime_since_the_first_heartbeat() -> TestResult {
         (report.nodes[0].cpu_mean, report.users[0].cpu_seconds),
         (Some(0.5), 80.0)
     );
+    assert_eq!(report.users.len(), 1);
     Ok(())
 }
 
@@ -347,7 +487,7 @@ async fn archive_supplies_what_the_embedded_store_lacks() -> TestResult {
     ) -> Result<Option<Vec<ArchivedSeries>>, Error> {
         let key = SeriesKey {
             target: "n0".into(),
-            metric: "cpu.busy".into(),
+            metric: "peermon_cpu_busy_ratio".into(),
             labels: [].into(),
         };
         let bucket = ArchivedBucket {
@@ -446,6 +586,21 @@ async fn invalid_queries_are_explained() {
     let cluster = Cluster::new(1, &[FEATURE]);
     for (request, expected) in [
         (query("a{"), "invalid selector"),
+        (HistoryQuery::default(), "at least one selector"),
+        (
+            HistoryQuery {
+                selector: vec!["a".into(); 65],
+                ..query("a")
+            },
+            "at most 64 selectors",
+        ),
+        (
+            HistoryQuery {
+                selector: vec![r#"{a=~"x+",b=~"x+",c=~"x+"}"#.into(); 60],
+                ..query("a")
+            },
+            "use fewer patterns",
+        ),
         (
             HistoryQuery {
                 step: Some(0.5),

@@ -3,10 +3,12 @@
 use crate::api::ModuleUsage;
 use crate::manifest::{MetricDefinition, MetricType};
 use peermon_api::JournalEvent;
+use peermon_model::names::{NODE_JOB, short_name};
 use peermon_model::{
-    Instant, Kind, Labels, Point, Series, SeriesKey, Timestamp, TokenBucket, Unit,
+    Instant, Kind, Labels, Point, Producer, ProducerKind, Series, SeriesKey, Timestamp,
+    TokenBucket, Unit,
 };
-use peermon_runtime::{Bus, Producer, SeriesSpec};
+use peermon_runtime::{Bus, SeriesSpec};
 use std::collections::HashMap;
 use std::sync::Arc;
 use std::time::Duration;
@@ -41,8 +43,9 @@ pub(crate) type OutputId = (usize, u64);
 pub(crate) struct OutputSpec {
     /// The name without `module.NAME.`.
     pub(crate) name: String,
-    /// The target, if it is not this node.
-    pub(crate) target: Option<String>,
+    /// The series that this one is computed from.
+    pub(crate) input: Option<SeriesKey>,
+    /// The labels that the module chose.
     pub(crate) labels: Labels,
     pub(crate) unit: Unit,
     pub(crate) kind: Kind,
@@ -53,7 +56,7 @@ impl OutputSpec {
     pub(crate) fn new(metric: &MetricDefinition) -> OutputSpec {
         OutputSpec {
             name: metric.name.clone(),
-            target: None,
+            input: None,
             labels: Labels::new(),
             unit: metric.unit.unwrap_or(Unit::None),
             kind: match metric.kind {
@@ -68,18 +71,23 @@ impl OutputSpec {
     }
 }
 
-/// The series and events of one module. Dropping it makes the series expire.
+/// The series and events of one module. Dropping it ends the series.
 pub(crate) struct Outputs {
     pub(crate) bus: Arc<Bus>,
     pub(crate) usage: ModuleUsage,
     module: String,
     node: String,
     producer: Producer,
-    series: HashMap<OutputId, Arc<Series>>,
+    series: HashMap<OutputId, Registered>,
     emitted: Emitted,
     event_budget: TokenBucket,
     is_flooding: bool,
     flood_seconds: u32,
+}
+
+struct Registered {
+    series: Arc<Series>,
+    help: String,
 }
 
 impl Outputs {
@@ -90,6 +98,7 @@ impl Outputs {
             module: module.into(),
             node,
             producer: Producer {
+                kind: ProducerKind::Module,
                 name: format!("the module {module}").into(),
                 series_max: SERIES_MAX,
             },
@@ -101,7 +110,7 @@ impl Outputs {
         }
     }
 
-    /// Adds a sample, unless its value is not finite. `define` is called if the series is new.
+    /// Adds a sample. `define` is called if the series is new.
     pub(crate) fn sample(
         &mut self,
         id: OutputId,
@@ -109,10 +118,9 @@ impl Outputs {
         value: f64,
         define: impl FnOnce() -> OutputSpec,
     ) {
-        if !value.is_finite() {
-            return;
-        }
-        let known = self.series.get(&id).cloned();
+        // A module's NaN could have the bits of the marker that ends a series.
+        let value = if value.is_nan() { f64::NAN } else { value };
+        let known = self.series.get(&id).map(|known| Arc::clone(&known.series));
         let Some(series) = known.or_else(|| self.register(id, define())) else {
             self.usage.dropped += 1;
             return;
@@ -123,6 +131,13 @@ impl Outputs {
             time,
             value,
         });
+    }
+
+    /// Ends the series whose [`OutputId`] has this number for its labels.
+    pub(crate) fn end(&mut self, labels: u64, time: Timestamp) {
+        let ended = self.series.extract_if(|id, _| id.1 == labels);
+        let markers = ended.map(|(_, known)| Point::end(known.series, time));
+        self.emitted.points.extend(markers);
     }
 
     pub(crate) fn event(
@@ -140,7 +155,11 @@ impl Outputs {
         }
 
         let series = about.map(SeriesKey::to_string);
-        let subject = series.as_ref().map_or(String::new(), |s| format!("{s} "));
+        let subject = about.map_or(String::new(), |key| {
+            let mut key = key.clone();
+            key.metric = short_name(&key.metric).into();
+            format!("{key} ")
+        });
         self.usage.events += 1;
         self.emitted.events.push(JournalEvent {
             time,
@@ -153,7 +172,8 @@ impl Outputs {
 
     /// Forgets expired series, and fails if the module keeps exceeding the event rate.
     pub(crate) fn handle_tick(&mut self) -> Result<(), String> {
-        self.series.retain(|_, series| self.bus.contains(series.id));
+        self.series
+            .retain(|_, known| self.bus.contains(known.series.id));
 
         self.flood_seconds = match std::mem::take(&mut self.is_flooding) {
             true => self.flood_seconds + 1,
@@ -172,45 +192,97 @@ impl Outputs {
         std::mem::take(&mut self.emitted)
     }
 
+    /// Publishes emitted points, and registers again the series that have ended since.
+    pub(crate) fn publish(&mut self, points: Vec<Point>) {
+        let refused = self.bus.publish(points);
+        if refused.is_empty() {
+            return;
+        }
+
+        let mut renewed = HashMap::new();
+        for known in self.series.values_mut() {
+            let old = &known.series;
+            if self.bus.contains(old.id) {
+                continue;
+            }
+            let spec = SeriesSpec {
+                key: old.key.clone(),
+                unit: old.unit,
+                kind: old.kind,
+                help: known.help.clone().into(),
+                ttl: SERIES_TTL,
+            };
+            if let Ok(series) = self.bus.register(&self.producer, spec) {
+                renewed.insert(old.id, Arc::clone(&series));
+                known.series = series;
+            }
+        }
+
+        let mut points = refused;
+        for point in &mut points {
+            if let Some(series) = renewed.get(&point.series.id) {
+                point.series = Arc::clone(series);
+            }
+        }
+        self.usage.dropped += self.bus.publish(points).len() as u64;
+    }
+
     fn register(&mut self, id: OutputId, output: OutputSpec) -> Option<Arc<Series>> {
-        let spec = SeriesSpec {
-            key: SeriesKey {
-                target: output.target.unwrap_or_else(|| self.node.clone()),
-                metric: format!("{PREFIX}{}.{}", self.module, output.name),
-                labels: output.labels,
-            },
-            unit: output.unit,
-            kind: output.kind,
-            help: output.help.into(),
-            ttl: SERIES_TTL,
-        };
         if self.series.len() >= SERIES_MAX {
             return None;
         }
-        let series = self.bus.register(&self.producer, spec).ok()?;
+        let metric = format!("{PREFIX}{}.{}", self.module, output.name);
+        let mut key = SeriesKey::received(&self.node, NODE_JOB, metric, output.labels);
+        if let Some(input) = output.input {
+            inherit(&mut key, input);
+        }
+        let spec = SeriesSpec {
+            key,
+            unit: output.unit,
+            kind: output.kind,
+            help: output.help.clone().into(),
+            ttl: SERIES_TTL,
+        };
+
+        let mut series = self.bus.register(&self.producer, spec.clone()).ok()?;
         if (series.unit, series.kind) != (output.unit, output.kind) {
             // The previous version of the module defined it differently.
-            self.expire(&series);
-            return None;
+            let end = Point::end(series, peermon_runtime::now());
+            self.bus.publish(vec![end]);
+            series = self.bus.register(&self.producer, spec).ok()?;
         }
-        self.series.insert(id, Arc::clone(&series));
+        let known = Registered {
+            series: Arc::clone(&series),
+            help: output.help,
+        };
+        self.series.insert(id, known);
         Some(series)
     }
+}
 
-    fn expire(&self, series: &Series) {
-        let spec = SeriesSpec {
-            key: series.key.clone(),
-            unit: series.unit,
-            kind: series.kind,
-            help: "".into(),
-            ttl: Duration::ZERO,
-        };
-        self.bus.register(&self.producer, spec).ok();
+/// Gives an output the target and labels of its input, and the label `input`.
+///
+/// The daemon has already chosen the input's `job` and `pushed_by`. They stay as they are, so that
+/// alert rules also ignore what a module computes from an unprivileged user's series.
+fn inherit(key: &mut SeriesKey, input: SeriesKey) {
+    key.target = input.target;
+    key.labels.extend(input.labels);
+
+    // As Prometheus does for a label that it sets itself.
+    if let Some(own) = key.labels.insert("input".into(), input.metric) {
+        let mut name = String::from("exported_input");
+        while key.labels.contains_key(&name) {
+            name.insert_str(0, "exported_");
+        }
+        key.labels.insert(name, own);
     }
 }
 
 impl Drop for Outputs {
     fn drop(&mut self) {
-        self.series.values().for_each(|series| self.expire(series));
+        let time = peermon_runtime::now();
+        let series = self.series.drain().map(|(_, known)| known.series);
+        let markers = series.map(|series| Point::end(series, time));
+        self.bus.publish(markers.collect());
     }
 }

@@ -117,6 +117,54 @@ fn stall_example_reports_a_constant_series() -> Result<(), String> {
 }
 
 #[test]
+fn an_ended_input_starts_afresh_and_special_values_are_not_delivered() -> Result<(), String> {
+    let mut trial = start(ANOMALY)?;
+    for second in 0..5 {
+        feed(&mut trial, "app.size", second, 1.0)?;
+    }
+    feed(&mut trial, "app.size", 5, f64::NAN)?;
+    feed(&mut trial, "app.size", 6, 1.0)?;
+    let values: Vec<_> = trial
+        .take_emitted()
+        .points
+        .iter()
+        .map(|p| p.value)
+        .collect();
+    assert_eq!(values, [0.0, 1.0]);
+
+    // The example emits nothing for the first samples of a series.
+    feed(&mut trial, "app.size", 7, peermon_model::float::STALE)?;
+    feed(&mut trial, "app.size", 8, 1.0)?;
+    assert!(trial.take_emitted().points.is_empty());
+    assert_eq!((trial.usage().samples_in, trial.usage().dropped), (7, 1));
+    Ok(())
+}
+
+#[test]
+fn an_output_keeps_the_origin_of_its_input() -> Result<(), String> {
+    let mut trial = Trial::start("test", STALL, &["cpu.busy".into()], &BTreeMap::new())?;
+    let labels = [("input", "a"), ("job", "app"), ("pushed_by", "ann")];
+    let point = trial.point(WatchSample {
+        node: "n1".into(),
+        metric: "cpu.busy".into(),
+        labels: labels.map(|(n, v)| (n.into(), v.into())).into(),
+        time: Timestamp(0),
+        value: 1.0,
+        unit: Unit::Ratio,
+    })?;
+    trial.feed(&[point])?;
+    trial.advance(Timestamp(0))?;
+    trial.advance(Timestamp::from_seconds(1.0))?;
+
+    assert_eq!(
+        trial.take_emitted().points[0].series.key.to_string(),
+        "module.test.age{exported_input=\"a\",input=\"peermon_cpu_busy_ratio\",job=\"app\",\
+         pushed_by=\"ann\"}"
+    );
+    Ok(())
+}
+
+#[test]
 fn faults_have_a_reason() -> Result<()> {
     const EMIT: &str = "(call $emit (i32.const 0) (i32.const 0) (f64.const 1))";
     const EVENT: &str = "(call $event (i32.const 0) (i32.const 0) (i32.const 9) (f64.const 1))";
@@ -266,7 +314,7 @@ async fn module_follows_its_nodes_and_their_configuration() -> Result<()> {
     wait_for_states(&late, "n1=running n2=refused n3=running").await;
     let published = || {
         late.bus
-            .published(|key| key.metric == "module.stall.stalled")
+            .latest(|series| series.key.metric == "module.stall.stalled")
     };
     eventually("a sample", async || published().pop()).await;
 
@@ -278,8 +326,7 @@ async fn module_follows_its_nodes_and_their_configuration() -> Result<()> {
     };
     assert_eq!(late.call(&set).await?.params["limit"], 5.0);
     wait_for_states(&late, "n0=unreachable n1=running").await;
-    eventually("the series to expire", async || {
-        late.bus.expire();
+    eventually("the series to end", async || {
         published().is_empty().then_some(())
     })
     .await;
@@ -320,7 +367,7 @@ async fn altered_files_never_run() -> Result<()> {
     })
     .await;
     assert!(reason.contains("n1: it sent an altered file"), "{reason}");
-    assert!(node.bus.published(|_| true).is_empty());
+    assert!(node.bus.latest(|_| true).is_empty());
 
     node.call(&request).await?;
     wait_for_states(&node, "n0=running").await;

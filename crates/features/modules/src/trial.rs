@@ -5,8 +5,10 @@ use crate::manifest::{Manifest, check_name};
 use crate::output::{Emitted, Outputs};
 use crate::runner::Runner;
 use peermon_api::channels::WatchSample;
-use peermon_model::{Instant, Kind, Point, Selector, SeriesKey, Timestamp};
-use peermon_runtime::{Bus, Producer, SeriesSpec};
+use peermon_model::{
+    Instant, Kind, Point, Producer, ProducerKind, Selector, SeriesKey, Timestamp, names,
+};
+use peermon_runtime::{Bus, SeriesSpec};
 use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
@@ -52,16 +54,19 @@ impl Trial {
         })
     }
 
-    /// Registers the series of a sample and returns the sample as a point.
+    /// Registers the series of a sample and returns the sample as a point. A vital or fact may
+    /// have its short name.
     pub fn point(&self, sample: WatchSample) -> Result<Point, String> {
         let producer = Producer {
+            kind: ProducerKind::Source,
             name: "the input".into(),
             series_max: usize::MAX,
         };
+        let aliased = names::resolve_alias(&sample.metric);
         let spec = SeriesSpec {
             key: SeriesKey {
                 target: sample.node,
-                metric: sample.metric,
+                metric: aliased.map_or(sample.metric, |metric| metric.name.to_string()),
                 labels: sample.labels,
             },
             unit: sample.unit,
@@ -94,9 +99,11 @@ impl Trial {
         self.runner.handle_samples(points, self.now)
     }
 
-    /// Removes and returns what the module has emitted.
+    /// Removes and returns what the module has emitted, without the markers that end series.
     pub fn take_emitted(&mut self) -> Emitted {
-        self.runner.outputs.take()
+        let mut emitted = self.runner.outputs.take();
+        emitted.points.retain(|point| !point.is_end());
+        emitted
     }
 
     /// Returns the module's totals, without CPU time.

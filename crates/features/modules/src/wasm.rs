@@ -7,6 +7,7 @@ use peermon_model::{Instant, Point, Selector, Series, SeriesId, Timestamp, Token
 use peermon_wasm::{Fault, Output, Sandbox};
 use std::collections::HashMap;
 use std::sync::Arc;
+use std::time::Duration;
 
 /// Input series per module. This is part of the ABI, so that modules can use static arrays.
 const INPUT_SERIES_MAX: usize = 1024;
@@ -82,6 +83,24 @@ impl Handler {
         Ok(Some(slot as u32))
     }
 
+    /// Tells the module that the series in a slot has ended, and ends the outputs for it.
+    fn release(
+        &mut self,
+        slot: u32,
+        time: Timestamp,
+        now: Instant,
+        outputs: &mut Outputs,
+    ) -> Result<(), String> {
+        let result = self.sandbox.on_series(slot, None);
+        self.finish_call(result, time, now, outputs)?;
+        if let Some(series) = self.slots[slot as usize].take() {
+            self.known.remove(&series.id);
+            // The call may have emitted a last sample at `time`.
+            outputs.end(series.id.0, time + Duration::from_millis(1));
+        }
+        Ok(())
+    }
+
     fn has_fuel(&self) -> bool {
         self.fuel.tokens() > 0.0
     }
@@ -141,10 +160,21 @@ impl Engine for Handler {
     ) -> Result<(), String> {
         self.fuel.refill(now);
         for point in points {
+            if point.is_end() {
+                // Without fuel, a later tick releases the slot.
+                if let Some(&Some(slot)) = self.known.get(&point.series.id)
+                    && self.has_fuel()
+                {
+                    self.release(slot, point.time, now, outputs)?;
+                }
+                continue;
+            }
+
             let Some(slot) = self.slot(point, now, outputs)? else {
                 continue;
             };
-            if !self.has_fuel() {
+            // One value that is not finite would spoil a module's sums and means for good.
+            if !self.has_fuel() || !point.value.is_finite() {
                 outputs.usage.dropped += 1;
                 continue;
             }
@@ -173,10 +203,7 @@ impl Engine for Handler {
                 && !outputs.bus.contains(id)
                 && self.has_fuel()
             {
-                let result = self.sandbox.on_series(slot as u32, None);
-                self.finish_call(result, time, now, outputs)?;
-                self.slots[slot] = None;
-                self.known.remove(&id);
+                self.release(slot as u32, time, now, outputs)?;
             }
         }
 
@@ -196,13 +223,8 @@ fn find_input(slots: &[Option<Arc<Series>>], slot: Option<u32>) -> Result<Option
 fn define(metric: &MetricDefinition, input: Option<&Series>) -> OutputSpec {
     let mut spec = OutputSpec::new(metric);
     if let Some(Series { key, unit, .. }) = input {
-        spec.target = Some(key.target.clone());
+        spec.input = Some(key.clone());
         spec.unit = metric.unit.unwrap_or(*unit);
-        spec.labels.clone_from(&key.labels);
-        // As Prometheus does for a label that it sets itself.
-        if let Some(own) = spec.labels.insert("input".into(), key.metric.clone()) {
-            spec.labels.insert("exported_input".into(), own);
-        }
     }
     spec
 }

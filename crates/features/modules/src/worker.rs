@@ -56,7 +56,7 @@ pub(crate) async fn run(job: &Job, file: Vec<u8>) -> Result<String, Panicked> {
     // Start with the latest sample of each series, because some are rarely updated.
     let has_inputs = !inputs.is_empty();
     let mut published = cx.bus.subscribe();
-    queue.try_send(Batch::from(cx.bus.latest(&inputs))).ok();
+    queue.try_send(Batch::from(cx.bus.select(&inputs))).ok();
     let _demand = has_inputs.then(|| {
         cx.bus.demand(Demand {
             selectors: inputs,
@@ -156,7 +156,7 @@ fn load(job: &Job, file: &[u8], deployment: Deployment) -> Result<Runner, String
 fn publish(job: &Job, outputs: &mut Outputs) {
     let emitted = outputs.take();
     if !emitted.points.is_empty() {
-        job.cx.bus.publish(emitted.points);
+        outputs.publish(emitted.points);
     }
     emitted.events.into_iter().for_each(|e| job.cx.emit(e));
 

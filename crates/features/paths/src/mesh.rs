@@ -10,10 +10,11 @@ use parking_lot::Mutex;
 use peermon_api::{Call, Caller, Error, Route};
 use peermon_diagnosis::{OneWay, Probes};
 use peermon_model::{
-    Extension, Kind, NodeEntry, NodeId, Point, SeriesKey, Snapshot, Unit, rendezvous,
+    Extension, Metric, NodeEntry, NodeId, Point, Producer, ProducerKind, Snapshot, Timestamp, Unit,
+    rendezvous,
 };
 use peermon_netprobe::{Pattern, Reflector, on_thread, probe};
-use peermon_runtime::{NodeSelector, Producer, SeriesSpec, is_live, now};
+use peermon_runtime::{NodeSelector, SeriesSpec, is_live, now};
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
 use std::net::SocketAddr;
@@ -33,6 +34,31 @@ const CONCURRENCY: usize = 4;
 const INTERVALS: RangeInclusive<u32> = 1..=3600;
 /// The longest time before a new peer is probed.
 const RECHECK: Duration = Duration::from_secs(5);
+
+static RTT: Metric = Metric::gauge(
+    "peermon_path_rtt_seconds",
+    Unit::Seconds,
+    "Median round-trip time to the peer.",
+)
+.with_labels(&["peer"]);
+static JITTER: Metric = Metric::gauge(
+    "peermon_path_jitter_seconds",
+    Unit::Seconds,
+    "Mean change between consecutive round trips.",
+)
+.with_labels(&["peer"]);
+static LOSS: Metric = Metric::gauge(
+    "peermon_path_loss_ratio",
+    Unit::Ratio,
+    "Share of probes without an answer.",
+)
+.with_labels(&["peer"]);
+static OUTBOUND_LOSS: Metric = Metric::gauge(
+    "peermon_path_outbound_loss_ratio",
+    Unit::Ratio,
+    "Share of probes lost on the way to the peer.",
+)
+.with_labels(&["peer"]);
 
 pub(crate) fn start(local: &Arc<Local>) {
     let mesh = Arc::new(Mesh {
@@ -219,19 +245,26 @@ impl Mesh {
         let pattern = Pattern::light(Duration::from_millis(200), Duration::from_millis(10));
         stream::iter(peers)
             .for_each_concurrent(CONCURRENCY, |(name, (address, interval))| async move {
+                let time = now();
                 let result = on_thread(move |cancel| probe(address, pattern, cancel)).await;
                 // Without a route, everything is lost.
                 let probes = result.unwrap_or(Probes {
                     sent: 1,
                     ..Probes::default()
                 });
-                let link = self.publish(&name, &probes, interval);
+                let link = self.publish(&name, &probes, time, interval);
                 self.links.lock().insert(name, (link, started));
             })
             .await;
     }
 
-    fn publish(&self, peer: &str, probes: &Probes, interval: Duration) -> MeshLink {
+    fn publish(
+        &self,
+        peer: &str,
+        probes: &Probes,
+        time: Timestamp,
+        interval: Duration,
+    ) -> MeshLink {
         let cx = &self.local.cx;
         let link = MeshLink {
             from: cx.host.name(),
@@ -241,59 +274,31 @@ impl Mesh {
             loss: probes.loss(),
         };
         let metrics = [
-            (
-                "path.rtt",
-                Unit::Seconds,
-                "Median round-trip time to the peer.",
-                link.rtt_seconds,
-            ),
-            (
-                "path.jitter",
-                Unit::Seconds,
-                "Mean change between consecutive round trips.",
-                link.jitter_seconds,
-            ),
-            (
-                "path.loss",
-                Unit::Ratio,
-                "Share of probes without an answer.",
-                Some(link.loss),
-            ),
-            (
-                "path.outbound_loss",
-                Unit::Ratio,
-                "Share of probes lost on the way to the peer.",
-                probes.outbound.as_ref().map(OneWay::loss),
-            ),
+            (&RTT, link.rtt_seconds),
+            (&JITTER, link.jitter_seconds),
+            (&LOSS, Some(link.loss)),
+            (&OUTBOUND_LOSS, probes.outbound.as_ref().map(OneWay::loss)),
         ];
 
         // Twice the need, because the series of former peers take a while to expire.
         let producer = Producer {
+            kind: ProducerKind::Daemon,
             name: "the path mesh".into(),
             series_max: 2 * metrics.len() * SCHEDULES_MAX * PEERS_MAX,
         };
+        let ttl = 2 * interval + Duration::from_secs(30);
         let mut points = Vec::new();
-        for (metric, unit, help, value) in metrics {
-            let Some(value) = value else { continue };
-            let key = SeriesKey {
-                target: link.from.clone(),
-                metric: metric.into(),
-                labels: [("peer".into(), peer.into())].into(),
-            };
-            let spec = SeriesSpec {
-                key,
-                unit,
-                kind: Kind::Gauge,
-                help: help.into(),
-                ttl: 2 * interval + Duration::from_secs(30),
-            };
-            match cx.bus.register(&producer, spec) {
-                Ok(series) => points.push(Point {
+        for (metric, value) in metrics {
+            let spec = SeriesSpec::of(metric, &link.from, &[peer], ttl);
+            match (cx.bus.register(&producer, spec), value) {
+                (Ok(series), Some(value)) => points.push(Point {
                     series,
-                    time: now(),
+                    time,
                     value,
                 }),
-                Err(_) => cx.count("path.dropped.series_limit", 1),
+                // A path that has stopped answering has no round-trip time.
+                (Ok(series), None) => points.push(Point::end(series, time)),
+                (Err(_), _) => cx.count("path.dropped.series_limit", 1),
             }
         }
         cx.bus.publish(points);

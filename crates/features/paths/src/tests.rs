@@ -157,7 +157,7 @@ async fn each_user_has_an_hourly_limit() {
         let identity = Identity::User(name.into());
         let request = codec::encode_request(&route, &request).unwrap();
         let router = cluster.node(0).router;
-        let result = router.dispatch(Caller { identity, role }, route.path, request);
+        let result = router.dispatch(Caller { identity, role }, route.method, route.path, request);
         match result.await.err() {
             None => assert!(is_allowed, "{name}"),
             Some(error) => assert!(!is_allowed && matches!(error, Error::TooMany(_)), "{error}"),

@@ -16,16 +16,24 @@ pub struct SourceDefinition {
     /// The address, URL, path or command to read, depending on the kind.
     #[serde(default)]
     pub target: String,
-    /// A unique name. The default is the polled host, or else the kind.
+    /// A unique name, which is the `job` label. The default is the polled host, or else the kind.
     pub name: Option<String>,
+    /// The name of the polled target, which is the `instance` label.
+    pub instance: Option<String>,
     /// The time between polls, such as `30s`.
     pub interval: Option<String>,
     /// The time limit of one poll.
     pub timeout: Option<String>,
-    /// How long a received series lasts without a new sample.
+    /// How long a series lasts while polls fail or nothing is pushed.
     pub ttl: Option<String>,
     /// The limit on series.
     pub series_max: Option<u32>,
+    /// Selectors for the series to record. The default is all.
+    #[serde(default)]
+    pub keep: Vec<String>,
+    /// Selectors for the series to leave out.
+    #[serde(default)]
+    pub drop: Vec<String>,
     /// Labels to add to every sample.
     #[serde(default)]
     pub labels: BTreeMap<String, String>,
@@ -196,7 +204,8 @@ pub struct TestSample {
     pub metric: String,
     /// The labels.
     pub labels: Labels,
-    /// The value in base units.
+    /// The value in base units. It can be NaN or infinite.
+    #[serde(with = "peermon_model::float")]
     pub value: f64,
     /// The base unit.
     pub unit: Unit,

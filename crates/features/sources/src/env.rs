@@ -1,6 +1,6 @@
 //! Lets a running source report results, read secrets, run commands and receive messages.
 
-use crate::buffer::Buffer;
+use crate::buffer::{Buffer, Jobs, Refusal, Update};
 use crate::option::Secret;
 use crate::permissions::{self, Permissions};
 use crate::sample::Sample;
@@ -8,7 +8,7 @@ use crate::spec::{Origin, Spec};
 use parking_lot::{Mutex, MutexGuard};
 use peermon_api::JournalEvent;
 use peermon_localfile::Access;
-use peermon_model::{Instant, TokenBucket};
+use peermon_model::{Instant, Registry, TokenBucket};
 use peermon_outbound::{command, secret};
 use peermon_runtime::Context;
 use rustix::net::sockopt;
@@ -16,7 +16,7 @@ use std::collections::BTreeSet;
 use std::net::{IpAddr, SocketAddr};
 use std::path::{Component, Path, PathBuf};
 use std::process::Output;
-use std::sync::Arc;
+use std::sync::{Arc, LazyLock};
 use tokio::net::UdpSocket;
 
 /// The size of a buffer that holds any UDP datagram.
@@ -45,10 +45,10 @@ struct Inner {
 
 impl Env {
     /// Creates the environment of a source on the node named `node`.
-    pub(crate) fn new(spec: Arc<Spec>, node: &str, cx: Option<Context>) -> Env {
+    pub(crate) fn new(spec: Arc<Spec>, node: &str, cx: Option<Context>, jobs: Jobs) -> Env {
         let bucket = |rate, burst| Mutex::new(TokenBucket::new(rate, burst, Instant::ZERO));
         Env(Arc::new(Inner {
-            buffer: Mutex::new(Buffer::new(Arc::clone(&spec), node)),
+            buffer: Mutex::new(Buffer::new(Arc::clone(&spec), node, jobs)),
             started: std::time::Instant::now(),
             messages: bucket(spec.rate_max, spec.rate_max),
             events: bucket(EVENT_RATE_MAX, EVENT_BURST_MAX),
@@ -74,12 +74,20 @@ impl Env {
     /// Fails if the sample would exceed the limit on series or targets. A poll should return that
     /// error, and a listener should pass it to [`Env::warn`].
     pub(crate) fn push(&self, sample: Sample) -> Result<(), String> {
-        self.buffer().push(sample, false)
+        match self.record(sample, Update::Set) {
+            Ok(()) => Ok(()),
+            Err(Refusal::Invalid(problem)) => {
+                self.warn(problem);
+                Ok(())
+            }
+            Err(Refusal::Full(problem)) => Err(problem),
+        }
     }
 
-    /// Like [`Env::push`], but adds the value to that of the series.
-    pub(crate) fn add(&self, sample: Sample) -> Result<(), String> {
-        self.buffer().push(sample, true)
+    /// Like [`Env::push`], for a value that depends on earlier ones. Also fails if it is invalid.
+    pub(crate) fn update(&self, sample: Sample, update: Update) -> Result<(), String> {
+        let result = self.record(sample, update);
+        result.map_err(|(Refusal::Invalid(problem) | Refusal::Full(problem))| problem)
     }
 
     /// Records descriptive text, such as a model or location, about a target. `None` is the
@@ -266,6 +274,15 @@ impl Env {
 
     pub(crate) fn buffer(&self) -> MutexGuard<'_, Buffer> {
         self.0.buffer.lock()
+    }
+
+    /// Like [`Env::update`], for a caller that tells invalid samples from limits.
+    pub(crate) fn record(&self, sample: Sample, update: Update) -> Result<(), Refusal> {
+        static WITHOUT_HOST: LazyLock<Registry> = LazyLock::new(|| Registry::new([]));
+        let builtin = self
+            .context()
+            .map_or_else(|| &*WITHOUT_HOST, |cx| cx.bus.builtin());
+        self.buffer().record(sample, update, builtin)
     }
 
     fn count(&self, counter: &'static str) {

@@ -11,6 +11,7 @@ mod command;
 mod config;
 mod env;
 mod exposition;
+mod filter;
 mod kinds;
 mod manager;
 mod option;

@@ -169,6 +169,7 @@ impl Scheduler {
         self.specs = specs
             .map(|spec| (spec.name.clone(), Arc::new(spec)))
             .collect();
+        *self.pool.jobs.write() = self.specs.keys().cloned().collect();
         self.candidates = None;
     }
 
@@ -245,7 +246,11 @@ impl Scheduler {
             tracing::debug!(source = name, "stopping");
             task.handle.abort();
             (&mut task.handle).await.ok();
-            self.manager.runners.lock().remove(&name);
+            let runner = self.manager.runners.lock().remove(&name);
+            let moves = task.spec.has_one_owner() && self.specs.contains_key(&name);
+            if let Some(runner) = runner.filter(|_| moves) {
+                runner.env.buffer().hand_over();
+            }
         }
     }
 
@@ -302,8 +307,10 @@ fn is_chosen(spec: &Spec, node: NodeId, nodes: &[NodeId], table: &Snapshot) -> b
 /// Chooses the node that polls. A target that is a node polls itself only if no other can, because
 /// its checks would not cross the network and it would not be listed as a target.
 fn owner(spec: &Spec, nodes: &[NodeId], table: &Snapshot) -> Option<NodeId> {
-    let is_target =
-        |id: &NodeId| (table.node(id)).is_some_and(|node| node.record.name.as_str() == spec.name);
+    let target = spec.instance.as_deref();
+    let is_target = |id: &NodeId| {
+        (table.node(id)).is_some_and(|node| Some(node.record.name.as_str()) == target)
+    };
     let key = format!("{SETTINGS_PREFIX}{}", spec.name);
     let ranked = rendezvous::rank(&key, nodes.iter().copied());
     let other = ranked.iter().find(|id| !is_target(id));

@@ -238,7 +238,7 @@ fn targets(runner: &Runner, node: &str, only: Option<&str>) -> Vec<TargetView> {
         return Vec::new();
     }
 
-    for (key, entry) in &buffer.series {
+    for (key, entry) in buffer.series.iter() {
         let Some((view, ports)) = views.get_mut(&key.target) else {
             continue;
         };
@@ -248,7 +248,7 @@ fn targets(runner: &Runner, node: &str, only: Option<&str>) -> Vec<TargetView> {
         if let Some(port) = port.filter(|_| key.metric.starts_with("port.")) {
             if key.metric == "port.up" {
                 view.ports_total += 1;
-                view.ports_up += usize::from(entry.value != 0.0);
+                view.ports_up += usize::from(entry.value() != 0.0);
             }
             if only.is_some() {
                 update_port(ports.entry(port).or_default(), key, entry);
@@ -271,8 +271,8 @@ fn update_port(port: &mut TargetPort, key: &SeriesKey, entry: &Entry) {
 
     let add = |sum: Option<f64>| Some(sum.unwrap_or_default() + entry.rate()?);
     match &*key.metric {
-        "port.up" => port.up = Some(entry.value != 0.0),
-        "port.speed" => port.speed = Some(entry.value),
+        "port.up" => port.up = Some(entry.value() != 0.0),
+        "port.speed" => port.speed = entry.rate(),
         "port.rx.bytes" => port.rx_bytes = entry.rate(),
         "port.tx.bytes" => port.tx_bytes = entry.rate(),
         "port.rx.errors" | "port.tx.errors" => port.errors = add(port.errors),

@@ -1,6 +1,7 @@
 //! Runs one source: its schedule, its retries and its status.
 
 use crate::api::{SourceState, SourceView};
+use crate::buffer::Jobs;
 use crate::env::Env;
 use crate::kinds;
 use crate::source::{self, Source};
@@ -37,6 +38,7 @@ pub(crate) struct Pool {
     retries: Semaphore,
     /// Notified when the state or the targets of a source change.
     pub(crate) changed: Notify,
+    pub(crate) jobs: Jobs,
 }
 
 impl Default for Pool {
@@ -45,6 +47,7 @@ impl Default for Pool {
             polls: Semaphore::new(POLLS_MAX),
             retries: Semaphore::new(RETRIES_MAX),
             changed: Notify::new(),
+            jobs: Jobs::default(),
         }
     }
 }
@@ -73,7 +76,7 @@ impl Runner {
             warned: Instant::now(),
         };
         Arc::new(Runner {
-            env: Env::new(spec, &node, Some(cx.clone())),
+            env: Env::new(spec, &node, Some(cx.clone()), Arc::clone(&pool.jobs)),
             cx: cx.clone(),
             pool: Arc::clone(pool),
             status: Mutex::new(status),
@@ -116,6 +119,7 @@ impl Runner {
         let (mut error, mut failures, mut skips) = (None::<String>, 0_u32, 0_u32);
         loop {
             ticks.tick().await;
+            let _pending = self.cx.bus.begin_poll(peermon_runtime::now());
             if skips > 0 {
                 skips -= 1;
             } else {
@@ -127,7 +131,7 @@ impl Runner {
                 };
                 skips = intervals_until_retry(failures, period) - 1;
             }
-            // This also runs during the backoff, so that `source.up` stays at 0 without gaps.
+            // This also runs during the backoff, so that `up` stays at 0 without gaps.
             self.publish(error.as_deref());
         }
     }
@@ -139,7 +143,9 @@ impl Runner {
         let Pool { polls, retries, .. } = &*self.pool;
         let _permit = if is_retry { retries } else { polls }.acquire().await;
         let start = Instant::now();
+        self.env.buffer().begin_poll(peermon_runtime::now());
         let result = source::poll(source, &self.env).await;
+        self.env.buffer().end_poll(start.elapsed());
 
         let view = &mut self.status.lock().view;
         view.duration = Some(start.elapsed().as_secs_f64());

@@ -1,6 +1,6 @@
 //! The values that sources report.
 
-use peermon_model::{Kind, Labels, Unit};
+use peermon_model::{Kind, Labels, Timestamp, Unit};
 use std::borrow::Cow;
 
 /// One value.
@@ -8,26 +8,31 @@ use std::borrow::Cow;
 pub(crate) struct Sample {
     /// The device or host, or `None` for the source's own target.
     pub(crate) target: Option<String>,
-    /// Characters other than letters, digits and dots are replaced with underscores.
+    /// The job that a sender has chosen, or `None` for the source's name.
+    pub(crate) job: Option<String>,
     pub(crate) metric: String,
     pub(crate) labels: Labels,
     pub(crate) unit: Unit,
     pub(crate) kind: Kind,
     pub(crate) help: Cow<'static, str>,
-    /// The value in base units. A sample that is not finite is skipped.
+    /// The value in `unit`. It can be NaN or infinite.
     pub(crate) value: f64,
+    /// When it arrived, or `None` for the start of the poll or a listener's next publication.
+    pub(crate) time: Option<Timestamp>,
 }
 
 impl Sample {
     pub(crate) fn gauge(metric: impl Into<String>, unit: Unit, value: f64) -> Sample {
         Sample {
             target: None,
+            job: None,
             metric: metric.into(),
             labels: Labels::new(),
             unit,
             kind: Kind::Gauge,
             help: Cow::Borrowed(""),
             value,
+            time: None,
         }
     }
 
@@ -46,6 +51,11 @@ impl Sample {
 
     pub(crate) fn label(mut self, name: impl Into<String>, value: impl Into<String>) -> Sample {
         self.labels.insert(name.into(), value.into());
+        self
+    }
+
+    pub(crate) fn labels(mut self, labels: Labels) -> Sample {
+        self.labels = labels;
         self
     }
 

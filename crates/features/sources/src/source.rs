@@ -16,6 +16,16 @@ pub(crate) trait Source: Send {
         None
     }
 
+    /// Returns `HOST:PORT` if the source scrapes an exporter, as Prometheus would.
+    fn scraped_address(&self) -> Option<String> {
+        None
+    }
+
+    /// Returns whether a named source describes a device of its own even on a loopback address.
+    fn is_device(&self) -> bool {
+        false
+    }
+
     /// Returns the name to use if the definition has none and there is no remote host. The
     /// fallback is the name of the kind.
     fn default_name(&self) -> Option<&str> {
@@ -36,6 +46,8 @@ pub(crate) struct Kind {
     pub(crate) mode: Mode,
     /// The options of type [`crate::option::Secret`].
     pub(crate) secrets: &'static [&'static str],
+    /// The metrics that the kind defines, which other listeners may not use. `*` is any text.
+    pub(crate) metrics: &'static [&'static str],
     /// Validates the target and options. It does no I/O, and also runs on nodes that never poll.
     pub(crate) build: Build,
 }

@@ -1,9 +1,12 @@
 //! Validates a definition and fills in its defaults.
 
 use crate::api::{SourceDefinition, SourceView};
+use crate::filter::Filter;
 use crate::option::Secret;
+use crate::source::Source;
 use parking_lot::Mutex;
 use peermon_model::limits::NAME_BYTES_MAX;
+use peermon_model::names::{NODE_JOB, RESERVED_LABELS};
 use peermon_model::{AllowList, units};
 use peermon_runtime::NodeSelector;
 use serde::de::DeserializeOwned;
@@ -22,6 +25,8 @@ const SERIES_MAX: u32 = 100_000;
 /// The labels of a definition are copied to each of its series.
 const LABELS_MAX: usize = 8;
 const LABEL_BYTES_MAX: usize = 128;
+/// The length of a DNS name.
+const INSTANCE_BYTES_MAX: usize = 253;
 const DURATION_MAX: Duration = Duration::from_hours(7 * 24);
 const PRIVILEGED_PORTS: std::ops::Range<u16> = 1..1024;
 
@@ -59,14 +64,15 @@ pub(crate) struct Spec {
     pub(crate) timeout: Duration,
     pub(crate) ttl: Duration,
     pub(crate) series_max: usize,
+    pub(crate) filter: Filter,
     pub(crate) rate_max: f64,
     pub(crate) allow: AllowList,
     /// The nodes that may run the source, or `None` for this node.
     pub(crate) nodes: Option<NodeSelector>,
-    /// Whether the source's own target is the node that runs it, instead of its name.
-    pub(crate) describes_node: bool,
-    /// Whether the source polls a host.
-    pub(crate) has_host: bool,
+    /// The name of the source's own target, or `None` for the node that runs the source.
+    pub(crate) instance: Option<String>,
+    /// Whether the source scrapes an exporter.
+    pub(crate) is_scrape: bool,
     /// Collects the unknown options of a stored definition. If `None`, they are errors.
     pub(crate) ignored: Option<Arc<Mutex<BTreeSet<String>>>>,
 }
@@ -85,7 +91,7 @@ impl Spec {
         let timeout = DEFAULT_TIMEOUT.min(interval);
         let ttl = match mode {
             Mode::Listen { .. } => DEFAULT_TTL,
-            Mode::Poll | Mode::PollEachNode => interval * 3,
+            Mode::Poll | Mode::PollEachNode => Duration::ZERO,
         };
         let series_max = definition.series_max.unwrap_or(DEFAULT_SERIES_MAX);
         if !(1..=SERIES_MAX).contains(&series_max) {
@@ -106,11 +112,12 @@ impl Spec {
             timeout: duration("timeout", definition.timeout.as_deref(), timeout)?,
             ttl: duration("ttl", definition.ttl.as_deref(), ttl)?,
             series_max: series_max as usize,
+            filter: Filter::new(&definition.keep, &definition.drop)?,
             rate_max: definition.rate_max.unwrap_or(DEFAULT_RATE_MAX).into(),
             allow: AllowList(allow.map_err(|error| format!("allow: {error}"))?),
             nodes,
-            describes_node: false,
-            has_host: false,
+            instance: None,
+            is_scrape: false,
             ignored: None,
             definition,
         };
@@ -239,6 +246,12 @@ impl Spec {
 
     fn check_labels(&self) -> Result<(), String> {
         let labels = &self.definition.labels;
+        if let Some(name) = RESERVED_LABELS.iter().find(|n| labels.contains_key(**n)) {
+            return Err(format!(
+                "the daemon sets the label {name}; use the key `name` for the job, and the key \
+                 `instance` for the target"
+            ));
+        }
         let is_valid = |(name, value): (&String, &String)| {
             name.starts_with(|c: char| c.is_ascii_alphabetic())
                 && name.chars().all(|c| c.is_ascii_alphanumeric() || c == '_')
@@ -254,16 +267,18 @@ impl Spec {
         Ok(())
     }
 
-    /// Chooses the source's name and its own target, given the host that it polls.
-    pub(crate) fn identify(
-        &mut self,
-        host: Option<&str>,
-        default_name: Option<&str>,
-    ) -> Result<(), String> {
-        let remote = host.filter(|host| !is_loopback(host));
+    /// Chooses the source's name and its own target.
+    pub(crate) fn identify(&mut self, source: &dyn Source) -> Result<(), String> {
+        let remote = source.host().filter(|host| !is_loopback(host));
         if self.definition.name.is_none() {
-            let name = remote.or(default_name).unwrap_or(self.kind());
+            let name = remote.or(source.default_name());
+            let name = name.filter(|name| *name != NODE_JOB).unwrap_or(self.kind());
             self.name = name.replace(|c| !is_name_character(c), "-");
+        }
+        if self.name == NODE_JOB {
+            return Err(format!(
+                "the name {NODE_JOB} is the job of the node's own metrics; choose another"
+            ));
         }
         if !(1..=NAME_BYTES_MAX).contains(&self.name.len())
             || !self.name.chars().all(is_name_character)
@@ -275,22 +290,63 @@ impl Spec {
             ));
         }
 
-        let is_device = remote.is_some() || (host.is_some() && self.definition.name.is_some());
-        self.has_host = host.is_some();
-        self.describes_node =
-            self.mode != Mode::Poll || self.definition.each || (self.nodes.is_none() && !is_device);
+        self.is_scrape = source.scraped_address().is_some();
+        self.instance = match &self.definition.instance {
+            Some(instance) => Some(self.check_instance(instance)?),
+            None => self.default_instance(source),
+        };
         Ok(())
+    }
+
+    fn check_instance(&self, instance: &str) -> Result<String, String> {
+        if self.runs_on_each_node() {
+            return Err(
+                "a source that runs on each node cannot have `instance`, because the nodes' series \
+                 would collide; use `labels`"
+                    .into(),
+            );
+        }
+        if !(1..=INSTANCE_BYTES_MAX).contains(&instance.len())
+            || !instance.chars().all(|c| is_name_character(c) || c == ':')
+        {
+            return Err(format!(
+                "invalid instance \"{instance:.80}\"; use at most {INSTANCE_BYTES_MAX} letters, \
+                 digits, dots, colons, hyphens and underscores"
+            ));
+        }
+        Ok(instance.into())
+    }
+
+    fn default_instance(&self, source: &dyn Source) -> Option<String> {
+        let is_named = self.definition.name.is_some();
+        match source.host() {
+            _ if self.runs_on_each_node() => None,
+            Some(host) if !is_loopback(host) => {
+                source.scraped_address().or_else(|| Some(self.name.clone()))
+            }
+            // A loopback address is a different machine on each node, so it cannot be the name.
+            Some(_) => {
+                let is_separate = is_named && (self.has_one_owner() || source.is_device());
+                is_separate.then(|| self.name.clone())
+            }
+            // The series of a command must stay the same when another node takes it over.
+            None => self.has_one_owner().then(|| self.name.clone()),
+        }
+    }
+
+    fn runs_on_each_node(&self) -> bool {
+        self.mode != Mode::Poll || self.definition.each
     }
 }
 
-/// Returns whether `c` may appear in the name of a source or target.
-pub(crate) fn is_name_character(c: char) -> bool {
+fn is_name_character(c: char) -> bool {
     c.is_ascii_alphanumeric() || "._-".contains(c)
 }
 
-fn is_loopback(host: &str) -> bool {
+/// Returns whether a host name or address, as it is written, means this machine.
+pub(crate) fn is_loopback(host: &str) -> bool {
     let ip = host.trim_matches(['[', ']']).parse::<IpAddr>();
-    host == "localhost" || ip.is_ok_and(|ip| ip.is_loopback())
+    host == "localhost" || ip.is_ok_and(|ip| ip.to_canonical().is_loopback() || ip.is_unspecified())
 }
 
 fn check_credentials(
@@ -345,6 +401,43 @@ mod tests {
         ] {
             let spec = validate(kind, target, Origin::File).unwrap();
             assert_eq!(spec.view(None).target, expected);
+        }
+    }
+
+    #[test]
+    fn series_belong_to_the_polled_target() {
+        let scrape =
+            |host: &str| json!({"kind": "prometheus", "target": format!("http://{host}/")});
+        let command = json!({"kind": "exec", "target": "node"});
+        for (mut definition, extra, expected) in [
+            (scrape("db1:9187"), json!({}), "db1 db1:9187"),
+            (scrape("db1"), json!({"name": "pg"}), "pg db1:80"),
+            (scrape("db1"), json!({"instance": "x:1"}), "db1 x:1"),
+            (scrape("db1"), json!({"each": true}), "db1 here"),
+            (scrape("127.0.0.1"), json!({"name": "pg"}), "pg here"),
+            (scrape("[::1]"), json!({"nodes": "n1"}), "prometheus here"),
+            (scrape("[::1]"), json!({"nodes": "all", "name": "a"}), "a a"),
+            (command.clone(), json!({}), "exec here"),
+            (command, json!({"nodes": "all", "name": "a"}), "a a"),
+        ] {
+            let keys = definition.as_object_mut().unwrap();
+            keys.extend(extra.as_object().unwrap().clone());
+            let definition = serde_json::from_value(definition).unwrap();
+            let spec = crate::kinds::validate(definition, Origin::File).unwrap();
+            let instance = spec.instance.as_deref().unwrap_or("here");
+            assert_eq!(format!("{} {instance}", spec.name), expected);
+        }
+    }
+
+    #[test]
+    fn definition_cannot_take_the_labels_of_the_node() {
+        for (key, value) in [
+            ("name", json!("node")),
+            ("labels", json!({"job": "node"})),
+            ("instance", json!("n2")),
+        ] {
+            let definition = serde_json::from_value(json!({"kind": "statsd", key: value}));
+            assert!(crate::kinds::validate(definition.unwrap(), Origin::File).is_err());
         }
     }
 

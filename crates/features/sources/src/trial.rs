@@ -1,6 +1,7 @@
 //! Runs a source once, without a daemon.
 
 use crate::api::{SourceDefinition, SourceTest, TestSample};
+use crate::buffer::Jobs;
 use crate::env::Env;
 use crate::kinds;
 use crate::source::{self, Source};
@@ -25,7 +26,7 @@ impl Trial {
         let spec = kinds::validate(definition, Origin::File)?;
         Ok(Trial {
             source: kinds::build(&spec)?,
-            env: Env::new(Arc::new(spec), node, None),
+            env: Env::new(Arc::new(spec), node, None, Jobs::default()),
         })
     }
 
@@ -58,15 +59,14 @@ impl Env {
     /// Takes everything that the source has reported.
     pub(crate) fn report(&self, result: Result<(), String>) -> SourceTest {
         let mut buffer = self.buffer();
-        let mut series: Vec<_> = buffer.series.drain().collect();
-        series.sort_by(|a, b| a.0.cmp(&b.0));
+        let series = buffer.series.take_all();
         let samples = series.into_iter().map(|(key, entry)| TestSample {
             target: key.target,
             metric: key.metric,
             labels: key.labels,
-            value: entry.value,
+            value: entry.value(),
             unit: entry.unit,
-            kind: entry.kind,
+            kind: entry.kind(),
         });
         let targets = std::mem::take(&mut buffer.targets).into_iter();
         let facts = targets.map(|(name, target)| (name, target.facts));
@@ -91,7 +91,10 @@ pub(crate) mod testing {
         let spec =
             kinds::validate(definition, Origin::File).unwrap_or_else(|error| panic!("{error}"));
         let source = kinds::build(&spec).expect("a valid source");
-        (source, Env::new(Arc::new(spec), "here", None))
+        (
+            source,
+            Env::new(Arc::new(spec), "here", None, Jobs::default()),
+        )
     }
 
     /// Polls a source once.
@@ -106,18 +109,24 @@ pub(crate) mod testing {
         let spec = kinds::validate(definition, Origin::Settings).expect("a valid definition");
         let mut source = kinds::build(&spec).expect("a valid source");
         let cluster = peermon_runtime::testing::Cluster::new(0, &[]);
-        let env = Env::new(Arc::new(spec), "here", Some(cluster.add(config)));
+        let env = Env::new(
+            Arc::new(spec),
+            "here",
+            Some(cluster.add(config)),
+            Jobs::default(),
+        );
         env.report(source::poll(&mut *source, &env).await)
     }
 
-    /// Formats each sample as `target metric{labels} value`.
+    /// Formats each sample as `target metric{labels} value`, without the label `job`.
     pub(crate) fn lines(test: &SourceTest) -> Vec<String> {
         let line = |sample: &TestSample| {
-            let key = peermon_model::SeriesKey {
+            let mut key = peermon_model::SeriesKey {
                 target: sample.target.clone(),
                 metric: sample.metric.clone(),
                 labels: sample.labels.clone(),
             };
+            key.labels.remove("job");
             format!("{} {key} {}", key.target, sample.value)
         };
         test.samples.iter().map(line).collect()

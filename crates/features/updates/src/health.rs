@@ -72,7 +72,9 @@ async fn check(cx: &Context, baseline: &Baseline) -> Result<(), String> {
     if cx.host.samples().is_none() {
         return Err("it collects no metrics".into());
     }
-    let mut problems = cx.problems().into_iter();
+    // Any user can push names that collide on `/metrics`, which must not undo an update.
+    let problems = cx.problems().into_iter();
+    let mut problems = problems.filter(|(name, _)| name != "metrics");
     if let Some((name, problem)) = problems.find(|(name, _)| !baseline.problems.contains(name)) {
         return Err(format!("{name}: {problem}"));
     }

@@ -3,7 +3,7 @@
 use crate::Daemon;
 use crate::failure::Result;
 use crate::layout::Report;
-use crate::source::series_key;
+use crate::source::{format_value, series_key};
 use peermon_api::channels::ListMetrics;
 use peermon_api::{BestQuery, ConnectionExt, NodeView, NodesQuery, State};
 use peermon_model::vitals::VITALS;
@@ -45,7 +45,8 @@ pub(crate) fn generate(daemon: &dyn Daemon, report: &Report) -> Result<String> {
             let list = daemon.call(&request)?;
             let mut text = String::from("series\tvalue\n");
             for series in list.series {
-                text += &format!("{}\t{}\n", series_key(&series.sample), series.sample.value);
+                let value = format_value(series.sample.value);
+                text += &format!("{}\t{value}\n", series_key(&series.sample));
             }
             if list.omitted > 0 {
                 text += &format!("# {} more series omitted\n", list.omitted);
@@ -56,7 +57,7 @@ pub(crate) fn generate(daemon: &dyn Daemon, report: &Report) -> Result<String> {
 }
 
 fn table(nodes: &[NodeView]) -> String {
-    let vitals: Vec<&str> = VITALS.iter().map(|vital| &*vital.metric.name).collect();
+    let vitals: Vec<&str> = VITALS.iter().map(|vital| vital.name).collect();
     let mut text = format!("name\tstate\tage_seconds\t{}\n", vitals.join("\t"));
     for node in nodes {
         text += &format!("{}\t{}\t{}", node.name, state(node), age(node));

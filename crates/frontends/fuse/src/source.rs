@@ -7,7 +7,7 @@ use fuser::Errno;
 use peermon_api::channels::{ListMetrics, Watch, WatchEvent, WatchSample, WatchUpdate};
 use peermon_api::files::WatchFile;
 use peermon_api::{ConnectionExt, FactValue, Next, Subscription};
-use peermon_model::{SeriesKey, Timestamp};
+use peermon_model::{Float, Selector, SeriesKey, Timestamp, names};
 use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
@@ -44,10 +44,11 @@ pub(crate) fn open(daemon: &dyn Daemon, item: &Item, controls: &Watch) -> Result
         };
         // A pattern without wildcards or labels also lists the names that contain it.
         let is_selector = name.contains(['*', '{']);
+        let is_named = |metric: &str| metric == &**name || names::short_name(metric) == &**name;
         let listed = daemon.call(&request)?.series;
         if !listed
             .iter()
-            .any(|series| is_selector || series.sample.metric == **name)
+            .any(|series| is_selector || is_named(&series.sample.metric))
         {
             return Ok(Box::new(Fact::fetch(daemon, node, name)?));
         }
@@ -78,8 +79,10 @@ fn subscribe(daemon: &dyn Daemon, item: &Item, controls: &Watch) -> Result<Box<d
         },
     };
 
+    let is_pattern = |text: &String| text.parse::<Selector>().is_ok_and(|s| s.name().is_none());
     Ok(Box::new(LatestValues {
         subscription: daemon.subscribe(&request)?,
+        is_pattern: request.selector.iter().any(is_pattern),
         request,
         series: BTreeMap::new(),
         changed: false,
@@ -101,6 +104,13 @@ pub(crate) fn series_key(sample: &WatchSample) -> SeriesKey {
         metric: sample.metric.clone(),
         labels: sample.labels.clone(),
     }
+}
+
+/// Formats a value in base units, or as `NaN`, `+Inf` or `-Inf`.
+pub(crate) fn format_value(value: f64) -> String {
+    Float(value)
+        .special_name()
+        .map_or_else(|| value.to_string(), Into::into)
 }
 
 fn file_request(node: &str, file: &str, controls: &Watch) -> WatchFile {
@@ -145,7 +155,7 @@ impl Source for ProcFile {
     }
 }
 
-/// A metric without samples, such as `mem.total`. It expires, so that a change is seen.
+/// A metric without samples, such as `os.kernel`. It expires, so that a change is seen.
 struct Fact {
     text: Option<String>,
     fetched: Instant,
@@ -187,6 +197,8 @@ impl Source for Fact {
 struct LatestValues {
     subscription: Subscription<Watch>,
     request: Watch,
+    /// Whether the selector can match several names.
+    is_pattern: bool,
     series: BTreeMap<SeriesKey, Latest>,
     changed: bool,
     rendered: Instant,
@@ -280,11 +292,11 @@ impl LatestValues {
     }
 
     fn render(&self) -> Content {
-        let is_pattern = self.request.selector.iter().any(|name| name.contains('*'));
-        let lines = self.series.iter().map(|(key, Latest { value, .. })| {
+        let lines = self.series.iter().map(|(key, latest)| {
+            let value = format_value(latest.value);
             if self.is_channel() {
                 format!("{} {key} {value}\n", key.target)
-            } else if is_pattern || self.series.len() > 1 {
+            } else if self.is_pattern || self.series.len() > 1 {
                 format!("{key} {value}\n")
             } else {
                 format!("{value}\n")

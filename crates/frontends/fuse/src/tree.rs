@@ -13,7 +13,7 @@ use peermon_api::ConnectionExt;
 use peermon_api::channels::{
     ChannelScope, CreateChannel, DeleteChannel, ListChannels, ListMetrics, SetChannel, Watch,
 };
-use peermon_model::Timestamp;
+use peermon_model::{Selector, Timestamp};
 use peermon_targets::ListTargets;
 use std::collections::{BTreeMap, HashMap, VecDeque};
 use std::sync::Arc;
@@ -74,7 +74,9 @@ impl Tree {
             Directory::Channels => self.channels()?.into_keys().collect(),
             Directory::Targets => {
                 let targets = self.daemon()?.call(&ListTargets::default())?.targets;
-                targets.into_iter().map(|target| target.name).collect()
+                // A sender can choose the name, and a slash would fail the whole listing.
+                let names = targets.into_iter().map(|target| target.name);
+                names.filter(|name| !name.contains('/')).collect()
             }
             Directory::Conditions(node) => self.conditions.names(node),
             Directory::Metrics(node, _) => self.metric_names(node)?,
@@ -270,7 +272,8 @@ impl Tree {
                 ..ListMetrics::default()
             };
             let series = self.daemon()?.call(&request)?.series;
-            return Ok(series.into_iter().map(|s| s.sample.metric).collect());
+            let selectors = series.iter().map(|s| Selector::named(&s.sample.metric));
+            return Ok(selectors.map(|s| file_name(&s.to_string())).collect());
         }
 
         let in_use = self
@@ -287,7 +290,7 @@ impl Tree {
             .vitals
             .into_keys()
             .chain(in_use)
-            .map(|name| name.replace('/', "%2F"))
+            .map(|name| file_name(&name))
             .collect())
     }
 
@@ -310,6 +313,11 @@ impl Tree {
         self.members.check(None)?;
         Ok(&*self.daemon)
     }
+}
+
+/// Returns the name of the file that shows a selector.
+fn file_name(selector: &str) -> String {
+    selector.replace('/', "%2F")
 }
 
 /// Returns the directory whose `error` file explains failures of `entry`.

@@ -75,15 +75,6 @@ impl Scope {
         })
     }
 
-    /// Like [`Scope::call`], but also serialises the result to JSON on the worker thread.
-    pub(crate) async fn json<T: Serialize>(
-        &self,
-        call: impl FnOnce(&dyn Local) -> Result<T, Error> + Send + 'static,
-    ) -> Result<Response, ApiError> {
-        let json = self.call(|service| call(service).map(|value| to_json(&value)));
-        Ok(json_response(json.await??))
-    }
-
     /// Reads a request body, enforcing the size limit and timeout.
     pub(crate) async fn read_body(&self, body: Body, bytes_max: usize) -> Result<Bytes, ApiError> {
         let too_large = || {

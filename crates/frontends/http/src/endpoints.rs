@@ -3,15 +3,18 @@
 use crate::app::{Scope, json_response};
 use crate::error::ApiError;
 use crate::limits;
+use crate::metrics::{self, Format};
+use crate::routes::accept;
 use crate::shape::Shape;
 use crate::sse::StreamPermit;
 use axum::Router;
-use axum::extract::Request;
+use axum::extract::{FromRequestParts, RawPathParams, Request};
+use axum::http::request::Parts;
 use axum::http::{HeaderValue, header};
 use axum::response::{IntoResponse, Response};
 use axum::routing::{MethodFilter, on};
 use futures_util::{StreamExt, TryStreamExt};
-use peermon_api::{EndpointInfo, Error, Method, Role, Route, codec};
+use peermon_api::{EndpointInfo, Error, Method, RawRequest, Role, Route, codec};
 use std::sync::{Arc, OnceLock};
 
 /// Tells the web UI that signing in would help, which is not true of every 403.
@@ -20,9 +23,10 @@ const REQUIRED_ROLE: &str = "x-required-role";
 /// Builds a route for each endpoint.
 pub(crate) fn router(endpoints: &[EndpointInfo]) -> Router {
     endpoints.iter().fold(Router::new(), |router, &endpoint| {
-        let method = match endpoint.route.method {
-            Method::Query => MethodFilter::GET,
-            _ => MethodFilter::POST,
+        let method = if endpoint.route.method.is_get() {
+            MethodFilter::GET
+        } else {
+            MethodFilter::POST
         };
         let shape = Arc::new(OnceLock::new());
         let handler = move |scope: Scope, request: Request| async move {
@@ -34,37 +38,6 @@ pub(crate) fn router(endpoints: &[EndpointInfo]) -> Router {
             on(method, handler),
         )
     })
-}
-
-/// Sends an encoded request to an endpoint and returns its single encoded response.
-pub(crate) async fn fetch(scope: &Scope, route: Route, request: Vec<u8>) -> Result<Vec<u8>, Error> {
-    let reply = scope
-        .app
-        .endpoints
-        .dispatch(scope.caller.clone(), route.path, request);
-    let missing = || Error::Unavailable("the daemon is stopping".into());
-    reply.await?.next().await.ok_or_else(missing)?
-}
-
-/// Like [`fetch`], but returns an HTTP response.
-pub(crate) async fn call(scope: &Scope, route: Route, request: Vec<u8>) -> Result<Response, Error> {
-    let bytes = fetch(scope, route, request).await?;
-    let Method::Raw {
-        content_type,
-        content_encoding,
-    } = route.method
-    else {
-        return Ok(json_response(bytes));
-    };
-
-    let body: Vec<u8> = codec::decode_response(&route, &bytes)?;
-    let mut response = ([(header::CONTENT_TYPE, content_type)], body).into_response();
-    if let Some(encoding) = content_encoding.map(HeaderValue::from_static) {
-        response
-            .headers_mut()
-            .insert(header::CONTENT_ENCODING, encoding);
-    }
-    Ok(response)
 }
 
 async fn serve(
@@ -80,40 +53,99 @@ async fn serve(
         return Ok((headers, ApiError::from(error)).into_response());
     }
 
+    let format =
+        metrics::is_exposition(&route).then(|| Format::negotiate(accept(request.headers())));
     let request = read_request(&scope, route, shape, request).await?;
-    if !endpoint.streaming {
-        return Ok(call(&scope, route, request).await?);
+    let dispatch = || {
+        let endpoints = &scope.app.endpoints;
+        endpoints.dispatch(scope.caller.clone(), route.method, route.path, request)
+    };
+    if endpoint.streaming {
+        let permit = StreamPermit::acquire(&scope, &route)?;
+        let items = dispatch().await?;
+        let events = items.map_ok(move |json| ((endpoint.event_name)(&json), json));
+        return Ok(permit.respond(events.boxed()));
     }
 
-    let permit = StreamPermit::acquire(&scope)?;
-    let items = scope
-        .app
-        .endpoints
-        .dispatch(scope.caller, route.path, request)
-        .await?;
-    Ok(permit.respond(items.map_ok(|json| (None, json)).boxed()))
+    let stopping = || Error::Unavailable("the daemon is stopping".into());
+    let response = dispatch().await?.next().await.ok_or_else(stopping)??;
+    let content_type = format.map(|format| [(header::CONTENT_TYPE, format.content_type())]);
+    Ok((content_type, respond(&route, response)?).into_response())
 }
 
+/// Returns the encoded request.
 async fn read_request(
     scope: &Scope,
     route: Route,
     shape: &Shape,
     request: Request,
 ) -> Result<Vec<u8>, ApiError> {
-    if route.method == Method::Query {
-        let query = request.uri().query().unwrap_or_default();
-        shape.check_query(query)?;
-        return Ok(query.into());
+    let (mut head, body) = request.into_parts();
+    if route.method.is_get() {
+        let query = read_query(&route, &mut head).await?;
+        return Ok(shape.check_query(&query)?.into());
     }
 
     let bytes_max = match route.role {
         Role::Admin => limits::ADMIN_BODY_BYTES_MAX,
         Role::User | Role::Viewer => limits::BODY_BYTES_MAX,
     };
-    let body = Vec::from(scope.read_body(request.into_body(), bytes_max).await?);
+    let body = Vec::from(scope.read_body(body, bytes_max).await?);
     match route.method {
-        Method::Raw { .. } => Ok(codec::encode_request(&route, &body)?),
+        Method::Raw { .. } => {
+            let user_agent = head.headers.get(header::USER_AGENT);
+            let user_agent = user_agent.and_then(|value| value.to_str().ok());
+            let request = RawRequest {
+                body,
+                query: head.uri.query().unwrap_or_default().into(),
+                user_agent: user_agent.unwrap_or_default().into(),
+            };
+            Ok(codec::encode_request(&route, &request)?)
+        }
         _ if body.is_empty() => Ok(b"{}".to_vec()),
         _ => Ok(shape.check_body(&body).map(|()| body)?),
+    }
+}
+
+/// Returns the query string, extended by the parameters in the path and in headers.
+async fn read_query(route: &Route, head: &mut Parts) -> Result<String, Error> {
+    let in_path = RawPathParams::from_request_parts(head, &())
+        .await
+        .map_err(|e| Error::BadRequest(format!("invalid name in the URL: {e}")))?;
+    let mut added: Vec<(&str, &str)> = in_path.iter().collect();
+
+    let query = head.uri.query().unwrap_or_default();
+    let mut given = query.split('&').filter_map(|pair| pair.split('=').next());
+    if let Some(name) = route.host_parameter
+        && !given.any(|given| given == name)
+        && let Some(Ok(host)) = head.headers.get(header::HOST).map(HeaderValue::to_str)
+    {
+        added.push((name, host));
+    }
+
+    if metrics::is_exposition(route) {
+        added.push(("accept", accept(&head.headers)));
+    }
+
+    let added = serde_urlencoded::to_string(added).expect("pairs of strings can be encoded");
+    Ok(format!("{added}&{query}"))
+}
+
+/// Converts an encoded response to HTTP.
+fn respond(route: &Route, bytes: Vec<u8>) -> Result<Response, Error> {
+    match route.method {
+        Method::Text { content_type } => {
+            let text: String = codec::decode_response(route, &bytes)?;
+            Ok(([(header::CONTENT_TYPE, content_type)], text).into_response())
+        }
+        Method::Raw {
+            content_type,
+            content_encoding,
+        } => {
+            let body: Vec<u8> = codec::decode_response(route, &bytes)?;
+            let encoding = content_encoding.map(|value| [(header::CONTENT_ENCODING, value)]);
+            Ok(([(header::CONTENT_TYPE, content_type)], encoding, body).into_response())
+        }
+        _ => Ok(json_response(bytes)),
     }
 }

@@ -117,9 +117,8 @@ impl Counters {
         self.counts.lock().clone()
     }
 
-    /// Returns the counts under their status names, such as `http.requests` and
-    /// `http.refused.not_found`.
-    pub(crate) fn qualified(&self) -> BTreeMap<String, u64> {
+    /// Returns the counts under their names in the daemon's status.
+    pub(crate) fn qualified(&self) -> Vec<(String, u64)> {
         let name = |key| match key {
             "requests" => "http.requests".to_string(),
             _ => format!("http.refused.{key}"),

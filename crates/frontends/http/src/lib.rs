@@ -1,8 +1,8 @@
 //! The HTTP frontend: JSON API, OpenAPI document, server-sent events, Prometheus metrics and web
 //! UI.
 //!
-//! The server exposes the cluster table ([`peermon_api::Local`]) and every typed endpoint of a
-//! [`peermon_api::Dispatch`]. It runs on the daemon's tokio runtime.
+//! The API consists of the endpoints of a [`peermon_api::Dispatch`]. The server adds the login, the
+//! health checks and `/metrics`, and runs on the daemon's tokio runtime.
 //!
 //! # Access control
 //!
@@ -27,12 +27,10 @@ mod endpoints;
 mod error;
 pub mod limits;
 mod listen;
-mod live;
 mod login;
 pub mod metrics;
 mod openapi;
 mod origin;
-mod query;
 mod routes;
 mod server;
 mod sessions;

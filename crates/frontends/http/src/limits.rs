@@ -35,7 +35,7 @@ pub const SMALL_RESPONSE_BYTES_MAX: usize = 4096;
 pub const HEADER_TIMEOUT: Duration = Duration::from_secs(20);
 /// Timeout for receiving a request body.
 pub const BODY_TIMEOUT: Duration = Duration::from_secs(10);
-/// Timeout for a call into the daemon. Calls are fast, so this expires only if one hangs.
+/// Timeout for work on a worker thread, which expires only if it hangs. Each endpoint has its own.
 pub const CALL_TIMEOUT: Duration = Duration::from_secs(10);
 /// Timeout for a write that is blocked because the client is not reading.
 pub const WRITE_TIMEOUT: Duration = Duration::from_secs(30);
@@ -79,7 +79,8 @@ pub const GZIP_BYTES_MIN: usize = 4096;
 /// several times slower.
 pub const GZIP_LEVEL: u32 = 1;
 
-/// Worker threads that one client may occupy. Its further requests wait.
+/// Worker threads that one client may occupy with `/metrics`, compression and the like. Its further
+/// requests wait.
 pub const CALLS_MAX: usize = 4;
 
 /// Server timeouts, adjustable so that tests can shorten them.

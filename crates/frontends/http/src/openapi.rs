@@ -1,7 +1,7 @@
 //! Completes the OpenAPI document with the typed endpoints and the access rules.
 
 use crate::access::PUBLIC_PATHS;
-use peermon_api::{EndpointInfo, Method, Role, Schemas};
+use peermon_api::{EndpointInfo, Method, Role, Route, Schemas};
 use serde_json::{Value, json};
 
 /// Returns the document that describes the `fixed` routes and `endpoints`.
@@ -16,8 +16,9 @@ pub(crate) fn document(fixed: &utoipa::openapi::OpenApi, endpoints: &[EndpointIn
         }
     }
 
+    let named = document["components"]["schemas"].clone();
     for endpoint in endpoints {
-        add_endpoint(&mut document, endpoint);
+        add_endpoint(&mut document, endpoint, &named);
     }
     let components = json!({ "components": document["components"] });
     correct_schemas(&mut document, &components);
@@ -50,7 +51,7 @@ fn correct_schemas(value: &mut Value, components: &Value) {
     }
 }
 
-fn add_endpoint(document: &mut Value, endpoint: &EndpointInfo) {
+fn add_endpoint(document: &mut Value, endpoint: &EndpointInfo, named: &Value) {
     let route = endpoint.route;
     let mut referenced = Schemas::new();
     let [request, response] = (endpoint.schemas)(&mut referenced).map(|schema| json!(schema));
@@ -63,15 +64,13 @@ fn add_endpoint(document: &mut Value, endpoint: &EndpointInfo) {
         *entry = schema;
     }
 
-    let method = if route.method == Method::Query {
-        "get"
-    } else {
-        "post"
-    };
+    let response = with_references(response, named);
+    let method = if route.method.is_get() { "get" } else { "post" };
+    let name = route.path.replace(['{', '}'], "").replace(['/', '-'], "_");
     let text = request["description"].as_str().unwrap_or_default();
     let (summary, description) = text.split_once("\n\n").unwrap_or((text, ""));
     let mut operation = json!({
-        "operationId": format!("{method}_{}", route.path.replace(['/', '-'], "_")),
+        "operationId": format!("{method}_{name}"),
         "summary": summary.replace('\n', " "),
         "description": description,
     });
@@ -89,7 +88,11 @@ fn add_endpoint(document: &mut Value, endpoint: &EndpointInfo) {
         })
     };
     match route.method {
-        Method::Query => operation["parameters"] = parameters(document, &request).into(),
+        Method::Query => operation["parameters"] = parameters(document, &route, &request).into(),
+        Method::Text { .. } => {
+            operation["parameters"] = parameters(document, &route, &request).into();
+            success["content"] = json!({ "text/plain": { "schema": { "type": "string" } } });
+        }
         Method::Raw { content_type, .. } => {
             let bytes = json!({ "schema": { "type": "string", "format": "binary" } });
             success["content"] = json!({ content_type: bytes });
@@ -109,6 +112,18 @@ fn add_endpoint(document: &mut Value, endpoint: &EndpointInfo) {
     document["paths"][format!("/api/v1/{}", route.path)][method] = operation;
 }
 
+/// Replaces a response, or the items of a list, with a reference if it is one of the `named` schemas.
+fn with_references(mut schema: Value, named: &Value) -> Value {
+    if let Some(items) = schema.get_mut("items") {
+        *items = with_references(items.take(), named);
+    }
+    let mut candidates = named.as_object().into_iter().flatten();
+    match candidates.find(|(_, candidate)| **candidate == schema) {
+        Some((name, _)) => json!({ "$ref": format!("#/components/schemas/{name}") }),
+        None => schema,
+    }
+}
+
 fn add_common_fields(operation: &mut Value, role: Option<Role>) {
     let error = json!({ "$ref": "#/components/schemas/ErrorBody" });
     operation["responses"]["default"] = json!({
@@ -121,18 +136,21 @@ fn add_common_fields(operation: &mut Value, role: Option<Role>) {
     }
 }
 
-/// Converts the fields of an object, including flattened ones, to query parameters.
-fn parameters(document: &Value, schema: &Value) -> Vec<Value> {
+/// Converts the fields of an object, including flattened ones, to path and query parameters.
+fn parameters(document: &Value, route: &Route, schema: &Value) -> Vec<Value> {
     let schema = resolve(document, schema);
     let parts = schema["allOf"].as_array().into_iter().flatten();
-    let mut all: Vec<_> = parts.flat_map(|part| parameters(document, part)).collect();
+    let mut all: Vec<_> = parts
+        .flat_map(|part| parameters(document, route, part))
+        .collect();
 
     let required = schema["required"].as_array();
     for (name, field) in schema["properties"].as_object().into_iter().flatten() {
         let field = without_null(field.clone());
+        let is_in_path = route.path_parameters().any(|parameter| parameter == name);
         all.push(json!({
             "name": name,
-            "in": "query",
+            "in": if is_in_path { "path" } else { "query" },
             "description": field["description"].as_str().unwrap_or_default(),
             "required": required.is_some_and(|names| names.contains(&json!(name))),
             "schema": field,

@@ -1,38 +1,30 @@
-//! The fixed routes. Their doc comments become the summaries in the OpenAPI document.
+//! The routes that are not API endpoints. Their doc comments become the summaries in the OpenAPI
+//! document.
 
 use crate::app::{Scope, json_response, to_json};
 use crate::error::{ApiError, ErrorBody};
-use crate::metrics::{self, Format, ScrapeTarget};
-use crate::{assets, endpoints, limits, live, login, openapi, origin, query};
+use crate::metrics::{self, Format};
+use crate::{assets, endpoints, limits, login, openapi, origin};
 use axum::Router;
 use axum::body::Body;
-use axum::extract::Path;
-use axum::extract::rejection::PathRejection;
 use axum::http::{HeaderMap, HeaderValue, Method, StatusCode, Uri, header};
 use axum::response::{IntoResponse, Response};
 use axum::routing::get;
 use peermon_api::signing::Challenge;
 use peermon_api::{
-    Aggregation, BestQuery, BestResponse, Call, ClaimView, DeviceStats, EndpointInfo, Error, Event,
-    HealthResponse, LiveQuery, LiveUpdate, Local, NodeView, NodesQuery, ProcessesResponse, RankBy,
-    ReportKind, ReportRequest, SeriesQuery, SeriesResponse, Status, ZoneView, codec,
+    BestResponse, ClaimView, DeviceStats, EndpointInfo, Error, Event, HealthResponse, LiveUpdate,
+    NodeView, ProcessesResponse, ScrapeTarget, SeriesResponse, Status, ZoneView,
 };
-use std::collections::BTreeMap;
 use std::fmt::Write;
 use std::time::Instant;
 use utoipa::OpenApi;
-use utoipa_axum::router::{OpenApiRouter, UtoipaMethodRouter};
+use utoipa_axum::router::OpenApiRouter;
 use utoipa_axum::routes;
 
 /// Builds the router for the fixed routes and `endpoints`.
 pub(crate) fn router(endpoints: &[EndpointInfo]) -> Router {
-    // Discard each route's schema before building the next. Together they take 1 MB, which the
-    // allocator would retain.
-    let routers = ROUTES
-        .iter()
-        .map(|route| OpenApiRouter::default().routes(route()).split_for_parts().0);
-    routers
-        .fold(endpoints::router(endpoints), Router::merge)
+    Router::from(fixed_routes())
+        .merge(endpoints::router(endpoints))
         .route(login::STYLE_PATH, get(login_style))
         .fallback(static_file)
         .method_not_allowed_fallback(method_not_allowed)
@@ -42,19 +34,14 @@ pub(crate) fn router(endpoints: &[EndpointInfo]) -> Router {
 async fn describe(scope: &Scope) -> Result<serde_json::Value, ApiError> {
     let endpoints = scope.app.endpoints.endpoints();
     scope
-        .call(move |_| openapi::document(&describe_fixed_routes(), &endpoints))
+        .call(move |_| {
+            let fixed = Document::openapi().merge_from(fixed_routes().into_openapi());
+            openapi::document(&fixed, &endpoints)
+        })
         .await
 }
 
-fn describe_fixed_routes() -> utoipa::openapi::OpenApi {
-    let empty = OpenApiRouter::with_openapi(Document::openapi());
-    ROUTES
-        .iter()
-        .fold(empty, |router, route| router.routes(route()))
-        .into_openapi()
-}
-
-/// Top-level metadata of the OpenAPI document.
+/// Top-level metadata of the OpenAPI document, and the responses that it refers to by name.
 #[derive(OpenApi)]
 #[openapi(
     info(
@@ -64,44 +51,37 @@ fn describe_fixed_routes() -> utoipa::openapi::OpenApi {
             values are omitted or null, never zero. Ages are measured from the time a value was \
             sampled on its source node."
     ),
-    components(schemas(Aggregation, ErrorBody, Event, LiveUpdate, RankBy))
+    components(schemas(
+        BestResponse,
+        ClaimView,
+        DeviceStats,
+        ErrorBody,
+        Event,
+        HealthResponse,
+        LiveUpdate,
+        NodeView,
+        ProcessesResponse,
+        ScrapeTarget,
+        SeriesResponse,
+        Status,
+        ZoneView,
+    ))
 )]
 struct Document;
 
-type Route = fn() -> UtoipaMethodRouter;
+fn fixed_routes() -> OpenApiRouter {
+    OpenApiRouter::default()
+        .routes(routes!(index))
+        .routes(routes!(login_form, log_in))
+        .routes(routes!(log_out))
+        .routes(routes!(challenge))
+        .routes(routes!(metrics_node))
+        .routes(routes!(metrics_cluster))
+        .routes(routes!(healthz))
+        .routes(routes!(readyz))
+        .routes(routes!(document))
+}
 
-/// All documented endpoints.
-const ROUTES: &[Route] = &[
-    || routes!(index),
-    || routes!(login_form, log_in),
-    || routes!(log_out),
-    || routes!(challenge),
-    || routes!(nodes),
-    || routes!(node),
-    || routes!(node_processes),
-    || routes!(node_devices),
-    || routes!(node_health),
-    || routes!(node_status),
-    || routes!(node_metrics),
-    || routes!(best),
-    || routes!(claims),
-    || routes!(health),
-    || routes!(processes),
-    || routes!(devices),
-    || routes!(zones),
-    || routes!(series),
-    || routes!(status),
-    || routes!(stream_events),
-    || routes!(stream_live),
-    || routes!(metrics_node),
-    || routes!(metrics_cluster),
-    || routes!(prometheus_targets),
-    || routes!(healthz),
-    || routes!(readyz),
-    || routes!(document),
-];
-
-type NodePath = Result<Path<String>, PathRejection>;
 type ApiResult = Result<Response, ApiError>;
 
 const TEXT: (header::HeaderName, &str) = (header::CONTENT_TYPE, "text/plain; charset=utf-8");
@@ -203,183 +183,6 @@ async fn login_style() -> Response {
     login::style()
 }
 
-/// Lists the nodes in the cluster.
-#[utoipa::path(get, path = "/api/v1/nodes", params(NodesQuery), responses(
-    (status = 200, description = "The nodes", body = Vec<NodeView>)))]
-async fn nodes(scope: Scope, uri: Uri) -> ApiResult {
-    let q = query::nodes(&uri)?;
-    scope.json(move |s| s.nodes(&q)).await
-}
-
-/// Returns a node by name, ID, or an ID prefix of at least 4 digits.
-#[utoipa::path(
-    get,
-    path = "/api/v1/nodes/{node}",
-    params(("node" = String, Path, description = "Node name or ID")),
-    responses(
-        (status = 200, description = "The node", body = NodeView)
-    )
-)]
-async fn node(scope: Scope, path: NodePath) -> ApiResult {
-    let node = node_name(path)?;
-    scope.json(move |s| s.node(&node)).await
-}
-
-/// Fetches the top processes and users of any node.
-#[utoipa::path(get, path = "/api/v1/nodes/{node}/processes",
-    params(("node" = String, Path, description = "Node name or ID")), responses(
-    (status = 200, description = "The top processes and users", body = ProcessesResponse)))]
-async fn node_processes(scope: Scope, path: NodePath) -> ApiResult {
-    report(&scope, Some(node_name(path)?), ReportKind::Processes).await
-}
-
-/// Fetches the device statistics of any node.
-#[utoipa::path(get, path = "/api/v1/nodes/{node}/devices",
-    params(("node" = String, Path, description = "Node name or ID")), responses(
-    (status = 200, description = "The device statistics", body = DeviceStats)))]
-async fn node_devices(scope: Scope, path: NodePath) -> ApiResult {
-    report(&scope, Some(node_name(path)?), ReportKind::Devices).await
-}
-
-/// Fetches the probe results of any node.
-#[utoipa::path(get, path = "/api/v1/nodes/{node}/health",
-    params(("node" = String, Path, description = "Node name or ID")), responses(
-    (status = 200, description = "The probe results", body = HealthResponse)))]
-async fn node_health(scope: Scope, path: NodePath) -> ApiResult {
-    report(&scope, Some(node_name(path)?), ReportKind::Health).await
-}
-
-/// Fetches the daemon status of any node.
-#[utoipa::path(get, path = "/api/v1/nodes/{node}/status",
-    params(("node" = String, Path, description = "Node name or ID")), responses(
-    (status = 200, description = "The daemon status", body = Status)))]
-async fn node_status(scope: Scope, path: NodePath) -> ApiResult {
-    report(&scope, Some(node_name(path)?), ReportKind::Status).await
-}
-
-/// Fetches the Prometheus metrics of any node.
-#[utoipa::path(get, path = "/api/v1/nodes/{node}/metrics",
-    params(("node" = String, Path, description = "Node name or ID")), responses(
-    (status = 200, description = "Prometheus text", body = String, content_type = "text/plain")))]
-async fn node_metrics(scope: Scope, path: NodePath) -> ApiResult {
-    let route = peermon_api::Route::query("prometheus/text");
-    let request = BTreeMap::from([("node".to_string(), node_name(path)?)]);
-    let request = codec::encode_request(&route, &request)?;
-    let json = endpoints::fetch(&scope, route, request).await?;
-    let text: String = codec::decode_response(&route, &json)?;
-    let content_type = Format::negotiate("").content_type();
-    Ok(([(header::CONTENT_TYPE, content_type)], text).into_response())
-}
-
-async fn report(scope: &Scope, node: Option<String>, kind: ReportKind) -> ApiResult {
-    let request = codec::encode_request(&ReportRequest::ROUTE, &ReportRequest { kind, node })?;
-    Ok(endpoints::call(scope, ReportRequest::ROUTE, request).await?)
-}
-
-fn node_name(path: NodePath) -> Result<String, Error> {
-    path.map(|Path(node)| node)
-        .map_err(|e| Error::BadRequest(format!("invalid node name in the URL: {e}")))
-}
-
-/// Ranks the eligible nodes for a job, best first.
-#[utoipa::path(get, path = "/api/v1/best", params(BestQuery), responses(
-    (status = 200, description = "The ranking", body = BestResponse)))]
-async fn best(scope: Scope, uri: Uri) -> ApiResult {
-    let q = query::best(&uri)?;
-    scope.json(move |s| s.best(&q)).await
-}
-
-/// Lists the zones, starting with the local one.
-#[utoipa::path(get, path = "/api/v1/zones", responses(
-    (status = 200, description = "The zones", body = Vec<ZoneView>)))]
-async fn zones(scope: Scope) -> ApiResult {
-    scope.json(|s| s.zones()).await
-}
-
-/// Returns the recent history of vitals.
-#[utoipa::path(get, path = "/api/v1/series", params(SeriesQuery), responses(
-    (status = 200, description = "One series per node and metric", body = SeriesResponse)))]
-async fn series(scope: Scope, uri: Uri) -> ApiResult {
-    let q = query::series(&uri)?;
-    scope.json(move |s| s.series(&q)).await
-}
-
-/// Returns the daemon's status, resource usage and counters.
-#[utoipa::path(get, path = "/api/v1/status", responses(
-    (status = 200, description = "The daemon's status", body = Status)))]
-async fn status(scope: Scope) -> ApiResult {
-    let mut http_counters = scope.app.counters.qualified();
-    let merged_status = move |s: &dyn Local| {
-        let mut status = s.status()?;
-        status.counters.append(&mut http_counters);
-        Ok(status)
-    };
-    scope.json(merged_status).await
-}
-
-/// Streams membership and record changes as server-sent events.
-#[utoipa::path(
-    get,
-    path = "/api/v1/events",
-    responses(
-        (
-            status = 200,
-            description = "`member`, `record` and `lost` events, each containing an `Event`",
-            content_type = "text/event-stream"
-        )
-    )
-)]
-async fn stream_events(scope: Scope) -> ApiResult {
-    live::events(&scope)
-}
-
-/// Streams the node table and then its changes as server-sent events.
-#[utoipa::path(
-    get,
-    path = "/api/v1/live",
-    params(LiveQuery),
-    responses(
-        (
-            status = 200,
-            description = "`live` events, each containing a `LiveUpdate`",
-            content_type = "text/event-stream"
-        )
-    )
-)]
-async fn stream_live(scope: Scope, uri: Uri) -> ApiResult {
-    live::updates(scope, query::live(&uri)?).await
-}
-
-/// Lists the processes and users that use the most resources on this host.
-#[utoipa::path(get, path = "/api/v1/processes", responses(
-    (status = 200, description = "Usage by process, user and GPU", body = ProcessesResponse),
-))]
-async fn processes(scope: Scope) -> ApiResult {
-    report(&scope, None, ReportKind::Processes).await
-}
-
-/// Returns this host's CPU, memory, disk, file system and network statistics.
-#[utoipa::path(get, path = "/api/v1/devices", responses(
-    (status = 200, description = "Statistics for each device", body = DeviceStats)))]
-async fn devices(scope: Scope) -> ApiResult {
-    report(&scope, None, ReportKind::Devices).await
-}
-
-/// Returns the results of self-probes and peer probes.
-#[utoipa::path(get, path = "/api/v1/health", responses(
-    (status = 200, description = "The probe results", body = HealthResponse),
-))]
-async fn health(scope: Scope) -> ApiResult {
-    report(&scope, None, ReportKind::Health).await
-}
-
-/// Lists all active claims in the cluster.
-#[utoipa::path(get, path = "/api/v1/claims", responses(
-    (status = 200, description = "The claims", body = Vec<ClaimView>)))]
-async fn claims(scope: Scope) -> ApiResult {
-    scope.json(|s| s.claims()).await
-}
-
 /// Exports this host's and this daemon's metrics for Prometheus.
 #[utoipa::path(
     get,
@@ -395,10 +198,7 @@ async fn claims(scope: Scope) -> ApiResult {
 )]
 async fn metrics_node(scope: Scope, headers: HeaderMap) -> ApiResult {
     let format = Format::negotiate(accept(&headers));
-    let http = scope.app.counters.snapshot();
-    let text = scope
-        .call(move |s| metrics::node(s, &http).map(|f| f.render(format)))
-        .await??;
+    let text = scope.call(move |s| metrics::node(s, format)).await?;
     Ok(([(header::CONTENT_TYPE, format.content_type())], text).into_response())
 }
 
@@ -417,21 +217,8 @@ async fn metrics_node(scope: Scope, headers: HeaderMap) -> ApiResult {
 )]
 async fn metrics_cluster(scope: Scope, headers: HeaderMap) -> ApiResult {
     let format = Format::negotiate(accept(&headers));
-    let text = scope
-        .call(move |s| metrics::cluster(s).map(|f| f.render(format)))
-        .await??;
+    let text = scope.call(move |s| metrics::cluster(s, format)).await??;
     Ok(([(header::CONTENT_TYPE, format.content_type())], text).into_response())
-}
-
-/// Lists the nodes for Prometheus HTTP service discovery.
-#[utoipa::path(get, path = "/api/v1/prometheus/targets", params(NodesQuery), responses(
-    (status = 200, description = "One target per node", body = Vec<ScrapeTarget>)))]
-async fn prometheus_targets(scope: Scope, uri: Uri, headers: HeaderMap) -> ApiResult {
-    let q = query::nodes(&uri)?;
-    let host = headers.get(header::HOST).and_then(|v| v.to_str().ok());
-    let host = host.unwrap_or("localhost").to_string();
-    let targets = move |s: &dyn Local| Ok(metrics::scrape_targets(&s.nodes(&q)?, &host));
-    scope.json(targets).await
 }
 
 /// Checks that the HTTP server is running.
@@ -503,7 +290,7 @@ async fn method_not_allowed(method: Method, uri: Uri) -> ApiError {
     )
 }
 
-fn accept(headers: &HeaderMap) -> &str {
+pub(crate) fn accept(headers: &HeaderMap) -> &str {
     headers
         .get(header::ACCEPT)
         .and_then(|v: &HeaderValue| v.to_str().ok())

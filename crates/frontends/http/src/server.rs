@@ -42,7 +42,7 @@ pub struct Config {
 
 /// The daemon behind a server.
 pub struct Backend {
-    /// The cluster table.
+    /// The source of `/metrics` and `/readyz`.
     pub service: Arc<dyn Local>,
     /// The typed endpoints, which must all be registered already.
     pub endpoints: Arc<dyn Dispatch>,
@@ -170,6 +170,13 @@ impl Server {
     /// Returns the number of `requests` and the number of errors by reason.
     pub fn counters(&self) -> BTreeMap<&'static str, u64> {
         self.app.counters.snapshot()
+    }
+
+    /// Returns a function that lists the counters under their names in the daemon's status, such as
+    /// `http.requests` and `http.refused.not_found`.
+    pub fn status_counters(&self) -> impl Fn() -> Vec<(String, u64)> + Send + use<> {
+        let counters = self.app.counters.clone();
+        move || counters.qualified()
     }
 
     /// Stops the server and removes the socket file.

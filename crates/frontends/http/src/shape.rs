@@ -1,9 +1,9 @@
-//! Rejects two kinds of invalid request that serde would accept: an array in place of a struct,
-//! whose meaning would depend on the order of the fields, and an empty value for a number.
+//! Checks requests against their schema, where serde would accept an invalid one or explain it
+//! poorly. For example, serde reads an array as a struct, and an empty number as a missing one.
 
 use peermon_api::{EndpointInfo, Error, Schemas};
 use serde_json::{Value, json};
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 /// Bounds the descent into recursive schemas.
 const DEPTH_MAX: usize = 8;
@@ -12,10 +12,21 @@ const DEPTH_MAX: usize = 8;
 #[derive(Default)]
 pub(crate) struct Shape {
     is_object: bool,
-    is_number_or_boolean: bool,
+    kind: Kind,
     fields: BTreeMap<String, Shape>,
     /// The shape of the values of a map.
     values: Option<Box<Shape>>,
+}
+
+#[derive(Clone, Copy, Default, PartialEq)]
+enum Kind {
+    Boolean,
+    Integer,
+    Unsigned,
+    Number,
+    List,
+    #[default]
+    Other,
 }
 
 impl Shape {
@@ -25,19 +36,31 @@ impl Shape {
         Shape::default().with(&json!(request), &named, DEPTH_MAX)
     }
 
-    pub(crate) fn check_query(&self, query: &str) -> Result<(), Error> {
-        for pair in query.split('&') {
-            let name = pair.strip_suffix('=').unwrap_or(pair);
-            if self
-                .fields
-                .get(name)
-                .is_some_and(|field| field.is_number_or_boolean)
-            {
-                let message = format!("invalid request: {name} is empty; give a value or omit it");
-                return Err(Error::BadRequest(message));
+    /// Checks a query string, and returns it with each boolean as `true` or `false`.
+    ///
+    /// Unknown parameters are left to the endpoint.
+    pub(crate) fn check_query(&self, query: &str) -> Result<String, Error> {
+        let mut checked = Vec::new();
+        let mut seen = BTreeSet::new();
+        for pair in query.split('&').filter(|pair| !pair.is_empty()) {
+            let decoded: Vec<(String, String)> =
+                serde_urlencoded::from_str(pair).unwrap_or_default();
+            for (name, mut value) in decoded {
+                if let Some(field) = self.fields.get(&name) {
+                    if field.kind != Kind::List && !seen.insert(name.clone()) {
+                        let message = format!("parameter {name} must not be repeated");
+                        return Err(Error::BadRequest(message));
+                    }
+                    // A name without a value turns an option on.
+                    if field.kind == Kind::Boolean && !pair.contains('=') {
+                        value = "true".into();
+                    }
+                    value = field.kind.check(&name, value)?;
+                }
+                checked.push((name, value));
             }
         }
-        Ok(())
+        Ok(serde_urlencoded::to_string(checked).expect("pairs of strings can be encoded"))
     }
 
     /// Checks a JSON body. Syntax errors are left to the endpoint.
@@ -73,14 +96,26 @@ impl Shape {
             .as_str()
             .and_then(|uri| uri.rsplit('/').next());
         if let Some((_, target)) = named.iter().find(|(name, _)| Some(&**name) == reference) {
-            return self.with(&json!(target), named, depth);
+            let mut shape = self.with(&json!(target), named, depth);
+            // A named type may have a syntax of its own, such as `5m` for a number of seconds.
+            if shape.kind != Kind::List {
+                shape.kind = Kind::Other;
+            }
+            return shape;
         }
         if let Some(inner) = crate::openapi::optional_inner(schema) {
             return self.with(inner, named, depth);
         }
 
         let kind = schema["type"].as_str().or(schema["type"][0].as_str());
-        self.is_number_or_boolean = matches!(kind, Some("number" | "integer" | "boolean"));
+        self.kind = match kind {
+            Some("boolean") => Kind::Boolean,
+            Some("integer") if schema["minimum"].as_f64() >= Some(0.0) => Kind::Unsigned,
+            Some("integer") => Kind::Integer,
+            Some("number") => Kind::Number,
+            Some("array") => Kind::List,
+            _ => Kind::Other,
+        };
         let child = |schema| Shape::default().with(schema, named, depth);
         for (name, field) in schema["properties"].as_object().into_iter().flatten() {
             self.fields.insert(name.clone(), child(field));
@@ -90,6 +125,25 @@ impl Shape {
 
         let flattened = schema["allOf"].as_array().into_iter().flatten();
         flattened.fold(self, |shape, part| shape.with(part, named, depth))
+    }
+}
+
+impl Kind {
+    /// Checks the value of the query parameter `name`, and returns it as serde expects it.
+    fn check(self, name: &str, value: String) -> Result<String, Error> {
+        let expected = match (self, value.as_str()) {
+            (Kind::Boolean, "true" | "1" | "on") => return Ok("true".into()),
+            (Kind::Boolean, "false" | "0") => return Ok("false".into()),
+            (Kind::Boolean, _) => "true or false",
+            (Kind::Integer, text) if text.parse::<i64>().is_err() => "an integer",
+            (Kind::Unsigned, text) if text.parse::<u64>().is_err() => "a non-negative integer",
+            (Kind::Number, text) if text.parse::<f64>().is_err() => "a number",
+            _ => return Ok(value),
+        };
+        let shown: String = value.chars().take(40).collect();
+        Err(Error::BadRequest(format!(
+            "invalid {name} {shown:?}: expected {expected}"
+        )))
     }
 }
 
@@ -104,10 +158,20 @@ mod tests {
     use utoipa::{PartialSchema, ToSchema};
 
     #[test]
+    fn named_number_may_be_written_as_text() {
+        let named = vec![("Seconds".to_string(), f64::schema())];
+        let last = json!({ "$ref": "#/components/schemas/Seconds" });
+        let request = json!({ "properties": { "last": last } });
+        let shape = Shape::default().with(&request, &named, DEPTH_MAX);
+        assert_eq!(shape.check_query("last=5m"), Ok("last=5m".into()));
+    }
+
+    #[test]
     fn arrays_for_structs_and_empty_numbers_are_rejected() {
         let shape = Shape::of_request(&EndpointInfo {
             route: ChooseRequest::ROUTE,
             streaming: false,
+            event_name: |_| None,
             schemas: |named| {
                 ChooseRequest::schemas(named);
                 [ChooseRequest::schema(), ChooseRequest::schema()]

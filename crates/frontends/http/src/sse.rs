@@ -7,7 +7,7 @@ use crate::limits;
 use axum::body::Body;
 use axum::response::{IntoResponse, Response};
 use futures_util::{FutureExt, StreamExt, future, stream};
-use peermon_api::{Error, Stream};
+use peermon_api::{Error, Route, Stream};
 use std::convert::Infallible;
 use std::sync::Arc;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
@@ -26,18 +26,17 @@ pub(crate) struct StreamPermit {
 }
 
 impl StreamPermit {
-    /// Reserves a stream, or returns [`Error::TooMany`].
-    pub(crate) fn acquire(scope: &Scope) -> Result<StreamPermit, Error> {
+    /// Reserves a stream from `route`, or returns [`Error::TooMany`].
+    pub(crate) fn acquire(scope: &Scope, route: &Route) -> Result<StreamPermit, Error> {
         let empty = StreamPermit {
             scope: scope.clone(),
             permits: Vec::new(),
         };
-        empty.with(&scope.quota.streams, scope.quota.streams_max)
-    }
-
-    /// Reserves a stream that follows the whole cluster table.
-    pub(crate) fn acquire_for_table(scope: &Scope) -> Result<StreamPermit, Error> {
-        Self::acquire(scope)?.with(&scope.quota.table_streams, limits::SUBSCRIBERS_MAX)
+        let permit = empty.with(&scope.quota.streams, scope.quota.streams_max)?;
+        if route.is_table_stream {
+            return permit.with(&scope.quota.table_streams, limits::SUBSCRIBERS_MAX);
+        }
+        Ok(permit)
     }
 
     /// Returns a response that lasts until `events` ends or fails, the client disconnects, its

@@ -1,6 +1,6 @@
 //! The history screen: charts of one node's stored metrics over a chosen period.
 
-use peermon_api::history::{HistoryQuery, HistoryResponse, StoredEventsQuery};
+use peermon_api::history::{HistoryQuery, HistoryResponse, HistorySeries, StoredEventsQuery};
 use peermon_api::{Connection, ConnectionExt, JournalEvent};
 use peermon_model::Timestamp;
 use ratatui::crossterm::event::KeyCode;
@@ -15,29 +15,104 @@ pub(crate) const PERIODS: [(&str, u64); 6] = [
     ("7d", 10_080),
     ("30d", 43_200),
 ];
-/// The tabs and their selectors.
-pub(crate) const TABS: [(&str, &[&str]); 7] = [
-    (
-        "Main",
-        &[
-            "cpu.busy",
-            "load.1",
-            "mem.available",
-            "disk.busy",
-            "net.rx.rate",
-            "net.tx.rate",
+/// A group of charts.
+pub(crate) struct Tab {
+    pub(crate) name: &'static str,
+    /// The label that names the device or user of each chart.
+    label: &'static str,
+    /// The metrics, each with the text that follows the label's value in the title.
+    metrics: &'static [(&'static str, &'static str)],
+}
+
+pub(crate) const TABS: [Tab; 7] = [
+    Tab {
+        name: "Main",
+        label: "",
+        metrics: &[
+            ("peermon_cpu_busy_ratio", "cpu.busy"),
+            ("peermon_load_1", "load.1"),
+            ("peermon_mem_available_bytes", "mem.available"),
+            ("peermon_disk_busy_ratio", "disk.busy"),
+            ("peermon_net_rx_bytes_per_second", "net.rx.rate"),
+            ("peermon_net_tx_bytes_per_second", "net.tx.rate"),
         ],
-    ),
-    ("CPUs", &["cpu.*.busy"]),
-    ("Disks", &["disk.*.read.rate", "disk.*.write.rate"]),
-    ("Network", &["net.*.rx.rate", "net.*.tx.rate"]),
-    ("Space", &["fs.*.used"]),
-    ("GPUs", &["gpu.*.busy", "gpu.*.mem.used"]),
-    ("Users", &["user.cpus", "user.mem"]),
+    },
+    Tab {
+        name: "CPUs",
+        label: "cpu",
+        metrics: &[("peermon_cpu_thread_busy_ratio", "busy")],
+    },
+    Tab {
+        name: "Disks",
+        label: "device",
+        metrics: &[
+            ("peermon_disk_read_bytes_per_second", "read"),
+            ("peermon_disk_write_bytes_per_second", "written"),
+        ],
+    },
+    Tab {
+        name: "Network",
+        label: "device",
+        metrics: &[
+            ("peermon_network_receive_bytes_per_second", "received"),
+            ("peermon_network_transmit_bytes_per_second", "sent"),
+        ],
+    },
+    Tab {
+        name: "Space",
+        label: "mountpoint",
+        metrics: &[("peermon_filesystem_used_ratio", "used")],
+    },
+    Tab {
+        name: "GPUs",
+        label: "gpu",
+        metrics: &[
+            ("peermon_gpu_device_busy_ratio", "busy"),
+            ("peermon_gpu_device_mem_used_bytes", "memory"),
+        ],
+    },
+    Tab {
+        name: "Users",
+        label: "user",
+        metrics: &[
+            ("peermon_user_cpus", "CPUs"),
+            ("peermon_user_memory_bytes", "memory"),
+        ],
+    },
 ];
 /// About the number of dots across a chart.
 const POINTS: u32 = 240;
 pub(crate) const REFRESH_INTERVAL: Duration = Duration::from_secs(10);
+
+impl Tab {
+    /// Returns the title of a series' chart, such as `eth0 sent` or `CPU 3 busy`.
+    pub(crate) fn title(&self, series: &HistorySeries) -> String {
+        let subject = self.subject(series);
+        let measure = self.position(series).map_or("", |i| self.metrics[i].1);
+        match self.label {
+            "" => measure.into(),
+            "cpu" | "gpu" => format!("{} {subject} {measure}", self.label.to_uppercase()),
+            _ => format!("{subject} {measure}"),
+        }
+    }
+
+    /// Puts the charts of each device together, and numbered devices in numerical order.
+    fn sort(&self, series: &mut [HistorySeries]) {
+        series.sort_by_cached_key(|series| {
+            let subject = self.subject(series);
+            let number = subject.parse::<u32>().ok();
+            (number, subject.to_string(), self.position(series))
+        });
+    }
+
+    fn subject<'a>(&self, series: &'a HistorySeries) -> &'a str {
+        series.labels.get(self.label).map_or("", String::as_str)
+    }
+
+    fn position(&self, series: &HistorySeries) -> Option<usize> {
+        (self.metrics.iter()).position(|(metric, _)| *metric == series.metric)
+    }
+}
 
 /// What the history screen asks the daemon for.
 #[derive(Clone, PartialEq, Eq, Debug)]
@@ -137,11 +212,12 @@ impl Charts {
 pub(crate) fn fetch(daemon: &dyn Connection, request: ChartRequest) -> ChartData {
     let (nodes, to) = (Some(request.node.clone()), request.to);
     let last = Some(PERIODS[request.period].1 as f64 * 60.0);
-    let history = daemon.call(&HistoryQuery {
-        selector: TABS[request.tab]
-            .1
+    let tab = &TABS[request.tab];
+    let mut history = daemon.call(&HistoryQuery {
+        selector: tab
+            .metrics
             .iter()
-            .map(ToString::to_string)
+            .map(|(metric, _)| (*metric).into())
             .collect(),
         nodes: nodes.clone(),
         to,
@@ -150,6 +226,9 @@ pub(crate) fn fetch(daemon: &dyn Connection, request: ChartRequest) -> ChartData
         bands: true,
         ..HistoryQuery::default()
     });
+    if let Ok(history) = &mut history {
+        tab.sort(&mut history.series);
+    }
 
     let kind = request.event_kind.into();
     let events = daemon.call(&StoredEventsQuery {
@@ -170,6 +249,34 @@ pub(crate) fn fetch(daemon: &dyn Connection, request: ChartRequest) -> ChartData
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    fn titles(tab: &Tab, subjects: &[&str]) -> Vec<String> {
+        let mut series = Vec::new();
+        for (metric, _) in tab.metrics {
+            series.extend(subjects.iter().map(|subject| HistorySeries {
+                node: "n1".into(),
+                metric: (*metric).into(),
+                labels: [(tab.label.into(), (*subject).into())].into(),
+                unit: peermon_model::Unit::None,
+                kind: peermon_model::Kind::Gauge,
+                points: Vec::new(),
+                bands: Vec::new(),
+                forecast: None,
+            }));
+        }
+        tab.sort(&mut series);
+        series.iter().map(|series| tab.title(series)).collect()
+    }
+
+    #[test]
+    fn charts_are_named_and_ordered_by_device() {
+        let [_, cpus, disks, ..] = &TABS;
+        assert_eq!(titles(cpus, &["10", "2"]), ["CPU 2 busy", "CPU 10 busy"]);
+        assert_eq!(
+            titles(disks, &["sda", "sdb"]),
+            ["sda read", "sda written", "sdb read", "sdb written"]
+        );
+    }
 
     #[test]
     fn panning_ignores_old_answers_and_returns_to_the_present() {

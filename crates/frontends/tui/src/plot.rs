@@ -21,7 +21,7 @@ pub enum Ink {
     Event,
 }
 
-/// A chart of series that share a unit.
+/// A chart of series that share a unit. Values that are not finite leave gaps.
 #[derive(Debug)]
 pub struct Plot<'a> {
     /// The lines. A single series is drawn with its band.
@@ -84,6 +84,7 @@ impl Plot<'_> {
                 .iter()
                 .map(|p| p.0)
                 .zip(series.bands.iter().copied())
+                .filter(|(_, (min, max))| min.is_finite() && max.is_finite())
         })
     }
 
@@ -99,7 +100,8 @@ impl Plot<'_> {
             .filter_map(|series| Some(series.forecast?.value));
         let values = points
             .chain(forecasts)
-            .chain(self.band().map(|(_, band)| band.1));
+            .chain(self.band().map(|(_, band)| band.1))
+            .filter(|value| value.is_finite());
         let (low, high) = values.fold((0.0, 0.0), |(low, high), v: f64| (v.min(low), v.max(high)));
         low..if high > low { high } else { low + 1.0 }
     }
@@ -207,6 +209,10 @@ impl Canvas {
 
         let mut previous: Option<(Timestamp, f64)> = None;
         for &point in &series.points {
+            if !point.1.is_finite() {
+                previous = None;
+                continue;
+            }
             let from = previous
                 .replace(point)
                 .filter(|from| point.0.since(from.0) <= gap);
@@ -256,9 +262,9 @@ mod tests {
     #[test]
     fn chart_shows_the_line_its_band_a_gap_and_an_event() {
         let times = [0, 1, 2, 3, 4, 5, 14, 15];
-        let series = HistorySeries {
+        let mut series = HistorySeries {
             node: "n1".into(),
-            metric: "load.1".into(),
+            metric: "node_load1".into(),
             labels: [].into(),
             unit: Unit::Count,
             kind: peermon_model::Kind::Gauge,
@@ -268,6 +274,12 @@ mod tests {
                 .into(),
             forecast: None,
         };
+        for (time, value) in [(8, f64::INFINITY), (9, f64::NAN), (10, f64::NEG_INFINITY)] {
+            series
+                .points
+                .insert(time - 2, (Timestamp::from_seconds(time as f64), value));
+            series.bands.insert(time - 2, (value, value));
+        }
         let range = Timestamp(0)..Timestamp(16_000_000);
         let plot = Plot {
             series: &[&series],

@@ -1,14 +1,13 @@
 //! The shared unit formatters, and formatting by metric name.
 
 pub(crate) use peermon_model::units::*;
-use peermon_model::{Registry, Unit};
-use std::sync::LazyLock;
+use peermon_model::{Unit, facts, vitals};
 
 /// Formats a value in the unit of the built-in vital or fact `name`, or else as a plain number.
 pub(crate) fn value(name: &str, n: f64) -> String {
-    static REGISTRY: LazyLock<Registry> = LazyLock::new(|| Registry::new([]));
-    match REGISTRY.resolve(name) {
-        Some((metric, _)) => format_metric(metric, n),
+    let vital = vitals::find(name).map(|vital| vital.metric.unit);
+    match vital.or_else(|| Some(facts::resolve(name)?.0.unit)) {
+        Some(unit) => format_metric(name, unit, n),
         None => format(Unit::None, n),
     }
 }

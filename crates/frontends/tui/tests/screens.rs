@@ -831,7 +831,7 @@ fn history_screen_shows_charts_and_events_at_any_size() {
     let history = serde_json::json!({
         "from": 0, "to": 600, "step": 60, "unanswered": [],
         "series": [{
-            "node": "n1", "metric": "load.1", "labels": {}, "unit": "count", "kind": "gauge",
+            "node": "n1", "metric": "peermon_load_1", "labels": {}, "unit": "count", "kind": "gauge",
             "points": [[0, 1], [60, 3]], "bands": [[0, 9], [3, 3]],
         }],
     });

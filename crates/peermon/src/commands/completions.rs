@@ -8,8 +8,10 @@ use crate::{Failure, group, sort};
 use clap::{Arg, Command};
 use clap_complete::env::Shells;
 use clap_complete::{ArgValueCompleter, CompleteEnv, CompletionCandidate, Shell};
-use peermon_api::{NodeView, NodesQuery, Service};
-use peermon_model::vitals::VITALS;
+use peermon_api::{ConnectionExt, NodeView, NodesQuery, Service};
+use peermon_client::Client;
+use peermon_history::api::StoredMetricsQuery;
+use peermon_model::{Registry, names};
 use std::collections::BTreeSet;
 use std::ffi::OsStr;
 use std::time::Duration;
@@ -51,6 +53,13 @@ pub(crate) fn complete_if_requested(command: fn() -> Command) {
         .complete();
 }
 
+/// What the daemon knows.
+#[derive(Default)]
+struct Known {
+    nodes: Vec<NodeView>,
+    stored_metrics: Vec<String>,
+}
+
 /// A kind of name that can be completed.
 #[derive(Clone, Copy)]
 enum Names {
@@ -59,7 +68,7 @@ enum Names {
     Groups,
     Labels,
     Zones,
-    Vitals,
+    Series,
     Metrics,
     SortKeys,
 }
@@ -73,46 +82,49 @@ impl Names {
             "GROUP" => Names::Groups,
             "KEY[=VALUE]" => Names::Labels,
             "ZONE" => Names::Zones,
-            "SELECTOR" => Names::Vitals,
+            "SELECTOR" => Names::Series,
             "EXPR" => Names::Metrics,
             "COLUMN|METRIC" => Names::SortKeys,
             _ => return None,
         })
     }
 
-    fn list(self, nodes: &[NodeView]) -> BTreeSet<String> {
+    fn list(self, known: &Known) -> BTreeSet<String> {
+        let nodes = &known.nodes;
         let mut names = BTreeSet::new();
         match self {
             Names::Nodes => names.extend(nodes.iter().map(|node| node.name.clone())),
             Names::NodesAndGroups => {
-                names.extend(Names::Nodes.list(nodes));
-                names.extend(Names::Groups.list(nodes).iter().map(|g| format!("@{g}")));
+                names.extend(Names::Nodes.list(known));
+                names.extend(Names::Groups.list(known).iter().map(|g| format!("@{g}")));
             }
             Names::Groups => {
                 names.extend(group::BUILTIN_GROUPS.iter().map(|g| g.0.to_string()));
-                names.extend(Names::Labels.list(nodes));
+                names.extend(Names::Labels.list(known));
             }
             Names::Labels => names.extend(nodes.iter().flat_map(group::from_labels)),
             Names::Zones => names.extend(nodes.iter().map(|node| node.zone.clone())),
-            Names::Vitals => {
-                names.extend(VITALS.iter().map(|vital| vital.metric.name.to_string()));
-                names.extend(nodes.iter().flat_map(|node| node.vitals.keys().cloned()));
+            Names::Series => {
+                let lists = peermon_collector::metric_lists().chain([peermon_agent::EBPF_METRICS]);
+                names.extend(Registry::new(lists).iter().map(|m| m.name.to_string()));
+                names.extend(names::aliases().map(|(alias, _)| alias.into()));
+                names.extend(known.stored_metrics.iter().cloned());
             }
             Names::Metrics => {
                 names.extend(sort::builtin_metrics().map(String::from));
-                names.extend(Names::Vitals.list(nodes));
+                names.extend(nodes.iter().flat_map(|node| node.vitals.keys().cloned()));
                 names.extend(nodes.iter().flat_map(|node| node.facts.keys().cloned()));
             }
             Names::SortKeys => {
                 names.extend(sort::column_names().map(String::from));
-                names.extend(Names::Metrics.list(nodes));
+                names.extend(Names::Metrics.list(known));
             }
         }
         names
     }
 
     /// Completes the last name in `typed`, which may be an expression or a node set.
-    fn complete(self, typed: &str, nodes: &[NodeView]) -> Vec<String> {
+    fn complete(self, typed: &str, known: &Known) -> Vec<String> {
         let head = typed.trim_end_matches(|c: char| match self {
             Names::Metrics | Names::SortKeys => c.is_alphanumeric() || "._".contains(c),
             Names::NodesAndGroups => !",!&^".contains(c),
@@ -120,7 +132,7 @@ impl Names {
         });
         let partial = &typed[head.len()..];
 
-        self.list(nodes)
+        self.list(known)
             .iter()
             .filter(|name| name.starts_with(partial) && is_shell_safe(name))
             .map(|name| format!("{head}{name}"))
@@ -143,8 +155,8 @@ fn with_completers(command: Command) -> Command {
         };
         arg.add(ArgValueCompleter::new(move |typed: &OsStr| {
             // Built-in names still complete without a daemon.
-            let nodes = fetch_nodes().unwrap_or_default();
-            let candidates = names.complete(&typed.to_string_lossy(), &nodes);
+            let known = fetch(names).unwrap_or_default();
+            let candidates = names.complete(&typed.to_string_lossy(), &known);
             candidates
                 .into_iter()
                 .map(CompletionCandidate::new)
@@ -153,8 +165,19 @@ fn with_completers(command: Command) -> Command {
     })
 }
 
-/// Lists the nodes, honouring `--api` and `--token-file` in the line being completed.
-fn fetch_nodes() -> Result<Vec<NodeView>, Failure> {
+/// Fetches what is needed to complete `names`.
+fn fetch(names: Names) -> Result<Known, Failure> {
+    let client = connect()?;
+    let mut known = Known::default();
+    match names {
+        Names::Series => known.stored_metrics = client.call(&StoredMetricsQuery {})?,
+        _ => known.nodes = client.nodes(&NodesQuery::default())?,
+    }
+    Ok(known)
+}
+
+/// Connects to the daemon, honouring `--api` and `--token-file` in the line being completed.
+fn connect() -> Result<Client, Failure> {
     let value_of = |flag: &str| std::env::args_os().skip_while(|arg| arg != flag).nth(1);
     let connection = ConnectArgs {
         admin_key: None,
@@ -162,7 +185,7 @@ fn fetch_nodes() -> Result<Vec<NodeView>, Failure> {
         api: value_of("--api").and_then(|api| api.into_string().ok()),
         token_file: value_of("--token-file").map(Into::into),
     };
-    Ok(connect_with_timeout(&connection, DAEMON_TIMEOUT)?.nodes(&NodesQuery::default())?)
+    connect_with_timeout(&connection, DAEMON_TIMEOUT)
 }
 
 #[cfg(test)]
@@ -170,10 +193,12 @@ mod tests {
     use super::*;
     use crate::testing::FakeService;
 
-    fn nodes() -> Vec<NodeView> {
-        FakeService::five_nodes()
-            .nodes(&NodesQuery::default())
-            .expect("node list")
+    fn known() -> Known {
+        let nodes = FakeService::five_nodes().nodes(&NodesQuery::default());
+        Known {
+            nodes: nodes.expect("node list"),
+            stored_metrics: vec!["http_requests_total".into()],
+        }
     }
 
     #[test]
@@ -183,21 +208,27 @@ mod tests {
             (Names::NodesAndGroups, "here-1,@id", "here-1,@idle"),
             (Names::Groups, "ro", "room"),
             (Names::Zones, "", "here"),
-            (Names::Vitals, "mem.tot", ""),
+            (Names::Series, "mem.tot", "mem.total"),
+            (Names::Series, "node_load1", "node_load1 node_load15"),
+            (Names::Series, "http", "http_requests_total"),
             (Names::Metrics, "load.1<1&&mem.tot", "load.1<1&&mem.total"),
             (Names::Metrics, "label.", "label.room"),
             (Names::SortKeys, "-fs.used", "-fs.used.max"),
         ] {
-            assert_eq!(names.complete(typed, &nodes()).join(" "), expected);
+            assert_eq!(names.complete(typed, &known()).join(" "), expected);
         }
     }
 
     #[test]
     fn names_with_shell_syntax_are_not_offered() {
-        let mut nodes = nodes();
-        for (node, name) in nodes.iter_mut().zip(["$(reboot)", "a;b", "-rf", "a\u{1b}"]) {
+        let mut known = known();
+        for (node, name) in known
+            .nodes
+            .iter_mut()
+            .zip(["$(reboot)", "a;b", "-rf", "a\u{1b}"])
+        {
             node.name = name.into();
         }
-        assert_eq!(Names::Nodes.complete("", &nodes), ["機械"]);
+        assert_eq!(Names::Nodes.complete("", &known), ["機械"]);
     }
 }

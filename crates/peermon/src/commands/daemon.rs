@@ -259,7 +259,7 @@ fn start_http(
         ..Default::default()
     };
     let service = daemon.service();
-    let render = move || peermon_http::metrics::node_text(&*service);
+    let render = move |accept: &str| peermon_http::metrics::node_text(&*service, accept);
     peermon_compat::serve_metrics(&daemon.context(), render);
 
     let backend = Backend {

@@ -136,27 +136,26 @@ fn quantity(value: Option<f64>, unit: Unit) -> Cell {
 mod tests {
     use super::*;
     use crate::output::{Screen, capture};
-    use peermon_model::{Metric, Sample, Samples};
+    use peermon_model::{Kind, Point, Series, SeriesId, SeriesKey, Timestamp};
 
     #[test]
     fn gpu_samples_become_a_row_with_unknown_values_marked() {
-        let sample = |(name, value)| Sample {
-            metric: Metric::gauge(name, Unit::None, "").into(),
-            instance: Some("1".into()),
-            labels: None,
+        let point = |id, name, value| Point {
+            series: std::sync::Arc::new(Series {
+                id: SeriesId(id),
+                key: SeriesKey::new("a", name).with_label("gpu", "1"),
+                unit: Unit::None,
+                kind: Kind::Gauge,
+                producer: None,
+            }),
+            time: Timestamp(0),
             value,
         };
-        let list = [("gpu.{}.busy", 0.73), ("gpu.{}.power", 180.0)]
-            .map(sample)
-            .into();
-        let stats = DeviceStats::from_samples(
-            "a".into(),
-            &Samples {
-                list,
-                ..Samples::default()
-            },
-            0.0,
-        );
+        let points = [
+            point(1, "peermon_gpu_device_busy_ratio", 0.73),
+            point(2, "peermon_gpu_power_watts", 180.0),
+        ];
+        let stats = DeviceStats::from_points("a".into(), &points, 0.0);
 
         let table = table(&stats.gpus, gpu).expect("one GPU");
         let (text, ..) = capture(Screen::PIPE, |output| {

@@ -1,6 +1,5 @@
 use crate::Failure;
-use crate::output::{Cell, Column, Output, Table};
-use crate::subscription::series_name;
+use crate::output::{Cell, Column, Output, Table, series_name};
 use owo_colors::Style;
 use peermon_api::channels::{ListMetrics, MetricSeries};
 use peermon_api::{Connection, ConnectionExt};
@@ -11,7 +10,7 @@ use peermon_model::units;
 #[command(after_help = "\
 Examples:
   peermon metrics tcp
-  peermon metrics 'net.*.rx.bytes' --node node-1
+  peermon metrics 'node_network_*{device=\"eth0\"}' --node node-1
   peermon metrics --pushed --json")]
 pub(crate) struct Args {
     /// Part of a name, or a selector with `*` or labels
@@ -40,7 +39,10 @@ pub(crate) fn run(
     if args.json {
         output.json(&list.series)?;
     } else if list.series.is_empty() {
-        output.hint("No metrics match. `peermon metrics` lists all of them.")?;
+        output.hint(
+            "No metrics match. Try one word, as in `peermon metrics network`, or list all of them \
+             with `peermon metrics`.",
+        )?;
     } else {
         print_table(&list.series, output)?;
     }
@@ -57,7 +59,7 @@ pub(crate) fn run(
 fn print_table(list: &[MetricSeries], output: &mut Output<'_>) -> Result<(), Failure> {
     let columns = [
         Column::text("TARGET", 200),
-        Column::text("SERIES", 255).shrinks_to(32),
+        Column::text("SERIES", 255).folds_to(48),
         Column::number("VALUE", 255),
         Column::text("UNIT", 20),
         Column::text("KIND", 30),
@@ -72,7 +74,7 @@ fn print_table(list: &[MetricSeries], output: &mut Output<'_>) -> Result<(), Fai
     for MetricSeries { sample, kind, help } in list {
         let cells = [
             Cell::new(&sample.node),
-            Cell::new(series_name(sample)),
+            Cell::new(series_name(&sample.metric, &sample.labels)),
             Cell::new(units::format(sample.unit, sample.value)),
             Cell::new(sample.unit.name()),
             Cell::new(kind.name()),

@@ -1,10 +1,12 @@
 use crate::Failure;
 use crate::duration::parse_seconds;
 use crate::output::{Output, sanitise};
+use peermon_access::api::WhoAmI;
 use peermon_api::channels::{Push, PushSample};
-use peermon_api::{Connection, ConnectionExt};
+use peermon_api::{Connection, ConnectionExt, Role};
 use peermon_channel::parse_quantity;
-use peermon_model::{Kind, Labels, Unit};
+use peermon_model::names::{NAME_LABEL, PUSHED_BY, Quoted};
+use peermon_model::{Kind, Selector, Unit};
 use std::io::{BufRead, BufReader, Read};
 
 /// Keeps a request below the daemon's size limit even with the longest labels.
@@ -16,7 +18,7 @@ const WARNINGS_MAX: u64 = 10;
 /// Publish an application metric on this node
 ///
 /// Without VALUE, reads one value per line from standard input. Without NAME, reads lines such as
-/// `app.queue{name=mail} 12`. Pushed metrics can be watched, stored and scraped like built-in ones.
+/// `app.queue{name="mail"} 12`. Pushed metrics can be watched, stored and scraped like built-in ones.
 #[derive(clap::Args, Debug)]
 #[command(after_help = "\
 Examples:
@@ -24,10 +26,10 @@ Examples:
   peermon push backup.size 3.2GiB --unit bytes --ttl 24h
   peermon push app.latency --unit seconds < values.txt")]
 pub(crate) struct Args {
-    /// Dotted metric name
+    /// Metric name, such as app.queue or backup_size_bytes
     name: Option<String>,
-    /// A number, such as 12, 40% or 2GiB
-    #[arg(value_parser = parse_quantity, allow_negative_numbers = true)]
+    /// A number, such as 12, 40%, 2GiB, NaN or +Inf
+    #[arg(value_parser = parse_value, allow_negative_numbers = true)]
     value: Option<f64>,
     /// Add a label (repeatable)
     #[arg(long, value_name = "KEY=VALUE", value_parser = parse_label)]
@@ -72,11 +74,22 @@ pub(crate) fn run(
             .map(drop)?)
     };
     match args.value {
-        Some(_) => send(vec![template]),
+        Some(_) => send(vec![template])?,
         None => push_lines(std::io::stdin(), &template, send, |problem| {
             output.hint(&sanitise(problem)).ok();
-        }),
+        })?,
     }
+
+    if output.screen.terminal
+        && let Ok(caller) = client.call(&WhoAmI {})
+        && caller.role < Role::Admin
+    {
+        output.hint(&format!(
+            "Pushed with the label {PUSHED_BY}={}. Only alert rules that name it will apply.",
+            Quoted(&caller.identity)
+        ))?;
+    }
+    Ok(())
 }
 
 /// Sends lines as soon as no more are waiting.
@@ -151,43 +164,87 @@ fn parse_line(line: &str, template: &PushSample) -> Result<Option<PushSample>, S
         return Ok(None);
     }
     let mut sample = template.clone();
-    let mut rest = line;
+    let end = match line.rfind('}') {
+        Some(brace) => brace + 1,
+        None if line.contains('{') => return Err("expected `}` after the labels".into()),
+        None if sample.metric.is_empty() => line.find([' ', '\t']).unwrap_or(0),
+        None => 0,
+    };
+    match &line[..end] {
+        "" | "{}" => {}
+        series if series.ends_with('}') => parse_series(series, &mut sample)?,
+        name => sample.metric = name.into(),
+    }
     if sample.metric.is_empty() {
-        let end = line
-            .find(['{', ' ', '\t'])
-            .ok_or("expected NAME VALUE, such as `app.queue 12`")?;
-        (sample.metric, rest) = (line[..end].into(), &line[end..]);
+        return Err("expected NAME VALUE, such as `app.queue 12`".into());
     }
-    if let Some(labelled) = rest.strip_prefix('{') {
-        let (labels, after) = labelled
-            .rsplit_once('}')
-            .ok_or("expected `}` after the labels")?;
-        sample.labels.extend(parse_labels(labels)?);
-        rest = after;
-    }
-    sample.value = parse_quantity(rest.trim())?;
+    sample.value = parse_value(line[end..].trim())?;
     Ok(Some(sample))
 }
 
-/// Parses `a=1,b="x,y"`.
-fn parse_labels(text: &str) -> Result<Labels, String> {
-    let mut is_quoted = false;
-    let is_separator = |c| {
-        is_quoted ^= c == '"';
-        c == ',' && !is_quoted
-    };
-    text.split_terminator(is_separator)
-        .map(parse_label)
-        .collect()
+/// Parses `name{a=1,b="x,y"}` or `{"any name",a=1}` into `sample`.
+fn parse_series(text: &str, sample: &mut PushSample) -> Result<(), String> {
+    let selector = text.parse::<Selector>().map_err(|e| e.to_string())?;
+    for matcher in selector.matchers() {
+        let Some(value) = matcher.required_value() else {
+            return Err(format!("expected {}=\"VALUE\"", matcher.label()));
+        };
+        match matcher.label() {
+            NAME_LABEL => sample.metric = value.into(),
+            label => _ = sample.labels.insert(label.into(), value.into()),
+        }
+    }
+    Ok(())
+}
+
+fn parse_value(text: &str) -> Result<f64, String> {
+    match text.to_ascii_lowercase().as_str() {
+        "nan" => Ok(f64::NAN),
+        "inf" | "+inf" => Ok(f64::INFINITY),
+        "-inf" => Ok(f64::NEG_INFINITY),
+        _ => parse_quantity(text),
+    }
 }
 
 fn parse_label(text: &str) -> Result<(String, String), String> {
     let (name, value) = text
         .split_once('=')
         .ok_or("expected a label such as queue=mail")?;
-    Ok((name.trim().into(), value.trim().trim_matches('"').into()))
+    Ok((name.into(), value.into()))
 }
 
 fn parse_unit(text: &str) -> Result<Unit, serde_json::Error> {
     serde_json::from_value(text.into())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::output::series_name;
+
+    fn parse(name: &str, line: &str) -> Result<String, String> {
+        let template = PushSample {
+            metric: name.into(),
+            ..PushSample::default()
+        };
+        let sample = parse_line(line, &template)?.expect("not a comment");
+        let series = series_name(&sample.metric, &sample.labels);
+        Ok(format!("{series} {}", sample.value))
+    }
+
+    #[test]
+    fn lines_keep_their_names_labels_and_values() {
+        for (name, line, expected) in [
+            ("", "job:rate5m 2 KiB", "job:rate5m 2048"),
+            ("", r#"a{b=1,c="x,\"}"} NaN"#, r#"a{b="1",c="x,\"}"} NaN"#),
+            ("", r#"{"a b","c d"="*"} -Inf"#, r#"{"a b","c d"="*"} -inf"#),
+            ("a", "{b=1} +Inf", r#"a{b="1"} inf"#),
+            ("a", "3", "a 3"),
+        ] {
+            assert_eq!(parse(name, line).as_deref(), Ok(expected));
+        }
+        for line in ["3", "{b=1} 3", "a{b=1 3", "a{b!=1} 3", "a{b=*} 3"] {
+            assert!(parse("", line).is_err(), "{line}");
+        }
+    }
 }

@@ -1,11 +1,10 @@
 use super::nodes::state_style;
 use crate::Failure;
-use crate::output::{self, Cell, Column, Output, Table, age, find_metric, sanitise, seconds};
-use crate::subscription::series_name;
+use crate::output::{self, Cell, Column, Output, Table, age, sanitise, seconds, series_name};
 use owo_colors::Style;
 use peermon_api::channels::{ListMetrics, MetricSeries};
 use peermon_api::{Connection, ConnectionExt, Error, FactValue, NodeView, Service, State};
-use peermon_model::units;
+use peermon_model::{units, vitals};
 
 /// Show a node's state, metrics and system information
 #[derive(clap::Args, Debug)]
@@ -84,12 +83,12 @@ fn print_pushed(pushed: &[MetricSeries], output: &mut Output<'_>) -> Result<(), 
     }
 
     let mut table = Table::new(&[
-        Column::text("  PUSHED METRIC", 255).shrinks_to(20),
+        Column::text("  PUSHED METRIC", 255).folds_to(20),
         Column::number("VALUE", 255),
     ]);
     for MetricSeries { sample, .. } in pushed.iter().take(PUSHED_ROWS_MAX) {
         table.row(vec![
-            Cell::new(format!("  {}", series_name(sample))),
+            Cell::new(format!("  {}", series_name(&sample.metric, &sample.labels))),
             Cell::new(units::format(sample.unit, sample.value)),
         ]);
     }
@@ -171,7 +170,7 @@ fn print_vitals(node: &NodeView, output: &mut Output<'_>) -> Result<(), Failure>
         table.row(vec![
             Cell::new(format!("  {name}")),
             Cell::new(output::value(name, *value)),
-            Cell::new(find_metric(name).map_or("Custom metric.", |a| &a.help))
+            Cell::new(vitals::find(name).map_or("Custom metric.", |vital| &vital.metric.help))
                 .styled(Style::new().dimmed()),
         ]);
     }

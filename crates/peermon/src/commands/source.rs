@@ -1,11 +1,11 @@
 use crate::cli::ConnectArgs;
 use crate::connect::connect;
-use crate::output::{Cell, Column, Output, Table, sanitise};
+use crate::output::{Cell, Column, Output, Table, sanitise, series_name};
 use crate::{Failure, signals};
 use clap::builder::PossibleValuesParser;
 use owo_colors::Style;
 use peermon_api::ConnectionExt;
-use peermon_model::{SeriesKey, units};
+use peermon_model::units;
 use peermon_sources::api::{
     AddSource, ListSources, RemoveSource, SourceDefinition, SourceState, SourceTest, SourceView,
 };
@@ -41,6 +41,7 @@ enum Action {
 Examples:
   peermon source add http https://www.example.org/ --set contains=Welcome
   peermon source add prometheus http://localhost:9400/metrics --each
+  peermon source add prometheus http://db1:9187/metrics --set 'drop=[\"go_*\"]'
   peermon source add statsd")]
     Add {
         #[command(flatten)]
@@ -81,7 +82,7 @@ struct Definition {
     kind: String,
     /// Address, URL, directory or command, depending on the kind
     target: Option<String>,
-    /// Name of the source and of its target [default: the polled host]
+    /// Name of the source, which is the job label of its series [default: the polled host]
     #[arg(long)]
     name: Option<String>,
     /// Time between polls [default: 30s]
@@ -217,19 +218,14 @@ fn test(definition: SourceDefinition, output: &mut Output<'_>) -> Result<SourceT
 fn print_test(test: &SourceTest, output: &mut Output<'_>) -> Result<(), Failure> {
     let mut table = Table::new(&[
         Column::text("TARGET", 200),
-        Column::text("SERIES", 255).shrinks_to(32),
+        Column::text("SERIES", 255).folds_to(48),
         Column::number("VALUE", 255),
         Column::text("KIND", 30),
     ]);
     for sample in &test.samples {
-        let key = SeriesKey {
-            target: String::new(),
-            metric: sample.metric.clone(),
-            labels: sample.labels.clone(),
-        };
         table.row(vec![
             Cell::new(&sample.target),
-            Cell::new(key.to_string()),
+            Cell::new(series_name(&sample.metric, &sample.labels)),
             Cell::new(units::format(sample.unit, sample.value)),
             Cell::new(sample.kind.name()),
         ]);

@@ -21,7 +21,7 @@ Tables (times in Unix seconds; labels, facts, vitals and data in JSON):
 
 Examples:
   peermon sql \"SELECT node, avg(value) FROM samples
-      WHERE metric = 'cpu.busy' AND time > unixepoch() - 3600 GROUP BY node\"
+      WHERE metric = 'node_load1' AND time > unixepoch() - 3600 GROUP BY node\"
   peermon sql \"SELECT kind, count(*) FROM events GROUP BY kind\"")]
 pub(crate) struct Args {
     /// One SELECT statement

@@ -1,7 +1,7 @@
 use crate::Failure;
 use crate::cli::StopArgs;
-use crate::output::{Output, sanitise};
-use crate::subscription::{Interruption, WatchOptions, next_item, reconnect, series_name};
+use crate::output::{Output, brief_series_name, sanitise};
+use crate::subscription::{Interruption, WatchOptions, next_item, reconnect};
 use peermon_api::channels::{Watch, WatchEvent, WatchNotice, WatchSample};
 use peermon_api::{Connection, ConnectionExt, Error};
 use peermon_model::Timestamp;
@@ -17,7 +17,7 @@ use time::{OffsetDateTime, UtcOffset};
 #[command(after_help = "\
 Examples:
   peermon watch cpu.busy --nodes node-1 --interval 100ms
-  peermon watch 'net.*.rx.bytes' --function rate --top 1
+  peermon watch node_network_receive_bytes_total --function rate --top 1
   peermon watch mem.available --deadband 5% --json
   peermon watch app.queue --aggregate sum --by queue
   peermon watch --channel hot")]
@@ -122,7 +122,10 @@ struct Layout {
 
 impl Layout {
     fn print(&mut self, samples: &[WatchSample], output: &mut Output<'_>) -> Result<(), Failure> {
-        let names: Vec<_> = samples.iter().map(series_name).collect();
+        let names: Vec<_> = samples
+            .iter()
+            .map(|sample| brief_series_name(&sample.metric, &sample.labels))
+            .collect();
         self.series = names.iter().map(String::len).fold(self.series, usize::max);
         self.node = samples
             .iter()
@@ -130,7 +133,7 @@ impl Layout {
             .fold(self.node, usize::max);
 
         // Formatting panics on very large widths.
-        let (node_width, series_width) = (self.node.min(64), self.series.min(64));
+        let (node_width, series_width) = (self.node.min(64), self.series.min(80));
         for (sample, name) in samples.iter().zip(names) {
             let time = time_of_day(sample.time);
             let (node, value) = (&sample.node, units::format(sample.unit, sample.value));

@@ -1,16 +1,16 @@
 //! Command output: streams, terminal detection, tables and unit formatting.
 
 mod progress;
+mod series;
 mod table;
 mod text;
 mod units;
 
 pub(crate) use progress::Progress;
+pub(crate) use series::{brief_series_name, series_name};
 pub(crate) use table::{Cell, Column, Table};
 pub(crate) use text::{format_labels, sanitise, wrap};
-pub(crate) use units::{
-    age, bytes, find_metric, number, parse_bytes, percent, rate, seconds, value,
-};
+pub(crate) use units::{age, bytes, number, parse_bytes, percent, rate, seconds, value};
 
 use crate::Failure;
 use owo_colors::Style;

@@ -3,7 +3,7 @@
 //! When piped, each cell is one whitespace-separated field, so that `awk` can split the rows. Only
 //! a final column of prose (see [`Column::wraps_to`]) keeps its spaces.
 
-use super::text::{sanitise, truncate, width, wrap};
+use super::text::{fold, sanitise, truncate, width, wrap};
 use super::{Screen, WIDTH_MIN};
 use crate::Failure;
 use owo_colors::Style;
@@ -21,6 +21,8 @@ pub(crate) struct Column {
     pub(crate) min_width: Option<usize>,
     /// Wrap instead of truncating. Applies only to the last column.
     wraps: bool,
+    /// Continue on the next line instead of truncating.
+    folds: bool,
 }
 
 impl Column {
@@ -32,6 +34,7 @@ impl Column {
             priority,
             min_width: None,
             wraps: false,
+            folds: false,
         }
     }
 
@@ -43,6 +46,7 @@ impl Column {
             priority,
             min_width: None,
             wraps: false,
+            folds: false,
         }
     }
 
@@ -58,12 +62,33 @@ impl Column {
         self.shrinks_to(min_width)
     }
 
+    /// Allows folding down to `min_width`, for series, which can differ only in their last label.
+    pub(crate) const fn folds_to(mut self, min_width: usize) -> Self {
+        self.folds = true;
+        self.shrinks_to(min_width)
+    }
+
+    /// Fits a cell's text to `max_width`. The result can have several lines.
+    fn fit(&self, text: &str, max_width: usize, is_last: bool) -> String {
+        if self.folds {
+            fold(text, max_width)
+        } else if self.wraps && is_last {
+            wrap(text, Some(max_width), 0)
+        } else {
+            truncate(text, max_width)
+        }
+    }
+
     /// Converts a cell's text for piped output: `24 GiB` becomes `24GiB`.
     fn piped_text(&self, text: &str) -> String {
         if text.trim().is_empty() {
             "-".to_string()
         } else if self.wraps {
             text.to_string()
+        } else if self.folds {
+            // With this escape, the text still selects the same series.
+            let (indent, series) = text.split_at(text.len() - text.trim_start().len());
+            format!("{indent}{}", series.replace(' ', "\\u0020"))
         } else {
             join_words(text, if self.align_right { "" } else { "_" })
         }
@@ -161,43 +186,44 @@ impl Table {
             .collect();
 
         for row in std::iter::once(&headers).chain(&self.rows) {
-            let mut line = String::new();
-            let mut pending_spaces = 0;
-            for (i, (column, max_width)) in layout.iter().enumerate() {
-                let cell = &row[*column];
-                let (wraps, last) = (self.columns[*column].wraps, i + 1 == layout.len());
-                let text = if wraps && last {
-                    wrap(&cell.text, Some(*max_width), 0)
-                } else {
-                    truncate(&cell.text, *max_width)
-                };
-                let mut parts = text.lines();
-                let text = parts.next().unwrap_or_default();
+            self.print_row(row, &layout, out, screen)?;
+        }
+        Ok(())
+    }
 
+    fn print_row(
+        &self,
+        row: &[Cell],
+        layout: &[(usize, usize)],
+        out: &mut dyn Write,
+        screen: Screen,
+    ) -> Result<(), Failure> {
+        let fit = |(i, &(column, max_width)): (usize, &(usize, usize))| {
+            self.columns[column].fit(&row[column].text, max_width, i + 1 == layout.len())
+        };
+        let texts: Vec<String> = layout.iter().enumerate().map(fit).collect();
+        let mut cells: Vec<_> = texts.iter().map(|text| text.lines()).collect();
+        let height = cells.iter().map(|lines| lines.clone().count());
+
+        for _ in 0..height.fold(1, usize::max) {
+            let mut line = String::new();
+            // Padding is deferred so that lines have no trailing spaces.
+            let mut pending_spaces = 0;
+            for (lines, &(column, max_width)) in cells.iter_mut().zip(layout) {
+                let text = lines.next().unwrap_or_default();
                 let pad = max_width.saturating_sub(width(text));
-                let gap = if i > 0 { GAP } else { 0 };
-                let (before, after) = if self.columns[*column].align_right {
+                let (before, after) = if self.columns[column].align_right {
                     (pad, 0)
                 } else {
                     (0, pad)
                 };
-                pending_spaces += gap + before;
+                pending_spaces += before;
                 if !text.is_empty() {
                     line.push_str(&" ".repeat(pending_spaces));
-                    line.push_str(&screen.paint(text, cell.style));
+                    line.push_str(&screen.paint(text, row[column].style));
                     pending_spaces = 0;
                 }
-                // Defer padding so that lines have no trailing spaces.
-                pending_spaces += after;
-
-                let indent = layout[..i].iter().map(|(_, w)| w + GAP).sum::<usize>();
-                for part in parts {
-                    line.push_str(&format!(
-                        "\n{:indent$}{}",
-                        "",
-                        screen.paint(part, cell.style)
-                    ));
-                }
+                pending_spaces += after + GAP;
             }
             writeln!(out, "{line}")?;
         }
@@ -313,6 +339,24 @@ mod tests {
             expected,
             "width {max_width:?}"
         );
+    }
+
+    #[test]
+    fn series_are_folded_on_a_terminal_and_stay_selectors_in_a_pipe() {
+        let print = |screen| {
+            let series = Column::text("SERIES", 255).folds_to(8);
+            let mut table = Table::new(&[series, Column::number("VALUE", 255)]);
+            table.row(vec![Cell::new(r#"name{a="x y",b="z"}"#), Cell::new("1")]);
+            let (text, ..) = crate::output::capture(screen, |o| table.print(o.out, o.screen));
+            text.lines().skip(1).collect::<Vec<_>>().join("|")
+        };
+        let narrow = Screen {
+            terminal: true,
+            width: Some(20),
+            colour: false,
+        };
+        assert_eq!(print(narrow), r#"name{a="x y",      1|  b="z"}"#);
+        assert_eq!(print(Screen::PIPE), r#"name{a="x\u0020y",b="z"}      1"#);
     }
 
     #[test]

@@ -94,6 +94,25 @@ pub(crate) fn wrap(text: &str, max_width: Option<usize>, indent: usize) -> Strin
     wrapped
 }
 
+/// Breaks a selector into lines of `max_width` columns, before a label if possible.
+pub(super) fn fold(text: &str, max_width: usize) -> String {
+    const INDENT: &str = "  ";
+    let mut folded = String::new();
+    let mut rest = text;
+    let mut available = max_width;
+    while width(rest) > available {
+        let head = rest.unicode_truncate(available).0;
+        let end = head.rfind([',', '{']).map_or(head.len(), |at| at + 1);
+        if end == 0 {
+            break;
+        }
+        folded.extend([&rest[..end], "\n", INDENT]);
+        rest = &rest[end..];
+        available = max_width.saturating_sub(INDENT.len());
+    }
+    folded + rest
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -126,6 +145,18 @@ mod tests {
         ] {
             assert_eq!(truncate(text, max_width), expected, "{text} {max_width}");
             assert!(width(&truncate(text, max_width)) <= max_width);
+        }
+    }
+
+    #[test]
+    fn folding_keeps_every_label() {
+        for (text, max_width, expected) in [
+            ("name{a=1,b=2}", 13, "name{a=1,b=2}"),
+            ("name{a=1,b=2}", 12, "name{a=1,\n  b=2}"),
+            ("long_name{a=1}", 8, "long_nam\n  e{a=1}"),
+            ("機械", 1, "機械"),
+        ] {
+            assert_eq!(fold(text, max_width), expected);
         }
     }
 

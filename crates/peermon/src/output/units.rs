@@ -1,22 +1,15 @@
-//! Formats metric values by name.
+//! Formats the values of vitals and facts by name.
 
+use peermon_model::units::format_metric;
 pub(crate) use peermon_model::units::{age, bytes, number, parse_bytes, percent, rate, seconds};
-use peermon_model::{Metric, Registry};
-use std::sync::LazyLock;
+use peermon_model::{facts, vitals};
 
-/// Looks up a metric by its full name, such as `net.eth0.rx.bytes`.
-pub(crate) fn find_metric(name: &str) -> Option<&'static Metric> {
-    static REGISTRY: LazyLock<Registry> = LazyLock::new(|| {
-        Registry::new(peermon_collector::metric_lists().chain([peermon_agent::EBPF_METRICS]))
-    });
-    REGISTRY.resolve(name).map(|(metric, _)| metric)
-}
-
-/// Formats a value in the unit of the metric `name`, or as a plain number if it is unknown.
+/// Formats a value in the unit of the vital or fact `name`, or as a plain number if it is unknown.
 pub(crate) fn value(name: &str, n: f64) -> String {
-    match find_metric(name) {
-        Some(metric) if metric.name == "boot.time" => timestamp(n),
-        Some(metric) => peermon_model::units::format_metric(metric, n),
+    let vital = vitals::find(name).map(|vital| vital.metric.unit);
+    match vital.or_else(|| Some(facts::resolve(name)?.0.unit)) {
+        Some(_) if name == "boot.time" => timestamp(n),
+        Some(unit) => format_metric(name, unit, n),
         None => number(n),
     }
 }
@@ -34,14 +27,13 @@ mod tests {
     use super::*;
 
     #[test]
-    fn metrics_are_found_by_pattern() {
+    fn vitals_and_facts_have_their_units() {
         for (name, n, expected) in [
             ("cpu.busy", 0.5, "50 %"),
             ("mem.total", 1024.0, "1.0 KiB"),
             ("nic.eth0.speed", 1e9, "1.0 Gbit/s"),
             ("nic.eth0.1.mtu", 9000.0, "9000 B"),
             ("nic..speed", 1e9, "1000000000"),
-            ("disk.sda.busy", 0.5, "50 %"),
             ("boot.time", 0.0, "1970-01-01 00:00 UTC"),
             ("my.own", 3.25, "3.25"),
         ] {

@@ -3,7 +3,7 @@
 use crate::harness::{Cli, eventually, start, start_invited};
 use anyhow::{Context, Result, ensure};
 use futures_util::{FutureExt, StreamExt, future, stream};
-use peermon_api::{Caller, Dispatch, EndpointInfo, Error, Reply, Route, codec};
+use peermon_api::{Caller, Dispatch, EndpointInfo, Error, Method, Reply, Route, codec};
 use peermon_model::NodeId;
 use peermon_runtime::now;
 use peermon_settings::{Body, Revocation, SignedEntry, Statement, Token, admission_request};
@@ -27,7 +27,7 @@ impl Dispatch for Script {
         Vec::new()
     }
 
-    fn dispatch(&self, _: Caller, _: &str, _: Vec<u8>) -> Reply {
+    fn dispatch(&self, _: Caller, _: Method, _: &str, _: Vec<u8>) -> Reply {
         self.requests.fetch_add(1, Ordering::Relaxed);
         let encode =
             |entries| codec::encode_response(&Route::peer_binary(""), &(entries, Duration::ZERO));

@@ -95,10 +95,10 @@ fn kernel_faults_meet_their_rules_and_load_does_not() -> Result<()> {
         &format!("host_root = {:?}", lab.path("host")),
     )?;
     for metric in [
-        "fs.data.read_only",
-        "mem.errors.corrected",
-        "mem.oom_kills",
-        "temp2.critical",
+        "node_filesystem_readonly",
+        "peermon_mem_errors_corrected_total",
+        "node_vmstat_oom_kill",
+        "node_hwmon_temp_crit_celsius",
     ] {
         lab.expect(0, "metrics", metric)?;
     }

@@ -20,7 +20,7 @@ fn bad_rule_is_rejected_with_its_position_and_the_old_one_stays() -> Result<()> 
     for (options, error) in [
         ("--when 'app.queue > > 5'", "column 13"),
         ("--when 'cpu.bussy > 5%'", "did you mean cpu.busy?"),
-        ("--when 'fs.*.available < 5'", "add a unit"),
+        ("--when 'node_filesystem_avail_bytes < 5'", "add a unit"),
         ("--clear app.queue", "expected a condition"),
         ("--message '{{ nod }}'", "no variable nod"),
         ("--when 'count(true) < 3' --drain", "actions need"),

@@ -1,5 +1,7 @@
-//! External stores and writers, against the real servers.
+//! Scrapes, external stores and writers, against the real servers.
 
 mod rig;
+mod round_trip;
+mod scrapes;
 mod stores;
 mod writers;

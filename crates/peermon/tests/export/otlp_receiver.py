@@ -1,11 +1,23 @@
 """Decodes OTLP requests with the official message definitions and appends them to otlp.jsonl."""
 
 import json
+import math
 import signal
 from contextlib import suppress
 from http.server import BaseHTTPRequestHandler, HTTPServer
 
 from opentelemetry.proto.collector.metrics.v1.metrics_service_pb2 import ExportMetricsServiceRequest
+from opentelemetry.proto.metrics.v1.metrics_pb2 import DataPointFlags
+
+
+def value(point):
+    """Returns the value in the form that the command writer uses."""
+    if point.flags & DataPointFlags.DATA_POINT_FLAGS_NO_RECORDED_VALUE_MASK:
+        return "stale"
+    number = getattr(point, point.WhichOneof("value"))
+    if math.isnan(number):
+        return "NaN"
+    return {math.inf: "+Inf", -math.inf: "-Inf"}.get(number, number)
 
 
 def samples(request):
@@ -14,11 +26,12 @@ def samples(request):
         for metric in resource.scope_metrics[0].metrics:
             for point in getattr(metric, metric.WhichOneof("data")).data_points:
                 yield {
-                    "node": attributes["host.name"],
+                    "node": attributes["service.instance.id"],
+                    "job": attributes["service.name"],
                     "metric": metric.name,
                     "labels": {a.key: a.value.string_value for a in point.attributes},
                     "time": point.time_unix_nano / 10**9,
-                    "value": getattr(point, point.WhichOneof("value")),
+                    "value": value(point),
                     "counter": metric.sum.is_monotonic and metric.sum.aggregation_temporality == 2,
                 }
 

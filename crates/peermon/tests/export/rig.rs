@@ -14,7 +14,7 @@ use std::process::{Child, Command};
 use std::time::Duration;
 
 /// The metric that the tests compare.
-pub(crate) const METRIC: &str = "load.1";
+pub(crate) const METRIC: &str = "peermon_load_1";
 
 pub(crate) type Points = Vec<(Timestamp, f64)>;
 

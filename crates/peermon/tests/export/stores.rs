@@ -8,12 +8,13 @@ use peermon_api::JournalEvent;
 use peermon_api::archive::{ArchivedBucket, LogPage, RawSeries, ReadArchive, ReadArchivedEvents};
 use peermon_api::history::HistorySource;
 use peermon_backends::{Endpoint, Store, read};
-use peermon_model::{Kind, SeriesKey, Timestamp, Unit};
+use peermon_model::{Kind, MatchOperator, Selector, SeriesKey, Timestamp, Unit, float};
 use peermon_testbed::{TestDir, require_program};
 use std::os::unix::process::CommandExt;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
+pub(crate) const POSTGRES_URL: &str = "postgres://me:s3%40cret@127.0.0.1/postgres";
 /// PostgreSQL refuses to run as root.
 const NOBODY: u32 = 65534;
 /// Text that needs escaping.
@@ -25,32 +26,41 @@ fn postgresql_passes_the_store_suite() -> Result<()> {
         return Ok(());
     };
     isolated(move |directory| {
-        let output = command(&pg_config, directory.path(), "--bindir").output()?;
-        let programs = PathBuf::from(String::from_utf8(output.stdout)?.trim());
-        let home = directory.path().join("postgres");
-        std::fs::create_dir(&home)?;
-        std::os::unix::fs::chown(&home, Some(NOBODY), None)?;
-        std::fs::write(home.join("password"), "s3@cret")?;
+        let mut server = postgres(&pg_config, directory)?;
+        check_store(directory, POSTGRES_URL, &mut server)?;
 
-        let options = "-D data -U me -A scram-sha-256 --pwfile password -E UTF8 --no-locale -N";
-        let output = command(&programs.join("initdb"), &home, options)
-            .uid(NOBODY)
+        // The view has every sample of the series, and not its marker.
+        let sql = "SELECT string_agg(coalesce(value::text, 'NULL'), ' ' ORDER BY time)
+                   FROM peermon.samples WHERE metric = 'special'";
+        let output = command(Path::new("psql"), directory.path(), "-XAt -c")
+            .args([sql, POSTGRES_URL])
             .output()?;
-        ensure!(output.status.success(), "{output:?}");
-        let mut postgres = command(
-            &programs.join("postgres"),
-            &home,
-            "-D data -F -c unix_socket_directories=",
-        );
-        postgres.uid(NOBODY);
-
-        let mut server = Server::start(postgres, 5432)?;
-        check_store(
-            directory,
-            "postgres://me:s3%40cret@127.0.0.1/postgres",
-            &mut server,
-        )
+        let expected = "NaN 1 -Infinity Infinity Infinity NaN NaN 1e+308 1e+308 -0\n";
+        ensure!(output.stdout == expected.as_bytes(), "{output:?}");
+        Ok(())
     })
+}
+
+pub(crate) fn postgres(pg_config: &Path, directory: &TestDir) -> Result<Server> {
+    let output = command(pg_config, directory.path(), "--bindir").output()?;
+    let programs = PathBuf::from(String::from_utf8(output.stdout)?.trim());
+    let home = directory.path().join("postgres");
+    std::fs::create_dir(&home)?;
+    std::os::unix::fs::chown(&home, Some(NOBODY), None)?;
+    std::fs::write(home.join("password"), "s3@cret")?;
+
+    let options = "-D data -U me -A scram-sha-256 --pwfile password -E UTF8 --no-locale -N";
+    let output = command(&programs.join("initdb"), &home, options)
+        .uid(NOBODY)
+        .output()?;
+    ensure!(output.status.success(), "{output:?}");
+    let mut postgres = command(
+        &programs.join("postgres"),
+        &home,
+        "-D data -F -c unix_socket_directories=",
+    );
+    postgres.uid(NOBODY);
+    Server::start(postgres, 5432)
 }
 
 #[test]
@@ -76,7 +86,7 @@ fn two_clickhouse_shards_pass_the_store_suite() -> Result<()> {
     })
 }
 
-fn clickhouse(program: &Path, directory: &TestDir, index: u16) -> Result<Server> {
+pub(crate) fn clickhouse(program: &Path, directory: &TestDir, index: u16) -> Result<Server> {
     let (http, native) = (8123 + index, 8200 + index);
     let shard = |port| {
         format!("<shard><replica><host>127.0.0.1</host><port>{port}</port></replica></shard>")
@@ -110,9 +120,11 @@ fn clickhouse(program: &Path, directory: &TestDir, index: u16) -> Result<Server>
 fn check_store(directory: &TestDir, url: &str, server: &mut Server) -> Result<()> {
     let open = || anyhow::Ok(peermon_backends::store(Endpoint::new(url.parse()?, None))?);
     until("the first write", || {
-        block_on(async { Ok(open()?.write(&page()).await?) })
+        block_on(async { Ok(open()?.write(&page()).await.map(drop)?) })
     })?;
     block_on(check_round_trip(&*open()?))?;
+    block_on(check_special_values(&*open()?))?;
+    block_on(check_selectors(&*open()?))?;
 
     // `member` has no credentials. The repository node writes and reads for it.
     let config = format!("[[export]]\nstore = '{url}'\nnodes = 'all'\ninterval = '1s'");
@@ -128,13 +140,7 @@ async fn check_round_trip(store: &dyn Store) -> Result<()> {
     let page = page();
     store.write(&page).await?;
 
-    let mut query = ReadArchive {
-        selectors: vec!["app.*{shard=a}".parse()?],
-        targets: Vec::new(),
-        from: at(0),
-        to: at(100),
-        step: Duration::ZERO,
-    };
+    let mut query = query("app.*{shard=a}".parse()?);
     let found = read(store, &query).await?;
     let points: Vec<_> = found
         .iter()
@@ -171,6 +177,97 @@ async fn check_round_trip(store: &dyn Store) -> Result<()> {
     (query.kind, query.nodes) = ("member.".into(), vec!["old".into()]);
     assert_eq!(store.events(&query).await?, page.events[..2]);
     Ok(())
+}
+
+async fn check_special_values(store: &dyn Store) -> Result<()> {
+    let seconds = [
+        &[f64::NAN, 1.0, f64::NEG_INFINITY, f64::INFINITY][..],
+        &[f64::INFINITY, f64::NAN],
+        &[f64::NAN],
+        &[1e308, 1e308, -0.0, float::STALE],
+    ];
+    let mut points = Vec::new();
+    for (second, values) in (0..).zip(seconds) {
+        let times = (at(second).as_millis()..).map(Timestamp::from_millis);
+        points.extend(times.zip(values.iter().copied()));
+    }
+    write(store, vec![SeriesKey::new("old", "special")], &points).await?;
+
+    let mut query = query(Selector::named("special"));
+    let buckets = read(store, &query).await?.remove(0).buckets;
+    let expected = (points.iter()).map(|&(t, v)| (t, v.to_bits(), u64::from(!float::is_stale(v))));
+    assert_eq!(
+        Vec::from_iter(buckets.iter().map(|b| (b.time, b.last.to_bits(), b.count))),
+        Vec::from_iter(expected)
+    );
+
+    query.step = Duration::from_secs(1);
+    let buckets = read(store, &query).await?.remove(0).buckets;
+    let summary = |b: &ArchivedBucket| format!("{} {:?}", b.count, [b.last, b.min, b.max, b.sum]);
+    assert_eq!(
+        Vec::from_iter(buckets.iter().map(summary)),
+        [
+            "1 [1.0, 1.0, 1.0, 1.0]",
+            "1 [inf, inf, inf, inf]",
+            "1 [NaN, NaN, NaN, NaN]",
+            "3 [-0.0, -0.0, 1e308, inf]"
+        ]
+    );
+    Ok(())
+}
+
+async fn check_selectors(store: &dyn Store) -> Result<()> {
+    let key = |name: &str| SeriesKey::new("old", name).with_label(name, name);
+    let names = [AWKWARD, "x%", "x\\", "x_", "x\0", "x ", "x\n"];
+    // There are more of these than a query may return.
+    let many = (0..20_001).map(|n| SeriesKey::new("old", "many").with_label("n", &n.to_string()));
+    let keys = names.map(key).into_iter().chain(many).collect();
+    write(store, keys, &[(at(0), 1.0)]).await?;
+
+    for name in names {
+        let matchers = ["__name__", name].map(|label| (label, MatchOperator::Equal, name));
+        let found = read(store, &query(Selector::from_matchers(matchers)?)).await?;
+        assert_eq!(
+            Vec::from_iter(found.into_iter().map(|s| s.key)),
+            [key(name)]
+        );
+    }
+    for (selector, expected) in [
+        (r#"{__name__=~"x%.*"}"#, 1),
+        (r#"{__name__=~"x_|special",job="node",absent=""}"#, 2),
+        (r#"{__name__=~"x.",__name__!="x_"}"#, 5),
+        (r#"{n=~"1234.?"}"#, 11),
+    ] {
+        let found = read(store, &query(selector.parse()?)).await?;
+        assert_eq!(found.len(), expected, "{selector}");
+    }
+    Ok(())
+}
+
+async fn write(store: &dyn Store, keys: Vec<SeriesKey>, points: &[(Timestamp, f64)]) -> Result<()> {
+    let series = keys.into_iter().map(|key| RawSeries {
+        key,
+        unit: Unit::None,
+        kind: Kind::Gauge,
+        points: points.into(),
+    });
+    let page = LogPage {
+        series: series.collect(),
+        ..LogPage::default()
+    };
+    store.write(&page).await?;
+    Ok(())
+}
+
+/// Returns a query for the raw samples that the tests write.
+fn query(selector: Selector) -> ReadArchive {
+    ReadArchive {
+        selectors: vec![selector],
+        targets: Vec::new(),
+        from: at(0),
+        to: at(100),
+        step: Duration::ZERO,
+    }
 }
 
 fn page() -> LogPage {

@@ -1,14 +1,17 @@
 //! Remote write, remote read, OTLP and the command writer.
 
 use crate::rig::{
-    METRIC, Points, Server, await_copy, command, daemon, get, isolated, outage, until,
+    METRIC, Points, Server, await_copy, block_on, command, daemon, get, isolated, outage, until,
 };
 use anyhow::{Context, Result, ensure};
 use peermon_api::Service;
-use peermon_model::Timestamp;
+use peermon_api::archive::{LogPage, RawSeries};
+use peermon_backends::prometheus::RemoteWrite;
+use peermon_backends::{Command, Endpoint, Otlp, Writer};
+use peermon_model::{Escaping, Kind, SeriesKey, Timestamp, Unit, float};
 use peermon_runtime::now;
 use peermon_testbed::{TestDir, python_environment, require_program};
-use serde_json::Value;
+use serde_json::{Value, json};
 use std::path::Path;
 
 #[test]
@@ -22,6 +25,8 @@ fn prometheus_and_victoriametrics_get_every_sample_once() -> Result<()> {
         let options = "-loggerLevel=ERROR -search.latencyOffset=0s -search.disableCache \
                        -storageDataPath=victoria -httpListenAddr=127.0.0.1:8428";
         let mut victoria = Server::start(command(&victoria, directory.path(), options), 8428)?;
+        check_remote_write()?;
+
         let export = |port| {
             let url = format!("http://127.0.0.1:{port}/api/v1/write");
             format!("[[export]]\nname = 'p{port}'\nremote_write = '{url}'\ninterval = '1s'\n")
@@ -33,7 +38,7 @@ fn prometheus_and_victoriametrics_get_every_sample_once() -> Result<()> {
 
         let copy = |port| {
             get(8428, "/internal/force_flush", &[])?;
-            range(port, "node_load1{job='peermon'}[5m]")
+            range(port, &format!("{METRIC}{{job='node'}}[5m]"))
         };
         await_copy(&nodes[0], Timestamp(0), || copy(9090))?;
         await_copy(&nodes[1], Timestamp(0), || copy(8428))?;
@@ -44,23 +49,86 @@ fn prometheus_and_victoriametrics_get_every_sample_once() -> Result<()> {
     })
 }
 
+/// Checks what Prometheus holds after a collision, special values and a refusal.
+fn check_remote_write() -> Result<()> {
+    until("Prometheus", || get(9090, "/-/ready", &[]).map(drop))?;
+    let endpoint = Endpoint::new("http://127.0.0.1:9090/api/v1/write".parse()?, None);
+    let writer = RemoteWrite::new(endpoint, Escaping::default());
+    let write = |series: Vec<RawSeries>| {
+        let page = LogPage {
+            series,
+            ..LogPage::default()
+        };
+        block_on(async { Ok(writer.write(&page).await?) })
+    };
+    let start = Timestamp::from_millis(now().as_millis() - 10_000);
+
+    let report = write(vec![
+        series("a.b", start, &[f64::INFINITY]),
+        series("a_b", start, &[1.0, f64::NAN]),
+        series("ended", start, &[1.0, float::STALE]),
+    ])?;
+    ensure!(report.collisions.len() == 1 && report.rejection.is_none());
+    // The sample of `a_b` is out of order, for which Prometheus refuses the whole request.
+    let report = write(vec![
+        series("a_b", start, &[5.0]),
+        series("c.d", start, &[2.0]),
+    ])?;
+    ensure!(report.rejection.is_some_and(|r| r.samples == 1));
+
+    let found = query(9090, "{job='app',instance='old',x_y='1'}")?;
+    let found = found.iter().map(|series| {
+        let name = series["metric"]["__name__"].as_str().unwrap_or_default();
+        (name, series["value"][1].clone())
+    });
+    let expected = json!({"U__a_2e_b": "+Inf", "a_b": "NaN", "c_d": "2"});
+    assert_eq!(Value::from_iter(found), expected);
+    assert_eq!(range(9090, "ended[5m]")?, [(start, 1.0)]);
+    Ok(())
+}
+
 #[test]
 fn remote_read_serves_any_node_under_the_scraped_names() -> Result<()> {
     let Some(prometheus) = require_program("prometheus", "prometheus") else {
         return Ok(());
     };
     isolated(move |directory| {
-        let nodes = [daemon(directory, 0, "")?, daemon(directory, 1, "")?];
+        let files = directory.path().join("text");
+        std::fs::create_dir(&files)?;
+        std::fs::write(files.join("a.prom"), "{\"app.queue\",\"x.y\"=\"1\"} +Inf\n")?;
+        let source = format!(
+            "[[source]]\nkind = 'textfile'\ntarget = '{}'\ninterval = '1s'",
+            files.display()
+        );
+        let nodes = [daemon(directory, 0, "")?, daemon(directory, 1, &source)?];
         let config =
             "{remote_read: [{url: 'http://127.0.0.1:9000/api/v1/read', read_recent: true}],
             scrape_configs: [{job_name: scraped, scrape_interval: 2s,
                               static_configs: [{targets: ['127.0.0.1:9001']}]}]}";
         let _server = start_prometheus(&prometheus, directory, config)?;
         for matcher in ["='n1'", "=~'.1'", "!='n0'", "!~'.0'"] {
-            let selector = format!("node_load1{{job='peermon',instance{matcher}}}[5m]");
+            let selector = format!("{METRIC}{{job='node',instance{matcher}}}[5m]");
             await_copy(&nodes[1], Timestamp(0), || range(9090, &selector))?;
         }
         ensure!(query(9090, "peermon_absent or node_load1{instance='other:9100'}")?.is_empty());
+
+        // Prometheus 2 discards a result that has a dotted name, which `query` would report.
+        for matchers in [
+            "",
+            "__name__='app.queue'",
+            "__name__='U__app_2e_queue'",
+            "U__x_2e_y='1'",
+        ] {
+            until("the dotted series", || {
+                let found = query(9090, &format!("{{instance='n1',{matchers}}} == Inf"))?;
+                let mut labels = found.iter().map(|series| &series["metric"]);
+                ensure!(
+                    labels.any(|l| l["__name__"] == "U__app_2e_queue" && l["U__x_2e_y"] == "1"),
+                    "{matchers}: {found:?}"
+                );
+                Ok(())
+            })?;
+        }
 
         until("equal names and labels", || {
             let labels = |selector| -> Result<Vec<Value>> {
@@ -97,7 +165,7 @@ fn otlp_and_command_writers_catch_up_after_failing() -> Result<()> {
              interval = '1s'
              [[export]]
              command = ['tee', '-a', '{shown}/later/command.jsonl']
-             metrics = ['load.*']
+             metrics = ['load.1']
              interval = '1s'"
         );
         let node = daemon(directory, 0, &config)?;
@@ -124,6 +192,8 @@ fn otlp_and_command_writers_catch_up_after_failing() -> Result<()> {
                     .collect()
             })?;
         }
+        check_special_values(path)?;
+
         let lines = json_lines(&path.join("otlp.jsonl"))?;
         ensure!(
             lines
@@ -134,7 +204,61 @@ fn otlp_and_command_writers_catch_up_after_failing() -> Result<()> {
     })
 }
 
-fn start_prometheus(program: &Path, directory: &TestDir, config: &str) -> Result<Server> {
+/// Checks that names, times and special values reach the running OTLP receiver and a command.
+fn check_special_values(path: &Path) -> Result<()> {
+    let start = Timestamp::from_millis(1_500_000_000_125);
+    let page = LogPage {
+        series: vec![series(
+            "a.b",
+            start,
+            &[f64::NAN, f64::NEG_INFINITY, float::STALE],
+        )],
+        ..LogPage::default()
+    };
+    let url = "http://127.0.0.1:4318/v1/metrics".parse()?;
+    let otlp = Otlp(Endpoint::new(url, Some(path.join("token"))));
+    let tee = Command(vec!["tee".into(), format!("{}/tee.jsonl", path.display())]);
+    block_on(async {
+        otlp.write(&page).await?;
+        tee.write(&page).await?;
+        Ok(())
+    })?;
+
+    for (file, job, labels) in [
+        ("otlp.jsonl", json!("app"), json!({"x.y": "1"})),
+        ("tee.jsonl", Value::Null, json!({"job": "app", "x.y": "1"})),
+    ] {
+        let mut lines = json_lines(&path.join(file))?;
+        lines.retain(|line| line["node"] == "old" && line["metric"] == "a.b");
+        let values = Value::from_iter(lines.iter().map(|line| line["value"].clone()));
+        assert_eq!(values, json!(["NaN", "-Inf", "stale"]), "{file}");
+        assert_eq!((&lines[0]["job"], &lines[0]["labels"]), (&job, &labels));
+        assert_eq!(lines[0]["time"], json!(start));
+    }
+    Ok(())
+}
+
+/// Returns a series with one value per millisecond.
+fn series(metric: &str, start: Timestamp, values: &[f64]) -> RawSeries {
+    let times = (start.as_millis()..).map(Timestamp::from_millis);
+    RawSeries {
+        key: SeriesKey::received(
+            "old",
+            "app",
+            metric.into(),
+            [("x.y".into(), "1".into())].into(),
+        ),
+        unit: Unit::None,
+        kind: Kind::Gauge,
+        points: times.zip(values.iter().copied()).collect(),
+    }
+}
+
+pub(crate) fn start_prometheus(
+    program: &Path,
+    directory: &TestDir,
+    config: &str,
+) -> Result<Server> {
     std::fs::write(directory.path().join("prometheus.yml"), config)?;
     let options = "--config.file=prometheus.yml --storage.tsdb.path=prometheus --log.level=warn \
                    --web.enable-remote-write-receiver";
@@ -142,7 +266,7 @@ fn start_prometheus(program: &Path, directory: &TestDir, config: &str) -> Result
 }
 
 /// Evaluates PromQL.
-fn query(port: u16, expression: &str) -> Result<Vec<Value>> {
+pub(crate) fn query(port: u16, expression: &str) -> Result<Vec<Value>> {
     let mut response: Value = get(port, "/api/v1/query", &[("query", expression)])?.parse()?;
     ensure!(response["warnings"].is_null(), "{response}");
     Ok(serde_json::from_value(response["data"]["result"].take())?)

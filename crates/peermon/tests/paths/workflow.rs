@@ -179,7 +179,10 @@ fn mesh_publishes_latency_and_loss() -> Result<()> {
         })?;
         eventually("the metric", || {
             Ok(lab
-                .cli(B, "history path.loss --nodes a --last 1m --raw --json")?
+                .cli(
+                    B,
+                    "history peermon_path_loss_ratio --nodes a --last 1m --raw --json",
+                )?
                 .contains("\"peer\""))
         })?;
 

@@ -36,9 +36,15 @@ fn free_address() -> Result<SocketAddr> {
 
 /// Sends an HTTP/1.0 GET and returns the head and body of a 200 response.
 fn get(address: SocketAddr, path: &str) -> Result<(String, String), String> {
+    get_as(address, path, "*/*")
+}
+
+/// Like [`get`], with an `Accept` header.
+fn get_as(address: SocketAddr, path: &str, accept: &str) -> Result<(String, String), String> {
     let mut response = String::new();
     let mut stream = TcpStream::connect(address).map_err(|e| format!("{address}: {e}"))?;
-    write!(stream, "GET {path} HTTP/1.0\r\nHost: {address}\r\n\r\n").map_err(|e| e.to_string())?;
+    let headers = format!("Host: {address}\r\nAccept: {accept}\r\n");
+    write!(stream, "GET {path} HTTP/1.0\r\n{headers}\r\n").map_err(|e| e.to_string())?;
     stream
         .read_to_string(&mut response)
         .map_err(|e| e.to_string())?;
@@ -97,6 +103,44 @@ fn with_program(program: &str, package: &str, test: fn(&Path, &TestDir, SocketAd
     if let Err(e) = test(&path, &directory, http) {
         panic!("{e:#}");
     }
+}
+
+#[test]
+fn names_are_escaped_as_the_scraper_asks() -> Result<()> {
+    let directory = TestDir::new()?;
+    let (daemon, http) = start_daemon(&directory, Vec::new())?;
+    for name in ["queue.size", "queue_size"] {
+        let mut push = Command::new(env!("CARGO_BIN_EXE_peermon"));
+        push.arg("--api").arg(daemon.socket());
+        ensure!(push.args(["push", name, "7"]).status()?.success());
+    }
+
+    let paths = ["/metrics", "/api/v1/nodes/scraped/metrics"];
+    let utf8 = "application/openmetrics-text; version=1.0.0; charset=utf-8; escaping=allow-utf-8";
+    for path in paths {
+        let (head, body) = get_as(http, path, utf8).map_err(anyhow::Error::msg)?;
+        ensure!(head.contains(utf8), "{head}");
+        ensure!(body.contains("\n{\"queue.size\"} 7\n"), "{body}");
+    }
+    ensure!(!daemon.client().status()?.problems.contains_key("metrics"));
+
+    for path in paths {
+        let (_, body) = get(http, path).map_err(anyhow::Error::msg)?;
+        ensure!(body.contains("\nU__queue_2e_size 7\n"), "{body}");
+        ensure!(body.contains("\nqueue_size 7\n"), "{body}");
+    }
+    ensure!(daemon.client().status()?.problems["metrics"].contains("queue.size"));
+
+    wait_for("the daemon's counters", TIMEOUT, || {
+        let (_, body) = get(http, "/metrics")?;
+        let counters = [
+            "\npeermon_metrics_collisions_total ",
+            "\npeermon_http_requests_total ",
+        ];
+        let is_complete = counters.iter().all(|name| body.contains(name));
+        is_complete.then_some(()).ok_or(body)
+    })?;
+    Ok(())
 }
 
 #[test]

@@ -35,7 +35,7 @@ fn gstat_and_gmetad_read_the_cluster() -> Result<()> {
             ensure!(path.join("lab/n1/load_one.rrd").exists());
             Ok(())
         })?;
-        await_metrics(&[&["ganglia_mem_free_bytes", r#"target="n1""#]])
+        await_metrics(&[&["ganglia_mem_free", r#"instance="n1""#]])
     })
 }
 
@@ -75,12 +75,12 @@ fn gmond_and_gmetric_are_sources() -> Result<()> {
         let _daemon = daemon(directory, 0, config)?;
 
         let (xml, udp) = (r#"via="xml""#, r#"via="udp""#);
-        let memory = |via| ["ganglia_mem_free_bytes", r#"target="old1""#, via];
+        let memory = |via| ["ganglia_mem_free", r#"instance="old1""#, via];
         await_metrics(&[&memory(xml), &memory(udp)])?;
 
         let arguments = "-c gmond.conf -n inlet -v 21.5 -t float -u Celsius -S 10.0.0.7:rack7";
         run(&mut command(&gmetric, path, arguments))?;
-        let inlet = |via| ["ganglia_inlet_celsius", r#"target="rack7""#, via, " 21.5;"];
+        let inlet = |via| ["ganglia_inlet", r#"instance="rack7""#, via, " 21.5;"];
         await_metrics(&[&inlet(xml), &inlet(udp)])
     })
 }

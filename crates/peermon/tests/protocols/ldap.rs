@@ -42,7 +42,7 @@ fn source_reads_what_the_example_writer_published() -> Result<()> {
         );
         let _daemon = daemon(directory, 0, &config)?;
         await_metrics(&[
-            &["ldap_description", r#"dn="cn=load.1,ou=n0,o=grid""#],
+            &["ldap_description", r#"dn="cn=peermon_load_1,ou=n0,o=grid""#],
             &["ldap_entries", " 1;"],
         ])
     })

@@ -55,12 +55,12 @@ check_ganglia() { grep '<HOST' </dev/tcp/127.0.0.1/8649 | has_nodes "$1"; }
 check_history() { peermon history mem.available --last 30s --csv | has_nodes "$1"; }
 check_http() { curl -sSf http://127.0.0.1:19811/{metrics,metrics/cluster,api/v1/nodes} | has_nodes "$1"; }
 check_https() { curl -sSfk https://127.0.0.1:19443/api/v1/nodes | has_nodes "$1"; }
-check_mesh() { has_metric "$1" path.rtt; }
+check_mesh() { has_metric "$1" peermon_path_rtt_seconds; }
 check_module() { has_metric "$1" module.anomaly.score; }
 check_mount() { { grep -H . cluster/node-*/loadavg || true; } | has_nodes "$1"; }
 check_path() { peermon path "node-$number" "node-$((5 + RANDOM % 16))" --quick --rate 10M; }
 check_shm() { grep -ao 'node-[0-9]*' sock.table | has_nodes "$1" && has_file "$1" sock.table; }
-check_sql() { peermon sql --timeout 30s "SELECT DISTINCT node FROM samples WHERE metric = 'load.1' AND time > unixepoch() - 30" | has_nodes "$1"; }
+check_sql() { peermon sql --timeout 30s "SELECT DISTINCT node FROM samples WHERE metric = 'peermon_load_1' AND time > unixepoch() - 30" | has_nodes "$1"; }
 check_why() { peermon why "node-$((1 + RANDOM % 20))"; }
 
 check_dns() { (($(dig +short @127.0.0.1 node-{1..20}.soak.example | sort -u | grep -c '^10\.') >= $1)); }

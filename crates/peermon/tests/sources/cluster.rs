@@ -147,7 +147,11 @@ fn polled_series_work_in_commands_alerts_and_files() -> Result<()> {
     let other = (poller + 1) % 3;
     lab.expect(other, "targets", &format!("sw1 up exec n{poller} 1/2 3"))?;
     lab.expect(other, "targets sw1", "p2 up - - - - - - uplink p10 down")?;
-    lab.expect(other, "metrics port --node sw1", "port.up{port=\"p10\"} 0")?;
+    lab.expect(
+        other,
+        "metrics port --node sw1",
+        "port.up{job=\"sw1\",port=\"p10\"} 0",
+    )?;
     lab.expect(
         other,
         &format!("metrics port.up --node n{poller}"),
@@ -183,7 +187,11 @@ fn polled_series_work_in_commands_alerts_and_files() -> Result<()> {
     let script = "ls targets targets/sw1; cat targets/sw1/port.up; ! ls targets/sw2";
     let read = || output(Command::new("sh").args(["-ec", script]).current_dir(&mount));
     let text = eventually("the files", read)?;
-    for expected in ["\nsw1\n", "\nswitch.clock\n", "port.up{port=\"p10\"} 0\n"] {
+    for expected in [
+        "\nsw1\n",
+        "\nswitch.clock\n",
+        "port.up{job=\"sw1\",port=\"p10\"} 0\n",
+    ] {
         ensure!(text.contains(expected), "{text}");
     }
     Ok(())

@@ -52,16 +52,22 @@ fn plugins_and_scripts_run_locally_and_over_ssh() -> Result<()> {
     let disk = format!("{PLUGINS}/check_disk -w 0% -c 0% -p /");
     check(
         &["nagios", &disk],
-        &[r#"nagios.bytes{check="check_disk",item="/"}"#, "DISK OK"],
+        &[
+            r#"nagios.bytes{check="check_disk",item="/",job="check_disk"}"#,
+            "DISK OK",
+        ],
     )?;
     let dummy = format!("{PLUGINS}/check_dummy 2 'it broke'");
     check(
         &["nagios", &dummy],
-        &[r#"{check="check_dummy"} 2"#, "CRITICAL: it broke"],
+        &[
+            r#"{check="check_dummy",job="check_dummy"} 2"#,
+            "CRITICAL: it broke",
+        ],
     )?;
     check(
         &["exec", "echo app.jobs 3"],
-        &["localhost app.jobs 3 gauge"],
+        &[r#"localhost app.jobs{job="echo"} 3 gauge"#],
     )?;
     check(
         &["exec", "ls /absent"],
@@ -90,20 +96,20 @@ fn plugins_and_scripts_run_locally_and_over_ssh() -> Result<()> {
              '-oUserKnownHostsFile=/dev/null']"
         )
     };
-    let (ssh, name, open) = (
+    let (ssh, instance, open) = (
         "--set=ssh=root@127.0.0.1",
-        "--name=far",
+        "--set=instance=far",
         options(address.port()),
     );
     let script = r#"sh -c "echo remote ${#SSH_CONNECTION}; echo 'quoted  1'""#;
     check(
-        &["exec", script, ssh, name, &open],
-        &["far quoted 1", "far remote 3"],
+        &["exec", script, ssh, instance, &open],
+        &[r#"far quoted{job="sh"} 1"#, r#"far remote{job="sh"} 3"#],
     )?;
     let load = format!("{PLUGINS}/check_load -w 900 -c 999");
     check(
-        &["nagios", &load, ssh, name, &open],
-        &[r#"far nagios.value{check="far",item="load1"}"#],
+        &["nagios", &load, ssh, instance, &open],
+        &[r#"far nagios.value{check="check_load",item="load1",job="check_load"}"#],
     )?;
     check(
         &["exec", "true", ssh, &options(1)],
@@ -126,20 +132,20 @@ fn every_series_of_node_exporter_is_scraped() -> Result<()> {
     lab.start("")?;
     lab.run(
         0,
-        &format!("source add prometheus http://{address}/metrics --name box"),
+        &format!("source add prometheus http://{address}/metrics --set instance=box:9100"),
     )?;
 
-    let series = lab.source(0, "box", "ok")?["series"].as_u64();
+    let series = lab.source(0, "prometheus", "ok")?["series"].as_u64();
     assert!(series > Some(200), "{series:?}");
     // The target becomes known when the node's record is next published.
     lab.expect(
         0,
-        "metrics node_cpu_seconds_total --node box --json",
+        "metrics node_cpu_seconds_total --node box:9100 --json",
         "idle",
     )?;
     let list = lab.json(
         0,
-        "metrics node_cpu_seconds_total{cpu=0,mode=idle} --node box",
+        "metrics node_cpu_seconds_total{cpu=0,mode=idle} --node box:9100",
     )?;
     assert_eq!(
         (&list[0]["kind"], &list[0]["unit"]),
@@ -147,7 +153,7 @@ fn every_series_of_node_exporter_is_scraped() -> Result<()> {
     );
 
     let url = format!("http://{address}/metrics");
-    let filter = "--set=metrics=['node_load1']";
+    let filter = "--set=keep=['node_load1']";
     check(
         &["prometheus", &url, filter],
         &["KIND localhost node_load1{"],
@@ -157,9 +163,9 @@ fn every_series_of_node_exporter_is_scraped() -> Result<()> {
         &["not in the Prometheus text format"],
     )?;
 
-    lab.run(0, "source remove box")?;
+    lab.run(0, "source remove prometheus")?;
     lab.expect(0, "source list", "No sources")?;
-    lab.expect(0, "metrics node_*", "No metrics match")
+    lab.expect(0, "metrics *{job=prometheus}", "No metrics match")
 }
 
 #[test]
@@ -208,7 +214,7 @@ fn nginx_is_checked_over_http_and_tls() -> Result<()> {
         format!("https://{tls}/"),
         format!("--set=ca_file={certificate}"),
     );
-    let remaining = r#"check.certificate.remaining{source="http"}"#;
+    let remaining = r#"check.certificate.remaining{job="http"}"#;
     check(
         &["http", &url, &trust, "--set=contains=Welcome"],
         &[remaining, "} 200 gauge"],
@@ -244,9 +250,9 @@ fn nginx_is_checked_over_http_and_tls() -> Result<()> {
     check(&["tcp", "127.0.0.1:1"], &["port 1: Connection refused"])?;
 
     lab.start(&recipe("https://ps1.example.org", plain)?)?;
-    lab.expect(0, "metrics perfsonar.rtt --node ps1 --json", "0.0125")?;
-    lab.expect(0, "metrics perfsonar --node wan", "9.4Gbit/s")?;
-    lab.expect(0, "metrics perfsonar.loss --node ps1", "25")?;
+    lab.expect(0, "metrics perfsonar.rtt --json", "0.0125")?;
+    lab.expect(0, "metrics perfsonar.throughput", "9.4Gbit/s")?;
+    lab.expect(0, "metrics perfsonar.loss", "25")?;
     lab.run(
         0,
         &format!("source add tcp {tls} --name site --set=tls=true {trust}"),
@@ -296,8 +302,8 @@ fn recipe_reads_the_listeners_of_icecast() -> Result<()> {
              Content-Type: audio/mpeg\r\nIce-Name: {name}\r\n\r\n"
         )?;
         streams.push(stream);
-        let expected = format!("icecast.listeners{{stream=\"{name}\"}} 0");
-        lab.expect(0, "metrics icecast --node radio", &expected)?;
+        let expected = format!("icecast.listeners{{job=\"radio\",stream=\"{name}\"}} 0");
+        lab.expect(0, "metrics icecast", &expected)?;
     }
     Ok(())
 }
@@ -351,13 +357,15 @@ for service, compression in ('plain', Compression.NoCompression), ('gzip', Compr
     UdpSocket::bind("127.0.0.1:0")?.send_to(datagram, apmon)?;
 
     for expected in [
-        "shop.orders 3 none counter",
-        "shop.stock -4",
-        "shop.checkout.p95 2.5s",
-        r#"jobs{job_queue="gpu",service="gzip"} 3 none counter"#,
-        r#"depth{service="plain"} 2"#,
-        r#"wait.sum{ok="true",service="plain"} 1.5"#,
-        r#"n1 apmon.load{cluster="farm"} 1.5"#,
+        r#"shop.orders{job="statsd"} 3 none counter"#,
+        r#"shop.stock{job="statsd"} -4"#,
+        r#"shop.checkout.p95{job="statsd"} 2.5s"#,
+        r#"jobs{job="gzip",job.queue="gpu",otel_scope_name="test"} 3 none counter"#,
+        r#"depth{job="plain",otel_scope_name="test"} 2"#,
+        r#"wait_sum{job="plain",ok="true",otel_scope_name="test"} 1500"#,
+        r#"wait_bucket{job="plain",le="1000",ok="true",otel_scope_name="test"} 0"#,
+        r#"wait_bucket{job="plain",le="2500",ok="true",otel_scope_name="test"} 1"#,
+        r#"n1 apmon.load{cluster="farm",job="apmon"} 1.5"#,
     ] {
         lab.expect(0, "metrics --pushed", expected)?;
     }

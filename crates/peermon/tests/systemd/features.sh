@@ -122,7 +122,7 @@ check_command_receiver() { test -e $state/notified; }
 check_dns() { dig +short -p 5353 @127.0.0.1 peer.example.org | grep 127.0.0.2; }
 check_ebpf_module() { has_sample module.syscalls.calls; }
 check_exec() { has_sample from_exec && has_sample from_ssh; }
-check_export() { grep load.1 $state/exported && journalctl --unit webhook | grep 'POST /write'; }
+check_export() { grep peermon_load_1 $state/exported && journalctl --unit webhook | grep 'POST /write'; }
 check_ganglia() { has_sample ganglia.load_one; }
 check_history() { as_nobody peermon sql 'SELECT DISTINCT metric FROM samples' | grep from_exec; }
 check_http_source() { has_sample check.http.status 200; }
@@ -130,12 +130,12 @@ check_https() { curl -sSf --cacert $state/https.crt https://localhost:19443/api/
 check_ldap() { has_sample ldap.entries; }
 check_log_files() { has_sample from_log && has_sample from_journal; }
 check_mail() { journalctl --unit mail | grep 'To: ops@example.org'; }
-check_mesh() { has_sample 'path.rtt{peer=peer}'; }
+check_mesh() { has_sample 'peermon_path_rtt_seconds{peer=peer}'; }
 check_mount() { as_nobody cat /cluster/{node,peer}/{loadavg,net/dev,metrics/mem.available}; }
 check_nagios() { has_sample 'nagios.status{check=check_disk}' 0; }
 check_path_iperf3() { peermon path node iperf3://127.0.0.1:5201 --quick --rate 10M; }
 check_ping() { has_sample 'nagios.status{check=check_ping}' 0; }
-check_postgres() { psql -h 127.0.0.1 -U peermon postgres -c 'SELECT metric FROM peermon.samples' | grep load.1; }
+check_postgres() { psql -h 127.0.0.1 -U peermon postgres -c 'SELECT metric FROM peermon.samples' | grep peermon_load_1; }
 check_service() { peermon service list web --healthy | grep healthy; }
 check_shared_memory() { as_nobody grep -a peer /run/peermon/peermon.sock.table; }
 check_slurm() { has_sample batch.nodes; }

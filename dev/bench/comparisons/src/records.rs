@@ -47,7 +47,7 @@ impl Records {
 
         let mut changes = Vec::new();
         for (v, published) in VITALS.iter().zip(&mut self.published) {
-            let Some(value) = samples.value(&v.metric.name) else {
+            let Some(value) = samples.value(v.name) else {
                 continue;
             };
             let scale = match v.quantiser {

@@ -196,20 +196,21 @@ impl Workload {
                 &RangeQuery {
                     filter,
                     range,
-                    step: 0,
+                    step: Duration::ZERO,
                     totals: true,
                 },
                 usize::MAX,
             )?)
         };
-        let first = read("cpu.busy", 0..i64::MAX)?
+        let first = read("cpu.busy", Timestamp(0)..Timestamp(i64::MAX))?
             .first()
             .context("no recording")?
             .buckets[0]
             .time;
+        let first = Timestamp::from_millis(first);
         let today = peermon_runtime::now().as_seconds() as i64 / DAY * DAY;
         Ok(Workload {
-            recording: read("*", first..first + 3600)?,
+            recording: read("*", first..first + Duration::from_hours(1))?,
             start: today - 2 * DAY,
         })
     }
@@ -218,13 +219,14 @@ impl Workload {
         let cpu = self
             .recording
             .iter()
-            .find(|data| data.series.key.metric == "cpu.busy");
+            .find(|data| data.series.key.metric == "peermon_cpu_busy_ratio");
         cpu.expect("checked when loading")
     }
 
+    /// Returns the Unix seconds that the recording covers.
     fn times(&self) -> std::ops::Range<i64> {
         let buckets = &self.cpu().buckets;
-        buckets[0].time..buckets[buckets.len() - 1].time + 1
+        buckets[0].time / 1000..buckets[buckets.len() - 1].time / 1000 + 1
     }
 
     fn copies(&self) -> Batches<'_> {
@@ -236,11 +238,14 @@ impl Workload {
                 .map(move |from| {
                     let mut batch = Vec::new();
                     for data in &self.recording {
-                        let [first, end] = [from, from + BATCH_SECONDS]
-                            .map(|time| data.buckets.partition_point(|bucket| bucket.time < time));
+                        let [first, end] = [from, from + BATCH_SECONDS].map(|time| {
+                            data.buckets
+                                .partition_point(|bucket| bucket.time < time * 1000)
+                        });
                         let samples = data.buckets[first..end].iter();
                         batch.extend(
-                            samples.map(|sample| point(data, sample.time + shift, sample.sum)),
+                            samples
+                                .map(|sample| point(data, sample.time + shift * 1000, sample.sum)),
                         );
                     }
                     batch
@@ -250,10 +255,10 @@ impl Workload {
 
     fn query_day(&self) -> Batches<'_> {
         let cpu = self.cpu();
-        let sample = move |time| {
+        let sample = move |time: i64| {
             point(
                 cpu,
-                time,
+                time * 1000,
                 cpu.buckets[time as usize % cpu.buckets.len()].sum,
             )
         };
@@ -262,10 +267,10 @@ impl Workload {
     }
 }
 
-fn point(data: &SeriesData, time: i64, value: f64) -> Point {
+fn point(data: &SeriesData, millis: i64, value: f64) -> Point {
     Point {
         series: Arc::clone(&data.series),
-        time: Timestamp(time * 1_000_000),
+        time: Timestamp::from_millis(millis),
         value,
     }
 }

@@ -51,10 +51,7 @@ impl Server {
             ),
         };
         let endpoint = Endpoint::new(format!("http://{address}/api/v1/write").parse()?, None);
-        let writer = RemoteWrite {
-            endpoint,
-            registry: peermon_model::Registry::default(),
-        };
+        let writer = RemoteWrite::new(endpoint, peermon_model::Escaping::default());
         let runtime = tokio::runtime::Builder::new_current_thread()
             .enable_all()
             .build()?;
@@ -86,7 +83,9 @@ impl Server {
     }
 
     pub(super) fn write(&self, page: &LogPage) -> Result<()> {
-        Ok(self.runtime.block_on(self.writer.write(page))?)
+        let report = self.runtime.block_on(self.writer.write(page))?;
+        anyhow::ensure!(report.rejection.is_none(), "{report:?}");
+        Ok(())
     }
 
     /// Moves all samples to their final form on disk, and returns its size in bytes.

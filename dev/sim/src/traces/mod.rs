@@ -141,9 +141,7 @@ impl Series {
             .lines()
             .for_each(|line| text.extend(["# ", line, "\n"]));
         text.extend([HEADER, "\nvitals"]);
-        columns
-            .iter()
-            .for_each(|v| text.extend([" ", &v.metric.name]));
+        columns.iter().for_each(|v| text.extend([" ", v.name]));
 
         for row in &self.rows {
             let mut separator = '\n';

@@ -326,6 +326,7 @@ impl Sim {
                     key,
                     unit: Unit::None,
                     kind: Kind::Gauge,
+                    producer: None,
                 });
                 alerter.handle_points(&[Point {
                     series,

@@ -5,8 +5,11 @@ import { useQuery } from "../../api/endpoints";
 import { table } from "../../cluster/store";
 import type { Get } from "../../api/types";
 
-export type Series = History["series"][number];
-export type History = Get["history"];
+/** The schema does not say that the time of a point is always a number. */
+export type Series = Omit<Get["history"]["series"][number], "points"> & {
+  points: [number, number | string][];
+};
+export type History = Omit<Get["history"], "series"> & { series: Series[] };
 export type StoredEvent = Get["history/events"]["events"][number];
 
 /** Seconds before now, or two times in Unix seconds. */
@@ -46,7 +49,8 @@ export function useHistory(selector: string[], nodes: string | null, range: Rang
     bands: !large,
     ...options,
   };
-  return useQuery("history", params, large ? undefined : refreshMs(range));
+  const { data, error } = useQuery("history", params, large ? undefined : refreshMs(range));
+  return { data: data as History | undefined, error };
 }
 
 export function useEvents(nodes: string | null, range: Range): StoredEvent[] | undefined {

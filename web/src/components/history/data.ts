@@ -1,23 +1,30 @@
 // Conversions of stored series for charts and export.
 
+import { labelText, shortName } from "../../series";
+import { toNumber } from "../../units";
 import type { ChartData } from "../charts";
 import type { History, Series } from "./api";
 
-/** Returns the metric, with its labels unless the name already contains the instance. */
-export function seriesName({ metric, labels }: Series): string {
-  const pairs = Object.entries(labels);
-  if (
-    !pairs.length ||
-    "fstype" in labels ||
-    pairs.some(([, value]) => metric.includes(`.${value}.`))
-  )
-    return metric;
-  return `${metric}{${pairs.map((pair) => pair.join("="))}}`;
+/** Returns a function that names a series by its node and by what tells it from the others. */
+export function labeller(series: Series[]): (one: Series) => string {
+  const varies = (part: (one: Series) => unknown) => new Set(series.map(part)).size > 1;
+  const showsName = varies((one) => one.metric);
+  const names = new Set(series.flatMap((one) => Object.keys(one.labels)));
+  const shared = [...names].filter((name) => !varies((one) => one.labels[name]));
+
+  return ({ node, metric, labels }) => {
+    const text = labelText(labels, shared);
+    const parts = [node !== "*" && node, showsName && shortName(metric), text];
+    return parts.filter(Boolean).join(" ") || shortName(metric);
+  };
 }
 
 export const seriesKey = (s: Series) => `${s.node} ${s.metric} ${JSON.stringify(s.labels)}`;
 
-/** Places series on one time axis. Lines cross undefined values, and break at nulls. */
+/**
+ * Places series on one time axis. Lines cross undefined values, and break at nulls, which also
+ * replace the values that are not finite.
+ */
 export function align(history: History, series: Series[], key = seriesKey): ChartData {
   const { from, to, step } = history;
   const times = Array.from({ length: Math.ceil((to - from) / step) }, (_, i) => from + i * step);
@@ -30,12 +37,13 @@ export function align(history: History, series: Series[], key = seriesKey): Char
     // Part of a series may have been sampled less often than the rest.
     const nearby = (i: number) => Math.min(intervals[i - 1] ?? 0, intervals[i + 1] ?? 0);
     const gap = (i: number) => 3 * Math.max(median, nearby(i));
-    const column = (value: (i: number) => number) => {
+    const column = (value: (i: number) => unknown) => {
       const values = times.map((): number | null | undefined => null);
       indexes.forEach((index, i) => {
         const next = indexes[i + 1] ?? times.length;
+        if (!Number.isFinite(value(i))) return;
         if (next - index <= gap(i)) values.fill(undefined, index, next);
-        values[index] = value(i);
+        values[index] = value(i) as number;
       });
       return values;
     };
@@ -50,15 +58,24 @@ export function align(history: History, series: Series[], key = seriesKey): Char
   return data;
 }
 
+/** The mean is that of the finite values. */
 export function statistics({ points, bands }: Series) {
-  const values = points.map(([, value]) => value);
-  const extremes = bands?.flat() ?? values;
+  const values = points.map(([, value]) => toNumber(value));
+  const finite = values.filter(Number.isFinite);
+  const limits = (bands?.flat() ?? []).map(toNumber).filter(Number.isFinite);
+  const extremes = [...values.filter((value) => !Number.isNaN(value)), ...limits];
   return {
-    min: Math.min(...extremes),
-    mean: values.reduce((sum, value) => sum + value, 0) / values.length,
-    max: Math.max(...extremes),
+    min: extremes.length ? Math.min(...extremes) : NaN,
+    mean: finite.reduce((sum, value) => sum + value, 0) / finite.length,
+    max: extremes.length ? Math.max(...extremes) : NaN,
     last: values[values.length - 1] ?? NaN,
   };
+}
+
+/** Orders statistics by descending mean. Those without one come last. */
+export function highestFirst(a: { mean: number }, b: { mean: number }): number {
+  const rank = (mean: number) => (Number.isNaN(mean) ? -Number.MAX_VALUE : mean);
+  return rank(b.mean) - rank(a.mean);
 }
 
 export function groupBy(series: Series[], key: (one: Series) => string): [string, Series[]][] {

@@ -14,6 +14,6 @@ export type Preview = Get["alerts/preview"];
 /** Returns a link to the chart of an alert's metric, from half an hour before it began. */
 export function chartUrl({ evidence, node, since }: Alert): string {
   const last = String(Math.round(Date.now() / 1000 - since + 1800));
-  const metric = evidence.metric === "cluster.isolated" ? null : evidence.metric;
+  const metric = evidence.metric === "peermon_cluster_isolated" ? null : evidence.metric;
   return `#/explorer?${new URLSearchParams({ metric: metric ?? "cpu.busy", nodes: node, last })}`;
 }

@@ -1,6 +1,7 @@
 // The distribution of a metric's current values across nodes.
 
 import { table, tick } from "../../cluster/store";
+import { shortName } from "../../series";
 import * as u from "../../units";
 import type { History, Series } from "../../components/history/api";
 
@@ -22,8 +23,8 @@ export function Histogram({
   const values = series.flatMap(({ node: name, metric, points }) => {
     const node = live ? nodes.get(name) : undefined;
     const [time, last] = points[points.length - 1] ?? [0, 0];
-    const value = node?.vital(metric) ?? (time >= recent ? last : null);
-    return value === null || node?.up === false ? [] : [{ name, value }];
+    const value = node?.vital(shortName(metric)) ?? (time >= recent ? u.toNumber(last) : NaN);
+    return !Number.isFinite(value) || node?.up === false ? [] : [{ name, value }];
   });
 
   const unit = series[0]!.unit;

@@ -4,6 +4,7 @@ import { useEffect, useMemo, useState } from "preact/hooks";
 import { Command, shellQuote } from "../../components";
 import { route } from "../../dom";
 import { useQuery } from "../../api/endpoints";
+import { selectorsOf } from "../../series";
 import * as u from "../../units";
 import {
   type History,
@@ -14,7 +15,13 @@ import {
   useEvents,
   useHistory,
 } from "../../components/history/api";
-import { downloadCsv, groupBy, seriesName, statistics } from "../../components/history/data";
+import {
+  downloadCsv,
+  groupBy,
+  highestFirst,
+  labeller,
+  statistics,
+} from "../../components/history/data";
 import { Histogram } from "./histogram";
 import {
   EventList,
@@ -41,7 +48,7 @@ export function Explorer() {
   const targets = useQuery("targets").data?.targets.map(({ name }) => name) ?? [];
   const polled = useQuery(nodes && targets.includes(nodes) ? "metrics" : null, { node: nodes }).data
     ?.series;
-  const metrics = polled ? [...new Set(polled.map((one) => one.metric))] : stored;
+  const metrics = selectorsOf(polled?.map((one) => one.metric) ?? stored);
   const flags = Object.entries({ nodes, ...range, aggregate, by })
     .filter(([, value]) => value)
     .map(([name, value]) => `--${name} ${shellQuote(String(value))}`);
@@ -62,7 +69,7 @@ export function Explorer() {
             name="by"
             label="Group by"
             placeholder="a label"
-            options={["node", "zone", "device", "metric"]}
+            options={["node", "zone", "device", "job", "metric"]}
           />
           <div class="field">
             <label for="explorer-aggregate">Function</label>
@@ -148,11 +155,9 @@ function Comparison(props: {
   const crowded = series.length > LINES_MAX;
   const rows = useMemo(() => {
     const rows = series.map((one) => ({ one, ...statistics(one) }));
-    return crowded ? rows.sort((a, b) => b.mean - a.mean).slice(0, ROWS_MAX) : rows;
+    return crowded ? rows.sort(highestFirst).slice(0, ROWS_MAX) : rows;
   }, [history]);
-  const sameName = new Set(series.map(seriesName)).size === 1;
-  const label = (one: Series) =>
-    one.node === "*" ? seriesName(one) : sameName ? one.node : `${one.node} ${seriesName(one)}`;
+  const label = useMemo(() => labeller(series), [history]);
   const title = props.title + (crowded ? ` (highest ${LINES_MAX} of ${series.length})` : "");
 
   return (

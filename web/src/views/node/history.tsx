@@ -6,26 +6,26 @@ import { useQuery } from "../../api/endpoints";
 import { Processes } from "./processes";
 import {
   type Range,
-  type Series,
   type StoredEvent,
   useEvents,
   useHistory,
 } from "../../components/history/api";
-import { align, groupBy, statistics } from "../../components/history/data";
+import { align, groupBy, highestFirst, statistics } from "../../components/history/data";
 import { EventList, LINES_MAX, Notices, SeriesChart, zoomTo } from "../../components/history/parts";
+import { shortName } from "../../series";
 import { localTime } from "../../units";
 
-/** Selectors and the titles of their charts, which have one line per device or user. */
-const DEVICE_CHARTS: Record<string, string> = {
-  "cpu.*.busy": "Each CPU",
-  "disk.*.read.rate": "Reads by disk",
-  "disk.*.write.rate": "Writes by disk",
-  "fs.*.used": "File systems",
-  "gpu.*.busy": "Each GPU",
-  "net.*.rx.rate": "Received by interface",
-  "net.*.tx.rate": "Sent by interface",
-  "user.cpus": "CPUs by user",
-  "user.mem": "Memory by user",
+/** The title of each metric's chart, and the label that has one line per value. */
+const DEVICE_CHARTS: Record<string, { title: string; label: string }> = {
+  peermon_cpu_thread_busy_ratio: { title: "Each CPU", label: "cpu" },
+  peermon_disk_read_bytes_per_second: { title: "Reads by disk", label: "device" },
+  peermon_disk_write_bytes_per_second: { title: "Writes by disk", label: "device" },
+  peermon_filesystem_used_ratio: { title: "File systems", label: "mountpoint" },
+  peermon_gpu_device_busy_ratio: { title: "Each GPU", label: "gpu" },
+  peermon_network_receive_bytes_per_second: { title: "Received by interface", label: "device" },
+  peermon_network_transmit_bytes_per_second: { title: "Sent by interface", label: "device" },
+  peermon_user_cpus: { title: "CPUs by user", label: "user" },
+  peermon_user_memory_bytes: { title: "Memory by user", label: "user" },
 };
 
 export function NodeHistory({
@@ -40,7 +40,10 @@ export function NodeHistory({
   const metrics = charts.flatMap((chart) => chart.lines.map((line) => line.metric));
   const { data, error } = useHistory(metrics, name, range);
   const events = useEvents(name, range);
-  const samples = useMemo(() => data && align(data, data.series, (one) => one.metric), [data]);
+  const samples = useMemo(
+    () => data && align(data, data.series, (one) => shortName(one.metric)),
+    [data],
+  );
   return (
     <>
       <Notices data={data} error={error} />
@@ -74,13 +77,14 @@ function DeviceCharts({
   events: StoredEvent[];
 }) {
   const { data } = useHistory(Object.keys(DEVICE_CHARTS), name, range);
-  const groups = useMemo(() => groupBy(data?.series ?? [], (one) => describe(one).title), [data]);
+  const groups = useMemo(() => groupBy(data?.series ?? [], (one) => one.metric), [data]);
   return (
     <>
       {data &&
-        groups.map(([title, series]) => {
+        groups.map(([metric, series]) => {
+          let { title, label } = DEVICE_CHARTS[metric]!;
           if (series.length > LINES_MAX) {
-            series.sort((a, b) => statistics(b).mean - statistics(a).mean);
+            series.sort((a, b) => highestFirst(statistics(a), statistics(b)));
             title += ` (top ${LINES_MAX} of ${series.length})`;
           }
           return (
@@ -90,20 +94,12 @@ function DeviceCharts({
               history={data}
               series={series}
               events={events}
-              label={(one) => describe(one).device}
+              label={(one) => one.labels[label] ?? ""}
             />
           );
         })}
     </>
   );
-}
-
-function describe({ metric, labels }: Series) {
-  for (const [selector, title] of Object.entries(DEVICE_CHARTS)) {
-    const match = metric.match(`^${selector.replace("*", "(.*)")}$`);
-    if (match) return { title, device: labels["mountpoint"] ?? labels["user"] ?? match[1] ?? "" };
-  }
-  return { title: metric, device: "" };
 }
 
 function StoredProcesses({ name, at }: { name: string; at: number }) {

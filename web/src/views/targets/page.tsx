@@ -2,6 +2,7 @@
 
 import { Bar, Command, Status, shellQuote } from "../../components";
 import { useQuery } from "../../api/endpoints";
+import { labelText, selectorOf } from "../../series";
 import * as u from "../../units";
 import { POLL_INTERVAL_MS, type Port, type Target, chartUrl } from "./api";
 import { Unanswered, UpMark } from "./parts";
@@ -74,7 +75,7 @@ function portCells(target: string, port: Port) {
   const { speed, rx_bytes: received, tx_bytes: sent } = port;
   const use = speed && received != null && sent != null ? Math.max(received, sent) / speed : null;
   return [
-    <a href={chartUrl(target, `port.*.bytes{port="${port.port}"}`)}>{port.port}</a>,
+    <a href={chartUrl(target, `port.*.bytes{port=${JSON.stringify(port.port)}}`)}>{port.port}</a>,
     port.up == null ? u.DASH : <UpMark up={port.up} expected />,
     port.alias,
     u.optional(speed, (value) => u.bits(value * 8)),
@@ -101,10 +102,8 @@ function SeriesTable({ name }: { name: string }) {
           { title: "Description", class: "wrap wide-only" },
         ]}
         rows={series.slice(0, SERIES_MAX).map(({ metric, labels, value, unit, help }) => [
-          <a href={chartUrl(name, metric)}>{metric}</a>,
-          Object.entries(labels)
-            .map((pair) => pair.join("="))
-            .join(", "),
+          <a href={chartUrl(name, selectorOf(metric))}>{metric}</a>,
+          labelText(labels),
           u.inUnit(value, unit),
           <span class="dim">{help}</span>,
         ])}

@@ -3,6 +3,7 @@
 import { Command, Empty } from "../../components";
 import { navigate, route } from "../../dom";
 import { useQuery } from "../../api/endpoints";
+import { selectorsOf } from "../../series";
 import { type Definition, toArguments, watchUrl } from "./definition";
 import { ChannelList } from "./list";
 import { Samples } from "./samples";
@@ -10,7 +11,7 @@ import "./style.css";
 
 const EXAMPLES: Record<string, Definition> = {
   "CPU, five times a second": { selector: "cpu.busy", interval: 0.2 },
-  "Traffic of each interface": { selector: "net.*.rx.bytes", function: "rate" },
+  "Traffic of each interface": { selector: "node_network_receive_bytes_total", function: "rate" },
   "Available memory of the cluster": { selector: "mem.available", aggregate: "sum" },
 };
 
@@ -80,8 +81,8 @@ function Form({ query }: { query: URLSearchParams }) {
       {field(
         "selector",
         "Metric",
-        "e.g. net.*.rx.bytes",
-        data?.series.map(({ metric }) => metric),
+        "e.g. node_load1",
+        selectorsOf(data?.series.map(({ metric }) => metric) ?? []),
       )}
       {field("nodes", "Nodes", "all")}
       {field("interval", "Interval in seconds", "every sample", ["0.1", "1", "10"])}

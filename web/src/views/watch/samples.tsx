@@ -3,6 +3,7 @@
 import { useEffect, useState } from "preact/hooks";
 import { Spark } from "../../components";
 import { useSubscription } from "../../api/endpoints";
+import { labelText, shortName } from "../../series";
 import * as u from "../../units";
 import type { Definition } from "./definition";
 import type { Stream } from "../../api/types";
@@ -14,7 +15,7 @@ type Update = Stream["watch"];
 interface Row {
   latest: Sample;
   receivedAt: number;
-  /** Null marks a gap. */
+  /** Null marks a gap or a value that is not finite. */
   values: (number | null)[];
 }
 
@@ -47,7 +48,8 @@ class Received {
       if (!previous && this.rows.size >= ROWS_MAX) {
         this.truncated = true;
       } else {
-        const values = [...(previous ?? []), latest.value].slice(-VALUES_MAX);
+        const value = typeof latest.value === "number" ? latest.value : null;
+        const values = [...(previous ?? []), value].slice(-VALUES_MAX);
         this.rows.set(key, { latest, values, receivedAt: Date.now() });
       }
     }
@@ -101,11 +103,10 @@ function cells({ latest, values, receivedAt }: Row) {
     const value = values[values.length - VALUES_MAX + cell];
     return value == null ? null : (value - low) / span;
   };
-  const labels = Object.entries(latest.labels).map((label) => label.join("="));
   return [
     latest.node === "*" ? "all selected" : latest.node,
     <>
-      {latest.metric} <span class="dim">{labels.join(", ")}</span>
+      {shortName(latest.metric)} <span class="dim">{labelText(latest.labels)}</span>
     </>,
     <b>{u.inUnit(latest.value, latest.unit)}</b>,
     <Spark levelAt={levelAt} cells={VALUES_MAX} />,

@@ -1,7 +1,7 @@
 //! Prometheus remote write 1.0 and remote read.
 
+mod names;
 mod read;
-mod series;
 mod wire;
 mod write;
 

@@ -1,5 +1,7 @@
 //! The fields of the remote write and remote read messages that peermon uses.
 
+use peermon_model::{SeriesKey, Timestamp};
+
 #[derive(Clone, PartialEq, prost::Message)]
 pub(super) struct SeriesList {
     #[prost(message, repeated, tag = "1")]
@@ -14,7 +16,22 @@ pub(super) struct TimeSeries {
     pub(super) samples: Vec<Sample>,
 }
 
-#[derive(Clone, PartialEq, prost::Message)]
+impl TimeSeries {
+    /// Converts a series whose key is already escaped. The labels are sorted by name.
+    pub(super) fn new(key: &SeriesKey, points: &[(Timestamp, f64)]) -> TimeSeries {
+        let labels = key.all_labels().into_iter();
+        let samples = points.iter().map(|&(time, value)| Sample {
+            value: Some(value),
+            time_ms: time.as_millis(),
+        });
+        TimeSeries {
+            labels: labels.map(|(name, value)| Label { name, value }).collect(),
+            samples: samples.collect(),
+        }
+    }
+}
+
+#[derive(Clone, PartialEq, Eq, PartialOrd, Ord, prost::Message)]
 pub(super) struct Label {
     #[prost(string, tag = "1")]
     pub(super) name: String,
@@ -24,8 +41,9 @@ pub(super) struct Label {
 
 #[derive(Clone, PartialEq, prost::Message)]
 pub(super) struct Sample {
-    #[prost(double, tag = "1")]
-    pub(super) value: f64,
+    /// Always set. A plain field would omit -0, which equals its default.
+    #[prost(double, optional, tag = "1")]
+    pub(super) value: Option<f64>,
     #[prost(int64, tag = "2")]
     pub(super) time_ms: i64,
 }

@@ -3,15 +3,15 @@
 use super::{Collector, Round, Setup};
 use crate::CollectError;
 use crate::file::PolledFile;
-use crate::metrics::{metrics, push_instance};
+use crate::metrics::{metrics, push_labelled};
 use crate::text::{lossy_str, split_fields};
 use peermon_model::Unit::Count;
 use peermon_model::{Metric, Sample};
 use std::collections::BTreeMap;
 
 metrics! {
-    ENTRIES = &Metric::gauge("arp.{}.entries", Count, "Number of ARP entries on the interface.")
-        .prom("node_arp_entries", "device", &[]);
+    ENTRIES = &Metric::gauge("node_arp_entries", Count, "Number of ARP entries on the interface.")
+        .with_labels(&["device"]);
 }
 
 struct Arp(PolledFile);
@@ -35,7 +35,7 @@ impl Collector for Arp {
             *counts.entry(lossy_str(device)).or_default() += 1;
         }
         for (device, count) in counts {
-            push_instance(out, ENTRIES, &device.into(), count);
+            push_labelled(out, ENTRIES, &[device].into(), count);
         }
         Ok(())
     }

@@ -3,17 +3,17 @@
 use super::{Collector, Round, Setup};
 use crate::CollectError;
 use crate::file::read_trimmed;
-use crate::metrics::{metrics, push_instance};
+use crate::metrics::{metrics, push_labelled};
 use peermon_model::Unit::Count;
 use peermon_model::{Metric, Sample};
 use std::path::{Path, PathBuf};
 
 metrics! {
-    MEMBERS = &Metric::gauge("bond.{}.members", Count, "Number of interfaces in the bond.")
-        .prom("node_bonding_slaves", "master", &[]);
-    ACTIVE = &Metric::gauge("bond.{}.active", Count,
+    MEMBERS = &Metric::gauge("node_bonding_slaves", Count, "Number of interfaces in the bond.")
+        .with_labels(&["master"]);
+    ACTIVE = &Metric::gauge("node_bonding_active", Count,
         "Number of interfaces in the bond whose link is up.")
-        .prom("node_bonding_active", "master", &[]);
+        .with_labels(&["master"]);
 }
 
 struct Bonding(PathBuf);
@@ -31,9 +31,9 @@ impl Collector for Bonding {
             let members = members.split_whitespace();
             let active = members.clone().filter(|member| is_up(&bond, member));
 
-            let name = name.into();
-            push_instance(out, MEMBERS, &name, members.count() as u64);
-            push_instance(out, ACTIVE, &name, active.count() as u64);
+            let labels = [name].into();
+            push_labelled(out, MEMBERS, &labels, members.count() as u64);
+            push_labelled(out, ACTIVE, &labels, active.count() as u64);
         }
         Ok(())
     }

@@ -4,37 +4,54 @@ use super::{Collector, Round, Setup};
 use crate::container::NO_LIMIT;
 use crate::error::{CollectError, FirstError};
 use crate::file::read_bounded;
-use crate::limits::{CGROUP_ENTRIES_MAX, CGROUP_NAME_BYTES_MAX, CGROUPS_MAX, FILE_BYTES_MAX};
-use crate::metrics::{metrics, push, push_instance, push_instance_opt};
+use crate::limits::{CGROUP_ENTRIES_MAX, CGROUPS_MAX, FILE_BYTES_MAX};
+use crate::metrics::{metrics, push, push_labelled, push_labelled_opt};
 use crate::rate::{RateTracker, per_second};
 use crate::root::Root;
 use crate::sysfs::read_u64;
 use crate::text::{Text, split_fields};
 use peermon_model::Unit::{Bytes, Count, Seconds};
-use peermon_model::{Instant, Metric, Sample};
+use peermon_model::{Instant, LabelValues, Metric, Sample};
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};
 use std::fs;
-use std::hash::{DefaultHasher, Hash, Hasher};
 use std::path::{Path, PathBuf};
-use std::sync::Arc;
 
 metrics! {
-    NOT_SHOWN = &Metric::gauge("cgroup.not_shown", Count, "Number of cgroups in the top two levels omitted because of the reporting limit.");
-    CPU = &Metric::counter("cgroup.{}.cpu.seconds", Seconds, "CPU time used by the cgroup.");
-    CPU_USED = &Metric::gauge("cgroup.{}.cpu.used", Count, "Average number of CPUs used by the cgroup over the last interval.");
-    THROTTLED = &Metric::counter("cgroup.{}.throttled.seconds", Seconds, "Time the cgroup was throttled by its CPU quota.");
-    MEMORY = &Metric::gauge("cgroup.{}.mem.used", Bytes, "Memory used by the cgroup, including page cache.");
-    MEMORY_MAX = &Metric::gauge("cgroup.{}.mem.max", Bytes, "Memory limit of the cgroup. Absent if unlimited.");
-    KILLS = &Metric::counter("cgroup.{}.oom_kills", Count, "Number of processes in the cgroup killed by the OOM killer.");
-    READ = &Metric::counter("cgroup.{}.read.bytes", Bytes, "Bytes read from disk by the cgroup.");
-    WRITTEN = &Metric::counter("cgroup.{}.written.bytes", Bytes, "Bytes written to disk by the cgroup.");
-    PROCESSES = &Metric::gauge("cgroup.{}.procs", Count, "Number of processes and threads in the cgroup.");
+    NOT_SHOWN = &Metric::gauge("peermon_cgroups_not_shown", Count,
+        "Number of cgroups in the top two levels omitted because of the reporting limit.");
+    CPU = &Metric::counter("peermon_cgroup_cpu_seconds_total", Seconds,
+        "CPU time used by the cgroup.")
+        .with_labels(&["cgroup"]);
+    CPU_USED = &Metric::gauge("peermon_cgroup_cpu_used", Count,
+        "Average number of CPUs used by the cgroup over the last interval.")
+        .with_labels(&["cgroup"]);
+    THROTTLED = &Metric::counter("peermon_cgroup_throttled_seconds_total", Seconds,
+        "Time the cgroup was throttled by its CPU quota.")
+        .with_labels(&["cgroup"]);
+    MEMORY = &Metric::gauge("peermon_cgroup_mem_used_bytes", Bytes,
+        "Memory used by the cgroup, including page cache.")
+        .with_labels(&["cgroup"]);
+    MEMORY_MAX = &Metric::gauge("peermon_cgroup_mem_max_bytes", Bytes,
+        "Memory limit of the cgroup. Absent if unlimited.")
+        .with_labels(&["cgroup"]);
+    KILLS = &Metric::counter("peermon_cgroup_oom_kills_total", Count,
+        "Number of processes in the cgroup killed by the OOM killer.")
+        .with_labels(&["cgroup"]);
+    READ = &Metric::counter("peermon_cgroup_read_bytes_total", Bytes,
+        "Bytes read from disk by the cgroup.")
+        .with_labels(&["cgroup"]);
+    WRITTEN = &Metric::counter("peermon_cgroup_written_bytes_total", Bytes,
+        "Bytes written to disk by the cgroup.")
+        .with_labels(&["cgroup"]);
+    PROCESSES = &Metric::gauge("peermon_cgroup_procs", Count,
+        "Number of processes and threads in the cgroup.")
+        .with_labels(&["cgroup"]);
 }
 
 struct Cgroups {
     root: Root,
-    previous: BTreeMap<Arc<str>, RateTracker<u64>>,
+    previous: BTreeMap<LabelValues, RateTracker<u64>>,
 }
 
 pub(super) fn make(setup: &Setup) -> Box<dyn Collector> {
@@ -66,13 +83,13 @@ impl Collector for Cgroups {
             });
             groups.truncate(CGROUPS_MAX);
         }
-        previous.retain(|name, _| groups.iter().any(|g| g.name == *name));
+        previous.retain(|labels, _| groups.iter().any(|g| g.labels == *labels));
 
         let mut errors = FirstError::default();
         for group in groups {
             let usage = errors.check(hierarchy.read(&group, out));
             if let Some(nanoseconds) = usage.and_then(|usage| usage.nanoseconds) {
-                let previous = previous.entry(Arc::clone(&group.name)).or_default();
+                let previous = previous.entry(group.labels.clone()).or_default();
                 push_cpu_usage(previous, &group, nanoseconds, round.now, out);
             }
         }
@@ -87,12 +104,12 @@ fn push_cpu_usage(
     now: Instant,
     out: &mut Vec<Sample>,
 ) {
-    push_instance(out, CPU, &group.name, nanoseconds as f64 / 1e9);
+    push_labelled(out, CPU, &group.labels, nanoseconds as f64 / 1e9);
     if let Some((seconds, old)) = previous.replace(now, nanoseconds) {
-        push_instance_opt(
+        push_labelled_opt(
             out,
             CPU_USED,
-            &group.name,
+            &group.labels,
             per_second(old, nanoseconds, seconds).map(|n| n / 1e9),
         );
     }
@@ -107,7 +124,8 @@ enum Hierarchy {
 const V1_CONTROLLERS: [&str; 5] = ["cpuacct", "cpu", "memory", "blkio", "pids"];
 
 struct Group {
-    name: Arc<str>,
+    /// The absolute path within the hierarchy, such as `/system.slice/ssh.service`.
+    labels: LabelValues,
     /// Path relative to the root of the hierarchy.
     path: PathBuf,
 }
@@ -156,7 +174,7 @@ impl Hierarchy {
             .into_iter()
             .chain(second)
             .map(|path| Group {
-                name: instance_name(&path),
+                labels: [format!("/{}", path.display())].into(),
                 path,
             })
             .collect()
@@ -175,7 +193,7 @@ impl Hierarchy {
 
     fn read(&self, group: &Group, out: &mut Vec<Sample>) -> Result<Usage, CollectError> {
         match self {
-            Hierarchy::V2(base) => read_v2(&base.join(&group.path), &group.name, out),
+            Hierarchy::V2(base) => read_v2(&base.join(&group.path), &group.labels, out),
             Hierarchy::V1(base) => read_v1(base, group, out),
         }
     }
@@ -186,42 +204,6 @@ fn directories(dir: &Path) -> impl Iterator<Item = std::ffi::OsString> {
     entries
         .filter(|e| e.file_type().is_ok_and(|t| t.is_dir()))
         .map(|e| e.file_name())
-}
-
-/// Converts a cgroup path to a name, replacing `/` with `:` and shortening container IDs to 12
-/// digits as Docker does.
-fn instance_name(path: &Path) -> Arc<str> {
-    const SHORT_ID_DIGITS: usize = 12;
-    let path = path.to_string_lossy().replace('/', ":");
-    let mut name = String::new();
-    let mut digits = 0;
-    let is_long_id = |rest: &str| rest.bytes().take_while(u8::is_ascii_hexdigit).count() >= 32;
-    let mut in_long_id = false;
-
-    for (i, c) in path.char_indices() {
-        if !c.is_ascii_hexdigit() {
-            (digits, in_long_id) = (0, false);
-        } else if digits == 0 {
-            in_long_id = is_long_id(&path[i..]);
-        }
-        digits += usize::from(c.is_ascii_hexdigit());
-        if in_long_id && digits > SHORT_ID_DIGITS {
-            continue;
-        }
-        if name.len() + c.len_utf8() > CGROUP_NAME_BYTES_MAX {
-            // End with a hash, so that names with a long common prefix stay distinct.
-            let mut hasher = DefaultHasher::new();
-            path.hash(&mut hasher);
-            let suffix = format!("-{:06x}", hasher.finish() >> 40);
-            while name.len() + suffix.len() > CGROUP_NAME_BYTES_MAX {
-                name.pop();
-            }
-            name.push_str(&suffix);
-            break;
-        }
-        name.push(c);
-    }
-    name.into()
 }
 
 /// Returns the values of `keys` from a file of `key value` lines.
@@ -259,19 +241,19 @@ fn read_file(path: &Path) -> Result<Option<Vec<u8>>, CollectError> {
     }
 }
 
-fn read_v2(dir: &Path, name: &Arc<str>, out: &mut Vec<Sample>) -> Result<Usage, CollectError> {
+fn read_v2(dir: &Path, labels: &LabelValues, out: &mut Vec<Sample>) -> Result<Usage, CollectError> {
     let [usage, throttled] = read_keyed(&dir.join("cpu.stat"), ["usage_usec", "throttled_usec"])?;
-    push_instance_opt(out, THROTTLED, name, throttled.map(|t| t as f64 / 1e6));
-    push_instance_opt(out, MEMORY, name, read_u64(&dir.join("memory.current"))?);
+    push_labelled_opt(out, THROTTLED, labels, throttled.map(|t| t as f64 / 1e6));
+    push_labelled_opt(out, MEMORY, labels, read_u64(&dir.join("memory.current"))?);
     // The file contains "max" if there is no limit.
-    push_instance_opt(
+    push_labelled_opt(
         out,
         MEMORY_MAX,
-        name,
+        labels,
         read_u64(&dir.join("memory.max")).unwrap_or(None),
     );
     let [kills] = read_keyed(&dir.join("memory.events"), ["oom_kill"])?;
-    push_instance_opt(out, KILLS, name, kills);
+    push_labelled_opt(out, KILLS, labels, kills);
 
     let path = dir.join("io.stat");
     if let Some(bytes) = read_file(&path)? {
@@ -289,35 +271,35 @@ fn read_v2(dir: &Path, name: &Arc<str>, out: &mut Vec<Sample>) -> Result<Usage, 
             {
                 sum = sum.saturating_add(text.parse_u64(Some(field), key)?);
             }
-            push_instance(out, metric, name, sum);
+            push_labelled(out, metric, labels, sum);
         }
     }
 
-    push_instance_opt(out, PROCESSES, name, read_u64(&dir.join("pids.current"))?);
+    push_labelled_opt(out, PROCESSES, labels, read_u64(&dir.join("pids.current"))?);
     Ok(Usage {
         nanoseconds: usage.map(|u| u.saturating_mul(1000)),
     })
 }
 
 fn read_v1(base: &Path, group: &Group, out: &mut Vec<Sample>) -> Result<Usage, CollectError> {
-    let name = &group.name;
+    let labels = &group.labels;
     let file = |controller: &str, file: &str| base.join(controller).join(&group.path).join(file);
     let [throttled] = read_keyed(&file("cpu", "cpu.stat"), ["throttled_time"])?;
-    push_instance_opt(out, THROTTLED, name, throttled.map(|t| t as f64 / 1e9));
-    push_instance_opt(
+    push_labelled_opt(out, THROTTLED, labels, throttled.map(|t| t as f64 / 1e9));
+    push_labelled_opt(
         out,
         MEMORY,
-        name,
+        labels,
         read_u64(&file("memory", "memory.usage_in_bytes"))?,
     );
-    push_instance_opt(
+    push_labelled_opt(
         out,
         MEMORY_MAX,
-        name,
+        labels,
         read_u64(&file("memory", "memory.limit_in_bytes"))?.filter(|m| *m < NO_LIMIT),
     );
     let [kills] = read_keyed(&file("memory", "memory.oom_control"), ["oom_kill"])?;
-    push_instance_opt(out, KILLS, name, kills);
+    push_labelled_opt(out, KILLS, labels, kills);
 
     let path = file("blkio", "blkio.throttle.io_service_bytes_recursive");
     if let Some(bytes) = read_file(&path)? {
@@ -334,44 +316,17 @@ fn read_v1(base: &Path, group: &Group, out: &mut Vec<Sample>) -> Result<Usage, C
             {
                 sum = sum.saturating_add(text.parse_u64(split_fields(line).nth(2), key)?);
             }
-            push_instance(out, metric, name, sum);
+            push_labelled(out, metric, labels, sum);
         }
     }
 
-    push_instance_opt(
+    push_labelled_opt(
         out,
         PROCESSES,
-        name,
+        labels,
         read_u64(&file("pids", "pids.current"))?,
     );
     Ok(Usage {
         nanoseconds: read_u64(&file("cpuacct", "cpuacct.usage"))?,
     })
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn instance_names_are_shortened() {
-        let long = "0123456789abcdef".repeat(4);
-        for (path, name) in [
-            (
-                "system.slice/ssh.service",
-                "system.slice:ssh.service".to_string(),
-            ),
-            (
-                &format!("system.slice/docker-{long}.scope"),
-                "system.slice:docker-0123456789ab.scope".into(),
-            ),
-            (&format!("docker/{long}"), "docker:0123456789ab".into()),
-        ] {
-            assert_eq!(&*instance_name(Path::new(path)), name, "{path}");
-        }
-        for letter in ["x", "é"] {
-            let [a, b] = ["a", "b"].map(|end| instance_name(Path::new(&(letter.repeat(99) + end))));
-            assert!(a != b && a.len() <= CGROUP_NAME_BYTES_MAX, "{a} {b}");
-        }
-    }
 }

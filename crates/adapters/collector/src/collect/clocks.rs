@@ -3,27 +3,34 @@
 use super::{Collector, Round, Setup};
 use crate::error::{CollectError, FirstError};
 use crate::limits::{CLOCKS_CPUS_MAX, CLOCKS_TIME_PER_ROUND};
-use crate::metrics::{metrics, push, push_instance};
+use crate::metrics::{metrics, push, push_labelled};
 use crate::root::Root;
 use crate::sysfs::{numbered_entries, read_u64};
 use peermon_model::Unit::{Count, Hertz};
-use peermon_model::{Instant, Metric, Sample};
+use peermon_model::{Instant, LabelValues, Metric, Sample};
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::{Path, PathBuf};
-use std::sync::Arc;
 
 metrics! {
-    FREQUENCY_MEAN = &Metric::gauge("cpu.frequency", Hertz, "Mean frequency of all CPUs.");
-    FREQUENCY = &frequency("cpu.{}.frequency", "Current frequency of the CPU.", "node_cpu_scaling_frequency_hertz");
-    FREQUENCY_MIN = &frequency("cpu.{}.frequency.min", "Minimum scaling frequency of the CPU.", "node_cpu_scaling_frequency_min_hertz");
-    FREQUENCY_MAX = &frequency("cpu.{}.frequency.max", "Maximum scaling frequency of the CPU.", "node_cpu_scaling_frequency_max_hertz");
-    THROTTLES = &Metric::counter("cpu.throttles", Count, "Number of thermal throttling events across all cores and packages.");
-    CORE_THROTTLES = &Metric::counter("cpu.core.{}.throttles", Count, "Number of thermal throttling events on the core.").prom("node_cpu_core_throttles_total", "", &[]);
-    PACKAGE_THROTTLES = &Metric::counter("cpu.package.{}.throttles", Count, "Number of thermal throttling events on the package.").prom("node_cpu_package_throttles_total", "package", &[]);
-}
-
-const fn frequency(name: &'static str, help: &'static str, prometheus: &'static str) -> Metric {
-    Metric::gauge(name, Hertz, help).prom(prometheus, "cpu", &[])
+    FREQUENCY_MEAN = &Metric::gauge("peermon_cpu_frequency_hertz", Hertz,
+        "Mean frequency of all CPUs.");
+    FREQUENCY = &Metric::gauge("node_cpu_scaling_frequency_hertz", Hertz,
+        "Current frequency of the CPU.")
+        .with_labels(&["cpu"]);
+    FREQUENCY_MIN = &Metric::gauge("node_cpu_scaling_frequency_min_hertz", Hertz,
+        "Minimum scaling frequency of the CPU.")
+        .with_labels(&["cpu"]);
+    FREQUENCY_MAX = &Metric::gauge("node_cpu_scaling_frequency_max_hertz", Hertz,
+        "Maximum scaling frequency of the CPU.")
+        .with_labels(&["cpu"]);
+    THROTTLES = &Metric::counter("peermon_cpu_throttles_total", Count,
+        "Number of thermal throttling events across all cores and packages.");
+    CORE_THROTTLES = &Metric::counter("node_cpu_core_throttles_total", Count,
+        "Number of thermal throttling events on the core.")
+        .with_labels(&["core", "package"]);
+    PACKAGE_THROTTLES = &Metric::counter("node_cpu_package_throttles_total", Count,
+        "Number of thermal throttling events on the package.")
+        .with_labels(&["package"]);
 }
 
 struct Clocks {
@@ -41,7 +48,7 @@ struct Clocks {
 }
 
 struct Cpu {
-    name: Arc<str>,
+    labels: LabelValues,
     dir: PathBuf,
     /// Package and core IDs. Set only for the first thread of a core, to avoid double counting.
     core: Option<(u64, u64)>,
@@ -96,7 +103,7 @@ impl Clocks {
                 .flatten();
             let core = core.filter(|c| cores.insert(*c));
             (core.is_some() || dir.join("cpufreq").exists()).then(|| Cpu {
-                name: number.to_string().into(),
+                labels: [number.to_string()].into(),
                 dir,
                 core,
             })
@@ -105,8 +112,8 @@ impl Clocks {
         let old = std::mem::replace(&mut self.cpus, cpus.collect());
         if old
             .iter()
-            .map(|cpu| &cpu.name)
-            .ne(self.cpus.iter().map(|cpu| &cpu.name))
+            .map(|cpu| &cpu.labels)
+            .ne(self.cpus.iter().map(|cpu| &cpu.labels))
         {
             self.samples = self.cpus.iter().map(|_| Vec::new()).collect();
         }
@@ -162,10 +169,10 @@ impl Clocks {
         }
 
         for (package, n) in &self.packages {
-            push_instance(
+            push_labelled(
                 &mut self.totals,
                 PACKAGE_THROTTLES,
-                &package.to_string().into(),
+                &[package.to_string()].into(),
                 *n,
             );
         }
@@ -187,7 +194,7 @@ impl Cpu {
             let path = self.dir.join("cpufreq").join(file);
             // Reads fail with EBUSY while the CPU is offline.
             if let Ok(Some(k)) = read_u64(&path) {
-                push_instance(out, metric, &self.name, k as f64 * 1e3);
+                push_labelled(out, metric, &self.labels, k as f64 * 1e3);
             }
         }
 
@@ -196,11 +203,8 @@ impl Cpu {
         };
         let throttles = |file: &str| read_throttle_count(&self.dir, file);
         if let Some(n) = throttles("core_throttle_count")? {
-            push_instance(out, CORE_THROTTLES, &format!("{package}-{core}").into(), n);
-            if let Some(sample) = out.last_mut() {
-                sample.labels =
-                    Some([("core", core.to_string()), ("package", package.to_string())].into());
-            }
+            let labels = [core.to_string(), package.to_string()].into();
+            push_labelled(out, CORE_THROTTLES, &labels, n);
         }
 
         if let Some(n) = throttles("package_throttle_count")? {

@@ -9,9 +9,12 @@ use peermon_model::Unit::{Count, Ratio};
 use peermon_model::{Metric, Sample};
 
 metrics! {
-    ENTRIES = &Metric::gauge("conntrack.entries", Count, "Number of entries in the connection tracking table.").prom("node_nf_conntrack_entries", "", &[]);
-    LIMIT = &Metric::gauge("conntrack.entries.max", Count, "Capacity of the connection tracking table.").prom("node_nf_conntrack_entries_limit", "", &[]);
-    USED = &Metric::gauge("conntrack.used", Ratio, "Fraction of the connection tracking table in use.");
+    ENTRIES = &Metric::gauge("node_nf_conntrack_entries", Count,
+        "Number of entries in the connection tracking table.");
+    LIMIT = &Metric::gauge("node_nf_conntrack_entries_limit", Count,
+        "Capacity of the connection tracking table.");
+    USED = &Metric::gauge("peermon_conntrack_used_ratio", Ratio,
+        "Fraction of the connection tracking table in use.");
 }
 
 struct Conntrack {

@@ -3,13 +3,12 @@
 use super::{Collector, Round, Setup};
 use crate::container::CachedLimits;
 use crate::error::{CollectError, FirstError};
-use crate::metrics::{metrics, push, push_instance, push_opt, vital};
+use crate::metrics::{metrics, push, push_labelled, push_opt, vital};
 use crate::rate::{RateTracker, time_ratio};
 use crate::text::{Text, lossy_str, split_fields};
 use peermon_model::Unit::{Ratio, Seconds};
-use peermon_model::{Instant, Metric, Sample};
+use peermon_model::{Instant, LabelValues, Metric, Sample};
 use std::collections::HashMap;
-use std::sync::Arc;
 use std::time::Duration;
 
 metrics! {
@@ -17,51 +16,41 @@ metrics! {
     IOWAIT = vital("cpu.iowait");
     STEAL = vital("cpu.steal");
     SYSTEM_MAX = vital("cpu.system.max3m");
-    USER = &Metric::gauge("cpu.user", Ratio, "Fraction of CPU time spent in user mode over the last interval.");
-    SYSTEM = &Metric::gauge("cpu.system", Ratio, "Fraction of CPU time spent in the kernel, including interrupts, over the last interval.");
-    CPU_BUSY = &Metric::gauge("cpu.{}.busy", Ratio, "Fraction of time the CPU was busy over the last interval.");
-    CPU_SYSTEM_RATIO = &Metric::gauge("cpu.{}.system", Ratio, "Fraction of time the CPU spent in the kernel, including interrupts, over the last interval.");
-    CPU_IOWAIT_RATIO = &Metric::gauge("cpu.{}.iowait", Ratio, "Fraction of time the CPU was idle waiting for I/O over the last interval.");
-    CPU_USER = &mode("cpu.{}.user.seconds", "Time the CPU spent in user mode.", &[("mode", "user")]);
-    CPU_NICE = &mode("cpu.{}.nice.seconds", "Time the CPU spent in user mode at low priority (nice).", &[("mode", "nice")]);
-    CPU_SYSTEM = &mode("cpu.{}.system.seconds", "Time the CPU spent in kernel mode.", &[("mode", "system")]);
-    CPU_IDLE = &mode("cpu.{}.idle.seconds", "Time the CPU was idle.", &[("mode", "idle")]);
-    CPU_IOWAIT = &mode("cpu.{}.iowait.seconds", "Time the CPU was idle waiting for I/O.", &[("mode", "iowait")]);
-    CPU_IRQ = &mode("cpu.{}.irq.seconds", "Time the CPU spent handling hardware interrupts.", &[("mode", "irq")]);
-    CPU_SOFTIRQ = &mode("cpu.{}.softirq.seconds", "Time the CPU spent handling softirqs.", &[("mode", "softirq")]);
-    CPU_STEAL = &mode("cpu.{}.steal.seconds", "Time stolen from the CPU by the hypervisor.", &[("mode", "steal")]);
-    CPU_GUEST = &guest("cpu.{}.guest.seconds", "Time the CPU spent running guests. Included in user time.", &[("mode", "user")]);
-    CPU_GUEST_NICE = &guest("cpu.{}.guest_nice.seconds", "Time the CPU spent running low-priority guests. Included in nice time.", &[("mode", "nice")]);
+    USER = &Metric::gauge("peermon_cpu_user_ratio", Ratio,
+        "Fraction of CPU time spent in user mode over the last interval.");
+    SYSTEM = &Metric::gauge("peermon_cpu_system_ratio", Ratio,
+        "Fraction of CPU time spent in the kernel, including interrupts, over the last \
+         interval.");
+    CPU_BUSY = &Metric::gauge("peermon_cpu_thread_busy_ratio", Ratio,
+        "Fraction of time the CPU was busy over the last interval.")
+        .with_labels(&["cpu"]);
+    CPU_SYSTEM_RATIO = &Metric::gauge("peermon_cpu_thread_system_ratio", Ratio,
+        "Fraction of time the CPU spent in the kernel, including interrupts, over the last \
+         interval.")
+        .with_labels(&["cpu"]);
+    CPU_IOWAIT_RATIO = &Metric::gauge("peermon_cpu_thread_iowait_ratio", Ratio,
+        "Fraction of time the CPU was idle waiting for I/O over the last interval.")
+        .with_labels(&["cpu"]);
+    SECONDS = &Metric::counter("node_cpu_seconds_total", Seconds,
+        "Time the CPU spent in each mode.")
+        .with_labels(&["cpu", "mode"]);
+    GUEST_SECONDS = &Metric::counter("node_cpu_guest_seconds_total", Seconds,
+        "Time the CPU spent running guests. Included in its user and nice time.")
+        .with_labels(&["cpu", "mode"]);
 }
 
-const fn mode(
-    name: &'static str,
-    help: &'static str,
-    labels: &'static [(&'static str, &'static str)],
-) -> Metric {
-    Metric::counter(name, Seconds, help).prom("node_cpu_seconds_total", "cpu", labels)
-}
-
-const fn guest(
-    name: &'static str,
-    help: &'static str,
-    labels: &'static [(&'static str, &'static str)],
-) -> Metric {
-    Metric::counter(name, Seconds, help).prom("node_cpu_guest_seconds_total", "cpu", labels)
-}
-
-/// Metrics in the column order of a `cpu` line in `/proc/stat`.
-const MODES: [&&Metric; 10] = [
-    &CPU_USER,
-    &CPU_NICE,
-    &CPU_SYSTEM,
-    &CPU_IDLE,
-    &CPU_IOWAIT,
-    &CPU_IRQ,
-    &CPU_SOFTIRQ,
-    &CPU_STEAL,
-    &CPU_GUEST,
-    &CPU_GUEST_NICE,
+/// The metric and `mode` label of each column of a `cpu` line in `/proc/stat`.
+const MODES: [(&&Metric, &str); 10] = [
+    (&SECONDS, "user"),
+    (&SECONDS, "nice"),
+    (&SECONDS, "system"),
+    (&SECONDS, "idle"),
+    (&SECONDS, "iowait"),
+    (&SECONDS, "irq"),
+    (&SECONDS, "softirq"),
+    (&SECONDS, "steal"),
+    (&GUEST_SECONDS, "user"),
+    (&GUEST_SECONDS, "nice"),
 ];
 /// Number of required columns. Old and emulated kernels lack those after idle.
 const MODES_MIN: usize = 4;
@@ -87,14 +76,16 @@ struct Ratios {
 struct Cpu {
     ticks_per_second: f64,
     previous: RateTracker<Times>,
-    cpus: HashMap<Arc<str>, CpuState>,
+    cpus: HashMap<String, CpuState>,
     limits: CachedLimits,
     container_seconds: RateTracker<f64>,
     system_peak: WindowedMax,
 }
 
 struct CpuState {
-    id: Arc<str>,
+    labels: LabelValues,
+    /// The labels of each counter, indexed like [`MODES`].
+    mode_labels: [LabelValues; MODES.len()],
     previous: Times,
     /// Highest value seen of each counter. Scrapers would take any decrease for a reset.
     reported: [u64; 10],
@@ -175,36 +166,26 @@ impl Cpu {
     }
 
     fn push_cpu(&mut self, id: &str, times: Times, out: &mut Vec<Sample>) {
-        let CpuState {
-            id,
-            previous: old,
-            reported,
-        } = self
-            .cpus
-            .entry(id.into())
-            .or_insert_with_key(|id| CpuState {
-                id: Arc::clone(id),
-                previous: times,
-                reported: times.ticks,
-            });
-        if let Some(s) = ratios(old, &times) {
-            push_instance(out, CPU_BUSY, id, s.busy);
-            push_instance(out, CPU_SYSTEM_RATIO, id, s.system);
-            push_instance(out, CPU_IOWAIT_RATIO, id, s.iowait);
+        let cpu = self.cpus.entry(id.into()).or_insert_with(|| CpuState {
+            labels: [id].into(),
+            mode_labels: MODES.map(|(_, mode)| [id, mode].into()),
+            previous: times,
+            reported: times.ticks,
+        });
+        if let Some(s) = ratios(&cpu.previous, &times) {
+            push_labelled(out, CPU_BUSY, &cpu.labels, s.busy);
+            push_labelled(out, CPU_SYSTEM_RATIO, &cpu.labels, s.system);
+            push_labelled(out, CPU_IOWAIT_RATIO, &cpu.labels, s.iowait);
         }
 
-        if is_reset(old, &times) {
-            *reported = times.ticks;
+        if is_reset(&cpu.previous, &times) {
+            cpu.reported = times.ticks;
         }
-        *old = times;
-        for ((metric, ticks), new) in MODES
-            .iter()
-            .zip(reported)
-            .zip(times.ticks)
-            .take(times.count)
-        {
-            *ticks = new.max(*ticks);
-            push_instance(out, metric, id, *ticks as f64 / self.ticks_per_second);
+        cpu.previous = times;
+        for (i, (metric, _)) in MODES.iter().enumerate().take(times.count) {
+            cpu.reported[i] = cpu.reported[i].max(times.ticks[i]);
+            let seconds = cpu.reported[i] as f64 / self.ticks_per_second;
+            push_labelled(out, metric, &cpu.mode_labels[i], seconds);
         }
     }
 }

@@ -54,7 +54,7 @@ impl CustomMetric {
                 unit,
                 kind: Kind::Gauge,
                 help: Cow::Owned(help.into()),
-                prometheus: None,
+                labels: &[],
             }),
             file: file.to_path_buf(),
             factor,
@@ -83,9 +83,8 @@ fn name_error(name: &str) -> Option<&'static str> {
 
     let registry = peermon_model::Registry::new(super::metric_lists());
     registry
-        .resolve(name)
-        .is_some()
-        .then_some("a built-in metric already has this name")
+        .is_reserved(name)
+        .then_some("this name is reserved for a built-in metric")
 }
 
 /// Checks the number of custom metrics against [`CUSTOM_VALUES_MAX`].
@@ -117,12 +116,7 @@ impl Collector for Custom {
         let mut errors = FirstError::default();
         for (value, file) in &self.0 {
             if let Some(number) = errors.check(read(file)) {
-                out.push(Sample {
-                    metric: value.metric.clone(),
-                    instance: None,
-                    labels: None,
-                    value: number * value.factor,
-                });
+                out.push(Sample::new(value.metric.clone(), number * value.factor));
             }
         }
         errors.finish()
@@ -167,8 +161,9 @@ mod tests {
             ("room.temperature", true),
             ("x", true),
             ("load.1", false),
-            ("disk.mine.busy", false),
-            ("collector.mine.seconds", false),
+            ("node_load1", false),
+            ("peermon_mine", false),
+            ("up", false),
             ("Room", false),
             ("a..b", false),
             ("", false),

@@ -4,57 +4,79 @@ use super::{Collector, Round, Setup};
 use crate::error::{CollectError, FirstError};
 use crate::file::PolledFile;
 use crate::limits::DISKS_MAX;
-use crate::metrics::{metrics, push, push_instance_opt, vital};
+use crate::metrics::{metrics, push, push_labelled_opt, vital};
 use crate::rate::{RateTracker, max_opt, per_second, time_ratio};
 use crate::root::Root;
 use crate::text::{Text, lossy_str, split_fields};
 use peermon_model::Unit::{Bytes, BytesPerSecond, Count, PerSecond, Ratio, Seconds};
-use peermon_model::{Metric, Sample};
+use peermon_model::{LabelValues, Metric, Sample};
 use std::collections::HashMap;
 use std::sync::Arc;
 
 metrics! {
     BUSIEST = vital("disk.busy");
-    BUSY = &Metric::gauge("disk.{}.busy", Ratio, "Fraction of the last interval during which the disk had I/O in progress.");
-    READ_RATE = &Metric::gauge("disk.{}.read.rate", BytesPerSecond, "Bytes read per second.");
-    WRITE_RATE = &Metric::gauge("disk.{}.write.rate", BytesPerSecond, "Bytes written per second.");
-    READS_RATE = &Metric::gauge("disk.{}.reads.rate", PerSecond, "Reads completed per second.");
-    WRITES_RATE = &Metric::gauge("disk.{}.writes.rate", PerSecond, "Writes completed per second.");
-    LATENCY = &Metric::gauge("disk.{}.latency", Seconds, "Mean latency of the reads and writes completed in the last interval.");
-    READS = &counter("disk.{}.read.ops", Count, "Reads completed.", "node_disk_reads_completed_total");
-    READS_MERGED = &counter("disk.{}.read.merged", Count, "Read requests merged with adjacent requests.", "node_disk_reads_merged_total");
-    READ_BYTES = &counter("disk.{}.read.bytes", Bytes, "Bytes read.", "node_disk_read_bytes_total");
-    READ_SECONDS = &counter("disk.{}.read.seconds", Seconds, "Total time spent on reads.", "node_disk_read_time_seconds_total");
-    WRITES = &counter("disk.{}.write.ops", Count, "Writes completed.", "node_disk_writes_completed_total");
-    WRITES_MERGED = &counter("disk.{}.write.merged", Count, "Write requests merged with adjacent requests.", "node_disk_writes_merged_total");
-    WRITE_BYTES = &counter("disk.{}.write.bytes", Bytes, "Bytes written.", "node_disk_written_bytes_total");
-    WRITE_SECONDS = &counter("disk.{}.write.seconds", Seconds, "Total time spent on writes.", "node_disk_write_time_seconds_total");
-    IN_FLIGHT = &Metric::gauge("disk.{}.queue", Count, "Number of I/O requests in progress.").prom("node_disk_io_now", "device", &[]);
-    BUSY_SECONDS = &counter("disk.{}.busy.seconds", Seconds, "Time during which the disk had I/O in progress.", "node_disk_io_time_seconds_total");
-    WEIGHTED = &counter("disk.{}.wait.seconds", Seconds, "I/O time weighted by the number of requests in progress.", "node_disk_io_time_weighted_seconds_total");
-    DISCARDS = &counter("disk.{}.discard.ops", Count, "Discards completed.", "node_disk_discards_completed_total");
-    FLUSHES = &counter("disk.{}.flush.ops", Count, "Flushes completed.", "node_disk_flush_requests_total");
-    DISCARDS_MERGED = &Metric::counter("disk.{}.discard.merged", Count,
+    BUSY = &Metric::gauge("peermon_disk_device_busy_ratio", Ratio,
+        "Fraction of the last interval during which the disk had I/O in progress.")
+        .with_labels(&["device"]);
+    READ_RATE = &Metric::gauge("peermon_disk_read_bytes_per_second", BytesPerSecond,
+        "Bytes read per second.")
+        .with_labels(&["device"]);
+    WRITE_RATE = &Metric::gauge("peermon_disk_write_bytes_per_second", BytesPerSecond,
+        "Bytes written per second.")
+        .with_labels(&["device"]);
+    READS_RATE = &Metric::gauge("peermon_disk_reads_per_second", PerSecond,
+        "Reads completed per second.")
+        .with_labels(&["device"]);
+    WRITES_RATE = &Metric::gauge("peermon_disk_writes_per_second", PerSecond,
+        "Writes completed per second.")
+        .with_labels(&["device"]);
+    LATENCY = &Metric::gauge("peermon_disk_latency_seconds", Seconds,
+        "Mean latency of the reads and writes completed in the last interval.")
+        .with_labels(&["device"]);
+    READS = &Metric::counter("node_disk_reads_completed_total", Count, "Reads completed.")
+        .with_labels(&["device"]);
+    READS_MERGED = &Metric::counter("node_disk_reads_merged_total", Count,
+        "Read requests merged with adjacent requests.")
+        .with_labels(&["device"]);
+    READ_BYTES = &Metric::counter("node_disk_read_bytes_total", Bytes, "Bytes read.")
+        .with_labels(&["device"]);
+    READ_SECONDS = &Metric::counter("node_disk_read_time_seconds_total", Seconds,
+        "Total time spent on reads.")
+        .with_labels(&["device"]);
+    WRITES = &Metric::counter("node_disk_writes_completed_total", Count, "Writes completed.")
+        .with_labels(&["device"]);
+    WRITES_MERGED = &Metric::counter("node_disk_writes_merged_total", Count,
+        "Write requests merged with adjacent requests.")
+        .with_labels(&["device"]);
+    WRITE_BYTES = &Metric::counter("node_disk_written_bytes_total", Bytes, "Bytes written.")
+        .with_labels(&["device"]);
+    WRITE_SECONDS = &Metric::counter("node_disk_write_time_seconds_total", Seconds,
+        "Total time spent on writes.")
+        .with_labels(&["device"]);
+    IN_FLIGHT = &Metric::gauge("node_disk_io_now", Count, "Number of I/O requests in progress.")
+        .with_labels(&["device"]);
+    BUSY_SECONDS = &Metric::counter("node_disk_io_time_seconds_total", Seconds,
+        "Time during which the disk had I/O in progress.")
+        .with_labels(&["device"]);
+    WEIGHTED = &Metric::counter("node_disk_io_time_weighted_seconds_total", Seconds,
+        "I/O time weighted by the number of requests in progress.")
+        .with_labels(&["device"]);
+    DISCARDS = &Metric::counter("node_disk_discards_completed_total", Count, "Discards completed.")
+        .with_labels(&["device"]);
+    FLUSHES = &Metric::counter("node_disk_flush_requests_total", Count, "Flushes completed.")
+        .with_labels(&["device"]);
+    DISCARDS_MERGED = &Metric::counter("node_disk_discards_merged_total", Count,
         "Discard requests merged with adjacent requests.")
-        .prom("node_disk_discards_merged_total", "device", &[]);
-    DISCARD_SECTORS = &Metric::counter("disk.{}.discard.sectors", Count,
+        .with_labels(&["device"]);
+    DISCARD_SECTORS = &Metric::counter("node_disk_discarded_sectors_total", Count,
         "512-byte sectors discarded.")
-        .prom("node_disk_discarded_sectors_total", "device", &[]);
-    DISCARD_SECONDS = &Metric::counter("disk.{}.discard.seconds", Seconds,
+        .with_labels(&["device"]);
+    DISCARD_SECONDS = &Metric::counter("node_disk_discard_time_seconds_total", Seconds,
         "Total time spent on discards.")
-        .prom("node_disk_discard_time_seconds_total", "device", &[]);
-    FLUSH_SECONDS = &Metric::counter("disk.{}.flush.seconds", Seconds,
+        .with_labels(&["device"]);
+    FLUSH_SECONDS = &Metric::counter("node_disk_flush_requests_time_seconds_total", Seconds,
         "Total time spent on flushes.")
-        .prom("node_disk_flush_requests_time_seconds_total", "device", &[]);
-}
-
-const fn counter(
-    name: &'static str,
-    unit: peermon_model::Unit,
-    help: &'static str,
-    prometheus: &'static str,
-) -> Metric {
-    Metric::counter(name, unit, help).prom(prometheus, "device", &[])
+        .with_labels(&["device"]);
 }
 
 /// `/proc/diskstats` always counts 512-byte sectors, regardless of the hardware.
@@ -98,6 +120,7 @@ struct Disks {
 
 struct Device {
     name: Arc<str>,
+    labels: LabelValues,
     kind: DeviceKind,
     previous: RateTracker<Counters>,
 }
@@ -138,6 +161,7 @@ impl Collector for Disks {
             };
             let device = self.devices.remove(&*id).unwrap_or_else(|| Device {
                 kind: classify(&self.root, &id),
+                labels: [&id].into(),
                 name: id.into(),
                 previous: RateTracker::default(),
             });
@@ -187,10 +211,10 @@ impl Device {
             return None;
         }
         for (column, metric, scale) in VALUES {
-            push_instance_opt(
+            push_labelled_opt(
                 out,
                 metric,
-                &self.name,
+                &self.labels,
                 columns.get(column).map(|value| *value as f64 * scale),
             );
         }
@@ -210,22 +234,22 @@ impl Device {
     ) -> Option<f64> {
         let rate = |i: usize| per_second(old[i], new[i], seconds);
         let busy = time_ratio(old[2] as f64 / 1e3, new[2] as f64 / 1e3, seconds);
-        push_instance_opt(
+        push_labelled_opt(
             out,
             READ_RATE,
-            &self.name,
+            &self.labels,
             rate(0).map(|s| s * SECTOR_BYTES),
         );
-        push_instance_opt(
+        push_labelled_opt(
             out,
             WRITE_RATE,
-            &self.name,
+            &self.labels,
             rate(1).map(|s| s * SECTOR_BYTES),
         );
-        push_instance_opt(out, BUSY, &self.name, busy);
-        push_instance_opt(out, READS_RATE, &self.name, rate(3));
-        push_instance_opt(out, WRITES_RATE, &self.name, rate(4));
-        push_instance_opt(out, LATENCY, &self.name, latency(old, new));
+        push_labelled_opt(out, BUSY, &self.labels, busy);
+        push_labelled_opt(out, READS_RATE, &self.labels, rate(3));
+        push_labelled_opt(out, WRITES_RATE, &self.labels, rate(4));
+        push_labelled_opt(out, LATENCY, &self.labels, latency(old, new));
         busy
     }
 }

@@ -4,20 +4,29 @@ use super::{Collector, Round, Setup};
 use crate::CollectError;
 use crate::file::read_trimmed;
 use crate::limits::DISKS_MAX;
-use crate::metrics::{metrics, push_instance};
+use crate::metrics::{metrics, push_labelled};
 use crate::root::Root;
 use crate::sysfs::{entries, file_name, numbered_entries};
 use peermon_model::Unit::{Count, None as NoUnit, Ratio};
-use peermon_model::{Metric, Sample};
+use peermon_model::{LabelValues, Metric, Sample};
 use std::path::Path;
-use std::sync::Arc;
 
 metrics! {
-    NVME_INFO = &Metric::gauge("drive.{}.info", NoUnit, "Always 1. The labels describe the NVMe drive.").prom("node_nvme_info", "device", &[]);
-    LIVE = &Metric::gauge("drive.{}.live", NoUnit, "1 if the drive is operational, otherwise 0.");
-    ERRORS = &Metric::counter("drive.{}.errors", Count, "Requests to the SCSI or SATA drive that failed.");
-    TIMEOUTS = &Metric::counter("drive.{}.timeouts", Count, "Requests to the SCSI or SATA drive that timed out.");
-    WORN = &Metric::gauge("drive.{}.worn", Ratio, "Estimated fraction of the eMMC device's lifetime used, in steps of 0.1.");
+    NVME_INFO = &Metric::gauge("node_nvme_info", NoUnit,
+        "Always 1. The labels describe the NVMe drive.")
+        .with_labels(&["device", "firmware_revision", "model", "serial", "state"]);
+    LIVE = &Metric::gauge("peermon_drive_live", NoUnit,
+        "1 if the drive is operational, otherwise 0.")
+        .with_labels(&["device"]);
+    ERRORS = &Metric::counter("peermon_drive_errors_total", Count,
+        "Requests to the SCSI or SATA drive that failed.")
+        .with_labels(&["device"]);
+    TIMEOUTS = &Metric::counter("peermon_drive_timeouts_total", Count,
+        "Requests to the SCSI or SATA drive that timed out.")
+        .with_labels(&["device"]);
+    WORN = &Metric::gauge("peermon_drive_worn_ratio", Ratio,
+        "Estimated fraction of the eMMC device's lifetime used, in steps of 0.1.")
+        .with_labels(&["device"]);
 }
 
 struct Drives(Root);
@@ -29,7 +38,7 @@ pub(super) fn make(setup: &Setup) -> Box<dyn Collector> {
 impl Collector for Drives {
     fn collect(&mut self, _: &Round, out: &mut Vec<Sample>) -> Result<(), CollectError> {
         for (number, dir) in numbered_entries(&self.0.path("sys/class/nvme"), "nvme", DISKS_MAX) {
-            read_nvme(&format!("nvme{number}").into(), &dir, out);
+            read_nvme(&format!("nvme{number}"), &dir, out);
         }
         entries(&self.0.path("sys/block"))
             .iter()
@@ -40,22 +49,18 @@ impl Collector for Drives {
     }
 }
 
-fn read_nvme(device: &Arc<str>, dir: &Path, out: &mut Vec<Sample>) {
+fn read_nvme(device: &str, dir: &Path, out: &mut Vec<Sample>) {
     let read = |file: &str| read_trimmed(&dir.join(file)).unwrap_or_default();
     let state = read("state");
-    push_instance(out, LIVE, device, state == "live");
-    let labels = [
-        ("firmware_revision", read("firmware_rev")),
-        ("model", read("model")),
-        ("serial", read("serial")),
-        ("state", state),
+    push_labelled(out, LIVE, &[device].into(), state == "live");
+    let info = [
+        device.into(),
+        read("firmware_rev"),
+        read("model"),
+        read("serial"),
+        state,
     ];
-    out.push(Sample {
-        metric: NVME_INFO.into(),
-        instance: Some(Arc::clone(device)),
-        labels: Some(labels.into()),
-        value: 1.0,
-    });
+    push_labelled(out, NVME_INFO, &info.into(), 1.0);
 }
 
 /// Appends samples for a SCSI, SATA or eMMC device. Other devices are ignored.
@@ -66,18 +71,18 @@ fn read_scsi_or_mmc(disk: &Path, out: &mut Vec<Sample>) {
         return;
     }
 
-    let device: Arc<str> = name.into();
+    let device = LabelValues::from([name]);
     let read = |file: &str| read_trimmed(&disk.join("device").join(file));
     if scsi {
         let state = read("state");
         state
             .into_iter()
-            .for_each(|s| push_instance(out, LIVE, &device, s == "running"));
+            .for_each(|s| push_labelled(out, LIVE, &device, s == "running"));
         for (file, metric) in [("ioerr_cnt", ERRORS), ("iotmo_cnt", TIMEOUTS)] {
             read(file)
                 .and_then(|w| parse_hex(&w))
                 .into_iter()
-                .for_each(|n| push_instance(out, metric, &device, n));
+                .for_each(|n| push_labelled(out, metric, &device, n));
         }
     } else if let Some(estimates) = read("life_time") {
         // There is one estimate per cell type: 0x01 means up to 10% used, 0x0a up to 100%, 0x0b
@@ -89,7 +94,7 @@ fn read_scsi_or_mmc(disk: &Path, out: &mut Vec<Sample>) {
             .max();
         worst
             .into_iter()
-            .for_each(|n| push_instance(out, WORN, &device, (n as f64 / 10.0).min(1.0)));
+            .for_each(|n| push_labelled(out, WORN, &device, (n as f64 / 10.0).min(1.0)));
     }
 }
 

@@ -3,16 +3,22 @@
 use super::{Collector, Round, Setup};
 use crate::error::{CollectError, FirstError};
 use crate::limits::MEMORY_CONTROLLERS_MAX;
-use crate::metrics::{metrics, push, push_instance};
+use crate::metrics::{metrics, push, push_labelled};
 use crate::root::Root;
 use crate::sysfs::{numbered_entries, read_u64};
 use peermon_model::{Metric, Sample, Unit::Count};
 
 metrics! {
-    CORRECTED_ALL = &Metric::counter("mem.errors.corrected", Count, "Correctable memory errors across all controllers.");
-    UNCORRECTED_ALL = &Metric::counter("mem.errors.uncorrected", Count, "Uncorrectable memory errors across all controllers.");
-    CORRECTED = &Metric::counter("mem.controller.{}.errors.corrected", Count, "Correctable memory errors on the controller.").prom("node_edac_correctable_errors_total", "controller", &[]);
-    UNCORRECTED = &Metric::counter("mem.controller.{}.errors.uncorrected", Count, "Uncorrectable memory errors on the controller.").prom("node_edac_uncorrectable_errors_total", "controller", &[]);
+    CORRECTED_ALL = &Metric::counter("peermon_mem_errors_corrected_total", Count,
+        "Correctable memory errors across all controllers.");
+    UNCORRECTED_ALL = &Metric::counter("peermon_mem_errors_uncorrected_total", Count,
+        "Uncorrectable memory errors across all controllers.");
+    CORRECTED = &Metric::counter("node_edac_correctable_errors_total", Count,
+        "Correctable memory errors on the controller.")
+        .with_labels(&["controller"]);
+    UNCORRECTED = &Metric::counter("node_edac_uncorrectable_errors_total", Count,
+        "Uncorrectable memory errors on the controller.")
+        .with_labels(&["controller"]);
 }
 
 struct Edac(Root);
@@ -43,7 +49,7 @@ fn read(root: &Root, out: &mut Vec<Sample>) -> Result<(), CollectError> {
             let Some(n) = errors.check(read_u64(&dir.join(file))).flatten() else {
                 continue;
             };
-            push_instance(out, controller_metric, &number.to_string().into(), n);
+            push_labelled(out, controller_metric, &[number.to_string()].into(), n);
             sum = Some(sum.unwrap_or(0).saturating_add(n));
         }
         sum.into_iter().for_each(|n| push(out, total_metric, n));

@@ -9,10 +9,9 @@ use peermon_model::{Metric, Sample};
 use std::path::PathBuf;
 
 metrics! {
-    AVAILABLE = &Metric::gauge("entropy.available", Count, "Available entropy in bits.")
-        .prom("node_entropy_available_bits", "", &[]);
-    POOL_SIZE = &Metric::gauge("entropy.pool_size", Count, "Size of the entropy pool in bits.")
-        .prom("node_entropy_pool_size_bits", "", &[]);
+    AVAILABLE = &Metric::gauge("node_entropy_available_bits", Count, "Available entropy in bits.");
+    POOL_SIZE = &Metric::gauge("node_entropy_pool_size_bits", Count,
+        "Size of the entropy pool in bits.");
 }
 
 struct Entropy(PathBuf);

@@ -10,9 +10,14 @@ use peermon_model::Unit::{None as NoUnit, Rpm};
 use peermon_model::{Metric, Sample};
 
 metrics! {
-    SPEED = &Metric::gauge("fan.{}.speed", Rpm, "Fan speed.").prom("node_hwmon_fan_rpm", "", &[]);
-    MIN = &Metric::gauge("fan.{}.speed.min", Rpm, "Speed below which the fan raises an alarm.").prom("node_hwmon_fan_min_rpm", "", &[]);
-    ALARM = &Metric::gauge("fan.{}.alarm", NoUnit, "1 if the hardware reports that the fan is too slow, otherwise 0.").prom("node_hwmon_fan_alarm", "", &[]);
+    SPEED = &Metric::gauge("node_hwmon_fan_rpm", Rpm, "Fan speed.")
+        .with_labels(hwmon::LABELS);
+    MIN = &Metric::gauge("node_hwmon_fan_min_rpm", Rpm,
+        "Speed below which the fan raises an alarm.")
+        .with_labels(hwmon::LABELS);
+    ALARM = &Metric::gauge("node_hwmon_fan_alarm", NoUnit,
+        "1 if the hardware reports that the fan is too slow, otherwise 0.")
+        .with_labels(hwmon::LABELS);
 }
 
 struct Fans(Root);

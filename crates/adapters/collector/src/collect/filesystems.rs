@@ -11,13 +11,13 @@ use crate::limits::{
     FILE_SYSTEM_FULL, FILE_SYSTEMS_MAX, HUNG_STATFS_LOCAL, HUNG_STATFS_MAX, STATFS_BATCH_TIMEOUT,
     STATFS_TIMEOUT,
 };
-use crate::metrics::{metrics, push, push_opt, vital};
+use crate::metrics::{metrics, push, push_labelled, push_opt, vital};
 use crate::mounts::{is_automounted, is_read_only, mountinfo_to_mounts, server, unescape};
 use crate::rate::max_opt;
 use crate::root::{FileSystemSize, Root};
 use crate::text::split_fields;
 use peermon_model::Unit::{Bytes, Count, None as NoUnit, Ratio};
-use peermon_model::{Instant, Metric, Sample};
+use peermon_model::{Instant, LabelValues, Metric, Sample};
 use std::collections::{HashMap, HashSet};
 use std::ffi::{OsStr, OsString};
 use std::io;
@@ -25,29 +25,40 @@ use std::os::unix::ffi::{OsStrExt, OsStringExt};
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
-metrics! {
-    SIZE = &gauge("fs.{}.size", Bytes, "Size of the file system.", "node_filesystem_size_bytes");
-    FREE = &gauge("fs.{}.free", Bytes, "Free space, including space reserved for root.", "node_filesystem_free_bytes");
-    AVAILABLE = &gauge("fs.{}.available", Bytes, "Space available to unprivileged users.", "node_filesystem_avail_bytes");
-    FILES = &gauge("fs.{}.files", Count, "Total number of inodes.", "node_filesystem_files");
-    FILES_FREE = &gauge("fs.{}.files.free", Count, "Number of free inodes.", "node_filesystem_files_free");
-    READ_ONLY = &gauge("fs.{}.read_only", NoUnit, "1 if the file system is read-only, otherwise 0.", "node_filesystem_readonly");
-    ERROR = &gauge("fs.{}.error", NoUnit, "1 if querying the file system failed or timed out, otherwise 0.", "node_filesystem_device_error");
-    USED = &Metric::gauge("fs.{}.used", Ratio, "Fraction of space used, excluding space reserved for root.");
-    INODES_USED = &Metric::gauge("fs.{}.inodes_used", Ratio, "Fraction of inodes used.");
-    FULL = &Metric::gauge("fs.{}.full", NoUnit, "1 if at least 95% of the space or inodes of a writable local file system are used, otherwise 0.");
-    FULLEST = vital("fs.used.max");
-    HUNG = &Metric::gauge("fs.hung", Count, "Number of file systems skipped because they are unresponsive.");
-}
+const LABELS: &[&str] = &["device", "fstype", "mountpoint"];
 
-/// Declares a gauge whose samples carry the labels `device`, `fstype` and `mountpoint`.
-const fn gauge(
-    name: &'static str,
-    unit: peermon_model::Unit,
-    help: &'static str,
-    prometheus: &'static str,
-) -> Metric {
-    Metric::gauge(name, unit, help).prom(prometheus, "", &[])
+metrics! {
+    SIZE = &Metric::gauge("node_filesystem_size_bytes", Bytes, "Size of the file system.")
+        .with_labels(LABELS);
+    FREE = &Metric::gauge("node_filesystem_free_bytes", Bytes,
+        "Free space, including space reserved for root.")
+        .with_labels(LABELS);
+    AVAILABLE = &Metric::gauge("node_filesystem_avail_bytes", Bytes,
+        "Space available to unprivileged users.")
+        .with_labels(LABELS);
+    FILES = &Metric::gauge("node_filesystem_files", Count, "Total number of inodes.")
+        .with_labels(LABELS);
+    FILES_FREE = &Metric::gauge("node_filesystem_files_free", Count, "Number of free inodes.")
+        .with_labels(LABELS);
+    READ_ONLY = &Metric::gauge("node_filesystem_readonly", NoUnit,
+        "1 if the file system is read-only, otherwise 0.")
+        .with_labels(LABELS);
+    ERROR = &Metric::gauge("node_filesystem_device_error", NoUnit,
+        "1 if querying the file system failed or timed out, otherwise 0.")
+        .with_labels(LABELS);
+    USED = &Metric::gauge("peermon_filesystem_used_ratio", Ratio,
+        "Fraction of space used, excluding space reserved for root.")
+        .with_labels(LABELS);
+    INODES_USED = &Metric::gauge("peermon_filesystem_inodes_used_ratio", Ratio,
+        "Fraction of inodes used.")
+        .with_labels(LABELS);
+    FULL = &Metric::gauge("peermon_filesystem_full", NoUnit,
+        "1 if at least 95% of the space or inodes of a writable local file system are used, \
+         otherwise 0.")
+        .with_labels(LABELS);
+    FULLEST = vital("fs.used.max");
+    HUNG = &Metric::gauge("peermon_filesystems_hung", Count,
+        "Number of file systems skipped because they are unresponsive.");
 }
 
 /// Pseudo file systems and read-only images.
@@ -108,8 +119,8 @@ struct FileSystems {
     /// Mounts with a hung `statfs` call, and the executor's key for that call.
     hung: Vec<(usize, Arc<Mount>)>,
     next_call: usize,
-    /// Last results by instance, reused when a batch runs out of time.
-    sizes: HashMap<Arc<str>, FileSystemSize>,
+    /// Last results by mount, reused when a batch runs out of time.
+    sizes: HashMap<LabelValues, FileSystemSize>,
     /// Starting offset among the remote mounts, so that all are queried eventually even if they do
     /// not fit in one batch.
     rotation: usize,
@@ -120,8 +131,8 @@ struct FileSystems {
 #[derive(Debug, PartialEq)]
 struct Mount {
     mountpoint: PathBuf,
-    instance: Arc<str>,
-    labels: Arc<[(&'static str, String)]>,
+    device: String,
+    labels: LabelValues,
     may_hang: bool,
     /// Whether the storage belongs to this host, as opposed to a file server.
     is_local: bool,
@@ -134,7 +145,7 @@ struct Mount {
 impl Mount {
     /// Returns the server, ZFS pool or device that provides the storage.
     fn backing_store(&self) -> &str {
-        let (_, device) = &self.labels[0];
+        let device = &self.device;
         let pool = device.split('/').next().filter(|pool| !pool.is_empty());
         self.server.as_deref().or(pool).unwrap_or(device)
     }
@@ -224,7 +235,7 @@ impl FileSystems {
             self.mounts_text = text.bytes.to_vec();
             self.list = parse(text.bytes, &init_mounts);
             self.sizes
-                .retain(|instance, _| self.list.iter().any(|m| m.instance == *instance));
+                .retain(|labels, _| self.list.iter().any(|m| m.labels == *labels));
             self.init_mounts_text = init_mounts;
         }
         Ok(())
@@ -248,7 +259,7 @@ impl FileSystems {
         for mount in self.list.iter().filter(|mount| mount.is_local) {
             let Some(size) = self
                 .sizes
-                .get(&mount.instance)
+                .get(&mount.labels)
                 .filter(|size| !size.read_only && size.size > 0)
             else {
                 continue;
@@ -257,7 +268,7 @@ impl FileSystems {
             push_labelled(
                 &mut self.samples,
                 FULL,
-                mount,
+                &mount.labels,
                 f64::from(used >= Some(FILE_SYSTEM_FULL)),
             );
             fullest = max_opt(fullest, used);
@@ -312,7 +323,7 @@ impl FileSystems {
                         read_only: state.read_only.unwrap_or(size.read_only),
                         ..size
                     };
-                    self.sizes.insert(Arc::clone(&state.instance), size);
+                    self.sizes.insert(state.labels.clone(), size);
                     push_usage(&mut self.samples, &state, size);
                 }
                 // Lack of permission does not indicate a fault in the file system.
@@ -327,7 +338,7 @@ impl FileSystems {
                     state,
                     reason: NotRun::TooManyStuck | NotRun::SpawnFailed(_),
                 } => {
-                    self.sizes.remove(&state.instance);
+                    self.sizes.remove(&state.labels);
                     push_error(&mut self.samples, &state);
                 }
                 Outcome::NotRun {
@@ -354,7 +365,7 @@ impl FileSystems {
 
     /// Appends the previous result for a mount that there was no time to query.
     fn push_cached(&mut self, mount: &Mount) {
-        if let Some(size) = self.sizes.get(&mount.instance) {
+        if let Some(size) = self.sizes.get(&mount.labels) {
             push_usage(&mut self.samples, mount, *size);
         }
     }
@@ -371,9 +382,9 @@ impl FileSystems {
 }
 
 fn push_error(out: &mut Vec<Sample>, mount: &Mount) {
-    push_labelled(out, ERROR, mount, 1.0);
+    push_labelled(out, ERROR, &mount.labels, 1.0);
     if let Some(read_only) = mount.read_only {
-        push_labelled(out, READ_ONLY, mount, f64::from(read_only));
+        push_labelled(out, READ_ONLY, &mount.labels, f64::from(read_only));
     }
 }
 
@@ -383,13 +394,15 @@ pub(crate) fn full_file_systems(samples: &[Sample]) -> Option<Vec<String>> {
     series(FULLEST).next()?;
 
     let describe = |full: &Sample| {
-        let related = |metric| series(metric).find(|s| s.instance == full.instance);
-        let labels = related(SIZE).or_else(|| related(ERROR))?.labels.as_ref()?;
-        let (_, mountpoint) = labels.iter().find(|(name, _)| *name == "mountpoint")?;
-        Some(match related(INODES_USED) {
-            Some(inodes) if inodes.value >= FILE_SYSTEM_FULL => format!("{mountpoint} (inodes)"),
-            _ => mountpoint.clone(),
-        })
+        let mountpoint = full.label("mountpoint")?;
+        Some(
+            match series(INODES_USED).find(|s| s.labels == full.labels) {
+                Some(inodes) if inodes.value >= FILE_SYSTEM_FULL => {
+                    format!("{mountpoint} (inodes)")
+                }
+                _ => mountpoint.into(),
+            },
+        )
     };
     Some(
         series(FULL)
@@ -413,26 +426,16 @@ fn push_usage(out: &mut Vec<Sample>, mount: &Mount, stats: FileSystemSize) {
         (READ_ONLY, f64::from(u8::from(stats.read_only))),
         (ERROR, 0.0),
     ] {
-        push_labelled(out, metric, mount, value);
+        push_labelled(out, metric, &mount.labels, value);
     }
     for (metric, ratio) in [
         (USED, stats.space_used()),
         (INODES_USED, stats.inodes_used()),
     ] {
         if let Some(ratio) = ratio {
-            push_labelled(out, metric, mount, ratio);
+            push_labelled(out, metric, &mount.labels, ratio);
         }
     }
-}
-
-fn push_labelled(out: &mut Vec<Sample>, metric: &'static Metric, mount: &Mount, value: f64) {
-    let instance = Some(Arc::clone(&mount.instance));
-    out.push(Sample {
-        metric: metric.into(),
-        instance,
-        labels: Some(Arc::clone(&mount.labels)),
-        value,
-    });
 }
 
 /// Parses `/proc/mounts` and returns the mounts to report. `init_mounts` is the table of PID 1.
@@ -483,12 +486,7 @@ fn parse(text: &[u8], init_mounts: &[u8]) -> Vec<Arc<Mount>> {
             continue;
         }
         if is_reported(&mountpoint, &fs_type) {
-            let new = new_mount(
-                &String::from_utf8_lossy(&device),
-                mountpoint,
-                fs_type,
-                &list,
-            );
+            let new = new_mount(&String::from_utf8_lossy(&device), mountpoint, &fs_type);
             list.push(Mount { read_only, ..new });
         } else if fs_type == "autofs" {
             autofs_dirs.push(mountpoint);
@@ -527,39 +525,18 @@ fn as_path(bytes: &[u8]) -> &Path {
     Path::new(OsStr::from_bytes(bytes))
 }
 
-fn new_mount(device: &str, mountpoint: PathBuf, fs_type: String, others: &[Mount]) -> Mount {
+fn new_mount(device: &str, mountpoint: PathBuf, fs_type: &str) -> Mount {
     let server = server(device);
     let may_hang =
-        REMOTE_TYPES.contains(&&*fs_type) || fs_type.starts_with("fuse") || server.is_some();
-    let mut instance = instance_name(&mountpoint.to_string_lossy());
-    while others.iter().any(|m| *m.instance == *instance) {
-        instance.push('_');
-    }
-    let labels = Arc::new([
-        ("device", device.to_string()),
-        ("fstype", fs_type),
-        ("mountpoint", mountpoint.to_string_lossy().into_owned()),
-    ]);
+        REMOTE_TYPES.contains(&fs_type) || fs_type.starts_with("fuse") || server.is_some();
     Mount {
         server: server.map(str::to_string),
-        instance: instance.into(),
+        labels: [device, fs_type, &mountpoint.to_string_lossy()].into(),
+        device: device.into(),
         mountpoint,
-        labels,
         may_hang,
         is_local: !may_hang || device.starts_with("/dev/") && device != "/dev/fuse",
         read_only: None,
-    }
-}
-
-/// Converts a mount point to an instance name: `/` becomes `root`, and `/var/lib` becomes
-/// `var-lib`.
-fn instance_name(mountpoint: &str) -> String {
-    match mountpoint.trim_matches('/') {
-        "" => "root".into(),
-        path => path.replace(
-            |c: char| c == '/' || c.is_whitespace() || c.is_control(),
-            "-",
-        ),
     }
 }
 
@@ -587,13 +564,13 @@ mod tests {
             /dev/old /data xfs rw 0 0\n/dev/new /data ext4 rw 0 0\npeermon /c fuse rw 0 0\nshort line\n";
         let actual: Vec<_> = parse(text, b"")
             .iter()
-            .map(|m| format!("{} {} {:?}", m.instance, m.labels[0].1, m.server))
+            .map(|m| format!("{} {} {:?}", m.mountpoint.display(), m.device, m.server))
             .collect();
         let expected = [
-            "root /dev/sda1 None",
-            "data /dev/new None",
-            "mnt-my-files nas:/x Some(\"nas\")",
-            "mnt-my-files_ //win/share Some(\"win\")",
+            "/ /dev/sda1 None",
+            "/data /dev/new None",
+            "/mnt/my files nas:/x Some(\"nas\")",
+            "/mnt/my-files //win/share Some(\"win\")",
         ];
         assert_eq!(actual, expected);
     }
@@ -619,9 +596,9 @@ mod tests {
             systemd-1 /sw autofs rw 0 0\nnas:/sw /sw nfs4 rw 0 0\n";
         let actual: Vec<_> = parse(text, b"")
             .iter()
-            .map(|m| m.instance.to_string())
+            .map(|m| m.mountpoint.display().to_string())
             .collect();
-        assert_eq!(actual, ["people-ada", "sw"]);
+        assert_eq!(actual, ["/people/ada", "/sw"]);
     }
 
     #[test]
@@ -630,7 +607,10 @@ mod tests {
         let text = b"/dev/a / ext4 ro\n/dev/a /tmp ext4 rw\ntmpfs /run/peermon tmpfs rw\n\
             tmpfs /scratch tmpfs rw\n/dev/b /data xfs rw\n";
         let mounts = parse(text, init_mounts);
-        let names: Vec<_> = mounts.iter().map(|m| &*m.instance).collect();
-        assert_eq!(names, ["root", "scratch", "data"]);
+        let names: Vec<_> = mounts
+            .iter()
+            .map(|m| m.mountpoint.to_string_lossy())
+            .collect();
+        assert_eq!(names, ["/", "/scratch", "/data"]);
     }
 }

@@ -4,40 +4,58 @@ use super::{Collector, Round, Setup};
 use crate::error::{CollectError, FirstError};
 use crate::file::read_trimmed;
 use crate::limits::INFINIBAND_PORTS_MAX;
-use crate::metrics::{metrics, push_instance, push_instance_opt};
+use crate::metrics::{metrics, push_labelled, push_labelled_opt};
 use crate::rate::{RateTracker, per_second};
 use crate::root::Root;
 use crate::sysfs::{entries, file_name, numbered_entries, read_u64};
 use peermon_model::Unit::{Bytes, BytesPerSecond, Count, None as NoUnit};
-use peermon_model::{Instant, Metric, Sample};
+use peermon_model::{Instant, LabelValues, Metric, Sample};
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
-use std::sync::Arc;
 
 metrics! {
-    RX_RATE = &Metric::gauge("infiniband.{}.rx.rate", BytesPerSecond, "Bytes received per second on the port.");
-    TX_RATE = &Metric::gauge("infiniband.{}.tx.rate", BytesPerSecond, "Bytes sent per second on the port.");
-    RX_BYTES = &counter("infiniband.{}.rx.bytes", Bytes, "Bytes received on the port.", "node_infiniband_port_data_received_bytes_total");
-    TX_BYTES = &counter("infiniband.{}.tx.bytes", Bytes, "Bytes sent on the port.", "node_infiniband_port_data_transmitted_bytes_total");
-    RX_PACKETS = &counter("infiniband.{}.rx.packets", Count, "Packets received on the port.", "node_infiniband_port_packets_received_total");
-    TX_PACKETS = &counter("infiniband.{}.tx.packets", Count, "Packets sent on the port.", "node_infiniband_port_packets_transmitted_total");
-    RX_ERRORS = &counter("infiniband.{}.rx.errors", Count, "Packets received with errors on the port.", "node_infiniband_port_errors_received_total");
-    TX_DISCARDS = &counter("infiniband.{}.tx.discards", Count, "Outbound packets discarded by the port.", "node_infiniband_port_discards_transmitted_total");
-    TX_WAIT = &counter("infiniband.{}.tx.wait", Count, "Ticks during which the port had data to send but no flow-control credit.", "node_infiniband_port_transmit_wait_total");
-    SYMBOL_ERRORS = &counter("infiniband.{}.symbol_errors", Count, "Symbol errors on the port's physical lanes.", "node_infiniband_symbol_error_total");
-    RECOVERIES = &counter("infiniband.{}.link.recoveries", Count, "Number of times the link recovered from an error.", "node_infiniband_link_error_recovery_total");
-    DOWNS = &counter("infiniband.{}.link.downs", Count, "Number of times the link went down.", "node_infiniband_link_downed_total");
-    STATE = &Metric::gauge("infiniband.{}.state", NoUnit, "Port state: 1 is down, 2 initialising, 3 armed and 4 active.").prom("node_infiniband_state_id", "", &[]);
-    SPEED = &Metric::gauge("infiniband.{}.speed_bytes", BytesPerSecond, "Link speed in bytes per second.").prom("node_infiniband_rate_bytes_per_second", "", &[]);
-}
-
-const fn counter(
-    name: &'static str,
-    unit: peermon_model::Unit,
-    help: &'static str,
-    prometheus: &'static str,
-) -> Metric {
-    Metric::counter(name, unit, help).prom(prometheus, "", &[])
+    RX_RATE = &Metric::gauge("peermon_infiniband_receive_bytes_per_second", BytesPerSecond,
+        "Bytes received per second on the port.")
+        .with_labels(&["device", "port"]);
+    TX_RATE = &Metric::gauge("peermon_infiniband_transmit_bytes_per_second", BytesPerSecond,
+        "Bytes sent per second on the port.")
+        .with_labels(&["device", "port"]);
+    RX_BYTES = &Metric::counter("node_infiniband_port_data_received_bytes_total", Bytes,
+        "Bytes received on the port.")
+        .with_labels(&["device", "port"]);
+    TX_BYTES = &Metric::counter("node_infiniband_port_data_transmitted_bytes_total", Bytes,
+        "Bytes sent on the port.")
+        .with_labels(&["device", "port"]);
+    RX_PACKETS = &Metric::counter("node_infiniband_port_packets_received_total", Count,
+        "Packets received on the port.")
+        .with_labels(&["device", "port"]);
+    TX_PACKETS = &Metric::counter("node_infiniband_port_packets_transmitted_total", Count,
+        "Packets sent on the port.")
+        .with_labels(&["device", "port"]);
+    RX_ERRORS = &Metric::counter("node_infiniband_port_errors_received_total", Count,
+        "Packets received with errors on the port.")
+        .with_labels(&["device", "port"]);
+    TX_DISCARDS = &Metric::counter("node_infiniband_port_discards_transmitted_total", Count,
+        "Outbound packets discarded by the port.")
+        .with_labels(&["device", "port"]);
+    TX_WAIT = &Metric::counter("node_infiniband_port_transmit_wait_total", Count,
+        "Ticks during which the port had data to send but no flow-control credit.")
+        .with_labels(&["device", "port"]);
+    SYMBOL_ERRORS = &Metric::counter("node_infiniband_symbol_error_total", Count,
+        "Symbol errors on the port's physical lanes.")
+        .with_labels(&["device", "port"]);
+    RECOVERIES = &Metric::counter("node_infiniband_link_error_recovery_total", Count,
+        "Number of times the link recovered from an error.")
+        .with_labels(&["device", "port"]);
+    DOWNS = &Metric::counter("node_infiniband_link_downed_total", Count,
+        "Number of times the link went down.")
+        .with_labels(&["device", "port"]);
+    STATE = &Metric::gauge("node_infiniband_state_id", NoUnit,
+        "Port state: 1 is down, 2 initialising, 3 armed and 4 active.")
+        .with_labels(&["device", "port"]);
+    SPEED = &Metric::gauge("node_infiniband_rate_bytes_per_second", BytesPerSecond,
+        "Link speed in bytes per second.")
+        .with_labels(&["device", "port"]);
 }
 
 /// File name, metric and scale factor of each counter. Data is counted in units of 4 bytes.
@@ -56,7 +74,7 @@ const COUNTERS: [(&str, &&Metric, u64); 10] = [
 
 struct Infiniband {
     root: Root,
-    previous: BTreeMap<Arc<str>, RateTracker<[Option<u64>; 2]>>,
+    previous: BTreeMap<LabelValues, RateTracker<[Option<u64>; 2]>>,
 }
 
 pub(super) fn make(setup: &Setup) -> Box<dyn Collector> {
@@ -70,11 +88,11 @@ impl Collector for Infiniband {
     fn collect(&mut self, round: &Round, out: &mut Vec<Sample>) -> Result<(), CollectError> {
         let ports = list_ports(&self.root.path("sys/class/infiniband"));
         self.previous
-            .retain(|name, _| ports.iter().any(|p| p.name == *name));
+            .retain(|labels, _| ports.iter().any(|p| p.labels == *labels));
 
         let mut errors = FirstError::default();
         for port in &ports {
-            let previous = self.previous.entry(Arc::clone(&port.name)).or_default();
+            let previous = self.previous.entry(port.labels.clone()).or_default();
             errors.check(port.read(round.now, previous, out));
         }
         errors.finish()
@@ -82,22 +100,16 @@ impl Collector for Infiniband {
 }
 
 struct Port {
-    name: Arc<str>,
     dir: PathBuf,
-    labels: Arc<[(&'static str, String)]>,
+    labels: LabelValues,
 }
 
 fn list_ports(dir: &Path) -> Vec<Port> {
     let mut ports = Vec::new();
     for device in entries(dir) {
         for (number, dir) in numbered_entries(&device.join("ports"), "", INFINIBAND_PORTS_MAX) {
-            let name = file_name(&device);
-            let labels = [("device", name.clone()), ("port", number.to_string())].into();
-            ports.push(Port {
-                name: format!("{name}.{number}").into(),
-                dir,
-                labels,
-            });
+            let labels = [file_name(&device), number.to_string()].into();
+            ports.push(Port { dir, labels });
         }
     }
     if ports.len() > INFINIBAND_PORTS_MAX {
@@ -118,7 +130,6 @@ impl Port {
         out: &mut Vec<Sample>,
     ) -> Result<(), CollectError> {
         let mut errors = FirstError::default();
-        let first = out.len();
         let mut traffic = [None; 2];
         for (index, (file, metric, scale)) in COUNTERS.into_iter().enumerate() {
             // Older drivers have 32-bit counters that saturate, and 64-bit ones in `counters_ext`.
@@ -131,7 +142,7 @@ impl Port {
                 continue;
             };
             let n = n.saturating_mul(scale);
-            push_instance(out, metric, &self.name, n);
+            push_labelled(out, metric, &self.labels, n);
             if let Some(t) = traffic.get_mut(index) {
                 *t = Some(n);
             }
@@ -140,22 +151,18 @@ impl Port {
         let read = |file: &str| read_trimmed(&self.dir.join(file));
         // The formats are "4: ACTIVE" and "100 Gb/sec (4X EDR)".
         let state = read("state").and_then(|s| s.split(':').next()?.trim().parse::<u64>().ok());
-        push_instance_opt(out, STATE, &self.name, state);
+        push_labelled_opt(out, STATE, &self.labels, state);
         let gigabits = read("rate")
             .and_then(|r| r.split_whitespace().next()?.parse::<f64>().ok())
             .filter(|g| g.is_finite());
-        push_instance_opt(out, SPEED, &self.name, gigabits.map(|g| g * 1e9 / 8.0));
-
-        for sample in &mut out[first..] {
-            sample.labels = Some(Arc::clone(&self.labels));
-        }
+        push_labelled_opt(out, SPEED, &self.labels, gigabits.map(|g| g * 1e9 / 8.0));
 
         if let Some((seconds, old)) = previous.replace(now, traffic) {
             for (i, rate) in [RX_RATE, TX_RATE].into_iter().enumerate() {
                 let rates = old[i]
                     .zip(traffic[i])
                     .and_then(|(old, new)| per_second(old, new, seconds));
-                push_instance_opt(out, rate, &self.name, rates);
+                push_labelled_opt(out, rate, &self.labels, rates);
             }
         }
         errors.finish()

@@ -10,10 +10,9 @@ use peermon_model::{Metric, Sample, Unit::Count};
 
 metrics! {
     LOAD_1 = vital("load.1");
-    HOST_LOAD_1 = &Metric::gauge("load.host.1", Count, "1-minute load average of the whole host.")
-        .prom("node_load1", "", &[]);
-    LOAD_5 = &Metric::gauge("load.5", Count, "5-minute load average.").prom("node_load5", "", &[]);
-    LOAD_15 = &Metric::gauge("load.15", Count, "15-minute load average.").prom("node_load15", "", &[]);
+    HOST_LOAD_1 = &Metric::gauge("node_load1", Count, "1-minute load average of the whole host.");
+    LOAD_5 = &Metric::gauge("node_load5", Count, "5-minute load average.");
+    LOAD_15 = &Metric::gauge("node_load15", Count, "15-minute load average.");
 }
 
 struct Load {

@@ -5,7 +5,7 @@ use crate::container::{CachedLimits, MemoryLimit};
 use crate::error::{CollectError, FirstError};
 use crate::file::{PolledFile, read_bounded};
 use crate::limits::FILE_BYTES_MAX;
-use crate::metrics::{by_prometheus_suffix, metrics, push, push_opt, vital};
+use crate::metrics::{by_name_suffix, metrics, push, push_opt, vital};
 use crate::rate::{RateTracker, per_second};
 use crate::text::{parse_u64, split_fields};
 use peermon_model::Unit::{Bytes, BytesPerSecond, Count};
@@ -14,73 +14,114 @@ use peermon_model::{Instant, Metric, Sample};
 metrics! {
     AVAILABLE = vital("mem.available");
     SWAP_USED = vital("swap.used");
-    SWAP_IN_RATE = &Metric::gauge("swap.in.rate", BytesPerSecond, "Bytes read from swap space per second.");
-    SWAP_OUT_RATE = &Metric::gauge("swap.out.rate", BytesPerSecond, "Bytes written to swap space per second.");
-    TOTAL = &Metric::gauge("mem.info.total", Bytes, "Total usable memory.").prom("node_memory_MemTotal_bytes", "", &[]);
-    FREE = &Metric::gauge("mem.free", Bytes, "Completely unused memory, excluding caches.").prom("node_memory_MemFree_bytes", "", &[]);
-    BUFFERS = &Metric::gauge("mem.buffers", Bytes, "Memory used for block device buffers.").prom("node_memory_Buffers_bytes", "", &[]);
-    CACHED = &Metric::gauge("mem.cached", Bytes, "Memory used for the page cache, including shared memory.").prom("node_memory_Cached_bytes", "", &[]);
-    SWAP_CACHED = &Metric::gauge("swap.cached", Bytes, "Memory whose contents are also in swap.").prom("node_memory_SwapCached_bytes", "", &[]);
-    ACTIVE = &Metric::gauge("mem.active", Bytes, "Recently used memory.").prom("node_memory_Active_bytes", "", &[]);
-    INACTIVE = &Metric::gauge("mem.inactive", Bytes, "Memory that has not been used recently.").prom("node_memory_Inactive_bytes", "", &[]);
-    ACTIVE_ANON = &Metric::gauge("mem.active_anon", Bytes, "Recently used anonymous memory.").prom("node_memory_Active_anon_bytes", "", &[]);
-    INACTIVE_ANON = &Metric::gauge("mem.inactive_anon", Bytes, "Anonymous memory that has not been used recently.").prom("node_memory_Inactive_anon_bytes", "", &[]);
-    ACTIVE_FILE = &Metric::gauge("mem.active_file", Bytes, "Recently used page cache.").prom("node_memory_Active_file_bytes", "", &[]);
-    INACTIVE_FILE = &Metric::gauge("mem.inactive_file", Bytes, "Page cache that has not been used recently.").prom("node_memory_Inactive_file_bytes", "", &[]);
-    UNEVICTABLE = &Metric::gauge("mem.unevictable", Bytes, "Memory that cannot be swapped out.").prom("node_memory_Unevictable_bytes", "", &[]);
-    MLOCKED = &Metric::gauge("mem.locked", Bytes, "Memory locked with mlock.").prom("node_memory_Mlocked_bytes", "", &[]);
-    SWAP_TOTAL = &Metric::gauge("swap.info.total", Bytes, "Total swap space.").prom("node_memory_SwapTotal_bytes", "", &[]);
-    SWAP_FREE = &Metric::gauge("swap.free", Bytes, "Swap space not in use.").prom("node_memory_SwapFree_bytes", "", &[]);
-    ZSWAP = &Metric::gauge("mem.zswap", Bytes, "Memory used by the zswap pool.").prom("node_memory_Zswap_bytes", "", &[]);
-    ZSWAPPED = &Metric::gauge("mem.zswapped", Bytes, "Uncompressed size of the data in zswap.").prom("node_memory_Zswapped_bytes", "", &[]);
-    DIRTY = &Metric::gauge("mem.dirty", Bytes, "Modified file data waiting to be written to disk.").prom("node_memory_Dirty_bytes", "", &[]);
-    WRITEBACK = &Metric::gauge("mem.writeback", Bytes, "File data currently being written to disk.").prom("node_memory_Writeback_bytes", "", &[]);
-    ANON = &Metric::gauge("mem.anon", Bytes, "Anonymous memory (not backed by a file).").prom("node_memory_AnonPages_bytes", "", &[]);
-    MAPPED = &Metric::gauge("mem.mapped", Bytes, "Memory used by memory-mapped files.").prom("node_memory_Mapped_bytes", "", &[]);
-    SHARED = &Metric::gauge("mem.shared", Bytes, "Shared memory and tmpfs.").prom("node_memory_Shmem_bytes", "", &[]);
-    K_RECLAIMABLE = &Metric::gauge("mem.kernel_reclaimable", Bytes, "Kernel memory that can be reclaimed under memory pressure.").prom("node_memory_KReclaimable_bytes", "", &[]);
-    SLAB = &Metric::gauge("mem.slab", Bytes, "Memory used by kernel slab caches.").prom("node_memory_Slab_bytes", "", &[]);
-    S_RECLAIMABLE = &Metric::gauge("mem.slab_reclaimable", Bytes, "Reclaimable slab memory.").prom("node_memory_SReclaimable_bytes", "", &[]);
-    S_UNRECLAIM = &Metric::gauge("mem.slab_unreclaimable", Bytes, "Unreclaimable slab memory.").prom("node_memory_SUnreclaim_bytes", "", &[]);
-    KERNEL_STACK = &Metric::gauge("mem.kernel_stack", Bytes, "Memory used by kernel stacks.").prom("node_memory_KernelStack_bytes", "", &[]);
-    PAGE_TABLES = &Metric::gauge("mem.page_tables", Bytes, "Memory used by page tables.").prom("node_memory_PageTables_bytes", "", &[]);
-    NFS_UNSTABLE = &Metric::gauge("mem.nfs_unstable", Bytes, "Data sent to an NFS server but not yet committed to stable storage.").prom("node_memory_NFS_Unstable_bytes", "", &[]);
-    BOUNCE = &Metric::gauge("mem.bounce", Bytes, "Memory used for block device bounce buffers.").prom("node_memory_Bounce_bytes", "", &[]);
-    WRITEBACK_TMP = &Metric::gauge("mem.writeback_fuse", Bytes, "Memory used for FUSE writeback buffers.").prom("node_memory_WritebackTmp_bytes", "", &[]);
-    COMMIT_LIMIT = &Metric::gauge("mem.commit_limit", Bytes, "Limit on committed memory under strict overcommit accounting.").prom("node_memory_CommitLimit_bytes", "", &[]);
-    COMMITTED = &Metric::gauge("mem.committed", Bytes, "Memory committed to processes, whether or not it has been used.").prom("node_memory_Committed_AS_bytes", "", &[]);
-    VMALLOC_TOTAL = &Metric::gauge("mem.vmalloc_total", Bytes, "Size of the vmalloc address space.").prom("node_memory_VmallocTotal_bytes", "", &[]);
-    VMALLOC_USED = &Metric::gauge("mem.vmalloc_used", Bytes, "Memory allocated with vmalloc.").prom("node_memory_VmallocUsed_bytes", "", &[]);
-    PER_CPU = &Metric::gauge("mem.percpu", Bytes, "Memory used by the per-CPU allocator.").prom("node_memory_Percpu_bytes", "", &[]);
-    CORRUPTED = &Metric::gauge("mem.corrupted", Bytes, "Memory taken out of use because of hardware errors.").prom("node_memory_HardwareCorrupted_bytes", "", &[]);
-    ANON_HUGE = &Metric::gauge("mem.anon_huge", Bytes, "Anonymous memory in transparent huge pages.").prom("node_memory_AnonHugePages_bytes", "", &[]);
-    SHMEM_HUGE = &Metric::gauge("mem.shared_huge", Bytes, "Shared memory in huge pages.").prom("node_memory_ShmemHugePages_bytes", "", &[]);
-    FILE_HUGE = &Metric::gauge("mem.file_huge", Bytes, "Page cache in huge pages.").prom("node_memory_FileHugePages_bytes", "", &[]);
-    HUGE_TOTAL = &Metric::gauge("mem.huge.total", Count, "Number of pages in the huge page pool.").prom("node_memory_HugePages_Total", "", &[]);
-    HUGE_FREE = &Metric::gauge("mem.huge.free", Count, "Number of unallocated pages in the huge page pool.").prom("node_memory_HugePages_Free", "", &[]);
-    HUGE_RESERVED = &Metric::gauge("mem.huge.reserved", Count, "Number of huge pages reserved but not yet allocated.").prom("node_memory_HugePages_Rsvd", "", &[]);
-    HUGE_SURPLUS = &Metric::gauge("mem.huge.surplus", Count, "Number of huge pages above the configured pool size.").prom("node_memory_HugePages_Surp", "", &[]);
-    HUGE_SIZE = &Metric::gauge("mem.huge.size", Bytes, "Default huge page size.").prom("node_memory_Hugepagesize_bytes", "", &[]);
-    HUGE_BYTES = &Metric::gauge("mem.huge.bytes", Bytes, "Memory in huge pages of all sizes.").prom("node_memory_Hugetlb_bytes", "", &[]);
-    DIRECT_4K = &Metric::gauge("mem.direct_4k", Bytes, "Memory in the kernel's direct map that uses 4 KiB pages.").prom("node_memory_DirectMap4k_bytes", "", &[]);
-    DIRECT_2M = &Metric::gauge("mem.direct_2m", Bytes, "Memory in the kernel's direct map that uses 2 MiB pages.").prom("node_memory_DirectMap2M_bytes", "", &[]);
-    DIRECT_1G = &Metric::gauge("mem.direct_1g", Bytes, "Memory in the kernel's direct map that uses 1 GiB pages.").prom("node_memory_DirectMap1G_bytes", "", &[]);
-    OOM_KILL = &Metric::counter("mem.oom_kills", Count, "Number of processes killed by the OOM killer.").prom_untyped("node_vmstat_oom_kill");
-    FAULTS = &Metric::counter("mem.faults", Count, "Page faults.").prom_untyped("node_vmstat_pgfault");
-    MAJOR_FAULTS = &Metric::counter("mem.major_faults", Count, "Page faults that required disk I/O.").prom_untyped("node_vmstat_pgmajfault");
-    PAGED_IN = &Metric::counter("mem.paged_in", Count, "Data paged in from disk, in KiB.").prom_untyped("node_vmstat_pgpgin");
-    PAGED_OUT = &Metric::counter("mem.paged_out", Count, "Data paged out to disk, in KiB.").prom_untyped("node_vmstat_pgpgout");
-    SWAPPED_IN = &Metric::counter("swap.in.pages", Count, "Pages read from swap space.").prom_untyped("node_vmstat_pswpin");
-    SWAPPED_OUT = &Metric::counter("swap.out.pages", Count, "Pages written to swap space.").prom_untyped("node_vmstat_pswpout");
-    KERNEL_AVAILABLE = &Metric::gauge("mem.info.available", Bytes,
-        "The kernel's estimate of available memory, ignoring ZFS and container limits.")
-        .prom("node_memory_MemAvailable_bytes", "", &[]);
-    SHMEM_PMD = &Metric::gauge("mem.shared_huge_mapped", Bytes,
-        "Shared memory mapped with huge pages.")
-        .prom("node_memory_ShmemPmdMapped_bytes", "", &[]);
-    VMALLOC_CHUNK = &Metric::gauge("mem.vmalloc_chunk", Bytes,
-        "Largest free vmalloc block. Zero since Linux 4.4.")
-        .prom("node_memory_VmallocChunk_bytes", "", &[]);
+    SWAP_IN_RATE = &Metric::gauge("peermon_swap_in_bytes_per_second", BytesPerSecond,
+        "Bytes read from swap space per second.");
+    SWAP_OUT_RATE = &Metric::gauge("peermon_swap_out_bytes_per_second", BytesPerSecond,
+        "Bytes written to swap space per second.");
+    TOTAL = &Metric::gauge("node_memory_MemTotal_bytes", Bytes, "Total usable memory.");
+    FREE = &Metric::gauge("node_memory_MemFree_bytes", Bytes,
+        "Completely unused memory, excluding caches.");
+    BUFFERS = &Metric::gauge("node_memory_Buffers_bytes", Bytes,
+        "Memory used for block device buffers.");
+    CACHED = &Metric::gauge("node_memory_Cached_bytes", Bytes,
+        "Memory used for the page cache, including shared memory.");
+    SWAP_CACHED = &Metric::gauge("node_memory_SwapCached_bytes", Bytes,
+        "Memory whose contents are also in swap.");
+    ACTIVE = &Metric::gauge("node_memory_Active_bytes", Bytes, "Recently used memory.");
+    INACTIVE = &Metric::gauge("node_memory_Inactive_bytes", Bytes,
+        "Memory that has not been used recently.");
+    ACTIVE_ANON = &Metric::gauge("node_memory_Active_anon_bytes", Bytes,
+        "Recently used anonymous memory.");
+    INACTIVE_ANON = &Metric::gauge("node_memory_Inactive_anon_bytes", Bytes,
+        "Anonymous memory that has not been used recently.");
+    ACTIVE_FILE = &Metric::gauge("node_memory_Active_file_bytes", Bytes,
+        "Recently used page cache.");
+    INACTIVE_FILE = &Metric::gauge("node_memory_Inactive_file_bytes", Bytes,
+        "Page cache that has not been used recently.");
+    UNEVICTABLE = &Metric::gauge("node_memory_Unevictable_bytes", Bytes,
+        "Memory that cannot be swapped out.");
+    MLOCKED = &Metric::gauge("node_memory_Mlocked_bytes", Bytes, "Memory locked with mlock.");
+    SWAP_TOTAL = &Metric::gauge("node_memory_SwapTotal_bytes", Bytes, "Total swap space.");
+    SWAP_FREE = &Metric::gauge("node_memory_SwapFree_bytes", Bytes, "Swap space not in use.");
+    ZSWAP = &Metric::gauge("node_memory_Zswap_bytes", Bytes, "Memory used by the zswap pool.");
+    ZSWAPPED = &Metric::gauge("node_memory_Zswapped_bytes", Bytes,
+        "Uncompressed size of the data in zswap.");
+    DIRTY = &Metric::gauge("node_memory_Dirty_bytes", Bytes,
+        "Modified file data waiting to be written to disk.");
+    WRITEBACK = &Metric::gauge("node_memory_Writeback_bytes", Bytes,
+        "File data currently being written to disk.");
+    ANON = &Metric::gauge("node_memory_AnonPages_bytes", Bytes,
+        "Anonymous memory (not backed by a file).");
+    MAPPED = &Metric::gauge("node_memory_Mapped_bytes", Bytes,
+        "Memory used by memory-mapped files.");
+    SHARED = &Metric::gauge("node_memory_Shmem_bytes", Bytes, "Shared memory and tmpfs.");
+    K_RECLAIMABLE = &Metric::gauge("node_memory_KReclaimable_bytes", Bytes,
+        "Kernel memory that can be reclaimed under memory pressure.");
+    SLAB = &Metric::gauge("node_memory_Slab_bytes", Bytes, "Memory used by kernel slab caches.");
+    S_RECLAIMABLE = &Metric::gauge("node_memory_SReclaimable_bytes", Bytes,
+        "Reclaimable slab memory.");
+    S_UNRECLAIM = &Metric::gauge("node_memory_SUnreclaim_bytes", Bytes,
+        "Unreclaimable slab memory.");
+    KERNEL_STACK = &Metric::gauge("node_memory_KernelStack_bytes", Bytes,
+        "Memory used by kernel stacks.");
+    PAGE_TABLES = &Metric::gauge("node_memory_PageTables_bytes", Bytes,
+        "Memory used by page tables.");
+    NFS_UNSTABLE = &Metric::gauge("node_memory_NFS_Unstable_bytes", Bytes,
+        "Data sent to an NFS server but not yet committed to stable storage.");
+    BOUNCE = &Metric::gauge("node_memory_Bounce_bytes", Bytes,
+        "Memory used for block device bounce buffers.");
+    WRITEBACK_TMP = &Metric::gauge("node_memory_WritebackTmp_bytes", Bytes,
+        "Memory used for FUSE writeback buffers.");
+    COMMIT_LIMIT = &Metric::gauge("node_memory_CommitLimit_bytes", Bytes,
+        "Limit on committed memory under strict overcommit accounting.");
+    COMMITTED = &Metric::gauge("node_memory_Committed_AS_bytes", Bytes,
+        "Memory committed to processes, whether or not it has been used.");
+    VMALLOC_TOTAL = &Metric::gauge("node_memory_VmallocTotal_bytes", Bytes,
+        "Size of the vmalloc address space.");
+    VMALLOC_USED = &Metric::gauge("node_memory_VmallocUsed_bytes", Bytes,
+        "Memory allocated with vmalloc.");
+    PER_CPU = &Metric::gauge("node_memory_Percpu_bytes", Bytes,
+        "Memory used by the per-CPU allocator.");
+    CORRUPTED = &Metric::gauge("node_memory_HardwareCorrupted_bytes", Bytes,
+        "Memory taken out of use because of hardware errors.");
+    ANON_HUGE = &Metric::gauge("node_memory_AnonHugePages_bytes", Bytes,
+        "Anonymous memory in transparent huge pages.");
+    SHMEM_HUGE = &Metric::gauge("node_memory_ShmemHugePages_bytes", Bytes,
+        "Shared memory in huge pages.");
+    FILE_HUGE = &Metric::gauge("node_memory_FileHugePages_bytes", Bytes,
+        "Page cache in huge pages.");
+    HUGE_TOTAL = &Metric::gauge("node_memory_HugePages_Total", Count,
+        "Number of pages in the huge page pool.");
+    HUGE_FREE = &Metric::gauge("node_memory_HugePages_Free", Count,
+        "Number of unallocated pages in the huge page pool.");
+    HUGE_RESERVED = &Metric::gauge("node_memory_HugePages_Rsvd", Count,
+        "Number of huge pages reserved but not yet allocated.");
+    HUGE_SURPLUS = &Metric::gauge("node_memory_HugePages_Surp", Count,
+        "Number of huge pages above the configured pool size.");
+    HUGE_SIZE = &Metric::gauge("node_memory_Hugepagesize_bytes", Bytes, "Default huge page size.");
+    HUGE_BYTES = &Metric::gauge("node_memory_Hugetlb_bytes", Bytes,
+        "Memory in huge pages of all sizes.");
+    DIRECT_4K = &Metric::gauge("node_memory_DirectMap4k_bytes", Bytes,
+        "Memory in the kernel's direct map that uses 4 KiB pages.");
+    DIRECT_2M = &Metric::gauge("node_memory_DirectMap2M_bytes", Bytes,
+        "Memory in the kernel's direct map that uses 2 MiB pages.");
+    DIRECT_1G = &Metric::gauge("node_memory_DirectMap1G_bytes", Bytes,
+        "Memory in the kernel's direct map that uses 1 GiB pages.");
+    OOM_KILL = &Metric::counter("node_vmstat_oom_kill", Count,
+        "Number of processes killed by the OOM killer.");
+    FAULTS = &Metric::counter("node_vmstat_pgfault", Count, "Page faults.");
+    MAJOR_FAULTS = &Metric::counter("node_vmstat_pgmajfault", Count,
+        "Page faults that required disk I/O.");
+    PAGED_IN = &Metric::counter("node_vmstat_pgpgin", Count, "Data paged in from disk, in KiB.");
+    PAGED_OUT = &Metric::counter("node_vmstat_pgpgout", Count, "Data paged out to disk, in KiB.");
+    SWAPPED_IN = &Metric::counter("node_vmstat_pswpin", Count, "Pages read from swap space.");
+    SWAPPED_OUT = &Metric::counter("node_vmstat_pswpout", Count, "Pages written to swap space.");
+    KERNEL_AVAILABLE = &Metric::gauge("node_memory_MemAvailable_bytes", Bytes,
+        "The kernel's estimate of available memory, ignoring ZFS and container limits.");
+    SHMEM_PMD = &Metric::gauge("node_memory_ShmemPmdMapped_bytes", Bytes,
+        "Shared memory mapped with huge pages.");
+    VMALLOC_CHUNK = &Metric::gauge("node_memory_VmallocChunk_bytes", Bytes,
+        "Largest free vmalloc block. Zero since Linux 4.4.");
 }
 
 struct Memory {
@@ -113,7 +154,7 @@ pub(super) fn make(setup: &Setup) -> Box<dyn Collector> {
         lines: Vec::new(),
         limits: CachedLimits::new(&setup.root),
         page_bytes: setup.root.page_bytes(),
-        paging: by_prometheus_suffix(METRICS, "node_vmstat_").collect(),
+        paging: by_name_suffix(METRICS, "node_vmstat_").collect(),
         swapped: RateTracker::default(),
     })
 }
@@ -253,7 +294,7 @@ fn meminfo_metric(key: &[u8]) -> Option<&'static Metric> {
         .strip_suffix(':')?
         .replace('(', "_")
         .replace(')', "");
-    by_prometheus_suffix(METRICS, "node_memory_")
+    by_name_suffix(METRICS, "node_memory_")
         .find(|(k, _)| k.strip_suffix("_bytes").unwrap_or(k) == key)
         .map(|(_, a)| a)
 }

@@ -8,7 +8,7 @@ use crate::file::PolledFile;
 use crate::limits::{self, SYSTEM_WINDOW_MAX};
 use crate::root::Root;
 use crate::text::Text;
-use peermon_model::{Instant, Metric, Sample, Samples};
+use peermon_model::{Instant, Metric, Sample, Samples, Selector};
 use std::path::Path;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
@@ -197,6 +197,11 @@ impl Entry {
         }
     }
 
+    /// Returns whether the collector has a metric with a name that `selector` matches.
+    pub(crate) fn provides(&self, selector: &Selector) -> bool {
+        self.metrics.iter().any(|m| selector.matches_name(&m.name))
+    }
+
     const fn with_interval(self, interval: Duration) -> Self {
         Entry { interval, ..self }
     }
@@ -348,54 +353,6 @@ impl SharedText<'_> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use peermon_model::{Registry, limits::METRIC_NAME_BYTES_MAX};
-    use std::collections::BTreeMap;
-
-    #[test]
-    fn metric_names_are_valid_and_unique() {
-        let registry = Registry::new(metric_lists());
-        let mut prometheus = BTreeMap::new();
-        for metric in registry.iter() {
-            let expanded = metric.name.replace("{}", "x");
-            assert!(
-                expanded
-                    .bytes()
-                    .all(|b| matches!(b, b'a'..=b'z' | b'0'..=b'9' | b'.' | b'_')),
-                "{}",
-                metric.name
-            );
-            assert!(
-                metric.name.len() <= METRIC_NAME_BYTES_MAX && metric.help.ends_with('.'),
-                "{}: {}",
-                metric.name,
-                metric.help
-            );
-
-            if let Some(p) = &metric.prometheus {
-                let key = (p.name, p.labels);
-                assert_eq!(
-                    prometheus.insert(key, &metric.name),
-                    None,
-                    "{} is used by two metrics",
-                    p.name
-                );
-                // These samples carry several labels instead of one instance label.
-                let labelled = [
-                    "node_filesystem_",
-                    "node_hwmon_",
-                    "node_infiniband_",
-                    "node_cpu_core_throttles_total",
-                ];
-                let labelled = labelled.iter().any(|l| p.name.starts_with(l));
-                assert_eq!(
-                    p.instance_label.is_empty(),
-                    labelled || !metric.name.contains("{}"),
-                    "{}",
-                    metric.name
-                );
-            }
-        }
-    }
 
     #[test]
     fn each_host_vital_has_one_published_collector() {
@@ -407,9 +364,9 @@ mod tests {
                 .count();
             assert_eq!(
                 n,
-                usize::from(!not_collected.contains(&&*vital.metric.name)),
+                usize::from(!not_collected.contains(&vital.name)),
                 "{}",
-                vital.metric.name
+                vital.name
             );
             let provider = COLLECTORS
                 .iter()
@@ -417,7 +374,7 @@ mod tests {
             assert!(
                 provider.is_none_or(|e| e.priority == Priority::Published),
                 "the collector of {} must be published",
-                vital.metric.name
+                vital.name
             );
         }
     }

@@ -4,13 +4,13 @@ use super::{Collector, Round, Setup};
 use crate::error::{CollectError, FirstError};
 use crate::file::{PolledFile, read_trimmed};
 use crate::limits::{INTERFACES_MAX, LINK_INTERVAL};
-use crate::metrics::{metrics, push, push_instance, push_instance_opt, vital};
+use crate::metrics::{metrics, push, push_labelled, push_labelled_opt, vital};
 use crate::rate::{RateTracker, per_second};
 use crate::root::Root;
 use crate::sysfs::speed_megabits;
 use crate::text::{Text, lossy_str, split_fields};
-use peermon_model::Unit::{BitsPerSecond, Bytes, BytesPerSecond, Count, None as NoUnit, PerSecond};
-use peermon_model::{Instant, Metric, Sample};
+use peermon_model::Unit::{Bytes, BytesPerSecond, Count, None as NoUnit, PerSecond};
+use peermon_model::{Instant, LabelValues, Metric, Sample};
 use std::collections::HashMap;
 use std::fs;
 use std::path::{Path, PathBuf};
@@ -19,56 +19,87 @@ use std::sync::Arc;
 metrics! {
     RX_RATE_ALL = vital("net.rx.rate");
     TX_RATE_ALL = vital("net.tx.rate");
-    RX_RATE = &Metric::gauge("net.{}.rx.rate", BytesPerSecond, "Bytes received per second.");
-    TX_RATE = &Metric::gauge("net.{}.tx.rate", BytesPerSecond, "Bytes sent per second.");
-    DROPS_RATE = &Metric::gauge("net.{}.drops.rate", PerSecond, "Packets dropped per second in both directions.");
-    ERRORS_RATE = &Metric::gauge("net.{}.errors.rate", PerSecond, "Receive and transmit errors per second.");
-    RX_BYTES = &counter("net.{}.rx.bytes", Bytes, "Bytes received.", "node_network_receive_bytes_total");
-    RX_PACKETS = &counter("net.{}.rx.packets", Count, "Packets received.", "node_network_receive_packets_total");
-    RX_ERRORS = &counter("net.{}.rx.errors", Count, "Receive errors.", "node_network_receive_errs_total");
-    RX_DROPS = &counter("net.{}.rx.drops", Count, "Inbound packets dropped.", "node_network_receive_drop_total");
-    RX_FIFO = &counter("net.{}.rx.fifo", Count, "Receive FIFO overruns.", "node_network_receive_fifo_total");
-    RX_FRAME = &counter("net.{}.rx.frame", Count, "Packets received with framing errors.", "node_network_receive_frame_total");
-    RX_COMPRESSED = &counter("net.{}.rx.compressed", Count, "Compressed packets received.", "node_network_receive_compressed_total");
-    RX_MULTICAST = &counter("net.{}.rx.multicast", Count, "Multicast packets received.", "node_network_receive_multicast_total");
-    TX_BYTES = &counter("net.{}.tx.bytes", Bytes, "Bytes sent.", "node_network_transmit_bytes_total");
-    TX_PACKETS = &counter("net.{}.tx.packets", Count, "Packets sent.", "node_network_transmit_packets_total");
-    TX_ERRORS = &counter("net.{}.tx.errors", Count, "Transmit errors.", "node_network_transmit_errs_total");
-    TX_DROPS = &counter("net.{}.tx.drops", Count, "Outbound packets dropped.", "node_network_transmit_drop_total");
-    TX_FIFO = &counter("net.{}.tx.fifo", Count, "Transmit FIFO underruns.", "node_network_transmit_fifo_total");
-    TX_COLLISIONS = &counter("net.{}.tx.collisions", Count, "Collisions while sending.", "node_network_transmit_colls_total");
-    TX_CARRIER = &counter("net.{}.tx.carrier", Count, "Transmit errors caused by loss of carrier.", "node_network_transmit_carrier_total");
-    TX_COMPRESSED = &counter("net.{}.tx.compressed", Count, "Compressed packets sent.", "node_network_transmit_compressed_total");
-    UP = &link("net.{}.up", NoUnit, "1 if the interface's operational state is up, otherwise 0.", "node_network_up");
-    CARRIER = &link("net.{}.carrier", NoUnit, "1 if the interface has a carrier, otherwise 0.", "node_network_carrier");
-    CARRIER_CHANGES = &counter("net.{}.carrier_changes", Count, "Number of times the carrier was gained or lost.", "node_network_carrier_changes_total");
-    MTU = &link("net.{}.mtu", Bytes, "Maximum transmission unit.", "node_network_mtu_bytes");
-    QUEUE = &link("net.{}.queue", Count, "Capacity of the transmit queue in packets.", "node_network_transmit_queue_length");
-    SPEED = &Metric::gauge("net.{}.speed", BitsPerSecond, "Link speed in bits per second.");
-    SPEED_BYTES = &link("net.{}.speed_bytes", BytesPerSecond, "Link speed in bytes per second.", "node_network_speed_bytes");
-    FULL_DUPLEX = &Metric::gauge("net.{}.full_duplex", NoUnit, "1 if the link is full duplex, otherwise 0.");
-    INFO = &link("net.{}.info", NoUnit, "Always 1. The labels describe the interface.", "node_network_info");
-    RX_NO_HANDLER = &Metric::counter("net.{}.rx.no_handler", Count,
+    RX_RATE = &Metric::gauge("peermon_network_receive_bytes_per_second", BytesPerSecond,
+        "Bytes received per second.")
+        .with_labels(&["device"]);
+    TX_RATE = &Metric::gauge("peermon_network_transmit_bytes_per_second", BytesPerSecond,
+        "Bytes sent per second.")
+        .with_labels(&["device"]);
+    DROPS_RATE = &Metric::gauge("peermon_network_drops_per_second", PerSecond,
+        "Packets dropped per second in both directions.")
+        .with_labels(&["device"]);
+    ERRORS_RATE = &Metric::gauge("peermon_network_errors_per_second", PerSecond,
+        "Receive and transmit errors per second.")
+        .with_labels(&["device"]);
+    RX_BYTES = &Metric::counter("node_network_receive_bytes_total", Bytes, "Bytes received.")
+        .with_labels(&["device"]);
+    RX_PACKETS = &Metric::counter("node_network_receive_packets_total", Count, "Packets received.")
+        .with_labels(&["device"]);
+    RX_ERRORS = &Metric::counter("node_network_receive_errs_total", Count, "Receive errors.")
+        .with_labels(&["device"]);
+    RX_DROPS = &Metric::counter("node_network_receive_drop_total", Count,
+        "Inbound packets dropped.")
+        .with_labels(&["device"]);
+    RX_FIFO = &Metric::counter("node_network_receive_fifo_total", Count, "Receive FIFO overruns.")
+        .with_labels(&["device"]);
+    RX_FRAME = &Metric::counter("node_network_receive_frame_total", Count,
+        "Packets received with framing errors.")
+        .with_labels(&["device"]);
+    RX_COMPRESSED = &Metric::counter("node_network_receive_compressed_total", Count,
+        "Compressed packets received.")
+        .with_labels(&["device"]);
+    RX_MULTICAST = &Metric::counter("node_network_receive_multicast_total", Count,
+        "Multicast packets received.")
+        .with_labels(&["device"]);
+    TX_BYTES = &Metric::counter("node_network_transmit_bytes_total", Bytes, "Bytes sent.")
+        .with_labels(&["device"]);
+    TX_PACKETS = &Metric::counter("node_network_transmit_packets_total", Count, "Packets sent.")
+        .with_labels(&["device"]);
+    TX_ERRORS = &Metric::counter("node_network_transmit_errs_total", Count, "Transmit errors.")
+        .with_labels(&["device"]);
+    TX_DROPS = &Metric::counter("node_network_transmit_drop_total", Count,
+        "Outbound packets dropped.")
+        .with_labels(&["device"]);
+    TX_FIFO = &Metric::counter("node_network_transmit_fifo_total", Count,
+        "Transmit FIFO underruns.")
+        .with_labels(&["device"]);
+    TX_COLLISIONS = &Metric::counter("node_network_transmit_colls_total", Count,
+        "Collisions while sending.")
+        .with_labels(&["device"]);
+    TX_CARRIER = &Metric::counter("node_network_transmit_carrier_total", Count,
+        "Transmit errors caused by loss of carrier.")
+        .with_labels(&["device"]);
+    TX_COMPRESSED = &Metric::counter("node_network_transmit_compressed_total", Count,
+        "Compressed packets sent.")
+        .with_labels(&["device"]);
+    UP = &Metric::gauge("node_network_up", NoUnit,
+        "1 if the interface's operational state is up, otherwise 0.")
+        .with_labels(&["device"]);
+    CARRIER = &Metric::gauge("node_network_carrier", NoUnit,
+        "1 if the interface has a carrier, otherwise 0.")
+        .with_labels(&["device"]);
+    CARRIER_CHANGES = &Metric::counter("node_network_carrier_changes_total", Count,
+        "Number of times the carrier was gained or lost.")
+        .with_labels(&["device"]);
+    MTU = &Metric::gauge("node_network_mtu_bytes", Bytes, "Maximum transmission unit.")
+        .with_labels(&["device"]);
+    QUEUE = &Metric::gauge("node_network_transmit_queue_length", Count,
+        "Capacity of the transmit queue in packets.")
+        .with_labels(&["device"]);
+    SPEED = &Metric::gauge("node_network_speed_bytes", BytesPerSecond,
+        "Link speed in bytes per second.")
+        .with_labels(&["device"]);
+    FULL_DUPLEX = &Metric::gauge("peermon_network_full_duplex", NoUnit,
+        "1 if the link is full duplex, otherwise 0.")
+        .with_labels(&["device"]);
+    INFO = &Metric::gauge("node_network_info", NoUnit,
+        "Always 1. The labels describe the interface.")
+        .with_labels(&[
+            "device", "address", "adminstate", "broadcast", "duplex", "ifalias", "operstate",
+        ]);
+    RX_NO_HANDLER = &Metric::counter("node_network_receive_nohandler_total", Count,
         "Inbound packets dropped by an inactive interface, such as a standby bond member.")
-        .prom("node_network_receive_nohandler_total", "device", &[]);
-}
-
-const fn counter(
-    name: &'static str,
-    unit: peermon_model::Unit,
-    help: &'static str,
-    prometheus: &'static str,
-) -> Metric {
-    Metric::counter(name, unit, help).prom(prometheus, "device", &[])
-}
-
-const fn link(
-    name: &'static str,
-    unit: peermon_model::Unit,
-    help: &'static str,
-    prometheus: &'static str,
-) -> Metric {
-    Metric::gauge(name, unit, help).prom(prometheus, "device", &[])
+        .with_labels(&["device"]);
 }
 
 /// The columns of `/proc/net/dev`.
@@ -104,6 +135,7 @@ struct Net {
 
 struct Interface {
     name: Arc<str>,
+    labels: LabelValues,
     sys: PathBuf,
     previous: RateTracker<[u64; RATES.len()]>,
     /// Whether the traffic can count towards host totals. False for loopback and stacked
@@ -197,6 +229,7 @@ impl Interface {
             in_totals: false,
             is_physical: sys.join("device").exists(),
             name: name.into(),
+            labels: [name].into(),
             sys,
             previous: RateTracker::default(),
             link: Vec::new(),
@@ -228,7 +261,7 @@ impl Interface {
                 fields.next(),
                 format_args!("{} column {}", self.name, i + 1),
             )?;
-            push_instance(out, metric, &self.name, value);
+            push_labelled(out, metric, &self.labels, value);
             if let Some((_, rate)) = RATE_COLUMNS.iter().find(|(column, _)| *column == i) {
                 counters[*rate] = counters[*rate].saturating_add(value);
             }
@@ -241,7 +274,7 @@ impl Interface {
         let rates: [_; RATES.len()] =
             std::array::from_fn(|i| per_second(old[i], counters[i], seconds));
         for (metric, rate) in RATES.iter().zip(rates) {
-            push_instance_opt(out, metric, &self.name, rate);
+            push_labelled_opt(out, metric, &self.labels, rate);
         }
         Ok(rates[0]
             .zip(rates[1])
@@ -258,29 +291,28 @@ impl Interface {
 
         let out = &mut self.link;
         out.clear();
-        push_instance_opt(out, UP, &self.name, state.as_ref().map(|s| s == "up"));
-        push_instance_opt(out, CARRIER, &self.name, number("carrier"));
-        push_instance_opt(out, CARRIER_CHANGES, &self.name, number("carrier_changes"));
-        push_instance_opt(
+        push_labelled_opt(out, UP, &self.labels, state.as_ref().map(|s| s == "up"));
+        push_labelled_opt(out, CARRIER, &self.labels, number("carrier"));
+        push_labelled_opt(
+            out,
+            CARRIER_CHANGES,
+            &self.labels,
+            number("carrier_changes"),
+        );
+        push_labelled_opt(
             out,
             RX_NO_HANDLER,
-            &self.name,
+            &self.labels,
             number("statistics/rx_nohandler"),
         );
-        push_instance_opt(out, MTU, &self.name, number("mtu"));
-        push_instance_opt(out, QUEUE, &self.name, number("tx_queue_len"));
+        push_labelled_opt(out, MTU, &self.labels, number("mtu"));
+        push_labelled_opt(out, QUEUE, &self.labels, number("tx_queue_len"));
         let megabits = speed_megabits(&self.sys);
-        push_instance_opt(out, SPEED, &self.name, megabits.map(|m| m * 1e6));
-        push_instance_opt(
-            out,
-            SPEED_BYTES,
-            &self.name,
-            megabits.map(|m| m * 1e6 / 8.0),
-        );
-        push_instance_opt(
+        push_labelled_opt(out, SPEED, &self.labels, megabits.map(|m| m * 1e6 / 8.0));
+        push_labelled_opt(
             out,
             FULL_DUPLEX,
-            &self.name,
+            &self.labels,
             duplex
                 .as_ref()
                 .filter(|d| *d != "unknown")
@@ -290,28 +322,18 @@ impl Interface {
         let up = read("flags")
             .and_then(|f| u64::from_str_radix(f.trim_start_matches("0x"), 16).ok())
             .map(|f| f & 1 == 1);
-        let labels = [
-            ("address", read("address")),
-            (
-                "adminstate",
-                up.map(|u| if u { "up" } else { "down" }.into()),
-            ),
-            ("broadcast", read("broadcast")),
-            ("duplex", duplex),
-            ("ifalias", read("ifalias")),
-            ("operstate", state),
+        let details = [
+            read("address"),
+            up.map(|u| if u { "up" } else { "down" }.into()),
+            read("broadcast"),
+            duplex,
+            read("ifalias"),
+            state,
         ];
-        if labels.iter().any(|(_, v)| v.is_some()) {
-            let labels = labels
-                .into_iter()
-                .map(|(k, v)| (k, v.unwrap_or_default()))
-                .collect();
-            out.push(Sample {
-                metric: INFO.into(),
-                instance: Some(Arc::clone(&self.name)),
-                labels: Some(labels),
-                value: 1.0,
-            });
+        if details.iter().any(Option::is_some) {
+            let details = details.iter().map(|v| v.as_deref().unwrap_or_default());
+            let labels = std::iter::once(&*self.name).chain(details).collect();
+            push_labelled(out, INFO, &labels, 1.0);
         }
 
         self.in_totals = &*self.name != "lo" && !is_stacked(&self.sys);

@@ -3,87 +3,52 @@
 use super::{Collector, Round, Setup};
 use crate::CollectError;
 use crate::file::PolledFile;
-use crate::metrics::{metrics, push, push_instance};
+use crate::metrics::{metrics, push_labelled};
 use crate::text::{Text, split_fields};
 use peermon_model::Unit::{Bytes, Count};
 use peermon_model::{Metric, Sample};
 
 metrics! {
-    CLIENT_PACKETS_UDP = &Metric::counter("nfs.client.packets.udp", Count,
+    CLIENT_PACKETS = &Metric::counter("node_nfs_packets_total", Count,
         "NFS client packets, by transport.")
-        .prom("node_nfs_packets_total", "", &[("protocol", "udp")]);
-    CLIENT_PACKETS_TCP = &Metric::counter("nfs.client.packets.tcp", Count,
-        "NFS client packets, by transport.")
-        .prom("node_nfs_packets_total", "", &[("protocol", "tcp")]);
-    CLIENT_CONNECTIONS = &Metric::counter("nfs.client.connections", Count,
-        "TCP connections of the NFS client.")
-        .prom("node_nfs_connections_total", "", &[]);
-    CLIENT_V2 = &Metric::counter("nfs.client.v2.{}.requests", Count,
+        .with_labels(&["protocol"]);
+    CLIENT_CONNECTIONS = &Metric::counter("node_nfs_connections_total", Count,
+        "TCP connections of the NFS client.");
+    CLIENT_REQUESTS = &Metric::counter("node_nfs_requests_total", Count,
         "NFS requests sent, by version and operation.")
-        .prom("node_nfs_requests_total", "method", &[("proto", "2")]);
-    CLIENT_V3 = &Metric::counter("nfs.client.v3.{}.requests", Count,
-        "NFS requests sent, by version and operation.")
-        .prom("node_nfs_requests_total", "method", &[("proto", "3")]);
-    CLIENT_V4 = &Metric::counter("nfs.client.v4.{}.requests", Count,
-        "NFS requests sent, by version and operation.")
-        .prom("node_nfs_requests_total", "method", &[("proto", "4")]);
-    CLIENT_RPCS = &Metric::counter("nfs.client.rpcs", Count, "RPCs sent by the NFS client.")
-        .prom("node_nfs_rpcs_total", "", &[]);
-    CLIENT_RETRANSMITS = &Metric::counter("nfs.client.retransmits", Count,
-        "RPCs retransmitted by the NFS client.")
-        .prom("node_nfs_rpc_retransmissions_total", "", &[]);
-    CLIENT_AUTH_REFRESHES = &Metric::counter("nfs.client.auth_refreshes", Count,
-        "RPC credential refreshes.")
-        .prom("node_nfs_rpc_authentication_refreshes_total", "", &[]);
-    SERVER_PACKETS_UDP = &Metric::counter("nfs.server.packets.udp", Count,
+        .with_labels(&["method", "proto"]);
+    CLIENT_RPCS = &Metric::counter("node_nfs_rpcs_total", Count, "RPCs sent by the NFS client.");
+    CLIENT_RETRANSMITS = &Metric::counter("node_nfs_rpc_retransmissions_total", Count,
+        "RPCs retransmitted by the NFS client.");
+    CLIENT_AUTH_REFRESHES = &Metric::counter("node_nfs_rpc_authentication_refreshes_total", Count,
+        "RPC credential refreshes.");
+    SERVER_PACKETS = &Metric::counter("node_nfsd_packets_total", Count,
         "NFS server packets, by transport.")
-        .prom("node_nfsd_packets_total", "", &[("proto", "udp")]);
-    SERVER_PACKETS_TCP = &Metric::counter("nfs.server.packets.tcp", Count,
-        "NFS server packets, by transport.")
-        .prom("node_nfsd_packets_total", "", &[("proto", "tcp")]);
-    SERVER_CONNECTIONS = &Metric::counter("nfs.server.connections", Count,
-        "TCP connections of the NFS server.")
-        .prom("node_nfsd_connections_total", "", &[]);
-    SERVER_V2 = &Metric::counter("nfs.server.v2.{}.requests", Count,
+        .with_labels(&["proto"]);
+    SERVER_CONNECTIONS = &Metric::counter("node_nfsd_connections_total", Count,
+        "TCP connections of the NFS server.");
+    SERVER_REQUESTS = &Metric::counter("node_nfsd_requests_total", Count,
         "NFS requests received, by version and operation.")
-        .prom("node_nfsd_requests_total", "method", &[("proto", "2")]);
-    SERVER_V3 = &Metric::counter("nfs.server.v3.{}.requests", Count,
-        "NFS requests received, by version and operation.")
-        .prom("node_nfsd_requests_total", "method", &[("proto", "3")]);
-    SERVER_V4 = &Metric::counter("nfs.server.v4.{}.requests", Count,
-        "NFS requests received, by version and operation.")
-        .prom("node_nfsd_requests_total", "method", &[("proto", "4")]);
-    SERVER_RPCS = &Metric::counter("nfs.server.rpcs", Count, "RPCs received by the NFS server.")
-        .prom("node_nfsd_server_rpcs_total", "", &[]);
-    SERVER_ERRORS_FORMAT = &Metric::counter("nfs.server.errors.format", Count,
+        .with_labels(&["method", "proto"]);
+    SERVER_RPCS = &Metric::counter("node_nfsd_server_rpcs_total", Count,
+        "RPCs received by the NFS server.");
+    SERVER_ERRORS = &Metric::counter("node_nfsd_rpc_errors_total", Count,
         "RPCs rejected by the NFS server, by cause.")
-        .prom("node_nfsd_rpc_errors_total", "", &[("error", "fmt")]);
-    SERVER_ERRORS_AUTH = &Metric::counter("nfs.server.errors.auth", Count,
-        "RPCs rejected by the NFS server, by cause.")
-        .prom("node_nfsd_rpc_errors_total", "", &[("error", "auth")]);
-    SERVER_ERRORS_CLIENT = &Metric::counter("nfs.server.errors.client", Count,
-        "RPCs rejected by the NFS server, by cause.")
-        .prom("node_nfsd_rpc_errors_total", "", &[("error", "cInt")]);
-    SERVER_CACHE_HITS = &Metric::counter("nfs.server.cache.hits", Count,
-        "Retransmitted requests served from the reply cache.")
-        .prom("node_nfsd_reply_cache_hits_total", "", &[]);
-    SERVER_CACHE_MISSES = &Metric::counter("nfs.server.cache.misses", Count,
-        "Cacheable requests not found in the reply cache.")
-        .prom("node_nfsd_reply_cache_misses_total", "", &[]);
-    SERVER_CACHE_NOCACHE = &Metric::counter("nfs.server.cache.nocache", Count,
-        "Idempotent requests that bypassed the reply cache.")
-        .prom("node_nfsd_reply_cache_nocache_total", "", &[]);
-    SERVER_STALE_HANDLES = &Metric::counter("nfs.server.stale_handles", Count,
-        "Requests with a stale file handle.")
-        .prom("node_nfsd_file_handles_stale_total", "", &[]);
-    SERVER_READ_BYTES = &Metric::counter("nfs.server.read.bytes", Bytes,
-        "Bytes read by NFS clients.")
-        .prom("node_nfsd_disk_bytes_read_total", "", &[]);
-    SERVER_WRITE_BYTES = &Metric::counter("nfs.server.write.bytes", Bytes,
-        "Bytes written by NFS clients.")
-        .prom("node_nfsd_disk_bytes_written_total", "", &[]);
-    SERVER_THREADS = &Metric::gauge("nfs.server.threads", Count, "Number of NFS server threads.")
-        .prom("node_nfsd_server_threads", "", &[]);
+        .with_labels(&["error"]);
+    SERVER_CACHE_HITS = &Metric::counter("node_nfsd_reply_cache_hits_total", Count,
+        "Retransmitted requests served from the reply cache.");
+    SERVER_CACHE_MISSES = &Metric::counter("node_nfsd_reply_cache_misses_total", Count,
+        "Cacheable requests not found in the reply cache.");
+    SERVER_CACHE_NOCACHE = &Metric::counter("node_nfsd_reply_cache_nocache_total", Count,
+        "Idempotent requests that bypassed the reply cache.");
+    SERVER_STALE_HANDLES = &Metric::counter("node_nfsd_file_handles_stale_total", Count,
+        "Requests with a stale file handle.");
+    SERVER_READ_BYTES = &Metric::counter("node_nfsd_disk_bytes_read_total", Bytes,
+        "Bytes read by NFS clients.");
+    SERVER_WRITE_BYTES = &Metric::counter("node_nfsd_disk_bytes_written_total", Bytes,
+        "Bytes written by NFS clients.");
+    SERVER_THREADS = &Metric::gauge("node_nfsd_server_threads", Count,
+        "Number of NFS server threads.");
 }
 
 // Operation names in column order, spelt as in node_exporter's `method` label. `-` marks a column
@@ -111,52 +76,61 @@ const V4_SERVER_OPERATIONS: &str = "\
 
 /// The contents of one statistics file. Each line consists of a key followed by numbers.
 struct Layout {
-    /// Key, column and metric of each single value.
-    values: &'static [(&'static str, usize, &'static Metric)],
-    /// Key, operation names and metric of each line of request counters.
-    requests: [(&'static str, &'static str, &'static Metric); 3],
+    /// Key, column, metric and label values of each single value.
+    values: &'static [(
+        &'static str,
+        usize,
+        &'static Metric,
+        &'static [&'static str],
+    )],
+    /// The metric of the request counters.
+    requests: &'static Metric,
+    /// Key, operation names and protocol version of each line of request counters.
+    versions: [(&'static str, &'static str, &'static str); 3],
     /// The first operation to export. node_exporter omits the server's `Null` operation.
     first_operation: usize,
 }
 
 static CLIENT: Layout = Layout {
     values: &[
-        ("net", 1, CLIENT_PACKETS_UDP),
-        ("net", 2, CLIENT_PACKETS_TCP),
-        ("net", 3, CLIENT_CONNECTIONS),
-        ("rpc", 0, CLIENT_RPCS),
-        ("rpc", 1, CLIENT_RETRANSMITS),
-        ("rpc", 2, CLIENT_AUTH_REFRESHES),
+        ("net", 1, CLIENT_PACKETS, &["udp"]),
+        ("net", 2, CLIENT_PACKETS, &["tcp"]),
+        ("net", 3, CLIENT_CONNECTIONS, &[]),
+        ("rpc", 0, CLIENT_RPCS, &[]),
+        ("rpc", 1, CLIENT_RETRANSMITS, &[]),
+        ("rpc", 2, CLIENT_AUTH_REFRESHES, &[]),
     ],
-    requests: [
-        ("proc2", V2_OPERATIONS, CLIENT_V2),
-        ("proc3", V3_OPERATIONS, CLIENT_V3),
-        ("proc4", V4_CLIENT_OPERATIONS, CLIENT_V4),
+    requests: CLIENT_REQUESTS,
+    versions: [
+        ("proc2", V2_OPERATIONS, "2"),
+        ("proc3", V3_OPERATIONS, "3"),
+        ("proc4", V4_CLIENT_OPERATIONS, "4"),
     ],
     first_operation: 0,
 };
 
 static SERVER: Layout = Layout {
     values: &[
-        ("net", 1, SERVER_PACKETS_UDP),
-        ("net", 2, SERVER_PACKETS_TCP),
-        ("net", 3, SERVER_CONNECTIONS),
-        ("rpc", 0, SERVER_RPCS),
-        ("rpc", 2, SERVER_ERRORS_FORMAT),
-        ("rpc", 3, SERVER_ERRORS_AUTH),
-        ("rpc", 4, SERVER_ERRORS_CLIENT),
-        ("rc", 0, SERVER_CACHE_HITS),
-        ("rc", 1, SERVER_CACHE_MISSES),
-        ("rc", 2, SERVER_CACHE_NOCACHE),
-        ("fh", 0, SERVER_STALE_HANDLES),
-        ("io", 0, SERVER_READ_BYTES),
-        ("io", 1, SERVER_WRITE_BYTES),
-        ("th", 0, SERVER_THREADS),
+        ("net", 1, SERVER_PACKETS, &["udp"]),
+        ("net", 2, SERVER_PACKETS, &["tcp"]),
+        ("net", 3, SERVER_CONNECTIONS, &[]),
+        ("rpc", 0, SERVER_RPCS, &[]),
+        ("rpc", 2, SERVER_ERRORS, &["fmt"]),
+        ("rpc", 3, SERVER_ERRORS, &["auth"]),
+        ("rpc", 4, SERVER_ERRORS, &["cInt"]),
+        ("rc", 0, SERVER_CACHE_HITS, &[]),
+        ("rc", 1, SERVER_CACHE_MISSES, &[]),
+        ("rc", 2, SERVER_CACHE_NOCACHE, &[]),
+        ("fh", 0, SERVER_STALE_HANDLES, &[]),
+        ("io", 0, SERVER_READ_BYTES, &[]),
+        ("io", 1, SERVER_WRITE_BYTES, &[]),
+        ("th", 0, SERVER_THREADS, &[]),
     ],
-    requests: [
-        ("proc2", V2_OPERATIONS, SERVER_V2),
-        ("proc3", V3_OPERATIONS, SERVER_V3),
-        ("proc4ops", V4_SERVER_OPERATIONS, SERVER_V4),
+    requests: SERVER_REQUESTS,
+    versions: [
+        ("proc2", V2_OPERATIONS, "2"),
+        ("proc3", V3_OPERATIONS, "3"),
+        ("proc4ops", V4_SERVER_OPERATIONS, "4"),
     ],
     first_operation: 1,
 };
@@ -188,19 +162,20 @@ impl Layout {
             return Ok(());
         };
 
-        for &(key, column, metric) in self.values {
+        for &(key, column, metric, labels) in self.values {
             if let Some(field) = columns(text, key).nth(column) {
-                push(out, metric, text.parse_u64(Some(field), key)?);
+                let value = text.parse_u64(Some(field), key)?;
+                push_labelled(out, metric, &labels.iter().collect(), value);
             }
         }
 
-        for (key, operations, metric) in self.requests {
+        for (key, operations, version) in self.versions {
             // The first column is the number of counters that follow.
             let counters = operations.split(' ').zip(columns(text, key).skip(1));
             for (operation, field) in counters.skip(self.first_operation) {
                 if operation != "-" {
                     let count = text.parse_u64(Some(field), key)?;
-                    push_instance(out, metric, &operation.into(), count);
+                    push_labelled(out, self.requests, &[operation, version].into(), count);
                 }
             }
         }

@@ -4,34 +4,39 @@ use super::{Collector, Round, Setup};
 use crate::error::{CollectError, FirstError};
 use crate::file::read_value;
 use crate::limits::NUMA_NODES_MAX;
-use crate::metrics::{by_prometheus_suffix, metrics, push, push_instance};
+use crate::metrics::{by_name_suffix, metrics, push, push_labelled};
 use crate::root::Root;
 use crate::sysfs::numbered_entries;
 use crate::text::{Text, lossy_str, split_fields};
 use peermon_model::Unit::{Bytes, Count};
-use peermon_model::{Metric, Sample};
+use peermon_model::{LabelValues, Metric, Sample};
 use std::path::Path;
-use std::sync::Arc;
 
 metrics! {
-    NODES = &Metric::gauge("numa.nodes", Count, "Number of NUMA nodes.");
-    TOTAL = &memory("numa.{}.mem.total", "Total memory of the NUMA node.", "node_memory_numa_MemTotal");
-    FREE = &memory("numa.{}.mem.free", "Free memory on the NUMA node.", "node_memory_numa_MemFree");
-    USED = &memory("numa.{}.mem.used", "Used memory on the NUMA node.", "node_memory_numa_MemUsed");
-    FILES = &memory("numa.{}.mem.files", "Page cache on the NUMA node.", "node_memory_numa_FilePages");
-    HIT = &count("numa.{}.hits", "Pages allocated on this NUMA node as intended.", "node_memory_numa_numa_hit_total");
-    MISS = &count("numa.{}.misses", "Pages allocated on this NUMA node but intended for another.", "node_memory_numa_numa_miss_total");
-    FOREIGN = &count("numa.{}.foreign", "Pages intended for this NUMA node but allocated on another.", "node_memory_numa_numa_foreign_total");
-    LOCAL = &count("numa.{}.local", "Pages allocated on this NUMA node by a process running on it.", "node_memory_numa_local_node_total");
-    OTHER = &count("numa.{}.other", "Pages allocated on this NUMA node by a process running on another.", "node_memory_numa_other_node_total");
-}
-
-const fn memory(name: &'static str, help: &'static str, prometheus: &'static str) -> Metric {
-    Metric::gauge(name, Bytes, help).prom(prometheus, "node", &[])
-}
-
-const fn count(name: &'static str, help: &'static str, prometheus: &'static str) -> Metric {
-    Metric::counter(name, Count, help).prom(prometheus, "node", &[])
+    NODES = &Metric::gauge("peermon_numa_nodes", Count, "Number of NUMA nodes.");
+    TOTAL = &Metric::gauge("node_memory_numa_MemTotal", Bytes, "Total memory of the NUMA node.")
+        .with_labels(&["node"]);
+    FREE = &Metric::gauge("node_memory_numa_MemFree", Bytes, "Free memory on the NUMA node.")
+        .with_labels(&["node"]);
+    USED = &Metric::gauge("node_memory_numa_MemUsed", Bytes, "Used memory on the NUMA node.")
+        .with_labels(&["node"]);
+    FILES = &Metric::gauge("node_memory_numa_FilePages", Bytes, "Page cache on the NUMA node.")
+        .with_labels(&["node"]);
+    HIT = &Metric::counter("node_memory_numa_numa_hit_total", Count,
+        "Pages allocated on this NUMA node as intended.")
+        .with_labels(&["node"]);
+    MISS = &Metric::counter("node_memory_numa_numa_miss_total", Count,
+        "Pages allocated on this NUMA node but intended for another.")
+        .with_labels(&["node"]);
+    FOREIGN = &Metric::counter("node_memory_numa_numa_foreign_total", Count,
+        "Pages intended for this NUMA node but allocated on another.")
+        .with_labels(&["node"]);
+    LOCAL = &Metric::counter("node_memory_numa_local_node_total", Count,
+        "Pages allocated on this NUMA node by a process running on it.")
+        .with_labels(&["node"]);
+    OTHER = &Metric::counter("node_memory_numa_other_node_total", Count,
+        "Pages allocated on this NUMA node by a process running on another.")
+        .with_labels(&["node"]);
 }
 
 struct Numa(Root);
@@ -53,13 +58,13 @@ impl Collector for Numa {
 
         let mut errors = FirstError::default();
         for (number, dir) in &nodes {
-            errors.check(read(&number.to_string().into(), dir, out));
+            errors.check(read(&[number.to_string()].into(), dir, out));
         }
         errors.finish()
     }
 }
 
-fn read(node: &Arc<str>, dir: &Path, out: &mut Vec<Sample>) -> Result<(), CollectError> {
+fn read(node: &LabelValues, dir: &Path, out: &mut Vec<Sample>) -> Result<(), CollectError> {
     let path = dir.join("meminfo");
     if let Some(bytes) = read_value(&path)? {
         let text = Text {
@@ -74,7 +79,7 @@ fn read(node: &Arc<str>, dir: &Path, out: &mut Vec<Sample>) -> Result<(), Collec
                 continue;
             };
             let kilobytes = text.parse_u64(fields.next(), &*key)?;
-            push_instance(out, metric, node, kilobytes.saturating_mul(1024));
+            push_labelled(out, metric, node, kilobytes.saturating_mul(1024));
         }
     }
 
@@ -90,14 +95,14 @@ fn read(node: &Arc<str>, dir: &Path, out: &mut Vec<Sample>) -> Result<(), Collec
             let Some(metric) = find_metric(&format!("{key}_total")) else {
                 continue;
             };
-            push_instance(out, metric, node, text.parse_u64(fields.next(), &*key)?);
+            push_labelled(out, metric, node, text.parse_u64(fields.next(), &*key)?);
         }
     }
     Ok(())
 }
 
 fn find_metric(key: &str) -> Option<&'static Metric> {
-    by_prometheus_suffix(METRICS, "node_memory_numa_")
+    by_name_suffix(METRICS, "node_memory_numa_")
         .find(|(k, _)| *k == key)
         .map(|(_, a)| a)
 }

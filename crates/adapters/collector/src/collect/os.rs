@@ -3,18 +3,18 @@
 use super::{Collector, Round, Setup};
 use crate::CollectError;
 use crate::file::read_trimmed;
-use crate::metrics::metrics;
+use crate::metrics::{metrics, push_labelled};
 use crate::root::Root;
 use peermon_model::Unit::None as NoUnit;
-use peermon_model::{Metric, Sample};
-use std::sync::Arc;
+use peermon_model::{LabelValues, Metric, Sample};
+use std::ffi::CStr;
 
 metrics! {
-    UNAME = &Metric::gauge("os.uname.info", NoUnit, "Always 1. The labels describe the kernel.")
-        .prom("node_uname_info", "", &[]);
-    RELEASE = &Metric::gauge("os.release.info", NoUnit,
+    UNAME = &Metric::gauge("node_uname_info", NoUnit, "Always 1. The labels describe the kernel.")
+        .with_labels(&["domainname", "machine", "nodename", "release", "sysname", "version"]);
+    RELEASE = &Metric::gauge("node_os_info", NoUnit,
         "Always 1. The labels describe the distribution.")
-        .prom("node_os_info", "", &[]);
+        .with_labels(RELEASE_LABELS);
 }
 
 /// The `os-release` variables that become labels.
@@ -33,8 +33,6 @@ const RELEASE_LABELS: &[&str] = &[
     "version_id",
 ];
 
-type Labels = Arc<[(&'static str, String)]>;
-
 struct Os(Root);
 
 pub(super) fn make(setup: &Setup) -> Box<dyn Collector> {
@@ -43,46 +41,36 @@ pub(super) fn make(setup: &Setup) -> Box<dyn Collector> {
 
 impl Collector for Os {
     fn collect(&mut self, _: &Round, out: &mut Vec<Sample>) -> Result<(), CollectError> {
-        for (metric, labels) in [
-            (UNAME, self.0.is_host().then(uname_labels)),
-            (RELEASE, release_labels(&self.0)),
-        ] {
-            if labels.is_some() {
-                out.push(Sample {
-                    metric: peermon_model::MetricRef::Static(metric),
-                    instance: None,
-                    labels,
-                    value: 1.0,
-                });
-            }
+        if self.0.is_host() {
+            push_labelled(out, UNAME, &uname_labels(), 1.0);
+        }
+        if let Some(labels) = release_labels(&self.0) {
+            push_labelled(out, RELEASE, &labels, 1.0);
         }
         Ok(())
     }
 }
 
-fn uname_labels() -> Labels {
+fn uname_labels() -> LabelValues {
     let uname = rustix::system::uname();
-    [
-        ("domainname", uname.domainname()),
-        ("machine", uname.machine()),
-        ("nodename", uname.nodename()),
-        ("release", uname.release()),
-        ("sysname", uname.sysname()),
-        ("version", uname.version()),
-    ]
-    .map(|(label, value)| (label, value.to_string_lossy().into_owned()))
-    .into()
+    let fields = [
+        uname.domainname(),
+        uname.machine(),
+        uname.nodename(),
+        uname.release(),
+        uname.sysname(),
+        uname.version(),
+    ];
+    fields.map(CStr::to_string_lossy).into()
 }
 
-fn release_labels(root: &Root) -> Option<Labels> {
+fn release_labels(root: &Root) -> Option<LabelValues> {
     let text = read_trimmed(&root.path("etc/os-release"))
         .or_else(|| read_trimmed(&root.path("usr/lib/os-release")))?;
-    let labels = text.lines().filter_map(|line| {
-        let (key, value) = line.trim().split_once('=')?;
-        let label = RELEASE_LABELS
-            .iter()
-            .find(|label| label.eq_ignore_ascii_case(key))?;
-        Some((*label, value.trim_matches(['"', '\'']).to_string()))
-    });
-    Some(labels.collect())
+    let value = |label: &&str| {
+        let mut variables = text.lines().filter_map(|line| line.trim().split_once('='));
+        let last = variables.rfind(|(key, _)| key.eq_ignore_ascii_case(label));
+        last.map_or("", |(_, value)| value.trim_matches(['"', '\'']))
+    };
+    Some(RELEASE_LABELS.iter().map(value).collect())
 }

@@ -17,9 +17,12 @@ use std::path::Path;
 const CPUS_MAX: usize = 1024;
 
 metrics! {
-    CYCLES = &Metric::counter("perf.cycles", Count, "CPU cycles, excluding idle time.");
-    INSTRUCTIONS = &Metric::counter("perf.instructions", Count, "Instructions retired.");
-    CACHE_MISSES = &Metric::counter("perf.cache_misses", Count, "Last-level cache misses.");
+    CYCLES = &Metric::counter("peermon_perf_cycles_total", Count,
+        "CPU cycles, excluding idle time.");
+    INSTRUCTIONS = &Metric::counter("peermon_perf_instructions_total", Count,
+        "Instructions retired.");
+    CACHE_MISSES = &Metric::counter("peermon_perf_cache_misses_total", Count,
+        "Last-level cache misses.");
 }
 
 struct Perf {

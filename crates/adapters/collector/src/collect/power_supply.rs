@@ -2,18 +2,19 @@
 
 use super::{Collector, Round, Setup};
 use crate::CollectError;
-use crate::metrics::{metrics, push_instance_opt};
+use crate::metrics::{metrics, push_labelled_opt};
 use crate::sysfs::{entries, file_name, read_u64};
 use peermon_model::Unit::None as NoUnit;
 use peermon_model::{Metric, Sample};
 use std::path::PathBuf;
 
 metrics! {
-    ONLINE = &Metric::gauge("power_supply.{}.online", NoUnit,
+    ONLINE = &Metric::gauge("node_power_supply_online", NoUnit,
         "Non-zero if the supply is providing power.")
-        .prom("node_power_supply_online", "power_supply", &[]);
-    CAPACITY = &Metric::gauge("power_supply.{}.percent", NoUnit, "Battery charge from 0 to 100.")
-        .prom("node_power_supply_capacity", "power_supply", &[]);
+        .with_labels(&["power_supply"]);
+    CAPACITY = &Metric::gauge("node_power_supply_capacity", NoUnit,
+        "Battery charge from 0 to 100.")
+        .with_labels(&["power_supply"]);
 }
 
 struct PowerSupplies(PathBuf);
@@ -26,10 +27,10 @@ impl Collector for PowerSupplies {
     fn collect(&mut self, _: &Round, out: &mut Vec<Sample>) -> Result<(), CollectError> {
         let mut result = Ok(());
         for supply in entries(&self.0) {
-            let name = file_name(&supply).into();
+            let labels = [file_name(&supply)].into();
             for (metric, file) in [(ONLINE, "online"), (CAPACITY, "capacity")] {
                 match read_u64(&supply.join(file)) {
-                    Ok(value) => push_instance_opt(out, metric, &name, value),
+                    Ok(value) => push_labelled_opt(out, metric, &labels, value),
                     Err(error) => result = Err(error),
                 }
             }

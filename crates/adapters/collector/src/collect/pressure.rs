@@ -13,15 +13,24 @@ metrics! {
     CPU = vital("pressure.cpu");
     MEMORY = vital("pressure.memory");
     IO = vital("pressure.io");
-    MEMORY_FULL = &Metric::gauge("pressure.memory.full", Ratio, "Fraction of the last interval in which all non-idle tasks were stalled on memory.");
-    IO_FULL = &Metric::gauge("pressure.io.full", Ratio, "Fraction of the last interval in which all non-idle tasks were stalled on I/O.");
-    IRQ_FULL = &Metric::gauge("pressure.irq.full", Ratio, "Fraction of the last interval in which all non-idle tasks were stalled by interrupts.");
-    CPU_SECONDS = &Metric::counter("pressure.cpu.seconds", Seconds, "Time during which at least one task was waiting for a CPU.").prom("node_pressure_cpu_waiting_seconds_total", "", &[]);
-    MEMORY_SECONDS = &Metric::counter("pressure.memory.seconds", Seconds, "Time during which at least one task was stalled on memory.").prom("node_pressure_memory_waiting_seconds_total", "", &[]);
-    IO_SECONDS = &Metric::counter("pressure.io.seconds", Seconds, "Time during which at least one task was stalled on I/O.").prom("node_pressure_io_waiting_seconds_total", "", &[]);
-    MEMORY_FULL_SECONDS = &Metric::counter("pressure.memory.full.seconds", Seconds, "Time during which all non-idle tasks were stalled on memory.").prom("node_pressure_memory_stalled_seconds_total", "", &[]);
-    IO_FULL_SECONDS = &Metric::counter("pressure.io.full.seconds", Seconds, "Time during which all non-idle tasks were stalled on I/O.").prom("node_pressure_io_stalled_seconds_total", "", &[]);
-    IRQ_FULL_SECONDS = &Metric::counter("pressure.irq.full.seconds", Seconds, "Time during which all non-idle tasks were stalled by interrupts.").prom("node_pressure_irq_stalled_seconds_total", "", &[]);
+    MEMORY_FULL = &Metric::gauge("peermon_pressure_memory_full_ratio", Ratio,
+        "Fraction of the last interval in which all non-idle tasks were stalled on memory.");
+    IO_FULL = &Metric::gauge("peermon_pressure_io_full_ratio", Ratio,
+        "Fraction of the last interval in which all non-idle tasks were stalled on I/O.");
+    IRQ_FULL = &Metric::gauge("peermon_pressure_irq_full_ratio", Ratio,
+        "Fraction of the last interval in which all non-idle tasks were stalled by interrupts.");
+    CPU_SECONDS = &Metric::counter("node_pressure_cpu_waiting_seconds_total", Seconds,
+        "Time during which at least one task was waiting for a CPU.");
+    MEMORY_SECONDS = &Metric::counter("node_pressure_memory_waiting_seconds_total", Seconds,
+        "Time during which at least one task was stalled on memory.");
+    IO_SECONDS = &Metric::counter("node_pressure_io_waiting_seconds_total", Seconds,
+        "Time during which at least one task was stalled on I/O.");
+    MEMORY_FULL_SECONDS = &Metric::counter("node_pressure_memory_stalled_seconds_total", Seconds,
+        "Time during which all non-idle tasks were stalled on memory.");
+    IO_FULL_SECONDS = &Metric::counter("node_pressure_io_stalled_seconds_total", Seconds,
+        "Time during which all non-idle tasks were stalled on I/O.");
+    IRQ_FULL_SECONDS = &Metric::counter("node_pressure_irq_stalled_seconds_total", Seconds,
+        "Time during which all non-idle tasks were stalled by interrupts.");
 }
 
 /// The `some` or `full` line of a PSI file.

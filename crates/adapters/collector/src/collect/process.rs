@@ -12,18 +12,20 @@ use rustix::process::{Resource, getrlimit};
 use std::fs;
 
 metrics! {
-    CPU = &Metric::counter("self.cpu.seconds", Seconds, "CPU time used by the daemon.").prom("process_cpu_seconds_total", "", &[]);
-    CPU_RATIO = &Metric::gauge("self.cpu.ratio", Ratio, "Fraction of one CPU used by the daemon over the last ten seconds.");
-    RESIDENT = &Metric::gauge("self.mem.resident", Bytes, "Resident memory of the daemon.").prom("process_resident_memory_bytes", "", &[]);
-    VIRTUAL = &Metric::gauge("self.mem.virtual", Bytes, "Virtual memory size of the daemon.").prom("process_virtual_memory_bytes", "", &[]);
-    FILES = &Metric::gauge("self.files", Count, "Number of file descriptors open in the daemon.").prom("process_open_fds", "", &[]);
-    THREADS = &Metric::gauge("self.threads", Count, "Number of threads in the daemon.").prom("process_threads", "", &[]);
-    FILES_MAX = &Metric::gauge("self.files.max", Count,
-        "The daemon's limit on open file descriptors.")
-        .prom("process_max_fds", "", &[]);
-    VIRTUAL_MAX = &Metric::gauge("self.mem.virtual.max", Bytes,
-        "The daemon's address space limit, or 2^64 if unlimited.")
-        .prom("process_virtual_memory_max_bytes", "", &[]);
+    CPU = &Metric::counter("process_cpu_seconds_total", Seconds, "CPU time used by the daemon.");
+    CPU_RATIO = &Metric::gauge("peermon_daemon_cpu_ratio", Ratio,
+        "Fraction of one CPU used by the daemon over the last ten seconds.");
+    RESIDENT = &Metric::gauge("process_resident_memory_bytes", Bytes,
+        "Resident memory of the daemon.");
+    VIRTUAL = &Metric::gauge("process_virtual_memory_bytes", Bytes,
+        "Virtual memory size of the daemon.");
+    FILES = &Metric::gauge("process_open_fds", Count,
+        "Number of file descriptors open in the daemon.");
+    THREADS = &Metric::gauge("process_threads", Count, "Number of threads in the daemon.");
+    FILES_MAX = &Metric::gauge("process_max_fds", Count,
+        "The daemon's limit on open file descriptors.");
+    VIRTUAL_MAX = &Metric::gauge("process_virtual_memory_max_bytes", Bytes,
+        "The daemon's address space limit, or 2^64 if unlimited.");
 }
 
 /// Field indices in `/proc/self/stat`, counted from the field after the command name.

@@ -12,17 +12,19 @@ use peermon_model::{Metric, Sample};
 
 metrics! {
     RUNNING = vital("procs.running");
-    HOST_RUNNING = &Metric::gauge("procs.host.running", Count,
-        "Number of runnable processes on the whole host.")
-        .prom("node_procs_running", "", &[]);
-    BLOCKED = &Metric::gauge("procs.blocked", Count, "Number of processes blocked on I/O.").prom("node_procs_blocked", "", &[]);
-    TOTAL = &Metric::gauge("procs.total", Count, "Total number of processes and threads.");
-    SWITCHES = &Metric::counter("procs.switches", Count, "Context switches.").prom("node_context_switches_total", "", &[]);
-    INTERRUPTS = &Metric::counter("procs.interrupts", Count, "Interrupts handled.").prom("node_intr_total", "", &[]);
-    FORKS = &Metric::counter("procs.forks", Count, "Processes and threads created.").prom("node_forks_total", "", &[]);
-    SWITCHES_RATE = &Metric::gauge("procs.switches.rate", PerSecond, "Context switches per second.");
-    INTERRUPTS_RATE = &Metric::gauge("procs.interrupts.rate", PerSecond, "Interrupts handled per second.");
-    FORKS_RATE = &Metric::gauge("procs.forks.rate", PerSecond, "Processes and threads created per second.");
+    HOST_RUNNING = &Metric::gauge("node_procs_running", Count,
+        "Number of runnable processes on the whole host.");
+    BLOCKED = &Metric::gauge("node_procs_blocked", Count, "Number of processes blocked on I/O.");
+    TOTAL = &Metric::gauge("peermon_procs", Count, "Total number of processes and threads.");
+    SWITCHES = &Metric::counter("node_context_switches_total", Count, "Context switches.");
+    INTERRUPTS = &Metric::counter("node_intr_total", Count, "Interrupts handled.");
+    FORKS = &Metric::counter("node_forks_total", Count, "Processes and threads created.");
+    SWITCHES_RATE = &Metric::gauge("peermon_procs_switches_per_second", PerSecond,
+        "Context switches per second.");
+    INTERRUPTS_RATE = &Metric::gauge("peermon_procs_interrupts_per_second", PerSecond,
+        "Interrupts handled per second.");
+    FORKS_RATE = &Metric::gauge("peermon_procs_forks_per_second", PerSecond,
+        "Processes and threads created per second.");
 }
 
 /// Key in `/proc/stat`, counter metric and rate metric.

@@ -4,25 +4,27 @@ use super::{Collector, Round, Setup};
 use crate::error::{CollectError, FirstError};
 use crate::file::PolledFile;
 use crate::limits::RAID_ARRAYS_MAX;
-use crate::metrics::{metrics, push, push_instance};
+use crate::metrics::{metrics, push, push_labelled};
 use crate::text::{Text, lossy_str, parse_f64, parse_u64, split_fields};
 use peermon_model::Unit::{Count, None as NoUnit, Ratio};
 use peermon_model::{Metric, Sample};
-use std::sync::Arc;
 
 metrics! {
-    DEGRADED_ALL = &Metric::gauge("raid.degraded", Count, "Number of degraded arrays.");
-    ACTIVE = &Metric::gauge("raid.{}.active", NoUnit, "1 if the array is running and not synchronising, otherwise 0.").prom("node_md_state", "device", &[("state", "active")]);
-    INACTIVE = &Metric::gauge("raid.{}.inactive", NoUnit, "1 if the array is stopped, otherwise 0.").prom("node_md_state", "device", &[("state", "inactive")]);
-    RECOVERING = &Metric::gauge("raid.{}.recovering", NoUnit, "1 if the array is rebuilding a disk, otherwise 0.").prom("node_md_state", "device", &[("state", "recovering")]);
-    RESYNCING = &Metric::gauge("raid.{}.resyncing", NoUnit, "1 if the array is resynchronising, otherwise 0.").prom("node_md_state", "device", &[("state", "resync")]);
-    CHECKING = &Metric::gauge("raid.{}.checking", NoUnit, "1 if the array is being scrubbed, otherwise 0.").prom("node_md_state", "device", &[("state", "check")]);
-    REQUIRED = &Metric::gauge("raid.{}.disks.required", Count, "Number of disks that the array should have.").prom("node_md_disks_required", "device", &[]);
-    DISKS_ACTIVE = &Metric::gauge("raid.{}.disks.active", Count, "Number of active disks in the array.").prom("node_md_disks", "device", &[("state", "active")]);
-    DISKS_FAILED = &Metric::gauge("raid.{}.disks.failed", Count, "Number of failed disks in the array.").prom("node_md_disks", "device", &[("state", "failed")]);
-    DISKS_SPARE = &Metric::gauge("raid.{}.disks.spare", Count, "Number of spare disks in the array.").prom("node_md_disks", "device", &[("state", "spare")]);
-    DEGRADED = &Metric::gauge("raid.{}.degraded", Count, "Number of disks missing from the array.").prom("node_md_degraded", "device", &[]);
-    SYNC = &Metric::gauge("raid.{}.sync", Ratio, "Progress of the current recovery, resync, reshape or check. Absent if none is running.");
+    DEGRADED_ALL = &Metric::gauge("peermon_raid_degraded", Count, "Number of degraded arrays.");
+    STATE = &Metric::gauge("node_md_state", NoUnit,
+        "1 if the array is in this state, otherwise 0.")
+        .with_labels(&["device", "state"]);
+    REQUIRED = &Metric::gauge("node_md_disks_required", Count,
+        "Number of disks that the array should have.")
+        .with_labels(&["device"]);
+    DISKS = &Metric::gauge("node_md_disks", Count,
+        "Number of active, failed and spare disks in the array.")
+        .with_labels(&["device", "state"]);
+    DEGRADED = &Metric::gauge("node_md_degraded", Count, "Number of disks missing from the array.")
+        .with_labels(&["device"]);
+    SYNC = &Metric::gauge("peermon_raid_sync_ratio", Ratio,
+        "Progress of the current recovery, resync, reshape or check. Absent if none is running.")
+        .with_labels(&["device"]);
 }
 
 struct Raid {
@@ -54,17 +56,18 @@ enum State {
     Broken,
 }
 
-const STATES: [(State, &&Metric); 5] = [
-    (State::Active, &ACTIVE),
-    (State::Inactive, &INACTIVE),
-    (State::Recovering, &RECOVERING),
-    (State::Resyncing, &RESYNCING),
-    (State::Checking, &CHECKING),
+/// The `state` label of each state. node_exporter has none for a broken array.
+const STATES: [(State, &str); 5] = [
+    (State::Active, "active"),
+    (State::Inactive, "inactive"),
+    (State::Recovering, "recovering"),
+    (State::Resyncing, "resync"),
+    (State::Checking, "check"),
 ];
 
 /// One array of `/proc/mdstat`.
 struct Array {
-    name: Arc<str>,
+    name: String,
     state: State,
     failed: u64,
     spare: u64,
@@ -108,21 +111,24 @@ impl Array {
     }
 
     fn push_samples(&self, out: &mut Vec<Sample>) {
-        for (state, metric) in STATES {
-            push_instance(out, metric, &self.name, self.state == state);
+        let name = self.name.as_str();
+        for (state, label) in STATES {
+            push_labelled(out, STATE, &[name, label].into(), self.state == state);
         }
+
         let (required, active) = self.disks();
-        for (metric, value) in [
-            (REQUIRED, required),
-            (DISKS_ACTIVE, active),
-            (DISKS_FAILED, self.failed),
-            (DISKS_SPARE, self.spare),
-            (DEGRADED, required.saturating_sub(active)),
+        let labels = [name].into();
+        push_labelled(out, REQUIRED, &labels, required);
+        for (state, count) in [
+            ("active", active),
+            ("failed", self.failed),
+            ("spare", self.spare),
         ] {
-            push_instance(out, metric, &self.name, value);
+            push_labelled(out, DISKS, &[name, state].into(), count);
         }
+        push_labelled(out, DEGRADED, &labels, required.saturating_sub(active));
         if let Some(progress) = self.sync {
-            push_instance(out, SYNC, &self.name, progress);
+            push_labelled(out, SYNC, &labels, progress);
         }
     }
 }
@@ -200,9 +206,10 @@ fn parse_sync_progress(line: &[u8]) -> Option<f64> {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::metrics::value_of;
     use std::path::Path;
 
-    fn collect(mdstat: &str) -> Vec<(String, f64)> {
+    fn collect(mdstat: &str) -> Vec<Sample> {
         let mut out = Vec::new();
         read(
             &Text {
@@ -212,9 +219,7 @@ mod tests {
             &mut out,
         )
         .expect("valid mdstat");
-        out.iter()
-            .map(|s| (s.name().into_owned(), s.value))
-            .collect()
+        out
     }
 
     #[test]
@@ -223,10 +228,11 @@ mod tests {
             "Personalities : [raid0]\nmd1 : active raid0 sdb[1] sda[0]\n      1000 blocks super \
              1.2 512k chunks\n\n",
         );
-        assert!(
-            raid0.contains(&("raid.md1.disks.required".into(), 2.0))
-                && raid0.contains(&("raid.degraded".into(), 0.0))
+        assert_eq!(
+            value_of(&raid0, "node_md_disks_required{device=md1}"),
+            Some(2.0)
         );
+        assert_eq!(value_of(&raid0, "peermon_raid_degraded"), Some(0.0));
         assert_eq!(collect("Personalities : \nunused devices: <none>\n"), []);
     }
 }

@@ -4,19 +4,30 @@ use super::{Collector, Round, Setup};
 use crate::CollectError;
 use crate::ethtool::rings;
 use crate::limits::RINGS_INTERFACES_MAX;
-use crate::metrics::{metrics, push_instance};
+use crate::metrics::{metrics, push_labelled};
 use crate::root::Root;
 use crate::sysfs::{entries, file_name, is_link_up, numbered_entries};
 use peermon_model::{Metric, Sample, Unit::Count};
-use std::sync::Arc;
 
 metrics! {
-    RX_QUEUES = &Metric::gauge("net.{}.rx.queues", Count, "Number of receive queues.");
-    TX_QUEUES = &Metric::gauge("net.{}.tx.queues", Count, "Number of transmit queues.");
-    RX_RING = &Metric::gauge("net.{}.rx.ring", Count, "Number of entries in each receive ring.");
-    RX_RING_MAX = &Metric::gauge("net.{}.rx.ring.max", Count, "Maximum supported size of a receive ring.");
-    TX_RING = &Metric::gauge("net.{}.tx.ring", Count, "Number of entries in each transmit ring.");
-    TX_RING_MAX = &Metric::gauge("net.{}.tx.ring.max", Count, "Maximum supported size of a transmit ring.");
+    RX_QUEUES = &Metric::gauge("peermon_network_receive_queues", Count,
+        "Number of receive queues.")
+        .with_labels(&["device"]);
+    TX_QUEUES = &Metric::gauge("peermon_network_transmit_queues", Count,
+        "Number of transmit queues.")
+        .with_labels(&["device"]);
+    RX_RING = &Metric::gauge("peermon_network_receive_ring", Count,
+        "Number of entries in each receive ring.")
+        .with_labels(&["device"]);
+    RX_RING_MAX = &Metric::gauge("peermon_network_receive_ring_max", Count,
+        "Maximum supported size of a receive ring.")
+        .with_labels(&["device"]);
+    TX_RING = &Metric::gauge("peermon_network_transmit_ring", Count,
+        "Number of entries in each transmit ring.")
+        .with_labels(&["device"]);
+    TX_RING_MAX = &Metric::gauge("peermon_network_transmit_ring_max", Count,
+        "Maximum supported size of a transmit ring.")
+        .with_labels(&["device"]);
 }
 
 /// Maximum number of queues counted per device. The largest NICs have one per CPU.
@@ -42,10 +53,10 @@ fn read(root: &Root, out: &mut Vec<Sample>) {
     interfaces.sort_by_cached_key(|dir| !is_link_up(dir));
     for dir in interfaces.iter().take(RINGS_INTERFACES_MAX) {
         let name = file_name(dir);
-        let device: Arc<str> = name.as_str().into();
+        let device = [&name].into();
         let mut push_nonzero = |metric, n: u64| {
             if n > 0 {
-                push_instance(out, metric, &device, n);
+                push_labelled(out, metric, &device, n);
             }
         };
 

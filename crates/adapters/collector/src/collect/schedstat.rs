@@ -3,21 +3,21 @@
 use super::{Collector, Round, Setup};
 use crate::CollectError;
 use crate::file::PolledFile;
-use crate::metrics::{metrics, push_instance};
+use crate::metrics::{metrics, push_labelled};
 use crate::text::{lossy_str, split_fields};
 use peermon_model::Unit::{Count, Seconds};
 use peermon_model::{Metric, Sample};
-use std::sync::Arc;
 
 metrics! {
-    RUNNING = &Metric::counter("scheduler.{}.running", Seconds,
+    RUNNING = &Metric::counter("node_schedstat_running_seconds_total", Seconds,
         "Time that tasks spent running on the CPU.")
-        .prom("node_schedstat_running_seconds_total", "cpu", &[]);
-    WAITING = &Metric::counter("scheduler.{}.waiting", Seconds,
+        .with_labels(&["cpu"]);
+    WAITING = &Metric::counter("node_schedstat_waiting_seconds_total", Seconds,
         "Time that tasks spent in the CPU's run queue.")
-        .prom("node_schedstat_waiting_seconds_total", "cpu", &[]);
-    TIMESLICES = &Metric::counter("scheduler.{}.timeslices", Count, "Time slices run on the CPU.")
-        .prom("node_schedstat_timeslices_total", "cpu", &[]);
+        .with_labels(&["cpu"]);
+    TIMESLICES = &Metric::counter("node_schedstat_timeslices_total", Count,
+        "Time slices run on the CPU.")
+        .with_labels(&["cpu"]);
 }
 
 /// Number of yield, schedule and wake-up counters that precede the running time.
@@ -38,11 +38,12 @@ impl Collector for Schedstat {
         let mut result = Ok(());
         for line in text.lines().filter_map(|line| line.strip_prefix(b"cpu")) {
             let mut fields = split_fields(line);
-            let cpu: Arc<str> = lossy_str(fields.next().unwrap_or_default()).into();
+            let cpu = lossy_str(fields.next().unwrap_or_default());
+            let labels = [&cpu].into();
             let mut fields = fields.skip(SKIPPED_COLUMNS);
             for (metric, divisor) in [(RUNNING, 1e9), (WAITING, 1e9), (TIMESLICES, 1.0)] {
                 match text.parse_u64(fields.next(), format_args!("cpu{cpu}")) {
-                    Ok(value) => push_instance(out, metric, &cpu, value as f64 / divisor),
+                    Ok(value) => push_labelled(out, metric, &labels, value as f64 / divisor),
                     Err(error) => result = Err(error),
                 }
             }

@@ -7,21 +7,35 @@ use crate::error::{CollectError, FirstError};
 use crate::file::read_trimmed;
 use crate::hwmon::{self, Chip};
 use crate::limits::SENSORS_MAX;
-use crate::metrics::metrics;
+use crate::metrics::{metrics, push_labelled, push_labelled_opt};
 use crate::root::Root;
 use crate::sysfs::numbered_entries;
 use peermon_model::Unit::{Celsius, None as NoUnit};
 use peermon_model::{Metric, Sample};
 
 metrics! {
-    CHIP = &Metric::gauge("sensor.{}.chip", NoUnit, "Always 1. The labels give the name of the sensor chip.").prom("node_hwmon_chip_names", "", &[]);
-    LABEL = &Metric::gauge("sensor.{}.label", NoUnit, "Always 1. The labels describe what the sensor measures.").prom("node_hwmon_sensor_label", "", &[]);
-    MAX = &Metric::gauge("sensor.{}.max", Celsius, "Highest normal temperature.").prom("node_hwmon_temp_max_celsius", "", &[]);
-    CRITICAL = &Metric::gauge("sensor.{}.critical", Celsius, "Critical temperature.").prom("node_hwmon_temp_crit_celsius", "", &[]);
-    HYSTERESIS = &Metric::gauge("sensor.{}.critical_clear", Celsius, "Temperature at which the critical alarm clears.").prom("node_hwmon_temp_crit_hyst_celsius", "", &[]);
-    ALARM = &Metric::gauge("sensor.{}.critical_alarm", NoUnit, "Nonzero if the temperature is critical.").prom("node_hwmon_temp_crit_alarm_celsius", "", &[]);
-    COOLING = &Metric::gauge("cooling.{}.state", NoUnit, "Current level of the cooling device.").prom("node_cooling_device_cur_state", "name", &[]);
-    COOLING_MAX = &Metric::gauge("cooling.{}.state.max", NoUnit, "Highest level of the cooling device.").prom("node_cooling_device_max_state", "name", &[]);
+    CHIP = &Metric::gauge("node_hwmon_chip_names", NoUnit,
+        "Always 1. The labels give the name of the sensor chip.")
+        .with_labels(&["chip", "chip_name"]);
+    LABEL = &Metric::gauge("node_hwmon_sensor_label", NoUnit,
+        "Always 1. The labels describe what the sensor measures.")
+        .with_labels(&["chip", "sensor", "label"]);
+    MAX = &Metric::gauge("node_hwmon_temp_max_celsius", Celsius, "Highest normal temperature.")
+        .with_labels(hwmon::LABELS);
+    CRITICAL = &Metric::gauge("node_hwmon_temp_crit_celsius", Celsius, "Critical temperature.")
+        .with_labels(hwmon::LABELS);
+    HYSTERESIS = &Metric::gauge("node_hwmon_temp_crit_hyst_celsius", Celsius,
+        "Temperature at which the critical alarm clears.")
+        .with_labels(hwmon::LABELS);
+    ALARM = &Metric::gauge("node_hwmon_temp_crit_alarm_celsius", NoUnit,
+        "Nonzero if the temperature is critical.")
+        .with_labels(hwmon::LABELS);
+    COOLING = &Metric::gauge("node_cooling_device_cur_state", NoUnit,
+        "Current level of the cooling device.")
+        .with_labels(&["name", "type"]);
+    COOLING_MAX = &Metric::gauge("node_cooling_device_max_state", NoUnit,
+        "Highest level of the cooling device.")
+        .with_labels(&["name", "type"]);
 }
 
 /// Properties in thousandths. node_exporter scales the alarm flag like a temperature, too.
@@ -57,14 +71,10 @@ impl Collector for Sensors {
             SENSORS_MAX,
         ) {
             let kind = read_trimmed(&dir.join("type")).unwrap_or_default();
+            let labels = [number.to_string(), kind].into();
             for (file, metric) in [("cur_state", COOLING), ("max_state", COOLING_MAX)] {
                 let value = errors.check(hwmon::read(&dir.join(file))).flatten();
-                out.extend(value.map(|value| Sample {
-                    metric: peermon_model::MetricRef::Static(metric),
-                    instance: Some(number.to_string().into()),
-                    labels: Some([("type", kind.clone())].into()),
-                    value,
-                }));
+                push_labelled_opt(out, metric, &labels, value);
             }
         }
         errors.finish()
@@ -73,22 +83,15 @@ impl Collector for Sensors {
 
 /// Appends the info series that dashboards join with readings to show readable names.
 fn push_names(chip: &Chip, out: &mut Vec<Sample>) {
-    out.extend(chip.name.clone().map(|name| Sample {
-        metric: CHIP.into(),
-        instance: Some(chip.id.as_str().into()),
-        labels: Some([("chip", chip.id.clone()), ("chip_name", name)].into()),
-        value: 1.0,
-    }));
+    if let Some(name) = &chip.name {
+        push_labelled(out, CHIP, &[&chip.id, name].into(), 1.0);
+    }
     for sensor in ["temp", "fan"]
         .into_iter()
         .flat_map(|kind| chip.sensors(kind))
     {
         if let Some(label) = read_trimmed(&sensor.file("label")) {
-            let mut sample = sensor.sample(LABEL, 1.0);
-            sample.labels = sample
-                .labels
-                .map(|labels| labels.iter().cloned().chain([("label", label)]).collect());
-            out.push(sample);
+            push_labelled(out, LABEL, &[&chip.id, &sensor.name, &label].into(), 1.0);
         }
     }
 }

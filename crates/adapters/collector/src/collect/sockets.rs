@@ -9,32 +9,34 @@ use peermon_model::Unit::{Bytes, Count};
 use peermon_model::{Metric, Sample};
 
 metrics! {
-    USED = &Metric::gauge("sockets.used", Count, "Sockets in use.").prom("node_sockstat_sockets_used", "", &[]);
-    TCP_USED = &Metric::gauge("sockets.tcp.used", Count, "IPv4 TCP sockets in use.").prom("node_sockstat_TCP_inuse", "", &[]);
-    TCP_ORPHANS = &Metric::gauge("sockets.tcp.orphans", Count, "Orphaned TCP sockets, which no longer belong to a process.").prom("node_sockstat_TCP_orphan", "", &[]);
-    TCP_TIME_WAIT = &Metric::gauge("sockets.tcp.time_wait", Count, "TCP sockets in the TIME_WAIT state.").prom("node_sockstat_TCP_tw", "", &[]);
-    TCP_ALLOCATED = &Metric::gauge("sockets.tcp.allocated", Count, "Allocated TCP sockets.").prom("node_sockstat_TCP_alloc", "", &[]);
-    TCP_PAGES = &Metric::gauge("sockets.tcp.mem.pages", Count, "Memory used for TCP buffers, in pages.").prom("node_sockstat_TCP_mem", "", &[]);
-    TCP_BYTES = &Metric::gauge("sockets.tcp.mem", Bytes, "Memory used for TCP buffers.").prom("node_sockstat_TCP_mem_bytes", "", &[]);
-    UDP_USED = &Metric::gauge("sockets.udp.used", Count, "IPv4 UDP sockets in use.").prom("node_sockstat_UDP_inuse", "", &[]);
-    TCP6_USED = &Metric::gauge("sockets.tcp6.used", Count, "IPv6 TCP sockets in use.").prom("node_sockstat_TCP6_inuse", "", &[]);
-    UDP6_USED = &Metric::gauge("sockets.udp6.used", Count, "IPv6 UDP sockets in use.").prom("node_sockstat_UDP6_inuse", "", &[]);
-    FILES = &Metric::gauge("files.open", Count, "Number of open files across all processes.").prom("node_filefd_allocated", "", &[]);
-    FILES_MAX = &Metric::gauge("files.open.max", Count, "System-wide limit on open files.").prom("node_filefd_maximum", "", &[]);
-    UDP_PAGES = &Metric::gauge("sockets.udp.mem.pages", Count,
-        "Memory used for UDP buffers, in pages.")
-        .prom("node_sockstat_UDP_mem", "", &[]);
-    UDPLITE_USED = &Metric::gauge("sockets.udplite.used", Count, "IPv4 UDP-Lite sockets in use.")
-        .prom("node_sockstat_UDPLITE_inuse", "", &[]);
-    RAW_USED = &Metric::gauge("sockets.raw.used", Count, "IPv4 raw sockets in use.")
-        .prom("node_sockstat_RAW_inuse", "", &[]);
-    FRAGMENTS = &Metric::gauge("sockets.fragments.used", Count, "IPv4 packets awaiting reassembly.")
-        .prom("node_sockstat_FRAG_inuse", "", &[]);
-    FRAGMENT_BYTES = &Metric::gauge("sockets.fragments.mem", Bytes,
-        "Memory used for IPv4 reassembly.")
-        .prom("node_sockstat_FRAG_memory", "", &[]);
-    UDP_BYTES = &Metric::gauge("sockets.udp.mem", Bytes, "Memory used for UDP buffers.")
-        .prom("node_sockstat_UDP_mem_bytes", "", &[]);
+    USED = &Metric::gauge("node_sockstat_sockets_used", Count, "Sockets in use.");
+    TCP_USED = &Metric::gauge("node_sockstat_TCP_inuse", Count, "IPv4 TCP sockets in use.");
+    TCP_ORPHANS = &Metric::gauge("node_sockstat_TCP_orphan", Count,
+        "Orphaned TCP sockets, which no longer belong to a process.");
+    TCP_TIME_WAIT = &Metric::gauge("node_sockstat_TCP_tw", Count,
+        "TCP sockets in the TIME_WAIT state.");
+    TCP_ALLOCATED = &Metric::gauge("node_sockstat_TCP_alloc", Count, "Allocated TCP sockets.");
+    TCP_PAGES = &Metric::gauge("node_sockstat_TCP_mem", Count,
+        "Memory used for TCP buffers, in pages.");
+    TCP_BYTES = &Metric::gauge("node_sockstat_TCP_mem_bytes", Bytes,
+        "Memory used for TCP buffers.");
+    UDP_USED = &Metric::gauge("node_sockstat_UDP_inuse", Count, "IPv4 UDP sockets in use.");
+    TCP6_USED = &Metric::gauge("node_sockstat_TCP6_inuse", Count, "IPv6 TCP sockets in use.");
+    UDP6_USED = &Metric::gauge("node_sockstat_UDP6_inuse", Count, "IPv6 UDP sockets in use.");
+    FILES = &Metric::gauge("node_filefd_allocated", Count,
+        "Number of open files across all processes.");
+    FILES_MAX = &Metric::gauge("node_filefd_maximum", Count, "System-wide limit on open files.");
+    UDP_PAGES = &Metric::gauge("node_sockstat_UDP_mem", Count,
+        "Memory used for UDP buffers, in pages.");
+    UDPLITE_USED = &Metric::gauge("node_sockstat_UDPLITE_inuse", Count,
+        "IPv4 UDP-Lite sockets in use.");
+    RAW_USED = &Metric::gauge("node_sockstat_RAW_inuse", Count, "IPv4 raw sockets in use.");
+    FRAGMENTS = &Metric::gauge("node_sockstat_FRAG_inuse", Count,
+        "IPv4 packets awaiting reassembly.");
+    FRAGMENT_BYTES = &Metric::gauge("node_sockstat_FRAG_memory", Bytes,
+        "Memory used for IPv4 reassembly.");
+    UDP_BYTES = &Metric::gauge("node_sockstat_UDP_mem_bytes", Bytes,
+        "Memory used for UDP buffers.");
 }
 
 /// Line prefix, key and metric of each `sockstat` field.

@@ -4,28 +4,31 @@ use super::{Collector, Round, Setup};
 use crate::CollectError;
 use crate::file::PolledFile;
 use crate::limits::SOFTNET_CPUS_MAX;
-use crate::metrics::{metrics, push, push_instance, push_instance_opt};
+use crate::metrics::{metrics, push, push_labelled, push_labelled_opt};
 use crate::text::split_fields;
 use peermon_model::Unit::Count;
-use peermon_model::{Metric, Sample};
-use std::sync::Arc;
+use peermon_model::{LabelValues, Metric, Sample};
 
 metrics! {
-    DROPPED_ALL = &Metric::counter("net.softnet.dropped", Count, "Packets dropped on all CPUs because the receive backlog was full.");
-    SQUEEZED_ALL = &Metric::counter("net.softnet.squeezed", Count, "Number of times any CPU exhausted its packet processing budget with work remaining.");
-    PROCESSED = &counter("net.softnet.{}.processed", "Received packets processed by the CPU.", "node_softnet_processed_total");
-    DROPPED = &counter("net.softnet.{}.dropped", "Packets dropped because the CPU's receive backlog was full.", "node_softnet_dropped_total");
-    SQUEEZED = &counter("net.softnet.{}.squeezed", "Number of times the CPU exhausted its packet processing budget with work remaining.", "node_softnet_times_squeezed_total");
-    RPS = &Metric::counter("net.softnet.{}.rps", Count,
+    DROPPED_ALL = &Metric::counter("peermon_net_softnet_dropped_total", Count,
+        "Packets dropped on all CPUs because the receive backlog was full.");
+    SQUEEZED_ALL = &Metric::counter("peermon_net_softnet_squeezed_total", Count,
+        "Number of times any CPU exhausted its packet processing budget with work remaining.");
+    PROCESSED = &Metric::counter("node_softnet_processed_total", Count,
+        "Received packets processed by the CPU.")
+        .with_labels(&["cpu"]);
+    DROPPED = &Metric::counter("node_softnet_dropped_total", Count,
+        "Packets dropped because the CPU's receive backlog was full.")
+        .with_labels(&["cpu"]);
+    SQUEEZED = &Metric::counter("node_softnet_times_squeezed_total", Count,
+        "Number of times the CPU exhausted its packet processing budget with work remaining.")
+        .with_labels(&["cpu"]);
+    RPS = &Metric::counter("node_softnet_received_rps_total", Count,
         "Number of times receive packet steering woke the CPU.")
-        .prom("node_softnet_received_rps_total", "cpu", &[]);
-    FLOW_LIMITED = &Metric::counter("net.softnet.{}.flow_limited", Count,
+        .with_labels(&["cpu"]);
+    FLOW_LIMITED = &Metric::counter("node_softnet_flow_limit_count_total", Count,
         "Packets dropped because one flow dominated the backlog.")
-        .prom("node_softnet_flow_limit_count_total", "cpu", &[]);
-}
-
-const fn counter(name: &'static str, help: &'static str, prometheus: &'static str) -> Metric {
-    Metric::counter(name, Count, help).prom(prometheus, "cpu", &[])
+        .with_labels(&["cpu"]);
 }
 
 const RPS_COLUMN: usize = 9;
@@ -35,14 +38,14 @@ const CPU_COLUMN: usize = 12;
 
 struct Softnet {
     file: PolledFile,
-    /// CPU number and instance name for each line.
-    names: Vec<(u64, Arc<str>)>,
+    /// CPU number and labels for each line.
+    cpus: Vec<(u64, LabelValues)>,
 }
 
 pub(super) fn make(setup: &Setup) -> Box<dyn Collector> {
     Box::new(Softnet {
         file: setup.polled_file("proc/net/softnet_stat"),
-        names: Vec::new(),
+        cpus: Vec::new(),
     })
 }
 
@@ -76,21 +79,21 @@ impl Collector for Softnet {
                 .and_then(parse_hex)
                 .unwrap_or(index as u64);
             if self
-                .names
+                .cpus
                 .get(index)
                 .is_none_or(|(number, _)| *number != cpu)
             {
-                self.names.truncate(index);
-                self.names.push((cpu, cpu.to_string().into()));
+                self.cpus.truncate(index);
+                self.cpus.push((cpu, [cpu.to_string()].into()));
             }
 
-            let name = &self.names[index].1;
+            let labels = &self.cpus[index].1;
             for (metric, value) in [PROCESSED, DROPPED, SQUEEZED].into_iter().zip(values) {
-                push_instance(out, metric, name, value);
+                push_labelled(out, metric, labels, value);
             }
             for (metric, column) in [(RPS, RPS_COLUMN), (FLOW_LIMITED, FLOW_LIMIT_COLUMN)] {
                 let value = columns.clone().nth(column).and_then(parse_hex);
-                push_instance_opt(out, metric, name, value);
+                push_labelled_opt(out, metric, labels, value);
             }
             totals = [
                 totals[0].saturating_add(values[1]),

@@ -3,55 +3,70 @@
 use super::{Collector, Round, Setup};
 use crate::CollectError;
 use crate::file::PolledFile;
-use crate::metrics::{by_prometheus_suffix, metrics, push, push_opt};
+use crate::metrics::{by_name_suffix, metrics, push, push_opt};
 use crate::rate::{RateTracker, per_second};
 use crate::text::{Text, lossy_str, split_fields};
 use peermon_model::Unit::{Bytes, Count, PerSecond, Ratio};
 use peermon_model::{Metric, Sample};
 
 metrics! {
-    RETRANSMIT_RATE = &Metric::gauge("tcp.retransmits.rate", PerSecond, "TCP segments retransmitted per second.");
-    RETRANSMIT_RATIO = &Metric::gauge("tcp.retransmits.share", Ratio, "Fraction of the TCP segments sent in the last interval that were retransmissions.");
-    TCP_ACTIVEOPENS = &Metric::counter("tcp.opens.active", Count, "Outgoing TCP connection attempts.").prom_untyped("node_netstat_Tcp_ActiveOpens");
-    TCP_PASSIVEOPENS = &Metric::counter("tcp.opens.passive", Count, "Incoming TCP connections.").prom_untyped("node_netstat_Tcp_PassiveOpens");
-    ESTABLISHED = &Metric::gauge("tcp.established", Count, "Currently established TCP connections.").prom_untyped("node_netstat_Tcp_CurrEstab");
-    TCP_INSEGS = &Metric::counter("tcp.rx.segments", Count, "TCP segments received.").prom_untyped("node_netstat_Tcp_InSegs");
-    SENT = &Metric::counter("tcp.tx.segments", Count, "TCP segments sent, excluding retransmissions.").prom_untyped("node_netstat_Tcp_OutSegs");
-    RETRANSMITS = &Metric::counter("tcp.retransmits", Count, "TCP segments retransmitted.").prom_untyped("node_netstat_Tcp_RetransSegs");
-    TCP_INERRS = &Metric::counter("tcp.rx.errors", Count, "TCP segments received with errors.").prom_untyped("node_netstat_Tcp_InErrs");
-    TCP_OUTRSTS = &Metric::counter("tcp.tx.resets", Count, "TCP resets sent.").prom_untyped("node_netstat_Tcp_OutRsts");
-    TCPEXT_LISTENOVERFLOWS = &Metric::counter("tcp.listen.overflows", Count, "Number of times a listening socket's accept queue overflowed.").prom_untyped("node_netstat_TcpExt_ListenOverflows");
-    TCPEXT_LISTENDROPS = &Metric::counter("tcp.listen.drops", Count, "Connection requests dropped by listening sockets.").prom_untyped("node_netstat_TcpExt_ListenDrops");
-    TCPEXT_SYNCOOKIESSENT = &Metric::counter("tcp.syncookies", Count, "SYN cookies sent.").prom_untyped("node_netstat_TcpExt_SyncookiesSent");
-    TCPEXT_TCPTIMEOUTS = &Metric::counter("tcp.timeouts", Count, "TCP retransmission timeouts.").prom_untyped("node_netstat_TcpExt_TCPTimeouts");
-    TCPEXT_TCPOFOQUEUE = &Metric::counter("tcp.rx.out_of_order", Count, "TCP segments received out of order.").prom_untyped("node_netstat_TcpExt_TCPOFOQueue");
-    TCPEXT_TCPRCVQDROP = &Metric::counter("tcp.rx.queue_drops", Count, "Segments dropped because a receive buffer was full.").prom_untyped("node_netstat_TcpExt_TCPRcvQDrop");
-    UDP_INDATAGRAMS = &Metric::counter("udp.rx", Count, "Datagrams received.").prom_untyped("node_netstat_Udp_InDatagrams");
-    UDP_OUTDATAGRAMS = &Metric::counter("udp.tx", Count, "Datagrams sent.").prom_untyped("node_netstat_Udp_OutDatagrams");
-    UDP_INERRORS = &Metric::counter("udp.rx.errors", Count, "Datagrams that could not be delivered.").prom_untyped("node_netstat_Udp_InErrors");
-    UDP_NOPORTS = &Metric::counter("udp.rx.no_port", Count, "UDP datagrams received for a port with no listener.").prom_untyped("node_netstat_Udp_NoPorts");
-    UDP_RCVBUFERRORS = &Metric::counter("udp.rx.buffer_errors", Count, "Datagrams dropped because a receive buffer was full.").prom_untyped("node_netstat_Udp_RcvbufErrors");
-    UDP_SNDBUFERRORS = &Metric::counter("udp.tx.buffer_errors", Count, "Datagrams not sent because a send buffer was full.").prom_untyped("node_netstat_Udp_SndbufErrors");
-    IPEXT_INOCTETS = &Metric::counter("ip.rx.bytes", Bytes, "Bytes received over IPv4, headers included.").prom_untyped("node_netstat_IpExt_InOctets");
-    IPEXT_OUTOCTETS = &Metric::counter("ip.tx.bytes", Bytes, "Bytes sent over IPv4, headers included.").prom_untyped("node_netstat_IpExt_OutOctets");
-    ICMP_INMSGS = &Metric::counter("icmp.rx", Count, "ICMP messages received.")
-        .prom_untyped("node_netstat_Icmp_InMsgs");
-    ICMP_OUTMSGS = &Metric::counter("icmp.tx", Count, "ICMP messages sent.")
-        .prom_untyped("node_netstat_Icmp_OutMsgs");
-    ICMP_INERRORS = &Metric::counter("icmp.rx.errors", Count, "Invalid ICMP messages received.")
-        .prom_untyped("node_netstat_Icmp_InErrors");
-    TCPEXT_SYNCOOKIESRECV = &Metric::counter("tcp.syncookies.accepted", Count,
-        "Valid SYN cookies received.")
-        .prom_untyped("node_netstat_TcpExt_SyncookiesRecv");
-    TCPEXT_SYNCOOKIESFAILED = &Metric::counter("tcp.syncookies.failed", Count,
-        "Invalid SYN cookies received.")
-        .prom_untyped("node_netstat_TcpExt_SyncookiesFailed");
-    TCPEXT_TCPSYNRETRANS = &Metric::counter("tcp.retransmits.syn", Count,
-        "SYN and SYN-ACK segments retransmitted.")
-        .prom_untyped("node_netstat_TcpExt_TCPSynRetrans");
-    UDPLITE_INERRORS = &Metric::counter("udplite.rx.errors", Count,
-        "UDP-Lite datagrams that could not be delivered.")
-        .prom_untyped("node_netstat_UdpLite_InErrors");
+    RETRANSMIT_RATE = &Metric::gauge("peermon_tcp_retransmits_per_second", PerSecond,
+        "TCP segments retransmitted per second.");
+    RETRANSMIT_RATIO = &Metric::gauge("peermon_tcp_retransmits_ratio", Ratio,
+        "Fraction of the TCP segments sent in the last interval that were retransmissions.");
+    TCP_ACTIVEOPENS = &Metric::counter("node_netstat_Tcp_ActiveOpens", Count,
+        "Outgoing TCP connection attempts.");
+    TCP_PASSIVEOPENS = &Metric::counter("node_netstat_Tcp_PassiveOpens", Count,
+        "Incoming TCP connections.");
+    ESTABLISHED = &Metric::gauge("node_netstat_Tcp_CurrEstab", Count,
+        "Currently established TCP connections.");
+    TCP_INSEGS = &Metric::counter("node_netstat_Tcp_InSegs", Count, "TCP segments received.");
+    SENT = &Metric::counter("node_netstat_Tcp_OutSegs", Count,
+        "TCP segments sent, excluding retransmissions.");
+    RETRANSMITS = &Metric::counter("node_netstat_Tcp_RetransSegs", Count,
+        "TCP segments retransmitted.");
+    TCP_INERRS = &Metric::counter("node_netstat_Tcp_InErrs", Count,
+        "TCP segments received with errors.");
+    TCP_OUTRSTS = &Metric::counter("node_netstat_Tcp_OutRsts", Count, "TCP resets sent.");
+    TCPEXT_LISTENOVERFLOWS = &Metric::counter("node_netstat_TcpExt_ListenOverflows", Count,
+        "Number of times a listening socket's accept queue overflowed.");
+    TCPEXT_LISTENDROPS = &Metric::counter("node_netstat_TcpExt_ListenDrops", Count,
+        "Connection requests dropped by listening sockets.");
+    TCPEXT_SYNCOOKIESSENT = &Metric::counter("node_netstat_TcpExt_SyncookiesSent", Count,
+        "SYN cookies sent.");
+    TCPEXT_TCPTIMEOUTS = &Metric::counter("node_netstat_TcpExt_TCPTimeouts", Count,
+        "TCP retransmission timeouts.");
+    TCPEXT_TCPOFOQUEUE = &Metric::counter("node_netstat_TcpExt_TCPOFOQueue", Count,
+        "TCP segments received out of order.");
+    TCPEXT_TCPRCVQDROP = &Metric::counter("node_netstat_TcpExt_TCPRcvQDrop", Count,
+        "Segments dropped because a receive buffer was full.");
+    UDP_INDATAGRAMS = &Metric::counter("node_netstat_Udp_InDatagrams", Count,
+        "Datagrams received.");
+    UDP_OUTDATAGRAMS = &Metric::counter("node_netstat_Udp_OutDatagrams", Count, "Datagrams sent.");
+    UDP_INERRORS = &Metric::counter("node_netstat_Udp_InErrors", Count,
+        "Datagrams that could not be delivered.");
+    UDP_NOPORTS = &Metric::counter("node_netstat_Udp_NoPorts", Count,
+        "UDP datagrams received for a port with no listener.");
+    UDP_RCVBUFERRORS = &Metric::counter("node_netstat_Udp_RcvbufErrors", Count,
+        "Datagrams dropped because a receive buffer was full.");
+    UDP_SNDBUFERRORS = &Metric::counter("node_netstat_Udp_SndbufErrors", Count,
+        "Datagrams not sent because a send buffer was full.");
+    IPEXT_INOCTETS = &Metric::counter("node_netstat_IpExt_InOctets", Bytes,
+        "Bytes received over IPv4, headers included.");
+    IPEXT_OUTOCTETS = &Metric::counter("node_netstat_IpExt_OutOctets", Bytes,
+        "Bytes sent over IPv4, headers included.");
+    ICMP_INMSGS = &Metric::counter("node_netstat_Icmp_InMsgs", Count, "ICMP messages received.");
+    ICMP_OUTMSGS = &Metric::counter("node_netstat_Icmp_OutMsgs", Count, "ICMP messages sent.");
+    ICMP_INERRORS = &Metric::counter("node_netstat_Icmp_InErrors", Count,
+        "Invalid ICMP messages received.");
+    TCPEXT_SYNCOOKIESRECV = &Metric::counter("node_netstat_TcpExt_SyncookiesRecv", Count,
+        "Valid SYN cookies received.");
+    TCPEXT_SYNCOOKIESFAILED = &Metric::counter("node_netstat_TcpExt_SyncookiesFailed", Count,
+        "Invalid SYN cookies received.");
+    TCPEXT_TCPSYNRETRANS = &Metric::counter("node_netstat_TcpExt_TCPSynRetrans", Count,
+        "SYN and SYN-ACK segments retransmitted.");
+    UDPLITE_INERRORS = &Metric::counter("node_netstat_UdpLite_InErrors", Count,
+        "UDP-Lite datagrams that could not be delivered.");
 }
 
 struct Tcp {
@@ -169,7 +184,7 @@ fn select_columns(names: &[u8]) -> Vec<(usize, &'static Metric)> {
     let protocol = lossy_str(protocol).trim_end_matches(':').to_string();
     let metric = |field: &[u8]| {
         let full = format!("{protocol}_{}", lossy_str(field));
-        by_prometheus_suffix(METRICS, "node_netstat_")
+        by_name_suffix(METRICS, "node_netstat_")
             .find(|(k, _)| *k == full)
             .map(|(_, a)| a)
     };

@@ -5,7 +5,7 @@ use crate::error::{CollectError, FirstError};
 use crate::file::read_trimmed;
 use crate::hwmon;
 use crate::limits::SENSORS_MAX;
-use crate::metrics::{metrics, push_opt, vital};
+use crate::metrics::{metrics, push_labelled_opt, push_opt, vital};
 use crate::root::Root;
 use crate::sysfs::numbered_entries;
 use peermon_model::{Metric, Sample, Unit::Celsius};
@@ -14,8 +14,11 @@ use std::path::Path;
 
 metrics! {
     HOTTEST = vital("temperature.max");
-    SENSOR = &Metric::gauge("temperature.{}", Celsius, "Temperature reported by the sensor.").prom("node_hwmon_temp_celsius", "", &[]);
-    ZONE = &Metric::gauge("temperature.zone.{}", Celsius, "Temperature of the thermal zone.").prom("node_thermal_zone_temp", "zone", &[]);
+    SENSOR = &Metric::gauge("node_hwmon_temp_celsius", Celsius,
+        "Temperature reported by the sensor.")
+        .with_labels(hwmon::LABELS);
+    ZONE = &Metric::gauge("node_thermal_zone_temp", Celsius, "Temperature of the thermal zone.")
+        .with_labels(&["zone", "type"]);
 }
 
 /// Range of valid readings. Unconnected inputs report values such as -128, -62 or 127.5.
@@ -52,12 +55,8 @@ impl Collector for Temperature {
             usize::MAX,
         ) {
             let kind = read_trimmed(&dir.join("type")).unwrap_or_default();
-            samples.extend(read_celsius(&dir.join("temp")).map(|value| Sample {
-                metric: ZONE.into(),
-                instance: Some(number.to_string().into()),
-                labels: Some([("type", kind)].into()),
-                value,
-            }));
+            let labels = [number.to_string(), kind].into();
+            push_labelled_opt(&mut samples, ZONE, &labels, read_celsius(&dir.join("temp")));
         }
 
         if samples.len() > SENSORS_MAX {

@@ -8,39 +8,36 @@ use peermon_model::Unit::{Count, None as NoUnit, Ratio, Seconds};
 use peermon_model::{Metric, Sample};
 
 metrics! {
-    SYNCHRONISED = &Metric::gauge("clock.synchronised", NoUnit, "1 if the clock is synchronised to a time source, otherwise 0.").prom("node_timex_sync_status", "", &[]);
-    OFFSET = &Metric::gauge("clock.offset", Seconds, "Clock offset at the last adjustment.").prom("node_timex_offset_seconds", "", &[]);
-    ERROR_MAX = &Metric::gauge("clock.error.max", Seconds, "Maximum clock error, which grows until the next adjustment.").prom("node_timex_maxerror_seconds", "", &[]);
-    ERROR = &Metric::gauge("clock.error", Seconds, "Clock error estimated by the time service.").prom("node_timex_estimated_error_seconds", "", &[]);
-    FREQUENCY = &Metric::gauge("clock.frequency", Ratio, "Clock frequency adjustment factor, where 1 means no adjustment.").prom("node_timex_frequency_adjustment_ratio", "", &[]);
-    TAI = &Metric::gauge("clock.tai_offset", Seconds, "Offset between TAI and UTC, or 0 if it has not been set.").prom("node_timex_tai_offset_seconds", "", &[]);
-    TICK = &Metric::gauge("clock.tick", Seconds, "Time between clock ticks.")
-        .prom("node_timex_tick_seconds", "", &[]);
-    TIME_CONSTANT = &Metric::gauge("clock.time_constant", NoUnit,
-        "Time constant of the phase-locked loop.")
-        .prom("node_timex_loop_time_constant", "", &[]);
-    PPS_FREQUENCY = &Metric::gauge("clock.pps.frequency", Ratio,
-        "Frequency offset measured from the pulse-per-second (PPS) signal.")
-        .prom("node_timex_pps_frequency_hertz", "", &[]);
-    PPS_STABILITY = &Metric::gauge("clock.pps.stability", Ratio,
-        "Mean change of the PPS frequency offset.")
-        .prom("node_timex_pps_stability_hertz", "", &[]);
-    PPS_JITTER = &Metric::gauge("clock.pps.jitter", Seconds, "Jitter of the PPS signal.")
-        .prom("node_timex_pps_jitter_seconds", "", &[]);
-    PPS_SHIFT = &Metric::gauge("clock.pps.shift", NoUnit,
-        "Base-2 logarithm of the PPS calibration interval in seconds.")
-        .prom("node_timex_pps_shift_seconds", "", &[]);
-    PPS_CALIBRATIONS = &Metric::counter("clock.pps.calibrations", Count,
-        "PPS calibration intervals.")
-        .prom("node_timex_pps_calibration_total", "", &[]);
-    PPS_ERRORS = &Metric::counter("clock.pps.errors", Count, "PPS calibration errors.")
-        .prom("node_timex_pps_error_total", "", &[]);
-    PPS_JITTER_EXCEEDED = &Metric::counter("clock.pps.jitter_exceeded", Count,
-        "PPS pulses that exceeded the jitter limit.")
-        .prom("node_timex_pps_jitter_total", "", &[]);
-    PPS_STABILITY_EXCEEDED = &Metric::counter("clock.pps.stability_exceeded", Count,
-        "PPS calibrations that exceeded the stability limit.")
-        .prom("node_timex_pps_stability_exceeded_total", "", &[]);
+    SYNCHRONISED = &Metric::gauge("node_timex_sync_status", NoUnit,
+        "1 if the clock is synchronised to a time source, otherwise 0.");
+    OFFSET = &Metric::gauge("node_timex_offset_seconds", Seconds,
+        "Clock offset at the last adjustment.");
+    ERROR_MAX = &Metric::gauge("node_timex_maxerror_seconds", Seconds,
+        "Maximum clock error, which grows until the next adjustment.");
+    ERROR = &Metric::gauge("node_timex_estimated_error_seconds", Seconds,
+        "Clock error estimated by the time service.");
+    FREQUENCY = &Metric::gauge("node_timex_frequency_adjustment_ratio", Ratio,
+        "Clock frequency adjustment factor, where 1 means no adjustment.");
+    TAI = &Metric::gauge("node_timex_tai_offset_seconds", Seconds,
+        "Offset between TAI and UTC, or 0 if it has not been set.");
+    TICK = &Metric::gauge("node_timex_tick_seconds", Seconds, "Time between clock ticks.");
+    TIME_CONSTANT = &Metric::gauge("node_timex_loop_time_constant", NoUnit,
+        "Time constant of the phase-locked loop.");
+    PPS_FREQUENCY = &Metric::gauge("node_timex_pps_frequency_hertz", Ratio,
+        "Frequency offset measured from the pulse-per-second (PPS) signal.");
+    PPS_STABILITY = &Metric::gauge("node_timex_pps_stability_hertz", Ratio,
+        "Mean change of the PPS frequency offset.");
+    PPS_JITTER = &Metric::gauge("node_timex_pps_jitter_seconds", Seconds,
+        "Jitter of the PPS signal.");
+    PPS_SHIFT = &Metric::gauge("node_timex_pps_shift_seconds", NoUnit,
+        "Base-2 logarithm of the PPS calibration interval in seconds.");
+    PPS_CALIBRATIONS = &Metric::counter("node_timex_pps_calibration_total", Count,
+        "PPS calibration intervals.");
+    PPS_ERRORS = &Metric::counter("node_timex_pps_error_total", Count, "PPS calibration errors.");
+    PPS_JITTER_EXCEEDED = &Metric::counter("node_timex_pps_jitter_total", Count,
+        "PPS pulses that exceeded the jitter limit.");
+    PPS_STABILITY_EXCEEDED = &Metric::counter("node_timex_pps_stability_exceeded_total", Count,
+        "PPS calibrations that exceeded the stability limit.");
 }
 
 /// `timex.freq` is in parts per million with a 16-bit fractional part.

@@ -3,24 +3,15 @@
 use super::{Collector, Round, Setup};
 use crate::CollectError;
 use crate::file::PolledFile;
-use crate::metrics::{metrics, push};
+use crate::metrics::{metrics, push_labelled};
 use crate::text::split_fields;
 use peermon_model::Unit::Bytes;
 use peermon_model::{Metric, Sample};
 
 metrics! {
-    TX_V4 = &Metric::gauge("udp.queued.ipv4.tx", Bytes,
+    QUEUED = &Metric::gauge("node_udp_queues", Bytes,
         "Memory queued in UDP sockets, by IP version and direction.")
-        .prom("node_udp_queues", "", &[("ip", "v4"), ("queue", "tx")]);
-    RX_V4 = &Metric::gauge("udp.queued.ipv4.rx", Bytes,
-        "Memory queued in UDP sockets, by IP version and direction.")
-        .prom("node_udp_queues", "", &[("ip", "v4"), ("queue", "rx")]);
-    TX_V6 = &Metric::gauge("udp.queued.ipv6.tx", Bytes,
-        "Memory queued in UDP sockets, by IP version and direction.")
-        .prom("node_udp_queues", "", &[("ip", "v6"), ("queue", "tx")]);
-    RX_V6 = &Metric::gauge("udp.queued.ipv6.rx", Bytes,
-        "Memory queued in UDP sockets, by IP version and direction.")
-        .prom("node_udp_queues", "", &[("ip", "v6"), ("queue", "rx")]);
+        .with_labels(&["ip", "queue"]);
 }
 
 /// Index of the `tx_queue:rx_queue` column.
@@ -40,16 +31,15 @@ pub(super) fn make(setup: &Setup) -> Box<dyn Collector> {
 
 impl Collector for UdpQueues {
     fn collect(&mut self, _: &Round, out: &mut Vec<Sample>) -> Result<(), CollectError> {
-        let ipv4 = push_totals(&mut self.ipv4, TX_V4, RX_V4, out);
-        let ipv6 = push_totals(&mut self.ipv6, TX_V6, RX_V6, out);
+        let ipv4 = push_totals(&mut self.ipv4, "v4", out);
+        let ipv6 = push_totals(&mut self.ipv6, "v6", out);
         ipv4.and(ipv6)
     }
 }
 
 fn push_totals(
     file: &mut PolledFile,
-    tx_metric: &'static Metric,
-    rx_metric: &'static Metric,
+    ip_version: &str,
     out: &mut Vec<Sample>,
 ) -> Result<(), CollectError> {
     let Some(text) = file.read_optional()? else {
@@ -66,8 +56,8 @@ fn push_totals(
         rx_total += f64::from(rx);
     }
 
-    push(out, tx_metric, tx_total);
-    push(out, rx_metric, rx_total);
+    push_labelled(out, QUEUED, &[ip_version, "tx"].into(), tx_total);
+    push_labelled(out, QUEUED, &[ip_version, "rx"].into(), rx_total);
     Ok(())
 }
 

@@ -8,8 +8,9 @@ use crate::text::split_fields;
 use peermon_model::{Metric, Sample, Unit::Seconds};
 
 metrics! {
-    UPTIME = &Metric::gauge("uptime", Seconds, "Time since the host booted.");
-    BOOTED = &Metric::gauge("uptime.booted", Seconds, "Boot time as a Unix timestamp, according to the host's clock.").prom("node_boot_time_seconds", "", &[]);
+    UPTIME = &Metric::gauge("peermon_uptime_seconds", Seconds, "Time since the host booted.");
+    BOOTED = &Metric::gauge("node_boot_time_seconds", Seconds,
+        "Boot time as a Unix timestamp, according to the host's clock.");
 }
 
 struct Uptime(PolledFile);

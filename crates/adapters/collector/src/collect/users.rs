@@ -13,7 +13,7 @@ use std::fs;
 
 metrics! {
     USERS = vital("users.logged_in");
-    SESSIONS = &Metric::gauge("users.sessions", Count, "Login sessions.");
+    SESSIONS = &Metric::gauge("peermon_users_sessions", Count, "Login sessions.");
 }
 
 /// Possible sizes of glibc's `struct utmp`, native size first. The fields used here have the same

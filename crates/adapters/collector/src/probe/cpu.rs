@@ -3,14 +3,17 @@
 //!
 //! The check comes from CoDeeN. It evaluates collected samples, so it has no scheduled targets.
 
-use super::{Kind, kind};
+use super::Kind;
 use peermon_model::{Outcome, ProbeResult, Samples, Severity};
 use std::time::Duration;
 
 /// Threshold for `cpu.system.max3m`, from CoDeeN.
 const SYSTEM_CPU_MAX: f64 = 0.95;
 
-pub(super) const KIND: Kind = kind!("cpu", "checks system CPU usage", |_| Vec::new());
+pub(super) const KIND: Kind = Kind {
+    name: "cpu",
+    discover: |_| Vec::new(),
+};
 
 /// Checks the peak system CPU usage. Returns `None` if the round does not include it.
 pub fn system_cpu(samples: &Samples) -> Option<ProbeResult> {
@@ -43,12 +46,7 @@ mod tests {
     fn usage_above_threshold_fails() {
         let metric = &vitals::find("cpu.system.max3m").expect("a vital").metric;
         for (ratio, expected) in [(0.5, Outcome::Good), (0.96, Outcome::Failed)] {
-            let list = vec![Sample {
-                metric: metric.into(),
-                instance: None,
-                labels: None,
-                value: ratio,
-            }];
+            let list = vec![Sample::new(metric, ratio)];
             let result = system_cpu(&Samples {
                 list,
                 ..Samples::default()

@@ -1,6 +1,6 @@
 //! Checks that new processes can be started.
 
-use super::{Kind, Probe, ProbeContext, ProbeOutcome, TargetSpec, kind};
+use super::{Kind, Probe, ProbeContext, ProbeOutcome, TargetSpec};
 use peermon_model::Severity;
 use std::io::ErrorKind;
 use std::path::{Path, PathBuf};
@@ -12,7 +12,10 @@ const INTERVAL: Duration = Duration::from_secs(10);
 /// Candidate locations of `true`.
 const PROGRAMS: [&str; 2] = ["/bin/true", "/usr/bin/true"];
 
-pub(super) const KIND: Kind = kind!("fork", "starts a process", discover);
+pub(super) const KIND: Kind = Kind {
+    name: "fork",
+    discover,
+};
 
 fn discover(_: &ProbeContext) -> Vec<TargetSpec> {
     let Some(program) = PROGRAMS

@@ -1,6 +1,6 @@
 //! Watches the kernel log for disk errors, hung tasks and OOM kills.
 
-use super::{Kind, Probe, ProbeContext, ProbeOutcome, TargetSpec, kind};
+use super::{Kind, Probe, ProbeContext, ProbeOutcome, TargetSpec};
 use peermon_model::Severity;
 use rustix::fs::{Mode, OFlags, SeekFrom};
 use rustix::io::Errno;
@@ -13,7 +13,10 @@ const LINES_MAX: usize = 500;
 /// Maximum size of a `/dev/kmsg` record.
 const LINE_BYTES: usize = 8192;
 
-pub(super) const KIND: Kind = kind!("kmsg", "scans the kernel log for errors", discover);
+pub(super) const KIND: Kind = Kind {
+    name: "kmsg",
+    discover,
+};
 
 fn discover(_: &ProbeContext) -> Vec<TargetSpec> {
     vec![TargetSpec {

@@ -1,6 +1,6 @@
 //! Checks for exhaustion of process IDs, file descriptors and entropy.
 
-use super::{Kind, Probe, ProbeContext, ProbeOutcome, TargetSpec, kind};
+use super::{Kind, Probe, ProbeContext, ProbeOutcome, TargetSpec};
 use peermon_model::Severity;
 use std::fs;
 use std::path::{Path, PathBuf};
@@ -12,11 +12,10 @@ const USAGE_MAX: f64 = 0.95;
 /// Entropy pool level below which reads may block. The pool is always full since Linux 5.18.
 const ENTROPY_LOW: f64 = 0.05;
 
-pub(super) const KIND: Kind = kind!(
-    "limits",
-    "checks process IDs, open files and entropy",
-    discover
-);
+pub(super) const KIND: Kind = Kind {
+    name: "limits",
+    discover,
+};
 
 fn discover(_: &ProbeContext) -> Vec<TargetSpec> {
     vec![TargetSpec {

@@ -23,7 +23,7 @@ pub use runner::{Probes, Report};
 pub use space::disk_space;
 
 use peermon_health::ProbeOutcome;
-use peermon_model::{Metric, Severity};
+use peermon_model::{Metric, Severity, Unit};
 use std::net::IpAddr;
 use std::path::PathBuf;
 use std::sync::Arc;
@@ -42,15 +42,11 @@ pub struct ProbeContext {
     pub write_dirs: Vec<PathBuf>,
 }
 
-/// A type of probe and its metrics.
+/// A type of probe.
 #[derive(Debug)]
 pub struct Kind {
     /// The name used in health reports and in the configuration.
     pub name: &'static str,
-    /// Metric for the number of late or failed runs among the last 32.
-    pub failed: &'static Metric,
-    /// Metric for the mean duration of a run.
-    pub time: &'static Metric,
     /// Lists the current targets on this host.
     discover: fn(&ProbeContext) -> Vec<TargetSpec>,
 }
@@ -108,39 +104,28 @@ fn scaled_interval(interval: Duration, context: &ProbeContext) -> Duration {
         .min(INTERVAL_MAX)
 }
 
-/// Creates a [`Kind`] from its name, what it does and its `discover` function. For a probe with
-/// several targets, `+ ".{}"` after the name adds the instance to the metric names.
-macro_rules! kind {
-    ($name:literal $(+ $instance:literal)?, $what:literal, $discover:expr) => {{
-        use peermon_model::{Metric, Unit};
-        static FAILED: Metric = Metric::gauge(
-            concat!("probe.", $name, $($instance,)? ".failed"),
-            Unit::Count,
-            concat!(
-                "Number of late or failed runs among the last 32 of the probe that ",
-                $what,
-                "."
-            ),
-        );
-        static TIME: Metric = Metric::gauge(
-            concat!("probe.", $name, $($instance,)? ".time"),
-            Unit::Seconds,
-            concat!("Mean duration of the probe that ", $what, "."),
-        );
-        Kind {
-            name: $name,
-            failed: &FAILED,
-            time: &TIME,
-            discover: $discover,
-        }
-    }};
-}
-use kind;
+/// The labels of the probes' metrics. Only probes with several targets have a `target`.
+const LABELS: &[&str] = &["probe", "target"];
 
-/// Returns the metrics of all probe types.
+/// The number of recent late or failed runs, by probe and target.
+pub static FAILED: Metric = Metric::gauge(
+    "peermon_probe_failed",
+    Unit::Count,
+    "Number of late or failed runs among the probe's last 32.",
+)
+.with_labels(LABELS);
+/// The mean duration of a run, by probe and target.
+pub static DURATION: Metric = Metric::gauge(
+    "peermon_probe_duration_seconds",
+    Unit::Seconds,
+    "Mean duration of the probe.",
+)
+.with_labels(LABELS);
+
+/// Returns the metrics of the probes.
 pub fn metrics() -> &'static [&'static Metric] {
-    static ALL: std::sync::OnceLock<Vec<&'static Metric>> = std::sync::OnceLock::new();
-    ALL.get_or_init(|| KINDS.iter().flat_map(|k| [k.failed, k.time]).collect())
+    static ALL: [&Metric; 2] = [&FAILED, &DURATION];
+    &ALL
 }
 
 #[cfg(test)]

@@ -1,7 +1,7 @@
 //! Checks that network file systems respond. A dead server blocks every process that uses its
 //! mounts, which no kernel counter reveals.
 
-use super::{Kind, Probe, ProbeContext, ProbeOutcome, TargetSpec, kind, scaled_interval};
+use super::{Kind, Probe, ProbeContext, ProbeOutcome, TargetSpec, scaled_interval};
 use crate::mounts::{is_automounted, server, unescape};
 use peermon_model::Severity;
 use rustix::fs::{AtFlags, CWD, StatxFlags};
@@ -29,7 +29,10 @@ const IGNORED_TYPES: &[&str] = &[
     "fuse.lxcfs",
 ];
 
-pub(super) const KIND: Kind = kind!("mount" + ".{}", "queries a network file system", discover);
+pub(super) const KIND: Kind = Kind {
+    name: "mount",
+    discover,
+};
 
 fn discover(context: &ProbeContext) -> Vec<TargetSpec> {
     let text = std::fs::read(context.root.path("proc/mounts")).unwrap_or_default();

@@ -3,7 +3,7 @@
 //! Nodes need not have DNS names, so NXDOMAIN is normally a success. A response counts as a
 //! mismatch only if the name previously resolved to an address that the peer still has.
 
-use super::{Kind, Probe, ProbeContext, ProbeOutcome, TargetSpec, kind, scaled_interval};
+use super::{Kind, Probe, ProbeContext, ProbeOutcome, TargetSpec, scaled_interval};
 use dns_lookup::{AddrInfoHints, LookupErrorKind, SockType, getaddrinfo};
 use hickory_proto::op::{Message, MessageType, OpCode, Query, ResponseCode};
 use hickory_proto::rr::{Name, RData, RecordType};
@@ -38,7 +38,10 @@ const PORT: u16 = 53;
 /// Address of the systemd-resolved stub, which does not forward single-label names.
 const SYSTEMD_RESOLVED: IpAddr = IpAddr::V4(Ipv4Addr::new(127, 0, 0, 53));
 
-pub(super) const KIND: Kind = kind!("resolver" + ".{}", "resolves a peer's name", discover);
+pub(super) const KIND: Kind = Kind {
+    name: "resolver",
+    discover,
+};
 
 fn discover(context: &ProbeContext) -> Vec<TargetSpec> {
     let interval = scaled_interval(INTERVAL, context);

@@ -245,14 +245,10 @@ fn describe(id: ProbeId, kind: &Kind, spec: &TargetSpec) -> ProbeTarget {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use peermon_model::{Metric, Unit};
     use std::sync::Mutex;
 
-    static METRIC: Metric = Metric::gauge("probe.test.failed", Unit::Count, "A test.");
     static KIND: Kind = Kind {
         name: "test",
-        failed: &METRIC,
-        time: &METRIC,
         discover,
     };
     /// The probe of port 0 blocks while this is locked.

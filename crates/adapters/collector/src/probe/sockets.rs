@@ -1,6 +1,6 @@
 //! Checks that sockets can be created. This test from CoDeeN detects descriptor exhaustion.
 
-use super::{Kind, Probe, ProbeContext, ProbeOutcome, TargetSpec, kind};
+use super::{Kind, Probe, ProbeContext, ProbeOutcome, TargetSpec};
 use peermon_model::Severity;
 use rustix::io::Errno;
 use rustix::net::{AddressFamily, SocketType, socket};
@@ -11,7 +11,10 @@ const SOCKETS: usize = 50;
 /// Time between runs, as in CoDeeN.
 const INTERVAL: Duration = Duration::from_secs(2);
 
-pub(super) const KIND: Kind = kind!("sockets", "opens and closes 50 sockets", discover);
+pub(super) const KIND: Kind = Kind {
+    name: "sockets",
+    discover,
+};
 
 fn discover(_: &ProbeContext) -> Vec<TargetSpec> {
     vec![TargetSpec {

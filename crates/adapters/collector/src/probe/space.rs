@@ -2,12 +2,15 @@
 //!
 //! The check evaluates collected samples, so it has no scheduled targets.
 
-use super::{Kind, kind};
+use super::Kind;
 use crate::collect::full_file_systems;
 use peermon_model::{Outcome, ProbeResult, Samples, Severity};
 use std::time::Duration;
 
-pub(super) const KIND: Kind = kind!("space", "checks for full file systems", |_| Vec::new());
+pub(super) const KIND: Kind = Kind {
+    name: "space",
+    discover: |_| Vec::new(),
+};
 
 /// Checks for full file systems. Returns `None` if the round has no file system usage.
 pub fn disk_space(samples: &Samples) -> Option<ProbeResult> {

@@ -1,6 +1,6 @@
 //! Checks that the local SSH server sends its banner, since jobs are often started over SSH.
 
-use super::{Kind, Probe, ProbeContext, ProbeOutcome, TargetSpec, kind};
+use super::{Kind, Probe, ProbeContext, ProbeOutcome, TargetSpec};
 use peermon_model::Severity;
 use std::io::Read;
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr, TcpStream};
@@ -12,7 +12,10 @@ const TIMEOUT: Duration = Duration::from_secs(2);
 const DEFAULT_PORT: u16 = 22;
 const BANNER_PREFIX: &[u8] = b"SSH-";
 
-pub(super) const KIND: Kind = kind!("ssh", "connects to the local SSH server", discover);
+pub(super) const KIND: Kind = Kind {
+    name: "ssh",
+    discover,
+};
 
 fn discover(context: &ProbeContext) -> Vec<TargetSpec> {
     // Debian and Red Hat include the drop-in files first, so read them in the same order.

@@ -1,7 +1,7 @@
 //! Checks that the system clock is synchronised. Clock skew breaks `make`, Kerberos and log
 //! correlation.
 
-use super::{Kind, Probe, ProbeContext, ProbeOutcome, TargetSpec, kind};
+use super::{Kind, Probe, ProbeContext, ProbeOutcome, TargetSpec};
 use crate::adjtimex::{self, ClockState};
 use peermon_model::Severity;
 use std::time::Duration;
@@ -10,7 +10,10 @@ const INTERVAL: Duration = Duration::from_secs(10);
 /// Smallest offset reported as a fault.
 const OFFSET_MAX: Duration = Duration::from_secs(1);
 
-pub(super) const KIND: Kind = kind!("time", "checks clock synchronisation", discover);
+pub(super) const KIND: Kind = Kind {
+    name: "time",
+    discover,
+};
 
 fn discover(_: &ProbeContext) -> Vec<TargetSpec> {
     vec![TargetSpec {

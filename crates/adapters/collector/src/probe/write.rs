@@ -1,6 +1,6 @@
 //! Checks that files can be written, since a full or read-only file system makes jobs fail.
 
-use super::{Kind, Probe, ProbeContext, ProbeOutcome, TargetSpec, kind};
+use super::{Kind, Probe, ProbeContext, ProbeOutcome, TargetSpec};
 use peermon_model::{Outcome, Severity};
 use rustix::fs::{Mode, OFlags, StatVfsMountFlags};
 use rustix::io::Errno;
@@ -20,7 +20,10 @@ const COMPONENTS_MAX: usize = 256;
 /// Size of the test file: one block on most file systems.
 const FILE_BYTES: usize = 4096;
 
-pub(super) const KIND: Kind = kind!("write" + ".{}", "writes and syncs a small file", discover);
+pub(super) const KIND: Kind = Kind {
+    name: "write",
+    discover,
+};
 
 fn discover(context: &ProbeContext) -> Vec<TargetSpec> {
     let mounts =

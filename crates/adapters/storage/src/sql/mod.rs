@@ -11,6 +11,7 @@ pub use samples::{Scan, SeriesIter, Source};
 
 use limiter::{FILE_BYTES_MAX, FILE_SYSTEM, HEAP_BYTES_MAX, Limiter, infallibly};
 use peermon_api::{JournalEvent, NodeView};
+use peermon_model::Float;
 use rusqlite::hooks::{AuthAction, AuthContext, Authorization};
 use rusqlite::limits::Limit;
 use rusqlite::types::ValueRef;
@@ -55,7 +56,7 @@ pub struct Tables {
 pub struct Rows {
     /// The column names.
     pub columns: Vec<String>,
-    /// One value per column in each row.
+    /// One value per column in each row. Infinities are the strings `+Inf` and `-Inf`.
     pub rows: Vec<Vec<Value>>,
 }
 
@@ -211,7 +212,7 @@ fn select(db: &Connection, sql: &str, reserve: &Reserve) -> Result<Rows, SqlErro
             let value = match infallibly(|| row.get_ref(index))? {
                 ValueRef::Null => Value::Null,
                 ValueRef::Integer(number) => number.into(),
-                ValueRef::Real(number) => number.into(),
+                ValueRef::Real(number) => json!(Float(number)),
                 ValueRef::Text(text) | ValueRef::Blob(text) => String::from_utf8_lossy(text).into(),
             };
             bytes += size_of::<Value>() + value.as_str().map_or(0, text_bytes);

@@ -7,7 +7,7 @@
 
 use super::limiter::infallibly;
 use crate::SeriesData;
-use peermon_model::Series;
+use peermon_model::{Selector, Series, Timestamp, names};
 use rusqlite::types::Value;
 use rusqlite::vtab::{
     Context, Filters, IndexConstraintOp as Operator, IndexInfo, Module, VTab, VTabConnection,
@@ -19,23 +19,28 @@ use std::ffi::{CStr, c_int};
 use std::ops::Range;
 use std::panic::AssertUnwindSafe;
 use std::sync::Arc;
+use std::time::Duration;
 
 const SCHEMA: &CStr =
-    c"CREATE TABLE x (time INTEGER, node TEXT, metric TEXT, labels TEXT, value REAL)";
+    c"CREATE TABLE x (time REAL, node TEXT, metric TEXT, labels TEXT, value REAL)";
 const TIME: c_int = 0;
 const NODE: c_int = 1;
 const METRIC: c_int = 2;
 const LABELS: c_int = 3;
+/// The condition `metric = value`. The cursor checks it instead of SQLite, to accept short names.
+const NAME_CONDITION: &str = "name";
+/// The factor by which that condition lowers the estimated cost, so that every plan uses it.
+const NAME_ADVANTAGE: f64 = 1e6;
 
 /// The samples that a statement needs. A source may return more, because SQLite checks each row.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Scan {
-    /// A metric name in which `*` matches any text.
-    pub metric: String,
+    /// The series.
+    pub selector: Selector,
     /// A node name, or `None` for all.
     pub node: Option<String>,
-    /// Unix seconds.
-    pub range: Range<i64>,
+    /// The times of the samples.
+    pub range: Range<Timestamp>,
 }
 
 /// Series that are read as they are needed. An error is a message for the user.
@@ -96,10 +101,8 @@ unsafe impl VTab for Table {
                     Operator::SQLITE_INDEX_CONSTRAINT_LT | Operator::SQLITE_INDEX_CONSTRAINT_LE,
                 ) => "to",
                 (NODE, Operator::SQLITE_INDEX_CONSTRAINT_EQ) => "node",
-                (
-                    METRIC,
-                    Operator::SQLITE_INDEX_CONSTRAINT_EQ | Operator::SQLITE_INDEX_CONSTRAINT_GLOB,
-                ) => "glob",
+                (METRIC, Operator::SQLITE_INDEX_CONSTRAINT_EQ) => NAME_CONDITION,
+                (METRIC, Operator::SQLITE_INDEX_CONSTRAINT_GLOB) => "glob",
                 (METRIC, Operator::SQLITE_INDEX_CONSTRAINT_LIKE) => "like",
                 _ => continue,
             };
@@ -108,13 +111,22 @@ unsafe impl VTab for Table {
             }
         }
 
+        // SQLite can omit only the first 16 checks.
+        conditions.sort_by_key(|(_, name)| *name != NAME_CONDITION);
         let mut plan = Vec::new();
+        let mut cost = 1e15;
         for (index, name) in conditions {
             plan.push(name);
-            info.constraint_usage(index)
-                .set_argv_index(plan.len() as c_int);
+            let mut usage = info.constraint_usage(index);
+            usage.set_argv_index(plan.len() as c_int);
+            usage.set_omit(name == NAME_CONDITION);
+            cost /= if name == NAME_CONDITION {
+                NAME_ADVANTAGE
+            } else {
+                4.0
+            };
         }
-        info.set_estimated_cost(1e12 / 4f64.powi(plan.len() as i32));
+        info.set_estimated_cost(cost);
         info.set_idx_str(&plan.join(" "))?;
         Ok(true)
     }
@@ -124,6 +136,7 @@ unsafe impl VTab for Table {
             base: Default::default(),
             source: Arc::clone(&self.source),
             remaining: Box::new(std::iter::empty()),
+            names: Vec::new(),
             series: None,
             samples: Vec::new(),
             index: 0,
@@ -134,25 +147,45 @@ unsafe impl VTab for Table {
 impl Scan {
     fn narrow(&mut self, condition: &str, value: Value) {
         match (condition, value) {
-            (_, Value::Integer(time)) => self.narrow_time(condition, time),
-            (_, Value::Real(time)) => self.narrow_time(condition, time as i64),
+            (_, Value::Integer(time)) => self.narrow_time(condition, time as f64),
+            (_, Value::Real(time)) => self.narrow_time(condition, time),
             ("node", Value::Text(node)) => self.node = Some(node),
             ("glob", Value::Text(pattern)) if !pattern.contains('[') => {
-                self.metric = pattern.replace('?', "*");
+                self.narrow_name(&pattern, "._-:");
             }
-            ("like", Value::Text(pattern)) => self.metric = pattern.replace(['%', '_'], "*"),
+            ("like", Value::Text(pattern)) => self.narrow_name(&pattern, ".-:"),
             _ => {}
         }
     }
 
-    fn narrow_time(&mut self, condition: &str, time: i64) {
+    /// Treats all characters of a pattern as wildcards, except for letters, digits and `literals`.
+    fn narrow_name(&mut self, pattern: &str, literals: &str) {
+        let glob = pattern.replace(|c: char| !c.is_alphanumeric() && !literals.contains(c), "*");
+        if let Ok(selector) = glob.parse() {
+            self.selector = selector;
+        }
+    }
+
+    fn narrow_time(&mut self, condition: &str, seconds: f64) {
+        let time = Timestamp::from_seconds(seconds);
         if matches!(condition, "from" | "at") {
             self.range.start = self.range.start.max(time);
         }
         if matches!(condition, "to" | "at") {
-            self.range.end = self.range.end.min(time.saturating_add(1));
+            self.range.end = self.range.end.min(time + Duration::from_micros(1));
         }
     }
+}
+
+/// Returns the selector for the series whose `metric` equals `value`, or `None` if none can.
+fn named(value: Value) -> Option<Selector> {
+    let name = match value {
+        Value::Text(name) => name,
+        Value::Integer(number) => number.to_string(),
+        Value::Real(number) => format!("{number:?}"),
+        Value::Null | Value::Blob(_) => return None,
+    };
+    names::is_valid(&name).then(|| Selector::named(&name))
 }
 
 #[repr(C)]
@@ -160,13 +193,15 @@ struct Cursor {
     base: ffi::sqlite3_vtab_cursor,
     source: Source,
     remaining: SeriesIter,
+    /// The conditions that SQLite does not check.
+    names: Vec<Selector>,
     series: Option<Arc<Series>>,
-    samples: Vec<(i64, f64)>,
+    samples: Vec<(Timestamp, f64)>,
     index: usize,
 }
 
 impl Cursor {
-    fn current(&self) -> Result<(&Series, (i64, f64))> {
+    fn current(&self) -> Result<(&Series, (Timestamp, f64))> {
         let row = self
             .series
             .as_deref()
@@ -178,19 +213,31 @@ impl Cursor {
 // SAFETY: `Cursor` is `repr(C)` and starts with `sqlite3_vtab_cursor`.
 unsafe impl VTabCursor for Cursor {
     fn filter(&mut self, _: c_int, plan: Option<&CStr>, values: &Filters<'_>) -> Result<()> {
-        let mut scan = Scan {
-            metric: "*".into(),
-            node: None,
-            range: 0..i64::MAX,
-        };
-        let plan = plan.unwrap_or_default().to_string_lossy();
-        for (index, condition) in plan.split_whitespace().enumerate() {
-            scan.narrow(condition, infallibly(|| values.get(index))?);
-        }
-
         // Release the memory of the previous scan first.
         self.samples = Vec::new();
         self.remaining = Box::new(std::iter::empty());
+        self.names.clear();
+
+        let mut scan = Scan {
+            selector: Selector::all(),
+            node: None,
+            range: Timestamp(0)..Timestamp(i64::MAX),
+        };
+        let plan = plan.unwrap_or_default().to_string_lossy();
+        for (index, condition) in plan.split_whitespace().enumerate() {
+            let value = infallibly(|| values.get(index))?;
+            if condition != NAME_CONDITION {
+                scan.narrow(condition, value);
+            } else if let Some(name) = named(value) {
+                self.names.push(name);
+            } else {
+                return Ok(());
+            }
+        }
+        if let Some(name) = self.names.first() {
+            scan.selector = name.clone();
+        }
+
         self.remaining = (self.source)(scan).map_err(failure)?;
         self.next()
     }
@@ -203,8 +250,11 @@ unsafe impl VTabCursor for Cursor {
                 break;
             };
             let data = data.map_err(failure)?;
-            (self.samples, self.index) = (data.samples().collect(), 0);
-            self.series = Some(data.series);
+            if self.names.iter().all(|name| name.matches(&data.series.key)) {
+                self.samples = data.measurements().collect();
+                self.index = 0;
+                self.series = Some(data.series);
+            }
         }
         Ok(())
     }
@@ -216,10 +266,11 @@ unsafe impl VTabCursor for Cursor {
     fn column(&self, context: &mut Context, column: c_int) -> Result<()> {
         let (Series { key, .. }, (time, value)) = self.current()?;
         match column {
-            TIME => context.set_result(time),
+            TIME => context.set_result(time.as_seconds()),
             NODE => context.set_result(key.target.as_str()),
             METRIC => context.set_result(key.metric.as_str()),
             LABELS => context.set_result(serde_json::json!(key.labels).to_string()),
+            // SQLite turns NaN into NULL.
             _ => context.set_result(value),
         }
     }

@@ -19,6 +19,7 @@ fn series(metric: &str, kind: Kind) -> Arc<Series> {
         key,
         unit: Unit::Count,
         kind,
+        producer: None,
     })
 }
 

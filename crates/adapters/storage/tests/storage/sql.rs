@@ -1,5 +1,5 @@
 use crate::{event, series};
-use peermon_model::{Kind, glob};
+use peermon_model::{Kind, Timestamp, float};
 use peermon_storage::SeriesData;
 use peermon_storage::sql::{Reserve, Scan, SeriesIter, SqlError, Tables, execute};
 use peermon_timeseries::Bucket;
@@ -8,18 +8,35 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::Duration;
 
-/// Serves the metrics `a.x` and `b.x`, with the values 0 to 9 at the times 0 to 9. Reading `broken`
-/// fails, so a statement succeeds only if its condition on the metric reaches the source.
+/// Serves several metrics with the values 0 to 9 at the times 0 to 9, and `special`. Reading
+/// `broken` fails, so a statement succeeds only if its condition on the metric reaches the source.
 fn source(scan: Scan) -> Result<SeriesIter, String> {
-    let Scan { metric, range, .. } = scan;
-    let names = ["a.x", "b.x", "broken"]
-        .into_iter()
-        .filter(move |name| glob(&metric, name));
+    let Scan {
+        selector, range, ..
+    } = scan;
+    let names = [
+        "a.x",
+        "b.x",
+        "peermon_cpu_busy_ratio",
+        "c*",
+        "c*'\"é {",
+        "special",
+        "broken",
+    ]
+    .into_iter()
+    .filter(move |name| selector.matches_name(name));
     Ok(Box::new(names.map(move |name| {
-        let times = (0..10).filter(|time| range.contains(time));
-        let buckets = times
-            .map(|time| Bucket::sample(time, time as f64))
-            .collect();
+        let mut buckets: Vec<_> = match name {
+            "special" => [f64::INFINITY, f64::NAN, float::STALE]
+                .into_iter()
+                .zip(1001..)
+                .map(|(value, time)| Bucket::sample(time, value))
+                .collect(),
+            _ => (0..10)
+                .map(|time| Bucket::sample(time * 1000, time as f64))
+                .collect(),
+        };
+        buckets.retain(|bucket| range.contains(&Timestamp::from_millis(bucket.time)));
         let data = SeriesData {
             series: series(name, Kind::Gauge),
             buckets,
@@ -49,6 +66,23 @@ fn run_with(sql: &str, timeout: Duration, reserve: &Reserve) -> Result<Value, Sq
 fn conditions_reach_the_source_without_changing_the_result() {
     for (condition, sum) in [
         ("metric = 'a.x'", 45.0),
+        ("metric = 'cpu.busy'", 45.0),
+        ("metric IN ('cpu.busy', 'a.x', '', NULL)", 90.0),
+        (
+            "metric IN ('cpu.busy', 'a.x') AND metric LIKE 'peermon%'",
+            45.0,
+        ),
+        (
+            "metric IN ('cpu.busy', 'a.x') AND metric IN ('a.x', 'b.x')",
+            45.0,
+        ),
+        (
+            "time > 7 AND node = 'n1' AND (metric = 'cpu.busy' AND value > 8 OR metric = 'a.x')",
+            26.0,
+        ),
+        ("metric = 'c*'", 45.0),
+        ("metric = 'c*''\"é {'", 45.0),
+        ("metric LIKE 'c*''%'", 45.0),
         ("metric IN ('a.x', 'b.x') AND time > 7", 34.0),
         ("metric LIKE '_.%' AND time <= 2.5", 6.0),
         ("metric GLOB 'a.*' AND time BETWEEN 3 AND 4", 7.0),
@@ -71,6 +105,31 @@ fn conditions_reach_the_source_without_changing_the_result() {
             json!([[sum]]),
             "{sql}"
         );
+    }
+}
+
+#[test]
+fn rows_have_milliseconds_special_values_and_long_names() {
+    for (sql, expected) in [
+        (
+            "SELECT time, value FROM samples WHERE metric = 'special'",
+            json!([[1.001, "+Inf"], [1.002, null]]),
+        ),
+        (
+            "SELECT time FROM samples WHERE metric = 'special' AND time = 1.002",
+            json!([[1.002]]),
+        ),
+        (
+            "SELECT count(*) FROM samples a JOIN samples b USING (node, time)
+             WHERE a.metric = 'cpu.busy' AND b.metric = 'a.x'",
+            json!([[10]]),
+        ),
+        (
+            "SELECT DISTINCT metric FROM samples WHERE metric = 'cpu.busy'",
+            json!([["peermon_cpu_busy_ratio"]]),
+        ),
+    ] {
+        assert_eq!(run(sql, Duration::from_mins(1)).expect(sql), expected);
     }
 }
 

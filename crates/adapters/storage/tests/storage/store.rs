@@ -1,6 +1,6 @@
 use crate::{event, series};
 use peermon_api::ProcessesResponse;
-use peermon_model::{Kind, NodeId, Point, Series, Timestamp};
+use peermon_model::{Kind, NodeId, Point, Series, Timestamp, float};
 use peermon_storage::{
     Error, EventFilter, LOCAL, Limits, ProcessList, RangeQuery, SeriesFilter, Store, origin,
 };
@@ -62,8 +62,8 @@ impl Fixture {
     fn read(&mut self, metric: &str, range: Range<i64>, step: i64) -> Vec<Bucket> {
         let query = RangeQuery {
             filter: filter(metric),
-            range,
-            step,
+            range: timestamp(range.start)..timestamp(range.end),
+            step: Duration::from_secs(step as u64),
             totals: false,
         };
         let result = self.store.read(&query, usize::MAX).expect("read");
@@ -83,6 +83,10 @@ impl Fixture {
     }
 }
 
+fn timestamp(seconds: i64) -> Timestamp {
+    Timestamp(seconds.saturating_mul(1_000_000))
+}
+
 fn filter(metric: &str) -> SeriesFilter {
     SeriesFilter {
         selectors: vec![metric.parse().expect("selector")],
@@ -100,7 +104,7 @@ fn brute_force(range: Range<i64>, interval: usize, step: i64) -> Vec<Bucket> {
     let summarise = |times: &[i64]| {
         let values = || times.iter().copied().map(noise);
         Bucket {
-            time: times[times.len() - 1],
+            time: times[times.len() - 1] * 1000,
             min: values().fold(f64::MAX, f64::min),
             max: values().fold(f64::MIN, f64::max),
             sum: values().sum(),
@@ -156,8 +160,9 @@ fn rollups_equal_a_brute_force_calculation() {
     while from < end {
         let to = fixture
             .store
-            .page_end(&filter("gauge"), from, 2000)
-            .expect("plan a page");
+            .page_end(&filter("gauge"), timestamp(from), 2000)
+            .expect("plan a page")
+            .as_seconds() as i64;
         let page = fixture.read("gauge", from..to, 0);
         assert!(page.len() < 4000);
         paged.extend(page);
@@ -212,22 +217,72 @@ fn size_limit_holds_for_a_year_and_can_be_lowered() {
 }
 
 #[test]
-fn jitter_loses_no_sample_and_fast_series_are_thinned() {
+fn milliseconds_special_values_and_end_markers_survive_the_log_and_blocks() {
+    let values = [
+        0.0,
+        -0.0,
+        f64::NAN,
+        f64::INFINITY,
+        f64::NEG_INFINITY,
+        float::STALE,
+        1.5,
+    ];
+    let times = (0..).map(|i| START * 1000 + i * 1000 + i * 379 % 1000);
+    let expected: Vec<_> = times.zip(values.map(f64::to_bits)).collect();
     let mut fixture = Fixture::new(Limits::default());
-    let jittery = [10.01, 10.99, 11.99, 13.01].map(|time| (time, 1.0));
-    fixture.append(&series("jittery", Kind::Gauge), jittery);
-    fixture.append(
-        &series("fast", Kind::Gauge),
-        (1000..1350).map(|i| (f64::from(i) / 100.0, 1.0)),
-    );
+    let samples = expected.iter();
+    let samples = samples.map(|&(time, bits)| (time as f64 / 1e3, f64::from_bits(bits)));
+    fixture.append(&series("gauge", Kind::Gauge), samples);
 
-    for metric in ["jittery", "fast"] {
-        let times: Vec<_> = fixture
-            .read(metric, ALWAYS, 0)
+    // The samples are in memory, then in the log, and then in a block.
+    for time in [START + 10, START + HOUR, START + HOUR] {
+        let found = fixture.read("gauge", ALWAYS, 0);
+        let found = found
             .iter()
-            .map(|b| b.time)
-            .collect();
-        assert_eq!(times, [10, 11, 12, 13], "{metric}");
+            .map(|bucket| (bucket.time, bucket.sum.to_bits()));
+        assert_eq!(Vec::from_iter(found), expected);
+        fixture.store.save(time).expect("save");
+        fixture = Fixture::open(fixture.close(), Limits::default());
+    }
+}
+
+#[test]
+fn flood_is_thinned_and_its_last_value_is_readable_and_saved() {
+    let mut fixture = Fixture::new(Limits::default());
+    let flood = (0..6000).map(|i| (f64::from(i) / 100.0, f64::from(i)));
+    fixture.append(&series("fast", Kind::Gauge), flood);
+
+    for _unsaved_then_saved in 0..2 {
+        let found = fixture.read("fast", ALWAYS, 0);
+        assert!((60..70).contains(&found.len()), "{}", found.len());
+        assert_eq!(found.last(), Some(&Bucket::sample(59_990, 5999.0)));
+        fixture.store.save(60).expect("save");
+        fixture = Fixture::open(fixture.close(), Limits::default());
+    }
+}
+
+#[test]
+fn selectors_find_any_name() {
+    let mut fixture = Fixture::new(Limits::default());
+    for name in [
+        "peermon_cpu_busy_ratio",
+        "a",
+        "ab",
+        "a*",
+        "a\u{10ffff}z",
+        "b",
+    ] {
+        fixture.append(&series(name, Kind::Gauge), [(1.0, 1.0)]);
+    }
+    for (selector, count) in [
+        ("cpu.busy", 1),
+        ("a*", 4),
+        (r#"{"a*"}"#, 1),
+        (r#"{__name__=~"a|ab|b"}"#, 3),
+        (r#"{__name__=~"a?b"}"#, 2),
+        (r#"{__name__!="a",device=~"sd."}"#, 5),
+    ] {
+        assert_eq!(fixture.read(selector, ALWAYS, 0).len(), count, "{selector}");
     }
 }
 

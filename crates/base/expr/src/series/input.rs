@@ -1,12 +1,17 @@
 //! The series that match one selector of an expression.
 
+use super::jobs::Jobs;
+use super::shares::Shares;
 use super::window::{Buckets, Window};
 use crate::NodeKey;
 use crate::ast::WindowFunction;
 use crate::limits::SERIES_MAX;
+use peermon_model::names::{JOB, NAME_LABEL, PUSHED_BY};
 use peermon_model::units::Dimension;
-use peermon_model::{Labels, Point, Selector, SeriesId, SeriesKey, Timestamp, labels_bytes};
-use std::collections::{BTreeMap, BTreeSet};
+use peermon_model::{
+    Labels, Point, Producer, Selector, Series, SeriesId, SeriesKey, Timestamp, labels_bytes,
+};
+use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -15,7 +20,7 @@ const ABSENT_RETENTION: Duration = Duration::from_hours(24);
 /// A sample that goes back further than this follows a clock step, and is used.
 const REORDER_MAX: Duration = Duration::from_secs(5);
 /// The memory of a series in the maps of an input, without its target and labels.
-const ENTRY_BYTES: usize = 256;
+const ENTRY_BYTES: usize = 320;
 /// The memory of a full window.
 const WINDOW_BYTES: usize = 1024;
 
@@ -29,11 +34,34 @@ pub struct Instance {
 }
 
 impl Instance {
-    /// Returns the instance with only the labels in `names`.
-    pub(super) fn project(&self, names: &[String]) -> Instance {
+    /// Returns the instance to which a series that matches `selector` contributes.
+    ///
+    /// Labels that the selector fixes are left out, so that `requests{code=500} /
+    /// requests{code=200}` has matching operands. A name that it does not fix becomes `__name__`.
+    pub fn new(selector: &Selector, key: &SeriesKey) -> Instance {
+        let mut labels = key.labels.clone();
+        labels.retain(|name, _| selector.required_value(name).is_none());
+        if selector.name().is_none() {
+            labels.insert(NAME_LABEL.into(), key.metric.clone());
+        }
+        Instance {
+            target: key.target.clone(),
+            labels,
+        }
+    }
+
+    /// Returns the instance with only the labels in `names`, if it has them all.
+    fn project(&self, names: &[String]) -> Option<Instance> {
+        if !names.iter().all(|name| self.labels.contains_key(name)) {
+            return None;
+        }
         let mut projected = self.clone();
         projected.labels.retain(|name, _| names.contains(name));
-        projected
+        Some(projected)
+    }
+
+    fn label_names(&self) -> (usize, Vec<String>) {
+        (self.labels.len(), self.labels.keys().cloned().collect())
     }
 }
 
@@ -43,25 +71,37 @@ pub(super) struct Input {
     pub(super) window: Option<Window>,
     /// The vital or fact to read while no series matches, and its factor to base units.
     pub(super) fallback: Option<(NodeKey, f64)>,
+    /// Whether series with a `pushed_by` label are left out.
+    pub(super) ignores_pushed: bool,
+    /// The input's part of the expression's memory limit.
+    pub(super) bytes_max: usize,
+    pub(super) jobs: Jobs,
+    /// The series that have not ended.
     by_id: BTreeMap<SeriesId, Arc<Instance>>,
     entries: BTreeMap<Arc<Instance>, Entry>,
-    /// The distinct sets of label names in `entries`.
-    label_names: BTreeSet<Vec<String>>,
+    /// The number of entries with each set of label names, smallest set first.
+    label_names: BTreeMap<(usize, Vec<String>), usize>,
+    shares: Shares,
     memory_bytes: usize,
 }
 
-#[derive(Clone, Debug, Default)]
-struct Entry {
+#[derive(Clone, Debug)]
+pub(super) struct Entry {
+    /// The series that last had these labels.
+    id: SeriesId,
+    pub(super) producer: Option<Producer>,
     latest: Option<(Timestamp, f64)>,
     buckets: Buckets,
 }
 
 /// What an input did with a point.
-pub(super) enum Pushed {
-    Ignored,
-    Updated,
-    Added,
-    Dropped,
+#[derive(Default)]
+pub(super) struct Pushed {
+    pub(super) is_used: bool,
+    /// Whether a series was added or removed.
+    pub(super) has_changed: bool,
+    /// The series that were refused or evicted.
+    pub(super) dropped: u64,
 }
 
 impl Input {
@@ -74,9 +114,13 @@ impl Input {
             selector,
             window,
             fallback,
+            ignores_pushed: false,
+            bytes_max: 0,
+            jobs: Jobs::default(),
             by_id: BTreeMap::new(),
             entries: BTreeMap::new(),
-            label_names: BTreeSet::new(),
+            label_names: BTreeMap::new(),
+            shares: Shares::default(),
             memory_bytes: 0,
         }
     }
@@ -85,51 +129,42 @@ impl Input {
         self.memory_bytes
     }
 
-    /// Records a sample. That of a new series is dropped unless `has_room` is set.
-    pub(super) fn push(&mut self, point: &Point, has_room: bool) -> Pushed {
-        let series = &point.series;
-        let mut pushed = Pushed::Updated;
-        if !self.by_id.contains_key(&series.id) {
-            let Some(instance) = instance_of(&self.selector, &series.key) else {
-                return Pushed::Ignored;
-            };
-            if !has_room || self.by_id.len().max(self.entries.len()) >= SERIES_MAX {
-                return Pushed::Dropped;
-            }
-            self.memory_bytes += self.entry_bytes(&instance);
-            self.label_names
-                .insert(instance.labels.keys().cloned().collect());
-            self.by_id.insert(series.id, Arc::new(instance));
-            pushed = Pushed::Added;
-        }
+    pub(super) fn wants(&self, key: &SeriesKey) -> bool {
+        self.selector.matches(key) && !(self.ignores_pushed && key.labels.contains_key(PUSHED_BY))
+    }
 
-        let entry = self
-            .entries
-            .entry(Arc::clone(&self.by_id[&series.id]))
-            .or_default();
-        let sample = (
-            point.time,
-            point.value * Dimension::from_unit(series.unit).1,
-        );
+    /// Records a sample, or the end of a series.
+    pub(super) fn push(&mut self, point: &Point) -> Pushed {
+        let series = &point.series;
+        if point.is_end() {
+            return self.end(series.id);
+        }
+        let mut pushed = Pushed::default();
+        if !self.by_id.contains_key(&series.id) && self.wants(&series.key) {
+            pushed = self.add(series);
+        }
+        let instance = self.by_id.get(&series.id);
+        let Some(entry) = instance.and_then(|instance| self.entries.get_mut(instance)) else {
+            return pushed;
+        };
+        pushed.is_used = true;
+
         // A consumer that starts from the latest samples can then receive older, queued ones.
-        if entry
-            .latest
-            .is_some_and(|(time, _)| (time - REORDER_MAX..time).contains(&point.time))
-        {
+        let is_outdated = |(time, _)| (time - REORDER_MAX..time).contains(&point.time);
+        let value = point.value * Dimension::from_unit(series.unit).1;
+        let sample = (point.time, value);
+        if entry.latest.is_some_and(is_outdated) || entry.latest == Some(sample) {
             return pushed;
         }
-        match &self.window {
-            Some(_) if !sample.1.is_finite() || entry.latest == Some(sample) => return pushed,
-            Some(window) => entry.buckets.push(window, entry.latest, sample),
-            None => {}
+        if let Some(window) = &self.window {
+            entry.buckets.push(window, sample);
         }
         entry.latest = Some(sample);
         pushed
     }
 
-    /// Removes series that have expired and left the window. Returns whether there were any.
+    /// Removes series that have ended and left the window. Returns whether there were any.
     pub(super) fn retain(&mut self, now: Timestamp, exists: &dyn Fn(SeriesId) -> bool) -> bool {
-        let known = self.by_id.len();
         self.by_id.retain(|id, _| exists(*id));
         let retention = self
             .window
@@ -138,39 +173,24 @@ impl Input {
                 _ => window.length,
             });
 
-        let live: BTreeSet<_> = self.by_id.values().collect();
-        let before = self.entries.len();
-        self.entries.retain(|instance, entry| {
-            live.contains(instance)
-                || entry
-                    .latest
-                    .is_some_and(|(time, _)| now.since(time) < retention)
-        });
-        if self.by_id.len() < known || self.entries.len() < before {
-            let ended = self.instances().filter(|i| !live.contains(i));
-            let instances = self.by_id.values().chain(ended);
-            self.memory_bytes = instances.map(|i| self.entry_bytes(i)).sum();
-        }
-        if self.entries.len() == before {
-            return false;
-        }
-        self.label_names = self
-            .instances()
-            .map(|i| i.labels.keys().cloned().collect())
+        let is_recent = |(time, _)| now.since(time) < retention;
+        let expired: Vec<_> = (self.entries.iter())
+            .filter(|(_, entry)| !self.by_id.contains_key(&entry.id))
+            .filter(|(_, entry)| !entry.latest.is_some_and(is_recent))
+            .map(|(instance, _)| Arc::clone(instance))
             .collect();
-        true
+        for instance in &expired {
+            self.remove(instance);
+        }
+        !expired.is_empty()
     }
 
-    pub(super) fn instances(&self) -> impl Iterator<Item = &Arc<Instance>> {
-        self.entries.keys()
-    }
-
-    pub(super) fn label_names(&self) -> impl Iterator<Item = &Vec<String>> {
-        self.label_names.iter()
+    pub(super) fn entries(&self) -> impl Iterator<Item = (&Arc<Instance>, &Entry)> {
+        self.entries.iter()
     }
 
     pub(super) fn value(&self, instance: &Instance, now: Timestamp) -> Option<f64> {
-        let entry = self.find(instance)?;
+        let (_, entry) = self.find(instance)?;
         match &self.window {
             Some(window) => entry.buckets.value(window, now),
             None => Some(entry.latest?.1),
@@ -178,7 +198,121 @@ impl Input {
     }
 
     pub(super) fn last_seen(&self, instance: &Instance) -> Option<Timestamp> {
-        Some(self.find(instance)?.latest?.0)
+        let (_, entry) = self.find(instance)?;
+        Some(entry.latest?.0)
+    }
+
+    /// Returns whether the series has not ended and its latest sample is NaN.
+    pub(super) fn is_nan(&self, instance: &Instance) -> bool {
+        self.find(instance).is_some_and(|(_, entry)| {
+            self.by_id.contains_key(&entry.id) && entry.latest.is_some_and(|(_, v)| v.is_nan())
+        })
+    }
+
+    /// Returns the series that takes part in the result for `instance`.
+    pub(super) fn find(&self, instance: &Instance) -> Option<(&Arc<Instance>, &Entry)> {
+        match self.jobs.sole(&instance.target) {
+            Some(job) if instance.labels.get(JOB) != Some(job) => {
+                let mut instance = instance.clone();
+                instance.labels.insert(JOB.into(), job.clone());
+                self.find_subset(&instance)
+            }
+            _ => self.find_subset(instance),
+        }
+    }
+
+    /// Returns one of this input's instances without a `job` label that distinguishes nothing.
+    pub(super) fn join_key(&self, instance: &Arc<Instance>) -> Arc<Instance> {
+        let mut key = Arc::clone(instance);
+        if self.jobs.sole(&instance.target).is_some() {
+            Arc::make_mut(&mut key).labels.remove(JOB);
+        }
+        key
+    }
+
+    /// Returns the series with the labels of `instance`, or else with the largest subset of them.
+    fn find_subset(&self, instance: &Instance) -> Option<(&Arc<Instance>, &Entry)> {
+        self.entries.get_key_value(instance).or_else(|| {
+            let smaller = self
+                .label_names
+                .range(..(instance.labels.len(), Vec::new()));
+            smaller
+                .rev()
+                .find_map(|((_, names), _)| self.entries.get_key_value(&instance.project(names)?))
+        })
+    }
+
+    /// Starts to record a series, if its producer's share has room for it.
+    fn add(&mut self, series: &Series) -> Pushed {
+        let mut pushed = Pushed::default();
+        let instance = Arc::new(Instance::new(&self.selector, &series.key));
+        // A series that was registered again continues its window.
+        if let Some((known, entry)) = self.entries.get_key_value(&instance)
+            && entry.producer == series.producer
+        {
+            let known = Arc::clone(known);
+            self.by_id.remove(&entry.id);
+            self.by_id.insert(series.id, Arc::clone(&known));
+            self.entries.entry(known).and_modify(|e| e.id = series.id);
+            return pushed;
+        }
+        pushed.has_changed = self.remove(&instance);
+
+        let producer = series.producer.as_ref();
+        let weight = self.weight(&instance);
+        while self.shares.total() + weight > self.bytes_max {
+            pushed.dropped += 1;
+            let Some(victim) = self.shares.victim(producer, weight) else {
+                return pushed;
+            };
+            pushed.has_changed |= self.remove(&victim);
+        }
+
+        self.shares.add(producer, &instance, weight);
+        self.jobs.add(&instance);
+        self.memory_bytes += self.entry_bytes(&instance);
+        *self.label_names.entry(instance.label_names()).or_default() += 1;
+        self.by_id.insert(series.id, Arc::clone(&instance));
+        let entry = Entry {
+            id: series.id,
+            producer: series.producer.clone(),
+            latest: None,
+            buckets: Buckets::default(),
+        };
+        self.entries.insert(instance, entry);
+        pushed.has_changed = true;
+        pushed
+    }
+
+    /// Forgets the value of a series at once, unless it has samples in a window.
+    fn end(&mut self, id: SeriesId) -> Pushed {
+        match self.by_id.remove(&id) {
+            Some(instance) if self.window.is_none() => Pushed {
+                is_used: true,
+                has_changed: self.remove(&instance),
+                dropped: 0,
+            },
+            _ => Pushed::default(),
+        }
+    }
+
+    /// Returns whether there was an entry.
+    fn remove(&mut self, instance: &Instance) -> bool {
+        let Some(entry) = self.entries.remove(instance) else {
+            return false;
+        };
+        self.by_id.remove(&entry.id);
+        let weight = self.weight(instance);
+        self.shares
+            .remove(entry.producer.as_ref(), instance, weight);
+        self.jobs.remove(instance);
+        self.memory_bytes -= self.entry_bytes(instance);
+
+        let names = instance.label_names();
+        if let Some(count @ 2..) = self.label_names.remove(&names) {
+            self.label_names.insert(names, count - 1);
+        }
+        true
     }
 
     fn entry_bytes(&self, instance: &Instance) -> usize {
@@ -186,66 +320,8 @@ impl Input {
         ENTRY_BYTES + window + instance.target.len() + labels_bytes(&instance.labels)
     }
 
-    /// Returns the series whose labels are those of `instance`, or a subset of them.
-    fn find(&self, instance: &Instance) -> Option<&Entry> {
-        self.entries.get(instance).or_else(|| {
-            let mut subsets = self.label_names.iter().rev();
-            subsets.find_map(|names| self.entries.get(&instance.project(names)))
-        })
-    }
-}
-
-/// Returns the instance to which a series contributes, or `None` if `selector` does not select it.
-///
-/// Labels that the selector fixes are left out, so that `requests{code=500} / requests{code=200}`
-/// has matching operands.
-pub fn instance_of(selector: &Selector, key: &SeriesKey) -> Option<Instance> {
-    if !selector.matches(key) {
-        return None;
-    }
-
-    let pattern = selector.name();
-    let mut labels = key.labels.clone();
-    let matchers = selector.to_string().replace(['"', '\'', ' '], "");
-    labels.retain(|name, value| {
-        let fixed = format!("{name}={}", value.replace(' ', ""));
-        !pattern.contains(&format!(".{}.", as_segment(value)))
-            && !matchers
-                .split(['{', ',', '}'])
-                .any(|matcher| matcher == fixed)
-    });
-
-    if let (Some(first), Some(last)) = (pattern.find('*'), pattern.rfind('*')) {
-        let suffix = &pattern[last + 1..];
-        let matched = key.metric.get(first..)?.strip_suffix(suffix)?;
-        if !key
-            .labels
-            .values()
-            .any(|value| as_segment(value) == matched)
-        {
-            // `fs.*.free` means the free space, and not also `fs.home.files.free`.
-            let extends = |value: &String| matched.starts_with(&format!("{}.", as_segment(value)));
-            // An instance can also consist of two labels, such as a chip and its sensor.
-            let ends = |value: &String| matched.ends_with(&format!(".{value}"));
-            let is_other_metric =
-                key.labels.values().any(extends) && !key.labels.values().any(ends);
-            if first == last && !suffix.is_empty() && is_other_metric {
-                return None;
-            }
-            labels.insert("match".into(), matched.into());
-        }
-    }
-    Some(Instance {
-        target: key.target.clone(),
-        labels,
-    })
-}
-
-/// Returns a label value as it appears in metric names, where `/var/lib` is `var-lib`.
-fn as_segment(value: &str) -> String {
-    match value.strip_prefix('/') {
-        Some("") => "root".into(),
-        Some(path) => path.replace(['/', ' '], "-"),
-        None => value.into(),
+    /// Returns what a series takes of `bytes_max`. The minimum also limits their number.
+    fn weight(&self, instance: &Instance) -> usize {
+        self.entry_bytes(instance).max(self.bytes_max / SERIES_MAX)
     }
 }

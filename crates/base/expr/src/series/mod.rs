@@ -3,26 +3,32 @@
 //! An [`Evaluator`] keeps the latest value or a window of each series that its expression selects.
 //! Series with the same target and labels are combined into one result. A series with fewer labels
 //! takes part in every result whose labels include them.
+//!
+//! The number of series is limited. The host's come first, and other producers share the rest equally.
 
 mod aggregate;
 mod input;
+mod jobs;
 mod plan;
+mod shares;
 #[cfg(test)]
 mod tests;
 mod window;
 
-pub use input::{Instance, instance_of};
+pub use input::Instance;
 pub use plan::Units;
+pub use shares::share_name;
 pub use window::Line;
 
 use crate::ast::{Ast, COMPARISON, Node};
 use crate::limits::SERIES_BYTES_MAX;
 use crate::{Compiled, Dimension, Error, Expression, Measure, NodeKey, NodeRow, Row, Schema, Type};
 use aggregate::Aggregate;
-use input::{Input, Pushed};
-use peermon_model::{Point, Selector, Series, SeriesId, Timestamp, Unit};
+use input::Input;
+use peermon_model::names::{JOB, NAME_LABEL, PUSHED_BY};
+use peermon_model::{Point, Producer, Selector, Series, SeriesId, Timestamp, Unit};
 use plan::{Key, Plan};
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -34,10 +40,17 @@ pub struct Evaluator {
     inputs: Vec<Input>,
     aggregates: Vec<Aggregate>,
     /// The instances that have a result, or `None` after a series was added or removed.
-    instances: Option<Vec<Arc<Instance>>>,
+    instances: Option<Vec<Joined>>,
     /// The time of first use, from which `absent` waits for a series that it has never seen.
     started: Option<Timestamp>,
     dropped: u64,
+}
+
+/// An instance that has a result, and the producer of the series that it was taken from.
+#[derive(Clone, Debug)]
+struct Joined {
+    instance: Arc<Instance>,
+    producer: Option<Producer>,
 }
 
 /// The time and place of an evaluation.
@@ -56,7 +69,10 @@ pub struct Environment<'a> {
 pub struct Outcome {
     /// The target and labels.
     pub instance: Arc<Instance>,
-    /// The result in base units, or `None` if it is unknown. A condition gives 1 or 0.
+    /// The producer of the series with these labels, if there is one.
+    pub producer: Option<Producer>,
+    /// The result in base units, or `None` if it is unknown. It can be infinite, but not NaN.
+    /// A condition gives 1 or 0.
     pub value: Option<f64>,
     /// The first number that a condition compares, or the result of a numeric expression.
     pub subject: Option<f64>,
@@ -94,6 +110,10 @@ impl Evaluator {
         } else {
             expression.compile(&plan)?
         };
+        let bytes_max = SERIES_BYTES_MAX / plan.inputs.len().max(1);
+        for input in &mut plan.inputs {
+            input.bytes_max = bytes_max;
+        }
         Ok(Evaluator {
             compiled,
             subject: subject(&plan, &expression.ast),
@@ -103,6 +123,15 @@ impl Evaluator {
             started: None,
             dropped: 0,
         })
+    }
+
+    /// Makes each selector ignore series with a `pushed_by` label, unless it mentions that label.
+    #[must_use]
+    pub fn ignoring_pushed_series(mut self) -> Evaluator {
+        for input in &mut self.inputs {
+            input.ignores_pushed = !input.selector.mentions(PUSHED_BY);
+        }
+        self
     }
 
     /// Returns whether the expression is a condition.
@@ -119,12 +148,13 @@ impl Evaluator {
 
     /// Returns the distinct selectors, in order of first appearance.
     pub fn selectors(&self) -> Vec<Selector> {
-        let mut seen = BTreeSet::new();
-        let selectors = self.inputs.iter().map(|input| &input.selector);
+        let mut selectors = Vec::new();
+        for input in &self.inputs {
+            if !selectors.contains(&input.selector) {
+                selectors.push(input.selector.clone());
+            }
+        }
         selectors
-            .filter(|selector| seen.insert(*selector))
-            .cloned()
-            .collect()
     }
 
     /// Returns the longest window, or zero if there is none.
@@ -156,7 +186,7 @@ impl Evaluator {
         names
     }
 
-    /// Returns the number of points ignored because of [`crate::limits::SERIES_MAX`] or
+    /// Returns the number of samples ignored and series evicted because of [`crate::limits::SERIES_MAX`] or
     /// [`SERIES_BYTES_MAX`].
     pub fn dropped(&self) -> u64 {
         self.dropped
@@ -167,36 +197,42 @@ impl Evaluator {
         self.inputs.iter().map(Input::memory_bytes).sum()
     }
 
-    /// Returns whether any selector matches the series.
+    /// Returns whether the expression reads the series.
     pub fn wants(&self, series: &Series) -> bool {
-        self.inputs
-            .iter()
-            .any(|input| input.selector.matches(&series.key))
+        self.inputs.iter().any(|input| input.wants(&series.key))
     }
 
-    /// Records a sample, and returns whether the expression uses it.
+    /// Records a sample or the end of a series, and returns whether the expression uses it.
     pub fn push(&mut self, point: &Point) -> bool {
         self.started.get_or_insert(point.time);
-        let has_room = self.memory_bytes() < SERIES_BYTES_MAX;
-        let mut used = false;
+        let mut is_used = false;
+        let mut has_changed = false;
         for input in &mut self.inputs {
-            match input.push(point, has_room) {
-                Pushed::Ignored => {}
-                Pushed::Updated => used = true,
-                Pushed::Added => (used, self.instances) = (true, None),
-                Pushed::Dropped => self.dropped += 1,
-            }
+            let pushed = input.push(point);
+            is_used |= pushed.is_used;
+            has_changed |= pushed.has_changed;
+            self.dropped += pushed.dropped;
         }
-        used
+        if has_changed {
+            self.handle_series_change();
+        }
+        is_used
     }
 
     /// Forgets the series for which `exists` is false, once their samples have left all windows.
     pub fn retain(&mut self, now: Timestamp, exists: impl Fn(SeriesId) -> bool) {
+        let mut has_changed = false;
         for input in &mut self.inputs {
-            if input.retain(now, &exists) {
-                self.instances = None;
-            }
+            has_changed |= input.retain(now, &exists);
         }
+        if has_changed {
+            self.handle_series_change();
+        }
+    }
+
+    fn handle_series_change(&mut self) {
+        self.instances = None;
+        jobs::update(&mut self.inputs);
     }
 
     /// Returns one result per instance, in order. If no series matches, there is one result for
@@ -208,7 +244,7 @@ impl Evaluator {
         }
 
         let aggregates = self.aggregate(environment);
-        let outcome = |instance: &Arc<Instance>| {
+        let outcome = |Joined { instance, producer }: &Joined| {
             let row = SeriesRow {
                 evaluator: self,
                 instance,
@@ -218,6 +254,7 @@ impl Evaluator {
             };
             Outcome {
                 instance: Arc::clone(instance),
+                producer: producer.clone(),
                 value: row.result(),
                 subject: self
                     .subject
@@ -226,10 +263,13 @@ impl Evaluator {
             }
         };
         match self.instances.as_deref() {
-            None | Some([]) => vec![outcome(&Arc::new(Instance {
-                target: environment.target.into(),
-                ..Instance::default()
-            }))],
+            None | Some([]) => vec![outcome(&Joined {
+                instance: Arc::new(Instance {
+                    target: environment.target.into(),
+                    ..Instance::default()
+                }),
+                producer: None,
+            })],
             Some(instances) => instances.iter().map(outcome).collect(),
         }
     }
@@ -239,6 +279,11 @@ impl Evaluator {
         self.result(instance, environment, None)
     }
 
+    /// Returns whether a series of `instance` exists but is NaN, as opposed to missing.
+    pub fn reads_nan(&self, instance: &Instance) -> bool {
+        self.inputs.iter().any(|input| input.is_nan(instance))
+    }
+
     /// Returns the result for the target and labels of `point`, whose value has the name `value`.
     pub fn evaluate_for(&self, point: &Point, environment: Environment<'_>) -> Option<f64> {
         let key = &point.series.key;
@@ -246,14 +291,9 @@ impl Evaluator {
             target: key.target.clone(),
             labels: key.labels.clone(),
         };
-        for input in self
-            .inputs
-            .iter()
-            .filter(|input| input.selector.name().contains('*'))
-        {
-            instance
-                .labels
-                .extend(instance_of(&input.selector, key).unwrap_or_default().labels);
+        if self.inputs.iter().any(|i| i.selector.name().is_none()) {
+            let name = key.metric.clone();
+            instance.labels.entry(NAME_LABEL.into()).or_insert(name);
         }
         let value = point.value * Dimension::from_unit(point.series.unit).1;
         self.result(&instance, environment, Some(value))
@@ -284,28 +324,42 @@ impl Evaluator {
     }
 
     /// Returns the instances of all inputs, except those that another input divides further.
-    fn join(&self) -> Vec<Arc<Instance>> {
-        let mut joined = BTreeSet::new();
+    fn join(&self) -> Vec<Joined> {
+        let mut results = BTreeMap::<Arc<Instance>, Joined>::new();
         for input in &self.inputs {
-            let mut divided = BTreeSet::new();
-            let others = self
-                .inputs
-                .iter()
-                .filter(|other| other.selector != input.selector);
-            for instance in others.flat_map(Input::instances) {
-                let subsets = input
-                    .label_names()
-                    .filter(|names| names.len() < instance.labels.len());
-                divided.extend(subsets.map(|names| instance.project(names)));
+            let divided = self.divided(input);
+            for (instance, entry) in input.entries().filter(|(i, _)| !divided.contains(i)) {
+                let new = || Joined {
+                    instance: Arc::clone(instance),
+                    producer: entry.producer.clone(),
+                };
+                let joined = results.entry(input.join_key(instance)).or_insert_with(new);
+                // A result has the job of its first operand that comes from a source.
+                if instance.labels.contains_key(JOB) && !joined.instance.labels.contains_key(JOB) {
+                    joined.instance = Arc::clone(instance);
+                }
+                if share_name(entry.producer.as_ref()).is_none() {
+                    joined.producer.clone_from(&entry.producer);
+                }
             }
-            joined.extend(
-                input
-                    .instances()
-                    .filter(|i| !divided.contains(i.as_ref()))
-                    .cloned(),
-            );
         }
-        joined.into_iter().collect()
+        results.into_values().collect()
+    }
+
+    /// Returns the instances of `input` that another input matches only with more labels.
+    fn divided<'a>(&self, input: &'a Input) -> BTreeSet<&'a Arc<Instance>> {
+        let mut divided = BTreeSet::new();
+        for other in self.inputs.iter().filter(|o| o.selector != input.selector) {
+            for (instance, _) in other.entries() {
+                let Some((own, _)) = input.find(instance) else {
+                    continue;
+                };
+                if !divided.contains(own) && other.find(own).is_none() {
+                    divided.insert(own);
+                }
+            }
+        }
+        divided
     }
 }
 
@@ -331,9 +385,15 @@ impl SeriesRow<'_> {
         let is_node = self.instance.target == self.environment.target;
         self.environment.node.as_ref().filter(|_| is_node)
     }
+
+    fn table_number(&self, key: &NodeKey) -> Option<f64> {
+        self.node()?.number(key).filter(|n| n.is_finite())
+    }
 }
 
 impl Row<Key> for SeriesRow<'_> {
+    const HAS_INFINITIES: bool = true;
+
     fn number(&self, key: &Key) -> Option<f64> {
         match key {
             Key::Input(index) => {
@@ -342,11 +402,11 @@ impl Row<Key> for SeriesRow<'_> {
                     .value(self.instance, self.environment.now)
                     .or_else(|| {
                         let (key, scale) = input.fallback.as_ref()?;
-                        Some(self.node()?.number(key)? * scale)
+                        Some(self.table_number(key)? * scale)
                     })
             }
             Key::Aggregate(index) => self.aggregates[*index],
-            Key::Node(key) => self.node()?.number(key),
+            Key::Node(key) => self.table_number(key),
             Key::Value => self.value,
             Key::Label(..) => None,
         }

@@ -106,20 +106,26 @@ impl<'a> Plan<'a> {
     }
 
     fn input(&mut self, ast: &Ast, window: Option<Window>) -> Result<(Key, Type), Error> {
-        let text = match &ast.node {
-            Node::Name(name) if self.is_series(&name.full()) => name.full(),
-            Node::Selector(name, matchers) => name.full() + matchers,
+        let selector = match &ast.node {
+            Node::Name(name) if self.is_series(&name.full()) => Selector::named(&name.full()),
+            Node::Selector(name, matchers) => (name.full() + matchers)
+                .parse::<Selector>()
+                .map_err(|e| self.error(ast, &e.to_string()))?,
             _ => {
                 let error = self.error(ast, "expected a metric");
                 return Err(error.with_hint("apply the window function to each metric separately"));
             }
         };
-        let selector = text
-            .parse::<Selector>()
-            .map_err(|e| self.error(ast, &e.to_string()))?;
 
-        let in_table = match (&ast.node, self.nodes.find(&text)) {
-            (Node::Name(_), Some((key, Type::Number(unit)))) => Some((key, unit)),
+        // Copies of a selector share their compiled patterns.
+        let mut known = self.inputs.iter().map(|input| &input.selector);
+        let selector = known.find(|s| **s == selector).cloned().unwrap_or(selector);
+
+        let name = selector.name().filter(|_| selector.matchers().len() == 1);
+        let in_table = match name.and_then(|name| self.nodes.find(name)) {
+            Some((key @ (NodeKey::Vital(..) | NodeKey::Fact(..)), Type::Number(unit))) => {
+                Some((key, unit))
+            }
             _ => None,
         };
         let unit = in_table

@@ -1,6 +1,7 @@
 use super::*;
 use crate::limits::{SERIES_BYTES_MAX, SERIES_MAX};
-use peermon_model::{Kind, SeriesKey};
+use peermon_model::float::STALE;
+use peermon_model::{Kind, ProducerKind, SeriesKey};
 
 fn compile(text: &str) -> Result<Evaluator, Error> {
     let expression: Expression = text.parse()?;
@@ -9,7 +10,7 @@ fn compile(text: &str) -> Result<Evaluator, Error> {
         expression.ast
     );
     Evaluator::new(&expression, &|selector| {
-        selector.name().starts_with("fs.").then_some(Unit::Bytes)
+        selector.name()?.starts_with("fs.").then_some(Unit::Bytes)
     })
 }
 
@@ -29,6 +30,7 @@ fn point(id: usize, series: &str, second: u32, value: f64) -> Point {
         key,
         unit: Unit::None,
         kind: Kind::Gauge,
+        producer: None,
     };
     Point {
         series: Arc::new(series),
@@ -45,41 +47,156 @@ fn at(second: u32) -> Environment<'static> {
     }
 }
 
+/// Checks the results, each written as its label values and its value.
+fn check_join(series: &[(&str, f64)], text: &str, expected: &str) {
+    let mut evaluator = compile(text).expect(text);
+    for (id, (series, value)) in series.iter().enumerate() {
+        evaluator.push(&point(id, series, 0, *value));
+    }
+    let describe = |outcome: &Outcome| {
+        let mut words: Vec<_> = outcome.instance.labels.values().cloned().collect();
+        words.push(outcome.value.map_or("?".into(), |value| value.to_string()));
+        words.join(" ")
+    };
+    let results: Vec<_> = evaluator.evaluate(at(0)).iter().map(describe).collect();
+    assert_eq!(results.join(", "), expected, "{text}");
+}
+
 #[test]
 fn series_are_joined_by_labels() {
     let series = [
-        ("fs.root.free mount=/", 10.0),
-        ("fs.root.size mount=/", 100.0),
-        ("fs.root.inodes.free mount=/", 7.0),
-        ("fs.a.free mount=/a", 30.0),
-        ("fs.a.size mount=/a", 60.0),
+        ("fs.free mount=/", 10.0),
+        ("fs.size mount=/", 100.0),
+        ("fs.free mount=/a", 30.0),
+        ("fs.size mount=/a", 60.0),
         ("requests code=200", 8.0),
         ("requests code=500", 2.0),
         ("app.a.errors", 1.0),
         ("app.b.errors", 3.0),
         ("factor", 2.0),
-        ("fan.it87.fan1.speed chip=it87 sensor=fan1", 900.0),
+        ("queue.mail.length queue=mail", 1.0),
+        ("queue.mail.length queue=news", 2.0),
+        ("job:errors:rate5m", 4.0),
+        ("größe/m² a}\"=x", 5.0),
     ];
     for (text, expected) in [
-        ("fs.*.free / fs.*.size", &[Some(0.1), Some(0.5)][..]),
-        ("fs.*.free{mount!='/'} * factor", &[Some(60.0)]),
-        ("fs.root.free + fs.a.free", &[Some(40.0)]),
-        ("requests{code=500} / requests{code=\"200\"}", &[Some(0.25)]),
-        (
-            "requests > 1 && label.code == '500'",
-            &[Some(0.0), Some(1.0)],
-        ),
-        ("fan.*.speed", &[Some(900.0)]),
-        ("app.*.errors*factor", &[Some(2.0), Some(6.0)]),
-        ("abs(future.metric * 2) > 5GiB", &[None]),
+        ("fs.free / fs.size", "/ 0.1, /a 0.5"),
+        ("fs.free{mount!='/'} * factor", "/a 60"),
+        ("fs.free{mount='/'} + fs.free{mount='/a'}", "40"),
+        ("requests{code=500} / requests{code=\"200\"}", "0.25"),
+        ("requests > 1 && label.code == '500'", "200 0, 500 1"),
+        (r#"requests{code=~"5\d{2}"}"#, "500 2"),
+        ("requests{code!~`5.*`}", "200 8"),
+        ("app.*.errors*factor", "app.a.errors 2, app.b.errors 6"),
+        ("queue.mail.length", "mail 1, news 2"),
+        ("job:errors:rate5m / 2", "2"),
+        (r#"{"größe/m²", "a}\""="x"} + 1"#, "6"),
+        ("abs(future.metric * 2) > 5GiB", "?"),
+    ] {
+        check_join(&series, text, expected);
+    }
+}
+
+#[test]
+fn jobs_are_joined_unless_they_distinguish_series() {
+    let series = [
+        ("peermon_cpu_threads", 4.0),
+        ("speed device=eth0", 10.0),
+        ("queue job=app", 8.0),
+        ("workers job=pool", 2.0),
+        ("slots job=pool kind=gpu", 4.0),
+        ("free mount=/", 1.0),
+        ("size mount=/", 2.0),
+        ("free mount=/ job=exporter", 1.0),
+        ("size mount=/ job=exporter", 4.0),
+        ("errors job=a", 1.0),
+        ("requests job=a", 10.0),
+        ("requests job=b", 20.0),
+    ];
+    for (text, expected) in [
+        ("queue / cpu.threads", "app 2"),
+        ("peermon_cpu_threads / queue", "app 0.5"),
+        ("queue / workers", "app 4"),
+        ("queue / slots", "pool gpu 2"),
+        ("speed * queue", "eth0 80"),
+        ("requests / workers", "a 5, b 10"),
+        ("free / size", "exporter / 0.25, / 0.5"),
+        ("free{job='node'} / size{job='node'}", "/ 0.5"),
+        ("errors / requests", "a 0.1, b ?"),
+    ] {
+        check_join(&series, text, expected);
+    }
+}
+
+#[test]
+fn special_values_are_compared_or_skipped() {
+    let (inf, nan) = (f64::INFINITY, f64::NAN);
+    for (text, samples, expected) in [
+        ("x > 1d", &[inf][..], Some(1.0)),
+        ("-x * 2 < 0", &[inf], Some(1.0)),
+        ("x - x", &[inf], None),
+        ("1 / x", &[0.0], None),
+        ("x < 5", &[9.0, nan], None),
+        ("x", &[9.0, STALE], None),
+        ("max_over_time(x, 1m)", &[1.0, inf, nan], Some(inf)),
+        ("avg_over_time(x, 1m)", &[1.0, nan, 3.0, STALE], Some(2.0)),
+        ("increase(x, 1m)", &[10.0, nan, 11.0, inf, 12.0], Some(2.0)),
+        ("increase(x, 1m)", &[10.0, STALE, 11.0], Some(1.0)),
+        ("absent(x, 1s)", &[1.0, nan, nan, nan, nan], Some(0.0)),
     ] {
         let mut evaluator = compile(text).expect(text);
-        for (id, (series, value)) in series.iter().enumerate() {
-            evaluator.push(&point(id, series, 0, *value));
+        for (value, second) in samples.iter().zip(0..) {
+            evaluator.push(&point(0, "x", second, *value));
         }
-        let values: Vec<_> = evaluator.evaluate(at(0)).iter().map(|o| o.value).collect();
-        assert_eq!(values, expected, "{text}");
+        assert_eq!(evaluator.evaluate(at(5))[0].value, expected, "{text}");
     }
+}
+
+#[test]
+fn vitals_and_facts_fall_back_to_the_table_by_either_name() -> Result<(), Error> {
+    for text in [
+        "cpu.busy",
+        "peermon_cpu_busy_ratio",
+        "{'peermon_cpu_threads'}",
+    ] {
+        assert!(compile(text)?.reads_only_table(), "{text}");
+    }
+    assert!(!compile("cpu.busy{job='other'}")?.reads_only_table());
+    Ok(())
+}
+
+#[test]
+fn producers_share_the_limit_and_the_host_comes_first() -> Result<(), Error> {
+    let mut evaluator = compile("x")?;
+    let mut id = 0;
+    let floods = [
+        (ProducerKind::Listener, "statsd", 2 * SERIES_MAX),
+        (ProducerKind::Host, "host", SERIES_MAX / 2),
+        (ProducerKind::User, "ann", SERIES_MAX),
+        (ProducerKind::User, "bob", 2),
+    ];
+    for (kind, name, count) in floods {
+        for _ in 0..count {
+            id += 1;
+            let mut point = point(id, &format!("x id={id}"), 0, 1.0);
+            Arc::make_mut(&mut point.series).producer = Some(Producer {
+                kind,
+                name: name.into(),
+                series_max: count,
+            });
+            evaluator.push(&point);
+        }
+    }
+
+    let outcomes = evaluator.evaluate(at(0));
+    let counts = floods.map(|(_, name, _)| {
+        let producers = outcomes.iter().filter_map(|o| o.producer.as_ref());
+        producers.filter(|producer| &*producer.name == name).count()
+    });
+    let equal = SERIES_MAX / 4 - 1;
+    assert_eq!(counts, [equal, SERIES_MAX / 2, equal, 2]);
+    assert_eq!(evaluator.dropped(), (id - SERIES_MAX) as u64);
+    Ok(())
 }
 
 #[test]
@@ -117,7 +234,7 @@ fn window_functions_cover_only_their_window() {
 #[test]
 fn errors_have_positions() {
     for (text, column, message) in [
-        ("x > 1 && rate(fs.*.free, 1m) > 5GiB", 10, "a data rate"),
+        ("x > 1 && rate(fs.free, 1m) > 5GiB", 10, "a data rate"),
         ("avg_over_time(cpu.busy, 1m) > 90", 31, "out of range"),
         ("rate(x + 1, 1m)", 6, "expected a metric"),
         ("rate(x, 5)", 9, "expected a duration"),

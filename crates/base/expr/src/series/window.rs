@@ -26,7 +26,11 @@ impl Window {
 
 /// The recent samples of one series, summarised for one window function.
 #[derive(Clone, Debug, Default)]
-pub(super) struct Buckets(VecDeque<Bucket>);
+pub(super) struct Buckets {
+    buckets: VecDeque<Bucket>,
+    /// The last sample that was used.
+    previous: Option<(Timestamp, f64)>,
+}
 
 #[derive(Clone, Copy, Debug)]
 struct Bucket {
@@ -39,14 +43,13 @@ struct Bucket {
 }
 
 impl Buckets {
-    /// Adds a sample, given the one before it.
-    pub(super) fn push(
-        &mut self,
-        window: &Window,
-        previous: Option<(Timestamp, f64)>,
-        (time, value): (Timestamp, f64),
-    ) {
-        use WindowFunction::{Absent, Delta, Increase, Max, Min, Rate};
+    /// Adds a sample. NaN is skipped, and so is an infinity in a change or trend.
+    pub(super) fn push(&mut self, window: &Window, (time, value): (Timestamp, f64)) {
+        use WindowFunction::{Absent, Avg, Delta, Increase, Max, Min, Rate};
+        if value.is_nan() || (value.is_infinite() && !matches!(window.function, Avg | Min | Max)) {
+            return;
+        }
+        let previous = self.previous.replace((time, value));
         let (value, seconds) = match (window.function, previous) {
             (Absent, _) | (Rate | Increase | Delta, None) => return,
             (Rate | Increase | Delta, Some((earlier, before))) => {
@@ -58,7 +61,11 @@ impl Buckets {
         };
 
         let index = window.bucket_index(time);
-        match self.0.back_mut().filter(|bucket| bucket.index == index) {
+        match self
+            .buckets
+            .back_mut()
+            .filter(|bucket| bucket.index == index)
+        {
             Some(bucket) => {
                 bucket.count += 1.0;
                 bucket.seconds += seconds;
@@ -71,8 +78,8 @@ impl Buckets {
             None => {
                 // This also removes later buckets, which exist if the clock was stepped back.
                 let kept = index.saturating_sub(BUCKETS)..index;
-                self.0.retain(|bucket| kept.contains(&bucket.index));
-                self.0.push_back(Bucket {
+                self.buckets.retain(|bucket| kept.contains(&bucket.index));
+                self.buckets.push_back(Bucket {
                     index,
                     count: 1.0,
                     value,
@@ -85,8 +92,8 @@ impl Buckets {
     /// Returns the function's result, or `None` if the window has too few samples.
     pub(super) fn value(&self, window: &Window, now: Timestamp) -> Option<f64> {
         let oldest = window.bucket_index(now).saturating_sub(BUCKETS);
-        let buckets = self.0.iter().filter(|bucket| bucket.index >= oldest);
-        let span = self.0.back()?.index - buckets.clone().next()?.index;
+        let buckets = self.buckets.iter().filter(|bucket| bucket.index >= oldest);
+        let span = self.buckets.back()?.index - buckets.clone().next()?.index;
         let values = buckets.clone().map(|bucket| bucket.value);
 
         match window.function {
@@ -97,7 +104,8 @@ impl Buckets {
                 Some(values.sum::<f64>() / buckets.map(|b| b.count).sum::<f64>())
             }
             WindowFunction::Rate => {
-                Some(values.sum::<f64>() / buckets.map(|b| b.seconds).sum::<f64>())
+                let seconds: f64 = buckets.map(|b| b.seconds).sum();
+                (seconds > 0.0).then(|| values.sum::<f64>() / seconds)
             }
             // Extrapolating from a small part of the window would turn any burst into a trend.
             WindowFunction::Predict if span >= BUCKETS / 2 => {

@@ -1,9 +1,12 @@
 //! Formats values with their unit, for text and variable-width tables.
 
-use crate::Unit;
+use crate::{Float, Unit};
 
-/// Formats a value given in base units.
+/// Formats a value given in base units. `NaN`, `+Inf` and `-Inf` have no unit.
 pub fn format(unit: Unit, n: f64) -> String {
+    if let Some(name) = Float(n).special_name() {
+        return name.into();
+    }
     match unit {
         Unit::Ratio => percent(n),
         Unit::Bytes => bytes(n),

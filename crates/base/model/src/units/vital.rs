@@ -2,19 +2,19 @@
 //! distinguish light traffic from none.
 
 use super::{rate, short_rate};
-use crate::metric::{Metric, Unit};
+use crate::metric::Unit;
 use crate::vitals::{self, RATE_FLOOR};
 
-/// Formats a value of `metric` with its unit.
-pub fn format_metric(metric: &Metric, value: f64) -> String {
+/// Formats a value of the vital or fact with the short name `name`.
+pub fn format_metric(name: &str, unit: Unit, value: f64) -> String {
     // An MTU is conventionally written as 9000 B, not 8.8 KiB.
-    if metric.name.ends_with(".mtu") {
+    if name.ends_with(".mtu") {
         return format!("{value:.0} B");
     }
-    if metric.unit == Unit::BytesPerSecond && vitals::find(&metric.name).is_some() {
+    if unit == Unit::BytesPerSecond && vitals::find(name).is_some() {
         return vital_rate(value);
     }
-    super::format(metric.unit, value)
+    super::format(unit, value)
 }
 
 /// Like [`rate`], but shows values below the quantisation floor as `<1 kB/s`.
@@ -45,7 +45,10 @@ mod tests {
         for (measured, expected) in [(800.0, "<1 kB/s"), (1000.0, "1.0 kB/s")] {
             let code = vital.quantiser.encode(measured, None);
             let received = vital.quantiser.decode(code, None).expect("code is present");
-            assert_eq!(format_metric(&vital.metric, received), expected);
+            assert_eq!(
+                format_metric(vital.name, vital.metric.unit, received),
+                expected
+            );
         }
         assert_eq!(short_vital_rate(0.0), "<1k");
     }

@@ -1,11 +1,10 @@
 //! Reads the external store.
 
 use super::scope::{SECONDS_MAX, Scope, unanswered};
-use crate::{seconds, timestamp};
 use peermon_api::archive::{ArchivedBucket, ArchivedSeries, ReadArchive};
 use peermon_api::history::{HistorySource, UnansweredNode};
 use peermon_api::{Call, Error};
-use peermon_model::{Kind, Series, SeriesId};
+use peermon_model::{Kind, Series, SeriesId, Timestamp};
 use peermon_storage::{RangeQuery, SeriesData};
 use peermon_timeseries::Bucket;
 use std::sync::Arc;
@@ -47,17 +46,17 @@ pub(super) async fn samples(
     failures: &mut Vec<UnansweredNode>,
 ) -> Result<Vec<SeriesData>, Error> {
     // The previous step is the base of a counter's first rate.
-    let lookback = if query.step < SECONDS_MAX {
+    let lookback = if query.step.as_secs() < SECONDS_MAX as u64 {
         query.step
     } else {
-        0
+        Duration::ZERO
     };
     let request = ReadArchive {
         selectors: query.filter.selectors.clone(),
         targets: query.filter.targets.clone().unwrap_or_default(),
-        from: timestamp((query.range.start - lookback).max(0)),
-        to: timestamp(query.range.end),
-        step: Duration::from_secs(query.step as u64),
+        from: (query.range.start - lookback).max(Timestamp(0)),
+        to: query.range.end,
+        step: query.step,
     };
     let found = call(scope, &request, failures).await?;
     let converted = found.into_iter().map(|series| convert(series, query));
@@ -72,37 +71,44 @@ fn convert(archived: ArchivedSeries, query: &RangeQuery) -> SeriesData {
         buckets,
     } = archived;
     let mut resampler = query.resampler(kind);
-    for ArchivedBucket {
-        time,
-        last,
-        min,
-        mut max,
-        sum,
-        count,
-    } in buckets
-    {
-        let time = seconds(time);
-        if kind == Kind::Counter && last < max {
-            // The counter was reset within the bucket, after it had reached `max`.
-            resampler.push(Bucket::sample(time - 1, max));
-            max = last;
+    let is_rate = kind == Kind::Counter && !query.totals;
+    for archived in buckets {
+        let mut bucket = bucket(&archived);
+        if is_rate && archived.last.is_finite() && archived.last < archived.max {
+            // The counter was reset within the step, after it had reached `max`.
+            let elapsed = bucket.time.rem_euclid(query.step_millis().max(1));
+            resampler.push(Bucket::sample(
+                bucket.time - (elapsed + 1) / 2,
+                archived.max,
+            ));
+            bucket.max = archived.last;
         }
-        resampler.push(Bucket {
-            time,
-            min,
-            max,
-            sum,
-            count,
-        });
+        resampler.push(bucket);
     }
     let series = Arc::new(Series {
         id: SeriesId(0),
         key,
         unit,
         kind,
+        producer: None,
     });
     SeriesData {
         series,
         buckets: resampler.finish(),
+    }
+}
+
+fn bucket(archived: &ArchivedBucket) -> Bucket {
+    let time = archived.time.as_millis();
+    // An end marker has a count of 0.
+    if archived.count <= 1 {
+        return Bucket::sample(time, archived.last);
+    }
+    Bucket {
+        time,
+        min: archived.min,
+        max: archived.max,
+        sum: archived.sum,
+        count: archived.count,
     }
 }

@@ -2,12 +2,12 @@
 
 mod archive;
 mod events;
-mod gather;
 mod probes;
 mod processes;
 mod range;
 mod report;
 mod scope;
+mod select;
 mod sql;
 mod why;
 
@@ -25,6 +25,7 @@ pub(crate) fn register(cx: &Context) {
         cx: cx.clone(),
         slots: Slots::new(QUERIES_MAX, QUERIES_PER_CALLER_MAX),
     };
+    cx.router.call(&queries, select::serve);
     cx.router.call(&queries, range::serve);
     cx.router.call(&queries, events::serve);
     cx.router.call(&queries, processes::serve);

@@ -1,22 +1,23 @@
 //! Range queries: the choice of step, grouping and forecasts.
 
 use super::Queries;
-use super::gather::{Gathered, gather};
 use super::probes::{PROBE_TIMEOUT, Probes};
 use super::scope::{Scope, duration, time_range};
+use super::select::{Selected, Window, select};
 use crate::{ceil_seconds, timestamp};
 use peermon_api::history::{
     HistoryAggregate, HistoryForecast, HistoryQuery, HistoryResponse, HistorySeries,
 };
+use peermon_api::select::check_selectors;
 use peermon_api::{Caller, Error};
-use peermon_model::{Kind, Labels, Record, Selector, SeriesKey, Timestamp, Unit};
+use peermon_model::names::{INSTANCE, NAME_LABEL};
+use peermon_model::{Kind, Record, Selector, SeriesKey, Timestamp, Unit};
 use peermon_runtime::blocking;
-use peermon_storage::{RangeQuery, SeriesData, SeriesFilter};
+use peermon_storage::SeriesData;
 use peermon_timeseries::{Bucket, Trend};
 use std::collections::{BTreeMap, HashMap};
+use std::time::Duration;
 
-/// Bounds the cost of matching.
-const SELECTORS_MAX: usize = 64;
 const DEFAULT_POINTS: u32 = 1000;
 /// An automatic step keeps all nodes and selectors together below this, so that they fit in memory.
 const AUTOMATIC_POINTS_MAX: usize = 200_000;
@@ -40,14 +41,12 @@ pub(super) async fn serve(
         .forecast
         .map(|seconds| duration("forecast", seconds))
         .transpose()?;
-    let filter = SeriesFilter {
-        selectors: selectors(&query)?,
-        ..SeriesFilter::default()
-    };
+    let selectors = selectors(&query)?;
     let mut scope = queries
         .begin(&caller, query.nodes.as_deref(), query.source)
         .await?;
-    let expected_series = (scope.live.len() + scope.down.len()) * filter.selectors.len();
+    let Scope { live, down, .. } = scope.matching(&selectors);
+    let expected_series = (live.len() + down.len()) * selectors.len();
     let step = choose_step(&query, span, expected_series)?;
     // A client that polls, such as `history --follow`, asks again for what a skipped peer has.
     let has_fixed_step = query.step.is_some() || query.raw;
@@ -55,18 +54,16 @@ pub(super) async fn serve(
         scope.probes = Some(Probes::new(PROBE_TIMEOUT));
     }
 
-    let from = ceil_seconds(times.start) / step.max(1) * step.max(1);
-    let range = from..ceil_seconds(times.end);
-    let found = gather(
-        &scope,
-        RangeQuery {
-            filter,
-            range,
-            step,
-            totals: false,
-        },
-    )
-    .await?;
+    let from = match step {
+        0 => times.start,
+        _ => timestamp(ceil_seconds(times.start) / step * step),
+    };
+    let window = Window {
+        range: from..times.end,
+        step: Duration::from_secs(step as u64),
+        totals: query.aggregate == HistoryAggregate::Count,
+    };
+    let found = select(&scope, selectors, Some(window)).await?;
     if found.series.is_empty() {
         scope.require_member()?;
     }
@@ -77,7 +74,7 @@ pub(super) async fn serve(
     }
 
     blocking(move || {
-        let Gathered {
+        let Selected {
             series,
             unanswered,
             memory: _memory,
@@ -90,10 +87,11 @@ pub(super) async fn serve(
             series
         });
         HistoryResponse {
-            from: timestamp(from),
+            from,
             to: times.end,
             step: step as f64,
-            series: series.collect(),
+            // A series may have only an end marker in the range.
+            series: series.filter(|one| !one.points.is_empty()).collect(),
             unanswered,
         }
     })
@@ -123,16 +121,13 @@ fn group(
 }
 
 fn selectors(query: &HistoryQuery) -> Result<Vec<Selector>, Error> {
-    if !(1..=SELECTORS_MAX).contains(&query.selector.len()) {
-        let message = format!("give 1 to {SELECTORS_MAX} selectors, such as cpu.busy");
-        return Err(Error::BadRequest(message));
+    let mut selectors = Vec::new();
+    for text in &query.selector {
+        let parsed = text.parse::<Selector>();
+        selectors.push(parsed.map_err(|error| Error::BadRequest(error.to_string()))?);
+        check_selectors(&selectors)?;
     }
-    let parsed: Result<_, _> = query
-        .selector
-        .iter()
-        .map(|text| text.parse::<Selector>())
-        .collect();
-    parsed.map_err(|error| Error::BadRequest(error.to_string()))
+    Ok(selectors)
 }
 
 fn choose_step(query: &HistoryQuery, span: u64, expected_series: usize) -> Result<i64, Error> {
@@ -161,34 +156,23 @@ fn choose_step(query: &HistoryQuery, span: u64, expected_series: usize) -> Resul
     Ok(step.unwrap_or(least.next_multiple_of(86_400)) as i64)
 }
 
-/// Keeps only the labels in `by`. The instance in a metric's name is replaced with `*` unless its
-/// label is kept, so that `net.eth0.rx.bytes` and `net.eth1.rx.bytes` can form one group.
+/// Keeps only the metric name and the labels in `by`, which may be those of the node.
 fn group_key(key: &SeriesKey, node: Option<&Record>, by: &[String]) -> SeriesKey {
-    let mut group = SeriesKey {
-        target: "*".into(),
-        metric: key.metric.clone(),
-        labels: Labels::new(),
-    };
-    for (_, value) in key.labels.iter().filter(|(name, _)| !by.contains(name)) {
-        group.metric = group.metric.replacen(&format!(".{value}."), ".*.", 1);
-    }
-
+    let mut group = SeriesKey::new("*", &key.metric);
     for name in by {
-        if name == "node" {
-            group.target.clone_from(&key.target);
-            continue;
+        match (name.as_str(), key.label(name)) {
+            (INSTANCE | "node", _) => group.target.clone_from(&key.target),
+            (NAME_LABEL, _) => {}
+            ("zone", "") => {
+                let zone = node.map(|node| node.zone.to_string());
+                group = group.with_label(name, &zone.unwrap_or_default());
+            }
+            (_, "") => {
+                let value = node.and_then(|node| node.facts.label(name));
+                group = group.with_label(name, value.unwrap_or_default());
+            }
+            (_, value) => group = group.with_label(name, value),
         }
-        let value = key
-            .labels
-            .get(name)
-            .cloned()
-            .or_else(|| match name.as_str() {
-                "zone" => Some(node?.zone.to_string()),
-                _ => node?.facts.label(name).map(String::from),
-            });
-        group
-            .labels
-            .extend(value.map(|value| (name.clone(), value)));
     }
     group
 }
@@ -212,10 +196,7 @@ fn combine(
         forecast: None,
     };
     if step == 0 {
-        series.points = first
-            .samples()
-            .map(|(time, value)| (timestamp(time), value))
-            .collect();
+        series.points = first.measurements().collect();
         return series;
     }
 
@@ -228,21 +209,23 @@ fn combine(
     };
     let mut buckets: Vec<_> = members.iter().flat_map(|member| &member.buckets).collect();
     buckets.sort_by_key(|bucket| bucket.time);
-    for buckets in buckets.chunk_by(|a, b| a.time / step == b.time / step) {
+    let index = |bucket: &Bucket| bucket.time / (step * 1000);
+    for buckets in buckets.chunk_by(|a, b| index(a) == index(b)) {
         let (value, band) = aggregate(buckets, query.aggregate);
-        // JSON cannot represent a sum that has overflowed.
-        if value.is_finite() {
-            series
-                .points
-                .push((timestamp(buckets[0].time / step * step), value));
-            series.bands.extend(query.bands.then_some(band));
-        }
+        let start = timestamp(index(buckets[0]) * step);
+        series.points.push((start, value));
+        series.bands.extend(query.bands.then_some(band));
     }
     series
 }
 
-/// Returns the value and band of one step, from one bucket per series.
+/// Returns the value and band of one step, from one bucket per series. Series without a finite
+/// value count only if none has one.
 fn aggregate(buckets: &[&Bucket], function: HistoryAggregate) -> (f64, (f64, f64)) {
+    let has_finite = buckets.iter().any(|bucket| bucket.is_finite());
+    let buckets = buckets.iter().copied();
+    let buckets: Vec<_> = buckets.filter(|b| b.is_finite() == has_finite).collect();
+
     let sum = |field: fn(&Bucket) -> f64| buckets.iter().copied().map(field).sum::<f64>();
     let mut total = *buckets[0];
     buckets[1..].iter().for_each(|bucket| total.merge(bucket));
@@ -262,10 +245,12 @@ fn forecast(series: &HistorySeries, step: i64, time: Timestamp) -> Option<Histor
     let points = series
         .points
         .iter()
+        .filter(|(_, value)| value.is_finite())
         .map(|(time, value)| (time.as_seconds() + centre, *value));
-    let trend = Trend::fit(&points.collect::<Vec<_>>())?;
+    let points: Vec<_> = points.collect();
+    let trend = Trend::fit(&points)?;
 
-    let last = series.points.last()?.1;
+    let last = points.last()?.1;
     let limit = match series.unit {
         Unit::Ratio if trend.slope > 0.0 && last < 1.0 => Some(1.0),
         _ if trend.slope < 0.0 && last > 0.0 => Some(0.0),

@@ -1,28 +1,18 @@
 //! The usage report.
 
 use super::Queries;
-use super::gather::{Gathered, gather};
 use super::scope::{SECONDS_MAX, Scope, time_range};
+use super::select::{Selected, Window, select};
 use crate::api::{NodeUtilisation, UsageReport, UsageReportQuery, UserTotals};
-use crate::recorder::{HEARTBEAT, MEMORY_TOTAL, TICK, USER_CPUS, USER_MEMORY};
-use crate::{builtin_selector, ceil_seconds};
+use crate::recorder::{HEARTBEAT, MEMORY_TOTAL, TICK, USER_CPUS, USER_LABEL, USER_MEMORY};
+use crate::{bucket_time, ceil_seconds, host_selector, long_name, seconds, timestamps};
 use peermon_api::{Caller, Error};
-use peermon_model::{Labels, SeriesKey};
+use peermon_model::SeriesKey;
 use peermon_runtime::now;
-use peermon_storage::{RangeQuery, SeriesFilter};
 use peermon_timeseries::Bucket;
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Range;
 
-const METRICS: [&str; 7] = [
-    HEARTBEAT,
-    MEMORY_TOTAL,
-    USER_CPUS,
-    USER_MEMORY,
-    "cpu.busy",
-    "mem.available",
-    "gpu.busy",
-];
 /// Seconds by which the newest heartbeat of a running node can lag.
 const HEARTBEAT_LAG: i64 = 5;
 
@@ -37,9 +27,10 @@ pub(super) async fn serve(
         Some(query.to.unwrap_or(present).min(present)),
         query.last,
     )?;
-    let scope = queries
+    let mut scope = queries
         .begin(&caller, query.nodes.as_deref(), query.source)
         .await?;
+    scope.stored_only = true;
 
     // The bounds are moved to those of the rollups that are read.
     let (from, to) = (ceil_seconds(times.start), ceil_seconds(times.end));
@@ -53,9 +44,19 @@ pub(super) async fn serve(
     } else {
         to
     };
+    let metrics = [
+        &*HEARTBEAT.name,
+        &USER_CPUS.name,
+        &USER_MEMORY.name,
+        MEMORY_TOTAL,
+        "cpu.busy",
+        "mem.available",
+        "gpu.busy",
+    ];
+    let heartbeat = [&*HEARTBEAT.name];
     let (during, before) = tokio::try_join!(
-        summarise(&scope, &METRICS, range.clone(), width),
-        summarise(&scope, &[HEARTBEAT], 0..range.start, width),
+        summarise(&scope, &metrics, range.clone(), width),
+        summarise(&scope, &heartbeat, 0..range.start, width),
     )?;
     if during.series.is_empty() {
         scope.require_member()?;
@@ -63,7 +64,7 @@ pub(super) async fn serve(
 
     let keys = during.series.keys().chain(before.series.keys());
     let names: BTreeSet<_> = keys
-        .filter(|key| key.metric == HEARTBEAT)
+        .filter(|key| key.metric == HEARTBEAT.name)
         .map(|key| &key.target)
         .collect();
     let nodes = names.into_iter().map(|name| {
@@ -71,7 +72,7 @@ pub(super) async fn serve(
             &during,
             name,
             &range,
-            summary(&before, name, HEARTBEAT).is_some(),
+            summary(&before, name, &HEARTBEAT.name).is_some(),
         )
     });
     Ok(UsageReport {
@@ -89,41 +90,25 @@ async fn summarise(
     metrics: &[&str],
     range: Range<i64>,
     width: i64,
-) -> Result<Gathered, Error> {
-    let selectors = metrics.iter().copied().map(builtin_selector).collect();
-    let filter = SeriesFilter {
-        selectors,
-        ..SeriesFilter::default()
-    };
-    gather(
-        scope,
-        RangeQuery {
-            filter,
-            range,
-            step: SECONDS_MAX + width,
-            totals: true,
-        },
-    )
-    .await
+) -> Result<Selected, Error> {
+    let selectors = metrics.iter().copied().map(host_selector).collect();
+    let window = Window::summaries(timestamps(range), SECONDS_MAX + width);
+    select(scope, selectors, Some(window)).await
 }
 
-fn summary(found: &Gathered, node: &str, metric: &str) -> Option<Bucket> {
-    let key = SeriesKey {
-        target: node.into(),
-        metric: metric.into(),
-        labels: Labels::new(),
-    };
-    found.series.get(&key)?.buckets.first().copied()
+fn summary(found: &Selected, node: &str, metric: &str) -> Option<Bucket> {
+    let data = found.series.get(&SeriesKey::new(node, long_name(metric)))?;
+    data.buckets.first().copied().filter(Bucket::is_finite)
 }
 
-fn utilisation(found: &Gathered, node: &str, range: &Range<i64>, existed: bool) -> NodeUtilisation {
+fn utilisation(found: &Selected, node: &str, range: &Range<i64>, existed: bool) -> NodeUtilisation {
     let (mut start, mut end, mut running) = (range.start as f64, range.end as f64, 0.0);
-    if let Some(heartbeat) = summary(found, node, HEARTBEAT) {
+    if let Some(heartbeat) = summary(found, node, &HEARTBEAT.name) {
         running = heartbeat.count as f64;
         if !existed {
             start = heartbeat.min;
         }
-        if heartbeat.time >= range.end - HEARTBEAT_LAG {
+        if seconds(bucket_time(&heartbeat)) >= range.end - HEARTBEAT_LAG {
             end = heartbeat.max + 1.0;
         }
     }
@@ -143,20 +128,23 @@ fn utilisation(found: &Gathered, node: &str, range: &Range<i64>, existed: bool) 
     }
 }
 
-fn users(found: &Gathered) -> Vec<UserTotals> {
+fn users(found: &Selected) -> Vec<UserTotals> {
     let mut users = BTreeMap::new();
     for (key, data) in &found.series {
-        let Some((name, bucket)) = key.labels.get("user").zip(data.buckets.first()) else {
+        // An administrator can push a series with one of these names and other labels.
+        let name = key.labels.get(USER_LABEL).filter(|_| key.labels.len() == 1);
+        let is_usage = key.metric == USER_CPUS.name || key.metric == USER_MEMORY.name;
+        let Some((name, bucket)) = name.zip(data.buckets.first()).filter(|_| is_usage) else {
             continue;
         };
         let user = users.entry(name).or_insert_with(|| UserTotals {
             user: name.clone(),
             ..UserTotals::default()
         });
-        if key.metric == USER_CPUS {
+        if key.metric == USER_CPUS.name {
             user.cpu_seconds += bucket.sum * TICK.as_secs_f64();
             user.nodes += 1;
-        } else if key.metric == USER_MEMORY {
+        } else {
             user.memory_max = user.memory_max.max(bucket.max);
         }
     }

@@ -4,8 +4,10 @@ use super::probes::Probes;
 use futures_util::{Stream, StreamExt, stream};
 use peermon_api::history::{HistorySource, UnansweredNode};
 use peermon_api::{Call, Error, Identity};
-use peermon_model::{NodeId, Snapshot, Timestamp};
+use peermon_model::names::INSTANCE;
+use peermon_model::{NodeId, Selector, Snapshot, Timestamp};
 use peermon_runtime::{Context, NodeSelector, Owner, Reservation, Slot, is_live, now};
+use std::collections::BTreeSet;
 use std::ops::Range;
 use std::sync::Arc;
 use std::time::Duration;
@@ -19,7 +21,7 @@ pub(super) const CONCURRENT_READS_MAX: usize = 64;
 const CONCURRENT_CALLS_MAX: usize = 16;
 /// The memory of a selected name besides its text, and the copies that a query makes of it.
 pub(super) const NAME_BYTES: usize = 48;
-const NAME_COPIES: usize = 6;
+pub(super) const NAME_COPIES: usize = 6;
 
 /// Resolves the `from`, `to` and `last` parameters.
 pub(super) fn time_range(
@@ -71,6 +73,8 @@ pub(super) struct Scope {
     pub(super) unknown: Vec<String>,
     /// If set, peers are probed before they are read.
     pub(super) probes: Option<Probes>,
+    /// Whether to ignore the latest values of nodes whose history is off.
+    pub(super) stored_only: bool,
     owner: Owner,
     /// The caller's slot, and the memory of the names above.
     _held: Arc<(Slot, Reservation)>,
@@ -127,6 +131,7 @@ impl Scope {
             down,
             unknown,
             probes: None,
+            stored_only: false,
             owner,
             _held: Arc::new((slot, memory)),
         })
@@ -139,24 +144,39 @@ impl Scope {
 
     /// Returns the part of this scope that concerns one target.
     pub(super) fn only(&self, target: &str) -> Option<Scope> {
-        if self
-            .targets
-            .as_ref()
-            .is_some_and(|names| !names.iter().any(|name| name == target))
-        {
-            return None;
+        let scope = self.intersect([target.to_string()].into());
+        let is_empty = scope.targets.as_ref().is_some_and(Vec::is_empty);
+        (!is_empty).then_some(scope)
+    }
+
+    /// Returns the part of this scope that the `instance` matchers of the selectors allow.
+    pub(super) fn matching(&self, selectors: &[Selector]) -> Scope {
+        let lists = selectors.iter().map(|s| s.possible_values(INSTANCE));
+        match lists.collect::<Option<Vec<_>>>() {
+            Some(lists) => self.intersect(lists.into_iter().flatten().cloned().collect()),
+            // Any node may poll a target that matches a pattern.
+            None => self.clone(),
         }
+    }
+
+    fn intersect(&self, mut names: BTreeSet<String>) -> Scope {
+        if let Some(targets) = &self.targets {
+            let common = targets.iter().filter(|name| names.contains(*name));
+            names = common.cloned().collect();
+        }
+
         let mut scope = self.clone();
-        scope.targets = Some(vec![target.into()]);
-        scope.live.retain(|id| self.name(*id) == target);
-        scope.down.retain(|down| down.node == target);
-        let is_member = !scope.live.is_empty() || !scope.down.is_empty();
-        scope.unknown = if is_member {
-            Vec::new()
-        } else {
-            vec![target.into()]
-        };
-        Some(scope)
+        scope.targets = Some(names.iter().cloned().collect());
+        scope.live.retain(|id| names.contains(&self.name(*id)));
+        scope.down.retain(|down| names.contains(&down.node));
+        for id in &scope.live {
+            names.remove(&self.name(*id));
+        }
+        for down in &scope.down {
+            names.remove(&down.node);
+        }
+        scope.unknown = names.into_iter().collect();
+        scope
     }
 
     /// Fails if the scope has probes and they find that `id` is unreachable.

@@ -2,20 +2,19 @@
 
 use super::Queries;
 use super::events::{self, EVENTS_MAX};
-use super::gather::{Gathered, gather};
 use super::probes::{PROBE_TIMEOUT, Probes};
 use super::scope::{SECONDS_MAX, Scope, duration};
+use super::select::{Selected, Window, select};
 use crate::api::{SqlQuery, SqlResponse};
 use crate::peer::READ_TIMEOUT;
+use crate::timestamp;
 use parking_lot::Mutex;
 use peermon_api::history::{StoredEvents, StoredEventsQuery, UnansweredNode};
 use peermon_api::{Caller, Error, NodesQuery, list_nodes};
 use peermon_model::{Selector, Timestamp};
 use peermon_runtime::Slots;
 use peermon_storage::sql::{self, Scan, SeriesIter, SqlError, Tables};
-use peermon_storage::{RangeQuery, SeriesFilter};
 use std::collections::BTreeMap;
-use std::ops::Range;
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::runtime::Handle;
@@ -140,21 +139,23 @@ struct Reader {
 impl Reader {
     fn scan(self: &Arc<Self>, scan: Scan) -> Result<SeriesIter, String> {
         let Scan {
-            metric,
+            selector,
             node,
             range,
         } = scan;
-        let range = range.start..range.end.min(SECONDS_MAX);
+        let end_max = timestamp(SECONDS_MAX);
+        let samples = Window::raw(range.start..range.end.min(end_max));
 
         // Rollups give the series and their sizes cheaply, but only for whole hours.
-        let hours = range.start..range.end.saturating_add(3600).min(SECONDS_MAX);
-        let Some(summaries) = self.read(node.as_deref(), &metric, hours, SECONDS_MAX)? else {
+        let hours = range.start..(range.end + Duration::from_hours(1)).min(end_max);
+        let hours = Window::summaries(hours, SECONDS_MAX);
+        let Some(summaries) = self.read(node.as_deref(), selector.clone(), hours)? else {
             return Ok(Box::new(std::iter::empty()));
         };
         let buckets = summaries.series.values().flat_map(|data| &data.buckets);
         if buckets.map(|bucket| bucket.count as f64).sum::<f64>() <= SINGLE_READ_SAMPLES_MAX {
             drop(summaries);
-            let found = self.read(node.as_deref(), &metric, range, 0)?;
+            let found = self.read(node.as_deref(), selector, samples)?;
             return Ok(iterate(found));
         }
 
@@ -165,7 +166,7 @@ impl Reader {
         let memory = summaries.memory;
         let read_one = move |(node, metric): (String, String)| -> SeriesIter {
             let _memory = &memory;
-            match reader.read(Some(&node), &metric, range.clone(), 0) {
+            match reader.read(Some(&node), Selector::named(&metric), samples.clone()) {
                 Ok(mut found) => {
                     if let Some(found) = &mut found {
                         found.series.retain(|key, _| key.metric == metric);
@@ -182,30 +183,19 @@ impl Reader {
     fn read(
         &self,
         node: Option<&str>,
-        metric: &str,
-        range: Range<i64>,
-        step: i64,
-    ) -> Result<Option<Gathered>, String> {
+        selector: Selector,
+        window: Window,
+    ) -> Result<Option<Selected>, String> {
         let scope = node.map_or_else(|| Some(self.scope.clone()), |node| self.scope.only(node));
-        let pattern = metric.replace(|c: char| !c.is_alphanumeric() && !"._-/".contains(c), "*");
-        let (Some(scope), Ok(selector)) = (scope, pattern.parse::<Selector>()) else {
+        let Some(scope) = scope else {
             return Ok(None);
         };
 
-        let filter = SeriesFilter {
-            selectors: vec![selector],
-            ..SeriesFilter::default()
-        };
-        let query = RangeQuery {
-            filter,
-            range,
-            step,
-            totals: true,
-        };
         let (sender, receiver) = oneshot::channel();
         let deadline = self.deadline;
         self.runtime.spawn(async move {
-            if let Ok(result) = timeout_at(deadline, gather(&scope, query)).await {
+            let found = select(&scope, vec![selector], Some(window));
+            if let Ok(result) = timeout_at(deadline, found).await {
                 sender.send(result).ok();
             }
         });
@@ -229,8 +219,8 @@ impl Reader {
 }
 
 /// Returns the series of a read, which keep their reservation until the iterator is dropped.
-fn iterate(found: Option<Gathered>) -> SeriesIter {
-    let Some(Gathered { series, memory, .. }) = found else {
+fn iterate(found: Option<Selected>) -> SeriesIter {
+    let Some(Selected { series, memory, .. }) = found else {
         return Box::new(std::iter::empty());
     };
     Box::new(series.into_values().map(move |data| {

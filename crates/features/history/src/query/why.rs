@@ -1,8 +1,8 @@
 //! Collects the history that explains why a node is slow or has stopped.
 
-use super::gather::{Gathered, gather};
 use super::probes::{PROBE_TIMEOUT, Probes};
 use super::scope::{SECONDS_MAX, Scope};
+use super::select::{Selected, Window, select};
 use super::{Queries, events, processes};
 use crate::api::{Explanation, Period, ResourceReport, StoredProcessesQuery, WhyQuery};
 use crate::peer::READ_TIMEOUT;
@@ -10,12 +10,11 @@ use crate::recorder::{HEARTBEAT, MEMORY_TOTAL};
 use crate::why::saturation::{Metrics, SIGNALS, assess};
 use crate::why::summary::{Question, summarise};
 use crate::why::{Capacity, RECENT, consumers, outage};
-use crate::{builtin_selector, seconds, timestamp};
+use crate::{bucket_time, host_selector, seconds, timestamp, timestamps};
 use peermon_api::history::{HistorySource, StoredEvents, StoredEventsQuery};
 use peermon_api::{Caller, Error, find_node};
-use peermon_model::{Facts, NodeEntry, Timestamp};
+use peermon_model::{Facts, NodeEntry, Timestamp, names};
 use peermon_runtime::now;
-use peermon_storage::{RangeQuery, SeriesFilter};
 use peermon_timeseries::Bucket;
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Range;
@@ -44,6 +43,7 @@ pub(super) async fn serve(
         .as_ref()
         .map_or(name, |node| node.record.name.to_string());
     let mut scope = scope.only(&name).unwrap_or(scope);
+    scope.stored_only = true;
 
     scope.probes = Some(Probes::new(PROBE_TIMEOUT));
     let found = explain(&scope, &name, member.clone(), query.at).await?;
@@ -65,14 +65,14 @@ async fn explain(
     let present = seconds(now());
     let mut at = at.map_or(present, seconds).clamp(0, present);
     let is_now = present - at <= STEP;
-    let found = read(scope, &[HEARTBEAT], at - HOUR..at + HOUR, STEP).await?;
+    let found = read(scope, &[&HEARTBEAT.name], at - HOUR..at + HOUR, STEP).await?;
     let mut explanation = Explanation {
         node: name.into(),
         unanswered: found.unanswered.clone(),
         ..Explanation::default()
     };
     let heartbeats = with_earlier_heartbeat(scope, found, at).await?;
-    let newest = heartbeats.last().map(|bucket| bucket.time);
+    let newest = heartbeats.last().map(bucket_time).map(seconds);
     let facts = match member {
         Ok(node) => Some(&node.record.facts),
         Err(error) if newest.is_none() => return Err(error),
@@ -124,29 +124,25 @@ async fn read(
     metrics: &[&str],
     range: Range<i64>,
     step: i64,
-) -> Result<Gathered, Error> {
-    let query = RangeQuery {
-        filter: SeriesFilter {
-            selectors: metrics.iter().copied().map(builtin_selector).collect(),
-            ..SeriesFilter::default()
-        },
-        range: range.start.max(0)..range.end.max(0),
-        step,
-        totals: true,
-    };
-    gather(scope, query).await
+) -> Result<Selected, Error> {
+    let selectors = metrics.iter().copied().map(host_selector).collect();
+    let range = timestamps(range.start.max(0)..range.end.max(0));
+    let mut found = select(scope, selectors, Some(Window::summaries(range, step))).await?;
+    // An administrator can push a series with one of these names and other labels.
+    found.series.retain(|key, _| key.labels.is_empty());
+    Ok(found)
 }
 
 /// Returns the heartbeats in `found`. If none is from before `at`, the last earlier one is added.
 async fn with_earlier_heartbeat(
     scope: &Scope,
-    found: Gathered,
+    found: Selected,
     at: i64,
 ) -> Result<Vec<Bucket>, Error> {
-    let buckets = |found: Gathered| found.series.into_values().flat_map(|data| data.buckets);
+    let buckets = |found: Selected| found.series.into_values().flat_map(|data| data.buckets);
     let mut heartbeats: Vec<_> = buckets(found).collect();
     if heartbeats.first().is_none_or(|first| first.min > at as f64) {
-        let earlier = read(scope, &[HEARTBEAT], 0..at - HOUR, SECONDS_MAX + HOUR).await?;
+        let earlier = read(scope, &[&HEARTBEAT.name], 0..at - HOUR, SECONDS_MAX + HOUR).await?;
         heartbeats.extend(buckets(earlier));
     }
     heartbeats.sort_by_key(|bucket| bucket.time);
@@ -164,10 +160,9 @@ async fn read_metrics(scope: &Scope, time: i64) -> Result<Metrics, Error> {
 
     let mut metrics = Metrics::new();
     for (key, data) in coarse.series.into_iter().chain(fine.series) {
-        if key.labels.is_empty() {
-            let points = metrics.entry(key.metric).or_default();
-            points.extend(data.samples());
-        }
+        let name = names::short_name(&key.metric).to_string();
+        let points = data.samples().map(|(time, value)| (seconds(time), value));
+        metrics.entry(name).or_default().extend(points);
     }
     Ok(metrics)
 }
@@ -177,7 +172,7 @@ fn capacity(facts: Option<&Facts>, metrics: &Metrics) -> Capacity {
     let recorded = metrics.get(MEMORY_TOTAL).and_then(|points| points.last());
     let all = facts.into_iter().flat_map(Facts::iter);
     let bits: f64 = all
-        .filter(|fact| fact.kind.metric.name == "nic.{}.speed")
+        .filter(|fact| fact.kind.name == "nic.{}.speed")
         .filter_map(|fact| fact.value.number())
         .sum();
     Capacity {

@@ -6,7 +6,7 @@ use crate::{seconds, timestamp};
 use std::cmp::Reverse;
 use std::collections::BTreeMap;
 
-/// Times and values by metric, oldest first.
+/// Times and values by short metric name, oldest first. Times are Unix seconds.
 pub(crate) type Metrics = BTreeMap<String, Vec<(i64, f64)>>;
 
 /// A saturation must last this many seconds, unless it is of memory, which can fail at once.

@@ -170,7 +170,9 @@ fn cause(report: &ResourceReport, capacity: Capacity) -> String {
     }
 
     match report.resource {
-        Resource::Space => "`peermon history 'fs.*.used'` shows which one, and how fast it grew.",
+        Resource::Space => {
+            "`peermon history peermon_filesystem_used_ratio` shows which one, and how fast it grew."
+        }
         Resource::Network => "Traffic is not recorded by process; `peermon devices` lists links.",
         Resource::Hypervisor => "The cause is outside this virtual machine; check its host.",
         Resource::Disk => {

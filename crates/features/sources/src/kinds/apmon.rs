@@ -13,6 +13,7 @@ pub(crate) const KIND: Kind = Kind {
     name: "apmon",
     mode: Mode::Listen { port: 8884 },
     secrets: &["password"],
+    metrics: &["apmon.*"],
     build: |spec| Ok(Box::new(spec.options::<ApMon>()?)),
 };
 
@@ -65,7 +66,8 @@ fn read(env: &Env, mut xdr: Xdr<'_>, password: Option<&str>) -> Result<(), Strin
             5 => f64::from_be_bytes(xdr.bytes()?),
             code => return Err(format!("\"{name:.60}\" has the unknown type {code}")),
         };
-        let sample = Sample::gauge(["apmon.", name].concat(), Unit::None, value);
+        let mut sample = Sample::gauge(["apmon.", name].concat(), Unit::None, value);
+        sample.time = Some(peermon_runtime::now());
         env.push(sample.target(node).label("cluster", cluster))?;
     }
     Ok(())

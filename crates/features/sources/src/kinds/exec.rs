@@ -11,6 +11,7 @@ pub(crate) const KIND: Kind = Kind {
     name: "exec",
     mode: Mode::Poll,
     secrets: &[],
+    metrics: &[],
     build: |spec| Ok(Box::new(Exec(Command::new(spec)?))),
 };
 
@@ -31,6 +32,6 @@ impl Source for Exec {
         if !output.status.success() {
             return Err(failure(&output));
         }
-        exposition::push_all(env, &String::from_utf8_lossy(&output.stdout), |_| true)
+        exposition::push_all(env, &output.stdout)
     }
 }

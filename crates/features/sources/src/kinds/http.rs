@@ -21,6 +21,11 @@ pub(crate) const KIND: Kind = Kind {
     name: "http",
     mode: Mode::Poll,
     secrets: SECRETS,
+    metrics: &[
+        "check.certificate.remaining",
+        "check.duration",
+        "check.http.status",
+    ],
     build,
 };
 

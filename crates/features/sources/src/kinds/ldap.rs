@@ -16,6 +16,7 @@ pub(crate) const KIND: Kind = Kind {
     name: "ldap",
     mode: Mode::Poll,
     secrets: &["password"],
+    metrics: &["ldap.entries"],
     build,
 };
 
@@ -110,7 +111,8 @@ fn number(value: &str) -> Option<f64> {
     match value {
         "TRUE" => Some(1.0),
         "FALSE" => Some(0.0),
-        _ => value.parse().ok(),
+        // A name such as Nan is not a number.
+        _ => value.parse().ok().filter(|number: &f64| number.is_finite()),
     }
 }
 
@@ -131,7 +133,7 @@ mod tests {
         let ldif = "dn:: Y249w6k=\ncn: text\nMds-Cpu-Free: 7\nuserPassword: 1234\n\ndn: cn=b\n";
         assert_eq!(
             lines(&env.report(parse(ldif, &env))),
-            [r#"d ldap.Mds_Cpu_Free{dn="cn=é"} 7"#, "d ldap.entries 2"]
+            [r#"d ldap.Mds-Cpu-Free{dn="cn=é"} 7"#, "d ldap.entries 2"]
         );
     }
 

@@ -58,7 +58,7 @@ pub(crate) fn validate_stored(definition: SourceDefinition) -> Result<Spec, Stri
 
 fn complete(mut spec: Spec) -> Result<Spec, String> {
     let source = build(&spec)?;
-    spec.identify(source.host(), source.default_name())?;
+    spec.identify(&*source)?;
     Ok(spec)
 }
 

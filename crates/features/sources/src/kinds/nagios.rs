@@ -13,6 +13,7 @@ pub(crate) const KIND: Kind = Kind {
     name: "nagios",
     mode: Mode::Poll,
     secrets: &[],
+    metrics: &["nagios.*"],
     build,
 };
 
@@ -104,8 +105,11 @@ fn take_item(rest: &mut &str) -> Result<Option<Sample>, String> {
     if matches!(field, "" | "U") {
         return Ok(None);
     }
+    // `inf` and `nan` have no digit.
     let end = field.rfind(|c: char| c.is_ascii_digit());
-    let (number, unit) = field.split_at(end.ok_or_else(invalid)? + 1);
+    let letters = field.trim_start_matches(['+', '-']);
+    let end = end.map_or(field.len() - letters.len() + "inf".len(), |last| last + 1);
+    let (number, unit) = field.split_at_checked(end).ok_or_else(invalid)?;
     // Some plugins use the decimal comma of their locale.
     let value: f64 = number.replace(',', ".").parse().map_err(|_| invalid())?;
 
@@ -137,7 +141,7 @@ mod tests {
     #[tokio::test]
     async fn status_and_performance_data_are_read() {
         let script = "echo \"DISK WARNING | /=2KB;;;0; 'a b'=50% u=U bad=x\"; echo detail; \
-                      echo 'more | t=1,5ms'; echo n=7c; exit 1";
+                      echo 'more | t=1,5ms'; echo n=7c i=-infs; exit 1";
         let file = tempfile::NamedTempFile::new().expect("a file");
         std::fs::write(&file, script).expect("a writable file");
         let target = format!("sh {}", file.path().display());
@@ -146,6 +150,7 @@ mod tests {
         let expected = [
             r#"here nagios.bytes{check="d",item="/"} 2048"#,
             r#"here nagios.ratio{check="d",item="a b"} 0.5"#,
+            r#"here nagios.seconds{check="d",item="i"} -inf"#,
             r#"here nagios.seconds{check="d",item="t"} 0.0015"#,
             r#"here nagios.status{check="d"} 1"#,
             r#"here nagios.total{check="d",item="n"} 7"#,

@@ -1,13 +1,14 @@
-//! Receives StatsD datagrams, with the tags of DogStatsD.
+//! Receives StatsD datagrams, with the tags and packed values of DogStatsD.
 
+use crate::buffer::{Update, set_label};
 use crate::env::{DATAGRAM_BYTES_MAX, Env};
 use crate::sample::Sample;
 use crate::source::{Kind, Source};
 use crate::spec::{Mode, Spec};
 use async_trait::async_trait;
-use peermon_model::{Labels, Unit};
+use peermon_model::{Labels, Unit, labels_bytes};
 use serde::Deserialize;
-use std::collections::{HashMap, HashSet};
+use std::collections::{BTreeSet, HashMap, HashSet};
 use std::hash::BuildHasher;
 use std::time::Duration;
 use tokio::time::{Instant, MissedTickBehavior, interval_at};
@@ -16,6 +17,7 @@ pub(crate) const KIND: Kind = Kind {
     name: "statsd",
     mode: Mode::Listen { port: 8125 },
     secrets: &[],
+    metrics: &[],
     build,
 };
 
@@ -23,12 +25,19 @@ pub(crate) const KIND: Kind = Kind {
 const DEFAULT_PERIOD: Duration = Duration::from_secs(10);
 /// The values of all timers and sets that are kept in one period.
 const VALUES_MAX: usize = 1 << 20;
-/// Bounds the memory of a timer or set.
-const LINE_BYTES_MAX: usize = 1024;
+/// DogStatsD clients pack values into lines of up to this size.
+const LINE_BYTES_MAX: usize = 8 << 10;
 /// The memory for the names and tags of all timers and sets in one period.
 const KEYS_BYTES_MAX: usize = 16 << 20;
-/// The estimated memory of a tag, apart from its text.
-const TAG_BYTES: usize = 160;
+/// The gauges of a timer, each with its percentile. The mean has none.
+const STATISTICS: [(&str, Option<usize>); 4] = [
+    ("mean", None),
+    ("p50", Some(50)),
+    ("p95", Some(95)),
+    ("max", Some(100)),
+];
+/// An increment happens when it is sent.
+const INCREMENT: Update = Update::Add(Some(Duration::ZERO));
 
 #[derive(Deserialize)]
 #[serde(deny_unknown_fields)]
@@ -44,6 +53,16 @@ struct StatsD {
 }
 
 type Key = (String, Labels);
+
+/// `NAME:VALUES|TYPE|@RATE|#TAGS`.
+struct Line<'a> {
+    name: &'a str,
+    values: &'a str,
+    kind: &'a str,
+    /// The number of events that each value stands for.
+    weight: f64,
+    labels: Labels,
+}
 
 fn build(spec: &Spec) -> Result<Box<dyn Source>, String> {
     let Options {} = spec.options()?;
@@ -62,7 +81,7 @@ impl Source for StatsD {
         loop {
             tokio::select! {
                 received = env.receive(&socket, &mut buffer) => self.read(env, received?.0),
-                _ = periods.tick() => self.end_period(env).unwrap_or_else(|error| env.warn(error)),
+                _ = periods.tick() => self.end_period(env),
             }
         }
     }
@@ -70,83 +89,90 @@ impl Source for StatsD {
 
 impl StatsD {
     fn read(&mut self, env: &Env, datagram: &[u8]) {
-        for line in String::from_utf8_lossy(datagram).lines() {
-            if !line.is_empty() {
-                (self.read_line(env, line)).unwrap_or_else(|error| env.warn(error));
-            }
+        let lines = datagram.split(|byte| *byte == b'\n');
+        for line in lines.map(<[u8]>::trim_ascii_end).filter(|l| !l.is_empty()) {
+            (self.read_line(env, line)).unwrap_or_else(|error| env.warn(error));
         }
     }
 
-    fn read_line(&mut self, env: &Env, line: &str) -> Result<(), String> {
-        let invalid = || format!("invalid line \"{line:.60}\"; expected NAME:VALUE|TYPE");
-        let parts = line
-            .split_once(':')
-            .filter(|_| line.len() <= LINE_BYTES_MAX);
-        let (name, rest) = parts.ok_or_else(invalid)?;
-        let mut fields = rest.split('|');
-        let (text, kind) = fields.next().zip(fields.next()).ok_or_else(invalid)?;
-
-        let (mut weight, mut labels) = (1.0, Labels::new());
-        for field in fields {
-            if let Some(rate) = field.strip_prefix('@') {
-                let rate = rate.parse::<f64>().ok().filter(|r| *r > 0.0 && *r <= 1.0);
-                weight = rate.ok_or_else(invalid)?.recip();
-            } else if let Some(tags) = field.strip_prefix('#') {
-                let tags = tags.split(',').filter(|tag| !tag.is_empty());
-                let pairs = tags.map(|tag| tag.split_once(':').unwrap_or((tag, "true")));
-                labels.extend(pairs.map(|(name, value)| (name.into(), value.into())));
-            }
-        }
-        if kind == "s" {
-            self.reserve(env, self.sets.len(), name)?;
-            let key = (name.into(), labels);
-            if !self.sets.contains_key(&key) {
-                self.reserve_key(line, &key)?;
-            }
-            let set = self.sets.entry(key).or_default();
-            set.insert(set.hasher().hash_one(text));
-            return Ok(());
-        }
-
-        let value = text.parse::<f64>().ok().filter(|value| value.is_finite());
-        let value = value.ok_or_else(invalid)?;
-        let labelled = |labels, sample| Sample { labels, ..sample };
-        let (unit, value) = match kind {
-            "c" => {
-                return env.add(labelled(
-                    labels,
-                    Sample::counter(name, Unit::None, value * weight),
-                ));
-            }
-            "g" if text.starts_with(['+', '-']) => {
-                return env.add(labelled(labels, Sample::gauge(name, Unit::None, value)));
-            }
-            "g" => return env.push(labelled(labels, Sample::gauge(name, Unit::None, value))),
-            "ms" => (Unit::Seconds, value / 1e3),
-            "h" | "d" => (Unit::None, value),
-            _ => return Err(invalid()),
+    fn read_line(&mut self, env: &Env, text: &[u8]) -> Result<(), String> {
+        let invalid = || {
+            let text = String::from_utf8_lossy(text);
+            format!("invalid line \"{text:.60}\"; expected NAME:VALUE|TYPE")
         };
-
-        let count = Sample::counter([name, ".count"].concat(), Unit::Count, weight);
-        env.add(labelled(labels.clone(), count))?;
-        self.reserve(env, self.timers.len(), name)?;
-        let key = (name.into(), labels);
-        if !self.timers.contains_key(&key) {
-            self.reserve_key(line, &key)?;
+        let line = Line::parse(text).ok_or_else(invalid)?;
+        if line.kind == "s" {
+            return self.add_to_set(env, line);
         }
-        let timer = self.timers.entry(key);
-        timer.or_insert((unit, Vec::new())).1.push(value);
+
+        for text in line.values.split(':') {
+            let result = match (line.kind, text.parse::<f64>()) {
+                ("c", Ok(value)) => line.increment(env, "", Unit::None, value),
+                ("g", Ok(value)) => {
+                    let is_relative = text.starts_with(['+', '-']) && value.is_finite();
+                    let update = if is_relative {
+                        INCREMENT
+                    } else {
+                        Update::SetBase
+                    };
+                    env.update(line.gauge("", value), update)
+                }
+                ("ms", Ok(value)) if value.is_finite() => {
+                    self.add_to_timer(env, &line, Unit::Seconds, value / 1e3)
+                }
+                ("h" | "d", Ok(value)) if value.is_finite() => {
+                    self.add_to_timer(env, &line, Unit::None, value)
+                }
+                _ => Err(invalid()),
+            };
+            result.unwrap_or_else(|error| env.warn(error));
+        }
         Ok(())
     }
 
-    /// Counts one more value of a table that has `entries`.
-    fn reserve(&mut self, env: &Env, entries: usize, name: &str) -> Result<(), String> {
-        let limit = env.spec().series_max;
-        if entries >= limit {
-            return Err(format!(
-                "more than {limit} series, at {name:.60}; use fewer tag values or raise `series_max`"
-            ));
+    fn add_to_set(&mut self, env: &Env, line: Line<'_>) -> Result<(), String> {
+        let key = (line.name.into(), line.labels.clone());
+        if !self.sets.contains_key(&key) {
+            let size = Sample::gauge(line.name, Unit::Count, 0.0).labels(line.labels);
+            if !env.buffer().accepts(size) {
+                return Ok(());
+            }
+            self.reserve_key(env, self.sets.len(), &key)?;
         }
+        self.reserve_value()?;
+        let set = self.sets.entry(key).or_default();
+        set.insert(set.hasher().hash_one(line.values));
+        Ok(())
+    }
+
+    fn add_to_timer(
+        &mut self,
+        env: &Env,
+        line: &Line<'_>,
+        unit: Unit,
+        value: f64,
+    ) -> Result<(), String> {
+        line.increment(env, ".count", Unit::Count, 1.0)?;
+        // The other statistics are still right for a negative value.
+        (line.increment(env, ".sum", unit, value)).unwrap_or_else(|error| env.warn(error));
+
+        let key = (line.name.into(), line.labels.clone());
+        if !self.timers.contains_key(&key) {
+            let mut gauges = STATISTICS
+                .iter()
+                .map(|(name, _)| line.gauge(&format!(".{name}"), 0.0));
+            if !gauges.any(|sample| env.buffer().accepts(sample)) {
+                return Ok(());
+            }
+            self.reserve_key(env, self.timers.len(), &key)?;
+        }
+        self.reserve_value()?;
+        let (_, values) = self.timers.entry(key).or_insert((unit, Vec::new()));
+        values.push(value);
+        Ok(())
+    }
+
+    fn reserve_value(&mut self) -> Result<(), String> {
         if self.values >= VALUES_MAX {
             return Err(format!(
                 "more than {VALUES_MAX} timer and set values in one interval; sample them or \
@@ -157,9 +183,16 @@ impl StatsD {
         Ok(())
     }
 
-    /// Counts the memory of a new timer or set, which can be many times the size of its line.
-    fn reserve_key(&mut self, line: &str, (name, labels): &Key) -> Result<(), String> {
-        let bytes = self.keys_bytes + line.len() + labels.len() * TAG_BYTES;
+    /// Counts a new timer or set in a table that has `entries`.
+    fn reserve_key(&mut self, env: &Env, entries: usize, key: &Key) -> Result<(), String> {
+        let (name, labels) = key;
+        let limit = env.spec().series_max;
+        if entries >= limit {
+            return Err(format!(
+                "more than {limit} series, at {name:.60}; use `drop` or raise `series_max`"
+            ));
+        }
+        let bytes = self.keys_bytes + name.len() + labels_bytes(labels);
         if bytes > KEYS_BYTES_MAX {
             return Err(format!(
                 "timers and sets need more than {KEYS_BYTES_MAX} bytes, at {name:.60}; use fewer tags"
@@ -169,27 +202,71 @@ impl StatsD {
         Ok(())
     }
 
-    fn end_period(&mut self, env: &Env) -> Result<(), String> {
+    fn end_period(&mut self, env: &Env) {
         let StatsD { timers, sets, .. } = std::mem::take(self);
+        let push = |sample| env.push(sample).unwrap_or_else(|error| env.warn(error));
         for ((name, labels), (unit, mut values)) in timers {
             values.sort_unstable_by(f64::total_cmp);
-            let percentile = |percent: usize| values[(values.len() * percent).div_ceil(100) - 1];
-            for (suffix, value) in [
-                ("mean", values.iter().sum::<f64>() / values.len() as f64),
-                ("p50", percentile(50)),
-                ("p95", percentile(95)),
-                ("max", percentile(100)),
-            ] {
-                let sample = Sample::gauge(format!("{name}.{suffix}"), unit, value);
-                let labels = labels.clone();
-                env.push(Sample { labels, ..sample })
-                    .unwrap_or_else(|error| env.warn(error));
+            for (suffix, percentile) in STATISTICS {
+                let value = match percentile {
+                    Some(percent) => values[(values.len() * percent).div_ceil(100) - 1],
+                    None => values.iter().sum::<f64>() / values.len() as f64,
+                };
+                push(Sample::gauge(format!("{name}.{suffix}"), unit, value).labels(labels.clone()));
             }
         }
-        sets.into_iter().try_for_each(|((name, labels), set)| {
-            let sample = Sample::gauge(name, Unit::Count, set.len() as f64);
-            env.push(Sample { labels, ..sample })
-        })
+        for ((name, labels), set) in sets {
+            push(Sample::gauge(name, Unit::Count, set.len() as f64).labels(labels));
+        }
+    }
+}
+
+impl<'a> Line<'a> {
+    fn parse(text: &'a [u8]) -> Option<Line<'a>> {
+        let text = str::from_utf8(text).ok();
+        let (name, rest) = (text.filter(|text| text.len() <= LINE_BYTES_MAX))?.split_once(':')?;
+        let mut fields = rest.split('|');
+        let mut line = Line {
+            name,
+            values: fields.next()?,
+            kind: fields.next()?,
+            weight: 1.0,
+            labels: Labels::new(),
+        };
+
+        for field in fields {
+            if let Some(rate) = field.strip_prefix('@') {
+                let rate = rate.parse::<f64>().ok().filter(|r| *r > 0.0 && *r <= 1.0);
+                line.weight = rate?.recip();
+            } else if let Some(tags) = field.strip_prefix('#') {
+                line.add_tags(tags);
+            } else if let Some(container) = field.strip_prefix("c:") {
+                set_label(&mut line.labels, "container.id", container);
+            }
+        }
+        Some(line)
+    }
+
+    /// A tag can have several values. They are joined with commas, which no value can contain.
+    fn add_tags(&mut self, tags: &str) {
+        let tags = tags.split(',').filter(|tag| !tag.is_empty());
+        let pairs = tags.map(|tag| tag.split_once(':').unwrap_or((tag, "true")));
+        for (name, value) in BTreeSet::from_iter(pairs) {
+            let values = self.labels.entry(name.into()).or_default();
+            if !values.is_empty() {
+                values.push(',');
+            }
+            values.push_str(value);
+        }
+    }
+
+    fn gauge(&self, suffix: &str, value: f64) -> Sample {
+        Sample::gauge([self.name, suffix].concat(), Unit::None, value).labels(self.labels.clone())
+    }
+
+    fn increment(&self, env: &Env, suffix: &str, unit: Unit, value: f64) -> Result<(), String> {
+        let sample = Sample::counter([self.name, suffix].concat(), unit, value * self.weight);
+        env.update(sample.labels(self.labels.clone()), INCREMENT)
     }
 }
 
@@ -213,22 +290,69 @@ mod tests {
         );
         statsd.read(
             &env,
-            b"t:1000|ms\nt:3000|ms\nnothing\nx:1|q\nx:NaN|g\nx:1|c|@0",
+            b"t:1000|ms\nt:3000|ms\nnothing\nx:1|q\nx:NaN|c\nx:1|c|@0",
         );
-        let test = env.report(statsd.end_period(&env));
+        statsd.end_period(&env);
+        let test = env.report(Ok(()));
 
         let expected = [
             r#"here hits{new="true",page="a/b"} 5"#,
-            "here my_level 3",
+            "here my-level 3",
             "here t.count 2",
             "here t.max 3",
             "here t.mean 2",
             "here t.p50 1",
             "here t.p95 3",
+            "here t.sum 4",
             "here users 2",
         ];
         assert_eq!(lines(&test), expected);
         assert_eq!(test.warnings.len(), 4);
+    }
+
+    /// Returns the series after one period, and the warnings.
+    fn receive(definition: serde_json::Value, datagram: &str) -> (String, String) {
+        let (_, env) = source(definition);
+        let mut statsd = StatsD::default();
+        statsd.read(&env, datagram.as_bytes());
+        statsd.end_period(&env);
+        let test = env.report(Ok(()));
+        let series = lines(&test).join("; ").replace("here ", "");
+        (series, test.warnings.concat())
+    }
+
+    #[test]
+    fn lines_give_series_or_warnings() {
+        for (datagram, expected, warning) in [
+            ("a:1:2:3|c|@0.5", "a 12", ""),
+            (
+                "a:1:2:6|d",
+                "a.count 3; a.max 6; a.mean 3; a.p50 2; a.p95 6; a.sum 9",
+                "",
+            ),
+            ("a:x:y|s\na:x:z|s", "a 2", ""),
+            ("a:+Inf|g\nb:nan|g", "a inf; b NaN", ""),
+            ("a-b:1|c\na_b:2|c", "a-b 1; a_b 2", ""),
+            ("a:1|c|#k:y,k:x,k.:z", r#"a{k="x,y",k.="z"} 1"#, ""),
+            ("a:1|g|c:x", r#"a{container.id="x"} 1"#, ""),
+            ("a:1|c|#job:node", r#"a{exported_job="node"} 1"#, ""),
+            ("a:5:-1:1|c", "a 6", "cannot decrease"),
+            ("a:5|c\na:1|g", "a 5", "both a gauge and a counter"),
+            ("up:0|g\ncpu.busy:1|g\nsource.up:0|g", "", "reserved"),
+            ("port_up:0|g\nscrape_x:1|c\nganglia.x:1|g", "", "reserved"),
+        ] {
+            let (series, warnings) = receive(json!({"kind": "statsd"}), datagram);
+            assert_eq!(series, expected);
+            assert!(warnings.contains(warning), "{datagram}: {warnings}");
+            assert_eq!(warnings.is_empty(), warning.is_empty(), "{warnings}");
+        }
+    }
+
+    #[test]
+    fn dropped_timers_and_sets_do_not_count_towards_the_limit() {
+        let definition = json!({"kind": "statsd", "series_max": 2, "keep": ["c.max", "z"]});
+        let result = receive(definition, "a:1|h\nb:1|h\nc:1|h\nx:1|s\ny:1|s\nz:1|s");
+        assert_eq!(result, ("c.max 1; z 1".into(), String::new()));
     }
 
     #[test]

@@ -20,6 +20,7 @@ pub(crate) const KIND: Kind = Kind {
     name: "tcp",
     mode: Mode::Poll,
     secrets: &[],
+    metrics: &["check.certificate.remaining", "check.duration"],
     build,
 };
 

@@ -1,5 +1,6 @@
 //! Reads `*.prom` files, like the textfile collector of node_exporter.
 
+use crate::buffer::{Refusal, Update};
 use crate::env::Env;
 use crate::exposition;
 use crate::sample::Sample;
@@ -9,9 +10,7 @@ use async_trait::async_trait;
 use peermon_localfile::{Access, Directory};
 use peermon_model::{Unit, units};
 use serde::Deserialize;
-use std::collections::HashSet;
 use std::ffi::OsStr;
-use std::hash::BuildHasher;
 use std::io;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
@@ -21,6 +20,7 @@ pub(crate) const KIND: Kind = Kind {
     name: "textfile",
     mode: Mode::PollEachNode,
     secrets: &[],
+    metrics: &["textfile.age", "textfile.errors"],
     build,
 };
 
@@ -45,7 +45,7 @@ struct TextFiles {
 struct TextFile {
     name: String,
     /// The age and contents.
-    contents: io::Result<(Duration, String)>,
+    contents: io::Result<(Duration, Vec<u8>)>,
 }
 
 fn build(spec: &Spec) -> Result<Box<dyn Source>, String> {
@@ -73,10 +73,9 @@ impl Source for TextFiles {
         let files = reading.await;
         self.reading = None;
 
-        let mut seen = HashSet::new();
         for TextFile { name, contents } in files.map_err(|error| error.to_string())?? {
             let errors = match contents {
-                Ok((age, text)) => self.push_file(env, &name, age, &text, &mut seen)?,
+                Ok((age, text)) => self.push_file(env, &name, age, &text)?,
                 Err(error) => {
                     env.warn(format!("{name}: {error}"));
                     1
@@ -91,14 +90,7 @@ impl Source for TextFiles {
 
 impl TextFiles {
     /// Pushes the valid samples of one file, and returns the number of problems.
-    fn push_file(
-        &self,
-        env: &Env,
-        name: &str,
-        age: Duration,
-        text: &str,
-        seen: &mut HashSet<u64>,
-    ) -> Result<u32, String> {
+    fn push_file(&self, env: &Env, name: &str, age: Duration, text: &[u8]) -> Result<u32, String> {
         let sample = Sample::gauge("textfile.age", Unit::Seconds, age.as_secs_f64());
         env.push((sample.label("file", name)).help("Time since the file was written."))?;
         if age > self.max_age {
@@ -112,14 +104,11 @@ impl TextFiles {
         let mut errors = 0;
         for (line, sample) in exposition::samples(text) {
             let problem = match sample {
-                Ok(sample)
-                    if seen.insert(seen.hasher().hash_one((&sample.metric, &sample.labels))) =>
-                {
-                    env.push(sample)
-                        .map_err(|error| format!("{name}:{line}: {error}"))?;
-                    continue;
-                }
-                Ok(sample) => format!("{:.60} repeats an earlier series", sample.metric),
+                Ok(sample) => match env.record(sample, Update::Set) {
+                    Ok(()) => continue,
+                    Err(Refusal::Invalid(problem)) => problem,
+                    Err(Refusal::Full(error)) => return Err(format!("{name}:{line}: {error}")),
+                },
                 Err(problem) => problem,
             };
             env.warn(format!("{name}:{line}: {problem}"));
@@ -158,7 +147,7 @@ fn read_all(path: &Path, access: Access) -> Result<Vec<TextFile>, String> {
     Ok(files.collect())
 }
 
-fn read(directory: &Directory, name: &OsStr, budget: &mut u64) -> io::Result<(Duration, String)> {
+fn read(directory: &Directory, name: &OsStr, budget: &mut u64) -> io::Result<(Duration, Vec<u8>)> {
     let file = directory.file(name).map_err(io::Error::other)?;
     if file.metadata().len() > *budget {
         let message = format!("the files exceed {} MiB together", BYTES_MAX >> 20);
@@ -168,7 +157,7 @@ fn read(directory: &Directory, name: &OsStr, budget: &mut u64) -> io::Result<(Du
     let age = file.metadata().modified()?.elapsed().unwrap_or_default();
     let bytes = file.read(*budget).map_err(io::Error::other)?;
     *budget -= bytes.len() as u64;
-    Ok((age, String::from_utf8_lossy(&bytes).into()))
+    Ok((age, bytes))
 }
 
 #[cfg(test)]
@@ -225,7 +214,10 @@ mod tests {
     async fn repeated_series_affects_only_its_line() {
         let (lines, test) = check(&[("a.prom", 0, "a 1"), ("b.prom", 0, "a 2\nb 3")]).await;
         assert_eq!(lines, ["here a 1", "here b 3"]);
-        assert_eq!(test.warnings, ["b.prom:1: a repeats an earlier series"]);
+        assert_eq!(
+            test.warnings,
+            [r#"b.prom:1: skipped "a": it repeats an earlier series"#]
+        );
     }
 
     #[tokio::test]

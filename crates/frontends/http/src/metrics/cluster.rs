@@ -1,30 +1,41 @@
 //! Builds `/metrics/cluster`: the state and vitals of every known node.
 
-use super::name::{in_base_unit, instance_label, metric_name, sanitise};
-use super::{Families, Type};
+use super::text::{Format, Type, Writer};
 use peermon_api::{Error, FactValue, Local, NodeView, NodesQuery, State};
-use peermon_model::Registry;
-use std::collections::{HashMap, HashSet};
+use peermon_model::facts::FACTS;
+use peermon_model::{SeriesKey, names};
+use std::borrow::Cow;
+use std::collections::{BTreeMap, HashSet};
 
-/// Numeric facts to export, mostly the totals that dashboards divide vitals by.
-const FACTS: &[&str] = &[
-    "cpu.threads",
-    "cpu.cores",
-    "cpu.sockets",
-    "mem.total",
-    "swap.total",
-    "boot.time",
-];
+/// The start of the names of the metrics about membership.
+const MEMBERSHIP_PREFIX: &str = "peermon_node_";
 
-/// Collects the state of every node and the vitals of those that are up.
+/// Returns the state and numeric facts of every node, and the vitals of those that are up.
 ///
 /// Vitals of other nodes are omitted because Prometheus would record them as current.
-pub(crate) fn cluster(service: &dyn Local) -> Result<Families, Error> {
+pub(crate) fn cluster(service: &dyn Local, format: Format) -> Result<String, Error> {
+    let nodes = list_nodes(service)?;
     let mut families = Families::default();
-    let mut names = NameCache {
-        registry: service.registry(),
-        entries: HashMap::new(),
-    };
+    for node in &nodes {
+        add_membership(&mut families, node);
+        for fact in FACTS {
+            if let (Some(metric), Some(FactValue::Number(value))) =
+                (&fact.metric, node.facts.get(fact.name))
+            {
+                families.add(&metric.name, &metric.help, node, *value);
+            }
+        }
+        if is_up(node) {
+            add_vitals(&mut families, node);
+        }
+    }
+
+    let (text, collisions) = families.render(format);
+    super::report_collisions(service, &collisions);
+    Ok(text)
+}
+
+fn list_nodes(service: &dyn Local) -> Result<Vec<NodeView>, Error> {
     let mut nodes = service.nodes(&NodesQuery::default())?;
 
     // The default list hides nodes that have been down for long. Include them so that alerts keep
@@ -45,23 +56,7 @@ pub(crate) fn cluster(service: &dyn Local) -> Result<Families, Error> {
         down.into_iter()
             .filter(|node| !listed.contains(&node.id) && !up_names.contains(&node.name)),
     );
-
-    for node in &nodes {
-        let id = node.id.get(..8).unwrap_or(&node.id);
-        let node_labels = [("node", node.name.as_str()), ("id", id)];
-        add_membership(&mut families, node, node_labels);
-        for fact in FACTS {
-            if let Some(FactValue::Number(v)) = node.facts.get(*fact) {
-                names.add(&mut families, fact, node_labels, *v);
-            }
-        }
-        if is_up(node) {
-            for (vital, &value) in &node.vitals {
-                names.add(&mut families, vital, node_labels, value);
-            }
-        }
-    }
-    Ok(families)
+    Ok(nodes)
 }
 
 /// Returns whether a node is up. Suspect nodes usually recover, so counting them as down would make
@@ -70,64 +65,43 @@ fn is_up(node: &NodeView) -> bool {
     matches!(node.state, State::Alive | State::Suspect)
 }
 
-fn add_membership(families: &mut Families, node: &NodeView, node_labels: [(&str, &str); 2]) {
-    let [name, id] = node_labels;
-    let as_number = |b: bool| f64::from(u8::from(b));
-    families.add(
-        "peermon_node_up",
-        Type::Gauge,
-        "Whether the node is alive or suspect, rather than stale, down or left.",
-        &node_labels,
-        as_number(is_up(node)),
-    );
-    for s in State::ALL {
-        let labels = [name, id, ("state", s.name())];
-        families.add(
-            "peermon_node_state",
-            Type::Gauge,
-            "1 for the state the node is in, 0 for the others.",
-            &labels,
-            as_number(s == node.state),
-        );
+fn add_membership<'a>(families: &mut Families<'a>, node: &'a NodeView) {
+    let help = "Whether the node is alive or suspect, rather than stale, down or left.";
+    families.add("peermon_node_up", help, node, is_up(node).into());
+    for state in State::ALL {
+        let help = "1 for the state the node is in, 0 for the others.";
+        let value = f64::from(state == node.state);
+        families.add("peermon_node_state", help, node, value).labels =
+            vec![("state", state.name())];
     }
-    families.add(
-        "peermon_node_state_seconds",
-        Type::Gauge,
-        "Time since the node's last state change.",
-        &node_labels,
-        node.state_seconds,
-    );
+
+    let help = "Time since the node's last state change.";
+    families.add("peermon_node_state_seconds", help, node, node.state_seconds);
+    let help = "Incarnation number of the node.";
     families.add(
         "peermon_node_incarnation",
-        Type::Gauge,
-        "Incarnation number of the node.",
-        &node_labels,
-        f64::from(node.incarnation),
+        help,
+        node,
+        node.incarnation.into(),
     );
+    let help = "Publishing period of the node.";
     families.add(
         "peermon_node_period_seconds",
-        Type::Gauge,
-        "Publishing period of the node.",
-        &node_labels,
+        help,
+        node,
         node.period_seconds,
     );
     if let Some(age) = node.age_seconds {
-        families.add(
-            "peermon_node_age_seconds",
-            Type::Gauge,
-            "Age of the node's vitals.",
-            &node_labels,
-            age,
-        );
+        let help = "Age of the node's vitals.";
+        families.add("peermon_node_age_seconds", help, node, age);
     }
 
     let text = |fact: &str| match node.facts.get(fact) {
         Some(FactValue::Text(t)) => t.as_str(),
         Some(FactValue::Number(_)) | None => "",
     };
-    let labels = [
-        name,
-        id,
+    let help = "Address, system and version of the node.";
+    families.add("peermon_node_info", help, node, 1.0).labels = vec![
         ("address", node.addresses.first().map_or("", String::as_str)),
         ("os", text("os.name")),
         ("kernel", text("os.kernel")),
@@ -135,85 +109,100 @@ fn add_membership(families: &mut Families, node: &NodeView, node_labels: [(&str,
         ("version", text("peermon.version")),
         ("source", text("source")),
     ];
-    families.add(
-        "peermon_node_info",
-        Type::Gauge,
-        "Address, system and version of the node.",
-        &labels,
-        1.0,
-    );
 }
 
-/// Caches Prometheus names, because resolving one may scan the entire registry.
-struct NameCache<'a> {
-    registry: &'a Registry,
-    entries: HashMap<String, ExportedMetric>,
+fn add_vitals<'a>(families: &mut Families<'a>, node: &'a NodeView) {
+    for (name, &value) in &node.vitals {
+        if let Some(vital) = peermon_model::vitals::find(name) {
+            families.add(&vital.metric.name, &vital.metric.help, node, value);
+            continue;
+        }
+
+        // Each node names its own custom vitals, and must not imitate the other series.
+        let escaped = peermon_model::Escaping::Underscores.metric_name(name);
+        let is_taken = escaped.starts_with(MEMBERSHIP_PREFIX)
+            || escaped.starts_with("exported_")
+            || escaped == names::UP
+            || names::short_name(&escaped) != escaped;
+        let name = match is_taken {
+            true => Cow::Owned(format!("exported_{name}")),
+            false => Cow::Borrowed(name.as_str()),
+        };
+        let help = "Custom vital defined in the node's configuration.";
+        families.add_named(name, help, node, value);
+    }
 }
 
-struct ExportedMetric {
-    name: String,
-    help: String,
-    /// Name and value of the instance label.
-    instance: Option<(String, String)>,
-    metric: Option<&'static peermon_model::Metric>,
+/// Gauges by name.
+#[derive(Default)]
+struct Families<'a>(BTreeMap<Cow<'a, str>, Family<'a>>);
+
+struct Family<'a> {
+    help: &'static str,
+    samples: Vec<Sample<'a>>,
 }
 
-impl NameCache<'_> {
+struct Sample<'a> {
+    node: &'a NodeView,
+    /// The labels besides `node` and `id`.
+    labels: Vec<(&'static str, &'a str)>,
+    value: f64,
+}
+
+impl<'a> Families<'a> {
     fn add(
         &mut self,
-        families: &mut Families,
-        full_name: &str,
-        node_labels: [(&str, &str); 2],
+        name: &'static str,
+        help: &'static str,
+        node: &'a NodeView,
         value: f64,
-    ) {
-        if !self.entries.contains_key(full_name) {
-            self.entries
-                .insert(full_name.to_string(), self.resolve(full_name));
-        }
-        let entry = &self.entries[full_name];
-        let value = entry
-            .metric
-            .map_or(value, |metric| in_base_unit(metric, value));
-        match &entry.instance {
-            None => families.add(&entry.name, Type::Gauge, &entry.help, &node_labels, value),
-            Some((label, instance)) => families.add(
-                &entry.name,
-                Type::Gauge,
-                &entry.help,
-                &[node_labels[0], node_labels[1], (label, instance)],
-                value,
-            ),
-        }
+    ) -> &mut Sample<'a> {
+        self.add_named(name.into(), help, node, value)
     }
 
-    fn resolve(&self, full_name: &str) -> ExportedMetric {
-        match self.registry.resolve(full_name) {
-            Some((metric, instance)) => {
-                // Avoid node_exporter names, which dashboards would attribute to the scraped host.
-                let unaliased = peermon_model::Metric {
-                    prometheus: None,
-                    ..metric.clone()
-                };
-                let name = metric_name(&unaliased);
-                // Vitals are instantaneous values, so they are always exported as gauges.
-                let name = name.strip_suffix("_total").unwrap_or(&name).to_string();
-                let label = match instance_label(&unaliased) {
-                    l if matches!(l.as_str(), "node" | "id") => format!("of_{l}"),
-                    l => l,
-                };
-                ExportedMetric {
-                    name,
-                    help: metric.help.to_string(),
-                    instance: instance.map(|i| (label, i.to_string())),
-                    metric: Some(metric),
-                }
+    fn add_named(
+        &mut self,
+        name: Cow<'a, str>,
+        help: &'static str,
+        node: &'a NodeView,
+        value: f64,
+    ) -> &mut Sample<'a> {
+        let family = self.0.entry(name).or_insert(Family {
+            help,
+            samples: Vec::new(),
+        });
+        let index = family.samples.len();
+        family.samples.push(Sample {
+            node,
+            labels: Vec::new(),
+            value,
+        });
+        &mut family.samples[index]
+    }
+
+    /// Returns the text, and a description of each collision.
+    fn render(&self, format: Format) -> (String, Vec<String>) {
+        let keys = self.0.keys().map(|name| SeriesKey::new("", name.as_ref()));
+        let keys: Vec<_> = keys.collect();
+        let escaped = format.escaping.apply(&Vec::from_iter(&keys));
+        let mut collisions: Vec<_> = escaped.collisions.iter().map(ToString::to_string).collect();
+
+        let mut writer = Writer::new(format);
+        let mut written = HashSet::new();
+        for (key, (original, family)) in escaped.keys.iter().zip(&self.0) {
+            let name = &key.metric;
+            if !written.insert(name) {
+                collisions.push(format!("{original:?} is omitted because {name} exists"));
+                continue;
             }
-            None => ExportedMetric {
-                name: format!("peermon_custom_{}", sanitise(full_name)),
-                help: "Custom vital defined in the node's configuration.".to_string(),
-                instance: None,
-                metric: None,
-            },
+            writer.family(name, Type::Gauge, family.help);
+            for sample in &family.samples {
+                let id = sample.node.id.get(..8).unwrap_or(&sample.node.id);
+                let node = [("node", sample.node.name.as_str()), ("id", id)];
+                let labels = node.into_iter().chain(sample.labels.iter().copied());
+                writer.sample(name, labels, sample.value);
+            }
         }
+        (writer.finish(), collisions)
     }
 }

@@ -1,317 +1,309 @@
-//! Builds `/metrics`: the metrics of the local host and daemon.
+//! Builds `/metrics`: the latest sample of every series on this node.
 
-use super::name::{in_base_unit, instance_label, metric_name, type_of};
-use super::published::add_published;
-use super::{Families, Type};
-use peermon_api::{Error, FactValue, Local, NodeView, State, Status};
-use peermon_model::{Sample, Samples};
-use std::collections::BTreeMap;
-use std::time::{Duration, UNIX_EPOCH};
+use super::text::{Format, Type, Writer, counter_family};
+use peermon_api::Local;
+use peermon_model::names::{INSTANCE, JOB, NODE_JOB, UP};
+use peermon_model::{Kind, Point, ProducerKind, SeriesId, SeriesKey};
+use std::borrow::Cow;
+use std::time::UNIX_EPOCH;
 
-/// Collects the host's samples and identity, the daemon's status, and the `http` counters.
-pub(crate) fn node(
-    service: &dyn Local,
-    http: &BTreeMap<&'static str, u64>,
-) -> Result<Families, Error> {
-    let mut families = Families::default();
-    let status = service.status()?;
-    if let Some((samples, age)) = service.samples() {
-        add_host(&mut families, &samples, age);
-    }
-    // A listen-only node is absent from its own table.
-    if let Ok(local) = service.node(&status.id) {
-        add_identity(&mut families, &local);
-    }
-    add_time(&mut families);
-    add_daemon(&mut families, &status, service);
-    add_http(&mut families, http);
-    add_published(&mut families, &status.name, &service.published());
-    Ok(families)
+/// Returns the response, and reports any names that collide in `format`.
+pub(crate) fn node(service: &dyn Local, format: Format) -> String {
+    let points = service.latest();
+    let help = |series| service.help(series).unwrap_or_default();
+    let (text, collisions) = render(&points, format, help);
+    super::report_collisions(service, &collisions);
+    text
 }
 
-fn add_host(families: &mut Families, samples: &Samples, age: Duration) {
-    for sample in &samples.list {
-        add_sample(families, sample);
-    }
-    families.add(
-        "peermon_samples_age_seconds",
-        Type::Gauge,
-        "Age of this host's samples.",
-        &[],
-        age.as_secs_f64(),
-    );
-    for report in &samples.reports {
-        let label = [("collector", report.collector)];
-        let help = "Duration of the collector's last run.";
-        families.add(
-            "node_scrape_collector_duration_seconds",
-            Type::Gauge,
-            help,
-            &label,
-            report.duration.as_secs_f64(),
-        );
-        let success = f64::from(u8::from(report.failure.is_none()));
-        families.add(
-            "node_scrape_collector_success",
-            Type::Gauge,
-            "Whether a collector succeeded in its last run.",
-            &label,
-            success,
-        );
-    }
+/// A sample under its escaped name.
+struct Row<'a> {
+    key: &'a SeriesKey,
+    point: &'a Point,
 }
 
-fn add_sample(families: &mut Families, sample: &Sample) {
-    let metric = &*sample.metric;
-    let instance_name = instance_label(metric);
-    let mut labels: Vec<(&str, &str)> = Vec::new();
-    let has_instance_labels = metric
-        .prometheus
-        .is_some_and(|p| p.instance_label.is_empty())
-        && sample.labels.is_some();
-    if let Some(i) = &sample.instance
-        && !has_instance_labels
-    {
-        labels.push((&instance_name, i));
-    }
-    if let Some(p) = metric.prometheus {
-        labels.extend(p.labels);
-    }
-    if let Some(extra) = &sample.labels {
-        labels.extend(extra.iter().map(|(n, v)| (*n, v.as_str())));
-    }
-    families.add(
-        &metric_name(metric),
-        type_of(metric),
-        &metric.help,
-        &labels,
-        in_base_unit(metric, sample.value),
-    );
-}
+/// Returns the text, and a description of each collision.
+fn render(
+    points: &[Point],
+    format: Format,
+    help: impl Fn(SeriesId) -> Cow<'static, str>,
+) -> (String, Vec<String>) {
+    // A scraper records this node's `up` itself. A second one would hide its first failure.
+    let is_own_up = |point: &&Point| is_built_in(point) && point.series.key.metric == UP;
+    let node = points.iter().find(is_own_up);
+    let node = node.map_or("", |up| &up.series.key.target);
+    let points = || points.iter().filter(|point| !is_own_up(point));
 
-/// Adds the wall-clock time. It is read during the scrape because a cached sample would look like
-/// clock skew.
-fn add_time(families: &mut Families) {
-    if let Ok(time) = UNIX_EPOCH.elapsed() {
-        let help = "System time in seconds since the Unix epoch.";
-        families.add(
-            "node_time_seconds",
-            Type::Gauge,
-            help,
-            &[],
-            time.as_secs_f64(),
-        );
-    }
-}
+    let keys: Vec<_> = points().map(|point| &point.series.key).collect();
+    let escaped = format.escaping.apply(&keys);
+    let mut collisions: Vec<_> = escaped.collisions.iter().map(ToString::to_string).collect();
 
-/// Derives identity metrics from facts if no collector provided them, as when replaying a trace.
-fn add_identity(families: &mut Families, local: &NodeView) {
-    let text = |name: &str| match local.facts.get(name) {
-        Some(FactValue::Text(t)) => t.as_str(),
-        Some(FactValue::Number(_)) | None => "",
-    };
-    if !families.contains("node_uname_info") {
-        let labels = [
-            ("domainname", "(none)"),
-            ("machine", text("os.arch")),
-            ("nodename", text("host.name")),
-            ("release", text("os.kernel")),
-            ("sysname", "Linux"),
-            ("version", ""),
-        ];
-        families.add(
-            "node_uname_info",
-            Type::Gauge,
-            "System information from uname.",
-            &labels,
-            1.0,
-        );
-    }
-    if !families.contains("node_os_info") && !text("os.name").is_empty() {
-        let labels = [("pretty_name", text("os.name"))];
-        families.add(
-            "node_os_info",
-            Type::Gauge,
-            "The operating system's name and version.",
-            &labels,
-            1.0,
-        );
-    }
-    if let Some(FactValue::Number(boot)) = local.facts.get("boot.time")
-        && !families.contains("node_boot_time_seconds")
-    {
-        families.add(
-            "node_boot_time_seconds",
-            Type::Gauge,
-            "Boot time in seconds since the Unix epoch.",
-            &[],
-            *boot,
-        );
-    }
-}
-
-fn add_daemon(families: &mut Families, status: &Status, service: &dyn Local) {
-    let build = [("version", status.version.as_str())];
-    families.add(
-        "peermon_build_info",
-        Type::Gauge,
-        "The daemon's version.",
-        &build,
-        1.0,
-    );
-
-    let mut gauge = |name: &str, help: &str, value: Option<f64>| {
-        if let Some(v) = value {
-            families.add(name, Type::Gauge, help, &[], v);
+    let rows = escaped.keys.iter().zip(points());
+    let mut rows: Vec<_> = rows.map(|(key, point)| Row { key, point }).collect();
+    rows.sort_by(|a, b| a.order().cmp(&b.order()));
+    // A name can already look like an escaped one, and a duplicate would fail the whole scrape.
+    rows.dedup_by(|later, first| {
+        let is_duplicate = later.key == first.key;
+        if is_duplicate {
+            let (omitted, kept) = (&later.point.series.key, &first.point.series.key);
+            collisions.push(format!(
+                "{omitted} is omitted because it is escaped like {kept}"
+            ));
         }
-    };
-    gauge(
-        "peermon_daemon_uptime_seconds",
-        "Time since the daemon started.",
-        Some(status.uptime_seconds),
-    );
-    gauge(
-        "peermon_daemon_incarnation",
-        "Incarnation number of this node.",
-        Some(f64::from(status.incarnation)),
-    );
-    gauge(
-        "peermon_daemon_period_seconds",
-        "Publishing period of this node.",
-        Some(status.period_seconds),
-    );
-    gauge(
-        "peermon_daemon_cpu_ratio",
-        "CPU usage of the daemon since the last round, as a fraction of one core.",
-        status.cpu_ratio,
-    );
-    gauge(
-        "peermon_daemon_resident_memory_bytes",
-        "The daemon's resident memory.",
-        status.resident_bytes.map(|b| b as f64),
-    );
-    gauge(
-        "peermon_daemon_links",
-        "Number of direct gossip peers.",
-        Some(status.links.len() as f64),
-    );
-    gauge(
-        "peermon_daemon_seeds_waiting",
-        "Number of seed addresses that have not responded yet.",
-        Some(status.seeds_waiting.len() as f64),
-    );
-    let locked = f64::from(u8::from(status.clock_locked));
-    gauge(
-        "peermon_daemon_clock_locked",
-        "Whether the cluster clock is synchronised with the peers.",
-        Some(locked),
-    );
-    gauge(
-        "peermon_daemon_clock_error_seconds",
-        "Offset from the median of the peers' cluster clocks.",
-        Some(status.clock_error_seconds),
-    );
-    gauge(
-        "peermon_daemon_age_mean_seconds",
-        "Mean age of the alive nodes' vitals.",
-        status.age_mean_seconds,
-    );
-    gauge(
-        "peermon_daemon_age_max_seconds",
-        "Maximum age of the alive nodes' vitals.",
-        status.age_max_seconds,
-    );
+        is_duplicate
+    });
 
-    for state in State::ALL.map(State::name) {
-        let count = status.nodes.get(state).copied().unwrap_or(0);
-        families.add(
-            "peermon_daemon_nodes",
-            Type::Gauge,
-            "Number of known nodes, by state.",
-            &[("state", state)],
-            count as f64,
-        );
+    let families = rows.chunk_by(|a, b| a.key.metric == b.key.metric);
+    let families: Vec<_> = families.map(Family::new).collect();
+    let mut writer = Writer::new(format);
+    for family in &families {
+        let kind = match format.is_openmetrics() {
+            true => family.openmetrics_type(&families),
+            false => Some(family.kind),
+        };
+        if let Some(kind) = kind {
+            writer.family(family.name, kind, &help(family.owner.series.id));
+        }
+        for row in family.rows {
+            writer.sample(family.name, row.labels(node), row.value());
+        }
     }
-    for link in &status.links {
-        if let Some(rtt) = link.rtt_seconds {
-            let labels = [
-                ("peer", link.name.as_str()),
-                ("address", link.address.as_str()),
-                ("role", link.role.as_str()),
-            ];
-            families.add(
-                "peermon_daemon_link_rtt_seconds",
-                Type::Gauge,
-                "Round-trip time to a peer.",
-                &labels,
-                rtt,
-            );
+    (writer.finish(), collisions)
+}
+
+impl Row<'_> {
+    /// Sorts by name. Of two equal keys, the one that needed no escaping is first.
+    fn order(&self) -> (&str, &SeriesKey, bool) {
+        let is_escaped = !std::ptr::eq(self.key, &raw const self.point.series.key);
+        (&self.key.metric, self.key, is_escaped)
+    }
+
+    /// Lists the labels, except the `instance` and `job` that a scraper of `node` adds itself.
+    fn labels(&self, node: &str) -> impl Iterator<Item = (&str, &str)> {
+        let is_local = self.key.target == node || is_built_in(self.point);
+        let instance = (!is_local).then_some((INSTANCE, self.key.target.as_str()));
+        let job = (!is_local && !self.key.labels.contains_key(JOB)).then_some((JOB, NODE_JOB));
+        let own = self.key.labels.iter();
+        let own = own.map(|(name, value)| (name.as_str(), value.as_str()));
+        instance.into_iter().chain(job).chain(own)
+    }
+
+    fn value(&self) -> f64 {
+        // Samples have no timestamps here, so an earlier reading would look like clock skew.
+        if is_built_in(self.point) && self.point.series.key.metric == "node_time_seconds" {
+            return UNIX_EPOCH.elapsed().unwrap_or_default().as_secs_f64();
+        }
+        self.point.value
+    }
+}
+
+/// The samples that share a name.
+struct Family<'a> {
+    name: &'a str,
+    rows: &'a [Row<'a>],
+    /// The series that provides the help text: peermon's own, if there is one.
+    owner: &'a Point,
+    kind: Type,
+}
+
+impl<'a> Family<'a> {
+    fn new(rows: &'a [Row<'a>]) -> Self {
+        let points = || rows.iter().map(|row| row.point);
+        let owner = points().find(|point| is_built_in(point));
+        let owner = owner.unwrap_or(rows[0].point);
+
+        let is_mixed = points().any(|point| point.series.kind != owner.series.kind);
+        let kind = match owner.series.kind {
+            _ if is_mixed && !is_built_in(owner) => Type::Untyped,
+            Kind::Counter => Type::Counter,
+            Kind::Gauge => Type::Gauge,
+        };
+        Family {
+            name: &rows[0].key.metric,
+            rows,
+            owner,
+            kind,
         }
     }
 
-    let counters: Vec<_> = status
-        .counters
-        .iter()
-        .map(|(counter, &value)| (counter_name(counter), counter, value))
-        .collect();
-    for (name, counter, value) in counters {
-        // The size of the history can decrease, so it is a gauge.
-        if let Some(key) = counter
-            .strip_prefix("history.")
-            .filter(|w| matches!(*w, "rows" | "bytes"))
-        {
-            let help = format!(
-                "{} stored in the in-memory history.",
-                if key == "rows" { "Rows" } else { "Bytes" }
-            );
-            families.add(
-                &format!("peermon_history_{key}"),
-                Type::Gauge,
-                &help,
-                &[],
-                value as f64,
-            );
-            continue;
-        }
+    /// Returns the type to declare in OpenMetrics, or `None` if the name is already declared.
+    ///
+    /// OpenMetrics declares the counter `x_total` as `x`, which may be another family's name. The
+    /// counter then gives up its type, unless it is peermon's own.
+    fn openmetrics_type(&self, families: &[Family<'_>]) -> Option<Type> {
+        let find = |name: &str| {
+            let index = families.binary_search_by(|family| family.name.cmp(name));
+            index.ok().map(|index| &families[index])
+        };
+        let prevails = |counter: &Family<'_>, other: &Family<'_>| {
+            counter.kind == Type::Counter && is_built_in(counter.owner) && !is_built_in(other.owner)
+        };
 
-        // A collector may already have reported this counter.
-        if !families.contains(&name) {
-            let help = match service.registry().find(counter) {
-                Some(metric) => metric.help.to_string(),
-                None => format!("Value of the daemon's {counter} counter."),
+        let counter = find(&format!("{}_total", self.name));
+        if counter.is_some_and(|counter| prevails(counter, self)) {
+            return None;
+        }
+        match counter_family(self.name).and_then(find) {
+            Some(other) if self.kind == Type::Counter && !prevails(self, other) => {
+                Some(Type::Untyped)
+            }
+            _ => Some(self.kind),
+        }
+    }
+}
+
+fn is_built_in(point: &Point) -> bool {
+    let kind = point.series.producer_kind();
+    kind.is_some_and(ProducerKind::is_built_in)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use Kind::{Counter, Gauge};
+    use ProducerKind::{Daemon, Host, Source, User};
+    use peermon_model::{Producer, Series, Timestamp, Unit};
+
+    type Definition<'a> = (ProducerKind, Kind, &'a str, &'a [(&'a str, &'a str)], f64);
+
+    /// Renders series on the node `n1`, and compares the lines. The help text names the producer.
+    /// Returns the collisions.
+    fn check(accept: &str, series: &[Definition<'_>], expected: &[&str]) -> Vec<String> {
+        let up: Definition<'_> = (Daemon, Gauge, UP, &[], 1.0);
+        let mut points = Vec::new();
+        for (id, &(producer, kind, name, labels, value)) in (0..).zip(series.iter().chain([&up])) {
+            let mut key = SeriesKey::new("n1", name);
+            for &(label, value) in labels {
+                match label {
+                    INSTANCE => key.target = value.into(),
+                    _ => key = key.with_label(label, value),
+                }
+            }
+            let producer = Producer {
+                kind: producer,
+                name: "".into(),
+                series_max: 0,
             };
-            families.add(&name, Type::Counter, &help, &[], value as f64);
+            let series = Series {
+                id: SeriesId(id),
+                key,
+                unit: Unit::None,
+                kind,
+                producer: Some(producer),
+            };
+            points.push(Point {
+                series: series.into(),
+                time: Timestamp(0),
+                value,
+            });
         }
+
+        let help = |id: SeriesId| match series[id.0 as usize].0 {
+            Host => "A\\b\n\"c\"".into(),
+            Source => " \r".into(),
+            other => format!("{other:?}").into(),
+        };
+        let (text, collisions) = render(&points, Format::negotiate(accept), help);
+        assert_eq!(text.lines().collect::<Vec<_>>(), expected);
+        collisions
     }
-}
 
-/// Converts a name such as `gossip.dropped.replayed` to `peermon_gossip_dropped_replayed_total`.
-fn counter_name(counter: &str) -> String {
-    let name = super::name::sanitise(counter);
-    let name = name.strip_prefix("peermon_").unwrap_or(&name);
-    let name = name.strip_suffix("_total").unwrap_or(name);
-    format!("peermon_{name}_total")
-}
+    #[test]
+    fn only_other_targets_and_sources_have_instance_and_job() {
+        check(
+            "",
+            &[
+                (Source, Gauge, UP, &[(INSTANCE, "db"), (JOB, "sql")], 0.0),
+                (Source, Gauge, "x", &[(JOB, "app")], f64::NAN),
+                (User, Gauge, "x", &[(INSTANCE, "pdu")], f64::NEG_INFINITY),
+                (User, Gauge, "x", &[("l", "a\\b\n\"é\"")], 1e300),
+            ],
+            &[
+                "# TYPE up gauge",
+                r#"up{instance="db",job="sql"} 0"#,
+                "# TYPE x gauge",
+                r#"x{job="app"} NaN"#,
+                r#"x{l="a\\b\n\"é\""} 1e300"#,
+                r#"x{instance="pdu",job="node"} -Inf"#,
+            ],
+        );
+    }
 
-fn add_http(families: &mut Families, http: &BTreeMap<&'static str, u64>) {
-    for (&key, &count) in http {
-        if key == "requests" {
-            families.add(
-                "peermon_http_requests_total",
-                Type::Counter,
-                "HTTP requests received.",
-                &[],
-                count as f64,
-            );
-        } else {
-            let help = "HTTP requests and connections refused, by reason.";
-            families.add(
-                "peermon_http_refused_total",
-                Type::Counter,
-                help,
-                &[("reason", key)],
-                count as f64,
-            );
-        }
+    #[test]
+    fn other_producers_cannot_change_the_families_of_the_host() {
+        let series: &[Definition<'_>] = &[
+            (User, Gauge, "h", &[], 1.0),
+            (User, Gauge, "h_total", &[], 2.0),
+            (Host, Counter, "h_total", &[("cpu", "0")], 3.0),
+        ];
+        let samples = ["h_total 2", r#"h_total{cpu="0"} 3"#];
+        let text = [
+            "# HELP h User",
+            "# TYPE h gauge",
+            "h 1",
+            r#"# HELP h_total A\\b\n"c""#,
+            "# TYPE h_total counter",
+        ];
+        check("", series, &[&text[..], &samples].concat());
+
+        let openmetrics = ["h 1", r#"# HELP h A\\b\n\"c\""#, "# TYPE h counter"];
+        let expected = [&openmetrics[..], &samples, &["# EOF"]].concat();
+        check("application/openmetrics-text", series, &expected);
+    }
+
+    #[test]
+    fn a_type_that_cannot_be_declared_loses_no_sample() {
+        check(
+            "application/openmetrics-text",
+            &[
+                (Source, Counter, "_total", &[], 1.0),
+                (Source, Gauge, "a", &[], 2.0),
+                (Source, Counter, "a_total", &[], 3.0),
+                (Source, Counter, "b_total", &[(JOB, "x")], 4.0),
+                (Source, Gauge, "b_total", &[(JOB, "y")], 5.0),
+                (Source, Counter, "c_sum", &[], 6.0),
+            ],
+            &[
+                "# TYPE _total unknown",
+                "_total 1",
+                "# TYPE a gauge",
+                "a 2",
+                "# TYPE a_total unknown",
+                "a_total 3",
+                "# TYPE b_total unknown",
+                r#"b_total{job="x"} 4"#,
+                r#"b_total{job="y"} 5"#,
+                "# TYPE c_sum unknown",
+                "c_sum 6",
+                "# EOF",
+            ],
+        );
+    }
+
+    #[test]
+    fn names_are_quoted_or_escaped_and_collisions_are_reported() {
+        let series: &[Definition<'_>] = &[
+            (Source, Gauge, "a.b", &[("x.y", "1")], 1.0),
+            (Source, Gauge, "a_b", &[], 2.0),
+        ];
+        let quoted = [
+            r#"# TYPE "a.b" gauge"#,
+            r#"{"a.b","x.y"="1"} 1"#,
+            "# TYPE a_b gauge",
+            "a_b 2",
+        ];
+        assert!(check("text/plain;escaping=allow-utf-8", series, &quoted).is_empty());
+
+        let escaped = [
+            "# TYPE U__a_2e_b gauge",
+            r#"U__a_2e_b{x_y="1"} 1"#,
+            "# TYPE a_b gauge",
+            "a_b 2",
+        ];
+        assert_eq!(check("", series, &escaped).len(), 1);
+
+        let imitation: Definition<'_> = (Source, Gauge, "U__a_2e_b", &[("x_y", "1")], 1.0);
+        let collisions = check("", &[series, &[imitation]].concat(), &escaped);
+        assert!(collisions[1].starts_with(r#"a.b{x.y="1"} is omitted"#));
     }
 }

@@ -1,182 +1,203 @@
-//! Encoders for the Prometheus 0.0.4 and OpenMetrics 1.0 text formats.
+//! Writes the Prometheus and OpenMetrics text formats.
 
-use std::collections::{BTreeMap, HashSet};
+use peermon_model::Escaping;
+use peermon_model::escaping::{is_legacy_label_name, is_legacy_metric_name};
 use std::fmt::Write;
 
 /// An exposition format.
-#[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub(crate) enum Format {
-    Prometheus,
+#[derive(Clone, Copy, Default, PartialEq, Eq, Debug)]
+pub(crate) struct Format {
+    syntax: Syntax,
+    /// What to do with names that the legacy syntax does not allow.
+    pub(super) escaping: Escaping,
+}
+
+#[derive(Clone, Copy, Default, PartialEq, Eq, PartialOrd, Ord, Debug)]
+enum Syntax {
+    /// Prometheus text 0.0.4, which has no quoted names.
+    #[default]
+    LegacyText,
+    /// Prometheus text 1.0.0.
+    Text,
+    /// OpenMetrics 1.0.0.
     OpenMetrics,
 }
 
 impl Format {
-    /// Selects OpenMetrics if the `Accept` header ranks it at least as high as plain text.
+    /// Selects the format that an `Accept` header ranks highest, or the newest of several.
     pub(crate) fn negotiate(accept: &str) -> Format {
-        let (mut openmetrics, mut plain) = (0.0, 0.0);
-        for part in accept.split(',') {
-            let mut fields = part.split(';').map(str::trim);
-            let kind = fields.next().unwrap_or_default().to_ascii_lowercase();
-            let (mut q, mut version) = (1.0, None);
-            for f in fields {
-                match f.split_once('=') {
-                    Some(("q", v)) => q = v.parse().unwrap_or(0.0),
-                    Some(("version", v)) => version = Some(v.trim_matches('"')),
-                    _ => {}
+        let offers = accept.split(',').filter_map(Format::parse_media_range);
+        let best = offers.max_by(|(a, a_quality), (b, b_quality)| {
+            a_quality.total_cmp(b_quality).then(a.syntax.cmp(&b.syntax))
+        });
+        best.map(|(format, _)| format).unwrap_or_default()
+    }
+
+    /// Returns the format and its quality, or `None` if it is unsupported or refused.
+    fn parse_media_range(range: &str) -> Option<(Format, f64)> {
+        let mut fields = range.split(';').map(str::trim);
+        let media_type = fields.next()?.to_ascii_lowercase();
+        let mut quality = 1.0;
+        let mut version = None;
+        let mut escaping = Escaping::default();
+        for (name, value) in fields.filter_map(|field| field.split_once('=')) {
+            let value = value.trim_matches('"');
+            match name {
+                "q" => quality = value.parse().ok()?,
+                "version" => version = Some(value),
+                "escaping" => {
+                    let mut schemes = Escaping::ALL.into_iter();
+                    escaping = schemes.find(|e| e.name() == value).unwrap_or_default();
                 }
-            }
-            match kind.as_str() {
-                "application/openmetrics-text" if version.is_none_or(|v| v == "1.0.0") => {
-                    openmetrics = f64::max(openmetrics, q);
-                }
-                "text/plain" | "text/*" => plain = f64::max(plain, q),
                 _ => {}
             }
         }
 
-        if openmetrics > 0.0 && openmetrics >= plain {
-            Format::OpenMetrics
-        } else {
-            Format::Prometheus
+        let syntax = match (media_type.as_str(), version) {
+            ("application/openmetrics-text", None | Some("1.0.0")) => Syntax::OpenMetrics,
+            ("text/plain", Some("1.0.0")) => Syntax::Text,
+            ("text/plain", None) if escaping == Escaping::AllowUtf8 => Syntax::Text,
+            ("text/plain" | "text/*", _) => Syntax::LegacyText,
+            _ => return None,
+        };
+        if syntax == Syntax::LegacyText && escaping == Escaping::AllowUtf8 {
+            escaping = Escaping::default();
+        }
+        (quality > 0.0).then_some((Format { syntax, escaping }, quality))
+    }
+
+    pub(crate) fn content_type(self) -> String {
+        let media_type = match self.syntax {
+            Syntax::LegacyText => "text/plain; version=0.0.4",
+            Syntax::Text => "text/plain; version=1.0.0",
+            Syntax::OpenMetrics => "application/openmetrics-text; version=1.0.0",
+        };
+        match self.escaping {
+            Escaping::Underscores => format!("{media_type}; charset=utf-8"),
+            other => format!("{media_type}; charset=utf-8; escaping={}", other.name()),
         }
     }
 
-    pub(crate) const fn content_type(self) -> &'static str {
-        match self {
-            Format::Prometheus => "text/plain; version=0.0.4; charset=utf-8",
-            Format::OpenMetrics => "application/openmetrics-text; version=1.0.0; charset=utf-8",
-        }
+    pub(super) fn is_openmetrics(self) -> bool {
+        self.syntax == Syntax::OpenMetrics
     }
 }
 
 /// The type of a metric family.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub(crate) enum Type {
+pub(super) enum Type {
     Counter,
     Gauge,
     Untyped,
 }
 
-/// The samples of one scrape, grouped by metric name.
-#[derive(Default)]
-pub(crate) struct Families {
-    by_name: BTreeMap<String, Family>,
+/// Builds a response. Names must already be escaped; any that still need it are quoted.
+pub(super) struct Writer {
+    format: Format,
+    out: String,
 }
 
-struct Family {
-    help: String,
-    kind: Type,
-    /// Formatted labels and value of each sample.
-    samples: Vec<(String, f64)>,
-    seen: HashSet<String>,
-}
+impl Writer {
+    pub(super) fn new(format: Format) -> Writer {
+        Writer {
+            format,
+            out: String::new(),
+        }
+    }
 
-impl Families {
-    /// Adds a sample. The first sample of a family sets its help and type.
-    ///
-    /// Duplicate label sets are ignored, because they would fail the entire scrape.
-    pub(crate) fn add(
+    /// Starts the family of the samples that have this name.
+    pub(super) fn family(&mut self, name: &str, kind: Type, help: &str) {
+        let is_openmetrics = self.format.is_openmetrics();
+        let (family, kind) = match (kind, counter_family(name)) {
+            (Type::Gauge, _) => (name, "gauge"),
+            (Type::Counter, Some(family)) if is_openmetrics => (family, "counter"),
+            (Type::Counter, Some(_)) => (name, "counter"),
+            _ if is_openmetrics => (name, "unknown"),
+            _ => (name, "untyped"),
+        };
+
+        let help = help.replace(|c: char| c.is_control() && c != '\n', " ");
+        if !help.trim().is_empty() {
+            self.out.push_str("# HELP ");
+            self.name(family, is_legacy_metric_name(family));
+            self.out.push(' ');
+            self.escaped(help.trim(), is_openmetrics);
+            self.out.push('\n');
+        }
+        self.out.push_str("# TYPE ");
+        self.name(family, is_legacy_metric_name(family));
+        self.out.extend([" ", kind, "\n"]);
+    }
+
+    pub(super) fn sample<'a>(
         &mut self,
         name: &str,
-        kind: Type,
-        help: &str,
-        labels: &[(&str, &str)],
+        labels: impl IntoIterator<Item = (&'a str, &'a str)>,
         value: f64,
     ) {
-        let family = self.by_name.entry(name.to_string()).or_insert_with(|| {
-            // Counter names must end in `_total`.
-            let kind = if kind == Type::Counter && !name.ends_with("_total") {
-                Type::Untyped
-            } else {
-                kind
-            };
-            Family {
-                help: help.to_string(),
-                kind,
-                samples: Vec::new(),
-                seen: HashSet::new(),
+        let is_legacy = is_legacy_metric_name(name);
+        let mut has_braces = !is_legacy;
+        if has_braces {
+            self.out.push('{');
+        }
+        self.name(name, is_legacy);
+
+        for (label, value) in labels {
+            self.out.push(if has_braces { ',' } else { '{' });
+            has_braces = true;
+            self.name(label, is_legacy_label_name(label));
+            self.out.push('=');
+            self.quoted(value);
+        }
+        self.out.push_str(if has_braces { "} " } else { " " });
+
+        // Writing to a String cannot fail.
+        let _ = match value {
+            v if v.is_nan() => writeln!(self.out, "NaN"),
+            f64::INFINITY => writeln!(self.out, "+Inf"),
+            f64::NEG_INFINITY => writeln!(self.out, "-Inf"),
+            v if v == 0.0 || (1e-6..1e16).contains(&v.abs()) => writeln!(self.out, "{v}"),
+            v => writeln!(self.out, "{v:e}"),
+        };
+    }
+
+    pub(super) fn finish(mut self) -> String {
+        if self.format.is_openmetrics() {
+            self.out.push_str("# EOF\n");
+        }
+        self.out
+    }
+
+    fn name(&mut self, name: &str, is_legacy: bool) {
+        if is_legacy {
+            self.out.push_str(name);
+        } else {
+            self.quoted(name);
+        }
+    }
+
+    fn quoted(&mut self, text: &str) {
+        self.out.push('"');
+        self.escaped(text, true);
+        self.out.push('"');
+    }
+
+    fn escaped(&mut self, text: &str, quotes: bool) {
+        for c in text.chars() {
+            match c {
+                '\\' => self.out.push_str("\\\\"),
+                '\n' => self.out.push_str("\\n"),
+                '"' if quotes => self.out.push_str("\\\""),
+                c => self.out.push(c),
             }
-        });
-        let labels = format_labels(labels);
-        if family.seen.insert(labels.clone()) {
-            family.samples.push((labels, value));
         }
-    }
-
-    /// Returns whether a family with this name exists.
-    pub(crate) fn contains(&self, name: &str) -> bool {
-        self.by_name.contains_key(name)
-    }
-
-    pub(crate) fn render(&self, format: Format) -> String {
-        let mut out = String::new();
-        for (name, f) in &self.by_name {
-            let (family, kind) = match (format, f.kind) {
-                (Format::Prometheus, Type::Counter) => (name.as_str(), "counter"),
-                (Format::Prometheus, Type::Untyped) => (name.as_str(), "untyped"),
-                (_, Type::Gauge) => (name.as_str(), "gauge"),
-                (Format::OpenMetrics, Type::Untyped) => (name.as_str(), "unknown"),
-                // OpenMetrics omits `_total` from the family name. Fall back to `unknown` if that
-                // name is taken.
-                (Format::OpenMetrics, Type::Counter) => match name.strip_suffix("_total") {
-                    Some(family) if !self.contains(family) => (family, "counter"),
-                    _ => (name.as_str(), "unknown"),
-                },
-            };
-
-            let help = escape(&f.help, format == Format::OpenMetrics);
-            // Writing to a String cannot fail.
-            let _ = write!(out, "# HELP {family} {help}\n# TYPE {family} {kind}\n");
-            for (labels, value) in &f.samples {
-                let _ = writeln!(out, "{name}{labels} {}", format_value(*value));
-            }
-        }
-
-        if format == Format::OpenMetrics {
-            out.push_str("# EOF\n");
-        }
-        out
     }
 }
 
-fn format_labels(labels: &[(&str, &str)]) -> String {
-    if labels.is_empty() {
-        return String::new();
-    }
-    let mut out = String::from("{");
-    for (i, (name, value)) in labels.iter().enumerate() {
-        // The registry and the sample may both set a label, but duplicate names are invalid.
-        if labels[..i].iter().any(|(n, _)| n == name) {
-            continue;
-        }
-        let comma = if i == 0 { "" } else { "," };
-        let _ = write!(out, "{comma}{name}=\"{}\"", escape(value, true));
-    }
-    out.push('}');
-    out
-}
-
-fn escape(text: &str, quotes: bool) -> String {
-    let mut out = String::with_capacity(text.len());
-    for c in text.chars() {
-        match c {
-            '\\' => out.push_str("\\\\"),
-            '\n' => out.push_str("\\n"),
-            '"' if quotes => out.push_str("\\\""),
-            c => out.push(c),
-        }
-    }
-    out
-}
-
-fn format_value(value: f64) -> String {
-    match value {
-        v if v.is_nan() => "NaN".into(),
-        f64::INFINITY => "+Inf".into(),
-        f64::NEG_INFINITY => "-Inf".into(),
-        v if v == 0.0 || (1e-6..1e16).contains(&v.abs()) => format!("{v}"),
-        v => format!("{v:e}"),
-    }
+/// Returns the name of a counter's family in OpenMetrics, or `None` if `name` lacks the `_total`
+/// that a counter must have.
+pub(super) fn counter_family(name: &str) -> Option<&str> {
+    name.strip_suffix("_total").filter(|name| !name.is_empty())
 }
 
 #[cfg(test)]
@@ -185,85 +206,49 @@ mod tests {
 
     #[test]
     fn format_follows_the_accept_header() {
-        for (accept, openmetrics) in [
-            ("", false),
-            ("*/*", false),
-            ("text/plain", false),
-            ("application/openmetrics-text", true),
-            (
-                "application/openmetrics-text; version=1.0.0; charset=utf-8",
-                true,
-            ),
-            ("application/openmetrics-text;version=0.0.1", false),
+        const LEGACY: &str = "text/plain; version=0.0.4; charset=utf-8";
+        const OPENMETRICS: &str = "application/openmetrics-text; version=1.0.0; charset=utf-8";
+        const UTF8: &str = "text/plain; version=1.0.0; charset=utf-8; escaping=allow-utf-8";
+        for (accept, expected) in [
+            ("", LEGACY),
+            ("*/*", LEGACY),
+            ("text/plain", LEGACY),
+            ("application/openmetrics-text", OPENMETRICS),
+            (OPENMETRICS, OPENMETRICS),
+            ("application/openmetrics-text,text/plain", OPENMETRICS),
+            ("application/openmetrics-text;version=0.0.1", LEGACY),
             (
                 "application/openmetrics-text;version=1.0.0;q=0.2,text/plain;q=0.5",
-                false,
+                LEGACY,
             ),
-            ("application/openmetrics-text;q=0", false),
+            ("application/openmetrics-text;q=0", LEGACY),
+            (UTF8, UTF8),
+            ("text/plain;escaping=allow-utf-8", UTF8),
+            ("text/plain;version=0.0.4;escaping=allow-utf-8", LEGACY),
+            ("text/plain;escaping=new", LEGACY),
+            (
+                "text/plain;escaping=dots",
+                &format!("{LEGACY}; escaping=dots"),
+            ),
             // Sent by Prometheus 2.42.
             (
                 "application/openmetrics-text;version=1.0.0,application/openmetrics-text;\
                  version=0.0.1;q=0.75,text/plain;version=0.0.4;q=0.5,*/*;q=0.1",
-                true,
+                OPENMETRICS,
+            ),
+            // As Prometheus 3 asks for UTF-8 names.
+            (
+                "application/openmetrics-text;version=1.0.0;escaping=allow-utf-8;q=0.5,\
+                 application/openmetrics-text;version=0.0.1;q=0.4,text/plain;version=1.0.0;\
+                 escaping=allow-utf-8;q=0.3,text/plain;version=0.0.4;q=0.2,*/*;q=0.1",
+                &format!("{OPENMETRICS}; escaping=allow-utf-8"),
             ),
         ] {
             assert_eq!(
-                Format::negotiate(accept) == Format::OpenMetrics,
-                openmetrics,
+                Format::negotiate(accept).content_type(),
+                expected,
                 "{accept}"
             );
         }
-    }
-
-    #[test]
-    fn both_formats_render_exactly() {
-        let mut f = Families::default();
-        f.add(
-            "b_total",
-            Type::Counter,
-            "Back\\slash\nand \"quotes\".",
-            &[("l", "a\\b\n\"c\"")],
-            1.0,
-        );
-        f.add("a_ratio", Type::Gauge, "A.", &[], 0.25);
-        f.add(
-            "b_total",
-            Type::Counter,
-            "ignored",
-            &[("l", "2"), ("m", "é"), ("l", "twice")],
-            1e300,
-        );
-        f.add(
-            "b_total",
-            Type::Counter,
-            "ignored",
-            &[("l", "2"), ("m", "é")],
-            7.0,
-        );
-        f.add(
-            "c",
-            Type::Counter,
-            "Not named as a counter.",
-            &[],
-            f64::NEG_INFINITY,
-        );
-        f.add("d_total", Type::Counter, "Beside a d.", &[], 123456789012.0);
-        f.add("d", Type::Gauge, "D.", &[], f64::NAN);
-
-        let prometheus = "# HELP a_ratio A.\n# TYPE a_ratio gauge\na_ratio 0.25\n# HELP b_total \
-                          Back\\\\slash\\nand \"quotes\".\n# TYPE b_total \
-                          counter\nb_total{l=\"a\\\\b\\n\\\"c\\\"\"} 1\nb_total{l=\"2\",m=\"é\"} \
-                          1e300\n# HELP c Not named as a counter.\n# TYPE c untyped\nc -Inf\n# \
-                          HELP d D.\n# TYPE d gauge\nd NaN\n# HELP d_total Beside a d.\n# TYPE \
-                          d_total counter\nd_total 123456789012\n";
-        assert_eq!(f.render(Format::Prometheus), prometheus);
-
-        let openmetrics = "# HELP a_ratio A.\n# TYPE a_ratio gauge\na_ratio 0.25\n# HELP b \
-                           Back\\\\slash\\nand \\\"quotes\\\".\n# TYPE b \
-                           counter\nb_total{l=\"a\\\\b\\n\\\"c\\\"\"} 1\nb_total{l=\"2\",m=\"é\"} \
-                           1e300\n# HELP c Not named as a counter.\n# TYPE c unknown\nc -Inf\n# \
-                           HELP d D.\n# TYPE d gauge\nd NaN\n# HELP d_total Beside a d.\n# TYPE \
-                           d_total unknown\nd_total 123456789012\n# EOF\n";
-        assert_eq!(f.render(Format::OpenMetrics), openmetrics);
     }
 }

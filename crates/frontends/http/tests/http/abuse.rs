@@ -144,16 +144,13 @@ fn hung_call_does_not_block_other_requests() {
             ..Timeouts::default()
         },
     );
-    env.fake.hold(true);
-    let message = env
-        .unix
-        .get("/api/v1/nodes/held")
-        .expect_error(503, "unavailable");
+    let held = env.fake.ready.lock().unwrap();
+    let message = env.unix.get("/readyz").expect_error(503, "unavailable");
     assert!(message.contains("0.1 s"), "{message}");
     wait_until("other requests succeed", || {
-        env.unix.get("/api/v1/nodes/alpha").status == 200
+        env.unix.get("/metrics/cluster").status == 200
     });
-    env.fake.hold(false);
+    drop(held);
 }
 
 #[test]
@@ -177,14 +174,14 @@ fn flood_evicts_only_its_own_connections() {
 fn hung_calls_of_one_client_leave_workers_for_others() {
     let env = setup();
     env.fake.hold(true);
-    let mut held: Vec<_> = (0..20).map(|_| env.tcp.connect()).collect();
+    let mut held: Vec<_> = (0..40).map(|_| env.tcp.connect()).collect();
     for stream in &mut held {
         stream
             .write_all(b"GET /api/v1/nodes/held HTTP/1.0\r\n\r\n")
             .unwrap();
     }
     wait_until("the requests were read", || {
-        env.server().counters().get("requests") == Some(&20)
+        env.server().counters().get("requests") == Some(&40)
     });
     assert_eq!(env.unix.get("/api/v1/nodes").status, 200);
     env.fake.hold(false);

@@ -1,10 +1,10 @@
-//! A runtime and one endpoint of each kind, for a server under test.
+//! A runtime, the table's endpoints and one of each other kind, for a server under test.
 
 use crate::fake::FakeService;
 use futures_util::{StreamExt, stream};
 use peermon_api::*;
 use peermon_http::Backend;
-use peermon_runtime::Router;
+use peermon_runtime::{Router, serve_table};
 use serde::{Deserialize, Serialize};
 use std::sync::{Arc, LazyLock};
 use tokio::runtime::{Builder, Handle};
@@ -22,10 +22,19 @@ static RUNTIME: LazyLock<Handle> = LazyLock::new(|| {
 pub(crate) fn backend(fake: Arc<FakeService>) -> Backend {
     let router = Router::default();
     router.call(&(), |(), _, echo: Echo| async { Ok(echo) });
-    router.call(&(), |(), _, Reverse(bytes)| async {
-        Ok(bytes.into_iter().rev().collect())
+    router.call(&(), |(), _, Reverse(request)| async {
+        Ok(request.body.into_iter().rev().collect())
     });
-    router.call(&fake, report);
+    router.call(&(), |(), _, Greet { name }| async move {
+        Ok(format!("hello {name}\n"))
+    });
+    serve_table(&router, fake.clone());
+    serve_report(&router, &fake, FakeService::processes);
+    serve_report(&router, &fake, FakeService::devices);
+    serve_report(&router, &fake, FakeService::health);
+    router.call(&fake, |fake, _, request: GetNodeStatus| async move {
+        fake.node(&request.node).and_then(|_| fake.status())
+    });
     router.subscribe(&fake, count);
     Backend {
         service: fake,
@@ -48,11 +57,21 @@ impl Call for Echo {
 }
 
 #[derive(Serialize, Deserialize, ToSchema)]
-struct Reverse(Vec<u8>);
+struct Reverse(RawRequest);
 
 impl Call for Reverse {
     type Response = Vec<u8>;
     const ROUTE: Route = Route::raw("reverse", "application/x-protobuf", Some("snappy"));
+}
+
+#[derive(Serialize, Deserialize, ToSchema)]
+struct Greet {
+    name: String,
+}
+
+impl Call for Greet {
+    type Response = String;
+    const ROUTE: Route = Route::text("greet/{name}", "text/plain; version=1");
 }
 
 /// Streams the numbers below `to`.
@@ -84,18 +103,17 @@ async fn count(fake: Arc<FakeService>, _: Caller, request: Count) -> Result<Stre
         .boxed())
 }
 
-async fn report(
-    fake: Arc<FakeService>,
-    _: Caller,
-    request: ReportRequest,
-) -> Result<ReportJson, Error> {
-    use serde_json::value::to_raw_value;
-    request.node.map(|node| fake.node(&node)).transpose()?;
-    let json = match request.kind {
-        ReportKind::Processes => to_raw_value(&fake.processes()?),
-        ReportKind::Devices => to_raw_value(&fake.devices()?),
-        ReportKind::Health => to_raw_value(&fake.health()?),
-        ReportKind::Status => to_raw_value(&fake.status()?),
-    };
-    Ok(ReportJson(json.unwrap()))
+fn serve_report<T: Report>(
+    router: &Router,
+    fake: &Arc<FakeService>,
+    report: fn(&FakeService) -> Result<T, Error>,
+) {
+    let state = (fake.clone(), report);
+    router.call(&state, |(fake, report), _, _: T::Local| async move {
+        report(&fake)
+    });
+    router.call(&state, |(fake, report), _, request: T::Remote| async move {
+        fake.node(T::node(&request))?;
+        report(&fake)
+    });
 }

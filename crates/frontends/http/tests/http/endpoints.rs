@@ -21,6 +21,34 @@ fn raw_endpoint_exchanges_bytes() {
 }
 
 #[test]
+fn text_endpoint_takes_a_path_parameter() {
+    let env = setup();
+    let response = env.tcp.get("/api/v1/greet/a+b%20%26%2Fc%3D");
+    assert_eq!(response.body, "hello a+b &/c=\n");
+    assert_eq!(response.header("content-type"), "text/plain; version=1");
+
+    let twice = env.tcp.get("/api/v1/greet/a?name=b");
+    assert!(twice.expect_error(400, "bad_request").contains("repeated"));
+
+    let document = env.tcp.get("/api/v1/openapi.json").json();
+    let parameter = &document["paths"]["/api/v1/greet/{name}"]["get"]["parameters"][0];
+    assert_eq!(parameter["in"], "path");
+    assert_eq!(parameter["required"], true);
+}
+
+#[test]
+fn scrape_address_defaults_to_the_host_header() {
+    let env = setup();
+    for (query, address) in [("", "localhost:1"), ("?address=proxy:2", "proxy:2")] {
+        let path = format!("/api/v1/prometheus/targets{query}");
+        let response = env
+            .unix
+            .request("GET", &path, &[("Host", "localhost:1")], "");
+        assert_eq!(response.json()[0]["targets"], json!([address]));
+    }
+}
+
+#[test]
 fn ready_items_and_the_error_share_one_chunk() {
     let body = setup().tcp.get("/api/v1/count?to=2&fail=true").body;
     let error = r#"{"error":{"code":"conflict","message":"failed"}}"#;
@@ -31,7 +59,8 @@ fn ready_items_and_the_error_share_one_chunk() {
 #[test]
 fn invalid_subscription_fails_before_streaming() {
     let response = setup().tcp.get("/api/v1/count?to=x");
-    assert!(response.expect_error(400, "bad_request").contains("to:"));
+    let message = response.expect_error(400, "bad_request");
+    assert!(message.contains("invalid to \"x\""), "{message}");
 }
 
 #[test]

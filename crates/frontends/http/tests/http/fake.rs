@@ -2,51 +2,50 @@
 
 use peermon_api::*;
 use peermon_model::{
-    CollectorReport, Instant, Metric, NodeId, Registry, Sample, Samples, Snapshot, Unit,
+    Instant, Kind, NodeId, Point, Producer, ProducerKind, SeriesId, SeriesKey, Snapshot, Timestamp,
+    Unit,
 };
+use std::borrow::Cow;
 use std::collections::BTreeMap;
 use std::sync::{Arc, Condvar, Mutex};
-use std::time::Duration;
 
-pub(crate) static METRICS: &[&Metric] = &[
-    &Metric::counter("cpu.{}.idle.time", Unit::Seconds, "CPU time spent idle.").prom(
+/// A name, labels and a value.
+type Definition = (&'static str, &'static [(&'static str, &'static str)], f64);
+
+/// The host's series. Names that end in `_total` are counters.
+const HOST_SERIES: &[Definition] = &[
+    ("up", &[], 1.0),
+    ("node_time_seconds", &[], 1e9),
+    (
         "node_cpu_seconds_total",
-        "cpu",
-        &[("mode", "idle")],
+        &[("cpu", "0"), ("mode", "idle")],
+        100.5,
     ),
-    &Metric::counter(
-        "cpu.{}.user.time",
-        Unit::Seconds,
-        "CPU time spent in user mode.",
-    )
-    .prom("node_cpu_seconds_total", "cpu", &[("mode", "user")]),
-    &Metric::counter("net.{}.rx.bytes", Unit::Bytes, "Bytes received."),
-    &Metric::gauge(
-        "disk.{}.busy",
-        Unit::Ratio,
-        "Fraction of time with I/O in progress.",
+    (
+        "node_cpu_seconds_total",
+        &[("cpu", "0"), ("mode", "user")],
+        3.0,
     ),
-    &Metric::gauge("fs.{}.avail", Unit::Bytes, "Bytes free.").prom(
+    (
         "node_filesystem_avail_bytes",
-        "",
-        &[],
+        &[("mountpoint", "/a \"b\"\\c")],
+        5e10,
     ),
-    &Metric::counter("mem.faults", Unit::Count, "Page faults.").prom_untyped("node_vmstat_pgfault"),
-    &Metric::gauge("mem.info.total", Unit::Bytes, "Total memory.").prom(
-        "node_memory_MemTotal_bytes",
-        "",
-        &[],
-    ),
-    &Metric::gauge("nic.{}.rate", Unit::BitsPerSecond, "Speed of a link."),
-    &Metric::counter(
-        "gossip.dropped.replayed",
-        Unit::Count,
-        "Replayed datagrams dropped.",
-    ),
+    ("node_memory_MemTotal_bytes", &[], 64e9),
+    ("peermon_cpu_busy_ratio", &[], 0.25),
+];
+
+/// Series that a source has scraped, whose names need escaping or clash with the host's.
+const SCRAPED_SERIES: &[Definition] = &[
+    ("up", &[("job", "app")], 1.0),
+    ("node_cpu_seconds", &[("job", "app")], f64::NAN),
+    ("queue.size", &[("job", "app"), ("queue.name", "é")], 7.0),
+    ("queue_size", &[("job", "app")], 8.0),
 ];
 
 pub(crate) struct FakeService {
-    registry: Registry,
+    /// The reports of collisions on `/metrics`.
+    pub(crate) collisions: Mutex<Vec<String>>,
     pub(crate) nodes: Vec<NodeView>,
     pub(crate) ready: Mutex<Result<(), String>>,
     sinks: Mutex<Vec<EventSink>>,
@@ -111,7 +110,7 @@ impl FakeService {
 
     pub(crate) fn with_nodes(nodes: Vec<NodeView>) -> Arc<FakeService> {
         Arc::new(FakeService {
-            registry: Registry::new([METRICS]),
+            collisions: Mutex::default(),
             nodes,
             ready: Mutex::new(Ok(())),
             sinks: Mutex::default(),
@@ -367,58 +366,48 @@ impl Local for FakeService {
         })
     }
 
-    fn samples(&self) -> Option<(Arc<Samples>, Duration)> {
-        let sample = |name: &str, instance: Option<&str>, value: f64| Sample {
-            metric: self.registry.find(name).unwrap().into(),
-            instance: instance.map(Into::into),
-            labels: None,
-            value,
-        };
-        let mut list = vec![
-            sample("cpu.{}.idle.time", Some("0"), 100.5),
-            sample("net.{}.rx.bytes", Some("eth0"), 1e9),
-            sample("cpu.{}.user.time", Some("0"), 3.0),
-            sample("disk.{}.busy", Some("sda"), 0.25),
-            sample("mem.faults", None, 99.0),
-            sample("mem.info.total", None, 64e9),
-            sample("nic.{}.rate", Some("eth0"), 8e9),
-            sample("cpu.busy", None, 0.25),
-            sample("cpu.busy", None, 0.75),
-        ];
-        let labels: Arc<[_]> = [
-            ("device", "/dev/sda1".to_string()),
-            ("fstype", "ext4".to_string()),
-            ("mountpoint", "/a \"b\"\\c".to_string()),
-        ]
-        .into();
-        list.push(Sample {
-            labels: Some(labels),
-            ..sample("fs.{}.avail", Some("/a \"b\"\\c"), 5e10)
-        });
-        let failed = CollectorReport {
-            collector: "disk",
-            duration: Duration::from_millis(2),
-            interval: Duration::ZERO,
-            failure: Some("no such file".into()),
-        };
-        let succeeded = CollectorReport {
-            collector: "cpu",
-            duration: Duration::from_micros(100),
-            interval: Duration::ZERO,
-            failure: None,
-        };
-        Some((
-            Arc::new(Samples {
-                list,
-                reports: vec![succeeded, failed],
-                ..Samples::default()
-            }),
-            Duration::from_millis(250),
-        ))
+    fn latest(&self) -> Vec<Point> {
+        let mut points = Vec::new();
+        for (target, kind, list) in [
+            ("alpha", ProducerKind::Host, HOST_SERIES),
+            ("db", ProducerKind::Source, SCRAPED_SERIES),
+        ] {
+            for &(name, labels, value) in list {
+                let mut key = SeriesKey::new(target, name);
+                for (label, value) in labels {
+                    key = key.with_label(label, value);
+                }
+                let series = peermon_model::Series {
+                    id: SeriesId(points.len() as u64),
+                    key,
+                    unit: Unit::None,
+                    kind: match name.ends_with("_total") {
+                        true => Kind::Counter,
+                        false => Kind::Gauge,
+                    },
+                    producer: Some(Producer {
+                        kind,
+                        name: target.into(),
+                        series_max: 0,
+                    }),
+                };
+                points.push(Point {
+                    series: Arc::new(series),
+                    time: Timestamp(0),
+                    value,
+                });
+            }
+        }
+        points
     }
 
-    fn registry(&self) -> &Registry {
-        &self.registry
+    fn help(&self, _: SeriesId) -> Option<Cow<'static, str>> {
+        Some("A description.".into())
+    }
+
+    fn report_collisions(&self, count: usize, example: &str) {
+        let report = format!("{count}: {example}");
+        self.collisions.lock().unwrap().push(report);
     }
 
     fn ready(&self) -> Result<(), String> {

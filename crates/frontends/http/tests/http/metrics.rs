@@ -31,48 +31,35 @@ fn assert_has_lines(text: &str, lines: &[&str]) {
 }
 
 #[test]
-fn node_metrics_use_node_exporter_names() {
+fn node_metrics_show_the_latest_series() {
     let env = setup();
     let body = scrape(&env, "/metrics");
     assert_has_lines(
         &body,
         &[
-            "# HELP node_cpu_seconds_total CPU time spent idle.",
+            "# HELP node_cpu_seconds_total A description.",
             "# TYPE node_cpu_seconds_total counter",
-            "node_cpu_seconds_total{cpu=\"0\",mode=\"idle\"} 100.5",
-            "node_cpu_seconds_total{cpu=\"0\",mode=\"user\"} 3",
-            "node_filesystem_avail_bytes{device=\"/dev/sda1\",fstype=\"ext4\",mountpoint=\"/a \
-             \\\"b\\\"\\\\c\"} 50000000000",
-            "# TYPE node_vmstat_pgfault untyped",
-            "node_uname_info{domainname=\"(none)\",machine=\"x86_64\",nodename=\"alpha\",\
-             release=\"6.1.0 \\\"x\\\"\\\\\",sysname=\"Linux\",version=\"\"} 1",
-            "node_os_info{pretty_name=\"Example Linux 12\"} 1",
-            "node_boot_time_seconds 1700000000",
-            "node_scrape_collector_success{collector=\"cpu\"} 1",
-            "node_scrape_collector_success{collector=\"disk\"} 0",
-            "peermon_net_rx_bytes_total{net=\"eth0\"} 1000000000",
-            "peermon_disk_each_busy_ratio{disk=\"sda\"} 0.25",
-            "peermon_nic_bytes_per_second{nic=\"eth0\"} 1000000000",
+            r#"node_cpu_seconds_total{cpu="0",mode="idle"} 100.5"#,
+            r#"node_filesystem_avail_bytes{mountpoint="/a \"b\"\\c"} 50000000000"#,
             "peermon_cpu_busy_ratio 0.25",
-            "# HELP peermon_gossip_dropped_replayed_total Replayed datagrams dropped.",
-            "peermon_gossip_dropped_replayed_total 7",
-            "peermon_packets_sent_total 12345",
-            "peermon_daemon_nodes{state=\"alive\"} 2",
-            "peermon_daemon_nodes{state=\"left\"} 0",
-            "peermon_build_info{version=\"1.2.3\"} 1",
-            "peermon_samples_age_seconds 0.25",
-            "peermon_http_requests_total 1",
-        ],
-    );
-    env.tcp.get("/nothing");
-    assert_has_lines(
-        &scrape(&env, "/metrics"),
-        &[
-            "peermon_http_requests_total 3",
-            "peermon_http_refused_total{reason=\"not_found\"} 1",
+            r#"up{instance="db",job="app"} 1"#,
+            r#"U__queue_2e_size{instance="db",job="app",queue_name="é"} 7"#,
+            r#"queue_size{instance="db",job="app"} 8"#,
         ],
     );
     assert_well_formed(&body);
+
+    let utf8 = "text/plain; version=1.0.0; charset=utf-8; escaping=allow-utf-8";
+    let response = env.tcp.request("GET", "/metrics", &[("Accept", utf8)], "");
+    assert_eq!(response.header("content-type"), utf8);
+    assert_has_lines(
+        &response.body,
+        &[r#"{"queue.size",instance="db",job="app","queue.name"="é"} 7"#],
+    );
+
+    let collisions = env.fake.collisions.lock().unwrap();
+    assert_eq!(collisions.len(), 1);
+    assert!(collisions[0].starts_with("1: \"queue.size\""));
 }
 
 #[test]
@@ -103,8 +90,8 @@ fn cluster_metrics_include_state_and_age_of_each_node() {
             "peermon_node_age_seconds{node=\"gone\",id=\"cccccccc\"} 0.75",
             "peermon_mem_available_bytes{node=\"beta\",id=\"bbbbbbbb\"} 32000000000",
             "peermon_net_rx_bytes_per_second{node=\"alpha\",id=\"aaaaaaaa\"} 1000000",
-            "peermon_disk_each_busy_ratio{node=\"alpha\",id=\"aaaaaaaa\",disk=\"sda\"} 0.5",
-            "peermon_custom_queue_length{node=\"alpha\",id=\"aaaaaaaa\"} 3",
+            "disk_sda_busy{node=\"alpha\",id=\"aaaaaaaa\"} 0.5",
+            "queue_length{node=\"alpha\",id=\"aaaaaaaa\"} 3",
             "peermon_mem_total_bytes{node=\"gone\",id=\"cccccccc\"} 64000000000",
         ],
     );
@@ -174,7 +161,7 @@ fn openmetrics_is_served_when_accepted() {
         &response.body,
         &[
             "# TYPE node_cpu_seconds counter",
-            "# TYPE node_vmstat_pgfault unknown",
+            "# TYPE peermon_cpu_busy_ratio gauge",
         ],
     );
 }
@@ -239,7 +226,7 @@ fn promtool(page: &str) -> Option<String> {
 fn special_characters_are_escaped() {
     let mut odd = node("we\"ird\\\n{}", 'a', State::Alive);
     odd.vitals.insert("one\"two{three}\nfour é".into(), 1.0);
-    odd.vitals.insert("node.up".into(), 9.0);
+    odd.vitals.insert("peermon.node.up".into(), 9.0);
     odd.id = "short".into();
     let env = setup_with(
         FakeService::with_nodes(vec![odd]),
@@ -252,8 +239,7 @@ fn special_characters_are_escaped() {
         &["peermon_node_up{node=\"we\\\"ird\\\\\\n{}\",id=\"short\"} 1"],
     );
     assert!(
-        body.contains("peermon_custom_node_up{")
-            && body.contains("peermon_custom_one_two_three__four__{"),
+        body.contains("\nexported_peermon_node_up{") && body.contains("\none_two_three__four__{"),
         "{body}"
     );
     if let Some(warnings) = promtool(&body) {
@@ -286,7 +272,7 @@ fn prometheus_scrapes_both_endpoints() {
     let dir = &env.dir.0;
     let job = |name: &str, path: &str| {
         format!(
-            "- job_name: {name}\n  metrics_path: {path}\n  static_configs: [{{targets: \
+            "- job_name: {name}\n  honor_labels: true\n  metrics_path: {path}\n  static_configs: [{{targets: \
              ['{target}']}}]\n"
         )
     };
@@ -338,7 +324,8 @@ fn prometheus_scrapes_both_endpoints() {
         )
     };
     wait_until("both endpoints are scraped", || {
-        value("count(up==1)").as_deref() == Some("2")
+        // The third is the scraped target's.
+        value("count(up==1)").as_deref() == Some("3")
     });
     assert_eq!(
         value("peermon_node_up{node=\"gone\"}").as_deref(),
@@ -348,6 +335,7 @@ fn prometheus_scrapes_both_endpoints() {
         value("node_cpu_seconds_total{mode=\"idle\",cpu=\"0\"}").as_deref(),
         Some("100.5")
     );
+    assert_eq!(value("node_cpu_seconds").as_deref(), Some("NaN"));
 
     drop(child);
     let log = std::fs::read_to_string(dir.join("log")).unwrap();

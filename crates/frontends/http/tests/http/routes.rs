@@ -68,21 +68,54 @@ fn best_forwards_the_query() {
 #[test]
 fn status_and_zones_match_the_service() {
     let env = setup();
+    let zones: Vec<ZoneView> = body(&env.tcp.get("/api/v1/zones"));
+    assert_eq!(Ok(zones), env.fake.zones());
+    let status: Status = body(&env.tcp.get("/api/v1/status"));
+    assert_eq!(Ok(status), env.fake.status());
+}
+
+#[test]
+fn requests_and_refusals_are_counted() {
+    let env = setup();
     assert_eq!(env.tcp.get("/api/v1/nodes/missing").status, 404);
-    let mut expected = env.fake.status().unwrap();
-    expected.counters.extend([
-        ("http.requests".to_string(), 3),
-        ("http.refused.not_found".to_string(), 1),
-    ]);
+    assert_eq!(env.tcp.get("/api/v1/zones").status, 200);
+    let expected = [("http.refused.not_found", 1), ("http.requests", 2)];
     assert_eq!(
-        body::<Vec<ZoneView>>(&env.tcp.get("/api/v1/zones")),
-        env.fake.zones().expect("the fake has zones")
+        env.server().status_counters()(),
+        expected.map(|(name, count)| (name.to_string(), count))
     );
-    assert_eq!(
-        body::<Status>(&env.tcp.get("/api/v1/status")),
-        expected,
-        "status should include the HTTP counters"
-    );
+}
+
+#[test]
+fn invalid_parameters_are_named() {
+    let env = setup();
+    for (query, expected) in [
+        ("best?n=0", "n: expected an integer from 1 to 100000"),
+        ("best?n=-1", "invalid n \"-1\""),
+        ("best?n=1e3", "invalid n \"1e3\""),
+        ("best?n=99999999999999999999999", "invalid n \"999"),
+        ("best?n=1&n=2", "parameter n must not be repeated"),
+        ("best?by=luck", "by: unknown variant `luck`, expected one"),
+        (
+            "best?explain=perhaps",
+            "\"perhaps\": expected true or false",
+        ),
+        ("best?cpus=-1", "\"-1\": expected a non-negative integer"),
+        ("best?cpus=", "invalid cpus \"\""),
+        ("best?gpus=99999999999", "gpus: number too large"),
+        ("best?mem=8GiB", "invalid mem \"8GiB\": expected a number"),
+        ("best?%ff=1", "unknown field"),
+        ("best?&&&=&", "unknown field ``"),
+        ("nodes?state=Alive", "state: unknown variant `Alive`"),
+        ("nodes?sate=alive", "`sate`, expected one of `state`, `all`"),
+        ("series?aggregate=sum", "`sum`, expected one of `mean`"),
+        ("series?points=1.5", "invalid points \"1.5\""),
+        ("live?seconds=NaN", "expected a number from 0.25 to 60"),
+    ] {
+        let response = env.unix.get(&format!("/api/v1/{query}"));
+        let message = response.expect_error(400, "bad_request");
+        assert!(message.contains(expected), "{query}: {message}");
+    }
 }
 
 #[test]
@@ -134,7 +167,7 @@ fn service_errors_map_to_status_codes() {
         ("conflict", 409, "conflict"),
         ("many", 429, "too_many"),
         ("unavailable", 503, "unavailable"),
-        ("panics", 500, "internal"),
+        ("panics", 503, "unavailable"),
         ("alpha", 200, ""),
     ] {
         let response = env.tcp.get(&format!("/api/v1/nodes/{node}"));
@@ -155,41 +188,6 @@ fn invalid_requests_get_specific_errors() {
         ("GET", "/api/v1/nodes/", 404, "not_found", "not found"),
         ("GET", "/api/v1/nodes/a/b", 404, "not_found", "not found"),
         ("GET", "/api/v1/nodes/%ff", 400, "bad_request", "name"),
-        (
-            "GET",
-            "/api/v1/nodes?state=bogus",
-            400,
-            "bad_request",
-            "invalid state \"bogus\": expected one of alive",
-        ),
-        (
-            "GET",
-            "/api/v1/nodes?sate=alive",
-            400,
-            "bad_request",
-            "unknown parameter \"sate\"; expected one of state, all, where, order",
-        ),
-        (
-            "GET",
-            "/api/v1/best?n=none",
-            400,
-            "bad_request",
-            "invalid n \"none\": expected an integer",
-        ),
-        (
-            "GET",
-            "/api/v1/series?aggregate=sum",
-            400,
-            "bad_request",
-            "invalid aggregate \"sum\": expected one of mean, min, max, last",
-        ),
-        (
-            "GET",
-            "/api/v1/series?points=0",
-            400,
-            "bad_request",
-            "points",
-        ),
         (
             "GET",
             "/api/v1/echo",

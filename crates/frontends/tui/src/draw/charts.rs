@@ -71,7 +71,7 @@ pub(super) fn draw(charts: &Charts, painter: &mut Painter<'_>, screen: Rect) {
         &PERIODS.map(|period| period.0),
         request.period,
     );
-    choices(painter, (0, 1), &TABS.map(|tab| tab.0), request.tab);
+    choices(painter, (0, 1), &TABS.map(|tab| tab.name), request.tab);
 
     let (message, role) = message(charts.data.as_ref());
     line(painter, 2, message, role);
@@ -99,7 +99,8 @@ pub(super) fn draw(charts: &Charts, painter: &mut Painter<'_>, screen: Rect) {
                 range: history.from..history.to,
                 events: &times,
             };
-            chart(painter, area, series, &plot);
+            let title = TABS[request.tab].title(series);
+            chart(painter, area, &title, series, &plot);
         }
 
         for (offset, event) in (0..EVENT_ROWS).zip(events.iter().rev()) {
@@ -140,9 +141,14 @@ fn message(data: Option<&ChartData>) -> (String, Role) {
     }
 }
 
-fn chart(painter: &mut Painter<'_>, area: Rect, series: &HistorySeries, plot: &Plot<'_>) {
-    let user = series.labels.get("user").map_or("", String::as_str);
-    let mut title = format!(" {} {user}", series.metric);
+fn chart(
+    painter: &mut Painter<'_>,
+    area: Rect,
+    title: &str,
+    series: &HistorySeries,
+    plot: &Plot<'_>,
+) {
+    let mut title = format!(" {title} ");
     sanitise(&mut title);
     let last = series
         .points

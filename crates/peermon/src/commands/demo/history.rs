@@ -3,7 +3,7 @@
 
 use crate::Failure;
 use peermon_api::{JournalEvent, ProcessView, ProcessesResponse, UserView};
-use peermon_model::{Kind, Labels, Point, Series, SeriesId, SeriesKey, Timestamp, Unit};
+use peermon_model::{Kind, Point, Series, SeriesId, SeriesKey, Timestamp, Unit, names};
 use peermon_storage::{LOCAL, Limits, ProcessList, Store};
 use std::ops::Range;
 use std::path::Path;
@@ -35,13 +35,11 @@ pub(super) fn write(directory: &Path) -> Result<(), Failure> {
 
 fn write_day(directory: &Path, now: i64) -> Result<(), peermon_storage::Error> {
     let time = |ago: i64| Timestamp((now - ago) * 1_000_000);
-    let heartbeat = series("history.heartbeat", Unit::None);
-    let metrics = [
-        series("cpu.busy", Unit::Ratio),
-        series("load.1", Unit::Count),
-        series("mem.available", Unit::Bytes),
-        series("disk.busy", Unit::Ratio),
-    ];
+    let heartbeat = series("peermon_history_heartbeat_seconds", Unit::None);
+    let metrics = ["cpu.busy", "load.1", "mem.available", "disk.busy"].map(|name| {
+        let metric = names::resolve_alias(name).expect("a built-in vital");
+        series(&metric.name, metric.unit)
+    });
 
     let mut store = Store::open(directory, Limits::default())?;
     let mut points = Vec::new();
@@ -81,13 +79,10 @@ fn write_day(directory: &Path, now: i64) -> Result<(), peermon_storage::Error> {
 fn series(metric: &str, unit: Unit) -> Arc<Series> {
     Arc::new(Series {
         id: SeriesId(0),
-        key: SeriesKey {
-            target: NODE.into(),
-            metric: metric.into(),
-            labels: Labels::new(),
-        },
+        key: SeriesKey::new(NODE, metric),
         unit,
         kind: Kind::Gauge,
+        producer: None,
     })
 }
 

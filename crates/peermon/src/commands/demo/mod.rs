@@ -266,6 +266,8 @@ Try in another terminal, after:
   {peermon} top
   {peermon} {why}
   {peermon} history cpu.busy --last 1d
+  {peermon} history http_requests_total --last 5m
+  {peermon} watch up --timeout 2s
   {peermon} alert
   {peermon} path list
   {peermon} audit --admin-key {key}

@@ -1,4 +1,4 @@
-//! Gives the demo cluster a simulated switch and a service check.
+//! Gives the demo cluster a simulated switch and application to scrape, and a service check.
 
 use super::cluster::Member;
 use crate::Failure;
@@ -16,12 +16,14 @@ const REQUEST_BYTES_MAX: u64 = 8 << 10;
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(1);
 
 pub(super) fn seed(members: &[Member]) -> Result<(), Failure> {
-    let names = members.iter().map(|member| member.name.clone()).collect();
-    let switch = start_switch(names)
-        .map_err(|error| Failure::new(format!("cannot start the example switch: {error}")))?;
+    let names: Vec<_> = members.iter().map(|member| member.name.clone()).collect();
+    let failure = |error| Failure::new(format!("cannot start an example exporter: {error}"));
+    let switch = serve(move |seconds| switch_metrics(&names, seconds)).map_err(failure)?;
+    let app = serve(app_metrics).map_err(failure)?;
     let client = members[0].client()?;
     for (name, kind, target) in [
         ("example-switch", "prometheus", format!("http://{switch}/")),
+        ("example-app", "prometheus", format!("http://{app}/")),
         ("example-service", "tcp", members[0].http.to_string()),
     ] {
         let source = SourceDefinition {
@@ -37,13 +39,13 @@ pub(super) fn seed(members: &[Member]) -> Result<(), Failure> {
     Ok(())
 }
 
-/// Serves the counters of a switch with one port for each node, until the process exits.
-fn start_switch(nodes: Vec<String>) -> io::Result<SocketAddr> {
+/// Serves `metrics`, which receives the seconds since the start, until the process exits.
+fn serve(metrics: impl Fn(f64) -> String + Send + 'static) -> io::Result<SocketAddr> {
     let listener = TcpListener::bind((Ipv4Addr::LOCALHOST, 0))?;
     let (address, started) = (listener.local_addr()?, Instant::now());
     std::thread::Builder::new().spawn(move || {
         for stream in listener.incoming().flatten() {
-            respond(&stream, &metrics(&nodes, started.elapsed().as_secs_f64())).ok();
+            respond(&stream, &metrics(started.elapsed().as_secs_f64())).ok();
         }
     })?;
     Ok(address)
@@ -59,7 +61,21 @@ fn respond(mut stream: &TcpStream, body: &str) -> io::Result<()> {
     write!(stream, "HTTP/1.0 200 OK\r\n\r\n{body}")
 }
 
-fn metrics(nodes: &[String], seconds: f64) -> String {
+/// Returns the request counters of a web application, one in 50 of whose requests fails.
+fn app_metrics(seconds: f64) -> String {
+    let requests = 100.0 * (seconds + 8.0 * (seconds / 15.0).sin());
+    let mut text = "# HELP http_requests_total Requests to the example application.\n\
+                    # TYPE http_requests_total counter\n"
+        .to_string();
+    for (code, share) in [(200, 0.98), (500, 0.02)] {
+        let count = (requests * share).floor();
+        text += &format!("http_requests_total{{code=\"{code}\"}} {count}\n");
+    }
+    text
+}
+
+/// Returns the counters of a switch with one port for each node.
+fn switch_metrics(nodes: &[String], seconds: f64) -> String {
     let mut text = String::new();
     for index in 0..nodes.len() + SPARE_PORTS {
         let alias = nodes.get(index).map_or("spare", String::as_str);

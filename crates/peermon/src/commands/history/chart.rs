@@ -2,10 +2,10 @@
 
 use crate::Failure;
 use crate::clock::format_time;
-use crate::output::{Cell, Column, Output, Table, format_labels, sanitise};
+use crate::output::{Cell, Column, Output, Table, brief_series_name, sanitise};
 use owo_colors::{AnsiColors, Style};
 use peermon_api::history::{HistoryResponse, HistorySeries};
-use peermon_model::{Timestamp, glob, units};
+use peermon_model::{Timestamp, units};
 use peermon_tui::plot::{Ink, Plot};
 use std::collections::BTreeMap;
 
@@ -37,7 +37,8 @@ pub(super) fn print(response: &HistoryResponse, output: &mut Output<'_>) -> Resu
 
     for mut group in groups.into_values() {
         if group.len() > COLOURS.len() {
-            group.sort_by(|a, b| mean(b).total_cmp(&mean(a)));
+            let rank = |series| mean(series).unwrap_or(f64::MIN);
+            group.sort_by(|a, b| rank(b).total_cmp(&rank(a)));
         }
         print_plot(response, &group[..group.len().min(COLOURS.len())], output)?;
         print_statistics(&group, output)?;
@@ -58,16 +59,8 @@ pub(super) fn print(response: &HistoryResponse, output: &mut Output<'_>) -> Resu
     Ok(())
 }
 
-/// Returns the metric, with its labels unless the name already contains the instance.
 pub(super) fn name(series: &HistorySeries) -> String {
-    let has_instance = series
-        .labels
-        .values()
-        .any(|value| series.metric.contains(&format!(".{value}.")));
-    if has_instance || series.labels.contains_key("fstype") || series.labels.is_empty() {
-        return series.metric.clone();
-    }
-    format!("{}{{{}}}", series.metric, format_labels(&series.labels))
+    brief_series_name(&series.metric, &series.labels)
 }
 
 fn print_plot(
@@ -99,7 +92,7 @@ fn print_plot(
 fn print_statistics(group: &[&HistorySeries], output: &mut Output<'_>) -> Result<(), Failure> {
     let mut table = Table::new(&[
         Column::text("NODE", 255).shrinks_to(8),
-        Column::text("SERIES", 250).shrinks_to(12),
+        Column::text("SERIES", 250).folds_to(24),
         Column::number("MIN", 100),
         Column::number("MEAN", 240),
         Column::number("MAX", 230),
@@ -107,13 +100,15 @@ fn print_statistics(group: &[&HistorySeries], output: &mut Output<'_>) -> Result
     ]);
     for (index, series) in group.iter().enumerate() {
         let values = series.points.iter().map(|point| point.1);
-        let extremes = values.chain(series.bands.iter().flat_map(|band| [band.0, band.1]));
+        let extremes = values
+            .chain(series.bands.iter().flat_map(|band| [band.0, band.1]))
+            .filter(|value| !value.is_nan());
         let cell = |value| Cell::optional(value, |value| units::format(series.unit, value));
         table.row(vec![
             Cell::new(&series.node).styled(style(index)),
             Cell::new(name(series)).styled(style(index)),
             cell(extremes.clone().reduce(f64::min)),
-            cell(Some(mean(series))),
+            cell(mean(series)),
             cell(extremes.reduce(f64::max)),
             cell(series.points.last().map(|point| point.1)),
         ]);
@@ -126,8 +121,8 @@ fn describe_forecast(series: &HistorySeries, now: Timestamp) -> Option<String> {
     let until = |time: Timestamp| units::seconds(time.since(now).as_secs_f64());
     let (name, format) = (name(series), |value| units::format(series.unit, value));
     let is_space = |limit| match limit {
-        1.0 => glob("fs.*.used", &series.metric),
-        _ => glob("fs.*.available", &series.metric),
+        1.0 => series.metric == "peermon_filesystem_used_ratio",
+        _ => series.metric == "node_filesystem_avail_bytes",
     };
 
     let text = match forecast.limit.zip(forecast.limit_time) {
@@ -153,8 +148,12 @@ fn describe_forecast(series: &HistorySeries, now: Timestamp) -> Option<String> {
     Some(format!("{}: {text}{caveat}", series.node))
 }
 
-fn mean(series: &HistorySeries) -> f64 {
-    series.points.iter().map(|point| point.1).sum::<f64>() / series.points.len() as f64
+/// Returns the mean of the finite values.
+fn mean(series: &HistorySeries) -> Option<f64> {
+    let values = series.points.iter().map(|point| point.1);
+    let finite = values.filter(|value| value.is_finite());
+    let count = finite.clone().count();
+    (count > 0).then(|| finite.sum::<f64>() / count as f64)
 }
 
 fn style(index: usize) -> Style {

@@ -13,7 +13,7 @@ use peermon_api::ConnectionExt;
 use peermon_api::history::{HistoryAggregate, HistoryQuery, HistoryResponse, HistorySeries};
 use peermon_client::Client;
 use peermon_history::api::StoredMetricsQuery;
-use peermon_model::{Selector, units};
+use peermon_model::{Float, Selector, units};
 
 /// Show the history of metrics on any nodes, including nodes that are down
 ///
@@ -24,11 +24,11 @@ use peermon_model::{Selector, units};
 Examples:
   peermon history cpu.busy --nodes 'n[1-4]' --last 2d
   peermon history mem.available --since 02:00 --until 04:00 --csv
-  peermon history 'net.*.rx.bytes' --aggregate sum --by node
-  peermon history 'fs.*.used' --last 7d --forecast
+  peermon history node_network_receive_bytes_total --aggregate sum --by node
+  peermon history peermon_filesystem_used_ratio --last 7d --forecast
   peermon history load.1 --last 1m --follow")]
 pub(crate) struct Args {
-    /// Metrics, such as cpu.busy or 'net.*.rx.bytes{device!=lo}'
+    /// Metrics, such as cpu.busy or 'node_network_up{device!="lo"}'
     #[arg(value_name = "SELECTOR", default_value = "cpu.busy")]
     selectors: Vec<Selector>,
     #[command(flatten)]
@@ -86,13 +86,15 @@ pub(crate) fn run(args: &Args, client: &Client, output: &mut Output<'_>) -> Resu
     }
     let mut response = client.call(&query)?;
     if response.series.is_empty() {
-        output
-            .hint("No samples match in this period. `peermon history --list` shows the metrics.")?;
+        output.hint(
+            "No samples match in this period. `peermon metrics` lists the current metrics, and \
+             `peermon history --list` the stored ones.",
+        )?;
     }
     for label in &args.by {
         let mut series = response.series.iter();
         if !response.series.is_empty()
-            && !matches!(label.as_str(), "node" | "metric")
+            && !matches!(label.as_str(), "instance" | "node" | "metric")
             && !series.any(|series| series.labels.contains_key(label))
         {
             output.hint(&format!(
@@ -182,13 +184,14 @@ fn print_points(
         let (node, metric) = (series.node.clone(), series.metric.clone());
         if args.csv {
             let labels = serde_json::json!(series.labels).to_string();
+            let special = Float(value).special_name();
             print_csv(
                 &[
                     time.as_seconds().to_string(),
                     node,
                     metric,
                     labels,
-                    value.to_string(),
+                    special.map_or_else(|| value.to_string(), String::from),
                 ],
                 output,
             )?;

@@ -4,6 +4,7 @@ use super::{Format, Slots};
 use crate::Failure;
 use peermon_api::{BestNode, FactValue, NodeView};
 use peermon_expr::nodeset;
+use peermon_model::{facts, vitals};
 use serde_json::json;
 use std::collections::BTreeMap;
 
@@ -183,8 +184,7 @@ pub(super) fn check_template(template: &str) -> Result<(), Failure> {
         };
 
         let is_builtin = ["name", "address", "host", "slots", "id", "zone"].contains(&name);
-        if !is_builtin && crate::output::find_metric(name).is_none() && !name.starts_with("label.")
-        {
+        if !is_builtin && vitals::find(name).is_none() && facts::resolve(name).is_none() {
             return Err(Failure::new(format!(
                 "--template: unknown metric {name}; use {{name}}, {{address}}, {{host}}, \
                  {{slots}}, {{id}}, {{zone}} or a metric listed by `peermon show`"

@@ -167,7 +167,7 @@ impl Session {
             output.line(&sanitise(&format!("{elapsed:6.1}s  {node}  {text}")))
         };
         let emitted = self.trial.take_emitted();
-        for point in emitted.points {
+        for point in emitted.points.iter().filter(|point| !point.is_end()) {
             let (key, unit) = (&point.series.key, point.series.unit);
             if self.json {
                 output.json_line(&WatchSample {

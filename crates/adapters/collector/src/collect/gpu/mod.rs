@@ -12,7 +12,7 @@ use crate::file::read_trimmed;
 use crate::limits::{
     COLLECTOR_TIMEOUT, GPU_DETECT_INTERVAL, GPU_READING_TTL, GPU_TIMEOUT, GPUS_MAX,
 };
-use crate::metrics::{metrics, push, push_instance, push_instance_opt, push_opt, vital};
+use crate::metrics::{metrics, push, push_labelled, push_labelled_opt, push_opt, vital};
 use crate::privacy::Privacy;
 use crate::root::Root;
 use crate::user_names::UserNames;
@@ -24,12 +24,22 @@ use std::sync::{Arc, Mutex, PoisonError};
 metrics! {
     BUSIEST = vital("gpu.busy");
     ALL_MEMORY = vital("gpu.mem.used");
-    BUSY = &Metric::gauge("gpu.{}.busy", Ratio, "Fraction of time the GPU was busy.");
-    MEMORY_USED = &Metric::gauge("gpu.{}.mem.used", Bytes, "Memory in use on the GPU.");
-    MEMORY_TOTAL = &Metric::gauge("gpu.{}.mem.total", Bytes, "Total memory of the GPU.");
-    TEMPERATURE = &Metric::gauge("gpu.{}.temperature", Celsius, "Temperature of the GPU.");
-    POWER = &Metric::gauge("gpu.{}.power", Watts, "Power draw of the GPU.");
-    PROCESSES = &Metric::gauge("gpu.{}.procs", Count, "Number of processes using the GPU.");
+    BUSY = &Metric::gauge("peermon_gpu_device_busy_ratio", Ratio,
+        "Fraction of time the GPU was busy.")
+        .with_labels(&["gpu"]);
+    MEMORY_USED = &Metric::gauge("peermon_gpu_device_mem_used_bytes", Bytes,
+        "Memory in use on the GPU.")
+        .with_labels(&["gpu"]);
+    MEMORY_TOTAL = &Metric::gauge("peermon_gpu_device_mem_total_bytes", Bytes,
+        "Total memory of the GPU.")
+        .with_labels(&["gpu"]);
+    TEMPERATURE = &Metric::gauge("peermon_gpu_temperature_celsius", Celsius,
+        "Temperature of the GPU.")
+        .with_labels(&["gpu"]);
+    POWER = &Metric::gauge("peermon_gpu_power_watts", Watts, "Power draw of the GPU.")
+        .with_labels(&["gpu"]);
+    PROCESSES = &Metric::gauge("peermon_gpu_procs", Count, "Number of processes using the GPU.")
+        .with_labels(&["gpu"]);
 }
 
 /// The state of one GPU. Values that the driver does not report are `None`.
@@ -291,14 +301,14 @@ impl Collector for Gpus {
 
 fn push_samples(gpus: &[Gpu], out: &mut Vec<Sample>) {
     for (i, gpu) in gpus.iter().enumerate() {
-        let name = i.to_string().into();
-        push_instance_opt(out, BUSY, &name, gpu.busy);
-        push_instance_opt(out, MEMORY_USED, &name, gpu.memory_used);
-        push_instance_opt(out, MEMORY_TOTAL, &name, gpu.memory_total);
-        push_instance_opt(out, TEMPERATURE, &name, gpu.celsius);
-        push_instance_opt(out, POWER, &name, gpu.watts);
+        let labels = [i.to_string()].into();
+        push_labelled_opt(out, BUSY, &labels, gpu.busy);
+        push_labelled_opt(out, MEMORY_USED, &labels, gpu.memory_used);
+        push_labelled_opt(out, MEMORY_TOTAL, &labels, gpu.memory_total);
+        push_labelled_opt(out, TEMPERATURE, &labels, gpu.celsius);
+        push_labelled_opt(out, POWER, &labels, gpu.watts);
         if let Some(processes) = &gpu.processes {
-            push_instance(out, PROCESSES, &name, processes.len() as u64);
+            push_labelled(out, PROCESSES, &labels, processes.len() as u64);
         }
     }
     push_opt(
@@ -320,6 +330,7 @@ fn push_samples(gpus: &[Gpu], out: &mut Vec<Sample>) {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::metrics::value_of;
 
     /// Alternates between failing and reporting two GPUs, the second with missing values.
     struct FakeDriver {
@@ -375,16 +386,15 @@ mod tests {
         });
         assert!(collected);
 
-        let value = |name: &str| out.iter().find(|s| s.name() == name).map(|s| s.value);
         for (name, expected) in [
             ("gpu.busy", Some(0.75)),
             ("gpu.mem.used", Some(0.25)),
-            ("gpu.0.power", Some(250.5)),
-            ("gpu.0.procs", Some(1.0)),
-            ("gpu.1.busy", None),
-            ("gpu.1.temperature", Some(61.0)),
+            ("peermon_gpu_power_watts{gpu=0}", Some(250.5)),
+            ("peermon_gpu_procs{gpu=0}", Some(1.0)),
+            ("peermon_gpu_device_busy_ratio{gpu=1}", None),
+            ("peermon_gpu_temperature_celsius{gpu=1}", Some(61.0)),
         ] {
-            assert_eq!(value(name), expected, "{name}");
+            assert_eq!(value_of(&out, name), expected, "{name}");
         }
 
         let mut facts = Facts::default();

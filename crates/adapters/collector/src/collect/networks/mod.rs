@@ -11,7 +11,7 @@ use crate::limits::{
     CONNECTIONS_PER_ROUND, NETWORKS_GATHERED_MAX, NETWORKS_PAUSE_FACTOR, TOP_NETWORKS,
     TRACKED_CONNECTIONS_MAX,
 };
-use crate::metrics::{metrics, push, push_instance};
+use crate::metrics::{metrics, push, push_labelled};
 use diag::{Connection, Dump, TcpInfo};
 use peermon_model::Unit::{BytesPerSecond, Count, PerSecond, Ratio, Seconds};
 use peermon_model::{Instant, Metric, Sample};
@@ -20,19 +20,36 @@ use rustix::net::AddressFamily;
 use std::collections::HashMap;
 use std::fmt;
 use std::net::IpAddr;
-use std::sync::Arc;
 use std::time::Duration;
 
 metrics! {
-    NETWORKS = &Metric::gauge("tcp.networks", Count, "Number of remote networks (IPv4 /24 or IPv6 /64) with established TCP connections.");
-    CONNECTIONS = &Metric::gauge("tcp.to.{}.connections", Count, "Established TCP connections to the network.");
-    RTT = &Metric::gauge("tcp.to.{}.rtt", Seconds, "Mean round-trip time of TCP connections to the network.");
-    RTT_MIN = &Metric::gauge("tcp.to.{}.rtt.min", Seconds, "Minimum round-trip time observed on TCP connections to the network.");
-    TX_RATE = &Metric::gauge("tcp.to.{}.tx.rate", BytesPerSecond, "Acknowledged TCP bytes sent to the network per second.");
-    RX_RATE = &Metric::gauge("tcp.to.{}.rx.rate", BytesPerSecond, "TCP bytes received from the network per second.");
-    RETRANSMITS = &Metric::gauge("tcp.to.{}.retransmits.rate", PerSecond, "TCP segments retransmitted to the network per second.");
-    LOSS = &Metric::gauge("tcp.to.{}.retransmits.share", Ratio, "Fraction of TCP segments sent to the network that were retransmissions.");
-    DELIVERY = &Metric::gauge("tcp.to.{}.delivery", BytesPerSecond, "Highest recent delivery rate of a TCP connection to the network, excluding application-limited connections.");
+    NETWORKS = &Metric::gauge("peermon_tcp_networks", Count,
+        "Number of remote networks (IPv4 /24 or IPv6 /64) with established TCP connections.");
+    CONNECTIONS = &Metric::gauge("peermon_tcp_network_connections", Count,
+        "Established TCP connections to the network.")
+        .with_labels(&["network"]);
+    RTT = &Metric::gauge("peermon_tcp_network_rtt_seconds", Seconds,
+        "Mean round-trip time of TCP connections to the network.")
+        .with_labels(&["network"]);
+    RTT_MIN = &Metric::gauge("peermon_tcp_network_rtt_min_seconds", Seconds,
+        "Minimum round-trip time observed on TCP connections to the network.")
+        .with_labels(&["network"]);
+    TX_RATE = &Metric::gauge("peermon_tcp_network_transmit_bytes_per_second", BytesPerSecond,
+        "Acknowledged TCP bytes sent to the network per second.")
+        .with_labels(&["network"]);
+    RX_RATE = &Metric::gauge("peermon_tcp_network_receive_bytes_per_second", BytesPerSecond,
+        "TCP bytes received from the network per second.")
+        .with_labels(&["network"]);
+    RETRANSMITS = &Metric::gauge("peermon_tcp_network_retransmits_per_second", PerSecond,
+        "TCP segments retransmitted to the network per second.")
+        .with_labels(&["network"]);
+    LOSS = &Metric::gauge("peermon_tcp_network_retransmits_ratio", Ratio,
+        "Fraction of TCP segments sent to the network that were retransmissions.")
+        .with_labels(&["network"]);
+    DELIVERY = &Metric::gauge("peermon_tcp_network_delivery_bytes_per_second", BytesPerSecond,
+        "Highest recent delivery rate of a TCP connection to the network, excluding \
+         application-limited connections.")
+        .with_labels(&["network"]);
 }
 
 /// Address families to dump. IPv6 sockets can also carry IPv4 connections.
@@ -57,12 +74,12 @@ impl Network {
     }
 }
 
-/// Formats the network as an instance name, such as `10.1.2.0-24` or `2001:db8::-64`.
+/// Formats the network as a label value, such as `10.1.2.0/24` or `2001:db8::/64`.
 impl fmt::Display for Network {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
             Network::Local => f.write_str("local"),
-            Network::Remote(a) => write!(f, "{a}-{}", if a.is_ipv4() { 24 } else { 64 }),
+            Network::Remote(a) => write!(f, "{a}/{}", if a.is_ipv4() { 24 } else { 64 }),
             Network::Other => f.write_str("other"),
         }
     }
@@ -129,23 +146,24 @@ impl NetworkStats {
         self.segments += other.segments;
     }
 
-    fn push_samples(&self, name: &Arc<str>, seconds: Option<f64>, out: &mut Vec<Sample>) {
+    fn push_samples(&self, network: Network, seconds: Option<f64>, out: &mut Vec<Sample>) {
+        let labels = &[network.to_string()].into();
         let to_seconds = |micros: f64| micros / 1e6;
-        push_instance(out, CONNECTIONS, name, self.connections);
+        push_labelled(out, CONNECTIONS, labels, self.connections);
         if self.rtt_count > 0 {
-            push_instance(
+            push_labelled(
                 out,
                 RTT,
-                name,
+                labels,
                 to_seconds(self.rtt_micros as f64 / self.rtt_count as f64),
             );
         }
         self.rtt_min_micros
             .into_iter()
-            .for_each(|m| push_instance(out, RTT_MIN, name, to_seconds(f64::from(m))));
+            .for_each(|m| push_labelled(out, RTT_MIN, labels, to_seconds(f64::from(m))));
         self.delivery
             .into_iter()
-            .for_each(|d| push_instance(out, DELIVERY, name, d));
+            .for_each(|d| push_labelled(out, DELIVERY, labels, d));
 
         let Some(seconds) = seconds.filter(|s| *s > 0.0) else {
             return;
@@ -155,13 +173,13 @@ impl NetworkStats {
             (RX_RATE, self.received),
             (RETRANSMITS, self.retransmits),
         ] {
-            push_instance(out, metric, name, n as f64 / seconds);
+            push_labelled(out, metric, labels, n as f64 / seconds);
         }
         if self.segments > 0 {
-            push_instance(
+            push_labelled(
                 out,
                 LOSS,
-                name,
+                labels,
                 (self.retransmits as f64 / self.segments as f64).min(1.0),
             );
         }
@@ -344,13 +362,13 @@ fn to_samples(mut by_network: HashMap<Network, NetworkStats>, seconds: Option<f6
 
     for (rank, (network, stats)) in ranked.iter().enumerate() {
         if rank < TOP_NETWORKS {
-            stats.push_samples(&network.to_string().into(), seconds, &mut out);
+            stats.push_samples(*network, seconds, &mut out);
         } else {
             rest.merge(stats);
         }
     }
     if rest.connections > 0 {
-        rest.push_samples(&Network::Other.to_string().into(), seconds, &mut out);
+        rest.push_samples(Network::Other, seconds, &mut out);
     }
     out
 }
@@ -358,6 +376,7 @@ fn to_samples(mut by_network: HashMap<Network, NetworkStats>, seconds: Option<f6
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::metrics::value_of;
 
     fn connection(
         cookie: u64,
@@ -400,18 +419,14 @@ mod tests {
         (by_network, snapshot)
     }
 
-    fn value(samples: &[Sample], name: &str) -> Option<f64> {
-        samples.iter().find(|s| s.name() == name).map(|s| s.value)
-    }
-
     #[test]
     fn remote_addresses_map_to_network_names() {
         for (remote, name) in [
-            ("10.1.2.3", "10.1.2.0-24"),
+            ("10.1.2.3", "10.1.2.0/24"),
             ("127.0.0.9", "local"),
             ("10.0.0.1", "local"),
             ("::1", "local"),
-            ("2001:db8:0:1:2:3:4:5", "2001:db8:0:1::-64"),
+            ("2001:db8:0:1:2:3:4:5", "2001:db8:0:1::/64"),
         ] {
             assert_eq!(
                 Network::from_connection(&connection(1, remote, 0, 0, 0)).to_string(),
@@ -430,9 +445,18 @@ mod tests {
             None,
         );
         let samples = to_samples(by_network, None);
-        assert_eq!(value(&samples, "tcp.to.10.1.2.0-24.connections"), Some(1.0));
         assert_eq!(
-            value(&samples, "tcp.to.10.1.2.0-24.tx.rate"),
+            value_of(
+                &samples,
+                "peermon_tcp_network_connections{network=10.1.2.0/24}"
+            ),
+            Some(1.0)
+        );
+        assert_eq!(
+            value_of(
+                &samples,
+                "peermon_tcp_network_transmit_bytes_per_second{network=10.1.2.0/24}"
+            ),
             None,
             "the first scan has no rates"
         );
@@ -447,18 +471,42 @@ mod tests {
         );
         let samples = to_samples(by_network, Some(10.0));
         for (name, expected) in [
-            ("tcp.networks", Some(1.0)),
-            ("tcp.to.10.1.2.0-24.connections", Some(2.0)),
-            ("tcp.to.10.1.2.0-24.rtt", Some(0.002)),
-            ("tcp.to.10.1.2.0-24.rtt.min", Some(0.0009)),
-            ("tcp.to.10.1.2.0-24.tx.rate", Some(500.0)),
-            ("tcp.to.10.1.2.0-24.rx.rate", Some(1.0)),
-            ("tcp.to.10.1.2.0-24.retransmits.rate", Some(0.2)),
-            ("tcp.to.10.1.2.0-24.retransmits.share", Some(0.02)),
-            ("tcp.to.10.1.2.0-24.delivery", Some(7.0)),
-            ("tcp.to.local.connections", None),
+            ("peermon_tcp_networks", Some(1.0)),
+            (
+                "peermon_tcp_network_connections{network=10.1.2.0/24}",
+                Some(2.0),
+            ),
+            (
+                "peermon_tcp_network_rtt_seconds{network=10.1.2.0/24}",
+                Some(0.002),
+            ),
+            (
+                "peermon_tcp_network_rtt_min_seconds{network=10.1.2.0/24}",
+                Some(0.0009),
+            ),
+            (
+                "peermon_tcp_network_transmit_bytes_per_second{network=10.1.2.0/24}",
+                Some(500.0),
+            ),
+            (
+                "peermon_tcp_network_receive_bytes_per_second{network=10.1.2.0/24}",
+                Some(1.0),
+            ),
+            (
+                "peermon_tcp_network_retransmits_per_second{network=10.1.2.0/24}",
+                Some(0.2),
+            ),
+            (
+                "peermon_tcp_network_retransmits_ratio{network=10.1.2.0/24}",
+                Some(0.02),
+            ),
+            (
+                "peermon_tcp_network_delivery_bytes_per_second{network=10.1.2.0/24}",
+                Some(7.0),
+            ),
+            ("peermon_tcp_network_connections{network=local}", None),
         ] {
-            assert_eq!(value(&samples, name), expected, "{name}");
+            assert_eq!(value_of(&samples, name), expected, "{name}");
         }
     }
 

@@ -27,8 +27,10 @@ use std::collections::HashMap;
 use std::sync::Arc;
 
 metrics! {
-    TRACKED = &Metric::gauge("procs.watched", Count, "Number of processes whose resource usage is tracked.");
-    CYCLE = &Metric::gauge("procs.cycle", Seconds, "Duration of the last full process scan, which bounds the age of per-process values.");
+    TRACKED = &Metric::gauge("peermon_procs_watched", Count,
+        "Number of processes whose resource usage is tracked.");
+    CYCLE = &Metric::gauge("peermon_procs_cycle_seconds", Seconds,
+        "Duration of the last full process scan, which bounds the age of per-process values.");
 }
 
 /// Unexplained usage, in CPUs, that triggers a sweep.

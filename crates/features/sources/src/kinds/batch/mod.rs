@@ -34,6 +34,15 @@ const fn kind<S: Scheduler>(name: &'static str) -> Kind {
         name,
         mode: Mode::Poll,
         secrets: &[],
+        metrics: &[
+            "batch.cpus",
+            "batch.cpus.allocated",
+            "batch.host.*",
+            "batch.jobs",
+            "batch.jobs.cpus",
+            "batch.nodes",
+            "batch.queue.open",
+        ],
         build: build::<S>,
     }
 }
@@ -240,7 +249,7 @@ fn report_node(node: &Node, env: &Env) -> Result<(), String> {
     let usable = usable.help("0 if the node is drained, down or in an unknown state.");
     env.push(usable.label("host", &node.name))?;
 
-    let Some((allocated, cpus)) = node.allocated.zip(node.cpus) else {
+    let Some((allocated, cpus)) = node.allocated.zip(node.cpus.filter(|cpus| *cpus > 0.0)) else {
         return Ok(());
     };
     let fraction = Sample::gauge("batch.host.allocated", Unit::Ratio, allocated / cpus);

@@ -273,7 +273,12 @@ mod tests {
             let definition = serde_json::from_str(r#"{"kind": "slurm"}"#).unwrap();
             let spec = Arc::new(crate::kinds::validate(definition, Origin::File).unwrap());
             let mut notifier = Notifier::default();
-            let env = Env::new(spec, "poller", Some(cluster.node(index)));
+            let env = Env::new(
+                spec,
+                "poller",
+                Some(cluster.node(index)),
+                Default::default(),
+            );
             notifier.notify(&env, &objections.into());
             tokio::time::sleep(Duration::from_secs(1)).await;
         };

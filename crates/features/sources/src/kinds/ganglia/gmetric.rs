@@ -11,6 +11,7 @@ pub(crate) const KIND: Kind = Kind {
     name: "gmetric",
     mode: Mode::Listen { port: 8649 },
     secrets: &[],
+    metrics: &["ganglia.*"],
     build,
 };
 

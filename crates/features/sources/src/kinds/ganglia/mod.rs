@@ -18,6 +18,7 @@ pub(crate) const KIND: Kind = Kind {
     name: "ganglia",
     mode: Mode::Poll,
     secrets: &[],
+    metrics: &["ganglia.*"],
     build,
 };
 
@@ -206,7 +207,8 @@ impl Metadata {
             true => Sample::counter,
             false => Sample::gauge,
         };
-        let sample = sample(format!("ganglia.{name}"), self.unit, value * self.factor);
+        let mut sample = sample(format!("ganglia.{name}"), self.unit, value * self.factor);
+        sample.time = env.spec().is_listener().then(peermon_runtime::now);
         env.push(sample.target(host).help("Reported by Ganglia."))
     }
 }

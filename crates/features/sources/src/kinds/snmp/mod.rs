@@ -31,6 +31,21 @@ pub(crate) const KIND: Kind = Kind {
     name: "snmp",
     mode: Mode::Poll,
     secrets: credentials::SECRETS,
+    metrics: &[
+        "host.cpu.busy",
+        "host.fs.size",
+        "host.fs.used",
+        "host.load.*",
+        "host.mem.available",
+        "host.mem.total",
+        "host.procs",
+        "host.users",
+        "port.rx.*",
+        "port.speed",
+        "port.tx.*",
+        "port.up",
+        "snmp.uptime",
+    ],
     build,
 };
 
@@ -96,6 +111,11 @@ fn build(spec: &Spec) -> Result<Box<dyn Source>, String> {
 impl Source for Snmp {
     fn host(&self) -> Option<&str> {
         Some(&self.host)
+    }
+
+    /// It may be a proxy or a simulator, and only a target has a port table.
+    fn is_device(&self) -> bool {
+        true
     }
 
     async fn run(&mut self, env: &Env) -> Result<(), String> {

@@ -19,6 +19,7 @@ pub(crate) const KIND: Kind = Kind {
     name: "snmptrap",
     mode: Mode::Listen { port: 162 },
     secrets: credentials::SECRETS,
+    metrics: &[],
     build,
 };
 

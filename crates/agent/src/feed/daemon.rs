@@ -1,0 +1,248 @@
+//! Publishes what the daemon knows about itself: `up`, facts, status, counters and problems.
+
+use super::series::SeriesCache;
+use crate::shared::{DaemonStatus, Shared};
+use crate::{clock, self_metrics};
+use peermon_api::Status;
+use peermon_model::Unit::{Bytes, Count, None as NoUnit, Seconds};
+use peermon_model::{
+    Facts, Instant, LabelValues, Metric, MetricRef, Producer, ProducerKind, Registry, Sample,
+    Timestamp, names,
+};
+use peermon_runtime::Bus;
+use std::collections::{BTreeSet, HashMap};
+use std::sync::Arc;
+use std::time::Duration;
+
+/// Time between samples.
+pub(crate) const INTERVAL: Duration = Duration::from_secs(5);
+/// Time between samples of a fact that does not change.
+const FACTS_INTERVAL: Duration = Duration::from_secs(30);
+/// Enough for a link to every node, and a problem with each of several hundred polled targets.
+const SERIES_MAX: usize = 8_192;
+
+macro_rules! metrics {
+    ($($name:ident = $metric:expr;)*) => {
+        $(static $name: Metric = $metric;)*
+        /// The metrics of this module, except the counters that `peermon status` shows.
+        pub(crate) static METRICS: &[&Metric] = &[$(&$name),*];
+    };
+}
+
+metrics! {
+    UP = Metric::gauge(names::UP, NoUnit, "1 for a running node, and for a target whose last poll succeeded.");
+    TIME = Metric::gauge("node_time_seconds", Seconds, "System time in seconds since the Unix epoch.");
+    BUILD = Metric::gauge("peermon_build_info", NoUnit, "The daemon's version.")
+        .with_labels(&["version"]);
+    SAMPLES_AGE = Metric::gauge("peermon_samples_age_seconds", Seconds, "Time since the collectors last finished a round.");
+    UPTIME = Metric::gauge("peermon_daemon_uptime_seconds", Seconds, "Time since the daemon started.");
+    INCARNATION = Metric::gauge("peermon_daemon_incarnation", NoUnit, "Incarnation number of this node.");
+    PERIOD = Metric::gauge("peermon_daemon_period_seconds", Seconds, "Publishing period of this node.");
+    LINKS = Metric::gauge("peermon_daemon_links", Count, "Number of direct gossip peers.");
+    LINK_RTT = Metric::gauge("peermon_daemon_link_rtt_seconds", Seconds, "Round-trip time to a gossip peer.")
+        .with_labels(&["peer", "address", "role"]);
+    SEEDS_WAITING = Metric::gauge("peermon_daemon_seeds_waiting", Count, "Number of seed addresses that have not responded yet.");
+    CLOCK_LOCKED = Metric::gauge("peermon_daemon_clock_locked", NoUnit, "Whether the cluster clock is synchronised with the peers.");
+    CLOCK_ERROR = Metric::gauge("peermon_daemon_clock_error_seconds", Seconds, "Offset from the median of the peers' cluster clocks.");
+    AGE_MEAN = Metric::gauge("peermon_daemon_age_mean_seconds", Seconds, "Mean age of the alive nodes' vitals.");
+    AGE_MAX = Metric::gauge("peermon_daemon_age_max_seconds", Seconds, "Maximum age of the alive nodes' vitals.");
+    NODES = Metric::gauge("peermon_daemon_nodes", Count, "Number of known nodes, by state.")
+        .with_labels(&["state"]);
+    HISTORY_ROWS = Metric::gauge("peermon_history_rows", Count, "Rows stored in the in-memory history.");
+    HISTORY_BYTES = Metric::gauge("peermon_history_bytes", Bytes, "Bytes stored in the in-memory history.");
+    HTTP_REFUSED = Metric::counter("peermon_http_refused_total", Count, "HTTP requests and connections refused, by reason.")
+        .with_labels(&["reason"]);
+    PROBLEMS = Metric::gauge("peermon_problems", Count, "Number of problems that `peermon status` shows.");
+    PROBLEM = Metric::gauge("peermon_problem", NoUnit, "Whether this component of the daemon has a problem.")
+        .with_labels(&["component"]);
+}
+
+pub(crate) struct DaemonPublisher {
+    cache: SeriesCache,
+    published: Option<Instant>,
+    /// The time of the event loop's counters that were last published.
+    counters_time: Timestamp,
+    /// By the counter's name in the status.
+    counters: HashMap<String, MetricRef>,
+    failing: BTreeSet<String>,
+}
+
+impl std::fmt::Debug for DaemonPublisher {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        f.debug_struct("DaemonPublisher").finish_non_exhaustive()
+    }
+}
+
+impl DaemonPublisher {
+    pub(crate) fn new(bus: Arc<Bus>) -> Self {
+        let producer = Producer {
+            kind: ProducerKind::Daemon,
+            name: "the daemon".into(),
+            series_max: SERIES_MAX,
+        };
+        DaemonPublisher {
+            cache: SeriesCache::new(bus, producer, None),
+            published: None,
+            counters_time: Timestamp::default(),
+            counters: HashMap::new(),
+            failing: BTreeSet::new(),
+        }
+    }
+
+    /// Publishes a sample of each series, unless the last ones are newer than `age_max`.
+    pub(crate) fn publish(&mut self, shared: &Shared, age_max: Duration) {
+        let now = clock::now();
+        let is_due = self.published.is_none_or(|at| now.since(at) >= age_max);
+        let Some(cx) = shared.context().filter(|_| is_due) else {
+            return;
+        };
+        self.published = Some(now);
+
+        let time = peermon_runtime::now().whole_millis();
+        let event_loop = shared.status.load_full();
+        let status = crate::service::status::build(shared, &event_loop, now);
+        self.cache.begin(now, &status.name, INTERVAL);
+
+        let mut samples = gauges(&status);
+        samples.push(Sample::new(&TIME, time.as_seconds()));
+        if let Some(latest) = &*shared.samples.load() {
+            samples.push(Sample::new(&SAMPLES_AGE, now.since(latest.1).as_secs_f64()));
+        }
+        samples.extend(self.problems(&status));
+        for sample in &samples {
+            self.cache.add(sample, time);
+        }
+        for sample in facts(&event_loop.facts, &shared.registry) {
+            self.cache.add_changed(&sample, time, FACTS_INTERVAL);
+        }
+        self.add_counters(&status, &event_loop, &shared.registry, time);
+
+        let refused = self.cache.publish(time, |_| false);
+        if refused > 0 {
+            cx.count("bus.dropped.daemon_series", refused);
+        }
+    }
+
+    /// Returns 1 for each component with a problem, and 0 once for each that has recovered.
+    fn problems(&mut self, status: &Status) -> Vec<Sample> {
+        let failing: BTreeSet<_> = status.problems.keys().cloned().collect();
+        let mut samples = vec![Sample::new(&PROBLEMS, failing.len() as f64)];
+        for component in failing.union(&self.failing) {
+            let value = f64::from(failing.contains(component));
+            samples.push(Sample::labelled(&PROBLEM, [component], value));
+        }
+        self.failing = failing;
+        samples
+    }
+
+    fn add_counters(
+        &mut self,
+        status: &Status,
+        event_loop: &DaemonStatus,
+        registry: &Registry,
+        time: Timestamp,
+    ) {
+        // The event loop's counters are up to a second old, so they have a time of their own.
+        let has_new_counts = event_loop.time != self.counters_time;
+        self.counters_time = event_loop.time;
+
+        for (name, count) in &status.counters {
+            let sample = self.counter(name, *count as f64, registry);
+            if !event_loop.counters.iter().any(|(own, _)| own == name) {
+                self.cache.add(&sample, time);
+            } else if has_new_counts {
+                self.cache.add(&sample, event_loop.time);
+            } else {
+                self.cache.keep(&sample);
+            }
+        }
+    }
+
+    fn counter(&mut self, name: &str, value: f64, registry: &Registry) -> Sample {
+        if let Some(reason) = name.strip_prefix("http.refused.") {
+            return Sample::labelled(&HTTP_REFUSED, [reason], value);
+        }
+        let define = || match name {
+            // The size of the history can decrease.
+            "history.rows" => MetricRef::Static(&HISTORY_ROWS),
+            "history.bytes" => MetricRef::Static(&HISTORY_BYTES),
+            _ => {
+                let help = format!("Value of the daemon's {name} counter.");
+                let metric = self_metrics::counter(name, help.into());
+                let declared = registry.find(&metric.name);
+                declared.map_or_else(|| metric.into(), MetricRef::Static)
+            }
+        };
+        let metric = self.counters.entry(name.into()).or_insert_with(define);
+        Sample::new(metric.clone(), value)
+    }
+}
+
+fn gauges(status: &Status) -> Vec<Sample> {
+    let mut samples = vec![
+        Sample::new(&UP, 1.0),
+        Sample::labelled(&BUILD, [&status.version], 1.0),
+        Sample::new(&UPTIME, status.uptime_seconds),
+        Sample::new(&INCARNATION, status.incarnation.into()),
+        Sample::new(&PERIOD, status.period_seconds),
+        Sample::new(&LINKS, status.links.len() as f64),
+        Sample::new(&SEEDS_WAITING, status.seeds_waiting.len() as f64),
+        Sample::new(&CLOCK_LOCKED, status.clock_locked.into()),
+        Sample::new(&CLOCK_ERROR, status.clock_error_seconds),
+    ];
+    samples.extend(status.age_mean_seconds.map(|s| Sample::new(&AGE_MEAN, s)));
+    samples.extend(status.age_max_seconds.map(|s| Sample::new(&AGE_MAX, s)));
+
+    for (state, count) in &status.nodes {
+        samples.push(Sample::labelled(&NODES, [state], *count as f64));
+    }
+    for link in &status.links {
+        if let Some(rtt) = link.rtt_seconds {
+            let labels = [&link.name, &link.address, &link.role];
+            samples.push(Sample::labelled(&LINK_RTT, labels, rtt));
+        }
+    }
+    samples
+}
+
+/// Returns the facts that are also series.
+fn facts(facts: &Facts, registry: &Registry) -> Vec<Sample> {
+    let mut samples = Vec::new();
+    for fact in facts.iter() {
+        if let (Some(metric), Some(value)) = (&fact.kind.metric, fact.value.number()) {
+            samples.push(Sample::new(metric, value));
+        }
+    }
+    if facts.value("source").is_some() {
+        samples.extend(replayed_identity(facts, registry));
+    }
+    samples
+}
+
+/// Returns the series by which dashboards list a host. A replayed trace has them only as facts.
+fn replayed_identity(facts: &Facts, registry: &Registry) -> Vec<Sample> {
+    let label_value = |label: &&str| {
+        let fact = match *label {
+            "machine" => "os.arch",
+            "nodename" => "host.name",
+            "release" => "os.kernel",
+            "pretty_name" => "os.name",
+            _ => return String::new(),
+        };
+        facts
+            .value(fact)
+            .map(ToString::to_string)
+            .unwrap_or_default()
+    };
+    let sample = |(name, value): (&str, Option<f64>)| {
+        let metric = registry.find(name)?;
+        let labels: LabelValues = metric.labels.iter().map(label_value).collect();
+        Some(Sample::labelled(metric, labels, value?))
+    };
+    let values = [
+        ("node_uname_info", Some(1.0)),
+        ("node_os_info", Some(1.0)),
+        ("node_boot_time_seconds", facts.number("boot.time")),
+    ];
+    values.into_iter().filter_map(sample).collect()
+}

@@ -1,0 +1,96 @@
+//! Lists nodes for Prometheus HTTP service discovery.
+
+use crate::{Call, FactValue, NodeView, NodesQuery, Route, State};
+use peermon_model::Escaping;
+use serde::{Deserialize, Serialize};
+use std::collections::BTreeMap;
+use std::net::SocketAddr;
+use utoipa::ToSchema;
+
+/// Lists the nodes for Prometheus HTTP service discovery.
+#[derive(Clone, Debug, Default, Serialize, Deserialize, ToSchema)]
+#[serde(deny_unknown_fields, default)]
+pub struct ListScrapeTargets {
+    /// The `HOST:PORT` at which Prometheus reaches this daemon. Defaults to the `Host` header.
+    pub address: Option<String>,
+    /// Include only nodes in this state.
+    pub state: Option<State>,
+    /// Also include nodes that went down long ago.
+    pub all: bool,
+    /// Include only nodes that meet all of these conditions, such as `mem.available > 4GiB`.
+    #[serde(rename = "where")]
+    pub conditions: Vec<String>,
+    /// Expressions that choose among nodes with the same name, highest first.
+    pub order: Vec<String>,
+}
+
+impl Call for ListScrapeTargets {
+    type Response = Vec<ScrapeTarget>;
+    const ROUTE: Route = Route::query("prometheus/targets").host_parameter("address");
+}
+
+impl ListScrapeTargets {
+    /// Returns the query for the nodes to list.
+    pub fn nodes(&self) -> NodesQuery {
+        NodesQuery {
+            state: self.state,
+            all: self.all,
+            conditions: self.conditions.clone(),
+            order: self.order.clone(),
+        }
+    }
+}
+
+/// One node in the format of Prometheus HTTP service discovery.
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize, ToSchema)]
+pub struct ScrapeTarget {
+    /// The address at which the request reached this daemon.
+    pub targets: Vec<String>,
+    /// The node's name, the path of its metrics, and `__meta_peermon_*` labels.
+    pub labels: BTreeMap<String, String>,
+}
+
+/// Returns targets that are scraped through `address`.
+///
+/// Nodes that are down stay in the list, so that Prometheus reports them as `up == 0`.
+pub fn scrape_targets(nodes: &[NodeView], address: &str) -> Vec<ScrapeTarget> {
+    // A reinstalled machine has an old entry with the same name.
+    let mut by_name = BTreeMap::new();
+    for node in nodes.iter().filter(|node| node.state != State::Left) {
+        let listed = by_name.entry(&node.name).or_insert(node);
+        if node.state == State::Alive {
+            *listed = node;
+        }
+    }
+
+    let target = |node| ScrapeTarget {
+        targets: vec![address.into()],
+        labels: labels(node),
+    };
+    by_name.into_values().map(target).collect()
+}
+
+fn labels(node: &NodeView) -> BTreeMap<String, String> {
+    let path = format!("/api/v1/nodes/{}/metrics", node.id);
+    let mut labels = BTreeMap::from([
+        ("instance".into(), node.name.clone()),
+        ("__metrics_path__".into(), path),
+        ("__meta_peermon_zone".into(), node.zone.clone()),
+    ]);
+
+    let address = node.addresses.first();
+    if let Some(Ok(mut address)) = address.map(|text| text.parse::<SocketAddr>())
+        && let Some(FactValue::Number(port)) = node.facts.get("api.port")
+    {
+        address.set_port(*port as u16);
+        labels.insert("__meta_peermon_api_address".into(), address.to_string());
+    }
+    for (name, value) in &node.facts {
+        if let (Some(key), FactValue::Text(text)) = (name.strip_prefix("label."), value) {
+            let name = format!("__meta_peermon_label_{}", key.to_ascii_lowercase());
+            let name = Escaping::Underscores.label_name(&name);
+            labels.insert(name.into_owned(), text.clone());
+        }
+    }
+    labels
+}

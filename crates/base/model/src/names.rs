@@ -1,0 +1,76 @@
+//! The names of metrics and labels: reserved labels, aliases, limits and quoting.
+
+use crate::facts::FACTS;
+use crate::{Metric, vitals};
+use std::fmt::{self, Write};
+
+/// The label that holds the metric name in selectors and in Prometheus's protocols.
+pub const NAME_LABEL: &str = "__name__";
+/// The label that holds the node or polled target.
+pub const INSTANCE: &str = "instance";
+/// The label that holds the name of the source.
+pub const JOB: &str = "job";
+/// The label that holds the unprivileged user or listener that pushed a series.
+pub const PUSHED_BY: &str = "pushed_by";
+/// The labels that only the daemon may set.
+pub const RESERVED_LABELS: [&str; 4] = [NAME_LABEL, INSTANCE, JOB, PUSHED_BY];
+
+/// The `job` of the series that do not come from a source.
+pub const NODE_JOB: &str = "node";
+/// The metric that is 1 for a running node and for a target whose last poll succeeded.
+pub const UP: &str = "up";
+
+/// The length of a metric or label name.
+pub const NAME_BYTES_MAX: usize = 256;
+
+/// Returns the metric of the vital or fact with this short name, such as `cpu.busy`.
+pub fn resolve_alias(name: &str) -> Option<&'static Metric> {
+    aliases().find_map(|(alias, metric)| (alias == name).then_some(metric))
+}
+
+/// Returns the short name of a vital's or fact's metric, and any other name unchanged.
+pub fn short_name(name: &str) -> &str {
+    let alias = aliases().find(|(_, metric)| metric.name == name);
+    alias.map_or(name, |(alias, _)| alias)
+}
+
+/// Lists the short names, each with its metric.
+pub fn aliases() -> impl Iterator<Item = (&'static str, &'static Metric)> {
+    let vitals = vitals::VITALS.iter().map(|v| (v.name, &v.metric));
+    let facts = FACTS
+        .iter()
+        .filter_map(|f| Some((f.name, f.metric.as_ref()?)));
+    vitals.chain(facts)
+}
+
+/// Returns whether `name` can be the name of a metric or label: any text of a limited length.
+pub fn is_valid(name: &str) -> bool {
+    (1..=NAME_BYTES_MAX).contains(&name.len())
+}
+
+pub(crate) fn is_bare_name_char(c: char) -> bool {
+    c.is_alphanumeric() || "._-/:@+#".contains(c)
+}
+
+pub(crate) fn is_bare_label_char(c: char) -> bool {
+    c.is_alphanumeric() || "._-".contains(c)
+}
+
+/// Formats text as a PromQL string. Control characters are escaped, so it is safe for a terminal.
+#[derive(Clone, Copy, Debug)]
+pub struct Quoted<'a>(pub &'a str);
+
+impl fmt::Display for Quoted<'_> {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_char('"')?;
+        for c in self.0.chars() {
+            match c {
+                '"' | '\\' => write!(f, "\\{c}")?,
+                '\n' => f.write_str("\\n")?,
+                c if c.is_control() => write!(f, "\\u{:04x}", u32::from(c))?,
+                c => f.write_char(c)?,
+            }
+        }
+        f.write_char('"')
+    }
+}

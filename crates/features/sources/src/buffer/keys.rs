@@ -1,0 +1,139 @@
+//! Gives each sample the key of its series, and decides which keys a source may use.
+
+use super::{REPORTS, SOURCE_UP, Warnings};
+use crate::kinds::KINDS;
+use crate::sample::Sample;
+use crate::spec::Spec;
+use parking_lot::RwLock;
+use peermon_model::names::{self, JOB, NAME_BYTES_MAX, NODE_JOB};
+use peermon_model::{Escaping, Labels, Metric, Registry, SeriesKey, glob};
+use std::collections::BTreeSet;
+use std::sync::Arc;
+
+/// Exporters that copy the labels of a container or cloud resource reach several dozen.
+const LABELS_MAX: usize = 128;
+/// The names and values of one series' labels. A value can be an SQL statement or a command line.
+const LABEL_BYTES_MAX: usize = 16 << 10;
+/// The length of a target's name, which can be a DNS name and a port.
+const TARGET_BYTES_MAX: usize = 260;
+
+/// The names of all sources that this node knows, which senders may not use as their `job`.
+pub(crate) type Jobs = Arc<RwLock<BTreeSet<String>>>;
+
+/// The naming rules of one source.
+pub(super) struct Keys {
+    spec: Arc<Spec>,
+    own_target: String,
+    jobs: Jobs,
+}
+
+impl Keys {
+    pub(super) fn new(spec: Arc<Spec>, node: &str, jobs: Jobs) -> Keys {
+        Keys {
+            own_target: spec.instance.clone().unwrap_or_else(|| node.into()),
+            spec,
+            jobs,
+        }
+    }
+
+    /// Returns `name`, or else the source's own target.
+    pub(super) fn target<'a>(&'a self, name: Option<&'a str>) -> &'a str {
+        name.filter(|name| !name.is_empty())
+            .unwrap_or(&self.own_target)
+    }
+
+    /// Moves the name and labels of a sample into a key.
+    pub(super) fn take_key(&self, sample: &mut Sample, warnings: &mut Warnings) -> SeriesKey {
+        let mut labels = std::mem::take(&mut sample.labels);
+        let mut job = &self.spec.name;
+        if let Some(chosen) = sample.job.as_ref().filter(|chosen| *chosen != job) {
+            if chosen == NODE_JOB || self.jobs.read().contains(chosen) {
+                warnings.add(&format!(
+                    "the job {chosen} belongs to the node or another source, so a sender's series \
+                     have it in exported_job; rename the service"
+                ));
+                set_label(&mut labels, JOB, chosen);
+            } else {
+                job = chosen;
+            }
+        }
+
+        let target = self.target(sample.target.as_deref());
+        let mut key = SeriesKey::received(target, job, std::mem::take(&mut sample.metric), labels);
+        for (name, value) in &self.spec.definition.labels {
+            set_label(&mut key.labels, name, value);
+        }
+        key
+    }
+
+    /// Returns the key of one of [`REPORTS`].
+    pub(super) fn report_key(&self, target: &str, metric: &Metric) -> SeriesKey {
+        let labels = self.spec.definition.labels.clone();
+        SeriesKey::received(target, &self.spec.name, metric.name.to_string(), labels)
+    }
+
+    /// Returns why the source may not have a series, if that is so.
+    pub(super) fn check(&self, key: &SeriesKey, builtin: &Registry) -> Result<(), String> {
+        if !names::is_valid(&key.metric) || !key.labels.keys().all(|name| names::is_valid(name)) {
+            return Err(format!(
+                "the name of a metric or label must have 1 to {NAME_BYTES_MAX} bytes"
+            ));
+        }
+        let bytes: usize = key.labels.iter().map(|(k, v)| k.len() + v.len()).sum();
+        if key.labels.len() > LABELS_MAX || bytes > LABEL_BYTES_MAX {
+            return Err(format!(
+                "the limit is {LABELS_MAX} labels with {LABEL_BYTES_MAX} bytes in total"
+            ));
+        }
+        check_target(&key.target)?;
+
+        let is_imitation = self.spec.is_listener()
+            && (builtin.is_reserved(&key.metric) || self.is_of_other_kind(&key.metric));
+        if is_imitation || self.is_report(key) {
+            return Err("the name is reserved for peermon's own metric; choose another".into());
+        }
+        Ok(())
+    }
+
+    /// A series such as `up{backend="a"}` is distinct from the daemon's, and is kept.
+    fn is_report(&self, key: &SeriesKey) -> bool {
+        let is_same = |metric: &Metric| {
+            metric.name == key.metric && self.report_key(&key.target, metric) == *key
+        };
+        key.metric == SOURCE_UP.name || REPORTS.into_iter().any(is_same)
+    }
+
+    /// Names are compared as a scraper that needs escaping sees them.
+    fn is_of_other_kind(&self, name: &str) -> bool {
+        let name = Escaping::Underscores.metric_name(name);
+        let defines = |patterns: &[&str]| {
+            (patterns.iter()).any(|pattern| glob(&pattern.replace('.', "_"), &name))
+        };
+        let mut owners = KINDS.iter().filter(|kind| defines(kind.metrics)).peekable();
+        owners.peek().is_some() && owners.all(|kind| kind.name != self.spec.kind())
+    }
+}
+
+/// Sets a label. A value that it already has moves to `exported_NAME`, so series stay distinct.
+pub(crate) fn set_label(labels: &mut Labels, name: &str, value: &str) {
+    if value.is_empty() {
+        return;
+    }
+    if let Some(previous) = labels.insert(name.into(), value.into()) {
+        let mut exported = format!("exported_{name}");
+        while labels.contains_key(&exported) {
+            exported.insert_str(0, "exported_");
+        }
+        labels.insert(exported, previous);
+    }
+}
+
+pub(super) fn check_target(name: &str) -> Result<(), String> {
+    if name.len() > TARGET_BYTES_MAX || name.contains(char::is_control) {
+        return Err(format!(
+            "the name of a host or instance must have at most {TARGET_BYTES_MAX} bytes and no \
+             control characters"
+        ));
+    }
+    Ok(())
+}

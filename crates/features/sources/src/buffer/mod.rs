@@ -1,0 +1,370 @@
+//! The series, targets and warnings of one source, within their limits.
+
+mod keys;
+mod table;
+#[cfg(test)]
+mod tests;
+mod value;
+
+pub(crate) use keys::{Jobs, set_label};
+pub(crate) use table::Entry;
+pub(crate) use value::{Period, Update};
+
+use crate::sample::Sample;
+use crate::spec::Spec;
+use keys::Keys;
+use peermon_api::JournalEvent;
+use peermon_model::names::UP;
+use peermon_model::{Metric, ProducerKind, SeriesKey, Timestamp, Unit};
+use peermon_runtime::Bus;
+use std::collections::BTreeMap;
+use std::sync::Arc;
+use std::time::Duration;
+use table::Table;
+use tokio::time::Instant;
+
+static SOURCE_UP: Metric = Metric::gauge(
+    "source.up",
+    Unit::None,
+    "1 if the source works for the target, and otherwise 0.",
+);
+static TARGET_UP: Metric = Metric::gauge(
+    UP,
+    Unit::None,
+    "1 if the last poll of the target succeeded, and otherwise 0.",
+);
+static SCRAPE_DURATION: Metric = Metric::gauge(
+    "scrape_duration_seconds",
+    Unit::Seconds,
+    "Time that the scrape took.",
+);
+static SAMPLES_SCRAPED: Metric = Metric::gauge(
+    "scrape_samples_scraped",
+    Unit::Count,
+    "Samples that the target returned.",
+);
+static SAMPLES_KEPT: Metric = Metric::gauge(
+    "scrape_samples_post_metric_relabeling",
+    Unit::Count,
+    "Samples that passed the source's filters.",
+);
+static SERIES_ADDED: Metric = Metric::gauge(
+    "scrape_series_added",
+    Unit::Count,
+    "Series that the previous scrape did not have.",
+);
+/// The metrics with which the daemon reports on a source.
+static REPORTS: [&Metric; 6] = [
+    &SOURCE_UP,
+    &TARGET_UP,
+    &SCRAPE_DURATION,
+    &SAMPLES_SCRAPED,
+    &SAMPLES_KEPT,
+    &SERIES_ADDED,
+];
+
+/// The characters of a message, help text or fact.
+const TEXT_MAX: usize = 400;
+/// Enough for a gmetad or scheduler that reports a whole site.
+const TARGETS_MAX: usize = 5_000;
+const FACTS_MAX: usize = 16;
+/// Warnings beyond these are only counted.
+const WARNINGS_MAX: usize = 5;
+
+/// The results that a source has reported.
+pub(crate) struct Buffer {
+    spec: Arc<Spec>,
+    keys: Keys,
+    /// The source's samples.
+    pub(crate) series: Table,
+    /// The series of [`REPORTS`], to which filters and limits do not apply.
+    reports: Table,
+    pub(crate) targets: BTreeMap<String, Target>,
+    poll: Poll,
+    warnings: Warnings,
+    /// Whether the source is moving to another node.
+    is_handed_over: bool,
+    /// Events, if there is no daemon to record them.
+    pub(crate) events: Vec<JournalEvent>,
+    pub(crate) received: u64,
+    pub(crate) dropped: u64,
+}
+
+/// Why a sample was not recorded.
+#[derive(Debug)]
+pub(crate) enum Refusal {
+    /// The sample is at fault.
+    Invalid(String),
+    /// The source has no room for another series or target.
+    Full(String),
+}
+
+/// A device or host, or the node itself.
+#[derive(Default)]
+pub(crate) struct Target {
+    pub(crate) facts: BTreeMap<String, String>,
+    /// Why it is down.
+    pub(crate) error: Option<String>,
+    /// When it was last up.
+    pub(crate) last_seen: Option<Timestamp>,
+    /// When it was last reported, or `None` if that was since the last publication.
+    published: Option<Instant>,
+    /// The reason that was given since the last publication.
+    down: Option<String>,
+}
+
+/// The latest poll.
+#[derive(Default)]
+struct Poll {
+    /// When it began, until its samples are published.
+    start: Option<Timestamp>,
+    duration: Duration,
+    samples: usize,
+    samples_kept: usize,
+    series_added: usize,
+}
+
+/// The problems since the status was last updated.
+#[derive(Default)]
+struct Warnings {
+    messages: Vec<String>,
+    omitted: usize,
+}
+
+impl Buffer {
+    pub(crate) fn new(spec: Arc<Spec>, node: &str, jobs: Jobs) -> Buffer {
+        let kind = if spec.is_listener() {
+            ProducerKind::Listener
+        } else {
+            ProducerKind::Source
+        };
+        Buffer {
+            keys: Keys::new(Arc::clone(&spec), node, jobs),
+            series: Table::new(&spec, kind, spec.series_max),
+            reports: Table::new(&spec, ProducerKind::Source, usize::MAX),
+            spec,
+            targets: BTreeMap::new(),
+            poll: Poll::default(),
+            warnings: Warnings::default(),
+            is_handed_over: false,
+            events: Vec::new(),
+            received: 0,
+            dropped: 0,
+        }
+    }
+
+    /// Sets the time of the samples that follow.
+    pub(crate) fn begin_poll(&mut self, start: Timestamp) {
+        self.poll = Poll {
+            start: Some(start),
+            ..Poll::default()
+        };
+    }
+
+    pub(crate) fn end_poll(&mut self, duration: Duration) {
+        self.poll.duration = duration;
+    }
+
+    /// Records a sample, unless the filters drop it. `builtin` has the metrics of the host.
+    pub(crate) fn record(
+        &mut self,
+        mut sample: Sample,
+        update: Update,
+        builtin: &peermon_model::Registry,
+    ) -> Result<(), Refusal> {
+        self.poll.samples += 1;
+        let key = self.keys.take_key(&mut sample, &mut self.warnings);
+        if !self.spec.filter.accepts(&key) {
+            return Ok(());
+        }
+        self.poll.samples_kept += 1;
+        if matches!(update, Update::End) {
+            self.series.end(&key);
+            return Ok(());
+        }
+
+        let is_new = !self.series.contains(&key);
+        if is_new {
+            let skipped = |problem| format!("skipped \"{:.60}\": {problem}", key.metric);
+            (self.keys.check(&key, builtin)).map_err(|e| Refusal::Invalid(skipped(e)))?;
+        }
+        self.series.check_room(&key).map_err(Refusal::Full)?;
+        self.touch(&key.target).map_err(Refusal::Full)?;
+
+        sample.time = sample.time.or(self.poll.start);
+        (self.series.record(key, sample, update, &mut self.warnings)).map_err(Refusal::Invalid)?;
+        self.poll.series_added += usize::from(is_new);
+        Ok(())
+    }
+
+    /// Returns whether the filters would keep a sample.
+    pub(crate) fn accepts(&mut self, mut sample: Sample) -> bool {
+        let key = self.keys.take_key(&mut sample, &mut self.warnings);
+        self.spec.filter.accepts(&key)
+    }
+
+    pub(crate) fn set_fact(&mut self, target: Option<&str>, name: &str, value: &str) {
+        match self.touch(&self.target_name(target)) {
+            Ok(Target { facts, .. }) => {
+                let name = one_line(name);
+                if facts.len() < FACTS_MAX || facts.contains_key(&name) {
+                    facts.insert(name, one_line(value));
+                }
+            }
+            Err(error) => self.warn(&error),
+        }
+    }
+
+    pub(crate) fn set_down(&mut self, target: Option<&str>, reason: &str) {
+        if target.is_none() {
+            self.warn(reason);
+        }
+        match self.touch(&self.target_name(target)) {
+            Ok(target) => target.down = Some(one_line(reason)),
+            Err(error) => self.warn(&error),
+        }
+    }
+
+    pub(crate) fn warn(&mut self, message: &str) {
+        self.warnings.add(message);
+    }
+
+    /// Returns the warnings since the previous call.
+    pub(crate) fn take_warnings(&mut self) -> Vec<String> {
+        let Warnings {
+            mut messages,
+            omitted,
+        } = std::mem::take(&mut self.warnings);
+        if omitted > 0 {
+            messages.push(format!("and {omitted} more"));
+        }
+        messages
+    }
+
+    /// Returns the name of a target. `None` is the source's own target.
+    pub(crate) fn target_name(&self, target: Option<&str>) -> String {
+        self.keys.target(target).into()
+    }
+
+    /// Publishes the waiting samples and the state of each target, and ends expired series.
+    pub(crate) fn publish(&mut self, bus: &Bus, error: Option<&str>) {
+        let time = self.poll.start.take().unwrap_or_else(peermon_runtime::now);
+        // What a successful poll omits no longer exists.
+        let is_complete = !self.spec.is_listener() && error.is_none();
+        let ttl = if is_complete || self.series.len() > self.spec.series_max {
+            Duration::ZERO
+        } else {
+            self.spec.ttl
+        };
+
+        self.update_targets(time, ttl, error);
+        if self.spec.is_scrape {
+            self.report_scrape();
+        }
+        // The reports come first, so that the samples cannot take their room on the node.
+        self.reports.publish(bus, time, ttl, &mut self.warnings);
+        self.series.publish(bus, time, ttl, &mut self.warnings);
+    }
+
+    /// Makes [`Buffer::withdraw`] leave room for the samples of the next poller.
+    pub(crate) fn hand_over(&mut self) {
+        self.is_handed_over = true;
+    }
+
+    /// Ends all series.
+    pub(crate) fn withdraw(&mut self, bus: &Bus) {
+        // The next poller may already have samples. Those must not be older than the end, which
+        // therefore comes directly after this node's last sample.
+        let time = (!self.is_handed_over).then(|| peermon_runtime::now() - table::RESOLUTION);
+        self.series.withdraw(bus, time);
+        self.reports.withdraw(bus, time);
+        self.targets.clear();
+    }
+
+    fn update_targets(&mut self, time: Timestamp, ttl: Duration, error: Option<&str>) {
+        let now = Instant::now();
+        let own_name = self.target_name(None);
+        let own = self.targets.entry(own_name.clone()).or_default();
+        own.published = None;
+        own.down = error.map(String::from).or(own.down.take());
+        (self.targets).retain(|_, target| target.published.is_none_or(|then| now - then < ttl));
+
+        let mut states = Vec::new();
+        for (name, target) in &mut self.targets {
+            if target.published.is_some() {
+                continue;
+            }
+            target.published = Some(now);
+            target.error = target.down.take();
+            if target.error.is_none() {
+                target.last_seen = Some(time);
+            }
+            // A listener cannot tell whether a sender is down.
+            if !self.spec.is_listener() || *name == own_name {
+                states.push((name.clone(), f64::from(u8::from(target.error.is_none()))));
+            }
+        }
+
+        for (name, value) in states {
+            let key = self.keys.report_key(&name, &SOURCE_UP);
+            self.report(key.with_label("source", &self.spec.name), &SOURCE_UP, value);
+            if !self.spec.is_listener() {
+                self.report(self.keys.report_key(&name, &TARGET_UP), &TARGET_UP, value);
+            }
+        }
+    }
+
+    fn report_scrape(&mut self) {
+        for (metric, value) in [
+            (&SCRAPE_DURATION, self.poll.duration.as_secs_f64()),
+            (&SAMPLES_SCRAPED, self.poll.samples as f64),
+            (&SAMPLES_KEPT, self.poll.samples_kept as f64),
+            (&SERIES_ADDED, self.poll.series_added as f64),
+        ] {
+            let key = self.keys.report_key(self.keys.target(None), metric);
+            self.report(key, metric, value);
+        }
+    }
+
+    fn report(&mut self, key: SeriesKey, metric: &Metric, value: f64) {
+        let sample = Sample::gauge("", metric.unit, value).help(metric.help.clone());
+        let result = (self.reports).record(key, sample, Update::Set, &mut self.warnings);
+        result.unwrap_or_else(|error| self.warn(&error));
+    }
+
+    /// Marks a target as reported.
+    fn touch(&mut self, name: &str) -> Result<&mut Target, String> {
+        if !self.targets.contains_key(name) {
+            keys::check_target(name)?;
+            if self.targets.len() >= TARGETS_MAX {
+                return Err(format!("more than {TARGETS_MAX} targets, at {name}"));
+            }
+            self.targets.insert(name.into(), Target::default());
+        }
+        let target = self.targets.get_mut(name).expect("inserted above");
+        target.published = None;
+        Ok(target)
+    }
+}
+
+impl Warnings {
+    fn add(&mut self, message: &str) {
+        let message = one_line(message);
+        if self.messages.contains(&message) {
+            return;
+        }
+        if self.messages.len() >= WARNINGS_MAX {
+            self.omitted += 1;
+        } else {
+            self.messages.push(message);
+        }
+    }
+}
+
+/// Returns the start of another system's text, without control characters.
+pub(crate) fn one_line(text: &str) -> String {
+    let characters = text.trim().chars().take(TEXT_MAX);
+    characters
+        .map(|c| if c.is_control() { ' ' } else { c })
+        .collect()
+}

@@ -1,0 +1,167 @@
+use super::*;
+use crate::trial::testing::{lines, source};
+use futures_util::{FutureExt, stream};
+use http_body_util::StreamBody;
+use hyper::body::Frame;
+use serde_json::{Value, json};
+
+/// Converts an object of strings, or of encoded values, to attributes.
+fn attributes(object: &Value) -> Value {
+    let pairs = object.as_object().unwrap().iter();
+    let attribute = |(key, value): (&String, &Value)| match value {
+        Value::String(text) => json!({"key": key, "value": {"stringValue": text}}),
+        value => json!({"key": key, "value": value}),
+    };
+    pairs.map(attribute).collect()
+}
+
+fn request(resource: &Value, scope: &Value, metric: &Value) -> Value {
+    json!({"resourceMetrics": [{
+        "resource": {"attributes": attributes(resource)},
+        "scopeMetrics": [{"scope": scope, "metrics": [metric]}],
+    }]})
+}
+
+fn counter(value: u32) -> Value {
+    json!({"name": "a", "sum": {"isMonotonic": true, "dataPoints": [{"asInt": value}]}})
+}
+
+/// Sends requests in JSON. Returns the result, with refusals among the warnings.
+fn send(requests: impl IntoIterator<Item = Value>) -> crate::api::SourceTest {
+    let (_, env) = source(json!({"kind": "otlp"}));
+    let mut senders = Senders::default();
+    for request in requests {
+        let body = request.to_string();
+        let result = translate::read_request(&env, &mut senders, Encoding::Json, body.as_bytes());
+        if let Some(rejected) = result.unwrap() {
+            env.warn(rejected.error_message);
+        }
+    }
+    env.report(Ok(()))
+}
+
+#[test]
+fn points_become_series() {
+    let values = attributes(&json!({
+        "a.b": {"intValue": "1"},
+        "a_b": {"doubleValue": "NaN"},
+        "c": {"arrayValue": {"values": [{"boolValue": true}, {"doubleValue": 1.5}]}},
+        "d": {"kvlistValue": {"values": [{"key": "e", "value": {"bytesValue": "AQ=="}}]}},
+    }));
+    let le = attributes(&json!({"le": "x"}));
+    for (kind, point, expected) in [
+        ("gauge", json!({"asDouble": "-Infinity"}), &["a.é -inf"][..]),
+        ("gauge", json!({"flags": 1, "asInt": 0}), &[]),
+        (
+            "sum",
+            json!({"asInt": "7", "attributes": values}),
+            &[r#"a.é{a.b="1",a_b="NaN",c="[true,1.5]",d="{\"e\":\"AQ==\"}"} 7"#],
+        ),
+        (
+            "histogram",
+            json!({"count": "6", "sum": 900, "bucketCounts": [1, "2", 3], "explicitBounds": [0.5, 10]}),
+            &[
+                r#"a.é_bucket{le="+Inf"} 6"#,
+                r#"a.é_bucket{le="0.5"} 1"#,
+                r#"a.é_bucket{le="10"} 3"#,
+                "a.é_count 6",
+                "a.é_sum 900",
+            ],
+        ),
+        (
+            "histogram",
+            json!({"count": 1, "attributes": le}),
+            &[
+                r#"a.é_bucket{exported_le="x",le="+Inf"} 1"#,
+                r#"a.é_count{le="x"} 1"#,
+            ],
+        ),
+        (
+            "exponentialHistogram",
+            json!({"count": 2}),
+            &["a.é_count 2"],
+        ),
+        (
+            "summary",
+            json!({"count": 2, "sum": 3, "quantileValues": [{"quantile": 0.5, "value": 1}]}),
+            &[r#"a.é{quantile="0.5"} 1"#, "a.é_count 2", "a.é_sum 3"],
+        ),
+    ] {
+        let metric = json!({"name": "a.é", "unit": "ms", kind: {"dataPoints": [point]}});
+        let test = send([request(&json!({}), &json!({}), &metric)]);
+        let expected = Vec::from_iter(expected.iter().map(|line| format!("here {line}")));
+        assert_eq!((lines(&test), test.warnings), (expected, Vec::new()));
+    }
+}
+
+#[test]
+fn point_without_a_value_is_refused() {
+    let metric = json!({"name": "a", "sum": {"isMonotonic": true, "dataPoints": [{}]}});
+    let test = send([request(&json!({}), &json!({}), &metric)]);
+    assert!(test.samples.is_empty() && test.warnings[0].contains("no value"));
+}
+
+#[test]
+fn resource_and_scope_become_labels() {
+    let resource = json!({"service.namespace": "shop", "service.name": "cart",
+        "service.instance.id": "7", "os.type": "linux"});
+    let scope =
+        json!({"name": "lib", "version": "1", "attributes": attributes(&json!({"k": "v"}))});
+    let test = send([request(&resource, &scope, &counter(1))]);
+
+    let expected = [
+        r#"7 a{otel_scope_k="v",otel_scope_name="lib",otel_scope_version="1"} 1"#,
+        r#"7 target_info{os.type="linux"} 1"#,
+    ];
+    assert_eq!(lines(&test), expected);
+    assert!(test.samples.iter().all(|s| s.labels["job"] == "shop/cart"));
+}
+
+#[test]
+fn senders_stay_distinct_or_cause_a_warning() {
+    for (id, key, series) in [
+        ("", "host.name", 2),
+        ("", "process.pid", 2),
+        // The first series is from before the ID was seen to be shared.
+        ("1", "host.name", 3),
+        ("1", "process.pid", 3),
+        ("", "service.name", 2),
+    ] {
+        let test = send(
+            [("x", 900), ("y", 1)]
+                .repeat(3)
+                .into_iter()
+                .map(|(name, total)| {
+                    let resource = json!({"service.instance.id": id, key: name});
+                    request(&resource, &json!({}), &counter(total))
+                }),
+        );
+        let found = test.samples.iter().filter(|sample| sample.metric == "a");
+        assert_eq!(
+            (found.count(), test.warnings),
+            (series, Vec::new()),
+            "{key}"
+        );
+    }
+
+    let test = send([900, 1, 901, 2].map(|total| request(&json!({}), &json!({}), &counter(total))));
+    assert!(test.warnings[0].contains("several senders"));
+}
+
+#[tokio::test]
+async fn unfinished_requests_share_one_budget() {
+    let budget = Semaphore::new(100);
+    let sixty = || Bytes::from_static(&[0; 60]);
+    let frames = stream::iter([Ok::<_, Infallible>(Frame::data(sixty()))]);
+    let stalled = StreamBody::new(frames.chain(stream::pending()));
+    let mut stalled = Box::pin(receive(stalled, &budget));
+    assert_eq!((&mut stalled).now_or_never(), None);
+
+    let refused = receive(Full::new(sixty()), &budget).await;
+    assert_eq!(
+        refused.expect_err("no room").0,
+        StatusCode::SERVICE_UNAVAILABLE
+    );
+    drop(stalled);
+    assert_eq!(receive(Full::new(sixty()), &budget).await, Ok(vec![0; 60]));
+}

@@ -1,0 +1,49 @@
+//! The names of series in text for people.
+
+use peermon_model::{Labels, SeriesKey, names};
+
+/// Formats a series as a selector, with the short name of a vital or fact.
+pub(crate) fn series_name(metric: &str, labels: &Labels) -> String {
+    let key = SeriesKey {
+        target: String::new(),
+        metric: names::short_name(metric).into(),
+        labels: labels.clone(),
+    };
+    key.to_string()
+}
+
+/// Like [`series_name`], but identifies a file system by its mount point alone.
+pub(crate) fn brief_series_name(metric: &str, labels: &Labels) -> String {
+    let mut labels = labels.clone();
+    if labels.contains_key("mountpoint") && labels.remove("fstype").is_some() {
+        labels.remove("device");
+    }
+    series_name(metric, &labels)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use std::collections::BTreeMap;
+
+    #[test]
+    fn names_are_short_and_safe_for_a_terminal() {
+        let root = [("device", "sda1"), ("fstype", "xfs"), ("mountpoint", "/")];
+        for (metric, labels, expected) in [
+            ("peermon_cpu_busy_ratio", &[][..], "cpu.busy"),
+            ("size", &root, r#"size{mountpoint="/"}"#),
+            ("a\u{1b}", &[("b", "\n")], r#"{"a\u001b",b="\n"}"#),
+        ] {
+            let labels = labels.iter().map(|&(k, v)| (k.into(), v.into()));
+            assert_eq!(brief_series_name(metric, &labels.collect()), expected);
+        }
+    }
+
+    #[test]
+    fn the_web_ui_has_the_same_short_names() {
+        let file = include_str!("../../../../web/src/short-names.json");
+        let found: BTreeMap<&str, &str> = serde_json::from_str(file).expect("valid JSON");
+        let expected = names::aliases().map(|(alias, metric)| (&*metric.name, alias));
+        assert_eq!(found, expected.collect());
+    }
+}
