@@ -376,7 +376,7 @@ impl Alerter {
         }
 
         let causes: Vec<_> = (self.rules.iter().filter(|rule| rule.rule().action.drain))
-            .flat_map(CompiledRule::alerts)
+            .flat_map(CompiledRule::actionable_alerts)
             .filter(|alert| alert.state.is_firing() && alert.node == moment.name)
             .map(|alert| (&**alert, alert.suppressed.is_none() && is_allowed(alert)))
             .collect();

@@ -7,7 +7,10 @@ use crate::moment::Moment;
 use crate::state::{Lifecycle, Reading};
 use peermon_api::{Alert, AlertEvidence, AlertState};
 use peermon_expr::series::{Environment, Evaluator, Instance, Outcome, Units, share_name};
-use peermon_model::{Labels, NodeEntry, Point, Selector, Series, SeriesId, Timestamp};
+use peermon_model::names::JOB;
+use peermon_model::{
+    Labels, NodeEntry, Point, ProducerKind, Selector, Series, SeriesId, Timestamp,
+};
 use serde::{Deserialize, Serialize};
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -21,6 +24,10 @@ const TREND_INTERVAL: Duration = Duration::from_secs(30);
 const RESTORE_GRACE: Duration = Duration::from_mins(5);
 /// How long a restored alert waits for its node to appear in the table.
 const RESTORE_GRACE_MEMBER: Duration = Duration::from_hours(24);
+
+/// The advice of an alert whose action was not taken.
+const ACTION_WITHHELD: &str = "The rule's action was not taken, because anyone can send this series \
+                               to a listener. To allow it, select the series' job in the rule.";
 
 /// Where a rule is evaluated.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -41,6 +48,8 @@ pub struct CompiledRule {
     scope: Scope,
     when: Evaluator,
     clear: Option<Evaluator>,
+    /// Whether the action ignores listeners. A name alone does not show that the rule is about one.
+    guards_action: bool,
     instances: BTreeMap<Arc<Instance>, Tracked>,
     round: u64,
     /// The alerts that were forgotten because of [`ENDED_MAX`].
@@ -51,6 +60,8 @@ pub struct CompiledRule {
 struct Tracked {
     /// The owner of the instance's series, or `None` for the host.
     producer: Option<Arc<str>>,
+    /// Whether that owner is a listener, which accepts samples from anyone.
+    is_from_listener: bool,
     lifecycle: Lifecycle,
     alert: Option<Arc<Alert>>,
     trend: Vec<f64>,
@@ -69,6 +80,7 @@ pub(crate) struct SavedAlert {
     target: String,
     labels: Labels,
     producer: Option<Arc<str>>,
+    is_from_listener: bool,
     lifecycle: Lifecycle,
     alert: Option<Arc<Alert>>,
 }
@@ -105,7 +117,9 @@ impl CompiledRule {
             Scope::Local
         };
 
+        let has_action = rule.action.run.is_some() || rule.action.drain;
         let compiled = CompiledRule {
+            guards_action: has_action && !when.selectors().iter().any(|s| s.mentions(JOB)),
             name: name.into(),
             rule: rule.clone(),
             scope,
@@ -233,6 +247,14 @@ impl CompiledRule {
             .filter_map(|tracked| tracked.alert.as_ref())
     }
 
+    /// Returns the alerts for which the rule's action may be taken.
+    pub(crate) fn actionable_alerts(&self) -> impl Iterator<Item = &Arc<Alert>> {
+        self.instances
+            .values()
+            .filter(|tracked| !(self.guards_action && tracked.is_from_listener))
+            .filter_map(|tracked| tracked.alert.as_ref())
+    }
+
     /// Evaluates the rule, and returns the alerts that fired, began to flap or were resolved.
     pub(crate) fn evaluate(
         &mut self,
@@ -353,9 +375,11 @@ impl CompiledRule {
         }
         let tracked = self.instances.entry(Arc::clone(instance)).or_default();
         tracked.round = self.round;
-        if outcome.producer.is_some() {
-            tracked.producer = share_name(outcome.producer.as_ref()).cloned();
+        if let Some(producer) = &outcome.producer {
+            tracked.producer = share_name(Some(producer)).cloned();
+            tracked.is_from_listener = producer.kind == ProducerKind::Listener;
         }
+        let is_withheld = self.guards_action && tracked.is_from_listener;
         if reading == Reading::Unknown && tracked.restored_until > Some(moment.wall) {
             return None;
         }
@@ -370,9 +394,7 @@ impl CompiledRule {
             return tracked.alert.take().and_then(resolve);
         };
 
-        let suppressed = tracked
-            .lifecycle
-            .is_remediating(&self.rule.action)
+        let suppressed = (!is_withheld && tracked.lifecycle.is_remediating(&self.rule.action))
             .then(|| "action in progress".to_string());
         let is_current = !(tracked.outdated && reading == Reading::Bad)
             && tracked
@@ -401,7 +423,11 @@ impl CompiledRule {
             producer: tracked.producer.as_deref().map(Into::into),
             since: tracked.lifecycle.since(),
             message: String::new(),
-            advice: self.rule.advice.clone(),
+            advice: if is_withheld {
+                ACTION_WITHHELD.into()
+            } else {
+                self.rule.advice.clone()
+            },
             value,
             unit: Some(self.when.unit()),
             evidence: AlertEvidence {
@@ -432,6 +458,9 @@ impl CompiledRule {
     ) -> Vec<(Arc<Alert>, u32)> {
         let action = &self.rule.action;
         let start = |tracked: &mut Tracked| {
+            if self.guards_action && tracked.is_from_listener {
+                return None;
+            }
             let has_data = tracked.restored_until.is_none();
             let alert = tracked
                 .alert
@@ -471,6 +500,7 @@ impl CompiledRule {
             target: instance.target.clone(),
             labels: instance.labels.clone(),
             producer: tracked.producer.clone(),
+            is_from_listener: tracked.is_from_listener,
             lifecycle: tracked.lifecycle.clone(),
             alert: tracked.alert.clone(),
         })
@@ -488,12 +518,14 @@ impl CompiledRule {
             target,
             labels,
             producer,
+            is_from_listener,
             lifecycle,
             alert,
         } in saved
         {
             let tracked = Tracked {
                 producer,
+                is_from_listener,
                 lifecycle,
                 alert,
                 restored_until,

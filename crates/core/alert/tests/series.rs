@@ -122,6 +122,37 @@ fn pushed_series_count_only_for_selectors_that_mention_pushed_by() {
 }
 
 #[test]
+fn listener_starts_an_action_only_if_the_rule_selects_its_job() {
+    for (selector, acts) in [("nginx_up", false), ("nginx_up{job=statsd}", true)] {
+        let action = "{ run = 'restart', drain = true }";
+        let mut node = Node::with_rules(&format!(
+            "a = {{ when = '{selector} == 0', action = {action} }}"
+        ));
+        node.push(STATSD, "nginx_up{job=statsd}", 0.0);
+        let outputs = node.run(60);
+
+        let has_run = outputs.iter().any(|o| matches!(o, Output::Run(..)));
+        assert_eq!(has_run, acts, "{selector}");
+        let [alert] = &node.firing()[..] else {
+            panic!("one alert fires");
+        };
+        assert_eq!(alert.advice.is_empty(), acts, "{alert:?}");
+    }
+}
+
+#[test]
+fn series_that_a_source_took_from_a_listener_is_not_absent() {
+    let mut node = Node::with_rules("gone = { when = 'absent(beat, 10s)' }");
+    node.push(STATSD, "beat{job=statsd}", 1.0);
+    node.push(STATSD, "beat{job=statsd}", float::STALE);
+    for _ in 0..6 {
+        node.push(SOURCE, "beat{job=web}", 1.0);
+        node.run(5);
+    }
+    assert_eq!(node.messages(), [""; 0]);
+}
+
+#[test]
 fn flood_leaves_room_for_the_host_and_other_producers() {
     let mut node = Node::with_rules(
         "flood = { when = 'x > 0', severity = 'critical' }\nother = { when = 'y > 0' }",
