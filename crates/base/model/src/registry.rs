@@ -45,8 +45,11 @@ impl Registry {
     pub fn is_reserved(&self, name: &str) -> bool {
         // `node.load1` is `node_load1` for a scraper that needs escaping.
         let escaped = crate::Escaping::Underscores.metric_name(name);
+        // OpenMetrics names the family of a counter without `_total`.
+        let is_built_in = self.by_name.contains_key(&*escaped)
+            || self.by_name.contains_key(&*format!("{escaped}_total"));
         // Every program has its own `process_` metrics.
-        (self.by_name.contains_key(&*escaped) && !escaped.starts_with("process_"))
+        (is_built_in && !escaped.starts_with("process_"))
             || names::resolve_alias(name).is_some()
             || escaped.starts_with("peermon_")
             || matches!(&*escaped, names::UP | "source_up")

@@ -29,7 +29,7 @@ pub(crate) struct Args {
     /// Metric name, such as app.queue or backup_size_bytes
     name: Option<String>,
     /// A number, such as 12, 40%, 2GiB, NaN or +Inf
-    #[arg(value_parser = parse_value, allow_negative_numbers = true)]
+    #[arg(value_parser = parse_value, allow_hyphen_values = true)]
     value: Option<f64>,
     /// Add a label (repeatable)
     #[arg(long, value_name = "KEY=VALUE", value_parser = parse_label)]

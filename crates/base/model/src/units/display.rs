@@ -87,8 +87,10 @@ pub fn number(n: f64) -> String {
         format!("{n:.2}")
     } else if a < 99.95 {
         format!("{n:.1}")
-    } else {
+    } else if a < 1e15 {
         format!("{n:.0}")
+    } else {
+        format!("{n:.2e}")
     }
 }
 
@@ -103,6 +105,10 @@ fn scaled(mut n: f64, base: f64, units: &[&str]) -> String {
     while n.abs() >= base - 0.5 && i + 1 < units.len() {
         n /= base;
         i += 1;
+    }
+
+    if n.abs() >= 1e15 {
+        return format!("{n:.2e} {}", units[i]);
     }
 
     let decimals = usize::from(i > 0 && n.abs() < 99.95);

@@ -111,7 +111,8 @@ impl Reader<'_> {
 
         let origin = Origin {
             sender,
-            scope: digest(&(sender.resource, &labels)),
+            // A sender that gets a further label has new series, whose totals are not new.
+            scope: digest(&(sender.resource, &sender.labels, &labels)),
             labels,
         };
         for metric in &metrics.metrics {
