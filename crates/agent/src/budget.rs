@@ -1,314 +1,229 @@
-//! Enforces the daemon's CPU budget by running deferrable collectors less often.
+//! Enforces the daemon's CPU budget by running the most expensive optional work less often.
 //!
-//! Measured CPU usage determines a slowdown factor, which multiplies the collector intervals. To
-//! avoid oscillation, the factor is reduced by [`STEP_DOWN`] only when usage would still be within
-//! the budget after that step.
+//! The budget counts only work that it can slow. Each collector reports the CPU time that it needs.
+//! If the sum exceeds the budget, all get the same maximum *share*, which slows only those that need
+//! more.
 
-use peermon_model::Instant;
-use std::collections::VecDeque;
+use peermon_collector::limits::SLOWDOWN_MAX;
+use peermon_model::{CollectorReport, Instant};
 use std::time::Duration;
 
-/// Measurement window, long enough to average out a burst of requests or one slow collection.
-const WINDOW: Duration = Duration::from_secs(10);
-/// Maximum slowdown factor. Larger factors save almost nothing.
-const SLOWDOWN_MAX: f64 = 16.0;
-/// Bounds on the growth of the slowdown per window. The upper bound limits the effect of an
-/// outlier.
-const STEP_UP: std::ops::RangeInclusive<f64> = 1.1..=2.0;
-/// Divisor applied to the slowdown after a window of low usage.
-const STEP_DOWN: f64 = 1.25;
-/// Usage below this fraction of the budget counts as low.
-const LOW_USAGE: f64 = 1.0 / STEP_DOWN;
-/// Consecutive low-usage windows required before the slowdown is reduced.
-const LOW_USAGE_WINDOWS: u32 = 3;
-/// Number of windows whose mean must also exceed the budget, so that a burst once a minute is
-/// ignored.
-const RECENT_WINDOWS: usize = 6;
-/// Slowdown factors below this are rounded down to 1.
-const NEAR_ONE: f64 = 1.05;
+/// Time between changes of the share. It also lets the cost of the first runs average out.
+const REVIEW_INTERVAL: Duration = Duration::from_secs(10);
+/// Throttling aims for this fraction of the budget and ends below it, so that it does not flap.
+const TARGET: f64 = 0.8;
+/// Number of CPUs to which the configured budget applies. Larger hosts have more devices to read,
+/// and get proportionally more.
+const REFERENCE_CPUS: f64 = 32.0;
 
-/// Tracks CPU usage and derives the collector slowdown from it.
+/// Derives each collector's share of the CPU from what all of them need.
 #[derive(Clone, Debug)]
 pub(crate) struct CpuBudget {
     /// Fraction of one CPU, or `None` for no limit.
-    limit: Option<f64>,
-    /// Start of the current window and the process's CPU time at that point.
-    window_start: Option<(Instant, Duration)>,
-    /// Fraction of one CPU used in the last complete window.
+    configured: Option<f64>,
+    /// Factor of at least 1 for the size of the host.
+    scale: f64,
+    reviewed_at: Option<Instant>,
+    share: Option<f64>,
+    /// Fraction of one CPU that the collectors need at their normal intervals.
+    needed: f64,
     used: Option<f64>,
-    /// Usage in recent windows since the slowdown was last increased.
-    recent: VecDeque<f64>,
-    slowdown: f64,
-    low_usage_windows: u32,
+    /// The collectors that are slowed, and their factors.
+    slowed: Vec<(&'static str, f64)>,
 }
 
 /// A change in the throttling state.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(crate) enum ThrottleChange {
-    /// Collectors are now throttled.
+    /// Some collectors are now throttled.
     Started,
-    /// Collectors are back at their normal intervals.
+    /// All collectors are back at their normal intervals.
     Stopped,
-    /// Usage exceeds the budget even at the maximum slowdown.
-    Exhausted,
 }
 
 impl CpuBudget {
-    pub(crate) fn new(limit: Option<f64>) -> Self {
+    pub(crate) fn new(configured: Option<f64>) -> Self {
         CpuBudget {
-            limit,
-            window_start: None,
+            configured,
+            scale: 1.0,
+            reviewed_at: None,
+            share: None,
+            needed: 0.0,
             used: None,
-            recent: VecDeque::new(),
-            slowdown: 1.0,
-            low_usage_windows: 0,
+            slowed: Vec::new(),
         }
     }
 
-    /// Changes the limit and keeps the measurements.
-    pub(crate) fn set_limit(&mut self, limit: Option<f64>) {
-        self.limit = limit;
-        self.low_usage_windows = 0;
-        if limit.is_none() {
-            self.slowdown = 1.0;
+    /// Changes the configured limit, and ends throttling until the next review.
+    pub(crate) fn set_limit(&mut self, configured: Option<f64>) {
+        if configured != self.configured {
+            self.configured = configured;
+            self.share = None;
         }
     }
 
-    /// Returns the limit as a fraction of one CPU, or `None` if unlimited.
+    /// Returns the limit for this host as a fraction of one CPU, or `None` if unlimited.
     pub(crate) fn limit(&self) -> Option<f64> {
-        self.limit
+        Some(self.configured? * self.scale)
     }
 
-    /// Returns the fraction of one CPU used in the last complete window.
+    /// Returns the fraction of one CPU used by the collectors that the budget can slow.
     pub(crate) fn used(&self) -> Option<f64> {
         self.used
     }
 
-    /// Returns the factor by which the intervals of deferrable collectors are multiplied.
+    /// Returns the fraction of one CPU that one collector may use, or `None` if all fit.
+    pub(crate) fn share(&self) -> Option<f64> {
+        self.share
+    }
+
+    /// Returns the largest factor by which a collector is slowed, or 1.
     pub(crate) fn slowdown(&self) -> f64 {
-        self.slowdown
+        let factors = self.slowed.iter().map(|(_, factor)| *factor);
+        factors.fold(1.0, f64::max)
     }
 
-    /// Records the process's cumulative CPU time. Call about once a second.
-    pub(crate) fn update(&mut self, now: Instant, cpu_time: Duration) -> Option<ThrottleChange> {
-        let (window_start, cpu_time_at_start) = *self.window_start.get_or_insert((now, cpu_time));
-        let elapsed = now - window_start;
-        if elapsed < WINDOW {
-            return None;
-        }
-
-        self.window_start = Some((now, cpu_time));
-        let used = cpu_time.saturating_sub(cpu_time_at_start).as_secs_f64() / elapsed.as_secs_f64();
-        self.used = Some(used);
-        self.adjust(used)
+    /// Returns the slowdown of sampling for subscribers that needs `load` of a CPU. It has the same
+    /// limit as the collectors, but neither slows the other.
+    pub(crate) fn sampling_slowdown(&self, load: f64) -> u32 {
+        let factor = self.limit().map_or(1.0, |limit| (load / limit).ceil());
+        (factor as u32).clamp(1, SLOWDOWN_MAX)
     }
 
-    /// Adjusts the slowdown after a window that used the given fraction of one CPU.
-    fn adjust(&mut self, used: f64) -> Option<ThrottleChange> {
-        let limit = self.limit?;
-        let utilisation = used / limit;
-        self.recent.push_back(used);
-        if self.recent.len() > RECENT_WINDOWS {
-            self.recent.pop_front();
-        }
-        let mean = self.recent.iter().sum::<f64>() / self.recent.len() as f64;
+    /// Records the reports of a round on a host with `cpus` logical CPUs.
+    pub(crate) fn update(
+        &mut self,
+        now: Instant,
+        cpus: f64,
+        reports: &[CollectorReport],
+    ) -> Option<ThrottleChange> {
+        let was_slowed = !self.slowed.is_empty();
+        let used = |report: &CollectorReport| report.load / report.slowdown.unwrap_or(1.0);
+        let slowed = |report: &CollectorReport| Some((report.collector, report.slowdown?));
+        self.scale = (cpus / REFERENCE_CPUS).max(1.0);
+        self.needed = reports.iter().map(|report| report.load).sum();
+        self.used = Some(reports.iter().map(used).sum());
+        self.slowed = reports.iter().filter_map(slowed).collect();
 
-        let previous = self.slowdown;
-        self.low_usage_windows = if utilisation < LOW_USAGE {
-            self.low_usage_windows.saturating_add(1)
-        } else {
-            0
-        };
-        if utilisation > 1.0 && mean > limit {
-            self.recent.clear();
-            self.slowdown =
-                (previous * utilisation.clamp(*STEP_UP.start(), *STEP_UP.end())).min(SLOWDOWN_MAX);
-            return match previous {
-                1.0 => Some(ThrottleChange::Started),
-                SLOWDOWN_MAX => Some(ThrottleChange::Exhausted),
-                _ => None,
-            };
+        if now.since(*self.reviewed_at.get_or_insert(now)) >= REVIEW_INTERVAL {
+            self.reviewed_at = Some(now);
+            self.share = self
+                .limit()
+                .filter(|limit| self.share.is_some() || self.needed > *limit)
+                .and_then(|limit| fair_share(reports, limit * TARGET));
         }
 
-        if self.low_usage_windows >= LOW_USAGE_WINDOWS && previous > 1.0 {
-            let reduced = previous / STEP_DOWN;
-            self.slowdown = if reduced < NEAR_ONE { 1.0 } else { reduced };
+        match (was_slowed, !self.slowed.is_empty()) {
+            (false, true) => Some(ThrottleChange::Started),
+            (true, false) => Some(ThrottleChange::Stopped),
+            _ => None,
         }
-        (self.slowdown == 1.0 && previous > 1.0).then_some(ThrottleChange::Stopped)
     }
 
-    /// Explains why collectors are throttled, or returns `None` if they are not.
+    /// Says which collectors are throttled and why, or returns `None` if none is.
     pub(crate) fn reason(&self) -> Option<String> {
         // Round the limit to hide floating-point noise.
-        let (limit, used) = ((self.limit? * 1e6).round() / 1e4, self.used? * 100.0);
-        if self.slowdown <= 1.0 {
-            return None;
-        }
-
-        let reason = match () {
-            () if used <= limit => {
-                format!("CPU usage is {used:.2}% with throttling; the budget is {limit}%")
-            }
-            () if self.slowdown < SLOWDOWN_MAX => {
-                format!("CPU usage is {used:.2}%; the budget is {limit}%")
-            }
-            () => format!(
-                "CPU usage is {used:.2}% at maximum throttling; the budget of {limit}% is too \
-                 small for vitals, gossip, self-probes and API requests"
-            ),
-        };
-        Some(reason)
+        let limit = (self.limit()? * 1e6).round() / 1e4;
+        let names: Vec<_> = self.slowed.iter().map(|(name, _)| *name).collect();
+        (!names.is_empty()).then(|| {
+            format!(
+                "{} (optional collectors need {:.2}% of one core; the budget is {limit}%)",
+                names.join(", "),
+                self.needed * 100.0
+            )
+        })
     }
+}
+
+/// Returns the limit per collector at which their loads add up to `total`, or `None` if they need
+/// no more than that.
+fn fair_share(reports: &[CollectorReport], total: f64) -> Option<f64> {
+    let mut loads: Vec<f64> = reports.iter().map(|report| report.load).collect();
+    loads.sort_by(f64::total_cmp);
+
+    let mut left = total;
+    for (index, load) in loads.iter().enumerate() {
+        let share = left / (loads.len() - index) as f64;
+        if *load > share {
+            return Some(share);
+        }
+        left -= load;
+    }
+    None
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
 
-    /// Simulates a daemon with the given fixed and deferrable CPU costs. Returns the slowdown after
-    /// each window and all state changes.
+    /// Simulates a minute of collectors with the given loads, and returns the changes.
     fn run(
         budget: &mut CpuBudget,
-        fixed: f64,
-        deferrable: f64,
-        windows: usize,
-    ) -> (Vec<f64>, Vec<ThrottleChange>) {
-        let (mut slowdowns, mut changes) = (Vec::new(), Vec::new());
-        for _ in 0..windows {
-            changes.extend(budget.adjust(fixed + deferrable / budget.slowdown()));
-            slowdowns.push(budget.slowdown());
+        cpus: f64,
+        loads: &[(&'static str, f64)],
+    ) -> Vec<ThrottleChange> {
+        let start = budget.reviewed_at.unwrap_or(Instant::ZERO);
+        let mut changes = Vec::new();
+        for second in 0..60 {
+            let report = |&(collector, load): &(&'static str, f64)| CollectorReport {
+                collector,
+                load,
+                slowdown: budget
+                    .share()
+                    .map(|s| load / s)
+                    .filter(|factor| *factor > 1.0),
+                ..CollectorReport::default()
+            };
+            let reports: Vec<_> = loads.iter().map(report).collect();
+            changes.extend(budget.update(start + Duration::from_secs(second), cpus, &reports));
         }
-        (slowdowns, changes)
-    }
-
-    fn at_one_percent() -> CpuBudget {
-        CpuBudget::new(Some(0.01))
+        changes
     }
 
     #[test]
-    fn no_throttling_within_budget() {
-        assert_eq!(
-            run(&mut at_one_percent(), 0.002, 0.006, 100),
-            (vec![1.0; 100], vec![])
-        );
-        assert_eq!(
-            run(&mut CpuBudget::new(None), 0.5, 0.5, 100),
-            (vec![1.0; 100], vec![])
-        );
-    }
-
-    #[test]
-    fn slowdown_converges_when_over_budget() {
-        for deferrable in [0.009, 0.012, 0.02, 0.05, 0.1] {
-            let mut budget = at_one_percent();
-            let (slowdowns, changes) = run(&mut budget, 0.002, deferrable, 200);
-            assert_eq!(changes, [ThrottleChange::Started], "{deferrable}");
-            assert!(
-                slowdowns.is_sorted() && slowdowns.windows(2).all(|w| w[1] <= w[0] * STEP_UP.end()),
-                "{slowdowns:?}"
-            );
-            let cost = 0.002 + deferrable / budget.slowdown();
-            assert!(
-                (0.007..=0.01).contains(&cost),
-                "{deferrable}: cost {cost} should be just within the budget"
-            );
-            assert_eq!(
-                slowdowns[20], slowdowns[199],
-                "slowdown should be stable: {slowdowns:?}"
-            );
-        }
-    }
-
-    #[test]
-    fn slowdown_decreases_gradually() {
-        let mut budget = at_one_percent();
-        run(&mut budget, 0.002, 0.05, 50);
-        let peak = budget.slowdown();
-        let (slowdowns, changes) = run(&mut budget, 0.002, 0.002, 50);
-        assert_eq!(
-            slowdowns[..LOW_USAGE_WINDOWS as usize - 1],
-            [peak; LOW_USAGE_WINDOWS as usize - 1],
-            "a brief drop in usage should be ignored"
-        );
-        assert!(
-            slowdowns
-                .windows(2)
-                .all(|w| w[1] >= w[0] / STEP_DOWN / NEAR_ONE),
-            "{slowdowns:?}"
-        );
-        assert_eq!(
-            (changes, budget.slowdown(), budget.reason()),
-            (vec![ThrottleChange::Stopped], 1.0, None)
-        );
-    }
-
-    #[test]
-    fn usage_near_budget_keeps_slowdown_stable() {
-        let mut budget = at_one_percent();
-        budget.adjust(0.015);
-        let slowdown = budget.slowdown();
-        for used in [0.0079, 0.0079, 0.0081, 0.0099, 0.0079, 0.0079, 0.01].repeat(20) {
-            assert_eq!(budget.adjust(used), None);
-            assert_eq!(budget.slowdown(), slowdown);
-        }
-    }
-
-    #[test]
-    fn burst_once_a_minute_is_ignored() {
-        let mut budget = at_one_percent();
-        let minutes = [0.003, 0.003, 0.003, 0.003, 0.003, 0.02].repeat(60);
-        assert_eq!(
-            minutes
-                .into_iter()
-                .filter_map(|used| budget.adjust(used))
-                .collect::<Vec<_>>(),
-            []
-        );
-    }
-
-    #[test]
-    fn fixed_cost_over_budget_is_reported() {
-        let mut budget = at_one_percent();
-        budget.used = Some(0.03);
-        let (slowdowns, changes) = run(&mut budget, 0.03, 0.01, 10);
-        assert_eq!(slowdowns[9], SLOWDOWN_MAX);
-        assert!(
-            changes[0] == ThrottleChange::Started
-                && changes[1..].iter().all(|c| *c == ThrottleChange::Exhausted)
-                && changes.len() > 3,
-            "{changes:?}"
-        );
-        assert!(
-            budget
-                .reason()
-                .expect("collectors are throttled")
-                .contains("too small")
-        );
-
-        budget.set_limit(None);
-        assert_eq!((budget.slowdown(), budget.reason()), (1.0, None));
-    }
-
-    #[test]
-    fn usage_is_averaged_over_window() {
-        let mut budget = at_one_percent();
-        let at = |s: u64| Instant::from_millis(s * 1000);
-        // A burst of 80 ms in one second, then nothing.
-        let totals =
-            (0..=10).map(|s| (at(s), Duration::from_millis(if s == 0 { 500 } else { 580 })));
-        let changes: Vec<_> = totals
-            .filter_map(|(now, cpu_time)| budget.update(now, cpu_time))
-            .collect();
-        assert_eq!((changes, budget.used()), (vec![], Some(0.008)));
-
-        assert_eq!(
-            budget.update(at(20), Duration::from_millis(780)),
-            Some(ThrottleChange::Started)
-        );
-        assert_eq!(budget.slowdown(), 2.0);
+    fn only_the_most_expensive_collectors_are_slowed() {
+        let mut budget = CpuBudget::new(Some(0.01));
+        let loads = [("a", 0.0), ("b", 0.03), ("c", 0.002), ("d", 0.006)];
+        assert_eq!(run(&mut budget, 4.0, &loads), [ThrottleChange::Started]);
         assert_eq!(
             budget.reason().as_deref(),
-            Some("CPU usage is 2.00%; the budget is 1%")
+            Some("b, d (optional collectors need 3.80% of one core; the budget is 1%)")
         );
+        assert!((budget.slowdown() - 10.0).abs() < 1e-9);
+        assert!(budget.used() <= budget.limit());
+
+        budget.set_limit(None);
+        assert_eq!(run(&mut budget, 4.0, &loads), [ThrottleChange::Stopped]);
+    }
+
+    #[test]
+    fn budget_grows_with_the_host() {
+        let mut budget = CpuBudget::new(Some(0.01));
+        assert_eq!(run(&mut budget, 256.0, &[("a", 0.07)]), []);
+        assert_eq!(budget.limit(), Some(0.08));
+    }
+
+    #[test]
+    fn load_near_the_budget_does_not_flap() {
+        let mut budget = CpuBudget::new(Some(0.01));
+        for (load, change) in [
+            (0.009, None),
+            (0.011, Some(ThrottleChange::Started)),
+            (0.009, None),
+            (0.007, Some(ThrottleChange::Stopped)),
+            (0.009, None),
+        ] {
+            let changes = run(&mut budget, 4.0, &[("a", load)]);
+            assert_eq!(changes, change.as_slice(), "{load}");
+        }
+    }
+
+    #[test]
+    fn sampling_is_slowed_only_by_its_own_load() {
+        let mut budget = CpuBudget::new(Some(0.01));
+        run(&mut budget, 4.0, &[("a", 0.5)]);
+        let slowdowns = [0.0, 0.009, 0.025, 9.0].map(|load| budget.sampling_slowdown(load));
+        assert_eq!(slowdowns, [1, 1, 3, SLOWDOWN_MAX]);
+        assert_eq!(CpuBudget::new(None).sampling_slowdown(9.0), 1);
     }
 }

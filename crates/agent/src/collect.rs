@@ -151,6 +151,7 @@ impl CollectorHandle {
                 duration: self.timeout,
                 interval: Duration::ZERO,
                 failure: Some(failure),
+                ..CollectorReport::default()
             }],
             ..Samples::default()
         }

@@ -52,8 +52,8 @@ impl Host for DaemonHost {
         Some(Arc::clone(&self.shared.samples.load_full()?.0))
     }
 
-    fn slowdown(&self) -> u32 {
-        (self.shared.status.load().budget.slowdown().round() as u32).max(1)
+    fn slowdown(&self, load: f64) -> u32 {
+        self.shared.status.load().budget.sampling_slowdown(load)
     }
 
     fn state_dir(&self) -> PathBuf {

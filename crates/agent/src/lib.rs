@@ -39,6 +39,7 @@
 //! | `log` | Writes to standard error |
 
 mod administration;
+mod allocator;
 mod budget;
 mod clock;
 mod collect;

@@ -26,6 +26,8 @@ const WORKERS_MAX: usize = 64;
 const OPEN_FILES: u64 = 16_384;
 /// Interval between checks for expired series and connections.
 const MAINTENANCE_INTERVAL: Duration = Duration::from_secs(1);
+/// The time between returns of free memory to the kernel.
+const TRIM_INTERVAL: Duration = Duration::from_secs(30);
 
 /// The runtime's thread. Dropping it cancels all tasks and closes their sockets.
 #[derive(Debug)]
@@ -46,6 +48,7 @@ impl Runtime {
     ) -> io::Result<Self> {
         if config.owns_process {
             raise_open_file_limit();
+            crate::allocator::configure();
         }
         let runtime = Builder::new_current_thread()
             .enable_all()
@@ -158,7 +161,12 @@ fn wire(
 }
 
 async fn maintain(cx: Context, shared: Arc<Shared>, transport: Transport) {
+    let mut trimmed = clock::now();
     loop {
+        if clock::now().since(trimmed) >= TRIM_INTERVAL {
+            crate::allocator::trim();
+            trimmed = clock::now();
+        }
         panics::report(&cx);
         cx.bus.expire();
         transport.maintain();

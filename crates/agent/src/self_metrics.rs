@@ -14,12 +14,12 @@ static DELAY: Metric = Metric::gauge(
 static BUDGET: Metric = Metric::gauge(
     "peermon_daemon_cpu_budget_ratio",
     Unit::Ratio,
-    "CPU budget of the daemon, as a fraction of one CPU.",
+    "CPU budget for optional work on this host, as a fraction of one CPU.",
 );
 static SLOWDOWN: Metric = Metric::gauge(
     "peermon_daemon_slowdown",
     Unit::None,
-    "Factor applied to the intervals of deferrable collectors to meet the CPU budget.",
+    "Largest factor applied to a collector's interval to meet the CPU budget.",
 );
 
 /// Names and help texts of the event loop's counters.

@@ -129,12 +129,14 @@ mod tests {
                     duration: Duration::ZERO,
                     interval: Duration::ZERO,
                     failure: None,
+                    ..CollectorReport::default()
                 },
                 CollectorReport {
                     collector: "net",
                     duration: Duration::ZERO,
                     interval: Duration::ZERO,
                     failure: Some("no".into()),
+                    ..CollectorReport::default()
                 },
             ],
             ..Samples::default()

@@ -19,6 +19,25 @@ pub(crate) struct ScopeArgs {
     pub(crate) source: HistorySource,
 }
 
+/// Fails if a node did not answer and no copy replaced it. Call it for an empty result, which
+/// would otherwise claim that there is no data.
+pub(crate) fn require_answers(
+    nodes: &[UnansweredNode],
+    output: &mut Output<'_>,
+) -> Result<(), Failure> {
+    let missing = nodes.iter().filter(|node| node.covered_by.is_empty());
+    let names: Vec<_> = missing.map(|node| sanitise(&node.node)).collect();
+    let subject = match names.as_slice() {
+        [] => return Ok(()),
+        [name] => name.clone(),
+        names => format!("{} nodes", names.len()),
+    };
+    warn_unanswered(nodes, output)?;
+    Err(Failure::new(format!(
+        "found nothing, but {subject} did not answer; try again, or choose other nodes with --nodes"
+    )))
+}
+
 /// Names the nodes that did not answer, on standard error.
 pub(crate) fn warn_unanswered(
     nodes: &[UnansweredNode],

@@ -346,6 +346,8 @@ impl Service for FakeService {
             },
             resident_bytes: Some(12_700_000),
             problems: Default::default(),
+            omitted: BTreeMap::new(),
+            retention: Vec::new(),
             clock_locked: true,
             clock_error_seconds: 0.000_12,
             seeds_waiting: vec!["10.0.0.9:19810".to_string()],

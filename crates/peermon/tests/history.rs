@@ -177,12 +177,14 @@ fn corrupt_files_are_set_aside() -> Result<()> {
     let store = directory.path().join("n1-store");
     let mut daemon = start(&directory, "n1", None)?;
     record(&daemon, 0.0)?;
+    wait_for_output(&daemon, "status", "of 2 d, minute")?;
+    ensure!(json(&daemon, "status")?["retention"][0]["configured_seconds"] == 172_800.0);
 
-    // A damaged header is found on opening; a damaged second page only when it is used.
-    for (number, offset) in [(1, 0), (2, 4096)] {
+    // A damaged header is found on opening; a damaged thirteenth page only when it is used.
+    for (number, offset) in [(1, 0), (2, 12 * 1024)] {
         daemon.stop()?;
         let mut content = fs::read(store.join("history.db"))?;
-        content[offset..offset + 4096].fill(0x55);
+        content[offset..offset + 1024].fill(0x55);
         fs::write(store.join("history.db"), &content)?;
         daemon.restart()?;
 
@@ -195,7 +197,7 @@ fn corrupt_files_are_set_aside() -> Result<()> {
 
 /// Creates a store with the day before `end`, in which `/data` fills from 60% to 70%.
 fn write_day(directory: &TestDir, end: Timestamp) -> Result<()> {
-    let labels = [("mountpoint".into(), "/data".into())].into();
+    let labels = [("mountpoint", "/data")].into();
     let key = SeriesKey {
         target: "n1".into(),
         metric: "peermon_filesystem_used_ratio".into(),
@@ -268,6 +270,14 @@ fn dead_node_is_readable_until_5_seconds_before_its_death() -> Result<()> {
         "history",
         "n3 did not answer (state: down); using the copy on n1, n2",
     )?;
+
+    for line in [
+        "history no.such.metric",
+        "sql SELECT * FROM samples WHERE metric = 'no.such.metric'",
+    ] {
+        let error = run(&survivor, line).err().context(line)?.to_string();
+        ensure!(error.contains("nothing, but n3 did not answer"), "{error}");
+    }
 
     let processes = json(&survivor, "ps n3 --at now")?;
     ensure!(

@@ -6,7 +6,8 @@ use futures_util::StreamExt;
 use futures_util::future::BoxFuture;
 use parking_lot::Mutex;
 use peermon_api::{
-    Call, Caller, Dispatch, Error, JournalEvent, Reply, Route, Stream, Subscribe, codec,
+    Call, Caller, Dispatch, Error, JournalEvent, Reply, RetentionView, Route, Stream, Subscribe,
+    codec,
 };
 use peermon_model::{NodeId, Timestamp};
 use serde::de::DeserializeOwned;
@@ -44,6 +45,7 @@ pub struct Context {
     events: broadcast::Sender<Arc<JournalEvent>>,
     problems: watch::Sender<BTreeMap<String, String>>,
     counters: watch::Sender<BTreeMap<&'static str, u64>>,
+    retention: watch::Sender<Vec<RetentionView>>,
     restarts: Arc<Mutex<Restarts>>,
     stopping: CancellationToken,
     stopped: CancellationToken,
@@ -62,6 +64,7 @@ impl Context {
             events: broadcast::Sender::new(EVENTS_MAX),
             problems: watch::Sender::default(),
             counters: watch::Sender::default(),
+            retention: watch::Sender::default(),
             restarts: Arc::default(),
             stopping: CancellationToken::new(),
             stopped: CancellationToken::new(),
@@ -168,9 +171,20 @@ impl Context {
     /// do not fully apply.
     pub fn problems(&self) -> BTreeMap<String, String> {
         let mut problems = self.problems.borrow().clone();
+        problems.extend(self.bus.problem().map(|problem| ("series".into(), problem)));
         problems.extend(self.restarts.lock().problems());
         problems.extend(self.settings.watch().borrow().problems());
         problems
+    }
+
+    /// Sets the retention of the history that `peermon status` shows.
+    pub fn set_retention(&self, tiers: Vec<RetentionView>) {
+        self.retention.send_replace(tiers);
+    }
+
+    /// Returns the retention of each tier of the history, or nothing if history is off.
+    pub fn retention(&self) -> Vec<RetentionView> {
+        self.retention.borrow().clone()
     }
 
     /// Adds to a counter, such as `channel.dropped.queue_full`.
@@ -185,6 +199,8 @@ impl Context {
         if let refused @ 1.. = self.memory.refused() {
             counters.insert("query.refused.memory", refused);
         }
+        let refused = self.bus.counters().into_iter();
+        counters.extend(refused.filter(|(_, count)| *count > 0));
         counters
     }
 

@@ -35,8 +35,9 @@ pub trait Host: Send + Sync {
     /// collectors run more often.
     fn samples(&self) -> Option<Arc<Samples>>;
 
-    /// Returns the factor by which optional work should slow down to meet the CPU budget, or 1.
-    fn slowdown(&self) -> u32;
+    /// Returns the factor, at least 1, by which the CPU budget lengthens the interval of sampling
+    /// that needs `load` of one CPU at its full rate.
+    fn slowdown(&self, load: f64) -> u32;
 
     /// Returns the state directory.
     fn state_dir(&self) -> PathBuf;

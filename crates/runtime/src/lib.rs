@@ -23,7 +23,9 @@ mod task;
 pub mod testing;
 mod tolerant;
 
-pub use bus::{Batch, Bus, Demand, DemandGuard, FastRound, FastSampling, PollGuard, SeriesSpec};
+pub use bus::{
+    Batch, BatchReceiver, Bus, Demand, DemandGuard, FastRound, FastSampling, PollGuard, SeriesSpec,
+};
 pub use context::{CLOCK_LEAD_MAX, Context, now};
 pub use feature::Feature;
 pub use file::{rename_durably, write_durably};

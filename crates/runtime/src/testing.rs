@@ -305,7 +305,7 @@ impl Host for MemoryHost {
         None
     }
 
-    fn slowdown(&self) -> u32 {
+    fn slowdown(&self, _: f64) -> u32 {
         1
     }
 

@@ -3,7 +3,9 @@
 use peermon_api::Error;
 use peermon_model::{Kind, Point, Producer, ProducerKind, Selector, SeriesKey, Timestamp, Unit};
 use peermon_runtime::{Bus, Demand, SeriesSpec};
+use std::ops::Range;
 use std::time::Duration;
+use tokio::sync::broadcast::error::TryRecvError;
 
 const TTL: Duration = Duration::from_secs(10);
 
@@ -23,20 +25,37 @@ fn publish_key(bus: &Bus, producer: &str, key: SeriesKey) -> Result<Point, Error
         name: producer.into(),
         series_max: 2,
     };
-    let spec = SeriesSpec {
-        key,
-        unit: Unit::None,
-        kind: Kind::Gauge,
-        help: "".into(),
-        ttl: TTL,
-    };
     let point = Point {
-        series: bus.register(&producer, spec)?,
+        series: bus.register(&producer, spec(key))?,
         time: Timestamp(1000),
         value: 1.0,
     };
     bus.publish(vec![point.clone()]);
     Ok(point)
+}
+
+fn spec(key: SeriesKey) -> SeriesSpec {
+    SeriesSpec {
+        key,
+        unit: Unit::None,
+        kind: Kind::Gauge,
+        help: "".into(),
+        ttl: TTL,
+    }
+}
+
+/// Registers series with a label value of `width` bytes, for a producer that may have 1,000.
+/// Returns how many were accepted.
+fn register(bus: &Bus, kind: ProducerKind, name: &str, ids: Range<u32>, width: usize) -> usize {
+    let producer = Producer {
+        kind,
+        name: name.into(),
+        series_max: 1000,
+    };
+    let padding = "x".repeat(width);
+    let key = |id| SeriesKey::new("n0", name).with_label("id", &format!("{id}{padding}"));
+    ids.filter(|id| bus.register(&producer, spec(key(*id))).is_ok())
+        .count()
 }
 
 #[test]
@@ -115,4 +134,95 @@ fn equal_demands_are_withdrawn_separately() {
     let _kept = bus.demand(demand.clone());
     drop(bus.demand(demand));
     assert_eq!(bus.demands().borrow().len(), 1);
+}
+
+#[tokio::test(start_paused = true)]
+async fn only_new_series_count_towards_a_producers_rate() {
+    use ProducerKind::{Host, Source};
+    let cluster = peermon_runtime::testing::Cluster::new(1, &[]);
+    let cx = cluster.node(0);
+    let replace = async |kind, name, first| {
+        tokio::time::advance(TTL + Duration::from_secs(1)).await;
+        cx.bus.expire();
+        register(&cx.bus, kind, name, first..first + 1000, 0)
+    };
+    for first in [0, 0, 0, 1000, 0] {
+        assert_eq!(replace(Source, "app", first).await, 1000);
+    }
+    assert!(cx.problems().is_empty());
+
+    let accepted = replace(Source, "app", 2000).await;
+    assert!((1..500).contains(&accepted), "{accepted}");
+    assert_eq!(cx.counters()["series.refused.rate"], 1000 - accepted as u64);
+    assert!(cx.problems()["series"].starts_with("app creates new series too fast"));
+
+    assert_eq!(replace(Source, "other", 0).await, 1000);
+    for first in [0, 1000, 2000, 3000] {
+        assert_eq!(replace(Host, "host", first).await, 1000);
+    }
+    tokio::time::advance(Duration::from_mins(5)).await;
+    assert_eq!(replace(Source, "app", 3000).await, 1000);
+    assert!(cx.problems().is_empty());
+}
+
+#[test]
+fn users_leave_room_for_each_other_and_for_sources() {
+    use ProducerKind::{Host, Source, User};
+    let bus = Bus::default();
+    let fill = |kind, name| register(&bus, kind, name, 0..1000, 64 << 10);
+    let users = ["a", "b", "c", "d", "e"].map(|name| fill(User, name));
+    assert!(users.iter().all(|count| *count > 0), "{users:?}");
+
+    let source = fill(Source, "source");
+    assert!(source >= 3 * users.iter().sum::<usize>() && source < 1000);
+    assert_eq!(fill(Source, "late"), 0);
+    assert_eq!(register(&bus, Host, "host", 0..1000, 0), 1000);
+}
+
+#[tokio::test(start_paused = true)]
+async fn shorter_lifetime_takes_effect_at_once() -> Result<(), Error> {
+    let bus = Bus::default();
+    let series = publish(&bus, "ann", "a")?.series;
+    let spec = SeriesSpec {
+        ttl: TTL / 10,
+        ..spec(series.key.clone())
+    };
+    bus.register(series.producer.as_ref().expect("a producer"), spec)?;
+
+    tokio::time::advance(TTL / 2).await;
+    bus.expire();
+    assert!(!bus.contains(series.id));
+    Ok(())
+}
+
+#[test]
+fn selection_has_each_series_once_in_the_order_of_keys() -> Result<(), Error> {
+    let bus = Bus::default();
+    let keys = [("n0", "ab"), ("n0", "b"), ("n1", "a"), ("n1", "c")];
+    let mut points = Vec::new();
+    for (target, name) in keys {
+        points.push(publish_key(&bus, name, SeriesKey::new(target, name))?);
+    }
+    let selectors = ["b", "a*", "a"].map(|text| text.parse().expect("a selector"));
+    assert_eq!(bus.select(&selectors), points[..3]);
+    assert_eq!(bus.select(&selectors[2..]), points[2..3]);
+    assert_eq!(bus.latest(|_| true), points);
+    Ok(())
+}
+
+#[test]
+fn stalled_consumer_loses_large_batches_and_others_do_not() -> Result<(), Error> {
+    let bus = Bus::default();
+    let batch = vec![publish(&bus, "ann", "a")?; 250_000];
+    let mut stalled = bus.subscribe();
+    let mut reading = bus.subscribe();
+    for _ in 0..3 {
+        bus.publish(batch.clone());
+        assert!(reading.try_recv().is_ok());
+    }
+
+    let received = [(); 3].map(|()| stalled.try_recv().map(|batch| batch.len()));
+    let expected = [Err(TryRecvError::Lagged(1)), Ok(250_000), Ok(250_000)];
+    assert_eq!(received, expected);
+    Ok(())
 }

@@ -54,7 +54,7 @@ pub(crate) const ALERT_RULE: Target = Target {
         let stored = samples::points(1).into_iter().map(|point| HistorySeries {
             node: point.series.key.target.clone(),
             metric: point.series.key.metric.clone(),
-            labels: point.series.key.labels.clone(),
+            labels: point.series.key.labels.to_map(),
             unit: point.series.unit,
             kind: point.series.kind,
             points: vec![(samples::time(0), 0.0), (point.time, point.value)],

@@ -17,7 +17,7 @@ pub(crate) const WASM: Target = Target {
             let sample = WatchSample {
                 node: series.key.target.clone(),
                 metric: series.key.metric.clone(),
-                labels: series.key.labels.clone(),
+                labels: series.key.labels.to_map(),
                 time: samples::time(round),
                 value,
                 unit: series.unit,

@@ -43,7 +43,7 @@ pub(crate) fn points(round: u32) -> Vec<Point> {
             key: SeriesKey {
                 target: "n0".into(),
                 metric: metric.into(),
-                labels: label.iter().map(|&(k, v)| (k.into(), v.into())).collect(),
+                labels: label.iter().copied().collect(),
             },
             unit: Unit::None,
             kind,

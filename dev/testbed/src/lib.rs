@@ -18,6 +18,7 @@
 //! assert!(result.is_ok());
 //! ```
 
+mod cgroup;
 mod cluster;
 mod daemon;
 mod disk;
@@ -28,6 +29,7 @@ mod skip;
 mod wait;
 mod webhook;
 
+pub use cgroup::MemoryCgroup;
 pub use cluster::{Cluster, PORT, WITHOUT_PROBES};
 pub use daemon::{Daemon, DaemonSpec};
 pub use disk::SmallDisk;

@@ -1056,12 +1056,16 @@ export interface Status {
   nodes: {
     [k: string]: number;
   };
+  omitted?: {
+    [k: string]: number;
+  };
   pace: PaceView;
   period_seconds: number;
   problems?: {
     [k: string]: string;
   };
   resident_bytes?: number | null;
+  retention?: RetentionView[];
   seeds_waiting: string[];
   uptime_seconds: number;
   version: string;
@@ -1089,6 +1093,12 @@ export interface PaceView {
   age_mean_seconds: number;
   budget_bytes?: number | null;
   cost_bytes: number;
+}
+export interface RetentionView {
+  achieved_seconds: number;
+  configured_seconds: number;
+  limited_by_size: boolean;
+  tier: string;
 }
 export interface PathTestSummary {
   a: string;

@@ -29,7 +29,7 @@ pub(crate) struct Chip {
 pub(crate) fn chips(root: &Root) -> Vec<Chip> {
     let mut chips = Vec::new();
     let mut ids = HashSet::new();
-    for (_, class_dir) in numbered_entries(&root.path("sys/class/hwmon"), "hwmon", usize::MAX) {
+    for (_, class_dir) in numbered_entries(&root.path("sys/class/hwmon"), "hwmon") {
         // Older drivers keep their files in the device's directory.
         let device = class_dir.join("device");
         let has_inputs = |dir: &Path| {

@@ -20,8 +20,10 @@
 
 mod addresses;
 mod adjtimex;
+mod cap;
 mod collect;
 mod container;
+mod cost;
 mod error;
 mod ethtool;
 mod executor;
@@ -51,8 +53,10 @@ pub use collect::processes::search::{local_user_id, user_processes};
 pub use collect::{
     COLLECTORS, Collector, Entry, Priority, ProcessPrivacy, Round, ScheduledBy, Setup, metric_lists,
 };
+pub use cost::measure_cpu;
 pub use error::{CollectError, ConfigError};
 pub use root::{FileSystemSize, Root};
+pub use run_metrics::OMITTED;
 pub use runner::{Config, Runner, Source};
 pub use sampler::Sampler;
 pub use schedule::{Demand, interval_max};

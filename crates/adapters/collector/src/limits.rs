@@ -1,4 +1,7 @@
 //! Size limits, timeouts and default collection intervals.
+//!
+//! A limit on the devices reported applies only to the series of healthy devices. Collectors read
+//! every device for their summaries. CPUs, sensors and other hardware have no limit.
 
 use std::time::Duration;
 
@@ -16,6 +19,19 @@ pub const ROUND_TIMEOUT: Duration = Duration::from_millis(500);
 pub const IDLE_INTERVAL: Duration = Duration::from_secs(30);
 /// Longest interval to which the CPU budget can slow a collector. Older values would mislead.
 pub const THROTTLED_INTERVAL_MAX: Duration = Duration::from_mins(2);
+/// Longest interval to which the CPU budget can slow a collector that history, an alert rule or
+/// another subscriber reads.
+pub const SUBSCRIBED_INTERVAL_MAX: Duration = Duration::from_secs(15);
+/// Largest factor by which the CPU budget lengthens an interval. Larger ones save almost nothing.
+pub const SLOWDOWN_MAX: u32 = 16;
+/// Number of per-device series above which a collector of vitals stops refreshing them in every
+/// round. It corresponds to about 75 CPUs, 40 disks or 35 network interfaces.
+pub const DEVICE_SERIES_PER_ROUND: usize = 1000;
+/// Maximum number of unhealthy devices that a collector reports in addition to its limit.
+pub const UNHEALTHY_DEVICES_MAX: usize = 1024;
+/// Time for which a device beyond a limit keeps its series after it recovers. Alert rules need
+/// them to resolve.
+pub const UNHEALTHY_HOLD: Duration = Duration::from_hours(1);
 /// Longest configurable collection interval.
 pub const INTERVAL_MAX: Duration = Duration::from_hours(1);
 /// Longest configurable interval for collectors of gossiped metrics. Peers know only the age of a
@@ -48,31 +64,26 @@ pub const INTERFACES_MAX: usize = 256;
 pub const LINK_INTERVAL: Duration = Duration::from_secs(15);
 /// Maximum number of disks reported. Large storage servers have a few hundred.
 pub const DISKS_MAX: usize = 1024;
-/// Maximum number of sensors reported. Large servers have roughly one per core.
-pub const SENSORS_MAX: usize = 512;
 /// Interval for sensors, some of which take milliseconds to read.
 pub const SENSORS_INTERVAL: Duration = Duration::from_secs(10);
 /// Interval for hardware error counters and drive states, which rarely change.
 pub const HARDWARE_INTERVAL: Duration = Duration::from_secs(30);
-/// Maximum number of memory controllers read. There are one or two per CPU package.
-pub const MEMORY_CONTROLLERS_MAX: usize = 64;
 /// Interval for CPU frequencies and throttling, which take two to five file reads per CPU.
 pub const CLOCKS_INTERVAL: Duration = Duration::from_secs(30);
 /// Time budget per round for reading CPU frequencies. The scan resumes in the next round. Linux
 /// 4.13 to 5.17 takes 10 ms per CPU.
 pub const CLOCKS_TIME_PER_ROUND: Duration = Duration::from_millis(2);
-/// Maximum number of CPUs whose frequency is read, to bound the duration of a scan.
-pub const CLOCKS_CPUS_MAX: usize = 512;
-/// Maximum number of CPUs with softnet statistics reported, which is the most that Linux supports.
-pub const SOFTNET_CPUS_MAX: usize = 8192;
 /// Interval between checks for changed container limits.
 pub const CONTAINER_LIMITS_INTERVAL: Duration = Duration::from_secs(30);
 /// Fraction of space or inodes in use from which a file system is reported as a problem.
 pub const FILE_SYSTEM_FULL: f64 = 0.95;
+/// Fraction in use from which a file system always has series. The rule `filesystem-filling` needs
+/// a trend by 80%.
+pub const FILE_SYSTEM_FILLING: f64 = 0.75;
+/// Fraction of time busy from which a disk always has series.
+pub const DISK_SATURATED: f64 = 0.8;
 /// Interval for NUMA statistics.
 pub const NUMA_INTERVAL: Duration = Duration::from_secs(10);
-/// Maximum number of NUMA nodes reported. The largest hosts have a few dozen.
-pub const NUMA_NODES_MAX: usize = 64;
 /// Interval for software RAID status.
 pub const RAID_INTERVAL: Duration = Duration::from_secs(10);
 /// Maximum number of RAID arrays reported.
@@ -97,15 +108,21 @@ pub const PROCESSES_PER_ROUND: usize = 6;
 pub const PROCESSES_HOT: usize = 3;
 /// Maximum number of processes sampled in every round because each uses much of a CPU.
 pub const PROCESSES_BUSY_MAX: usize = 128;
-/// Maximum number of processes sampled by one sweep, which keeps it within the collector timeout.
-pub const PROCESSES_PER_SWEEP: usize = 2048;
-/// Long-term limit on processes sampled by sweeps, per second. Short-lived processes can trigger
-/// a sweep in every round.
+/// Maximum number of processes that a sweep samples per round, which keeps it within the collector
+/// timeout.
+pub const PROCESSES_PER_SWEEP: usize = 4096;
+/// Processes sampled by sweeps per second while unexplained CPU usage is steady.
 pub const PROCESS_SWEEP_RATE: f64 = 150.0;
-/// Maximum number of processes tracked, at about 120 bytes each.
-pub const PROCESSES_MAX: usize = 8192;
-/// Maximum number of `/proc` entries listed per round. About 60 entries are not processes.
-pub const PROCESS_ENTRIES_PER_ROUND: usize = 512;
+/// Time from one sweep until a change in usage can start the next. With three rounds for the sweep,
+/// the cause is found among 10,000 processes within 10 s.
+pub const PROCESS_SWEEP_PAUSE: Duration = Duration::from_secs(5);
+/// Maximum number of processes sampled by sweeps per second, however often usage changes.
+pub const PROCESS_SWEEP_RATE_MAX: f64 = 2000.0;
+/// Maximum number of processes tracked, at about 150 bytes each. The others are sampled too, and
+/// replace those that use least.
+pub const PROCESSES_MAX: usize = 28_000;
+/// Maximum number of processes in the list of one user, busiest first.
+pub const USER_PROCESSES_MAX: usize = 8192;
 /// Number of top processes and users reported for each of CPU, memory and disk I/O.
 pub const TOP_PROCESSES: usize = 16;
 /// Interval between updates of the process ranking on an idle host.
@@ -118,7 +135,7 @@ pub const USER_NAMES_INTERVAL: Duration = Duration::from_secs(60);
 pub const CGROUPS_INTERVAL: Duration = Duration::from_secs(10);
 /// Maximum number of cgroups reported, largest memory usage first. Reading 64 takes about 3 ms.
 pub const CGROUPS_MAX: usize = 64;
-/// Maximum number of cgroups listed per level. A typical host has a few hundred.
+/// Maximum number of cgroups examined per level. A typical host has a few hundred.
 pub const CGROUP_ENTRIES_MAX: usize = 4096;
 /// Minimum interval between dumps of all TCP connections.
 pub const NETWORKS_INTERVAL: Duration = Duration::from_secs(10);
@@ -142,9 +159,7 @@ pub const GPU_DETECT_INTERVAL: Duration = Duration::from_secs(60);
 pub const GPU_TIMEOUT: Duration = Duration::from_millis(50);
 /// Time for which a GPU reading remains valid.
 pub const GPU_READING_TTL: Duration = Duration::from_secs(10);
-/// Maximum number of GPUs reported. The largest hosts have 16.
-pub const GPUS_MAX: usize = 64;
-/// Maximum number of processes reported per GPU.
+/// Maximum number of processes listed per GPU, largest memory usage first.
 pub const GPU_PROCESSES_MAX: usize = 64;
 /// Maximum number of custom metrics.
 pub const CUSTOM_VALUES_MAX: usize = 64;
@@ -158,7 +173,7 @@ pub const TRACE_BYTES_MAX: usize = 16 << 20;
 /// Maximum number of threads stuck in probes, enough for a few dead servers with several mounts
 /// each.
 pub const HUNG_PROBES_MAX: usize = 24;
-/// Maximum number of probe targets, such as mounts and name servers.
+/// Maximum number of targets of each probe, such as mounts. One mount per server comes first.
 pub const PROBE_TARGETS_MAX: usize = 128;
 /// Stack size of this crate's threads, which have shallow call stacks and no large local arrays.
 pub(crate) const THREAD_STACK_BYTES: usize = 256 << 10;

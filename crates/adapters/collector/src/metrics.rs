@@ -6,8 +6,8 @@ use std::collections::HashSet;
 
 /// Declares a static for each metric, and a `METRICS` slice that lists them all.
 macro_rules! metrics {
-    ($($vis:vis $name:ident = $metric:expr;)*) => {
-        $($vis static $name: &peermon_model::Metric = $metric;)*
+    ($($(#[$attribute:meta])* $vis:vis $name:ident = $metric:expr;)*) => {
+        $($(#[$attribute])* $vis static $name: &peermon_model::Metric = $metric;)*
         pub(crate) static METRICS: &[&peermon_model::Metric] = &[$($name),*];
     };
 }

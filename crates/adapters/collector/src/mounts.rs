@@ -1,6 +1,7 @@
 //! Helpers for parsing `/proc/mounts` and `/proc/self/mountinfo`.
 
 use crate::text::split_fields;
+use std::collections::{HashMap, HashSet};
 use std::ffi::OsString;
 use std::os::unix::ffi::OsStringExt;
 use std::path::{Path, PathBuf};
@@ -91,10 +92,54 @@ pub(crate) fn is_read_only_on_host(init_mounts: &[u8], dir: &Path) -> Option<boo
 
 /// Returns whether `mountpoint` is strictly below an autofs directory, and so may expire when
 /// unused. Direct autofs mounts are treated as permanent.
-pub(crate) fn is_automounted(mountpoint: &Path, autofs_dirs: &[PathBuf]) -> bool {
-    autofs_dirs
-        .iter()
-        .any(|a| mountpoint != a && mountpoint.starts_with(a))
+pub(crate) fn is_automounted(mountpoint: &Path, autofs_dirs: &HashSet<PathBuf>) -> bool {
+    let mut parents = mountpoint.ancestors().skip(1);
+    parents.any(|parent| autofs_dirs.contains(parent))
+}
+
+/// The visible mounts in the order of a mount table, in which a later mount hides an earlier one at
+/// the same path.
+pub(crate) struct VisibleMounts<T> {
+    list: Vec<Option<T>>,
+    positions: HashMap<PathBuf, usize>,
+}
+
+impl<T> VisibleMounts<T> {
+    pub(crate) fn new() -> Self {
+        VisibleMounts {
+            list: Vec::new(),
+            positions: HashMap::new(),
+        }
+    }
+
+    /// Removes the mount at `mountpoint`, if there is one.
+    pub(crate) fn hide(&mut self, mountpoint: &Path) {
+        if let Some(position) = self.positions.remove(mountpoint) {
+            self.list[position] = None;
+        }
+    }
+
+    pub(crate) fn push(&mut self, mountpoint: PathBuf, mount: T) {
+        self.positions.insert(mountpoint, self.list.len());
+        self.list.push(Some(mount));
+    }
+
+    pub(crate) fn into_vec(self) -> Vec<T> {
+        self.list.into_iter().flatten().collect()
+    }
+}
+
+/// Sorts `mounts` so that one of every group, such as a server, precedes a second one of any.
+pub(crate) fn interleave<T>(mounts: Vec<T>, group: impl Fn(&T) -> &str) -> Vec<T> {
+    let mut counts = HashMap::<String, usize>::new();
+    let mut ranked = Vec::with_capacity(mounts.len());
+    for mount in mounts {
+        let count = counts.entry(group(&mount).into()).or_default();
+        *count += 1;
+        ranked.push((*count, mount));
+    }
+    ranked.sort_by_key(|(count, _)| *count);
+    ranked.into_iter().map(|(_, mount)| mount).collect()
 }
 
 #[cfg(test)]

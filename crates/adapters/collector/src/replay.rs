@@ -165,6 +165,7 @@ impl Source for Replay {
             duration: Duration::ZERO,
             interval: Duration::ZERO,
             failure: None,
+            ..CollectorReport::default()
         };
         Samples {
             list: self.columns.iter().zip(row).filter_map(sample).collect(),

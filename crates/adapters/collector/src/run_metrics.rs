@@ -14,4 +14,8 @@ metrics! {
     pub(crate) FAILURES = &Metric::counter("peermon_collector_failures_total", Count,
         "Number of failed collector runs.")
         .with_labels(&["collector"]);
+    /// What limits leave out, by collector.
+    pub OMITTED = &Metric::gauge("peermon_collector_omitted", Count,
+        "Number of devices or processes that a limit leaves out. Absent if there are none.")
+        .with_labels(&["collector"]);
 }

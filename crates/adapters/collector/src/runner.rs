@@ -4,6 +4,7 @@ use crate::collect::custom::{CustomMetric, check_count};
 use crate::collect::{
     COLLECTORS, Collector, Entry, Priority, ProcessPrivacy, Round, ScheduledBy, Setup,
 };
+use crate::cost::measure_cpu;
 use crate::error::ConfigError;
 use crate::executor::{NotRun, Outcome, TimeoutExecutor, Timeouts};
 use crate::facts;
@@ -13,8 +14,8 @@ use crate::limits::{
 };
 use crate::metrics::{push_labelled, remove_duplicates};
 use crate::root::Root;
-use crate::run_metrics::{DURATION, FAILURES, SUCCESS};
-use crate::schedule::{Demand, Schedule};
+use crate::run_metrics::{DURATION, FAILURES, OMITTED, SUCCESS};
+use crate::schedule::{Demand, DeviceSchedule, Schedule};
 use peermon_model::{CollectorReport, Facts, Instant, LabelValues, Sample, Samples, Selector};
 use std::collections::BTreeMap;
 use std::panic::{AssertUnwindSafe, catch_unwind};
@@ -81,6 +82,8 @@ struct Slot {
     /// `None` while a worker thread owns the collector.
     task: Option<Task>,
     schedule: Schedule,
+    devices: DeviceSchedule,
+    omitted: usize,
     last_run: Option<Instant>,
     elapsed: Duration,
     /// Error from the last run, if it failed.
@@ -118,7 +121,12 @@ struct Task {
     collector: Box<dyn Collector>,
     before_run: Option<fn(&str)>,
     interval: Duration,
+    with_devices: bool,
     out: Vec<Sample>,
+    /// Number of samples at the start of `out` that the last run kept from an earlier one.
+    kept: usize,
+    /// CPU time of the last run.
+    cost: Duration,
 }
 
 impl Runner {
@@ -172,6 +180,7 @@ impl Runner {
                 task.before_run = before_run;
             }
 
+            slot.devices.is_published = published.iter().any(|s| slot.entry.provides_per_device(s));
             let priority = if published.iter().any(|s| slot.entry.provides(s)) {
                 Priority::Published
             } else {
@@ -198,6 +207,8 @@ impl Runner {
             labels: [entry.name].into(),
             task: Some(Task::new(entry, &setup)),
             schedule: Schedule::new(&entry, entry.priority, None, DEFAULT_ROUND_INTERVAL),
+            devices: DeviceSchedule::default(),
+            omitted: 0,
             last_run: None,
             elapsed: Duration::ZERO,
             failure: None,
@@ -241,6 +252,8 @@ impl Runner {
             duration: slot.elapsed,
             interval,
             failure: slot.failure.clone(),
+            load: slot.schedule.load(self.demand),
+            slowdown: slot.schedule.slowdown(self.demand),
         }
     }
 
@@ -283,6 +296,8 @@ impl Runner {
                 let mut task = slot.task.take()?;
                 slot.last_run = Some(now);
                 task.interval = slot.schedule.interval(demand);
+                task.with_devices = !slot.entry.has_summary
+                    || slot.devices.try_refresh(now, demand, task.out.len());
                 Some((i, task))
             })
             .collect()
@@ -305,6 +320,7 @@ impl Runner {
             };
             let pause = (1_u64 << (slot.consecutive_timeouts - 1).min(32)) - 1;
             slot.resume_round = self.rounds + pause.min(BACKOFF_ROUNDS_MAX);
+            slot.omitted = task.collector.omitted();
             slot.task = Some(task);
         }
     }
@@ -324,6 +340,8 @@ impl Runner {
                 let slot = &mut self.slots[index];
                 round.list.extend_from_slice(&state.out);
                 state.collector.attach_details(round);
+                slot.omitted = state.collector.omitted();
+                slot.schedule.record_cost(state.cost);
                 slot.task = Some(state);
                 slot.elapsed = elapsed;
                 slot.failure = None;
@@ -390,7 +408,12 @@ impl Source for Runner {
         let mut repeated = Vec::new();
         for (index, outcome) in self.executor.run(tasks, &Round::new(now, &self.setup)) {
             let start = round.list.len();
+            let kept = match &outcome {
+                Outcome::Done { state, .. } => state.kept,
+                _ => 0,
+            };
             reports[index] = Some(self.handle_outcome(index, outcome, &mut round));
+            repeated.extend(round.list.drain(start..start + kept));
             if !self.slots[index].record_output(now, self.demand, &round.list[start..]) {
                 repeated.extend(round.list.drain(start..));
             }
@@ -417,6 +440,9 @@ impl Source for Runner {
             push_labelled(out, DURATION, &slot.labels, slot.elapsed.as_secs_f64());
             push_labelled(out, SUCCESS, &slot.labels, report.failure.is_none());
             push_labelled(out, FAILURES, &slot.labels, slot.failures);
+            if slot.omitted > 0 {
+                push_labelled(out, OMITTED, &slot.labels, slot.omitted as u64);
+            }
         }
 
         self.samples_expected = round.list.len();
@@ -429,11 +455,14 @@ impl Source for Runner {
 
     fn set_wanted(&mut self, wanted: &[(Selector, Duration)]) {
         for slot in &mut self.slots {
-            let intervals = wanted
-                .iter()
-                .filter(|(selector, _)| slot.entry.provides(selector))
-                .map(|(_, interval)| *interval);
-            slot.schedule.set_wanted(intervals.min());
+            let shortest = |provides: fn(&Entry, &Selector) -> bool| {
+                let provided = wanted
+                    .iter()
+                    .filter(|(selector, _)| provides(&slot.entry, selector));
+                provided.map(|(_, interval)| *interval).min()
+            };
+            slot.schedule.set_wanted(shortest(Entry::provides));
+            slot.devices.wanted = shortest(Entry::provides_per_device);
         }
     }
 
@@ -467,15 +496,28 @@ impl Task {
             collector: (entry.make)(setup),
             before_run: None,
             interval: Duration::ZERO,
+            with_devices: true,
             out: Vec::new(),
+            kept: 0,
+            cost: Duration::ZERO,
             setup: setup.clone(),
             entry,
         }
     }
 
     fn run(&mut self, round: &Round) -> Result<(), String> {
-        self.out.clear();
-        let round = round.with_interval(self.interval);
+        let (result, cost) = measure_cpu(|| self.collect(round));
+        self.cost = cost;
+        result
+    }
+
+    fn collect(&mut self, round: &Round) -> Result<(), String> {
+        let mut round = round.with_interval(self.interval);
+        round.with_devices = self.with_devices;
+        self.out
+            .retain(|sample| !self.with_devices && !sample.metric.labels.is_empty());
+        self.kept = self.out.len();
+
         match catch_unwind(AssertUnwindSafe(|| {
             if let Some(before_run) = self.before_run {
                 before_run(self.entry.name);
@@ -483,12 +525,15 @@ impl Task {
             self.collector.collect(&round, &mut self.out)
         })) {
             Ok(result) => {
-                remove_duplicates(&mut self.out);
+                if self.with_devices {
+                    remove_duplicates(&mut self.out);
+                }
                 result.map_err(|e| e.to_string())
             }
             Err(_) => {
                 // The collector's state may be inconsistent after a panic, so recreate it.
                 self.out.clear();
+                self.kept = 0;
                 self.collector = (self.entry.make)(&self.setup);
                 Err(
                     "collector panicked; please report this bug and include the daemon's log"
@@ -565,6 +610,7 @@ mod tests {
             interval: Duration::ZERO,
             priority: Priority::Published,
             scheduled_by: ScheduledBy::Runner,
+            has_summary: false,
         }
     }
 
@@ -651,11 +697,11 @@ mod tests {
         let (idle, throttled) = (
             Demand {
                 has_readers: false,
-                slowdown: 1.0,
+                cpu_share: None,
             },
             Demand {
                 has_readers: true,
-                slowdown: 3.0,
+                cpu_share: Some(1e-12),
             },
         );
         assert_eq!(run_counts(Demand::default(), 0..4), [1, 2, 3, 4]);
@@ -670,12 +716,17 @@ mod tests {
             [7, 8, 9],
             "resumes as soon as there is a reader"
         );
-        assert_eq!(run_counts(throttled, 67..73), [9, 9, 10, 10, 10, 11]);
+        let counts = run_counts(throttled, 67..100);
+        assert_eq!(
+            (counts[0], counts[32]),
+            (9, 11),
+            "runs 16 times less often: {counts:?}"
+        );
 
         let mut runner = test_runner(&[counting]);
         runner.set_demand(Demand {
             has_readers: false,
-            slowdown: 16.0,
+            cpu_share: Some(1e-12),
         });
         let rounds = (0..5).map(|s| {
             let samples = runner.round(Instant::from_millis(s * 1000));
@@ -712,7 +763,7 @@ mod tests {
         );
         defaults.set_demand(Demand {
             has_readers: false,
-            slowdown: 1.0,
+            cpu_share: None,
         });
         assert_eq!(
             (
@@ -740,7 +791,7 @@ mod tests {
         );
         configured.set_demand(Demand {
             has_readers: false,
-            slowdown: 16.0,
+            cpu_share: Some(1e-12),
         });
         assert_eq!(
             (

@@ -1,7 +1,11 @@
 //! Collection intervals, adjusted for reader activity and the CPU budget.
 
-use crate::collect::{Entry, Priority};
-use crate::limits::{IDLE_INTERVAL, PUBLISHED_INTERVAL_MAX, THROTTLED_INTERVAL_MAX};
+use crate::collect::{Entry, Priority, ScheduledBy};
+use crate::limits::{
+    DEVICE_SERIES_PER_ROUND, IDLE_INTERVAL, KERNEL_TABLES_INTERVAL, PUBLISHED_INTERVAL_MAX,
+    SLOWDOWN_MAX, SUBSCRIBED_INTERVAL_MAX, THROTTLED_INTERVAL_MAX,
+};
+use peermon_model::Instant;
 use std::time::Duration;
 
 /// The current demand for samples, which determines how often collectors run.
@@ -9,9 +13,9 @@ use std::time::Duration;
 pub struct Demand {
     /// Whether any client is reading the samples.
     pub has_readers: bool,
-    /// Factor of at least 1 by which the CPU budget lengthens intervals. It applies only to
-    /// on-demand collectors.
-    pub slowdown: f64,
+    /// The fraction of one CPU that each on-demand collector may use, or `None` for no limit. Only
+    /// those that need more are slowed down.
+    pub cpu_share: Option<f64>,
 }
 
 impl Default for Demand {
@@ -19,7 +23,7 @@ impl Default for Demand {
     fn default() -> Self {
         Demand {
             has_readers: true,
-            slowdown: 1.0,
+            cpu_share: None,
         }
     }
 }
@@ -29,9 +33,13 @@ impl Default for Demand {
 pub(crate) struct Schedule {
     /// The configured or default interval.
     base: Duration,
-    /// The interval while no client reads all samples.
-    idle: Duration,
+    /// The shortest interval that a subscriber has asked for.
+    wanted: Option<Duration>,
     priority: Priority,
+    /// Whether the CPU budget applies. Self-scheduled collectors limit their own cost.
+    is_budgeted: bool,
+    /// Moving average of the CPU time of a run.
+    cost: Option<Duration>,
 }
 
 impl Schedule {
@@ -44,38 +52,110 @@ impl Schedule {
     ) -> Self {
         Schedule {
             base: configured.unwrap_or(entry.interval).max(round),
-            idle: IDLE_INTERVAL,
+            wanted: None,
             priority,
+            is_budgeted: priority == Priority::OnDemand
+                && entry.scheduled_by == ScheduledBy::Runner,
+            cost: None,
         }
     }
 
     /// Sets the shortest interval that a subscriber has asked for, if any.
     pub(crate) fn set_wanted(&mut self, wanted: Option<Duration>) {
-        self.idle = wanted.map_or(IDLE_INTERVAL, |wanted| wanted.min(IDLE_INTERVAL));
+        self.wanted = wanted;
+    }
+
+    /// Records the CPU time of a run.
+    pub(crate) fn record_cost(&mut self, cost: Duration) {
+        if self.is_budgeted {
+            self.cost = Some(self.cost.map_or(cost, |mean| (mean * 3 + cost) / 4));
+        }
+    }
+
+    /// Returns the fraction of one CPU that the collector needs at its normal interval, or zero if
+    /// the CPU budget does not apply to it.
+    pub(crate) fn load(&self, demand: Demand) -> f64 {
+        let load = |cost: Duration| cost.div_duration_f64(self.normal_interval(demand));
+        self.cost.map_or(0.0, load)
+    }
+
+    /// Returns the factor by which the CPU budget lengthens the interval, if it does.
+    pub(crate) fn slowdown(&self, demand: Demand) -> Option<f64> {
+        let factor = self
+            .interval(demand)
+            .div_duration_f64(self.normal_interval(demand));
+        (factor > 1.0).then_some(factor)
     }
 
     /// Returns the interval between runs under `demand`.
     pub(crate) fn interval(&self, demand: Demand) -> Duration {
-        if self.priority != Priority::OnDemand {
+        let normal = self.normal_interval(demand);
+        let Some((cost, share)) = self.cost.zip(demand.cpu_share) else {
+            return normal;
+        };
+
+        let longest = match self.wanted {
+            Some(_) => SUBSCRIBED_INTERVAL_MAX,
+            None => THROTTLED_INTERVAL_MAX,
+        };
+        let affordable = Duration::try_from_secs_f64(cost.as_secs_f64() / share).unwrap_or(longest);
+        affordable
+            .min(longest)
+            .min(self.base * SLOWDOWN_MAX)
+            .max(normal)
+    }
+
+    /// Returns the interval without the CPU budget.
+    fn normal_interval(&self, demand: Demand) -> Duration {
+        let can_idle = matches!(self.priority, Priority::OnDemand | Priority::FaultDetector);
+        if demand.has_readers || !can_idle {
             return self.base;
         }
-
-        let throttled = self
-            .base
-            .mul_f64(demand.slowdown.clamp(1.0, f64::from(u16::MAX)))
-            .min(THROTTLED_INTERVAL_MAX.max(self.base));
-        if demand.has_readers {
-            throttled
-        } else {
-            throttled.max(self.idle)
-        }
+        let idle = self.wanted.unwrap_or(IDLE_INTERVAL).min(IDLE_INTERVAL);
+        self.base.max(idle)
     }
 
-    /// Returns whether a run is due `elapsed` after the previous one, allowing 10% for timer
-    /// jitter.
+    /// Returns whether a run is due `elapsed` after the previous one.
     pub(crate) fn is_due(&self, demand: Demand, elapsed: Duration) -> bool {
-        elapsed >= self.interval(demand).mul_f64(0.9)
+        has_elapsed(self.interval(demand), elapsed)
     }
+}
+
+/// When a collector with many devices refreshes their series. Its vitals follow its [`Schedule`].
+#[derive(Default)]
+pub(crate) struct DeviceSchedule {
+    /// Whether a custom vital selects one of the series, which must then always be fresh.
+    pub(crate) is_published: bool,
+    /// The shortest interval that a subscriber has asked for.
+    pub(crate) wanted: Option<Duration>,
+    last_refresh: Option<Instant>,
+}
+
+impl DeviceSchedule {
+    /// Returns whether this run refreshes the collector's `series` per-device series.
+    pub(crate) fn try_refresh(&mut self, now: Instant, demand: Demand, series: usize) -> bool {
+        let longest = if demand.has_readers {
+            KERNEL_TABLES_INTERVAL
+        } else {
+            SUBSCRIBED_INTERVAL_MAX
+        };
+        let interval = self.wanted.unwrap_or(longest).min(longest);
+
+        let is_due = self.is_published
+            || series <= DEVICE_SERIES_PER_ROUND
+            || self
+                .last_refresh
+                .is_none_or(|at| has_elapsed(interval, now.since(at)));
+        if is_due {
+            self.last_refresh = Some(now);
+        }
+        is_due
+    }
+}
+
+/// Returns whether `elapsed` has reached `interval`, allowing 10% for timer jitter.
+fn has_elapsed(interval: Duration, elapsed: Duration) -> bool {
+    elapsed >= interval.mul_f64(0.9)
 }
 
 /// Returns the longest configurable interval for a collector, or `None` if the name is unknown.
@@ -94,7 +174,8 @@ mod tests {
 
     const ROUND: Duration = Duration::from_secs(1);
 
-    /// Checks the effective interval, in seconds, for a given priority and demand.
+    /// Checks the effective interval, in seconds, of a collector that needs `slowdown` times its
+    /// share of the CPU.
     fn check(
         priority: Priority,
         default_seconds: u64,
@@ -106,9 +187,11 @@ mod tests {
             interval: Duration::from_secs(default_seconds),
             ..crate::COLLECTORS[0]
         };
-        let interval = Schedule::new(&entry, priority, None, ROUND).interval(Demand {
+        let mut schedule = Schedule::new(&entry, priority, None, ROUND);
+        schedule.record_cost(entry.interval.max(ROUND));
+        let interval = schedule.interval(Demand {
             has_readers,
-            slowdown,
+            cpu_share: Some(1.0 / slowdown),
         });
         assert_eq!(
             interval.as_secs_f64(),
@@ -119,7 +202,7 @@ mod tests {
 
     #[test]
     fn interval_depends_on_priority_and_demand() {
-        use Priority::{Continuous, OnDemand, Published};
+        use Priority::{Continuous, FaultDetector, OnDemand, Published};
 
         // Gossiped metrics are never slowed down.
         check(Published, 0, false, 16.0, 1.0);
@@ -135,11 +218,27 @@ mod tests {
         check(OnDemand, 0, true, 2.5, 2.5);
         check(OnDemand, 10, true, 16.0, 120.0);
         check(Continuous, 0, true, 4.0, 1.0);
+        check(FaultDetector, 10, true, 16.0, 10.0);
 
         // The slowdown is clamped at both ends.
         check(OnDemand, 0, true, 0.0, 1.0);
-        check(OnDemand, 0, true, f64::INFINITY, 120.0);
+        check(OnDemand, 0, true, f64::INFINITY, 16.0);
         check(OnDemand, 600, true, 2.0, 600.0);
+    }
+
+    #[test]
+    fn subscribed_collector_runs_at_least_every_15_seconds() {
+        let interval = Some(Duration::from_secs(5));
+        let mut schedule =
+            Schedule::new(&crate::COLLECTORS[0], Priority::OnDemand, interval, ROUND);
+        schedule.record_cost(Duration::from_millis(100));
+        schedule.set_wanted(Some(Duration::from_secs(30)));
+        let demand = Demand {
+            has_readers: true,
+            cpu_share: Some(0.001),
+        };
+        assert_eq!(schedule.interval(demand), Duration::from_secs(15));
+        assert_eq!(schedule.slowdown(demand), Some(3.0));
     }
 
     #[test]

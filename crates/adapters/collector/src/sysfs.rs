@@ -19,8 +19,8 @@ pub(crate) fn entries(dir: &Path) -> Vec<PathBuf> {
     paths
 }
 
-/// Returns up to `max` entries named `prefix` plus a number (`cpu0`, `node3`), in numeric order.
-pub(crate) fn numbered_entries(dir: &Path, prefix: &str, max: usize) -> Vec<(u64, PathBuf)> {
+/// Returns the entries named `prefix` plus a number (`cpu0`, `node3`), in numeric order.
+pub(crate) fn numbered_entries(dir: &Path, prefix: &str) -> Vec<(u64, PathBuf)> {
     let number = |name: &std::ffi::OsStr| {
         crate::text::parse_u64(name.as_encoded_bytes().strip_prefix(prefix.as_bytes())?)
     };
@@ -29,7 +29,6 @@ pub(crate) fn numbered_entries(dir: &Path, prefix: &str, max: usize) -> Vec<(u64
         .filter_map(|e| Some((number(&e.file_name())?, e.path())))
         .collect();
     paths.sort();
-    paths.truncate(max);
     paths
 }
 

@@ -3,8 +3,10 @@
 
 mod support;
 
-use peermon_collector::{Config, ProcessPrivacy, Root, Runner, Source, limits};
-use peermon_model::{Instant, Usage};
+use peermon_collector::{
+    COLLECTORS, Config, ProcessPrivacy, Root, Round, Runner, Setup, Source, limits,
+};
+use peermon_model::{Instant, Samples, Usage};
 use std::fs;
 use std::os::unix::fs::MetadataExt;
 use std::path::Path;
@@ -72,7 +74,7 @@ fn test_host(processes: ProcessPrivacy) -> TestHost {
 }
 
 impl TestHost {
-    fn round(&mut self) -> peermon_model::Samples {
+    fn round(&mut self) -> Samples {
         self.second += 1;
         self.runner
             .round(Instant::ZERO + Duration::from_secs(self.second))
@@ -296,6 +298,68 @@ fn sweeps_stop_when_usage_is_explained_and_are_rate_limited_otherwise() {
             }
         }
         assert_eq!(sweeps, expected, "explained: {explained}");
+    }
+}
+
+#[test]
+fn hog_and_growing_process_are_found_among_ten_thousand() {
+    let dir = tempfile::tempdir().unwrap();
+    let base = dir.path();
+    write_process(base, 1, "sleep", 0, 100, None);
+    // Links are much cheaper to create than directories.
+    for pid in 2..=10_000 {
+        std::os::unix::fs::symlink("1", base.join(format!("proc/{pid}"))).unwrap();
+    }
+    let [woken, growing, new] = [9000, 9001, 20_000];
+    for pid in [woken, growing] {
+        fs::remove_file(base.join(format!("proc/{pid}"))).unwrap();
+        write_process(base, pid, "sleep", 0, 1, None);
+    }
+
+    // The collector is called directly, because the runner could time out on a slow machine.
+    let setup = Setup::new(
+        &Root::at(base, |_| Err(std::io::ErrorKind::NotFound.into())),
+        [],
+    );
+    let entry = COLLECTORS.iter().find(|e| e.name == "processes").unwrap();
+    let mut collector = (entry.make)(&setup);
+    let mut found = [None; 3];
+    for second in 0_u64..160 {
+        // The first hog starts right after the growth has caused a sweep.
+        let pages = second.saturating_sub(100) * 10_000;
+        let new_ticks = second.saturating_sub(102) * 100;
+        let woken_ticks = second.saturating_sub(140) * 100;
+        write_process(base, growing, "growing", 0, pages, None);
+        write_process(base, woken, "woken", woken_ticks, 1, None);
+        if new_ticks > 0 {
+            write_process(base, new, "new", new_ticks, 1, None);
+        }
+        write_host_ticks(base, new_ticks + woken_ticks);
+        fs::write(
+            base.join("proc/meminfo"),
+            format!("AnonPages: {} kB\n", pages * 4),
+        )
+        .unwrap();
+
+        let mut samples = Samples::default();
+        let round = Round::new(Instant::from_millis(second * 1000), &setup);
+        collector.collect(&round, &mut samples.list).unwrap();
+        collector.attach_details(&mut samples);
+        let usage = samples.usage.unwrap();
+        for (pid, found) in [growing, new, woken].into_iter().zip(&mut found) {
+            let mut heavy =
+                (usage.processes.iter()).filter(|p| p.cpu > Some(0.9) || p.memory > 1 << 20);
+            if heavy.any(|p| p.pid == pid) {
+                found.get_or_insert(second);
+            }
+        }
+    }
+
+    for (found, started) in found.into_iter().zip([100, 102, 140]) {
+        assert!(
+            found.is_some_and(|second| second <= started + 10),
+            "{started}: {found:?}"
+        );
     }
 }
 

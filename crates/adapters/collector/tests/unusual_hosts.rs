@@ -3,8 +3,10 @@
 
 mod select;
 
-use peermon_collector::{COLLECTORS, Collector, FileSystemSize, Root, Round, Setup, facts, probe};
-use peermon_model::{Instant, Outcome, Samples, Value};
+use peermon_collector::{
+    COLLECTORS, Collector, Config, FileSystemSize, Root, Round, Runner, Setup, Source, facts, probe,
+};
+use peermon_model::{Instant, Outcome, Samples, Selector, Value};
 use select::Select;
 use std::collections::HashMap;
 use std::fs;
@@ -100,6 +102,18 @@ impl Host {
             );
             std::thread::sleep(Duration::from_millis(10));
         }
+    }
+
+    /// Collects until `selector` has a series.
+    fn collect_until(&mut self, collector: &'static str, selector: &str) -> Samples {
+        for _ in 0..1000 {
+            let samples = self.collect(collector);
+            if samples.value_of(selector).is_some() {
+                return samples;
+            }
+            std::thread::sleep(Duration::from_millis(10));
+        }
+        panic!("{selector} has no series");
     }
 
     #[track_caller]
@@ -340,6 +354,133 @@ fn limit_and_filters_keep_real_disks() {
         samples.value_of("peermon_filesystem_used_ratio{mountpoint=/var/lib/docker/x}"),
         None
     );
+}
+
+#[test]
+fn faults_are_seen_among_a_thousand_mounts() {
+    let mounts = |options: &str| {
+        repeat("/dev/v# /data/v#/x xfs rw", 998)
+            + &format!("/dev/b /data/b/x ext4 {options}\n/dev/c /data/c/full xfs rw")
+    };
+    let mut host = Host::new(&[("proc/mounts", &mounts("rw"))]);
+    let full = "peermon_filesystem_full{mountpoint=/data/c/full}";
+    let samples = host.collect_until("filesystems", full);
+    assert_eq!(samples.value_of("fs.used.max"), Some(1.0));
+    assert!(
+        probe::disk_space(&samples)
+            .unwrap()
+            .message
+            .contains("/data/c/full")
+    );
+    assert!((700..744).contains(&host.collectors["filesystems"].omitted()));
+
+    // The rule `filesystem-read-only` needs both states.
+    host.write("proc/mounts", &mounts("ro"));
+    let read_only = "node_filesystem_readonly{mountpoint=/data/b/x}";
+    let samples = host.collect_until("filesystems", read_only);
+    assert_eq!(samples.value_of(read_only), Some(0.0));
+    host.check("filesystems", &[(read_only, 1.0)]);
+}
+
+#[test]
+fn interface_beyond_the_limit_counts_and_shows_its_errors() {
+    let mut host = Host::new(&[]);
+    let errors = "node_network_receive_errs_total{device=veth999}";
+    for (bytes, count, shown) in [
+        (0, 0, None),
+        (10, 0, None),
+        (20, 7, Some(7.0)),
+        (30, 7, Some(7.0)),
+    ] {
+        let others = repeat(&interface("veth#", bytes), 299);
+        let last = format!("veth999: {bytes} 0 {count}{}", " 0".repeat(13));
+        host.write("proc/net/dev", &format!("h\nh\n{others}{last}"));
+
+        let samples = host.collect("net");
+        assert_eq!(samples.value_of(errors), shown);
+        assert_eq!(
+            samples.value_of("net.rx.rate"),
+            (bytes > 0).then_some(3000.0)
+        );
+    }
+}
+
+#[test]
+fn device_beyond_the_limit_gets_series_when_it_fails() {
+    for (collector, file, count, [healthy, faulty], selector) in [
+        (
+            "cgroups",
+            "sys/fs/cgroup/g#/memory.events",
+            70,
+            ["oom_kill 0", "oom_kill 1"],
+            "peermon_cgroup_oom_kills_total{cgroup=/g9}",
+        ),
+        (
+            "infiniband",
+            "sys/class/infiniband/hca#/ports/1/state",
+            40,
+            ["4: ACTIVE", "1: DOWN"],
+            "node_infiniband_state_id{device=hca9}",
+        ),
+        (
+            "drives",
+            "sys/block/sd#/device/state",
+            1200,
+            ["running", "offline"],
+            "peermon_drive_live{device=sd9}",
+        ),
+    ] {
+        let mut host = Host::new(&[("sys/fs/cgroup/cgroup.controllers", "")]);
+        // Names are sorted as text, so number 9 is among the last.
+        for number in 0..count {
+            host.write(&file.replace('#', &number.to_string()), healthy);
+        }
+        assert_eq!(host.collect(collector).value_of(selector), None);
+        let omitted = host.collectors[collector].omitted();
+
+        host.write(&file.replace('#', "9"), faulty);
+        assert!(
+            host.collect(collector).value_of(selector).is_some(),
+            "{selector}"
+        );
+        assert_eq!(host.collectors[collector].omitted(), omitted - 1);
+    }
+}
+
+#[test]
+fn large_host_refreshes_devices_less_often_than_vitals() {
+    let host = Host::new(&[]);
+    let others = COLLECTORS.iter().filter(|entry| entry.name != "net");
+    let config = Config {
+        disabled: others.map(|entry| entry.name.into()).collect(),
+        ..Config::default()
+    };
+    let mut runner = Runner::new(&host.setup.root, config).unwrap();
+    let counter = "node_network_receive_bytes_total";
+
+    let refreshes = |runner: &mut Runner, seconds: std::ops::Range<u32>| {
+        let mut fresh = Vec::new();
+        for second in seconds {
+            let lines = repeat(&interface("eth#", second), 300);
+            host.write("proc/net/dev", &format!("h\nh\n{lines}"));
+            let round = runner.round(Instant::from_millis(u64::from(second) * 1000));
+            assert_eq!(round.value("net.rx.rate"), (second > 0).then_some(300.0));
+            assert_eq!(
+                round.value_of("peermon_collector_omitted{collector=net}"),
+                Some(44.0)
+            );
+
+            let index = round.list.iter().position(|s| s.metric.name == counter);
+            if !round.reused.contains(&index.unwrap()) {
+                assert_eq!(round.value(counter), Some(second.into()));
+                fresh.push(second);
+            }
+        }
+        fresh
+    };
+    assert_eq!(refreshes(&mut runner, 0..11), [0, 5, 10]);
+    runner.set_wanted(&[(Selector::named(counter), Duration::from_secs(1))]);
+    assert_eq!(refreshes(&mut runner, 11..14), [11, 12, 13]);
 }
 
 #[test]

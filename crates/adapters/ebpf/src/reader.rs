@@ -152,6 +152,7 @@ impl Reader {
                         duration: elapsed,
                         interval: Duration::ZERO,
                         failure,
+                        ..CollectorReport::default()
                     });
                     return;
                 }
@@ -177,6 +178,7 @@ impl Reader {
             duration: self.timeout,
             interval: Duration::ZERO,
             failure: Some(failure),
+            ..CollectorReport::default()
         });
     }
 }

@@ -5,10 +5,11 @@
 
 use crate::error::Result;
 use peermon_timeseries::{Bucket, chunk};
+use rusqlite::types::Null;
 use rusqlite::{Connection, OptionalExtension, params};
 use std::cell::Cell;
-use std::collections::HashSet;
-use std::ops::Range;
+use std::collections::{HashMap, HashSet};
+use std::ops::{Range, RangeInclusive};
 
 /// The width of the block that holds the saved parts of the head.
 pub(crate) const LOG: i64 = 0;
@@ -16,6 +17,9 @@ pub(crate) const LOG: i64 = 0;
 pub(crate) const WIDTHS: [i64; 3] = [1000, 60_000, 3_600_000];
 /// Data per transaction, which bounds the write-ahead log.
 pub(crate) const BATCH_BYTES: usize = 128 << 10;
+/// A shorter time column takes little more space than a reference to it.
+const SHARED_TIMES_BYTES_MIN: usize = 24;
+const INSERT_CHUNK: &str = "INSERT INTO chunks VALUES (? << 32 | ?, ?, ?, ?)";
 
 /// A row of the `blocks` table.
 #[derive(Clone, Copy, Debug)]
@@ -50,14 +54,66 @@ impl Block {
         })
     }
 
-    /// Adds numbered chunks in one transaction.
-    pub(crate) fn insert(&self, db: &Connection, chunks: &[(u32, Vec<u8>)]) -> Result<()> {
-        let transaction = db.unchecked_transaction()?;
-        for (number, data) in chunks {
-            db.prepare_cached("INSERT INTO chunks VALUES (? << 32 | ?, ?, ?)")?
-                .execute(params![self.id, number, checksum(data), data])?;
+    /// Adds numbered chunks in one transaction, and returns the bytes that they take.
+    ///
+    /// Series that are sampled together have the same times. These are stored once per block, so
+    /// a constant takes a few bytes however irregular its times are.
+    pub(crate) fn insert(&self, db: &Connection, chunks: &[(u32, Vec<u8>)]) -> Result<i64> {
+        let mut uses: HashMap<&[u8], usize> = HashMap::new();
+        for (_, data) in chunks {
+            *uses.entry(chunk::split_times(data).0).or_default() += 1;
         }
-        Ok(transaction.commit()?)
+
+        let transaction = db.unchecked_transaction()?;
+        let mut bytes = 0;
+        let mut shared = HashMap::new();
+        for (times, count) in uses {
+            if times.len() >= SHARED_TIMES_BYTES_MIN {
+                let id = checksum(times);
+                let stored: Option<Vec<u8>> = db
+                    .prepare_cached("SELECT data FROM time_columns WHERE id = ? << 32 | ?")?
+                    .query_row([self.id, id], |row| row.get(0))
+                    .optional()?;
+                match stored {
+                    Some(stored) if stored == times => {}
+                    None if count > 1 => {
+                        db.prepare_cached("INSERT INTO time_columns VALUES (? << 32 | ?, ?)")?
+                            .execute(params![self.id, id, times])?;
+                        bytes += times.len();
+                    }
+                    _ => continue,
+                }
+                shared.insert(times, id);
+            }
+        }
+
+        for (number, data) in chunks {
+            let (times, values) = chunk::split_times(data);
+            let id = shared.get(times);
+            let stored = if id.is_some() { values } else { data };
+            db.prepare_cached(INSERT_CHUNK)?.execute(params![
+                self.id,
+                number,
+                checksum(data),
+                id,
+                stored
+            ])?;
+            bytes += stored.len();
+        }
+        transaction.commit()?;
+        Ok(bytes as i64)
+    }
+
+    /// Adds an entry to the log, within the caller's transaction.
+    pub(crate) fn insert_entry(&self, db: &Connection, sequence: u32, data: &[u8]) -> Result<()> {
+        db.prepare_cached(INSERT_CHUNK)?.execute(params![
+            self.id,
+            sequence,
+            checksum(data),
+            Null,
+            data
+        ])?;
+        Ok(())
     }
 
     /// Lists the numbers of the chunks in ascending order.
@@ -68,6 +124,21 @@ impl Block {
         )?;
         let numbers = statement.query_map([self.id], |row| row.get(0))?;
         Ok(numbers.collect::<rusqlite::Result<_>>()?)
+    }
+
+    /// Like [`Block::numbers`], for at most `count` numbers from `first` on.
+    pub(crate) fn numbers_from(
+        &self,
+        db: &Connection,
+        first: u32,
+        count: usize,
+    ) -> Result<Vec<u32>> {
+        let mut statement = db.prepare_cached(
+            "SELECT id & 0xffffffff FROM chunks
+             WHERE id >= (?1 << 32 | ?2) AND id < (?1 + 1) << 32 ORDER BY id",
+        )?;
+        let numbers = statement.query_map(params![self.id, first], |row| row.get(0))?;
+        Ok(numbers.take(count).collect::<rusqlite::Result<_>>()?)
     }
 }
 
@@ -107,6 +178,14 @@ impl Blocks {
             .filter(move |block| block.width == width)
     }
 
+    /// Returns the times of the samples in all blocks, in Unix milliseconds.
+    pub(crate) fn times(&self) -> Option<RangeInclusive<i64>> {
+        let filled = || self.live.iter().filter(|block| block.first <= block.last);
+        let first = filled().map(|block| block.first).min()?;
+        let last = filled().map(|block| block.last).max()?;
+        Some(first..=last)
+    }
+
     /// Returns the blocks that cover `range` once, in the order of measurement. They have `width`
     /// where possible, are finer where no rollup exists yet, and coarser where data has expired.
     pub(crate) fn cover(&self, range: &Range<i64>, width: i64) -> Vec<Block> {
@@ -138,18 +217,26 @@ impl Blocks {
         block: &Block,
         number: u32,
     ) -> Result<Option<Vec<u8>>> {
-        let row: Option<(i64, Vec<u8>)> = db
-            .prepare_cached("SELECT checksum, data FROM chunks WHERE id = ? << 32 | ?")?
+        let mut statement = db.prepare_cached(
+            "SELECT checksum, chunks.data, time_columns.data FROM chunks
+             LEFT JOIN time_columns ON time_columns.id = ?1 << 32 | times
+             WHERE chunks.id = ?1 << 32 | ?2",
+        )?;
+        let row: Option<(i64, Vec<u8>, Option<Vec<u8>>)> = statement
             .query_row(params![block.id, number], |row| row.try_into())
             .optional()?;
-        if row
-            .as_ref()
-            .is_some_and(|(expected, data)| checksum(data) != *expected)
-        {
+        let Some((expected, mut data, times)) = row else {
+            return Ok(None);
+        };
+
+        if let Some(times) = times {
+            data = [times, data].concat();
+        }
+        if checksum(&data) != expected {
             self.damaged.set(true);
             return Ok(None);
         }
-        Ok(row.map(|(_, data)| data))
+        Ok(Some(data))
     }
 
     /// Visits the buckets of one series in `blocks`.
@@ -197,7 +284,16 @@ impl Blocks {
         self.reload(db)
     }
 
-    /// Deletes a block, the other children of its parent, and all their descendants.
+    /// Like [`Blocks::delete`], and records that the size limit was the cause.
+    pub(crate) fn evict(&mut self, db: &Connection, block: &Block) -> Result<()> {
+        self.delete(db, block)?;
+        let sql = "REPLACE INTO evictions VALUES (?, ?)";
+        db.execute(sql, [block.width, block.last])?;
+        Ok(())
+    }
+
+    /// Deletes a block, the other children of its parent, and all their descendants. Their space is
+    /// freed by [`erase_some`].
     pub(crate) fn delete(&mut self, db: &Connection, block: &Block) -> Result<()> {
         let transaction = db.unchecked_transaction()?;
         let ids: Vec<i64> = db
@@ -212,32 +308,34 @@ impl Blocks {
         transaction.commit()?;
 
         self.live.retain(|block| !ids.contains(&block.id));
-        ids.into_iter().try_for_each(|id| erase(db, id))
+        Ok(())
     }
 }
 
-/// Frees the space of replaced logs, and of blocks whose writing or deletion was interrupted.
-pub(crate) fn erase_unused(db: &Connection) -> Result<()> {
-    let next = "SELECT id FROM blocks WHERE NOT live";
-    while let Some(id) = db.query_row(next, [], |row| row.get(0)).optional()? {
-        erase(db, id)?;
+/// Frees some space of a block that was deleted or replaced, or whose writing was interrupted.
+/// Returns false if there is none, apart from the block `in_progress`.
+pub(crate) fn erase_some(db: &Connection, in_progress: Option<i64>) -> Result<bool> {
+    let mut unused = db.prepare_cached("SELECT id FROM blocks WHERE NOT live AND id IS NOT ?")?;
+    let id: Option<i64> = unused
+        .query_row([in_progress], |row| row.get(0))
+        .optional()?;
+    let Some(id) = id else {
+        return Ok(false);
+    };
+
+    // Small transactions bound the write-ahead log.
+    let batch = "DELETE FROM chunks WHERE id IN
+                 (SELECT id FROM chunks WHERE id >= ?1 << 32 AND id < (?1 + 1) << 32 LIMIT 128)";
+    if db.execute(batch, [id])? == 0 {
+        db.execute("DELETE FROM blocks WHERE id = ?", [id])?;
     }
-    Ok(())
+    Ok(true)
 }
 
 /// Deletes the chunks of one series.
 pub(crate) fn erase_series(db: &Connection, series: u32) -> Result<()> {
     let sql = "DELETE FROM chunks WHERE id IN (SELECT id << 32 | ? FROM blocks WHERE width > 0)";
     db.prepare_cached(sql)?.execute([series])?;
-    Ok(())
-}
-
-fn erase(db: &Connection, id: i64) -> Result<()> {
-    // Small transactions bound the write-ahead log.
-    let batch = "DELETE FROM chunks WHERE id IN
-                 (SELECT id FROM chunks WHERE id >= ?1 << 32 AND id < (?1 + 1) << 32 LIMIT 128)";
-    while db.execute(batch, [id])? > 0 {}
-    db.execute("DELETE FROM blocks WHERE id = ?", [id])?;
     Ok(())
 }
 

@@ -1,263 +1,452 @@
-//! Maps series to the numbers under which their chunks are stored.
+//! The table of series, which gives each series the number under which its chunks are stored.
+//!
+//! Rows are appended, and no index orders them by their labels. Writers find a number in a map of
+//! hashes that holds the live series and those that ended recently. A series that returns after it
+//! has left the map gets a second row.
 
-use crate::error::{Error, Result};
+mod cursor;
+mod rows;
+
+pub use cursor::SeriesFilter;
+pub(crate) use cursor::{Restored, SeriesCursor};
+pub(crate) use rows::kind;
+
+use crate::blocks::{self, BATCH_BYTES};
+use crate::error::Result;
 use crate::origin;
-use peermon_model::{Kind, Point, Selector, Series, SeriesId, SeriesKey, Unit};
-use rusqlite::{Connection, OptionalExtension, params};
-use serde::{Deserialize, Serialize};
-use std::collections::{BTreeMap, HashMap, HashSet};
-use std::sync::Arc;
-use std::time::Instant;
+use peermon_model::{Kind, Point, Series, SeriesKey, Timestamp, Unit};
+use rows::{NewRow, Row};
+use rusqlite::Connection;
+use std::collections::{BTreeSet, HashMap, HashSet, VecDeque};
+use std::hash::{BuildHasher, RandomState};
 
-/// Cached results of [`Catalog::select`]. Replicas and writers repeat the same few filters.
-const SELECTIONS_MAX: usize = 4;
-/// New series per transaction, which bounds the write-ahead log.
-const BATCH_SERIES: usize = 256;
-/// Another node may have this fraction of the series. A store normally holds copies of two.
-const AUTHOR_SERIES_DIVISOR: i64 = 4;
+/// Rows written per transaction. Each can be on another page, so this bounds the write-ahead log.
+const BATCH_ROWS: usize = 1024;
+/// A producer's share is one row for this many bytes of the store.
+const BYTES_PER_SHARED_ROW: i64 = 4096;
+/// Another node has this fraction of a share, because a store has copies of several.
+const AUTHOR_SHARE_DIVISOR: i64 = 2;
+/// Once the table holds this many shares, a share shrinks by [`CROWDED_SHARE_DIVISOR`]. Many
+/// producers therefore cannot fill the store with rows, and a new one still has some.
+const SHARES_MAX: i64 = 4;
+const CROWDED_SHARE_DIVISOR: i64 = 64;
+/// Ended series that the map holds for an hour or two, so that a large source can fail and return.
+const ENDED_MAX: usize = 100_000;
+/// Ended series that the map holds for any length of time, such as those of a daily job.
+const ENDED_KEPT: usize = 16_384;
+/// Fewer ended series wait for the next sweep, so that one that comes and goes causes few writes.
+const ENDING_MAX: usize = 256;
+/// Batches of ended series that one save writes, which bounds its duration.
+const ENDING_BATCHES_MAX: usize = 8;
+/// Seconds between sweeps, which end the series that have had no sample since the previous one.
+const SWEEP_INTERVAL: i64 = 3600;
+/// The first sweep is sooner, because a restart leaves series without an end marker.
+const FIRST_SWEEP_DELAY: i64 = 600;
 
-/// Chooses stored series.
-#[derive(Clone, Default, PartialEq, Eq, Debug, Serialize, Deserialize)]
-pub struct SeriesFilter {
-    /// A series must match one of these.
-    #[serde(deserialize_with = "peermon_api::select::deserialize_selectors")]
-    pub selectors: Vec<Selector>,
-    /// The targets to include, or `None` for all.
-    pub targets: Option<Vec<String>>,
-    /// Whether to include replicas of other nodes' series.
-    pub replicas: bool,
+/// A keyed hash of a series' origin and key. A producer cannot choose a collision.
+#[derive(Clone, Copy, PartialEq, Eq, Hash, Debug)]
+pub(crate) struct KeyHash(u64);
+
+#[derive(Debug)]
+struct Entry {
+    number: u32,
+    /// The time of the newest sample in Unix seconds, rounded up.
+    last: i64,
+    unit: Unit,
+    kind: Kind,
+    state: State,
 }
 
-impl SeriesFilter {
-    /// Returns whether a series has one of the targets and matches a selector.
-    pub fn matches(&self, key: &SeriesKey) -> bool {
-        self.has_target(&key.target) && self.selectors.iter().any(|one| one.matches(key))
-    }
-
-    fn has_target(&self, target: &String) -> bool {
-        self.targets.as_ref().is_none_or(|all| all.contains(target))
-    }
-}
-
-/// Whether a selection without replicas has this node's samples that came back from replicas.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub(crate) enum Restored {
-    Include,
-    Omit,
+enum State {
+    /// It has had a sample since the last sweep.
+    Active,
+    Idle,
+    /// It has ended, but its row does not say so yet.
+    Ending,
+    Ended,
 }
-
-/// Series whose `id` is their number in the store.
-type Selection = Arc<[Arc<Series>]>;
 
 #[derive(Debug, Default)]
 pub(crate) struct Catalog {
-    /// Numbers by the address of the series, which the `Arc` keeps from being reused. `None` marks
-    /// a series that exceeded the limit.
-    numbers: HashMap<usize, (Arc<Series>, Option<u32>)>,
-    selections: Vec<(SeriesFilter, Restored, Selection)>,
+    hasher: RandomState,
+    entries: HashMap<KeyHash, Entry>,
+    /// The entries in [`State::Ending`].
+    ending: HashSet<KeyHash>,
+    /// The entries that reached [`State::Ended`], oldest first, with `sweeps` at that time.
+    ended: VecDeque<(KeyHash, u32)>,
+    sweeps: u32,
+    sweep_due: Option<i64>,
+    /// The total weight of each producer's rows, by the producer's ID.
+    usage: HashMap<i64, i64>,
+    /// The names of the producers whose new series did not fit.
+    refused: BTreeSet<String>,
 }
 
 impl Catalog {
-    /// Returns the number of a registered series.
-    pub(crate) fn number(&self, series: &Arc<Series>) -> Option<u32> {
-        self.numbers.get(&address(series))?.1
+    /// Reads the live series, and those that ended last.
+    pub(crate) fn load(db: &Connection) -> Result<Catalog> {
+        let mut catalog = Catalog {
+            usage: rows::usage(db)?,
+            ..Catalog::default()
+        };
+        rows::visit_recent(db, ENDED_KEPT, |row| {
+            let hash = catalog.hash(&row.origin, &row.key);
+            let mut state = State::Idle;
+            if row.has_ended {
+                state = State::Ended;
+                catalog.ended.push_back((hash, 0));
+            }
+            let entry = Entry {
+                number: row.number,
+                last: row.last,
+                unit: row.unit,
+                kind: row.kind,
+                state,
+            };
+            catalog.entries.insert(hash, entry);
+        })?;
+        Ok(catalog)
     }
 
-    /// Registers the series of `points`. At `series_max`, the one unused for longest is deleted.
+    pub(crate) fn hash(&self, origin: &str, key: &SeriesKey) -> KeyHash {
+        KeyHash(self.hasher.hash_one((origin, key)))
+    }
+
+    /// Gives the series of `points` a live row, as far as their producers' shares of a store of
+    /// `budget` bytes allow.
     pub(crate) fn register(
         &mut self,
         db: &Connection,
         origin: &str,
-        points: &[Point],
-        series_max: i64,
+        points: &[(KeyHash, &Point)],
+        budget: i64,
     ) -> Result<()> {
         let mut seen = HashSet::new();
-        let is_new = |point: &&Point| {
-            let address = address(&point.series);
-            !self.numbers.contains_key(&address) && seen.insert(address)
-        };
-        let new: Vec<_> = points.iter().filter(is_new).collect();
-        let author = origin::author(origin);
-        if author.is_some() && !new.is_empty() {
-            // Each new stream defines its series again, so forget those that no caller holds.
-            self.numbers
-                .retain(|_, (series, _)| Arc::strong_count(series) > 1);
+        let mut changed = Vec::new();
+        let mut new = Vec::new();
+        for &(hash, point) in points.iter().filter(|(_, point)| !point.is_end()) {
+            let series = &*point.series;
+            let Some(entry) = self.entries.get_mut(&hash) else {
+                new.extend(seen.insert(hash).then_some((hash, point)));
+                continue;
+            };
+            if entry.state == State::Ending {
+                entry.state = State::Active;
+                self.ending.remove(&hash);
+            }
+            let is_changed = entry.state == State::Ended
+                || entry.unit != series.unit
+                || entry.kind != series.kind;
+            if is_changed && seen.insert(hash) {
+                changed.push((hash, series));
+            }
         }
 
-        let mut share = author.map(|author| Share {
-            pattern: origin::received("*", author),
-            series_max: series_max / AUTHOR_SERIES_DIVISOR,
-            used: None,
-        });
-        for batch in new.chunks(BATCH_SERIES) {
-            self.selections.clear();
-            let transaction = db.unchecked_transaction()?;
-            let count: i64 = db.query_row("SELECT count(*) FROM series", [], |row| row.get(0))?;
-            let mut room = series_max - count;
-            let mut numbers = Vec::new();
-            for point in batch {
-                let number = upsert(db, origin, point, &mut room, share.as_mut())?;
-                numbers.push((address(&point.series), (Arc::clone(&point.series), number)));
+        // Series that have returned come first, so that new ones do not replace them.
+        for batch in changed.chunks(BATCH_ROWS / 2) {
+            self.reopen(db, batch)?;
+        }
+
+        // In this order, a transaction extends few pages of the index.
+        new.sort_by_key(|&(_, point)| (&point.series.producer, &point.series.key.metric));
+        for group in new.chunk_by(|a, b| a.1.series.producer == b.1.series.producer) {
+            let owner = Owner::find(db, origin, &group[0].1.series, budget)?;
+            let mut group = group.iter().peekable();
+            while group.peek().is_some() {
+                let mut batch = Vec::new();
+                let mut bytes = 0;
+                while batch.len() < BATCH_ROWS
+                    && bytes < BATCH_BYTES
+                    && let Some(&(hash, point)) = group.next()
+                {
+                    let row = NewRow::new(origin, &point.series, ceil_seconds(point.time));
+                    bytes += row.bytes();
+                    batch.push((hash, row));
+                }
+                self.insert(db, &owner, &batch)?;
             }
-            transaction.commit()?;
-            self.numbers.extend(numbers);
         }
         Ok(())
     }
 
-    pub(crate) fn select(
+    /// Notes a sample or end marker, and returns the number of its series if that is registered.
+    pub(crate) fn record(&mut self, hash: KeyHash, point: &Point) -> Option<u32> {
+        let entry = self.entries.get_mut(&hash)?;
+        match (entry.state, point.is_end()) {
+            (State::Ended, _) => return None,
+            (_, true) => {
+                entry.state = State::Ending;
+                self.ending.insert(hash);
+            }
+            (State::Ending, false) => {
+                entry.state = State::Active;
+                self.ending.remove(&hash);
+            }
+            (_, false) => entry.state = State::Active,
+        }
+        entry.last = entry.last.max(ceil_seconds(point.time));
+        Some(entry.number)
+    }
+
+    /// Writes which series have ended. No stored sample is after `newest`, in Unix seconds.
+    pub(crate) fn save(&mut self, db: &Connection, now: i64, newest: i64) -> Result<()> {
+        let due = *self.sweep_due.get_or_insert(now + FIRST_SWEEP_DELAY);
+        // The second case is a clock that has stepped back.
+        let should_sweep = now >= due || now < due - 2 * SWEEP_INTERVAL;
+        if should_sweep {
+            self.sweep_due = Some(now + SWEEP_INTERVAL);
+            self.sweep(newest);
+        }
+        if should_sweep || self.ending.len() >= ENDING_MAX {
+            self.write_ends(db, ENDING_BATCHES_MAX)?;
+        }
+        Ok(())
+    }
+
+    /// Deletes one batch of the series that ended before `cutoff`, in Unix seconds.
+    pub(crate) fn expire(&mut self, db: &Connection, cutoff: i64) -> Result<()> {
+        let mut expired = Vec::new();
+        for &producer in self.usage.keys() {
+            let limit = BATCH_ROWS - expired.len();
+            expired.extend(rows::longest_ended(db, producer, cutoff, limit)?);
+        }
+        self.delete(db, &expired)
+    }
+
+    /// Deletes the series of an origin, and their chunks.
+    pub(crate) fn withdraw(&mut self, db: &Connection, origin: &str) -> Result<()> {
+        let mut after = 0;
+        loop {
+            let batch = rows::of_origin(db, origin, after, BATCH_ROWS)?;
+            let Some(last) = batch.last() else {
+                return Ok(());
+            };
+            after = last.number;
+            for row in &batch {
+                blocks::erase_series(db, row.number)?;
+            }
+            self.delete(db, &batch)?;
+        }
+    }
+
+    /// Returns the producers whose new series were refused since the last call.
+    pub(crate) fn take_refused(&mut self) -> BTreeSet<String> {
+        std::mem::take(&mut self.refused)
+    }
+
+    /// Marks rows as live, and updates their units and kinds.
+    fn reopen(&mut self, db: &Connection, batch: &[(KeyHash, &Series)]) -> Result<()> {
+        let transaction = db.unchecked_transaction()?;
+        for (hash, series) in batch {
+            rows::reopen(db, self.entries[hash].number, series)?;
+        }
+        transaction.commit()?;
+
+        for (hash, series) in batch {
+            let entry = self
+                .entries
+                .get_mut(hash)
+                .expect("only known series change");
+            entry.unit = series.unit;
+            entry.kind = series.kind;
+            entry.state = State::Active;
+        }
+        Ok(())
+    }
+
+    fn insert(
         &mut self,
         db: &Connection,
-        filter: &SeriesFilter,
-        restored: Restored,
-    ) -> Result<Selection> {
-        let mut selections = self.selections.iter();
-        if let Some((.., cached)) =
-            selections.find(|entry| entry.0 == *filter && entry.1 == restored)
+        owner: &Owner,
+        batch: &[(KeyHash, NewRow<'_>)],
+    ) -> Result<()> {
+        let needed = batch.iter().map(|(_, row)| row.weight()).sum();
+        let mut room = self.make_room(db, owner, needed)?;
+
+        let transaction = db.unchecked_transaction()?;
+        let mut inserted = Vec::new();
+        for (hash, row) in batch {
+            if (row.weight() <= room || owner.is_built_in)
+                && let Some(number) = row.insert(db, owner.id)?
+            {
+                room -= row.weight();
+                inserted.push((*hash, row, number));
+            }
+        }
+        transaction.commit()?;
+
+        if inserted.len() < batch.len() {
+            self.refused.insert(owner.name.clone());
+        }
+        for (hash, row, number) in inserted {
+            *self.usage.entry(owner.id).or_default() += row.weight();
+            let entry = Entry {
+                number,
+                last: row.time,
+                unit: row.series.unit,
+                kind: row.series.kind,
+                state: State::Active,
+            };
+            self.entries.insert(hash, entry);
+        }
+        Ok(())
+    }
+
+    /// Deletes the owner's longest-ended series until rows of the weight `needed` fit its share.
+    /// Returns the weight that it may add, which is less if too few have ended.
+    fn make_room(&mut self, db: &Connection, owner: &Owner, needed: i64) -> Result<i64> {
+        let mut share = owner.share;
+        if self.usage.values().sum::<i64>() >= owner.total_max {
+            share /= CROWDED_SHARE_DIVISOR;
+        }
+        let used = self.usage.get(&owner.id).copied().unwrap_or_default();
+        let mut room = (share - used).max(0);
+        if room >= needed {
+            return Ok(room);
+        }
+
+        let limit = BATCH_ROWS.min((needed - room) as usize);
+        let mut ended = rows::longest_ended(db, owner.id, i64::MAX, limit)?;
+        if ended.len() < limit && !self.ending.is_empty() {
+            self.write_ends(db, usize::MAX)?;
+            ended = rows::longest_ended(db, owner.id, i64::MAX, limit)?;
+        }
+
+        let mut count = 0;
+        while room < needed
+            && let Some(row) = ended.get(count)
         {
-            return Ok(Arc::clone(cached));
+            room += row.weight;
+            count += 1;
         }
-
-        let mut found = BTreeMap::new();
-        scan(db, filter, restored, None, |series| {
-            found.insert(series.id, series);
-            Ok(())
-        })?;
-
-        let selection: Selection = found.into_values().collect();
-        self.selections
-            .insert(0, (filter.clone(), restored, Arc::clone(&selection)));
-        self.selections.truncate(SELECTIONS_MAX);
-        Ok(selection)
+        self.delete(db, &ended[..count])?;
+        Ok(room)
     }
-}
 
-/// Visits each matching series once, without keeping them in memory.
-pub(crate) fn scan(
-    db: &Connection,
-    filter: &SeriesFilter,
-    restored: Restored,
-    deadline: Option<Instant>,
-    mut visit: impl FnMut(Arc<Series>) -> Result<()>,
-) -> Result<()> {
-    // Text is compared by bytes, and UTF-8 never contains 0xff.
-    let mut statement = db.prepare_cached(
-        "SELECT id, target, metric, labels, type FROM series
-         WHERE metric BETWEEN ?1 AND ?1 || x'ff'
-         AND (?2 OR origin = '' OR (?3 AND origin GLOB '/*'))",
-    )?;
-    let check_deadline = || match deadline {
-        Some(deadline) if Instant::now() >= deadline => Err(Error::TimedOut),
-        _ => Ok(()),
-    };
+    fn delete(&mut self, db: &Connection, batch: &[Row]) -> Result<()> {
+        let transaction = db.unchecked_transaction()?;
+        for row in batch {
+            rows::delete(db, row.number)?;
+        }
+        transaction.commit()?;
 
-    let mut visited = HashSet::new();
-    let scans = filter.selectors.iter().flat_map(|selector| {
-        let prefixes = selector.name_prefixes().into_iter();
-        prefixes.map(move |prefix| (selector, prefix))
-    });
-    for (selector, prefix) in scans {
-        check_deadline()?;
-        let mut rows = statement.query(params![
-            prefix,
-            filter.replicas,
-            restored == Restored::Include
-        ])?;
-        while let Some(row) = rows.next()? {
-            check_deadline()?;
-            let number: u32 = row.get(0)?;
-            let mut key = SeriesKey::new(row.get::<_, String>(1)?, row.get::<_, String>(2)?);
-            if !selector.matches_name(&key.metric) || !filter.has_target(&key.target) {
-                continue;
-            }
-
-            key.labels = serde_json::from_str(&row.get::<_, String>(3)?)?;
-            if selector.matches(&key) && visited.insert(number) {
-                let (unit, kind) = serde_json::from_str(&row.get::<_, String>(4)?)?;
-                visit(Arc::new(Series {
-                    id: SeriesId(number.into()),
-                    key,
-                    unit,
-                    kind,
-                    producer: None,
-                }))?;
+        for row in batch {
+            *self.usage.entry(row.producer).or_default() -= row.weight;
+            let hash = self.hash(&row.origin, &row.key);
+            let entry = self.entries.get(&hash);
+            if entry.is_some_and(|entry| entry.number == row.number) {
+                self.entries.remove(&hash);
+                self.ending.remove(&hash);
             }
         }
-    }
-    Ok(())
-}
-
-/// The number of series that one other node may have, under any of its names.
-struct Share {
-    /// Matches the node's origins.
-    pattern: String,
-    series_max: i64,
-    /// Counted when it is first needed.
-    used: Option<i64>,
-}
-
-impl Share {
-    /// Reserves room for a series, if necessary by deleting one of the node's that is unused.
-    fn take(&mut self, db: &Connection, day: i64) -> Result<bool> {
-        let count = "SELECT count(*) FROM series WHERE origin GLOB ?";
-        let used = match self.used {
-            Some(used) => used,
-            None => db.query_row(count, [&self.pattern], |row| row.get(0))?,
-        };
-        self.used = Some((used + 1).min(self.series_max));
-
-        let evict = "DELETE FROM series WHERE id = (SELECT id FROM series
-                     WHERE last_day < ? - 2 AND origin GLOB ? ORDER BY last_day LIMIT 1)";
-        Ok(used < self.series_max || db.execute(evict, params![day, self.pattern])? > 0)
-    }
-}
-
-/// Returns the kind of a series, or `None` if it has been deleted.
-pub(crate) fn kind(db: &Connection, number: u32) -> Result<Option<Kind>> {
-    let mut statement = db.prepare_cached("SELECT type FROM series WHERE id = ?")?;
-    let json: Option<String> = statement.query_row([number], |row| row.get(0)).optional()?;
-    let parsed = json.map(|json| serde_json::from_str::<(Unit, Kind)>(&json));
-    Ok(parsed.transpose()?.map(|(_, kind)| kind))
-}
-
-fn address(series: &Arc<Series>) -> usize {
-    Arc::as_ptr(series).addr()
-}
-
-fn upsert(
-    db: &Connection,
-    origin: &str,
-    point: &Point,
-    room: &mut i64,
-    share: Option<&mut Share>,
-) -> Result<Option<u32>> {
-    let Series {
-        key, unit, kind, ..
-    } = &*point.series;
-    let labels = serde_json::to_string(&key.labels)?;
-    let unit_and_kind = serde_json::to_string(&(unit, kind))?;
-    let day = point.time.as_seconds() as i64 / 86_400;
-    let values = params![key.metric, key.target, labels, origin, unit_and_kind, day];
-
-    let mut update = db.prepare_cached(
-        "UPDATE series SET type = ?5, last_day = ?6
-         WHERE metric = ?1 AND target = ?2 AND labels = ?3 AND origin = ?4 RETURNING id",
-    )?;
-    if let Some(number) = update.query_row(values, |row| row.get(0)).optional()? {
-        return Ok(Some(number));
+        Ok(())
     }
 
-    if let Some(share) = share
-        && !share.take(db, day)?
-    {
-        return Ok(None);
+    /// Ends the idle series, and forgets most of those that ended before the previous sweep.
+    fn sweep(&mut self, newest: i64) {
+        for (hash, entry) in &mut self.entries {
+            match entry.state {
+                State::Active => entry.state = State::Idle,
+                State::Idle => {
+                    // The time of a sample from before a restart is not known.
+                    entry.last = entry.last.max(newest);
+                    entry.state = State::Ending;
+                    self.ending.insert(*hash);
+                }
+                State::Ending | State::Ended => {}
+            }
+        }
+
+        let old = self
+            .ended
+            .partition_point(|(_, sweeps)| *sweeps < self.sweeps);
+        self.forget(old.min(self.ended.len().saturating_sub(ENDED_KEPT)));
+        self.sweeps += 1;
+        self.entries.shrink_to_fit();
+        self.ended.shrink_to_fit();
     }
-    let evict = "DELETE FROM series WHERE id =
-                 (SELECT id FROM series WHERE last_day < ? - 2 ORDER BY last_day LIMIT 1)";
-    if *room <= 0 && db.execute(evict, [day])? == 0 {
-        return Ok(None);
+
+    /// Writes up to `batches` transactions that mark rows as ended.
+    fn write_ends(&mut self, db: &Connection, batches: usize) -> Result<()> {
+        let numbered = |hash: &KeyHash| (self.entries[hash].number, *hash);
+        let mut ending: Vec<_> = self.ending.iter().map(numbered).collect();
+        ending.sort_unstable_by_key(|(number, _)| *number);
+
+        for batch in ending.chunks(BATCH_ROWS).take(batches) {
+            let transaction = db.unchecked_transaction()?;
+            for (number, hash) in batch {
+                rows::end(db, *number, self.entries[hash].last)?;
+            }
+            transaction.commit()?;
+
+            for (_, hash) in batch {
+                let entry = self.entries.get_mut(hash).expect("ending series are known");
+                entry.state = State::Ended;
+                self.ending.remove(hash);
+                self.ended.push_back((*hash, self.sweeps));
+            }
+            self.forget(self.ended.len().saturating_sub(ENDED_MAX));
+        }
+        self.ending.shrink_to_fit();
+        Ok(())
     }
-    *room -= 1;
-    let mut insert = db.prepare_cached("INSERT INTO series VALUES (NULL, ?, ?, ?, ?, ?, ?)")?;
-    Ok(u32::try_from(insert.insert(values)?).ok())
+
+    /// Removes the `count` series that ended first from the map, unless they have returned.
+    fn forget(&mut self, count: usize) {
+        for (hash, _) in self.ended.drain(..count) {
+            let entry = self.entries.get(&hash);
+            if entry.is_some_and(|entry| entry.state == State::Ended) {
+                self.entries.remove(&hash);
+            }
+        }
+    }
+}
+
+/// The producer or other node whose share new rows count towards.
+struct Owner {
+    id: i64,
+    /// The name for messages.
+    name: String,
+    /// Whether its live series may exceed its share.
+    is_built_in: bool,
+    share: i64,
+    /// The weight of all rows at which shares shrink.
+    total_max: i64,
+}
+
+impl Owner {
+    fn find(db: &Connection, origin: &str, series: &Series, budget: i64) -> Result<Owner> {
+        let share = budget / BYTES_PER_SHARED_ROW;
+        let total_max = share * SHARES_MAX;
+
+        // A node can have any number of names, so its share follows its ID.
+        if let Some(author) = origin::author(origin) {
+            let name = match origin::name(origin) {
+                origin::LOCAL => format!("the node {}", author.short()),
+                name => format!("the node {name}"),
+            };
+            return Ok(Owner {
+                id: rows::producer_id(db, &format!("node {author}"))?,
+                name,
+                is_built_in: false,
+                share: share / AUTHOR_SHARE_DIVISOR,
+                total_max,
+            });
+        }
+
+        let producer = series.producer.as_ref();
+        let name = producer.map_or("the host", |producer| &producer.name);
+        Ok(Owner {
+            id: rows::producer_id(db, name)?,
+            name: name.into(),
+            is_built_in: producer.is_none_or(|producer| producer.kind.is_built_in()),
+            share,
+            total_max,
+        })
+    }
+}
+
+fn ceil_seconds(time: Timestamp) -> i64 {
+    time.as_millis().div_euclid(1000) + 1
 }

@@ -1,22 +1,29 @@
 //! Creates blocks and rollups, and deletes old data to meet the limits.
+//!
+//! The work consists of short steps. The store can be read and appended to between any two, and a
+//! step that fails is repeated. A block stays invisible until its last step, so after a crash it is
+//! erased and written again.
 
-use crate::blocks::{BATCH_BYTES, Block, Blocks, LOG, WIDTHS};
+use crate::blocks::{self, BATCH_BYTES, Block, Blocks, LOG, WIDTHS};
 use crate::error::Result;
 use crate::head::Head;
 use crate::journal::Table;
+use crate::store::Store;
 use crate::{catalog, database};
 use peermon_model::Kind;
 use peermon_timeseries::{Bucket, Mode, Resampler, chunk};
 use rusqlite::Connection;
-use std::collections::BTreeSet;
-use std::time::Duration;
+use std::collections::{BTreeSet, VecDeque};
+use std::time::{Duration, Instant};
 
 /// Seconds that a block of each tier covers, unless it fills up sooner.
-pub(crate) const SPANS: [i64; 3] = [3600, 6 * 3600, 8 * 86_400];
+const SPANS: [i64; 3] = [3600, 6 * 3600, 8 * 86_400];
 /// The relative sizes that the tiers keep at the size limit.
 const TIER_SHARES: [i64; 3] = [4, 3, 2];
 /// Events and process lists may each keep this fraction of the budget at the size limit.
 const JOURNAL_DIVISOR: i64 = 12;
+/// Series numbers that a rollup lists at a time.
+const BATCH_NUMBERS: usize = 256;
 
 /// How much a store keeps.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -37,31 +44,170 @@ impl Default for Limits {
     }
 }
 
-pub(crate) struct Compactor<'a> {
-    pub(crate) db: &'a Connection,
-    pub(crate) blocks: &'a mut Blocks,
-    /// The size of the database in bytes.
-    pub(crate) budget: i64,
+/// The work in progress.
+#[derive(Debug, Default)]
+pub(crate) struct Compactor {
+    /// The time of the last save, in Unix seconds. No work is due before the first.
+    now: Option<i64>,
+    frozen: Option<Frozen>,
+    writer: Option<Writer>,
+    is_expiry_due: bool,
 }
 
-impl Compactor<'_> {
-    /// Replaces the log with a block that holds the samples of `head`.
-    pub(crate) fn seal(&mut self, head: &Head, now: i64) -> Result<()> {
-        let log: Vec<_> = self.blocks.tier(LOG).collect();
-        let period = log.first().map_or(now, |log| log.period);
-        let db = self.db;
-        let block = self.write(WIDTHS[0], period, head.series(), |_, series| {
-            let mut samples = Vec::new();
-            if catalog::kind(db, series)?.is_some() {
-                head.scan(series, i64::MIN, |sample| samples.push(sample));
-            }
-            Ok(samples)
-        })?;
-        self.blocks.publish(self.db, block, &log)
+/// A former head and its log. Its series move into a block one batch at a time.
+#[derive(Debug)]
+struct Frozen {
+    head: Head,
+    log: Block,
+}
+
+/// A block that is being written.
+#[derive(Debug)]
+struct Writer {
+    block: Block,
+    /// The blocks to summarise, or the log of the frozen head.
+    sources: Vec<Block>,
+    /// The next series to encode.
+    numbers: VecDeque<u32>,
+    /// The number from which the sources have further series, if they may have any.
+    unlisted: Option<u32>,
+    /// The chunks of the next transaction.
+    batch: Vec<(u32, Vec<u8>)>,
+    batch_bytes: usize,
+}
+
+impl Compactor {
+    /// Replays the logs, and returns the compactor and the head. There are two logs if the store
+    /// was closed during a seal.
+    pub(crate) fn restore(db: &Connection, blocks: &Blocks) -> Result<(Compactor, Head)> {
+        let mut compactor = Compactor::default();
+        let mut logs: Vec<_> = blocks.tier(LOG).collect();
+        let head = logs.pop().map(|log| Head::restore(db, blocks, &log));
+        if let Some(log) = logs.pop() {
+            let head = Head::restore(db, blocks, &log)?;
+            compactor.frozen = Some(Frozen { head, log });
+        }
+        Ok((compactor, head.transpose()?.unwrap_or_default()))
     }
 
-    /// Summarises blocks once their period has ended, or sooner if they take too much space.
-    pub(crate) fn roll_up(&mut self, now: i64) -> Result<()> {
+    /// Returns the samples of a seal that are still in memory.
+    pub(crate) fn frozen_head(&self) -> Option<&Head> {
+        self.frozen.as_ref().map(|frozen| &frozen.head)
+    }
+
+    /// Returns the invisible block that has the other samples of a seal.
+    pub(crate) fn partly_sealed(&self) -> Option<Block> {
+        let writer = self.writer.as_ref().filter(|writer| writer.is_seal());
+        writer.map(|writer| writer.block)
+    }
+}
+
+impl Store {
+    /// Compresses, summarises and deletes older data, as far as that was due at the last save. It
+    /// stops soon after `deadline`, but always advances. Returns whether work may remain.
+    pub fn maintain(&mut self, deadline: Instant) -> Result<bool> {
+        let Some(now) = self.compactor.now else {
+            return Ok(false);
+        };
+        while self.step(now, deadline)? {
+            if Instant::now() >= deadline {
+                return Ok(true);
+            }
+        }
+        Ok(false)
+    }
+
+    /// Returns the log for the head's unsaved samples. If a seal is due, it first freezes the head
+    /// and starts another.
+    pub(crate) fn prepare_log(&mut self, now: i64) -> Result<Block> {
+        self.compactor.now = Some(now);
+        // Maintenance keeps twice this much free, unless the limit has been lowered.
+        let room = self.headroom() / 2;
+        while database::used_bytes(&self.db)? > self.budget - room && self.free_space()? {}
+        database::limit_size(&self.db, self.budget)?;
+
+        let Some(log) = self.blocks.tier(LOG).last() else {
+            return self.start_log(now);
+        };
+        if self.head.is_broken() {
+            // Nothing can be saved before the head is frozen, so an earlier seal has to end now.
+            while self.compactor.frozen.is_some() {
+                self.maintain(Instant::now())?;
+            }
+        }
+        let is_due =
+            self.is_head_full() || self.head.is_broken() || log.period / SPANS[0] != now / SPANS[0];
+        if !is_due || self.compactor.frozen.is_some() {
+            return Ok(log);
+        }
+
+        // A head that may not fit into the log is durable once it is sealed, which makes room.
+        if !self.head.is_broken() && self.head.bytes() <= room {
+            self.write_log(&log, now)?;
+        }
+        let next_log = self.start_log(now)?;
+        let head = std::mem::take(&mut self.head);
+        self.compactor.frozen = Some(Frozen { head, log });
+        Ok(next_log)
+    }
+
+    fn start_log(&mut self, now: i64) -> Result<Block> {
+        let log = Block::create(&self.db, LOG, now)?;
+        self.blocks.publish(&self.db, log, &[])?;
+        Ok(log)
+    }
+
+    /// Does the most urgent piece of work. Returns false if there is none.
+    fn step(&mut self, now: i64, deadline: Instant) -> Result<bool> {
+        if self.free_space()? {
+            return Ok(true);
+        }
+
+        if self.compactor.writer.is_some() {
+            self.continue_block(deadline)?;
+        } else if let Some(frozen) = &self.compactor.frozen {
+            let mut writer = Writer::new(&self.db, WIDTHS[0], vec![frozen.log])?;
+            writer.numbers = frozen.head.series().collect();
+            writer.unlisted = None;
+            self.compactor.writer = Some(writer);
+        } else if let Some(writer) = self.start_rollup(now)? {
+            self.compactor.writer = Some(writer);
+        } else if self.compactor.is_expiry_due {
+            self.expire(now)?;
+            self.compactor.is_expiry_due = false;
+        } else {
+            return Ok(false);
+        }
+        Ok(true)
+    }
+
+    /// Encodes more series, writes a full batch, or publishes the complete block.
+    fn continue_block(&mut self, deadline: Instant) -> Result<()> {
+        let Compactor { frozen, writer, .. } = &mut self.compactor;
+        let Some(writer) = writer else {
+            return Ok(());
+        };
+        let head = frozen.as_mut().filter(|_| writer.is_seal());
+        let head = head.map(|frozen| &mut frozen.head);
+
+        if writer.needs_chunks() {
+            writer.encode(&self.db, &self.blocks, head.as_deref(), deadline)
+        } else if !writer.batch.is_empty() {
+            writer.write_batch(&self.db, head)
+        } else {
+            self.blocks
+                .publish(&self.db, writer.block, &writer.sources)?;
+            if writer.is_seal() {
+                self.compactor.frozen = None;
+                self.compactor.is_expiry_due = true;
+            }
+            self.compactor.writer = None;
+            Ok(())
+        }
+    }
+
+    /// Starts to summarise blocks whose period has ended, or that take too much space.
+    fn start_rollup(&self, now: i64) -> Result<Option<Writer>> {
         for tier in 1..WIDTHS.len() {
             let finer = self.blocks.tier(WIDTHS[tier - 1]);
             let sources: Vec<_> = finer.filter(|block| block.parent.is_none()).collect();
@@ -69,18 +215,17 @@ impl Compactor<'_> {
             if let Some(oldest) = sources.first()
                 && (oldest.period / SPANS[tier] != now / SPANS[tier] || bytes > self.budget / 16)
             {
-                self.summarise(&sources, WIDTHS[tier])?;
+                return Writer::new(&self.db, WIDTHS[tier], sources).map(Some);
             }
         }
-        Ok(())
+        Ok(None)
     }
 
     /// Deletes some data that has passed its retention. Each call deletes little, so that a clock
     /// that is briefly years ahead does not erase the history.
-    pub(crate) fn expire(&mut self, limits: &Limits, now: i64) -> Result<()> {
-        let cutoffs = limits
-            .retention
-            .map(|retention| now - retention.as_secs() as i64);
+    fn expire(&mut self, now: i64) -> Result<()> {
+        let retention = self.limits.retention;
+        let cutoffs = retention.map(|retention| now - retention.as_secs() as i64);
         for (width, seconds) in WIDTHS.into_iter().zip(cutoffs) {
             let cutoff = seconds.saturating_mul(1000);
             let Some(oldest) = self.oldest_deletable(width) else {
@@ -90,38 +235,50 @@ impl Compactor<'_> {
                 block.parent.is_some() && block.parent == oldest.parent && block.last >= cutoff
             };
             if oldest.last < cutoff && !self.blocks.tier(width).any(is_current_sibling) {
-                self.blocks.delete(self.db, &oldest)?;
+                self.blocks.delete(&self.db, &oldest)?;
             }
         }
 
-        Table::Processes.expire(self.db, cutoffs[0])?;
-        Table::Events.expire(self.db, cutoffs[2])
+        Table::Processes.expire(&self.db, cutoffs[0])?;
+        Table::Events.expire(&self.db, cutoffs[2])
     }
 
-    /// Deletes the oldest data of whatever exceeds its share most, until there is room to write.
-    pub(crate) fn make_room(&mut self) -> Result<()> {
-        let target = self.budget - (self.budget / 16).max(1 << 20);
-        if database::used_bytes(self.db)? <= target {
-            return Ok(());
+    /// Returns the bytes of the budget that are kept free for writing.
+    fn headroom(&self) -> i64 {
+        (self.budget / 16).max(1 << 20)
+    }
+
+    /// Erases a part of a deleted block. If there is none and room is short, it deletes the oldest
+    /// data of whatever exceeds its share most. Returns false if there is nothing to do.
+    fn free_space(&mut self) -> Result<bool> {
+        let in_progress = self.compactor.writer.as_ref().map(|writer| writer.block.id);
+        if blocks::erase_some(&self.db, in_progress)? {
+            return Ok(true);
         }
 
+        let target = self.budget - self.headroom();
+        if database::used_bytes(&self.db)? <= target {
+            return Ok(false);
+        }
         for table in [Table::Processes, Table::Events] {
-            table.shrink(self.db, self.budget / JOURNAL_DIVISOR)?;
+            table.shrink(&self.db, self.budget / JOURNAL_DIVISOR)?;
         }
-        while database::used_bytes(self.db)? > target {
-            let candidates = WIDTHS
-                .into_iter()
-                .zip(TIER_SHARES)
-                .filter_map(|(width, share)| {
-                    let bytes: i64 = self.blocks.tier(width).map(|block| block.bytes).sum();
-                    Some((bytes / share, self.oldest_deletable(width)?))
-                });
-            let Some((_, block)) = candidates.max_by_key(|(excess, _)| *excess) else {
-                break;
-            };
-            self.blocks.delete(self.db, &block)?;
+        if database::used_bytes(&self.db)? <= target {
+            return Ok(false);
         }
-        Ok(())
+
+        let candidates = WIDTHS
+            .into_iter()
+            .zip(TIER_SHARES)
+            .filter_map(|(width, share)| {
+                let bytes: i64 = self.blocks.tier(width).map(|block| block.bytes).sum();
+                Some((bytes / share, self.oldest_deletable(width)?))
+            });
+        let Some((_, block)) = candidates.max_by_key(|(excess, _)| *excess) else {
+            return Ok(false);
+        };
+        self.blocks.evict(&self.db, &block)?;
+        Ok(true)
     }
 
     /// Returns the oldest block of a tier, unless it is still needed for a rollup.
@@ -131,59 +288,117 @@ impl Compactor<'_> {
             .filter(|block| block.parent.is_some() || width == WIDTHS[2])
             .min_by_key(|block| block.last)
     }
+}
 
-    fn summarise(&mut self, sources: &[Block], width: i64) -> Result<()> {
-        let db = self.db;
-        let mut series = BTreeSet::new();
-        for source in sources {
-            series.extend(source.numbers(db)?);
+impl Writer {
+    /// Creates an invisible block. There must be at least one source.
+    fn new(db: &Connection, width: i64, sources: Vec<Block>) -> Result<Writer> {
+        let mut block = Block::create(db, width, sources[0].period)?;
+        for source in sources.iter().filter(|source| source.width != LOG) {
+            block.first = block.first.min(source.first);
         }
-
-        let mut block = self.write(width, sources[0].period, series, |blocks, series| {
-            let mode = match catalog::kind(db, series)? {
-                Some(Kind::Counter) => Mode::Counter,
-                Some(_) => Mode::Gauge,
-                None => return Ok(Vec::new()),
-            };
-            let mut resampler = Resampler::new(mode, width, 0..i64::MAX);
-            blocks.scan(db, sources, series, |bucket| resampler.push(bucket))?;
-            Ok(resampler.finish())
-        })?;
-        block.first = sources
-            .iter()
-            .fold(block.first, |first, source| first.min(source.first));
-        self.blocks.publish(db, block, sources)
+        Ok(Writer {
+            block,
+            sources,
+            numbers: VecDeque::new(),
+            unlisted: Some(0),
+            batch: Vec::new(),
+            batch_bytes: 0,
+        })
     }
 
-    /// Writes an unpublished block, holding the buckets of only one series in memory at a time.
-    fn write(
-        &mut self,
-        width: i64,
-        period: i64,
-        series: impl IntoIterator<Item = u32>,
-        read: impl Fn(&Blocks, u32) -> Result<Vec<Bucket>>,
-    ) -> Result<Block> {
-        let mut block = Block::create(self.db, width, period)?;
-        let mut series = series.into_iter().peekable();
-        while series.peek().is_some() {
-            let (mut batch, mut bytes) = (Vec::new(), 0);
-            while bytes < BATCH_BYTES
-                && let Some(number) = series.next()
-            {
-                let buckets = read(self.blocks, number)?;
-                for bucket in &buckets {
-                    block.first = block.first.min(bucket.time);
-                    block.last = block.last.max(bucket.time);
-                }
-                let data = chunk::encode(&buckets);
-                bytes += data.len();
-                batch.push((number, data));
-            }
+    fn is_seal(&self) -> bool {
+        self.block.width == WIDTHS[0]
+    }
 
-            self.make_room()?;
-            block.insert(self.db, &batch)?;
-            block.bytes += bytes as i64;
+    /// Returns whether series remain and the batch has room for them.
+    fn needs_chunks(&self) -> bool {
+        let has_series = !self.numbers.is_empty() || self.unlisted.is_some();
+        has_series && self.batch_bytes < BATCH_BYTES
+    }
+
+    /// Adds chunks to the batch, from `head` for a seal and otherwise from the sources. Only one
+    /// series is decoded at a time.
+    fn encode(
+        &mut self,
+        db: &Connection,
+        blocks: &Blocks,
+        head: Option<&Head>,
+        deadline: Instant,
+    ) -> Result<()> {
+        while self.needs_chunks() {
+            if let Some(&number) = self.numbers.front() {
+                let buckets = self.read(db, blocks, head, number)?;
+                self.add(number, &buckets);
+                self.numbers.pop_front();
+            } else if let Some(from) = self.unlisted {
+                self.list(db, from)?;
+            }
+            if Instant::now() >= deadline {
+                break;
+            }
         }
-        Ok(block)
+        Ok(())
+    }
+
+    /// Queues the lowest numbers from `from` on that any source has.
+    fn list(&mut self, db: &Connection, from: u32) -> Result<()> {
+        let mut numbers = BTreeSet::new();
+        for source in &self.sources {
+            numbers.extend(source.numbers_from(db, from, BATCH_NUMBERS)?);
+        }
+        self.numbers = numbers.into_iter().take(BATCH_NUMBERS).collect();
+        self.unlisted = self.numbers.back().and_then(|last| last.checked_add(1));
+        Ok(())
+    }
+
+    /// Returns the contents of a chunk, which is empty if the series has been deleted.
+    fn read(
+        &self,
+        db: &Connection,
+        blocks: &Blocks,
+        head: Option<&Head>,
+        number: u32,
+    ) -> Result<Vec<Bucket>> {
+        let mode = match catalog::kind(db, number)? {
+            Some(Kind::Counter) => Mode::Counter,
+            Some(Kind::Gauge) => Mode::Gauge,
+            None => return Ok(Vec::new()),
+        };
+        if let Some(head) = head {
+            let mut samples = Vec::new();
+            head.scan(number, i64::MIN, |sample| samples.push(sample));
+            return Ok(samples);
+        }
+
+        let mut resampler = Resampler::new(mode, self.block.width, 0..i64::MAX);
+        blocks.scan(db, &self.sources, number, |bucket| resampler.push(bucket))?;
+        Ok(resampler.finish())
+    }
+
+    fn add(&mut self, number: u32, buckets: &[Bucket]) {
+        if buckets.is_empty() {
+            return;
+        }
+        for bucket in buckets {
+            self.block.first = self.block.first.min(bucket.time);
+            self.block.last = self.block.last.max(bucket.time);
+        }
+        let data = chunk::encode(buckets);
+        self.batch_bytes += data.len();
+        self.batch.push((number, data));
+    }
+
+    /// Writes the batch. In a seal, its series leave `head`, so that reads find them only once.
+    fn write_batch(&mut self, db: &Connection, head: Option<&mut Head>) -> Result<()> {
+        self.block.bytes += self.block.insert(db, &self.batch)?;
+        self.batch_bytes = 0;
+        if let Some(head) = head {
+            for (number, _) in &self.batch {
+                head.remove(*number);
+            }
+        }
+        self.batch.clear();
+        Ok(())
     }
 }

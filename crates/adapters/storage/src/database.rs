@@ -10,7 +10,8 @@ const FILE: &str = "history.db";
 const SET_ASIDE_PREFIX: &str = "corrupt-";
 /// Entry `n` upgrades the schema from version `n`.
 const MIGRATIONS: &[&str] = &[include_str!("schema-1.sql")];
-const PAGE_BYTES: i64 = 4096;
+/// A save writes about ten partly filled pages, so small ones reduce the wear of the disk.
+const PAGE_BYTES: i64 = 1024;
 /// Space for the write-ahead log: 1 MiB between checkpoints, plus the largest transaction.
 const WAL_BYTES: i64 = 3 << 20;
 /// The database may use this much even if other files in its directory fill the size limit.
@@ -23,14 +24,15 @@ pub(crate) fn open(directory: &Path) -> Result<Connection> {
     let db = Connection::open(directory.join(FILE))?;
     // Closing a corrupt database must not modify it.
     db.set_db_config(DbConfig::SQLITE_DBCONFIG_NO_CKPT_ON_CLOSE, true)?;
+    db.pragma(None, "page_size", PAGE_BYTES, |_| Ok(()))?;
     // Exclusive locking avoids a memory-mapped index file, which can raise SIGBUS on a full disk.
     for (name, value) in [
         ("locking_mode", "EXCLUSIVE"),
         ("journal_mode", "WAL"),
         ("synchronous", "NORMAL"),
-        ("wal_autocheckpoint", "256"),
+        ("wal_autocheckpoint", "1000"),
         ("journal_size_limit", "1200000"),
-        ("cache_size", "64"),
+        ("cache_size", "400"),
     ] {
         db.pragma(None, name, value, |_| Ok(()))?;
     }

@@ -14,6 +14,9 @@ pub enum Error {
     /// A row contains malformed JSON.
     #[error("malformed row: {0}")]
     Json(#[from] serde_json::Error),
+    /// The labels of a series are malformed.
+    #[error("malformed labels: {0}")]
+    Labels(postcard::Error),
     /// A newer version of peermon wrote the file.
     #[error("the file has the newer schema version {0}; upgrade peermon or move the file away")]
     NewerSchema(u32),
@@ -22,9 +25,6 @@ pub enum Error {
         "the query matches more than {0} points; use a longer step, a shorter range or fewer series"
     )]
     TooManyPoints(usize),
-    /// A query reached its deadline.
-    #[error("reading the store took too long; use a longer step, a shorter range or fewer series")]
-    TimedOut,
 }
 
 impl Error {
@@ -35,7 +35,7 @@ impl Error {
                 error.sqlite_error_code(),
                 Some(ErrorCode::DatabaseCorrupt | ErrorCode::NotADatabase)
             ),
-            Error::Json(_) => true,
+            Error::Json(_) | Error::Labels(_) => true,
             _ => false,
         }
     }

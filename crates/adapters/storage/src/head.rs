@@ -1,24 +1,32 @@
 //! The samples that are not in a block yet, and the log that restores them after a restart.
 
-use crate::blocks::{BATCH_BYTES, Block, Blocks, LOG};
+use crate::blocks::{BATCH_BYTES, Block, Blocks};
 use crate::error::Result;
-use peermon_model::Timestamp;
+use flate2::Compression;
+use flate2::read::DeflateDecoder;
+use flate2::write::DeflateEncoder;
+use peermon_model::{Timestamp, float};
 use peermon_timeseries::{Bucket, Buffer, Throttle};
 use rusqlite::Connection;
+use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
+use std::io::{Read, Write};
 
-/// The time of a save, and the new bytes of each series.
-type LogEntry<'a> = (i64, Vec<(u32, &'a [u8])>);
+/// The memory of a series besides its samples. It counts towards the size of the head once the
+/// series has ended, so that a seal frees it soon if many do.
+const SERIES_BYTES: usize = 160;
 
 #[derive(Debug, Default)]
 struct Recent {
     buffer: Buffer,
     throttle: Throttle,
+    has_ended: bool,
 }
 
 #[derive(Debug, Default)]
 pub(crate) struct Head {
-    series: BTreeMap<u32, Recent>,
+    /// The values are boxed because about half of a tree's slots are empty.
+    series: BTreeMap<u32, Box<Recent>>,
     bytes: usize,
     /// The time of the oldest sample, in Unix milliseconds.
     oldest: Option<i64>,
@@ -30,29 +38,24 @@ pub(crate) struct Head {
 }
 
 impl Head {
-    pub(crate) fn restore(db: &Connection, blocks: &Blocks) -> Result<Head> {
+    /// Replays a log, up to its first damaged entry.
+    pub(crate) fn restore(db: &Connection, blocks: &Blocks, log: &Block) -> Result<Head> {
         let mut head = Head::default();
-        let Some(log) = blocks.tier(LOG).next() else {
-            return Ok(head);
-        };
-
         for sequence in log.numbers(db)? {
-            let data = blocks.chunk(db, &log, sequence)?.unwrap_or_default();
-            let Ok((saved_at, parts)) = postcard::from_bytes::<LogEntry<'_>>(&data) else {
+            let data = blocks.chunk(db, log, sequence)?.unwrap_or_default();
+            let Some(entry) = LogEntry::decode(&data) else {
                 head.broken = true;
                 break;
             };
-            for (series, bytes) in parts {
-                head.series
-                    .entry(series)
-                    .or_default()
-                    .buffer
-                    .restore(bytes, |time, _| {
-                        head.oldest = Some(head.oldest.unwrap_or(time).min(time));
-                    });
+            for (series, bytes) in entry.parts() {
+                let recent = head.series.entry(series).or_default();
+                recent.buffer.restore(bytes, |time, _| {
+                    head.oldest = Some(head.oldest.unwrap_or(time).min(time));
+                });
             }
-            head.bytes += data.len();
-            (head.sequence, head.saved_at) = (sequence + 1, Some(saved_at));
+            head.bytes += data.len().max(entry.bytes.len());
+            head.sequence = sequence + 1;
+            head.saved_at = Some(entry.saved_at);
         }
         Ok(head)
     }
@@ -60,43 +63,63 @@ impl Head {
     /// Appends a sample or end marker, as far as the series' [`Throttle`] allows.
     pub(crate) fn push(&mut self, series: u32, time: Timestamp, value: f64) {
         let time = time.as_millis();
-        let Recent { buffer, throttle } = self.series.entry(series).or_default();
-        self.bytes += throttle.push(buffer, time, value);
+        let recent = &mut **self.series.entry(series).or_default();
+        self.bytes += recent.throttle.push(&mut recent.buffer, time, value);
         self.oldest = Some(self.oldest.unwrap_or(time).min(time));
+        if float::is_stale(value) && !recent.has_ended {
+            recent.has_ended = true;
+            self.bytes += SERIES_BYTES;
+        }
     }
 
     /// Appends the unsaved samples to `log`, including those that throttles hold.
-    pub(crate) fn save(&mut self, db: &Connection, log: &Block, now: i64) -> Result<()> {
-        for Recent { buffer, throttle } in self.series.values_mut() {
-            self.bytes += throttle.flush(buffer);
+    ///
+    /// `also` runs in the last transaction, which spares it the pages that every commit writes.
+    pub(crate) fn save(
+        &mut self,
+        db: &Connection,
+        log: &Block,
+        now: i64,
+        mut also: impl FnMut() -> Result<()>,
+    ) -> Result<()> {
+        for recent in self.series.values_mut() {
+            self.bytes += recent.throttle.flush(&mut recent.buffer);
         }
 
         let buffers = self.series.iter_mut();
-        let buffers = buffers.map(|(series, recent)| (series, &mut recent.buffer));
+        let buffers = buffers.map(|(series, recent)| (*series, &mut recent.buffer));
         let mut changed = buffers.filter(|(_, buffer)| !buffer.unsaved().is_empty());
         loop {
-            let (mut batch, mut bytes) = (Vec::new(), 0);
-            while bytes < BATCH_BYTES
+            let mut entry = LogEntry {
+                saved_at: now,
+                ..LogEntry::default()
+            };
+            let mut batch = Vec::new();
+            let mut previous = 0;
+            while entry.bytes.len() < BATCH_BYTES
                 && let Some((series, buffer)) = changed.next()
             {
-                bytes += buffer.unsaved().len();
-                batch.push((*series, buffer));
+                entry.gaps.push(series - previous);
+                entry.lengths.push(buffer.unsaved().len());
+                entry.bytes.extend(buffer.unsaved());
+                previous = series;
+                batch.push(buffer);
             }
+            let is_last = entry.bytes.len() < BATCH_BYTES;
 
-            let parts = batch
-                .iter()
-                .map(|(series, buffer)| (*series, buffer.unsaved()));
-            let entry: LogEntry<'_> = (now, parts.collect());
-            let data = postcard::to_stdvec(&entry).expect("log entries are serialisable");
-            let overhead = data.len() - bytes;
-            log.insert(db, &[(self.sequence, data)])?;
+            let data = entry.encode();
+            let transaction = db.unchecked_transaction()?;
+            log.insert_entry(db, self.sequence, &data)?;
+            if is_last {
+                also()?;
+            }
+            transaction.commit()?;
 
-            batch
-                .into_iter()
-                .for_each(|(_, buffer)| buffer.mark_saved());
-            self.bytes += overhead;
-            (self.sequence, self.saved_at) = (self.sequence + 1, Some(now));
-            if bytes < BATCH_BYTES {
+            batch.into_iter().for_each(Buffer::mark_saved);
+            self.bytes += data.len().saturating_sub(entry.bytes.len());
+            self.sequence += 1;
+            self.saved_at = Some(now);
+            if is_last {
                 return Ok(());
             }
         }
@@ -104,19 +127,27 @@ impl Head {
 
     /// Visits the samples of a series from the time `from` on, and possibly earlier ones.
     pub(crate) fn scan(&self, series: u32, from: i64, mut visit: impl FnMut(Bucket)) {
-        if let Some(Recent { buffer, throttle }) = self.series.get(&series) {
+        if let Some(recent) = self.series.get(&series) {
+            let buffer = &recent.buffer;
             buffer.scan(from, |time, value| visit(Bucket::sample(time, value)));
-            for (time, value) in throttle.held() {
+            for (time, value) in recent.throttle.held() {
                 visit(Bucket::sample(time, value));
             }
         }
     }
 
+    /// Lists the numbers of the series in ascending order.
     pub(crate) fn series(&self) -> impl Iterator<Item = u32> {
         self.series.keys().copied()
     }
 
-    /// Returns the size of the samples and their log entries' headers.
+    /// Frees the samples of a series.
+    pub(crate) fn remove(&mut self, series: u32) {
+        self.series.remove(&series);
+    }
+
+    /// Returns the size of the samples or of the log, whichever is larger, plus the memory of the
+    /// series that have ended.
     pub(crate) fn bytes(&self) -> i64 {
         self.bytes as i64
     }
@@ -131,5 +162,50 @@ impl Head {
 
     pub(crate) fn is_broken(&self) -> bool {
         self.broken
+    }
+}
+
+/// The bytes that some series have gained since the previous save.
+///
+/// Unchanged series of one round all gain the same bytes, so compression removes them.
+#[derive(Default, Serialize, Deserialize)]
+struct LogEntry {
+    /// Unix seconds.
+    saved_at: i64,
+    /// The number of each series, minus that of the one before it.
+    gaps: Vec<u32>,
+    /// How many of `bytes` belong to each series.
+    lengths: Vec<usize>,
+    /// They follow the other fields as they are, because serde would handle each byte separately.
+    #[serde(skip)]
+    bytes: Vec<u8>,
+}
+
+impl LogEntry {
+    fn encode(&self) -> Vec<u8> {
+        let mut plain = postcard::to_stdvec(self).expect("log entries are serialisable");
+        plain.extend(&self.bytes);
+        let mut encoder = DeflateEncoder::new(Vec::new(), Compression::new(3));
+        let data = encoder.write_all(&plain).and_then(|()| encoder.finish());
+        data.expect("a vector accepts all writes")
+    }
+
+    fn decode(data: &[u8]) -> Option<LogEntry> {
+        let mut plain = Vec::new();
+        DeflateDecoder::new(data).read_to_end(&mut plain).ok()?;
+        let (mut entry, bytes) = postcard::take_from_bytes::<LogEntry>(&plain).ok()?;
+        entry.bytes = bytes.to_vec();
+        Some(entry)
+    }
+
+    /// Returns the number and the bytes of each series.
+    fn parts(&self) -> impl Iterator<Item = (u32, &[u8])> {
+        let mut series = 0u32;
+        let mut rest = self.bytes.as_slice();
+        let sizes = self.gaps.iter().zip(&self.lengths);
+        sizes.map_while(move |(gap, length)| {
+            series = series.checked_add(*gap)?;
+            Some((series, rest.split_off(..*length)?))
+        })
     }
 }

@@ -7,14 +7,14 @@ use flate2::Compression;
 use flate2::read::ZlibDecoder;
 use flate2::write::ZlibEncoder;
 use peermon_api::{JournalEvent, ProcessesResponse};
-use peermon_model::{NodeId, Timestamp};
+use peermon_model::Timestamp;
 use rusqlite::{Connection, OptionalExtension, params};
 use serde::{Deserialize, Serialize};
-use std::collections::{BTreeMap, BTreeSet, VecDeque};
+use std::collections::{BTreeMap, VecDeque};
 use std::io::{Read, Write};
 use std::ops::Range;
 
-/// Only the newest process list in each period of this many seconds is kept.
+/// One process list is kept for each period of this many seconds.
 const SLOT_SECONDS: i64 = 15;
 /// Unsaved events, and unsaved process lists. They accumulate while the disk is full.
 const UNSAVED_MAX: usize = 4096;
@@ -111,12 +111,14 @@ impl ProcessList {
     }
 }
 
+/// The origin and slot of a process list.
+type ListKey = (String, i64);
+
 /// Holds events and process lists until they are saved.
 #[derive(Debug, Default)]
 pub(crate) struct Journal {
     events: VecDeque<(String, JournalEvent)>,
-    /// Keyed by origin and slot.
-    lists: BTreeMap<(String, i64), ProcessList>,
+    lists: BTreeMap<ListKey, ProcessList>,
 }
 
 impl Journal {
@@ -137,12 +139,10 @@ impl Journal {
         has_room
     }
 
-    /// Forgets the unsaved data of these nodes.
-    pub(crate) fn withdraw(&mut self, authors: &BTreeSet<NodeId>) {
-        let is_kept =
-            |origin: &str| !origin::author(origin).is_some_and(|id| authors.contains(&id));
-        self.events.retain(|(origin, _)| is_kept(origin));
-        self.lists.retain(|(origin, _), _| is_kept(origin));
+    /// Forgets the unsaved data of the origins that `is_withdrawn` accepts.
+    pub(crate) fn withdraw(&mut self, is_withdrawn: impl Fn(&str) -> bool) {
+        self.events.retain(|(origin, _)| !is_withdrawn(origin));
+        self.lists.retain(|(origin, _), _| !is_withdrawn(origin));
     }
 
     pub(crate) fn save_events(&mut self, db: &Connection) -> Result<()> {
@@ -176,19 +176,51 @@ impl Journal {
         Ok(())
     }
 
-    pub(crate) fn save_lists(&mut self, db: &Connection) -> Result<()> {
-        while !self.lists.is_empty() {
+    /// Saves the process lists that are due at the Unix second `now`.
+    pub(crate) fn save_lists(&mut self, db: &Connection, now: i64) -> Result<()> {
+        loop {
+            let keys = self.due_lists(now);
+            if keys.is_empty() {
+                return Ok(());
+            }
             let transaction = db.unchecked_transaction()?;
-            for ((origin, slot), list) in self.lists.iter().take(BATCH_ROWS as usize) {
-                db.prepare_cached("REPLACE INTO processes VALUES (?, ?, ?, ?)")?
-                    .execute(params![slot, origin, list.time, list.data])?;
-            }
+            self.write_lists(db, &keys)?;
             transaction.commit()?;
-            for _ in 0..BATCH_ROWS {
-                self.lists.pop_first();
-            }
+            self.forget_lists(&keys);
+        }
+    }
+
+    /// Returns one transaction's worth of lists to save. Those of another node wait until their
+    /// slot has passed, so that each is written once. That node has saved them itself.
+    pub(crate) fn due_lists(&self, now: i64) -> Vec<ListKey> {
+        let keys = self.lists.keys();
+        keys.filter(|(origin, slot)| origin == origin::LOCAL || *slot != now / SLOT_SECONDS)
+            .take(BATCH_ROWS as usize)
+            .cloned()
+            .collect()
+    }
+
+    /// Writes lists within the caller's transaction.
+    pub(crate) fn write_lists(&self, db: &Connection, keys: &[ListKey]) -> Result<()> {
+        for key @ (origin, slot) in keys {
+            // A saved list is rewritten only if there is no later one to show after a crash.
+            let sql = if self.lists.contains_key(&(origin.clone(), slot + 1)) {
+                "INSERT OR IGNORE INTO processes VALUES (?, ?, ?, ?)"
+            } else {
+                "REPLACE INTO processes VALUES (?, ?, ?, ?)"
+            };
+            let list = &self.lists[key];
+            db.prepare_cached(sql)?
+                .execute(params![slot, origin, list.time, list.data])?;
         }
         Ok(())
+    }
+
+    /// Frees lists that have been committed.
+    pub(crate) fn forget_lists(&mut self, keys: &[ListKey]) {
+        for key in keys {
+            self.lists.remove(key);
+        }
     }
 
     pub(crate) fn lists(
@@ -289,6 +321,24 @@ pub(crate) fn since(db: &Connection, from: Timestamp) -> Result<EventPage> {
     read_page(db, sql, [from.0], usize::MAX)
 }
 
+/// Returns the events in `range` whose origin has this name, newest first.
+pub(crate) fn of(db: &Connection, name: &str, range: Range<Timestamp>) -> Result<EventPage> {
+    let sql = "SELECT * FROM events WHERE time >= ? AND time < ?
+               AND instr(origin || '/', ? || '/') = 1 ORDER BY time DESC, id DESC";
+    let values = params![range.start.0, range.end.0, name];
+    read_page(db, sql, values, UNSAVED_MAX / 4)
+}
+
+/// Returns the origins of the events and process lists in a range of Unix seconds.
+pub(crate) fn origins(db: &Connection, range: Range<i64>) -> Result<Vec<String>> {
+    let mut statement = db.prepare_cached(
+        "SELECT origin FROM events WHERE time BETWEEN ?1 * 1000000 AND ?2 * 1000000
+         UNION SELECT origin FROM processes WHERE slot BETWEEN ?1 / ?3 AND ?2 / ?3",
+    )?;
+    let rows = statement.query_map([range.start, range.end, SLOT_SECONDS], |row| row.get(0))?;
+    Ok(rows.collect::<rusqlite::Result<_>>()?)
+}
+
 fn read_page(
     db: &Connection,
     sql: &str,
@@ -358,8 +408,9 @@ impl Table {
             Table::Events => "kind || node || message || data",
             Table::Processes => "data",
         };
+        // An origin ends with the 64 digits of the node that sent the data here.
         let sql = format!(
-            "SELECT substr(origin, instr(origin, '/')), count(*),
+            "SELECT substr(origin, -64), count(*),
                     sum(octet_length({text}) + {ROW_BYTES})
              FROM {} WHERE instr(origin, '/') GROUP BY 1",
             self.name()

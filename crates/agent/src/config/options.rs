@@ -195,11 +195,11 @@ options! {
         #[serde(with = "List::<CollectorName, 64>")]
         without_collectors: Vec<String> = Vec::new(), Cluster;
 
-        /// CPU budget as a percentage of one CPU ("0.05%" to "100%"), or "off" for no
-        /// limit. Above the budget, collectors run up to 16 times less often and local
-        /// metrics can be up to 2 minutes old. Vitals, self-probes and gossip are not
-        /// throttled. Throttling is shown in `peermon status`, the log and the metric
-        /// peermon_daemon_slowdown.
+        /// CPU budget for optional collectors, as a percentage of one CPU ("0.05%" to
+        /// "100%"), or "off" for no limit. Hosts with more than 32 CPUs get proportionally
+        /// more. Above the budget, the most expensive collectors run up to 16 times less
+        /// often. Vitals, fault detectors and self-probes are not throttled. Throttling is
+        /// shown in `peermon status`, the log and the metric peermon_daemon_slowdown.
         #[serde(with = "CpuBudget")]
         cpu_budget: Option<f64> = Some(CPU_BUDGET), Cluster;
 

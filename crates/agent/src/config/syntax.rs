@@ -47,7 +47,6 @@ impl Syntax for CpuBudget {
     fn parse(value: &Value) -> Result<Option<f64>, String> {
         let text = value.as_str().unwrap_or_default();
         match units::parse_percent(text) {
-            // Essential work alone exceeds the minimum.
             Ok(ratio) if (0.0005..=1.0).contains(&ratio) => Ok(Some(ratio)),
             _ if text == "off" => Ok(None),
             _ => {

@@ -291,6 +291,8 @@ fn exceeding_cpu_budget_throttles_collectors() {
 
     let status = || a.service().status().expect("request succeeds");
     let throttled = wait_for("throttling", || {
+        // Read the samples, so that the longer idle interval does not apply.
+        a.service().latest();
         Some(status()).filter(|s| s.budget.slowdown > 1.0)
     });
     assert!(
@@ -298,7 +300,7 @@ fn exceeding_cpu_budget_throttles_collectors() {
             .budget
             .reason
             .as_deref()
-            .is_some_and(|w| w.contains("the budget is 0.0001%")),
+            .is_some_and(|w| w.contains("uptime") && !w.contains("raid")),
         "{:?}",
         throttled.budget
     );
@@ -311,14 +313,16 @@ fn exceeding_cpu_budget_throttles_collectors() {
     };
 
     let throttled = wait_for("longer collector intervals", || {
-        // Read the samples, so that the longer idle interval does not apply.
         a.service().latest();
         let slowed = PERIOD.as_secs_f64() * 2.0..=PERIOD.as_secs_f64() * 16.0;
         Some(status()).filter(|s| slowed.contains(&interval(s, "uptime")))
     });
     assert_eq!(interval(&throttled, "cpu"), PERIOD.as_secs_f64());
     assert!(a.latest("peermon_daemon_slowdown").is_some_and(|s| s > 1.0));
-    assert_eq!(a.latest("peermon_daemon_cpu_budget_ratio"), Some(1e-6));
+    assert_eq!(
+        a.latest("peermon_daemon_cpu_budget_ratio"),
+        throttled.budget.cpu_ratio
+    );
 }
 
 #[test]

@@ -4,11 +4,10 @@ use crate::budget::{CpuBudget, ThrottleChange};
 use crate::clock;
 use crate::collect::{CollectorHandle, Response};
 use crate::config::Config;
-use crate::log::LogRateLimiter;
 use crate::message::Message;
 use crate::shared::Shared;
 use peermon_collector::{Demand, Source};
-use peermon_model::{Instant, Samples};
+use peermon_model::{Facts, Instant, Samples};
 use std::io;
 use std::sync::Arc;
 use std::time::Duration;
@@ -23,7 +22,6 @@ pub(super) struct Collectors {
     /// The next round of a listen-only node. It publishes no rows, so gossip never asks for one.
     listen_only_round: Option<Instant>,
     budget: CpuBudget,
-    budget_log: LogRateLimiter<()>,
 }
 
 impl Collectors {
@@ -42,7 +40,6 @@ impl Collectors {
             period: config.engine.period,
             listen_only_round: config.engine.listen_only.then_some(Instant::ZERO),
             budget: CpuBudget::new(config.collect.cpu_budget),
-            budget_log: LogRateLimiter::default(),
         })
     }
 
@@ -120,38 +117,24 @@ impl Collectors {
             .store(Some(Arc::new((Arc::new(samples), time))));
     }
 
-    /// Updates the collector slowdown and logs state changes.
-    pub(super) fn enforce_cpu_budget(&mut self, now: Instant) {
-        let Some(change) = self.budget.update(now, clock::process_time()) else {
-            return;
-        };
-        let slowdown = (self.budget.slowdown() * 10.0).round() / 10.0;
-        let reason = self.budget.reason().unwrap_or_default();
-        match change {
-            ThrottleChange::Started => tracing::info!(
-                slowdown,
-                reason,
+    /// Updates the CPU budget with the costs in a round, and logs state changes.
+    pub(super) fn enforce_cpu_budget(&mut self, now: Instant, facts: &Facts, round: &Samples) {
+        let cpus = facts.number("cpu.threads").unwrap_or(1.0);
+        match self.budget.update(now, cpus, &round.reports) {
+            Some(ThrottleChange::Started) => tracing::info!(
+                reason = self.budget.reason(),
                 "throttling collectors to meet the CPU budget"
             ),
-            ThrottleChange::Stopped => tracing::info!("collectors are no longer throttled"),
-            ThrottleChange::Exhausted => {
-                if let Some(suppressed) = self.budget_log.check(now, ()) {
-                    tracing::warn!(
-                        slowdown,
-                        reason,
-                        suppressed,
-                        "CPU budget exceeded despite throttling"
-                    );
-                }
-            }
+            Some(ThrottleChange::Stopped) => tracing::info!("collectors are no longer throttled"),
+            None => {}
         }
     }
 
-    /// Returns the reader activity and slowdown that determine the collector intervals.
+    /// Returns the reader activity and CPU share that determine the collector intervals.
     fn demand(&self, now: Instant) -> Demand {
         Demand {
             has_readers: self.shared.has_sample_readers(now),
-            slowdown: self.budget.slowdown(),
+            cpu_share: self.budget.share(),
         }
     }
 }

@@ -229,6 +229,8 @@ impl EventLoop {
             Message::Samples(mut samples) => {
                 // A late round is served locally but not gossiped.
                 let on_time = self.collectors.complete_round();
+                self.collectors
+                    .enforce_cpu_budget(now, &node.record().facts, &samples);
                 self.process_samples(now, &mut samples, on_time);
                 self.collectors.share(now, samples);
             }
@@ -401,7 +403,6 @@ impl EventLoop {
         self.probes.tick(now, &table);
         let submit = |probe| self.http_prober.submit(probe, &self.shared.sender);
         self.node.poll_http_probe(now, &table, submit);
-        self.collectors.enforce_cpu_budget(now);
         self.publish_status(now);
         self.systemd.ping_watchdog(now, || {
             let alive = table.nodes.iter().filter(|n| n.state == MemberState::Alive);

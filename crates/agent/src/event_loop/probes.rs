@@ -4,6 +4,7 @@
 use crate::config::{Config, ValueSource};
 use crate::mailbox::Sender;
 use crate::message::Message;
+use peermon_collector::OMITTED;
 use peermon_collector::probe::{self, KINDS, ProbeContext, Probes, Report};
 use peermon_model::{Instant, LabelValues, Sample, Samples, Snapshot};
 use peermon_node::{Node, PeerSampler, ProbeTarget};
@@ -128,6 +129,11 @@ impl SelfProbes {
             samples.list.push(sample(&probe::FAILED, f64::from(failed)));
             let duration = state.mean.map(|mean| sample(&probe::DURATION, mean));
             samples.list.extend(duration);
+        }
+        let omitted = self.probes.as_ref().map_or(0, Probes::omitted);
+        if omitted > 0 {
+            let sample = Sample::labelled(OMITTED, ["probes"], omitted as f64);
+            samples.list.push(sample);
         }
         node.add_health_metrics(now, samples);
 

@@ -41,23 +41,6 @@ impl Sampler {
     }
 }
 
-/// The daemon's CPU budget.
-pub(super) struct Budget {
-    /// The limit, as a fraction of one CPU.
-    pub(super) limit: f64,
-    /// The current slowdown of optional work.
-    pub(super) slowdown: u32,
-}
-
-impl Budget {
-    /// Returns the slowdown of one of `samplers` that needs `load` of a CPU at its full rate.
-    /// Slowing a cheap sampler would save little when something else has exceeded the budget.
-    fn slowdown_for(&self, load: f64, samplers: usize) -> u32 {
-        let shares = load * samplers as f64 / self.limit;
-        (shares.ceil() as u32).min(self.slowdown).max(1)
-    }
-}
-
 type Running = Vec<(Demand, broadcast::Sender<FastRound>)>;
 
 /// The running samplers, one per distinct demand.
@@ -70,7 +53,6 @@ impl Samplers {
         &self,
         demand: &Demand,
         mut sampler: Sampler,
-        budget: impl Fn() -> Option<Budget> + Send + 'static,
     ) -> Result<broadcast::Receiver<FastRound>, Error> {
         let mut running = self.lock();
         if let Some((_, sender)) = running.iter().find(|(other, _)| other == demand) {
@@ -105,7 +87,8 @@ impl Samplers {
                     review_at = now + REVIEW_INTERVAL;
                     let load = used.div_duration_f64(interval) / count;
                     let running = samplers.lock().len();
-                    slowdown = budget().map_or(1, |budget| budget.slowdown_for(load, running));
+                    // Each sampler gets an equal share of the budget.
+                    slowdown = sampler.host.slowdown(load * running as f64);
                 }
                 rounds
                     .send(FastRound {

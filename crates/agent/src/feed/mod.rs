@@ -13,10 +13,10 @@ pub(crate) use time::RoundTimes;
 use crate::config::{Config, ValueSource};
 use crate::shared::Shared;
 use crate::{clock, collect};
-use fast::{Budget, Measure, Samplers};
+use fast::{Measure, Samplers};
 use peermon_api::Error;
 use peermon_collector::Sampler;
-use peermon_model::{Kind, Metric, ProducerKind, Sample, Samples, names};
+use peermon_model::{Kind, Metric, Point, ProducerKind, Sample, Samples, Selector, names};
 use peermon_runtime::{Context, Demand, FastRound, FastSampling};
 use rounds::RoundPublisher;
 use series::SeriesCache;
@@ -100,12 +100,17 @@ pub(crate) fn pushed_vitals(shared: &Shared, config: &Config) -> Vec<Sample> {
     }
 
     let status = shared.status.load();
-    let points = shared.bus.latest(|series| {
+    let selectors = Vec::from_iter(names.iter().map(|name| Selector::named(name)));
+    let mut points = shared.bus.select(&selectors);
+    points.retain(|Point { series, .. }| {
         let key = &series.key;
         names.contains(&key.metric.as_str())
             && key.target == status.name
             && key.labels.keys().all(|label| label == names::JOB)
-            && series.producer_kind() != Some(ProducerKind::Host)
+            && !matches!(
+                series.producer_kind(),
+                Some(ProducerKind::Host | ProducerKind::Listener)
+            )
     });
     let samples = points.iter().map(|point| {
         let mut metric = Metric::gauge("", point.series.unit, "");
@@ -142,15 +147,7 @@ impl FastSampling for HostSampling {
             host: Arc::clone(&cx.host),
             period: config.engine.period,
         };
-        let shared = self.shared.clone();
-        let budget = move || {
-            let limit = shared.upgrade()?.status.load().budget.limit()?;
-            Some(Budget {
-                limit,
-                slowdown: cx.host.slowdown(),
-            })
-        };
-        self.samplers.join(demand, sampler, budget).map(Some)
+        self.samplers.join(demand, sampler).map(Some)
     }
 }
 

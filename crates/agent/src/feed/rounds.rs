@@ -136,15 +136,14 @@ fn health(round: &Samples) -> Option<Sample> {
 mod tests {
     use super::*;
     use peermon_model::{Point, Registry, Timestamp};
-    use peermon_runtime::Batch;
-    use tokio::sync::broadcast;
+    use peermon_runtime::BatchReceiver;
 
     const RECEIVED: &str = "node_network_receive_bytes_total";
     const MTU: &str = "node_network_mtu_bytes";
 
     struct Host {
         publisher: RoundPublisher,
-        batches: broadcast::Receiver<Batch>,
+        batches: BatchReceiver,
         name: &'static str,
         second: u64,
     }
@@ -203,6 +202,7 @@ mod tests {
                 duration: Duration::ZERO,
                 interval: Duration::from_secs(2),
                 failure: None,
+                ..CollectorReport::default()
             }],
             ..Samples::default()
         }

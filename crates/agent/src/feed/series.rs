@@ -108,6 +108,7 @@ impl SeriesCache {
             }
             is_kept
         });
+        self.known.shrink_to(2 * self.known.len());
 
         let refused = self.registrar.bus.publish(points);
         if !refused.is_empty() {

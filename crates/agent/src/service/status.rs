@@ -111,6 +111,21 @@ pub(crate) fn build(shared: &Shared, status: &DaemonStatus, now: Instant) -> Sta
         seeds_waiting: status.seeds_waiting.clone(),
         counters,
         collectors,
+        omitted: omitted(shared),
+        retention: cx
+            .iter()
+            .flat_map(peermon_runtime::Context::retention)
+            .collect(),
         problems: cx.map(|cx| cx.problems()).unwrap_or_default(),
     }
+}
+
+/// Returns the number of devices or processes that limits leave out, by collector.
+fn omitted(shared: &Shared) -> std::collections::BTreeMap<String, u64> {
+    let latest = shared.samples.load_full();
+    let samples = latest.iter().flat_map(|latest| &latest.0.list);
+    samples
+        .filter(|sample| sample.metric.is(peermon_collector::OMITTED))
+        .filter_map(|sample| Some((sample.label("collector")?.into(), sample.value as u64)))
+        .collect()
 }

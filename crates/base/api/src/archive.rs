@@ -17,6 +17,8 @@ pub struct ReadLog {
     pub selectors: Vec<Selector>,
     /// The start of the page, inclusive. The node skips ahead over periods without data.
     pub from: Timestamp,
+    /// The latest end of the page. With the end of an earlier page, that page is read again.
+    pub until: Option<Timestamp>,
 }
 
 impl Call for ReadLog {
@@ -25,6 +27,8 @@ impl Call for ReadLog {
 }
 
 /// All samples and events from the requested time until `next`, at most a few megabytes.
+///
+/// It also has the older samples that were recorded after their own page had been read.
 #[derive(Clone, Default, PartialEq, Debug, Serialize, Deserialize)]
 pub struct LogPage {
     /// The series that have samples in the page.

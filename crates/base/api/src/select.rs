@@ -74,7 +74,7 @@ impl From<SelectedSeries> for crate::archive::RawSeries {
             key: SeriesKey {
                 target: series.node,
                 metric: series.metric,
-                labels: series.labels,
+                labels: series.labels.into(),
             },
             unit: series.unit,
             kind: series.kind,

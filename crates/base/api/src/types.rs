@@ -454,9 +454,28 @@ pub struct Status {
     pub counters: BTreeMap<String, u64>,
     /// Duration and outcome of each collector's last run.
     pub collectors: Vec<CollectorView>,
+    /// Number of devices or processes that a limit leaves out, by collector.
+    #[serde(default)]
+    pub omitted: BTreeMap<String, u64>,
+    /// How far back each tier of the history reaches, finest first. Empty if history is off.
+    #[serde(default)]
+    pub retention: Vec<RetentionView>,
     /// Current problems, by component.
     #[serde(default)]
     pub problems: BTreeMap<String, String>,
+}
+
+/// The retention of one tier of the history.
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize, utoipa::ToSchema)]
+pub struct RetentionView {
+    /// `raw`, `minute` or `hour`.
+    pub tier: String,
+    /// The setting in `history.retention`, in seconds.
+    pub configured_seconds: f64,
+    /// Age of the oldest data at this resolution or a finer one, in seconds.
+    pub achieved_seconds: f64,
+    /// Whether data was deleted early to stay within `history.size_max`.
+    pub limited_by_size: bool,
 }
 
 /// A gossip link to a peer.
@@ -475,12 +494,12 @@ pub struct LinkView {
 /// The daemon's CPU budget and the throttling applied to meet it.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize, utoipa::ToSchema)]
 pub struct BudgetView {
-    /// Budget as a fraction of one core, or null if unlimited.
+    /// Budget for this host's number of CPUs, as a fraction of one core, or null if unlimited.
     pub cpu_ratio: Option<f64>,
-    /// Usage in the last complete 10 s window, as a fraction of one core. Null during the first
-    /// window.
+    /// Usage by the collectors that the budget can slow, as a fraction of one core. Null before
+    /// their first run.
     pub used_ratio: Option<f64>,
-    /// Factor applied to the intervals of deferrable collectors. 1 means no throttling.
+    /// Largest factor applied to a collector's interval. 1 means no throttling.
     pub slowdown: f64,
     /// Human-readable reason for the throttling.
     pub reason: Option<String>,

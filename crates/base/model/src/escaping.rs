@@ -135,7 +135,7 @@ impl Escaping {
             let key = SeriesKey {
                 target: key.target.clone(),
                 metric: new.next().unwrap_or_default(),
-                labels: new.zip(key.labels.values().cloned()).collect(),
+                labels: new.zip(key.labels.values()).collect(),
             };
             escaped.keys.push(Cow::Owned(key));
         }
@@ -193,7 +193,7 @@ fn names(key: &SeriesKey) -> impl Iterator<Item = (Scope<'_>, &str)> {
     let owner = |metric| [&*key.target, key.label(JOB), key.label(PUSHED_BY), metric];
     let metric = ((Position::Metric, owner("")), key.metric.as_str());
     let scope = (Position::Label, owner(&key.metric));
-    std::iter::once(metric).chain(key.labels.keys().map(move |name| (scope, name.as_str())))
+    std::iter::once(metric).chain(key.labels.keys().map(move |name| (scope, name)))
 }
 
 #[cfg(test)]
@@ -202,7 +202,7 @@ mod tests {
 
     fn key(metric: &str, labels: &[(&str, &str)]) -> SeriesKey {
         let mut key = SeriesKey::new("n1", metric);
-        (key.labels).extend(labels.iter().map(|&(n, v)| (n.into(), v.into())));
+        key.labels.extend(labels.iter().copied());
         key
     }
 

@@ -20,6 +20,7 @@ pub mod escaping;
 pub mod facts;
 pub mod float;
 mod id;
+mod labels;
 pub mod limits;
 pub mod metric;
 pub mod names;
@@ -47,6 +48,7 @@ pub use escaping::Escaping;
 pub use facts::{Fact, Facts, Value};
 pub use float::Float;
 pub use id::{Incarnation, NodeId, NodeName, ParseNodeIdError, ParseNodeNameError};
+pub use labels::{LabelPairs, LabelSet, Labels, labels_bytes};
 pub use metric::{Kind, Metric, MetricRef, Unit};
 pub use prefix::{AllowList, IpPrefix, ParsePrefixError};
 pub use probe::{Outcome, PeerFault, ProbeResult, Severity};
@@ -56,9 +58,7 @@ pub use record::{CustomVital, Extension, Notice, Record, Sequence};
 pub use registry::Registry;
 pub use sample::{CollectorReport, LabelValues, Sample, Samples};
 pub use selector::{MatchOperator, Matcher, ParseSelectorError, Selector, glob};
-pub use series::{
-    Aggregation, Labels, Point, Series, SeriesId, SeriesKey, Timestamp, labels_bytes,
-};
+pub use series::{Aggregation, Point, Series, SeriesId, SeriesKey, Timestamp};
 pub use snapshot::{MemberState, NodeEntry, Snapshot, ZoneEntry, ZoneSummary};
 pub use time::Instant;
 pub use token_bucket::TokenBucket;

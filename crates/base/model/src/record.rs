@@ -13,7 +13,7 @@ pub struct Sequence(pub u32);
 /// A vital defined in a node's configuration.
 #[derive(Clone, PartialEq, Debug)]
 pub struct CustomVital {
-    /// Full metric name, e.g. `disk.sda.busy`.
+    /// Full metric name, e.g. `queue.length`.
     pub name: Box<str>,
     /// Base unit.
     pub unit: Unit,

@@ -1,6 +1,6 @@
 use crate::metric::MetricRef;
 use crate::usage::{GpuUsage, Usage};
-use crate::{Labels, SeriesKey, Timestamp};
+use crate::{SeriesKey, Timestamp};
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -53,7 +53,7 @@ impl Sample {
         SeriesKey {
             target: target.into(),
             metric: self.metric.name.to_string(),
-            labels: Labels::from_iter(pairs.map(|(name, value)| (name.into(), value.into()))),
+            labels: pairs.collect(),
         }
     }
 
@@ -95,7 +95,7 @@ impl From<&LabelValues> for LabelValues {
 }
 
 /// The status of a collector after a collection round.
-#[derive(Clone, Debug, PartialEq)]
+#[derive(Clone, Debug, Default, PartialEq)]
 pub struct CollectorReport {
     /// The collector's name.
     pub collector: &'static str,
@@ -105,6 +105,11 @@ pub struct CollectorReport {
     pub interval: Duration,
     /// The error message if the run failed, in which case its metrics are absent.
     pub failure: Option<String>,
+    /// The fraction of one CPU that the collector needs at its normal interval, or zero if the CPU
+    /// budget does not apply to it.
+    pub load: f64,
+    /// The factor by which the CPU budget has lengthened `interval`, if it has.
+    pub slowdown: Option<f64>,
 }
 
 /// The output of one collection round.

@@ -1,30 +1,13 @@
 //! Series and their timestamped, full-precision samples.
 
+use crate::labels::ALLOCATION_BYTES;
 use crate::names::{self, INSTANCE, JOB, NAME_LABEL, NODE_JOB, Quoted, RESERVED_LABELS};
-use crate::{Kind, Producer, Unit, float};
+use crate::{Kind, LabelSet, Labels, Producer, Unit, float};
 use serde::{Deserialize, Deserializer, Serialize, Serializer};
-use std::collections::BTreeMap;
 use std::fmt;
 use std::ops::{Add, Sub};
 use std::sync::Arc;
 use std::time::Duration;
-
-/// Label names and values.
-pub type Labels = BTreeMap<String, String>;
-
-/// The allocator's overhead for one short string.
-const ALLOCATION_BYTES: usize = 24;
-/// A node of a `BTreeMap` of strings, which holds at least five entries.
-const MAP_NODE_BYTES: usize = 560;
-
-/// Estimates the heap memory of a set of labels, in bytes.
-pub fn labels_bytes(labels: &Labels) -> usize {
-    let text: usize = labels
-        .iter()
-        .map(|(name, value)| name.len() + value.len() + 2 * ALLOCATION_BYTES)
-        .sum();
-    text + labels.len().div_ceil(5) * MAP_NODE_BYTES
-}
 
 /// The identity of a series: a Prometheus name and labels.
 ///
@@ -37,7 +20,7 @@ pub struct SeriesKey {
     /// The metric name, exactly as its producer gave it.
     pub metric: String,
     /// The other labels. No value is empty.
-    pub labels: Labels,
+    pub labels: LabelSet,
 }
 
 impl SeriesKey {
@@ -46,7 +29,7 @@ impl SeriesKey {
         SeriesKey {
             target: target.into(),
             metric: metric.into(),
-            labels: Labels::new(),
+            labels: LabelSet::new(),
         }
     }
 
@@ -71,7 +54,7 @@ impl SeriesKey {
         SeriesKey {
             target: target.into(),
             metric,
-            labels,
+            labels: labels.into(),
         }
     }
 
@@ -79,7 +62,7 @@ impl SeriesKey {
     #[must_use]
     pub fn with_label(mut self, name: &str, value: &str) -> SeriesKey {
         if !value.is_empty() {
-            self.labels.insert(name.into(), value.into());
+            self.labels.insert(name, value);
         }
         self
     }
@@ -87,18 +70,17 @@ impl SeriesKey {
     /// Returns the value of any label, including `__name__`, `instance` and `job`. It is empty if
     /// the series does not have the label.
     pub fn label(&self, name: &str) -> &str {
-        match (name, self.labels.get(name)) {
-            (NAME_LABEL, _) => &self.metric,
-            (INSTANCE, _) => &self.target,
-            (_, Some(value)) => value,
-            (JOB, None) => NODE_JOB,
-            (_, None) => "",
+        match name {
+            NAME_LABEL => &self.metric,
+            INSTANCE => &self.target,
+            JOB => self.labels.get(JOB).unwrap_or(NODE_JOB),
+            _ => self.labels.get(name).unwrap_or_default(),
         }
     }
 
     /// Returns all labels, including `__name__`, `instance` and `job`.
     pub fn all_labels(&self) -> Labels {
-        let mut labels = self.labels.clone();
+        let mut labels = self.labels.to_map();
         labels
             .extend([NAME_LABEL, INSTANCE, JOB].map(|name| (name.into(), self.label(name).into())));
         labels
@@ -157,7 +139,7 @@ impl Series {
     /// Estimates the memory of one copy of the series, in bytes.
     pub fn memory_bytes(&self) -> usize {
         let names = self.key.target.len() + self.key.metric.len();
-        size_of::<Series>() + names + 3 * ALLOCATION_BYTES + labels_bytes(&self.key.labels)
+        size_of::<Series>() + names + 3 * ALLOCATION_BYTES + self.key.labels.memory_bytes()
     }
 }
 

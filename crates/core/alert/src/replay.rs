@@ -54,7 +54,7 @@ pub fn over_series(
         let key = SeriesKey {
             target: target.into(),
             metric: stored.metric.clone(),
-            labels: stored.labels.clone(),
+            labels: (&stored.labels).into(),
         };
         let series = Arc::new(Series {
             id: SeriesId(id),

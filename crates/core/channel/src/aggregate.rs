@@ -92,7 +92,7 @@ impl Aggregate {
         let metric = selector.map_or_else(|| key.metric.clone(), result_name);
         let mut group = SeriesKey::new("*", metric);
         for name in &self.by {
-            let own = key.labels.get(name).map(String::as_str);
+            let own = key.labels.get(name);
             match (name.as_str(), own) {
                 ("node" | INSTANCE, _) => group.target.clone_from(&key.target),
                 ("metric", _) | (NAME_LABEL, None) => group.metric.clone_from(&key.metric),

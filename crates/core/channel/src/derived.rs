@@ -150,7 +150,7 @@ impl Derived {
             key: SeriesKey {
                 target: instance.target.clone(),
                 metric: self.name.clone(),
-                labels: instance.labels.clone(),
+                labels: (&instance.labels).into(),
             },
             unit: if self.expression.is_condition() {
                 Unit::None

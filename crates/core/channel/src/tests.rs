@@ -236,7 +236,10 @@ fn expensive_evaluations_are_refused_before_they_start() {
             let mut point = point(index, environment.now, 1.0);
             let key = &mut Arc::make_mut(&mut point.series).key;
             key.metric = "app.x".into();
-            key.labels = [(format!("l{}", index % label_sets), index.to_string())].into();
+            key.labels = peermon_model::LabelSet::from_iter([(
+                format!("l{}", index % label_sets),
+                index.to_string(),
+            )]);
             point
         };
         let points = Vec::from_iter((0..series).map(labelled));

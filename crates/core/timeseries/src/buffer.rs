@@ -6,6 +6,8 @@
 
 const REPEAT: u8 = 0x80;
 const NEW_INTERVAL: u8 = 0x40;
+/// A buffer with fewer samples is quick to decode from its start, so it keeps no other positions.
+const INDEXED_SAMPLES_MIN: u8 = 200;
 
 /// The recent samples of one series, in order of arrival.
 #[derive(Clone, Debug, Default)]
@@ -13,7 +15,11 @@ pub struct Buffer {
     bytes: Vec<u8>,
     end: Position,
     /// The ends at the last two saves, newest first. Reads of recent samples start there.
-    saves: [Position; 2],
+    saves: Option<Box<[Position; 2]>>,
+    /// The number of bytes that have been saved. A store limits its buffers to far less than 4 GiB.
+    saved: u32,
+    /// The number of samples, up to 255.
+    samples: u8,
     /// Whether the last byte is a repeat count that has not been saved.
     repeating: bool,
 }
@@ -58,6 +64,7 @@ impl Buffer {
         }
 
         self.repeating = repeats;
+        self.samples = self.samples.saturating_add(1);
         self.end = Position {
             offset: self.bytes.len(),
             time,
@@ -75,27 +82,37 @@ impl Buffer {
 
     /// Returns the bytes added since [`Buffer::mark_saved`].
     pub fn unsaved(&self) -> &[u8] {
-        &self.bytes[self.saves[0].offset..]
+        &self.bytes[self.saved as usize..]
     }
 
     /// Records that all bytes have been saved.
     pub fn mark_saved(&mut self) {
-        self.saves = [self.end, self.saves[0]];
+        if self.samples >= INDEXED_SAMPLES_MIN {
+            let saves = self.saves.get_or_insert_default();
+            **saves = [self.end, saves[0]];
+        }
+        self.saved = self.bytes.len() as u32;
         self.repeating = false;
     }
 
     /// Appends bytes that [`Buffer::unsaved`] returned, and visits their samples. A malformed
     /// entry and everything after it is ignored.
-    pub fn restore(&mut self, saved: &[u8], visit: impl FnMut(i64, f64)) {
+    pub fn restore(&mut self, saved: &[u8], mut visit: impl FnMut(i64, f64)) {
         self.bytes.extend(saved);
-        self.end = self.decode(self.end, visit);
+        let mut samples = self.samples;
+        self.end = self.decode(self.end, |time, value| {
+            samples = samples.saturating_add(1);
+            visit(time, value);
+        });
+        self.samples = samples;
         self.bytes.truncate(self.end.offset);
         self.mark_saved();
     }
 
     /// Visits all samples from the time `from` on, and possibly earlier ones.
     pub fn scan(&self, from: i64, visit: impl FnMut(i64, f64)) {
-        let start = self.saves.iter().find(|save| save.time_max < from);
+        let mut saves = self.saves.iter().flat_map(|saves| saves.iter());
+        let start = saves.find(|save| save.time_max < from);
         self.decode(start.copied().unwrap_or_default(), visit);
     }
 

@@ -66,6 +66,12 @@ pub fn decode(bytes: &[u8], mut visit: impl FnMut(Bucket)) -> Option<()> {
     Some(())
 }
 
+/// Splits a chunk after its column of times. The first part is empty if the chunk is malformed.
+pub fn split_times(bytes: &[u8]) -> (&[u8], &[u8]) {
+    let rest = postcard::take_from_bytes::<Integers>(bytes).map_or(bytes, |(_, rest)| rest);
+    bytes.split_at(bytes.len() - rest.len())
+}
+
 #[derive(Serialize, Deserialize)]
 enum Integers {
     /// Differences between consecutive values, each with its number of repeats.

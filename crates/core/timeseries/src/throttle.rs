@@ -22,9 +22,16 @@ const REORDER_MAX: i64 = 10;
 pub struct Throttle {
     /// When the next sample would be due at the highest rate.
     due: i64,
-    held: Option<(i64, f64)>,
-    /// The time of an end marker that follows the held sample.
-    held_end: Option<i64>,
+    /// Boxed because few series are ever above the rate.
+    held: Option<Box<Held>>,
+}
+
+#[derive(Clone, Debug)]
+struct Held {
+    time: i64,
+    value: f64,
+    /// The time of an end marker that follows the sample.
+    end: Option<i64>,
 }
 
 impl Throttle {
@@ -42,10 +49,10 @@ impl Throttle {
 
         if is_stale(value) {
             let time = after(last, time);
-            if self.held.is_none() {
+            let Some(held) = &mut self.held else {
                 return buffer.push(time, value);
-            }
-            self.held_end = Some(time);
+            };
+            held.end = Some(time);
             return 0;
         }
 
@@ -57,16 +64,21 @@ impl Throttle {
         if self.admit(time) {
             bytes += buffer.push(sample_time, value);
         } else {
-            self.held = Some((sample_time, value));
-            self.held_end = None;
+            self.held = Some(Box::new(Held {
+                time: sample_time,
+                value,
+                end: None,
+            }));
         }
         bytes
     }
 
     /// Returns the times and values that follow those in the buffer.
     pub fn held(&self) -> impl Iterator<Item = (i64, f64)> {
-        let end = self.held_end.map(|time| (time, STALE));
-        self.held.into_iter().chain(end)
+        let held = self.held.as_deref();
+        let sample = held.map(|held| (held.time, held.value));
+        let end = held.and_then(|held| held.end).map(|time| (time, STALE));
+        sample.into_iter().chain(end)
     }
 
     /// Appends what is held, and returns the number of bytes added.
@@ -74,7 +86,6 @@ impl Throttle {
         let added = self.held().map(|(time, value)| buffer.push(time, value));
         let bytes = added.sum();
         self.held = None;
-        self.held_end = None;
         bytes
     }
 

@@ -7,7 +7,7 @@ use peermon_channel::{Definition, Plan};
 use peermon_model::{NodeId, Point, ProducerKind, Selector, SeriesKey, Unit, facts, names};
 use peermon_runtime::{Bus, Context, NodeSelector};
 use serde::{Deserialize, Serialize};
-use std::cell::LazyCell;
+use std::cell::OnceCell;
 use std::collections::BTreeSet;
 
 /// Keeps a list to a few megabytes.
@@ -46,11 +46,11 @@ pub(crate) fn compile(bus: &Bus, definition: &Definition) -> Result<Plan, Error>
             "a subscription is limited to {DEFINITION_BYTES_MAX} bytes; use wildcards and node sets"
         )));
     }
-    let all = LazyCell::new(|| all_latest(bus));
+    let live = LiveSeries::new(bus);
     Plan::new(definition, &|selector| {
         let builtin = selector.name().and_then(|name| bus.builtin().find(name));
         builtin.map(|metric| metric.unit).or_else(|| {
-            let unit = first_match(&all, selector)?.series.unit;
+            let unit = live.first_unit(selector)?;
             // A value pushed without a unit may be compared with anything.
             (unit != Unit::None).then_some(unit)
         })
@@ -68,7 +68,7 @@ pub(crate) fn validate(bus: &Bus, definition: &Definition) -> Result<(Plan, Node
         .unwrap_or("@all")
         .parse()?;
 
-    let all = LazyCell::new(|| all_latest(bus));
+    let live = LiveSeries::new(bus);
     for selector in plan
         .inputs()
         .iter()
@@ -77,7 +77,7 @@ pub(crate) fn validate(bus: &Bus, definition: &Definition) -> Result<(Plan, Node
         let Some(name) = selector.name() else {
             continue;
         };
-        if bus.builtin().find(name).is_some() || first_match(&all, selector).is_some() {
+        if bus.builtin().find(name).is_some() || live.first_unit(selector).is_some() {
             continue;
         }
         let problem = if facts::resolve(name).is_some() {
@@ -101,37 +101,49 @@ pub(crate) fn validate(bus: &Bus, definition: &Definition) -> Result<(Plan, Node
     Ok((plan, nodes))
 }
 
-/// Reads the bus once, since an expression can have hundreds of selectors.
-fn all_latest(bus: &Bus) -> Vec<Point> {
-    bus.latest(|_| true)
+/// Looks up the series of selectors, of which an expression can have hundreds.
+struct LiveSeries<'a> {
+    bus: &'a Bus,
+    /// Read once, for the selectors that have no name.
+    all: OnceCell<Vec<Point>>,
 }
 
-fn first_match<'a>(points: &'a [Point], selector: &Selector) -> Option<&'a Point> {
-    points
-        .iter()
-        .find(|point| selector.matches(&point.series.key))
+impl<'a> LiveSeries<'a> {
+    fn new(bus: &'a Bus) -> Self {
+        LiveSeries {
+            bus,
+            all: OnceCell::new(),
+        }
+    }
+
+    /// Returns the unit of the first series that matches.
+    fn first_unit(&self, selector: &Selector) -> Option<Unit> {
+        if selector.name().is_some() {
+            let points = self.bus.select(std::slice::from_ref(selector));
+            return Some(points.first()?.series.unit);
+        }
+        let all = self.all.get_or_init(|| self.bus.latest(|_| true));
+        let point = all.iter().find(|p| selector.matches(&p.series.key))?;
+        Some(point.series.unit)
+    }
 }
 
 /// Explains that no source has a series for `selectors`, with a suggestion if there is one.
 pub(crate) fn describe_no_match(bus: &Bus, selectors: &[Selector]) -> String {
-    let all = all_latest(bus);
-    let names = || {
-        all.iter()
-            .take(LISTED_MAX)
-            .map(|point| point.series.key.metric.as_str())
-    };
+    let live = LiveSeries::new(bus);
     // Leave out the selectors that match here, unless all of them do.
     let is_known = |selector: &&Selector| {
         let is_fact =
             (selector.name()).is_some_and(|name| facts::resolve(names::short_name(name)).is_some());
-        is_fact || all.iter().any(|point| selector.matches(&point.series.key))
+        is_fact || live.first_unit(selector).is_some()
     };
     let (known, unknown): (Vec<_>, Vec<_>) = selectors.iter().partition(is_known);
     let selectors = if unknown.is_empty() { known } else { unknown };
 
+    let names = bus.names(LISTED_MAX);
     let hint = selectors
         .first()
-        .and_then(|selector| nearest(selector.name()?, names()));
+        .and_then(|selector| nearest(selector.name()?, names.iter().map(String::as_str)));
     let hint = hint.map_or("see `peermon metrics`".into(), |name| {
         format!("did you mean {name}?")
     });
@@ -147,7 +159,7 @@ pub(crate) fn to_sample(point: &Point) -> WatchSample {
     WatchSample {
         node: key.target,
         metric: key.metric,
-        labels: key.labels,
+        labels: key.labels.into(),
         time: point.time,
         value: point.value,
         unit: point.series.unit,

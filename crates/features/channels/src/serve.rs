@@ -13,7 +13,9 @@ use peermon_channel::{Definition, Frame, LEASE, Origin, Source};
 use peermon_expr::NodeRow;
 use peermon_expr::series::Environment;
 use peermon_model::{Instant, NodeId, Point, ProducerKind};
-use peermon_runtime::{Batch, Context, Demand, DemandGuard, FastRound, Owner, Reservation};
+use peermon_runtime::{
+    Batch, BatchReceiver, Context, Demand, DemandGuard, FastRound, Owner, Reservation,
+};
 use serde::{Deserialize, Serialize};
 use std::borrow::Cow;
 use std::collections::BTreeMap;
@@ -76,7 +78,7 @@ struct Lease {
 }
 
 struct Inputs {
-    bus: broadcast::Receiver<Batch>,
+    bus: BatchReceiver,
     sampler: Option<broadcast::Receiver<FastRound>>,
     targets: TargetFilter,
     /// Covers the lease, of which `fixed_bytes` do not depend on its input.

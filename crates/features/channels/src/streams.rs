@@ -5,7 +5,7 @@ use crate::clients::{Clients, Subscription};
 use futures_util::{StreamExt, TryStreamExt, future, stream};
 use peermon_api::channels::{Wait, WaitUpdate, Watch, WatchUpdate};
 use peermon_api::{Caller, Error, Stream};
-use peermon_model::{Labels, Point};
+use peermon_model::{LabelSet, Point};
 use peermon_runtime::Context;
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::sync::Arc;
@@ -70,7 +70,7 @@ struct Waiter {
     subscription: Subscription,
     pending: VecDeque<Point>,
     /// The label sets for which the condition holds, by node.
-    holding: BTreeMap<String, BTreeSet<Labels>>,
+    holding: BTreeMap<String, BTreeSet<LabelSet>>,
     reported: Option<(bool, Vec<String>)>,
 }
 

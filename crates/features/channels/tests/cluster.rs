@@ -397,7 +397,7 @@ async fn windows_of_one_user_cannot_take_the_memory_of_another() -> Result<()> {
     let source = cluster.node(1);
     let labelled = |index: u32| PushSample {
         metric: "app.x".into(),
-        labels: [("a".into(), index.to_string())].into(),
+        labels: [("a".into(), format!("{index:0500}"))].into(),
         ..PushSample::default()
     };
     let samples = (0..5000).map(labelled).collect();

@@ -1,6 +1,5 @@
 //! The position of an export in each node's history.
 
-use peermon_api::archive::LogPage;
 use peermon_model::Timestamp;
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
@@ -12,24 +11,9 @@ use std::path::PathBuf;
 pub(crate) struct Cursor {
     /// Everything before this time has been written.
     pub(crate) from: Timestamp,
-    /// The end of a page that was sent but not acknowledged.
+    /// The end of a page that was sent but not acknowledged. The retry ends there too: if the first
+    /// attempt did arrive, Prometheus rejects the whole retry, which must contain nothing new.
     pub(crate) pending: Option<Timestamp>,
-}
-
-impl Cursor {
-    /// Makes a retry identical to the first attempt. If that attempt did arrive, Prometheus
-    /// rejects the whole retry, which must therefore contain nothing new.
-    pub(crate) fn limit(self, page: &mut LogPage) {
-        let Some(end) = self.pending.filter(|end| *end < page.next) else {
-            return;
-        };
-        page.series.retain_mut(|series| {
-            series.points.retain(|(time, _)| *time < end);
-            !series.points.is_empty()
-        });
-        page.events.retain(|event| event.time < end);
-        (page.next, page.more) = (end, true);
-    }
 }
 
 /// The cursors of one export, with one file per node.

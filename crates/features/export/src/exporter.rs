@@ -105,6 +105,7 @@ impl Exporter {
         let request = ReadLog {
             selectors: self.export.options.metrics.clone(),
             from: cursor.from,
+            until: cursor.pending.filter(|end| *end > cursor.from),
         };
         let mut page = self.cx.peer_call(id, &request).await?;
         // The position never moves back, and would outlast the node that set it.
@@ -116,7 +117,6 @@ impl Exporter {
         if page.next <= cursor.from {
             (page.next, page.more) = (cursor.from, false);
         }
-        cursor.limit(&mut page);
         Ok(page)
     }
 

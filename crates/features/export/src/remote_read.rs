@@ -80,7 +80,7 @@ fn escaping(request: &RawRequest) -> Result<Escaping, Error> {
 }
 
 fn cost(series: &RawSeries) -> usize {
-    SERIES_BYTES + 2 * labels_bytes(&series.key.labels) + series.points.len() * POINT_BYTES
+    SERIES_BYTES + 2 * labels_bytes(&series.key.labels.to_map()) + series.points.len() * POINT_BYTES
 }
 
 async fn select(cx: &Context, caller: &Caller, query: ReadQuery) -> Result<Vec<RawSeries>, Error> {

@@ -3,7 +3,7 @@
 use futures_util::{StreamExt, stream};
 use peermon_api::files::{FileSample, WatchFile};
 use peermon_api::{Caller, Error, Route, Stream, Subscribe, find_node};
-use peermon_collector::Root;
+use peermon_collector::{Root, measure_cpu};
 use peermon_model::{MemberState, NodeId};
 use peermon_runtime::Context;
 use serde::{Deserialize, Serialize};
@@ -88,6 +88,7 @@ async fn serve(
         path: root.path(&format!("proc/{}", request.file)),
         interval,
         due: None,
+        cost: Duration::ZERO,
         previous: None,
         _permit: permit,
     };
@@ -103,6 +104,8 @@ struct Sampler {
     path: PathBuf,
     interval: Duration,
     due: Option<Instant>,
+    /// Moving average of the CPU time of a read.
+    cost: Duration,
     previous: Option<String>,
     _permit: OwnedSemaphorePermit,
 }
@@ -113,11 +116,14 @@ impl Sampler {
         if let Some(due) = self.due {
             tokio::time::sleep_until(due).await;
         }
-        let throttled = THROTTLED_INTERVAL_MAX.min(self.interval * cx.host.slowdown());
+        // Each stream gets an equal share of the CPU budget.
+        let streams = STREAMS_MAX - self.server.streams.available_permits();
+        let load = self.cost.div_duration_f64(self.interval) * streams as f64;
+        let throttled = THROTTLED_INTERVAL_MAX.min(self.interval * cx.host.slowdown(load));
         self.due = Some(Instant::now() + self.interval.max(throttled));
         cx.count("files.throttled", u64::from(throttled > self.interval));
 
-        let text = self.read().await.map_err(|error| {
+        let (text, cost) = self.read().await.map_err(|error| {
             let message = format!("{} cannot read {:?}: {error}", cx.host.name(), self.path);
             match error.kind() {
                 io::ErrorKind::NotFound | io::ErrorKind::Unsupported => Error::NotFound(message),
@@ -125,6 +131,7 @@ impl Sampler {
             }
         })?;
 
+        self.cost = (self.cost * 7 + cost) / 8;
         cx.count("files.samples", 1);
         let changed = self.previous.as_ref() != Some(&text);
         Ok(FileSample {
@@ -133,7 +140,8 @@ impl Sampler {
         })
     }
 
-    async fn read(&self) -> io::Result<String> {
+    /// Returns the text of the file and the CPU time that reading it took.
+    async fn read(&self) -> io::Result<(String, Duration)> {
         let permit = Arc::clone(&self.server.reads).acquire_owned().await;
         let path = self.path.clone();
         let read = move || {
@@ -147,7 +155,8 @@ impl Sampler {
             }
             Ok(String::from_utf8_lossy(&bytes).into_owned())
         };
-        tokio::task::spawn_blocking(read).await?
+        let (text, cost) = tokio::task::spawn_blocking(|| measure_cpu(read)).await?;
+        Ok((text?, cost))
     }
 }
 

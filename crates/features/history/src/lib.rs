@@ -1,19 +1,25 @@
 //! Durable history: recording, replicas and cluster-wide queries.
 //!
 //! Each node records its samples, events and top processes in an embedded store, and keeps a copy
-//! of the main data of two other nodes. Every query for samples uses `query::select`, which reads
+//! of the main data of two other nodes. Every query for samples uses `query::gather`, which reads
 //! each node's latest values or own store, then the replicas of nodes that did not answer, then the
 //! external store if there is one.
 
 pub mod api;
 mod config;
+mod handover;
+mod late;
+mod log;
+mod minutes;
 mod peer;
 mod polled;
+mod problems;
 mod query;
 mod recorder;
 mod replica;
 mod restore;
 mod ring;
+mod segments;
 mod why;
 mod worker;
 
@@ -41,11 +47,16 @@ fn start(cx: &Context) {
     let config: Config = cx.config("history");
     let worker = Worker::start(cx, &config);
     peer::register(cx, &worker);
+    log::register(cx, &worker);
     query::register(cx);
 
     if config.enabled {
         let started = seconds(now());
         let ticks = recorder::start(cx, &worker);
+        let state = (cx.clone(), worker.clone());
+        cx.supervise("history segments", &state, |(cx, worker)| {
+            segments::prune(cx, worker)
+        });
         if config.replicate {
             let store = worker.clone();
             cx.supervise("history restore", cx, move |cx| {

@@ -2,35 +2,29 @@
 
 use crate::api::StoredMetricsQuery;
 use crate::worker::{HISTORY_OFF, Worker};
-use crate::{seconds, timestamp};
-use futures_util::{StreamExt, stream};
-use peermon_api::archive::{LogPage, RawSeries, ReadLog};
+use crate::{seconds, segments};
+use futures_util::{StreamExt, TryStreamExt, stream};
 use peermon_api::{Call, Caller, Error, Identity, Route, Stream, Subscribe};
-use peermon_model::{NodeId, Point, Selector, Timestamp, units};
-use peermon_runtime::{Context, Owner, Slot, blocking, now};
+use peermon_model::{NodeId, Point, Selector, Timestamp};
+use peermon_runtime::{Context, Owner, blocking};
 use peermon_storage::{
-    self as storage, EventFilter, EventPage, LOCAL, ProcessList, RangeQuery, SeriesData,
+    Cursor, EventFilter, EventPage, LOCAL, Listing, ProcessList, RangeQuery, SeriesData,
     SeriesFilter, Store,
 };
 use peermon_timeseries::Bucket;
 use serde::{Deserialize, Serialize};
-use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
+use tokio_util::sync::CancellationToken;
 
-/// Points in one read of the store, which take 16 MB.
+/// Points in a read of the store that is held in memory as a whole. They take 16 MB.
 pub(crate) const POINTS_MAX: usize = 400_000;
-/// The time for which one read may occupy a thread. The store's thread also records.
-const STORE_TIME_MAX: Duration = Duration::from_secs(5);
+/// The time for which matching the latest values may occupy a thread.
+const MATCH_TIME_MAX: Duration = Duration::from_secs(5);
 /// The time limit for reading one node's store.
 pub(crate) const READ_TIMEOUT: Duration = Duration::from_secs(10);
-/// Points per message, which keeps it below the transport's limit.
-const MESSAGE_POINTS: usize = 50_000;
-/// Seconds after which all samples of a given time have reached the store, except for those of a
-/// poll that is still running.
-const SETTLE_SECONDS: i64 = 3;
-/// A reader that is further ahead of the clock gets an error, because it would wait unnoticed.
-const AHEAD_MAX: Duration = Duration::from_mins(1);
+/// Points per message, which bounds the buffers of a query that reads many nodes.
+const MESSAGE_POINTS: usize = 4096;
 
 /// Reads the latest sample of each series that has not ended.
 #[derive(Serialize, Deserialize)]
@@ -41,8 +35,8 @@ impl Subscribe for ReadLatest {
     const ROUTE: Route = Route::peer_binary("history/latest").timeout(READ_TIMEOUT);
 }
 
-/// Reads stored samples. A long series is split into several items. A node whose history is off
-/// responds with [`Error::NotFound`].
+/// Reads stored samples, as fast as the caller takes them. A series can be split into several
+/// items. A node whose history is off responds with [`Error::NotFound`].
 #[derive(Serialize, Deserialize)]
 pub(crate) struct ReadSamples(pub(crate) RangeQuery);
 
@@ -88,8 +82,7 @@ pub(crate) fn register(cx: &Context, worker: &Worker) {
     cx.router.peer_subscribe(&state, samples);
     cx.router.peer_call(worker, events);
     cx.router.peer_call(&state, processes);
-    cx.router.peer_call(&state, log);
-    cx.router.call(&(cx.host.id(), worker.clone()), metrics);
+    cx.router.call(&state, metrics);
 }
 
 async fn latest(
@@ -99,15 +92,24 @@ async fn latest(
 ) -> Result<Stream<SeriesData>, Error> {
     let slot = worker.turn(from).await;
     let bus = Arc::clone(&cx.bus);
-    let (found, slot) = blocking(move || (matching(bus.latest(|_| true), &filter), slot)).await?;
-    send(&cx, from, found?, slot)
+    let cancelled = CancellationToken::new();
+    let _cancel_on_drop = cancelled.clone().drop_guard();
+    let found = blocking(move || {
+        let _slot = slot;
+        matching(bus.latest(|_| true), &filter, &cancelled)
+    });
+    split(&cx, from, found.await??)
 }
 
-fn matching(points: Vec<Point>, filter: &SeriesFilter) -> Result<Vec<SeriesData>, Error> {
-    let deadline = Instant::now() + STORE_TIME_MAX;
+fn matching(
+    points: Vec<Point>,
+    filter: &SeriesFilter,
+    cancelled: &CancellationToken,
+) -> Result<Vec<SeriesData>, Error> {
+    let deadline = Instant::now() + MATCH_TIME_MAX;
     let mut found = Vec::new();
     for point in points {
-        if Instant::now() >= deadline {
+        if Instant::now() >= deadline || cancelled.is_cancelled() {
             let message = "matching the series took too long; use fewer patterns";
             return Err(Error::TooMany(message.into()));
         }
@@ -129,32 +131,35 @@ async fn samples(
     if !worker.is_enabled() {
         return Err(Error::NotFound(HISTORY_OFF.into()));
     }
-    let job = move |store: &mut Store| {
-        store.read_untrusted(&query, POINTS_MAX, Instant::now() + STORE_TIME_MAX)
-    };
-    let (found, slot) = worker.read(from, job).await?;
-    send(&cx, from, found, slot)
+    let pages = worker.read_pages(from, Cursor::new(query.clone()));
+    let segments = segments::read(cx.clone(), worker, from, query);
+    Ok(send(cx, from, pages.chain(segments).boxed()))
 }
 
-fn send(
-    cx: &Context,
-    peer: NodeId,
-    found: Vec<SeriesData>,
-    slot: Slot,
-) -> Result<Stream<SeriesData>, Error> {
-    let mut memory = cx.memory.reservation(Owner::from(&Identity::Peer(peer)));
-    memory.grow(found.iter().map(SeriesData::memory_bytes).sum())?;
+/// Takes the next page only when `peer` has received the previous one.
+fn send(cx: Context, peer: NodeId, pages: Stream<Vec<SeriesData>>) -> Stream<SeriesData> {
+    let pages = pages.map(move |page| split(&cx, peer, page?));
+    pages.try_flatten().boxed()
+}
 
-    let items = found.into_iter().flat_map(move |data| {
-        memory.shrink(data.memory_bytes());
-        let parts = data.buckets.chunks(MESSAGE_POINTS).map(|part| SeriesData {
+/// Divides a page into messages. It counts against `peer` until they have been sent.
+fn split(cx: &Context, peer: NodeId, page: Vec<SeriesData>) -> Result<Stream<SeriesData>, Error> {
+    let mut memory = cx.memory.reservation(Owner::from(&Identity::Peer(peer)));
+    memory.grow(page.iter().map(SeriesData::memory_bytes).sum())?;
+
+    let items = page.into_iter().flat_map(|data| {
+        let length = data.buckets.len();
+        let starts = (0..length).step_by(MESSAGE_POINTS);
+        starts.map(move |start| SeriesData {
             series: Arc::clone(&data.series),
-            buckets: part.to_vec(),
-        });
-        Vec::from_iter(parts)
+            buckets: data.buckets[start..length.min(start + MESSAGE_POINTS)].to_vec(),
+        })
     });
-    // The member's next read waits until it has received this one.
-    Ok(slot.hold_for(stream::iter(items).map(Ok)))
+    let items = items.map(move |item| {
+        let _memory = &memory;
+        Ok(item)
+    });
+    Ok(stream::iter(items).boxed())
 }
 
 async fn events(worker: Worker, from: NodeId, request: ReadEvents) -> Result<EventPage, Error> {
@@ -177,8 +182,8 @@ async fn processes(
 }
 
 async fn metrics(
-    (local, worker): (NodeId, Worker),
-    _: Caller,
+    (cx, worker): (Context, Worker),
+    caller: Caller,
     _: StoredMetricsQuery,
 ) -> Result<Vec<String>, Error> {
     let filter = SeriesFilter {
@@ -186,91 +191,16 @@ async fn metrics(
         targets: None,
         replicas: true,
     };
-    let (series, _) = worker
-        .read(local, move |store| store.series(&filter))
-        .await?;
-    let names: BTreeSet<_> = series.iter().map(|series| &series.key.metric).collect();
-    Ok(names.into_iter().cloned().collect())
-}
-
-async fn log(
-    (cx, worker): (Context, Worker),
-    from: NodeId,
-    request: ReadLog,
-) -> Result<LogPage, Error> {
-    let settled = timestamp(seconds(now()) - SETTLE_SECONDS);
-    let ahead = request.from.since(settled);
-    if ahead > AHEAD_MAX {
-        return Err(Error::Unavailable(format!(
-            "the export's position is {} ahead of that node's clock; correct the clock, wait, or \
-             give the export a new `name`",
-            units::seconds(ahead.as_secs_f64())
-        )));
+    let mut listing = Listing::new(filter);
+    let mut memory = cx.memory.reservation(Owner::from(&caller.identity));
+    let mut names = Vec::new();
+    while !listing.is_done() {
+        let _turn = worker.turn(cx.host.id()).await;
+        let page;
+        (page, listing) = worker.resume(listing, Store::list_metrics).await?;
+        let text_bytes: usize = page.iter().map(String::len).sum();
+        memory.grow(text_bytes + size_of_val(page.as_slice()))?;
+        names.extend(page);
     }
-
-    // Samples have the time at which their poll began.
-    let settled = cx
-        .bus
-        .oldest_poll()
-        .map_or(settled, |poll| poll.min(settled));
-    if request.from >= settled {
-        return Ok(LogPage {
-            next: request.from,
-            ..LogPage::default()
-        });
-    }
-    let job = move |store: &mut Store| log_page(store, request, settled);
-    Ok(worker.read(from, job).await?.0)
-}
-
-fn log_page(
-    store: &mut Store,
-    request: ReadLog,
-    settled: Timestamp,
-) -> Result<LogPage, storage::Error> {
-    let filter = SeriesFilter {
-        selectors: request.selectors,
-        ..SeriesFilter::default()
-    };
-    let mut next = store
-        .page_end(&filter, request.from, MESSAGE_POINTS)?
-        .min(settled);
-
-    let page = store.events_since(request.from)?;
-    if page.truncated
-        && let Some(last) = page.events.last()
-    {
-        next = next.min(last.event.time.max(request.from + Duration::from_micros(1)));
-    }
-    let events = page.events.into_iter().map(|stored| stored.event);
-
-    let mut query = RangeQuery {
-        filter,
-        range: request.from..next,
-        step: Duration::ZERO,
-        totals: true,
-    };
-    let found = loop {
-        // The plan assumes one sample per second, but a burst can have several.
-        let half = next.since(request.from) / 2;
-        match store.read_own(&query, POINTS_MAX) {
-            Err(storage::Error::TooManyPoints(_)) if half.as_millis() > 0 => {
-                next = request.from + half;
-                query.range.end = next;
-            }
-            result => break result?,
-        }
-    };
-    let series = found.into_iter().map(|data| RawSeries {
-        key: data.series.key.clone(),
-        unit: data.series.unit,
-        kind: data.series.kind,
-        points: data.samples().collect(),
-    });
-    Ok(LogPage {
-        series: series.collect(),
-        events: events.filter(|event| event.time < next).collect(),
-        next,
-        more: next < settled,
-    })
+    Ok(names)
 }

@@ -8,12 +8,12 @@ use crate::worker::{Append, Worker};
 use futures_util::{StreamExt, stream};
 use peermon_api::{Error, Identity, Route, Stream, Subscribe};
 use peermon_model::{NodeId, Point, Series, SeriesId, Timestamp};
-use peermon_runtime::{Batch, Context, Slots};
+use peermon_runtime::{Batch, BatchReceiver, Context, Slots};
 use serde::{Deserialize, Serialize};
 use std::collections::{HashMap, HashSet};
 use std::sync::Arc;
 use std::time::Duration;
-use tokio::sync::broadcast::{self, error::RecvError};
+use tokio::sync::broadcast::error::RecvError;
 use tokio::time::sleep;
 
 /// Series per stream. Others are not copied, so that they cannot fill the replica's store.
@@ -69,7 +69,7 @@ async fn serve(
 struct Sender {
     cx: Context,
     name: String,
-    batches: broadcast::Receiver<Batch>,
+    batches: BatchReceiver,
     /// The latest samples at the start of the stream.
     pending: Option<Batch>,
     sent: HashSet<SeriesId>,
@@ -114,9 +114,9 @@ impl Sender {
 }
 
 /// Stores what the node `id` polls, until the future is dropped.
-pub(crate) async fn copy(cx: Context, worker: Worker, id: NodeId, name: String) {
+pub(crate) async fn copy(cx: &Context, worker: &Worker, id: NodeId, name: &str) {
     loop {
-        if let Err(error) = receive(&cx, &worker, id, &name).await {
+        if let Err(error) = receive(cx, worker, id, name).await {
             tracing::debug!(node = name, %error, "replication of polled series interrupted");
         }
         sleep(RETRY).await;

@@ -2,13 +2,14 @@
 
 use crate::worker::{Append, Worker};
 use crate::{seconds, timestamp};
+use futures_util::stream::{self, BoxStream, StreamExt};
 use peermon_api::ProcessesResponse;
 use peermon_model::{Metric, Point, Producer, ProducerKind, Selector, Unit};
-use peermon_runtime::{Context, Demand, SeriesSpec, now};
-use peermon_storage::ProcessList;
+use peermon_runtime::{Batch, Context, Demand, SeriesSpec, now};
+use peermon_storage::{ProcessList, Store};
 use std::sync::Arc;
 use std::time::Duration;
-use tokio::sync::broadcast::{self, error::RecvError};
+use tokio::sync::broadcast::error::RecvError;
 use tokio::sync::watch;
 use tokio::time::{MissedTickBehavior, interval, sleep, timeout};
 
@@ -38,6 +39,25 @@ pub(crate) static USER_MEMORY: Metric = Metric::gauge(
 )
 .with_labels(&[USER_LABEL]);
 
+/// The host's rates that are not stored, because their counters are. The rates that the charts of
+/// a node show, and the vitals, are stored although they have counters too.
+const REDUNDANT_RATES: [&str; 14] = [
+    "peermon_cpu_thread_iowait_ratio",
+    "peermon_cpu_thread_system_ratio",
+    "peermon_disk_reads_per_second",
+    "peermon_disk_writes_per_second",
+    "peermon_infiniband_receive_bytes_per_second",
+    "peermon_infiniband_transmit_bytes_per_second",
+    "peermon_network_drops_per_second",
+    "peermon_network_errors_per_second",
+    "peermon_procs_forks_per_second",
+    "peermon_procs_interrupts_per_second",
+    "peermon_procs_switches_per_second",
+    "peermon_swap_in_bytes_per_second",
+    "peermon_swap_out_bytes_per_second",
+    "peermon_tcp_retransmits_per_second",
+];
+
 /// Bounds what a crash loses. Shorter intervals write more to the disk.
 const SAVE_INTERVAL: Duration = Duration::from_secs(10);
 /// A save that takes this long is reported in `peermon status`.
@@ -53,11 +73,17 @@ const SERIES_MAX: usize = 4096;
 
 /// Starts recording, and returns a receiver that is notified after each tick.
 pub(crate) fn start(cx: &Context, worker: &Worker) -> watch::Receiver<()> {
-    forward(cx, worker, cx.bus.subscribe(), |points| Append {
-        points,
+    let batches = stream::unfold(cx.bus.subscribe(), |mut batches| async {
+        Some((batches.recv().await, batches))
+    });
+    let events = stream::unfold(cx.events(), |mut events| async {
+        Some((events.recv().await, events))
+    });
+    forward(cx, worker, batches.boxed(), |points| Append {
+        points: without_redundant_rates(points),
         ..Append::default()
     });
-    forward(cx, worker, cx.events(), |event| Append {
+    forward(cx, worker, events.boxed(), |event| Append {
         events: vec![Arc::unwrap_or_clone(event)],
         ..Append::default()
     });
@@ -86,16 +112,16 @@ pub(crate) fn start(cx: &Context, worker: &Worker) -> watch::Receiver<()> {
         for _ in 0..2 {
             tokio::task::yield_now().await;
             worker.save().await;
-            worker.run(|store| store.sync()).await.ok();
+            worker.run(Store::sync).await.ok();
         }
     });
     receiver
 }
 
-fn forward<T: Clone + Send + 'static>(
+fn forward<T: Send + 'static>(
     cx: &Context,
     worker: &Worker,
-    receiver: broadcast::Receiver<T>,
+    receiver: BoxStream<'static, Result<T, RecvError>>,
     convert: fn(T) -> Append,
 ) {
     // A restarted task continues with the same receiver, so that it misses nothing.
@@ -106,8 +132,8 @@ fn forward<T: Clone + Send + 'static>(
         &state,
         move |(cx, worker, receiver)| async move {
             let mut receiver = receiver.lock().await;
-            loop {
-                match receiver.recv().await {
+            while let Some(received) = receiver.next().await {
+                match received {
                     Ok(item) => worker.append(convert(item)),
                     Err(RecvError::Lagged(count)) => cx.count("history.dropped.lagged", count),
                     Err(RecvError::Closed) => return,
@@ -115,6 +141,18 @@ fn forward<T: Clone + Send + 'static>(
             }
         },
     );
+}
+
+fn without_redundant_rates(points: Batch) -> Batch {
+    let is_redundant = |point: &Point| {
+        point.series.producer_kind() == Some(ProducerKind::Host)
+            && REDUNDANT_RATES.contains(&point.series.key.metric.as_str())
+    };
+    if !points.iter().any(is_redundant) {
+        return points;
+    }
+    let kept = points.iter().filter(|point| !is_redundant(point));
+    kept.cloned().collect()
 }
 
 async fn save_periodically(cx: Context, worker: Worker) {
@@ -218,5 +256,36 @@ impl Sampler {
             time: timestamp(time),
             value,
         })
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use peermon_model::{Kind, Series, SeriesId, SeriesKey};
+
+    #[test]
+    fn only_the_redundant_rates_of_the_host_are_left_out() {
+        let point = |kind, metric: &str| Point {
+            series: Arc::new(Series {
+                id: SeriesId(0),
+                key: SeriesKey::new("n1", metric),
+                unit: Unit::PerSecond,
+                kind: Kind::Gauge,
+                producer: Some(Producer {
+                    kind,
+                    name: "test".into(),
+                    series_max: 2,
+                }),
+            }),
+            time: timestamp(1),
+            value: 1.0,
+        };
+        let points = [
+            point(ProducerKind::Host, "peermon_procs_forks_per_second"),
+            point(ProducerKind::Host, "peermon_net_rx_bytes_per_second"),
+            point(ProducerKind::Source, "peermon_procs_forks_per_second"),
+        ];
+        assert_eq!(*without_redundant_rates(points.clone().into()), points[1..]);
     }
 }

@@ -1,10 +1,11 @@
 //! Streams a node's main metrics, events and top processes to the nodes that keep a copy.
 
+use crate::handover::{self, Handover};
 use crate::recorder::{HEARTBEAT, MEMORY_TOTAL, USER_CPUS, USER_MEMORY};
 use crate::worker::{Append, Worker};
-use crate::{bucket_time, host_selector, polled, ring, seconds, timestamp, timestamps};
+use crate::{bucket_time, host_selector, minutes, polled, ring, seconds, timestamp, timestamps};
 use futures_util::{StreamExt, stream};
-use peermon_api::{Error, Identity, Route, Stream, Subscribe};
+use peermon_api::{Error, Identity, JournalEvent, Route, Stream, Subscribe};
 use peermon_model::{NodeId, Point, Selector, Series, SeriesId, SeriesKey, Timestamp, vitals};
 use peermon_runtime::{Backoff, Context, Slots, now};
 use peermon_storage::{
@@ -15,7 +16,7 @@ use serde::{Deserialize, Serialize};
 use std::collections::HashMap;
 use std::sync::Arc;
 use std::time::Duration;
-use tokio::sync::watch;
+use tokio::sync::{Mutex, watch};
 use tokio::time::{sleep, timeout};
 use tokio_util::task::AbortOnDropHandle;
 
@@ -29,7 +30,7 @@ const METRICS: [&str; 3] = [
 pub(crate) const BACKFILL: i64 = 86_400;
 /// Samples per update during a backfill.
 const PAGE_POINTS: usize = 20_000;
-/// Streams that a node serves, each with a page in memory. Two peers need two each, and those of a
+/// Streams that a node serves, each with a page in memory. Two peers need three each, and those of a
 /// broken connection stay open until it times out.
 const STREAMS_MAX: usize = 32;
 const STREAMS_PER_PEER_MAX: usize = 8;
@@ -72,7 +73,9 @@ pub(crate) fn start(cx: &Context, worker: &Worker, ticks: watch::Receiver<()>) {
     let streams = Slots::new(STREAMS_MAX, STREAMS_PER_PEER_MAX);
     cx.router
         .peer_subscribe(&(worker.clone(), ticks, streams.clone()), serve);
+    minutes::start(cx, worker, streams.clone());
     polled::start(cx, streams);
+    handover::start(cx, worker);
     let worker = worker.clone();
     cx.supervise("history replicas", cx, move |cx| assign(cx, worker.clone()));
 }
@@ -94,6 +97,12 @@ pub(crate) fn newest_times(found: &[SeriesData]) -> HashMap<SeriesKey, Timestamp
         *last = time.max(*last);
     }
     newest
+}
+
+/// Parses the events of another node, which are sent as a JSON array.
+pub(crate) fn parse_events(json: &str) -> Result<Vec<JournalEvent>, Error> {
+    serde_json::from_str(json)
+        .map_err(|error| Error::Unavailable(format!("invalid events: {error}")))
 }
 
 async fn serve(
@@ -197,17 +206,21 @@ impl Cursor {
 /// The data that a task copies from a node.
 #[derive(Clone, Copy, PartialEq, Eq, Hash)]
 enum Content {
-    Own,
+    Main,
+    Minutes,
     Polled,
 }
 
 /// Keeps tasks running for each node that this node should copy.
 async fn assign(cx: Context, worker: Worker) {
     let mut changes = cx.host.table_changes();
-    let mut running = HashMap::new();
+    let mut replicas = HashMap::new();
+    let mut handovers = HashMap::new();
+    let turn = Arc::new(Mutex::new(()));
     loop {
-        let mut previous = std::mem::take(&mut running);
-        for source in ring::sources(&cx.host.table()) {
+        let table = cx.host.table();
+        let mut previous = std::mem::take(&mut replicas);
+        for source in ring::sources(&table) {
             let replica = Replica {
                 cx: cx.clone(),
                 worker: worker.clone(),
@@ -215,16 +228,39 @@ async fn assign(cx: Context, worker: Worker) {
                 name: source.record.name.to_string(),
             };
             let polled = Summary::polls_any(source).then_some(Content::Polled);
-            for content in polled.into_iter().chain([Content::Own]) {
+            for content in polled.into_iter().chain([Content::Main, Content::Minutes]) {
                 let key = (replica.id, source.record.incarnation, content);
                 let task = previous.remove(&key).unwrap_or_else(|| {
                     let copy = move |replica: Replica| replica.copy(content);
                     AbortOnDropHandle::new(cx.supervise("history replica", &replica, copy))
                 });
-                running.insert(key, task);
+                replicas.insert(key, task);
             }
         }
         drop(previous);
+
+        // A handover runs again when the nodes that may have a copy change.
+        let mut previous = std::mem::take(&mut handovers);
+        for source in ring::dead_sources(&table) {
+            let name = source.record.name.to_string();
+            let mut holders = ring::holders(&table, std::slice::from_ref(&name));
+            holders.retain(|id| *id != table.me);
+            let key = (source.record.id, source.record.incarnation, holders.clone());
+            let task = previous.remove(&key).unwrap_or_else(|| {
+                let handover = Handover {
+                    cx: cx.clone(),
+                    worker: worker.clone(),
+                    id: source.record.id,
+                    name,
+                    holders,
+                    turn: Arc::clone(&turn),
+                };
+                AbortOnDropHandle::new(cx.supervise("history handover", &handover, Handover::run))
+            });
+            handovers.insert(key, task);
+        }
+        drop(previous);
+        drop(table);
 
         sleep(REASSIGN_PAUSE).await;
         if changes.changed().await.is_err() {
@@ -244,17 +280,28 @@ struct Replica {
 
 impl Replica {
     async fn copy(self, content: Content) {
+        let Replica {
+            cx,
+            worker,
+            id,
+            name,
+        } = &self;
         match content {
-            Content::Own => self.run().await,
-            Content::Polled => polled::copy(self.cx, self.worker, self.id, self.name).await,
+            Content::Main => self.repeat(|| self.receive()).await,
+            Content::Minutes => {
+                self.repeat(|| minutes::receive(cx, worker, *id, name))
+                    .await;
+            }
+            Content::Polled => polled::copy(cx, worker, *id, name).await,
         }
     }
 
-    async fn run(self) {
+    /// Reopens a stream whenever it ends.
+    async fn repeat<F: Future<Output = Result<(), Error>>>(&self, receive: impl Fn() -> F) {
         let mut backoff = RETRY;
         loop {
             let started = tokio::time::Instant::now();
-            if let Err(error) = self.receive().await {
+            if let Err(error) = receive().await {
                 tracing::debug!(node = %self.name, %error, "history replication interrupted");
                 self.cx.count("history.replica.interruptions", 1);
             }
@@ -312,14 +359,13 @@ impl Replica {
                     value,
                 }));
             }
-            let events = serde_json::from_str(&events)
-                .map_err(|error| Error::Unavailable(format!("invalid events: {error}")))?;
 
             let data = Append {
                 origin: storage::origin::received(&self.name, self.id),
                 points: points.into(),
-                events,
+                events: parse_events(&events)?,
                 processes,
+                ..Append::default()
             };
             self.worker.append_received(data).await?;
         }
@@ -342,7 +388,8 @@ impl Replica {
             step: Duration::from_secs(BACKFILL as u64),
             totals: true,
         };
-        let job = move |store: &mut Store| Ok(newest_times(&store.read(&query, usize::MAX)?));
-        self.worker.run(job).await
+        let cursor = storage::Cursor::new(query);
+        let found = self.worker.read_all(cursor, usize::MAX).await?;
+        Ok(newest_times(&found))
     }
 }

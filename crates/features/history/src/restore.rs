@@ -12,7 +12,7 @@ use futures_util::TryStreamExt;
 use peermon_api::Error;
 use peermon_model::{NodeId, Point, SeriesKey, Timestamp};
 use peermon_runtime::Context;
-use peermon_storage::{RangeQuery, SeriesData, SeriesFilter, origin};
+use peermon_storage::{Cursor, RangeQuery, SeriesData, SeriesFilter, origin};
 use std::collections::{BTreeSet, HashMap};
 use std::ops::Range;
 use std::sync::Arc;
@@ -55,9 +55,7 @@ fn holders(cx: &Context) -> Vec<NodeId> {
 async fn attempt(cx: &Context, worker: &Worker, started: i64) -> Result<(), Error> {
     let mut own = query(cx, started - BACKFILL..started, BACKFILL);
     own.filter.replicas = false;
-    let stored = worker
-        .run(move |store| store.read(&own, POINTS_MAX))
-        .await?;
+    let stored = worker.read_all(Cursor::new(own), POINTS_MAX).await?;
     let mut newest = replica::newest_times(&stored);
 
     let mut result = Ok(());

@@ -11,20 +11,31 @@ use std::collections::BTreeSet;
 const REPLICAS: usize = 2;
 /// Successors to search for a copy, which allows for nodes that have joined since it was made.
 const SEARCH_WIDTH: usize = 8;
+/// Dead nodes whose copy one node takes over. It bounds the work when much of a cluster is off.
+const DEAD_SOURCES_MAX: usize = 16;
 
-/// Returns the nodes that the local node should copy.
+/// Returns the live nodes that the local node should copy.
 pub(crate) fn sources(table: &Snapshot) -> Vec<&NodeEntry> {
-    let mut ring = order(table);
-    let Some(position) = ring.iter().position(|node| node.record.id == table.me) else {
-        return Vec::new();
-    };
-    ring.rotate_left(position);
-    ring.into_iter()
-        .skip(1)
-        .rev()
-        .filter(|node| is_live(node))
-        .take(REPLICAS)
-        .collect()
+    let live = predecessors(table).filter(|node| is_live(node));
+    live.take(REPLICAS).collect()
+}
+
+/// Returns the dead nodes whose copy the local node should hold, except for those whose name a live
+/// node has taken.
+pub(crate) fn dead_sources(table: &Snapshot) -> Vec<&NodeEntry> {
+    let mut live = 0;
+    let near = predecessors(table).take_while(|node| {
+        live += usize::from(is_live(node));
+        live < REPLICAS
+    });
+    let dead = near.filter(|node| !has_live_node(table, node.record.name.as_str()));
+    dead.take(DEAD_SOURCES_MAX).collect()
+}
+
+/// Returns whether a live member has this name.
+pub(crate) fn has_live_node(table: &Snapshot, name: &str) -> bool {
+    let mut nodes = table.nodes.iter();
+    nodes.any(|node| is_live(node) && node.record.name.as_str() == name)
 }
 
 /// Returns the live nodes that may hold data about the targets: all of them if a target is not a
@@ -60,6 +71,16 @@ pub(crate) fn live_nodes(table: &Snapshot) -> Vec<NodeId> {
         .filter(|node| is_live(node) && !node.record.listen_only);
     let others = live.map(|node| node.record.id).filter(|id| *id != table.me);
     std::iter::once(table.me).chain(others).collect()
+}
+
+/// Returns the other nodes, going backwards from the local one.
+fn predecessors(table: &Snapshot) -> impl Iterator<Item = &NodeEntry> {
+    let mut ring = order(table);
+    match ring.iter().position(|node| node.record.id == table.me) {
+        Some(position) => ring.rotate_left(position),
+        None => ring.clear(),
+    }
+    ring.into_iter().skip(1).rev()
 }
 
 fn order(table: &Snapshot) -> Vec<&NodeEntry> {

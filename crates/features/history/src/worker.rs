@@ -1,21 +1,28 @@
 //! The thread that owns the store, so that a slow or failing disk affects only history.
 
 use crate::config::Config;
-use crate::{seconds, timestamp};
+use crate::late::LateSamples;
+use crate::{problems, seconds, timestamp};
+use futures_util::{StreamExt, stream};
 use parking_lot::Mutex;
-use peermon_api::{Error, Identity, JournalEvent};
-use peermon_model::{NodeId, units};
+use peermon_api::{Error, Identity, JournalEvent, Stream};
+use peermon_model::{NodeId, Point, units};
 use peermon_runtime::{Batch, CLOCK_LEAD_MAX, Context, Slot, Slots, now, panic};
-use peermon_storage::{self as storage, Limits, ProcessList, Store, origin};
+use peermon_storage::{
+    self as storage, Cursor, Limits, ProcessList, Resolution, Segment, SeriesData, Store, origin,
+};
 use std::collections::BTreeSet;
 use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
+use tokio::sync::mpsc::error::TryRecvError;
 use tokio::sync::{mpsc, oneshot, watch};
 
 /// The error of a node without a store.
 pub(crate) const HISTORY_OFF: &str = "history is off; set history.enabled = true on that node";
 
+/// The time after which a long read or maintenance lets other jobs run.
+const SLICE: Duration = Duration::from_millis(20);
 /// Jobs that can wait for the thread. Further callers wait for room.
 const JOBS_MAX: usize = 64;
 /// Reads in progress, and those of one node. With one each, no node can fill the queue of jobs.
@@ -44,6 +51,7 @@ pub(crate) struct Append {
     pub(crate) points: Batch,
     pub(crate) events: Vec<JournalEvent>,
     pub(crate) processes: Vec<ProcessList>,
+    pub(crate) segments: Vec<Segment>,
 }
 
 #[derive(Debug, Default)]
@@ -62,18 +70,20 @@ pub(crate) struct Worker {
     jobs: mpsc::Sender<Job>,
     queue: Arc<Mutex<Queue>>,
     reads: Slots,
+    late: Arc<Mutex<LateSamples>>,
     is_enabled: bool,
 }
 
 impl Worker {
     /// Starts the thread. If history is off, there is no thread and every job fails.
     pub(crate) fn start(cx: &Context, config: &Config) -> Worker {
-        let (jobs, mut receiver) = mpsc::channel::<Job>(JOBS_MAX);
+        let (jobs, receiver) = mpsc::channel::<Job>(JOBS_MAX);
         let worker = Worker {
             cx: cx.clone(),
             jobs,
             queue: Arc::default(),
             reads: Slots::new(READS_MAX, READS_PER_NODE_MAX),
+            late: Arc::default(),
             is_enabled: config.enabled,
         };
         if !config.enabled {
@@ -92,15 +102,11 @@ impl Worker {
             clock_stepped: None,
             revoked: cx.host.revoked(),
             restart_at: None,
+            needs_maintenance: false,
         };
         let thread = std::thread::Builder::new()
             .name("history".into())
-            .spawn(move || {
-                owner.run(&queue, Box::new(Owner::save));
-                while let Some(job) = receiver.blocking_recv() {
-                    owner.run(&queue, job);
-                }
-            });
+            .spawn(move || owner.serve(&queue, receiver));
         if let Err(error) = thread {
             let problem = format!("cannot start a thread: {error}; restart the daemon");
             cx.set_problem("history", Some(problem));
@@ -110,7 +116,8 @@ impl Worker {
 
     /// Queues data without waking the thread, which appends it before its next job.
     pub(crate) fn append(&self, data: Append) {
-        let records = data.events.len() + data.processes.len();
+        let records = data.events.len() + data.processes.len() + data.segments.len();
+        let segment_bytes: usize = data.segments.iter().map(|s| s.data.len()).sum();
         let mut queue = self.queue.lock();
         let weight = if data.origin == origin::LOCAL {
             &mut queue.own_weight
@@ -125,6 +132,10 @@ impl Worker {
             return;
         }
         *weight += 1 + data.points.len() + records * RECORD_WEIGHT;
+        *weight += segment_bytes / size_of::<Point>();
+        if data.origin == origin::LOCAL {
+            self.late.lock().note(&data.points);
+        }
         queue.appends.push(data);
     }
 
@@ -133,7 +144,12 @@ impl Worker {
     pub(crate) async fn append_received(&self, mut data: Append) -> Result<(), Error> {
         let count = |data: &Append| data.points.len() + data.events.len() + data.processes.len();
         let before = count(&data);
-        let times = now() - RECEIVED_AGE_MAX..now() + CLOCK_LEAD_MAX;
+        let age_max = if origin::is_relayed(&data.origin) {
+            Duration::from_secs(Resolution::Samples.retention() as u64)
+        } else {
+            RECEIVED_AGE_MAX
+        };
+        let times = now() - age_max..now() + CLOCK_LEAD_MAX;
         let points = data
             .points
             .iter()
@@ -176,6 +192,62 @@ impl Worker {
     ) -> Result<(T, Slot), Error> {
         let slot = self.turn(node).await;
         self.run(move |store| Ok((job(store)?, slot))).await
+    }
+
+    /// Reads a page for the member `node` whenever the stream is polled, taking one turn for each.
+    /// Pages can be empty. Dropping the stream ends the read.
+    pub(crate) fn read_pages(&self, node: NodeId, cursor: Cursor) -> Stream<Vec<SeriesData>> {
+        let worker = self.clone();
+        let pages = stream::try_unfold(cursor, move |cursor| {
+            let worker = worker.clone();
+            async move {
+                if cursor.is_done() {
+                    return Ok(None);
+                }
+                let _turn = worker.turn(node).await;
+                worker.resume(cursor, Store::read_page).await.map(Some)
+            }
+        });
+        pages.boxed()
+    }
+
+    /// Reads all pages. Returns [`Error::TooMany`] if they have more than `points_max` buckets.
+    pub(crate) async fn read_all(
+        &self,
+        mut cursor: Cursor,
+        points_max: usize,
+    ) -> Result<Vec<SeriesData>, Error> {
+        let mut found = Vec::new();
+        let mut points = 0;
+        while !cursor.is_done() {
+            let page;
+            (page, cursor) = self.resume(cursor, Store::read_page).await?;
+            points += page.iter().map(|data| data.buckets.len()).sum::<usize>();
+            if points > points_max {
+                let error = storage::Error::TooManyPoints(points_max);
+                return Err(Error::TooMany(error.to_string()));
+            }
+            found.extend(page);
+        }
+        Ok(found)
+    }
+
+    /// Runs one slice of a long read, and returns its result and the new position.
+    pub(crate) async fn resume<P: Send + 'static, T: Send + 'static>(
+        &self,
+        mut position: P,
+        read: fn(&Store, &mut P, Instant) -> Result<T, storage::Error>,
+    ) -> Result<(T, P), Error> {
+        self.run(move |store| {
+            let result = read(store, &mut position, Instant::now() + SLICE)?;
+            Ok((result, position))
+        })
+        .await
+    }
+
+    /// Returns the samples that were appended after the export log had passed their time.
+    pub(crate) fn late(&self) -> &Mutex<LateSamples> {
+        &self.late
     }
 
     /// Waits until the member `node` may read.
@@ -221,9 +293,44 @@ struct Owner {
     revoked: watch::Receiver<BTreeSet<NodeId>>,
     /// When to open the store again after a panic.
     restart_at: Option<Instant>,
+    /// Whether a seal, a rollup or a deletion is unfinished.
+    needs_maintenance: bool,
 }
 
 impl Owner {
+    /// Runs jobs until all handles are dropped. Slices of maintenance alternate with the jobs that
+    /// have arrived in the meantime, so that neither can delay the other for long.
+    fn serve(&mut self, queue: &Mutex<Queue>, mut jobs: mpsc::Receiver<Job>) {
+        self.run(queue, Box::new(Owner::save));
+        while let Some(job) = self.next_job(queue, &mut jobs) {
+            self.run(queue, job);
+            for _ in 0..jobs.len() {
+                if let Ok(job) = jobs.try_recv() {
+                    self.run(queue, job);
+                }
+            }
+        }
+    }
+
+    /// Waits for a job. If maintenance is due, it first runs at least one slice.
+    fn next_job(&mut self, queue: &Mutex<Queue>, jobs: &mut mpsc::Receiver<Job>) -> Option<Job> {
+        while std::mem::take(&mut self.needs_maintenance) {
+            self.run(queue, Box::new(|owner| drop(owner.maintain())));
+            match jobs.try_recv() {
+                Err(TryRecvError::Empty) => {}
+                result => return result.ok(),
+            }
+        }
+        jobs.blocking_recv()
+    }
+
+    /// Runs one slice of maintenance. After a failure, the next save tries again.
+    fn maintain(&mut self) -> Result<(), Error> {
+        let remains = self.with_store(|store| store.maintain(Instant::now() + SLICE));
+        self.needs_maintenance = matches!(remains, Ok(true));
+        remains.map(drop)
+    }
+
     /// Appends the queued data and runs a job. After a panic, the store is opened again, which
     /// loses the samples since the last save.
     fn run(&mut self, queue: &Mutex<Queue>, job: Job) {
@@ -264,8 +371,14 @@ impl Owner {
             points,
             events,
             processes,
+            segments,
         } = data;
-        if origin::author(&origin).is_some_and(|id| self.revoked.borrow().contains(&id)) {
+        if origin::is_from(&origin, &self.revoked.borrow()) {
+            return;
+        }
+
+        // Relayed events and process lists are deleted with their segments, so they need one.
+        if !self.append_segments(&origin, &segments) {
             return;
         }
 
@@ -284,6 +397,21 @@ impl Owner {
         }
     }
 
+    /// Returns whether all segments were stored.
+    fn append_segments(&mut self, origin: &str, segments: &[Segment]) -> bool {
+        let mut is_stored = true;
+        for segment in segments {
+            let time = seconds(now());
+            let evicted = self.with_store(|store| store.append_segment(origin, segment, time));
+            let evicted = evicted.ok().flatten();
+            is_stored &= evicted.is_some();
+            if let dropped @ 1.. = evicted.unwrap_or(1) {
+                self.cx.count("history.replica.dropped.segments", dropped);
+            }
+        }
+        is_stored
+    }
+
     fn save(&mut self) {
         if self.store.is_none() && self.restart_at.is_none() {
             self.open();
@@ -291,9 +419,13 @@ impl Owner {
 
         let time = seconds(now());
         self.check_clock(time);
-        if self.with_store(|store| store.save(time)).is_ok() {
+        let saved = self.with_store(|store| store.save_log(time));
+        // Maintenance may free the space that a failed save needs.
+        if saved.and(self.maintain()).is_ok() {
             self.cx.set_problem("history", None);
         }
+        self.report_retention(time);
+        self.report_refusals();
         self.report_losses();
     }
 
@@ -317,7 +449,7 @@ impl Owner {
     ) -> Result<T, Error> {
         let cause = match self.store.as_mut().map(job) {
             Some(Ok(value)) => return Ok(value),
-            Some(Err(error @ (storage::Error::TooManyPoints(_) | storage::Error::TimedOut))) => {
+            Some(Err(error @ storage::Error::TooManyPoints(_))) => {
                 return Err(Error::TooMany(error.to_string()));
             }
             Some(Err(error)) => {
@@ -366,6 +498,23 @@ impl Owner {
         {
             self.cx.set_problem("history.clock", None);
         }
+    }
+
+    fn report_refusals(&mut self) {
+        let refused = self.store.as_mut().map(Store::take_refused);
+        let refused = refused.unwrap_or_default();
+        self.cx
+            .count("history.dropped.series_quota", refused.samples);
+        self.cx
+            .set_problem("history.series", problems::refused(&refused.producers));
+    }
+
+    fn report_retention(&mut self, time: i64) {
+        let tiers = self.with_store(|store| store.retention(time));
+        let tiers = tiers.unwrap_or_default();
+        let problem = problems::retention(&tiers, self.limits.size_max);
+        self.cx.set_problem("history.retention", problem);
+        self.cx.set_retention(tiers);
     }
 
     fn report_losses(&mut self) {

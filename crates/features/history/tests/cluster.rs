@@ -5,7 +5,7 @@ use peermon_api::history::{
     HistoryAggregate, HistoryQuery, HistoryResponse, HistorySource, StoredEventsQuery,
 };
 use peermon_api::select::{Select, Selection};
-use peermon_api::{Call, Caller, Error, Identity, JournalEvent, Role, Route};
+use peermon_api::{Call, Caller, Error, Identity, JournalEvent, Role, Route, Stream, Subscribe};
 use peermon_history::FEATURE;
 use peermon_history::api::{SqlQuery, UsageReportQuery, WhyQuery};
 use peermon_model::float::STALE;
@@ -14,6 +14,8 @@ use peermon_model::{
 };
 use peermon_runtime::testing::{Cluster, eventually};
 use peermon_runtime::{Context, Feature, Owner, SeriesSpec, now};
+use peermon_storage::{RangeQuery, SeriesData, SeriesFilter};
+use peermon_timeseries::Bucket;
 use serde_json::json;
 use std::sync::Arc;
 use std::time::Duration;
@@ -175,6 +177,7 @@ async fn special_values_and_milliseconds_reach_every_reader() -> TestResult {
     let log = ReadLog {
         selectors: request.selector.clone(),
         from: start,
+        until: None,
     };
     let page = cx.peer_call(cx.host.id(), &log).await?;
     assert_eq!(bits(&page.series[0].points), expected);
@@ -240,6 +243,7 @@ async fn log_waits_for_a_slow_poll() -> TestResult {
     let mut request = ReadLog {
         selectors: select("app_x", None).selector,
         from: ago(60),
+        until: None,
     };
     request.from = cx.peer_call(cx.host.id(), &request).await?.next;
     assert_eq!(request.from, began);
@@ -251,6 +255,39 @@ async fn log_waits_for_a_slow_poll() -> TestResult {
         page.series.pop()
     })
     .await;
+    Ok(())
+}
+
+#[tokio::test]
+async fn log_delivers_a_late_sample_once_and_in_order() -> TestResult {
+    let cluster = Cluster::new(1, &[FEATURE]);
+    let cx = cluster.node(0);
+    let start = ago(100);
+    let at = |second| start + Duration::from_secs(second);
+    let read = async |seconds: std::ops::Range<u64>| {
+        let request = ReadLog {
+            selectors: select("app_*", None).selector,
+            from: at(seconds.start),
+            until: Some(at(seconds.end)),
+        };
+        let page = cx.peer_call(cx.host.id(), &request).await?;
+        assert_eq!(page.next, at(seconds.end));
+        let points = page.series.iter().flat_map(|series| &series.points);
+        Ok::<_, Error>(Vec::from_iter(points.map(|point| point.1)))
+    };
+    publish(&cx, "app_b", at(40), &[7.0]).await;
+    assert_eq!(read(0..50).await?, [7.0]);
+
+    publish(&cx, "app_a_total", at(10), &[0.0]).await;
+    publish(&cx, "app_a_total", at(55), &[5.0]).await;
+    // This one is older than a sample that has been delivered.
+    publish(&cx, "app_b", at(20), &[6.0]).await;
+    assert_eq!(read(0..15).await?, [0.0; 0], "a slower reader");
+    for _attempt in 0..2 {
+        assert_eq!(read(50..60).await?, [0.0, 5.0]);
+    }
+    assert_eq!(read(60..70).await?, [0.0; 0]);
+    assert_eq!(read(0..70).await?, [0.0, 5.0, 6.0, 7.0]);
     Ok(())
 }
 
@@ -357,6 +394,7 @@ async fn log_position_ahead_of_the_clock_is_an_error() {
     let request = ReadLog {
         selectors: Vec::new(),
         from: now() + Duration::from_hours(1),
+        until: None,
     };
     let error = cx
         .peer_call(cx.host.id(), &request)
@@ -410,6 +448,7 @@ async fn log_and_sql_return_everything_after_a_clean_stop() -> TestResult {
     let mut request = ReadLog {
         selectors,
         from: Timestamp(0),
+        until: None,
     };
     let (mut samples, mut events, mut more) = (0, 0, true);
     while more {
@@ -672,6 +711,121 @@ async fn one_caller_cannot_hold_all_sql_slots() -> TestResult {
     Ok(())
 }
 
+/// The request with which a query reads a node's store.
+#[derive(serde::Serialize, serde::Deserialize)]
+struct ReadSamples(RangeQuery);
+
+impl Subscribe for ReadSamples {
+    type Item = SeriesData;
+    const ROUTE: Route = Route::peer_binary("history/samples");
+}
+
+#[tokio::test]
+async fn sql_reads_as_much_as_it_needs_and_stops_when_it_is_cancelled() -> TestResult {
+    /// Sends samples without end. Each open stream holds a reference to the series.
+    async fn endless(
+        series: Arc<Series>,
+        _: NodeId,
+        _: ReadSamples,
+    ) -> Result<Stream<SeriesData>, Error> {
+        let items = futures_util::stream::unfold(0, move |time| {
+            let series = Arc::clone(&series);
+            async move {
+                tokio::time::sleep(Duration::from_millis(1)).await;
+                let buckets = vec![Bucket::sample(time, 1.0)];
+                Some((Ok(SeriesData { series, buckets }), time + 1))
+            }
+        });
+        Ok(Box::pin(items))
+    }
+
+    fn start(cx: &Context) {
+        if cx.host.name() == "n0" {
+            (FEATURE.start)(cx);
+        }
+    }
+
+    let cluster = Cluster::new(2, &[Feature { start, ..FEATURE }]);
+    let cx = cluster.node(0);
+    let series = register(&cluster.node(1), "app_x");
+    cluster.node(1).router.peer_subscribe(&series, endless);
+    let references = Arc::strong_count(&series);
+    let is_reading = || Arc::strong_count(&series) > references;
+    let stopped = async || {
+        let check = async || (!is_reading() && cx.memory.used() == 0).then_some(());
+        // The statements' own time limit is longer.
+        let wait = tokio::time::timeout(Duration::from_secs(30), eventually("the end", check));
+        wait.await.expect("the statement stops");
+    };
+    let patient = |sql| SqlQuery {
+        timeout: Some(50.0),
+        ..statement(sql)
+    };
+
+    let result = cx.call(&patient("SELECT * FROM samples LIMIT 5")).await?;
+    assert_eq!(result.rows.len(), 5);
+    stopped().await;
+
+    for sql in [
+        "SELECT count(*) FROM samples",
+        "WITH n AS (SELECT 1 UNION ALL SELECT 1 FROM n) SELECT count(*) FROM samples CROSS JOIN n",
+    ] {
+        let request = patient(sql);
+        tokio::select! {
+            result = cx.call(&request) => panic!("{result:?}"),
+            () = eventually("the read", async || is_reading().then_some(())) => {}
+        }
+        stopped().await;
+    }
+    Ok(())
+}
+
+#[tokio::test]
+async fn unread_stream_holds_one_page_and_delays_nobody() -> TestResult {
+    let cluster = Cluster::new(1, &[FEATURE]);
+    let cx = cluster.node(0);
+    for index in 0..10 {
+        let name = format!("app_x index={index}");
+        publish(&cx, &name, ago(20_000), &vec![1.0; 10_000]).await;
+    }
+    let request = ReadSamples(RangeQuery {
+        filter: SeriesFilter {
+            selectors: select("app_x", None).selector,
+            ..SeriesFilter::default()
+        },
+        range: Timestamp(0)..now(),
+        step: Duration::ZERO,
+        totals: true,
+    });
+    let mut items = cx.peer_subscribe(cx.host.id(), &request).await?;
+    futures_util::StreamExt::next(&mut items)
+        .await
+        .transpose()?;
+    let series_bytes = 10_000 * size_of::<Bucket>();
+    assert_eq!(cx.memory.used() / series_bytes, 1);
+
+    publish(&cx, "app_y", ago(10), &[2.0]).await;
+    assert_eq!(values(&cx.call(&query("app_y")).await?), [2.0]);
+    drop(items);
+    let is_free = async || (cx.memory.used() == 0).then_some(());
+    eventually("the memory", is_free).await;
+    Ok(())
+}
+
+#[tokio::test]
+async fn sql_counts_a_sample_once_although_two_replicas_have_it() {
+    let cluster = Cluster::new(3, &[FEATURE]);
+    publish(&cluster.node(0), "cpu.busy", ago(6000), &vec![0.5; 5000]).await;
+    let count = statement("SELECT sum(count) FROM samples WHERE metric = 'cpu.busy'");
+    let rows = eventually("both replicas", async || {
+        wait_for_copy(&cluster, 5000).await;
+        let result = cluster.node(1).call(&count).await.ok()?;
+        (result.unanswered.first()?.covered_by.len() == 2).then_some(result.rows)
+    })
+    .await;
+    assert_eq!(rows, [[json!(5000)]]);
+}
+
 #[tokio::test]
 async fn memory_limit_falls_on_the_caller_that_reached_it() -> TestResult {
     let cluster = Cluster::new(1, &[FEATURE]);
@@ -681,11 +835,11 @@ async fn memory_limit_falls_on_the_caller_that_reached_it() -> TestResult {
     held.grow(31 << 20)?;
 
     let sum = statement("SELECT sum(value) FROM samples WHERE metric = 'app.x'");
-    let refusals = [
-        cx.call_as(ANONYMOUS, &query("app.x")).await.err(),
-        cx.call_as(ANONYMOUS, &sum).await.err(),
-    ];
-    for error in refusals {
+    let range_error = cx.call_as(ANONYMOUS, &query("app.x")).await.err();
+    // A statement holds only a few parts of a series at a time.
+    held.grow(700 << 10)?;
+    let sql_error = cx.call_as(ANONYMOUS, &sum).await.err();
+    for error in [range_error, sql_error] {
         assert!(error.is_some_and(|error| error.to_string().contains("memory limit")));
     }
     assert_eq!(cx.counters()["query.refused.memory"], 2);
@@ -754,4 +908,134 @@ async fn restored_samples_end_with_the_revocation_of_their_holder() -> TestResul
     cluster.revoke(1);
     assert!(cx.call(&query("cpu.busy")).await?.series.is_empty());
     Ok(())
+}
+
+/// Publishes 20 minutes of a gauge and of a counter with a reset from about an hour ago, and the
+/// gauge's minute before the last. Returns the start.
+async fn publish_devices(cx: &Context) -> Timestamp {
+    let whole = |time: Timestamp, seconds: i64| Timestamp(time.0 - time.0 % (seconds * 1_000_000));
+    let start = whole(ago(3000), 900);
+    let rising: Vec<_> = (0..1200).map(|second| f64::from(second % 700)).collect();
+    publish(cx, "peermon_history_heartbeat_seconds", start, &[0.0]).await;
+    publish(cx, "disk_heat device=a", start, &rising).await;
+    publish(cx, "disk_heat device=a", whole(ago(70), 60), &[7.0; 60]).await;
+    publish(cx, "disk_bytes_total device=a", start, &rising).await;
+    start
+}
+
+fn by_minute(selector: &str) -> HistoryQuery {
+    HistoryQuery {
+        step: Some(60.0),
+        ..query(selector)
+    }
+}
+
+/// Waits until `holders` answer for n0 with the `expected` minutes, and leaves n0 partitioned.
+async fn wait_for_minutes(cluster: &Cluster, holders: &[&str], expected: &[f64]) {
+    eventually("the minutes of n0", async || {
+        cluster.partition(&[]);
+        tokio::time::sleep(Duration::from_secs(2)).await;
+        cluster.partition(&[0]);
+        // The holders save the last minutes when they notice.
+        tokio::time::sleep(Duration::from_millis(200)).await;
+        let response = cluster.node(1).call(&by_minute("disk_*")).await.ok()?;
+        let covered_by = &response.unanswered.first()?.covered_by;
+        (covered_by == holders && values(&response) == expected).then_some(())
+    })
+    .await;
+}
+
+#[tokio::test]
+async fn dead_node_keeps_one_point_per_minute_of_its_host_series() -> TestResult {
+    let cluster = Cluster::new(1, &[FEATURE]);
+    let cx = cluster.node(0);
+    let start = publish_devices(&cx).await;
+    publish(&cx, "cpu.busy", start, &[0.5; 100]).await;
+    for label in ["job=app", "pushed_by=eve"] {
+        publish(&cx, &format!("app_x {label}"), start, &[1.0]).await;
+    }
+    let own = values(&cx.call(&by_minute("disk_*")).await?);
+    assert_eq!(own.len(), 41);
+
+    cluster.add("");
+    cluster.add("");
+    wait_for_minutes(&cluster, &["n1", "n2"], &own).await;
+    let count = async |metric: &str| {
+        let sql = format!("SELECT count(*) FROM samples WHERE metric = '{metric}'");
+        let response = cluster.node(1).call(&statement(&sql)).await?;
+        Ok::<_, Error>(response.rows[0][0].clone())
+    };
+    assert_eq!(count("disk_heat").await?, 21);
+    assert_eq!(count("cpu.busy").await?, 100, "vitals keep every sample");
+    assert_eq!(count("app_x").await?, 0);
+
+    cluster.partition(&[]);
+    assert_eq!(count("disk_heat").await?, 1260);
+    Ok(())
+}
+
+/// Returns a cluster in which only n3 runs. It has the copy of n0 from n2, which had it from n1.
+async fn cluster_after_two_handovers() -> Result<Cluster, Error> {
+    let cluster = Cluster::new(1, &[FEATURE]);
+    let cx = cluster.node(0);
+    publish_devices(&cx).await;
+    publish(&cx, "cpu.busy", ago(20), &[0.5, 0.75]).await;
+    emit(&cx, ago(20), "alert.firing").await;
+    let own = values(&cx.call(&by_minute("disk_*")).await?);
+    cluster.add("");
+    wait_for_minutes(&cluster, &["n1"], &own).await;
+    cluster.crash(0);
+
+    for holder in [1, 2] {
+        let cx = cluster.add("");
+        eventually("the whole copy", async || {
+            cluster.partition(&[]);
+            tokio::time::sleep(Duration::from_secs(3)).await;
+            cluster.partition(&[holder]);
+            let minutes = values(&cx.call(&by_minute("disk_*")).await.ok()?);
+            let samples = values(&cx.call(&query("cpu.busy")).await.ok()?);
+            (minutes == own && samples == [0.5, 0.75]).then_some(())
+        })
+        .await;
+        cluster.crash(holder);
+        cluster.partition(&[]);
+    }
+    assert_eq!(traces_of_n0(&cluster).await?, [43, 1]);
+    Ok(cluster)
+}
+
+/// Returns the numbers of points and of events that n3 finds.
+async fn traces_of_n0(cluster: &Cluster) -> Result<[usize; 2], Error> {
+    let cx = cluster.node(3);
+    let mut points = 0;
+    for request in [by_minute("disk_*"), query("cpu.busy")] {
+        let nodes = Some("n[0-3]".into());
+        points += values(&cx.call(&HistoryQuery { nodes, ..request }).await?).len();
+    }
+    let events = cx.call(&StoredEventsQuery::default()).await?.events;
+    Ok([points, events.len()])
+}
+
+#[tokio::test]
+async fn copy_of_a_dead_node_is_passed_on_until_a_revocation_or_its_return() -> TestResult {
+    let revoke = async |index| {
+        let cluster = cluster_after_two_handovers().await?;
+        cluster.revoke(index);
+        assert_eq!(traces_of_n0(&cluster).await?, [0, 0], "n{index} is revoked");
+        Ok(())
+    };
+    let restart = async {
+        let cluster = cluster_after_two_handovers().await?;
+        let state = cluster.node(3).host.state_dir().with_file_name("0");
+        std::fs::remove_dir_all(state.join("history")).expect("the store exists");
+        cluster.restart(0);
+        eventually("the deletion", async || {
+            (traces_of_n0(&cluster).await.ok()? == [0, 0]).then_some(())
+        })
+        .await;
+        cluster.crash(0);
+        assert_eq!(traces_of_n0(&cluster).await?, [0, 0]);
+        Ok(())
+    };
+    tokio::try_join!(revoke(0), revoke(1), restart).map(drop)
 }

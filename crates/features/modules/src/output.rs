@@ -266,15 +266,15 @@ impl Outputs {
 /// alert rules also ignore what a module computes from an unprivileged user's series.
 fn inherit(key: &mut SeriesKey, input: SeriesKey) {
     key.target = input.target;
-    key.labels.extend(input.labels);
+    key.labels.extend(&input.labels);
 
     // As Prometheus does for a label that it sets itself.
-    if let Some(own) = key.labels.insert("input".into(), input.metric) {
+    if let Some(own) = key.labels.insert("input", &input.metric) {
         let mut name = String::from("exported_input");
         while key.labels.contains_key(&name) {
             name.insert_str(0, "exported_");
         }
-        key.labels.insert(name, own);
+        key.labels.insert(&name, &own);
     }
 }
 

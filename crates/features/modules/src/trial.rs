@@ -67,7 +67,7 @@ impl Trial {
             key: SeriesKey {
                 target: sample.node,
                 metric: aliased.map_or(sample.metric, |metric| metric.name.to_string()),
-                labels: sample.labels,
+                labels: sample.labels.into(),
             },
             unit: sample.unit,
             kind: Kind::Gauge,

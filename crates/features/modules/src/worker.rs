@@ -13,11 +13,16 @@ use std::sync::Arc;
 use std::sync::mpsc::{self, RecvTimeoutError, TrySendError};
 use std::time::Duration;
 use tokio::sync::broadcast::error::RecvError;
-use tokio::sync::{oneshot, watch};
+use tokio::sync::{OwnedSemaphorePermit, Semaphore, oneshot, watch};
 
 const TICK: Duration = Duration::from_secs(1);
 /// Batches that wait for a module. Later ones are dropped.
 const BATCHES_MAX: usize = 256;
+/// The samples in those batches, which is twice the series that a node can have.
+const QUEUED_POINTS_MAX: usize = 400_000;
+
+/// A batch, and its part of [`QUEUED_POINTS_MAX`].
+type Queued = (Batch, OwnedSemaphorePermit);
 /// A module that uses more of a CPU than this, beyond the burst, is disabled. Fuel normally
 /// throttles it long before; this covers instructions that are slow for their fuel.
 const CPU_SHARE_MAX: f64 = 0.25;
@@ -56,7 +61,15 @@ pub(crate) async fn run(job: &Job, file: Vec<u8>) -> Result<String, Panicked> {
     // Start with the latest sample of each series, because some are rarely updated.
     let has_inputs = !inputs.is_empty();
     let mut published = cx.bus.subscribe();
-    queue.try_send(Batch::from(cx.bus.select(&inputs))).ok();
+    let room = Arc::new(Semaphore::new(QUEUED_POINTS_MAX));
+    let enqueue = |batch: Batch| {
+        let points = batch.len().min(QUEUED_POINTS_MAX) as u32;
+        let Ok(permit) = Arc::clone(&room).try_acquire_many_owned(points) else {
+            return false;
+        };
+        !matches!(queue.try_send((batch, permit)), Err(TrySendError::Full(_)))
+    };
+    enqueue(cx.bus.select(&inputs).into());
     let _demand = has_inputs.then(|| {
         cx.bus.demand(Demand {
             selectors: inputs,
@@ -79,8 +92,8 @@ pub(crate) async fn run(job: &Job, file: Vec<u8>) -> Result<String, Panicked> {
                 return Ok(reason.unwrap_or_else(|| "its thread ended unexpectedly".into()));
             }
             batch = published.recv(), if has_inputs => {
-                let dropped = match batch.map(|batch| queue.try_send(batch)) {
-                    Ok(Err(TrySendError::Full(_))) => 1,
+                let dropped = match batch.map(enqueue) {
+                    Ok(false) => 1,
                     Err(RecvError::Lagged(count)) => count,
                     _ => continue,
                 };
@@ -90,7 +103,7 @@ pub(crate) async fn run(job: &Job, file: Vec<u8>) -> Result<String, Panicked> {
     }
 }
 
-fn work(mut job: Job, file: Vec<u8>, batches: &mpsc::Receiver<Batch>) -> Result<(), String> {
+fn work(mut job: Job, file: Vec<u8>, batches: &mpsc::Receiver<Queued>) -> Result<(), String> {
     let deployment = job.deployment.borrow_and_update().clone();
     job.report.send_modify(|r| r.revision = deployment.revision);
     panic::checkpoint("module", &job.name);
@@ -116,7 +129,7 @@ fn work(mut job: Job, file: Vec<u8>, batches: &mpsc::Receiver<Batch>) -> Result<
 
         let now = host.now();
         match received {
-            Ok(batch) => runner.handle_samples(&batch, now)?,
+            Ok((batch, _permit)) => runner.handle_samples(&batch, now)?,
             Err(RecvTimeoutError::Timeout) => {}
             Err(RecvTimeoutError::Disconnected) => return Ok(()),
         }

@@ -74,7 +74,17 @@ impl Env {
     /// Fails if the sample would exceed the limit on series or targets. A poll should return that
     /// error, and a listener should pass it to [`Env::warn`].
     pub(crate) fn push(&self, sample: Sample) -> Result<(), String> {
-        match self.record(sample, Update::Set) {
+        self.warn_if_invalid(self.record(sample, Update::Set))
+    }
+
+    /// Like [`Env::push`], for [`Buffer::record_line`].
+    pub(crate) fn push_line(&self, series_text: &[u8], sample: Sample) -> Result<(), String> {
+        let result = (self.buffer()).record_line(series_text, sample, self.builtin());
+        self.warn_if_invalid(result)
+    }
+
+    fn warn_if_invalid(&self, result: Result<(), Refusal>) -> Result<(), String> {
+        match result {
             Ok(()) => Ok(()),
             Err(Refusal::Invalid(problem)) => {
                 self.warn(problem);
@@ -278,11 +288,13 @@ impl Env {
 
     /// Like [`Env::update`], for a caller that tells invalid samples from limits.
     pub(crate) fn record(&self, sample: Sample, update: Update) -> Result<(), Refusal> {
+        self.buffer().record(sample, update, self.builtin())
+    }
+
+    fn builtin(&self) -> &Registry {
         static WITHOUT_HOST: LazyLock<Registry> = LazyLock::new(|| Registry::new([]));
-        let builtin = self
-            .context()
-            .map_or_else(|| &*WITHOUT_HOST, |cx| cx.bus.builtin());
-        self.buffer().record(sample, update, builtin)
+        self.context()
+            .map_or_else(|| &*WITHOUT_HOST, |cx| cx.bus.builtin())
     }
 
     fn count(&self, counter: &'static str) {

@@ -4,6 +4,7 @@ use crate::env::Env;
 use crate::sample::Sample;
 use peermon_model::{Kind, Labels, Unit};
 use std::borrow::Cow;
+use std::io::BufRead;
 
 /// Bounds the work and memory for one sample.
 const LINE_BYTES_MAX: usize = 64 << 10;
@@ -14,24 +15,97 @@ const HELP_CHARACTERS_MAX: usize = 256;
 ///
 /// Fails at the series limit, and if there are only invalid lines.
 pub(crate) fn push_all(env: &Env, text: &[u8]) -> Result<(), String> {
-    let mut has_samples = false;
-    let mut first_error = None;
-    for (line, sample) in samples(text) {
-        match sample {
-            Ok(sample) => {
-                has_samples = true;
-                env.push(sample)?;
-            }
-            Err(error) => {
-                let error = format!("line {line}: {error}");
-                env.warn(&error);
-                first_error.get_or_insert(error);
-            }
+    let mut reader = Reader::new(env);
+    reader.push(text)?;
+    reader.finish()
+}
+
+/// Like [`push_all`], for text that arrives in pieces. It keeps at most one line of the text.
+pub(crate) struct Reader<'a> {
+    env: &'a Env,
+    family: Family,
+    /// The start of a line whose end has not arrived.
+    partial: Vec<u8>,
+    line_number: usize,
+    has_samples: bool,
+    first_error: Option<String>,
+}
+
+impl<'a> Reader<'a> {
+    pub(crate) fn new(env: &'a Env) -> Reader<'a> {
+        Reader {
+            env,
+            family: Family::default(),
+            partial: Vec::new(),
+            line_number: 0,
+            has_samples: false,
+            first_error: None,
         }
     }
-    match first_error {
-        Some(error) if !has_samples => Err(format!("not in the Prometheus text format: {error}")),
-        _ => Ok(()),
+
+    /// Reads the next piece of the text.
+    pub(crate) fn push(&mut self, mut text: &[u8]) -> Result<(), String> {
+        while !text.is_empty() {
+            let rest = text;
+            let length = text.skip_until(b'\n').expect("reading a slice cannot fail");
+            let piece = &rest[..length];
+            let line_end = piece.strip_suffix(b"\n");
+            if let Some(line) = line_end.filter(|_| self.partial.is_empty()) {
+                self.read_line(line)?;
+                continue;
+            }
+
+            // One more byte than the limit shows that the line is too long.
+            let room = LINE_BYTES_MAX + 1 - self.partial.len();
+            let piece = line_end.unwrap_or(piece);
+            (self.partial).extend_from_slice(&piece[..piece.len().min(room)]);
+            if line_end.is_some() {
+                self.read_partial()?;
+            }
+        }
+        Ok(())
+    }
+
+    /// Reads the last line, which need not end with a line break.
+    pub(crate) fn finish(mut self) -> Result<(), String> {
+        self.read_partial()?;
+        match self.first_error {
+            Some(error) if !self.has_samples => {
+                Err(format!("not in the Prometheus text format: {error}"))
+            }
+            _ => Ok(()),
+        }
+    }
+
+    fn read_partial(&mut self) -> Result<(), String> {
+        let line = std::mem::take(&mut self.partial);
+        self.read_line(&line)
+    }
+
+    fn read_line(&mut self, line: &[u8]) -> Result<(), String> {
+        self.line_number += 1;
+        let Some(line) = self.family.sample_line(line) else {
+            return Ok(());
+        };
+        if let Some((series_text, value)) = split_line(line)
+            && self.env.buffer().record_known_line(series_text, value)
+        {
+            self.has_samples = true;
+            return Ok(());
+        }
+
+        match parse_line(line) {
+            Ok((series_text, sample)) => {
+                self.has_samples = true;
+                (self.env).push_line(series_text, self.family.describe(sample))
+            }
+            Err(error) => {
+                let error = format!("line {}: {error}", self.line_number);
+                self.env.warn(&error);
+                self.first_error.get_or_insert(error);
+                Ok(())
+            }
+        }
     }
 }
 
@@ -40,13 +114,10 @@ pub(crate) fn push_all(env: &Env, text: &[u8]) -> Result<(), String> {
 /// Reasons never quote the text. Every viewer can read them, and the text may not be metrics.
 pub(crate) fn samples(text: &[u8]) -> impl Iterator<Item = (usize, Result<Sample, String>)> {
     let mut family = Family::default();
-    let lines = text.split(|byte| *byte == b'\n').map(<[u8]>::trim_ascii);
+    let lines = text.split(|byte| *byte == b'\n');
     lines.zip(1..).filter_map(move |(line, number)| {
-        if let Some(comment) = line.strip_prefix(b"#") {
-            family.read_comment(&String::from_utf8_lossy(comment));
-            return None;
-        }
-        (!line.is_empty()).then(|| (number, parse_line(line).map(|s| family.describe(s))))
+        let parsed = parse_line(family.sample_line(line)?);
+        Some((number, parsed.map(|(_, sample)| family.describe(sample))))
     })
 }
 
@@ -60,6 +131,20 @@ struct Family {
 }
 
 impl Family {
+    /// Reads a comment, or returns a line that should be a sample.
+    fn sample_line<'a>(&mut self, line: &'a [u8]) -> Option<&'a [u8]> {
+        let trimmed = line.trim_ascii();
+        if let Some(comment) = trimmed.strip_prefix(b"#") {
+            self.read_comment(&String::from_utf8_lossy(comment));
+            return None;
+        }
+        // A line that was cut must stay too long.
+        if line.len() > LINE_BYTES_MAX {
+            return Some(line);
+        }
+        (!trimmed.is_empty()).then_some(trimmed)
+    }
+
     fn read_comment(&mut self, comment: &str) {
         let words = comment.trim_start().split_once([' ', '\t']);
         let Some((keyword @ ("HELP" | "TYPE" | "UNIT"), rest)) = words else {
@@ -121,7 +206,23 @@ fn base_unit(word: &str) -> Unit {
     }
 }
 
-fn parse_line(line: &[u8]) -> Result<Sample, String> {
+/// Returns the name and labels as they were written, and the value, without checking the former.
+///
+/// It is only right if [`parse_line`] has returned the same text for another line.
+fn split_line(line: &[u8]) -> Option<(&[u8], f64)> {
+    if line.len() > LINE_BYTES_MAX {
+        return None;
+    }
+    let end = match line.iter().rposition(|byte| *byte == b'}') {
+        Some(brace) => brace + 1,
+        None => line.iter().position(|byte| matches!(byte, b' ' | b'\t'))?,
+    };
+    let (series_text, rest) = line.split_at(end);
+    Some((series_text, parse_value(str::from_utf8(rest).ok()?).ok()?))
+}
+
+/// Returns the name and labels as they were written, and the sample.
+fn parse_line(line: &[u8]) -> Result<(&[u8], Sample), String> {
     if line.len() > LINE_BYTES_MAX {
         return Err(format!("it is longer than {LINE_BYTES_MAX} bytes"));
     }
@@ -137,8 +238,14 @@ fn parse_line(line: &[u8]) -> Result<Sample, String> {
         return Err("expected a space and a value after the name".into());
     }
 
+    let sample = Sample::gauge(name, Unit::None, parse_value(rest)?).labels(labels);
+    Ok((&line[..line.len() - rest.len()], sample))
+}
+
+/// Parses the text after the labels.
+fn parse_value(text: &str) -> Result<f64, &'static str> {
     // A timestamp and an exemplar may follow. Samples get the time of the poll.
-    let mut words = rest.split_whitespace().take_while(|word| *word != "#");
+    let mut words = text.split_whitespace().take_while(|word| *word != "#");
     let value = words.next().ok_or("the value is missing")?;
     let value = (value.parse()).map_err(|_| "the value is not a number")?;
     if words
@@ -146,9 +253,9 @@ fn parse_line(line: &[u8]) -> Result<Sample, String> {
         .is_some_and(|time| time.parse::<f64>().is_err())
         || words.next().is_some()
     {
-        return Err("unexpected text after the value".into());
+        return Err("unexpected text after the value");
     }
-    Ok(Sample::gauge(name, Unit::None, value).labels(labels))
+    Ok(value)
 }
 
 /// Consumes the labels and the closing brace. A quoted text without a value is the metric name.
@@ -231,6 +338,7 @@ fn unescape(text: &str) -> Cow<'_, str> {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use serde_json::json;
 
     fn describe(text: &str) -> String {
         match samples(text.as_bytes()).last().expect("a line").1 {
@@ -308,7 +416,48 @@ mod tests {
         assert!(samples(b"a{b=\"\xff\"} 1").all(|(_, sample)| sample.is_err()));
     }
 
+    /// Polls `text` twice in pieces of `size` bytes, and returns what each poll gave.
+    fn poll_twice(text: &str, size: usize) -> [String; 2] {
+        let definition = json!({"kind": "exec", "target": "x", "drop": ["b"], "series_max": 3});
+        let (_, env) = crate::trial::testing::source(definition);
+        let bus = peermon_runtime::Bus::default();
+        [(); 2].map(|()| {
+            let mut reader = Reader::new(&env);
+            let mut pieces = text.as_bytes().chunks(size);
+            let result = pieces.try_for_each(|piece| reader.push(piece));
+            let result = result.and_then(|()| reader.finish());
+
+            let mut buffer = env.buffer();
+            buffer.publish(&bus, None);
+            let points = bus.latest(|series| !series.key.metric.ends_with("up"));
+            let samples = points
+                .iter()
+                .map(|p| format!("{} {}", p.series.key, p.value));
+            let samples = Vec::from_iter(samples);
+            format!("{result:?} {samples:?} {:?}", buffer.take_warnings())
+        })
+    }
+
+    #[test]
+    fn a_cut_line_gives_no_sample() {
+        let text = format!("a 1{}2\nc 3", " ".repeat(LINE_BYTES_MAX));
+        let [first, _] = poll_twice(&text, 1000);
+        assert!(
+            first.contains(r#"["c{job=\"x\"} 3"] ["line 1: it is longer"#),
+            "{first}"
+        );
+    }
+
     proptest::proptest! {
+        #[test]
+        fn neither_pieces_nor_known_lines_change_the_result(
+            text in r#"((a|b|c|d|é)(| |\{\}|\{k="[1} ]"\}| \{k="1"\})( 1| 2 7|3| x| 4 # \{k="1"\} 5|)\n){0,8}"#,
+            size in 1_usize..20,
+        ) {
+            let [whole, _] = poll_twice(&text, usize::MAX);
+            proptest::prop_assert_eq!(poll_twice(&text, size), [whole.clone(), whole]);
+        }
+
         #[test]
         fn any_text_is_handled(text in "([a1é{}=\",\\\\ \n#]|# TYPE |# HELP ){0,40}") {
             samples(text.as_bytes()).for_each(drop);

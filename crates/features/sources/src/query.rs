@@ -231,7 +231,7 @@ fn targets(runner: &Runner, node: &str, only: Option<&str>) -> Vec<TargetView> {
                 facts: target.facts.clone(),
                 ..TargetView::default()
             };
-            views.insert(name, (view, BTreeMap::<&String, TargetPort>::new()));
+            views.insert(name, (view, BTreeMap::<&str, TargetPort>::new()));
         }
     }
     if views.is_empty() {
@@ -256,7 +256,7 @@ fn targets(runner: &Runner, node: &str, only: Option<&str>) -> Vec<TargetView> {
         }
     }
 
-    let finish = |(mut view, ports): (TargetView, BTreeMap<_, _>)| {
+    let finish = |(mut view, ports): (TargetView, BTreeMap<&str, _>)| {
         view.ports = ports.into_values().collect();
         view.ports
             .sort_by_cached_key(|port| natural_key(&port.port));
@@ -266,8 +266,12 @@ fn targets(runner: &Runner, node: &str, only: Option<&str>) -> Vec<TargetView> {
 }
 
 fn update_port(port: &mut TargetPort, key: &SeriesKey, entry: &Entry) {
-    port.port.clone_from(&key.labels["port"]);
-    port.alias = key.labels.get("alias").cloned().or(port.alias.take());
+    port.port = key.label("port").into();
+    port.alias = key
+        .labels
+        .get("alias")
+        .map(String::from)
+        .or(port.alias.take());
 
     let add = |sum: Option<f64>| Some(sum.unwrap_or_default() + entry.rate()?);
     match &*key.metric {

@@ -19,9 +19,11 @@ const DEFAULT_INTERVAL: Duration = Duration::from_secs(30);
 const DEFAULT_TIMEOUT: Duration = Duration::from_secs(10);
 const DEFAULT_TTL: Duration = Duration::from_mins(5);
 const DEFAULT_SERIES_MAX: u32 = 10_000;
+/// One exporter often describes a whole cluster.
+const DEFAULT_SCRAPE_SERIES_MAX: u32 = 100_000;
 const DEFAULT_RATE_MAX: u32 = 100_000;
-/// Half of what a node can hold.
-const SERIES_MAX: u32 = 100_000;
+/// What a node can hold beside the series that users push.
+const SERIES_MAX: u32 = 150_000;
 /// The labels of a definition are copied to each of its series.
 const LABELS_MAX: usize = 8;
 const LABEL_BYTES_MAX: usize = 128;
@@ -93,7 +95,10 @@ impl Spec {
             Mode::Listen { .. } => DEFAULT_TTL,
             Mode::Poll | Mode::PollEachNode => Duration::ZERO,
         };
-        let series_max = definition.series_max.unwrap_or(DEFAULT_SERIES_MAX);
+        let series_max = definition.series_max.unwrap_or(match &*definition.kind {
+            "prometheus" => DEFAULT_SCRAPE_SERIES_MAX,
+            _ => DEFAULT_SERIES_MAX,
+        });
         if !(1..=SERIES_MAX).contains(&series_max) {
             return Err(format!("series_max must be from 1 to {SERIES_MAX}"));
         }

@@ -60,10 +60,10 @@ impl Env {
     pub(crate) fn report(&self, result: Result<(), String>) -> SourceTest {
         let mut buffer = self.buffer();
         let series = buffer.series.take_all();
-        let samples = series.into_iter().map(|(key, entry)| TestSample {
-            target: key.target,
-            metric: key.metric,
-            labels: key.labels,
+        let samples = series.into_iter().map(|entry| TestSample {
+            target: entry.key().target.clone(),
+            metric: entry.key().metric.clone(),
+            labels: entry.key().labels.to_map(),
             value: entry.value(),
             unit: entry.unit,
             kind: entry.kind(),
@@ -124,7 +124,7 @@ pub(crate) mod testing {
             let mut key = peermon_model::SeriesKey {
                 target: sample.target.clone(),
                 metric: sample.metric.clone(),
-                labels: sample.labels.clone(),
+                labels: (&sample.labels).into(),
             };
             key.labels.remove("job");
             format!("{} {key} {}", key.target, sample.value)

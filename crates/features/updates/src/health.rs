@@ -68,13 +68,15 @@ async fn monitor(updater: Arc<Updater>) {
     }
 }
 
+/// Problems that any user can cause by pushing series, which must not undo an update.
+const CAUSED_BY_USERS: [&str; 3] = ["metrics", "series", "history.series"];
+
 async fn check(cx: &Context, baseline: &Baseline) -> Result<(), String> {
     if cx.host.samples().is_none() {
         return Err("it collects no metrics".into());
     }
-    // Any user can push names that collide on `/metrics`, which must not undo an update.
     let problems = cx.problems().into_iter();
-    let mut problems = problems.filter(|(name, _)| name != "metrics");
+    let mut problems = problems.filter(|(name, _)| !CAUSED_BY_USERS.contains(&name.as_str()));
     if let Some((name, problem)) = problems.find(|(name, _)| !baseline.problems.contains(name)) {
         return Err(format!("{name}: {problem}"));
     }

@@ -102,7 +102,7 @@ pub(crate) fn series_key(sample: &WatchSample) -> SeriesKey {
     SeriesKey {
         target: sample.node.clone(),
         metric: sample.metric.clone(),
-        labels: sample.labels.clone(),
+        labels: (&sample.labels).into(),
     }
 }
 

@@ -14,7 +14,7 @@ use peermon_api::{Caller, Dispatch, Error, Local, Role};
 use serde::Serialize;
 use std::convert::Infallible;
 use std::sync::Arc;
-use tokio::sync::watch;
+use tokio::sync::{OwnedSemaphorePermit, Semaphore, watch};
 use tokio::time::timeout;
 
 /// State shared by all requests.
@@ -23,6 +23,8 @@ pub(crate) struct App {
     pub(crate) endpoints: Arc<dyn Dispatch>,
     pub(crate) access: Access,
     pub(crate) quotas: Quotas,
+    /// See [`limits::SCRAPES_MAX`].
+    pub(crate) scrapes: Arc<Semaphore>,
     pub(crate) counters: Arc<Counters>,
     pub(crate) timeouts: limits::Timeouts,
     pub(crate) stopping: watch::Sender<bool>,
@@ -43,6 +45,12 @@ pub(crate) struct Scope {
     pub(crate) caller: Caller,
     pub(crate) credential: Credential,
     pub(crate) quota: Arc<Quota>,
+}
+
+/// Permission to build a response to `/metrics`. It ends when the last clone is dropped.
+#[derive(Clone)]
+pub(crate) struct ScrapePermit {
+    _permits: Arc<[OwnedSemaphorePermit; 2]>,
 }
 
 impl Scope {
@@ -72,6 +80,22 @@ impl Scope {
         receiver.await.map_err(|_| {
             let message = "internal error; see the daemon's log";
             ApiError::new(StatusCode::INTERNAL_SERVER_ERROR, "internal", message)
+        })
+    }
+
+    /// Waits for the client's turn to build a response to `/metrics`.
+    pub(crate) async fn admit_scrape(&self) -> Result<ScrapePermit, Error> {
+        // The client's own permit comes first, so that it has only one place in the shared queue.
+        let acquire = async {
+            let own = self.quota.scrape.clone().acquire_owned().await.ok()?;
+            let shared = self.app.scrapes.clone().acquire_owned().await.ok()?;
+            Some(ScrapePermit {
+                _permits: Arc::new([own, shared]),
+            })
+        };
+        let permit = timeout(self.app.timeouts.call, acquire).await;
+        permit.ok().flatten().ok_or_else(|| {
+            Error::Unavailable("earlier scrapes have not finished; scrape less often".into())
         })
     }
 

@@ -29,6 +29,8 @@ pub(crate) struct Quota {
     pub(crate) table_streams: Arc<Semaphore>,
     /// Work on worker threads.
     pub(crate) calls: Arc<Semaphore>,
+    /// The response to `/metrics` that is being built.
+    pub(crate) scrape: Arc<Semaphore>,
     /// Request bodies being received.
     pub(crate) uploads: Semaphore,
 }
@@ -60,6 +62,7 @@ impl Quotas {
             streams_max,
             table_streams: Arc::new(Semaphore::new(limits::SUBSCRIBERS_MAX)),
             calls: Arc::new(Semaphore::new(limits::CALLS_MAX)),
+            scrape: Arc::new(Semaphore::new(1)),
             uploads: Semaphore::new(limits::UPLOADS_MAX),
         });
         quotas.retain(|_, quota| quota.strong_count() > 0);

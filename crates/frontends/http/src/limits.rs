@@ -82,6 +82,9 @@ pub const GZIP_LEVEL: u32 = 1;
 /// Worker threads that one client may occupy with `/metrics`, compression and the like. Its further
 /// requests wait.
 pub const CALLS_MAX: usize = 4;
+/// Responses to `/metrics` that are built at once, each for a different client. One takes several
+/// megabytes on a node with many series. Further requests wait.
+pub const SCRAPES_MAX: usize = 2;
 
 /// Server timeouts, adjustable so that tests can shorten them.
 #[derive(Clone, Copy, Debug)]

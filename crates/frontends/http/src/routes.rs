@@ -5,11 +5,11 @@ use crate::app::{Scope, json_response, to_json};
 use crate::error::{ApiError, ErrorBody};
 use crate::metrics::{self, Format};
 use crate::{assets, endpoints, limits, login, openapi, origin};
-use axum::Router;
 use axum::body::Body;
 use axum::http::{HeaderMap, HeaderValue, Method, StatusCode, Uri, header};
 use axum::response::{IntoResponse, Response};
 use axum::routing::get;
+use axum::{Extension, Router};
 use peermon_api::signing::Challenge;
 use peermon_api::{
     BestResponse, ClaimView, DeviceStats, EndpointInfo, Error, Event, HealthResponse, LiveUpdate,
@@ -198,8 +198,11 @@ async fn login_style() -> Response {
 )]
 async fn metrics_node(scope: Scope, headers: HeaderMap) -> ApiResult {
     let format = Format::negotiate(accept(&headers));
-    let text = scope.call(move |s| metrics::node(s, format)).await?;
-    Ok(([(header::CONTENT_TYPE, format.content_type())], text).into_response())
+    let permit = scope.admit_scrape().await?;
+    let (text, permit) = (scope.call(move |s| (metrics::node(s, format), permit))).await?;
+    // The response holds the permit until it is compressed and counts as unread.
+    let content_type = [(header::CONTENT_TYPE, format.content_type())];
+    Ok((content_type, Extension(permit), text).into_response())
 }
 
 /// Exports every node's state and vitals for Prometheus.

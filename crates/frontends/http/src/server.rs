@@ -118,6 +118,7 @@ impl Server {
             endpoints: backend.endpoints,
             access: Access::new(config.token, backend.tokens, config.admin_group),
             quotas: Quotas::default(),
+            scrapes: Arc::new(tokio::sync::Semaphore::new(crate::limits::SCRAPES_MAX)),
             counters: Arc::default(),
             timeouts: config.timeouts,
             stopping: watch::Sender::new(false),

@@ -61,7 +61,7 @@ pub(crate) struct Args {
     /// Time between samples, such as 1s or 500ms; use the same value on all nodes
     #[arg(long, value_name = "DURATION")]
     period: Option<String>,
-    /// CPU limit, such as 1% of one core, or off; above it, low-priority collectors slow down
+    /// CPU limit for optional collectors, such as 1% of one core per 32 CPUs, or off
     #[arg(long, value_name = "PERCENT|off")]
     cpu_budget: Option<String>,
     /// Use real-time priority and locked memory if permitted

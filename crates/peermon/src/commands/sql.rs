@@ -1,7 +1,7 @@
 use crate::Failure;
 use crate::duration::parse_seconds;
 use crate::output::{Output, sanitise};
-use crate::stored::{ScopeArgs, print_csv, warn_unanswered};
+use crate::stored::{ScopeArgs, print_csv, require_answers, warn_unanswered};
 use owo_colors::Style;
 use peermon_api::ConnectionExt;
 use peermon_client::Client;
@@ -15,7 +15,7 @@ use unicode_width::UnicodeWidthStr;
 #[derive(clap::Args, Debug)]
 #[command(after_help = "\
 Tables (times in Unix seconds; labels, facts, vitals and data in JSON):
-  samples(time, node, metric, labels, value)
+  samples(time, node, metric, labels, value, count)
   nodes(name, id, zone, state, facts, vitals)
   events(time, node, kind, message, data)
 
@@ -46,6 +46,9 @@ pub(crate) fn run(args: &Args, client: &Client, output: &mut Output<'_>) -> Resu
         timeout: args.timeout,
         source: args.scope.source,
     })?;
+    if response.rows.is_empty() {
+        require_answers(&response.unanswered, output)?;
+    }
 
     if args.json {
         print_json(&response, output)?;

@@ -2,7 +2,7 @@ use crate::Failure;
 use crate::cli::NodeArg;
 use crate::output::{Cell, Column, Output, Table, age, bytes, rate, seconds};
 use owo_colors::Style;
-use peermon_api::{Api, Status};
+use peermon_api::{Api, RetentionView, Status};
 
 /// Show a daemon's status, resource usage and peers
 #[derive(clap::Args, Debug)]
@@ -36,6 +36,10 @@ pub(crate) fn run(args: &Args, service: &dyn Api, output: &mut Output<'_>) -> Re
     print_summary(&status, output)?;
     for (component, problem) in &status.problems {
         output.entry("problem", &format!("{component}: {problem}"))?;
+    }
+    for (collector, count) in &status.omitted {
+        let text = format!("{collector}: {count} beyond the limit, not reported individually");
+        output.entry("omitted", &text)?;
     }
     print_links(&status, output)?;
     print_collectors(&status, args.all, output)?;
@@ -143,6 +147,10 @@ fn print_summary(status: &Status, output: &mut Output<'_>) -> Result<(), Failure
         "clock",
         &format!("{clock}, offset {}", seconds(status.clock_error_seconds)),
     )?;
+    if !status.retention.is_empty() {
+        let tiers: Vec<_> = status.retention.iter().map(describe_tier).collect();
+        output.entry("history", &tiers.join(", "))?;
+    }
     if !status.seeds_waiting.is_empty() {
         output.entry(
             "waiting for",
@@ -153,6 +161,16 @@ fn print_summary(status: &Status, output: &mut Output<'_>) -> Result<(), Failure
         )?;
     }
     Ok(())
+}
+
+fn describe_tier(view: &RetentionView) -> String {
+    let achieved = seconds(view.achieved_seconds);
+    let configured = seconds(view.configured_seconds);
+    if view.achieved_seconds < view.configured_seconds {
+        format!("{} {achieved} of {configured}", view.tier)
+    } else {
+        format!("{} {configured}", view.tier)
+    }
 }
 
 fn print_links(status: &Status, output: &mut Output<'_>) -> Result<(), Failure> {

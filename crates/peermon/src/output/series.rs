@@ -7,7 +7,7 @@ pub(crate) fn series_name(metric: &str, labels: &Labels) -> String {
     let key = SeriesKey {
         target: String::new(),
         metric: names::short_name(metric).into(),
-        labels: labels.clone(),
+        labels: labels.into(),
     };
     key.to_string()
 }

@@ -9,19 +9,15 @@
 use crate::lab::{BINARY, Lab, eventually};
 use anyhow::{Context, Result, ensure};
 use futures_util::future::{FutureExt, LocalBoxFuture, join_all};
-use peermon_testbed::{report, skip};
+use peermon_testbed::{MemoryCgroup, report, skip};
 use peermon_transport::testing::{HostilePeer, Session, error_frame, item_frame, provoke_dial};
-use std::fs;
 use std::io;
 use std::net::SocketAddr;
-use std::path::{Path, PathBuf};
 use std::time::Duration;
 use tokio::io::AsyncWriteExt;
 use tokio::net::{TcpSocket, TcpStream};
 use tokio::time::{sleep, timeout};
 
-/// `MemoryMax=` in the packaged unit.
-const MEMORY_MAX: usize = 256 << 20;
 /// One round of an attack holds what it has taken for this long.
 const ROUND: Duration = Duration::from_secs(10);
 /// The attacks must have run into each of these limits before the alert fires.
@@ -35,7 +31,7 @@ const COUNTERS: [&str; 4] = [
 #[test]
 #[ignore = "slow; needs root for a memory cgroup"]
 fn daemon_delivers_an_alert_within_its_memory_limit() -> Result<()> {
-    let cgroup = match Cgroup::create() {
+    let cgroup = match MemoryCgroup::create() {
         Ok(cgroup) => cgroup,
         Err(error) => {
             skip(format!("cannot create a memory cgroup: {error:#}"));
@@ -43,7 +39,7 @@ fn daemon_delivers_an_alert_within_its_memory_limit() -> Result<()> {
         }
     };
     let binary = std::env::var("ATTACK_PEERMON").unwrap_or_else(|_| BINARY.into());
-    let processes = cgroup.path.join("cgroup.procs");
+    let processes = cgroup.processes_file();
     let mut lab = Lab::start(0)?;
     lab.add_wrapped(
         &format!("shift; echo $$ >{processes:?} && exec {binary:?} \"$@\""),
@@ -297,55 +293,4 @@ fn varint(mut number: usize) -> Vec<u8> {
     }
     bytes.push(number as u8);
     bytes
-}
-
-/// A memory cgroup without swap, which is removed on drop.
-struct Cgroup {
-    path: PathBuf,
-    peak_file: &'static str,
-}
-
-impl Cgroup {
-    fn create() -> Result<Cgroup> {
-        let name = format!("peermon-test-{}", std::process::id());
-        let memberships = fs::read_to_string("/proc/self/cgroup")?;
-        let version_1 = memberships
-            .lines()
-            .find_map(|line| line.split_once(":memory:/"));
-        let limit = MEMORY_MAX.to_string();
-
-        if let Some((_, own)) = version_1 {
-            let path = Path::new("/sys/fs/cgroup/memory").join(own).join(name);
-            let cgroup = Cgroup::at(path, "memory.max_usage_in_bytes")?;
-            fs::write(cgroup.path.join("memory.limit_in_bytes"), limit)?;
-            fs::write(cgroup.path.join("memory.swappiness"), "0")?;
-            return Ok(cgroup);
-        }
-        // In version 2, a cgroup that has processes cannot limit its children, except at the root.
-        let cgroup = Cgroup::at(Path::new("/sys/fs/cgroup").join(name), "memory.peak")?;
-        fs::write(cgroup.path.join("memory.max"), limit)?;
-        // This file is missing if the kernel has no swap.
-        fs::write(cgroup.path.join("memory.swap.max"), "0").ok();
-        Ok(cgroup)
-    }
-
-    fn at(path: PathBuf, peak_file: &'static str) -> Result<Cgroup> {
-        fs::create_dir(&path)?;
-        let cgroup = Cgroup { path, peak_file };
-        cgroup.peak()?;
-        Ok(cgroup)
-    }
-
-    /// Returns the highest usage so far, in bytes.
-    fn peak(&self) -> Result<u64> {
-        Ok(fs::read_to_string(self.path.join(self.peak_file))?
-            .trim()
-            .parse()?)
-    }
-}
-
-impl Drop for Cgroup {
-    fn drop(&mut self) {
-        fs::remove_dir(&self.path).ok();
-    }
 }

@@ -217,7 +217,7 @@ fn entry(target: String, metric: String, labels: Labels, value: f64) -> (Labels,
     let key = SeriesKey {
         target,
         metric,
-        labels,
+        labels: labels.into(),
     };
     (key.all_labels(), text(value))
 }

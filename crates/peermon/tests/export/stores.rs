@@ -275,11 +275,7 @@ fn page() -> LogPage {
         key: SeriesKey {
             target: "old".into(),
             metric: "app.queue_size".into(),
-            labels: [
-                ("shard".into(), shard.into()),
-                ("note".into(), AWKWARD.into()),
-            ]
-            .into(),
+            labels: [("shard", shard), ("note", AWKWARD)].into(),
         },
         unit: Unit::Bytes,
         kind: Kind::Counter,

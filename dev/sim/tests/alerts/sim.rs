@@ -4,7 +4,7 @@ use peermon_alert::{
     Alerter, Moment, Notification, Output, Policy, Report, SavedState, SyncLog, SyncReply,
 };
 use peermon_model::{
-    Extension, Instant, Kind, Labels, NodeId, Point, Series, SeriesId, SeriesKey, Snapshot,
+    Extension, Instant, Kind, LabelSet, NodeId, Point, Series, SeriesId, SeriesKey, Snapshot,
     Timestamp, Unit,
 };
 use peermon_sim::World;
@@ -319,7 +319,7 @@ impl Sim {
                 let key = SeriesKey {
                     target: moment.name.into(),
                     metric: "fault".into(),
-                    labels: Labels::new(),
+                    labels: LabelSet::new(),
                 };
                 let series = Arc::new(Series {
                     id: SeriesId(0),

@@ -3,7 +3,7 @@
 use peermon_api::archive::RawSeries;
 use peermon_model::escaping::Collision;
 use peermon_model::names::{JOB, PUSHED_BY};
-use peermon_model::{Escaping, SeriesKey, labels_bytes};
+use peermon_model::{Escaping, SeriesKey};
 use std::borrow::Cow;
 use std::collections::{BTreeSet, HashMap};
 use std::time::{Duration, Instant};
@@ -63,20 +63,21 @@ fn is_built_in(key: &SeriesKey) -> bool {
 }
 
 fn without_values(key: &SeriesKey) -> SeriesKey {
-    let mut names = key.clone();
-    for (name, value) in &mut names.labels {
-        if name != JOB && name != PUSHED_BY {
-            *value = String::new();
-        }
+    let labels = key.labels.iter().map(|(name, value)| match name {
+        JOB | PUSHED_BY => (name, value),
+        _ => (name, ""),
+    });
+    SeriesKey {
+        labels: labels.collect(),
+        ..key.clone()
     }
-    names
 }
 
 fn memory_bytes(key: &SeriesKey) -> usize {
     size_of::<(SeriesKey, Instant)>()
         + key.target.len()
         + key.metric.len()
-        + labels_bytes(&key.labels)
+        + key.labels.memory_bytes()
 }
 
 #[cfg(test)]

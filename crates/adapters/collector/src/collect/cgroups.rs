@@ -1,11 +1,12 @@
 //! Resource usage and limits of the top two levels of cgroups (slices, services and containers).
 
 use super::{Collector, Round, Setup};
+use crate::cap::{Condition, DeviceCap};
 use crate::container::NO_LIMIT;
 use crate::error::{CollectError, FirstError};
 use crate::file::read_bounded;
 use crate::limits::{CGROUP_ENTRIES_MAX, CGROUPS_MAX, FILE_BYTES_MAX};
-use crate::metrics::{metrics, push, push_labelled, push_labelled_opt};
+use crate::metrics::{metrics, push_labelled, push_labelled_opt};
 use crate::rate::{RateTracker, per_second};
 use crate::root::Root;
 use crate::sysfs::read_u64;
@@ -18,8 +19,6 @@ use std::fs;
 use std::path::{Path, PathBuf};
 
 metrics! {
-    NOT_SHOWN = &Metric::gauge("peermon_cgroups_not_shown", Count,
-        "Number of cgroups in the top two levels omitted because of the reporting limit.");
     CPU = &Metric::counter("peermon_cgroup_cpu_seconds_total", Seconds,
         "CPU time used by the cgroup.")
         .with_labels(&["cgroup"]);
@@ -52,48 +51,78 @@ metrics! {
 struct Cgroups {
     root: Root,
     previous: BTreeMap<LabelValues, RateTracker<u64>>,
+    /// The OOM kills of each cgroup that has any, while there are too many cgroups to report all.
+    kills: BTreeMap<LabelValues, u64>,
+    cap: DeviceCap,
+    /// Number of cgroups beyond [`CGROUP_ENTRIES_MAX`].
+    unexamined: usize,
 }
 
 pub(super) fn make(setup: &Setup) -> Box<dyn Collector> {
     Box::new(Cgroups {
         root: setup.root.clone(),
         previous: BTreeMap::new(),
+        kills: BTreeMap::new(),
+        cap: DeviceCap::new(CGROUPS_MAX),
+        unexamined: 0,
     })
 }
 
 impl Collector for Cgroups {
     fn collect(&mut self, round: &Round, out: &mut Vec<Sample>) -> Result<(), CollectError> {
-        let (root, previous) = (&self.root, &mut self.previous);
-        let hierarchy = Hierarchy::detect(root);
-        let mut groups = hierarchy.groups();
-        if !groups.is_empty() {
-            push(
-                out,
-                NOT_SHOWN,
-                groups.len().saturating_sub(CGROUPS_MAX) as u64,
-            );
-        }
-
-        if groups.len() > CGROUPS_MAX {
-            groups.sort_by_cached_key(|group| {
-                (
-                    Reverse(hierarchy.memory_used(group)),
-                    group.path.components().count(),
-                )
-            });
-            groups.truncate(CGROUPS_MAX);
-        }
-        previous.retain(|labels, _| groups.iter().any(|g| g.labels == *labels));
+        let hierarchy = Hierarchy::detect(&self.root);
+        let groups = self.select_groups(&hierarchy, round.now);
+        self.previous
+            .retain(|labels, _| groups.iter().any(|g| g.labels == *labels));
 
         let mut errors = FirstError::default();
         for group in groups {
             let usage = errors.check(hierarchy.read(&group, out));
             if let Some(nanoseconds) = usage.and_then(|usage| usage.nanoseconds) {
-                let previous = previous.entry(group.labels.clone()).or_default();
+                let previous = self.previous.entry(group.labels.clone()).or_default();
                 push_cpu_usage(previous, &group, nanoseconds, round.now, out);
             }
         }
         errors.finish()
+    }
+
+    fn omitted(&self) -> usize {
+        self.cap.omitted() + self.unexamined
+    }
+}
+
+impl Cgroups {
+    /// Returns the largest cgroups, and those in which a process was recently killed.
+    fn select_groups(&mut self, hierarchy: &Hierarchy, now: Instant) -> Vec<Group> {
+        let (mut groups, unexamined) = hierarchy.groups();
+        self.unexamined = unexamined;
+
+        let old_kills = std::mem::take(&mut self.kills);
+        if groups.len() > CGROUPS_MAX {
+            groups.sort_by_cached_key(|group| {
+                // Groups of similar size would otherwise keep replacing each other.
+                let is_reported = self.previous.contains_key(&group.labels);
+                let weight = if is_reported { 2 } else { 1 };
+                let bytes = hierarchy.memory_used(group).unwrap_or(0);
+                (
+                    Reverse(bytes.saturating_mul(weight)),
+                    group.path.components().count(),
+                )
+            });
+            let kills = |group: &Group| Some((group.labels.clone(), hierarchy.kills(group)?));
+            self.kills = groups.iter().filter_map(kills).collect();
+        }
+
+        let conditions = groups.iter().map(|group| {
+            if self.kills.get(&group.labels) > old_kills.get(&group.labels) {
+                (&group.labels, Condition::Faulty)
+            } else {
+                (&group.labels, Condition::Healthy)
+            }
+        });
+        let mut selected = self.cap.select(now, conditions).into_iter();
+        groups.retain(|_| selected.next() == Some(true));
+        groups
     }
 }
 
@@ -146,8 +175,9 @@ impl Hierarchy {
         }
     }
 
-    /// Returns the top-level cgroups followed by their children, each level sorted by path.
-    fn groups(&self) -> Vec<Group> {
+    /// Returns the top-level cgroups followed by their children, each level sorted by path, and the
+    /// number left out because a level has more than [`CGROUP_ENTRIES_MAX`].
+    fn groups(&self) -> (Vec<Group>, usize) {
         let roots = match self {
             Hierarchy::V2(base) => vec![base.clone()],
             Hierarchy::V1(base) => V1_CONTROLLERS
@@ -158,26 +188,37 @@ impl Hierarchy {
         let children = |paths: &BTreeSet<PathBuf>| {
             let mut found = BTreeSet::new();
             for (root, path) in roots.iter().flat_map(|r| paths.iter().map(move |p| (r, p))) {
-                let remaining = CGROUP_ENTRIES_MAX.saturating_sub(found.len());
-                found.extend(
-                    directories(&root.join(path))
-                        .take(remaining)
-                        .map(|name| path.join(name)),
-                );
+                found.extend(directories(&root.join(path)).map(|name| path.join(name)));
             }
             found
         };
 
         let first = children(&BTreeSet::from([PathBuf::new()]));
         let second = children(&first);
-        first
+        let total = first.len() + second.len();
+        let groups: Vec<_> = [first, second]
             .into_iter()
-            .chain(second)
+            .flat_map(|level| level.into_iter().take(CGROUP_ENTRIES_MAX))
             .map(|path| Group {
                 labels: [format!("/{}", path.display())].into(),
                 path,
             })
-            .collect()
+            .collect();
+        let left_out = total - groups.len();
+        (groups, left_out)
+    }
+
+    /// Returns the number of OOM kills, or `None` if there were none.
+    fn kills(&self, group: &Group) -> Option<u64> {
+        let file = match self {
+            Hierarchy::V2(base) => base.join(&group.path).join("memory.events"),
+            Hierarchy::V1(base) => base
+                .join("memory")
+                .join(&group.path)
+                .join("memory.oom_control"),
+        };
+        let [kills] = read_keyed(&file, ["oom_kill"]).ok()?;
+        kills.filter(|kills| *kills > 0)
     }
 
     fn memory_used(&self, group: &Group) -> Option<u64> {

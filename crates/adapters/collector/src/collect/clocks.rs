@@ -2,7 +2,7 @@
 
 use super::{Collector, Round, Setup};
 use crate::error::{CollectError, FirstError};
-use crate::limits::{CLOCKS_CPUS_MAX, CLOCKS_TIME_PER_ROUND};
+use crate::limits::CLOCKS_TIME_PER_ROUND;
 use crate::metrics::{metrics, push, push_labelled};
 use crate::root::Root;
 use crate::sysfs::{numbered_entries, read_u64};
@@ -69,9 +69,11 @@ pub(super) fn make(setup: &Setup) -> Box<dyn Collector> {
 impl Collector for Clocks {
     fn collect(&mut self, round: &Round, out: &mut Vec<Sample>) -> Result<(), CollectError> {
         let mut result = Ok(());
-        if self
-            .scan_started
-            .is_none_or(|at| round.now.since(at) >= round.interval)
+        // A scan that restarted before its end would never reach the last CPUs.
+        if self.next == self.cpus.len()
+            && self
+                .scan_started
+                .is_none_or(|at| round.now.since(at) >= round.interval)
         {
             self.scan_started = Some(round.now);
             self.start_scan();
@@ -90,11 +92,7 @@ impl Clocks {
     /// Lists the CPUs and restarts the scan.
     fn start_scan(&mut self) {
         let mut cores = BTreeSet::new();
-        let dirs = numbered_entries(
-            &self.root.path("sys/devices/system/cpu"),
-            "cpu",
-            CLOCKS_CPUS_MAX,
-        );
+        let dirs = numbered_entries(&self.root.path("sys/devices/system/cpu"), "cpu");
         let cpus = dirs.into_iter().filter_map(|(number, dir)| {
             let throttles = dir.join("thermal_throttle").exists();
             let id = |file: &str| read_u64(&dir.join("topology").join(file)).ok().flatten();

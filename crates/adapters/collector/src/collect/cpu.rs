@@ -122,7 +122,9 @@ impl Collector for Cpu {
                     totals = previous.and_then(|(_, old)| ratios(&old, &times));
                 }
                 Some(id) => {
-                    self.push_cpu(&lossy_str(id), times, out);
+                    if round.with_devices {
+                        self.push_cpu(&lossy_str(id), times, out);
+                    }
                     online += 1;
                 }
             }

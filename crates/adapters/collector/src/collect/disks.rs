@@ -1,15 +1,16 @@
 //! Block device throughput, latency and utilisation, from `/proc/diskstats`.
 
 use super::{Collector, Round, Setup};
+use crate::cap::{Condition, DeviceCap};
 use crate::error::{CollectError, FirstError};
 use crate::file::PolledFile;
-use crate::limits::DISKS_MAX;
-use crate::metrics::{metrics, push, push_labelled_opt, vital};
+use crate::limits::{DISK_SATURATED, DISKS_MAX};
+use crate::metrics::{metrics, push_labelled_opt, push_opt, vital};
 use crate::rate::{RateTracker, max_opt, per_second, time_ratio};
 use crate::root::Root;
 use crate::text::{Text, lossy_str, split_fields};
 use peermon_model::Unit::{Bytes, BytesPerSecond, Count, PerSecond, Ratio, Seconds};
-use peermon_model::{LabelValues, Metric, Sample};
+use peermon_model::{Instant, LabelValues, Metric, Sample};
 use std::collections::HashMap;
 use std::sync::Arc;
 
@@ -106,8 +107,9 @@ const VALUES: [(usize, &&Metric, f64); COLUMNS] = [
     (15, &FLUSHES, 1.0),
     (16, &FLUSH_SECONDS, 1e-3),
 ];
+const BUSY_COLUMN: usize = 9;
 /// Columns used to calculate rates, in the order of [`Counters`].
-const RATE_COLUMNS: [usize; 7] = [2, 6, 9, 0, 4, 3, 7];
+const RATE_COLUMNS: [usize; 7] = [2, 6, BUSY_COLUMN, 0, 4, 3, 7];
 /// Sectors read, sectors written, busy time, reads, writes, read time and write time. Times are in
 /// milliseconds.
 type Counters = [u64; RATE_COLUMNS.len()];
@@ -116,12 +118,16 @@ struct Disks {
     file: PolledFile,
     root: Root,
     devices: HashMap<Arc<str>, Device>,
+    cap: DeviceCap,
 }
 
 struct Device {
     name: Arc<str>,
     labels: LabelValues,
     kind: DeviceKind,
+    /// The busy time in milliseconds, as of the previous round.
+    busy_time: RateTracker<u64>,
+    /// The counters when the device's series were last refreshed.
     previous: RateTracker<Counters>,
 }
 
@@ -140,6 +146,7 @@ pub(super) fn make(setup: &Setup) -> Box<dyn Collector> {
         file: setup.polled_file("proc/diskstats"),
         root: setup.root.clone(),
         devices: HashMap::new(),
+        cap: DeviceCap::new(DISKS_MAX),
     })
 }
 
@@ -163,53 +170,90 @@ impl Collector for Disks {
                 kind: classify(&self.root, &id),
                 labels: [&id].into(),
                 name: id.into(),
+                busy_time: RateTracker::default(),
                 previous: RateTracker::default(),
             });
             listed.push((device, fields));
         }
         listed.sort_by_key(|(device, _)| device.kind);
 
-        // Devices beyond the limit have no series of their own, but count towards `disk.busy`.
-        let (mut busiest, mut omitted) = (None, Vec::new());
-        self.devices.clear();
-        for (index, (mut device, fields)) in listed.into_iter().enumerate() {
+        let mut readings = Vec::new();
+        for (device, fields) in &mut listed {
             if device.kind != DeviceKind::Ignored
                 && let Some((columns, count)) =
                     errors.check(parse_columns(&text, &device.name, fields))
+                && !is_unattached(&device.name, &columns)
             {
-                let out = if index < DISKS_MAX {
-                    &mut *out
-                } else {
-                    &mut omitted
-                };
-                let busy = device.push_samples(&columns[..count], round, out);
-                busiest = max_opt(busiest, busy.filter(|_| device.kind == DeviceKind::Disk));
-                omitted.clear();
+                readings.push(Reading {
+                    busy: device.busy(round.now, columns[BUSY_COLUMN]),
+                    device,
+                    columns,
+                    count,
+                });
             }
-            self.devices.insert(Arc::clone(&device.name), device);
         }
 
-        busiest.into_iter().for_each(|b| push(out, BUSIEST, b));
+        if round.with_devices {
+            let conditions = readings.iter().map(|r| (&r.device.labels, r.condition()));
+            let selected = self.cap.select(round.now, conditions);
+            for (reading, has_series) in readings.iter_mut().zip(selected) {
+                if has_series {
+                    let columns = &reading.columns[..reading.count];
+                    reading.device.push_samples(columns, round.now, out);
+                }
+            }
+        }
+        let disks = readings
+            .iter()
+            .filter(|r| r.device.kind == DeviceKind::Disk);
+        push_opt(out, BUSIEST, disks.map(|r| r.busy).fold(None, max_opt));
+
+        self.devices.clear();
+        for (device, _) in listed {
+            self.devices.insert(Arc::clone(&device.name), device);
+        }
         errors.finish()
+    }
+
+    fn omitted(&self) -> usize {
+        self.cap.omitted()
     }
 }
 
-impl Device {
-    /// Appends the counters and rates, and returns the fraction of time the device was busy.
-    fn push_samples(
-        &mut self,
-        columns: &[u64],
-        round: &Round,
-        out: &mut Vec<Sample>,
-    ) -> Option<f64> {
-        // The kernel creates these devices whether or not anything is attached.
-        if ["nbd", "sr"]
-            .iter()
-            .any(|prefix| is_numbered(&self.name, prefix))
-            && columns.iter().all(|value| *value == 0)
-        {
-            return None;
+/// One line of `/proc/diskstats`.
+struct Reading<'a> {
+    device: &'a mut Device,
+    columns: [u64; COLUMNS],
+    /// Number of columns that the kernel provides.
+    count: usize,
+    busy: Option<f64>,
+}
+
+impl Reading<'_> {
+    fn condition(&self) -> Condition {
+        if self.busy >= Some(DISK_SATURATED) {
+            Condition::Suspect
+        } else {
+            Condition::Healthy
         }
+    }
+}
+
+/// Returns whether the device is one that the kernel creates although nothing is attached.
+fn is_unattached(name: &str, columns: &[u64]) -> bool {
+    ["nbd", "sr"].iter().any(|prefix| is_numbered(name, prefix))
+        && columns.iter().all(|value| *value == 0)
+}
+
+impl Device {
+    /// Returns the fraction of time since the previous round that the device was busy.
+    fn busy(&mut self, now: Instant, milliseconds: u64) -> Option<f64> {
+        let (seconds, old) = self.busy_time.replace(now, milliseconds)?;
+        time_ratio(old as f64 / 1e3, milliseconds as f64 / 1e3, seconds)
+    }
+
+    /// Appends the counters and rates.
+    fn push_samples(&mut self, columns: &[u64], now: Instant, out: &mut Vec<Sample>) {
         for (column, metric, scale) in VALUES {
             push_labelled_opt(
                 out,
@@ -220,18 +264,13 @@ impl Device {
         }
 
         let new = RATE_COLUMNS.map(|column| columns[column]);
-        let (seconds, old) = self.previous.replace(round.now, new)?;
-        self.push_rates(&old, &new, seconds, out)
+        if let Some((seconds, old)) = self.previous.replace(now, new) {
+            self.push_rates(&old, &new, seconds, out);
+        }
     }
 
-    /// Appends the rates over `seconds` and returns the fraction of that time the device was busy.
-    fn push_rates(
-        &self,
-        old: &Counters,
-        new: &Counters,
-        seconds: f64,
-        out: &mut Vec<Sample>,
-    ) -> Option<f64> {
+    /// Appends the rates over `seconds`.
+    fn push_rates(&self, old: &Counters, new: &Counters, seconds: f64, out: &mut Vec<Sample>) {
         let rate = |i: usize| per_second(old[i], new[i], seconds);
         let busy = time_ratio(old[2] as f64 / 1e3, new[2] as f64 / 1e3, seconds);
         push_labelled_opt(
@@ -250,7 +289,6 @@ impl Device {
         push_labelled_opt(out, READS_RATE, &self.labels, rate(3));
         push_labelled_opt(out, WRITES_RATE, &self.labels, rate(4));
         push_labelled_opt(out, LATENCY, &self.labels, latency(old, new));
-        busy
     }
 }
 

@@ -2,6 +2,7 @@
 
 use super::{Collector, Round, Setup};
 use crate::CollectError;
+use crate::cap::{Condition, DeviceCap};
 use crate::file::read_trimmed;
 use crate::limits::DISKS_MAX;
 use crate::metrics::{metrics, push_labelled};
@@ -29,23 +30,60 @@ metrics! {
         .with_labels(&["device"]);
 }
 
-struct Drives(Root);
+struct Drives {
+    root: Root,
+    cap: DeviceCap,
+}
 
 pub(super) fn make(setup: &Setup) -> Box<dyn Collector> {
-    Box::new(Drives(setup.root.clone()))
+    Box::new(Drives {
+        root: setup.root.clone(),
+        cap: DeviceCap::new(DISKS_MAX),
+    })
 }
 
 impl Collector for Drives {
-    fn collect(&mut self, _: &Round, out: &mut Vec<Sample>) -> Result<(), CollectError> {
-        for (number, dir) in numbered_entries(&self.0.path("sys/class/nvme"), "nvme", DISKS_MAX) {
-            read_nvme(&format!("nvme{number}"), &dir, out);
+    fn collect(&mut self, round: &Round, out: &mut Vec<Sample>) -> Result<(), CollectError> {
+        let mut drives = Vec::new();
+        for (number, dir) in numbered_entries(&self.root.path("sys/class/nvme"), "nvme") {
+            let mut samples = Vec::new();
+            read_nvme(&format!("nvme{number}"), &dir, &mut samples);
+            drives.push(samples);
         }
-        entries(&self.0.path("sys/block"))
+        for disk in entries(&self.root.path("sys/block")) {
+            let mut samples = Vec::new();
+            read_scsi_or_mmc(&disk, &mut samples);
+            drives.push(samples);
+        }
+        drives.retain(|samples| !samples.is_empty());
+
+        let conditions = drives
             .iter()
-            .filter(|disk| disk.join("device").exists())
-            .take(DISKS_MAX)
-            .for_each(|disk| read_scsi_or_mmc(disk, out));
+            .map(|samples| (&samples[0].labels, condition(samples)));
+        let selected = self.cap.select(round.now, conditions);
+        for (samples, has_series) in drives.into_iter().zip(selected) {
+            if has_series {
+                out.extend(samples);
+            }
+        }
         Ok(())
+    }
+
+    fn omitted(&self) -> usize {
+        self.cap.omitted()
+    }
+}
+
+/// Judges a drive by its samples. Errors are not a sign, because healthy drives count the commands
+/// that they do not support.
+fn condition(samples: &[Sample]) -> Condition {
+    let value = |metric| Some(samples.iter().find(|s| s.metric.is(metric))?.value);
+    if value(LIVE) == Some(0.0) {
+        Condition::Faulty
+    } else if value(TIMEOUTS) > Some(0.0) {
+        Condition::Suspect
+    } else {
+        Condition::Healthy
     }
 }
 

@@ -2,7 +2,6 @@
 
 use super::{Collector, Round, Setup};
 use crate::error::{CollectError, FirstError};
-use crate::limits::MEMORY_CONTROLLERS_MAX;
 use crate::metrics::{metrics, push, push_labelled};
 use crate::root::Root;
 use crate::sysfs::{numbered_entries, read_u64};
@@ -35,11 +34,7 @@ impl Collector for Edac {
 
 fn read(root: &Root, out: &mut Vec<Sample>) -> Result<(), CollectError> {
     let mut errors = FirstError::default();
-    let controllers = numbered_entries(
-        &root.path("sys/devices/system/edac/mc"),
-        "mc",
-        MEMORY_CONTROLLERS_MAX,
-    );
+    let controllers = numbered_entries(&root.path("sys/devices/system/edac/mc"), "mc");
     for (file, controller_metric, total_metric) in [
         ("ce_count", CORRECTED, CORRECTED_ALL),
         ("ue_count", UNCORRECTED, UNCORRECTED_ALL),

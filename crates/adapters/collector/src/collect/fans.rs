@@ -3,7 +3,6 @@
 use super::{Collector, Round, Setup};
 use crate::error::{CollectError, FirstError};
 use crate::hwmon;
-use crate::limits::SENSORS_MAX;
 use crate::metrics::metrics;
 use crate::root::Root;
 use peermon_model::Unit::{None as NoUnit, Rpm};
@@ -30,11 +29,7 @@ impl Collector for Fans {
     fn collect(&mut self, _: &Round, out: &mut Vec<Sample>) -> Result<(), CollectError> {
         let mut errors = FirstError::default();
         let chips = hwmon::chips(&self.0);
-        for fan in chips
-            .iter()
-            .flat_map(|chip| chip.sensors("fan"))
-            .take(SENSORS_MAX)
-        {
+        for fan in chips.iter().flat_map(|chip| chip.sensors("fan")) {
             for (property, metric) in [("input", SPEED), ("min", MIN), ("alarm", ALARM)] {
                 let value = errors.check(hwmon::read(&fan.file(property))).flatten();
                 out.extend(value.map(|value| fan.sample(metric, value)));

@@ -5,14 +5,17 @@
 
 use super::{Collector, Round, Setup};
 use crate::CollectError;
+use crate::cap::{Condition, DeviceCap};
 use crate::executor::{NotRun, Outcome, TimeoutExecutor, Timeouts};
 use crate::file::PolledFile;
 use crate::limits::{
-    FILE_SYSTEM_FULL, FILE_SYSTEMS_MAX, HUNG_STATFS_LOCAL, HUNG_STATFS_MAX, STATFS_BATCH_TIMEOUT,
-    STATFS_TIMEOUT,
+    FILE_SYSTEM_FILLING, FILE_SYSTEM_FULL, FILE_SYSTEMS_MAX, HUNG_STATFS_LOCAL, HUNG_STATFS_MAX,
+    STATFS_BATCH_TIMEOUT, STATFS_TIMEOUT,
 };
 use crate::metrics::{metrics, push, push_labelled, push_opt, vital};
-use crate::mounts::{is_automounted, is_read_only, mountinfo_to_mounts, server, unescape};
+use crate::mounts::{
+    VisibleMounts, interleave, is_automounted, is_read_only, mountinfo_to_mounts, server, unescape,
+};
 use crate::rate::max_opt;
 use crate::root::{FileSystemSize, Root};
 use crate::text::split_fields;
@@ -113,19 +116,32 @@ struct FileSystems {
     root: Root,
     mounts_text: Vec<u8>,
     init_mounts_text: Vec<u8>,
-    /// Mounts to report. Local ones come first so that dead servers do not delay them.
-    list: Vec<Arc<Mount>>,
+    /// All file systems, in order of preference for `cap`.
+    list: Vec<FileSystem>,
+    cap: DeviceCap,
     executor: StatfsExecutor,
     /// Mounts with a hung `statfs` call, and the executor's key for that call.
     hung: Vec<(usize, Arc<Mount>)>,
     next_call: usize,
-    /// Last results by mount, reused when a batch runs out of time.
-    sizes: HashMap<LabelValues, FileSystemSize>,
-    /// Starting offset among the remote mounts, so that all are queried eventually even if they do
-    /// not fit in one batch.
-    rotation: usize,
     last_refresh: Option<Instant>,
     samples: Vec<Sample>,
+}
+
+struct FileSystem {
+    mount: Arc<Mount>,
+    state: State,
+}
+
+/// What is known about a file system. It is kept when the mount table changes.
+#[derive(Default)]
+struct State {
+    /// The last result, which is reused when a batch runs out of time.
+    size: Option<FileSystemSize>,
+    has_failed: bool,
+    /// The executor's key for the last call, which orders the file systems by when they were read.
+    last_call: Option<usize>,
+    was_writable: bool,
+    has_series: bool,
 }
 
 #[derive(Debug, PartialEq)]
@@ -165,6 +181,7 @@ pub(super) fn make(setup: &Setup) -> Box<dyn Collector> {
         mounts_text: Vec::new(),
         init_mounts_text: Vec::new(),
         list: Vec::new(),
+        cap: DeviceCap::new(FILE_SYSTEMS_MAX),
         executor: TimeoutExecutor::new(
             "peermon-statfs",
             |mount, root: &Root| root.statfs(&mount.mountpoint),
@@ -172,8 +189,6 @@ pub(super) fn make(setup: &Setup) -> Box<dyn Collector> {
         ),
         hung: Vec::new(),
         next_call: 0,
-        sizes: HashMap::new(),
-        rotation: 0,
         last_refresh: None,
         samples: Vec::new(),
     })
@@ -195,7 +210,8 @@ impl Collector for FileSystems {
         {
             self.last_refresh = Some(round.now);
             self.read_mounts()?;
-            self.refresh();
+            self.query();
+            self.update_samples(round.now);
         }
 
         out.extend_from_slice(&self.samples);
@@ -216,6 +232,10 @@ impl Collector for FileSystems {
             ))),
         }
     }
+
+    fn omitted(&self) -> usize {
+        self.cap.omitted()
+    }
 }
 
 impl FileSystems {
@@ -233,9 +253,13 @@ impl FileSystems {
 
         if text.bytes != self.mounts_text || init_mounts != self.init_mounts_text {
             self.mounts_text = text.bytes.to_vec();
-            self.list = parse(text.bytes, &init_mounts);
-            self.sizes
-                .retain(|labels, _| self.list.iter().any(|m| m.labels == *labels));
+            let mut states: HashMap<_, _> = (self.list.drain(..))
+                .map(|old| (old.mount.labels.clone(), old.state))
+                .collect();
+            for mount in parse(text.bytes, &init_mounts) {
+                let state = states.remove(&mount.labels).unwrap_or_default();
+                self.list.push(FileSystem { mount, state });
+            }
             self.init_mounts_text = init_mounts;
         }
         Ok(())
@@ -243,131 +267,100 @@ impl FileSystems {
 
     /// Queries local file systems and one mount per server, then the other mounts of the servers
     /// that responded.
-    fn refresh(&mut self) {
-        self.samples.clear();
-        let mut seen = HashSet::new();
-        let (first_batch, second_batch): (Vec<_>, Vec<_>) = self
-            .list
-            .iter()
-            .cloned()
-            .partition(|m| m.server.as_ref().is_none_or(|s| seen.insert(s.clone())));
-        self.query_batch(first_batch);
-        self.query_batch(second_batch);
+    fn query(&mut self) {
+        // Local ones come first so that dead servers do not delay them. Those that have waited
+        // longest come next, so that all are read even if they do not fit in one batch.
+        let mut order: Vec<usize> = (0..self.list.len()).collect();
+        order.sort_by_key(|i| (self.list[*i].mount.may_hang, self.list[*i].state.last_call));
 
-        // A full file server is not a fault of each node that mounts it.
-        let mut fullest = None;
-        for mount in self.list.iter().filter(|mount| mount.is_local) {
-            let Some(size) = self
-                .sizes
-                .get(&mount.labels)
-                .filter(|size| !size.read_only && size.size > 0)
-            else {
-                continue;
-            };
-            let used = max_opt(size.space_used(), size.inodes_used());
-            push_labelled(
-                &mut self.samples,
-                FULL,
-                &mount.labels,
-                f64::from(used >= Some(FILE_SYSTEM_FULL)),
-            );
-            fullest = max_opt(fullest, used);
-        }
-        push_opt(&mut self.samples, FULLEST, fullest);
+        let first_call = self.next_call;
+        let mut servers = HashSet::new();
+        let mut first_batch = order.clone();
+        first_batch.retain(|i| {
+            let server = self.list[*i].mount.server.as_ref();
+            server.is_none_or(|server| servers.insert(server))
+        });
+        self.query_batch(&first_batch);
+
+        order.retain(|i| {
+            let FileSystem { mount, state } = &self.list[*i];
+            mount.may_hang && state.last_call < Some(first_call)
+        });
+        self.query_batch(&order);
     }
 
-    /// Queries a batch of mounts and appends their samples.
-    fn query_batch(&mut self, mounts: Vec<Arc<Mount>>) {
-        let (mut eligible, skipped): (Vec<_>, Vec<_>) =
-            mounts.into_iter().partition(|m| self.can_query(m));
-        skipped
-            .iter()
-            .for_each(|m| push_error(&mut self.samples, m));
-        if eligible.is_empty() {
-            return;
+    /// Queries the file systems at the given positions in `list`.
+    fn query_batch(&mut self, batch: &[usize]) {
+        let first_call = self.next_call;
+        self.next_call += batch.len();
+        let mut tasks = Vec::with_capacity(batch.len());
+        for (call, index) in (first_call..).zip(batch) {
+            if self.can_query(&self.list[*index].mount) {
+                tasks.push((call, Arc::clone(&self.list[*index].mount)));
+            } else {
+                self.list[*index].state.has_failed = true;
+            }
         }
 
-        let first_remote = eligible.partition_point(|m| !m.may_hang);
-        let offset = self.rotation % (eligible.len() - first_remote).max(1);
-        eligible[first_remote..].rotate_left(offset);
-
-        let (first_call, mut started) = (self.next_call, 0);
-        self.next_call += eligible.len();
-        let tasks = eligible
-            .iter()
-            .cloned()
-            .enumerate()
-            .map(|(i, m)| (first_call + i, m))
-            .collect();
         let outcomes = self.executor.run(tasks, &self.root);
-        let (total, missed_deadline) = (outcomes.len(), |o: &Outcome<_, _>| {
+        let deadline_exceeded = outcomes.iter().any(|(_, outcome)| {
             matches!(
-                o,
+                outcome,
                 Outcome::NotRun {
                     reason: NotRun::DeadlineExceeded,
                     ..
                 }
             )
         });
-        let deadline_exceeded = outcomes.iter().any(|(_, o)| missed_deadline(o));
-
         for (call, outcome) in outcomes {
-            started += usize::from(!matches!(outcome, Outcome::NotRun { .. }));
+            let FileSystem { mount, state } = &mut self.list[batch[call - first_call]];
             match outcome {
                 Outcome::Done {
-                    state,
-                    result: Ok(size),
-                    ..
+                    result: Ok(size), ..
                 } => {
-                    let size = FileSystemSize {
-                        read_only: state.read_only.unwrap_or(size.read_only),
-                        ..size
-                    };
-                    self.sizes.insert(state.labels.clone(), size);
-                    push_usage(&mut self.samples, &state, size);
+                    let read_only = mount.read_only.unwrap_or(size.read_only);
+                    state.size = Some(FileSystemSize { read_only, ..size });
+                    state.has_failed = false;
+                    state.was_writable |= !read_only;
                 }
-                // Lack of permission does not indicate a fault in the file system.
-                Outcome::Done { result: Err(e), .. }
-                    if e.kind() == std::io::ErrorKind::PermissionDenied => {}
                 Outcome::Done {
-                    state,
-                    result: Err(_),
-                    ..
-                }
-                | Outcome::NotRun {
-                    state,
-                    reason: NotRun::TooManyStuck | NotRun::SpawnFailed(_),
+                    result: Err(error), ..
                 } => {
-                    self.sizes.remove(&state.labels);
-                    push_error(&mut self.samples, &state);
+                    state.size = None;
+                    // Lack of permission does not indicate a fault in the file system.
+                    state.has_failed = error.kind() != io::ErrorKind::PermissionDenied;
                 }
                 Outcome::NotRun {
-                    state,
                     reason: NotRun::DeadlineExceeded,
-                } => self.push_cached(&state),
+                    ..
+                } => continue,
+                Outcome::NotRun { .. } => {
+                    state.size = None;
+                    state.has_failed = true;
+                }
                 Outcome::Hung => {
-                    let mount = &eligible[call - first_call];
                     // If the batch ran out of time, this call may just have started late.
-                    if deadline_exceeded {
-                        self.push_cached(mount);
-                    } else {
-                        push_error(&mut self.samples, mount);
-                    }
+                    state.has_failed |= !deadline_exceeded;
                     self.hung.push((call, Arc::clone(mount)));
                 }
             }
-        }
-
-        if started < total {
-            self.rotation += started.saturating_sub(first_remote);
+            state.last_call = Some(call);
         }
     }
 
-    /// Appends the previous result for a mount that there was no time to query.
-    fn push_cached(&mut self, mount: &Mount) {
-        if let Some(size) = self.sizes.get(&mount.labels) {
-            push_usage(&mut self.samples, mount, *size);
+    fn update_samples(&mut self, now: Instant) {
+        let conditions = self.list.iter().map(|f| (&f.mount.labels, f.condition()));
+        let selected = self.cap.select(now, conditions);
+
+        self.samples.clear();
+        for (file_system, has_series) in self.list.iter_mut().zip(selected) {
+            if has_series {
+                file_system.push_samples(&mut self.samples);
+            }
+            file_system.state.has_series = has_series;
         }
+        let fullest = self.list.iter().map(FileSystem::used).fold(None, max_opt);
+        push_opt(&mut self.samples, FULLEST, fullest);
     }
 
     /// Returns `false` if the mount or its server is already hung, or if the mount could hang and
@@ -378,6 +371,44 @@ impl FileSystems {
         };
         let scarce = self.hung.len() >= HUNG_STATFS_MAX - HUNG_STATFS_LOCAL;
         !(self.hung.iter().any(|(_, h)| is_related(h)) || mount.may_hang && scarce)
+    }
+}
+
+impl FileSystem {
+    /// Returns the fraction of space or inodes used, if the file system is local and writable. A
+    /// full file server is not a fault of each node that mounts it.
+    fn used(&self) -> Option<f64> {
+        let size = self.state.size.filter(|_| self.mount.is_local)?;
+        max_opt(size.space_used(), size.inodes_used()).filter(|_| !size.read_only && size.size > 0)
+    }
+
+    fn has_become_read_only(&self) -> bool {
+        self.state.was_writable && self.state.size.is_some_and(|size| size.read_only)
+    }
+
+    fn condition(&self) -> Condition {
+        if self.used() >= Some(FILE_SYSTEM_FULL) || self.has_become_read_only() {
+            Condition::Faulty
+        } else if self.used() >= Some(FILE_SYSTEM_FILLING) || self.state.has_failed {
+            Condition::Suspect
+        } else {
+            Condition::Healthy
+        }
+    }
+
+    fn push_samples(&self, out: &mut Vec<Sample>) {
+        if self.state.has_failed {
+            push_error(out, &self.mount);
+        } else if let Some(mut size) = self.state.size {
+            // Alert rules look for a change, so new series start with the earlier state.
+            if self.has_become_read_only() && !self.state.has_series {
+                size.read_only = false;
+            }
+            push_usage(out, &self.mount, size);
+        }
+        if let Some(used) = self.used() {
+            push_labelled(out, FULL, &self.mount.labels, used >= FILE_SYSTEM_FULL);
+        }
     }
 }
 
@@ -393,16 +424,17 @@ pub(crate) fn full_file_systems(samples: &[Sample]) -> Option<Vec<String>> {
     let series = |metric: &'static Metric| samples.iter().filter(move |s| s.metric.is(metric));
     series(FULLEST).next()?;
 
+    let without_inodes: HashSet<_> = series(INODES_USED)
+        .filter(|inodes| inodes.value >= FILE_SYSTEM_FULL)
+        .map(|inodes| &inodes.labels)
+        .collect();
     let describe = |full: &Sample| {
         let mountpoint = full.label("mountpoint")?;
-        Some(
-            match series(INODES_USED).find(|s| s.labels == full.labels) {
-                Some(inodes) if inodes.value >= FILE_SYSTEM_FULL => {
-                    format!("{mountpoint} (inodes)")
-                }
-                _ => mountpoint.into(),
-            },
-        )
+        Some(if without_inodes.contains(&full.labels) {
+            format!("{mountpoint} (inodes)")
+        } else {
+            mountpoint.into()
+        })
     };
     Some(
         series(FULL)
@@ -438,7 +470,8 @@ fn push_usage(out: &mut Vec<Sample>, mount: &Mount, stats: FileSystemSize) {
     }
 }
 
-/// Parses `/proc/mounts` and returns the mounts to report. `init_mounts` is the table of PID 1.
+/// Parses `/proc/mounts` and returns the mounts to read, in order of preference. `init_mounts` is
+/// the table of PID 1.
 ///
 /// A later mount replaces an earlier one at the same path. Only one automounted file system per
 /// server is kept, because querying it prevents it from expiring.
@@ -452,7 +485,8 @@ fn parse(text: &[u8], init_mounts: &[u8]) -> Vec<Arc<Mount>> {
     });
     let init_mounts: HashMap<_, _> = init_mounts.collect();
 
-    let (mut list, mut autofs_dirs) = (Vec::<Mount>::new(), Vec::new());
+    let mut visible = VisibleMounts::new();
+    let mut autofs_dirs = HashSet::new();
     for line in text.split(|b| *b == b'\n') {
         let mut fields = split_fields(line);
         let (Some(device), Some(mountpoint), Some(fs_type)) =
@@ -470,8 +504,8 @@ fn parse(text: &[u8], init_mounts: &[u8]) -> Vec<Arc<Mount>> {
         // mount that PID 1 lacks is real storage in the daemon's mount namespace.
         let is_sandbox_mount = read_only.is_none()
             && (mounted_read_only
-                || init_mounts.keys().any(|(init_device, parent)| {
-                    *init_device == device && as_path(mountpoint).starts_with(as_path(parent))
+                || as_path(mountpoint).ancestors().any(|parent| {
+                    init_mounts.contains_key(&(device, parent.as_os_str().as_bytes()))
                 }));
 
         let (device, mountpoint) = (
@@ -479,7 +513,7 @@ fn parse(text: &[u8], init_mounts: &[u8]) -> Vec<Arc<Mount>> {
             PathBuf::from(OsString::from_vec(unescape(mountpoint))),
         );
         let fs_type = String::from_utf8_lossy(fs_type).into_owned();
-        list.retain(|m| m.mountpoint != mountpoint);
+        visible.hide(&mountpoint);
 
         // `peermon mount` stores nothing, and a suspended one must not count as a hung file system.
         if is_sandbox_mount || device == b"peermon" {
@@ -487,37 +521,24 @@ fn parse(text: &[u8], init_mounts: &[u8]) -> Vec<Arc<Mount>> {
         }
         if is_reported(&mountpoint, &fs_type) {
             let new = new_mount(&String::from_utf8_lossy(&device), mountpoint, &fs_type);
-            list.push(Mount { read_only, ..new });
+            visible.push(new.mountpoint.clone(), Mount { read_only, ..new });
         } else if fs_type == "autofs" {
-            autofs_dirs.push(mountpoint);
+            autofs_dirs.insert(mountpoint);
         }
     }
 
+    let mut list = visible.into_vec();
     let mut servers = HashSet::new();
     list.retain(|m| {
         m.server.is_none()
             || !is_automounted(&m.mountpoint, &autofs_dirs)
             || servers.insert(m.server.clone())
     });
-    if list.len() > FILE_SYSTEMS_MAX {
-        // Take one mount of every disk, pool and server before a second mount of any.
-        let mut counts = HashMap::<String, usize>::new();
-        let mut ranked: Vec<_> = list
-            .into_iter()
-            .map(|mount| {
-                let count = counts.entry(mount.backing_store().into()).or_default();
-                *count += 1;
-                (*count, mount)
-            })
-            .collect();
-        ranked.sort_by_key(|(count, mount)| (*count, mount.mountpoint.components().count()));
-        list = ranked
-            .into_iter()
-            .take(FILE_SYSTEMS_MAX)
-            .map(|(_, mount)| mount)
-            .collect();
-    }
     list.sort_by_key(|m| m.may_hang);
+    if list.len() > FILE_SYSTEMS_MAX {
+        list.sort_by_cached_key(|mount| mount.mountpoint.components().count());
+        list = interleave(list, Mount::backing_store);
+    }
     list.into_iter().map(Arc::new).collect()
 }
 

@@ -1,6 +1,7 @@
 //! InfiniBand and RoCE port statistics, from `/sys/class/infiniband`.
 
 use super::{Collector, Round, Setup};
+use crate::cap::{Condition, DeviceCap};
 use crate::error::{CollectError, FirstError};
 use crate::file::read_trimmed;
 use crate::limits::INFINIBAND_PORTS_MAX;
@@ -10,7 +11,7 @@ use crate::root::Root;
 use crate::sysfs::{entries, file_name, numbered_entries, read_u64};
 use peermon_model::Unit::{Bytes, BytesPerSecond, Count, None as NoUnit};
 use peermon_model::{Instant, LabelValues, Metric, Sample};
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::path::{Path, PathBuf};
 
 metrics! {
@@ -75,18 +76,23 @@ const COUNTERS: [(&str, &&Metric, u64); 10] = [
 struct Infiniband {
     root: Root,
     previous: BTreeMap<LabelValues, RateTracker<[Option<u64>; 2]>>,
+    /// The ports that have ever been active.
+    used: BTreeSet<LabelValues>,
+    cap: DeviceCap,
 }
 
 pub(super) fn make(setup: &Setup) -> Box<dyn Collector> {
     Box::new(Infiniband {
         root: setup.root.clone(),
         previous: BTreeMap::new(),
+        used: BTreeSet::new(),
+        cap: DeviceCap::new(INFINIBAND_PORTS_MAX),
     })
 }
 
 impl Collector for Infiniband {
     fn collect(&mut self, round: &Round, out: &mut Vec<Sample>) -> Result<(), CollectError> {
-        let ports = list_ports(&self.root.path("sys/class/infiniband"));
+        let ports = self.select_ports(round.now);
         self.previous
             .retain(|labels, _| ports.iter().any(|p| p.labels == *labels));
 
@@ -97,27 +103,52 @@ impl Collector for Infiniband {
         }
         errors.finish()
     }
+
+    fn omitted(&self) -> usize {
+        self.cap.omitted()
+    }
+}
+
+impl Infiniband {
+    /// Returns the ports whose counters are read.
+    fn select_ports(&mut self, now: Instant) -> Vec<Port> {
+        let mut ports = list_ports(&self.root.path("sys/class/infiniband"));
+        let active = ports.iter().filter(|port| port.is_active);
+        self.used.extend(active.map(|port| port.labels.clone()));
+        if ports.len() > INFINIBAND_PORTS_MAX {
+            // Unused virtual functions must not displace other ports.
+            ports.sort_by_key(|port| !self.used.contains(&port.labels));
+        }
+
+        let conditions = ports.iter().map(|port| {
+            if !port.is_active && self.used.contains(&port.labels) {
+                (&port.labels, Condition::Faulty)
+            } else {
+                (&port.labels, Condition::Healthy)
+            }
+        });
+        let mut selected = self.cap.select(now, conditions).into_iter();
+        ports.retain(|_| selected.next() == Some(true));
+        ports
+    }
 }
 
 struct Port {
     dir: PathBuf,
     labels: LabelValues,
+    is_active: bool,
 }
 
 fn list_ports(dir: &Path) -> Vec<Port> {
     let mut ports = Vec::new();
     for device in entries(dir) {
-        for (number, dir) in numbered_entries(&device.join("ports"), "", INFINIBAND_PORTS_MAX) {
-            let labels = [file_name(&device), number.to_string()].into();
-            ports.push(Port { dir, labels });
+        for (number, dir) in numbered_entries(&device.join("ports"), "") {
+            ports.push(Port {
+                labels: [file_name(&device), number.to_string()].into(),
+                is_active: read_trimmed(&dir.join("state")).is_some_and(|s| s.ends_with("ACTIVE")),
+                dir,
+            });
         }
-    }
-    if ports.len() > INFINIBAND_PORTS_MAX {
-        // Unused virtual functions must not displace active ports.
-        ports.sort_by_cached_key(|port| {
-            read_trimmed(&port.dir.join("state")).is_none_or(|state| !state.ends_with("ACTIVE"))
-        });
-        ports.truncate(INFINIBAND_PORTS_MAX);
     }
     ports
 }

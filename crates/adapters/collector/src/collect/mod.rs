@@ -25,6 +25,11 @@ pub trait Collector: Send {
     /// Adds data other than samples, such as the process list, to the round. Called after
     /// `collect`.
     fn attach_details(&self, _: &mut Samples) {}
+
+    /// Returns the number of devices or processes that a limit left out of the last run.
+    fn omitted(&self) -> usize {
+        0
+    }
 }
 
 /// Context for one collection round.
@@ -35,6 +40,9 @@ pub struct Round {
     /// The collector's current interval. Only collectors marked [`ScheduledBy::Collector`] need to
     /// observe it.
     pub interval: Duration,
+    /// Whether per-device samples are due. It is always true, except for collectors with
+    /// [`Entry::has_summary`] on large hosts, which must otherwise append no labelled samples.
+    pub with_devices: bool,
     /// `/proc/stat`, which several collectors use.
     stat: Arc<SharedFile>,
 }
@@ -45,6 +53,7 @@ impl Round {
         Round {
             now,
             interval: Duration::ZERO,
+            with_devices: true,
             stat: Arc::clone(&setup.stat),
         }
     }
@@ -159,6 +168,8 @@ pub struct Entry {
     pub priority: Priority,
     /// The component that enforces the interval.
     pub scheduled_by: ScheduledBy,
+    /// Whether the collector can report its host-wide metrics without those of each device.
+    pub has_summary: bool,
 }
 
 /// Determines when a collector may run less often than configured.
@@ -168,6 +179,8 @@ pub enum Priority {
     Published,
     /// Never slowed down, because it limits its own cost and matters most when the host is busy.
     Continuous,
+    /// Slowed down while there are no readers, but not by the CPU budget, because it detects faults.
+    FaultDetector,
     /// Slowed down by the CPU budget and while there are no readers.
     OnDemand,
 }
@@ -194,12 +207,19 @@ impl Entry {
             interval: Duration::ZERO,
             priority: Priority::OnDemand,
             scheduled_by: ScheduledBy::Runner,
+            has_summary: false,
         }
     }
 
     /// Returns whether the collector has a metric with a name that `selector` matches.
     pub(crate) fn provides(&self, selector: &Selector) -> bool {
         self.metrics.iter().any(|m| selector.matches_name(&m.name))
+    }
+
+    /// Like [`Self::provides`], but only for metrics that have labels.
+    pub(crate) fn provides_per_device(&self, selector: &Selector) -> bool {
+        let mut labelled = self.metrics.iter().filter(|m| !m.labels.is_empty());
+        labelled.any(|m| selector.matches_name(&m.name))
     }
 
     const fn with_interval(self, interval: Duration) -> Self {
@@ -216,6 +236,20 @@ impl Entry {
     const fn continuous(self) -> Self {
         Entry {
             priority: Priority::Continuous,
+            ..self
+        }
+    }
+
+    const fn fault_detector(self) -> Self {
+        Entry {
+            priority: Priority::FaultDetector,
+            ..self
+        }
+    }
+
+    const fn with_summary(self) -> Self {
+        Entry {
+            has_summary: true,
             ..self
         }
     }
@@ -243,12 +277,12 @@ macro_rules! collectors {
 
 // Collectors that can block on hardware or the network come last.
 collectors! {
-    cpu.published(),
+    cpu.published().with_summary(),
     load.published(),
     procs.published(),
     memory.published(),
     pressure.published(),
-    disks.published(),
+    disks.published().with_summary(),
     tcp,
     sockets,
     softnet,
@@ -259,26 +293,26 @@ collectors! {
     schedstat.with_interval(limits::KERNEL_TABLES_INTERVAL),
     entropy.with_interval(limits::KERNEL_TABLES_INTERVAL),
     os.with_interval(limits::HARDWARE_INTERVAL),
-    timex.with_interval(limits::TIMEX_INTERVAL),
+    timex.fault_detector().with_interval(limits::TIMEX_INTERVAL),
     uptime,
     process,
     processes.continuous(),
     users.published(),
     perf,
     numa.with_interval(limits::NUMA_INTERVAL),
-    raid.with_interval(limits::RAID_INTERVAL),
-    net.published(),
-    bonding.with_interval(limits::KERNEL_TABLES_INTERVAL),
+    raid.fault_detector().with_interval(limits::RAID_INTERVAL),
+    net.published().with_summary(),
+    bonding.fault_detector().with_interval(limits::KERNEL_TABLES_INTERVAL),
     rings.with_interval(limits::RINGS_INTERVAL),
     infiniband.with_interval(limits::INFINIBAND_INTERVAL),
     networks.with_interval(limits::NETWORKS_INTERVAL).self_scheduled(),
     cgroups.with_interval(limits::CGROUPS_INTERVAL),
     clocks.with_interval(limits::CLOCKS_INTERVAL).self_scheduled(),
-    power_supply.with_interval(limits::SENSORS_INTERVAL),
-    edac.with_interval(limits::HARDWARE_INTERVAL),
-    drives.with_interval(limits::HARDWARE_INTERVAL),
-    sensors.with_interval(limits::HARDWARE_INTERVAL),
-    fans.with_interval(limits::SENSORS_INTERVAL),
+    power_supply.fault_detector().with_interval(limits::SENSORS_INTERVAL),
+    edac.fault_detector().with_interval(limits::HARDWARE_INTERVAL),
+    drives.fault_detector().with_interval(limits::HARDWARE_INTERVAL),
+    sensors.fault_detector().with_interval(limits::HARDWARE_INTERVAL),
+    fans.fault_detector().with_interval(limits::SENSORS_INTERVAL),
     temperature.published().with_interval(limits::SENSORS_INTERVAL),
     gpu.published().with_interval(limits::GPU_INTERVAL).self_scheduled(),
     filesystems.published().with_interval(limits::FILE_SYSTEMS_INTERVAL).self_scheduled(),

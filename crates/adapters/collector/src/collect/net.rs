@@ -1,6 +1,7 @@
 //! Network interface statistics from `/proc/net/dev`, and link properties from sysfs.
 
 use super::{Collector, Round, Setup};
+use crate::cap::{Condition, DeviceCap};
 use crate::error::{CollectError, FirstError};
 use crate::file::{PolledFile, read_trimmed};
 use crate::limits::{INTERFACES_MAX, LINK_INTERVAL};
@@ -124,47 +125,53 @@ const COLUMNS: [&&Metric; 16] = [
 /// Pairs of a column index and the index in [`RATES`] of the rate that it contributes to.
 const RATE_COLUMNS: [(usize, usize); 6] = [(0, 0), (8, 1), (3, 2), (11, 2), (2, 3), (10, 3)];
 const RATES: [&&Metric; 4] = [&RX_RATE, &TX_RATE, &DROPS_RATE, &ERRORS_RATE];
+/// The index of [`ERRORS_RATE`] in [`RATES`].
+const ERRORS: usize = 3;
 const HEADER_LINES: usize = 2;
 
 struct Net {
     file: PolledFile,
     root: Root,
     interfaces: HashMap<Arc<str>, Interface>,
-    links_read: Option<Instant>,
+    cap: DeviceCap,
 }
 
 struct Interface {
     name: Arc<str>,
     labels: LabelValues,
     sys: PathBuf,
-    previous: RateTracker<[u64; RATES.len()]>,
+    /// The columns as of this round.
+    columns: [u64; COLUMNS.len()],
+    /// The counters as of the previous round, for the host's totals.
+    traffic: RateTracker<Counters>,
+    /// The counters when the interface's series were last refreshed.
+    previous: RateTracker<Counters>,
+    /// Whether there were errors since the devices' series were last refreshed.
+    has_new_errors: bool,
     /// Whether the traffic can count towards host totals. False for loopback and stacked
     /// interfaces.
     in_totals: bool,
     /// Whether the interface is backed by a real or emulated device.
     is_physical: bool,
     link: Vec<Sample>,
+    link_read: Option<Instant>,
 }
+
+/// The counter behind each of [`RATES`].
+type Counters = [u64; RATES.len()];
 
 pub(super) fn make(setup: &Setup) -> Box<dyn Collector> {
     Box::new(Net {
         file: setup.polled_file("proc/net/dev"),
         root: setup.root.clone(),
         interfaces: HashMap::new(),
-        links_read: None,
+        cap: DeviceCap::new(INTERFACES_MAX),
     })
 }
 
 impl Collector for Net {
     fn collect(&mut self, round: &Round, out: &mut Vec<Sample>) -> Result<(), CollectError> {
         let text = self.file.read()?;
-        let read_links = self
-            .links_read
-            .is_none_or(|at| round.now.since(at) >= LINK_INTERVAL);
-        if read_links {
-            self.links_read = Some(round.now);
-        }
-
         let mut errors = FirstError::default();
         let mut listed = Vec::with_capacity(self.interfaces.len());
         for line in text.lines().skip(HEADER_LINES) {
@@ -177,109 +184,168 @@ impl Collector for Net {
                 continue;
             };
             let name = lossy_str(line[..colon].trim_ascii());
-            let interface = self
+            let mut interface = self
                 .interfaces
                 .remove(&*name)
                 .unwrap_or_else(|| Interface::new(&self.root, &name));
-            listed.push((interface, &line[colon + 1..]));
-        }
-        if listed.len() > INTERFACES_MAX {
-            listed.sort_by_cached_key(|(interface, columns)| interface.rank(columns));
-        }
-
-        // Totals for virtual and physical interfaces. The virtual total is used only if there is no
-        // physical interface, as in a container.
-        let mut sums: [Option<[f64; 2]>; 2] = [None; 2];
-        for (interface, columns) in listed.iter_mut().take(INTERFACES_MAX) {
-            if read_links || interface.link.is_empty() {
-                interface.read_link();
-            }
-            if let Some(rates) = errors
-                .check(interface.push_samples(&text, columns, round.now, out))
-                .flatten()
+            if errors
+                .check(interface.parse(&text, &line[colon + 1..]))
+                .is_some()
             {
-                let sum = sums[usize::from(interface.is_physical)].get_or_insert([0.0; 2]);
-                sum[0] += rates[0];
-                sum[1] += rates[1];
+                listed.push(interface);
             }
         }
-        self.interfaces.clear();
-        self.interfaces.extend(
-            listed
-                .into_iter()
-                .map(|(interface, _)| (Arc::clone(&interface.name), interface)),
-        );
 
-        let has_physical = self
-            .interfaces
-            .values()
-            .any(|i| i.in_totals && i.is_physical);
-        if let Some([received, sent]) = sums[usize::from(has_physical)] {
+        let totals = totals(&mut listed, round.now);
+        if round.with_devices {
+            self.push_interfaces(&mut listed, round.now, out);
+        }
+        if let Some([received, sent]) = totals {
             push(out, RX_RATE_ALL, received);
             push(out, TX_RATE_ALL, sent);
         }
+
+        self.interfaces.clear();
+        for interface in listed {
+            self.interfaces
+                .insert(Arc::clone(&interface.name), interface);
+        }
         errors.finish()
     }
+
+    fn omitted(&self) -> usize {
+        self.cap.omitted()
+    }
+}
+
+impl Net {
+    fn push_interfaces(&mut self, listed: &mut [Interface], now: Instant, out: &mut Vec<Sample>) {
+        if listed.len() > INTERFACES_MAX {
+            listed.sort_by_cached_key(Interface::rank);
+        }
+        let conditions = listed.iter().map(|i| (&i.labels, i.condition()));
+        let selected = self.cap.select(now, conditions);
+
+        for (interface, has_series) in listed.iter_mut().zip(selected) {
+            interface.has_new_errors = false;
+            if has_series {
+                interface.push_samples(now, out);
+            }
+        }
+    }
+}
+
+/// Updates the rates of all interfaces, and returns the bytes per second that the host receives and
+/// sends. Virtual interfaces count only if there is no physical one, as in a container.
+fn totals(interfaces: &mut [Interface], now: Instant) -> Option<[f64; 2]> {
+    let has_physical = interfaces.iter().any(|i| i.in_totals && i.is_physical);
+    let mut totals = None;
+    for interface in interfaces {
+        if let Some([received, sent]) = interface.update_traffic(now)
+            && interface.in_totals
+            && interface.is_physical == has_physical
+        {
+            let sum = totals.get_or_insert([0.0; 2]);
+            sum[0] += received;
+            sum[1] += sent;
+        }
+    }
+    totals
 }
 
 impl Interface {
     fn new(root: &Root, name: &str) -> Self {
-        let sys = root.path("sys/class/net").join(name);
-        Interface {
-            in_totals: false,
-            is_physical: sys.join("device").exists(),
+        let mut interface = Interface {
             name: name.into(),
             labels: [name].into(),
-            sys,
+            sys: root.path("sys/class/net").join(name),
+            columns: [0; COLUMNS.len()],
+            traffic: RateTracker::default(),
             previous: RateTracker::default(),
+            has_new_errors: false,
+            in_totals: false,
+            is_physical: false,
             link: Vec::new(),
-        }
+            link_read: None,
+        };
+        interface.classify();
+        interface
     }
 
-    /// Returns a sort key that puts guests' interfaces last, and unused ones after those in use.
-    fn rank(&self, columns: &[u8]) -> (bool, bool, bool) {
-        let is_guest = ["veth", "cali", "lxc", "tap", "vnet", "vif"]
-            .iter()
-            .any(|prefix| self.name.starts_with(prefix));
-        let is_unused = split_fields(columns).all(|field| field == b"0");
-        (is_guest, is_unused, !self.is_physical)
+    fn classify(&mut self) {
+        self.in_totals = &*self.name != "lo" && !is_stacked(&self.sys);
+        self.is_physical = self.sys.join("device").exists();
     }
 
-    /// Appends the interface's samples. Returns its receive and transmit rates if they count
-    /// towards the host totals.
-    fn push_samples(
-        &mut self,
-        text: &Text<'_>,
-        columns: &[u8],
-        now: Instant,
-        out: &mut Vec<Sample>,
-    ) -> Result<Option<[f64; 2]>, CollectError> {
-        let mut counters = [0_u64; RATES.len()];
-        let mut fields = split_fields(columns);
-        for (i, metric) in COLUMNS.iter().enumerate() {
-            let value = text.parse_u64(
+    /// Parses the part of the interface's line after the colon.
+    fn parse(&mut self, text: &Text<'_>, line: &[u8]) -> Result<(), CollectError> {
+        let mut fields = split_fields(line);
+        for (i, column) in self.columns.iter_mut().enumerate() {
+            *column = text.parse_u64(
                 fields.next(),
                 format_args!("{} column {}", self.name, i + 1),
             )?;
+        }
+        Ok(())
+    }
+
+    fn counters(&self) -> Counters {
+        let mut counters = Counters::default();
+        for (column, rate) in RATE_COLUMNS {
+            counters[rate] = counters[rate].saturating_add(self.columns[column]);
+        }
+        counters
+    }
+
+    /// Notes new errors, and returns the receive and transmit rates since the previous round.
+    fn update_traffic(&mut self, now: Instant) -> Option<[f64; 2]> {
+        let new = self.counters();
+        let (seconds, old) = self.traffic.replace(now, new)?;
+        self.has_new_errors |= new[ERRORS] > old[ERRORS];
+        let rate = |i: usize| per_second(old[i], new[i], seconds);
+        Some([rate(0)?, rate(1)?])
+    }
+
+    /// Returns a sort key that puts guests' interfaces last, and unused ones after those in use.
+    fn rank(&self) -> (bool, bool, bool) {
+        let is_guest = ["veth", "cali", "lxc", "tap", "vnet", "vif"]
+            .iter()
+            .any(|prefix| self.name.starts_with(prefix));
+        let is_unused = self.columns.iter().all(|value| *value == 0);
+        (is_guest, is_unused, !self.is_physical)
+    }
+
+    fn condition(&self) -> Condition {
+        if self.has_new_errors {
+            Condition::Faulty
+        } else {
+            Condition::Healthy
+        }
+    }
+
+    fn push_samples(&mut self, now: Instant, out: &mut Vec<Sample>) {
+        for (metric, value) in COLUMNS.iter().zip(self.columns) {
             push_labelled(out, metric, &self.labels, value);
-            if let Some((_, rate)) = RATE_COLUMNS.iter().find(|(column, _)| *column == i) {
-                counters[*rate] = counters[*rate].saturating_add(value);
-            }
+        }
+        // The margin keeps a refresh that is slightly early from skipping the link.
+        let is_recent = |at| now.since(at) < LINK_INTERVAL.mul_f64(0.9);
+        if !self.link_read.is_some_and(is_recent) {
+            self.link_read = Some(now);
+            self.read_link();
         }
         out.extend_from_slice(&self.link);
 
-        let Some((seconds, old)) = self.previous.replace(now, counters) else {
-            return Ok(None);
-        };
-        let rates: [_; RATES.len()] =
-            std::array::from_fn(|i| per_second(old[i], counters[i], seconds));
-        for (metric, rate) in RATES.iter().zip(rates) {
-            push_labelled_opt(out, metric, &self.labels, rate);
+        let new = self.counters();
+        if let Some((seconds, old)) = self.previous.replace(now, new) {
+            for (i, metric) in RATES.iter().enumerate() {
+                push_labelled_opt(
+                    out,
+                    metric,
+                    &self.labels,
+                    per_second(old[i], new[i], seconds),
+                );
+            }
         }
-        Ok(rates[0]
-            .zip(rates[1])
-            .map(|(r, t)| [r, t])
-            .filter(|_| self.in_totals))
     }
 
     /// Refreshes the link properties. All files are optional because containers may lack sysfs.
@@ -336,8 +402,7 @@ impl Interface {
             push_labelled(out, INFO, &labels, 1.0);
         }
 
-        self.in_totals = &*self.name != "lo" && !is_stacked(&self.sys);
-        self.is_physical = self.sys.join("device").exists();
+        self.classify();
     }
 }
 

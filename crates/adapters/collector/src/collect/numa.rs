@@ -3,7 +3,6 @@
 use super::{Collector, Round, Setup};
 use crate::error::{CollectError, FirstError};
 use crate::file::read_value;
-use crate::limits::NUMA_NODES_MAX;
 use crate::metrics::{by_name_suffix, metrics, push, push_labelled};
 use crate::root::Root;
 use crate::sysfs::numbered_entries;
@@ -47,11 +46,7 @@ pub(super) fn make(setup: &Setup) -> Box<dyn Collector> {
 
 impl Collector for Numa {
     fn collect(&mut self, _: &Round, out: &mut Vec<Sample>) -> Result<(), CollectError> {
-        let nodes = numbered_entries(
-            &self.0.path("sys/devices/system/node"),
-            "node",
-            NUMA_NODES_MAX,
-        );
+        let nodes = numbered_entries(&self.0.path("sys/devices/system/node"), "node");
         if !nodes.is_empty() {
             push(out, NODES, nodes.len() as u64);
         }

@@ -80,7 +80,10 @@ fn open_all_cpus(event: impl Event) -> io::Result<Vec<(Counter, Estimate)>> {
         .enabled(true);
 
     let mut counters = Vec::new();
-    for (cpu, _) in numbered_entries(Path::new("/sys/devices/system/cpu"), "cpu", CPUS_MAX) {
+    for (cpu, _) in numbered_entries(Path::new("/sys/devices/system/cpu"), "cpu")
+        .into_iter()
+        .take(CPUS_MAX)
+    {
         match builder.one_cpu(cpu as usize).build() {
             Ok(counter) => counters.push((counter, Estimate::default())),
             Err(error) if ABSENT.contains(&error.raw_os_error().unwrap_or(0)) => {}

@@ -1,13 +1,14 @@
 //! Software RAID status, from `/proc/mdstat`.
 
 use super::{Collector, Round, Setup};
+use crate::cap::{Condition, DeviceCap};
 use crate::error::{CollectError, FirstError};
 use crate::file::PolledFile;
 use crate::limits::RAID_ARRAYS_MAX;
 use crate::metrics::{metrics, push, push_labelled};
 use crate::text::{Text, lossy_str, parse_f64, parse_u64, split_fields};
 use peermon_model::Unit::{Count, None as NoUnit, Ratio};
-use peermon_model::{Metric, Sample};
+use peermon_model::{LabelValues, Metric, Sample};
 
 metrics! {
     DEGRADED_ALL = &Metric::gauge("peermon_raid_degraded", Count, "Number of degraded arrays.");
@@ -29,19 +30,41 @@ metrics! {
 
 struct Raid {
     file: PolledFile,
+    cap: DeviceCap,
 }
 
 pub(super) fn make(setup: &Setup) -> Box<dyn Collector> {
     Box::new(Raid {
         file: setup.polled_file("proc/mdstat"),
+        cap: DeviceCap::new(RAID_ARRAYS_MAX),
     })
 }
 
 impl Collector for Raid {
-    fn collect(&mut self, _: &Round, out: &mut Vec<Sample>) -> Result<(), CollectError> {
-        self.file
-            .read_optional()?
-            .map_or(Ok(()), |text| read(&text, out))
+    fn collect(&mut self, round: &Round, out: &mut Vec<Sample>) -> Result<(), CollectError> {
+        let Some(text) = self.file.read_optional()? else {
+            return Ok(());
+        };
+        let mut errors = FirstError::default();
+        let arrays = parse(&text, &mut errors);
+
+        let labels: Vec<LabelValues> = arrays.iter().map(|array| [&array.name].into()).collect();
+        let conditions = arrays.iter().map(Array::condition);
+        let selected = self.cap.select(round.now, labels.iter().zip(conditions));
+        for (array, has_series) in arrays.iter().zip(selected) {
+            if has_series {
+                array.push_samples(out);
+            }
+        }
+        if !arrays.is_empty() {
+            let degraded = arrays.iter().filter(|array| array.is_degraded()).count();
+            push(out, DEGRADED_ALL, degraded as u64);
+        }
+        errors.finish()
+    }
+
+    fn omitted(&self) -> usize {
+        self.cap.omitted()
     }
 }
 
@@ -110,6 +133,16 @@ impl Array {
         active < required || self.state == State::Broken
     }
 
+    fn condition(&self) -> Condition {
+        if self.is_degraded() {
+            Condition::Faulty
+        } else if self.state == State::Active {
+            Condition::Healthy
+        } else {
+            Condition::Suspect
+        }
+    }
+
     fn push_samples(&self, out: &mut Vec<Sample>) {
         let name = self.name.as_str();
         for (state, label) in STATES {
@@ -133,8 +166,7 @@ impl Array {
     }
 }
 
-fn read(text: &Text<'_>, out: &mut Vec<Sample>) -> Result<(), CollectError> {
-    let mut errors = FirstError::default();
+fn parse(text: &Text<'_>, errors: &mut FirstError) -> Vec<Array> {
     let mut arrays = Vec::new();
     let mut lines = text.lines().peekable();
     while let Some(line) = lines.find(|line| line.starts_with(b"md")) {
@@ -146,16 +178,7 @@ fn read(text: &Text<'_>, out: &mut Vec<Sample>) -> Result<(), CollectError> {
         }
         arrays.push(array);
     }
-
-    arrays.sort_by_key(|array| (!array.is_degraded(), array.state == State::Active));
-    for array in arrays.iter().take(RAID_ARRAYS_MAX) {
-        array.push_samples(out);
-    }
-    if !arrays.is_empty() {
-        let degraded = arrays.iter().filter(|array| array.is_degraded()).count();
-        push(out, DEGRADED_ALL, degraded as u64);
-    }
-    errors.finish()
+    arrays
 }
 
 /// Parses a line such as `md0 : active raid1 sdb1[1](F) sda1[0]`.
@@ -207,18 +230,20 @@ fn parse_sync_progress(line: &[u8]) -> Option<f64> {
 mod tests {
     use super::*;
     use crate::metrics::value_of;
-    use std::path::Path;
+    use crate::root::Root;
+    use peermon_model::Instant;
 
     fn collect(mdstat: &str) -> Vec<Sample> {
+        let dir = tempfile::tempdir().expect("a directory");
+        std::fs::create_dir(dir.path().join("proc")).expect("a directory");
+        std::fs::write(dir.path().join("proc/mdstat"), mdstat).expect("a file");
+        let root = Root::at(dir.path(), |_| Err(std::io::ErrorKind::NotFound.into()));
+        let setup = Setup::new(&root, []);
+
         let mut out = Vec::new();
-        read(
-            &Text {
-                file: Path::new("mdstat"),
-                bytes: mdstat.as_bytes(),
-            },
-            &mut out,
-        )
-        .expect("valid mdstat");
+        make(&setup)
+            .collect(&Round::new(Instant::ZERO, &setup), &mut out)
+            .expect("valid mdstat");
         out
     }
 

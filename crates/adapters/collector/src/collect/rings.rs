@@ -30,24 +30,31 @@ metrics! {
         .with_labels(&["device"]);
 }
 
-/// Maximum number of queues counted per device. The largest NICs have one per CPU.
-const QUEUES_MAX: usize = 4096;
-
-struct Rings(Root);
+struct Rings {
+    root: Root,
+    omitted: usize,
+}
 
 pub(super) fn make(setup: &Setup) -> Box<dyn Collector> {
-    Box::new(Rings(setup.root.clone()))
+    Box::new(Rings {
+        root: setup.root.clone(),
+        omitted: 0,
+    })
 }
 
 impl Collector for Rings {
     fn collect(&mut self, _: &Round, out: &mut Vec<Sample>) -> Result<(), CollectError> {
-        read(&self.0, out);
+        self.omitted = read(&self.root, out).saturating_sub(RINGS_INTERFACES_MAX);
         Ok(())
+    }
+
+    fn omitted(&self) -> usize {
+        self.omitted
     }
 }
 
-/// Appends samples for hardware devices. Virtual interfaces have no rings.
-fn read(root: &Root, out: &mut Vec<Sample>) {
+/// Appends samples for hardware devices, and returns their number. Virtual interfaces have no rings.
+fn read(root: &Root, out: &mut Vec<Sample>) -> usize {
     let mut interfaces = entries(&root.path("sys/class/net"));
     interfaces.retain(|dir| dir.join("device").exists());
     interfaces.sort_by_cached_key(|dir| !is_link_up(dir));
@@ -63,7 +70,7 @@ fn read(root: &Root, out: &mut Vec<Sample>) {
         for (prefix, metric) in [("rx-", RX_QUEUES), ("tx-", TX_QUEUES)] {
             push_nonzero(
                 metric,
-                numbered_entries(&dir.join("queues"), prefix, QUEUES_MAX).len() as u64,
+                numbered_entries(&dir.join("queues"), prefix).len() as u64,
             );
         }
         if let Some(r) = root.is_host().then(|| rings(&name)).flatten() {
@@ -77,4 +84,5 @@ fn read(root: &Root, out: &mut Vec<Sample>) {
             }
         }
     }
+    interfaces.len()
 }

@@ -6,7 +6,6 @@ use super::{Collector, Round, Setup};
 use crate::error::{CollectError, FirstError};
 use crate::file::read_trimmed;
 use crate::hwmon::{self, Chip};
-use crate::limits::SENSORS_MAX;
 use crate::metrics::{metrics, push_labelled, push_labelled_opt};
 use crate::root::Root;
 use crate::sysfs::numbered_entries;
@@ -55,7 +54,7 @@ pub(super) fn make(setup: &Setup) -> Box<dyn Collector> {
 impl Collector for Sensors {
     fn collect(&mut self, _: &Round, out: &mut Vec<Sample>) -> Result<(), CollectError> {
         let mut errors = FirstError::default();
-        for chip in hwmon::chips(&self.0).iter().take(SENSORS_MAX) {
+        for chip in &hwmon::chips(&self.0) {
             push_names(chip, out);
             for sensor in chip.sensors("temp") {
                 for (property, metric) in THRESHOLDS {
@@ -65,11 +64,7 @@ impl Collector for Sensors {
             }
         }
 
-        for (number, dir) in numbered_entries(
-            &self.0.path("sys/class/thermal"),
-            "cooling_device",
-            SENSORS_MAX,
-        ) {
+        for (number, dir) in numbered_entries(&self.0.path("sys/class/thermal"), "cooling_device") {
             let kind = read_trimmed(&dir.join("type")).unwrap_or_default();
             let labels = [number.to_string(), kind].into();
             for (file, metric) in [("cur_state", COOLING), ("max_state", COOLING_MAX)] {

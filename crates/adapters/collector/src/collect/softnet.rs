@@ -3,7 +3,6 @@
 use super::{Collector, Round, Setup};
 use crate::CollectError;
 use crate::file::PolledFile;
-use crate::limits::SOFTNET_CPUS_MAX;
 use crate::metrics::{metrics, push, push_labelled, push_labelled_opt};
 use crate::text::split_fields;
 use peermon_model::Unit::Count;
@@ -55,7 +54,7 @@ impl Collector for Softnet {
             return Ok(());
         };
         let mut totals = [0_u64; 2];
-        for (index, line) in text.lines().take(SOFTNET_CPUS_MAX).enumerate() {
+        for (index, line) in text.lines().enumerate() {
             let columns = split_fields(line);
             let mut values = [0; 3];
             for (i, (value, field)) in values

@@ -4,7 +4,6 @@ use super::{Collector, Round, Setup};
 use crate::error::{CollectError, FirstError};
 use crate::file::read_trimmed;
 use crate::hwmon;
-use crate::limits::SENSORS_MAX;
 use crate::metrics::{metrics, push_labelled_opt, push_opt, vital};
 use crate::root::Root;
 use crate::sysfs::numbered_entries;
@@ -49,20 +48,12 @@ impl Collector for Temperature {
                 );
             }
         }
-        for (number, dir) in numbered_entries(
-            &self.0.path("sys/class/thermal"),
-            "thermal_zone",
-            usize::MAX,
-        ) {
+        for (number, dir) in numbered_entries(&self.0.path("sys/class/thermal"), "thermal_zone") {
             let kind = read_trimmed(&dir.join("type")).unwrap_or_default();
             let labels = [number.to_string(), kind].into();
             push_labelled_opt(&mut samples, ZONE, &labels, read_celsius(&dir.join("temp")));
         }
 
-        if samples.len() > SENSORS_MAX {
-            samples.sort_by(|a, b| b.value.total_cmp(&a.value));
-            samples.truncate(SENSORS_MAX);
-        }
         let hottest = samples.iter().map(|sample| sample.value).reduce(f64::max);
         out.append(&mut samples);
         push_opt(out, HOTTEST, hottest);

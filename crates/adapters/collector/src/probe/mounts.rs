@@ -2,11 +2,11 @@
 //! mounts, which no kernel counter reveals.
 
 use super::{Kind, Probe, ProbeContext, ProbeOutcome, TargetSpec, scaled_interval};
-use crate::mounts::{is_automounted, server, unescape};
+use crate::mounts::{VisibleMounts, interleave, is_automounted, server, unescape};
 use peermon_model::Severity;
 use rustix::fs::{AtFlags, CWD, StatxFlags};
 use rustix::io::Errno;
-use std::collections::BTreeSet;
+use std::collections::HashSet;
 use std::ffi::OsString;
 use std::os::unix::ffi::OsStringExt;
 use std::path::PathBuf;
@@ -58,23 +58,24 @@ fn discover(context: &ProbeContext) -> Vec<TargetSpec> {
     select_mounts(&text).into_iter().map(spec).collect()
 }
 
-/// Returns the mount points to probe and their servers.
+/// Returns the mount points to probe and their servers, starting with one of each server.
 ///
 /// Only one automounted file system per server is included, because probing prevents it from
 /// expiring.
 fn select_mounts(mounts: &[u8]) -> Vec<(PathBuf, String)> {
     let (mut remote, autofs_dirs) = parse_remote_mounts(mounts);
-    let mut servers = BTreeSet::new();
+    let mut servers = HashSet::new();
     remote.retain(|(mountpoint, server)| {
         !is_automounted(mountpoint, &autofs_dirs) || servers.insert(server.clone())
     });
-    remote
+    interleave(remote, |(_, server)| server)
 }
 
 /// Returns all network mounts with their servers, and all autofs directories. A later mount
 /// replaces an earlier one at the same path.
-pub(super) fn parse_remote_mounts(mounts: &[u8]) -> (Vec<(PathBuf, String)>, Vec<PathBuf>) {
-    let (mut remote, mut autofs_dirs) = (Vec::<(PathBuf, String)>::new(), Vec::new());
+fn parse_remote_mounts(mounts: &[u8]) -> (Vec<(PathBuf, String)>, HashSet<PathBuf>) {
+    let mut remote = VisibleMounts::new();
+    let mut autofs_dirs = HashSet::new();
     for line in mounts.split(|b| *b == b'\n') {
         let mut fields = line.split(|b| *b == b' ');
         let (Some(device), Some(mountpoint), Some(fs_type)) =
@@ -84,16 +85,17 @@ pub(super) fn parse_remote_mounts(mounts: &[u8]) -> (Vec<(PathBuf, String)>, Vec
         };
         let fs_type = String::from_utf8_lossy(fs_type);
         let mountpoint = PathBuf::from(OsString::from_vec(unescape(mountpoint)));
-        remote.retain(|(p, _)| *p != mountpoint);
+        remote.hide(&mountpoint);
         if fs_type == "autofs" {
-            autofs_dirs.push(mountpoint);
+            autofs_dirs.insert(mountpoint);
         } else if is_remote(&fs_type) && device != b"peermon" {
             // Jobs can run without `peermon mount`, so its failure must not affect placement.
             let device = String::from_utf8_lossy(device);
-            remote.push((mountpoint, server(&device).unwrap_or(&device).to_string()));
+            let server = server(&device).unwrap_or(&device).to_string();
+            remote.push(mountpoint.clone(), (mountpoint, server));
         }
     }
-    (remote, autofs_dirs)
+    (remote.into_vec(), autofs_dirs)
 }
 
 /// Returns every mount point, and whether accessing it can contact a server or trigger an
@@ -163,6 +165,13 @@ mod tests {
             select_mounts(text),
             [("/home", "srv"), ("/a b", "x")].map(|(p, s)| (PathBuf::from(p), s.to_string()))
         );
+    }
+
+    #[test]
+    fn every_server_precedes_a_second_mount() {
+        let text = b"a:/1 /1 nfs rw\na:/2 /2 nfs rw\nb:/3 /3 nfs rw\n";
+        let servers: Vec<_> = select_mounts(text).into_iter().map(|(_, s)| s).collect();
+        assert_eq!(servers, ["a", "b", "a"]);
     }
 
     #[test]

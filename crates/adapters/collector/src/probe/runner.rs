@@ -8,6 +8,7 @@ use peermon_model::Severity;
 use std::io;
 use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::sync::Arc;
+use std::sync::atomic::{AtomicUsize, Ordering};
 use std::sync::mpsc::{Receiver, RecvTimeoutError, Sender, channel};
 use std::time::{Duration, Instant};
 
@@ -39,7 +40,10 @@ enum Message {
 ///
 /// Dropping it stops the runner. Blocked workers exit when their probe returns.
 #[derive(Debug)]
-pub struct Probes(Sender<Message>);
+pub struct Probes {
+    sender: Sender<Message>,
+    omitted: Arc<AtomicUsize>,
+}
 
 impl Probes {
     /// Starts discovering the targets of all probes that are not named in `disabled`.
@@ -68,11 +72,14 @@ impl Probes {
     ) -> io::Result<Self> {
         let (sender, receiver) = channel();
         let results = sender.clone();
+        let omitted = Arc::new(AtomicUsize::new(0));
+        let runner_omitted = Arc::clone(&omitted);
         let work = move || {
             let runner = Runner {
                 kinds,
                 context: Arc::new(context),
                 targets: Vec::new(),
+                omitted: runner_omitted,
                 next_id: 0,
                 pool: Pool::new("probe"),
                 results,
@@ -84,24 +91,29 @@ impl Probes {
             .name("probes".into())
             .stack_size(THREAD_STACK_BYTES)
             .spawn(work)?;
-        Ok(Probes(sender))
+        Ok(Probes { sender, omitted })
+    }
+
+    /// Returns the number of targets that are not probed because their probe has too many.
+    pub fn omitted(&self) -> usize {
+        self.omitted.load(Ordering::Relaxed)
     }
 
     /// Starts a run of a target, unless it no longer exists or is still running.
     pub fn run(&self, id: ProbeId) {
-        self.0.send(Message::Run(id)).ok();
+        self.sender.send(Message::Run(id)).ok();
     }
 
     /// Replaces the context for subsequent runs.
     pub fn set_context(&self, context: ProbeContext) {
         // Sending fails only if the runner has already stopped.
-        self.0.send(Message::Context(context)).ok();
+        self.sender.send(Message::Context(context)).ok();
     }
 }
 
 impl Drop for Probes {
     fn drop(&mut self) {
-        self.0.send(Message::Shutdown).ok();
+        self.sender.send(Message::Shutdown).ok();
     }
 }
 
@@ -117,6 +129,7 @@ struct Runner {
     kinds: Vec<&'static Kind>,
     context: Arc<ProbeContext>,
     targets: Vec<Target>,
+    omitted: Arc<AtomicUsize>,
     next_id: u64,
     pool: Pool,
     results: Sender<Message>,
@@ -162,9 +175,12 @@ impl Runner {
     fn discover(&mut self) -> Option<Vec<ProbeTarget>> {
         let before = self.descriptions();
         let mut old = std::mem::take(&mut self.targets);
+        let mut omitted = 0;
         for kind in &self.kinds {
             let specs = catch_unwind(AssertUnwindSafe(|| (kind.discover)(&self.context)));
-            for spec in specs.unwrap_or_default() {
+            let specs = specs.unwrap_or_default();
+            omitted += specs.len().saturating_sub(PROBE_TARGETS_MAX);
+            for spec in specs.into_iter().take(PROBE_TARGETS_MAX) {
                 // The message includes details such as the SSH port, so it is part of the identity.
                 let same = |Target { description: t, .. }: &Target| {
                     (t.probe, &t.instance, &t.timeout_message, t.severity)
@@ -178,11 +194,9 @@ impl Runner {
                 let (id, probe) = if let Some(index) = old.iter().position(same) {
                     let target = old.swap_remove(index);
                     (target.description.id, target.probe)
-                } else if self.targets.len() < PROBE_TARGETS_MAX {
+                } else {
                     self.next_id += 1;
                     (ProbeId(self.next_id), Some((spec.make)()))
-                } else {
-                    continue;
                 };
                 let description = describe(id, kind, &spec);
                 self.targets.push(Target {
@@ -192,6 +206,7 @@ impl Runner {
                 });
             }
         }
+        self.omitted.store(omitted, Ordering::Relaxed);
         Some(self.descriptions()).filter(|after| *after != before)
     }
 
@@ -309,6 +324,27 @@ mod tests {
             Report::Done(_, Some(result), _) => result.message,
             other => panic!("expected a result, not {other:?}"),
         }
+    }
+
+    #[test]
+    fn probe_with_many_targets_does_not_displace_others() {
+        static MANY: Kind = Kind {
+            name: "many",
+            discover: |context| {
+                (0..PROBE_TARGETS_MAX)
+                    .flat_map(|_| discover(context))
+                    .collect()
+            },
+        };
+        let (sender, reports) = channel();
+        let report = Box::new(move |report| sender.send(report).is_ok());
+        let probes = Probes::start_kinds(vec![&MANY, &KIND], context(1), report).expect("a thread");
+
+        let Ok(Report::Targets(targets)) = reports.recv() else {
+            panic!("expected targets");
+        };
+        assert_eq!(targets.iter().filter(|t| t.probe == KIND.name).count(), 2);
+        assert_eq!(probes.omitted(), PROBE_TARGETS_MAX);
     }
 
     #[test]

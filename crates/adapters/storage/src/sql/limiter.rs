@@ -6,12 +6,11 @@
 
 #![expect(unsafe_code, reason = "rusqlite has no interface to these hooks")]
 
-use super::{Reserve, SqlError};
+use super::{Deadline, Reserve, SqlError};
 use rusqlite::ffi;
 use std::cell::RefCell;
 use std::ffi::{CStr, c_int, c_void};
 use std::sync::OnceLock;
-use std::time::Instant;
 
 /// The name of the virtual file system that counts writes.
 pub(super) const FILE_SYSTEM: &CStr = c"limited";
@@ -36,7 +35,7 @@ thread_local! {
 pub(super) struct Limiter(());
 
 struct Usage {
-    deadline: Instant,
+    deadline: Deadline,
     reserve: Reserve,
     heap: usize,
     reserved: usize,
@@ -48,7 +47,7 @@ struct Usage {
 impl Limiter {
     /// Starts counting. Allocations also fail after `deadline`, which ends work that SQLite does
     /// not interrupt, such as a long row of function calls.
-    pub(super) fn start(deadline: Instant, reserve: Reserve) -> Result<Limiter, SqlError> {
+    pub(super) fn start(deadline: Deadline, reserve: Reserve) -> Result<Limiter, SqlError> {
         if !install() {
             return Err(SqlError::Unlimited);
         }
@@ -102,7 +101,7 @@ impl Usage {
     fn allocate(&mut self, bytes: usize) -> Result<(), SqlError> {
         let heap = self.heap.saturating_add(bytes);
         if self.is_enforced {
-            if Instant::now() >= self.deadline {
+            if self.deadline.has_passed() {
                 return Err(SqlError::TimedOut);
             }
             if heap > HEAP_BYTES_MAX {

@@ -17,8 +17,9 @@ use rusqlite::limits::Limit;
 use rusqlite::types::ValueRef;
 use rusqlite::{Connection, ErrorCode, OpenFlags, params};
 use serde_json::{Value, json};
+use std::panic::RefUnwindSafe;
 use std::sync::Arc;
-use std::time::{Duration, Instant};
+use std::time::Instant;
 
 /// The size of a result in memory.
 const RESULT_BYTES_MAX: usize = 16 << 20;
@@ -40,6 +41,21 @@ const INSTRUCTIONS_PER_CHECK: i32 = 200;
 
 /// Asks for more bytes of memory, which the statement and its result keep. It must not use SQLite.
 pub type Reserve = Arc<dyn Fn(usize) -> Result<(), peermon_api::Error> + Send + Sync>;
+
+/// When a statement has to stop.
+#[derive(Clone)]
+pub struct Deadline {
+    /// The end of its time limit.
+    pub time: Instant,
+    /// Returns whether the caller no longer waits for the result. It must not use SQLite.
+    pub is_cancelled: Arc<dyn Fn() -> bool + Send + Sync + RefUnwindSafe>,
+}
+
+impl Deadline {
+    fn has_passed(&self) -> bool {
+        Instant::now() >= self.time || (self.is_cancelled)()
+    }
+}
 
 /// The data that a statement can read.
 pub struct Tables {
@@ -66,7 +82,7 @@ pub enum SqlError {
     /// The statement is not a query.
     #[error("SQL access is read-only; use a single SELECT statement")]
     NotReadOnly,
-    /// The statement reached its time limit.
+    /// The statement reached its [`Deadline`].
     #[error("the statement exceeded its time limit; add conditions on metric, node or time")]
     TimedOut,
     /// The result is too large.
@@ -102,7 +118,7 @@ impl From<rusqlite::Error> for SqlError {
     }
 }
 
-/// Runs one `SELECT` statement for at most `timeout`, with the memory that `reserve` grants.
+/// Runs one `SELECT` statement until `deadline`, with the memory that `reserve` grants.
 ///
 /// # Errors
 ///
@@ -110,32 +126,28 @@ impl From<rusqlite::Error> for SqlError {
 pub fn execute(
     sql: &str,
     tables: Tables,
-    timeout: Duration,
+    deadline: &Deadline,
     reserve: &Reserve,
 ) -> Result<Rows, SqlError> {
-    let deadline = Instant::now() + timeout;
-    let limiter = Limiter::start(deadline, Arc::clone(reserve))?;
-    let result = open(tables, deadline)
+    let limiter = Limiter::start(deadline.clone(), Arc::clone(reserve))?;
+    let result = open(tables, deadline.clone())
         .map_err(SqlError::from)
         .and_then(|db| select(&db, sql, reserve));
 
     result.map_err(|error| match limiter.exceeded() {
         Some(limit) => limit,
-        None if Instant::now() >= deadline => SqlError::TimedOut,
+        None if deadline.has_passed() => SqlError::TimedOut,
         None => error,
     })
 }
 
-fn open(tables: Tables, deadline: Instant) -> rusqlite::Result<Connection> {
+fn open(tables: Tables, deadline: Deadline) -> rusqlite::Result<Connection> {
     let mut db = load(tables)?;
     for (limit, value) in LIMITS {
         db.set_limit(limit, value)?;
     }
     db.authorizer(Some(authorise))?;
-    db.progress_handler(
-        INSTRUCTIONS_PER_CHECK,
-        Some(move || Instant::now() >= deadline),
-    )?;
+    db.progress_handler(INSTRUCTIONS_PER_CHECK, Some(move || deadline.has_passed()))?;
     Ok(db)
 }
 

@@ -7,7 +7,7 @@
 
 use super::limiter::infallibly;
 use crate::SeriesData;
-use peermon_model::{Selector, Series, Timestamp, names};
+use peermon_model::{Selector, Series, Timestamp, float, names};
 use rusqlite::types::Value;
 use rusqlite::vtab::{
     Context, Filters, IndexConstraintOp as Operator, IndexInfo, Module, VTab, VTabConnection,
@@ -22,11 +22,12 @@ use std::sync::Arc;
 use std::time::Duration;
 
 const SCHEMA: &CStr =
-    c"CREATE TABLE x (time REAL, node TEXT, metric TEXT, labels TEXT, value REAL)";
+    c"CREATE TABLE x (time REAL, node TEXT, metric TEXT, labels TEXT, value REAL, count INTEGER)";
 const TIME: c_int = 0;
 const NODE: c_int = 1;
 const METRIC: c_int = 2;
 const LABELS: c_int = 3;
+const VALUE: c_int = 4;
 /// The condition `metric = value`. The cursor checks it instead of SQLite, to accept short names.
 const NAME_CONDITION: &str = "name";
 /// The factor by which that condition lowers the estimated cost, so that every plan uses it.
@@ -43,7 +44,7 @@ pub struct Scan {
     pub range: Range<Timestamp>,
 }
 
-/// Series that are read as they are needed. An error is a message for the user.
+/// Series, or parts of them, that are read as they are needed. An error is a message for the user.
 pub type SeriesIter = Box<dyn Iterator<Item = Result<SeriesData, String>>>;
 
 /// Starts reading samples.
@@ -196,12 +197,32 @@ struct Cursor {
     /// The conditions that SQLite does not check.
     names: Vec<Selector>,
     series: Option<Arc<Series>>,
-    samples: Vec<(Timestamp, f64)>,
+    samples: Vec<Sample>,
     index: usize,
 }
 
+/// A sample or a rollup.
+#[derive(Clone, Copy)]
+struct Sample {
+    time: Timestamp,
+    value: f64,
+    /// The number of samples that it stands for.
+    count: i64,
+}
+
+/// Returns the rows of a series, which omit end markers.
+fn rows(data: &SeriesData) -> Vec<Sample> {
+    let samples = data.samples().zip(&data.buckets);
+    let samples = samples.map(|((time, value), bucket)| Sample {
+        time,
+        value,
+        count: i64::try_from(bucket.count).unwrap_or(i64::MAX),
+    });
+    samples.filter(|one| !float::is_stale(one.value)).collect()
+}
+
 impl Cursor {
-    fn current(&self) -> Result<(&Series, (Timestamp, f64))> {
+    fn current(&self) -> Result<(&Series, Sample)> {
         let row = self
             .series
             .as_deref()
@@ -251,7 +272,7 @@ unsafe impl VTabCursor for Cursor {
             };
             let data = data.map_err(failure)?;
             if self.names.iter().all(|name| name.matches(&data.series.key)) {
-                self.samples = data.measurements().collect();
+                self.samples = rows(&data);
                 self.index = 0;
                 self.series = Some(data.series);
             }
@@ -264,14 +285,15 @@ unsafe impl VTabCursor for Cursor {
     }
 
     fn column(&self, context: &mut Context, column: c_int) -> Result<()> {
-        let (Series { key, .. }, (time, value)) = self.current()?;
+        let (Series { key, .. }, sample) = self.current()?;
         match column {
-            TIME => context.set_result(time.as_seconds()),
+            TIME => context.set_result(sample.time.as_seconds()),
             NODE => context.set_result(key.target.as_str()),
             METRIC => context.set_result(key.metric.as_str()),
             LABELS => context.set_result(serde_json::json!(key.labels).to_string()),
             // SQLite turns NaN into NULL.
-            _ => context.set_result(value),
+            VALUE => context.set_result(sample.value),
+            _ => context.set_result(sample.count),
         }
     }
 
@@ -279,7 +301,7 @@ unsafe impl VTabCursor for Cursor {
     fn rowid(&self) -> Result<i64> {
         use std::hash::{BuildHasher, BuildHasherDefault, DefaultHasher};
 
-        let (series, (time, _)) = self.current()?;
+        let (series, Sample { time, .. }) = self.current()?;
         Ok(BuildHasherDefault::<DefaultHasher>::new().hash_one((&series.key, time)) as i64)
     }
 }

@@ -1,5 +1,8 @@
 //! Tests of the store with simulated time, and of the SQL engine.
 
+mod catalog;
+mod segments;
+mod slices;
 mod sql;
 mod store;
 
@@ -8,7 +11,7 @@ use peermon_model::{Kind, Series, SeriesId, SeriesKey, Timestamp, Unit};
 use std::sync::Arc;
 
 fn series(metric: &str, kind: Kind) -> Arc<Series> {
-    let labels = [("device".into(), "sda".into())].into();
+    let labels = [("device", "sda")].into();
     let key = SeriesKey {
         target: "n1".into(),
         metric: metric.into(),

@@ -1,15 +1,16 @@
 use crate::{event, series};
 use peermon_model::{Kind, Timestamp, float};
 use peermon_storage::SeriesData;
-use peermon_storage::sql::{Reserve, Scan, SeriesIter, SqlError, Tables, execute};
+use peermon_storage::sql::{Deadline, Reserve, Scan, SeriesIter, SqlError, Tables, execute};
 use peermon_timeseries::Bucket;
 use serde_json::{Value, json};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
-/// Serves several metrics with the values 0 to 9 at the times 0 to 9, and `special`. Reading
-/// `broken` fails, so a statement succeeds only if its condition on the metric reaches the source.
+/// Serves several metrics with the values 0 to 9 at the times 0 to 9, `special` and `rollup`.
+/// Reading `broken` fails, so a statement succeeds only if its condition on the metric reaches the
+/// source.
 fn source(scan: Scan) -> Result<SeriesIter, String> {
     let Scan {
         selector, range, ..
@@ -21,6 +22,7 @@ fn source(scan: Scan) -> Result<SeriesIter, String> {
         "c*",
         "c*'\"é {",
         "special",
+        "rollup",
         "broken",
     ]
     .into_iter()
@@ -32,6 +34,11 @@ fn source(scan: Scan) -> Result<SeriesIter, String> {
                 .zip(1001..)
                 .map(|(value, time)| Bucket::sample(time, value))
                 .collect(),
+            "rollup" => {
+                let mut rollup = Bucket::sample(1000, 1.0);
+                rollup.merge(&Bucket::sample(2000, 2.0));
+                vec![rollup, Bucket::sample(3000, 6.0)]
+            }
             _ => (0..10)
                 .map(|time| Bucket::sample(time * 1000, time as f64))
                 .collect(),
@@ -53,13 +60,17 @@ fn run(sql: &str, timeout: Duration) -> Result<Value, SqlError> {
 }
 
 fn run_with(sql: &str, timeout: Duration, reserve: &Reserve) -> Result<Value, SqlError> {
+    let deadline = Deadline {
+        time: Instant::now() + timeout,
+        is_cancelled: Arc::new(|| false),
+    };
     let events = vec![event(4, "member.down", json!({ "a": 1 }))];
     let tables = Tables {
         samples: Arc::new(source),
         nodes: Vec::new(),
         events,
     };
-    Ok(json!(execute(sql, tables, timeout, reserve)?.rows))
+    Ok(json!(execute(sql, tables, &deadline, reserve)?.rows))
 }
 
 #[test]
@@ -131,6 +142,14 @@ fn rows_have_milliseconds_special_values_and_long_names() {
     ] {
         assert_eq!(run(sql, Duration::from_mins(1)).expect(sql), expected);
     }
+}
+
+#[test]
+fn count_weights_rollups() {
+    let sql = "SELECT avg(value), sum(value * count) / sum(count), max(count), min(count)
+               FROM samples WHERE metric = 'rollup'";
+    let result = run(sql, Duration::from_mins(1));
+    assert_eq!(result.expect(sql), json!([[3.75, 3.0, 2, 1]]));
 }
 
 #[test]

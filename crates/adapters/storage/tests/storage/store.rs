@@ -209,6 +209,17 @@ fn size_limit_holds_for_a_year_and_can_be_lowered() {
     assert_eq!(fixture.read("gauge", START..START + DAY, 0).len(), 24);
     assert_eq!(fixture.read("gauge", end - DAY..end, 0).len(), 2880);
 
+    let tiers = fixture.store.retention(end).expect("retention");
+    let limited = tiers.iter().map(|tier| tier.limited_by_size);
+    assert_eq!(Vec::from_iter(limited), [true, true, false]);
+    assert!((DAY as f64..(300 * DAY) as f64).contains(&tiers[0].achieved_seconds));
+    assert!(tiers[2].achieved_seconds >= (364 * DAY) as f64);
+
+    limits.size_max = 1 << 30;
+    fixture = Fixture::open(fixture.close(), limits);
+    let tiers = fixture.store.retention(end).expect("retention");
+    assert!(tiers.iter().all(|tier| !tier.limited_by_size));
+
     limits.size_max = 8 << 20;
     assert!(fixture.size() > limits.size_max);
     fixture = Fixture::open(fixture.close(), limits);
@@ -437,10 +448,10 @@ fn withdrawal_follows_the_id_of_the_author_and_not_its_name() -> Result<(), Erro
         store.append_events(&origin, vec![event(time, "test", json!(null))])?;
         store.append_processes(&origin, ProcessList::new(time, &usage));
     }
-    fixture.store.save(START + 60)?;
+    fixture.store.save(START + 75)?;
     fixture.store.withdraw(&[HOSTILE].into())?;
 
-    let mut store = Fixture::open(fixture.close(), Limits::default());
+    let store = Fixture::open(fixture.close(), Limits::default());
     let replicas = SeriesFilter {
         replicas: true,
         ..filter("gauge")

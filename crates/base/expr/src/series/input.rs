@@ -9,7 +9,8 @@ use crate::limits::SERIES_MAX;
 use peermon_model::names::{JOB, NAME_LABEL, PUSHED_BY};
 use peermon_model::units::Dimension;
 use peermon_model::{
-    Labels, Point, Producer, Selector, Series, SeriesId, SeriesKey, Timestamp, labels_bytes,
+    Labels, Point, Producer, ProducerKind, Selector, Series, SeriesId, SeriesKey, Timestamp,
+    labels_bytes,
 };
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -39,7 +40,7 @@ impl Instance {
     /// Labels that the selector fixes are left out, so that `requests{code=500} /
     /// requests{code=200}` has matching operands. A name that it does not fix becomes `__name__`.
     pub fn new(selector: &Selector, key: &SeriesKey) -> Instance {
-        let mut labels = key.labels.clone();
+        let mut labels = key.labels.to_map();
         labels.retain(|name, _| selector.required_value(name).is_none());
         if selector.name().is_none() {
             labels.insert(NAME_LABEL.into(), key.metric.clone());
@@ -257,6 +258,9 @@ impl Input {
             return pushed;
         }
         pushed.has_changed = self.remove(&instance);
+        if series.producer_kind() != Some(ProducerKind::Listener) {
+            pushed.has_changed |= self.forget_listeners(&instance);
+        }
 
         let producer = series.producer.as_ref();
         let weight = self.weight(&instance);
@@ -282,6 +286,26 @@ impl Input {
         self.entries.insert(instance, entry);
         pushed.has_changed = true;
         pushed
+    }
+
+    /// Removes the ended series of listeners when the first series of another producer appears.
+    /// The name then belongs to that producer, so they are not absent.
+    fn forget_listeners(&mut self, new: &Instance) -> bool {
+        let is_listener = |entry: &Entry| {
+            (entry.producer.as_ref()).is_some_and(|p| p.kind == ProducerKind::Listener)
+        };
+        if !self.entries.values().all(is_listener) {
+            return false;
+        }
+        let ended: Vec<_> = (self.entries.iter())
+            .filter(|(_, entry)| !self.by_id.contains_key(&entry.id))
+            .filter(|(old, _)| old.labels.get(NAME_LABEL) == new.labels.get(NAME_LABEL))
+            .map(|(instance, _)| Arc::clone(instance))
+            .collect();
+        for instance in &ended {
+            self.remove(instance);
+        }
+        !ended.is_empty()
     }
 
     /// Forgets the value of a series at once, unless it has samples in a window.

@@ -289,7 +289,7 @@ impl Evaluator {
         let key = &point.series.key;
         let mut instance = Instance {
             target: key.target.clone(),
-            labels: key.labels.clone(),
+            labels: key.labels.to_map(),
         };
         if self.inputs.iter().any(|i| i.selector.name().is_none()) {
             let name = key.metric.clone();

@@ -20,10 +20,7 @@ fn point(id: usize, series: &str, second: u32, value: f64) -> Point {
     let key = SeriesKey {
         target: "n1".into(),
         metric: words.next().expect("a name").into(),
-        labels: words
-            .filter_map(|w| w.split_once('='))
-            .map(|(k, v)| (k.into(), v.into()))
-            .collect(),
+        labels: words.filter_map(|w| w.split_once('=')).collect(),
     };
     let series = Series {
         id: SeriesId(id as u64),

@@ -4,9 +4,11 @@ use crate::names::{NAME_LABEL, resolve_alias};
 use regex_lite::{Regex, RegexBuilder};
 use std::fmt;
 
-/// The compiled size of a pattern: a part for each byte, and a fixed part for counted repetitions.
+/// The compiled size of a pattern: a part for each byte, and a fixed part.
 const COMPILED_BYTES_PER_BYTE: usize = 64;
 const COMPILED_BYTES_BASE: usize = 8 << 10;
+/// The further part for a pattern with counted repetitions, enough for `[\w.-]{1,255}`.
+const COMPILED_BYTES_COUNTED: usize = 32 << 10;
 /// A search allocates up to twice the compiled size, because a pattern has no capturing groups.
 const SEARCH_FACTOR: usize = 3;
 /// The memory of a string without its text.
@@ -183,7 +185,8 @@ pub fn glob(pattern: &str, text: &str) -> bool {
 }
 
 fn compiled_bytes(pattern: &str) -> usize {
-    COMPILED_BYTES_BASE + pattern.len() * COMPILED_BYTES_PER_BYTE
+    let counted = usize::from(pattern.contains('{')) * COMPILED_BYTES_COUNTED;
+    COMPILED_BYTES_BASE + counted + pattern.len() * COMPILED_BYTES_PER_BYTE
 }
 
 /// Returns the distinct values of a pattern such as `a|b\.c`, which dashboards send for a

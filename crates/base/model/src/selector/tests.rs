@@ -2,7 +2,7 @@ use super::*;
 
 fn key(metric: &str, labels: &[(&str, &str)]) -> SeriesKey {
     let mut key = SeriesKey::new("n1", metric);
-    (key.labels).extend(labels.iter().map(|&(n, v)| (n.into(), v.into())));
+    key.labels.extend(labels.iter().copied());
     key
 }
 
@@ -92,6 +92,14 @@ fn a_list_of_all_nodes_needs_no_pattern() {
     let selector = selector.expect("a valid selector");
     assert!(selector.matches_label("instance", "n1999.example.org"));
     assert!(!selector.matches_label("instance", "n1999-example.org"));
+}
+
+#[test]
+fn a_pattern_can_limit_the_length_of_a_name() {
+    for text in [r#"a{b=~"(.{1,255})"}"#, r#"a{b=~"[a-zA-Z0-9_.-]{1,255}"}"#] {
+        assert!(parse(text).matches_label("b", &"x".repeat(255)));
+        assert!(!parse(text).matches_label("b", &"x".repeat(256)));
+    }
 }
 
 #[test]

@@ -2,10 +2,12 @@
 
 mod archive;
 mod events;
+mod gather;
 mod probes;
 mod processes;
 mod range;
 mod report;
+mod scan;
 mod scope;
 mod select;
 mod sql;

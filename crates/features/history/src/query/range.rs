@@ -188,7 +188,7 @@ fn combine(
     let mut series = HistorySeries {
         node: key.target,
         metric: key.metric,
-        labels: key.labels,
+        labels: key.labels.into(),
         unit: first.series.unit,
         kind: first.series.kind,
         points: Vec::new(),

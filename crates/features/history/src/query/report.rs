@@ -138,7 +138,7 @@ fn users(found: &Selected) -> Vec<UserTotals> {
             continue;
         };
         let user = users.entry(name).or_insert_with(|| UserTotals {
-            user: name.clone(),
+            user: name.into(),
             ..UserTotals::default()
         });
         if key.metric == USER_CPUS.name {

@@ -3,23 +3,25 @@
 use super::Queries;
 use super::events::{self, EVENTS_MAX};
 use super::probes::{PROBE_TIMEOUT, Probes};
+use super::scan::{Part, scan};
 use super::scope::{SECONDS_MAX, Scope, duration};
-use super::select::{Selected, Window, select};
 use crate::api::{SqlQuery, SqlResponse};
 use crate::peer::READ_TIMEOUT;
 use crate::timestamp;
 use parking_lot::Mutex;
 use peermon_api::history::{StoredEvents, StoredEventsQuery, UnansweredNode};
 use peermon_api::{Caller, Error, NodesQuery, list_nodes};
-use peermon_model::{Selector, Timestamp};
-use peermon_runtime::Slots;
-use peermon_storage::sql::{self, Scan, SeriesIter, SqlError, Tables};
+use peermon_model::Timestamp;
+use peermon_runtime::{Reservation, Slots};
+use peermon_storage::SeriesData;
+use peermon_storage::sql::{self, Deadline, Scan, SeriesIter, SqlError, Tables};
 use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::runtime::Handle;
-use tokio::sync::oneshot;
-use tokio::time::{Instant, timeout_at};
+use tokio::sync::{mpsc, oneshot};
+use tokio::time::{Instant, sleep_until, timeout_at};
+use tokio_util::sync::CancellationToken;
 
 /// Statements that run at once. Each can occupy a CPU until its time limit. A local user can also
 /// be the anonymous caller, and must still leave one for others.
@@ -29,8 +31,6 @@ const STATEMENTS_PER_CALLER_MAX: usize = 1;
 const OVERRUN_MAX: Duration = Duration::from_secs(2);
 const DEFAULT_TIMEOUT_SECONDS: f64 = 10.0;
 const TIMEOUT_MAX: Duration = Duration::from_secs(50);
-/// A scan of more samples than this reads one series at a time, to bound its memory.
-const SINGLE_READ_SAMPLES_MAX: f64 = 100_000.0;
 /// A join can ask for any number of names of any length. These bound the list of unknown ones.
 const UNANSWERED_MAX: usize = 4096;
 const NAME_BYTES_MAX: usize = 256;
@@ -83,15 +83,23 @@ impl Engine {
 
         let memory = Mutex::new(scope.reservation());
         let reserve: sql::Reserve = Arc::new(move |bytes| memory.lock().grow(bytes));
+        // This future is dropped if the client disconnects.
+        let cancelled = CancellationToken::new();
+        let _cancel_on_drop = cancelled.clone().drop_guard();
         let reader = Arc::new(Reader {
             scope,
             runtime: Handle::current(),
             deadline: Instant::now() + timeout,
+            cancelled: cancelled.clone(),
             unanswered: Mutex::default(),
         });
+        let deadline = Deadline {
+            time: reader.deadline.into_std(),
+            is_cancelled: Arc::new(move || cancelled.is_cancelled()),
+        };
         reader.record(stored.unanswered);
         let source = Arc::clone(&reader);
-        let samples: sql::Source = Arc::new(move |scan| source.scan(scan));
+        let samples: sql::Source = Arc::new(move |scan| Ok(source.scan(scan)));
         let tables = Tables {
             samples,
             nodes,
@@ -103,7 +111,7 @@ impl Engine {
         let thread = std::thread::Builder::new()
             .name("sql".into())
             .spawn(move || {
-                let result = sql::execute(&query.sql, tables, timeout, &reserve);
+                let result = sql::execute(&query.sql, tables, &deadline, &reserve);
                 // The reservation covers the result until the runtime has it.
                 sender.send((result, reserve, slot)).ok();
             });
@@ -133,79 +141,40 @@ struct Reader {
     scope: Scope,
     runtime: Handle,
     deadline: Instant,
+    cancelled: CancellationToken,
     unanswered: Mutex<BTreeMap<String, UnansweredNode>>,
 }
 
 impl Reader {
-    fn scan(self: &Arc<Self>, scan: Scan) -> Result<SeriesIter, String> {
-        let Scan {
-            selector,
-            node,
-            range,
-        } = scan;
-        let end_max = timestamp(SECONDS_MAX);
-        let samples = Window::raw(range.start..range.end.min(end_max));
-
-        // Rollups give the series and their sizes cheaply, but only for whole hours.
-        let hours = range.start..(range.end + Duration::from_hours(1)).min(end_max);
-        let hours = Window::summaries(hours, SECONDS_MAX);
-        let Some(summaries) = self.read(node.as_deref(), selector.clone(), hours)? else {
-            return Ok(Box::new(std::iter::empty()));
+    /// Starts a scan, which stops on all nodes when the result is dropped.
+    fn scan(self: &Arc<Self>, request: Scan) -> SeriesIter {
+        let scope = match &request.node {
+            Some(node) => self.scope.only(node),
+            None => Some(self.scope.clone()),
         };
-        let buckets = summaries.series.values().flat_map(|data| &data.buckets);
-        if buckets.map(|bucket| bucket.count as f64).sum::<f64>() <= SINGLE_READ_SAMPLES_MAX {
-            drop(summaries);
-            let found = self.read(node.as_deref(), selector, samples)?;
-            return Ok(iterate(found));
-        }
-
-        let reader = Arc::clone(self);
-        let keys = summaries.series.into_keys();
-        let mut names: Vec<_> = keys.map(|key| (key.target, key.metric)).collect();
-        names.dedup();
-        let memory = summaries.memory;
-        let read_one = move |(node, metric): (String, String)| -> SeriesIter {
-            let _memory = &memory;
-            match reader.read(Some(&node), Selector::named(&metric), samples.clone()) {
-                Ok(mut found) => {
-                    if let Some(found) = &mut found {
-                        found.series.retain(|key, _| key.metric == metric);
-                    }
-                    iterate(found)
-                }
-                Err(error) => Box::new(std::iter::once(Err(error))),
-            }
-        };
-        Ok(Box::new(names.into_iter().flat_map(read_one)))
-    }
-
-    /// Returns `None` if no series can match.
-    fn read(
-        &self,
-        node: Option<&str>,
-        selector: Selector,
-        window: Window,
-    ) -> Result<Option<Selected>, String> {
-        let scope = node.map_or_else(|| Some(self.scope.clone()), |node| self.scope.only(node));
         let Some(scope) = scope else {
-            return Ok(None);
+            return Box::new(std::iter::empty());
         };
 
-        let (sender, receiver) = oneshot::channel();
-        let deadline = self.deadline;
+        let (sender, parts) = mpsc::unbounded_channel();
+        let (finish, outcome) = oneshot::channel();
+        let reader = Arc::clone(self);
         self.runtime.spawn(async move {
-            let found = select(&scope, vec![selector], Some(window));
-            if let Ok(result) = timeout_at(deadline, found).await {
-                sender.send(result).ok();
+            let range = request.range.start..request.range.end.min(timestamp(SECONDS_MAX));
+            tokio::select! {
+                result = scan(&scope, request.selector, range, &sender) => {
+                    finish.send(result.map(|nodes| reader.record(nodes))).ok();
+                }
+                () = sender.closed() => {}
+                () = reader.cancelled.cancelled() => {}
+                () = sleep_until(reader.deadline) => {}
             }
         });
-
-        let result = receiver
-            .blocking_recv()
-            .map_err(|_| "reading samples exceeded the time limit; select fewer nodes")?;
-        let mut found = result.map_err(|error| error.to_string())?;
-        self.record(std::mem::take(&mut found.unanswered));
-        Ok(Some(found))
+        Box::new(Parts {
+            parts,
+            outcome: Some(outcome),
+            memory: None,
+        })
     }
 
     fn record(&self, nodes: Vec<UnansweredNode>) {
@@ -218,13 +187,28 @@ impl Reader {
     }
 }
 
-/// Returns the series of a read, which keep their reservation until the iterator is dropped.
-fn iterate(found: Option<Selected>) -> SeriesIter {
-    let Some(Selected { series, memory, .. }) = found else {
-        return Box::new(std::iter::empty());
-    };
-    Box::new(series.into_values().map(move |data| {
-        let _memory = &memory;
-        Ok(data)
-    }))
+/// The receiving end of a scan.
+struct Parts {
+    parts: mpsc::UnboundedReceiver<Part>,
+    /// Follows the last part. A scan that was stopped has none.
+    outcome: Option<oneshot::Receiver<Result<(), Error>>>,
+    /// Covers the part that the statement is reading.
+    memory: Option<Reservation>,
+}
+
+impl Iterator for Parts {
+    type Item = Result<SeriesData, String>;
+
+    fn next(&mut self) -> Option<Self::Item> {
+        drop(self.memory.take());
+        if let Some(part) = self.parts.blocking_recv() {
+            self.memory = Some(part.memory);
+            return Some(Ok(part.data));
+        }
+        match self.outcome.take()?.blocking_recv() {
+            Ok(Ok(())) => None,
+            Ok(Err(error)) => Some(Err(error.to_string())),
+            Err(_) => Some(Err("reading samples was interrupted".into())),
+        }
+    }
 }

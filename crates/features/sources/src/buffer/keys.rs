@@ -60,9 +60,14 @@ impl Keys {
 
         let target = self.target(sample.target.as_deref());
         let mut key = SeriesKey::received(target, job, std::mem::take(&mut sample.metric), labels);
-        for (name, value) in &self.spec.definition.labels {
-            set_label(&mut key.labels, name, value);
+        if self.spec.definition.labels.is_empty() {
+            return key;
         }
+        let mut labels = key.labels.to_map();
+        for (name, value) in &self.spec.definition.labels {
+            set_label(&mut labels, name, value);
+        }
+        key.labels = labels.into();
         key
     }
 
@@ -74,7 +79,7 @@ impl Keys {
 
     /// Returns why the source may not have a series, if that is so.
     pub(super) fn check(&self, key: &SeriesKey, builtin: &Registry) -> Result<(), String> {
-        if !names::is_valid(&key.metric) || !key.labels.keys().all(|name| names::is_valid(name)) {
+        if !names::is_valid(&key.metric) || !key.labels.keys().all(names::is_valid) {
             return Err(format!(
                 "the name of a metric or label must have 1 to {NAME_BYTES_MAX} bytes"
             ));

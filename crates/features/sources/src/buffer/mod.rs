@@ -1,6 +1,7 @@
 //! The series, targets and warnings of one source, within their limits.
 
 mod keys;
+mod lines;
 mod table;
 #[cfg(test)]
 mod tests;
@@ -13,6 +14,7 @@ pub(crate) use value::{Period, Update};
 use crate::sample::Sample;
 use crate::spec::Spec;
 use keys::Keys;
+use lines::{Lines, Outcome};
 use peermon_api::JournalEvent;
 use peermon_model::names::UP;
 use peermon_model::{Metric, ProducerKind, SeriesKey, Timestamp, Unit};
@@ -79,6 +81,7 @@ pub(crate) struct Buffer {
     pub(crate) series: Table,
     /// The series of [`REPORTS`], to which filters and limits do not apply.
     reports: Table,
+    lines: Lines,
     pub(crate) targets: BTreeMap<String, Target>,
     poll: Poll,
     warnings: Warnings,
@@ -142,6 +145,7 @@ impl Buffer {
             keys: Keys::new(Arc::clone(&spec), node, jobs),
             series: Table::new(&spec, kind, spec.series_max),
             reports: Table::new(&spec, ProducerKind::Source, usize::MAX),
+            lines: Lines::new(spec.series_max),
             spec,
             targets: BTreeMap::new(),
             poll: Poll::default(),
@@ -168,33 +172,72 @@ impl Buffer {
     /// Records a sample, unless the filters drop it. `builtin` has the metrics of the host.
     pub(crate) fn record(
         &mut self,
-        mut sample: Sample,
+        sample: Sample,
         update: Update,
         builtin: &peermon_model::Registry,
     ) -> Result<(), Refusal> {
+        self.apply(sample, update, builtin).map(drop)
+    }
+
+    /// Records a sample of the source's own target, whose name and labels were written as
+    /// `series_text`. The next poll can then use [`Buffer::record_known_line`].
+    pub(crate) fn record_line(
+        &mut self,
+        series_text: &[u8],
+        sample: Sample,
+        builtin: &peermon_model::Registry,
+    ) -> Result<(), Refusal> {
+        let outcome = self.apply(sample, Update::Set, builtin)?;
+        self.lines.insert(series_text, outcome);
+        Ok(())
+    }
+
+    /// Records a value without allocating. Returns `false` if that takes [`Buffer::record_line`].
+    pub(crate) fn record_known_line(&mut self, series_text: &[u8], value: f64) -> bool {
+        match self.lines.get(series_text) {
+            Some(Outcome::Filtered) => {}
+            Some(Outcome::Recorded(hash))
+                if self.series.set_known(hash, value, self.poll.start) =>
+            {
+                self.poll.samples_kept += 1;
+            }
+            _ => return false,
+        }
+        self.poll.samples += 1;
+        true
+    }
+
+    fn apply(
+        &mut self,
+        mut sample: Sample,
+        update: Update,
+        builtin: &peermon_model::Registry,
+    ) -> Result<Outcome, Refusal> {
         self.poll.samples += 1;
         let key = self.keys.take_key(&mut sample, &mut self.warnings);
         if !self.spec.filter.accepts(&key) {
-            return Ok(());
+            return Ok(Outcome::Filtered);
         }
         self.poll.samples_kept += 1;
+        let hash = self.series.hash(&key);
         if matches!(update, Update::End) {
-            self.series.end(&key);
-            return Ok(());
+            self.series.end(hash);
+            return Ok(Outcome::Recorded(hash));
         }
 
-        let is_new = !self.series.contains(&key);
+        let is_new = !self.series.contains(hash);
         if is_new {
             let skipped = |problem| format!("skipped \"{:.60}\": {problem}", key.metric);
             (self.keys.check(&key, builtin)).map_err(|e| Refusal::Invalid(skipped(e)))?;
         }
-        self.series.check_room(&key).map_err(Refusal::Full)?;
+        self.series.check_room(&key, hash).map_err(Refusal::Full)?;
         self.touch(&key.target).map_err(Refusal::Full)?;
 
         sample.time = sample.time.or(self.poll.start);
-        (self.series.record(key, sample, update, &mut self.warnings)).map_err(Refusal::Invalid)?;
+        let result = (self.series).record(key, hash, &sample, update, &mut self.warnings);
+        result.map_err(Refusal::Invalid)?;
         self.poll.series_added += usize::from(is_new);
-        Ok(())
+        Ok(Outcome::Recorded(hash))
     }
 
     /// Returns whether the filters would keep a sample.
@@ -264,6 +307,7 @@ impl Buffer {
         // The reports come first, so that the samples cannot take their room on the node.
         self.reports.publish(bus, time, ttl, &mut self.warnings);
         self.series.publish(bus, time, ttl, &mut self.warnings);
+        self.lines.end_poll();
     }
 
     /// Makes [`Buffer::withdraw`] leave room for the samples of the next poller.
@@ -328,7 +372,8 @@ impl Buffer {
 
     fn report(&mut self, key: SeriesKey, metric: &Metric, value: f64) {
         let sample = Sample::gauge("", metric.unit, value).help(metric.help.clone());
-        let result = (self.reports).record(key, sample, Update::Set, &mut self.warnings);
+        let hash = self.reports.hash(&key);
+        let result = (self.reports).record(key, hash, &sample, Update::Set, &mut self.warnings);
         result.unwrap_or_else(|error| self.warn(&error));
     }
 

@@ -6,11 +6,8 @@ use crate::sample::Sample;
 use crate::spec::Spec;
 use peermon_api::Error;
 use peermon_model::names::PUSHED_BY;
-use peermon_model::{
-    Kind, Point, Producer, ProducerKind, Series, SeriesKey, Timestamp, Unit, labels_bytes,
-};
+use peermon_model::{Kind, Point, Producer, ProducerKind, Series, SeriesKey, Timestamp, Unit};
 use peermon_runtime::{Bus, SeriesSpec};
-use std::borrow::Cow;
 use std::collections::HashMap;
 use std::hash::BuildHasher;
 use std::sync::Arc;
@@ -26,19 +23,27 @@ const LEAD_MIN: Duration = Duration::from_secs(1);
 const IDLE_MIN: Duration = Duration::from_secs(5);
 /// A time that precedes a series' last sample by more than this means that the clock was set back.
 const CLOCK_STEP_MIN: Duration = Duration::from_mins(3);
-/// The mean memory of a series' labels at `series_max`, which is enough for about 20 of them.
-const MEAN_LABELS_BYTES_MAX: usize = 4 << 10;
+/// The mean size of a series' labels at `series_max`, which is enough for about 20 of them.
+const MEAN_LABELS_BYTES_MAX: usize = 1 << 10;
 /// Lets a source with a low `series_max` have some series with very many labels.
 const LABELS_BYTES_BASE: usize = 1 << 20;
 /// The ended series that a listener remembers for each live one that it may have. Each takes about
 /// 100 bytes.
 const ENDED_PER_SERIES: usize = 4;
+const DEFAULT_HELP: &str = "Reported by a source.";
+
+/// Stands for the key of a series within one [`Table`]. The hash function has a random key, so a
+/// sender cannot cause collisions.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
+pub(super) struct KeyHash(u64);
 
 /// Series of one producer.
 pub(crate) struct Table {
-    entries: HashMap<SeriesKey, Entry>,
-    /// The last values of a listener's ended series, by the hash of their keys.
-    ended: HashMap<u64, Ended>,
+    entries: HashMap<KeyHash, Entry>,
+    /// The last values of a listener's ended series.
+    ended: HashMap<KeyHash, Ended>,
+    /// The help text of the newest series, which the next one is likely to share.
+    help: Arc<str>,
     /// Whether a gauge that a sender may still add to was removed from `ended`.
     has_forgotten_gauge: bool,
     /// What counts towards the limits: a listener's series, or those of the current poll.
@@ -49,24 +54,40 @@ pub(crate) struct Table {
 
 /// The latest sample of a series.
 pub(crate) struct Entry {
+    identity: Identity,
+    /// What the series counts towards [`Usage::labels_bytes`].
+    labels_bytes: u32,
     pub(crate) unit: Unit,
-    help: Cow<'static, str>,
-    state: State,
+    kind: Kind,
+    help: Arc<str>,
+    value: f64,
     /// The time of the sample, or `None` for that of its publication.
     time: Option<Timestamp>,
-    /// The value to publish before the sample.
-    baseline: Option<Baseline>,
     /// When the sample was published, or `None` if it is waiting.
     published: Option<Instant>,
     /// Whether the series ends after this sample.
     is_final: bool,
     /// The time of the last point that was published with this key.
     last: Timestamp,
-    /// The earliest time of the next sample.
-    earliest: Timestamp,
-    registered: Option<Arc<Series>>,
     /// The increase per second between a counter's last two samples.
     increase: Option<f64>,
+    /// `None` for a polled series, whose samples do not depend on each other.
+    running: Option<Box<Running>>,
+}
+
+/// Holds the key of a series once.
+enum Identity {
+    New(Box<SeriesKey>),
+    Registered(Arc<Series>),
+}
+
+/// What connects the samples of a listener's series.
+struct Running {
+    state: State,
+    /// The value to publish before the sample.
+    baseline: Option<Baseline>,
+    /// The earliest time of the next sample.
+    earliest: Timestamp,
 }
 
 struct Ended {
@@ -93,12 +114,12 @@ impl Table {
         let producer = Producer {
             kind,
             name: format!("source {}", spec.name).into(),
-            // The table applies the limit, so that it can report the sample that exceeds it.
-            series_max: usize::MAX,
+            series_max,
         };
         Table {
             entries: HashMap::new(),
             ended: HashMap::new(),
+            help: DEFAULT_HELP.into(),
             has_forgotten_gauge: false,
             used: Usage::default(),
             series_max,
@@ -115,33 +136,35 @@ impl Table {
     }
 
     pub(crate) fn iter(&self) -> impl Iterator<Item = (&SeriesKey, &Entry)> {
-        self.entries.iter()
+        self.entries.values().map(|entry| (entry.key(), entry))
     }
 
-    /// Removes and returns all series, sorted by key. It is for a source without a bus.
-    pub(crate) fn take_all(&mut self) -> Vec<(SeriesKey, Entry)> {
+    /// Removes and returns all series, sorted by key.
+    pub(crate) fn take_all(&mut self) -> Vec<Entry> {
         self.used = Usage::default();
-        let mut entries: Vec<_> = self.entries.drain().collect();
-        entries.sort_by(|a, b| a.0.cmp(&b.0));
+        let mut entries = Vec::from_iter(std::mem::take(&mut self.entries).into_values());
+        entries.sort_unstable_by(|a, b| a.key().cmp(b.key()));
         entries
     }
 
-    pub(super) fn contains(&self, key: &SeriesKey) -> bool {
-        self.entries.contains_key(key)
+    pub(super) fn hash(&self, key: &SeriesKey) -> KeyHash {
+        KeyHash(self.entries.hasher().hash_one(key))
+    }
+
+    pub(super) fn contains(&self, hash: KeyHash) -> bool {
+        self.entries.contains_key(&hash)
     }
 
     /// Fails if a sample of this series would exceed a limit.
-    pub(super) fn check_room(&self, key: &SeriesKey) -> Result<(), String> {
-        let limit = self.series_max;
-        let bytes_max = LABELS_BYTES_BASE + limit * MEAN_LABELS_BYTES_MAX;
-        let is_full = self.used.series >= limit || self.used.labels_bytes >= bytes_max;
-        if !is_full || self.is_counted(self.entries.get(key)) {
+    pub(super) fn check_room(&self, key: &SeriesKey, hash: KeyHash) -> Result<(), String> {
+        if !self.is_full() || self.is_counted(self.entries.get(&hash)) {
             return Ok(());
         }
+        let limit = self.series_max;
         let exceeded = if self.used.series >= limit {
             format!("{limit} series")
         } else {
-            format!("{} MiB of labels", bytes_max >> 20)
+            format!("{} MiB of labels", self.labels_bytes_max() >> 20)
         };
         Err(format!(
             "more than {exceeded}, at {:.60}; use `drop` or raise `series_max`",
@@ -149,25 +172,40 @@ impl Table {
         ))
     }
 
+    /// Sets the value of a polled series. Returns `false` if that takes [`Table::record`], because
+    /// the series is unknown, repeated or beyond a limit.
+    pub(super) fn set_known(&mut self, hash: KeyHash, value: f64, time: Option<Timestamp>) -> bool {
+        if self.is_full() || self.is_listener() {
+            return false;
+        }
+        let entry = self.entries.get_mut(&hash);
+        let Some(entry) = entry.filter(|entry| entry.published.is_some()) else {
+            return false;
+        };
+        self.used.series += 1;
+        self.used.labels_bytes += entry.labels_bytes as usize;
+        entry.set(value, time);
+        true
+    }
+
     /// Applies the value of a sample, or returns why it is refused.
     pub(super) fn record(
         &mut self,
         key: SeriesKey,
-        sample: Sample,
+        hash: KeyHash,
+        sample: &Sample,
         update: Update,
         warnings: &mut Warnings,
     ) -> Result<(), String> {
         let skipped = |problem| format!("skipped \"{:.60}\": {problem}", key.metric);
-        let entry = self.entries.get(&key);
+        let entry = self.entries.get(&hash);
         let is_counted = self.is_counted(entry);
-        let hash = entry.is_none().then(|| self.hash(&key));
-        let ended = hash.and_then(|hash| self.ended.get(&hash));
-        let previous = match (entry, ended) {
-            _ if is_counted && !self.is_listener() => {
-                return Err(skipped("it repeats an earlier series"));
-            }
-            _ if !self.is_listener() => Previous::Nothing,
-            (Some(entry), _) => Previous::Live(&entry.state),
+        if is_counted && !self.is_listener() {
+            return Err(skipped("it repeats an earlier series"));
+        }
+        let running = entry.and_then(|entry| entry.running.as_ref());
+        let previous = match (running, self.ended.get(&hash)) {
+            (Some(running), _) => Previous::Live(&running.state),
             (None, Some(ended)) => Previous::Ended(&ended.state),
             (None, None) => Previous::Nothing,
         };
@@ -184,34 +222,37 @@ impl Table {
             ));
         }
 
+        let labels_bytes = key.labels.memory_bytes();
         if !is_counted {
             self.used.series += 1;
-            self.used.labels_bytes += labels_bytes(&key.labels);
+            self.used.labels_bytes += labels_bytes;
         }
-        let ended = hash.and_then(|hash| self.ended.remove(&hash));
-        let entry = self.entries.entry(key).or_insert_with(|| Entry {
+        let is_listener = self.is_listener();
+        let ended = self.ended.remove(&hash);
+        let entry = self.entries.entry(hash).or_insert_with(|| Entry {
+            identity: Identity::New(Box::new(key)),
+            labels_bytes: labels_bytes as u32,
             unit: sample.unit,
-            help: match sample.help {
-                Cow::Owned(help) => one_line(&help).into(),
-                help => help,
-            },
-            state: change.state,
+            kind: sample.kind,
+            help: share_help(&mut self.help, &sample.help),
+            value: change.state.value,
             time: None,
-            baseline: None,
             published: None,
             is_final: false,
             last: ended.map(|ended| ended.time).unwrap_or_default(),
-            earliest: Timestamp::default(),
-            registered: None,
             increase: None,
+            running: None,
         });
-        entry.set(change.state, change.baseline, sample.time);
+        if is_listener {
+            entry.set_running(change.state, change.baseline);
+        }
+        entry.set(change.state.value, sample.time);
         Ok(())
     }
 
     /// Ends a series after its waiting sample, if it has one.
-    pub(super) fn end(&mut self, key: &SeriesKey) {
-        if let Some(entry) = self.entries.get_mut(key) {
+    pub(super) fn end(&mut self, hash: KeyHash) {
+        if let Some(entry) = self.entries.get_mut(&hash) {
             entry.is_final = true;
         }
     }
@@ -233,20 +274,23 @@ impl Table {
         self.remove(bus, expired, time, warnings);
 
         let mut points = Vec::new();
-        let refused = self.entries.extract_if(|key, entry| {
+        let refused = self.entries.extract_if(|_, entry| {
             if entry.published.is_some() {
                 return false;
             }
-            let is_new = entry.registered.is_none();
-            let Some(series) = self.registrar.register(bus, key, entry, warnings) else {
+            let is_new = matches!(entry.identity, Identity::New(_));
+            let Some(series) = self.registrar.register(bus, entry, warnings) else {
                 return true;
             };
-            entry.take_points(&series, time, is_new, &mut points);
+            if entry.take_points(series, time, is_new, &mut points) {
+                entry.published = Some(now);
+            }
             false
         });
         let refused = refused.collect();
         self.send(bus, points, warnings);
         self.remove(bus, refused, time, warnings);
+        self.entries.shrink_to(2 * self.entries.len());
         if !self.is_listener() {
             self.used = Usage::default();
         }
@@ -254,7 +298,7 @@ impl Table {
 
     /// Ends all series at `time`, or else directly after their last samples.
     pub(super) fn withdraw(&mut self, bus: &Bus, time: Option<Timestamp>) {
-        let end = |(_, mut entry): (SeriesKey, Entry)| entry.end(time.unwrap_or(entry.last));
+        let end = |mut entry: Entry| entry.end(time.unwrap_or(entry.last));
         let markers = self.take_all().into_iter().filter_map(end);
         publish_any(bus, markers.collect());
     }
@@ -265,9 +309,11 @@ impl Table {
         for point in publish_any(bus, points) {
             let mut key = point.series.key.clone();
             key.labels.remove(PUSHED_BY);
-            if let Some(entry) = self.entries.get_mut(&key) {
-                entry.registered.take_if(|s| s.id == point.series.id);
-                let series = self.registrar.register(bus, &key, entry, warnings);
+            if let Some(entry) = self.entries.get_mut(&self.hash(&key)) {
+                if entry.series().is_some_and(|s| s.id == point.series.id) {
+                    entry.identity = Identity::New(Box::new(key));
+                }
+                let series = self.registrar.register(bus, entry, warnings);
                 retries.extend(series.map(|series| Point { series, ..point }));
             }
         }
@@ -281,34 +327,35 @@ impl Table {
     fn remove(
         &mut self,
         bus: &Bus,
-        entries: Vec<(SeriesKey, Entry)>,
+        entries: Vec<(KeyHash, Entry)>,
         time: Timestamp,
         warnings: &mut Warnings,
     ) {
         let mut markers = Vec::new();
-        for (key, mut entry) in entries {
+        for (hash, mut entry) in entries {
             markers.extend(entry.end(time));
             if self.is_listener() {
                 self.used.series -= 1;
-                self.used.labels_bytes -= labels_bytes(&key.labels);
-                self.remember(&key, &entry, warnings);
+                self.used.labels_bytes -= entry.labels_bytes as usize;
+                self.remember(hash, &entry, warnings);
             }
         }
         publish_any(bus, markers);
     }
 
-    fn remember(&mut self, key: &SeriesKey, entry: &Entry, warnings: &mut Warnings) {
-        if !entry.state.is_base && entry.state.kind != Kind::Counter {
+    fn remember(&mut self, hash: KeyHash, entry: &Entry, warnings: &mut Warnings) {
+        let state = entry.running.as_ref().map(|running| running.state);
+        let Some(state) = state.filter(|state| state.is_base || state.kind == Kind::Counter) else {
             return;
-        }
+        };
         if self.ended.len() >= self.series_max * ENDED_PER_SERIES {
             self.forget_older_half(warnings);
         }
         let ended = Ended {
-            state: entry.state,
+            state,
             time: entry.last,
         };
-        self.ended.insert(self.hash(key), ended);
+        self.ended.insert(hash, ended);
     }
 
     fn forget_older_half(&mut self, warnings: &mut Warnings) {
@@ -339,19 +386,41 @@ impl Table {
         self.registrar.producer.kind == ProducerKind::Listener
     }
 
-    /// The hash has a random key, so a sender cannot cause collisions.
-    fn hash(&self, key: &SeriesKey) -> u64 {
-        self.entries.hasher().hash_one(key)
+    fn is_full(&self) -> bool {
+        self.used.series >= self.series_max || self.used.labels_bytes >= self.labels_bytes_max()
+    }
+
+    fn labels_bytes_max(&self) -> usize {
+        LABELS_BYTES_BASE + self.series_max * MEAN_LABELS_BYTES_MAX
     }
 }
 
+/// Returns a help text, which is the same allocation as `previous` if it is equal.
+fn share_help(previous: &mut Arc<str>, help: &str) -> Arc<str> {
+    let help = if help.is_empty() { DEFAULT_HELP } else { help };
+    if help != &**previous {
+        let help = one_line(help);
+        if help != **previous {
+            *previous = help.into();
+        }
+    }
+    Arc::clone(previous)
+}
+
 impl Entry {
+    pub(crate) fn key(&self) -> &SeriesKey {
+        match &self.identity {
+            Identity::New(key) => key,
+            Identity::Registered(series) => &series.key,
+        }
+    }
+
     pub(crate) fn kind(&self) -> Kind {
-        self.state.kind
+        self.kind
     }
 
     pub(crate) fn value(&self) -> f64 {
-        self.state.value
+        self.value
     }
 
     /// Returns the value of a gauge, or the rate of a counter, if it is finite.
@@ -363,55 +432,82 @@ impl Entry {
         rate.filter(|rate| rate.is_finite())
     }
 
-    fn set(&mut self, state: State, baseline: Option<Baseline>, time: Option<Timestamp>) {
+    fn series(&self) -> Option<&Arc<Series>> {
+        match &self.identity {
+            Identity::New(_) => None,
+            Identity::Registered(series) => Some(series),
+        }
+    }
+
+    fn set(&mut self, value: f64, time: Option<Timestamp>) {
         if let Some(time) = time.filter(|_| self.published.is_some()) {
-            let increase = (state.value - self.value()) / time.since(self.last).as_secs_f64();
+            let increase = (value - self.value) / time.since(self.last).as_secs_f64();
             self.increase = (increase >= 0.0).then_some(increase);
         }
-        // A waiting sample has already decided whether it needs the value before it.
-        let is_waiting = self.published.is_none();
-        if let Some(baseline) = baseline.filter(|b| !(is_waiting && b.is_repetition)) {
-            self.baseline = Some(baseline);
-        }
-        self.state = state;
+        self.value = value;
         self.time = time;
         self.published = None;
         self.is_final = false;
     }
 
-    /// Adds the baseline and the sample to `points`. The sample may have to wait for the next call.
+    /// Call this before [`Entry::set`].
+    fn set_running(&mut self, state: State, baseline: Option<Baseline>) {
+        let running = self.running.get_or_insert_with(|| {
+            Box::new(Running {
+                state,
+                baseline: None,
+                earliest: Timestamp::default(),
+            })
+        });
+        running.state = state;
+        // A waiting sample has already decided whether it needs the value before it.
+        let is_waiting = self.published.is_none();
+        if let Some(baseline) = baseline.filter(|b| !(is_waiting && b.is_repetition)) {
+            running.baseline = Some(baseline);
+        }
+    }
+
+    /// Adds the baseline and the sample to `points`. Returns `false` if the sample has to wait for
+    /// the next call.
     fn take_points(
         &mut self,
-        series: &Arc<Series>,
+        series: Arc<Series>,
         now: Timestamp,
         is_new: bool,
         points: &mut Vec<Point>,
-    ) {
-        let time = self.time.unwrap_or(now);
-        if let Some(baseline) = self.baseline.take() {
+    ) -> bool {
+        let mut time = self.time.unwrap_or(now);
+        let baseline = self.running.as_mut().and_then(|r| r.baseline.take());
+        let baseline = baseline.filter(|baseline| {
+            !baseline.is_repetition || (time - baseline.lead).since(self.last) >= IDLE_MIN
+        });
+        if let Some(baseline) = baseline {
             let start = time - baseline.lead.clamp(LEAD_MIN, RECENT);
-            if !baseline.is_repetition || (time - baseline.lead).since(self.last) >= IDLE_MIN {
-                points.push(self.point(series, start, baseline.value));
-                self.earliest = self.last + LEAD_MIN;
+            points.push(self.point(Arc::clone(&series), start, baseline.value));
+        }
+
+        if let Some(running) = &mut self.running {
+            if baseline.is_some() {
+                running.earliest = self.last + LEAD_MIN;
                 // Those who read only the latest values must also see the start of a new series.
-                if is_new || self.earliest > now {
-                    return;
+                if is_new || running.earliest > now {
+                    return false;
                 }
             }
+            time = time.max(std::mem::take(&mut running.earliest));
         }
-        let earliest = std::mem::take(&mut self.earliest);
-        points.push(self.point(series, time.max(earliest), self.value()));
-        self.published = Some(Instant::now());
+        points.push(self.point(series, time, self.value));
+        true
     }
 
     fn end(&mut self, time: Timestamp) -> Option<Point> {
-        let series = self.registered.take()?;
+        let series = Arc::clone(self.series()?);
         Some(Point::end(series, self.advance(time)))
     }
 
-    fn point(&mut self, series: &Arc<Series>, time: Timestamp, value: f64) -> Point {
+    fn point(&mut self, series: Arc<Series>, time: Timestamp, value: f64) -> Point {
         Point {
-            series: Arc::clone(series),
+            series,
             time: self.advance(time),
             value,
         }
@@ -434,27 +530,28 @@ impl Registrar {
     fn register(
         &self,
         bus: &Bus,
-        key: &SeriesKey,
         entry: &mut Entry,
         warnings: &mut Warnings,
     ) -> Option<Arc<Series>> {
-        if entry.registered.is_none() {
-            let result = match bus.register(&self.producer, self.spec(key.clone(), entry)) {
-                Err(Error::Conflict(_)) if self.producer.kind == ProducerKind::Listener => {
-                    let key = key.clone().with_label(PUSHED_BY, &self.source);
-                    bus.register(&self.producer, self.spec(key, entry))
+        let is_listener = self.producer.kind == ProducerKind::Listener;
+        if let Identity::New(key) = &entry.identity {
+            let register = |key| bus.register(&self.producer, self.spec(key, entry));
+            let result = match register(SeriesKey::clone(key)) {
+                Err(Error::Conflict(_)) if is_listener => {
+                    register(SeriesKey::clone(key).with_label(PUSHED_BY, &self.source))
                 }
                 result => result,
             };
-            entry.registered = result.inspect_err(|e| warnings.add(&e.to_string())).ok();
+            let series = result.inspect_err(|e| warnings.add(&e.to_string())).ok()?;
+            entry.identity = Identity::Registered(series);
         }
 
-        let series = entry.registered.clone()?;
-        if series.key.labels.contains_key(PUSHED_BY) {
+        let series = Arc::clone(entry.series()?);
+        if is_listener && series.key.labels.contains_key(PUSHED_BY) {
             warnings.add(&format!(
                 "{:.60} is also a metric of another producer, so it gets the label {PUSHED_BY} and \
                  alert rules ignore it; choose another name",
-                key.metric
+                series.key.metric
             ));
         }
         Some(series)
@@ -464,11 +561,8 @@ impl Registrar {
         SeriesSpec {
             key,
             unit: entry.unit,
-            kind: entry.kind(),
-            help: match &*entry.help {
-                "" => "Reported by a source.".into(),
-                _ => entry.help.clone(),
-            },
+            kind: entry.kind,
+            help: entry.help.to_string().into(),
             ttl: self.ttl,
         }
     }

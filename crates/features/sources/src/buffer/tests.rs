@@ -1,9 +1,8 @@
 use super::*;
 use crate::spec::Origin;
 use peermon_model::{Point, Registry, Selector};
-use peermon_runtime::Batch;
+use peermon_runtime::BatchReceiver;
 use serde_json::{Value, json};
-use tokio::sync::broadcast::Receiver;
 
 /// The time of second 0.
 const EPOCH: Timestamp = Timestamp(1_700_000_000_000_000);
@@ -13,7 +12,7 @@ const INCREMENT: Update = Update::Add(Some(Duration::ZERO));
 struct Rig {
     buffer: Buffer,
     bus: Arc<Bus>,
-    batches: Receiver<Batch>,
+    batches: BatchReceiver,
     second: u64,
 }
 
@@ -285,6 +284,6 @@ async fn large_labels_stop_at_the_memory_limit() {
         .collect();
     rig.poll(0, &text, None).await;
 
-    assert!((100..200).contains(&rig.buffer.series.len()));
+    assert!((70..90).contains(&rig.buffer.series.len()));
     assert!(rig.warnings().contains("MiB of labels"));
 }

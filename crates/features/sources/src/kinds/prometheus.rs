@@ -1,17 +1,19 @@
 //! Scrapes a Prometheus exporter.
 
 use crate::env::Env;
-use crate::exposition;
+use crate::exposition::Reader;
 use crate::option::Secret;
 use crate::source::{Kind, Source};
 use crate::spec::{Mode, Spec};
 use crate::tls::Trust;
-use crate::web::{SECRETS, Server, gunzip};
+use crate::web::{SECRETS, Server};
 use async_trait::async_trait;
+use flate2::write::MultiGzDecoder;
 use peermon_outbound::http;
 use reqwest::Response;
 use reqwest::header::{ACCEPT, ACCEPT_ENCODING, CONTENT_ENCODING, HeaderMap, HeaderValue};
 use serde::Deserialize;
+use std::io::{self, Write};
 use std::path::PathBuf;
 
 pub(crate) const KIND: Kind = Kind {
@@ -22,8 +24,9 @@ pub(crate) const KIND: Kind = Kind {
     build,
 };
 
-/// The size before and after decompression, which is enough for the highest `series_max`.
-const RESPONSE_BYTES_MAX: usize = 32 << 20;
+/// The size before and after decompression, which is enough for long lines at the highest
+/// `series_max`. It bounds the work; the response is not kept in memory.
+const RESPONSE_BYTES_MAX: usize = 64 << 20;
 /// Without the parameter `escaping`, exporters replace the dots in their names.
 const FORMATS: &str = "text/plain;version=1.0.0;escaping=allow-utf-8,\
                        text/plain;version=0.0.4;escaping=allow-utf-8;q=0.5,*/*;q=0.1";
@@ -74,23 +77,60 @@ impl Source for Prometheus {
         headers.insert("x-prometheus-scrape-timeout-seconds", timeout.into());
 
         let response = (self.server.follow(env, &headers, &self.redirect_hosts)).await?;
-        exposition::push_all(env, &read_body(response).await?)
+        read_body(env, response).await
     }
 }
 
-async fn read_body(response: Response) -> Result<Vec<u8>, String> {
+/// Pushes the samples of a response while it arrives.
+async fn read_body(env: &Env, mut response: Response) -> Result<(), String> {
+    if !response.status().is_success() {
+        let status = response.status();
+        return Err(http::Error::Status(status, String::new()).to_string());
+    }
     let encoding = response.headers().get(CONTENT_ENCODING);
     let is_gzip = encoding.is_some_and(|name| name.as_bytes().eq_ignore_ascii_case(b"gzip"));
-    let body = (http::read(response, RESPONSE_BYTES_MAX).await).map_err(|e| e.to_string())?;
-    if !is_gzip {
-        return Ok(body);
-    }
+    let mut decoder = is_gzip.then(|| MultiGzDecoder::new(Vec::new()));
+    let invalid = |error: io::Error| format!("invalid gzip: {error}");
+    let failed = |error: reqwest::Error| http::Error::from(error).to_string();
 
-    let body = gunzip(&body, RESPONSE_BYTES_MAX)?;
-    if body.len() > RESPONSE_BYTES_MAX {
+    let mut reader = Reader::new(env);
+    let mut received_bytes = 0;
+    let mut text_bytes = 0;
+    while let Some(chunk) = response.chunk().await.map_err(failed)? {
+        count(&mut received_bytes, &chunk)?;
+        let Some(decoder) = &mut decoder else {
+            reader.push(&chunk)?;
+            continue;
+        };
+        // Each write decompresses only as much as fits in the decoder's buffer.
+        let mut rest = &chunk[..];
+        while !rest.is_empty() {
+            let written = decoder.write(rest).map_err(invalid)?;
+            if written == 0 {
+                return Err(invalid(io::ErrorKind::InvalidData.into()));
+            }
+            rest = &rest[written..];
+
+            let text = decoder.get_mut();
+            count(&mut text_bytes, text)?;
+            reader.push(text)?;
+            text.clear();
+            tokio::task::coop::consume_budget().await;
+        }
+    }
+    if let Some(decoder) = decoder {
+        reader.push(&decoder.finish().map_err(invalid)?)?;
+    }
+    reader.finish()
+}
+
+/// Adds the size of a piece of the response to `total`, within the limit.
+fn count(total: &mut usize, piece: &[u8]) -> Result<(), String> {
+    *total += piece.len();
+    if *total > RESPONSE_BYTES_MAX {
         return Err(http::Error::TooLarge(RESPONSE_BYTES_MAX).to_string());
     }
-    Ok(body)
+    Ok(())
 }
 
 #[cfg(test)]
@@ -101,7 +141,6 @@ mod tests {
     use flate2::write::GzEncoder;
     use parking_lot::Mutex;
     use serde_json::json;
-    use std::io::Write;
     use tokio::io::{AsyncReadExt, AsyncWriteExt};
     use tokio::net::TcpListener;
 
@@ -172,12 +211,23 @@ mod tests {
     }
 
     #[tokio::test]
+    async fn compressed_response_is_read_completely_or_fails() {
+        let text: String = (0..5000).map(|i| format!("a{{i=\"{i}\"}} {i}\n")).collect();
+        let (test, _) = scrape(|_, _| compressed(text.as_bytes(), 1)).await;
+        assert_eq!((test.samples.len(), test.error), (5000, None));
+
+        let (head, body) = compressed(text.as_bytes(), 1);
+        let (test, _) = scrape(|_, _| (head.clone(), body[..body.len() / 2].to_vec())).await;
+        assert!(test.error.unwrap().contains("invalid gzip"));
+    }
+
+    #[tokio::test]
     async fn redirects_and_decompression_are_bounded() {
         let (test, _) = scrape(|_, _| redirect("/")).await;
         assert!(test.error.unwrap().contains("more than 10 times"));
 
         let members = (RESPONSE_BYTES_MAX >> 20) + 1;
-        let (test, _) = scrape(|_, _| compressed(&vec![b'\n'; 1 << 20], members)).await;
+        let (test, _) = scrape(|_, _| compressed(&vec![b'#'; 1 << 20], members)).await;
         assert!(test.error.unwrap().contains("larger than"));
     }
 }

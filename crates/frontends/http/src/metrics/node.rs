@@ -36,6 +36,7 @@ fn render(
 
     let keys: Vec<_> = points().map(|point| &point.series.key).collect();
     let escaped = format.escaping.apply(&keys);
+    drop(keys);
     let mut collisions: Vec<_> = escaped.collisions.iter().map(ToString::to_string).collect();
 
     let rows = escaped.keys.iter().zip(points());
@@ -84,7 +85,6 @@ impl Row<'_> {
         let instance = (!is_local).then_some((INSTANCE, self.key.target.as_str()));
         let job = (!is_local && !self.key.labels.contains_key(JOB)).then_some((JOB, NODE_JOB));
         let own = self.key.labels.iter();
-        let own = own.map(|(name, value)| (name.as_str(), value.as_str()));
         instance.into_iter().chain(job).chain(own)
     }
 

@@ -326,6 +326,8 @@ impl Service for FakeService {
                 ("gossip.dropped.replayed".into(), 7),
                 ("packets.sent".into(), 12345),
             ]),
+            omitted: Default::default(),
+            retention: Vec::new(),
             collectors: vec![CollectorView {
                 name: "cpu".into(),
                 seconds: 0.0001,

@@ -8,7 +8,7 @@ use crate::cli::{PeriodArgs, StartArgs, variant};
 use crate::clock::format_time;
 use crate::duration::parse_seconds;
 use crate::output::{Output, sanitise};
-use crate::stored::{ScopeArgs, print_csv, warn_unanswered};
+use crate::stored::{ScopeArgs, print_csv, require_answers, warn_unanswered};
 use peermon_api::ConnectionExt;
 use peermon_api::history::{HistoryAggregate, HistoryQuery, HistoryResponse, HistorySeries};
 use peermon_client::Client;
@@ -86,6 +86,9 @@ pub(crate) fn run(args: &Args, client: &Client, output: &mut Output<'_>) -> Resu
     }
     let mut response = client.call(&query)?;
     if response.series.is_empty() {
+        if !args.follow {
+            require_answers(&response.unanswered, output)?;
+        }
         output.hint(
             "No samples match in this period. `peermon metrics` lists the current metrics, and \
              `peermon history --list` the stored ones.",

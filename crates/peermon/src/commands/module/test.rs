@@ -173,7 +173,7 @@ impl Session {
                 output.json_line(&WatchSample {
                     node: key.target.clone(),
                     metric: key.metric.clone(),
-                    labels: key.labels.clone(),
+                    labels: key.labels.to_map(),
                     time: point.time,
                     value: point.value,
                     unit,

@@ -2,7 +2,6 @@
 
 use super::{Driver, Gpu};
 use crate::file::read_trimmed;
-use crate::limits::GPUS_MAX;
 use crate::root::Root;
 use crate::sysfs::{entries, is_suspended, numbered_entries};
 use std::path::Path;
@@ -14,13 +13,13 @@ pub(super) struct Amd(pub(super) Root);
 
 impl Driver for Amd {
     fn is_present(&self) -> bool {
-        numbered_entries(&self.0.path("sys/class/drm"), "card", GPUS_MAX)
+        numbered_entries(&self.0.path("sys/class/drm"), "card")
             .iter()
             .any(|(_, card)| is_amd(card))
     }
 
     fn read(&mut self) -> Result<Vec<Gpu>, String> {
-        let cards = numbered_entries(&self.0.path("sys/class/drm"), "card", GPUS_MAX);
+        let cards = numbered_entries(&self.0.path("sys/class/drm"), "card");
         Ok(cards
             .iter()
             .filter(|(_, card)| is_amd(card))

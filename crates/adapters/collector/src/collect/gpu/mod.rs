@@ -10,7 +10,7 @@ use crate::CollectError;
 use crate::executor::{Outcome, TimeoutExecutor, Timeouts};
 use crate::file::read_trimmed;
 use crate::limits::{
-    COLLECTOR_TIMEOUT, GPU_DETECT_INTERVAL, GPU_READING_TTL, GPU_TIMEOUT, GPUS_MAX,
+    COLLECTOR_TIMEOUT, GPU_DETECT_INTERVAL, GPU_PROCESSES_MAX, GPU_READING_TTL, GPU_TIMEOUT,
 };
 use crate::metrics::{metrics, push, push_labelled, push_labelled_opt, push_opt, vital};
 use crate::privacy::Privacy;
@@ -216,7 +216,9 @@ impl Gpus {
         self.users.refresh(now);
         let mut processes = Vec::new();
         for (gpu, device) in gpus.iter().enumerate() {
-            for process in device.processes.iter().flatten() {
+            let mut largest: Vec<_> = device.processes.iter().flatten().collect();
+            largest.sort_by_key(|process| std::cmp::Reverse(process.memory));
+            for process in largest.into_iter().take(GPU_PROCESSES_MAX) {
                 let dir = self.root.path("proc").join(process.pid.to_string());
                 let names = privacy == ProcessPrivacy::Names;
                 let user = names
@@ -274,13 +276,12 @@ impl Collector for Gpus {
             .iter()
             .flatten()
             .filter(|(at, _)| now.since(*at) <= valid_for);
-        let mut gpus: Vec<Gpu> = valid
+        let gpus: Vec<Gpu> = valid
             .clone()
             .filter_map(|(_, reading)| reading.as_ref().ok())
             .flatten()
             .cloned()
             .collect();
-        gpus.truncate(GPUS_MAX);
         let failure = valid
             .clone()
             .find_map(|(_, reading)| reading.as_ref().err())

@@ -1,7 +1,6 @@
 //! NVIDIA GPUs, read through NVML. The library is loaded only if a driver is present.
 
 use super::{Driver, Gpu, GpuProcess};
-use crate::limits::{GPU_PROCESSES_MAX, GPUS_MAX};
 use crate::root::Root;
 use nvml_wrapper::enum_wrappers::device::TemperatureSensor;
 use nvml_wrapper::enums::device::UsedGpuMemory;
@@ -63,7 +62,7 @@ impl Driver for Nvidia {
 }
 
 fn read_all(library: &Nvml) -> Result<Vec<Gpu>, NvmlError> {
-    let count = library.device_count()?.min(GPUS_MAX as u32);
+    let count = library.device_count()?;
     // A GPU that has fallen off the bus must not hide the others.
     Ok((0..count)
         .map(|i| {
@@ -90,10 +89,7 @@ fn read_gpu(device: &Device<'_>) -> Gpu {
         .flatten()
         .flatten()
         .filter(|p| seen.insert(p.pid));
-    let unique = unique
-        .take(GPU_PROCESSES_MAX)
-        .map(|p| convert_process(&p))
-        .collect();
+    let unique = unique.map(|p| convert_process(&p)).collect();
 
     Gpu {
         model: device.name().ok(),

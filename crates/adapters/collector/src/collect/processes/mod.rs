@@ -1,19 +1,21 @@
 //! Top processes and users by CPU, memory and disk I/O.
 //!
-//! Each round samples the busiest processes and the next few in a round-robin scan of `/proc`, so
-//! its cost does not depend on the number of processes. If the host uses CPU time that the busiest
-//! processes do not account for, a rate-limited *sweep* samples all processes to find the cause.
+//! Each round samples the *hot* processes, which are busy or changing size, and the next few in a
+//! round-robin scan of `/proc`, so its cost does not depend on the number of processes. If the hot
+//! processes do not account for the host's CPU usage or for a change in its memory, a rate-limited
+//! *sweep* samples all processes to find the cause.
 
 mod procfs;
 mod rank;
 pub(crate) mod search;
+mod trigger;
 
 use super::{Collector, ProcessPrivacy, Round, Setup};
 use crate::CollectError;
 use crate::file::PolledFile;
 use crate::limits::{
-    COLLECTOR_TIMEOUT, KERNEL_THREADS_SKIPPED, PROCESS_ENTRIES_PER_ROUND, PROCESS_SWEEP_RATE,
-    PROCESSES_INTERVAL, PROCESSES_MAX, PROCESSES_PER_ROUND, PROCESSES_PER_SWEEP,
+    COLLECTOR_TIMEOUT, KERNEL_THREADS_SKIPPED, PROCESSES_INTERVAL, PROCESSES_MAX,
+    PROCESSES_PER_ROUND, PROCESSES_PER_SWEEP,
 };
 use crate::metrics::{metrics, push, push_opt};
 use crate::privacy::Privacy;
@@ -21,10 +23,12 @@ use crate::root::Root;
 use crate::text::{parse_u64, split_fields};
 use crate::user_names::UserNames;
 use peermon_model::Unit::{Count, Seconds};
-use peermon_model::{Instant, Metric, Sample, Samples, TokenBucket, Usage};
+use peermon_model::{Instant, Metric, Sample, Samples, Usage};
 use procfs::{ProcReader, ProcessSample};
-use std::collections::HashMap;
+use std::cmp::Reverse;
+use std::collections::{BTreeSet, HashMap, HashSet, VecDeque};
 use std::sync::Arc;
+use trigger::{CPU_THRESHOLD, SweepTrigger, Unexplained};
 
 metrics! {
     TRACKED = &Metric::gauge("peermon_procs_watched", Count,
@@ -33,21 +37,26 @@ metrics! {
         "Duration of the last full process scan, which bounds the age of per-process values.");
 }
 
-/// Unexplained usage, in CPUs, that triggers a sweep.
-const SWEEP_THRESHOLD: f64 = 0.25;
-
 struct Processes {
     root: Root,
     privacy: Privacy,
     proc: Option<ProcReader>,
     tracked: HashMap<u32, TrackedProcess>,
-    hot: Vec<u32>,
+    hot: BTreeSet<u32>,
+    /// The processes sampled in this round.
+    sampled: Vec<u32>,
     /// The previous reading of [`process_ticks`].
     host_ticks: Option<(Instant, u64)>,
-    /// One token per process sampled by a sweep.
-    sweep_limit: TokenBucket,
-    /// Whether the last sweep stopped before the end of `/proc`.
-    sweep_unfinished: bool,
+    meminfo: PolledFile,
+    /// The previous reading of [`process_bytes`].
+    host_bytes: Option<u64>,
+    trigger: SweepTrigger,
+    /// The processes that the current scan has not reached.
+    queue: VecDeque<u32>,
+    /// Whether the current scan is a sweep.
+    is_sweeping: bool,
+    /// Number of processes at the start of the current scan.
+    listed: usize,
     /// Sequence number of the current scan of `/proc`.
     cycle: u32,
     cycle_started: Option<Instant>,
@@ -66,8 +75,10 @@ struct TrackedProcess {
     cpu: Option<f64>,
     read: Option<f64>,
     written: Option<f64>,
-    /// The last scan that found the process.
-    cycle: u32,
+    /// CPU time in clock ticks since the previous sample, or since the process started.
+    new_ticks: u64,
+    /// Change in memory since the previous sample, in bytes.
+    growth: f64,
 }
 
 pub(super) fn make(setup: &Setup) -> Box<dyn Collector> {
@@ -76,14 +87,15 @@ pub(super) fn make(setup: &Setup) -> Box<dyn Collector> {
         privacy: Privacy::new(setup),
         proc: None,
         tracked: HashMap::new(),
-        hot: Vec::new(),
+        hot: BTreeSet::new(),
+        sampled: Vec::new(),
         host_ticks: None,
-        sweep_unfinished: false,
-        sweep_limit: TokenBucket::new(
-            PROCESS_SWEEP_RATE,
-            2.0 * PROCESSES_PER_SWEEP as f64,
-            Instant::ZERO,
-        ),
+        meminfo: setup.polled_file("proc/meminfo"),
+        host_bytes: None,
+        trigger: SweepTrigger::default(),
+        queue: VecDeque::new(),
+        is_sweeping: false,
+        listed: 0,
         cycle: 0,
         cycle_started: None,
         cycle_seconds: None,
@@ -107,19 +119,26 @@ impl Collector for Processes {
             None => ProcReader::open(&self.root)?,
         };
         let host_cpu = self.host_cpu(round).unwrap_or(0.0);
+        self.sampled.clear();
         let result = self.sample_hot(&mut proc, now);
-        let sweep = self.try_start_sweep(host_cpu, now);
-        let result = result.and(self.scan(&mut proc, sweep, now));
-        self.proc = Some(proc);
+        let unexplained = self.unexplained(host_cpu);
+        self.trigger.record(unexplained);
 
-        if host_cpu >= SWEEP_THRESHOLD
+        let result = result.and(self.start_scan_if_due(&proc, now));
+        let has_swept = self.is_sweeping;
+        let result = result.and(self.continue_scan(&mut proc, now));
+        self.proc = Some(proc);
+        self.hot = rank::hot(&self.tracked, &self.sampled);
+        rank::evict(&mut self.tracked, &self.hot);
+
+        if has_swept
+            || host_cpu >= CPU_THRESHOLD
             || self
                 .ranked_at
                 .is_none_or(|at| now.since(at) >= PROCESSES_INTERVAL)
         {
             self.ranked_at = Some(now);
             self.users.refresh(now);
-            self.hot = rank::busiest(&self.tracked);
             let clock = rank::Clock {
                 now,
                 uptime: self.uptime(),
@@ -141,6 +160,10 @@ impl Collector for Processes {
     fn attach_details(&self, round: &mut Samples) {
         round.usage.clone_from(&self.usage);
     }
+
+    fn omitted(&self) -> usize {
+        self.listed.saturating_sub(PROCESSES_MAX)
+    }
 }
 
 impl Processes {
@@ -160,89 +183,96 @@ impl Processes {
         (elapsed > 0.0).then(|| ticks.saturating_sub(previous) as f64 / elapsed)
     }
 
-    /// Returns whether a sweep is needed and within the rate limit. The first round always sweeps.
-    fn try_start_sweep(&mut self, host_cpu: f64, now: Instant) -> bool {
-        let explained: f64 = self
-            .hot
-            .iter()
-            .filter_map(|pid| self.tracked.get(pid)?.cpu)
-            .sum();
-        let needed = self.ranked_at.is_none() || host_cpu - explained >= SWEEP_THRESHOLD;
-        let cost = self.tracked.len().min(PROCESSES_PER_SWEEP);
-        needed && self.sweep_limit.try_take(cost as f64, now)
+    /// Returns the change in the memory of all processes since the last round, in bytes.
+    fn host_growth(&mut self) -> Option<f64> {
+        let bytes = process_bytes(&mut self.meminfo)?;
+        let previous = self.host_bytes.replace(bytes)?;
+        Some(bytes as f64 - previous as f64)
     }
 
-    /// Samples the busiest processes. Continues past errors and returns the first.
+    /// Returns the usage in this round that the hot processes do not account for.
+    fn unexplained(&mut self, host_cpu: f64) -> Unexplained {
+        let host_growth = self.host_growth();
+        let hot = || self.hot.iter().filter_map(|pid| self.tracked.get(pid));
+        let hot_cpu: f64 = hot().filter_map(|process| process.cpu).sum();
+        let hot_growth: f64 = hot().map(|process| process.growth).sum();
+        Unexplained {
+            cpus: host_cpu - hot_cpu,
+            memory: host_growth.map_or(0.0, |growth| growth - hot_growth),
+        }
+    }
+
+    /// Samples the hot processes. Continues past errors and returns the first.
     fn sample_hot(&mut self, proc: &mut ProcReader, now: Instant) -> Result<(), CollectError> {
         let mut result = Ok(());
-        for pid in std::mem::take(&mut self.hot) {
+        for pid in self.hot.clone() {
             let outcome = self.sample_process(proc, pid, now);
             result = result.and(outcome);
-            self.hot.push(pid);
         }
         result
+    }
+
+    /// Lists the processes if a sweep starts or the last scan has ended. The newest come first, then
+    /// those with the oldest samples, so that a sweep can interrupt another on a slow host.
+    fn start_scan_if_due(&mut self, proc: &ProcReader, now: Instant) -> Result<(), CollectError> {
+        let listed_bytes = self.usage.as_deref().map_or(0, rank::listed_bytes);
+        if self.trigger.try_start(now, self.listed, listed_bytes) {
+            self.is_sweeping = true;
+        } else if !self.queue.is_empty() {
+            return Ok(());
+        }
+
+        let mut pids = proc.list()?;
+        self.listed = pids.len();
+        let existing: HashSet<u32> = pids.iter().copied().collect();
+        self.tracked.retain(|pid, _| existing.contains(pid));
+
+        self.cycle = self.cycle.wrapping_add(1);
+        let skip_kernel = !self.is_sweeping && !self.cycle.is_multiple_of(KERNEL_THREADS_SKIPPED);
+        if skip_kernel {
+            pids.retain(|pid| self.tracked.get(pid).is_none_or(|p| !p.sample.kernel));
+        }
+        pids.sort_by_cached_key(|pid| (self.tracked.get(pid).map(|p| p.sampled_at), Reverse(*pid)));
+        self.queue = pids.into();
+        Ok(())
     }
 
     /// Advances the scan by a few processes, or by up to [`PROCESSES_PER_SWEEP`] in a sweep.
     /// Continues past per-process errors and returns the first.
-    fn scan(
-        &mut self,
-        proc: &mut ProcReader,
-        sweep: bool,
-        now: Instant,
-    ) -> Result<(), CollectError> {
-        let limit = if sweep {
+    fn continue_scan(&mut self, proc: &mut ProcReader, now: Instant) -> Result<(), CollectError> {
+        let limit = if self.is_sweeping {
             PROCESSES_PER_SWEEP
         } else {
             PROCESSES_PER_ROUND
         };
-        // Resume an unfinished sweep, or the last processes might never be reached.
-        if sweep && !self.sweep_unfinished {
-            self.sweep_unfinished = true;
-            proc.rewind()?;
-            self.cycle = self.cycle.wrapping_add(1);
-        }
-        let skip_kernel = !sweep && !self.cycle.is_multiple_of(KERNEL_THREADS_SKIPPED);
 
         let mut result = Ok(());
         let started = std::time::Instant::now();
-        let mut entries = 0;
-        let mut sampled = 0;
-        while sampled < limit && entries < limit + PROCESS_ENTRIES_PER_ROUND {
-            // On an overloaded host, stop early instead of timing out and reporting nothing.
-            if sampled >= PROCESSES_PER_ROUND && started.elapsed() > COLLECTOR_TIMEOUT / 2 {
-                break;
+        let mut count = 0;
+        while count < limit
+            && let Some(pid) = self.queue.pop_front()
+        {
+            if self.hot.contains(&pid) {
+                continue;
             }
-            entries += 1;
-            let Some(pid) = proc.next()? else {
-                self.end_cycle(now);
+            count += 1;
+            let outcome = self.sample_process(proc, pid, now);
+            result = result.and(outcome);
+
+            // On an overloaded host, stop early instead of timing out and reporting nothing.
+            // Fixtures have no deadline, to keep tests deterministic.
+            let is_late = self.root.is_host() && started.elapsed() > COLLECTOR_TIMEOUT / 2;
+            if is_late && count >= PROCESSES_PER_ROUND {
                 break;
-            };
-            let Some(pid) = pid else { continue };
-            let skip = match self.tracked.get_mut(&pid) {
-                Some(process) => {
-                    process.cycle = self.cycle;
-                    process.sampled_at == now || (process.sample.kernel && skip_kernel)
-                }
-                None => self.tracked.len() >= PROCESSES_MAX,
-            };
-            if !skip {
-                sampled += 1;
-                let outcome = self.sample_process(proc, pid, now);
-                result = result.and(outcome);
             }
         }
-        result
-    }
 
-    /// Removes the processes that the finished scan did not find, and starts the next scan.
-    fn end_cycle(&mut self, now: Instant) {
-        self.tracked
-            .retain(|_, process| process.cycle == self.cycle);
-        self.cycle = self.cycle.wrapping_add(1);
-        self.cycle_seconds = self.cycle_started.map(|at| now.since(at).as_secs_f64());
-        self.cycle_started = Some(now);
-        self.sweep_unfinished = false;
+        if self.queue.is_empty() {
+            self.is_sweeping = false;
+            self.cycle_seconds = self.cycle_started.map(|at| now.since(at).as_secs_f64());
+            self.cycle_started = Some(now);
+        }
+        result
     }
 
     fn sample_process(
@@ -257,7 +287,7 @@ impl Processes {
             return Ok(());
         };
 
-        let cycle = self.cycle;
+        self.sampled.push(pid);
         match self
             .tracked
             .get_mut(&pid)
@@ -266,7 +296,7 @@ impl Processes {
             Some(process) => process.update(new, now, proc.command(), self.root.ticks_per_second()),
             None => {
                 self.tracked
-                    .insert(pid, TrackedProcess::new(new, now, proc.command(), cycle));
+                    .insert(pid, TrackedProcess::new(new, now, proc.command()));
             }
         }
         Ok(())
@@ -284,8 +314,19 @@ fn process_ticks(round: &Round) -> Option<u64> {
         .try_fold(0_u64, |sum, field| sum.checked_add(parse_u64(field)?))
 }
 
+/// Returns the host's anonymous and mapped memory, of which resident sets consist. Errors are left
+/// to the memory collector to report.
+fn process_bytes(meminfo: &mut PolledFile) -> Option<u64> {
+    let text = meminfo.read().ok()?;
+    let kibibytes = text.lines().filter_map(|line| {
+        let value = (line.strip_prefix(b"AnonPages:")).or_else(|| line.strip_prefix(b"Mapped:"))?;
+        parse_u64(split_fields(value).next()?)
+    });
+    Some(kibibytes.reduce(u64::saturating_add)?.saturating_mul(1024))
+}
+
 impl TrackedProcess {
-    fn new(sample: ProcessSample, now: Instant, command: &str, cycle: u32) -> Self {
+    fn new(sample: ProcessSample, now: Instant, command: &str) -> Self {
         TrackedProcess {
             sample,
             sampled_at: now,
@@ -293,7 +334,8 @@ impl TrackedProcess {
             cpu: None,
             read: None,
             written: None,
-            cycle,
+            new_ticks: sample.ticks,
+            growth: 0.0,
         }
     }
 
@@ -308,6 +350,8 @@ impl TrackedProcess {
             self.sampled_at = now;
         }
 
+        self.new_ticks = new.ticks.saturating_sub(self.sample.ticks);
+        self.growth = new.memory as f64 - self.sample.memory as f64;
         self.sample = new;
         if *self.command != *command {
             self.command = command.into();

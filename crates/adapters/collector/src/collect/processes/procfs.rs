@@ -1,18 +1,17 @@
-//! Incremental listing and sampling of the processes in `/proc`.
+//! Listing and sampling of the processes in `/proc`.
 
 use crate::CollectError;
 use crate::root::Root;
 use crate::text::{Text, parse_u64, split_fields};
 use rustix::fs::{AtFlags, Mode, OFlags, RawDir, openat, statat};
 use rustix::io::Errno;
-use std::collections::VecDeque;
 use std::fmt::Write;
 use std::mem::MaybeUninit;
 use std::os::fd::{AsFd, OwnedFd};
 use std::path::{Path, PathBuf};
 
 /// One reading of a process.
-#[derive(Clone, Copy, PartialEq, Debug)]
+#[derive(Clone, Copy, Default, PartialEq, Debug)]
 pub(super) struct ProcessSample {
     /// Start time in clock ticks since boot, used to detect PID reuse.
     pub(super) start: u64,
@@ -62,18 +61,16 @@ const RESIDENT_PAGES: usize = 21;
 /// Process flag that marks kernel threads.
 const PF_KTHREAD: u64 = 0x0020_0000;
 
-/// Buffer size for `getdents`. It holds about 20 processes, enough for two or three rounds.
-const ENTRIES_BYTES: usize = 512;
+/// Buffer size for `getdents`. It holds about 250 processes.
+const ENTRIES_BYTES: usize = 8192;
 /// Buffer size that fits the longest possible `stat` or `io` file.
 const FILE_BYTES: usize = 2048;
 
-/// An open `/proc` directory with a scan position and reusable buffers.
+/// An open `/proc` directory with reusable buffers.
 pub(super) struct ProcReader {
     dir: OwnedFd,
     path: PathBuf,
     page_bytes: u64,
-    /// Buffered directory entries: a PID, or `None` for any other entry.
-    entries: VecDeque<Option<u32>>,
     name: String,
     bytes: [u8; FILE_BYTES],
     command: String,
@@ -89,48 +86,25 @@ impl ProcReader {
             dir,
             path,
             page_bytes: root.page_bytes(),
-            entries: VecDeque::new(),
             name: String::new(),
             bytes: [0; FILE_BYTES],
             command: String::new(),
         })
     }
 
-    /// Returns the next entry: `Some(Some(pid))` for a process and `Some(None)` for anything else.
-    /// At the end, rewinds and returns `None`.
-    pub(super) fn next(&mut self) -> Result<Option<Option<u32>>, CollectError> {
-        if self.entries.is_empty() {
-            let mut buffer = [MaybeUninit::<u8>::uninit(); ENTRIES_BYTES];
-            let mut raw = RawDir::new(&self.dir, &mut buffer);
-            // Drain the whole buffer, because unread entries are lost when `raw` is dropped.
-            loop {
-                match raw.next() {
-                    Some(Ok(entry)) => {
-                        let pid = parse_u64(entry.file_name().to_bytes())
-                            .and_then(|n| u32::try_from(n).ok());
-                        self.entries.push_back(pid);
-                    }
-                    Some(Err(e)) => return Err(CollectError::read(&self.path, e.into())),
-                    None => break,
-                }
-                if raw.is_buffer_empty() {
-                    break;
-                }
-            }
-        }
+    /// Returns the PIDs of all processes.
+    pub(super) fn list(&self) -> Result<Vec<u32>, CollectError> {
+        let failed = |errno: Errno| CollectError::read(&self.path, errno.into());
+        rustix::fs::seek(&self.dir, rustix::fs::SeekFrom::Start(0)).map_err(failed)?;
 
-        match self.entries.pop_front() {
-            Some(entry) => Ok(Some(entry)),
-            None => self.rewind().map(|()| None),
+        let mut buffer = [MaybeUninit::<u8>::uninit(); ENTRIES_BYTES];
+        let mut entries = RawDir::new(&self.dir, &mut buffer);
+        let mut pids = Vec::new();
+        while let Some(entry) = entries.next() {
+            let number = parse_u64(entry.map_err(failed)?.file_name().to_bytes());
+            pids.extend(number.and_then(|number| u32::try_from(number).ok()));
         }
-    }
-
-    /// Restarts the listing at the first entry.
-    pub(super) fn rewind(&mut self) -> Result<(), CollectError> {
-        self.entries.clear();
-        let start = rustix::fs::SeekFrom::Start(0);
-        rustix::fs::seek(&self.dir, start).map_err(|e| CollectError::read(&self.path, e.into()))?;
-        Ok(())
+        Ok(pids)
     }
 
     /// Samples a process and updates [`Self::command`]. Returns `None` if the process has exited.
@@ -221,18 +195,13 @@ impl ProcReader {
                 .filter(|c| !c.is_control()),
         );
 
-        let fields = split_fields(&line[close + 1..]);
-        let number = |index: usize| {
-            text.parse_u64(
-                fields.clone().nth(index),
-                format_args!("field {}", index + 3),
-            )
-        };
+        let mut rest = split_fields(&line[close + 1..]);
+        let fields: [_; RESIDENT_PAGES + 1] = std::array::from_fn(|_| rest.next());
+        let number =
+            |index: usize| text.parse_u64(fields[index], format_args!("field {}", index + 3));
         let number_u32 = |index: usize| Ok(number(index)?.try_into().unwrap_or(u32::MAX));
         Ok(Stat {
-            state: fields
-                .clone()
-                .nth(STATE)
+            state: fields[STATE]
                 .and_then(|w| w.first().copied())
                 .unwrap_or(b'?'),
             parent: number_u32(PARENT)?,

@@ -2,7 +2,7 @@
 
 use super::TrackedProcess;
 use crate::collect::ProcessPrivacy;
-use crate::limits::{PROCESSES_BUSY_MAX, PROCESSES_HOT, TOP_PROCESSES};
+use crate::limits::{PROCESSES_BUSY_MAX, PROCESSES_HOT, PROCESSES_MAX, TOP_PROCESSES};
 use crate::user_names::UserNames;
 use peermon_model::{Instant, ProcessUsage, Usage, UserUsage};
 use std::collections::{BTreeSet, HashMap};
@@ -11,6 +11,11 @@ use std::time::Duration;
 
 /// Usage, in CPUs, from which a process is sampled in every round.
 const BUSY_CPUS: f64 = 0.1;
+/// CPU time since the previous sample, in clock ticks, from which a process is sampled again. That
+/// sample can be minutes old, so the average hides a process that has just become busy.
+const ACTIVE_TICKS: u64 = 10;
+/// Change in memory since the previous sample, in bytes, from which a process is sampled again.
+const ACTIVE_BYTES: f64 = (1 << 20) as f64;
 
 /// The time references needed to calculate sample and process ages.
 #[derive(Clone, Copy)]
@@ -21,19 +26,70 @@ pub(super) struct Clock {
     pub(super) ticks_per_second: f64,
 }
 
-/// Returns the PIDs to sample in every round: all busy processes, and at least the top few.
-pub(super) fn busiest(tracked: &HashMap<u32, TrackedProcess>) -> Vec<u32> {
-    let mut busy: Vec<_> = tracked
-        .iter()
-        .filter(|(_, process)| process.cpu.is_some_and(|c| c > 0.0))
-        .collect();
+/// Returns which of the `sampled` PIDs to sample again in the next round: those that are busy or
+/// changing size, and at least the top few.
+pub(super) fn hot(tracked: &HashMap<u32, TrackedProcess>, sampled: &[u32]) -> BTreeSet<u32> {
+    let matching = |is_match: fn(&TrackedProcess) -> bool| -> Vec<(u32, &TrackedProcess)> {
+        let processes = sampled
+            .iter()
+            .filter_map(|pid| Some((*pid, tracked.get(pid)?)));
+        processes.filter(|(_, process)| is_match(process)).collect()
+    };
+
+    let mut busy = matching(|process| process.cpu > Some(0.0));
     let limit = busy
         .iter()
         .filter(|(_, process)| process.cpu >= Some(BUSY_CPUS))
         .count()
         .clamp(PROCESSES_HOT, PROCESSES_BUSY_MAX);
     keep_highest(&mut busy, limit, |(_, process)| process.cpu.unwrap_or(0.0));
-    busy.into_iter().map(|(pid, _)| *pid).collect()
+
+    let mut active = matching(|process| process.new_ticks >= ACTIVE_TICKS);
+    keep_highest(
+        &mut active,
+        PROCESSES_BUSY_MAX,
+        |(_, process)| match process.sample.state {
+            b'R' => f64::MAX,
+            _ => process.new_ticks as f64,
+        },
+    );
+
+    let mut resized = matching(|process| process.growth.abs() >= ACTIVE_BYTES);
+    keep_highest(&mut resized, TOP_PROCESSES, |(_, process)| {
+        process.growth.abs()
+    });
+
+    let all = [busy, active, resized].into_iter().flatten();
+    all.map(|(pid, _)| pid).collect()
+}
+
+/// Forgets the smallest idle processes until at most [`PROCESSES_MAX`] are left.
+pub(super) fn evict(tracked: &mut HashMap<u32, TrackedProcess>, hot: &BTreeSet<u32>) {
+    let excess = tracked.len().saturating_sub(PROCESSES_MAX);
+    if excess == 0 {
+        return;
+    }
+
+    let importance = |(pid, process): (&u32, &TrackedProcess)| {
+        (
+            hot.contains(pid),
+            process.cpu > Some(0.0),
+            process.sample.memory,
+            *pid,
+        )
+    };
+    let mut ranked: Vec<_> = tracked.iter().map(importance).collect();
+    ranked.select_nth_unstable(excess);
+    for (.., pid) in &ranked[..excess] {
+        tracked.remove(pid);
+    }
+}
+
+/// Returns the memory that a process needs to be among the top ones in `usage`, in bytes.
+pub(super) fn listed_bytes(usage: &Usage) -> u64 {
+    let mut sizes: Vec<u64> = usage.processes.iter().map(|p| p.memory).collect();
+    sizes.sort_unstable();
+    sizes.into_iter().nth_back(TOP_PROCESSES - 1).unwrap_or(0)
 }
 
 /// Returns the top processes and users by CPU, memory or disk I/O, sorted by CPU usage.
@@ -164,5 +220,28 @@ fn keep_highest<T>(items: &mut Vec<T>, limit: usize, amount: impl Fn(&T) -> f64)
     if items.len() > limit {
         items.select_nth_unstable_by(limit, |a, b| amount(b).total_cmp(&amount(a)));
         items.truncate(limit);
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::super::ProcessSample;
+    use super::*;
+
+    #[test]
+    fn sleepers_are_evicted_first() {
+        let process = |memory| {
+            let mut sample = ProcessSample::default();
+            sample.memory = memory;
+            TrackedProcess::new(sample, Instant::ZERO, "")
+        };
+        let sleepers = 10..10 + PROCESSES_MAX as u32;
+        let mut tracked: HashMap<_, _> = sleepers.map(|pid| (pid, process(100))).collect();
+        tracked.insert(1, process(1));
+        tracked.insert(2, process(101));
+
+        evict(&mut tracked, &BTreeSet::from([1]));
+        assert_eq!(tracked.len(), PROCESSES_MAX);
+        assert!(tracked.contains_key(&1) && tracked.contains_key(&2));
     }
 }

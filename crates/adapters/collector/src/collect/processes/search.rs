@@ -5,7 +5,7 @@ use super::{TrackedProcess, rank};
 use crate::CollectError;
 use crate::collect::ProcessPrivacy;
 use crate::file::read_trimmed;
-use crate::limits::PROCESSES_MAX;
+use crate::limits::USER_PROCESSES_MAX;
 use crate::root::Root;
 use crate::user_names::UserNames;
 use peermon_model::{Instant, Usage};
@@ -33,13 +33,12 @@ pub fn user_processes(root: &Root, uid: u32) -> Result<Usage, CollectError> {
 
     let mut proc = ProcReader::open(root)?;
     let mut found = HashMap::new();
-    while let Some(entry) = proc.next()?.filter(|_| found.len() < PROCESSES_MAX) {
-        if let Some(pid) = entry
-            && let Ok(Some(sample)) = proc.sample(pid, None)
+    for pid in proc.list()? {
+        if let Ok(Some(sample)) = proc.sample(pid, None)
             && sample.uid == uid
             && !sample.kernel
         {
-            found.insert(pid, TrackedProcess::new(sample, now(), proc.command(), 0));
+            found.insert(pid, TrackedProcess::new(sample, now(), proc.command()));
         }
     }
     if found.is_empty() {
@@ -64,13 +63,15 @@ pub fn user_processes(root: &Root, uid: u32) -> Result<Usage, CollectError> {
         uptime,
         ticks_per_second,
     };
-    Ok(rank::describe(
+    let mut usage = rank::describe(
         found.keys().copied(),
         &found,
         &mut user_names(root),
         ProcessPrivacy::Names,
         clock,
-    ))
+    );
+    usage.processes.truncate(USER_PROCESSES_MAX);
+    Ok(usage)
 }
 
 fn user_names(root: &Root) -> UserNames {

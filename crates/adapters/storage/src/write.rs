@@ -1,0 +1,119 @@
+//! Appends samples to the store, and saves them.
+
+use crate::blocks::{Block, LOG};
+use crate::error::Result;
+use crate::journal::Table;
+use crate::origin;
+use crate::store::Store;
+use peermon_model::{NodeId, Point};
+use std::collections::BTreeSet;
+use std::sync::Arc;
+
+/// Samples are dropped at this size, which the head reaches only if it cannot be saved.
+const HEAD_BYTES_MAX: i64 = 32 << 20;
+/// Another node may append samples of this fraction of the size limit in each quota period, so
+/// that it cannot replace this node's history with its own.
+const AUTHOR_BYTES_DIVISOR: i64 = 4;
+
+/// The samples that were not stored because their producer's live series fill its share.
+#[derive(Clone, Default, PartialEq, Eq, Debug)]
+pub struct Refused {
+    /// The number of samples.
+    pub samples: u64,
+    /// The names of the producers, such as `user ann`.
+    pub producers: BTreeSet<String>,
+}
+
+impl Store {
+    /// Appends samples and end markers. A flood is thinned to about one sample per series and
+    /// second.
+    ///
+    /// If new series cannot be registered, the samples of the others are still appended.
+    pub fn append(&mut self, origin: &str, points: &[Point]) -> Result<()> {
+        // A backfill has many samples of each series in a row.
+        let mut hashed = Vec::with_capacity(points.len());
+        for run in points.chunk_by(|a, b| Arc::ptr_eq(&a.series, &b.series)) {
+            let hash = self.catalog.hash(origin, &run[0].series.key);
+            hashed.extend(run.iter().map(|point| (hash, point)));
+        }
+        let registered = self
+            .catalog
+            .register(&self.db, origin, &hashed, self.budget);
+
+        let author = origin::author(origin);
+        let before = self.head.bytes();
+        let bytes_max = author.map_or(HEAD_BYTES_MAX, |author| {
+            let appended = self.appended.get(&author).copied().unwrap_or_default();
+            HEAD_BYTES_MAX.min(before + self.budget / AUTHOR_BYTES_DIVISOR - appended)
+        });
+        for (hash, point) in hashed {
+            match self.catalog.record(hash, point) {
+                Some(number) if self.head.bytes() < bytes_max => {
+                    self.head.push(number, point.time, point.value);
+                }
+                None if point.is_end() => {}
+                None if registered.is_ok() => self.refused += 1,
+                _ => self.dropped += 1,
+            }
+        }
+        if let Some(author) = author {
+            *self.appended.entry(author).or_default() += self.head.bytes() - before;
+        }
+        registered
+    }
+
+    /// Returns what was refused since the last call.
+    pub fn take_refused(&mut self) -> Refused {
+        Refused {
+            samples: std::mem::take(&mut self.refused),
+            producers: self.catalog.take_refused(),
+        }
+    }
+
+    /// Deletes everything that these nodes have sent. Their most recent samples become unreadable at
+    /// once, and leave the file within an hour. It reads whole tables, so call it rarely.
+    pub fn withdraw(&mut self, authors: &BTreeSet<NodeId>) -> Result<()> {
+        self.journal
+            .withdraw(|origin| origin::is_from(origin, authors));
+        self.withdraw_segments(authors)?;
+        let db = &self.db;
+        let all = "SELECT origin FROM series UNION SELECT origin FROM events
+                   UNION SELECT origin FROM processes";
+        let mut origins: Vec<String> = (db.prepare(all)?)
+            .query_map([], |row| row.get(0))?
+            .collect::<rusqlite::Result<_>>()?;
+        origins.retain(|origin| origin::is_from(origin, authors));
+
+        for origin in origins {
+            Table::Events.withdraw(db, &origin)?;
+            Table::Processes.withdraw(db, &origin)?;
+            self.catalog.withdraw(db, &origin)?;
+        }
+        Ok(())
+    }
+
+    /// Writes the unsaved samples to `log`, together with the process lists, and then the events
+    /// and the changes to the table of series.
+    pub(crate) fn write_log(&mut self, log: &Block, now: i64) -> Result<()> {
+        let db = &self.db;
+        let lists = self.journal.due_lists(now);
+        let write_lists = || self.journal.write_lists(db, &lists);
+        self.head.save(db, log, now, write_lists)?;
+        self.journal.forget_lists(&lists);
+        self.journal.save_lists(db, now)?;
+        self.journal.save_events(db)?;
+
+        let stored = self.blocks.times();
+        let newest = stored.as_ref().map_or(now, |times| times.end() / 1000 + 1);
+        self.catalog.save(db, now, newest.max(now))?;
+
+        // While a head is being sealed, the times of its samples are not known here.
+        if let Some(times) = stored
+            && self.blocks.tier(LOG).count() == 1
+        {
+            let oldest = self.head.oldest().unwrap_or(i64::MAX).min(*times.start());
+            self.catalog.expire(db, oldest.div_euclid(1000))?;
+        }
+        Ok(())
+    }
+}

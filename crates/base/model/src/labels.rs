@@ -1,0 +1,284 @@
+//! Label names and values, as a map and in the compact form that a series keeps.
+
+use serde::{Deserialize, Deserializer, Serialize, Serializer};
+use std::cmp::Ordering;
+use std::collections::BTreeMap;
+use std::fmt;
+use std::sync::Arc;
+
+/// The allocator's overhead for one short string.
+pub(crate) const ALLOCATION_BYTES: usize = 24;
+/// A node of a `BTreeMap` of strings, which holds at least five entries.
+const MAP_NODE_BYTES: usize = 560;
+/// A length is written in digits of this base, least significant first. The base is added to every
+/// digit but the last, so that all digits are ASCII characters.
+const LENGTH_BASE: usize = 64;
+
+/// Label names and values, as API types and alerts have them.
+pub type Labels = BTreeMap<String, String>;
+
+/// Estimates the heap memory of a map of labels, in bytes.
+pub fn labels_bytes(labels: &Labels) -> usize {
+    let text: usize = labels
+        .iter()
+        .map(|(name, value)| name.len() + value.len() + 2 * ALLOCATION_BYTES)
+        .sum();
+    text + labels.len().div_ceil(5) * MAP_NODE_BYTES
+}
+
+/// The labels of a series, sorted by name, in one allocation that clones share.
+///
+/// It is ordered and serialised like [`Labels`]. Every change copies the set, so collect many
+/// labels at once. Of labels with the same name, the last one is kept.
+#[derive(Clone, Default, PartialEq, Eq, Hash)]
+pub struct LabelSet(
+    /// Names and values in turn, each after its length.
+    Arc<str>,
+);
+
+/// The names and values of a [`LabelSet`], sorted by name.
+#[derive(Clone, Debug)]
+pub struct LabelPairs<'a>(&'a str);
+
+impl LabelSet {
+    /// Creates an empty set.
+    pub fn new() -> LabelSet {
+        LabelSet::default()
+    }
+
+    /// Returns the names and values, sorted by name.
+    pub fn iter(&self) -> LabelPairs<'_> {
+        LabelPairs(&self.0)
+    }
+
+    /// Returns the names in order.
+    pub fn keys(&self) -> impl Iterator<Item = &str> {
+        self.iter().map(|(name, _)| name)
+    }
+
+    /// Returns the values in the order of their names.
+    pub fn values(&self) -> impl Iterator<Item = &str> {
+        self.iter().map(|(_, value)| value)
+    }
+
+    /// Returns the value of a label.
+    pub fn get(&self, name: &str) -> Option<&str> {
+        let (_, value) = self.iter().find(|(own, _)| *own == name)?;
+        Some(value)
+    }
+
+    /// Returns whether the set has a label with this name.
+    pub fn contains_key(&self, name: &str) -> bool {
+        self.get(name).is_some()
+    }
+
+    /// Counts the labels.
+    pub fn len(&self) -> usize {
+        self.iter().count()
+    }
+
+    /// Returns whether there are no labels.
+    pub fn is_empty(&self) -> bool {
+        self.0.is_empty()
+    }
+
+    /// Sets a label, and returns its previous value.
+    pub fn insert(&mut self, name: &str, value: &str) -> Option<String> {
+        let previous = self.get(name).map(String::from);
+        *self = self.iter().chain([(name, value)]).collect();
+        previous
+    }
+
+    /// Removes a label, and returns its value.
+    pub fn remove(&mut self, name: &str) -> Option<String> {
+        let previous = self.get(name)?.into();
+        self.retain(|own, _| own != name);
+        Some(previous)
+    }
+
+    /// Keeps the labels whose name and value `keep` accepts.
+    pub fn retain(&mut self, mut keep: impl FnMut(&str, &str) -> bool) {
+        let kept = self.iter().filter(|(name, value)| keep(name, value));
+        *self = kept.collect();
+    }
+
+    /// Copies the labels into a map.
+    pub fn to_map(&self) -> Labels {
+        let pairs = self.iter().map(|(name, value)| (name.into(), value.into()));
+        pairs.collect()
+    }
+
+    /// Estimates the heap memory of the set, in bytes.
+    pub fn memory_bytes(&self) -> usize {
+        self.0.len() + ALLOCATION_BYTES
+    }
+}
+
+impl<'a> LabelPairs<'a> {
+    fn next_text(&mut self) -> Option<&'a str> {
+        let mut length = 0;
+        let mut weight = 1;
+        for (index, digit) in self.0.bytes().map(usize::from).enumerate() {
+            length += digit % LENGTH_BASE * weight;
+            if digit < LENGTH_BASE {
+                let (text, rest) = self.0[index + 1..].split_at(length);
+                self.0 = rest;
+                return Some(text);
+            }
+            weight *= LENGTH_BASE;
+        }
+        None
+    }
+}
+
+fn push_text(encoded: &mut String, text: &str) {
+    let mut length = text.len();
+    while length >= LENGTH_BASE {
+        encoded.push(char::from((LENGTH_BASE + length % LENGTH_BASE) as u8));
+        length /= LENGTH_BASE;
+    }
+    encoded.push(char::from(length as u8));
+    encoded.push_str(text);
+}
+
+impl<'a> Iterator for LabelPairs<'a> {
+    type Item = (&'a str, &'a str);
+
+    fn next(&mut self) -> Option<Self::Item> {
+        Some((self.next_text()?, self.next_text()?))
+    }
+}
+
+impl<'a> IntoIterator for &'a LabelSet {
+    type Item = (&'a str, &'a str);
+    type IntoIter = LabelPairs<'a>;
+
+    fn into_iter(self) -> LabelPairs<'a> {
+        self.iter()
+    }
+}
+
+impl<N: AsRef<str>, V: AsRef<str>> FromIterator<(N, V)> for LabelSet {
+    fn from_iter<I: IntoIterator<Item = (N, V)>>(pairs: I) -> LabelSet {
+        let mut pairs = Vec::from_iter(pairs);
+        if pairs.is_empty() {
+            return LabelSet::new();
+        }
+        pairs.reverse();
+        pairs.sort_by(|a, b| a.0.as_ref().cmp(b.0.as_ref()));
+        pairs.dedup_by(|a, b| a.0.as_ref() == b.0.as_ref());
+
+        let length = |(name, value): &(N, V)| name.as_ref().len() + value.as_ref().len() + 2;
+        let mut encoded = String::with_capacity(pairs.iter().map(length).sum());
+        for (name, value) in &pairs {
+            push_text(&mut encoded, name.as_ref());
+            push_text(&mut encoded, value.as_ref());
+        }
+        LabelSet(encoded.into())
+    }
+}
+
+impl<N: AsRef<str>, V: AsRef<str>> Extend<(N, V)> for LabelSet {
+    fn extend<I: IntoIterator<Item = (N, V)>>(&mut self, pairs: I) {
+        let added = LabelSet::from_iter(pairs);
+        *self = self.iter().chain(&added).collect();
+    }
+}
+
+impl<const N: usize> From<[(&str, &str); N]> for LabelSet {
+    fn from(pairs: [(&str, &str); N]) -> LabelSet {
+        pairs.into_iter().collect()
+    }
+}
+
+impl From<Labels> for LabelSet {
+    fn from(labels: Labels) -> LabelSet {
+        LabelSet::from(&labels)
+    }
+}
+
+impl From<&Labels> for LabelSet {
+    fn from(labels: &Labels) -> LabelSet {
+        labels.iter().collect()
+    }
+}
+
+impl From<LabelSet> for Labels {
+    fn from(labels: LabelSet) -> Labels {
+        labels.to_map()
+    }
+}
+
+impl Ord for LabelSet {
+    fn cmp(&self, other: &Self) -> Ordering {
+        self.iter().cmp(other)
+    }
+}
+
+impl PartialOrd for LabelSet {
+    fn partial_cmp(&self, other: &Self) -> Option<Ordering> {
+        Some(self.cmp(other))
+    }
+}
+
+impl fmt::Debug for LabelSet {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_map().entries(self).finish()
+    }
+}
+
+impl Serialize for LabelSet {
+    fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
+        use serde::ser::SerializeMap;
+
+        // Binary formats need the length first.
+        let mut map = serializer.serialize_map(Some(self.len()))?;
+        for (name, value) in self {
+            map.serialize_entry(name, value)?;
+        }
+        map.end()
+    }
+}
+
+impl<'de> Deserialize<'de> for LabelSet {
+    fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<Self, D::Error> {
+        Labels::deserialize(deserializer).map(LabelSet::from)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn texts_of_any_length_are_kept() {
+        for length in [0, 1, 63, 64, 65, 4095, 4096, 300_000] {
+            let map = Labels::from([
+                ("a".repeat(length), "é\0@".into()),
+                ("b".into(), "x".repeat(length)),
+            ]);
+            let set = LabelSet::from(&map);
+            assert_eq!(set.to_map(), map);
+
+            let json = serde_json::to_string(&set).expect("JSON");
+            assert_eq!(json, serde_json::to_string(&map).expect("JSON"));
+            assert_eq!(serde_json::from_str::<LabelSet>(&json).expect("JSON"), set);
+        }
+    }
+
+    #[test]
+    fn changes_keep_names_sorted_and_distinct() {
+        let mut set = LabelSet::from([("c", "1"), ("a", "2"), ("c", "3")]);
+        assert_eq!(set.insert("b", "4"), None);
+        assert_eq!(set.insert("a", "5").as_deref(), Some("2"));
+        assert_eq!(set.remove("b").as_deref(), Some("4"));
+        set.extend([("d", "6")]);
+        assert_eq!(Vec::from_iter(&set), [("a", "5"), ("c", "3"), ("d", "6")]);
+    }
+
+    #[test]
+    fn order_is_that_of_the_texts() {
+        assert!(LabelSet::from([("a", "aa")]) < LabelSet::from([("a", "b")]));
+        assert!(LabelSet::from([("a", "b")]) < LabelSet::from([("a", "b"), ("c", "d")]));
+    }
+}

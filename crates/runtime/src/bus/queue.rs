@@ -1,0 +1,83 @@
+//! Delivers batches to consumers, and bounds the memory of those that are waiting.
+
+use super::Batch;
+use parking_lot::Mutex;
+use std::collections::VecDeque;
+use std::sync::{Arc, Weak};
+use tokio::sync::broadcast;
+use tokio::sync::broadcast::error::{RecvError, TryRecvError};
+
+/// Batches that a consumer may fall behind by before it loses the oldest.
+const BATCHES_MAX: usize = 256;
+/// The memory of those batches, which is enough for several of the largest scrapes.
+const BYTES_MAX: usize = 16 << 20;
+
+/// A batch, until it is discarded to make room. It is freed when all consumers have received it.
+type Slot = Mutex<Option<Batch>>;
+
+#[derive(Debug)]
+pub(super) struct Queue {
+    sender: broadcast::Sender<Arc<Slot>>,
+    /// The slots that a consumer may still be waiting for and their sizes, oldest first.
+    waiting: VecDeque<(Weak<Slot>, usize)>,
+    bytes: usize,
+}
+
+/// Receives the batches of a [`Bus`](super::Bus).
+#[derive(Debug)]
+pub struct BatchReceiver(broadcast::Receiver<Arc<Slot>>);
+
+impl Queue {
+    pub(super) fn new() -> Queue {
+        Queue {
+            sender: broadcast::Sender::new(BATCHES_MAX),
+            waiting: VecDeque::new(),
+            bytes: 0,
+        }
+    }
+
+    pub(super) fn subscribe(&self) -> BatchReceiver {
+        BatchReceiver(self.sender.subscribe())
+    }
+
+    pub(super) fn send(&mut self, batch: Batch) {
+        let bytes = size_of_val(&*batch);
+        self.bytes += bytes;
+        while let Some((oldest, oldest_bytes)) = self.waiting.front() {
+            match oldest.upgrade() {
+                Some(_) if self.bytes <= BYTES_MAX => break,
+                Some(slot) => *slot.lock() = None,
+                None => {}
+            }
+            self.bytes -= oldest_bytes;
+            self.waiting.pop_front();
+        }
+
+        let slot = Arc::new(Mutex::new(Some(batch)));
+        self.waiting.push_back((Arc::downgrade(&slot), bytes));
+        self.sender.send(slot).ok();
+    }
+}
+
+impl BatchReceiver {
+    /// Waits for the next batch. It is cancel-safe.
+    ///
+    /// # Errors
+    ///
+    /// Returns [`RecvError::Lagged`] with the number of batches that the consumer has lost by
+    /// falling behind. It can then continue.
+    pub async fn recv(&mut self) -> Result<Batch, RecvError> {
+        let slot = self.0.recv().await?;
+        slot.lock().clone().ok_or(RecvError::Lagged(1))
+    }
+
+    /// Returns the next batch without waiting.
+    ///
+    /// # Errors
+    ///
+    /// Fails like [`BatchReceiver::recv`], and if there is no batch.
+    pub fn try_recv(&mut self) -> Result<Batch, TryRecvError> {
+        let slot = self.0.try_recv()?;
+        slot.lock().clone().ok_or(TryRecvError::Lagged(1))
+    }
+}

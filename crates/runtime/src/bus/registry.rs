@@ -1,0 +1,364 @@
+//! The live series of a node, indexed by ID, by name and by the time at which they may expire.
+
+use super::SeriesSpec;
+use super::quota::{self, Quotas};
+use peermon_api::Error;
+use peermon_model::names::{NAME_LABEL, PUSHED_BY};
+use peermon_model::{
+    Instant, Point, Producer, ProducerKind, Selector, Series, SeriesId, SeriesKey, Timestamp,
+};
+use std::borrow::{Borrow, Cow};
+use std::cmp::Ordering;
+use std::collections::{BTreeMap, BTreeSet, HashMap};
+use std::ops::Bound;
+use std::sync::Arc;
+use std::time::Duration;
+
+/// How long listeners cannot use a name after its last series from another producer has ended, so
+/// that they cannot stand in for a target that is down.
+const CLAIM_RETENTION: Duration = Duration::from_hours(24);
+/// Names that are remembered in that way.
+const ENDED_CLAIMS_MAX: usize = 10_000;
+/// The time between passes over all names and producers, which free unused memory.
+const CLEANUP_INTERVAL: Duration = Duration::from_secs(20);
+
+type Help = Arc<Cow<'static, str>>;
+
+#[derive(Debug, Default)]
+pub(super) struct Registry {
+    entries: HashMap<SeriesId, Entry>,
+    families: BTreeMap<String, Family>,
+    /// When to check each series for expiry. Samples do not move these times, which keeps them cheap.
+    checks: BTreeSet<(Instant, SeriesId)>,
+    claims: HashMap<String, Claim>,
+    pub(super) quotas: Quotas,
+    /// Series that have ended, and whose consumers are yet to be told.
+    ended: Vec<Arc<Series>>,
+    next_id: u64,
+    cleaned: Instant,
+}
+
+#[derive(Debug)]
+struct Entry {
+    series: Arc<Series>,
+    help: Help,
+    weight: usize,
+    ttl: Duration,
+    updated: Instant,
+    /// Its time in [`Registry::checks`].
+    check: Instant,
+    latest: Option<(Timestamp, f64)>,
+}
+
+/// The series that have one metric name.
+#[derive(Debug)]
+struct Family {
+    series: BTreeSet<ByKey>,
+    /// The help text of the newest series, which the next one is likely to share.
+    help: Help,
+}
+
+/// A series that is compared and looked up by its key.
+#[derive(Debug)]
+struct ByKey(Arc<Series>);
+
+/// A metric name that listeners may use only with a `pushed_by` label, which alert rules ignore.
+#[derive(Debug)]
+struct Claim {
+    producer: Arc<str>,
+    series: usize,
+    changed: Instant,
+}
+
+/// Whether a series keeps listeners from using its name, is subject to that, or neither.
+#[derive(PartialEq)]
+enum Standing {
+    Claims,
+    Yields,
+    Neutral,
+}
+
+impl Registry {
+    /// Implements [`Bus::register`](super::Bus::register).
+    pub(super) fn register(
+        &mut self,
+        producer: &Producer,
+        spec: SeriesSpec,
+        now: Instant,
+    ) -> Result<Arc<Series>, Error> {
+        let standing = Standing::of(&spec.key, Some(producer.kind));
+        let existing = self.find(&spec.key).cloned();
+        if let Some(existing) = &existing {
+            let owner = existing.producer.as_ref().expect("a registered series");
+            if owner.name == producer.name {
+                self.renew(existing.id, spec.ttl, now);
+                return Ok(Arc::clone(existing));
+            }
+            // Whoever came first, the host's series belong to the host.
+            let is_displaced = (producer.kind.is_built_in() && !owner.kind.is_built_in())
+                || (standing == Standing::Claims && owner.kind == ProducerKind::Listener);
+            if !is_displaced {
+                return Err(Error::Conflict(format!(
+                    "{} belongs to {}; choose another name or add a label",
+                    spec.key, owner.name
+                )));
+            }
+        }
+        if standing == Standing::Yields
+            && let Some(claim) = self.claims.get(&spec.key.metric)
+        {
+            return Err(Error::Conflict(format!(
+                "{} is a metric of {}; choose another name",
+                spec.key.metric, claim.producer
+            )));
+        }
+
+        let family = self.families.get(&spec.key.metric);
+        let (help, help_bytes) = match family.filter(|family| *family.help == spec.help) {
+            Some(family) => (Arc::clone(&family.help), 0),
+            None => (Arc::new(spec.help.clone()), spec.help.len()),
+        };
+        self.next_id += 1;
+        let series = Arc::new(Series {
+            id: SeriesId(self.next_id),
+            key: spec.key,
+            unit: spec.unit,
+            kind: spec.kind,
+            producer: Some(producer.clone()),
+        });
+        let weight = quota::weight(&series, help_bytes);
+        self.quotas.add(producer, &series.key, weight, now)?;
+
+        if let Some(displaced) = existing {
+            self.end(displaced.id, now);
+        }
+        if standing == Standing::Claims {
+            self.claim(producer, &series.key.metric, now);
+        }
+        self.insert(Entry {
+            series: Arc::clone(&series),
+            help,
+            weight,
+            ttl: spec.ttl,
+            updated: now,
+            check: now + spec.ttl,
+            latest: None,
+        });
+        Ok(series)
+    }
+
+    /// Records the latest sample of a series. Returns `false` if the series has ended.
+    pub(super) fn record(&mut self, point: &Point, now: Instant) -> bool {
+        let Some(entry) = self.entries.get_mut(&point.series.id) else {
+            return false;
+        };
+        entry.updated = now;
+        entry.latest = Some((point.time, point.value));
+        true
+    }
+
+    /// Removes a series. Returns it if consumers have seen a sample of it.
+    pub(super) fn remove(&mut self, id: SeriesId, now: Instant) -> Option<Arc<Series>> {
+        let entry = self.entries.remove(&id)?;
+        let series = entry.series;
+        self.checks.remove(&(entry.check, id));
+        self.quotas.remove(&series, entry.weight, now);
+
+        let name = &series.key.metric;
+        let family = self.families.get_mut(name).expect("an indexed series");
+        family.series.remove(&series.key);
+        if family.series.is_empty() {
+            self.families.remove(name);
+        }
+        if Standing::of(&series.key, series.producer_kind()) == Standing::Claims
+            && let Some(claim) = self.claims.get_mut(name)
+        {
+            claim.series -= 1;
+            claim.changed = now;
+        }
+        entry.latest.map(|_| series)
+    }
+
+    /// Ends the series that have had no sample for their lifetime.
+    pub(super) fn expire(&mut self, now: Instant) {
+        while let Some(&(check, id)) = self.checks.first()
+            && check < now
+        {
+            let entry = &self.entries[&id];
+            let deadline = entry.updated + entry.ttl;
+            if deadline < now {
+                self.end(id, now);
+            } else {
+                self.move_check(id, deadline);
+            }
+        }
+        if now.since(self.cleaned) >= CLEANUP_INTERVAL {
+            self.cleaned = now;
+            self.forget_unused(now);
+        }
+    }
+
+    /// Returns the series that expired or were displaced since the previous call.
+    pub(super) fn take_ended(&mut self) -> Vec<Arc<Series>> {
+        std::mem::take(&mut self.ended)
+    }
+
+    /// Returns the latest sample of each series that `keep` accepts, sorted by name and then key.
+    pub(super) fn latest(&self, keep: impl Fn(&Series) -> bool) -> Vec<Point> {
+        let series = self.families.values().flat_map(|family| &family.series);
+        let kept = series.filter(|series| keep(&series.0));
+        kept.filter_map(|series| self.point(series)).collect()
+    }
+
+    /// Like [`Registry::latest`], for at least the series whose names a selector can match.
+    pub(super) fn candidates(&self, selectors: &[Selector]) -> Vec<Point> {
+        let mut families = BTreeMap::new();
+        let mut prefixes = BTreeSet::new();
+        for selector in selectors {
+            match selector.possible_values(NAME_LABEL) {
+                Some(names) => {
+                    families.extend(names.iter().filter_map(|n| self.families.get_key_value(n)));
+                }
+                None => prefixes.extend(selector.name_prefixes()),
+            }
+        }
+        for prefix in prefixes {
+            let from = (Bound::Included(prefix), Bound::Unbounded);
+            let following = self.families.range::<str, _>(from);
+            families.extend(following.take_while(|(name, _)| name.starts_with(prefix)));
+        }
+
+        let series = families.values().flat_map(|family| &family.series);
+        series.filter_map(|series| self.point(series)).collect()
+    }
+
+    pub(super) fn names(&self) -> impl Iterator<Item = &String> {
+        self.families.keys()
+    }
+
+    pub(super) fn contains(&self, id: SeriesId) -> bool {
+        self.entries.contains_key(&id)
+    }
+
+    pub(super) fn help(&self, id: SeriesId) -> Option<Cow<'static, str>> {
+        Some(Cow::clone(&self.entries.get(&id)?.help))
+    }
+
+    fn find(&self, key: &SeriesKey) -> Option<&Arc<Series>> {
+        Some(&self.families.get(&key.metric)?.series.get(key)?.0)
+    }
+
+    fn point(&self, ByKey(series): &ByKey) -> Option<Point> {
+        let (time, value) = self.entries[&series.id].latest?;
+        Some(Point {
+            series: Arc::clone(series),
+            time,
+            value,
+        })
+    }
+
+    fn insert(&mut self, entry: Entry) {
+        let series = &entry.series;
+        let family = self.families.entry(series.key.metric.clone());
+        let family = family.or_insert_with(|| Family {
+            series: BTreeSet::new(),
+            help: Arc::clone(&entry.help),
+        });
+        family.series.insert(ByKey(Arc::clone(series)));
+        family.help = Arc::clone(&entry.help);
+        self.checks.insert((entry.check, series.id));
+        self.entries.insert(series.id, entry);
+    }
+
+    fn renew(&mut self, id: SeriesId, ttl: Duration, now: Instant) {
+        let entry = self.entries.get_mut(&id).expect("an indexed series");
+        entry.ttl = ttl;
+        entry.updated = now;
+        if now + ttl < entry.check {
+            self.move_check(id, now + ttl);
+        }
+    }
+
+    fn move_check(&mut self, id: SeriesId, time: Instant) {
+        let entry = self.entries.get_mut(&id).expect("an indexed series");
+        self.checks.remove(&(entry.check, id));
+        self.checks.insert((time, id));
+        entry.check = time;
+    }
+
+    fn end(&mut self, id: SeriesId, now: Instant) {
+        let series = self.remove(id, now);
+        self.ended.extend(series);
+    }
+
+    /// Counts a series that claims its name. The first one ends the listeners' series of that name.
+    fn claim(&mut self, producer: &Producer, name: &str, now: Instant) {
+        if let Some(claim) = self.claims.get_mut(name) {
+            claim.series += 1;
+            return;
+        }
+        let claim = Claim {
+            producer: Arc::clone(&producer.name),
+            series: 1,
+            changed: now,
+        };
+        self.claims.insert(name.into(), claim);
+
+        let named = self.families.get(name).into_iter().flat_map(|f| &f.series);
+        let yielding: Vec<_> = named
+            .filter(|ByKey(s)| Standing::of(&s.key, s.producer_kind()) == Standing::Yields)
+            .map(|ByKey(series)| series.id)
+            .collect();
+        for id in yielding {
+            self.end(id, now);
+        }
+    }
+
+    fn forget_unused(&mut self, now: Instant) {
+        let mut ended = 0;
+        self.claims.retain(|_, claim| {
+            ended += usize::from(claim.series == 0);
+            let is_recent = now.since(claim.changed) < CLAIM_RETENTION;
+            claim.series > 0 || (is_recent && ended <= ENDED_CLAIMS_MAX)
+        });
+        self.claims.shrink_to(2 * self.claims.len());
+        self.entries.shrink_to(2 * self.entries.len());
+        self.quotas.forget_unused(now);
+    }
+}
+
+impl Standing {
+    fn of(key: &SeriesKey, producer: Option<ProducerKind>) -> Standing {
+        match producer {
+            _ if key.labels.contains_key(PUSHED_BY) => Standing::Neutral,
+            Some(ProducerKind::Listener) => Standing::Yields,
+            _ => Standing::Claims,
+        }
+    }
+}
+
+impl Borrow<SeriesKey> for ByKey {
+    fn borrow(&self) -> &SeriesKey {
+        &self.0.key
+    }
+}
+
+impl Ord for ByKey {
+    fn cmp(&self, other: &Self) -> Ordering {
+        self.0.key.cmp(&other.0.key)
+    }
+}
+
+impl PartialOrd for ByKey {
+    fn partial_cmp(&self, other: &Self) -> Option<Ordering> {
+        Some(self.cmp(other))
+    }
+}
+
+impl PartialEq for ByKey {
+    fn eq(&self, other: &Self) -> bool {
+        self.0.key == other.0.key
+    }
+}
+
+impl Eq for ByKey {}
