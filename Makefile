@@ -146,6 +146,11 @@ bench-path: bench-build ## Compare the throughput of path tests with iperf3 (60 
 bench-history: bench-build ## Compare history with Prometheus and VictoriaMetrics (2 min); OPTIONS="--seconds 3600"
 	@"$(TARGET)/release/peermon-bench" history --peermon "$(TARGET)/release/peermon" $(OPTIONS)
 
+.PHONY: bench-large
+bench-large: bench-build ## Compare many series and a large host with other monitors (12 min); OPTIONS="--help"
+	@dev/xtask/deps.sh monitors
+	@"$(TARGET)/release/peermon-bench" large --peermon "$(TARGET)/release/peermon" $(OPTIONS)
+
 .PHONY: bench-loaded
 bench-loaded: bench-build ## Measure delays on an overloaded host, with and without real-time priority (100 s, root)
 	@"$(TARGET)/release/peermon-bench" loaded --peermon "$(TARGET)/release/peermon"

@@ -13,6 +13,7 @@ mod footprint;
 mod gossip;
 mod history;
 mod hybrid;
+mod large;
 mod loaded;
 mod modules;
 mod path;
@@ -51,6 +52,7 @@ Benchmarks:
   history    Size, ingestion and queries, compared with Prometheus and VictoriaMetrics
   hybrid     One real daemon in simulated clusters of 500 and 2,200 nodes
   path       Throughput of path tests compared with iperf3 (needs root)
+  large      Many series, a large host and churn, compared with others (see large --help)
   gossip     Simulated gossip compared with other protocols (see gossip --help)
   placement  Job slowdown under each placement policy (see placement --help)
   table      Serve the API of a large synthetic cluster (see table --help)
@@ -94,6 +96,7 @@ fn run() -> Result<()> {
     let bench = args.next().unwrap_or_default();
     match bench.as_str() {
         "gossip" => return gossip::run(args),
+        "large" => return large::run(args),
         "placement" => return placement::run(args),
         "table" => return synthetic::run(args),
         _ if std::env::args().any(|arg| arg == "--help") => {

@@ -216,6 +216,17 @@ impl TreeMonitor {
     }
 }
 
+/// Returns the bytes that a process has sent towards storage devices.
+///
+/// # Errors
+///
+/// Fails if the process has exited, or if the kernel has no I/O accounting.
+pub fn written_bytes(pid: u32) -> Result<f64> {
+    let io = fs::read_to_string(format!("/proc/{pid}/io"))?;
+    let bytes = field(&io, "write_bytes:").context("the kernel has no I/O accounting")?;
+    Ok(bytes as f64)
+}
+
 /// Returns `root` followed by all its descendants.
 pub fn descendants(root: u32) -> Vec<u32> {
     let parent = |pid: u32| -> Option<u32> {

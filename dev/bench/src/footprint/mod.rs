@@ -292,6 +292,27 @@ fn report_collectors(daemon: &Daemon) -> Result<()> {
     Ok(())
 }
 
+/// Netdata on a host of its own. It is stopped on drop.
+pub(crate) struct Netdata {
+    monitor: Monitor,
+    _hosts: Hosts,
+}
+
+impl Netdata {
+    /// Starts Netdata with its files in `directory`.
+    pub(crate) fn start(directory: &Path) -> Result<Netdata> {
+        let hosts = Hosts::new(1)?;
+        Ok(Netdata {
+            monitor: monitors::netdata(&hosts, 0, directory)?,
+            _hosts: hosts,
+        })
+    }
+
+    pub(crate) fn pid(&self) -> u32 {
+        self.monitor.pid()
+    }
+}
+
 /// Returns a loopback address with an unused port.
 pub(crate) fn free_address() -> Result<SocketAddr> {
     let socket = TcpListener::bind((Ipv4Addr::LOCALHOST, 0)).context("looking for a free port")?;

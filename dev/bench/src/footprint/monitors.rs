@@ -210,7 +210,7 @@ fn gmond_at_1_hz(default: &str, receiver: SocketAddr, modules: &Path) -> Result<
 }
 
 /// Starts Netdata with its default collectors and storage, and no dashboard open.
-fn netdata(hosts: &Hosts, i: usize, directory: &Path) -> Result<Monitor> {
+pub(super) fn netdata(hosts: &Hosts, i: usize, directory: &Path) -> Result<Monitor> {
     let program = installed("netdata", "netdata-core")?;
     let root = directory.join("netdata");
     for name in ["etc", "cache", "lib", "log"] {

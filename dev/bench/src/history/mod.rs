@@ -12,7 +12,7 @@ use peermon_api::ConnectionExt;
 use peermon_api::archive::{LogPage, RawSeries};
 use peermon_api::history::HistoryQuery;
 use peermon_bench::fleet::{Fleet, costs};
-use peermon_bench::process::ProcessMonitor;
+use peermon_bench::process::{self, ProcessMonitor};
 use peermon_bench::table;
 use peermon_model::{Point, Timestamp, units};
 use peermon_storage::{LOCAL, Limits, RangeQuery, SeriesData, SeriesFilter, Store};
@@ -177,17 +177,13 @@ fn start(
 }
 
 fn written_bytes(daemon: &Daemon) -> Result<f64> {
-    let io = std::fs::read_to_string(format!("/proc/{}/io", daemon.pid().context("stopped")?))?;
-    let bytes = io
-        .lines()
-        .find_map(|line| line.strip_prefix("write_bytes: "));
-    Ok(bytes.context("the kernel has no I/O accounting")?.parse()?)
+    process::written_bytes(daemon.pid().context("stopped")?)
 }
 
 impl Workload {
     fn load(directory: &Path) -> Result<Workload> {
-        let mut store = Store::open(directory, Limits::default())?;
-        let mut read = |selector: &str, range| -> Result<_> {
+        let store = Store::open(directory, Limits::default())?;
+        let read = |selector: &str, range| -> Result<_> {
             let filter = SeriesFilter {
                 selectors: vec![selector.parse()?],
                 ..Default::default()

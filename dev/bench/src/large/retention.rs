@@ -1,0 +1,204 @@
+//! Estimates how much history of a host fits in the default size limit.
+//!
+//! A recording of a minute is too short for that. Each of its series is therefore continued with
+//! random intervals and values within the recorded ranges, and written to a real store.
+
+use super::verdict;
+use anyhow::Result;
+use peermon_bench::table::Table;
+use peermon_model::{Kind, Point, Producer, ProducerKind, Selector, Series, Timestamp};
+use peermon_sim::Rng;
+use peermon_storage::{LOCAL, Limits, RangeQuery, SeriesData, SeriesFilter, Store};
+use peermon_testbed::TestDir;
+use std::ops::{Range, RangeInclusive};
+use std::path::Path;
+use std::sync::Arc;
+use std::time::Duration;
+
+const HOUR: i64 = 3600;
+const DAY: i64 = 24 * HOUR;
+/// A multiple of every tier's span, in Unix seconds.
+const START: i64 = 2500 * 8 * DAY;
+/// Seconds of samples per save.
+const BATCH: i64 = 1200;
+/// Seconds between the samples of a series that was recorded only once.
+const INTERVAL_MAX: f64 = 60.0;
+
+struct Tier {
+    name: &'static str,
+    /// The seconds that one block covers.
+    span: i64,
+    /// Its part of a full store. See docs/internals/storage.md.
+    share: f64,
+    /// Only one series in this many is written, so that the span takes seconds.
+    sampling: usize,
+    target_days: f64,
+}
+
+const TIERS: [Tier; 3] = [
+    Tier {
+        name: "samples",
+        span: HOUR,
+        share: 4.0 / 9.0,
+        sampling: 1,
+        target_days: 2.0,
+    },
+    Tier {
+        name: "1-minute rollups",
+        span: 6 * HOUR,
+        share: 3.0 / 9.0,
+        sampling: 7,
+        target_days: 23.0,
+    },
+    Tier {
+        name: "1-hour rollups",
+        span: 8 * DAY,
+        share: 2.0 / 9.0,
+        sampling: 101,
+        target_days: 364.0,
+    },
+];
+
+/// Reads the samples in `range` from the store of a stopped daemon.
+pub(super) fn load(directory: &Path, range: Range<Timestamp>) -> Result<Vec<SeriesData>> {
+    let query = RangeQuery {
+        filter: SeriesFilter {
+            selectors: vec![Selector::all()],
+            ..SeriesFilter::default()
+        },
+        range,
+        step: Duration::ZERO,
+        totals: true,
+    };
+    Ok(Store::open(directory, Limits::default())?.read(&query, usize::MAX)?)
+}
+
+pub(super) fn estimate(recording: &[SeriesData]) -> Result<Table> {
+    let mut table = Table::new(
+        "Estimated retention in 1 GiB, if every tier keeps to its share",
+        &["", "per day", "days", "target", "ratio", ""],
+    );
+    // The store keeps a sixteenth free.
+    let usable = Limits::default().size_max as f64 * 15.0 / 16.0;
+    for (index, tier) in TIERS.iter().enumerate() {
+        let bytes = bytes_per_day(recording, index)?;
+        let days = usable * tier.share / bytes;
+        table.rows.push(vec![
+            tier.name.into(),
+            peermon_model::units::bytes(bytes),
+            format!("{days:.1}"),
+            format!("{:.0}", tier.target_days),
+            format!("{:.2}", days / tier.target_days),
+            verdict(days >= tier.target_days),
+        ]);
+    }
+    Ok(table)
+}
+
+/// Returns the growth of a store that keeps no finer tier than the one at `index`.
+fn bytes_per_day(recording: &[SeriesData], index: usize) -> Result<f64> {
+    let tier = &TIERS[index];
+    let mut limits = Limits::default();
+    limits.retention[..index].fill(Duration::ZERO);
+    let directory = TestDir::new()?;
+    let mut store = Store::open(directory.path(), limits)?;
+
+    let sampled = recording.iter().step_by(tier.sampling);
+    let mut models: Vec<_> = sampled.filter_map(Model::new).collect();
+    let mut rng = Rng::new(1);
+    store.save(START)?;
+    let mut write = |range: Range<i64>| -> Result<f64> {
+        for start in range.step_by(BATCH as usize) {
+            for model in &mut models {
+                store.append(LOCAL, &model.continue_until(start + BATCH, &mut rng))?;
+            }
+            // The last batch of an hour is saved in the next one, which completes its block.
+            store.save(start + BATCH)?;
+        }
+        Ok(store.used_bytes()? as f64)
+    };
+
+    // The first span also creates the series.
+    let before = write(START..START + tier.span)?;
+    let after = write(START + tier.span..START + 2 * tier.span)?;
+    Ok((after - before) * tier.sampling as f64 * DAY as f64 / tier.span as f64)
+}
+
+/// Continues one series.
+struct Model {
+    series: Arc<Series>,
+    /// Seconds between samples.
+    intervals: RangeInclusive<f64>,
+    /// The values of a gauge, or the increases of a counter.
+    draws: RangeInclusive<f64>,
+    /// The power of ten that makes all recorded values whole, if there is one.
+    scale: Option<f64>,
+    /// The next sample. Its time is in Unix seconds.
+    time: f64,
+    value: f64,
+}
+
+impl Model {
+    fn new(data: &SeriesData) -> Option<Model> {
+        let finite = data.samples().filter(|(_, value)| value.is_finite());
+        let (times, values): (Vec<_>, Vec<_>) = finite.map(|(t, v)| (t.as_seconds(), v)).unzip();
+        let value = *values.last()?;
+        let draws = match data.series.kind {
+            Kind::Gauge => extent(&values),
+            Kind::Counter => extent(&differences(&values)),
+        };
+        let is_exact = |scale: &f64| values.iter().all(|v| (v * scale).round() / scale == *v);
+
+        let series = Series {
+            producer: Some(Producer {
+                kind: ProducerKind::Host,
+                name: "host".into(),
+                series_max: usize::MAX,
+            }),
+            ..Series::clone(&data.series)
+        };
+        Some(Model {
+            series: Arc::new(series),
+            intervals: extent(&differences(&times)).unwrap_or(INTERVAL_MAX..=INTERVAL_MAX),
+            draws: draws.unwrap_or(0.0..=0.0),
+            scale: [1.0, 1e2, 1e3, 1e6, 1e9].into_iter().find(is_exact),
+            time: START as f64,
+            value,
+        })
+    }
+
+    /// Returns the samples before `end`, in Unix seconds.
+    fn continue_until(&mut self, end: i64, rng: &mut Rng) -> Vec<Point> {
+        let mut points = Vec::new();
+        while self.time < end as f64 {
+            points.push(Point {
+                series: Arc::clone(&self.series),
+                time: Timestamp::from_millis((self.time * 1e3).round() as i64),
+                value: self.value,
+            });
+
+            self.time += draw(&self.intervals, rng);
+            let value = match self.series.kind {
+                Kind::Gauge => draw(&self.draws, rng),
+                Kind::Counter => self.value + draw(&self.draws, rng).max(0.0),
+            };
+            self.value = self
+                .scale
+                .map_or(value, |scale| (value * scale).round() / scale);
+        }
+        points
+    }
+}
+
+fn differences(values: &[f64]) -> Vec<f64> {
+    values.windows(2).map(|pair| pair[1] - pair[0]).collect()
+}
+
+fn extent(values: &[f64]) -> Option<RangeInclusive<f64>> {
+    let values = values.iter().copied();
+    Some(values.clone().reduce(f64::min)?..=values.reduce(f64::max)?)
+}
+
+fn draw(range: &RangeInclusive<f64>, rng: &mut Rng) -> f64 {
+    range.start() + rng.next_f64() * (range.end() - range.start())
+}
