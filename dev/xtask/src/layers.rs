@@ -54,6 +54,7 @@ const SANS_IO_LIBRARIES: &[&str] = &[
     "pco",
     "postcard",
     "rand_xoshiro",
+    "regex-lite",
     "ring",
     "serde",
     "serde_html_form",
