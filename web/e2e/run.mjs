@@ -146,10 +146,21 @@ await step("node: history, synchronised charts, facts and health", async () => {
     return (times.length >= 6 && new Set(times.map((t) => t.slice(0, 8))).size === 1) || times;
   });
 
-  await page.mouse.down();
-  await page.mouse.move(box.x + box.width - 120, box.y + 50, { steps: 4 });
-  await page.mouse.up();
-  await page.getByRole("button", { name: "Reset zoom" }).click();
+  // A chart can move or be redrawn during the drag.
+  const reset = page.getByRole("button", { name: "Reset zoom" });
+  await until("dragging zooms the charts", async () => {
+    if (await reset.isVisible()) return true;
+    const area = await over.boundingBox();
+    await page.mouse.move(area.x + area.width - 30, area.y + 50);
+    await page.mouse.down();
+    await page.mouse.move(area.x + area.width - 120, area.y + 50, { steps: 4 });
+    await page.mouse.up();
+    return reset.waitFor({ timeout: 3000 }).then(
+      () => true,
+      () => "not zoomed",
+    );
+  });
+  await reset.click();
   await page.getByRole("button", { name: "10 min" }).click();
 
   await page.getByText("Xeon").waitFor();

@@ -35,8 +35,11 @@ const UPDATE_BOUND: Duration = Duration::from_secs(2);
 const OUTAGE_DURATION: Duration = Duration::from_secs(10);
 const STOP_DURATION: Duration = Duration::from_secs(8);
 
-/// Estimated time for a 125 ms period to exhaust a 16 kB burst or a 200 kB socket buffer.
-const BUFFER_FILL_BOUND: Duration = Duration::from_secs(10);
+/// Estimated time for a 125 ms period to exhaust a 16 kB burst.
+const BURST_BOUND: Duration = Duration::from_secs(10);
+/// Estimated time to fill a 200 kB socket buffer. It takes about 5 s while the node has peers, but
+/// the node may declare them down first, and then sends only a few packets per second.
+const BUFFER_FILL_BOUND: Duration = Duration::from_secs(50);
 
 const BINARY: &str = env!("CARGO_BIN_EXE_peermon");
 
@@ -483,7 +486,7 @@ fn recovers_from_full_send_buffers() {
                 ..Impairment::default()
             },
         )?;
-        within(BUFFER_FILL_BOUND, "retransmissions are counted", || {
+        within(BURST_BOUND, "retransmissions are counted", || {
             check_counter(cluster, 2, "gossip.resent", resent + 5)
         })?;
         cluster.testbed.heal()?;
