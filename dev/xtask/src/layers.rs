@@ -140,8 +140,9 @@ impl Layer {
             Ok(())
         } else if target >= self {
             Err("dependencies must point to a lower layer")
-        } else if self == Layer::Frontend && target > Layer::Endpoints {
-            Err("frontends may only use crates/base")
+        } else if self == Layer::Frontend && target > Layer::Endpoints && target != Layer::LocalFile
+        {
+            Err("frontends may only use crates/base and adapters/localfile")
         } else {
             Ok(())
         }

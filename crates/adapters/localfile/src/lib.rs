@@ -1,4 +1,4 @@
-//! Reads files whose path or directory a less trusted party controls.
+//! Reads files whose path or directory a less trusted party controls, and replaces files atomically.
 //!
 //! The daemon can read files that other users cannot, such as its keys. These functions keep a
 //! path, a link or a special file from lending that privilege to someone else. Every check is made
@@ -8,9 +8,12 @@
 
 #![cfg_attr(test, allow(clippy::unwrap_used))]
 
+mod replace;
 mod resolve;
 #[cfg(test)]
 mod tests;
+
+pub use replace::{directory_of, rename_durably, write_durably, write_durably_with};
 
 use resolve::{Resolved, is_trusted, resolve};
 use rustix::fs::{AtFlags, Dir, FileType, Mode, OFlags, openat, statat};

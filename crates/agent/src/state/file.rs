@@ -1,8 +1,9 @@
 //! Reads and atomically writes small private files.
 
 use super::StateError;
+use peermon_localfile::{directory_of, write_durably_with};
 use std::fs::{self, DirBuilder, File, OpenOptions};
-use std::io::{self, Read, Write};
+use std::io::{self, Read};
 use std::os::unix::fs::{DirBuilderExt, MetadataExt, OpenOptionsExt};
 use std::path::Path;
 
@@ -109,42 +110,20 @@ pub(super) fn write(path: &Path, text: &str) -> Result<(), StateError> {
 
 /// Like [`write()`], for binary files.
 pub(super) fn write_bytes(path: &Path, bytes: &[u8]) -> Result<(), StateError> {
-    let mut name = path.file_name().unwrap_or_default().to_os_string();
-    name.push(".new");
-    let temporary = path.with_file_name(name);
-
-    let result = (|| {
-        // Remove any temporary file left by a crash, as it may have the wrong mode.
-        match fs::remove_file(&temporary) {
-            Err(e) if e.kind() != io::ErrorKind::NotFound => return Err(e),
-            _ => {}
+    let set_owner = |file: &File| {
+        if !rustix::process::geteuid().is_root() {
+            return Ok(());
         }
-
-        // The parent of a bare file name is the current directory.
-        let directory = path
-            .parent()
-            .filter(|p| !p.as_os_str().is_empty())
-            .unwrap_or(Path::new("."));
-        let mut file = OpenOptions::new()
-            .write(true)
-            .create_new(true)
-            .mode(0o600)
-            .open(&temporary)?;
-        if rustix::process::geteuid().is_root() {
-            copy_owner(&file, if path.exists() { path } else { directory })?;
-        }
-
-        file.write_all(bytes)?;
-        file.sync_all()?;
-        fs::rename(&temporary, path)?;
-        // Sync the directory to make the rename durable.
-        File::open(directory)?.sync_all()
-    })();
-
-    result.map_err(|e| {
-        drop(fs::remove_file(&temporary));
-        io_error("write", path)(e)
-    })
+        copy_owner(
+            file,
+            if path.exists() {
+                path
+            } else {
+                directory_of(path)
+            },
+        )
+    };
+    write_durably_with(path, bytes, 0o600, set_owner).map_err(io_error("write", path))
 }
 
 pub(super) fn io_error(

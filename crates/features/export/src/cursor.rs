@@ -73,10 +73,10 @@ impl Cursors {
         if self.by_node.insert(node.into(), cursor) == Some(cursor) {
             return Ok(());
         }
-        let temporary = self.directory.join("cursor.tmp");
+        let path = self.path(node);
+        let bytes = serde_json::to_vec(&cursor)?;
         tokio::fs::create_dir_all(&self.directory).await?;
-        tokio::fs::write(&temporary, serde_json::to_vec(&cursor)?).await?;
-        tokio::fs::rename(temporary, self.path(node)).await
+        tokio::task::spawn_blocking(move || peermon_runtime::write_durably(&path, &bytes)).await?
     }
 
     fn path(&self, node: &str) -> PathBuf {

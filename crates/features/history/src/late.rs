@@ -115,10 +115,7 @@ impl LateSamples {
 
 /// Replaces the file.
 pub(crate) fn save(directory: &Path, bytes: &[u8]) -> std::io::Result<()> {
-    let path = directory.join(FILE_NAME);
-    let temporary = path.with_extension("new");
-    std::fs::write(&temporary, bytes)?;
-    std::fs::rename(temporary, path)
+    peermon_runtime::write_durably(&directory.join(FILE_NAME), bytes)
 }
 
 /// Returns a hash that is the same after a restart.

@@ -1,11 +1,11 @@
 //! The certificate of the HTTPS listeners.
 
+use peermon_localfile::write_durably_with;
 use rustls::ServerConfig;
 use rustls::pki_types::pem::PemObject;
 use rustls::pki_types::{CertificateDer, PrivateKeyDer};
 use std::fs;
-use std::io::{self, Write};
-use std::os::unix::fs::OpenOptionsExt;
+use std::io;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
@@ -50,8 +50,18 @@ impl Certificate {
             .push(rcgen::DnType::CommonName, subject);
         let certificate = params.self_signed(&key).map_err(io::Error::other)?;
 
-        write_atomically(&files.key, &key.serialize_pem(), 0o600)?;
-        write_atomically(&files.chain, &certificate.pem(), 0o644)?;
+        write_durably_with(
+            &files.key,
+            key.serialize_pem().as_bytes(),
+            0o600,
+            |_| Ok(()),
+        )?;
+        write_durably_with(
+            &files.chain,
+            certificate.pem().as_bytes(),
+            0o644,
+            |_| Ok(()),
+        )?;
         Ok(files)
     }
 
@@ -93,17 +103,4 @@ impl Certificate {
             seen = tokio::task::spawn_blocking(check).await.unwrap_or_default();
         }
     }
-}
-
-fn write_atomically(path: &Path, text: &str, mode: u32) -> io::Result<()> {
-    let temporary = path.with_added_extension("new");
-    let mut file = fs::File::options()
-        .write(true)
-        .create(true)
-        .truncate(true)
-        .mode(mode)
-        .open(&temporary)?;
-    file.write_all(text.as_bytes())?;
-    file.sync_all()?;
-    fs::rename(temporary, path)
 }

@@ -169,7 +169,8 @@ fn change_that_cannot_be_stored_is_refused() -> Result<()> {
     let admin = start(&dir, "admin")?;
     let key = admin.key()?;
     // Even root cannot replace a directory with a file.
-    let obstacle = admin.state_dir().join("settings.new");
+    let obstacle = admin.state_dir().join("settings");
+    std::fs::remove_file(&obstacle).ok();
     std::fs::create_dir(&obstacle)?;
     admin.fails("key rotate", "nothing was changed")?;
     assert_eq!(admin.key()?, key);

@@ -17,9 +17,9 @@ pub(super) fn replace(path: &Path, text: &str) -> Result<(), Failure> {
             path.display()
         ))
     };
-    let name = path
-        .file_name()
-        .ok_or_else(|| to_failure(io::Error::other("not a file")))?;
+    if path.file_name().is_none() {
+        return Err(to_failure(io::Error::other("not a file")));
+    }
 
     // Devices, pipes and streams cannot be replaced, so append to them.
     let is_stream = STREAM_PREFIXES
@@ -35,42 +35,21 @@ pub(super) fn replace(path: &Path, text: &str) -> Result<(), Failure> {
 
     // Replace a symlink's target rather than the link.
     let real = fs::canonicalize(path).unwrap_or_else(|_| path.to_path_buf());
-    let (path, name) = (real.as_path(), real.file_name().unwrap_or(name));
-    let mut temp_name = std::ffi::OsString::from(".");
-    temp_name.push(name);
-    temp_name.push(format!(".{}", std::process::id()));
-    let temp_path = path.with_file_name(temp_name);
-
-    let write_temp = |mut f: File| {
+    let copy_access = |file: &File| {
         // Copy the mode only with the owner: under a new owner it could lock out the old one.
-        if let Ok(old) = fs::metadata(path)
-            && std::os::unix::fs::fchown(&f, Some(old.uid()), Some(old.gid())).is_ok()
+        if let Ok(old) = fs::metadata(&real)
+            && std::os::unix::fs::fchown(file, Some(old.uid()), Some(old.gid())).is_ok()
         {
-            f.set_permissions(old.permissions())?;
+            file.set_permissions(old.permissions())?;
         }
-        f.write_all(text.as_bytes())
+        Ok(())
     };
-    // `create_new` avoids following a symlink planted by another user.
-    let create_temp = || {
-        drop(fs::remove_file(&temp_path));
-        File::options()
-            .write(true)
-            .create_new(true)
-            .open(&temp_path)
-    };
-
-    let written = create_temp()
-        .and_then(write_temp)
-        .and_then(|()| fs::rename(&temp_path, path));
-    written.or_else(|e| {
-        // The temporary file may not exist.
-        let _ = fs::remove_file(&temp_path);
-        match e.kind() {
-            // A bind-mounted file, common in containers, cannot be renamed over.
-            io::ErrorKind::ResourceBusy => fs::write(path, text).map_err(to_failure),
-            _ => Err(to_failure(e)),
-        }
-    })
+    match peermon_localfile::write_durably_with(&real, text.as_bytes(), 0o666, copy_access) {
+        // A bind-mounted file, common in containers, cannot be renamed over.
+        Err(error) if error.kind() == io::ErrorKind::ResourceBusy => fs::write(&real, text),
+        result => result,
+    }
+    .map_err(to_failure)
 }
 
 /// Returns whether both strings contain the same lines in any order.
