@@ -37,5 +37,5 @@ pub use router::Router;
 pub use settings::{Change, Setting, Settings, SettingsMap};
 pub use slots::{Slot, Slots};
 pub use table::serve_table;
-pub use task::{Backoff, blocking};
+pub use task::blocking;
 pub use tolerant::decode_tolerantly;

@@ -3,7 +3,7 @@
 //! [`Extension::RELAY`] lists the first bytes of the ID of each peer that the node cannot dial. A
 //! peer that matches by chance only opens an unnecessary connection.
 
-use peermon_model::{Extension, NodeEntry, NodeId};
+use peermon_model::{Backoff, Extension, NodeEntry, NodeId};
 use peermon_runtime::{Context, is_live};
 use peermon_transport::Transport;
 use std::collections::{BTreeMap, HashMap};
@@ -20,7 +20,7 @@ const LIFETIME: Duration = Duration::from_mins(10);
 /// Minimum interval between changes to the record.
 const ADVERTISE_INTERVAL: Duration = Duration::from_millis(250);
 /// The first and the longest delay between attempts to dial a requester.
-const RETRY_DELAYS: (Duration, Duration) = (Duration::from_secs(1), Duration::from_secs(16));
+const RETRY: Backoff = Backoff::new(Duration::from_secs(1), Duration::from_secs(16));
 
 type Prefix = [u8; 2];
 
@@ -88,21 +88,18 @@ pub(super) async fn answer(cx: Context, transport: Transport) {
 }
 
 async fn dial(cx: Context, transport: Transport, peer: NodeId) {
-    let mut delay = RETRY_DELAYS.0;
+    let mut retry = RETRY;
     while cx
         .host
         .table()
         .node(&peer)
         .is_some_and(|node| is_requesting(node, cx.host.id()))
     {
-        delay = match transport.dial_back(peer).await {
-            Ok(()) => RETRY_DELAYS.0,
-            Err(error) => {
-                tracing::debug!(?peer, %error, "cannot dial back");
-                (delay * 2).min(RETRY_DELAYS.1)
-            }
-        };
-        sleep(delay).await;
+        match transport.dial_back(peer).await {
+            Ok(()) => retry = RETRY,
+            Err(error) => tracing::debug!(?peer, %error, "cannot dial back"),
+        }
+        sleep(retry.next_delay()).await;
     }
 }
 

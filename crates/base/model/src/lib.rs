@@ -14,6 +14,7 @@
 //! assert_eq!((start + Duration::from_millis(1500)) - start, Duration::from_millis(1500));
 //! ```
 
+mod backoff;
 mod claim;
 mod contention;
 pub mod escaping;
@@ -42,6 +43,7 @@ mod usage;
 pub mod vitals;
 mod zone;
 
+pub use backoff::Backoff;
 pub use claim::{ClaimEntry, Resources};
 pub use contention::{Contention, ContentionCodes};
 pub use escaping::Escaping;

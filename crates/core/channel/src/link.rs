@@ -2,24 +2,24 @@
 
 use crate::LEASE;
 use crate::frame::{Decoder, Frame, Status};
-use peermon_model::{Instant, Point};
+use peermon_model::{Backoff, Instant, Point};
 use peermon_promql::Partial;
 use std::collections::VecDeque;
 use std::time::Duration;
 
 /// A third of the lease, so that one lost renewal does no harm.
 pub const RENEWAL_INTERVAL: Duration = Duration::from_secs(LEASE.as_secs() / 3);
-const BACKOFF_MIN: Duration = Duration::from_millis(250);
+const BACKOFF: Backoff = Backoff::new(Duration::from_millis(250), BACKOFF_MAX);
 const BACKOFF_MAX: Duration = Duration::from_secs(8);
 /// A stream that exceeded a limit is expensive to open, and likely to exceed it again.
-const REFUSAL_BACKOFF: Duration = Duration::from_mins(1);
+const REFUSAL_BACKOFF: Backoff = Backoff::new(Duration::from_mins(1), BACKOFF_MAX);
 
 /// Keeps a stream from one source open.
 #[derive(Debug)]
 pub struct Link {
     state: State,
     is_live: bool,
-    backoff: Duration,
+    backoff: Backoff,
     /// The last time at which the stream was known to work.
     heard: Instant,
     /// Whether a failure has been reported and the stream has not resumed.
@@ -74,7 +74,7 @@ impl Link {
         Link {
             state: State::Waiting { until: now },
             is_live: true,
-            backoff: BACKOFF_MIN,
+            backoff: BACKOFF,
             heard: now,
             is_interrupted: false,
             events: VecDeque::new(),
@@ -86,7 +86,7 @@ impl Link {
         match (std::mem::replace(&mut self.is_live, is_live), is_live) {
             (true, false) => self.handle_failure("the node is down"),
             (false, true) => {
-                self.backoff = BACKOFF_MIN;
+                self.backoff = BACKOFF;
                 if let State::Waiting { until } = &mut self.state {
                     *until = now;
                 }
@@ -131,7 +131,7 @@ impl Link {
             self.handle_failure("it no longer has the subscription");
         } else if let State::Open { expires, .. } = &mut self.state {
             *expires = now + LEASE;
-            self.backoff = BACKOFF_MIN;
+            self.backoff = BACKOFF;
             if !self.is_interrupted {
                 self.heard = now;
             }
@@ -189,9 +189,8 @@ impl Link {
             }
             State::Closing => {
                 self.state = State::Waiting {
-                    until: now + self.backoff,
+                    until: now + self.backoff.next_delay(),
                 };
-                self.backoff = (self.backoff * 2).min(BACKOFF_MAX);
                 Action::Close
             }
         })

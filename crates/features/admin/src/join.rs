@@ -6,8 +6,8 @@
 use crate::api::{Join, Joined};
 use crate::{Admin, sync};
 use peermon_api::{Call, Caller, Error, Identity, JournalEvent, Route};
-use peermon_model::NodeId;
-use peermon_runtime::{Backoff, live_peers};
+use peermon_model::{Backoff, NodeId};
+use peermon_runtime::live_peers;
 use peermon_settings::{
     Admission, Body, Replica, SignedEntry, Spent, Statement, Summary, Token, admission_request,
     is_admission_request,

@@ -7,7 +7,7 @@
 use crate::{Admin, random};
 use parking_lot::Mutex;
 use peermon_api::{Call, Error, Route};
-use peermon_model::{Extension, MemberState, NodeEntry, NodeId, Snapshot};
+use peermon_model::{Backoff, Extension, MemberState, NodeEntry, NodeId, Snapshot};
 use peermon_runtime::{is_live, live_peers};
 use peermon_settings::{SignedEntry, Summary, is_root_proof};
 use serde::{Deserialize, Serialize};
@@ -218,7 +218,7 @@ impl Replicator {
 
     /// Catches up with changes for which no notification arrived.
     async fn repair(self: Arc<Self>) {
-        let (mut digests, mut addresses) = (Backoff(BTreeMap::new()), Backoff(BTreeMap::new()));
+        let (mut digests, mut addresses) = (Attempts(BTreeMap::new()), Attempts(BTreeMap::new()));
         for round in 1_u64.. {
             sleep(REPAIR_INTERVAL).await;
             let table = self.admin.cx.host.table();
@@ -373,9 +373,9 @@ impl Replicator {
 }
 
 /// The next attempt and the current delay for each key.
-struct Backoff<K>(BTreeMap<K, (Instant, Duration)>);
+struct Attempts<K>(BTreeMap<K, (Instant, Backoff)>);
 
-impl<K: Ord> Backoff<K> {
+impl<K: Ord> Attempts<K> {
     /// Returns whether an attempt is due and, if so, doubles the delay before the next one.
     fn begin(&mut self, key: K) -> bool {
         let now = Instant::now();
@@ -383,14 +383,15 @@ impl<K: Ord> Backoff<K> {
             self.0.clear();
         }
 
-        let (due, delay) = self.0.entry(key).or_insert((now, REPAIR_INTERVAL));
+        let first = Backoff::new(REPAIR_INTERVAL, BACKOFF_MAX);
+        let (due, backoff) = self.0.entry(key).or_insert((now, first));
         if now < *due {
             return false;
         }
         if now > *due + BACKOFF_MAX {
-            *delay = REPAIR_INTERVAL;
+            *backoff = first;
         }
-        (*due, *delay) = (now + *delay, BACKOFF_MAX.min(*delay * 2));
+        *due = now + backoff.next_delay();
         true
     }
 }

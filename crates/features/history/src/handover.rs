@@ -10,8 +10,8 @@ use crate::replica::{self, BACKFILL, BACKFILL_PAUSE};
 use crate::worker::{Append, Worker};
 use crate::{bucket_time, seconds, segments, timestamp, timestamps};
 use peermon_api::{Call, Error, Route};
-use peermon_model::{NodeId, Timestamp};
-use peermon_runtime::{Backoff, Context, now};
+use peermon_model::{Backoff, NodeId, Timestamp};
+use peermon_runtime::{Context, now};
 use peermon_storage::{
     self as storage, Cursor, ProcessList, RangeQuery, Resolution, Segment, SeriesFilter, Span,
     Store, origin,

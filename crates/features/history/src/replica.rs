@@ -8,8 +8,10 @@ use crate::worker::{Append, Worker};
 use crate::{bucket_time, host_selector, minutes, polled, ring, seconds, timestamp, timestamps};
 use futures_util::{StreamExt, stream};
 use peermon_api::{Error, Identity, JournalEvent, Route, Stream, Subscribe};
-use peermon_model::{NodeId, Point, Selector, Series, SeriesId, SeriesKey, Timestamp, vitals};
-use peermon_runtime::{Backoff, Context, Slots, now};
+use peermon_model::{
+    Backoff, NodeId, Point, Selector, Series, SeriesId, SeriesKey, Timestamp, vitals,
+};
+use peermon_runtime::{Context, Slots, now};
 use peermon_storage::{
     self as storage, LOCAL, ProcessList, RangeQuery, SeriesData, SeriesFilter, Store,
 };

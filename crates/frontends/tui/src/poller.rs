@@ -13,15 +13,14 @@ use peermon_api::{
     Alert, AlertSeverity, Api, BestQuery, ConnectionExt, Error, ListAlerts, NodesQuery,
     SeriesQuery, Service,
 };
+use peermon_model::Backoff;
 use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::sync::mpsc::{Receiver, RecvTimeoutError, Sender, SyncSender, channel, sync_channel};
 use std::time::{Duration, Instant};
 
-/// Initial retry delay. It doubles after each failure.
-const RETRY_MIN: Duration = Duration::from_millis(500);
-/// Maximum retry delay, kept short so that the UI soon notices a restarted daemon.
-const RETRY_MAX: Duration = Duration::from_secs(8);
+/// The longest delay is short, so that the UI soon notices a restarted daemon.
+const RETRY: Backoff = Backoff::new(Duration::from_millis(500), Duration::from_secs(8));
 /// Maximum fraction of time spent on requests. With a large cluster on a slow machine, the refresh
 /// rate drops instead of saturating a CPU.
 const DUTY_CYCLE_MAX: f64 = 0.2;
@@ -189,7 +188,7 @@ fn run(
     command_rx: &Receiver<Command>,
     input_tx: &SyncSender<Input>,
 ) {
-    let mut retry = RETRY_MIN;
+    let mut retry = RETRY;
     let mut paused = false;
     let mut last_response: Option<Instant> = None;
     let mut alerts = None;
@@ -206,11 +205,9 @@ fn run(
 
         let failed = result.is_err();
         let wait = if failed {
-            let wait = retry;
-            retry = (retry * 2).min(RETRY_MAX);
-            wait
+            retry.next_delay()
         } else {
-            retry = RETRY_MIN;
+            retry = RETRY;
             interval
                 .max(elapsed.div_f64(DUTY_CYCLE_MAX))
                 .saturating_sub(elapsed)
