@@ -2,7 +2,7 @@
 //! nodes.
 
 use peermon_gossip::Engine;
-use peermon_model::{Instant, MemberState, NodeEntry, NodeId, ZoneSummary};
+use peermon_model::{Instant, NodeEntry, NodeId, ZoneSummary};
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
@@ -77,7 +77,7 @@ impl ZoneExporter {
 
             let up = members
                 .iter()
-                .filter(|node| is_up(node))
+                .filter(|node| node.state.is_live())
                 .map(|node| (node.record.id, capacity_score(node)));
             self.scores = up
                 .map(|(id, new)| {
@@ -106,10 +106,6 @@ impl CapacityScore {
             gpus: blend(self.gpus, new.gpus),
         }
     }
-}
-
-fn is_up(node: &NodeEntry) -> bool {
-    matches!(node.state, MemberState::Alive | MemberState::Suspect)
 }
 
 fn fact(node: &NodeEntry, name: &str) -> f64 {

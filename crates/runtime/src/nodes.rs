@@ -2,7 +2,7 @@
 
 use peermon_api::{Caller, Error, Identity};
 use peermon_expr::{Expression, NodeRow, NodeSchema, nodeset};
-use peermon_model::{MemberState, NodeEntry, NodeId, Snapshot};
+use peermon_model::{NodeEntry, NodeId, Snapshot};
 use peermon_placement::group;
 use std::collections::{BTreeMap, BTreeSet};
 use std::str::FromStr;
@@ -158,7 +158,7 @@ pub fn ids_by_name(table: &Snapshot, names: &BTreeSet<String>) -> BTreeMap<Strin
 
 /// Returns whether a node is alive or merely suspected.
 pub fn is_live(node: &NodeEntry) -> bool {
-    matches!(node.state, MemberState::Alive | MemberState::Suspect)
+    node.state.is_live()
 }
 
 /// Returns the live nodes other than the local one.

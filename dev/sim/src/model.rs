@@ -378,8 +378,7 @@ impl Model {
             if state == MemberState::Left {
                 last.left_incarnation = incarnation;
             }
-            let resurrected =
-                matches!(state, MemberState::Alive | MemberState::Suspect) && left == incarnation;
+            let resurrected = state.is_live() && left == incarnation;
             assert!(
                 !resurrected,
                 "host {host} marked host {member} {state} after it left in incarnation \

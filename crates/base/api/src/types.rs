@@ -21,6 +21,13 @@ pub enum State {
     Stale,
 }
 
+impl State {
+    /// Returns whether the node is alive or merely suspected.
+    pub const fn is_live(self) -> bool {
+        matches!(self, State::Alive | State::Suspect)
+    }
+}
+
 /// Lists the nodes in the cluster.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize, utoipa::ToSchema)]
 #[serde(deny_unknown_fields)]

@@ -19,6 +19,11 @@ pub enum MemberState {
 }
 
 impl MemberState {
+    /// Returns whether the node is alive or merely suspected.
+    pub const fn is_live(self) -> bool {
+        matches!(self, MemberState::Alive | MemberState::Suspect)
+    }
+
     /// Returns the name used in JSON and for display.
     pub const fn name(self) -> &'static str {
         match self {

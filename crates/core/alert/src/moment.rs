@@ -72,7 +72,7 @@ impl<'a> Moment<'a> {
 }
 
 pub(crate) fn is_live(node: &NodeEntry) -> bool {
-    matches!(node.state, MemberState::Alive | MemberState::Suspect)
+    node.state.is_live()
 }
 
 /// Orders nodes for alerting work. All receivers use one order, so that few nodes fetch reports.

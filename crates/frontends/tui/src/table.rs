@@ -195,15 +195,14 @@ impl Node {
 
     /// Returns the health score, which a node that is not up does not have.
     pub(crate) fn health(&self) -> Option<f64> {
-        let is_up = matches!(self.view.state, State::Alive | State::Suspect);
+        let is_up = self.view.state.is_live();
         self.vital("health").filter(|_| is_up)
     }
 
     /// Returns whether the node is up and its vitals are recent.
     pub(crate) fn is_fresh(&self) -> bool {
         let is_stale = |age: f64| age > STALE_PERIODS * self.view.period_seconds.max(1.0);
-        matches!(self.view.state, State::Alive | State::Suspect)
-            && !self.view.age_seconds.is_none_or(is_stale)
+        self.view.state.is_live() && !self.view.age_seconds.is_none_or(is_stale)
     }
 
     pub(crate) fn label<'a>(&'a self, key: &str) -> Option<Cow<'a, str>> {
@@ -305,7 +304,7 @@ impl Totals {
             State::Down => self.down += 1,
             State::Left => self.left += 1,
         }
-        if !matches!(n.view.state, State::Alive | State::Suspect) {
+        if !n.view.state.is_live() {
             return;
         }
 

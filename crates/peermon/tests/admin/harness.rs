@@ -1,7 +1,7 @@
 //! Daemons on loopback addresses, and commands that talk to them.
 
 use anyhow::{Context, Result, ensure};
-use peermon_api::{NodesQuery, Service, State};
+use peermon_api::{NodesQuery, Service};
 use peermon_testbed::{Daemon, DaemonSpec, TestDir, WITHOUT_PROBES, wait_for};
 use serde_json::Value;
 use std::net::SocketAddr;
@@ -131,7 +131,7 @@ impl Cli for Daemon {
     fn sees(&self, names: &str) -> Result<()> {
         eventually(|| {
             let mut nodes = self.client().nodes(&NodesQuery::default())?;
-            nodes.retain(|node| matches!(node.state, State::Alive | State::Suspect));
+            nodes.retain(|node| node.state.is_live());
             let up: Vec<_> = nodes.into_iter().map(|node| node.name).collect();
             ensure!(
                 up.join(" ") == names,

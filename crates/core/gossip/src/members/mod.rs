@@ -263,7 +263,7 @@ impl Member {
 
     /// Returns whether the member is alive or suspect, and therefore on the rings.
     pub(crate) fn is_up(&self) -> bool {
-        matches!(self.state, MemberState::Alive | MemberState::Suspect)
+        self.state.is_live()
     }
 
     pub(crate) fn identity(&self) -> SessionIdentity {

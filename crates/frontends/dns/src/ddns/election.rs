@@ -108,8 +108,7 @@ impl Election {
             self.yielding = None;
         }
 
-        let is_candidate =
-            |n: &&NodeView| matches!(n.state, State::Alive | State::Suspect) && self.announces(n);
+        let is_candidate = |n: &&NodeView| n.state.is_live() && self.announces(n);
         match view
             .nodes
             .iter()
@@ -160,7 +159,7 @@ impl Election {
         let visible = view
             .nodes
             .iter()
-            .any(|n| n.id == writer && matches!(n.state, State::Alive | State::Suspect));
+            .any(|n| n.id == writer && n.state.is_live());
         let has_priority = election_rank(&self.name, writer) < election_rank(&self.name, local_id);
 
         // Before this node's first write, the marker is just left over from the previous leader.

@@ -62,7 +62,7 @@ fn list_nodes(service: &dyn Local) -> Result<Vec<NodeView>, Error> {
 /// Returns whether a node is up. Suspect nodes usually recover, so counting them as down would make
 /// alerts flap.
 fn is_up(node: &NodeView) -> bool {
-    matches!(node.state, State::Alive | State::Suspect)
+    node.state.is_live()
 }
 
 fn add_membership<'a>(families: &mut Families<'a>, node: &'a NodeView) {
