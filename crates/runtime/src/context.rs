@@ -18,6 +18,7 @@ use tokio::sync::{broadcast, watch};
 use tokio::task::JoinHandle;
 use tokio_util::sync::CancellationToken;
 use tokio_util::task::TaskTracker;
+use tracing::Instrument;
 
 /// How far ahead of this node's clock another node's times may be. It allows for a wrong time zone.
 pub const CLOCK_LEAD_MAX: Duration = Duration::from_hours(24);
@@ -282,7 +283,8 @@ impl Context {
         task: Box<dyn Fn() -> BoxFuture<'static, ()> + Send>,
     ) -> JoinHandle<()> {
         let cx = self.clone();
-        self.spawn(async move {
+        let span = tracing::debug_span!(parent: None, "task", part);
+        let supervisor = async move {
             loop {
                 let started = panic::catch(|| {
                     panic::checkpoint("task", &part);
@@ -295,7 +297,8 @@ impl Context {
                 }
                 tokio::time::sleep(cx.report_panic(&part)).await;
             }
-        })
+        };
+        self.spawn(supervisor.instrument(span))
     }
 
     fn dispatch(&self, caller: Caller, route: &Route, request: Vec<u8>) -> Reply {

@@ -12,6 +12,7 @@ use std::collections::BTreeMap;
 use std::panic::AssertUnwindSafe;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
+use tracing::Instrument;
 use utoipa::ToSchema;
 use utoipa::openapi::{RefOr, Schema};
 
@@ -186,6 +187,7 @@ impl Dispatch for Router {
         };
 
         let path = entry.route.path;
+        let span = tracing::debug_span!("request", path);
         let reply = async move {
             let Route {
                 path,
@@ -200,7 +202,8 @@ impl Dispatch for Router {
                     "the {path} request timed out after {timeout:?}; check `peermon status`"
                 ))
             })?
-        };
+        }
+        .instrument(span);
 
         let failure = move || Error::Unavailable(format!("the {path} request {Panicked}"));
         Box::pin(async move {

@@ -21,6 +21,7 @@ use std::sync::Arc;
 use std::time::Duration;
 use tokio::sync::broadcast::{self, error::RecvError};
 use tokio::sync::mpsc;
+use tracing::Instrument;
 
 /// Enough for every node of a large cluster to follow two channels.
 const LEASES_MAX: usize = 4096;
@@ -205,8 +206,9 @@ impl Server {
 
         // A task of its own, so that the lease also expires while nobody polls the stream.
         let (sender, mut frames) = mpsc::channel(1);
-        cx.spawn(async move {
-            tracing::debug!(?peer, lease = key.1, "serving a subscription");
+        let span = tracing::debug_span!(parent: None, "subscription", ?peer, lease = key.1);
+        let serving = async move {
+            tracing::debug!("serving a subscription");
             // After a panic, the stream ends and the subscriber opens another.
             let served = Box::pin(self.run(&lease, inputs, initial, &sender));
             let result = peermon_runtime::panic::catch_async(served)
@@ -219,8 +221,9 @@ impl Server {
                     .await
                     .ok();
             }
-            tracing::debug!(?peer, lease = key.1, "subscription ended");
-        });
+            tracing::debug!("subscription ended");
+        };
+        cx.spawn(serving.instrument(span));
         Ok(stream::poll_fn(move |task| frames.poll_recv(task)).boxed())
     }
 

@@ -16,6 +16,7 @@ use std::time::Duration;
 use tokio::time::{Instant, sleep};
 use tokio_util::sync::CancellationToken;
 use tokio_util::task::AbortOnDropHandle;
+use tracing::Instrument;
 
 /// Starts the key of each source in the cluster settings.
 pub(crate) const SETTINGS_PREFIX: &str = "source/";
@@ -243,9 +244,11 @@ impl Scheduler {
 
         tracing::debug!(source = spec.name, "starting");
         let runner = Runner::new(&self.manager.cx, Arc::clone(spec), &self.pool);
+        let span = tracing::debug_span!(parent: None, "source", name = spec.name);
+        let polling = Arc::clone(&runner).run(delay).instrument(span);
         let task = Task {
             spec: Arc::clone(spec),
-            handle: AbortOnDropHandle::new(worker.runtime.spawn(Arc::clone(&runner).run(delay))),
+            handle: AbortOnDropHandle::new(worker.runtime.spawn(polling)),
             _worker: worker,
         };
         self.tasks.insert(spec.name.clone(), task);
