@@ -46,7 +46,9 @@ fn printable(text: &str) -> String {
 }
 
 fn run() -> io::Result<String> {
-    let (mut url, mut anonymize, mut format) = (None, false, "text");
+    let mut url = None;
+    let mut anonymize = false;
+    let mut format = "text";
     for argument in env::args_os().skip(1) {
         match &*argument.to_string_lossy() {
             "--anonymize" => anonymize = true,
@@ -88,17 +90,13 @@ fn run() -> io::Result<String> {
         .flat_map(|index| random.hash_one(index).to_ne_bytes())
         .collect();
     eprintln!("Measuring download speed ...");
-    let (mut stream, start) = (
-        post(server, &format!("download?test={test}"), 0)?,
-        Instant::now(),
-    );
+    let mut stream = post(server, &format!("download?test={test}"), 0)?;
+    let start = Instant::now();
     while start.elapsed() < TIMEOUT && matches!(stream.read(&mut block), Ok(1..)) {}
 
     eprintln!("Measuring upload speed ...");
-    let (mut stream, start) = (
-        post(server, &format!("upload?test={test}"), 1 << 40)?,
-        Instant::now(),
-    );
+    let mut stream = post(server, &format!("upload?test={test}"), 1 << 40)?;
+    let start = Instant::now();
     while start.elapsed() < TIMEOUT && stream.write(&block).is_ok() {}
 
     call(server, &format!("finish?test={test}&format={format}"))

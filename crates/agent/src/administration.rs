@@ -73,7 +73,8 @@ impl Agent for Administration {
 
     fn addresses(&self) -> Vec<SocketAddr> {
         // The table omits shared addresses, but has no entry for a listen-only node.
-        let (table, status) = (self.shared.snapshot.load(), self.shared.status.load());
+        let table = self.shared.snapshot.load();
+        let status = self.shared.status.load();
         let all = table
             .node(&table.me)
             .map_or(&status.addresses, |node| &node.record.addresses);
@@ -88,7 +89,8 @@ impl Agent for Administration {
     }
 
     fn keys(&self) -> Vec<GossipKey> {
-        let (table, status) = (self.shared.snapshot.load(), self.shared.status.load());
+        let table = self.shared.snapshot.load();
+        let status = self.shared.status.load();
         let alive = || {
             table
                 .nodes

@@ -252,11 +252,10 @@ pub(crate) fn collector_config(config: &Config) -> Result<peermon_collector::Con
         .iter()
         .map(VitalConfig::selector)
         .collect();
-    let (round, periods) = (
-        Some(config.engine.period),
-        config.collect.collector_periods.clone(),
-    );
-    let (system_window, processes) = (Some(config.probes.cpu_window), config.collect.processes);
+    let round = Some(config.engine.period);
+    let periods = config.collect.collector_periods.clone();
+    let system_window = Some(config.probes.cpu_window);
+    let processes = config.collect.processes;
     Ok(peermon_collector::Config {
         custom,
         disabled: without,

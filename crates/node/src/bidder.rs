@@ -38,7 +38,8 @@ impl Bidder {
         seed: u64,
         may_bid: bool,
     ) -> Result<(BestResponse, Demand), Error> {
-        let (resources, duration) = (request.amounts()?, request.claim.duration()?);
+        let resources = request.amounts()?;
+        let duration = request.claim.duration()?;
         let max_nodes = request.max_nodes.unwrap_or(usize::MAX);
         let claimant = Claimant {
             bid: self.bid(),

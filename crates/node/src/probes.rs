@@ -78,7 +78,8 @@ impl HttpSchedule {
         let factor = u32::try_from(alive / (8 * targets.len().max(1))).unwrap_or(u32::MAX);
         self.next = now + HTTP_INTERVAL * factor.clamp(1, HTTP_INTERVAL_FACTOR_MAX);
 
-        let (mut closed, mut failing) = (Vec::new(), Vec::new());
+        let mut closed = Vec::new();
+        let mut failing = Vec::new();
         for (id, fault) in peers.http_failures() {
             let Some(node) = snapshot.node(&id) else {
                 continue;

@@ -36,7 +36,8 @@ static KNOWN_BY: Metric = Metric::gauge(
 pub static HEALTH_METRICS: &[&Metric] = &[&SCORE, &REACHABLE, &KNOWN, &REACHABLE_BY, &KNOWN_BY];
 
 pub(crate) fn add_metrics(health: &Health, now: Instant, samples: &mut Samples) {
-    let (outbound, inbound) = (health.peers().outbound(), health.peers().inbound(now));
+    let outbound = health.peers().outbound();
+    let inbound = health.peers().inbound(now);
     let values = [
         (&SCORE, health.local().score(now)),
         (&REACHABLE, outbound.0 as f64),

@@ -260,16 +260,14 @@ mod tests {
 
     #[test]
     fn smoothing_damps_brief_load() {
-        let (idle, busy) = (
-            CapacityScore {
-                cpus: 8.0,
-                gpus: 0.0,
-            },
-            CapacityScore {
-                cpus: 0.0,
-                gpus: 0.0,
-            },
-        );
+        let idle = CapacityScore {
+            cpus: 8.0,
+            gpus: 0.0,
+        };
+        let busy = CapacityScore {
+            cpus: 0.0,
+            gpus: 0.0,
+        };
         let smoothed = idle.smoothed(busy);
         assert!(
             smoothed.cpus > 5.0 && smoothed.smoothed(busy).smoothed(busy).smoothed(busy).cpus < 2.0

@@ -39,7 +39,8 @@ mod tests {
         let file = tempfile::NamedTempFile::new().expect("a temporary file");
         std::fs::write(&file, text).expect("write the file");
         let mut flags = Overrides::default();
-        (flags.config, flags.features) = (Some(file.path().into()), features);
+        flags.config = Some(file.path().into());
+        flags.features = features;
         Config::load_with(&flags, &DefaultPaths::system(), []).expect("the sample is valid");
     }
 

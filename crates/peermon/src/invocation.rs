@@ -57,7 +57,8 @@ pub(crate) fn main() -> ExitCode {
     let invocation = Invocation::parse();
     let name = invocation.name();
 
-    let (stdout, stderr) = (io::stdout(), io::stderr());
+    let stdout = io::stdout();
+    let stderr = io::stderr();
     let screen = Screen::detect(&stdout);
     let mut out = BufWriter::new(stdout);
     // Do not lock stderr: the daemon logs to it from other threads.

@@ -91,10 +91,8 @@ mod tests {
     #[test]
     fn details_require_a_matching_process_age() {
         let proc = Path::new("/proc");
-        let (pid, age) = (
-            std::process::id(),
-            age_seconds(proc, Path::new("/proc/self")).expect("process age"),
-        );
+        let pid = std::process::id();
+        let age = age_seconds(proc, Path::new("/proc/self")).expect("process age");
         let details = read_details(proc, pid, Some(age)).expect("this process");
         assert!(details.command_line.is_some_and(|l| l.contains("peermon")));
         assert_eq!(

@@ -375,7 +375,8 @@ impl Service for FakeService {
 
     fn events(&self) -> Result<EventStream, Error> {
         let (sink, stream) = EventStream::pair();
-        let (name, id) = ("replay-idle".to_string(), "04".repeat(32));
+        let name = "replay-idle".to_string();
+        let id = "04".repeat(32);
         sink.send(Event::Member {
             time_ms: 1_700_000_000_123,
             name: name.clone(),
@@ -559,7 +560,8 @@ impl FakeService {
     }
 
     fn choose(&self, request: &ChooseRequest) -> Result<BestResponse, Error> {
-        let (resources, duration) = (request.amounts()?, request.claim.duration()?);
+        let resources = request.amounts()?;
+        let duration = request.claim.duration()?;
         let mut response = self.best(&request.query)?;
 
         let mut claims = self.claims.lock().expect("not poisoned");

@@ -68,7 +68,8 @@ fn read_until(
     stream: &mut Subscription<Watch>,
     is_last: impl Fn(&WatchUpdate) -> bool,
 ) -> Result<WatchUpdate> {
-    let (started, mut all) = (Instant::now(), WatchUpdate::default());
+    let started = Instant::now();
+    let mut all = WatchUpdate::default();
     while !is_last(&all) {
         ensure!(
             started.elapsed() < TIMEOUT,
@@ -141,7 +142,8 @@ fn filter_at_the_source_cuts_the_bytes_on_the_wire() {
     Cluster::test(
         || start(2, "history.enabled = false\n"),
         |cluster| {
-            let (here, source) = (&cluster.daemons[0], &cluster.daemons[1]);
+            let here = &cluster.daemons[0];
+            let source = &cluster.daemons[1];
             push(source, [1000])?;
             let mut bytes = Vec::new();
             for (query, expected) in [("app.x", 100_001), ("app.x >= 99", 1001)] {
@@ -241,7 +243,8 @@ fn watch_wait_and_push_survive_bad_lines_and_a_restart_of_their_daemon() {
         || start(1, ""),
         |cluster| {
             let daemon = &mut cluster.daemons[0];
-            let (socket, log) = (daemon.socket(), tempfile::NamedTempFile::new()?);
+            let socket = daemon.socket();
+            let log = tempfile::NamedTempFile::new()?;
             let spawn = |arguments: &str| {
                 let file = std::fs::File::options().append(true).open(log.path())?;
                 Command::new(BINARY)
@@ -328,7 +331,8 @@ fn collectors_follow_subscriptions_and_the_cpu_budget() {
     Cluster::test(
         || start(2, "cpu_budget = \"0.1%\"\n"),
         |cluster| {
-            let (here, source) = (&cluster.daemons[0], &cluster.daemons[1]);
+            let here = &cluster.daemons[0];
+            let source = &cluster.daemons[1];
             // Regular rounds could produce only 30 samples in this time.
             let arguments =
                 "watch cpu.busy --nodes node-2 --interval 10ms --count 60 --timeout 30s";
@@ -353,7 +357,8 @@ fn pushed_metrics_work_like_built_in_ones_and_expire() {
     Cluster::test(
         || start(2, "[[vital]]\nmetric = \"app.x\"\nunit = \"count\"\n"),
         |cluster| {
-            let (here, source) = (&cluster.daemons[0], &cluster.daemons[1]);
+            let here = &cluster.daemons[0];
+            let source = &cluster.daemons[1];
             run(
                 source,
                 "push --label site=a",
@@ -395,10 +400,8 @@ fn pushed_metrics_work_like_built_in_ones_and_expire() {
                 Ok(here.client().node("node-2")?.vitals.get("app.x") == Some(&7.0))
             })?;
 
-            let (mut socket, mut page) = (
-                std::os::unix::net::UnixStream::connect(source.socket())?,
-                String::new(),
-            );
+            let mut socket = std::os::unix::net::UnixStream::connect(source.socket())?;
+            let mut page = String::new();
             socket.write_all(b"GET /metrics HTTP/1.0\r\nHost: localhost\r\n\r\n")?;
             socket.read_to_string(&mut page)?;
             ensure!(page.contains("app_queue{name=\"b,c\",site=\"a\"} 2.5"));

@@ -95,7 +95,8 @@ fn blocked_log_output_does_not_stall_the_daemon() -> Result<()> {
     }
     rustix::io::ioctl_fionbio(&full, false).context("the pipe")?;
 
-    let (socket, state) = (path("socket"), path("state"));
+    let socket = path("socket");
+    let state = path("state");
     let mut daemon = peermon(dir.path());
     daemon.args([
         "daemon",
@@ -931,10 +932,8 @@ fn failed_join_reports_the_reason() -> Result<()> {
 fn token_joins_running_and_stopped_daemons() -> Result<()> {
     let dir = TestDir::new()?;
     let home = dir.path();
-    let (first, mut second) = (
-        TestDaemon::start(home, "first")?,
-        TestDaemon::start(home, "second")?,
-    );
+    let first = TestDaemon::start(home, "first")?;
+    let mut second = TestDaemon::start(home, "second")?;
 
     let token = text(&run(home, &["--api", &first.socket, "invite", "--reusable"])?.stdout);
     let joined = run(home, &["--api", &second.socket, "join", token.trim()])?;
@@ -1013,7 +1012,8 @@ fn bash(socket: &str, script: &str) -> Result<String> {
 fn bash_completes_commands_nodes_and_metrics() -> Result<()> {
     let dir = TestDir::new()?;
     let daemon = TestDaemon::start(dir.path(), "alpha")?;
-    let (running, missing) = (daemon.socket.as_str(), "/nonexistent.sock");
+    let running = daemon.socket.as_str();
+    let missing = "/nonexistent.sock";
     let explicit_api = format!("--api {running} show al");
 
     for (socket, line, expected) in [
@@ -1071,8 +1071,10 @@ fn single_zone_reports_its_totals() -> Result<()> {
         let table = bash(&daemon.socket, "peermon zones")?;
         ensure!(table.split_whitespace().all(|f| f != "-"), "{table}");
 
-        let (nodes, zones) = (json("nodes")?, json("zones")?);
-        let (facts, totals) = (&nodes[0]["facts"], &zones[0]["totals"]);
+        let nodes = json("nodes")?;
+        let zones = json("zones")?;
+        let facts = &nodes[0]["facts"];
+        let totals = &zones[0]["totals"];
         ensure!(totals["up"] == 1, "{zones}");
         for (total, fact) in [("threads", "cpu.threads"), ("mem_total", "mem.total")] {
             let expected = facts[fact].as_f64().context(fact)?;

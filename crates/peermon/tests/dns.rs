@@ -296,7 +296,8 @@ const ZONE: &str = "$TTL 60\n@ IN SOA ns hostmaster 1 3600 600 86400 60\n@ IN NS
 
 impl Bind {
     fn start(directory: &Path) -> Result<Bind> {
-        let (port, dir) = (free_port()?, directory.join("bind"));
+        let port = free_port()?;
+        let dir = directory.join("bind");
         std::fs::create_dir_all(&dir)?;
 
         let mut keys = String::new();

@@ -98,7 +98,8 @@ fn faults_are_detected_explained_and_cleared() {
             .context("creating probe directories")?;
         let disks = [FULL_DISK, READ_ONLY].map(|i| SmallDisk::mount(&dirs[i], 1 << 20));
         let [full, read_only] = disks;
-        let (full, _read_only) = (full?, read_only?);
+        let full = full?;
+        let _read_only = read_only?;
         let token = cluster.directory.path().join("token");
         std::fs::write(&token, "0123456789abcdef0123456789abcdef\n").context("writing a token")?;
         std::fs::set_permissions(&token, std::fs::Permissions::from_mode(0o600))
@@ -481,7 +482,8 @@ impl Fuse {
             hangs: Arc::default(),
             stopped: Arc::default(),
         };
-        let (hangs, stopped) = (Arc::clone(&fuse.hangs), Arc::clone(&fuse.stopped));
+        let hangs = Arc::clone(&fuse.hangs);
+        let stopped = Arc::clone(&fuse.stopped);
         std::thread::spawn(move || {
             let mut request = vec![0; 64 << 10];
             while !stopped.load(Ordering::Relaxed) {
@@ -524,7 +526,8 @@ fn fuse_reply(request: &[u8]) -> Option<Vec<u8>> {
             request.get(offset..offset + 4)?.try_into().ok()?,
         ))
     };
-    let (opcode, unique) = (read_u32(4)?, request.get(8..16)?);
+    let opcode = read_u32(4)?;
+    let unique = request.get(8..16)?;
     let (error, body) = match opcode {
         // INIT: version 7.31
         26 => {
@@ -588,7 +591,8 @@ impl NameServer {
             mode: Arc::default(),
             stopped: Arc::default(),
         };
-        let (mode, stopped) = (Arc::clone(&server.mode), Arc::clone(&server.stopped));
+        let mode = Arc::clone(&server.mode);
+        let stopped = Arc::clone(&server.stopped);
         let address = SocketAddr::from((Ipv4Addr::LOCALHOST, 53));
         host.set_nameservers(&[address.ip()])?;
 

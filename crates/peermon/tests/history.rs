@@ -84,7 +84,8 @@ fn wait_for_output(daemon: &Daemon, line: &str, expected: &str) -> Result<()> {
 /// Waits until the daemon has a sample from `seconds` after now, and returns all its samples.
 fn record(daemon: &Daemon, seconds: f64) -> Result<Vec<(Timestamp, f64)>> {
     let until = now() + Duration::from_secs_f64(seconds);
-    let (selector, nodes) = (vec!["mem.available".into()], Some(daemon.name().into()));
+    let selector = vec!["mem.available".into()];
+    let nodes = Some(daemon.name().into());
     let query = HistoryQuery {
         selector,
         nodes,

@@ -182,7 +182,9 @@ fn no_false_failures_at_20_percent_loss() {
         })?;
 
         let start = Instant::now();
-        let (mut samples, mut suspected, mut oldest) = (0_u32, 0_u32, 0.0_f64);
+        let mut samples = 0_u32;
+        let mut suspected = 0_u32;
+        let mut oldest = 0.0_f64;
         while start.elapsed() < LOSS_DURATION {
             for daemon in &cluster.daemons {
                 for n in daemon.client().nodes(&NodesQuery::default())? {

@@ -252,7 +252,8 @@ fn ansible_accepts_the_inventory() {
         ],
         |env, _| {
             // Ansible reads this format from a dynamic inventory script.
-            let (json, inventory) = (hostfile(env, "ansible")?, env.path("inventory"));
+            let json = hostfile(env, "ansible")?;
+            let inventory = env.path("inventory");
             std::fs::write(&inventory, format!("#!/bin/sh\nexec cat {json}\n"))?;
             std::fs::set_permissions(&inventory, std::fs::Permissions::from_mode(0o755))?;
 
@@ -296,7 +297,8 @@ fn dask_ssh_starts_a_scheduler_and_workers() {
         return skip_unless_ci("paramiko not found: apt-get install python3-paramiko");
     }
     with_cluster(&[("dask-ssh", "python3-distributed")], |env, _| {
-        let (hosts, log) = (hostfile(env, "dask")?, env.path("dask.log"));
+        let hosts = hostfile(env, "dask")?;
+        let log = env.path("dask.log");
         let options = [
             "--ssh-username",
             "root",
@@ -554,10 +556,8 @@ fn run_executes_on_several_nodes() {
             "--",
             "echo out; echo err >&2; test $(hostname) = node-2",
         ])?;
-        let (output, stderr) = (
-            String::from_utf8_lossy(&out.stdout),
-            String::from_utf8_lossy(&out.stderr),
-        );
+        let output = String::from_utf8_lossy(&out.stdout);
+        let stderr = String::from_utf8_lossy(&out.stderr);
         assert_eq!(
             (out.status.code(), output.lines().count()),
             (Some(1), 3),
@@ -797,7 +797,8 @@ fn saturated_node_stops_being_recommended() {
     Cluster::test(setup, |cluster| {
         let [small, large] = [0, 1].map(|i| cluster.spec(i));
         add_replaying_daemon(cluster, small, IDLE_ROW)?;
-        let (idle, saturated) = ("30e9 0.2 0 1\n", "30e9 0.2 1 16\n");
+        let idle = "30e9 0.2 0 1\n";
+        let saturated = "30e9 0.2 1 16\n";
         add_replaying_daemon(cluster, large, &(idle.repeat(12) + &saturated.repeat(120)))?;
         wait_for("the larger node to be recommended", TIMEOUT, || {
             check_best(cluster, |n| n.name == "node-2" && !n.busy)
@@ -882,7 +883,8 @@ fn node_sets_match_clustershell() -> Result<()> {
             .collect();
         let names: Vec<String> = names.into_iter().collect();
 
-        let (ours, theirs) = (fold(&names), nodeset(&["-f", &names.join(",")])?);
+        let ours = fold(&names);
+        let theirs = nodeset(&["-f", &names.join(",")])?;
         if !multi_dimensional {
             assert_eq!(ours, theirs, "{names:?}");
         }

@@ -526,8 +526,10 @@ fn isolated_node_reports_accurate_ages() {
         let partitioned = Instant::now();
 
         // Peer vitals were at most `max_age` old at the partition. `slack` covers clock skew.
-        let (max_age, slack) = ((AGE_BOUND * MARGIN).as_secs_f64(), 0.25);
-        let (mut samples, mut isolated_after) = (0, None);
+        let max_age = (AGE_BOUND * MARGIN).as_secs_f64();
+        let slack = 0.25;
+        let mut samples = 0;
+        let mut isolated_after = None;
         check_invariant(
             partitioned,
             OUTAGE_DURATION,

@@ -197,7 +197,8 @@ impl Settings for MemorySettings {
         caller.require(Role::Admin)?;
         self.0.send_modify(|map| {
             for (key, value) in changes {
-                let (author, time) = (caller.identity.to_string(), now());
+                let author = caller.identity.to_string();
+                let time = now();
                 match value {
                     Some(value) => map.0.insert(
                         key,

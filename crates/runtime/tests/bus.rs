@@ -115,7 +115,8 @@ async fn series_end_with_one_marker() -> Result<(), Error> {
 #[tokio::test(start_paused = true)]
 async fn expiry_frees_the_quota() -> Result<(), Error> {
     let bus = Bus::default();
-    let (idle, active) = (publish(&bus, "ann", "a")?, publish(&bus, "ann", "b")?);
+    let idle = publish(&bus, "ann", "a")?;
+    let active = publish(&bus, "ann", "b")?;
     assert!(matches!(publish(&bus, "ann", "c"), Err(Error::TooMany(_))));
 
     tokio::time::advance(TTL * 2).await;

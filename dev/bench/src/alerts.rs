@@ -53,7 +53,8 @@ pub(crate) fn run(peermon: &Path, duration: Duration) -> Result<()> {
 }
 
 fn latency(peermon: &Path) -> Result<Vec<Vec<String>>> {
-    let (directory, webhook) = (TestDir::new()?, Webhook::start()?);
+    let directory = TestDir::new()?;
+    let webhook = Webhook::start()?;
     let mut daemons = Vec::new();
     for index in 0..NODES {
         daemons.push(start_daemon(peermon, &directory, index, daemons.first())?);
@@ -175,7 +176,8 @@ fn cost(peermon: &Path, duration: Duration) -> Result<Vec<Vec<String>>> {
     let start = |index| start_daemon(peermon, &directories[0], index, None);
     let daemons = [start(0)?, start(1)?, start(2)?];
 
-    let (mut ours, mut theirs) = (ApplyAlerts::default(), Vec::new());
+    let mut ours = ApplyAlerts::default();
+    let mut theirs = Vec::new();
     for (index, (when, promql)) in CONDITIONS.iter().cycle().take(RULES).enumerate() {
         let number = index.to_string();
         ours.rules.entry(format!("rule-{index}")).or_default().when = when.replace('N', &number);
@@ -308,7 +310,8 @@ fn start_server(
     config: &Value,
     flags: &[&str],
 ) -> Result<(Process, String)> {
-    let (file, address) = (format!("{program}.yml"), free_address()?.to_string());
+    let file = format!("{program}.yml");
+    let address = free_address()?.to_string();
     std::fs::write(directory.path().join(&file), config.to_string())?;
     let child = Command::new(find_program(program).context("run `make deps`")?)
         .args([

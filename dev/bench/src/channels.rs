@@ -145,8 +145,10 @@ fn latency(
         {}
     });
 
-    let (client, request) = (source.client(), samples(1));
-    let (mut tcp, mut push) = (Vec::new(), Vec::new());
+    let client = source.client();
+    let request = samples(1);
+    let mut tcp = Vec::new();
+    let mut push = Vec::new();
     let end = Instant::now() + duration;
     while push.is_empty() || Instant::now() < end {
         thread::sleep(PAUSE);
@@ -184,7 +186,9 @@ fn measure(
     mut on_progress: impl FnMut(usize),
 ) -> Result<(f64, f64)> {
     let mut monitor = ProcessMonitor::new(daemon.pid().context("the daemon has stopped")?);
-    let (before, started, mut total) = (monitor.sample()?, Instant::now(), 0);
+    let before = monitor.sample()?;
+    let started = Instant::now();
+    let mut total = 0;
     while let Some(remaining) = duration.checked_sub(started.elapsed()) {
         if let Next::Item(update) = stream.next_timeout(remaining)? {
             total += update.samples.len();
@@ -223,7 +227,8 @@ fn throughput(
     duration: Duration,
 ) -> Result<()> {
     let (in_flight, delivered) = std::sync::mpsc::sync_channel(BATCHES_IN_FLIGHT);
-    let (client, request) = (source.client(), samples(BATCH));
+    let client = source.client();
+    let request = samples(BATCH);
     let pusher = thread::spawn(move || {
         while in_flight.send(()).is_ok() {
             client.call(&request)?;

@@ -188,7 +188,8 @@ fn forward(
         )?;
     }
 
-    let (mut ready, mut datagram) = (Vec::with_capacity(16), [0; 2_048]);
+    let mut ready = Vec::with_capacity(16);
+    let mut datagram = [0; 2_048];
     while !is_done() {
         // Wait with `poll`, because epoll timeouts have only millisecond resolution.
         poll(

@@ -120,7 +120,8 @@ fn view(daemon: &Daemon, name: &str) -> Result<NodeView, String> {
 }
 
 fn measure(peer: &Daemon, duration: Duration) -> Result<Figures> {
-    let (mut ages, mut reads) = (Vec::new(), Vec::new());
+    let mut ages = Vec::new();
+    let mut reads = Vec::new();
     let start = Instant::now();
     let client = peer.client();
     while start.elapsed() < duration {

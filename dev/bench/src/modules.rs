@@ -53,7 +53,8 @@ fn measure(file: &[u8], input: &str) -> Result<Duration> {
     for round in 0..ROUNDS {
         let time = Timestamp::from_seconds(round.into());
         for point in &mut points {
-            (point.time, point.value) = (time, f64::from(round % 2));
+            point.time = time;
+            point.value = f64::from(round % 2);
         }
 
         let started = Instant::now();

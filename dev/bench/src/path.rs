@@ -50,7 +50,8 @@ fn measure(peermon: &Path, limit: Option<u32>, seconds: u64) -> Result<(f64, f64
     }
     let daemons = path.start_daemons(peermon, Family::Both, "")?;
 
-    let (program, socket) = (peermon.to_string_lossy(), daemons[0].socket());
+    let program = peermon.to_string_lossy();
+    let socket = daemons[0].socket();
     let report = path.hosts[0].run(&[
         &program,
         "--api",
@@ -63,7 +64,8 @@ fn measure(peermon: &Path, limit: Option<u32>, seconds: u64) -> Result<(f64, f64
         &format!("--duration={seconds}"),
     ])?;
 
-    let (mut ours, mut theirs) = (0.0, 0.0);
+    let mut ours = 0.0;
+    let mut theirs = 0.0;
     for (side, leg) in ["forward", "reverse"].into_iter().enumerate() {
         let server = path.hosts[1 - side].address().to_string();
         // Both programs leave out the warm-up.

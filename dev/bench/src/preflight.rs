@@ -96,7 +96,8 @@ fn check_capacity(required: &Requirements, capacity: &Capacity) -> Result<()> {
         );
     }
     if let Some(available) = insufficient(capacity.memory, n * required.memory + SPARE_MEMORY) {
-        let (available, needed) = (available >> 20, (n * required.memory + SPARE_MEMORY) >> 20);
+        let available = available >> 20;
+        let needed = (n * required.memory + SPARE_MEMORY) >> 20;
         anyhow::bail!(
             "{available} MiB of memory are available, but {n} processes need {needed} MiB: reduce \
              --nodes"

@@ -84,7 +84,8 @@ fn register_all(daemons: &[Daemon]) -> Result<()> {
 }
 
 fn worst_delay(daemons: &[Daemon]) -> Result<Duration> {
-    let (reader, mut worst) = (daemons[0].client(), Duration::ZERO);
+    let reader = daemons[0].client();
+    let mut worst = Duration::ZERO;
     let writers = daemons[1..].iter().cycle().step_by(7).take(DELAY_ROUNDS);
     for (round, writer) in writers.enumerate() {
         let name = format!("round-{round}");

@@ -20,7 +20,8 @@ pub(crate) fn run(peermon: &Path, nodes: usize, duration: Duration) -> Result<()
     let daemons = fleet.daemons();
     println!("time from the request until all {nodes} daemons have been seen to serve the value:");
 
-    let (started, mut worst) = (Instant::now(), Duration::ZERO);
+    let started = Instant::now();
+    let mut worst = Duration::ZERO;
     for (round, writer) in daemons.iter().cycle().step_by(7).enumerate() {
         sleep(PAUSE);
         let elapsed = measure(writer, daemons, &format!("round {round}"))?;

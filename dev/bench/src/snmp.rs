@@ -70,7 +70,8 @@ pub(crate) fn run(peermon: &Path, duration: Duration) -> Result<()> {
     println!("complete targets  {complete} of {}", TARGETS - DEAD);
     println!("series            {series}");
     println!("resident memory   {} MiB", monitor.memory()?.resident >> 20);
-    let (percent, limit) = (cpu * 100.0, CPU_MAX * 100.0);
+    let percent = cpu * 100.0;
+    let limit = CPU_MAX * 100.0;
     println!("CPU with history  {percent:.2}% of a core; target below {limit}%: {result}");
     ensure!(
         complete == TARGETS - DEAD,

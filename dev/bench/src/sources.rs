@@ -24,7 +24,8 @@ const SETTLE: Duration = Duration::from_millis(2500);
 
 pub(crate) fn run(peermon: &Path, duration: Duration) -> Result<()> {
     println!("{RATE} datagrams per second from {SENDERS} senders, with history and alerts on.\n");
-    let (mut rows, mut all_met) = (Vec::new(), true);
+    let mut rows = Vec::new();
+    let mut all_met = true;
     for (kind, encode) in [("statsd", statsd as fn(usize) -> Vec<u8>), ("apmon", apmon)] {
         let datagrams: Vec<_> = (0..SENDERS).map(encode).collect();
         let (sent, view, cpu) = measure(peermon, kind, &datagrams, duration / 2)?;
@@ -85,7 +86,9 @@ fn measure(
     let socket = UdpSocket::bind(address(0))?;
     socket.connect(address(LISTENER_PORT))?;
     let mut monitor = ProcessMonitor::new(daemon.pid().context("the daemon has exited")?);
-    let (before, start, mut sent) = (monitor.sample()?, Instant::now(), 0);
+    let before = monitor.sample()?;
+    let start = Instant::now();
+    let mut sent = 0;
     while start.elapsed() < duration {
         let due = (start.elapsed().as_secs_f64() * RATE) as usize;
         while sent < due {
@@ -111,7 +114,8 @@ fn apmon(sender: usize) -> Vec<u8> {
         bytes.resize(bytes.len().next_multiple_of(4), 0);
         bytes
     };
-    let (header, node) = (string("v:2.17.02-pyp:"), string(&format!("w{sender}")));
+    let header = string("v:2.17.02-pyp:");
+    let node = string(&format!("w{sender}"));
     let mut bytes = [header, vec![0; 8], string("farm"), node].concat();
     bytes.extend(3_u32.to_be_bytes());
     for name in ["load", "jobs", "memory"] {

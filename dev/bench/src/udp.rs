@@ -34,7 +34,8 @@ impl UdpCounters {
 /// Parses the two `Udp:` lines: names, then values.
 fn parse(text: &str) -> Option<UdpCounters> {
     let mut lines = text.lines().filter_map(|l| l.strip_prefix("Udp:"));
-    let (names, values) = (lines.next()?, lines.next()?);
+    let names = lines.next()?;
+    let values = lines.next()?;
     let value = |name| {
         names
             .split_whitespace()

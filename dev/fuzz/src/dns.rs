@@ -22,7 +22,10 @@ pub(crate) const QUERY: Target = Target {
         (!is_format_error).then_some(())
     },
     seeds: || {
-        let (a, soa, txt, srv) = (1, 6, 16, 33);
+        let a = 1;
+        let soa = 6;
+        let txt = 16;
+        let srv = 33;
         let queries = [
             ("best.", a),
             ("n1.", txt),

@@ -21,7 +21,8 @@ pub(crate) const LINK: Target = Target {
     run: |input| {
         let (&first, body) = input.split_first()?;
         let cluster = Cluster::start();
-        let (receiver, sender) = (cluster.identity(0), cluster.identity(1));
+        let receiver = cluster.identity(0);
+        let sender = cluster.identity(1);
         let counter = cluster.last_counter + 1;
 
         let mut datagram = [&[first, KEY_ID], &sender.salt[..4]].concat();
@@ -125,7 +126,8 @@ impl Cluster {
     }
 
     fn step(&mut self, node: usize) {
-        let (now, engine) = (self.now, &mut self.engines[node]);
+        let now = self.now;
+        let engine = &mut self.engines[node];
         if engine.deadline() <= now {
             engine.handle_timeout(now);
         }
@@ -208,9 +210,7 @@ fn engine(node: usize) -> Engine {
         discovery: false,
         ..Config::default()
     };
-    let (keyring, deadbands) = (
-        Keyring::new(KEY_ID.into(), cluster_key()),
-        Deadbands::default(),
-    );
+    let keyring = Keyring::new(KEY_ID.into(), cluster_key());
+    let deadbands = Deadbands::default();
     Engine::new(config, key, keyring, record, deadbands, seed, Instant::ZERO)
 }

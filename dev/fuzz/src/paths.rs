@@ -43,7 +43,8 @@ pub(crate) const MEASUREMENTS: Target = Target {
     },
     seeds: || {
         let mut path = Measurements::default();
-        (path.a.name, path.b.name) = ("alpha".into(), "beta".into());
+        path.a.name = "alpha".into();
+        path.b.name = "beta".into();
         path.a.facts.link_bits_per_second = Some(1e9);
         path.latency = Some(Probes::default());
         path.forward.tcp = Some(Transfer {

@@ -95,7 +95,8 @@ pub(crate) const CONTROL_FILE: Target = Target {
     name: "control-file",
     run: |input| {
         use Control::{Deadband, Interval, Nodes, Query};
-        let (text, mut watch) = (text(input)?, Watch::default());
+        let text = text(input)?;
+        let mut watch = Watch::default();
         for control in [Interval, Deadband, Query, Nodes] {
             if control.apply(&mut watch, text).is_ok() {
                 control.format(&watch);

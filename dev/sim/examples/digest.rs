@@ -84,7 +84,8 @@ fn random_host(world: &mut World) -> usize {
 }
 
 fn inject_fault(world: &mut World, fault: u64) {
-    let (host, other) = (random_host(world), random_host(world));
+    let host = random_host(world);
+    let other = random_host(world);
     let all: Vec<usize> = (0..world.hosts.len()).collect();
     match fault {
         0 => world.crash(host),
@@ -121,7 +122,8 @@ fn inject_fault(world: &mut World, fault: u64) {
 
 /// Claims a node, then renews or cancels an earlier claim. Requests may fail during a fault.
 fn make_claim(world: &mut World) {
-    let (host, target) = (random_host(world), random_host(world));
+    let host = random_host(world);
+    let target = random_host(world);
     let nodes = [world.hosts[target].id, world.hosts[host].id];
     let resources = Resources {
         cpus: 2.0,

@@ -17,7 +17,8 @@ fn main() {
         "{:14}{:>12}{:>12}{:>16}{:>14}",
         "workload", "bytes/row", "kB/hour", "bytes/value", "of raw size"
     );
-    let (mut total_bytes, mut values) = (0, 0);
+    let mut total_bytes = 0;
+    let mut values = 0;
     for series in Series::all() {
         let rows: Vec<Row> = series
             .rows

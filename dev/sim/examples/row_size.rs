@@ -112,10 +112,8 @@ fn main() -> Result<(), std::num::ParseIntError> {
         );
     }
 
-    let (moves, changed) = (
-        rates(&mix, &bands, KEYFRAMES),
-        weighted_mean(&mix, |s| 1.0 - unchanged(s, &bands)),
-    );
+    let moves = rates(&mix, &bands, KEYFRAMES);
+    let changed = weighted_mean(&mix, |s| 1.0 - unchanged(s, &bands));
     let to_small_code = rates_where(&mix, &bands, KEYFRAMES, |code| code < 16);
     println!("\n% of changed rows that include the vital, and % of those with a new code below 16");
     for v in VITALS.iter().filter(|v| moves[v.slot.index()] > 0.0) {
@@ -132,10 +130,8 @@ fn main() -> Result<(), std::num::ParseIntError> {
 
 /// Prints one row of the first table.
 fn print_row(name: &str, row_bytes: f64, workloads: &[(&Series, f64)], bands: &Deadbands) {
-    let (filtered, unfiltered) = (
-        rates(workloads, bands, KEYFRAMES),
-        rates(workloads, &[1; SLOTS], Never),
-    );
+    let filtered = rates(workloads, bands, KEYFRAMES);
+    let unfiltered = rates(workloads, &[1; SLOTS], Never);
     let unchanged = weighted_mean(workloads, |s| unchanged(s, bands));
     let mut top: Vec<_> = VITALS
         .iter()
@@ -269,10 +265,12 @@ fn next_sample(node: &mut Node) -> Instant {
 
 /// Models the publishing rule: large changes are sent immediately, and small ones at keyframes.
 fn apply_deadbands(measured: &[Codes], bands: &Deadbands, keyframes: Keyframes) -> Vec<Codes> {
-    let (mut sent, mut since) = ([ABSENT; SLOTS], [0; SLOTS]);
+    let mut sent = [ABSENT; SLOTS];
+    let mut since = [0; SLOTS];
     let next = |(second, row): (usize, &Codes)| {
         for i in 0..SLOTS {
-            let (previous, current) = (sent[i], row[i]);
+            let previous = sent[i];
+            let current = row[i];
             let moved = if previous == ABSENT || current == ABSENT {
                 previous != current
             } else {

@@ -33,10 +33,8 @@ fn main() -> Result<(), String> {
         .skip(1)
         .map(parse)
         .collect::<Result<_, _>>()?;
-    let (zone_size, zones) = (
-        args.first().copied().unwrap_or(50),
-        args.get(1).copied().unwrap_or(4),
-    );
+    let zone_size = args.first().copied().unwrap_or(50);
+    let zones = args.get(1).copied().unwrap_or(4);
     let mut world = World::new(1);
     world.allow_false_positives();
     let full_zones = args.get(5).copied().unwrap_or(zones);

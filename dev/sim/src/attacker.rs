@@ -122,7 +122,8 @@ impl Attacker {
             .captures
             .get(k)
             .filter(|c| now - c.at >= REPLAY_DELAY_MIN)?;
-        let (to, mut payload) = (capture.to, capture.payload.clone());
+        let to = capture.to;
+        let mut payload = capture.payload.clone();
         let from = if self.rng.random_bool(0.5) {
             capture.from
         } else {

@@ -66,7 +66,8 @@ impl ClusterEmulator {
     ///
     /// Panics if `addresses` is empty.
     pub fn new(addresses: &[SocketAddr], guest: SocketAddr, key: [u8; 32], now: Instant) -> Self {
-        let (mut rng, records) = (Rng::new(1), Arc::<RecordCache>::default());
+        let mut rng = Rng::new(1);
+        let records = Arc::<RecordCache>::default();
         let new_peer = |(i, address): (usize, &SocketAddr)| {
             let defaults = Config::named(format!("node-{i}").parse().expect("a valid name"));
             let config = Config {
@@ -243,7 +244,8 @@ impl ClusterEmulator {
     }
 
     fn deliver(&mut self, now: Instant, delivery: Delivery) {
-        let (peer_count, neighbour_count) = (self.peers.len(), self.neighbours.len());
+        let peer_count = self.peers.len();
+        let neighbour_count = self.neighbours.len();
         let (receiver, origins): (usize, Vec<usize>) = match delivery {
             Delivery::Hop { hops, neighbour } => (
                 self.neighbours[neighbour],

@@ -31,10 +31,8 @@ const STRESS_VITALS: usize = 10;
 /// Returns the facts of a typical server with two NICs. A realistic size matters, because records
 /// make up most of the traffic during a join.
 pub(crate) fn facts(i: usize) -> Facts {
-    let (name, addresses) = (
-        format!("host-{i}"),
-        format!("10.0.{}.{} 10.1.{0}.{1}", i / 250, i % 250 + 1),
-    );
+    let name = format!("host-{i}");
+    let addresses = format!("10.0.{}.{} 10.1.{0}.{1}", i / 250, i % 250 + 1);
     let texts = [
         ("host.name", &*name),
         ("host.addresses", &*addresses),

@@ -180,7 +180,8 @@ impl Model {
             return None;
         }
 
-        let (host_count, list) = (self.hosts(), &mut self.observations[host]);
+        let host_count = self.hosts();
+        let list = &mut self.observations[host];
         if list.len() <= member {
             list.resize(host_count, Observation::default());
         }
@@ -192,7 +193,8 @@ impl Model {
         let truth = &mut self.truth[host];
         truth.starts += 1;
         truth.running = true;
-        (truth.clock, truth.skewed_since) = (None, None);
+        truth.clock = None;
+        truth.skewed_since = None;
         if truth.starts > 1 {
             self.record_fault(now, host);
         }
@@ -338,10 +340,8 @@ impl Model {
 
         if let Some(last) = self.observation_mut(host, member) {
             last.row_number = row_number;
-            let (before, previous_incarnation) = (
-                std::mem::replace(&mut last.version, observed.version),
-                std::mem::replace(&mut last.row_incarnation, incarnation),
-            );
+            let before = std::mem::replace(&mut last.version, observed.version);
+            let previous_incarnation = std::mem::replace(&mut last.row_incarnation, incarnation);
             // Versions from different incarnations may come from unrelated cluster clocks.
             let regressed = if incarnation == 0 || incarnation == previous_incarnation {
                 before.newer_than(observed.version)

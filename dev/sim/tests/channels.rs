@@ -118,7 +118,9 @@ fn simulate(seed: u64, has_faults: bool) -> Totals {
         if has_faults && step < FAULTY_STEPS {
             world.inject_faults();
         } else {
-            (world.is_up, world.side, world.renewal_loss) = ([true; NODES], [false; NODES], 0.0);
+            world.is_up = [true; NODES];
+            world.side = [false; NODES];
+            world.renewal_loss = 0.0;
         }
         let point = Point {
             series: Arc::clone(&series),
@@ -165,7 +167,8 @@ impl Pair {
         if !world.is_up[self.nodes[1]] {
             self.leases.clear();
         }
-        let (now, seed) = (world.now, world.seed);
+        let now = world.now;
+        let seed = world.seed;
         self.leases.retain(|_, (source, renewed)| {
             source.handle_points(now, point.time, std::slice::from_ref(point), Origin::Bus);
             let is_expired = now >= source.deadline() && source.is_expired(now);
@@ -184,7 +187,8 @@ impl Pair {
             self.subscriber = None;
             return;
         }
-        let (now, is_connected) = (world.now, world.connects(self.nodes));
+        let now = world.now;
+        let is_connected = world.connects(self.nodes);
         let subscriber = self.subscriber.get_or_insert_with(|| Subscriber {
             link: Link::new(now),
             stream: None,

@@ -37,7 +37,8 @@ fn bursts(window: f64, policy: Policy) -> Outcome {
 /// Asserts that the mean slowdown of `slow` is more than `factor` times that of `fast`.
 #[track_caller]
 fn assert_slower(kind: Option<Kind>, fast: &Outcome, slow: &Outcome, factor: f64) {
-    let (fast, slow) = (fast.mean(kind), slow.mean(kind));
+    let fast = fast.mean(kind);
+    let slow = slow.mean(kind);
     assert!(
         slow > fast * factor,
         "{kind:?}: {slow:.3} is not {factor} times {fast:.3}"
@@ -90,10 +91,8 @@ fn combined_ranking_beats_cpu_or_memory_alone() {
 #[test]
 fn tie_breaks_and_claims_spread_bursts() {
     let assert_near_oracle = |kind, window, policy, limit: f64| {
-        let (actual, ideal) = (
-            bursts(window, policy).mean(Some(kind)),
-            bursts(window, Policy::Oracle).mean(Some(kind)),
-        );
+        let actual = bursts(window, policy).mean(Some(kind));
+        let ideal = bursts(window, Policy::Oracle).mean(Some(kind));
         assert!(
             actual < limit * ideal,
             "{kind:?} within {window} s: {actual:.3}, oracle {ideal:.3}"

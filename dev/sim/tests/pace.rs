@@ -34,7 +34,8 @@ fn periods(w: &World) -> Vec<Duration> {
 
 #[test]
 fn period_adapts_to_budget_and_cluster_size() {
-    let (n, budget) = (120, 1_000);
+    let n = 120;
+    let budget = 1_000;
     let mut world = World::new(31);
     world.template.gossip.budget = budget;
     world.start_cluster(n);

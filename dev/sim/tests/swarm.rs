@@ -116,7 +116,8 @@ fn multi_zone_recovers_from_random_faults() {
 fn search(test: &str, regressions: &[u64], new: Range<u64>, time: Duration, zoned: bool) {
     let verbose = new.end - new.start == 1;
     // The timer starts with the first new seed, so regression seeds do not shorten the search.
-    let (search_start, tried) = (OnceLock::new(), AtomicUsize::new(0));
+    let search_start = OnceLock::new();
+    let tried = AtomicUsize::new(0);
     let next = Mutex::new(regressions.iter().copied().chain(new.clone()).enumerate());
     let failed = Mutex::new(Vec::new());
 
@@ -288,12 +289,14 @@ impl FaultInjector {
                 message
             }
             4 => {
-                let (i, ms) = (random_host(world), world.rng.below(3_000) as u64);
+                let i = random_host(world);
+                let ms = world.rng.below(3_000) as u64;
                 world.pause_for(i, Duration::from_millis(ms));
                 format!("{i} pauses for {ms} ms")
             }
             5 => {
-                let (i, ms) = (random_host(world), world.rng.below(40_000) as u64);
+                let i = random_host(world);
+                let ms = world.rng.below(40_000) as u64;
                 world.suspend_for(i, Duration::from_millis(ms));
                 format!("{i} suspends for {ms} ms")
             }
@@ -346,9 +349,11 @@ impl FaultInjector {
                 format!("{:?}", world.network.burst)
             }
             13 => {
-                let (from, to) = (random_host(world), random_host(world));
+                let from = random_host(world);
+                let to = random_host(world);
                 let path = world.network.path(from, to);
-                (path.latency, path.loss) = (Duration::from_millis(60), 0.2);
+                path.latency = Duration::from_millis(60);
+                path.loss = 0.2;
                 format!("slow, lossy path from {from} to {to}")
             }
             14 => {
@@ -363,12 +368,14 @@ impl FaultInjector {
                 format!("{i} is rate-limited")
             }
             15 => {
-                let (i, ppm) = (random_host(world), 400.0 * world.rng.next_f64() - 200.0);
+                let i = random_host(world);
+                let ppm = 400.0 * world.rng.next_f64() - 200.0;
                 world.set_drift(i, ppm);
                 format!("{i}'s clock is {ppm:.0} ppm fast")
             }
             16 if world.hosts.len() < 40 => {
-                let (n, via) = (1 + world.rng.below(10), random_host(world));
+                let n = 1 + world.rng.below(10);
+                let via = random_host(world);
                 self.choose_zone(world);
                 format!("{:?} join via {via}", world.mass_join(n, via))
             }
@@ -395,7 +402,8 @@ impl FaultInjector {
                 format!("malicious datagrams per second: {rate:?}")
             }
             21 => {
-                let (i, to) = (random_host(world), random_host(world));
+                let i = random_host(world);
+                let to = random_host(world);
                 let address = world.hosts[to].address;
                 world.command(i, Command::Contact(vec![address]));
                 format!("{i} contacts {to}")

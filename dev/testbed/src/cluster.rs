@@ -259,7 +259,8 @@ impl RoutedPath {
             Daemon::start(binary, Some(&self.hosts[side]), &self.directory, spec)
         });
 
-        let (a, b) = (a?, b?);
+        let a = a?;
+        let b = b?;
         wait_for("the daemons to meet", Duration::from_secs(60), || {
             a.client()
                 .node("b")

@@ -327,10 +327,8 @@ impl Testbed {
         let router = &self.switches[lan + 1];
         in_namespace(router, &["link", "set", UPLINK, "up"])?;
         for other in (0..self.switches.len() - 1).filter(|other| *other != lan) {
-            let (to, via) = (
-                format!("10.77.{other}.0/24"),
-                format!("10.78.0.{}", other + 1),
-            );
+            let to = format!("10.77.{other}.0/24");
+            let via = format!("10.78.0.{}", other + 1);
             in_namespace(router, &["route", "replace", &to, "via", &via])?;
         }
         Ok(())
@@ -339,8 +337,10 @@ impl Testbed {
     fn empty() -> Result<Testbed> {
         let lock = acquire_lock()?;
         remove_leftovers();
-        let (name, hosts, switches, impairments) =
-            (unique_name(), Vec::new(), Vec::new(), Vec::new());
+        let name = unique_name();
+        let hosts = Vec::new();
+        let switches = Vec::new();
+        let impairments = Vec::new();
         Ok(Testbed {
             name,
             hosts,
@@ -547,7 +547,9 @@ impl Drop for Testbed {
 }
 
 fn connect(switch: &str, host: &Host) -> Result<()> {
-    let (port, name, mac) = (format!("port{}", host.index), &host.namespace, host.mac());
+    let port = format!("port{}", host.index);
+    let name = &host.namespace;
+    let mac = host.mac();
     // Create both ends inside their namespaces, so that the real network is never touched.
     in_namespace(
         switch,

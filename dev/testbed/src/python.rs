@@ -26,7 +26,8 @@ fn install(python: &Path, packages: &[&str]) -> Result<PathBuf> {
     let lock = File::create(directory.with_extension("lock"))?;
     lock.lock()?;
 
-    let (bin, complete) = (directory.join("bin"), directory.join("complete"));
+    let bin = directory.join("bin");
+    let complete = directory.join("complete");
     if !complete.exists() {
         run(Command::new(python).args(["-m", "venv"]).arg(&directory))?;
         run(Command::new(bin.join("python"))

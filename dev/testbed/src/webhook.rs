@@ -121,7 +121,9 @@ fn serve(mut stream: &TcpStream, state: &Mutex<State>) -> Result<()> {
     reader.read_exact(&mut body)?;
 
     let mut state = lock(state);
-    let (time, body, accepted) = (Instant::now(), String::from_utf8(body)?, !state.is_failing);
+    let time = Instant::now();
+    let body = String::from_utf8(body)?;
+    let accepted = !state.is_failing;
     state.requests.push(WebhookRequest {
         time,
         head,

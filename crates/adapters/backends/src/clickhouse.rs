@@ -178,9 +178,12 @@ impl ClickHouse {
 impl Writer for ClickHouse {
     // Uses RowBinary because ClickHouse rounds numbers that it parses from text.
     async fn write(&self, page: &LogPage) -> Result<WriteReport, Error> {
-        let (mut definitions, mut points, mut events) = (Vec::new(), Vec::new(), Vec::new());
+        let mut definitions = Vec::new();
+        let mut points = Vec::new();
+        let mut events = Vec::new();
         for series in &page.series {
-            let (key, id) = (&series.key, id(&series.key));
+            let key = &series.key;
+            let id = id(&series.key);
             let strings = [
                 &key.target,
                 &key.metric,
@@ -248,7 +251,9 @@ impl Store for ClickHouse {
         limit: usize,
     ) -> Result<Vec<(i64, ArchivedBucket)>, Error> {
         let ids = ids.iter().map(i64::to_string).collect::<Vec<_>>().join(",");
-        let (from, to, step) = (query.from.0, query.to.0, step_micros(query));
+        let from = query.from.0;
+        let to = query.to.0;
+        let step = step_micros(query);
         let with_markers = u8::from(query.step.is_zero());
         let value = "assumeNotNull(value)";
         // RowBinary keeps NaN and infinities, which JSON would turn into null.
@@ -271,7 +276,9 @@ impl Store for ClickHouse {
     }
 
     async fn events(&self, query: &ReadArchivedEvents) -> Result<Vec<JournalEvent>, Error> {
-        let (from, to, limit) = (query.from.0, query.to.0, query.limit);
+        let from = query.from.0;
+        let to = query.to.0;
+        let limit = query.limit;
         let sql = format!(
             "SELECT time, kind, node, message, data FROM events FINAL
              WHERE startsWith(kind, {}) {} AND time >= {from} AND time < {to}

@@ -74,7 +74,9 @@ impl Writer for Postgres {
         let (client, _connection) = self.connect().await?;
 
         let mut definitions = Vec::new();
-        let (mut ids, mut times, mut values) = (Vec::new(), Vec::new(), Vec::new());
+        let mut ids = Vec::new();
+        let mut times = Vec::new();
+        let mut values = Vec::new();
         for series in &page.series {
             let id = id(&series.key);
             let key = storable(&series.key);
@@ -102,8 +104,10 @@ impl Writer for Postgres {
         let sql = "INSERT INTO peermon.events VALUES ($1, $2, $3, $4, $5, $6::text::json)
                    ON CONFLICT DO NOTHING";
         for event in &page.events {
-            let (time, data) = (system_time(event.time), json(&event.data));
-            let (node, message) = (text(&event.node), text(&event.message));
+            let time = system_time(event.time);
+            let data = json(&event.data);
+            let node = text(&event.node);
+            let message = text(&event.message);
             client
                 .execute(
                     sql,
@@ -161,7 +165,8 @@ impl Store for Postgres {
                    WHERE id = ANY($1) AND time >= $2 AND time < $3 AND (value IS NOT NULL OR $6)
                    GROUP BY id, micros / $4, abs(value) < 'Infinity', value = 'NaN'
                    ORDER BY 2 LIMIT $5";
-        let (from, to) = (system_time(query.from), system_time(query.to));
+        let from = system_time(query.from);
+        let to = system_time(query.to);
         let step = step_micros(query);
         let limit = limit as i64;
         let with_markers = query.step.is_zero();
@@ -183,7 +188,8 @@ impl Store for Postgres {
                    WHERE starts_with(kind, $1) AND (node = ANY($2) OR cardinality($2) = 0)
                      AND time >= $3 AND time < $4
                    ORDER BY time DESC LIMIT $5";
-        let (from, to) = (system_time(query.from), system_time(query.to));
+        let from = system_time(query.from);
+        let to = system_time(query.to);
         let rows = client
             .query(
                 sql,

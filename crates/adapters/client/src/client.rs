@@ -350,7 +350,8 @@ impl Connection for Client {
     fn open(&self, route: &Route, request: Vec<u8>) -> Result<Receive, Error> {
         let (method, path, body) = to_http(route, request)?;
         let (connection, body) = self.start(method, &path, body, self.timeout(route))?;
-        let (client, idle_timeout) = (self.clone(), self.timeouts.stream_idle);
+        let client = self.clone();
+        let idle_timeout = self.timeouts.stream_idle;
         let mut reader = Some(EventReader::new(connection, body, idle_timeout));
 
         Ok(Box::new(move |timeout| {

@@ -106,7 +106,8 @@ mod tests {
     fn events_parse_across_chunk_boundaries() {
         let text = b": hello\n\nevent: a\ndata: [1,\ndata: 2]\n\nevent: error\r\ndata:3\r\n\r\n";
         for size in 1..text.len() {
-            let (mut parser, mut seen) = (Parser::default(), Vec::new());
+            let mut parser = Parser::default();
+            let mut seen = Vec::new();
             for mut chunk in text.chunks(size) {
                 while let Some(event) = parser.parse(&mut chunk).expect("valid input") {
                     seen.push((event.is_error, event.data));

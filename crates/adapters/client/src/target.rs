@@ -123,7 +123,8 @@ impl Target {
             return Target::parse(text).map_err(|e| Error::BadRequest(format!("{source}: {e}")));
         }
 
-        let (mut tried, mut denied) = (Vec::new(), None);
+        let mut tried = Vec::new();
+        let mut denied = None;
         for candidate in candidates {
             match candidate.connect(limits::CONNECT_TIMEOUT) {
                 Ok(_) => return candidate.check_owner().map(|()| candidate.clone()),

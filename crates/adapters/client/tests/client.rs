@@ -372,7 +372,8 @@ fn missing_daemon_error_suggests_starting_one() {
 fn find_selects_the_first_reachable_candidate() {
     let env = setup(None);
     let missing = Target::Unix(temp_path("none"));
-    let (unix, tcp) = (env.unix.target().clone(), env.tcp.target().clone());
+    let unix = env.unix.target().clone();
+    let tcp = env.tcp.target().clone();
     let find = |candidates: &[Target]| Target::find(None, None, candidates);
     assert_eq!(
         find(&[missing.clone(), unix.clone(), tcp.clone()]),

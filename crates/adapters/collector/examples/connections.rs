@@ -57,7 +57,9 @@ fn main() -> Result<(), Box<dyn Error>> {
     let mut second = 0;
 
     for scan in 1..=SCANS {
-        let (mut max, mut total, mut rounds) = (Duration::ZERO, Duration::ZERO, 0_u64);
+        let mut max = Duration::ZERO;
+        let mut total = Duration::ZERO;
+        let mut rounds = 0_u64;
         let mut reported = None;
         // A round that costs almost nothing means that the scan has finished.
         while rounds < ROUNDS_MAX {

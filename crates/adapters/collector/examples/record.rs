@@ -20,11 +20,9 @@ use std::path::{Path, PathBuf};
 fn main() -> Result<(), Box<dyn Error>> {
     let usage = "usage: record SECONDS FILE COMMENT [GROUP]";
     let mut args = std::env::args().skip(1);
-    let (seconds, file, comment) = (
-        args.next().ok_or(usage)?,
-        args.next().ok_or(usage)?,
-        args.next().ok_or(usage)?,
-    );
+    let seconds = args.next().ok_or(usage)?;
+    let file = args.next().ok_or(usage)?;
+    let comment = args.next().ok_or(usage)?;
     let mut out = File::create(&file).map_err(|e| format!("creating {file}: {e}"))?;
     let seconds = seconds
         .parse()
@@ -112,7 +110,8 @@ impl CgroupSource {
             line.map(|micros| micros / TICK_MICROS)
                 .ok_or_else(|| io::Error::other(format!("cpu.stat has no {name}")))
         };
-        let (user, system) = (ticks("user_usec ")?, ticks("system_usec ")?);
+        let user = ticks("user_usec ")?;
+        let system = ticks("system_usec ")?;
 
         // The large offset keeps the derived idle time from saturating at zero.
         let total_ticks = self.cpus

@@ -140,7 +140,9 @@ where
             }),
             work_done: Condvar::new(),
         });
-        let (shared, work, context) = (Arc::clone(&batch), self.work, context.clone());
+        let shared = Arc::clone(&batch);
+        let work = self.work;
+        let context = context.clone();
         self.pool
             .submit(move || run_tasks(&shared, |state| work(state, &context)));
 

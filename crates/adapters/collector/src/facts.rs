@@ -71,15 +71,15 @@ fn put_number(facts: &mut Facts, fact: &str, number: Option<u64>) {
 fn add_cpu_facts(root: &Root, limits: &Limits, facts: &mut Facts) {
     let text = read_or_empty(root, "proc/cpuinfo");
     let mut cpus = Vec::new();
-    let (mut cores, mut sockets) = (HashSet::new(), HashSet::new());
-    let (mut socket, mut core) = (None, None);
+    let mut cores = HashSet::new();
+    let mut sockets = HashSet::new();
+    let mut socket = None;
+    let mut core = None;
 
     for line in text.split(|b| *b == b'\n') {
         let mut parts = line.splitn(2, |b| *b == b':');
-        let (key, value) = (
-            parts.next().unwrap_or_default().trim_ascii(),
-            parts.next().unwrap_or_default().trim_ascii(),
-        );
+        let key = parts.next().unwrap_or_default().trim_ascii();
+        let value = parts.next().unwrap_or_default().trim_ascii();
         match key {
             b"processor" => cpus.extend(parse_u64(value)),
             b"physical id" => socket = parse_u64(value),
@@ -152,7 +152,8 @@ fn cpu_model(cpuinfo: &str) -> Option<String> {
         )
     };
     KEYS.into_iter().find_map(value).or_else(|| {
-        let (implementer, part) = (value("CPU implementer")?, value("CPU part")?);
+        let implementer = value("CPU implementer")?;
+        let part = value("CPU part")?;
         Some(format!("ARM (implementer {implementer}, part {part})"))
     })
 }

@@ -423,7 +423,8 @@ mod tests {
                 text.starts_with('#') && text.contains("synthetic"),
                 "{name} must state which values are synthetic"
             );
-            let (facts, first) = (replay.facts(), replay.round(Instant::ZERO));
+            let facts = replay.facts();
+            let first = replay.round(Instant::ZERO);
             assert_eq!(
                 facts.value("source"),
                 Some(&Value::text(&format!("replay {name}")))

@@ -283,7 +283,8 @@ impl Runner {
 
     /// Takes the tasks of all due collectors out of their slots.
     fn take_due_tasks(&mut self, now: Instant) -> Vec<(usize, Task)> {
-        let (rounds, demand) = (self.rounds, self.demand);
+        let rounds = self.rounds;
+        let demand = self.demand;
         let due = |slot: &Slot| {
             let interval_elapsed = slot.entry.scheduled_by == ScheduledBy::Collector
                 || slot
@@ -367,7 +368,8 @@ impl Runner {
             }
             Outcome::NotRun { state, reason } => {
                 let slot = &mut self.slots[index];
-                (slot.task, slot.last_run) = (Some(state), None);
+                slot.task = Some(state);
+                slot.last_run = None;
                 let message = match reason {
                     NotRun::DeadlineExceeded => {
                         "skipped: earlier collectors used up the round's time limit".into()
@@ -640,10 +642,8 @@ mod tests {
             seconds += 1;
             runner.round(Instant::from_millis(seconds * 1000))
         };
-        let (gated, rounds) = (
-            "node_scrape_collector_success{collector=gated}",
-            "peermon_collector_failures_total{collector=rounds}",
-        );
+        let gated = "node_scrape_collector_success{collector=gated}";
+        let rounds = "peermon_collector_failures_total{collector=rounds}";
         let samples = round(&mut runner);
         assert_eq!(
             (
@@ -709,16 +709,14 @@ mod tests {
                 .collect::<Vec<_>>()
         };
 
-        let (idle, throttled) = (
-            Demand {
-                has_readers: false,
-                cpu_share: None,
-            },
-            Demand {
-                has_readers: true,
-                cpu_share: Some(1e-12),
-            },
-        );
+        let idle = Demand {
+            has_readers: false,
+            cpu_share: None,
+        };
+        let throttled = Demand {
+            has_readers: true,
+            cpu_share: Some(1e-12),
+        };
         assert_eq!(run_counts(Demand::default(), 0..4), [1, 2, 3, 4]);
         let counts = run_counts(idle, 4..64);
         assert_eq!(

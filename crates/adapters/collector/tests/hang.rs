@@ -99,7 +99,9 @@ fn run_until(
 
 #[test]
 fn dead_mount_is_skipped_and_recovers() {
-    let (dir, server, mut now) = (tempfile::tempdir().unwrap(), Arc::default(), Instant::ZERO);
+    let dir = tempfile::tempdir().unwrap();
+    let server = Arc::default();
+    let mut now = Instant::ZERO;
     let mounts = "/dev/a / ext4 rw 0 0\nnas:/x /net/x nfs rw 0 0\nnas:/y /net/y nfs rw 0 0\n";
     let mut host = new_runner(dir.path(), mounts, &server);
     let samples = run_until(&mut host, &mut now, |samples| {
@@ -178,7 +180,8 @@ fn dead_mount_is_skipped_and_recovers() {
 #[test]
 fn slow_mounts_are_queried_in_rotation() {
     const MOUNTS: usize = 100;
-    let (dir, mut now) = (tempfile::tempdir().unwrap(), Instant::ZERO);
+    let dir = tempfile::tempdir().unwrap();
+    let mut now = Instant::ZERO;
     copy_over(&fixture("small-vm"), dir.path());
     let mounts: String = (0..MOUNTS)
         .map(|i| format!("nas:/{i} /net/{i} nfs rw 0 0\n"))
@@ -205,11 +208,9 @@ fn slow_mounts_are_queried_in_rotation() {
 
 #[test]
 fn dead_servers_do_not_hide_local_disks() {
-    let (dir, server, mut now) = (
-        tempfile::tempdir().unwrap(),
-        Arc::<Server>::default(),
-        Instant::ZERO,
-    );
+    let dir = tempfile::tempdir().unwrap();
+    let server = Arc::<Server>::default();
+    let mut now = Instant::ZERO;
     let servers: String = (0..40)
         .map(|i| format!("nas{i}:/ /net/{i} nfs rw 0 0\n"))
         .collect();

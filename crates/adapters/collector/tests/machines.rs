@@ -24,7 +24,8 @@ const FIXTURES: &[&str] = &["small-vm", "old-server", "large-numa"];
 #[test]
 fn fixtures_match_snapshots() {
     for name in FIXTURES {
-        let (source, dir) = (fixture(name), tempfile::tempdir().unwrap());
+        let source = fixture(name);
+        let dir = tempfile::tempdir().unwrap();
         copy_over(&source, dir.path());
         let seconds = fs::read_to_string(source.join("later/seconds"))
             .unwrap()
@@ -120,7 +121,8 @@ fn two_rounds(base: &Path, later: &Path, elapsed: Duration) -> String {
     let first = runner.round(Instant::from_millis(1000));
     copy_over(later, base);
     let second = runner.round(Instant::from_millis(1000) + elapsed);
-    let (first, second) = (render(&first), render(&second));
+    let first = render(&first);
+    let second = render(&second);
 
     let mut out = String::from("# facts\n");
     for f in runner
@@ -199,7 +201,8 @@ const SLOW_RATES: &[(&str, &str, f64)] = &[
 #[test]
 fn rates_cover_the_collection_interval() {
     for (name, metric, expected) in SLOW_RATES {
-        let (source, dir) = (fixture(name), tempfile::tempdir().unwrap());
+        let source = fixture(name);
+        let dir = tempfile::tempdir().unwrap();
         copy_over(&source, dir.path());
         let mut runner = Runner::new(&root(dir.path()), Config::default()).unwrap();
         assert_eq!(

@@ -29,7 +29,8 @@ fn main() -> Result<(), Box<dyn Error>> {
         return measure(seconds);
     }
 
-    let (stop, trips) = (AtomicBool::new(false), AtomicU64::new(0));
+    let stop = AtomicBool::new(false);
+    let trips = AtomicU64::new(0);
     thread::scope(|s| {
         s.spawn(|| ping_pong(&stop, &trips));
         let comparison = compare(&trips);
@@ -48,10 +49,8 @@ fn measure(seconds: u32) -> Result<(), Box<dyn Error>> {
     let started = Clock::now();
     let cpu_before = thread_cpu_seconds();
     let mut capture = Capture::load()?;
-    let (wall, cpu) = (
-        started.elapsed().as_secs_f64() * 1e3,
-        (thread_cpu_seconds() - cpu_before) * 1e3,
-    );
+    let wall = started.elapsed().as_secs_f64() * 1e3;
+    let cpu = (thread_cpu_seconds() - cpu_before) * 1e3;
     println!("eBPF object: {OBJECT_ORIGIN}; loaded in {wall:.1} ms ({cpu:.1} ms of CPU time)");
     for (probe, error) in capture.rejected() {
         println!("{probe} unavailable: {error}");
@@ -115,12 +114,14 @@ fn measure(seconds: u32) -> Result<(), Box<dyn Error>> {
 /// wake-ups and about four segments.
 fn compare(trips: &AtomicU64) -> Result<(), Box<dyn Error>> {
     let rate = || {
-        let (started, before) = (Clock::now(), trips.load(Ordering::Relaxed));
+        let started = Clock::now();
+        let before = trips.load(Ordering::Relaxed);
         thread::sleep(PERIOD);
         (trips.load(Ordering::Relaxed) - before) as f64 / started.elapsed().as_secs_f64()
     };
 
-    let (mut without, mut with) = (Vec::new(), Vec::new());
+    let mut without = Vec::new();
+    let mut with = Vec::new();
     for _ in 0..REPEATS {
         without.push(rate());
         let capture = Capture::load()?;
@@ -131,7 +132,8 @@ fn compare(trips: &AtomicU64) -> Result<(), Box<dyn Error>> {
     for list in [&mut without, &mut with] {
         list.sort_by(f64::total_cmp);
     }
-    let (a, b) = (without[REPEATS / 2], with[REPEATS / 2]);
+    let a = without[REPEATS / 2];
+    let b = with[REPEATS / 2];
     println!(
         "round trips/s: {a:.0} without eBPF, {b:.0} with; overhead {:.0} ns each",
         (1.0 / b - 1.0 / a) * 1e9

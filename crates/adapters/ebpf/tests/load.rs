@@ -106,11 +106,9 @@ fn oversubscription_raises_run_queue_latency() {
     // Three of every four threads are waiting, for time slices that last milliseconds.
     let previous = Cell::new((Clock::now(), f64::INFINITY));
     let (p50, max) = read_until(&mut capture, busy, |r| {
-        let (p50, p99, max) = (
-            r.value("peermon_kernel_runq_p50_seconds")?,
-            r.value("peermon_kernel_runq_p99_seconds")?,
-            r.value("peermon_kernel_runq_max_seconds")?,
-        );
+        let p50 = r.value("peermon_kernel_runq_p50_seconds")?;
+        let p99 = r.value("peermon_kernel_runq_p99_seconds")?;
+        let max = r.value("peermon_kernel_runq_max_seconds")?;
         assert!(0.0 < p50 && p50 <= p99 && p99 <= max, "{:?}", r.named());
         let seconds = r.value("peermon_kernel_runq_seconds_sum")?;
         let (then, old) = previous.replace((Clock::now(), seconds));
@@ -149,11 +147,9 @@ fn fsync_records_block_latency() {
         }
     };
     let (p50, max) = read_until(&mut capture, write, |r| {
-        let (p50, p99, max) = (
-            r.value("peermon_kernel_block_p50_seconds")?,
-            r.value("peermon_kernel_block_p99_seconds")?,
-            r.value("peermon_kernel_block_max_seconds")?,
-        );
+        let p50 = r.value("peermon_kernel_block_p50_seconds")?;
+        let p99 = r.value("peermon_kernel_block_p99_seconds")?;
+        let max = r.value("peermon_kernel_block_max_seconds")?;
         assert!(p50 <= p99 && p99 <= max, "{:?}", r.named());
         (r.value("peermon_kernel_block_seconds_count")? > 20.0).then_some((p50, max))
     });
@@ -294,7 +290,8 @@ fn remote_tcp_in_namespace() {
     let Some(mut capture) = load_or_skip(Probe::TcpRtt) else {
         return;
     };
-    let (from, to) = ("10.77.0.1", "10.77.0.2");
+    let from = "10.77.0.1";
+    let to = "10.77.0.2";
     let p50 = read_until(
         &mut capture,
         |stop| ping_pong(stop, from, to),

@@ -32,7 +32,8 @@ impl Tree {
         symlink("closed", tree.path("door")).unwrap();
         symlink("loop", tree.path("loop")).unwrap();
         fs::hard_link(tree.path("key"), tree.path("shared/link")).unwrap();
-        let (fifo, mode) = (tree.path("shared/fifo"), Mode::from_raw_mode(0o666));
+        let fifo = tree.path("shared/fifo");
+        let mode = Mode::from_raw_mode(0o666);
         rustix::fs::mknodat(rustix::fs::CWD, fifo, FileType::Fifo, mode, 0).unwrap();
         tree
     }

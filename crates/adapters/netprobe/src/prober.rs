@@ -58,7 +58,8 @@ pub fn probe(
     let mut prober = Prober::connect(target)?;
     let mut replies = Vec::new();
     let start = Instant::now();
-    let (mut due, mut answered) = (start, start);
+    let mut due = start;
+    let mut answered = start;
 
     while start.elapsed() < pattern.duration
         && prober.sent < PROBES_MAX

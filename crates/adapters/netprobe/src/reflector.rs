@@ -36,7 +36,8 @@ impl Reflector {
         let socket = sys::bind_udp(address)?;
         let port = socket.local_addr()?.port();
         let stop = CancellationToken::new();
-        let (receiver, stopped) = (socket.try_clone()?, stop.clone());
+        let receiver = socket.try_clone()?;
+        let stopped = stop.clone();
         let thread = std::thread::Builder::new()
             .name("path-reflector".into())
             .spawn(move || serve(&receiver, &stopped, &on_overflow))?;
@@ -69,7 +70,8 @@ impl Drop for Reflector {
 
 fn serve(socket: &UdpSocket, stop: &CancellationToken, on_overflow: &dyn Fn()) {
     let mut sessions: HashMap<(SocketAddr, [u8; 2]), (u32, Instant)> = HashMap::new();
-    let (mut refreshed, mut clock_error) = (Instant::now(), sys::clock_error());
+    let mut refreshed = Instant::now();
+    let mut clock_error = sys::clock_error();
 
     while !stop.is_cancelled() {
         let Some(request) = sys::receive(socket, SESSION_TIMEOUT) else {
@@ -82,7 +84,8 @@ fn serve(socket: &UdpSocket, stop: &CancellationToken, on_overflow: &dyn Fn()) {
         let now = Instant::now();
         if now - refreshed > Duration::from_secs(1) {
             sessions.retain(|_, (_, seen)| now - *seen < SESSION_TIMEOUT);
-            (refreshed, clock_error) = (now, sys::clock_error());
+            refreshed = now;
+            clock_error = sys::clock_error();
         }
         if sessions.len() >= SESSIONS_MAX && !sessions.contains_key(&key) {
             on_overflow();

@@ -96,7 +96,9 @@ impl Explorer {
 
     fn path_mtu(&mut self, limit: u32) -> Option<u32> {
         let deadline = Instant::now() + MTU_TIME;
-        let (mut low, mut high, mut size) = (0, limit, limit);
+        let mut low = 0;
+        let mut high = limit;
+        let mut size = limit;
         while low < high {
             match self.fits(size, deadline) {
                 Some(true) => low = size,
@@ -105,7 +107,8 @@ impl Explorer {
             }
             size = (low + high).div_ceil(2);
             if let Some(mtu) = self.signalled_mtu.filter(|mtu| (low..=high).contains(mtu)) {
-                (high, size) = (mtu, mtu);
+                high = mtu;
+                size = mtu;
             }
         }
         (low > 0).then_some(low)
@@ -114,7 +117,9 @@ impl Explorer {
     /// Sends a large probe followed by a small one. Only a reply to the small one alone counts
     /// against the size, so a slow or lossy path is not mistaken for a small MTU.
     fn fits(&mut self, size: u32, deadline: Instant) -> Option<bool> {
-        let (mut large, mut small, mut misses) = (Vec::new(), Vec::new(), 0);
+        let mut large = Vec::new();
+        let mut small = Vec::new();
+        let mut misses = 0;
         while Instant::now() < deadline {
             for _ in 0..4 {
                 large.push(self.prober.send(size.saturating_sub(self.headers) as usize));

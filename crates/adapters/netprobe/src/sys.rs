@@ -72,7 +72,8 @@ pub(crate) fn set_option<T: Copy>(
     name: c_int,
     value: T,
 ) -> io::Result<()> {
-    let (pointer, length) = ((&raw const value).cast(), size_of::<T>() as libc::socklen_t);
+    let pointer = (&raw const value).cast();
+    let length = size_of::<T>() as libc::socklen_t;
     // SAFETY: the kernel reads at most `length` bytes from `value`.
     check(unsafe { libc::setsockopt(socket.as_raw_fd(), level, name, pointer, length) } as isize)
         .map(drop)
@@ -131,8 +132,10 @@ fn receive_message(socket: &UdpSocket, flags: c_int) -> io::Result<Datagram> {
     };
     // SAFETY: all-zero is a valid `msghdr`.
     let mut message: libc::msghdr = unsafe { std::mem::zeroed() };
-    (message.msg_name, message.msg_namelen) = (source.as_mut_ptr().cast(), source.len() as _);
-    (message.msg_iov, message.msg_iovlen) = (&raw mut buffer, 1);
+    message.msg_name = source.as_mut_ptr().cast();
+    message.msg_namelen = source.len() as _;
+    message.msg_iov = &raw mut buffer;
+    message.msg_iovlen = 1;
     message.msg_controllen = size_of_val(&control) as _;
     message.msg_control = control.as_mut_ptr().cast();
 

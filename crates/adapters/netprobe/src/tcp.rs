@@ -131,8 +131,10 @@ pub fn send(
 
     let block = crate::payload(BLOCK_SIZE);
     let mut latest = Sample::take(stream)?;
-    let (start, mut warm) = (latest.time, latest.clone());
-    let (mut rtts, mut window) = (Vec::new(), None);
+    let start = latest.time;
+    let mut warm = latest.clone();
+    let mut rtts = Vec::new();
+    let mut window = None;
     while latest.time - start < load.duration && !cancel.is_cancelled() {
         while latest.time.elapsed() < TICK {
             ignore_timeout(stream.write(&block))?;
@@ -194,7 +196,8 @@ pub fn receive(
     stream.set_read_timeout(Some(TICK))?;
     let mut block = vec![0; BLOCK_SIZE];
     let start = Instant::now();
-    let (mut bytes, mut warm) = (0, (start, 0));
+    let mut bytes = 0;
+    let mut warm = (start, 0);
 
     while start.elapsed() < load.duration && bytes < bytes_max && !cancel.is_cancelled() {
         if load

@@ -151,7 +151,8 @@ impl Journal {
     pub(crate) fn save_events(&mut self, db: &Connection) -> Result<()> {
         while !self.events.is_empty() {
             let transaction = db.unchecked_transaction()?;
-            let (mut count, mut bytes) = (0, 0);
+            let mut count = 0;
+            let mut bytes = 0;
             while bytes < BATCH_BYTES
                 && let Some((origin, event)) = self.events.get(count)
             {
@@ -352,7 +353,8 @@ fn read_page(
 ) -> Result<EventPage> {
     let mut statement = db.prepare_cached(sql)?;
     let mut rows = statement.query(values)?;
-    let (mut page, mut bytes) = (EventPage::default(), 0);
+    let mut page = EventPage::default();
+    let mut bytes = 0;
     while let Some(row) = rows.next()? {
         if page.events.len() >= limit || bytes > PAGE_BYTES_MAX {
             page.truncated = true;

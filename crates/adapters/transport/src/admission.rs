@@ -56,7 +56,8 @@ impl Admission {
         }
 
         self.next_id += 1;
-        let (id, closed) = (ConnectionId(self.next_id), CancellationToken::new());
+        let id = ConnectionId(self.next_id);
+        let closed = CancellationToken::new();
         let close = closed.clone().drop_guard();
         self.guests.insert(
             id,

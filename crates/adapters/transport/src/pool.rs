@@ -119,7 +119,8 @@ impl Pool {
     }
 
     pub(crate) fn maintain(&self) {
-        let (now, local_id) = (Instant::now(), self.directory.key().id());
+        let now = Instant::now();
+        let local_id = self.directory.key().id();
         let mut state = self.state.lock();
         state
             .attempts
@@ -200,10 +201,12 @@ impl Pool {
             )));
         }
 
-        let (accepted, failed) = (AtomicBool::new(false), Notify::new());
+        let accepted = AtomicBool::new(false);
+        let failed = Notify::new();
         let mut cause = String::new();
         let direct = async {
-            let (key, on_accept) = (self.directory.key(), || accepted.store(true, Relaxed));
+            let key = self.directory.key();
+            let on_accept = || accepted.store(true, Relaxed);
             let owner = Owner::Member(peer);
             let result =
                 Connection::dial(&key, Some(peer), owner, &target.addresses, &on_accept).await;

@@ -204,7 +204,8 @@ impl Directory for View {
     }
 
     fn request_dial_back(&self, peer: NodeId) -> bool {
-        let (transport, requester) = (self.1.nodes()[&peer].transport.clone(), self.0.id());
+        let transport = self.1.nodes()[&peer].transport.clone();
+        let requester = self.0.id();
         tokio::spawn(async move { transport.dial_back(requester).await });
         true
     }
@@ -341,10 +342,8 @@ async fn silent_network_failure_is_detected_at_both_ends() -> Result<(), Box<dyn
 {
     let network = Network::new();
     let proxy = bind(([127, 0, 0, 1], 0).into())?;
-    let (address, mut server) = (
-        proxy.local_addr()?,
-        network.connect_from([127, 0, 0, 1]).await?,
-    );
+    let address = proxy.local_addr()?;
+    let mut server = network.connect_from([127, 0, 0, 1]).await?;
     network.with(SERVER, |node| node.addresses = vec![address]);
 
     let request = tokio::spawn(network.open(CLIENT, "silent", b""));
@@ -372,10 +371,8 @@ async fn non_member_can_only_make_small_guest_requests() {
         .await;
     assert!(matches!(tunnel, Err(Error::Forbidden(_))), "{tunnel:?}");
 
-    let (addresses, route) = (
-        network.with(SERVER, |n| n.addresses.clone()),
-        Route::peer("guest/echo"),
-    );
+    let addresses = network.with(SERVER, |n| n.addresses.clone());
+    let route = Route::peer("guest/echo");
     let call = |size| call_once(key(OUTSIDER), None, &addresses, &route, vec![0; size]);
     assert_eq!(call(1).await, Ok((key(SERVER).id(), vec![0])));
     assert!(matches!(

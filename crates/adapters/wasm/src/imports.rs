@@ -28,7 +28,8 @@ impl Guest {
     }
 
     pub(crate) fn begin_call(&mut self) {
-        (self.call_samples, self.call_events) = (0, 0);
+        self.call_samples = 0;
+        self.call_events = 0;
     }
 }
 

@@ -94,7 +94,9 @@ impl File {
             return self.location(entry.offset);
         }
 
-        let (mut end, mut found, mut parsed) = (self.text.len(), entry.offset, 0);
+        let mut end = self.text.len();
+        let mut found = entry.offset;
+        let mut parsed = 0;
         for line in self.text.split_inclusive('\n').rev() {
             let prefix = &self.text[..end];
             end -= line.len();

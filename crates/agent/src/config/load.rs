@@ -74,7 +74,8 @@ impl Config {
             None => File::read_optional(paths.config.clone())?,
         };
 
-        let (mut config, mut sources) = (Config::defaults(paths), Sources::new());
+        let mut config = Config::defaults(paths);
+        let mut sources = Sources::new();
         config.features = overrides.features;
         if let Some(file) = &file {
             config.apply_file(file, &mut sources)?;
@@ -104,7 +105,8 @@ impl Config {
         let Some(origin) = &self.origin else {
             return Ok(self.clone());
         };
-        let (overrides, owns_process) = (origin.overrides.clone(), self.owns_process);
+        let overrides = origin.overrides.clone();
+        let owns_process = self.owns_process;
 
         let (result_tx, result_rx) = sync_channel(1);
         let read = move || drop(result_tx.try_send(Config::load(&overrides)));
@@ -190,7 +192,8 @@ impl Config {
         variables: BTreeMap<String, OsString>,
         sources: &mut Sources,
     ) -> Result<Vec<String>, ConfigError> {
-        let (options, mut warnings) = (self.options(), Vec::new());
+        let options = self.options();
+        let mut warnings = Vec::new();
         for (name, value) in variables {
             let Some(key) = options.iter().find(|o| o.variable() == name).map(|o| o.key) else {
                 if !OTHER_VARIABLES.contains(&name.as_str()) {

@@ -107,7 +107,8 @@ impl Syntax for NoticeTable {
     }
 
     fn format(notice: &Notice) -> Value {
-        let (topic, text) = (notice.topic.to_string(), notice.text.to_string());
+        let topic = notice.topic.to_string();
+        let text = notice.text.to_string();
         Value::try_from(NoticeTable { topic, text }).expect("a notice is valid TOML")
     }
 }
@@ -171,7 +172,8 @@ impl Syntax for VitalTable {
 
     fn parse(value: &Value) -> Result<VitalConfig, String> {
         let table: VitalTable = from_value(value.clone())?;
-        let (name, unit) = (table.metric, table.unit);
+        let name = table.metric;
+        let unit = table.unit;
         check_text("metric", &name, limits::METRIC_NAME_BYTES_MAX)?;
         let invalid = |problem: &str| Err(format!("{name:?} {problem}"));
         if peermon_model::vitals::find(&name).is_some() {

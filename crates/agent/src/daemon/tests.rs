@@ -250,10 +250,8 @@ fn reports_device_statistics() {
         .count();
     assert_eq!((devices.name.as_str(), devices.cpus.len()), ("a", cpus));
     assert!(devices.age_seconds >= 0.0 && devices.age_seconds < TIMEOUT.as_secs_f64());
-    let (total, available) = (
-        devices.memory.total.expect("value is present"),
-        devices.memory.available.expect("value is present"),
-    );
+    let total = devices.memory.total.expect("value is present");
+    let available = devices.memory.available.expect("value is present");
     assert!(
         available > 0 && available < total && devices.memory.cached.is_some(),
         "{:?}",
@@ -346,7 +344,8 @@ fn crash_leave_and_restart_update_membership() {
     let cluster = TestCluster::new();
     let a = cluster.start("a", &[]);
     let events = a.service().events().expect("subscribe to events");
-    let (b, c) = (cluster.start("b", &[&a]), cluster.start("c", &[&a]));
+    let b = cluster.start("b", &[&a]);
+    let c = cluster.start("c", &[&a]);
     let first = wait_for_state(&a, "b", State::Alive).incarnation;
     wait_for_state(&a, "c", State::Alive);
     wait_for_state(&c, "b", State::Alive);
@@ -499,7 +498,8 @@ fn wrong_cluster_key_is_rejected_and_counted() {
 #[test]
 fn seed_names_are_resolved_and_reloadable() {
     let cluster = TestCluster::new();
-    let (a, b) = (cluster.start("a", &[]), cluster.start("b", &[]));
+    let a = cluster.start("a", &[]);
+    let b = cluster.start("b", &[]);
     let file = cluster.0.path().join("c.toml");
     let seed = |daemon: &Daemon| {
         std::fs::write(
@@ -608,7 +608,8 @@ fn cloned_node_gets_new_identity() {
     wait_for_state(&a, "b", State::Alive);
 
     let id = |daemon: &Daemon| daemon.service().status().expect("request succeeds").id;
-    let (copy, from) = (cluster.state_dir("copy"), cluster.state_dir("b"));
+    let copy = cluster.state_dir("copy");
+    let from = cluster.state_dir("b");
     copy_identity(&from, &copy);
     let c = cluster.start("copy", &[&a]);
     wait_for("distinct node IDs", || (id(&b) != id(&c)).then_some(()));
@@ -863,7 +864,8 @@ fn announcements_propagate_and_expire() {
 fn claims_propagate_until_cancelled_or_expired() {
     let cluster = TestCluster::new();
     let a = cluster.start("a", &[]);
-    let (b, c) = (cluster.start("b", &[&a]), cluster.start("c", &[&a]));
+    let b = cluster.start("b", &[&a]);
+    let c = cluster.start("c", &[&a]);
     for daemon in [&a, &b, &c] {
         ["a", "b", "c"]
             .iter()
@@ -989,7 +991,8 @@ fn claims_propagate_until_cancelled_or_expired() {
 fn concurrent_placements_choose_different_nodes() {
     let cluster = TestCluster::new();
     let a = cluster.start("a", &[]);
-    let (_b, _c) = (cluster.start("b", &[&a]), cluster.start("c", &[&a]));
+    let _b = cluster.start("b", &[&a]);
+    let _c = cluster.start("c", &[&a]);
     wait_for("all nodes eligible", || {
         let query = BestQuery {
             n: 3,
@@ -1270,7 +1273,8 @@ fn address_shared_by_two_nodes_is_not_handed_out() {
         let config = Config::load(&cluster.flags(name, &file)).expect("valid input");
         let daemon = Daemon::start(config).expect("start daemon");
 
-        let (own, seed) = (daemon.addresses()[0], a.addresses()[0]);
+        let own = daemon.addresses()[0];
+        let seed = a.addresses()[0];
         let text = format!("join = ['{seed}']\ngossip.advertise = ['127.99.0.1:9', '{own}']");
         std::fs::write(&file, text).expect("write file");
         daemon.reload().expect("reload succeeds");

@@ -461,7 +461,8 @@ impl EventLoop {
     /// Passes the reloadable options to the components.
     fn apply_config(&mut self, now: Instant, loaded: LoadedConfig) {
         let restarts = self.reloader.adopt(loaded);
-        let (config, node) = (self.reloader.config(), &mut self.node);
+        let config = self.reloader.config();
+        let node = &mut self.node;
 
         self.seeds
             .configure(now, node, &self.network, &config.node.join);
@@ -572,7 +573,8 @@ impl EventLoop {
     fn publish_status(&mut self, now: Instant) {
         self.identity.membership().set_keyring(self.node.keyring());
 
-        let (incarnation, counters) = (self.identity.incarnation(), self.counters());
+        let incarnation = self.identity.incarnation();
+        let counters = self.counters();
         let budget = self.collectors.budget();
         let mut status = self.stats.status(
             now,
@@ -590,7 +592,8 @@ impl EventLoop {
 
     /// Returns the counters of the node and the components.
     fn counters(&self) -> Vec<(&'static str, u64)> {
-        let (mut counters, sockets) = (self.node.counters(), self.network.sockets());
+        let mut counters = self.node.counters();
+        let sockets = self.network.sockets();
         counters.extend(self.stats.counters());
         counters.extend([
             ("peermon.loop.snapshots", self.publisher.published()),

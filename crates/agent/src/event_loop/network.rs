@@ -33,7 +33,8 @@ pub(super) struct Network {
 
 impl Network {
     pub(super) fn open(config: &Config, now: Instant) -> Result<Self, SocketError> {
-        let (sockets, interfaces) = (Sockets::open(&config.gossip.listen)?, interfaces::read());
+        let sockets = Sockets::open(&config.gossip.listen)?;
+        let interfaces = interfaces::read();
         let mut network = Network {
             addresses: advertised_addresses(config, &sockets.bound(), &interfaces),
             sockets,
@@ -59,7 +60,8 @@ impl Network {
 
     /// Removes duplicates and the daemon's own addresses.
     pub(super) fn remote(&self, addresses: impl Iterator<Item = SocketAddr>) -> Vec<SocketAddr> {
-        let (bound, mut remote) = (self.sockets.bound(), Vec::new());
+        let bound = self.sockets.bound();
+        let mut remote = Vec::new();
         for address in addresses {
             if !remote.contains(&address)
                 && !interfaces::is_local(&address, &bound, &self.interfaces)
@@ -139,7 +141,8 @@ impl Network {
         now: Instant,
         node: &mut Node,
     ) -> bool {
-        (self.last_check, self.next_check) = (now, now + CHECK_INTERVAL);
+        self.last_check = now;
+        self.next_check = now + CHECK_INTERVAL;
 
         let interfaces = interfaces::read();
         let current = advertised_addresses(config, &self.sockets.bound(), &interfaces);

@@ -90,8 +90,11 @@ impl Reloader {
 
     fn begin(&mut self, systemd: &SystemdNotifier) {
         systemd.reloading();
-        let (current, sender) = (self.current.clone(), self.shared.sender.clone());
-        let (local, overrides, reread) = (self.local.clone(), self.overrides.clone(), self.reread);
+        let current = self.current.clone();
+        let sender = self.shared.sender.clone();
+        let local = self.local.clone();
+        let overrides = self.overrides.clone();
+        let reread = self.reread;
         self.reread &= self.requests.len() > 1;
         let read = move || {
             let loaded =
@@ -115,10 +118,12 @@ impl Reloader {
         } = loaded;
         let refused = values.iter().find_map(|value| value.error.clone());
         self.shared.set_problem("cluster configuration", refused);
-        (self.local, self.values) = (local, values);
+        self.local = local;
+        self.values = values;
         self.applied += 1;
 
-        let (config, features) = (&mut self.current, &self.shared.features);
+        let config = &mut self.current;
+        let features = &self.shared.features;
         let restart = config.restart_needed(&new);
         if !restart.is_empty() {
             tracing::warn!(options = %restart.join(", "), "changed options require a restart");

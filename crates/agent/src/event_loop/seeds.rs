@@ -217,10 +217,8 @@ mod tests {
 
     #[test]
     fn address_comparison_ignores_order() {
-        let (a, b) = (
-            SocketAddr::from(([10, 0, 0, 1], 1)),
-            SocketAddr::from(([10, 0, 0, 2], 1)),
-        );
+        let a = SocketAddr::from(([10, 0, 0, 1], 1));
+        let b = SocketAddr::from(([10, 0, 0, 2], 1));
         assert!(same_addresses(&[a, b], &[b, a]) && !same_addresses(&[a], &[a, b]));
     }
 }

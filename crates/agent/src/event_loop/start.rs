@@ -80,7 +80,8 @@ pub(crate) fn start(config: Config, source: Box<dyn Source>) -> Result<Started, 
         config.node.cluster_key_file.as_deref(),
     )?;
     let key = state.node_key()?;
-    let (cluster, token) = (state.cluster()?, state.invitation()?);
+    let cluster = state.cluster()?;
+    let token = state.invitation()?;
     let network = Network::open(&config, clock::now())?;
     let signals = config.owns_process.then(Signals::install).transpose();
     let signals = signals.map_err(system_error("install signal handlers"))?;
@@ -143,10 +144,8 @@ pub(crate) fn start(config: Config, source: Box<dyn Source>) -> Result<Started, 
     event_loop.publish_all(now);
 
     // The features' extensions become part of the first record.
-    let (config, membership) = (
-        event_loop.reloader.config(),
-        event_loop.identity.membership(),
-    );
+    let config = event_loop.reloader.config();
+    let membership = event_loop.identity.membership();
     let runtime = Runtime::start(config, &shared, membership, (cluster, token))
         .map_err(system_error("start the runtime"))?;
     event_loop.publish_extensions(clock::now());

@@ -66,7 +66,9 @@ impl Samplers {
         }
 
         let (sender, receiver) = broadcast::channel(ROUNDS_MAX);
-        let (samplers, rounds, interval) = (self.clone(), sender.clone(), demand.interval);
+        let samplers = self.clone();
+        let rounds = sender.clone();
+        let interval = demand.interval;
         let ended = (self.clone(), sender.clone());
         let sample = move || {
             let mut due = clock::now();

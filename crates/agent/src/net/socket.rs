@@ -447,7 +447,8 @@ mod tests {
 
     #[test]
     fn oversized_datagrams_are_skipped_and_counted() {
-        let (mut a, mut b) = (loopback(), loopback());
+        let mut a = loopback();
+        let mut b = loopback();
         let mut buffer = [0; DATAGRAM_BYTES_MAX];
         assert_eq!(b.receive(0, &mut buffer), None);
         assert_eq!(a.send(b.bound()[0], &[1; 5000]), SendOutcome::Sent);
@@ -459,7 +460,8 @@ mod tests {
 
     #[test]
     fn receive_returns_during_oversized_flood() {
-        let (mut a, mut b) = (loopback(), loopback());
+        let mut a = loopback();
+        let mut b = loopback();
         for _ in 0..SKIPPED_MAX + 5 {
             assert_eq!(
                 a.send(b.bound()[0], &[1; DATAGRAM_BYTES_MAX]),
@@ -482,7 +484,8 @@ mod tests {
         };
         let mut multihomed =
             Sockets::open(&list(&["127.0.0.2:0", "127.0.0.1:0"])).expect("sockets");
-        let (mut new_peer, mut peer) = (loopback(), loopback());
+        let mut new_peer = loopback();
+        let mut peer = loopback();
         let mut buffer = [0; DATAGRAM_BYTES_MAX];
 
         // The first contact uses the kernel's preferred source, 127.0.0.1.
@@ -543,7 +546,8 @@ mod tests {
 
     #[test]
     fn failing_socket_is_reopened_on_same_port() {
-        let (mut a, mut b) = (loopback(), loopback());
+        let mut a = loopback();
+        let mut b = loopback();
         let address = b.bound()[0];
         for _ in 0..ERRORS_MAX {
             b.record_error(0, &io::Error::other("injected error"));

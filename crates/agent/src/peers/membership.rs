@@ -163,7 +163,8 @@ mod tests {
     #[test]
     fn proof_is_bound_to_the_node_and_the_gossip_key() {
         let keys = |secret| ProofKeys::new(&Keyring::new(1, ClusterKey::new([secret; 32])));
-        let (member, other) = (NodeId([1; 32]), NodeId([2; 32]));
+        let member = NodeId([1; 32]);
+        let other = NodeId([2; 32]);
         let proof = keys(1).prove(member);
 
         assert!(keys(1).verify(member, &proof));

@@ -59,9 +59,12 @@ impl Claims {
         mut request: ChooseRequest,
     ) -> Result<BestResponse, Error> {
         request.query.apply_default_count();
-        let (user, wanted, bids) = (caller.clone(), request.clone(), self.bids.clone());
+        let user = caller.clone();
+        let wanted = request.clone();
+        let bids = self.bids.clone();
         let first_round = self.in_turn(move |service| {
-            let (mut bidder, permit) = (Bidder::default(), bids.try_acquire_owned().ok());
+            let mut bidder = Bidder::default();
+            let permit = bids.try_acquire_owned().ok();
             let response = service.select(&user, &wanted, &mut bidder, permit.is_some())?;
             let wait = bidder.handle_claims(response.claims.iter().map(|c| c.number).collect());
             Ok((response, bidder, wait.zip(permit)))
@@ -106,7 +109,8 @@ impl LocalService {
     }
 
     fn create_or_renew(&self, caller: &Caller, request: &ClaimRequest) -> Result<ClaimView, Error> {
-        let (resources, duration) = (request.claim.amounts()?, request.claim.duration()?);
+        let resources = request.claim.amounts()?;
+        let duration = request.claim.duration()?;
         let one_cpu = Resources {
             cpus: 1.0,
             ..Resources::default()
@@ -171,7 +175,8 @@ impl LocalService {
 
     /// Returns the active local claims with the given numbers.
     fn local_claims(&self, numbers: &[u16]) -> Vec<ClaimView> {
-        let (snapshot, now) = (self.snapshot(), clock::now());
+        let snapshot = self.snapshot();
+        let now = clock::now();
         let view =
             |number: &u16| ClaimView::from_entry(local_claim(&snapshot, *number)?, &snapshot, now);
         self.with_owners(numbers.iter().filter_map(view).collect())

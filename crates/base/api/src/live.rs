@@ -146,8 +146,9 @@ impl LiveReader {
                         });
                     }
                     let row_changed = !record_unchanged || sent.vitals != node.vitals;
-                    (sent.record, sent.state, sent.avoided) =
-                        (node.record.clone(), node.state, node.avoided);
+                    sent.record = node.record.clone();
+                    sent.state = node.state;
+                    sent.avoided = node.avoided;
                     sent.period = node.period;
                     sent.vitals = node.vitals;
                     if row_changed {
@@ -172,7 +173,9 @@ impl LiveReader {
             .into_iter();
         for node in added {
             let index = free.next().expect("one free index per new node");
-            let (id, record, vitals) = (node.record.id, node.record.clone(), node.vitals);
+            let id = node.record.id;
+            let record = node.record.clone();
+            let vitals = node.vitals;
             let sent = SentNode {
                 id,
                 record,
@@ -327,7 +330,9 @@ mod tests {
     #[test]
     fn updates_contain_only_changes() {
         let mut reader = LiveReader::default();
-        let (a, b, c) = (entry(1, 0.5), entry(2, 0.25), entry(3, 1.0));
+        let a = entry(1, 0.5);
+        let b = entry(2, 0.25);
+        let c = entry(3, 1.0);
         let now = Instant::ZERO;
         let mut next_update = |nodes: &[NodeEntry]| reader.next(&table(nodes), now, None);
         let first = next_update(&[a.clone(), b.clone()]);

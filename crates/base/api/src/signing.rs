@@ -53,7 +53,8 @@ impl RequestProof {
 
     /// Returns the signed bytes for a request. `target` is its path and query.
     pub fn message(&self, method: &str, target: &str) -> Vec<u8> {
-        let (challenge, body_hash) = (&self.challenge, &self.body_hash);
+        let challenge = &self.challenge;
+        let body_hash = &self.body_hash;
         format!("peermon request\0{challenge}\n{method} {target}\n{body_hash}").into_bytes()
     }
 }

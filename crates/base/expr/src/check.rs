@@ -103,7 +103,8 @@ impl<'a, V: Schema> Checker<'a, V> {
                 Ok(self.push_bool(BoolOp::Not(id)))
             }
             Node::Binary(op, a, b) if matches!(op, BinaryOp::And | BinaryOp::Or) => {
-                let (a, b) = (self.expect_bool(a)?, self.expect_bool(b)?);
+                let a = self.expect_bool(a)?;
+                let b = self.expect_bool(b)?;
                 Ok(self.push_bool(if *op == BinaryOp::And {
                     BoolOp::And(a, b)
                 } else {
@@ -467,10 +468,8 @@ impl<'a, V: Schema> Checker<'a, V> {
         let typed = match (self.check(a)?, self.check(b)?) {
             (Typed::Number(l, ml), Typed::Number(r, mr)) => {
                 self.unify_units((a, ml), (b, mr), span)?;
-                let (cl, cr) = (
-                    self.program.constant_number(l),
-                    self.program.constant_number(r),
-                );
+                let cl = self.program.constant_number(l);
+                let cr = self.program.constant_number(r);
                 if let (Some(l), Some(r)) = (cl, cr) {
                     return Err(constant_comparison(span, a, b, compare(comparison, l, r)));
                 }
@@ -511,7 +510,8 @@ impl<'a, V: Schema> Checker<'a, V> {
                 return Err(Diagnostic::new(span, "booleans cannot be ordered"));
             }
             (l, r) => {
-                let (l, r) = (self.describe(l), self.describe(r));
+                let l = self.describe(l);
+                let r = self.describe(r);
                 let error = Diagnostic::new(
                     span,
                     format!(
@@ -545,7 +545,8 @@ impl<'a, V: Schema> Checker<'a, V> {
 
     /// Returns the error for comparing a ratio with a constant outside 0 to 1.
     fn ratio_out_of_range(&self, ratio: &Ast, other: &Ast, constant: f64) -> Diagnostic {
-        let (ratio, number) = (self.source(ratio.span), self.source(other.span));
+        let ratio = self.source(ratio.span);
+        let number = self.source(other.span);
         let error = Diagnostic::new(
             other.span,
             format!("{number} is out of range: {ratio} is a ratio from 0 to 1"),
@@ -674,7 +675,8 @@ impl<'a, V: Schema> Checker<'a, V> {
                 self.push_folded(op, NumberInfo::new(Dimension::PLAIN), span)
             }
             Function::Contains | Function::StartsWith | Function::EndsWith => {
-                let (a, b) = (self.expect_text(&list[0])?, self.expect_text(&list[1])?);
+                let a = self.expect_text(&list[0])?;
+                let b = self.expect_text(&list[1])?;
                 Ok(self.push_bool(match function {
                     Function::Contains => BoolOp::Contains(a, b),
                     Function::StartsWith => BoolOp::StartsWith(a, b),

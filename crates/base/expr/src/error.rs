@@ -119,10 +119,8 @@ impl Error {
     /// Returns the source line and the error's start and end offsets within it.
     fn line(&self) -> (&str, usize, usize) {
         let floor = |i: usize| self.text.floor_char_boundary(i.min(self.text.len()));
-        let (start, end) = (
-            floor(self.span.start as usize),
-            floor(self.span.end as usize),
-        );
+        let start = floor(self.span.start as usize);
+        let end = floor(self.span.end as usize);
         let first = self.text[..start].rfind('\n').map_or(0, |i| i + 1);
         let last = self.text[start..]
             .find('\n')

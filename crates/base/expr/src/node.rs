@@ -179,7 +179,8 @@ impl NodeRow<'_> {
 
 impl Row<NodeKey> for NodeRow<'_> {
     fn number(&self, key: &NodeKey) -> Option<f64> {
-        let (record, seconds) = (&*self.node.record, |d: Duration| Some(d.as_secs_f64()));
+        let record = &*self.node.record;
+        let seconds = |d: Duration| Some(d.as_secs_f64());
         match key {
             NodeKey::Vital(i, scale) => {
                 let v = &vitals::VITALS[*i];

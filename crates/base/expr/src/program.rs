@@ -181,11 +181,13 @@ impl<'a, K, R: Row<K>> Evaluator<'a, K, R> {
             NumberOp::Div(a, b) => self.arithmetic(*a, *b, |a, b| a / b),
             // `f64::min` ignores NaN, but an unknown operand must give an unknown result.
             NumberOp::Min(a, b) => {
-                let (a, b) = (self.number(*a), self.number(*b));
+                let a = self.number(*a);
+                let b = self.number(*b);
                 if a < b || a.is_nan() { a } else { b }
             }
             NumberOp::Max(a, b) => {
-                let (a, b) = (self.number(*a), self.number(*b));
+                let a = self.number(*a);
+                let b = self.number(*b);
                 if a > b || a.is_nan() { a } else { b }
             }
             NumberOp::Abs(a) => self.number(*a).abs(),
@@ -232,7 +234,8 @@ impl<'a, K, R: Row<K>> Evaluator<'a, K, R> {
                 None => self.boolean(*b).filter(|t| *t),
             },
             BoolOp::Compare(comparison, a, b) => {
-                let (a, b) = (self.number(*a), self.number(*b));
+                let a = self.number(*a);
+                let b = self.number(*b);
                 if a.is_nan() || b.is_nan() {
                     return None;
                 }

@@ -40,8 +40,10 @@ pub(crate) fn contains(fuel: Fuel<'_>, a: &str, b: &str) -> Option<bool> {
 /// Backtracks only to the last star, so it takes O(text * pattern) steps. See Kirk Krauss,
 /// "Matching Wildcards: An Algorithm", Dr. Dobb's (2008).
 pub(crate) fn like(fuel: Fuel<'_>, text: &str, pattern: &str) -> Option<bool> {
-    let (t, p) = (text.as_bytes(), pattern.as_bytes());
-    let (mut i, mut j) = (0, 0);
+    let t = text.as_bytes();
+    let p = pattern.as_bytes();
+    let mut i = 0;
+    let mut j = 0;
     // The pattern offset after the last star, and the text offset at which matching resumed.
     let mut star: Option<(usize, usize)> = None;
     let char_end = |i: usize| i + text[i..].chars().next().map_or(1, char::len_utf8);
@@ -76,7 +78,8 @@ pub(crate) fn like(fuel: Fuel<'_>, text: &str, pattern: &str) -> Option<bool> {
 /// separators: `6.1.0-18-amd64` is 6, 1, 0, 18, 64.
 pub(crate) fn version_at_least(fuel: Fuel<'_>, text: &str, min_version: &str) -> Option<bool> {
     spend(fuel, 1 + text.len() + min_version.len())?;
-    let (mut actual, mut required) = (numbers(text).peekable(), numbers(min_version));
+    let mut actual = numbers(text).peekable();
+    let mut required = numbers(min_version);
     actual.peek()?;
     loop {
         let Some(w) = required.next() else {

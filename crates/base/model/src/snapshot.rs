@@ -110,7 +110,9 @@ impl ZoneSummary {
     pub fn from_nodes(nodes: &[&NodeEntry]) -> Self {
         let or_zero = |value: Option<f64>| value.filter(|v| v.is_finite()).unwrap_or(0.0);
         let mut summary = ZoneSummary::default();
-        let (mut threads, mut busy_threads, mut gpus) = (0.0, 0.0, 0.0);
+        let mut threads = 0.0;
+        let mut busy_threads = 0.0;
+        let mut gpus = 0.0;
 
         for node in nodes {
             let fact = |name| or_zero(node.record.facts.number(name));

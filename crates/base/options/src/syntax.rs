@@ -164,9 +164,11 @@ impl<const MIN: u64, const MAX: u64> Syntax for Size<MIN, MAX> {
 
     fn parse(value: &Value) -> Result<f64, String> {
         let bytes = value.as_str().and_then(|t| units::parse_bytes(t).ok());
-        let (min, max) = (MIN as f64, MAX as f64);
+        let min = MIN as f64;
+        let max = MAX as f64;
         bytes.filter(|b| (min..=max).contains(b)).ok_or_else(|| {
-            let (min, max) = (format_size(min), format_size(max));
+            let min = format_size(min);
+            let max = format_size(max);
             mismatch(format!("a size from {min} to {max} with a unit"), value)
         })
     }
@@ -431,7 +433,8 @@ pub fn duration(value: &Value, range: &RangeInclusive<Duration>) -> Result<Durat
 
 /// Formats a duration in configuration syntax.
 pub fn format_duration(d: Duration) -> String {
-    let (secs, micros) = (d.as_secs(), d.subsec_micros());
+    let secs = d.as_secs();
+    let micros = d.subsec_micros();
     match (secs, micros) {
         (0, 0) => "0s".to_string(),
         (s, 0) if s % 86400 == 0 && s > 86400 => format!("{}d", s / 86400),

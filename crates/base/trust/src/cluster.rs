@@ -172,7 +172,8 @@ mod tests {
 
     #[test]
     fn old_key_is_removable_only_after_switching() {
-        let (old, new) = (ClusterKey::new([1; 32]), ClusterKey::new([2; 32]));
+        let old = ClusterKey::new([1; 32]);
+        let new = ClusterKey::new([2; 32]);
         let mut keyring = Keyring::new(1, old.clone());
         keyring
             .install(keyring.next_generation(), new.clone())
@@ -194,11 +195,9 @@ mod tests {
 
     #[test]
     fn key_order_is_independent_of_insertion_order() {
-        let (a, b, c) = (
-            ClusterKey::new([1; 32]),
-            ClusterKey::new([2; 32]),
-            ClusterKey::new([3; 32]),
-        );
+        let a = ClusterKey::new([1; 32]);
+        let b = ClusterKey::new([2; 32]);
+        let c = ClusterKey::new([3; 32]);
         let mut first = Keyring::new(1, a.clone());
         let mut second = first.clone();
         first.install(2, b.clone()).expect("capacity is available");

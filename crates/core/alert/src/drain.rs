@@ -47,7 +47,8 @@ impl Drain {
             (is_drained || *may_start) && !self.overridden.contains(&alert.id)
         });
         let Some((alert, _)) = cause else {
-            (self.reason, self.requested) = (None, None);
+            self.reason = None;
+            self.requested = None;
             return;
         };
 
@@ -56,7 +57,8 @@ impl Drain {
         let limit = policy.drain_limit.unwrap_or((size / 10).max(1));
         let ahead = moment.members().filter(|node| {
             let state = Summary::of(node).unwrap_or_default().drain;
-            let (id, me) = (node.record.id, moment.table.me);
+            let id = node.record.id;
+            let me = moment.table.me;
             is_live(node)
                 && id != me
                 && state != DrainState::None

@@ -247,7 +247,8 @@ impl Notifier {
         outputs: &mut Vec<Output>,
     ) {
         let moment = &clock.correct(moment);
-        let (now, me) = (moment.now, moment.table.me);
+        let now = moment.now;
+        let me = moment.table.me;
         if clock.is_confirmed() && self.log.correct_times(moment.wall) {
             self.log_changed = true;
             self.share_log(now);
@@ -267,7 +268,8 @@ impl Notifier {
             self.outbox.restrict(&self.unshared);
         }
         if self.outbox.is_empty() {
-            (self.failures, self.retry_at) = (0, None);
+            self.failures = 0;
+            self.retry_at = None;
         }
 
         let position = position.unwrap_or_default();
@@ -441,7 +443,8 @@ impl Notifier {
                 self.log.record(time, sourced);
                 self.outbox.handle_delivered(&sourced.alert.id);
             }
-            (self.failures, self.log_changed) = (0, true);
+            self.failures = 0;
+            self.log_changed = true;
             self.share_log(moment.now);
         } else {
             let backoff = Duration::from_secs(2u64.saturating_pow(self.failures)).min(BACKOFF_MAX);

@@ -166,7 +166,8 @@ impl Reports {
         );
         for (_, id, digest) in &wanted {
             let cached = self.0.entry(*id).or_default();
-            (cached.requested, cached.in_flight) = (Some((moment.now, *digest)), true);
+            cached.requested = Some((moment.now, *digest));
+            cached.in_flight = true;
         }
         wanted.into_iter().map(|(_, id, _)| id).collect()
     }
@@ -234,7 +235,8 @@ impl Reports {
     /// Returns an alert in place of those that a node has but cannot report.
     pub(crate) fn substitute(&self, moment: &Moment<'_>, node: &NodeEntry) -> Option<Alert> {
         let failing_for = moment.now - self.0.get(&node.record.id)?.failing_since?;
-        let (name, node) = (UNREACHABLE, node.record.name.as_str());
+        let name = UNREACHABLE;
+        let node = node.record.name.as_str();
         let labels = [("alertname", name), ("node", node), ("severity", "warning")];
         (failing_for >= UNREACHABLE_AFTER).then(|| Alert {
             id: format!("{:016x}", crate::stable_hash([name, node])),

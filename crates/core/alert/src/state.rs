@@ -73,12 +73,14 @@ impl Lifecycle {
             Reading::Between | Reading::Unknown => self.is_bad && self.is_firing() && !is_gone,
         };
         if is_bad != self.is_bad {
-            (self.is_bad, self.changed) = (is_bad, now);
+            self.is_bad = is_bad;
+            self.changed = now;
         }
 
         let stable_for = now.since(self.changed);
         if self.state.is_none() {
-            (self.since, self.attempts) = (now, 0);
+            self.since = now;
+            self.attempts = 0;
         }
         self.state = match self.state {
             Some(AlertState::Flapping) if stable_for < FLAP_QUIET => self.state,

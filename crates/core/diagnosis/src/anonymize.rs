@@ -10,7 +10,9 @@ pub(crate) fn apply(measurements: &mut Measurements) {
         (&mut measurements.b, "host-b", 2),
     ] {
         host.name = name.into();
-        (host.id, host.contact, host.network_contact) = (None, None, None);
+        host.id = None;
+        host.contact = None;
+        host.network_contact = None;
         // Interface names can contain a MAC address.
         host.facts.interface = "INTERFACE".into();
         for qdisc in &mut host.facts.qdiscs {

@@ -231,13 +231,15 @@ impl<'a> Flow<'a> {
     /// Returns the largest packet that arrives, if larger ones are dropped without an ICMP error.
     pub(crate) fn black_hole(&self) -> Option<u32> {
         let route = self.leg.route.as_ref()?;
-        let (path, own) = (route.mtu?, self.sender.facts.mtu?.min(65535));
+        let path = route.mtu?;
+        let own = self.sender.facts.mtu?.min(65535);
         (path < own && !route.mtu_signalled && !self.receiver_limits_mtu()).then_some(path)
     }
 
     /// Returns the sender's own address and the one that the receiver saw, if they differ.
     pub(crate) fn translation(&self) -> Option<(SocketAddr, SocketAddr)> {
-        let (own, seen) = (self.leg.source?, self.leg.source_seen?);
+        let own = self.leg.source?;
+        let seen = self.leg.source_seen?;
         let is_same = own.ip().to_canonical() == seen.ip().to_canonical();
         (!is_same || own.port() != seen.port()).then_some((own, seen))
     }
@@ -262,7 +264,8 @@ impl<'a> Flow<'a> {
         host: &Endpoint,
         setting: &str,
     ) -> Option<Finding> {
-        let (rtt, rate) = (self.rtt()?, self.rate()?);
+        let rtt = self.rtt()?;
+        let rate = self.rate()?;
         let target = self
             .capacity()
             .filter(|capacity| *capacity > rate)

@@ -163,7 +163,8 @@ impl<'a> Flow<'a> {
 
     /// Returns the loss that full-size segments suffer, and whether small packets are spared.
     pub(crate) fn random_loss(&self) -> Option<(Loss, bool)> {
-        let (small, large) = (self.small_loss(), self.large_loss());
+        let small = self.small_loss();
+        let large = self.large_loss();
         let small_share_max = f64::from(small.lost + 1) / f64::from(small.sent.max(1));
         if large.events >= LOST_MIN && large.share() > 3.0 * small_share_max {
             return Some((large, true));

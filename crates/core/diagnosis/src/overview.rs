@@ -97,7 +97,8 @@ pub(crate) fn rows(measurements: &Measurements, baseline: Option<&Baseline>) -> 
         Some(delay(flow.one_way()?.delay.jitter_seconds))
     });
     add("Lost", &|flow| {
-        let (probes, one_way) = (flow.all.latency.as_ref()?, flow.one_way()?);
+        let probes = flow.all.latency.as_ref()?;
+        let one_way = flow.one_way()?;
         Some(if probes.loss_direction_known {
             format!("{} of {}", one_way.lost, one_way.sent)
         } else {

@@ -194,8 +194,10 @@ pub fn summarise(sent: u32, mut replies: Vec<Reply>, stateful: bool) -> Probes {
 
 /// Takes the sending position and the delay of each packet, in order of arrival.
 fn one_way(sent: u32, arrived: u32, packets: impl Iterator<Item = (f64, f64)>) -> Option<OneWay> {
-    let (mut latest, mut reordered) = (f64::MIN, 0);
-    let (mut delays, mut histogram) = (Vec::new(), BTreeMap::new());
+    let mut latest = f64::MIN;
+    let mut reordered = 0;
+    let mut delays = Vec::new();
+    let mut histogram = BTreeMap::new();
     for (position, delay) in packets {
         reordered += u32::from(position < latest);
         latest = latest.max(position);

@@ -20,7 +20,8 @@ fn diagnose(change: fn(&mut Measurements)) -> Report {
         host.contact = Some(format!("{name}@example.org"));
         host.facts.link_bits_per_second = Some(1e9);
     }
-    (path.forward.tcp, path.reverse.tcp) = (transfer(940e6), transfer(940e6));
+    path.forward.tcp = transfer(940e6);
+    path.reverse.tcp = transfer(940e6);
     change(&mut path);
     Report::new("1".into(), Timestamp(0), path, None)
 }
@@ -53,7 +54,8 @@ fn hardware_faults_name_the_host() {
     check("duplex_mismatch", "beta", |path| {
         damage_frames(&mut path.b);
         path.b.facts.link_bits_per_second = Some(1e8);
-        (path.reverse.tcp, path.reverse.bidirectional) = (transfer(90e6), transfer(2e6));
+        path.reverse.tcp = transfer(90e6);
+        path.reverse.bidirectional = transfer(2e6);
     });
     check("slow_pcie", "alpha", |path| {
         path.a.facts.link_bits_per_second = Some(1e10);
@@ -99,7 +101,8 @@ fn rate_cap_is_not_reported_as_the_speed_of_the_path() {
     let full = diagnose(|_| {}).measurements;
     let mut capped = full.clone();
     capped.cap_bits_per_second = Some(1e8);
-    (capped.forward.tcp, capped.reverse.tcp) = (transfer(1e8), transfer(1e8));
+    capped.forward.tcp = transfer(1e8);
+    capped.reverse.tcp = transfer(1e8);
 
     for (path, before, was_capped, note) in [
         (&full, 470e6, false, "(now +100 %)"),

@@ -75,7 +75,8 @@ impl Context {
             config,
         };
 
-        (record.sequence, record.left) = (Sequence(1), false);
+        record.sequence = Sequence(1);
+        record.left = false;
         let mut local = Member::new(cx.sign(record), LOCAL_ZONE, now);
         local.set_state(MemberState::Alive, now);
         cx.members.insert(local);
@@ -89,8 +90,10 @@ impl Context {
 
     /// Signs a local record, after overwriting its identity and configuration.
     pub(crate) fn sign(&self, mut record: Record) -> Arc<SignedRecord> {
-        (record.id, record.salt) = (self.keys.identity().id, self.keys.identity().salt);
-        (record.period, record.budget) = (self.config.period, self.config.budget);
+        record.id = self.keys.identity().id;
+        record.salt = self.keys.identity().salt;
+        record.period = self.config.period;
+        record.budget = self.config.budget;
         record.listen_only = self.config.listen_only;
         record.key_held = self.keys.ring().newest();
         let bytes = record::sign(&mut record, self.keys.node_key());
@@ -115,7 +118,8 @@ impl Context {
     pub(crate) fn remove_from_rings(&mut self, handle: Handle) {
         self.members.toggle_fingerprint(handle);
         let member = self.members.at(handle);
-        let (nid, zone) = (member.nid(), member.zone());
+        let nid = member.nid();
+        let zone = member.zone();
         // A listener is neither a relay nor on any ring.
         let is_on_rings = |h: Handle| h != LOCAL || !self.config.listen_only;
         let is_left = |(h, m): &(Handle, &Member)| m.is_up() && m.zone() == zone && is_on_rings(*h);
@@ -175,7 +179,8 @@ impl Context {
     }
 
     pub(crate) fn load(&self) -> Load {
-        let (local, remote) = (self.overlay.len(), self.zones.remote_members());
+        let local = self.overlay.len();
+        let remote = self.zones.remote_members();
         let rows = local + remote / self.zones.thinning() as usize;
         Load {
             local,
@@ -229,14 +234,16 @@ impl Context {
     /// Charges a new row of the local zone to the budget for triggered updates.
     pub(crate) fn charge_row(&mut self, now: Instant, version: Version) {
         if self.pace.is_slowed() {
-            let (time, load) = (self.clock.at(now), self.load());
+            let time = self.clock.at(now);
+            let load = self.load();
             self.pace.charge_triggered_update(now, time, version, load);
         }
     }
 
     /// Returns whether thinning selects a member's current row for other zones.
     pub(crate) fn passes_thinning(&self, handle: Handle) -> bool {
-        let (member, period) = (self.members.at(handle), self.period());
+        let member = self.members.at(handle);
+        let period = self.period();
         let waves = self.zones.waves_since_export(handle, member, period);
         waves.is_none_or(|waves| waves == 0)
     }
@@ -300,7 +307,8 @@ impl Context {
         let Some(handle) = self.links[link_id].member() else {
             return;
         };
-        let (usable, link) = (self.addresses(handle), &mut self.links[link_id]);
+        let usable = self.addresses(handle);
+        let link = &mut self.links[link_id];
         if usable.iter().any(|a| *a != link.addr()) {
             let current = usable.iter().position(|a| *a == link.addr());
             link.set_addr(usable[current.map_or(0, |i| (i + 1) % usable.len())]);
@@ -316,8 +324,10 @@ impl Context {
         dict: &[u8],
         sections: &[u8],
     ) -> (u64, usize) {
-        let (keyring, link) = (self.keys.ring(), &mut self.links[link_id]);
-        let (sending, peer_key) = (keyring.sending(), link.session().peer_key());
+        let keyring = self.keys.ring();
+        let link = &mut self.links[link_id];
+        let sending = keyring.sending();
+        let peer_key = link.session().peer_key();
         let member = link.member().and_then(|h| self.members.get(h));
         let peer_has_key =
             peer_key == sending || member.is_some_and(|m| m.record().key_held == sending);
@@ -355,7 +365,8 @@ impl Context {
         let keys = link.session_mut().keys(&local, key_id, cluster_key);
         keys.seal(counter, &mut payload, LINK_HEADER);
         link.recovery_mut().on_ack_sent();
-        let (to, bytes) = (Destination::Peer(link.addr()), payload.len());
+        let to = Destination::Peer(link.addr());
+        let bytes = payload.len();
         self.outbox.transmit(to, payload, &mut self.counters);
         (counter, bytes)
     }
@@ -377,7 +388,8 @@ impl Context {
         let Some(key) = self.keys.ring().key(key_id).map(HelloKey::derive) else {
             return;
         };
-        let (nonce, mut payload) = (self.keys.next_secret(b"nonce"), Vec::new());
+        let nonce = self.keys.next_secret(b"nonce");
+        let mut payload = Vec::new();
         Header::Hello {
             kind,
             key_id,

@@ -26,7 +26,8 @@ pub(crate) struct Keys {
 
 impl Keys {
     pub(crate) fn new(node_key: NodeKey, keyring: Keyring, seed: [u8; 32]) -> Self {
-        let (id, salt) = (node_key.id(), secret(&seed, b"salt", 0));
+        let id = node_key.id();
+        let salt = secret(&seed, b"salt", 0);
         Keys {
             node_key,
             identity: SessionIdentity { id, salt },
@@ -64,7 +65,8 @@ impl Keys {
 
     /// Installs a new key. Returns `false` if it had to replace all other keys.
     pub(crate) fn rotate(&mut self, now: Instant, key: ClusterKey, overlap: Duration) -> bool {
-        let (previous, generation) = (self.keyring.newest(), self.keyring.next_generation());
+        let previous = self.keyring.newest();
+        let generation = self.keyring.next_generation();
         let overlaps = self.keyring.key(key.id()).is_none()
             && self.keyring.install(generation, key.clone()).is_ok();
         if overlaps {
@@ -85,7 +87,8 @@ impl Keys {
             return false;
         }
 
-        let (newest, keyring) = (self.keyring.newest(), &mut self.keyring);
+        let newest = self.keyring.newest();
+        let keyring = &mut self.keyring;
         let expired: Vec<_> = self.expiry.extract_if(.., |(_, at)| *at <= now).collect();
         if held.all(|id| id == newest) || now >= self.switch_at || !expired.is_empty() {
             keyring.send_with(newest).expect("the key is installed");

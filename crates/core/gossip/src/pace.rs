@@ -270,8 +270,10 @@ impl Pace {
         counters: &Counters,
         neighbours: &[PeerPace],
     ) {
-        let (rows, bytes) = (counters.rows_sent, counters.row_bytes_sent);
-        let (new_rows, new_bytes) = (rows - self.last_counters.0, bytes - self.last_counters.1);
+        let rows = counters.rows_sent;
+        let bytes = counters.row_bytes_sent;
+        let new_rows = rows - self.last_counters.0;
+        let new_bytes = bytes - self.last_counters.1;
         if new_rows >= 16 {
             let mean = new_bytes as f64 / new_rows as f64;
             self.row_bytes += (mean.clamp(1.0, 31.0) - self.row_bytes) / 4.0;
@@ -320,7 +322,8 @@ impl Pace {
         let exceeds = |budget: f64| self.cost_at(load, self.step) > SLOW_DOWN_RATIO * budget;
         let follows = !self.decided || peer.step > self.step && budget().is_some_and(exceeds);
         if follows && self.base * (1 << peer.step) <= PERIODS.1 {
-            (self.step, self.decided) = (peer.step, true);
+            self.step = peer.step;
+            self.decided = true;
         }
     }
 }
@@ -356,7 +359,9 @@ mod tests {
     #[test]
     fn period_doubles_until_the_cost_fits_the_budget() {
         let mut pace = Pace::new(secs(1));
-        let (local, remote, rows) = (100, 0, 100);
+        let local = 100;
+        let remote = 0;
+        let rows = 100;
         let load = Load {
             local,
             remote,

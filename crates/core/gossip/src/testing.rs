@@ -59,7 +59,8 @@ pub(crate) fn add_peer(cx: &mut Context, n: usize) -> (Handle, LinkId) {
     let signed = context_of(n).members.at(LOCAL).signed().clone();
     let mut member = Member::new(signed, LOCAL_ZONE, now);
     member.set_state(MemberState::Alive, now);
-    let (peer, handle) = (member.identity(), cx.members.insert(member));
+    let peer = member.identity();
+    let handle = cx.members.insert(member);
     cx.add_to_rings(now, handle);
     let link_id = cx
         .links
@@ -130,10 +131,8 @@ pub(crate) fn engine_with(now: Instant, n: usize, zone: &str, config: Config) ->
     let (key, record) = identity(now, n, zone);
     let mut seed = [n as u8; 32];
     seed[..8].copy_from_slice(&now.as_micros().to_le_bytes());
-    let (keyring, deadbands) = (
-        Keyring::new(1, ClusterKey::new([9; 32])),
-        Deadbands::default(),
-    );
+    let keyring = Keyring::new(1, ClusterKey::new([9; 32]));
+    let deadbands = Deadbands::default();
     Engine::new(config, key, keyring, record, deadbands, seed, now)
 }
 
@@ -221,7 +220,8 @@ impl TestCluster {
         while let Some(event) = engine.poll_event() {
             if event == Event::SampleDue {
                 if engine.wants_summary() {
-                    let (nodes, zone) = (engine.snapshot(now).nodes, &engine.record().zone);
+                    let nodes = engine.snapshot(now).nodes;
+                    let zone = &engine.record().zone;
                     let up = nodes
                         .iter()
                         .filter(|n| n.record.zone == *zone && n.state == MemberState::Alive)

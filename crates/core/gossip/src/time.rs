@@ -113,7 +113,8 @@ mod tests {
 
     #[test]
     fn versions_compare_across_the_wrap() {
-        let (old, new) = (Version(u32::MAX - 1), Version(3));
+        let old = Version(u32::MAX - 1);
+        let new = Version(3);
         assert!(new.newer_than(old) && !old.newer_than(new) && !new.newer_than(new));
         assert_eq!(new.ticks_since(old), 5);
         assert!(

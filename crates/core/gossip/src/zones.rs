@@ -126,7 +126,8 @@ impl Zone {
         self.waves_per_row = 1
             << ((waves_per_row.max(1.0).log2() + ROUND_UP_BIAS).floor() as u32)
                 .min(consts::THINNING_MAX.ilog2());
-        (self.rows, self.rows_since) = (1, wave_start);
+        self.rows = 1;
+        self.rows_since = wave_start;
     }
 
     fn consider_relay(&mut self, nid: u64, handle: Handle) {
@@ -178,7 +179,8 @@ impl Zones {
         let zone = &mut self.list[usize::from(zone_id)];
         if zone.up == 0 {
             // Time spent empty does not count towards staleness.
-            (zone.last_heard, zone.newest) = (now, Version::NONE);
+            zone.last_heard = now;
+            zone.newest = Version::NONE;
         }
         zone.up += 1;
         zone.consider_relay(nid, handle);
@@ -210,7 +212,8 @@ impl Zones {
     /// Discards versions that a large clock step has made incomparable.
     pub(crate) fn reset_versions(&mut self) {
         for zone in &mut self.list {
-            (zone.newest, zone.summary) = (Version::NONE, None);
+            zone.newest = Version::NONE;
+            zone.summary = None;
         }
     }
 
@@ -221,7 +224,8 @@ impl Zones {
 
     /// Records that the table matches that of a neighbour in the local zone.
     pub(crate) fn mark_synced(&mut self, partial: bool) {
-        (self.synced, self.partial) = (true, partial);
+        self.synced = true;
+        self.partial = partial;
     }
 
     pub(crate) fn thinning(&self) -> u32 {
@@ -431,7 +435,8 @@ impl Zones {
         }
         let became_stale = zone.up > 0 && !zone.stale && is_silent;
         if became_stale {
-            (zone.stale, zone.reconnect_at) = (true, now);
+            zone.stale = true;
+            zone.reconnect_at = now;
         }
         became_stale
     }
@@ -465,8 +470,10 @@ impl Zones {
     /// Resets a zone whose members have been removed.
     pub(crate) fn reset(&mut self, now: Instant, zone_id: ZoneIndex) {
         let zone = &mut self.list[usize::from(zone_id)];
-        (zone.stale, zone.summary) = (false, None);
-        (zone.newest, zone.last_heard) = (Version::NONE, now);
+        zone.stale = false;
+        zone.summary = None;
+        zone.newest = Version::NONE;
+        zone.last_heard = now;
     }
 
     /// Returns whether a remote member's rows have stopped while its zone is still active.

@@ -373,7 +373,8 @@ fn cloned_node_key_is_detected() {
 
 /// Returns a probe from the second node to `target`.
 fn probe_to(cluster: &mut TestCluster, target: usize) -> Vec<u8> {
-    let (now, id) = (cluster.now, cluster.engines[target].record().id);
+    let now = cluster.now;
+    let id = cluster.engines[target].record().id;
     cluster.engines[1].probe(now, &id, Some(false));
     std::iter::from_fn(|| cluster.engines[1].poll_transmit())
         .find(|t| t.payload[0] & 7 == 6)
@@ -384,7 +385,8 @@ fn probe_to(cluster: &mut TestCluster, target: usize) -> Vec<u8> {
 #[test]
 fn replayed_misdirected_and_expired_probes_are_dropped() {
     let mut cluster = TestCluster::new();
-    let (valid, misdirected) = (probe_to(&mut cluster, 0), probe_to(&mut cluster, 2));
+    let valid = probe_to(&mut cluster, 0);
+    let misdirected = probe_to(&mut cluster, 2);
     assert_eq!(
         cluster.inject(address(2), misdirected),
         ["gossip.dropped.replayed"]
@@ -446,7 +448,8 @@ proptest! {
 #[test]
 fn junk_flood_does_not_block_probes() {
     let mut cluster = TestCluster::new();
-    let (now, target) = (cluster.now, cluster.engines[0].record().id);
+    let now = cluster.now;
+    let target = cluster.engines[0].record().id;
     cluster.engines[1].probe(now, &target, None);
     let probe = cluster.engines[1].poll_transmit().expect("a probe").payload;
 

@@ -360,7 +360,9 @@ impl Peers {
             .closed_since
             .is_some_and(|since| now.since(since) >= PORT_CLOSED_AFTER)
         {
-            (peer.http_worked, peer.closed_since, peer.http_fault) = (false, None, None);
+            peer.http_worked = false;
+            peer.closed_since = None;
+            peer.http_fault = None;
             return peer.update_reachability(now);
         }
 

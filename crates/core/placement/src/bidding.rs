@@ -63,7 +63,9 @@ pub fn predict_claims(
     seed: u64,
     mut choose: impl FnMut(&Claims, usize, u64) -> Vec<NodeId>,
 ) -> Prediction {
-    let (mut claims, mut bids, mut own_priority) = (Claims::default(), Vec::<Bid<'_>>::new(), None);
+    let mut claims = Claims::default();
+    let mut bids = Vec::<Bid<'_>>::new();
+    let mut own_priority = None;
     for claim in &snapshot.claims {
         let age = claim.age + (now - snapshot.taken);
         if claim.by == Some(snapshot.me) && own_bid.contains(&claim.number) {

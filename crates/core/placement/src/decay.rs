@@ -22,7 +22,8 @@ const GPU_PENDING_SECONDS: f64 = 5.0;
 /// - GPUs do not decay. They are added to the measured usage for 5 s, and are a lower bound on it
 ///   afterwards.
 pub(crate) fn remaining(resources: &Resources, age: Duration, ttl: Duration) -> Reservation {
-    let (age, ttl) = (age.as_secs_f64(), ttl.as_secs_f64());
+    let age = age.as_secs_f64();
+    let ttl = ttl.as_secs_f64();
     if age >= ttl {
         return Reservation::default();
     }

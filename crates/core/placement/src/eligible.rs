@@ -198,7 +198,8 @@ impl PlacementView<'_> {
             return Err(ExclusionReason::MissingMetric("mem.available"));
         }
 
-        let (cores, reservation) = (headroom.cpus, self.reservation(node));
+        let cores = headroom.cpus;
+        let reservation = self.reservation(node);
         let claimed_ratio = (reservation.cpus_without_memory / cores).min(1.0);
         let assumed_memory = claimed_ratio * memory_total(node) * ASSUMED_MEMORY_RATIO;
 

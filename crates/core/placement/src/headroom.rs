@@ -146,7 +146,8 @@ fn current_load(
         .map(|s| sampled_load(s, cpus).or(load_average));
     let latest = latest?;
     let previous = previous.unwrap_or(latest);
-    let (low, high) = (latest.min(previous), latest.max(previous));
+    let low = latest.min(previous);
+    let high = latest.max(previous);
 
     // The median of both samples and the load average ignores a single spike or dip.
     let load_average = load_average.unwrap_or(low);

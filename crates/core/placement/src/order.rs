@@ -190,7 +190,9 @@ fn sort_and_group(
         rows.sort_by_cached_key(tie_break);
         let tied = rows.len();
         for (i, r) in rows.iter_mut().enumerate() {
-            (r.rank, r.tied, r.better) = (better + i + 1, tied, better);
+            r.rank = better + i + 1;
+            r.tied = tied;
+            r.better = better;
         }
         return;
     }

@@ -67,7 +67,8 @@ impl RankedNode {
         let staleness = self.load_per_core * self.headroom.health - self.reported_load;
         // Smaller adjustments are lost in rounding.
         if query.by.uses_cpu() && !has_claims && staleness >= 0.005 {
-            let (reported, age) = (self.reported_load, self.age.as_secs_f64());
+            let reported = self.reported_load;
+            let age = self.age.as_secs_f64();
             reasons.push(format!(
                 "reported load per core {reported:.2} is {age:.1} s old; adjusted towards the \
                  cluster mean"
@@ -359,7 +360,8 @@ fn shuffle_ties(tied: &mut [Candidate], by: RankBy, rng_for: impl Fn(&Candidate)
     let total_memory: f64 = tied.iter().map(memory).sum();
 
     for c in &mut *tied {
-        let (idle, memory) = (idle(c) / total_idle, memory(c) / total_memory);
+        let idle = idle(c) / total_idle;
+        let memory = memory(c) / total_memory;
         let weight = match by {
             RankBy::Cpu => idle,
             RankBy::Mem => memory,
@@ -384,7 +386,8 @@ fn score(by: RankBy, inputs: ScoreInputs) -> f64 {
 /// `candidates` must be sorted best first. See the crate documentation for the algorithm.
 fn assign_groups(candidates: &mut [Candidate], query: &Query) -> Vec<usize> {
     // `max` also maps NaN to 0.
-    let (cpu_delta, mem_delta) = (query.cpu_delta.max(0.0), query.mem_delta.max(0.0));
+    let cpu_delta = query.cpu_delta.max(0.0);
+    let mem_delta = query.mem_delta.max(0.0);
     let mut sizes = Vec::new();
     let mut grouped = 0;
 

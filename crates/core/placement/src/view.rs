@@ -38,7 +38,8 @@ struct MetricKeys {
 impl<'a> PlacementView<'a> {
     /// Creates a view of `snapshot` at time `now`, without claims.
     pub fn new(snapshot: &'a Snapshot, now: Instant) -> Self {
-        let (mut load, mut cores) = (0.0, 0.0);
+        let mut load = 0.0;
+        let mut cores = 0.0;
         for node in &snapshot.nodes {
             let is_active =
                 node.state == MemberState::Alive && !node.hidden && !node.record.listen_only;

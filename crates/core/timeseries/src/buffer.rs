@@ -162,8 +162,10 @@ mod tests {
             runs in prop::collection::vec((-2..4i64, any::<f64>(), 1..200, any::<bool>()), 1..9),
             from in 0..1000i64,
         ) {
-            let (mut buffer, mut restored) = (Buffer::default(), Buffer::default());
-            let (mut time, mut expected) = (0, Vec::new());
+            let mut buffer = Buffer::default();
+            let mut restored = Buffer::default();
+            let mut time = 0;
+            let mut expected = Vec::new();
             for (interval, value, count, save) in runs {
                 for index in 0..count {
                     time += interval;

@@ -20,9 +20,12 @@ impl Trend {
         let mean_time = points.iter().map(|point| point.0).sum::<f64>() / count;
         let mean_value = first + points.iter().map(|point| point.1 - first).sum::<f64>() / count;
 
-        let (mut time_variance, mut value_variance, mut covariance) = (0.0, 0.0, 0.0);
+        let mut time_variance = 0.0;
+        let mut value_variance = 0.0;
+        let mut covariance = 0.0;
         for (time, value) in points {
-            let (time, value) = (time - mean_time, value - mean_value);
+            let time = time - mean_time;
+            let value = value - mean_value;
             time_variance += time * time;
             value_variance += value * value;
             covariance += time * value;

@@ -111,7 +111,9 @@ impl ChunkEncoder {
             }
         }
 
-        (self.end, self.codes, self.interval) = (row.at, row.codes, interval);
+        self.end = row.at;
+        self.codes = row.codes;
+        self.interval = interval;
         self.rows += 1;
     }
 
@@ -189,7 +191,9 @@ impl Chunk {
             at: self.start,
             codes: std::array::from_fn(|_| bits.read(8) as u8),
         };
-        let (mut rows, mut interval, mut active_slots) = (vec![row; self.len()], 0, 0_u32);
+        let mut rows = vec![row; self.len()];
+        let mut interval = 0;
+        let mut active_slots = 0_u32;
 
         for next in &mut rows[1..] {
             let delta = bits.read_gamma();
@@ -209,7 +213,8 @@ impl Chunk {
                     .enumerate()
                     .fold(0, |changed, (n, slot)| changed | (flags >> n & 1) << slot);
                 for slot in slots(changed) {
-                    let (negative, delta) = (bits.read(1) == 1, bits.read_gamma() as u8);
+                    let negative = bits.read(1) == 1;
+                    let delta = bits.read_gamma() as u8;
                     row.codes[slot] = row.codes[slot].wrapping_add(if negative {
                         delta.wrapping_neg()
                     } else {

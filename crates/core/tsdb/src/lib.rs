@@ -119,7 +119,8 @@ impl Head {
     /// Call this at least once per period to record every row.
     pub fn append(&mut self, snapshot: &Snapshot) {
         // Both lists are sorted by id, so a merge avoids a search per node.
-        let (mut existing, mut added) = (self.nodes.iter_mut().peekable(), Vec::new());
+        let mut existing = self.nodes.iter_mut().peekable();
+        let mut added = Vec::new();
         for node in &snapshot.nodes {
             let is_same = |series: &NodeSeries| Arc::ptr_eq(&series.record, &node.record);
             while existing

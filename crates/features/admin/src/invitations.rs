@@ -59,7 +59,8 @@ async fn invite(admin: Admin, caller: Caller, request: Invite) -> Result<NewInvi
     } else {
         "single-use"
     };
-    let (id, ttl) = (id.short(), units::seconds(ttl.as_secs_f64()));
+    let id = id.short();
+    let ttl = units::seconds(ttl.as_secs_f64());
     transaction
         .commit("invite", format!("{id}: {role}, {uses}, valid for {ttl}"))
         .await?;
@@ -75,7 +76,8 @@ async fn invite(admin: Admin, caller: Caller, request: Invite) -> Result<NewInvi
 /// Returns addresses of this node and of other members, in case this one is down later. Other
 /// members cannot admit an administrator.
 fn addresses(admin: &Admin, for_administrator: bool) -> Result<Vec<SocketAddr>, Error> {
-    let (table, local) = (admin.cx.host.table(), admin.agent.addresses());
+    let table = admin.cx.host.table();
+    let local = admin.agent.addresses();
     let live = table.nodes.iter().filter(|node| is_live(node));
     let others = live
         .filter(|_| !for_administrator)

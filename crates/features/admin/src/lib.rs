@@ -38,7 +38,8 @@ struct Admin {
 impl Admin {
     /// Resolves a node set. A name that is not in the table is an error, since it may be a typo.
     fn known_names(&self, nodes: &str, caller: &Caller) -> Result<BTreeSet<String>, Error> {
-        let (selector, table) = (nodes.parse::<NodeSelector>()?, self.cx.host.table());
+        let selector = nodes.parse::<NodeSelector>()?;
+        let table = self.cx.host.table();
         let nodes = selector.require(&table)?;
         let known = nodes
             .iter()

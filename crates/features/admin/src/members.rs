@@ -27,12 +27,14 @@ async fn list(admin: Admin, _: Caller, _: ListMembers) -> Result<Vec<MemberView>
 
 /// Combines the cluster table with the admissions, which include listen-only nodes.
 pub(crate) fn members(admin: &Admin) -> Vec<MemberView> {
-    let (table, state) = (admin.cx.host.table(), admin.store.state());
+    let table = admin.cx.host.table();
+    let state = admin.store.state();
     let trust = state.replica.trust();
 
     let mut members = BTreeMap::new();
     let mut add = |id: NodeId, name: &str, role, invitation| {
-        let (node, this) = (table.node(&id), id == table.me);
+        let node = table.node(&id);
+        let this = id == table.me;
         let member = MemberView {
             id,
             name: node.map_or(name, |node| node.record.name.as_str()).into(),

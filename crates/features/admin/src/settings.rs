@@ -11,7 +11,8 @@ pub(crate) fn start(admin: &Admin) {
     admin.cx.router.call(admin, import);
     admin.cx.router.call(admin, audit);
 
-    let (cx, mut events) = (admin.cx.clone(), admin.store.events());
+    let cx = admin.cx.clone();
+    let mut events = admin.store.events();
     admin.cx.spawn(async move {
         loop {
             match events.recv().await {

@@ -146,7 +146,8 @@ impl Store {
         let mut refused = 0;
         let changed = self.state.send_if_modified(|state| {
             let state = Arc::make_mut(state);
-            let (digest, key) = (state.replica.digest(), state.replica.gossip_key());
+            let digest = state.replica.digest();
+            let key = state.replica.gossip_key();
             refused = merge(&mut state.replica);
             if state.replica.gossip_key() != key {
                 state.overlap_end = Instant::now() + overlap.min(KEY_OVERLAP);

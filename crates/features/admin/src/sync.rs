@@ -125,7 +125,8 @@ fn not_admitted() -> Error {
 
 async fn serve(admin: Admin, peer: NodeId, request: Pull) -> Result<Entries, Error> {
     let state = admin.store.state();
-    let (cluster, trust) = (state.replica.cluster(), state.replica.trust());
+    let cluster = state.replica.cluster();
+    let trust = state.replica.trust();
     if request.cluster != cluster {
         return Err(Error::NotFound(
             "the node belongs to another cluster".into(),
@@ -166,7 +167,8 @@ async fn notify(Admin { cx, store, .. }: Admin) {
         }
 
         // The table may still list a node that this change revoked.
-        let (table, state) = (cx.host.table(), store.state());
+        let table = cx.host.table();
+        let state = store.state();
         let mut live: Vec<_> = table
             .nodes
             .iter()
@@ -218,7 +220,8 @@ impl Replicator {
 
     /// Catches up with changes for which no notification arrived.
     async fn repair(self: Arc<Self>) {
-        let (mut digests, mut addresses) = (Attempts(BTreeMap::new()), Attempts(BTreeMap::new()));
+        let mut digests = Attempts(BTreeMap::new());
+        let mut addresses = Attempts(BTreeMap::new());
         for round in 1_u64.. {
             sleep(REPAIR_INTERVAL).await;
             let table = self.admin.cx.host.table();

@@ -55,7 +55,8 @@ fn problem(result: &Result<Delivery, Error>) -> Option<String> {
 
 /// Sends a trial message, or a heartbeat.
 pub(crate) async fn send_trial(cx: &Context, receiver: &str) -> Result<(), String> {
-    let (name, node) = ("peermon-test", cx.host.name());
+    let name = "peermon-test";
+    let node = cx.host.name();
     let labels = [("alertname", name), ("node", &node), ("severity", "info")];
     let alert = Alert {
         id: format!("{:016x}", now().0),

@@ -26,11 +26,9 @@ const SAMPLE_INTERVAL_MAX: Duration = Duration::from_secs(30);
 
 pub(crate) async fn run(service: Arc<Service>) {
     let cx = service.cx.clone();
-    let (mut batches, mut settings, mut table) = (
-        cx.bus.subscribe(),
-        cx.settings.watch(),
-        cx.host.table_changes(),
-    );
+    let mut batches = cx.bus.subscribe();
+    let mut settings = cx.settings.watch();
+    let mut table = cx.host.table_changes();
     let mut revoked = cx.host.revoked();
     revoked.mark_changed();
     let _guard = service.guard();
@@ -102,7 +100,8 @@ impl Driver {
                 self.service.end_pause(name);
             }
         }
-        (self.receivers, self.table_changed) = (receivers, true);
+        self.receivers = receivers;
+        self.table_changed = true;
 
         let policy = settings::policy(cx);
         self.service.recorder.lock().retain(cx, &policy.rules);
@@ -111,7 +110,8 @@ impl Driver {
 
     /// Returns whether any rule has new data.
     fn handle_batch(&self, batch: Result<Batch, RecvError>) -> bool {
-        let (cx, mut alerter) = (&self.service.cx, self.service.lock());
+        let cx = &self.service.cx;
+        let mut alerter = self.service.lock();
         match batch {
             Ok(points) => alerter.handle_points(&points),
             Err(RecvError::Lagged(count)) => {
@@ -186,7 +186,8 @@ impl Driver {
 
     /// The standbys send heartbeats too: the cluster is lost only if none of them gets through.
     fn send_heartbeats(&mut self) {
-        let (cx, now) = (&self.service.cx, Instant::now());
+        let cx = &self.service.cx;
+        let now = Instant::now();
         for (name, receiver) in &self.receivers {
             if receiver.kind == ReceiverKind::Heartbeat
                 && self.heartbeats.get(name).is_none_or(|due| now >= *due)
@@ -194,7 +195,8 @@ impl Driver {
             {
                 self.heartbeats
                     .insert(name.clone(), now + receiver.routing.repeat.get());
-                let (context, name) = (cx.clone(), name.clone());
+                let context = cx.clone();
+                let name = name.clone();
                 let failed = Arc::clone(&self.failed_heartbeats);
                 cx.spawn(async move {
                     match delivery::send_trial(&context, &name).await {

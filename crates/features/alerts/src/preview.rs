@@ -88,7 +88,8 @@ fn compile(cx: &Context, request: &PreviewAlertRule) -> Result<CompiledRule, Err
         None => AlertRule::default(),
     };
     if let Some(when) = &request.when {
-        (rule.when, rule.clear) = (when.clone(), None);
+        rule.when = when.clone();
+        rule.clear = None;
     }
     rule.clear = request.clear.clone().or(rule.clear);
     rule.hold = request.hold.unwrap_or(rule.hold);

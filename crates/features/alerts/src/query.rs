@@ -171,7 +171,8 @@ async fn test_receiver(
     _: Caller,
     request: TestAlertReceiver,
 ) -> Result<Vec<AlertTrial>, Error> {
-    let (cx, name) = (&service.cx, request.name);
+    let cx = &service.cx;
+    let name = request.name;
     let Some(receiver) = settings::receivers(cx).remove(&name) else {
         return Err(Error::NotFound(format!(
             "there is no receiver {name:?}; see `peermon alert receiver list`"

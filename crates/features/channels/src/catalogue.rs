@@ -170,8 +170,10 @@ async fn list(cx: Context, _: Caller, request: ListMetrics) -> Result<MetricList
     let Some(text) = request.node.clone() else {
         return cx.peer_call(cx.host.id(), &ListLocal(request)).await;
     };
-    let (table, selector) = (cx.host.table(), text.parse::<NodeSelector>()?);
-    let (mut names, members) = (selector.names(&table), selector.select(&table));
+    let table = cx.host.table();
+    let selector = text.parse::<NodeSelector>()?;
+    let mut names = selector.names(&table);
+    let members = selector.select(&table);
     if !members.is_empty() {
         names = members
             .iter()

@@ -74,7 +74,8 @@ impl Clients {
         caller: Caller,
         definition: Definition,
     ) -> Result<Subscription, Error> {
-        let (mut state, owner) = (self.state.lock(), caller.identity);
+        let mut state = self.state.lock();
+        let owner = caller.identity;
         let owned = state
             .clients
             .values()

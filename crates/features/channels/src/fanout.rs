@@ -172,7 +172,8 @@ impl Fanout {
             }
             LinkEvent::Interrupted(reason) => self.interrupt(id, &reason),
             LinkEvent::Resumed(gap) => {
-                let (name, seconds) = (&source.name, gap.as_secs_f64());
+                let name = &source.name;
+                let seconds = gap.as_secs_f64();
                 let message = format!("{name} resumed after a gap of {}", units::seconds(seconds));
                 let notice = notice(WatchEvent::Gap, name, message, Some(seconds));
                 source.problem = None;

@@ -155,7 +155,8 @@ impl Shared {
         links: &mut BTreeMap<NodeId, LinkTask>,
         memory: &mut Reservation,
     ) -> Result<(), Error> {
-        let (table, local_name) = (self.cx.host.table(), self.cx.host.name());
+        let table = self.cx.host.table();
+        let local_name = self.cx.host.name();
         let names = self.nodes.names(&table);
         let nodes = self.nodes.select(&table).into_iter();
         let mut selected: BTreeMap<_, _> = nodes
@@ -250,7 +251,8 @@ impl Shared {
                     }
                     Action::Renew => renewal = stream::once(self.renew(peer, lease)).boxed(),
                     Action::Close => {
-                        (frames, renewal) = (stream::pending().boxed(), stream::empty().boxed());
+                        frames = stream::pending().boxed();
+                        renewal = stream::empty().boxed();
                     }
                 }
             }

@@ -63,7 +63,8 @@ impl Channels {
         CreateChannel { name, watch }: CreateChannel,
     ) -> Result<ChannelView, Error> {
         check_name(&name)?;
-        let (all, owner) = (self.all(), caller.identity.to_string());
+        let all = self.all();
+        let owner = caller.identity.to_string();
         if all.contains_key(&name) {
             return Err(Error::Conflict(format!(
                 "the channel {name:?} already exists; change it with `peermon channel set`"

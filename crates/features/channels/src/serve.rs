@@ -153,7 +153,8 @@ impl Server {
         owner: Owner,
         account: Arc<Account>,
     ) -> Result<Stream<Frame>, Error> {
-        let (cx, key) = (self.cx.clone(), (peer, request.lease));
+        let cx = self.cx.clone();
+        let key = (peer, request.lease);
         self.count_refusal(account.check())?;
         self.admit(key)?;
         let mut fixed_bytes =

@@ -96,7 +96,8 @@ impl Waiter {
             let mut notices = Vec::new();
             if self.pending.is_empty() {
                 let batch = self.subscription.receive().await?;
-                (notices, self.pending) = (batch.0, batch.1.into());
+                notices = batch.0;
+                self.pending = batch.1.into();
             }
             // Report after each run of equal results, so that a brief change is not missed.
             let holds = |point: &Point| !point.is_end();
@@ -114,7 +115,8 @@ impl Waiter {
             }
             self.holding.retain(|_, series| !series.is_empty());
 
-            let (met, nodes) = (self.is_met(), Vec::from_iter(self.holding.keys().cloned()));
+            let met = self.is_met();
+            let nodes = Vec::from_iter(self.holding.keys().cloned());
             let previous = self.reported.replace((met, nodes.clone()));
             if previous != self.reported || !notices.is_empty() {
                 return Ok(WaitUpdate {

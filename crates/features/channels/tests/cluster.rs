@@ -86,7 +86,8 @@ async fn served(cx: &Context) -> Result<usize> {
 #[tokio::test(start_paused = true)]
 async fn identical_watches_share_a_stream_until_one_changes() -> Result<()> {
     let cluster = cluster(2);
-    let (here, source) = (cluster.node(0), cluster.node(1));
+    let here = cluster.node(0);
+    let source = cluster.node(1);
     push(&source, &[1.0]).await?;
     let mut first = here.subscribe(&watch()).await?;
     assert_eq!(received(&mut first).await?, "n1=1");
@@ -175,7 +176,8 @@ async fn stalled_client_loses_only_its_own_samples() -> Result<()> {
     let cluster = cluster(1);
     let cx = cluster.node(0);
     push(&cx, &[0.0]).await?;
-    let (mut stalled, mut reading) = (cx.subscribe(&watch()).await?, cx.subscribe(&watch()).await?);
+    let mut stalled = cx.subscribe(&watch()).await?;
+    let mut reading = cx.subscribe(&watch()).await?;
     drain(&mut reading).await?;
 
     let batch = vec![cx.bus.latest(|_| true).remove(0); QUEUE_SAMPLES_MAX / 2];
@@ -334,7 +336,8 @@ async fn wait_for_all_needs_every_node_at_once() -> Result<()> {
 #[tokio::test(start_paused = true)]
 async fn subscribers_follow_a_cluster_wide_channel() -> Result<()> {
     let cluster = cluster(2);
-    let (admin, name) = (cluster.node(0), || "hot".to_string());
+    let admin = cluster.node(0);
+    let name = || "hot".to_string();
     admin
         .call(&CreateChannel {
             name: name(),

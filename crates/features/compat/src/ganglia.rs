@@ -174,7 +174,8 @@ mod tests {
         }
         cluster.crash(1);
 
-        let (host, mut xml) = (cluster.node(0).host, String::new());
+        let host = cluster.node(0).host;
+        let mut xml = String::new();
         write_cluster(&mut xml, &host.table(), host.now(), "a\u{1}", 1000).unwrap();
         let (up, down) = xml.split_once(r#"<HOST NAME="n1""#).unwrap();
         assert!(up.contains(r#"<CLUSTER NAME="a?""#), "{up}");

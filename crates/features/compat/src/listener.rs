@@ -90,7 +90,8 @@ async fn accept(
 }
 
 async fn respond(cx: Context, port: Port, config: Arc<Config>, mut stream: TcpStream) {
-    let (table, now) = (cx.host.table(), cx.host.now());
+    let table = cx.host.table();
+    let now = cx.host.now();
     let encoded = tokio::task::spawn_blocking(move || (port.encode)(&table, now, &config));
     let Ok(bytes) = encoded.await else { return };
 

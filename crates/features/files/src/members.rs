@@ -25,7 +25,8 @@ pub(crate) async fn watch(
                 changed.ok()?;
                 let current = Some(states(&cx.host.table()));
                 if current != sent {
-                    (nodes, sent) = (current.clone(), current);
+                    nodes = current.clone();
+                    sent = current;
                 }
             }
             Some((Ok(MemberStates { nodes }), (cx, changes, sent)))

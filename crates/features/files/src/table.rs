@@ -37,7 +37,8 @@ pub fn share_table(cx: &Context, socket: PathBuf) {
 async fn run(cx: Context, socket: PathBuf) {
     let mut writer = None;
     loop {
-        let (task_cx, socket) = (cx.clone(), socket.clone());
+        let task_cx = cx.clone();
+        let socket = socket.clone();
         let update = tokio::task::spawn_blocking(move || {
             let problem = publish(&task_cx, &socket, &mut writer).err();
             let describe = |error| format!("cannot write {:?}: {error}", table_path(&socket));
@@ -52,7 +53,8 @@ async fn run(cx: Context, socket: PathBuf) {
 }
 
 fn publish(cx: &Context, socket: &Path, writer: &mut Option<Writer>) -> io::Result<()> {
-    let (table, now) = (cx.host.table(), cx.host.now());
+    let table = cx.host.table();
+    let now = cx.host.now();
     let listed = table
         .nodes
         .iter()

@@ -94,7 +94,8 @@ impl Sender {
     }
 
     fn encode(&mut self, points: &[Point]) -> Update {
-        let (mut update, mut dropped) = (Update::default(), 0);
+        let mut update = Update::default();
+        let mut dropped = 0;
         for point in points.iter().filter(|p| p.series.key.target != self.name) {
             let id = point.series.id;
             if self.sent.len() < SERIES_MAX && self.sent.insert(id) {

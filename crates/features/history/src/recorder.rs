@@ -227,7 +227,8 @@ impl Sampler {
     /// Returns the top processes without insignificant digits, which would not compress.
     fn processes(&self) -> Option<ProcessesResponse> {
         let samples = self.cx.host.samples()?;
-        let (usage, gpus) = (samples.usage.as_deref()?, samples.gpu_usage.as_deref());
+        let usage = samples.usage.as_deref()?;
+        let gpus = samples.gpu_usage.as_deref();
         let mut usage = ProcessesResponse::new(self.cx.host.name(), Some(usage), gpus, 0.0);
 
         let thousandths = |value: f64| (value * 1e3).round() / 1e3;

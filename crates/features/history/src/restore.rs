@@ -126,7 +126,8 @@ async fn read(
     let request = ReadSamples(query(cx, range, step));
     let answer = timeout(READ_TIMEOUT, async {
         let mut items = cx.peer_subscribe(holder, &request).await?;
-        let (mut found, mut points) = (Vec::new(), 0);
+        let mut found = Vec::new();
+        let mut points = 0;
         while points < POINTS_MAX
             && let Some(data) = items.try_next().await?
         {

@@ -64,7 +64,8 @@ async fn publish(cx: &Context, name: &str, start: Timestamp, values: &[f64]) {
 }
 
 async fn emit(cx: &Context, time: Timestamp, kind: &str) {
-    let (node, message) = ("n1".into(), String::new());
+    let node = "n1".into();
+    let message = String::new();
     cx.emit(JournalEvent {
         time,
         kind: kind.into(),
@@ -93,7 +94,8 @@ fn values(response: &HistoryResponse) -> Vec<f64> {
 #[tokio::test]
 async fn counters_become_rates_and_selectors_match_node_labels() -> TestResult {
     let cluster = Cluster::new(2, &[FEATURE]);
-    let (cx, start) = (cluster.node(0), ago(100));
+    let cx = cluster.node(0);
+    let start = ago(100);
     cluster.edit_record(1, |record| {
         record
             .facts
@@ -347,7 +349,8 @@ async fn log_delivers_a_late_sample_once_and_in_order() -> TestResult {
 #[tokio::test]
 async fn forecast_says_when_a_disk_is_full() -> TestResult {
     let cluster = Cluster::new(1, &[FEATURE]);
-    let (cx, start) = (cluster.node(0), ago(100));
+    let cx = cluster.node(0);
+    let start = ago(100);
     publish(&cx, "fs./data.used", start, &[0.5, 0.501, 0.502]).await;
 
     let response = cx
@@ -559,7 +562,9 @@ async fn log_and_sql_return_everything_after_a_clean_stop() -> TestResult {
         from: Timestamp(0),
         until: None,
     };
-    let (mut samples, mut events, mut more) = (0, 0, true);
+    let mut samples = 0;
+    let mut events = 0;
+    let mut more = true;
     while more {
         let page = cx.peer_call(cx.host.id(), &request).await?;
         samples += page
@@ -568,7 +573,8 @@ async fn log_and_sql_return_everything_after_a_clean_stop() -> TestResult {
             .map(|series| series.points.len())
             .sum::<usize>();
         events += page.events.len();
-        (request.from, more) = (page.next, page.more);
+        request.from = page.next;
+        more = page.more;
     }
     assert_eq!((samples, events), (260_000, 1));
 
@@ -589,7 +595,8 @@ async fn log_and_sql_return_everything_after_a_clean_stop() -> TestResult {
 #[tokio::test]
 async fn report_counts_downtime_since_the_first_heartbeat() -> TestResult {
     let cluster = Cluster::new(1, &[FEATURE]);
-    let (cx, start) = (cluster.node(0), ago(4000));
+    let cx = cluster.node(0);
+    let start = ago(4000);
     let heartbeats: Vec<_> = (0..3000)
         .map(|i| start.as_seconds() + f64::from(i))
         .collect();

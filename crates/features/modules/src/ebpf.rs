@@ -129,7 +129,8 @@ impl Publisher<'_> {
         let scale = self.metric.scale.unwrap_or(1.0);
         let as_counter = |spec: &mut OutputSpec, suffix: &str| {
             spec.name += suffix;
-            (spec.unit, spec.kind) = (Unit::Count, Kind::Counter);
+            spec.unit = Unit::Count;
+            spec.kind = Kind::Counter;
         };
 
         let mut total = 0.0;

@@ -76,7 +76,8 @@ impl Files {
 
     /// Returns the file that an administrator signed, asking peers until one has it.
     pub(crate) async fn obtain(&self, deployment: &Deployment, report: impl Fn(String)) -> Vec<u8> {
-        let (mut attempt, mut backoff) = (0, RETRY);
+        let mut attempt = 0;
+        let mut backoff = RETRY;
         loop {
             if let Ok(bytes) = self.load(&deployment.sha256).await {
                 return bytes;
@@ -100,7 +101,8 @@ impl Files {
     /// Deletes the files that no deployment refers to.
     pub(crate) async fn remove_unused(&self) {
         let _exclusive = self.lock().await;
-        let (directory, deployments) = (self.directory(), Deployment::all(&self.cx));
+        let directory = self.directory();
+        let deployments = Deployment::all(&self.cx);
         let remove = move || {
             for entry in fs::read_dir(directory).into_iter().flatten().flatten() {
                 let path = entry.path();
@@ -121,7 +123,8 @@ impl Files {
     }
 
     async fn load(&self, sha256: &str) -> Result<Vec<u8>, Error> {
-        let (directory, sha256) = (self.directory(), sha256.to_string());
+        let directory = self.directory();
+        let sha256 = sha256.to_string();
         blocking(move || read(&directory, &sha256))
             .await?
             .ok_or_else(|| Error::NotFound("its copy is missing or altered".into()))

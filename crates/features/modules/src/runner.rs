@@ -24,7 +24,8 @@ impl Runner {
         outputs: Outputs,
         now: Instant,
     ) -> Result<Runner, String> {
-        let (metrics, params) = (manifest.metrics.clone(), values(kind, &manifest, params)?);
+        let metrics = manifest.metrics.clone();
+        let params = values(kind, &manifest, params)?;
         let engine: Box<dyn Engine> = match kind {
             ModuleKind::Wasm => {
                 let handler = crate::wasm::Handler::new(file, metrics, inputs, params, now)?;

@@ -60,10 +60,8 @@ impl Service {
         let ((kind, manifest), file) = blocking(inspect).await?.map_err(Error::BadRequest)?;
         let inputs = manifest.resolve_inputs(kind, &request.inputs);
         let params = manifest.resolve_params(kind, &request.params);
-        let (inputs, params) = (
-            inputs.map_err(Error::BadRequest)?,
-            params.map_err(Error::BadRequest)?,
-        );
+        let inputs = inputs.map_err(Error::BadRequest)?;
+        let params = params.map_err(Error::BadRequest)?;
 
         let exclusive = self.files.lock().await;
         let existing = Deployment::all(&self.cx);

@@ -56,7 +56,8 @@ pub(crate) fn start(cx: &Context, files: &Files) {
 
 impl Supervisor {
     async fn run(self: Arc<Self>) {
-        let (mut settings, mut config) = (self.cx.settings.watch(), self.cx.host.config());
+        let mut settings = self.cx.settings.watch();
+        let mut config = self.cx.host.config();
         let mut deployments = Deployment::all(&self.cx);
         let mut stored = BTreeSet::new();
         loop {
@@ -220,7 +221,8 @@ async fn run(job: Job, files: Files, duty: Duty) {
         data: serde_json::json!({ "module": job.name, "sha256": deployment.sha256 }),
     });
     job.report.send_modify(|report| {
-        (report.state, report.reason) = (ModuleState::Disabled, Some(reason));
+        report.state = ModuleState::Disabled;
+        report.reason = Some(reason);
     });
 }
 

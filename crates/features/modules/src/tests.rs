@@ -81,7 +81,8 @@ fn anomaly_example_reports_each_excursion_once() -> Result<(), String> {
     feed(&mut trial, "app.size", 40, 30.0)?;
     feed(&mut trial, "app.size", 41, 90.0)?;
     let emitted = trial.take_emitted();
-    let (score, mean) = (&emitted.points[0], &emitted.points[1]);
+    let score = &emitted.points[0];
+    let mean = &emitted.points[1];
     assert_eq!(
         score.series.key.to_string(),
         r#"module.test.score{input="app.size",queue="mail"}"#
@@ -383,7 +384,8 @@ async fn altered_files_never_run() -> Result<()> {
 #[test]
 fn ebpf_modules_may_only_trace() -> Result<()> {
     let call = |helper: u8| [0x85, 0, 0, 0, helper, 0, 0, 0];
-    let (get_time, send_signal) = (call(5), call(109));
+    let get_time = call(5);
+    let send_signal = call(109);
     for (from, to, reason) in [
         (&get_time[..], &send_signal[..], "can change a process"),
         (b"raw_tp/", b"kprobe/", "is not supported"),

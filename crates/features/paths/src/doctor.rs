@@ -292,7 +292,8 @@ async fn check_inbound(local: &Local, table: &Snapshot, peers: &[&Record]) -> Ve
 }
 
 fn open_test_port(local: &Local) -> Result<(TcpListener, Arc<Reflector>), String> {
-    let (address, configured) = (local.address(), local.config().port);
+    let address = local.address();
+    let configured = local.config().port;
     let wanted = configured.unwrap_or(if address.is_loopback() { 0 } else { TEST_PORT });
     let failed = |error: io::Error| format!("cannot open {wanted}: {error}");
     let tcp = listen(address, Some(wanted), TEST_PORT).map_err(failed)?;

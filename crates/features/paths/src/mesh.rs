@@ -94,7 +94,9 @@ impl Mesh {
     }
 
     async fn set(self: Arc<Self>, caller: Caller, request: SetMeshSchedule) -> Result<(), Error> {
-        let (cx, name, existing) = (&self.local.cx, &request.name, self.schedules());
+        let cx = &self.local.cx;
+        let name = &request.name;
+        let existing = self.schedules();
         let is_new = !existing.contains_key(name);
         if !(1..=64).contains(&name.len())
             || !name
@@ -178,10 +180,12 @@ impl Mesh {
 
     async fn run(self: Arc<Self>) {
         let cx = &self.local.cx;
-        let (mut settings, mut configs) = (cx.settings.watch(), cx.host.config());
+        let mut settings = cx.settings.watch();
+        let mut configs = cx.host.config();
         let mut reflector = None;
         loop {
-            let (config, schedules) = (self.local.config(), self.schedules());
+            let config = self.local.config();
+            let schedules = self.schedules();
             let peers = assigned_peers(&cx.host.table(), &schedules).filter(|_| config.enabled);
             self.update_reflector(
                 &mut reflector,

@@ -101,9 +101,11 @@ async fn no_action_reaches_a_port_that_the_other_end_did_not_open() {
     let victim = TcpListener::bind("127.0.0.1:0").unwrap();
     victim.set_nonblocking(true).unwrap();
 
-    let (real, address) = (receiver.opened.target, victim.local_addr().unwrap());
+    let real = receiver.opened.target;
+    let address = victim.local_addr().unwrap();
     let iperf3 = Action::Iperf3 { reverse: false };
-    let (reach, latency) = (Action::Reach, Action::Latency);
+    let reach = Action::Reach;
+    let latency = Action::Latency;
     for action in [reach, latency, TCP, Action::Udp, Action::Handshake, iperf3] {
         for (tcp, udp) in [(address, real.udp), (real.tcp, address)] {
             for token in [real.token, None] {

@@ -63,7 +63,8 @@ impl Catalogue {
 
     /// Returns the cached instances that match `query`, sorted by service and then best first.
     pub fn instances(&self, query: &ListServices) -> Vec<ServiceInstance> {
-        let (table, entries) = (self.cx.host.table(), self.entries.borrow());
+        let table = self.cx.host.table();
+        let entries = self.entries.borrow();
         let mut instances = Vec::new();
         for node in table.nodes.iter().filter(|node| is_live(node)) {
             let Some(entry) = entries.get(&node.record.id) else {
@@ -102,7 +103,8 @@ impl Catalogue {
 
     /// Explains which nodes' instances are missing or may be out of date.
     pub(crate) fn warnings(&self) -> Vec<String> {
-        let (table, entries) = (self.cx.host.table(), self.entries.borrow());
+        let table = self.cx.host.table();
+        let entries = self.entries.borrow();
         let warning = |node: &NodeEntry| {
             let entry = entries.get(&node.record.id)?;
             let reason = match &entry.failure {
@@ -128,7 +130,8 @@ impl Catalogue {
         }
 
         let entries = self.entries.borrow();
-        let (name, port) = (&instance.service.name, instance.service.port);
+        let name = &instance.service.name;
+        let port = instance.service.port;
         match entries.get(&node.record.id) {
             Some(entry) if entry.failure.is_some() => "the node cannot be reached",
             Some(entry) if (entry.records.iter()).any(|r| r.name == *name && r.port == port) => {

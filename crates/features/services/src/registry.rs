@@ -122,7 +122,8 @@ impl Registry {
         let missing = Error::NotFound(format!(
             "{name:?} is not registered on port {port} of this node; see `peermon service list`"
         ));
-        let (key, mut leases) = ((name, port), self.leases.lock());
+        let key = (name, port);
+        let mut leases = self.leases.lock();
         let lease = leases.get(&key).ok_or(missing)?;
         lease.authorise(&caller)?;
 

@@ -23,7 +23,8 @@ pub(crate) struct Command {
 
 impl Command {
     pub(crate) fn new(spec: &Spec) -> Result<Command, String> {
-        let (argv, options) = (split(spec.target())?, spec.options::<Options>()?);
+        let argv = split(spec.target())?;
+        let options = spec.options::<Options>()?;
         if argv.is_empty() {
             return Err("the target must be a command".into());
         }
@@ -89,7 +90,9 @@ fn message(output: &Output) -> String {
 
 /// Splits a command line at spaces outside single or double quotes.
 fn split(line: &str) -> Result<Vec<String>, String> {
-    let (mut words, mut word, mut quote) = (Vec::new(), None::<String>, None);
+    let mut words = Vec::new();
+    let mut word = None::<String>;
+    let mut quote = None;
     for character in line.chars() {
         match (quote, character) {
             (Some(open), _) if open == character => quote = None,

@@ -27,7 +27,8 @@ impl TryFrom<Vec<SourceDefinition>> for FileSources {
     type Error = String;
 
     fn try_from(tables: Vec<SourceDefinition>) -> Result<FileSources, String> {
-        let (mut specs, mut names) = (Vec::new(), BTreeSet::new());
+        let mut specs = Vec::new();
+        let mut names = BTreeSet::new();
         for (index, table) in tables.into_iter().enumerate() {
             let spec = kinds::validate(table, Origin::File)
                 .map_err(|error| format!("source {}: {error}", index + 1))?;

@@ -343,7 +343,8 @@ mod tests {
     fn describe(text: &str) -> String {
         match samples(text.as_bytes()).last().expect("a line").1 {
             Ok(s) => {
-                let (kind, unit) = (s.kind.name(), s.unit.name());
+                let kind = s.kind.name();
+                let unit = s.unit.name();
                 format!(
                     "{} {:?} {} {kind} {unit} {}",
                     s.metric, s.labels, s.value, s.help

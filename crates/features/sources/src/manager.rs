@@ -149,8 +149,10 @@ impl Scheduler {
     }
 
     async fn run(mut self, stopped: CancellationToken) {
-        let (cx, pool) = (self.manager.cx.clone(), Arc::clone(&self.pool));
-        let (mut settings, mut config) = (cx.settings.watch(), cx.host.config());
+        let cx = self.manager.cx.clone();
+        let pool = Arc::clone(&self.pool);
+        let mut settings = cx.settings.watch();
+        let mut config = cx.host.config();
         let mut table = cx.host.table_changes();
         self.load();
         loop {
@@ -409,7 +411,8 @@ mod tests {
         let cluster = Cluster::new(8, &[]);
         let table = cluster.node(0).host.table();
         for target in &table.nodes {
-            let (id, name) = (target.record.id, &target.record.name);
+            let id = target.record.id;
+            let name = &target.record.name;
             let definition = serde_json::json!({"kind": "tcp", "target": format!("{name}:22")});
             let definition = serde_json::from_value(definition).expect("a definition");
             let spec = kinds::validate(definition, Origin::Settings).expect("a valid source");

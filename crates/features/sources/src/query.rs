@@ -180,7 +180,8 @@ async fn gather<T, R: Call<Response = Vec<T>>>(
     let mut ids: BTreeSet<_> = nodes.map(|node| node.record.id).collect();
     ids.insert(cx.host.id());
 
-    let (mut found, mut errors) = (Vec::new(), BTreeMap::new());
+    let mut found = Vec::new();
+    let mut errors = BTreeMap::new();
     for (id, answer) in cx.fan_out(Vec::from_iter(ids), request).await {
         match answer {
             Ok(views) => found.extend(views),
@@ -214,7 +215,8 @@ async fn local_targets(
 
 /// Describes the targets of one source, other than `node`. With `only`, includes the ports.
 fn targets(runner: &Runner, node: &str, only: Option<&str>) -> Vec<TargetView> {
-    let (spec, buffer) = (runner.env.spec(), runner.env.buffer());
+    let spec = runner.env.spec();
+    let buffer = runner.env.buffer();
     let mut views = BTreeMap::new();
     for (name, target) in &buffer.targets {
         // Until the first poll ends, the state is unknown.

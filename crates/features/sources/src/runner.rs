@@ -116,7 +116,9 @@ impl Runner {
         let mut ticks = interval(period);
         ticks.set_missed_tick_behavior(MissedTickBehavior::Skip);
 
-        let (mut error, mut failures, mut skips) = (None::<String>, 0_u32, 0_u32);
+        let mut error = None::<String>;
+        let mut failures = 0_u32;
+        let mut skips = 0_u32;
         loop {
             ticks.tick().await;
             let _pending = self.cx.bus.begin_poll(peermon_runtime::now());
@@ -176,7 +178,8 @@ impl Runner {
 
     /// Publishes what the source has reported, and updates the status.
     fn publish(&self, error: Option<&str>) {
-        let (spec, node) = (self.env.spec(), self.cx.host.name());
+        let spec = self.env.spec();
+        let node = self.cx.host.name();
         let mut buffer = self.env.buffer();
         buffer.publish(&self.cx.bus, error);
         let warnings = buffer.take_warnings();
@@ -186,8 +189,9 @@ impl Runner {
 
         let status = &mut *self.status.lock();
         let view = &mut status.view;
-        (view.series, view.received, view.dropped) =
-            (buffer.series.len(), buffer.received, buffer.dropped);
+        view.series = buffer.series.len();
+        view.received = buffer.received;
+        view.dropped = buffer.dropped;
         let keeps_warning = spec.is_listener()
             && view.state == SourceState::Warning
             && status.warned.elapsed() < WARNING_RETENTION;
@@ -202,7 +206,8 @@ impl Runner {
         };
 
         if state != view.state {
-            let (source, state) = (&spec.name, state.name());
+            let source = &spec.name;
+            let state = state.name();
             match &message {
                 Some(message) => tracing::warn!(source, state, "{message}"),
                 None => tracing::debug!(source, state, "the source works"),
@@ -211,7 +216,9 @@ impl Runner {
         if (state, targets) != (view.state, status.targets) {
             self.pool.changed.notify_one();
         }
-        (view.state, view.error, status.targets) = (state, message, targets);
+        view.state = state;
+        view.error = message;
+        status.targets = targets;
     }
 }
 

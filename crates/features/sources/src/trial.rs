@@ -38,7 +38,8 @@ impl Trial {
 
     /// Polls once, or listens until the timeout. It ends early if `interrupted` completes.
     pub async fn run(mut self, interrupted: impl Future<Output = ()>) -> SourceTest {
-        let (spec, source) = (self.env.spec(), &mut *self.source);
+        let spec = self.env.spec();
+        let source = &mut *self.source;
         let result = if spec.is_listener() {
             tokio::select! {
                 result = source.run(&self.env) => result,

@@ -52,7 +52,8 @@ pub(crate) async fn from_url(
             .await?;
     }
 
-    let (store, release) = (&updater.store, release.clone());
+    let store = &updater.store;
+    let release = release.clone();
     store
         .run(move |store| store.complete(&release, Origin::Url, &keys))
         .await
@@ -60,11 +61,9 @@ pub(crate) async fn from_url(
 
 /// Returns whether this node has a copy of the release that it can verify.
 pub(crate) async fn is_stored(updater: &Updater, release: &Release) -> bool {
-    let (store, release, keys) = (
-        &updater.store,
-        release.clone(),
-        updater.config().public_keys(),
-    );
+    let store = &updater.store;
+    let release = release.clone();
+    let keys = updater.config().public_keys();
     let verified = store.run(move |store| release.verify(&store.executable(&release), &keys));
     verified.await.is_ok()
 }

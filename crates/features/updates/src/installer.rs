@@ -121,7 +121,8 @@ async fn follow(updater: Arc<Updater>) {
 
 /// Stores the release for a trial. Returns `false` if the rollout stopped in the meantime.
 async fn install(updater: &Updater, rollout: &Rollout) -> Result<bool, String> {
-    let (cx, release) = (&updater.cx, &rollout.release);
+    let cx = &updater.cx;
+    let release = &rollout.release;
     if release.architecture != ARCH {
         let wanted = &release.architecture;
         return Err(format!("the release is for {wanted}, not {ARCH}"));
@@ -152,7 +153,8 @@ async fn install(updater: &Updater, rollout: &Rollout) -> Result<bool, String> {
     });
     saved.await?;
 
-    let (from, to) = (&updater.version, &release.version);
+    let from = &updater.version;
+    let to = &release.version;
     tracing::info!(%from, %to, "restarting to try a release");
     cx.emit(JournalEvent {
         time: now(),
@@ -199,12 +201,14 @@ fn sources(updater: &Updater, rollout: &Rollout) -> Vec<NodeId> {
 }
 
 async fn fetch_from(updater: &Updater, peer: NodeId, release: &Release) -> Result<(), String> {
-    let (store, mut offset) = (&updater.store, 0);
+    let store = &updater.store;
+    let mut offset = 0;
     loop {
         let release = release.clone();
         let request = ReadRelease { release, offset };
         let bytes = updater.cx.peer_call(peer, &request).await;
-        let (release, bytes) = (request.release, bytes.map_err(|e| e.to_string())?);
+        let release = request.release;
+        let bytes = bytes.map_err(|e| e.to_string())?;
         if bytes.is_empty() {
             let keys = updater.config().public_keys();
             return store

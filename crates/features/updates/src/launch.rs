@@ -140,7 +140,8 @@ fn try_release(
     mut state: State,
     attempt: Attempt,
 ) -> Result<Launch, String> {
-    let (rollout, version) = (attempt.rollout, attempt.release.version.clone());
+    let rollout = attempt.rollout;
+    let version = attempt.release.version.clone();
     let failure = |reason: &str| {
         let reason = format!("rolled back from {version}: {reason}");
         Some(Failure { rollout, reason })
@@ -192,7 +193,8 @@ fn wait_until_healthy(
     store: &Store,
     config: &Config,
 ) -> Result<Launch, String> {
-    let (started, limit) = (Instant::now(), config.probation + config.timeout);
+    let started = Instant::now();
+    let limit = config.probation + config.timeout;
     loop {
         for signal in signals.pending() {
             if signal != SIGHUP {

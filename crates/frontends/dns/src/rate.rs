@@ -31,7 +31,8 @@ impl RateLimiter {
             return true;
         }
 
-        let (rate, burst) = (self.per_second, self.per_second * 2.0);
+        let rate = self.per_second;
+        let burst = self.per_second * 2.0;
         let network = network(client);
         if !self.buckets.contains_key(&network) && self.buckets.len() >= RATE_BUCKETS_MAX {
             // A full bucket is equivalent to a new one, so it can be evicted.
@@ -76,7 +77,9 @@ mod tests {
     #[test]
     fn each_network_has_its_own_rate_and_burst() {
         let mut limiter = RateLimiter::new(10);
-        let (client, neighbour, other_network) = ("10.0.0.1", "10.0.0.9", "10.0.1.1");
+        let client = "10.0.0.1";
+        let neighbour = "10.0.0.9";
+        let other_network = "10.0.1.1";
         let mut request =
             |address: &str, ms| limiter.try_acquire(address.parse().expect(address), at(ms));
         assert_eq!((0..50).filter(|_| request(client, 0)).count(), 20);

@@ -90,7 +90,8 @@ impl Cache {
             }),
             changed: Condvar::new(),
         });
-        let (cache, own_slot) = (Arc::clone(self), Arc::clone(&slot));
+        let cache = Arc::clone(self);
+        let own_slot = Arc::clone(&slot);
         workers::spawn("subscription", move || {
             let result = open().and_then(|source| cache.follow(&own_slot, source, is_cached));
             // Failures are not cached: the next read subscribes again.

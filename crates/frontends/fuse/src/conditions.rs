@@ -45,7 +45,8 @@ impl Conditions {
             times_met: 0,
             pollers: HashMap::new(),
         };
-        let (state, changed) = (Mutex::new(state), Condvar::new());
+        let state = Mutex::new(state);
+        let changed = Condvar::new();
         let condition = Condition {
             owner,
             node: node.clone(),
@@ -247,7 +248,8 @@ mod tests {
 
     #[test]
     fn briefly_true_condition_is_seen_only_by_earlier_readers() {
-        let (conditions, name) = (Conditions::default(), Name::from("x"));
+        let conditions = Conditions::default();
+        let name = Name::from("x");
         conditions.create(&name, &name, 0).unwrap();
         let condition = conditions.get(&name, &name).unwrap();
 

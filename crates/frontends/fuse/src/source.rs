@@ -240,7 +240,8 @@ impl Source for LatestValues {
         if !self.changed || (self.is_channel() && self.rendered.elapsed() < TICK) {
             return Ok(None);
         }
-        (self.changed, self.rendered) = (false, Instant::now());
+        self.changed = false;
+        self.rendered = Instant::now();
         Ok(Some(self.render()))
     }
 }

@@ -230,7 +230,8 @@ impl Tree {
         let controls = self.controls.lock();
         let watch = self.with_defaults(item, controls.get(item));
         let has_controls = controls.contains_key(item) || matches!(item, Item::Channel(_));
-        let (daemon, own_item) = (Arc::clone(&self.daemon), item.clone());
+        let daemon = Arc::clone(&self.daemon);
+        let own_item = item.clone();
         self.cache.subscribe(item, has_controls, move || {
             source::open(&*daemon, &own_item, &watch)
         })

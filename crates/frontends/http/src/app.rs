@@ -144,7 +144,8 @@ impl Scope {
 
     // Not generic, so that tokio's task code is compiled once.
     async fn run(&self, job: Job) -> Result<(), Error> {
-        let (service, quota) = (self.app.service.clone(), self.quota.clone());
+        let service = self.app.service.clone();
+        let quota = self.quota.clone();
         let work = async {
             let permit = quota.calls.clone().acquire_owned().await;
             // The job counts against the quota even if the client disconnects.

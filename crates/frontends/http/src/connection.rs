@@ -84,13 +84,15 @@ impl Acceptor {
                 let (stream, peer) = listener.accept().await?;
                 // Disable Nagle's algorithm so that small events are sent immediately.
                 stream.set_nodelay(true)?;
-                let (local, tls) = (*local, self.tls.is_some());
+                let local = *local;
+                let tls = self.tls.is_some();
                 Ok((Box::new(stream), Transport::Tcp { local, peer, tls }))
             }
             Listener::Unix(listener) => {
                 let (stream, _) = listener.accept().await?;
                 let credentials = stream.peer_cred()?;
-                let (uid, gid) = (credentials.uid(), credentials.gid());
+                let uid = credentials.uid();
+                let gid = credentials.gid();
                 Ok((Box::new(stream), Transport::Unix { uid, gid }))
             }
         }

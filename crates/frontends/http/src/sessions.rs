@@ -94,7 +94,8 @@ mod tests {
 
     #[test]
     fn sessions_end_on_idle_timeout_or_close() {
-        let (sessions, now) = (Sessions::default(), Instant::now());
+        let sessions = Sessions::default();
+        let now = Instant::now();
         let [a, b] = [(); 2].map(|()| sessions.open("a", now).expect("random numbers"));
         assert!(a != b && a.len() == 2 * ID_BYTES);
 
@@ -124,7 +125,8 @@ mod tests {
 
     #[test]
     fn least_recently_used_session_is_evicted() {
-        let (sessions, now) = (Sessions::default(), Instant::now());
+        let sessions = Sessions::default();
+        let now = Instant::now();
         let at = |i: usize| now + Duration::from_secs(i as u64);
         let other = sessions.open("b", now).expect("random numbers");
         let ids: Vec<_> = (0..limits::SESSIONS_MAX)

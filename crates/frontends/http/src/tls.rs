@@ -68,7 +68,8 @@ impl Certificate {
     /// Reads the files and checks that they belong together.
     #[allow(deprecated, reason = "the post-quantum provider needs aws-lc")]
     pub(crate) fn load(&self) -> Result<Arc<ServerConfig>, String> {
-        let (chain_path, key_path) = (self.chain.display(), self.key.display());
+        let chain_path = self.chain.display();
+        let key_path = self.key.display();
         let chain = CertificateDer::pem_file_iter(&self.chain)
             .and_then(Iterator::collect::<Result<Vec<_>, _>>)
             .map_err(|error| format!("cannot read the certificate {chain_path}: {error}"))?;
@@ -89,7 +90,8 @@ impl Certificate {
             .await
             .is_err()
         {
-            let (files, current) = (self.clone(), current.clone());
+            let files = self.clone();
+            let current = current.clone();
             let check = move || {
                 let contents = [&files.chain, &files.key].map(|path| fs::read(path).ok());
                 if contents != seen {

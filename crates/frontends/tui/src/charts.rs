@@ -213,7 +213,8 @@ impl Charts {
 }
 
 pub(crate) fn fetch(daemon: &dyn Connection, request: ChartRequest) -> ChartData {
-    let (nodes, to) = (Some(request.node.clone()), request.to);
+    let nodes = Some(request.node.clone());
+    let to = request.to;
     let last = Some(PERIODS[request.period].1 as f64 * 60.0);
     let tab = &TABS[request.tab];
     let mut history = daemon.call(&HistoryQuery {

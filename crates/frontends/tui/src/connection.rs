@@ -71,11 +71,14 @@ impl Connection {
     }
 
     pub(crate) fn handle_response(&mut self, now: Instant) {
-        (self.last_response, self.pending_since, self.failed) = (now, None, None);
+        self.last_response = now;
+        self.pending_since = None;
+        self.failed = None;
     }
 
     pub(crate) fn handle_failure(&mut self, error: String, retry_at: Instant) {
-        (self.pending_since, self.failed) = (None, Some((error, retry_at)));
+        self.pending_since = None;
+        self.failed = Some((error, retry_at));
     }
 
     /// Returns `None` if the daemon is responding.

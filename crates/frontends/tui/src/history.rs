@@ -195,8 +195,10 @@ impl History {
         let last = newest / per;
 
         (0..cells as u64).rev().map(move |back| {
-            let (ring, cell) = (ring?, last.checked_sub(back)?);
-            let (mut sum, mut count) = (0.0, 0_u32);
+            let ring = ring?;
+            let cell = last.checked_sub(back)?;
+            let mut sum = 0.0;
+            let mut count = 0_u32;
             for p in (cell * per)..=(cell * per + per - 1).min(newest) {
                 if p + POINTS as u64 > newest && ring[slot(p)] != UNKNOWN {
                     sum += f64::from(ring[slot(p)]) / STEPS;

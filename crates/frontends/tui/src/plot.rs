@@ -236,7 +236,8 @@ impl Canvas {
         for done in (0..=length).step_by(spacing) {
             let between =
                 |a: usize, b: usize| (a * (length - done) + b * done + length / 2) / length;
-            let (x, y) = (between(x0, x1), between(y0, y1));
+            let x = between(x0, x1);
+            let y = between(y0, y1);
             let cell = &mut self.cells[y / 4][x / 2];
             let dots = if let Cell::Line { dots, .. } = *cell {
                 dots

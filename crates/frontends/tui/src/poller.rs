@@ -87,7 +87,8 @@ impl Poller {
             }
         };
 
-        let (poll_service, poll_tx) = (Arc::clone(&service), input_tx.clone());
+        let poll_service = Arc::clone(&service);
+        let poll_tx = input_tx.clone();
         thread("poll")
             .spawn(move || run(&*poll_service, interval, &command_rx, &poll_tx))
             .map_err(spawn_error)?;
@@ -140,7 +141,8 @@ impl Poller {
         fetch: fn(&dyn Api, R) -> Input,
     ) -> std::io::Result<Sender<R>> {
         let (requests, changes) = channel();
-        let (daemon, inputs) = (Arc::clone(&self.service), self.input_tx.clone());
+        let daemon = Arc::clone(&self.service);
+        let inputs = self.input_tx.clone();
         let run = move || {
             while inputs.send(fetch(&*daemon, request.clone())).is_ok() {
                 match changes.recv_timeout(interval) {
@@ -156,7 +158,8 @@ impl Poller {
 
     /// Performs `action` on a thread of its own, which reports the result as an input.
     pub(crate) fn perform(&self, handler: &ActionHandler, action: Action) -> std::io::Result<()> {
-        let (handler, inputs) = (Arc::clone(handler), self.input_tx.clone());
+        let handler = Arc::clone(handler);
+        let inputs = self.input_tx.clone();
         let run = move || drop(inputs.send(Input::Performed(handler(action))));
         let thread = std::thread::Builder::new().name("action".into());
         thread.spawn(run).map(drop)

@@ -277,7 +277,8 @@ impl NodeState {
                 None => *removed = true,
             }
         }
-        (self.stats, self.updated_at) = (Some(stats), now);
+        self.stats = Some(stats);
+        self.updated_at = now;
     }
 
     pub(crate) fn set_details(&mut self, pid: u32, mut details: ProcessDetails) {

@@ -61,7 +61,8 @@ impl Targets {
             (KeyCode::Esc, Some(_), _) => self.open = None,
             _ => return false,
         }
-        (self.data, self.port) = (None, 0);
+        self.data = None;
+        self.port = 0;
         true
     }
 

@@ -188,7 +188,8 @@ fn event_loop(
 
         if changed && last_frame.is_none_or(|d| d.elapsed() >= FRAME_INTERVAL) {
             draw(&mut screen, app, now)?;
-            (changed, last_frame) = (false, Some(Clock::now()));
+            changed = false;
+            last_frame = Some(Clock::now());
         }
     }
     Ok(())

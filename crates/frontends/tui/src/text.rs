@@ -25,18 +25,23 @@ pub(crate) fn sanitise(text: &mut String) {
 
 /// Compares strings in natural order, so that `node-2` comes before `node-10`.
 pub(crate) fn natural_cmp(a: &str, b: &str) -> Ordering {
-    let (mut x, mut y) = (a.as_bytes(), b.as_bytes());
+    let mut x = a.as_bytes();
+    let mut y = b.as_bytes();
     while let (Some(p), Some(q)) = (x.first(), y.first()) {
         if p.is_ascii_digit() && q.is_ascii_digit() {
-            let (m, n) = (count_digits(x), count_digits(y));
-            let (u, v) = (strip_leading_zeros(&x[..m]), strip_leading_zeros(&y[..n]));
+            let m = count_digits(x);
+            let n = count_digits(y);
+            let u = strip_leading_zeros(&x[..m]);
+            let v = strip_leading_zeros(&y[..n]);
             let order = u.len().cmp(&v.len()).then_with(|| u.cmp(v));
             if order != Ordering::Equal {
                 return order;
             }
-            (x, y) = (&x[m..], &y[n..]);
+            x = &x[m..];
+            y = &y[n..];
         } else if p == q {
-            (x, y) = (&x[1..], &y[1..]);
+            x = &x[1..];
+            y = &y[1..];
         } else {
             return p.cmp(q);
         }

@@ -335,7 +335,9 @@ fn nearest_ansi256(swatch: &Swatch) -> u8 {
         d(r, swatch.0) + d(g, swatch.1) + d(b, swatch.2)
     };
 
-    let (r, g, b) = (step(swatch.0), step(swatch.1), step(swatch.2));
+    let r = step(swatch.0);
+    let g = step(swatch.1);
+    let b = step(swatch.2);
     let mean = (u32::from(swatch.0) + u32::from(swatch.1) + u32::from(swatch.2)) / 3;
     let grey = (mean.saturating_sub(3) / 10).min(23) as u8;
     let shade = 8 + 10 * grey;

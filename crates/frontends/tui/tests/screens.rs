@@ -483,7 +483,8 @@ fn keys_emit_effects() {
 
 #[test]
 fn mouse_actions_match_keyboard_actions() {
-    let (options, size) = (Options::default(), (80, 24));
+    let options = Options::default();
+    let size = (80, 24);
     let locate = |screen: &str, text: &str| {
         let (y, line) = screen
             .lines()

@@ -50,7 +50,8 @@ struct Cancel {
 
 pub(crate) fn run(args: &Args, service: &dyn Api, output: &mut Output<'_>) -> Result<(), Failure> {
     if let Some(Action::Cancel(cancel)) = &args.action {
-        let (mut cancelled, mut errors) = (Vec::new(), Vec::new());
+        let mut cancelled = Vec::new();
+        let mut errors = Vec::new();
         // Keep going if a claim has already expired.
         for number in &cancel.numbers {
             match service.call(&CancelClaim { number: *number }) {

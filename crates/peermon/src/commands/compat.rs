@@ -211,7 +211,8 @@ impl AutoMpiGen {
         let mut response = select_nodes(service, &self.common.query(n, HOSTFILE_MEM_DELTA))?;
 
         if self.cpus {
-            let (mut found, mut taken) = (0, 0);
+            let mut found = 0;
+            let mut taken = 0;
             while taken < response.nodes.len() && found < self.n {
                 found += cpu_count(&response.nodes[taken]).unwrap_or(1) as usize;
                 taken += 1;

@@ -161,7 +161,8 @@ fn wait_until_applied(
     daemon: &dyn Connection,
     output: &mut Output<'_>,
 ) -> Result<Vec<NodeConfig>, Failure> {
-    let (started, mut progress) = (Instant::now(), Progress::new(true));
+    let started = Instant::now();
+    let mut progress = Progress::new(true);
     loop {
         std::thread::sleep(POLL_INTERVAL);
         let configs = match daemon.call(request) {

@@ -167,7 +167,8 @@ fn read_config_leniently(args: &Args) -> (PathBuf, toml::Table) {
 fn serve(config: Config) -> Result<Stopped, Failure> {
     let _logging = peermon_agent::init_log(config.log);
     let socket = config.api.socket.clone();
-    let (api, dns) = (config.api.clone(), dns_config(&config));
+    let api = config.api.clone();
+    let dns = dns_config(&config);
     let token = api.token_file.as_deref().map(read_token_file).transpose()?;
     let proxy_secret = api.proxy_secret_file.as_deref().map(read_token_file);
     let proxy_secret = proxy_secret.transpose()?;

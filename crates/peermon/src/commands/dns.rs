@@ -234,10 +234,8 @@ fn update_once(
     let records = server.read().map_err(failure)?;
     args.settings().check_ownership(&records).map_err(failure)?;
 
-    let (nodes, best) = (
-        service.nodes(&NodesQuery::default())?,
-        ranking(args, service)?,
-    );
+    let nodes = service.nodes(&NodesQuery::default())?;
+    let best = ranking(args, service)?;
     if best.is_empty() {
         return Err(Failure::new(
             "no eligible nodes, so DNS was not updated; see `peermon best --explain`",
@@ -368,7 +366,8 @@ mod tests {
                        \"AAECAwQFBgcICQoLDA0ODxAREhMUFRYXGBkaGxwdHh8=\"; };";
 
     fn args(name: &str, server: &str, key_file: PathBuf) -> Args {
-        let (name, server) = (name.to_string(), server.to_string());
+        let name = name.to_string();
+        let server = server.to_string();
         let selection = Box::default();
         Args {
             name,

@@ -102,7 +102,9 @@ fn wait_until_active(
         }
         if started.elapsed() > WAIT_TIMEOUT {
             progress.hide(output)?;
-            let (held, total, timeout) = (key.held_by, key.total, WAIT_TIMEOUT.as_secs());
+            let held = key.held_by;
+            let total = key.total;
+            let timeout = WAIT_TIMEOUT.as_secs();
             return Err(Failure::new(format!(
                 "only {held} of {total} nodes have the new key after {timeout} s; rotation \
                  continues in the background, see `peermon key list`"

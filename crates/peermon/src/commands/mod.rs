@@ -127,16 +127,15 @@ pub(crate) fn grouped_command() -> clap::Command {
     let mut command = Cli::command();
     command.build();
     let styles = command.get_styles();
-    let (header, literal) = (styles.get_header(), styles.get_literal());
+    let header = styles.get_header();
+    let literal = styles.get_literal();
 
     let mut template = String::from("{about-with-newline}\n{usage-heading} {usage}\n");
     for (heading, names) in GROUPS {
         template += &format!("\n{header}{heading}:{header:#}\n");
         for found in names.split(' ').filter_map(|n| command.find_subcommand(n)) {
-            let (name, about) = (
-                found.get_name(),
-                found.get_about().cloned().unwrap_or_default(),
-            );
+            let name = found.get_name();
+            let about = found.get_about().cloned().unwrap_or_default();
             template += &format!("  {literal}{name:<12}{literal:#} {about}\n");
         }
     }

@@ -103,8 +103,10 @@ fn push_lines(
     mut warn: impl FnMut(&str),
 ) -> Result<(), Failure> {
     let mut input = BufReader::with_capacity(64 * 1024, input);
-    let (mut line, mut batch) = (Vec::new(), Vec::new());
-    let (mut has_sent, mut problems) = (false, 0);
+    let mut line = Vec::new();
+    let mut batch = Vec::new();
+    let mut has_sent = false;
+    let mut problems = 0;
     let mut report = |problem: String| {
         problems += 1;
         if problems <= WARNINGS_MAX {

@@ -223,7 +223,8 @@ fn relay_stdio(stream: TcpStream) -> Result<(), Failure> {
         let _ = sink.shutdown(Shutdown::Write);
     });
 
-    let (mut source, mut out) = (stream, io::stdout().lock());
+    let mut source = stream;
+    let mut out = io::stdout().lock();
     let mut buffer = [0; 32 * 1024];
     loop {
         use std::io::Read;

@@ -112,10 +112,8 @@ fn print_summary(status: &Status, output: &mut Output<'_>) -> Result<(), Failure
         "traffic",
         &format!("about {} ({traffic_limit})", rate(status.pace.cost_bytes)),
     )?;
-    let (mean, max) = (
-        age(status.pace.age_mean_seconds),
-        age(status.pace.age_max_seconds),
-    );
+    let mean = age(status.pace.age_mean_seconds);
+    let max = age(status.pace.age_max_seconds);
     output.entry(
         "target age",
         &format!("mean {mean}, max {max} without packet loss"),

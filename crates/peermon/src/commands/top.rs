@@ -74,10 +74,8 @@ enum ThemeArg {
 }
 
 fn parse_refresh(text: &str) -> Result<f64, String> {
-    let (min, max) = (
-        REFRESH_INTERVALS[0],
-        REFRESH_INTERVALS[REFRESH_INTERVALS.len() - 1],
-    );
+    let min = REFRESH_INTERVALS[0];
+    let max = REFRESH_INTERVALS[REFRESH_INTERVALS.len() - 1];
     let seconds = Some(parse_seconds(text)?).filter(|s| (min..=max).contains(s));
     seconds.ok_or_else(|| format!("expected {min} to {max} seconds"))
 }

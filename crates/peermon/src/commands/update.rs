@@ -123,7 +123,8 @@ fn upload(path: &str, daemon: &dyn Connection, output: &mut Output<'_>) -> Resul
             ))
         })?;
 
-    let (mut progress, mut offset) = (Progress::new(true), 0);
+    let mut progress = Progress::new(true);
+    let mut offset = 0;
     let chunks = |bytes: u64| bytes.div_ceil(CHUNK_BYTES) as usize;
     loop {
         let mut bytes = Vec::new();
@@ -147,7 +148,8 @@ fn follow(
     output: &mut Output<'_>,
 ) -> Result<(), Failure> {
     let id = status.rollout.as_ref().map(|rollout| rollout.id);
-    let (mut progress, mut printed) = (Progress::new(!json), HashMap::new());
+    let mut progress = Progress::new(!json);
+    let mut printed = HashMap::new();
     loop {
         progress.hide(output)?;
         let rollout = status.rollout.as_ref().filter(|r| Some(r.id) == id);
@@ -203,7 +205,9 @@ fn conclude(status: &UpdateStatus, json: bool, output: &mut Output<'_>) -> Resul
         return Ok(());
     };
 
-    let (done, total, version) = (rollout.done, rollout.total, &rollout.version);
+    let done = rollout.done;
+    let total = rollout.total;
+    let version = &rollout.version;
     let summary = format!("{done} of {total} nodes run {version}");
     match rollout.state {
         RolloutState::Complete if json => Ok(()),

@@ -48,7 +48,8 @@ pub(crate) fn run(
     let mut stream = client.subscribe(&request)?;
     let deadline = args.stop.deadline();
     let count = args.stop.count.unwrap_or(usize::MAX);
-    let (mut seen, mut layout) = (0, Layout::default());
+    let mut seen = 0;
+    let mut layout = Layout::default();
 
     while seen < count {
         let update = match next_item(&mut stream, deadline) {
@@ -132,10 +133,12 @@ impl Layout {
             .fold(self.node, usize::max);
 
         // Formatting panics on very large widths.
-        let (node_width, series_width) = (self.node.min(64), self.series.min(80));
+        let node_width = self.node.min(64);
+        let series_width = self.series.min(80);
         for (sample, name) in samples.iter().zip(names) {
             let time = time_of_day(sample.time);
-            let (node, value) = (&sample.node, units::format(sample.unit, sample.value));
+            let node = &sample.node;
+            let value = units::format(sample.unit, sample.value);
             output.line(&sanitise(&format!(
                 "{time}  {node:node_width$}  {name:series_width$}  {value:>10}"
             )))?;

@@ -192,7 +192,8 @@ pub(crate) fn capture(
     screen: Screen,
     f: impl FnOnce(&mut Output<'_>) -> Result<(), Failure>,
 ) -> (String, String, Result<(), Failure>) {
-    let (mut out, mut hints) = (Vec::new(), Vec::new());
+    let mut out = Vec::new();
+    let mut hints = Vec::new();
     let result = f(&mut Output {
         out: &mut out,
         hints: &mut hints,

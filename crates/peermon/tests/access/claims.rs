@@ -53,7 +53,8 @@ fn only_the_owner_or_an_admin_changes_a_claim() {
         assert_eq!(peermon(daemon, "claims")?.matches("nobody").count(), 2);
 
         for (number, canceller) in [(named.number, 0), (chosen.claims[0].number, NOBODY)] {
-            let (renew, cancel) = (renewal(number, small), CancelClaim { number });
+            let renew = renewal(number, small);
+            let cancel = CancelClaim { number };
             let attempts = || [daemon.client().call(&renew), daemon.client().call(&cancel)];
             for result in as_user(STRANGER, attempts) {
                 assert!(matches!(result, Err(Error::Forbidden(m)) if m.contains("nobody")));
@@ -76,7 +77,8 @@ fn one_user_cannot_claim_everything() {
         let FactValue::Number(cpus) = daemon.client().node("node-1")?.facts["cpu.threads"] else {
             panic!("cpu.threads is not a number");
         };
-        let (whole_node, tiny) = (claim(terms("cpus", cpus)), claim(terms("mem", 1e6)));
+        let whole_node = claim(terms("cpus", cpus));
+        let tiny = claim(terms("mem", 1e6));
 
         as_user(NOBODY, || {
             let client = daemon.client();

@@ -137,7 +137,8 @@ fn extreme_numbers_in_queries_cause_no_panic() {
     with_cluster(1, "", |cluster| {
         let daemon = &cluster.daemons[0];
         for (path, item) in document(daemon)["paths"].as_object().unwrap() {
-            let (mut valid, mut numeric) = (String::new(), Vec::new());
+            let mut valid = String::new();
+            let mut numeric = Vec::new();
             for parameter in item["get"]["parameters"].as_array().into_iter().flatten() {
                 let name = parameter["name"].as_str().unwrap();
                 match (name, parameter["schema"]["type"].as_str()) {

@@ -18,10 +18,8 @@ pub(crate) fn start_with(
     edit: impl FnOnce(&mut DaemonSpec),
 ) -> Result<Daemon> {
     static NEXT: AtomicU8 = AtomicU8::new(1);
-    let (number, pid) = (
-        NEXT.fetch_add(1, Ordering::Relaxed),
-        std::process::id().to_le_bytes(),
-    );
+    let number = NEXT.fetch_add(1, Ordering::Relaxed);
+    let pid = std::process::id().to_le_bytes();
     let mut spec = DaemonSpec {
         name: name.into(),
         listen: SocketAddr::from(([127, pid[1], pid[0], number], 19841)),

@@ -183,7 +183,8 @@ fn invitations_are_limited_and_work_without_the_administrator() -> Result<()> {
     let rotated = admin.run("invite --reusable")?;
     admin.run("key rotate --wait")?;
 
-    let (expired, valid) = (admin.run("invite --ttl 1s")?, admin.run("invite")?);
+    let expired = admin.run("invite --ttl 1s")?;
+    let valid = admin.run("invite")?;
     let revoked = admin.json("invite")?;
     admin.run(&format!(
         "invite revoke {}",
@@ -231,7 +232,8 @@ fn listener_is_listed_and_can_be_revoked() -> Result<()> {
 #[test]
 fn switching_clusters_needs_force_and_survives_losing_the_state_directory() -> Result<()> {
     let dir = TestDir::new()?;
-    let (old, new) = (start(&dir, "old")?, start(&dir, "new")?);
+    let old = start(&dir, "old")?;
+    let new = start(&dir, "new")?;
     let mut mover = start_invited(&dir, "mover", &old.run("invite")?)?;
     let join = format!("join {}", new.run("invite")?);
     mover.fails(&join, "--force")?;
@@ -293,7 +295,8 @@ fn discovery_works_after_rotation() {
         |cluster| {
             for index in 0..2 {
                 let mut spec = cluster.spec(index);
-                (spec.join, spec.config) = (Vec::new(), peermon_testbed::WITHOUT_PROBES.into());
+                spec.join = Vec::new();
+                spec.config = peermon_testbed::WITHOUT_PROBES.into();
                 cluster.add(spec)?;
                 if index == 0 {
                     let first = &mut cluster.daemons[0];

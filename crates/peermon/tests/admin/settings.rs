@@ -10,7 +10,8 @@ fn changes_in_a_partition_converge_and_survive_a_restart() {
     Cluster::test(
         || Cluster::new(BINARY, 4, Family::Both),
         |cluster| {
-            let (left, right) = (&cluster.daemons[0], &cluster.daemons[3]);
+            let left = &cluster.daemons[0];
+            let right = &cluster.daemons[3];
             cluster
                 .daemons
                 .iter()

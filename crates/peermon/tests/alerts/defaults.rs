@@ -42,7 +42,8 @@ fn write_host(lab: &Lab, faults: u64) -> Result<()> {
         "avg10=0.00 avg60=0.00 avg300=0.00 total={}\n",
         faults * 1_000_000
     );
-    let (data, archive) = (pick("rw", "ro"), "/dev/sdc /archive ext4 ro 0 0");
+    let data = pick("rw", "ro");
+    let archive = "/dev/sdc /archive ext4 ro 0 0";
     let mounts = format!("/dev/sdb /data ext4 {data} 0 0\n{archive}\n");
     let disks = pick("[2/2] [UU]", "[2/1] [U_]");
     let errors = faults * 100;

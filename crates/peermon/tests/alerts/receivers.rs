@@ -49,7 +49,8 @@ fn mail_server_accepts_messages_over_tls_with_a_password() -> Result<()> {
             .status
             .success()
     );
-    let (starttls, tls) = (free_address()?, free_address()?);
+    let starttls = free_address()?;
+    let tls = free_address()?;
     let ports = [starttls, tls].map(|address| address.port().to_string());
     let _server = Server::start(
         &lab,
@@ -115,7 +116,8 @@ fn alertmanager_accepts_alerts_and_sends_the_same_webhook_fields() -> Result<()>
     else {
         return Ok(());
     };
-    let (lab, address) = (Lab::start(1)?, free_address()?);
+    let lab = Lab::start(1)?;
+    let address = free_address()?;
     let config = serde_json::json!({
         "route": { "receiver": "theirs", "group_wait": "0s", "group_by": ["alertname"] },
         "receivers": [{ "name": "theirs", "webhook_configs": [{ "url": lab.webhook.url("") }] }],
@@ -150,7 +152,8 @@ fn alertmanager_accepts_alerts_and_sends_the_same_webhook_fields() -> Result<()>
 
     let mut payloads = lab.messages("queue");
     payloads.sort_by_key(|payload| payload["receiver"] == "theirs");
-    let (ours, theirs) = (&payloads[0], &payloads[1]);
+    let ours = &payloads[0];
+    let theirs = &payloads[1];
     for (ours, theirs) in [(ours, theirs), (&ours["alerts"][0], &theirs["alerts"][0])] {
         for (field, value) in theirs.as_object().into_iter().flatten() {
             let may_differ = ["alerts", "receiver", "fingerprint"].contains(&field.as_str())

@@ -55,7 +55,8 @@ impl Lab {
 
     fn add(&mut self) -> Result<()> {
         static NEXT: AtomicU8 = AtomicU8::new(128);
-        let (number, pid) = (NEXT.fetch_add(1, Ordering::Relaxed), std::process::id());
+        let number = NEXT.fetch_add(1, Ordering::Relaxed);
+        let pid = std::process::id();
         let name = format!("n{}", self.nodes.len());
         let mut binary = self.installed(&name);
         fs::hard_link(BINARY, &binary)?;
@@ -79,7 +80,8 @@ impl Lab {
 
     /// Lists `executable` in a dpkg database, and returns a script that runs it with that database.
     fn package(&self, executable: &Path) -> Result<PathBuf> {
-        let (database, script) = (self.path("dpkg"), self.installed("packaged"));
+        let database = self.path("dpkg");
+        let script = self.installed("packaged");
         let executable = executable.canonicalize()?.display().to_string();
         fs::create_dir_all(database.join("info"))?;
         let status = "Package: peermon\nStatus: install ok installed\nArchitecture: all\n\
@@ -159,7 +161,8 @@ impl Lab {
 
     /// Serves the test directory over HTTP, and returns the URL of the release.
     fn serve(&self) -> Result<String> {
-        let (listener, root) = (TcpListener::bind("127.0.0.1:0")?, self.path(""));
+        let listener = TcpListener::bind("127.0.0.1:0")?;
+        let root = self.path("");
         let url = format!("http://{}/release", listener.local_addr()?);
         std::thread::spawn(move || {
             for mut stream in listener.incoming().flatten() {
@@ -233,7 +236,8 @@ fn five_nodes_update_while_answering_and_keep_their_history() -> Result<()> {
 #[test]
 fn altered_older_foreign_and_untrusted_releases_are_refused() -> Result<()> {
     Lab::test(1, |lab| {
-        let (node, script) = (&lab.nodes[0], b"#!/bin/sh\n");
+        let node = &lab.nodes[0];
+        let script = b"#!/bin/sh\n";
         let apply = lab.sign(script, "9.0.0", ARCH)?;
         fs::write(lab.path("release"), "#!/bin/bash\n")?;
         node.fails(&apply, "altered")?;

@@ -87,7 +87,8 @@ fn two_clickhouse_shards_pass_the_store_suite() -> Result<()> {
 }
 
 pub(crate) fn clickhouse(program: &Path, directory: &TestDir, index: u16) -> Result<Server> {
-    let (http, native) = (8123 + index, 8200 + index);
+    let http = 8123 + index;
+    let native = 8200 + index;
     let shard = |port| {
         format!("<shard><replica><host>127.0.0.1</host><port>{port}</port></replica></shard>")
     };
@@ -153,7 +154,9 @@ async fn check_round_trip(store: &dyn Store) -> Result<()> {
         (&page.series[0].key, Unit::Bytes, Kind::Counter)
     );
 
-    (query.from, query.to, query.step) = (at(1), at(61), Duration::from_mins(1));
+    query.from = at(1);
+    query.to = at(61);
+    query.step = Duration::from_mins(1);
     let expected = ArchivedBucket {
         time: at(3),
         last: 2.0,
@@ -174,7 +177,8 @@ async fn check_round_trip(store: &dyn Store) -> Result<()> {
         limit: 2,
     };
     assert_eq!(store.events(&query).await?, page.events[1..]);
-    (query.kind, query.nodes) = ("member.".into(), vec!["old".into()]);
+    query.kind = "member.".into();
+    query.nodes = vec!["old".into()];
     assert_eq!(store.events(&query).await?, page.events[..2]);
     Ok(())
 }

@@ -156,7 +156,8 @@ fn otlp_and_command_writers_catch_up_after_failing() -> Result<()> {
         return Ok(());
     };
     isolated(move |directory| {
-        let (path, shown) = (directory.path(), directory.path().display());
+        let path = directory.path();
+        let shown = directory.path().display();
         std::fs::write(path.join("token"), "t0ken\n")?;
         let config = format!(
             "[[export]]

@@ -81,7 +81,8 @@ fn traffic_follows_reads_and_control_files() -> Result<()> {
                 std::thread::sleep(Duration::from_secs(1));
                 traffic("sleep 1")
             };
-            let (fast, slow) = (rate_at("10ms")?, rate_at("1h")?);
+            let fast = rate_at("10ms")?;
+            let slow = rate_at("1h")?;
             ensure!(
                 fast > 1000 && slow < IDLE_BYTES_MAX,
                 "{entry}: {fast}, then {slow} bytes"

@@ -146,7 +146,8 @@ impl Pair {
     /// Runs a Bash script in the test's directory and returns what it prints.
     pub(crate) fn output(&self, script: &str) -> Result<String> {
         // Files instead of pipes, which a background process could keep open.
-        let (stdout, stderr) = (self.path("stdout"), self.path("stderr"));
+        let stdout = self.path("stdout");
+        let stderr = self.path("stderr");
         let status = self
             .command("timeout")
             .args([

@@ -60,16 +60,15 @@ fn standalone_client_needs_a_ticket() -> Result<()> {
             )?)?)
         };
 
-        let (first, second) = (ticket(lab)?, ticket(lab)?);
+        let first = ticket(lab)?;
+        let second = ticket(lab)?;
         assert_fails(run(&["http://10.77.0.1:19814"]), "ticket is invalid");
         let named = run(&[&first])?;
         check_transfers(&named)?;
         assert_fails(run(&[&first]), "ticket is invalid");
 
-        let (named, anonymous) = (
-            named.measurements.b,
-            run(&[&second, "--anonymize"])?.measurements.b,
-        );
+        let named = named.measurements.b;
+        let anonymous = run(&[&second, "--anonymize"])?.measurements.b;
         assert_eq!(named.id, anonymous.id);
         assert!(named.name != anonymous.name && anonymous.address.is_none());
         assert!(named.facts.sysctl("net.ipv4.tcp_rmem").is_some());

@@ -51,7 +51,8 @@ fn member_with_another_gossip_version_is_named() {
             start_all(cluster)?;
             cluster.daemons[1].stop()?;
 
-            let (from, to) = (cluster.spec(1).listen, cluster.spec(0).listen);
+            let from = cluster.spec(1).listen;
+            let to = cluster.spec(0).listen;
             let send = move || UdpSocket::bind(from)?.send_to(&[0x93; 64], to);
             cluster.testbed.hosts()[1]
                 .spawn_thread(send)?

@@ -85,7 +85,8 @@ fn query_second(cluster: &Cluster, command: &str) -> Result<serde_json::Value, S
 fn reports_come_from_the_named_node_with_its_privacy_setting() {
     Cluster::test(two_nodes, |cluster| {
         for (from, to, has_names) in [(0, 1, false), (1, 0, true), (0, 0, true)] {
-            let (client, name) = (cluster.daemons[from].client(), cluster.daemons[to].name());
+            let client = cluster.daemons[from].client();
+            let name = cluster.daemons[to].name();
             let mut processes = Vec::new();
             wait_for("processes", TIMEOUT, || {
                 processes = report::<ProcessesResponse>(&client, Some(name))
@@ -143,7 +144,8 @@ fn blocked_tcp_names_the_port_and_leaves_the_table_working() {
             }
             start_all(cluster)?;
 
-            let (client, name) = (cluster.daemons[0].client(), cluster.daemons[1].name());
+            let client = cluster.daemons[0].client();
+            let name = cluster.daemons[1].name();
             std::thread::scope(|scope| {
                 let requests: Vec<_> = (0..50)
                     .map(|_| scope.spawn(|| report::<Status>(&client, Some(name))))

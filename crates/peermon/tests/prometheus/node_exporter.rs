@@ -46,7 +46,8 @@ fn node_metrics_match_node_exporter() -> Result<()> {
                     continue;
                 }
                 compared += 1;
-                let (actual, expected) = (actual.get(labels), expected.get(labels));
+                let actual = actual.get(labels);
+                let expected = expected.get(labels);
                 if !actual
                     .zip(expected)
                     .is_some_and(|(a, b)| values_match(name, *a, *b))

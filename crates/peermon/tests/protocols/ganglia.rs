@@ -74,7 +74,8 @@ fn gmond_and_gmetric_are_sources() -> Result<()> {
             { kind = 'gmetric', target = '8650', labels.via = 'udp' }]";
         let _daemon = daemon(directory, 0, config)?;
 
-        let (xml, udp) = (r#"via="xml""#, r#"via="udp""#);
+        let xml = r#"via="xml""#;
+        let udp = r#"via="udp""#;
         let memory = |via| ["ganglia_mem_free", r#"instance="old1""#, via];
         await_metrics(&[&memory(xml), &memory(udp)])?;
 

@@ -43,7 +43,8 @@ fn placement_avoids_allocated_and_drained_nodes() -> Result<()> {
         return Ok(());
     };
     isolated(move |directory| {
-        let (path, file) = (directory.path(), directory.path().join("slurm.conf"));
+        let path = directory.path();
+        let file = directory.path().join("slurm.conf");
         std::fs::write(&file, configuration(path))?;
         let slurm = |program: &Path, arguments| {
             let mut command = command(program, path, arguments);

@@ -98,17 +98,21 @@ impl<'a> Alerts<'a> {
         for mut alert in std::mem::take(&mut self.open) {
             let daemon = &daemons[alert.node];
             if daemon.pid().is_none() {
-                (alert.since, alert.was_killed) = (Instant::now(), true);
+                alert.since = Instant::now();
+                alert.was_killed = true;
             }
 
-            let (subject, elapsed) = (format!("alert {}", alert.number), alert.since.elapsed());
+            let subject = format!("alert {}", alert.number);
+            let elapsed = alert.since.elapsed();
             match alert.phase {
                 Phase::Raised if self.inbox.all_have(&subject, true) => {
                     self.delays.push(elapsed);
-                    (alert.phase, alert.since) = (Phase::Delivered, Instant::now());
+                    alert.phase = Phase::Delivered;
+                    alert.since = Instant::now();
                 }
                 Phase::Delivered if elapsed >= HOLD => {
-                    (alert.phase, alert.since) = (Phase::Cleared, Instant::now());
+                    alert.phase = Phase::Cleared;
+                    alert.since = Instant::now();
                 }
                 Phase::Cleared if self.inbox.all_have(&subject, false) => {
                     self.resolved += 1;
@@ -116,7 +120,8 @@ impl<'a> Alerts<'a> {
                     continue;
                 }
                 phase if elapsed >= DEADLINE => {
-                    let (node, states) = (daemon.name(), self.inbox.states(&subject));
+                    let node = daemon.name();
+                    let states = self.inbox.states(&subject);
                     self.lost.push(format!(
                         "{subject} on {node}: {phase:?}, but firing at {RECEIVERS:?} is {states:?}"
                     ));

@@ -170,7 +170,8 @@ fn network_faults(mut random: Random, duration: Duration) -> Vec<(Duration, Faul
     while time < duration {
         let fault = match plan.len() / 2 % 5 {
             0 | 3 => {
-                let (first, size) = (random.pick(0..NODES), random.pick(1..NODES * 3 / 4));
+                let first = random.pick(0..NODES);
+                let size = random.pick(1..NODES * 3 / 4);
                 Fault::Partition((first..first + size).map(|node| node % NODES).collect())
             }
             1 | 4 => Fault::Loss(random.pick(5..31) as u8),

@@ -57,7 +57,8 @@ impl Workload {
                 workload.clients.push((name, child));
             }
 
-            let (node, mut checks) = (node.clone(), workload.checks.clone());
+            let node = node.clone();
+            let mut checks = workload.checks.clone();
             let is_stopped = Arc::clone(&workload.is_stopped);
             checks.rotate_left(index * workload.checks.len() / STABLE);
             workload.threads.push(thread::spawn(move || {

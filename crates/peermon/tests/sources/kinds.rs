@@ -78,7 +78,8 @@ fn plugins_and_scripts_run_locally_and_over_ssh() -> Result<()> {
         skip("sshd needs root");
         return Ok(());
     }
-    let (mut lab, address) = (Lab::new()?, free_address()?);
+    let mut lab = Lab::new()?;
+    let address = free_address()?;
     let key = lab.path("key");
     output(Command::new("ssh-keygen").args(["-t", "ed25519", "-N", "", "-f", &key]))?;
     // With SHLVL set, Bash skips root's ~/.bashrc, which can be slow.
@@ -96,11 +97,9 @@ fn plugins_and_scripts_run_locally_and_over_ssh() -> Result<()> {
              '-oUserKnownHostsFile=/dev/null']"
         )
     };
-    let (ssh, instance, open) = (
-        "--set=ssh=root@127.0.0.1",
-        "--set=instance=far",
-        options(address.port()),
-    );
+    let ssh = "--set=ssh=root@127.0.0.1";
+    let instance = "--set=instance=far";
+    let open = options(address.port());
     let script = r#"sh -c "echo remote ${#SSH_CONNECTION}; echo 'quoted  1'""#;
     check(
         &["exec", script, ssh, instance, &open],
@@ -123,7 +122,8 @@ fn every_series_of_node_exporter_is_scraped() -> Result<()> {
     else {
         return Ok(());
     };
-    let (mut lab, address) = (Lab::new()?, free_address()?);
+    let mut lab = Lab::new()?;
+    let address = free_address()?;
     let listen = format!("--web.listen-address={address}");
     lab.serve(
         Command::new(exporter).args([&listen, "--log.level=error"]),
@@ -173,8 +173,12 @@ fn nginx_is_checked_over_http_and_tls() -> Result<()> {
     let Some(nginx) = require_program("nginx", "nginx-light") else {
         return Ok(());
     };
-    let (mut lab, plain, tls) = (Lab::new()?, free_address()?, free_address()?);
-    let (root, key, certificate) = (lab.path(""), lab.path("key"), lab.path("certificate"));
+    let mut lab = Lab::new()?;
+    let plain = free_address()?;
+    let tls = free_address()?;
+    let root = lab.path("");
+    let key = lab.path("key");
+    let certificate = lab.path("certificate");
     let request = "req -x509 -newkey ed25519 -nodes -days 30 -subj /CN=test \
                    -addext subjectAltName=IP:127.0.0.1 -addext basicConstraints=CA:FALSE";
     let files = ["-keyout", &key, "-out", &certificate];
@@ -210,10 +214,8 @@ fn nginx_is_checked_over_http_and_tls() -> Result<()> {
         tls,
     )?;
 
-    let (url, trust) = (
-        format!("https://{tls}/"),
-        format!("--set=ca_file={certificate}"),
-    );
+    let url = format!("https://{tls}/");
+    let trust = format!("--set=ca_file={certificate}");
     let remaining = r#"check.certificate.remaining{job="http"}"#;
     check(
         &["http", &url, &trust, "--set=contains=Welcome"],
@@ -238,7 +240,8 @@ fn nginx_is_checked_over_http_and_tls() -> Result<()> {
         &["returned 401"],
     )?;
 
-    let (plain_text, send) = (plain.to_string(), r#"--set=send="GET / HTTP/1.0\r\n\r\n""#);
+    let plain_text = plain.to_string();
+    let send = r#"--set=send="GET / HTTP/1.0\r\n\r\n""#;
     check(
         &["tcp", &plain_text, send, "--set=contains=Welcome"],
         &["check.duration"],
@@ -272,7 +275,8 @@ fn recipe_reads_the_listeners_of_icecast() -> Result<()> {
     let Some(icecast) = require_program("icecast2", "icecast2") else {
         return Ok(());
     };
-    let (mut lab, address) = (Lab::new()?, free_address()?);
+    let mut lab = Lab::new()?;
+    let address = free_address()?;
     let config = format!(
         "<icecast><authentication><source-password>pw</source-password></authentication>
          <listen-socket><port>{}</port><bind-address>127.0.0.1</bind-address></listen-socket>

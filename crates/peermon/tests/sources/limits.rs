@@ -37,7 +37,9 @@ fn misbehaving_scripts_fail_alone_in_bounded_memory() -> Result<()> {
     let mut lab = Lab::new()?;
     lab.start("")?;
     let before = peak_memory_kib(&lab)?;
-    let (hung, forked, last) = (lab.path("hung"), lab.path("forked"), lab.path("last"));
+    let hung = lab.path("hung");
+    let forked = lab.path("forked");
+    let last = lab.path("last");
     let hang = format!("echo $$ >>{hung}; exec sleep 600");
     let fork = format!("for i in $(seq 50); do sleep 600 & echo $! >>{forked}; done; wait");
     let labels = "seq -f 'a{i=\"%.0f\"} 1' 1000000";

@@ -45,9 +45,11 @@ impl SshEnv {
         fs::create_dir_all("/run/sshd").context("creating /run/sshd")?;
 
         env.generate_key("login")?;
-        let (mut known_hosts, mut etc_hosts) = (String::new(), "127.0.0.1 localhost\n".to_string());
+        let mut known_hosts = String::new();
+        let mut etc_hosts = "127.0.0.1 localhost\n".to_string();
         for (host, daemon) in hosts.iter().zip(&cluster.daemons) {
-            let (name, address) = (daemon.name(), host.address());
+            let name = daemon.name();
+            let address = host.address();
             env.generate_key(name)?;
             let public = env.read(&format!("{name}.pub"))?;
             known_hosts += &format!("{name},{address},best,best-train {public}");
@@ -121,10 +123,8 @@ impl SshEnv {
     /// Runs a command that must succeed and returns its standard output.
     pub(crate) fn run(&self, args: &[&str]) -> Result<String> {
         let out = self.output(args)?;
-        let (stdout, stderr) = (
-            String::from_utf8_lossy(&out.stdout),
-            String::from_utf8_lossy(&out.stderr),
-        );
+        let stdout = String::from_utf8_lossy(&out.stdout);
+        let stderr = String::from_utf8_lossy(&out.stderr);
         ensure!(
             out.status.success(),
             "{args:?} failed ({}):\n{stdout}{stderr}",

@@ -21,7 +21,8 @@ impl Tmux {
     ) -> Result<Tmux> {
         let socket = dir.join(format!("tmux-{name}")).display().to_string();
         let tmux = Tmux { socket };
-        let (x, y) = (columns.to_string(), rows.to_string());
+        let x = columns.to_string();
+        let y = rows.to_string();
         tmux.run(&[
             "-f",
             "/dev/null",

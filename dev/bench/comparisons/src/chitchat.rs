@@ -175,7 +175,9 @@ impl Cluster {
     /// Samples the nodes in turn. Returns the ages of their peers' data in seconds, and the
     /// fraction of samples in which a peer was wrongly considered dead.
     async fn ages(&self, duration: Duration) -> (Vec<f64>, f64) {
-        let (mut ages, mut samples, mut false_positives) = (Vec::new(), 0, 0);
+        let mut ages = Vec::new();
+        let mut samples = 0;
+        let mut false_positives = 0;
         let mut ticks = tokio::time::interval(AGE_SAMPLE_INTERVAL);
         let start = Instant::now();
         for (i, node) in self.nodes.iter().enumerate().cycle() {

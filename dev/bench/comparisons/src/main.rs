@@ -117,11 +117,9 @@ fn report(nodes: usize, systems: &[&System], all: &[Figures]) {
 }
 
 fn options(args: &[String]) -> Result<Options> {
-    let (mut peermon, mut nodes, mut seconds) = (
-        PathBuf::from("target/release/peermon"),
-        vec![50, 100, 200],
-        20,
-    );
+    let mut peermon = PathBuf::from("target/release/peermon");
+    let mut nodes = vec![50, 100, 200];
+    let mut seconds = 20;
     let mut only: Vec<&System> = SYSTEMS.iter().collect();
     let mut args = args.iter();
     while let Some(arg) = args.next() {

@@ -20,13 +20,12 @@ impl Loopback {
     }
 
     fn during(work: impl FnOnce()) -> Result<Loopback> {
-        let (start, before) = (Instant::now(), now()?);
+        let start = Instant::now();
+        let before = now()?;
         work();
         let after = now()?;
-        let (bytes, packets) = (
-            after.0.saturating_sub(before.0),
-            after.1.saturating_sub(before.1),
-        );
+        let bytes = after.0.saturating_sub(before.0);
+        let packets = after.1.saturating_sub(before.1);
         Ok(Loopback {
             bytes,
             packets,

@@ -79,8 +79,10 @@ mod tests {
 
     #[test]
     fn updates_are_partial_and_end_with_timestamp() {
-        let (mut changed, mut keys) = (0, 0);
-        let (nodes, seconds) = (8, 60);
+        let mut changed = 0;
+        let mut keys = 0;
+        let nodes = 8;
+        let seconds = 60;
         for i in 0..nodes {
             let mut r = Records::new(i).expect("a trace");
             keys += r.changes().len();

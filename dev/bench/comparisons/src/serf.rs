@@ -86,7 +86,9 @@ pub(crate) fn run(nodes: usize, duration: Duration) -> Result<Figures> {
     Loopback::measure(duration)?.put(&mut figures, nodes);
     figures.put("lost", UdpCounters::now()?.lost_since(&datagrams));
 
-    let (mut cpu, mut heap, mut resident) = (0.0, 0.0, 0.0);
+    let mut cpu = 0.0;
+    let mut heap = 0.0;
+    let mut resident = 0.0;
     for (monitor, before) in monitors.iter_mut().zip(&usage) {
         cpu += before.rates_until(&monitor.sample()?).cpu;
         let memory = monitor.memory()?;

@@ -105,7 +105,8 @@ impl Scenario {
     pub(super) fn causes(&self) -> Vec<Cause> {
         let cause = |&(fault, side): &(Fault, usize)| {
             let hosts = [Domain::HostA, Domain::HostB];
-            let (sender, receiver) = (hosts[side], hosts[1 - side]);
+            let sender = hosts[side];
+            let receiver = hosts[1 - side];
             let (rule, domain) = match fault {
                 Fault::Loss { .. } | Fault::LargePacketLoss { .. } => ("loss", Domain::Network),
                 Fault::Reordering { .. } => ("reordering", Domain::Network),

@@ -67,7 +67,8 @@ impl Hosts {
         let stopping = Arc::new(AtomicBool::new(false));
         let worker_stopping = Arc::clone(&stopping);
         let work = move || -> Result<u64> {
-            let (mut next, mut scrapes) = (Instant::now(), 0);
+            let mut next = Instant::now();
+            let mut scrapes = 0;
             while !worker_stopping.load(Ordering::Relaxed) {
                 scrape(target)?;
                 scrapes += 1;

@@ -184,7 +184,8 @@ fn measure(
         let Some((before, traffic)) = subject.start.take() else {
             continue;
         };
-        let (end, traffic_end) = (subject.tree.sample()?, hosts.traffic(subject.host));
+        let end = subject.tree.sample()?;
+        let traffic_end = hosts.traffic(subject.host);
         let seconds = before.seconds_until(&end);
         let rate = |from: [u64; 2], to: [u64; 2]| {
             [0, 1].map(|i| to[i].saturating_sub(from[i]) as f64 / seconds)

@@ -207,7 +207,8 @@ impl Case {
     }
 
     fn run_losses(&self, plan: &Plan, scenario: &mut Scenario<'_, impl Cluster>) {
-        let (heavy, large) = (self.run == Run::HeavyLosses, self.is_large());
+        let heavy = self.run == Run::HeavyLosses;
+        let large = self.is_large();
         let in_this_run = |loss: f64| {
             loss <= plan.loss_max
                 && (self.protocol != WAVE || large || (loss > LIGHT_LOSS_MAX) == heavy)

@@ -131,7 +131,9 @@ impl Cluster for World {
 
     fn traffic(&self, i: usize) -> Traffic {
         let host = &self.hosts[i];
-        let (tx_bytes, tx_datagrams, rx_bytes) = (host.tx_bytes, host.tx_datagrams, host.rx_bytes);
+        let tx_bytes = host.tx_bytes;
+        let tx_datagrams = host.tx_datagrams;
+        let rx_bytes = host.rx_bytes;
         let rows = host
             .node
             .as_ref()

@@ -163,7 +163,8 @@ fn measure(figures: &mut Figures, options: &Options, plan: &Plan, tsv_path: &Pat
                 });
 
                 let seconds = started.elapsed().as_secs_f64();
-                let (nodes, name) = (case.nodes, case.protocol.name);
+                let nodes = case.nodes;
+                let name = case.protocol.name;
                 eprintln!(
                     "[{}/{total}] {nodes} nodes, {name}, {:?}: {seconds:.0} s",
                     i + 1,

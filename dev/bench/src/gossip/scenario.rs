@@ -94,7 +94,8 @@ impl<'a, C: Cluster> Scenario<'a, C> {
 
     /// Measures steady-state ages and traffic.
     pub(crate) fn steady(&mut self, condition: &'static str) {
-        let (start, running) = (self.begin_phase(), self.cluster.running());
+        let start = self.begin_phase();
+        let running = self.cluster.running();
         let before: Vec<Traffic> = running.iter().map(|i| self.cluster.traffic(*i)).collect();
         let samples = self.sample_ages(self.timing.period * self.timing.window);
 
@@ -179,7 +180,8 @@ impl<'a, C: Cluster> Scenario<'a, C> {
     /// Repeatedly crashes and restarts 10% of the nodes. If `is_last`, the final restart is
     /// skipped.
     pub(crate) fn crash(&mut self, condition: &'static str, is_last: bool) {
-        let (period, crashes) = (self.timing.period, self.timing.crashes);
+        let period = self.timing.period;
+        let crashes = self.timing.crashes;
         // Detection time is a sawtooth function of the phase, so the midpoints of equal intervals
         // give its mean.
         let mut phases: Vec<Duration> = (0..crashes)
@@ -371,7 +373,8 @@ impl<'a, C: Cluster> Scenario<'a, C> {
 
     /// Briefly pauses random nodes and counts how many are suspected or marked down.
     pub(crate) fn stalls(&mut self, condition: &'static str) {
-        let (start, mut stalls) = (self.cluster.now(), Vec::new());
+        let start = self.cluster.now();
+        let mut stalls = Vec::new();
         let mut stalled = Vec::new();
         for _ in 0..STALLED.1 {
             let before = self.timing.period.mul_f64(self.rng.next_f64());
@@ -412,10 +415,8 @@ impl<'a, C: Cluster> Scenario<'a, C> {
             };
             stalls.iter().filter(was_marked).count() as f64
         };
-        let (suspected, dead) = (
-            count_marked(PeerState::Suspect),
-            count_marked(PeerState::Down),
-        );
+        let suspected = count_marked(PeerState::Suspect);
+        let dead = count_marked(PeerState::Down);
         self.put(condition, "stalls", stalls.len() as f64);
         self.put(condition, "suspected", suspected);
         self.put(condition, "dead", dead);
@@ -450,7 +451,8 @@ impl<'a, C: Cluster> Scenario<'a, C> {
     /// Runs until `done`, checking 100 times per period. Returns the time taken, or `None` on
     /// timeout.
     fn wait(&mut self, periods: u32, done: impl Fn(&C) -> bool) -> Option<Duration> {
-        let (start, timeout) = (self.cluster.now(), self.timing.period * periods);
+        let start = self.cluster.now();
+        let timeout = self.timing.period * periods;
         while !done(&self.cluster) {
             if self.cluster.now() - start >= timeout {
                 return None;
@@ -462,7 +464,8 @@ impl<'a, C: Cluster> Scenario<'a, C> {
 
     /// Runs for `duration` and returns the row ages at each sample.
     fn sample_ages(&mut self, duration: Duration) -> Vec<Vec<Option<Duration>>> {
-        let (mut samples, end) = (Vec::new(), self.cluster.now() + duration);
+        let mut samples = Vec::new();
+        let end = self.cluster.now() + duration;
         while self.cluster.now() < end {
             self.advance(
                 self.timing
@@ -486,7 +489,8 @@ impl<'a, C: Cluster> Scenario<'a, C> {
 
     /// Runs for `duration` and returns the mean bytes sent per node in the busiest second.
     fn peak(&mut self, duration: Duration) -> f64 {
-        let (nodes, mut max) = (self.cluster.running().len() as f64, 0.0_f64);
+        let nodes = self.cluster.running().len() as f64;
+        let mut max = 0.0_f64;
         for _ in 0..duration.as_secs() {
             let before = self.sent();
             self.advance(SECOND);
@@ -514,7 +518,9 @@ impl<'a, C: Cluster> Scenario<'a, C> {
         let index: HashMap<usize, usize> =
             subjects.iter().enumerate().map(|(k, s)| (*s, k)).collect();
         let mut worst = vec![0.0_f64; subjects.len()];
-        let (mut sum, mut count, mut detected) = (0.0, 0, 0);
+        let mut sum = 0.0;
+        let mut count = 0;
+        let mut detected = 0;
         for i in observers {
             let mut times = vec![None; subjects.len()];
             for (at, subject, state) in self.cluster.transitions(*i, since) {
@@ -571,7 +577,8 @@ impl<'a, C: Cluster> Scenario<'a, C> {
         include: impl Fn(usize, usize) -> bool,
     ) -> (usize, usize) {
         let running: HashSet<usize> = self.cluster.running().into_iter().collect();
-        let (mut suspect, mut down) = (HashSet::new(), HashSet::new());
+        let mut suspect = HashSet::new();
+        let mut down = HashSet::new();
         for observer in &running {
             for (_, subject, state) in self.cluster.transitions(*observer, since) {
                 if state != PeerState::Up

@@ -52,11 +52,9 @@ fn small_cluster_produces_all_results_and_report() {
         };
         let period = p.period.as_secs_f64();
         for (condition, loss) in cases::LOSSES {
-            let (mean, p99, max) = (
-                get(condition, "age_mean"),
-                get(condition, "age_p99"),
-                get(condition, "age_max"),
-            );
+            let mean = get(condition, "age_mean");
+            let p99 = get(condition, "age_p99");
+            let max = get(condition, "age_max");
             assert!(
                 0.0 < mean && mean <= p99 && p99 <= max,
                 "{} {condition}: {mean} {p99} {max}",

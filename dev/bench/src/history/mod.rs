@@ -60,7 +60,8 @@ pub(crate) fn run(
     let recorded = record(peermon, &directory, duration)?;
     let workload = Workload::load(recording.unwrap_or(&recorded))?;
     let samples = workload.copies().map(|batch| batch.len()).sum::<usize>() as f64;
-    let (series, seconds) = (workload.recording.len(), workload.times().count());
+    let series = workload.recording.len();
+    let seconds = workload.times().count();
     println!("\n{samples} samples: 12 copies of {series} series recorded for {seconds} s\n");
 
     let results = [
@@ -113,7 +114,8 @@ pub(crate) fn run(
         ensure!(response.series.len() == nodes, "{:?}", response.unanswered);
         Ok(())
     };
-    let (first, median) = (median_seconds(1, ask)?, median_seconds(QUERY_REPEATS, ask)?);
+    let first = median_seconds(1, ask)?;
+    let median = median_seconds(QUERY_REPEATS, ask)?;
     let [first, median] = [first, median].map(units::seconds);
     println!("One metric across {nodes} new daemons: {first} with connecting, then {median}");
     Ok(())

@@ -285,7 +285,8 @@ mod tests {
             })
             .into();
 
-        let (page, plot) = (report::markdown(&results, 1), plot::svg(&results));
+        let page = report::markdown(&results, 1);
+        let plot = plot::svg(&results);
         assert!(
             page.contains("| by both |") && page.contains("max per node"),
             "{page}"

@@ -82,8 +82,10 @@ fn panel(out: &mut String, results: &Results, top: f64) {
             let v = outcome.mean(Some(kind));
             if v.is_finite() {
                 // Keep a slowdown of 1 visible as a thin line.
-                let (width, height) = (step * 0.8 / 3.0, bar_height(v).max(1.0));
-                let (x, y) = (x + width * j as f64, bottom - height);
+                let width = step * 0.8 / 3.0;
+                let height = bar_height(v).max(1.0);
+                let x = x + width * j as f64;
+                let y = bottom - height;
                 put(format_args!(
                     "<rect x=\"{x:.1}\" y=\"{y:.1}\" width=\"{width:.1}\" height=\"{height:.1}\" \
                      fill=\"{colour}\"/>"
@@ -91,7 +93,8 @@ fn panel(out: &mut String, results: &Results, top: f64) {
             }
         }
         for (line, word) in name.split(", ").enumerate() {
-            let (x, y) = (x + step * 0.4, bottom + 16.0 + 14.0 * line as f64);
+            let x = x + step * 0.4;
+            let y = bottom + 16.0 + 14.0 * line as f64;
             put(format_args!(
                 "<text x=\"{x:.1}\" y=\"{y:.1}\" font-size=\"11\" text-anchor=\"middle\" \
                  fill=\"#222\">{word}</text>"

@@ -43,7 +43,8 @@ pub(super) fn table(results: &Results) -> Table {
     }
     headers.extend(["all: mean".to_string(), "vs oracle".into()]);
 
-    let (random, oracle) = (results.get(RANDOM), results.get(ORACLE));
+    let random = results.get(RANDOM);
+    let oracle = results.get(ORACLE);
     let row = |(name, outcome): &(&str, Outcome)| {
         let mut row = vec![(*name).to_string()];
         for kind in Kind::ALL {

@@ -79,7 +79,8 @@ pub struct BaselineCluster<P: Protocol> {
 impl<P: Protocol> BaselineCluster<P> {
     /// Creates an empty cluster.
     pub fn new(seed: u64, options: P::Options) -> Self {
-        let (network, queue) = (Network::default(), Queue::new());
+        let network = Network::default();
+        let queue = Queue::new();
         BaselineCluster {
             now: Instant::ZERO,
             hosts: Vec::new(),
@@ -111,9 +112,13 @@ impl<P: Protocol> BaselineCluster<P> {
 
     /// Adds a host, starts its node and returns its index.
     pub fn add_host(&mut self, seeds: Vec<usize>) -> usize {
-        let (transitions, rows_before, wake_at) =
-            (Vec::new(), RowCounters::default(), Instant::NEVER);
-        let (tx_bytes, tx_datagrams, rx_bytes, rx_datagrams) = (0, 0, 0, 0);
+        let transitions = Vec::new();
+        let rows_before = RowCounters::default();
+        let wake_at = Instant::NEVER;
+        let tx_bytes = 0;
+        let tx_datagrams = 0;
+        let rx_bytes = 0;
+        let rx_datagrams = 0;
         self.hosts.push(BaselineHost {
             node: None,
             tx_bytes,

@@ -77,8 +77,11 @@ impl Protocol for PeerMon {
 
     fn new(options: &Options, me: Peer, seeds: Vec<Peer>, mut rng: Rng, now: Instant) -> Self {
         let due = now + options.period.mul_f64(rng.next_f64());
-        let (out, transitions) = (VecDeque::new(), VecDeque::new());
-        let (table, last_sent, senders) = (Vec::new(), Vec::new(), Vec::new());
+        let out = VecDeque::new();
+        let transitions = VecDeque::new();
+        let table = Vec::new();
+        let last_sent = Vec::new();
+        let senders = Vec::new();
         let period = options.period;
         PeerMon {
             period,
@@ -109,7 +112,8 @@ impl Protocol for PeerMon {
                         .expect("four bytes of an entry"),
                 )
             };
-            let (peer, ttl) = (word(0), word(2).min(u32::from(TTL_MAX)) as u8);
+            let peer = word(0);
+            let ttl = word(2).min(u32::from(TTL_MAX)) as u8;
             self.rows.received += 1;
             if peer == self.me || ttl == 0 || peer > Peer::from(u16::MAX) {
                 continue;
@@ -127,8 +131,8 @@ impl Protocol for PeerMon {
                 continue;
             }
 
-            let (is_new_peer, is_newer) =
-                (slot.is_none(), slot.is_none_or(|old| old.row < entry.row));
+            let is_new_peer = slot.is_none();
+            let is_newer = slot.is_none_or(|old| old.row < entry.row);
             *slot = Some(entry);
             self.rows.new += u64::from(is_newer);
             if is_new_peer {

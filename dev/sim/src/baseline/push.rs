@@ -65,8 +65,11 @@ impl Protocol for Push {
             now + options.period.mul_f64(rng.next_f64()),
             now + options.tick.mul_f64(rng.next_f64()),
         );
-        let (out, transitions) = (VecDeque::new(), VecDeque::new());
-        let (table, discovered, up) = (Vec::new(), Vec::new(), Vec::new());
+        let out = VecDeque::new();
+        let transitions = VecDeque::new();
+        let table = Vec::new();
+        let discovered = Vec::new();
+        let up = Vec::new();
         let mut node = Push {
             options: *options,
             me,
@@ -262,7 +265,8 @@ mod tests {
 
     #[test]
     fn duplicate_row_counts_as_new_once() {
-        let (mut a, mut b) = (node(OPTIONS, 0, &[1]), node(OPTIONS, 1, &[]));
+        let mut a = node(OPTIONS, 0, &[1]);
+        let mut b = node(OPTIONS, 1, &[]);
         a.handle_timeout(at(1_000));
         let (to, datagram) = a.poll_transmit().expect("a tick sends");
         // The header plus one row of 6.5 bytes, rounded up.
@@ -315,7 +319,8 @@ mod tests {
 
     #[test]
     fn silent_peer_goes_down_and_recovers() {
-        let (mut a, mut b) = (node(OPTIONS, 0, &[]), node(OPTIONS, 1, &[]));
+        let mut a = node(OPTIONS, 0, &[]);
+        let mut b = node(OPTIONS, 1, &[]);
         a.put(0, 2_000);
         let datagram = a.encode_freshest(at(2_000));
         b.handle_datagram(at(2_001), 0, &datagram);

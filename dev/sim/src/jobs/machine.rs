@@ -212,7 +212,8 @@ impl Machine {
     /// Starts one process of a job.
     pub(crate) fn start(&mut self, now: f64, job: usize, spec: &super::job::Job) {
         self.advance(now);
-        let (threads, memory) = (spec.threads, spec.memory);
+        let threads = spec.threads;
+        let memory = spec.memory;
         self.processes.push(Process {
             job,
             threads,
@@ -275,7 +276,8 @@ impl Machine {
         projected.update_rates();
         let before = total_slowdown(&projected);
 
-        let (threads, memory) = (spec.threads, spec.memory);
+        let threads = spec.threads;
+        let memory = spec.memory;
         let fault_cost = spec.kind.fault_cost();
         projected.processes.push(Process {
             job: usize::MAX,
@@ -339,12 +341,10 @@ impl Machine {
             load: self.load as f64 / FIXED_1 as f64,
         };
 
-        (
-            self.since,
-            self.busy,
-            self.cpu_pressure,
-            self.memory_pressure,
-        ) = (now, 0.0, 0.0, 0.0);
+        self.since = now;
+        self.busy = 0.0;
+        self.cpu_pressure = 0.0;
+        self.memory_pressure = 0.0;
         sample
     }
 
@@ -496,7 +496,9 @@ mod tests {
 
     #[test]
     fn background_load_matches_configured_levels() {
-        let (mut threads, mut used_memory, mut samples) = (0.0, 0.0, 0.0);
+        let mut threads = 0.0;
+        let mut used_memory = 0.0;
+        let mut samples = 0.0;
         for seed in 0..60 {
             let mut m = Machine::new(16.0, 64e9, Rng::new(seed));
             let mut next =
@@ -517,7 +519,8 @@ mod tests {
             }
         }
 
-        let (threads, used_memory) = (threads / samples, used_memory / samples);
+        let threads = threads / samples;
+        let used_memory = used_memory / samples;
         let expected = |field: fn(&LoadLevel) -> f64| {
             LOAD_LEVELS
                 .iter()

@@ -134,7 +134,8 @@ impl<'a> Simulation<'a> {
     fn new(scenario: &'a Scenario, policy: Policy) -> Self {
         let mut rng = Rng::new(scenario.seed);
         let mut queue = Queue::new();
-        let (mut machines, mut publishers) = (Vec::new(), Vec::new());
+        let mut machines = Vec::new();
+        let mut publishers = Vec::new();
         for i in 0..scenario.nodes {
             // Core counts are not random, so that clusters of equal size have equal capacity.
             let percentile = i * 100 / scenario.nodes;

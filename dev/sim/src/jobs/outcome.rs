@@ -70,7 +70,8 @@ impl Outcome {
 
     /// Returns the mean slowdown for `kind` (or for all jobs), or NaN if there are no such jobs.
     pub fn mean(&self, kind: Option<Kind>) -> f64 {
-        let (mut sum, mut n) = (0.0, 0.0);
+        let mut sum = 0.0;
+        let mut n = 0.0;
         for d in self.slowdowns(kind) {
             sum += d;
             n += 1.0;

@@ -112,7 +112,8 @@ pub(crate) struct View<'a> {
 impl Policy {
     /// Selects one machine for each process of `job`. `bid` holds the claim numbers of its bid.
     pub(crate) fn choose(self, view: &View<'_>, bid: &[u16], job: &Job) -> Vec<usize> {
-        let (n, width) = (view.machines.len(), job.width());
+        let n = view.machines.len();
+        let width = job.width();
         match self {
             Policy::Random => fill_randomly(Vec::new(), n, width, job.seed),
             Policy::Oracle => {

@@ -81,14 +81,10 @@ impl Publisher {
 
         for (name, value) in values {
             let v = vitals::find(name).expect("a built-in vital");
-            let (slot, code) = (
-                v.slot,
-                v.quantiser.encode(value, self.record.scale(&v.quantiser)),
-            );
-            let (previous, periods_unsent) = (
-                self.codes.code(slot),
-                &mut self.periods_unsent[slot.index()],
-            );
+            let slot = v.slot;
+            let code = v.quantiser.encode(value, self.record.scale(&v.quantiser));
+            let previous = self.codes.code(slot);
+            let periods_unsent = &mut self.periods_unsent[slot.index()];
             *periods_unsent += 1;
             let moved = previous == peermon_model::quantity::ABSENT
                 || previous.abs_diff(code) >= v.dead_band.max(1);

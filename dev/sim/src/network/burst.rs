@@ -67,7 +67,8 @@ impl GilbertElliott {
         from: usize,
         to: usize,
     ) -> bool {
-        let (from, to) = (from as u32, to as u32);
+        let from = from as u32;
+        let to = to as u32;
         match burst.scope {
             BurstScope::Pair => self.drops_on(burst, rng, now, (from, to)),
             BurstScope::Host => {
@@ -125,7 +126,8 @@ mod tests {
     #[test]
     fn losses_are_correlated_and_match_the_mean() {
         for scope in [BurstScope::Pair, BurstScope::Host] {
-            let (good, bad) = (Duration::from_millis(900), Duration::from_millis(100));
+            let good = Duration::from_millis(900);
+            let bad = Duration::from_millis(100);
             let burst = BurstLoss {
                 good,
                 bad,
@@ -133,7 +135,8 @@ mod tests {
                 loss_bad: 0.9,
                 scope,
             };
-            let (mut model, mut rng) = (GilbertElliott::default(), Rng::new(5));
+            let mut model = GilbertElliott::default();
+            let mut rng = Rng::new(5);
             let lost: Vec<bool> = (0..400_000u64)
                 .map(|i| model.should_drop(&burst, &mut rng, Instant::from_millis(5 * i), 1, 2))
                 .collect();

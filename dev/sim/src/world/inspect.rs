@@ -163,7 +163,8 @@ impl World {
                 ))
             })
         };
-        let (min, max) = (offsets().min().unwrap_or(0), offsets().max().unwrap_or(0));
+        let min = offsets().min().unwrap_or(0);
+        let max = offsets().max().unwrap_or(0);
         Duration::from_micros(max.abs_diff(min))
     }
 

@@ -85,7 +85,9 @@ impl World {
             return;
         }
 
-        (host.paused_until, host.suspended, host.was_paused) = (until, suspended, true);
+        host.paused_until = until;
+        host.suspended = suspended;
+        host.was_paused = true;
         self.model.record_fault(until, i);
         self.queue.push(until, Step::Wake { host: i });
     }

@@ -269,7 +269,8 @@ impl World {
     }
 
     fn send(&mut self, i: usize, transmit: Transmit) {
-        let (from, bytes) = (self.hosts[i].address, transmit.payload.len());
+        let from = self.hosts[i].address;
+        let bytes = transmit.payload.len();
         assert!(
             bytes <= PAYLOAD_LIMIT,
             "host {i} sent an oversized datagram of {bytes} bytes"

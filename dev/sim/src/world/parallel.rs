@@ -101,7 +101,8 @@ impl World {
 
         // Apply the effects in order. At equal times, steps scheduled before this window come
         // first.
-        let (mut scheduled, mut new_timers) = (scheduled.into_iter().peekable(), Queue::new());
+        let mut scheduled = scheduled.into_iter().peekable();
+        let mut new_timers = Queue::new();
         let mut check_due = None;
         while let Some((at, host)) = match new_timers.next_at() {
             Some(at) => scheduled

@@ -52,7 +52,8 @@ fn node_that_does_not_return_after_a_power_failure_is_reported() {
 #[test]
 fn standby_reports_a_dead_node_that_the_owner_does_not_know() {
     let mut sim = Sim::new(11, 5, policy());
-    let (owner, victim) = (sim.owner(), (sim.owner() + 1) % 5);
+    let owner = sim.owner();
+    let victim = (sim.owner() + 1) % 5;
     sim.crash(victim);
     sim.hosts[owner].unaware_of = Some(sim.world.hosts[victim].id);
     sim.run_for(90);

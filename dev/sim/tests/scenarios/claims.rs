@@ -70,7 +70,8 @@ fn claims_spread_fifty_jobs() {
             world.run_for(secs(30));
             place_jobs(&mut world, window, claims)
         };
-        let (without, with) = (run(false), run(true));
+        let without = run(false);
+        let with = run(true);
         let describe = |jobs: &[usize]| {
             format!(
                 "max {:2} jobs per node, {:2} nodes used",
@@ -173,12 +174,15 @@ fn measure_claim_cost(n: usize, loss: f64, claims: bool) -> (u64, u64, Duration)
             )
         })
     };
-    let (before, start, mut longest) = (sum(&world), world.now, Duration::ZERO);
+    let before = sum(&world);
+    let start = world.now;
+    let mut longest = Duration::ZERO;
     for k in 0..5 {
         // Claim between two waves.
         world.run_for(ms(500));
         if claims {
-            let (claimant, target) = (k * 7, world.hosts[k * 7 + 1].id);
+            let claimant = k * 7;
+            let target = world.hosts[k * 7 + 1].id;
             world
                 .with_node(claimant, |n, now| n.claim(now, &[target], &JOB, secs(60)))
                 .expect("the node is running")
@@ -206,10 +210,8 @@ fn claims_propagate_quickly_and_cheaply() {
             measure_claim_cost(n, loss, true),
         );
         let per_node = |sum: u64| sum as f64 / (5 * n) as f64;
-        let (transmissions, bytes) = (
-            per_node(transmissions),
-            per_node(bytes.saturating_sub(baseline)),
-        );
+        let transmissions = per_node(transmissions);
+        let bytes = per_node(bytes.saturating_sub(baseline));
         println!(
             "{n} nodes, loss {loss}: propagated within {longest:?}; {transmissions:.2} \
              transmissions and {bytes:.0} bytes per claim per node"

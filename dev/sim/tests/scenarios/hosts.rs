@@ -18,10 +18,8 @@ fn prejoined_cluster_converges_in_two_waves() {
     let elapsed = world.run_until(secs(3), "convergence", World::is_converged);
     world.run_for(secs(20));
 
-    let (joined, sent) = (
-        world.is_converged(),
-        world.hosts.iter().map(|h| h.tx_bytes).sum::<u64>(),
-    );
+    let joined = world.is_converged();
+    let sent = world.hosts.iter().map(|h| h.tx_bytes).sum::<u64>();
     world.run_for(secs(10));
     let sent = (world.hosts.iter().map(|h| h.tx_bytes).sum::<u64>() - sent) as f64 / 200.0 / 10.0;
     println!("converged after {elapsed:?}; {sent:.0} B/s per node");
@@ -349,7 +347,8 @@ fn short_stalls_cause_no_false_positives() {
         }
 
         world.run_for(secs(10));
-        let (suspect, down) = (suspect_reports(&world), down_reports(&world));
+        let suspect = suspect_reports(&world);
+        let down = down_reports(&world);
         println!("seed {seed}: {stalls} stalls, {suspect} suspect reports, {down} down reports");
         assert_eq!(down, 0, "no node should be declared down");
         assert!(world.is_converged());
@@ -576,7 +575,8 @@ fn http_probes_alternate_between_all_peers_and_a_failing_one() {
     }
     world.run_for(secs(5));
 
-    let (failing, mut probed) = (world.hosts[1].id, Vec::new());
+    let failing = world.hosts[1].id;
+    let mut probed = Vec::new();
     // A port that has never responded does not count as failing.
     world.with_node(0, |node, now| node.handle_http_probe(now, &failing, None));
     for _ in 0..18 {

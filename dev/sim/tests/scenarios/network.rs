@@ -392,7 +392,8 @@ fn check_one_way_fault(
             (total + 1, down + usize::from(t.2 == Down))
         })
     };
-    let (about_faulty, about_others) = (count_reports(true), count_reports(false));
+    let about_faulty = count_reports(true);
+    let about_others = count_reports(false);
     println!(
         "{label}: seen as {:?}; (total, down) reports about it {about_faulty:?}, about others \
          {about_others:?}",
@@ -435,7 +436,8 @@ fn one_way_paths_cause_no_false_positives() {
 #[test]
 fn reordering_is_tolerated() {
     let mut world = cluster(34, 50);
-    (world.network.reorder, world.network.reorder_delay) = (0.2, ms(20));
+    world.network.reorder = 0.2;
+    world.network.reorder_delay = ms(20);
     world.run_for(secs(30));
     let ages = world.measure_ages(10, 10);
     println!(
@@ -470,10 +472,8 @@ fn rate_limited_hosts_keep_up() {
     let elapsed = world.run_until_converged(secs(20));
     world.run_for(secs(15));
 
-    let (before, dropped) = (
-        [42, 100].map(|i: usize| world.hosts[i].rx_bytes),
-        world.network.drops.get(DropReason::QueueFull),
-    );
+    let before = [42, 100].map(|i: usize| world.hosts[i].rx_bytes);
+    let dropped = world.network.drops.get(DropReason::QueueFull);
     let ages = world.measure_ages(10, 101);
     let [old, new] = [(42, before[0]), (100, before[1])]
         .map(|(i, b): (usize, u64)| (world.hosts[i].rx_bytes - b) as f64 / 10.0);
@@ -533,7 +533,8 @@ fn packet_loss_rarely_makes_nodes_unhealthy() {
     world.run_for(secs(20));
     world.network.loss = 0.2;
 
-    let (mut unhealthy, mut avoided) = (0, 0);
+    let mut unhealthy = 0;
+    let mut avoided = 0;
     for _ in 0..60 {
         world.run_for(secs(1));
         let nodes = || world.hosts.iter().filter_map(|h| h.node.as_ref());
@@ -550,10 +551,8 @@ fn packet_loss_rarely_makes_nodes_unhealthy() {
             .sum::<usize>();
     }
 
-    let (unhealthy, avoided) = (
-        f64::from(unhealthy as u32) / 60.0,
-        f64::from(avoided as u32) / 60.0 / 80.0,
-    );
+    let unhealthy = f64::from(unhealthy as u32) / 60.0;
+    let avoided = f64::from(avoided as u32) / 60.0 / 80.0;
     println!("{unhealthy:.2} of 80 nodes report health problems; each avoids {avoided:.1} peers");
     assert!(unhealthy < 1.0 && avoided < 8.0);
 }

@@ -26,7 +26,8 @@ fn settings_converge_after_a_partition_and_survive_a_restart() {
         replica.merge(vec![SignedEntry::new(root.cluster(), root.key(), &body)]);
     };
 
-    let (mut world, mut replicas) = (cluster(41, NODES), vec![empty.clone(); NODES]);
+    let mut world = cluster(41, NODES);
+    let mut replicas = vec![empty.clone(); NODES];
     set(&mut replicas[0], 100, "deleted", Some(1));
     replicate(&mut world, &mut replicas);
 

@@ -520,7 +520,8 @@ fn joiner_does_not_export_before_initial_sync() {
         .filter_map(|h| h.node.as_ref())
         .map(|n| n.engine().counters().grafts)
         .sum();
-    let (known, grafts) = (known as f64 / 190.0, grafts as f64 / 190.0);
+    let known = known as f64 / 190.0;
+    let grafts = grafts as f64 / 190.0;
     println!(
         "nodes in small zones know {known:.1} nodes of the large zone and sent {grafts:.0} grafts"
     );
@@ -571,17 +572,16 @@ fn exported_nodes_are_stable_and_reachable() {
     }
 
     let after = count(&world);
-    let (grafts, probes) = (
-        (after.0 - before.0) as f64 / 4_800.0,
-        (after.1 - before.1) as f64 / 4_800.0,
-    );
+    let grafts = (after.0 - before.0) as f64 / 4_800.0;
+    let probes = (after.1 - before.1) as f64 / 4_800.0;
     let avoided: usize = world
         .hosts
         .iter()
         .filter_map(|h| h.node.as_ref())
         .map(|n| n.outbound().1 - n.outbound().0)
         .sum();
-    let (known, across) = (across.len() / 260 / 35, Ages::from_samples(across));
+    let known = across.len() / 260 / 35;
+    let across = Ages::from_samples(across);
     println!(
         "per node: {grafts:.2} grafts/s, {probes:.2} probes/s, {known} remote nodes with mean age \
          {:.2} s; {avoided} avoided",
@@ -624,7 +624,8 @@ fn unexported_seed_is_not_rejoined_repeatedly() {
         };
         w.hosts.iter().map(sync_count).sum()
     };
-    let (before, mut max_nodes) = (served(&world), 0);
+    let before = served(&world);
+    let mut max_nodes = 0;
     for _ in 0..30 {
         world.run_for(Duration::from_millis(1_370));
         max_nodes = others

@@ -48,7 +48,8 @@ pub(super) fn relay(
     };
 
     let mut queue: BTreeMap<(Instant, u64), Vec<u8>> = BTreeMap::new();
-    let (mut buffer, mut count) = (vec![0; 65536], 0u64);
+    let mut buffer = vec![0; 65536];
+    let mut count = 0u64;
     while owner.strong_count() > 0 {
         while let Some(first) = queue
             .first_entry()

@@ -74,7 +74,8 @@ impl RoutedPath {
 
     /// Limits the traffic from side `from`, with a queue that holds `queue_ms` of it.
     pub fn shape(&self, from: usize, megabits: u32, queue_ms: u32) -> Result<()> {
-        let (to, burst) = (1 - from, (megabits * 250).max(10_000));
+        let to = 1 - from;
+        let burst = (megabits * 250).max(10_000);
         self.router.shell(&format!(
             "tc qdisc replace dev to{to} root tbf rate {megabits}mbit burst {burst} \
              latency {queue_ms}ms"

@@ -108,7 +108,8 @@ impl Collector for Cpu {
         let text = stat.text();
 
         let mut errors = FirstError::default();
-        let (mut totals, mut online) = (None, 0);
+        let mut totals = None;
+        let mut online = 0;
         for line in text.lines().take_while(|line| line.starts_with(b"cpu")) {
             let Some(times) = errors.check(parse_times(&text, line)) else {
                 continue;

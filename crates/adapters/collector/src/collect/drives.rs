@@ -104,7 +104,8 @@ fn read_nvme(device: &str, dir: &Path, out: &mut Vec<Sample>) {
 /// Appends samples for a SCSI, SATA or eMMC device. Other devices are ignored.
 fn read_scsi_or_mmc(disk: &Path, out: &mut Vec<Sample>) {
     let name = file_name(disk);
-    let (scsi, mmc) = (name.starts_with("sd"), name.starts_with("mmcblk"));
+    let scsi = name.starts_with("sd");
+    let mmc = name.starts_with("mmcblk");
     if !(scsi || mmc) {
         return;
     }

@@ -508,10 +508,8 @@ fn parse(text: &[u8], init_mounts: &[u8]) -> Vec<Arc<Mount>> {
                     init_mounts.contains_key(&(device, parent.as_os_str().as_bytes()))
                 }));
 
-        let (device, mountpoint) = (
-            unescape(device),
-            PathBuf::from(OsString::from_vec(unescape(mountpoint))),
-        );
+        let device = unescape(device);
+        let mountpoint = PathBuf::from(OsString::from_vec(unescape(mountpoint)));
         let fs_type = String::from_utf8_lossy(fs_type).into_owned();
         visible.hide(&mountpoint);
 

@@ -195,7 +195,8 @@ fn parse_array(text: &Text<'_>, line: &[u8]) -> Result<Array, CollectError> {
             .filter(|d| d.windows(mark.len()).any(|flag| flag == mark))
             .count() as u64
     };
-    let (failed, spare) = (marked(b"(F)"), marked(b"(S)"));
+    let failed = marked(b"(F)");
+    let spare = marked(b"(S)");
     Ok(Array {
         name: lossy_str(id).into(),
         state: match split_fields(rest).next() {

@@ -97,14 +97,12 @@ mod tests {
     #[test]
     fn values_are_converted_to_base_units() {
         let (_, mut timex) = read_raw().expect("adjtimex is permitted");
-        (
-            timex.offset,
-            timex.maxerror,
-            timex.esterror,
-            timex.freq,
-            timex.tai,
-            timex.status,
-        ) = (-1500, 250_000, 40, 65_536 * 12, 37, libc::STA_NANO);
+        timex.offset = -1500;
+        timex.maxerror = 250_000;
+        timex.esterror = 40;
+        timex.freq = 65_536 * 12;
+        timex.tai = 37;
+        timex.status = libc::STA_NANO;
         let values = |state, timex: &libc::timex| {
             let mut out = Vec::new();
             push_samples(&mut out, state, timex);
@@ -115,8 +113,11 @@ mod tests {
             [1.0, -1.5e-6, 0.25, 4e-5, 1.0 + 12e-6, 37.0]
         );
 
-        (timex.tick, timex.constant, timex.jitter) = (10_000, 7, 500);
-        (timex.ppsfreq, timex.stabil) = (65_536 * 2, 65_536);
+        timex.tick = 10_000;
+        timex.constant = 7;
+        timex.jitter = 500;
+        timex.ppsfreq = 65_536 * 2;
+        timex.stabil = 65_536;
         assert_eq!(
             values(libc::TIME_OK, &timex)[6..11],
             [0.01, 7.0, 2e-6, 1e-6, 5e-7]

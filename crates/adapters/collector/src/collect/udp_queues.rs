@@ -46,7 +46,8 @@ fn push_totals(
         return Ok(());
     };
 
-    let (mut tx_total, mut rx_total) = (0.0, 0.0);
+    let mut tx_total = 0.0;
+    let mut rx_total = 0.0;
     for line in text.lines().skip(1) {
         let field = split_fields(line).nth(QUEUES_COLUMN);
         let (tx, rx) = field

@@ -103,7 +103,8 @@ fn parse_remote_mounts(mounts: &[u8]) -> (Vec<(PathBuf, String)>, HashSet<PathBu
 pub(super) fn classify_mounts(mounts: &[u8]) -> Vec<(PathBuf, bool)> {
     let classified = mounts.split(|b| *b == b'\n').filter_map(|line| {
         let mut fields = line.split(|b| *b == b' ').skip(1);
-        let (mountpoint, fs_type) = (fields.next()?, String::from_utf8_lossy(fields.next()?));
+        let mountpoint = fields.next()?;
+        let fs_type = String::from_utf8_lossy(fields.next()?);
         Some((
             PathBuf::from(OsString::from_vec(unescape(mountpoint))),
             fs_type == "autofs" || is_remote(&fs_type),

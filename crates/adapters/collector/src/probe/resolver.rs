@@ -65,7 +65,8 @@ fn discover(context: &ProbeContext) -> Vec<TargetSpec> {
         Severity::Degraded
     };
     specs.extend(config.servers.iter().map(|ip| {
-        let (ip, domain) = (*ip, config.domain.clone());
+        let ip = *ip;
+        let domain = config.domain.clone();
         TargetSpec {
             instance: Some(ip.to_string().into()),
             interval,
@@ -547,10 +548,8 @@ mod tests {
                 .into(),
             ..ProbeContext::default()
         };
-        let (correct, none) = (
-            || LookupResult::Addresses(vec![ip("10.0.0.1")]),
-            || LookupResult::Addresses(vec![]),
-        );
+        let correct = || LookupResult::Addresses(vec![ip("10.0.0.1")]);
+        let none = || LookupResult::Addresses(vec![]);
         let responses = vec![
             correct(),
             correct(),

@@ -222,7 +222,8 @@ impl Runner {
         let Some(mut probe) = self.target(id).and_then(|target| target.probe.take()) else {
             return;
         };
-        let (context, results) = (Arc::clone(&self.context), self.results.clone());
+        let context = Arc::clone(&self.context);
+        let results = self.results.clone();
         self.pool.submit(move || {
             let started = Instant::now();
             let result = catch_unwind(AssertUnwindSafe(|| probe.run(&context)));

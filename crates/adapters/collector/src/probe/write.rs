@@ -89,7 +89,8 @@ fn file_system_id(dir: &Path, mounts: &[(PathBuf, bool)]) -> io::Result<Option<F
             .collect::<Vec<_>>()
     };
 
-    let (mut path, mut rest) = (PathBuf::from("/"), components(dir));
+    let mut path = PathBuf::from("/");
+    let mut rest = components(dir);
     for _ in 0..COMPONENTS_MAX {
         let Some(component) = rest.pop() else {
             if let Some((mountpoint, true)) = containing_mount(&path) {
@@ -294,7 +295,8 @@ mod tests {
     #[test]
     fn existing_links_are_not_followed() {
         let dir = tempfile::tempdir().expect("a directory");
-        let (victim, trap) = (dir.path().join("victim"), dir.path().join(random_name()));
+        let victim = dir.path().join("victim");
+        let trap = dir.path().join(random_name());
         std::fs::write(&victim, "untouched").expect("a file");
         for link in [
             std::os::unix::fs::symlink::<&Path, &Path>,

@@ -165,10 +165,8 @@ fn load(tables: Tables) -> rusqlite::Result<Connection> {
     )?;
 
     for node in tables.nodes {
-        let (facts, vitals) = (
-            json!(node.facts).to_string(),
-            json!(node.vitals).to_string(),
-        );
+        let facts = json!(node.facts).to_string();
+        let vitals = json!(node.vitals).to_string();
         db.prepare_cached("INSERT INTO nodes VALUES (?, ?, ?, ?, ?, ?)")?
             .execute(params![
                 node.name,
@@ -180,7 +178,8 @@ fn load(tables: Tables) -> rusqlite::Result<Connection> {
             ])?;
     }
     for event in tables.events {
-        let (time, data) = (event.time.as_seconds(), event.data.to_string());
+        let time = event.time.as_seconds();
+        let data = event.data.to_string();
         db.prepare_cached("INSERT INTO events VALUES (?, ?, ?, ?, ?)")?
             .execute(params![time, event.node, event.kind, event.message, data])?;
     }

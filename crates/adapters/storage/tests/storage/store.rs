@@ -156,7 +156,8 @@ fn rollups_equal_a_brute_force_calculation() {
         assert_eq!(fixture.read("gauge", from..from + DAY, 0).len(), points);
     }
 
-    let (mut from, mut paged) = (0, Vec::new());
+    let mut from = 0;
+    let mut paged = Vec::new();
     while from < end {
         let to = fixture
             .store

@@ -49,7 +49,8 @@ fn incompatible_member_is_named_until_versions_overlap() {
     let cluster = TestCluster::new();
     let old = cluster.start("old", &[]);
     let new = cluster.start("new", &[&old]);
-    let (cx, new_host) = (old.context(), new.context().host);
+    let cx = old.context();
+    let new_host = new.context().host;
 
     new_host.advertise(Extension::VERSIONS, Some(vec![8, 9]));
     let problem = wait_for("the problem", || cx.problems().remove("versions"));

@@ -47,8 +47,10 @@ pub fn fold<'a>(names: impl IntoIterator<Item = &'a str>) -> Folded {
 
 /// Splits a name into its `n` indices and the `n + 1` literals around them.
 fn split(name: &str) -> (Vec<&str>, Vec<Index>) {
-    let (mut literals, mut indices) = (Vec::new(), Vec::new());
-    let (mut text_start, mut offset) = (0, 0);
+    let mut literals = Vec::new();
+    let mut indices = Vec::new();
+    let mut text_start = 0;
+    let mut offset = 0;
     let bytes = name.as_bytes();
     while offset < bytes.len() {
         let digits = bytes[offset..]

@@ -310,7 +310,8 @@ fn expand_ranges(
         let number = |t: &str| {
             Index::parse(t.trim()).ok_or_else(|| error("expected a number of up to 18 digits"))
         };
-        let (first, last) = (number(first)?, number(last)?);
+        let first = number(first)?;
+        let last = number(last)?;
         let step = step.map(number).transpose()?.map_or(1, |s| s.value);
 
         if step == 0 {

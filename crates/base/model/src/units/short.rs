@@ -72,7 +72,8 @@ pub fn short_latency(s: f64) -> String {
 
 /// Formats `n` in at most 5 cells. Each suffix stands for `base` times the previous one.
 fn short(n: f64, base: f64, suffixes: &[&str]) -> String {
-    let (mut n, mut i) = (n, 0);
+    let mut n = n;
+    let mut i = 0;
     if !n.is_finite() {
         return "?".into();
     }

@@ -66,7 +66,8 @@ impl Evaluator<'_> {
         self.vector(one, grid, &mut |column| {
             groups.held.grow(column.memory_bytes())?;
             let partners = groups.entry(binary.matching.apply(&column.labels), steps, || {
-                let (columns, is_used) = (Vec::new(), vec![false; steps]);
+                let columns = Vec::new();
+                let is_used = vec![false; steps];
                 Partners { columns, is_used }
             })?;
             partners.columns.push(column);

@@ -203,7 +203,8 @@ impl Evaluator<'_> {
             let values = (0..grid.steps()).map(|step| {
                 buckets.clear();
                 for (bound, column) in &columns {
-                    let (bound, count) = (*bound, column.values[step]);
+                    let bound = *bound;
+                    let count = column.values[step];
                     buckets.extend(is_present(count).then_some(Bucket { bound, count }));
                 }
                 histogram::coalesce(&mut buckets);

@@ -5,7 +5,8 @@ use crate::units::bit_rate;
 use crate::{Domain, Finding};
 
 pub(super) fn check(flow: &Flow<'_>) -> Option<Finding> {
-    let (rate, expected) = (flow.leg.throughput()?, flow.all.expected_bits_per_second?);
+    let rate = flow.leg.throughput()?;
+    let expected = flow.all.expected_bits_per_second?;
     if rate >= 0.8 * expected || flow.is_capped() {
         return None;
     }

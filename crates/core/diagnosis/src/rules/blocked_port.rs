@@ -16,7 +16,8 @@ pub(super) fn check(flow: &Flow<'_>) -> Option<Finding> {
         (None, false) => return None,
     };
 
-    let (host, port) = (&flow.receiver.name, flow.receiver.address?.port());
+    let host = &flow.receiver.name;
+    let port = flow.receiver.address?.port();
     let mut finding = flow.finding(
         flow.receiver_domain,
         format!("{protocol} port {port} is blocked from {flow}."),

@@ -17,7 +17,9 @@ pub(super) fn check(flow: &Flow<'_>) -> Option<Finding> {
     let is_displaced = limit.is_some() && is_displaced(flow, capacity);
 
     for traffic in flow.other_traffic() {
-        let (host, domain, other) = (traffic.host, traffic.domain, traffic.bits_per_second);
+        let host = traffic.host;
+        let domain = traffic.domain;
+        let other = traffic.bits_per_second;
         // Traffic far above the path's capacity goes elsewhere, and matters only on a full link.
         let link_full = host
             .facts

@@ -5,7 +5,8 @@ use crate::{Finding, Severity};
 use peermon_model::units::percent;
 
 pub(super) fn check(flow: &Flow<'_>) -> Option<Finding> {
-    let (info, rate) = (flow.tcp_info()?, flow.rate()?);
+    let info = flow.tcp_info()?;
+    let rate = flow.rate()?;
     if !flow.has_headroom() || flow.is_window_limited() {
         return None;
     }

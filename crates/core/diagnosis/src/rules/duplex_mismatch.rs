@@ -5,7 +5,8 @@ use crate::flow::Flow;
 
 pub(super) fn check(flow: &Flow<'_>) -> Option<Finding> {
     let host = flow.sender;
-    let (late_collisions, damaged) = (host.total("tx_window_errors"), host.total("rx_crc_errors"));
+    let late_collisions = host.total("tx_window_errors");
+    let damaged = host.total("rx_crc_errors");
     let together = flow
         .leg
         .bidirectional

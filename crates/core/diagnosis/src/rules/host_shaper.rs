@@ -6,7 +6,9 @@ use crate::{Finding, Severity};
 
 pub(super) fn check(flow: &Flow<'_>) -> Option<Finding> {
     let shaper = flow.shaper().filter(|_| !flow.is_capped())?;
-    let (host, qdisc, rate) = (shaper.host, shaper.qdisc, shaper.bits_per_second);
+    let host = shaper.host;
+    let qdisc = shaper.qdisc;
+    let rate = shaper.bits_per_second;
     let device = qdisc.ingress_device.as_ref();
     let device = device.unwrap_or(&host.facts.interface);
 

@@ -85,7 +85,8 @@ fn from_probes(flow: &Flow<'_>) -> Option<Finding> {
 
 /// On a fast path, loss that is too light for probes to show can still limit TCP.
 fn from_mathis_bound(flow: &Flow<'_>) -> Option<Finding> {
-    let (info, rate) = (flow.tcp_info()?, flow.rate()?);
+    let info = flow.tcp_info()?;
+    let rate = flow.rate()?;
     let bound = flow.mathis_bound(info.retransmitted())?;
     // A policer makes TCP retransmit far more, and a full queue leaves no headroom.
     if info.retransmits < LOST_MIN.into()
@@ -125,7 +126,9 @@ fn precise_percent(share: f64) -> String {
 
 /// Bit errors mostly hit large packets, which the idle probes are not.
 fn from_reno(flow: &Flow<'_>) -> Option<Finding> {
-    let (info, rate, reno) = (flow.tcp_info()?, flow.rate()?, flow.leg.loaded.as_ref()?);
+    let info = flow.tcp_info()?;
+    let rate = flow.rate()?;
+    let reno = flow.leg.loaded.as_ref()?;
     // A policer would have held the first transfer well below the capacity.
     let filled_path = rate > 0.5 * flow.capacity()?;
     let lost_without_queue = reno.tcp_info.as_ref()?.retransmits >= LOST_MIN.into()

@@ -4,7 +4,8 @@ use crate::flow::Flow;
 use crate::{Domain, Finding, Severity};
 
 pub(super) fn check(flow: &Flow<'_>) -> Option<Finding> {
-    let (path, own) = (flow.black_hole()?, flow.sender.facts.mtu?);
+    let path = flow.black_hole()?;
+    let own = flow.sender.facts.mtu?;
 
     let summary = format!("An MTU black hole drops packets over {path} bytes from {flow}.");
     let evidence = format!("The sender's MTU is {own}, and no router reported a lower one.");

@@ -5,13 +5,15 @@ use crate::{Domain, Finding, Severity};
 
 pub(super) fn check(flow: &Flow<'_>) -> Option<Finding> {
     let route = flow.leg.route.as_ref()?;
-    let (path, own) = (route.mtu?, flow.sender.facts.mtu?.min(65535));
+    let path = route.mtu?;
+    let own = flow.sender.facts.mtu?.min(65535);
     if path >= own {
         return None;
     }
 
     let evidence = format!("The largest packet from {flow} that arrived had {path} bytes.");
-    let (sender, receiver) = (&flow.sender.name, &flow.receiver.name);
+    let sender = &flow.sender.name;
+    let receiver = &flow.receiver.name;
     if route.mtu_signalled {
         let summary = format!("The path MTU from {flow} is {path}, below {sender}'s {own}.");
         let advice = "TCP adapts to this. If there is no tunnel, check the routers' MTUs.";

@@ -9,7 +9,8 @@ const SETTING: &str = "net.ipv4.tcp_rmem";
 const AUTOTUNING: &str = "net.ipv4.tcp_moderate_rcvbuf";
 
 pub(super) fn check(flow: &Flow<'_>) -> Option<Finding> {
-    let (host, info) = (flow.receiver, flow.tcp_info()?);
+    let host = flow.receiver;
+    let info = flow.tcp_info()?;
     let autotuning = host.facts.sysctl(AUTOTUNING) != Some(0.0);
     let limit = host.facts.sysctl(SETTING).filter(|_| autotuning);
     // Linux before 5.4 does not report the window.

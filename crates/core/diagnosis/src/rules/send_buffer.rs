@@ -9,7 +9,8 @@ const SETTING: &str = "net.ipv4.tcp_wmem";
 
 pub(super) fn check(flow: &Flow<'_>) -> Option<Finding> {
     let buffer = flow.sender.facts.sysctl(SETTING)?;
-    let (info, in_flight) = (flow.tcp_info()?, flow.in_flight()?);
+    let info = flow.tcp_info()?;
+    let in_flight = flow.in_flight()?;
     let waiting = info.send_buffer_limited.unwrap_or(0.0) + info.idle.unwrap_or(0.0);
     let filled = in_flight / buffer;
     let limited = filled > 0.5 || (waiting > 0.2 && (filled > 0.25 || buffer <= TINY_BUFFER));

@@ -6,7 +6,8 @@ use crate::{Finding, Severity};
 
 pub(super) fn check(flow: &Flow<'_>) -> Option<Finding> {
     let facts = &flow.sender.facts;
-    let (pcie, link) = (facts.pcie.as_ref()?, facts.link_bits_per_second?);
+    let pcie = facts.pcie.as_ref()?;
+    let link = facts.link_bits_per_second?;
     let slot = pcie.bits_per_second();
     if slot >= link {
         return None;

@@ -265,7 +265,8 @@ mod tests {
     }
 
     fn revoke(cluster: &mut TestCluster) {
-        let (now, id) = (cluster.now, cluster.engine(HOSTILE).record().id);
+        let now = cluster.now;
+        let id = cluster.engine(HOSTILE).record().id;
         for engine in cluster.engines[..HOSTILE].iter_mut().flatten() {
             engine.set_blocked(now, [(id, Incarnation(u32::MAX))].into());
             engine.rotate_key(now, ClusterKey::new([1; 32]), secs(5));
@@ -299,7 +300,8 @@ mod tests {
 
         cluster.run(secs(20));
         for (observer, peer) in [(0, 1), (1, 0)] {
-            let (observer, peer) = (cluster.engine(observer), cluster.engine(peer));
+            let observer = cluster.engine(observer);
+            let peer = cluster.engine(peer);
             assert!(observer.cluster_time(cluster.now) < ClusterTime(60_000_000));
             let since = observer.up_since(&peer.record().id);
             assert!(since.is_some_and(|since| since < now));
@@ -328,7 +330,8 @@ mod tests {
     #[test]
     fn member_cannot_install_a_key() {
         let mut cluster = cluster();
-        let (now, mut sections) = (cluster.now, Vec::new());
+        let now = cluster.now;
+        let mut sections = Vec::new();
         // Section 12 used to hold a generation and a secret.
         put_section(&mut sections, 12, &[0xff; 36]);
         let hostile = cluster.engine_mut(HOSTILE);

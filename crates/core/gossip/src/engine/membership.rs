@@ -29,7 +29,8 @@ impl Engine {
         downtime: Option<Duration>,
         from: Option<LinkId>,
     ) -> Option<Handle> {
-        let (cx, nid) = (&mut self.cx, received.signed.record.id.nid());
+        let cx = &mut self.cx;
+        let nid = received.signed.record.id.nid();
         let victim = match self.records.admit(cx, now, &received, downtime, from)? {
             Admission::Known(handle) => return Some(handle),
             Admission::New { evict } => evict,

@@ -126,7 +126,8 @@ impl Engine {
     }
 
     fn publish_version(&mut self, now: Instant, version: Version) {
-        let (hash, cx) = (anti_entropy::hash_section(&self.cx), &mut self.cx);
+        let hash = anti_entropy::hash_section(&self.cx);
+        let cx = &mut self.cx;
         if !self.publisher.publish_version(cx, now, version, &hash) {
             return;
         }

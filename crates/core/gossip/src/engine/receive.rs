@@ -106,7 +106,8 @@ impl Engine {
     /// Joins the sender of a valid cookie.
     fn handle_offer(&mut self, now: Instant, from: SocketAddr, key_id: u8, offer: &Offer) {
         self.step_clock(now, offer.sender.time);
-        let (members, peer) = (&self.cx.members, offer.sender.identity);
+        let members = &self.cx.members;
+        let peer = offer.sender.identity;
         let member = members.handle(peer.id.nid());
         let member = member.filter(|h| members.at(*h).identity() == peer);
         if self.joiner.accepts(&mut self.cx, now, offer)
@@ -328,12 +329,14 @@ impl Engine {
             if self.is_link_closed(link_id, serial) {
                 return Ok(());
             }
-            let (cx, input) = (&mut self.cx, Section(now, link_id, body));
+            let cx = &mut self.cx;
+            let input = Section(now, link_id, body);
             match kind {
                 section::DICT => cx.links[link_id].dict_mut().read(body, &cx.members)?,
                 section::RECORD => self.read_record(input)?,
                 section::EXPLORE => {
-                    let (mut body, mut handles) = (body, HandleDeltas::default());
+                    let mut body = body;
+                    let mut handles = HandleDeltas::default();
                     while !body.is_empty() {
                         exploring.push(handles.read(&mut body)?);
                     }
@@ -408,9 +411,11 @@ impl Engine {
 
     fn read_hash(&mut self, input: Section<'_>) -> Result<(), Malformed> {
         let Section(now, link_id, mut reader) = input;
-        let (cx, hash) = (&mut self.cx, reader.u64()?);
+        let cx = &mut self.cx;
+        let hash = reader.u64()?;
         if !reader.is_empty() {
-            let (pace, load) = (PeerPace::decode(reader.array()?), cx.load());
+            let pace = PeerPace::decode(reader.array()?);
+            let load = cx.load();
             cx.links[link_id].set_pace(pace);
             cx.pace.follow(pace, load, || cx.members.median_budget());
         }
@@ -510,14 +515,16 @@ impl Engine {
             LOCAL_ZONE => cx.charge_row(now, row.version),
             zone_id => self.on_remote_row(now, zone_id, row.version),
         }
-        let (cx, explores) = (&mut self.cx, exploring.contains(&row.handle));
+        let cx = &mut self.cx;
+        let explores = exploring.contains(&row.handle);
         self.trees.adopt_row(cx, link_id, origin, explores);
     }
 
     /// Updates a remote zone's rate estimate and staleness after a new row.
     fn on_remote_row(&mut self, now: Instant, zone_id: ZoneIndex, version: Version) {
         let cx = &mut self.cx;
-        let (period, wave_start) = (cx.period(), cx.wave_start(now));
+        let period = cx.period();
+        let wave_start = cx.wave_start(now);
         let fresh = version.age(cx.clock.at(now)) < cx.zones.timeout(zone_id, period);
         cx.zones.count_row(zone_id, wave_start, period, &cx.members);
         if cx.zones.on_row(now, zone_id, version, fresh) {

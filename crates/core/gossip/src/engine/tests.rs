@@ -132,7 +132,8 @@ fn zones_stay_fresh_after_merging_with_older_cluster() {
 #[test]
 fn clock_step_does_not_inflate_rtt() {
     let mut cluster = TestCluster::new(&["a"; 6]);
-    let (now, ahead) = (cluster.now, Duration::from_millis(700));
+    let now = cluster.now;
+    let ahead = Duration::from_millis(700);
     let time = cluster.engine(0).cluster_time(now).0 + ahead.as_micros() as u64;
     cluster.engine_mut(0).step_clock(now, ClusterTime(time));
 
@@ -208,10 +209,8 @@ fn returning_zone_is_not_stale() {
     // Deliver the record without a row.
     let now = cluster.now;
     let returning = engine(now, 2, "b", vec![]);
-    let (time, record) = (
-        cluster.engine(0).cluster_time(now),
-        std::sync::Arc::clone(returning.signed_record()),
-    );
+    let time = cluster.engine(0).cluster_time(now);
+    let record = std::sync::Arc::clone(returning.signed_record());
     cluster.engine_mut(0).preload(now, time, &[record]);
     cluster.engine_mut(0).maintain_zones(now);
     assert!(cluster.snapshot(0).zones.iter().all(|z| !z.stale));
@@ -297,7 +296,8 @@ fn member_evicts_listener_at_link_limit() {
 #[test]
 fn unused_zone_indices_are_reused() {
     let mut cluster = TestCluster::new(&["a", "b"]);
-    let (now, engine) = (cluster.now, cluster.engine_mut(0));
+    let now = cluster.now;
+    let engine = cluster.engine_mut(0);
     let zone_b = engine.zone_index(&"b".parse().expect("valid zone name"), now);
     for n in 0..2 * peermon_model::limits::ZONES_MAX {
         let index = engine.zone_index(&format!("job-{n}").parse().expect("valid zone name"), now);
@@ -316,7 +316,8 @@ fn resumed_vm_does_not_reintroduce_removed_members() {
         .running_mut()
         .for_each(|e| e.cx.config.remove_after = secs(20));
     let gone = cluster.engine(13).cx.members.at(LOCAL).nid();
-    let (saved, since) = (cluster.engines[12].take(), cluster.now);
+    let saved = cluster.engines[12].take();
+    let since = cluster.now;
     cluster.run(secs(5));
     cluster.engines[13] = None;
     cluster.run(secs(50));

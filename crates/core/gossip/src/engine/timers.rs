@@ -114,7 +114,8 @@ impl Engine {
 
     /// Checks for missing rows, silent neighbours and timed-out members.
     fn run_wave_check(&mut self, now: Instant, stage: usize) {
-        let (wave_start, cx) = (self.cx.wave_start(now), &mut self.cx);
+        let wave_start = self.cx.wave_start(now);
+        let cx = &mut self.cx;
         cx.waves.schedule_check(stage + 1, wave_start, cx.period());
         self.trees.request_missing_rows(cx, now, stage);
         if stage == 0 && !self.detector.is_suppressed(now) {
@@ -144,7 +145,8 @@ impl Engine {
             return;
         }
 
-        let (cx, partial) = (&self.cx, self.is_partial());
+        let cx = &self.cx;
+        let partial = self.is_partial();
         let timed_out = |m: &Member| cx.zones.has_timed_out(now, m, cx.period());
         for handle in cx.members.peers(|m| m.zone() != LOCAL_ZONE && timed_out(m)) {
             if partial {
@@ -185,7 +187,8 @@ impl Engine {
             self.update_ring_links(now);
         }
 
-        let (period, listening) = (self.cx.period(), self.cx.config.listen_only);
+        let period = self.cx.period();
+        let listening = self.cx.config.listen_only;
         for link_id in self.cx.links.ids() {
             match self.cx.links[link_id].check_expiry(now, period, listening) {
                 Some(Expiry::Close) => self.drop_link(now, link_id),

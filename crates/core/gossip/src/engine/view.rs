@@ -92,10 +92,11 @@ impl Engine {
     /// Updates a snapshot in place. Several times faster than [`Engine::snapshot`] if no record has
     /// changed.
     pub fn refresh(&self, now: Instant, snapshot: &mut Snapshot) {
-        let (cx, clock) = (&self.cx, self.cx.clock.at(now));
+        let cx = &self.cx;
+        let clock = self.cx.clock.at(now);
         let listed = cx.members.sorted().iter().filter(|(h, _)| cx.is_listed(*h));
-        let (mut nodes, generation) =
-            (std::mem::take(&mut snapshot.nodes), cx.members.generation());
+        let mut nodes = std::mem::take(&mut snapshot.nodes);
+        let generation = cx.members.generation();
 
         // Prefetch in memory order, because the loop below runs in id order.
         prefetch(self.cx.members.iter().map(|(_, m)| m.prefetch_hint()));

@@ -42,7 +42,9 @@ impl Liveness {
     }
 
     pub(super) fn on_packet_received(&mut self, now: Instant) {
-        (self.last_heard, self.ever_heard, self.silent_waves) = (now, true, 0);
+        self.last_heard = now;
+        self.ever_heard = true;
+        self.silent_waves = 0;
         self.stop_pings();
     }
 
@@ -54,7 +56,8 @@ impl Liveness {
     }
 
     pub(crate) fn stop_pings(&mut self) {
-        (self.pings, self.ping_at) = (0, Instant::NEVER);
+        self.pings = 0;
+        self.ping_at = Instant::NEVER;
     }
 
     /// Returns the number of the next ping, or ends the series after `max` pings.
@@ -63,7 +66,8 @@ impl Liveness {
             self.stop_pings();
             return None;
         }
-        (self.pings, self.ping_at) = (self.pings + 1, now + consts::PING_INTERVAL);
+        self.pings = self.pings + 1;
+        self.ping_at = now + consts::PING_INTERVAL;
         Some(self.pings)
     }
 

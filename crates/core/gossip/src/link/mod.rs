@@ -447,7 +447,8 @@ impl Link {
     /// peer's `newest` packet can show a loss.
     pub(crate) fn on_ack(&mut self, now: Instant, preamble: &LinkPreamble, newest: bool) -> u64 {
         let was_full = !self.recovery.can_send();
-        let (ack, bitmap) = (preamble.ack, preamble.ack_bitmap);
+        let ack = preamble.ack;
+        let bitmap = preamble.ack_bitmap;
         for sent in self.recovery.on_ack_received(now, ack, bitmap) {
             prefetch(sent.rows.iter().map(|r| self.peer_versions.raw(r.0)));
             for (handle, version) in sent.rows {

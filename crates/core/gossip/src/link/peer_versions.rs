@@ -91,7 +91,8 @@ mod tests {
 
     #[test]
     fn year_old_base_does_not_hide_current_version() {
-        let (mut versions, now) = (PeerVersions::default(), Version(500));
+        let mut versions = PeerVersions::default();
+        let now = Version(500);
         versions.set(Handle(1), now.earlier((1 << 31) - 100));
         versions.advance(Handle(2), now);
         assert_eq!(
@@ -115,8 +116,9 @@ mod tests {
                 1..60,
             ),
         ) {
-            let (mut versions, mut model, mut now) =
-                (PeerVersions::default(), [Version::NONE; 6], Version(start));
+            let mut versions = PeerVersions::default();
+            let mut model = [Version::NONE; 6];
+            let mut now = Version(start);
             for (handle, later, shift, before, overwrite) in updates {
                 now = now.later(later >> shift);
                 let version = if before % 9 == 0 {

@@ -299,10 +299,12 @@ mod tests {
 
     #[test]
     fn only_the_unacknowledged_packet_is_lost() {
-        let (start, mut recovery) = (Instant::ZERO, Recovery::new(Instant::ZERO));
+        let start = Instant::ZERO;
+        let mut recovery = Recovery::new(Instant::ZERO);
         for counter in 1..=3 {
             let mut packet = SentPacket::default();
-            (packet.counter, packet.sent_at) = (counter, start);
+            packet.counter = counter;
+            packet.sent_at = start;
             recovery.on_packet_sent(start, packet);
         }
         assert_eq!(recovery.on_ack_received(start, 3, 0b10).len(), 2);

@@ -54,7 +54,8 @@ impl ChangeLog {
         if ticks == 0 {
             return;
         }
-        let (old, n) = (*self, self.len());
+        let old = *self;
+        let n = self.len();
         self.restart(old.base.later(ticks));
         let kept = (0..n).filter(|i| u32::from(old.ticks[*i]) > ticks);
         for (to, i) in kept.enumerate() {
@@ -85,7 +86,8 @@ mod tests {
 
     #[test]
     fn log_survives_version_wraparound() {
-        let (mut changes, long_ago) = (ChangeLog::default(), Version(7));
+        let mut changes = ChangeLog::default();
+        let long_ago = Version(7);
         changes.restart(long_ago);
         let rows = [0, 64, 128, 192, 256, 320, 384].map(|ticks| long_ago.later((1 << 31) + ticks));
         rows.iter().for_each(|v| changes.record(*v, 1));

@@ -106,7 +106,8 @@ mod tests {
                 1..200,
             ),
         ) {
-            let (mut index, mut tree) = (Index::default(), BTreeSet::new());
+            let mut index = Index::default();
+            let mut tree = BTreeSet::new();
             for (key, handle) in keys {
                 index.remove(key, handle);
                 if !tree.remove(&(key, handle)) {

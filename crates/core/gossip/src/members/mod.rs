@@ -70,7 +70,8 @@ impl SignedRecord {
     }
 
     pub(crate) fn new(record: Record, bytes: Box<[u8]>) -> Arc<Self> {
-        let (nid, tag) = (record.id.nid(), tag(&record.salt));
+        let nid = record.id.nid();
+        let tag = tag(&record.salt);
         let fingerprint =
             mix(nid ^ mix(u64::from(record.incarnation.0) << 32 | u64::from(record.sequence.0)));
         Arc::new(SignedRecord {
@@ -245,7 +246,8 @@ impl Member {
     }
 
     pub(crate) fn set_state(&mut self, state: MemberState, now: Instant) {
-        (self.state, self.state_since) = (state, now);
+        self.state = state;
+        self.state_since = now;
     }
 
     pub(crate) fn nid(&self) -> u64 {
@@ -377,8 +379,10 @@ impl Member {
 
     /// Replaces the row with that of `source`, as if it had just arrived.
     pub(crate) fn copy_row(&mut self, source: &Member, now: Instant) {
-        (self.version, self.codes) = (source.version, source.codes);
-        (self.changes, self.last_heard) = (source.changes, now);
+        self.version = source.version;
+        self.codes = source.codes;
+        self.changes = source.changes;
+        self.last_heard = now;
     }
 
     /// Returns the mask of fields that have a value.
@@ -419,7 +423,8 @@ impl Member {
         &mut self,
         suspicion: &Suspicion,
     ) -> Option<(usize, SuspicionMask)> {
-        let (is_first, is_new) = (self.suspicion_mask == 0, self.mask_of(suspicion) == 0);
+        let is_first = self.suspicion_mask == 0;
+        let is_new = self.mask_of(suspicion) == 0;
         let free =
             level_slots(suspicion.level).find(|i| is_new && self.suspicion_mask >> i & 1 == 0);
         let confirmations = &mut self.cold_mut().confirmations;
@@ -528,7 +533,8 @@ pub(crate) struct Members {
 impl Members {
     /// Adds a member to the fingerprints, or removes it.
     pub(crate) fn toggle_fingerprint(&mut self, handle: Handle) {
-        let (zone, fingerprint) = (self.at(handle).zone, self.at(handle).fingerprint());
+        let zone = self.at(handle).zone;
+        let fingerprint = self.at(handle).fingerprint();
         self.median_budget.take();
         self.fingerprints.0 ^= fingerprint;
         if zone == LOCAL_ZONE {

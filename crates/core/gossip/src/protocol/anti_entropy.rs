@@ -45,7 +45,8 @@ impl AntiEntropy {
         link_id: LinkId,
         hash: u64,
     ) {
-        let (partial, inter_zone) = (cx.is_partial(), cx.links[link_id].is_inter_zone());
+        let partial = cx.is_partial();
+        let inter_zone = cx.links[link_id].is_inter_zone();
         let matches = |local_zone| hash == cx.members.fingerprint(local_zone);
         if !inter_zone && (matches(false) || matches(true)) {
             cx.zones.mark_synced(partial);
@@ -164,7 +165,8 @@ pub(crate) fn read_set_query(cx: &mut Context, input: Section<'_>) -> Result<(),
         if reader.u32()? == *local_hash {
             continue;
         }
-        let (depth, prefix) = (depth + 1, prefix << 4 | i as u32);
+        let depth = depth + 1;
+        let prefix = prefix << 4 | i as u32;
         if depth >= DEPTH_MAX || in_range(cx, depth, prefix).count() <= LIST_MAX {
             send_set_list(cx, now, link_id, depth, prefix);
         } else {
@@ -274,7 +276,8 @@ fn hash_prefix(nid: u64, depth: u8) -> u32 {
 }
 
 fn read_range(reader: &mut Reader<'_>) -> Result<(u8, u32), Malformed> {
-    let (depth, prefix) = (reader.u8()?, reader.u32()?);
+    let depth = reader.u8()?;
+    let prefix = reader.u32()?;
     if depth > DEPTH_MAX || (depth == 0 && prefix != 0) {
         return Err(Malformed("invalid reconciliation range"));
     }
@@ -288,7 +291,8 @@ mod tests {
 
     #[test]
     fn second_mismatch_in_a_row_starts_reconciliation() {
-        let (mut cx, mut anti_entropy) = (context(), AntiEntropy::default());
+        let mut cx = context();
+        let mut anti_entropy = AntiEntropy::default();
         let (_, link_id) = add_peer(&mut cx, 1);
         let equal = cx.members.fingerprint(false);
         for (hash, queries) in [(1, false), (equal, false), (1, false), (1, true)] {

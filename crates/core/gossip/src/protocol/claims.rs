@@ -172,7 +172,9 @@ impl Claims {
     fn store_tombstone(&mut self, cx: &mut Context, now: Instant, mut claim: Claim) {
         let version = cx.now_version(now).or_after(claim.version);
         (claim.version, claim.ttl) = (version, claim.remaining_ticks(version));
-        (claim.cpus, claim.mem, claim.gpus) = (0, 0, 0);
+        claim.cpus = 0;
+        claim.mem = 0;
+        claim.gpus = 0;
         self.flood(cx, now, None, claim);
     }
 
@@ -202,7 +204,8 @@ impl Claims {
 
     /// Stores and forwards a received claim if it is new and within the limits.
     fn handle_claim(&mut self, cx: &mut Context, now: Instant, link_id: LinkId, claim: Claim) {
-        let (key, now_version) = (claim.key(), cx.now_version(now));
+        let key = claim.key();
+        let now_version = cx.now_version(now);
         if claim.version.ticks_since(now_version) > consts::FUTURE_TICKS {
             cx.counters.dropped_claims += 1;
             return;
@@ -243,7 +246,8 @@ impl Claims {
 
         for link_id in cx.links.ids() {
             let link = &cx.links[link_id];
-            let (carries, forwards) = (link.carries_claims(), forwards_claim(cx, link, &claim));
+            let carries = link.carries_claims();
+            let forwards = forwards_claim(cx, link, &claim);
             let delay = cx.rng.jittered(consts::CLAIM_DELAY);
             let link = &mut cx.links[link_id];
             if Some(link_id) == from {
@@ -349,7 +353,9 @@ impl Claims {
     /// Turns all claims of an ended session into tombstones.
     pub(crate) fn cancel_session_claims(&mut self, claimant: u32) {
         for (_, claim) in self.table.range_mut((claimant, 0)..=(claimant, u16::MAX)) {
-            (claim.cpus, claim.mem, claim.gpus) = (0, 0, 0);
+            claim.cpus = 0;
+            claim.mem = 0;
+            claim.gpus = 0;
         }
     }
 }

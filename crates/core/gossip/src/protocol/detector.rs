@@ -66,7 +66,8 @@ impl Detector {
             return link.member().filter(|_| !is_excused);
         };
 
-        let (known_addr, ever_heard) = (link.addr(), link.liveness().ever_heard());
+        let known_addr = link.addr();
+        let ever_heard = link.liveness().ever_heard();
         if !ever_heard || attempt > consts::PINGS / 2 {
             cx.try_other_address(link_id);
         }
@@ -111,7 +112,8 @@ impl Detector {
 
 /// Starts pinging the ring neighbours that have been silent in this wave.
 pub(crate) fn ping_silent_neighbours(cx: &mut Context, now: Instant, wave_start: Instant) {
-    let (period, locked) = (cx.period(), cx.clock.is_locked());
+    let period = cx.period();
+    let locked = cx.clock.is_locked();
     for link_id in cx.links.ids() {
         let extra_period = cx.peer_period(&cx.links[link_id]).saturating_sub(period);
         let since = if locked {
@@ -133,7 +135,8 @@ pub(crate) fn suspect(
     link_id: LinkId,
     handle: Handle,
 ) -> Option<Suspicion> {
-    let (link, member) = (&cx.links[link_id], cx.members.at(handle));
+    let link = &cx.links[link_id];
+    let member = cx.members.at(handle);
     let grace_periods = match member.version() {
         Version::NONE => consts::JOIN_GRACE_PERIODS,
         _ => consts::GRACE_PERIODS,
@@ -175,10 +178,8 @@ pub(crate) fn is_isolated(cx: &Context, now: Instant) -> bool {
     let is_silent =
         |l: &Link| l.liveness().last_heard() < cutoff && !l.member().is_some_and(is_confirmed);
     let monitored = || cx.links.iter().filter(|l| l.is_monitored());
-    let (total, silent) = (
-        monitored().count(),
-        monitored().filter(|l| is_silent(l)).count(),
-    );
+    let total = monitored().count();
+    let silent = monitored().filter(|l| is_silent(l)).count();
     total > 2 && silent * 2 > total
 }
 
@@ -237,7 +238,8 @@ pub(crate) fn handle_suspicion(
         return None;
     }
 
-    let (state, zone) = (member.state(), member.zone());
+    let state = member.state();
+    let zone = member.zone();
     if suspicion.level == SuspicionLevel::ZoneDown || zone != LOCAL_ZONE {
         // No failure can be detected this soon after a row. Such a report comes from a relay that
         // is partitioned from its own zone.
@@ -291,7 +293,8 @@ pub(crate) fn revives(cx: &Context, now: Instant, origin: Handle, version: Versi
 
 /// Returns the version of a row that refutes a suspicion against the local node, if needed.
 pub(crate) fn refutation(cx: &mut Context, now: Instant, suspected_at: Version) -> Option<Version> {
-    let (published, version) = (cx.members.at(LOCAL).version(), cx.now_version(now));
+    let published = cx.members.at(LOCAL).version();
+    let version = cx.now_version(now);
     let is_future = suspected_at.ticks_since(version) > consts::FUTURE_TICKS;
     let is_needed = !published.newer_than(suspected_at) && !is_future;
     cx.counters.refutations += u64::from(is_needed);
@@ -355,7 +358,8 @@ mod tests {
 
     #[test]
     fn verdict_needs_two_different_monitors() {
-        let (mut cx, now) = (context(), Instant::ZERO);
+        let mut cx = context();
+        let now = Instant::ZERO;
         let [(peer, _), _] = [1, 2].map(|n| add_peer(&mut cx, n));
         for (reporter, verdict) in [(7, None), (7, None), (8, Some(Verdict::Confirmed))] {
             let suspicion = Suspicion {

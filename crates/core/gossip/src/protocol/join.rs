@@ -194,7 +194,8 @@ impl Joiner {
     /// Extends the initial sync after a record has arrived.
     pub(crate) fn extend_sync(&mut self, now: Instant, links: &Links) {
         let rtts = links.iter().filter_map(|l| l.recovery().rtt_bound());
-        let (rtt, sync) = (rtts.max().unwrap_or_default(), &mut self.initial_sync);
+        let rtt = rtts.max().unwrap_or_default();
+        let sync = &mut self.initial_sync;
         let earliest = sync.started + rtt * consts::INITIAL_SYNC_RTTS;
         sync.deadline = sync.deadline.max(earliest);
         sync.idle_deadline = sync.deadline.min(now + consts::INITIAL_SYNC_IDLE.max(rtt));
@@ -276,7 +277,8 @@ impl Joiner {
                 continue;
             }
 
-            let (addr, by_nid) = (seed.addr, seed.nid.and_then(|n| cx.members.handle(n)));
+            let addr = seed.addr;
+            let by_nid = seed.nid.and_then(|n| cx.members.handle(n));
             let is_reachable = |h| {
                 let member = cx.members.at(h);
                 let heard = member.version() != Version::NONE && !cx.zones.is_stale(member.zone());
@@ -372,7 +374,8 @@ impl Joiner {
     /// Starts a new window for the rate limits once a second.
     pub(crate) fn advance_window(&mut self, now: Instant) {
         if now - self.request_window.0 >= Duration::from_secs(1) {
-            (self.request_window, self.joins) = ((now, 0), 0);
+            self.request_window = (now, 0);
+            self.joins = 0;
         }
     }
 
@@ -410,7 +413,8 @@ impl Joiner {
                 cookie,
                 redirects,
             } => {
-                let (local, peer) = (cx.keys.identity(), sender.identity);
+                let local = cx.keys.identity();
+                let peer = sender.identity;
                 let is_false_clone =
                     peer.id == local.id && cookie != clone_proof(cx, token, &peer.salt);
                 if requester_salt != local.salt || is_false_clone {
@@ -577,7 +581,8 @@ impl Joiner {
 
     /// Returns whether to join the sender of an offer. Follows a redirect instead if there is one.
     pub(crate) fn accepts(&mut self, cx: &mut Context, now: Instant, offer: &Offer) -> bool {
-        let (is_alone, request) = (cx.members.len() == 1, offer.request);
+        let is_alone = cx.members.len() == 1;
+        let request = offer.request;
         let mut usable = offer.redirects.clone();
         usable.retain(|a| cx.is_usable(a) && !cx.record().addresses.contains(a));
         if is_alone
@@ -739,7 +744,8 @@ mod tests {
 
     /// Returns nodes 0 and 1, and the cookie with which node 1 has responded to node 0.
     fn begin_handshake() -> (Node, Node, Datagram) {
-        let (mut node, mut seed) = (Node::new(0, &[]), Node::new(1, &[]));
+        let mut node = Node::new(0, &[]);
+        let mut seed = Node::new(1, &[]);
         seed.receive(START, 0, &node.request());
         let cookie = sent(&mut seed.cx).remove(0);
         (node, seed, cookie)
@@ -775,7 +781,8 @@ mod tests {
 
     #[test]
     fn cookie_requests_are_limited_per_second() {
-        let (request, mut seed) = (Node::new(0, &[]).request(), Node::new(1, &[]));
+        let request = Node::new(0, &[]).request();
+        let mut seed = Node::new(1, &[]);
         let limit = consts::HELLOS_PER_SECOND as usize;
         for (now, requests, cookies) in [(START, limit + 1, limit), (START + secs(1), 1, 1)] {
             for _ in 0..requests {

@@ -78,8 +78,10 @@ impl PacketBuilder {
             })
             .collect();
         // Computed lazily, because thousands of rows may be waiting behind a full window.
-        let (mut bases, mut deferred_bases) = (None, None);
-        let (mut next_row, mut next_deferred) = (0, 0);
+        let mut bases = None;
+        let mut deferred_bases = None;
+        let mut next_row = 0;
+        let mut next_deferred = 0;
 
         let prunes = link.queue_mut().take_prunes();
         let grafts = link.queue_mut().take_grafts();
@@ -89,7 +91,8 @@ impl PacketBuilder {
                 .prefetch_with_cold(referenced.filter(|h| !link.dict().is_acked(*h)));
         }
         let grafts_base = Version::newest(grafts.iter().map(|g| g.1));
-        let (mut prunes, mut grafts) = (prunes.as_slice(), grafts.as_slice());
+        let mut prunes = prunes.as_slice();
+        let mut grafts = grafts.as_slice();
 
         let mut sent_any = false;
         while cx.links[link_id].recovery().can_send() {
@@ -115,7 +118,8 @@ impl PacketBuilder {
                 if cx.links[link_id].queue().records() == 0 {
                     let bases =
                         deferred_bases.get_or_insert_with(|| base_versions(cx, link_id, &deferred));
-                    let (rest, base) = (&deferred[next_deferred..], bases[next_deferred]);
+                    let rest = &deferred[next_deferred..];
+                    let base = bases[next_deferred];
                     next_deferred += self.write_rows(cx, now, link_id, rest, base);
                 }
             }
@@ -199,7 +203,8 @@ impl PacketBuilder {
             .prefetch_with_cold(first.filter(|h| pending.get(*h) != 0));
 
         // Collect the candidates first, because they are encoded relative to the newest version.
-        let (mut batch, mut suspicions) = (Vec::new(), Vec::new());
+        let mut batch = Vec::new();
+        let mut suspicions = Vec::new();
         while suspicions.len() * SUSPICION_BYTES < capacity
             && let Some((handle, mask)) = cx.links[link_id].queue_mut().suspicions_mut().pop()
         {
@@ -210,7 +215,8 @@ impl PacketBuilder {
         }
 
         let base = Version::newest(suspicions.iter().map(|a| a.at));
-        let (mut suspicions, mut written) = (suspicions.into_iter(), 0);
+        let mut suspicions = suspicions.into_iter();
+        let mut written = 0;
         for (_, _, n) in &batch {
             if body.len() + n * SUSPICION_BYTES_MAX > capacity {
                 break;
@@ -290,11 +296,14 @@ impl PacketBuilder {
             return dirty.len();
         }
 
-        let (mut explore_body, mut handles) = (Vec::new(), HandleDeltas::default());
-        let (mut summaries, mut summary_handles) = (Vec::new(), HandleDeltas::default());
+        let mut explore_body = Vec::new();
+        let mut handles = HandleDeltas::default();
+        let mut summaries = Vec::new();
+        let mut summary_handles = HandleDeltas::default();
         let sent_at = cx.clock.at(now).to_wire_precision().version();
         let mut writer = RowWriter::new(std::mem::take(&mut self.scratch), sent_at, base);
-        let (mut consumed, before) = (0, self.sent.rows.len());
+        let mut consumed = 0;
+        let before = self.sent.rows.len();
         let rows_max = dirty.len().min(self.remaining() / 2);
         self.sent.rows.reserve(rows_max);
 

@@ -237,7 +237,9 @@ mod tests {
 
     #[test]
     fn probe_reports_round_trip_time_and_reachability_once() {
-        let (mut cx, mut probes, mut peer) = (context(), Probes::new(START), context_of(1));
+        let mut cx = context();
+        let mut probes = Probes::new(START);
+        let mut peer = context_of(1);
         add_peer(&mut cx, 1);
         add_peer(&mut peer, 0);
         peer.members
@@ -273,7 +275,8 @@ mod tests {
             (1, VALIDITY + secs(1), 0),
             (2, secs(0), 0),
         ] {
-            let (mut peer, mut probes) = (context_of(node), Probes::new(START));
+            let mut peer = context_of(node);
+            let mut probes = Probes::new(START);
             let acks = receive_twice(&mut probes, &mut peer, START + delay, &request);
             assert_eq!(acks.len(), expected, "node {node} after {delay:?}");
         }
@@ -281,7 +284,8 @@ mod tests {
 
     #[test]
     fn only_the_first_retry_avoids_the_address_of_the_link() {
-        let (mut cx, mut probes) = (context(), Probes::new(START));
+        let mut cx = context();
+        let mut probes = Probes::new(START);
         let (peer, link_id) = add_peer(&mut cx, 1);
         let mut record = cx.members.at(peer).record().clone();
         record.addresses.push(address(2));

@@ -85,7 +85,9 @@ impl Publisher {
     fn has_significant_change(&self, cx: &Context) -> bool {
         let published = cx.members.at(LOCAL).codes();
         let moved = |i: usize| {
-            let (threshold, old, new) = (self.deadbands.trigger[i], published[i], self.measured[i]);
+            let threshold = self.deadbands.trigger[i];
+            let old = published[i];
+            let new = self.measured[i];
             threshold > 0 && old != ABSENT && new != ABSENT && old.abs_diff(new) >= threshold
         };
         (0..SLOTS).any(moved)
@@ -113,10 +115,12 @@ impl Publisher {
             return false;
         }
 
-        let (full, mut mask) = (std::mem::take(&mut self.send_full_row), 0);
+        let full = std::mem::take(&mut self.send_full_row);
+        let mut mask = 0;
         let mut codes = *member.codes();
         for (i, code) in codes.iter_mut().enumerate() {
-            let (old, new) = (*code, self.measured[i]);
+            let old = *code;
+            let new = self.measured[i];
             let is_measured = old != ABSENT && new != ABSENT;
             let moved = !is_measured || old.abs_diff(new) >= self.deadbands.publish[i];
             self.periods_since_change[i] += 1;
@@ -193,7 +197,9 @@ mod tests {
     /// Publishes one row per sample and compares the published values.
     #[track_caller]
     fn check(samples: &[u8], expected: &[u8]) {
-        let (mut cx, mut publisher, mut published) = (context(), publisher(), Vec::new());
+        let mut cx = context();
+        let mut publisher = publisher();
+        let mut published = Vec::new();
         for (version, sample) in (1..).zip(samples) {
             publisher.submit(&mut cx, NOW, &[*sample; SLOTS].into());
             assert!(publisher.publish_version(&mut cx, NOW, Version(version), &[]));
@@ -219,7 +225,8 @@ mod tests {
 
     #[test]
     fn large_change_triggers_at_most_two_rows_per_round() {
-        let (mut cx, mut publisher) = (context(), publisher());
+        let mut cx = context();
+        let mut publisher = publisher();
         assert!(cx.begin_round(NOW));
         assert!(publisher.submit(&mut cx, NOW, &[10; SLOTS].into()));
         publisher.publish_version(&mut cx, NOW, Version(1), &[]);
@@ -237,7 +244,8 @@ mod tests {
 
     #[test]
     fn only_a_newer_version_is_queued_for_neighbours() {
-        let (mut cx, mut publisher) = (context(), publisher());
+        let mut cx = context();
+        let mut publisher = publisher();
         let (_, link_id) = add_peer(&mut cx, 1);
         for (version, expected) in [(5, true), (5, false), (4, false), (6, true)] {
             let published = publisher.publish_version(&mut cx, NOW, Version(version), &[]);

@@ -179,7 +179,8 @@ impl Records {
     /// with the same key. Each of two clones defends the ID for as long as it had it undisputed,
     /// so the established one keeps it, whatever their wall clocks say.
     pub(crate) fn handle_own(&mut self, cx: &mut Context, now: Instant, received: &ReceivedRecord) {
-        let (mut local, conflicting) = (cx.record().clone(), &received.signed.record);
+        let mut local = cx.record().clone();
+        let conflicting = &received.signed.record;
         let is_conflict = conflicting.salt != local.salt && conflicting.rank() >= local.rank();
         if !is_conflict || !self.verify_record(received) {
             return;
@@ -301,7 +302,8 @@ mod tests {
     fn full_table_evicts_the_member_that_has_been_gone_longest() {
         // The members that fail, in order, and the one that is evicted.
         for (failed, victim) in [(&[][..], None), (&[1, 2], Some(1)), (&[2, 1], Some(2))] {
-            let (mut cx, mut now) = (context(), START);
+            let mut cx = context();
+            let mut now = START;
             let peers = [1, 2].map(|n| add_peer(&mut cx, n).0);
             cx.config.members_max = cx.members.len();
             for n in failed {
@@ -344,7 +346,8 @@ mod tests {
 
     #[test]
     fn conflicting_own_record_is_superseded_at_most_once_a_second() {
-        let (mut cx, mut records) = (context(), Records::default());
+        let mut cx = context();
+        let mut records = Records::default();
         let (_, link_id) = add_peer(&mut cx, 1);
         for (seconds, incarnation, authentic, raised) in [
             (10, 7, false, None),

@@ -59,8 +59,10 @@ impl TreeRepair {
         }
 
         // Free the buffers, since most waves do not need them.
-        (self.requests, self.outstanding) = (Vec::new(), BitSet::default());
-        (self.requested, self.spurious) = (0, 0);
+        self.requests = Vec::new();
+        self.outstanding = BitSet::default();
+        self.requested = 0;
+        self.spurious = 0;
     }
 
     /// Invalidates the cached oldest version after a member came up or lost its row.
@@ -116,7 +118,8 @@ impl TreeRepair {
         stage: usize,
     ) -> Vec<(Handle, usize)> {
         let first_stage = usize::from(self.backoff);
-        let (period, clock) = (cx.period(), cx.clock.at(now));
+        let period = cx.period();
+        let clock = cx.clock.at(now);
         let max_age = if cx.clock.is_locked() {
             (now - cx.wave_start(now)) + period * 2 / 5
         } else {
@@ -224,7 +227,9 @@ mod tests {
 
     #[test]
     fn early_checks_are_skipped_while_requests_are_spurious() {
-        let (mut repair, requested, other) = (TreeRepair::default(), LinkId(0), LinkId(1));
+        let mut repair = TreeRepair::default();
+        let requested = LinkId(0);
+        let other = LinkId(1);
         // A number of waves, the link that delivers their rows, and the grafts afterwards.
         for (waves, delivering, expected) in [
             (consts::REPAIR_BACKOFF_WAVES - 1, other, [2, 2, 2]),
@@ -248,7 +253,8 @@ mod tests {
 
     #[test]
     fn link_is_exhausted_by_two_requests_in_one_wave() {
-        let (mut repair, origin) = (TreeRepair::default(), Handle(1));
+        let mut repair = TreeRepair::default();
+        let origin = Handle(1);
         for (link_id, expected) in [(0, false), (1, false), (0, true)] {
             repair.begin_request(origin);
             repair.on_graft_sent(origin, LinkId(link_id));

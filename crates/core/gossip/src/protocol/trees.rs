@@ -64,7 +64,8 @@ impl Trees {
         row: &Row,
     ) -> Option<Handle> {
         cx.counters.rows_received += 1;
-        let (version, latest) = (row.version, cx.now_version(now));
+        let version = row.version;
+        let latest = cx.now_version(now);
         let link = &mut cx.links[link_id];
         let origin = match link.dict().mapping(row.handle) {
             HandleMapping::Member(LOCAL) => return None,
@@ -111,7 +112,8 @@ impl Trees {
         origin: Handle,
         row: &Row,
     ) -> bool {
-        let (version, clock) = (row.version, cx.clock.at(now));
+        let version = row.version;
+        let clock = cx.clock.at(now);
         // Backdate liveness by the row's age, with a cap so that a consistently slow member stays
         // alive.
         let mut delay = if cx.clock.is_locked() {
@@ -148,7 +150,8 @@ impl Trees {
     ) {
         self.set_parent(cx, origin, link_id);
         let member = cx.members.at(origin);
-        let (version, zone) = (member.version(), member.zone());
+        let version = member.version();
+        let zone = member.zone();
         let link = &mut cx.links[link_id];
         link.on_row_received(origin, version);
         link.queue_mut().cancel_row(origin);
@@ -168,7 +171,8 @@ impl Trees {
     /// Queues new rows on all eager links except the one that delivered them. Returns whether
     /// there were any.
     pub(crate) fn forward_rows(&mut self, cx: &mut Context, link_id: LinkId) -> bool {
-        let (forwards, selected) = (&self.forwards, &mut self.forward_indices);
+        let forwards = &self.forwards;
+        let selected = &mut self.forward_indices;
         // Iterate over links first, so that each link's state stays in the CPU cache.
         for id in cx.links.slots().filter(|id| *id != link_id) {
             let Some(link) = cx.links.get_mut(id) else {
@@ -223,7 +227,8 @@ impl Trees {
         version: Version,
     ) {
         let member = cx.members.at(origin);
-        let (parent, link) = (member.parent(), &mut cx.links[link_id]);
+        let parent = member.parent();
+        let link = &mut cx.links[link_id];
         let from_origin = link.member() == Some(origin);
         link.on_row_received(origin, version);
         if version != member.version() {
@@ -311,7 +316,9 @@ impl Trees {
         count: usize,
     ) {
         let member = cx.members.at(origin);
-        let (version, parent, zone) = (member.version(), member.parent(), member.zone());
+        let version = member.version();
+        let parent = member.parent();
+        let zone = member.zone();
         let links = &links[usize::from(zone == LOCAL_ZONE)];
         if links.is_empty() {
             return;
@@ -442,7 +449,8 @@ fn graft_candidates(cx: &Context) -> [Vec<LinkId>; 2] {
 /// Requests a row directly from its origin over a non-ring link. This is the only path for a
 /// node that cannot reach its ring neighbours.
 fn graft_from_origin(cx: &mut Context, now: Instant, origin: Handle) {
-    let (version, cutoff) = (cx.members.at(origin).version(), now.before(cx.period()));
+    let version = cx.members.at(origin).version();
+    let cutoff = now.before(cx.period());
     let is_direct_link = |l: &Link| {
         l.member() == Some(origin)
             && !l.is_inter_zone()
@@ -523,7 +531,8 @@ pub(crate) fn read_grafts(cx: &mut Context, input: Section<'_>) -> Result<(), Ma
         };
 
         let member = cx.members.at(origin);
-        let (version, up) = (member.version(), member.is_up());
+        let version = member.version();
+        let up = member.is_up();
         if !cx.is_visible_to(&cx.links[link_id], origin) {
             continue;
         }
@@ -544,7 +553,8 @@ pub(crate) fn read_grafts(cx: &mut Context, input: Section<'_>) -> Result<(), Ma
 
 /// Returns whether thinning has selected one of an origin's rows since `peer_version`.
 fn is_export_due(cx: &Context, origin: Handle, peer_version: Version) -> bool {
-    let (member, period) = (cx.members.at(origin), cx.period());
+    let member = cx.members.at(origin);
+    let period = cx.period();
     let lag = member.version().ticks_since(peer_version);
     let waves = cx.zones.waves_since_export(origin, member, period);
     peer_version == Version::NONE || waves.is_none_or(|waves| lag > (waves * ticks(period)) as i32)
@@ -557,7 +567,8 @@ mod tests {
 
     #[test]
     fn orphaned_origin_is_grafted_on_another_link() {
-        let (mut cx, mut trees) = (context(), Trees::default());
+        let mut cx = context();
+        let mut trees = Trees::default();
         let [(origin, parent), (_, other)] = [1, 2].map(|n| add_peer(&mut cx, n));
         trees.set_parent(&mut cx, origin, parent);
 

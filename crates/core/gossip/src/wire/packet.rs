@@ -479,15 +479,16 @@ impl Claim {
     }
 
     pub(crate) fn read(reader: &mut Reader<'_>) -> Result<Claim, Malformed> {
-        let (claimant, number, node, version) = (
-            reader.u32()?,
-            reader.u16()?,
-            reader.u32()?,
-            Version(reader.u32()?),
-        );
+        let claimant = reader.u32()?;
+        let number = reader.u16()?;
+        let node = reader.u32()?;
+        let version = Version(reader.u32()?);
         let mut amount =
             || u32::try_from(reader.varint()?).map_err(|_| Malformed("claim value out of range"));
-        let (ttl, cpus, mem, gpus) = (amount()?, amount()?, amount()?, amount()?);
+        let ttl = amount()?;
+        let cpus = amount()?;
+        let mem = amount()?;
+        let gpus = amount()?;
         let to_u16 = |n: u32| u16::try_from(n).map_err(|_| Malformed("claim value out of range"));
         if ttl > CLAIM_TICKS_MAX {
             return Err(Malformed("claim TTL too long"));
@@ -570,7 +571,8 @@ impl ProbePacket {
 
     pub(crate) fn read(body: &[u8]) -> Result<Self, Malformed> {
         let mut reader = Reader(body);
-        let (tag, token) = (reader.u32()?, reader.u64()?);
+        let tag = reader.u32()?;
+        let token = reader.u64()?;
         let reachable = match reader.u8()? {
             0 => None,
             1 => Some(false),
@@ -836,9 +838,11 @@ mod tests {
 
         #[test]
         fn handle_deltas_round_trip(handles in prop::collection::btree_set(any::<u16>(), 0..50)) {
-            let (mut out, mut deltas) = (Vec::new(), HandleDeltas::default());
+            let mut out = Vec::new();
+            let mut deltas = HandleDeltas::default();
             handles.iter().for_each(|h| deltas.put(&mut out, *h));
-            let (mut reader, mut deltas) = (Reader(&out), HandleDeltas::default());
+            let mut reader = Reader(&out);
+            let mut deltas = HandleDeltas::default();
             for handle in &handles {
                 prop_assert_eq!(deltas.read(&mut reader), Ok(*handle));
             }

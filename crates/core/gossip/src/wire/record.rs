@@ -395,7 +395,8 @@ pub(crate) mod tests {
 
     #[test]
     fn identical_facts_share_one_allocation() {
-        let (key, mut cache) = (NodeKey::from_seed(&[1; 32]), FactCache::default());
+        let key = NodeKey::from_seed(&[1; 32]);
+        let mut cache = FactCache::default();
         let read = |n: u32| {
             let mut sent = record(&key);
             sent.facts
@@ -450,7 +451,8 @@ pub(crate) mod tests {
     #[test]
     fn excess_extensions_are_dropped() {
         let key = NodeKey::from_seed(&[1; 32]);
-        let (mut sent, mut rng) = (record(&key), crate::rng::Rng::new(1));
+        let mut sent = record(&key);
+        let mut rng = crate::rng::Rng::new(1);
         for kind in 0..10 {
             let value = (kind..=255).map(|_| rng.below(256) as u8);
             sent.extensions.insert(Extension(kind), value.collect());

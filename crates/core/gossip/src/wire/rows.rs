@@ -365,7 +365,8 @@ mod tests {
 
     #[test]
     fn idle_row_takes_under_a_byte_and_each_field_adds_one() {
-        let (idle, ten) = (encoded_len(100, 20, 0, 0), encoded_len(100, 20, 0x3ff, 200));
+        let idle = encoded_len(100, 20, 0, 0);
+        let ten = encoded_len(100, 20, 0x3ff, 200);
         assert!(
             (50..70).contains(&idle) && (1_050..1_150).contains(&ten),
             "{idle} and {ten} bytes for 100 rows"

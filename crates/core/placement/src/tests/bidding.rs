@@ -145,10 +145,8 @@ fn simultaneous_bids_from_one_daemon_are_distinguished() {
             .push(claim(3, number, target, BID_WAIT, BID_TTL));
     }
 
-    let (first, second) = (
-        select(&snapshot, 3, &[7, 8], 2),
-        select(&snapshot, 3, &[9, 10], 2),
-    );
+    let first = select(&snapshot, 3, &[7, 8], 2);
+    let second = select(&snapshot, 3, &[9, 10], 2);
     assert!(
         first.iter().all(|n| !second.contains(n)),
         "{first:?} {second:?}"

@@ -189,7 +189,8 @@ fn claimed_cpus_count_once_whether_or_not_the_job_has_started() {
             cpus: 4.0,
             ..Resources::default()
         };
-        let (age, ttl) = (Duration::from_secs(claim_age), Duration::from_secs(60));
+        let age = Duration::from_secs(claim_age);
+        let ttl = Duration::from_secs(60);
         let mut claims = Claims::default();
         claims.add_reservation(snapshot.me, decay::remaining(&resources, age, ttl));
         let view = PlacementView::new(&snapshot, NOW).with_claims(&claims);

@@ -219,7 +219,8 @@ fn saturated_node_ranks_below_idle_nodes() {
         [2, 1, 0]
     );
 
-    let (query, claimed) = (query_all(RankBy::Both), claimed(4.5));
+    let query = query_all(RankBy::Both);
+    let claimed = claimed(4.5);
     let saturated = &PlacementView::new(&snapshot, NOW)
         .with_claims(&claimed)
         .rank(&query, &NodeFilter::default(), 1)

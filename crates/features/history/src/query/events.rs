@@ -230,7 +230,8 @@ impl Collector {
                 if is_other_observer && time.since(*first) < MERGE_WINDOW {
                     continue;
                 }
-                (*first, *observers) = (time, [origin].into());
+                *first = time;
+                *observers = [origin].into();
             }
             result.events.push(event);
         }

@@ -33,7 +33,8 @@ pub(super) async fn serve(
     scope.stored_only = true;
 
     // The bounds are moved to those of the rollups that are read.
-    let (from, to) = (ceil_seconds(times.start), ceil_seconds(times.end));
+    let from = ceil_seconds(times.start);
+    let to = ceil_seconds(times.end);
     let width = if ceil_seconds(present) - from > 7 * 86_400 {
         3600
     } else {
@@ -102,7 +103,9 @@ fn summary(found: &Selected, node: &str, metric: &str) -> Option<Bucket> {
 }
 
 fn utilisation(found: &Selected, node: &str, range: &Range<i64>, existed: bool) -> NodeUtilisation {
-    let (mut start, mut end, mut running) = (range.start as f64, range.end as f64, 0.0);
+    let mut start = range.start as f64;
+    let mut end = range.end as f64;
+    let mut running = 0.0;
     if let Some(heartbeat) = summary(found, node, &HEARTBEAT.name) {
         running = heartbeat.count as f64;
         if !existed {

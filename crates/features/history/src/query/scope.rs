@@ -109,7 +109,8 @@ impl Scope {
         memory.grow(bytes * NAME_COPIES)?;
         let targets = nodes.map(|_| names.iter().cloned().collect());
 
-        let (mut live, mut down) = (Vec::new(), Vec::new());
+        let mut live = Vec::new();
+        let mut down = Vec::new();
         for node in selected {
             names.remove(node.record.name.as_str());
             if is_live(node) {

@@ -118,8 +118,10 @@ fn latest_saturation(
 
     let mut runs = high.chunk_by(|a, b| is_continuous(*a, *b)).rev();
     runs.find_map(|run| {
-        let (first, last) = (*run.first()?, *run.last()?);
-        let (since, until) = (points[first].0, points[last].0);
+        let first = *run.first()?;
+        let last = *run.last()?;
+        let since = points[first].0;
+        let until = points[last].0;
         let continues = points.last()?.0 - until < DURATION_MIN;
         let is_long = until - since >= DURATION_MIN || resource == Resource::Memory;
         let is_dense = 2 * run.len() > last - first + 1;

@@ -83,10 +83,8 @@ impl Server {
         if address.ip().is_unspecified() {
             address.set_ip(self.local.address());
         }
-        let (ticket, ttl) = (
-            random_id::<16>()?,
-            Duration::from_secs(request.ttl_seconds.into()),
-        );
+        let ticket = random_id::<16>()?;
+        let ttl = Duration::from_secs(request.ttl_seconds.into());
         let url = format!("http://{address}/?ticket={ticket}");
         self.state
             .lock()
@@ -122,7 +120,8 @@ impl Server {
     }
 
     fn is_needed(&self) -> bool {
-        let (config, mut state) = (self.local.config(), self.state.lock());
+        let config = self.local.config();
+        let mut state = self.state.lock();
         state.tickets.retain(|_, expires| *expires > Instant::now());
         state.test.take_if(|(_, queue)| queue.is_closed());
         config.enabled && (config.browser || !state.tickets.is_empty() || state.test.is_some())

@@ -130,7 +130,8 @@ async fn transfer(
             .write("200 OK", "application/octet-stream", "")
             .await?;
     }
-    let (length, stream) = (request.unread_bytes, request.stream.into_std()?);
+    let length = request.unread_bytes;
+    let stream = request.stream.into_std()?;
     let interface = path.a.facts.interface.clone();
 
     let (transfer, usage) = on_thread(move |cancel| {

@@ -33,7 +33,8 @@ impl Source for ApMon {
         if let Some(secret) = &self.password {
             password = Some(env.secret(secret).await?);
         }
-        let (socket, mut buffer) = (env.bind_udp()?, vec![0; DATAGRAM_BYTES_MAX]);
+        let socket = env.bind_udp()?;
+        let mut buffer = vec![0; DATAGRAM_BYTES_MAX];
         loop {
             let (datagram, sender) = env.receive(&socket, &mut buffer).await?;
             if let Err(error) = read(env, Xdr(datagram), password.as_deref()) {
@@ -51,7 +52,8 @@ fn read(env: &Env, mut xdr: Xdr<'_>, password: Option<&str>) -> Result<(), Strin
     }
     // The sender's ID and sequence number.
     xdr.bytes::<8>()?;
-    let (cluster, node) = (xdr.string()?, xdr.string()?);
+    let cluster = xdr.string()?;
+    let node = xdr.string()?;
 
     // A timestamp may follow the parameters. Samples get the time of their arrival.
     for _ in 0..u32::from_be_bytes(xdr.bytes()?) {

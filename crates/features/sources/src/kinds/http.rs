@@ -82,7 +82,8 @@ fn build(spec: &Spec) -> Result<Box<dyn Source>, String> {
             ));
         }
     }
-    let (password, token) = (options.password.take(), options.token.take());
+    let password = options.password.take();
+    let token = options.token.take();
     let trust = Trust {
         ca_file: options.ca_file.take(),
         insecure_skip_verify: options.insecure_skip_verify,
@@ -132,7 +133,8 @@ impl Http {
             body.extend_from_slice(&chunk);
         }
 
-        let (status, contains) = (response.status(), &self.options.contains);
+        let status = response.status();
+        let contains = &self.options.contains;
         let code = status.as_u16();
         push_duration(env, start)?;
         let sample = Sample::gauge("check.http.status", Unit::None, code.into());
@@ -178,10 +180,8 @@ impl Pick {
             env.warn(format!("{}: no number at {:?}", self.metric, self.path));
             return Ok(());
         };
-        let (unit, value) = (
-            self.unit.unwrap_or(Unit::None),
-            number * self.scale.unwrap_or(1.0),
-        );
+        let unit = self.unit.unwrap_or(Unit::None);
+        let value = number * self.scale.unwrap_or(1.0);
         let mut sample = if self.counter {
             Sample::counter(&self.metric, unit, value)
         } else {

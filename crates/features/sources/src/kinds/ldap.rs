@@ -79,15 +79,18 @@ impl Source for Ldap {
             Some(secret) => env.secret(secret).await?,
             None => String::new(),
         };
-        let (argv, timeout) = (env.permit(&self.argv)?, env.spec().timeout);
+        let argv = env.permit(&self.argv)?;
+        let timeout = env.spec().timeout;
         let ldif = peermon_outbound::command::run(&argv, &[], password.as_bytes(), timeout).await;
-        let (ldif, env) = (ldif.map_err(|error| error.to_string())?, env.clone());
+        let ldif = ldif.map_err(|error| error.to_string())?;
+        let env = env.clone();
         super::blocking(move || parse(&String::from_utf8_lossy(&ldif), &env)).await
     }
 }
 
 fn parse(ldif: &str, env: &Env) -> Result<(), String> {
-    let (mut dn, mut entries) = (String::new(), 0_u32);
+    let mut dn = String::new();
+    let mut entries = 0_u32;
     for (attribute, value) in ldif.lines().filter_map(|line| line.split_once(':')) {
         let value = match value.strip_prefix(':') {
             Some(base64) => data_encoding::BASE64.decode(base64.trim().as_bytes()),
@@ -97,7 +100,8 @@ fn parse(ldif: &str, env: &Env) -> Result<(), String> {
         let value = String::from_utf8_lossy(value.trim_ascii());
 
         if attribute == "dn" {
-            (dn, entries) = (value.into(), entries + 1);
+            dn = value.into();
+            entries = entries + 1;
         } else if let Some(number) = number(&value).filter(|_| !is_password(attribute)) {
             let sample = Sample::gauge(format!("ldap.{attribute}"), Unit::None, number);
             env.push(sample.label("dn", &dn).help("An LDAP attribute."))?;

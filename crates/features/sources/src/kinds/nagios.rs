@@ -45,7 +45,8 @@ impl Source for Nagios {
         let Some(status @ 0..=3) = output.status.code() else {
             return Err(failure(&output));
         };
-        let (status, check) = (status as usize, &env.spec().name);
+        let status = status as usize;
+        let check = &env.spec().name;
         let text = String::from_utf8_lossy(&output.stdout);
         let (summary, data) = split_output(&text);
 

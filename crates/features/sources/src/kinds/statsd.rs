@@ -77,7 +77,8 @@ impl Source for StatsD {
         let mut periods = interval_at(Instant::now() + period, period);
         periods.set_missed_tick_behavior(MissedTickBehavior::Skip);
 
-        let (socket, mut buffer) = (env.bind_udp()?, vec![0; DATAGRAM_BYTES_MAX]);
+        let socket = env.bind_udp()?;
+        let mut buffer = vec![0; DATAGRAM_BYTES_MAX];
         loop {
             tokio::select! {
                 received = env.receive(&socket, &mut buffer) => self.read(env, received?.0),

@@ -76,7 +76,8 @@ impl Source for Tcp {
             tls = Some(Handshake::prepare(&self.trust, env).await?);
         }
 
-        let (start, timeout) = (Instant::now(), env.spec().timeout);
+        let start = Instant::now();
+        let timeout = env.spec().timeout;
         let result = tokio::time::timeout(timeout, self.check(env, tls.as_ref())).await;
         if let Some(handshake) = tls {
             handshake.push_expiry(env)?;

@@ -271,7 +271,8 @@ impl NameServer {
             for record in self.query(&mut stream, kind)?.answers {
                 match record.data {
                     RData::CNAME(to) => {
-                        let (name, target) = (self.name.to_string(), to.0.to_string());
+                        let name = self.name.to_string();
+                        let target = to.0.to_string();
                         return Err(ExchangeError::Alias { name, target });
                     }
                     RData::TXT(text) => current.texts.push(text),
@@ -484,7 +485,8 @@ impl NameServer {
         match response.metadata.response_code {
             ResponseCode::NoError => Ok(()),
             ResponseCode::Refused => {
-                let (name, zone) = (self.name.to_string(), self.zone.to_string());
+                let name = self.name.to_string();
+                let zone = self.zone.to_string();
                 Err(ExchangeError::Refused { key, name, zone })
             }
             code @ (ResponseCode::NotAuth | ResponseCode::NotZone) => {

@@ -81,7 +81,8 @@ impl Key {
         expect(next("\"key\"")?, "key")?;
         let name = next("the key's name")?.to_string();
         expect(next("{")?, "{")?;
-        let (mut algorithm, mut secret) = (None, None);
+        let mut algorithm = None;
+        let mut secret = None;
         loop {
             match next("}")? {
                 "}" => break,

@@ -138,7 +138,8 @@ fn written_by(id: &str) -> RecordSet {
 #[test]
 fn one_of_two_partitioned_leaders_yields() {
     let ids = ids_by_rank();
-    let (low, high) = (ids[0], ids[1]);
+    let low = ids[0];
+    let high = ids[1];
     for (me, other, yields) in [(high, low, true), (low, high, false)] {
         let mut election = election();
         let nodes = nodes_seen_by(&[(me, State::Alive, true), (other, State::Down, true)], me);
@@ -341,7 +342,8 @@ fn leader_writes_once_and_then_verifies_periodically() {
 
 #[test]
 fn failing_leader_hands_over_and_backs_off() {
-    let (mut updater, mut now) = (leader(State::Alive), 0);
+    let mut updater = leader(State::Alive);
+    let mut now = 0;
     for backoff in [2, 4, 8] {
         assert_eq!(updater.poll(later(now)), Action::Read);
         let Action::Withdraw(message) = updater.handle_read(later(now), timeout()) else {

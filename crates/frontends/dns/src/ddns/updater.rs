@@ -199,7 +199,8 @@ impl Updater {
     /// Replaces the list of all nodes.
     pub fn handle_nodes(&mut self, now: Instant, nodes: Vec<NodeView>) {
         self.cluster.nodes = nodes;
-        (self.cluster.nodes_at, self.cluster.best_at) = (Some(now), None);
+        self.cluster.nodes_at = Some(now);
+        self.cluster.best_at = None;
     }
 
     /// Returns whether to call [`Updater::handle_ranking`] in this round.
@@ -209,7 +210,8 @@ impl Updater {
 
     /// Replaces the list of eligible nodes, best first.
     pub fn handle_ranking(&mut self, now: Instant, best: Vec<BestNode>) {
-        (self.cluster.best, self.cluster.best_at) = (best, Some(now));
+        self.cluster.best = best;
+        self.cluster.best_at = Some(now);
     }
 
     /// Ends the round because the daemon is unavailable. Another updater can take over meanwhile.
@@ -229,7 +231,8 @@ impl Updater {
             };
         }
 
-        let (name, view) = (&self.settings.name, self.cluster.view());
+        let name = &self.settings.name;
+        let view = self.cluster.view();
         let leadership = self.election.leadership(view, now);
         if leadership != Leadership::Leader {
             self.written = None;

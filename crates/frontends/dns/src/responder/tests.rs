@@ -255,7 +255,8 @@ fn services_have_srv_and_address_records() {
 
     let srv = "5 0 1 80 Beta.Cluster.Example.org., 5 1 1 81 alpha.Cluster.Example.org., \
                5 2 1 82 alpha.Cluster.Example.org.";
-    let (ok, missing) = (ResponseCode::NoError, ResponseCode::NXDomain);
+    let ok = ResponseCode::NoError;
+    let missing = ResponseCode::NXDomain;
     for (name, kind, code, expected) in [
         ("_web._tcp", RecordType::SRV, ok, srv),
         ("web.service", RecordType::SRV, ok, srv),

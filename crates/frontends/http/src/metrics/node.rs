@@ -46,7 +46,8 @@ fn render(
     rows.dedup_by(|later, first| {
         let is_duplicate = later.key == first.key;
         if is_duplicate {
-            let (omitted, kept) = (&later.point.series.key, &first.point.series.key);
+            let omitted = &later.point.series.key;
+            let kept = &first.point.series.key;
             collisions.push(format!(
                 "{omitted} is omitted because it is escaped like {kept}"
             ));

@@ -66,7 +66,9 @@ fn node_metrics_show_the_latest_series() {
 fn time_is_read_during_the_scrape() {
     let env = setup();
     let now = || std::time::UNIX_EPOCH.elapsed().unwrap().as_secs_f64();
-    let (before, body, after) = (now(), scrape(&env, "/metrics"), now());
+    let before = now();
+    let body = scrape(&env, "/metrics");
+    let after = now();
 
     let time = body
         .lines()

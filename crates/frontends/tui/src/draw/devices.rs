@@ -266,7 +266,8 @@ fn table<'a>(
             let (name_width, slots) = slots(columns, name_width, area.width);
             painter.text(area.x, area.y, name_width, &text, Style::new());
             for (column, x) in slots {
-                let (x, cell_width) = (area.x + x, columns[column].1);
+                let x = area.x + x;
+                let cell_width = columns[column].1;
                 let dim = painter.style(Role::Dim);
                 match cells.get(column) {
                     Some(Cell::Text(text, style)) => {

@@ -173,7 +173,8 @@ fn gauges(totals: &Totals, painter: &mut Painter<'_>, area: Rect) {
 }
 
 fn load_and_traffic(totals: &Totals, painter: &mut Painter<'_>, area: Rect) {
-    let (dim, text) = (painter.style(Role::Dim), Style::new());
+    let dim = painter.style(Role::Dim);
+    let text = Style::new();
     let bound = if totals.is_lower_bound { "≥ " } else { "" };
     let mut spans = vec![
         (" load".to_string(), dim),
@@ -306,7 +307,8 @@ pub(super) fn footer(app: &App, painter: &mut Painter<'_>, area: Rect) {
         return;
     }
 
-    let (dim, accent) = (painter.style(Role::Dim), painter.style(Role::Accent));
+    let dim = painter.style(Role::Dim);
+    let accent = painter.style(Role::Accent);
     let mut used = 0;
     let summary = view_summary(app);
     if !summary.is_empty() {

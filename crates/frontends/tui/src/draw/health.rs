@@ -18,7 +18,8 @@ pub(super) fn is_probe_failure(notice: &NoticeView) -> bool {
 
 pub(super) fn section<'a>(app: &'a App, n: &'a Node) -> Section<'a> {
     let mut section = Section::new("Health");
-    let (bad, warn) = (app.palette.style(Role::Bad), app.palette.style(Role::Warn));
+    let bad = app.palette.style(Role::Bad);
+    let warn = app.palette.style(Role::Warn);
     let score = n.vital("health");
     let is_severe = score.is_some_and(|t| t < 0.5);
     let health = app.node.health();

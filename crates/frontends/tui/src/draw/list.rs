@@ -223,7 +223,8 @@ fn titles(app: &App, slots: &[Slot], painter: &mut Painter<'_>, area: Rect) {
 }
 
 fn node(app: &App, n: &Node, slots: &[Slot], painter: &mut Painter<'_>, row: Rect) {
-    let (y, table_age) = (row.y, app.table_age());
+    let y = row.y;
+    let table_age = app.table_age();
     let fresh = n.is_fresh();
     let dim = painter.style(Role::Dim);
     if n.rank.is_some() {
@@ -310,7 +311,8 @@ pub(super) fn group(app: &App, g: &GroupLine, painter: &mut Painter<'_>, row: Re
         (_, zone) => zone.to_string(),
     };
 
-    let (accent, dim) = (painter.style(Role::Accent), painter.style(Role::Dim));
+    let accent = painter.style(Role::Accent);
+    let dim = painter.style(Role::Dim);
     let arrow = if g.collapsed { "▸" } else { "▾" };
     let mut spans = vec![(format!("{arrow} {name}"), accent)];
     spans.extend(state_counts(t, painter, false));

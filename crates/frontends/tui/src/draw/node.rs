@@ -116,10 +116,12 @@ fn render(app: &App, table: &Table, n: &Node, width: u16) -> Buffer {
         palette: app.palette,
     };
     draw_heading(app, n, &mut painter, width);
-    let (mut x, mut y) = (1, 3);
+    let mut x = 1;
+    let mut y = 3;
     for (i, side) in sections.iter().enumerate() {
         if i == 1 && two_columns {
-            (x, y) = (column_width + 2, 3);
+            x = column_width + 2;
+            y = 3;
         }
         y = section::draw(app, n, side, &mut painter, x, y, column_width);
     }
@@ -130,7 +132,8 @@ fn draw_heading(app: &App, n: &Node, painter: &mut Painter<'_>, width: u16) {
     let v = &n.view;
     let table_age = app.table_age();
     let state = painter.palette.state(v.state);
-    let (dim, best) = (painter.style(Role::Dim), painter.style(Role::Best));
+    let dim = painter.style(Role::Dim);
+    let best = painter.style(Role::Best);
     let (symbol, symbol_style) = node_symbol(n, painter);
     let mut spans = vec![
         (format!(" {symbol} "), symbol_style),

@@ -174,7 +174,8 @@ pub(crate) fn help_overflow(app: &App) -> usize {
 
 pub(super) fn help(scroll: usize, painter: &mut Painter<'_>, screen: Rect) {
     let inner = frame(painter, help_area(screen), "Keys");
-    let (accent, dim) = (painter.style(Role::Accent), painter.style(Role::Dim));
+    let accent = painter.style(Role::Accent);
+    let dim = painter.style(Role::Dim);
     let mut lines: Vec<(&str, String, Style)> = help_lines(inner.width)
         .into_iter()
         .map(|(key, text)| (key, text, Style::new()))
@@ -231,10 +232,8 @@ pub(super) fn prompt(prompt: &Prompt, painter: &mut Painter<'_>, area: Rect) -> 
                     .chars()
                     .count()
             };
-            let (start, end) = (
-                char_index(e.range().start).max(from),
-                char_index(e.range().end).max(from),
-            );
+            let start = char_index(e.range().start).max(from);
+            let end = char_index(e.range().end).max(from);
             let bad = painter.style(Role::Bad);
             let caret = label_width + columns(from, start) as u16;
             let error_width = columns(start, end.max(start)).max(1);

@@ -121,7 +121,8 @@ pub(super) fn draw(app: &App, painter: &mut Painter<'_>, titles: Rect, body: Rec
     let first_y = body.y + caption_height(app);
     if caption_height(app) > 0 {
         let age = units::age((app.now - app.node.updated_at).as_secs_f64());
-        let (listed, tracked) = (usage.processes.len(), usage.tracked);
+        let listed = usage.processes.len();
+        let tracked = usage.tracked;
         let text = format!(
             " Top {listed} of {tracked} processes on {}, updated {age} ago (100% = one CPU)",
             usage.name
@@ -172,7 +173,8 @@ fn titles(app: &App, slots: &[Slot], painter: &mut Painter<'_>, area: Rect) {
     let style = painter.style(Role::Heading);
     painter.fill(area, style);
     for s in slots {
-        let (title, x) = (COLUMNS[s.index].title, 1 + s.x);
+        let title = COLUMNS[s.index].title;
+        let x = 1 + s.x;
         let sorted = s.index == app.node.sort;
         let style = if sorted {
             style.patch(painter.style(Role::Accent))
@@ -205,7 +207,8 @@ fn titles(app: &App, slots: &[Slot], painter: &mut Painter<'_>, area: Rect) {
 fn compact_titles(slots: &[Slot], painter: &mut Painter<'_>, area: Rect) {
     let dim = painter.style(Role::Dim);
     for s in slots {
-        let (title, x) = (COLUMNS[s.index].title.to_lowercase(), area.x + s.x);
+        let title = COLUMNS[s.index].title.to_lowercase();
+        let x = area.x + s.x;
         if is_right_aligned(s.index) {
             painter.text_right(x, area.y, s.width, &title, dim);
         } else {
@@ -244,7 +247,8 @@ fn row(
 
 /// Builds the node page sections for the top processes and users.
 pub(super) fn sections(app: &App, processes: usize, users: usize) -> [Section<'_>; 2] {
-    let (mut by_process, mut by_user) = (Section::new("Processes"), Section::new("Users"));
+    let mut by_process = Section::new("Processes");
+    let mut by_user = Section::new("Users");
     let dim = app.palette.style(Role::Dim);
     let usage = match app.node.stats.as_ref().map(|t| &t.usage) {
         None => {
@@ -459,11 +463,9 @@ pub(super) fn page(app: &App, n: &Node, width: u16) -> Buffer {
         buffer: &mut page,
         palette: app.palette,
     };
-    let (strong, dim, bad) = (
-        painter.style(Role::Strong),
-        painter.style(Role::Dim),
-        painter.style(Role::Bad),
-    );
+    let strong = painter.style(Role::Strong);
+    let dim = painter.style(Role::Dim);
+    let bad = painter.style(Role::Bad);
     let name = p.command.clone().unwrap_or_else(|| "unknown".into());
     painter.spans(
         0,

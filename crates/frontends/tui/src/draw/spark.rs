@@ -83,7 +83,8 @@ pub(super) fn gauge(
     trouble: Option<Role>,
 ) {
     let eighths = (level.clamp(0.0, 1.0) * 8.0 * f64::from(width)).round() as u16;
-    let (full, part) = (eighths / 8, usize::from(eighths % 8));
+    let full = eighths / 8;
+    let part = usize::from(eighths % 8);
     let style = trouble.map_or(painter.palette.level(level), |role| painter.style(role));
     painter.text(x, y, width, &"█".repeat(usize::from(full)), style);
     let rest = x + full;

@@ -8,7 +8,8 @@ use ratatui::layout::Position;
 
 impl App {
     pub(super) fn map_selection_at(&self, position: Position) -> Option<Selection> {
-        let (grid, body) = (draw::map_grid(self), draw::areas(self).body);
+        let grid = draw::map_grid(self);
+        let body = draw::areas(self).body;
         let row = grid
             .rows
             .get(grid.top(self.list.top, body.height) + (position.y - body.y) as usize)?;

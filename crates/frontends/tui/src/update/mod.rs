@@ -113,7 +113,8 @@ impl App {
 
     /// Scrolls just far enough to make the cursor visible.
     fn scroll_to_cursor(&mut self) {
-        let (line, visible) = (self.cursor_line(), draw::areas(self).body.height as usize);
+        let line = self.cursor_line();
+        let visible = draw::areas(self).body.height as usize;
         if self.page == Page::Map {
             let grid = draw::map_grid(self);
             let row = line.and_then(|line| Some(grid.locate(line)?.0));

@@ -107,7 +107,8 @@ fn print_table(alerts: &[Alert], output: &mut Output<'_>) -> Result<(), Failure>
 
 fn print_details(alert: &Alert, output: &mut Output<'_>) -> Result<(), Failure> {
     output.paragraph(&sanitise(&format!("{}: {}", alert.name, message(alert))))?;
-    let (state, severity) = (alert.state.name(), alert.severity.name());
+    let state = alert.state.name();
+    let severity = alert.severity.name();
     let trend = alert
         .evidence
         .trend

@@ -42,7 +42,8 @@ pub(super) fn seed(members: &[Member]) -> Result<(), Failure> {
 /// Serves `metrics`, which receives the seconds since the start, until the process exits.
 fn serve(metrics: impl Fn(f64) -> String + Send + 'static) -> io::Result<SocketAddr> {
     let listener = TcpListener::bind((Ipv4Addr::LOCALHOST, 0))?;
-    let (address, started) = (listener.local_addr()?, Instant::now());
+    let address = listener.local_addr()?;
+    let started = Instant::now();
     std::thread::Builder::new().spawn(move || {
         for stream in listener.incoming().flatten() {
             respond(&stream, &metrics(started.elapsed().as_secs_f64())).ok();

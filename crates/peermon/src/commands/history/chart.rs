@@ -38,7 +38,8 @@ pub(crate) fn print(
             0.0 => "as stored".into(),
             step => format!("step {}", units::seconds(step)),
         };
-        let (from, to) = (format_time(response.from), format_time(response.to));
+        let from = format_time(response.from);
+        let to = format_time(response.to);
         output.paragraph(&format!("{from} to {to}, {step}"))?;
     }
 

@@ -77,7 +77,8 @@ pub(crate) fn run(args: &Args, client: &Client, output: &mut Output<'_>) -> Resu
     let mut query = args.query();
     let is_chart = !(args.csv || args.json || args.follow);
     if is_chart {
-        (query.points, query.bands) = (Some(chart::POINTS), true);
+        query.points = Some(chart::POINTS);
+        query.bands = true;
     }
     let mut response = client.call(&query)?;
     if response.series.is_empty() {
@@ -184,7 +185,8 @@ fn print_points(
     let mut points: Vec<_> = points.collect();
     points.sort_by_key(|((time, _), _)| *time);
     for ((time, value), series) in points {
-        let (node, metric) = (series.node.clone(), series.metric.clone());
+        let node = series.node.clone();
+        let metric = series.metric.clone();
         if args.csv {
             let labels = serde_json::json!(series.labels).to_string();
             let special = Float(value).special_name();

@@ -71,7 +71,8 @@ mod tests {
     #[test]
     fn symlink_is_preserved() {
         let dir = peermon_testbed::TestDir::new().expect("a directory");
-        let (real, link) = (dir.path().join("real"), dir.path().join("link"));
+        let real = dir.path().join("real");
+        let link = dir.path().join("link");
         fs::write(&real, "old\n").expect("written");
         std::os::unix::fs::symlink("real", &link).expect("linked");
         replace(&link, "new\n").expect("written");

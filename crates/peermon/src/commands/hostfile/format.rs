@@ -48,7 +48,8 @@ pub(super) fn render(
         Format::Openmpi => lines(hosts, |h| format!("{} slots={}", h.host, h.slots)),
         Format::Mpich | Format::Intel => {
             if let Some(h) = hosts.iter().find(|h| h.host.contains(':')) {
-                let (name, address) = (&h.best.name, &h.host);
+                let name = &h.best.name;
+                let address = &h.host;
                 return Err(Failure::new(format!(
                     "this format cannot hold the IPv6 address {address} of {name}; omit \
                      --addresses"
@@ -115,10 +116,8 @@ fn json(h: &Host<'_>) -> serde_json::Value {
 fn ray(hosts: &[Host<'_>], user: Option<&str>) -> String {
     let quoted = |t: &str| serde_json::Value::from(t).to_string();
     let workers: Vec<_> = hosts.iter().skip(1).map(|h| quoted(&h.host)).collect();
-    let (n, head) = (
-        workers.len(),
-        hosts.first().map_or(String::new(), |h| quoted(&h.host)),
-    );
+    let n = workers.len();
+    let head = hosts.first().map_or(String::new(), |h| quoted(&h.host));
     let auth = user.map_or(String::new(), |u| {
         format!("auth:\n  ssh_user: {}\n", quoted(u))
     });

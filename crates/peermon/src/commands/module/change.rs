@@ -124,11 +124,13 @@ fn report(
         instances.filter(|instance| instance.state == state).count()
     };
 
-    let (started, mut progress) = (Instant::now(), Progress::new(!json));
+    let started = Instant::now();
+    let mut progress = Progress::new(!json);
     while started.elapsed() < args.timeout {
         std::thread::sleep(POLL_INTERVAL);
         module = daemon.call(&request)?.pop().unwrap_or(module);
-        let (pending, total) = (count(&module, ModuleState::Pending), module.instances.len());
+        let pending = count(&module, ModuleState::Pending);
+        let total = module.instances.len();
         progress.show(total - pending, total, "nodes", output)?;
         if pending == 0 {
             break;

@@ -175,7 +175,8 @@ impl Session {
         };
         let emitted = self.trial.take_emitted();
         for point in emitted.points.iter().filter(|point| !point.is_end()) {
-            let (key, unit) = (&point.series.key, point.series.unit);
+            let key = &point.series.key;
+            let unit = point.series.unit;
             if self.json {
                 output.json_line(&WatchSample {
                     node: key.target.clone(),

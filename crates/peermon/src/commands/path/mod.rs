@@ -54,7 +54,8 @@ pub(crate) fn run(
     connection: &ConnectArgs,
     output: &mut Output<'_>,
 ) -> Result<(), Failure> {
-    let (json, client) = (args.json, || connect(connection));
+    let json = args.json;
+    let client = || connect(connection);
     match &args.command {
         None => run::run(&args.test, json, &client()?, output),
         Some(Command::List(args)) => list::run(args, json, &client()?, output),

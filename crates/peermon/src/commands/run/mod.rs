@@ -203,7 +203,8 @@ fn run_jobs(
             }) => {
                 if args.json {
                     let line = String::from_utf8_lossy(&line);
-                    let (node, stream) = (&nodes[index], if is_stderr { "err" } else { "out" });
+                    let node = &nodes[index];
+                    let stream = if is_stderr { "err" } else { "out" };
                     output.json_line(&json!({
                         "node": node.name,
                         "id": node.id,
@@ -228,7 +229,8 @@ fn run_jobs(
                 done += 1;
                 outcomes[index] = Some(outcome);
                 if args.json {
-                    let (node, outcome) = (&nodes[index], &outcomes[index]);
+                    let node = &nodes[index];
+                    let outcome = &outcomes[index];
                     let mut event = json!({
                         "node": node.name,
                         "id": node.id,

@@ -58,7 +58,9 @@ pub(super) fn register(
     if json {
         return output.json(&record);
     }
-    let (name, port, ttl) = (&record.name, record.port, seconds(options.ttl));
+    let name = &record.name;
+    let port = record.port;
+    let ttl = seconds(options.ttl);
     output.line(&format!("Registered {name} on port {port} for {ttl}."))?;
     record.problem.map_or(Ok(()), |problem| {
         output.hint(&format!("The instance is failing: {problem}."))
@@ -87,7 +89,8 @@ pub(super) fn run(
         })
     });
 
-    let (name, port) = (options.name.clone(), options.port);
+    let name = options.name.clone();
+    let port = options.port;
     if let Err(error) = daemon.call(&DeregisterService { name, port }) {
         output.hint(&format!("peermon: cannot end the lease: {error}"))?;
     }

@@ -69,7 +69,8 @@ pub(super) fn list(
 
     for instance in &list.instances {
         if let Some(problem) = &instance.service.problem {
-            let (name, node) = (&instance.service.name, &instance.node);
+            let name = &instance.service.name;
+            let node = &instance.node;
             output.hint(&sanitise(&format!("{name} on {node}: {problem}")))?;
         }
     }
@@ -89,7 +90,8 @@ pub(super) fn watch(
             continue;
         }
 
-        let (instance, service) = (&event.instance, &event.instance.service);
+        let instance = &event.instance;
+        let service = &event.instance.service;
         let change = match event.event {
             ServiceChange::Added => "added",
             ServiceChange::Changed => "changed",

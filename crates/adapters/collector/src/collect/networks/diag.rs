@@ -140,7 +140,8 @@ fn parse_connection(bytes: &[u8]) -> Option<Connection> {
             _ => Ipv6Addr::from(octets).to_canonical(),
         })
     };
-    let (local, remote) = (address(8)?, address(24)?);
+    let local = address(8)?;
+    let remote = address(24)?;
     let cookie = u64::from(u32_at(bytes, 44)?) | u64::from(u32_at(bytes, 48)?) << 32;
 
     let mut rest = bytes.get(MESSAGE_BYTES..)?;

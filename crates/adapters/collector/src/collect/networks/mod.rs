@@ -293,7 +293,8 @@ impl Scan {
     fn advance(&mut self, previous: Option<&Snapshot>) -> rustix::io::Result<bool> {
         let mut processed = 0;
         while processed < CONNECTIONS_PER_ROUND {
-            let (by_network, snapshot) = (&mut self.by_network, &mut self.snapshot);
+            let by_network = &mut self.by_network;
+            let snapshot = &mut self.snapshot;
             let done = self.dump.read_batch(|c| {
                 processed += 1;
                 add_connection(by_network, snapshot, previous, &c);
@@ -406,13 +407,11 @@ mod tests {
         connections: &[Connection],
         previous: Option<&Snapshot>,
     ) -> (HashMap<Network, NetworkStats>, Snapshot) {
-        let (mut by_network, mut snapshot) = (
-            HashMap::new(),
-            Snapshot {
-                complete: true,
-                ..Snapshot::default()
-            },
-        );
+        let mut by_network = HashMap::new();
+        let mut snapshot = Snapshot {
+            complete: true,
+            ..Snapshot::default()
+        };
         connections
             .iter()
             .for_each(|c| add_connection(&mut by_network, &mut snapshot, previous, c));

@@ -15,7 +15,8 @@ const ZONES: [&str; 6] = ["a", "a", "a", "a", "b", "b"];
 impl TestCluster {
     /// Delivers `sections` to the first node on one of its links.
     fn inject(&mut self, link: usize, sections: &[u8]) {
-        let (now, engine) = (self.now, self.engine_mut(0));
+        let now = self.now;
+        let engine = self.engine_mut(0);
         let links: Vec<LinkId> = engine.cx.links.ids().collect();
         // Earlier input may have closed every link.
         if let Some(link_id) = links.get(link % links.len().max(1)) {
@@ -83,7 +84,8 @@ impl TestCluster {
     }
 
     fn encode(&self, fragments: &[Fragment]) -> Vec<u8> {
-        let (mut out, record) = (Vec::new(), |i: usize| self.engine(i).record());
+        let mut out = Vec::new();
+        let record = |i: usize| self.engine(i).record();
         for fragment in fragments {
             match *fragment {
                 Fragment::Byte(b) | Fragment::Small(b) => out.push(b),

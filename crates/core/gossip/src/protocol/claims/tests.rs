@@ -20,7 +20,8 @@ impl TestCluster {
     }
 
     fn claim(&mut self, claimant: usize, target: usize, seconds: u64) -> Result<u16, ClaimError> {
-        let (now, id) = (self.now, self.id(target));
+        let now = self.now;
+        let id = self.id(target);
         let resources = Resources {
             cpus: 1.3,
             mem: 3e9,
@@ -47,7 +48,8 @@ fn claim_propagates_renews_cancels_and_expires() {
     let number = cluster.claim(2, 5, 3).expect("claim succeeds");
     let elapsed = cluster.run_until(secs(1), "seen everywhere", |state| state.all_see(1));
     assert!(elapsed < Duration::from_millis(100), "{elapsed:?}");
-    let (claimant, node) = (Some(cluster.id(2)), cluster.id(5));
+    let claimant = Some(cluster.id(2));
+    let node = cluster.id(5);
     for claims in cluster.visible_claims() {
         let claim = &claims[0];
         assert_eq!(
@@ -124,8 +126,10 @@ fn claim_propagates_renews_cancels_and_expires() {
 #[test]
 fn replace_reuses_matching_claims_and_cancels_the_rest() {
     let mut cluster = TestCluster::new(&["default"; 8]);
-    let (now, ids) = (cluster.now, [3, 4, 5, 6].map(|i| cluster.id(i)));
-    let (small, large) = (cpus(1.0), cpus(2.0));
+    let now = cluster.now;
+    let ids = [3, 4, 5, 6].map(|i| cluster.id(i));
+    let small = cpus(1.0);
+    let large = cpus(2.0);
     let bid = cluster
         .engine_mut(2)
         .claim(now, &ids[..3], &small, Duration::from_millis(500))
@@ -233,7 +237,8 @@ fn claims_end_with_claimant_or_target_session() {
     cluster.run_until(secs(1), "seen everywhere", |state| state.all_see(3));
 
     cluster.engines[4] = None;
-    let (crashed, down) = (cluster.id(4), peermon_model::MemberState::Down);
+    let crashed = cluster.id(4);
+    let down = peermon_model::MemberState::Down;
     cluster.run_until(secs(5), "down", |state| {
         state.running().all(|e| {
             e.snapshot(state.now)
@@ -271,7 +276,8 @@ fn claims_end_with_claimant_or_target_session() {
 #[test]
 fn local_claims_are_limited() {
     let mut cluster = TestCluster::new(&["default"; 2]);
-    let (now, id) = (cluster.now, cluster.id(1));
+    let now = cluster.now;
+    let id = cluster.id(1);
     let one_cpu = cpus(1.0);
     let unknown = NodeId([3; 32]);
     assert_eq!(

@@ -75,7 +75,8 @@ impl Lost {
         let since = since.max(after_last.unwrap_or(since));
 
         if !is_up || self.left.contains(instance) {
-            let (time, value) = (since, STALE);
+            let time = since;
+            let value = STALE;
             series.samples.push(Sample { time, value });
             return;
         }
@@ -128,7 +129,8 @@ mod tests {
         };
         let read = &Query::parse("up")?.reads(Grid::instant(60_000)?)?[0];
         let complete = |key: SeriesKey| {
-            let (time, value) = (10_000, 1.0);
+            let time = 10_000;
+            let value = 1.0;
             let labels = series_labels(&key, &LabelSet::new());
             let mut series = StoredSeries::new(labels, vec![Sample { time, value }]);
             lost.complete(&mut series, read);

@@ -55,7 +55,8 @@ impl Scheduler for Lsf {
     }
 
     async fn report(commands: &Commands<'_>, env: &Env) -> Result<(), String> {
-        let (mut jobs, mut cpus) = (Totals::default(), Totals::default());
+        let mut jobs = Totals::default();
+        let mut cpus = Totals::default();
         let rows = commands.run("bqueues", &["-w"], |text| table(text, "QUEUE_NAME"));
         for row in rows.await? {
             let queue = row.text("QUEUE_NAME");

@@ -51,7 +51,8 @@ impl Scheduler for Pbs {
 
     async fn report(commands: &Commands<'_>, env: &Env) -> Result<(), String> {
         // These counts include the jobs that this user may not list.
-        let (mut jobs, mut cpus) = (Totals::default(), Totals::default());
+        let mut jobs = Totals::default();
+        let mut cpus = Totals::default();
         for queue in list(commands, "qstat", &["-Q", "-f"]).await? {
             let is_set = |name| queue.text(name) == "True";
             report_queue(env, &queue.name, is_set("enabled") && is_set("started"))?;

@@ -146,7 +146,8 @@ impl Notifier {
     /// Sends new, changed, ended and ageing leases in the background.
     pub(super) fn notify(&mut self, env: &Env, objections: &Objections<'_>) {
         let Some(cx) = env.context() else { return };
-        let (source, table) = (&env.spec().name, cx.host.table());
+        let source = &env.spec().name;
+        let table = cx.host.table();
         let is_renewal = self.polls.is_multiple_of(RENEWAL_POLLS);
         self.polls += 1;
 
@@ -174,7 +175,8 @@ impl Notifier {
 }
 
 async fn send(cx: Context, env: Env, requests: Vec<(NodeId, String, Reserve)>) {
-    let (cx, env) = (&cx, &env);
+    let cx = &cx;
+    let env = &env;
     let requests = stream::iter(requests);
     let all = requests.for_each_concurrent(REQUESTS_MAX, |(id, name, request)| async move {
         if let Err(error) = cx.peer_call(id, &request).await {

@@ -111,7 +111,8 @@ fn parse_text(text: &str) -> Result<Vec<Node>, String> {
 
 /// Parses lines such as `PENDING,8,short,long|Resources`. A job counts towards its first partition.
 fn parse_jobs(text: &str) -> Result<(Totals, Totals), String> {
-    let (mut jobs, mut cpus) = (Totals::default(), Totals::default());
+    let mut jobs = Totals::default();
+    let mut cpus = Totals::default();
     for line in text.lines() {
         let (job, reason) = line.split_once('|').unwrap_or((line, ""));
         let [state, count, queue, ..] = job.split(',').collect::<Vec<_>>()[..] else {

@@ -86,7 +86,9 @@ impl Gmetric {
 
 fn decode(datagram: &[u8]) -> Option<Message> {
     let mut xdr = Xdr(datagram);
-    let (id, mut host, mut name) = (xdr.word()?, xdr.string()?, xdr.string()?);
+    let id = xdr.word()?;
+    let mut host = xdr.string()?;
+    let mut name = xdr.string()?;
     if host.len().max(name.len()) > NAME_BYTES_MAX {
         return None;
     }
@@ -98,7 +100,9 @@ fn decode(datagram: &[u8]) -> Option<Message> {
 
     let body = match id {
         128 => {
-            let (kind, _name, units) = (xdr.string()?, xdr.string()?, xdr.string()?);
+            let kind = xdr.string()?;
+            let _name = xdr.string()?;
+            let units = xdr.string()?;
             Body::Metadata(Metadata::new(&kind, &units, xdr.word()? == SLOPE_POSITIVE))
         }
         136 => Body::Request,

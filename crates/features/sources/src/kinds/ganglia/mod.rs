@@ -77,7 +77,8 @@ struct Host {
 fn parse(bytes: &[u8], env: &Env) -> Result<(), String> {
     let latin1: String = bytes.iter().copied().map(char::from).collect();
     let mut reader = quick_xml::Reader::from_str(&latin1);
-    let (mut cluster, mut host) = (String::new(), None);
+    let mut cluster = String::new();
+    let mut host = None;
 
     loop {
         let event = reader.read_event();
@@ -110,7 +111,8 @@ fn read_host(attributes: &Attributes, cluster: &str, env: &Env) -> Host {
     let name = attributes.text("NAME");
     env.fact(Some(name), "cluster", cluster);
     env.fact(Some(name), "address", attributes.text("IP"));
-    let (age, period) = (attributes.seconds("TN"), attributes.seconds("TMAX"));
+    let age = attributes.seconds("TN");
+    let period = attributes.seconds("TMAX");
     let is_up = period == 0.0 || age <= 4.0 * period;
     if !is_up {
         env.down(Some(name), &format!("no report to Ganglia for {age} s"));

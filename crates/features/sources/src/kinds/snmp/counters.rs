@@ -132,7 +132,8 @@ impl Counters {
         if is_placeholder(value) {
             return None;
         }
-        let (raw, is_wide) = (value.as_u64()?, matches!(value, Value::Counter64(_)));
+        let raw = value.as_u64()?;
+        let is_wide = matches!(value, Value::Counter64(_));
         let key = (metric.to_string(), row.to_string());
         let total = match self.known.get(&key) {
             None if self.known.len() >= COUNTERS_MAX => return None,
@@ -175,7 +176,8 @@ mod tests {
 
     /// Polls every 30 s. Each step has the uptime, the value and the expected total.
     fn check(steps: &[(u32, Value, Option<u64>)]) {
-        let (mut counters, mut now) = (Counters::default(), Instant::now());
+        let mut counters = Counters::default();
+        let mut now = Instant::now();
         for (uptime, value, expected) in steps {
             now += Duration::from_secs(30);
             counters.begin(Some(*uptime), now);

@@ -70,7 +70,8 @@ impl CustomOid {
             (index, name.unwrap_or_else(|| dotted(index)))
         });
 
-        let (unit, scale) = (self.unit.unwrap_or(Unit::None), self.scale.unwrap_or(1.0));
+        let unit = self.unit.unwrap_or(Unit::None);
+        let scale = self.scale.unwrap_or(1.0);
         for (index, row) in distinct(rows.collect()) {
             let value = &values[index];
             if is_placeholder(value) || number(value).is_some_and(|n| self.ignore.contains(&n)) {

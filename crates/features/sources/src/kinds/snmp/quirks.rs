@@ -53,7 +53,8 @@ impl ScriptedAgent {
 
     fn respond(&self, request: &[u8]) -> Option<Vec<u8>> {
         let message = decode(decode(request)[0].1);
-        let (operation, fields) = (message[2].0, decode(message[2].1));
+        let operation = message[2].0;
+        let fields = decode(message[2].1);
         let oid = Oid::from_ber(decode(decode(fields[3].1)[0].1)[0].1).unwrap();
         // This field is zero in a request for the next row.
         let count = fields[2].1[0].max(1);

@@ -35,7 +35,8 @@ fn definition(kind: &str, address: &str, mut options: Value) -> Value {
 /// Starts an agent and waits until it answers.
 async fn start(command: &mut Command, address: &str) -> Server {
     let server = Server(command.stdout(Stdio::null()).spawn().unwrap());
-    let (options, start) = (json!({"profile": "none", "timeout": "2s"}), Instant::now());
+    let options = json!({"profile": "none", "timeout": "2s"});
+    let start = Instant::now();
     let probe = definition("snmp", address, options);
     while let Some(error) = poll(probe.clone()).await.error {
         assert!(start.elapsed() < TIMEOUT, "{error}");
@@ -61,7 +62,8 @@ async fn snmpd_answers_every_version() {
     let Some(snmpd) = require_program("snmpd", "snmpd") else {
         return;
     };
-    let (directory, address) = (tempfile::tempdir().unwrap(), free_address());
+    let directory = tempfile::tempdir().unwrap();
+    let address = free_address();
     let config = directory.path().join("test.conf");
     let text = "rocommunity public\nsysLocation rack 7\n\
         createUser new SHA-256 first-secret AES second-secret\nrouser new priv\n\
@@ -149,7 +151,8 @@ async fn ports_keep_their_series_when_indices_change() {
     let Some(bin) = python_environment(&["snmpsim==1.2.2", "pysmi", "cryptography"]) else {
         return;
     };
-    let (directory, address) = (tempfile::tempdir().unwrap(), free_address());
+    let directory = tempfile::tempdir().unwrap();
+    let address = free_address();
     let path = |name: &str| directory.path().join(name).display().to_string();
     let before = switch([(1, "a", Some(10)), (2, "lo", Some(20)), (3, "lo", None)]);
     let after = switch([(7, "a", Some(15)), (2, "lo", None), (3, "lo", None)]);
@@ -189,7 +192,8 @@ async fn traps_and_informs_become_events() {
     let Some(snmptrap) = require_program("snmptrap", "snmp") else {
         return;
     };
-    let (directory, address) = (tempfile::tempdir().unwrap(), free_address());
+    let directory = tempfile::tempdir().unwrap();
+    let address = free_address();
     let options = json!({"community": "campus", "user": "u",
         "auth_password": "first-secret", "priv_password": "second-secret"});
     let (mut listener, env) = source(definition("snmptrap", &address, options));

@@ -82,7 +82,8 @@ impl Traps {
             Some(secret) => Some(env.secret(secret).await?),
             None => self.0.user.is_none().then(|| "public".into()),
         };
-        let (env, level) = (env.clone(), self.0.level());
+        let env = env.clone();
+        let level = self.0.level();
         // An inform that is rejected here is not acknowledged, so its sender tries again.
         Ok(builder.acceptance_policy(move |message| {
             let sender = message.source.ip().to_canonical();
