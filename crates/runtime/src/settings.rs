@@ -3,6 +3,7 @@
 use crate::decode_tolerantly;
 use async_trait::async_trait;
 use parking_lot::Mutex;
+use peermon_api::statement::SettingKey;
 use peermon_api::{Caller, Error};
 use peermon_model::{NodeId, Timestamp};
 use serde::de::DeserializeOwned;
@@ -72,19 +73,24 @@ impl SettingsMap {
     ///
     /// Unknown fields are ignored, and values that this version cannot decode are skipped.
     /// `peermon status` shows both, provided that the caller lists them again after each change.
-    pub fn list<T: DeserializeOwned>(&self, prefix: &str) -> BTreeMap<String, T> {
+    pub fn list<T: DeserializeOwned>(&self, prefix: SettingKey<T>) -> BTreeMap<String, T> {
+        let prefix = prefix.as_str();
         let mut values = BTreeMap::new();
         for (key, _) in self.0.range(prefix.to_string()..) {
             let Some(name) = key.strip_prefix(prefix) else {
                 break;
             };
-            values.extend(self.get(key).map(|value| (name.to_string(), value)));
+            values.extend(self.decode(key).map(|value| (name.to_string(), value)));
         }
         values
     }
 
-    /// Returns one value, decoded as in [`SettingsMap::list`].
-    pub fn get<T: DeserializeOwned>(&self, key: &str) -> Option<T> {
+    /// Returns the value of `name` below `prefix`, decoded as in [`SettingsMap::list`].
+    pub fn get<T: DeserializeOwned>(&self, prefix: SettingKey<T>, name: &str) -> Option<T> {
+        self.decode(&format!("{prefix}{name}"))
+    }
+
+    fn decode<T: DeserializeOwned>(&self, key: &str) -> Option<T> {
         match decode_tolerantly(&self.0.get(key)?.value) {
             Ok((value, ignored)) => {
                 self.report_ignored(key, &ignored);
@@ -164,7 +170,11 @@ mod tests {
         write("rule/new", Some(json!({"limit": 1, "colour": "red"}))).await?;
         write("rule/bad", Some(json!({"limit": "secret"}))).await?;
 
-        let rules = cx.settings.watch().borrow().list::<Rule>("rule/");
+        let rules = cx
+            .settings
+            .watch()
+            .borrow()
+            .list(SettingKey::<Rule>::new("rule/"));
         assert_eq!((rules.len(), rules["new"].limit), (1, 1));
         let problems = cx.problems();
         assert!(problems["setting rule/new"].contains("colour"));

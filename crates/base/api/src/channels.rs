@@ -1,6 +1,6 @@
 //! Subscriptions, conditions, pushed metrics and named channels.
 
-use crate::statement::Body;
+use crate::statement::{Body, SettingKey};
 use crate::{Call, Role, Route, Subscribe};
 use peermon_model::{Float, Kind, Labels, Timestamp, Unit};
 use serde::{Deserialize, Serialize};
@@ -256,11 +256,23 @@ pub struct MetricSeries {
 }
 
 /// The start of the keys of named channels in the cluster settings.
-pub const SETTINGS_PREFIX: &str = "channel/";
+pub const SETTINGS_PREFIX: SettingKey<Channel> = SettingKey::new("channel/");
+
+/// A named channel as it is stored.
+#[derive(Clone, Debug, Serialize, Deserialize)]
+pub struct Channel {
+    /// Who created it.
+    pub owner: String,
+    /// What its clients receive.
+    pub watch: Watch,
+    /// Whether it exists only on this node, instead of in the cluster settings.
+    #[serde(skip)]
+    pub is_local: bool,
+}
 
 /// Returns whether `body` stores `watch` as the channel `name`.
 fn stores_channel(body: &Body, name: &str, watch: &Watch) -> bool {
-    let stored = body.value::<serde_json::Value>(SETTINGS_PREFIX, name);
+    let stored = body.value(SETTINGS_PREFIX.raw(), name);
     stored.is_some_and(|stored| stored["watch"] == serde_json::json!(watch))
 }
 

@@ -7,6 +7,55 @@ use peermon_model::{NodeId, Timestamp};
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 use std::collections::{BTreeMap, BTreeSet};
+use std::fmt;
+use std::marker::PhantomData;
+
+/// The key of a cluster setting, or the common start of several, and the type of their values.
+///
+/// It is displayed as its text, so that `format!("{KEY}{name}")` gives a full key.
+pub struct SettingKey<T>(&'static str, PhantomData<fn() -> T>);
+
+/// The nodes that were forgotten, by ID, with the last incarnation of each.
+pub const FORGOTTEN: SettingKey<u32> = SettingKey::new("forgotten/");
+/// By node name. A change of this setting ends a drain that an alert began.
+pub const UNDRAIN: SettingKey<Timestamp> = SettingKey::new("undrain/");
+
+impl<T> SettingKey<T> {
+    /// Declares a key. Each is declared once, by the feature that writes it.
+    pub const fn new(text: &'static str) -> Self {
+        SettingKey(text, PhantomData)
+    }
+
+    /// Returns the key's text.
+    pub const fn as_str(self) -> &'static str {
+        self.0
+    }
+
+    /// Returns the same key for a reader that does not decode its values.
+    pub const fn raw(self) -> SettingKey<serde_json::Value> {
+        SettingKey::new(self.0)
+    }
+}
+
+impl<T> Copy for SettingKey<T> {}
+
+impl<T> Clone for SettingKey<T> {
+    fn clone(&self) -> Self {
+        *self
+    }
+}
+
+impl<T> fmt::Display for SettingKey<T> {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str(self.0)
+    }
+}
+
+impl<T> fmt::Debug for SettingKey<T> {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_tuple("SettingKey").field(&self.0).finish()
+    }
+}
 
 /// The signed part of an entry.
 #[derive(Clone, PartialEq, Debug, Serialize, Deserialize)]
@@ -23,24 +72,24 @@ impl Body {
     /// Returns the rest of the key and the new value, if this changes a setting below `prefix`.
     ///
     /// The value is `None` for a deletion. A value that is not a `T` does not match.
-    pub fn change<T: DeserializeOwned>(&self, prefix: &str) -> Option<(&str, Option<T>)> {
+    pub fn change<T: DeserializeOwned>(&self, prefix: SettingKey<T>) -> Option<(&str, Option<T>)> {
         let Statement::Set { key, value, .. } = &self.statement else {
             return None;
         };
-        let name = key.strip_prefix(prefix)?;
+        let name = key.strip_prefix(prefix.as_str())?;
         let value = value.as_deref().map(serde_json::from_str).transpose();
         Some((name, value.ok()?))
     }
 
     /// Returns the new value, if this sets `name` below `prefix` to a `T`.
-    pub fn value<T: DeserializeOwned>(&self, prefix: &str, name: &str) -> Option<T> {
+    pub fn value<T: DeserializeOwned>(&self, prefix: SettingKey<T>, name: &str) -> Option<T> {
         let (changed, value) = self.change(prefix)?;
         value.filter(|_| changed == name)
     }
 
     /// Returns the rest of the key, if this deletes a setting below `prefix`.
-    pub fn deleted(&self, prefix: &str) -> Option<&str> {
-        let (name, value) = self.change::<serde::de::IgnoredAny>(prefix)?;
+    pub fn deleted<T>(&self, prefix: SettingKey<T>) -> Option<&str> {
+        let (name, value) = self.change(prefix.raw())?;
         value.is_none().then_some(name)
     }
 }

@@ -1,4 +1,5 @@
 use crate::*;
+use peermon_api::statement::SettingKey;
 use peermon_model::{NodeId, Timestamp};
 use peermon_trust::NodeKey;
 use proptest::prelude::*;
@@ -483,7 +484,11 @@ fn admin_key_signs_only_approved_statements() {
         .parse()
         .expect("valid");
     let text = |statement| by(201, statement).body;
-    let sign = |bodies: &[String], now| admin_key.sign(bodies, now, &|b| b.deleted("k").is_some());
+    let sign = |bodies: &[String], now| {
+        admin_key.sign(bodies, now, &|b| {
+            b.deleted(SettingKey::<()>::new("k")).is_some()
+        })
+    };
     let audit = text(Statement::Audit {
         action: "a".into(),
         detail: "d".into(),

@@ -8,6 +8,7 @@ pub mod api;
 use api::{CallerView, CreateToken, CreatedToken, ListTokens, RevokeToken, TokenView, WhoAmI};
 use data_encoding::HEXLOWER;
 use parking_lot::Mutex;
+use peermon_api::statement::SettingKey;
 use peermon_api::{Authenticate, Caller, Error, Identity, Role};
 use peermon_model::{NodeId, Timestamp};
 use peermon_runtime::{CLOCK_LEAD_MAX, Context, ExpiryClock, Feature, Settings, SettingsMap};
@@ -30,7 +31,7 @@ pub const FEATURE: Feature = Feature {
     },
 };
 
-const KEY_PREFIX: &str = "token/";
+const KEY_PREFIX: SettingKey<Stored> = SettingKey::new("token/");
 /// Keeps tokens to a small part of the space for cluster settings.
 const TOKENS_MAX: usize = 256;
 const NAME_BYTES_MAX: usize = 64;
@@ -42,7 +43,7 @@ async fn check_stored(cx: Context) {
     let mut settings = cx.settings.watch();
     settings.mark_changed();
     while settings.changed().await.is_ok() {
-        settings.borrow().list::<Stored>(KEY_PREFIX);
+        settings.borrow().list(KEY_PREFIX);
     }
 }
 
@@ -78,10 +79,7 @@ impl Authenticate for Credentials {
     fn authenticate(&self, token: &str) -> Option<Caller> {
         let mut index = self.tokens.lock();
         if index.settings.has_changed().ok()? {
-            let stored = index
-                .settings
-                .borrow_and_update()
-                .list::<Stored>(KEY_PREFIX);
+            let stored = index.settings.borrow_and_update().list(KEY_PREFIX);
             index.by_hash = stored
                 .into_values()
                 .map(|token| (token.sha256, token.view))

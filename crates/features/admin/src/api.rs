@@ -1,9 +1,8 @@
 //! The requests and responses of the administration endpoints.
 
 use crate::config::CONFIG;
-use crate::drain::{self, DRAIN, UNDRAIN};
-use crate::state::FORGOTTEN;
-use peermon_api::statement::{Body, NodeSetting, Statement};
+use crate::drain::{DRAIN, OWN_DRAIN};
+use peermon_api::statement::{Body, FORGOTTEN, SettingKey, Statement, UNDRAIN};
 use peermon_api::{Call, Error, Role, Route, State};
 use peermon_model::{NodeId, Timestamp};
 use peermon_runtime::NodeSelector;
@@ -334,7 +333,7 @@ impl Call for Forget {
     const ROUTE: Route = Route::control("members/forget", Role::Admin);
 
     fn asks_for(&self, body: &Body) -> bool {
-        body.change::<u32>(FORGOTTEN).is_some()
+        body.change(FORGOTTEN).is_some()
     }
 }
 
@@ -395,7 +394,7 @@ impl Call for Drain {
     const ROUTE: Route = Route::control("drain", Role::Admin);
 
     fn asks_for(&self, body: &Body) -> bool {
-        let Some((name, Some(drain))) = body.change::<drain::Stored>(DRAIN) else {
+        let Some((name, Some(drain))) = body.change(DRAIN) else {
             return false;
         };
         let ends_in_time = self.seconds.is_none_or(|seconds| {
@@ -420,10 +419,10 @@ impl Call for Undrain {
     const ROUTE: Route = Route::control("undrain", Role::Admin);
 
     fn asks_for(&self, body: &Body) -> bool {
-        let marked = body.change::<Timestamp>(UNDRAIN).map(|(name, _)| name);
+        let marked = body.change(UNDRAIN).map(|(name, _)| name);
         match body.deleted(DRAIN).or(marked) {
             Some(name) => may_select(&self.nodes, name),
-            None => body.deleted(NodeSetting::DRAIN_PREFIX).is_some(),
+            None => body.deleted(OWN_DRAIN).is_some(),
         }
     }
 }
@@ -468,8 +467,9 @@ impl Call for SetConfig {
     const ROUTE: Route = Route::control("config/set", Role::Admin);
 
     fn asks_for(&self, body: &Body) -> bool {
-        let prefix = format!("{CONFIG}{}/", self.key);
-        let rule = match body.change::<ConfigOverride>(&prefix) {
+        let prefix = format!("{}/", self.key);
+        let change = body.change(CONFIG);
+        let rule = match change.and_then(|(id, rule)| Some((id.strip_prefix(&prefix)?, rule))) {
             Some((_, Some(rule))) if rule.key == self.key => rule,
             Some((scope, None)) => return scope != "all" || self.nodes.is_none(),
             _ => return false,
@@ -597,7 +597,7 @@ impl Call for ImportSettings {
     const ROUTE: Route = Route::control("settings/import", Role::Admin);
 
     fn asks_for(&self, body: &Body) -> bool {
-        body.change::<serde_json::Value>("")
+        body.change(SettingKey::<serde_json::Value>::new(""))
             .is_some_and(|(key, value)| self.settings.get(key) == Some(&value.unwrap_or_default()))
     }
 }

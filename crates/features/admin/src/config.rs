@@ -3,6 +3,7 @@
 use crate::Admin;
 use crate::agent::ConfigOverrides;
 use crate::api::{ConfigOverride, ConfigValue, GetConfig, ListOverrides, NodeConfig, SetConfig};
+use peermon_api::statement::SettingKey;
 use peermon_api::{Call, Caller, Error, Route};
 use peermon_model::NodeId;
 use peermon_runtime::{NodeSelector, ids_by_name, is_live};
@@ -11,7 +12,7 @@ use serde::{Deserialize, Serialize};
 use serde_json::json;
 use std::collections::{BTreeMap, BTreeSet};
 
-pub(crate) const CONFIG: &str = "config/";
+pub(crate) const CONFIG: SettingKey<ConfigOverride> = SettingKey::new("config/");
 
 /// Overrides by option and node set, so that concurrent changes to different nodes both survive.
 type Rules = BTreeMap<String, ConfigOverride>;

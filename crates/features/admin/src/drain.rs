@@ -7,6 +7,7 @@
 use crate::api::{self, Drain, DrainView, ListDrains, Undrain};
 use crate::store::not_an_administrator;
 use crate::{Admin, Drains};
+use peermon_api::statement::{SettingKey, UNDRAIN};
 use peermon_api::{Caller, Error, Identity};
 use peermon_model::{Extension, NodeId, Snapshot, Timestamp};
 use peermon_runtime::{CLOCK_LEAD_MAX, NodeSelector, SettingsMap, ids_by_name};
@@ -16,9 +17,9 @@ use serde_json::json;
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
-pub(crate) const DRAIN: &str = "drain/";
-/// A change of this setting ends a drain that an alert began.
-pub(crate) const UNDRAIN: &str = "undrain/";
+pub(crate) const DRAIN: SettingKey<Stored> = SettingKey::new("drain/");
+/// The drains that members set for themselves, by ID.
+pub(crate) const OWN_DRAIN: SettingKey<Stored> = SettingKey::new(NodeSetting::DRAIN_PREFIX);
 const REASON_BYTES_MAX: usize = 200;
 /// Longest time between checks for expiry, in case the wall clock is stepped.
 const CHECK_INTERVAL_MAX: Duration = Duration::from_mins(1);
@@ -107,8 +108,8 @@ fn active(admin: &Admin) -> Active {
     let now = admin.cx.expiry_clock.now();
     let settings = admin.cx.settings.watch();
     let settings = settings.borrow();
-    let ids = settings.list::<Stored>(DRAIN).into_iter();
-    let own = unexpired(&settings, NodeSetting::DRAIN_PREFIX, now).into_iter();
+    let ids = settings.list(DRAIN).into_iter();
+    let own = unexpired(&settings, OWN_DRAIN, now).into_iter();
     Active {
         by_name: unexpired(&settings, DRAIN, now),
         ids: ids
@@ -120,7 +121,11 @@ fn active(admin: &Admin) -> Active {
     }
 }
 
-fn unexpired(settings: &SettingsMap, prefix: &str, now: Timestamp) -> BTreeMap<String, DrainView> {
+fn unexpired(
+    settings: &SettingsMap,
+    prefix: SettingKey<Stored>,
+    now: Timestamp,
+) -> BTreeMap<String, DrainView> {
     let mut drains = BTreeMap::new();
     for (node, Stored { reason, until, .. }) in settings.list(prefix) {
         let setting = &settings.0[&format!("{prefix}{node}")];

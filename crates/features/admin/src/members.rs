@@ -4,8 +4,9 @@ use crate::api::{
     Forget, GossipKey, ListKeys, ListMembers, MemberRole, MemberView, Revoke, Revoked, RotateKey,
     identifies,
 };
-use crate::state::{FORGOTTEN, State};
+use crate::state::State;
 use crate::{Admin, random, sync};
+use peermon_api::statement::FORGOTTEN;
 use peermon_api::{Caller, Error};
 use peermon_model::{MemberState, NodeId};
 use peermon_runtime::{is_live, now};

@@ -1,6 +1,7 @@
 //! The cluster that a node belongs to, and its stored form.
 
 use crate::agent::Policy;
+use peermon_api::statement::FORGOTTEN;
 use peermon_model::{Incarnation, NodeId};
 use peermon_runtime::{Setting, SettingsMap};
 use peermon_settings::{Body, NodeSetting, Replica, RootSecret, SignedEntry, Statement, Summary};
@@ -8,9 +9,6 @@ use peermon_trust::{ClusterKey, NodeKey};
 use serde::{Deserialize, Serialize};
 use std::time::Duration;
 use tokio::time::Instant;
-
-/// The prefix of the settings that hold the last incarnation of each forgotten node.
-pub(crate) const FORGOTTEN: &str = "forgotten/";
 
 /// A node's replica and credentials.
 #[derive(Clone, Debug)]
@@ -75,7 +73,7 @@ impl State {
 
     /// Returns the gossip key and the nodes that gossip must refuse.
     pub fn policy(&self) -> Policy {
-        let forgotten = self.settings().list::<u32>(FORGOTTEN).into_iter();
+        let forgotten = self.settings().list(FORGOTTEN).into_iter();
         let revoked = self.replica.trust().revoked().keys();
         Policy {
             cluster: self.replica.cluster(),

@@ -5,8 +5,8 @@ pub use peermon_alert::{AlertAction, AlertRule, Routing, Seconds, Silence, TimeO
 pub use peermon_notify::ReceiverKind;
 
 use crate::schedule;
-use crate::settings::{DRAIN_LIMIT, RECEIVERS, RULES, SILENCES};
-use peermon_api::statement::{Body, NodeSetting};
+use crate::settings::{DRAIN_LIMIT, OWN_SILENCES, RECEIVERS, RULES, SILENCES};
+use peermon_api::statement::Body;
 use peermon_api::{Call, Role, Route};
 use peermon_model::Timestamp;
 use peermon_runtime::NodeSelector;
@@ -38,7 +38,7 @@ impl Call for ApplyAlerts {
         Route::control("alerts/apply", Role::Admin).timeout(Duration::from_secs(60));
 
     fn asks_for(&self, body: &Body) -> bool {
-        if let Some((name, stored)) = body.change::<AlertRule>(RULES) {
+        if let Some((name, stored)) = body.change(RULES) {
             return match (self.rules.get(name), stored) {
                 // A rule that is disabled by name alone is stored with its default definition.
                 (Some(rule), Some(stored)) => *rule == stored || (!rule.enabled && !stored.enabled),
@@ -46,7 +46,7 @@ impl Call for ApplyAlerts {
                 (None, stored) => self.prune && stored.is_none(),
             };
         }
-        if let Some((name, Some(mut stored))) = body.change::<AlertReceiver>(RECEIVERS) {
+        if let Some((name, Some(mut stored))) = body.change(RECEIVERS) {
             return self.receivers.get(name).is_some_and(|receiver| {
                 // The default interval depends on the kind.
                 stored.routing.repeat = receiver.routing.repeat;
@@ -113,15 +113,12 @@ impl Call for RemoveAlertSetting {
 
     fn asks_for(&self, body: &Body) -> bool {
         match self.kind {
-            AlertSettingKind::Rule => {
-                body.change::<AlertRule>(RULES).is_some_and(|(name, rule)| {
-                    name == self.name && rule.is_none_or(|rule| !rule.enabled && !self.reset)
-                })
-            }
+            AlertSettingKind::Rule => body.change(RULES).is_some_and(|(name, rule)| {
+                name == self.name && rule.is_none_or(|rule| !rule.enabled && !self.reset)
+            }),
             AlertSettingKind::Receiver => body.deleted(RECEIVERS) == Some(&self.name),
             AlertSettingKind::Silence => {
-                body.deleted(SILENCES) == Some(&self.name)
-                    || body.deleted(NodeSetting::SILENCE_PREFIX).is_some()
+                body.deleted(SILENCES) == Some(&self.name) || body.deleted(OWN_SILENCES).is_some()
             }
         }
     }
@@ -279,7 +276,7 @@ impl Call for CreateSilence {
     const ROUTE: Route = Route::control("alerts/silences/create", Role::Admin);
 
     fn asks_for(&self, body: &Body) -> bool {
-        let silence = match body.change::<Silence>(SILENCES) {
+        let silence = match body.change(SILENCES) {
             Some((_, Some(silence))) => silence,
             // At the limit, a silence that has ended makes room.
             change => return change.is_some(),

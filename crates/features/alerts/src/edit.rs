@@ -15,9 +15,9 @@ use std::collections::{BTreeMap, BTreeSet};
 
 /// Entries of each kind. Every node evaluates every rule, and each receiver has its own log.
 const LIMITS: [(&str, &str, usize); 3] = [
-    (RULES, "rules", 1_000),
-    (RECEIVERS, "receivers", 32),
-    (SILENCES, "silences", 500),
+    (RULES.as_str(), "rules", 1_000),
+    (RECEIVERS.as_str(), "receivers", 32),
+    (SILENCES.as_str(), "silences", 500),
 ];
 /// The JSON of all rules. It leaves half of the cluster settings to other features.
 const RULES_BYTES_MAX: usize = 1_500_000;
@@ -36,7 +36,7 @@ async fn apply(cx: Context, caller: Caller, request: ApplyAlerts) -> Result<Aler
     let mut warnings = Vec::new();
     if request.prune {
         changes.extend(
-            settings::list::<Value>(&cx, RULES)
+            settings::list(&cx, RULES.raw())
                 .keys()
                 .map(|name| (format!("{RULES}{name}"), None)),
         );
@@ -67,7 +67,7 @@ async fn apply(cx: Context, caller: Caller, request: ApplyAlerts) -> Result<Aler
     changes.extend(
         request
             .drain_limit
-            .map(|limit| (DRAIN_LIMIT.into(), Some(json!(limit)))),
+            .map(|limit| (DRAIN_LIMIT.to_string(), Some(json!(limit)))),
     );
 
     check_limits(&cx, &changes)?;
@@ -95,8 +95,8 @@ fn difference(
     key: &str,
     value: Option<&Value>,
 ) -> Option<AlertDifference> {
-    let rule = key.strip_prefix(RULES);
-    let (kind, name) = match (rule, key.strip_prefix(RECEIVERS)) {
+    let rule = key.strip_prefix(RULES.as_str());
+    let (kind, name) = match (rule, key.strip_prefix(RECEIVERS.as_str())) {
         (Some(name), _) => ("rule", name),
         (_, Some(name)) => ("receiver", name),
         _ => ("setting", "drain_limit"),
@@ -133,9 +133,9 @@ async fn remove(
 ) -> Result<AlertChange, Error> {
     let RemoveAlertSetting { kind, name, reset } = request;
     let (prefix, command) = match kind {
-        AlertSettingKind::Rule => (RULES, "rules"),
-        AlertSettingKind::Receiver => (RECEIVERS, "receiver list"),
-        AlertSettingKind::Silence => (SILENCES, "silences"),
+        AlertSettingKind::Rule => (RULES.as_str(), "rules"),
+        AlertSettingKind::Receiver => (RECEIVERS.as_str(), "receiver list"),
+        AlertSettingKind::Silence => (SILENCES.as_str(), "silences"),
     };
     let mut silences = settings::silences(&cx).into_iter();
     let silence = silences.find(|(_, s)| kind == AlertSettingKind::Silence && s.id == name);
@@ -209,7 +209,7 @@ async fn silence(
 
     let mut changes = Changes::from([(format!("{SILENCES}{}", silence.id), Some(json!(silence)))]);
     // Only this node's clock says that a silence has ended, so delete no more than is necessary.
-    let mut ended = Vec::from_iter(settings::list::<Silence>(&cx, SILENCES));
+    let mut ended = Vec::from_iter(settings::list(&cx, SILENCES));
     ended.retain(|(_, old)| old.until < cx.expiry_clock.now());
     ended.sort_by_key(|(_, old)| old.until);
     for (id, _) in ended {
@@ -280,7 +280,7 @@ fn check_limits(cx: &Context, changes: &Changes) -> Result<(), Error> {
             )));
         }
 
-        if prefix == RULES && changes.keys().any(|key| key.starts_with(RULES)) {
+        if prefix == RULES.as_str() && changes.keys().any(|key| key.starts_with(RULES.as_str())) {
             let bytes: usize = entries.iter().map(|(_, rule)| rule.to_string().len()).sum();
             if bytes > RULES_BYTES_MAX {
                 return Err(Error::TooMany(format!(

@@ -2,20 +2,25 @@
 
 use crate::api::{AlertReceiver, ReceiverKind};
 use peermon_alert::{AlertRule, Policy, Silence, default_rules};
-use peermon_api::statement::NodeSetting;
+use peermon_api::statement::{FORGOTTEN, NodeSetting, SettingKey, UNDRAIN};
 use peermon_model::NodeId;
 use peermon_runtime::Context;
 use serde::de::DeserializeOwned;
 use std::collections::BTreeMap;
 
-pub(crate) const RULES: &str = "alert/rule/";
-pub(crate) const RECEIVERS: &str = "alert/receiver/";
-pub(crate) const SILENCES: &str = "alert/silence/";
-pub(crate) const DRAIN_LIMIT: &str = "alert/drain-limit";
+pub(crate) const RULES: SettingKey<AlertRule> = SettingKey::new("alert/rule/");
+pub(crate) const RECEIVERS: SettingKey<AlertReceiver> = SettingKey::new("alert/receiver/");
+pub(crate) const SILENCES: SettingKey<Silence> = SettingKey::new("alert/silence/");
+/// The silences that members wrote for themselves.
+pub(crate) const OWN_SILENCES: SettingKey<Silence> = SettingKey::new(NodeSetting::SILENCE_PREFIX);
+pub(crate) const DRAIN_LIMIT: SettingKey<usize> = SettingKey::new("alert/drain-limit");
 /// Starts a receiver's target if its URL is in a local file.
 pub(crate) const SECRET: &str = "secret:";
 
-pub(crate) fn list<T: DeserializeOwned>(cx: &Context, prefix: &str) -> BTreeMap<String, T> {
+pub(crate) fn list<T: DeserializeOwned>(
+    cx: &Context,
+    prefix: SettingKey<T>,
+) -> BTreeMap<String, T> {
     cx.settings.watch().borrow().list(prefix)
 }
 
@@ -41,8 +46,8 @@ pub(crate) fn silences(cx: &Context) -> BTreeMap<String, Silence> {
         silences.insert(format!("{SILENCES}{id}"), silence);
     }
 
-    for (rest, silence) in settings.list::<Silence>(NodeSetting::SILENCE_PREFIX) {
-        let key = format!("{}{rest}", NodeSetting::SILENCE_PREFIX);
+    for (rest, silence) in settings.list(OWN_SILENCES) {
+        let key = format!("{OWN_SILENCES}{rest}");
         if let Some((NodeSetting::Silence(slot), member)) = NodeSetting::parse(&key) {
             // The member chose the value, so these come from what its signature proves.
             let silence = Silence {
@@ -72,9 +77,9 @@ pub(crate) fn policy(cx: &Context) -> Policy {
         }
         (name, receiver.routing)
     });
-    let removed = list::<serde::de::IgnoredAny>(cx, "forgotten/").into_keys();
+    let removed = list(cx, FORGOTTEN).into_keys();
     let undrains = [
-        format!("undrain/{}", cx.host.name()),
+        format!("{UNDRAIN}{}", cx.host.name()),
         NodeSetting::Undrain.key(cx.host.id()),
     ];
     Policy {
@@ -82,7 +87,7 @@ pub(crate) fn policy(cx: &Context) -> Policy {
         rules: rules(cx),
         receivers: receivers.collect(),
         silences: silences(cx),
-        drain_limit: cx.settings.watch().borrow().get(DRAIN_LIMIT),
+        drain_limit: cx.settings.watch().borrow().get(DRAIN_LIMIT, ""),
         undrain: undrains
             .iter()
             .filter_map(|key| Some(get(cx, key)?.to_string()))

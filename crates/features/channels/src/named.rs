@@ -4,13 +4,12 @@ use crate::catalogue;
 use crate::clients::{Clients, unknown_channel};
 use crate::serve::Server;
 use parking_lot::Mutex;
-use peermon_api::channels::SETTINGS_PREFIX;
+use peermon_api::channels::{Channel, SETTINGS_PREFIX};
 use peermon_api::channels::{
     ChannelScope, ChannelView, CreateChannel, DeleteChannel, ListChannels, SetChannel, Watch,
 };
 use peermon_api::{Caller, Error, Role};
 use peermon_runtime::Context;
-use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
@@ -24,14 +23,6 @@ struct Channels {
     clients: Arc<Clients>,
     server: Arc<Server>,
     local: Mutex<BTreeMap<String, Channel>>,
-}
-
-#[derive(Clone, Serialize, Deserialize)]
-struct Channel {
-    owner: String,
-    watch: Watch,
-    #[serde(skip)]
-    is_local: bool,
 }
 
 pub(crate) fn start(cx: &Context, clients: Arc<Clients>, server: Arc<Server>) {
@@ -163,13 +154,7 @@ impl Channels {
     /// Returns all channels. A cluster-wide channel hides a local one of the same name.
     fn all(&self) -> BTreeMap<String, Channel> {
         let mut all = self.local.lock().clone();
-        all.extend(
-            self.cx
-                .settings
-                .watch()
-                .borrow()
-                .list::<Channel>(SETTINGS_PREFIX),
-        );
+        all.extend(self.cx.settings.watch().borrow().list(SETTINGS_PREFIX));
         all
     }
 

@@ -1,6 +1,6 @@
 //! The endpoints for dashboards.
 
-use crate::stored::{KEY_PREFIX, Stored};
+use crate::stored::KEY_PREFIX;
 use crate::{Dashboard, Imported};
 use peermon_api::statement::Body;
 use peermon_api::{Call, Role, Route};
@@ -77,7 +77,7 @@ impl Call for SaveDashboard {
     const ROUTE: Route = Route::control("dashboards/save", Role::Admin);
 
     fn asks_for(&self, body: &Body) -> bool {
-        body.value::<Stored>(KEY_PREFIX, &self.name)
+        body.value(KEY_PREFIX, &self.name)
             .is_some_and(|stored| stored.holds(&self.dashboard))
     }
 }

@@ -169,7 +169,7 @@ fn check_space(
 fn summaries(cx: &Context) -> Vec<DashboardSummary> {
     let settings = cx.settings.watch();
     let settings = settings.borrow();
-    let stored = settings.list::<Stored>(KEY_PREFIX);
+    let stored = settings.list(KEY_PREFIX);
     (stored.iter())
         .filter_map(|(name, stored)| summary(&settings, name, stored))
         .collect()
@@ -178,7 +178,7 @@ fn summaries(cx: &Context) -> Vec<DashboardSummary> {
 fn find(cx: &Context, name: &str) -> Result<(DashboardSummary, Stored), Error> {
     let settings = cx.settings.watch();
     let settings = settings.borrow();
-    let stored = settings.get::<Stored>(&key(name));
+    let stored = settings.get(KEY_PREFIX, name);
     let found = stored.and_then(|stored| Some((summary(&settings, name, &stored)?, stored)));
     found.ok_or_else(|| {
         Error::NotFound(format!(

@@ -5,11 +5,12 @@ use data_encoding::BASE64;
 use miniz_oxide::deflate::compress_to_vec;
 use miniz_oxide::inflate::decompress_to_vec_with_limit;
 use peermon_api::Error;
+use peermon_api::statement::SettingKey;
 use peermon_runtime::decode_tolerantly;
 use serde::{Deserialize, Serialize};
 use std::hash::{DefaultHasher, Hash, Hasher};
 
-pub(crate) const KEY_PREFIX: &str = "dashboard/";
+pub(crate) const KEY_PREFIX: SettingKey<Stored> = SettingKey::new("dashboard/");
 /// Size of a dashboard's JSON, which bounds the memory for reading one.
 const JSON_BYTES_MAX: usize = 512 << 10;
 /// Size of the compressed form. The value of a setting can have 64 KiB.

@@ -1,6 +1,6 @@
 //! The endpoints for modules.
 
-use crate::deployment::{ADJUSTMENT_PREFIX, Adjustment, Deployment, KEY_PREFIX};
+use crate::deployment::{ADJUSTMENT_PREFIX, KEY_PREFIX};
 use peermon_api::statement::Body;
 use peermon_api::{Call, Role, Route};
 use peermon_model::Timestamp;
@@ -44,7 +44,7 @@ impl Call for DeployModule {
     const ROUTE: Route = Route::control("modules/deploy", Role::Admin);
 
     fn asks_for(&self, body: &Body) -> bool {
-        let Some(deployment) = body.value::<Deployment>(KEY_PREFIX, &self.name) else {
+        let Some(deployment) = body.value(KEY_PREFIX, &self.name) else {
             return body.deleted(ADJUSTMENT_PREFIX) == Some(&self.name);
         };
         let file = data_encoding::BASE64.decode(self.file.as_bytes());
@@ -71,7 +71,7 @@ impl Call for SetModule {
     const ROUTE: Route = Route::control("modules/set", Role::Admin);
 
     fn asks_for(&self, body: &Body) -> bool {
-        body.value::<Adjustment>(ADJUSTMENT_PREFIX, &self.name)
+        body.value(ADJUSTMENT_PREFIX, &self.name)
             .is_some_and(|adjustment| {
                 self.nodes
                     .as_ref()

@@ -4,14 +4,15 @@ use crate::api::{ModuleKind, ModuleView};
 use crate::manifest::{Params, check_name};
 use crate::output::PREFIX;
 use data_encoding::HEXLOWER;
+use peermon_api::statement::SettingKey;
 use peermon_model::{Selector, Timestamp};
 use peermon_runtime::{Context, NodeSelector};
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
 
-pub(crate) const KEY_PREFIX: &str = "module/";
+pub(crate) const KEY_PREFIX: SettingKey<Deployment> = SettingKey::new("module/");
 /// The start of the keys of [`Adjustment`]s.
-pub(crate) const ADJUSTMENT_PREFIX: &str = "module-set/";
+pub(crate) const ADJUSTMENT_PREFIX: SettingKey<Adjustment> = SettingKey::new("module-set/");
 /// Modules in a cluster. Each can take a thread, 8 MiB of memory and 1 MiB of disk on every node.
 pub(crate) const MODULES_MAX: usize = 16;
 
@@ -49,7 +50,7 @@ impl Deployment {
     pub(crate) fn all(cx: &Context) -> BTreeMap<String, Deployment> {
         let settings = cx.settings.watch();
         let settings = settings.borrow();
-        let mut all = settings.list::<Deployment>(KEY_PREFIX);
+        let mut all = settings.list(KEY_PREFIX);
         all.retain(|name, deployment| {
             let is_valid = check_name(name).is_ok() && is_hash(&deployment.sha256);
             if !is_valid {
@@ -58,11 +59,7 @@ impl Deployment {
             is_valid
         });
 
-        let adjustments = cx
-            .settings
-            .watch()
-            .borrow()
-            .list::<Adjustment>(ADJUSTMENT_PREFIX);
+        let adjustments = cx.settings.watch().borrow().list(ADJUSTMENT_PREFIX);
         for (name, adjustment) in adjustments {
             if let Some(deployment) = all.get_mut(&name)
                 && deployment.deployed == adjustment.deployed

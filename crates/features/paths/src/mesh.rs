@@ -7,6 +7,7 @@ use crate::local::Local;
 use crate::permit::can_be_peer;
 use futures_util::{StreamExt, stream};
 use parking_lot::Mutex;
+use peermon_api::statement::SettingKey;
 use peermon_api::{Call, Caller, Error, Route};
 use peermon_diagnosis::{OneWay, Probes};
 use peermon_model::{
@@ -23,7 +24,7 @@ use std::sync::Arc;
 use std::time::Duration;
 use tokio::time::Instant;
 
-pub(crate) const PREFIX: &str = "path/mesh/";
+pub(crate) const PREFIX: SettingKey<MeshSchedule> = SettingKey::new("path/mesh/");
 const SCHEDULES_MAX: usize = 16;
 /// Peers that a node probes per schedule, so that total traffic grows linearly.
 const PEERS_MAX: usize = 16;

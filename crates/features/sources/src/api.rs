@@ -77,7 +77,7 @@ impl Call for AddSource {
     const ROUTE: Route = Route::control("sources/add", Role::Admin);
 
     fn asks_for(&self, body: &Body) -> bool {
-        let Some((name, Some(stored))) = body.change::<serde_json::Value>(SETTINGS_PREFIX) else {
+        let Some((name, Some(stored))) = body.change(SETTINGS_PREFIX.raw()) else {
             return false;
         };
         self.source

@@ -7,6 +7,7 @@ use crate::runner::{Pool, Runner};
 use crate::spec::Spec;
 use crate::worker::Worker;
 use parking_lot::Mutex;
+use peermon_api::statement::SettingKey;
 use peermon_model::{Extension, MemberState, NodeId, Snapshot, rendezvous};
 use peermon_runtime::{Context, NodeSelector};
 use peermon_targets::Summary;
@@ -19,7 +20,7 @@ use tokio_util::task::AbortOnDropHandle;
 use tracing::Instrument;
 
 /// Starts the key of each source in the cluster settings.
-pub(crate) const SETTINGS_PREFIX: &str = "source/";
+pub(crate) const SETTINGS_PREFIX: SettingKey<SourceDefinition> = SettingKey::new("source/");
 /// Each listener has a thread.
 const LISTENERS_MAX: usize = 32;
 /// The time between the first polls of sources that start together.
@@ -117,8 +118,12 @@ impl Manager {
     /// Returns one source, from the local configuration or else the cluster settings.
     pub(crate) fn find(&self, name: &str) -> Option<Spec> {
         let stored = || {
-            let key = format!("{SETTINGS_PREFIX}{name}");
-            let definition = self.cx.settings.watch().borrow().get(&key)?;
+            let definition = self
+                .cx
+                .settings
+                .watch()
+                .borrow()
+                .get(SETTINGS_PREFIX, name)?;
             kinds::validate_stored(definition).ok()
         };
         let local = self.file().into_iter().find(|spec| spec.name == name);

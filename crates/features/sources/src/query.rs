@@ -59,7 +59,9 @@ async fn add(
     let (exists, count) = {
         let settings = cx.settings.watch();
         let entries = &settings.borrow().0;
-        let sources = entries.keys().filter(|k| k.starts_with(SETTINGS_PREFIX));
+        let sources = entries
+            .keys()
+            .filter(|k| k.starts_with(SETTINGS_PREFIX.as_str()));
         (entries.contains_key(&key), sources.count())
     };
     if (exists && !request.replace) || manager.file().iter().any(|other| other.name == *name) {

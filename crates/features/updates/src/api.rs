@@ -1,6 +1,6 @@
 //! The endpoints for updates.
 
-use crate::rollout::{self, Rollout};
+use crate::rollout;
 use peermon_api::statement::Body;
 use peermon_api::{Call, Role, Route};
 use peermon_model::Timestamp;
@@ -68,12 +68,11 @@ impl Call for ApplyUpdate {
 
     fn asks_for(&self, body: &Body) -> bool {
         // Each node checks the release against its own keys.
-        body.value::<Rollout>(rollout::KEY, "")
-            .is_some_and(|rollout| {
-                self.signature.as_ref().is_none_or(|signature| {
-                    signature.trim() == String::from(rollout.release).trim()
-                })
-            })
+        body.value(rollout::KEY, "").is_some_and(|rollout| {
+            self.signature
+                .as_ref()
+                .is_none_or(|signature| signature.trim() == String::from(rollout.release).trim())
+        })
     }
 }
 
@@ -87,7 +86,7 @@ impl Call for CancelUpdate {
     const ROUTE: Route = Route::control("updates/cancel", Role::Admin);
 
     fn asks_for(&self, body: &Body) -> bool {
-        body.value::<Rollout>(rollout::KEY, "")
+        body.value(rollout::KEY, "")
             .is_some_and(|rollout| rollout.cancelled)
     }
 }

@@ -207,6 +207,6 @@ fn require_no_rollout(updater: &Updater) -> Result<(), Error> {
 
 async fn write(updater: &Updater, caller: &Caller, rollout: &Rollout) -> Result<(), Error> {
     let value = serde_json::to_value(rollout).expect("a rollout has only string keys");
-    let changes = vec![(rollout::KEY.into(), Some(value))];
+    let changes = vec![(rollout::KEY.to_string(), Some(value))];
     updater.cx.settings.write(caller, changes).await
 }

@@ -2,6 +2,7 @@
 
 use crate::api::{RolloutState, UpdatePhase};
 use crate::release::Release;
+use peermon_api::statement::SettingKey;
 use peermon_model::{Extension, NodeEntry, NodeId, Snapshot, Timestamp};
 use peermon_runtime::{Context, is_live};
 use semver::Version;
@@ -10,7 +11,7 @@ use std::collections::HashMap;
 use std::time::Duration;
 
 /// The key of the cluster setting.
-pub(crate) const KEY: &str = "update/rollout";
+pub(crate) const KEY: SettingKey<Rollout> = SettingKey::new("update/rollout");
 /// Keeps the plan within the size limit of a setting.
 pub(crate) const NODES_MAX: usize = 2_800;
 /// A node that is missing from the table this long after the daemon started has been removed.
@@ -51,7 +52,7 @@ pub(crate) struct Participant<'a> {
 impl Rollout {
     /// Returns the latest rollout.
     pub(crate) fn current(cx: &Context) -> Option<Rollout> {
-        let mut rollouts = cx.settings.watch().borrow().list::<Rollout>(KEY);
+        let mut rollouts = cx.settings.watch().borrow().list(KEY);
         rollouts.remove("")
     }
 
