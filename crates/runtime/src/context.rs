@@ -13,6 +13,7 @@ use peermon_model::{NodeId, Timestamp};
 use serde::de::DeserializeOwned;
 use std::collections::BTreeMap;
 use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::{Duration, UNIX_EPOCH};
 use tokio::sync::{broadcast, watch};
 use tokio::task::JoinHandle;
@@ -50,6 +51,7 @@ pub struct Context {
     counters: watch::Sender<BTreeMap<&'static str, u64>>,
     retention: watch::Sender<Vec<RetentionView>>,
     restarts: Arc<Mutex<Restarts>>,
+    is_revoked: Arc<AtomicBool>,
     stopping: CancellationToken,
     stopped: CancellationToken,
     cleanups: TaskTracker,
@@ -70,6 +72,7 @@ impl Context {
             counters: watch::Sender::default(),
             retention: watch::Sender::default(),
             restarts: Arc::default(),
+            is_revoked: Arc::default(),
             stopping: CancellationToken::new(),
             stopped: CancellationToken::new(),
             cleanups: TaskTracker::new(),
@@ -179,6 +182,17 @@ impl Context {
         problems.extend(self.restarts.lock().problems());
         problems.extend(self.settings.watch().borrow().problems());
         problems
+    }
+
+    /// Sets the result of [`Context::is_revoked`].
+    pub fn set_revoked(&self, is_revoked: bool) {
+        self.is_revoked.store(is_revoked, Ordering::Relaxed);
+    }
+
+    /// Returns whether a peer has proved that this node is revoked. It must then stop acting for the
+    /// cluster, but keeps its data, because the revocation may turn out to be invalid.
+    pub fn is_revoked(&self) -> bool {
+        self.is_revoked.load(Ordering::Relaxed)
     }
 
     /// Sets the retention of the history that `peermon status` shows.

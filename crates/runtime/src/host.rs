@@ -1,10 +1,12 @@
 //! What the agent provides to features.
 
+use peermon_api::gpus::GpuAllocation;
 use peermon_api::{Reply, Route};
 use peermon_model::{Extension, Instant, NodeId, ProcessPrivacy, Samples, Snapshot};
 use std::collections::BTreeSet;
 use std::path::PathBuf;
 use std::sync::Arc;
+use std::time::Duration;
 use tokio::sync::watch;
 
 /// The node on which features run. No method blocks.
@@ -30,6 +32,10 @@ pub trait Host: Send + Sync {
 
     /// Sets or removes an extension of this node's record. Each change is gossiped to all nodes.
     fn advertise(&self, extension: Extension, value: Option<Vec<u8>>);
+
+    /// Replaces the GPUs that a batch scheduler has allocated on this node, as `author` reports
+    /// them. They are held for `lease`, or until the author is revoked.
+    fn allocate_gpus(&self, author: NodeId, allocations: &[GpuAllocation], lease: Duration);
 
     /// Returns the latest collection round, which includes the top processes, without making
     /// collectors run more often.

@@ -3,6 +3,7 @@
 use crate::{Change, Context, Feature, Host, Setting, Settings, SettingsMap, now};
 use async_trait::async_trait;
 use futures_util::StreamExt;
+use peermon_api::gpus::GpuAllocation;
 use peermon_api::{Caller, Dispatch, Error, Reply, Role, Route};
 use peermon_model::{
     Extension, Incarnation, Instant, MemberState, NodeEntry, NodeId, Record, Samples, Snapshot,
@@ -290,6 +291,9 @@ impl Host for MemoryHost {
     fn revoked(&self) -> watch::Receiver<BTreeSet<NodeId>> {
         self.network.revoked.subscribe()
     }
+
+    /// These nodes have no GPUs.
+    fn allocate_gpus(&self, _: NodeId, _: &[GpuAllocation], _: std::time::Duration) {}
 
     fn advertise(&self, extension: Extension, value: Option<Vec<u8>>) {
         if self.network.members.borrow()[self.index]

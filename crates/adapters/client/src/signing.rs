@@ -54,8 +54,8 @@ pub(crate) fn call(
     match step {
         SigningStep::Done { response } => codec::encode_response(route, &response),
         SigningStep::Sign { .. } => Err(Error::Conflict(
-            "the node asked for a second set of signatures; check the result with `peermon audit` \
-             on another node"
+            "the node asked for a second set of signatures; check the result with \
+             `peermon events --audit` on another node"
                 .into(),
         )),
     }

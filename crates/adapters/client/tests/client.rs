@@ -127,6 +127,7 @@ fn client_results_match_direct_service_calls() {
                 mem: Some(1.5e9),
                 gpus: Some(0),
                 gpu_mem: Some(1e300),
+                gpu_model: Some("a 100".into()),
                 label: vec!["a".into(), "b=c d".into()],
                 zone: Some("rack-7".into()),
                 conditions: vec!["x < 5%".into()],

@@ -6,6 +6,7 @@ use crate::origin;
 use flate2::Compression;
 use flate2::read::ZlibDecoder;
 use flate2::write::ZlibEncoder;
+use peermon_api::hardware::KERNEL_WARNING;
 use peermon_api::history::JOB_EVENTS;
 use peermon_api::{JournalEvent, ProcessesResponse};
 use peermon_model::Timestamp;
@@ -33,6 +34,8 @@ const EXPIRY_BATCHES: usize = 64;
 const AUTHOR_BYTES_DIVISOR: i64 = 3;
 /// Job summaries keep this fraction of it. Any user can cause many, which must not replace alerts.
 const JOB_BYTES_DIVISOR: i64 = 2;
+/// Kernel warnings get this fraction of the space, so that a noisy kernel displaces no other events.
+const KERNEL_BYTES_DIVISOR: i64 = 8;
 
 /// An event and its source.
 #[derive(Clone, PartialEq, Debug, Serialize, Deserialize)]
@@ -386,18 +389,18 @@ fn read_list(row: &rusqlite::Row<'_>) -> rusqlite::Result<ProcessList> {
     })
 }
 
-/// Deletes the oldest job summaries so that about `bytes_max` of them remain.
-fn shrink_job_events(db: &Connection, bytes_max: i64) -> Result<()> {
+/// Deletes the oldest events whose kind starts with `kind`, so that about `bytes_max` of them remain.
+fn shrink_kind(db: &Connection, kind: &str, bytes_max: i64) -> Result<()> {
     let sql = format!(
         "SELECT count(*), total(octet_length(kind || node || message || data) + {ROW_BYTES})
          FROM events WHERE instr(kind, ?) = 1"
     );
-    let (rows, bytes): (i64, f64) = db.query_row(&sql, [JOB_EVENTS], |row| row.try_into())?;
+    let (rows, bytes): (i64, f64) = db.query_row(&sql, [kind], |row| row.try_into())?;
     let excess = (rows as f64 * (1.0 - bytes_max as f64 / bytes)) as i64;
     for _ in (0..excess).step_by(BATCH_ROWS as usize) {
         let sql = "DELETE FROM events WHERE rowid IN
                    (SELECT rowid FROM events WHERE instr(kind, ?) = 1 ORDER BY time LIMIT ?)";
-        db.execute(sql, params![JOB_EVENTS, BATCH_ROWS.min(excess)])?;
+        db.execute(sql, params![kind, BATCH_ROWS.min(excess)])?;
     }
     Ok(())
 }
@@ -424,7 +427,8 @@ impl Table {
     /// that exceed their share.
     pub(crate) fn shrink(self, db: &Connection, bytes_max: i64) -> Result<()> {
         if matches!(self, Table::Events) && self.size(db)?.1 > bytes_max {
-            shrink_job_events(db, bytes_max / JOB_BYTES_DIVISOR)?;
+            shrink_kind(db, KERNEL_WARNING, bytes_max / KERNEL_BYTES_DIVISOR)?;
+            shrink_kind(db, JOB_EVENTS, bytes_max / JOB_BYTES_DIVISOR)?;
         }
         if self.size(db)?.1 <= bytes_max {
             return Ok(());

@@ -5,6 +5,9 @@ use peermon_model::{Resources, Snapshot, limits};
 use serde::{Deserialize, Serialize};
 use std::time::Duration;
 
+/// A claim on GPUs waits for the claimed nodes to assign them.
+const TIMEOUT: Duration = Duration::from_secs(30);
+
 /// Lists all active claims in the cluster.
 #[derive(Clone, Debug, Serialize, Deserialize, utoipa::ToSchema)]
 pub struct ListClaims {}
@@ -31,7 +34,7 @@ pub struct ClaimRequest {
 
 impl Call for ClaimRequest {
     type Response = ClaimView;
-    const ROUTE: Route = Route::control("claims", Role::User);
+    const ROUTE: Route = Route::control("claims", Role::User).timeout(TIMEOUT);
 }
 
 /// Cancels a claim that was created through this daemon.
@@ -46,7 +49,7 @@ pub struct CancelClaim {
 
 impl Call for CancelClaim {
     type Response = ClaimView;
-    const ROUTE: Route = Route::control("claims/cancel", Role::User);
+    const ROUTE: Route = Route::control("claims/cancel", Role::User).timeout(TIMEOUT);
 }
 
 /// The resources and duration of a claim.
@@ -59,7 +62,7 @@ pub struct ClaimTerms {
     /// Memory in bytes.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub mem: Option<f64>,
-    /// Number of GPUs.
+    /// Number of GPUs. The node must have that many free, and assigns them to the claim.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub gpus: Option<f64>,
     /// Seconds until the claim expires, from 1 to 600. Defaults to 60.
@@ -143,11 +146,14 @@ pub struct ChooseRequest {
     /// Maximum number of nodes to claim, starting with the best. Defaults to all selected nodes.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub max_nodes: Option<usize>,
+    /// The ID of the job that will use the claimed GPUs, which `/api/v1/gpus` then shows.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub job: Option<String>,
 }
 
 impl Call for ChooseRequest {
     type Response = BestResponse;
-    const ROUTE: Route = Route::control("best", Role::User);
+    const ROUTE: Route = Route::control("best", Role::User).timeout(TIMEOUT);
 }
 
 impl ChooseRequest {
@@ -168,7 +174,7 @@ impl ChooseRequest {
                 .filter(|n| *n > 0)
                 .map_or(1.0, |n| f64::from(n).min(CPUS_MAX)),
             mem: q.mem.filter(|m| *m > 0.0).map_or(0.0, |m| m.min(MEM_MAX)),
-            gpus: q.gpus.map_or(0.0, |n| f64::from(n).min(GPUS_MAX)),
+            gpus: f64::from(q.gpu_count()).min(GPUS_MAX),
         };
         Ok(self.claim.amounts()?.unwrap_or(requested))
     }
@@ -200,7 +206,7 @@ mod tests {
             let a = ChooseRequest {
                 query,
                 claim,
-                max_nodes: None,
+                ..ChooseRequest::default()
             }
             .amounts()
             .expect("amounts");

@@ -127,10 +127,17 @@ pub struct UserView {
     pub cpus: f64,
     /// Resident memory in bytes. Shared pages are counted once per process.
     pub mem: u64,
-    /// Bytes read from disk per second, where known.
-    pub read: f64,
-    /// Bytes written to disk per second, where known.
-    pub written: f64,
+    /// Bytes read from disk per second, or null if unknown for all of the processes.
+    pub read: Option<f64>,
+    /// Bytes written to disk per second, or null if unknown for all of the processes.
+    pub written: Option<f64>,
+}
+
+impl UserView {
+    /// Returns the bytes read and written per second, as far as they are known.
+    pub fn disk_rate(&self) -> f64 {
+        self.read.unwrap_or(0.0) + self.written.unwrap_or(0.0)
+    }
 }
 
 /// One process's usage of one GPU.

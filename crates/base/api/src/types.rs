@@ -1,4 +1,5 @@
 //! Request and response types for nodes, zones, placement, status and cluster administration.
+use crate::gpus::AssignedGpu;
 use crate::{Call, Role, Route};
 use serde::{Deserialize, Deserializer, Serialize, de};
 use std::collections::BTreeMap;
@@ -239,12 +240,15 @@ pub struct BestQuery {
     /// Minimum available memory in bytes.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub mem: Option<f64>,
-    /// Minimum number of GPUs.
+    /// Number of free GPUs. Defaults to 1 if `gpu_mem` or `gpu_model` is set.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub gpus: Option<u32>,
-    /// Minimum free GPU memory in bytes, summed over the node's GPUs.
+    /// Minimum free memory of each GPU, in bytes.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub gpu_mem: Option<f64>,
+    /// Text in the vendor and model name of each GPU, such as `a100`. Case is ignored.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub gpu_model: Option<String>,
     /// Required labels, as `KEY` or `KEY=VALUE`.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub label: Vec<String>,
@@ -273,6 +277,12 @@ impl BestQuery {
     /// Maximum number of nodes in a response.
     pub const N_MAX: usize = 100_000;
 
+    /// Returns the number of GPUs that each node must have free.
+    pub fn gpu_count(&self) -> u32 {
+        let is_implied = self.gpu_mem.is_some_and(|bytes| bytes > 0.0) || self.gpu_model.is_some();
+        self.gpus.unwrap_or(u32::from(is_implied))
+    }
+
     /// Defaults `n` to 1, unless a `select` string may supply the count.
     pub fn apply_default_count(&mut self) {
         if self.n == 0 && self.select.is_none() {
@@ -295,6 +305,7 @@ impl Default for BestQuery {
             mem: None,
             gpus: None,
             gpu_mem: None,
+            gpu_model: None,
             label: Vec::new(),
             zone: None,
             conditions: Vec::new(),
@@ -361,6 +372,9 @@ pub struct ClaimView {
     pub mem: f64,
     /// Number of GPUs.
     pub gpus: f64,
+    /// The GPUs that the claimed node has assigned. Only the originating node lists them.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub devices: Vec<AssignedGpu>,
     /// Seconds since the claim was created or last renewed.
     pub age_seconds: f64,
     /// Seconds until the claim expires.

@@ -274,6 +274,7 @@ impl ClaimView {
             cpus: claim.resources.cpus,
             mem: claim.resources.mem,
             gpus: claim.resources.gpus,
+            devices: Vec::new(),
             age_seconds: age.as_secs_f64(),
             left_seconds: remaining.as_secs_f64(),
         })

@@ -78,6 +78,8 @@ workload_metrics! {
         "Time in which some of the workload's processes waited for I/O.");
     GPUS = gauge("gpus", Count,
         "Number of GPUs that the workload's processes have open. Absent if none.");
+    GPU_ERRORS = counter("gpu_errors_total", Count,
+        "GPU errors (Xid 13, 31 or 43) that the workload caused. Absent if none.");
     HEALTHY = gauge("healthy", Unit::None,
         "1 if the container passes its health check, and 0 if it fails. Absent without a check.");
 }
@@ -149,6 +151,8 @@ pub struct WorkloadView {
     pub io_pressure: Option<f64>,
     /// Number of GPUs in use.
     pub gpus: Option<u32>,
+    /// The GPU errors that it has caused, or null if there are none.
+    pub gpu_errors: Option<u64>,
     /// The start in Unix seconds.
     pub started: Option<Timestamp>,
     /// Whether a container passes its health check.
@@ -177,6 +181,7 @@ impl WorkloadView {
             memory_pressure: None,
             io_pressure: None,
             gpus: None,
+            gpu_errors: None,
             started: None,
             healthy: None,
         }

@@ -256,7 +256,18 @@ impl<'a, V: Schema> Checker<'a, V> {
         if self.ends_at_hyphen(name, span) {
             return error.hint(QUOTING_HINT);
         }
-        if let Some(nearest) = suggest::nearest(&full, &names) {
+        // `load.5` is not a misspelling of `load.1`, and `node_load5` is not a string.
+        let nearest = suggest::nearest(&full, &names);
+        let stem = |name: &str| name.replace(|c: char| c.is_ascii_digit(), "");
+        let is_sibling = nearest.is_some_and(|nearest| stem(nearest) == stem(&full));
+        if is_sibling || full.starts_with("node_") || full.starts_with("peermon_") {
+            let example = nearest.map_or("load.1", String::as_str);
+            return error.hint(format!(
+                "nodes are chosen by their vitals and facts, such as {example}; `peermon metrics` \
+                 lists the other series, which `peermon query` can test"
+            ));
+        }
+        if let Some(nearest) = nearest {
             return error.hint(format!("did you mean {nearest}?"));
         }
 
@@ -271,7 +282,7 @@ impl<'a, V: Schema> Checker<'a, V> {
         let suffix_matches: Vec<_> = names.iter().filter(|n| n.ends_with(&suffix)).collect();
         let prefix = format!("{}.", name.segments[0]);
         let prefix_matches: Vec<_> = names.iter().filter(|n| n.starts_with(&prefix)).collect();
-        if !suffix_matches.is_empty() {
+        if !suffix_matches.is_empty() && prefix_matches.is_empty() {
             error.hint(format!("did you mean {}?", join_first(suffix_matches)))
         } else if !prefix_matches.is_empty() {
             error.hint(format!("similar metrics: {}", join_first(prefix_matches)))

@@ -223,6 +223,13 @@ fn errors_have_message_span_and_hint() {
         "similar metrics: mem.available, mem.total",
     );
     check(
+        "node_load5 > 1",
+        "unknown metric node_load5",
+        "node_load5",
+        "nodes are chosen by their vitals and facts, such as load.1; `peermon metrics` lists the \
+         other series, which `peermon query` can test",
+    );
+    check(
         "zone == rack",
         "unknown metric rack",
         "rack",

@@ -184,6 +184,24 @@ pub static FACTS: &[FactKind] = &[
         Unit::Bytes,
         "Total memory of all GPUs.",
     ),
+    fact(
+        60,
+        "gpu.free",
+        Unit::Count,
+        "Number of GPUs that are healthy, idle and held by nobody.",
+    ),
+    fact(
+        61,
+        "gpu.held_idle",
+        Unit::Count,
+        "Number of GPUs that have been held without being used for 30 s or more.",
+    ),
+    fact(
+        62,
+        "gpu.failed",
+        Unit::Count,
+        "Number of GPUs that are faulty or lost.",
+    ),
     fact(18, "gpu.model", Unit::None, "GPU model names."),
     fact(
         19,

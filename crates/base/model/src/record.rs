@@ -78,6 +78,8 @@ impl Extension {
     pub const UPDATES: Extension = Extension(12);
     /// The names that the node had before, and until when.
     pub const FORMER_NAMES: Extension = Extension(13);
+    /// A summary of the node's GPUs, for placement.
+    pub const GPUS: Extension = Extension(14);
 }
 
 /// A node's signed description of itself: identity, addresses, facts and notices.

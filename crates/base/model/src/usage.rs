@@ -52,10 +52,10 @@ pub struct UserUsage {
     pub cpu: f64,
     /// Resident memory in bytes. Shared pages count once per process.
     pub memory: u64,
-    /// Disk reads in bytes per second, over the processes for which they are known.
-    pub read: f64,
-    /// Disk writes in bytes per second, over the processes for which they are known.
-    pub written: f64,
+    /// Disk reads in bytes per second, over the processes for which they are known, if any.
+    pub read: Option<f64>,
+    /// Disk writes in bytes per second, over the processes for which they are known, if any.
+    pub written: Option<f64>,
 }
 
 /// The top processes and users by CPU, memory and disk usage.
