@@ -9,9 +9,12 @@ use std::time::Duration;
 pub const FILE_BYTES_MAX: usize = 4 << 20;
 /// Maximum size of a single-value file. sysfs files hold at most one page.
 pub const VALUE_FILE_BYTES_MAX: usize = 4096;
-/// Time after which a collector run is abandoned. The slowest collector takes about 1 ms; the
-/// margin allows for heavily overloaded hosts.
+/// Time after which a round stops waiting for a collector. Most take about 1 ms; the margin allows
+/// for heavily overloaded hosts.
 pub const COLLECTOR_TIMEOUT: Duration = Duration::from_millis(250);
+/// The longest run whose samples are still published. They get the time of the round that follows
+/// the run, so older ones would distort rates.
+pub const LATE_SAMPLES_MAX: Duration = Duration::from_secs(10);
 /// Timeout for a whole round. It is half the default interval, so rounds never overlap.
 pub const ROUND_TIMEOUT: Duration = Duration::from_millis(500);
 /// Collection interval while there are no readers. This bounds the age of the values that the first
@@ -68,6 +71,8 @@ pub const DISKS_MAX: usize = 1024;
 pub const SENSORS_INTERVAL: Duration = Duration::from_secs(10);
 /// Interval for hardware error counters and drive states, which rarely change.
 pub const HARDWARE_INTERVAL: Duration = Duration::from_secs(30);
+/// Interval for the checks that find missing devices, flapping links and failing drives.
+pub const FAULTS_INTERVAL: Duration = Duration::from_secs(10);
 /// Interval for CPU frequencies and throttling, which take two to five file reads per CPU.
 pub const CLOCKS_INTERVAL: Duration = Duration::from_secs(30);
 /// Time budget per round for reading CPU frequencies. The scan resumes in the next round. Linux

@@ -15,8 +15,10 @@
 //!
 //! The header is followed by facts, the column names, and one row per second. Values are in base
 //! units, and `-` marks a missing value. A `sample` line among the facts adds any built-in series,
-//! with its first value and its change per second.
+//! with its first value and its change per second. A line `fault COMPONENT KIND DEVICE REASON` there
+//! adds a hardware fault.
 
+use crate::faults::{Fault, Faults, kinds};
 use crate::limits::TRACE_BYTES_MAX;
 use crate::runner::Source;
 use peermon_model::facts;
@@ -63,6 +65,7 @@ pub struct Replay {
     rows: Vec<Vec<Option<f64>>>,
     /// Further series, each with its change per second.
     linear: Vec<(Sample, f64)>,
+    faults: Vec<Fault>,
     started: Option<Instant>,
 }
 
@@ -111,6 +114,7 @@ impl Replay {
             columns: Vec::new(),
             rows: Vec::new(),
             linear: Vec::new(),
+            faults: Vec::new(),
             started: None,
         };
         for (n, line) in lines {
@@ -122,6 +126,10 @@ impl Replay {
                 "sample" if replay.columns.is_empty() => {
                     let sample = parse_sample(rest).map_err(|e| error_at(n, e))?;
                     replay.linear.push(sample);
+                }
+                "fault" if replay.columns.is_empty() => {
+                    let fault = parse_fault(rest).map_err(|e| error_at(n, e.into()))?;
+                    replay.faults.push(fault);
                 }
                 "vitals" if replay.columns.is_empty() => {
                     replay.columns = parse_columns(rest).map_err(|e| error_at(n, e))?;
@@ -153,6 +161,13 @@ impl Replay {
         self.rows
             .rotate_left((offset.as_secs() % rows as u64) as usize);
         self
+    }
+
+    /// Adds the trace's hardware faults to `faults`.
+    pub fn raise_faults(&self, now: Instant, faults: &Faults) {
+        for fault in &self.faults {
+            faults.raise(now, Duration::ZERO, fault.clone());
+        }
     }
 
     /// Returns the duration of one loop.
@@ -246,6 +261,15 @@ fn parse_sample(line: &str) -> Result<(Sample, f64), String> {
     let labels = (metric.labels.iter()).map(|name| series.required_value(name).unwrap_or_default());
     let sample = Sample::labelled(metric, LabelValues::from_iter(labels), value);
     Ok((sample, slope))
+}
+
+/// Parses `COMPONENT KIND DEVICE REASON`.
+fn parse_fault(line: &str) -> Result<Fault, &'static str> {
+    let [component, kind, device, reason] = Vec::from_iter(line.splitn(4, ' '))[..] else {
+        return Err("expected \"fault COMPONENT KIND DEVICE REASON\"");
+    };
+    let kind = kinds::find(component, kind).ok_or("unknown kind of fault")?;
+    Ok(Fault::new(kind, device, reason))
 }
 
 /// Parses a fact such as `cpu.threads 16` or `nic.eth0.mtu 1500` and adds it to `facts`.

@@ -8,9 +8,10 @@ use crate::cost::measure_cpu;
 use crate::error::ConfigError;
 use crate::executor::{NotRun, Outcome, TimeoutExecutor, Timeouts};
 use crate::facts;
+use crate::faults::Faults;
 use crate::limits::{
-    BACKOFF_ROUNDS_MAX, COLLECTOR_TIMEOUT, FACTS_TIMEOUT, HUNG_COLLECTORS_MAX, ROUND_TIMEOUT,
-    SENSORS_INTERVAL, SYSTEM_WINDOW_MAX,
+    BACKOFF_ROUNDS_MAX, COLLECTOR_TIMEOUT, FACTS_TIMEOUT, HUNG_COLLECTORS_MAX, LATE_SAMPLES_MAX,
+    ROUND_TIMEOUT, SYSTEM_WINDOW_MAX,
 };
 use crate::metrics::{push_labelled, remove_duplicates};
 use crate::root::Root;
@@ -54,6 +55,8 @@ pub struct Config {
     pub hardware_counters: bool,
     /// The node's name. Jobs that `peermon run` started for other nodes are ignored.
     pub node: String,
+    /// Where the collectors report hardware faults.
+    pub faults: Faults,
     /// Level of detail reported for individual processes.
     pub processes: ProcessPrivacy,
     /// Called with a collector's name before each of its runs, so that tests can inject faults.
@@ -63,13 +66,14 @@ pub struct Config {
 /// Runs the collectors of a host.
 ///
 /// Collectors run in order on one worker thread. One that times out is reported as failed and
-/// abandoned with that thread, and the others continue on a new thread. Once it returns, it is
-/// retried with exponential backoff.
+/// abandoned with that thread, and the others continue on a new thread. If it returns soon, as on a
+/// saturated host, its samples are part of the next round. Otherwise it is retried with exponential
+/// backoff.
 pub struct Runner {
     setup: Setup,
     demand: Demand,
     slots: Vec<Slot>,
-    executor: TimeoutExecutor<usize, Task, Round, Result<(), String>>,
+    executor: TimeoutExecutor<usize, Task, Round, ()>,
     rounds: u64,
     samples_expected: usize,
     /// The facts are the task's state, so a result that arrives after the timeout is not lost.
@@ -117,6 +121,8 @@ impl Slot {
     }
 }
 
+type RunOutcome = Outcome<Task, ()>;
+
 /// A collector and the samples from its last run.
 struct Task {
     entry: Entry,
@@ -128,6 +134,8 @@ struct Task {
     out: Vec<Sample>,
     /// Number of samples at the start of `out` that the last run kept from an earlier one.
     kept: usize,
+    /// The error of the last run. It is part of the state, so that a late run keeps it.
+    failure: Option<String>,
     /// CPU time of the last run.
     cost: Duration,
 }
@@ -148,6 +156,7 @@ impl Runner {
             system_window,
             hardware_counters,
             node,
+            faults,
             processes,
             before_run,
         } = config;
@@ -176,6 +185,7 @@ impl Runner {
         let mut setup = Setup::new(root, custom).with_processes(processes);
         setup.hardware_counters = hardware_counters;
         setup.node = node;
+        setup.faults = faults;
         let setup = setup.with_system_window(system_window.unwrap_or(SYSTEM_WINDOW_MAX));
         let mut runner = Runner::from_entries(setup, entries, timeouts);
 
@@ -310,40 +320,43 @@ impl Runner {
             .collect()
     }
 
-    /// Reclaims timed-out collectors that have since finished, and sets their backoff.
-    fn recover_tasks(&mut self) {
-        let demand = self.demand;
+    /// Reclaims timed-out collectors that have since finished. Returns the outcomes of those that
+    /// were merely slow, and sets the backoff of the others.
+    fn recover_tasks(&mut self, now: Instant) -> Vec<(usize, RunOutcome)> {
+        let mut late = Vec::new();
         for (index, task) in self.executor.take_recovered() {
             let slot = &mut self.slots[index];
-            // An infrequent collector that did produce samples is merely slow, so it gets no
-            // backoff. Some sensors take a second to read.
-            let is_slow = slot.entry.scheduled_by == ScheduledBy::Runner
-                && !task.out.is_empty()
-                && slot.schedule.interval(demand) >= SENSORS_INTERVAL;
-            slot.consecutive_timeouts = if is_slow {
-                1
-            } else {
-                slot.consecutive_timeouts + 1
-            };
-            let pause = (1_u64 << (slot.consecutive_timeouts - 1).min(32)) - 1;
+            let elapsed = slot.last_run.map_or(Duration::MAX, |at| now.since(at));
+            if elapsed <= LATE_SAMPLES_MAX && !task.out.is_empty() {
+                let outcome = Outcome::Done {
+                    state: task,
+                    result: (),
+                    elapsed,
+                };
+                late.push((index, outcome));
+                continue;
+            }
+
+            let pause = (1_u64 << slot.consecutive_timeouts.min(32)) - 1;
+            slot.consecutive_timeouts += 1;
             slot.resume_round = self.rounds + pause.min(BACKOFF_ROUNDS_MAX);
             slot.omitted = task.collector.omitted();
             slot.task = Some(task);
         }
+        late
     }
 
     fn handle_outcome(
         &mut self,
         index: usize,
-        outcome: Outcome<Task, Result<(), String>>,
+        outcome: RunOutcome,
         round: &mut Samples,
     ) -> CollectorReport {
         match outcome {
             Outcome::Done {
-                state,
-                result,
-                elapsed,
+                mut state, elapsed, ..
             } => {
+                let failure = state.failure.take();
                 let slot = &mut self.slots[index];
                 round.list.extend_from_slice(&state.out);
                 state.collector.attach_details(round);
@@ -353,9 +366,9 @@ impl Runner {
                 slot.elapsed = elapsed;
                 slot.failure = None;
                 slot.consecutive_timeouts = 0;
-                match result {
-                    Ok(()) => self.last_report(index),
-                    Err(message) => self.fail(index, elapsed, message),
+                match failure {
+                    None => self.last_report(index),
+                    Some(message) => self.fail(index, elapsed, message),
                 }
             }
             Outcome::Hung => {
@@ -405,16 +418,17 @@ impl Runner {
 impl Source for Runner {
     fn round(&mut self, now: Instant) -> Samples {
         self.rounds += 1;
-        self.recover_tasks();
-
+        let mut outcomes = self.recover_tasks(now);
         let tasks = self.take_due_tasks(now);
+        outcomes.extend(self.executor.run(tasks, &Round::new(now, &self.setup)));
+
         let mut round = Samples {
             list: Vec::with_capacity(self.samples_expected),
             ..Samples::default()
         };
         let mut reports: Vec<Option<CollectorReport>> = self.slots.iter().map(|_| None).collect();
         let mut repeated = Vec::new();
-        for (index, outcome) in self.executor.run(tasks, &Round::new(now, &self.setup)) {
+        for (index, outcome) in outcomes {
             let start = round.list.len();
             let kept = match &outcome {
                 Outcome::Done { state, .. } => state.kept,
@@ -516,15 +530,16 @@ impl Task {
             out: Vec::new(),
             kept: 0,
             cost: Duration::ZERO,
+            failure: None,
             setup: setup.clone(),
             entry,
         }
     }
 
-    fn run(&mut self, round: &Round) -> Result<(), String> {
+    fn run(&mut self, round: &Round) {
         let (result, cost) = measure_cpu(|| self.collect(round));
         self.cost = cost;
-        result
+        self.failure = result.err();
     }
 
     fn collect(&mut self, round: &Round) -> Result<(), String> {
@@ -685,6 +700,40 @@ mod tests {
             .expect("collector recovers");
         assert_eq!(value_of(&recovered.list, gated), Some(7.0));
         assert_eq!(runner.executor.hung().count(), 0);
+    }
+
+    #[test]
+    fn collector_that_is_always_too_slow_has_new_samples() {
+        struct Slow(Counting);
+        impl Collector for Slow {
+            fn collect(
+                &mut self,
+                round: &Round,
+                out: &mut Vec<Sample>,
+            ) -> Result<(), CollectError> {
+                std::thread::sleep(Duration::from_millis(100));
+                self.0.collect(round, out)
+            }
+        }
+        let root = Root::at("/nonexistent", |_| Err(std::io::ErrorKind::NotFound.into()));
+        let timeouts = Timeouts {
+            task: Duration::from_millis(1),
+            total: Duration::from_secs(60),
+            stuck_max: 2,
+        };
+        let slow = entry("slow", |_| Box::new(Slow(Counting(0.0))));
+        let mut runner = Runner::from_entries(Setup::new(&root, []), [slow].into_iter(), timeouts);
+
+        for run in 1..4 {
+            let now = Instant::from_millis(run * 1000);
+            let round = (0..60_000)
+                .map(|_| runner.round(now))
+                .inspect(|_| std::thread::sleep(Duration::from_millis(1)))
+                .find(|round| round.reports[0].failure.is_none())
+                .expect("the run ends");
+            assert_eq!(round.list[0].value, run as f64);
+            assert!(!round.reused.contains(&0));
+        }
     }
 
     #[test]

@@ -14,6 +14,7 @@ const NEVER_FASTER: &[&str] = &[
     "networks",
     "gpu",
     "drives",
+    "smart",
     "workloads",
     "systemd",
 ];

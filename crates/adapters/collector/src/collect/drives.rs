@@ -1,4 +1,4 @@
-//! Drive health information available without privileges. SMART data requires root and is not read.
+//! Drive health information available without privileges. The `smart` collector has the rest.
 
 use super::{Collector, Round, Setup};
 use crate::CollectError;

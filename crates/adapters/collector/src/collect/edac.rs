@@ -2,6 +2,8 @@
 
 use super::{Collector, Round, Setup};
 use crate::error::{CollectError, FirstError};
+use crate::faults::kinds::MEMORY_ECC;
+use crate::faults::{Fault, Faults};
 use crate::metrics::{metrics, push, push_labelled};
 use crate::root::Root;
 use crate::sysfs::{numbered_entries, read_u64};
@@ -20,16 +22,35 @@ metrics! {
         .with_labels(&["controller"]);
 }
 
-struct Edac(Root);
+struct Edac {
+    root: Root,
+    faults: Faults,
+}
 
-pub(super) fn make(setup: &Setup) -> Box<dyn Collector> {
-    Box::new(Edac(setup.root.clone()))
+pub(crate) fn make(setup: &Setup) -> Box<dyn Collector> {
+    Box::new(Edac {
+        root: setup.root.clone(),
+        faults: setup.faults.clone(),
+    })
 }
 
 impl Collector for Edac {
     fn collect(&mut self, _: &Round, out: &mut Vec<Sample>) -> Result<(), CollectError> {
-        read(&self.0, out)
+        let result = read(&self.root, out);
+        let found = out.iter().filter_map(fault).collect();
+        self.faults
+            .observe(&[&MEMORY_ECC], found, |_| result.is_err());
+        result
     }
+}
+
+fn fault(sample: &Sample) -> Option<Fault> {
+    if !sample.metric.is(UNCORRECTED) || sample.value == 0.0 {
+        return None;
+    }
+    let device = format!("mc{}", sample.label("controller")?);
+    let reason = format!("memory controller {device} has had uncorrectable errors");
+    Some(Fault::new(&MEMORY_ECC, &device, &reason).with_count(sample.value as u64))
 }
 
 fn read(root: &Root, out: &mut Vec<Sample>) -> Result<(), CollectError> {

@@ -5,6 +5,7 @@ pub use peermon_model::ProcessPrivacy;
 
 use crate::container::CachedLimits;
 use crate::error::CollectError;
+use crate::faults::Faults;
 use crate::file::PolledFile;
 use crate::limits::{self, SYSTEM_WINDOW_MAX};
 use crate::privacy::Hidepid;
@@ -104,6 +105,8 @@ pub struct Setup {
     pub hardware_counters: bool,
     /// The node's name, or empty if it has none.
     pub node: String,
+    /// The node's hardware faults.
+    pub faults: Faults,
     pub(crate) gpus: gpu::GpuFacts,
     pub(crate) workloads: workloads::WorkloadExchange,
     pub(crate) hidepid: Hidepid,
@@ -121,6 +124,7 @@ impl Setup {
             system_window: SYSTEM_WINDOW_MAX,
             hardware_counters: false,
             node: String::new(),
+            faults: Faults::default(),
             gpus: gpu::GpuFacts::default(),
             workloads: workloads::WorkloadExchange::default(),
             hidepid: Hidepid::default(),
@@ -304,6 +308,7 @@ collectors! {
     process,
     processes.continuous(),
     users.published(),
+    kernel_log.continuous(),
     perf,
     numa.with_interval(limits::NUMA_INTERVAL),
     raid.fault_detector().with_interval(limits::RAID_INTERVAL),
@@ -318,6 +323,9 @@ collectors! {
     power_supply.fault_detector().with_interval(limits::SENSORS_INTERVAL),
     edac.fault_detector().with_interval(limits::HARDWARE_INTERVAL),
     drives.fault_detector().with_interval(limits::HARDWARE_INTERVAL),
+    smart.continuous().with_interval(limits::FAULTS_INTERVAL),
+    inventory.continuous().with_interval(limits::FAULTS_INTERVAL),
+    links.continuous().with_interval(limits::FAULTS_INTERVAL),
     sensors.fault_detector().with_interval(limits::HARDWARE_INTERVAL),
     fans.fault_detector().with_interval(limits::SENSORS_INTERVAL),
     temperature.published().with_interval(limits::SENSORS_INTERVAL),

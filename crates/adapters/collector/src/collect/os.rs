@@ -1,13 +1,16 @@
-//! Kernel and distribution versions, from `uname(2)` and `os-release(5)`.
+//! Kernel, distribution and firmware versions, from `uname(2)`, `os-release(5)` and sysfs.
 
 use super::{Collector, Round, Setup};
 use crate::CollectError;
 use crate::file::read_trimmed;
+use crate::limits::INFINIBAND_PORTS_MAX;
 use crate::metrics::{metrics, push_labelled};
 use crate::root::Root;
+use crate::sysfs::{entries, file_name};
 use peermon_model::Unit::None as NoUnit;
 use peermon_model::{LabelValues, Metric, Sample};
 use std::ffi::CStr;
+use std::path::Path;
 
 metrics! {
     UNAME = &Metric::gauge("node_uname_info", NoUnit, "Always 1. The labels describe the kernel.")
@@ -15,6 +18,9 @@ metrics! {
     RELEASE = &Metric::gauge("node_os_info", NoUnit,
         "Always 1. The labels describe the distribution.")
         .with_labels(RELEASE_LABELS);
+    FIRMWARE = &Metric::gauge("peermon_firmware_info", NoUnit,
+        "Always 1. The labels give the version of the BIOS, microcode or InfiniBand firmware.")
+        .with_labels(&["component", "device", "version"]);
 }
 
 /// The `os-release` variables that become labels.
@@ -47,7 +53,25 @@ impl Collector for Os {
         if let Some(labels) = release_labels(&self.0) {
             push_labelled(out, RELEASE, &labels, 1.0);
         }
+        push_firmware(&self.0, out);
         Ok(())
+    }
+}
+
+fn push_firmware(root: &Root, out: &mut Vec<Sample>) {
+    let mut push = |component: &str, device: &str, file: &Path| {
+        if let Some(version) = read_trimmed(file).filter(|version| !version.is_empty()) {
+            let labels = [component, device, &version].into_iter().collect();
+            push_labelled(out, FIRMWARE, &labels, 1.0);
+        }
+    };
+    push("bios", "", &root.path("sys/class/dmi/id/bios_version"));
+    let microcode = root.path("sys/devices/system/cpu/cpu0/microcode/version");
+    push("microcode", "", &microcode);
+
+    let adapters = entries(&root.path("sys/class/infiniband"));
+    for adapter in adapters.iter().take(INFINIBAND_PORTS_MAX) {
+        push("infiniband", &file_name(adapter), &adapter.join("fw_ver"));
     }
 }
 

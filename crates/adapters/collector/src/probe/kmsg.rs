@@ -1,24 +1,19 @@
 //! Watches the kernel log for disk errors, hung tasks and OOM kills.
 
 use super::{Kind, Probe, ProbeContext, ProbeOutcome, TargetSpec};
+use crate::faults::kernel_log::{Access, KernelLog};
 use peermon_model::Severity;
-use rustix::fs::{Mode, OFlags, SeekFrom};
-use rustix::io::Errno;
-use std::os::fd::OwnedFd;
 use std::time::{Duration, Instant};
 
 const INTERVAL: Duration = Duration::from_secs(2);
-/// Maximum number of records read per run, to bound the cost of a log flood.
-const LINES_MAX: usize = 500;
-/// Maximum size of a `/dev/kmsg` record.
-const LINE_BYTES: usize = 8192;
 
 pub(super) const KIND: Kind = Kind {
     name: "kmsg",
     discover,
 };
 
-fn discover(_: &ProbeContext) -> Vec<TargetSpec> {
+fn discover(context: &ProbeContext) -> Vec<TargetSpec> {
+    let root = context.root.clone();
     vec![TargetSpec {
         instance: None,
         interval: INTERVAL,
@@ -27,9 +22,9 @@ fn discover(_: &ProbeContext) -> Vec<TargetSpec> {
         timeout_message: "reading the kernel log is slow".into(),
         severity: Severity::Degraded,
         optional: false,
-        make: Box::new(|| {
-            Box::new(KernelLog {
-                file: open(),
+        make: Box::new(move || {
+            Box::new(LogProbe {
+                log: KernelLog::open_at_end(&root),
                 active: None,
             })
         }),
@@ -81,45 +76,22 @@ const REMOVABLE_DRIVES: [&str; 2] = ["dev fd", "dev sr"];
 /// Starts of the messages about a cgroup at its own limit, which is not a fault of the node.
 const WORKLOAD_PREFIXES: [&str; 2] = ["Memory cgroup ", "oom-kill:constraint=CONSTRAINT_MEMCG"];
 
-/// Opens the kernel log at its end. Returns `None` if it is not readable.
-fn open() -> Option<OwnedFd> {
-    let file = rustix::fs::open(
-        "/dev/kmsg",
-        OFlags::RDONLY | OFlags::NONBLOCK | OFlags::CLOEXEC,
-        Mode::empty(),
-    )
-    .ok()?;
-    rustix::fs::seek(&file, SeekFrom::End(0)).ok()?;
-    Some(file)
-}
-
-struct KernelLog {
-    file: Option<OwnedFd>,
+struct LogProbe {
+    log: KernelLog,
     /// The matched rule that expires last, and its expiry time.
     active: Option<(&'static Rule, Instant)>,
 }
 
-impl Probe for KernelLog {
+impl Probe for LogProbe {
     fn run(&mut self, _: &ProbeContext) -> Option<ProbeOutcome> {
-        let file = self.file.as_ref()?;
-        let mut line = [0; LINE_BYTES];
-        for _ in 0..LINES_MAX {
-            match rustix::io::read(file, &mut line) {
-                Ok(0) | Err(Errno::AGAIN) => break,
-                Ok(n) => {
-                    if let Some(rule) = match_rule(&String::from_utf8_lossy(&line[..n])) {
-                        let until = Instant::now() + rule.hold_time;
-                        if self.active.is_none_or(|(_, expires)| expires <= until) {
-                            self.active = Some((rule, until));
-                        }
-                    }
-                }
-                // EPIPE means that records were overwritten. Continue with the next available one.
-                Err(Errno::PIPE | Errno::INTR) => {}
-                Err(_) => {
-                    self.file = None;
-                    return None;
-                }
+        let (records, Access::Direct | Access::Helper) = self.log.read() else {
+            return None;
+        };
+        let new = records.iter().filter(|record| !record.is_backlog);
+        for rule in new.filter_map(|record| match_rule(&record.text)) {
+            let until = Instant::now() + rule.hold_time;
+            if self.active.is_none_or(|(_, expires)| expires <= until) {
+                self.active = Some((rule, until));
             }
         }
 
@@ -132,15 +104,9 @@ impl Probe for KernelLog {
     }
 }
 
-/// Returns the rule that matches a record of the form `priority,sequence,time,flags;text`.
-///
-/// Only kernel messages (facility 0) are considered, because user space can write the others.
-fn match_rule(record: &str) -> Option<&'static Rule> {
-    let (head, text) = record.split_once(';')?;
-    let priority: u32 = head.split(',').next()?.parse().ok()?;
-    let text = text
-        .lines()
-        .next()
+/// Returns the rule that matches a message of the kernel.
+fn match_rule(text: &str) -> Option<&'static Rule> {
+    let text = Some(text)
         .filter(|t| !REMOVABLE_DRIVES.iter().any(|d| t.contains(d)))
         .filter(|t| !WORKLOAD_PREFIXES.iter().any(|start| t.starts_with(start)))?;
 
@@ -150,20 +116,19 @@ fn match_rule(record: &str) -> Option<&'static Rule> {
                 && (*m != "XFS (" || XFS_ERROR_PATTERNS.iter().any(|t| text.contains(t)))
         })
     };
-    (priority >> 3 == 0).then(|| RULES.iter().find(is_match))?
+    RULES.iter().find(is_match)
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::faults::kernel_log::Record;
+    use crate::faults::tests::Machine;
     use proptest::prelude::*;
 
     fn check(record: &str, expected: Option<&str>) {
-        assert_eq!(
-            match_rule(record).map(|rule| rule.message),
-            expected,
-            "{record}"
-        );
+        let rule = Record::parse(record).and_then(|record| match_rule(&record.text));
+        assert_eq!(rule.map(|rule| rule.message), expected, "{record}");
     }
 
     #[test]
@@ -213,18 +178,15 @@ mod tests {
 
     #[test]
     fn shorter_hold_time_does_not_replace_longer() {
-        let (kernel, log) = std::os::unix::net::UnixDatagram::pair().expect("a pair");
-        log.set_nonblocking(true).expect("set");
-        let mut log = KernelLog {
-            file: Some(log.into()),
+        let machine = Machine::new();
+        let mut log = LogProbe {
+            log: KernelLog::open_at_end(&machine.root),
             active: None,
         };
-        for record in [
-            "3,1,2,-;I/O error, dev sda, sector 5\n",
-            "6,2,3,-;oom-kill:task=x\n",
-        ] {
-            kernel.send(record.as_bytes()).expect("sent");
-        }
+        machine.write(
+            "dev/kmsg",
+            "3,1,2,-;I/O error, dev sda, sector 5\n6,2,3,-;oom-kill:task=x\n",
+        );
         assert_eq!(
             log.run(&ProbeContext::default())
                 .expect("probe returns a result")

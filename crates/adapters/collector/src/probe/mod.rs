@@ -122,9 +122,9 @@ pub static DURATION: Metric = Metric::gauge(
 )
 .with_labels(LABELS);
 
-/// Returns the metrics of the probes.
+/// Returns the metrics of the probes and of hardware faults.
 pub fn metrics() -> &'static [&'static Metric] {
-    static ALL: [&Metric; 2] = [&FAILED, &DURATION];
+    static ALL: [&Metric; 3] = [&FAILED, &DURATION, &crate::faults::FAULT];
     &ALL
 }
 

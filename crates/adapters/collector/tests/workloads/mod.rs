@@ -596,3 +596,15 @@ fn hiding_names_hides_users() {
     assert_eq!(usage.processes[0].workload, None);
     assert_eq!(usage.processes[0].command, None);
 }
+
+#[test]
+fn job_whose_cgroup_is_left_empty_ends_after_one_more_sample() {
+    let job = "system.slice/slurmstepd.scope/job_7";
+    let mut machine = Machine::new(V2);
+    machine.cgroup(job);
+    for (populated, listed) in [(0, 0), (1, 1), (0, 1), (0, 0)] {
+        let events = format!("populated {populated}\nfrozen 0\n");
+        machine.write("", &format!("{job}/cgroup.events"), &events);
+        assert_eq!(machine.workloads().len(), listed);
+    }
+}

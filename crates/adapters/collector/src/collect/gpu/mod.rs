@@ -3,56 +3,103 @@
 //! Drivers can block for seconds, so they are queried on a separate thread.
 
 mod amd;
+mod health;
+mod holders;
+mod inventory;
+mod kfd;
 mod nvidia;
 
-use super::workloads::WorkloadExchange;
-use super::{Collector, ProcessPrivacy, Round, Setup};
+use super::{Collector, Round, Setup};
 use crate::CollectError;
 use crate::executor::{Outcome, TimeoutExecutor, Timeouts};
-use crate::file::read_trimmed;
-use crate::limits::{
-    COLLECTOR_TIMEOUT, GPU_DETECT_INTERVAL, GPU_PROCESSES_MAX, GPU_READING_TTL, GPU_TIMEOUT,
-};
-use crate::metrics::{metrics, push, push_labelled, push_labelled_opt, push_opt, vital};
-use crate::privacy::Privacy;
-use crate::root::Root;
-use crate::user_names::UserNames;
-use peermon_model::Unit::{Bytes, Celsius, Count, Ratio, Watts};
-use peermon_model::{Facts, GpuUsage, Instant, Metric, Sample, Samples, Value};
-use std::os::unix::fs::MetadataExt;
+use crate::faults::kinds::GPU_DRIVER;
+use crate::faults::{Fault, Faults};
+use crate::limits::{COLLECTOR_TIMEOUT, GPU_DETECT_INTERVAL, GPU_READING_TTL, GPU_TIMEOUT};
+use crate::metrics::{push, push_labelled, push_labelled_opt, push_opt, vital};
+use holders::Holders;
+use inventory::Inventory;
+use peermon_api::gpus::{self as series, GpuState};
+use peermon_model::Unit::Count;
+use peermon_model::{Facts, Instant, Metric, Sample, Samples, Value};
 use std::sync::{Arc, Mutex, PoisonError};
+use std::time::Duration;
 
-metrics! {
-    BUSIEST = vital("gpu.busy");
-    ALL_MEMORY = vital("gpu.mem.used");
-    BUSY = &Metric::gauge("peermon_gpu_device_busy_ratio", Ratio,
-        "Fraction of time the GPU was busy.")
-        .with_labels(&["gpu"]);
-    MEMORY_USED = &Metric::gauge("peermon_gpu_device_mem_used_bytes", Bytes,
-        "Memory in use on the GPU.")
-        .with_labels(&["gpu"]);
-    MEMORY_TOTAL = &Metric::gauge("peermon_gpu_device_mem_total_bytes", Bytes,
-        "Total memory of the GPU.")
-        .with_labels(&["gpu"]);
-    TEMPERATURE = &Metric::gauge("peermon_gpu_temperature_celsius", Celsius,
-        "Temperature of the GPU.")
-        .with_labels(&["gpu"]);
-    POWER = &Metric::gauge("peermon_gpu_power_watts", Watts, "Power draw of the GPU.")
-        .with_labels(&["gpu"]);
-    PROCESSES = &Metric::gauge("peermon_gpu_procs", Count, "Number of processes using the GPU.")
-        .with_labels(&["gpu"]);
-}
+/// Time for which a driver must fail before that is a fault. A single query can fail in an upgrade.
+const FAILURE_TIME: Duration = Duration::from_secs(3);
+/// Time for which a query must hang before that is a fault. The first one can take many seconds.
+const HANG_TIME: Duration = Duration::from_secs(30);
+
+static BUSIEST: &Metric = vital("gpu.busy");
+static ALL_MEMORY: &Metric = vital("gpu.mem.used");
+static PROCESSES: &Metric = &Metric::gauge(
+    "peermon_gpu_procs",
+    Count,
+    "Number of processes using the GPU.",
+)
+.with_labels(&["gpu"]);
+
+pub(crate) static METRICS: &[&Metric] = &[
+    BUSIEST,
+    ALL_MEMORY,
+    &series::INFO,
+    &series::BUSY,
+    &series::MEMORY_USED,
+    &series::MEMORY_TOTAL,
+    &series::TEMPERATURE,
+    &series::POWER,
+    &series::CLOCK,
+    PROCESSES,
+    &series::UNUSABLE,
+    &series::HOLDER,
+    // The node adds these three to the round, because they depend on claims.
+    &series::HELD_IDLE,
+    &series::USER_HELD,
+    &series::USER_HELD_IDLE,
+    health::ECC_ERRORS,
+    health::PCIE_WIDTH,
+    health::SLOWDOWN,
+    health::NVLINKS,
+];
 
 /// The state of one GPU. Values that the driver does not report are `None`.
 #[derive(Clone, Default, PartialEq, Debug)]
 struct Gpu {
-    model: Option<String>,
+    identity: Identity,
+    /// Why it has no readings.
+    problem: Option<Problem>,
     busy: Option<f64>,
     memory_used: Option<u64>,
     memory_total: Option<u64>,
     celsius: Option<f64>,
     watts: Option<f64>,
+    hertz: Option<f64>,
     processes: Option<Vec<GpuProcess>>,
+    health: health::Readings,
+}
+
+/// What identifies a GPU, and remains known when it is lost.
+#[derive(Clone, Default, PartialEq, Debug)]
+struct Identity {
+    vendor: &'static str,
+    /// The position in the driver's list.
+    position: usize,
+    model: Option<String>,
+    uuid: Option<String>,
+    /// The PCI address in the kernel's form, such as `0000:3b:00.0`.
+    pci: Option<String>,
+    /// The value that selects it in the environment of a job.
+    visible_as: String,
+    driver: Option<String>,
+    firmware: Option<String>,
+}
+
+/// The reasons why a GPU has no readings.
+#[derive(Clone, PartialEq, Debug)]
+enum Problem {
+    /// It has fallen off the bus, or is no longer listed.
+    Lost,
+    /// The driver fails or hangs, as described.
+    Unknown(String),
 }
 
 /// A process and the GPU memory that it uses, in bytes.
@@ -60,10 +107,15 @@ struct Gpu {
 struct GpuProcess {
     pid: u32,
     memory: Option<u64>,
+    /// False for a process that only draws, such as a display server.
+    is_compute: bool,
 }
 
 /// A vendor backend. `read` may block.
 trait Driver: Send {
+    fn vendor(&self) -> &'static str;
+    /// Returns whether the last `read` failed because the daemon may not use the devices.
+    fn lacks_access(&self) -> bool;
     fn is_present(&self) -> bool;
     fn read(&mut self) -> Result<Vec<Gpu>, String>;
 }
@@ -110,30 +162,67 @@ impl GpuFacts {
     }
 
     fn set(&self, gpus: &[&Gpu]) {
-        // A GPU that has fallen off the bus keeps its index but cannot run jobs.
-        let usable = gpus
-            .iter()
-            .filter(|g| g.model.is_some() || g.memory_total.is_some());
-        let specs = usable.map(|g| (g.model.clone(), g.memory_total)).collect();
+        let spec = |gpu: &&Gpu| (gpu.identity.model.clone(), gpu.memory_total);
+        let specs = gpus.iter().map(spec).collect();
         *self.0.lock().unwrap_or_else(PoisonError::into_inner) = specs;
     }
 }
 
 struct Gpus {
-    root: Root,
-    privacy: Privacy,
-    users: UserNames,
     facts: GpuFacts,
-    workloads: WorkloadExchange,
+    faults: Faults,
+    holders: Holders,
+    health: health::Monitor,
     /// Drivers that have no query in progress, with their indices.
     idle: Vec<(usize, Query)>,
     executor: TimeoutExecutor<usize, Query, Instant, ()>,
     last_detection: Option<Instant>,
     detected: bool,
     last_query: Option<Instant>,
-    /// Latest reading and its time, by driver index.
-    readings: Vec<Option<(Instant, Reading)>>,
-    usage: Option<Arc<[GpuUsage]>>,
+    /// By driver index.
+    results: Vec<DriverResults>,
+    /// Whether `results` has changed since the facts, holders and health were updated.
+    has_news: bool,
+}
+
+/// What a driver has reported.
+#[derive(Default)]
+struct DriverResults {
+    vendor: &'static str,
+    inventory: Inventory,
+    /// The time of the latest reading, until it expires.
+    read_at: Option<Instant>,
+    failure: Option<String>,
+    /// Since when it has failed, unless the daemon never had access to its GPUs.
+    failing_since: Option<Instant>,
+    /// The start of a query that has not returned.
+    hung_since: Option<Instant>,
+    /// Whether a query has returned, and the last one showed no fault.
+    is_sound: bool,
+}
+
+impl DriverResults {
+    fn new(vendor: &'static str) -> Self {
+        DriverResults {
+            vendor,
+            ..DriverResults::default()
+        }
+    }
+
+    /// Returns the fault of a driver that has been failing or hanging for long enough.
+    fn fault(&self, now: Instant) -> Option<Fault> {
+        let has_lasted =
+            |since: Option<Instant>, time: Duration| since.is_some_and(|at| now.since(at) >= time);
+        let cause = if has_lasted(self.hung_since, HANG_TIME) {
+            "a query hangs"
+        } else if has_lasted(self.failing_since, FAILURE_TIME) {
+            self.failure.as_deref()?
+        } else {
+            return None;
+        };
+        let reason = format!("the GPU driver is not answering: {cause}");
+        Some(Fault::new(&GPU_DRIVER, self.vendor, &reason))
+    }
 }
 
 pub(super) fn make(setup: &Setup) -> Box<dyn Collector> {
@@ -177,23 +266,34 @@ impl Gpus {
         };
 
         Gpus {
-            root: setup.root.clone(),
-            privacy: Privacy::new(setup),
-            users: UserNames::new(setup.root.path("etc/passwd")),
             facts: setup.gpus.clone(),
-            workloads: setup.workloads.clone(),
-            readings: drivers.iter().map(|_| None).collect(),
+            faults: setup.faults.clone(),
+            holders: Holders::new(setup),
+            health: health::Monitor::new(setup),
+            results: drivers
+                .iter()
+                .map(|d| DriverResults::new(d.vendor()))
+                .collect(),
             idle: drivers.into_iter().enumerate().map(new_query).collect(),
             executor: TimeoutExecutor::new("peermon-gpu", work, timeouts),
             last_detection: None,
             detected: false,
             last_query: None,
-            usage: None,
+            has_news: false,
         }
     }
 
     fn complete(&mut self, index: usize, query: Query) {
-        self.readings[index] = Some((query.at, query.reading.clone()));
+        let results = &mut self.results[index];
+        results.inventory.update(&query.reading);
+        results.read_at = Some(query.at);
+        results.failure = query.reading.as_ref().err().cloned();
+        let is_excused = query.driver.lacks_access() && results.inventory.gpus().is_empty();
+        results.is_sound = query.reading.is_ok() || is_excused;
+        let since = results.failing_since.unwrap_or(query.at);
+        results.failing_since = (!results.is_sound).then_some(since);
+        results.hung_since = None;
+        self.has_news = true;
         self.idle.push((index, query));
     }
 
@@ -205,43 +305,34 @@ impl Gpus {
                 Outcome::Done { state, .. } => self.complete(index, state),
                 Outcome::NotRun { state, .. } => self.idle.push((index, state)),
                 // The driver is not queried again until this call returns.
-                Outcome::Hung => {}
+                Outcome::Hung => self.results[index].hung_since = Some(now),
             }
         }
     }
 
-    fn describe_processes(&mut self, gpus: &[Gpu], now: Instant) -> Option<Arc<[GpuUsage]>> {
-        let privacy = self.privacy.level(now);
-        if privacy == ProcessPrivacy::Off || gpus.iter().all(|g| g.processes.is_none()) {
-            return None;
-        }
+    /// Reports the drivers that fail or hang. A fault from before a restart lasts until its driver
+    /// answers.
+    fn report_drivers(&self, now: Instant) {
+        let found = self.results.iter().filter_map(|r| r.fault(now)).collect();
+        let is_unknown = |vendor: &str| {
+            self.detected && (self.results.iter()).any(|r| r.vendor == vendor && !r.is_sound)
+        };
+        self.faults.observe(&[&GPU_DRIVER], found, is_unknown);
+    }
 
-        self.users.refresh(now);
-        let mut processes = Vec::new();
-        for (gpu, device) in gpus.iter().enumerate() {
-            let mut largest: Vec<_> = device.processes.iter().flatten().collect();
-            largest.sort_by_key(|process| std::cmp::Reverse(process.memory));
-            for process in largest.into_iter().take(GPU_PROCESSES_MAX) {
-                let dir = self.root.path("proc").join(process.pid.to_string());
-                let names = privacy == ProcessPrivacy::Names;
-                let user = names
-                    .then(|| std::fs::metadata(&dir).ok())
-                    .flatten()
-                    .map(|m| self.users.name(m.uid()));
-                let command = names
-                    .then(|| read_trimmed(&dir.join("comm")))
-                    .flatten()
-                    .map(Into::into);
-                processes.push(GpuUsage {
-                    gpu: gpu as u32,
-                    pid: process.pid,
-                    user,
-                    command,
-                    memory: process.memory,
-                });
+    /// Discards the readings of a driver that hangs.
+    fn expire_readings(&mut self, round: &Round) {
+        let valid_for = GPU_READING_TTL.max(round.interval * 2);
+        for results in &mut self.results {
+            let expired = results
+                .read_at
+                .take_if(|at| round.now.since(*at) > valid_for);
+            if expired.is_some() {
+                let problem = Problem::Unknown("the driver does not respond".into());
+                results.inventory.invalidate(&problem);
+                self.has_news = true;
             }
         }
-        Some(processes.into())
     }
 }
 
@@ -249,7 +340,6 @@ impl Collector for Gpus {
     fn collect(&mut self, round: &Round, out: &mut Vec<Sample>) -> Result<(), CollectError> {
         let now = round.now;
         let returned = self.executor.take_recovered();
-        let has_late_results = !returned.is_empty();
         returned
             .into_iter()
             .for_each(|(index, query)| self.complete(index, query));
@@ -263,6 +353,7 @@ impl Collector for Gpus {
         }
         // Avoid starting a thread on hosts without a GPU.
         if !self.detected {
+            self.report_drivers(now);
             return Ok(());
         }
 
@@ -273,49 +364,88 @@ impl Collector for Gpus {
             self.query_drivers(now);
         }
 
-        let valid_for = GPU_READING_TTL.max(round.interval * 2);
-        let valid = self
-            .readings
-            .iter()
-            .flatten()
-            .filter(|(at, _)| now.since(*at) <= valid_for);
-        let gpus: Vec<Gpu> = valid
-            .clone()
-            .filter_map(|(_, reading)| reading.as_ref().ok())
-            .flatten()
-            .cloned()
-            .collect();
-        let failure = valid
-            .clone()
-            .find_map(|(_, reading)| reading.as_ref().err())
-            .cloned();
-        if due || has_late_results {
-            self.facts.set(&gpus.iter().collect::<Vec<_>>());
-            self.usage = self.describe_processes(&gpus, now);
-            self.workloads.set_gpu_usage(self.usage.clone());
+        self.expire_readings(round);
+        self.report_drivers(now);
+
+        let inventories = self.results.iter().map(|results| &results.inventory);
+        let gpus: Vec<&Gpu> = inventories.flat_map(Inventory::gpus).collect();
+        if std::mem::take(&mut self.has_news) {
+            self.facts.set(&gpus);
+            self.holders.update(now, &gpus);
+            self.health.update(now, &health_devices(&gpus));
         }
 
-        push_samples(&gpus, out);
+        for (index, gpu) in (0..).zip(&gpus) {
+            let fault = self.health.fault(index, gpu.identity.pci.as_deref());
+            push_device(index, gpu, fault, out);
+        }
+        self.holders.push_samples(&gpus, out);
+        push_vitals(&gpus, out);
+
+        let failure = self.results.iter().find_map(|r| r.failure.clone());
         failure.map_or(Ok(()), |message| Err(CollectError::Other(message)))
     }
 
     fn attach_details(&self, round: &mut Samples) {
-        round.gpu_usage.clone_from(&self.usage);
+        round.gpu_usage = self.holders.usage();
     }
 }
 
-fn push_samples(gpus: &[Gpu], out: &mut Vec<Sample>) {
-    for (i, gpu) in gpus.iter().enumerate() {
-        let labels = [i.to_string()].into();
-        push_labelled_opt(out, BUSY, &labels, gpu.busy);
-        push_labelled_opt(out, MEMORY_USED, &labels, gpu.memory_used);
-        push_labelled_opt(out, MEMORY_TOTAL, &labels, gpu.memory_total);
-        push_labelled_opt(out, TEMPERATURE, &labels, gpu.celsius);
-        push_labelled_opt(out, POWER, &labels, gpu.watts);
-        if let Some(processes) = &gpu.processes {
-            push_labelled(out, PROCESSES, &labels, processes.len() as u64);
+fn health_devices<'a>(gpus: &[&'a Gpu]) -> Vec<health::Device<'a>> {
+    let device = |(index, gpu): (u32, &'a Gpu)| health::Device {
+        index,
+        pci: gpu.identity.pci.as_deref(),
+        is_lost: gpu.problem == Some(Problem::Lost),
+        busy: gpu.busy,
+        pids: gpu.processes.iter().flatten().map(|p| p.pid).collect(),
+        readings: &gpu.health,
+    };
+    (0..).zip(gpus.iter().copied()).map(device).collect()
+}
+
+fn push_device(index: u32, gpu: &Gpu, fault: Option<String>, out: &mut Vec<Sample>) {
+    let index = index.to_string();
+    let identity = &gpu.identity;
+    let info = [
+        &*index,
+        identity.vendor,
+        identity.model.as_deref().unwrap_or_default(),
+        identity.uuid.as_deref().unwrap_or_default(),
+        identity.pci.as_deref().unwrap_or_default(),
+        &identity.visible_as,
+        identity.driver.as_deref().unwrap_or_default(),
+        identity.firmware.as_deref().unwrap_or_default(),
+    ];
+    out.push(Sample::labelled(&series::INFO, info, 1.0));
+
+    let unusable = match (&gpu.problem, fault) {
+        (Some(Problem::Lost), fault) => {
+            let reason = fault.unwrap_or_else(|| "it does not respond".into());
+            Some((GpuState::Lost, reason))
         }
+        (_, Some(reason)) => Some((GpuState::Faulty, reason)),
+        (Some(Problem::Unknown(reason)), None) => Some((GpuState::Unknown, reason.clone())),
+        (None, None) => None,
+    };
+    if let Some((state, reason)) = unusable {
+        let labels = [&*index, state.name(), &reason];
+        out.push(Sample::labelled(&series::UNUSABLE, labels, 1.0));
     }
+
+    let labels = [index].into();
+    push_labelled_opt(out, &series::BUSY, &labels, gpu.busy);
+    push_labelled_opt(out, &series::MEMORY_USED, &labels, gpu.memory_used);
+    push_labelled_opt(out, &series::MEMORY_TOTAL, &labels, gpu.memory_total);
+    push_labelled_opt(out, &series::TEMPERATURE, &labels, gpu.celsius);
+    push_labelled_opt(out, &series::POWER, &labels, gpu.watts);
+    push_labelled_opt(out, &series::CLOCK, &labels, gpu.hertz);
+    if let Some(processes) = &gpu.processes {
+        push_labelled(out, PROCESSES, &labels, processes.len() as u64);
+    }
+    health::push_samples(&gpu.health, &labels, out);
+}
+
+fn push_vitals(gpus: &[&Gpu], out: &mut Vec<Sample>) {
     push_opt(
         out,
         BUSIEST,
@@ -335,14 +465,25 @@ fn push_samples(gpus: &[Gpu], out: &mut Vec<Sample>) {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::faults::tests::Machine;
     use crate::metrics::value_of;
+    use crate::root::Root;
 
     /// Alternates between failing and reporting two GPUs, the second with missing values.
     struct FakeDriver {
         fails: bool,
+        lacks_access: bool,
     }
 
     impl Driver for FakeDriver {
+        fn vendor(&self) -> &'static str {
+            "fake"
+        }
+
+        fn lacks_access(&self) -> bool {
+            self.lacks_access
+        }
+
         fn is_present(&self) -> bool {
             true
         }
@@ -355,15 +496,20 @@ mod tests {
             let process = GpuProcess {
                 pid: std::process::id(),
                 memory: Some(3 << 30),
+                is_compute: true,
             };
             let first = Gpu {
-                model: Some("Example 9000".into()),
+                identity: Identity {
+                    model: Some("Example 9000".into()),
+                    ..Identity::default()
+                },
                 busy: Some(0.75),
                 memory_used: Some(8 << 30),
                 memory_total: Some(16 << 30),
                 celsius: Some(61.0),
                 watts: Some(250.5),
                 processes: Some(vec![process]),
+                ..Gpu::default()
             };
             Ok(vec![
                 first.clone(),
@@ -377,10 +523,53 @@ mod tests {
         }
     }
 
+    fn driver(lacks_access: bool) -> Box<dyn Driver> {
+        Box::new(FakeDriver {
+            fails: true,
+            lacks_access,
+        })
+    }
+
+    #[test]
+    fn driver_that_keeps_failing_or_hangs_is_a_fault() {
+        let machine = Machine::new();
+        let mut gpus = Gpus::new(&machine.setup, vec![driver(false)]);
+        gpus.detected = true;
+        let at = |second: u64| Instant::from_millis(second * 1000);
+        let answer = |gpus: &mut Gpus, second: u64, lacks_access: bool, reading: Reading| {
+            let query = Query {
+                driver: driver(lacks_access),
+                reading,
+                at: at(second),
+            };
+            gpus.complete(0, query);
+        };
+        let faults = |gpus: &Gpus, second: u64| {
+            gpus.report_drivers(at(second));
+            machine.faults(second)
+        };
+
+        answer(&mut gpus, 0, true, Err("no permission".into()));
+        assert!(faults(&gpus, 100).is_empty());
+
+        answer(&mut gpus, 100, false, Err("version mismatch".into()));
+        assert!(faults(&gpus, 100).is_empty());
+        answer(&mut gpus, 104, false, Err("version mismatch".into()));
+        assert_eq!(faults(&gpus, 104), ["driver fake"]);
+        answer(&mut gpus, 106, false, Ok(vec![Gpu::default()]));
+        assert!(faults(&gpus, 106).is_empty());
+
+        gpus.results[0].hung_since = Some(at(110));
+        assert!(faults(&gpus, 139).is_empty());
+        assert_eq!(faults(&gpus, 140), ["driver fake"]);
+        answer(&mut gpus, 150, false, Ok(vec![Gpu::default()]));
+        assert!(faults(&gpus, 150).is_empty());
+    }
+
     #[test]
     fn collector_reports_vitals_facts_and_processes() {
         let setup = Setup::new(&Root::host(), []);
-        let mut gpus = Gpus::new(&setup, vec![Box::new(FakeDriver { fails: true })]);
+        let mut gpus = Gpus::new(&setup, vec![driver(false)]);
         let mut out = Vec::new();
         let at = |s: u64| Round::new(Instant::from_millis(s * 1000), &setup);
 
@@ -396,6 +585,7 @@ mod tests {
             ("gpu.mem.used", Some(0.25)),
             ("peermon_gpu_power_watts{gpu=0}", Some(250.5)),
             ("peermon_gpu_procs{gpu=0}", Some(1.0)),
+            ("peermon_gpu_holder_procs{gpu=0}", Some(1.0)),
             ("peermon_gpu_device_busy_ratio{gpu=1}", None),
             ("peermon_gpu_temperature_celsius{gpu=1}", Some(61.0)),
         ] {

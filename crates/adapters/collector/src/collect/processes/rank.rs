@@ -168,6 +168,11 @@ pub(super) fn describe(
     }
 }
 
+/// Adds two rates. The sum is unknown only if both are.
+fn add_known(a: Option<f64>, b: Option<f64>) -> Option<f64> {
+    a.into_iter().chain(b).reduce(|a, b| a + b)
+}
+
 fn by_user(tracked: &HashMap<u32, TrackedProcess>, names: &mut UserNames) -> Vec<UserUsage> {
     let mut sums: HashMap<u32, UserUsage> = HashMap::new();
     for process in tracked.values() {
@@ -176,18 +181,21 @@ fn by_user(tracked: &HashMap<u32, TrackedProcess>, names: &mut UserNames) -> Vec
             processes: 0,
             cpu: 0.0,
             memory: 0,
-            read: 0.0,
-            written: 0.0,
+            read: None,
+            written: None,
         };
         let sum = sums.entry(process.sample.uid).or_insert_with(new);
         sum.processes += 1;
         sum.cpu += process.cpu.unwrap_or(0.0);
         sum.memory = sum.memory.saturating_add(process.sample.memory);
-        sum.read += process.read.unwrap_or(0.0);
-        sum.written += process.written.unwrap_or(0.0);
+        sum.read = add_known(sum.read, process.read);
+        sum.written = add_known(sum.written, process.written);
     }
 
-    let amounts = |u: &UserUsage| [u.cpu, u.memory as f64, u.read + u.written];
+    let amounts = |u: &UserUsage| {
+        let disk = add_known(u.read, u.written).unwrap_or(0.0);
+        [u.cpu, u.memory as f64, disk]
+    };
     let uids = top_by_any_resource(sums.iter().map(|(uid, u)| (*uid, amounts(u))).collect());
     let mut users: Vec<UserUsage> = uids
         .into_iter()

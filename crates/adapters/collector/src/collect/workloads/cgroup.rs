@@ -63,16 +63,31 @@ impl Hierarchy {
         kills.collect()
     }
 
-    /// Reads what decides whether a workload has series: its memory usage and OOM kills.
-    pub(super) fn read_memory(&self, path: &str, reader: &mut Reader, reading: &mut Reading) {
-        let dir = self.dir("memory", path);
-        let (usage, events) = if self.is_v2 {
-            ("memory.current", "memory.events")
+    /// Returns whether a cgroup is known to have no processes, also below it. Version 1 cannot tell.
+    pub(super) fn is_empty(&self, path: &str, reader: &mut Reader) -> bool {
+        let events = self.dir("", path).join("cgroup.events");
+        self.is_v2 && reader.keyed(&events, ["populated"]) == [Some(0)]
+    }
+
+    /// Returns the memory in use, in bytes.
+    pub(super) fn memory(&self, path: &str, reader: &mut Reader) -> Option<u64> {
+        let file = if self.is_v2 {
+            "memory.current"
         } else {
-            ("memory.usage_in_bytes", "memory.oom_control")
+            "memory.usage_in_bytes"
         };
-        reading.memory = reader.number(&dir.join(usage));
-        [reading.oom_kills] = reader.keyed(&dir.join(events), ["oom_kill"]);
+        reader.number(&self.dir("memory", path).join(file))
+    }
+
+    /// Returns the OOM kills. See also [`Hierarchy::nested_kills`].
+    pub(super) fn kills(&self, path: &str, reader: &mut Reader) -> Option<u64> {
+        let file = if self.is_v2 {
+            "memory.events"
+        } else {
+            "memory.oom_control"
+        };
+        let [kills] = reader.keyed(&self.dir("memory", path).join(file), ["oom_kill"]);
+        kills
     }
 
     /// Reads the CPU time and the time throttled.
@@ -92,8 +107,8 @@ impl Hierarchy {
         reading.throttled_seconds = reading.throttled_seconds.filter(has_quota);
     }
 
-    /// Reads the values that change only while the workload runs on a CPU.
-    pub(super) fn read_activity(
+    /// Reads the peak and the page cache, for the kinds of workloads that report them.
+    pub(super) fn read_memory_details(
         &self,
         path: &str,
         kind: WorkloadKind,
@@ -112,7 +127,11 @@ impl Hierarchy {
         if kind == WorkloadKind::Container {
             [reading.inactive_file] = reader.keyed(&dir.join("memory.stat"), [inactive]);
         }
+    }
 
+    /// Reads the values that change only while the workload runs on a CPU.
+    pub(super) fn read_activity(&self, path: &str, reader: &mut Reader, reading: &mut Reading) {
+        let dir = self.dir("memory", path);
         if self.is_v2 {
             // Lines such as `8:0 rbytes=1 wbytes=2 rios=3`.
             [reading.read, reading.written] =

@@ -6,6 +6,7 @@
 mod cadvisor;
 mod cgroup;
 mod engine;
+mod last_kills;
 mod recognise;
 mod run;
 mod scan;
@@ -15,14 +16,15 @@ pub use run::RunMarker;
 
 use super::{Collector, ProcessPrivacy, Round, Setup};
 use crate::error::CollectError;
+use crate::faults::Faults;
 use crate::metrics::push_labelled_opt;
 use crate::privacy::Privacy;
 use crate::process_info::{ProcessInfo, find_workload};
 use crate::root::Root;
 use crate::user_names::UserNames;
 use peermon_api::workloads::{
-    CPU, CPU_LIMIT, CPU_PRESSURE, GPUS, HEALTHY, IO_PRESSURE, MEMORY, MEMORY_LIMIT, MEMORY_PEAK,
-    MEMORY_PRESSURE, OOM_KILLS, READ, START_TIME, THROTTLED, WRITTEN, label_values,
+    CPU, CPU_LIMIT, CPU_PRESSURE, GPU_ERRORS, GPUS, HEALTHY, IO_PRESSURE, MEMORY, MEMORY_LIMIT,
+    MEMORY_PEAK, MEMORY_PRESSURE, OOM_KILLS, READ, START_TIME, THROTTLED, WRITTEN, label_values,
 };
 use peermon_model::{GpuUsage, LabelValues, Metric, Sample, Workload, WorkloadIndex, WorkloadKind};
 use run::RunJobs;
@@ -45,6 +47,7 @@ pub(crate) static METRICS: &[&Metric] = &[
     &MEMORY_PRESSURE,
     &IO_PRESSURE,
     &GPUS,
+    &GPU_ERRORS,
     &HEALTHY,
     &cadvisor::CPU,
     &cadvisor::THROTTLED,
@@ -124,12 +127,25 @@ pub(crate) struct WorkloadExchange(Arc<Mutex<Exchanged>>);
 struct Exchanged {
     index: Arc<WorkloadIndex>,
     gpu_usage: Option<Arc<[GpuUsage]>>,
+    gpu_jobs: Arc<[GpuJob]>,
+}
+
+/// A job of `peermon run` that was given GPUs.
+pub(crate) struct GpuJob {
+    pub(crate) pids: Vec<u32>,
+    /// See [`RunMarker::gpus`].
+    pub(crate) gpus: Vec<String>,
 }
 
 impl WorkloadExchange {
     /// Returns the workloads of the last run.
     pub(crate) fn index(&self) -> Arc<WorkloadIndex> {
         Arc::clone(&self.lock().index)
+    }
+
+    /// Returns the jobs of the last run that were given GPUs.
+    pub(crate) fn gpu_jobs(&self) -> Arc<[GpuJob]> {
+        Arc::clone(&self.lock().gpu_jobs)
     }
 
     /// Sets the processes that use GPUs.
@@ -147,6 +163,7 @@ struct Workloads {
     privacy: Privacy,
     users: UserNames,
     exchange: WorkloadExchange,
+    faults: Faults,
     cgroups: Tracker,
     runs: RunJobs,
 }
@@ -157,6 +174,7 @@ pub(super) fn make(setup: &Setup) -> Box<dyn Collector> {
         privacy: Privacy::new(setup),
         users: UserNames::new(setup.root.path("etc/passwd")),
         exchange: setup.workloads.clone(),
+        faults: setup.faults.clone(),
         cgroups: Tracker::new(&setup.root),
         runs: RunJobs::new(&setup.root, &setup.node),
     })
@@ -179,8 +197,13 @@ impl Collector for Workloads {
         let gpus = self.gpus_in_use(&index);
         for report in &reports {
             push_samples(report, gpus.get(&report.workload).map(BTreeSet::len), out);
+            if let Some(errors) = self.faults.with_gpus(|gpus| gpus.errors(&report.workload)) {
+                let labels = label_values(&report.workload);
+                out.push(Sample::labelled(&GPU_ERRORS, labels, errors as f64));
+            }
         }
         self.exchange.lock().index = Arc::clone(&index);
+        self.exchange.lock().gpu_jobs = self.runs.gpu_jobs();
         result
     }
 
@@ -258,4 +281,12 @@ fn push_samples(report: &Report, gpus: Option<usize>, out: &mut Vec<Sample>) {
     {
         cadvisor::push_samples(reading, labels, out);
     }
+}
+
+/// Returns whether a cgroup's path is that of a workload. See [`crate::fuzzing`].
+pub(crate) fn is_recognised(path: &str) -> bool {
+    let names = Vec::from_iter(path.split('/').filter(|name| !name.is_empty()));
+    // A scan tries each ancestor first.
+    let mut ancestors = (1..=names.len()).map(|depth| &names[..depth]);
+    ancestors.any(|names| recognise::recognise(names, false).is_some())
 }

@@ -4,7 +4,7 @@
 //! of the shell. The job is that shell, its descendants and the rest of its session. Its owner is
 //! the shell's real user ID, so a user who forges a marker only misnames their own processes.
 
-use super::{Members, Reading, Report};
+use super::{GpuJob, Members, Reading, Report};
 use crate::file::{read_bounded, read_prefix};
 use crate::limits::FILE_BYTES_MAX;
 use crate::process_info::ProcessInfo;
@@ -21,6 +21,9 @@ const MARKER: &str = "true peermon-job ";
 /// A shell with a trap does not replace itself with its last command, which would remove the
 /// marker. csh, which sets `$shell`, has no traps.
 const KEEP_SHELL: &str = r#"test -n "$shell" || trap true EXIT"#;
+/// Commands that run the program after them, and words that say nothing about a job.
+const WRAPPERS: [&str; 5] = ["env", "exec", "nice", "nohup", "time"];
+const KEYWORDS: [&str; 6] = ["export", "for", "if", "set", "source", "while"];
 /// The length of a job's name.
 const NAME_BYTES_MAX: usize = 32;
 /// The jobs that have series, and those of one user.
@@ -44,6 +47,8 @@ pub struct RunMarker {
     pub cpus: Option<u32>,
     /// The requested memory in bytes.
     pub memory: Option<u64>,
+    /// The GPUs that it was given, as it names them to the GPU runtime.
+    pub gpus: Vec<String>,
 }
 
 impl RunMarker {
@@ -52,7 +57,9 @@ impl RunMarker {
     pub fn program_name(command: &str) -> String {
         let commands = command.split("&&").map(str::trim_start);
         let first = commands.into_iter().find(|text| !text.starts_with("cd "));
-        let word = first.and_then(|text| text.split([' ', '\t', '\n', ';']).next());
+        let mut words = first.unwrap_or_default().split([' ', '\t', '\n', ';']);
+        let word = words.find(|word| !WRAPPERS.contains(word));
+        let word = word.filter(|word| !word.starts_with('-') && !KEYWORDS.contains(word));
         let path = word.filter(|word| !word.contains('='));
         let name = path.and_then(|path| path.rsplit('/').next());
         name.filter(|name| is_name(name)).unwrap_or_default().into()
@@ -66,11 +73,21 @@ impl RunMarker {
             ("name", Some(self.name.clone()).filter(|n| is_name(n))),
             ("cpus", self.cpus.map(|cpus| cpus.to_string())),
             ("memory", self.memory.map(|bytes| bytes.to_string())),
+            ("gpus", Some(self.gpus.join("+")).filter(|g| is_word(g))),
         ];
         for (key, value) in fields {
             text.extend(value.map(|value| format!(" {key}={value}")));
         }
         format!("{text}; {KEEP_SHELL}; ")
+    }
+
+    /// Returns a shell command that does the same as `command`, but leaves the marked shell running.
+    pub fn keep_shell(command: String) -> String {
+        let mut words = command.split(|c: char| c.is_whitespace() || ";&|(){}".contains(c));
+        if !words.any(|word| word == "exec") {
+            return command;
+        }
+        format!(r#""$SHELL" -c '{}'"#, command.replace('\'', r"'\''"))
     }
 
     fn parse(command: &str) -> Option<RunMarker> {
@@ -91,6 +108,7 @@ impl RunMarker {
                 ("node", node) => marker.node = node.into(),
                 ("name", name) if is_name(name) => marker.name = name.into(),
                 ("cpus", cpus) => marker.cpus = cpus.parse().ok().filter(|n| *n > 0),
+                ("gpus", gpus) => marker.gpus = gpus.split('+').map(String::from).collect(),
                 ("memory", bytes) => marker.memory = bytes.parse().ok().filter(|n| *n > 0),
                 _ => {}
             }
@@ -178,6 +196,15 @@ impl RunJobs {
         for ((_, uid), job) in &mut self.jobs {
             reports.push(job.report(*uid, &self.root));
         }
+    }
+
+    pub(super) fn gpu_jobs(&self) -> std::sync::Arc<[GpuJob]> {
+        let jobs = self.jobs.values().filter(|job| !job.marker.gpus.is_empty());
+        let describe = |job: &Job| GpuJob {
+            pids: job.members.keys().copied().collect(),
+            gpus: job.marker.gpus.clone(),
+        };
+        jobs.map(describe).collect()
     }
 
     /// Returns the number of jobs that a limit leaves without series.
@@ -384,6 +411,7 @@ mod tests {
             name: "solver".into(),
             cpus: Some(4),
             memory: Some(1 << 30),
+            gpus: vec!["GPU-a1".into(), "GPU-b2".into()],
         }
     }
 
@@ -448,6 +476,16 @@ mod tests {
         ] {
             assert_eq!(RunMarker::program_name(command), name);
         }
+    }
+
+    #[test]
+    fn command_with_exec_does_not_replace_the_shell() {
+        let command = RunMarker::keep_shell("cd / && exec echo 'it works'".into());
+        let mut shell = Command::new("sh");
+        shell.args(["-c", &format!("{command}; echo kept")]);
+        let output = shell.env("SHELL", "sh").output().expect("a shell");
+        assert_eq!(output.stdout, b"it works\nkept\n");
+        assert_eq!(RunMarker::program_name("cd / && exec nohup prog"), "prog");
     }
 
     #[test]

@@ -2,6 +2,7 @@
 
 use super::cgroup::{Hierarchy, Reader, processes};
 use super::engine::Engines;
+use super::last_kills::UnexplainedKills;
 use super::recognise::Inspection;
 use super::scan::{Found, scan};
 use super::{Members, Reading, Report, cadvisor};
@@ -21,6 +22,8 @@ use std::path::PathBuf;
 
 /// Number of processes among which the oldest gives a workload's start time.
 const START_PROCESSES: usize = 8;
+/// Consecutive runs that look for the name of a container, which may still be starting.
+const NAME_TRIES: u8 = 3;
 
 pub(super) struct Tracker {
     root: Root,
@@ -32,6 +35,7 @@ pub(super) struct Tracker {
     allowances: HashMap<u32, TokenBucket>,
     /// The node's OOM kills in the last run.
     node_kills: Option<u64>,
+    unexplained_kills: UnexplainedKills,
     /// Number of workloads and directories that were left out before `cap` was applied.
     refused: usize,
 }
@@ -44,9 +48,14 @@ struct Tracked {
     /// The highest count of OOM kills seen in each cgroup below, including those that are gone.
     nested_kills: HashMap<PathBuf, u64>,
     has_new_kills: bool,
+    /// Whether the memory usage has changed since its details were read.
+    has_memory_changed: bool,
     /// When the limits and names were last read.
     refreshed_at: Option<Instant>,
+    refreshes: u8,
     had_series: bool,
+    /// Whether it is a job that had no processes in the last run.
+    was_empty: bool,
 }
 
 impl Tracker {
@@ -58,6 +67,7 @@ impl Tracker {
             cap: DeviceCap::new(WORKLOADS_MAX),
             allowances: HashMap::new(),
             node_kills: None,
+            unexplained_kills: UnexplainedKills::default(),
             refused: 0,
         }
     }
@@ -82,11 +92,12 @@ impl Tracker {
             });
         }
         self.refused = scan.truncated;
-        self.replace_tracked(scan.found, round.now);
+        let ended = self.replace_tracked(scan.found, round.now);
 
         let mut reader = Reader::new();
         let is_asking_engines = self.ask_engines(round.now);
-        self.read_memory(&hierarchy, &mut reader);
+        self.read_memory(&hierarchy, round.now, &mut reader);
+        reports.extend(self.report_killed(ended));
         let selected = self.select(round.now);
 
         let run = Run {
@@ -96,6 +107,10 @@ impl Tracker {
             hierarchy,
         };
         for ((path, tracked), is_selected) in self.tracked.iter_mut().zip(selected) {
+            if tracked.is_left_over(path, &run.hierarchy, &mut reader) {
+                tracked.had_series = false;
+                continue;
+            }
             let is_new = tracked.refreshed_at.is_none();
             let is_refreshed = tracked.refresh(path, &run);
             // A name that arrives after the first sample would start new series.
@@ -114,11 +129,19 @@ impl Tracker {
         self.cap.omitted() + self.refused
     }
 
-    /// Forgets the workloads that have ended, and adds the new ones.
-    fn replace_tracked(&mut self, found: BTreeMap<String, Found>, now: Instant) {
-        self.tracked.retain(|path, tracked| {
-            (found.get(path)).is_some_and(|found| found.inode == tracked.found.inode)
+    /// Adds the new workloads, and removes those that have ended. Returns the jobs among those.
+    fn replace_tracked(
+        &mut self,
+        found: BTreeMap<String, Found>,
+        now: Instant,
+    ) -> Vec<(String, Tracked)> {
+        let ended = self.tracked.extract_if(.., |path, tracked| {
+            (found.get(path)).is_none_or(|found| found.inode != tracked.found.inode)
         });
+        let ended_jobs = ended
+            .filter(|(_, tracked)| tracked.found.identity.kind == WorkloadKind::Job)
+            .filter(|(path, tracked)| tracked.had_series && !found.contains_key(path))
+            .collect();
         self.allowances.retain(|_, allowance| {
             allowance.refill(now);
             allowance.tokens() < allowance.capacity()
@@ -138,11 +161,27 @@ impl Tracker {
                 reading: Reading::default(),
                 nested_kills: HashMap::new(),
                 has_new_kills: false,
+                has_memory_changed: false,
                 refreshed_at: None,
+                refreshes: 0,
                 had_series: false,
+                was_empty: true,
             };
             self.tracked.insert(path, tracked);
         }
+        ended_jobs
+    }
+
+    /// Returns a last report for each of the ended jobs that was killed for lack of memory.
+    fn report_killed(&mut self, mut ended: Vec<(String, Tracked)>) -> Vec<Report> {
+        let readings: Vec<_> = ended.iter().map(|(_, tracked)| &tracked.reading).collect();
+        let killed = self.unexplained_kills.attribute(&readings);
+        let report = |index: usize| {
+            let (path, tracked) = &mut ended[index];
+            *tracked.reading.oom_kills.get_or_insert(0) += 1;
+            tracked.report(path)
+        };
+        killed.into_iter().map(report).collect()
     }
 
     /// Returns whether a user may have another container with series of its own. The user's series
@@ -183,23 +222,37 @@ impl Tracker {
         is_asking
     }
 
-    fn read_memory(&mut self, hierarchy: &Hierarchy, reader: &mut Reader) {
+    /// Reads what decides whether a workload has series: its memory usage and OOM kills.
+    fn read_memory(&mut self, hierarchy: &Hierarchy, now: Instant, reader: &mut Reader) {
         let [node_kills] = reader.keyed(&self.root.path("proc/vmstat"), ["oom_kill"]);
-        let has_kills = node_kills != std::mem::replace(&mut self.node_kills, node_kills);
+        let earlier_kills = std::mem::replace(&mut self.node_kills, node_kills);
+        let has_kills = node_kills != earlier_kills;
+        let mut explained: u64 = 0;
 
         for (path, tracked) in &mut self.tracked {
+            let memory = hierarchy.memory(path, reader);
+            tracked.has_memory_changed |= memory != tracked.reading.memory;
+            tracked.reading.memory = memory;
+
             if has_kills && node_kills > Some(0) {
                 tracked
                     .nested_kills
                     .extend(hierarchy.nested_kills(path, reader));
             }
-            let reading = &mut tracked.reading;
-            let before = reading.oom_kills.unwrap_or(0);
-            hierarchy.read_memory(path, reader, reading);
-            let nested = tracked.nested_kills.values().copied();
-            reading.oom_kills =
-                (reading.oom_kills).map(|own| nested.fold(own, u64::saturating_add));
-            tracked.has_new_kills = reading.oom_kills > Some(before);
+            // The node's count includes the kills in all cgroups.
+            let before = tracked.reading.oom_kills.unwrap_or(0);
+            if has_kills || node_kills.is_none() || tracked.is_refresh_due(now) {
+                let own = hierarchy.kills(path, reader);
+                let nested = tracked.nested_kills.values().copied();
+                tracked.reading.oom_kills = own.map(|own| nested.fold(own, u64::saturating_add));
+            }
+            let new_kills = (tracked.reading.oom_kills.unwrap_or(0)).saturating_sub(before);
+            tracked.has_new_kills = new_kills > 0;
+            explained = explained.saturating_add(new_kills);
+        }
+
+        if let Some((kills, earlier)) = node_kills.zip(earlier_kills) {
+            (self.unexplained_kills).record(now, kills.saturating_sub(earlier), explained);
         }
     }
 
@@ -250,17 +303,32 @@ impl Tracked {
         }
     }
 
+    /// Returns whether this is the empty cgroup of a job, which Slurm does not always remove. A job
+    /// that has just become empty gets one more sample, which has its totals.
+    fn is_left_over(&mut self, path: &str, hierarchy: &Hierarchy, reader: &mut Reader) -> bool {
+        let is_job = self.found.identity.kind == WorkloadKind::Job;
+        let is_empty = is_job && hierarchy.is_empty(path, reader);
+        std::mem::replace(&mut self.was_empty, is_empty) && is_empty
+    }
+
+    fn is_refresh_due(&self, now: Instant) -> bool {
+        // A job is short, and its cgroup exists before its limits and processes do.
+        self.found.identity.kind == WorkloadKind::Job
+            || (self.has_engine()
+                && self.found.identity.name.is_none()
+                && self.refreshes < NAME_TRIES)
+            || (self.refreshed_at).is_none_or(|at| now.since(at) >= WORKLOAD_REFRESH_INTERVAL)
+    }
+
     /// Reads the names, limits and start time if they are due. Returns whether they were.
     fn refresh(&mut self, path: &str, run: &Run<'_>) -> bool {
         let now = run.round.now;
         let kind = self.found.identity.kind;
-        let is_due =
-            (self.refreshed_at).is_none_or(|at| now.since(at) >= WORKLOAD_REFRESH_INTERVAL);
-        // A job is short, and its cgroup exists before its limits and processes do.
-        if !is_due && kind != WorkloadKind::Job {
+        if !self.is_refresh_due(now) {
             return false;
         }
         self.refreshed_at = Some(now);
+        self.refreshes = self.refreshes.saturating_add(1);
 
         let inspection = Inspection {
             root: run.root,
@@ -307,7 +375,12 @@ impl Tracked {
         // Most services sleep, and their other values then stay the same.
         let is_idle = before.is_some() && before == self.reading.cpu_seconds;
         if !is_idle || is_refreshed {
-            hierarchy.read_activity(path, self.found.identity.kind, reader, &mut self.reading);
+            hierarchy.read_activity(path, reader, &mut self.reading);
+        }
+        // The kernel takes longest to produce these.
+        if std::mem::take(&mut self.has_memory_changed) || is_refreshed {
+            let kind = self.found.identity.kind;
+            hierarchy.read_memory_details(path, kind, reader, &mut self.reading);
         }
     }
 

@@ -1,0 +1,207 @@
+//! Turns the kernel log into hardware faults, errors of workloads, and events.
+
+use super::workloads::WorkloadExchange;
+use super::{Collector, ProcessPrivacy, Round, Setup};
+use crate::CollectError;
+use crate::faults::kernel_log::{Access, KernelLog, Record, WARNING};
+use crate::faults::patterns::{Finding, Xid, classify};
+use crate::faults::{Fault, Faults, helper, kinds};
+use crate::privacy::Privacy;
+use crate::process_info::{ProcessInfo, find_workload};
+use crate::root::Root;
+use peermon_api::hardware::{KERNEL_WARNING, WORKLOAD_GPU_ERROR};
+use peermon_model::{Instant, Metric, Sample, TokenBucket};
+use serde_json::json;
+use std::collections::BTreeMap;
+use std::time::Duration;
+
+pub(crate) static METRICS: &[&Metric] = &[];
+
+/// Events of each kind in a burst, which fits the start of a kernel oops, and then per second.
+const EVENTS_BURST: f64 = 30.0;
+const EVENTS_PER_SECOND: f64 = 0.1;
+/// The part of the burst that only errors may use, so that a firewall's log cannot hide them.
+const EVENTS_RESERVED: f64 = 10.0;
+/// A healthy PCIe link corrects an error now and then, so a fault takes this many within an hour.
+const CORRECTED_ERRORS_MIN: u32 = 10;
+const CORRECTED_ERRORS_WINDOW: Duration = Duration::from_hours(1);
+/// One failure of an application logs many lines. Those within this time count once.
+const APPLICATION_ERROR_WINDOW: Duration = Duration::from_secs(10);
+
+struct Reader {
+    root: Root,
+    faults: Faults,
+    workloads: WorkloadExchange,
+    privacy: Privacy,
+    /// Opened in the first round.
+    log: Option<KernelLog>,
+    access: Option<Access>,
+    warnings: TokenBucket,
+    warnings_omitted: u64,
+    application_errors: TokenBucket,
+    last_application_error: Option<(Xid, Instant)>,
+    /// The start of the window and the corrected errors in it, by PCI address.
+    corrected: BTreeMap<String, (Instant, u32)>,
+}
+
+pub(crate) fn make(setup: &Setup) -> Box<dyn Collector> {
+    let bucket = || TokenBucket::new(EVENTS_PER_SECOND, EVENTS_BURST, Instant::ZERO);
+    Box::new(Reader {
+        root: setup.root.clone(),
+        faults: setup.faults.clone(),
+        workloads: setup.workloads.clone(),
+        privacy: Privacy::new(setup),
+        log: None,
+        access: None,
+        warnings: bucket(),
+        warnings_omitted: 0,
+        application_errors: bucket(),
+        last_application_error: None,
+        corrected: BTreeMap::new(),
+    })
+}
+
+impl Collector for Reader {
+    fn collect(&mut self, round: &Round, _: &mut Vec<Sample>) -> Result<(), CollectError> {
+        let now = round.now;
+        let log = self.log.get_or_insert_with(|| KernelLog::open(&self.root));
+        let (records, access) = log.read();
+        if self.access.as_ref() != Some(&access) {
+            self.report_access(&access);
+            self.access = Some(access);
+        }
+
+        self.warnings.refill(now);
+        for record in &records {
+            // The kernel's messages can name processes.
+            if record.is_warning()
+                && !record.is_backlog
+                && self.privacy.level(now) == ProcessPrivacy::Names
+            {
+                self.publish(now, record);
+            }
+            if let Some(finding) = classify(record)
+                && self.faults.take_record(record.sequence)
+            {
+                self.handle(now, record, finding);
+            }
+        }
+        if self.warnings_omitted > 0 && self.warnings.tokens() >= EVENTS_BURST / 2.0 {
+            let count = std::mem::take(&mut self.warnings_omitted);
+            let message = format!("{count} kernel warnings were left out");
+            self.faults
+                .emit(KERNEL_WARNING, message, json!({ "level": WARNING }));
+        }
+        Ok(())
+    }
+}
+
+impl Reader {
+    fn report_access(&self, access: &Access) {
+        let blind = "not running, so GPU, PCIe and CPU errors go unnoticed";
+        let (detail, fix) = match access {
+            Access::Direct => ("read by the daemon".into(), None),
+            Access::Helper => ("read by the helper".into(), None),
+            Access::Denied(error) => (
+                format!("{blind}: the helper has no report, and /dev/kmsg: {error}"),
+                Some(helper::START),
+            ),
+            Access::HelperDenied(error) => (
+                format!("{blind}: the helper cannot open /dev/kmsg: {error}"),
+                Some("run peermon on the host, or give its container /dev/kmsg and CAP_SYSLOG"),
+            ),
+        };
+        self.faults.set_check("kernel log", &detail, fix);
+    }
+
+    fn publish(&mut self, now: Instant, record: &Record) {
+        let reserved = if record.level < WARNING {
+            0.0
+        } else {
+            EVENTS_RESERVED
+        };
+        if self.warnings.tokens() >= reserved + 1.0 && self.warnings.try_take(1.0, now) {
+            let data = json!({ "level": record.level });
+            self.faults.emit(KERNEL_WARNING, record.text.clone(), data);
+        } else {
+            self.warnings_omitted += 1;
+        }
+    }
+
+    fn handle(&mut self, now: Instant, record: &Record, finding: Finding) {
+        // The log's clock stops during a suspend, so it is used only where there is no other.
+        let time = if record.is_backlog {
+            record.time()
+        } else {
+            now
+        };
+        let fault = match finding {
+            Finding::Fault(fault) => fault,
+            Finding::Xid(xid) => {
+                let (kind, meaning) = xid.class();
+                let gpu = self.faults.with_gpus(|gpus| gpus.name(&xid.device));
+                let Some(kind) = kind else {
+                    if !record.is_backlog {
+                        self.blame_application(now, xid, &gpu);
+                    }
+                    return;
+                };
+                let reason = format!("{gpu} reported Xid {}: {meaning}", xid.number);
+                Fault::new(kind, &xid.device, &reason)
+            }
+        };
+        if *fault.kind != kinds::PCIE_CORRECTED || self.is_frequent(time, &fault.device) {
+            self.faults.raise(now, now.since(time), fault);
+        }
+    }
+
+    fn is_frequent(&mut self, time: Instant, device: &str) -> bool {
+        self.corrected
+            .retain(|_, (start, _)| time.since(*start) < CORRECTED_ERRORS_WINDOW);
+        let (_, count) = self.corrected.entry(device.into()).or_insert((time, 0));
+        *count = count.saturating_add(1);
+        *count >= CORRECTED_ERRORS_MIN
+    }
+
+    fn blame_application(&mut self, now: Instant, xid: Xid, gpu: &str) {
+        let is_repeat = self
+            .last_application_error
+            .as_ref()
+            .is_some_and(|(last, at)| {
+                last.device == xid.device
+                    && (xid.pid.is_none() || xid.pid == last.pid)
+                    && now.since(*at) < APPLICATION_ERROR_WINDOW
+            });
+        // Xid 45 also follows Ctrl-C, or an error that is reported separately.
+        if is_repeat || xid.number == 45 {
+            return;
+        }
+
+        let running = xid.pid.and_then(|pid| {
+            let cgroups = ProcessInfo::new(&self.root, pid).cgroups();
+            find_workload(&self.workloads.index(), pid, &cgroups).cloned()
+        });
+        let workload = self.faults.with_gpus(|gpus| {
+            let workload = match xid.pid {
+                Some(pid) => running.or_else(|| gpus.workload_of(pid)),
+                None => gpus.only_user(&xid.device),
+            };
+            workload.inspect(|workload| gpus.count_error(workload.clone()))
+        });
+
+        if self.application_errors.try_take(1.0, now) {
+            let culprit = workload
+                .as_ref()
+                .map_or("a process".into(), ToString::to_string);
+            let (_, meaning) = xid.class();
+            let message = format!("{culprit} caused Xid {} on {gpu}: {meaning}", xid.number);
+            let data = json!({
+                "kind": workload.as_ref().map(|workload| workload.kind),
+                "id": workload.as_ref().map(|workload| &workload.id),
+                "xid": xid.number,
+            });
+            self.faults.emit(WORKLOAD_GPU_ERROR, message, data);
+        }
+        self.last_application_error = Some((xid, now));
+    }
+}

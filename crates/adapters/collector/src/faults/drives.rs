@@ -1,0 +1,83 @@
+//! Lists the physical drives of a host. Reading these files does not wake a drive.
+
+use crate::file::read_trimmed;
+use crate::limits::DISKS_MAX;
+use crate::root::Root;
+use crate::sysfs::{entries, file_name, numbered_entries};
+use std::path::{Path, PathBuf};
+
+/// The starts of the models or vendors of virtual drives, which are attached and detached at will.
+const VIRTUAL_MODELS: [&str; 8] = [
+    "Amazon",
+    "nvme_card",
+    "Google",
+    "MSFT",
+    "Msft",
+    "Microsoft",
+    "VMware",
+    "ORACLE",
+];
+/// Parts of the sysfs path of a disk that is removable, remote or virtual.
+const DETACHABLE_PATHS: [&str; 5] = ["/usb", "/session", "/rport-", "/virtio", "/pseudo_"];
+
+/// An NVMe controller, or a SATA or SAS disk.
+pub(crate) struct Drive {
+    /// Its name in `/dev`.
+    pub(crate) name: String,
+    /// The serial number or world-wide ID, or the name if it has neither.
+    pub(crate) identity: String,
+    pub(crate) model: String,
+    /// Whether the kernel has given up on it.
+    pub(crate) is_offline: bool,
+    /// The directory in `/sys/block`, unless it is an NVMe controller.
+    pub(crate) block: Option<PathBuf>,
+}
+
+pub(crate) fn list(root: &Root) -> Vec<Drive> {
+    let controllers = numbered_entries(&root.path("sys/class/nvme"), "nvme");
+    let nvme = controllers.iter().filter_map(|(_, dir)| read_nvme(dir));
+    let disks = entries(&root.path("sys/block"));
+    let disks = disks.iter().filter(|dir| file_name(dir).starts_with("sd"));
+    let all = nvme.chain(disks.filter_map(|dir| read_disk(dir)));
+    all.take(DISKS_MAX).collect()
+}
+
+fn read_nvme(dir: &Path) -> Option<Drive> {
+    let read = |file: &str| read_trimmed(&dir.join(file));
+    let model = read("model").unwrap_or_default();
+    if read("transport").is_some_and(|transport| transport != "pcie") || is_virtual(&model) {
+        return None;
+    }
+    Some(Drive {
+        name: file_name(dir),
+        // A controller that is still starting has none.
+        identity: read("serial")?,
+        model,
+        is_offline: read("state").is_some_and(|state| state == "dead"),
+        block: None,
+    })
+}
+
+fn read_disk(dir: &Path) -> Option<Drive> {
+    let read = |file: &str| read_trimmed(&dir.join(file));
+    let location = dir.read_link().unwrap_or_default();
+    let location = location.to_string_lossy();
+    if DETACHABLE_PATHS.iter().any(|part| location.contains(part))
+        || read("removable").is_some_and(|removable| removable == "1")
+        || read("device/vendor").is_some_and(|vendor| is_virtual(&vendor))
+    {
+        return None;
+    }
+    let identity = read("device/wwid").unwrap_or_else(|| file_name(dir));
+    Some(Drive {
+        name: file_name(dir),
+        identity: Vec::from_iter(identity.split_whitespace()).join(" "),
+        model: read("device/model").unwrap_or_default(),
+        is_offline: read("device/state").is_some_and(|state| state == "offline"),
+        block: Some(dir.into()),
+    })
+}
+
+fn is_virtual(model: &str) -> bool {
+    VIRTUAL_MODELS.iter().any(|start| model.starts_with(start))
+}

@@ -1,0 +1,147 @@
+//! The kinds of hardware fault. `docs/hardware.md` has the same table.
+
+use peermon_api::hardware::FaultEffect::{self, Avoid, Degraded, Device, Record};
+use std::time::Duration;
+
+/// A kind of fault: its effect, how it ends, and what to do about it.
+#[derive(PartialEq, Eq, Debug)]
+pub(crate) struct Kind {
+    pub(crate) component: &'static str,
+    pub(crate) name: &'static str,
+    pub(crate) effect: FaultEffect,
+    pub(crate) clears: Clears,
+    pub(crate) next_step: &'static str,
+}
+
+/// How a fault ends if nobody acknowledges it.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub(crate) enum Clears {
+    /// When its check no longer finds it.
+    WhenGone,
+    /// When it has not happened again for this long.
+    After(Duration),
+    AtReboot,
+    Never,
+}
+
+impl Clears {
+    pub(super) fn describe(self) -> String {
+        match self {
+            Clears::WhenGone => "when the cause is gone".into(),
+            Clears::After(time) => format!("{} min after it last happened", time.as_secs() / 60),
+            Clears::AtReboot => "at the next reboot".into(),
+            Clears::Never => "only by acknowledgement".into(),
+        }
+    }
+}
+
+const TEN_MINUTES: Clears = Clears::After(Duration::from_mins(10));
+const HOUR: Clears = Clears::After(Duration::from_hours(1));
+
+macro_rules! kinds {
+    ($($constant:ident = $component:literal $name:literal, $effect:expr, $clears:expr,
+        $next_step:expr;)*) => {
+        $(pub(crate) static $constant: Kind = Kind {
+            component: $component,
+            name: $name,
+            effect: $effect,
+            clears: $clears,
+            next_step: $next_step,
+        };)*
+        pub(super) static ALL: &[&Kind] = &[$(&$constant),*];
+    };
+}
+
+const RESET_GPU: &str = "Reset the GPU or reboot the node. If the fault returns, replace the GPU.";
+const FIND_DEVICE: &str =
+    "Reseat or replace it. If it was removed on purpose, acknowledge the fault.";
+const FIND_MODULE: &str =
+    "Find the module with `ras-mc-ctl --error-count` or in the BMC's log, and replace it.";
+
+kinds! {
+    GPU_LOST = "gpu" "lost", Degraded, Clears::WhenGone,
+        "Reboot the node. If the fault returns, check the GPU's power and seating.";
+    GPU_MISSING = "gpu" "missing", Degraded, Clears::WhenGone, FIND_DEVICE;
+    GPU_DRIVER = "gpu" "driver", Degraded, Clears::WhenGone,
+        "Try `nvidia-smi` or `amd-smi`. After a driver upgrade or a hang, reboot the node.";
+    GPU_OFF_BUS = "gpu" "off_bus", Avoid, Clears::AtReboot,
+        "Reboot the node. If the fault returns, check the GPU's power, cooling and seating.";
+    GPU_MEMORY = "gpu" "memory_error", Avoid, Clears::AtReboot, RESET_GPU;
+    GPU_FIRMWARE = "gpu" "firmware", Avoid, Clears::AtReboot, RESET_GPU;
+    GPU_NVLINK_ERROR = "gpu" "nvlink_error", Avoid, Clears::AtReboot,
+        "Reboot the node. If the fault returns, have its NVLink connections inspected.";
+    GPU_XID = "gpu" "xid", Record, HOUR,
+        "Look up the number in NVIDIA's Xid catalogue, and run `dcgmi diag` if it repeats.";
+    GPU_RESET = "gpu" "reset", Device, TEN_MINUTES,
+        "Find the cause with `journalctl -k -g amdgpu`.";
+    GPU_ECC = "gpu" "ecc", Device, Clears::WhenGone, RESET_GPU;
+    GPU_REMAP_PENDING = "gpu" "remap_pending", Device, Clears::WhenGone,
+        "Reset the GPU or reboot the node, so that it stops using the bad memory.";
+    GPU_REMAP_FAILED = "gpu" "remap_failed", Device, Clears::WhenGone, "Replace the GPU.";
+    GPU_SLOWDOWN = "gpu" "slowdown", Device, TEN_MINUTES,
+        "Check the GPU's cooling and the node's power supplies.";
+    GPU_PCIE_WIDTH = "gpu" "pcie_width", Device, Clears::WhenGone,
+        "Reseat the GPU and its riser. If the slot has no more lanes, acknowledge the fault.";
+    GPU_NVLINK_DOWN = "gpu" "nvlink_down", Device, Clears::WhenGone,
+        "See `nvidia-smi nvlink --status`, and reset the GPU.";
+
+    DRIVE_FAILING = "drive" "failing", Degraded, Clears::WhenGone,
+        "Copy its data and replace it. `smartctl -x` shows the details.";
+    DRIVE_MEDIA = "drive" "media_errors", Record, Clears::WhenGone,
+        "Run `smartctl -t long`, and replace the drive if the count grows.";
+    DRIVE_WORN = "drive" "worn", Record, Clears::WhenGone, "Plan to replace the drive.";
+    DRIVE_OFFLINE = "drive" "offline", Degraded, Clears::WhenGone,
+        "Find the cause with `journalctl -k`, then reseat or replace the drive.";
+    DRIVE_RESET = "drive" "reset", Degraded, TEN_MINUTES,
+        "If it repeats, check the cable, backplane and firmware.";
+    DRIVE_RESET_FAILED = "drive" "reset_failed", Degraded, Clears::AtReboot,
+        "Power-cycle the node. If the fault returns, replace the drive.";
+    DRIVE_MISSING = "drive" "missing", Degraded, Clears::WhenGone, FIND_DEVICE;
+
+    MEMORY_ECC = "memory" "ecc", Avoid, Clears::WhenGone, FIND_MODULE;
+    MEMORY_UNCORRECTABLE = "memory" "uncorrectable", Avoid, Clears::AtReboot, FIND_MODULE;
+    MEMORY_MISSING = "memory" "missing", Degraded, Clears::WhenGone,
+        "Find the module with `dmidecode -t memory`. If this was planned, acknowledge the fault.";
+    MACHINE_CHECK = "cpu" "machine_check", Avoid, Clears::Never,
+        "Find the part with `ras-mc-ctl --errors` or in the BMC's log, then acknowledge the fault.";
+    MACHINE_CHECK_CORRECTED = "cpu" "corrected", Record, HOUR,
+        "If it repeats, find the part with `ras-mc-ctl --errors`.";
+
+    PCIE_UNCORRECTED = "pcie" "uncorrected", Degraded, HOUR,
+        "Identify the device with `lspci -s`, and reseat it.";
+    PCIE_CORRECTED = "pcie" "corrected", Record, HOUR,
+        "Identify the device with `lspci -s`, and plan to reseat it.";
+    PCIE_MISSING = "pcie" "missing", Degraded, Clears::WhenGone, FIND_DEVICE;
+
+    LINK_FLAPPING = "link" "flapping", Degraded, TEN_MINUTES,
+        "Check the cable, transceiver and switch port.";
+    LINK_DOWN = "link" "down", Degraded, Clears::WhenGone,
+        "Check the cable, the switch port and the subnet manager with `ibstat`.";
+    LINK_RESET = "link" "reset", Degraded, TEN_MINUTES,
+        "If it repeats, update the adapter's firmware or replace it.";
+}
+
+pub(crate) fn find(component: &str, name: &str) -> Option<&'static Kind> {
+    let mut kinds = ALL.iter().copied();
+    kinds.find(|kind| kind.component == component && kind.name == name)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn guide_has_each_kind_with_its_effect() {
+        let guide = include_str!("../../../../../docs/hardware.md");
+        for kind in ALL {
+            assert_eq!(find(kind.component, kind.name), Some(*kind));
+            let row = format!(
+                "| `{}` | `{}` | `{}` |",
+                kind.component,
+                kind.name,
+                kind.effect.name()
+            );
+            assert!(guide.contains(&row), "docs/hardware.md lacks {row}");
+        }
+    }
+}

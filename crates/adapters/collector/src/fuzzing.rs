@@ -1,0 +1,23 @@
+//! The private parsers that `dev/fuzz` has targets for. Each returns whether it understood its input.
+
+use crate::collect::workloads;
+use crate::faults::kernel_log::Record;
+use crate::faults::{patterns, smartctl};
+
+/// Recognises the workload of a cgroup, such as `/system.slice/nginx.service`.
+pub fn cgroup_path(path: &str) -> bool {
+    workloads::is_recognised(path)
+}
+
+/// Parses a record of `/dev/kmsg`, and looks for a hardware error in it.
+pub fn kernel_log(line: &str) -> bool {
+    let record = Record::parse(line);
+    record
+        .inspect(|record| drop(patterns::classify(record)))
+        .is_some()
+}
+
+/// Parses the output of `smartctl -j`.
+pub fn smartctl(output: &[u8]) -> bool {
+    !matches!(smartctl::parse(output), smartctl::Answer::Failed(_))
+}
