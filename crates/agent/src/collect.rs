@@ -3,6 +3,7 @@
 use crate::config::{Config, ValueSource, VitalConfig};
 use crate::feed::RoundTimes;
 use crate::{clock, ebpf, realtime};
+use peermon_collector::faults::Faults;
 use peermon_collector::limits::TRACE_BYTES_MAX;
 use peermon_collector::replay::{self, Replay, TraceError};
 use peermon_collector::{CustomMetric, Demand, Runner, Source};
@@ -189,7 +190,10 @@ fn builtin_trace_names() -> String {
 }
 
 /// Creates the configured source: the host's collectors or a replayed trace.
-pub(crate) fn build_source(config: &Config) -> Result<Box<dyn Source>, SourceError> {
+pub(crate) fn build_source(
+    config: &Config,
+    faults: &Faults,
+) -> Result<Box<dyn Source>, SourceError> {
     match &config.collect.sample_source {
         ValueSource::Host => {
             if config.collect.host_root.parent().is_some()
@@ -198,7 +202,11 @@ pub(crate) fn build_source(config: &Config) -> Result<Box<dyn Source>, SourceErr
                 return Err(SourceError::HostRoot(config.collect.host_root.clone()));
             }
 
-            let host = Box::new(Runner::new(&config.root(), collector_config(config)?)?);
+            let options = peermon_collector::Config {
+                faults: faults.clone(),
+                ..collector_config(config)?
+            };
+            let host = Box::new(Runner::new(&config.root(), options)?);
             Ok(if config.collect.ebpf {
                 ebpf::wrap_source(host)
             } else {
@@ -222,6 +230,7 @@ pub(crate) fn build_source(config: &Config) -> Result<Box<dyn Source>, SourceErr
                     Replay::parse(&name, &text)?
                 }
             };
+            replay.raise_faults(clock::now(), faults);
             Ok(Box::new(replay.starting_at(*from)))
         }
     }
@@ -245,7 +254,10 @@ pub(crate) fn collector_config(config: &Config) -> Result<peermon_collector::Con
         .iter()
         .filter_map(custom)
         .collect::<Result<_, _>>()?;
-    let without = config.collect.without_collectors.clone();
+    let mut without = config.collect.without_collectors.clone();
+    if !reads_kernel_log(config) {
+        without.push("kernel_log".into());
+    }
     let published = config
         .record
         .vital
@@ -265,9 +277,16 @@ pub(crate) fn collector_config(config: &Config) -> Result<peermon_collector::Con
         system_window,
         hardware_counters: config.collect.hardware_counters,
         node: config.node_name().to_string(),
+        faults: Faults::default(),
         processes,
         before_run: Some(|name| panic::checkpoint("collector", name)),
     })
+}
+
+/// Returns whether the `kmsg` probe is on. Turning it off stops all use of the kernel log.
+pub(crate) fn reads_kernel_log(config: &Config) -> bool {
+    let without = &config.probes.without;
+    !without.iter().any(|name| name == "kmsg" || name == "all")
 }
 
 /// Lists each selector that a consumer of the bus wants, with its interval.

@@ -2,6 +2,7 @@
 
 use crate::clock;
 use crate::shared::Shared;
+use peermon_api::gpus::GpuAllocation;
 use peermon_api::{Error, Reply, Route};
 use peermon_model::{Extension, Instant, NodeId, Notice, ProcessPrivacy, Samples, Snapshot};
 use peermon_runtime::Host;
@@ -9,6 +10,7 @@ use peermon_transport::Transport;
 use std::collections::BTreeSet;
 use std::path::PathBuf;
 use std::sync::Arc;
+use std::time::Duration;
 use tokio::sync::watch;
 
 /// Implements [`Host`] with the state that the event loop publishes.
@@ -46,6 +48,11 @@ impl Host for DaemonHost {
 
     fn advertise(&self, extension: Extension, value: Option<Vec<u8>>) {
         self.shared.advertise(extension, value);
+    }
+
+    fn allocate_gpus(&self, author: NodeId, allocations: &[GpuAllocation], lease: Duration) {
+        let expiry = clock::now() + lease;
+        (self.shared.gpus()).handle_allocations(author, allocations, expiry);
     }
 
     fn samples(&self) -> Option<Arc<Samples>> {

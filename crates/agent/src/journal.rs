@@ -17,6 +17,8 @@ const CONFIRMATION: Duration = Duration::from_secs(2);
 /// The time between checks while a failure waits for that.
 const CHECK_INTERVAL: Duration = Duration::from_millis(500);
 
+const RESTARTED: &str = "member.restarted";
+
 /// Compares each table with the previous one until the daemon stops.
 pub(crate) async fn run(cx: Context) {
     let mut changes = cx.host.table_changes();
@@ -29,6 +31,9 @@ pub(crate) async fn run(cx: Context) {
             match previous.node(&node.record.id).filter(|node| !node.awaited) {
                 Some(before) => {
                     let change = failures.handle_change(table.taken, before, node);
+                    // This node starts a new session when it joins a cluster, without restarting.
+                    let change =
+                        change.filter(|(kind, _)| *kind != RESTARTED || node.record.id != table.me);
                     if let Some((kind, text)) = change {
                         emit(&cx, &node.record, kind, text);
                     }
@@ -83,9 +88,7 @@ impl Failures {
         let recorded = if was_unconfirmed { Alive } else { before.state };
         let restarted = before.record.salt != after.record.salt;
         match (recorded, after.state) {
-            (Alive | Suspect, Alive | Suspect) => {
-                restarted.then_some(("member.restarted", "restarted"))
-            }
+            (Alive | Suspect, Alive | Suspect) => restarted.then_some((RESTARTED, "restarted")),
             (Down, Down) | (Left, Left) | (Stale, Stale) => None,
             (_, Alive | Suspect) => Some(("member.alive", "is alive again")),
             (_, Down) => {
@@ -121,7 +124,12 @@ impl Failures {
             has_settled(since) && (is_alone || has_witness(table, *since))
         });
         for node in confirmed.filter_map(|(id, _)| table.node(&id)) {
-            emit(cx, &node.record, "member.down", "is down");
+            let text = if is_alone {
+                format!("is down, or cut off from {}", cx.host.name())
+            } else {
+                "is down".into()
+            };
+            emit(cx, &node.record, "member.down", &text);
         }
     }
 
@@ -220,6 +228,14 @@ mod tests {
             cluster.restart(1);
             assert_eq!(events_of(&cx).await, ["member.alive n1"]);
         }
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn own_new_session_is_not_a_restart() {
+        let (cluster, cx) = start(2).await;
+        cluster.edit_record(0, |record| record.salt[0] ^= 1);
+        cluster.edit_record(1, |record| record.salt[0] ^= 1);
+        assert_eq!(events_of(&cx).await, ["member.restarted n1"]);
     }
 
     #[tokio::test(start_paused = true)]

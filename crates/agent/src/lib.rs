@@ -74,7 +74,7 @@ pub use collect::SourceError;
 pub use config::{Config, ConfigError, Features, Overrides};
 pub use daemon::{Daemon, StopHandle};
 pub use ebpf::METRICS as EBPF_METRICS;
-pub use event_loop::StartError;
+pub use event_loop::{StartError, metric_lists};
 pub use log::{LogGuard, init as init_log};
 pub use message::ReloadError;
 pub use net::SocketError;

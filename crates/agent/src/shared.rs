@@ -12,7 +12,9 @@ use crate::mailbox::Sender;
 use crate::message::Message;
 use arc_swap::{ArcSwap, ArcSwapOption};
 use peermon_api::{Event, EventSink, EventStream};
+use peermon_collector::faults::Faults;
 use peermon_model::{Extension, Facts, Instant, NodeId, Registry, Samples, Snapshot, Timestamp};
+use peermon_node::gpus::GpuPool;
 use peermon_node::{ClaimLedger, EXTENSION_BYTES_MAX, PaceInfo};
 use peermon_runtime::{Bus, Context};
 use std::collections::{BTreeMap, BTreeSet};
@@ -20,7 +22,7 @@ use std::net::SocketAddr;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError};
 use std::time::Duration;
-use tokio::sync::{mpsc, watch};
+use tokio::sync::{Notify, mpsc, watch};
 
 /// Maximum event streams. Exceeds the number of HTTP connections, so that only the quotas of
 /// individual clients are ever reached.
@@ -45,6 +47,9 @@ pub(crate) struct Shared {
     /// Time of the last read of `samples`, in microseconds since boot.
     pub(crate) samples_read_at: AtomicU64,
     pub(crate) workload_rounds: crate::peers::WorkloadRounds,
+    pub(crate) faults: Faults,
+    /// Notified when `faults` has events or unsaved changes.
+    pub(crate) fault_news: Notify,
     pub(crate) status: ArcSwap<DaemonStatus>,
     /// API endpoints, shown by `peermon status`.
     pub(crate) api: ArcSwap<Vec<String>>,
@@ -73,6 +78,8 @@ pub(crate) struct Shared {
     pub(crate) counter_sources: Mutex<Vec<CounterSource>>,
     /// The owners of local claims.
     pub(crate) claim_ledger: Mutex<ClaimLedger>,
+    /// The local GPUs. The event loop also takes this lock, so it is held only briefly.
+    gpus: Mutex<GpuPool>,
     /// Recent vitals of all nodes. The event loop also takes this lock, so readers must release it
     /// after each node.
     pub(crate) history: Mutex<peermon_tsdb::Head>,
@@ -118,6 +125,8 @@ impl Shared {
             snapshot_read_at: AtomicU64::default(),
             samples: ArcSwapOption::empty(),
             workload_rounds: crate::peers::WorkloadRounds::default(),
+            faults: Faults::default(),
+            fault_news: Notify::new(),
             samples_read_at: AtomicU64::new(now.as_micros()),
             status: ArcSwap::from_pointee(DaemonStatus::initial(id)),
             api: ArcSwap::default(),
@@ -134,9 +143,15 @@ impl Shared {
             restarting: AtomicBool::new(false),
             counter_sources: Mutex::default(),
             claim_ledger: Mutex::default(),
+            gpus: Mutex::default(),
             history: Mutex::new(peermon_tsdb::Head::new(history)),
             rejected_requests: AtomicU64::new(0),
         }
+    }
+
+    /// Locks the local GPUs.
+    pub(crate) fn gpus(&self) -> std::sync::MutexGuard<'_, GpuPool> {
+        self.gpus.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
     /// Returns the features' context, or `None` if the runtime is not running.

@@ -7,8 +7,8 @@ use peermon_model::{Instant, NodeId, Snapshot};
 use peermon_placement::bidding::{self, Prediction};
 use peermon_placement::lsf::Lsf;
 use peermon_placement::{
-    self as placement, Claims, Headroom, Label, Order, OrderedNode, PlacementView, RankedNode,
-    Requirements,
+    self as placement, Claims, GpuSummary, Headroom, Label, Order, OrderedNode, PlacementView,
+    RankedNode, Requirements,
 };
 use std::time::Duration;
 
@@ -33,6 +33,8 @@ pub(crate) struct Claimant<'a> {
     pub(crate) bid: &'a [u16],
     /// Maximum number of nodes to claim.
     pub(crate) max_nodes: usize,
+    /// The nodes that have refused to assign GPUs to the caller.
+    pub(crate) refused_by: &'a [NodeId],
 }
 
 /// Like [`rank`], but a `claimant` also accounts for the predicted claims of earlier bidders.
@@ -75,6 +77,7 @@ pub(crate) fn choose(
     }
 
     let mut required = requirements(query)?;
+    required.refused_by = claimant.map_or(Vec::new(), |c| c.refused_by.to_vec());
     let schema = NodeSchema::from_snapshot(snapshot);
     required.conditions = compile_all("where", &query.conditions, |e| {
         e.condition(&schema).map(|_| e.clone())
@@ -170,7 +173,14 @@ pub(crate) fn choose(
         Vec::new()
     };
     let per_node = lsf.and_then(|l| l.per_node);
-    let best = best.into_iter().map(|b| b.1).collect();
+    let best = best.into_iter().map(|(index, mut node)| {
+        let record = &snapshot.nodes[index].record;
+        if let Some(gpus) = GpuSummary::of(record).filter(|_| query.gpu_count() > 0) {
+            node.reasons[0] = format!("{}; {}", gpus.describe(), node.reasons[0]);
+        }
+        node
+    });
+    let best = best.collect();
     Ok((
         BestResponse {
             best,
@@ -199,8 +209,10 @@ fn requirements(query: &BestQuery) -> Result<Requirements, Error> {
     Ok(Requirements {
         cpus: query.cpus,
         mem: query.mem,
-        gpus: query.gpus,
+        gpus: Some(query.gpu_count()),
         gpu_mem: query.gpu_mem,
+        gpu_model: query.gpu_model.clone(),
+        refused_by: Vec::new(),
         labels,
         zone,
         conditions: Vec::new(),

@@ -22,9 +22,18 @@ pub struct Bidder {
     is_bidding: bool,
     /// The claim numbers of the bid, once it is published.
     bid: Option<Vec<u16>>,
+    refused_by: Vec<NodeId>,
 }
 
 impl Bidder {
+    /// Creates a bidder that leaves out the nodes that have refused to assign GPUs to its job.
+    pub fn avoiding(refused_by: Vec<NodeId>) -> Self {
+        Bidder {
+            refused_by,
+            ..Bidder::default()
+        }
+    }
+
     /// Ranks the nodes and returns the claims to make. `seed` breaks ties.
     ///
     /// # Errors
@@ -44,6 +53,7 @@ impl Bidder {
         let claimant = Claimant {
             bid: self.bid(),
             max_nodes,
+            refused_by: &self.refused_by,
         };
         let (response, has_alternatives) =
             best::choose(snapshot, &request.query, now, seed, Some(claimant))?;

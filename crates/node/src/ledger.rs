@@ -4,6 +4,8 @@
 //! part of each, and do not apply to admins.
 
 use crate::claims::Demand;
+use crate::gpus::AssignGpus;
+use peermon_api::gpus::AssignedGpu;
 use peermon_api::{Caller, Error, Identity, Role};
 use peermon_model::{Instant, NodeId, Resources, Snapshot, TokenBucket};
 use std::collections::BTreeMap;
@@ -22,12 +24,23 @@ const OVERCOMMIT_MAX: f64 = 2.0;
 pub struct ClaimLedger {
     owners: BTreeMap<u16, (Identity, Instant)>,
     rates: BTreeMap<Identity, (TokenBucket, Instant)>,
+    gpus: BTreeMap<u16, (AssignGpus, Vec<AssignedGpu>)>,
 }
 
 impl ClaimLedger {
     /// Returns the user who made a claim.
     pub fn owner(&self, number: u16) -> Option<&Identity> {
         self.owners.get(&number).map(|(owner, _)| owner)
+    }
+
+    /// Returns the request by which a claim got its GPUs, with the devices that it got.
+    pub fn gpus(&self, number: u16) -> Option<&(AssignGpus, Vec<AssignedGpu>)> {
+        self.gpus.get(&number)
+    }
+
+    /// Records the GPUs of a claim.
+    pub fn record_gpus(&mut self, number: u16, request: AssignGpus, devices: Vec<AssignedGpu>) {
+        self.gpus.insert(number, (request, devices));
     }
 
     /// Checks that `caller` may renew or cancel a claim.
@@ -59,6 +72,7 @@ impl ClaimLedger {
     ) -> Result<(), Error> {
         let refill = Duration::from_secs_f64(CLAIMS_PER_USER_MAX as f64 / CLAIMS_PER_SECOND);
         self.owners.retain(|_, (_, expiry)| *expiry > now);
+        (self.gpus).retain(|number, _| self.owners.contains_key(number));
         self.rates.retain(|_, (_, used)| *used + refill > now);
         if caller.role == Role::Admin {
             return Ok(());
@@ -106,6 +120,8 @@ impl ClaimLedger {
                 && let Some((owner, expiry)) = self.owners.remove(number)
             {
                 entry = (owner, expiry.max(entry.1));
+            } else {
+                self.gpus.remove(number);
             }
             self.owners.insert(*number, entry);
         }

@@ -29,6 +29,7 @@
 pub mod best;
 mod bidder;
 pub mod claims;
+pub mod gpus;
 mod health;
 mod ledger;
 pub mod parameters;
@@ -483,6 +484,11 @@ impl Node {
     /// Appends the [`HEALTH_METRICS`] to `samples`.
     pub fn add_health_metrics(&self, now: Instant, samples: &mut Samples) {
         report::add_metrics(&self.health, now, samples);
+    }
+
+    /// Returns the health score, from 0 to 1. At 0, placement excludes the node.
+    pub fn health_score(&self, now: Instant) -> f64 {
+        self.health.local().score(now)
     }
 
     /// Returns the local node's ID.

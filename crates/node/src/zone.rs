@@ -133,12 +133,9 @@ fn capacity_score(node: &NodeEntry) -> CapacityScore {
         }
     });
     let health = vital(node, "health").unwrap_or(1.0);
-    // `gpu.busy` covers only the busiest GPU, so it has less weight than memory use.
-    let gpu = (1.0 - vital(node, "gpu.busy").unwrap_or(0.0) / 2.0)
-        * (1.0 - vital(node, "gpu.mem.used").unwrap_or(0.0));
     CapacityScore {
         cpus: idle * (0.25 + 0.75 * free) * health,
-        gpus: fact(node, "gpu.count") * gpu * health,
+        gpus: fact(node, "gpu.free") * health,
     }
 }
 

@@ -246,7 +246,7 @@ options! {
 
     /// Self-probe options.
     "probes." => pub struct Probes {
-        /// Self-probes to disable, such as ["ssh"] or ["all"]. `peermon health` lists
+        /// Self-probes to disable, such as ["ssh"] or ["all"]. `peermon status --health` lists
         /// them. The probes determine the node's health score, which affects placement. The
         /// `peers` probe cannot be disabled.
         #[serde(with = "List::<ProbeName, 64>")]
@@ -315,7 +315,7 @@ options! {
         admin_group: Option<String> = None, Restart;
 
         /// HTTPS address of the API and web UI, or "" to disable it. Unless it is
-        /// a loopback address, requests need a token from `peermon token create`.
+        /// a loopback address, requests need a token from `peermon token add`.
         #[serde(with = "Listener")]
         https: Option<SocketAddr> = None, Restart;
 

@@ -36,8 +36,9 @@ impl Daemon {
         if config.owns_process {
             crate::panics::install_hook();
         }
-        let source = crate::collect::build_source(&config)?;
-        Self::launch(event_loop::start(config, source)?)
+        let faults = peermon_collector::faults::Faults::default();
+        let source = crate::collect::build_source(&config, &faults)?;
+        Self::launch(event_loop::start(config, source, faults)?)
     }
 
     fn launch(started: Started) -> Result<Self, StartError> {

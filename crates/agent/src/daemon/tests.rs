@@ -720,8 +720,9 @@ fn replay_node_runs_despite_storage_failures() {
         offset: Duration::from_secs(3),
     };
     // Directories in place of the temporary files make writes fail, even for root.
-    for f in ["incarnation.new/x", "peers.new/x"] {
-        std::fs::create_dir_all(config.node.state_dir.join(f)).expect("creation succeeds");
+    for name in ["incarnation", "peers"] {
+        let temporary = format!(".{name}.{}.new", std::process::id());
+        std::fs::create_dir_all(config.node.state_dir.join(temporary)).expect("creation succeeds");
     }
     let a = Daemon::start(config).expect("storage failures are not fatal");
     let b = cluster.start("b", &[&a]);
@@ -759,8 +760,12 @@ fn node_stays_alive_when_collectors_hang() {
     let guard = gate.lock().expect("not poisoned");
     let mut config = cluster.config("b");
     config.node.join = a.addresses().into_iter().map(Seed::Address).collect();
-    let started = event_loop::start(config, Box::new(HangingSource(Arc::clone(&gate), false)))
-        .expect("start daemon");
+    let started = event_loop::start(
+        config,
+        Box::new(HangingSource(Arc::clone(&gate), false)),
+        Default::default(),
+    )
+    .expect("start daemon");
     let b = Daemon::launch(started).expect("start threads");
 
     let events = a.service().events().expect("subscribe to events");

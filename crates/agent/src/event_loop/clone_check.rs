@@ -113,7 +113,8 @@ impl CloneCheck {
         let name = &node.record().name;
         let message = format!(
             "the machine at {address} started with a copy of the state directory of {name}, which \
-             keeps its ID; check `peermon status` there, and leave that directory out of disk images"
+             keeps its ID; check \
+             `peermon status` there, and leave that directory out of disk images"
         );
         cx.set_problem("clone", Some(message.clone()));
         cx.emit(JournalEvent {
@@ -138,7 +139,8 @@ impl CloneCheck {
         let original = others.first().map_or(old_id.short(), ToString::to_string);
         let message = format!(
             "{name} started with a copy of the state directory of the node at {original}, and now \
-             has its own ID; check `peermon members`, and leave that directory out of disk images"
+             has its own ID; check \
+             `peermon nodes --members`, and leave that directory out of disk images"
         );
         cx.set_problem("identity", Some(message.clone()));
         cx.emit(JournalEvent {

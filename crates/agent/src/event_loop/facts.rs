@@ -15,6 +15,8 @@ const GPU_DETECTION_DELAY: Duration = Duration::from_secs(10);
 /// Facts from the collectors, excluding those from the configuration.
 pub(super) struct HostFacts {
     facts: Facts,
+    /// The counts of GPUs, which change between refreshes.
+    gpus: Facts,
     started: Instant,
     next_refresh: Instant,
 }
@@ -28,6 +30,7 @@ impl HostFacts {
         };
         HostFacts {
             facts,
+            gpus: Facts::default(),
             started: now,
             next_refresh: now + delay,
         }
@@ -40,8 +43,14 @@ impl HostFacts {
     /// Returns the host's facts, overridden by `configured`.
     pub(super) fn merged(&self, configured: &Facts) -> Facts {
         let mut facts = self.facts.clone();
-        configured.iter().for_each(|f| facts.insert(f.clone()));
+        let overrides = self.gpus.iter().chain(configured.iter());
+        overrides.for_each(|f| facts.insert(f.clone()));
         facts
+    }
+
+    /// Takes the counts of GPUs. Returns whether they have changed.
+    pub(super) fn update_gpus(&mut self, gpus: Facts) -> bool {
+        std::mem::replace(&mut self.gpus, gpus) != self.gpus
     }
 
     /// Returns `true` once for each refresh that is due.

@@ -10,6 +10,8 @@ mod collectors;
 mod diagnostics;
 mod drains;
 mod facts;
+mod faults;
+mod gpus;
 mod http_probe;
 mod identity;
 mod inputs;
@@ -25,7 +27,7 @@ mod start;
 mod stats;
 mod store;
 
-pub use start::StartError;
+pub use start::{StartError, metric_lists};
 pub(crate) use start::{Started, start};
 
 use crate::config::Config;
@@ -249,6 +251,9 @@ impl EventLoop {
                     .enforce_cpu_budget(now, &node.record().facts, &samples);
                 self.process_samples(now, &mut samples, on_time);
                 self.collectors.share(now, samples);
+                if !self.shared.gpus().is_empty() {
+                    self.publish_extensions(now);
+                }
             }
             Message::Facts(facts) => {
                 if self.facts.update(now, facts) {
@@ -357,6 +362,8 @@ impl EventLoop {
     fn process_samples(&mut self, now: Instant, samples: &mut Samples, publish: bool) {
         let delay = self.stats.take_delay().as_secs_f64();
         self_metrics::add(samples, delay, self.collectors.budget());
+        self.shared.gpus().handle_samples(now, samples);
+        faults::handle_samples(now, &self.shared, &mut self.node, samples);
         self.probes.handle_samples(now, &mut self.node, samples);
         if publish {
             // Pushed and selected values belong in the row, but are already series.
@@ -468,6 +475,7 @@ impl EventLoop {
             .configure(now, node, &self.network, &config.node.join);
         if let Some(source) = restarts.source {
             self.shared.warn_unknown_vitals(&config.record.vital);
+            self.shared.faults.reset_checks();
             if let Err(error) = self.collectors.restart(config, source) {
                 tracing::error!(%error, "cannot restart the collectors; keeping the current ones");
             } else {
@@ -555,8 +563,13 @@ impl EventLoop {
         self.publisher.schedule(now);
     }
 
-    /// Passes the features' record extensions to the node.
+    /// Passes the state of the GPUs and the features' record extensions to the node.
     fn publish_extensions(&mut self, now: Instant) {
+        let gpu_facts = gpus::publish(now, &self.node, &self.shared);
+        if self.facts.update_gpus(gpu_facts) {
+            self.publish_facts(now);
+        }
+
         let extensions = self.shared.features.extensions.borrow().clone();
         if extensions != self.node.record().extensions {
             self.node.handle_extensions(now, extensions);

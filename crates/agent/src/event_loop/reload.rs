@@ -8,6 +8,7 @@ use crate::systemd::SystemdNotifier;
 use peermon_admin::ConfigOverrides;
 use peermon_admin::api::ConfigValue;
 use peermon_collector::Source;
+use peermon_collector::faults::Faults;
 use std::collections::VecDeque;
 use std::sync::Arc;
 
@@ -96,9 +97,11 @@ impl Reloader {
         let overrides = self.overrides.clone();
         let reread = self.reread;
         self.reread &= self.requests.len() > 1;
+        let faults = self.shared.faults.clone();
         let read = move || {
-            let loaded =
-                peermon_runtime::panic::catch(|| load(local, reread, &overrides, &current));
+            let loaded = peermon_runtime::panic::catch(|| {
+                load(local, reread, &overrides, &current, &faults)
+            });
             let loaded = loaded.unwrap_or_else(|error| Err(error.into()));
             sender.send(Message::ConfigLoaded(loaded))
         };
@@ -163,6 +166,7 @@ fn load(
     reread: bool,
     overrides: &ConfigOverrides,
     current: &Config,
+    faults: &Faults,
 ) -> Result<Box<LoadedConfig>, ReloadError> {
     let local = if reread { local.reload()? } else { local };
     let (new, values) = cluster::apply(&local, overrides);
@@ -171,12 +175,13 @@ fn load(
         || new.collect.collector_periods != current.collect.collector_periods
         || new.collect.hardware_counters != current.collect.hardware_counters
         || new.collect.processes != current.collect.processes
+        || collect::reads_kernel_log(&new) != collect::reads_kernel_log(current)
         || new.probes.cpu_window != current.probes.cpu_window;
     let source = if collectors_changed {
         // Options that require a restart keep their current values.
         let mut config = current.clone();
         config.copy_reloadable(&new);
-        Some(collect::build_source(&config)?)
+        Some(collect::build_source(&config, faults)?)
     } else {
         None
     };

@@ -26,6 +26,7 @@ use crate::signals::Signals;
 use crate::state::{StateDir, StateError};
 use crate::systemd::SystemdNotifier;
 use crate::{clock, ebpf, self_metrics};
+use peermon_collector::faults::Faults;
 use peermon_collector::{Source, probe};
 use peermon_model::{Facts, Metric, NodeId, Registry};
 use peermon_node::{Counters, HEALTH_METRICS, Roster};
@@ -73,7 +74,11 @@ pub(crate) struct Started {
 }
 
 /// Opens all resources, and starts the workers and the features.
-pub(crate) fn start(config: Config, source: Box<dyn Source>) -> Result<Started, StartError> {
+pub(crate) fn start(
+    config: Config,
+    source: Box<dyn Source>,
+    faults: Faults,
+) -> Result<Started, StartError> {
     log_warnings(&config);
     let state = StateDir::open(
         &config.node.state_dir,
@@ -87,12 +92,10 @@ pub(crate) fn start(config: Config, source: Box<dyn Source>) -> Result<Started, 
     let signals = signals.map_err(system_error("install signal handlers"))?;
     let (sender, mailbox) =
         mailbox::<Message>(MAILBOX_CAPACITY).map_err(system_error("create an eventfd"))?;
-    let shared = Arc::new(Shared::new(
-        key.id(),
-        sender,
-        registry(),
-        config.sparklines.limits(),
-    ));
+    restore_faults(&config, key.id(), &faults);
+    let mut shared = Shared::new(key.id(), sender, registry(), config.sparklines.limits());
+    shared.faults = faults;
+    let shared = Arc::new(shared);
     shared.warn_unknown_vitals(&config.record.vital);
 
     let collectors = Collectors::start(&config, source, &shared)
@@ -171,6 +174,22 @@ fn load_roster(state: &StateDir, cluster: NodeId) -> Roster {
     Roster::new(now)
 }
 
+/// Restores the hardware faults of the host. The daemon can run without, so a failure is only logged.
+fn restore_faults(config: &Config, id: NodeId, faults: &Faults) {
+    if !matches!(
+        config.collect.sample_source,
+        crate::config::ValueSource::Host
+    ) {
+        return;
+    }
+    let saved = std::fs::read(config.node.state_dir.join(crate::state::FAULTS));
+    let restored = faults.restore(&config.root(), id, saved.as_deref().ok());
+    let error = saved.err().filter(|e| e.kind() != io::ErrorKind::NotFound);
+    if let Some(error) = error.or(restored.err().map(io::Error::from)) {
+        tracing::warn!(%error, "cannot read the saved hardware faults and inventory");
+    }
+}
+
 fn log_warnings(config: &Config) {
     for warning in config.origin.iter().flat_map(|o| &o.warnings) {
         tracing::warn!("{warning}");
@@ -193,7 +212,8 @@ fn registry() -> Registry {
     Registry::new(metric_lists())
 }
 
-fn metric_lists() -> impl Iterator<Item = &'static [&'static Metric]> {
+/// Returns the definitions of the metrics of the collectors, the probes and the daemon itself.
+pub fn metric_lists() -> impl Iterator<Item = &'static [&'static Metric]> {
     let counters = Counters::default();
     let own = self_metrics::metrics(counters.iter().map(|(name, help, _)| (name, help)));
     let status = crate::feed::daemon::METRICS;

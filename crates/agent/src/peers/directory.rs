@@ -82,8 +82,8 @@ impl Directory for PeerDirectory {
         let name = node.record.name.to_string();
         if !is_live(node) {
             return Err(Error::Unavailable(format!(
-                "cannot query {name}: its state is {}; `peermon show {name}` has its last known \
-                 values",
+                "cannot query {name}: its state is {}; \
+                 `peermon status {name} --info` has its last known values",
                 node.state
             )));
         }

@@ -2,7 +2,7 @@
 
 use futures_util::StreamExt;
 use peermon_api::{Call, Error};
-use peermon_model::{MemberState, NodeId};
+use peermon_model::{MemberState, NodeEntry, NodeId};
 use peermon_runtime::{Context, NodeSelector};
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -52,6 +52,12 @@ impl<'a> FanOut<'a> {
             pending,
             unanswered,
         })
+    }
+
+    /// Leaves out the nodes that have nothing to contribute.
+    pub(super) fn retain(&mut self, is_wanted: impl Fn(&NodeEntry) -> bool) {
+        let table = self.cx.host.table();
+        (self.pending).retain(|id, _| table.node(id).is_some_and(&is_wanted));
     }
 
     /// Returns each node's part of a limit.

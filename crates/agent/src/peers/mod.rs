@@ -3,6 +3,8 @@
 mod dial_back;
 mod directory;
 mod fan_out;
+mod faults;
+mod gpus;
 mod locate;
 mod membership;
 mod processes;
@@ -47,6 +49,8 @@ pub(crate) fn start(
         dial_back::answer(cx, transport.clone())
     });
     versions::start(cx);
+    gpus::register(cx, shared);
+    faults::start(cx, shared);
     locate::register(cx);
     processes::register(cx, shared);
     reports::register(cx, shared);

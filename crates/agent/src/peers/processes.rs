@@ -75,7 +75,13 @@ impl Lister {
         _: NodeId,
         request: ListProcesses,
     ) -> Result<ProcessesResponse, Error> {
-        let no_data = || Error::Unavailable("no process data; check the `processes` option".into());
+        let no_data = || {
+            Error::Unavailable(
+                "no process data; the `processes` option is off, or its collector is late (see \
+                 `peermon status`)"
+                    .into(),
+            )
+        };
         let latest = self.shared.samples.load_full().ok_or_else(no_data)?;
         let (samples, collected) = &*latest;
         let top = samples.usage.clone().ok_or_else(no_data)?;

@@ -153,6 +153,7 @@ fn set_field(view: &mut WorkloadView, sample: &Sample, rate: Option<f64>) {
         m if m.is(&metrics::MEMORY_PRESSURE) => view.memory_pressure = fraction,
         m if m.is(&metrics::IO_PRESSURE) => view.io_pressure = fraction,
         m if m.is(&metrics::GPUS) => view.gpus = Some(value as u32),
+        m if m.is(&metrics::GPU_ERRORS) => view.gpu_errors = Some(value as u64),
         m if m.is(&metrics::START_TIME) => view.started = Some(Timestamp::from_seconds(value)),
         m if m.is(&metrics::HEALTHY) => view.healthy = Some(value > 0.0),
         _ => {}

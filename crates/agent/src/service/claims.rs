@@ -1,5 +1,7 @@
 //! Claim requests, and placement that claims the selected nodes.
 
+mod gpus;
+
 use super::{LocalService, random_seed};
 use crate::clock;
 use crate::message::Message;
@@ -8,6 +10,7 @@ use peermon_api::{
 };
 use peermon_model::{ClaimEntry, Resources};
 use peermon_node::claims::{ClaimOperation, Demand, local_claim, no_such_claim};
+use peermon_node::gpus::AssignGpus;
 use peermon_node::{Bidder, ClaimLedger};
 use peermon_runtime::Router;
 use std::sync::{Arc, MutexGuard, PoisonError};
@@ -21,6 +24,7 @@ pub(super) fn register(router: &Router, service: &LocalService) {
     let claims = Claims {
         service: service.clone(),
         turn: Arc::default(),
+        gpus_released: Arc::default(),
         bids: Arc::new(Semaphore::new(PENDING_BIDS_MAX)),
     };
     router.call(&claims, Claims::claim);
@@ -33,37 +37,67 @@ struct Claims {
     service: LocalService,
     turn: Arc<Mutex<()>>,
     bids: Arc<Semaphore>,
+    /// When a client last cancelled a claim on GPUs.
+    gpus_released: Arc<Mutex<Option<tokio::time::Instant>>>,
 }
 
 impl Claims {
     async fn claim(self, caller: Caller, request: ClaimRequest) -> Result<ClaimView, Error> {
-        self.in_turn(move |service| service.create_or_renew(&caller, &request))
-            .await
+        let is_new = request.number.is_none();
+        let user = caller.clone();
+        let made = self.in_turn(move |service| service.create_or_renew(&user, &request));
+        let mut claim = made.await?;
+
+        let assigned = self.assign_gpus(&mut claim, &AssignGpus::default()).await;
+        if assigned.is_err() && is_new {
+            self.withdraw(caller, claim.number).await.ok();
+        }
+        assigned.map(|()| claim)
     }
 
     async fn cancel(self, caller: Caller, request: CancelClaim) -> Result<ClaimView, Error> {
-        let number = request.number;
-        self.in_turn(move |service| {
+        let claim = self.withdraw(caller, request.number).await?;
+        if !claim.devices.is_empty() {
+            *self.gpus_released.lock().await = Some(tokio::time::Instant::now());
+        }
+        Ok(claim)
+    }
+
+    async fn withdraw(&self, caller: Caller, number: u16) -> Result<ClaimView, Error> {
+        let cancelled = self.in_turn(move |service| {
             service.owned_claim(&caller, number)?;
             let claim = service.local_claims(&[number]).pop();
             service.call(|reply| Message::Claim(ClaimOperation::Cancel(number), reply))?;
             claim.ok_or_else(no_such_claim)
-        })
-        .await
+        });
+        let claim = cancelled.await?;
+        self.release_gpus(&claim).await;
+        Ok(claim)
     }
 
-    /// Runs the rounds of a [`Bidder`].
     async fn choose(
         self,
         caller: Caller,
         mut request: ChooseRequest,
     ) -> Result<BestResponse, Error> {
         request.query.apply_default_count();
+        if request.amounts()?.gpus > 0.0 {
+            return self.choose_with_gpus(&caller, &request).await;
+        }
+        self.bid(caller, request, Bidder::default()).await
+    }
+
+    /// Runs the rounds of a [`Bidder`].
+    async fn bid(
+        &self,
+        caller: Caller,
+        request: ChooseRequest,
+        mut bidder: Bidder,
+    ) -> Result<BestResponse, Error> {
         let user = caller.clone();
         let wanted = request.clone();
         let bids = self.bids.clone();
         let first_round = self.in_turn(move |service| {
-            let mut bidder = Bidder::default();
             let permit = bids.try_acquire_owned().ok();
             let response = service.select(&user, &wanted, &mut bidder, permit.is_some())?;
             let wait = bidder.handle_claims(response.claims.iter().map(|c| c.number).collect());
@@ -99,11 +133,13 @@ impl Claims {
 }
 
 impl LocalService {
-    /// Fills in the owners of the claims that were made through this daemon.
+    /// Fills in the owners and GPUs of the claims that were made through this daemon.
     pub(super) fn with_owners(&self, mut claims: Vec<ClaimView>) -> Vec<ClaimView> {
         let ledger = self.ledger();
         for claim in claims.iter_mut().filter(|claim| claim.own) {
             claim.owner = ledger.owner(claim.number).map(ToString::to_string);
+            let assigned = ledger.gpus(claim.number);
+            claim.devices = assigned.map_or(Vec::new(), |(_, devices)| devices.clone());
         }
         claims
     }

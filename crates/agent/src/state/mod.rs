@@ -8,6 +8,7 @@
 //! | `invitation` | A token that was saved while the daemon was stopped, until it is used |
 //! | `incarnation` | The last incarnation number |
 //! | `peers` | Member addresses to try at the next start |
+//! | `faults` | Hardware faults, and the devices that the machine is expected to have |
 //! | `roster` | The members of the node's zone, so that those that do not return are still listed |
 //! | `addresses` | The node's own addresses, at which a copy of the directory finds the original |
 //! | `pid` | Process ID of the daemon using the directory |
@@ -44,6 +45,7 @@ const SETTINGS: &str = "settings";
 const INVITATION: &str = "invitation";
 const PEERS: &str = "peers";
 const ROSTER: &str = "roster";
+pub(crate) const FAULTS: &str = "faults";
 const ADDRESSES: &str = "addresses";
 
 /// An exclusively locked state directory. Its methods block on disk I/O.

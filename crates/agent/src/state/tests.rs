@@ -159,8 +159,10 @@ fn incarnation_is_allocated_despite_write_failure() {
     let dir = TempDir::new();
     let state = open(&dir);
     // Even root cannot replace a directory with a file.
-    fs::create_dir_all(state.dir().join("incarnation.new/x")).expect("creation succeeds");
-    fs::create_dir_all(state.dir().join("peers.new/x")).expect("creation succeeds");
+    for name in ["incarnation", "peers"] {
+        let temporary = format!(".{name}.{}.new", std::process::id());
+        fs::create_dir_all(state.dir().join(temporary)).expect("creation succeeds");
+    }
     let stored = state.next_incarnation(77);
     assert_eq!(stored.incarnation, Incarnation(77));
     let message = stored.error.expect("error is reported").to_string();

@@ -135,6 +135,9 @@ fn memory(job: &JobReport) -> Option<String> {
         .max_by(|a, b| (a.0 / a.1).total_cmp(&(b.0 / b.1)))?;
     let advice = if peak > limit * EXCESS {
         "ask for more"
+    } else if matches!(job.state, JobState::Lost | JobState::Failed) {
+        // Its peak may not have come yet.
+        return None;
     } else if peak < limit * MEMORY_LOW && limit - peak >= MEMORY_UNUSED_MIN {
         "ask for less"
     } else {

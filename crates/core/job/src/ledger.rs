@@ -91,7 +91,7 @@ impl Ledger {
             id: launch.id.clone(),
             name: launch.name.clone(),
             user: launch.user.clone(),
-            state: JobState::Finished,
+            state: launch.state(),
             start: launch.start,
             end: launch.end,
             nodes: launch.node_count,
@@ -152,6 +152,15 @@ impl Ranking {
     pub fn cut(&mut self, order: JobOrder, limit: usize) {
         let sampled = (self.jobs.iter()).filter(|j| j.cpu_seconds.is_some() && is_run_id(&j.id));
         let sampled: BTreeSet<_> = sampled.map(|job| job.id.clone()).collect();
+        let failed = (self.jobs.iter()).filter(|job| job.state == JobState::Failed);
+        let failed: BTreeSet<_> = failed
+            .map(|job| (job.id.clone(), job.user.clone()))
+            .collect();
+        for job in &mut self.jobs {
+            if failed.contains(&(job.id.clone(), job.user.clone())) {
+                job.state = job.state.max(JobState::Failed);
+            }
+        }
         (self.jobs).retain(|job| job.cpu_seconds.is_some() || !sampled.contains(&job.id));
 
         match order {

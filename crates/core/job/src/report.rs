@@ -140,6 +140,9 @@ impl JobReport {
         let mut report = combine(chosen);
         let launches = &records.launches;
         let own = launches.iter().find(|launch| launch.user == report.user);
+        report.state = report
+            .state
+            .max(own.map_or(JobState::Finished, Launch::state));
         // ssh can log in under another name.
         report.launch = own.or(launches.first()).cloned();
         report.others = (jobs.iter())
@@ -172,7 +175,7 @@ fn unsampled(launch: Launch) -> JobReport {
         id: launch.id.clone(),
         name: launch.name.clone(),
         user: launch.user.clone(),
-        state: JobState::Finished,
+        state: launch.state(),
         start: launch.start,
         end: launch.end,
         launch: Some(launch),

@@ -24,6 +24,8 @@ const START_TOLERANCE: Duration = Duration::from_secs(1);
 pub enum JobState {
     /// It has ended.
     Finished,
+    /// It has ended, and `peermon run` saw its command fail on some node.
+    Failed,
     /// It was running when its node, or the node's daemon, stopped reporting it.
     Lost,
     /// It is running.
@@ -162,6 +164,14 @@ pub struct Launch {
 }
 
 impl Launch {
+    /// Returns how the job ended.
+    pub fn state(&self) -> JobState {
+        match self.failed {
+            0 => JobState::Finished,
+            _ => JobState::Failed,
+        }
+    }
+
     /// Returns whether the ID is that of `peermon run`, and the texts are of a size to store.
     pub fn is_valid(&self) -> bool {
         is_run_id(&self.id)

@@ -35,7 +35,6 @@ impl Claims {
             Reservation {
                 explicit: claimed,
                 pending_cpus: claimed.cpus,
-                pending_gpus: claimed.gpus,
                 cpus_without_memory,
             },
         );
@@ -50,7 +49,6 @@ impl Claims {
         total.explicit.mem += non_negative(reservation.explicit.mem);
         total.explicit.gpus += non_negative(reservation.explicit.gpus);
         total.pending_cpus += non_negative(reservation.pending_cpus);
-        total.pending_gpus += non_negative(reservation.pending_gpus);
         total.cpus_without_memory += non_negative(reservation.cpus_without_memory);
     }
 

@@ -10,17 +10,13 @@ const LOAD_TIME_CONSTANT_SECONDS: f64 = 60.0;
 /// Time until a job appears in CPU usage and the run queue: one second each to log in, start the
 /// job and publish the metrics.
 const CPU_PENDING_SECONDS: f64 = 3.0;
-/// Time within which most GPU jobs allocate GPU memory. A larger value keeps free GPUs ineligible
-/// for longer after each job starts.
-const GPU_PENDING_SECONDS: f64 = 5.0;
 
 /// Returns the part of a claim that still applies at `age`.
 ///
 /// - Claimed load decays as `exp(-t / 60 s)`, which complements the rise of the load average.
 /// - Claimed CPUs are added to CPU usage and the run queue for the first 3 s.
 /// - Memory decays linearly over `ttl`, because it is unknown when the job allocates it.
-/// - GPUs do not decay. They are added to the measured usage for 5 s, and are a lower bound on it
-///   afterwards.
+/// - GPUs do not decay.
 pub(crate) fn remaining(resources: &Resources, age: Duration, ttl: Duration) -> Reservation {
     let age = age.as_secs_f64();
     let ttl = ttl.as_secs_f64();
@@ -40,11 +36,6 @@ pub(crate) fn remaining(resources: &Resources, age: Duration, ttl: Duration) -> 
     } else {
         resources.cpus * ttl_ratio
     };
-    let pending_gpus = if age < GPU_PENDING_SECONDS {
-        resources.gpus
-    } else {
-        0.0
-    };
     Reservation {
         explicit: Claimed {
             cpus,
@@ -52,7 +43,6 @@ pub(crate) fn remaining(resources: &Resources, age: Duration, ttl: Duration) -> 
             gpus: resources.gpus,
         },
         pending_cpus,
-        pending_gpus,
         cpus_without_memory,
     }
 }

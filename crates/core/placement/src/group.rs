@@ -13,8 +13,8 @@ pub const BUILTIN_GROUPS: &[(&str, &str, &str)] = &[
     ),
     (
         "gpufree",
-        "state == \"alive\" && gpu.count * (1 - gpu.mem.used) >= 0.9",
-        "alive, with at least one GPU's worth of free memory",
+        "state == \"alive\" && gpu.free >= 1",
+        "alive, with a GPU that is healthy, idle and held by nobody",
     ),
 ];
 

@@ -40,6 +40,7 @@ pub mod bidding;
 mod claims;
 mod decay;
 mod eligible;
+mod gpus;
 pub mod group;
 mod headroom;
 pub mod lsf;
@@ -55,6 +56,7 @@ mod view;
 
 pub use claims::Claims;
 pub use eligible::{AGE_MAX_PERIODS, ASSUMED_MEMORY_RATIO, ExclusionReason, SYSTEM_CPU_MAX};
+pub use gpus::{GpuOffer, GpuRequirement, GpuSummary};
 pub use headroom::Headroom;
 pub use order::{Order, OrderedNode, OrderedNodes};
 pub use rank::{

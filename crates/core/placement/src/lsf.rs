@@ -38,8 +38,7 @@ pub static DIALECT: Dialect = Dialect {
         alias("nprocs", "cpu.sockets", ""),
         alias("free_cpu", "max(cpu.threads - load.1, 0)", ""),
         alias("gpus", "gpu.count", ""),
-        // Estimated from free GPU memory, since a running job usually allocates most of it.
-        alias("gpus_free", "gpu.count * (1 - gpu.mem.used)", ""),
+        alias("gpus_free", "gpu.free", ""),
         alias("hname", "name", ""),
         alias("type", "os.arch", ""),
         alias("model", "cpu.model", ""),

@@ -1,8 +1,8 @@
 //! Requirements that a node must meet to be selected.
 
-use crate::{Claimed, Headroom};
+use crate::{Claimed, GpuRequirement, GpuSummary, Headroom};
 use peermon_expr::{Condition, Error, Expression, NodeKey, NodeSchema, Row};
-use peermon_model::{Snapshot, ZoneName, units};
+use peermon_model::{NodeId, Record, Snapshot, ZoneName, units};
 use std::fmt;
 use std::str::FromStr;
 
@@ -10,10 +10,6 @@ use std::str::FromStr;
 /// deadband of `cpu.busy`.
 const CPU_TOLERANCE: f64 = 0.5;
 const CPU_TOLERANCE_RATIO: f64 = 0.02;
-
-/// Ratio of a GPU's memory that may be in use while it still counts as free. Drivers and displays
-/// always use some.
-const GPU_TOLERANCE: f64 = 0.1;
 
 /// A required label: `gpu` matches any value, and `rack=7` matches only that value.
 #[derive(Clone, PartialEq, Eq, Debug)]
@@ -58,10 +54,14 @@ pub struct Requirements {
     pub cpus: Option<u32>,
     /// Minimum available memory in bytes.
     pub mem: Option<f64>,
-    /// Minimum number of free GPUs, estimated from the free fraction of total GPU memory.
+    /// Minimum number of free GPUs.
     pub gpus: Option<u32>,
-    /// Minimum free GPU memory in bytes, summed over the node's GPUs.
+    /// Minimum free memory of each of those GPUs, in bytes.
     pub gpu_mem: Option<f64>,
+    /// Text in the vendor and model name of each of those GPUs.
+    pub gpu_model: Option<String>,
+    /// Nodes that have just refused to assign GPUs to the job.
+    pub refused_by: Vec<NodeId>,
     /// Labels that must all be present.
     pub labels: Vec<Label>,
     /// The zone that the node must be in.
@@ -94,20 +94,6 @@ impl Requirements {
                 format!("mem.available >= {}B", clamp_bytes(b)),
             )?;
         }
-        if let Some(n) = self.gpus.filter(|n| *n > 0) {
-            let plural = if n == 1 { "" } else { "s" };
-            add(format!("{n} GPU{plural}"), format!("gpu.count >= {n}"))?;
-            // Some drivers do not report memory usage.
-            let free = format!(
-                "gpu.count * (1 - default(gpu.mem.used, 0)) >= {}",
-                f64::from(n) * (1.0 - GPU_TOLERANCE)
-            );
-            add(format!("{n} free GPU{plural}"), free)?;
-        }
-        if let Some(b) = self.gpu_mem.filter(|b| *b > 0.0) {
-            let free = format!("gpu.mem.total * (1 - gpu.mem.used) >= {}B", clamp_bytes(b));
-            add(format!("{} of free GPU memory", units::bytes(b)), free)?;
-        }
 
         for Label { key, value } in &self.labels {
             let key = quoted(key);
@@ -131,6 +117,12 @@ impl Requirements {
                 .push((e.to_string(), e.condition(&schema)?));
         }
 
+        filter.gpus = self.gpus.filter(|n| *n > 0).map(|count| GpuRequirement {
+            count,
+            memory: self.gpu_mem.filter(|bytes| *bytes > 0.0),
+            model: self.gpu_model.clone(),
+        });
+        filter.refused_by.clone_from(&self.refused_by);
         Ok(filter)
     }
 }
@@ -152,10 +144,38 @@ fn quoted(text: &str) -> String {
 #[derive(Clone, Debug, Default)]
 pub struct NodeFilter {
     cpus: Option<u32>,
+    gpus: Option<GpuRequirement>,
+    refused_by: Vec<NodeId>,
     conditions: Vec<(String, Condition<NodeKey>)>,
 }
 
 impl NodeFilter {
+    /// Checks the required GPUs, if any.
+    pub(crate) fn check_gpus(
+        &self,
+        record: &Record,
+        claimed: Claimed,
+    ) -> Result<(), UnmetRequirement> {
+        let has_refused = self.refused_by.contains(&record.id);
+        let found = match (&self.gpus, has_refused) {
+            (None, false) => return Ok(()),
+            (Some(required), false) => match GpuSummary::of(record) {
+                Some(summary) if summary.satisfies(required, claimed.gpus) => return Ok(()),
+                Some(summary) => summary.describe(),
+                None => "it reports no GPUs".into(),
+            },
+            (_, true) => "it did not assign them".into(),
+        };
+
+        let required = (self.gpus.as_ref()).map_or("free GPUs".into(), ToString::to_string);
+        Err(UnmetRequirement {
+            description: format!("{required} ({found})"),
+            known: true,
+            values: Vec::new(),
+            claimed,
+        })
+    }
+
     /// Checks the required number of idle CPUs, if any.
     pub(crate) fn check_cpus(
         &self,

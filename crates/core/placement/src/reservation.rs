@@ -23,8 +23,6 @@ pub(crate) struct Reservation {
     pub(crate) explicit: Claimed,
     /// Claimed CPUs that do not yet appear in `cpu.busy` and `procs.running`.
     pub(crate) pending_cpus: f64,
-    /// Claimed GPUs that do not yet appear in `gpu.mem.used`.
-    pub(crate) pending_gpus: f64,
     /// CPUs from claims that specify no memory. Their memory use is estimated.
     pub(crate) cpus_without_memory: f64,
 }

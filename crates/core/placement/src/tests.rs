@@ -86,6 +86,17 @@ fn entry(number: u8, m: &Machine) -> NodeEntry {
     }
 }
 
+/// Gives a node `free` GPUs of 40 GB, and `assigned` ones that belong to claims.
+fn offer_gpus(record: &mut peermon_model::Record, free: u8, assigned: u8) {
+    let summary = crate::GpuSummary {
+        free: [(crate::GpuOffer::new("nvidia", "A100", 40e9 as u64), free)].into(),
+        others: [("in use".into(), assigned)].into(),
+        assigned,
+    };
+    (record.extensions).insert(peermon_model::Extension::GPUS, summary.encode());
+    (record.facts).put("gpu.free", None, peermon_model::Value::Number(free.into()));
+}
+
 fn snapshot_of(machines: &[Machine]) -> Snapshot {
     let nodes = machines
         .iter()

@@ -3,7 +3,7 @@
 
 use crate::node::{cpu_count, vital};
 use crate::reservation::Reservation;
-use crate::{Claimed, Claims, Headroom, NodeFilter, UnmetRequirement};
+use crate::{Claimed, Claims, GpuSummary, Headroom, NodeFilter, UnmetRequirement};
 use peermon_expr::{NodeKey, NodeRow, Row};
 use peermon_model::{Instant, MemberState, NodeEntry, Snapshot, facts, vitals};
 use std::time::Duration;
@@ -31,8 +31,7 @@ struct MetricKeys {
     busy: usize,
     available: usize,
     threads: u8,
-    gpu_memory: usize,
-    gpus: u8,
+    free_gpus: u8,
 }
 
 impl<'a> PlacementView<'a> {
@@ -95,6 +94,7 @@ impl<'a> PlacementView<'a> {
     ///
     /// Returns the first requirement that the node fails.
     pub fn check(&self, filter: &NodeFilter, node: &NodeEntry) -> Result<(), UnmetRequirement> {
+        filter.check_gpus(&node.record, self.claimed(node))?;
         filter.check_cpus(|| self.headroom(node), self.claimed(node))?;
         filter.check(
             &AdjustedRow {
@@ -147,8 +147,7 @@ impl MetricKeys {
             busy: vital("cpu.busy"),
             available: vital("mem.available"),
             threads: fact("cpu.threads"),
-            gpu_memory: vital("gpu.mem.used"),
-            gpus: fact("gpu.count"),
+            free_gpus: fact("gpu.free"),
         }
     }
 }
@@ -170,27 +169,13 @@ impl AdjustedRow<'_> {
 
 impl Row<NodeKey> for AdjustedRow<'_> {
     fn number(&self, key: &NodeKey) -> Option<f64> {
-        let (
-            keys,
-            Reservation {
-                explicit: claimed,
-                pending_cpus,
-                pending_gpus,
-                ..
-            },
-        ) = (&self.view.keys, &self.reservation);
-        let reported = self.row.number(key);
-        if matches!(key, NodeKey::Vital(i, _) if *i == keys.gpu_memory) && claimed.gpus > 0.0 {
-            // Claimed GPUs count as used even if the driver reports nothing. Claims that are no
-            // longer pending are assumed to be included in the reported usage.
-            let gpus = self.fact(keys.gpus).filter(|n| *n >= 1.0).unwrap_or(1.0);
-            let used = reported
-                .unwrap_or(0.0)
-                .max((claimed.gpus - pending_gpus) / gpus);
-            return Some((used + pending_gpus / gpus).min(1.0));
-        }
-
-        let reported = reported?;
+        let keys = &self.view.keys;
+        let Reservation {
+            explicit: claimed,
+            pending_cpus,
+            ..
+        } = &self.reservation;
+        let reported = self.row.number(key)?;
         Some(match key {
             NodeKey::Vital(i, _) if *i == keys.load => {
                 let age = self.view.age(self.row.node).unwrap_or_default();
@@ -208,6 +193,10 @@ impl Row<NodeKey> for AdjustedRow<'_> {
                 (reported + pending_cpus / threads).min(1.0)
             }
             NodeKey::Vital(i, _) if *i == keys.available => (reported - claimed.mem).max(0.0),
+            NodeKey::Fact(code, _) if *code == keys.free_gpus && claimed.gpus > 0.0 => {
+                let summary = GpuSummary::of(&self.row.node.record).unwrap_or_default();
+                (reported - f64::from(summary.pending(claimed.gpus))).max(0.0)
+            }
             _ => reported,
         })
     }

@@ -1,5 +1,6 @@
 //! Endpoints for API clients.
 
+use peermon_api::compare::ComparisonFinding;
 use peermon_api::history::{QUERY_TIMEOUT, UnansweredNode};
 use peermon_api::{Call, Role, Route};
 use peermon_model::Timestamp;
@@ -33,6 +34,9 @@ pub struct JobResponse {
     /// The report.
     #[serde(flatten)]
     pub job: JobReport,
+    /// How some of its nodes differed from the others: slow ranks first, then software and hardware.
+    #[serde(default)]
+    pub differences: Vec<ComparisonFinding>,
     /// The nodes that did not answer.
     pub unanswered: Vec<UnansweredNode>,
     /// Other reasons why the report may be incomplete.

@@ -22,7 +22,7 @@ pub(crate) enum Record {
 /// Returns the event that stores a summary of `node` at `time`.
 pub fn summary_event(node: &str, time: Timestamp, summary: &Summary) -> JournalEvent {
     let (kind, verb) = match summary.state {
-        JobState::Finished => (FINISHED, "ended after"),
+        JobState::Finished | JobState::Failed => (FINISHED, "ended after"),
         JobState::Running | JobState::Lost => (CHECKPOINT, "has run for"),
     };
     let duration = units::seconds(summary.seconds());

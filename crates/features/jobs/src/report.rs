@@ -4,6 +4,8 @@ use crate::Jobs;
 use crate::api::{GetJob, JobResponse};
 use crate::record::{self, Record};
 use futures_util::{StreamExt, stream};
+use peermon_api::compare::{Compare, JobExtent, LocateJob};
+use peermon_api::hardware::WORKLOAD_GPU_ERROR;
 use peermon_api::history::{JOB_EVENTS, StoredEvents, StoredEventsQuery, UnansweredNode};
 use peermon_api::{Call, Caller, Error, Route};
 use peermon_job::{JobReport, NodeSummary, Records};
@@ -25,6 +27,17 @@ const STORED_TIMEOUT: Duration = Duration::from_secs(40);
 const CONCURRENT_CALLS_MAX: usize = 64;
 /// The field of an event's data that names the node that recorded it, if it claims to be another's.
 const REPORTED_BY: &str = "reported_by";
+/// The GPU errors that a report shows, and the time for finding them.
+const GPU_ERRORS_MAX: u32 = 5;
+const GPU_ERRORS_TIMEOUT: Duration = Duration::from_secs(5);
+/// The error that ends a job can come after its last sample.
+const GPU_ERROR_DELAY: Duration = Duration::from_secs(30);
+/// A shorter job is mostly its start-up, so its nodes are not compared.
+const COMPARED_SECONDS_MIN: f64 = 60.0;
+/// The fewest nodes or GPUs among which one can be the odd one out.
+const COMPARED_MIN: usize = 3;
+/// Seconds for that comparison.
+const COMPARE_SECONDS: f64 = 10.0;
 
 /// Reads the records of a job that a node has in memory.
 #[derive(Serialize, Deserialize)]
@@ -40,6 +53,7 @@ impl Call for ReadCurrent {
 pub(crate) fn register(jobs: &Jobs) {
     let router = &jobs.cx.router;
     router.call(jobs, serve);
+    router.peer_call(jobs, locate);
     router.peer_call(jobs, |jobs, _, request: ReadCurrent| async move {
         Ok(jobs.recorder.current(|record| record.id() == request.id))
     });
@@ -57,6 +71,78 @@ pub(crate) fn node_name(table: &Snapshot, id: NodeId) -> String {
 }
 
 async fn serve(jobs: Jobs, caller: Caller, request: GetJob) -> Result<JobResponse, Error> {
+    let mut response = gather(jobs.clone(), caller.clone(), request).await?;
+    let job = &response.job;
+    let gpus = job.usage.gpus.unwrap_or(0.0) as usize;
+    if gpus > 0 {
+        let errors = gpu_errors(&jobs, caller.clone(), job).await;
+        response.warnings.extend(errors);
+    }
+    if job.nodes.len().max(gpus) < COMPARED_MIN || job.seconds() < COMPARED_SECONDS_MIN {
+        return Ok(response);
+    }
+
+    let extent = extent(job);
+    let request = Compare {
+        job: Some(job.id.clone()),
+        nodes: Some(extent.nodes.join(",")),
+        from: Some(extent.start),
+        to: Some(extent.end),
+        timeout: Some(COMPARE_SECONDS),
+        ..Compare::default()
+    };
+    match jobs.cx.call_as(caller, &request).await {
+        Ok(comparison) => {
+            response.differences = comparison.findings;
+            response.warnings.extend(comparison.warnings);
+        }
+        Err(error) => (response.warnings).push(format!("cannot compare the job's nodes: {error}")),
+    }
+    Ok(response)
+}
+
+/// Returns a warning for each of the last GPU errors that a job caused.
+async fn gpu_errors(jobs: &Jobs, caller: Caller, job: &JobReport) -> Vec<String> {
+    let query = StoredEventsQuery {
+        kind: WORKLOAD_GPU_ERROR.into(),
+        from: Some(job.start),
+        to: Some(job.end + GPU_ERROR_DELAY),
+        contains: format!("job {} caused ", job.id),
+        limit: Some(GPU_ERRORS_MAX),
+        ..StoredEventsQuery::default()
+    };
+    let events = match timeout(GPU_ERRORS_TIMEOUT, jobs.cx.call_as(caller, &query)).await {
+        Ok(Ok(stored)) => stored.events,
+        Ok(Err(error)) => return vec![format!("cannot read the job's GPU errors: {error}")],
+        Err(_) => return vec!["cannot read the job's GPU errors in time".into()],
+    };
+    let warnings = events
+        .iter()
+        .map(|e| format!("on {}, {}", e.node, e.message));
+    warnings.collect()
+}
+
+async fn locate(jobs: Jobs, peer: NodeId, LocateJob { id }: LocateJob) -> Result<JobExtent, Error> {
+    if peer != jobs.cx.host.id() {
+        return Err(Error::BadRequest("only a node itself may ask this".into()));
+    }
+    let request = GetJob {
+        id,
+        ..GetJob::default()
+    };
+    Ok(extent(&gather(jobs, Caller::DAEMON, request).await?.job))
+}
+
+fn extent(job: &JobReport) -> JobExtent {
+    JobExtent {
+        nodes: job.nodes.iter().map(|node| node.node.clone()).collect(),
+        start: job.start,
+        end: job.end,
+    }
+}
+
+/// Returns the report without the comparison of the job's nodes.
+async fn gather(jobs: Jobs, caller: Caller, request: GetJob) -> Result<JobResponse, Error> {
     if request.id.is_empty() || request.id.contains(char::is_whitespace) {
         return Err(Error::BadRequest(
             "give a job ID, such as 4711 or run-3fa9c01d".into(),
@@ -79,6 +165,7 @@ async fn serve(jobs: Jobs, caller: Caller, request: GetJob) -> Result<JobRespons
     match blocking(|| JobReport::new(records)).await? {
         Some(job) => Ok(JobResponse {
             job,
+            differences: Vec::new(),
             unanswered: found.unanswered,
             warnings: found.warnings,
         }),

@@ -66,7 +66,7 @@ impl Liveness {
             self.stop_pings();
             return None;
         }
-        self.pings = self.pings + 1;
+        self.pings += 1;
         self.ping_at = now + consts::PING_INTERVAL;
         Some(self.pings)
     }

@@ -302,9 +302,11 @@ mod tests {
         let start = Instant::ZERO;
         let mut recovery = Recovery::new(Instant::ZERO);
         for counter in 1..=3 {
-            let mut packet = SentPacket::default();
-            packet.counter = counter;
-            packet.sent_at = start;
+            let packet = SentPacket {
+                counter,
+                sent_at: start,
+                ..SentPacket::default()
+            };
             recovery.on_packet_sent(start, packet);
         }
         assert_eq!(recovery.on_ack_received(start, 3, 0b10).len(), 2);

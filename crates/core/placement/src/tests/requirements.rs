@@ -34,10 +34,7 @@ fn four_nodes() -> Snapshot {
     record
         .facts
         .put("label.{}", Some("big"), Value::text("yes"));
-    let used = peermon_model::vitals::find("gpu.mem.used").expect("a vital");
-    snapshot.nodes[2]
-        .vitals
-        .put(used.slot, used.quantiser.encode(0.5, None));
+    super::offer_gpus(record, 2, 0);
     snapshot
 }
 
@@ -117,7 +114,7 @@ fn requirements_filter_nodes() {
         ..r()
     };
     check(zero, &[0, 1, 2, 3]);
-    // Node 2 has four GPUs, with half of their memory in use.
+    // Node 2 has two free GPUs of 40 GB.
     check(
         Requirements {
             gpus: Some(2),
@@ -134,14 +131,16 @@ fn requirements_filter_nodes() {
     );
     check(
         Requirements {
-            gpu_mem: Some(80.0 * GB),
+            gpus: Some(2),
+            gpu_mem: Some(39.0 * GB),
             ..r()
         },
         &[2],
     );
     check(
         Requirements {
-            gpu_mem: Some(81.0 * GB),
+            gpus: Some(1),
+            gpu_mem: Some(41.0 * GB),
             ..r()
         },
         &[],
@@ -287,7 +286,7 @@ fn exclusion_names_the_unmet_requirement() {
         .to_string();
     assert_eq!(
         message,
-        "cannot check requirement: 1 GPU (gpu.count is unknown)"
+        "does not meet requirement: 1 free GPU (it reports no GPUs)"
     );
 }
 
@@ -403,7 +402,7 @@ fn parses_lsf_requirements() {
 
     check(
         "select[mem>4G && gpus_free>=1 && tag(big)] order[-free_cpu:mem] span[n=4]",
-        "mem.available > 4GiB && gpu.count * (1 - gpu.mem.used) >= 1 && tag(big)",
+        "mem.available > 4GiB && gpu.free >= 1 && tag(big)",
         &["-max(cpu.threads - load.1, 0)", "mem.available"],
         Some(4),
         None,

@@ -3,10 +3,9 @@
 use super::{GB, Machine, NOW, machine, query_all, snapshot_of};
 use crate::{Claimed, Claims, NodeFilter, Order, PlacementView, Query, RankBy, Requirements};
 use peermon_expr::Expression;
-use peermon_model::{NodeId, Snapshot, Value};
+use peermon_model::{NodeId, Snapshot};
 use proptest::prelude::*;
 use std::sync::Arc;
-use std::time::Duration;
 
 fn claims(entries: &[(u8, Claimed)]) -> Claims {
     let mut claims = Claims::default();
@@ -250,82 +249,47 @@ fn saturated_node_ranks_below_idle_nodes() {
     );
 }
 
-/// Each case lists the GPUs claimed (out of eight), the claim's age in seconds, the reported GPU
-/// memory usage and the expected number of free GPUs.
 #[test]
 fn claimed_gpus_are_not_counted_twice() {
-    let check = |gpus: f64, seconds: u64, used: Option<f64>, free: u32| {
+    let check = |gpus: f64, offered: u8, assigned: u8, expected: u32| {
         let mut snapshot = snapshot_of(&[machine(0.0, 8.0, 100.0 * GB)]);
-        Arc::make_mut(&mut snapshot.nodes[0].record).facts.put(
-            "gpu.count",
-            None,
-            Value::Number(8.0),
-        );
-        let vital = peermon_model::vitals::find("gpu.mem.used").expect("a vital");
-        if let Some(used) = used {
-            snapshot.nodes[0]
-                .vitals
-                .put(vital.slot, vital.quantiser.encode(used, None));
-        }
-        let mut claims = Claims::default();
-        let amounts = peermon_model::Resources {
-            gpus,
-            ..Default::default()
-        };
-        claims.add_reservation(
-            snapshot.nodes[0].record.id,
-            crate::decay::remaining(
-                &amounts,
-                Duration::from_secs(seconds),
-                Duration::from_secs(60),
-            ),
-        );
+        let record = Arc::make_mut(&mut snapshot.nodes[0].record);
+        super::offer_gpus(record, offered, assigned);
+        let claims = claims(&[(0, Claimed { gpus, ..ZERO })]);
+        let view = PlacementView::new(&snapshot, NOW).with_claims(&claims);
 
         for requested in 1..=8 {
-            let compiled = Requirements {
+            let by_option = Requirements {
                 gpus: Some(requested),
                 ..Requirements::default()
+            };
+            let condition = format!("gpu.free >= {requested}").parse();
+            let by_expression = Requirements {
+                conditions: vec![condition.expect("an expression")],
+                ..Requirements::default()
+            };
+            for requirements in [by_option, by_expression] {
+                let filter = requirements.compile(&snapshot).expect("requirements");
+                let result = view.check(&filter, &snapshot.nodes[0]);
+                assert_eq!(result.is_ok(), requested <= expected, "{requirements:?}");
             }
-            .compile(&snapshot)
-            .expect("requirements");
-            let met = PlacementView::new(&snapshot, NOW)
-                .with_claims(&claims)
-                .check(&compiled, &snapshot.nodes[0])
-                .is_ok();
-            assert_eq!(
-                met,
-                requested <= free,
-                "{requested} of {free}, {gpus} claimed for {seconds} s, {used:?} in use"
-            );
         }
     };
 
-    check(0.0, 0, Some(0.0), 8);
-    check(0.0, 0, Some(0.5), 4);
-    check(4.0, 0, Some(0.0), 4);
-    // The job now appears in the reported usage.
-    check(4.0, 9, Some(0.5), 4);
+    check(0.0, 8, 0, 8);
+    check(4.0, 8, 0, 4);
+    // The node has assigned the devices, and no longer offers them.
+    check(4.0, 4, 4, 4);
+    check(6.0, 4, 4, 2);
     // Another job was already using half of the GPUs.
-    check(4.0, 0, Some(0.5), 0);
-    check(4.0, 9, Some(1.0), 0);
-    check(8.0, 9, Some(1.0), 0);
-    // The driver does not report usage.
-    check(0.0, 0, None, 8);
-    check(6.0, 9, None, 2);
+    check(4.0, 4, 0, 0);
 }
 
 #[test]
 fn requirements_account_for_claims() {
     let mut snapshot = snapshot_of(&[machine(0.0, 8.0, 100.0 * GB)]);
     let record = Arc::make_mut(&mut snapshot.nodes[0].record);
-    record.facts.put("gpu.count", None, Value::Number(4.0));
-    record
-        .facts
-        .put("gpu.mem.total", None, Value::Number(160.0 * GB));
-    let used = peermon_model::vitals::find("gpu.mem.used").expect("a vital");
-    snapshot.nodes[0]
-        .vitals
-        .put(used.slot, used.quantiser.encode(0.0, None));
+    super::offer_gpus(record, 4, 0);
 
     let check = |claimed: Claimed, requirements: Requirements, met: bool| {
         let claims = claims(&[(0, claimed)]);
@@ -399,7 +363,8 @@ fn requirements_account_for_claims() {
     check(
         Claimed { gpus: 1.0, ..ZERO },
         Requirements {
-            gpu_mem: Some(119.0 * GB),
+            gpus: Some(3),
+            gpu_mem: Some(39.0 * GB),
             ..r()
         },
         true,
@@ -407,7 +372,8 @@ fn requirements_account_for_claims() {
     check(
         Claimed { gpus: 1.0, ..ZERO },
         Requirements {
-            gpu_mem: Some(121.0 * GB),
+            gpus: Some(1),
+            gpu_mem: Some(41.0 * GB),
             ..r()
         },
         false,
@@ -415,7 +381,7 @@ fn requirements_account_for_claims() {
     check(
         Claimed { gpus: 9.0, ..ZERO },
         Requirements {
-            gpu_mem: Some(1.0),
+            gpus: Some(1),
             ..r()
         },
         false,

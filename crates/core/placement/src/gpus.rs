@@ -1,0 +1,185 @@
+//! What placement knows about a node's GPUs, and what a job needs of them.
+
+use peermon_model::{Extension, Record, units};
+use serde::{Deserialize, Serialize};
+use std::collections::BTreeMap;
+use std::fmt;
+
+/// Offers state free memory in steps of this size, so that small changes are not gossiped.
+const MEMORY_STEP: u64 = 128 << 20;
+/// The size limit of a record extension.
+const ENCODED_BYTES_MAX: usize = 254;
+
+/// The GPUs that a job needs on one node.
+#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
+pub struct GpuRequirement {
+    /// The number of free GPUs, which must all have the same vendor.
+    pub count: u32,
+    /// The free memory of each, in bytes.
+    pub memory: Option<f64>,
+    /// Text in the vendor and model name of each. Case is ignored.
+    pub model: Option<String>,
+}
+
+impl GpuRequirement {
+    /// Returns whether a free GPU is suitable.
+    pub fn accepts(&self, offer: &GpuOffer) -> bool {
+        let has_model = |wanted: &String| {
+            let name = format!("{} {}", offer.vendor, offer.model);
+            name.to_lowercase().contains(&wanted.to_lowercase())
+        };
+        self.memory.is_none_or(|bytes| offer.memory as f64 >= bytes)
+            && self.model.as_ref().is_none_or(has_model)
+    }
+}
+
+/// Writes a description such as `2 free GPUs of model "a100" with 40.0 GiB of free memory`.
+impl fmt::Display for GpuRequirement {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let plural = if self.count == 1 { "" } else { "s" };
+        write!(f, "{} free GPU{plural}", self.count)?;
+        if let Some(model) = &self.model {
+            write!(f, " of model {model:?}")?;
+        }
+        if let Some(bytes) = self.memory {
+            write!(f, " with {} of free memory", units::bytes(bytes))?;
+        }
+        Ok(())
+    }
+}
+
+/// A kind of free GPU.
+#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+pub struct GpuOffer {
+    vendor: String,
+    model: String,
+    memory: u64,
+}
+
+impl GpuOffer {
+    /// Describes a GPU that has `memory` bytes free.
+    pub fn new(vendor: &str, model: &str, memory: u64) -> Self {
+        GpuOffer {
+            vendor: vendor.into(),
+            model: model.into(),
+            memory: memory - memory % MEMORY_STEP,
+        }
+    }
+}
+
+/// The value of [`Extension::GPUS`]. It changes when a GPU is taken or released, and not with load.
+#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
+pub struct GpuSummary {
+    /// The number of free GPUs of each kind.
+    pub free: BTreeMap<GpuOffer, u8>,
+    /// The number of the others, by the name of their state.
+    pub others: BTreeMap<String, u8>,
+    /// The number of GPUs that the node has assigned to claims.
+    pub assigned: u8,
+}
+
+impl GpuSummary {
+    /// Returns a node's summary, or `None` if it reports no GPUs.
+    pub fn of(record: &Record) -> Option<Self> {
+        postcard::from_bytes(record.extensions.get(&Extension::GPUS)?).ok()
+    }
+
+    /// Encodes the summary. Offers that do not fit in a record are left out.
+    pub fn encode(&self) -> Vec<u8> {
+        let mut summary = self.clone();
+        loop {
+            let bytes = postcard::to_stdvec(&summary).expect("maps have a known length");
+            if bytes.len() <= ENCODED_BYTES_MAX || summary.free.pop_first().is_none() {
+                return bytes;
+            }
+        }
+    }
+
+    /// Returns how many of the `claimed` GPUs the node still offers, because it has not assigned
+    /// them yet.
+    pub(crate) fn pending(&self, claimed: f64) -> u32 {
+        (claimed.ceil() as u32).saturating_sub(self.assigned.into())
+    }
+
+    /// Returns whether a job would get its GPUs after the `claimed` ones have been assigned.
+    pub(crate) fn satisfies(&self, required: &GpuRequirement, claimed: f64) -> bool {
+        let mut by_vendor = BTreeMap::<_, u32>::new();
+        for (offer, count) in &self.free {
+            if required.accepts(offer) {
+                *by_vendor.entry(&offer.vendor).or_default() += u32::from(*count);
+            }
+        }
+        let needed = required.count.saturating_add(self.pending(claimed));
+        by_vendor.values().any(|suitable| *suitable >= needed)
+    }
+
+    /// Returns a description such as `1 of 4 GPUs free: 1 A100 with 79.0 GiB; 2 busy, 1 lost`.
+    pub fn describe(&self) -> String {
+        let free: u32 = self.free.values().copied().map(u32::from).sum();
+        let others: u32 = self.others.values().copied().map(u32::from).sum();
+        let offers = self.free.iter().map(|(offer, count)| {
+            let memory = units::bytes(offer.memory as f64);
+            format!("{count} {} with {memory}", offer.model)
+        });
+        let states = (self.others.iter()).map(|(state, count)| format!("{count} {state}"));
+
+        let mut details = vec![
+            Vec::from_iter(offers).join(", "),
+            Vec::from_iter(states).join(", "),
+        ];
+        details.retain(|text| !text.is_empty());
+        let details = details.join("; ").replace(char::is_control, " ");
+        format!("{free} of {} GPUs free: {details}", free + others)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    const GIB: u64 = 1 << 30;
+
+    #[test]
+    fn each_device_must_meet_the_requirement() {
+        let summary = GpuSummary {
+            free: [
+                (GpuOffer::new("nvidia", "A100", 80 * GIB), 2),
+                (GpuOffer::new("nvidia", "T4", 16 * GIB), 1),
+                (GpuOffer::new("amd", "MI210", 64 * GIB), 2),
+            ]
+            .into(),
+            others: [("held".into(), 1)].into(),
+            assigned: 1,
+        };
+        let most = |gib: Option<u64>, model: Option<&str>, claimed| {
+            let required = |count| GpuRequirement {
+                count,
+                memory: gib.map(|gib| (gib * GIB) as f64),
+                model: model.map(String::from),
+            };
+            let counts = 1..10;
+            counts
+                .filter(|n| summary.satisfies(&required(*n), claimed))
+                .count()
+        };
+
+        assert_eq!(most(None, None, 0.0), 3, "vendors are not mixed");
+        assert_eq!(most(Some(70), None, 0.0), 2);
+        assert_eq!(most(Some(81), None, 0.0), 0, "memory is not summed");
+        assert_eq!(most(None, Some("t4"), 0.0), 1);
+        assert_eq!(most(None, Some("AMD"), 0.0), 2);
+        assert_eq!(most(None, None, 1.0), 3, "the claim has its device");
+        assert_eq!(most(None, None, 3.0), 1);
+    }
+
+    #[test]
+    fn summary_fits_in_a_record() {
+        let offer = |gib| (GpuOffer::new("nvidia", &"x".repeat(60), gib * GIB), 1);
+        let summary = GpuSummary {
+            free: (1..=64).map(offer).collect(),
+            ..GpuSummary::default()
+        };
+        let bytes = summary.encode();
+        assert!((100..=ENCODED_BYTES_MAX).contains(&bytes.len()));
+    }
+}

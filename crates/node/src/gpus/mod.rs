@@ -1,0 +1,375 @@
+//! The GPUs of the local node: their states, and their assignment to claims.
+//!
+//! A gossiped claim only counts GPUs. The claimed node chooses the devices, so two claims never get
+//! the same one, whatever their makers knew.
+
+mod measured;
+#[cfg(test)]
+mod tests;
+
+pub use measured::GPUS_MAX;
+pub use peermon_placement::GpuRequirement;
+
+use peermon_api::gpus::{
+    self as metrics, AssignedGpu, GpuAllocation, GpuHolder, GpuState, GpuStatus, HeldThrough,
+};
+use peermon_api::{Call, Error, Route};
+use peermon_model::{
+    Facts, Instant, NodeId, Sample, Samples, Value, Workload, WorkloadKind, limits,
+};
+use peermon_placement::{GpuOffer, GpuSummary};
+use serde::{Deserialize, Serialize};
+use std::collections::{BTreeMap, BTreeSet};
+use std::time::Duration;
+
+/// The utilisation from which a GPU counts as working.
+const BUSY_MIN: f64 = 0.05;
+/// The fraction of its memory that a free GPU may have in use. Drivers and displays take some.
+const MEMORY_TOLERANCE: f64 = 0.1;
+/// A held GPU counts as idle in totals after this long, which leaves out a job's short pauses.
+const IDLE_AFTER: Duration = Duration::from_secs(30);
+/// A GPU's state is unknown this long after the last round that had it.
+const READING_TTL: Duration = Duration::from_secs(10);
+/// A GPU is forgotten this long after that round, as when its collector has been turned off.
+const FORGET_AFTER: Duration = Duration::from_mins(10);
+/// The length of a user name or job ID from another node.
+const NAME_CHARS_MAX: usize = 64;
+/// The `user` label of GPUs whose holder is hidden or unknown.
+const UNKNOWN_USER: &str = "(unknown)";
+
+/// Asks a node to assign GPUs to a claim, to keep them for longer, or to release them.
+#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
+pub struct AssignGpus {
+    /// A random number that identifies the claim. Its own number can be used again.
+    pub key: u64,
+    /// What the claim needs. A count of zero releases its GPUs.
+    pub required: GpuRequirement,
+    /// The claim's owner.
+    pub owner: String,
+    /// The ID of the job that will use the GPUs.
+    pub job: Option<String>,
+    /// The remaining lifetime of the claim.
+    pub duration: Duration,
+}
+
+impl Call for AssignGpus {
+    type Response = Vec<AssignedGpu>;
+    const ROUTE: Route = Route::peer("gpus/assign");
+}
+
+/// Returns the GPUs that a job should get, or `None` if too few of `gpus` are free and suitable.
+///
+/// It prefers those with the least memory, to keep the others for jobs that need them.
+pub fn pick(gpus: &[GpuStatus], required: &GpuRequirement) -> Option<Vec<AssignedGpu>> {
+    let is_suitable = |gpu: &&GpuStatus| offer(gpu).is_some_and(|offer| required.accepts(&offer));
+    let mut suitable: Vec<_> = gpus.iter().filter(is_suitable).collect();
+    suitable.sort_by_key(|gpu| (gpu.mem_total, gpu.index));
+
+    let count = required.count as usize;
+    suitable.iter().find_map(|first| {
+        let same_vendor = suitable.iter().filter(|gpu| gpu.vendor == first.vendor);
+        let picked = Vec::from_iter(same_vendor.take(count).map(|gpu| gpu.to_assigned()));
+        (picked.len() == count).then_some(picked)
+    })
+}
+
+/// The local node's GPUs, with the claims and allocations on them.
+#[derive(Debug, Default)]
+pub struct GpuPool {
+    devices: BTreeMap<u32, Device>,
+    /// By author and [`AssignGpus::key`]. Each has a device of its own, which bounds their number.
+    leases: BTreeMap<(NodeId, u64), Lease>,
+    allocations: Option<Allocations>,
+    /// Why the node takes no jobs.
+    obstacle: Option<String>,
+}
+
+#[derive(Debug)]
+struct Device {
+    measured: GpuStatus,
+    measured_at: Instant,
+    /// When it was first seen held and not working, and the users who held it.
+    idle: Option<(Instant, BTreeSet<String>)>,
+}
+
+#[derive(Debug)]
+struct Lease {
+    devices: Vec<AssignedGpu>,
+    owner: String,
+    job: Option<String>,
+    expiry: Instant,
+}
+
+#[derive(Debug)]
+struct Allocations {
+    author: NodeId,
+    list: Vec<GpuAllocation>,
+    expiry: Instant,
+}
+
+impl GpuPool {
+    /// Returns whether the node has no GPUs.
+    pub fn is_empty(&self) -> bool {
+        self.devices.is_empty()
+    }
+
+    /// Takes the measurements of a round, and appends the series that describe the holders.
+    pub fn handle_samples(&mut self, now: Instant, round: &mut Samples) {
+        for (index, measured) in measured::read(round) {
+            let device = Device {
+                measured,
+                measured_at: now,
+                idle: self.devices.remove(&index).and_then(|device| device.idle),
+            };
+            self.devices.insert(index, device);
+        }
+
+        for gpu in self.list(now) {
+            let Some(device) = self.devices.get_mut(&gpu.index) else {
+                continue;
+            };
+            let users = users(&gpu);
+            let continued = device.idle.take().filter(|(_, before)| *before == users);
+            device.idle = (gpu.state == GpuState::Held).then(|| continued.unwrap_or((now, users)));
+        }
+        push_samples(&self.list(now), &mut round.list);
+    }
+
+    /// Ends what has expired or has a revoked author, and sets why the node takes no jobs.
+    pub fn handle_tick(
+        &mut self,
+        now: Instant,
+        revoked: &BTreeSet<NodeId>,
+        obstacle: Option<String>,
+    ) {
+        let is_valid = |author: &NodeId, expiry: Instant| expiry > now && !revoked.contains(author);
+        (self.leases).retain(|(author, _), lease| is_valid(author, lease.expiry));
+        (self.allocations).take_if(|all| !is_valid(&all.author, all.expiry));
+        (self.devices).retain(|_, device| now - device.measured_at < FORGET_AFTER);
+        self.obstacle = obstacle;
+    }
+
+    /// Replaces the scheduler's allocations. They last until `expiry`.
+    pub fn handle_allocations(&mut self, author: NodeId, list: &[GpuAllocation], expiry: Instant) {
+        let list = list.iter().take(GPUS_MAX).map(|allocation| GpuAllocation {
+            index: allocation.index,
+            job: allocation.job.as_deref().map(clean_name),
+            user: allocation.user.as_deref().map(clean_name),
+        });
+        self.allocations = Some(Allocations {
+            author,
+            list: list.collect(),
+            expiry,
+        });
+    }
+
+    /// Assigns GPUs to a claim of `author`. The claim keeps those that it already has.
+    ///
+    /// # Errors
+    ///
+    /// Returns [`Error::Conflict`] if too few GPUs are free. Nothing changes then.
+    pub fn assign(
+        &mut self,
+        now: Instant,
+        author: NodeId,
+        request: &AssignGpus,
+    ) -> Result<Vec<AssignedGpu>, Error> {
+        let key = (author, request.key);
+        let lease = self.leases.get(&key);
+        let mut devices = lease.map_or(Vec::new(), |lease| lease.devices.clone());
+        devices.truncate(request.required.count as usize);
+
+        let missing = GpuRequirement {
+            count: request.required.count - devices.len() as u32,
+            ..request.required.clone()
+        };
+        if missing.count > 0 {
+            let picked = pick(&self.list(now), &missing);
+            devices.extend(picked.ok_or_else(|| self.shortage(now, &missing))?);
+        }
+
+        self.leases.remove(&key);
+        if !devices.is_empty() {
+            let longest = Duration::from_secs(limits::CLAIM_SECONDS_MAX);
+            let lease = Lease {
+                devices: devices.clone(),
+                owner: clean_name(&request.owner),
+                job: request.job.as_deref().map(clean_name),
+                expiry: now + request.duration.min(longest),
+            };
+            self.leases.insert(key, lease);
+        }
+        Ok(devices)
+    }
+
+    /// Returns the GPUs in the order of their indices, without the node's name.
+    pub fn list(&self, now: Instant) -> Vec<GpuStatus> {
+        let devices = self.devices.values();
+        devices.map(|device| self.status(now, device)).collect()
+    }
+
+    /// Returns what the node's record should say about its GPUs: facts, and the value of
+    /// [`peermon_model::Extension::GPUS`].
+    pub fn to_record(&self, now: Instant) -> (Facts, Option<Vec<u8>>) {
+        let mut facts = Facts::default();
+        let gpus = self.list(now);
+        if gpus.is_empty() {
+            return (facts, None);
+        }
+
+        let mut put = |name: &str, is_counted: fn(&GpuStatus) -> bool| {
+            let count = gpus.iter().filter(|gpu| is_counted(gpu)).count();
+            facts.put(name, None, Value::Number(count as f64));
+        };
+        put("gpu.count", |_| true);
+        put("gpu.free", |gpu| gpu.state == GpuState::Free);
+        put("gpu.held_idle", is_held_idle);
+        put("gpu.failed", |gpu| gpu.state.has_failed());
+        (facts, Some(self.summary(&gpus).encode()))
+    }
+
+    fn status(&self, now: Instant, device: &Device) -> GpuStatus {
+        let mut gpu = device.measured.clone();
+        if now - device.measured_at > READING_TTL && !gpu.state.has_failed() {
+            gpu = GpuStatus {
+                state: GpuState::Unknown,
+                reason: Some("no recent reading; see `peermon status`".into()),
+                busy: None,
+                mem_used: None,
+                temperature: None,
+                power: None,
+                ..gpu
+            };
+        }
+        gpu.holders.extend(self.reservations(gpu.index));
+        if gpu.state != GpuState::Free {
+            return gpu;
+        }
+
+        let memory = gpu.mem_used.zip(gpu.mem_total);
+        let Some((busy, (used, total))) = gpu.busy.zip(memory) else {
+            gpu.state = GpuState::Unknown;
+            gpu.reason = Some("the driver does not report its utilisation or memory".into());
+            return gpu;
+        };
+        if busy >= BUSY_MIN {
+            gpu.state = GpuState::Busy;
+        } else if !gpu.holders.is_empty() || used as f64 > MEMORY_TOLERANCE * total as f64 {
+            let since = device.idle.as_ref().map_or(now, |(since, _)| *since);
+            gpu.state = GpuState::Held;
+            gpu.idle_seconds = Some((now - since).as_secs_f64().floor());
+        } else if let Some(obstacle) = &self.obstacle {
+            gpu.state = GpuState::Unavailable;
+            gpu.reason = Some(obstacle.clone());
+        }
+        gpu
+    }
+
+    /// Returns those who hold a GPU whether or not they use it.
+    fn reservations(&self, index: u32) -> Vec<GpuHolder> {
+        let holder = |through, user: Option<&String>, job: Option<&String>| GpuHolder {
+            user: user.cloned(),
+            workload: job.map(|id| Workload {
+                kind: WorkloadKind::Job,
+                id: id.clone(),
+                name: None,
+                user: user.cloned(),
+            }),
+            through,
+        };
+
+        let mut holders = Vec::new();
+        for lease in self.leases.values() {
+            if lease.devices.iter().any(|gpu| gpu.index == index) {
+                let owner = Some(&lease.owner);
+                holders.push(holder(HeldThrough::Claim, owner, lease.job.as_ref()));
+            }
+        }
+        for allocation in self.allocations.iter().flat_map(|all| &all.list) {
+            if allocation.index == index {
+                let GpuAllocation { user, job, .. } = allocation;
+                holders.push(holder(HeldThrough::Scheduler, user.as_ref(), job.as_ref()));
+            }
+        }
+        holders
+    }
+
+    fn shortage(&self, now: Instant, required: &GpuRequirement) -> Error {
+        let found = match self.list(now) {
+            gpus if gpus.is_empty() => "the node reports no GPUs".into(),
+            gpus => self.summary(&gpus).describe(),
+        };
+        Error::Conflict(format!(
+            "the claim needs {required} ({found}); see `peermon gpus`"
+        ))
+    }
+
+    fn summary(&self, gpus: &[GpuStatus]) -> GpuSummary {
+        let assigned: usize = self.leases.values().map(|lease| lease.devices.len()).sum();
+        let mut summary = GpuSummary {
+            assigned: assigned as u8,
+            ..GpuSummary::default()
+        };
+        for gpu in gpus {
+            // A job alternates between the two, and every change would be gossiped.
+            let state = match gpu.state {
+                GpuState::Busy | GpuState::Held => "in use",
+                state => state.name(),
+            };
+            match offer(gpu) {
+                Some(offer) => *summary.free.entry(offer).or_default() += 1,
+                None => *summary.others.entry(state.into()).or_default() += 1,
+            }
+        }
+        summary
+    }
+}
+
+fn offer(gpu: &GpuStatus) -> Option<GpuOffer> {
+    let model = gpu.model.as_deref().unwrap_or("GPU");
+    let memory = gpu.mem_free().filter(|_| gpu.state == GpuState::Free)?;
+    Some(GpuOffer::new(&gpu.vendor, model, memory))
+}
+
+fn is_held_idle(gpu: &GpuStatus) -> bool {
+    (gpu.idle_seconds).is_some_and(|seconds| seconds >= IDLE_AFTER.as_secs_f64())
+}
+
+fn users(gpu: &GpuStatus) -> BTreeSet<String> {
+    let holders = gpu.holders.iter();
+    holders.filter_map(|holder| holder.user.clone()).collect()
+}
+
+fn clean_name(name: &str) -> String {
+    let printable = name.chars().filter(|c| !c.is_control());
+    printable.take(NAME_CHARS_MAX).collect()
+}
+
+/// Appends the idle time of each GPU, and each user's GPUs. Users share a GPU equally.
+fn push_samples(gpus: &[GpuStatus], out: &mut Vec<Sample>) {
+    let mut held = BTreeMap::<String, (f64, f64)>::new();
+    for gpu in gpus {
+        let seconds = gpu.idle_seconds.unwrap_or(0.0);
+        let index = [gpu.index.to_string()];
+        out.push(Sample::labelled(&metrics::HELD_IDLE, index, seconds));
+        if !matches!(gpu.state, GpuState::Busy | GpuState::Held) {
+            continue;
+        }
+
+        let mut users = users(gpu);
+        if users.is_empty() {
+            users.insert(UNKNOWN_USER.into());
+        }
+        let share = 1.0 / users.len() as f64;
+        for user in users {
+            let (all, idle) = held.entry(user).or_default();
+            *all += share;
+            *idle += if is_held_idle(gpu) { share } else { 0.0 };
+        }
+    }
+
+    for (user, (all, idle)) in held {
+        out.push(Sample::labelled(&metrics::USER_HELD, [&user], all));
+        out.push(Sample::labelled(&metrics::USER_HELD_IDLE, [&user], idle));
+    }
+}

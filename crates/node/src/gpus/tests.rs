@@ -1,0 +1,117 @@
+use super::*;
+
+const PEER: NodeId = NodeId([1; 32]);
+const GIB: f64 = (1 << 30) as f64;
+
+fn at(seconds: u64) -> Instant {
+    Instant::from_millis(seconds * 1000)
+}
+
+/// Returns a round in which each GPU of 80 GiB has this utilisation and these GiB in use.
+fn round(gpus: &[(Option<f64>, f64)]) -> Samples {
+    let mut round = Samples::default();
+    for (index, (busy, used)) in gpus.iter().enumerate() {
+        let gpu = index.to_string();
+        let uuid = format!("GPU-{index}");
+        let identity = [&*gpu, "nvidia", "A100", &uuid, "", &uuid, "", ""];
+        round.list.extend([
+            Sample::labelled(&metrics::INFO, identity, 1.0),
+            Sample::labelled(&metrics::MEMORY_USED, [&gpu], used * GIB),
+            Sample::labelled(&metrics::MEMORY_TOTAL, [&gpu], 80.0 * GIB),
+        ]);
+        let busy = busy.map(|busy| Sample::labelled(&metrics::BUSY, [&gpu], busy));
+        round.list.extend(busy);
+    }
+    round
+}
+
+const IDLE: (Option<f64>, f64) = (Some(0.0), 0.5);
+
+fn idle_pool(count: usize) -> GpuPool {
+    let mut pool = GpuPool::default();
+    pool.handle_samples(at(0), &mut round(&vec![IDLE; count]));
+    pool
+}
+
+fn request(key: u64, count: u32) -> AssignGpus {
+    AssignGpus {
+        key,
+        required: GpuRequirement {
+            count,
+            ..GpuRequirement::default()
+        },
+        owner: "ada".into(),
+        duration: Duration::from_mins(1),
+        ..AssignGpus::default()
+    }
+}
+
+fn assign(pool: &mut GpuPool, request: &AssignGpus) -> Option<Vec<u32>> {
+    let devices = pool.assign(at(0), PEER, request);
+    Some(devices.ok()?.iter().map(|gpu| gpu.index).collect())
+}
+
+fn states(pool: &GpuPool, seconds: u64) -> String {
+    let gpus = pool.list(at(seconds));
+    Vec::from_iter(gpus.iter().map(|gpu| gpu.state.name())).join(" ")
+}
+
+#[test]
+fn only_healthy_idle_and_unheld_gpus_are_free() {
+    let mut gpus = [IDLE; 8];
+    gpus[..3].copy_from_slice(&[(Some(1.0), 0.5), (Some(0.0), 30.0), (None, 0.0)]);
+    let mut round = round(&gpus);
+    round.list.extend([
+        Sample::labelled(&metrics::UNUSABLE, ["3", "lost", "gone"], 1.0),
+        Sample::labelled(&metrics::UNUSABLE, ["4", "faulty", "Xid 48"], 1.0),
+        Sample::labelled(&metrics::HOLDER, ["5", "", "", "", ""], 1.0),
+    ]);
+    let allocation = GpuAllocation {
+        index: 6,
+        ..GpuAllocation::default()
+    };
+    let mut pool = GpuPool::default();
+    pool.handle_allocations(PEER, &[allocation], at(60));
+    pool.handle_samples(at(0), &mut round);
+
+    let others = "busy held unknown lost faulty held";
+    assert_eq!(states(&pool, 0), format!("{others} held free"));
+    assert_eq!(pool.to_record(at(0)).0.number("gpu.free"), Some(1.0));
+    assert_eq!(pool.to_record(at(11)).0.number("gpu.free"), Some(0.0));
+    assert_eq!(assign(&mut pool, &request(1, 2)), None);
+    assert_eq!(assign(&mut pool, &request(1, 1)), Some(vec![7]));
+
+    pool.handle_tick(at(1), &[PEER].into(), Some("drained".into()));
+    let expected = format!("{others} unavailable unavailable");
+    assert_eq!(states(&pool, 1), expected);
+}
+
+#[test]
+fn claims_get_different_gpus_and_keep_them() {
+    let mut pool = idle_pool(4);
+    assert_eq!(assign(&mut pool, &request(1, 1)), Some(vec![0]));
+    assert_eq!(assign(&mut pool, &request(2, 2)), Some(vec![1, 2]));
+    assert_eq!(assign(&mut pool, &request(3, 2)), None);
+    assert_eq!(assign(&mut pool, &request(1, 0)), Some(vec![]));
+    assert_eq!(assign(&mut pool, &request(2, 2)), Some(vec![1, 2]));
+    assert_eq!(assign(&mut pool, &request(3, 2)), Some(vec![0, 3]));
+}
+
+#[test]
+fn idle_time_counts_until_the_gpu_works_or_the_claim_expires() {
+    let mut pool = idle_pool(1);
+    assign(&mut pool, &request(1, 1));
+    let mut step = |second: u64, busy: f64| {
+        let mut round = round(&[(Some(busy), 0.5)]);
+        pool.handle_tick(at(second), &BTreeSet::new(), None);
+        pool.handle_samples(at(second), &mut round);
+        let names = ["held_idle_seconds", "user_held", "user_held_idle"];
+        names.map(|name| round.value(&format!("peermon_gpu_{name}")))
+    };
+
+    assert_eq!(step(1, 0.0), [0.0, 1.0, 0.0].map(Some));
+    assert_eq!(step(41, 0.0), [40.0, 1.0, 1.0].map(Some));
+    assert_eq!(step(42, 0.9), [0.0, 1.0, 0.0].map(Some));
+    assert_eq!(step(43, 0.0), [0.0, 1.0, 0.0].map(Some));
+    assert_eq!(step(60, 0.0), [Some(0.0), None, None]);
+}
