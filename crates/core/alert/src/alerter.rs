@@ -1,7 +1,7 @@
 //! The alerting state machine of one node.
 
 use crate::active::ActiveRule;
-use crate::clock::{AgreedClock, ClockStep};
+use crate::clock::{AgreedClock, ClockStep, SilenceTime};
 use crate::closing::{self, ByName, Evidence, Unlisted};
 use crate::config::Policy;
 use crate::describe::{CLOSED_BECAUSE, Cause};
@@ -59,6 +59,8 @@ pub struct Alerter {
     outputs: Vec<Output>,
     summary: Option<Summary>,
     last_pending: Option<Instant>,
+    /// The number of silences in force by the time that is saved, if one is.
+    saved_silences: Option<usize>,
     unsaved: bool,
 }
 
@@ -70,6 +72,9 @@ pub struct SavedState {
     /// The node's name.
     #[serde(default)]
     name: Option<String>,
+    /// The time on which the nodes agreed.
+    #[serde(default)]
+    time: Option<Timestamp>,
     drain: Drain,
 }
 
@@ -84,7 +89,7 @@ impl Alerter {
             started: moment.now,
             name: saved.name.unwrap_or_else(|| moment.name.into()),
             seen_at: (moment.now, moment.wall),
-            clock: AgreedClock::default(),
+            clock: AgreedClock::new(moment.now, saved.time),
             policy: Policy::default(),
             rules: Rules::default(),
             rule_errors: BTreeMap::new(),
@@ -97,6 +102,7 @@ impl Alerter {
             outputs: Vec::new(),
             summary: None,
             last_pending: None,
+            saved_silences: saved.time.map(|_| 0),
             unsaved: false,
         };
         alerter.handle_policy(policy);
@@ -131,6 +137,7 @@ impl Alerter {
     }
 
     /// Takes the set of all revoked nodes. What they wrote is withdrawn, and their alerts are closed.
+    /// If this node is among them, it closes its own alerts and sends nothing else.
     pub fn handle_revoked(&mut self, revoked: BTreeSet<NodeId>) {
         for notifier in self.notifiers.values_mut() {
             notifier.handle_revoked(&revoked);
@@ -256,6 +263,7 @@ impl Alerter {
     pub fn step(&mut self, moment: &Moment<'_>) -> Vec<Output> {
         self.follow_name_and_clock(moment);
         self.clock.update(moment);
+        self.follow_silences(moment);
         self.rules.close_departed(&|member, name| {
             closing::departure(moment, &self.policy, &self.revoked, member, name)
         });
@@ -264,7 +272,9 @@ impl Alerter {
         let mut outputs = std::mem::take(&mut self.outputs);
         let mut changes = self.rules.step(moment, uptime, &mut outputs);
         self.unsaved |= !changes.is_empty();
-        Rules::keep_own_changes(moment, &mut changes);
+        let me = moment.table.me;
+        let is_notifier = self.notifiers.values().any(|n| n.position(me).is_some());
+        Rules::keep_own_changes(moment, is_notifier, &mut changes);
         let changes = interleave(changes, |(_, alert)| Claim::from(&**alert));
         outputs.extend(changes.into_iter().map(|(_, alert)| Output::Record(alert)));
 
@@ -290,6 +300,7 @@ impl Alerter {
                 .map(|(name, notifier)| (name.clone(), notifier.log_to_save()))
                 .collect(),
             name: Some(self.name.clone()),
+            time: self.clock.to_save(self.seen_at.0),
             drain: self.drain.clone(),
         })
     }
@@ -485,12 +496,22 @@ impl Alerter {
         }
     }
 
+    /// Has the time saved whenever a silence begins or ends, so that a restart continues from there.
+    fn follow_silences(&mut self, moment: &Moment<'_>) {
+        let in_force = self.clock.to_save(moment.now).map(|time| {
+            let silences = self.policy.silences.values();
+            silences.filter(|silence| silence.is_active(time)).count()
+        });
+        self.unsaved |= in_force != self.saved_silences;
+        self.saved_silences = in_force;
+    }
+
     fn act(&mut self, moment: &Moment<'_>, outputs: &mut Vec<Output>) {
         // A listen-only node is not in the table, and takes no actions.
         let (policy, Some(me)) = (&self.policy, moment.table.node(&moment.table.me)) else {
             return;
         };
-        let now = self.clock.now(moment);
+        let now = self.clock.for_silences(moment);
         let is_allowed = |alert: &Alert| {
             let node = (alert.node == moment.name).then_some(me);
             suppression(policy, now, alert, Some(me.record.id), node).is_none()
@@ -554,6 +575,9 @@ impl Alerter {
 
     fn notify(&mut self, moment: &Moment<'_>, outputs: &mut Vec<Output>) {
         let me = moment.table.me;
+        if self.revoked.contains(&me) {
+            return self.close_own_alerts(moment, outputs);
+        }
         self.reports.expire(moment);
         let is_ready = moment.now - self.started >= WARM_UP && !self.clock.is_catching_up();
         let is_notifier = is_ready && self.notifiers.values().any(|n| n.turn(me).is_some());
@@ -600,7 +624,7 @@ impl Alerter {
             .filter_map(|sent| Some((sent.alert.id.clone(), closing_reason(sent)?)))
             .collect();
 
-        let now = self.clock.now(moment);
+        let now = self.clock.for_silences(moment);
         let view = View {
             alerts: &alerts,
             is_observable: &|sent| evidence.is_observable(sent),
@@ -608,6 +632,26 @@ impl Alerter {
                 let node = subject_of(moment, &by_name, sent);
                 suppression(&self.policy, now, &sent.alert, sent.origin, node).is_some()
             },
+            is_disputed: &|sent| evidence.is_disputed(sent),
+            closed: &closed,
+        };
+        for (name, notifier) in &mut self.notifiers {
+            let routing = &self.policy.receivers[name];
+            notifier.step(moment, &self.clock, Some(&view), routing, outputs);
+        }
+    }
+
+    /// Ends the messages of a revoked node. The members follow all alerts that are not about it.
+    fn close_own_alerts(&mut self, moment: &Moment<'_>, outputs: &mut Vec<Output>) {
+        let closed = sent_alerts(&self.notifiers)
+            .filter(|sent| sent.origin == Some(moment.table.me) && sent.alert.node == moment.name)
+            .map(|sent| (sent.alert.id.clone(), Cause::NodeRevoked.reason()))
+            .collect();
+        let view = View {
+            alerts: &BTreeMap::new(),
+            is_observable: &|_| false,
+            is_suppressed: &|_| true,
+            is_disputed: &|_| false,
             closed: &closed,
         };
         for (name, notifier) in &mut self.notifiers {
@@ -624,7 +668,7 @@ impl Alerter {
         by_name: &ByName<'_>,
         own: &Report,
     ) -> BTreeMap<String, Sourced> {
-        let now = self.clock.now(moment);
+        let now = self.clock.for_silences(moment);
         let mut alerts = BTreeMap::new();
         let mut add = |origin: Option<NodeId>, alert: &Arc<Alert>| {
             let mut sourced = Sourced {
@@ -716,7 +760,7 @@ fn insert(alerts: &mut BTreeMap<String, Sourced>, mut new: Sourced) {
 /// Returns the reason why an alert about `node` causes no notification or action.
 fn suppression(
     policy: &Policy,
-    now: Timestamp,
+    now: SilenceTime,
     alert: &Alert,
     origin: Option<NodeId>,
     node: Option<&NodeEntry>,

@@ -17,18 +17,45 @@ const HOLD: Duration = Duration::from_hours(1);
 ///
 /// It is the wall clock until two clocks agree. From then on it advances with the monotonic clock,
 /// and moves only to follow the median of this node's clock and its zone's reference clocks.
-#[derive(Debug, Default)]
+#[derive(Debug)]
 pub(crate) struct AgreedClock {
     /// When the agreed time was last confirmed, and its value then.
     anchor: Option<(Instant, Timestamp)>,
     outvoted_since: Option<Instant>,
+    /// Another opinion about the time while the wall clock is unconfirmed, and when it was taken.
+    alternative: Option<(Instant, Timestamp)>,
+    /// Until when there can be one.
+    doubted_until: Option<Instant>,
+}
+
+/// The time by which silences are judged.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct SilenceTime {
+    pub(crate) now: Timestamp,
+    /// What the time may be instead, if no other node has confirmed this node's clock.
+    pub(crate) alternative: Option<Timestamp>,
 }
 
 impl AgreedClock {
+    /// Creates the clock of a starting node, from the last result of [`AgreedClock::to_save`].
+    ///
+    /// A node cannot tell a wrong clock from a long time off. Until a peer confirms its clock, or
+    /// for [`HOLD`], silences therefore also apply by the saved time plus the uptime. Without a saved
+    /// time, the first peer's clock takes its place.
+    pub(crate) fn new(now: Instant, saved: Option<Timestamp>) -> AgreedClock {
+        AgreedClock {
+            anchor: None,
+            outvoted_since: None,
+            alternative: saved.map(|time| (now, time)),
+            doubted_until: Some(now + HOLD),
+        }
+    }
+
     pub(crate) fn update(&mut self, moment: &Moment<'_>) {
         self.anchor.take_if(|(at, _)| moment.now - *at > HOLD);
         let current = self.now(moment);
         let mut clocks = reference_times(moment);
+        let of_peer = clocks.first().map(|time| (moment.now, *time));
         clocks.push(moment.wall);
         clocks.sort_unstable();
 
@@ -50,6 +77,22 @@ impl AgreedClock {
             self.anchor = Some((moment.now, median));
             self.outvoted_since = None;
         }
+
+        (self.doubted_until).take_if(|until| is_accepted || moment.now >= *until);
+        self.alternative = self.doubted_until.and(self.alternative.or(of_peer));
+    }
+
+    pub(crate) fn for_silences(&self, moment: &Moment<'_>) -> SilenceTime {
+        SilenceTime {
+            now: self.now(moment),
+            alternative: self.alternative.map(|(at, time)| time + (moment.now - at)),
+        }
+    }
+
+    /// Returns the time to remember for the next start, unless only the wall clock vouches for it.
+    pub(crate) fn to_save(&self, now: Instant) -> Option<Timestamp> {
+        let (at, time) = self.anchor.or(self.alternative)?;
+        Some(time + (now - at))
     }
 
     /// Returns whether another node's clock has agreed with the time.

@@ -59,12 +59,16 @@ impl Evidence<'_> {
         }
     }
 
+    /// Returns whether another notifier lists the alert's node, and would raise the alert again.
+    /// Tables can disagree about a dead node, such as on its last name.
+    pub(crate) fn is_disputed(&self, sent: &Sourced) -> bool {
+        sent.origin.is_none() && self.unlisted.is_disputed(self.moment.now, &sent.alert)
+    }
+
     /// Returns why a sent alert that is no longer current cannot have recovered, if that is so.
     pub(crate) fn cause(&self, sent: &Sourced) -> Option<Cause> {
         let alert = &sent.alert;
-        // Tables can disagree about a dead node, such as on its last name. The notifier that lists
-        // it would raise the alert again.
-        if sent.origin.is_none() && self.unlisted.is_disputed(self.moment.now, alert) {
+        if self.is_disputed(sent) {
             return None;
         }
         if is_listed(self.moment, self.by_name, sent) && !has_rule(self.policy, self.rules, alert) {
@@ -93,14 +97,17 @@ impl Evidence<'_> {
         let now = self.moment.now;
         let is_gone = match self.moment.table.node(&member) {
             Some(node) => !is_live(node) && node.record.name.as_str() == alert.node,
-            None => self.unlisted.duration(now, alert) >= TABLE_COMPLETE,
+            // A new installation never learns of the old one, which other notifiers still list.
+            None => self.unlisted.duration_here(now, alert) >= TABLE_COMPLETE,
         };
         let successor = self.by_name.get(alert.node.as_str());
         is_gone
             && successor.is_some_and(|node| {
                 self.reports.get(now, node).is_some() || node.record.id == self.moment.table.me
             })
-            && successor.is_some_and(|node| has_had_time_to_fire(self.rules, node.in_state, alert))
+            && successor.is_some_and(|node| {
+                has_had_time_to_fire(self.rules, self.rules.time_live(now, node), alert)
+            })
     }
 
     fn may_be_omitted(&self, Sourced { origin, alert, .. }: &Sourced) -> bool {
@@ -118,6 +125,8 @@ pub(crate) struct Unlisted(BTreeMap<String, Absence>);
 
 #[derive(Clone, Copy, Debug)]
 struct Absence {
+    /// Since when this node has not listed the node.
+    since_here: Instant,
     /// Since when no notifier has listed the node.
     since: Instant,
     /// Whether another notifier listed it then.
@@ -134,6 +143,7 @@ impl Unlisted {
         let unlisted = sent.filter(|sent| !is_listed(moment, by_name, sent));
         let times = unlisted.map(|Sourced { alert, .. }| {
             let absence = self.0.get(&alert.id).copied().unwrap_or(Absence {
+                since_here: moment.now,
                 since: moment.now,
                 was_listed_elsewhere: false,
             });
@@ -153,6 +163,10 @@ impl Unlisted {
     fn is_disputed(&self, now: Instant, alert: &Alert) -> bool {
         let absence = self.0.get(&alert.id);
         absence.is_some_and(|absence| absence.was_listed_elsewhere && now - absence.since < DISPUTE)
+    }
+
+    fn duration_here(&self, now: Instant, alert: &Alert) -> Duration {
+        (self.0.get(&alert.id)).map_or(Duration::ZERO, |absence| now - absence.since_here)
     }
 
     fn duration(&self, now: Instant, alert: &Alert) -> Duration {

@@ -1,5 +1,6 @@
 //! Rules, routing and silences.
 
+use crate::clock::SilenceTime;
 use crate::{CLOCK_LEAD_MAX, Recurrence};
 use peermon_api::{Alert, AlertSeverity};
 use peermon_model::{Labels, NodeId, Timestamp, glob, units};
@@ -8,6 +9,9 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Range;
 use std::time::Duration;
 use utoipa::ToSchema;
+
+/// The labels of an alert that have the name of its node.
+const NODE_LABELS: [&str; 2] = ["node", peermon_model::names::INSTANCE];
 
 /// The cluster settings that an [`Alerter`](crate::Alerter) follows.
 #[derive(Clone, Debug, Default, PartialEq)]
@@ -158,7 +162,9 @@ impl Default for Routing {
 
 impl Routing {
     pub(crate) fn accepts(&self, alert: &Alert) -> bool {
-        alert.severity >= self.severity && matches(&self.matchers, alert)
+        let mut matchers = self.matchers.iter();
+        alert.severity >= self.severity
+            && matchers.all(|(label, pattern)| has_label(alert, label, pattern))
     }
 
     pub(crate) fn group(&self, alert: &Alert) -> Labels {
@@ -224,6 +230,12 @@ impl Silence {
         (window.start.max(time) < window.end).then_some(window)
     }
 
+    /// Returns the name that a matcher for `node` or `instance` asks for, unless it is a pattern.
+    pub fn matched_node(&self) -> Option<&String> {
+        let mut names = (NODE_LABELS.iter()).filter_map(|label| self.matchers.get(*label));
+        names.find(|name| !name.contains('*'))
+    }
+
     /// `origin` raised the alert, unless it is from the cluster table. `subject` is the member that
     /// it is about.
     pub(crate) fn covers(
@@ -231,23 +243,29 @@ impl Silence {
         alert: &Alert,
         origin: Option<NodeId>,
         subject: Option<NodeId>,
-        now: Timestamp,
+        time: SilenceTime,
     ) -> bool {
-        let is_about_its_nodes = self.nodes.is_empty()
-            || self.nodes.contains(&alert.node)
-            || subject.is_some_and(|id| self.node_ids.contains(&id));
+        let has_id = subject.is_some_and(|id| self.node_ids.contains(&id));
+        let is_about_its_nodes =
+            has_id || self.nodes.is_empty() || self.nodes.contains(&alert.node);
+        let has_labels = self.matchers.iter().all(|(label, pattern)| {
+            let names_it = has_id
+                && NODE_LABELS.contains(&label.as_str())
+                && self.matched_node() == Some(pattern);
+            names_it || has_label(alert, label, pattern)
+        });
+        // Whatever the clocks say, a silence that exists has been created.
+        let alternative = time.alternative.map(|other| other.max(self.created));
         self.member
             .is_none_or(|only| Some(only) == origin.or(subject))
             && is_about_its_nodes
-            && matches(&self.matchers, alert)
-            && self.is_active(now)
+            && has_labels
+            && (self.is_active(time.now) || alternative.is_some_and(|other| self.is_active(other)))
     }
 }
 
-fn matches(matchers: &Labels, alert: &Alert) -> bool {
-    matchers
-        .iter()
-        .all(|(name, pattern)| glob(pattern, alert.labels.get(name).map_or("", String::as_str)))
+fn has_label(alert: &Alert, label: &str, pattern: &str) -> bool {
+    glob(pattern, alert.labels.get(label).map_or("", String::as_str))
 }
 
 /// A duration in seconds. Requests and files may also use a string such as `"5m"`.

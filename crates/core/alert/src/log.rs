@@ -27,6 +27,8 @@ const OWN_FIRING_MAX: usize = 2 * ENTRIES_MAX;
 const RETENTION: Duration = Duration::from_hours(7 * 24);
 /// The earlier messages that an entry names.
 const PREVIOUS_MAX: usize = 8;
+/// Nodes differ by less than this about the start of an alert, and no alert recurs this quickly.
+const SAME_START: Duration = Duration::from_secs(10);
 
 /// Entries by alert ID. Logs are merged by keeping the later entry for each alert.
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
@@ -49,6 +51,10 @@ pub(crate) struct Entry {
     /// Whether it is unknown if the receiver counts the alert as firing, for example because a node
     /// failed while it was sending. The receiver is then told the present state, whichever it is.
     pub(crate) in_doubt: bool,
+    /// Whether the entry was kept by a node that was off or not a notifier, which may therefore have
+    /// missed the resolution.
+    #[serde(default)]
+    may_be_outdated: bool,
     /// The nodes that the entry came through, ending with the one that sent it to this node. Empty
     /// if this node made the delivery. Each recipient adds the sender, so no node can omit itself.
     #[serde(default)]
@@ -68,9 +74,17 @@ impl Entry {
         self.authors.last().copied()
     }
 
-    /// Returns whether the receiver must be told again that the alert fires.
-    pub(crate) fn is_due(&self, now: Timestamp, repeat: Duration) -> bool {
-        self.in_doubt || self.is_from_future(now) || now.since(self.time) >= repeat
+    /// Returns whether the receiver must be told again that `alert` fires.
+    pub(crate) fn is_due(&self, alert: &Alert, now: Timestamp, repeat: Duration) -> bool {
+        self.in_doubt
+            || (self.may_be_outdated && !self.has_same_start(alert))
+            || self.is_from_future(now)
+            || now.since(self.time) >= repeat
+    }
+
+    fn has_same_start(&self, alert: &Alert) -> bool {
+        let sent = self.firing.as_ref();
+        sent.is_some_and(|sent| distance(sent.alert.since, alert.since) < SAME_START)
     }
 
     fn is_from_future(&self, now: Timestamp) -> bool {
@@ -263,6 +277,7 @@ impl Log {
         }
         entry.sequence = entry.sequence.wrapping_add(1);
         entry.in_doubt = false;
+        entry.may_be_outdated = false;
         entry.authors.clear();
         entry.firing = sent.alert.state.is_firing().then(|| sent.shortened());
     }
@@ -295,6 +310,22 @@ impl Log {
         has_changed
     }
 
+    /// Notes that other nodes may have sent messages of which this log has no entry. Until another
+    /// notifier confirms an entry, it does not keep a later occurrence of its alert from being sent.
+    pub(crate) fn mark_unfollowed(&mut self) {
+        for entry in self.0.values_mut() {
+            entry.may_be_outdated = entry.firing.is_some();
+        }
+    }
+
+    /// Trusts the entries of the alerts that have fired ever since they were sent.
+    pub(crate) fn confirm_continuing(&mut self, alerts: &BTreeMap<String, Sourced>) {
+        for (id, entry) in self.0.iter_mut().filter(|(_, e)| e.may_be_outdated) {
+            let current = alerts.get(id);
+            entry.may_be_outdated = current.is_none_or(|now| !entry.has_same_start(&now.alert));
+        }
+    }
+
     pub(crate) fn mark_in_doubt(&mut self, id: &str) {
         if let Some(entry) = self.0.get_mut(id) {
             entry.in_doubt = entry.firing.is_some();
@@ -311,8 +342,12 @@ impl Log {
     ) -> Merged {
         let mut merged = Merged::default();
         for (id, entry) in &other.0 {
-            let is_known = match self.get(id) {
-                Some(own) => own.time == entry.time && own.version() >= entry.version(),
+            let is_known = match self.0.get_mut(id) {
+                Some(own) if own.time == entry.time => {
+                    own.may_be_outdated &= entry.may_be_outdated;
+                    own.version() >= entry.version()
+                }
+                Some(_) => false,
                 None => entry.is_expired(now),
             };
             if is_known {

@@ -59,6 +59,8 @@ pub(crate) struct Notifier {
     unsynced: BTreeMap<NodeId, Instant>,
     /// The alerts for which the last notifier to answer did not take over this node's entry.
     unshared: BTreeSet<String>,
+    /// The alerts that this node closed because their members were renamed, with those members.
+    renamed: BTreeMap<String, NodeId>,
     /// The nodes asked for a lease in the current attempt.
     claimed: BTreeSet<NodeId>,
     /// The message announced to them.
@@ -148,7 +150,8 @@ impl Intent {
 }
 
 impl Notifier {
-    pub(crate) fn new(receiver: &str, log: Log) -> Notifier {
+    pub(crate) fn new(receiver: &str, mut log: Log) -> Notifier {
+        log.mark_unfollowed();
         Notifier {
             receiver: receiver.into(),
             log,
@@ -257,15 +260,22 @@ impl Notifier {
         self.expire_lease(moment);
 
         let position = self.turn(me);
+        if position.is_none() {
+            self.log.mark_unfollowed();
+        }
         match view.filter(|_| position.is_some()) {
             Some(view) => {
                 self.log_changed |= self.log.update_subjects(view.alerts);
+                self.log.confirm_continuing(view.alerts);
                 self.outbox.update(moment, view, &self.log, routing);
             }
             None => self.outbox = Outbox::default(),
         }
         if self.position(me).is_none() && !self.is_failing() {
-            self.outbox.restrict(&self.unshared);
+            // The notifiers may still count such an alert as sent, and never learn the new name.
+            let renamed = self.unshared.iter().filter_map(|id| self.renamed.get(id));
+            let renamed = renamed.copied().collect();
+            self.outbox.restrict(&self.unshared, &renamed);
         }
         if self.outbox.is_empty() {
             self.failures = 0;
@@ -334,6 +344,7 @@ impl Notifier {
         request: &SyncLog,
     ) -> SyncReply {
         let is_entitled = self.is_entitled(moment.now, from);
+        let dropped_before = self.dropped;
         if is_entitled {
             self.merge(moment, from, &request.log);
         } else {
@@ -344,7 +355,14 @@ impl Notifier {
             lease.holder == from && lease.incarnation != request.incarnation
         });
         if !request.claim {
-            self.end_lease(|lease| lease.holder == from && lease.serial < request.serial);
+            let is_released =
+                |lease: &mut Lease| lease.holder == from && lease.serial < request.serial;
+            if self.dropped == dropped_before {
+                self.end_lease(is_released);
+            } else {
+                // The entries of its message may be among those dropped, as with a wrong clock.
+                self.abandon_lease(moment.now, is_released);
+            }
             return self.reply(moment, false);
         }
 
@@ -442,7 +460,13 @@ impl Notifier {
             for sourced in group {
                 self.log.record(time, sourced);
                 self.outbox.handle_delivered(&sourced.alert.id);
+                let subject = sourced.subject.and_then(|id| moment.table.node(&id));
+                if let Some(node) = subject.filter(|n| n.record.name.as_str() != sourced.alert.node)
+                {
+                    (self.renamed).insert(sourced.alert.id.clone(), node.record.id);
+                }
             }
+            self.renamed.retain(|id, _| self.log.get(id).is_some());
             self.failures = 0;
             self.log_changed = true;
             self.share_log(moment.now);

@@ -22,6 +22,8 @@ pub(crate) struct View<'a> {
     pub(crate) is_observable: &'a dyn Fn(&Sourced) -> bool,
     /// Returns whether a silence or a drain covers an alert that is no longer in `alerts`.
     pub(crate) is_suppressed: &'a dyn Fn(&Sourced) -> bool,
+    /// Returns whether another notifier lists the node of a sent alert, which this node does not.
+    pub(crate) is_disputed: &'a dyn Fn(&Sourced) -> bool,
     /// The sent alerts that end without a recovery, by ID, with the reason.
     pub(crate) closed: &'a BTreeMap<String, &'a str>,
 }
@@ -98,7 +100,7 @@ impl Outbox {
                 .get(id)
                 .filter(|entry| entry.firing.as_ref().is_some_and(is_same))
             {
-                Some(entry) if !entry.is_due(moment.wall, routing.repeat.get()) => {}
+                Some(entry) if !entry.is_due(alert, moment.wall, routing.repeat.get()) => {}
                 Some(entry) if entry.sender().is_none() => {
                     wanted.push((sourced.clone(), sourced.origin));
                 }
@@ -145,11 +147,14 @@ impl Outbox {
                     .is_some_and(crate::moment::is_live);
             let is_silenced =
                 change.sourced.alert.state.is_firing() && (view.is_suppressed)(&change.sourced);
+            let is_disputed =
+                !change.sourced.alert.state.is_firing() && (view.is_disputed)(&change.sourced);
             view.alerts
                 .get(id)
                 .is_none_or(|current| !current.alert.state.is_firing())
                 && (change.attempted.is_some() || is_refreshing)
                 && !is_silenced
+                && !is_disputed
         });
         candidates.extend(kept.map(|(_, change)| Candidate::Kept(change)));
         self.admit(moment.now, &mut previous, candidates);
@@ -213,9 +218,12 @@ impl Outbox {
         self.changes.insert(id, change);
     }
 
-    /// Keeps only the changes of these alerts.
-    pub(crate) fn restrict(&mut self, ids: &BTreeSet<String>) {
-        self.changes.retain(|id, _| ids.contains(id));
+    /// Keeps only the changes of these alerts, and of those about these members.
+    pub(crate) fn restrict(&mut self, ids: &BTreeSet<String>, subjects: &BTreeSet<NodeId>) {
+        self.changes.retain(|id, change| {
+            let subject = change.sourced.subject;
+            ids.contains(id) || subject.is_some_and(|member| subjects.contains(&member))
+        });
     }
 
     /// Forgets the changes that these nodes caused.
@@ -341,6 +349,7 @@ mod tests {
                 alerts: &self.alerts,
                 is_observable: &|_| true,
                 is_suppressed: &|_| false,
+                is_disputed: &|_| false,
                 closed: &BTreeMap::new(),
             };
             let routing = Routing {

@@ -11,8 +11,8 @@ use crate::rule::{CompiledRule, Scope};
 use peermon_api::{Alert, AlertState};
 use peermon_model::names::NAME_LABEL;
 use peermon_model::{
-    Instant, LabelSet, MemberState, Metric, NodeId, Point, Selector, Series, SeriesId, SeriesKey,
-    Timestamp, Unit,
+    Instant, LabelSet, MemberState, Metric, NodeEntry, NodeId, Point, Selector, Series, SeriesId,
+    SeriesKey, Timestamp, Unit,
 };
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::sync::Arc;
@@ -48,6 +48,8 @@ pub(crate) struct Rules {
     node: (String, LabelSet),
     /// The table's nodes and their states. Its other changes can wait for the next evaluation.
     members: Vec<(NodeId, MemberState)>,
+    /// Since when each live member has been alive or suspect.
+    live_since: BTreeMap<NodeId, Instant>,
     /// Whether the rules may lack the latest sample of a series.
     needs_samples: bool,
     /// The owner and the standby of the rules that span nodes, or `None` after the table changed.
@@ -175,6 +177,12 @@ impl Rules {
         &self.keepers
     }
 
+    /// Returns how long a live member has been so. A busy one can be suspect every few seconds.
+    pub(crate) fn time_live(&self, now: Instant, node: &NodeEntry) -> Duration {
+        let since = self.live_since.get(&node.record.id);
+        since.map_or(node.in_state, |since| node.in_state.max(now - *since))
+    }
+
     pub(crate) fn handle_clock_step(&mut self, step: ClockStep) {
         for (_, tracker) in self.rules.iter_mut().map(ActiveRule::parts) {
             tracker.handle_clock_step(step);
@@ -255,6 +263,12 @@ impl Rules {
         let members = nodes.map(|node| (node.record.id, node.state));
         if !members.clone().eq(self.members.iter().copied()) {
             self.members = members.collect();
+            let live = moment.members().filter(|node| is_live(node));
+            let since = live.map(|node| {
+                let known = self.live_since.get(&node.record.id).copied();
+                (node.record.id, known.unwrap_or(moment.now))
+            });
+            self.live_since = since.collect();
             self.evaluators = None;
             self.keepers = ranked_members(moment).into_iter().take(KEEPERS).collect();
             for rule in &mut self.rules {
@@ -316,21 +330,26 @@ impl Rules {
         changes
     }
 
-    /// Keeps the changes that this node should record. Every node sees those of rules over the
-    /// table, so they are left to the first live node other than the one concerned.
-    pub(crate) fn keep_own_changes(moment: &Moment<'_>, changes: &mut Vec<(Scope, Arc<Alert>)>) {
+    /// Keeps the changes that this node should record.
+    ///
+    /// Every node sees those of rules over the table, unless it has just started. So they are recorded
+    /// by all that could send them, and by the keepers, other than the node concerned. Queries merge
+    /// the copies.
+    pub(crate) fn keep_own_changes(
+        moment: &Moment<'_>,
+        is_notifier: bool,
+        changes: &mut Vec<(Scope, Arc<Alert>)>,
+    ) {
         if changes.iter().all(|(scope, _)| *scope == Scope::Local) {
             return;
         }
+        let me = moment.table.me;
         let ranked = ranked_members(moment);
-        changes.retain(|(scope, alert)| {
-            let mut nodes = ranked.iter().filter_map(|id| moment.table.node(id));
-            let recorder = match scope {
-                Scope::Local => None,
-                Scope::Members => nodes.find(|node| node.record.name.as_str() != alert.node),
-                Scope::Cluster => nodes.next(),
-            };
-            recorder.is_none_or(|node| node.record.id == moment.table.me)
+        changes.retain(|(scope, alert)| match scope {
+            Scope::Local => true,
+            Scope::Members if alert.node == moment.name => ranked.iter().all(|id| *id == me),
+            Scope::Members => is_notifier || ranked.iter().take(KEEPERS).any(|id| *id == me),
+            Scope::Cluster => ranked.first().is_none_or(|id| *id == me),
         });
     }
 

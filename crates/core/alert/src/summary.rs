@@ -55,7 +55,10 @@ pub(crate) fn reference_times(moment: &Moment<'_>) -> Vec<Timestamp> {
     let Some(own) = clock_offset(moment) else {
         return Vec::new();
     };
-    let others = references(moment).filter(|node| node.record.id != moment.table.me);
+    // A former installation of this machine seems alive for a moment, and had the same clock.
+    let others = references(moment).filter(|node| {
+        node.record.id != moment.table.me && node.record.name.as_str() != moment.name
+    });
     let offsets = others.filter_map(|node| Summary::of(node)?.clock);
     let leads = offsets.map(|offset| offset.saturating_sub(own));
     leads

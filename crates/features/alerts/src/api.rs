@@ -288,8 +288,9 @@ impl Call for CreateSilence {
         let has_requested_nodes = selector.is_none_or(|selector| {
             !silence.nodes.is_empty() && silence.nodes.iter().all(|name| selector.may_select(name))
         });
+        let matched_nodes = usize::from(silence.matched_node().is_some());
         has_requested_nodes
-            && silence.node_ids.len() <= silence.nodes.len()
+            && silence.node_ids.len() <= silence.nodes.len().max(matched_nodes)
             && silence.matchers == self.matchers
             && schedule::is_as_requested(&silence, self, body.time)
     }

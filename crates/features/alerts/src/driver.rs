@@ -2,7 +2,7 @@
 
 use crate::api::{AlertReceiver, ReceiverKind};
 use crate::metrics::Metrics;
-use crate::service::Service;
+use crate::service::{Service, revoked_nodes};
 use crate::{delivery, settings};
 use parking_lot::Mutex;
 use peermon_alert::{ActiveRule, Alerter, default_rules};
@@ -42,6 +42,7 @@ pub(crate) async fn run(service: Arc<Service>) {
         metrics: Metrics::default(),
         next_upkeep: Instant::now(),
         table_changed: true,
+        is_revoked: false,
     };
     driver.apply_settings();
 
@@ -63,7 +64,7 @@ pub(crate) async fn run(service: Arc<Service>) {
                     break;
                 }
                 Ok(()) = revoked.changed() => {
-                    service.lock().handle_revoked(revoked.borrow().clone());
+                    service.lock().handle_revoked(revoked_nodes(&cx));
                 }
                 Ok(()) = table.changed() => driver.table_changed = true,
                 batch = batches.recv() => if !driver.handle_batch(batch) {
@@ -86,6 +87,8 @@ struct Driver {
     metrics: Metrics,
     next_upkeep: Instant,
     table_changed: bool,
+    /// Whether the alerter has been told that this node is revoked.
+    is_revoked: bool,
 }
 
 impl Driver {
@@ -126,6 +129,10 @@ impl Driver {
 
     fn step(&mut self) {
         let cx = &self.service.cx;
+        if self.is_revoked != cx.is_revoked() {
+            self.is_revoked = !self.is_revoked;
+            self.service.lock().handle_revoked(revoked_nodes(cx));
+        }
         let failed_heartbeats = self.failed_heartbeats.lock().clone();
         let outputs = self.service.with(|alerter, moment| {
             if std::mem::take(&mut self.table_changed) {
@@ -181,7 +188,9 @@ impl Driver {
             outputs
         });
         self.service.execute(outputs);
-        self.send_heartbeats();
+        if !self.is_revoked {
+            self.send_heartbeats();
+        }
     }
 
     /// The standbys send heartbeats too: the cluster is lost only if none of them gets through.

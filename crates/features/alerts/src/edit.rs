@@ -158,7 +158,8 @@ async fn remove(
         enabled: false,
         ..rule
     });
-    let warning = format!("{name} is a default rule; `peermon alert reset {name}` restores it");
+    let warning =
+        format!("{name} is a default rule; `peermon alert rule reset {name}` restores it");
     let warnings = Vec::from_iter(disabled.is_some().then_some(warning));
     cx.settings
         .write(&caller, vec![(key, disabled.map(|rule| json!(rule)))])
@@ -189,20 +190,24 @@ async fn silence(
     let created = cx.expiry_clock.now();
     let times = schedule::plan(&request, created).await;
     let times = times.map_err(|error| Error::BadRequest(error.to_string()))?;
-    let silence = Silence {
+    let mut silence = Silence {
         id: format!(
             "{:08x}",
             (now().0.cast_unsigned() ^ cx.host.id().nid()) as u32
         ),
         matchers: request.matchers,
-        node_ids: ids_by_name(&cx.host.table(), &nodes)
-            .into_values()
-            .collect(),
         nodes,
         author: caller.identity.to_string(),
         comment: request.comment,
         ..times
     };
+    let mut names = silence.nodes.clone();
+    if let Some(matched) = silence.matched_node() {
+        let is_selected = names.is_empty() || names.contains(matched);
+        names = BTreeSet::from_iter(is_selected.then(|| matched.clone()));
+    }
+    let ids = ids_by_name(&cx.host.table(), &names);
+    silence.node_ids = ids.into_values().collect();
     let view = SilenceView::new(silence.clone(), created).ok_or_else(|| {
         Error::BadRequest("the silence would never be in force; check its times".into())
     })?;
@@ -245,8 +250,8 @@ async fn silence_this_member(
     };
     let slot = (0..NodeSetting::SILENCES).find(is_free).ok_or_else(|| {
         Error::TooMany(format!(
-            "a node can have {} silences of its own; end one with `peermon alert unsilence`, or \
-             pass --admin-key",
+            "a node can have {} silences of its own; end one with \
+             `peermon alert silence remove`, or pass --admin-key",
             NodeSetting::SILENCES
         ))
     })?;

@@ -22,6 +22,7 @@ mod store;
 mod validate;
 mod warnings;
 
+pub use metrics::ALL as METRICS;
 pub use validate::check_rule;
 
 use peermon_runtime::{Context, Feature};

@@ -40,7 +40,7 @@ static SKEW: Metric = Metric::gauge(
 );
 
 /// The metrics of this feature, some of which have series only at times.
-pub(crate) static ALL: [&Metric; 6] = [
+pub static ALL: [&Metric; 6] = [
     &FIRING,
     &RULES,
     &RECEIVER_FAILING,

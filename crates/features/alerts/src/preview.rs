@@ -82,7 +82,7 @@ fn compile(cx: &Context, request: &PreviewAlertRule) -> Result<CompiledRule, Err
     let mut rule = match &request.name {
         Some(name) => settings::rules(cx).remove(name).ok_or_else(|| {
             Error::NotFound(format!(
-                "there is no rule {name:?}; see `peermon alert rules`"
+                "there is no rule {name:?}; see `peermon alert rule list`"
             ))
         })?,
         None => AlertRule::default(),

@@ -6,9 +6,9 @@ use crate::{delivery, evaluate, settings, store};
 use parking_lot::{Mutex, MutexGuard};
 use peermon_alert::{Alerter, FetchReport, Moment, Notification, Output, SavedState};
 use peermon_api::{Error, JournalEvent};
-use peermon_model::Extension;
+use peermon_model::{Extension, NodeId};
 use peermon_runtime::{Context, now, panic};
-use std::collections::HashMap;
+use std::collections::{BTreeSet, HashMap};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use tokio::sync::{Notify, Semaphore, watch};
@@ -199,8 +199,15 @@ fn restore(cx: &Context, saved: SavedState) -> Alerter {
     let mut alerter = at_present(cx, |moment| {
         Alerter::new(moment, settings::policy(cx), saved)
     });
-    alerter.handle_revoked(cx.host.revoked().borrow().clone());
+    alerter.handle_revoked(revoked_nodes(cx));
     alerter
+}
+
+/// Returns the revoked nodes, which can include this one.
+pub(crate) fn revoked_nodes(cx: &Context) -> BTreeSet<NodeId> {
+    let mut revoked = cx.host.revoked().borrow().clone();
+    revoked.extend(cx.is_revoked().then(|| cx.host.id()));
+    revoked
 }
 
 fn at_present<T>(cx: &Context, function: impl FnOnce(&Moment<'_>) -> T) -> T {

@@ -162,7 +162,7 @@ fn why_nothing_matches(
         candidates.retain(|name| can_match(name));
     }
     candidates.is_empty().then(|| {
-        "no rule has both its severity and all its labels; see `peermon alert rules`".into()
+        "no rule has both its severity and all its labels; see `peermon alert rule list`".into()
     })
 }
 
@@ -187,7 +187,7 @@ fn describe_unknown(
 
     let advice = match suggestion {
         Some(matcher) => format!("did you mean {matcher}?"),
-        None => "see the labels in `peermon alert rules --json`".into(),
+        None => "see the labels in `peermon alert rule list --json`".into(),
     };
     format!("no rule, member or series of this node has the label {label}={pattern}; {advice}")
 }

@@ -157,3 +157,139 @@ fn one_of_two_nodes_keeps_a_silence_when_its_clock_jumps() {
     sim.run_for(40);
     assert_eq!(sim.deliveries.len(), 0);
 }
+
+#[test]
+fn notifier_that_missed_a_resolution_sends_the_next_occurrence() {
+    let mut sim = Sim::new(13, 6, policy());
+    sim.hosts.iter_mut().for_each(|host| host.is_faulty = true);
+    sim.run_for(20);
+    let owner = sim.owner();
+    sim.crash(owner);
+    sim.hosts.iter_mut().for_each(|host| host.is_faulty = false);
+    sim.run_for(40);
+
+    let notifiers = sim.notifiers();
+    let plain = (0..6).find(|host| *host != owner && !notifiers.contains(host));
+    let plain = plain.expect("only three notify");
+    let key = sim.key("fault", plain);
+    assert!(!sim.told_firing().contains(&key));
+
+    sim.cut_power();
+    sim.hosts[plain].is_faulty = true;
+    sim.restart(owner);
+    sim.restart(plain);
+    sim.run_for(40);
+    assert!(sim.told_firing().contains(&key), "{}", sim.transcript());
+}
+
+#[test]
+fn standby_closes_an_alert_that_was_sent_with_a_time_far_ahead() {
+    let mut sim = Sim::new(3, 2, policy());
+    let owner = sim.owner();
+    sim.hosts[owner].clock = sim.hosts[owner].clock + Duration::from_hours(24 * 365);
+    sim.restart(owner);
+    sim.hosts[owner].is_faulty = true;
+    while sim.deliveries.is_empty() {
+        sim.tick();
+    }
+    sim.run_for(2);
+    sim.revoke(owner);
+    sim.run_for(40);
+    assert_eq!(sim.told_firing(), [].into(), "{}", sim.transcript());
+}
+
+#[test]
+fn lone_node_that_starts_with_a_wrong_clock_keeps_a_silence_until_its_end() {
+    let (mut sim, host) = start();
+    sim.silence(host, Duration::from_mins(2));
+    sim.hosts[host].is_faulty = true;
+    sim.run_for(10);
+    sim.cut_power();
+    sim.hosts[host].clock = sim.hosts[host].clock + Duration::from_hours(2);
+    sim.restart(host);
+
+    let key = sim.key("fault", host);
+    sim.run_for(100);
+    assert!(!sim.told_firing().contains(&key));
+    sim.run_for(40);
+    assert!(sim.told_firing().contains(&key), "{}", sim.transcript());
+}
+
+#[test]
+fn revoked_node_that_keeps_running_closes_its_alerts_and_sends_no_more() {
+    let (mut sim, host) = start();
+    sim.change_policy(|policy| {
+        let routing = policy.receivers.get_mut("hook").expect("exists");
+        routing.repeat = Duration::from_secs(30).into();
+    });
+    sim.partition(&[host]);
+    sim.run_for(45);
+    let key = sim.key("node-isolated", host);
+    assert!(sim.told_firing().contains(&key));
+
+    let id = sim.world.hosts[host].id;
+    sim.with(host, |alerter, _| alerter.handle_revoked([id].into()));
+    sim.hosts[host].is_faulty = true;
+    sim.run_for(90);
+    assert_eq!(sim.told_firing(), [sim.key("node-down", host)].into());
+    assert!(sim.last_message_of("node-isolated").contains("revoked"));
+}
+
+#[test]
+fn reinstallation_closes_alerts_although_the_owner_never_knew_the_old_node() {
+    let (mut sim, host) = with_sent_fault();
+    let owner = sim.owner();
+    // Each reminder tells the owner that the standbys still list the old node.
+    sim.change_policy(|policy| {
+        let routing = policy.receivers.get_mut("hook").expect("exists");
+        routing.repeat = Duration::from_secs(30).into();
+    });
+    sim.hosts[owner].is_faulty = true;
+    sim.hosts[owner].unaware_of = Some(sim.world.hosts[host].id);
+    sim.reinstall(host);
+    sim.run_for(150);
+    assert_eq!(sim.told_firing(), [sim.key("fault", owner)].into());
+}
+
+#[test]
+fn failure_is_recorded_although_the_first_node_has_not_seen_it() {
+    let (mut sim, host) = start();
+    let owner = sim.owner();
+    sim.crash(host);
+    sim.hosts[owner].unaware_of = Some(sim.world.hosts[host].id);
+    sim.run_for(40);
+    assert_eq!(sim.recorded, [sim.key("node-down", host)].into());
+}
+
+#[test]
+fn rename_ends_the_alert_of_a_rule_for_the_old_name() {
+    let (mut sim, host) = start();
+    let when = format!("fault{{instance={:?}}} > 0", sim.hosts[host].name);
+    sim.change_policy(|policy| policy.rules.get_mut("fault").expect("exists").when = when);
+    sim.hosts[host].is_faulty = true;
+    sim.run_for(20);
+    assert_eq!(sim.told_firing().len(), 1);
+
+    sim.rename(host, "renamed");
+    sim.run_for(30);
+    assert_eq!(sim.told_firing(), [].into());
+    assert!(sim.list(host).alerts.is_empty());
+}
+
+#[test]
+fn silence_with_a_matcher_for_the_node_follows_a_rename() {
+    let (mut sim, host) = start();
+    sim.silence(host, Duration::from_hours(1));
+    sim.change_policy(|policy| {
+        for silence in policy.silences.values_mut() {
+            let name = silence.nodes.pop_first().expect("it names the node");
+            silence.matchers.insert("node".into(), name);
+        }
+    });
+    sim.rename(host, "renamed");
+    let other = (host + 1) % 5;
+    sim.hosts[host].is_faulty = true;
+    sim.hosts[other].is_faulty = true;
+    sim.run_for(40);
+    assert_eq!(sim.told_firing(), [sim.key("fault", other)].into());
+}

@@ -31,6 +31,8 @@ pub(crate) struct Sim {
     pub(crate) side: Vec<usize>,
     pub(crate) deliveries: Vec<Delivery>,
     pub(crate) attempted_ids: BTreeSet<String>,
+    /// The alerts that any node has recorded in history.
+    pub(crate) recorded: BTreeSet<String>,
     /// Crash the next node that delivers a message, before it can tell anyone.
     pub(crate) crash_next_sender: bool,
     /// The same, but all nodes lose power.
@@ -63,8 +65,6 @@ pub(crate) struct Host {
     pub(crate) is_retired: bool,
     pub(crate) name: String,
     pub(crate) former_names: Vec<String>,
-    /// When the daemon last started.
-    pub(crate) started: Instant,
     alerter: Option<Alerter>,
     roster: Option<Roster>,
     disk: SavedState,
@@ -110,6 +110,7 @@ impl Sim {
             side: Vec::new(),
             deliveries: Vec::new(),
             attempted_ids: BTreeSet::new(),
+            recorded: BTreeSet::new(),
             crash_next_sender: false,
             cut_power_after_next_send: false,
             queries_fail: false,
@@ -173,7 +174,6 @@ impl Sim {
         let mut seeds: Vec<_> = self.world.hosts.iter().map(|host| host.address).collect();
         seeds.remove(index);
         self.world.start(index, seeds);
-        self.hosts[index].started = self.world.now;
         let name = self.hosts[index].name.parse().expect("a valid name");
         self.world
             .with_node(index, |node, now| node.handle_name(now, name));
@@ -258,7 +258,7 @@ impl Sim {
         &alert.message
     }
 
-    /// Removes a dead node from all tables, as `peermon forget` does.
+    /// Removes a dead node from all tables, as `peermon nodes remove` does.
     pub(crate) fn forget(&mut self, index: usize) {
         let id = self.world.hosts[index].id;
         self.hosts[index].is_retired = true;
@@ -267,7 +267,7 @@ impl Sim {
         });
     }
 
-    /// Stops a node and removes it from all tables, as `peermon revoke` does.
+    /// Stops a node and removes it from all tables, as `peermon nodes remove --revoke` does.
     pub(crate) fn revoke(&mut self, index: usize) {
         self.crash(index);
         let id = self.world.hosts[index].id;
@@ -560,7 +560,10 @@ impl Sim {
                     alerter.handle_evaluation(moment, &request, result);
                 });
             }
-            Event::Request(Output::Record(_) | Output::Run(..) | Output::Publish(_)) => {}
+            Event::Request(Output::Record(alert)) => {
+                (self.recorded).insert(format!("{} {}", alert.name, alert.node));
+            }
+            Event::Request(Output::Run(..) | Output::Publish(_)) => {}
             Event::Report(peer, report) => {
                 self.with(host, |alerter, moment| {
                     alerter.handle_report(moment, peer, report);

@@ -6,7 +6,7 @@
 #![expect(clippy::print_stdout, reason = "it reports what no protocol can avoid")]
 
 use crate::policy;
-use crate::sim::{Delivery, EPOCH, Sim};
+use crate::sim::{EPOCH, Sim};
 use peermon_alert::{Policy, Silence};
 use peermon_model::Instant;
 use std::collections::{BTreeMap, BTreeSet};
@@ -20,8 +20,6 @@ const CLOCK_ERRORS: [Duration; 3] = [
 ];
 /// A message that is on its way when a silence begins may still arrive.
 const IN_FLIGHT: Duration = Duration::from_secs(4);
-/// Time for a node with a wrong clock to compare it with those of the others.
-const CLOCK_CHECK: Duration = Duration::from_secs(10);
 /// How long the receiver's state must be right, with no further message, to count as final.
 const QUIET_SECONDS: u64 = 45;
 /// Longer than it takes to close the alerts of a node that is no longer listed.
@@ -29,8 +27,9 @@ const SETTLE_SECONDS_MAX: u64 = 900;
 
 #[test]
 fn alerts_survive_upheaval_in_4_runs() {
-    // In runs 33 and 216, two notifiers know a dead node by different names.
-    for seed in [2, 3, 33, 216] {
+    // In runs 33, 216 and 238, two notifiers know a dead node by different names. In run 392, a
+    // machine with a wrong clock is reinstalled.
+    for seed in [33, 216, 238, 392] {
         run(seed);
     }
 }
@@ -61,8 +60,6 @@ fn alerts_survive_upheaval_in_500_runs() {
 #[derive(Debug, Default)]
 struct Tally {
     alerts_sent: usize,
-    /// Silenced alerts from a node that started with a wrong clock and had none to compare it with.
-    sent_by_unchecked_clock: usize,
     /// Alerts that were not closed, because the disks of all nodes that knew of them were lost.
     lost_with_all_disks: usize,
 }
@@ -70,7 +67,6 @@ struct Tally {
 impl Tally {
     fn add(&mut self, other: &Tally) {
         self.alerts_sent += other.alerts_sent;
-        self.sent_by_unchecked_clock += other.sent_by_unchecked_clock;
         self.lost_with_all_disks += other.lost_with_all_disks;
     }
 }
@@ -82,8 +78,6 @@ struct Run {
     story: String,
     /// The deliveries that have been checked against the silences.
     checked: usize,
-    /// For each start of a host, how long it has been in contact with two right clocks.
-    clock_contact: BTreeMap<(usize, Instant), Duration>,
     tally: Tally,
 }
 
@@ -93,7 +87,6 @@ fn run(seed: u64) -> Tally {
         sim: Sim::new(seed, 4 + seed as usize % 4, quick_policy()),
         story: String::new(),
         checked: 0,
-        clock_contact: BTreeMap::new(),
         tally: Tally::default(),
     };
     for _ in 0..STEPS {
@@ -331,18 +324,6 @@ impl Run {
         for _ in 0..seconds {
             self.sim.run_for(1);
             self.check_silences();
-            for host in self.sim.world.running() {
-                let peers = self.sim.world.running().filter(|peer| *peer != host);
-                let right = peers.filter(|p| self.sim.can_reach(host, *p) && !self.is_wrong(*p));
-                let has_contact = right.count() >= 2;
-                let start = (host, self.sim.hosts[host].started);
-                let contact = self.clock_contact.entry(start).or_default();
-                if has_contact {
-                    *contact += Duration::from_secs(1);
-                } else if *contact < CLOCK_CHECK {
-                    *contact = Duration::ZERO;
-                }
-            }
         }
     }
 
@@ -351,13 +332,9 @@ impl Run {
             for (alert, _) in &delivery.notification.alerts {
                 let mut silences = self.sim.policy.silences.values();
                 let is_silenced = silences.any(|s| self.covers(s, &alert.node, delivery.time));
-                if !alert.state.is_firing() || !is_silenced {
-                    continue;
-                }
-                if !self.has_unchecked_clock(delivery) {
+                if alert.state.is_firing() && is_silenced {
                     self.fail(&format!("{} {} was silenced", alert.name, alert.node));
                 }
-                self.tally.sent_by_unchecked_clock += 1;
             }
         }
         self.checked = self.sim.deliveries.len();
@@ -374,12 +351,6 @@ impl Run {
         let is_covered = silence.nodes.contains(name)
             || holders.all(|index| silence.node_ids.contains(&self.sim.world.hosts[index].id));
         is_covered && (silence.created + IN_FLIGHT..silence.until).contains(&time)
-    }
-
-    fn has_unchecked_clock(&self, delivery: &Delivery) -> bool {
-        let start = (delivery.sender, self.sim.hosts[delivery.sender].started);
-        let contact = self.clock_contact.get(&start).copied().unwrap_or_default();
-        self.is_wrong(delivery.sender) && contact < CLOCK_CHECK
     }
 
     /// Returns whether any running node lists the host.

@@ -276,7 +276,8 @@ impl Tracker {
     }
 
     /// Continues the alerts about the instance `old` under this node's present name, with their
-    /// timers and attempts. Returns the ends of the alerts under the old name.
+    /// timers and attempts, if the rule selects that name. Returns the ends of the alerts under the
+    /// old name.
     pub(crate) fn rename(
         &mut self,
         moment: &Moment<'_>,
@@ -292,6 +293,8 @@ impl Tracker {
         };
         let is_old = |labels: &LabelSet, _: &mut Tracked| labels.get(INSTANCE) == Some(old);
         let renamed: Vec<_> = self.alerts.extract_if(.., is_old).collect();
+
+        let is_selected = (rule.selectors()).any(|one| one.matches_label(INSTANCE, moment.name));
 
         let mut closed = Vec::new();
         for (labels, mut tracked) in renamed {
@@ -309,7 +312,9 @@ impl Tracker {
             tracked.subject = tracked.subject.as_ref().map(relabel);
             tracked.restored = Some(moment.wall);
             tracked.last = None;
-            self.alerts.insert(labels, tracked);
+            if is_selected {
+                self.alerts.insert(labels, tracked);
+            }
         }
         closed
     }
