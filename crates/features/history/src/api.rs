@@ -1,5 +1,6 @@
 //! Endpoints for API clients, in addition to those in [`peermon_api::history`].
 
+use peermon_api::compare::ComparisonFinding;
 use peermon_api::history::{HistorySource, QUERY_TIMEOUT, UnansweredNode};
 use peermon_api::{Call, JournalEvent, ProcessesResponse, Route};
 use peermon_model::{Timestamp, Unit};
@@ -111,6 +112,9 @@ pub struct UsageReport {
     pub nodes: Vec<NodeUtilisation>,
     /// The users, highest CPU time first.
     pub users: Vec<UserTotals>,
+    /// The users who held GPUs, with the longest idle time first.
+    #[serde(default)]
+    pub gpu_users: Vec<GpuUserTotals>,
     /// The nodes that did not answer.
     pub unanswered: Vec<UnansweredNode>,
 }
@@ -134,6 +138,17 @@ pub struct NodeUtilisation {
     pub memory_max: Option<f64>,
     /// Mean GPU utilisation.
     pub gpu_mean: Option<f64>,
+}
+
+/// The GPUs of one user in a usage report.
+#[derive(Clone, Debug, Default, Serialize, Deserialize, ToSchema)]
+pub struct GpuUserTotals {
+    /// The user's name, or `(unknown)`.
+    pub user: String,
+    /// The time for which the user held GPUs, in seconds, summed over the GPUs.
+    pub held_seconds: f64,
+    /// The part of that time in which they were idle.
+    pub idle_seconds: f64,
 }
 
 /// One user in a usage report.
@@ -171,7 +186,7 @@ pub struct Explanation {
     pub node: String,
     /// The time that was examined, in Unix seconds. For a stopped node, that of its last data.
     pub time: Timestamp,
-    /// The answer, in one to four short lines.
+    /// The answer, in one to five short lines.
     pub summary: Vec<String>,
     /// The period without data that includes the requested time, if the node had stopped.
     pub outage: Option<Period>,
@@ -179,6 +194,12 @@ pub struct Explanation {
     pub resources: Vec<ResourceReport>,
     /// Nearby events and alerts, oldest first.
     pub events: Vec<JournalEvent>,
+    /// The node's last kernel warnings of that time, oldest first.
+    #[serde(default)]
+    pub kernel_warnings: Vec<JournalEvent>,
+    /// How it differed from similar nodes. Null if they could not be compared.
+    #[serde(default)]
+    pub differences: Option<Vec<ComparisonFinding>>,
     /// The stores that could not be read.
     pub unanswered: Vec<UnansweredNode>,
 }

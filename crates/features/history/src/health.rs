@@ -13,7 +13,7 @@ const TTL: Duration = Duration::from_mins(2);
 /// The components of `peermon status` whose problems mean that samples are not saved.
 const COMPONENTS: [&str; 2] = ["history", "history.limit"];
 
-static FAILING: Metric = Metric::gauge(
+pub(crate) static FAILING: Metric = Metric::gauge(
     "peermon_history_failing",
     Unit::None,
     "1 while the history store cannot be written, is full or does not answer, otherwise 0.",

@@ -40,6 +40,14 @@ const KEY_BYTES_MAX: usize = 4096;
 /// The memory that a label takes besides its text.
 const LABEL_BYTES: usize = 48;
 
+/// The metrics that this feature publishes.
+pub static METRICS: &[&peermon_model::Metric] = &[
+    &health::FAILING,
+    &recorder::HEARTBEAT,
+    &recorder::USER_CPUS,
+    &recorder::USER_MEMORY,
+];
+
 /// The history feature.
 pub const FEATURE: Feature = Feature {
     name: "history",

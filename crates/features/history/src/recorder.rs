@@ -4,6 +4,7 @@ use crate::worker::{Append, Worker};
 use crate::{seconds, timestamp};
 use futures_util::stream::{self, BoxStream, StreamExt};
 use peermon_api::ProcessesResponse;
+use peermon_api::hardware::KERNEL_WARNING;
 use peermon_model::{Metric, Point, Producer, ProducerKind, Selector, Unit};
 use peermon_runtime::{Batch, Context, Demand, SeriesSpec, now};
 use peermon_storage::{ProcessList, Store};
@@ -76,13 +77,21 @@ const SERIES_TTL: Duration = Duration::from_secs(10);
 /// Far more than the users that can be among the top ones within [`SERIES_TTL`].
 const SERIES_MAX: usize = 4096;
 
-/// Starts recording, and returns a receiver that is notified after each tick.
+/// Starts recording, and returns a receiver that is notified after each tick and kernel warning.
 pub(crate) fn start(cx: &Context, worker: &Worker) -> watch::Receiver<()> {
+    let (ticks, receiver) = watch::channel(());
     let batches = stream::unfold(cx.bus.subscribe(), |mut batches| async {
         Some((batches.recv().await, batches))
     });
     let events = stream::unfold(cx.events(), |mut events| async {
         Some((events.recv().await, events))
+    });
+    // The node may not live until the next tick. The event is queued before the replicas can run.
+    let replicas = ticks.clone();
+    let events = events.inspect(move |event| {
+        if (event.as_ref()).is_ok_and(|event| event.kind == KERNEL_WARNING) {
+            replicas.send_replace(());
+        }
     });
     forward(cx, worker, batches.boxed(), |points| Append {
         points: without_redundant_rates(points),
@@ -93,7 +102,6 @@ pub(crate) fn start(cx: &Context, worker: &Worker) -> watch::Receiver<()> {
         ..Append::default()
     });
 
-    let (ticks, receiver) = watch::channel(());
     let state = (cx.clone(), worker.clone());
     cx.supervise("history recorder", &state, move |(cx, worker)| {
         let sampler = Sampler {
@@ -245,7 +253,8 @@ impl Sampler {
         }
         for user in &mut usage.users {
             user.cpus = thousandths(user.cpus);
-            (user.read, user.written) = (user.read.round(), user.written.round());
+            user.read = user.read.map(f64::round);
+            user.written = user.written.map(f64::round);
         }
         Some(usage)
     }

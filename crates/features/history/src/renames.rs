@@ -3,14 +3,16 @@
 //! The node and the holders of its replicas move what they have stored to the new name, so queries
 //! see one series. Events and external stores keep the name that a node had at the time. For those,
 //! the node advertises its former names, and queries translate them with [`Renames`].
+//!
+//! A member can claim any former name, so a claim ends where the name's present holder began.
 
 use crate::recorder::HEARTBEAT;
 use crate::worker::Worker;
-use crate::{host_selector, seconds};
+use crate::{host_selector, seconds, timestamp};
 use peermon_api::Error;
-use peermon_model::{Extension, NodeEntry, NodeId, Snapshot, Timestamp};
+use peermon_model::{Extension, NodeEntry, NodeId, Record, Snapshot, Timestamp};
 use peermon_runtime::{Context, blocking, now, write_durably};
-use peermon_storage::{self as storage, SeriesFilter, Store};
+use peermon_storage::{self as storage, RangeQuery, SeriesFilter, Store};
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 use tokio::time::sleep;
@@ -18,6 +20,9 @@ use tokio::time::sleep;
 /// The file in the state directory that has the value of [`Extension::FORMER_NAMES`]: words such as
 /// `n1=1700000000000`, newest first, with the Unix millisecond at which each name was given up.
 const FILE: &str = "former-names";
+/// Starts the word with the Unix millisecond since which a node has had its first name. A node adds
+/// it only when another member claims that name.
+const SINCE: &str = "since:";
 /// The size of that value, which must fit in the node's record. Older names are dropped.
 const FORMER_NAMES_BYTES_MAX: usize = 160;
 /// The pause after the store or the file could not be written.
@@ -32,18 +37,20 @@ pub(crate) struct Renames {
 
 impl Renames {
     pub(crate) fn new(table: &Snapshot) -> Renames {
+        let mut by_name = BTreeMap::<_, Vec<&Record>>::new();
+        for node in &table.nodes {
+            let named = by_name.entry(node.record.name.as_str()).or_default();
+            named.push(&node.record);
+        }
+
         let mut renames = Renames::default();
         for record in table.nodes.iter().map(|node| &node.record) {
-            let Some(value) = record.extensions.get(&Extension::FORMER_NAMES) else {
-                continue;
-            };
-            for word in String::from_utf8_lossy(value).split(' ') {
-                if let Some((former, until)) = word.split_once('=')
-                    && let Ok(until) = until.parse()
-                {
-                    let holders = renames.by_former.entry(former.into()).or_default();
-                    holders.insert((Timestamp::from_millis(until), record.name.to_string()));
-                }
+            for (former, until) in claims(record) {
+                let holders = by_name.get(former).into_iter().flatten().copied();
+                let others = holders.filter(|holder| holder.id != record.id);
+                let until = others.map(named_since).fold(until, Timestamp::min);
+                let claimants = renames.by_former.entry(former.into()).or_default();
+                claimants.insert((until, record.name.to_string()));
             }
         }
         renames
@@ -66,6 +73,29 @@ impl Renames {
         let wanted = all.filter(|(_, holders)| holders.iter().any(|(_, name)| is_wanted(name)));
         wanted.map(|(former, _)| former.clone()).collect()
     }
+}
+
+fn words(record: &Record) -> impl Iterator<Item = &str> {
+    let value = record.extensions.get(&Extension::FORMER_NAMES);
+    let text = value.and_then(|value| str::from_utf8(value).ok());
+    text.unwrap_or_default().split(' ')
+}
+
+/// Lists the names that a node says it had, and until when.
+fn claims(record: &Record) -> impl Iterator<Item = (&str, Timestamp)> {
+    words(record).filter_map(|word| {
+        let (former, until) = word.split_once('=')?;
+        Some((former, Timestamp::from_millis(until.parse().ok()?)))
+    })
+}
+
+/// Returns a time since which a node has had its present name.
+fn named_since(record: &Record) -> Timestamp {
+    let renamed = claims(record).map(|(_, until)| until).max();
+    let stated = words(record).find_map(|word| word.strip_prefix(SINCE)?.parse().ok());
+    // An incarnation is no earlier than the start of the daemon, in Unix seconds.
+    let started = timestamp(record.incarnation.0.into());
+    (renamed.or(stated.map(Timestamp::from_millis))).unwrap_or(started)
 }
 
 /// Keeps this node's own history under its present name.
@@ -121,13 +151,25 @@ impl OwnName {
             self.rename(&name).await?;
         }
         if self.id != id {
-            self.disown(name).await?;
+            self.disown(name.clone()).await?;
             self.id = id;
         }
         if self.former.is_none() || !self.unsaved.is_empty() {
             self.advertise().await?;
         }
+        if self.former.as_deref() == Some("") && self.is_claimed(&name) {
+            let since = self.worker.run(first_heartbeat).await?.unwrap_or_else(now);
+            self.unsaved.push(format!("{SINCE}{}", since.as_millis()));
+            self.advertise().await?;
+        }
         Ok(())
+    }
+
+    /// Returns whether another member says that it had this name.
+    fn is_claimed(&self, name: &str) -> bool {
+        let table = self.cx.host.table();
+        let mut others = table.nodes.iter().filter(|node| node.record.id != self.id);
+        others.any(|node| claims(&node.record).any(|(former, _)| former == name))
     }
 
     async fn rename(&mut self, name: &str) -> Result<(), Error> {
@@ -208,6 +250,23 @@ fn rename_own(store: &mut Store, name: &str) -> Result<BTreeSet<String>, storage
     Ok(found)
 }
 
+/// Returns the time from which the store has what this node recorded.
+pub(crate) fn first_heartbeat(store: &mut Store) -> Result<Option<Timestamp>, storage::Error> {
+    let query = RangeQuery {
+        filter: SeriesFilter {
+            selectors: vec![host_selector(&HEARTBEAT.name)],
+            ..SeriesFilter::default()
+        },
+        range: Timestamp(0)..now(),
+        step: Duration::from_hours(1 << 20),
+        totals: true,
+    };
+    let found = store.read_own(&query, usize::MAX)?;
+    // The value of a heartbeat is its time.
+    let buckets = found.iter().flat_map(|data| &data.buckets);
+    Ok(buckets.map(|b| Timestamp::from_seconds(b.min)).min())
+}
+
 /// Keeps the copies of other nodes under their present names.
 #[derive(Default)]
 pub(crate) struct CopyNames {
@@ -269,5 +328,22 @@ mod tests {
             assert_eq!(present, expected, "{name} at {time}");
         }
         assert_eq!(renames.former_names(|name| name == "n0"), ["n1", "old"]);
+    }
+
+    #[tokio::test]
+    async fn claim_ends_where_the_holder_of_the_name_began() {
+        let cluster = Cluster::new(2, &[]);
+        let claimant = cluster.node(0).host;
+        claimant.advertise(Extension::FORMER_NAMES, Some("n1=9000 ".into()));
+        cluster.edit_record(1, |record| record.incarnation.0 = 5);
+        let names_at = |times: [i64; 2]| {
+            let renames = Renames::new(&claimant.table());
+            times.map(|time| String::from(renames.present_name("n1", Timestamp::from_millis(time))))
+        };
+        assert_eq!(names_at([4_999, 5_000]), ["n0", "n1"]);
+
+        let holder = cluster.node(1).host;
+        holder.advertise(Extension::FORMER_NAMES, Some("since:100 ".into()));
+        assert_eq!(names_at([99, 100]), ["n0", "n1"]);
     }
 }

@@ -23,9 +23,13 @@ use tokio::time::{sleep, timeout};
 const PAGE: i64 = 3600;
 /// Time for the rest of the table to arrive after the first peer.
 const TABLE_WAIT: Duration = Duration::from_secs(2);
-/// Attempts while the store or a peer fails, and the time between them.
-const ATTEMPTS_MAX: usize = 5;
+/// How often to look for holders that failed or were still booting, and the time between that.
+const ROUNDS: usize = 30;
 const RETRY: Duration = Duration::from_secs(10);
+/// Seconds by which the first samples of a run can precede the start of the history feature.
+const STARTUP_MAX: i64 = 300;
+/// Seconds by which the last samples of a run can follow its last heartbeat.
+const HEARTBEAT_LAG_MAX: i64 = 2;
 
 /// Restores the samples between the end of the local store and `started`, in Unix seconds.
 pub(crate) async fn run(cx: Context, worker: Worker, started: i64) {
@@ -37,10 +41,16 @@ pub(crate) async fn run(cx: Context, worker: Worker, started: i64) {
     }
     sleep(TABLE_WAIT).await;
 
-    for _ in 0..ATTEMPTS_MAX {
-        match attempt(&cx, &worker, started).await {
-            Ok(()) => return,
-            Err(error) => tracing::debug!(%error, "cannot restore history from replicas"),
+    let mut done = BTreeSet::new();
+    for _ in 0..ROUNDS {
+        for holder in holders(&cx) {
+            if done.contains(&holder) {
+                continue;
+            }
+            match attempt(&cx, &worker, holder, started).await {
+                Ok(()) => done.extend([holder]),
+                Err(error) => tracing::debug!(%error, "cannot restore history from a replica"),
+            }
         }
         sleep(RETRY).await;
     }
@@ -52,17 +62,33 @@ fn holders(cx: &Context) -> Vec<NodeId> {
     holders
 }
 
-async fn attempt(cx: &Context, worker: &Worker, started: i64) -> Result<(), Error> {
-    let mut own = query(cx, started - BACKFILL..started, BACKFILL);
-    own.filter.replicas = false;
-    let stored = worker.read_all(Cursor::new(own), POINTS_MAX).await?;
+async fn attempt(cx: &Context, worker: &Worker, holder: NodeId, started: i64) -> Result<(), Error> {
+    let read_own = async |range, step| {
+        let mut own = query(cx, range, step);
+        own.filter.replicas = false;
+        worker.read_all(Cursor::new(own), POINTS_MAX).await
+    };
+    let stored = read_own(started - BACKFILL..started, BACKFILL).await?;
     let mut newest = replica::newest_times(&stored);
 
-    let mut result = Ok(());
-    for holder in holders(cx) {
-        result = result.and(copy(cx, worker, holder, started, &mut newest).await);
+    // Collectors start before history. Their first samples must not count as the end of the last
+    // run, or nothing would seem to be missing.
+    let last_run = last_heartbeat(&newest).map_or(0, |time| time + HEARTBEAT_LAG_MAX);
+    let from = last_run.clamp(started - STARTUP_MAX, started);
+    let mut end = started;
+    if newest.values().any(|time| seconds(*time) >= from) {
+        let early = read_own(from..started, 0).await?;
+        let firsts = early.iter().filter_map(|data| data.buckets.first());
+        end = firsts.map(bucket_time).min().map_or(started, seconds);
+        newest = replica::newest_times(&read_own(started - BACKFILL..end, BACKFILL).await?);
     }
-    result
+    copy(cx, worker, holder, end, &mut newest).await
+}
+
+/// Returns the time of the heartbeat in `newest`, in Unix seconds.
+fn last_heartbeat(newest: &HashMap<SeriesKey, Timestamp>) -> Option<i64> {
+    let heartbeat = newest.iter().find(|(key, _)| key.metric == HEARTBEAT.name);
+    heartbeat.map(|(_, time)| seconds(*time))
 }
 
 /// Appends the samples of `holder` that follow `newest`, the time of each series' last sample.
@@ -73,8 +99,7 @@ async fn copy(
     started: i64,
     newest: &mut HashMap<SeriesKey, Timestamp>,
 ) -> Result<(), Error> {
-    let heartbeat = newest.iter().find(|(key, _)| key.metric == HEARTBEAT.name);
-    let from = heartbeat.map_or(started - BACKFILL, |(_, time)| seconds(*time) - OVERLAP);
+    let from = last_heartbeat(newest).map_or(started - BACKFILL, |time| time - OVERLAP);
 
     let mut pages = BTreeSet::new();
     for data in read(cx, holder, from..started, PAGE).await? {

@@ -2,7 +2,11 @@
 
 use futures_util::TryStreamExt;
 use peermon_api::archive::{ArchivedBucket, ArchivedSeries, ReadArchive, ReadLog};
-use peermon_api::history::{HistoryQuery, HistoryResponse, HistorySource, StoredEventsQuery};
+use peermon_api::compare::Compare;
+use peermon_api::hardware::KERNEL_WARNING;
+use peermon_api::history::{
+    HistoryQuery, HistoryResponse, HistorySource, ScanEvents, StoredEventsQuery,
+};
 use peermon_api::select::{Select, Selection};
 use peermon_api::{Call, Caller, Error, Identity, JournalEvent, Role, Route, Stream, Subscribe};
 use peermon_history::FEATURE;
@@ -454,6 +458,19 @@ async fn returning_node_restores_what_it_lost_from_a_replica() -> TestResult {
 }
 
 #[tokio::test]
+async fn samples_from_before_history_starts_do_not_prevent_a_restore() {
+    let cluster = Cluster::new(2, &[FEATURE]);
+    publish(&cluster.node(0), "cpu.busy", ago(60), &[0.5]).await;
+    wait_for_replica(&cluster.node(1)).await;
+    let directory = cluster.node(0).host.state_dir().join("history");
+    cluster.crash(0);
+    std::fs::remove_dir_all(directory).expect("the store exists");
+
+    publish(&cluster.restart(0), "cpu.busy", ago(5), &[0.75]).await;
+    wait_for_values(&cluster, 0, &[("n0", &[0.5, 0.75])]).await;
+}
+
+#[tokio::test]
 async fn log_sends_a_reader_that_is_ahead_of_the_clock_back() -> TestResult {
     let started = now();
     let cluster = Cluster::new(1, &[FEATURE]);
@@ -524,13 +541,14 @@ async fn observations_are_merged_but_repeats_are_kept() -> TestResult {
             (0, "member.down"),
             (2000, "member.down"),
             (4000, "path.report"),
+            (5000, "alert.firing"),
         ] {
             let time = start + Duration::from_millis(millis + index as u64);
             emit(&cluster.node(index), time, kind).await;
         }
     }
 
-    for (kind, limit, count) in [("member.", None, 2), ("", None, 8), ("path", Some(2), 2)] {
+    for (kind, limit, count) in [("member.", None, 2), ("", None, 9), ("path", Some(2), 2)] {
         let request = StoredEventsQuery {
             kind: kind.into(),
             limit,
@@ -1303,4 +1321,143 @@ async fn external_store_is_read_under_former_names() {
 
     rename(&cluster, 0, "new");
     wait_for_values(&cluster, 0, &[("new", &[1.0, 0.5])]).await;
+}
+
+#[tokio::test]
+async fn false_former_name_takes_no_events_from_the_node_that_has_it() {
+    let cluster = Cluster::new(2, &[FEATURE]);
+    let victim = cluster.node(1);
+    let start = ago(100);
+    let heartbeat = [start.as_seconds()];
+    publish(
+        &victim,
+        "peermon_history_heartbeat_seconds",
+        start,
+        &heartbeat,
+    )
+    .await;
+    emit(&victim, ago(50), "alert.firing").await;
+    // It has been restarted since.
+    cluster.edit_record(1, |record| record.incarnation.0 = u32::MAX);
+
+    let claim = format!("n1={} ", now().as_millis());
+    eventually("the event under its own name", async || {
+        let extension = peermon_model::Extension::FORMER_NAMES;
+        let claimant = cluster.node(0).host;
+        claimant.advertise(extension, Some(claim.clone().into()));
+        let found = victim.call(&StoredEventsQuery::default()).await.ok()?;
+        let table = victim.host.table();
+        let is_claimed = table
+            .node(&claimant.id())?
+            .record
+            .extensions
+            .contains_key(&extension);
+        (is_claimed && found.events.first()?.node == "n1").then_some(())
+    })
+    .await;
+}
+
+#[tokio::test]
+async fn comparison_names_the_odd_nodes_and_those_without_data() -> TestResult {
+    let cluster = Cluster::new(6, &[FEATURE]);
+    for index in 0..6 {
+        cluster.edit_record(index, |record| {
+            let kernel = if index == 2 { "5.10" } else { "6.1" };
+            record.facts.put("cpu.model", None, Value::text("EPYC"));
+            record.facts.put("os.kernel", None, Value::text(kernel));
+        });
+    }
+    for index in 0..5 {
+        let cx = cluster.node(index);
+        let clock = if index == 1 { 2.55e9 } else { 3e9 };
+        publish(&cx, "cpu.busy", ago(600), &[0.8; 600]).await;
+        publish(&cx, "peermon_cpu_frequency_hertz", ago(600), &[clock; 600]).await;
+        publish(&cx, "app_rate", ago(600), &[[9.0, 6.0][index / 4]; 600]).await;
+    }
+
+    let cx = cluster.node(0);
+    let request = Compare {
+        query: Some("app_rate # steps per second".into()),
+        ..Compare::default()
+    };
+    let found = cx.call(&request).await?;
+    let findings = found.findings.iter().map(|f| (&*f.nodes[0], &*f.subject));
+    assert_eq!(
+        Vec::from_iter(findings),
+        [
+            ("n4", "the query's value"),
+            ("n1", "CPU clock"),
+            ("n2", "kernel")
+        ]
+    );
+    assert_eq!(found.omitted[0].nodes, ["n5"], "{found:?}");
+
+    let why = WhyQuery {
+        node: Some("n1".into()),
+        at: None,
+    };
+    // On a busy machine, `why` can give up on the comparison.
+    let summary = eventually("a comparison in `why`", async || {
+        let found = cx.call(&why).await.ok()?;
+        (!found.differences?.is_empty()).then_some(found.summary)
+    })
+    .await;
+    assert!(summary[0].starts_with("n1 stands out"), "{summary:?}");
+    assert!(
+        summary[1].contains("CPU clock was 15% lower"),
+        "{summary:?}"
+    );
+
+    for query in ["app_rate[1m]", "sum(", "1"] {
+        let request = Compare {
+            query: Some(query.into()),
+            ..Compare::default()
+        };
+        let result = cx.call(&request).await;
+        assert!(matches!(result, Err(Error::BadRequest(_))), "{result:?}");
+    }
+    Ok(())
+}
+
+#[tokio::test]
+async fn why_shows_the_last_kernel_warnings_of_a_dead_node() -> TestResult {
+    let cluster = Cluster::new(3, &[FEATURE]);
+    let event = |kind: &str, message: String| JournalEvent {
+        time: now(),
+        kind: kind.into(),
+        node: "n1".into(),
+        message,
+        data: json!(null),
+    };
+    let dying = cluster.node(1);
+    publish(&dying, "cpu.busy", ago(60), &[0.1; 60]).await;
+    dying.emit(event("hardware.fault", "a drive failed".into()));
+    for line in 10..40 {
+        dying.emit(event(KERNEL_WARNING, format!("line {line}")));
+    }
+    (cluster.node(2)).emit(event(KERNEL_WARNING, "invented by n2".into()));
+
+    let cx = cluster.node(0);
+    eventually("the copy", async || {
+        let scan = ScanEvents {
+            kind: KERNEL_WARNING.into(),
+            from: ago(600),
+            to: now(),
+        };
+        let copied = cx.peer_call(cx.host.id(), &scan).await.ok()?;
+        (copied.events.len() == 31).then_some(())
+    })
+    .await;
+    cluster.crash(1);
+
+    let why = WhyQuery {
+        node: Some("n1".into()),
+        at: None,
+    };
+    let found = cx.call(&why).await?;
+    let lines = found.kernel_warnings.iter().map(|e| e.message.clone());
+    assert!(lines.eq((30..40).map(|n| format!("line {n}"))), "{found:?}");
+    assert!(found.summary.concat().contains(": line 39."), "{found:?}");
+    assert_eq!(found.events.len(), 1, "{found:?}");
+    Ok(())
 }

@@ -19,6 +19,6 @@ pub(super) fn check(flow: &Flow<'_>) -> Option<Finding> {
                 bit_rate(rate),
                 bit_rate(expected)
             ))
-            .advice("Check the hosts with `peermon doctor`, and repeat with a longer --duration."),
+            .advice("Check the hosts with `peermon status --doctor`, and repeat with a longer --duration."),
     )
 }

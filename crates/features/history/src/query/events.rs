@@ -38,6 +38,11 @@ const EVENT_BYTES: usize = 512;
 const OBJECT_BYTES: usize = 640;
 /// Observations by different nodes within this time are one event.
 const MERGE_WINDOW: Duration = Duration::from_secs(15);
+/// Several nodes record the alerts about a member, and one that has just started does so late.
+const ALERT_EVENTS: &str = "alert.";
+const ALERT_MERGE_WINDOW: Duration = Duration::from_mins(2);
+/// The external store does not name the observer, so a longer window would hide repeats.
+const ARCHIVED_ALERT_MERGE_WINDOW: Duration = Duration::from_secs(5);
 
 pub(super) async fn serve(
     queries: Queries,
@@ -224,10 +229,10 @@ impl Collector {
         let mut result = self.result;
         let mut recent: HashMap<_, (Timestamp, BTreeSet<String>)> = HashMap::new();
         for ((time, description), (origin, event)) in self.found {
-            if is_observed(&event.kind) {
+            if let Some(window) = merge_window(&event.kind, &origin) {
                 let (first, observers) = recent.entry(description).or_default();
                 let is_other_observer = origin == archive::NAME || observers.insert(origin.clone());
-                if is_other_observer && time.since(*first) < MERGE_WINDOW {
+                if is_other_observer && time.since(*first) < window {
                     continue;
                 }
                 *first = time;
@@ -276,6 +281,17 @@ fn attribute(event: &mut JournalEvent, origin: &str, holder: &str) {
             (None, Value::Object(data)) => drop(data.remove(field)),
             (None, _) => {}
         }
+    }
+}
+
+/// Returns the time within which several nodes record one event of this kind, if they do.
+fn merge_window(kind: &str, origin: &str) -> Option<Duration> {
+    if !kind.starts_with(ALERT_EVENTS) {
+        is_observed(kind).then_some(MERGE_WINDOW)
+    } else if origin == archive::NAME {
+        Some(ARCHIVED_ALERT_MERGE_WINDOW)
+    } else {
+        Some(ALERT_MERGE_WINDOW)
     }
 }
 

@@ -1,6 +1,7 @@
 //! Cluster-wide queries, which run on the node that the client is connected to.
 
 mod archive;
+mod compare;
 mod events;
 mod gather;
 mod probes;
@@ -23,11 +24,15 @@ use scope::Scope;
 /// Queries in progress, and those of one caller. Most of them wait for other nodes.
 const QUERIES_MAX: usize = 32;
 const QUERIES_PER_CALLER_MAX: usize = 6;
+/// Comparisons in progress, and those of one caller. Each runs several queries.
+const COMPARISONS_MAX: usize = 4;
+const COMPARISONS_PER_CALLER_MAX: usize = 2;
 
 pub(crate) fn register(cx: &Context, worker: &Worker) {
     let queries = Queries {
         cx: cx.clone(),
         slots: Slots::new(QUERIES_MAX, QUERIES_PER_CALLER_MAX),
+        comparisons: Slots::new(COMPARISONS_MAX, COMPARISONS_PER_CALLER_MAX),
         evaluator: promql::Evaluator::new(cx, worker),
     };
     promql::register(&queries);
@@ -37,6 +42,7 @@ pub(crate) fn register(cx: &Context, worker: &Worker) {
     cx.router.call(&queries, processes::serve);
     cx.router.call(&queries, report::serve);
     cx.router.call(&queries, why::serve);
+    cx.router.call(&queries, compare::serve);
     cx.router
         .call(&sql::Engine::new(queries), sql::Engine::serve);
 }
@@ -46,6 +52,7 @@ pub(crate) fn register(cx: &Context, worker: &Worker) {
 struct Queries {
     cx: Context,
     slots: Slots,
+    comparisons: Slots,
     evaluator: promql::Evaluator,
 }
 

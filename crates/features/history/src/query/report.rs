@@ -3,9 +3,10 @@
 use super::Queries;
 use super::scope::{SECONDS_MAX, Scope, time_range};
 use super::select::{Selected, Window, select};
-use crate::api::{NodeUtilisation, UsageReport, UsageReportQuery, UserTotals};
+use crate::api::{GpuUserTotals, NodeUtilisation, UsageReport, UsageReportQuery, UserTotals};
 use crate::recorder::{HEARTBEAT, MEMORY_TOTAL, TICK, USER_CPUS, USER_LABEL, USER_MEMORY};
 use crate::{bucket_time, ceil_seconds, host_selector, long_name, seconds, timestamps};
+use peermon_api::gpus::{USER_HELD, USER_HELD_IDLE};
 use peermon_api::{Caller, Error};
 use peermon_model::SeriesKey;
 use peermon_runtime::now;
@@ -49,6 +50,8 @@ pub(super) async fn serve(
         &*HEARTBEAT.name,
         &USER_CPUS.name,
         &USER_MEMORY.name,
+        &USER_HELD.name,
+        &USER_HELD_IDLE.name,
         MEMORY_TOTAL,
         "cpu.busy",
         "mem.available",
@@ -81,6 +84,7 @@ pub(super) async fn serve(
         to: crate::timestamp(range.end),
         nodes: nodes.collect(),
         users: users(&during),
+        gpu_users: gpu_users(&during),
         unanswered: during.unanswered,
     })
 }
@@ -129,6 +133,39 @@ fn utilisation(found: &Selected, node: &str, range: &Range<i64>, existed: bool) 
         memory_max: memory.map(|(available, total)| 1.0 - available.min / total),
         gpu_mean: summary(found, node, "gpu.busy").map(|gpu| gpu.mean()),
     }
+}
+
+fn gpu_users(found: &Selected) -> Vec<GpuUserTotals> {
+    let mut users = BTreeMap::new();
+    for (key, data) in &found.series {
+        let is_held = key.metric == USER_HELD.name;
+        let name = key.labels.get(USER_LABEL).filter(|_| key.labels.len() == 1);
+        let name = name.filter(|_| is_held || key.metric == USER_HELD_IDLE.name);
+        let Some((name, bucket)) = name.zip(data.buckets.first()) else {
+            continue;
+        };
+        let user = users.entry(name).or_insert_with(|| GpuUserTotals {
+            user: name.into(),
+            ..GpuUserTotals::default()
+        });
+        let seconds = bucket.sum * round_seconds(found, &key.target);
+        if is_held {
+            user.held_seconds += seconds;
+        } else {
+            user.idle_seconds += seconds;
+        }
+    }
+
+    let mut users: Vec<_> = users.into_values().collect();
+    users.sort_by(|a, b| b.idle_seconds.total_cmp(&a.idle_seconds));
+    users
+}
+
+/// Returns the mean time between a node's collection rounds. Each has a sample of its memory.
+fn round_seconds(found: &Selected, node: &str) -> f64 {
+    let count = |metric: &str| summary(found, node, metric).map(|bucket| bucket.count as f64);
+    let counts = count(&HEARTBEAT.name).zip(count("mem.available"));
+    counts.map_or(1.0, |(seconds, rounds)| seconds / rounds.max(1.0))
 }
 
 fn users(found: &Selected) -> Vec<UserTotals> {

@@ -3,16 +3,20 @@
 use super::probes::{PROBE_TIMEOUT, Probes};
 use super::scope::{SECONDS_MAX, Scope};
 use super::select::{Selected, Window, select};
-use super::{Queries, events, processes};
-use crate::api::{Explanation, Period, ResourceReport, StoredProcessesQuery, WhyQuery};
+use super::{Queries, compare, events, processes};
+use crate::api::{
+    Explanation, Period, REPORTED_BY, ResourceReport, StoredProcessesQuery, WhyQuery,
+};
 use crate::peer::READ_TIMEOUT;
 use crate::recorder::{HEARTBEAT, MEMORY_TOTAL};
 use crate::why::saturation::{Metrics, SIGNALS, assess};
 use crate::why::summary::{Question, summarise};
 use crate::why::{Capacity, RECENT, consumers, outage};
 use crate::{bucket_time, host_selector, seconds, timestamp, timestamps};
+use peermon_api::compare::{Compare, ComparisonFinding};
+use peermon_api::hardware::KERNEL_WARNING;
 use peermon_api::history::{HistorySource, StoredEvents, StoredEventsQuery};
-use peermon_api::{Caller, Error, find_node};
+use peermon_api::{Caller, Error, JournalEvent, find_node};
 use peermon_model::{Facts, NodeEntry, Timestamp, names};
 use peermon_runtime::now;
 use peermon_timeseries::Bucket;
@@ -28,14 +32,57 @@ const LOOKBACK: i64 = 24 * HOUR;
 const LIST_DISTANCE_MAX: u64 = 60;
 /// Seconds after the examined time in which events count, because failures are noticed late.
 const EVENTS_AFTER: i64 = 120;
-const EVENTS_MAX: u32 = 20;
+const EVENTS_MAX: usize = 20;
+const KERNEL_WARNINGS_MAX: usize = 10;
+/// The events that are read. A node emits at most 132 kernel warnings in the shortest range.
+const EVENTS_READ_MAX: u32 = 200;
+/// Seconds for the comparison with similar nodes.
+const COMPARE_SECONDS: f64 = 4.0;
+/// The nodes that have not answered and are left out of that comparison.
+const EXCLUDED_MAX: usize = 64;
 
 pub(super) async fn serve(
     queries: Queries,
     caller: Caller,
     query: WhyQuery,
 ) -> Result<Explanation, Error> {
-    let scope = queries.begin(&caller, None, HistorySource::Auto).await?;
+    let (mut found, question) = examine(&queries, &caller, query).await?;
+    found.differences = differences(queries, caller, &found, question.is_now).await;
+    found.summary = summarise(&found, &question);
+    Ok(found)
+}
+
+/// Compares the node with similar ones, without waiting again for those that did not answer.
+async fn differences(
+    queries: Queries,
+    caller: Caller,
+    found: &Explanation,
+    is_now: bool,
+) -> Option<Vec<ComparisonFinding>> {
+    if found.resources.is_empty() {
+        return None;
+    }
+    let silent = found.unanswered.iter().take(EXCLUDED_MAX);
+    let excluded: String = silent.map(|entry| format!("!{}", entry.node)).collect();
+    let request = Compare {
+        node: Some(found.node.clone()),
+        nodes: Some(format!("@all{excluded}")),
+        to: (!is_now || found.outage.is_some()).then_some(found.time),
+        timeout: Some(COMPARE_SECONDS),
+        ..Compare::default()
+    };
+    let comparison = compare::serve(queries, caller, request).await.ok()?;
+    let is_conclusive = comparison.warnings.is_empty() || !comparison.findings.is_empty();
+    is_conclusive.then_some(comparison.findings)
+}
+
+/// Returns the evidence in the node's own history, and what the summary needs besides.
+async fn examine(
+    queries: &Queries,
+    caller: &Caller,
+    query: WhyQuery,
+) -> Result<(Explanation, Question), Error> {
+    let scope = queries.begin(caller, None, HistorySource::Auto).await?;
     let table = queries.cx.host.table();
     let name = query.node.unwrap_or_else(|| queries.cx.host.name());
     let member = find_node(&table, &name);
@@ -46,14 +93,14 @@ pub(super) async fn serve(
     scope.stored_only = true;
 
     scope.probes = Some(Probes::new(PROBE_TIMEOUT));
-    let found = explain(&scope, &name, member.clone(), query.at).await?;
+    let (found, question) = explain(&scope, &name, member.clone(), query.at).await?;
     let is_unanswered = found.unanswered.iter().any(|entry| entry.node == name);
     if found.resources.is_empty() && is_unanswered && !scope.live.is_empty() {
         // No replica has the data, and the node may only be slow.
         scope.probes = Some(Probes::new(READ_TIMEOUT));
         return explain(&scope, &name, member, query.at).await;
     }
-    Ok(found)
+    Ok((found, question))
 }
 
 async fn explain(
@@ -61,7 +108,7 @@ async fn explain(
     name: &str,
     member: Result<&NodeEntry, Error>,
     at: Option<Timestamp>,
-) -> Result<Explanation, Error> {
+) -> Result<(Explanation, Question), Error> {
     let present = seconds(now());
     let mut at = at.map_or(present, seconds).clamp(0, present);
     let is_now = present - at <= STEP;
@@ -101,7 +148,7 @@ async fn explain(
     explanation.resources = assess(&metrics, capacity, time);
     add_consumers(scope, name, &mut explanation.resources, time).await;
     let stored = read_events(scope, &explanation).await?;
-    explanation.events = stored.events;
+    add_events(&mut explanation, stored.events);
     // Events come from all nodes, so this adds the replicas and observers that were not reached.
     for entry in stored.unanswered {
         if explanation.unanswered.iter().all(|u| u.node != entry.node) {
@@ -115,8 +162,7 @@ async fn explain(
         capacity,
         outage: outage.filter(|o| o.until.is_some_and(|until| at - seconds(until) <= RECENT)),
     };
-    explanation.summary = summarise(&explanation, &question);
-    Ok(explanation)
+    Ok((explanation, question))
 }
 
 async fn read(
@@ -214,9 +260,23 @@ async fn read_events(scope: &Scope, found: &Explanation) -> Result<StoredEvents,
     let request = StoredEventsQuery {
         from: Some(timestamp(seconds(start) - RECENT)),
         to: Some(timestamp(seconds(found.time) + EVENTS_AFTER)),
-        limit: Some(EVENTS_MAX),
+        limit: Some(EVENTS_READ_MAX),
         brief: true,
         ..StoredEventsQuery::default()
     };
     events::read(scope, request).await
+}
+
+/// Keeps the last kernel warnings apart from the other events, which a flood of them would displace.
+fn add_events(found: &mut Explanation, events: Vec<JournalEvent>) {
+    let (mut warnings, mut others): (Vec<_>, Vec<_>) =
+        (events.into_iter()).partition(|event| event.kind == KERNEL_WARNING);
+
+    // Only a node can speak for its kernel, and a reboot does not explain the crash before it.
+    let back = found.outage.and_then(|outage| outage.until);
+    warnings.retain(|event| {
+        event.data.get(REPORTED_BY).is_none() && back.is_none_or(|back| event.time < back)
+    });
+    found.kernel_warnings = warnings.split_off(warnings.len().saturating_sub(KERNEL_WARNINGS_MAX));
+    found.events = others.split_off(others.len().saturating_sub(EVENTS_MAX));
 }

@@ -62,7 +62,7 @@ pub(crate) fn attribute(
         usage: match resource {
             Resource::Cpu => user.cpus,
             Resource::Memory => user.mem as f64,
-            Resource::Disk => user.read + user.written,
+            Resource::Disk => user.disk_rate(),
             _ => 0.0,
         },
     });

@@ -52,6 +52,9 @@ pub(crate) fn assess(metrics: &Metrics, capacity: Capacity, time: i64) -> Vec<Re
             let points = ratios(metrics, metric, capacity);
             if points.last().is_some_and(|last| time - last.0 <= GAP_MAX) {
                 let period = latest_saturation(&points, threshold, resource, time);
+                let period = period.filter(|period| {
+                    metric != "pressure.memory" || !had_free_memory(metrics, capacity, *period)
+                });
                 found.push((period, name, threshold, points));
             }
         }
@@ -87,6 +90,19 @@ pub(crate) fn assess(metrics: &Metrics, capacity: Capacity, time: i64) -> Vec<Re
         }))
     });
     reports
+}
+
+/// Returns whether most memory was available throughout a period. Pressure then comes from a
+/// workload at its own limit.
+fn had_free_memory(metrics: &Metrics, capacity: Capacity, period: Period) -> bool {
+    let until = period
+        .until
+        .map_or(i64::MAX, |until| seconds(until) + GAP_MAX);
+    let times = seconds(period.since) - GAP_MAX..=until;
+    let points = ratios(metrics, "mem.available", capacity).into_iter();
+    let used = points.filter(|(time, _)| times.contains(time));
+    let highest = used.map(|(_, used)| used).reduce(f64::max);
+    highest.is_some_and(|used| used < 0.5)
 }
 
 /// Returns a metric as the used fraction of its resource, or nothing if the capacity is unknown.

@@ -28,11 +28,14 @@ impl Question {
     }
 }
 
-/// Returns one line each for an outage, the main saturation, its cause, and what else is relevant.
+/// Returns one line each for an outage, the main saturation, its cause, how the node differs from
+/// similar ones, and what else is relevant.
 pub(crate) fn summarise(found: &Explanation, question: &Question) -> Vec<String> {
     let mut saturated = found.resources.iter().filter(|r| r.saturated.is_some());
     let stop = found.outage.map(|outage| stop(found, outage, question));
     let node = &found.node;
+    let difference = found.differences.iter().flatten().next();
+    let is_outlier = difference.is_some_and(|difference| difference.outlier.is_some());
 
     let mut lines = match (saturated.next(), stop) {
         (Some(main), stop) => {
@@ -44,12 +47,20 @@ pub(crate) fn summarise(found: &Explanation, question: &Question) -> Vec<String>
             }
         }
         (None, Some(stop)) if found.resources.is_empty() => vec![stop],
+        (None, Some(stop)) if !found.kernel_warnings.is_empty() => {
+            vec![stop, "No resource was saturated before that.".into()]
+        }
         (None, Some(stop)) => vec![
             stop,
             "Found no cause: no resource was saturated before that.".into(),
         ],
         (None, None) if found.resources.is_empty() => {
             vec![format!("No metrics of {node} are recorded for that time.")]
+        }
+        (None, None) if is_outlier => {
+            vec![format!(
+                "{node} stands out from similar nodes, although no resource was saturated."
+            )]
         }
         (None, None) => {
             let first = format!(
@@ -59,6 +70,8 @@ pub(crate) fn summarise(found: &Explanation, question: &Question) -> Vec<String>
             std::iter::once(first).chain(busiest(found)).collect()
         }
     };
+
+    lines.extend(difference.map(|difference| difference.summary.clone()));
 
     let others = saturated.map(|report| {
         let program = main_program(report, question.capacity);
@@ -71,6 +84,7 @@ pub(crate) fn summarise(found: &Explanation, question: &Question) -> Vec<String>
         .into_iter()
         .chain(earlier_outage(found, question))
         .chain(warning(found, question))
+        .chain(kernel_warning(found, question))
         .collect();
     lines.extend((!notes.is_empty()).then(|| notes.join(" ")));
     lines
@@ -220,13 +234,26 @@ fn earlier_outage(found: &Explanation, question: &Question) -> Option<String> {
     ))
 }
 
-/// Quotes the last alert or failed probe up to the time that was asked about.
+/// Quotes the last alert, failed probe or hardware fault up to the time that was asked about.
 fn warning(found: &Explanation, question: &Question) -> Option<String> {
+    // What fires during an outage, such as `node-down`, is its effect and not a warning.
+    let end = found.outage.map_or(question.at, |outage| outage.since);
     let event = found.events.iter().rfind(|event| {
-        event.time <= question.at && ["alert.firing", "health.failing"].contains(&&*event.kind)
+        let kinds = ["alert.firing", "health.failing", "hardware.fault"];
+        event.time <= end && kinds.contains(&&*event.kind)
     })?;
     Some(format!(
         "Last warning, {}: {}.",
+        question.ago(event.time),
+        event.message.trim_end_matches('.')
+    ))
+}
+
+/// Quotes the last kernel warning of a node that stopped.
+fn kernel_warning(found: &Explanation, question: &Question) -> Option<String> {
+    let event = found.outage.and(found.kernel_warnings.last())?;
+    Some(format!(
+        "Last kernel warning, {}: {}.",
         question.ago(event.time),
         event.message.trim_end_matches('.')
     ))

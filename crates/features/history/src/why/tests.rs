@@ -154,6 +154,26 @@ fn finding_nothing_is_stated() {
 }
 
 #[test]
+fn alert_about_the_outage_is_not_its_last_warning() {
+    let mut found = explain(&[MEMORY_FULL]);
+    found.outage = Some(Period {
+        since: timestamp(NOW),
+        until: None,
+    });
+    for (time, message) in [(NOW - 60, "memory is low"), (NOW + 20, "n1 is down")] {
+        found.events.push(JournalEvent {
+            time: timestamp(time),
+            kind: "alert.firing".into(),
+            node: "n1".into(),
+            message: message.into(),
+            data: serde_json::Value::Null,
+        });
+    }
+    let text = summary(&found, NOW + 300).join(" ");
+    assert!(text.contains("6 min ago: memory is low."), "{text}");
+}
+
+#[test]
 fn crash_is_told_apart_from_a_shutdown() {
     for (kind, expected) in [
         ("member.down", "5 min ago without shutting down"),

@@ -93,7 +93,7 @@ impl<'a> NodeStorage<'a> {
         NodeStorage {
             is_holder: others.remove(&own).is_some(),
             fetcher: RefCell::new(Fetcher::new(task, others)),
-            lost: Lost::new(&table, &instances, now()),
+            lost: Lost::new(&table, &instances, now(), &task.evaluator.wrong_clock),
             wanted: Arc::new(Wanted { instances, labels }),
             metrics: RefCell::default(),
             task,

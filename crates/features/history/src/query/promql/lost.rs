@@ -1,17 +1,61 @@
 //! Shows a member that is down as Prometheus shows a target that it cannot scrape: its series end,
 //! and `up` is 0. The member could not record either itself.
 
+use parking_lot::Mutex;
 use peermon_model::float::STALE;
 use peermon_model::names::{INSTANCE, JOB, NAME_LABEL, NODE_JOB, UP};
 use peermon_model::{MemberState, SeriesKey, Snapshot, Timestamp};
 use peermon_promql::{LOOKBACK, Millis, Read, Rollup, Sample, StoredSeries};
+use peermon_runtime::{Context, ExpiryClock, now};
 use std::collections::{BTreeMap, BTreeSet};
+use std::ops::Range;
+use std::sync::Arc;
+use tokio::time::Instant;
 
 /// The time between the zeros of `up`, unless a long range would have too many.
 const INTERVAL: Millis = 15_000;
 const ZEROS_MAX: Millis = 10_000;
 /// A running node records `up` more often than this.
 const OUTAGE_MIN: Millis = 40_000;
+/// The periods that [`WrongClock`] remembers.
+const PERIODS_MAX: usize = 64;
+
+/// The periods since the start in which this node's clock was wrong, by the time of its peers. Its
+/// samples then have other times, which leaves a gap that is no outage.
+#[derive(Clone, Default)]
+pub(super) struct WrongClock(Arc<Mutex<Vec<Range<Millis>>>>);
+
+impl WrongClock {
+    pub(super) fn watch(cx: &Context) -> WrongClock {
+        let periods = WrongClock::default();
+        cx.spawn(periods.clone().record(cx.expiry_clock.clone()));
+        periods
+    }
+
+    async fn record(self, clock: ExpiryClock) {
+        let mut changes = clock.changes();
+        let is_wrong = || (clock.now().as_millis() - now().as_millis()).abs() > INTERVAL;
+        loop {
+            while !is_wrong() {
+                changes.changed().await.ok();
+            }
+            let began = Instant::now();
+            let start = clock.now().as_millis() - OUTAGE_MIN;
+            self.0.lock().push(start..Millis::MAX);
+
+            while is_wrong() {
+                changes.changed().await.ok();
+            }
+            // After a suspend the agreed time jumps to meet the clock, but that outage was real.
+            let end = start + began.elapsed().as_millis() as Millis + 2 * OUTAGE_MIN;
+            let mut periods = self.0.lock();
+            periods.pop();
+            periods.push(start..end);
+            let excess = periods.len().saturating_sub(PERIODS_MAX);
+            periods.drain(..excess);
+        }
+    }
+}
 
 /// The members that are not running, and since when.
 pub(super) struct Lost {
@@ -20,12 +64,18 @@ pub(super) struct Lost {
     left: BTreeSet<String>,
     /// The name of this node.
     own_name: Option<String>,
+    wrong_clock: Vec<Range<Millis>>,
     now: Millis,
 }
 
 impl Lost {
     /// Finds the lost members among `instances`.
-    pub(super) fn new(table: &Snapshot, instances: &BTreeSet<String>, now: Timestamp) -> Lost {
+    pub(super) fn new(
+        table: &Snapshot,
+        instances: &BTreeSet<String>,
+        now: Timestamp,
+        wrong_clock: &WrongClock,
+    ) -> Lost {
         let nodes = table.nodes.iter();
         let nodes = nodes.filter(|node| instances.contains(node.record.name.as_str()));
         let (down, others): (Vec<_>, Vec<_>) =
@@ -48,6 +98,7 @@ impl Lost {
             since,
             left,
             own_name: table.node(&table.me).map(|me| me.record.name.to_string()),
+            wrong_clock: wrong_clock.0.lock().clone(),
             now: now.as_millis(),
         }
     }
@@ -66,7 +117,7 @@ impl Lost {
         let instance = series.labels.get(INSTANCE).unwrap_or_default();
         let is_up = series.labels.get(NAME_LABEL) == Some(UP);
         if is_up && self.own_name.as_deref() == Some(instance) {
-            return fill_outages(series, read, self.now);
+            return fill_outages(series, read, self.now, &self.wrong_clock);
         }
         let Some(&since) = self.since.get(instance) else {
             return;
@@ -89,8 +140,8 @@ impl Lost {
     }
 }
 
-/// Adds zeros to this node's own `up` wherever it recorded nothing.
-fn fill_outages(series: &mut StoredSeries, read: &Read, now: Millis) {
+/// Adds zeros to this node's own `up` wherever it recorded nothing, outside the `excused` periods.
+fn fill_outages(series: &mut StoredSeries, read: &Read, now: Millis, excused: &[Range<Millis>]) {
     let samples = std::mem::take(&mut series.samples);
     let rollups = std::mem::take(&mut series.rollups);
     let width = |index: usize| rollups.get(index).map_or(0, |rollup| rollup.width);
@@ -105,7 +156,8 @@ fn fill_outages(series: &mut StoredSeries, read: &Read, now: Millis) {
         let running_again = next - width(index + 1).max(width(index));
         if running_again - sample.time > OUTAGE_MIN {
             let start = (sample.time + INTERVAL).max(read.start);
-            for time in (start..running_again.min(end + 1)).step_by(interval as usize) {
+            let times = (start..running_again.min(end + 1)).step_by(interval as usize);
+            for time in times.filter(|time| !excused.iter().any(|period| period.contains(time))) {
                 series.samples.push(Sample { time, value: 0.0 });
                 (series.rollups).extend(rollups.get(index + 1).map(|_| Rollup::single(0.0)));
             }
@@ -125,6 +177,7 @@ mod tests {
             since: [("n1".into(), 20_000)].into(),
             left: BTreeSet::new(),
             own_name: None,
+            wrong_clock: Vec::new(),
             now: 40_000,
         };
         let read = &Query::parse("up")?.reads(Grid::instant(60_000)?)?[0];
@@ -151,10 +204,32 @@ mod tests {
         let read = &Query::parse("up")?.reads(Grid::instant(110_000)?)?[0];
         let ones = [0, 15_000, 75_000, 90_000].map(|time| Sample { time, value: 1.0 });
         let mut series = StoredSeries::new(LabelSet::new(), ones.into());
-        fill_outages(&mut series, read, 200_000);
+        fill_outages(&mut series, read, 200_000, &[]);
 
         let zeros = series.samples.iter().filter(|sample| sample.value == 0.0);
         assert!(zeros.map(|sample| sample.time).eq([30_000, 45_000, 60_000]));
+        Ok(())
+    }
+
+    #[tokio::test]
+    async fn jump_of_the_clock_is_no_outage() -> Result<(), peermon_promql::Error> {
+        let cluster = peermon_runtime::testing::Cluster::new(1, &[]);
+        let cx = cluster.node(0);
+        let wrong_clock = WrongClock::watch(&cx);
+        (cx.expiry_clock).set_lead(std::time::Duration::from_hours(2));
+        let jumped = cx.expiry_clock.now().as_millis();
+        while wrong_clock.0.lock().is_empty() {
+            tokio::task::yield_now().await;
+        }
+
+        let read = &Query::parse("up")?.reads(Grid::instant(jumped + 100_000)?)?[0];
+        let last = Sample {
+            time: jumped,
+            value: 1.0,
+        };
+        let mut series = StoredSeries::new(LabelSet::new(), vec![last]);
+        fill_outages(&mut series, read, now().as_millis(), &wrong_clock.0.lock());
+        assert_eq!(series.samples.len(), 1);
         Ok(())
     }
 }

@@ -16,12 +16,12 @@ mod task;
 pub(super) use choice::{NodeLabels, narrow};
 
 use super::Queries;
-use super::scope::{SECONDS_MAX, Scope, duration};
-use crate::host_selector;
-use crate::recorder::HEARTBEAT;
+use super::scope::{Scope, duration};
+use crate::renames::first_heartbeat;
 use crate::worker::Worker;
 use choice::Choice;
 use distribute::{distribute, group_by_zone};
+use lost::WrongClock;
 use outcome::{Combination, Report};
 use parking_lot::Mutex;
 use peermon_api::history::{QUERY_TIMEOUT, UnansweredNode};
@@ -35,7 +35,6 @@ use peermon_promql::{
     self as promql, Answer, Budget, Combine, Grid, Millis, Part, Plan, Query, Read, Value,
 };
 use peermon_runtime::{Context, Slots, blocking, now};
-use peermon_storage::{RangeQuery, SeriesFilter};
 use rest::Gathered;
 use std::sync::Arc;
 use std::time::Duration;
@@ -333,6 +332,7 @@ pub(super) struct Evaluator {
     retries: Slots,
     /// When the start of the store was found, and that start.
     start: Arc<Mutex<Option<(Instant, Millis)>>>,
+    wrong_clock: WrongClock,
 }
 
 impl Evaluator {
@@ -344,6 +344,7 @@ impl Evaluator {
             relays: Slots::new(RELAYS_MAX, RELAYS_PER_PEER_MAX),
             retries: Slots::new(EVALUATIONS_MAX, 1),
             start: Arc::default(),
+            wrong_clock: WrongClock::watch(cx),
         }
     }
 
@@ -354,22 +355,10 @@ impl Evaluator {
             return start;
         }
 
-        let query = RangeQuery {
-            filter: SeriesFilter {
-                selectors: vec![host_selector(&HEARTBEAT.name)],
-                ..SeriesFilter::default()
-            },
-            range: Timestamp(0)..now(),
-            step: Duration::from_secs(SECONDS_MAX as u64),
-            totals: true,
-        };
-        let read = (self.worker).run(move |store| store.read_own(&query, usize::MAX));
-        let Ok(Ok(found)) = timeout(START_TIMEOUT, read).await else {
+        let read = self.worker.run(first_heartbeat);
+        let Ok(Ok(first)) = timeout(START_TIMEOUT, read).await else {
             return now().as_millis();
         };
-        // The value of a heartbeat is its time.
-        let buckets = found.iter().flat_map(|data| &data.buckets);
-        let first = buckets.map(|b| Timestamp::from_seconds(b.min)).min();
         let start = first.unwrap_or_else(now).as_millis();
         *self.start.lock() = Some((Instant::now(), start));
         start
