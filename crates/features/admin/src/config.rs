@@ -139,7 +139,7 @@ async fn set(
         validate(&admin, &after)?;
     } else if before == after {
         return Err(Error::NotFound(format!(
-            "{key} has no cluster setting for that selection; see `peermon config get`, and omit \
+            "{key} has no cluster setting for that selection; see `peermon config list`, and omit \
              --nodes to remove a value that was set for all nodes"
         )));
     }

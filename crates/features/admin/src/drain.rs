@@ -211,7 +211,7 @@ async fn drain(admin: Admin, caller: Caller, request: Drain) -> Result<Vec<Strin
             let current = active.current_name(&table, name);
             if active.by_name.contains_key(name) && current != name {
                 return Err(Error::Conflict(format!(
-                    "{current} is drained under its former name {name}; run `peermon undrain \
+                    "{current} is drained under its former name {name}; run `peermon drain remove \
                      {name}`, and drain it again as {current} first"
                 )));
             }
@@ -245,7 +245,7 @@ async fn undrain(admin: Admin, caller: Caller, request: Undrain) -> Result<Vec<S
             let is_signed_by_client = matches!(caller.identity, Identity::Administrator { .. });
             if is_signed_by_client && !selector.may_select(name) {
                 return Err(Error::Conflict(format!(
-                    "{current} was drained under its former name; run `peermon undrain {name}`"
+                    "{current} was drained under its former name; run `peermon drain remove {name}`"
                 )));
             }
             keys.insert(name.clone());

@@ -182,7 +182,7 @@ async fn enrol(admin: &Admin, token: &Token) -> Result<Replica, Error> {
                 if known.is_revocation_notice(&notice, local) {
                     return Err(sync::revoked());
                 }
-                "it refuses this node's key; see `peermon members` on a member".into()
+                "it refuses this node's key; see `peermon nodes --members` on a member".into()
             }
             Ok(Enrolment::UnknownInvitation) => {
                 "the invitation is unknown there; get a new one from `peermon invite`".into()

@@ -93,10 +93,10 @@ fn find(admin: &Admin, text: &str) -> Result<MemberView, Error> {
     match &found[..] {
         [member] => Ok(member.clone()),
         [] => Err(Error::NotFound(format!(
-            "no current member matches {text:?}; see `peermon members`"
+            "no current member matches {text:?}; see `peermon nodes --members`"
         ))),
         _ => Err(Error::Ambiguous(format!(
-            "{} members match {text:?}; select one by its ID in `peermon members`",
+            "{} members match {text:?}; select one by its ID in `peermon nodes --members`",
             found.len()
         ))),
     }
@@ -161,8 +161,8 @@ fn remaining_risks(member: &MemberView, state: &State) -> Vec<String> {
         .any(|i| i.terms.reusable && i.members.len() > 1 && i.members.contains_key(&member.id))
     {
         warnings.push(format!(
-            "{name} knew a reusable invitation. Check `peermon members` for nodes that you do \
-             not recognise."
+            "{name} knew a reusable invitation. Check \
+             `peermon nodes --members` for nodes that you do not recognise."
         ));
     }
 
@@ -183,7 +183,7 @@ fn remaining_risks(member: &MemberView, state: &State) -> Vec<String> {
 /// Describes what happened to the changes of a revoked administrator.
 pub(crate) fn remaining_changes(name: &str, omitted: &[String]) -> Vec<String> {
     let mut warnings = vec![format!(
-        "Changes made by {name} remain; review them with `peermon audit`."
+        "Changes made by {name} remain; review them with `peermon events --audit`."
     )];
     if !omitted.is_empty() {
         let omitted = omitted.join(", ");
@@ -220,7 +220,7 @@ async fn forget(admin: Admin, caller: Caller, request: Forget) -> Result<Vec<Str
     if nodes.is_empty() {
         let node = peermon_api::find_node(&table, &request.node)?;
         return Err(Error::Conflict(format!(
-            "{} is {}; stop it first, or use `peermon revoke` to exclude it",
+            "{} is {}; stop it first, or use `peermon nodes remove --revoke` to exclude it",
             node.record.name, node.state
         )));
     }

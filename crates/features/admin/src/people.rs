@@ -41,7 +41,7 @@ async fn add(
     if current(trust).any(|person| person.name == name) {
         return Err(Error::Conflict(format!(
             "{name} is already an administrator; choose another name, or replace a lost key by \
-             running `peermon admin revoke {name}` first"
+             running `peermon admin remove {name}` first"
         )));
     }
     if key == cluster || trust.people().any(|person| person.key == key) {

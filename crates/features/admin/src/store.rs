@@ -362,7 +362,8 @@ impl Transaction<'_> {
         }
         if is_limited && state.replica.is_full() {
             return Err(Error::TooMany(
-                "the cluster settings are full; find unused ones with `peermon settings`".into(),
+                "the cluster settings are full; find unused ones with `peermon config list --raw`"
+                    .into(),
             ));
         }
         store.save_ahead(&mut saved, &state).await?;
@@ -402,7 +403,7 @@ pub(crate) fn not_an_administrator() -> Error {
     Error::Forbidden(
         "this node is not an administrator, so without a key it can only drain and silence itself; \
          pass --admin-key with a key from `peermon admin add`, or run the command on a node that \
-         `peermon members` lists as root or admin"
+         `peermon nodes --members` lists as root or admin"
             .into(),
     )
 }

@@ -253,21 +253,29 @@ impl Replicator {
                     .spawn(Arc::clone(&self).pull_from_address(address));
             }
 
-            self.admin.cx.set_problem(PROBLEM, self.problem(table.me));
+            self.admin.cx.set_revoked(self.is_revoked(&table));
+            self.admin.cx.set_problem(PROBLEM, self.problem(&table));
             self.admin
                 .cx
                 .set_problem("admission", self.admission_problem(&table));
         }
     }
 
-    fn problem(&self, local: NodeId) -> Option<String> {
+    fn problem(&self, table: &Snapshot) -> Option<String> {
         let state = self.admin.store.state();
-        if state.root().is_none() && !state.replica.trust().is_admitted(local) {
+        if state.root().is_none() && !state.replica.trust().is_admitted(table.me) {
             return Some(not_admitted().to_string());
         }
-        let (digest, at) = (*self.revoked.lock())?;
-        let is_current = digest == state.replica.digest() && at.elapsed() < BACKOFF_MAX * 2;
-        is_current.then(|| revoked().to_string())
+        self.is_revoked(table).then(|| revoked().to_string())
+    }
+
+    /// The proof lapses if the settings change, or if peers accept this node and do not repeat it.
+    fn is_revoked(&self, table: &Snapshot) -> bool {
+        let Some((digest, at)) = *self.revoked.lock() else {
+            return false;
+        };
+        digest == self.admin.store.state().replica.digest()
+            && (at.elapsed() < BACKOFF_MAX * 2 || live_peers(table).next().is_none())
     }
 
     /// A node whose admission was dropped cannot learn that from the entries, which it no longer gets.
@@ -280,7 +288,8 @@ impl Replicator {
         let name = &lasting.find_map(|(peer, _)| table.node(peer))?.record.name;
         Some(format!(
             "{name} does not count this node as a member, and sends it no settings or new keys; if \
-             `peermon members` there lists it as unadmitted, run `peermon join` with a new invitation"
+             `peermon nodes --members` there lists it as unadmitted, run \
+             `peermon join` with a new invitation"
         ))
     }
 

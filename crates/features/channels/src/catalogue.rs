@@ -86,7 +86,7 @@ fn check_names(bus: &Bus, query: &Query) -> Result<(), String> {
     for &name in used.iter().filter(|name| !is_known(bus, name)) {
         if facts::resolve(name).is_some() {
             return Err(format!(
-                "{name} is a fact, which has no samples; see `peermon show`"
+                "{name} is a fact, which has no samples; see `peermon status --info`"
             ));
         }
         // This test is stricter than the query's own, because most unknown names are valid.

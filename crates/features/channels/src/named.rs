@@ -6,7 +6,7 @@ use crate::serve::Server;
 use parking_lot::Mutex;
 use peermon_api::channels::{Channel, SETTINGS_PREFIX};
 use peermon_api::channels::{
-    ChannelScope, ChannelView, CreateChannel, DeleteChannel, ListChannels, SetChannel, Watch,
+    ChannelScope, ChannelView, CreateChannel, DeleteChannel, ListChannels, SetChannel,
 };
 use peermon_api::{Caller, Error, Role};
 use peermon_runtime::Context;

@@ -16,6 +16,9 @@ use exporter::Exporter;
 use futures_util::future::join_all;
 use peermon_runtime::{Context, Feature};
 
+/// The metrics that this feature publishes.
+pub static METRICS: &[&peermon_model::Metric] = &[&progress::STALLED];
+
 /// External stores, writers and Prometheus remote read.
 pub const FEATURE: Feature = Feature {
     name: "export",

@@ -13,7 +13,7 @@ const BATCH_DURATION_MAX: Duration = Duration::from_mins(2);
 /// Far more exports than a node has.
 const SERIES_MAX: usize = 1_024;
 
-static STALLED: Metric = Metric::gauge(
+pub(crate) static STALLED: Metric = Metric::gauge(
     "peermon_export_stalled",
     Unit::None,
     "1 if the export's last round failed or it hangs, otherwise 0.",

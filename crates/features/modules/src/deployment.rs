@@ -45,7 +45,7 @@ pub(crate) struct Adjustment {
 }
 
 impl Deployment {
-    /// Returns the deployments by name. `peermon settings import` can write invalid ones, which are
+    /// Returns the deployments by name. `peermon config import` can write invalid ones, which are
     /// skipped.
     pub(crate) fn all(cx: &Context) -> BTreeMap<String, Deployment> {
         let settings = cx.settings.watch();

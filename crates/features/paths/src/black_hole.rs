@@ -1,4 +1,4 @@
-//! `doctor`'s search for MTU black holes between two members.
+//! The search for MTU black holes between two members, in `peermon status --doctor`.
 
 use crate::local::Local;
 use crate::permit::{can_be_peer, refuse};

@@ -4,6 +4,7 @@ use crate::api::{DoctorReport, RunDoctor};
 use crate::local::{Local, TEST_PORT, listen};
 use crate::permit::can_be_peer;
 use futures_util::future::join_all;
+use peermon_api::hardware::ReadHardware;
 use peermon_api::signing::{AdministratorCount, CountAdministrators};
 use peermon_api::{Call, Caller, Error, Route, find_node};
 use peermon_diagnosis::tuning::{self, Check};
@@ -155,6 +156,14 @@ async fn examine(local: Arc<Local>, _: NodeId, request: Examine) -> Result<Vec<C
                 )]
             }),
     );
+    if let Ok(hardware) = cx.peer_call(table.me, &ReadHardware {}).await {
+        checks.extend(hardware.checks.into_iter().map(|check| Check {
+            name: check.name,
+            ok: check.fix.is_none(),
+            detail: check.detail,
+            fix: check.fix,
+        }));
+    }
     for (component, problem) in cx.problems() {
         checks.push(Check::new(
             &component,

@@ -25,6 +25,10 @@ mod tests;
 
 use peermon_runtime::{Context, Feature};
 
+/// The metrics that this feature publishes.
+pub static METRICS: &[&peermon_model::Metric] =
+    &[&mesh::RTT, &mesh::JITTER, &mesh::LOSS, &mesh::OUTBOUND_LOSS];
+
 /// Path tests.
 pub const FEATURE: Feature = Feature {
     name: "paths",

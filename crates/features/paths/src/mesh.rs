@@ -36,25 +36,25 @@ const INTERVALS: RangeInclusive<u32> = 1..=3600;
 /// The longest time before a new peer is probed.
 const RECHECK: Duration = Duration::from_secs(5);
 
-static RTT: Metric = Metric::gauge(
+pub(crate) static RTT: Metric = Metric::gauge(
     "peermon_path_rtt_seconds",
     Unit::Seconds,
     "Median round-trip time to the peer.",
 )
 .with_labels(&["peer"]);
-static JITTER: Metric = Metric::gauge(
+pub(crate) static JITTER: Metric = Metric::gauge(
     "peermon_path_jitter_seconds",
     Unit::Seconds,
     "Mean change between consecutive round trips.",
 )
 .with_labels(&["peer"]);
-static LOSS: Metric = Metric::gauge(
+pub(crate) static LOSS: Metric = Metric::gauge(
     "peermon_path_loss_ratio",
     Unit::Ratio,
     "Share of probes without an answer.",
 )
 .with_labels(&["peer"]);
-static OUTBOUND_LOSS: Metric = Metric::gauge(
+pub(crate) static OUTBOUND_LOSS: Metric = Metric::gauge(
     "peermon_path_outbound_loss_ratio",
     Unit::Ratio,
     "Share of probes lost on the way to the peer.",

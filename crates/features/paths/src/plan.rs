@@ -150,7 +150,8 @@ impl Plan {
             })
             .ok_or_else(|| {
                 Error::BadRequest(format!(
-                    "{} and {} have no addresses of a suitable IP version; see `peermon show NODE`",
+                    "{} and {} have no addresses of a suitable IP version; see \
+                     `peermon status NODE --info`",
                     request.a, request.b
                 ))
             })?;

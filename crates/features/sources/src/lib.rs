@@ -3,6 +3,8 @@
 //! Each kind of source is one module in `kinds`. It implements `Source`, and reaches the rest of
 //! the daemon only through an `Env`.
 
+// Some shared code is used only by SNMP.
+#![cfg_attr(not(feature = "snmp"), allow(dead_code))]
 #![cfg_attr(test, allow(clippy::unwrap_used))]
 
 pub mod api;
@@ -26,9 +28,20 @@ mod trial;
 mod web;
 mod worker;
 
+pub use kinds::fuzzing;
 pub use trial::Trial;
 
 use peermon_runtime::{Context, Feature};
+
+/// The metrics that this feature publishes.
+pub static METRICS: &[&peermon_model::Metric] = &[
+    &buffer::SOURCE_UP,
+    &buffer::TARGET_UP,
+    &buffer::SCRAPE_DURATION,
+    &buffer::SAMPLES_SCRAPED,
+    &buffer::SAMPLES_KEPT,
+    &buffer::SERIES_ADDED,
+];
 
 /// Sources and targets.
 pub const FEATURE: Feature = Feature {

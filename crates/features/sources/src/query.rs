@@ -160,7 +160,7 @@ async fn list_targets(
     let (mut targets, unanswered) = gather(&manager.cx, polls, &LocalTargets(request)).await;
     if let Some(name) = name.filter(|_| targets.is_empty() && unanswered.is_empty()) {
         return Err(Error::NotFound(format!(
-            "no node polls \"{name:.80}\"; see `peermon targets`"
+            "no node polls \"{name:.80}\"; see `peermon source targets`"
         )));
     }
 

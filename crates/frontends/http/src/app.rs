@@ -61,7 +61,7 @@ impl Scope {
             Transport::Tcp { .. } if !has_token && self.caller.role < role => {
                 Err(Error::Unauthorised(format!(
                     "this needs the {role} role; use the daemon's Unix socket, or send a token \
-                     from `peermon token create NAME --role {role}`"
+                     from `peermon token add NAME --role {role}`"
                 )))
             }
             _ => self.caller.require(role),

@@ -3,7 +3,8 @@
 
 use crate::app::Input;
 use crate::processes::NodeStats;
-use peermon_api::{Api, report};
+use peermon_api::gpus::ListGpus;
+use peermon_api::{Api, ConnectionExt, report};
 use std::io;
 use std::sync::Arc;
 use std::sync::mpsc::{SyncSender, TryRecvError, sync_channel};
@@ -50,11 +51,19 @@ fn fetch(service: &dyn Api, id: &str) -> NodeStats {
             health: Ok(health),
             usage: report(service, Some(id)).map_err(|e| e.to_string()),
             devices: report(service, Some(id)).map_err(|e| e.to_string()),
+            gpus: Vec::new(),
             peer: None,
         },
         // The other requests would wait for the same timeout.
         Err(error) => NodeStats::failed(id.into(), error.to_string()),
     };
+
+    if let Ok(devices) = &stats.devices
+        && !devices.gpus.is_empty()
+    {
+        let nodes = Some(devices.name.clone());
+        stats.gpus = service.call(&ListGpus { nodes }).unwrap_or_default().gpus;
+    }
 
     let peers = report::<peermon_api::HealthResponse>(service, None)
         .map(|h| h.peers)

@@ -34,7 +34,7 @@ enum Command {
     SetInterval(Duration),
     Pause(bool),
     /// Drops a table on the polling thread.
-    Discard(#[expect(dead_code, reason = "held only to be dropped")] RetiredTable),
+    Discard(#[expect(dead_code, reason = "held only to be dropped")] Box<RetiredTable>),
 }
 
 /// Reads the details of a local process, given its PID and expected age in seconds.
@@ -177,7 +177,7 @@ impl Poller {
     }
 
     pub(crate) fn discard(&self, table: RetiredTable) {
-        self.commands.send(Command::Discard(table)).ok();
+        self.commands.send(Command::Discard(Box::new(table))).ok();
     }
 
     pub(crate) fn pause(&self, paused: bool) {

@@ -2,6 +2,7 @@
 
 use crate::text::sanitise;
 use crate::units;
+use peermon_api::gpus::GpuStatus;
 use peermon_api::workloads::WorkloadKind;
 use peermon_api::{DeviceStats, HealthResponse, PeerHealthView, ProcessView, ProcessesResponse};
 use peermon_model::Instant;
@@ -18,6 +19,8 @@ pub struct NodeStats {
     pub health: Result<HealthResponse, String>,
     /// Statistics for each CPU, disk, file system and network interface.
     pub devices: Result<DeviceStats, String>,
+    /// The state and holders of each GPU. Empty if there are none, or if the request failed.
+    pub gpus: Vec<GpuStatus>,
     /// Results of the local node's probes of this node.
     pub peer: Option<PeerHealthView>,
 }
@@ -30,6 +33,7 @@ impl NodeStats {
             usage: Err(error.clone()),
             health: Err(error.clone()),
             devices: Err(error),
+            gpus: Vec::new(),
             peer: None,
         }
     }
@@ -200,6 +204,10 @@ impl NodeState {
 
     pub(crate) fn devices(&self) -> Option<&DeviceStats> {
         self.stats.as_ref()?.devices.as_ref().ok()
+    }
+
+    pub(crate) fn gpus(&self) -> &[GpuStatus] {
+        self.stats.as_ref().map_or(&[], |stats| &stats.gpus)
     }
 
     /// Stores new statistics after removing control characters from their strings.

@@ -252,6 +252,8 @@ pub(crate) struct Totals {
     pub(crate) rx: f64,
     pub(crate) tx: f64,
     pub(crate) gpus: f64,
+    /// Of the listed nodes: free GPUs, those held but idle, and those faulty or lost.
+    pub(crate) gpu_states: [f64; 3],
     /// Set if load and traffic are lower bounds, because a zone lists only some nodes and its
     /// summary lacks these values.
     pub(crate) is_lower_bound: bool,
@@ -323,6 +325,10 @@ impl Totals {
         self.rx += n.vital("net.rx.rate").unwrap_or(0.0);
         self.tx += n.vital("net.tx.rate").unwrap_or(0.0);
         self.gpus += n.number("gpu.count").unwrap_or(0.0);
+        let facts = ["gpu.free", "gpu.held_idle", "gpu.failed"];
+        for (total, fact) in self.gpu_states.iter_mut().zip(facts) {
+            *total += n.number(fact).unwrap_or(0.0);
+        }
     }
 
     /// Returns the number of nodes in any state.

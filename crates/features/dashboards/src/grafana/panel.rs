@@ -436,7 +436,7 @@ impl Source<'_> {
             self.note("a panel's own time range is replaced by the dashboard's");
         }
         if json["alert"].is_object() {
-            self.note("alerts are left out; add them with `peermon alert add`");
+            self.note("alerts are left out; add them with `peermon alert rule add`");
         }
         if !text(&self.defaults["displayName"]).is_empty() {
             self.note("a display name for all series is replaced by the query's legend");

@@ -26,32 +26,32 @@ use std::time::Duration;
 use table::Table;
 use tokio::time::Instant;
 
-static SOURCE_UP: Metric = Metric::gauge(
+pub(crate) static SOURCE_UP: Metric = Metric::gauge(
     "source.up",
     Unit::None,
     "1 if the source works for the target, and otherwise 0.",
 );
-static TARGET_UP: Metric = Metric::gauge(
+pub(crate) static TARGET_UP: Metric = Metric::gauge(
     UP,
     Unit::None,
     "1 if the last poll of the target succeeded, and otherwise 0.",
 );
-static SCRAPE_DURATION: Metric = Metric::gauge(
+pub(crate) static SCRAPE_DURATION: Metric = Metric::gauge(
     "scrape_duration_seconds",
     Unit::Seconds,
     "Time that the scrape took.",
 );
-static SAMPLES_SCRAPED: Metric = Metric::gauge(
+pub(crate) static SAMPLES_SCRAPED: Metric = Metric::gauge(
     "scrape_samples_scraped",
     Unit::Count,
     "Samples that the target returned.",
 );
-static SAMPLES_KEPT: Metric = Metric::gauge(
+pub(crate) static SAMPLES_KEPT: Metric = Metric::gauge(
     "scrape_samples_post_metric_relabeling",
     Unit::Count,
     "Samples that passed the source's filters.",
 );
-static SERIES_ADDED: Metric = Metric::gauge(
+pub(crate) static SERIES_ADDED: Metric = Metric::gauge(
     "scrape_series_added",
     Unit::Count,
     "Series that the previous scrape did not have.",

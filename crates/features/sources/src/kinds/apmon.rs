@@ -93,6 +93,11 @@ impl<'a> Xdr<'a> {
     }
 }
 
+/// See [`crate::fuzzing`].
+pub(super) fn fuzz(env: &Env, datagram: &[u8]) -> Result<(), String> {
+    read(env, Xdr(datagram), None)
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;

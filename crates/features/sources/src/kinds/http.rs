@@ -226,3 +226,10 @@ fn number(value: &Value) -> Option<f64> {
         Value::Null | Value::Object(_) => None,
     }
 }
+
+/// See [`crate::fuzzing`].
+pub(super) fn fuzz(env: &Env, body: &[u8]) -> Result<(), String> {
+    let options: Options = env.spec().options()?;
+    let root = serde_json::from_slice(body).map_err(|error| error.to_string())?;
+    (options.json.iter()).try_for_each(|pick| pick.push(env, &root))
+}

@@ -88,7 +88,7 @@ impl Source for Ldap {
     }
 }
 
-fn parse(ldif: &str, env: &Env) -> Result<(), String> {
+pub(super) fn parse(ldif: &str, env: &Env) -> Result<(), String> {
     let mut dn = String::new();
     let mut entries = 0_u32;
     for (attribute, value) in ldif.lines().filter_map(|line| line.split_once(':')) {
@@ -101,7 +101,7 @@ fn parse(ldif: &str, env: &Env) -> Result<(), String> {
 
         if attribute == "dn" {
             dn = value.into();
-            entries = entries + 1;
+            entries += 1;
         } else if let Some(number) = number(&value).filter(|_| !is_password(attribute)) {
             let sample = Sample::gauge(format!("ldap.{attribute}"), Unit::None, number);
             env.push(sample.label("dn", &dn).help("An LDAP attribute."))?;

@@ -3,12 +3,14 @@
 mod apmon;
 pub(crate) mod batch;
 mod exec;
+pub mod fuzzing;
 mod ganglia;
 mod http;
 mod ldap;
 mod nagios;
 mod otlp;
 mod prometheus;
+#[cfg(feature = "snmp")]
 mod snmp;
 mod statsd;
 mod tcp;
@@ -34,7 +36,9 @@ pub(crate) const KINDS: &[Kind] = &[
     batch::pbs::KIND,
     prometheus::KIND,
     batch::slurm::KIND,
+    #[cfg(feature = "snmp")]
     snmp::KIND,
+    #[cfg(feature = "snmp")]
     snmp::trap::KIND,
     statsd::KIND,
     tcp::KIND,

@@ -69,17 +69,22 @@ impl Source for Nagios {
         let sample = Sample::gauge("nagios.status", Unit::None, status as f64)
             .help("The plugin's status: 0 ok, 1 warning, 2 critical or 3 unknown.");
         env.push(sample.label("check", check))?;
-        for mut rest in data {
-            while !rest.trim().is_empty() {
-                match take_item(&mut rest) {
-                    Ok(Some(sample)) => env.push(sample.label("check", check))?,
-                    Ok(None) => {}
-                    Err(error) => env.warn(error),
-                }
+        push_data(env, data)
+    }
+}
+
+/// Records performance data.
+fn push_data<'a>(env: &Env, data: impl IntoIterator<Item = &'a str>) -> Result<(), String> {
+    for mut rest in data {
+        while !rest.trim().is_empty() {
+            match take_item(&mut rest) {
+                Ok(Some(sample)) => env.push(sample.label("check", &env.spec().name))?,
+                Ok(None) => {}
+                Err(error) => env.warn(error),
             }
         }
-        Ok(())
     }
+    Ok(())
 }
 
 /// Returns the first line's text, and the performance data of the first and of the later lines.
@@ -132,6 +137,12 @@ fn take_item(rest: &mut &str) -> Result<Option<Sample>, String> {
     };
     let sample = sample.help("Performance data of a plugin.");
     Ok(Some(sample.label("item", label.replace("''", "'"))))
+}
+
+/// See [`crate::fuzzing`].
+pub(super) fn fuzz(env: &Env, output: &str) -> Result<(), String> {
+    let (_, data) = split_output(output);
+    push_data(env, data)
 }
 
 #[cfg(test)]

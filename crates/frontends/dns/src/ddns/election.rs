@@ -1,9 +1,8 @@
 //! Elects one of the updaters for a name.
 
 use super::exchange::RecordSet;
-use super::selection::choose;
 use hickory_proto::rr::Name;
-use peermon_api::{BestNode, NodeView, State};
+use peermon_api::{BestNode, NodeView, State, choose_stably};
 use peermon_model::Instant;
 use std::collections::BTreeSet;
 use std::net::{IpAddr, SocketAddr};
@@ -132,9 +131,9 @@ impl Election {
     }
 
     /// Returns the addresses of up to `n` nodes, preferring those already published (see
-    /// [`choose`]).
+    /// [`choose_stably`]).
     pub fn desired_addresses(&mut self, view: ClusterView<'_>, n: usize) -> BTreeSet<IpAddr> {
-        self.selected = choose(&self.selected, view.best, n);
+        self.selected = choose_stably(&self.selected, view.best, n);
         let addresses = |id: &String| {
             let node = view.nodes.iter().find(|n| n.id == *id);
             node.map_or(Vec::new(), one_of_each_family)

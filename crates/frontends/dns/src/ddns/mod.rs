@@ -13,13 +13,11 @@
 pub mod election;
 pub mod exchange;
 mod key;
-mod selection;
 mod updater;
 
 pub use crate::zone::parse_name;
 pub use hickory_proto::rr::Name;
 pub use key::{Key, KeyError};
-pub use selection::choose;
 pub use updater::{Action, Settings, Update, Updater, format_addresses};
 
 #[cfg(test)]

@@ -204,6 +204,7 @@ fn describe_alert(alert: &Alert) -> serde_json::Value {
 }
 
 fn warnings(list: &AlertList) -> Vec<String> {
-    let warning = |node| format!("{node} has alerts, but did not answer; check `peermon health`");
+    let warning =
+        |node| format!("{node} has alerts, but did not answer; check `peermon status --health`");
     list.unreachable.iter().map(warning).collect()
 }

@@ -195,6 +195,12 @@ fn load_and_traffic(totals: &Totals, painter: &mut Painter<'_>, area: Rect) {
     if totals.gpus > 0.0 {
         spans.push(("  GPUs".to_string(), dim));
         spans.push((format!(" {}", units::short_count(totals.gpus)), text));
+        let names = ["free", "held idle", "failed"];
+        for (count, name) in totals.gpu_states.into_iter().zip(names) {
+            if count > 0.0 {
+                spans.push((format!(", {} {name}", units::short_count(count)), text));
+            }
+        }
     }
     painter.spans(0, area.y + 2, area.width, &spans);
 }

@@ -8,7 +8,7 @@ use crate::units;
 use peermon_api::{HealthResponse, NoticeView, State};
 use ratatui::style::Style;
 
-/// Maximum number of unreachable peers listed. `peermon health` shows all of them.
+/// Maximum number of unreachable peers listed. `peermon status --health` shows all of them.
 const PEERS_MAX: usize = 5;
 
 /// Returns whether a notice reports a self-probe failure.
@@ -150,7 +150,10 @@ fn probes(health: &HealthResponse, elapsed: f64, section: &mut Section<'_>, warn
         .checked_sub(PEERS_MAX)
         .filter(|m| *m > 0)
     {
-        section.entry("", Some(format!("and {more} more; see peermon health")));
+        section.entry(
+            "",
+            Some(format!("and {more} more; see peermon status --health")),
+        );
     }
 
     let mut sorted: Vec<_> = health.probes.iter().collect();

@@ -9,6 +9,7 @@ use crate::table::{Id, Node, Table};
 use crate::theme::Role;
 use crate::trace::Trace;
 use crate::units;
+use peermon_api::gpus::GpuStatus;
 use peermon_api::{FactValue, State, ZoneView};
 use peermon_model::vitals;
 use ratatui::buffer::Buffer;
@@ -333,6 +334,9 @@ fn resource_sections<'a>(app: &'a App, n: &'a Node) -> Vec<Section<'a>> {
     if let Some(stats) = app.node.devices() {
         devices::gpus(&stats.gpus, &mut gpus);
     }
+    for gpu in app.node.gpus() {
+        gpus.entry(&format!("GPU {} is", gpu.index), Some(describe_gpu(gpu)));
+    }
     if let Some(usage) = app.node.usage() {
         processes::gpus(usage, &mut gpus);
     }
@@ -458,9 +462,27 @@ const SHOWN_ELSEWHERE: &[&str] = &[
     "mem.total",
     "swap.total",
     "gpu.count",
+    "gpu.free",
+    "gpu.held_idle",
+    "gpu.failed",
     "gpu.mem.total",
     "boot.time",
 ];
+
+/// Returns a text such as `held, idle for 5 min, ada, job 7`.
+fn describe_gpu(gpu: &GpuStatus) -> String {
+    let idle = (gpu.idle_seconds).map(|seconds| format!("idle for {}", units::seconds(seconds)));
+    let state = Some(gpu.state.name().to_string());
+    let parts = [
+        state,
+        idle,
+        gpu.users(),
+        gpu.workloads(),
+        gpu.reason.clone(),
+    ];
+    let text = Vec::from_iter(parts.into_iter().flatten()).join(", ");
+    text.replace(char::is_control, " ")
+}
 
 fn format_fact(name: &str, value: &FactValue) -> String {
     match value {

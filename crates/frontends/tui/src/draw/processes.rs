@@ -307,8 +307,8 @@ fn user_summary(u: &UserView) -> String {
         u.processes,
         if u.processes == 1 { "" } else { "es" }
     );
-    let disk = if u.read + u.written >= 1.0 {
-        format!(", disk I/O {}", units::rate(u.read + u.written))
+    let disk = if u.disk_rate() >= 1.0 {
+        format!(", disk I/O {}", units::rate(u.disk_rate()))
     } else {
         String::new()
     };

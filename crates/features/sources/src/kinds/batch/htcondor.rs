@@ -11,7 +11,7 @@ pub(crate) const KIND: Kind = super::kind::<HtCondor>("htcondor");
 
 const JOB_COUNTS: [&str; 3] = ["TotalIdleJobs", "TotalRunningJobs", "TotalHeldJobs"];
 
-struct HtCondor;
+pub(super) struct HtCondor;
 
 #[async_trait]
 impl Scheduler for HtCondor {

@@ -29,7 +29,7 @@ impl Row {
     }
 }
 
-struct Lsf;
+pub(super) struct Lsf;
 
 #[async_trait]
 impl Scheduler for Lsf {

@@ -5,6 +5,7 @@ pub(crate) mod lsf;
 pub(crate) mod pbs;
 pub(crate) mod reservations;
 pub(crate) mod slurm;
+mod slurm_gpus;
 #[cfg(test)]
 mod tests;
 
@@ -13,11 +14,16 @@ use crate::sample::Sample;
 use crate::source::{Kind, Source};
 use crate::spec::{Mode, Spec};
 use async_trait::async_trait;
+use parking_lot::Mutex;
+use peermon_api::gpus::GpuAllocation;
 use peermon_model::Unit;
 use serde::Deserialize;
 use std::collections::BTreeMap;
 use std::marker::PhantomData;
 use std::path::Path;
+
+/// The allocated GPUs, by the scheduler's names for their nodes.
+type Allocations = BTreeMap<String, Vec<GpuAllocation>>;
 
 /// A batch system.
 #[async_trait]
@@ -160,11 +166,15 @@ fn report_queue(env: &Env, queue: &str, is_open: bool) -> Result<(), String> {
 }
 
 /// Runs the scheduler's programs from the directory that the target names, or from `PATH`.
-struct Commands<'a>(&'a Env);
+struct Commands<'a> {
+    env: &'a Env,
+    /// When fuzzing, the outputs that take the place of the next programs.
+    outputs: Option<Mutex<std::slice::Iter<'a, &'a [u8]>>>,
+}
 
 impl Commands<'_> {
     fn argv(&self, program: &str, arguments: &[&str]) -> Vec<String> {
-        let path = Path::new(self.0.spec().target()).join(program);
+        let path = Path::new(self.env.spec().target()).join(program);
         let arguments = arguments.iter().map(ToString::to_string);
         std::iter::once(path.display().to_string())
             .chain(arguments)
@@ -178,7 +188,11 @@ impl Commands<'_> {
         arguments: &[&str],
         parse: fn(&str) -> Result<T, String>,
     ) -> Result<T, String> {
-        let parsed = match self.0.run(&self.argv(program, arguments)).await {
+        let output = match &self.outputs {
+            Some(outputs) => Ok(outputs.lock().next().copied().unwrap_or_default().to_vec()),
+            None => self.env.run(&self.argv(program, arguments)).await,
+        };
+        let parsed = match output {
             Ok(output) => super::blocking(move || parse(&String::from_utf8_lossy(&output))).await,
             Err(error) => Err(error),
         };
@@ -194,7 +208,9 @@ struct Options {
 }
 
 struct Batch<S> {
-    notifier: Option<reservations::Notifier>,
+    notifier: reservations::Notifier,
+    /// Whether placement avoids whole nodes. It always avoids allocated GPUs.
+    reserves_nodes: bool,
     scheduler: PhantomData<S>,
 }
 
@@ -204,7 +220,8 @@ fn build<S: Scheduler>(spec: &Spec) -> Result<Box<dyn Source>, String> {
         return Err("the target is the directory of the commands; omit it to use PATH".into());
     }
     Ok(Box::new(Batch::<S> {
-        notifier: options.placement.unwrap_or(true).then(Default::default),
+        notifier: reservations::Notifier::default(),
+        reserves_nodes: options.placement.unwrap_or(true),
         scheduler: PhantomData,
     }))
 }
@@ -212,14 +229,19 @@ fn build<S: Scheduler>(spec: &Spec) -> Result<Box<dyn Source>, String> {
 #[async_trait]
 impl<S: Scheduler> Source for Batch<S> {
     async fn run(&mut self, env: &Env) -> Result<(), String> {
-        let commands = Commands(env);
+        let commands = Commands { env, outputs: None };
         let mut nodes = S::nodes(&commands).await?;
         nodes.sort_by(|a, b| a.name.cmp(&b.name));
         nodes.dedup_by(|a, b| a.name == b.name);
-        if let Some(notifier) = &mut self.notifier {
-            let objections = nodes.iter().map(|node| (&*node.name, node.objection()));
-            notifier.notify(env, &objections.collect());
+        if has_gpu_allocations(env.spec()) && cluster_has_gpus(env) {
+            match slurm_gpus::read(&commands).await {
+                Ok(gpus) => self.notifier.set_gpus(gpus),
+                Err(error) => env.warn(error),
+            }
         }
+        let reserved = nodes.iter().filter(|_| self.reserves_nodes);
+        let objections = reserved.map(|node| (&*node.name, node.objection()));
+        self.notifier.notify(env, &objections.collect());
 
         report_totals(&nodes, env)?;
         if let Err(error) = S::report(&commands, env).await {
@@ -227,6 +249,19 @@ impl<S: Scheduler> Source for Batch<S> {
         }
         nodes.iter().try_for_each(|node| report_node(node, env))
     }
+}
+
+/// Returns whether the source reads the allocation of GPUs.
+fn has_gpu_allocations(spec: &Spec) -> bool {
+    spec.kind() == slurm::KIND.name
+}
+
+fn cluster_has_gpus(env: &Env) -> bool {
+    env.context().is_some_and(|cx| {
+        let table = cx.host.table();
+        let mut records = table.nodes.iter().map(|node| &node.record);
+        records.any(|record| record.facts.number("gpu.count").is_some())
+    })
 }
 
 fn report_totals(nodes: &[Node], env: &Env) -> Result<(), String> {
@@ -255,4 +290,31 @@ fn report_node(node: &Node, env: &Env) -> Result<(), String> {
     let fraction = Sample::gauge("batch.host.allocated", Unit::Ratio, allocated / cpus);
     let fraction = fraction.help("Fraction of the node's CPUs that are allocated to jobs.");
     env.push(fraction.label("host", &node.name))
+}
+
+/// See [`crate::fuzzing`].
+pub(super) async fn fuzz(env: &Env, outputs: &[&[u8]]) -> Result<(), String> {
+    async fn poll<S: Scheduler>(commands: &Commands<'_>) -> Result<(), String> {
+        let nodes = S::nodes(commands).await?;
+        report_totals(&nodes, commands.env)?;
+        for node in &nodes {
+            node.objection();
+            report_node(node, commands.env)?;
+        }
+        S::report(commands, commands.env).await
+    }
+
+    let commands = Commands {
+        env,
+        outputs: Some(Mutex::new(outputs.iter())),
+    };
+    match env.spec().kind() {
+        "htcondor" => poll::<htcondor::HtCondor>(&commands).await,
+        "lsf" => poll::<lsf::Lsf>(&commands).await,
+        "pbs" => poll::<pbs::Pbs>(&commands).await,
+        _ => {
+            poll::<slurm::Slurm>(&commands).await?;
+            slurm_gpus::read(&commands).await.map(drop)
+        }
+    }
 }

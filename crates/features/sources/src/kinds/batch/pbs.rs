@@ -40,7 +40,7 @@ impl Object {
     }
 }
 
-struct Pbs;
+pub(super) struct Pbs;
 
 #[async_trait]
 impl Scheduler for Pbs {

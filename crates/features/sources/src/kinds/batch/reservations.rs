@@ -6,9 +6,11 @@
 //! A node accepts a lease only from the poller of a scheduler that it knows from the cluster
 //! settings or its own configuration.
 
+use super::Allocations;
 use crate::env::Env;
 use crate::manager::{self, Manager};
 use futures_util::{StreamExt, stream};
+use peermon_api::gpus::GpuAllocation;
 use peermon_api::{Call, Error, Route};
 use peermon_model::{Extension, MemberState, NodeEntry, NodeId};
 use peermon_runtime::Context;
@@ -36,6 +38,9 @@ const REQUESTS_MAX: usize = 64;
 struct Reserve {
     source: String,
     text: Option<String>,
+    /// The GPUs that the scheduler has allocated.
+    #[serde(default)]
+    gpus: Vec<GpuAllocation>,
     lease: Duration,
 }
 
@@ -91,7 +96,11 @@ async fn reserve(
     }
 
     let longest = LEASE_MAX.min(spec.interval * LEASE_POLLS);
-    let expiry = Instant::now() + request.lease.min(longest);
+    let lease = request.lease.min(longest);
+    if super::has_gpu_allocations(&spec) {
+        manager.cx.host.allocate_gpus(author, &request.gpus, lease);
+    }
+    let expiry = Instant::now() + lease;
     leases.send_modify(|leases| {
         match request.text {
             Some(text) => leases.insert(
@@ -136,6 +145,9 @@ async fn advertise(cx: Context, leases: watch::Sender<Leases>) {
 #[derive(Default)]
 pub(super) struct Notifier {
     polls: u64,
+    gpus: Allocations,
+    /// The allocations at the previous notification.
+    sent_gpus: Allocations,
     sending: Option<AbortOnDropHandle<()>>,
 }
 
@@ -143,6 +155,11 @@ pub(super) struct Notifier {
 pub(super) type Objections<'a> = BTreeMap<&'a str, Option<String>>;
 
 impl Notifier {
+    /// Sets the allocated GPUs, which the next notification sends.
+    pub(super) fn set_gpus(&mut self, gpus: Allocations) {
+        self.gpus = gpus;
+    }
+
     /// Sends new, changed, ended and ageing leases in the background.
     pub(super) fn notify(&mut self, env: &Env, objections: &Objections<'_>) {
         let Some(cx) = env.context() else { return };
@@ -150,6 +167,7 @@ impl Notifier {
         let table = cx.host.table();
         let is_renewal = self.polls.is_multiple_of(RENEWAL_POLLS);
         self.polls += 1;
+        let sent_gpus = std::mem::replace(&mut self.sent_gpus, self.gpus.clone());
 
         let prefix = format!("{source}: ");
         let request = |node: &NodeEntry| {
@@ -158,10 +176,13 @@ impl Notifier {
             let current = node.record.extensions.get(&Extension::SCHEDULER);
             let current = current.filter(|text| text.starts_with(prefix.as_bytes()));
             let differs = current.map(Vec::as_slice) != text.as_deref().map(str::as_bytes);
-            (differs || (is_renewal && text.is_some())).then(|| {
+            let gpus = lookup(&self.gpus, name);
+            let differs = differs || gpus != lookup(&sent_gpus, name);
+            (differs || (is_renewal && (text.is_some() || gpus.is_some()))).then(|| {
                 let request = Reserve {
                     source: source.clone(),
                     text,
+                    gpus: gpus.cloned().unwrap_or_default(),
                     lease: env.spec().interval * LEASE_POLLS,
                 };
                 (node.record.id, name.to_string(), request)
@@ -186,17 +207,24 @@ async fn send(cx: Context, env: Env, requests: Vec<(NodeId, String, Reserve)>) {
     all.await;
 }
 
-/// Looks up a node by name. One of the two names may omit the domain.
 fn find<'a>(objections: &'a Objections<'_>, name: &str) -> Option<&'a str> {
-    let objection = objections.get(name).or_else(|| match name.split_once('.') {
-        Some((short, _)) => objections.get(short),
+    lookup(objections, name)?.as_deref()
+}
+
+/// Looks up a node by name. One of the two names may omit the domain.
+fn lookup<'a, K: std::borrow::Borrow<str> + Ord, V>(
+    by_name: &'a BTreeMap<K, V>,
+    name: &str,
+) -> Option<&'a V> {
+    by_name.get(name).or_else(|| match name.split_once('.') {
+        Some((short, _)) => by_name.get(short),
         None => {
             let prefix = format!("{name}.");
-            let mut qualified = objections.iter().filter(|(n, _)| n.starts_with(&prefix));
-            qualified.next().map(|(_, objection)| objection)
+            let mut all = by_name.iter();
+            let qualified = all.find(|(other, _)| K::borrow(other).starts_with(&prefix));
+            qualified.map(|(_, value)| value)
         }
-    });
-    objection?.as_deref()
+    })
 }
 
 #[cfg(test)]
@@ -232,6 +260,7 @@ mod tests {
             let request = Reserve {
                 source: source.into(),
                 text: Some("held".into()),
+                gpus: Vec::new(),
                 lease: LEASE_MAX,
             };
             cluster.node(index).peer_call(target.id(), &request).await

@@ -18,7 +18,7 @@ const STATES: &[(State, &[&str])] = &[
     (State::Idle, &["idle", "planned"]),
 ];
 
-struct Slurm;
+pub(super) struct Slurm;
 
 #[async_trait]
 impl Scheduler for Slurm {

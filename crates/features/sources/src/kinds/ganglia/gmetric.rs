@@ -140,6 +140,14 @@ impl Xdr<'_> {
     }
 }
 
+/// See [`crate::fuzzing`].
+pub(crate) fn fuzz(env: &Env, datagrams: &[&[u8]]) {
+    let mut gmetric = Gmetric::default();
+    for message in datagrams.iter().filter_map(|datagram| decode(datagram)) {
+        gmetric.handle(message, env);
+    }
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;

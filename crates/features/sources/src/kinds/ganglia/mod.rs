@@ -74,7 +74,7 @@ struct Host {
     is_up: bool,
 }
 
-fn parse(bytes: &[u8], env: &Env) -> Result<(), String> {
+pub(super) fn parse(bytes: &[u8], env: &Env) -> Result<(), String> {
     let latin1: String = bytes.iter().copied().map(char::from).collect();
     let mut reader = quick_xml::Reader::from_str(&latin1);
     let mut cluster = String::new();

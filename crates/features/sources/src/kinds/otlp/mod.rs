@@ -196,3 +196,16 @@ fn too_large() -> HttpError {
     let message = format!("the body is incomplete or exceeds {BODY_BYTES_MAX} bytes");
     (StatusCode::PAYLOAD_TOO_LARGE, message)
 }
+
+/// See [`crate::fuzzing`].
+pub(super) fn fuzz(env: &Env, bodies: &[&[u8]]) -> Result<(), String> {
+    let mut senders = Senders::default();
+    for body in bodies {
+        let encoding = match body.first() {
+            Some(b'{') => Encoding::Json,
+            _ => Encoding::Protobuf,
+        };
+        translate::read_request(env, &mut senders, encoding, body)?;
+    }
+    Ok(())
+}
