@@ -51,6 +51,7 @@ pub(crate) fn choose_request(
             ..ClaimTerms::default()
         },
         max_nodes,
+        job: None,
     }
 }
 
@@ -68,11 +69,22 @@ impl ClaimArgs {
         max_nodes: Option<usize>,
         output: &mut Output<'_>,
     ) -> Result<BestResponse, Failure> {
-        let claimed = (!self.no_claim)
-            .then(|| service.call(&choose_request(query.clone(), self.claim, max_nodes)));
+        let request = choose_request(query.clone(), self.claim, max_nodes);
+        self.send(service, &request, output)
+    }
+
+    /// Like [`ClaimArgs::choose`], for a request from [`choose_request`].
+    pub(crate) fn send(
+        &self,
+        service: &dyn Api,
+        request: &ChooseRequest,
+        output: &mut Output<'_>,
+    ) -> Result<BestResponse, Failure> {
+        let query = &request.query;
+        let claimed = (!self.no_claim).then(|| service.call(request));
         let response = match claimed {
             Some(Ok(response)) => response,
-            Some(Err(e)) if self.claim.is_none() && is_claim_error(&e) => {
+            Some(Err(e)) if self.claim.is_none() && is_claim_error(&e, query) => {
                 output.hint(&format!(
                     "Continuing without a claim (silence with --no-claim): {e}"
                 ))?;
@@ -86,18 +98,23 @@ impl ClaimArgs {
             return Err(no_eligible_nodes(service, query)?);
         }
 
-        let used = response.best.len().min(max_nodes.unwrap_or(usize::MAX));
+        let used = response
+            .best
+            .len()
+            .min(request.max_nodes.unwrap_or(usize::MAX));
         warn_if_busy(query, &response.best[..used], output)?;
         Ok(response)
     }
 }
 
 /// Returns whether the same selection could succeed without claims.
-fn is_claim_error(e: &Error) -> bool {
-    matches!(
-        e,
-        Error::Unauthorised(_) | Error::Forbidden(_) | Error::TooMany(_) | Error::Conflict(_)
-    )
+fn is_claim_error(e: &Error, query: &BestQuery) -> bool {
+    match e {
+        Error::Unauthorised(_) | Error::Forbidden(_) => true,
+        // In a burst of jobs, those without claims would share GPUs.
+        Error::TooMany(_) | Error::Conflict(_) => query.gpu_count() == 0,
+        _ => false,
+    }
 }
 
 /// Runs `action` and cancels the claims in `response` if it fails, because no job will use them.

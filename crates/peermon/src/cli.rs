@@ -42,12 +42,24 @@ pub(crate) struct ConnectArgs {
     pub(crate) ca_file: Option<PathBuf>,
 }
 
-// The one node that a command shows.
+// The nodes that a command is about, which can be given without `--nodes`.
 #[derive(clap::Args, Debug, Default)]
-pub(crate) struct NodeArg {
-    /// Node name or ID [default: this node]
-    #[arg(id = "node", value_name = "NODE")]
-    pub(crate) name: Option<String>,
+#[group(id = "subject", multiple = false)]
+pub(crate) struct SubjectArg {
+    /// Node name, node set or group; short for --nodes
+    #[arg(id = "node", value_name = "SET")]
+    pub(crate) argument: Option<String>,
+    /// Node name, node set or group, such as 'n[1-8]', idle or rack=r1
+    #[arg(id = "nodes", long = "nodes", short = 'w', value_name = "SET")]
+    #[arg(alias = "node")]
+    pub(crate) option: Option<String>,
+}
+
+impl SubjectArg {
+    /// Returns the name, node set or group, in whichever way it was given.
+    pub(crate) fn get(&self) -> Option<&str> {
+        self.argument.as_deref().or(self.option.as_deref())
+    }
 }
 
 // The nodes that a command covers, if the default is all of them.
@@ -65,7 +77,7 @@ pub(crate) struct StartArgs {
     /// Length of the period, such as 10m or 2d
     #[arg(long, value_name = "DURATION", value_parser = parse_seconds)]
     pub(crate) last: Option<f64>,
-    /// Start of the period: 03:00, '2026-01-31 03:00' or 2h (ago)
+    /// Start of the period: 03:00, 'yesterday 22:00', '2026-01-31 03:00' or 2h (ago)
     #[arg(long, visible_alias = "from", value_name = "TIME", value_parser = parse_time)]
     pub(crate) since: Option<Timestamp>,
 }

@@ -12,11 +12,13 @@ pub(crate) const FEATURES: &[Feature] = &[
     peermon_export::FEATURE,
     peermon_files::FEATURE,
     peermon_jobs::FEATURE,
+    #[cfg(feature = "wasm")]
     peermon_modules::FEATURE,
     peermon_paths::FEATURE,
     peermon_alerts::FEATURE,
     peermon_dashboards::FEATURE,
     peermon_services::FEATURE,
+    #[cfg(feature = "updates")]
     peermon_updates::FEATURE,
     peermon_sources::FEATURE,
 ];

@@ -3,7 +3,8 @@
 use crate::Failure;
 use crate::commands::compat::{AutoMpiGen, SmarterSsh};
 use crate::commands::completions::complete_if_requested;
-use crate::commands::{Cli, grouped_command};
+use crate::commands::help::{Listing, grouped_command};
+use crate::commands::{Cli, aliases};
 use crate::output::{Output, Screen, sanitise, wrap};
 use clap::{CommandFactory, FromArgMatches, Parser};
 use std::io::{self, BufWriter, Write};
@@ -28,7 +29,9 @@ impl Invocation {
             Some("smarterssh") => Invocation::SmarterSsh(SmarterSsh::parse()),
             Some("autompigen") => Invocation::AutoMpiGen(AutoMpiGen::parse()),
             _ => {
-                let cli = Cli::from_arg_matches(&grouped_command().get_matches());
+                let args = aliases::expand(std::env::args_os().collect());
+                let matches = grouped_command(Listing::Everyday).get_matches_from(args);
+                let cli = Cli::from_arg_matches(&matches);
                 Invocation::Peermon(Box::new(cli.unwrap_or_else(|error| error.exit())))
             }
         }

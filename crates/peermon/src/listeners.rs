@@ -1,15 +1,28 @@
 //! Keeps the daemon running while a frontend's port is in use, which any local user can arrange.
 
 use peermon_agent::Daemon;
-use peermon_dns::{ServiceLookup, StartError};
 use peermon_http::ListenerState;
 use peermon_runtime::Context;
-use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 use tokio::sync::watch;
 
 /// Time between attempts to start the DNS server, and between updates of `peermon status`.
 const RETRY_INTERVAL: Duration = Duration::from_secs(1);
+
+/// Starts the DNS server, which not every build has.
+pub(crate) type StartDns = Box<dyn Fn() -> Result<RunningDns, StartError> + Send>;
+
+/// The DNS server, which stops on drop.
+pub(crate) struct RunningDns {
+    pub(crate) urls: Vec<String>,
+    pub(crate) _server: Box<dyn Send>,
+}
+
+/// Why the DNS server did not start.
+pub(crate) struct StartError {
+    pub(crate) is_port_in_use: bool,
+    pub(crate) cause: Box<dyn std::error::Error + Send + Sync>,
+}
 
 /// Starts the DNS server, if there is one, and reports that the daemon is ready. Ports that are in
 /// use appear as problems in `peermon status` until they have been bound.
@@ -20,32 +33,19 @@ const RETRY_INTERVAL: Duration = Duration::from_secs(1);
 pub(crate) fn start(
     daemon: &Daemon,
     http: &peermon_http::Server,
-    dns: Option<(peermon_dns::Config, ServiceLookup)>,
+    start_dns: Option<StartDns>,
 ) -> Result<(), StartError> {
-    let service = daemon.service();
-    let runtime = daemon.runtime();
-    let start_dns = dns.map(|(config, services)| -> StartDns {
-        Box::new(move || {
-            peermon_dns::Server::start(&config, service.clone(), Some(services.clone()), &runtime)
-        })
-    });
     let mut listeners = Listeners {
         cx: daemon.context(),
         http: http.listeners(),
         start_dns,
         dns: None,
-        dns_counters: Arc::default(),
     };
     match listeners.start_dns() {
-        Err(error) if !error.is_port_in_use() => return Err(error),
+        Err(error) if !error.is_port_in_use => return Err(error),
         _ => {}
     }
 
-    let counters = Arc::clone(&listeners.dns_counters);
-    daemon.register_counters(move || {
-        let counts = counters.get().into_iter().flat_map(|c| c.iter());
-        counts.map(|(name, n)| (name.to_string(), n)).collect()
-    });
     daemon.register_counters(http.status_counters());
     let (urls, mut is_waiting) = listeners.report();
     daemon.notify_ready(urls);
@@ -67,15 +67,12 @@ pub(crate) fn start(
     Ok(())
 }
 
-type StartDns = Box<dyn Fn() -> Result<peermon_dns::Server, StartError> + Send>;
-
 struct Listeners {
     cx: Context,
     http: watch::Receiver<Vec<ListenerState>>,
     /// Present until the DNS server runs.
     start_dns: Option<StartDns>,
-    dns: Option<peermon_dns::Server>,
-    dns_counters: Arc<OnceLock<Arc<peermon_dns::Counters>>>,
+    dns: Option<RunningDns>,
 }
 
 impl Listeners {
@@ -85,12 +82,10 @@ impl Listeners {
             return Ok(());
         };
         let result = start();
-        let problem = result.as_ref().err().map(ToString::to_string);
+        let problem = result.as_ref().err().map(|error| error.cause.to_string());
         self.cx.set_problem("dns.listen", problem);
 
-        let server = result?;
-        self.dns_counters.set(server.counters()).ok();
-        self.dns = Some(server);
+        self.dns = Some(result?);
         self.start_dns = None;
         Ok(())
     }
@@ -105,8 +100,7 @@ impl Listeners {
                 ListenerState::Waiting(problem) => problems.push(problem),
             }
         }
-        let addresses = self.dns.iter().flat_map(peermon_dns::Server::addresses);
-        urls.extend(addresses.map(|address| format!("dns://{address}")));
+        urls.extend(self.dns.iter().flat_map(|dns| dns.urls.clone()));
 
         let problem = (!problems.is_empty()).then(|| problems.join(". "));
         let is_waiting = problem.is_some() || self.start_dns.is_some();

@@ -1,13 +1,20 @@
 //! The `peermon` executable: the daemon and all command-line tools.
 
+// Some shared code is used only by optional commands.
+#![cfg_attr(not(feature = "default"), allow(dead_code))]
+
 mod claiming;
 mod cli;
 mod clock;
 mod commands;
 mod connect;
+#[cfg(feature = "dns")]
+mod dns_server;
 mod duration;
+mod each_node;
 mod failure;
 mod features;
+mod gpu_claims;
 mod group;
 mod invocation;
 mod listeners;

@@ -16,12 +16,15 @@ pub(crate) struct SelectionArgs {
     /// Minimum available memory, such as 8GiB, 8G or 500MB
     #[arg(long, value_name = "SIZE", value_parser = parse_bytes, help_heading = "Requirements")]
     pub(crate) mem: Option<f64>,
-    /// Minimum number of GPUs
+    /// Number of GPUs that are healthy, idle and held by nobody
     #[arg(long, value_name = "N", help_heading = "Requirements")]
     pub(crate) gpus: Option<u32>,
-    /// Minimum free GPU memory, summed over the node's GPUs
+    /// Minimum free memory of each GPU (implies --gpus 1)
     #[arg(long, value_name = "SIZE", value_parser = parse_bytes, help_heading = "Requirements")]
     pub(crate) gpu_mem: Option<f64>,
+    /// Text in the vendor or model of each GPU, such as a100 (implies --gpus 1)
+    #[arg(long, value_name = "TEXT", help_heading = "Requirements")]
+    pub(crate) gpu_model: Option<String>,
     /// Require a label (repeatable)
     #[arg(long, value_name = "KEY[=VALUE]", help_heading = "Requirements")]
     pub(crate) label: Vec<String>,
@@ -122,6 +125,7 @@ impl Default for SelectionArgs {
             mem: None,
             gpus: None,
             gpu_mem: None,
+            gpu_model: None,
             label: Vec::new(),
             zone: None,
             conditions: Vec::new(),
@@ -154,6 +158,7 @@ impl SelectionArgs {
             mem: self.mem,
             gpus: self.gpus,
             gpu_mem: self.gpu_mem,
+            gpu_model: self.gpu_model.clone(),
             label: self.label.clone(),
             zone: self.zone.clone(),
             conditions: self.conditions.clone(),
@@ -283,7 +288,7 @@ pub(crate) fn connect_host(node: &BestNode, use_addresses: bool) -> Result<Strin
 
     let name = sanitise(&node.name);
     Err(Failure::new(format!(
-        "node {name} has no valid host name or address; check `peermon show {name}`"
+        "node {name} has no valid host name or address; check `peermon status {name} --info`"
     )))
 }
 

@@ -49,7 +49,8 @@ pub(crate) fn sort_nodes(nodes: &mut [NodeView], spec: &str) -> Result<(), Failu
     if column.is_none() && !is_metric && !nodes.is_empty() {
         let columns = column_names().collect::<Vec<_>>().join(", ");
         return Err(Failure::new(format!(
-            "cannot sort by {name:?}; use a metric listed by `peermon show`, or one of {columns}"
+            "cannot sort by {name:?}; use a metric listed by \
+             `peermon status --info`, or one of {columns}"
         )));
     }
 

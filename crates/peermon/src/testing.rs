@@ -411,6 +411,7 @@ impl Connection for FakeService {
                 encode(route, &self.cancel_claim(number)?)
             }
             "processes" => encode(route, &self.processes()?),
+            "alerts" => encode(route, &peermon_api::AlertList::default()),
             "devices" => encode(route, &DeviceStats::default()),
             "health" => encode(route, &self.health()?),
             "status" => encode(route, &self.status()?),
@@ -528,8 +529,8 @@ impl FakeService {
             processes: 2,
             cpus: 3.5,
             mem: 6 << 30,
-            read: 0.0,
-            written: 24e6,
+            read: None,
+            written: Some(24e6),
         };
         let gpu = GpuProcessView {
             gpu: 0,
@@ -581,6 +582,7 @@ impl FakeService {
                 cpus: resources.cpus,
                 mem: resources.mem,
                 gpus: resources.gpus,
+                devices: Vec::new(),
                 age_seconds: 0.0,
                 left_seconds: duration.as_secs_f64(),
             };

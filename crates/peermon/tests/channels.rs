@@ -366,7 +366,7 @@ fn pushed_metrics_work_like_built_in_ones_and_expire() {
             )?;
             push(source, [7])?;
 
-            run(here, "channel create queues app.queue>=5", "")?;
+            run(here, "channel add queues app.queue>=5", "")?;
             run(here, "channel set queues app.queue>=1", "")?;
             until("the channel to replicate", || {
                 Ok(run(source, "channel list", "")?.contains("app.queue>=1"))
@@ -395,7 +395,7 @@ fn pushed_metrics_work_like_built_in_ones_and_expire() {
                     .eq(["*", "sum(app.x*2)", "14"]),
                 "{sum}"
             );
-            ensure!(run(here, "show node-2", "")?.contains("app.queue{"));
+            ensure!(run(here, "status node-2 --info", "")?.contains("app.queue{"));
             until("the vital", || {
                 Ok(here.client().node("node-2")?.vitals.get("app.x") == Some(&7.0))
             })?;
@@ -410,7 +410,7 @@ fn pushed_metrics_work_like_built_in_ones_and_expire() {
             until("expiry", || {
                 Ok(!here.client().node("node-2")?.vitals.contains_key("app.x"))
             })?;
-            ensure!(!run(here, "metrics app --node node-2", "")?.contains("app.x"));
+            ensure!(!run(here, "metrics app --nodes node-2", "")?.contains("app.x"));
             Ok(())
         },
     );

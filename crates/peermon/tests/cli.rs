@@ -50,7 +50,7 @@ fn missing_daemon_gives_a_one_line_error() -> Result<()> {
         &["nodes", "--json"],
         &["top"],
         &["top", "--json"],
-        &["show", "x"],
+        &["status", "x", "--info"],
         &["history"],
         &["history", "--json"],
         &["groups"],
@@ -145,7 +145,7 @@ fn errors_name_the_invalid_argument() -> Result<()> {
         ),
         (&["history", "sum(load.1"], 2, &["no closing", "^^^"]),
         (&["query", "-x < 1Gib"], 2, &["column 7", "^^^", "GiB"]),
-        (&["events", "--nodes", "a"], 2, &["--since"]),
+        (&["events", "--kind", "a", "--audit"], 2, &["--audit"]),
         (&["events", "--last", "1h", "-n", "1"], 2, &["--count"]),
         (
             &["report", "--last", "1h", "--from", "2h"],
@@ -210,7 +210,7 @@ fn errors_name_the_invalid_argument() -> Result<()> {
             &["process 1"],
         ),
         (&["man", "/proc/nothing"], 1, &["/proc/nothing"]),
-        (&["demo", "--nodes", "999"], 2, &["--nodes", "999"]),
+        (&["demo", "--count", "999"], 2, &["--count", "999"]),
     ];
 
     for (args, code, parts) in cases {
@@ -234,7 +234,7 @@ fn errors_name_the_invalid_argument() -> Result<()> {
 #[test]
 fn help_manual_and_completions_are_generated() -> Result<()> {
     let dir = TestDir::new()?;
-    let help = text(&run(dir.path(), &["--help"])?.stdout);
+    let help = text(&run(dir.path(), &["help", "--all"])?.stdout);
     let names = [
         "daemon",
         "demo",
@@ -243,7 +243,6 @@ fn help_manual_and_completions_are_generated() -> Result<()> {
         "nodes",
         "top",
         "groups",
-        "show",
         "history",
         "best",
         "ssh",
@@ -270,7 +269,7 @@ fn help_manual_and_completions_are_generated() -> Result<()> {
     for name in names {
         assert!(
             help.contains(&format!("  {name}")),
-            "--help does not list {name}"
+            "help --all does not list {name}"
         );
         let command_help = run(dir.path(), &[name, "--help"])?;
         assert!(
@@ -298,6 +297,20 @@ fn help_manual_and_completions_are_generated() -> Result<()> {
     Ok(())
 }
 
+#[test]
+fn aliases_show_the_help_of_their_commands() -> Result<()> {
+    let dir = TestDir::new()?;
+    for (args, usage) in [
+        (&["help", "doctor"][..], "Usage: peermon status"),
+        (&["token", "add", "-h"], "Usage: peermon token add"),
+    ] {
+        let out = run(dir.path(), args)?;
+        assert!(out.status.success(), "{args:?}: {}", text(&out.stderr));
+        assert!(text(&out.stdout).contains(usage), "{args:?}");
+    }
+    Ok(())
+}
+
 /// Checks that a command exits quietly when its output is closed, as with `| head -0`.
 fn check_closed_pipe(mut command: Command) -> Result<()> {
     let (reader, writer) = std::io::pipe()?;
@@ -321,6 +334,7 @@ fn closed_pipe_is_not_an_error() -> Result<()> {
         &["completions", "bash"][..],
         &["man"],
         &["--help"],
+        &["help", "--all"],
         &["daemon", "--print-config"],
     ] {
         let mut command = peermon(dir.path());
@@ -512,7 +526,7 @@ fn demo_json_reports_lifecycle_events() -> Result<()> {
     let dir = TestDir::new()?;
     let out = run(
         dir.path(),
-        &["demo", "--nodes", "2", "--exit-after", "0", "--json"],
+        &["demo", "--count", "2", "--exit-after", "0", "--json"],
     )?;
     ensure!(
         out.status.success() && out.stderr.is_empty(),
@@ -628,12 +642,12 @@ fn demo_serves_every_command_and_cleans_up() -> Result<()> {
             .contains("GiB available")
     );
 
-    let shown = demo.stdout(home, &["show", "here-1"])?;
+    let shown = demo.stdout(home, &["status", "here-1", "--info"])?;
     assert!(
         shown.starts_with("here-1 (this node), alive") && shown.contains("mem.available"),
         "{shown}"
     );
-    let unknown = demo.run(home, &["show", "missing"])?;
+    let unknown = demo.run(home, &["status", "missing", "--info"])?;
     assert_eq!(unknown.status.code(), Some(1));
     assert!(
         text(&unknown.stderr).contains("missing"),
@@ -767,12 +781,14 @@ fn demo_suggests_commands_that_have_something_to_show() -> Result<()> {
     let commands: Vec<_> = suggested
         .filter_map(|l| Some(l.split_once("peermon ")?.1))
         .collect();
-    assert_eq!(commands.len(), 11, "{}", demo.banner);
+    assert_eq!(commands.len(), 13, "{}", demo.banner);
 
     let expected = [
         "app.queue",
         "sample-train",
+        "Sample GPU 80GB",
         "4712",
+        "faulty",
         "4712",
         r#"{zone="geneva"}"#,
         "replay-busy-compute",
@@ -820,7 +836,7 @@ fn killing_the_demo_kills_its_daemons() -> Result<()> {
 #[test]
 fn demo_honours_exit_after() -> Result<()> {
     let dir = TestDir::new()?;
-    let out = run(dir.path(), &["demo", "--nodes", "1", "--exit-after", "0"])?;
+    let out = run(dir.path(), &["demo", "--count", "1", "--exit-after", "0"])?;
     ensure!(out.status.success(), "{}", text(&out.stderr));
     assert!(text(&out.stdout).contains("here-1"));
     Ok(())
@@ -1014,18 +1030,18 @@ fn bash_completes_commands_nodes_and_metrics() -> Result<()> {
     let daemon = TestDaemon::start(dir.path(), "alpha")?;
     let running = daemon.socket.as_str();
     let missing = "/nonexistent.sock";
-    let explicit_api = format!("--api {running} show al");
+    let explicit_api = format!("--api {running} status al");
 
     for (socket, line, expected) in [
         (running, "hostf", "hostfile"),
         (running, "nodes --sta", "--state"),
-        (running, "show al", "alpha"),
+        (running, "status al", "alpha"),
         (running, "history cpu.busy --nodes al", "alpha"),
         (running, "run --nodes al", "alpha"),
         (running, "watch mem.av", "mem.available"),
         (running, "nodes --sort fs.used", "fs.used.max"),
         (missing, &explicit_api, "alpha"),
-        (missing, "show al", ""),
+        (missing, "status al", ""),
         (missing, "best --where mem.av", "mem.available"),
     ] {
         let script = format!(

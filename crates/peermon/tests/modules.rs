@@ -28,10 +28,13 @@ fn module_on_five_nodes_feeds_watch_history_and_an_alert() -> Result<()> {
 
     run(
         &nodes[0],
-        "module deploy examples/modules/stall.wasm --timeout 0",
+        "module add examples/modules/stall.wasm --timeout 0",
     )?;
     shows(&nodes[1], "module list", "stall wasm n[1-5] running")?;
-    run(&nodes[1], "alert add stalled --when module.stall.stalled>0")?;
+    run(
+        &nodes[1],
+        "alert rule add stalled --when module.stall.stalled>0",
+    )?;
     for node in &nodes {
         let watch = format!(
             "watch module.stall.age --count 1 --for 30s --nodes {}",
@@ -95,7 +98,7 @@ fn misbehaving_modules_are_disabled_and_the_daemon_continues() -> Result<()> {
     let dir = TestDir::new()?;
     let mut node = start(&dir, "n1", None)?;
     run(&node, "push job.progress 7")?;
-    run(&node, "module deploy examples/modules/stall.wasm")?;
+    run(&node, "module add examples/modules/stall.wasm")?;
 
     let emit = "(call $emit (i32.const 0) (i32.const 0) (f64.const 1))";
     for (name, body, reason) in [
@@ -114,7 +117,7 @@ fn misbehaving_modules_are_disabled_and_the_daemon_continues() -> Result<()> {
     ] {
         let file = assemble(dir.path(), name, body)?;
         fails(&node, &format!("module test {file} --for 1m"), reason)?;
-        run(&node, &format!("module deploy {file} --timeout 0"))?;
+        run(&node, &format!("module add {file} --timeout 0"))?;
         shows(&node, "module list", &format!("{name} wasm n1 disabled"))?;
         for args in [
             "module list",
@@ -129,7 +132,7 @@ fn misbehaving_modules_are_disabled_and_the_daemon_continues() -> Result<()> {
     // A new version replaces a disabled one.
     run(
         &node,
-        &format!("module deploy {}", assemble(dir.path(), "trap", emit)?),
+        &format!("module add {}", assemble(dir.path(), "trap", emit)?),
     )?;
     shows(&node, "metrics module.trap.*", "module.trap.value")?;
     omits(&node, "status", "module trap")?;
@@ -210,7 +213,7 @@ fn ebpf_example_counts_system_calls_and_leaves_nothing_loaded() -> Result<()> {
 
     let dir = TestDir::new()?;
     let mut node = start(&dir, "n1", None)?;
-    let deploy = "module deploy examples/modules/syscalls.o --param uid=60101";
+    let deploy = "module add examples/modules/syscalls.o --param uid=60101";
     fails(&node, deploy, "not running on any node")?;
     shows(&node, "module list", "set modules.ebpf = true")?;
     fails(
@@ -249,10 +252,7 @@ fn ebpf_example_counts_system_calls_and_leaves_nothing_loaded() -> Result<()> {
     shows(&node, "metrics module.syscalls.*", "duration.p99")?;
     assert_eq!(bpf_ids(&node)?, ids);
 
-    run(
-        &node,
-        "module deploy testdata/modules/damaged.o --timeout 0",
-    )?;
+    run(&node, "module add testdata/modules/damaged.o --timeout 0")?;
     shows(&node, "module list", "the eBPF loader crashed")?;
 
     run(&node, "module remove syscalls")?;
@@ -301,7 +301,7 @@ fn web_ui_deploys_changes_and_removes_a_module() -> Result<()> {
 
     let dir = TestDir::new()?;
     let node = start(&dir, "n1", None)?;
-    let token = run(&node, "token create browser --role admin")?;
+    let token = run(&node, "token add browser --role admin")?;
     let output = Command::new(program)
         .arg("web/e2e/modules.mjs")
         .arg(format!("http://{}:{HTTP_PORT}", node.spec().listen.ip()))
@@ -313,7 +313,7 @@ fn web_ui_deploys_changes_and_removes_a_module() -> Result<()> {
         "{}",
         String::from_utf8_lossy(&output.stderr)
     );
-    shows(&node, "audit", "delete module/anomaly")
+    shows(&node, "events --audit", "delete module/anomaly")
 }
 
 /// Starts a daemon with the root secret of `seed`, or else with one of its own.

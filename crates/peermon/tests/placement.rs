@@ -1,6 +1,7 @@
 //! Tests placement with real job launchers, ssh and ClusterShell. Each host is a network namespace
 //! with its own SSH server.
 
+mod gpus;
 mod ssh_env;
 
 use anyhow::{Context, Result, ensure};
@@ -606,7 +607,7 @@ fn selected_nodes_are_claimed_until_the_job_ends() {
                 .iter()
                 .map(|c| c.number.to_string())
                 .collect();
-            let args: Vec<&str> = ["peermon", "claims", "cancel"]
+            let args: Vec<&str> = ["peermon", "claims", "remove"]
                 .into_iter()
                 .chain(numbers.iter().map(String::as_str))
                 .collect();

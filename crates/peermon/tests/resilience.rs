@@ -635,14 +635,14 @@ fn reload_applies_valid_and_rejects_invalid_configuration() {
             )?;
             let socket = cluster.daemons[1].socket();
             let out = Command::new(BINARY)
-                .args(["show", "node-1", "--api"])
+                .args(["status", "node-1", "--info", "--api"])
                 .arg(socket)
                 .output()
-                .context("running peermon show")?;
+                .context("running peermon status --info")?;
             let text = String::from_utf8_lossy(&out.stdout);
             ensure!(
                 text.contains("maintenance: down on Friday") && text.contains("r1"),
-                "peermon show: {out:?}"
+                "peermon status --info: {out:?}"
             );
 
             for (broken, expected) in [

@@ -6,6 +6,8 @@ mod features;
 mod fleet;
 #[path = "systemd/packages.rs"]
 mod packages;
+#[path = "systemd/recipes.rs"]
+mod recipes;
 #[path = "systemd/workloads.rs"]
 mod workloads;
 

@@ -1,5 +1,7 @@
 //! `peermon why` with real processes that saturate the CPUs, the memory and a disk.
 
+mod compare;
+
 use anyhow::{Result, ensure};
 use peermon_history::api::{Explanation, Resource};
 use peermon_testbed::{

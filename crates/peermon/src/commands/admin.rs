@@ -7,7 +7,7 @@ use peermon_settings::AdminKey;
 use peermon_trust::NodeKey;
 use serde_json::json;
 
-/// Add, list or revoke the people who administer the cluster
+/// Add, list or remove the people who administer the cluster
 ///
 /// With a personal key, administrative commands work through any member, even when the first node
 /// is down. The key signs inside the command and is never sent. Without a subcommand, lists the
@@ -18,7 +18,7 @@ Examples:
   peermon admin add ada > ada.key
   peermon drain node-7 --reason 'new disk' --admin-key ada.key
   peermon admin list
-  peermon admin revoke ada")]
+  peermon admin remove ada")]
 pub(crate) struct Args {
     #[command(subcommand)]
     action: Option<Action>,
@@ -45,8 +45,8 @@ enum Action {
     ///
     /// The person's earlier changes remain. The gossip key is rotated, and open invitations are
     /// revoked. This needs the root secret, or the key of a person who was added earlier.
-    #[command(after_help = "Examples:\n  peermon admin revoke grace --admin-key ada.key")]
-    Revoke {
+    #[command(after_help = "Examples:\n  peermon admin remove grace --admin-key ada.key")]
+    Remove {
         /// Name or ID of the person
         name: String,
     },
@@ -60,7 +60,7 @@ pub(crate) fn run(
     match args.action.unwrap_or(Action::List) {
         Action::Add { name } => add(name, args.json, daemon, output),
         Action::List => list(args.json, daemon, output),
-        Action::Revoke { name } => {
+        Action::Remove { name } => {
             let revoked = daemon.call(&RevokeAdministrator { name })?;
             let json = json!({ "name": revoked.node, "warnings": revoked.warnings });
             let text = format!("Revoked the key of {}.", revoked.node);

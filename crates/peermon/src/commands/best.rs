@@ -24,7 +24,8 @@ use std::io::Write;
 Examples:
   ssh $(peermon best)
   peermon best -n 4 --by mem --mem-delta 500MB
-  peermon best --cpus 8 --mem 16G --label gpu-type=a100
+  peermon best --cpus 8 --mem 16G --label rack=r1
+  peermon best --gpus 2 --gpu-mem 40G --gpu-model a100
   peermon best --where 'cpu.busy < 20%' --order 'mem.available / cpu.threads'
   peermon best --select 'select[mem>4G && gpus_free>=1] order[r1m] span[n=4]'
   peermon best --claim --cpus 4     # also reserve the CPUs for a minute

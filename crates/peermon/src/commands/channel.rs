@@ -14,7 +14,7 @@ use peermon_api::{Connection, ConnectionExt};
 #[derive(clap::Args, Debug)]
 #[command(after_help = "\
 Examples:
-  peermon channel create hot 'cpu.busy > 90%'
+  peermon channel add hot 'cpu.busy > 90%'
   peermon watch --channel hot
   peermon channel list")]
 pub(crate) struct Args {
@@ -27,9 +27,9 @@ pub(crate) struct Args {
 
 #[derive(clap::Subcommand, Debug)]
 enum Action {
-    /// Create a channel
-    #[command(after_help = "Examples:\n  peermon channel create hot 'cpu.busy > 90%'")]
-    Create {
+    /// Add a channel
+    #[command(after_help = "Examples:\n  peermon channel add hot 'cpu.busy > 90%'")]
+    Add {
         /// Channel name
         name: String,
         #[command(flatten)]
@@ -49,9 +49,9 @@ enum Action {
     /// List channels and subscriptions with their rate, cost and drops
     #[command(after_help = "Examples:\n  peermon channel list --json")]
     List,
-    /// Delete a channel and end its subscriptions
-    #[command(after_help = "Examples:\n  peermon channel delete hot")]
-    Delete {
+    /// Remove a channel and end its subscriptions
+    #[command(after_help = "Examples:\n  peermon channel remove hot")]
+    Remove {
         /// Channel name
         name: String,
     },
@@ -64,16 +64,16 @@ pub(crate) fn run(
 ) -> Result<(), Failure> {
     let (verb, view) = match args.action.unwrap_or(Action::List) {
         Action::List => return print_list(&client.call(&ListChannels {})?, args.json, output),
-        Action::Create { name, options } => {
+        Action::Add { name, options } => {
             let watch = options.apply(Watch::default());
-            ("Created", client.call(&CreateChannel { name, watch })?)
+            ("Added", client.call(&CreateChannel { name, watch })?)
         }
         Action::Set {
             name,
             options,
             reset,
         } => ("Changed", set(client, name, &options, reset)?),
-        Action::Delete { name } => ("Deleted", client.call(&DeleteChannel { name })?),
+        Action::Remove { name } => ("Removed", client.call(&DeleteChannel { name })?),
     };
 
     let place = match view.scope {
@@ -151,7 +151,7 @@ fn print_list(views: &[ChannelView], json: bool, output: &mut Output<'_>) -> Res
         json,
         views,
         table,
-        "No channels or subscriptions. See `peermon channel create --help`.",
+        "No channels or subscriptions. See `peermon channel add --help`.",
     )
 }
 

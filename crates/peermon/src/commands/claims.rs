@@ -3,7 +3,7 @@ use crate::output::{Cell, Column, Output, Table, bytes, number, sanitise};
 use owo_colors::Style;
 use peermon_api::{Api, CancelClaim, ClaimView, ConnectionExt};
 
-/// List or cancel temporary reservations
+/// List or remove temporary reservations
 ///
 /// A claim reserves resources for a job that is starting and does not yet show in the node's
 /// metrics. Placement subtracts the claim, less the load that has appeared since.
@@ -16,29 +16,36 @@ use peermon_api::{Api, CancelClaim, ClaimView, ConnectionExt};
     after_help = "\
 Examples:
   peermon claims
-  peermon claims cancel 7
+  peermon claims remove 7
   peermon claims --json | jq -r '.[] | select(.own).number'"
 )]
 pub(crate) struct Args {
     #[command(subcommand)]
     action: Option<Action>,
     /// Print a JSON array: number, node, node_id, by, by_id, own, owner, cpus, mem, gpus,
-    /// age_seconds, left_seconds
+    /// devices, age_seconds, left_seconds
     #[arg(long)]
     json: bool,
 }
 
 #[derive(clap::Subcommand, Debug)]
 enum Action {
-    Cancel(Cancel),
+    /// List the claims; this is the default
+    #[command(after_help = "Examples:\n  peermon claims list --json")]
+    List {
+        /// Print a JSON array
+        #[arg(long)]
+        json: bool,
+    },
+    Remove(Cancel),
 }
 
-/// Cancel your claims on this daemon; admins can cancel anyone's
+/// Remove your claims on this daemon; admins can remove anyone's
 #[derive(clap::Args, Debug)]
 #[command(after_help = "\
 Examples:
-  peermon claims cancel 7
-  peermon claims cancel 7 8 9")]
+  peermon claims remove 7
+  peermon claims remove 7 8 9")]
 struct Cancel {
     /// Claim numbers, as listed by `peermon claims`
     #[arg(required = true, value_name = "NUMBER")]
@@ -49,7 +56,7 @@ struct Cancel {
 }
 
 pub(crate) fn run(args: &Args, service: &dyn Api, output: &mut Output<'_>) -> Result<(), Failure> {
-    if let Some(Action::Cancel(cancel)) = &args.action {
+    if let Some(Action::Remove(cancel)) = &args.action {
         let mut cancelled = Vec::new();
         let mut errors = Vec::new();
         // Keep going if a claim has already expired.
@@ -82,6 +89,7 @@ pub(crate) fn run(args: &Args, service: &dyn Api, output: &mut Output<'_>) -> Re
         Column::number("CPUS", 240),
         Column::number("MEMORY", 230),
         Column::number("GPUS", 220),
+        Column::text("DEVICES", 215),
         Column::number("EXPIRES IN", 235),
         Column::text("OWNER", 205).shrinks_to(10),
         Column::text("BY", 200).shrinks_to(14),
@@ -100,13 +108,21 @@ pub(crate) fn run(args: &Args, service: &dyn Api, output: &mut Output<'_>) -> Re
             nonzero_cell(claim.cpus, format_count),
             nonzero_cell(claim.mem, bytes),
             nonzero_cell(claim.gpus, format_count),
+            Cell::optional(format_devices(claim), |text| text),
             Cell::new(format!("{:.0} s", claim.left_seconds)),
             Cell::optional(claim.owner.as_ref(), Clone::clone),
             Cell::optional(claim.by.as_ref(), Clone::clone).styled(style),
             Cell::new(claim.number.to_string()),
         ]);
     }
-    output.list(args.json, &claims, table, "No active claims.")
+    let json = args.json || matches!(args.action, Some(Action::List { json: true }));
+    output.list(json, &claims, table, "No active claims.")
+}
+
+/// Lists the indices of a claim's GPUs.
+fn format_devices(claim: &ClaimView) -> Option<String> {
+    let indices = claim.devices.iter().map(|gpu| gpu.index.to_string());
+    Some(Vec::from_iter(indices).join(",")).filter(|text| !text.is_empty())
 }
 
 /// Formats a CPU or GPU count, which may be fractional.
@@ -176,7 +192,7 @@ mod tests {
             "{out}"
         );
 
-        let (out, _, result) = claims(&["cancel", "2"], &fake, Screen::PIPE);
+        let (out, _, result) = claims(&["remove", "2"], &fake, Screen::PIPE);
         assert_eq!(
             (out.as_str(), result.is_ok()),
             ("2: released 8 CPUs on here-2\n", true)
@@ -188,12 +204,12 @@ mod tests {
             (Some(1), &1.into())
         );
 
-        let error = claims(&["cancel", "2"], &fake, Screen::PIPE)
+        let error = claims(&["remove", "2"], &fake, Screen::PIPE)
             .2
             .expect_err("already cancelled")
             .to_string();
         assert!(error.contains("no claim"), "{error}");
-        assert!(TestCli::try_parse_from(["claims", "cancel"]).is_err());
-        assert!(TestCli::try_parse_from(["claims", "cancel", "70000"]).is_err());
+        assert!(TestCli::try_parse_from(["claims", "remove"]).is_err());
+        assert!(TestCli::try_parse_from(["claims", "remove", "70000"]).is_err());
     }
 }

@@ -1,19 +1,22 @@
+use super::settings;
 use crate::Failure;
 use crate::output::{Cell, Column, Output, Progress, Table};
 use peermon_admin::api::{GetConfig, NodeConfig, SetConfig};
 use peermon_api::{Connection, ConnectionExt};
 use peermon_expr::nodeset;
 use std::collections::BTreeMap;
+use std::path::PathBuf;
 use std::time::{Duration, Instant};
 
-/// Show or change options across the cluster at run time
+/// Change options across the cluster at run time, or back up its settings
 #[derive(clap::Args, Debug)]
 #[command(long_about = long_about(), after_help = "\
 Examples:
-  peermon config get
+  peermon config list
   peermon config set labels.rack r1 --nodes 'node-[1-8]'
   peermon config set collector_periods.workloads 1m
-  peermon config unset labels.rack")]
+  peermon config remove labels.rack
+  peermon config export > settings.json")]
 pub(crate) struct Args {
     /// Node name, node set or group [default: all, including nodes that join later]
     #[arg(short = 'w', long, value_name = "SET", global = true)]
@@ -28,10 +31,13 @@ pub(crate) struct Args {
 #[derive(clap::Subcommand, Debug)]
 enum Action {
     /// Show the values in use and where they come from
-    #[command(after_help = "Example:\n  peermon config get labels --nodes node-7")]
-    Get {
+    #[command(after_help = "Example:\n  peermon config list labels --nodes node-7")]
+    List {
         /// Option or table [default: all]
         key: Option<String>,
+        /// List all cluster settings as they are stored, including drains, rules and sources
+        #[arg(long, conflicts_with = "key")]
+        raw: bool,
     },
     /// Validate and set a value, then wait for the nodes to apply it
     #[command(after_help = "Example:\n  peermon config set without_collectors fans,workloads")]
@@ -42,10 +48,22 @@ enum Action {
         value: String,
     },
     /// Return to the local configuration
-    #[command(after_help = "Example:\n  peermon config unset log.level")]
-    Unset {
+    #[command(after_help = "Example:\n  peermon config remove log.level")]
+    Remove {
         /// Option
         key: String,
+    },
+    /// Print all cluster settings as a JSON object of values by key
+    ///
+    /// They include drains, alert rules and sources, but not membership. Use it for backups, and to
+    /// carry settings over to a new root secret.
+    #[command(after_help = "Example:\n  peermon config export > settings.json")]
+    Export,
+    /// Write the cluster settings in a file from `export`
+    #[command(after_help = "Example:\n  peermon config import settings.json")]
+    Import {
+        /// JSON object of values by key; a null value deletes a setting
+        file: PathBuf,
     },
 }
 
@@ -60,9 +78,19 @@ pub(crate) fn run(
 ) -> Result<(), Failure> {
     let (key, value) = match &args.action {
         None => return get(args, None, daemon, output),
-        Some(Action::Get { key }) => return get(args, key.clone(), daemon, output),
+        Some(Action::List { key, raw: false }) => return get(args, key.clone(), daemon, output),
+        Some(Action::List { .. } | Action::Export | Action::Import { .. })
+            if args.nodes.is_some() =>
+        {
+            return Err(Failure::new(
+                "the stored settings are the same on all nodes; omit --nodes",
+            ));
+        }
+        Some(Action::List { .. }) => return settings::list(args.json, daemon, output),
+        Some(Action::Export) => return settings::list(true, daemon, output),
+        Some(Action::Import { file }) => return settings::import(file, args.json, daemon, output),
         Some(Action::Set { key, value }) => (key.clone(), Some(value.clone())),
-        Some(Action::Unset { key }) => (key.clone(), None),
+        Some(Action::Remove { key }) => (key.clone(), None),
     };
 
     daemon.call(&SetConfig {
@@ -92,7 +120,7 @@ pub(crate) fn run(
         .any(|value| value.error.is_some())
     {
         return Err(Failure::new(
-            "some nodes refused the value; change it or run `peermon config unset`",
+            "some nodes refused the value; change it or run `peermon config remove`",
         ));
     }
     Ok(())
@@ -100,7 +128,7 @@ pub(crate) fn run(
 
 fn long_about() -> String {
     format!(
-        "Show or change options across the cluster at run time\n\n\
+        "Change options across the cluster at run time, or back up its settings\n\n\
          The options are {}. A value that is set here takes precedence over the local \
          configuration. Nodes that are offline apply it when they return.",
         peermon_agent::config::cluster_keys().join(", ")

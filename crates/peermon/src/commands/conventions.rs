@@ -1,9 +1,15 @@
 //! Checks every command against the conventions in `docs/cli.md`.
 
+use super::Cli;
+use super::aliases::ALIASES;
 use super::compat::{AutoMpiGen, SmarterSsh};
-use super::{Cli, grouped_command};
+use super::help::{Listing, grouped_command};
 use clap::{Arg, Command, CommandFactory};
 use std::collections::BTreeMap;
+use std::path::Path;
+
+/// The most commands that `peermon --help` may list, so that a new user can read them all.
+const EVERYDAY_MAX: usize = 24;
 
 /// The flags of these commands configure daemons, and are named after the options.
 const DAEMON_COMMANDS: [&str; 2] = ["daemon", "demo"];
@@ -18,10 +24,10 @@ const EXCEPTIONS: &[(&str, &str)] = &[
     ("sort", "nodes"),
 ];
 
-/// Calls `check` with the path, such as `alert add`, and the definition of each subcommand.
+/// Calls `check` with the path, such as `token add`, and the definition of each visible command.
 fn for_each_command(mut check: impl FnMut(&str, &Command)) {
     fn visit(parent: &Command, prefix: &str, check: &mut impl FnMut(&str, &Command)) {
-        for command in parent.get_subcommands().filter(|c| c.get_name() != "help") {
+        for command in parent.get_subcommands().filter(|c| !c.is_hide_set()) {
             let path = format!("{prefix}{}", command.get_name());
             check(&path, command);
             visit(command, &format!("{path} "), check);
@@ -50,6 +56,42 @@ fn for_each_flag(mut check: impl FnMut(&str, &str, &Arg)) {
     });
 }
 
+/// Returns the names of the top-level commands that the help lists.
+fn listed(listing: Listing) -> Vec<String> {
+    let help = grouped_command(listing).render_help().to_string();
+    let (commands, _) = help.split_once("Options:").expect("a list of options");
+    let lines = commands.lines().filter_map(|line| line.strip_prefix("  "));
+    let names = lines.filter_map(|line| line.split(' ').next());
+    names
+        .filter(|name| !name.is_empty())
+        .map(String::from)
+        .collect()
+}
+
+/// Calls `check` with the path and text of each file below `directory` that people read.
+fn for_each_text_file(directory: &Path, check: &mut impl FnMut(&Path, &str)) {
+    // The decisions describe the commands of their time.
+    const SKIPPED: [&str; 6] = [
+        "decisions",
+        "node_modules",
+        "target",
+        "dist",
+        "corpus",
+        "aliases.rs",
+    ];
+    for entry in directory.read_dir().expect("a directory").flatten() {
+        let path = entry.path();
+        if SKIPPED.iter().any(|name| entry.file_name() == *name) {
+            continue;
+        }
+        if entry.file_type().is_ok_and(|kind| kind.is_dir()) {
+            for_each_text_file(&path, check);
+        } else if let Ok(text) = std::fs::read_to_string(&path) {
+            check(&path, &text);
+        }
+    }
+}
+
 fn value_name(arg: &Arg) -> Option<String> {
     let names = arg
         .get_value_names()
@@ -72,12 +114,103 @@ fn argument_definitions_are_valid() {
 
 #[test]
 fn every_command_is_in_one_group() {
-    let help = grouped_command().render_help().to_string();
-    for command in Cli::command().get_subcommands() {
+    let mut names = listed(Listing::All);
+    names.sort();
+    let cli = Cli::command();
+    let visible = cli.get_subcommands().filter(|c| !c.is_hide_set());
+    let mut expected = Vec::from_iter(visible.map(Command::get_name));
+    expected.sort_unstable();
+    assert_eq!(names, expected, "list each command once in help::GROUPS");
+}
+
+#[test]
+fn help_lists_only_everyday_commands() {
+    let names = listed(Listing::Everyday);
+    assert!((1..=EVERYDAY_MAX).contains(&names.len()), "{names:?}");
+}
+
+#[test]
+fn objects_are_managed_with_add_list_and_remove() {
+    const SYNONYMS: &str =
+        "cancel clear create delete deploy deregister forget get ls new register revoke rm unset";
+    // `join` adds nodes, placement adds claims, and `config set` adds or replaces a value.
+    const ADDED_OTHERWISE: [&str; 3] = ["nodes", "claims", "config"];
+
+    for_each_command(|path, command| {
         let name = command.get_name();
-        let lines = help.matches(&format!("\n  {name} ")).count();
-        assert_eq!(lines, 1, "list {name} once in GROUPS");
+        let is_synonym = SYNONYMS.split(' ').any(|verb| verb == name) || name.starts_with("un");
+        // A rollout is stopped, not removed.
+        assert!(!is_synonym || path == "update cancel", "rename {path}");
+
+        let has = |verb| command.find_subcommand(verb).is_some();
+        if has("add") || has("remove") {
+            let can_add = has("add") || ADDED_OTHERWISE.contains(&path);
+            let is_complete = can_add && has("list") && has("remove");
+            assert!(is_complete, "{path} needs add, list and remove");
+            let has_default = !command.is_subcommand_required_set();
+            assert!(has_default, "{path} needs a default subcommand");
+        }
+    });
+}
+
+#[test]
+fn nodes_are_named_with_one_flag() {
+    // `enter` runs a command in one node, and an acknowledgement is for one node's hardware.
+    const ONE_NODE: [&str; 2] = ["enter", "fault acknowledge"];
+
+    for_each_command(|path, command| {
+        let flag = |long| command.get_arguments().find(|a| a.get_long() == Some(long));
+        assert!(flag("node").is_none(), "{path} has --node; use --nodes");
+        match flag("nodes") {
+            Some(nodes) => {
+                let form = (nodes.get_short(), value_name(nodes));
+                assert_eq!(form, (Some('w'), Some("SET".into())), "--nodes of {path}");
+            }
+            None if ONE_NODE.contains(&path) => {}
+            None => {
+                let mut values = command.get_positionals().filter_map(value_name);
+                let names_nodes = values.any(|name| name == "NODE" || name == "SET");
+                assert!(!names_nodes, "{path} takes nodes, but not with --nodes");
+            }
+        }
+    });
+}
+
+#[test]
+fn aliases_lead_to_commands_and_hide_none() {
+    let accepts = |line: &str| {
+        let line = format!("peermon {line} --help");
+        let result = Cli::command().try_get_matches_from(line.split(' '));
+        result.is_err_and(|error| error.kind() == clap::error::ErrorKind::DisplayHelp)
+    };
+    for (alias, replacement) in ALIASES {
+        assert!(accepts(replacement), "{replacement} is not a command");
+        assert!(!accepts(alias), "the alias {alias} hides a command");
     }
+}
+
+#[test]
+fn guides_and_messages_use_no_alias() {
+    let root = Path::new(env!("CARGO_MANIFEST_DIR")).join("../..");
+    let mut found = Vec::new();
+    let mut check = |path: &Path, text: &str| {
+        for rest in text.split("peermon ").skip(1) {
+            let is_used = |(alias, _): &&(&str, &str)| {
+                let after = rest.strip_prefix(alias);
+                after.is_some_and(|after| after.starts_with([' ', '`', '"', '\n']))
+            };
+            if let Some((alias, command)) = ALIASES.iter().find(is_used) {
+                found.push(format!("{}: write {command} for {alias}", path.display()));
+            }
+        }
+    };
+
+    for directory in ["clients", "crates", "docs", "packaging", "web/src"] {
+        for_each_text_file(&root.join(directory), &mut check);
+    }
+    let readme = root.join("README.md");
+    check(&readme, &std::fs::read_to_string(&readme).expect("README"));
+    assert!(found.is_empty(), "{}", found.join("\n"));
 }
 
 #[test]
@@ -111,7 +244,7 @@ fn selection_headings_do_not_leak_into_other_options() {
 #[test]
 fn every_command_that_prints_data_has_json() {
     // `ssh` and `enter` run another program, `daemon` has --log-format, and the rest print no data.
-    const EXEMPT: &str = "ssh enter daemon push mount completions man";
+    const EXEMPT: &str = "ssh enter daemon push mount completions man help";
     for_each_command(|path, command| {
         let has_json = command
             .get_arguments()
@@ -151,7 +284,9 @@ fn values_of_one_kind_have_one_syntax() {
             Some("DURATION") => accepts(arg, "0.25m") && !accepts(arg, "03:00"),
             Some("TIME") => {
                 ["at", "since", "until"].contains(&long)
-                    && ["03:00", "2h"].iter().all(|time| accepts(arg, time))
+                    && ["03:00", "2h", "yesterday 22:00"]
+                        .iter()
+                        .all(|time| accepts(arg, time))
                     && !accepts(arg, "25:00")
             }
             Some("SET") => long == "nodes" && help.starts_with("Node name, node set or group"),

@@ -7,9 +7,6 @@ use crate::output::Output;
 use peermon_agent::config::{DefaultPaths, sample};
 use peermon_agent::{Config, Daemon, Features, Overrides};
 use peermon_http::{Backend, Certificate, Server};
-use peermon_services::Catalogue;
-use peermon_services::api::{ListServices, ServiceInstance};
-use peermon_updates::Launch;
 use rustix::process::{Pid, Signal, getppid, set_parent_process_death_signal};
 use signal_hook::consts::{SIGINT, SIGTERM};
 use std::path::{Path, PathBuf};
@@ -101,7 +98,10 @@ pub(crate) fn run(
     connection: &ConnectArgs,
     output: &mut Output<'_>,
 ) -> Result<(), Failure> {
-    if let Some(parent) = peermon_updates::trial_parent().or(args.with_parent) {
+    let parent = args.with_parent;
+    #[cfg(feature = "updates")]
+    let parent = peermon_updates::trial_parent().or(parent);
+    if let Some(parent) = parent {
         exit_with_parent(parent)?;
     }
 
@@ -116,25 +116,33 @@ pub(crate) fn run(
         return print_config(&config?, output);
     }
 
-    let (state_dir, sections) = match &config {
-        Ok(config) => (config.node.state_dir.clone(), config.sections.clone()),
-        Err(_) => read_config_leniently(args),
-    };
-    match peermon_updates::launch(&state_dir, &sections) {
-        Ok(Launch::Run) => {}
-        Ok(Launch::Exit) => return Ok(()),
-        Err(problem) => output.hint(&format!("peermon: not using the stored update: {problem}"))?,
+    #[cfg(feature = "updates")]
+    {
+        use peermon_updates::Launch;
+
+        let (state_dir, sections) = match &config {
+            Ok(config) => (config.node.state_dir.clone(), config.sections.clone()),
+            Err(_) => read_config_leniently(args),
+        };
+        match peermon_updates::launch(&state_dir, &sections) {
+            Ok(Launch::Run) => {}
+            Ok(Launch::Exit) => return Ok(()),
+            Err(problem) => {
+                output.hint(&format!("peermon: not using the stored update: {problem}"))?;
+            }
+        }
     }
 
     let mut config = config?;
     config.owns_process = true;
     peermon_runtime::panic::inject(&args.inject_panic);
     match serve(config)? {
-        Stopped::Finally => Ok(()),
+        #[cfg(feature = "updates")]
         Stopped::ForUpdate => Err(Failure::new(format!(
             "cannot restart for an update: {}; start the daemon again",
             peermon_updates::restart()
         ))),
+        _ => Ok(()),
     }
 }
 
@@ -168,7 +176,12 @@ fn serve(config: Config) -> Result<Stopped, Failure> {
     let _logging = peermon_agent::init_log(config.log);
     let socket = config.api.socket.clone();
     let api = config.api.clone();
-    let dns = dns_config(&config);
+    let dns = Some(config.dns.clone()).filter(|dns| !dns.listen.is_empty());
+    if dns.is_some() && !cfg!(feature = "dns") {
+        return Err(Failure::new(
+            "this build has no DNS server; remove dns.listen, or build with the feature `dns`",
+        ));
+    }
     let token = api.token_file.as_deref().map(read_token_file).transpose()?;
     let proxy_secret = api.proxy_secret_file.as_deref().map(read_token_file);
     let proxy_secret = proxy_secret.transpose()?;
@@ -188,11 +201,14 @@ fn serve(config: Config) -> Result<Stopped, Failure> {
         let _entered = runtime.enter();
         peermon_files::share_table(&daemon.context(), socket);
     }
-    let dns = dns.map(|config| (config, service_lookup(&daemon)));
+    #[cfg(feature = "dns")]
+    let dns = dns.map(|options| crate::dns_server::starter(&daemon, options));
+    #[cfg(not(feature = "dns"))]
+    let dns = None;
     if let Err(e) = listeners::start(&daemon, &server, dns) {
         server.stop();
         daemon.stop();
-        return Err(failure_with_causes(e));
+        return Err(failure_with_causes(&*e.cause));
     }
 
     // A signal takes precedence over a restart that is already in progress.
@@ -200,11 +216,14 @@ fn serve(config: Config) -> Result<Stopped, Failure> {
     for signal in [SIGTERM, SIGINT] {
         signal_hook::flag::register(signal, Arc::clone(&signalled)).ok();
     }
-    let handle = daemon.stop_handle();
-    daemon.runtime().spawn(async move {
-        peermon_updates::restart_requested().await;
-        handle.stop_for_restart();
-    });
+    #[cfg(feature = "updates")]
+    {
+        let handle = daemon.stop_handle();
+        daemon.runtime().spawn(async move {
+            peermon_updates::restart_requested().await;
+            handle.stop_for_restart();
+        });
+    }
 
     daemon.join();
     server.stop();
@@ -220,25 +239,6 @@ fn serve(config: Config) -> Result<Stopped, Failure> {
     Ok(match is_restarting && !signalled.load(Ordering::SeqCst) {
         true => Stopped::ForUpdate,
         false => Stopped::Finally,
-    })
-}
-
-/// Returns the source of the DNS records of services.
-fn service_lookup(daemon: &Daemon) -> peermon_dns::ServiceLookup {
-    let runtime = daemon.runtime();
-    let _entered = runtime.enter();
-    let catalogue = Catalogue::follow(&daemon.context());
-    Arc::new(move |name: &str| {
-        let instances = catalogue.instances(&ListServices {
-            name: Some(name.into()),
-            healthy: true,
-            ..ListServices::default()
-        });
-        let target = |instance: ServiceInstance| peermon_dns::ServiceTarget {
-            node_id: instance.node_id,
-            port: instance.service.port,
-        };
-        instances.into_iter().map(target).collect()
     })
 }
 
@@ -306,20 +306,6 @@ fn self_signed(
             "cannot create an HTTPS certificate in {}: {error}; set api.tls_cert_file instead",
             dir.display()
         ))
-    })
-}
-
-/// Returns the DNS frontend's configuration, or `None` if it is disabled.
-fn dns_config(config: &Config) -> Option<peermon_dns::Config> {
-    let dns = &config.dns;
-    (!dns.listen.is_empty()).then(|| peermon_dns::Config {
-        listen: dns.listen.clone(),
-        zone: dns.zone.clone(),
-        ttl: u32::try_from(dns.ttl.as_secs()).unwrap_or(u32::MAX),
-        answers: dns.answers,
-        name_servers: dns.name_servers.clone(),
-        allow: dns.allow.clone(),
-        rate_max: dns.rate_max,
     })
 }
 

@@ -24,7 +24,7 @@ Examples:
   peermon dashboard export web > web.json")]
 pub(crate) struct Args {
     #[command(subcommand)]
-    action: Action,
+    action: Option<Action>,
     /// Print JSON: name, title, panels, author, updated, revision and bytes, or what was imported
     #[arg(long, global = true)]
     json: bool,
@@ -36,10 +36,13 @@ enum Action {
     #[command(after_help = "Examples:\n  peermon dashboard list --json")]
     List,
     /// Save a dashboard from Grafana or from `export`, replacing one with the same name
-    #[command(after_help = "\
+    #[command(
+        visible_alias = "add",
+        after_help = "\
 Examples:
   peermon dashboard import 1860_rev41.json --name hosts
-  peermon dashboard import web.json --dry-run")]
+  peermon dashboard import web.json --dry-run"
+    )]
     Import(ImportArgs),
     /// Print a dashboard as JSON
     #[command(after_help = "Examples:\n  peermon dashboard export web > web.json")]
@@ -72,7 +75,7 @@ pub(crate) fn run(
     connection: &ConnectArgs,
     output: &mut Output<'_>,
 ) -> Result<(), Failure> {
-    match args.action {
+    match args.action.unwrap_or(Action::List) {
         Action::List => {
             let dashboards = connect(connection)?.call(&ListDashboards {})?;
             print_list(&dashboards, args.json, output)

@@ -1,5 +1,6 @@
 use crate::Failure;
-use crate::cli::NodeArg;
+use crate::cli::SubjectArg;
+use crate::each_node::each_node;
 use crate::output::{Cell, Column, Output, Table, bytes, number, percent, rate, seconds};
 use peermon_api::{CpuView, DeviceStats, DiskView, FileSystemView, GpuView, InterfaceView};
 use peermon_client::Client;
@@ -14,14 +15,26 @@ Examples:
   peermon devices node-7 --json | jq '.disks[] | select(.busy > 0.9)'")]
 pub(crate) struct Args {
     #[command(flatten)]
-    node: NodeArg,
+    nodes: SubjectArg,
     /// Print a JSON object: cpus, memory, disks, file_systems, interfaces, gpus
     #[arg(long)]
     json: bool,
 }
 
 pub(crate) fn run(args: &Args, client: &Client, output: &mut Output<'_>) -> Result<(), Failure> {
-    let stats: DeviceStats = peermon_api::report(client, args.node.name.as_deref())?;
+    let nodes = args.nodes.get();
+    each_node(nodes, args.json, client, output, |node, output| {
+        report(node, args, client, output)
+    })
+}
+
+fn report(
+    node: Option<&str>,
+    args: &Args,
+    client: &Client,
+    output: &mut Output<'_>,
+) -> Result<(), Failure> {
+    let stats: DeviceStats = peermon_api::report(client, node)?;
     if args.json {
         return output.json(&stats);
     }

@@ -1,41 +1,24 @@
+//! `peermon status --doctor`.
+
 use crate::Failure;
-use crate::cli::NodeArg;
-use crate::duration::parse_seconds;
 use crate::output::{Cell, Column, Output, Table, sanitise};
 use owo_colors::Style;
 use peermon_api::{Connection, ConnectionExt};
 use peermon_paths::api::RunDoctor;
 
-/// Check a node's installation and network settings
-///
-/// Checks ports, permissions, the clock and TCP tuning, and prints a fix for each problem. Nothing
-/// is changed.
-#[derive(clap::Args, Debug)]
-#[command(after_help = "\
-Examples:
-  peermon doctor
-  peermon doctor node7 --rtt 80ms   # is node7 tuned for distant sites?")]
-pub(crate) struct Args {
-    #[command(flatten)]
-    node: NodeArg,
-    /// Longest round trip to size TCP buffers for [default: a LAN]
-    #[arg(long, value_name = "DURATION", value_parser = parse_seconds)]
-    rtt: Option<f64>,
-    /// Print a JSON object: node and checks (name, ok, detail, fix)
-    #[arg(long)]
+/// Checks `node`, or this node. `rtt_seconds` is the longest round trip to size TCP buffers for.
+pub(super) fn run(
+    node: Option<&str>,
+    rtt_seconds: Option<f64>,
     json: bool,
-}
-
-pub(crate) fn run(
-    args: &Args,
     client: &dyn Connection,
     output: &mut Output<'_>,
 ) -> Result<(), Failure> {
     let report = client.call(&RunDoctor {
-        node: args.node.name.clone(),
-        rtt_seconds: args.rtt,
+        node: node.map(String::from),
+        rtt_seconds,
     })?;
-    if args.json {
+    if json {
         return output.json(&report);
     }
 

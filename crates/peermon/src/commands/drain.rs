@@ -1,6 +1,5 @@
-//! `peermon drain` and `undrain`.
-
 use crate::Failure;
+use crate::cli::SubjectArg;
 use crate::output::{Cell, Column, Output, Table, seconds};
 use peermon_admin::api::{Drain, ListDrains, Undrain};
 use peermon_api::{Connection, ConnectionExt};
@@ -8,30 +7,59 @@ use peermon_model::units::parse_duration;
 use peermon_runtime::now;
 use std::time::Duration;
 
-/// Take nodes out of placement, or list the drained nodes
+/// Take nodes out of placement, or return them to it
 ///
 /// A drained node is still monitored, but is never recommended. Running jobs are not affected.
 /// Root on any member can drain that node. Draining others needs --admin-key, or an administrator
 /// node.
+///
+/// Without a subcommand, drains the nodes that are given, or lists the drained nodes.
 #[derive(clap::Args, Debug)]
-#[command(after_help = "\
+#[command(
+    args_conflicts_with_subcommands = true,
+    after_help = "\
 Examples:
   peermon drain node-7 --reason 'replacing a disk' --for 2h
   peermon drain 'node-[1-8]' --reason 'kernel upgrade'
-  peermon drain")]
+  peermon drain list
+  peermon drain remove node-7"
+)]
 pub(crate) struct Args {
-    /// Node name, node set or group
-    #[arg(value_name = "SET", requires = "reason")]
-    nodes: Option<String>,
-    /// Explanation that users see
-    #[arg(long, value_name = "TEXT", requires = "nodes")]
-    reason: Option<String>,
-    /// End the drain after this time [default: at `peermon undrain`]
-    #[arg(long = "for", value_name = "DURATION", requires = "nodes", value_parser = parse_duration)]
-    duration: Option<Duration>,
+    #[command(subcommand)]
+    action: Option<Action>,
+    #[command(flatten)]
+    add: AddArgs,
     /// Print a JSON array: the names or, when listing, node, reason, until, author
-    #[arg(long)]
+    #[arg(long, global = true)]
     json: bool,
+}
+
+#[derive(clap::Subcommand, Debug)]
+enum Action {
+    /// Take nodes out of placement
+    #[command(mut_group("subject", |group| group.required(true)))]
+    #[command(after_help = "Examples:\n  peermon drain add node-7 --reason 'new disk'")]
+    Add(AddArgs),
+    /// List the drained nodes
+    #[command(after_help = "Examples:\n  peermon drain list --json")]
+    List,
+    /// Return drained nodes to placement
+    #[command(mut_group("subject", |group| group.required(true)))]
+    #[command(after_help = "Examples:\n  peermon drain remove node-7\n  peermon drain remove all")]
+    Remove(SubjectArg),
+}
+
+#[derive(clap::Args, Debug)]
+struct AddArgs {
+    #[command(flatten)]
+    nodes: SubjectArg,
+    /// Explanation that users see
+    #[arg(long, value_name = "TEXT", requires = "subject")]
+    reason: Option<String>,
+    /// End the drain after this time [default: at `peermon drain remove`]
+    #[arg(long = "for", value_name = "DURATION", requires = "subject")]
+    #[arg(value_parser = parse_duration)]
+    duration: Option<Duration>,
 }
 
 pub(crate) fn run(
@@ -39,24 +67,39 @@ pub(crate) fn run(
     daemon: &dyn Connection,
     output: &mut Output<'_>,
 ) -> Result<(), Failure> {
-    let Some((nodes, reason)) = args.nodes.clone().zip(args.reason.clone()) else {
-        return list(args, daemon, output);
-    };
+    match &args.action {
+        None if args.add.nodes.get().is_some() => add(&args.add, args.json, daemon, output),
+        None | Some(Action::List) => list(args.json, daemon, output),
+        Some(Action::Add(options)) => add(options, args.json, daemon, output),
+        Some(Action::Remove(nodes)) => {
+            let nodes = nodes.get().unwrap_or_default().into();
+            let names = daemon.call(&Undrain { nodes })?;
+            let text = format!("Returned {} to placement.", names.join(", "));
+            output.result(args.json, &names, &text)
+        }
+    }
+}
 
+fn add(
+    args: &AddArgs,
+    json: bool,
+    daemon: &dyn Connection,
+    output: &mut Output<'_>,
+) -> Result<(), Failure> {
     let duration = args.duration.as_ref().map(Duration::as_secs_f64);
     let names = daemon.call(&Drain {
-        nodes,
-        reason,
+        nodes: args.nodes.get().unwrap_or_default().into(),
+        reason: args.reason.as_deref().unwrap_or("no reason given").into(),
         seconds: duration,
     })?;
-    let end = duration.map_or("until `peermon undrain`".into(), |duration| {
+    let end = duration.map_or("until `peermon drain remove`".into(), |duration| {
         format!("for {}", seconds(duration))
     });
     let text = format!("Drained {} {end}.", names.join(", "));
-    output.result(args.json, &names, &text)
+    output.result(json, &names, &text)
 }
 
-fn list(args: &Args, daemon: &dyn Connection, output: &mut Output<'_>) -> Result<(), Failure> {
+fn list(json: bool, daemon: &dyn Connection, output: &mut Output<'_>) -> Result<(), Failure> {
     let drains = daemon.call(&ListDrains {})?;
 
     let mut table = Table::new(&[
@@ -75,32 +118,5 @@ fn list(args: &Args, daemon: &dyn Connection, output: &mut Output<'_>) -> Result
             Cell::new(&drain.reason),
         ]);
     }
-    output.list(args.json, &drains, table, "No node is drained.")
-}
-
-/// Return drained nodes to placement
-#[derive(clap::Args, Debug)]
-#[command(after_help = "\
-Examples:
-  peermon undrain node-7
-  peermon undrain all")]
-pub(crate) struct UndrainArgs {
-    /// Node name, node set or group
-    #[arg(value_name = "SET")]
-    nodes: String,
-    /// Print the names as a JSON array
-    #[arg(long)]
-    json: bool,
-}
-
-pub(crate) fn undrain(
-    args: &UndrainArgs,
-    daemon: &dyn Connection,
-    output: &mut Output<'_>,
-) -> Result<(), Failure> {
-    let names = daemon.call(&Undrain {
-        nodes: args.nodes.clone(),
-    })?;
-    let text = format!("Undrained {}.", names.join(", "));
-    output.result(args.json, &names, &text)
+    output.list(json, &drains, table, "No node is drained.")
 }

@@ -1,3 +1,4 @@
+use super::audit;
 use super::nodes::state_style;
 use crate::Failure;
 use crate::cli::{PeriodArgs, StopArgs};
@@ -6,25 +7,28 @@ use crate::output::{Cell, Column, Output, Table, sanitise};
 use crate::stored::{ScopeArgs, warn_unanswered};
 use crate::subscription::is_stdout_closed;
 use clap::ArgGroup;
-use peermon_api::history::StoredEventsQuery;
+use peermon_api::history::{HistorySource, StoredEventsQuery};
 use peermon_api::{ConnectionExt, Event, NextEvent, Service};
 use peermon_client::Client;
 use peermon_history::api::{COPY_FROM, REPORTED_BY};
+use std::collections::BTreeSet;
 use std::time::{Duration, Instant};
 use time::OffsetDateTime;
 
-/// Stream nodes joining, leaving and failing, or list past events
+/// List past events and administrative actions, or stream changes of membership
 ///
-/// Prints one line per event, starting with its time in UTC, until interrupted. With --since or
-/// --last, lists the stored events of all kinds in local time, and exits.
+/// With a period or a filter, lists the stored events in local time. The default period is the last
+/// day. Otherwise it prints a line, with the time in UTC, whenever a node joins, leaves or fails.
 #[derive(clap::Args, Debug, Default)]
-#[command(group = ArgGroup::new("stored").multiple(true).requires("start"))]
-#[command(mut_group("stored", |g| g.args(["until", "nodes", "source", "kind", "limit"])))]
+#[command(group = ArgGroup::new("stored").multiple(true))]
+#[command(mut_group("stored", |g| g.args(["until", "nodes", "source", "kind", "limit", "audit"])))]
 #[command(mut_group("StopArgs", |g| g.conflicts_with_all(["start", "stored"])))]
 #[command(after_help = "\
 Examples:
   peermon events
   peermon events --since 2d --kind member.down
+  peermon events --since 'yesterday 22:00' --nodes node-7
+  peermon events --audit              # who changed what
   peermon events -n 1 --timeout 1m    # wait up to a minute for an event
   peermon events --json | jq -c 'select(.state == \"down\")'")]
 pub(crate) struct Args {
@@ -35,41 +39,62 @@ pub(crate) struct Args {
     /// List stored events whose kind starts with this, such as member or alert.firing
     #[arg(long)]
     kind: Option<String>,
-    /// List at most this many of the newest stored events [default: 1000]
-    #[arg(long, value_name = "N")]
+    /// List at most this many of the newest stored events [default: 1000, or 50 with --audit]
+    #[arg(long, value_name = "N", value_parser = clap::value_parser!(u32).range(1..))]
     limit: Option<u32>,
+    /// List the signed log of administrative actions, of which every member keeps the last 1,000
+    #[arg(long, conflicts_with_all = ["nodes", "source", "kind"])]
+    audit: bool,
     #[command(flatten)]
     stop: StopArgs,
-    /// Print JSON Lines
+    /// Print JSON Lines; with --audit, an array: time, author, action, detail
     #[arg(long)]
     json: bool,
 }
 
+const PERIOD_DEFAULT_SECONDS: f64 = 86_400.0;
 /// How often an idle stream checks for a closed pipe.
 const POLL_INTERVAL: Duration = Duration::from_millis(500);
 
 pub(crate) fn run(args: &Args, client: &Client, output: &mut Output<'_>) -> Result<(), Failure> {
-    match (args.period.start.since, args.period.start.last) {
-        (None, None) => stream(args, client, output),
-        _ => list_stored(args, client, output),
+    if args.audit {
+        audit::run(args.period, args.limit, args.json, client, output)
+    } else if args.asks_for_stored() {
+        list_stored(args, client, output)
+    } else {
+        stream(args, client, output)
+    }
+}
+
+impl Args {
+    fn asks_for_stored(&self) -> bool {
+        let PeriodArgs { start, until } = self.period;
+        let has_period = start.since.is_some() || start.last.is_some() || until.is_some();
+        has_period
+            || self.kind.is_some()
+            || self.limit.is_some()
+            || self.scope.nodes.set.is_some()
+            || self.scope.source != HistorySource::Auto
     }
 }
 
 fn list_stored(args: &Args, client: &Client, output: &mut Output<'_>) -> Result<(), Failure> {
-    let stored = client.call(&StoredEventsQuery {
+    let query = StoredEventsQuery {
         kind: args.kind.clone().unwrap_or_default(),
         nodes: args.scope.nodes.set.clone(),
         source: args.scope.source,
         from: args.period.start.since,
         to: args.period.until,
-        last: args.period.start.last,
+        last: args.period.start.last_or(PERIOD_DEFAULT_SECONDS),
         limit: args.limit,
         brief: !args.json,
         ..StoredEventsQuery::default()
-    })?;
+    };
+    let stored = client.call(&query)?;
 
     if stored.events.is_empty() {
         output.hint("No events match in this period.")?;
+        suggest_kinds(query, client, output)?;
     } else if args.json {
         stored
             .events
@@ -103,6 +128,31 @@ fn list_stored(args: &Args, client: &Client, output: &mut Output<'_>) -> Result<
         output.hint("Older events were omitted; use --limit, --until or --kind to see them.")?;
     }
     warn_unanswered(&stored.unanswered, output)
+}
+
+/// Names the kinds that the period has, after a search for another kind found nothing.
+fn suggest_kinds(
+    query: StoredEventsQuery,
+    client: &Client,
+    output: &mut Output<'_>,
+) -> Result<(), Failure> {
+    if query.kind.is_empty() {
+        return Ok(());
+    }
+    let all = client.call(&StoredEventsQuery {
+        kind: String::new(),
+        limit: None,
+        brief: true,
+        ..query
+    });
+    // The answer itself has been given, so a failure here is not an error.
+    let events = all.unwrap_or_default().events;
+    let kinds = BTreeSet::from_iter(events.into_iter().map(|event| event.kind));
+    let mut hint = "--kind is the start of a kind, such as member or member.down.".to_string();
+    if !kinds.is_empty() {
+        hint += &format!(" The period has {}.", Vec::from_iter(kinds).join(", "));
+    }
+    output.hint(&sanitise(&hint))
 }
 
 fn stream(args: &Args, service: &dyn Service, output: &mut Output<'_>) -> Result<(), Failure> {

@@ -14,12 +14,12 @@ use std::collections::BTreeMap;
 #[command(after_help = "\
 Examples:
   peermon groups
-  peermon groups --of node-7
+  peermon groups --nodes node-7
   peermon nodes --group role=train")]
 pub(crate) struct Args {
-    /// List only the groups that contain this node
-    #[arg(long, value_name = "NODE")]
-    of: Option<String>,
+    /// Node name, node set or group; only the groups that contain one of them are listed
+    #[arg(long, short = 'w', alias = "of", value_name = "SET")]
+    nodes: Option<String>,
     /// Print a JSON array: name, nodes
     #[arg(long)]
     json: bool,
@@ -62,9 +62,12 @@ pub(crate) fn run(
             .map(|(name, nodes)| Group { name, nodes }),
     );
 
-    if let Some(node) = &args.of {
-        let name = service.node(node)?.name;
-        groups.retain(|g| g.nodes.contains(&name));
+    if let Some(text) = &args.nodes {
+        let names = match crate::each_node::expand(text, service)? {
+            Some(names) => names,
+            None => vec![service.node(text)?.name],
+        };
+        groups.retain(|group| group.nodes.iter().any(|node| names.contains(node)));
     }
 
     if args.json {
@@ -110,7 +113,7 @@ mod tests {
         assert_eq!(list(&Args::default()), "up\ndown\nidle\ngpufree\nroom\n");
         let json = list(&Args {
             json: true,
-            of: Some("here-1".into()),
+            nodes: Some("here-1".into()),
         });
         let json: serde_json::Value = serde_json::from_str(&json).expect("JSON");
         assert_eq!(json[0]["nodes"].as_array().map(Vec::len), Some(5));

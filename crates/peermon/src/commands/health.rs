@@ -1,38 +1,25 @@
+//! `peermon status --health`.
+
 use crate::Failure;
-use crate::cli::NodeArg;
 use crate::output::{Cell, Column, Output, Table, sanitise, seconds};
 use owo_colors::Style;
 use peermon_api::{Api, HealthResponse};
 
-/// Show a node's health checks and peer reachability
-///
-/// Each node probes its own sockets, DNS, process creation, files, network mounts, SSH server and
-/// more. A node that fails a probe is excluded from placement across the cluster until it has
-/// recovered. A peer that this node cannot reach is excluded from placement on this node only.
-#[derive(clap::Args, Debug)]
-#[command(after_help = "\
-Examples:
-  peermon health
-  peermon health node-7
-  peermon health --json | jq -r '.reasons[].text'
-  peermon health --json | jq '.peers[] | select(.reachable == false)'")]
-pub(crate) struct Args {
-    #[command(flatten)]
-    node: NodeArg,
-    /// Print a JSON object: score, reasons, probes, outbound, inbound, peers
-    #[arg(long)]
+/// Prints the health checks of `node`, or of this node, and which peers it can reach.
+pub(super) fn run(
+    node: Option<&str>,
     json: bool,
-}
-
-pub(crate) fn run(args: &Args, service: &dyn Api, output: &mut Output<'_>) -> Result<(), Failure> {
-    let health: HealthResponse = peermon_api::report(service, args.node.name.as_deref())?;
-    if args.json {
+    service: &dyn Api,
+    output: &mut Output<'_>,
+) -> Result<(), Failure> {
+    let health: HealthResponse = peermon_api::report(service, node)?;
+    if json {
         return output.json(&health);
     }
 
     print_summary(&health, output)?;
     // Gossip problems explain why peers are avoided.
-    let status: peermon_api::Status = peermon_api::report(service, args.node.name.as_deref())?;
+    let status: peermon_api::Status = peermon_api::report(service, node)?;
     for (component, problem) in &status.problems {
         if component.starts_with("gossip.") {
             output.entry("network", problem)?;
@@ -64,6 +51,14 @@ fn print_summary(health: &HealthResponse, output: &mut Output<'_>) -> Result<(),
             &reason.severity,
             &format!("{}, for {}", reason.text, seconds(reason.seconds)),
         )?;
+    }
+    if health
+        .reasons
+        .iter()
+        .any(|reason| reason.probe == "hardware")
+    {
+        let command = format!("see `peermon fault list --nodes {}`", health.name);
+        output.entry("next step", &command)?;
     }
     output.entry(
         "outbound",
@@ -162,16 +157,7 @@ mod tests {
     use crate::testing::{FakeService, check_text, terminal};
 
     fn health(json: bool, screen: Screen) -> String {
-        let (out, _, result) = capture(screen, |o| {
-            run(
-                &Args {
-                    node: NodeArg::default(),
-                    json,
-                },
-                &FakeService::five_nodes(),
-                o,
-            )
-        });
+        let (out, _, result) = capture(screen, |o| run(None, json, &FakeService::five_nodes(), o));
         result.expect("command succeeds");
         out
     }

@@ -16,13 +16,27 @@ use std::time::Duration;
 /// By default, the token admits one node within a day. Treat it
 /// like a password until then. Only the token is written to standard output.
 #[derive(clap::Args, Debug)]
-#[command(after_help = "\
+#[command(
+    args_conflicts_with_subcommands = true,
+    after_help = "\
 Examples:
   peermon invite | ssh root@node-2 peermon join -
   peermon invite --reusable --ttl 7d     # for provisioning many machines
   peermon invite --admin
-  peermon invite list")]
+  peermon invite list"
+)]
 pub(crate) struct Args {
+    #[command(flatten)]
+    add: AddArgs,
+    /// Print JSON; a new invitation has id, token, addresses and expires
+    #[arg(long, global = true)]
+    json: bool,
+    #[command(subcommand)]
+    action: Option<Action>,
+}
+
+#[derive(clap::Args, Debug)]
+struct AddArgs {
     /// Time until the invitation expires
     #[arg(long, value_name = "DURATION", default_value = "24h", value_parser = parse_duration)]
     ttl: Duration,
@@ -32,21 +46,19 @@ pub(crate) struct Args {
     /// Make the new node an administrator
     #[arg(long)]
     admin: bool,
-    /// Print JSON; a new invitation has id, token, addresses and expires
-    #[arg(long, global = true)]
-    json: bool,
-    #[command(subcommand)]
-    action: Option<Action>,
 }
 
 #[derive(clap::Subcommand, Debug)]
 enum Action {
+    /// Print a token for a new invitation; this is the default
+    #[command(after_help = "Examples:\n  peermon invite add --reusable --ttl 7d")]
+    Add(AddArgs),
     /// List invitations
     #[command(after_help = "Examples:\n  peermon invite list --json")]
     List,
     /// Stop an invitation from admitting more nodes
-    #[command(after_help = "Examples:\n  peermon invite revoke 3fa81c07")]
-    Revoke {
+    #[command(after_help = "Examples:\n  peermon invite remove 3fa81c07")]
+    Remove {
         /// ID from `peermon invite list`
         id: String,
     },
@@ -58,9 +70,10 @@ pub(crate) fn run(
     output: &mut Output<'_>,
 ) -> Result<(), Failure> {
     match &args.action {
-        None => create(args, daemon, output),
+        None => create(&args.add, args.json, daemon, output),
+        Some(Action::Add(options)) => create(options, args.json, daemon, output),
         Some(Action::List) => print(&daemon.call(&ListInvitations {})?, args.json, output),
-        Some(Action::Revoke { id }) => {
+        Some(Action::Remove { id }) => {
             let invitation = daemon.call(&RevokeInvitation { id: id.clone() })?;
             let text = format!("Revoked invitation {id}. Nodes that used it remain members.");
             output.result(args.json, &invitation, &text)
@@ -68,7 +81,12 @@ pub(crate) fn run(
     }
 }
 
-fn create(args: &Args, daemon: &dyn Connection, output: &mut Output<'_>) -> Result<(), Failure> {
+fn create(
+    args: &AddArgs,
+    json: bool,
+    daemon: &dyn Connection,
+    output: &mut Output<'_>,
+) -> Result<(), Failure> {
     // The daemon gets only the public key, so it cannot use the invitation itself.
     let seed = crate::secret::random()?;
     let invitation = daemon.call(&Invite {
@@ -83,7 +101,7 @@ fn create(args: &Args, daemon: &dyn Connection, output: &mut Output<'_>) -> Resu
         cluster: invitation.cluster,
         seed,
     };
-    if args.json {
+    if json {
         return output.json(&NewInvitation {
             token: Some(token.to_string()),
             ..invitation

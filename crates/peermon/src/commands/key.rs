@@ -13,7 +13,7 @@ const WAIT_TIMEOUT: Duration = Duration::from_secs(120);
 /// List or rotate gossip keys, or print this node's ID
 ///
 /// Rotation gives a new key to all admitted members and revokes open invitations. The old key stops
-/// working within seconds. To exclude a member, use `peermon revoke`.
+/// working within seconds. To exclude a member, use `peermon nodes remove --revoke`.
 #[derive(clap::Args, Debug)]
 #[command(after_help = "\
 Examples:

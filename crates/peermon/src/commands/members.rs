@@ -1,31 +1,37 @@
-//! `peermon members`, `revoke` and `forget`.
+//! `peermon nodes --members` and `peermon nodes remove`.
 
-use crate::Failure;
+use crate::cli::SubjectArg;
 use crate::output::{Cell, Column, Output, Table};
+use crate::{Failure, each_node};
 use peermon_admin::api::{Forget, ListMembers, Revoke};
-use peermon_api::{Connection, ConnectionExt};
+use peermon_api::{Api, ConnectionExt};
 
-/// List members and their roles
+/// Remove dead nodes from the table on all nodes, or exclude a node permanently
 ///
-/// Nodes with the role root or admin can invite, revoke and change settings without a personal
-/// key. Unlike `nodes`, this includes invited nodes that only listen or have been gone for long,
-/// and revoked nodes.
+/// A removed node stays a member, and is listed again if it returns. To prevent that, add --revoke.
 #[derive(clap::Args, Debug)]
-#[command(after_help = "\
+#[command(mut_group("subject", |group| group.required(true)), after_help = "\
 Examples:
-  peermon members
-  peermon members --json")]
-pub(crate) struct Args {
-    /// Print a JSON array: id, name, role, invitation, state, synchronised, this
+  peermon nodes remove node-7
+  peermon nodes remove 'node-[1-8]'
+  peermon nodes remove 3fa81c07 --revoke")]
+pub(super) struct RemoveArgs {
+    #[command(flatten)]
+    nodes: SubjectArg,
+    /// Exclude one node from the cluster permanently, also if it is running
+    ///
+    /// The other members switch to a gossip key that the node does not receive, and open
+    /// invitations are revoked. This cannot be undone: the machine needs a new node key and
+    /// invitation to return. A node that holds the root secret can readmit itself; see
+    /// docs/administration.md.
+    #[arg(long)]
+    revoke: bool,
+    /// Print JSON: the names or, with --revoke, an object with node and warnings
     #[arg(long)]
     json: bool,
 }
 
-pub(crate) fn run(
-    args: &Args,
-    daemon: &dyn Connection,
-    output: &mut Output<'_>,
-) -> Result<(), Failure> {
+pub(super) fn list(json: bool, daemon: &dyn Api, output: &mut Output<'_>) -> Result<(), Failure> {
     let members = daemon.call(&ListMembers {})?;
 
     let mut table = Table::new(&[
@@ -48,67 +54,61 @@ pub(crate) fn run(
             Cell::optional(member.invitation.as_deref(), String::from),
         ]);
     }
-    output.list(args.json, &members, table, "No members.")
+    output.list(json, &members, table, "No members.")
 }
 
-/// Exclude a node from the cluster permanently
-///
-/// The other members switch to a gossip key that the node does not receive, and open invitations
-/// are revoked. This cannot be undone: the machine needs a new node key and invitation to return.
-/// A node that holds the root secret can readmit itself; see docs/administration.md.
-#[derive(clap::Args, Debug)]
-#[command(after_help = "\
-Examples:
-  peermon revoke node-7
-  peermon revoke 3fa81c07")]
-pub(crate) struct RevokeArgs {
-    /// Node name or ID
-    node: String,
-    /// Print a JSON object: node, warnings
-    #[arg(long)]
-    json: bool,
-}
-
-pub(crate) fn revoke(
-    args: &RevokeArgs,
-    daemon: &dyn Connection,
+pub(super) fn remove(
+    args: &RemoveArgs,
+    daemon: &dyn Api,
     output: &mut Output<'_>,
 ) -> Result<(), Failure> {
-    let revoked = daemon.call(&Revoke {
-        node: args.node.clone(),
-    })?;
+    let text = args.nodes.get().unwrap_or_default();
+    match (each_node::expand(text, daemon)?, args.revoke) {
+        (None, false) => forget(vec![text.into()], args.json, daemon, output),
+        (Some(names), false) => forget(names, args.json, daemon, output),
+        (None, true) => revoke(text.into(), args.json, daemon, output),
+        (Some(_), true) => Err(Failure::new(
+            "--revoke cannot be undone, so it takes the name or ID of one node",
+        )),
+    }
+}
+
+fn forget(
+    names: Vec<String>,
+    json: bool,
+    daemon: &dyn Api,
+    output: &mut Output<'_>,
+) -> Result<(), Failure> {
+    let mut removed = Vec::new();
+    let mut errors = Vec::new();
+    for node in names {
+        match daemon.call(&Forget { node }) {
+            Ok(nodes) => removed.extend(nodes),
+            Err(error) => errors.push(error.to_string()),
+        }
+    }
+    if !removed.is_empty() {
+        output.result(json, &removed, &format!("Removed {}.", removed.join(", ")))?;
+    }
+    errors.dedup();
+    if errors.is_empty() {
+        Ok(())
+    } else {
+        Err(Failure::new(errors.join("\n")))
+    }
+}
+
+fn revoke(
+    node: String,
+    json: bool,
+    daemon: &dyn Api,
+    output: &mut Output<'_>,
+) -> Result<(), Failure> {
+    let revoked = daemon.call(&Revoke { node })?;
     let text = format!("Revoked {} and rotated the gossip key.", revoked.node);
-    output.result(args.json, &revoked, &text)?;
+    output.result(json, &revoked, &text)?;
     revoked
         .warnings
         .iter()
         .try_for_each(|warning| output.hint(&format!("warning: {warning}")))
-}
-
-/// Remove a dead node from the table on all nodes
-///
-/// The node stays a member and is listed again if it returns. To prevent that, use `revoke`.
-#[derive(clap::Args, Debug)]
-#[command(after_help = "\
-Examples:
-  peermon forget node-7
-  peermon forget 3fa81c07")]
-pub(crate) struct ForgetArgs {
-    /// Node name or ID
-    node: String,
-    /// Print the forgotten nodes as a JSON array
-    #[arg(long)]
-    json: bool,
-}
-
-pub(crate) fn forget(
-    args: &ForgetArgs,
-    daemon: &dyn Connection,
-    output: &mut Output<'_>,
-) -> Result<(), Failure> {
-    let nodes = daemon.call(&Forget {
-        node: args.node.clone(),
-    })?;
-    let text = format!("Forgot {}.", nodes.join(", "));
-    output.result(args.json, &nodes, &text)
 }

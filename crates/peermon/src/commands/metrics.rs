@@ -1,8 +1,9 @@
 use crate::Failure;
+use crate::each_node::each_node;
 use crate::output::{Cell, Column, Output, Table, series_name};
 use owo_colors::Style;
 use peermon_api::channels::{ListMetrics, MetricSeries};
-use peermon_api::{Connection, ConnectionExt};
+use peermon_api::{Api, ConnectionExt};
 use peermon_model::units;
 
 /// List a node's metrics with their latest values
@@ -10,14 +11,14 @@ use peermon_model::units;
 #[command(after_help = "\
 Examples:
   peermon metrics tcp
-  peermon metrics 'node_network_*{device=\"eth0\"}' --node node-1
+  peermon metrics 'node_network_*{device=\"eth0\"}' --nodes node-1
   peermon metrics --pushed --json")]
 pub(crate) struct Args {
     /// Part of a name, or a selector with `*` or labels
     pattern: Option<String>,
-    /// Node or polled target [default: this node]
-    #[arg(long, alias = "nodes", value_name = "NODE")]
-    node: Option<String>,
+    /// Node name, node set or group, or a polled target [default: this node]
+    #[arg(long, short = 'w', alias = "node", value_name = "SET")]
+    nodes: Option<String>,
     /// List only pushed and polled metrics
     #[arg(long)]
     pushed: bool,
@@ -26,14 +27,22 @@ pub(crate) struct Args {
     json: bool,
 }
 
-pub(crate) fn run(
+pub(crate) fn run(args: &Args, client: &dyn Api, output: &mut Output<'_>) -> Result<(), Failure> {
+    let nodes = args.nodes.as_deref();
+    each_node(nodes, args.json, client, output, |node, output| {
+        report(node, args, client, output)
+    })
+}
+
+fn report(
+    node: Option<&str>,
     args: &Args,
-    client: &dyn Connection,
+    client: &dyn Api,
     output: &mut Output<'_>,
 ) -> Result<(), Failure> {
     let list = client.call(&ListMetrics {
         pattern: args.pattern.clone(),
-        node: args.node.clone(),
+        node: node.map(String::from),
         pushed: args.pushed,
     })?;
     if args.json {

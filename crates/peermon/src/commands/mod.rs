@@ -2,10 +2,12 @@
 
 mod admin;
 mod alert;
+pub(crate) mod aliases;
 mod audit;
 mod best;
 mod channel;
 mod claims;
+mod compare;
 pub(crate) mod compat;
 pub(crate) mod completions;
 mod config;
@@ -15,13 +17,18 @@ mod daemon;
 mod dashboard;
 mod demo;
 mod devices;
+#[cfg(feature = "dns")]
 mod dns;
 mod doctor;
 mod drain;
+#[cfg(feature = "fuse")]
 mod enter;
 mod events;
+mod fault;
+mod gpus;
 mod groups;
 mod health;
+pub(crate) mod help;
 mod history;
 mod hostfile;
 mod invite;
@@ -31,13 +38,19 @@ mod key;
 mod man;
 mod members;
 mod metrics;
+#[cfg(feature = "wasm")]
 mod module;
+#[cfg(feature = "fuse")]
 mod mount;
-mod nodes;
+pub(crate) mod nodes;
 mod path;
 mod ps;
 mod push;
 mod query;
+#[cfg(test)]
+mod recipes;
+#[cfg(test)]
+mod reference;
 mod report;
 mod run;
 mod service;
@@ -50,6 +63,7 @@ mod status;
 mod targets;
 mod token;
 mod top;
+#[cfg(feature = "updates")]
 mod update;
 mod wait;
 mod watch;
@@ -64,36 +78,6 @@ use crate::connect::connect;
 use crate::output::Output;
 use clap::{CommandFactory, Parser, Subcommand};
 
-/// The headings of `peermon --help`, and the commands under each.
-const GROUPS: &[(&str, &str)] = &[
-    ("Get started", "demo daemon invite join"),
-    (
-        "See what is happening",
-        "nodes top show ps workloads devices metrics watch wait groups zones",
-    ),
-    (
-        "Find and explain problems",
-        "why health alert path doctor status",
-    ),
-    (
-        "Look at the past",
-        "query history dashboard events job report sql",
-    ),
-    (
-        "Choose machines for work",
-        "best ssh run hostfile claims dns",
-    ),
-    (
-        "Collect and share more data",
-        "push source targets service channel module mount enter",
-    ),
-    (
-        "Administer the cluster",
-        "admin members drain undrain revoke forget config settings key token whoami audit update",
-    ),
-    ("Get help", "completions man help"),
-];
-
 /// Peer-to-peer cluster monitoring and job placement
 ///
 /// Run `peermon daemon` on every machine. The daemons exchange metrics, so each has a view of the
@@ -103,7 +87,8 @@ const GROUPS: &[(&str, &str)] = &[
     name = "peermon",
     version,
     max_term_width = 100,
-    arg_required_else_help = true
+    arg_required_else_help = true,
+    disable_help_subcommand = true
 )]
 #[command(after_help = "\
 Examples:
@@ -121,28 +106,6 @@ pub(crate) struct Cli {
     pub(crate) command: Command,
 }
 
-/// Returns the command line with its help grouped by [`GROUPS`], which clap cannot do itself.
-pub(crate) fn grouped_command() -> clap::Command {
-    // Building adds the `help` command.
-    let mut command = Cli::command();
-    command.build();
-    let styles = command.get_styles();
-    let header = styles.get_header();
-    let literal = styles.get_literal();
-
-    let mut template = String::from("{about-with-newline}\n{usage-heading} {usage}\n");
-    for (heading, names) in GROUPS {
-        template += &format!("\n{header}{heading}:{header:#}\n");
-        for found in names.split(' ').filter_map(|n| command.find_subcommand(n)) {
-            let name = found.get_name();
-            let about = found.get_about().cloned().unwrap_or_default();
-            template += &format!("  {literal}{name:<12}{literal:#} {about}\n");
-        }
-    }
-    template += &format!("\n{header}Options:{header:#}\n{{options}}{{after-help}}");
-    Cli::command().help_template(template)
-}
-
 /// A subcommand and its arguments.
 #[derive(Subcommand, Debug)]
 pub(crate) enum Command {
@@ -152,15 +115,14 @@ pub(crate) enum Command {
     Join(join::Args),
     Nodes(nodes::Args),
     Top(Box<top::Args>),
-    Show(show::Args),
     Metrics(metrics::Args),
     Watch(Box<watch::Args>),
     Wait(wait::Args),
     Push(push::Args),
     Channel(Box<channel::Args>),
+    #[cfg(feature = "wasm")]
     Module(module::Args),
     Source(Box<source::Args>),
-    Targets(targets::Args),
     Query(query::Args),
     History(history::Args),
     Dashboard(dashboard::Args),
@@ -173,29 +135,31 @@ pub(crate) enum Command {
     Run(Box<run::Args>),
     Hostfile(Box<hostfile::Args>),
     Claims(claims::Args),
-    Health(health::Args),
     Why(why::Args),
+    Fault(fault::Args),
+    /// Read the kernel log and the health of drives for the daemon; see peermon-hardware.service
+    #[command(hide = true)]
+    HardwareHelper,
+    Compare(compare::Args),
     Alert(alert::Args),
     Ps(ps::Args),
     Workloads(workloads::Args),
+    Gpus(gpus::Args),
     Devices(devices::Args),
+    #[cfg(feature = "fuse")]
     Mount(mount::Args),
+    #[cfg(feature = "fuse")]
     Enter(enter::Args),
     Path(Box<path::Args>),
-    Doctor(doctor::Args),
+    #[cfg(feature = "dns")]
     Dns(dns::Args),
     Service(service::Args),
     Status(status::Args),
     Zones(zones::Args),
     Admin(admin::Args),
-    Members(members::Args),
-    Revoke(members::RevokeArgs),
-    Forget(members::ForgetArgs),
     Drain(drain::Args),
-    Undrain(drain::UndrainArgs),
-    Audit(audit::Args),
-    Settings(settings::Args),
     Config(config::Args),
+    #[cfg(feature = "updates")]
     Update(update::Args),
     Key(key::Args),
     Token(token::Args),
@@ -203,6 +167,7 @@ pub(crate) enum Command {
     Events(events::Args),
     Completions(completions::Args),
     Man(man::Args),
+    Help(help::Args),
 }
 
 impl Command {
@@ -219,11 +184,11 @@ impl Command {
             Command::Join(args) => join::run(&args, connection, output),
             Command::Nodes(args) => nodes::run(&args, &connect(connection)?, output),
             Command::Top(args) => top::run(&args, connection, output),
-            Command::Show(args) => show::run(&args, &connect(connection)?, output),
             Command::Query(args) => query::run(&args, &connect(connection)?, output),
             Command::History(args) => history::run(&args, &connect(connection)?, output),
             Command::Dashboard(args) => dashboard::run(args, connection, output),
             Command::Sql(args) => sql::run(&args, &connect(connection)?, output),
+            Command::Compare(args) => compare::run(&args, &connect(connection)?, output),
             Command::Job(args) => job::run(&args, &connect(connection)?, output),
             Command::Report(args) => report::run(&args, &connect(connection)?, output),
             Command::Metrics(args) => metrics::run(&args, &connect(connection)?, output),
@@ -231,45 +196,45 @@ impl Command {
             Command::Wait(args) => wait::run(&args, &connect(connection)?, output),
             Command::Push(args) => push::run(&args, &connect(connection)?, output),
             Command::Channel(args) => channel::run(*args, &connect(connection)?, output),
+            #[cfg(feature = "wasm")]
             Command::Module(args) => module::run(args, connection, output),
             Command::Source(args) => source::run(*args, connection, output),
-            Command::Targets(args) => targets::run(&args, &connect(connection)?, output),
             Command::Groups(args) => groups::run(&args, &connect(connection)?, output),
             Command::Ssh(args) => ssh::run(&args, &connect(connection)?, output),
             Command::Run(args) => run::run(&args, &connect(connection)?, output),
             Command::Hostfile(args) => hostfile::run(&args, &connect(connection)?, output),
             Command::Best(args) => best::run(&args, &connect(connection)?, output),
             Command::Alert(args) => alert::run(args, connection, output),
+            Command::Gpus(args) => gpus::run(&args, &connect(connection)?, output),
             Command::Workloads(args) => workloads::run(&args, &connect(connection)?, output),
             Command::Ps(args) => ps::run(&args, &connect(connection)?, output),
             Command::Devices(args) => devices::run(&args, &connect(connection)?, output),
-            Command::Health(args) => health::run(&args, &connect(connection)?, output),
+            Command::Fault(args) => fault::run(&args, &connect(connection)?, output),
+            Command::HardwareHelper => fault::run_helper(),
             Command::Why(args) => why::run(&args, &connect(connection)?, output),
             Command::Claims(args) => claims::run(&args, &connect(connection)?, output),
+            #[cfg(feature = "fuse")]
             Command::Mount(args) => mount::run(&args, connection, output),
+            #[cfg(feature = "fuse")]
             Command::Enter(args) => enter::run(&args, connection, output),
             Command::Path(args) => path::run(&args, connection, output),
-            Command::Doctor(args) => doctor::run(&args, &connect(connection)?, output),
+            #[cfg(feature = "dns")]
             Command::Dns(args) => dns::run(&args, &connect(connection)?, output),
             Command::Service(args) => service::run(args, &connect(connection)?, output),
+            #[cfg(feature = "updates")]
             Command::Update(args) => update::run(args, &connect(connection)?, output),
             Command::Status(args) => status::run(&args, &connect(connection)?, output),
             Command::Token(args) => token::run(args, &connect(connection)?, output),
             Command::Whoami(args) => whoami::run(&args, &connect(connection)?, output),
             Command::Zones(args) => zones::run(&args, &connect(connection)?, output),
             Command::Admin(args) => admin::run(args, &connect(connection)?, output),
-            Command::Members(args) => members::run(&args, &connect(connection)?, output),
-            Command::Revoke(args) => members::revoke(&args, &connect(connection)?, output),
-            Command::Forget(args) => members::forget(&args, &connect(connection)?, output),
             Command::Drain(args) => drain::run(&args, &connect(connection)?, output),
-            Command::Undrain(args) => drain::undrain(&args, &connect(connection)?, output),
-            Command::Audit(args) => audit::run(&args, &connect(connection)?, output),
-            Command::Settings(args) => settings::run(&args, &connect(connection)?, output),
             Command::Config(args) => config::run(&args, &connect(connection)?, output),
             Command::Key(args) => key::run(&args, &connect(connection)?, output),
             Command::Events(args) => events::run(&args, &connect(connection)?, output),
             Command::Completions(args) => completions::run(&args, output),
             Command::Man(args) => man::run(&args, Cli::command(), output),
+            Command::Help(args) => help::run(&args),
         }
     }
 }

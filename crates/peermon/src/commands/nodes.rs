@@ -1,4 +1,6 @@
+use super::members;
 use crate::Failure;
+use crate::cli::SubjectArg;
 use crate::group;
 use crate::output::{Cell, Column, Output, Screen, Table, age, bytes, number, percent, sanitise};
 use crate::sort::sort_nodes;
@@ -10,7 +12,7 @@ use peermon_model::units::vital_rate;
 use std::collections::BTreeSet;
 use std::io::Write;
 
-/// List the nodes in the cluster
+/// List the nodes in the cluster, or remove one
 ///
 /// AGE is the age of the node's metrics, LOAD the 1-minute load average, CPUS the number of logical
 /// CPUs and CPU their usage. AVAILABLE and MEMORY are available and total memory. FS is the usage
@@ -19,20 +21,41 @@ use std::io::Write;
 ///
 /// Narrow terminals hide the less important columns. Piped output has all columns and no spaces
 /// within a value.
+///
+/// To add a node, use `peermon invite` and `peermon join`.
 #[derive(clap::Args, Debug, Default)]
-#[command(after_help = "\
+#[command(
+    args_conflicts_with_subcommands = true,
+    after_help = "\
 Examples:
   peermon nodes
   peermon nodes --sort fs           # fullest file system first
   peermon nodes --state down
   peermon nodes --where 'cpu.busy > 90%'
   peermon nodes 'node[1-8]!node3'
+  peermon nodes remove node7        # it is gone for good
   clush -w $(peermon nodes --fold --group idle) uptime
-  peermon nodes --json | jq -r '.[] | select(.vitals[\"cpu.busy\"] < 0.1) | .name'")]
+  peermon nodes --json | jq -r '.[] | select(.vitals[\"cpu.busy\"] < 0.1) | .name'"
+)]
 pub(crate) struct Args {
-    /// Node name, node set or group, such as 'node[1-3,10]' or '@idle!node7' [default: all]
-    #[arg(value_name = "SET")]
-    names: Option<String>,
+    #[command(subcommand)]
+    action: Option<Action>,
+    #[command(flatten)]
+    list: ListArgs,
+}
+
+#[derive(clap::Subcommand, Debug)]
+enum Action {
+    /// List the nodes; this is the default
+    #[command(after_help = "Examples:\n  peermon nodes list --state down")]
+    List(Box<ListArgs>),
+    Remove(members::RemoveArgs),
+}
+
+#[derive(clap::Args, Debug, Default)]
+struct ListArgs {
+    #[command(flatten)]
+    nodes: SubjectArg,
     /// Filter by state; down and left imply --all
     #[arg(long, value_enum, value_name = "STATE")]
     state: Option<StateFilter>,
@@ -60,6 +83,13 @@ pub(crate) struct Args {
     /// Print only the names, as a ClusterShell node set: node[1-3,10]
     #[arg(long, conflicts_with = "json")]
     fold: bool,
+    /// Show roles and invitations instead, and include nodes that only listen or are revoked
+    ///
+    /// Nodes with the role root or admin can invite, revoke and change settings without a personal
+    /// key. The JSON has id, name, role, invitation, state, synchronised and this.
+    #[arg(long)]
+    #[arg(conflicts_with_all = ["subject", "state", "group", "conditions", "sort", "order", "fold"])]
+    members: bool,
     /// Print a JSON array: name, id, addresses, state, age_seconds, facts and vitals, in base units
     #[arg(long)]
     json: bool,
@@ -84,6 +114,18 @@ struct NodeJson<'a> {
 }
 
 pub(crate) fn run(args: &Args, service: &dyn Api, output: &mut Output<'_>) -> Result<(), Failure> {
+    match &args.action {
+        None => list(&args.list, service, output),
+        Some(Action::List(args)) => list(args, service, output),
+        Some(Action::Remove(args)) => members::remove(args, service, output),
+    }
+}
+
+fn list(args: &ListArgs, service: &dyn Api, output: &mut Output<'_>) -> Result<(), Failure> {
+    if args.members {
+        return members::list(args.json, service, output);
+    }
+
     let state = args.state.map(|s| match s {
         StateFilter::Alive => State::Alive,
         StateFilter::Suspect => State::Suspect,
@@ -106,7 +148,7 @@ pub(crate) fn run(args: &Args, service: &dyn Api, output: &mut Output<'_>) -> Re
         conditions,
         order: args.order.clone(),
     })?;
-    if let Some(set) = &args.names {
+    if let Some(set) = args.nodes.get() {
         retain_nodeset(&mut nodes, set, service)?;
     }
     if let Some(spec) = &args.sort {
@@ -137,7 +179,8 @@ pub(crate) fn run(args: &Args, service: &dyn Api, output: &mut Output<'_>) -> Re
         output.hint(&format!("Alerts: {summary}. See `peermon alert list`."))?;
     }
 
-    let filtered = args.names.is_some() || args.group.is_some() || !args.conditions.is_empty();
+    let filtered =
+        args.nodes.get().is_some() || args.group.is_some() || !args.conditions.is_empty();
     match (&nodes[..], args.state) {
         ([], _) if filtered => output.hint("No matching nodes. See `peermon nodes --all`."),
         ([], Some(s)) => output.hint(&format!(
@@ -157,7 +200,7 @@ pub(crate) fn run(args: &Args, service: &dyn Api, output: &mut Output<'_>) -> Re
 }
 
 /// Retains the nodes in the node set `set`. Fails if the set contains an unknown name.
-pub(super) fn retain_nodeset(
+pub(crate) fn retain_nodeset(
     nodes: &mut Vec<NodeView>,
     set: &str,
     service: &dyn Service,
@@ -433,8 +476,8 @@ mod tests {
     use crate::output::capture;
     use crate::testing::{FakeService, check_text, terminal};
 
-    fn check(service: &FakeService, args: &Args, screen: Screen, file: &str) {
-        let (out, hints, result) = capture(screen, |o| run(args, service, o));
+    fn check(service: &FakeService, args: &ListArgs, screen: Screen, file: &str) {
+        let (out, hints, result) = capture(screen, |o| list(args, service, o));
         result.expect("command succeeds");
         check_text(file, &format!("{out}--- hints\n{hints}"));
     }
@@ -442,13 +485,13 @@ mod tests {
     #[test]
     fn output_matches_snapshots() {
         let service = FakeService::five_nodes();
-        check(&service, &Args::default(), Screen::PIPE, "nodes_pipe");
-        check(&service, &Args::default(), terminal(100), "nodes_100");
-        check(&service, &Args::default(), terminal(60), "nodes_60");
-        check(&service, &Args::default(), terminal(30), "nodes_30");
+        check(&service, &ListArgs::default(), Screen::PIPE, "nodes_pipe");
+        check(&service, &ListArgs::default(), terminal(100), "nodes_100");
+        check(&service, &ListArgs::default(), terminal(60), "nodes_60");
+        check(&service, &ListArgs::default(), terminal(30), "nodes_30");
         check(
             &service,
-            &Args::default(),
+            &ListArgs::default(),
             Screen {
                 colour: true,
                 ..terminal(60)
@@ -457,28 +500,28 @@ mod tests {
         );
         check(
             &service,
-            &Args {
+            &ListArgs {
                 state: Some(StateFilter::Left),
-                ..Args::default()
+                ..ListArgs::default()
             },
             Screen::PIPE,
             "nodes_none_left",
         );
         check(
             &FakeService::alone(),
-            &Args::default(),
+            &ListArgs::default(),
             terminal(80),
             "nodes_alone",
         );
         check(
             &FakeService::empty(),
-            &Args::default(),
+            &ListArgs::default(),
             terminal(80),
             "nodes_empty",
         );
         check(
             &FakeService::duplicate_names(),
-            &Args::default(),
+            &ListArgs::default(),
             terminal(70),
             "nodes_duplicates",
         );
@@ -487,30 +530,33 @@ mod tests {
     #[test]
     fn node_sets_are_expanded_and_folded() {
         let service = FakeService::five_nodes();
-        let run = |args: &Args| {
-            let (out, hints, result) = capture(Screen::PIPE, |o| run(args, &service, o));
+        let run = |args: &ListArgs| {
+            let (out, hints, result) = capture(Screen::PIPE, |o| list(args, &service, o));
             (out, hints, result.map_err(|e| e.to_string()))
         };
 
-        let folded = Args {
+        let folded = ListArgs {
             fold: true,
-            ..Args::default()
+            ..ListArgs::default()
         };
         assert_eq!(
             run(&folded).0,
             "here-[1-2],replay-busy-with-a-long-name,replay-idle,機械\n"
         );
-        let named = |set: &str| Args {
+        let named = |set: &str| ListArgs {
             fold: true,
-            names: Some(set.into()),
-            ..Args::default()
+            nodes: SubjectArg {
+                argument: Some(set.into()),
+                option: None,
+            },
+            ..ListArgs::default()
         };
         assert_eq!(
             run(&named("here-[1-2]!here-1")),
             ("here-2\n".into(), String::new(), Ok(()))
         );
         assert_eq!(
-            run(&Args {
+            run(&ListArgs {
                 state: Some(StateFilter::Down),
                 ..named("here-1")
             }),
@@ -553,10 +599,10 @@ mod tests {
     #[test]
     fn json_has_the_documented_fields() {
         let (out, hints, result) = capture(Screen::PIPE, |o| {
-            run(
-                &Args {
+            list(
+                &ListArgs {
                     json: true,
-                    ..Args::default()
+                    ..ListArgs::default()
                 },
                 &FakeService::five_nodes(),
                 o,
@@ -564,8 +610,8 @@ mod tests {
         });
         result.expect("command succeeds");
         assert_eq!(hints, "");
-        let list: serde_json::Value = serde_json::from_str(&out).expect("JSON");
-        let first = &list[0];
+        let rows: serde_json::Value = serde_json::from_str(&out).expect("JSON");
+        let first = &rows[0];
         assert_eq!(first["name"], "here-1");
         assert_eq!(first["id"].as_str().map(str::len), Some(64));
         assert_eq!(first["addresses"][0], "127.0.0.1:40001");
@@ -574,13 +620,13 @@ mod tests {
         assert_eq!(first["facts"]["cpu.threads"], 8.0);
         assert_eq!(first["facts"]["os.name"], "Debian GNU/Linux 12");
         assert_eq!(first["vitals"]["cpu.busy"], 0.12);
-        assert_eq!(list[4]["age_seconds"], serde_json::Value::Null);
+        assert_eq!(rows[4]["age_seconds"], serde_json::Value::Null);
 
         let (out, _, _) = capture(Screen::PIPE, |o| {
-            run(
-                &Args {
+            list(
+                &ListArgs {
                     json: true,
-                    ..Args::default()
+                    ..ListArgs::default()
                 },
                 &FakeService::empty(),
                 o,

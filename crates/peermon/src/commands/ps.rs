@@ -1,6 +1,7 @@
 use crate::Failure;
-use crate::cli::NodeArg;
+use crate::cli::SubjectArg;
 use crate::clock::{format_time, parse_past_time};
+use crate::each_node::{each_node, expand};
 use crate::output::{Cell, Column, Output, Table, age, bytes, number, rate, sanitise};
 use peermon_api::{
     ConnectionExt, FindProcesses, GetArguments, ProcessView, ProcessesResponse, Status,
@@ -27,22 +28,19 @@ Examples:
   peermon ps --json | jq '.processes[] | select(.mem > 1e9)'")]
 pub(crate) struct Args {
     #[command(flatten)]
-    node: NodeArg,
+    nodes: SubjectArg,
     /// Search all nodes
     #[arg(long, short, conflicts_with_all = ["node", "nodes"])]
     all: bool,
-    /// Node name, node set or group to search
-    #[arg(long, short = 'w', value_name = "SET", conflicts_with = "node")]
-    nodes: Option<String>,
     /// Show all processes of this user name or ID, including idle ones
     #[arg(long, short, value_name = "USER")]
     user: Option<String>,
-    /// Show the list recorded at this time: 03:00, '2026-01-31 03:00' or 2h (ago)
+    /// Show the list recorded at this time: 03:00, 'yesterday 22:00' or 2h (ago)
     #[arg(long, value_name = "TIME", value_parser = parse_past_time)]
-    #[arg(conflicts_with_all = ["all", "nodes", "user"])]
+    #[arg(conflicts_with_all = ["all", "user"])]
     at: Option<Timestamp>,
     /// Show totals per user
-    #[arg(long, conflicts_with_all = ["all", "nodes", "user"])]
+    #[arg(long, conflicts_with_all = ["all", "user"])]
     users: bool,
     /// Show the full arguments of your processes on this node, or of all for an administrator
     #[arg(long = "args", conflicts_with_all = ["node", "all", "nodes", "at", "users"])]
@@ -53,14 +51,35 @@ pub(crate) struct Args {
 }
 
 pub(crate) fn run(args: &Args, client: &Client, output: &mut Output<'_>) -> Result<(), Failure> {
-    if let Some(at) = args.at {
-        return print_stored(args, at, client, output);
+    let nodes = args.nodes.get();
+    if args.at.is_none() && !args.users {
+        let is_search = args.all || args.user.is_some() || args.nodes.option.is_some();
+        let names = nodes
+            .filter(|_| !is_search)
+            .map(|text| expand(text, client));
+        if is_search || names.transpose()?.flatten().is_some() {
+            return search(args, client, output);
+        }
     }
-    if args.all || args.nodes.is_some() || args.user.is_some() {
-        return search(args, client, output);
-    }
+    each_node(
+        nodes,
+        args.json,
+        client,
+        output,
+        |node, output| match args.at {
+            Some(at) => print_stored(node, at, args, client, output),
+            None => print_current(node, args, client, output),
+        },
+    )
+}
 
-    let mut usage: ProcessesResponse = peermon_api::report(client, args.node.name.as_deref())?;
+fn print_current(
+    node: Option<&str>,
+    args: &Args,
+    client: &Client,
+    output: &mut Output<'_>,
+) -> Result<(), Failure> {
+    let mut usage: ProcessesResponse = peermon_api::report(client, node)?;
     if args.arguments {
         add_arguments(&mut usage, client, output)?;
     }
@@ -75,12 +94,13 @@ pub(crate) fn run(args: &Args, client: &Client, output: &mut Output<'_>) -> Resu
 }
 
 fn print_stored(
-    args: &Args,
+    node: Option<&str>,
     at: Timestamp,
+    args: &Args,
     client: &Client,
     output: &mut Output<'_>,
 ) -> Result<(), Failure> {
-    let node = args.node.name.clone();
+    let node = node.map(String::from);
     let stored = client.call(&StoredProcessesQuery { node, at })?;
     if args.json {
         return output.json(&stored);
@@ -95,7 +115,7 @@ fn print_stored(
 }
 
 fn search(args: &Args, client: &Client, output: &mut Output<'_>) -> Result<(), Failure> {
-    let nodes = match args.nodes.clone().or(args.node.name.clone()) {
+    let nodes = match args.nodes.get().map(String::from) {
         None if !args.all => Some(peermon_api::report::<Status>(client, None)?.name),
         nodes => nodes,
     };
@@ -257,8 +277,8 @@ fn print_users(usage: &ProcessesResponse, output: &mut Output<'_>) -> Result<(),
             Cell::new(user.processes.to_string()),
             Cell::new(number(user.cpus)),
             Cell::new(bytes(user.mem as f64)),
-            Cell::new(rate(user.read)),
-            Cell::new(rate(user.written)),
+            Cell::optional(user.read, rate),
+            Cell::optional(user.written, rate),
         ]);
     }
     table.print(output.out, output.screen)

@@ -6,7 +6,9 @@ use crate::output::{Cell, Column, Output, Table, bytes, percent, seconds};
 use crate::stored::{ScopeArgs, warn_unanswered};
 use peermon_api::ConnectionExt;
 use peermon_client::Client;
-use peermon_history::api::{NodeUtilisation, UsageReport, UsageReportQuery, UserTotals};
+use peermon_history::api::{
+    GpuUserTotals, NodeUtilisation, UsageReport, UsageReportQuery, UserTotals,
+};
 use peermon_jobs::api::{JobOrder, JobTotals, ListJobs, UserAllocation};
 use serde::Serialize;
 
@@ -17,6 +19,7 @@ use serde::Serialize;
 /// misses very short processes.
 ///
 /// If jobs requested CPUs or memory, it also ranks the users and jobs that left the most unused.
+/// If there are GPUs, it shows for how long each user held them, and left them idle.
 #[derive(clap::Args, Debug)]
 #[command(after_help = "\
 Examples:
@@ -27,7 +30,7 @@ pub(crate) struct Args {
     period: PeriodArgs,
     #[command(flatten)]
     scope: ScopeArgs,
-    /// Print a JSON object: from, to, nodes, users, unused, unanswered
+    /// Print a JSON object: from, to, nodes, users, gpu_users, unused, unanswered
     #[arg(long)]
     json: bool,
 }
@@ -77,6 +80,10 @@ pub(crate) fn run(args: &Args, client: &Client, output: &mut Output<'_>) -> Resu
         if !report.users.is_empty() {
             output.line("")?;
             user_table(&report.users).print(output.out, output.screen)?;
+        }
+        if !report.gpu_users.is_empty() {
+            output.line("\nGPUs held by user:")?;
+            gpu_table(&report.gpu_users).print(output.out, output.screen)?;
         }
         if !unused.users.is_empty() {
             output.line("\nUnused allocation by user:")?;
@@ -150,6 +157,25 @@ fn node_table(nodes: &[NodeUtilisation]) -> Table {
         ];
         cells.extend(ratios.map(|ratio| Cell::optional(ratio, percent)));
         table.row(cells);
+    }
+    table
+}
+
+fn gpu_table(users: &[GpuUserTotals]) -> Table {
+    let mut table = Table::new(&[
+        Column::text("USER", 255).shrinks_to(8),
+        Column::number("GPU HOURS", 250),
+        Column::number("IDLE HOURS", 245),
+        Column::number("IDLE", 240),
+    ]);
+    for user in users {
+        let share = (user.held_seconds > 0.0).then_some(user.idle_seconds / user.held_seconds);
+        table.row(vec![
+            Cell::new(&user.user),
+            Cell::new(format!("{:.2}", user.held_seconds / 3600.0)),
+            Cell::new(format!("{:.2}", user.idle_seconds / 3600.0)),
+            Cell::optional(share, percent),
+        ]);
     }
     table
 }

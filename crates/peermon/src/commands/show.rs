@@ -1,33 +1,25 @@
+//! `peermon status --info`.
+
 use super::nodes::state_style;
 use crate::Failure;
 use crate::output::{self, Cell, Column, Output, Table, age, sanitise, seconds, series_name};
 use owo_colors::Style;
 use peermon_api::channels::{ListMetrics, MetricSeries};
-use peermon_api::{Connection, ConnectionExt, Error, FactValue, NodeView, Service, State};
+use peermon_api::{Api, Connection, ConnectionExt, Error, FactValue, NodeView, State};
 use peermon_model::{units, vitals};
 
-/// Show a node's state, metrics and system information
-#[derive(clap::Args, Debug)]
-#[command(after_help = "\
-Examples:
-  peermon show node-1
-  peermon show 3f9a                 # by ID prefix
-  peermon show node-1 --json | jq '.vitals[\"load.1\"]'")]
-pub(crate) struct Args {
-    /// Node name or ID; the first 4 digits of an ID are enough
-    node: String,
-    /// Print a JSON object, with numbers in base units
-    #[arg(long)]
+/// Prints the state, vitals, facts and pushed metrics of `node`, or of this node.
+pub(super) fn run(
+    node: Option<&str>,
     json: bool,
-}
-
-pub(crate) fn run(
-    args: &Args,
-    service: &(impl Service + Connection),
+    service: &dyn Api,
     output: &mut Output<'_>,
 ) -> Result<(), Failure> {
-    let node = service.node(&args.node)?;
-    if args.json {
+    let node = match node {
+        Some(node) => service.node(node)?,
+        None => service.node(&service.status()?.id)?,
+    };
+    if json {
         let pushed = pushed_metrics(&node, service, output)?;
         return output.json(&Details { node, pushed });
     }
@@ -96,7 +88,7 @@ fn print_pushed(pushed: &[MetricSeries], output: &mut Output<'_>) -> Result<(), 
     output.line("")?;
     table.print(output.out, output.screen)?;
     if pushed.len() > PUSHED_ROWS_MAX {
-        output.hint("There are more; see `peermon metrics --pushed --node NAME`.")?;
+        output.hint("There are more; see `peermon metrics --pushed --nodes NAME`.")?;
     }
     Ok(())
 }
@@ -121,7 +113,7 @@ fn print_summary(node: &NodeView, output: &mut Output<'_>) -> Result<(), Failure
         .map_or("none received yet".to_string(), |a| {
             format!("{} old", age(a))
         });
-    let mut lines = vec![
+    let lines = [
         ("id", node.id.clone()),
         ("zone", node.zone.clone()),
         ("addresses", addresses),
@@ -134,6 +126,15 @@ fn print_summary(node: &NodeView, output: &mut Output<'_>) -> Result<(), Failure
         ),
         ("incarnation", node.incarnation.to_string()),
     ];
+    for (label, text) in lines {
+        output.entry(label, &text)?;
+    }
+    print_notices(node, output)
+}
+
+/// Prints why the node is drained, avoided or unhealthy, and its other notices.
+pub(super) fn print_notices(node: &NodeView, output: &mut Output<'_>) -> Result<(), Failure> {
+    let mut lines = Vec::new();
     if let Some(reason) = &node.drained {
         lines.push(("drained", reason.clone()));
     }
@@ -208,14 +209,7 @@ mod tests {
 
     fn show(node: &str, json: bool, screen: Screen) -> (String, Result<(), Failure>) {
         let (out, _, result) = capture(screen, |o| {
-            run(
-                &Args {
-                    node: node.to_string(),
-                    json,
-                },
-                &FakeService::five_nodes(),
-                o,
-            )
+            run(Some(node), json, &FakeService::five_nodes(), o)
         });
         (out, result)
     }

@@ -1,8 +1,8 @@
+use super::targets;
 use crate::cli::ConnectArgs;
 use crate::connect::connect;
 use crate::output::{Cell, Column, Output, Table, sanitise, series_name};
 use crate::{Failure, signals};
-use clap::builder::PossibleValuesParser;
 use owo_colors::Style;
 use peermon_api::ConnectionExt;
 use peermon_model::units;
@@ -25,7 +25,8 @@ const SIGNAL_INTERVAL: Duration = Duration::from_millis(50);
 Examples:
   peermon source test prometheus http://db1:9187/metrics
   peermon source add prometheus http://db1:9187/metrics
-  peermon source list")]
+  peermon source list
+  peermon source targets")]
 pub(crate) struct Args {
     #[command(subcommand)]
     action: Option<Action>,
@@ -73,12 +74,12 @@ Examples:
   peermon source test nagios '/usr/lib/nagios/plugins/check_load -w 8 -c 16'
   peermon source test statsd --timeout 30s")]
     Test(Definition),
+    Targets(targets::Args),
 }
 
 #[derive(clap::Args, Debug)]
 struct Definition {
-    /// Kind of source
-    #[arg(value_parser = PossibleValuesParser::new(peermon_sources::kinds()))]
+    #[arg(help = format!("Kind of source: {}", kind_names()), value_parser = parse_kind)]
     kind: String,
     /// Address, URL, directory or command, depending on the kind
     target: Option<String>,
@@ -136,6 +137,7 @@ pub(crate) fn run(
                 output.hint(&sanitise(&format!("{node} did not answer: {error}")))
             })
         }
+        Action::Targets(target) => targets::run(&target, args.json, &connect(connection)?, output),
         Action::Test(definition) => {
             let test = test(definition.parse()?, output)?;
             if args.json {
@@ -164,6 +166,22 @@ impl Definition {
         }
         serde_json::from_value(table).map_err(|e| Failure::new(format!("invalid --set: {e}")))
     }
+}
+
+fn kind_names() -> String {
+    Vec::from_iter(peermon_sources::kinds()).join(", ")
+}
+
+/// Replaces clap's check, which would suggest a kind that only looks similar: nagios for nginx.
+fn parse_kind(text: &str) -> Result<String, String> {
+    if peermon_sources::kinds().any(|kind| kind == text) {
+        return Ok(text.into());
+    }
+    Err(format!(
+        "the kinds are {}. For an application such as nginx or PostgreSQL, run its Prometheus \
+         exporter and add that with the kind prometheus",
+        kind_names()
+    ))
 }
 
 /// Keeps the text of a valid duration, as it would be written in a configuration file.

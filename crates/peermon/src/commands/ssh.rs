@@ -1,24 +1,29 @@
 use crate::Failure;
 use crate::claiming::{ClaimArgs, choose_request, release, release_on_error};
+use crate::gpu_claims::{HeldClaim, shell_prefixes};
 use crate::output::Output;
 use crate::selection::{SelectionArgs, connect_hosts};
 use crate::signals;
 use peermon_api::{
     Api, BestNode, BestQuery, BestResponse, ClaimRequest, ClaimTerms, ConnectionExt,
 };
+use rustix::process::{Pid, Signal, kill_process};
 use std::collections::BTreeSet;
 use std::ffi::OsString;
-use std::io::{self, Write};
+use std::io::{self, IsTerminal, Write};
 use std::net::{IpAddr, Shutdown, SocketAddr, TcpStream};
 use std::os::unix::net::UnixStream;
-use std::os::unix::process::CommandExt;
+use std::os::unix::process::{CommandExt, ExitStatusExt};
 use std::process::Command;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::Duration;
 
 /// Log in to the best node, or run a command on it
 ///
-/// Runs ssh and passes it everything after --. The requested --cpus, --mem and --gpus (or one CPU)
-/// are reserved on the node for a minute.
+/// Runs ssh and passes it everything after --. The requested --cpus and --mem (or one CPU) are
+/// reserved on the node for a minute. The requested --gpus are reserved until ssh exits, and named in
+/// CUDA_VISIBLE_DEVICES or ROCR_VISIBLE_DEVICES.
 ///
 /// To make `ssh best` work, use --proxy as a ProxyCommand in ssh_config (see docs/placement.md).
 #[derive(clap::Args, Debug)]
@@ -26,7 +31,7 @@ use std::time::Duration;
 Examples:
   peermon ssh
   peermon ssh --cpus 4 --mem 8G
-  peermon ssh --label gpu-type=a100 -- nvidia-smi
+  peermon ssh --gpus 1 --gpu-model a100
   peermon ssh -- -X -l alice")]
 pub(crate) struct Args {
     #[command(flatten)]
@@ -53,6 +58,10 @@ pub(crate) struct Args {
 const PROXY_CANDIDATES: usize = 3;
 /// Connection timeout per address.
 const PROXY_CONNECT_TIMEOUT: Duration = Duration::from_secs(2);
+/// How often a session with GPUs checks whether ssh has exited.
+const EXIT_POLL_INTERVAL: Duration = Duration::from_millis(50);
+/// The options of ssh that take a value.
+const OPTIONS_WITH_VALUES: &str = "BbcDEeFIiJLlmOoPpQRSWw";
 
 pub(crate) fn run(args: &Args, service: &dyn Api, output: &mut Output<'_>) -> Result<(), Failure> {
     if let Some(port) = args.proxy {
@@ -61,6 +70,10 @@ pub(crate) fn run(args: &Args, service: &dyn Api, output: &mut Output<'_>) -> Re
             ..args.selection.query(Some(PROXY_CANDIDATES))
         };
         let response = args.claiming.choose(service, &query, Some(1), output)?;
+        if query.gpu_count() > 0 {
+            output
+                .hint("A proxy cannot limit the session to its GPUs; use `peermon ssh --gpus`.")?;
+        }
         let claimed = response.claims.first().map(|c| c.number);
 
         let connected = connect(&response, port);
@@ -96,8 +109,90 @@ pub(crate) fn run(args: &Args, service: &dyn Api, output: &mut Output<'_>) -> Re
     let response = args.claiming.choose(service, &query, None, output)?;
     release_on_error(service, &response, || {
         let hosts = connect_hosts(service, &response.best[..1], args.addresses)?;
-        exec_ssh(&hosts[0], &args.arguments, output)
+        let prefix = shell_prefixes(service, &query, &response)?.swap_remove(0);
+        if prefix.is_empty() {
+            return exec_ssh(&hosts[0], &args.arguments, output);
+        }
+
+        let arguments = with_prefix(&args.arguments, &prefix, io::stdin().is_terminal());
+        match response.claims.first() {
+            Some(claim) => hold_gpus(
+                service,
+                HeldClaim::new(claim),
+                &hosts[0],
+                &arguments,
+                output,
+            ),
+            None => exec_ssh(&hosts[0], &arguments, output),
+        }
     })
+}
+
+/// Puts `prefix` before the remote command in ssh's `arguments`, or before a login shell.
+fn with_prefix(arguments: &[OsString], prefix: &str, is_terminal: bool) -> Vec<OsString> {
+    let (options, command) = arguments.split_at(count_options(arguments));
+    let mut all = options.to_vec();
+    if command.is_empty() {
+        // ssh gives a command no terminal by default. A later -T still takes precedence.
+        if is_terminal {
+            all.insert(0, "-t".into());
+        }
+        all.push(format!(r#"{prefix}exec "$SHELL" -l"#).into());
+    } else {
+        all.push(prefix.trim_end().into());
+        all.extend_from_slice(command);
+    }
+    all
+}
+
+/// Returns the number of ssh's `arguments` that precede the remote command.
+fn count_options(arguments: &[OsString]) -> usize {
+    let mut count = 0;
+    while let Some(argument) = arguments.get(count) {
+        let text = argument.to_string_lossy();
+        let Some(letters) = text.strip_prefix('-').filter(|rest| !rest.is_empty()) else {
+            break;
+        };
+        count += 1;
+        if letters == "-" {
+            break;
+        }
+        // The value is the rest of the argument or, if that is empty, the next argument.
+        if letters.find(|c| OPTIONS_WITH_VALUES.contains(c)) == Some(letters.len() - 1) {
+            count += 1;
+        }
+    }
+    count.min(arguments.len())
+}
+
+/// Runs ssh, keeps the claim until it exits, and exits as it did. Returns only on error.
+fn hold_gpus(
+    service: &dyn Api,
+    mut claim: HeldClaim,
+    host: &str,
+    arguments: &[OsString],
+    output: &mut Output<'_>,
+) -> Result<(), Failure> {
+    let received = Arc::new(AtomicUsize::new(0));
+    for signal in signals::termination_signals() {
+        signal_hook::flag::register_usize(signal, received.clone(), signal as usize)?;
+    }
+    let spawned = Command::new("ssh").arg(host).args(arguments).spawn();
+    let mut ssh = spawned.map_err(|e| Failure::new(describe_spawn_error(&e)))?;
+
+    let status = loop {
+        if let Some(status) = ssh.try_wait()? {
+            break status;
+        }
+        if let Some(signal) = Signal::from_named_raw(received.swap(0, Ordering::Relaxed) as i32) {
+            kill_process(Pid::from_child(&ssh), signal).ok();
+        }
+        claim.keep(service, output);
+        std::thread::sleep(EXIT_POLL_INTERVAL);
+    };
+    claim.release(service);
+    let by_signal = || 128 + status.signal().unwrap_or_default();
+    std::process::exit(status.code().unwrap_or_else(by_signal))
 }
 
 /// Replaces this process with ssh. Returns only on error.
@@ -245,6 +340,19 @@ mod tests {
     use super::*;
     use peermon_api::Service;
     use std::net::TcpListener;
+
+    #[test]
+    fn prefix_goes_between_the_options_and_the_command() {
+        let check = |arguments: &str, expected: &str| {
+            let arguments = Vec::from_iter(arguments.split_whitespace().map(OsString::from));
+            let all = with_prefix(&arguments, "set; ", true);
+            assert_eq!(all.join(std::ffi::OsStr::new(" ")), expected);
+        };
+        check("nvidia-smi -L", "set; nvidia-smi -L");
+        check("-Xl ada -p22 -v ls -l", "-Xl ada -p22 -v set; ls -l");
+        check("-lada -- ls", "-lada -- set; ls");
+        check("-l ada", r#"-t -l ada set; exec "$SHELL" -l"#);
+    }
 
     #[test]
     fn proxy_falls_back_to_the_next_node() {

@@ -1,38 +1,106 @@
-use crate::Failure;
-use crate::cli::NodeArg;
-use crate::output::{Cell, Column, Output, Table, age, bytes, rate, seconds};
-use owo_colors::Style;
-use peermon_api::{Api, RetentionView, Status};
+//! `peermon status`. The modules `show`, `health` and `doctor` print its other views.
 
-/// Show a daemon's status, resource usage and peers
-#[derive(clap::Args, Debug)]
-#[command(after_help = "\
+use super::{doctor, health, show};
+use crate::Failure;
+use crate::cli::SubjectArg;
+use crate::duration::parse_seconds;
+use crate::each_node::each_node;
+use crate::output::{Cell, Column, Output, Table, age, bytes, rate, sanitise, seconds};
+use owo_colors::Style;
+use peermon_api::{Api, ConnectionExt, ListAlerts, NodeView, RetentionView, Status};
+
+/// Show a node's condition: its state, health, alerts and daemon
+///
+/// The default is this node. For a node that is down, it shows what was last known, and fails.
+/// `peermon why` explains what made a node slow or stop.
+#[derive(clap::Args, Debug, Default)]
+#[command(group = clap::ArgGroup::new("view"), after_help = "\
 Examples:
   peermon status
-  peermon status node-7
-  peermon status --all              # include all counters and collectors
-  peermon status --json | jq .counters")]
+  peermon status node-7 --health    # why is node-7 avoided?
+  peermon status 3f9a --info        # by ID prefix
+  peermon status --doctor           # check the installation
+  peermon status 'node-[1-4]' --json | jq .problems")]
 pub(crate) struct Args {
     #[command(flatten)]
-    node: NodeArg,
-    /// Show all counters and collectors, not only errors
-    #[arg(long, short)]
+    nodes: SubjectArg,
+    /// Show the node's main metrics and system information, also if it is down
+    #[arg(long, group = "view")]
+    info: bool,
+    /// Show every health check, and which peers the node can reach
+    ///
+    /// Each node probes its own sockets, DNS, process creation, files, network mounts, SSH server
+    /// and more. A node that fails a probe is excluded from placement across the cluster until it
+    /// has recovered. A peer that it cannot reach is excluded from placement on that node only.
+    #[arg(long, group = "view")]
+    health: bool,
+    /// Check the installation and network settings, and print a fix for each problem
+    ///
+    /// Checks ports, permissions, the clock and TCP tuning. Nothing is changed.
+    #[arg(long, group = "view")]
+    doctor: bool,
+    /// With --doctor, the longest round trip to size TCP buffers for [default: a LAN]
+    #[arg(long, value_name = "DURATION", value_parser = parse_seconds)]
+    #[arg(requires = "doctor", conflicts_with_all = ["info", "health", "all"])]
+    rtt: Option<f64>,
+    /// Show all of the daemon's counters and collectors, not only errors
+    #[arg(long, short, group = "view")]
     all: bool,
-    /// Print a JSON object, with numbers in base units
+    /// Print a JSON object for each node, with numbers in base units
+    ///
+    /// By default it describes the daemon. With --info it has state, vitals and facts; with --health
+    /// score, reasons, probes and peers; and with --doctor node and checks.
     #[arg(long)]
     json: bool,
 }
 
 pub(crate) fn run(args: &Args, service: &dyn Api, output: &mut Output<'_>) -> Result<(), Failure> {
-    let status: Status = match &args.node.name {
-        Some(node) => peermon_api::report(service, Some(node))?,
+    let report = |node: Option<&str>, output: &mut Output<'_>| match args {
+        Args { info: true, .. } => show::run(node, args.json, service, output),
+        Args { health: true, .. } => health::run(node, args.json, service, output),
+        Args { doctor: true, .. } => doctor::run(node, args.rtt, args.json, service, output),
+        _ => print_overview(node, args, service, output),
+    };
+    each_node(args.nodes.get(), args.json, service, output, report)
+}
+
+fn print_overview(
+    node: Option<&str>,
+    args: &Args,
+    service: &dyn Api,
+    output: &mut Output<'_>,
+) -> Result<(), Failure> {
+    let status = match node {
+        Some(node) => peermon_api::report::<Status>(service, Some(node)),
         // Unlike the report, this includes the HTTP server's counters.
-        None => service.status()?,
+        None => service.status(),
     };
     if args.json {
-        return output.json(&status);
+        return output.json(&status?);
     }
+    let status = match status {
+        Ok(status) => status,
+        Err(error) => {
+            if let Some(Ok(node)) = node.map(|node| service.node(node)) {
+                print_heading(&node.name, "last known condition", output)?;
+                print_condition(&node, service, output)?;
+            }
+            return Err(error.into());
+        }
+    };
 
+    let uptime = seconds(status.uptime_seconds);
+    let daemon = format!(
+        "peermon {}, up for {uptime}, incarnation {}",
+        status.version, status.incarnation
+    );
+    print_heading(&status.name, &daemon, output)?;
+    match service.node(&status.id) {
+        Ok(node) => print_condition(&node, service, output)?,
+        // The table does not list a node that only listens.
+        Err(peermon_api::Error::NotFound(_)) => {}
+        Err(error) => output.entry("state", &format!("unknown: {error}"))?,
+    }
     print_summary(&status, output)?;
     for (component, problem) in &status.problems {
         output.entry("problem", &format!("{component}: {problem}"))?;
@@ -46,17 +114,53 @@ pub(crate) fn run(args: &Args, service: &dyn Api, output: &mut Output<'_>) -> Re
     print_counters(&status, args.all, output)
 }
 
-fn print_summary(status: &Status, output: &mut Output<'_>) -> Result<(), Failure> {
-    let name = output
-        .screen
-        .paint(&crate::output::sanitise(&status.name), Style::new().bold());
-    output.line(&format!(
-        "{name}: peermon {}, up for {}, incarnation {}",
-        status.version,
-        seconds(status.uptime_seconds),
-        status.incarnation
-    ))?;
+fn print_heading(name: &str, text: &str, output: &mut Output<'_>) -> Result<(), Failure> {
+    let name = output.screen.paint(&sanitise(name), Style::new().bold());
+    output.line(&format!("{name}: {text}"))
+}
 
+/// Prints what the cluster knows of a node, which needs no answer from the node itself.
+fn print_condition(
+    node: &NodeView,
+    service: &dyn Api,
+    output: &mut Output<'_>,
+) -> Result<(), Failure> {
+    let state = format!("{} for {}", node.state.name(), seconds(node.state_seconds));
+    output.entry("state", &state)?;
+    if let Some(score) = node.vitals.get("health")
+        && node.state == peermon_api::State::Alive
+    {
+        output.entry("health", &format!("{:.0}%", score * 100.0))?;
+    }
+    show::print_notices(node, output)?;
+
+    // Alerts come from other nodes, which may be slow to answer.
+    output.out.flush()?;
+    output.entry("alerts", &describe_alerts(&node.name, service))
+}
+
+fn describe_alerts(node: &str, service: &dyn Api) -> String {
+    let list = match service.call(&ListAlerts::default()) {
+        Ok(list) => list,
+        Err(error) => return format!("unknown: {error}"),
+    };
+    let mut firing = Vec::new();
+    for alert in &list.alerts {
+        let text = format!("{} ({})", alert.name, alert.severity.name());
+        if alert.node == node && alert.state.is_firing() && !firing.contains(&text) {
+            firing.push(text);
+        }
+    }
+    if !firing.is_empty() {
+        format!("{}; see `peermon alert list`", firing.join(", "))
+    } else if list.unreachable.iter().any(|name| name == node) {
+        "unknown: they could not be fetched".into()
+    } else {
+        "none firing".into()
+    }
+}
+
+fn print_summary(status: &Status, output: &mut Output<'_>) -> Result<(), Failure> {
     let or_none = |list: &[String]| {
         if list.is_empty() {
             "none".to_string()
@@ -89,10 +193,11 @@ fn print_summary(status: &Status, output: &mut Output<'_>) -> Result<(), Failure
     let memory = status.resident_bytes.map_or(String::new(), |b| {
         format!(", {} of memory", bytes(b as f64))
     });
+    // This is not the system clock, which `--doctor` checks.
     let clock = if status.clock_locked {
-        "synchronised"
+        "in step with the peers"
     } else {
-        "not synchronised yet"
+        "not yet in step with the peers"
     };
 
     output.entry("id", &status.id)?;
@@ -142,7 +247,7 @@ fn print_summary(status: &Status, output: &mut Output<'_>) -> Result<(), Failure
     };
     output.entry("CPU budget", &format!("{budget}{throttling}"))?;
     output.entry(
-        "clock",
+        "cluster time",
         &format!("{clock}, offset {}", seconds(status.clock_error_seconds)),
     )?;
     if !status.retention.is_empty() {
@@ -278,20 +383,11 @@ mod tests {
             assert_eq!(hints, "");
             check_text(file, &out);
         };
+        check(Args::default(), Screen::PIPE, "status_pipe");
         check(
             Args {
-                node: NodeArg::default(),
-                all: false,
-                json: false,
-            },
-            Screen::PIPE,
-            "status_pipe",
-        );
-        check(
-            Args {
-                node: NodeArg::default(),
                 all: true,
-                json: false,
+                ..Args::default()
             },
             terminal(60),
             "status_all_60",
@@ -303,9 +399,8 @@ mod tests {
         let (out, _, _) = capture(Screen::PIPE, |o| {
             run(
                 &Args {
-                    node: NodeArg::default(),
-                    all: false,
                     json: true,
+                    ..Args::default()
                 },
                 &FakeService::five_nodes(),
                 o,

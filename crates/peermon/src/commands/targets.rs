@@ -1,3 +1,5 @@
+//! `peermon source targets`.
+
 use crate::Failure;
 use crate::output::{Cell, Column, Output, Table, sanitise};
 use owo_colors::Style;
@@ -9,25 +11,23 @@ use peermon_targets::{ListTargets, TargetPort, TargetView};
 #[derive(clap::Args, Debug)]
 #[command(after_help = "\
 Examples:
-  peermon targets
-  peermon targets switch1
-  peermon targets --json")]
+  peermon source targets
+  peermon source targets switch1
+  peermon source targets --json")]
 pub(crate) struct Args {
     /// Target to show
     name: Option<String>,
-    /// Print a JSON array, with numbers in base units
-    #[arg(long)]
-    json: bool,
 }
 
 pub(crate) fn run(
     args: &Args,
+    json: bool,
     client: &dyn Connection,
     output: &mut Output<'_>,
 ) -> Result<(), Failure> {
     let name = args.name.clone();
     let list = client.call(&ListTargets { name })?;
-    if args.json {
+    if json {
         output.json(&list.targets)?;
     } else if list.targets.is_empty() {
         output.hint("No targets. See `peermon source add --help`.")?;
@@ -77,7 +77,7 @@ fn print_details(view: &TargetView, output: &mut Output<'_>) -> Result<(), Failu
         output.line(&sanitise(&format!("{name}: {value}")))?;
     }
     if view.ports.is_empty() {
-        let hint = format!("`peermon metrics --node {}` lists its series.", view.name);
+        let hint = format!("`peermon metrics --nodes {}` lists its series.", view.name);
         return output.hint(&sanitise(&hint));
     }
     output.line("")?;

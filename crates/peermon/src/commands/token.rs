@@ -5,19 +5,19 @@ use crate::output::{Cell, Column, Output, Table};
 use peermon_access::api::{CreateToken, ListTokens, RevokeToken, TokenView};
 use peermon_api::{Connection, ConnectionExt, Role};
 
-/// Create, list or revoke API tokens
+/// Add, list or remove API tokens
 ///
 /// A token gives a program or a browser a role on every node. Viewers read and subscribe. Users
 /// also claim nodes, push metrics and run tests. Admins also change membership and settings.
 #[derive(clap::Args, Debug)]
 #[command(after_help = "\
 Examples:
-  peermon token create prometheus > prometheus.token
+  peermon token add prometheus > prometheus.token
   peermon token list
-  peermon token revoke prometheus")]
+  peermon token remove prometheus")]
 pub(crate) struct Args {
     #[command(subcommand)]
-    action: Action,
+    action: Option<Action>,
     /// Print JSON: name, role, created_by, created, expires and, for a new token, token
     #[arg(long, global = true)]
     json: bool,
@@ -26,8 +26,8 @@ pub(crate) struct Args {
 #[derive(clap::Subcommand, Debug)]
 enum Action {
     /// Create a token and print its secret
-    #[command(after_help = "Examples:\n  peermon token create ada --role admin --ttl 8h")]
-    Create {
+    #[command(after_help = "Examples:\n  peermon token add ada --role admin --ttl 8h")]
+    Add {
         /// Name of the token in listings and in the audit log
         name: String,
         /// What the holder may do
@@ -42,8 +42,8 @@ enum Action {
     #[command(after_help = "Examples:\n  peermon token list --json")]
     List,
     /// Revoke a token on every node
-    #[command(after_help = "Examples:\n  peermon token revoke ada")]
-    Revoke {
+    #[command(after_help = "Examples:\n  peermon token remove ada")]
+    Remove {
         /// Name of the token
         name: String,
     },
@@ -54,8 +54,8 @@ pub(crate) fn run(
     daemon: &dyn Connection,
     output: &mut Output<'_>,
 ) -> Result<(), Failure> {
-    match args.action {
-        Action::Create { name, role, ttl } => {
+    match args.action.unwrap_or(Action::List) {
+        Action::Add { name, role, ttl } => {
             // The daemon gets only the hash, so it cannot use the token on other nodes.
             let (token, sha256) = peermon_access::generate()?;
             let mut created = daemon.call(&CreateToken {
@@ -74,7 +74,7 @@ pub(crate) fn run(
             ))
         }
         Action::List => print_list(&daemon.call(&ListTokens {})?, args.json, output),
-        Action::Revoke { name } => {
+        Action::Remove { name } => {
             let revoked = daemon.call(&RevokeToken { name })?;
             let text = format!("Revoked the token {}.", revoked.name);
             output.result(args.json, &revoked, &text)
@@ -106,6 +106,6 @@ fn print_list(tokens: &[TokenView], json: bool, output: &mut Output<'_>) -> Resu
         json,
         tokens,
         table,
-        "No tokens. Create one with `peermon token create NAME`.",
+        "No tokens. Create one with `peermon token add NAME`.",
     )
 }

@@ -130,7 +130,7 @@ fn perform(daemon: &dyn Api, action: Action) -> Result<String, Error> {
                 ..CreateSilence::default()
             })?;
             Ok(format!(
-                "Silenced for {}. To undo, run: peermon alert unsilence {}.",
+                "Silenced for {}. To undo, run: peermon alert silence remove {}.",
                 seconds(duration.as_secs_f64()),
                 view.silence.id
             ))
@@ -149,7 +149,7 @@ fn perform(daemon: &dyn Api, action: Action) -> Result<String, Error> {
         }
         Action::Undrain(nodes) => {
             let names = daemon.call(&Undrain { nodes })?;
-            Ok(format!("Undrained {}.", names.join(", ")))
+            Ok(format!("Returned {} to placement.", names.join(", ")))
         }
     }
 }

@@ -1,12 +1,15 @@
 use crate::Failure;
-use crate::cli::NodeArg;
+use crate::cli::SubjectArg;
 use crate::clock::{format_time, parse_past_time};
+use crate::each_node::each_node;
 use crate::output::{Cell, Column, Output, Table, percent, sanitise, wrap};
 use crate::stored::warn_unanswered;
-use peermon_api::ConnectionExt;
+use peermon_api::{ConnectionExt, JournalEvent};
 use peermon_client::Client;
 use peermon_history::api::{Explanation, ResourceReport, WhyQuery};
 use peermon_model::{Timestamp, Unit, units};
+
+const DIFFERENCES_MAX: usize = 8;
 
 /// Explain why a node is slow, or why it stopped
 ///
@@ -20,18 +23,30 @@ Examples:
   peermon why node-7 --json | jq '.resources[] | select(.saturated)'")]
 pub(crate) struct Args {
     #[command(flatten)]
-    node: NodeArg,
-    /// Examine this time: 03:00, '2026-01-31 03:00' or 2h (ago) [default: now]
+    nodes: SubjectArg,
+    /// Examine this time: 03:00, 'yesterday 22:00' or 2h (ago) [default: now]
     #[arg(long, value_name = "TIME", value_parser = parse_past_time)]
     at: Option<Timestamp>,
-    /// Print a JSON object: node, time, summary, outage, resources, events, unanswered
+    /// Print a JSON object: summary, outage, resources, differences, kernel_warnings, events
     #[arg(long)]
     json: bool,
 }
 
 pub(crate) fn run(args: &Args, client: &Client, output: &mut Output<'_>) -> Result<(), Failure> {
+    let nodes = args.nodes.get();
+    each_node(nodes, args.json, client, output, |node, output| {
+        report(node, args, client, output)
+    })
+}
+
+fn report(
+    node: Option<&str>,
+    args: &Args,
+    client: &Client,
+    output: &mut Output<'_>,
+) -> Result<(), Failure> {
     let found = client.call(&WhyQuery {
-        node: args.node.name.clone(),
+        node: node.map(String::from),
         at: args.at,
     })?;
     if args.json {
@@ -58,10 +73,24 @@ fn print(found: &Explanation, output: &mut Output<'_>) -> Result<(), Failure> {
         }
     }
 
-    if !found.events.is_empty() {
-        output.line("\nEvents:")?;
+    // The summary has the first one.
+    if let Some(differences @ [_, _, ..]) = found.differences.as_deref() {
+        output.line("\nDifferences from similar nodes:")?;
+        super::compare::print_findings(differences, DIFFERENCES_MAX, output)?;
     }
-    for event in &found.events {
+    print_events("Kernel warnings", &found.kernel_warnings, output)?;
+    print_events("Events", &found.events, output)
+}
+
+fn print_events(
+    title: &str,
+    events: &[JournalEvent],
+    output: &mut Output<'_>,
+) -> Result<(), Failure> {
+    if !events.is_empty() {
+        output.line(&format!("\n{title}:"))?;
+    }
+    for event in events {
         let message = sanitise(&event.message);
         let line = format!("{}  {message}", format_time(event.time));
         output.line(&wrap(&line, output.screen.width, 2))?;

@@ -148,7 +148,11 @@ fn pressure(view: &WorkloadView) -> Option<String> {
 fn problem(view: &WorkloadView) -> Option<String> {
     let unhealthy = (view.healthy == Some(false)).then(|| "unhealthy".to_string());
     let kills = view.oom_kills.filter(|kills| *kills > 0);
-    let problems = [unhealthy, kills.map(|kills| format!("oom-kills:{kills}"))];
+    let problems = [
+        unhealthy,
+        kills.map(|kills| format!("oom-kills:{kills}")),
+        view.gpu_errors.map(|errors| format!("gpu-errors:{errors}")),
+    ];
     let problems: Vec<_> = problems.into_iter().flatten().collect();
     (!problems.is_empty()).then(|| problems.join(","))
 }

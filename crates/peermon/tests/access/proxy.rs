@@ -85,7 +85,8 @@ fn nginx_names_the_user_and_role_and_no_one_else_can() -> anyhow::Result<()> {
             assert!(silence("-ubob:b", &own_origin)?.contains("forbidden"));
             assert!(silence("-uann:a", "-HOrigin: http://other")?.contains("cross-origin"));
             silence("-uann:a", &own_origin)?;
-            assert!(peermon(&cluster.daemons[0], "audit")?.contains("proxy:ann"));
+            let audit = peermon(&cluster.daemons[0], "events --audit")?;
+            assert!(audit.contains("proxy:ann"));
 
             let user = "X-Peermon-User: ann\r\n";
             let with_secret =

@@ -7,7 +7,7 @@ use std::process::Command;
 #[test]
 fn token_works_on_every_node_until_it_is_revoked() {
     with_cluster(2, "", |cluster| {
-        let token = peermon(&cluster.daemons[1], "token create ci --role user")?;
+        let token = peermon(&cluster.daemons[1], "token add ci --role user")?;
         let client = client(HTTP, &token);
         until("the token reaches the other node", || {
             client.call(&WhoAmI {}).is_ok()
@@ -32,7 +32,7 @@ fn token_works_on_every_node_until_it_is_revoked() {
         assert!(!search.success(), "the secret is in a file or log");
 
         let mut stream = client.open(&Route::query("events"), Vec::new())?;
-        peermon(issuer, "token revoke ci")?;
+        peermon(issuer, "token remove ci")?;
         let end =
             std::iter::repeat_with(|| stream(TIMEOUT)).find(|n| !matches!(n, Ok(Next::Item(_))));
         assert!(matches!(end, Some(Err(Error::Unauthorised(_)))), "{end:?}");
@@ -48,23 +48,23 @@ fn token_works_on_every_node_until_it_is_revoked() {
 fn tokens_expire_and_are_validated() {
     with_cluster(1, "", |cluster| {
         let daemon = &cluster.daemons[0];
-        let long = bearer(&peermon(daemon, "token create long --ttl 30d")?);
-        let short = bearer(&peermon(daemon, "token create short --ttl 1s")?);
+        let long = bearer(&peermon(daemon, "token add long --ttl 30d")?);
+        let short = bearer(&peermon(daemon, "token add short --ttl 1s")?);
         until("the token expires", || {
             status(tcp(), "GET /metrics", &short) == 401
         })?;
         assert_eq!(status(tcp(), "GET /metrics", &long), 200);
         assert_eq!(peermon(daemon, "token list")?.matches("expired").count(), 1);
 
-        let renewed = bearer(&peermon(daemon, "token create short")?);
+        let renewed = bearer(&peermon(daemon, "token add short")?);
         assert_eq!(status(tcp(), "GET /metrics", &renewed), 200);
         assert_eq!(status(tcp(), "GET /metrics", &short), 401);
 
         for (args, expected) in [
-            ("token create long", "already exists"),
-            ("token create a/b", "letters, digits"),
-            ("token create a --ttl 0", "lifetime"),
-            ("token revoke missing", "peermon token list"),
+            ("token add long", "already exists"),
+            ("token add a/b", "letters, digits"),
+            ("token add a --ttl 0", "lifetime"),
+            ("token remove missing", "peermon token list"),
         ] {
             let error = peermon(daemon, args).unwrap_err().to_string();
             assert!(error.contains(expected), "{args}: {error}");
@@ -89,7 +89,7 @@ fn run_in_browser(script: &str, config: &str) {
 }
 
 #[test]
-fn browser_signs_in_when_an_action_needs_a_role() {
+fn browser_shows_controls_only_after_signing_in() {
     run_in_browser("access.mjs", "");
 }
 

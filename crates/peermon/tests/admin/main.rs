@@ -1,5 +1,6 @@
 //! Tests of membership and cluster settings, with real daemons and the command line.
 
+mod faults;
 mod harness;
 mod membership;
 mod people;

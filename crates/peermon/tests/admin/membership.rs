@@ -27,11 +27,11 @@ fn revoked_member_cannot_read_affect_or_rejoin() -> Result<()> {
     let evil = start_invited(&dir, "evil", &token)?;
     let spare = start_copy(&dir, "spare", &evil, &[&admin])?;
     good.sees("admin evil good spare")?;
-    admin.shows("members", "unadmitted")?;
+    admin.shows("nodes --members", "unadmitted")?;
     eventually(|| spare.run("ps good").map(drop))?;
     let old_key = evil.key()?;
 
-    admin.run("revoke evil")?;
+    admin.run("nodes remove evil --revoke")?;
     let revoked = Instant::now();
     for member in [&admin, &good] {
         member.omits("nodes --all", "evil")?;
@@ -72,9 +72,9 @@ fn unadmitted_node_loses_access_while_it_is_still_listed() -> Result<()> {
     admin.sees("admin evil spare")?;
     eventually(|| spare.run("ps admin").map(drop))?;
 
-    admin.run("revoke evil")?;
+    admin.run("nodes remove evil --revoke")?;
     eventually(|| spare.fails("ps admin", "member"))?;
-    assert_eq!(admin.json("show spare")?["state"], "alive");
+    assert_eq!(admin.json("status spare --info")?["state"], "alive");
     Ok(())
 }
 
@@ -85,9 +85,9 @@ fn access_through_an_offline_member_does_not_last() -> Result<()> {
     let token = admin.run("invite --reusable")?;
     let mut offline = start_invited(&dir, "offline", &token)?;
     let evil = start_invited(&dir, "evil", &token)?;
-    offline.shows("audit", "join evil")?;
+    offline.shows("events --audit", "join evil")?;
     offline.stop()?;
-    admin.run("revoke evil")?;
+    admin.run("nodes remove evil --revoke")?;
     let new_key = admin.key()?;
     admin.kill()?;
 
@@ -118,19 +118,19 @@ fn revoked_administrator_cannot_keep_an_offline_member() -> Result<()> {
     let mut root = start(&dir, "root")?;
     let mut offline = start_invited(&dir, "offline", &root.run("invite")?)?;
     let deputy = start_invited(&dir, "deputy", &root.run("invite --admin")?)?;
-    offline.shows("audit", "join deputy")?;
+    offline.shows("events --audit", "join deputy")?;
     offline.stop()?;
-    root.run("revoke deputy")?;
+    root.run("nodes remove deputy --revoke")?;
     root.kill()?;
 
     offline.restart()?;
     offline.sees("deputy offline")?;
-    deputy.run("revoke root")?;
-    offline.shows("audit", "revoke root")?;
+    deputy.run("nodes remove root --revoke")?;
+    offline.shows("events --audit", "revoke root")?;
 
     root.restart()?;
     offline.sees("offline root")?;
-    offline.omits("audit", "revoke root")
+    offline.omits("events --audit", "revoke root")
 }
 
 #[test]
@@ -143,16 +143,16 @@ fn only_administrators_change_the_cluster() -> Result<()> {
     deputy.sees("deputy plain root")?;
     for command in [
         "invite",
-        "invite revoke 00000000",
-        "revoke root",
-        "forget root",
+        "invite remove 00000000",
+        "nodes remove root --revoke",
+        "nodes remove root",
         "key rotate",
         "drain root --reason x",
-        "undrain root",
+        "drain remove root",
         "admin add ada",
         "alert silence --nodes root",
         "config set labels.a b",
-        "token create t --role admin",
+        "token add t --role admin",
     ] {
         plain.fails(command, "not an administrator")?;
     }
@@ -163,15 +163,15 @@ fn only_administrators_change_the_cluster() -> Result<()> {
     root.shows("drain", "kept")?;
 
     // What an administrator did outlasts its revocation.
-    root.fails("revoke root", "cannot revoke itself")?;
-    root.run("revoke deputy")?;
+    root.fails("nodes remove root --revoke", "cannot revoke itself")?;
+    root.run("nodes remove deputy --revoke")?;
     guest.shows("key", &root.key()?)?;
     guest.sees("guest plain root")?;
-    guest.shows("audit", "@deputy drain plain: kept")?;
+    guest.shows("events --audit", "@deputy drain plain: kept")?;
     guest.shows("drain", "kept")?;
 
     plain.run(&format!("join {}", root.run("invite --admin")?))?;
-    plain.run("undrain plain").map(drop)
+    plain.run("drain remove plain").map(drop)
 }
 
 #[test]
@@ -187,11 +187,11 @@ fn invitations_are_limited_and_work_without_the_administrator() -> Result<()> {
     let valid = admin.run("invite")?;
     let revoked = admin.json("invite")?;
     admin.run(&format!(
-        "invite revoke {}",
+        "invite remove {}",
         revoked["id"].as_str().context("id")?
     ))?;
     let revoked = revoked["token"].as_str().context("token")?.to_string();
-    member.shows("audit", "invite.revoke")?;
+    member.shows("events --audit", "invite.revoke")?;
     member.shows("invite list", "expired")?;
     admin.stop()?;
 
@@ -209,7 +209,7 @@ fn invitations_are_limited_and_work_without_the_administrator() -> Result<()> {
     }
     late.run(&format!("join {valid}"))?;
     admin.restart()?;
-    admin.shows("audit", "join late")
+    admin.shows("events --audit", "join late")
 }
 
 #[test]
@@ -218,12 +218,12 @@ fn listener_is_listed_and_can_be_revoked() -> Result<()> {
     let admin = start(&dir, "admin")?;
     let listener = start_with(&dir, "listener", |spec| spec.config += "listen_only = true")?;
     listener.run(&format!("join {}", admin.run("invite")?))?;
-    admin.shows("members", "listener")?;
-    listener.shows("doctor", "peer admin ok")?;
+    admin.shows("nodes --members", "listener")?;
+    listener.shows("status --doctor", "peer admin ok")?;
     admin.run("key rotate")?;
     listener.shows("key", &admin.key()?)?;
 
-    admin.run("revoke listener")?;
+    admin.run("nodes remove listener --revoke")?;
     listener.shows("status", "this node was revoked")?;
     assert_ne!(listener.key()?, admin.key()?);
     Ok(())
@@ -257,10 +257,10 @@ fn key_file_works_after_rotation_until_it_is_replaced() -> Result<()> {
     let second = start_root(&dir, "second", &first)?;
     second.sees("first second")?;
     second.run("config set labels.site north")?;
-    first.shows("members", "second")?;
+    first.shows("nodes --members", "second")?;
     ensure!(
         first
-            .run("revoke second --json")?
+            .run("nodes remove second --revoke --json")?
             .contains("holds the root secret")
     );
 
@@ -278,13 +278,13 @@ fn key_file_works_after_rotation_until_it_is_replaced() -> Result<()> {
     second.fails(&join, "this node was revoked")?;
 
     let backup = dir.path().join("settings.json");
-    fs::write(&backup, first.run("settings --json")?)?;
+    fs::write(&backup, first.run("config export")?)?;
     first.stop()?;
     fs::write(first.state_dir().join("cluster.keys"), "ee".repeat(32))?;
     first.restart()?;
-    first.omits("audit", "revoke")?;
-    first.run(&format!("settings --import {}", backup.display()))?;
-    first.shows("config get", "labels.site north cluster")
+    first.omits("events --audit", "revoke")?;
+    first.run(&format!("config import {}", backup.display()))?;
+    first.shows("config list", "labels.site north cluster")
 }
 
 #[test]
@@ -319,7 +319,7 @@ fn reinstalled_node_is_listed_once_and_dead_node_can_be_forgotten() -> Result<()
     let mut worker = start_root(&dir, "worker", &admin)?;
     other.sees("admin other worker")?;
     admin.sees("admin other worker")?;
-    admin.fails("forget worker", "stop it first")?;
+    admin.fails("nodes remove worker", "stop it first")?;
 
     worker.stop()?;
     admin.sees("admin other")?;
@@ -327,11 +327,11 @@ fn reinstalled_node_is_listed_once_and_dead_node_can_be_forgotten() -> Result<()
     worker.restart()?;
     admin.sees("admin other worker")?;
     assert_eq!(admin.run("nodes")?.matches("worker").count(), 1);
-    admin.fails("revoke worker", "2 members match")?;
+    admin.fails("nodes remove worker --revoke", "2 members match")?;
 
     worker.stop()?;
     admin.sees("admin other")?;
-    admin.run("forget worker")?;
+    admin.run("nodes remove worker")?;
     other.omits("nodes --all", "worker")?;
     worker.restart()?;
     other.sees("admin other worker")

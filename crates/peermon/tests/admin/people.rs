@@ -31,17 +31,17 @@ fn person_administers_through_a_member_after_the_first_node_dies() -> Result<()>
     let token = first.run("invite --reusable")?;
     let second = start_invited(&dir, "second", &token)?;
     let third = start_invited(&dir, "third", &token)?;
-    second.shows("doctor", "administrators warning only one node")?;
+    second.shows("status --doctor", "administrators warning only one node")?;
 
     let ada = add_person(&dir, &first, "ada", "")?;
-    second.shows("doctor", "administrators ok")?;
+    second.shows("status --doctor", "administrators ok")?;
     third.shows("admin list", "ada")?;
     second.sees("first second third")?;
     first.kill()?;
 
     assert_eq!(second.run(&format!("whoami {ada}"))?, "admin:ada (admin)\n");
     second.run(&format!("alert silence --nodes first --reason dead {ada}"))?;
-    third.shows("alert silences", "first - admin:ada dead")?;
+    third.shows("alert silence list", "first - admin:ada dead")?;
     second.run(&format!("drain third --reason disk --for 1h {ada}"))?;
     third.shows("drain", "admin:ada@second disk")?;
 
@@ -52,10 +52,10 @@ fn person_administers_through_a_member_after_the_first_node_dies() -> Result<()>
         &second.run(&format!("invite --admin {ada}"))?,
     )?;
     deputy.run("config set labels.site north")?;
-    second.run(&format!("revoke third {ada}"))?;
-    second.run(&format!("revoke first {ada}"))?;
+    second.run(&format!("nodes remove third --revoke {ada}"))?;
+    second.run(&format!("nodes remove first --revoke {ada}"))?;
     fourth.sees("deputy fourth second")?;
-    fourth.shows("audit", "admin:ada@second revoke third")?;
+    fourth.shows("events --audit", "admin:ada@second revoke third")?;
     third.shows("status", "this node was revoked")?;
     third.fails(&format!("key rotate {ada}"), "use another node")?;
 
@@ -78,20 +78,20 @@ fn people_add_and_revoke_those_after_them() -> Result<()> {
         "already an administrator",
     )?;
     member.run(&format!("drain member --reason kept {grace}"))?;
-    member.fails(&format!("admin revoke ada {grace}"), "above ada")?;
-    member.run(&format!("admin revoke grace {ada}"))?;
-    member.fails(&format!("undrain member {grace}"), "may be revoked")?;
+    member.fails(&format!("admin remove ada {grace}"), "above ada")?;
+    member.run(&format!("admin remove grace {ada}"))?;
+    member.fails(&format!("drain remove member {grace}"), "may be revoked")?;
     member.shows("drain", "admin:grace@member kept")?;
 
     // A backup of the root secret works as a key.
     let backup = first.state_dir().join("cluster.keys");
     member.run(&format!(
-        "admin revoke ada --admin-key {}",
+        "admin remove ada --admin-key {}",
         backup.display()
     ))?;
     first.restart()?;
-    first.shows("audit", "admin:root@member admin.revoke ada")?;
-    first.fails(&format!("audit {ada}"), "may be revoked")
+    first.shows("events --audit", "admin:root@member admin.revoke ada")?;
+    first.fails(&format!("events --audit {ada}"), "may be revoked")
 }
 
 #[test]
@@ -153,43 +153,46 @@ fn every_administrative_command_works_with_a_key() -> Result<()> {
     };
 
     for command in [
-        "alert add low --when mem.available<1GiB --for 5m",
-        "alert remove node-down",
-        "alert reset node-down",
-        "alert remove low",
+        "alert rule add low --when mem.available<1GiB --for 5m",
+        "alert rule remove node-down",
+        "alert rule reset node-down",
+        "alert rule remove low",
         &format!("alert apply {} --prune", rules.display()),
         "alert receiver add ops --alertmanager http://127.0.0.1:1/",
         "alert receiver remove ops",
         &format!(
-            "alert unsilence {}",
+            "alert silence remove {}",
             id("alert silence node-down --nodes all")?
         ),
-        &format!("invite revoke {}", id("invite --reusable --ttl 90m")?),
+        &format!("invite remove {}", id("invite --reusable --ttl 90m")?),
         "invite list",
-        "channel create busy cpu.busy",
+        "channel add busy cpu.busy",
         "channel set busy mem.available",
-        "channel delete busy",
+        "channel remove busy",
         "config set labels.rack r1 --nodes member",
         "drain @rack --reason move",
-        "undrain all",
-        "config unset labels.rack",
-        &format!("module deploy {module}"),
+        "drain remove all",
+        "config remove labels.rack",
+        &format!("module add {module}"),
         "module set anomaly --nodes member",
         "module remove anomaly",
         "path mesh add all --nodes all",
         "path mesh remove all",
         "source add tcp 127.0.0.1:1 --name port",
         "source remove port",
-        "token create web --role admin --ttl 1h",
+        "token add web --role admin --ttl 1h",
         "token list",
-        "token revoke web",
-        &format!("settings --import {}", settings.display()),
-        "forget first",
+        "token remove web",
+        &format!("config import {}", settings.display()),
+        "nodes remove first",
         "key rotate",
     ] {
         member.run(&format!("{command} {ada}"))?;
     }
-    member.shows("audit", "admin:ada@member settings set channel/busy")
+    member.shows(
+        "events --audit",
+        "admin:ada@member settings set channel/busy",
+    )
 }
 
 #[test]
@@ -210,29 +213,29 @@ fn root_on_a_member_drains_and_silences_only_that_node() -> Result<()> {
     member.run("drain member --reason reboot")?;
     first.shows("drain", "@member reboot")?;
     first.shows("nodes", "drained")?;
-    member.run("undrain member")?;
+    member.run("drain remove member")?;
     first.omits("nodes", "drained")?;
 
     first.run("drain member --reason disk")?;
     member.shows("drain", "disk")?;
-    member.fails("undrain member", "only an administrator can end that")?;
-    first.run("undrain member")?;
+    member.fails("drain remove member", "only an administrator can end that")?;
+    first.run("drain remove member")?;
 
     // The silence is in force while the node is off.
     let silence = member.json("alert silence --nodes member --reason reboot")?;
     let id = silence["id"].as_str().context("no ID")?;
-    first.shows("alert silences", id)?;
+    first.shows("alert silence list", id)?;
     member.kill()?;
     first.shows("alert list --json", &format!("silenced by {id}"))?;
-    first.run(&format!("alert unsilence {id}"))?;
+    first.run(&format!("alert silence remove {id}"))?;
     first.omits("alert list --json", "silenced by")?;
 
     member.restart()?;
     member.sees("first member")?;
     member.run("drain member --reason again")?;
-    first.shows("audit", "@member drain its own node")?;
-    first.run("revoke member")?;
-    first.omits("settings", "again")
+    first.shows("events --audit", "@member drain its own node")?;
+    first.run("nodes remove member --revoke")?;
+    first.omits("config list --raw", "again")
 }
 
 /// Returns the head and body of the first request that `client` authenticates.
@@ -317,7 +320,7 @@ fn node_that_relays_a_signed_request_gains_nothing() -> Result<()> {
     ));
     let result = ada.send(&Signatures::ROUTE, serde_json::to_vec(&forged)?);
     assert!(matches!(result, Err(Error::Forbidden(_))), "{result:?}");
-    first.omits("audit", "key.rotate")
+    first.omits("events --audit", "key.rotate")
 }
 
 #[test]
@@ -429,6 +432,23 @@ fn requests_do_not_ask_for_what_a_hostile_node_would_add() {
             value: None,
         })
     };
+    let acknowledge = |node: &str, device: Option<&str>| {
+        body(Statement::Set {
+            key: format!("acknowledged-faults/{node}"),
+            version: 1,
+            value: Some(serde_json::json!({"device": device, "ids": [1]}).to_string()),
+        })
+    };
+    let request = peermon_api::hardware::AcknowledgeFaults {
+        node: "n1".into(),
+        device: Some("sda".into()),
+    };
+    check(
+        &request,
+        &acknowledge("n1", Some("sda")),
+        &[&acknowledge("n2", Some("sda")), &acknowledge("n1", None)],
+    );
+
     let request = peermon_dashboards::api::RemoveDashboard { name: "t".into() };
     check(&request, &delete("dashboard/t"), &[&delete("token/t")]);
 

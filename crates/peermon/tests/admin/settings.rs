@@ -23,8 +23,8 @@ fn changes_in_a_partition_converge_and_survive_a_restart() {
 
             for command in [
                 "config set labels.shared left",
-                "config unset labels.deleted",
-                "forget node-3",
+                "config remove labels.deleted",
+                "nodes remove node-3",
                 "key rotate",
             ] {
                 left.run(command)?;
@@ -39,22 +39,22 @@ fn changes_in_a_partition_converge_and_survive_a_restart() {
 
             cluster.testbed.heal()?;
             left.shows(
-                "config get labels",
+                "config list labels",
                 "labels.shared right cluster node-[1-4]",
             )?;
             for daemon in &cluster.daemons {
                 daemon.sees(ALL)?;
                 daemon.shows("drain", "fans")?;
-                daemon.omits("settings", "deleted")?;
+                daemon.omits("config list --raw", "deleted")?;
             }
 
             // Start each node alone, so that it has only its own disk.
-            let expected = (left.json("settings")?, left.key()?);
+            let expected = (left.json("config list --raw")?, left.key()?);
             cluster.daemons.iter_mut().try_for_each(Daemon::stop)?;
             for daemon in &mut cluster.daemons {
                 daemon.restart()?;
-                daemon.shows("config get labels", "labels.shared right")?;
-                assert_eq!((daemon.json("settings")?, daemon.key()?), expected);
+                daemon.shows("config list labels", "labels.shared right")?;
+                assert_eq!((daemon.json("config list --raw")?, daemon.key()?), expected);
                 daemon.kill()?;
             }
             cluster.daemons.iter_mut().try_for_each(Daemon::restart)?;
@@ -81,11 +81,11 @@ fn drained_node_is_monitored_but_not_recommended() -> Result<()> {
         daemon.omits("best -n 2", "worker")?;
         daemon.sees("admin worker")?;
     }
-    worker.run("undrain worker")?;
+    worker.run("drain remove worker")?;
     admin.shows("best -n 2", "worker")?;
 
     admin.run("drain worker --reason brief --for 3s")?;
-    worker.shows("show worker", "brief")?;
+    worker.shows("status worker --info", "brief")?;
     worker.shows("best -n 2", "worker")
 }
 
@@ -106,12 +106,12 @@ fn drain_configuration_and_history_follow_a_renamed_node() -> Result<()> {
     worker.restart()?;
     admin.shows("best -n 2 --explain", "renamed: drained: disk")?;
     admin.shows("drain", "renamed")?;
-    worker.shows("show renamed", "r7")?;
+    worker.shows("status renamed --info", "r7")?;
     admin.shows("query last_over_time(before.rename[1h])", "renamed")?;
     admin.omits("query last_over_time(up[1h])", "worker")?;
 
-    admin.run("undrain renamed")?;
-    admin.omits("settings", "disk")?;
+    admin.run("drain remove renamed")?;
+    admin.omits("config list --raw", "disk")?;
     admin.omits("nodes", "drained")
 }
 
@@ -129,17 +129,17 @@ fn overrides_are_validated_applied_and_removed() -> Result<()> {
     ] {
         first.fails(&format!("config set {setting}"), message)?;
     }
-    first.omits("settings", "config")?;
+    first.omits("config list --raw", "config")?;
 
     assert_eq!(
         first.run("config set labels.rack r2 --nodes n2")?,
         "Applied on 1 of 1 nodes.\n"
     );
     first.shows(
-        "config get labels",
+        "config list labels",
         "labels.rack local file n1 labels.rack r2 cluster n2",
     )?;
-    first.shows("show n2 --json", r#""label.rack": "r2""#)?;
+    first.shows("status n2 --info --json", r#""label.rack": "r2""#)?;
 
     second.shows("status --json", r#""name": "workloads""#)?;
     second.stop()?;
@@ -149,7 +149,7 @@ fn overrides_are_validated_applied_and_removed() -> Result<()> {
         "Applied on 1 of 2 nodes.\n"
     );
     second.restart()?;
-    first.shows("config get", "without_collectors workloads cluster n[1-2]")?;
+    first.shows("config list", "without_collectors workloads cluster n[1-2]")?;
     second.omits("status --json", r#""name": "workloads""#)?;
 
     // An override outlasts a reload.
@@ -157,11 +157,11 @@ fn overrides_are_validated_applied_and_removed() -> Result<()> {
     first.configure(&format!("{}labels.row = '7'", first.spec().config))?;
     first.signal(Signal::HUP)?;
     first.shows(
-        "config get --nodes n1",
+        "config list --nodes n1",
         "labels.rack all cluster n1 labels.row 7 file",
     )?;
-    first.run("config unset labels.rack")?;
-    second.shows("show n1 --json", r#""label.rack": "local""#)
+    first.run("config remove labels.rack")?;
+    second.shows("status n1 --info --json", r#""label.rack": "local""#)
 }
 
 #[test]

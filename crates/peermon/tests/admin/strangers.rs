@@ -136,7 +136,7 @@ fn spent_invitations_admit_no_one_even_with_a_members_help() -> Result<()> {
     // The first node is then the only one that closes invitations.
     deputy.stop()?;
     first.sees("first member")?;
-    first.run("forget deputy")?;
+    first.run("nodes remove deputy")?;
     spent.push(first.run("invite --ttl 1s")?);
     spent.push(first.run("invite --ttl 1s --admin")?);
     let open: Token = first.run("invite")?.parse()?;
@@ -152,15 +152,15 @@ fn spent_invitations_admit_no_one_even_with_a_members_help() -> Result<()> {
         }
     }
     offer(&first, &member_key, Ok(entries))?;
-    first.omits("members", "intruder")?;
+    first.omits("nodes --members", "intruder")?;
 
     // Even a valid admission counts only when it comes from a member.
     let valid = vec![admission(&open, &outsider, &member_key)];
     offer(&first, &outsider, Ok(valid.clone()))?;
-    first.omits("members", "intruder")?;
+    first.omits("nodes --members", "intruder")?;
     offer(&first, &member_key, Ok(valid))?;
-    first.shows("members", "intruder")?;
-    let revoked = first.run("revoke member --json")?;
+    first.shows("nodes --members", "intruder")?;
+    let revoked = first.run("nodes remove member --revoke --json")?;
     ensure!(
         revoked.contains("which remain members: intruder"),
         "{revoked}"
@@ -197,7 +197,7 @@ fn ineffective_revocation_stays_so_when_its_author_is_revoked() -> Result<()> {
     let cluster = token.parse::<Token>()?.cluster;
     let attempt = revocation(cluster, &hostile, node_key(&victim)?.id());
     offer(&first, &hostile, Ok(vec![attempt]))?;
-    first.run("revoke hostile")?;
+    first.run("nodes remove hostile --revoke")?;
 
     victim.run("drain first --reason still-an-administrator")?;
     first.shows("drain", "still-an-administrator")

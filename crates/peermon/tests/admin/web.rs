@@ -46,10 +46,10 @@ fn administration_view_changes_the_cluster() -> Result<()> {
     let first = start_with_http(&dir, "node-1")?;
     let _second = start_root(&dir, "node-2", &first)?;
     first.sees("node-1 node-2")?;
-    let token = first.run("token create browser --role admin")?;
+    let token = first.run("token add browser --role admin")?;
 
     run_script("admin.mjs", &first, &token, "node-2")?;
-    first.shows("audit", "token:browser@node-1 revoke node-2")
+    first.shows("events --audit", "token:browser@node-1 revoke node-2")
 }
 
 #[test]
@@ -66,5 +66,5 @@ fn browser_signs_with_a_key_through_a_member() -> Result<()> {
     first.kill()?;
 
     run_script("admin-key.mjs", &member, &key, "node-1")?;
-    member.shows("audit", "admin:ada@node-2 drain node-1")
+    member.shows("events --audit", "admin:ada@node-2 drain node-1")
 }

@@ -13,9 +13,12 @@ fn command_runs_twice_before_the_node_notifies_and_drains() -> Result<()> {
         &format!("alerts.commands.restart = ['sh', '-c', '{script}']"),
     )?;
     lab.add_webhook("--group-wait 0")?;
-    lab.run(0, "alert add other --when 'web.up == 0' --run reboot")?;
+    lab.run(0, "alert rule add other --when 'web.up == 0' --run reboot")?;
     let action = "--run restart --attempts 2 --cooldown 2s --escalate --drain";
-    lab.run(0, &format!("alert add web --when 'web.up == 0' {action}"))?;
+    lab.run(
+        0,
+        &format!("alert rule add web --when 'web.up == 0' {action}"),
+    )?;
     lab.run(0, "push web.up 0 --label 'site=$(id); x'")?;
 
     lab.expect_messages("web", &[("FIRING", "n0")])?;
@@ -33,7 +36,7 @@ fn command_runs_twice_before_the_node_notifies_and_drains() -> Result<()> {
 
     lab.expect(0, "nodes --json", "alert web")?;
     lab.expect(0, "alert list", "(node is drained)")?;
-    lab.run(0, "undrain n0")?;
+    lab.run(0, "drain remove n0")?;
     eventually(|| {
         lab.json(0, "nodes")?[0]["drained"]
             .as_null()

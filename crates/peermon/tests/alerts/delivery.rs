@@ -11,7 +11,6 @@ use std::time::Instant;
 fn killed_node_gives_one_message_and_a_quick_restart_none() -> Result<()> {
     let mut lab = Lab::start(5)?;
     let victim = lab.add_webhook("")?;
-    // The next node in this order records the alert, which it could not do just after a restart.
     let [.., observer, restarted] = alerting_order(&lab)?[..] else {
         bail!("too few nodes");
     };
@@ -27,7 +26,11 @@ fn killed_node_gives_one_message_and_a_quick_restart_none() -> Result<()> {
         "node-down arrived {:.1?} after kill -9",
         killed.elapsed()
     ));
-    lab.expect(observer, "alert test node-down", &format!("{name} is down"))?;
+    lab.expect(
+        observer,
+        "alert rule test node-down",
+        &format!("{name} is down"),
+    )?;
 
     lab.daemons[victim].restart()?;
     lab.expect_messages("node-down", &[("FIRING", &name), ("RESOLVED", &name)])?;
@@ -57,7 +60,7 @@ fn message_outlasts_its_owner_and_a_receiver_outage() -> Result<()> {
     let owner = lab.add_webhook("--group-wait 0 --match alertname=queue")?;
     let source = (owner + 1) % 3;
     lab.webhook.set_failing(true);
-    lab.run(source, "alert add queue --when 'app.queue > 5'")?;
+    lab.run(source, "alert rule add queue --when 'app.queue > 5'")?;
     lab.run(source, "push app.queue 9")?;
     lab.expect(source, "alert receiver list", "503")?;
 
@@ -75,9 +78,11 @@ fn message_outlasts_its_owner_and_a_receiver_outage() -> Result<()> {
 
     let payload = &lab.messages("queue")[0];
     let id = payload["id"].as_str().context("no ID")?;
+    // The owner may have been killed between connecting and sending.
     lab.webhook
         .requests()
         .iter()
+        .filter(|request| !request.head.is_empty())
         .try_for_each(|request| contains(&request.head, id))?;
     ensure!(
         payload["alerts"][0]["annotations"]["value"] == "9",
@@ -89,7 +94,7 @@ fn message_outlasts_its_owner_and_a_receiver_outage() -> Result<()> {
 #[test]
 fn state_and_silences_survive_restarting_all_nodes() -> Result<()> {
     let mut lab = Lab::start(3)?;
-    lab.run(0, "alert add queue --when 'app.queue > 5'")?;
+    lab.run(0, "alert rule add queue --when 'app.queue > 5'")?;
     lab.run(0, "alert silence queue --nodes n2")?;
     lab.add_webhook("--group-wait 0")?;
     lab.run(1, "push app.queue 9")?;
@@ -124,8 +129,8 @@ fn state_and_silences_survive_restarting_all_nodes() -> Result<()> {
     })?;
 
     // Had the log been lost, this message would also name n1.
-    let silences = lab.json(1, "alert silences")?;
-    lab.run(1, &format!("alert unsilence {}", silences[0]["id"]))?;
+    let silences = lab.json(1, "alert silence list")?;
+    lab.run(1, &format!("alert silence remove {}", silences[0]["id"]))?;
     lab.expect_messages("queue", &[("FIRING", "n1"), ("FIRING", "n2")])?;
     lab.run(1, "push app.queue 0")?;
     lab.expect_messages(

@@ -103,29 +103,32 @@ fn apply_prints_its_changes_and_dry_run_makes_none() -> Result<()> {
         "Added rule HighTraffic.2\nAdded rule job:requests:rate5m",
     )?;
     contains(&apply("")?, "4 rules and 0 receivers: 0 changes")?;
-    contains(&lab.run(0, "alert rules DiskFull")?, "humanizePercentage")?;
+    contains(
+        &lab.run(0, "alert rule list DiskFull")?,
+        "humanizePercentage",
+    )?;
 
     lab.run(
         0,
-        "alert add DiskFull --keep-firing-for 1m --annotation 'runbook=a, b'",
+        "alert rule add DiskFull --keep-firing-for 1m --annotation 'runbook=a, b'",
     )?;
-    lab.run(0, "alert add extra --when 'x > 1'")?;
-    lab.run(0, "alert remove oom-kill")?;
-    let before = lab.json(0, "alert rules")?;
+    lab.run(0, "alert rule add extra --when 'x > 1'")?;
+    lab.run(0, "alert rule remove oom-kill")?;
+    let before = lab.json(0, "alert rule list")?;
     contains(
         &apply("--prune --dry-run")?,
         "Would change rule DiskFull (annotations, keep_firing_for)\n\
          Would restore the default rule oom-kill (enabled)\n\
          Would remove rule extra\n",
     )?;
-    ensure!(lab.json(0, "alert rules")? == before);
+    ensure!(lab.json(0, "alert rule list")? == before);
     contains(&apply("--prune")?, "Removed rule extra")
 }
 
 #[test]
 fn too_many_rules_change_nothing() -> Result<()> {
     let lab = Lab::start(1)?;
-    let before = lab.json(0, "alert rules")?;
+    let before = lab.json(0, "alert rule list")?;
     let rules = (0..1001).map(|index| format!("  - {{alert: A{index}, expr: x}}\n"));
     let rules: String = rules.collect();
     lab.write(
@@ -133,7 +136,7 @@ fn too_many_rules_change_nothing() -> Result<()> {
         &format!("groups:\n- name: g\n  rules:\n{rules}"),
     )?;
     lab.expect_error("alert apply many.yml", "the limit is 1000 rules")?;
-    ensure!(lab.json(0, "alert rules")? == before);
+    ensure!(lab.json(0, "alert rule list")? == before);
     Ok(())
 }
 

@@ -83,7 +83,7 @@ fn mail_server_accepts_messages_over_tls_with_a_password() -> Result<()> {
     lab.expect_error("alert receiver test wrong", "535")?;
     lab.expect_error("alert receiver test untrusted", "certificate")?;
 
-    lab.run(0, "alert add queue --when 'app.queue > 5'")?;
+    lab.run(0, "alert rule add queue --when 'app.queue > 5'")?;
     lab.run(0, "push app.queue 9")?;
     for text in [
         "file@x.test [FIRING] queue: n0",
@@ -98,7 +98,7 @@ fn mail_server_accepts_messages_over_tls_with_a_password() -> Result<()> {
     for command in [
         "alert receiver list",
         "status",
-        "audit",
+        "events --audit",
         "events --since 1h",
     ] {
         ensure!(
@@ -142,7 +142,7 @@ fn alertmanager_accepts_alerts_and_sends_the_same_webhook_fields() -> Result<()>
     )?;
     lab.run(
         0,
-        "alert add queue --when 'app.queue > 5' --label on-call=ann",
+        "alert rule add queue --when 'app.queue > 5' --label on-call=ann",
     )?;
     lab.run(0, "push app.queue 9")?;
     eventually(|| {
@@ -180,7 +180,7 @@ fn receiver_gets_no_request_until_its_retry_after_has_passed() -> Result<()> {
     lab.webhook.set_failing(true);
     lab.webhook.set_retry_after(DELAY);
     lab.add_webhook("--group-wait 0")?;
-    lab.run(0, "alert add queue --when 'app.queue > 5'")?;
+    lab.run(0, "alert rule add queue --when 'app.queue > 5'")?;
     lab.run(0, "push app.queue 9")?;
 
     lab.expect(0, "alert receiver list", "waiting 2 s")?;
@@ -213,7 +213,7 @@ fn alerts_are_routed_to_chat_push_and_command_receivers() -> Result<()> {
     }
     lab.run(
         0,
-        "alert add queue --when 'app.queue > 5' --label team=web --message '<!here>'",
+        "alert rule add queue --when 'app.queue > 5' --label team=web --message '<!here>'",
     )?;
     lab.run(0, "push app.queue 9")?;
 

@@ -6,8 +6,8 @@ use anyhow::{Context, Result, ensure};
 #[test]
 fn bad_rule_is_rejected_with_its_position_and_the_old_one_stays() -> Result<()> {
     let lab = Lab::start(1)?;
-    lab.run(0, "alert add queue --when 'app.queue > 5'")?;
-    let before = lab.json(0, "alert rules")?;
+    lab.run(0, "alert rule add queue --when 'app.queue > 5'")?;
+    let before = lab.json(0, "alert rule list")?;
 
     lab.write(
         "bad.toml",
@@ -24,9 +24,9 @@ fn bad_rule_is_rejected_with_its_position_and_the_old_one_stays() -> Result<()> 
         ("--message '{{ nod }}'", "no variable nod"),
         ("--when 'count(app.queue) < 3' --drain", "actions need"),
     ] {
-        lab.expect_error(&format!("alert add queue {options}"), error)?;
+        lab.expect_error(&format!("alert rule add queue {options}"), error)?;
     }
-    ensure!(lab.json(0, "alert rules")? == before);
+    ensure!(lab.json(0, "alert rule list")? == before);
 
     lab.expect(0, "alert silence --nodes n7 2>&1", "no node is named n7")?;
     lab.run(0, "push app.queue 9")?;
@@ -46,17 +46,17 @@ fn bad_rule_is_rejected_with_its_position_and_the_old_one_stays() -> Result<()> 
 #[test]
 fn exported_rules_use_known_metrics_and_restore_the_defaults() -> Result<()> {
     let lab = Lab::start(1)?;
-    let before = lab.json(0, "alert rules")?;
-    lab.run(0, "alert rules --toml > rules.toml")?;
-    lab.run(0, "alert remove oom-kill")?;
-    lab.run(0, "alert add extra --when 'x > 1'")?;
-    contains(&lab.run(0, "alert rules")?, "disabled")?;
+    let before = lab.json(0, "alert rule list")?;
+    lab.run(0, "alert rule list --toml > rules.toml")?;
+    lab.run(0, "alert rule remove oom-kill")?;
+    lab.run(0, "alert rule add extra --when 'x > 1'")?;
+    contains(&lab.run(0, "alert rule list")?, "disabled")?;
 
     contains(
         &lab.run(0, "alert apply rules.toml --prune --json")?,
         "\"warnings\": []",
     )?;
-    ensure!(lab.json(0, "alert rules")? == before);
+    ensure!(lab.json(0, "alert rule list")? == before);
     Ok(())
 }
 
@@ -99,7 +99,7 @@ fn recorded_sum_over_nodes_fires_with_its_annotations() -> Result<()> {
 #[test]
 fn replay_finds_an_episode_on_another_node() -> Result<()> {
     let lab = Lab::start(2)?;
-    let command = "alert test --when 'app.queue > 5' --last 10m";
+    let command = "alert rule test --when 'app.queue > 5' --last 10m";
     lab.run(1, "push app.queue 9")?;
     lab.expect(0, command, "ongoing")?;
     eventually(|| {
@@ -114,8 +114,8 @@ fn replay_finds_an_episode_on_another_node() -> Result<()> {
     })?;
     ensure!(lab.json(0, &format!("{command} --for 4m"))?.is_empty());
 
-    let both = "alert test --when 'count(mem.available > 1B) == 2' --last 10m";
+    let both = "alert rule test --when 'count(mem.available > 1B) == 2' --last 10m";
     lab.expect(0, both, "ongoing")?;
-    let short = "alert test --when 'avg_over_time(app.queue[10s]) > 5' --last 300d 2>&1";
+    let short = "alert rule test --when 'avg_over_time(app.queue[10s]) > 5' --last 300d 2>&1";
     lab.expect(0, short, "miss alerts")
 }

@@ -47,7 +47,7 @@ fn daemon_delivers_an_alert_within_its_memory_limit() -> Result<()> {
     )?;
     lab.add(binary.as_ref(), "")?;
     lab.add_webhook("--group-wait 0 --nodes n0")?;
-    lab.run(0, "alert add queue --when 'app.queue > 5'")?;
+    lab.run(0, "alert rule add queue --when 'app.queue > 5'")?;
 
     let victim = lab.daemons[0].spec();
     let attacker = Attacker {

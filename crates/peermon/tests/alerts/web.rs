@@ -26,8 +26,8 @@ fn browser_previews_saves_and_silences_a_rule() -> Result<()> {
             "/../../web/e2e/alerts.mjs"
         ))
         .arg(format!("http://{http}"))
-        .arg(lab.run(0, "token create browser --role admin")?.trim())
-        .arg(lab.run(0, "token create reader --role viewer")?.trim())
+        .arg(lab.run(0, "token add browser --role admin")?.trim())
+        .arg(lab.run(0, "token add reader --role viewer")?.trim())
         .output()?;
     ensure!(
         output.status.success(),

@@ -71,13 +71,13 @@ fn service_appears_and_disappears_for_watchers_and_dig() -> Result<()> {
     };
 
     let started = Instant::now();
-    nodes[0].run("service register web --port 80 --ttl 1h --label tier=front")?;
+    nodes[0].run("service add web --port 80 --ttl 1h --label tier=front")?;
     reader.shows("service list --label tier=front", "web busy")?;
     report(&format!("measured: listed after {:?}", started.elapsed()));
     notified("added", "busy", "healthy")?;
     reader.shows("best --service web", "busy")?;
 
-    nodes[1].run("service register web --port 81 --ttl 1h")?;
+    nodes[1].run("service add web --port 81 --ttl 1h")?;
     let both = "0 1 81 idle.c.test.\n1 1 80 busy.c.test.";
     resolves(&reader, "_web._tcp.c.test SRV", both)?;
     let [busy, idle] = [0, 1].map(|i| nodes[i].spec().listen.ip());
@@ -85,11 +85,11 @@ fn service_appears_and_disappears_for_watchers_and_dig() -> Result<()> {
     assert_eq!(reader.json("service list")?[0]["port"], 81);
     reader.shows("best --service web", "idle")?;
 
-    nodes[1].run("service register web --port 81 --ttl 1h --check-command false")?;
+    nodes[1].run("service add web --port 81 --ttl 1h --check-command false")?;
     notified("changed", "idle", "(exit status: 1)")?;
     resolves(&reader, "web.service.c.test A", &busy.to_string())?;
 
-    nodes[1].run("service register web --port 81 --ttl 1s")?;
+    nodes[1].run("service add web --port 81 --ttl 1s")?;
     notified("removed", "idle", "its lease ended")?;
     nodes[0].kill()?;
     notified("removed", "busy", "state is down")?;
@@ -135,8 +135,7 @@ fn prometheus_scrapes_a_discovered_service() -> Result<()> {
     let first = start_with(&dir, "first", |spec| {
         spec.http = Some((spec.listen.ip(), 19842).into());
     })?;
-    first
-        .run("service register api --port 19842 --ttl 1h --label team-name=ops --check /healthz")?;
+    first.run("service add api --port 19842 --ttl 1h --label team-name=ops --check /healthz")?;
 
     let ip = first.spec().listen.ip();
     let config = format!(

@@ -87,18 +87,24 @@ fn black_hole_shows_in_doctor_health_and_errors() -> Result<()> {
                 Ok(true)
             })
         };
-        shows("doctor --json", "no black hole to b, from b")?;
+        shows("status --doctor --json", "no black hole to b, from b")?;
         lab.drop_from(B, "meta length > 1400")?;
         lab.drop_from(A, "meta length > 1200")?;
         shows(
-            "doctor --json",
+            "status --doctor --json",
             "over 1200 bytes to b, over 1400 bytes from b",
         )?;
-        shows("health", "a is degraded")?;
-        shows("health --json", "an MTU black hole drops large packets")?;
+        shows("status --health", "a is degraded")?;
+        shows(
+            "status --health --json",
+            "an MTU black hole drops large packets",
+        )?;
 
         lab.drop_from(A, "meta l4proto tcp meta length > 100")?;
-        shows("health b", "MTU black hole drops large packets from a")
+        shows(
+            "status b --health",
+            "MTU black hole drops large packets from a",
+        )
     })
 }
 

@@ -1,4 +1,4 @@
-//! Safety, stored results, the mesh and `doctor`.
+//! Safety, stored results, the mesh and `status --doctor`.
 
 use crate::lab::{A, B, Lab, assert_fails, eventually, link};
 use anyhow::{Context, Result, ensure};
@@ -221,7 +221,7 @@ fn doctor_prints_fixes_that_work() -> Result<()> {
         )?;
 
         let fix = |name: &str| {
-            let report: DoctorReport = lab.json(A, "doctor b --rtt 10ms")?;
+            let report: DoctorReport = lab.json(A, "status b --doctor --rtt 10ms")?;
             anyhow::Ok(
                 report
                     .checks
@@ -238,7 +238,7 @@ fn doctor_prints_fixes_that_work() -> Result<()> {
         assert_eq!(fix("peer a")?, None);
 
         let warnings = || {
-            let report: DoctorReport = lab.json(B, "doctor")?;
+            let report: DoctorReport = lab.json(B, "status --doctor")?;
             let failed = report.checks.into_iter().filter(|check| !check.ok);
             anyhow::Ok(failed.map(|check| check.name).collect::<Vec<_>>())
         };

@@ -25,7 +25,7 @@ fn small_mtu_is_reported() {
             cluster.testbed.hosts()[0].run(&["ip", "link", "set", "eth0", "mtu", "576"])?;
             send_large_record(cluster)?;
             wait_for_output(cluster, 0, "status", "do not reach node-2")?;
-            wait_for_output(cluster, 0, "health", "raise the MTU")
+            wait_for_output(cluster, 0, "status --health", "raise the MTU")
         },
     );
 }

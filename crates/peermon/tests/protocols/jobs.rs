@@ -269,7 +269,7 @@ fn slurm_command(peermon: &str, wait_seconds: u32) -> Vec<String> {
     command
 }
 
-fn check_passes(command: &mut Command) -> Result<()> {
+pub(crate) fn check_passes(command: &mut Command) -> Result<()> {
     let output = command.output()?;
     let text = String::from_utf8_lossy(&[output.stdout, output.stderr].concat()).into_owned();
     ensure!(text.contains("all checks passed"), "{text}");

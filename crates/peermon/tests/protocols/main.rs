@@ -1,6 +1,7 @@
 //! Exchanges data with Ganglia, Prometheus, OpenLDAP and Slurm.
 
 mod ganglia;
+mod hardware;
 mod jobs;
 mod ldap;
 mod outputs;

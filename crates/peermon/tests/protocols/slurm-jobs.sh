@@ -175,7 +175,7 @@ done
 n2_machine=$!
 cd "$WORK"
 await "Slurm's nodes" are_nodes_idle
-await "both daemons" peermon show n2
+await "both daemons" peermon status n2 --info
 
 sbatch --uid nobody --gid nogroup --nodes 2 --mem 400M --output job.log --wrap "srun $WORK/task"
 await "the job's work" test -e n1.done -a -e n2.done
@@ -194,6 +194,10 @@ if [ "${2:-}" = oom ]; then
     sbatch --uid nobody --gid nogroup --nodelist n1 --mem 50M --output oom.log \
         --wrap "tail /dev/zero; sleep 1000"
     await "the OOM kill" report_matches 2 '.oom_kills == 1 and (.advice | test("out of memory"))'
+    scancel 2
+    sbatch --uid nobody --gid nogroup --nodelist n1 --mem 50M --output oom.log \
+        --wrap "sleep 15; exec tail /dev/zero"
+    await "the fatal OOM kill" report_matches 3 '.state == "finished" and .oom_kills >= 1'
 fi
 
 kill -KILL "$n2_machine"

@@ -21,12 +21,12 @@ has_file() { find ../node-*/"$2" -newermt '45 seconds ago' | has_nodes "$1"; }
 configure() { # WEBHOOK_URL
     peermon alert receiver add stable --webhook "$1" --nodes 'node-[1-4]'
     peermon alert receiver add killed --webhook "$1" --nodes 'node-[5-20]'
-    peermon alert add soak --when 'soak.alarm > 0'
-    peermon alert add action --when 'soak_exec > 0' --run record --attempts 1000 --cooldown 20s
+    peermon alert rule add soak --when 'soak.alarm > 0'
+    peermon alert rule add action --when 'soak_exec > 0' --run record --attempts 1000 --cooldown 20s
     # A flapping alert is neither resolved nor sent again, and nodes fail here every few minutes.
-    peermon alert add node-down --flap-limit 0
-    peermon channel create busy cpu.busy --interval 1s
-    peermon module deploy "$repository/examples/modules/anomaly.wasm" --timeout 0
+    peermon alert rule add node-down --flap-limit 0
+    peermon channel add busy cpu.busy --interval 1s
+    peermon module add "$repository/examples/modules/anomaly.wasm" --timeout 0
     peermon path mesh add soak --nodes all --interval 10s
 }
 
@@ -67,14 +67,14 @@ check_dns() { (($(dig +short @127.0.0.1 node-{1..20}.soak.example | sort -u | gr
 
 check_services() {
     for socket in ../node-*/sock; do
-        PEERMON_API=$PWD/$socket peermon service register gossip --port 19810 --check tcp --ttl 1m || true
+        PEERMON_API=$PWD/$socket peermon service add gossip --port 19810 --check tcp --ttl 1m || true
     done
     peermon service list gossip --healthy | has_nodes "$1"
 }
 
 check_settings() {
     local value=$RANDOM
-    peermon alert add "changing-$number" --when "load.1 > 1000 + $value"
+    peermon alert rule add "changing-$number" --when "load.1 > 1000 + $value"
     # This fails if any node is unreachable.
     peermon config set "labels.from$number" "$value" || true
     peermon nodes --where "label.from$number == \"$value\"" | has_nodes "$1"

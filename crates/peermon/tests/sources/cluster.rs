@@ -44,7 +44,7 @@ fn start_with_switch() -> Result<(Lab, usize)> {
 /// Waits until exactly one node, other than `except`, polls the switch.
 fn poller(lab: &Lab, observer: usize, except: Option<usize>) -> Result<usize> {
     eventually("one poller", || {
-        let targets = lab.json(observer, "targets")?;
+        let targets = lab.json(observer, "source targets")?;
         ensure!(
             targets[0]["up"] == true && targets[1].is_null(),
             "{targets}"
@@ -125,7 +125,7 @@ fn alert_of_a_dead_poller_is_resolved_after_the_failover() -> Result<()> {
         0,
         &format!("alert receiver add hook --webhook {}", webhook.url("hook")),
     )?;
-    lab.run(0, "alert add port-down --when port.up==0")?;
+    lab.run(0, "alert rule add port-down --when port.up==0")?;
     receives("firing")?;
 
     lab.daemons[first].kill()?;
@@ -136,7 +136,7 @@ fn alert_of_a_dead_poller_is_resolved_after_the_failover() -> Result<()> {
 #[test]
 fn failing_target_raises_the_default_alert() -> Result<()> {
     let (lab, _) = start_with_switch()?;
-    lab.run(0, "alert add target-down --for 1s")?;
+    lab.run(0, "alert rule add target-down --for 1s")?;
     lab.write("switch.sh", "exit 1")?;
     lab.expect(0, "alert list --json", "is failing on sw1")
 }
@@ -145,16 +145,24 @@ fn failing_target_raises_the_default_alert() -> Result<()> {
 fn polled_series_work_in_commands_alerts_and_files() -> Result<()> {
     let (lab, poller) = start_with_switch()?;
     let other = (poller + 1) % 3;
-    lab.expect(other, "targets", &format!("sw1 up exec n{poller} 1/2 3"))?;
-    lab.expect(other, "targets sw1", "p2 up - - - - - - uplink p10 down")?;
     lab.expect(
         other,
-        "metrics port --node sw1",
+        "source targets",
+        &format!("sw1 up exec n{poller} 1/2 3"),
+    )?;
+    lab.expect(
+        other,
+        "source targets sw1",
+        "p2 up - - - - - - uplink p10 down",
+    )?;
+    lab.expect(
+        other,
+        "metrics port --nodes sw1",
         "port.up{job=\"sw1\",port=\"p10\"} 0",
     )?;
     lab.expect(
         other,
-        &format!("metrics port.up --node n{poller}"),
+        &format!("metrics port.up --nodes n{poller}"),
         "No metrics match",
     )?;
     lab.expect(other, "wait port.up==0 --nodes sw1 --timeout 60s", "sw1")?;
@@ -165,7 +173,7 @@ fn polled_series_work_in_commands_alerts_and_files() -> Result<()> {
         assert_eq!(serde_json::from_str::<Value>(line)?["node"], "sw1");
     }
 
-    lab.run(0, "alert add port-down --when port.up==0")?;
+    lab.run(0, "alert rule add port-down --when port.up==0")?;
     eventually("the alert", || {
         let alerts = lab.run(other, "alert list")?;
         ensure!(
@@ -210,7 +218,7 @@ fn browser_shows_the_ports_of_the_demo_switch() -> Result<()> {
 
     let mut demo = Command::new(PROGRAM);
     let demo = demo
-        .args(["demo", "--nodes", "2", "--json"])
+        .args(["demo", "--count", "2", "--json"])
         .stdout(Stdio::piped());
     let mut demo = Running(demo.spawn()?);
     let mut lines = BufReader::new(demo.0.stdout.as_mut().context("no output")?).lines();

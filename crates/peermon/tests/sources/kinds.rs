@@ -140,12 +140,12 @@ fn every_series_of_node_exporter_is_scraped() -> Result<()> {
     // The target becomes known when the node's record is next published.
     lab.expect(
         0,
-        "metrics node_cpu_seconds_total --node box:9100 --json",
+        "metrics node_cpu_seconds_total --nodes box:9100 --json",
         "idle",
     )?;
     let list = lab.json(
         0,
-        "metrics node_cpu_seconds_total{cpu=0,mode=idle} --node box:9100",
+        "metrics node_cpu_seconds_total{cpu=0,mode=idle} --nodes box:9100",
     )?;
     assert_eq!(
         (&list[0]["kind"], &list[0]["unit"]),
@@ -261,8 +261,8 @@ fn nginx_is_checked_over_http_and_tls() -> Result<()> {
         &format!("source add tcp {tls} --name site --set=tls=true {trust}"),
     )?;
     lab.source(0, "site", "ok")?;
-    lab.expect(0, "metrics remaining --node site", "certificate.remaining")?;
-    let seconds = lab.json(0, "metrics remaining --node site")?[0]["value"].as_f64();
+    lab.expect(0, "metrics remaining --nodes site", "certificate.remaining")?;
+    let seconds = lab.json(0, "metrics remaining --nodes site")?[0]["value"].as_f64();
     assert_eq!(
         seconds.map(|seconds| (seconds / 86_400.0).round()),
         Some(30.0)
@@ -373,7 +373,7 @@ for service, compression in ('plain', Compression.NoCompression), ('gzip', Compr
     ] {
         lab.expect(0, "metrics --pushed", expected)?;
     }
-    lab.expect(0, "targets n1", "state: ok")?;
+    lab.expect(0, "source targets n1", "state: ok")?;
 
     let url = format!("http://{otlp}/v1/metrics");
     let post = [

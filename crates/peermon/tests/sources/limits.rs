@@ -146,7 +146,7 @@ fn cluster_settings_run_only_allowed_commands_and_hold_no_credentials() -> Resul
          [[source]]\nkind = 'prometheus'\nname = 'inline'\ntarget = '{url}'\ntoken = 'hunter2'"
     ))?;
     lab.run(0, "source add exec jobs")?;
-    lab.expect(0, "metrics --node jobs", r#"app.jobs{job="jobs"} 3"#)?;
+    lab.expect(0, "metrics --nodes jobs", r#"app.jobs{job="jobs"} 3"#)?;
     lab.run(0, "source add exec id")?;
     lab.expect(0, "source list", "n0 does not allow \"id\"")?;
     lab.run(
@@ -181,9 +181,9 @@ fn cluster_settings_run_only_allowed_commands_and_hold_no_credentials() -> Resul
     }
     for line in [
         "source list",
-        "targets",
-        "settings",
-        "audit",
+        "source targets",
+        "config list --raw",
+        "events --audit",
         "status",
         "config",
     ] {

@@ -49,7 +49,7 @@ fn parts_that_panic_are_reported_and_restarted() -> Result<()> {
     );
 
     lab.source(0, "script", "ok")?;
-    lab.run(0, "alert add always --when load.1>=0")?;
+    lab.run(0, "alert rule add always --when load.1>=0")?;
     lab.expect(0, "alert list", "always")?;
     lab.expect(0, "events --since 1h", "alert.firing")?;
     lab.daemons[0].stop()

@@ -108,11 +108,11 @@ END
     peermon alert receiver add hook --webhook http://localhost:8000/hook
     peermon alert receiver add mail --smtp smtp://127.0.0.1 --to ops@example.org
     peermon alert receiver add command --command notify --nodes node
-    peermon alert add test --when 'from_exec > 0' --run act
-    peermon module deploy /tmp/anomaly.wasm --nodes node --timeout 0
-    peermon module deploy /tmp/syscalls.o --nodes node --timeout 0
+    peermon alert rule add test --when 'from_exec > 0' --run act
+    peermon module add /tmp/anomaly.wasm --nodes node --timeout 0
+    peermon module add /tmp/syscalls.o --nodes node --timeout 0
     peermon path mesh add all --nodes all --interval 5s
-    as_nobody peermon service register web --port 8000 --check tcp --ttl 1h
+    as_nobody peermon service add web --port 8000 --check tcp --ttl 1h
 }
 
 list_checks() { compgen -A function check_; }

@@ -36,11 +36,11 @@ fn wait_for_all(node: &Container, args: &str, matches: fn(&Value) -> bool) -> Re
 /// Waits until every node sees all nodes and their history, and has the default alert rules.
 fn wait_for_cluster(nodes: &[Container]) -> Result<()> {
     for node in nodes {
-        wait_for_all(node, "members", |member| member["state"] == "alive")?;
+        wait_for_all(node, "nodes --members", |member| member["state"] == "alive")?;
         wait_for_all(node, "history cpu.busy --last 1m --nodes all", |series| {
             series["points"][0].is_array()
         })?;
-        node.wait_for_output(&["peermon", "alert", "rules"], "node-down")?;
+        node.wait_for_output(&["peermon", "alert", "rule", "list"], "node-down")?;
     }
 
     // Only the first node is an administrator.
@@ -81,7 +81,7 @@ fn packages_form_a_cluster() -> Result<()> {
     wait_for_cluster(&nodes)?;
     lap("every node shows the history of all nodes");
 
-    nodes[0].shell("peermon alert add installed --when 'cpu.threads > 0' --for 0s")?;
+    nodes[0].shell("peermon alert rule add installed --when 'cpu.threads > 0' --for 0s")?;
     wait_for_all(&nodes[2], "alert list", |alert| {
         alert["name"] == "installed" && alert["state"] == "firing"
     })?;
@@ -132,7 +132,7 @@ fn ansible_role_forms_a_cluster() -> Result<()> {
             -o StrictHostKeyChecking=no -o UserKnownHostsFile=/dev/null",
         "peermon_package": build(&directory, "deb", 1)?,
         "peermon_config": "[labels]\nrack = \"r1\"\n",
-        "peermon_drop_ins": ["kernel-log"],
+        "peermon_drop_ins": ["low-ports"],
     });
     let play = |arguments: &[&str]| {
         output(
@@ -155,12 +155,12 @@ fn ansible_role_forms_a_cluster() -> Result<()> {
         "the log contains a secret: {log}"
     );
     ensure!(directory.path().join("peermon-admin.key").exists());
-    nodes[2].wait_for_output(&["peermon", "audit"], "admin:ansible@node-2")?;
+    nodes[2].wait_for_output(&["peermon", "events", "--audit"], "admin:ansible@node-2")?;
     wait_for_cluster(&nodes)?;
     wait_for_all(&nodes[0], "nodes", |node| {
         node["facts"]["label.rack"] == "r1"
     })?;
-    nodes[2].wait_for_output(&["systemctl", "cat", "peermon"], "CAP_SYSLOG")?;
+    nodes[2].wait_for_output(&["systemctl", "cat", "peermon"], "CAP_NET_BIND_SERVICE")?;
     let invitations = nodes[0].shell("peermon invite list")?;
     assert_eq!(invitations.matches("revoked").count(), 2, "{invitations}");
 

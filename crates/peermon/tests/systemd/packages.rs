@@ -23,19 +23,25 @@ pub(super) fn output(command: &mut Command) -> Result<String> {
     Ok(stdout.into_owned())
 }
 
-/// Packages `$PACKAGED_BINARY` or the binary under test, and returns the package's path.
-pub(super) fn build(directory: &TestDir, format: &str, release: u32) -> Result<PathBuf> {
+/// Packages `$PACKAGED_BINARY` or the binary under test in the directory `dist`.
+pub(super) fn package(dist: &Path, formats: &[&str], release: u32) -> Result<()> {
     let binary = std::env::var_os("PACKAGED_BINARY");
-    let dist = directory.path().join(format!("{format}-{release}"));
     output(
         Command::new(Path::new(PACKAGING).join("package.sh"))
             .args(["--release", &release.to_string()])
             // A debug binary takes minutes to compress.
             .args(binary.is_none().then_some("--fast"))
             .arg(binary.unwrap_or_else(|| env!("CARGO_BIN_EXE_peermon").into()))
-            .arg(&dist)
-            .arg(format),
+            .arg(dist)
+            .args(formats),
     )?;
+    Ok(())
+}
+
+/// Builds one package, and returns its path.
+pub(super) fn build(directory: &TestDir, format: &str, release: u32) -> Result<PathBuf> {
+    let dist = directory.path().join(format!("{format}-{release}"));
+    package(&dist, &[format], release)?;
 
     let checked = output(
         Command::new("sha256sum")
@@ -68,6 +74,7 @@ fn check_installed(container: &Container, prefix: &str) -> Result<()> {
         test $(stat -c %U:%a /var/lib/peermon) = peermon:700
         systemctl reload peermon
         systemctl cat peermon-mount
+        systemctl is-active peermon-hardware
         gzip --test {prefix}/share/man/man1/peermon{{,-join}}.1.gz
         source {prefix}/share/bash-completion/completions/peermon
         complete -p peermon"
@@ -137,7 +144,7 @@ fn deb_installs_upgrades_and_is_removed() -> Result<()> {
         systemctl enable --now peermon",
     )?;
 
-    enable_drop_ins(&container, "kernel-log")?;
+    enable_drop_ins(&container, "low-ports")?;
     container.shell("systemctl enable peermon-mount; dpkg --purge peermon")?;
     assert_eq!(remaining_files(&container)?, "");
     Ok(())
@@ -198,7 +205,6 @@ pub(super) fn enable_drop_ins(container: &Container, pattern: &str) -> Result<()
 
 /// Each drop-in's name, a configuration that needs it, and a script that succeeds if it works.
 const DROP_INS: &[(&str, &str, &str)] = &[
-    ("kernel-log", "", "ls -l /proc/$pid/fd | grep /dev/kmsg"),
     (
         "low-ports",
         "dns = { listen = [\"127.0.0.1:53\"], zone = \"example.org\" }",
@@ -238,7 +244,6 @@ const DROP_INS: &[(&str, &str, &str)] = &[
 
 /// Adds commands to the unit that log what its sandbox allows.
 const SANDBOX_CHECKS: &str = r#"
-mknod -m 644 /dev/kmsg c 1 11
 install -m 4755 /usr/bin/id /usr/local/bin/set-user-id
 groupadd --force docker
 install -m 660 -g docker /dev/null /run/docker.sock

@@ -12,15 +12,16 @@ use peermon_api::{AlertSeverity, Api, ConnectionExt};
 #[derive(clap::Args, Debug)]
 #[command(after_help = "\
 Examples:
-  peermon alert add swap --when 'swap.used > 8GiB' --clear 'swap.used < 6GiB'
-  peermon alert add errors --when 'sum(rate(http_errors_total[5m])) > 10' \\
+  peermon alert rule add swap --when 'swap.used > 8GiB' \\
+    --clear 'swap.used < 6GiB'
+  peermon alert rule add errors --when 'sum(rate(errors_total[5m])) > 10' \\
     --keep-firing-for 5m
-  peermon alert add no-backup \\
+  peermon alert rule add no-backup \\
     --when 'absent_over_time(backup.done{instance=\"db1\"}[25h])'
-  peermon alert add busy --when 'cpu.busy > 90%' \\
+  peermon alert rule add busy --when 'cpu.busy > 90%' \\
     --annotation 'summary={{ $labels.instance }} is busy'
-  peermon alert add web --when 'web.up == 0' --run restart-web --escalate
-  peermon alert add node-down --for 2m")]
+  peermon alert rule add web --when 'web.up == 0' --run restart-web --escalate
+  peermon alert rule add node-down --for 2m")]
 pub(super) struct Args {
     /// Name of the rule
     name: String,

@@ -19,7 +19,7 @@ const NOTES_MAX: usize = 10;
 #[command(after_help = "\
 Examples:
   peermon alert apply rules/*.yml --prune --dry-run
-  peermon alert rules --toml > alerts.toml
+  peermon alert rule list --toml > alerts.toml
   peermon alert apply alerts.toml --prune
   echo 'drain_limit = 5' | peermon alert apply -")]
 pub(super) struct Args {

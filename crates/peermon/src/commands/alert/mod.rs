@@ -8,6 +8,7 @@ mod history;
 mod list;
 mod receiver;
 mod remove;
+mod rule;
 mod rules;
 mod shared;
 mod silence;
@@ -19,23 +20,19 @@ use crate::Failure;
 use crate::cli::ConnectArgs;
 use crate::connect::connect;
 use crate::output::Output;
-use peermon_alerts::api::AlertSettingKind;
 
 /// Show alerts, and manage rules, receivers and silences
 ///
 /// Default rules are active from the start. Add a receiver to be notified. Changes apply to the
 /// whole cluster. Without a subcommand, lists the current alerts.
 #[derive(clap::Args, Debug)]
-#[command(
-    visible_alias = "alerts",
-    after_help = "\
+#[command(after_help = "\
 Examples:
   peermon alert list
   peermon alert receiver add ops --webhook https://example.org/hook
-  peermon alert add low-memory --when 'mem.available < 1GiB' --for 5m
+  peermon alert rule add low-memory --when 'mem.available < 1GiB' --for 5m
   peermon alert apply rules/*.yml --dry-run
-  peermon alert silence --nodes node7 --for 2h"
-)]
+  peermon alert silence --nodes node7 --for 2h")]
 pub(crate) struct Args {
     #[command(subcommand)]
     command: Option<Command>,
@@ -49,23 +46,11 @@ enum Command {
     #[command(after_help = "Examples:\n  peermon alert list --json | jq -r '.[].message'")]
     List(list::Options),
     History(history::Args),
-    Rules(rules::Args),
-    Add(Box<add::Args>),
+    Rule(rule::Args),
+    Silence(silence::Args),
+    Receiver(receiver::Args),
     Apply(apply::Args),
     Check(check::Args),
-    /// Remove a rule, or disable a default rule
-    #[command(after_help = "Examples:\n  peermon alert remove low-memory")]
-    Remove(remove::Args),
-    /// Restore a default rule that was changed or removed
-    #[command(after_help = "Examples:\n  peermon alert reset node-down")]
-    Reset(remove::Args),
-    Test(test::Args),
-    Silence(silence::Args),
-    Silences(silence::ListArgs),
-    /// End a silence
-    #[command(after_help = "Examples:\n  peermon alert unsilence 5e0c41aa")]
-    Unsilence(remove::Args),
-    Receiver(receiver::Args),
 }
 
 pub(crate) fn run(
@@ -78,18 +63,10 @@ pub(crate) fn run(
     match command {
         Command::List(args) => list::run(&args, &client()?, output),
         Command::History(args) => history::run(args, &client()?, output),
-        Command::Rules(args) => rules::run(&args, &client()?, output),
-        Command::Add(args) => add::run(*args, &client()?, output),
+        Command::Rule(args) => rule::run(args, &client()?, output),
         Command::Apply(args) => apply::run(&args, &client()?, output),
         Command::Check(args) => check::run(&args, output),
-        Command::Remove(args) => remove::run(args, AlertSettingKind::Rule, &client()?, output),
-        Command::Reset(args) => remove::reset(args, &client()?, output),
-        Command::Test(args) => test::run(args, &client()?, output),
         Command::Silence(args) => silence::run(args, &client()?, output),
-        Command::Silences(args) => silence::list(&args, &client()?, output),
-        Command::Unsilence(args) => {
-            remove::run(args, AlertSettingKind::Silence, &client()?, output)
-        }
         Command::Receiver(args) => receiver::run(args, &client()?, output),
     }
 }

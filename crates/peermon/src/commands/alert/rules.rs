@@ -9,9 +9,9 @@ use std::collections::BTreeMap;
 #[derive(clap::Args, Debug)]
 #[command(after_help = "\
 Examples:
-  peermon alert rules
-  peermon alert rules node-down
-  peermon alert rules --toml > alerts.toml")]
+  peermon alert rule list
+  peermon alert rule list node-down
+  peermon alert rule list --toml > alerts.toml")]
 pub(super) struct Args {
     /// Show all fields of the rules with this name, or in this group
     name: Option<String>,
@@ -21,6 +21,17 @@ pub(super) struct Args {
     /// Print a JSON array: name, source, error, enabled, when, for, severity, labels, annotations, record
     #[arg(long)]
     json: bool,
+}
+
+impl Args {
+    /// Returns the arguments that list every rule.
+    pub(super) fn all(json: bool) -> Args {
+        Args {
+            name: None,
+            toml: false,
+            json,
+        }
+    }
 }
 
 pub(super) fn run(args: &Args, client: &dyn Api, output: &mut Output<'_>) -> Result<(), Failure> {
@@ -37,7 +48,7 @@ pub(super) fn run(args: &Args, client: &dyn Api, output: &mut Output<'_>) -> Res
         });
         if rules.is_empty() {
             return Err(Failure::new(format!(
-                "no rule or group is named {name}; see `peermon alert rules`"
+                "no rule or group is named {name}; see `peermon alert rule list`"
             )));
         }
     }

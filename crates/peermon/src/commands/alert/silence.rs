@@ -1,11 +1,12 @@
+use super::remove;
 use super::shared::text_cell;
 use crate::Failure;
 use crate::cli::parse_label;
 use crate::clock::{format_time, local_zone_name, parse_future_time};
 use crate::output::{Cell, Column, Output, Table, format_labels};
 use peermon_alerts::api::{
-    CreateSilence, ListAlertRules, ListSilences, Seconds, SilenceRepeat, SilenceView, TimeOfDay,
-    Weekday,
+    AlertSettingKind, CreateSilence, ListAlertRules, ListSilences, Seconds, SilenceRepeat,
+    SilenceView, TimeOfDay, Weekday,
 };
 use peermon_api::{Api, ConnectionExt, NodesQuery};
 use peermon_expr::nodeset;
@@ -16,13 +17,36 @@ use std::collections::BTreeSet;
 ///
 /// An alert must match the rule, the nodes and all labels that are given. * matches any text.
 #[derive(clap::Args, Debug)]
-#[command(after_help = "\
+#[command(
+    args_conflicts_with_subcommands = true,
+    after_help = "\
 Examples:
   peermon alert silence --nodes 'node[01-40]' --for 4h --reason 'rack move'
   peermon alert silence 'filesystem-*' --match mountpoint=/scratch --for 2d
   peermon alert silence --nodes db1 --at 22:00 --for 4h
-  peermon alert silence --nodes db1 --every day --at 02:00 --for 1h")]
+  peermon alert silence --nodes db1 --every day --at 02:00 --for 1h
+  peermon alert silence list"
+)]
 pub(super) struct Args {
+    #[command(subcommand)]
+    command: Option<Command>,
+    #[command(flatten)]
+    add: AddArgs,
+}
+
+#[derive(clap::Subcommand, Debug)]
+enum Command {
+    /// Add a silence; this is the default
+    #[command(after_help = "Examples:\n  peermon alert silence add --nodes db1 --for 4h")]
+    Add(Box<AddArgs>),
+    List(ListArgs),
+    /// End a silence
+    #[command(after_help = "Examples:\n  peermon alert silence remove 5e0c41aa")]
+    Remove(remove::Args),
+}
+
+#[derive(clap::Args, Debug)]
+struct AddArgs {
     /// Name of the rule
     #[arg(required_unless_present_any = ["nodes", "matchers"])]
     rule: Option<String>,
@@ -35,7 +59,7 @@ pub(super) struct Args {
     /// How long the silence lasts, each time if it recurs
     #[arg(long = "for", value_name = "DURATION", default_value = "2h")]
     duration: Seconds,
-    /// When it starts, such as 22:00, '2027-01-31 22:00' or 2h (from now) [default: now]
+    /// When it starts, such as 22:00, 'tomorrow 02:00' or 2h (from now) [default: now]
     #[arg(long, value_name = "TIME", value_parser = parse_start)]
     at: Option<Start>,
     /// Explanation that users see
@@ -75,14 +99,30 @@ fn parse_start(text: &str) -> Result<Start, String> {
 
 /// List the active and scheduled silences
 #[derive(clap::Args, Debug)]
-#[command(after_help = "Examples:\n  peermon alert silences")]
-pub(super) struct ListArgs {
+#[command(after_help = "Examples:\n  peermon alert silence list")]
+struct ListArgs {
     /// Print a JSON array: id, match, nodes, active, start, until, recurrence, author and comment
     #[arg(long)]
     json: bool,
 }
 
 pub(super) fn run(args: Args, client: &dyn Api, output: &mut Output<'_>) -> Result<(), Failure> {
+    match args.command {
+        None => add(args.add, client, output),
+        Some(Command::Add(args)) => add(*args, client, output),
+        Some(Command::List(args)) => list(&args, client, output),
+        Some(Command::Remove(args)) => remove::run(args, AlertSettingKind::Silence, client, output),
+    }
+}
+
+fn add(args: AddArgs, client: &dyn Api, output: &mut Output<'_>) -> Result<(), Failure> {
+    for (label, _) in &args.matchers {
+        if let Some(intended) = misspelled_label(label) {
+            output.hint(&format!(
+                "warning: alerts usually have no label {label}; did you mean {intended}?"
+            ))?;
+        }
+    }
     if let Some(pattern) = &args.rule
         && !client
             .call(&ListAlertRules {})?
@@ -90,7 +130,7 @@ pub(super) fn run(args: Args, client: &dyn Api, output: &mut Output<'_>) -> Resu
             .any(|rule| glob(pattern, &rule.name))
     {
         return Err(Failure::new(format!(
-            "no rule matches {pattern:?}; see `peermon alert rules`, or use --nodes or --match"
+            "no rule matches {pattern:?}; see `peermon alert rule list`, or use --nodes or --match"
         )));
     }
 
@@ -132,9 +172,16 @@ pub(super) fn run(args: Args, client: &dyn Api, output: &mut Output<'_>) -> Resu
         when += &format!(", and {recurrence}");
     }
     output.paragraph(&format!(
-        "Silenced {when}. To end it: peermon alert unsilence {}",
+        "Silenced {when}. To end it: peermon alert silence remove {}",
         view.silence.id
     ))
+}
+
+/// Returns the standard label that `label` nearly is. Other labels can come from any series.
+fn misspelled_label(label: &str) -> Option<&'static str> {
+    let standard = ["alertname", "severity", "node", "zone", "instance"];
+    // `mode` is a label of the CPU metrics.
+    peermon_expr::nearest(label, standard).filter(|near| *near != label && label != "mode")
 }
 
 /// Parses `day`, or names and ranges of days with commas between them.
@@ -198,11 +245,7 @@ fn warn_unknown_nodes(
     ))
 }
 
-pub(super) fn list(
-    args: &ListArgs,
-    client: &dyn Api,
-    output: &mut Output<'_>,
-) -> Result<(), Failure> {
+fn list(args: &ListArgs, client: &dyn Api, output: &mut Output<'_>) -> Result<(), Failure> {
     let silences = client.call(&ListSilences {})?;
 
     let mut table = Table::new(&[
@@ -211,7 +254,7 @@ pub(super) fn list(
         Column::text("NODES", 240).shrinks_to(14),
         Column::text("MATCH", 240).shrinks_to(20),
         Column::text("AUTHOR", 150),
-        Column::text("COMMENT", 180).wraps_to(16),
+        Column::text("REASON", 180).wraps_to(16),
     ]);
     for view in &silences {
         let silence = &view.silence;
@@ -237,6 +280,14 @@ pub(super) fn list(
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn only_near_misses_of_standard_labels_are_pointed_out() {
+        assert_eq!(misspelled_label("sevrity"), Some("severity"));
+        for label in ["severity", "mountpoint", "mode"] {
+            assert_eq!(misspelled_label(label), None);
+        }
+    }
 
     #[test]
     fn days_are_names_ranges_or_all() {

@@ -14,8 +14,8 @@ use std::time::Duration;
 #[derive(clap::Args, Debug)]
 #[command(after_help = "\
 Examples:
-  peermon alert test --when 'cpu.iowait > 30%' --for 5m --last 7d
-  peermon alert test node-down --for 2m")]
+  peermon alert rule test --when 'cpu.iowait > 30%' --for 5m --last 7d
+  peermon alert rule test node-down --for 2m")]
 pub(super) struct Args {
     /// An existing rule; the options override its fields
     #[arg(required_unless_present = "when")]

@@ -23,6 +23,8 @@ const REPLAY_SITES: [Site; 3] = [
     Site("chicago", 41.9, -87.6),
     Site("chicago", 41.9, -87.6),
 ];
+/// In a demo with three nodes of its kind, this one has older network firmware.
+const ODD_NODE: &str = "replay-busy-compute-3";
 /// Grace period between SIGTERM and SIGKILL.
 const STOP_TIMEOUT: Duration = Duration::from_secs(5);
 /// Number of log lines shown when a daemon exits early.
@@ -274,7 +276,11 @@ fn start_member(
     }
     if let Some(trace) = trace {
         let path = home.join(format!("{trace}.trace"));
-        write_private(&path, &super::workloads::trace(trace))
+        let mut text = super::workloads::trace(trace);
+        if name == ODD_NODE {
+            text = text.replace("firmware 16.35.3502", "firmware 16.27.2008");
+        }
+        write_private(&path, &text)
             .map_err(|e| io_failure(&format!("write {}", path.display()), &e))?;
         command.arg("--replay").arg(path);
     }

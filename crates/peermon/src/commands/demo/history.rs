@@ -2,6 +2,7 @@
 //! job that its trace continues. Its programs and events have `sample` in their names.
 
 use crate::Failure;
+use peermon_api::hardware::KERNEL_WARNING;
 use peermon_api::{JournalEvent, ProcessView, ProcessesResponse, UserView};
 use peermon_model::{Kind, Point, Series, SeriesId, SeriesKey, Timestamp, Unit, names};
 use peermon_storage::{LOCAL, Limits, ProcessList, Store};
@@ -73,6 +74,14 @@ fn write_day(directory: &Path, now: i64) -> Result<(), peermon_storage::Error> {
         data: serde_json::Value::Null,
     });
     store.append_events(LOCAL, events.into())?;
+    let warning = JournalEvent {
+        time: time(OUTAGE.end + 1),
+        kind: KERNEL_WARNING.into(),
+        node: NODE.into(),
+        message: "sample-train: page allocation failure: order:0".into(),
+        data: serde_json::Value::Null,
+    };
+    store.append_events(LOCAL, vec![warning])?;
     let jobs = super::workloads::ended_jobs(NODE, time(LEAK.start));
     store.append_events(LOCAL, jobs)?;
     store.save(now)
@@ -112,8 +121,8 @@ fn processes(ago: i64) -> ProcessesResponse {
             processes: 1,
             cpus,
             mem,
-            read,
-            written: 0.0,
+            read: Some(read),
+            written: Some(0.0),
         });
     };
 
@@ -142,6 +151,6 @@ fn totals(list: &ProcessesResponse) -> [f64; 4] {
         cpus / CPUS,
         cpus,
         MEMORY - sum(|user| user.mem as f64),
-        sum(|user| user.read) / 200e6,
+        sum(UserView::disk_rate) / 200e6,
     ]
 }

@@ -4,7 +4,9 @@ mod alerts;
 mod channels;
 mod cluster;
 mod dashboards;
+mod gpus;
 mod history;
+#[cfg(feature = "wasm")]
 mod modules;
 mod paths;
 mod services;
@@ -30,13 +32,15 @@ use std::time::{Duration, Instant};
 #[command(after_help = "\
 Examples:
   peermon demo                      # stop with Ctrl-C
-  peermon demo --nodes 8
+  peermon demo --count 8
   peermon demo --exit-after 5
   peermon demo --json | jq -r '.nodes[]?.http'")]
 pub(crate) struct Args {
     /// Number of nodes
     #[arg(
-        long,
+        long = "count",
+        short = 'n',
+        alias = "nodes",
         value_name = "N",
         default_value_t = 5,
         value_parser = clap::value_parser!(u8).range(1..=NODES_MAX)
@@ -93,6 +97,7 @@ pub(crate) fn run(args: &Args, output: &mut Output<'_>) -> Result<(), Failure> {
 
     let seconds = started.elapsed().as_secs_f64();
     channels::seed(&cluster.members)?;
+    #[cfg(feature = "wasm")]
     modules::seed(&cluster.members[0])?;
     alerts::seed(&cluster.members)?;
     dashboards::seed(&cluster.members[0])?;
@@ -206,7 +211,7 @@ fn print_overview(members: &[Member], token: &str, output: &mut Output<'_>) -> R
     if members.iter().any(|m| m.trace.is_some()) {
         output.paragraph(
             "here-* nodes publish this machine's metrics; replay-* nodes replay recorded traces. \
-             Their workloads and the locations of the zones are invented.",
+             Their workloads, GPUs and the locations of the zones are invented.",
         )?;
     }
     if members.iter().any(|m| m.name == history::NODE) {
@@ -272,7 +277,9 @@ Try in another terminal, after:
 
   {peermon} top
   {peermon} {why}
+  {peermon} compare
   {peermon} workloads
+  {peermon} gpus
   {peermon} {job}
   {peermon} query 'sum by (zone) (mem.available)'
   {peermon} history cpu.busy --last 1d
@@ -280,7 +287,7 @@ Try in another terminal, after:
   {peermon} watch up --timeout 2s
   {peermon} alert
   {peermon} path list
-  {peermon} audit --admin-key {key}
+  {peermon} events --audit --admin-key {key}
 
 Ctrl-C stops the demo.",
         socket = first.socket.display(),

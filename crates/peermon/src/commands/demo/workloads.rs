@@ -81,10 +81,29 @@ sample node_systemd_unit_state{name="sample-backup.service",state="active",type=
 "#,
 );
 
+/// The traces of the nodes with a hardware fault, and the faults.
+const FAULTS: [(&str, &str); 2] = [
+    (
+        "file-server",
+        "fault drive failing nvme1 drive nvme1 is failing: few spare blocks are left (sample)\n",
+    ),
+    (
+        "busy-compute",
+        "fault gpu ecc 0000:3e:00.0 GPU 3 has uncorrectable ECC errors (sample)\n",
+    ),
+];
+
 /// Returns the built-in trace with this name, with the series of its workloads added.
 pub(super) fn trace(name: &str) -> String {
     let running = RUNNING.iter().filter(|workload| workload.trace == name);
     let mut lines: String = running.map(Running::trace_lines).collect();
+    lines += &super::gpus::trace_lines(name);
+    lines.extend(
+        FAULTS
+            .iter()
+            .filter(|fault| fault.0 == name)
+            .map(|fault| fault.1),
+    );
     if name == FAILED_UNIT.0 {
         lines += FAILED_UNIT.1;
     }

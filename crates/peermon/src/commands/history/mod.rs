@@ -13,7 +13,7 @@ use peermon_api::ConnectionExt;
 use peermon_api::history::{HistoryQuery, HistoryResponse, HistorySeries};
 use peermon_client::Client;
 use peermon_history::api::StoredMetricsQuery;
-use peermon_model::{Float, Timestamp};
+use peermon_model::{Float, Timestamp, names};
 use peermon_promql::Query;
 use std::time::Duration;
 
@@ -61,15 +61,17 @@ pub(crate) struct Args {
     json: bool,
 }
 
+/// More would not be read.
+const SUGGESTIONS_MAX: usize = 5;
 const CSV_HEADER: &str = "time,node,metric,labels,value";
 
 pub(crate) fn run(args: &Args, client: &Client, output: &mut Output<'_>) -> Result<(), Failure> {
     if args.list {
-        let names = client.call(&StoredMetricsQuery {})?;
+        let stored = client.call(&StoredMetricsQuery {})?;
         if args.json {
-            return output.json(&names);
+            return output.json(&stored);
         }
-        return names
+        return stored
             .iter()
             .try_for_each(|name| output.line(&sanitise(name)));
     }
@@ -89,6 +91,10 @@ pub(crate) fn run(args: &Args, client: &Client, output: &mut Output<'_>) -> Resu
             "No samples match in this period. `peermon metrics` lists the current metrics, and \
              `peermon history --list` the stored ones.",
         )?;
+        // The daemon's notes already point out a misspelling.
+        if response.infos.is_empty() {
+            suggest_names(args, client, output)?;
+        }
     }
     if args.csv {
         output.line(CSV_HEADER)?;
@@ -121,6 +127,25 @@ pub(crate) fn run(args: &Args, client: &Client, output: &mut Output<'_>) -> Resu
     }
     warn_unanswered(&response.unanswered, output)?;
     print_notes(&response.warnings, &response.infos, output)
+}
+
+/// Lists the metrics that contain a word which is not a metric itself, such as `load`.
+fn suggest_names(args: &Args, client: &Client, output: &mut Output<'_>) -> Result<(), Failure> {
+    // The answer itself has been given, so a failure here is not an error.
+    let stored = client.call(&StoredMetricsQuery {}).unwrap_or_default();
+    let short = names::aliases().map(|(alias, _)| alias);
+    let known = Vec::from_iter(short.chain(stored.iter().map(String::as_str)));
+
+    for query in &args.queries {
+        let word = query.to_string();
+        let similar = known.iter().copied().filter(|name| name.contains(&word));
+        let similar = Vec::from_iter(similar.take(SUGGESTIONS_MAX));
+        if !similar.is_empty() && !known.contains(&word.as_str()) {
+            let hint = format!("No metric is named {word}. Try {}.", similar.join(", "));
+            output.hint(&sanitise(&hint))?;
+        }
+    }
+    Ok(())
 }
 
 impl Args {

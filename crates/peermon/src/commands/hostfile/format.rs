@@ -29,7 +29,7 @@ impl Host<'_> {
             Slots::Number(n) => Some(n),
             Slots::Cores => fact("cpu.cores").or_else(|| fact("cpu.threads")),
             Slots::Threads => fact("cpu.threads"),
-            Slots::Gpus => fact("gpu.count"),
+            Slots::Gpus => fact("gpu.free"),
             // The caller resolves this to a number.
             Slots::Claim => None,
         };
@@ -186,7 +186,7 @@ pub(super) fn check_template(template: &str) -> Result<(), Failure> {
         if !is_builtin && vitals::find(name).is_none() && facts::resolve(name).is_none() {
             return Err(Failure::new(format!(
                 "--template: unknown metric {name}; use {{name}}, {{address}}, {{host}}, \
-                 {{slots}}, {{id}}, {{zone}} or a metric listed by `peermon show`"
+                 {{slots}}, {{id}}, {{zone}} or a metric listed by `peermon status --info`"
             )));
         }
     }

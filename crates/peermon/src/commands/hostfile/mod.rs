@@ -11,7 +11,6 @@ use crate::selection::{CountArg, SelectionArgs, connect_hosts, select_nodes, war
 use clap::ValueEnum;
 use format::Host;
 use peermon_api::{Api, BestQuery, BestResponse};
-use peermon_dns::ddns;
 use std::path::PathBuf;
 use std::time::Duration;
 
@@ -45,8 +44,9 @@ pub(crate) struct Args {
     selection: SelectionArgs,
     #[command(flatten)]
     claiming: ClaimArgs,
-    /// Processes per node: one per physical core, hardware thread, GPU or claimed CPU, or a fixed
-    /// number [default: cores, or the span in --select]
+    /// Processes per node: one per physical core, hardware thread, requested or free GPU, or
+    /// claimed CPU, or a fixed number
+    /// [default: cores, or the span in --select]
     #[arg(long, value_name = "cores|threads|gpus|claim|N", value_parser = parse_slots)]
     slots: Option<Slots>,
     /// Write addresses instead of names
@@ -228,7 +228,10 @@ fn render(args: &Args, service: &dyn Api, response: &BestResponse) -> Result<Str
         .per_node
         .and_then(|n| u32::try_from(n).ok())
         .map(Slots::Number);
-    let slots = args.slots.or(per_node).unwrap_or(Slots::Cores);
+    let slots = match (args.slots, args.selection.query(None).gpu_count()) {
+        (Some(Slots::Gpus), requested @ 1..) => Slots::Number(requested),
+        (slots, _) => slots.or(per_node).unwrap_or(Slots::Cores),
+    };
     let names = connect_hosts(service, &response.best, args.addresses)?;
     let hosts: Vec<Host<'_>> = response
         .best
@@ -284,7 +287,7 @@ fn select_sticky(
         },
     )?
     .best;
-    *members = ddns::choose(members, &ranking, response.best.len());
+    *members = peermon_api::choose_stably(members, &ranking, response.best.len());
     let best: Vec<_> = members
         .iter()
         .filter_map(|m| ranking.iter().find(|b| b.id == *m).cloned())

@@ -45,6 +45,7 @@ pub(crate) struct Args {
 }
 
 const DEFAULT_SECONDS: f64 = 86_400.0;
+const DIFFERENCES_MAX: usize = 8;
 
 pub(crate) fn run(args: &Args, client: &Client, output: &mut Output<'_>) -> Result<(), Failure> {
     let Some(id) = &args.id else {
@@ -59,6 +60,10 @@ pub(crate) fn run(args: &Args, client: &Client, output: &mut Output<'_>) -> Resu
         output.json(&response)?;
     } else {
         report::print(&response.job, output)?;
+        if !response.differences.is_empty() {
+            output.line("\nNodes that differ from the others:")?;
+            super::compare::print_findings(&response.differences, DIFFERENCES_MAX, output)?;
+        }
     }
     for warning in &response.warnings {
         output.hint(&sanitise(&format!("warning: {warning}")))?;
@@ -100,6 +105,7 @@ fn state_name(state: JobState) -> &'static str {
     match state {
         JobState::Running => "running",
         JobState::Finished => "finished",
+        JobState::Failed => "failed",
         JobState::Lost => "lost",
     }
 }

@@ -52,6 +52,7 @@ fn title(job: &JobReport) -> String {
     match job.state {
         JobState::Running => format!("{title} has been running for {duration}."),
         JobState::Finished => format!("{title} finished after {duration}."),
+        JobState::Failed => format!("{title} failed after {duration}."),
         JobState::Lost => format!("{title} was last seen after {duration}."),
     }
 }

@@ -20,8 +20,8 @@ const POLL_INTERVAL: Duration = Duration::from_millis(200);
 #[derive(clap::Args, Debug)]
 #[command(after_help = "\
 Examples:
-  peermon module deploy anomaly.wasm --input load.1 --param noise=0.2
-  peermon module deploy syscalls.o --nodes db1 --param uid=1000")]
+  peermon module add anomaly.wasm --input load.1 --param noise=0.2
+  peermon module add syscalls.o --nodes db1 --param uid=1000")]
 pub(super) struct DeployArgs {
     #[command(flatten)]
     file: FileArgs,

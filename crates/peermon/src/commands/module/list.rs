@@ -9,7 +9,7 @@ use std::collections::BTreeMap;
 /// List the modules and their state on each node
 ///
 /// Nodes with the same state share a row, which shows their totals.
-#[derive(clap::Args, Debug)]
+#[derive(clap::Args, Debug, Default)]
 #[command(after_help = "\
 Examples:
   peermon module list
@@ -29,7 +29,7 @@ pub(super) fn run(
     let modules = daemon.call(&ListModules { name: args.name })?;
     match &modules[..] {
         _ if json => output.json(&modules),
-        [] => output.hint("No modules. Deploy one with `peermon module deploy FILE`."),
+        [] => output.hint("No modules. Deploy one with `peermon module add FILE`."),
         [module] if has_name => print_details(module, output),
         modules => print_states(modules, output),
     }

@@ -12,7 +12,7 @@ use peermon_modules::FILE_BYTES_MAX;
 use std::io::Read;
 use std::path::PathBuf;
 
-/// Test, deploy and remove WebAssembly and eBPF modules
+/// Test, add and remove WebAssembly and eBPF modules
 ///
 /// A WebAssembly module reads samples in a sandbox and emits metrics and events. An eBPF module
 /// traces the kernel, on nodes that allow it. See docs/modules.md.
@@ -20,13 +20,13 @@ use std::path::PathBuf;
 #[command(after_help = "\
 Examples:
   peermon module test anomaly.wasm --input load.1
-  peermon module deploy anomaly.wasm --nodes 'n[1-8]'
+  peermon module add anomaly.wasm --nodes 'n[1-8]'
   peermon watch module.anomaly.score
   peermon module set anomaly threshold=4
   peermon module remove anomaly")]
 pub(crate) struct Args {
     #[command(subcommand)]
-    action: Action,
+    action: Option<Action>,
     /// Print JSON; for test, JSON Lines
     #[arg(long, global = true)]
     json: bool,
@@ -35,7 +35,7 @@ pub(crate) struct Args {
 #[derive(clap::Subcommand, Debug)]
 enum Action {
     Test(test::Args),
-    Deploy(change::DeployArgs),
+    Add(change::DeployArgs),
     Set(change::SetArgs),
     List(list::Args),
     Remove(change::RemoveArgs),
@@ -47,9 +47,9 @@ pub(crate) fn run(
     output: &mut Output<'_>,
 ) -> Result<(), Failure> {
     let json = args.json;
-    match args.action {
+    match args.action.unwrap_or(Action::List(list::Args::default())) {
         Action::Test(args) => test::run(&args, json, connection, output),
-        Action::Deploy(args) => change::deploy(args, json, &connect(connection)?, output),
+        Action::Add(args) => change::deploy(args, json, &connect(connection)?, output),
         Action::Set(args) => change::set(args, json, &connect(connection)?, output),
         Action::List(args) => list::run(args, json, &connect(connection)?, output),
         Action::Remove(args) => change::remove(args, json, &connect(connection)?, output),

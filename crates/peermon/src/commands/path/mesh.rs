@@ -1,4 +1,5 @@
 use crate::Failure;
+use crate::cli::NodesArg;
 use crate::duration::whole_seconds;
 use crate::output::{Cell, Column, Output, Table, percent, sanitise};
 use peermon_api::{Connection, ConnectionExt};
@@ -37,6 +38,9 @@ enum Command {
         #[arg(value_parser = whole_seconds(1..=3600))]
         interval: u32,
     },
+    /// List the schedules and their results; this is the default
+    #[command(after_help = "Examples:\n  peermon path mesh list --nodes nas1")]
+    List(NodesArg),
     /// Remove a schedule
     #[command(
         alias = "rm",
@@ -55,16 +59,8 @@ pub(super) fn run(
     output: &mut Output<'_>,
 ) -> Result<(), Failure> {
     let (name, schedule, verb) = match &args.command {
-        None => {
-            let view = client.call(&ShowMesh {
-                nodes: args.nodes.clone(),
-            })?;
-            return if json {
-                output.json(&view)
-            } else {
-                print(&view, output)
-            };
-        }
+        None => return list(args.nodes.clone(), json, client, output),
+        Some(Command::List(nodes)) => return list(nodes.set.clone(), json, client, output),
         Some(Command::Add {
             name,
             nodes,
@@ -87,6 +83,20 @@ pub(super) fn run(
     };
     client.call(&request)?;
     output.result(json, &request, &format!("{verb} the schedule {name}."))
+}
+
+fn list(
+    nodes: Option<String>,
+    json: bool,
+    client: &dyn Connection,
+    output: &mut Output<'_>,
+) -> Result<(), Failure> {
+    let view = client.call(&ShowMesh { nodes })?;
+    if json {
+        output.json(&view)
+    } else {
+        print(&view, output)
+    }
 }
 
 fn print(view: &MeshView, output: &mut Output<'_>) -> Result<(), Failure> {

@@ -4,6 +4,7 @@ use super::Args;
 use super::job::Outcome;
 use crate::Failure;
 use crate::output::Output;
+use peermon_api::gpus::AssignedGpu;
 use peermon_api::{Api, BestNode, ConnectionExt, Error};
 use peermon_collector::RunMarker;
 use peermon_expr::nodeset;
@@ -18,15 +19,21 @@ pub(super) struct Accounting {
 }
 
 impl Accounting {
-    /// Chooses an ID, and tells the nodes to expect a job.
-    pub(super) fn start(args: &Args, api: &dyn Api, nodes: &[BestNode]) -> Result<Self, Failure> {
+    /// Chooses the ID of a job.
+    pub(super) fn new_id() -> Result<String, Failure> {
         let [a, b, c, d, ..] = crate::secret::random()?;
+        Ok(format!("run-{:08x}", u32::from_be_bytes([a, b, c, d])))
+    }
+
+    /// Tells the nodes to expect a job.
+    pub(super) fn start(id: String, args: &Args, api: &dyn Api, nodes: &[BestNode]) -> Self {
         let marker = RunMarker {
-            id: format!("run-{:08x}", u32::from_be_bytes([a, b, c, d])),
+            id,
             node: String::new(),
             name: RunMarker::program_name(&args.command[0]),
             cpus: args.selection.cpus,
             memory: args.selection.mem.map(|bytes| bytes as u64),
+            gpus: Vec::new(),
         };
         let nodes = nodeset::fold(nodes.iter().map(|node| node.name.as_str())).text;
         // Without this, the nodes only find the job later.
@@ -35,21 +42,22 @@ impl Accounting {
         };
         api.call(&request).ok();
 
-        Ok(Accounting {
+        Accounting {
             marker,
             nodes,
             started: Instant::now(),
-        })
+        }
     }
 
     pub(super) fn id(&self) -> &str {
         &self.marker.id
     }
 
-    /// Returns the text before the command, by which `node` recognises the job.
-    pub(super) fn prefix(&self, node: &str) -> String {
+    /// Returns the text before the command, by which `node` recognises the job and its GPUs.
+    pub(super) fn prefix(&self, node: &str, gpus: &[AssignedGpu]) -> String {
         let marker = RunMarker {
             node: node.into(),
+            gpus: gpus.iter().map(|gpu| gpu.visible_as.clone()).collect(),
             ..self.marker.clone()
         };
         marker.prefix()

@@ -4,14 +4,15 @@ mod accounting;
 mod job;
 
 use crate::Failure;
-use crate::claiming::{ClaimArgs, release};
+use crate::claiming::{ClaimArgs, choose_request, release_on_error};
+use crate::gpu_claims::{HeldClaim, shell_prefixes};
 use crate::group;
 use crate::output::{Output, Progress, sanitise};
 use crate::selection::{CountArg, SelectionArgs, connect_hosts, parse_count, warn_if_too_few};
 use crate::signals;
 use accounting::Accounting;
 use job::{Job, JobEvent, Outcome};
-use peermon_api::{Api, BestNode, ClaimView, NodeView, NodesQuery, State};
+use peermon_api::{Api, BestNode, ChooseRequest, NodeView, NodesQuery, State};
 use peermon_expr::nodeset;
 use serde_json::json;
 use std::collections::{BTreeSet, VecDeque};
@@ -19,7 +20,7 @@ use std::io::Write;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::sync::mpsc::{RecvTimeoutError, sync_channel};
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 /// Maximum delay before a signal is noticed.
 const SIGNAL_POLL_INTERVAL: Duration = Duration::from_millis(100);
@@ -31,8 +32,9 @@ const SIGNAL_POLL_INTERVAL: Duration = Duration::from_millis(100);
 ///
 /// A single argument is run by the remote shell. Multiple arguments are quoted and passed as is.
 ///
-/// The requested --cpus, --mem and --gpus (or one CPU) are reserved on each node for a minute, or
-/// until its command finishes.
+/// The requested --cpus and --mem (or one CPU) are reserved on each node for a minute, or until its
+/// command finishes. The requested --gpus are reserved until then, and named in CUDA_VISIBLE_DEVICES
+/// or ROCR_VISIBLE_DEVICES.
 ///
 /// The command is a job, on which `peermon job` reports. Its ID is printed to standard error.
 #[derive(clap::Args, Debug)]
@@ -40,6 +42,7 @@ const SIGNAL_POLL_INTERVAL: Duration = Duration::from_millis(100);
 Examples:
   peermon run -n 4 -- hostname
   peermon run -n 4 --mem 8G -- 'cd /data && ls | wc -l'
+  peermon run --gpus 2 -- python train.py
   peermon run --nodes 'node[1-8]' -- systemctl is-active chrony
   peermon run --group up -- uptime
   peermon run --group up --json -- uname -r | jq -r 'select(.line) | .line'")]
@@ -90,15 +93,24 @@ pub(crate) struct Args {
 
 /// Options that conflict with `--nodes` and `--group`. Ignoring them silently would run the command
 /// on more nodes than intended.
-const RANKING_OPTIONS: [&str; 8] = [
-    "n", "cpus", "mem", "gpus", "gpu_mem", "select", "order", "claim",
+const RANKING_OPTIONS: [&str; 9] = [
+    "n",
+    "cpus",
+    "mem",
+    "gpus",
+    "gpu_mem",
+    "gpu_model",
+    "select",
+    "order",
+    "claim",
 ];
 
 pub(crate) fn run(args: &Args, service: &dyn Api, output: &mut Output<'_>) -> Result<(), Failure> {
-    let mut targets = select_targets(args, service, output)?;
+    let job_id = (!args.no_job).then(Accounting::new_id).transpose()?;
+    let mut targets = select_targets(args, service, job_id.clone(), output)?;
     warn_if_too_few(args.count.n, targets.nodes.len(), output)?;
-    if !args.no_job {
-        let job = Accounting::start(args, service, &targets.nodes)?;
+    if let Some(id) = job_id {
+        let job = Accounting::start(id, args, service, &targets.nodes);
         if !args.quiet && !args.json {
             output.hint(&format!("Job {0}; see `peermon job {0}`.", job.id()))?;
         }
@@ -107,7 +119,7 @@ pub(crate) fn run(args: &Args, service: &dyn Api, output: &mut Output<'_>) -> Re
 
     let stop = register_signals()?;
     let mut outcomes = vec![None; targets.nodes.len()];
-    let result = run_jobs(args, service, &targets, &stop, &mut outcomes, output);
+    let result = run_jobs(args, service, &mut targets, &stop, &mut outcomes, output);
 
     let unfinished: Vec<usize> = (0..outcomes.len())
         .filter(|i| outcomes[*i].is_none())
@@ -119,7 +131,7 @@ pub(crate) fn run(args: &Args, service: &dyn Api, output: &mut Output<'_>) -> Re
         .iter()
         .take_while(|_| stop.load(Ordering::Relaxed) == 0)
     {
-        targets.release(service, *i);
+        release(&mut targets.claims, service, *i);
     }
     if let Some(job) = targets.job.as_ref()
         && stop.load(Ordering::Relaxed) == 0
@@ -158,14 +170,17 @@ fn register_signals() -> Result<Arc<AtomicUsize>, Failure> {
 fn run_jobs(
     args: &Args,
     service: &dyn Api,
-    targets: &Targets,
+    targets: &mut Targets,
     stop: &AtomicUsize,
     outcomes: &mut [Option<Outcome>],
     output: &mut Output<'_>,
 ) -> Result<(), Failure> {
     let nodes = &targets.nodes;
     let hosts = connect_hosts(service, nodes, args.addresses)?;
-    let command = job::remote_command(&args.command);
+    let mut command = job::remote_command(&args.command);
+    if targets.job.is_some() {
+        command = peermon_collector::RunMarker::keep_shell(command);
+    }
     let job_id = targets.job.as_ref().map(Accounting::id);
     let width = nodes
         .iter()
@@ -183,8 +198,13 @@ fn run_jobs(
         while running < args.parallel
             && let Some(index) = waiting.pop_front()
         {
-            let prefix = (targets.job.as_ref()).map(|job| job.prefix(&nodes[index].name));
-            let command = prefix.unwrap_or_default() + &command;
+            let devices = targets
+                .claims
+                .get(index)
+                .map_or(&[][..], HeldClaim::devices);
+            let prefix = (targets.job.as_ref()).map(|job| job.prefix(&nodes[index].name, devices));
+            let gpus = targets.gpu_prefixes.get(index).map_or("", String::as_str);
+            let command = prefix.unwrap_or_default() + gpus + &command;
             let job = Job {
                 index,
                 host: &hosts[index],
@@ -193,6 +213,10 @@ fn run_jobs(
             };
             job::start(&job, &sender);
             running += 1;
+        }
+
+        for claim in &mut targets.claims {
+            claim.keep(service, output);
         }
 
         match events.recv_timeout(SIGNAL_POLL_INTERVAL) {
@@ -224,7 +248,7 @@ fn run_jobs(
                 writer.flush()?;
             }
             Ok(JobEvent::Exit { index, outcome }) => {
-                targets.release(service, index);
+                release(&mut targets.claims, service, index);
                 running -= 1;
                 done += 1;
                 outcomes[index] = Some(outcome);
@@ -255,40 +279,37 @@ fn run_jobs(
 /// The nodes to run on and their claims.
 struct Targets {
     nodes: Vec<BestNode>,
-    /// Claim number and expiry for each node; empty if nothing was claimed.
-    claims: Vec<(u16, Instant)>,
+    /// The claim on each node; empty if nothing was claimed.
+    claims: Vec<HeldClaim>,
+    /// The text that limits each node's command to its GPUs; empty if nodes were named.
+    gpu_prefixes: Vec<String>,
     job: Option<Accounting>,
 }
 
-impl Targets {
-    /// Cancels a node's claim unless it has expired, as its number may have been reused.
-    fn release(&self, service: &dyn Api, index: usize) {
-        let claim = self
-            .claims
-            .get(index)
-            .filter(|(_, expiry)| Instant::now() < *expiry);
-        release(service, claim.map(|(number, _)| *number));
+fn release(claims: &mut [HeldClaim], service: &dyn Api, index: usize) {
+    if let Some(claim) = claims.get_mut(index) {
+        claim.release(service);
     }
 }
 
 fn select_targets(
     args: &Args,
     service: &dyn Api,
+    job: Option<String>,
     output: &mut Output<'_>,
 ) -> Result<Targets, Failure> {
     if args.nodes.is_none() && args.group.is_none() {
-        let response =
-            args.claiming
-                .choose(service, &args.selection.query(args.count.n), None, output)?;
-        let claim = |c: &ClaimView| {
-            (
-                c.number,
-                Instant::now() + Duration::from_secs_f64(c.left_seconds.max(0.0)),
-            )
+        let query = args.selection.query(args.count.n);
+        let request = ChooseRequest {
+            job: job.filter(|_| query.gpu_count() > 0),
+            ..choose_request(query, args.claiming.claim, None)
         };
+        let response = args.claiming.send(service, &request, output)?;
+        let prefixes = || shell_prefixes(service, &request.query, &response);
         return Ok(Targets {
+            gpu_prefixes: release_on_error(service, &response, prefixes)?,
+            claims: response.claims.iter().map(HeldClaim::new).collect(),
             nodes: response.best,
-            claims: response.claims.iter().map(claim).collect(),
             job: None,
         });
     }
@@ -340,6 +361,7 @@ fn select_targets(
     Ok(Targets {
         nodes: found.into_iter().map(to_target).collect(),
         claims: Vec::new(),
+        gpu_prefixes: Vec::new(),
         job: None,
     })
 }

@@ -1,4 +1,4 @@
-//! `peermon service register` and `peermon service run`.
+//! `peermon service add` and `peermon service run`.
 
 use crate::cli::parse_label;
 use crate::duration::parse_seconds;

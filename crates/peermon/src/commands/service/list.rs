@@ -9,7 +9,7 @@ use peermon_placement::lsf::Lsf;
 use peermon_services::api::{ListServices, ServiceChange, ServiceHealth, WatchServices};
 use std::collections::HashMap;
 
-#[derive(clap::Args, Debug)]
+#[derive(clap::Args, Debug, Default)]
 pub(super) struct Filter {
     /// Name of the service [default: all]
     name: Option<String>,
@@ -37,7 +37,7 @@ pub(super) fn list(
         return output.json(&list.instances);
     }
     if list.instances.is_empty() {
-        return output.hint("No instances. Add one with `peermon service register`.");
+        return output.hint("No instances. Add one with `peermon service add`.");
     }
 
     let mut table = Table::new(&[

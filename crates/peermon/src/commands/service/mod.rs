@@ -18,12 +18,12 @@ use peermon_services::api::DeregisterService;
 #[command(after_help = "\
 Examples:
   peermon service run web --port 8000 -- python3 -m http.server 8000
-  peermon service register db --port 5432 --ttl 1h --check tcp
+  peermon service add db --port 5432 --ttl 1h --check tcp
   peermon service list
   peermon best --service web")]
 pub(crate) struct Args {
     #[command(subcommand)]
-    action: Action,
+    action: Option<Action>,
     /// Print JSON: name, port, labels, health and, when listing, node, address and load
     #[arg(long, global = true)]
     json: bool,
@@ -32,8 +32,8 @@ pub(crate) struct Args {
 #[derive(clap::Subcommand, Debug)]
 enum Action {
     /// Register an instance on this node, or renew its lease
-    #[command(after_help = "Examples:\n  peermon service register web --port 80 --ttl 30s")]
-    Register(Box<lease::Options>),
+    #[command(after_help = "Examples:\n  peermon service add web --port 80 --ttl 30s")]
+    Add(Box<lease::Options>),
     /// Run a command, and hold a lease for as long as it runs
     #[command(after_help = "Examples:\n  peermon service run web --port 80 --check / -- ./server")]
     Run {
@@ -44,8 +44,8 @@ enum Action {
         command: Vec<std::ffi::OsString>,
     },
     /// End the lease of an instance on this node
-    #[command(after_help = "Examples:\n  peermon service deregister web --port 80")]
-    Deregister {
+    #[command(after_help = "Examples:\n  peermon service remove web --port 80")]
+    Remove {
         /// Name of the service
         name: String,
         /// Port of the instance
@@ -67,12 +67,16 @@ enum Action {
 }
 
 pub(crate) fn run(args: Args, daemon: &dyn Api, output: &mut Output<'_>) -> Result<(), Failure> {
-    match args.action {
-        Action::Register(options) => lease::register(&options, args.json, daemon, output),
+    let action = args.action.unwrap_or(Action::List {
+        filter: list::Filter::default(),
+        healthy: false,
+    });
+    match action {
+        Action::Add(options) => lease::register(&options, args.json, daemon, output),
         Action::Run { options, command } => lease::run(&options, &command, daemon, output),
-        Action::Deregister { name, port } => {
+        Action::Remove { name, port } => {
             let removed = daemon.call(&DeregisterService { name, port })?;
-            let text = format!("Deregistered {} on port {port}.", removed.name);
+            let text = format!("Removed {} on port {port}.", removed.name);
             output.result(args.json, &removed, &text)
         }
         Action::List { filter, healthy } => list::list(filter, healthy, args.json, daemon, output),

@@ -1,0 +1,119 @@
+//! The lists of commands in `peermon --help` and `peermon help --all`.
+
+use super::{Cli, aliases};
+use crate::Failure;
+use clap::CommandFactory;
+use std::ffi::OsString;
+
+/// Show the help of a command, or list all commands
+#[derive(clap::Args, Debug)]
+#[command(after_help = "\
+Examples:
+  peermon help --all
+  peermon help alert rule add")]
+pub(crate) struct Args {
+    /// Command, and its subcommands
+    command: Vec<OsString>,
+    /// List all commands, not only the everyday ones
+    #[arg(long, short, conflicts_with = "command")]
+    all: bool,
+}
+
+/// A heading in the list of commands.
+pub(super) struct Group {
+    heading: &'static str,
+    /// The commands that `peermon --help` lists, with spaces between them.
+    pub(super) everyday: &'static str,
+    /// The commands that `peermon help --all` adds.
+    others: &'static str,
+}
+
+pub(super) const GROUPS: &[Group] = &[
+    Group {
+        heading: "Get started",
+        everyday: "demo daemon invite join",
+        others: "completions man help",
+    },
+    Group {
+        heading: "See what is happening",
+        everyday: "nodes top ps workloads gpus watch",
+        others: "devices metrics wait groups zones mount enter",
+    },
+    Group {
+        heading: "Find and explain problems",
+        everyday: "alert status why compare path",
+        others: "fault",
+    },
+    Group {
+        heading: "Look at the past",
+        everyday: "query history events job",
+        others: "report dashboard sql",
+    },
+    Group {
+        heading: "Choose machines for work",
+        everyday: "best ssh run drain",
+        others: "hostfile claims dns service",
+    },
+    Group {
+        heading: "Collect more data",
+        everyday: "source",
+        others: "push channel module",
+    },
+    Group {
+        heading: "Administer the cluster",
+        everyday: "",
+        others: "config admin token whoami key update",
+    },
+];
+
+/// Which commands the help lists.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub(crate) enum Listing {
+    Everyday,
+    All,
+}
+
+pub(crate) fn run(args: &Args) -> Result<(), Failure> {
+    let listing = if args.all {
+        Listing::All
+    } else {
+        Listing::Everyday
+    };
+    let line = [&["peermon".into()], &args.command[..], &["--help".into()]].concat();
+    match grouped_command(listing).try_get_matches_from(aliases::expand(line)) {
+        // clap returns the help as an error, which has the exit status 0.
+        Err(help) => help.exit(),
+        Ok(_) => Err(Failure::new(
+            "that is not a command; see `peermon help --all`",
+        )),
+    }
+}
+
+/// Returns the command line with its help grouped by [`GROUPS`], which clap cannot do itself.
+pub(crate) fn grouped_command(listing: Listing) -> clap::Command {
+    let command = Cli::command();
+    let header = command.get_styles().get_header();
+    let literal = command.get_styles().get_literal();
+
+    let mut template = String::from("{about-with-newline}\n{usage-heading} {usage}\n");
+    for group in GROUPS {
+        let mut names = Vec::from_iter(group.everyday.split_whitespace());
+        if listing == Listing::All {
+            names.extend(group.others.split_whitespace());
+        }
+        if !names.is_empty() {
+            template += &format!("\n{header}{}:{header:#}\n", group.heading);
+        }
+        for found in names.iter().filter_map(|n| command.find_subcommand(n)) {
+            let name = found.get_name();
+            let about = found.get_about().cloned().unwrap_or_default();
+            template += &format!("  {literal}{name:<12}{literal:#} {about}\n");
+        }
+    }
+    if listing == Listing::Everyday {
+        template +=
+            "\n`peermon help --all` lists the other commands, such as those for administration.\n";
+    }
+    template += &format!("\n{header}Options:{header:#}\n{{options}}{{after-help}}");
+    command.help_template(template)
+}
