@@ -13,15 +13,21 @@ try {
     await page.keyboard.press("Enter");
   };
 
-  // An action that needs a higher role asks for a token and then continues.
+  // A visitor sees no control that needs a role, only a way to sign in.
   await page.goto(`${url}/#/admin`);
-  await page.getByLabel("Token name").fill("grafana");
-  await page.getByRole("button", { name: "Create token" }).click();
-  await dialog.getByText("needs the admin role").waitFor();
+  await page.getByRole("region", { name: "Members" }).getByRole("rowheader").first().waitFor();
+  const hint = page.getByRole("button", { name: "sign in as an admin" });
+  await hint.waitFor();
+  assert.deepEqual(await page.locator("main button:not(.command *)").allInnerTexts(), [
+    "sign in as an admin",
+  ]);
+  await hint.click();
   await submit("wrong");
   await dialog.getByText("incorrect").waitFor();
   await checkAccessibility(page, "the sign-in dialog");
   await submit(token);
+  await page.getByLabel("Token name").fill("grafana");
+  await page.getByRole("button", { name: "Create token" }).click();
   await page.getByRole("rowheader", { name: "grafana" }).waitFor();
   assert.deepEqual(await context.cookies(), []);
 

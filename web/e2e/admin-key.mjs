@@ -14,13 +14,8 @@ try {
     if (sent.includes(key.slice(60, 90))) violations.errors.push("the key was sent");
   });
 
-  // The first action asks for the key, and then completes.
   await page.goto(`${url}/#/alerts`);
-  await click(page, "New silence");
-  await page.getByRole("textbox", { name: "Nodes" }).fill(peer);
-  await page.getByLabel("Comment").fill("power supply");
-  await click(page, "Create silence");
-
+  await click(page, "sign in as an admin");
   const dialog = page.getByRole("dialog", { name: "Sign in" });
   await dialog.getByLabel("Administrator key").fill(key.slice(0, -1));
   await click(dialog, "Sign in");
@@ -28,6 +23,11 @@ try {
   await shoot("sign-in");
   await dialog.getByLabel("Administrator key").fill(key);
   await click(dialog, "Sign in");
+
+  await click(page, "New silence");
+  await page.getByRole("textbox", { name: "Nodes" }).fill(peer);
+  await page.getByLabel("Comment").fill("power supply");
+  await click(page, "Create silence");
   await page.getByText("admin:ada · power supply").waitFor();
 
   await page.getByRole("link", { name: "Admin" }).first().click();

@@ -13,6 +13,8 @@ const PANELS = [
   ["mem.total", "Table"],
 ];
 
+const TIMEOUT_MS = 600_000;
+
 const demo = await startDemo(process.argv[2]);
 const browser = await launch();
 try {
@@ -34,6 +36,7 @@ try {
   await viewer.page.reload();
   await viewer.page.locator(".panel-warnings", { hasText: "here-1" }).waitFor();
   await checkSaved(viewer.page);
+  await checkMarker(viewer.page, other);
   assert.deepEqual(viewer.violations, { externalRequests: [], errors: [] });
 } finally {
   await browser.close();
@@ -53,6 +56,11 @@ async function build(page) {
   await page.waitForTimeout(200);
   await page.keyboard.press("ArrowDown");
   await page.locator(".cm-completionInfo", { hasText: /boot/i }).waitFor();
+  await editor.fill("");
+  await editor.pressSequentially("mem.total");
+  await page.getByRole("option", { name: /^mem\.total/ }).waitFor();
+  await page.keyboard.press("Enter");
+  await page.locator(".cm-tooltip-autocomplete").waitFor({ state: "detached" });
 
   for (const [index, [query, label]] of PANELS.entries()) {
     await editor.fill(query);
@@ -70,6 +78,11 @@ async function build(page) {
   const renamed = page.getByRole("figure", { name: "Processors" });
   await click(renamed, "Wider");
   await click(renamed, "Move later");
+  await checkAccessibility(page, "a dashboard that is being edited");
+
+  // Leaving the page keeps the changes.
+  await page.getByRole("link", { name: "Saved", exact: true }).click();
+  await page.getByRole("link", { name: "Night shift" }).click();
   await click(page, "Save");
   await page.getByRole("button", { name: "Edit" }).waitFor();
 }
@@ -87,6 +100,25 @@ async function checkSaved(page) {
   const width = async (name) => (await figure(name).boundingBox()).width;
   assert.ok((await width("Processors")) > (await width("load.1")));
   await figure("http_requests_total").getByText(/\d\/s/).first().waitFor();
+}
+
+/** Points at the middle of a range that has the failure of the author's node in its middle. */
+async function checkMarker(page, base) {
+  let event;
+  while (!event) {
+    const response = await page.request.get(
+      `${base}/api/v1/history/events?kind=member.down&nodes=here-1`,
+    );
+    [event] = (await response.json()).events;
+    assert.ok(performance.now() < TIMEOUT_MS, "no event says that here-1 is down");
+    await page.waitForTimeout(200);
+  }
+  const time = Math.round(event.time);
+  const events = page.waitForResponse(/history\/events/);
+  await page.goto(`${base}/#/explorer?from=${time - 300}&to=${time + 300}`);
+  await (await events).finished();
+  await page.locator(".explorer .u-over").hover();
+  await page.locator(".chart-events", { hasText: "here-1 is down" }).waitFor();
 }
 
 /** Puts markup in every text of a file. Running or loading any of it would be a violation. */

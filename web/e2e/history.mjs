@@ -25,7 +25,7 @@ try {
   const error = await page.locator("pre", { hasText: "unknown function" }).textContent();
   assert.match(error, /\n {2}sum\(raet.*\n {6}\^{4}\n/);
   await type("Metric or PromQL", "sum(mem.avialable)");
-  await page.getByText("did you mean `mem.available`?").waitFor();
+  await page.getByText("did you mean mem.available?").waitFor();
   await type("Metric or PromQL", "quantile(2, load.1)");
   await page.locator(".warn", { hasText: "quantile" }).waitFor();
   await type("Metric or PromQL", "sum by (zone) (mem.available)");

@@ -73,7 +73,7 @@ await step("watch: live samples, a misspelled metric and a named channel", async
   const metric = page.getByLabel("Metric or query", { exact: true });
   await metric.fill("cpu.bsy");
   await metric.press("Enter");
-  await main.getByText("did you mean `cpu.busy`").waitFor();
+  await main.getByText("did you mean cpu.busy").waitFor();
 
   await metric.fill("cpu.busy");
   await metric.press("Enter");
@@ -129,9 +129,12 @@ await step("node: history, synchronised charts, facts and health", async () => {
   await visit("#/node/replay-file-server?last=120");
   const { points } = (await (await stored).json()).series[0];
   assert.ok(points.length > 2, `too few history samples: ${points}`);
-  // Charts are drawn only while they are on screen.
-  await page.getByRole("figure", { name: "Pressure" }).scrollIntoViewIfNeeded();
-  await page.locator(".chart .uplot canvas").nth(5).waitFor();
+  // Charts are drawn only while they are on screen, and the panels above them grow as they load.
+  await until("six charts are drawn", async () => {
+    await page.getByRole("figure", { name: "Pressure" }).scrollIntoViewIfNeeded();
+    const drawn = await page.locator(".chart .uplot canvas").count();
+    return drawn >= 6 || drawn;
+  });
   await until(
     "a chart shows the current value",
     async () =>
@@ -315,7 +318,7 @@ await step("search: finds a node from another view", async () => {
   await page.getByRole("option", { name: /replay-busy-compute/ }).waitFor();
   await page.keyboard.press("Enter");
   await page.getByRole("heading", { name: /replay-busy-compute/ }).waitFor();
-  await page.getByText("✓ Healthy").waitFor();
+  await page.getByRole("region", { name: "Health" }).waitFor();
 });
 
 await step("placement: ranking, reasons, commands and validation", async () => {
@@ -403,6 +406,7 @@ const VIEWS = Object.entries({
   "#/workloads": "[aria-label=Workloads] td",
   "#/jobs": "[aria-label='Unused allocation'] td",
   "#/jobs/4712": ".chart canvas",
+  "#/compare": "[aria-label=Groups] td",
   "#/dashboards": "[aria-label='Saved dashboards'] td",
   "#/dashboards/example": ".chart table",
   "#/cluster": ".chart canvas",
@@ -424,7 +428,13 @@ const VIEWS = Object.entries({
 /** Opens a view, waits for its data and expands all collapsed sections. */
 async function openView(hash, loaded) {
   await visit(hash);
-  await main.locator(loaded).filter({ visible: true }).first().waitFor();
+  // Charts load only on screen, and on a phone those of a node are below its summary.
+  await until(`${hash} shows ${loaded}`, async () => {
+    await page.evaluate(() =>
+      document.querySelector(".node-summary ~ .panel-grid")?.scrollIntoView(),
+    );
+    return main.locator(loaded).filter({ visible: true }).first().isVisible();
+  });
   await page.evaluate(() => {
     for (const details of document.querySelectorAll("main details")) details.open = true;
   });
@@ -639,9 +649,14 @@ await step("axe finds no serious accessibility violations in any view or theme",
     await setTheme("light");
     await checkAccessibility(page, `${description} light`);
   };
-  // These have the same parts as the cluster's dashboard.
-  const similar = ["#/gpus", "#/storage", "#/switches"];
-  for (const [hash, loaded] of VIEWS.filter(([hash]) => !similar.includes(hash))) {
+  const tabs = Object.entries({
+    compute: "[aria-label=Devices]",
+    storage: "[aria-label=Devices]",
+    network: "[aria-label=Devices]",
+    events: "[aria-label=Events]",
+    system: "[aria-label=System]",
+  }).map(([tab, loaded]) => [`#/node/here-1?tab=${tab}`, loaded]);
+  for (const [hash, loaded] of [...VIEWS, ...tabs]) {
     await openView(hash, loaded);
     if (hash === "#/alerts")
       for (const name of ["New silence", "New rule"])

@@ -22,7 +22,7 @@ try {
   await link.click();
 
   await panel("Ports")
-    .getByRole("row", { name: /Gi0\/1 up .* MB\/s/ })
+    .getByRole("row", { name: /Gi0\/1 up .* Mbit\/s/ })
     .waitFor();
   await shoot("ports");
   await panel("Ports").getByRole("link", { name: "Gi0/1", exact: true }).click();

@@ -14,6 +14,7 @@ async function load(path) {
 }
 const { expandQuery, expandText } = await load("../src/components/panels/variables.ts");
 const lines = await load("../src/components/panels/lines.ts");
+const { placeMarkers } = await load("../src/components/panels/markers.ts");
 
 test("variables are expanded and escaped as in Grafana", () => {
   const bindings = new Map([
@@ -55,20 +56,35 @@ test("values are formatted in their unit, and a missing one is not zero", () => 
     assert.equal(lines.format(value, style, panel), expected);
 });
 
-test("stacks keep gaps, and leave out the lines that are not stacked", () => {
+test("a stack has a gap only where none of its lines has a value", () => {
   const input = [
-    { values: [1, null] },
-    { values: [9, 9], unstacked: true },
-    { values: [2, 2] },
-    { values: [4, NaN], negative: true },
+    { values: [1, null, null] },
+    { values: [9, 9, 9], unstacked: true },
+    { values: [2, 2, null] },
+    { values: [4, NaN, null], negative: true },
   ];
   const expected = [
-    [1, null],
-    [9, 9],
-    [3, 2],
-    [-4, null],
+    [1, 0, null],
+    [9, 9, 9],
+    [3, 2, null],
+    [-4, null, null],
   ];
   assert.deepEqual(lines.stack(input, true), expected);
+});
+
+test("events that are close share a marker, which is named by the most serious", () => {
+  const events = [
+    { time: 12, kind: "member.down" },
+    { time: 10, kind: "alert.firing" },
+    { time: 30, kind: "admin.settings" },
+    { time: 50, kind: "member.alive" },
+    { time: 101, kind: "member.down" },
+  ];
+  const markers = placeMarkers(events, (time) => time, 100);
+  assert.deepEqual(
+    markers.map(({ x, label }) => `${x} ${label}`),
+    ["10 down +1", "50 up"],
+  );
 });
 
 test("combining many lines loses neither an outlier nor a part of the sum", () => {

@@ -93,6 +93,16 @@ export interface Responses {
       watch: Watch;
     }[];
     claims: ClaimView[];
+    compare: {
+      findings: ComparisonFinding[];
+      from: number;
+      groups: SimilarNodes[];
+      omitted: Omission[];
+      summary: string;
+      to: number;
+      unanswered: UnansweredNode[];
+      warnings: string[];
+    };
     config: {
       applied: boolean;
       error?: string | null;
@@ -135,6 +145,12 @@ export interface Responses {
       name: string;
       unit: string;
     }[];
+    faults: {
+      faults: FaultView[];
+      unanswered: {
+        [k: string]: string;
+      };
+    };
     "files/contents": {
       files: {
         [k: string]: string;
@@ -145,6 +161,12 @@ export interface Responses {
       next?: number | null;
       processes: ProcessFiles[];
       users: {
+        [k: string]: string;
+      };
+    };
+    gpus: {
+      gpus: GpuStatus[];
+      unanswered: {
         [k: string]: string;
       };
     };
@@ -169,6 +191,7 @@ export interface Responses {
     };
     "history/report": {
       from: number;
+      gpu_users?: GpuUserTotals[];
       nodes: NodeUtilisation[];
       to: number;
       unanswered: UnansweredNode[];
@@ -199,15 +222,16 @@ export interface Responses {
       nodes: (JobUsage & {
         node: string;
         seconds: number;
-        state: "finished" | "lost" | "running";
+        state: "finished" | "failed" | "lost" | "running";
         timeline: JobTimeline;
       })[];
       others: OtherJob[];
       start: number;
-      state: "finished" | "lost" | "running";
+      state: "finished" | "failed" | "lost" | "running";
       timeline: JobTimeline;
       user: string;
     }) & {
+      differences?: ComparisonFinding[];
       unanswered: UnansweredNode[];
       warnings: string[];
     };
@@ -388,7 +412,9 @@ export interface Responses {
       role: "viewer" | "user" | "admin";
     };
     why: {
+      differences?: ComparisonFinding[] | null;
       events: JournalEvent[];
+      kernel_warnings?: JournalEvent[];
       node: string;
       outage?: Period | null;
       resources: ResourceReport[];
@@ -503,6 +529,19 @@ export interface Responses {
       updated: number;
     };
     drain: string[];
+    "faults/acknowledge": {
+      acknowledged_by?: string | null;
+      clears: string;
+      component: string;
+      device: string;
+      effect: "record" | "device" | "degraded" | "avoid";
+      id: number;
+      kind: string;
+      next_step: string;
+      node: string;
+      reason: string;
+      since: number;
+    }[];
     "invitations/revoke": {
       admin: boolean;
       author: string;
@@ -863,6 +902,7 @@ export interface ClaimView {
   by?: string | null;
   by_id?: string | null;
   cpus: number;
+  devices?: AssignedGpu[];
   gpus: number;
   left_seconds: number;
   mem: number;
@@ -871,6 +911,11 @@ export interface ClaimView {
   number: number;
   own: boolean;
   owner?: string | null;
+}
+export interface AssignedGpu {
+  index: number;
+  vendor: string;
+  visible_as: string;
 }
 export interface ExcludedNode {
   id: string;
@@ -913,6 +958,58 @@ export interface Watch {
   interval?: number | null;
   nodes?: string | null;
   selector?: string[];
+}
+export interface ComparisonFinding {
+  nodes: string[];
+  outlier?: Outlier | null;
+  peers: number;
+  subject: string;
+  summary: string;
+  usual: string;
+  value: string;
+}
+export interface Outlier {
+  deviation: number;
+  points: OutlierPoint[];
+  query: string;
+  since: number;
+  spread: number;
+  unit:
+    | "ratio"
+    | "bytes"
+    | "bytes/s"
+    | "bits/s"
+    | "seconds"
+    | "1/s"
+    | "count"
+    | "hertz"
+    | "celsius"
+    | "watts"
+    | "rpm"
+    | "none";
+  until: number;
+}
+export interface OutlierPoint {
+  time: number;
+  usual: number;
+  value: number;
+}
+export interface SimilarNodes {
+  hardware: string;
+  measured: string[];
+  mixed: string[];
+  node_set: string;
+  nodes: string[];
+}
+export interface Omission {
+  node_set: string;
+  nodes: string[];
+  reason: string;
+}
+export interface UnansweredNode {
+  covered_by: string[];
+  error: string;
+  node: string;
 }
 export interface ConfigValue {
   error?: string | null;
@@ -1075,6 +1172,19 @@ export interface DoctorCheck {
   name: string;
   ok: boolean;
 }
+export interface FaultView {
+  acknowledged_by?: string | null;
+  clears: string;
+  component: string;
+  device: string;
+  effect: "record" | "device" | "degraded" | "avoid";
+  id: number;
+  kind: string;
+  next_step: string;
+  node: string;
+  reason: string;
+  since: number;
+}
 export interface ProcessFiles {
   cgroup?: string | null;
   cmdline?: string | null;
@@ -1087,6 +1197,35 @@ export interface ProcessFiles {
     [k: string]: string;
   };
   uid: number;
+}
+export interface GpuStatus {
+  busy?: number | null;
+  holders: GpuHolder[];
+  idle_seconds?: number | null;
+  index: number;
+  mem_total?: number | null;
+  mem_used?: number | null;
+  model?: string | null;
+  node: string;
+  pci?: string | null;
+  power?: number | null;
+  reason?: string | null;
+  state: "free" | "busy" | "held" | "unavailable" | "faulty" | "lost" | "unknown";
+  temperature?: number | null;
+  uuid?: string | null;
+  vendor: string;
+  visible_as: string;
+}
+export interface GpuHolder {
+  through: "process" | "claim" | "scheduler";
+  user?: string | null;
+  workload?: Workload | null;
+}
+export interface Workload {
+  id: string;
+  kind: "job" | "vm" | "container" | "service" | "user";
+  name?: string | null;
+  user?: string | null;
 }
 export interface HealthResponse {
   inbound: Reachability;
@@ -1161,11 +1300,6 @@ export interface HistoryForecast {
   time: number;
   value: number;
 }
-export interface UnansweredNode {
-  covered_by: string[];
-  error: string;
-  node: string;
-}
 export interface JournalEvent {
   data?: unknown;
   kind: string;
@@ -1202,19 +1336,18 @@ export interface ProcessView {
   workload?: Workload | null;
   written?: number | null;
 }
-export interface Workload {
-  id: string;
-  kind: "job" | "vm" | "container" | "service" | "user";
-  name?: string | null;
-  user?: string | null;
-}
 export interface UserView {
   cpus: number;
   mem: number;
   processes: number;
-  read: number;
+  read?: number | null;
   user: string;
-  written: number;
+  written?: number | null;
+}
+export interface GpuUserTotals {
+  held_seconds: number;
+  idle_seconds: number;
+  user: string;
 }
 export interface NodeUtilisation {
   availability: number;
@@ -1242,7 +1375,7 @@ export interface JobTotals {
   nodes: number;
   oom_kills?: number | null;
   start: number;
-  state: "finished" | "lost" | "running";
+  state: "finished" | "failed" | "lost" | "running";
   unused_cpu_seconds?: number | null;
   unused_memory_byte_seconds?: number | null;
   user: string;
@@ -1634,6 +1767,7 @@ export interface WorkloadView {
   cpu_limit?: number | null;
   cpu_pressure?: number | null;
   cpus?: number | null;
+  gpu_errors?: number | null;
   gpus?: number | null;
   healthy?: boolean | null;
   id: string;

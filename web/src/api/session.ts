@@ -20,13 +20,8 @@ export const token = signal(initialToken());
 export const adminKey = signal<AdminKey | null>(null);
 /** Who the daemon takes this tab to be, or null until it has answered. */
 export const caller = signal<Caller | null>(null);
-/**
- * Whether to show the controls that need the admin role. A visitor who has not signed in sees them,
- * because using one asks for a key or token.
- */
-export const mayAdminister = computed(
-  () => caller.value?.role === "admin" || caller.value?.identity === "(anonymous)",
-);
+/** Whether to show the controls that need the admin role. */
+export const mayAdminister = computed(() => caller.value?.role === "admin");
 /** Like `mayAdminister`, for the controls that need the user role. */
 export const mayAct = computed(() => mayAdminister.value || caller.value?.role === "user");
 /** The request that the sign-in dialog is showing. */

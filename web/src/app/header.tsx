@@ -4,7 +4,7 @@ import { useEffect, useRef, useState } from "preact/hooks";
 import { useAlertPolling } from "../cluster/alerts";
 import { connection, partial } from "../cluster/live";
 import { byName, type Node, table, tick } from "../cluster/store";
-import { StateMark } from "../components";
+import { Prose, StateMark } from "../components";
 import { dark, navigate, nodeUrl, route, type Theme, theme } from "../dom";
 import * as u from "../units";
 import { Account } from "./sign-in";
@@ -158,7 +158,7 @@ export function Banner() {
       {table.nodes.size === 0 ? (
         <p>
           <strong>Cannot reach the daemon.</strong>{" "}
-          {c.state === "lost" && c.reason && `Error: ${c.reason}. `}
+          {c.state === "lost" && c.reason && <Prose text={`Error: ${c.reason}. `} />}
           <span aria-live="off">Retrying {retryIn < 1 ? "now" : `in ${u.seconds(retryIn)}`}.</span>{" "}
           Check that <code>peermon daemon</code> is running.
         </p>
@@ -168,7 +168,7 @@ export function Banner() {
             {c.state === "stalled" ? "No updates from the daemon" : "Disconnected from the daemon"}
           </strong>{" "}
           <span aria-live="off">for {since}</span>. Showing the last known values.{" "}
-          {c.state === "lost" && c.reason && `Error: ${c.reason}. `}
+          {c.state === "lost" && c.reason && <Prose text={`Error: ${c.reason}. `} />}
           <span aria-live="off">
             {c.state === "lost" &&
               (retryIn < 1 ? "Reconnecting…" : `Retrying in ${u.seconds(retryIn)}.`)}

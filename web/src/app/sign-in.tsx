@@ -11,7 +11,7 @@ import {
   setToken,
   signInRequest,
 } from "../api/session";
-import { Command } from "../components";
+import { Command, Prose } from "../components";
 import "../style/access.css";
 
 /** Interval at which a revoked token is noticed. */
@@ -23,7 +23,7 @@ export function Account() {
   useEffect(() => {
     caller.value = data ?? null;
   }, [data]);
-  const name = /^(?:token|admin):(.*)/.exec(data?.identity ?? "")?.[1];
+  const name = /^(?:token:proxy|token|admin):(.*)/.exec(data?.identity ?? "")?.[1];
   const request = signInRequest.value;
 
   return (
@@ -42,6 +42,9 @@ function SignIn(props: { reason: string; name: string | undefined; finish(ok: bo
   const [text, setText] = useState("");
   const { run, busy, error } = useAction();
   useEffect(() => dialog.current!.showModal(), []);
+
+  // Only the site's own login page can end a session with its proxy.
+  const maySignOut = props.name && !caller.value?.identity.startsWith("token:proxy:");
 
   const signIn = async () => {
     const secret = text.trim();
@@ -81,7 +84,7 @@ function SignIn(props: { reason: string; name: string | undefined; finish(ok: bo
           onInput={(event) => setText(event.currentTarget.value)}
         />
         <div class="field-error" role="alert">
-          {error}
+          {error && <Prose text={error} />}
         </div>
         <p class="dim">
           A key changes the cluster through any node. It stays in this page until you reload it, so
@@ -99,7 +102,7 @@ function SignIn(props: { reason: string; name: string | undefined; finish(ok: bo
           <button type="button" onClick={() => dialog.current!.close()}>
             Cancel
           </button>
-          {props.name && (
+          {maySignOut && (
             <button type="button" onClick={() => run(signOut)}>
               Sign out
             </button>

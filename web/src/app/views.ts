@@ -3,6 +3,7 @@
 import type { ComponentType } from "preact";
 import { Admin } from "../views/admin";
 import { AlertCount, Alerts } from "../views/alerts";
+import { Compare } from "../views/compare";
 import { Daemon } from "../views/daemon";
 import { Dashboards } from "../views/dashboards";
 import { ClusterPage, GpuPage, StoragePage, SwitchPage } from "../views/dashboards/built-in";
@@ -44,6 +45,7 @@ export const SECTIONS: Section[] = [
       { path: "which", title: "Which machine?", key: "w", component: Placement },
       { path: "workloads", title: "Workloads", key: "u", component: Workloads },
       { path: "jobs", title: "Jobs", key: "i", component: Jobs },
+      { path: "compare", title: "Compare", key: "x", component: Compare },
     ],
   },
   {

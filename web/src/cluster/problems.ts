@@ -44,7 +44,7 @@ export function findProblem(n: Node): { message: string; severe: boolean } | nul
       severe: health !== null && health < 0.5,
     };
   if (health !== null && health < 1)
-    return { message: `health score ${u.percent(health)}`, severe: health < 0.5 };
+    return { message: `recovering, health score ${u.percent(health)}`, severe: health < 0.5 };
   if (n.view.avoided)
     return { message: `avoided by the local node: ${n.view.avoided}`, severe: false };
   if (n.staleness() === 2) return { message: "no recent data", severe: false };

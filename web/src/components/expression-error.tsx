@@ -1,3 +1,7 @@
+// The error below a field that takes an expression.
+
+import { Prose } from ".";
+
 /** Longest expression assumed to fit in its input field without scrolling. */
 const INLINE_MARKER_MAX = 60;
 
@@ -23,8 +27,7 @@ export function ExpressionError({
         </pre>
       )}
       <p>
-        {message}
-        {hints.length > 0 && `: ${hints.map((h) => h.trim()).join(" ")}`}
+        <Prose text={message + (hints.length ? `: ${hints.map((h) => h.trim()).join(" ")}` : "")} />
       </p>
     </div>
   );

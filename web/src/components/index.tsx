@@ -2,6 +2,7 @@
 
 import type { ComponentChildren } from "preact";
 import { useState } from "preact/hooks";
+import { caller, requestSignIn } from "../api/session";
 import type { State } from "../api/types";
 import { CELLS, type Node } from "../cluster/store";
 import { announcement, copy } from "../dom";
@@ -131,6 +132,21 @@ export function Status({ loading, error }: { loading: boolean; error: string | u
       </p>
     );
   return loading ? <p class="dim">Loading…</p> : null;
+}
+
+/** Stands in for the controls that the caller's role hides. `to` says what they do. */
+export function SignInHint({ to, needs }: { to: string; needs: "user" | "admin" }) {
+  const role = caller.value?.role;
+  if (!role || role === "admin" || role === needs) return null;
+  return (
+    <p class="dim sign-in-hint">
+      To {to},{" "}
+      <button type="button" onClick={() => requestSignIn()}>
+        sign in as {needs === "admin" ? "an admin" : "a user"}
+      </button>
+      .
+    </p>
+  );
 }
 
 /** A horizontal gauge for a level from 0 to 1. */

@@ -18,6 +18,8 @@ export type Range = { last: number } | { from: number; to: number };
 /** Above this many nodes, avoid repeating requests that reach all of them. */
 export const LARGE_CLUSTER = 64;
 
+const EVENTS_MAX = 500;
+
 /** Returns the range in the URL, if there is a valid one. */
 export function currentRange(): Range | null {
   const number = (name: string) => Number(route.value.query.get(name));
@@ -46,11 +48,13 @@ export function useHistory(selector: string[], nodes: string | null, range: Rang
   return { data: data as History | undefined, error };
 }
 
-export function useEvents(nodes: string | null, range: Range): StoredEvent[] | undefined {
+/** Returns the latest events of a range. Only those about membership are cheap in a large cluster. */
+export function useEvents(nodes: string | null, range: Range) {
   const kind = table.nodes.size > LARGE_CLUSTER ? "member." : "";
-  const params = { nodes, ...range, kind, brief: true, limit: 100 };
+  const params = { nodes, ...range, kind, brief: true, limit: EVENTS_MAX };
   const interval = "last" in range ? 10_000 : undefined;
-  return useQuery("history/events", params, interval).data?.events;
+  const { data, error } = useQuery("history/events", params, interval);
+  return { events: data?.events, error };
 }
 
 /** Refreshes about once per step. */

@@ -83,7 +83,8 @@ export function Notices({ data, error }: { data: History | undefined; error: str
     <>
       {data.unanswered.slice(0, 3).map(({ node, error, covered_by }) => (
         <p key={node} class="warn history-notice">
-          {node} did not answer ({error}).
+          {node} did not answer (<Prose text={error} />
+          ).
           {covered_by.length > 0 && ` Showing the copy on ${covered_by.join(", ")}.`}
         </p>
       ))}
@@ -95,7 +96,7 @@ export function Notices({ data, error }: { data: History | undefined; error: str
         <Message key={text} class="warn" text={text} />
       ))}
       {data.infos?.map((text) => (
-        <Message key={text} class="dim" text={text} />
+        <Message key={text} class={data.series.length ? "dim" : "warn"} text={text} />
       ))}
     </>
   );
@@ -106,7 +107,7 @@ function Message(props: { class: string; text: string }) {
   const Tag = props.text.includes("\n") ? "pre" : "p";
   return (
     <Tag class={`${props.class} history-notice`}>
-      {Tag === "p" ? <Prose text={props.text} /> : props.text}
+      <Prose text={props.text} />
     </Tag>
   );
 }
@@ -146,7 +147,7 @@ export function EventList({ events }: { events: StoredEvent[] }) {
       <ul tabIndex={0}>
         {[...events].reverse().map(({ time, kind, node, message }) => (
           <li key={`${time} ${node} ${message}`} title={kind}>
-            <span class="dim">{u.localTime(time)}</span> {message}
+            <span class="dim">{u.localTime(time)}</span> <Prose text={message} />
             {!message.includes(node) && ` (${node})`}
           </li>
         ))}

@@ -1,14 +1,15 @@
 // A whole dashboard: its time range, variables and rows. The reader's choices are in the URL.
 
 import type { ComponentChildren } from "preact";
-import { useEffect, useState } from "preact/hooks";
+import { useEffect, useRef, useState } from "preact/hooks";
 import { errorMessage } from "../../api/client";
 import { query, repeat } from "../../api/endpoints";
 import { collator } from "../../cluster/store";
 import { route } from "../../dom";
+import { Prose } from "..";
 import { currentRange, setParameters } from "../history/api";
 import { RangePicker } from "../history/parts";
-import { LivePanel, WithWarnings } from ".";
+import { LivePanel, WithMarkers, WithWarnings } from ".";
 import { periodOf, type Scope } from "./load";
 import type { Dashboard, Range, Row, Variable } from "./types";
 import {
@@ -29,8 +30,12 @@ const RETRY_MS = 3_000;
 export function DashboardView(props: {
   dashboard: Dashboard;
   nodes?: string;
+  /** Marks the events of `nodes`. The panels of a saved dashboard can be about any others. */
+  marksEvents?: boolean;
   /** Shown before the time range. */
   controls?: ComponentChildren;
+  /** Shown before the panels. */
+  children?: ComponentChildren;
   /** Returns the controls that replace the heading of a panel, while the dashboard is edited. */
   editor?: (row: number, panel: number) => ComponentChildren;
 }) {
@@ -38,6 +43,22 @@ export function DashboardView(props: {
   const range = currentRange() ?? { last: dashboard.range_seconds ?? DEFAULT_RANGE_SECONDS };
   const { choices, error } = useChoices(dashboard.variables ?? [], range);
   const bindings = choices && bindingsOf(choices);
+  const rows = bindings && (
+    <WithWarnings>
+      {dashboard.rows.map((row, index) => (
+        <Repeated
+          key={`${index} ${row.title}`}
+          over={row.repeat}
+          scope={{ range, bindings, nodes }}
+        >
+          {(scope) => (
+            <RowView row={row} scope={scope} editor={editor && ((panel) => editor(index, panel))} />
+          )}
+        </Repeated>
+      ))}
+    </WithWarnings>
+  );
+
   return (
     <div class="dashboard">
       <div class="dashboard-controls">
@@ -59,26 +80,19 @@ export function DashboardView(props: {
           ))}
         <RangePicker range={range} />
       </div>
-      {error && <p class="severe">Cannot load the variables: {error}</p>}
+      {props.children}
+      {error && (
+        <p class="severe">
+          Cannot load the variables: <Prose text={error} />
+        </p>
+      )}
       {!bindings && <p class="dim">Loading…</p>}
-      {bindings && (
-        <WithWarnings>
-          {dashboard.rows.map((row, index) => (
-            <Repeated
-              key={`${index} ${row.title}`}
-              over={row.repeat}
-              scope={{ range, bindings, nodes }}
-            >
-              {(scope) => (
-                <RowView
-                  row={row}
-                  scope={scope}
-                  editor={editor && ((panel) => editor(index, panel))}
-                />
-              )}
-            </Repeated>
-          ))}
-        </WithWarnings>
+      {props.marksEvents ? (
+        <WithMarkers nodes={nodes} range={range}>
+          {rows}
+        </WithMarkers>
+      ) : (
+        rows
       )}
     </div>
   );
@@ -238,6 +252,15 @@ function choose(variables: Variable[], changed: Variable, values: string[]) {
 function Picker(props: Choice & { onChange: (values: string[]) => void }) {
   const { variable, options, selected, onChange } = props;
   const title = variable.title || variable.name;
+  const menu = useRef<HTMLDetailsElement>(null);
+  useEffect(() => {
+    const closeIfOutside = ({ target }: Event) => {
+      if (menu.current && !menu.current.contains(target as Node)) menu.current.open = false;
+    };
+    addEventListener("pointerdown", closeIfOutside);
+    return () => removeEventListener("pointerdown", closeIfOutside);
+  }, []);
+
   if (!options)
     return (
       <label>
@@ -268,7 +291,7 @@ function Picker(props: Choice & { onChange: (values: string[]) => void }) {
     onChange(!checked ? others : value === ALL ? [ALL] : [...others, value]);
   }
   return (
-    <details class="variable">
+    <details class="variable" ref={menu}>
       <summary>
         {title}:{" "}
         {selected.length > 2 ? `${selected.length} selected` : selected.map(text).join(", ")}

@@ -11,7 +11,7 @@ import { canvasColour, type PlotOptions, usePlot } from "./plot";
 import type { Line, Panel, ViewProps } from "./types";
 
 const LABEL_HEIGHT_PIXELS = 12;
-const LABEL_CHARACTERS_MAX = 20;
+const LABEL_CHARACTERS_MAX = 22;
 const CHARACTER_PIXELS = 6;
 
 interface Picture {
@@ -77,12 +77,18 @@ function rowsOf(lines: Line[]): Line[] {
 const fill = ({ panel, min, max }: Picture, value: number) =>
   thresholdColour(panel, value) ?? colour((value - min) / (max - min), dark.peek()).fill;
 
+/** Cuts out the middle of a long name, because names often differ only in a number at their end. */
+function shorten(name: string): string {
+  const half = LABEL_CHARACTERS_MAX / 2;
+  return name.length > LABEL_CHARACTERS_MAX
+    ? `${name.slice(0, half - 1)}…${name.slice(-half)}`
+    : name;
+}
+
 function options(latest: { current: Picture }): PlotOptions {
   const { rows } = latest.current;
-  const nameAt = (position: number) => {
-    const name = rows[rows.length - 1 - Math.floor(position)]?.name ?? "";
-    return name.length > LABEL_CHARACTERS_MAX ? `${name.slice(0, LABEL_CHARACTERS_MAX)}…` : name;
-  };
+  const nameAt = (position: number) =>
+    shorten(rows[rows.length - 1 - Math.floor(position)]?.name ?? "");
   const longest = rows.reduce((length, _, i) => Math.max(length, nameAt(i).length), 4);
 
   return {

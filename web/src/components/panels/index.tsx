@@ -7,8 +7,11 @@ import { type ComponentChildren, type ComponentType, createContext } from "preac
 import { useContext, useEffect, useRef, useState } from "preact/hooks";
 import { daemonTime } from "../../api/client";
 import { age, localTime } from "../../units";
+import { Prose } from "..";
+import { useEvents } from "../history/api";
 import { HeatMap } from "./heatmap";
 import { type Loaded, type Scope, usePanelData } from "./load";
+import { Markers } from "./markers";
 import { TimeSeries } from "./timeseries";
 import type { Panel, PanelType, Range, ViewProps } from "./types";
 import { Bars, Gauge, Stat, Table } from "./values";
@@ -52,8 +55,15 @@ export function PanelGrid(
           <LivePanel key={panel.title} panel={panel} scope={scope} hideEmpty={hideEmpty} />
         ))}
       </div>
+      {hideEmpty && <p class="dim no-charts">There are no samples to chart in this period.</p>}
     </WithWarnings>
   );
+}
+
+/** Marks the events of `nodes`, or of all nodes, on the charts inside it. */
+export function WithMarkers(props: { nodes?: string; range: Range; children: ComponentChildren }) {
+  const { events } = useEvents(props.nodes ?? null, props.range);
+  return <Markers.Provider value={events}>{props.children}</Markers.Provider>;
 }
 
 /** The warnings of each panel on the page. */
@@ -76,7 +86,7 @@ function WarningList({ warnings }: { warnings: Signal<Map<object, string[]>> }) 
     <div class="panel-warnings">
       {texts.slice(0, WARNINGS_MAX).map((text) => (
         <p key={text} class="warn">
-          ⚠ {text}
+          ⚠ <Prose text={text} />
         </p>
       ))}
       {texts.length > WARNINGS_MAX && <p class="warn">and {texts.length - WARNINGS_MAX} more</p>}
@@ -164,7 +174,7 @@ export function PanelBox(props: {
       </figcaption>
       {error && (
         <pre class="chart-message severe" tabIndex={0}>
-          {error}
+          <Prose text={error} />
         </pre>
       )}
       {state === "empty" && <p class="chart-message dim">No data</p>}

@@ -125,21 +125,29 @@ export function limits(panel: Panel, lines: Line[], values: Values): [number, nu
   return [min, max > min ? max : min + 1];
 }
 
-/** Returns the top edge of each line. Lines below the axis have their own stack. */
+/**
+ * Returns the top edge of each line. Lines below the axis have their own stack. Where only some
+ * lines of a stack have values, the others have no height, so that those above them are filled.
+ */
 export function stack(lines: Line[], isStacked: boolean): Values[] {
-  const above: number[] = [];
-  const below: number[] = [];
-  return lines.map((line) => {
-    const totals = line.negative ? below : above;
-    const stacks = isStacked && !line.unstacked;
-    return line.values.map((own, index) => {
-      const value = stacks ? valueAt(line.values, index) : own;
-      if (!isNumber(value)) return value === undefined ? undefined : null;
-      if (stacks) totals[index] = (totals[index] ?? 0) + value;
-      const top = stacks ? totals[index]! : value;
-      return line.negative ? -top : top;
-    });
-  });
+  const edges = lines.map(({ values }) =>
+    values.map((v) => (v === undefined || isNumber(v) ? v : null)),
+  );
+  for (const isNegative of [false, true]) {
+    const members = [...lines.keys()].filter(
+      (n) => isStacked && !lines[n]!.unstacked && !!lines[n]!.negative === isNegative,
+    );
+    for (const index of lines[0]?.values.keys() ?? []) {
+      const column = members.map((n) => valueAt(lines[n]!.values, index));
+      const hasValues = column.some(isNumber);
+      let total = 0;
+      for (const [position, value] of column.entries()) {
+        if (isNumber(value)) total += value;
+        edges[members[position]!]![index] = hasValues ? total : null;
+      }
+    }
+  }
+  return edges.map((edge, n) => (lines[n]!.negative ? edge.map((v) => v && -v) : edge));
 }
 
 /** Replaces many lines with their median, inside a band from the lowest to the highest. */

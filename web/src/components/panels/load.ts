@@ -158,18 +158,22 @@ async function load(panel: Panel, scope: Scope, period: Period, signal: AbortSig
       return { ...style, ...inherited, labels, query: index, values };
     });
   });
-  const warnings = [...new Set(results.flatMap(warningsOf))];
+  const warnings = warningsOf(results);
   return { frame: { times, lines: lines.filter((line) => !line.hidden) }, warnings };
 }
 
 /** Does not name the holders of copies, so that the panels of a page have the same few warnings. */
-function warningsOf({ warnings, unanswered = [] }: Result): string[] {
-  const ofNodes = unanswered.map(({ node, error, covered_by }) => {
-    const effect = covered_by.length ? "Showing a copy of its history" : "Series may be missing";
+function warningsOf(results: Result[]): string[] {
+  const unanswered = results.flatMap((result) => result.unanswered ?? []);
+  // A query that matches nothing names no copy, even if there is one.
+  const copied = new Set(unanswered.filter((u) => u.covered_by.length).map(({ node }) => node));
+  const ofNodes = unanswered.map(({ node, error }) => {
+    const effect = copied.has(node) ? "Showing a copy of its history" : "Series may be missing";
     return `${node} did not answer (${error}). ${effect}.`;
   });
   const names = new Set(unanswered.map(({ node }) => node));
-  return [...ofNodes, ...warnings.filter((text) => !names.has(text.split(" ")[0]!))];
+  const others = results.flatMap(({ warnings }) => warnings);
+  return [...new Set([...ofNodes, ...others.filter((text) => !names.has(text.split(" ")[0]!))])];
 }
 
 /** Returns the stored samples of a vital, or else the recent ones that gossip has carried. */
@@ -200,7 +204,7 @@ async function orGossip(
   const note = "Some charts have no stored history, and show at most the last hour from gossip.";
   return {
     series,
-    warnings: [...(result ? warningsOf(result) : []), ...(series.length ? [note] : [])],
+    warnings: [...(result ? warningsOf([result]) : []), ...(series.length ? [note] : [])],
   };
 }
 

@@ -1,11 +1,19 @@
 // What time series and heat maps share: a uPlot with a time axis, one cursor and zooming.
 
-import { useLayoutEffect, useRef, useState } from "preact/hooks";
+import { useContext, useLayoutEffect, useRef, useState } from "preact/hooks";
 import uPlot from "uplot";
 import "uplot/dist/uPlot.min.css";
 import { dark } from "../../dom";
 import { css } from "../colour";
-import { setRange } from "../history/api";
+import { type StoredEvent, setRange } from "../history/api";
+import {
+  describeMarkers,
+  drawMarkers,
+  type Marker,
+  Markers,
+  placeMarkers,
+  STRIP_PIXELS,
+} from "./markers";
 
 /** The parts of a plot that differ between types. */
 export type PlotOptions = Pick<uPlot.Options, "series" | "bands"> & {
@@ -27,11 +35,14 @@ export function usePlot(options: () => PlotOptions, shape: string, data: uPlot.A
   const container = useRef<HTMLDivElement>(null);
   const plot = useRef<uPlot | null>(null);
   const [hover, setHover] = useState<number | null>(null);
+  const events = useRef<StoredEvent[] | undefined>(undefined);
+  events.current = useContext(Markers);
 
   useLayoutEffect(() => {
     const element = container.current!;
     const size = () => ({ width: element.clientWidth, height: element.clientHeight });
-    const created = new uPlot({ ...size(), ...complete(options(), setHover) }, data, element);
+    const completed = complete(options(), events, setHover);
+    const created = new uPlot({ ...size(), ...completed }, data, element);
     plot.current = created;
     const observer = new ResizeObserver(() => {
       const { width, height } = size();
@@ -46,7 +57,7 @@ export function usePlot(options: () => PlotOptions, shape: string, data: uPlot.A
     // uPlot reads colours once.
   }, [shape, dark.value]);
 
-  useLayoutEffect(() => plot.current!.setData(data), [data]);
+  useLayoutEffect(() => plot.current!.setData(data), [data, events.current]);
   return { container, hover };
 }
 
@@ -60,6 +71,7 @@ export const distinct = (labels: string[]) =>
 
 function complete(
   { series, bands, range, axis, draw, describe }: PlotOptions,
+  events: { current: StoredEvent[] | undefined },
   setHover: (index: number | null) => void,
 ): Omit<uPlot.Options, "width" | "height"> {
   const common = {
@@ -68,13 +80,21 @@ function complete(
     ticks: { show: false },
     font: `11px ${css("--font")}`,
   };
-  const timeLabels = (p: uPlot, ticks: number[]) => distinct(ticks.map((t) => formatTime(p, t)));
   const tip = Object.assign(document.createElement("div"), { className: "chart-tip" });
+  const eventTip = Object.assign(document.createElement("div"), { className: "chart-events" });
+  let markers: Marker[] = [];
+
+  function showMarkers(p: uPlot) {
+    const width = p.bbox.width / devicePixelRatio;
+    markers = placeMarkers(events.current ?? [], (time) => p.valToPos(time, "x"), width);
+    drawMarkers(p, markers);
+  }
 
   function showCursor(p: uPlot) {
     const { idx, left = -1 } = p.cursor;
     const index = left < 0 ? null : (idx ?? null);
     setHover(index);
+    eventTip.textContent = index === null ? "" : describeMarkers(markers, left);
     tip.style.display = index === null ? "none" : "block";
     if (index === null) return;
     tip.textContent = `${formatTime(p, p.data[0][index]!)} ${describe?.(p) ?? ""}`.trim();
@@ -85,11 +105,11 @@ function complete(
   return {
     series,
     bands: bands ?? [],
-    padding: [8, 22, 0, 0],
+    padding: [STRIP_PIXELS, 26, 0, 0],
     legend: { show: false },
     scales: { x: { time: true }, y: { range } },
     axes: [
-      { ...common, size: 24, space: 85, values: timeLabels },
+      { ...common, size: 24, space: 64, values: (_, ticks) => distinct(timeLabels(ticks)) },
       { ...common, gap: 4, ...axis },
     ],
     cursor: {
@@ -99,8 +119,8 @@ function complete(
       points: { size: 6 },
     },
     hooks: {
-      init: [(p) => p.over.append(tip)],
-      draw: draw ? [draw] : [],
+      init: [(p) => p.over.append(tip, eventTip)],
+      draw: draw ? [draw, showMarkers] : [showMarkers],
       setCursor: [showCursor],
       setSelect: [zoomToSelection],
     },
@@ -123,6 +143,16 @@ const clock = { hour: "2-digit", minute: "2-digit" } as const;
 const WITH_SECONDS = new Intl.DateTimeFormat("en-GB", { ...clock, second: "2-digit" });
 const WITH_MINUTES = new Intl.DateTimeFormat("en-GB", clock);
 const WITH_DATE = new Intl.DateTimeFormat("en-GB", { ...clock, day: "numeric", month: "short" });
+const ONLY_DATE = new Intl.DateTimeFormat("en-GB", { day: "numeric", month: "short" });
+
+/** Shows seconds only if the ticks have some, and the date in place of midnight. */
+function timeLabels(ticks: number[]): string[] {
+  const style = ticks.some((time) => time % 60) ? WITH_SECONDS : WITH_MINUTES;
+  return ticks.map((time) => {
+    const text = style.format(time * 1000);
+    return text === "00:00" ? ONLY_DATE.format(time * 1000) : text;
+  });
+}
 
 function formatTime(p: uPlot, time: number): string {
   const { min = 0, max = 0 } = p.scales.x!;

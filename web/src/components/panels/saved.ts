@@ -1,13 +1,8 @@
 // Names and addresses of saved dashboards.
 
-import { caller } from "../../api/session";
-
 const NAME_LENGTH_MAX = 64;
 
 export const dashboardUrl = (name: string) => `#/dashboards/${encodeURIComponent(name)}`;
-
-/** Dashboards are cluster settings, which only administrators change. */
-export const mayEdit = () => caller.value?.role === "admin";
 
 /** Derives the name in a dashboard's URL from its title. */
 export function nameFrom(title: string): string {

@@ -18,6 +18,8 @@ import type { Line, Panel, Values, ViewProps } from "./types";
 /** More lines than this are combined, because nobody can tell them apart. */
 const LINES_MAX = 40;
 const POWERS_OF_TWO = Array.from({ length: 60 }, (_, i) => 2 ** i);
+/** Byte rates are shown without fractions of a byte, so their ticks must not have any. */
+const WHOLE_STEPS = Array.from({ length: 18 }, (_, i) => [1, 2, 5].map((n) => n * 10 ** i)).flat();
 const AXIS_CHARACTER_PIXELS = 6.5;
 
 export function TimeSeries({ panel, frame }: ViewProps) {
@@ -90,10 +92,11 @@ function options(panel: Panel, lines: (Line & { css: string })[]): PlotOptions {
     const isFilled = isStacked(line) || (lines.length <= 2 && !line.band && !line.dashed);
     series.push({
       stroke: colour,
-      width: isStacked(line) ? 1 : 1.5,
+      // The edge of a layer without height would hide that of the layer below it.
+      width: isStacked(line) ? 0 : 1.5,
       points: { show: false, filter: isolatedPoints, size: 4, fill: colour },
       ...(line.dashed && { dash: [8, 6] }),
-      ...(isFilled && { fill: `${colour}${isStacked(line) ? "80" : "22"}` }),
+      ...(isFilled && { fill: `${colour}${isStacked(line) ? "b0" : "22"}` }),
     });
 
     const base = lines.findLastIndex(
@@ -126,6 +129,7 @@ function options(panel: Panel, lines: (Line & { css: string })[]): PlotOptions {
         12 + AXIS_CHARACTER_PIXELS * Math.max(5, ...(labels ?? []).map((l) => l?.length ?? 0)),
       values: (_, ticks) => distinct(ticks.map(label)),
       ...(first.unit === "bytes" && { incrs: POWERS_OF_TWO }),
+      ...(first.unit === "bytes/s" && !first.scale && { incrs: WHOLE_STEPS }),
     },
     draw: (plot) => drawThresholds(plot, panel),
   };

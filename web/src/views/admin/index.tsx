@@ -1,5 +1,6 @@
 // The administration view.
 
+import { SignInHint } from "../../components";
 import { Administrators, Invitations, Members } from "./membership";
 import { Modules } from "./modules";
 import { Audit, Drains, Overrides } from "./settings";
@@ -12,6 +13,7 @@ export function Admin() {
     <>
       <h1 class="hidden">Administration</h1>
       <div class="admin">
+        <SignInHint to="change the cluster" needs="admin" />
         <Members />
         <Administrators />
         <Invitations />

@@ -3,7 +3,7 @@
 import { useState } from "preact/hooks";
 import { control } from "../../api/endpoints";
 import { adminKey } from "../../api/session";
-import { Command, StateMark } from "../../components";
+import { Command, Prose, StateMark } from "../../components";
 import { wideOnly } from "../../components/data-table";
 import { DASH, localTime } from "../../units";
 import { Action, distance, Form, Panel, useList } from "./panel";
@@ -77,7 +77,9 @@ export function Members() {
         <p class="warn">To make changes through this node, sign in with an administrator key.</p>
       )}
       {warnings.map((warning) => (
-        <p class="warn">{warning}</p>
+        <p class="warn">
+          <Prose text={warning} />
+        </p>
       ))}
     </Panel>
   );
@@ -109,7 +111,9 @@ export function Administrators() {
     >
       <Command text="peermon admin add NAME > NAME.key" description="the command that adds one" />
       {warnings.map((warning) => (
-        <p class="warn">{warning}</p>
+        <p class="warn">
+          <Prose text={warning} />
+        </p>
       ))}
     </Panel>
   );

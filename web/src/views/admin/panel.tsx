@@ -4,9 +4,9 @@ import { signal } from "@preact/signals";
 import type { ComponentChildren } from "preact";
 import { useEffect } from "preact/hooks";
 import { useAction, useQuery } from "../../api/endpoints";
-import { caller, mayAdminister } from "../../api/session";
+import { mayAdminister } from "../../api/session";
 import type { Get } from "../../api/types";
-import { Status } from "../../components";
+import { Prose, Status } from "../../components";
 import { type Column, DataTable } from "../../components/data-table";
 import * as u from "../../units";
 
@@ -21,7 +21,7 @@ export function useList<P extends ListPath>(
   path: P,
   { adminOnly = false } = {},
 ): List<Get[P][number]> {
-  const locked = adminOnly && caller.value?.role !== "admin";
+  const locked = adminOnly && !mayAdminister.value;
   const list = useQuery(locked ? null : path, {}, REFRESH_MS);
   const { run, busy, error } = useAction();
   useEffect(() => {
@@ -57,16 +57,18 @@ export function Panel<T>(props: {
   children?: ComponentChildren;
 }) {
   const { items, locked, loadError, error } = props.list;
+  const hidesActions = props.columns.at(-1) === "Actions" && !mayAdminister.value;
+  const shown = <C,>(cells: C[]) => (hidesActions ? cells.slice(0, -1) : cells);
   return (
     <section class="panel" aria-label={props.title}>
       <h2>{props.title}</h2>
       <Status loading={!items && !locked} error={loadError} />
-      <DataTable columns={props.columns} rows={items?.map(props.row)} />
+      <DataTable columns={shown(props.columns)} rows={items?.map(props.row).map(shown)} />
       {locked && <p class="dim">Sign in as an admin to see this.</p>}
       {items?.length === 0 && <p class="dim">{props.empty}</p>}
       {props.children}
       <div class="field-error" role="alert">
-        {error}
+        {error && <Prose text={error} />}
       </div>
     </section>
   );

@@ -2,6 +2,7 @@
 
 import { useEffect, useState } from "preact/hooks";
 import { control, useAction, useQuery } from "../../api/endpoints";
+import { Prose } from "../../components";
 import * as u from "../../units";
 import { chartUrl, type Preview, type Rule, SEVERITIES, type Severity } from "./api";
 
@@ -132,7 +133,7 @@ export function Editor(props: {
       </div>
       {error && (
         <pre class="severe whole" role="alert">
-          {error}
+          <Prose text={error} />
         </pre>
       )}
       <div class="whole alert-buttons">
@@ -181,7 +182,7 @@ function Timelines({ preview: { from, to, episodes, warnings } }: { preview: Pre
       {rows.length > TIMELINES_MAX && <p class="dim">{rows.length - TIMELINES_MAX} more nodes</p>}
       {warnings.map((warning) => (
         <p class="warn" key={warning}>
-          Note: {warning}
+          Note: <Prose text={warning} />
         </p>
       ))}
     </>

@@ -1,8 +1,8 @@
 // The Alerts view, and its count in the navigation bar.
 
 import { useQuery } from "../../api/endpoints";
-import { caller, mayAdminister } from "../../api/session";
 import { firing } from "../../cluster/alerts";
+import { SignInHint } from "../../components";
 import { EventList } from "../../components/history/parts";
 import { Active } from "./active";
 import { Receivers } from "./receivers";
@@ -18,9 +18,7 @@ export function Alerts() {
   return (
     <div class="alerts">
       <h1 class="hidden">Alerts</h1>
-      {caller.value && !mayAdminister.value && (
-        <p class="dim">To change rules, receivers or silences, sign in as an admin.</p>
-      )}
+      <SignInHint to="change rules, receivers or silences" needs="admin" />
       <Active />
       <div class="alerts-pair">
         <Silences />

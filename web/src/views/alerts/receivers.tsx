@@ -3,7 +3,7 @@
 import { useState } from "preact/hooks";
 import { control, useAction, useQuery } from "../../api/endpoints";
 import { mayAdminister } from "../../api/session";
-import { Status } from "../../components";
+import { Prose, Status } from "../../components";
 import { REFRESH_MS, type Receiver } from "./api";
 import { formatMatchers, ReceiverForm } from "./receiver-form";
 import { Warnings } from "./warnings";
@@ -73,7 +73,7 @@ function Row(props: { receiver: Receiver; onChange: (warnings: string[]) => void
         <b>{name}</b> {kind} <code>{target}</code> {receiver.to?.join(", ")}
         <p class="dim">{details.filter(Boolean).join(" · ")}</p>
         <p class={problem ? "severe" : "ok"} role="status">
-          {problem ?? (accepted && "The trial message was accepted.")}
+          {problem ? <Prose text={problem} /> : accepted && "The trial message was accepted."}
         </p>
       </div>
       {mayAdminister.value && (

@@ -57,7 +57,11 @@ export function Rules() {
                 {!!rule.for && ` · for ${exactDuration(rule.for)}`}
               </span>
               <p class="code dim">{rule.when}</p>
-              {rule.error && <p class="severe">{rule.error}</p>}
+              {rule.error && (
+                <p class="severe">
+                  <Prose text={rule.error} />
+                </p>
+              )}
             </div>
             {mayAdminister.value && (
               <div class="alert-buttons">

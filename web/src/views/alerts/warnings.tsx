@@ -1,6 +1,7 @@
 // What the daemon found questionable in a rule or receiver that it has saved.
 
 import { useEffect, useRef } from "preact/hooks";
+import { Prose } from "../../components";
 
 export function Warnings({ warnings }: { warnings: string[] }) {
   const element = useRef<HTMLDivElement>(null);
@@ -10,7 +11,9 @@ export function Warnings({ warnings }: { warnings: string[] }) {
   return (
     <div ref={element} class="warn" role="status">
       {warnings.map((warning) => (
-        <p key={warning}>Saved, but {warning.replaceAll("`", "")}</p>
+        <p key={warning}>
+          Saved, but <Prose text={warning} />
+        </p>
       ))}
     </div>
   );

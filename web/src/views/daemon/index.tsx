@@ -3,15 +3,13 @@
 import { useEffect, useState } from "preact/hooks";
 import { useQuery } from "../../api/endpoints";
 import { cost } from "../../cluster/live";
-import { Bar, Status } from "../../components";
+import { Status } from "../../components";
 import { DataTable, numeric, wrapped } from "../../components/data-table";
 import * as u from "../../units";
 
 const POLL_INTERVAL_MS = 1_000;
 /** Hosts that usually need no login. */
 const LOOPBACK = /^(localhost|127\..*|\[::1\])$/;
-/** The daemon's target CPU usage, as a fraction of one core. */
-const CPU_TARGET = 0.005;
 
 export function Daemon() {
   const { data: status, error } = useQuery("status", {}, POLL_INTERVAL_MS);
@@ -46,10 +44,6 @@ export function Daemon() {
           <p class="big">
             {status.cpu_ratio == null ? u.DASH : `${(status.cpu_ratio * 100).toFixed(2)} %`}
           </p>
-          <Bar
-            level={status.cpu_ratio == null ? null : Math.min(1, status.cpu_ratio / CPU_TARGET / 2)}
-            label="CPU usage in the last collection round"
-          />
           <p class="dim">of one core, in the last round</p>
         </div>
         <div class="card">
@@ -92,7 +86,7 @@ export function Daemon() {
             <dd>{u.seconds(status.period_seconds)}</dd>
             <dt>cluster clock</dt>
             <dd>
-              {status.clock_locked ? "synchronised" : "not yet synchronised"}, offset{" "}
+              {status.clock_locked ? "in step with the peers" : "not yet in step"}, offset{" "}
               {u.seconds(Math.abs(status.clock_error_seconds))}
             </dd>
             <dt>gossip addresses</dt>

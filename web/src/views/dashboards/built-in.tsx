@@ -1,10 +1,12 @@
 // The dashboards that every cluster has.
 
+import { useQuery } from "../../api/endpoints";
 import { NodesField } from "../../components/history/parts";
 import type { Dashboard, Panel } from "../../components/panels";
 import { chart, NEARLY_FULL, PORT_PANELS, rate } from "../../components/panels/common";
 import { DashboardView } from "../../components/panels/dashboard";
 import { route } from "../../dom";
+import { GpuList } from "./gpu-list";
 
 const ANY_IS_BAD = [{ from: 1, colour: "red" }];
 
@@ -70,7 +72,10 @@ const GPUS: Dashboard = {
     {
       panels: [
         stat("GPUs", "sum(gpu.count)", { width: 6 }),
-        stat("Idle GPUs", `sum(${GPU_BUSY} < bool 0.05)`, { width: 6, unit: "count" }),
+        stat("Held but idle", "sum(peermon_gpu_held_idle_seconds >= bool 30)", {
+          width: 6,
+          unit: "count",
+        }),
         stat("Mean utilisation", `avg(${GPU_BUSY})`, { width: 6 }),
         stat("Total power", "sum(peermon_gpu_power_watts)", { width: 6 }),
         { title: "Utilisation", type: "heatmap", queries: [gpu(GPU_BUSY)] },
@@ -173,5 +178,21 @@ function BuiltIn({ dashboard }: { dashboard: Dashboard }) {
       <NodesField />
     </>
   );
-  return <DashboardView dashboard={dashboard} nodes={nodes} controls={controls} />;
+  return (
+    <DashboardView dashboard={dashboard} nodes={nodes} controls={controls} marksEvents>
+      {dashboard === SWITCHES && <NoSwitches />}
+      {dashboard === GPUS && <GpuList nodes={nodes} />}
+    </DashboardView>
+  );
+}
+
+/** Explains the empty panels of a cluster that polls no switch. */
+function NoSwitches() {
+  const { data } = useQuery("targets");
+  if (!data || data.targets.some(({ ports_total }) => ports_total > 0)) return null;
+  return (
+    <p class="panel no-switches">
+      No switch is being polled. To add one over SNMP, see <code>peermon source add --help</code>.
+    </p>
+  );
 }

@@ -1,11 +1,13 @@
 // The list of saved dashboards, and the import of a file.
 
 import { useState } from "preact/hooks";
+
 import { control, useAction, useQuery } from "../../api/endpoints";
+import { mayAdminister } from "../../api/session";
 import type { Post } from "../../api/types";
 import { Status } from "../../components";
 import { DataTable, secondary, wideOnly, wrapped } from "../../components/data-table";
-import { dashboardUrl, mayEdit, nameFrom } from "../../components/panels/saved";
+import { dashboardUrl, nameFrom } from "../../components/panels/saved";
 import { navigate, route } from "../../dom";
 import * as u from "../../units";
 import { SavedDashboard } from "./page";
@@ -36,11 +38,11 @@ function List() {
         />
         <p class="dim">
           {data?.length === 0 && "There are none yet. "}
-          {mayEdit() ? "To make one, add" : "An administrator can make one by adding"} a chart from
-          the <a href="#/explorer">Explorer</a>. Every node has the saved dashboards.
+          {mayAdminister.value ? "To make one, add" : "An administrator can make one by adding"} a
+          chart from the <a href="#/explorer">Explorer</a>. Every node has the saved dashboards.
         </p>
       </section>
-      {mayEdit() && <Import existing={data?.map(({ name }) => name) ?? []} />}
+      {mayAdminister.value && <Import existing={data?.map(({ name }) => name) ?? []} />}
     </div>
   );
 }

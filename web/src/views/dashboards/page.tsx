@@ -1,11 +1,12 @@
 // One saved dashboard, and the controls that rename, reorder and resize its panels.
 
-import { useEffect, useState } from "preact/hooks";
+import { signal } from "@preact/signals";
+import { useEffect } from "preact/hooks";
 import { control, useAction, useQuery } from "../../api/endpoints";
+import { mayAdminister } from "../../api/session";
 import { Empty, Prose, Status } from "../../components";
 import { DEFAULT_HEIGHT, DEFAULT_WIDTH, PANEL_TYPES } from "../../components/panels";
 import { DashboardView } from "../../components/panels/dashboard";
-import { mayEdit } from "../../components/panels/saved";
 import type { Dashboard, Panel, PanelType } from "../../components/panels/types";
 import { download, navigate } from "../../dom";
 
@@ -20,9 +21,21 @@ interface Draft {
   replaces: string;
 }
 
+/** The drafts by dashboard name. They outlive their page, so that leaving it loses nothing. */
+const drafts = signal(new Map<string, Draft>());
+addEventListener("beforeunload", (event) => {
+  if (drafts.peek().size > 0) event.preventDefault();
+});
+
 export function SavedDashboard({ name }: { name: string }) {
   const { data, error, reload } = useQuery("dashboards/get", { name }, REFRESH_MS);
-  const [draft, setDraft] = useState<Draft | null>(null);
+  const draft = drafts.value.get(name);
+  function setDraft(next: Draft | null) {
+    const changed = new Map(drafts.value);
+    if (next) changed.set(name, next);
+    else changed.delete(name);
+    drafts.value = changed;
+  }
   const action = useAction();
   useEffect(() => {
     if (data) document.title = `${data.title}, peermon`;
@@ -50,6 +63,7 @@ export function SavedDashboard({ name }: { name: string }) {
   async function remove() {
     if (!confirm(`Remove the dashboard ${name} from every node?`)) return;
     await control("dashboards/remove", { name });
+    setDraft(null);
     navigate("#/dashboards");
   }
 
@@ -76,7 +90,7 @@ export function SavedDashboard({ name }: { name: string }) {
   ) : (
     <>
       <h1 title={`Saved by ${data.author}`}>{data.title}</h1>
-      {mayEdit() && (
+      {mayAdminister.value && (
         <button
           type="button"
           onClick={() => setDraft({ dashboard: data.dashboard, replaces: data.revision })}

@@ -1,6 +1,11 @@
 // The PromQL editor. It is large, so it is loaded when the Explorer opens.
 
-import { autocompletion, closeBrackets, completionKeymap } from "@codemirror/autocomplete";
+import {
+  autocompletion,
+  closeBrackets,
+  closeCompletion,
+  completionKeymap,
+} from "@codemirror/autocomplete";
 import { defaultKeymap, history, historyKeymap, insertNewline } from "@codemirror/commands";
 import { bracketMatching, HighlightStyle, syntaxHighlighting } from "@codemirror/language";
 import { EditorView, keymap } from "@codemirror/view";
@@ -37,7 +42,8 @@ export function createEditor(
   const promql = new PromQLExtension()
     .activateLinter(false)
     .setComplete({ completeStrategy: completion(completionSource()) });
-  const run = () => {
+  const run = (view: EditorView) => {
+    closeCompletion(view);
     submit();
     return true;
   };

@@ -1,6 +1,7 @@
 // The explorer, which charts a stored metric or any PromQL across nodes. Its state is in the URL.
 
 import { useMemo } from "preact/hooks";
+import { mayAdminister } from "../../api/session";
 import { Command, shellQuote } from "../../components";
 import { DataTable, numeric, wrapped } from "../../components/data-table";
 import {
@@ -15,7 +16,7 @@ import {
 import { EventList, NodesField, Notices, RangePicker } from "../../components/history/parts";
 import { PANEL_TYPES, type Panel, PanelBox } from "../../components/panels";
 import { rate } from "../../components/panels/common";
-import { mayEdit } from "../../components/panels/saved";
+import { Markers } from "../../components/panels/markers";
 import type { PanelType } from "../../components/panels/types";
 import { route } from "../../dom";
 import * as u from "../../units";
@@ -36,7 +37,7 @@ export function Explorer() {
   const range = currentRange() ?? { last: 600 };
 
   const { data, error } = useHistory([metric], nodes, range);
-  const events = useEvents(nodes, range);
+  const { events } = useEvents(nodes, range);
   const series = data?.series ?? [];
   const style = query.get("as") || (series.length > COLOURED_LINES_MAX ? "heatmap" : "timeseries");
   const panel: Panel = {
@@ -73,17 +74,19 @@ export function Explorer() {
         </div>
       </section>
       <Notices data={data} error={error} />
-      {data && mayEdit() && <AddToDashboard key={`${metric} ${nodes}`} panel={panel} />}
-      {data &&
-        groupByUnit(series).map(([unit, series]) => (
-          <Comparison
-            key={unit}
-            panel={panel}
-            history={data}
-            series={series}
-            live={"last" in range}
-          />
-        ))}
+      {data && mayAdminister.value && <AddToDashboard key={`${metric} ${nodes}`} panel={panel} />}
+      <Markers.Provider value={events}>
+        {data &&
+          groupByUnit(series).map(([unit, series]) => (
+            <Comparison
+              key={unit}
+              panel={panel}
+              history={data}
+              series={series}
+              live={"last" in range}
+            />
+          ))}
+      </Markers.Provider>
       {events && <EventList events={events} />}
       <Command text={command(metric, nodes, range)} description="for this query" />
     </div>

@@ -2,7 +2,6 @@
 
 import { useEffect, useRef, useState } from "preact/hooks";
 import { subscribe, useAction } from "../../api/endpoints";
-import { caller, mayAdminister } from "../../api/session";
 import type { Stream } from "../../api/types";
 import { table, tick } from "../../cluster/store";
 import { Prose } from "../../components";
@@ -37,8 +36,6 @@ export function TestForm({ pair: [a, b], onChange }: { pair: Pair; onChange(pair
     }
   }
 
-  // A visitor who has not signed in is asked to when the test starts.
-  if (caller.value?.role === "viewer" && !mayAdminister.value) return null;
   return (
     <form
       class="panel"

@@ -4,7 +4,7 @@ import { useState } from "preact/hooks";
 import { useQuery } from "../../api/endpoints";
 import { mayAct } from "../../api/session";
 import { table } from "../../cluster/store";
-import { Status } from "../../components";
+import { Prose, SignInHint, Status } from "../../components";
 import { DataTable, numeric, wideOnly, wrapped } from "../../components/data-table";
 import { LARGE_CLUSTER } from "../../components/history/api";
 import { route } from "../../dom";
@@ -28,6 +28,7 @@ export function Network() {
     <div class="paths">
       <h1 class="hidden">Network</h1>
       {mayAct.value && <TestForm pair={pair} onChange={setPair} />}
+      <SignInHint to="test a path" needs="user" />
       {id && <ReportPanel id={id} />}
       <Mesh onSelect={select} />
       <RecentTests key={id} />
@@ -45,7 +46,11 @@ function RecentTests() {
     <section class="panel" aria-label="Recent tests">
       <h2>Recent tests</h2>
       <Status {...status} />
-      {data?.warning && <p class="warn">{data.warning}</p>}
+      {data?.warning && (
+        <p class="warn">
+          <Prose text={data.warning} />
+        </p>
+      )}
       {data?.tests.length === 0 && <p class="dim">No test has been run yet.</p>}
       <DataTable
         columns={[

@@ -1,6 +1,7 @@
 // The latest mesh probes, as a matrix and as a graph.
 
 import { useQuery } from "../../api/endpoints";
+import { mayAct } from "../../api/session";
 import type { MeshLink } from "../../api/types";
 import { Command, Status } from "../../components";
 import * as u from "../../units";
@@ -48,7 +49,9 @@ export function Mesh({ onSelect }: Pick<Props, "onSelect">) {
       <section class="panel" aria-label="Latency and loss">
         <div class="panel-head">
           <h2>Latency and loss</h2>
-          <span class="dim">Round trips from row to column. Select one to test it.</span>
+          <span class="dim">
+            Round trips from row to column.{mayAct.value && " Select one to test it."}
+          </span>
         </div>
         <Status {...status} />
         <Matrix {...props} />
@@ -72,19 +75,27 @@ export function Mesh({ onSelect }: Pick<Props, "onSelect">) {
 
 function Matrix({ names, links, onSelect }: Props) {
   const byPair = new Map(links.map((link) => [`${link.from} ${link.to}`, link]));
-  const cell = (link?: MeshLink) =>
-    link && (
+  function cell(link?: MeshLink) {
+    if (!link) return null;
+    const text = (
+      <>
+        {latency(link)}
+        {link.loss > 0 && <small>{u.percent(link.loss)} lost</small>}
+      </>
+    );
+    if (!mayAct.value) return <div class={quality(link)}>{text}</div>;
+    return (
       <button
         class={quality(link)}
         aria-label={describe(link)}
         onClick={() => onSelect([link.from, link.to])}
       >
-        {latency(link)}
-        {link.loss > 0 && <small>{u.percent(link.loss)} lost</small>}
+        {text}
       </button>
     );
+  }
   return (
-    <div class="path-matrix">
+    <div class="path-matrix" tabIndex={0}>
       <table>
         <thead>
           <tr>

@@ -1,14 +1,19 @@
 // The diagnosis and measurements of one test.
 
 import { useQuery } from "../../api/endpoints";
-import { Command, Empty } from "../../components";
+import { Command, Empty, Prose } from "../../components";
 import { DataTable, wrapped } from "../../components/data-table";
 import { localTime } from "../../units";
 import { VERDICTS } from "./types";
 
 export function ReportPanel({ id }: { id: string }) {
   const { data: report, error } = useQuery("paths/report", { id });
-  if (error) return <Empty title="Cannot load this test">{error}</Empty>;
+  if (error)
+    return (
+      <Empty title="Cannot load this test">
+        <Prose text={error} />
+      </Empty>
+    );
   if (!report) return <p class="dim">Loading the test…</p>;
 
   // The document describes the measurements only as an object.

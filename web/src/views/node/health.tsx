@@ -5,6 +5,7 @@ import type { HealthResponse } from "../../api/types";
 import { firing } from "../../cluster/alerts";
 import { findProblem, repeatsState } from "../../cluster/problems";
 import { type Node, tick } from "../../cluster/store";
+import { Prose } from "../../components";
 import { DataTable, secondary, wrapped } from "../../components/data-table";
 import { nodeUrl } from "../../dom";
 import * as u from "../../units";
@@ -35,7 +36,7 @@ export function Health({ node, report }: { node: Node; report: HealthResponse | 
       )}
       {failures.map((n) => (
         <p key={`${n.topic} ${n.text}`} class={health != null && health < 0.5 ? "severe" : "warn"}>
-          <b>{n.topic.replace(PROBE_TOPIC, "")}</b> {n.text}
+          <b>{n.topic.replace(PROBE_TOPIC, "")}</b> <Prose text={n.text} />
           {typeof n.seconds === "number" && (
             <span class="dim"> for {u.seconds(node.currentDuration(n.seconds))}</span>
           )}
@@ -43,7 +44,7 @@ export function Health({ node, report }: { node: Node; report: HealthResponse | 
       ))}
       {alerts.map(({ id, name, message, severity, evidence }) => (
         <p key={id} class={severity === "critical" ? "severe" : "warn"}>
-          <a href="#/alerts">Alert {name}</a>: {message}
+          <a href="#/alerts">Alert {name}</a>: <Prose text={message} />
           {evidence.processes[0] && (
             <span class="dim"> · top process: {evidence.processes[0]}</span>
           )}

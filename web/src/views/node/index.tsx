@@ -10,11 +10,12 @@ import { currentRange, type Range, useEvents } from "../../components/history/ap
 import { EventList, RangePicker } from "../../components/history/parts";
 import { NoNodes } from "../../components/no-nodes";
 import { NodeMark } from "../../components/node-table";
-import { type Panel, PanelGrid } from "../../components/panels";
+import { type Panel, PanelGrid, WithMarkers } from "../../components/panels";
 import { nodeUrl, route } from "../../dom";
 import * as u from "../../units";
 import { COMPUTE, NETWORK, STORAGE, SUMMARY, USAGE } from "./charts";
 import { ComputeDevices, NetworkDevices, StorageDevices } from "./devices";
+import { Faults } from "./faults";
 import { Health } from "./health";
 import { Processes } from "./processes";
 import { type Reports, staleSeconds, useReports } from "./reports";
@@ -131,7 +132,7 @@ function NodeDetails({ node }: { node: Node }) {
         <RangePicker range={range} />
       </div>
       <tab.content node={node} range={range} reports={reports} />
-      <Charts key={tab.name} node={node} panels={tab.panels} />
+      {tab.panels.length > 0 && <Charts key={tab.name} node={node} panels={tab.panels} />}
     </>
   );
 }
@@ -142,7 +143,11 @@ function Charts({ node, panels }: { node: Node; panels: Panel[] }) {
   const gossipOf = panels === SUMMARY ? id : undefined;
   const range = currentRange() ?? DEFAULT_RANGE;
   return useMemo(
-    () => <PanelGrid panels={panels} range={range} nodes={name} gossipOf={gossipOf} hideEmpty />,
+    () => (
+      <WithMarkers nodes={name} range={range}>
+        <PanelGrid panels={panels} range={range} nodes={name} gossipOf={gossipOf} hideEmpty />
+      </WithMarkers>
+    ),
     [panels, name, id, JSON.stringify(range)],
   );
 }
@@ -158,10 +163,11 @@ function Summary({ node, reports }: TabProps) {
   return (
     <div class="columns-2 node-summary">
       <div>
+        <Faults node={node} />
         <Health node={node} report={reports?.health} />
         <Why name={name} state={state} />
       </div>
-      <Usage name={name} up={node.up} report={reports?.processes} />
+      <Usage name={name} up={node.up} reports={reports} />
     </div>
   );
 }
@@ -173,12 +179,13 @@ function ProcessTables({ node, range, reports }: TabProps) {
   if (data) return <Processes response={data} title={`Processes at ${u.localTime(data.time)}`} />;
   if (at) return <Status loading error={error} />;
   if (reports?.processes?.processes.length) return <Processes response={reports.processes} />;
-  return <p class="dim">{reports ? "The node has not reported any processes." : "Loading…"}</p>;
+  const text = reports ? "The node has not reported any processes." : "Loading…";
+  return <p class="panel dim no-processes">{text}</p>;
 }
 
 function Events({ node, range }: TabProps) {
-  const events = useEvents(node.view.name, range);
-  return events ? <EventList events={events} /> : null;
+  const { events, error } = useEvents(node.view.name, range);
+  return events ? <EventList events={events} /> : <Status loading error={error} />;
 }
 
 function System({ node }: TabProps) {
@@ -190,7 +197,7 @@ function System({ node }: TabProps) {
         <Claims node={node} />
         <section class="panel" aria-label="Commands">
           <h2>Commands</h2>
-          <Command text={`peermon show ${name}`} description="to show this node" />
+          <Command text={`peermon status ${name} --info`} description="to show this node" />
           <Command text={`peermon ps ${name}`} description="to list its processes" />
           <Command
             text={`peermon history cpu.busy --nodes ${name}`}

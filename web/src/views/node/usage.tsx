@@ -1,17 +1,22 @@
 // Who is using a node: its busiest workloads and processes.
 
 import { useQuery } from "../../api/endpoints";
-import type { ProcessesResponse } from "../../api/types";
 import { DataTable, numeric, wrapped } from "../../components/data-table";
 import * as u from "../../units";
+import { jobUrl } from "../workloads/parts";
+import type { Reports } from "./reports";
 
 const ROWS_MAX = 5;
 const REFRESH_MS = 10_000;
 
-export function Usage(props: { name: string; up: boolean; report: ProcessesResponse | undefined }) {
-  const { data } = useQuery(props.up ? "workloads" : null, { nodes: props.name }, REFRESH_MS);
+export function Usage(props: { name: string; up: boolean; reports: Reports | null }) {
+  const { data, loading } = useQuery(
+    props.up ? "workloads" : null,
+    { nodes: props.name },
+    REFRESH_MS,
+  );
   const workloads = data?.workloads.slice(0, ROWS_MAX) ?? [];
-  const processes = props.report?.processes.slice(0, ROWS_MAX) ?? [];
+  const processes = props.reports?.processes?.processes.slice(0, ROWS_MAX) ?? [];
   const cpus = (value: number | null | undefined) => u.optional(value, (v) => v.toFixed(2));
   const amounts = ["CPUs", "Memory"].map(numeric);
   return (
@@ -21,7 +26,8 @@ export function Usage(props: { name: string; up: boolean; report: ProcessesRespo
         columns={[wrapped("Workload"), "User", ...amounts]}
         rows={workloads.map(({ kind, id, name, user, ...usage }) => [
           <>
-            {name ?? id} <span class="dim">{kind === "job" && name ? `job ${id}` : kind}</span>
+            {kind === "job" ? <a href={jobUrl(id)}>{name ?? id}</a> : (name ?? id)}{" "}
+            <span class="dim">{kind === "job" && name ? `job ${id}` : kind}</span>
           </>,
           user ?? u.DASH,
           cpus(usage.cpus),
@@ -40,7 +46,11 @@ export function Usage(props: { name: string; up: boolean; report: ProcessesRespo
         ])}
       />
       {workloads.length + processes.length === 0 && (
-        <p class="dim">Unknown. The node has not reported any processes.</p>
+        <p class="dim">
+          {loading || !props.reports
+            ? "Loading…"
+            : "Unknown. The node has not reported any processes."}
+        </p>
       )}
     </section>
   );

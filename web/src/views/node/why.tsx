@@ -7,6 +7,7 @@ import { table } from "../../cluster/store";
 import { Prose } from "../../components";
 import { currentRange, LARGE_CLUSTER } from "../../components/history/api";
 import * as u from "../../units";
+import { compareUrl } from "../compare";
 import { workloadLabel } from "./processes";
 
 type ResourceReport = Explanation["resources"][number];
@@ -54,8 +55,31 @@ function WhyPanel({ name, at }: { name: string; at: number | null }) {
           <Prose text={line} />
         </p>
       ))}
+      {!!data?.differences?.length && (
+        <p>
+          <a href={compareUrl({ node: name })}>Compare with similar nodes</a>
+        </p>
+      )}
+      {data && <KernelWarnings explanation={data} />}
       {data && data.resources.length > 0 && <Evidence explanation={data} />}
     </section>
+  );
+}
+
+function KernelWarnings({ explanation }: { explanation: Explanation }) {
+  const { kernel_warnings: warnings, outage } = explanation;
+  if (!warnings?.length) return null;
+  return (
+    <details open={!!outage}>
+      <summary>Kernel warnings</summary>
+      <ul>
+        {warnings.map(({ time, message }) => (
+          <li key={`${time} ${message}`}>
+            <span class="dim">{u.localTime(time)}</span> {message}
+          </li>
+        ))}
+      </ul>
+    </details>
   );
 }
 

@@ -197,20 +197,25 @@ function Cards() {
   );
 }
 
-/** The mean of the busiest GPU of each node, which is what gossip carries. */
+/** Counts GPUs by state. The chart is the mean of the busiest GPU of each node. */
 function GpuCard({ nodes }: { nodes: Node[] }) {
-  const withGpus = nodes.filter((node) => node.vital("gpu.busy") !== null);
-  if (withGpus.length === 0) return null;
-  const total = withGpus.reduce((sum, node) => sum + (node.fact("gpu.count") ?? 0), 0);
+  const sum = (fact: string) => nodes.reduce((all, node) => all + (node.fact(fact) ?? 0), 0);
+  const total = sum("gpu.count");
+  if (total === 0) return null;
+  const problems = [
+    [sum("gpu.held_idle"), "held but idle"],
+    [sum("gpu.failed"), "faulty or lost"],
+  ].filter(([count]) => count !== 0);
   const history = table.meanHistory("gpu", () => 1);
   return (
     <div class="card">
       <h2>
         <a href="#/gpus">GPUs</a>
       </h2>
-      <p class="big">{u.optional(history.at(-1), u.percent)}</p>
+      <p class="big">{u.integer(sum("gpu.free"))} free</p>
       <p class="dim">
-        {u.count(total, "GPU")} in {u.count(withGpus.length, "node")}
+        of {u.count(total, "GPU")}
+        {problems.map((problem) => `, ${problem.join(" ")}`)}
       </p>
       <Spark levelAt={(i) => history[i] ?? null} />
     </div>

@@ -30,6 +30,8 @@ const SQUEEZE = 0.85;
 const STRETCH = 1.5;
 /** Number of draw timings retained for e2e/measure.mjs. */
 const DRAW_TIMINGS_MAX = 100;
+/** In a lower cell, the sparkline would cross the text. */
+const SPARKLINE_CELL_HEIGHT_MIN = 72;
 const TITLE_HEIGHT = 22;
 const GAP = 8;
 /** Height that each group may always use, even if the map then scrolls. */
@@ -164,7 +166,7 @@ function draw(
       ctx.fill();
     }
 
-    if (w >= 112 && column.trace && node.up)
+    if (h >= SPARKLINE_CELL_HEIGHT_MIN && column.trace && node.up)
       drawSparkline(
         ctx,
         node,

@@ -6,6 +6,7 @@ import { firing } from "../../cluster/alerts";
 import { connection } from "../../cluster/live";
 import { findProblem, repeatsState } from "../../cluster/problems";
 import type { Node } from "../../cluster/store";
+import { Prose } from "../../components";
 import { nodeUrl } from "../../dom";
 
 /** Problems listed at first, and after the user asks for more. */
@@ -43,11 +44,18 @@ export function Problems({ nodes }: { nodes: Node[] }) {
       <ul class="problems">
         {problems.slice(0, limit).map(({ name, url, messages, severe }) => (
           <li key={`${url} ${name}`} class={severe ? "severe" : ""}>
-            <a href={url}>{name}</a> <span class="dim">{summarise(messages)}</span>
+            <a href={url}>{name}</a>{" "}
+            <span class="dim">
+              <Prose text={summarise(messages)} />
+            </span>
           </li>
         ))}
       </ul>
-      {live && error && <p class="warn">Cannot load alerts: {error}</p>}
+      {live && error && (
+        <p class="warn">
+          Cannot load alerts: <Prose text={error} />
+        </p>
+      )}
       {problems.length === 0 &&
         (live ? (
           <p class="ok">
@@ -82,13 +90,19 @@ function collect(nodes: Node[], alerts: Alert[]): Problem[] {
       problems.push(problem);
       byName.set(node, problem);
     }
-    problem.messages.push(message);
+    problem.messages.push(withoutName(message, node));
     problem.severe ||= severity === "critical";
   }
 
   return problems
     .filter(({ messages }) => messages.length > 0)
     .sort((a, b) => Number(b.severe) - Number(a.severe));
+}
+
+/** Removes the node from "n1 has no memory" or "sshd failed on n1", which follow its name. */
+function withoutName(message: string, name: string): string {
+  if (message.startsWith(`${name} `)) return message.slice(name.length + 1);
+  return `${message} `.replace(` on ${name} `, " ").replace(` on ${name}: `, ": ").trimEnd();
 }
 
 function summarise(messages: string[]): string {

@@ -28,14 +28,15 @@ const FIELDS: Field[] = [
   { name: "n", label: "Number of machines", hint: "1", kind: "count", flag: "-n" },
   { name: "cpus", label: "Idle CPUs", hint: "e.g. 8", kind: "count", flag: "--cpus" },
   { name: "mem", label: "Available memory", hint: "e.g. 16G", kind: "memory", flag: "--mem" },
-  { name: "gpus", label: "GPUs", hint: "e.g. 1", kind: "count", flag: "--gpus" },
+  { name: "gpus", label: "Free GPUs", hint: "e.g. 1", kind: "count", flag: "--gpus" },
   {
     name: "gpu_mem",
-    label: "Free GPU memory",
+    label: "Memory of each GPU",
     hint: "e.g. 24G",
     kind: "memory",
     flag: "--gpu-mem",
   },
+  { name: "gpu_model", label: "GPU model", hint: "e.g. a100", kind: "text", flag: "--gpu-model" },
   { name: "label", label: "Label", hint: "KEY or KEY=VALUE", kind: "text", flag: "--label" },
   {
     name: "where",

@@ -3,7 +3,7 @@
 import { useState } from "preact/hooks";
 import { useQuery } from "../../api/endpoints";
 import type { Get } from "../../api/types";
-import { Command, Empty, Status } from "../../components";
+import { Command, Empty, Prose, Status } from "../../components";
 import { DataTable, wrapped } from "../../components/data-table";
 import { nodeUrl } from "../../dom";
 import { DASH } from "../../units";
@@ -42,7 +42,9 @@ export function Services() {
       <h1>Services</h1>
       <Status {...status} />
       {data?.warnings.slice(0, 5).map((warning) => (
-        <p class="warn">{warning}</p>
+        <p class="warn">
+          <Prose text={warning} />
+        </p>
       ))}
       {data?.instances.length === 0 ? (
         <Empty title="No services are registered">

@@ -2,7 +2,7 @@
 
 import { useQuery } from "../../api/endpoints";
 import { Command, Empty, Status } from "../../components";
-import { DataTable, numeric, wrapped } from "../../components/data-table";
+import { DataTable, numeric, secondary, wideOnly, wrapped } from "../../components/data-table";
 import { route } from "../../dom";
 import * as u from "../../units";
 import { POLL_INTERVAL_MS, targetUrl } from "./api";
@@ -42,10 +42,10 @@ function TargetTable() {
         columns={[
           "Target",
           "State",
-          "Kind",
-          "Polled by",
+          wideOnly("Kind"),
+          wideOnly("Polled by"),
           numeric("Ports up"),
-          numeric("Series"),
+          secondary("Series"),
           wrapped("Detail"),
         ]}
         rows={data?.targets.map((target) => [
@@ -74,11 +74,11 @@ function SourceTable() {
         columns={[
           "Source",
           "State",
-          "Kind",
+          wideOnly("Kind"),
           wrapped("Reads"),
-          "Node",
-          numeric("Interval"),
-          numeric("Series"),
+          wideOnly("Node"),
+          secondary("Interval"),
+          secondary("Series"),
           wrapped("Error"),
         ]}
         rows={data?.sources.map((source) => [

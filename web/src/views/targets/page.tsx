@@ -1,7 +1,7 @@
 // One target: its facts, ports and series.
 
 import { useQuery } from "../../api/endpoints";
-import { Bar, Command, Status, shellQuote } from "../../components";
+import { Bar, Command, Prose, Status, shellQuote } from "../../components";
 import { DataTable, numeric, secondary, wideOnly } from "../../components/data-table";
 import * as u from "../../units";
 import { chartUrl, POLL_INTERVAL_MS, type Port, type Target } from "./api";
@@ -22,7 +22,10 @@ export function TargetPage({ name }: { name: string }) {
         {data?.targets.map((target) => (
           <Summary key={`${target.source} ${target.node}`} target={target} />
         ))}
-        <Command text={`peermon targets ${shellQuote(name)}`} description="for this target" />
+        <Command
+          text={`peermon source targets ${shellQuote(name)}`}
+          description="for this target"
+        />
       </section>
       {ports.length > 0 && (
         <section class="panel" aria-label="Ports">
@@ -53,7 +56,11 @@ function Summary({ target }: { target: Target }) {
         <UpMark up={target.up} /> · polled by {target.node} · source {target.source} ({target.kind})
         {!target.up && target.last_seen != null && ` · last seen ${u.localTime(target.last_seen)}`}
       </p>
-      {target.error && <p class="field-error">{target.error}</p>}
+      {target.error && (
+        <p class="field-error">
+          <Prose text={target.error} />
+        </p>
+      )}
       <dl>
         {Object.entries(target.facts).map(([name, value]) => (
           <div key={name}>
@@ -76,9 +83,7 @@ function portCells(target: string, port: Port) {
     <a href={chartUrl(target, `port.*.bytes{port=${JSON.stringify(port.port)}}`)}>{port.port}</a>,
     port.up == null ? u.DASH : <UpMark up={port.up} expected />,
     port.alias,
-    u.optional(speed, (value) => u.bits(value * 8)),
-    u.optional(received, u.rate),
-    u.optional(sent, u.rate),
+    ...[speed, received, sent].map((bytes) => u.optional(bytes, (value) => u.bits(value * 8))),
     use != null && <Bar level={Math.min(use, 1)} label={`${u.percent(use)} of the speed`} />,
     faults(port.errors),
     faults(port.drops),

@@ -3,7 +3,7 @@
 import { useEffect, useState } from "preact/hooks";
 import { useSubscription } from "../../api/endpoints";
 import type { Stream } from "../../api/types";
-import { Spark } from "../../components";
+import { Prose, Spark } from "../../components";
 import { DataTable, numeric, secondary, wrapped } from "../../components/data-table";
 import { labelText, shortName } from "../../series";
 import * as u from "../../units";
@@ -68,7 +68,7 @@ export function Samples({ definition }: { definition: Definition }) {
   if (error)
     return (
       <pre class="field-error" role="alert">
-        {error}
+        <Prose text={error} />
       </pre>
     );
   const rows = [...received.rows].sort(([a], [b]) => a.localeCompare(b, "en", { numeric: true }));

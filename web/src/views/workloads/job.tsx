@@ -4,12 +4,13 @@ import type { ComponentChildren } from "preact";
 import { useMemo } from "preact/hooks";
 import { useQuery } from "../../api/endpoints";
 import type { Get } from "../../api/types";
-import { Command, Status, shellQuote } from "../../components";
+import { Command, Prose, Status, shellQuote } from "../../components";
 import { DataTable, numeric, secondary } from "../../components/data-table";
 import { PanelBox } from "../../components/panels";
 import type { Line } from "../../components/panels/types";
 import { nodeUrl } from "../../dom";
 import * as u from "../../units";
+import { compareUrl } from "../compare";
 import { formatCpus, jobUrl, StateText, Unanswered, Usage } from "./parts";
 
 type Job = Get["jobs/report"];
@@ -17,6 +18,7 @@ type Job = Get["jobs/report"];
 const POLL_INTERVAL_MS = 10_000;
 /** More rows than this would make the page slow. */
 const NODES_MAX = 200;
+const DIFFERENCES_MAX = 8;
 const CHARTS = {
   cpus: { title: "CPUs in use", unit: "count", limit: "cpu_limit" },
   memory: { title: "Memory", unit: "bytes", limit: "memory_limit" },
@@ -33,7 +35,9 @@ export function JobPage({ id, user }: { id: string; user: string | null }) {
         <Status {...status} />
         <Unanswered nodes={job?.unanswered} />
         {job?.warnings.map((warning) => (
-          <p class="warn">{warning}</p>
+          <p class="warn">
+            <Prose text={warning} />
+          </p>
         ))}
         {job && <Summary job={job} />}
         <Command text={`peermon job ${shellQuote(id)}`} description="for this report" />
@@ -68,6 +72,11 @@ function Summary({ job }: { job: Job }) {
   return (
     <>
       <p class="job-advice">{job.advice}</p>
+      {job.differences?.slice(0, DIFFERENCES_MAX).map(({ summary }) => (
+        <p class="warn">
+          {summary} <a href={compareUrl({ job: job.id })}>Evidence</a>
+        </p>
+      ))}
       <dl>
         {Object.entries(facts)
           .filter(([, value]) => value != null && value !== "")

@@ -83,7 +83,7 @@ function JobList() {
             "User",
             "State",
             wideOnly("Start"),
-            numeric("Time"),
+            secondary("Time"),
             secondary("Nodes"),
             "CPU hours",
             secondary("Peak memory"),

@@ -7,7 +7,7 @@ import * as u from "../../units";
 export type JobState = Get["jobs"]["jobs"][number]["state"];
 type Amount = number | null | undefined;
 
-const STATE_CLASSES = { running: "ok", finished: "dim", lost: "warn" };
+const STATE_CLASSES = { running: "ok", finished: "dim", failed: "warn", lost: "warn" };
 
 export const jobUrl = (id: string, user?: string) =>
   `#/jobs/${encodeURIComponent(id)}${user ? `?${new URLSearchParams({ user })}` : ""}`;
