@@ -46,14 +46,18 @@ build: web-if-possible ## Build target/release/peermon
 	cargo build --release --locked -p peermon
 
 .PHONY: dist
-dist: ## Build the .deb, .rpm and tarball in target/dist; ARCHITECTURES="x86_64 aarch64"
+dist: ## Build the .deb, .rpm, tarball and container image in target/dist; ARCHITECTURES="x86_64 aarch64"
 	@dev/xtask/deps.sh dist
 	@$(MAKE) --no-print-directory web
 	packaging/dist.sh $(ARCHITECTURES)
 
 .PHONY: book
-book: check-docs $(if $(PEERMON),,build) ## Build the documentation in target/book (needs mdbook); PEERMON=target/debug/peermon
-	dev/xtask/book.py build "$(or $(PEERMON),$(TARGET)/release/peermon)" "$(TARGET)/book"
+book: check-docs ## Build the documentation in target/book (needs mdbook)
+	dev/xtask/book.py build "$(TARGET)/book"
+
+.PHONY: reference
+reference: ## Regenerate docs/reference from the commands, options and metrics in the code
+	UPDATE_REFERENCE=1 cargo test --locked -p peermon --bin peermon commands::reference
 
 .PHONY: check-docs
 check-docs: ## Check the links and test names in the documentation (needs Python)
@@ -94,12 +98,19 @@ test: deps ## Run everything that CI runs
 
 .PHONY: other-checks
 other-checks: lint licences
-	RUSTDOCFLAGS="-D warnings" cargo doc --workspace --no-deps --document-private-items --locked --quiet
 	if [ -d web/node_modules ]; then cd web && npm test --silent; fi
 	cargo test --doc --workspace --locked --quiet
 
+.PHONY: check-rustdoc
+check-rustdoc: ## Build the API documentation, and fail on broken links
+	RUSTDOCFLAGS="-D warnings" cargo doc --workspace --no-deps --document-private-items --locked --quiet
+
+.PHONY: check-features
+check-features: ## Check that the daemon builds without its optional features
+	cargo clippy -p peermon --no-default-features --locked -- -D warnings
+
 .PHONY: test-long
-test-long: deps web-if-possible build ## Run the slow tests that `make test` leaves out
+test-long: deps web-if-possible build check-rustdoc check-features ## Run the slow tests that `make test` leaves out
 	@dev/xtask/deps.sh long
 	GUEST_PEERMON="$(abspath $(TARGET))/release/peermon" \
 		cargo test --workspace --locked --lib --bins --tests --no-fail-fast -- --ignored --test-threads 1

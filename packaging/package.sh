@@ -6,9 +6,10 @@ umask 022
 
 usage() {
     cat >&2 <<'END'
-Usage: packaging/package.sh [OPTIONS] BINARY DIRECTORY [deb] [rpm] [tar]
+Usage: packaging/package.sh [OPTIONS] BINARY DIRECTORY [deb] [rpm] [tar] [image]
 
-Writes the given formats (by default, all) and SHA256SUMS to DIRECTORY.
+Writes the given formats (by default, all) and SHA256SUMS to DIRECTORY. The container image comes
+with a Compose file and a DaemonSet, and needs apt to download its libraries.
 
   --release N       Package release, the part after the version [default: 1]
   --generator FILE  A peermon that runs on this machine, if BINARY does not
@@ -35,7 +36,7 @@ done
 [ $# -ge 2 ] || usage
 binary=$(realpath -e "$1") output=$(realpath -m "$2")
 shift 2
-[ $# -gt 0 ] || set -- deb rpm tar
+[ $# -gt 0 ] || set -- deb rpm tar image
 
 here=$(dirname "$(realpath "$0")")
 generator=$(realpath -e "${generator:-$binary}")
@@ -61,7 +62,7 @@ stage() { # PREFIX ZSH_DIRECTORY
     [ -z "$licences" ] || install -m 644 "$licences" "$share/doc/peermon/third-party-licences.md"
 
     mkdir -p "$share"/{peermon,bash-completion/completions,fish/vendor_completions.d,"zsh/$2"}
-    cp -r "$here"/{ansible,clustershell,drop-ins,grafana,peermon.toml} "$share/peermon"
+    cp -r "$here"/{ansible,bmc-sensors,clustershell,drop-ins,grafana,peermon.toml} "$share/peermon"
     "$generator" man "$share/man/man1" >/dev/null
     gzip -9n "$share"/man/man1/*
     "$generator" completions bash >"$share/bash-completion/completions/peermon"
@@ -118,6 +119,19 @@ build_tar() {
     sed -i 's|=/usr/bin/peermon|=/usr/local/bin/peermon|' "$work/$name"/lib/systemd/system/*
     tar --create --owner 0 --group 0 --numeric-owner --sort name --directory "$work" "$name" |
         gzip -n "-$((level > 0 ? level : 1))" >"$output/$name.tar.gz"
+}
+
+build_image() {
+    local tag=${version/\~/-} file
+    if ! command -v apt-get >/dev/null; then
+        echo "Skipping the container image: build it on Debian or Ubuntu." >&2
+        return
+    fi
+    COMPRESSION_LEVEL=$((level > 0 ? level : 1)) "$here/container/image.sh" "$binary" "$deb_arch" "$tag" \
+        "$output/peermon-$tag-linux-$arch.oci.tar" "$here"/../LICENSE-* ${licences:+"$licences"}
+    for file in compose.yaml daemonset.yaml; do
+        sed "s/@VERSION@/$tag/" "$here/container/$file" >"$output/peermon-$file"
+    done
 }
 
 for format; do

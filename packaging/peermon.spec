@@ -12,7 +12,7 @@ Summary: Peer-to-peer cluster monitor
 License: MIT OR Apache-2.0
 Requires(post): systemd
 Requires(preun): systemd
-Recommends: ca-certificates
+Recommends: ca-certificates, smartmontools
 
 %description
 peermon runs one daemon on each machine and needs no server. Every node holds

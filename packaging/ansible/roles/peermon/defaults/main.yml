@@ -11,7 +11,7 @@ peermon_admin_key_file: "{{ hostvars[peermon_first_node].inventory_dir | default
 # Content of /etc/peermon/peermon.toml, or "" to leave the file alone.
 peermon_config: ""
 
-# Packaged drop-ins to enable, such as [kernel-log, ebpf]. The others are disabled.
+# Packaged drop-ins to enable, such as [process-io, ebpf]. The others are disabled.
 peermon_drop_ins: []
 
 # Lifetime of the invitation, in case the run is interrupted before it is revoked.

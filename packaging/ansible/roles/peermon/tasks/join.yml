@@ -4,7 +4,7 @@
   changed_when: false
 
 - name: List the members
-  ansible.builtin.command: peermon members --json
+  ansible.builtin.command: peermon nodes --members --json
   delegate_to: "{{ peermon_first_node }}"
   run_once: true
   register: peermon_members
@@ -45,7 +45,7 @@
 
     - name: Revoke the invitation
       ansible.builtin.command:
-        cmd: peermon invite revoke {{ (peermon_invitation.stdout | from_json).id }} {{ peermon_key_flag }}
+        cmd: peermon invite remove {{ (peermon_invitation.stdout | from_json).id }} {{ peermon_key_flag }}
         stdin: "{{ peermon_key_input }}"
       delegate_to: "{{ peermon_first_node }}"
       run_once: true
