@@ -2,18 +2,16 @@
 """Checks the documentation and builds the book.
 
 usage: book.py check
-       book.py build BINARY DIRECTORY
+       book.py build DIRECTORY
 """
 
 import html
-import json
 import os
 import re
 import shutil
 import subprocess
 import sys
 import tempfile
-import time
 from pathlib import Path
 from urllib.parse import unquote
 
@@ -23,17 +21,14 @@ SUMMARY = DOCS / "SUMMARY.md"
 # Parts of generated pages, whose links are checked in those pages.
 TEMPLATES = {ROOT / "dev/bench/src/gossip/intro.md"}
 FENCED_CODE = re.compile(r"^ *```.*?^ *```", re.M | re.S)
-# Fixtures that add hardware which the build machine may lack.
-HOSTS = [Path("/"), ROOT / "testdata/large-numa", ROOT / "testdata/old-server"]
-WAIT_SECONDS = 60
 
 
 def main():
     if sys.argv[1:] == ["check"]:
         problems = [*broken_links(), *unlisted_pages(), *unknown_tests()]
         sys.exit("\n".join(problems) or None)
-    elif len(sys.argv) == 4 and sys.argv[1] == "build":
-        build(Path(sys.argv[2]).resolve(), Path(sys.argv[3]).resolve())
+    elif len(sys.argv) == 3 and sys.argv[1] == "build":
+        build(Path(sys.argv[2]).resolve())
     else:
         sys.exit(__doc__)
 
@@ -87,20 +82,13 @@ def anchors(page):
     return {re.sub(r"[^\w -]", "", title.lower()).replace(" ", "-") for title in headings(page)}
 
 
-def build(binary, destination):
+def build(destination):
     if not shutil.which("mdbook"):
         sys.exit("error: mdbook is not installed\nhint: cargo install --locked mdbook")
 
     with tempfile.TemporaryDirectory() as scratch:
         source = Path(scratch, "docs")
         copy_linked_files(source)
-        for name, text in [
-            ("commands", command_reference(binary)),
-            ("options", option_reference(binary)),
-            ("metrics", metric_reference(binary)),
-        ]:
-            with open(source / f"docs/reference/{name}.md", "a") as page:
-                page.write(f"\n{text}")
         shutil.copy(ROOT / "book.toml", scratch)
         subprocess.run(["mdbook", "build", scratch, "--dest-dir", destination], check=True)
 
@@ -134,73 +122,6 @@ def copy_linked_files(source):
         pending += sorted(set(found) - seen)
         seen.update(found)
     (source / "SUMMARY.md").write_text(summary)
-
-
-def command_reference(binary, words=()):
-    text = output(binary, *words, "--help")
-    title = " ".join(["peermon", *words])
-    page = f"{'###' if len(words) > 1 else '##'} {title}\n\n```text\n{text}```\n\n"
-
-    # Subcommands are listed between the usage and the first argument or option.
-    listing = re.split(r"^(?:Arguments|Options):", text.partition("Usage:")[2], flags=re.M)[0]
-    for name in re.findall(r"^  ([a-z][a-z-]*)  ", listing, re.M):
-        if name != "help":
-            page += command_reference(binary, (*words, name))
-    return page
-
-
-def option_reference(binary):
-    return f"```toml\n{output(binary, 'daemon', '--print-sample-config')}```\n"
-
-
-def metric_reference(binary):
-    metrics, labels = {}, {}
-    for host in HOSTS:
-        for series in collect(binary, host):
-            metrics[series["metric"]] = series
-            labels.setdefault(series["metric"], set()).update(series["labels"])
-    short_names = json.loads((ROOT / "web/src/short-names.json").read_text())
-
-    page, group = "", None
-    for name in sorted(metrics, key=lambda name: (metric_group(name), name)):
-        if metric_group(name) != group:
-            group = metric_group(name)
-            page += f"\n## {group}\n\n| Metric | Labels | Kind | Unit | Description |\n"
-            page += f"{'| --- ' * 5}|\n"
-        series = metrics[name]
-        title = f"`{name}` (`{short_names[name]}`)" if name in short_names else f"`{name}`"
-        label_list = ", ".join(f"`{label}`" for label in sorted(labels[name]))
-        description = html.escape(series["help"]).replace("|", "\\|").replace("*", "\\*")
-        page += f"| {title} | {label_list} | {series['kind']} | {series['unit']} | {description} |\n"
-    return page
-
-
-def metric_group(name):
-    """Returns the subject of a metric, such as `disk` for `node_disk_io_now`."""
-    return re.match(r"(?:node_|peermon_)?([a-z]*)", name)[1]
-
-
-def collect(binary, host):
-    """Runs a daemon on a host's files until it reports rates, and returns its series."""
-    with tempfile.TemporaryDirectory() as state:
-        socket = f"{state}/socket"
-        options = ["--config", os.devnull, "--state-dir", state, "--socket", socket]
-        options += ["--listen", "127.0.0.1:0", "--http", "off", "--host-root", host]
-        environment = {"PEERMON_DISCOVERY_ENABLED": "false"}
-        daemon = subprocess.Popen([binary, "daemon", "--log", "error", *options], env=environment)
-        try:
-            series, deadline = [], time.monotonic() + WAIT_SECONDS
-            while daemon.poll() is None and time.monotonic() < deadline:
-                time.sleep(2)
-                if os.path.exists(socket):
-                    previous = series
-                    series = json.loads(output(binary, "--api", socket, "metrics", "--json"))
-                    if previous and len(series) <= len(previous):
-                        return series
-            sys.exit(f"error: the daemon reported no stable set of metrics for {host}")
-        finally:
-            daemon.terminate()
-            daemon.wait()
 
 
 def output(*command):

@@ -115,7 +115,14 @@ if [ "$level" = test ] || [ "$level" = long ] || [ "$level" = comparisons ]; the
 fi
 if [ "$level" = long ]; then
     need jq jq
+    need prometheus-nginx-exporter prometheus-nginx-exporter
+    need prometheus-postgres-exporter prometheus-postgres-exporter
+    need catatonit catatonit # for `podman kube play`
+    need runc runc           # unlike crun, it works without the right to raise limits
     need qemu-system-x86_64 qemu-system-x86
+    need smartctl smartmontools
+    need ipmitool ipmitool
+    need ipmi_sim openipmi
     need busybox busybox-static
 fi
 if [ "$level" = comparisons ]; then

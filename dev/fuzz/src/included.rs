@@ -5,6 +5,8 @@
 
 #[path = "../../../crates/frontends/fuse/src/control.rs"]
 pub(crate) mod control;
+#[path = "../../../crates/peermon/src/features.rs"]
+pub(crate) mod features;
 #[path = "../../../crates/adapters/transport/src/frame.rs"]
 pub(crate) mod frame;
 #[path = "../../../crates/adapters/transport/src/limits.rs"]

@@ -1,7 +1,7 @@
 //! The text that users write: expressions, rules, selectors, node sets and values with units.
 
 use crate::gossip::TABLE;
-use crate::{Target, samples, text, texts};
+use crate::{Target, describe, samples, text, texts};
 use peermon_alert::{AlertRule, CompiledRule, Seconds, replay};
 use peermon_expr::{Compiled, Expression, NodeRow, NodeSchema, nodeset};
 use peermon_model::{Escaping, IpPrefix, NodeId, NodeName, Selector, SeriesKey, ZoneName, units};
@@ -96,21 +96,7 @@ pub(crate) const ALERT_RULE: Target = Target {
     name: "alert-rule",
     run: |input| {
         let rule: AlertRule = describe(toml::from_str(text(input)?))?;
-        let rule = describe(CompiledRule::new("rule", &rule))?;
-        let mut storage = MemoryStorage::default();
-        for point in (0..samples::ROUNDS).flat_map(samples::points) {
-            let sample = Sample {
-                time: point.time.as_millis(),
-                value: point.value,
-            };
-            storage.add(point.series.key.all_labels().into(), sample);
-        }
-        let times = (0..=samples::ROUNDS).map(samples::time);
-        let budget = small_budget();
-        describe(replay::over_storage(
-            &rule, &TABLE, &storage, &budget, times,
-        ));
-        Some(())
+        replay_rule(&rule)
     },
     seeds: || {
         texts(&[
@@ -121,6 +107,25 @@ pub(crate) const ALERT_RULE: Target = Target {
         ])
     },
 };
+
+/// Compiles a rule and runs it over some samples.
+pub(crate) fn replay_rule(rule: &AlertRule) -> Option<()> {
+    let rule = describe(CompiledRule::new("rule", rule))?;
+    let mut storage = MemoryStorage::default();
+    for point in (0..samples::ROUNDS).flat_map(samples::points) {
+        let sample = Sample {
+            time: point.time.as_millis(),
+            value: point.value,
+        };
+        storage.add(point.series.key.all_labels().into(), sample);
+    }
+    let times = (0..=samples::ROUNDS).map(samples::time);
+    let budget = small_budget();
+    describe(replay::over_storage(
+        &rule, &TABLE, &storage, &budget, times,
+    ));
+    Some(())
+}
 
 pub(crate) const LSF: Target = Target {
     name: "lsf",
@@ -235,8 +240,3 @@ pub(crate) const VALUES: Target = Target {
         ])
     },
 };
-
-/// Formats the error, because messages quote parts of the input.
-fn describe<T>(result: Result<T, impl ToString>) -> Option<T> {
-    result.map_err(|error| error.to_string()).ok()
-}

@@ -1,7 +1,9 @@
 //! Fuzz targets for the parsers of external input. See `README.md`.
 
 mod dns;
+mod files;
 mod gossip;
+mod host;
 mod included;
 mod languages;
 mod modules;
@@ -9,6 +11,7 @@ mod paths;
 mod requests;
 mod samples;
 mod settings;
+mod sources;
 mod storage;
 
 // The included files refer to these by their paths in their own crates.
@@ -29,9 +32,19 @@ pub struct Target {
 pub const TARGETS: &[Target] = &[
     dns::QUERY,
     dns::TSIG_KEY,
+    files::CONFIGURATION,
+    files::DASHBOARD,
+    files::RULE_FILE,
+    files::RULE_TEST,
+    files::TEMPLATE,
+    files::TRACE,
     gossip::HELLO,
     gossip::LINK,
     gossip::RAW,
+    host::CGROUP_PATH,
+    host::KERNEL_FILE,
+    host::KERNEL_LOG,
+    host::SMARTCTL,
     languages::ALERT_RULE,
     languages::EXPRESSION,
     languages::LSF,
@@ -52,8 +65,23 @@ pub const TARGETS: &[Target] = &[
     requests::WATCH,
     settings::ENTRY,
     settings::TOKEN,
+    sources::APMON,
+    sources::BATCH_HTCONDOR,
+    sources::BATCH_LSF,
+    sources::BATCH_PBS,
+    sources::BATCH_SLURM,
+    sources::EXPOSITION,
+    sources::GANGLIA,
+    sources::GMETRIC,
+    sources::JSON_CHECK,
+    sources::LDIF,
+    sources::NAGIOS,
+    sources::OTLP,
+    sources::STATSD,
     storage::BUFFER,
     storage::CHUNK,
+    storage::ROSTER,
+    storage::SEGMENT,
 ];
 
 fn text(input: &[u8]) -> Option<&str> {
@@ -62,6 +90,11 @@ fn text(input: &[u8]) -> Option<&str> {
 
 fn texts(seeds: &[&str]) -> Vec<Vec<u8>> {
     seeds.iter().map(|seed| seed.as_bytes().into()).collect()
+}
+
+/// Formats the error, because messages quote parts of the input.
+fn describe<T>(result: Result<T, impl ToString>) -> Option<T> {
+    result.map_err(|error| error.to_string()).ok()
 }
 
 fn block_on<T>(future: impl Future<Output = T>) -> T {

@@ -1,6 +1,9 @@
-//! Samples as the history stores them.
+//! Samples as the history stores and replicates them, and the saved list of members.
 
-use crate::Target;
+use crate::{Target, samples};
+use peermon_model::Instant;
+use peermon_node::Roster;
+use peermon_storage::{SegmentWriter, SeriesData, SeriesFilter, decode_segment};
 use peermon_timeseries::{Bucket, Buffer, chunk};
 
 pub(crate) const CHUNK: Target = Target {
@@ -32,4 +35,31 @@ pub(crate) const BUFFER: Target = Target {
         }
         vec![buffer.unsaved().into()]
     },
+};
+
+/// The minutes that a peer sends to its replicas.
+pub(crate) const SEGMENT: Target = Target {
+    name: "history-segment",
+    run: |input| decode_segment(input, "n0", &SeriesFilter::default(), drop),
+    seeds: || {
+        let mut writer = SegmentWriter::default();
+        for point in samples::points(1) {
+            writer.push(&SeriesData {
+                series: point.series,
+                buckets: (0..3).map(|i| Bucket::sample(i, point.value)).collect(),
+            });
+        }
+        let (data, _) = writer.finish();
+        vec![data]
+    },
+};
+
+pub(crate) const ROSTER: Target = Target {
+    name: "roster",
+    run: |input| {
+        let roster = Roster::decode(Instant::ZERO, input)?;
+        roster.encode(Instant::from_millis(1000));
+        Some(())
+    },
+    seeds: || vec![Roster::new(Instant::ZERO).encode(Instant::ZERO)],
 };

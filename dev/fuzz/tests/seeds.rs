@@ -30,3 +30,12 @@ fn inputs_that_once_failed_cause_no_panic() -> std::io::Result<()> {
     }
     Ok(())
 }
+
+#[test]
+fn readme_lists_every_target() {
+    let readme = include_str!("../README.md");
+    for target in TARGETS {
+        let name = format!("`{}`", target.name);
+        assert!(readme.contains(&name), "add {name} to README.md");
+    }
+}
