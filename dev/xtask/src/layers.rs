@@ -58,6 +58,7 @@ const SANS_IO_LIBRARIES: &[&str] = &[
     "pco",
     "postcard",
     "promql-parser",
+    "prost",
     "rand_xoshiro",
     "regex-lite",
     "ring",

@@ -9,13 +9,12 @@ use async_trait::async_trait;
 use peermon_api::archive::{LogPage, RawSeries};
 use peermon_model::names::JOB;
 use peermon_model::{Kind, Unit, float};
+use peermon_otlp::{
+    AnyValue, Attribute, CUMULATIVE, Data, ExportRequest, ExportResponse, Metric,
+    NO_RECORDED_VALUE, NumberPoint, Resource, ResourceMetrics, ScopeMetrics, Times,
+};
 use prost::Message;
 use std::collections::BTreeMap;
-
-/// The aggregation temporality of a counter.
-const CUMULATIVE: i32 = 2;
-/// The flag of a point that marks the end of a series.
-const NO_RECORDED_VALUE: u32 = 1;
 
 /// Sends samples to a URL that usually ends in `/v1/metrics`. Each job of a target is one resource.
 pub struct Otlp(pub Endpoint);
@@ -35,18 +34,20 @@ impl Writer for Otlp {
 
 impl Otlp {
     /// Returns the part that the server rejected while it accepted the rest.
-    async fn post(&self, request: Request) -> Result<Option<Rejection>, Error> {
+    async fn post(&self, request: ExportRequest) -> Result<Option<Rejection>, Error> {
         let body = self.0.post_protobuf(&[], request.encode_to_vec()).await?;
-        let response = Response::decode(&*body).unwrap_or_default();
-        let partial = response.partial_success.filter(|p| p.rejected > 0);
+        let response = ExportResponse::decode(&*body).unwrap_or_default();
+        let partial = response
+            .partial_success
+            .filter(|p| p.rejected_data_points > 0);
         Ok(partial.map(|partial| Rejection {
-            samples: partial.rejected.unsigned_abs(),
-            reason: format!("{:.300}", partial.message),
+            samples: partial.rejected_data_points.unsigned_abs(),
+            reason: format!("{:.300}", partial.error_message),
         }))
     }
 }
 
-fn request<'a>(series: impl Iterator<Item = &'a RawSeries>) -> Request {
+fn request<'a>(series: impl Iterator<Item = &'a RawSeries>) -> ExportRequest {
     let mut by_resource = BTreeMap::<_, BTreeMap<_, Vec<_>>>::new();
     for series in series {
         let key = &series.key;
@@ -62,60 +63,79 @@ fn request<'a>(series: impl Iterator<Item = &'a RawSeries>) -> Request {
             attribute("service.name", job),
             attribute("service.instance.id", instance),
         ];
-        let metrics = metrics.values().map(|series| metric(series)).collect();
-        ResourceMetrics {
+        let metrics = metrics
+            .values()
+            .map(|series| metric(series).encode_to_vec());
+        let scope = ScopeMetrics {
+            metrics: metrics.collect(),
+            ..ScopeMetrics::default()
+        };
+        let resource = ResourceMetrics {
             resource: Some(Resource { attributes }),
-            scopes: vec![ScopeMetrics { metrics }],
-        }
+            scope_metrics: vec![scope.encode_to_vec()],
+        };
+        resource.encode_to_vec()
     });
-    Request {
-        resources: resources.collect(),
+    ExportRequest {
+        resource_metrics: resources.collect(),
     }
 }
 
 /// Converts one or more series that have the same name, kind and unit.
 fn metric(series: &[&RawSeries]) -> Metric {
-    let points = series.iter().flat_map(|one| data_points(one)).collect();
+    let data = Data {
+        data_points: series.iter().flat_map(|one| data_points(one)).collect(),
+        ..Data::default()
+    };
     let mut metric = Metric {
         name: series[0].key.metric.clone(),
         unit: ucum(series[0].unit).into(),
-        gauge: None,
-        sum: None,
+        ..Metric::default()
     };
     match series[0].kind {
-        Kind::Gauge => metric.gauge = Some(Gauge { points }),
+        Kind::Gauge => metric.gauge = Some(data),
         Kind::Counter => {
-            metric.sum = Some(Sum {
-                points,
-                temporality: CUMULATIVE,
+            metric.sum = Some(Data {
+                aggregation_temporality: CUMULATIVE,
                 is_monotonic: true,
+                ..data
             });
         }
     }
     metric
 }
 
-fn data_points(series: &RawSeries) -> impl Iterator<Item = DataPoint> {
+/// Returns the encoded points of a series.
+fn data_points(series: &RawSeries) -> impl Iterator<Item = Vec<u8>> {
     let labels = series.key.labels.iter().filter(|(name, _)| *name != JOB);
     let attributes: Vec<_> = labels.map(|(name, value)| attribute(name, value)).collect();
     series.points.iter().map(move |&(time, value)| {
         let is_end = float::is_stale(value);
-        DataPoint {
-            time_ns: time.0.unsigned_abs().saturating_mul(1000),
-            value: (!is_end).then_some(value),
+        let times = Times {
+            start_time_unix_nano: 0,
+            time_unix_nano: time.0.unsigned_abs().saturating_mul(1000),
+        };
+        let point = NumberPoint {
+            as_double: (!is_end).then_some(value),
+            as_int: None,
             attributes: attributes.clone(),
             flags: if is_end { NO_RECORDED_VALUE } else { 0 },
-        }
+        };
+        // In protobuf, concatenation merges the fields of two messages.
+        [times.encode_to_vec(), point.encode_to_vec()].concat()
     })
 }
 
-fn attribute(key: &str, value: &str) -> Attribute {
-    Attribute {
+/// Returns an encoded attribute.
+fn attribute(key: &str, value: &str) -> Vec<u8> {
+    let attribute = Attribute {
         key: key.into(),
         value: Some(AnyValue {
-            string: Some(value.into()),
+            string_value: Some(value.into()),
+            ..AnyValue::default()
         }),
-    }
+    };
+    attribute.encode_to_vec()
 }
 
 /// Returns the unit in the Unified Code for Units of Measure.
@@ -133,98 +153,4 @@ fn ucum(unit: Unit) -> &'static str {
         Unit::Rpm => "1/min",
         Unit::Count | Unit::None => "",
     }
-}
-
-#[derive(Clone, PartialEq, prost::Message)]
-struct Request {
-    #[prost(message, repeated, tag = "1")]
-    resources: Vec<ResourceMetrics>,
-}
-
-#[derive(Clone, PartialEq, prost::Message)]
-struct ResourceMetrics {
-    #[prost(message, optional, tag = "1")]
-    resource: Option<Resource>,
-    #[prost(message, repeated, tag = "2")]
-    scopes: Vec<ScopeMetrics>,
-}
-
-#[derive(Clone, PartialEq, prost::Message)]
-struct Resource {
-    #[prost(message, repeated, tag = "1")]
-    attributes: Vec<Attribute>,
-}
-
-#[derive(Clone, PartialEq, prost::Message)]
-struct ScopeMetrics {
-    #[prost(message, repeated, tag = "2")]
-    metrics: Vec<Metric>,
-}
-
-#[derive(Clone, PartialEq, prost::Message)]
-struct Metric {
-    #[prost(string, tag = "1")]
-    name: String,
-    #[prost(string, tag = "3")]
-    unit: String,
-    #[prost(message, optional, tag = "5")]
-    gauge: Option<Gauge>,
-    #[prost(message, optional, tag = "7")]
-    sum: Option<Sum>,
-}
-
-#[derive(Clone, PartialEq, prost::Message)]
-struct Gauge {
-    #[prost(message, repeated, tag = "1")]
-    points: Vec<DataPoint>,
-}
-
-#[derive(Clone, PartialEq, prost::Message)]
-struct Sum {
-    #[prost(message, repeated, tag = "1")]
-    points: Vec<DataPoint>,
-    #[prost(int32, tag = "2")]
-    temporality: i32,
-    #[prost(bool, tag = "3")]
-    is_monotonic: bool,
-}
-
-#[derive(Clone, PartialEq, prost::Message)]
-struct DataPoint {
-    #[prost(fixed64, tag = "3")]
-    time_ns: u64,
-    #[prost(double, optional, tag = "4")]
-    value: Option<f64>,
-    #[prost(message, repeated, tag = "7")]
-    attributes: Vec<Attribute>,
-    #[prost(uint32, tag = "8")]
-    flags: u32,
-}
-
-#[derive(Clone, PartialEq, prost::Message)]
-struct Attribute {
-    #[prost(string, tag = "1")]
-    key: String,
-    #[prost(message, optional, tag = "2")]
-    value: Option<AnyValue>,
-}
-
-#[derive(Clone, PartialEq, prost::Message)]
-struct AnyValue {
-    #[prost(string, optional, tag = "1")]
-    string: Option<String>,
-}
-
-#[derive(Clone, PartialEq, prost::Message)]
-struct Response {
-    #[prost(message, optional, tag = "1")]
-    partial_success: Option<PartialSuccess>,
-}
-
-#[derive(Clone, PartialEq, prost::Message)]
-struct PartialSuccess {
-    #[prost(int64, tag = "1")]
-    rejected: i64,
-    #[prost(string, tag = "2")]
-    message: String,
 }

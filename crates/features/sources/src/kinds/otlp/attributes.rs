@@ -1,7 +1,7 @@
 //! Converts attributes to labels.
 
-use super::wire::{AnyValue, Attribute, Encoding};
 use peermon_model::Labels;
+use peermon_otlp::{AnyValue, Attribute, Encoding};
 use serde_json::Value;
 
 /// The attributes that are read from one list. It is more than a series may have as labels.

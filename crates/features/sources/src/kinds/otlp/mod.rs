@@ -5,7 +5,6 @@ mod senders;
 #[cfg(test)]
 mod tests;
 mod translate;
-mod wire;
 
 use crate::env::Env;
 use crate::source::{Kind, Source};
@@ -21,6 +20,7 @@ use hyper::server::conn::http1;
 use hyper::{Method, Request, Response, StatusCode};
 use hyper_util::rt::{TokioIo, TokioTimer};
 use parking_lot::Mutex;
+use peermon_otlp::{Encoding, ExportResponse, Status};
 use senders::Senders;
 use serde::Deserialize;
 use std::convert::Infallible;
@@ -29,7 +29,6 @@ use std::sync::Arc;
 use std::time::Duration;
 use tokio::net::{TcpListener, TcpStream};
 use tokio::sync::Semaphore;
-use wire::{Encoding, ExportResponse, Status};
 
 pub(crate) const KIND: Kind = Kind {
     name: "otlp",

@@ -3,15 +3,15 @@
 
 use super::attributes::labels;
 use super::senders::{Digest, Sender, Senders, digest};
-use super::wire::{
-    DELTA, Data, Encoding, ExponentialPoint, ExportRequest, HistogramPoint, Metric,
-    NO_RECORDED_VALUE, NumberPoint, Quantile, Rejected, ResourceMetrics, ScopeMetrics,
-    SummaryPoint, Times,
-};
 use crate::buffer::{Period, Update, one_line, set_label};
 use crate::env::Env;
 use crate::sample::Sample;
 use peermon_model::{Float, Kind, Labels, Timestamp, Unit, labels_bytes};
+use peermon_otlp::{
+    DELTA, Data, Encoding, ExponentialPoint, ExportRequest, HistogramPoint, Metric,
+    NO_RECORDED_VALUE, NumberPoint, Quantile, Rejected, ResourceMetrics, ScopeMetrics,
+    SummaryPoint, Times,
+};
 
 /// The buckets or quantiles of one point.
 const BUCKETS_MAX: usize = 512;

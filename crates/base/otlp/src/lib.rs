@@ -1,7 +1,9 @@
-//! The parts of OTLP's messages that the listener reads, in protobuf and JSON.
+//! The parts of OTLP's messages that peermon reads and writes, in protobuf and JSON.
 //!
 //! Repeated messages stay encoded until they are used. An empty one takes two bytes in a request,
 //! and would otherwise take hundreds in memory.
+
+#![expect(missing_docs, reason = "the names are those of OTLP's `metrics.proto`")]
 
 use prost::Message;
 use serde::de::{DeserializeOwned, Error as _};
@@ -10,38 +12,44 @@ use serde_json::value::RawValue;
 use std::str::FromStr;
 
 /// The aggregation temporality of values that must be added up.
-pub(super) const DELTA: i32 = 1;
-const CUMULATIVE: i32 = 2;
+pub const DELTA: i32 = 1;
+/// The aggregation temporality of a counter.
+pub const CUMULATIVE: i32 = 2;
 /// The flag of a point whose series has ended.
-pub(super) const NO_RECORDED_VALUE: u32 = 1;
+pub const NO_RECORDED_VALUE: u32 = 1;
 
 /// The encoding of a request and its response.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub(super) enum Encoding {
+pub enum Encoding {
     Protobuf,
     Json,
 }
 
 /// Messages in the encoding of their request.
-pub(super) type Encoded = Vec<Vec<u8>>;
+pub type Encoded = Vec<Vec<u8>>;
 
 impl Encoding {
     /// Reads the value of a `Content-Type` header.
-    pub(super) fn of(content_type: &str) -> Option<Encoding> {
+    pub fn of(content_type: &str) -> Option<Encoding> {
         let name = content_type.split(';').next()?.trim();
         [Encoding::Protobuf, Encoding::Json]
             .into_iter()
             .find(|encoding| name.eq_ignore_ascii_case(encoding.content_type()))
     }
 
-    pub(super) fn content_type(self) -> &'static str {
+    pub fn content_type(self) -> &'static str {
         match self {
             Encoding::Protobuf => "application/x-protobuf",
             Encoding::Json => "application/json",
         }
     }
 
-    pub(super) fn decode<T>(self, bytes: &[u8]) -> Result<T, String>
+    /// Reads a message.
+    ///
+    /// # Errors
+    ///
+    /// Returns a description of the first invalid field.
+    pub fn decode<T>(self, bytes: &[u8]) -> Result<T, String>
     where
         T: Message + Default + DeserializeOwned,
     {
@@ -51,7 +59,12 @@ impl Encoding {
         }
     }
 
-    pub(super) fn encode(self, message: &(impl Message + Serialize)) -> Vec<u8> {
+    /// Writes a message.
+    ///
+    /// # Panics
+    ///
+    /// Panics if the message has a map whose keys are not text.
+    pub fn encode(self, message: &(impl Message + Serialize)) -> Vec<u8> {
         match self {
             Encoding::Protobuf => message.encode_to_vec(),
             Encoding::Json => serde_json::to_vec(message).expect("a structure with text keys"),
@@ -61,249 +74,249 @@ impl Encoding {
 
 #[derive(Message, Deserialize)]
 #[serde(default, rename_all = "camelCase")]
-pub(super) struct ExportRequest {
+pub struct ExportRequest {
     #[prost(bytes = "vec", repeated, tag = "1")]
     #[serde(deserialize_with = "encoded")]
-    pub(super) resource_metrics: Encoded,
+    pub resource_metrics: Encoded,
 }
 
 #[derive(Message, Deserialize)]
 #[serde(default, rename_all = "camelCase")]
-pub(super) struct ResourceMetrics {
+pub struct ResourceMetrics {
     #[prost(message, optional, tag = "1")]
-    pub(super) resource: Option<Resource>,
+    pub resource: Option<Resource>,
     #[prost(bytes = "vec", repeated, tag = "2")]
     #[serde(deserialize_with = "encoded")]
-    pub(super) scope_metrics: Encoded,
+    pub scope_metrics: Encoded,
 }
 
 #[derive(Message, Deserialize)]
 #[serde(default, rename_all = "camelCase")]
-pub(super) struct Resource {
+pub struct Resource {
     #[prost(bytes = "vec", repeated, tag = "1")]
     #[serde(deserialize_with = "encoded")]
-    pub(super) attributes: Encoded,
+    pub attributes: Encoded,
 }
 
 #[derive(Message, Deserialize)]
 #[serde(default, rename_all = "camelCase")]
-pub(super) struct ScopeMetrics {
+pub struct ScopeMetrics {
     #[prost(message, optional, tag = "1")]
-    pub(super) scope: Option<Scope>,
+    pub scope: Option<Scope>,
     #[prost(bytes = "vec", repeated, tag = "2")]
     #[serde(deserialize_with = "encoded")]
-    pub(super) metrics: Encoded,
+    pub metrics: Encoded,
     #[prost(string, tag = "3")]
-    pub(super) schema_url: String,
+    pub schema_url: String,
 }
 
 #[derive(Message, Deserialize)]
 #[serde(default, rename_all = "camelCase")]
-pub(super) struct Scope {
+pub struct Scope {
     #[prost(string, tag = "1")]
-    pub(super) name: String,
+    pub name: String,
     #[prost(string, tag = "2")]
-    pub(super) version: String,
+    pub version: String,
     #[prost(bytes = "vec", repeated, tag = "3")]
     #[serde(deserialize_with = "encoded")]
-    pub(super) attributes: Encoded,
+    pub attributes: Encoded,
 }
 
 #[derive(Message, Deserialize)]
 #[serde(default, rename_all = "camelCase")]
-pub(super) struct Metric {
+pub struct Metric {
     #[prost(string, tag = "1")]
-    pub(super) name: String,
+    pub name: String,
     #[prost(string, tag = "2")]
-    pub(super) description: String,
+    pub description: String,
     #[prost(string, tag = "3")]
-    pub(super) unit: String,
+    pub unit: String,
     #[prost(message, optional, tag = "5")]
-    pub(super) gauge: Option<Data>,
+    pub gauge: Option<Data>,
     #[prost(message, optional, tag = "7")]
-    pub(super) sum: Option<Data>,
+    pub sum: Option<Data>,
     #[prost(message, optional, tag = "9")]
-    pub(super) histogram: Option<Data>,
+    pub histogram: Option<Data>,
     #[prost(message, optional, tag = "10")]
-    pub(super) exponential_histogram: Option<Data>,
+    pub exponential_histogram: Option<Data>,
     #[prost(message, optional, tag = "11")]
-    pub(super) summary: Option<Data>,
+    pub summary: Option<Data>,
 }
 
 #[derive(Message, Deserialize)]
 #[serde(default, rename_all = "camelCase")]
-pub(super) struct Data {
+pub struct Data {
     #[prost(bytes = "vec", repeated, tag = "1")]
     #[serde(deserialize_with = "encoded")]
-    pub(super) data_points: Encoded,
+    pub data_points: Encoded,
     #[prost(int32, tag = "2")]
     #[serde(deserialize_with = "temporality")]
-    pub(super) aggregation_temporality: i32,
+    pub aggregation_temporality: i32,
     #[prost(bool, tag = "3")]
-    pub(super) is_monotonic: bool,
+    pub is_monotonic: bool,
 }
 
 /// The fields that all points have.
 #[derive(Message, Deserialize)]
 #[serde(default, rename_all = "camelCase")]
-pub(super) struct Times {
+pub struct Times {
     #[prost(fixed64, tag = "2")]
     #[serde(deserialize_with = "number")]
-    pub(super) start_time_unix_nano: u64,
+    pub start_time_unix_nano: u64,
     #[prost(fixed64, tag = "3")]
     #[serde(deserialize_with = "number")]
-    pub(super) time_unix_nano: u64,
+    pub time_unix_nano: u64,
 }
 
 #[derive(Message, Deserialize)]
 #[serde(default, rename_all = "camelCase")]
-pub(super) struct NumberPoint {
+pub struct NumberPoint {
     #[prost(double, optional, tag = "4")]
     #[serde(deserialize_with = "optional_number")]
-    pub(super) as_double: Option<f64>,
+    pub as_double: Option<f64>,
     #[prost(sfixed64, optional, tag = "6")]
     #[serde(deserialize_with = "optional_number")]
-    pub(super) as_int: Option<i64>,
+    pub as_int: Option<i64>,
     #[prost(bytes = "vec", repeated, tag = "7")]
     #[serde(deserialize_with = "encoded")]
-    pub(super) attributes: Encoded,
+    pub attributes: Encoded,
     #[prost(uint32, tag = "8")]
     #[serde(deserialize_with = "number")]
-    pub(super) flags: u32,
+    pub flags: u32,
 }
 
 #[derive(Message, Deserialize)]
 #[serde(default, rename_all = "camelCase")]
-pub(super) struct HistogramPoint {
+pub struct HistogramPoint {
     #[prost(fixed64, tag = "4")]
     #[serde(deserialize_with = "number")]
-    pub(super) count: u64,
+    pub count: u64,
     #[prost(double, optional, tag = "5")]
     #[serde(deserialize_with = "optional_number")]
-    pub(super) sum: Option<f64>,
+    pub sum: Option<f64>,
     #[prost(fixed64, repeated, tag = "6")]
     #[serde(deserialize_with = "numbers")]
-    pub(super) bucket_counts: Vec<u64>,
+    pub bucket_counts: Vec<u64>,
     #[prost(double, repeated, tag = "7")]
     #[serde(deserialize_with = "numbers")]
-    pub(super) explicit_bounds: Vec<f64>,
+    pub explicit_bounds: Vec<f64>,
     #[prost(bytes = "vec", repeated, tag = "9")]
     #[serde(deserialize_with = "encoded")]
-    pub(super) attributes: Encoded,
+    pub attributes: Encoded,
     #[prost(uint32, tag = "10")]
     #[serde(deserialize_with = "number")]
-    pub(super) flags: u32,
+    pub flags: u32,
 }
 
 #[derive(Message, Deserialize)]
 #[serde(default, rename_all = "camelCase")]
-pub(super) struct ExponentialPoint {
+pub struct ExponentialPoint {
     #[prost(bytes = "vec", repeated, tag = "1")]
     #[serde(deserialize_with = "encoded")]
-    pub(super) attributes: Encoded,
+    pub attributes: Encoded,
     #[prost(fixed64, tag = "4")]
     #[serde(deserialize_with = "number")]
-    pub(super) count: u64,
+    pub count: u64,
     #[prost(double, optional, tag = "5")]
     #[serde(deserialize_with = "optional_number")]
-    pub(super) sum: Option<f64>,
+    pub sum: Option<f64>,
     #[prost(uint32, tag = "10")]
     #[serde(deserialize_with = "number")]
-    pub(super) flags: u32,
+    pub flags: u32,
 }
 
 #[derive(Message, Deserialize)]
 #[serde(default, rename_all = "camelCase")]
-pub(super) struct SummaryPoint {
+pub struct SummaryPoint {
     #[prost(fixed64, tag = "4")]
     #[serde(deserialize_with = "number")]
-    pub(super) count: u64,
+    pub count: u64,
     #[prost(double, tag = "5")]
     #[serde(deserialize_with = "number")]
-    pub(super) sum: f64,
+    pub sum: f64,
     #[prost(bytes = "vec", repeated, tag = "6")]
     #[serde(deserialize_with = "encoded")]
-    pub(super) quantile_values: Encoded,
+    pub quantile_values: Encoded,
     #[prost(bytes = "vec", repeated, tag = "7")]
     #[serde(deserialize_with = "encoded")]
-    pub(super) attributes: Encoded,
+    pub attributes: Encoded,
     #[prost(uint32, tag = "8")]
     #[serde(deserialize_with = "number")]
-    pub(super) flags: u32,
+    pub flags: u32,
 }
 
 #[derive(Message, Deserialize)]
 #[serde(default, rename_all = "camelCase")]
-pub(super) struct Quantile {
+pub struct Quantile {
     #[prost(double, tag = "1")]
     #[serde(deserialize_with = "number")]
-    pub(super) quantile: f64,
+    pub quantile: f64,
     #[prost(double, tag = "2")]
     #[serde(deserialize_with = "number")]
-    pub(super) value: f64,
+    pub value: f64,
 }
 
 #[derive(Message, Deserialize)]
 #[serde(default, rename_all = "camelCase")]
-pub(super) struct Attribute {
+pub struct Attribute {
     #[prost(string, tag = "1")]
-    pub(super) key: String,
+    pub key: String,
     #[prost(message, optional, tag = "2")]
-    pub(super) value: Option<AnyValue>,
+    pub value: Option<AnyValue>,
 }
 
 #[derive(Message, Deserialize)]
 #[serde(default, rename_all = "camelCase")]
-pub(super) struct AnyValue {
+pub struct AnyValue {
     #[prost(string, optional, tag = "1")]
-    pub(super) string_value: Option<String>,
+    pub string_value: Option<String>,
     #[prost(bool, optional, tag = "2")]
-    pub(super) bool_value: Option<bool>,
+    pub bool_value: Option<bool>,
     #[prost(int64, optional, tag = "3")]
     #[serde(deserialize_with = "optional_number")]
-    pub(super) int_value: Option<i64>,
+    pub int_value: Option<i64>,
     #[prost(double, optional, tag = "4")]
     #[serde(deserialize_with = "optional_number")]
-    pub(super) double_value: Option<f64>,
+    pub double_value: Option<f64>,
     #[prost(message, optional, tag = "5")]
-    pub(super) array_value: Option<Values>,
+    pub array_value: Option<Values>,
     #[prost(message, optional, tag = "6")]
-    pub(super) kvlist_value: Option<Values>,
+    pub kvlist_value: Option<Values>,
     #[prost(bytes = "vec", optional, tag = "7")]
     #[serde(deserialize_with = "base64")]
-    pub(super) bytes_value: Option<Vec<u8>>,
+    pub bytes_value: Option<Vec<u8>>,
 }
 
 /// The [`AnyValue`]s of an array, or the [`Attribute`]s of a map.
 #[derive(Message, Deserialize)]
 #[serde(default, rename_all = "camelCase")]
-pub(super) struct Values {
+pub struct Values {
     #[prost(bytes = "vec", repeated, tag = "1")]
     #[serde(deserialize_with = "encoded")]
-    pub(super) values: Encoded,
+    pub values: Encoded,
 }
 
 #[derive(Message, Serialize)]
 #[serde(rename_all = "camelCase")]
-pub(super) struct ExportResponse {
+pub struct ExportResponse {
     #[prost(message, optional, tag = "1")]
     #[serde(skip_serializing_if = "Option::is_none")]
-    pub(super) partial_success: Option<Rejected>,
+    pub partial_success: Option<Rejected>,
 }
 
 #[derive(Message, Serialize)]
 #[serde(rename_all = "camelCase")]
-pub(super) struct Rejected {
+pub struct Rejected {
     #[prost(int64, tag = "1")]
-    pub(super) rejected_data_points: i64,
+    pub rejected_data_points: i64,
     #[prost(string, tag = "2")]
-    pub(super) error_message: String,
+    pub error_message: String,
 }
 
 #[derive(Message, Serialize)]
-pub(super) struct Status {
+pub struct Status {
     #[prost(string, tag = "2")]
-    pub(super) message: String,
+    pub message: String,
 }
 
 fn encoded<'de, D: Deserializer<'de>>(deserializer: D) -> Result<Encoded, D::Error> {
