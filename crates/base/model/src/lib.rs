@@ -16,6 +16,7 @@
 
 mod backoff;
 mod claim;
+pub mod columns;
 mod contention;
 pub mod escaping;
 pub mod facts;

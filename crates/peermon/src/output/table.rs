@@ -7,6 +7,7 @@ use super::text::{fold, sanitise, truncate, width, wrap};
 use super::{Screen, WIDTH_MIN};
 use crate::Failure;
 use owo_colors::Style;
+use peermon_model::columns;
 use std::io::Write;
 
 /// A column's header and layout rules.
@@ -240,51 +241,32 @@ impl Table {
                 .unwrap_or(0)
                 .max(width(self.columns[i].header))
         };
-        let mut shown: Vec<(usize, usize)> = (0..self.columns.len())
-            .map(|i| (i, natural_width(i)))
-            .collect();
+        let widths: Vec<usize> = (0..self.columns.len()).map(natural_width).collect();
         let Some(max_width) = max_width.map(|m| m.max(WIDTH_MIN)) else {
-            return shown;
+            return widths.into_iter().enumerate().collect();
         };
 
-        let total = |shown: &[(usize, usize)]| {
-            shown.iter().map(|(_, w)| w).sum::<usize>() + GAP * (shown.len() - 1)
+        // The width of these columns if each shrinks as far as it may, but not below `floor`.
+        let total = |chosen: &[usize], floor: usize| {
+            let shrunk = chosen.iter().map(|i| match self.columns[*i].min_width {
+                Some(min_width) => widths[*i].min(min_width.max(floor)),
+                None => widths[*i],
+            });
+            shrunk.sum::<usize>() + GAP * (chosen.len() - 1)
         };
-        // Width that shrinking may save before a column of this priority is dropped.
-        let slack = |shown: &[(usize, usize)], priority: u8| -> usize {
-            let floor = if priority < ESSENTIAL_PRIORITY {
-                READABLE_WIDTH
-            } else {
-                0
-            };
-            shown
-                .iter()
-                .filter_map(|(i, w)| {
-                    self.columns[*i]
-                        .min_width
-                        .map(|min_width| w.saturating_sub(min_width.max(floor)))
-                })
-                .sum()
-        };
-
-        while shown.len() > 1 {
-            let priorities = shown
-                .iter()
-                .enumerate()
-                .map(|(position, (i, _))| (self.columns[*i].priority, position));
-            let Some((priority, position)) = priorities
-                .min_by_key(|(priority, position)| (*priority, std::cmp::Reverse(*position)))
-            else {
-                break;
-            };
-            if priority == u8::MAX || total(&shown) - slack(&shown, priority) <= max_width {
-                break;
-            }
-            shown.remove(position);
-        }
+        let priorities = self.columns.iter().map(|column| column.priority);
+        let chosen = columns::choose(priorities.enumerate(), |chosen| match chosen {
+            [] | [_] => true,
+            [.., next] => match self.columns[*next].priority {
+                u8::MAX => true,
+                ESSENTIAL_PRIORITY.. => total(chosen, 0) <= max_width,
+                _ => total(chosen, READABLE_WIDTH) <= max_width,
+            },
+        });
+        let mut shown: Vec<_> = chosen.iter().map(|i| (*i, widths[*i])).collect();
 
         // Shrink low-priority columns first, so that names stay complete enough to copy.
-        let mut excess = total(&shown).saturating_sub(max_width);
+        let mut excess = total(&chosen, usize::MAX).saturating_sub(max_width);
         let mut order: Vec<usize> = (0..shown.len()).collect();
         order.sort_by_key(|position| self.columns[shown[*position].0].priority);
         for position in order {

@@ -6,6 +6,7 @@ use crate::text::natural_cmp;
 use crate::theme::Role;
 use crate::units;
 use peermon_api::{CpuView, DiskView, FileSystemView, GpuView, InterfaceView, MemoryView};
+use peermon_model::columns;
 use ratatui::layout::Rect;
 use ratatui::style::Style;
 
@@ -306,16 +307,11 @@ fn table<'a>(
 
 /// Returns the width of the name, and the index and x offset of each column that fits.
 fn slots(columns: &[Column], name_width: u16, available: u16) -> (u16, Vec<(usize, u16)>) {
-    let mut remaining = available.saturating_sub(name_width.min(available / 2));
-    let mut visible: Vec<usize> = (0..columns.len()).collect();
-    visible.sort_by_key(|c| std::cmp::Reverse(columns[*c].2));
-    visible.retain(|c| {
-        let needed = columns[*c].1 + 1;
-        let fits = needed <= remaining;
-        remaining -= if fits { needed } else { 0 };
-        fits
-    });
-    visible.sort_unstable();
+    let space = available.saturating_sub(name_width.min(available / 2));
+    let priorities = columns.iter().map(|column| column.2).enumerate();
+    let needed = |chosen: &[usize]| chosen.iter().map(|c| columns[*c].1 + 1).sum::<u16>();
+    let visible = columns::choose(priorities, |chosen| needed(chosen) <= space);
+    let remaining = space - needed(&visible);
 
     let name_width = (name_width.min(available / 2) + remaining).min(name_width);
     let mut x = name_width + 1;

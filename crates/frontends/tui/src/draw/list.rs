@@ -9,6 +9,7 @@ use crate::table::{Node, Table};
 use crate::theme::Role;
 use crate::trace::Trace;
 use crate::units;
+use peermon_model::columns;
 use ratatui::layout::Rect;
 use ratatui::style::Style;
 
@@ -49,7 +50,7 @@ pub(super) fn slots(app: &App, width: u16) -> Vec<Slot> {
         60..100 => 16,
         _ => 24,
     });
-    let mut remaining = width.saturating_sub(MARKER_WIDTH + name);
+    let space = width.saturating_sub(MARKER_WIDTH + name);
 
     // Columns and sparklines compete for space in order of priority.
     let mut candidates: Vec<(u8, ColumnIndex, bool)> = Vec::new();
@@ -63,7 +64,18 @@ pub(super) fn slots(app: &App, width: u16) -> Vec<Slot> {
             candidates.push((*priority, index, true));
         }
     }
-    candidates.sort_by_key(|p| std::cmp::Reverse(p.0));
+    let candidate_width = |candidate: &usize| match candidates[*candidate] {
+        (_, _, true) => 1 + SPARK_MIN,
+        (_, index, false) => 1 + COLUMNS[index].width,
+    };
+    let needed = |chosen: &[usize]| chosen.iter().map(candidate_width).sum::<u16>();
+    let priorities = candidates.iter().map(|candidate| candidate.0).enumerate();
+    let chosen = columns::choose(priorities, |chosen| {
+        // A sparkline needs its column, which is the candidate before it.
+        let is_alone = |c: &usize| candidates[*c].2 && !chosen.contains(&(c - 1));
+        needed(chosen) <= space && !chosen.iter().any(is_alone)
+    });
+    let mut remaining = space - needed(&chosen);
 
     let mut slots = vec![Slot {
         index: NAME,
@@ -71,26 +83,16 @@ pub(super) fn slots(app: &App, width: u16) -> Vec<Slot> {
         spark_width: 0,
         text_width: name,
     }];
-    for (_, index, is_spark) in candidates {
-        let needed = 1 + if is_spark {
-            SPARK_MIN
-        } else {
-            COLUMNS[index].width
-        };
-        if needed > remaining {
-            continue;
-        }
-        match (is_spark, slots.iter_mut().find(|s| s.index == index)) {
-            (true, Some(slot)) => slot.spark_width = SPARK_MIN,
-            (true, None) => continue,
-            (false, _) => slots.push(Slot {
+    for (_, index, is_spark) in chosen.into_iter().map(|c| candidates[c]) {
+        match slots.last_mut() {
+            Some(slot) if is_spark => slot.spark_width = SPARK_MIN,
+            _ => slots.push(Slot {
                 index,
                 x: 0,
                 spark_width: 0,
                 text_width: COLUMNS[index].width,
             }),
         }
-        remaining -= needed;
     }
 
     // Give leftover space to the name first, then to the sparklines.

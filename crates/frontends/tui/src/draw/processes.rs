@@ -8,6 +8,7 @@ use crate::table::Node;
 use crate::theme::Role;
 use crate::units;
 use peermon_api::{ProcessView, ProcessesResponse, UserView};
+use peermon_model::columns;
 use ratatui::buffer::Buffer;
 use ratatui::layout::{Position, Rect};
 use ratatui::style::Style;
@@ -30,21 +31,15 @@ struct Slot {
 
 /// Lays out the columns that fit in `width`, from left to right.
 fn slots(usage: &ProcessesResponse, width: u16) -> Vec<Slot> {
-    let mut remaining = width;
     let gpus = usage.gpus.iter().any(|g| g.mem.is_some());
     let workloads = usage.processes.iter().any(|p| p.workload.is_some());
-    let mut visible: Vec<usize> = (0..COLUMNS.len())
+    let priorities = (0..COLUMNS.len())
         .filter(|c| workloads || COLUMNS[*c].title != "WORKLOAD")
         .filter(|c| gpus || COLUMNS[*c].title != "GMEM")
-        .collect();
-    visible.sort_by_key(|c| std::cmp::Reverse(COLUMNS[*c].priority));
-    visible.retain(|c| {
-        let needed = COLUMNS[*c].width + 1;
-        let fits = needed <= remaining;
-        remaining -= if fits { needed } else { 0 };
-        fits
-    });
-    visible.sort_unstable();
+        .map(|c| (c, COLUMNS[c].priority));
+    let needed = |chosen: &[usize]| chosen.iter().map(|c| COLUMNS[*c].width + 1).sum::<u16>();
+    let visible = columns::choose(priorities, |chosen| needed(chosen) <= width);
+    let remaining = width - needed(&visible);
 
     let mut x = 0;
     let to_slot = |index: usize| {
