@@ -25,7 +25,7 @@ const OBSERVED_KINDS: [&str; 7] = [
     "health.",
     "member.alive",
     "member.down",
-    "member.joined",
+    JOINED,
     "member.left",
     "member.restarted",
     "member.stale",
@@ -38,9 +38,11 @@ const EVENT_BYTES: usize = 512;
 const OBJECT_BYTES: usize = 640;
 /// Observations by different nodes within this time are one event.
 const MERGE_WINDOW: Duration = Duration::from_secs(15);
-/// Several nodes record the alerts about a member, and one that has just started does so late.
+/// Several nodes record the alerts about a member and its joining, and one that has just started
+/// does so late.
 const ALERT_EVENTS: &str = "alert.";
-const ALERT_MERGE_WINDOW: Duration = Duration::from_mins(2);
+const JOINED: &str = "member.joined";
+const LATE_MERGE_WINDOW: Duration = Duration::from_mins(2);
 /// The external store does not name the observer, so a longer window would hide repeats.
 const ARCHIVED_ALERT_MERGE_WINDOW: Duration = Duration::from_secs(5);
 
@@ -286,12 +288,14 @@ fn attribute(event: &mut JournalEvent, origin: &str, holder: &str) {
 
 /// Returns the time within which several nodes record one event of this kind, if they do.
 fn merge_window(kind: &str, origin: &str) -> Option<Duration> {
-    if !kind.starts_with(ALERT_EVENTS) {
+    if kind == JOINED {
+        Some(LATE_MERGE_WINDOW)
+    } else if !kind.starts_with(ALERT_EVENTS) {
         is_observed(kind).then_some(MERGE_WINDOW)
     } else if origin == archive::NAME {
         Some(ARCHIVED_ALERT_MERGE_WINDOW)
     } else {
-        Some(ALERT_MERGE_WINDOW)
+        Some(LATE_MERGE_WINDOW)
     }
 }
 

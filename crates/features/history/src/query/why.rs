@@ -111,7 +111,7 @@ async fn explain(
 ) -> Result<(Explanation, Question), Error> {
     let present = seconds(now());
     let mut at = at.map_or(present, seconds).clamp(0, present);
-    let is_now = present - at <= STEP;
+    let mut is_now = present - at <= STEP;
     let found = read(scope, &[&HEARTBEAT.name], at - HOUR..at + HOUR, STEP).await?;
     let mut explanation = Explanation {
         node: name.into(),
@@ -136,6 +136,11 @@ async fn explain(
         } else if explanation.unanswered.is_empty() {
             // The node is running, so its own clock defines the present.
             at = newest;
+            outage = outage::latest(&heartbeats, at);
+        } else if !scope.live.is_empty() && outage.is_some_and(|o| o.until.is_none()) {
+            // The node is running but slow, and its replicas are behind.
+            at = newest;
+            is_now = false;
             outage = outage::latest(&heartbeats, at);
         }
     }
