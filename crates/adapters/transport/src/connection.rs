@@ -274,6 +274,9 @@ impl Connection {
                  memory; select less data, or try again later"
             ));
         }
+        // rustls ends some messages with a link to its manual for programmers.
+        let cause = cause.to_string();
+        let cause = cause.split(": https://").next().unwrap_or_default();
         Error::Unavailable(format!(
             "lost the connection to {name} ({cause}); check that it is running and that \
              `peermon nodes` there lists this node"
