@@ -20,6 +20,7 @@
 
 mod cgroup;
 mod cluster;
+mod containers;
 mod daemon;
 mod disk;
 mod impair;
@@ -31,6 +32,7 @@ mod webhook;
 
 pub use cgroup::MemoryCgroup;
 pub use cluster::{Cluster, PORT, WITHOUT_PROBES};
+pub use containers::Containers;
 pub use daemon::{Daemon, DaemonSpec};
 pub use disk::SmallDisk;
 pub use impair::Impairment;

@@ -1,16 +1,20 @@
-//! Runs 20 daemons with all features enabled under kills, partitions and packet loss.
+//! Runs 20 daemons with all features enabled under churn, kills, partitions and packet loss.
 //!
 //! `make soak` runs this test. `docs/internals/soak.md` defines what it requires.
 
 mod alerts;
 mod faults;
+mod limits;
 mod resources;
 mod workload;
 
 use alerts::Alerts;
 use anyhow::{Context, Result, ensure};
 use faults::Faults;
-use peermon_testbed::{Cluster, DaemonSpec, Family, Testbed, Webhook, report, skip, wait_for};
+use limits::Limits;
+use peermon_testbed::{
+    Cluster, Containers, DaemonSpec, Family, Testbed, Webhook, report, skip, wait_for,
+};
 use resources::Resources;
 use std::collections::BTreeMap;
 use std::path::Path;
@@ -21,6 +25,8 @@ use workload::Workload;
 const NODES: usize = 20;
 /// The first daemons are never killed. They run the clients, and are checked for leaks.
 const STABLE: usize = 4;
+/// A container starts on every tick, and runs for this many ticks.
+const CONTAINERS: usize = 20;
 const TICK: Duration = Duration::from_secs(1);
 /// Time allowed for the cluster to converge, or for a feature to work, when there is no fault.
 const TIMEOUT: Duration = Duration::from_secs(90);
@@ -38,6 +44,7 @@ fn cluster_survives_faults_without_leaks() -> Result<()> {
     let seed = number("SOAK_SEED")?.unwrap_or(std::process::id().into());
     Testbed::available().map_err(anyhow::Error::msg)?;
 
+    let mut limits = Limits::new(NODES)?;
     let path = binary.to_str().context("the path is not UTF-8")?;
     let mut cluster = Cluster::without_daemons(path, NODES + 1, Family::Both)?;
     report(&format!(
@@ -45,13 +52,21 @@ fn cluster_survives_faults_without_leaks() -> Result<()> {
         cluster.directory.path().display()
     ));
     let mut failures = Vec::new();
-    if let Err(error) = run(&mut cluster, &binary, duration, seed, &mut failures) {
+    if let Err(error) = run(
+        &mut cluster,
+        &mut limits,
+        &binary,
+        duration,
+        seed,
+        &mut failures,
+    ) {
         failures.push(format!("{error:#}"));
     }
     failures.extend(check_logs(cluster.directory.path())?);
 
     // A panic keeps the directory. Running daemons would each print their log.
     cluster.daemons.clear();
+    limits.report()?;
     assert!(failures.is_empty(), "FAILED\n{}", failures.join("\n"));
     report("PASSED");
     Ok(())
@@ -66,12 +81,15 @@ fn number(variable: &str) -> Result<Option<u64>> {
 /// Runs all phases, and adds the problems that do not prevent it from continuing to `failures`.
 fn run(
     cluster: &mut Cluster,
+    limits: &mut Limits,
     binary: &Path,
     duration: Duration,
     seed: u64,
     failures: &mut Vec<String>,
 ) -> Result<()> {
     start_daemons(cluster)?;
+    limits.apply(&cluster.daemons)?;
+    converge(cluster)?;
     let receiver = &cluster.testbed.hosts()[NODES];
     let address = receiver.address();
     let thread = receiver.spawn_thread(move || Webhook::bind((address, 0).into()))?;
@@ -79,6 +97,7 @@ fn run(
     let mut workload = Workload::start(cluster, binary, &webhook.url(""))?;
     let mut alerts = Alerts::new(&webhook);
     let mut faults = Faults::new(seed, duration, &webhook);
+    let mut containers = Containers::new()?;
     let mut resources = Resources::new(duration, cluster, &workload)?;
 
     // After `duration`, no fault or alert starts, and those in progress run to their end.
@@ -87,6 +106,9 @@ fn run(
         check_running(cluster)?;
         workload.check_running()?;
         faults.advance(start.elapsed(), cluster, &mut alerts)?;
+        limits.apply(&cluster.daemons)?;
+        containers.start()?;
+        containers.keep_newest(CONTAINERS);
         if start.elapsed() < duration {
             resources.sample(start.elapsed())?;
             alerts.raise_if_due(&cluster.daemons);
@@ -95,6 +117,7 @@ fn run(
         std::thread::sleep(TICK);
     }
     faults.report();
+    report(&format!("churn: {} containers", containers.started()));
     failures.extend(resources.report());
 
     converge(cluster)?;
@@ -109,13 +132,14 @@ fn run(
 
 fn start_daemons(cluster: &mut Cluster) -> Result<()> {
     let template = std::fs::read_to_string(Path::new(FILES).join("peermon.toml"))?;
+    let template = template.replace("@PID@", &std::process::id().to_string());
     for i in 0..NODES {
         let spec = cluster.spec(i);
         let directory = cluster.directory.path().join(&spec.name);
         let config = template.replace("@DIR@", &directory.to_string_lossy());
         cluster.add(DaemonSpec { config, ..spec })?;
     }
-    converge(cluster)
+    Ok(())
 }
 
 fn converge(cluster: &Cluster) -> Result<()> {

@@ -25,6 +25,7 @@ configure() { # WEBHOOK_URL
     peermon alert rule add action --when 'soak_exec > 0' --run record --attempts 1000 --cooldown 20s
     # A flapping alert is neither resolved nor sent again, and nodes fail here every few minutes.
     peermon alert rule add node-down --flap-limit 0
+    peermon alert rule add containers --when 'rate(peermon_workload_cpu_seconds_total[1m]) > 100'
     peermon channel add busy cpu.busy --interval 1s
     peermon module add "$repository/examples/modules/anomaly.wasm" --timeout 0
     peermon path mesh add soak --nodes all --interval 10s
@@ -48,6 +49,7 @@ list_checks() { compgen -A function check_ | cut -d _ -f 2-; }
 check_actions() { has_file "$1" action; }
 check_aggregate() { (($(peermon watch 'count(load.1)' --count 2 --timeout 9s | awk 'END { print $NF }') >= $1)); }
 check_channel() { has_output "$1" subscribe; }
+check_compare() { peermon compare --last 5m --json | has_nodes "$1"; }
 check_exec() { has_metric "$1" soak_exec; }
 check_export() { has_file "$1" export; }
 check_follow() { has_output "$1" follow; }
@@ -59,9 +61,19 @@ check_mesh() { has_metric "$1" peermon_path_rtt_seconds; }
 check_module() { has_metric "$1" module.anomaly.score; }
 check_mount() { { grep -H . cluster/node-*/loadavg || true; } | has_nodes "$1"; }
 check_path() { peermon path "node-$number" "node-$((5 + RANDOM % 16))" --quick --rate 10M; }
+check_query() { peermon query 'sum by (instance) (rate(container_cpu_usage_seconds_total[1m]))' | has_nodes "$1"; }
+check_scrape() { peermon query 'node_load1{scraped="yes"}' | has_nodes "$1"; }
 check_shm() { grep -ao 'node-[0-9]*' sock.table | has_nodes "$1" && has_file "$1" sock.table; }
 check_sql() { peermon sql --timeout 30s "SELECT DISTINCT node FROM samples WHERE metric = 'peermon_load_1' AND time > unixepoch() - 30" | has_nodes "$1"; }
 check_why() { peermon why "node-$((1 + RANDOM % 20))"; }
+check_workloads() { peermon workloads --kind container --json | has_nodes "$1"; }
+
+check_dashboards() {
+    local panel='{"type": "timeseries", "targets": [{"expr": "'$RANDOM'"}]}'
+    echo '{"title": "Soak", "panels": ['"$panel"']}' >"soak-$number.json"
+    peermon dashboard import "soak-$number.json"
+    peermon dashboard list | grep "soak-$number"
+}
 
 check_dns() { (($(dig +short @127.0.0.1 node-{1..20}.soak.example | sort -u | grep -c '^10\.') >= $1)); }
 

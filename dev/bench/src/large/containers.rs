@@ -1,32 +1,25 @@
 //! The cost of 200 containers: the difference between two daemons, of which one ignores workloads.
 
-use super::rig::{self, Node, Setup, TIMEOUT, eventually};
+use super::rig::{Node, Setup, TIMEOUT, eventually};
 use super::{Options, verdict};
-use anyhow::{Context, Result, ensure};
+use anyhow::{Result, ensure};
 use peermon_api::ConnectionExt;
 use peermon_api::workloads::{ListWorkloads, WorkloadKind};
-use peermon_bench::process::{Process, ProcessMonitor};
+use peermon_bench::process::ProcessMonitor;
 use peermon_model::units;
-use std::fs;
-use std::path::{Path, PathBuf};
-use std::process::{Command, Stdio};
+use peermon_testbed::Containers;
 use std::thread::sleep;
 
 const CONTAINERS: usize = 200;
 /// The targets, as a share of one core and in bytes.
 const CPU_MAX: f64 = 0.005;
 const MEMORY_MAX: f64 = 10e6;
-const CGROUP_ROOT: &str = "/sys/fs/cgroup";
-/// The files of both versions. Each cgroup has some of them.
-const LIMITS: [(&str, &str); 4] = [
-    ("cpu.max", "50000 100000"),
-    ("cpu.cfs_quota_us", "50000"),
-    ("memory.max", "64M"),
-    ("memory.limit_in_bytes", "64M"),
-];
 
 pub(super) fn measure(options: &Options) -> Result<()> {
-    let _containers = Containers::start()?;
+    let mut containers = Containers::new()?;
+    for _ in 0..CONTAINERS {
+        containers.start()?;
+    }
     let ignoring = Setup {
         config: "without_collectors = ['workloads']\n",
         ..Setup::default()
@@ -71,82 +64,4 @@ pub(super) fn measure(options: &Options) -> Result<()> {
         verdict(added_memory < MEMORY_MAX),
     );
     Ok(())
-}
-
-/// Real cgroups with Docker's names, each with a process that wakes up every two seconds.
-#[derive(Default)]
-struct Containers {
-    processes: Vec<Process>,
-    /// In order of creation.
-    cgroups: Vec<PathBuf>,
-}
-
-impl Containers {
-    fn start() -> Result<Containers> {
-        let mut containers = Containers::default();
-        let parents = containers
-            .create_parents()
-            .context("cannot create cgroups; run as root")?;
-        for number in 0..CONTAINERS {
-            let mut sleeper = Command::new("bash");
-            sleeper.args(["-c", "while read -t 2 || (($? > 128)); do :; done"]);
-            let process = rig::spawn(sleeper.stdin(Stdio::piped()))?;
-            let pid = process.0.id().to_string();
-            containers.processes.push(process);
-
-            for parent in &parents {
-                let cgroup =
-                    containers.create(parent.join(format!("docker-{number:064x}.scope")))?;
-                for (file, value) in LIMITS.iter().filter(|(file, _)| cgroup.join(file).exists()) {
-                    fs::write(cgroup.join(file), value)?;
-                }
-                fs::write(cgroup.join("cgroup.procs"), &pid)?;
-            }
-        }
-        Ok(containers)
-    }
-
-    /// Creates a cgroup for the containers in each tree of the hierarchy.
-    fn create_parents(&mut self) -> Result<Vec<PathBuf>> {
-        let name = format!("peermon-bench-{}", std::process::id());
-        let root = Path::new(CGROUP_ROOT);
-        if root.join("cgroup.controllers").exists() {
-            // In version 2, a cgroup that has processes cannot limit its children, except the root.
-            let parent = self.create(root.join(name))?;
-            let controllers = fs::read_to_string(parent.join("cgroup.controllers"))?;
-            for controller in controllers.split_whitespace() {
-                fs::write(
-                    parent.join("cgroup.subtree_control"),
-                    format!("+{controller}"),
-                )?;
-            }
-            return Ok(vec![parent]);
-        }
-
-        let mut parents = Vec::new();
-        for line in fs::read_to_string("/proc/self/cgroup")?.lines() {
-            let (head, own) = line.split_once(":/").unwrap_or_default();
-            let (_, controllers) = head.split_once(':').unwrap_or_default();
-            let is_read = |name| ["cpu", "cpuacct", "memory", "blkio"].contains(&name);
-            if controllers.split(',').any(is_read) {
-                parents.push(self.create(root.join(controllers).join(own).join(&name))?);
-            }
-        }
-        Ok(parents)
-    }
-
-    fn create(&mut self, cgroup: PathBuf) -> Result<PathBuf> {
-        fs::create_dir(&cgroup)?;
-        self.cgroups.push(cgroup.clone());
-        Ok(cgroup)
-    }
-}
-
-impl Drop for Containers {
-    fn drop(&mut self) {
-        self.processes.clear();
-        for cgroup in self.cgroups.iter().rev() {
-            fs::remove_dir(cgroup).ok();
-        }
-    }
 }
