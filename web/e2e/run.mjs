@@ -124,10 +124,22 @@ await step("overview: heat map, best nodes, tooltips and keyboard navigation", a
   await page.setViewportSize({ width: 1440, height: 900 });
 });
 
+/** Returns the next complete answer from a matching URL. The page cancels requests that it replaces. */
+async function nextJson(url) {
+  let body;
+  await page.waitForResponse(async (response) => {
+    if (!url.test(response.url()) || !response.ok()) return false;
+    const parsed = await response.json().catch(() => undefined);
+    body ??= parsed;
+    return body !== undefined;
+  });
+  return body;
+}
+
 await step("node: history, synchronised charts, facts and health", async () => {
-  const stored = page.waitForResponse((r) => r.url().includes("/query?query=cpu.busy") && r.ok());
+  const stored = nextJson(/\/query\?query=cpu\.busy/);
   await visit("#/node/replay-file-server?last=120");
-  const { points } = (await (await stored).json()).series[0];
+  const { points } = (await stored).series[0];
   assert.ok(points.length > 2, `too few history samples: ${points}`);
   // Charts are drawn only while they are on screen, and the panels above them grow as they load.
   await until("six charts are drawn", async () => {
@@ -192,9 +204,9 @@ await step("node: history, synchronised charts, facts and health", async () => {
 });
 
 await step("remote node: processes, devices and probes, or one error", async () => {
-  const report = page.waitForResponse((r) => r.url().endsWith("/processes") && r.ok());
+  const report = nextJson(/\/processes$/);
   await visit("#/node/here-2");
-  assert.equal((await (await report).json()).name, "here-2");
+  assert.equal((await report).name, "here-2");
   await page.locator(".probes summary", { hasText: /^2 self-probes/ }).waitFor();
   await openTab("Network");
   await page.locator(".devices tbody tr", { hasText: /^lo / }).waitFor();

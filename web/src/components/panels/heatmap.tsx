@@ -12,7 +12,7 @@ import type { Line, Panel, ViewProps } from "./types";
 
 const LABEL_HEIGHT_PIXELS = 12;
 const LABEL_CHARACTERS_MAX = 22;
-const CHARACTER_PIXELS = 6;
+const CHARACTER_PIXELS = 6.6;
 
 interface Picture {
   panel: Panel;

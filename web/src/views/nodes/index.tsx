@@ -47,7 +47,7 @@ export function Table() {
         <Filter text={text} error={error} />
         <span class="dim count" role="status">
           {shown.length === all.length
-            ? `${u.integer(all.length)} nodes`
+            ? `${u.integer(all.length)} ${all.length === 1 ? "node" : "nodes"}`
             : `${u.integer(shown.length)} of ${u.integer(all.length)} nodes`}
         </span>
         <ColumnPicker nodes={all} />

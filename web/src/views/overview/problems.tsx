@@ -90,6 +90,8 @@ function collect(nodes: Node[], alerts: Alert[]): Problem[] {
       problems.push(problem);
       byName.set(node, problem);
     }
+    // The reason for a node's poor health can also be part of an alert.
+    problem.messages = problem.messages.filter((earlier) => !message.endsWith(`: ${earlier}`));
     problem.messages.push(withoutName(message, node));
     problem.severe ||= severity === "critical";
   }
