@@ -61,4 +61,13 @@ for arch; do
     packaging/package.sh --generator "$(binary "$host")" --licences "$target/licences.md" \
         "$(binary "$arch")" "$target/dist"
 done
+for package in "$target"/dist/*_arm64.deb; do
+    if [ "$host" = aarch64 ] || [ ! -f "$package" ]; then
+        continue
+    elif command -v qemu-aarch64 >/dev/null && [ -d /usr/aarch64-linux-gnu/lib ]; then
+        packaging/try-emulated.sh "$package" "$(binary "$host")"
+    else
+        echo "Not trying the aarch64 package: it needs qemu-user and libgcc-s1-arm64-cross." >&2
+    fi
+done
 ls -lh "$target/dist"

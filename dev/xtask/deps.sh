@@ -48,6 +48,10 @@ required=${#missing[@]}
 if [ "$level" = web ]; then
     need npm "npm ca-certificates"
 fi
+if [ "$level" = dist ] && [ "$(uname -m)" != aarch64 ]; then
+    need qemu-aarch64 qemu-user # tries the aarch64 package
+    [ -d /usr/aarch64-linux-gnu/lib ] || missing+=(libc6-arm64-cross libgcc-s1-arm64-cross)
+fi
 if [ "$level" = test ] || [ "$level" = long ] || [ "$level" = comparisons ]; then
     need git git
     need openssl openssl
