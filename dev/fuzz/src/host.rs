@@ -82,6 +82,33 @@ pub(crate) const KERNEL_LOG: Target = Target {
     },
 };
 
+pub(crate) const NETLINK_QDISC: Target = Target {
+    name: "netlink-qdisc",
+    run: |input| peermon_netprobe::fuzzing::qdisc(input).then_some(()),
+    seeds: || {
+        let kind = attribute(1, b"tbf\0");
+        let options = attribute(2, &attribute(1, &[1; 36]));
+        vec![[vec![0; 20], kind, options, attribute(3, &[2; 36])].concat()]
+    },
+};
+
+pub(crate) const NETLINK_SOCKETS: Target = Target {
+    name: "netlink-sockets",
+    run: |input| fuzzing::socket_list(input).then_some(()),
+    seeds: || {
+        let body = [vec![2; 72], attribute(2, &[1; 232])].concat();
+        let length = (16 + body.len() as u32).to_ne_bytes();
+        vec![[&length[..], &20_u16.to_ne_bytes(), &[0; 10], &body].concat()]
+    },
+};
+
+/// Any user can start a shell with such a command.
+pub(crate) const RUN_MARKER: Target = Target {
+    name: "run-marker",
+    run: |input| fuzzing::run_marker(text(input)?).then_some(()),
+    seeds: || texts(&["true peermon-job run-0000000a node=a name=b cpus=2 memory=9 gpus=0+1; c"]),
+};
+
 pub(crate) const SMARTCTL: Target = Target {
     name: "smartctl",
     run: |input| fuzzing::smartctl(input).then_some(()),
@@ -96,3 +123,9 @@ pub(crate) const SMARTCTL: Target = Target {
         ])
     },
 };
+
+/// Encodes a netlink attribute whose length is a multiple of four.
+fn attribute(kind: u16, value: &[u8]) -> Vec<u8> {
+    let length = 4 + value.len() as u16;
+    [&length.to_ne_bytes(), &kind.to_ne_bytes(), value].concat()
+}

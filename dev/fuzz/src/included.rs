@@ -11,6 +11,8 @@ pub(crate) mod features;
 pub(crate) mod frame;
 #[path = "../../../crates/adapters/transport/src/limits.rs"]
 pub(crate) mod limits;
+#[path = "../../../crates/peermon/src/commands/push/line.rs"]
+pub(crate) mod push_line;
 #[path = "../../../crates/adapters/backends/src/prometheus/read.rs"]
 pub(crate) mod read;
 #[path = "../../../crates/features/paths/src/public/request.rs"]

@@ -9,6 +9,19 @@ use std::os::fd::OwnedFd;
 use std::os::unix::net::UnixStream;
 use std::time::Duration;
 
+pub(crate) const IPERF3: Target = Target {
+    name: "iperf3",
+    run: |input| peermon_netprobe::fuzzing::iperf3(input).then_some(()),
+    seeds: || {
+        let result = r#"{"start": {"tcp_mss_default": 1448},
+            "intervals": [{"streams": [{"rtt": 90}]}, {"streams": [{"rtt": 70}]}],
+            "end": {"sum_received": {"seconds": 2, "bytes": 9000, "bits_per_second": 36000},
+            "streams": [{"sender":
+                {"bytes": 9000, "retransmits": 1, "min_rtt": 50, "max_snd_cwnd": 8000}}]}}"#;
+        vec![result.into()]
+    },
+};
+
 pub(crate) const STAMP: Target = Target {
     name: "stamp",
     run: |input| {

@@ -1,6 +1,7 @@
 //! What sources receive from exporters, applications, plugins and batch schedulers.
 
-use crate::{Target, block_on, texts};
+use crate::included::push_line;
+use crate::{Target, block_on, describe, text, texts};
 use peermon_sources::fuzzing::{self, SEPARATOR};
 use serde_json::{Value, json};
 
@@ -179,6 +180,70 @@ pub(crate) const OTLP: Target = Target {
             join(&[&request, &request]),
             field(1, &field(2, &field(2, &metric))),
         ]
+    },
+};
+
+pub(crate) const PUSH_LINE: Target = Target {
+    name: "push-line",
+    run: |input| describe(push_line::parse_line(text(input)?, &Default::default())).map(drop),
+    seeds: || texts(&["app.queue 2 KiB", r#"{"a b",c=1,d="x,\"}"} -Inf"#]),
+};
+
+/// The values of an agent. Each is an OID below mib-2, `=`, a BER tag and the contents.
+pub(crate) const SNMP: Target = Target {
+    name: "snmp",
+    run: |input| {
+        let table = json!({"metric": "m", "oid": "1.3.6.1.2.1.99.1", "names": "1.3.6.1.2.1.99.2"});
+        // A response that the library rejects ends in a timeout.
+        let definition = json!({"kind": "snmp", "target": "a", "profile": "all", "oids": [table],
+            "timeout": "1s"});
+        read(definition, input)
+    },
+    seeds: || {
+        vec![join(&[
+            "1.3.0=C\x7f",
+            "1.5.0=\x04switch",
+            "2.2.1.2.1=\x04eth0",
+            "2.2.1.5.1=B\x7f\x7f",
+            "2.2.1.8.1=\x02\x01",
+            "2.2.1.10.1=A\x10",
+            "25.1.6.0=B\x20",
+            "25.2.3.1.2.1=\x06+\x06\x01\x02\x01\x19\x02\x01\x04",
+            "25.2.3.1.3.1=\x04/",
+            "25.2.3.1.4.1=\x02\x10\x00",
+            "25.2.3.1.5.1=\x02\x40",
+            "25.2.3.1.6.1=\x02\x20",
+            "25.3.3.1.2.1=\x02\x32",
+            "31.1.1.1.6.1=F\x01\x00",
+            "99.1.1=\x041.5",
+            "99.2.1=\x04row",
+        ])]
+    },
+};
+
+pub(crate) const SNMP_TRAP: Target = Target {
+    name: "snmp-trap",
+    run: |input| {
+        let definition = json!({"kind": "snmptrap", "community": "public", "user": "u"});
+        let definition = serde_json::from_value(definition).expect("a definition");
+        let result = block_on(fuzzing::read(definition, input));
+        result.error.is_none().then_some(())
+    },
+    seeds: || {
+        let ber = |tag: u8, parts: &[&[u8]]| {
+            let contents = parts.concat();
+            [&[tag, contents.len() as u8], &contents[..]].concat()
+        };
+        let binding = |oid: &[u8], value: &[u8]| ber(0x30, &[&ber(6, &[oid]), value]);
+        let uptime = binding(&[43, 6, 1, 2, 1, 1, 3, 0], &[0x43, 1, 7]);
+        let link_down = ber(6, &[&[43, 6, 1, 6, 3, 1, 1, 5, 3]]);
+        let name = binding(&[43, 6, 1, 6, 3, 1, 1, 4, 1, 0], &link_down);
+        let port = binding(&[43, 6, 1, 2, 1, 99], &ber(4, &[b"eth0"]));
+        let bindings = ber(0x30, &[&uptime, &name, &port]);
+        // A trap and an inform.
+        let pdus = [0xa7, 0xa6].map(|tag| ber(tag, &[&[2, 1, 1, 2, 1, 0, 2, 1, 0], &bindings]));
+        let message = |pdu: Vec<u8>| ber(0x30, &[&[2, 1, 1], &ber(4, &[b"public"]), &pdu]);
+        pdus.map(message).into()
     },
 };
 

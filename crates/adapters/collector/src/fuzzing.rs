@@ -1,6 +1,7 @@
 //! The private parsers that `dev/fuzz` has targets for. Each returns whether it understood its input.
 
-use crate::collect::workloads;
+use crate::collect::networks::diag;
+use crate::collect::workloads::{self, RunMarker};
 use crate::faults::kernel_log::Record;
 use crate::faults::{patterns, smartctl};
 
@@ -15,6 +16,18 @@ pub fn kernel_log(line: &str) -> bool {
     record
         .inspect(|record| drop(patterns::classify(record)))
         .is_some()
+}
+
+/// Parses the command of a shell that may be a job of `peermon run`.
+pub fn run_marker(command: &str) -> bool {
+    RunMarker::program_name(command);
+    RunMarker::parse(command).is_some()
+}
+
+/// Parses a netlink datagram that lists TCP connections.
+pub fn socket_list(datagram: &[u8]) -> bool {
+    let mut has_connection = false;
+    diag::parse_messages(datagram, |_| has_connection = true).is_ok() && has_connection
 }
 
 /// Parses the output of `smartctl -j`.

@@ -53,7 +53,7 @@ pub async fn idle_rtt(server: SocketAddr) -> Option<Probes> {
     })
 }
 
-fn transfer(result: &Value) -> Option<Transfer> {
+pub(crate) fn transfer(result: &Value) -> Option<Transfer> {
     let received = &result["end"]["sum_received"];
     let rtts = result["intervals"]
         .as_array()?

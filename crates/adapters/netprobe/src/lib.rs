@@ -4,6 +4,7 @@
 //! [`on_thread`].
 
 pub mod disk;
+pub mod fuzzing;
 pub mod host;
 pub mod iperf3;
 mod prober;

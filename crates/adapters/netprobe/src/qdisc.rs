@@ -27,7 +27,7 @@ const TCA_STATS: u16 = 3;
 const QDISCS_MAX: usize = 32;
 
 /// A qdisc or class as the kernel reports it.
-struct Entry {
+pub(crate) struct Entry {
     interface: u32,
     parent: u32,
     kind: String,
@@ -132,7 +132,7 @@ impl Dumper {
     }
 }
 
-fn parse(message: &[u8]) -> Option<Entry> {
+pub(crate) fn parse(message: &[u8]) -> Option<Entry> {
     let attributes = message.get(TCMSG_BYTES..)?;
     let kind = String::from_utf8_lossy(attribute(attributes, TCA_KIND)?);
     let kind = kind.trim_end_matches('\0');

@@ -1,4 +1,4 @@
-//! Passes input to the parsers without a socket or process, for the targets in `dev/fuzz`.
+//! Passes input to the parsers without another program, for the targets in `dev/fuzz`.
 
 use super::{apmon, batch, ganglia, http, ldap, nagios, otlp, statsd};
 use crate::api::{SourceDefinition, SourceTest};
@@ -17,7 +17,7 @@ pub const SEPARATOR: u8 = 0x1e;
 ///
 /// Panics if the definition is invalid, or if its kind has no parser of its own.
 pub async fn read(definition: SourceDefinition, input: &[u8]) -> SourceTest {
-    let spec = super::validate(definition, Origin::File).expect("a valid definition");
+    let spec = super::validate(definition.clone(), Origin::File).expect("a valid definition");
     let env = &Env::new(Arc::new(spec), "here", None, Jobs::default());
     let text = String::from_utf8_lossy(input);
     let parts = Vec::from_iter(input.split(|byte| *byte == SEPARATOR));
@@ -36,6 +36,10 @@ pub async fn read(definition: SourceDefinition, input: &[u8]) -> SourceTest {
         "otlp" => otlp::fuzz(env, &parts),
         // A later poll recognises the lines of earlier ones.
         "prometheus" => (parts.iter()).try_for_each(|text| exposition::push_all(env, text)),
+        #[cfg(feature = "snmp")]
+        "snmp" => super::snmp::fuzzing::poll(env, definition, &parts).await,
+        #[cfg(feature = "snmp")]
+        "snmptrap" => super::snmp::trap::fuzz(env, input).await,
         "statsd" => {
             statsd::fuzz(env, input);
             Ok(())

@@ -31,7 +31,7 @@ const INET_DIAG_INFO: u16 = 2;
 
 /// One established connection.
 #[derive(Clone, Copy, PartialEq, Debug)]
-pub(super) struct Connection {
+pub(crate) struct Connection {
     /// Socket identifier, unique until reboot.
     pub(super) cookie: u64,
     pub(super) local: IpAddr,
@@ -99,7 +99,7 @@ impl Dump {
 }
 
 /// Parses the messages in one datagram. Returns `true` at the end of the dump.
-fn parse_messages(
+pub(crate) fn parse_messages(
     mut bytes: &[u8],
     mut on_connection: impl FnMut(Connection),
 ) -> rustix::io::Result<bool> {

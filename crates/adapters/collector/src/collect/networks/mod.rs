@@ -3,7 +3,7 @@
 //! The collector periodically dumps all connections and processes the dump incrementally, so its
 //! cost per round is bounded regardless of the number of connections.
 
-mod diag;
+pub(crate) mod diag;
 
 use super::{Collector, Round, Setup};
 use crate::CollectError;

@@ -90,7 +90,7 @@ impl RunMarker {
         format!(r#""$SHELL" -c '{}'"#, command.replace('\'', r"'\''"))
     }
 
-    fn parse(command: &str) -> Option<RunMarker> {
+    pub(crate) fn parse(command: &str) -> Option<RunMarker> {
         let (fields, _) = command.strip_prefix(MARKER)?.split_once(';')?;
         let mut fields = fields.split(' ');
         let id = fields.next()?;

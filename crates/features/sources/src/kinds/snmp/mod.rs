@@ -5,10 +5,12 @@ mod bulk;
 mod counters;
 mod credentials;
 mod custom;
+pub(super) mod fuzzing;
 mod host;
 mod ports;
 #[cfg(test)]
 mod quirks;
+mod scripted;
 #[cfg(test)]
 mod tests;
 pub(crate) mod trap;

@@ -1,32 +1,21 @@
 //! Tests against a scripted agent with the faults of real devices.
 
+use super::scripted::{ScriptedAgent, encode};
 use crate::api::SourceTest;
 use crate::trial::testing::{lines, poll};
 use async_snmp::{Oid, Value};
 use serde_json::json;
 use tokio::net::UdpSocket;
 
-const SEQUENCE: u8 = 0x30;
-const GET: u8 = 0xA0;
-const RESPONSE: u8 = 0xA2;
-const NO_SUCH_INSTANCE: u8 = 0x81;
-const END_OF_MIB_VIEW: u8 = 0x82;
-const TOO_BIG: u8 = 1;
-
-/// An SNMPv2c agent that walks its rows in the order in which they are listed.
-struct ScriptedAgent {
-    rows: Vec<(Oid, Value)>,
-    /// A request for more rows gets no response, or `tooBig`.
-    bulk_max: u8,
-    reports_too_big: bool,
-}
-
 impl ScriptedAgent {
     /// The OIDs are relative to mib-2.
     fn new(rows: &[(&str, Value)]) -> ScriptedAgent {
         let oid = |rest| Oid::parse(&format!("1.3.6.1.2.1.{rest}")).unwrap();
         ScriptedAgent {
-            rows: rows.iter().map(|row| (oid(row.0), row.1.clone())).collect(),
+            rows: rows
+                .iter()
+                .map(|row| (oid(row.0), encode_value(&row.1)))
+                .collect(),
             bulk_max: u8::MAX,
             reports_too_big: false,
         }
@@ -37,78 +26,10 @@ impl ScriptedAgent {
         definition["kind"] = "snmp".into();
         definition["name"] = "d".into();
         definition["target"] = socket.local_addr().unwrap().to_string().into();
-        let serve = async {
-            let mut buffer = vec![0; 1500];
-            while let Ok((length, client)) = socket.recv_from(&mut buffer).await {
-                if let Some(response) = self.respond(&buffer[..length]) {
-                    socket.send_to(&response, client).await.unwrap();
-                }
-            }
-        };
         tokio::select! {
             test = poll(definition) => test,
-            () = serve => panic!("the agent stopped"),
+            () = self.serve(&socket) => panic!("the agent stopped"),
         }
-    }
-
-    fn respond(&self, request: &[u8]) -> Option<Vec<u8>> {
-        let message = decode(decode(request)[0].1);
-        let operation = message[2].0;
-        let fields = decode(message[2].1);
-        let oid = Oid::from_ber(decode(decode(fields[3].1)[0].1)[0].1).unwrap();
-        // This field is zero in a request for the next row.
-        let count = fields[2].1[0].max(1);
-
-        let mut status = 0;
-        let mut bindings = Vec::new();
-        let position = self.rows.iter().position(|row| row.0 == oid);
-        if operation == GET {
-            let value = position.map(|index| encode_value(&self.rows[index].1));
-            bindings = binding(&oid, &value.unwrap_or(vec![NO_SUCH_INSTANCE, 0]));
-        } else if count > self.bulk_max {
-            status = self.reports_too_big.then_some(TOO_BIG)?;
-        } else {
-            let next = position.map(|index| index + 1);
-            let next = next.or_else(|| self.rows.iter().position(|row| row.0 > oid));
-            for index in (next.unwrap_or(self.rows.len())..).take(count.into()) {
-                bindings.extend(match self.rows.get(index) {
-                    Some((oid, value)) => binding(oid, &encode_value(value)),
-                    None => binding(&oid, &[END_OF_MIB_VIEW, 0]),
-                });
-            }
-        }
-
-        let pdu = [
-            encode(2, fields[0].1),
-            encode(2, &[status]),
-            encode(2, &[0]),
-            encode(SEQUENCE, &bindings),
-        ];
-        let message = [
-            encode(2, message[0].1),
-            encode(4, message[1].1),
-            encode(RESPONSE, &pdu.concat()),
-        ];
-        Some(encode(SEQUENCE, &message.concat()))
-    }
-}
-
-/// Splits BER into tags and contents. Requests are short enough for one-byte lengths.
-fn decode(mut bytes: &[u8]) -> Vec<(u8, &[u8])> {
-    let mut items = Vec::new();
-    while let [tag, length, rest @ ..] = bytes {
-        let (contents, after) = rest.split_at((*length).into());
-        items.push((*tag, contents));
-        bytes = after;
-    }
-    items
-}
-
-fn encode(tag: u8, contents: &[u8]) -> Vec<u8> {
-    let [high, low] = (contents.len() as u16).to_be_bytes();
-    match contents.len() {
-        ..128 => [&[tag, low][..], contents].concat(),
-        _ => [&[tag, 0x82, high, low][..], contents].concat(),
     }
 }
 
@@ -123,11 +44,6 @@ fn encode_value(value: &Value) -> Vec<u8> {
     };
     let redundant = (number.leading_zeros().max(number.leading_ones()) - 1) / 8;
     encode(tag, &number.to_be_bytes()[redundant as usize..])
-}
-
-fn binding(oid: &Oid, value: &[u8]) -> Vec<u8> {
-    let name = encode(6, &oid.to_ber().unwrap());
-    encode(SEQUENCE, &[&name[..], value].concat())
 }
 
 #[track_caller]

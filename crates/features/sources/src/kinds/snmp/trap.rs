@@ -105,6 +105,35 @@ impl Traps {
     }
 }
 
+/// Records the trap in `datagram`, if it has one. See [`crate::fuzzing`].
+pub(in crate::kinds) async fn fuzz(env: &Env, datagram: &[u8]) -> Result<(), String> {
+    /// A valid trap from another socket shows that the first datagram was ignored.
+    const LAST: &[u8] = b"\x30\x21\x02\x01\x00\x04\x06public\xa4\x14\x06\x01\x2b\
+        \x40\x04\x7f\x00\x00\x01\x02\x01\x00\x02\x01\x00\x43\x01\x00\x30\x00";
+
+    let traps = Traps(Credentials::new(env.spec(), &env.spec().options()?)?);
+    let mut cache = None;
+    let login = traps.0.login(env, &mut cache).await?;
+    let builder = traps.builder(env, login).await?.bind("127.0.0.1:0");
+    let receiver = Box::pin(builder.build()).await.expect("a socket");
+    let sockets = [datagram, LAST].map(|bytes| {
+        let socket = std::net::UdpSocket::bind("127.0.0.1:0").expect("a socket");
+        socket.send_to(bytes, receiver.local_addr()).ok();
+        socket
+    });
+
+    // A datagram from anyone must not stop the source.
+    let received = Box::pin(receiver.recv()).await.expect("a trap");
+    if sockets[1]
+        .local_addr()
+        .is_ok_and(|last| last == received.source)
+    {
+        return Err("not a trap".into());
+    }
+    record(env, received.source.ip(), &received.notification);
+    Ok(())
+}
+
 /// Returns the engine that receives informs. Its ID is the node's name in RFC 3411's text format.
 fn engine(env: &Env) -> Result<AuthoritativeEngine, String> {
     let name = env.context().map(|cx| cx.host.name());
