@@ -25,7 +25,7 @@ const RESTART_TIMEOUT: Duration = Duration::from_mins(5);
 #[derive(clap::Args, Debug)]
 #[command(after_help = "\
 Examples:
-  minisign -S -m peermon -t 'peermon 0.2.0 x86_64'
+  minisign -S -m peermon -t 'peermon 1.1.0 x86_64'
   peermon update apply ./peermon
   peermon update status")]
 pub(crate) struct Args {
