@@ -26,9 +26,10 @@ status=0
 for name in ${*:-$all}; do
     grep -qx -- "$name" <<<"$all" || { echo "unknown target $name; choose from:" $all >&2; exit 2; }
     mkdir -p "failures/$name"
+    # With thousands of edges, the entropic schedule takes more time than the target.
     if FUZZ_TARGET=$name "$driver" "corpus/$name" -artifact_prefix="$work/failures/$name/" \
         -dict="$root/dev/fuzz/dictionary" -max_total_time="$seconds" -max_len=4096 \
-        -timeout=20 -rss_limit_mb=1024 >"$name.log" 2>&1; then
+        -entropic=0 -timeout=20 -rss_limit_mb=1024 >"$name.log" 2>&1; then
         awk -v name="$name" '$2 == "DONE" { printf "%-16s ok: %s runs, %s edges\n", name, substr($1, 2), $4 }' "$name.log"
     else
         status=1

@@ -194,9 +194,7 @@ pub(crate) const SNMP: Target = Target {
     name: "snmp",
     run: |input| {
         let table = json!({"metric": "m", "oid": "1.3.6.1.2.1.99.1", "names": "1.3.6.1.2.1.99.2"});
-        // A response that the library rejects ends in a timeout.
-        let definition = json!({"kind": "snmp", "target": "a", "profile": "all", "oids": [table],
-            "timeout": "1s"});
+        let definition = json!({"kind": "snmp", "target": "a", "profile": "all", "oids": [table]});
         read(definition, input)
     },
     seeds: || {

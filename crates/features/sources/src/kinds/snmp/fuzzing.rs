@@ -4,7 +4,8 @@ use super::scripted::{ScriptedAgent, encode};
 use crate::api::SourceDefinition;
 use crate::env::Env;
 use crate::spec::Origin;
-use async_snmp::Oid;
+use async_snmp::ber::Decoder;
+use async_snmp::{Oid, Value};
 use tokio::net::UdpSocket;
 
 /// The length of an OID that still fits the scripted agent's requests.
@@ -40,5 +41,9 @@ fn parse_row(row: &[u8]) -> Option<(Oid, Vec<u8>)> {
     let (name, value) = row.split_at(row.iter().position(|byte| *byte == b'=')?);
     let oid = Oid::parse(&format!("1.3.6.1.2.1.{}", str::from_utf8(name).ok()?)).ok()?;
     let (tag, contents) = value[1..].split_first()?;
-    (oid.arcs().len() <= ARCS_MAX).then(|| (oid, encode(*tag, contents)))
+    let value = encode(*tag, contents);
+    // The library ignores a response that it cannot decode, which would only cause a timeout.
+    Value::decode(&mut Decoder::from_slice(&value)).ok()?;
+    oid.to_ber().ok()?;
+    (oid.arcs().len() <= ARCS_MAX).then_some((oid, value))
 }

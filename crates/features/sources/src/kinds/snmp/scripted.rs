@@ -49,7 +49,7 @@ impl ScriptedAgent {
         } else {
             let next = position.map(|index| index + 1);
             let next = next.or_else(|| self.rows.iter().position(|row| row.0 > oid));
-            for index in (next.unwrap_or(self.rows.len())..).take(count.into()) {
+            for index in (next.unwrap_or(self.rows.len())..=self.rows.len()).take(count.into()) {
                 bindings.extend(match self.rows.get(index) {
                     Some((oid, value)) => binding(oid, value),
                     None => binding(&oid, &[END_OF_MIB_VIEW, 0]),
