@@ -565,6 +565,17 @@ async fn observations_are_merged_but_repeats_are_kept() -> TestResult {
 }
 
 #[tokio::test]
+async fn join_that_one_node_notices_late_is_one_event() -> TestResult {
+    let cluster = Cluster::new(2, &[FEATURE]);
+    emit(&cluster.node(0), ago(100), "member.joined").await;
+    emit(&cluster.node(1), ago(60), "member.joined").await;
+
+    let stored = cluster.node(0).call(&StoredEventsQuery::default()).await?;
+    assert_eq!(stored.events.len(), 1, "{stored:?}");
+    Ok(())
+}
+
+#[tokio::test]
 async fn log_and_sql_return_everything_after_a_clean_stop() -> TestResult {
     let cluster = Cluster::new(1, &[FEATURE]);
     for metric in ["test.a", "test.b"] {
