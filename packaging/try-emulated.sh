@@ -46,7 +46,7 @@ expect 'native +alive' on_emulated nodes
 expect '^emulated ' on_native query 'rate(node_context_switches_total[1m]) > 0'
 expect '^native ' on_emulated query 'rate(node_context_switches_total[1m]) > 0'
 expect emulated on_emulated sql 'SELECT DISTINCT node FROM samples'
-expect peermon on_native ps --nodes emulated
+expect qemu-aarch64 on_native ps --nodes emulated
 expect 'Added|Saved' on_emulated alert rule add always --when 'mem.available > 0'
 expect 'firing .* always +emulated' on_native alert list
 echo "$(basename "$package") works under QEMU: gossip, history, queries, SQL, settings and alerts"
