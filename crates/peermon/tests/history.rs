@@ -173,7 +173,7 @@ fn full_disk_is_reported_and_loses_nothing() -> Result<()> {
 }
 
 #[test]
-fn corrupt_files_are_set_aside() -> Result<()> {
+fn corrupt_files_are_recovered_and_set_aside() -> Result<()> {
     let directory = TestDir::new()?;
     let store = directory.path().join("n1-store");
     let mut daemon = start(&directory, "n1", None)?;
@@ -183,6 +183,7 @@ fn corrupt_files_are_set_aside() -> Result<()> {
 
     // A damaged header is found on opening; a damaged thirteenth page only when it is used.
     for (number, offset) in [(1, 0), (2, 12 * 1024)] {
+        let before = record(&daemon, 0.0)?;
         daemon.stop()?;
         let mut content = fs::read(store.join("history.db"))?;
         content[offset..offset + 1024].fill(0x55);
@@ -192,6 +193,7 @@ fn corrupt_files_are_set_aside() -> Result<()> {
         record(&daemon, 0.0)?;
         wait_for_output(&daemon, "status", "a corrupt store was set aside")?;
         ensure!(fs::read(store.join(format!("corrupt-{number}.db")))? == content);
+        ensure!(record(&daemon, 0.0)?.starts_with(&before) == (offset > 0));
     }
     Ok(())
 }

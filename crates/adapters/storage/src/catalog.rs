@@ -10,12 +10,13 @@ mod rows;
 
 pub use cursor::SeriesFilter;
 pub(crate) use cursor::{Restored, SeriesCursor};
-pub(crate) use rows::kind;
+pub(crate) use hash::KeyHash;
+pub(crate) use rows::{decode_labels, kind};
 
 use crate::blocks::{self, BATCH_BYTES};
 use crate::error::Result;
 use crate::origin;
-use hash::{KeyHash, KeyMap};
+use hash::KeyMap;
 use peermon_model::{Kind, Point, Series, SeriesKey, Timestamp, Unit};
 use rows::{NewRow, Row};
 use rusqlite::Connection;
@@ -166,6 +167,12 @@ impl Catalog {
             }
         }
         Ok(())
+    }
+
+    /// Returns whether [`Catalog::record`] accepts the samples of a series.
+    pub(crate) fn is_registered(&self, hash: KeyHash) -> bool {
+        let entry = self.entries.get(&hash);
+        entry.is_some_and(|entry| entry.state != State::Ended)
     }
 
     /// Notes a sample or end marker, and returns the number of its series if that is registered.

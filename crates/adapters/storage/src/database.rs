@@ -6,7 +6,7 @@ use rusqlite::config::DbConfig;
 use std::path::{Path, PathBuf};
 use std::{fs, io};
 
-const FILE: &str = "history.db";
+pub(crate) const FILE: &str = "history.db";
 const SET_ASIDE_PREFIX: &str = "corrupt-";
 /// Entry `n` upgrades the schema from version `n`.
 const MIGRATIONS: &[&str] = &[include_str!("schema-1.sql")];
@@ -20,14 +20,8 @@ const BUDGET_MIN: i64 = 4 << 20;
 /// Opens or creates the database and upgrades its schema.
 pub(crate) fn open(directory: &Path) -> Result<Connection> {
     fs::create_dir_all(directory)?;
-    crate::sql::install();
-    let db = Connection::open(directory.join(FILE))?;
-    // Closing a corrupt database must not modify it.
-    db.set_db_config(DbConfig::SQLITE_DBCONFIG_NO_CKPT_ON_CLOSE, true)?;
-    db.pragma(None, "page_size", PAGE_BYTES, |_| Ok(()))?;
-    // Exclusive locking avoids a memory-mapped index file, which can raise SIGBUS on a full disk.
+    let db = connect(directory)?;
     for (name, value) in [
-        ("locking_mode", "EXCLUSIVE"),
         ("journal_mode", "WAL"),
         ("synchronous", "NORMAL"),
         ("wal_autocheckpoint", "1000"),
@@ -46,6 +40,18 @@ pub(crate) fn open(directory: &Path) -> Result<Connection> {
             "BEGIN; {migration} PRAGMA user_version = {version}; COMMIT"
         ))?;
     }
+    Ok(db)
+}
+
+/// Opens the database without writing to it.
+pub(crate) fn connect(directory: &Path) -> Result<Connection> {
+    crate::sql::install();
+    let db = Connection::open(directory.join(FILE))?;
+    // Closing a corrupt database must not modify it.
+    db.set_db_config(DbConfig::SQLITE_DBCONFIG_NO_CKPT_ON_CLOSE, true)?;
+    db.pragma(None, "page_size", PAGE_BYTES, |_| Ok(()))?;
+    // Exclusive locking avoids a memory-mapped index file, which can raise SIGBUS on a full disk.
+    db.pragma(None, "locking_mode", "EXCLUSIVE", |_| Ok(()))?;
     Ok(db)
 }
 
@@ -81,12 +87,9 @@ pub(crate) fn checkpoint(db: &Connection) -> Result<()> {
     Ok(db.pragma(None, "wal_checkpoint", "TRUNCATE", |_| Ok(()))?)
 }
 
-/// Renames a closed database, so that the next open creates a new one.
-///
-/// # Errors
-///
-/// Fails if the directory is not writable.
-pub fn set_aside(directory: &Path) -> io::Result<()> {
+/// Renames a closed database, so that the next open creates a new one. Returns the new paths of the
+/// database and of its write-ahead log, which may not exist.
+pub(crate) fn set_aside(directory: &Path) -> io::Result<[PathBuf; 2]> {
     let path =
         |number: u32, suffix| directory.join(format!("{SET_ASIDE_PREFIX}{number}.db{suffix}"));
     let mut number = 1;
@@ -100,10 +103,10 @@ pub fn set_aside(directory: &Path) -> io::Result<()> {
             fs::rename(file, path(number, suffix))?;
         }
     }
-    Ok(())
+    Ok([path(number, ""), path(number, "-wal")])
 }
 
-/// Lists the files that [`set_aside`] has created, sorted by name.
+/// Lists the corrupt files that [`recover`](crate::recover) has kept, sorted by name.
 pub fn set_aside_files(directory: &Path) -> Vec<PathBuf> {
     let mut paths: Vec<_> = files(directory)
         .filter(|file| {

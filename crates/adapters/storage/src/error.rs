@@ -28,7 +28,7 @@ pub enum Error {
 }
 
 impl Error {
-    /// Returns whether the file is damaged and should be [set aside](crate::set_aside).
+    /// Returns whether the file is damaged and should be [recovered](crate::recover).
     pub fn is_corruption(&self) -> bool {
         match self {
             Error::Database(error) => matches!(

@@ -42,12 +42,13 @@ pub(crate) struct Head {
 }
 
 impl Head {
-    /// Replays a log, up to its first damaged entry.
+    /// Replays a log, up to its first damaged or missing entry.
     pub(crate) fn restore(db: &Connection, blocks: &Blocks, log: &Block) -> Result<Head> {
         let mut head = Head::default();
         for sequence in log.numbers(db)? {
             let data = blocks.chunk(db, log, sequence)?.unwrap_or_default();
-            let Some(entry) = LogEntry::decode(&data) else {
+            let is_next = sequence == head.sequence;
+            let Some(entry) = LogEntry::decode(&data).filter(|_| is_next) else {
                 head.broken = true;
                 break;
             };

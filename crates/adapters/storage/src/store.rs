@@ -9,6 +9,7 @@ use crate::head::Head;
 use crate::journal::{self, EventFilter, EventPage, Journal, ProcessList};
 use crate::read::UNHURRIED;
 use crate::segments::SegmentQuota;
+use crate::unregistered::Unregistered;
 use peermon_api::JournalEvent;
 use peermon_model::{NodeId, Timestamp};
 use rusqlite::Connection;
@@ -35,6 +36,7 @@ pub struct Store {
     pub(crate) catalog: Catalog,
     pub(crate) blocks: Blocks,
     pub(crate) head: Head,
+    pub(crate) unregistered: Unregistered,
     pub(crate) compactor: Compactor,
     pub(crate) journal: Journal,
     /// The bytes of samples that each other node has appended in `quota_period`.
@@ -55,6 +57,7 @@ impl Store {
         let (compactor, head) = Compactor::restore(&db, &blocks)?;
         Ok(Store {
             head,
+            unregistered: Unregistered::default(),
             compactor,
             catalog: Catalog::load(&db)?,
             db,
@@ -102,7 +105,8 @@ impl Store {
         }
 
         let log = self.prepare_log(now)?;
-        self.write_log(&log, now)
+        let registered = self.register_again();
+        self.write_log(&log, now).and(registered)
     }
 
     /// Waits until saved data would survive a power failure.

@@ -28,7 +28,8 @@ impl Store {
     /// Appends samples and end markers. A flood is thinned to about one sample per series and
     /// second.
     ///
-    /// If new series cannot be registered, the samples of the others are still appended.
+    /// If new series cannot be registered, the samples of the others are still appended. Those of
+    /// the new ones wait for a save that can register them, unless they are from another node.
     pub fn append(&mut self, origin: &str, points: &[Point]) -> Result<()> {
         // A backfill has many samples of each series in a row.
         let mut hashed = Vec::with_capacity(points.len());
@@ -36,9 +37,16 @@ impl Store {
             let hash = self.catalog.hash(origin, &run[0].series.key);
             hashed.extend(run.iter().map(|point| (hash, point)));
         }
-        let registered = self
-            .catalog
-            .register(&self.db, origin, &hashed, self.budget);
+        let is_local = origin == origin::LOCAL;
+        // A series that is waiting must not be registered here, ahead of its older samples.
+        let is_waiting = is_local && !self.unregistered.is_empty();
+        let registered = if is_waiting {
+            Ok(())
+        } else {
+            self.catalog
+                .register(&self.db, origin, &hashed, self.budget)
+        };
+        let must_wait = is_waiting || (is_local && registered.is_err());
 
         let author = origin::author(origin);
         let before = self.head.bytes();
@@ -47,12 +55,15 @@ impl Store {
             HEAD_BYTES_MAX.min(before + self.budget / AUTHOR_BYTES_DIVISOR - appended)
         });
         // In a loop of their own, the lookups wait for memory at the same time.
-        let record = |(hash, point)| (self.catalog.record(hash, point), point);
+        let record = |(hash, point)| (self.catalog.record(hash, point), hash, point);
         let numbered: Vec<_> = hashed.into_iter().map(record).collect();
-        for (number, point) in numbered {
+        for (number, hash, point) in numbered {
             match number {
                 Some(number) if self.head.bytes() < bytes_max => {
                     self.head.push(number, point.time, point.value);
+                }
+                None if must_wait => {
+                    self.dropped += u64::from(!self.unregistered.push(hash, point));
                 }
                 None if point.is_end() => {}
                 None if registered.is_ok() => self.refused += 1,
@@ -61,6 +72,26 @@ impl Store {
         }
         if let Some(author) = author {
             *self.appended.entry(author).or_default() += self.head.bytes() - before;
+        }
+        registered
+    }
+
+    /// Registers the series that [`Store::append`] could not, and appends their samples.
+    pub(crate) fn register_again(&mut self) -> Result<()> {
+        let first_samples = self.unregistered.first_samples();
+        let registered =
+            self.catalog
+                .register(&self.db, origin::LOCAL, &first_samples, self.budget);
+
+        let mut hashes = Vec::from_iter(first_samples.into_iter().map(|(hash, _)| hash));
+        hashes.retain(|hash| registered.is_ok() || self.catalog.is_registered(*hash));
+        for hash in hashes {
+            for point in self.unregistered.take(hash) {
+                match self.catalog.record(hash, &point) {
+                    Some(number) => self.head.push(number, point.time, point.value),
+                    None => self.refused += u64::from(!point.is_end()),
+                }
+            }
         }
         registered
     }

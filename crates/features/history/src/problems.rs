@@ -2,7 +2,31 @@
 
 use peermon_api::RetentionView;
 use peermon_model::units;
+use peermon_storage::Recovery;
 use std::collections::BTreeSet;
+use std::path::PathBuf;
+
+/// Describes what became of a corrupt store. `set_aside` is one that is still there.
+pub(crate) fn corruption(
+    recovery: Option<&Recovery>,
+    set_aside: Option<&PathBuf>,
+) -> Option<String> {
+    let Some(file) = set_aside else {
+        let problem = "the store was corrupt, and was replaced with what could still be read; \
+                       check the disk";
+        return matches!(recovery, Some(Recovery::Replaced)).then(|| problem.into());
+    };
+    let outcome = match recovery {
+        Some(Recovery::Failed(error)) => format!(", and nothing could be recovered ({error})"),
+        Some(_) => ", and what could still be read was recovered".into(),
+        None => String::new(),
+    };
+    Some(format!(
+        "a corrupt store was set aside as {}{outcome}; check the disk, and move or delete the \
+         file, because it counts towards history.size_max",
+        file.display()
+    ))
+}
 
 /// The number of producers that one message names.
 const PRODUCERS_MAX: usize = 5;

@@ -9,7 +9,8 @@ use peermon_api::{Error, Identity, JournalEvent, Stream};
 use peermon_model::{NodeId, Point, units};
 use peermon_runtime::{Batch, CLOCK_LEAD_MAX, Context, Slot, Slots, now, panic};
 use peermon_storage::{
-    self as storage, Cursor, Limits, ProcessList, Resolution, Segment, SeriesData, Store, origin,
+    self as storage, Cursor, Limits, ProcessList, Recovery, Resolution, Segment, SeriesData, Store,
+    origin,
 };
 use std::collections::BTreeSet;
 use std::path::PathBuf;
@@ -102,6 +103,7 @@ impl Worker {
                 size_max: config.size_max as u64,
             },
             store: None,
+            recovery: None,
             clock_stepped: None,
             revoked: cx.host.revoked(),
             restart_at: None,
@@ -296,6 +298,8 @@ struct Owner {
     late: Arc<Mutex<LateSamples>>,
     limits: Limits,
     store: Option<Store>,
+    /// What became of the last corrupt file since the start.
+    recovery: Option<Recovery>,
     clock_stepped: Option<Instant>,
     /// Marked as seen once the store holds nothing from these nodes.
     revoked: watch::Receiver<BTreeSet<NodeId>>,
@@ -485,8 +489,12 @@ impl Owner {
         let mut problem = format!("cannot use {}: {error}", self.directory.display());
         if error.is_corruption() {
             self.store = None;
-            if let Err(error) = storage::set_aside(&self.directory) {
-                problem += &format!(", and cannot rename the file: {error}");
+            match storage::recover(&self.directory, self.limits) {
+                Ok(recovery) => {
+                    tracing::warn!(%error, ?recovery, "the history store was corrupt");
+                    self.recovery = Some(recovery);
+                }
+                Err(error) => problem += &format!(", and cannot replace the file: {error}"),
             }
         } else if !matches!(error, storage::Error::NewerSchema(_)) {
             problem += "; check its free space and permissions";
@@ -535,16 +543,11 @@ impl Owner {
     }
 
     fn report_losses(&mut self) {
-        let set_aside = storage::set_aside_files(&self.directory).first().map(|file| {
-            format!(
-                "a corrupt store was set aside as {}; move or delete it, because it counts towards \
-                 history.size_max",
-                file.display()
-            )
-        });
+        let set_aside = storage::set_aside_files(&self.directory);
+        let corrupt = problems::corruption(self.recovery.as_ref(), set_aside.first());
         let damaged = self.store.as_ref().is_some_and(Store::is_damaged);
         let damaged = damaged.then(|| "corrupt samples were skipped; check the disk".into());
-        self.cx.set_problem("history.file", set_aside.or(damaged));
+        self.cx.set_problem("history.file", corrupt.or(damaged));
 
         let dropped = self.store.as_mut().map_or(0, Store::take_dropped);
         self.cx.count("history.dropped.store_full", dropped);

@@ -81,7 +81,7 @@ pub(crate) fn kind(db: &Connection, number: u32) -> Result<Option<Kind>> {
     Ok(parsed.transpose()?.map(|(_, kind)| kind))
 }
 
-pub(super) fn decode_labels(bytes: &[u8]) -> Result<LabelSet> {
+pub(crate) fn decode_labels(bytes: &[u8]) -> Result<LabelSet> {
     let pairs: Vec<(&str, &str)> = postcard::from_bytes(bytes).map_err(Error::Labels)?;
     Ok(pairs.into_iter().collect())
 }

@@ -2,7 +2,8 @@ use crate::{event, series};
 use peermon_api::ProcessesResponse;
 use peermon_model::{Kind, NodeId, Point, Series, Timestamp, float};
 use peermon_storage::{
-    Error, EventFilter, LOCAL, Limits, ProcessList, RangeQuery, SeriesFilter, Store, origin,
+    Error, EventFilter, LOCAL, Limits, ProcessList, RangeQuery, Recovery, SeriesFilter, Store,
+    origin, recover, set_aside_files,
 };
 use peermon_timeseries::Bucket;
 use serde_json::json;
@@ -383,6 +384,121 @@ fn damaged_log_entry_does_not_affect_new_samples() {
         Fixture::open(fixture.close(), Limits::default()).sample_count(),
         20
     );
+}
+
+/// Returns a closed store with `count` series of 500 samples in blocks, and 20 more in the log.
+fn filled_store(count: usize) -> TempDir {
+    let mut fixture = Fixture::new(Limits::default());
+    for (start, samples) in [(START, 250), (START + HOUR, 250), (START + 2 * HOUR, 20)] {
+        fixture.store.save(start).expect("save");
+        for part in [0..samples / 2, samples / 2..samples] {
+            for number in 0..count {
+                let values = part.clone().map(|offset| start + offset);
+                let values = values.map(|time| (time as f64, noise(time * (number + 1) as i64)));
+                fixture.append(&series(&format!("m{number}"), Kind::Gauge), values);
+            }
+            fixture.store.save(start + part.end).expect("save");
+        }
+    }
+    fixture.store.sync().expect("sync");
+    fixture.close()
+}
+
+fn damage_page(directory: &TempDir, page: usize) -> Vec<u8> {
+    let file = directory.path().join("history.db");
+    let mut content = fs::read(&file).expect("read");
+    content[page * 1024..][..1024].fill(0x55);
+    fs::write(file, &content).expect("write");
+    content
+}
+
+#[test]
+fn recovery_keeps_what_any_damaged_page_leaves_readable() {
+    const SERIES: usize = 30;
+    let original = fs::read(filled_store(SERIES).path().join("history.db")).expect("read");
+    let pages = original.len() / 1024;
+
+    let mut kept = Vec::new();
+    // The first pages are the roots of the tables and indexes.
+    for page in (0..30).chain((30..pages).step_by(5)) {
+        let directory = TempDir::new().expect("create a directory");
+        fs::write(directory.path().join("history.db"), &original).expect("write");
+        let damaged = damage_page(&directory, page);
+        recover(directory.path(), Limits::default()).expect("recover");
+        let files = set_aside_files(directory.path());
+        assert!(fs::read(&files[0]).expect("read") == damaged, "page {page}");
+
+        // A new series must not inherit the number, and so the samples, of a lost one.
+        let mut fixture = Fixture::open(directory, Limits::default());
+        fixture.record(START + 3 * HOUR..START + 3 * HOUR + 10, 1);
+        assert_eq!(fixture.sample_count(), 10, "page {page}");
+
+        let mut samples = 0;
+        for number in 0..SERIES {
+            for bucket in fixture.read(&format!("m{number}"), ALWAYS, 0) {
+                let time = bucket.time / 1000;
+                assert_eq!(bucket.sum, noise(time * (number + 1) as i64), "page {page}");
+                samples += 1;
+            }
+        }
+        kept.push(samples * 100 / (SERIES * 520));
+    }
+    assert!(kept[30..].iter().all(|percent| *percent >= 40), "{kept:?}");
+    kept.sort_unstable();
+    assert!(kept[kept.len() / 4] >= 90, "{kept:?}");
+}
+
+#[test]
+fn recovery_drops_malformed_rows() {
+    let directory = filled_store(3);
+    tamper(&directory, "UPDATE series SET labels = x'ff' WHERE id = 1");
+    tamper(&directory, "UPDATE metrics SET type = '[' WHERE id = 2");
+    let opened = Store::open(directory.path(), Limits::default());
+    assert!(opened.is_err_and(|error| error.is_corruption()));
+
+    recover(directory.path(), Limits::default()).expect("recover");
+    let mut fixture = Fixture::open(directory, Limits::default());
+    assert_eq!(fixture.read("m*", ALWAYS, 0).len(), 520);
+}
+
+#[test]
+fn corrupt_file_is_deleted_if_it_would_displace_its_recovered_copy() {
+    let limits = Limits {
+        size_max: 8 << 20,
+        ..Limits::default()
+    };
+    let directory = filled_store(1100);
+    damage_page(&directory, 2000);
+    let recovery = recover(directory.path(), limits).expect("recover");
+    assert!(matches!(recovery, Recovery::Replaced), "{recovery:?}");
+
+    let mut fixture = Fixture::open(directory, limits);
+    assert!(fixture.size() < limits.size_max);
+    assert_eq!(fixture.read("m7", ALWAYS, 0).len(), 520);
+}
+
+#[test]
+fn samples_of_series_that_cannot_be_registered_wait_for_a_save() {
+    let directory = Fixture::new(Limits::default()).close();
+    // The trigger fails like a full disk, until an event is stored.
+    tamper(
+        &directory,
+        "CREATE TRIGGER fail BEFORE INSERT ON series WHEN NOT EXISTS (SELECT 1 FROM events)
+         BEGIN SELECT raise(ABORT, 'full'); END",
+    );
+    let mut fixture = Fixture::open(directory, Limits::default());
+    let gauge = series("gauge", Kind::Gauge);
+    for time in START..START + 20 {
+        fixture.store.append(LOCAL, &[point(&gauge, time)]).ok();
+        assert!(fixture.store.save(time).is_err());
+    }
+
+    let events = vec![event(START, "space", json!(null))];
+    fixture.store.append_events(LOCAL, events).expect("append");
+    fixture.record(START + 20..START + 30, 1);
+    assert_eq!(fixture.store.take_dropped(), 0);
+    let mut fixture = Fixture::open(fixture.close(), Limits::default());
+    assert!(fixture.read("gauge", ALWAYS, 0) == brute_force(START..START + 30, 1, 1));
 }
 
 #[test]
