@@ -24,6 +24,8 @@ pub enum ProducerKind {
     Source,
     /// A source that accepts samples from anyone who can reach its port.
     Listener,
+    /// A recording rule, for the results that a listener's samples may have changed.
+    UntrustedRule,
     /// A module that an administrator has deployed.
     Module,
     /// A user or token that pushes samples.

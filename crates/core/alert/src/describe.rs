@@ -27,8 +27,9 @@ const OWN_LABELS: [&str; 3] = ["alertname", "node", "severity"];
 /// Template instructions per message, which stops runaway loops.
 const TEMPLATE_FUEL: u64 = 5_000;
 /// The advice of an alert whose action was not taken.
-const ACTION_WITHHELD: &str = "The rule's action was not taken, because anyone can send this series \
-                               to a listener. To allow it, select the series' job in the rule.";
+const ACTION_WITHHELD: &str = "The rule's action was not taken, because anyone can send this series, \
+                               or what it was recorded from, to a listener. To allow it, select the \
+                               series' job in the rule.";
 
 /// A series that a rule's query has returned.
 pub(crate) struct Occurrence<'a> {

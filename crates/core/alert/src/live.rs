@@ -5,9 +5,7 @@ use crate::rule::CompiledRule;
 use peermon_api::query::{ReadWindow, WindowSeries};
 use peermon_model::names::{JOB, NAME_LABEL, NODE_JOB, PUSHED_BY};
 use peermon_model::{LabelSet, Point, Producer, ProducerKind, Selector, Series, Timestamp};
-use peermon_promql::{
-    Budget, Buffer, Detail, Error, Query, Rollup, Sample, Storage, StoredSeries, series_labels,
-};
+use peermon_promql::{Budget, Buffer, Detail, Error, Rollup, Sample, StoredSeries, series_labels};
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
@@ -133,10 +131,14 @@ impl LiveSeries {
         let results = &mut observation.when.holds;
         if !results.is_empty() && rule.rule().record.is_none() {
             self.assign_producers(results);
-            if rule.guards_action() && self.buffers[0].series().any(|s| is_listener(s)) {
-                let trusted = self.buffers[0].view(|series| !is_listener(series));
-                mark_untrusted(results, &rule.when().query, now, &trusted, budget)?;
-            }
+        }
+        if !results.is_empty()
+            && rule.distrusts_listeners()
+            && self.buffers[0].series().any(|s| is_from_listener(s))
+        {
+            let trusted = self.buffers[0].view(|series| !is_from_listener(series));
+            let confirmed = elements(&rule.when().query, now, &trusted, budget)?;
+            mark_untrusted(results, confirmed, rule.rule().record.is_some());
         }
         Ok(observation)
     }
@@ -184,24 +186,24 @@ impl LiveSeries {
     }
 }
 
-/// Marks the results that the query does not also return from `trusted`.
-fn mark_untrusted(
-    results: &mut [Element],
-    query: &Query,
-    now: Timestamp,
-    trusted: &dyn Storage,
-    budget: &dyn Budget,
-) -> Result<(), Error> {
-    let confirmed = elements(query, now, trusted, budget)?.into_iter();
-    let confirmed: BTreeSet<_> = confirmed.map(|element| element.labels).collect();
+/// Marks the results that are not among `confirmed`, the results without the series of listeners.
+/// A recorded result must also have the same value, because other rules test that.
+fn mark_untrusted(results: &mut [Element], confirmed: Vec<Element>, is_recorded: bool) {
+    let confirmed: BTreeMap<_, _> = (confirmed.into_iter())
+        .map(|element| (element.labels, element.value))
+        .collect();
     for result in results {
-        result.is_from_listener = !confirmed.contains(&result.labels);
+        result.is_from_listener = confirmed
+            .get(&result.labels)
+            .is_none_or(|value| is_recorded && value.to_bits() != result.value.to_bits());
     }
-    Ok(())
 }
 
-fn is_listener(series: &Series) -> bool {
-    series.producer_kind() == Some(ProducerKind::Listener)
+fn is_from_listener(series: &Series) -> bool {
+    matches!(
+        series.producer_kind(),
+        Some(ProducerKind::Listener | ProducerKind::UntrustedRule)
+    )
 }
 
 /// Returns the name under which a series shares a limit, or `None` for the host and the daemon.

@@ -72,8 +72,9 @@ pub struct Element {
     pub value: f64,
     /// The producer whose share of limits the series takes, or `None` for the host.
     pub(crate) producer: Option<Arc<str>>,
-    /// Whether the result would lack the series without the samples of listeners.
-    pub(crate) is_from_listener: bool,
+    /// Whether, without the samples of listeners, the result would lack the series or a recording
+    /// rule would store another value.
+    pub is_from_listener: bool,
 }
 
 impl Element {

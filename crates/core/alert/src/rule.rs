@@ -135,11 +135,12 @@ impl CompiledRule {
         self.window
     }
 
-    /// Returns whether the rule has an action that series from listeners may not start. A name
-    /// alone does not show that the rule is about a listener.
-    pub(crate) fn guards_action(&self) -> bool {
+    /// Returns whether series from listeners must not start an action through the rule, or through
+    /// what it records. A name alone does not show that the rule is about a listener.
+    pub(crate) fn distrusts_listeners(&self) -> bool {
         let selectors = self.when.query.selectors();
-        self.has_action() && !selectors.iter().any(|selector| selector.mentions(JOB))
+        let can_cause_action = self.has_action() || self.rule.record.is_some();
+        can_cause_action && !selectors.iter().any(|selector| selector.mentions(JOB))
     }
 
     /// Returns whether a selector can match several metrics, so that names tell results apart.

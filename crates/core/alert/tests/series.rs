@@ -172,6 +172,28 @@ fn listener_starts_an_action_only_if_the_rule_selects_its_job() {
 }
 
 #[test]
+fn recorded_result_says_whether_a_listener_has_changed_it() {
+    for (when, expected) in [
+        ("errors", &[true, false][..]),
+        ("sum by (instance) (errors)", &[true]),
+        ("min by (instance) (errors)", &[false]),
+        (r#"errors{job="statsd"}"#, &[false]),
+    ] {
+        let mut node = Node::with_rules(&format!("a = {{ when = '{when}', record = 'total' }}"));
+        node.push(SOURCE, "errors{job=web}", 1.0);
+        node.push(STATSD, "errors{job=statsd}", 50.0);
+
+        let recording = node.run(20).into_iter().find_map(|output| match output {
+            Output::Publish(recording) => Some(recording),
+            _ => None,
+        });
+        let elements = recording.expect("the rule records").elements;
+        let marks = elements.iter().map(|element| element.is_from_listener);
+        assert_eq!(Vec::from_iter(marks), expected, "{when}");
+    }
+}
+
+#[test]
 fn alert_that_ends_without_a_recovery_says_why() {
     for (when, last, ending) in [
         ("x > 5", 1.0, "x > 5 on n1"),

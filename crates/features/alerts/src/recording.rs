@@ -2,11 +2,12 @@
 
 use peermon_alert::{AlertRule, Element, Recording, Scope};
 use peermon_model::names::{INSTANCE, JOB, NAME_LABEL, NODE_JOB, PUSHED_BY};
-use peermon_model::{Kind, Point, Producer, ProducerKind, Series, SeriesKey};
+use peermon_model::{Kind, Point, Producer, ProducerKind, Series, SeriesKey, Timestamp};
 use peermon_promql::NO_INSTANCE;
 use peermon_runtime::{Context, SeriesSpec, now};
 use std::collections::BTreeMap;
 use std::sync::Arc;
+use std::time::Duration;
 
 /// The series of one rule on one node, as many as a source has by default.
 const SERIES_MAX: usize = 10_000;
@@ -21,11 +22,8 @@ impl Recorder {
     /// Publishes a result, and ends the rule's series that it lacks.
     pub(crate) fn publish(&mut self, cx: &Context, recording: &Recording) {
         let name = recording.rule.name();
-        let producer = Producer {
-            kind: ProducerKind::Source,
-            name: format!("rule {name}").into(),
-            series_max: SERIES_MAX,
-        };
+        let trusted = producer(name, ProducerKind::Source);
+        let untrusted = producer(name, ProducerKind::UntrustedRule);
         let mut problem = None;
         let mut results = BTreeMap::new();
         for element in &recording.elements {
@@ -36,9 +34,17 @@ impl Recorder {
         }
 
         // Ending the old series first makes room for the new ones.
-        let previous = self.0.remove(name).unwrap_or_default().into_iter();
-        let ended = previous.filter(|(key, _)| !results.contains_key(key));
-        end(cx, ended.map(|(_, series)| series));
+        let mut previous = self.0.remove(name).unwrap_or_default();
+        let ended = previous.extract_if(.., |key, _| !results.contains_key(key));
+        end(cx, ended.map(|(_, series)| series), now());
+
+        // A series keeps its producer, so one that a listener has changed starts again, just
+        // before its new sample. It then stays untrusted, because windows still hold that sample.
+        let changed = previous.extract_if(.., |key, series| {
+            series.producer.as_ref() == Some(&trusted) && !is_trusted(recording, results[key])
+        });
+        let just_before = recording.time - Duration::from_millis(1);
+        end(cx, changed.map(|(_, series)| series), just_before);
 
         let mut published = BTreeMap::new();
         let mut points = Vec::new();
@@ -50,7 +56,12 @@ impl Recorder {
                 help: format!("Recorded by the rule {name}.").into(),
                 ttl: recording.interval * INTERVALS_TO_LIVE,
             };
-            match cx.bus.register(&producer, spec) {
+            let producer = if is_trusted(recording, element) {
+                &trusted
+            } else {
+                &untrusted
+            };
+            match cx.bus.register(producer, spec) {
                 Ok(series) => {
                     published.insert(key, Arc::clone(&series));
                     points.push(Point {
@@ -78,7 +89,7 @@ impl Recorder {
             (rules.get(name)).is_some_and(|rule| rule.enabled && rule.record.is_some())
         };
         for (name, series) in self.0.extract_if(.., |name, _| !records(name)) {
-            end(cx, series.into_values());
+            end(cx, series.into_values(), now());
             cx.set_problem(&component(&name), None);
         }
     }
@@ -109,8 +120,21 @@ fn key(recording: &Recording, element: &Element) -> SeriesKey {
         .with_label(PUSHED_BY, &user)
 }
 
-fn end(cx: &Context, series: impl Iterator<Item = Arc<Series>>) {
-    let markers: Vec<_> = series.map(|series| Point::end(series, now())).collect();
+fn producer(rule: &str, kind: ProducerKind) -> Producer {
+    Producer {
+        kind,
+        name: format!("rule {rule}").into(),
+        series_max: SERIES_MAX,
+    }
+}
+
+/// Returns whether a result may start actions. The producers of other nodes' series are not known.
+fn is_trusted(recording: &Recording, element: &Element) -> bool {
+    recording.rule.scope() == Scope::Local && !element.is_from_listener
+}
+
+fn end(cx: &Context, series: impl Iterator<Item = Arc<Series>>, time: Timestamp) {
+    let markers: Vec<_> = series.map(|series| Point::end(series, time)).collect();
     if !markers.is_empty() {
         cx.bus.publish(markers);
     }

@@ -1,6 +1,6 @@
 //! Commands, escalation and drains.
 
-use crate::lab::{BINARY, Lab, contains, eventually};
+use crate::lab::{BINARY, Lab, contains, eventually, free_address};
 use anyhow::{Context, Result, ensure};
 
 #[test]
@@ -42,4 +42,39 @@ fn command_runs_twice_before_the_node_notifies_and_drains() -> Result<()> {
             .as_null()
             .context("still drained")
     })
+}
+
+#[test]
+fn listener_cannot_start_an_action_through_a_recording_rule() -> Result<()> {
+    let mut lab = Lab::start(0)?;
+    let runs = lab.path("runs");
+    let statsd = free_address()?;
+    let config = format!(
+        "alerts.commands.restart = ['touch', {runs:?}]\n\
+         source = [{{ kind = 'statsd', target = '{statsd}', interval = '1s' }}]"
+    );
+    lab.add(BINARY.as_ref(), &config)?;
+    lab.write(
+        "rules.toml",
+        r#"
+        [rules.total]
+        when = 'sum by (instance) ({__name__=~"errors_.+"})'
+        record = 'node:errors:sum'
+        interval = '1s'
+        [rules.many]
+        when = 'node:errors:sum > 10'
+        action = { run = 'restart' }
+        "#,
+    )?;
+    lab.run(0, "alert apply rules.toml")?;
+    lab.run(0, "push errors_web 7")?;
+    lab.expect(0, "query 'node:errors:sum * 111'", "777")?;
+
+    let socket = std::net::UdpSocket::bind("127.0.0.1:0")?;
+    eventually(|| {
+        socket.send_to(b"errors_forged:50|g", statsd)?;
+        contains(&lab.run(0, "alert list --json")?, "action was not taken")
+    })?;
+    ensure!(!runs.exists());
+    Ok(())
 }
