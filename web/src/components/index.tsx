@@ -2,6 +2,7 @@
 
 import type { ComponentChildren } from "preact";
 import { useState } from "preact/hooks";
+import type { UnansweredNode } from "../api/schema";
 import { caller, requestSignIn } from "../api/session";
 import type { State } from "../api/types";
 import { CELLS, type Node } from "../cluster/store";
@@ -132,6 +133,29 @@ export function Status({ loading, error }: { loading: boolean; error: string | u
       </p>
     );
   return loading ? <p class="dim">Loading…</p> : null;
+}
+
+const UNANSWERED_NAMES_MAX = 8;
+
+/** Names the nodes that did not answer a query, in any of the forms that the API has for them. */
+export function Unanswered(props: {
+  nodes: (string | UnansweredNode)[] | Record<string, string> | undefined;
+}) {
+  const nodes = Array.isArray(props.nodes) ? props.nodes : Object.keys(props.nodes ?? {});
+  const names = nodes.map((one) => {
+    if (typeof one === "string") return one;
+    const [holder] = one.covered_by;
+    return holder ? `${one.node} (using the copy on ${holder})` : one.node;
+  });
+  if (names.length === 0) return null;
+  if (names.length <= UNANSWERED_NAMES_MAX)
+    return <p class="warn">No answer from {names.join(", ")}.</p>;
+  return (
+    <details class="warn unanswered">
+      <summary>No answer from {u.count(names.length, "node")}</summary>
+      {names.join(", ")}
+    </details>
+  );
 }
 
 /** Stands in for the controls that the caller's role hides. `to` says what they do. */

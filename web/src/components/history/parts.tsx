@@ -6,7 +6,7 @@ import { useQuery } from "../../api/endpoints";
 import { table } from "../../cluster/store";
 import { route } from "../../dom";
 import * as u from "../../units";
-import { Prose, Status } from "..";
+import { Prose, Status, Unanswered } from "..";
 import { type History, type Range, type StoredEvent, setParameters, setRange } from "./api";
 import "./history.css";
 
@@ -74,23 +74,24 @@ function CustomRange({ range }: { range: { from: number; to: number } }) {
   );
 }
 
+/** If more nodes do not answer, their errors are not shown. */
+const EXPLAINED_MAX = 3;
+
 /** Explains a failed, pending, empty or incomplete result. */
 export function Notices({ data, error }: { data: History | undefined; error: string | undefined }) {
   if (error?.includes("\n")) return <Message class="severe" text={`Error: ${error}`} />;
   if (error || !data) return <Status loading error={error} />;
-  const others = data.unanswered.slice(3).map(({ node }) => node);
+  const explained = data.unanswered.length <= EXPLAINED_MAX ? data.unanswered : [];
   return (
     <>
-      {data.unanswered.slice(0, 3).map(({ node, error, covered_by }) => (
+      {explained.map(({ node, error, covered_by }) => (
         <p key={node} class="warn history-notice">
           {node} did not answer (<Prose text={error} />
           ).
           {covered_by.length > 0 && ` Showing the copy on ${covered_by.join(", ")}.`}
         </p>
       ))}
-      {others.length > 0 && (
-        <p class="warn history-notice">These did not answer either: {others.join(", ")}</p>
-      )}
+      {explained.length === 0 && <Unanswered nodes={data.unanswered} />}
       {!data.series.length && <p class="dim history-notice">No samples match in this period.</p>}
       {data.warnings?.map((text) => (
         <Message key={text} class="warn" text={text} />

@@ -4,14 +4,13 @@ import { useMemo } from "preact/hooks";
 import { useQuery } from "../../api/endpoints";
 import type { Get } from "../../api/types";
 import { table } from "../../cluster/store";
-import { Command, Prose, Status, shellQuote } from "../../components";
+import { Command, Prose, Status, shellQuote, Unanswered } from "../../components";
 import { DataTable, numeric, wrapped } from "../../components/data-table";
 import { LARGE_CLUSTER, setParameters } from "../../components/history/api";
 import { PanelBox } from "../../components/panels";
 import type { Line } from "../../components/panels/types";
 import { nodeUrl, route } from "../../dom";
 import * as u from "../../units";
-import { Unanswered } from "../workloads/parts";
 import "./compare.css";
 
 type Comparison = Get["compare"];

@@ -2,7 +2,7 @@
 
 import { useQuery } from "../../api/endpoints";
 import type { Get } from "../../api/types";
-import { Command, Status } from "../../components";
+import { Command, Status, Unanswered } from "../../components";
 import { DataTable, numeric, secondary, wideOnly, wrapped } from "../../components/data-table";
 import { nodeUrl } from "../../dom";
 import * as u from "../../units";
@@ -31,28 +31,22 @@ const STATE_CLASSES: Record<Gpu["state"], string> = {
   unknown: "warn",
 };
 const POLL_INTERVAL_MS = 5_000;
-/** More rows than this would make the page slow. */
-const ROWS_MAX = 256;
+/** A longer list starts with the GPUs that need attention. */
+const IN_ORDER_MAX = 64;
 
 export function GpuList({ nodes }: { nodes: string | undefined }) {
   const { data, ...status } = useQuery("gpus", { nodes: nodes ?? null }, POLL_INTERVAL_MS);
   const gpus = data?.gpus ?? [];
-  const unanswered = Object.keys(data?.unanswered ?? {});
-  // A list that has to be cut starts with the GPUs that need attention.
-  const shown = gpus.length > ROWS_MAX ? [...gpus].sort((a, b) => urgency(b) - urgency(a)) : gpus;
+  const shown =
+    gpus.length > IN_ORDER_MAX ? [...gpus].sort((a, b) => urgency(b) - urgency(a)) : gpus;
 
   return (
     <section class="panel" aria-label="All GPUs">
       <h2>All GPUs</h2>
       <Status {...status} />
-      {unanswered.length > 0 && <p class="warn">No answer from {unanswered.join(", ")}.</p>}
+      <Unanswered nodes={data?.unanswered} />
       {data && <p class="dim">{totals(gpus)}</p>}
-      <DataTable columns={COLUMNS} rows={shown.slice(0, ROWS_MAX).map(cells)} />
-      {gpus.length > ROWS_MAX && (
-        <p class="dim">
-          Showing {ROWS_MAX} of {gpus.length}, with problems first. Select nodes to see the others.
-        </p>
-      )}
+      <DataTable columns={COLUMNS} rows={shown.map(cells)} />
       <Command text="peermon gpus" description="for this list" />
     </section>
   );

@@ -3,13 +3,15 @@
 import { useQuery } from "../../api/endpoints";
 import { mayAct } from "../../api/session";
 import type { MeshLink } from "../../api/types";
-import { Command, Status } from "../../components";
+import { Command, Status, Unanswered } from "../../components";
 import * as u from "../../units";
 import type { Pair } from "./types";
 
 const POLL_INTERVAL_MS = 5_000;
 /** Loss from which a link is drawn as bad. */
 const HEAVY_LOSS = 0.2;
+/** More names around the graph would overlap. */
+const LABELS_MAX = 16;
 
 interface Props {
   names: string[];
@@ -21,7 +23,7 @@ const quality = ({ loss }: MeshLink) => (loss >= HEAVY_LOSS ? "severe" : loss > 
 const latency = ({ rtt_seconds: rtt }: MeshLink) =>
   rtt == null ? "no reply" : `${(rtt * 1000).toFixed(rtt < 0.001 ? 2 : 1)} ms`;
 const describe = (link: MeshLink) =>
-  `${link.from} to ${link.to}: ${latency(link)}, ${u.percent(link.loss)} lost`;
+  `${link.from} to ${link.to}: ${latency(link)} ${u.percent(link.loss)} lost`;
 
 export function Mesh({ onSelect }: Pick<Props, "onSelect">) {
   const { data, ...status } = useQuery("paths/mesh", {}, POLL_INTERVAL_MS);
@@ -55,9 +57,7 @@ export function Mesh({ onSelect }: Pick<Props, "onSelect">) {
         </div>
         <Status {...status} />
         <Matrix {...props} />
-        {data.unanswered.length > 0 && (
-          <p class="warn">No answer from {data.unanswered.join(", ")}.</p>
-        )}
+        <Unanswered nodes={data.unanswered} />
         {data.omitted > 0 && <p class="dim">{data.omitted} more nodes are not shown.</p>}
       </section>
       <section class="panel" aria-label="Topology">
@@ -80,7 +80,7 @@ function Matrix({ names, links, onSelect }: Props) {
     const text = (
       <>
         {latency(link)}
-        {link.loss > 0 && <small>{u.percent(link.loss)} lost</small>}
+        {link.loss > 0 && <small> {u.percent(link.loss)} lost</small>}
       </>
     );
     if (!mayAct.value) return <div class={quality(link)}>{text}</div>;
@@ -120,13 +120,29 @@ function Matrix({ names, links, onSelect }: Props) {
   );
 }
 
+/** Returns the nodes whose links lose the most packets, except for neighbours of such a node. */
+function withMostLoss(names: string[], links: MeshLink[]): string[] {
+  const losses = names.map(() => 0);
+  for (const { from, to, loss } of links)
+    for (const end of [from, to]) losses[names.indexOf(end)]! += loss;
+
+  const spacing = names.length / LABELS_MAX;
+  const chosen: number[] = [];
+  for (const index of [...names.keys()].sort((a, b) => losses[b]! - losses[a]!)) {
+    const distances = chosen.map((other) => Math.abs(index - other));
+    const hasRoom = distances.every((apart) => Math.min(apart, names.length - apart) >= spacing);
+    if (losses[index]! > 0 && hasRoom) chosen.push(index);
+  }
+  return chosen.map((index) => names[index]!);
+}
+
 function Topology({ names, links, onSelect }: Props) {
   const position = (name: string, scale = 1) => {
     const angle = (2 * Math.PI * (names.indexOf(name) + 0.5)) / names.length;
     return { x: 170 * scale * Math.sin(angle), y: -105 * scale * Math.cos(angle) };
   };
   const worstLast = [...links].sort((left, right) => left.loss - right.loss);
-  const lossy = new Set(links.flatMap((link) => (link.loss > 0 ? [link.from, link.to] : [])));
+  const labelled = names.length <= LABELS_MAX ? names : withMostLoss(names, links);
   return (
     <svg class="path-topology" viewBox="-300 -130 600 265" role="img" aria-label="Link quality">
       {worstLast.map((link) => {
@@ -148,7 +164,7 @@ function Topology({ names, links, onSelect }: Props) {
           <g key={name}>
             <title>{name}</title>
             <circle cx={x} cy={y} r="6" />
-            {(names.length <= 16 || lossy.has(name)) && (
+            {labelled.includes(name) && (
               <text
                 {...position(name, 1.14)}
                 text-anchor={x > 1 ? "start" : x < -1 ? "end" : "middle"}

@@ -22,8 +22,9 @@ const COLUMNS = [
   "API",
 ];
 const POLL_INTERVAL_MS = 2_000;
-/** More rows than this would make the page slow. */
-const ROWS_MAX = 500;
+/** More services or rows would make the page slow, and one large service would hide the others. */
+const SERVICES_MAX = 50;
+const INITIAL_ROWS = 10;
 
 export function Services() {
   const [filter, setFilter] = useState("");
@@ -34,8 +35,8 @@ export function Services() {
       text.includes(filter.trim()),
     ),
   );
-  const names = [...new Set(matching.slice(0, ROWS_MAX).map(({ name }) => name))];
-  let rowsLeft = ROWS_MAX;
+  matching.sort((a, b) => Number(b.health === "failing") - Number(a.health === "failing"));
+  const names = [...new Set(matching.map(({ name }) => name))];
 
   return (
     <div class="services">
@@ -62,23 +63,20 @@ export function Services() {
           onInput={(event) => setFilter(event.currentTarget.value)}
         />
       )}
-      {names.map((name) => {
-        const instances = matching.filter((instance) => instance.name === name);
-        const shown = instances.slice(0, rowsLeft);
-        rowsLeft -= shown.length;
-        return <Service key={name} name={name} instances={instances} shown={shown} />;
-      })}
+      {names.slice(0, SERVICES_MAX).map((name) => (
+        <Service key={name} name={name} instances={matching.filter((one) => one.name === name)} />
+      ))}
       {!!data?.instances.length && !matching.length && <p class="dim">No instance matches.</p>}
-      {matching.length > ROWS_MAX && (
+      {names.length > SERVICES_MAX && (
         <p class="dim">
-          Showing {ROWS_MAX} of {matching.length} instances. Use the filter to find others.
+          Showing {SERVICES_MAX} of {names.length} services. Use the filter to find others.
         </p>
       )}
     </div>
   );
 }
 
-function Service(props: { name: string; instances: Instance[]; shown: Instance[] }) {
+function Service(props: { name: string; instances: Instance[] }) {
   const healthy = props.instances.filter(({ health }) => health === "healthy").length;
   return (
     <section class="panel" aria-label={props.name}>
@@ -88,7 +86,7 @@ function Service(props: { name: string; instances: Instance[]; shown: Instance[]
           {healthy} of {props.instances.length} healthy
         </span>
       </h2>
-      <DataTable columns={COLUMNS} rows={props.shown.map(cells)} />
+      <DataTable columns={COLUMNS} rows={props.instances.map(cells)} initialRows={INITIAL_ROWS} />
     </section>
   );
 }

@@ -1,36 +1,53 @@
 // The Targets view: polled devices and hosts, and the sources that report them.
 
+import { useState } from "preact/hooks";
 import { useQuery } from "../../api/endpoints";
-import { Command, Empty, Status } from "../../components";
+import { Command, Empty, Status, Unanswered } from "../../components";
 import { DataTable, numeric, secondary, wideOnly, wrapped } from "../../components/data-table";
 import { route } from "../../dom";
 import * as u from "../../units";
 import { POLL_INTERVAL_MS, targetUrl } from "./api";
 import { TargetPage } from "./page";
-import { Unanswered, UpMark } from "./parts";
+import { UpMark } from "./parts";
 import "./style.css";
 
 export function Targets() {
   const name = route.value.param;
+  const [filter, setFilter] = useState("");
   return (
     <div class="targets">
       {name ? (
         <TargetPage key={name} name={name} />
       ) : (
         <>
-          <TargetTable />
-          <SourceTable />
+          <TargetTable filter={filter} onFilter={setFilter} />
+          <SourceTable filter={filter} />
         </>
       )}
     </div>
   );
 }
 
-function TargetTable() {
+const matches = (filter: string, texts: (string | null | undefined)[]) =>
+  texts.some((text) => text?.includes(filter.trim()));
+
+function TargetTable({ filter, onFilter }: { filter: string; onFilter(text: string): void }) {
   const { data, ...status } = useQuery("targets", {}, POLL_INTERVAL_MS);
+  const targets = data?.targets
+    .filter(({ name, kind, node, source }) => matches(filter, [name, kind, node, source]))
+    .sort((a, b) => Number(a.up) - Number(b.up));
   return (
     <section class="panel" aria-label="Targets">
       <h1>Polled devices and hosts</h1>
+      {!!data?.targets.length && (
+        <input
+          type="search"
+          aria-label="Filter targets and sources"
+          placeholder="Filter by name, kind or node"
+          value={filter}
+          onInput={(event) => onFilter(event.currentTarget.value)}
+        />
+      )}
       <Status {...status} />
       <Unanswered nodes={data?.unanswered} />
       {data?.targets.length === 0 && (
@@ -48,7 +65,7 @@ function TargetTable() {
           secondary("Series"),
           wrapped("Detail"),
         ]}
-        rows={data?.targets.map((target) => [
+        rows={targets?.map((target) => [
           <a href={targetUrl(target.name)}>{target.name}</a>,
           <UpMark up={target.up} />,
           target.kind,
@@ -62,9 +79,12 @@ function TargetTable() {
   );
 }
 
-function SourceTable() {
+function SourceTable({ filter }: { filter: string }) {
   const { data, ...status } = useQuery("sources", {}, POLL_INTERVAL_MS);
-  if (!status.error && !data?.sources.length) return null;
+  const sources = data?.sources
+    .filter(({ name, kind, node, target }) => matches(filter, [name, kind, node, target]))
+    .sort((a, b) => Number(!a.error) - Number(!b.error));
+  if (!status.error && !sources?.length) return null;
   return (
     <section class="panel" aria-label="Sources">
       <h2>Sources</h2>
@@ -81,7 +101,7 @@ function SourceTable() {
           secondary("Series"),
           wrapped("Error"),
         ]}
-        rows={data?.sources.map((source) => [
+        rows={sources?.map((source) => [
           source.name,
           <span class={`source-${source.state}`}>{source.state}</span>,
           source.kind,

@@ -1,12 +1,12 @@
 // One target: its facts, ports and series.
 
 import { useQuery } from "../../api/endpoints";
-import { Bar, Command, Prose, Status, shellQuote } from "../../components";
+import { Bar, Command, Prose, Status, shellQuote, Unanswered } from "../../components";
 import { DataTable, numeric, secondary, wideOnly } from "../../components/data-table";
 import * as u from "../../units";
 import { chartUrl, POLL_INTERVAL_MS, type Port, type Target } from "./api";
 import { Metrics } from "./metrics";
-import { Unanswered, UpMark } from "./parts";
+import { UpMark } from "./parts";
 
 export function TargetPage({ name }: { name: string }) {
   const { data, ...status } = useQuery("targets", { name }, POLL_INTERVAL_MS);

@@ -11,8 +11,3 @@ export function UpMark({ up, expected = false }: { up: boolean; expected?: boole
     </span>
   );
 }
-
-export function Unanswered(props: { nodes: Record<string, string> | undefined }) {
-  const nodes = Object.keys(props.nodes ?? {});
-  return nodes.length > 0 ? <p class="warn">No answer from {nodes.join(", ")}.</p> : null;
-}

@@ -2,7 +2,7 @@
 
 import { useQuery } from "../../api/endpoints";
 import type { Get } from "../../api/types";
-import { Command, Empty, Status } from "../../components";
+import { Command, Empty, Status, Unanswered } from "../../components";
 import { DataTable, numeric, secondary, wideOnly } from "../../components/data-table";
 import { nodeUrl, route, setQuery } from "../../dom";
 import * as u from "../../units";
@@ -46,7 +46,6 @@ export function Workloads() {
   const matching = (data?.workloads ?? []).filter(({ id, name, user, node }) =>
     [id, name, user, node].some((text) => text?.includes(filter.trim())),
   );
-  const unanswered = Object.keys(data?.unanswered ?? {});
   return (
     <section class="panel workloads" aria-label="Workloads">
       <h1>Workloads</h1>
@@ -69,7 +68,7 @@ export function Workloads() {
         />
       </div>
       <Status {...status} />
-      {unanswered.length > 0 && <p class="warn">No answer from {unanswered.join(", ")}.</p>}
+      <Unanswered nodes={data?.unanswered} />
       {!!data?.omitted && (
         <p class="warn">A limit leaves out {u.count(data.omitted, "workload")}.</p>
       )}

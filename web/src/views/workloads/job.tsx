@@ -4,20 +4,18 @@ import type { ComponentChildren } from "preact";
 import { useMemo } from "preact/hooks";
 import { useQuery } from "../../api/endpoints";
 import type { Get } from "../../api/types";
-import { Command, Prose, Status, shellQuote } from "../../components";
+import { Command, Prose, Status, shellQuote, Unanswered } from "../../components";
 import { DataTable, numeric, secondary } from "../../components/data-table";
 import { PanelBox } from "../../components/panels";
 import type { Line } from "../../components/panels/types";
 import { nodeUrl } from "../../dom";
 import * as u from "../../units";
 import { compareUrl } from "../compare";
-import { formatCpus, jobUrl, StateText, Unanswered, Usage } from "./parts";
+import { formatCpus, jobUrl, StateText, Usage } from "./parts";
 
 type Job = Get["jobs/report"];
 
 const POLL_INTERVAL_MS = 10_000;
-/** More rows than this would make the page slow. */
-const NODES_MAX = 200;
 const DIFFERENCES_MAX = 8;
 const CHARTS = {
   cpus: { title: "CPUs in use", unit: "count", limit: "cpu_limit" },
@@ -133,25 +131,16 @@ function Nodes({ job }: { job: Job }) {
           secondary("Written"),
           numeric("OOM kills"),
         ]}
-        rows={job.nodes
-          .slice(0, NODES_MAX)
-          .map((node) => [
-            <a href={nodeUrl(node.node)}>{node.node}</a>,
-            <StateText state={node.state} />,
-            <Usage used={node.cpus} limit={node.cpu_limit} format={formatCpus} />,
-            <Usage used={node.memory_peak} limit={node.memory_limit} format={u.bytes} />,
-            u.optional(node.read, u.bytes),
-            u.optional(node.written, u.bytes),
-            <span class={node.oom_kills ? "warn" : ""}>
-              {u.optional(node.oom_kills, u.integer)}
-            </span>,
-          ])}
+        rows={job.nodes.map((node) => [
+          <a href={nodeUrl(node.node)}>{node.node}</a>,
+          <StateText state={node.state} />,
+          <Usage used={node.cpus} limit={node.cpu_limit} format={formatCpus} />,
+          <Usage used={node.memory_peak} limit={node.memory_limit} format={u.bytes} />,
+          u.optional(node.read, u.bytes),
+          u.optional(node.written, u.bytes),
+          <span class={node.oom_kills ? "warn" : ""}>{u.optional(node.oom_kills, u.integer)}</span>,
+        ])}
       />
-      {job.nodes.length > NODES_MAX && (
-        <p class="dim">
-          Showing {NODES_MAX} of {job.nodes.length} nodes. Add --json to the command to get all.
-        </p>
-      )}
     </section>
   );
 }

@@ -3,12 +3,12 @@
 import { useState } from "preact/hooks";
 import { useQuery } from "../../api/endpoints";
 import type { Get } from "../../api/types";
-import { Command, Empty, Status } from "../../components";
+import { Command, Empty, Status, Unanswered } from "../../components";
 import { DataTable, numeric, secondary, wideOnly } from "../../components/data-table";
 import { navigate, route } from "../../dom";
 import * as u from "../../units";
 import { JobPage } from "./job";
-import { jobUrl, StateText, Unanswered, Usage } from "./parts";
+import { jobUrl, StateText, Usage } from "./parts";
 import "./workloads.css";
 
 type Job = Get["jobs"]["jobs"][number];

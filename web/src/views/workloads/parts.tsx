@@ -33,11 +33,3 @@ export function Usage(props: { used: Amount; limit: Amount; format: (v: number) 
     </div>
   );
 }
-
-export function Unanswered({ nodes }: { nodes: Get["jobs"]["unanswered"] | undefined }) {
-  if (!nodes?.length) return null;
-  const names = nodes.map(({ node, covered_by: copies }) =>
-    copies.length ? `${node} (using the copy on ${copies[0]})` : node,
-  );
-  return <p class="warn">No answer from {names.join(", ")}.</p>;
-}
