@@ -1,6 +1,6 @@
 //! History on in-memory clusters.
 
-use futures_util::TryStreamExt;
+use futures_util::{StreamExt, TryStreamExt};
 use peermon_api::archive::{ArchivedBucket, ArchivedSeries, ReadArchive, ReadLog};
 use peermon_api::compare::Compare;
 use peermon_api::hardware::KERNEL_WARNING;
@@ -762,6 +762,39 @@ async fn queries_skip_and_name_a_live_peer_that_does_not_respond() -> TestResult
     };
     let response = cluster.node(0).call(&poll).await?;
     assert_eq!(response.unanswered[0].error, "no response within 1 s");
+    Ok(())
+}
+
+#[tokio::test]
+async fn peer_that_stalls_in_its_answer_is_named_and_does_not_fail_the_query() -> TestResult {
+    async fn stall(
+        series: Arc<Series>,
+        _: NodeId,
+        _: ReadSamples,
+    ) -> Result<Stream<SeriesData>, Error> {
+        let buckets = vec![Bucket::sample(ago(5).as_millis(), 2.0)];
+        let first = futures_util::stream::iter([Ok(SeriesData { series, buckets })]);
+        Ok(Box::pin(first.chain(futures_util::stream::pending())))
+    }
+
+    fn start(cx: &Context) {
+        if cx.host.name() == "n0" {
+            (FEATURE.start)(cx);
+        }
+    }
+
+    let cluster = Cluster::new(2, &[Feature { start, ..FEATURE }]);
+    let series = register(&cluster.node(1), "app_x");
+    cluster.node(1).router.peer_subscribe(&series, stall);
+    publish(&cluster.node(0), "app_x", ago(5), &[1.0]).await;
+
+    let response = cluster.node(0).call(&query("app_x")).await?;
+    assert_eq!(values(&response), [1.0, 2.0]);
+    let [unanswered] = &response.unanswered[..] else {
+        panic!("{:?}", response.unanswered);
+    };
+    assert_eq!(unanswered.node, "n1");
+    assert!(unanswered.error.contains("a part of its answer"));
     Ok(())
 }
 

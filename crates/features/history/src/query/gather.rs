@@ -284,12 +284,13 @@ impl<'a, S: Sink> Gathering<'a, S> {
             match timeout_at(deadline, items.next()).await {
                 Ok(Some(data)) => self.deliver(holder, data?, provenance).await?,
                 Ok(None) => return Ok(()),
-                // An arbitrary part of the series would look like a complete result.
+                // The query may be too large, or the node cut off. The others' answers still count.
                 Err(_) if has_begun && !S::IS_STREAM => {
-                    return Err(Error::TooMany(format!(
-                        "reading the history on {holder} took too long; use a longer step, a \
-                         shorter range or fewer series"
-                    )));
+                    return Err(Error::Unavailable(
+                        "timed out after a part of its answer; if the query is large, use a longer \
+                         step, a shorter range or fewer series"
+                            .into(),
+                    ));
                 }
                 Err(_) => return Err(timed_out()),
             }
