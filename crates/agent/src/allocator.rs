@@ -1,16 +1,20 @@
 //! Makes the GNU C library return freed memory to the kernel. Other C libraries do so by themselves.
 #![allow(unsafe_code)]
 
-/// Gives each large buffer its own mapping, which ends when the buffer is freed.
+/// Gives each large buffer its own mapping, which ends when the buffer is freed, and keeps little
+/// free memory at the end of each thread's arena, which [`trim`] does not release.
 ///
-/// By default, the library raises this threshold to the largest buffer that was freed, and then
-/// keeps up to twice that much free memory for each thread.
+/// By default, the library raises the first threshold to the largest buffer that was freed, and
+/// then keeps up to twice that much free memory for each thread.
 pub(crate) fn configure() {
     #[cfg(target_env = "gnu")]
-    for parameter in [libc::M_MMAP_THRESHOLD, libc::M_TRIM_THRESHOLD] {
-        const THRESHOLD_BYTES: libc::c_int = 1 << 20;
+    for (parameter, bytes) in [
+        (libc::M_MMAP_THRESHOLD, 1 << 20),
+        (libc::M_TRIM_THRESHOLD, 128 << 10),
+        (libc::M_TOP_PAD, 32 << 10),
+    ] {
         // SAFETY: The call takes only integers, and any thresholds are valid at any time.
-        unsafe { libc::mallopt(parameter, THRESHOLD_BYTES) };
+        unsafe { libc::mallopt(parameter, bytes) };
     }
 }
 
