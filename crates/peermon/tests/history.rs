@@ -181,8 +181,8 @@ fn corrupt_files_are_recovered_and_set_aside() -> Result<()> {
     wait_for_output(&daemon, "status", "of 2 d, minute")?;
     ensure!(json(&daemon, "status")?["retention"][0]["configured_seconds"] == 172_800.0);
 
-    // A damaged header is found on opening; a damaged thirteenth page only when it is used.
-    for (number, offset) in [(1, 0), (2, 12 * 1024)] {
+    // A damaged header is found on opening; the tenth page, an index, only when it is used.
+    for (number, offset) in [(1, 0), (2, 9 * 1024)] {
         let before = record(&daemon, 0.0)?;
         daemon.stop()?;
         let mut content = fs::read(store.join("history.db"))?;
