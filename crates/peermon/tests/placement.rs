@@ -491,7 +491,7 @@ fn run_starts_a_job_that_its_nodes_measure() {
         })?;
 
         env.output(&["peermon", "run", "-w", "node-3", "--", "exit 3"])?;
-        await_job("finished", &|job| job["launch"]["failed"] == 1).map(drop)
+        await_job("failed", &|job| job["launch"]["failed"] == 1).map(drop)
     });
 }
 

@@ -118,7 +118,7 @@ fn kernel_faults_meet_their_rules_and_load_does_not() -> Result<()> {
         "waiting for memory",
         "RAID array md0 on n0 is missing 1",
         "eth0 on n0 has errors",
-        "uncorrectable memory errors",
+        "has had uncorrectable errors",
         "memory errors within an hour",
         "reads 86",
     ] {
