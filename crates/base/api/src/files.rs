@@ -220,6 +220,7 @@ pub struct ProcessFilesPage {
     /// The processes, by ascending PID.
     pub processes: Vec<ProcessFiles>,
     /// The names of their owners by UID, as far as the node's `/etc/passwd` has them.
+    #[schema(value_type = BTreeMap<String, String>)]
     pub users: BTreeMap<u32, String>,
     /// The first PID of the next page, or null if this is the last one.
     pub next: Option<u32>,
@@ -245,6 +246,7 @@ pub struct ProcessFiles {
     /// The start of the `cmdline` file, or null if it is hidden or was not requested.
     pub cmdline: Option<String>,
     /// The `stat` file of each thread by its ID, if requested.
+    #[schema(value_type = BTreeMap<String, String>)]
     pub threads: BTreeMap<u32, String>,
 }
 
