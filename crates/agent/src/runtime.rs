@@ -22,6 +22,8 @@ use tokio::sync::oneshot;
 
 /// Maximum threads for blocking work. They start on demand.
 const WORKERS_MAX: usize = 64;
+/// An idle worker ends after this time, so that a burst does not hold its memory for good.
+const WORKER_IDLE_MAX: Duration = Duration::from_secs(3);
 /// File descriptors for a connection to and from every node, and for API clients.
 const OPEN_FILES: u64 = 16_384;
 /// Interval between checks for expired series and connections.
@@ -53,12 +55,9 @@ impl Runtime {
         let runtime = Builder::new_current_thread()
             .enable_all()
             .max_blocking_threads(WORKERS_MAX)
-            // Tokio panics if it has no worker and cannot spawn one. Start one below and keep it
-            // alive, so that the daemon survives on a host that has run out of threads.
-            .thread_keep_alive(Duration::from_hours(24 * 365))
+            .thread_keep_alive(WORKER_IDLE_MAX)
             .thread_name("worker")
             .build()?;
-        drop(runtime.spawn_blocking(|| ()));
 
         let handle = shared
             .features
@@ -167,6 +166,7 @@ async fn maintain(cx: Context, shared: Arc<Shared>, transport: Transport) {
             crate::allocator::trim();
             trimmed = clock::now();
         }
+        keep_one_worker();
         panics::report(&cx);
         cx.bus.expire();
         transport.maintain();
@@ -174,6 +174,12 @@ async fn maintain(cx: Context, shared: Arc<Shared>, transport: Transport) {
         shared.publish_daemon_series(feed::daemon::INTERVAL);
         tokio::time::sleep(MAINTENANCE_INTERVAL).await;
     }
+}
+
+/// Tokio panics if it has no worker and cannot spawn one. Calling this more often than
+/// [`WORKER_IDLE_MAX`] keeps the daemon working on a host that has run out of threads.
+fn keep_one_worker() {
+    drop(tokio::task::spawn_blocking(|| ()));
 }
 
 fn raise_open_file_limit() {
