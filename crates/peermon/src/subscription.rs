@@ -11,7 +11,7 @@ use std::time::{Duration, Instant};
 /// How often an idle stream checks for a closed pipe.
 const POLL_INTERVAL: Duration = Duration::from_millis(500);
 /// Enough for the daemon to be restarted or upgraded.
-const RECONNECT_TIMEOUT: Duration = Duration::from_mins(1);
+pub(crate) const RECONNECT_TIMEOUT: Duration = Duration::from_mins(1);
 const RECONNECT_INTERVAL: Duration = Duration::from_millis(250);
 
 #[derive(clap::Args, Clone, Debug)]

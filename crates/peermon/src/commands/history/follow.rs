@@ -6,13 +6,14 @@
 use crate::Failure;
 use crate::output::Output;
 use crate::stored::{print_notes, warn_unanswered};
-use peermon_api::ConnectionExt;
+use crate::subscription::RECONNECT_TIMEOUT;
 use peermon_api::history::{HistoryQuery, HistoryResponse, HistorySeries};
+use peermon_api::{ConnectionExt, Error};
 use peermon_client::Client;
 use peermon_model::{Labels, Timestamp};
 use peermon_promql::STEPS_MAX;
 use std::collections::{BTreeMap, BTreeSet};
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 const POLL_INTERVAL: Duration = Duration::from_secs(1);
 /// Consecutive queries overlap by this much, which covers late samples and slow clocks.
@@ -54,7 +55,7 @@ pub(super) fn run(
             // After a longer outage, the range would have too many steps for PromQL.
             let oldest = has_expression.then(|| response.to - step * (STEPS_MAX as u32 / 2));
             query.from = Some(oldest.map_or(from, |oldest| oldest.max(from)));
-            response = client.call(&query)?;
+            response = call_until_available(client, &query, output)?;
             continue;
         }
         response
@@ -87,8 +88,37 @@ pub(super) fn run(
         print(&response.series, output)?;
         output.out.flush()?;
 
+        // No later query reaches back this far, so series that ended before it can be forgotten.
+        let oldest = outages.values().copied().fold(response.from, Ord::min);
+        printed.retain(|_, last| *last + step + OVERLAP >= oldest);
+
         std::thread::sleep(POLL_INTERVAL);
         query.from = Some(start.max(response.to - step - OVERLAP));
-        response = client.call(&query)?;
+        response = call_until_available(client, &query, output)?;
+    }
+}
+
+/// Repeats the query while the daemon restarts or is busy. Its start stays the same, so the
+/// response includes the samples of that time.
+fn call_until_available(
+    client: &Client,
+    query: &HistoryQuery,
+    output: &mut Output<'_>,
+) -> Result<HistoryResponse, Failure> {
+    let deadline = Instant::now() + RECONNECT_TIMEOUT;
+    let mut is_reported = false;
+    loop {
+        match client.call(query) {
+            // A daemon that has just started may not know the selected nodes yet.
+            Err(error @ (Error::Unavailable(_) | Error::TooMany(_) | Error::NotFound(_)))
+                if Instant::now() < deadline =>
+            {
+                if !std::mem::replace(&mut is_reported, true) {
+                    output.hint(&format!("{error}\ntrying again for a minute"))?;
+                }
+                std::thread::sleep(POLL_INTERVAL);
+            }
+            result => return Ok(result?),
+        }
     }
 }
