@@ -1,0 +1,170 @@
+//! History on in-memory clusters.
+
+mod limits;
+mod log;
+mod queries;
+mod renames;
+mod replicas;
+mod reports;
+
+use futures_util::TryStreamExt;
+use peermon_api::history::{HistoryQuery, HistoryResponse};
+use peermon_api::select::Select;
+use peermon_api::{Error, JournalEvent, Route, Subscribe};
+use peermon_history::api::SqlQuery;
+use peermon_model::{
+    Kind, Point, Producer, ProducerKind, Series, SeriesKey, Timestamp, Unit, names,
+};
+use peermon_runtime::testing::{Cluster, eventually};
+use peermon_runtime::{Context, SeriesSpec, now};
+use peermon_storage::{RangeQuery, SeriesData, SeriesFilter};
+use serde_json::json;
+use std::sync::Arc;
+use std::time::Duration;
+
+type TestResult = Result<(), Error>;
+
+fn ago(seconds: u64) -> Timestamp {
+    Timestamp(now().0 / 1_000_000 * 1_000_000) - Duration::from_secs(seconds)
+}
+
+/// Registers a metric or the vital with a short name, optionally followed by ` label=value`.
+fn register(cx: &Context, name: &str) -> Arc<Series> {
+    let (metric, label) = name.split_once(' ').unwrap_or((name, ""));
+    let metric = names::resolve_alias(metric).map_or(metric, |vital| &vital.name);
+    let (label, value) = label.split_once('=').unwrap_or_default();
+    let (unit, kind) = if metric.ends_with("_total") {
+        (Unit::Bytes, Kind::Counter)
+    } else {
+        (Unit::Ratio, Kind::Gauge)
+    };
+    let spec = SeriesSpec {
+        key: SeriesKey::new(cx.host.name(), metric).with_label(label, value),
+        unit,
+        kind,
+        help: "".into(),
+        ttl: Duration::from_hours(1),
+    };
+    // With the recorder's name, a test can add earlier heartbeats.
+    let producer = Producer {
+        kind: ProducerKind::Daemon,
+        name: "history".into(),
+        series_max: usize::MAX,
+    };
+    cx.bus.register(&producer, spec).expect("a new series")
+}
+
+/// Publishes one value per second. See [`register`] for the name.
+async fn publish(cx: &Context, name: &str, start: Timestamp, values: &[f64]) {
+    let series = register(cx, name);
+    let points = values.iter().zip(0..).map(|(&value, offset)| Point {
+        series: Arc::clone(&series),
+        time: start + Duration::from_secs(offset),
+        value,
+    });
+    cx.bus.publish(points.collect());
+    tokio::task::yield_now().await;
+}
+
+async fn emit(cx: &Context, time: Timestamp, kind: &str) {
+    let node = "n1".into();
+    let message = String::new();
+    cx.emit(JournalEvent {
+        time,
+        kind: kind.into(),
+        node,
+        message,
+        data: json!(null),
+    });
+    tokio::task::yield_now().await;
+}
+
+fn query(selector: &str) -> HistoryQuery {
+    let selector = vec![selector.into()];
+    HistoryQuery {
+        selector,
+        last: Some(86_400.0),
+        step: Some(1.0),
+        ..Default::default()
+    }
+}
+
+fn values(response: &HistoryResponse) -> Vec<f64> {
+    let points = response.series.iter().flat_map(|series| &series.points);
+    points.map(|point| point.1).collect()
+}
+
+fn select(selector: &str, from: Option<Timestamp>) -> Select {
+    Select {
+        selector: vec![selector.parse().expect("a selector")],
+        from,
+        ..Select::default()
+    }
+}
+
+/// Waits until n1 can show `count` samples of n0 while they are partitioned, and leaves them so.
+async fn wait_for_copy(cluster: &Cluster, count: usize) -> HistoryResponse {
+    eventually("a complete replica", async || {
+        cluster.partition(&[]);
+        tokio::time::sleep(Duration::from_secs(2)).await;
+        cluster.partition(&[0]);
+        let response = cluster.node(1).call(&query("cpu.busy")).await.ok()?;
+        (values(&response).len() == count).then_some(response)
+    })
+    .await
+}
+
+fn statement(sql: &str) -> SqlQuery {
+    SqlQuery {
+        sql: sql.into(),
+        ..Default::default()
+    }
+}
+
+/// The request with which a query reads a node's store.
+#[derive(serde::Serialize, serde::Deserialize)]
+struct ReadSamples(RangeQuery);
+
+impl Subscribe for ReadSamples {
+    type Item = SeriesData;
+    const ROUTE: Route = Route::peer_binary("history/samples");
+}
+
+/// Waits until the node `index` finds these values of `cpu.busy` for each name, and no others.
+async fn wait_for_values(cluster: &Cluster, index: usize, expected: &[(&str, &[f64])]) {
+    let cx = cluster.node(index);
+    let count = peermon_api::query::Evaluate {
+        query: "sum(count_over_time(cpu.busy[1h]))".into(),
+        ..Default::default()
+    };
+    let total: usize = expected.iter().map(|(_, values)| values.len()).sum();
+    eventually(&format!("{expected:?}"), async || {
+        for (name, expected) in expected {
+            let selector = format!("cpu.busy{{instance=\"{name}\"}}");
+            let response = cx.call(&query(&selector)).await.ok()?;
+            (values(&response) == *expected).then_some(())?;
+        }
+        let counted = cx.call(&count).await.ok()?;
+        (counted.series.first()?.points[0].1 == total as f64).then_some(())
+    })
+    .await;
+}
+
+/// Waits until the store of `cx` has a sample of `cpu.busy` on n0.
+async fn wait_for_replica(cx: &Context) {
+    let request = ReadSamples(RangeQuery {
+        filter: SeriesFilter {
+            selectors: vec!["cpu.busy".parse().expect("a selector")],
+            targets: Some(vec!["n0".into()]),
+            replicas: true,
+        },
+        range: ago(3600)..now(),
+        step: Duration::ZERO,
+        totals: true,
+    });
+    eventually("a replica", async || {
+        let mut found = cx.peer_subscribe(cx.host.id(), &request).await.ok()?;
+        found.try_next().await.ok()?
+    })
+    .await;
+}

@@ -1,0 +1,415 @@
+//! Selecting samples from live nodes and from the external store.
+
+use crate::{
+    ReadSamples, TestResult, ago, publish, query, register, select, values, wait_for_copy,
+};
+use futures_util::StreamExt;
+use peermon_api::archive::{ArchivedBucket, ArchivedSeries, ReadArchive, ReadLog};
+use peermon_api::history::{HistoryQuery, HistorySource};
+use peermon_api::select::Selection;
+use peermon_api::{Call, Error, Route, Stream};
+use peermon_history::FEATURE;
+use peermon_history::api::{SqlQuery, WhyQuery};
+use peermon_model::float::STALE;
+use peermon_model::{Kind, NodeId, Series, SeriesKey, Timestamp, Unit, Value};
+use peermon_runtime::testing::Cluster;
+use peermon_runtime::{Context, Feature, now};
+use peermon_storage::SeriesData;
+use peermon_timeseries::Bucket;
+use serde_json::json;
+use std::sync::Arc;
+use std::time::Duration;
+
+#[tokio::test]
+async fn counters_become_rates_and_selectors_match_node_labels() -> TestResult {
+    let cluster = Cluster::new(2, &[FEATURE]);
+    let cx = cluster.node(0);
+    let start = ago(100);
+    cluster.edit_record(1, |record| {
+        record
+            .facts
+            .put("label.{}", Some("rack"), Value::text("r1"));
+    });
+    publish(&cx, "net.a.bytes_total device=a", start, &[50.0, 51.0, 2.0]).await;
+    publish(&cx, "net.a.bytes_total device=b", start, &[0.0, 10.0, 30.0]).await;
+    publish(
+        &cluster.node(1),
+        "net.a.bytes_total device=a",
+        start,
+        &[0.0, 100.0, 300.0],
+    )
+    .await;
+
+    for (selector, expected) in [
+        ("net.*", vec![1.0, 2.0, 10.0, 20.0, 100.0, 200.0]),
+        ("net.*{rack=r1}", vec![100.0, 200.0]),
+        ("net.*{rack!=r1,device=a}", vec![1.0, 2.0]),
+    ] {
+        let response = cx.call(&query(selector)).await?;
+        assert_eq!(values(&response), expected, "{selector}");
+        assert_eq!(response.series[0].unit, Unit::BytesPerSecond);
+    }
+
+    let sum = "sum by (rack) (irate(net.a.bytes_total[1m]))";
+    let request = HistoryQuery {
+        selector: vec![
+            sum.into(),
+            "net.a.bytes_total > 200".into(),
+            "net.a.bytes_total > 250".into(),
+            "quantile(2, no_such_metric)".into(),
+        ],
+        from: Some(start),
+        to: Some(start + Duration::from_secs(3)),
+        last: None,
+        ..query("")
+    };
+    let response = cx.call(&request).await?;
+    let names = response.series.iter().map(|series| {
+        let labels = json!(series.labels);
+        format!("{} {} {labels}", series.node, series.metric)
+    });
+    let expected = [
+        format!("* {sum} {{}}"),
+        format!(r#"* {sum} {{"rack":"r1"}}"#),
+        r#"n1 net.a.bytes_total {"device":"a"}"#.into(),
+        r#"n1 net.a.bytes_total > 250 {"device":"a"}"#.into(),
+    ];
+    assert_eq!(Vec::from_iter(names), expected);
+    assert_eq!(values(&response), [11.0, 22.0, 100.0, 200.0, 300.0, 300.0]);
+    assert_eq!(response.series[0].unit, Unit::BytesPerSecond);
+    assert_eq!(response.warnings.len(), 1, "{:?}", response.warnings);
+    Ok(())
+}
+
+#[tokio::test]
+async fn selector_and_rate_agree_across_a_reset() -> TestResult {
+    let cluster = Cluster::new(1, &[FEATURE]);
+    let cx = cluster.node(0);
+    let start = Timestamp(ago(100).0 / 10_000_000 * 10_000_000);
+    // The counter grows by 8 per second, and restarts from zero after 24 s.
+    let totals = (0..50).map(|second| match second {
+        ..25 => 1000.0 + 8.0 * f64::from(second),
+        _ => 8.0 * f64::from(second - 24),
+    });
+    publish(&cx, "sent_total", start, &Vec::from_iter(totals)).await;
+    let uneven = [50.0, 51.0, 70.0, 2.0, 9.0];
+    publish(&cx, "uneven_total", start, &uneven).await;
+
+    for (selector, function, step, seconds, expected) in [
+        (
+            "sent_total",
+            "rate(sent_total[10s])",
+            10,
+            10..50,
+            vec![8.0; 4],
+        ),
+        (
+            "uneven_total",
+            "irate(uneven_total[1m])",
+            1,
+            1..5,
+            vec![1.0, 19.0, 2.0, 7.0],
+        ),
+    ] {
+        for text in [selector, function] {
+            let request = HistoryQuery {
+                from: Some(start + Duration::from_secs(seconds.start)),
+                to: Some(start + Duration::from_secs(seconds.end)),
+                last: None,
+                step: Some(f64::from(step)),
+                ..query(text)
+            };
+            let response = cx.call(&request).await?;
+            let rounded = values(&response)
+                .into_iter()
+                .map(|v| (v * 1e9).round() / 1e9);
+            assert_eq!(Vec::from_iter(rounded), expected, "{text}");
+            assert_eq!(response.series[0].unit, Unit::BytesPerSecond);
+        }
+    }
+    Ok(())
+}
+
+fn bits(points: &[(Timestamp, f64)]) -> Vec<(Timestamp, u64)> {
+    points.iter().map(|(t, v)| (*t, v.to_bits())).collect()
+}
+
+fn nodes(selection: &Selection) -> Vec<&str> {
+    selection.series.iter().map(|one| &*one.node).collect()
+}
+
+#[tokio::test]
+async fn special_values_and_milliseconds_reach_every_reader() -> TestResult {
+    let cluster = Cluster::new(2, &[FEATURE]);
+    let cx = cluster.node(0);
+    let start = ago(100) + Duration::from_millis(123);
+    let published = [-0.0, f64::NAN, f64::INFINITY, STALE];
+    publish(&cx, "cpu.busy", start, &published).await;
+    let times = (0..).map(|second| start + Duration::from_secs(second));
+    let expected = bits(&Vec::from_iter(times.zip(published)));
+
+    let request = select("cpu.busy", Some(start));
+    assert_eq!(bits(&cx.call(&request).await?.series[0].points), expected);
+    let log = ReadLog {
+        selectors: request.selector.clone(),
+        from: start,
+        until: None,
+    };
+    let page = cx.peer_call(cx.host.id(), &log).await?;
+    assert_eq!(bits(&page.series[0].points), expected);
+
+    let raw = HistoryQuery {
+        raw: true,
+        step: None,
+        ..query("cpu.busy")
+    };
+    assert_eq!(bits(&cx.call(&raw).await?.series[0].points), expected[..3]);
+    let steps = HistoryQuery {
+        bands: true,
+        ..query("cpu.busy")
+    };
+    let bands = &cx.call(&steps).await?.series[0].bands;
+    assert_eq!(format!("{:?}", &bands[1..]), "[(NaN, NaN), (inf, inf)]");
+
+    wait_for_copy(&cluster, 3).await;
+    let copy = cluster.node(1).call(&request).await?;
+    assert_eq!(bits(&copy.series[0].points), expected);
+    Ok(())
+}
+
+#[tokio::test]
+async fn latest_values_need_no_store_and_instance_matchers_choose_the_nodes() -> TestResult {
+    let cluster = Cluster::new(2, &[FEATURE]);
+    let without_store = cluster.add("history.enabled = false");
+    let cx = cluster.node(0);
+    publish(&cx, "app_x", ago(20), &[1.0, 2.0]).await;
+    publish(&cx, "app_x state=ended", ago(20), &[1.0, STALE]).await;
+    publish(&without_store, "app_x", ago(20), &[3.0, 4.0]).await;
+    cluster.partition(&[1]);
+
+    let latest = cx.call(&select("app_x", None)).await?;
+    let values = latest.series.iter().flat_map(|one| &one.points);
+    assert_eq!(Vec::from_iter(values.map(|point| point.1)), [2.0, 4.0]);
+    assert_eq!(latest.unanswered.len(), 1);
+
+    for (selector, expected) in [
+        (r#"app_x{instance="n2"}"#, vec!["n2"]),
+        (r#"app_x{instance=~"n0|n2"}"#, vec!["n0", "n2"]),
+        (r#"app_x{instance="switch"}"#, vec![]),
+    ] {
+        let found = cx.call(&select(selector, None)).await?;
+        assert_eq!(nodes(&found), expected);
+        assert_eq!(found.unanswered, [], "{selector}");
+    }
+
+    for (from, expected) in [(ago(60), vec!["n2"]), (ago(10), vec![])] {
+        let found = cx.call(&select("app_x{instance=n2}", Some(from))).await?;
+        assert_eq!(nodes(&found), expected);
+        assert!(found.unanswered[0].error.contains("history is off"));
+    }
+    Ok(())
+}
+
+#[tokio::test]
+async fn archive_supplies_what_the_embedded_store_lacks() -> TestResult {
+    async fn archive(
+        (): (),
+        _: NodeId,
+        _: ReadArchive,
+    ) -> Result<Option<Vec<ArchivedSeries>>, Error> {
+        let key = SeriesKey {
+            target: "n0".into(),
+            metric: "peermon_cpu_busy_ratio".into(),
+            labels: [].into(),
+        };
+        let bucket = ArchivedBucket {
+            time: ago(900),
+            last: 1.0,
+            min: 1.0,
+            max: 1.0,
+            sum: 1.0,
+            count: 1,
+        };
+        Ok(Some(vec![ArchivedSeries {
+            key,
+            unit: Unit::Ratio,
+            kind: Kind::Gauge,
+            buckets: vec![bucket],
+        }]))
+    }
+
+    let cluster = Cluster::new(1, &[FEATURE]);
+    let cx = cluster.node(0);
+    cx.router.peer_call(&(), archive);
+    publish(&cx, "cpu.busy", ago(100), &[0.5]).await;
+    for (source, expected) in [
+        (HistorySource::Auto, vec![1.0, 0.5]),
+        (HistorySource::Embedded, vec![0.5]),
+        (HistorySource::Archive, vec![1.0]),
+    ] {
+        assert_eq!(
+            values(
+                &cx.call(&HistoryQuery {
+                    source,
+                    ..query("cpu.busy")
+                })
+                .await?
+            ),
+            expected
+        );
+    }
+    Ok(())
+}
+
+#[tokio::test]
+async fn queries_skip_and_name_a_live_peer_that_does_not_respond() -> TestResult {
+    #[derive(serde::Serialize, serde::Deserialize)]
+    struct Ping {}
+
+    impl Call for Ping {
+        type Response = ();
+        const ROUTE: Route = Route::peer("history/ping");
+    }
+
+    fn start(cx: &Context) {
+        match cx.host.name().as_str() {
+            "n1" => cx
+                .router
+                .peer_call(&(), |(), _, _: Ping| std::future::pending()),
+            _ => (FEATURE.start)(cx),
+        }
+    }
+
+    let cluster = Cluster::new(2, &[Feature { start, ..FEATURE }]);
+    publish(&cluster.node(0), "cpu.busy", ago(60), &[1.0; 60]).await;
+    let why = WhyQuery {
+        node: None,
+        at: None,
+    };
+    let found = cluster.node(0).call(&why).await?;
+
+    assert!(found.resources[0].saturated.is_some(), "{found:?}");
+    let unanswered = found.unanswered.iter().map(|u| (&*u.node, &*u.error));
+    assert_eq!(
+        Vec::from_iter(unanswered),
+        [("n1", "no response within 1 s")]
+    );
+
+    let statement = SqlQuery {
+        sql: "SELECT count(*) FROM samples WHERE metric = 'cpu.busy'".into(),
+        ..Default::default()
+    };
+    let result = cluster.node(0).call(&statement).await?;
+    assert_eq!(result.rows, [[json!(60)]]);
+    assert_eq!(result.unanswered[0].error, "no response within 2.5 s");
+
+    let poll = HistoryQuery {
+        from: Some(now() - Duration::from_secs(30)),
+        last: None,
+        ..query("cpu.busy")
+    };
+    let response = cluster.node(0).call(&poll).await?;
+    assert_eq!(response.unanswered[0].error, "no response within 1 s");
+    Ok(())
+}
+
+#[tokio::test]
+async fn peer_that_stalls_in_its_answer_is_named_and_does_not_fail_the_query() -> TestResult {
+    async fn stall(
+        series: Arc<Series>,
+        _: NodeId,
+        _: ReadSamples,
+    ) -> Result<Stream<SeriesData>, Error> {
+        let buckets = vec![Bucket::sample(ago(5).as_millis(), 2.0)];
+        let first = futures_util::stream::iter([Ok(SeriesData { series, buckets })]);
+        Ok(Box::pin(first.chain(futures_util::stream::pending())))
+    }
+
+    fn start(cx: &Context) {
+        if cx.host.name() == "n0" {
+            (FEATURE.start)(cx);
+        }
+    }
+
+    let cluster = Cluster::new(2, &[Feature { start, ..FEATURE }]);
+    let series = register(&cluster.node(1), "app_x");
+    cluster.node(1).router.peer_subscribe(&series, stall);
+    publish(&cluster.node(0), "app_x", ago(5), &[1.0]).await;
+
+    let response = cluster.node(0).call(&query("app_x")).await?;
+    assert_eq!(values(&response), [1.0, 2.0]);
+    let [unanswered] = &response.unanswered[..] else {
+        panic!("{:?}", response.unanswered);
+    };
+    assert_eq!(unanswered.node, "n1");
+    assert!(unanswered.error.contains("a part of its answer"));
+    Ok(())
+}
+
+#[tokio::test]
+async fn invalid_queries_are_explained() {
+    let cluster = Cluster::new(1, &[FEATURE]);
+    for (request, expected) in [
+        (query("a{"), "no closing `}`\n  a{\n  ^^"),
+        (query("a[5m]"), "range"),
+        (
+            HistoryQuery {
+                raw: true,
+                step: None,
+                ..query("sum(a)")
+            },
+            "only a plain selector",
+        ),
+        (HistoryQuery::default(), "at least one selector"),
+        (
+            HistoryQuery {
+                selector: vec!["a".into(); 65],
+                ..query("a")
+            },
+            "at most 64 selectors",
+        ),
+        (
+            HistoryQuery {
+                selector: vec![r#"{a=~"x+",b=~"x+",c=~"x+"}"#.into(); 60],
+                ..query("a")
+            },
+            "use fewer patterns",
+        ),
+        (
+            HistoryQuery {
+                step: Some(0.5),
+                ..query("a")
+            },
+            "whole number",
+        ),
+        (
+            HistoryQuery {
+                last: Some(f64::NAN),
+                ..query("a")
+            },
+            "`last` must",
+        ),
+        (
+            HistoryQuery {
+                to: Some(Timestamp(i64::MIN)),
+                ..query("a")
+            },
+            "range is empty",
+        ),
+        (
+            HistoryQuery {
+                nodes: Some("typo".into()),
+                ..query("a")
+            },
+            "not a node",
+        ),
+    ] {
+        let error = cluster
+            .node(0)
+            .call(&request)
+            .await
+            .expect_err(expected)
+            .to_string();
+        assert!(error.contains(expected), "{error}");
+    }
+}
