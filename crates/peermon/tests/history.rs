@@ -169,6 +169,14 @@ fn full_disk_is_reported_and_loses_nothing() -> Result<()> {
     daemon.kill()?;
     daemon.restart()?;
     ensure!(record(&daemon, 0.0)?.starts_with(&before));
+
+    // Only a stop before there is space again loses samples.
+    let loss = "since the last successful save are lost";
+    disk.fill()?;
+    wait_for_output(&daemon, "status", "disk is full")?;
+    ensure!(!daemon.log().contains(loss));
+    daemon.stop()?;
+    ensure!(daemon.log().contains(loss), "{}", daemon.log());
     Ok(())
 }
 
@@ -182,7 +190,10 @@ fn corrupt_files_are_recovered_and_set_aside() -> Result<()> {
     ensure!(json(&daemon, "status")?["retention"][0]["configured_seconds"] == 172_800.0);
 
     // A damaged header is found on opening; the tenth page, an index, only when it is used.
-    for (number, offset) in [(1, 0), (2, 9 * 1024)] {
+    for (number, offset, outcome) in [
+        (1, 0, "nothing could be recovered"),
+        (2, 9 * 1024, "a copy of all its rows"),
+    ] {
         let before = record(&daemon, 0.0)?;
         daemon.stop()?;
         let mut content = fs::read(store.join("history.db"))?;
@@ -192,6 +203,8 @@ fn corrupt_files_are_recovered_and_set_aside() -> Result<()> {
 
         record(&daemon, 0.0)?;
         wait_for_output(&daemon, "status", "a corrupt store was set aside")?;
+        let problem = &daemon.client().status()?.problems["history.file"];
+        ensure!(problem.contains(outcome), "{problem}");
         ensure!(fs::read(store.join(format!("corrupt-{number}.db")))? == content);
         ensure!(record(&daemon, 0.0)?.starts_with(&before) == (offset > 0));
     }
@@ -350,6 +363,41 @@ fn commands_print_stored_data_and_follow_new_samples() -> Result<()> {
         )
     });
     ensure!(followed == stored.collect::<Vec<_>>(), "{followed:?}");
+    Ok(())
+}
+
+#[test]
+fn follow_continues_after_a_restart_of_its_daemon() -> Result<()> {
+    let directory = TestDir::new()?;
+    let mut daemon = start(&directory, "n1", None)?;
+    wait_for_output(&daemon, "history mem.available --raw --csv", ",n1,")?;
+    let mut follow = command(&daemon, "history mem.available --follow --raw --csv");
+    let mut child = follow
+        .stdout(Stdio::piped())
+        .stderr(Stdio::piped())
+        .spawn()?;
+    let mut rows = BufReader::new(child.stdout.take().context("no output")?).lines();
+    let mut hints = BufReader::new(child.stderr.take().context("no hints")?).lines();
+    rows.next().context("no header")??;
+
+    daemon.stop()?;
+    let hint = hints.find(|line| {
+        line.as_ref()
+            .is_ok_and(|line| line.contains("trying again"))
+    });
+    ensure!(hint.is_some(), "it did not wait for the daemon");
+    let restarted = now().as_seconds();
+    daemon.restart()?;
+
+    let mut previous = 0.0;
+    while previous < restarted {
+        let row = rows.next().context("it ended")??;
+        let time: f64 = row.split(',').next().context("no time")?.parse()?;
+        ensure!(time > previous, "repeated: {row}");
+        previous = time;
+    }
+    drop(rows);
+    child.wait()?;
     Ok(())
 }
 

@@ -30,7 +30,7 @@ pub use error::Error;
 pub use journal::{EventFilter, EventPage, ProcessList, StoredEvent};
 pub use origin::LOCAL;
 pub use read::{Cursor, Listing, RangeQuery, SeriesData, TierCursor, TierQuery, TieredSeries};
-pub use recovery::{Recovery, recover};
+pub use recovery::{Loss, Recovery, recover};
 pub use segments::{Resolution, Segment, SegmentWriter, Span, StoredSegment, decode_segment};
 pub use store::Store;
 pub use write::Refused;

@@ -5,9 +5,10 @@ use crate::catalog::decode_labels;
 use crate::compaction::Limits;
 use crate::database::{self, FILE};
 use crate::error::{Error, Result};
-use peermon_model::{Kind, Unit};
+use peermon_model::{Kind, Timestamp, Unit};
 use rusqlite::types::Value;
 use rusqlite::{Connection, params, params_from_iter};
+use std::ops::RangeInclusive;
 use std::path::Path;
 use std::{fs, io};
 
@@ -26,16 +27,45 @@ const DELETE_ORPHANS: &str = "
     DELETE FROM series WHERE metric NOT IN (SELECT id FROM metrics);
     DELETE FROM chunks WHERE id >> 32 NOT IN (SELECT id FROM blocks);
     DELETE FROM time_columns WHERE id >> 32 NOT IN (SELECT id FROM blocks);";
+/// Queries reach a block only through its rollup. If that is lost, the block is summarised again,
+/// unless a coarser rollup may already count its samples.
+const RELEASE_CHILDREN: &str = "
+    UPDATE blocks AS child SET parent = NULL
+    WHERE parent NOT IN (SELECT id FROM blocks) AND NOT EXISTS (
+        SELECT 1 FROM blocks WHERE live AND id > child.parent AND width > child.width
+        AND first <= child.first AND last >= child.last)";
 
 /// The result of [`recover`].
 #[derive(Debug)]
 pub enum Recovery {
     /// The readable data was copied, and the corrupt file was set aside.
-    Copied,
+    Copied(Vec<Loss>),
     /// The readable data was copied. The corrupt file was deleted, because both did not fit.
-    Replaced,
+    Replaced(Vec<Loss>),
     /// The corrupt file was set aside, and the new store is empty.
     Failed(Error),
+}
+
+/// Data that [`recover`] could not read. Damage inside a row shows only when a query reads it.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub enum Loss {
+    /// Some of the samples from `first` on, up to `last` or to the end of the store.
+    Samples {
+        /// No earlier sample is affected.
+        first: Timestamp,
+        /// No later sample is affected.
+        last: Option<Timestamp>,
+    },
+    /// All samples of some series.
+    Series,
+    /// All samples of some periods.
+    Periods,
+    /// Some events.
+    Events,
+    /// Some process lists.
+    ProcessLists,
+    /// Some of the copies of other nodes' history.
+    Replicas,
 }
 
 /// Replaces the closed store in `directory` with what can be read from it, which needs as much free
@@ -56,19 +86,19 @@ pub fn recover(directory: &Path, limits: Limits) -> io::Result<Recovery> {
     }
     fs::remove_dir_all(&copy).ok();
 
-    let sizes = match copied {
-        Ok(sizes) => sizes,
+    let (sizes, losses) = match copied {
+        Ok(copied) => copied,
         Err(error) => return Ok(Recovery::Failed(error)),
     };
     // A store starts to delete old data before it has quite reached its budget.
     let has_room = sizes.copy < database::budget(directory, limits.size_max) / 4 * 3;
     if has_room || (sizes.copy as f64) < sizes.original as f64 * NEARLY_COMPLETE {
-        return Ok(Recovery::Copied);
+        return Ok(Recovery::Copied(losses));
     }
     for file in corrupt_files.iter().filter(|file| file.exists()) {
         fs::remove_file(file)?;
     }
-    Ok(Recovery::Replaced)
+    Ok(Recovery::Replaced(losses))
 }
 
 /// The bytes of the pages that hold data.
@@ -77,7 +107,7 @@ struct Sizes {
     copy: i64,
 }
 
-fn copy_database(from: &Path, to: &Path) -> Result<Sizes> {
+fn copy_database(from: &Path, to: &Path) -> Result<(Sizes, Vec<Loss>)> {
     let source = database::connect(from)?;
     // This fails if the header or the schema is damaged.
     source.prepare("SELECT 1 FROM series")?;
@@ -90,22 +120,72 @@ fn copy_database(from: &Path, to: &Path) -> Result<Sizes> {
         )?
         .query_map([], |row| row.try_into())?
         .collect::<rusqlite::Result<_>>()?;
+    let mut losses = Vec::new();
+    let mut lost_chunks = Vec::new();
     for (table, has_sequence) in tables {
-        copy_table(&source, &copy, &table)?;
+        let lost_ids = copy_table(&source, &copy, &table)?;
+        match table.as_str() {
+            _ if lost_ids.is_empty() => {}
+            "chunks" | "time_columns" => lost_chunks.extend(lost_ids),
+            "metrics" | "series" => losses.push(Loss::Series),
+            "blocks" => losses.push(Loss::Periods),
+            "events" => losses.push(Loss::Events),
+            "processes" => losses.push(Loss::ProcessLists),
+            "segments" => losses.push(Loss::Replicas),
+            _ => {}
+        }
         if has_sequence {
             copy_sequence(&source, &copy, &table)?;
         }
     }
+    losses.dedup();
+    losses.extend(lost_samples(&copy, &lost_chunks)?);
+
     copy.execute_batch(DELETE_ORPHANS)?;
+    copy.execute_batch(RELEASE_CHILDREN)?;
     database::checkpoint(&copy)?;
-    Ok(Sizes {
+    let sizes = Sizes {
         original: database::used_bytes(&source)?,
         copy: database::used_bytes(&copy)?,
-    })
+    };
+    Ok((sizes, losses))
 }
 
-/// Copies rows in the order of their IDs, and continues after each damaged range.
-fn copy_table(source: &Connection, copy: &Connection, table: &str) -> Result<()> {
+/// Returns the times of the blocks that may have had chunks with these IDs.
+fn lost_samples(db: &Connection, chunk_ids: &[RangeInclusive<i64>]) -> Result<Option<Loss>> {
+    // A log has no recorded times, and lasts until the end of the store.
+    let mut statement = db.prepare(
+        "SELECT iif(width > 0, first, period * 1000), iif(width > 0, last, ?3) FROM blocks
+         WHERE live AND id BETWEEN ?1 >> 32 AND ?2 >> 32",
+    )?;
+    let mut times: Vec<(i64, i64)> = Vec::new();
+    for ids in chunk_ids {
+        for row in
+            statement.query_map([*ids.start(), *ids.end(), i64::MAX], |row| row.try_into())?
+        {
+            times.push(row?);
+        }
+    }
+
+    // A block without samples has its times reversed.
+    times.retain(|(first, last)| first <= last);
+    let span = times
+        .into_iter()
+        .reduce(|a, b| (a.0.min(b.0), a.1.max(b.1)));
+    Ok(span.map(|(first, last)| Loss::Samples {
+        first: Timestamp::from_millis(first),
+        last: (last < i64::MAX).then(|| Timestamp::from_millis(last)),
+    }))
+}
+
+/// Copies rows in the order of their IDs, and continues after each damaged range. Returns the
+/// ranges of IDs that it skipped.
+fn copy_table(
+    source: &Connection,
+    copy: &Connection,
+    table: &str,
+) -> Result<Vec<RangeInclusive<i64>>> {
+    let mut skipped = Vec::new();
     let mut next = Some(0);
     while let Some(first) = next {
         let mut rows = Vec::new();
@@ -113,18 +193,27 @@ fn copy_table(source: &Connection, copy: &Connection, table: &str) -> Result<()>
         let after = rows.last().map(|(id, _)| id.saturating_add(1));
         next = match read {
             Ok(()) => after.filter(|after| *after > first),
-            Err(_) => next_readable(source, table, after.unwrap_or(first)),
+            Err(_) => {
+                let damaged = after.unwrap_or(first);
+                let readable = next_readable(source, table, damaged);
+                skipped.push(damaged..=readable.map_or(i64::MAX, |id| id - 1));
+                readable
+            }
         };
 
         let transaction = copy.unchecked_transaction()?;
-        for (_, values) in rows.iter().filter(|(_, values)| is_valid(table, values)) {
+        for (id, values) in &rows {
+            if !is_valid(table, values) {
+                skipped.push(*id..=*id);
+                continue;
+            }
             let places = vec!["?"; values.len()].join(", ");
             copy.prepare_cached(&format!("INSERT OR IGNORE INTO {table} VALUES ({places})"))?
                 .execute(params_from_iter(values))?;
         }
         transaction.commit()?;
     }
-    Ok(())
+    Ok(skipped)
 }
 
 /// Adds one transaction's worth of rows from the ID `first` on, and their IDs, to `batch`.

@@ -1,10 +1,12 @@
 //! Describes the limits that the store has reached, for `peermon status`.
 
 use peermon_api::RetentionView;
-use peermon_model::units;
-use peermon_storage::Recovery;
+use peermon_model::{Timestamp, units};
+use peermon_storage::{Loss, Recovery};
 use std::collections::BTreeSet;
 use std::path::PathBuf;
+use time::OffsetDateTime;
+use time::format_description::well_known::Rfc3339;
 
 /// Describes what became of a corrupt store. `set_aside` is one that is still there.
 pub(crate) fn corruption(
@@ -12,13 +14,19 @@ pub(crate) fn corruption(
     set_aside: Option<&PathBuf>,
 ) -> Option<String> {
     let Some(file) = set_aside else {
-        let problem = "the store was corrupt, and was replaced with what could still be read; \
-                       check the disk";
-        return matches!(recovery, Some(Recovery::Replaced)).then(|| problem.into());
+        let Some(Recovery::Replaced(losses)) = recovery else {
+            return None;
+        };
+        return Some(format!(
+            "the store was corrupt and was replaced with a copy{}; check the disk",
+            lacking(losses)
+        ));
     };
     let outcome = match recovery {
         Some(Recovery::Failed(error)) => format!(", and nothing could be recovered ({error})"),
-        Some(_) => ", and what could still be read was recovered".into(),
+        Some(Recovery::Copied(losses) | Recovery::Replaced(losses)) => {
+            format!(" and replaced with a copy{}", lacking(losses))
+        }
         None => String::new(),
     };
     Some(format!(
@@ -26,6 +34,33 @@ pub(crate) fn corruption(
          file, because it counts towards history.size_max",
         file.display()
     ))
+}
+
+/// Says what the copy of a corrupt store lacks.
+fn lacking(losses: &[Loss]) -> String {
+    if losses.is_empty() {
+        return " of all its rows".into();
+    }
+    let describe = |loss: &Loss| match *loss {
+        Loss::Samples { first, last } => match last {
+            Some(last) => format!("some samples from {} to {}", utc(first), utc(last)),
+            None => format!("some samples since {}", utc(first)),
+        },
+        Loss::Series => "some series".into(),
+        Loss::Periods => "the samples of some or all periods".into(),
+        Loss::Events => "some events".into(),
+        Loss::ProcessLists => "some process lists".into(),
+        Loss::Replicas => "some history of other nodes".into(),
+    };
+    let losses = Vec::from_iter(losses.iter().map(describe));
+    format!(" that lacks {}", losses.join(" and "))
+}
+
+fn utc(time: Timestamp) -> String {
+    let seconds = crate::seconds(time);
+    let date = OffsetDateTime::from_unix_timestamp(seconds).ok();
+    let text = date.and_then(|date| date.format(&Rfc3339).ok());
+    text.unwrap_or_else(|| seconds.to_string())
 }
 
 /// The number of producers that one message names.

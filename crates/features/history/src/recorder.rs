@@ -122,10 +122,17 @@ pub(crate) fn start(cx: &Context, worker: &Worker) -> watch::Receiver<()> {
     let worker = worker.clone();
     cx.on_shutdown(async move {
         // The second save includes what was published while the first one waited for the disk.
+        let mut saved = Ok(());
         for _ in 0..2 {
             tokio::task::yield_now().await;
-            worker.save().await;
+            saved = worker.save().await;
             worker.run(Store::sync).await.ok();
+        }
+        if saved.is_err() && worker.is_enabled() {
+            tracing::error!(
+                "the samples since the last successful save are lost, unless another node has a \
+                 copy; check the free space and permissions of the history directory"
+            );
         }
     });
     receiver

@@ -269,9 +269,9 @@ impl Worker {
         self.is_enabled
     }
 
-    /// Saves the store, or tries again to open it. Failures appear in `peermon status`.
-    pub(crate) async fn save(&self) {
-        self.submit(Owner::save).await.ok();
+    /// Saves the store, or tries again to open it. Failures also appear in `peermon status`.
+    pub(crate) async fn save(&self) -> Result<(), Error> {
+        self.submit(Owner::save).await?
     }
 
     async fn submit<T: Send + 'static>(
@@ -313,7 +313,7 @@ impl Owner {
     /// Runs jobs until all handles are dropped. Slices of maintenance alternate with the jobs that
     /// have arrived in the meantime, so that neither can delay the other for long.
     fn serve(&mut self, queue: &Mutex<Queue>, mut jobs: mpsc::Receiver<Job>) {
-        self.run(queue, Box::new(Owner::save));
+        self.run(queue, Box::new(|owner| drop(owner.save())));
         while let Some(job) = self.next_job(queue, &mut jobs) {
             self.run(queue, job);
             for _ in 0..jobs.len() {
@@ -405,7 +405,7 @@ impl Owner {
             Ok(store.is_head_full() && !was_full)
         });
         if matches!(appended, Ok(true)) {
-            self.save();
+            self.save().ok();
         }
     }
 
@@ -424,7 +424,7 @@ impl Owner {
         is_stored
     }
 
-    fn save(&mut self) {
+    fn save(&mut self) -> Result<(), Error> {
         if self.store.is_none() && self.restart_at.is_none() {
             self.open();
         }
@@ -434,12 +434,13 @@ impl Owner {
         self.save_late();
         let saved = self.with_store(|store| store.save_log(time));
         // Maintenance may free the space that a failed save needs.
-        if saved.and(self.maintain()).is_ok() {
+        if self.maintain().is_ok() && saved.is_ok() {
             self.cx.set_problem("history", None);
         }
         self.report_retention(time);
         self.report_refusals();
         self.report_losses();
+        saved
     }
 
     fn save_late(&self) {

@@ -2,8 +2,8 @@ use crate::{event, series};
 use peermon_api::ProcessesResponse;
 use peermon_model::{Kind, NodeId, Point, Series, Timestamp, float};
 use peermon_storage::{
-    Error, EventFilter, LOCAL, Limits, ProcessList, RangeQuery, Recovery, SeriesFilter, Store,
-    origin, recover, set_aside_files,
+    Error, EventFilter, LOCAL, Limits, Loss, ProcessList, RangeQuery, Recovery, SeriesFilter,
+    Store, origin, recover, set_aside_files,
 };
 use peermon_timeseries::Bucket;
 use serde_json::json;
@@ -386,10 +386,13 @@ fn damaged_log_entry_does_not_affect_new_samples() {
     );
 }
 
+/// The start and the number of samples of each period in [`filled_store`].
+const FILLED_PERIODS: [(i64, i64); 3] = [(START, 250), (START + HOUR, 250), (START + 2 * HOUR, 20)];
+
 /// Returns a closed store with `count` series of 500 samples in blocks, and 20 more in the log.
 fn filled_store(count: usize) -> TempDir {
     let mut fixture = Fixture::new(Limits::default());
-    for (start, samples) in [(START, 250), (START + HOUR, 250), (START + 2 * HOUR, 20)] {
+    for (start, samples) in FILLED_PERIODS {
         fixture.store.save(start).expect("save");
         for part in [0..samples / 2, samples / 2..samples] {
             for number in 0..count {
@@ -402,6 +405,26 @@ fn filled_store(count: usize) -> TempDir {
     }
     fixture.store.sync().expect("sync");
     fixture.close()
+}
+
+/// Returns the Unix seconds of the samples of [`filled_store`].
+fn filled_times() -> impl Iterator<Item = i64> {
+    FILLED_PERIODS
+        .into_iter()
+        .flat_map(|(start, samples)| start..start + samples)
+}
+
+/// Returns whether `recovery` reports that a sample at the Unix second `time` may be lost.
+fn admits_loss(recovery: &Recovery, time: i64) -> bool {
+    let (Recovery::Copied(losses) | Recovery::Replaced(losses)) = recovery else {
+        return true;
+    };
+    losses.iter().any(|loss| match *loss {
+        Loss::Samples { first, last } => {
+            first <= timestamp(time) && last.is_none_or(|last| timestamp(time) <= last)
+        }
+        loss => matches!(loss, Loss::Series | Loss::Periods),
+    })
 }
 
 fn damage_page(directory: &TempDir, page: usize) -> Vec<u8> {
@@ -424,7 +447,7 @@ fn recovery_keeps_what_any_damaged_page_leaves_readable() {
         let directory = TempDir::new().expect("create a directory");
         fs::write(directory.path().join("history.db"), &original).expect("write");
         let damaged = damage_page(&directory, page);
-        recover(directory.path(), Limits::default()).expect("recover");
+        let recovery = recover(directory.path(), Limits::default()).expect("recover");
         let files = set_aside_files(directory.path());
         assert!(fs::read(&files[0]).expect("read") == damaged, "page {page}");
 
@@ -435,7 +458,15 @@ fn recovery_keeps_what_any_damaged_page_leaves_readable() {
 
         let mut samples = 0;
         for number in 0..SERIES {
-            for bucket in fixture.read(&format!("m{number}"), ALWAYS, 0) {
+            let buckets = fixture.read(&format!("m{number}"), ALWAYS, 0);
+            for time in filled_times() {
+                let is_kept = buckets.iter().any(|bucket| bucket.time == time * 1000);
+                assert!(
+                    is_kept || admits_loss(&recovery, time) || fixture.store.is_damaged(),
+                    "page {page}, time {time}: {recovery:?}"
+                );
+            }
+            for bucket in buckets {
                 let time = bucket.time / 1000;
                 assert_eq!(bucket.sum, noise(time * (number + 1) as i64), "page {page}");
                 samples += 1;
@@ -456,9 +487,36 @@ fn recovery_drops_malformed_rows() {
     let opened = Store::open(directory.path(), Limits::default());
     assert!(opened.is_err_and(|error| error.is_corruption()));
 
-    recover(directory.path(), Limits::default()).expect("recover");
+    let recovery = recover(directory.path(), Limits::default()).expect("recover");
+    assert!(matches!(recovery, Recovery::Copied(losses) if losses == [Loss::Series]));
     let mut fixture = Fixture::open(directory, Limits::default());
     assert_eq!(fixture.read("m*", ALWAYS, 0).len(), 520);
+}
+
+#[test]
+fn samples_outlive_the_loss_of_their_rollup_and_count_once() {
+    for hours in [7, 9 * 24] {
+        let limits = Limits {
+            retention: [Duration::from_hours(24 * 365); 3],
+            ..Limits::default()
+        };
+        let mut fixture = Fixture::new(limits);
+        for start in (START..START + hours * HOUR).step_by(HOUR as usize) {
+            fixture.record(start..start + HOUR, 60);
+        }
+        let count = fixture.sample_count();
+        let directory = fixture.close();
+        tamper(
+            &directory,
+            "DELETE FROM blocks WHERE id = (SELECT min(id) FROM blocks WHERE width = 60000)",
+        );
+        recover(directory.path(), limits).expect("recover");
+
+        let mut fixture = Fixture::open(directory, limits);
+        assert_eq!(fixture.sample_count(), count, "{hours} hours");
+        fixture.store.save(START + hours * HOUR).expect("save");
+        assert_eq!(fixture.sample_count(), count, "{hours} hours");
+    }
 }
 
 #[test]
@@ -470,7 +528,7 @@ fn corrupt_file_is_deleted_if_it_would_displace_its_recovered_copy() {
     let directory = filled_store(1100);
     damage_page(&directory, 2000);
     let recovery = recover(directory.path(), limits).expect("recover");
-    assert!(matches!(recovery, Recovery::Replaced), "{recovery:?}");
+    assert!(matches!(recovery, Recovery::Replaced(_)), "{recovery:?}");
 
     let mut fixture = Fixture::open(directory, limits);
     assert!(fixture.size() < limits.size_max);
