@@ -112,7 +112,7 @@ check-features: ## Check that the daemon builds without its optional features
 .PHONY: test-long
 test-long: deps web-if-possible build check-rustdoc check-features ## Run the slow tests that `make test` leaves out
 	@dev/xtask/deps.sh long
-	GUEST_PEERMON="$(abspath $(TARGET))/release/peermon" \
+	release="$(abspath $(TARGET))/release/peermon"; GUEST_PEERMON="$$release" PACKAGED_BINARY="$$release" \
 		cargo test --workspace --locked --lib --bins --tests --no-fail-fast -- --ignored --test-threads 1
 
 .PHONY: soak

@@ -16,6 +16,8 @@ use std::time::{Duration, Instant as Clock};
 
 /// Time allowed for load to appear in the metrics. It normally takes under half a second.
 const TIMEOUT: Duration = Duration::from_secs(30);
+/// The environment variable that tells a test that its network namespace is set up.
+const IN_NAMESPACE: &str = "EBPF_TEST_NAMESPACE";
 
 /// Loads the programs, or returns `None` if `probe` is unavailable.
 fn load_or_skip(probe: Probe) -> Option<Capture> {
@@ -273,6 +275,7 @@ fn remote_rtt_and_retransmits_are_recorded() {
     let output = in_namespace(&script)
         .arg(test_binary)
         .args(test)
+        .env(IN_NAMESPACE, "1")
         .output()
         .expect("run unshare");
     assert!(
@@ -287,6 +290,10 @@ fn remote_rtt_and_retransmits_are_recorded() {
 #[test]
 #[ignore = "run in a network namespace by remote_rtt_and_retransmits_are_recorded"]
 fn remote_tcp_in_namespace() {
+    // `make test-long` also runs it, outside the namespace.
+    if std::env::var_os(IN_NAMESPACE).is_none() {
+        return;
+    }
     let Some(mut capture) = load_or_skip(Probe::TcpRtt) else {
         return;
     };
