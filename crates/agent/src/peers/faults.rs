@@ -16,6 +16,7 @@ use std::cmp::Reverse;
 use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
+use tokio::sync::Mutex;
 use tokio::time::{sleep, timeout};
 
 /// Faults in one response, divided evenly among the nodes.
@@ -32,18 +33,24 @@ const SAVE_RETRY_INTERVAL: Duration = Duration::from_secs(30);
 struct Service {
     cx: Context,
     shared: Arc<Shared>,
+    /// The state that is not in the file yet. Locked while the file is written.
+    unsaved: Arc<Mutex<Option<Vec<u8>>>>,
 }
 
 pub(super) fn start(cx: &Context, shared: &Arc<Shared>) {
     let service = Service {
         cx: cx.clone(),
         shared: Arc::clone(shared),
+        unsaved: Arc::default(),
     };
     cx.router.call(cx, list);
     cx.router.call(&service, acknowledge);
     cx.router.peer_call(&service, read);
     cx.supervise("hardware faults", &service, publish_and_save);
     cx.supervise("acknowledgements", &service, follow_acknowledgements);
+    cx.on_shutdown(async move {
+        service.save().await;
+    });
 }
 
 async fn read(service: Service, _: NodeId, _: ReadHardware) -> Result<NodeHardware, Error> {
@@ -108,11 +115,10 @@ async fn acknowledge(
     let ids = Vec::from_iter(faults.iter().map(|fault| fault.id));
     let acknowledgement = Acknowledgement { device, ids };
     if id == cx.host.id() {
-        apply(
-            &service.shared.faults,
-            &acknowledgement,
-            &caller.identity.to_string(),
-        );
+        let author = caller.identity.to_string();
+        apply(&service.shared.faults, &acknowledgement, &author);
+        // A reboot often follows. `peermon status` reports a write that fails.
+        service.save().await;
         return Ok(faults);
     }
 
@@ -167,7 +173,7 @@ fn apply(faults: &Faults, acknowledgement: &Acknowledgement, author: &str) {
     }
 }
 
-async fn follow_acknowledgements(Service { cx, shared }: Service) {
+async fn follow_acknowledgements(Service { cx, shared, .. }: Service) {
     let mut settings = cx.settings.watch();
     loop {
         {
@@ -187,36 +193,51 @@ async fn follow_acknowledgements(Service { cx, shared }: Service) {
 }
 
 /// Emits the events of the faults and the kernel log, and keeps the file of faults up to date.
-async fn publish_and_save(Service { cx, shared }: Service) {
-    let path = cx.host.state_dir().join(crate::state::FAULTS);
-    let mut unsaved = None;
+async fn publish_and_save(service: Service) {
+    let Service { cx, shared, .. } = &service;
+    let mut is_saved = true;
     loop {
         let news = shared.fault_news.notified();
-        match unsaved {
-            Some(_) => drop(timeout(SAVE_RETRY_INTERVAL, news).await),
-            None => news.await,
+        if is_saved {
+            news.await;
+        } else {
+            timeout(SAVE_RETRY_INTERVAL, news).await.ok();
         }
 
         for event in shared.faults.take_events() {
             let node = cx.host.name();
             cx.emit(JournalEvent { node, ..event });
         }
+        is_saved = service.save().await;
+    }
+}
 
-        unsaved = shared.faults.take_unsaved(cx.host.id()).or(unsaved);
+impl Service {
+    /// Writes the faults if they have changed, and returns whether the file is up to date.
+    async fn save(&self) -> bool {
+        let mut unsaved = self.unsaved.lock().await;
+        if let Some(changed) = self.shared.faults.take_unsaved(self.cx.host.id()) {
+            *unsaved = Some(changed);
+        }
         let Some(bytes) = unsaved.clone() else {
-            continue;
+            return true;
         };
+
+        let path = self.cx.host.state_dir().join(crate::state::FAULTS);
         let file = path.clone();
         let Ok(result) = blocking(move || write_durably(&file, &bytes)).await else {
-            continue;
+            return false;
         };
+        if result.is_ok() {
+            *unsaved = None;
+        }
         let problem = result.err().map(|error| {
             format!(
                 "cannot write {}: {error}; a restart would forget faults and acknowledgements",
                 path.display()
             )
         });
-        unsaved = unsaved.filter(|_| problem.is_some());
-        cx.set_problem("hardware faults", problem);
+        self.cx.set_problem("hardware faults", problem);
+        unsaved.is_none()
     }
 }

@@ -53,13 +53,8 @@ fn faults_change_placement_until_an_administrator_acknowledges_them() -> Result<
     first.run("fault acknowledge sick mc0")?;
     shows("status sick --health", &["is degraded"])?;
     sick.run("fault acknowledge sick")?;
-    eventually(|| {
-        let saved = fs::read_to_string(sick.state_dir().join("faults"))?;
-        ensure!(!saved.contains("\"acknowledged_by\":null"), "{saved}");
-        Ok(())
-    })?;
 
-    sick.stop()?;
+    sick.kill()?;
     sick.restart()?;
     eventually(|| {
         let faults = sick.run("fault list --nodes sick")?;
