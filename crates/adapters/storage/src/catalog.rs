@@ -45,6 +45,8 @@ const ENDING_BATCHES_MAX: usize = 8;
 const SWEEP_INTERVAL: i64 = 3600;
 /// The first sweep is sooner, because a restart leaves series without an end marker.
 const FIRST_SWEEP_DELAY: i64 = 600;
+/// Sooner still if such series exceed a share, as on a node that restarts every few minutes.
+const CROWDED_SWEEP_DELAY: i64 = 30;
 
 #[derive(Debug)]
 struct Entry {
@@ -195,8 +197,21 @@ impl Catalog {
     }
 
     /// Writes which series have ended. No stored sample is after `newest`, in Unix seconds.
-    pub(crate) fn save(&mut self, db: &Connection, now: i64, newest: i64) -> Result<()> {
-        let due = *self.sweep_due.get_or_insert(now + FIRST_SWEEP_DELAY);
+    pub(crate) fn save(
+        &mut self,
+        db: &Connection,
+        now: i64,
+        newest: i64,
+        budget: i64,
+    ) -> Result<()> {
+        let due = *self.sweep_due.get_or_insert_with(|| {
+            let idle = self.entries.values().filter(|e| e.state == State::Idle);
+            if idle.count() as i64 > budget / BYTES_PER_SHARED_ROW {
+                now + CROWDED_SWEEP_DELAY
+            } else {
+                now + FIRST_SWEEP_DELAY
+            }
+        });
         // The second case is a clock that has stepped back.
         let should_sweep = now >= due || now < due - 2 * SWEEP_INTERVAL;
         if should_sweep {

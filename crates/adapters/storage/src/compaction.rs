@@ -127,7 +127,9 @@ impl Store {
         self.compactor.now = Some(now);
         // Maintenance keeps twice this much free, unless the limit has been lowered.
         let room = self.headroom() / 2;
-        while database::used_bytes(&self.db)? > self.budget - room && self.free_space()? {}
+        while database::used_bytes(&self.db)? > self.budget - room
+            && (self.free_space()? || self.evict_unsummarised()?)
+        {}
         database::limit_size(&self.db, self.budget)?;
 
         let Some(log) = self.blocks.tier(LOG).last() else {
@@ -307,6 +309,20 @@ impl Store {
                 Some((bytes / share, self.oldest_deletable(width)?))
             });
         let Some((_, block)) = candidates.max_by_key(|(excess, _)| *excess) else {
+            return Ok(false);
+        };
+        self.blocks.evict(&self.db, &block)?;
+        Ok(true)
+    }
+
+    /// Deletes the oldest block that still needs a rollup. With no room to write that rollup, the
+    /// store would otherwise never record again. Returns false if there is none.
+    fn evict_unsummarised(&mut self) -> Result<bool> {
+        let sources = self.compactor.writer.iter().flat_map(|w| &w.sources);
+        let in_use = BTreeSet::from_iter(sources.map(|block| block.id));
+        let blocks = WIDTHS.into_iter().flat_map(|width| self.blocks.tier(width));
+        let unused = blocks.filter(|block| !in_use.contains(&block.id));
+        let Some(block) = unused.min_by_key(|block| block.last) else {
             return Ok(false);
         };
         self.blocks.evict(&self.db, &block)?;

@@ -139,7 +139,7 @@ impl Store {
 
         let stored = self.blocks.times();
         let newest = stored.as_ref().map_or(now, |times| times.end() / 1000 + 1);
-        self.catalog.save(db, now, newest.max(now))?;
+        self.catalog.save(db, now, newest.max(now), self.budget)?;
 
         // While a head is being sealed, the times of its samples are not known here.
         if let Some(times) = stored

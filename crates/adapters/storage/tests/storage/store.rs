@@ -560,6 +560,54 @@ fn samples_of_series_that_cannot_be_registered_wait_for_a_save() {
 }
 
 #[test]
+fn series_that_frequent_restarts_leave_without_an_end_do_not_fill_the_store() -> Result<(), Error> {
+    let limits = Limits {
+        size_max: 8 << 20,
+        ..Limits::default()
+    };
+    let mut directory = Fixture::new(limits).close();
+    for run in 0..40 {
+        let mut fixture = Fixture::open(directory, limits);
+        let start = START + run * 120;
+        let name = |number| format!("container_{run}_{number}_{}", "x".repeat(60));
+        let containers = Vec::from_iter((0..1000).map(|n| series(&name(n), Kind::Gauge)));
+        for time in [start, start + 60] {
+            let points = Vec::from_iter(containers.iter().map(|series| point(series, time)));
+            fixture.store.append(LOCAL, &points)?;
+            fixture.store.save(time)?;
+        }
+        directory = fixture.close();
+    }
+    assert!(Fixture::open(directory, limits).store.used_bytes()? < 4 << 20);
+    Ok(())
+}
+
+#[test]
+fn store_without_room_for_a_rollup_deletes_samples_and_records_again() {
+    let mut fixture = Fixture::new(Limits::default());
+    for hour in 0..5 {
+        fixture.record(START + hour * HOUR..START + (hour + 1) * HOUR - 1, 1);
+    }
+    let directory = fixture.close();
+    // Stands in for series that leave no room, although no block has a rollup yet.
+    tamper(
+        &directory,
+        "UPDATE chunks SET data = zeroblob(3000000) WHERE id >> 32 IN
+         (SELECT id FROM blocks WHERE width > 0 LIMIT 3)",
+    );
+    let limits = Limits {
+        size_max: 8 << 20,
+        ..Limits::default()
+    };
+
+    let mut fixture = Fixture::open(directory, limits);
+    let recent = START + 5 * HOUR..START + 5 * HOUR + 600;
+    fixture.record(recent.clone(), 1);
+    assert!(fixture.store.used_bytes().expect("size") < limits.size_max);
+    assert_eq!(fixture.read("gauge", recent, 0).len(), 600);
+}
+
+#[test]
 fn newer_schema_is_refused() {
     let directory = Fixture::new(Limits::default()).close();
     tamper(&directory, "PRAGMA user_version = 99");
