@@ -1,6 +1,6 @@
 //! Raises numbered alerts, and checks that each receiver hears of their start and their end.
 
-use super::{NODES, TICK};
+use super::{NODES, TICK, append_line};
 use anyhow::Result;
 use peermon_alerts::api::ListAlertReceivers;
 use peermon_api::ConnectionExt;
@@ -8,6 +8,7 @@ use peermon_api::channels::{Push, PushSample};
 use peermon_testbed::{Daemon, Webhook, report};
 use serde_json::Value;
 use std::collections::BTreeMap;
+use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};
 
 /// Only the stable daemons send to the first receiver, and only the others to the second.
@@ -50,10 +51,11 @@ enum Phase {
 }
 
 impl<'a> Alerts<'a> {
-    pub(super) fn new(webhook: &'a Webhook) -> Self {
+    pub(super) fn new(webhook: &'a Webhook, directory: &Path) -> Self {
         Alerts {
             inbox: Inbox {
                 webhook,
+                record: directory.join("notifications"),
                 read: 0,
                 is_firing: BTreeMap::new(),
                 duplicates: 0,
@@ -137,10 +139,14 @@ impl<'a> Alerts<'a> {
 
     /// Returns whether the `node-down` alert of a killed node has arrived, or is now lost.
     pub(super) fn check_node_down(&mut self, node: &str, elapsed: Duration) -> bool {
-        if self.inbox.all_have(&format!("node-down {node}"), true) {
+        let subject = format!("node-down {node}");
+        if self.inbox.all_have(&subject, true) {
             self.reported_down += 1;
         } else if elapsed >= DEADLINE {
-            self.lost.push(format!("{node} was not reported as down"));
+            let states = self.inbox.states(&subject);
+            self.lost.push(format!(
+                "{node} is down, but firing at {RECEIVERS:?} is {states:?}"
+            ));
         } else {
             return false;
         }
@@ -206,6 +212,8 @@ pub(super) fn sender(daemons: &[Daemon]) -> Option<usize> {
 /// The last state of each numbered alert, and of `node-down`, at each receiver.
 struct Inbox<'a> {
     webhook: &'a Webhook,
+    /// The file that lists what arrived, for the diagnosis of a failed run.
+    record: PathBuf,
     read: usize,
     /// The state by receiver and subject.
     is_firing: BTreeMap<(String, String), bool>,
@@ -228,6 +236,8 @@ impl Inbox<'_> {
                     _ => continue,
                 };
                 let key = (text(&payload["receiver"]), subject);
+                let line = format!("{}: {} {}", key.0, key.1, text(&alert["status"]));
+                append_line(&self.record, &line)?;
                 let is_firing = alert["status"] == "firing";
                 let previous = self.is_firing.insert(key, is_firing);
                 self.duplicates += usize::from(previous == Some(is_firing));

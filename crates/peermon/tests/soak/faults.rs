@@ -1,13 +1,11 @@
 //! Injects the faults that a seed selects.
 
 use super::alerts::{self, Alerts};
-use super::{NODES, STABLE};
+use super::{NODES, STABLE, append_line};
 use anyhow::Result;
 use peermon_testbed::{Cluster, Impairment, Webhook, report};
 use std::collections::{BTreeMap, VecDeque};
-use std::fs::File;
 use std::hash::{DefaultHasher, Hash, Hasher};
-use std::io::Write;
 use std::ops::Range;
 use std::time::Duration;
 
@@ -184,12 +182,8 @@ fn network_faults(mut random: Random, duration: Duration) -> Vec<(Duration, Faul
     plan
 }
 
-/// Appends a line to the file `faults`, with a time in the format of the daemons' logs.
 fn log(cluster: &Cluster, line: &str) -> Result<()> {
-    let path = cluster.directory.path().join("faults");
-    let mut file = File::options().create(true).append(true).open(path)?;
-    let now = time::OffsetDateTime::now_utc();
-    Ok(writeln!(file, "{}T{}Z {line}", now.date(), now.time())?)
+    append_line(&cluster.directory.path().join("faults"), line)
 }
 
 /// Random numbers from a seed, the name of a sequence and a position in it.

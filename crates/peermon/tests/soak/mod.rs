@@ -17,6 +17,8 @@ use peermon_testbed::{
 };
 use resources::Resources;
 use std::collections::BTreeMap;
+use std::fs::File;
+use std::io::Write;
 use std::path::Path;
 use std::time::{Duration, Instant};
 use workload::Workload;
@@ -95,7 +97,7 @@ fn run(
     let thread = receiver.spawn_thread(move || Webhook::bind((address, 0).into()))?;
     let webhook = thread.join().expect("binding does not panic")??;
     let mut workload = Workload::start(cluster, binary, &webhook.url(""))?;
-    let mut alerts = Alerts::new(&webhook);
+    let mut alerts = Alerts::new(&webhook, cluster.directory.path());
     let mut faults = Faults::new(seed, duration, &webhook);
     let mut containers = Containers::new()?;
     let mut resources = Resources::new(duration, cluster, &workload)?;
@@ -140,6 +142,13 @@ fn start_daemons(cluster: &mut Cluster) -> Result<()> {
         cluster.add(DaemonSpec { config, ..spec })?;
     }
     Ok(())
+}
+
+/// Appends a line to a file, after the time in the format of the daemons' logs.
+fn append_line(path: &Path, line: &str) -> Result<()> {
+    let mut file = File::options().create(true).append(true).open(path)?;
+    let now = time::OffsetDateTime::now_utc();
+    Ok(writeln!(file, "{}T{}Z {line}", now.date(), now.time())?)
 }
 
 fn converge(cluster: &Cluster) -> Result<()> {
