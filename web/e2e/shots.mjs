@@ -20,13 +20,13 @@ const HEALTHY_SHOTS = [
   ["node", "#/node/replay-file-server", 1440, 926, "dark", false],
   ["dashboard", "#/dashboards/example?last=120", 1440, 660, "light", false],
   ["which", "#/which?n=2&cpus=1&mem=8G", 1440, 620, "light", false],
-  ["ports", "#/targets/example-switch", 1440, 640, "light", false],
+  ["ports", "#/targets/example-switch", 1440, 502, "light", false],
   ["zones", "#/zones", 1440, 666, "light", false],
 ];
 /** These are taken while the self-probes of one node fail. */
 const FAILING_SHOTS = [
   ["overview", "#/", 1440, 750, "dark", false],
-  ["failing", "#/node/here-2", 1440, 428, "light", false],
+  ["failing", "#/node/here-2", 1440, 394, "light", false],
   ["phone", "#/", 390, 844, "dark", false],
 ];
 /** Long enough to fill the sparklines and charts. */
@@ -58,7 +58,7 @@ async function capture(name, hash, width, height, colorScheme, isLarge) {
   // The synthetic cluster serves only the table.
   if (isLarge) await page.route("**/api/v1/alerts", (r) => r.fulfill({ json: { alerts: [] } }));
   await page.goto(`${base}/${hash}`);
-  await page.locator("main .panel, main .rows").first().waitFor();
+  await page.locator("main .panel, main .rows, main .panel-grid").first().waitFor();
   await page.waitForTimeout(4000);
   await page
     .getByText(/^(Loading|Examining).*…$/)
