@@ -1,7 +1,7 @@
 //! Hardware faults: the list that collectors add to, and that placement, alerts and the API read.
 //!
-//! A check either reports a state, with [`Faults::observe`], or something that happened once, with
-//! [`Faults::raise`]. The fault's [kind](kinds) decides its effect and how it ends.
+//! A check either reports a state, with `observe`, or something that happened once, with
+//! `raise`. The fault's kind decides its effect and how it ends.
 
 pub(crate) mod drives;
 mod gpus;
