@@ -19,12 +19,19 @@ use rustls::{
 };
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
-use x509_parser::certificate::X509Certificate;
+use x509_cert::certificate::{CertificateInner, Raw, TbsCertificateInner};
+use x509_cert::der::Decode;
+use x509_cert::der::oid::db::rfc4519::COMMON_NAME;
+use x509_cert::der::oid::db::rfc5280::ID_CE_SUBJECT_ALT_NAME;
+use x509_cert::time::Time;
 
 /// Several times the size of a bundle of all public authorities.
 const CA_FILE_BYTES_MAX: u64 = 1 << 20;
 /// Bounds the verifications that are spent on finding certificates that a chain does not need.
 const OMISSIONS_MAX: usize = 8;
+
+/// The fields of a certificate. `Raw` accepts the long serial numbers that some devices have.
+type Certificate = TbsCertificateInner<Raw>;
 
 /// The options that decide which servers are trusted.
 #[derive(Default)]
@@ -184,7 +191,7 @@ impl Verifier {
     ) -> Result<(), rustls::Error> {
         // A self-signed certificate usually claims to be an authority, which rustls refuses.
         if self.is_named(leaf) {
-            let start = parse(leaf).map(|leaf| leaf.validity().not_before.timestamp());
+            let start = parse(leaf).map(|leaf| unix_seconds(leaf.validity.not_before));
             return match start > Some(now.as_secs().cast_signed()) {
                 true => Err(CertificateError::NotValidYet.into()),
                 false => Ok(()),
@@ -207,7 +214,7 @@ impl Verifier {
         now: UnixTime,
     ) -> Vec<CertificateDer<'a>> {
         let mut chain = intermediates.to_vec();
-        chain.sort_by_cached_key(|certificate| not_after(certificate));
+        chain.sort_by_cached_key(|certificate| parse(certificate).as_ref().map(expiry));
         for _ in 0..OMISSIONS_MAX {
             match chain.split_first() {
                 Some((_, rest)) if self.verify_issuer(leaf, rest, now).is_ok() => chain.remove(0),
@@ -223,15 +230,13 @@ impl Verifier {
         leaf: &CertificateDer<'_>,
         intermediates: &[CertificateDer<'_>],
     ) -> Option<i64> {
-        let expiry = |of: &X509Certificate<'_>| of.validity().not_after.timestamp();
         let named: Vec<_> = self.named.iter().filter_map(|der| parse(der)).collect();
         let mut chain: Vec<_> = intermediates.iter().filter_map(|der| parse(der)).collect();
         chain.push(parse(leaf)?);
 
         // A file can have both the old and the renewed certificate of an authority.
         let issuers = chain.iter().filter_map(|certificate| {
-            let issuer = certificate.issuer().as_raw();
-            let matching = named.iter().filter(|n| n.subject().as_raw() == issuer);
+            let matching = named.iter().filter(|n| n.subject == certificate.issuer);
             matching.map(expiry).max()
         });
         chain.iter().map(expiry).chain(issuers).min()
@@ -243,19 +248,28 @@ fn has_only_common_name(der: &[u8], name: &ServerName<'_>) -> bool {
     let Some(certificate) = parse(der) else {
         return false;
     };
-    let common = certificate.subject().iter_common_name().next();
-    let common = common.and_then(|common| common.as_str().ok());
-    matches!(certificate.subject_alternative_name(), Ok(None))
-        && common.is_some_and(|common| common.eq_ignore_ascii_case(&name.to_str()))
+    let mut extensions = certificate.extensions.iter().flatten();
+    if extensions.any(|extension| extension.extn_id == ID_CE_SUBJECT_ALT_NAME) {
+        return false;
+    }
+
+    let mut attributes = certificate.subject.0.iter().flat_map(|part| part.0.iter());
+    attributes
+        .find(|attribute| attribute.oid == COMMON_NAME)
+        .is_some_and(|common| (common.value.value()).eq_ignore_ascii_case(name.to_str().as_bytes()))
 }
 
-fn not_after(der: &[u8]) -> Option<i64> {
-    Some(parse(der)?.validity().not_after.timestamp())
+/// Returns the end of a certificate's validity, in Unix seconds.
+fn expiry(certificate: &Certificate) -> i64 {
+    unix_seconds(certificate.validity.not_after)
 }
 
-fn parse(der: &[u8]) -> Option<X509Certificate<'_>> {
-    let (_, certificate) = x509_parser::parse_x509_certificate(der).ok()?;
-    Some(certificate)
+fn unix_seconds(time: Time) -> i64 {
+    time.to_unix_duration().as_secs().cast_signed()
+}
+
+fn parse(der: &[u8]) -> Option<Certificate> {
+    Some(CertificateInner::from_der(der).ok()?.tbs_certificate)
 }
 
 #[cfg(test)]
