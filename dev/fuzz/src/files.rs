@@ -99,7 +99,7 @@ tests:
     },
 };
 
-/// The Go templates of labels and annotations. `alert-rule` covers the Jinja template of a message.
+/// The Go templates of labels, annotations and messages.
 pub(crate) const TEMPLATE: Target = Target {
     name: "template",
     run: |input| {

@@ -101,7 +101,7 @@ pub(crate) const ALERT_RULE: Target = Target {
     seeds: || {
         texts(&[
             "when = 'app.queue > 1'\nclear = 'app.queue < 1'\nfor = '1s'\nflap_limit = 2\n\
-             message = '{{ labels.queue }} on {{ node }}{% if value %}: {{ value }}{% endif %}'",
+             message = '{{ $labels.queue }} on {{ $labels.instance }}{{ if $value }}: {{ $valueWithUnit }}{{ end }}'",
             "when = 'cpu.busy > 0'\nseverity = 'critical'\nlabels = { team = '{{ $labels.job }}' }\n\
              action = { drain = true, run = 'restart', attempts = 2, cooldown = '1m' }",
         ])

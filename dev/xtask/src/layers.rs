@@ -53,7 +53,6 @@ const SANS_IO_LIBRARIES: &[&str] = &[
     "futures-core",
     "gotmpl",
     "ipnet",
-    "minijinja",
     "miniz_oxide",
     "pco",
     "postcard",

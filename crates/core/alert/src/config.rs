@@ -55,8 +55,7 @@ pub struct AlertRule {
     pub labels: BTreeMap<String, String>,
     /// Texts to add to the alerts, as Go templates with `$labels` and `$value`.
     pub annotations: BTreeMap<String, String>,
-    /// A Jinja template with the variables `node`, `value`, `number`, `labels` and `unreachable`.
-    /// Defaults to the annotation `summary`.
+    /// The one-line text of the alerts, as a Go template. Defaults to the annotation `summary`.
     pub message: Option<String>,
     /// What to check. Defaults to the annotation `description`.
     pub advice: String,

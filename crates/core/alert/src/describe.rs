@@ -3,11 +3,10 @@
 use crate::rule::{CompiledRule, Scope};
 use crate::template;
 use crate::tracker::Setting;
-use minijinja::value::Serde;
 use peermon_api::{Alert, AlertEvidence, AlertState};
 use peermon_expr::nodeset;
 use peermon_model::names::{INSTANCE, JOB, NAME_LABEL, NODE_JOB, short_name};
-use peermon_model::{Float, LabelSet, Labels, NodeEntry, Unit, Usage, WorkloadKind, units};
+use peermon_model::{LabelSet, Labels, NodeEntry, Unit, Usage, WorkloadKind, units};
 use peermon_promql::Query;
 use std::sync::Arc;
 
@@ -24,8 +23,6 @@ const ANNOTATION_BYTES_MAX: usize = 2_048;
 const CONDITION_BYTES_MAX: usize = 200;
 /// The labels that identify an alert. Those of a series get the prefix `exported_`.
 const OWN_LABELS: [&str; 3] = ["alertname", "node", "severity"];
-/// Template instructions per message, which stops runaway loops.
-const TEMPLATE_FUEL: u64 = 5_000;
 /// The advice of an alert whose action was not taken.
 const ACTION_WITHHELD: &str = "The rule's action was not taken, because anyone can send this series, \
                                or what it was recorded from, to a listener. To allow it, select the \
@@ -91,20 +88,20 @@ pub(crate) fn alert(setting: &Setting<'_>, occurrence: Occurrence<'_>) -> Alert 
     let instance = labels.get(INSTANCE).unwrap_or_default();
     let node = (setting.member)(instance);
     let series = series_labels(labels, node);
-    let expand = |templates: &Labels, bytes_max| -> Labels {
-        let mut variables = series.clone();
-        variables.entry("node".into()).or_insert(instance.into());
-        let expanded = templates.iter().map(|(name, text)| {
-            let text = template::expand(text, &variables, value)
-                .unwrap_or_else(|error| format!("<error expanding template: {error}>"));
-            (name.clone(), truncate(&text, bytes_max).into())
-        });
-        expanded.collect()
+    let mut variables = series.clone();
+    variables.entry("node".into()).or_insert(instance.into());
+    let expander = Expander {
+        value,
+        context: template::Context {
+            unit: Some(occurrence.unit),
+            unreachable: nodeset::fold(moment.isolated_from()).text,
+            ..template::Context::default()
+        },
     };
 
     let is_local = rule.scope() == Scope::Local && node.is_some();
     let usage = moment.usage.filter(|_| is_local);
-    let annotations = expand(&rule.rule().annotations, ANNOTATION_BYTES_MAX);
+    let annotations = expander.values(&rule.rule().annotations, &variables, ANNOTATION_BYTES_MAX);
     let advice = match (&*rule.rule().advice, annotations.get("description")) {
         _ if occurrence.is_withheld => ACTION_WITHHELD,
         ("", Some(description)) => description,
@@ -118,7 +115,7 @@ pub(crate) fn alert(setting: &Setting<'_>, occurrence: Occurrence<'_>) -> Alert 
         labels: alert_labels(
             rule,
             &series,
-            expand(&rule.rule().labels, MESSAGE_BYTES_MAX),
+            expander.values(&rule.rule().labels, &variables, MESSAGE_BYTES_MAX),
         ),
         advice: advice.into(),
         annotations,
@@ -133,7 +130,8 @@ pub(crate) fn alert(setting: &Setting<'_>, occurrence: Occurrence<'_>) -> Alert 
         ..Alert::default()
     };
 
-    let text = render_message(setting, &alert, value)
+    let text = (rule.rule().message.as_ref())
+        .map(|text| expander.text(text, &alert.labels))
         .or_else(|| alert.annotations.get("summary").cloned())
         .filter(|text| !text.trim().is_empty())
         .unwrap_or_else(|| default_message(&rule.rule().when, labels));
@@ -199,23 +197,26 @@ fn charted_metric(rule: &CompiledRule) -> Option<String> {
     (rule.scope() != Scope::Members).then(|| selector.to_string())
 }
 
-/// Renders the rule's `message`. Returns `None` without one, or if it fails.
-fn render_message(setting: &Setting<'_>, alert: &Alert, number: f64) -> Option<String> {
-    let template = setting.rule.rule().message.as_ref()?;
-    let value = match Float(number).special_name() {
-        Some(name) => name.into(),
-        None => units::format(alert.unit.unwrap_or(Unit::None), number),
-    };
-    let variables = minijinja::context! {
-        node => alert.node.clone(),
-        value => value,
-        number => number,
-        labels => Serde(alert.labels.clone()),
-        unreachable => nodeset::fold(setting.moment.isolated_from()).text,
-    };
-    let mut environment = minijinja::Environment::new();
-    environment.set_fuel(Some(TEMPLATE_FUEL));
-    environment.render_str(template, variables).ok()
+/// Expands the templates of one alert. An error takes the place of the text, as in Prometheus.
+struct Expander {
+    value: f64,
+    context: template::Context,
+}
+
+impl Expander {
+    fn text(&self, text: &str, labels: &Labels) -> String {
+        template::expand_with(text, labels, self.value, &self.context)
+            .unwrap_or_else(|error| format!("<error expanding template: {error}>"))
+    }
+
+    fn values(&self, templates: &Labels, labels: &Labels, bytes_max: usize) -> Labels {
+        let mut expanded = Labels::new();
+        for (name, text) in templates {
+            let text = self.text(text, labels);
+            expanded.insert(name.clone(), truncate(&text, bytes_max).into());
+        }
+        expanded
+    }
 }
 
 /// Returns a text such as `errors > 0 on node7, job=web`.

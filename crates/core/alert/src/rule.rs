@@ -12,8 +12,6 @@ use std::time::Duration;
 /// The range of a rule's `interval`.
 const INTERVALS: std::ops::RangeInclusive<Duration> =
     Duration::from_secs(1)..=Duration::from_hours(24);
-/// The variables of a `message`.
-const MESSAGE_VARIABLES: [&str; 5] = ["node", "value", "number", "labels", "unreachable"];
 
 /// Where a rule is evaluated.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
@@ -275,16 +273,11 @@ fn template_mistake(rule: &AlertRule) -> Option<(&'static str, String)> {
         }
     }
 
-    let environment = minijinja::Environment::new();
-    let message = match environment.template_from_str(rule.message.as_ref()?) {
-        Ok(message) => message,
-        Err(error) => return Some(("message", error.to_string())),
-    };
-    let used = message.undeclared_variables(false).into_iter();
-    let unknown = used.filter(|name| !MESSAGE_VARIABLES.contains(&name.as_str()));
-    let known = MESSAGE_VARIABLES.join(", ");
-    let cause = format!("there is no variable {}; use {known}", unknown.min()?);
-    Some(("message", cause))
+    let message = rule.message.as_ref()?;
+    let error = template::check(message)
+        .err()
+        .or_else(|| template::unsupported(message))?;
+    Some(("message", error.to_string()))
 }
 
 #[cfg(test)]

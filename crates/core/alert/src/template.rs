@@ -1,4 +1,4 @@
-//! Go templates, as in the labels and annotations of Prometheus's alerting rules.
+//! Go templates, as in Prometheus's alerting rules, for labels, annotations and messages.
 
 mod format;
 mod functions;
@@ -8,7 +8,7 @@ mod tests;
 
 use gotmpl::parse::{Node, Parser};
 use gotmpl::{Template, Value};
-use peermon_model::Labels;
+use peermon_model::{Float, Labels, Unit, units};
 use rewrite::Rewriter;
 use std::fmt;
 use std::sync::Arc;
@@ -23,9 +23,10 @@ const ITERATIONS_MAX: u64 = 1_000;
 const BODY: &str = "\0";
 /// Follows the template. `gotmpl` accepts a missing `{{end}}`, which leaves this text in a block.
 const END: char = '\0';
-/// Declares the variables that Prometheus declares.
+/// Declares the variables that Prometheus declares, and two of peermon's.
 const PRELUDE: &str = "{{$labels := .Labels}}{{$externalLabels := .ExternalLabels}}\
-                       {{$externalURL := .ExternalURL}}{{$value := .Value}}";
+                       {{$externalURL := .ExternalURL}}{{$value := .Value}}\
+                       {{$valueWithUnit := .ValueWithUnit}}{{$unreachable := .Unreachable}}";
 
 /// Why a template is invalid or cannot be expanded.
 #[derive(Clone, PartialEq, Eq, Debug, thiserror::Error)]
@@ -73,21 +74,27 @@ pub fn unsupported(text: &str) -> Option<TemplateError> {
 ///
 /// Fails if the template is invalid, exceeds a limit, or passes a function what it does not accept.
 pub fn expand(text: &str, labels: &Labels, value: f64) -> Result<String, TemplateError> {
-    expand_with(text, labels, value, &External::default())
+    expand_with(text, labels, value, &Context::default())
 }
 
-/// The settings of a Prometheus server that templates can read. Only unit tests set them.
+/// What a template can read besides the labels and value of its series.
 #[derive(Default)]
-pub(crate) struct External {
-    pub(crate) labels: Labels,
-    pub(crate) url: String,
+pub(crate) struct Context {
+    /// A setting of a Prometheus server, which only unit tests of rules have.
+    pub(crate) external_labels: Labels,
+    /// Likewise.
+    pub(crate) external_url: String,
+    /// The unit of the value, if it is known.
+    pub(crate) unit: Option<Unit>,
+    /// The nodes that this node is isolated from, as a node set.
+    pub(crate) unreachable: String,
 }
 
 pub(crate) fn expand_with(
     text: &str,
     labels: &Labels,
     value: f64,
-    external: &External,
+    context: &Context,
 ) -> Result<String, TemplateError> {
     if !text.contains("{{") {
         return Ok(text.into());
@@ -98,9 +105,14 @@ pub(crate) fn expand_with(
     let template = functions::register(template, &run).max_range_iters(ITERATIONS_MAX);
     let data = Value::from_entries([
         ("Labels".into(), map(labels)),
-        ("ExternalLabels".into(), map(&external.labels)),
-        ("ExternalURL".into(), string(&external.url)),
+        ("ExternalLabels".into(), map(&context.external_labels)),
+        ("ExternalURL".into(), string(&context.external_url)),
         ("Value".into(), Value::Float(value)),
+        (
+            "ValueWithUnit".into(),
+            string(with_unit(value, context.unit)),
+        ),
+        ("Unreachable".into(), string(&context.unreachable)),
     ]);
 
     let mut output = Output(String::new());
@@ -153,6 +165,13 @@ fn compile(text: &str) -> Result<(Template, Option<&'static str>), TemplateError
         template = template.add_parse_tree(&definition.name, definition.body);
     }
     Ok((template, rewriter.unsupported()))
+}
+
+fn with_unit(value: f64, unit: Option<Unit>) -> String {
+    match Float(value).special_name() {
+        Some(name) => name.into(),
+        None => units::format(unit.unwrap_or(Unit::None), value),
+    }
 }
 
 fn string(text: impl AsRef<str>) -> Value {

@@ -462,7 +462,8 @@ fn series_that_come_and_go_do_not_accumulate() {
 
 #[test]
 fn infinity_fires_and_nan_is_no_recovery() {
-    let mut node = Node::with_rules("old = { when = 'age_seconds > 1d', message = '{{ value }}' }");
+    let mut node =
+        Node::with_rules("old = { when = 'age_seconds > 1d', message = '{{ $valueWithUnit }}' }");
     node.push(SOURCE, "age_seconds", f64::INFINITY);
     node.run(1);
     assert_eq!(node.messages(), ["+Inf"]);

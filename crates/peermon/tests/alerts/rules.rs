@@ -21,7 +21,7 @@ fn bad_rule_is_rejected_with_its_position_and_the_old_one_stays() -> Result<()> 
         ("--when 'app.queue > > 5'", "column 13"),
         ("--when 'cpu.bussy > 5%'", "did you mean cpu.busy?"),
         ("--clear 'app.queue[5m]'", "expected an instant vector"),
-        ("--message '{{ nod }}'", "no variable nod"),
+        ("--message '{{ labels.x }}'", "did you mean `$labels`?"),
         ("--when 'count(app.queue) < 3' --drain", "actions need"),
     ] {
         lab.expect_error(&format!("alert rule add queue {options}"), error)?;

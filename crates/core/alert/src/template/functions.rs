@@ -13,7 +13,7 @@ pub(super) const GUARD: &str = "<guard>";
 /// The function that turns a value into output.
 pub(super) const PRINT: &str = "<print>";
 /// Functions that need a store or a clock. They fail when called, so that the rule still fires.
-pub(super) const UNSUPPORTED: [&str; 2] = ["query", "now"];
+pub(super) const UNSUPPORTED: [&str; 3] = ["query", "now", "value"];
 
 /// The work of one expansion, counted in bytes handled. It takes a few milliseconds.
 const WORK_MAX: usize = 1 << 20;

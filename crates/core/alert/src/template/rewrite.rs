@@ -88,13 +88,18 @@ impl Rewriter {
             {
                 format!("unknown variable {name}; use $labels or $value")
             }
+            Expr::Identifier(_, name) if name.as_str() == "labels" => {
+                "unknown function `labels`; did you mean `$labels`?".into()
+            }
             Expr::Identifier(_, name)
                 if !functions::names().any(|known| known == name.as_str()) =>
             {
                 let known: Vec<&str> = functions::names().collect();
                 match peermon_expr::nearest(name, &known) {
                     Some(near) => format!("unknown function `{name}`; did you mean `{near}`?"),
-                    None => format!("unknown function `{name}`; see docs/rules.md"),
+                    None => {
+                        format!("unknown function `{name}`; for a label, write `$labels.{name}`")
+                    }
                 }
             }
             Expr::Identifier(_, name) => {

@@ -46,7 +46,7 @@ pub(super) struct Args {
     /// Text for notifications, such as 'summary={{ $value | humanize }} left' (repeatable)
     #[arg(long, value_name = "KEY=TEMPLATE", value_parser = parse_annotation)]
     annotation: Vec<(String, String)>,
-    /// Message, such as '{{ labels.mountpoint }} on {{ node }} is {{ value }} full'
+    /// Message as a Go template, such as '{{ $labels.mountpoint }} is {{ $valueWithUnit }} full'
     #[arg(long, value_name = "TEMPLATE")]
     message: Option<String>,
     /// What the reader should check

@@ -10,7 +10,10 @@ pub(super) fn seed(members: &[Member]) -> Result<(), Failure> {
     // Each node's example queue is ten jobs longer than that of the node before it.
     let rule = AlertRule {
         when: format!("app.queue >= {}", 10 * (members.len() - 1).max(1)),
-        message: Some("The {{ labels.queue }} queue on {{ node }} has {{ value }} jobs".into()),
+        message: Some(
+            "The {{ $labels.queue }} queue on {{ $labels.instance }} has {{ $valueWithUnit }} jobs"
+                .into(),
+        ),
         advice: "This is an example. Kill a daemon to see the node-down rule fire too.".into(),
         ..AlertRule::default()
     };

@@ -3,7 +3,7 @@
 mod simulation;
 
 use super::{FileRule, Position, Problem, duration, from_yaml};
-use crate::template::External;
+use crate::template::Context;
 use peermon_model::names::{NAME_LABEL, Quoted};
 use peermon_model::{LabelSet, Labels};
 use peermon_promql::{MemoryStorage, Millis, Query, notation};
@@ -202,11 +202,12 @@ impl TestFile {
         let test = &spanned.value;
         let step = interval(self.evaluation_interval.as_ref(), INTERVAL)?;
         let storage = load(&test.input_series, interval(test.interval.as_ref(), step)?)?;
-        let external = External {
-            labels: test.external_labels.clone(),
-            url: test.external_url.clone(),
+        let context = Context {
+            external_labels: test.external_labels.clone(),
+            external_url: test.external_url.clone(),
+            ..Context::default()
         };
-        let mut simulation = Simulation::new(rules, storage, step, external)
+        let mut simulation = Simulation::new(rules, storage, step, context)
             .map_err(|error| Problem::at(spanned, error))?;
 
         let mut alert_cases = Vec::new();

@@ -3,7 +3,7 @@
 use crate::config::AlertRule;
 use crate::prometheus::FileRule;
 use crate::state::{Lifecycle, Reading};
-use crate::template::{self, External};
+use crate::template::{self, Context};
 use peermon_model::float::STALE;
 use peermon_model::names::NAME_LABEL;
 use peermon_model::{LabelSet, Labels, Timestamp};
@@ -39,7 +39,7 @@ pub(super) struct FiringAlert {
 pub(super) struct Simulation {
     rules: Vec<SimulatedRule>,
     storage: MemoryStorage,
-    external: External,
+    context: Context,
     step: Millis,
     /// The time of the next evaluation.
     next: Millis,
@@ -69,13 +69,13 @@ impl Simulation {
         rules: &[&FileRule],
         storage: MemoryStorage,
         step: Millis,
-        external: External,
+        context: Context,
     ) -> Result<Simulation, Error> {
         let rules = rules.iter().map(|rule| SimulatedRule::new(rule));
         Ok(Simulation {
             rules: rules.collect::<Result<_, _>>()?,
             storage,
-            external,
+            context,
             step,
             next: 0,
         })
@@ -85,7 +85,7 @@ impl Simulation {
     pub(super) fn advance(&mut self, time: Millis) -> Result<(), Error> {
         while self.next <= time {
             for rule in &mut self.rules {
-                rule.evaluate(self.next, &mut self.storage, &self.external)
+                rule.evaluate(self.next, &mut self.storage, &self.context)
                     .map_err(|cause| Error::Rule {
                         name: rule.name.clone(),
                         time: self.next,
@@ -114,7 +114,7 @@ impl Simulation {
                 if alert.lifecycle.is_firing() {
                     let templates = &rule.rule.annotations;
                     let mut annotations =
-                        expand(templates, &alert.series, alert.value, &self.external);
+                        expand(templates, &alert.series, alert.value, &self.context);
                     annotations.retain(|_, text| !text.is_empty());
                     firing.push(FiringAlert {
                         labels: labels.to_map(),
@@ -153,11 +153,11 @@ impl SimulatedRule {
         &mut self,
         time: Millis,
         storage: &mut MemoryStorage,
-        external: &External,
+        context: &Context,
     ) -> Result<(), Error> {
         let mut results = BTreeMap::new();
         for (series, value) in evaluate(&self.when, time, storage)? {
-            let labels = self.labels(&series, value, external);
+            let labels = self.labels(&series, value, context);
             if results.insert(labels.clone(), (series, value)).is_some() {
                 return Err(Error::Duplicate(labels));
             }
@@ -189,14 +189,14 @@ impl SimulatedRule {
     }
 
     /// Returns the labels of the alert or recorded series for one series of the result.
-    fn labels(&self, series: &LabelSet, value: f64, external: &External) -> LabelSet {
+    fn labels(&self, series: &LabelSet, value: f64, context: &Context) -> LabelSet {
         let mut labels = series.to_map();
         if self.rule.record.is_some() {
             labels.extend(self.rule.labels.clone());
             labels.insert(NAME_LABEL.into(), self.name.clone());
         } else {
             labels.remove(NAME_LABEL);
-            labels.extend(expand(&self.rule.labels, series, value, external));
+            labels.extend(expand(&self.rule.labels, series, value, context));
             labels.insert("alertname".into(), self.name.clone());
         }
         labels.retain(|_, value| !value.is_empty());
@@ -264,10 +264,10 @@ fn evaluate(query: &Query, time: Millis, storage: &MemoryStorage) -> Result<Samp
     Ok(samples.collect())
 }
 
-fn expand(templates: &Labels, series: &LabelSet, value: f64, external: &External) -> Labels {
+fn expand(templates: &Labels, series: &LabelSet, value: f64, context: &Context) -> Labels {
     let labels = series.to_map();
     let texts = templates.iter().map(|(name, text)| {
-        let text = template::expand_with(text, &labels, value, external);
+        let text = template::expand_with(text, &labels, value, context);
         let text = text.unwrap_or_else(|error| format!("<error expanding template: {error}>"));
         (name.clone(), text)
     });
