@@ -118,12 +118,12 @@ test-long: deps web-if-possible build check-rustdoc check-features ## Run the sl
 .PHONY: soak
 soak: deps $(if $(PEERMON),,build) ## Run 20 daemons under faults for DURATION (900) seconds (root); PEERMON=FILE SEED=N
 	SOAK_PEERMON="$(abspath $(or $(PEERMON),$(TARGET)/release/peermon))" SOAK_DURATION="$(DURATION)" SOAK_SEED="$(SEED)" \
-		cargo test --locked -p peermon --test netns -- --ignored soak::
+		cargo test --locked -p peermon --test integration -- --ignored soak::
 
 .PHONY: test-panics
 test-panics: $(if $(PEERMON),,build) ## Check that the release build survives panics in its parts; PEERMON=FILE
 	PANIC_PEERMON="$(abspath $(or $(PEERMON),$(TARGET)/release/peermon))" \
-		cargo test --locked -p peermon --test sources panics
+		cargo test --locked -p peermon --test integration sources::panics
 
 .PHONY: fuzz
 fuzz: ## Fuzz each parser for DURATION (10) seconds; TARGETS="dns-query stamp"
@@ -154,11 +154,11 @@ bench-footprint: bench-build ## Compare CPU and memory use with node_exporter, g
 .PHONY: bench-dashboard
 bench-dashboard: ## Compare metrics with node_exporter and count those of Node Exporter Full
 	@dev/xtask/deps.sh test
-	cargo test --locked -p peermon --test prometheus node_exporter
+	cargo test --locked -p peermon --test integration prometheus::node_exporter
 
 .PHONY: bench-install
 bench-install: build deps ## Measure the time from the .deb to a secured three-node cluster (1 min, root)
-	PACKAGED_BINARY="$(abspath $(TARGET))/release/peermon" cargo test --locked -p peermon --test systemd -- --ignored packages_form_a_cluster
+	PACKAGED_BINARY="$(abspath $(TARGET))/release/peermon" cargo test --locked -p peermon --test integration -- --ignored packages_form_a_cluster
 
 .PHONY: bench-path
 bench-path: bench-build ## Compare the throughput of path tests with iperf3 (60 s, root)

@@ -3,8 +3,6 @@
 //! Each timing is printed next to its bound. To tolerate busy machines, a test fails only above
 //! [`MARGIN`] times the bound.
 
-mod soak;
-
 use anyhow::{Context, Result, ensure};
 use peermon_api::{Event, NextEvent, NodesQuery, Service, State};
 use peermon_testbed::{

@@ -1,7 +1,6 @@
 //! Drives `peermon top` in tmux against a real cluster.
 
-mod tmux;
-
+use crate::tmux::Tmux;
 use anyhow::{Context, Result, ensure};
 use peermon_api::Service;
 use peermon_testbed::{Daemon, DaemonSpec, Signal, TestDir, require_program, wait_for};
@@ -9,7 +8,6 @@ use rustix::process::{Pid, kill_process};
 use std::net::{Ipv4Addr, UdpSocket};
 use std::path::Path;
 use std::time::Duration;
-use tmux::Tmux;
 
 const PROGRAM: &str = env!("CARGO_BIN_EXE_peermon");
 /// Generous enough for a heavily loaded machine.

@@ -1,17 +1,13 @@
 //! Tests that an unresponsive file system affects only its own metrics, and recovers.
-#![allow(clippy::unwrap_used)]
 
-mod select;
-mod support;
-
+use crate::select::Select;
+use crate::support::{copy_over, fixture};
 use peermon_collector::{Config, FileSystemSize, Root, Runner, Source, limits};
 use peermon_model::{Instant, Samples};
-use select::Select;
 use std::fs;
 use std::path::Path;
 use std::sync::{Arc, Condvar, Mutex};
 use std::time::Duration;
-use support::{copy_over, fixture};
 
 /// A simulated file server that blocks requests while it is dead.
 #[derive(Default)]

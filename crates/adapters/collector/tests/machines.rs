@@ -1,15 +1,12 @@
 //! Runs all collectors against the fixtures in `testdata/`, with snapshots and malformed input.
-#![allow(clippy::unwrap_used)]
 
-mod select;
-mod support;
-
+use crate::select::Select;
+use crate::support::{copy_over, fixture};
 use peermon_collector::{
     COLLECTORS, Config, CustomMetric, FileSystemSize, Root, Round, Runner, Setup, Source, facts,
 };
 use peermon_model::{Instant, Samples, Unit};
 use proptest::prelude::*;
-use select::Select;
 use std::cell::RefCell;
 use std::collections::{BTreeSet, HashMap};
 use std::fmt::Write;
@@ -17,7 +14,6 @@ use std::fs;
 use std::io;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
-use support::{copy_over, fixture};
 
 const FIXTURES: &[&str] = &["small-vm", "old-server", "large-numa"];
 

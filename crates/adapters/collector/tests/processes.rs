@@ -1,8 +1,6 @@
 //! Tests of incremental process scanning, ranking and privacy levels.
-#![allow(clippy::unwrap_used)]
 
-mod support;
-
+use crate::support::{copy_over, fixture};
 use peermon_collector::{
     COLLECTORS, Config, ProcessPrivacy, Root, Round, Runner, Setup, Source, limits,
 };
@@ -12,7 +10,6 @@ use std::os::unix::fs::MetadataExt;
 use std::path::Path;
 use std::sync::Arc;
 use std::time::Duration;
-use support::{copy_over, fixture};
 
 /// Writes the `/proc` files of a process. Names that start with `k` become kernel threads.
 fn write_process(

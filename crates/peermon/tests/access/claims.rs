@@ -1,4 +1,4 @@
-use crate::support::*;
+use super::support::*;
 use peermon_access::api::WhoAmI;
 use peermon_api::*;
 

@@ -1,4 +1,4 @@
-use crate::support::*;
+use super::support::*;
 use peermon_api::{Error, Role, Service};
 use peermon_testbed::require_program;
 use std::fs;

@@ -1,6 +1,6 @@
 //! An unprivileged user exhausts each limit, and others must not notice.
 
-use crate::support::*;
+use super::support::*;
 use peermon_api::{Role, Service};
 use peermon_http::limits;
 use rustix::process::{Resource, getrlimit, setrlimit};

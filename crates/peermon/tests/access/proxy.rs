@@ -1,6 +1,6 @@
 //! Logging in through nginx, with the configuration in the guide.
 
-use crate::support::*;
+use super::support::*;
 use peermon_testbed::require_program;
 use std::fs;
 use std::net::TcpStream;

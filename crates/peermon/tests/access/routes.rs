@@ -1,6 +1,6 @@
 //! Checks every operation in the OpenAPI document of a real daemon.
 
-use crate::support::*;
+use super::support::*;
 use peermon_api::{Connection, Role, Route};
 use peermon_testbed::Daemon;
 use serde_json::Value;

@@ -1,4 +1,4 @@
-use crate::support::*;
+use super::support::*;
 use peermon_access::api::WhoAmI;
 use peermon_api::{Connection, ConnectionExt, Error, Next, Role, Route};
 use peermon_testbed::{require_program, skip_unless_ci};
@@ -95,7 +95,7 @@ fn browser_shows_controls_only_after_signing_in() {
 
 #[test]
 fn browser_logs_in_when_every_request_needs_a_token() -> anyhow::Result<()> {
-    let (_file, config) = crate::routes::token_file()?;
+    let (_file, config) = super::routes::token_file()?;
     run_in_browser("login.mjs", &config);
     Ok(())
 }

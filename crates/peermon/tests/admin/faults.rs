@@ -1,6 +1,6 @@
 //! A hardware fault from its report to its acknowledgement.
 
-use crate::harness::{Cli, eventually, start, start_with};
+use super::harness::{Cli, eventually, start, start_with};
 use anyhow::{Result, ensure};
 use peermon_testbed::TestDir;
 use std::fs;

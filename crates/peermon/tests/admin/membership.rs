@@ -1,6 +1,6 @@
 //! Invitations, revocation, key rotation and recovery.
 
-use crate::harness::{Cli, eventually, start, start_invited, start_root, start_with};
+use super::harness::{Cli, eventually, start, start_invited, start_root, start_with};
 use anyhow::{Context, Result, ensure};
 use peermon_testbed::{Cluster, Daemon, Family, TestDir, report};
 use std::fs;
@@ -291,7 +291,7 @@ fn key_file_works_after_rotation_until_it_is_replaced() -> Result<()> {
 #[ignore = "slow; run by make test-long"]
 fn discovery_works_after_rotation() {
     Cluster::test(
-        || Cluster::without_daemons(crate::harness::BINARY, 2, Family::Both),
+        || Cluster::without_daemons(super::harness::BINARY, 2, Family::Both),
         |cluster| {
             for index in 0..2 {
                 let mut spec = cluster.spec(index);

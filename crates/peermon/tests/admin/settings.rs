@@ -1,6 +1,6 @@
 //! Replication, drains and run-time configuration.
 
-use crate::harness::{BINARY, Cli, start, start_root, start_with};
+use super::harness::{BINARY, Cli, start, start_root, start_with};
 use anyhow::Result;
 use peermon_testbed::{Cluster, Daemon, Family, Signal, TestDir};
 

@@ -1,6 +1,6 @@
 //! A scripted peer that offers a daemon entries which no honest node would send.
 
-use crate::harness::{Cli, eventually, start, start_invited};
+use super::harness::{Cli, eventually, start, start_invited};
 use anyhow::{Context, Result, ensure};
 use futures_util::{FutureExt, StreamExt, future, stream};
 use peermon_api::{Caller, Dispatch, EndpointInfo, Error, Method, Reply, Route, codec};

@@ -1,6 +1,6 @@
 //! The administration view, in headless Chromium.
 
-use crate::harness::{Cli, start, start_root, start_with};
+use super::harness::{Cli, start, start_root, start_with};
 use anyhow::{Result, ensure};
 use peermon_testbed::{Daemon, TestDir, require_program, skip_unless_ci};
 use std::path::Path;

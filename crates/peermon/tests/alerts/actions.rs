@@ -1,6 +1,6 @@
 //! Commands, escalation and drains.
 
-use crate::lab::{BINARY, Lab, contains, eventually, free_address};
+use super::lab::{BINARY, Lab, contains, eventually, free_address};
 use anyhow::{Context, Result, ensure};
 
 #[test]

@@ -1,6 +1,6 @@
 //! The default rules, fed by the real collectors.
 
-use crate::lab::{BINARY, Lab, contains, eventually};
+use super::lab::{BINARY, Lab, contains, eventually};
 use anyhow::{Context, Result, ensure};
 use peermon_testbed::Testbed;
 

@@ -1,6 +1,6 @@
 //! One notification, whichever machines fail.
 
-use crate::lab::{Lab, contains, eventually};
+use super::lab::{Lab, contains, eventually};
 use anyhow::{Context, Result, bail, ensure};
 use peermon_model::{NodeId, rendezvous};
 use peermon_testbed::report;

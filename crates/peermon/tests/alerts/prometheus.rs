@@ -1,7 +1,7 @@
 //! Prometheus's rule files and unit tests.
 
-use crate::defaults::with_private_disk;
-use crate::lab::{BINARY, Lab, contains, eventually};
+use super::defaults::with_private_disk;
+use super::lab::{BINARY, Lab, contains, eventually};
 use anyhow::{Context, Result, ensure};
 use peermon_testbed::{TestDir, Testbed, require_program};
 use serde_json::Value;

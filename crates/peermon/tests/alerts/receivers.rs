@@ -1,6 +1,6 @@
 //! Each kind of receiver.
 
-use crate::lab::{BINARY, Lab, contains, eventually, free_address, http_get};
+use super::lab::{BINARY, Lab, contains, eventually, free_address, http_get};
 use anyhow::{Result, ensure};
 use peermon_testbed::{require_program, skip_unless_ci};
 use std::process::{Child, Command, Stdio};

@@ -1,6 +1,6 @@
 //! Managing, replaying and displaying rules.
 
-use crate::lab::{Lab, contains, eventually, http_get};
+use super::lab::{Lab, contains, eventually, http_get};
 use anyhow::{Context, Result, ensure};
 
 #[test]

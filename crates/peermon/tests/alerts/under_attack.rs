@@ -3,10 +3,10 @@
 //! To test a release build, as root:
 //!
 //! ```text
-//! ATTACK_PEERMON=$PWD/target/release/peermon cargo test -p peermon --test alerts -- --ignored under_attack
+//! ATTACK_PEERMON=$PWD/target/release/peermon cargo test -p peermon --test integration -- --ignored under_attack
 //! ```
 
-use crate::lab::{BINARY, Lab, eventually};
+use super::lab::{BINARY, Lab, eventually};
 use anyhow::{Context, Result, ensure};
 use futures_util::future::{FutureExt, LocalBoxFuture, join_all};
 use peermon_testbed::{MemoryCgroup, report, skip};

@@ -1,6 +1,6 @@
 //! The Alerts view in headless Chromium.
 
-use crate::lab::Lab;
+use super::lab::Lab;
 use anyhow::{Context, Result, ensure};
 use peermon_testbed::{require_program, skip_unless_ci};
 use std::process::Command;

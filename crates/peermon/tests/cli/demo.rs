@@ -1,6 +1,6 @@
 //! The demo, and the commands that run against it.
 
-use crate::{TIMEOUT, TestDaemon, check_closed_pipe, peermon, run, text};
+use super::{TIMEOUT, TestDaemon, check_closed_pipe, peermon, run, text};
 use anyhow::{Context, Result, ensure};
 use peermon_testbed::{TestDir, wait_for};
 use rustix::process::{Pid, Signal, kill_process, test_kill_process};

@@ -1,6 +1,6 @@
 //! Joining a cluster from the command line.
 
-use crate::{TIMEOUT, TestDaemon, run, text};
+use super::{TIMEOUT, TestDaemon, run, text};
 use anyhow::{Context, Result, ensure};
 use peermon_testbed::{TestDir, wait_for};
 use rustix::process::{Pid, Signal, kill_process};

@@ -1,6 +1,6 @@
 //! Help, errors, configuration and output streams.
 
-use crate::{TIMEOUT, check_closed_pipe, peermon, run, text};
+use super::{TIMEOUT, check_closed_pipe, peermon, run, text};
 use anyhow::{Context, Result, ensure};
 use peermon_testbed::{TestDir, wait_for};
 use std::fs;

@@ -1,7 +1,7 @@
 //! Services, as seen by another node, `dig` and Prometheus.
 
-use crate::ChildGuard;
-use crate::harness::{BINARY, Cli, eventually, start, start_with};
+use super::ChildGuard;
+use crate::admin::harness::{BINARY, Cli, eventually, start, start_with};
 use anyhow::{Context, Result, ensure};
 use peermon_api::Service;
 use peermon_testbed::{Daemon, Signal, TestDir, report, require_program};

@@ -2,7 +2,7 @@
 //!
 //! Most releases are shell scripts that execute the binary under test, which is slow to hash.
 
-use crate::harness::{BINARY, Cli, eventually};
+use crate::admin::harness::{BINARY, Cli, eventually};
 use anyhow::{Context, Result, ensure};
 use peermon_api::{ConnectionExt, NodesQuery, Service};
 use peermon_testbed::{Daemon, DaemonSpec, Signal, TestDir, WITHOUT_PROBES, require_program};

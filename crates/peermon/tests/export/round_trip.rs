@@ -1,8 +1,8 @@
 //! What goes in is what comes out: generated series are read back on every route.
 
-use crate::rig::{block_on, daemon, isolated, until};
-use crate::stores::{POSTGRES_URL, clickhouse, postgres};
-use crate::writers::{query, start_prometheus};
+use super::rig::{block_on, daemon, isolated, until};
+use super::stores::{POSTGRES_URL, clickhouse, postgres};
+use super::writers::{query, start_prometheus};
 use anyhow::{Context, Result, ensure};
 use peermon_api::ConnectionExt;
 use peermon_api::archive::ReadArchive;

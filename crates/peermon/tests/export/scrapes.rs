@@ -1,7 +1,7 @@
 //! Compares peermon with a Prometheus that scrapes the same real programs.
 
-use crate::rig::{Server, command, daemon, isolated, until};
-use crate::writers::{query, start_prometheus};
+use super::rig::{Server, command, daemon, isolated, until};
+use super::writers::{query, start_prometheus};
 use anyhow::{Result, ensure};
 use peermon_api::ConnectionExt;
 use peermon_api::archive::RawSeries;

@@ -1,6 +1,6 @@
 //! One test suite for every store.
 
-use crate::rig::{
+use super::rig::{
     Server, await_copy, block_on, command, daemon, get, history, isolated, outage, until,
 };
 use anyhow::{Result, ensure};

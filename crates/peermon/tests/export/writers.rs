@@ -1,6 +1,6 @@
 //! Remote write, remote read, OTLP and the command writer.
 
-use crate::rig::{
+use super::rig::{
     METRIC, Points, Server, await_copy, block_on, command, daemon, get, isolated, outage, until,
 };
 use anyhow::{Context, Result, ensure};

@@ -1,6 +1,6 @@
 //! Shared memory, the client libraries and the examples.
 
-use crate::pair::{Pair, eventually};
+use super::pair::{Pair, eventually};
 use anyhow::{Context, Result, ensure};
 use peermon_api::Service;
 use peermon_model::MemberState;

@@ -1,6 +1,6 @@
 //! Under `peermon enter`, real programs show only the remote node, and cannot harm this one.
 
-use crate::pair::Pair;
+use super::pair::Pair;
 use anyhow::Result;
 use peermon_testbed::{Testbed, require_program};
 

@@ -1,6 +1,6 @@
 //! No reader hangs when a process that it depends on is killed or suspended.
 
-use crate::pair::Pair;
+use super::pair::Pair;
 use anyhow::Result;
 
 /// Runs `fault` while files are being read, and waits for every reader to get an error.

@@ -1,6 +1,6 @@
 //! The contents of the tree, control files and conditions.
 
-use crate::pair::{Pair, eventually};
+use super::pair::{Pair, eventually};
 use anyhow::{Result, ensure};
 use peermon_api::files::PROC_FILES;
 use peermon_testbed::require_program;

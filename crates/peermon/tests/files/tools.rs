@@ -1,6 +1,6 @@
 //! Unmodified programs report the remote node's values.
 
-use crate::pair::Pair;
+use super::pair::Pair;
 use anyhow::Result;
 use peermon_testbed::{Testbed, require_program};
 

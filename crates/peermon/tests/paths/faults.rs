@@ -1,6 +1,6 @@
 //! Injects faults and checks the top finding. Healthy paths must give no warning.
 
-use crate::lab::{A, B, Lab, Link, eventually, link};
+use super::lab::{A, B, Lab, Link, eventually, link};
 use anyhow::{Context, Result, ensure};
 use peermon_diagnosis::Direction::{self, Forward, Reverse};
 use peermon_diagnosis::Domain::{self, HostA, HostB, Network};

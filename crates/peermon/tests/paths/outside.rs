@@ -1,6 +1,6 @@
 //! Tests with programs outside the cluster, which run on host B.
 
-use crate::lab::{A, B, BINARY, Lab, assert_fails, link, stdout};
+use super::lab::{A, B, BINARY, Lab, assert_fails, link, stdout};
 use anyhow::{Context, Result, ensure};
 use peermon_diagnosis::{Report, export};
 use peermon_testbed::{TestDir, require_program, skip, skip_unless_ci};

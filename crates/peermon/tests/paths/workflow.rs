@@ -1,6 +1,6 @@
 //! Safety, stored results, the mesh and `status --doctor`.
 
-use crate::lab::{A, B, Lab, assert_fails, eventually, link};
+use super::lab::{A, B, Lab, assert_fails, eventually, link};
 use anyhow::{Context, Result, ensure};
 use peermon_api::{ConnectionExt, Event, NextEvent, Service, State, Subscription};
 use peermon_diagnosis::{Report, Verdict, export};

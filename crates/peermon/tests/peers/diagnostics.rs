@@ -1,6 +1,6 @@
 //! Problems that `peermon status` and the debug log explain.
 
-use crate::{TIMEOUT, drop_incoming, hosts, start_all, wait_for_output};
+use super::{TIMEOUT, drop_incoming, hosts, start_all, wait_for_output};
 use anyhow::{Result, ensure};
 use peermon_testbed::{Cluster, Signal, wait_for};
 use std::net::UdpSocket;

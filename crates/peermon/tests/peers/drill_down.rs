@@ -1,7 +1,7 @@
 //! Finds processes on other nodes with `ps`, `top` and the web UI.
 
+use super::{BINARY, lans, run, two_nodes, wait_for_output};
 use crate::tmux::Tmux;
-use crate::{BINARY, lans, run, two_nodes, wait_for_output};
 use anyhow::{Result, ensure};
 use peermon_api::FoundProcesses;
 use peermon_testbed::{Cluster, find_program, require_program, skip_unless_ci};

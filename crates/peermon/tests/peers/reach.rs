@@ -1,6 +1,6 @@
 //! Reaches nodes that cannot be dialled, or that are missing from a table.
 
-use crate::{TIMEOUT, drop_incoming, hosts, lans, run, start_all, wait_for_output};
+use super::{TIMEOUT, drop_incoming, hosts, lans, run, start_all, wait_for_output};
 use anyhow::{Context, ensure};
 use peermon_testbed::{Cluster, PORT, wait_for};
 

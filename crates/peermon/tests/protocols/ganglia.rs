@@ -1,7 +1,7 @@
 //! Ganglia in both directions.
 
-use crate::rig::{Server, command, daemon, isolated, until};
-use crate::{await_metrics, programs, run};
+use super::{await_metrics, programs, run};
+use crate::export::rig::{Server, command, daemon, isolated, until};
 use anyhow::{Result, ensure};
 
 #[test]

@@ -1,8 +1,8 @@
 //! Hardware faults with the real smartctl, systemd, ipmitool and Slurm, as `docs/hardware.md` has them.
 
-use crate::jobs::check_passes;
-use crate::rig::{Server, command, daemon, isolated, until};
-use crate::{await_metrics, programs, run, slurm};
+use super::jobs::check_passes;
+use super::{await_metrics, programs, run, slurm};
+use crate::export::rig::{Server, command, daemon, isolated, until};
 use anyhow::{Context, Result, ensure};
 use peermon_api::Service;
 use peermon_testbed::{Daemon, skip_unless_ci};

@@ -1,7 +1,7 @@
 //! Job summaries: their copies, their number, and jobs of a real Slurm.
 
-use crate::programs;
-use crate::rig::{daemon, isolated, until};
+use super::programs;
+use crate::export::rig::{daemon, isolated, until};
 use anyhow::{Result, ensure};
 use peermon_api::history::StoredEventsQuery;
 use peermon_api::workloads::{CPU, CPU_LIMIT, START_TIME};
@@ -218,7 +218,7 @@ fn ten_thousand_short_jobs_are_recorded_in_bounded_memory() -> Result<()> {
         }
         replace_jobs(&root, 0..0)?;
         until("the end of all series", || {
-            let metrics = crate::rig::get(9000, "/metrics", &[])?;
+            let metrics = crate::export::rig::get(9000, "/metrics", &[])?;
             ensure!(!metrics.contains(r#"kind="job""#), "a job has series");
             Ok(())
         })?;

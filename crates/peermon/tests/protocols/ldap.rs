@@ -1,7 +1,7 @@
 //! The example writer and the source, against OpenLDAP.
 
-use crate::rig::{Server, command, daemon, isolated};
-use crate::{await_metrics, programs, run};
+use super::{await_metrics, programs, run};
+use crate::export::rig::{Server, command, daemon, isolated};
 use anyhow::Result;
 
 const WRITER: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/../../examples/ldap_writer.py");

@@ -1,7 +1,7 @@
 //! Prometheus service discovery and the original PeerMon's client port.
 
-use crate::programs;
-use crate::rig::{Server, command, daemon, get, isolated, until};
+use super::programs;
+use crate::export::rig::{Server, command, daemon, get, isolated, until};
 use anyhow::{Result, ensure};
 use peermon_admin::api::Drain;
 use peermon_api::ConnectionExt;

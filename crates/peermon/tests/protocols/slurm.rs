@@ -1,7 +1,7 @@
 //! A running Slurm and placement.
 
-use crate::rig::{Server, command, daemon, isolated, until};
-use crate::{await_metrics, programs, run};
+use super::{await_metrics, programs, run};
+use crate::export::rig::{Server, command, daemon, isolated, until};
 use anyhow::{Result, ensure};
 use peermon_api::gpus::{GpuStatus, ListGpus};
 use peermon_api::{BestQuery, ConnectionExt, Service};

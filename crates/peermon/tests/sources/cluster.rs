@@ -1,6 +1,6 @@
 //! A polled switch in the other features, and its failover.
 
-use crate::lab::{Lab, PROGRAM, eventually, output};
+use super::lab::{Lab, PROGRAM, eventually, output};
 use anyhow::{Context, Result, ensure};
 use peermon_testbed::{Signal, Webhook, report, require_program, skip, skip_unless_ci};
 use rustix::process::{Pid, kill_process};

@@ -1,6 +1,6 @@
 //! Each kind against its counterpart.
 
-use crate::lab::{Lab, PROGRAM, eventually, free_address, output, squeeze};
+use super::lab::{Lab, PROGRAM, eventually, free_address, output, squeeze};
 use anyhow::{Context, Result, ensure};
 use peermon_testbed::{python_environment, require_program, skip, skip_unless_ci};
 use std::io::Write;

@@ -1,6 +1,6 @@
 //! Misbehaving sources, permissions and credentials.
 
-use crate::lab::{Lab, eventually, free_address, output};
+use super::lab::{Lab, eventually, free_address, output};
 use anyhow::{Context, Result, ensure};
 use peermon_testbed::Signal;
 use std::io::{Read, Write};

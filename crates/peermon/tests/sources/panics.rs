@@ -1,7 +1,7 @@
 //! Panics in the parts of a real daemon. `PANIC_PEERMON` names another binary to test, such as the
 //! release build.
 
-use crate::lab::{Lab, PROGRAM, eventually};
+use super::lab::{Lab, PROGRAM, eventually};
 use anyhow::{Context, Result, ensure};
 use std::path::Path;
 

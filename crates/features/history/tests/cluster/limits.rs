@@ -1,6 +1,6 @@
 //! SQL, and the limits that keep one caller from delaying the others.
 
-use crate::{
+use super::{
     ReadSamples, TestResult, ago, publish, query, register, select, statement, values,
     wait_for_copy,
 };

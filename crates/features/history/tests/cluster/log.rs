@@ -1,6 +1,6 @@
 //! The log from which exports read.
 
-use crate::{TestResult, ago, emit, publish, select};
+use super::{TestResult, ago, emit, publish, select};
 use peermon_api::Error;
 use peermon_api::archive::ReadLog;
 use peermon_history::FEATURE;

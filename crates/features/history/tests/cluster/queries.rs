@@ -1,6 +1,6 @@
 //! Selecting samples from live nodes and from the external store.
 
-use crate::{
+use super::{
     ReadSamples, TestResult, ago, publish, query, register, select, values, wait_for_copy,
 };
 use futures_util::StreamExt;

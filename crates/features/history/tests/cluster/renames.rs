@@ -1,6 +1,6 @@
 //! History across changes of a node's name.
 
-use crate::{TestResult, ago, emit, publish, wait_for_replica, wait_for_values};
+use super::{TestResult, ago, emit, publish, wait_for_replica, wait_for_values};
 use peermon_api::Error;
 use peermon_api::archive::{ArchivedBucket, ArchivedSeries, ReadArchive};
 use peermon_api::history::StoredEventsQuery;

@@ -1,6 +1,6 @@
 //! Copies of a node's history on other nodes.
 
-use crate::{
+use super::{
     ReadSamples, TestResult, ago, emit, publish, query, statement, values, wait_for_copy,
     wait_for_replica, wait_for_values,
 };

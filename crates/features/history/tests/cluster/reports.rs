@@ -1,6 +1,6 @@
 //! Events, and the reports that are built on history.
 
-use crate::{TestResult, ago, emit, publish, query};
+use super::{TestResult, ago, emit, publish, query};
 use peermon_api::compare::Compare;
 use peermon_api::hardware::KERNEL_WARNING;
 use peermon_api::history::{HistoryQuery, ScanEvents, StoredEventsQuery};

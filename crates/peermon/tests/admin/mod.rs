@@ -1,7 +1,7 @@
 //! Tests of membership and cluster settings, with real daemons and the command line.
 
 mod faults;
-mod harness;
+pub(crate) mod harness;
 mod membership;
 mod people;
 mod settings;

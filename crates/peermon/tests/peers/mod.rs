@@ -3,8 +3,6 @@
 mod diagnostics;
 mod drill_down;
 mod reach;
-#[path = "../tmux/mod.rs"]
-mod tmux;
 
 use anyhow::{Result, ensure};
 use peermon_api::{DeviceStats, NodesQuery, ProcessesResponse, Service, State, Status, report};

@@ -1,8 +1,5 @@
 //! Tests of service discovery and updates, with real daemons and the command line.
 
-#[expect(dead_code, reason = "the other test binary uses the rest")]
-#[path = "../admin/harness.rs"]
-mod harness;
 mod services;
 mod updates;
 

@@ -1,7 +1,7 @@
 //! The cgroup layouts of every manager, and attempts to imitate them.
 
 use super::Host;
-use super::select::Select;
+use crate::select::Select;
 use peermon_api::workloads::{MEMORY, from_labels};
 use peermon_collector::limits::{CGROUPS_PER_USER_MAX, USER_CONTAINERS_MAX, WORKLOADS_MAX};
 use peermon_collector::{ProcessPrivacy, process_arguments, user_processes};

@@ -1,10 +1,12 @@
 //! Runs a terminal program in tmux.
 
-use crate::TIMEOUT;
 use anyhow::{Context, Result, ensure};
 use peermon_testbed::wait_for;
 use std::path::Path;
 use std::process::Command;
+use std::time::Duration;
+
+const TIMEOUT: Duration = Duration::from_secs(60);
 
 /// A private tmux server with one session, killed on drop.
 pub(crate) struct Tmux {

@@ -1,14 +1,12 @@
 //! Tests of containers, faulty devices, very large hosts, old kernels and other architectures.
-#![allow(clippy::unwrap_used)]
 
-mod select;
 mod workloads;
 
+use crate::select::Select;
 use peermon_collector::{
     COLLECTORS, Collector, Config, FileSystemSize, Root, Round, Runner, Setup, Source, facts, probe,
 };
 use peermon_model::{Instant, Outcome, Samples, Selector, Value};
-use select::Select;
 use std::collections::HashMap;
 use std::fs;
 use std::path::PathBuf;

@@ -1,8 +1,8 @@
 //! Places jobs on GPUs. `node-1` has four behind a stand-in NVML, and `node-2` has the files of four
 //! AMD cards.
 
-use crate::ssh_env::{BINARY, SshEnv};
-use crate::{SSH, TIMEOUT, installed};
+use super::ssh_env::{BINARY, SshEnv};
+use super::{SSH, TIMEOUT, installed};
 use anyhow::{Result, ensure};
 use peermon_api::gpus::{GpuStatus, ListGpus};
 use peermon_api::{BestQuery, ConnectionExt, ListAlerts, Service};

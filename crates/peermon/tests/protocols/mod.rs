@@ -5,11 +5,9 @@ mod hardware;
 mod jobs;
 mod ldap;
 mod outputs;
-#[expect(dead_code, reason = "shared with the export tests")]
-#[path = "../export/rig.rs"]
-mod rig;
 mod slurm;
 
+use crate::export::rig;
 use anyhow::{Result, ensure};
 use peermon_testbed::require_program;
 use std::path::PathBuf;

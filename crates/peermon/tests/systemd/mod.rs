@@ -1,14 +1,9 @@
 //! Tests the packaged unit with systemd running as PID 1 in a container.
 
-#[path = "systemd/features.rs"]
 mod features;
-#[path = "systemd/fleet.rs"]
 mod fleet;
-#[path = "systemd/packages.rs"]
 mod packages;
-#[path = "systemd/recipes.rs"]
 mod recipes;
-#[path = "systemd/workloads.rs"]
 mod workloads;
 
 use anyhow::{Context, Result, ensure};

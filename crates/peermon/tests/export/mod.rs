@@ -1,6 +1,6 @@
 //! Scrapes, external stores and writers, against the real servers.
 
-mod rig;
+pub(crate) mod rig;
 mod round_trip;
 mod scrapes;
 mod stores;

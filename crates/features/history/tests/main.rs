@@ -1,0 +1,4 @@
+//! Tests of history on clusters in one process.
+
+mod cluster;
+mod promql;

@@ -1,0 +1,31 @@
+//! Tests of the `peermon` executable. They are one binary, so that they are linked once.
+
+mod access;
+mod admin;
+mod alerts;
+mod channels;
+mod cli;
+mod deployment;
+mod dns;
+mod ebpf;
+mod export;
+mod files;
+mod health;
+mod history;
+mod modules;
+mod netns;
+mod paths;
+mod peers;
+mod placement;
+mod prometheus;
+mod protocols;
+mod resilience;
+mod soak;
+mod sources;
+mod systemd;
+mod tmux;
+mod top;
+mod tutorial;
+mod web_ui;
+mod why;
+mod zones;
