@@ -402,21 +402,21 @@ impl Service for FakeService {
 
 impl Connection for FakeService {
     fn send(&self, route: &Route, bytes: Vec<u8>) -> Result<Vec<u8>, Error> {
-        use codec::{decode_request as decode, encode_response as encode};
+        use codec::{decode_request as decode, to_json as encode};
         match route.path {
-            "announce" => encode(route, &self.announce(&decode(route, &bytes)?)?),
-            "best" => encode(route, &self.choose(&decode(route, &bytes)?)?),
+            "announce" => encode(&self.announce(&decode(&bytes)?)?),
+            "best" => encode(&self.choose(&decode(&bytes)?)?),
             "claims/cancel" => {
-                let CancelClaim { number } = decode(route, &bytes)?;
-                encode(route, &self.cancel_claim(number)?)
+                let CancelClaim { number } = decode(&bytes)?;
+                encode(&self.cancel_claim(number)?)
             }
-            "processes" => encode(route, &self.processes()?),
-            "alerts" => encode(route, &peermon_api::AlertList::default()),
-            "devices" => encode(route, &DeviceStats::default()),
-            "health" => encode(route, &self.health()?),
-            "status" => encode(route, &self.status()?),
+            "processes" => encode(&self.processes()?),
+            "alerts" => encode(&peermon_api::AlertList::default()),
+            "devices" => encode(&DeviceStats::default()),
+            "health" => encode(&self.health()?),
+            "status" => encode(&self.status()?),
             path if path.starts_with("nodes/{node}/") => {
-                let peermon_api::GetNode { node } = decode(route, &bytes)?;
+                let peermon_api::GetNode { node } = decode(&bytes)?;
                 self.node(&node)?;
                 let local = Route::query(path.trim_start_matches("nodes/{node}/"));
                 self.send(&local, Vec::new())

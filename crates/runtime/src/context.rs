@@ -102,13 +102,13 @@ impl Context {
         caller: Caller,
         request: &R,
     ) -> Result<R::Response, Error> {
-        let request = codec::encode_request(&R::ROUTE, request)?;
-        receive::<R>(self.dispatch(caller, &R::ROUTE, request)).await
+        let reply = self.dispatch(caller, &R::ROUTE, codec::encode_request(request)?);
+        codec::decode_response::<R>(&receive(reply).await?)
     }
 
     /// Subscribes to an API endpoint of this daemon, with the admin role.
     pub async fn subscribe<R: Subscribe>(&self, request: &R) -> Result<Stream<R::Item>, Error> {
-        let request = codec::encode_request(&R::ROUTE, request)?;
+        let request = codec::encode_subscription(request)?;
         receive_stream::<R>(self.dispatch(Caller::DAEMON, &R::ROUTE, request)).await
     }
 
@@ -118,14 +118,9 @@ impl Context {
         peer: NodeId,
         request: &R,
     ) -> Result<R::Response, Error> {
-        let request = codec::encode_request(&R::ROUTE, request)?;
-        let response = receive::<R>(self.send(peer, &R::ROUTE, request));
-        // The transport limits the wait for the start of the response; this covers the rest.
-        let timed_out =
-            |_| Error::Unavailable(format!("the response from node {} timed out", peer.short()));
-        tokio::time::timeout(R::ROUTE.timeout * 2, response)
-            .await
-            .map_err(timed_out)?
+        let reply = self.send(peer, &R::ROUTE, codec::encode_request(request)?);
+        let response = receive_from_peer(reply, peer, R::ROUTE.timeout).await?;
+        codec::decode_response::<R>(&response)
     }
 
     /// Subscribes to a peer endpoint of any member, including this node.
@@ -134,7 +129,7 @@ impl Context {
         peer: NodeId,
         request: &R,
     ) -> Result<Stream<R::Item>, Error> {
-        let request = codec::encode_request(&R::ROUTE, request)?;
+        let request = codec::encode_subscription(request)?;
         receive_stream::<R>(self.send(peer, &R::ROUTE, request)).await
     }
 
@@ -340,15 +335,25 @@ pub fn now() -> Timestamp {
     Timestamp(0) + UNIX_EPOCH.elapsed().unwrap_or_default()
 }
 
-async fn receive<R: Call>(reply: Reply) -> Result<R::Response, Error> {
+async fn receive(reply: Reply) -> Result<Vec<u8>, Error> {
     let closed = || Error::Unavailable("the connection closed before the response".into());
-    let bytes = reply.await?.next().await.ok_or_else(closed)??;
-    codec::decode_response(&R::ROUTE, &bytes)
+    reply.await?.next().await.ok_or_else(closed)?
+}
+
+/// The transport limits the wait for the start of the response to `timeout`; this covers the rest.
+async fn receive_from_peer(
+    reply: Reply,
+    peer: NodeId,
+    timeout: Duration,
+) -> Result<Vec<u8>, Error> {
+    let timed_out =
+        |_| Error::Unavailable(format!("the response from node {} timed out", peer.short()));
+    tokio::time::timeout(timeout * 2, receive(reply))
+        .await
+        .map_err(timed_out)?
 }
 
 async fn receive_stream<R: Subscribe>(reply: Reply) -> Result<Stream<R::Item>, Error> {
     let items = reply.await?;
-    Ok(items
-        .map(|bytes| codec::decode_response(&R::ROUTE, &bytes?))
-        .boxed())
+    Ok(items.map(|bytes| codec::decode_item::<R>(&bytes?)).boxed())
 }

@@ -51,7 +51,13 @@ impl Router {
         F: Future<Output = Result<R::Response, Error>> + Send + 'static,
     {
         let reply = move |state, caller, request| reply_once::<R>(handler(state, caller, request));
-        self.serve(R::ROUTE, Some(call_info::<R>()), state, reply);
+        self.serve(
+            R::ROUTE,
+            Some(call_info::<R>()),
+            codec::decode_request,
+            state,
+            reply,
+        );
     }
 
     /// Like [`Router::call`], but the handler returns the response already encoded. Use it to encode
@@ -66,7 +72,13 @@ impl Router {
             let response = handler(state, caller, request);
             Box::pin(async move { Ok(once(response.await?)) })
         };
-        self.serve(R::ROUTE, Some(call_info::<R>()), state, reply);
+        self.serve(
+            R::ROUTE,
+            Some(call_info::<R>()),
+            codec::decode_request,
+            state,
+            reply,
+        );
     }
 
     /// Serves a subscription to API clients.
@@ -78,7 +90,13 @@ impl Router {
     {
         let reply =
             move |state, caller, request| reply_stream::<R>(handler(state, caller, request));
-        self.serve(R::ROUTE, Some(subscribe_info::<R>()), state, reply);
+        self.serve(
+            R::ROUTE,
+            Some(subscribe_info::<R>()),
+            codec::decode_subscription,
+            state,
+            reply,
+        );
     }
 
     /// Like [`Router::subscribe`], but the handler's items are already encoded.
@@ -89,7 +107,13 @@ impl Router {
         F: Future<Output = Result<Stream<Vec<u8>>, Error>> + Send + 'static,
     {
         let reply = move |state, caller, request| handler(state, caller, request).boxed();
-        self.serve(R::ROUTE, Some(subscribe_info::<R>()), state, reply);
+        self.serve(
+            R::ROUTE,
+            Some(subscribe_info::<R>()),
+            codec::decode_subscription,
+            state,
+            reply,
+        );
     }
 
     /// Serves a request to members, including this node.
@@ -99,9 +123,15 @@ impl Router {
         R: Call,
         F: Future<Output = Result<R::Response, Error>> + Send + 'static,
     {
-        self.serve(R::ROUTE, None, state, move |state, caller, request| {
-            reply_once::<R>(handler(state, peer_id(&caller), request))
-        });
+        self.serve(
+            R::ROUTE,
+            None,
+            codec::decode_request,
+            state,
+            move |state, caller, request| {
+                reply_once::<R>(handler(state, peer_id(&caller), request))
+            },
+        );
     }
 
     /// Serves a subscription to members, including this node.
@@ -111,9 +141,15 @@ impl Router {
         R: Subscribe,
         F: Future<Output = Result<Stream<R::Item>, Error>> + Send + 'static,
     {
-        self.serve(R::ROUTE, None, state, move |state, caller, request| {
-            reply_stream::<R>(handler(state, peer_id(&caller), request))
-        });
+        self.serve(
+            R::ROUTE,
+            None,
+            codec::decode_subscription,
+            state,
+            move |state, caller, request| {
+                reply_stream::<R>(handler(state, peer_id(&caller), request))
+            },
+        );
     }
 
     /// Drops all handlers, whose state usually refers back to the router.
@@ -127,12 +163,13 @@ impl Router {
         &self,
         route: Route,
         info: Option<EndpointInfo>,
+        decode: fn(&[u8]) -> Result<R, Error>,
         state: &S,
         reply: impl Fn(S, Caller, R) -> Reply + Send + Sync + 'static,
     ) {
         let state = state.clone();
         let handler = move |caller, bytes: &[u8]| {
-            let request = codec::decode_request(&route, bytes)?;
+            let request = decode(bytes)?;
             Ok(reply(state.clone(), caller, request))
         };
         self.insert(route, info, Box::new(handler));
@@ -218,7 +255,7 @@ fn reply_once<R: Call>(
     response: impl Future<Output = Result<R::Response, Error>> + Send + 'static,
 ) -> Reply {
     Box::pin(async move {
-        let bytes = codec::encode_response(&R::ROUTE, &response.await?)?;
+        let bytes = codec::encode_response::<R>(&response.await?)?;
         Ok(once(bytes))
     })
 }
@@ -232,9 +269,7 @@ fn reply_stream<R: Subscribe>(
 ) -> Reply {
     Box::pin(async move {
         let items = items.await?;
-        Ok(items
-            .map(|item| codec::encode_response(&R::ROUTE, &item?))
-            .boxed())
+        Ok(items.map(|item| codec::encode_item::<R>(&item?)).boxed())
     })
 }
 

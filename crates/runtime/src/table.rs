@@ -110,7 +110,7 @@ impl Table {
     ) -> Result<(Vec<u8>, LiveReader), Error> {
         self.on_worker(caller, move |service| {
             let update = service.live(&mut reader, &query)?;
-            Ok((codec::encode_response(&LiveQuery::ROUTE, &update)?, reader))
+            Ok((codec::encode_item::<LiveQuery>(&update)?, reader))
         })
         .await
     }
@@ -137,7 +137,6 @@ async fn answer<R: Call>(
     caller: Caller,
     request: R,
 ) -> Result<Vec<u8>, Error> {
-    let encode =
-        move |service: &dyn Local| codec::encode_response(&R::ROUTE, &read(service, request)?);
+    let encode = move |service: &dyn Local| codec::encode_response::<R>(&read(service, request)?);
     table.on_worker(&caller, encode).await
 }

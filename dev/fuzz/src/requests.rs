@@ -6,7 +6,7 @@ use crate::{Target, block_on, samples, text, texts};
 use peermon_api::archive::RawSeries;
 use peermon_api::channels::{Wait, Watch};
 use peermon_api::select::Select;
-use peermon_api::{BestQuery, Call, Error, LiveQuery, NodesQuery, SeriesQuery, Subscribe, codec};
+use peermon_api::{BestQuery, Error, LiveQuery, NodesQuery, SeriesQuery, codec};
 use peermon_channel::{
     Combination, Definition, Frame, Link, LinkEvent, Node, Origin, Plan, Source,
 };
@@ -16,11 +16,11 @@ pub(crate) const API_QUERY: Target = Target {
     name: "api-query",
     run: |input| {
         let accepted = [
-            codec::decode_request::<NodesQuery>(&NodesQuery::ROUTE, input).is_ok(),
-            codec::decode_request::<BestQuery>(&BestQuery::ROUTE, input).is_ok(),
-            codec::decode_request::<SeriesQuery>(&SeriesQuery::ROUTE, input).is_ok(),
-            codec::decode_request::<LiveQuery>(&LiveQuery::ROUTE, input).is_ok(),
-            codec::decode_request::<Select>(&Select::ROUTE, input).is_ok(),
+            codec::decode_request::<NodesQuery>(input).is_ok(),
+            codec::decode_request::<BestQuery>(input).is_ok(),
+            codec::decode_request::<SeriesQuery>(input).is_ok(),
+            codec::decode_subscription::<LiveQuery>(input).is_ok(),
+            codec::decode_request::<Select>(input).is_ok(),
         ];
         accepted.contains(&true).then_some(())
     },
@@ -37,8 +37,8 @@ pub(crate) const API_QUERY: Target = Target {
 pub(crate) const WATCH: Target = Target {
     name: "watch",
     run: |input| {
-        let watch = codec::decode_request::<Watch>(&Watch::ROUTE, input).map(Definition::from);
-        let wait = codec::decode_request::<Wait>(&Wait::ROUTE, input).map(Definition::from);
+        let watch = codec::decode_subscription::<Watch>(input).map(Definition::from);
+        let wait = codec::decode_subscription::<Wait>(input).map(Definition::from);
         let definitions = [watch, wait].into_iter().flatten();
         (definitions.filter_map(|d| frames(&d)).count() > 0).then_some(())
     },

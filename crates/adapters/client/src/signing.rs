@@ -39,7 +39,7 @@ pub(crate) fn call(
 ) -> Result<Vec<u8>, Error> {
     let call = SignedCall {
         path: route.path.into(),
-        request: codec::decode_request(route, request)?,
+        request: codec::from_json(request)?,
     };
     let mut step = send(daemon, route, &call)?;
     if let SigningStep::Sign { id, bodies } = &step {
@@ -52,7 +52,7 @@ pub(crate) fn call(
     }
 
     match step {
-        SigningStep::Done { response } => codec::encode_response(route, &response),
+        SigningStep::Done { response } => codec::to_json(&response),
         SigningStep::Sign { .. } => Err(Error::Conflict(
             "the node asked for a second set of signatures; check the result with \
              `peermon events --audit` on another node"
@@ -68,6 +68,6 @@ fn send<R: Call>(
     request: &R,
 ) -> Result<R::Response, Error> {
     let route = R::ROUTE.timeout(wrapped.timeout);
-    let response = daemon.send(&route, codec::encode_request(&route, request)?)?;
-    codec::decode_response(&route, &response)
+    let response = daemon.send(&route, codec::encode_request(request)?)?;
+    codec::decode_response::<R>(&response)
 }

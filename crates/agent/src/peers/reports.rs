@@ -60,7 +60,7 @@ async fn remote<T: Report>(
 /// Returns a report exactly as its node sent it, since that node may run another version.
 async fn fetch<T: Report>(cx: &Context, peer: NodeId) -> Result<Vec<u8>, Error> {
     let json = cx.peer_call(peer, &GetReport { kind: T::KIND }).await?;
-    codec::decode_response::<Box<RawValue>>(&T::Remote::ROUTE, &json)?;
+    codec::from_json::<Box<RawValue>>(&json)?;
     Ok(json)
 }
 

@@ -4,7 +4,7 @@
 //! route, the role check, the OpenAPI entry and the client all follow from that declaration.
 
 use crate::statement::Body;
-use crate::{Caller, Error, Role};
+use crate::{Caller, Error, Role, codec};
 use futures_core::future::BoxFuture;
 use futures_core::stream::BoxStream;
 use serde::Serialize;
@@ -107,6 +107,16 @@ impl Method {
     pub const fn is_get(self) -> bool {
         matches!(self, Method::Query | Method::Text { .. })
     }
+
+    /// Returns whether bodies are in the postcard format instead of JSON.
+    pub const fn is_binary(self) -> bool {
+        matches!(self, Method::PeerBinary | Method::Raw { .. })
+    }
+
+    /// Returns whether requests come from members instead of API clients.
+    pub const fn is_peer(self) -> bool {
+        matches!(self, Method::Peer | Method::PeerBinary)
+    }
 }
 
 impl Route {
@@ -205,96 +215,7 @@ impl Route {
 
     /// Returns whether the endpoint is served to members instead of API clients.
     pub const fn is_peer(&self) -> bool {
-        matches!(self.method, Method::Peer | Method::PeerBinary)
-    }
-}
-
-/// The serialisation of messages. Every function fails with a message that names the cause.
-pub mod codec {
-    use super::{Error, Message, Method, Route};
-    use crate::limited::Allowance;
-
-    /// Maximum memory of a decoded request from a peer, in bytes. A full notification log fits.
-    pub const REQUEST_MEMORY_MAX: usize = 16 << 20;
-    /// Maximum memory of a decoded response from a peer: three times its largest encoded size.
-    pub(super) const RESPONSE_MEMORY_MAX: usize = 48 << 20;
-
-    /// Encodes a request.
-    pub fn encode_request<T: Message>(route: &Route, request: &T) -> Result<Vec<u8>, Error> {
-        if !route.method.is_get() {
-            return encode_response(route, request);
-        }
-        serde_html_form::to_string(request)
-            .map(String::into_bytes)
-            .map_err(|e| Error::BadRequest(format!("cannot encode the request: {e}")))
-    }
-
-    /// Decodes a request.
-    pub fn decode_request<T: Message>(route: &Route, bytes: &[u8]) -> Result<T, Error> {
-        let invalid = |cause| Error::BadRequest(format!("invalid request: {cause}"));
-        if !route.method.is_get() {
-            return decode(route, bytes, REQUEST_MEMORY_MAX, invalid);
-        }
-        serde_path_to_error::deserialize(serde_html_form::Deserializer::from_bytes(bytes))
-            .map_err(|e| invalid(e.to_string()))
-    }
-
-    /// Encodes a response.
-    pub fn encode_response<T: Message>(route: &Route, response: &T) -> Result<Vec<u8>, Error> {
-        let bytes = match route.method {
-            Method::PeerBinary | Method::Raw { .. } => {
-                postcard::to_stdvec(response).map_err(|e| e.to_string())
-            }
-            _ => serde_json::to_vec(response).map_err(|e| e.to_string()),
-        };
-        bytes.map_err(|e| Error::Unavailable(format!("cannot encode the message: {e}")))
-    }
-
-    /// Decodes a response.
-    pub fn decode_response<T: Message>(route: &Route, bytes: &[u8]) -> Result<T, Error> {
-        decode(route, bytes, RESPONSE_MEMORY_MAX, |cause| {
-            invalid_response(&cause)
-        })
-    }
-
-    pub(super) fn invalid_response(cause: &str) -> Error {
-        Error::Unavailable(format!(
-            "invalid response: {cause}; check that both ends run the same version of peermon"
-        ))
-    }
-
-    /// Decodes a message. One from a peer may take at most `memory_max` bytes.
-    pub(super) fn decode<T: Message>(
-        route: &Route,
-        bytes: &[u8],
-        memory_max: usize,
-        invalid: impl FnOnce(String) -> Error,
-    ) -> Result<T, Error> {
-        let allowance = Allowance::new(if route.is_peer() {
-            memory_max
-        } else {
-            usize::MAX
-        });
-        let message = match route.method {
-            Method::PeerBinary | Method::Raw { .. } => {
-                let mut decoder = postcard::Deserializer::from_bytes(bytes);
-                T::deserialize(allowance.limit(&mut decoder)).map_err(|e| e.to_string())
-            }
-            _ => {
-                let mut decoder = serde_json::Deserializer::from_slice(bytes);
-                T::deserialize(allowance.limit(&mut decoder))
-                    .and_then(|message| decoder.end().map(|()| message))
-                    .map_err(|e| e.to_string())
-            }
-        };
-
-        if allowance.is_exceeded() {
-            return Err(Error::TooMany(format!(
-                "the decoded message exceeds the limit of {memory_max} bytes between nodes; \
-                 select less data"
-            )));
-        }
-        message.map_err(invalid)
+        self.method.is_peer()
     }
 }
 
@@ -364,16 +285,16 @@ pub type Receive = Box<dyn FnMut(Duration) -> Result<Next<Vec<u8>>, Error> + Sen
 pub trait ConnectionExt: Connection {
     /// Sends a request and waits for its response.
     fn call<R: Call>(&self, request: &R) -> Result<R::Response, Error> {
-        let encoded = codec::encode_request(&R::ROUTE, request)?;
+        let encoded = codec::encode_request(request)?;
         let response = self.send_and_sign(&R::ROUTE, encoded, &|body| request.asks_for(body))?;
-        codec::decode(&R::ROUTE, &response, codec::RESPONSE_MEMORY_MAX, |cause| {
-            self.invalid_response(&R::ROUTE, &cause)
+        codec::decode_response_with::<R>(&response, &|cause| {
+            self.invalid_response(&R::ROUTE, cause)
         })
     }
 
     /// Opens a stream.
     fn subscribe<R: Subscribe>(&self, request: &R) -> Result<Subscription<R>, Error> {
-        let receive = self.open(&R::ROUTE, codec::encode_request(&R::ROUTE, request)?)?;
+        let receive = self.open(&R::ROUTE, codec::encode_subscription(request)?)?;
         Ok(Subscription(receive, PhantomData))
     }
 }
@@ -398,7 +319,7 @@ impl<R: Subscribe> Subscription<R> {
     /// Waits up to `timeout` for the next response.
     pub fn next_timeout(&mut self, timeout: Duration) -> Result<Next<R::Item>, Error> {
         Ok(match (self.0)(timeout)? {
-            Next::Item(bytes) => Next::Item(codec::decode_response(&R::ROUTE, &bytes)?),
+            Next::Item(bytes) => Next::Item(codec::decode_item::<R>(&bytes)?),
             Next::Timeout => Next::Timeout,
             Next::Closed => Next::Closed,
         })

@@ -12,6 +12,7 @@ pub mod archive;
 mod caller;
 pub mod channels;
 mod claims;
+pub mod codec;
 pub mod compare;
 mod devices;
 mod discovery;

@@ -268,8 +268,8 @@ impl<'de, A: VariantAccess<'de>> VariantAccess<'de> for Limited<'_, A> {
 
 #[cfg(test)]
 mod tests {
-    use crate::codec::{REQUEST_MEMORY_MAX, decode_request, decode_response, encode_response};
-    use crate::{Error, Message, Route};
+    use crate::codec::{REQUEST_MEMORY_MAX, decode_request, decode_response, encode_request};
+    use crate::{Call, Error, Route};
     use serde::{Deserialize, Serialize};
     use std::collections::BTreeMap;
 
@@ -287,19 +287,34 @@ mod tests {
         Nested::Maps { maps }
     }
 
-    fn round_trip<T: Message>(route: Route, message: &T) -> Result<T, Error> {
-        decode_request(&route, &encode_response(&route, message)?)
+    /// A request that is sent with `ROUTES[ROUTE]`.
+    #[derive(Debug, PartialEq, Serialize, Deserialize)]
+    struct Request<const ROUTE: usize>(Nested);
+
+    const ROUTES: [Route; 3] = [Route::peer("x"), Route::peer_binary("x"), Route::query("x")];
+    const PEER: usize = 0;
+    const PEER_BINARY: usize = 1;
+    const QUERY: usize = 2;
+
+    impl<const ROUTE: usize> Call for Request<ROUTE> {
+        type Response = serde_json::Value;
+        const ROUTE: Route = ROUTES[ROUTE];
+    }
+
+    fn round_trip<const ROUTE: usize>(message: Nested) -> Result<Nested, Error> {
+        let bytes = encode_request(&Request::<ROUTE>(message))?;
+        Ok(decode_request::<Request<ROUTE>>(&bytes)?.0)
     }
 
     #[test]
     fn small_request_that_decodes_to_a_large_one_is_refused() {
         let names = |count| Nested::Names(vec![String::new(); count]);
-        for route in [Route::peer("x"), Route::peer_binary("x")] {
+        for round_trip in [round_trip::<PEER>, round_trip::<PEER_BINARY>] {
             for small in [names(1_000), maps(1_000)] {
-                assert_eq!(round_trip(route, &small), Ok(small));
+                assert_eq!(round_trip(small.clone()), Ok(small));
             }
             for large in [names(400_000), maps(40_000)] {
-                let error = round_trip(route, &large).err();
+                let error = round_trip(large).err();
                 assert!(matches!(error, Some(Error::TooMany(_))), "{error:?}");
             }
         }
@@ -309,9 +324,9 @@ mod tests {
     fn only_responses_from_peers_are_limited() {
         let json = format!("[{}0]", r#"{"":0},"#.repeat(100_000));
         assert!(json.len() < REQUEST_MEMORY_MAX);
-        let decode = |route| decode_response::<serde_json::Value>(&route, json.as_bytes()).err();
 
-        assert!(matches!(decode(Route::peer("x")), Some(Error::TooMany(_))));
-        assert_eq!(decode(Route::query("x")), None);
+        let from_peer = decode_response::<Request<PEER>>(json.as_bytes());
+        assert!(matches!(from_peer, Err(Error::TooMany(_))));
+        assert!(decode_response::<Request<QUERY>>(json.as_bytes()).is_ok());
     }
 }

@@ -9,7 +9,7 @@ use peermon_promql::Partial;
 use std::sync::Arc;
 
 fn plan<R: Subscribe + Into<Definition>>(query: &str) -> Result<Plan, Error> {
-    let request: R = codec::decode_request(&R::ROUTE, query.as_bytes())?;
+    let request: R = codec::decode_subscription(query.as_bytes())?;
     Plan::new(&request.into())
 }
 

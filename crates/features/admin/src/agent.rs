@@ -71,9 +71,9 @@ impl dyn Agent {
         address: SocketAddr,
         request: &R,
     ) -> Result<(NodeId, R::Response), Error> {
-        let request = codec::encode_request(&R::ROUTE, request)?;
+        let request = codec::encode_request(request)?;
         let (peer, response) = self.send(address, R::ROUTE, request).await?;
-        Ok((peer, codec::decode_response(&R::ROUTE, &response)?))
+        Ok((peer, codec::decode_response::<R>(&response)?))
     }
 }
 

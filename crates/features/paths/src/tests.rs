@@ -160,7 +160,7 @@ async fn each_user_has_an_hourly_limit() {
         ("ann", Role::Admin, true),
     ] {
         let identity = Identity::User(name.into());
-        let request = codec::encode_request(&route, &request).unwrap();
+        let request = codec::encode_subscription(&request).unwrap();
         let router = cluster.node(0).router;
         let result = router.dispatch(Caller { identity, role }, route.method, route.path, request);
         match result.await.err() {

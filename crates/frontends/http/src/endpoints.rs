@@ -100,7 +100,7 @@ async fn read_request(
                 query: head.uri.query().unwrap_or_default().into(),
                 user_agent: user_agent.unwrap_or_default().into(),
             };
-            Ok(codec::encode_request(&route, &request)?)
+            Ok(codec::to_binary(&request)?)
         }
         _ if body.is_empty() => Ok(b"{}".to_vec()),
         _ => Ok(shape.check_body(&body).map(|()| body)?),
@@ -135,14 +135,14 @@ async fn read_query(route: &Route, head: &mut Parts) -> Result<String, Error> {
 fn respond(route: &Route, bytes: Vec<u8>) -> Result<Response, Error> {
     match route.method {
         Method::Text { content_type } => {
-            let text: String = codec::decode_response(route, &bytes)?;
+            let text: String = codec::from_json(&bytes)?;
             Ok(([(header::CONTENT_TYPE, content_type)], text).into_response())
         }
         Method::Raw {
             content_type,
             content_encoding,
         } => {
-            let body: Vec<u8> = codec::decode_response(route, &bytes)?;
+            let body: Vec<u8> = codec::from_binary(&bytes)?;
             let encoding = content_encoding.map(|value| [(header::CONTENT_ENCODING, value)]);
             Ok(([(header::CONTENT_TYPE, content_type)], encoding, body).into_response())
         }

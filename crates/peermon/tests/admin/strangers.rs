@@ -29,8 +29,7 @@ impl Dispatch for Script {
 
     fn dispatch(&self, _: Caller, _: Method, _: &str, _: Vec<u8>) -> Reply {
         self.requests.fetch_add(1, Ordering::Relaxed);
-        let encode =
-            |entries| codec::encode_response(&Route::peer_binary(""), &(entries, Duration::ZERO));
+        let encode = |entries| codec::to_binary(&(entries, Duration::ZERO));
         let response = self.response.clone().and_then(encode);
         future::ok(stream::iter([response]).boxed()).boxed()
     }

@@ -75,7 +75,7 @@ impl Request {
     /// Calls an endpoint, and returns its encoded response.
     pub(super) async fn send<R: Call>(&self, call: &R) -> Result<Vec<u8>, ApiError> {
         let route = R::ROUTE;
-        let encoded = codec::encode_request(&route, call)?;
+        let encoded = codec::encode_request(call)?;
         let caller = self.scope.caller.clone();
         let endpoints = &self.scope.app.endpoints;
         let response = async {

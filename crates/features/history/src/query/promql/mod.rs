@@ -88,7 +88,7 @@ pub(super) async fn evaluate(
 async fn serve(queries: Queries, caller: Caller, request: Evaluate) -> Result<Vec<u8>, Error> {
     let encode: Output<Vec<u8>> = |evaluation, budget| {
         budget.reserve(encoded_bytes(&evaluation))?;
-        codec::encode_response(&Evaluate::ROUTE, &evaluation).map_err(engine_error)
+        codec::encode_response::<Evaluate>(&evaluation).map_err(engine_error)
     };
     run(&queries, &caller, &request, encode).await
 }

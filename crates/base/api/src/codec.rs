@@ -1,0 +1,207 @@
+//! The serialisation of messages. Every function fails with a message that names the cause.
+//!
+//! An endpoint's [`Method`] chooses the format. The choice is made in a `const` block, so that only
+//! that format is compiled for each message type.
+
+use crate::limited::Allowance;
+use crate::{Call, Error, Message, Method, Subscribe};
+use std::fmt::Display;
+
+/// Maximum memory of a decoded request from a peer, in bytes. A full notification log fits.
+pub const REQUEST_MEMORY_MAX: usize = 16 << 20;
+/// Maximum memory of a decoded response from a peer: three times its largest encoded size.
+const RESPONSE_MEMORY_MAX: usize = 48 << 20;
+
+/// Encodes `$message` as the body of a request or response of `$method`.
+macro_rules! encode_body {
+    ($method:expr, $message:expr) => {
+        if const { $method.is_binary() } {
+            to_binary($message)
+        } else {
+            to_json($message)
+        }
+    };
+}
+
+/// Decodes `$bytes`, the body of a `$part` of `$method`.
+macro_rules! decode_body {
+    ($method:expr, $bytes:expr, $part:expr) => {
+        if const { $method.is_binary() } {
+            decode_binary($bytes, $part, $part.memory_max($method))
+        } else if const { $method.is_peer() } {
+            decode_peer_json($bytes, $part)
+        } else {
+            decode_json($bytes, $part)
+        }
+    };
+}
+
+/// Encodes a request.
+pub fn encode_request<R: Call>(request: &R) -> Result<Vec<u8>, Error> {
+    if const { R::ROUTE.method.is_get() } {
+        to_query(request)
+    } else {
+        encode_body!(R::ROUTE.method, request)
+    }
+}
+
+/// Decodes a request.
+pub fn decode_request<R: Call>(bytes: &[u8]) -> Result<R, Error> {
+    if const { R::ROUTE.method.is_get() } {
+        decode_query(bytes)
+    } else {
+        decode_body!(R::ROUTE.method, bytes, Part::Request)
+    }
+}
+
+/// Encodes the response to `R`.
+pub fn encode_response<R: Call>(response: &R::Response) -> Result<Vec<u8>, Error> {
+    encode_body!(R::ROUTE.method, response)
+}
+
+/// Decodes the response to `R`.
+pub fn decode_response<R: Call>(bytes: &[u8]) -> Result<R::Response, Error> {
+    decode_response_with::<R>(bytes, &invalid_response)
+}
+
+/// Like [`decode_response`], but `invalid` makes the error for a malformed response.
+pub(crate) fn decode_response_with<R: Call>(
+    bytes: &[u8],
+    invalid: &dyn Fn(&str) -> Error,
+) -> Result<R::Response, Error> {
+    decode_body!(R::ROUTE.method, bytes, Part::Response(invalid))
+}
+
+/// Encodes the request that opens a stream.
+pub fn encode_subscription<R: Subscribe>(request: &R) -> Result<Vec<u8>, Error> {
+    if const { R::ROUTE.method.is_get() } {
+        to_query(request)
+    } else {
+        encode_body!(R::ROUTE.method, request)
+    }
+}
+
+/// Decodes the request that opens a stream.
+pub fn decode_subscription<R: Subscribe>(bytes: &[u8]) -> Result<R, Error> {
+    if const { R::ROUTE.method.is_get() } {
+        decode_query(bytes)
+    } else {
+        decode_body!(R::ROUTE.method, bytes, Part::Request)
+    }
+}
+
+/// Encodes an item of the stream `R`.
+pub fn encode_item<R: Subscribe>(item: &R::Item) -> Result<Vec<u8>, Error> {
+    encode_body!(R::ROUTE.method, item)
+}
+
+/// Decodes an item of the stream `R`.
+pub fn decode_item<R: Subscribe>(bytes: &[u8]) -> Result<R::Item, Error> {
+    decode_body!(R::ROUTE.method, bytes, Part::Response(&invalid_response))
+}
+
+/// Encodes a message as JSON, for a caller that knows its endpoint only at run time.
+pub fn to_json<T: Message>(message: &T) -> Result<Vec<u8>, Error> {
+    serde_json::to_vec(message).map_err(cannot_encode)
+}
+
+/// Like [`to_json`], in the format of [`Method::PeerBinary`] and [`Method::Raw`].
+pub fn to_binary<T: Message>(message: &T) -> Result<Vec<u8>, Error> {
+    postcard::to_stdvec(message).map_err(cannot_encode)
+}
+
+/// Decodes a JSON response of this daemon, for a caller that knows its endpoint only at run time.
+pub fn from_json<T: Message>(bytes: &[u8]) -> Result<T, Error> {
+    decode_json(bytes, Part::Response(&invalid_response))
+}
+
+/// Like [`from_json`], in the format of [`Method::Raw`].
+pub fn from_binary<T: Message>(bytes: &[u8]) -> Result<T, Error> {
+    decode_binary(bytes, Part::Response(&invalid_response), usize::MAX)
+}
+
+pub(crate) fn invalid_response(cause: &str) -> Error {
+    Error::Unavailable(format!(
+        "invalid response: {cause}; check that both ends run the same version of peermon"
+    ))
+}
+
+/// What is being decoded, which determines the memory limit and the error.
+#[derive(Clone, Copy)]
+enum Part<'a> {
+    Request,
+    /// With the function that makes the error for a malformed response.
+    Response(&'a dyn Fn(&str) -> Error),
+}
+
+impl Part<'_> {
+    /// Returns the bytes that the decoded message may take. Only those of peers are limited.
+    fn memory_max(self, method: Method) -> usize {
+        match self {
+            _ if !method.is_peer() => usize::MAX,
+            Part::Request => REQUEST_MEMORY_MAX,
+            Part::Response(_) => RESPONSE_MEMORY_MAX,
+        }
+    }
+
+    fn invalid(self, cause: &dyn Display) -> Error {
+        match self {
+            Part::Request => Error::BadRequest(format!("invalid request: {cause}")),
+            Part::Response(invalid) => invalid(&cause.to_string()),
+        }
+    }
+
+    /// Returns the error for a message that was decoded within `allowance`, of `memory_max` bytes.
+    fn refused(self, cause: &dyn Display, allowance: &Allowance, memory_max: usize) -> Error {
+        if !allowance.is_exceeded() {
+            return self.invalid(cause);
+        }
+        Error::TooMany(format!(
+            "the decoded message exceeds the limit of {memory_max} bytes between nodes; \
+             select less data"
+        ))
+    }
+}
+
+fn to_query<T: Message>(request: &T) -> Result<Vec<u8>, Error> {
+    match serde_html_form::to_string(request) {
+        Ok(query) => Ok(query.into_bytes()),
+        Err(cause) => Err(Error::BadRequest(format!(
+            "cannot encode the request: {cause}"
+        ))),
+    }
+}
+
+fn cannot_encode(cause: impl Display) -> Error {
+    Error::Unavailable(format!("cannot encode the message: {cause}"))
+}
+
+fn decode_query<T: Message>(bytes: &[u8]) -> Result<T, Error> {
+    serde_path_to_error::deserialize(serde_html_form::Deserializer::from_bytes(bytes))
+        .map_err(|cause| Part::Request.invalid(&cause))
+}
+
+fn decode_json<T: Message>(bytes: &[u8], part: Part<'_>) -> Result<T, Error> {
+    serde_json::from_slice(bytes).map_err(|cause| part.invalid(&cause))
+}
+
+fn decode_peer_json<T: Message>(bytes: &[u8], part: Part<'_>) -> Result<T, Error> {
+    let memory_max = part.memory_max(Method::Peer);
+    let allowance = Allowance::new(memory_max);
+    let mut decoder = serde_json::Deserializer::from_slice(bytes);
+    match (T::deserialize(allowance.limit(&mut decoder)), decoder.end()) {
+        (Ok(message), Ok(())) if !allowance.is_exceeded() => Ok(message),
+        (Err(cause), _) | (_, Err(cause)) => Err(part.refused(&cause, &allowance, memory_max)),
+        _ => Err(part.refused(&"too large", &allowance, memory_max)),
+    }
+}
+
+fn decode_binary<T: Message>(bytes: &[u8], part: Part<'_>, memory_max: usize) -> Result<T, Error> {
+    let allowance = Allowance::new(memory_max);
+    let mut decoder = postcard::Deserializer::from_bytes(bytes);
+    match T::deserialize(allowance.limit(&mut decoder)) {
+        Ok(message) if !allowance.is_exceeded() => Ok(message),
+        Ok(_) => Err(part.refused(&"too large", &allowance, memory_max)),
+        Err(cause) => Err(part.refused(&cause, &allowance, memory_max)),
+    }
+}
