@@ -1,10 +1,10 @@
 //! Argument parsing and the exit status.
 
 use crate::Failure;
+use crate::commands::Cli;
 use crate::commands::compat::{AutoMpiGen, SmarterSsh};
 use crate::commands::completions::complete_if_requested;
-use crate::commands::help::{Listing, grouped_command};
-use crate::commands::{Cli, aliases};
+use crate::commands::help::{Listing, parse_or_exit};
 use crate::output::{Output, Screen, sanitise, wrap};
 use clap::{CommandFactory, FromArgMatches, Parser};
 use std::io::{self, BufWriter, Write};
@@ -29,8 +29,8 @@ impl Invocation {
             Some("smarterssh") => Invocation::SmarterSsh(SmarterSsh::parse()),
             Some("autompigen") => Invocation::AutoMpiGen(AutoMpiGen::parse()),
             _ => {
-                let args = aliases::expand(std::env::args_os().collect());
-                let matches = grouped_command(Listing::Everyday).get_matches_from(args);
+                let args = Vec::from_iter(std::env::args_os());
+                let matches = parse_or_exit(Listing::Everyday, &args);
                 let cli = Cli::from_arg_matches(&matches);
                 Invocation::Peermon(Box::new(cli.unwrap_or_else(|error| error.exit())))
             }

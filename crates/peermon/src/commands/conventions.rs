@@ -1,9 +1,9 @@
 //! Checks every command against the conventions in `docs/cli.md`.
 
 use super::Cli;
-use super::aliases::ALIASES;
 use super::compat::{AutoMpiGen, SmarterSsh};
 use super::help::{Listing, grouped_command};
+use super::suggestions::VERBS;
 use clap::{Arg, Command, CommandFactory};
 use std::collections::BTreeMap;
 use std::path::Path;
@@ -71,14 +71,7 @@ fn listed(listing: Listing) -> Vec<String> {
 /// Calls `check` with the path and text of each file below `directory` that people read.
 fn for_each_text_file(directory: &Path, check: &mut impl FnMut(&Path, &str)) {
     // The decisions describe the commands of their time.
-    const SKIPPED: [&str; 6] = [
-        "decisions",
-        "node_modules",
-        "target",
-        "dist",
-        "corpus",
-        "aliases.rs",
-    ];
+    const SKIPPED: [&str; 5] = ["decisions", "node_modules", "target", "dist", "corpus"];
     for entry in directory.read_dir().expect("a directory").flatten() {
         let path = entry.path();
         if SKIPPED.iter().any(|name| entry.file_name() == *name) {
@@ -131,14 +124,14 @@ fn help_lists_only_everyday_commands() {
 
 #[test]
 fn objects_are_managed_with_add_list_and_remove() {
-    const SYNONYMS: &str =
-        "cancel clear create delete deploy deregister forget get ls new register revoke rm unset";
     // `join` adds nodes, placement adds claims, and `config set` adds or replaces a value.
     const ADDED_OTHERWISE: [&str; 3] = ["nodes", "claims", "config"];
 
     for_each_command(|path, command| {
         let name = command.get_name();
-        let is_synonym = SYNONYMS.split(' ').any(|verb| verb == name) || name.starts_with("un");
+        let is_synonym = VERBS.iter().any(|(_, others)| others.contains(&name))
+            || name == "forget"
+            || name.starts_with("un");
         // A rollout is stopped, not removed.
         assert!(!is_synonym || path == "update cancel", "rename {path}");
 
@@ -176,31 +169,32 @@ fn nodes_are_named_with_one_flag() {
     });
 }
 
-#[test]
-fn aliases_lead_to_commands_and_hide_none() {
-    let accepts = |line: &str| {
-        let line = format!("peermon {line} --help");
-        let result = Cli::command().try_get_matches_from(line.split(' '));
-        result.is_err_and(|error| error.kind() == clap::error::ErrorKind::DisplayHelp)
-    };
-    for (alias, replacement) in ALIASES {
-        assert!(accepts(replacement), "{replacement} is not a command");
-        assert!(!accepts(alias), "the alias {alias} hides a command");
+/// Returns the first word of `line` that should be a command, and is not.
+fn unknown_command<'a>(root: &Command, line: &'a str) -> Option<&'a str> {
+    let mut command = root;
+    let is_word = |word: &&str| word.starts_with(|c: char| c.is_ascii_lowercase());
+    for word in line.split(' ').take_while(is_word) {
+        match command.find_subcommand(word) {
+            Some(subcommand) => command = subcommand,
+            None if command.get_positionals().next().is_some() => return None,
+            None => return command.has_subcommands().then_some(word),
+        }
     }
+    None
 }
 
 #[test]
-fn guides_and_messages_use_no_alias() {
+fn guides_and_messages_name_only_existing_commands() {
     let root = Path::new(env!("CARGO_MANIFEST_DIR")).join("../..");
+    let cli = Cli::command();
     let mut found = Vec::new();
     let mut check = |path: &Path, text: &str| {
-        for rest in text.split("peermon ").skip(1) {
-            let is_used = |(alias, _): &&(&str, &str)| {
-                let after = rest.strip_prefix(alias);
-                after.is_some_and(|after| after.starts_with([' ', '`', '"', '\n']))
-            };
-            if let Some((alias, command)) = ALIASES.iter().find(is_used) {
-                found.push(format!("{}: write {command} for {alias}", path.display()));
+        for start in ["`peermon ", "$ peermon ", "\n    peermon "] {
+            for rest in text.split(start).skip(1) {
+                let end = rest.find(|c: char| !c.is_ascii_alphanumeric() && !" -".contains(c));
+                if let Some(word) = unknown_command(&cli, &rest[..end.unwrap_or(rest.len())]) {
+                    found.push(format!("{}: there is no command {word}", path.display()));
+                }
             }
         }
     };

@@ -1,6 +1,6 @@
 //! The lists of commands in `peermon --help` and `peermon help --all`.
 
-use super::{Cli, aliases};
+use super::{Cli, suggestions};
 use crate::Failure;
 use clap::CommandFactory;
 use std::ffi::OsString;
@@ -80,13 +80,17 @@ pub(crate) fn run(args: &Args) -> Result<(), Failure> {
         Listing::Everyday
     };
     let line = [&["peermon".into()], &args.command[..], &["--help".into()]].concat();
-    match grouped_command(listing).try_get_matches_from(aliases::expand(line)) {
-        // clap returns the help as an error, which has the exit status 0.
-        Err(help) => help.exit(),
-        Ok(_) => Err(Failure::new(
-            "that is not a command; see `peermon help --all`",
-        )),
-    }
+    parse_or_exit(listing, &line);
+    Err(Failure::new(
+        "that is not a command; see `peermon help --all`",
+    ))
+}
+
+/// Parses a command line, or prints the help or the error that it leads to, and exits.
+pub(crate) fn parse_or_exit(listing: Listing, line: &[OsString]) -> clap::ArgMatches {
+    grouped_command(listing)
+        .try_get_matches_from(line)
+        .unwrap_or_else(|error| suggestions::add_to(error, &Cli::command(), line).exit())
 }
 
 /// Returns the command line with its help grouped by [`GROUPS`], which clap cannot do itself.

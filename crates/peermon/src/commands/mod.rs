@@ -2,7 +2,6 @@
 
 mod admin;
 mod alert;
-pub(crate) mod aliases;
 mod audit;
 mod best;
 mod channel;
@@ -60,6 +59,7 @@ mod source;
 mod sql;
 mod ssh;
 mod status;
+pub(crate) mod suggestions;
 mod targets;
 mod token;
 mod top;

@@ -264,15 +264,13 @@ fn help_manual_and_completions_are_generated() -> Result<()> {
 }
 
 #[test]
-fn aliases_show_the_help_of_their_commands() -> Result<()> {
+fn unknown_command_fails_with_a_suggestion() -> Result<()> {
     let dir = TestDir::new()?;
-    for (args, usage) in [
-        (&["help", "doctor"][..], "Usage: peermon status"),
-        (&["token", "add", "-h"], "Usage: peermon token add"),
-    ] {
+    for args in [&["doctor"][..], &["help", "doctor"]] {
         let out = run(dir.path(), args)?;
-        assert!(out.status.success(), "{args:?}: {}", text(&out.stderr));
-        assert!(text(&out.stdout).contains(usage), "{args:?}");
+        assert_eq!(out.status.code(), Some(2), "{args:?}");
+        let error = text(&out.stderr);
+        assert!(error.contains("'peermon status --doctor'"), "{error}");
     }
     Ok(())
 }
