@@ -7,7 +7,7 @@ use crate::{Router, Slots, blocking};
 use futures_util::{StreamExt, stream};
 use peermon_api::{
     BestQuery, Call, Caller, Error, Event, GetNode, GetStatus, ListClaims, ListScrapeTargets,
-    ListZones, LiveQuery, LiveReader, Local, NextEvent, NodesQuery, SeriesQuery, Stream, Subscribe,
+    ListZones, LiveQuery, LiveReader, Local, NextEvent, NodesQuery, SeriesQuery, Stream,
     WatchEvents, codec, scrape_targets,
 };
 use std::sync::Arc;

@@ -29,7 +29,7 @@ use peermon_api::prometheus::{self, EvaluateAsPrometheus};
 use peermon_api::query::{
     Evaluate, Evaluation, Explain, ExplainedPart, Explanation, ResultSeries, ResultType,
 };
-use peermon_api::{Call, Caller, Error, codec};
+use peermon_api::{Caller, Error, codec};
 use peermon_model::{Timestamp, labels_bytes};
 use peermon_promql::{
     self as promql, Answer, Budget, Combine, Grid, Millis, Part, Plan, Query, Read, Value,
