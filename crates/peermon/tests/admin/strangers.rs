@@ -3,7 +3,7 @@
 use super::harness::{Cli, eventually, start, start_invited};
 use anyhow::{Context, Result, ensure};
 use futures_util::{FutureExt, StreamExt, future, stream};
-use peermon_api::{Caller, Dispatch, EndpointInfo, Error, Method, Reply, Route, codec};
+use peermon_api::{Caller, Dispatch, EndpointInfo, Error, Method, Reply, codec};
 use peermon_model::NodeId;
 use peermon_runtime::now;
 use peermon_settings::{Body, Revocation, SignedEntry, Statement, Token, admission_request};

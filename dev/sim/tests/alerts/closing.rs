@@ -1,7 +1,7 @@
 //! Alerts whose node, sender, rule or clock goes away.
 
-use crate::policy;
-use crate::sim::Sim;
+use super::policy;
+use super::sim::Sim;
 use std::time::Duration;
 
 /// Starts five nodes, and returns one that is not a notifier.

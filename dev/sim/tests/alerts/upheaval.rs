@@ -5,8 +5,8 @@
 
 #![expect(clippy::print_stdout, reason = "it reports what no protocol can avoid")]
 
-use crate::policy;
-use crate::sim::{EPOCH, Sim};
+use super::policy;
+use super::sim::{EPOCH, Sim};
 use peermon_alert::{Policy, Silence};
 use peermon_model::Instant;
 use std::collections::{BTreeMap, BTreeSet};

@@ -1,6 +1,6 @@
 //! Propagation of claims, and their effect on concurrent placements.
 
-use crate::{cluster, counter, ms, secs};
+use super::{cluster, counter, ms, secs};
 use peermon_api::{BestQuery, ChooseRequest, ClaimTerms};
 use peermon_model::{Instant, NodeId, Resources, Snapshot};
 use peermon_node::{Bidder, best};

@@ -1,6 +1,6 @@
 //! Synchronisation of the cluster clock under drift and asymmetric latency.
 
-use crate::{cluster, ms, secs, suspect_reports};
+use super::{cluster, ms, secs, suspect_reports};
 use std::time::Duration;
 
 /// Runs for `duration` and returns the largest clock spread observed.

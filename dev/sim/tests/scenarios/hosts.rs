@@ -1,6 +1,6 @@
 //! Hosts that join, leave, crash, pause and restart.
 
-use crate::{cluster, down_reports, ms, secs, suspect_reports};
+use super::{cluster, down_reports, ms, secs, suspect_reports};
 use peermon_model::MemberState::{Alive, Down, Left, Suspect};
 use peermon_model::{PeerFault, Value};
 use peermon_node::Command;

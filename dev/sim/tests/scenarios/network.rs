@@ -1,6 +1,6 @@
 //! Partitions, loss, latency, reordering and rate limits.
 
-use crate::{cluster, down_reports, ms, secs, suspect_reports};
+use super::{cluster, down_reports, ms, secs, suspect_reports};
 use peermon_model::Instant;
 use peermon_model::MemberState::{Alive, Down, Left};
 use peermon_sim::{BurstLoss, BurstScope, DropReason, RateLimit, World};

@@ -1,6 +1,6 @@
 //! Row freshness and bandwidth use.
 
-use crate::{cluster, counter, down_reports, ms, secs};
+use super::{cluster, counter, down_reports, ms, secs};
 use peermon_model::ContentionCodes;
 use peermon_model::MemberState::Alive;
 use peermon_sim::{DropReason, World};

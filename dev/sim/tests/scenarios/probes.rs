@@ -1,6 +1,6 @@
 //! Self-probes, from their schedule on one node to the notices on all others.
 
-use crate::{cluster, secs};
+use super::{cluster, secs};
 use peermon_sim::{Mount, World};
 
 /// Counts the nodes that show a problem with the mounts of host 0.

@@ -1,6 +1,6 @@
 //! Cluster keys, listen-only nodes and malicious traffic.
 
-use crate::{cluster, down_reports, ms, secs};
+use super::{cluster, down_reports, ms, secs};
 use peermon_model::Instant;
 use peermon_model::MemberState::{Alive, Down};
 

@@ -2,7 +2,7 @@
 //!
 //! The simulator has no TCP, so a pull is a direct call between nodes that see each other as alive.
 
-use crate::{cluster, secs};
+use super::{cluster, secs};
 use peermon_model::{Extension, MemberState, Timestamp};
 use peermon_settings::{Body, Replica, RootSecret, SignedEntry, Statement, Summary};
 use peermon_sim::World;

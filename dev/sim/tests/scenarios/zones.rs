@@ -1,6 +1,6 @@
 //! Clusters with several zones connected by relays.
 
-use crate::{down_reports, ms, secs};
+use super::{down_reports, ms, secs};
 use peermon_model::MemberState::{Alive, Down, Left, Stale};
 use peermon_model::{Snapshot, ZoneEntry};
 use peermon_sim::{Ages, Workload, World};

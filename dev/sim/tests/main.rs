@@ -1,0 +1,8 @@
+//! Simulated clusters. They are one binary, so that they are linked once.
+
+mod alerts;
+mod channels;
+mod jobs;
+mod pace;
+mod scenarios;
+mod swarm;
