@@ -10,6 +10,7 @@ mod comparisons;
 mod hygiene;
 mod layers;
 mod metadata;
+mod test_binaries;
 
 use std::process::ExitCode;
 
@@ -35,6 +36,11 @@ const CHECKS: &[Check] = &[
         name: "hygiene",
         description: "no machine-specific paths, stubs, download URLs or aborting profiles",
         run: hygiene::check,
+    },
+    Check {
+        name: "tests",
+        description: "each crate has one integration test binary, which includes all its files",
+        run: test_binaries::check,
     },
 ];
 

@@ -11,6 +11,15 @@ pub(crate) struct Package {
     pub(crate) name: String,
     pub(crate) manifest_path: PathBuf,
     pub(crate) dependencies: Vec<Dependency>,
+    pub(crate) targets: Vec<Target>,
+}
+
+/// A library, binary, example or test binary of a package.
+#[derive(Debug, Deserialize)]
+pub(crate) struct Target {
+    /// Such as `lib` or `test`.
+    pub(crate) kind: Vec<String>,
+    pub(crate) src_path: PathBuf,
 }
 
 /// A dependency declared in a manifest.
