@@ -1,14 +1,20 @@
 #!/usr/bin/env bash
-# Runs cargo-deny with the given arguments, installing it under target/tools if necessary.
+# Runs `cargo deny` or `cargo nextest`, after installing it under target/tools if necessary.
 set -euo pipefail
 
-tools=$(realpath -m "${CARGO_TARGET_DIR:-target}/tools")
-export PATH="$PATH:$tools/bin"
+case ${1:-} in
+deny) version=0.19.0 ;;
+nextest) version=0.9.128 ;;
+*) echo "usage: dev/xtask/cargo-tool.sh deny|nextest [ARGUMENT...]" >&2 && exit 2 ;;
+esac
+package=cargo-$1
+prefix=$(realpath -m "${CARGO_TARGET_DIR:-target}/tools/$package")
+export PATH="$PATH:$HOME/.cargo/bin:$prefix/bin"
 
-if ! command -v cargo-deny >/dev/null; then
-    echo "installing cargo-deny into $tools"
+if ! command -v "$package" >/dev/null; then
+    echo "installing $package into $prefix" >&2
     # Prefer a prebuilt binary: compiling it takes several minutes.
-    { command -v micromamba >/dev/null && micromamba create -qy -p "$tools" -c conda-forge cargo-deny; } ||
-        cargo install --quiet --locked --debug --root "$tools" cargo-deny@0.19.0
+    { command -v micromamba >/dev/null && micromamba create -qy -p "$prefix" -c conda-forge "$package" >&2; } ||
+        CARGO_PROFILE_DEV_DEBUG=false cargo install --quiet --locked --debug --root "$prefix" "$package@$version"
 fi
-exec cargo-deny "$@"
+exec cargo "$@"

@@ -6,13 +6,9 @@ TEST_SKIP_LOG=$(mktemp)
 export TEST_SKIP_LOG
 trap 'rm -f "$TEST_SKIP_LOG"' EXIT
 
-if cargo nextest --version >/dev/null 2>&1; then
-    # Most tests spend their time waiting for daemons, so more of them run than there are CPUs.
-    export NEXTEST_TEST_THREADS=${NEXTEST_TEST_THREADS:-$(($(nproc) + 2))}
-    cargo nextest run --workspace --locked --no-fail-fast "$@"
-else
-    cargo test --workspace --locked --no-fail-fast "$@"
-fi
+# Most tests spend their time waiting for daemons, so more of them run than there are CPUs.
+export NEXTEST_TEST_THREADS=${NEXTEST_TEST_THREADS:-$(($(nproc) + 2))}
+"$(dirname "$0")/cargo-tool.sh" nextest run --workspace --locked --no-fail-fast "$@"
 status=$?
 
 if [ -s "$TEST_SKIP_LOG" ]; then
