@@ -4,17 +4,18 @@ SHELL := /bin/bash
 .SHELLFLAGS := -eu -o pipefail -c
 .DEFAULT_GOAL := help
 TARGET := $(or $(CARGO_TARGET_DIR),target)
+# Makes rustc's allocator use huge pages, which saves it many page faults.
+CARGO := MALLOC_CONF=thp:always,metadata_thp:always cargo
 
 .PHONY: help
 help: ## List the targets
 	@awk -F ':.*## ' '/^[a-z-]+:.*## /{printf "  make %-18s %s\n", $$1, $$2}' Makefile
 
-# The demo uses the development profile, which compiles in a fraction of the time.
 .PHONY: demo
 demo: web-if-possible ## Build and run a small cluster on loopback; stop it with Ctrl-C
 	@dev/xtask/deps.sh build
-	@cargo build --locked -p peermon
-	@exec "$(TARGET)/debug/peermon" demo
+	@$(CARGO) build --profile demo --locked -p peermon
+	@exec "$(TARGET)/demo/peermon" demo
 
 .PHONY: web
 web: web/dist/index.html ## Build the web UI, which the binary embeds (needs Node.js)
@@ -43,7 +44,15 @@ web-if-possible:
 .PHONY: build
 build: web-if-possible ## Build target/release/peermon
 	@dev/xtask/deps.sh build
-	cargo build --release --locked -p peermon
+	$(CARGO) build --release --locked -p peermon
+
+.PHONY: build-times
+build-times: ## Build the daemon from scratch, and print where the time and the code go; PROFILE=demo
+	@dev/xtask/deps.sh build
+	@rm -rf "$(TARGET)/build-times"
+	@$(CARGO) build --quiet --timings --locked -p peermon --target-dir "$(TARGET)/build-times" \
+		--profile "$(or $(PROFILE),demo)" --config 'profile.release.strip = false'
+	@dev/xtask/build-times.py "$(TARGET)"/build-times/{cargo-timings/cargo-timing.html,*/peermon}
 
 .PHONY: dist
 dist: ## Build the .deb, .rpm, tarball and container image in target/dist; ARCHITECTURES="x86_64 aarch64"
@@ -77,7 +86,7 @@ lint: ## Check formatting, clippy lints and repository rules
 	@dev/xtask/deps.sh build
 	cargo fmt --all --check
 	@rustfmt --edition 2024 --check $(LISTED_MODULES)
-	cargo clippy --workspace --all-targets --locked -- -D warnings
+	$(CARGO) clippy --workspace --all-targets --profile test --locked -- -D warnings
 	cargo xtask all
 
 .PHONY: check
@@ -86,9 +95,12 @@ check: lint ## Run the lints and unit tests (no root needed)
 
 # Most tests wait for daemons, so the other checks run beside them at the lowest priority.
 .PHONY: test
-test: deps ## Run everything that CI runs
-	@$(MAKE) --no-print-directory web-if-possible
-	cargo test --workspace --locked --lib --bins --tests --no-run --quiet
+test: ## Run everything that CI runs
+	@dev/xtask/deps.sh web
+	@$(MAKE) --no-print-directory deps & installing=$$!; \
+	$(MAKE) --no-print-directory web-if-possible; \
+	$(CARGO) test --workspace --locked --lib --bins --tests --no-run --quiet; \
+	wait $$installing
 	@log="$(TARGET)/other-checks.log"; status=0; \
 	chrt --idle 0 $(MAKE) --no-print-directory other-checks >"$$log" 2>&1 & checks=$$!; \
 	trap 'kill 0' INT; \
@@ -132,11 +144,11 @@ fuzz: ## Fuzz each parser for DURATION (10) seconds; TARGETS="dns-query stamp"
 
 .PHONY: licences
 licences: ## Check the licences of all dependencies
-	dev/xtask/cargo-deny.sh --workspace --locked check licenses
+	dev/xtask/cargo-tool.sh deny --workspace --locked check licenses
 
 .PHONY: audit
 audit: ## Check dependencies against the RustSec advisories (needs internet access)
-	dev/xtask/cargo-deny.sh --workspace --locked check advisories
+	dev/xtask/cargo-tool.sh deny --workspace --locked check advisories
 
 .PHONY: bench
 bench: bench-footprint bench-scale ## Run bench-footprint and bench-scale
@@ -144,7 +156,7 @@ bench: bench-footprint bench-scale ## Run bench-footprint and bench-scale
 .PHONY: bench-build
 bench-build:
 	@dev/xtask/deps.sh test
-	@cargo build --release --locked -p peermon -p peermon-bench
+	@$(CARGO) build --release --locked -p peermon -p peermon-bench
 
 .PHONY: bench-footprint
 bench-footprint: bench-build ## Compare CPU and memory use with node_exporter, gmond and Netdata (100 s)
