@@ -39,6 +39,7 @@ pub struct Daemon {
     binary: PathBuf,
     host: Option<Host>,
     directory: PathBuf,
+    environment: Vec<(String, String)>,
     child: Option<Child>,
 }
 
@@ -58,6 +59,21 @@ impl Daemon {
         directory: &TestDir,
         spec: DaemonSpec,
     ) -> Result<Daemon> {
+        Daemon::start_with_env(binary, host, directory, spec, Vec::new())
+    }
+
+    /// Like [`Daemon::start`], with additional environment variables for this and every later start.
+    ///
+    /// # Errors
+    ///
+    /// See [`Daemon::start`].
+    pub fn start_with_env(
+        binary: &Path,
+        host: Option<&Host>,
+        directory: &TestDir,
+        spec: DaemonSpec,
+        environment: Vec<(String, String)>,
+    ) -> Result<Daemon> {
         let path = directory.path().join(&spec.name);
         std::fs::create_dir_all(&path).with_context(|| format!("creating {}", path.display()))?;
         let mut daemon = Daemon {
@@ -65,6 +81,7 @@ impl Daemon {
             binary: binary.into(),
             host: host.cloned(),
             directory: path,
+            environment,
             child: None,
         };
 
@@ -113,6 +130,7 @@ impl Daemon {
         }
 
         command
+            .envs(self.environment.iter().cloned())
             .arg("daemon")
             .args(["--name", &self.spec.name])
             .args(["--listen", &self.spec.listen.to_string()])

@@ -28,7 +28,7 @@ pub enum Family {
 /// A virtual network of hosts, on one switch or on several routed LANs. It is removed on drop.
 ///
 /// Only one testbed can exist per machine at a time, because competing for CPU would distort timing
-/// measurements.
+/// measurements. Those from [`Testbed::shared`] are the exception.
 #[derive(Debug)]
 pub struct Testbed {
     name: String,
@@ -210,11 +210,25 @@ impl Testbed {
     ///
     /// Fails if `count` exceeds 250 or the namespaces cannot be set up.
     pub fn new(count: usize, family: Family) -> Result<Testbed> {
+        Testbed::one_lan(count, family, FlockOperation::LockExclusive)
+    }
+
+    /// Like [`Testbed::new`], but can exist beside other testbeds from this function. It is for
+    /// tests that mostly wait and measure no speed.
+    ///
+    /// # Errors
+    ///
+    /// See [`Testbed::new`].
+    pub fn shared(count: usize, family: Family) -> Result<Testbed> {
+        Testbed::one_lan(count, family, FlockOperation::LockShared)
+    }
+
+    fn one_lan(count: usize, family: Family, lock: FlockOperation) -> Result<Testbed> {
         ensure!(
             count <= HOSTS_MAX,
             "{count} hosts exceed the limit of {HOSTS_MAX}"
         );
-        let mut testbed = Testbed::empty()?;
+        let mut testbed = Testbed::empty(lock)?;
         testbed.add_lan(count, family)?;
         Ok(testbed)
     }
@@ -231,7 +245,7 @@ impl Testbed {
             "{count} hosts exceed the limit of {HOSTS_MAX}"
         );
 
-        let mut testbed = Testbed::empty()?;
+        let mut testbed = Testbed::empty(FlockOperation::LockExclusive)?;
         let core = testbed.add_switch("core")?;
         for (lan, size) in sizes.iter().enumerate() {
             testbed.add_lan(*size, Family::Both)?;
@@ -334,8 +348,8 @@ impl Testbed {
         Ok(())
     }
 
-    fn empty() -> Result<Testbed> {
-        let lock = acquire_lock()?;
+    fn empty(lock: FlockOperation) -> Result<Testbed> {
+        let lock = acquire_lock(lock)?;
         remove_leftovers();
         let name = unique_name();
         let hosts = Vec::new();
@@ -598,7 +612,7 @@ fn bring_up(host: &Host) -> Result<()> {
 }
 
 /// Takes the machine-wide testbed lock, blocking until it is free.
-fn acquire_lock() -> Result<File> {
+fn acquire_lock(operation: FlockOperation) -> Result<File> {
     let path = std::env::temp_dir().join(format!("{PREFIX}.lock"));
     let file = File::options()
         .create(true)
@@ -606,8 +620,7 @@ fn acquire_lock() -> Result<File> {
         .write(true)
         .open(&path);
     let file = file.with_context(|| format!("opening {}", path.display()))?;
-    rustix::fs::flock(&file, FlockOperation::LockExclusive)
-        .context("acquiring the testbed lock")?;
+    rustix::fs::flock(&file, operation).context("acquiring the testbed lock")?;
     Ok(file)
 }
 
