@@ -1,0 +1,184 @@
+//! A client for Prometheus's HTTP API, which peermon also serves.
+
+use crate::http::Endpoint;
+use anyhow::{Context, Result, bail};
+use serde::{Deserialize, Serialize};
+use std::collections::BTreeMap;
+
+/// The labels of a series or an alert. The name of a metric is `__name__`.
+pub type Labels = BTreeMap<String, String>;
+
+/// Values by Unix time in milliseconds.
+pub type Points = BTreeMap<i64, f64>;
+
+/// The Prometheus API of one server.
+#[derive(Clone, Debug)]
+pub struct Api {
+    endpoint: Endpoint,
+    prefix: &'static str,
+}
+
+/// The response to a query.
+#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
+pub struct Answer {
+    /// The result. A scalar is a series without labels.
+    pub series: BTreeMap<Labels, Points>,
+    /// The warnings.
+    pub warnings: Vec<String>,
+    /// The reason why the server refused or failed the query.
+    pub error: Option<String>,
+}
+
+impl Api {
+    /// Returns the API of a Prometheus server.
+    pub fn prometheus(endpoint: Endpoint) -> Api {
+        let prefix = "";
+        Api { endpoint, prefix }
+    }
+
+    /// Returns the API of the peermon daemon whose `--http` address is `endpoint`.
+    pub fn peermon(endpoint: Endpoint) -> Api {
+        let prefix = "/prometheus";
+        Api { endpoint, prefix }
+    }
+
+    /// Returns whether the server is ready for queries.
+    pub fn is_ready(&self) -> bool {
+        let response = self.endpoint.get(&format!("{}/-/ready", self.prefix));
+        response.is_ok_and(|response| response.status == 200)
+    }
+
+    /// Evaluates `query` at one Unix time in milliseconds. A range selector returns its samples.
+    ///
+    /// # Errors
+    ///
+    /// Fails if there is no valid response. A query that fails is an [`Answer`] with an error.
+    pub fn instant(&self, query: &str, time: i64) -> Result<Answer> {
+        let parameters = [("query", query), ("time", &seconds(time))];
+        self.get("query", &parameters)?.into_answer()
+    }
+
+    /// Evaluates `query` at each `step` from `start` to `end`, all in milliseconds.
+    ///
+    /// # Errors
+    ///
+    /// See [`Api::instant`].
+    pub fn range(&self, query: &str, start: i64, end: i64, step: i64) -> Result<Answer> {
+        let parameters = [
+            ("query", query),
+            ("start", &seconds(start)),
+            ("end", &seconds(end)),
+            ("step", &seconds(step)),
+        ];
+        self.get("query_range", &parameters)?.into_answer()
+    }
+
+    /// Returns the labels of the alerts that are firing.
+    ///
+    /// # Errors
+    ///
+    /// Fails if there is no valid response, or it is an error.
+    pub fn firing_alerts(&self) -> Result<Vec<Labels>> {
+        let envelope = self.get("alerts", &[])?;
+        if let Some(error) = envelope.error {
+            bail!("listing alerts: {error}");
+        }
+
+        let alerts = envelope.data.alerts.into_iter();
+        let firing = alerts.filter(|alert| alert.state == "firing");
+        Ok(firing.map(|alert| alert.labels).collect())
+    }
+
+    fn get(&self, path: &str, parameters: &[(&str, &str)]) -> Result<Envelope> {
+        let parameters = serde_urlencoded::to_string(parameters)?;
+        let path = format!("{}/api/v1/{path}?{parameters}", self.prefix);
+        let response = self.endpoint.get(&path)?;
+        serde_json::from_str(&response.body)
+            .with_context(|| format!("{path} gave {}: {}", response.status, response.body))
+    }
+}
+
+/// Formats labels as a selector.
+pub fn format_labels(labels: &Labels) -> String {
+    let pairs = labels.iter().map(|(name, text)| format!("{name}={text:?}"));
+    format!("{{{}}}", pairs.collect::<Vec<_>>().join(", "))
+}
+
+#[derive(Deserialize)]
+struct Envelope {
+    #[serde(default)]
+    data: Data,
+    #[serde(default)]
+    warnings: Vec<String>,
+    error: Option<String>,
+}
+
+#[derive(Default, Deserialize)]
+struct Data {
+    result: Option<QueryResult>,
+    #[serde(default)]
+    alerts: Vec<Alert>,
+}
+
+#[derive(Deserialize)]
+#[serde(untagged)]
+enum QueryResult {
+    Series(Vec<Series>),
+    Scalar(Point),
+}
+
+#[derive(Deserialize)]
+struct Series {
+    metric: Labels,
+    value: Option<Point>,
+    #[serde(default)]
+    values: Vec<Point>,
+}
+
+#[derive(Deserialize)]
+struct Point(f64, String);
+
+#[derive(Deserialize)]
+struct Alert {
+    labels: Labels,
+    state: String,
+}
+
+impl Envelope {
+    fn into_answer(self) -> Result<Answer> {
+        let mut series = BTreeMap::new();
+        match self.data.result {
+            None => {}
+            Some(QueryResult::Scalar(point)) => {
+                series.insert(Labels::new(), parse_points([point])?);
+            }
+            Some(QueryResult::Series(list)) => {
+                for item in list {
+                    let points = parse_points(item.values.into_iter().chain(item.value))?;
+                    if series.insert(item.metric, points).is_some() {
+                        bail!("the result has two series with the same labels");
+                    }
+                }
+            }
+        }
+
+        Ok(Answer {
+            series,
+            warnings: self.warnings,
+            error: self.error,
+        })
+    }
+}
+
+fn parse_points(points: impl IntoIterator<Item = Point>) -> Result<Points> {
+    let mut parsed = Points::new();
+    for Point(time, value) in points {
+        let value = value.parse().with_context(|| format!("value {value:?}"))?;
+        parsed.insert((time * 1000.0).round() as i64, value);
+    }
+    Ok(parsed)
+}
+
+fn seconds(milliseconds: i64) -> String {
+    format!("{:.3}", milliseconds as f64 / 1000.0)
+}

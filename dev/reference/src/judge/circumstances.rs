@@ -1,0 +1,151 @@
+//! Describes what was going on around a difference, so that the list of known ones can be narrow.
+//!
+//! `docs/internals/reference-tests.md` explains each name.
+
+use super::timeline::{FAILOVER, Timeline};
+use crate::grammar::Query;
+use crate::scenario::{FaultKind, Target};
+use crate::span::Span;
+use std::collections::BTreeSet;
+
+/// For this many seconds, a recent event can still explain the state of an alert.
+pub(super) const RECENT: f64 = 45.0;
+/// The number of intervals after its recovery for which a target counts as just recovered.
+const RECOVERY_INTERVALS: f64 = 9.0;
+
+/// A set of circumstances.
+#[derive(Clone, Debug, Default)]
+pub(super) struct Circumstances(pub(super) BTreeSet<String>);
+
+impl Circumstances {
+    /// Adds `name` if it `applies`.
+    pub(super) fn note(&mut self, name: &str, applies: bool) {
+        if applies {
+            self.0.insert(name.into());
+        }
+    }
+
+    /// Returns the circumstances of `query` at the times `evaluated`, for a result that was
+    /// obtained in the period `asked`.
+    pub(super) fn of_query(
+        timeline: Timeline<'_>,
+        query: &Query,
+        instance: Option<&str>,
+        evaluated: Span,
+        asked: Span,
+    ) -> Circumstances {
+        let mut found = Circumstances(query.features.clone());
+        let margin = timeline.interval() + timeline.scenario.timestamp_error();
+        let reach = query
+            .reads
+            .iter()
+            .map(|r| r.window + r.offset + r.lag)
+            .max();
+        let data = evaluated.widen(f64::from(reach.unwrap_or(0)) + margin, margin);
+
+        let mut targets = Vec::new();
+        for read in &query.reads {
+            targets.extend(timeline.targets(&read.metric, instance));
+        }
+        for target in &targets {
+            found.note_pollers(timeline, target, data, asked);
+            found.note_target_faults(timeline, target, data);
+        }
+        found.note("split-instance", is_split(timeline, &targets, data));
+
+        found.note("partitioned", timeline.is_partitioned(asked));
+        found.note("partition-in-window", timeline.is_partitioned(data));
+        for node in 1..=timeline.scenario.nodes {
+            let is_stopped = |period: Span| timeline.is_stopped(node, period.widen(FAILOVER, 0.0));
+            found.note("node-stopped", is_stopped(asked));
+            found.note("node-stopped-in-window", is_stopped(data));
+        }
+        for (kind, span) in timeline.faults() {
+            let is_reinstall = matches!(kind, FaultKind::Reinstall { .. });
+            found.note("node-reinstalled", is_reinstall && span.end <= asked.end);
+            found.note("clock-error", matches!(kind, FaultKind::ClockError { .. }));
+        }
+        found
+    }
+
+    fn note_pollers(&mut self, timeline: Timeline<'_>, target: &Target, data: Span, asked: Span) {
+        let past = pollers(timeline, target, data.widen(timeline.interval(), 0.0));
+        let present = Span::at(asked.end).widen(2.0 * timeline.interval(), 0.0);
+        let present = pollers(timeline, target, present);
+        self.note("poller-changed", past.len() > 1);
+        self.note("former-poller", !past.is_subset(&present));
+
+        for node in past {
+            self.note(
+                "poller-clock-error",
+                timeline.scenario.clock_error(node) != 0.0,
+            );
+            self.note("poller-stopped-in-window", timeline.is_stopped(node, data));
+            let since = Span::new(data.start, asked.end);
+            self.note("poller-stopped-since", timeline.is_stopped(node, since));
+            for (kind, span) in timeline.faults() {
+                let is_reinstall = *kind == FaultKind::Reinstall { node };
+                self.note(
+                    "poller-reinstalled",
+                    is_reinstall && since.contains(span.end),
+                );
+            }
+        }
+    }
+
+    fn note_target_faults(&mut self, timeline: Timeline<'_>, target: &Target, data: Span) {
+        let faults = timeline.scenario.faults_of(&target.job);
+        for fault in faults.filter(|fault| fault.at <= data.end) {
+            if let FaultKind::TargetDown { .. } = fault.kind {
+                let recovery = RECOVERY_INTERVALS * timeline.interval();
+                let recovered = Span::at(fault.span().end).widen(0.0, recovery);
+                self.note("target-recovered", recovered.overlaps(data));
+            }
+
+            let ends_series = matches!(
+                fault.kind,
+                FaultKind::TargetDown { .. }
+                    | FaultKind::LabelChange { .. }
+                    | FaultKind::SourceRemoved { .. }
+            );
+            if ends_series {
+                let change = Span::at(fault.at);
+                self.note("series-ended", change.widen(0.0, RECENT).overlaps(data));
+                let is_missed = is_interrupted(timeline, target, change);
+                self.note("series-ended-in-failover", is_missed);
+            }
+        }
+    }
+}
+
+/// Returns the nodes that scraped `target` in `period`.
+fn pollers(timeline: Timeline<'_>, target: &Target, period: Span) -> BTreeSet<usize> {
+    let scrapes = timeline.record.scrapes.iter();
+    let scrapes = scrapes.filter(|s| s.job == target.job && period.contains(s.time));
+    scrapes.map(|scrape| scrape.poller).collect()
+}
+
+/// Returns whether the last poller of `target` before `change` stopped or handed over around then.
+fn is_interrupted(timeline: Timeline<'_>, target: &Target, change: Span) -> bool {
+    let scrapes = timeline.record.scrapes.iter();
+    let mut earlier = scrapes.filter(|s| s.job == target.job && s.time <= change.start);
+    let Some(last) = earlier.next_back() else {
+        return false;
+    };
+
+    let period = Span::new(last.time, change.end + timeline.interval());
+    timeline.is_stopped(last.poller, period)
+        || pollers(timeline, target, period).len() > 1
+        || timeline.is_partitioned(period)
+}
+
+/// Returns whether different nodes scraped two of `targets` that have the same instance.
+fn is_split(timeline: Timeline<'_>, targets: &[&Target], period: Span) -> bool {
+    let mut pairs = targets
+        .iter()
+        .flat_map(|a| targets.iter().map(move |b| (a, b)));
+    pairs.any(|(a, b)| {
+        let both = &pollers(timeline, a, period) | &pollers(timeline, b, period);
+        a.instance == b.instance && a.job != b.job && both.len() > 1
+    })
+}

@@ -1,0 +1,107 @@
+//! Generates and runs scenarios of the differential test.
+
+#![expect(clippy::print_stdout, reason = "this is a command-line tool")]
+
+use anyhow::{Context, Result, ensure};
+use clap::{Args, Parser, ValueEnum};
+use peermon_reference::judge;
+use peermon_reference::run::Subject;
+use peermon_reference::scenario::Scenario;
+use peermon_reference::suite::{Case, Suite, find_peermon};
+use std::ops::RangeInclusive;
+use std::path::{Path, PathBuf};
+
+/// Compares a peermon cluster with one Prometheus and one Alertmanager
+#[derive(Parser)]
+enum Command {
+    /// Print the scenario of a seed
+    Generate { seed: u32 },
+    /// Run scenarios, and judge them against the list of known differences; needs root
+    Run(RunArgs),
+    /// Print every difference in a case that `run --keep` has saved, and judge it again
+    Judge {
+        /// Directory of the case
+        directory: PathBuf,
+        /// Print the whole record instead
+        #[arg(long)]
+        record: bool,
+    },
+}
+
+#[derive(Args)]
+struct RunArgs {
+    /// Scenario files
+    #[arg(required_unless_present = "seeds")]
+    files: Vec<PathBuf>,
+    /// Seeds of generated scenarios, such as 7 or 1..20,35; a range includes its end
+    #[arg(long, value_parser = parse_seeds, value_delimiter = ',')]
+    seeds: Vec<RangeInclusive<u32>>,
+    /// What to compare with Prometheus
+    #[arg(long, value_enum, default_value = "peermon")]
+    subject: SubjectName,
+    /// The daemon [default: $PEERMON, or the one beside this program]
+    #[arg(long, value_name = "PATH")]
+    peermon: Option<PathBuf>,
+    /// Number of scenarios that run at once
+    #[arg(long, default_value_t = 1, value_parser = clap::value_parser!(u16).range(1..))]
+    jobs: u16,
+    /// Save each case's scenario, record and logs below this directory
+    #[arg(long, value_name = "DIRECTORY")]
+    keep: Option<PathBuf>,
+}
+
+#[derive(Clone, Copy, ValueEnum)]
+enum SubjectName {
+    /// A cluster of daemons
+    Peermon,
+    /// A second Prometheus and Alertmanager, which must show no difference
+    Prometheus,
+}
+
+fn main() -> Result<()> {
+    match Command::parse() {
+        Command::Generate { seed } => print!("{}", Scenario::generate(seed).to_toml()),
+        Command::Run(args) => run(args)?,
+        Command::Judge { directory, record } => judge_again(&directory, record)?,
+    }
+    Ok(())
+}
+
+fn run(args: RunArgs) -> Result<()> {
+    let mut cases = Vec::from_iter(args.seeds.into_iter().flatten().map(Case::seed));
+    for path in &args.files {
+        cases.push(Case::read(path)?);
+    }
+
+    let subject = match args.subject {
+        SubjectName::Peermon => Subject::Peermon(args.peermon.map_or_else(find_peermon, Ok)?),
+        SubjectName::Prometheus => Subject::Control,
+    };
+    let suite = Suite {
+        subject,
+        jobs: args.jobs.into(),
+        keep: args.keep,
+    };
+    suite.check(&cases)
+}
+
+fn judge_again(directory: &Path, prints_record: bool) -> Result<()> {
+    let (case, record) = Case::load(directory)?;
+    if prints_record {
+        println!("{record:#?}");
+        return Ok(());
+    }
+
+    let findings = judge::findings(&case.scenario, &record);
+    for difference in &findings.differences {
+        println!("{difference}");
+    }
+    let stalls = &record.stalls;
+    ensure!(!judge::is_overloaded(&record), "overloaded: {stalls:.1?}");
+    case.verdict(&record, &findings)
+}
+
+fn parse_seeds(text: &str) -> Result<RangeInclusive<u32>> {
+    let (first, last) = text.split_once("..").unwrap_or((text, text));
+    Ok(first.parse().context("the first seed")?..=last.parse().context("the last seed")?)
+}

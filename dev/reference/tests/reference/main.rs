@@ -1,0 +1,3 @@
+//! Tests against a real Prometheus and Alertmanager.
+
+mod cluster;
