@@ -8,9 +8,11 @@ use peermon_model::{Kind, Point, Series, SeriesId, SeriesKey, Timestamp, Unit};
 use peermon_sim::Rng;
 use peermon_storage::{Cursor, Error, LOCAL, Limits, RangeQuery, SeriesFilter, Store, origin};
 use std::collections::VecDeque;
+use std::path::Path;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
+const DATABASE: &str = "history.db";
 const HOUR: Duration = Duration::from_hours(1);
 const PEERS: usize = 2;
 const CONTAINERS: usize = 3;
@@ -34,7 +36,7 @@ pub(super) fn run(seed: u64, retention: Retention, measurements: &mut Measuremen
 }
 
 fn try_run(seed: u64, retention: Retention, measurements: &mut Measurements) -> Result<(), Error> {
-    let directory = tempfile::tempdir().expect("a temporary directory");
+    let directory = tempfile::tempdir()?;
     let mark = heap::Mark::now();
     let mut site = Site::new(seed, Store::open(directory.path(), retention.limits())?);
     for days_before in (1..=retention.warm_up_days()).rev() {
@@ -58,11 +60,31 @@ fn try_run(seed: u64, retention: Retention, measurements: &mut Measurements) -> 
 
         measure_recent_read(store, day, start + DAY, measurements)?;
         if retention == Retention::Short {
-            let rows = store.series(&filter(r#"{__name__=~".+"}"#))?.len();
-            measurements.record(day, "store-catalogue-rows", rows);
+            store.sync()?;
+            count_rows(directory.path(), day, measurements)?;
             measurements.record(day, "store-used-bytes", store.used_bytes()? as usize);
             measurements.record(day, "store-memory-bytes", mark.retained());
         }
+    }
+    Ok(())
+}
+
+/// Counts the rows of a copy of the database, because the store has locked the original.
+fn count_rows(directory: &Path, day: u32, measurements: &mut Measurements) -> Result<(), Error> {
+    let copy = tempfile::tempdir()?;
+    let file = copy.path().join(DATABASE);
+    std::fs::copy(directory.join(DATABASE), &file)?;
+    let database = rusqlite::Connection::open(file)?;
+    for (quantity, table) in [
+        ("store-block-rows", "blocks"),
+        ("store-chunk-rows", "chunks"),
+        ("store-event-rows", "events"),
+        ("store-producer-rows", "producers"),
+        ("store-series-rows", "series"),
+    ] {
+        let sql = format!("SELECT count(*) FROM {table}");
+        let rows: u32 = database.query_row(&sql, [], |row| row.get(0))?;
+        measurements.record(day, quantity, rows as usize);
     }
     Ok(())
 }
@@ -75,7 +97,10 @@ fn measure_recent_read(
     measurements: &mut Measurements,
 ) -> Result<(), Error> {
     let query = RangeQuery {
-        filter: filter(CONTAINER_METRIC),
+        filter: SeriesFilter {
+            selectors: vec![CONTAINER_METRIC.parse().expect("a valid selector")],
+            ..SeriesFilter::default()
+        },
         range: now - HOUR..now,
         step: Duration::ZERO,
         totals: true,
@@ -213,12 +238,4 @@ fn counter(key: SeriesKey) -> Arc<Series> {
         kind: Kind::Counter,
         producer: None,
     })
-}
-
-fn filter(selector: &str) -> SeriesFilter {
-    SeriesFilter {
-        selectors: vec![selector.parse().expect("a valid selector")],
-        targets: None,
-        replicas: true,
-    }
 }
