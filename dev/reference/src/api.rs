@@ -25,6 +25,8 @@ pub struct Answer {
     pub series: BTreeMap<Labels, Points>,
     /// The warnings.
     pub warnings: Vec<String>,
+    /// The notes that are not warnings, such as that a result is approximate.
+    pub infos: Vec<String>,
     /// The reason why the server refused or failed the query.
     pub error: Option<String>,
 }
@@ -110,6 +112,8 @@ struct Envelope {
     data: Data,
     #[serde(default)]
     warnings: Vec<String>,
+    #[serde(default)]
+    infos: Vec<String>,
     error: Option<String>,
 }
 
@@ -165,6 +169,7 @@ impl Envelope {
         Ok(Answer {
             series,
             warnings: self.warnings,
+            infos: self.infos,
             error: self.error,
         })
     }

@@ -9,6 +9,7 @@ pub mod compare;
 pub mod grammar;
 pub mod http;
 pub mod judge;
+pub mod old_data;
 pub mod prometheus;
 pub mod random;
 pub mod record;

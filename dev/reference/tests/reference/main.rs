@@ -1,3 +1,4 @@
 //! Tests against a real Prometheus and Alertmanager.
 
 mod cluster;
+mod old_data;
