@@ -4,7 +4,9 @@
 
 use anyhow::{Context, Result, ensure};
 use clap::{Args, Parser, ValueEnum};
+use peermon_reference::api::format_labels;
 use peermon_reference::judge;
+use peermon_reference::record::Message;
 use peermon_reference::run::Subject;
 use peermon_reference::scenario::Scenario;
 use peermon_reference::suite::{Case, Suite, find_peermon};
@@ -22,9 +24,9 @@ enum Command {
     Judge {
         /// Directory of the case
         directory: PathBuf,
-        /// Print the whole record instead
+        /// Also print the messages that the receivers got from both sides
         #[arg(long)]
-        record: bool,
+        messages: bool,
     },
 }
 
@@ -62,7 +64,10 @@ fn main() -> Result<()> {
     match Command::parse() {
         Command::Generate { seed } => print!("{}", Scenario::generate(seed).to_toml()),
         Command::Run(args) => run(args)?,
-        Command::Judge { directory, record } => judge_again(&directory, record)?,
+        Command::Judge {
+            directory,
+            messages,
+        } => judge_again(&directory, messages)?,
     }
     Ok(())
 }
@@ -85,11 +90,11 @@ fn run(args: RunArgs) -> Result<()> {
     suite.check(&cases)
 }
 
-fn judge_again(directory: &Path, prints_record: bool) -> Result<()> {
+fn judge_again(directory: &Path, prints_messages: bool) -> Result<()> {
     let (case, record) = Case::load(directory)?;
-    if prints_record {
-        println!("{record:#?}");
-        return Ok(());
+    if prints_messages {
+        print_messages("Alertmanager", &record.oracle.messages);
+        print_messages("subject", &record.messages);
     }
 
     let findings = judge::findings(&case.scenario, &record);
@@ -99,6 +104,21 @@ fn judge_again(directory: &Path, prints_record: bool) -> Result<()> {
     let stalls = &record.stalls;
     ensure!(!judge::is_overloaded(&record), "overloaded: {stalls:.1?}");
     case.verdict(&record, &findings)
+}
+
+fn print_messages(side: &str, messages: &[Message]) {
+    for message in messages {
+        let status = if message.is_firing {
+            "firing"
+        } else {
+            "resolved"
+        };
+        let labels = format_labels(&message.labels);
+        println!(
+            "{:.1} s, {side} on host {} to {}: {status} {labels}",
+            message.time, message.sender, message.receiver
+        );
+    }
 }
 
 fn parse_seeds(text: &str) -> Result<RangeInclusive<u32>> {

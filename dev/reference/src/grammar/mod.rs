@@ -35,6 +35,8 @@ pub struct Sampling {
     pub interval: f64,
     /// The largest difference between a sample's timestamp and the time of its value.
     pub timestamp_error: f64,
+    /// The part of that error which Prometheus has too.
+    pub latency: f64,
 }
 
 /// A metric that queries can select.

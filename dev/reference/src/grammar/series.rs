@@ -149,7 +149,7 @@ impl Grammar {
     fn rate_error(&self, window: u32) -> f64 {
         self.sampling.map_or(0.0, |sampling| {
             let covered = f64::from(window) - 2.0 * sampling.interval;
-            round(sampling.timestamp_error / covered)
+            round((sampling.timestamp_error + sampling.latency) / covered)
         })
     }
 }

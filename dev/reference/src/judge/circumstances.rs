@@ -4,7 +4,7 @@
 
 use super::timeline::{FAILOVER, Timeline};
 use crate::grammar::Query;
-use crate::scenario::{FaultKind, Target};
+use crate::scenario::{FaultKind, Function, Target};
 use crate::span::Span;
 use std::collections::BTreeSet;
 
@@ -45,11 +45,11 @@ impl Circumstances {
 
         let mut targets = Vec::new();
         for read in &query.reads {
-            targets.extend(timeline.targets(&read.metric, instance));
-        }
-        for target in &targets {
-            found.note_pollers(timeline, target, data, asked);
-            found.note_target_faults(timeline, target, data);
+            for target in timeline.targets(&read.metric, instance) {
+                found.note_pollers(timeline, target, data, asked);
+                found.note_target_faults(timeline, target, &read.metric, data);
+                targets.push(target);
+            }
         }
         found.note("split-instance", is_split(timeline, &targets, data));
 
@@ -93,7 +93,15 @@ impl Circumstances {
         }
     }
 
-    fn note_target_faults(&mut self, timeline: Timeline<'_>, target: &Target, data: Span) {
+    fn note_target_faults(
+        &mut self,
+        timeline: Timeline<'_>,
+        target: &Target,
+        metric: &str,
+        data: Span,
+    ) {
+        let mut series = target.series.iter();
+        let is_info = series.any(|s| s.metric == metric && s.function == Function::Info);
         let faults = timeline.scenario.faults_of(&target.job);
         for fault in faults.filter(|fault| fault.at <= data.end) {
             if let FaultKind::TargetDown { .. } = fault.kind {
@@ -102,12 +110,12 @@ impl Circumstances {
                 self.note("target-recovered", recovered.overlaps(data));
             }
 
-            let ends_series = matches!(
-                fault.kind,
-                FaultKind::TargetDown { .. }
-                    | FaultKind::LabelChange { .. }
-                    | FaultKind::SourceRemoved { .. }
-            );
+            let ends_series = match fault.kind {
+                FaultKind::TargetDown { .. } => metric != "up",
+                FaultKind::LabelChange { .. } => is_info,
+                FaultKind::SourceRemoved { .. } => true,
+                _ => false,
+            };
             if ends_series {
                 let change = Span::at(fault.at);
                 self.note("series-ended", change.widen(0.0, RECENT).overlaps(data));
@@ -134,9 +142,7 @@ fn is_interrupted(timeline: Timeline<'_>, target: &Target, change: Span) -> bool
     };
 
     let period = Span::new(last.time, change.end + timeline.interval());
-    timeline.is_stopped(last.poller, period)
-        || pollers(timeline, target, period).len() > 1
-        || timeline.is_partitioned(period)
+    timeline.is_stopped(last.poller, period) || pollers(timeline, target, period).len() > 1
 }
 
 /// Returns whether different nodes scraped two of `targets` that have the same instance.

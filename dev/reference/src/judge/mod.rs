@@ -5,6 +5,7 @@ mod circumstances;
 mod deadline;
 mod messages;
 mod queries;
+mod recorded;
 mod samples;
 #[cfg(test)]
 mod tests;
@@ -61,8 +62,15 @@ pub fn is_overloaded(record: &Record) -> bool {
 
 /// Compares the queries, firing alerts and messages in `record`.
 pub fn findings(scenario: &Scenario, record: &Record) -> Findings {
-    let timeline = Timeline { scenario, record };
     let mut found = Findings::default();
+    let mut record = record.clone();
+    // Messages keep arriving while the last queries run.
+    let end = f64::from(scenario.duration);
+    record.messages.retain(|message| message.time <= end);
+    recorded::correct_labels(scenario, &mut record, &mut found);
+
+    let record = &record;
+    let timeline = Timeline { scenario, record };
     for round in &record.rounds {
         queries::check(timeline, round, &mut found);
     }

@@ -161,13 +161,7 @@ impl<'a> Daemons<'a> {
     }
 
     fn configure(&self, services: &Services) -> Result<()> {
-        // The other default rules are about the machine that runs the test.
-        for rule in self.list(1, &["alert", "rule", "list"])? {
-            if rule.name != NODE_DOWN {
-                self.administer(1, &["alert", "rule", "remove", &rule.name])?;
-            }
-        }
-
+        self.disable_default_rules()?;
         let rules = rules(self.scenario);
         if !rules.is_empty() {
             let path = self.directory.path().join("rules.yml");
@@ -185,6 +179,20 @@ impl<'a> Daemons<'a> {
         for target in &self.scenario.targets {
             self.place(1, target, &target.pollers)?;
         }
+        Ok(())
+    }
+
+    /// Disables all default rules but one, because they are about the machine that runs the test.
+    fn disable_default_rules(&self) -> Result<()> {
+        let mut text = String::new();
+        for Listed { name, .. } in self.list(1, &["alert", "rule", "list"])? {
+            if name != NODE_DOWN {
+                text += &format!("[rules.{name}]\nwhen = 'up < 0'\nenabled = false\n");
+            }
+        }
+        let path = self.directory.path().join("defaults.toml");
+        std::fs::write(&path, text)?;
+        self.administer(1, &["alert", "apply", &path.to_string_lossy()])?;
         Ok(())
     }
 

@@ -6,6 +6,7 @@ mod faults;
 mod observe;
 mod services;
 mod stack;
+mod stalls;
 
 use crate::api::Api;
 use crate::record::Record;
@@ -94,7 +95,13 @@ pub fn run(scenario: &Scenario, subject: &Subject, directory: &TestDir) -> Resul
     record.scrapes = log.scrapes;
     record.messages = log.messages;
     let log = oracle_services.log();
-    record.stalls.extend(observe::oracle_stalls(scenario, &log));
+    record
+        .stalls
+        .extend(stalls::of_scrapes(scenario, &log.scrapes));
+    record
+        .stalls
+        .extend(stalls::of_scrapes(scenario, &record.scrapes));
+    record.stalls = stalls::merge(record.stalls);
     let api = stacks[0].api();
     record.oracle = observe::consult_oracle(&api, log, scenario, &clock, &mut record.rounds)?;
     Ok(record)
@@ -127,7 +134,7 @@ fn inject_and_observe(mut injector: Injector<'_, '_>, apis: Vec<Api>) -> Result<
         ..Record::default()
     };
     std::thread::scope(|scope| {
-        let stalls = scope.spawn(|| observe::own_stalls(scenario, clock));
+        let stalls = scope.spawn(|| stalls::of_harness(scenario, clock));
         let mut threads = Vec::new();
         for observer in &observers {
             let rounds = scope.spawn(|| observer.rounds());

@@ -4,22 +4,22 @@ use super::clock::Clock;
 use super::services::Log;
 use crate::api::{Answer, Api};
 use crate::record::{Listing, Oracle, Reply, Round};
-use crate::scenario::{SCRAPE_LATENCY_MAX, Scenario};
+use crate::scenario::Scenario;
 use crate::span::Span;
 use anyhow::{Result, ensure};
 use std::collections::BTreeSet;
 use std::sync::atomic::{AtomicU32, Ordering};
 
 /// The time between two rounds of queries to a node, in seconds.
-const ROUND_PERIOD: u32 = 20;
+const ROUND_PERIOD: u32 = 30;
+/// The time of the first round, in seconds.
+const FIRST_ROUND: u32 = 20;
 /// The time between two lists of a node's alerts, in seconds.
-const LISTING_PERIOD: u32 = 4;
+const LISTING_PERIOD: u32 = 5;
 /// The step of range queries in milliseconds.
 const RANGE_STEP: i64 = 3000;
 /// Range queries start this many seconds after the scenario, which is between steps of subqueries.
 const RANGE_START: f64 = 0.5;
-/// The time between two checks for a stall, in seconds.
-const STALL_CHECK_PERIOD: f64 = 0.05;
 
 /// Counts the starts and stops of each node, so that an interrupted request is not judged.
 #[derive(Debug)]
@@ -61,8 +61,8 @@ impl Observer<'_> {
     /// Runs all queries periodically until the end. The replies still lack Prometheus's answers.
     pub(super) fn rounds(&self) -> Result<Vec<Round>> {
         // Nodes take turns, which spreads the load and covers more moments.
-        let stagger = (self.node as u32 - 1) * 2 * self.scenario.interval % ROUND_PERIOD;
-        let first = ROUND_PERIOD + stagger;
+        let stagger = (self.node as u32 - 1) * 3 * self.scenario.interval % ROUND_PERIOD;
+        let first = FIRST_ROUND + stagger;
         let end = self.scenario.duration;
         let times = (first..end - ROUND_PERIOD / 2).step_by(ROUND_PERIOD as usize);
 
@@ -103,11 +103,15 @@ impl Observer<'_> {
     }
 
     /// Each query alternates between an instant query and a range query, starting with `turn`.
+    /// A round that takes its whole period leaves out the remaining queries.
     fn round(&self, time: f64, turn: usize) -> Result<Round> {
         let start = self.clock.now();
         let mut samples = vec![all_samples(&self.api, self.scenario, self.clock, time)?];
         let mut replies = Vec::new();
         for (index, query) in self.scenario.queries.iter().enumerate() {
+            if self.clock.now() > start + f64::from(ROUND_PERIOD) {
+                break;
+            }
             let is_range = (index + turn).is_multiple_of(2);
             replies.push(Reply {
                 query: index,
@@ -164,37 +168,6 @@ pub(super) fn consult_oracle(
     })
 }
 
-/// Blocks until the end, and returns the periods in which this thread could not run.
-pub(super) fn own_stalls(scenario: &Scenario, clock: &Clock) -> Vec<Span> {
-    let mut stalls = Vec::new();
-    let mut previous = clock.now();
-    while previous < f64::from(scenario.duration) {
-        clock.sleep_until(previous + STALL_CHECK_PERIOD);
-        let now = clock.now();
-        if now - previous > SCRAPE_LATENCY_MAX {
-            stalls.push(Span::new(previous, now));
-        }
-        previous = now;
-    }
-    stalls
-}
-
-/// Returns the periods by which the oracle's scrapes were overdue.
-pub(super) fn oracle_stalls(scenario: &Scenario, log: &Log) -> Vec<Span> {
-    let mut stalls = Vec::new();
-    for target in &scenario.targets {
-        let scrapes = log.scrapes.iter().filter(|scrape| scrape.job == target.job);
-        let times: Vec<f64> = scrapes.map(|scrape| scrape.time).collect();
-        for pair in times.windows(2).filter(|pair| pair[0] >= 0.0) {
-            let overdue = Span::new(pair[0] + f64::from(scenario.interval), pair[1]);
-            if overdue.length() > SCRAPE_LATENCY_MAX {
-                stalls.push(overdue);
-            }
-        }
-    }
-    stalls
-}
-
 fn ask(api: &Api, clock: &Clock, expr: &str, time: f64, is_range: bool) -> Result<Answer> {
     if is_range {
         api.range(expr, clock.unix(RANGE_START), clock.unix(time), RANGE_STEP)
@@ -213,6 +186,10 @@ fn all_samples(api: &Api, scenario: &Scenario, clock: &Clock, time: f64) -> Resu
     let pattern = Vec::from_iter(names).join("|");
     let expr = format!(r#"{{__name__=~"{pattern}"}}[{time}s]"#);
     let mut answer = api.instant(&expr, clock.unix(time))?;
-    (answer.series).retain(|labels, _| labels.get("job").is_none_or(|job| job != "node"));
+    // The nodes' own `up` differs by design.
+    answer.series.retain(|labels, _| {
+        let has = |name: &str, value: &str| labels.get(name).is_some_and(|text| text == value);
+        !(has("__name__", "up") && has("job", "node"))
+    });
     Ok(answer)
 }

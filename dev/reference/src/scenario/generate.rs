@@ -81,6 +81,7 @@ impl Scenario {
             sampling: Some(Sampling {
                 interval: self.interval.into(),
                 timestamp_error: self.timestamp_error(),
+                latency: super::SCRAPE_LATENCY_MAX,
             }),
         }
     }
