@@ -1,15 +1,18 @@
 //! Compares the alerts that nodes list as firing.
 
 use super::Findings;
-use super::circumstances::{Circumstances, RECENT};
+use super::circumstances::Circumstances;
 use super::deadline::Deadlines;
-use super::timeline::{Timeline, instance_of};
+use super::timeline::{FAILOVER, Timeline, instance_of};
 use super::truth::{State, Truth, identity, rule_of};
 use crate::api::{Labels, format_labels};
 use crate::record::Listing;
-use crate::scenario::{FaultKind, NODE_DOWN, node_name};
+use crate::scenario::{FaultKind, NODE_DOWN};
 use crate::span::Span;
 use std::collections::BTreeSet;
+
+/// For this many seconds, a recent event can still explain the state of an alert.
+pub(super) const RECENT: f64 = 45.0;
 
 /// One alert of either side.
 #[derive(Debug)]
@@ -58,6 +61,10 @@ fn check_listing(alert: &Alert<'_>, truth: &Truth, listing: &Listing, found: &mu
     let mut circumstances = alert.circumstances(period);
     let is_cut_off = alert.is_in_minority(listing.node, period);
     circumstances.note("seen-by-minority", is_cut_off);
+    let is_new = alert
+        .timeline
+        .is_stopped(listing.node, listing.asked.widen(FAILOVER, 0.0));
+    circumstances.note("seen-after-start", is_new);
     let place = format!("node {} at {:.0} s", listing.node, listing.asked.start);
     alert.report(check, circumstances, &place, found);
 }
@@ -86,13 +93,9 @@ impl<'a> Alert<'a> {
         let mut found = Circumstances::default();
         if let Some((_, rule)) = rule_of(timeline, &self.labels) {
             let instance = instance_of(&rule.query, &self.labels);
-            found = Circumstances::of_query(timeline, &rule.query, instance, period, period);
-            found.note("per-instance", !rule.query.uses("across-instances"));
-            let mut reads = rule.query.reads.iter();
-            found.note(
-                "reads-past",
-                reads.any(|read| read.window + read.offset > 0),
-            );
+            // An alert has a state, so a wrong evaluation shows for some time.
+            let evaluated = period.widen(RECENT, 0.0);
+            found = Circumstances::of_query(timeline, &rule.query, instance, evaluated, period);
         }
 
         found.note(NODE_DOWN, self.name() == NODE_DOWN);
@@ -100,10 +103,6 @@ impl<'a> Alert<'a> {
         for (kind, span) in timeline.faults() {
             let is_loop = matches!(kind, FaultKind::RestartLoop { .. });
             found.note("restart-loop", is_loop && span.overlaps(period));
-            if let FaultKind::Reinstall { node } = kind {
-                let is_about = self.labels.get("instance") == Some(&node_name(*node));
-                found.note("about-reinstalled-node", is_about && span.end <= period.end);
-            }
         }
         found
     }

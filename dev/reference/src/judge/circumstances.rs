@@ -4,12 +4,11 @@
 
 use super::timeline::{FAILOVER, Timeline};
 use crate::grammar::Query;
+use crate::record::Scrape;
 use crate::scenario::{FaultKind, Function, Target};
 use crate::span::Span;
 use std::collections::BTreeSet;
 
-/// For this many seconds, a recent event can still explain the state of an alert.
-pub(super) const RECENT: f64 = 45.0;
 /// The number of intervals after its recovery for which a target counts as just recovered.
 const RECOVERY_INTERVALS: f64 = 9.0;
 
@@ -43,6 +42,13 @@ impl Circumstances {
             .max();
         let data = evaluated.widen(f64::from(reach.unwrap_or(0)) + margin, margin);
 
+        found.note("per-instance", !query.uses("across-instances"));
+        let mut reads = query.reads.iter();
+        found.note(
+            "reads-past",
+            reads.any(|read| read.window + read.offset > 0),
+        );
+
         let mut targets = Vec::new();
         for read in &query.reads {
             for target in timeline.targets(&read.metric, instance) {
@@ -55,25 +61,28 @@ impl Circumstances {
 
         found.note("partitioned", timeline.is_partitioned(asked));
         found.note("partition-in-window", timeline.is_partitioned(data));
-        for node in 1..=timeline.scenario.nodes {
-            let is_stopped = |period: Span| timeline.is_stopped(node, period.widen(FAILOVER, 0.0));
-            found.note("node-stopped", is_stopped(asked));
-            found.note("node-stopped-in-window", is_stopped(data));
-        }
-        for (kind, span) in timeline.faults() {
-            let is_reinstall = matches!(kind, FaultKind::Reinstall { .. });
-            found.note("node-reinstalled", is_reinstall && span.end <= asked.end);
-            found.note("clock-error", matches!(kind, FaultKind::ClockError { .. }));
-        }
+        let recently = asked.widen(FAILOVER, 0.0);
+        let mut nodes = 1..=timeline.scenario.nodes;
+        found.note(
+            "node-stopped",
+            nodes.any(|node| timeline.is_stopped(node, recently)),
+        );
         found
     }
 
     fn note_pollers(&mut self, timeline: Timeline<'_>, target: &Target, data: Span, asked: Span) {
-        let past = pollers(timeline, target, data.widen(timeline.interval(), 0.0));
+        let mut past = timeline.pollers(target, data);
+        past.extend(last_scrape(timeline, target, data.start).map(|scrape| scrape.poller));
         let present = Span::at(asked.end).widen(2.0 * timeline.interval(), 0.0);
-        let present = pollers(timeline, target, present);
+        let present = timeline.pollers(target, present);
         self.note("poller-changed", past.len() > 1);
         self.note("former-poller", !past.is_subset(&present));
+
+        let so_far = Span::new(0.0, data.end);
+        let all = timeline.pollers(target, so_far);
+        let has_stopped = all.iter().any(|node| timeline.is_stopped(*node, so_far));
+        self.note("poller-ever-changed", all.len() > 1);
+        self.note("poller-ever-stopped", has_stopped);
 
         for node in past {
             self.note(
@@ -82,7 +91,7 @@ impl Circumstances {
             );
             self.note("poller-stopped-in-window", timeline.is_stopped(node, data));
             let since = Span::new(data.start, asked.end);
-            self.note("poller-stopped-since", timeline.is_stopped(node, since));
+
             for (kind, span) in timeline.faults() {
                 let is_reinstall = *kind == FaultKind::Reinstall { node };
                 self.note(
@@ -118,7 +127,10 @@ impl Circumstances {
             };
             if ends_series {
                 let change = Span::at(fault.at);
-                self.note("series-ended", change.widen(0.0, RECENT).overlaps(data));
+                self.note(
+                    "series-ended",
+                    change.widen(0.0, timeline.interval()).overlaps(data),
+                );
                 let is_missed = is_interrupted(timeline, target, change);
                 self.note("series-ended-in-failover", is_missed);
             }
@@ -126,23 +138,21 @@ impl Circumstances {
     }
 }
 
-/// Returns the nodes that scraped `target` in `period`.
-fn pollers(timeline: Timeline<'_>, target: &Target, period: Span) -> BTreeSet<usize> {
-    let scrapes = timeline.record.scrapes.iter();
-    let scrapes = scrapes.filter(|s| s.job == target.job && period.contains(s.time));
-    scrapes.map(|scrape| scrape.poller).collect()
+fn last_scrape<'a>(timeline: Timeline<'a>, target: &Target, time: f64) -> Option<&'a Scrape> {
+    let mut scrapes = timeline.record.scrapes.iter();
+    scrapes.rfind(|scrape| scrape.job == target.job && scrape.time <= time)
 }
 
 /// Returns whether the last poller of `target` before `change` stopped or handed over around then.
 fn is_interrupted(timeline: Timeline<'_>, target: &Target, change: Span) -> bool {
-    let scrapes = timeline.record.scrapes.iter();
-    let mut earlier = scrapes.filter(|s| s.job == target.job && s.time <= change.start);
-    let Some(last) = earlier.next_back() else {
+    let Some(last) = last_scrape(timeline, target, change.start) else {
         return false;
     };
 
     let period = Span::new(last.time, change.end + timeline.interval());
-    timeline.is_stopped(last.poller, period) || pollers(timeline, target, period).len() > 1
+    timeline.is_stopped(last.poller, period)
+        || timeline.is_partitioned(period)
+        || timeline.pollers(target, period).len() > 1
 }
 
 /// Returns whether different nodes scraped two of `targets` that have the same instance.
@@ -151,7 +161,7 @@ fn is_split(timeline: Timeline<'_>, targets: &[&Target], period: Span) -> bool {
         .iter()
         .flat_map(|a| targets.iter().map(move |b| (a, b)));
     pairs.any(|(a, b)| {
-        let both = &pollers(timeline, a, period) | &pollers(timeline, b, period);
+        let both = &timeline.pollers(a, period) | &timeline.pollers(b, period);
         a.instance == b.instance && a.job != b.job && both.len() > 1
     })
 }

@@ -1,8 +1,8 @@
 //! Compares the messages at the receivers.
 
 use super::Findings;
-use super::alerts::Alert;
-use super::circumstances::{Circumstances, RECENT};
+use super::alerts::{Alert, RECENT};
+use super::circumstances::Circumstances;
 use super::deadline::Deadlines;
 use super::timeline::Timeline;
 use super::truth::{ADDED_LABELS, State, Truth, identity};

@@ -4,7 +4,7 @@ use super::circumstances::Circumstances;
 use super::timeline::{Hole, Timeline, instance_of};
 use super::{Findings, samples};
 use crate::api::Labels;
-use crate::compare::{Mismatch, Verdict, mismatches};
+use crate::compare::{Mismatch, Tolerance, Verdict, mismatches};
 use crate::grammar::Query;
 use crate::record::{Reply, Round};
 use crate::span::Span;
@@ -17,17 +17,21 @@ pub(super) fn check(timeline: Timeline<'_>, round: &Round, found: &mut Findings)
     let silent_holes = samples::holes(timeline, &gaps, false);
     let warned_holes = samples::holes(timeline, &gaps, true);
     for reply in &round.replies {
+        let query = &timeline.scenario.queries[reply.query];
         let is_warned = !reply.actual.warnings.is_empty();
+        let mut holes = samples::unscraped(timeline, query);
+        holes.extend_from_slice(if is_warned {
+            &warned_holes
+        } else {
+            &silent_holes
+        });
+
         let comparison = Comparison {
             timeline,
             round,
             reply,
-            query: &timeline.scenario.queries[reply.query],
-            holes: if is_warned {
-                &warned_holes
-            } else {
-                &silent_holes
-            },
+            query,
+            holes: &holes,
         };
         comparison.count_points(found);
         comparison.judge(found);
@@ -95,7 +99,27 @@ impl Comparison<'_> {
 
         let only_value = expected.xor(*actual);
         let is_undecided = only_value.is_some_and(|value| is_near_threshold(self.query, value));
-        !is_undecided && self.is_comparable(labels, *time, holes)
+        let both = expected.zip(*actual);
+        let is_close = both.is_some_and(|(a, b)| self.tolerance_at(labels, *time).accepts(a, b));
+        !is_undecided && !is_close && self.is_comparable(labels, *time, holes)
+    }
+
+    /// `rate` extrapolates to an end of its window only over 1.1 mean intervals. It can fall short of
+    /// that if a new poller's first sample shortens the mean, or a rule runs during a scrape.
+    fn tolerance_at(&self, labels: &Labels, time: i64) -> Tolerance {
+        let mut tolerance = self.query.tolerance;
+        let time = self.timeline.record.time_of(time);
+        let instance = instance_of(self.query, labels);
+        let windows = self.query.reads.iter().filter(|read| read.window > 0);
+        for read in windows.filter(|_| self.query.uses("counter")) {
+            let window = Span::at(time).widen(f64::from(read.window + read.lag), 0.0);
+            let mut targets = self.timeline.targets(&read.metric, instance).into_iter();
+            let has_moved = targets.any(|target| self.timeline.pollers(target, window).len() > 1);
+            if has_moved || self.query.uses("recorded") {
+                tolerance.relative += self.timeline.interval() / f64::from(read.window);
+            }
+        }
+        tolerance
     }
 
     fn is_comparable(&self, labels: &Labels, time: i64, holes: &[Hole]) -> bool {

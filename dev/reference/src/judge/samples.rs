@@ -50,7 +50,7 @@ pub(super) fn gaps<'a>(timeline: Timeline<'a>, round: &Round) -> Vec<Gap<'a>> {
 }
 
 /// Returns the parts of `period` between `times` that are longer than the scrape `interval`.
-pub(super) fn pauses(times: &[f64], period: Span, interval: f64) -> Vec<Span> {
+fn pauses(times: &[f64], period: Span, interval: f64) -> Vec<Span> {
     let mut bounds = vec![period.start];
     bounds.extend(times.iter().filter(|time| period.contains(**time)));
     bounds.push(period.end);
@@ -74,6 +74,32 @@ pub(super) fn holes(timeline: Timeline<'_>, gaps: &[Gap<'_>], is_warned: bool) -
                 instance: gap.instance().map(String::from),
                 span,
             });
+        }
+    }
+    holes
+}
+
+/// Returns the periods in which nobody scraped the targets of `query`, as far as that is allowed.
+pub(super) fn unscraped(timeline: Timeline<'_>, query: &Query) -> Vec<Hole> {
+    let run = Span::new(0.0, timeline.scenario.duration.into());
+    let mut holes = Vec::new();
+    for read in &query.reads {
+        for target in timeline.targets(&read.metric, None) {
+            let allowed = timeline.allowed_gaps(&read.metric, Some(&target.instance));
+            let scrapes = timeline
+                .record
+                .scrapes
+                .iter()
+                .filter(|s| s.job == target.job);
+            let times: Vec<f64> = scrapes.map(|scrape| scrape.time).collect();
+            for pause in pauses(&times, run, timeline.interval()) {
+                let spans = allowed.iter().filter_map(|span| span.intersection(pause));
+                holes.extend(spans.map(|span| Hole {
+                    metric: read.metric.clone(),
+                    instance: Some(target.instance.clone()),
+                    span,
+                }));
+            }
         }
     }
     holes

@@ -5,6 +5,7 @@ use crate::grammar::Query;
 use crate::record::Record;
 use crate::scenario::{FaultKind, Function, SCRAPE_LATENCY_MAX, Scenario, Target};
 use crate::span::Span;
+use std::collections::BTreeSet;
 
 /// The seconds that a cluster has to notice that a node has come or gone, and to move its work.
 pub(super) const FAILOVER: f64 = 12.0;
@@ -56,6 +57,13 @@ impl<'a> Timeline<'a> {
         targets
     }
 
+    /// Returns the nodes that scraped `target` in `period`.
+    pub(super) fn pollers(self, target: &Target, period: Span) -> BTreeSet<usize> {
+        let scrapes = self.record.scrapes.iter();
+        let scrapes = scrapes.filter(|s| s.job == target.job && period.contains(s.time));
+        scrapes.map(|scrape| scrape.poller).collect()
+    }
+
     /// Returns whether two correct systems must agree on `query` at `time`, within its tolerance.
     pub(super) fn is_comparable(
         self,
@@ -67,7 +75,8 @@ impl<'a> Timeline<'a> {
         query.reads.iter().all(|read| {
             let window = f64::from(read.window);
             let end = Span::at(time - f64::from(read.offset)).widen(read.lag.into(), 0.0);
-            let start = end.widen(window, -window);
+            // The first sample of a window is up to an interval after its start.
+            let start = end.widen(window, (self.interval() - window).min(0.0));
             let whole = end.widen(window, 0.0);
             let is_at_ends = |span: Span| span.overlaps(start) || span.overlaps(end);
 
@@ -100,6 +109,18 @@ impl<'a> Timeline<'a> {
         for target in targets {
             let absences = self.absences(|time| self.scenario.pollers_at(target, time));
             allowed.extend(absences.iter().map(|span| span.widen(0.0, FAILOVER)));
+        }
+
+        // A recording rule has no result while it lacks its input.
+        let rules = self
+            .scenario
+            .records
+            .iter()
+            .filter(|rule| rule.name == metric);
+        for read in rules.flat_map(|rule| &rule.query.reads) {
+            let reach = f64::from(read.window + read.offset + read.lag);
+            let gaps = self.allowed_gaps(&read.metric, instance);
+            allowed.extend(gaps.iter().map(|span| span.widen(0.0, reach)));
         }
         allowed
     }

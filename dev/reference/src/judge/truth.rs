@@ -1,8 +1,8 @@
 //! When an alert must fire, must not fire, or may do either.
 
 use super::queries::is_near_threshold;
-use super::samples::pauses;
-use super::timeline::{FAILOVER, Hole, Timeline, instance_of};
+use super::samples::unscraped;
+use super::timeline::{FAILOVER, Timeline, instance_of};
 use crate::api::Labels;
 use crate::scenario::{AlertingRule, NODE_DOWN, NODE_DOWN_FOR, node_name};
 use crate::span::Span;
@@ -117,7 +117,7 @@ fn open_periods(
     alert: &Labels,
 ) -> Vec<Span> {
     let instance = instance_of(&rule.query, alert);
-    let holes = unscraped(timeline, rule, instance);
+    let holes = unscraped(timeline, &rule.query);
     let mut times = Vec::from_iter((0..=timeline.scenario.duration).map(f64::from));
     times.retain(|time| !timeline.is_comparable(&rule.query, instance, *time, &holes));
 
@@ -135,32 +135,6 @@ fn open_periods(
     let effect = f64::from(rule.pending) + timeline.interval();
     let periods = times.into_iter().map(|t| Span::at(t).widen(1.0, effect));
     periods.collect()
-}
-
-/// Returns the periods in which nobody scraped the targets of `rule`, as far as that is allowed.
-fn unscraped(timeline: Timeline<'_>, rule: &AlertingRule, instance: Option<&str>) -> Vec<Hole> {
-    let run = Span::new(0.0, timeline.scenario.duration.into());
-    let mut holes = Vec::new();
-    for read in &rule.query.reads {
-        let allowed = timeline.allowed_gaps(&read.metric, instance);
-        for target in timeline.targets(&read.metric, instance) {
-            let scrapes = timeline
-                .record
-                .scrapes
-                .iter()
-                .filter(|s| s.job == target.job);
-            let times: Vec<f64> = scrapes.map(|scrape| scrape.time).collect();
-            for pause in pauses(&times, run, timeline.interval()) {
-                let spans = allowed.iter().filter_map(|span| span.intersection(pause));
-                holes.extend(spans.map(|span| Hole {
-                    metric: read.metric.clone(),
-                    instance: None,
-                    span,
-                }));
-            }
-        }
-    }
-    holes
 }
 
 /// Gossip takes longer than a scrape to notice that a node has gone or returned.

@@ -101,6 +101,11 @@ pub fn run(scenario: &Scenario, subject: &Subject, directory: &TestDir) -> Resul
     record
         .stalls
         .extend(stalls::of_scrapes(scenario, &record.scrapes));
+    let slow_rounds = record.rounds.iter().map(|round| round.asked);
+    let limit = f64::from(observe::ROUND_PERIOD);
+    record
+        .stalls
+        .extend(slow_rounds.filter(|asked| asked.length() > limit));
     record.stalls = stalls::merge(record.stalls);
     let api = stacks[0].api();
     record.oracle = observe::consult_oracle(&api, log, scenario, &clock, &mut record.rounds)?;

@@ -11,7 +11,7 @@ use std::collections::BTreeSet;
 use std::sync::atomic::{AtomicU32, Ordering};
 
 /// The time between two rounds of queries to a node, in seconds.
-const ROUND_PERIOD: u32 = 30;
+pub(super) const ROUND_PERIOD: u32 = 30;
 /// The time of the first round, in seconds.
 const FIRST_ROUND: u32 = 20;
 /// The time between two lists of a node's alerts, in seconds.

@@ -14,9 +14,9 @@ use std::collections::BTreeSet;
 use std::path::Path;
 
 /// The number of clusters of debug builds that two CPUs bear.
-const PEERMON_JOBS: usize = 3;
+const PEERMON_JOBS: usize = 2;
 /// The number of scenarios of the control that two CPUs bear.
-const CONTROL_JOBS: usize = 10;
+const CONTROL_JOBS: usize = 7;
 
 #[test]
 fn cluster_that_loses_a_node_agrees_with_prometheus() -> Result<()> {
@@ -53,14 +53,14 @@ fn reference_generated_scenarios_show_only_known_differences() -> Result<()> {
         seeds.insert(seed.parse()?);
     }
     // These remain when the last bug has been fixed.
-    seeds.extend(1..=3);
+    seeds.extend([2, 4, 10]);
 
     let cases = Vec::from_iter(seeds.into_iter().map(Case::seed));
     suite(Subject::Peermon(find_peermon()?), PEERMON_JOBS).check(&cases)
 }
 
 #[test]
-#[ignore = "takes about six minutes"]
+#[ignore = "takes about eight minutes"]
 fn reference_second_prometheus_shows_no_difference() -> Result<()> {
     if !can_run() {
         return Ok(());
