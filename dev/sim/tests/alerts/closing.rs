@@ -1,7 +1,7 @@
 //! Alerts whose node, sender, rule or clock goes away.
 
-use crate::policy;
-use crate::sim::Sim;
+use super::policy;
+use super::sim::Sim;
 use std::time::Duration;
 
 /// Starts five nodes, and returns one that is not a notifier.
@@ -227,8 +227,7 @@ fn revoked_node_that_keeps_running_closes_its_alerts_and_sends_no_more() {
     let key = sim.key("node-isolated", host);
     assert!(sim.told_firing().contains(&key));
 
-    let id = sim.world.hosts[host].id;
-    sim.with(host, |alerter, _| alerter.handle_revoked([id].into()));
+    sim.tell_of_own_revocation(host);
     sim.hosts[host].is_faulty = true;
     sim.run_for(90);
     assert_eq!(sim.told_firing(), [sim.key("node-down", host)].into());

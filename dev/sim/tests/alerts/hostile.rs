@@ -1,7 +1,7 @@
 //! A member that tries to stop the notifications about another node.
 
-use crate::policy;
-use crate::sim::Sim;
+use super::policy;
+use super::sim::Sim;
 use peermon_model::NodeId;
 use serde_json::{Map, Value, json};
 

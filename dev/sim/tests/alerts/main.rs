@@ -1,29 +1,22 @@
 //! Runs alerters on simulated gossip nodes, with crashes, partitions and an unreliable receiver.
 
 mod closing;
+mod generated;
+mod history;
+mod host;
 mod hostile;
+mod invariants;
+mod receiver;
+mod runner;
+mod scenario;
+mod sensors;
 mod sim;
-mod upheaval;
+mod truth;
 
 use peermon_alert::{AlertRule, Policy, Routing, default_rules};
 use peermon_model::{Extension, Timestamp};
 use sim::Sim;
 use std::time::Duration;
-
-#[test]
-fn lasting_alerts_are_delivered_once_in_20_runs() {
-    // In run 158, two notifiers from one side of a partition resolve the same alert.
-    (0..20).chain([158]).for_each(random_run);
-}
-
-#[test]
-#[ignore = "slow; run by make test-long"]
-fn lasting_alerts_are_delivered_once_in_500_runs() {
-    let failed: Vec<_> = (0..500)
-        .filter(|seed| std::panic::catch_unwind(|| random_run(*seed)).is_err())
-        .collect();
-    assert!(failed.is_empty(), "failed seeds: {failed:?}");
-}
 
 #[test]
 fn dead_rack_is_one_message_even_if_it_held_the_owner() {
@@ -163,12 +156,12 @@ fn standby_sends_when_only_the_owner_cannot_reach_the_receiver() {
 #[test]
 fn receiver_hears_of_an_alert_that_ended_while_it_was_down() {
     let mut sim = Sim::new(4, 4, policy());
-    sim.set_receiver_up(false);
+    sim.receiver.is_down = true;
     for is_faulty in [true, false] {
         sim.hosts[1].is_faulty = is_faulty;
         sim.run_for(60);
     }
-    sim.set_receiver_up(true);
+    sim.receiver.is_down = false;
     sim.run_for(60);
     assert_eq!((sim.deliveries.len(), sim.told_firing().len()), (2, 0));
     assert_eq!(
@@ -340,46 +333,6 @@ fn only_the_wrong_clock_is_skewed() {
         .map(|skew| skew.flatten().expect("known").round())
         .collect();
     assert_eq!(rounded, [0.0, 0.0, 30.0, 0.0, 0.0, 0.0, 0.0]);
-}
-
-/// Applies random faults, lets the cluster settle, and checks what the receiver was told.
-fn random_run(seed: u64) {
-    let size = 5 + seed as usize % 4;
-    let mut sim = Sim::new(seed, size, policy());
-    for _ in 0..16 {
-        let host = sim.world.rng.below(size);
-        let may_crash = sim.world.running().count() > 3;
-        match sim.world.rng.below(8) {
-            0 if may_crash => sim.crash(host),
-            1 if may_crash => sim.crash(sim.owner()),
-            2 if may_crash => sim.crash_next_sender = true,
-            0..=3 => sim.restart(host),
-            4 => sim.set_receiver_up(!sim.hosts[0].reaches_receiver),
-            // Half of the runs have no partition to excuse a duplicate.
-            5 if seed.is_multiple_of(2) => {
-                let is_whole = sim.side.is_empty();
-                let side: Vec<_> = (0..size)
-                    .filter(|_| is_whole && sim.world.rng.random_bool(0.4))
-                    .collect();
-                sim.partition(&side);
-            }
-            _ => sim.hosts[host].is_faulty ^= true,
-        }
-        let seconds = 1 + sim.world.rng.below(25);
-        sim.run_for(seconds as u64);
-    }
-
-    sim.crash_next_sender = false;
-    sim.partition(&[]);
-    sim.set_receiver_up(true);
-    sim.run_for(120);
-    let missing = &sim.truth() - &sim.told_firing();
-    assert!(
-        missing.is_empty(),
-        "seed {seed}: {missing:?} never arrived\n{}",
-        sim.transcript()
-    );
-    sim.check_duplicates(seed);
 }
 
 fn policy() -> Policy {

@@ -1,0 +1,81 @@
+//! Checks the invariants in generated scenarios.
+//!
+//! `ALERT_SEEDS=3,7` makes the ignored test run those seeds, and print all that happens in them.
+
+#![expect(clippy::print_stdout, reason = "it reports the known differences")]
+
+use super::invariants::{self, SUITE};
+use super::runner;
+use super::scenario::Scenario;
+use peermon_differences::List;
+use std::collections::{BTreeMap, BTreeSet};
+use std::ops::Range;
+
+/// The seeds that `make test` runs besides the examples of the known differences.
+const QUICK_SEEDS: Range<u64> = 0..5;
+const ALL_SEEDS: Range<u64> = 0..400;
+
+#[test]
+fn invariants_hold_in_a_few_generated_scenarios() {
+    let list = List::known();
+    let seeds = list.examples(SUITE).into_iter().map(|case| {
+        let seed = case.strip_prefix("seed ").expect("a case is a seed");
+        seed.parse().expect("a seed is a number")
+    });
+    check(seeds.chain(QUICK_SEEDS).collect(), false);
+}
+
+#[test]
+#[ignore = "slow; run by make test-reference"]
+fn reference_invariants_hold_in_generated_scenarios() {
+    match std::env::var("ALERT_SEEDS") {
+        Ok(list) => {
+            let seeds = list.split(',').map(|seed| seed.parse().expect("a seed"));
+            check(seeds.collect(), true);
+        }
+        Err(_) => check(ALL_SEEDS.collect(), false),
+    }
+}
+
+fn check(seeds: BTreeSet<u64>, is_verbose: bool) {
+    let list = List::known();
+    let mut known = BTreeMap::<String, Vec<u64>>::new();
+    let mut failed = Vec::new();
+    for seed in seeds {
+        let scenario = Scenario::generate(seed);
+        let Ok((history, story)) = std::panic::catch_unwind(|| runner::run(&scenario)) else {
+            println!("{scenario}");
+            failed.push(seed.to_string());
+            continue;
+        };
+        let found = invariants::violations(&history);
+        let verdict = list.judge(SUITE, &format!("seed {seed}"), &found);
+
+        if is_verbose || verdict.is_err() {
+            println!("{story}");
+        }
+        for difference in found.iter().filter(|_| is_verbose) {
+            println!("seed {seed}: {difference}");
+        }
+        match verdict {
+            Ok(ids) => {
+                for id in ids {
+                    known.entry(id).or_default().push(seed);
+                }
+            }
+            Err(mismatch) => {
+                println!("{mismatch}");
+                failed.push(seed.to_string());
+            }
+        }
+    }
+
+    for (id, seeds) in known {
+        println!("known difference {id} occurred with the seeds {seeds:?}");
+    }
+    assert!(
+        failed.is_empty(),
+        "to replay: ALERT_SEEDS={} cargo test -p peermon-sim reference_invariants -- --ignored --nocapture",
+        failed.join(",")
+    );
+}
