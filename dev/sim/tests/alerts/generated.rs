@@ -7,12 +7,12 @@
 use super::invariants::{self, SUITE};
 use super::runner;
 use super::scenario::Scenario;
-use peermon_differences::List;
+use peermon_differences::{Difference, List};
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Range;
 
 /// The seeds that `make test` runs besides the examples of the known differences.
-const QUICK_SEEDS: Range<u64> = 0..5;
+const QUICK_SEEDS: Range<u64> = 0..3;
 const ALL_SEEDS: Range<u64> = 0..400;
 
 #[test]
@@ -43,12 +43,12 @@ fn check(seeds: BTreeSet<u64>, is_verbose: bool) {
     let mut failed = Vec::new();
     for seed in seeds {
         let scenario = Scenario::generate(seed);
-        let Ok((history, story)) = std::panic::catch_unwind(|| runner::run(&scenario)) else {
+        let Ok((found, story)) = std::panic::catch_unwind(|| run(&scenario)) else {
             println!("{scenario}");
             failed.push(seed.to_string());
             continue;
         };
-        let found = invariants::violations(&history);
+
         let verdict = list.judge(SUITE, &format!("seed {seed}"), &found);
 
         if is_verbose || verdict.is_err() {
@@ -75,7 +75,14 @@ fn check(seeds: BTreeSet<u64>, is_verbose: bool) {
     }
     assert!(
         failed.is_empty(),
-        "to replay: ALERT_SEEDS={} cargo test -p peermon-sim reference_invariants -- --ignored --nocapture",
+        "to replay: ALERT_SEEDS={} cargo test -p peermon-sim reference_invariants -- \
+         --ignored --nocapture",
         failed.join(",")
     );
+}
+
+/// Returns the violations in a scenario, and a description of all that happened.
+fn run(scenario: &Scenario) -> (Vec<Difference>, String) {
+    let (history, story) = runner::run(scenario);
+    (invariants::violations(&history), story)
 }

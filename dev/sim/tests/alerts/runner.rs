@@ -99,7 +99,8 @@ impl Runner<'_> {
             Fault::Stop(..) if begins => sim.stop(host),
             Fault::Crash(_, ending) | Fault::Stop(_, ending) if ends => self.recover(host, ending),
             Fault::RestartLoop { period, .. } => {
-                if (self.now - step.during.start).is_multiple_of(period) && sim.is_running(host) {
+                let is_due = (self.now - step.during.start).is_multiple_of(period);
+                if is_due && sim.is_running(host) {
                     sim.restart(host);
                 }
             }

@@ -206,6 +206,11 @@ impl Generator {
             let machines = self.choose(&[1, 3]);
             let series = self.choose(&[40, 100, 300]) / machines as u32;
             self.episodes(0..machines, series, true);
+            if self.rng.random_bool(0.4) {
+                // Their records must then expire.
+                let end = self.calm_from;
+                self.push(end - 1..end, Fault::Shutdown { days: 30 });
+            }
         }
     }
 

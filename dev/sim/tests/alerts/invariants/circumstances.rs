@@ -6,6 +6,7 @@ use super::super::truth::{Condition, Truth};
 use super::messages::NOTICE;
 use std::collections::BTreeSet;
 use std::ops::Range;
+use std::time::Duration;
 
 type Tags = BTreeSet<&'static str>;
 
@@ -15,6 +16,8 @@ const AFTERMATH: usize = 30;
 const RESTARTS_MIN: usize = 3;
 /// The documented number of alerts that one node reports.
 const REPORTED_MAX: usize = 256;
+/// The documented time for which the senders remember a message.
+const WEEK: Duration = Duration::from_hours(7 * 24);
 
 /// Returns the circumstances of an alert during these seconds and shortly before.
 pub(super) fn of_alert(truth: &Truth<'_>, seconds: Range<Second>) -> Tags {
@@ -28,8 +31,11 @@ pub(super) fn of_alert(truth: &Truth<'_>, seconds: Range<Second>) -> Tags {
     tags.extend(of_attempts(truth, &seconds));
     tags.extend(of_senders(truth, &seconds));
     tags.extend(of_subject(truth, &seconds));
-    for frame in truth.history.during(seconds) {
-        tags.extend(of_frame(frame));
+    let frames = truth.history.during(seconds);
+    tags.extend(frames.iter().flat_map(of_frame));
+    let is_gap = |pair: &[Frame]| pair[1].time.since(pair[0].time) > WEEK;
+    if frames.windows(2).any(is_gap) {
+        tags.insert("off-for-over-a-week");
     }
     tags
 }
@@ -37,26 +43,18 @@ pub(super) fn of_alert(truth: &Truth<'_>, seconds: Range<Second>) -> Tags {
 /// Like [`of_alert`], with the position of the message's sender.
 pub(super) fn of_notice(truth: &Truth<'_>, notice: &Notice, seconds: Range<Second>) -> Tags {
     let sender = notice.attempt.sender;
-    let is_apart = |frame: &&Frame| {
+    let is_apart = |frame: &Frame| {
         let mut subjects = truth.hosts.iter().filter_map(|host| frame.hosts.get(*host));
         (frame.hosts.get(sender)).is_some_and(|own| subjects.any(|host| host.side != own.side))
     };
-    let was_apart = truth
-        .history
-        .during(seconds.clone())
-        .iter()
-        .any(|frame| is_apart(&frame));
-    let recent = truth
-        .history
-        .during(seconds.end.saturating_sub(NOTICE)..seconds.end);
-    let is_across = recent
-        .iter()
-        .filter(is_apart)
-        .any(|frame| frame.can_deliver(sender));
+    let history = truth.history;
+    let was_apart = history.during(seconds.clone()).iter().any(is_apart);
+    let recent = history.during(seconds.end.saturating_sub(NOTICE)..seconds.end);
+    let is_across = recent.iter().any(|f| is_apart(f) && f.can_deliver(sender));
 
     let episode = truth.episode_at(notice.attempt.sent);
     let has_missed_start =
-        episode.is_some_and(|episode| !truth.history.frames[episode.start].is_running(sender));
+        episode.is_some_and(|episode| !history.frames[episode.start].is_running(sender));
 
     let mut tags = of_alert(truth, seconds);
     tags.extend(chosen([

@@ -84,7 +84,7 @@ pub(super) fn check_resolutions(truth: &Truth<'_>) -> Vec<Difference> {
             "late-resolution"
         };
         let detail = format!(
-            "{} had ended at {} s and was to be resolved by {deadline} s, but was firing until {} s",
+            "{} ended at {} s and was to be resolved by {deadline} s, but was firing until {} s",
             truth.key, outdated.start, outdated.end
         );
         let tags = circumstances::of_alert(truth, page.attempt.sent..deadline);

@@ -1,6 +1,6 @@
 //! Every message is true, is not silenced, and is not repeated without need.
 
-use super::super::history::{Frame, Notice, Second};
+use super::super::history::{Attempt, Frame, History, Notice, Second};
 use super::super::receiver::Outcome;
 use super::super::truth::{ROUNDING, State, Truth};
 use super::circumstances;
@@ -92,48 +92,51 @@ fn check_resolution(truth: &Truth<'_>, notice: &Notice) -> Option<Violation> {
     is_false.then_some(("false-resolution", start))
 }
 
-/// A message is repeated only as a reminder, or if its sender cannot know that it had arrived.
+/// A message is repeated only if it is news, or if its sender cannot know that it had arrived.
 fn check_repetition(truth: &Truth<'_>, notice: &Notice, earlier: &[Notice]) -> Option<Violation> {
     let history = truth.history;
     let last = earlier.last().filter(|n| n.is_firing == notice.is_firing)?;
-    let first = &last.attempt;
-    let second = &notice.attempt;
-    let before = &history.frames[first.sent];
-    let after = &history.frames[second.arrived];
 
-    let is_news = if notice.is_firing {
-        let ends = truth.claimed_start(last)..second.sent;
-        let elapsed = after.time.since(before.time) + Duration::from_secs(ROUNDING as u64);
-        let routing = after.settings.routing();
-        routing.is_some_and(|routing| elapsed >= routing.repeat.get())
-            || truth
-                .episodes
-                .iter()
-                .any(|episode| ends.contains(&episode.end))
-    } else {
-        !is_same_start(last, notice)
-    };
+    // Each side of a partition sends, and later resolves what it has sent.
+    let page = earlier.iter().rfind(|other| other.is_firing);
+    let from = page.unwrap_or(last).attempt.sent.saturating_sub(HEALING);
+    let since_page = history.during(from..notice.attempt.arrived + 1);
+    let is_excused = since_page.iter().any(Frame::is_partitioned)
+        || is_news(truth, last, notice)
+        || !can_know_of(history, &last.attempt, &notice.attempt);
+    (!is_excused).then_some(("duplicate", last.attempt.sent))
+}
 
+/// Returns whether `notice` is a reminder, or is about another episode than `last`.
+fn is_news(truth: &Truth<'_>, last: &Notice, notice: &Notice) -> bool {
+    if !notice.is_firing {
+        return !is_same_start(last, notice);
+    }
+    let before = &truth.history.frames[last.attempt.sent];
+    let after = &truth.history.frames[notice.attempt.arrived];
+    let elapsed = after.time.since(before.time) + Duration::from_secs(ROUNDING as u64);
+    let routing = after.settings.routing();
+    let is_reminder = routing.is_some_and(|routing| elapsed >= routing.repeat.get());
+
+    let between = truth.claimed_start(last)..notice.attempt.sent;
+    let mut episodes = truth.episodes.iter();
+    is_reminder || episodes.any(|episode| between.contains(&episode.end))
+}
+
+/// Returns whether the sender of `second` can have a record of `first` that it may trust.
+fn can_know_of(history: &History, first: &Attempt, second: &Attempt) -> bool {
     let replication = history.during(first.arrived..first.finished + REPLICATION + 1);
-    let is_unrecorded = first.outcome == Outcome::Unconfirmed
-        || replication.iter().any(|f| !f.is_running(first.sender));
-    // Each side of a partition resolves what it has sent.
-    let page = earlier
-        .iter()
-        .rfind(|other| other.is_firing)
-        .unwrap_or(last);
-    let since_page = history.during(page.attempt.sent.saturating_sub(HEALING)..second.arrived + 1);
-    let is_informed = |witness: &usize| {
-        let mut frames = history
-            .during(second.sent.saturating_sub(NOTICE)..second.sent + 1)
-            .iter();
-        *witness == second.sender || frames.all(|frame| frame.connects(second.sender, *witness))
+    let is_recorded = first.outcome == Outcome::Accepted
+        && replication.iter().all(|f| f.is_running(first.sender));
+
+    let recent = history.during(second.sent.saturating_sub(NOTICE)..second.sent + 1);
+    let is_at_hand = |witness: &usize| {
+        *witness == second.sender || recent.iter().all(|f| f.connects(second.sender, *witness))
     };
-    let is_excused = is_unrecorded
-        || !first.witnesses.iter().any(is_informed)
-        || since_page.iter().any(Frame::is_partitioned)
-        || before.settings.revoked != after.settings.revoked;
-    (!is_news && !is_excused).then_some(("duplicate", first.sent))
+    let revoked = |time: Second| &history.frames[time].settings.revoked;
+    is_recorded
+        && first.witnesses.iter().any(is_at_hand)
+        && revoked(first.sent) == revoked(second.arrived)
 }
 
 /// Two observers of one episode differ by the time that they take to notice it.

@@ -34,8 +34,9 @@ const DISK: Limit = Limit {
 const RETENTION: Duration = Duration::from_hours(8 * 24);
 /// The seconds before and after a notification whose traffic counts towards its cost.
 const COST_WINDOW: usize = 10;
-/// The number of retained episodes from which a violation has the circumstance `many-past-alerts`.
-const MANY: usize = 25;
+/// The numbers of alerts from which they are a circumstance of a violation.
+const MANY_PAST: usize = 25;
+const MANY_CURRENT: usize = 100;
 
 /// A number of bytes, which depends on the [`Load`].
 struct Limit {
@@ -48,7 +49,7 @@ struct Limit {
 /// The alerts in one second.
 #[derive(Clone, Copy, Default)]
 struct Load {
-    /// Alerts whose condition holds or is about to, or about which a message is owed or was just sent.
+    /// Alerts that hold or are about to, and those whose message is owed or was just sent.
     current: usize,
     /// Episodes that began within [`RETENTION`].
     retained: usize,
@@ -74,21 +75,20 @@ impl Limit {
     }
 
     fn check(&self, sizes: &[Size], loads: &[Load]) -> Vec<Difference> {
-        let mut worst = BTreeMap::<bool, &Size>::new();
+        let mut worst = BTreeMap::<Option<&str>, &Size>::new();
         for size in sizes {
             let load = loads[size.second];
             if size.bytes > self.bytes(load) {
-                let is_aged = load.retained >= load.current + MANY;
-                let entry = worst.entry(is_aged).or_insert(size);
+                let entry = worst.entry(load.circumstance()).or_insert(size);
                 *entry = std::cmp::max_by_key(*entry, size, |size| size.bytes);
             }
         }
 
         let mut found = Vec::new();
-        for (is_aged, size) in worst {
+        for (circumstance, size) in worst {
             let load = loads[size.second];
             let detail = format!(
-                "host {} needed {} bytes at {} s; {} current alerts and {} recent episodes allow {}",
+                "host {} needed {} bytes at {} s; {} current alerts and {} episodes allow {}",
                 size.host,
                 size.bytes,
                 size.second,
@@ -96,10 +96,19 @@ impl Limit {
                 load.retained,
                 self.bytes(load)
             );
-            let tags = is_aged.then_some("many-past-alerts");
-            found.push(Difference::new(self.check, tags, detail));
+            found.push(Difference::new(self.check, circumstance, detail));
         }
         found
+    }
+}
+
+impl Load {
+    fn circumstance(self) -> Option<&'static str> {
+        if self.retained >= self.current + MANY_PAST {
+            Some("many-past-alerts")
+        } else {
+            (self.current >= MANY_CURRENT).then_some("many-current-alerts")
+        }
     }
 }
 
