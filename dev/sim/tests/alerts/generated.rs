@@ -13,6 +13,8 @@ use std::ops::Range;
 
 /// The seeds that `make test` runs besides the examples of the known differences.
 const QUICK_SEEDS: Range<u64> = 0..3;
+/// Examples with hundreds of series, which only the long test runs.
+const SLOW_EXAMPLES: [u64; 3] = [70, 174, 184];
 const ALL_SEEDS: Range<u64> = 0..400;
 
 #[test]
@@ -22,7 +24,8 @@ fn invariants_hold_in_a_few_generated_scenarios() {
         let seed = case.strip_prefix("seed ").expect("a case is a seed");
         seed.parse().expect("a seed is a number")
     });
-    check(seeds.chain(QUICK_SEEDS).collect(), false);
+    let quick = seeds.filter(|seed| !SLOW_EXAMPLES.contains(seed));
+    check(quick.chain(QUICK_SEEDS).collect(), false);
 }
 
 #[test]
