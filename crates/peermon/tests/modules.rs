@@ -75,7 +75,7 @@ fn module_on_five_nodes_feeds_watch_history_and_an_alert() -> Result<()> {
     shows(&nodes[2], "module list", "stall wasm n[2-6] running")?;
     shows(&late, "metrics module.*", "module.stall.stalled")?;
     for args in [
-        "deploy examples/modules/anomaly.wasm",
+        "add examples/modules/anomaly.wasm",
         "set stall limit=5",
         "remove stall",
     ] {

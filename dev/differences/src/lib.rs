@@ -2,6 +2,9 @@
 //!
 //! A test suite describes each [`Difference`] that it finds in a case, and passes them to [`judge`].
 
+#[cfg(test)]
+mod page;
+
 use serde::Deserialize;
 use std::collections::BTreeSet;
 use std::fmt;

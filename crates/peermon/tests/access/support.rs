@@ -4,7 +4,7 @@ use anyhow::{Result, ensure};
 use peermon_access::api::CreateToken;
 use peermon_api::{ConnectionExt, Role};
 use peermon_client::{Client, Target};
-use peermon_testbed::{Cluster, Daemon, Family, wait_for};
+use peermon_testbed::{Cluster, Daemon, Family, Testbed, wait_for};
 use rustix::thread::{Gid, Uid, set_thread_gid, set_thread_uid};
 use std::io::{BufRead, BufReader, Read, Write};
 use std::net::TcpStream;
@@ -26,7 +26,7 @@ pub(crate) fn with_cluster(
     test: impl FnOnce(&mut Cluster) -> Result<()>,
 ) {
     let start = || {
-        let mut cluster = Cluster::without_daemons(BINARY, nodes, Family::Both)?;
+        let mut cluster = Cluster::on(BINARY, Testbed::shared(nodes, Family::Both)?)?;
         for index in 0..nodes {
             let mut spec = cluster.spec(index);
             spec.config = format!("{config}\n{}", spec.config);

@@ -23,7 +23,7 @@ pub(crate) fn isolated(test: impl FnOnce(&TestDir) -> Result<()> + Send + 'stati
     if !Testbed::available_or_skip() {
         return Ok(());
     }
-    let testbed = Testbed::new(1, Family::Both)?;
+    let testbed = Testbed::shared(1, Family::Both)?;
     let thread = testbed.hosts()[0].spawn_thread(|| test(&TestDir::new()?))?;
     thread.join().expect("the test does not panic")?
 }
