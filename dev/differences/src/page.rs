@@ -1,0 +1,42 @@
+//! Generates `docs/differences.md` from the deliberate entries, and checks that it is up to date.
+
+use crate::{Kind, List};
+use std::fmt::Write;
+
+const PATH: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/../../docs/differences.md");
+
+const INTRODUCTION: &str = "\
+# Differences from Prometheus and Alertmanager
+
+A peermon cluster is meant to behave like one Prometheus and one Alertmanager that never fail. This page
+lists where it differs on purpose. Any other difference is a bug, and `dev/differences/known.toml` lists
+the known ones. `make reference` generates this page from that file.
+
+The [reference tests](internals/reference-tests.md) compare peermon with Prometheus 2.42 and
+Alertmanager 0.25. Where Prometheus 3 differs from 2.42, peermon follows Prometheus 3.
+";
+
+fn render(list: &List) -> String {
+    let mut page = String::from(INTRODUCTION);
+    for entry in list.entries.iter().filter(|e| e.kind == Kind::Deliberate) {
+        let summary = entry.summary.trim();
+        let reason = entry.reason.trim();
+        write!(
+            page,
+            "\n## `{}`\n\n{summary}\n\n**Why.** {reason}\n",
+            entry.id
+        )
+        .unwrap();
+    }
+    page
+}
+
+#[test]
+fn page_is_up_to_date() {
+    let page = render(&List::known());
+    if std::env::var_os("UPDATE_REFERENCE").is_some() {
+        std::fs::write(PATH, &page).unwrap();
+    }
+    let saved = std::fs::read_to_string(PATH).unwrap_or_default();
+    assert!(saved == page, "{PATH} is out of date; run `make reference`");
+}
