@@ -17,8 +17,8 @@ use std::time::Duration;
 
 /// Queue capacity: one round and one request for facts.
 const REQUESTS_MAX: usize = 2;
-/// A small stack is enough because the collectors run on their own threads.
-const STACK_BYTES: usize = 256 * 1024;
+/// Less than the default, because the collectors run on their own threads.
+const STACK_BYTES: usize = 1 << 20;
 /// The timeout for a round is three quarters of a period, capped at this value. Individual
 /// collectors time out after 500 ms.
 const TIMEOUT_MAX: Duration = Duration::from_millis(750);

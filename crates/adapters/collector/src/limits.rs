@@ -218,5 +218,6 @@ pub const TRACE_BYTES_MAX: usize = 16 << 20;
 pub const HUNG_PROBES_MAX: usize = 24;
 /// Maximum number of targets of each probe, such as mounts. One mount per server comes first.
 pub const PROBE_TARGETS_MAX: usize = 128;
-/// Stack size of this crate's threads, which have shallow call stacks and no large local arrays.
-pub(crate) const THREAD_STACK_BYTES: usize = 256 << 10;
+/// Stack size of this crate's threads. Loading NVML takes over 256 KiB in an unoptimised build, and
+/// only the pages in use take memory.
+pub(crate) const THREAD_STACK_BYTES: usize = 1 << 20;

@@ -12,7 +12,7 @@ use std::sync::atomic::Ordering;
 use std::thread::JoinHandle;
 
 /// Stack size of the event loop, which has shallow calls and one datagram buffer.
-const STACK_BYTES: usize = 512 * 1024;
+const STACK_BYTES: usize = 1 << 20;
 
 /// A running daemon. Several can share a process if they use separate state directories and ports.
 ///

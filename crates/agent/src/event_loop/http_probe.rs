@@ -8,7 +8,7 @@ use peermon_node::HttpProbe;
 use std::sync::mpsc::{SyncSender, sync_channel};
 
 /// The C library's resolver keeps large buffers on the stack.
-const STACK_BYTES: usize = 256 * 1024;
+const STACK_BYTES: usize = 1 << 20;
 
 /// Handle to the HTTP probe thread, which is spawned on first use.
 #[derive(Default)]

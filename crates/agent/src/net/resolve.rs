@@ -15,7 +15,7 @@ const ADDRESSES_PER_NAME_MAX: usize = 8;
 /// others.
 const THREADS_MAX: usize = 8;
 /// The C library's resolver keeps large buffers on the stack.
-const STACK_BYTES: usize = 256 * 1024;
+const STACK_BYTES: usize = 1 << 20;
 
 /// Returns the seeds that are IP addresses.
 pub(crate) fn addresses(seeds: &[Seed]) -> Vec<SocketAddr> {
