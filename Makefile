@@ -65,8 +65,9 @@ book: check-docs ## Build the documentation in target/book (needs mdbook)
 	dev/xtask/book.py build "$(TARGET)/book"
 
 .PHONY: reference
-reference: ## Regenerate docs/reference from the commands, options and metrics in the code
+reference: ## Regenerate docs/reference and docs/differences.md
 	UPDATE_REFERENCE=1 cargo test --locked -p peermon --bin peermon commands::reference
+	UPDATE_REFERENCE=1 cargo test --locked -p peermon-differences --lib page
 
 .PHONY: check-docs
 check-docs: ## Check the links and test names in the documentation (needs Python)
@@ -125,7 +126,12 @@ check-features: ## Check that the daemon builds without its optional features
 test-long: deps web-if-possible build check-rustdoc check-features ## Run the slow tests that `make test` leaves out
 	@dev/xtask/deps.sh long
 	release="$(abspath $(TARGET))/release/peermon"; GUEST_PEERMON="$$release" PACKAGED_BINARY="$$release" \
-		cargo test --workspace --locked --lib --bins --tests --no-fail-fast -- --ignored --test-threads 1
+		cargo test --workspace --locked --lib --bins --tests --no-fail-fast -- --ignored --test-threads 1 --skip ::reference_
+
+.PHONY: test-reference
+test-reference: deps ## Compare with Prometheus and Alertmanager, and simulate faults and ageing (root); PEERMON=FILE
+	$(if $(PEERMON),PEERMON="$(abspath $(PEERMON))") \
+		$(CARGO) test --workspace --locked --lib --bins --tests --no-fail-fast -- ::reference_ --ignored --test-threads 1
 
 .PHONY: soak
 soak: deps $(if $(PEERMON),,build) ## Run 20 daemons under faults for DURATION (900) seconds (root); PEERMON=FILE SEED=N
