@@ -107,6 +107,8 @@ const RANKING_OPTIONS: [&str; 9] = [
 
 pub(crate) fn run(args: &Args, service: &dyn Api, output: &mut Output<'_>) -> Result<(), Failure> {
     let job_id = (!args.no_job).then(Accounting::new_id).transpose()?;
+    // Before claiming, so that a signal cannot leave the claims behind.
+    let stop = register_signals()?;
     let mut targets = select_targets(args, service, job_id.clone(), output)?;
     warn_if_too_few(args.count.n, targets.nodes.len(), output)?;
     if let Some(id) = job_id {
@@ -117,7 +119,6 @@ pub(crate) fn run(args: &Args, service: &dyn Api, output: &mut Output<'_>) -> Re
         targets.job = Some(job);
     }
 
-    let stop = register_signals()?;
     let mut outcomes = vec![None; targets.nodes.len()];
     let result = run_jobs(args, service, &mut targets, &stop, &mut outcomes, output);
 
