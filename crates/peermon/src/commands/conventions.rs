@@ -185,6 +185,9 @@ fn unknown_command<'a>(root: &Command, line: &'a str) -> Option<&'a str> {
 
 #[test]
 fn guides_and_messages_name_only_existing_commands() {
+    // Signed messages start with `peermon` and one of these words.
+    const NOT_COMMANDS: [&str; 2] = ["request", "setting"];
+
     let root = Path::new(env!("CARGO_MANIFEST_DIR")).join("../..");
     let cli = Cli::command();
     let mut found = Vec::new();
@@ -192,7 +195,9 @@ fn guides_and_messages_name_only_existing_commands() {
         for start in ["`peermon ", "$ peermon ", "\n    peermon "] {
             for rest in text.split(start).skip(1) {
                 let end = rest.find(|c: char| !c.is_ascii_alphanumeric() && !" -".contains(c));
-                if let Some(word) = unknown_command(&cli, &rest[..end.unwrap_or(rest.len())]) {
+                if let Some(word) = unknown_command(&cli, &rest[..end.unwrap_or(rest.len())])
+                    && !NOT_COMMANDS.contains(&word)
+                {
                     found.push(format!("{}: there is no command {word}", path.display()));
                 }
             }
