@@ -52,8 +52,9 @@ fn reference_generated_scenarios_show_only_known_differences() -> Result<()> {
         let seed = example.strip_prefix("seed ").context("not a seed")?;
         seeds.insert(seed.parse()?);
     }
-    // These remain when the last bug has been fixed.
-    seeds.extend([2, 4, 10]);
+    // Between them, these have a reinstall, a partition, a receiver outage, a wrong clock and a
+    // restart loop.
+    seeds.extend([9, 10, 11, 12, 594]);
 
     let cases = Vec::from_iter(seeds.into_iter().map(Case::seed));
     suite(Subject::Peermon(find_peermon()?), PEERMON_JOBS).check(&cases)
