@@ -2,6 +2,8 @@
 //!
 //! A test suite describes each [`Difference`] that it finds in a case, and passes them to [`judge`].
 
+#![cfg_attr(test, allow(clippy::unwrap_used))]
+
 #[cfg(test)]
 mod page;
 

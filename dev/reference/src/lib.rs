@@ -4,6 +4,8 @@
 //! into a [`record`] in real time, and [`judge`] finds the differences in that. [`suite`] does this
 //! for many scenarios at once. See `docs/internals/reference-tests.md`.
 
+#![cfg_attr(test, allow(clippy::unwrap_used))]
+
 pub mod api;
 pub mod compare;
 pub mod grammar;

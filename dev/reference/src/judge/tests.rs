@@ -81,7 +81,7 @@ fn warning_excuses_only_what_missing_samples_explain() {
     check(POLLER_KILLED, &[], |r| ask(r, 100, None, 50, true));
     check(POLLER_KILLED, &[], |r| ask(r, 100, Some(1.0), 50, true));
     check(POLLER_KILLED, &["value"], |r| {
-        ask(r, 30, Some(1.0), 50, true)
+        ask(r, 30, Some(1.0), 50, true);
     });
 }
 

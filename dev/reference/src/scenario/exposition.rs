@@ -91,7 +91,7 @@ impl Scenario {
                     text += &series.line(Some(("le", "+Inf".into())), rate * counted);
                 }
                 Function::Info => {
-                    text += &series.line(Some(("version", format!("v{version}"))), 1.0)
+                    text += &series.line(Some(("version", format!("v{version}"))), 1.0);
                 }
             }
         }
