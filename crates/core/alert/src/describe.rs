@@ -130,11 +130,7 @@ pub(crate) fn alert(setting: &Setting<'_>, occurrence: Occurrence<'_>) -> Alert 
         ..Alert::default()
     };
 
-    let text = (rule.rule().message.as_ref())
-        .map(|text| expander.text(text, &alert.labels))
-        .or_else(|| alert.annotations.get("summary").cloned())
-        .filter(|text| !text.trim().is_empty())
-        .unwrap_or_else(|| default_message(&rule.rule().when, labels));
+    let text = message(rule, &alert, labels, &expander);
     alert.message = truncate(text.trim(), MESSAGE_BYTES_MAX).replace(char::is_control, " ");
     alert
 }
@@ -197,22 +193,34 @@ fn charted_metric(rule: &CompiledRule) -> Option<String> {
     (rule.scope() != Scope::Members).then(|| selector.to_string())
 }
 
-/// Expands the templates of one alert. An error takes the place of the text, as in Prometheus.
+/// Returns the rule's `message`, or else its summary or condition, with the error if it failed.
+fn message(rule: &CompiledRule, alert: &Alert, series: &LabelSet, expander: &Expander) -> String {
+    let expanded = (rule.rule().message.as_ref())
+        .map(|text| template::expand_with(text, &alert.labels, expander.value, &expander.context));
+    let suffix = match expanded {
+        Some(Ok(text)) if !text.trim().is_empty() => return text,
+        Some(Err(error)) => format!(" <error expanding template: {error}>"),
+        _ => String::new(),
+    };
+    match alert.annotations.get("summary") {
+        Some(summary) if !summary.trim().is_empty() => format!("{summary}{suffix}"),
+        _ => default_message(&rule.rule().when, series) + &suffix,
+    }
+}
+
+/// Expands the templates of one alert.
 struct Expander {
     value: f64,
     context: template::Context,
 }
 
 impl Expander {
-    fn text(&self, text: &str, labels: &Labels) -> String {
-        template::expand_with(text, labels, self.value, &self.context)
-            .unwrap_or_else(|error| format!("<error expanding template: {error}>"))
-    }
-
+    /// An error takes the place of a value, as in Prometheus.
     fn values(&self, templates: &Labels, labels: &Labels, bytes_max: usize) -> Labels {
         let mut expanded = Labels::new();
         for (name, text) in templates {
-            let text = self.text(text, labels);
+            let text = template::expand_with(text, labels, self.value, &self.context)
+                .unwrap_or_else(|error| format!("<error expanding template: {error}>"));
             expanded.insert(name.clone(), truncate(&text, bytes_max).into());
         }
         expanded

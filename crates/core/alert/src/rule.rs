@@ -274,6 +274,10 @@ fn template_mistake(rule: &AlertRule) -> Option<(&'static str, String)> {
     }
 
     let message = rule.message.as_ref()?;
+    if message.contains("{% ") {
+        let cause = "this is a Go template; write {{ if ... }} and {{ end }}, not {% ... %}";
+        return Some(("message", cause.into()));
+    }
     let error = template::check(message)
         .err()
         .or_else(|| template::unsupported(message))?;

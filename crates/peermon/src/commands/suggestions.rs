@@ -31,7 +31,7 @@ pub(super) const VERBS: [(&str, &[&str]); 3] = [
 /// Terms from the guides that no command or flag is named after.
 const TERMS: [(&str, &str); 5] = [
     ("forget", "nodes remove"),
-    ("settings", "config list"),
+    ("settings", "config"),
     ("show", "status --info"),
     ("undrain", "drain remove"),
     ("unsilence", "alert silence remove"),

@@ -22,6 +22,7 @@ fn bad_rule_is_rejected_with_its_position_and_the_old_one_stays() -> Result<()> 
         ("--when 'cpu.bussy > 5%'", "did you mean cpu.busy?"),
         ("--clear 'app.queue[5m]'", "expected an instant vector"),
         ("--message '{{ labels.x }}'", "did you mean `$labels`?"),
+        ("--message '{% if value %}'", "this is a Go template"),
         ("--when 'count(app.queue) < 3' --drain", "actions need"),
     ] {
         lab.expect_error(&format!("alert rule add queue {options}"), error)?;
