@@ -103,7 +103,8 @@ export function Editor(props: {
       </label>
       <label class="half">Clear when (optional) {query("clear", "")}</label>
       <label class="half">
-        Message (optional; can use {"{{ $labels.instance }} and {{ $valueWithUnit }}"}) {input("message", "")}
+        Message (optional; can use {"{{ $labels.instance }} and {{ $valueWithUnit }}"}){" "}
+        {input("message", "")}
       </label>
       <label class="half">What to check (optional) {input("advice", "")}</label>
 
