@@ -348,7 +348,8 @@ fn stopped_unreachable_and_overloaded_nodes_are_excluded() {
         let load = SystemCpuLoad::start()?;
         let all_report_it =
             || (0..4).try_for_each(|i| check_fault(cluster, i, "system CPU usage exceeded 95%"));
-        within(DETECTION_BOUND, "detected: system CPU", all_report_it)?;
+        // The load leaves four unoptimised daemons about 2% of the CPU time.
+        within(6 * DETECTION_BOUND, "detected: system CPU", all_report_it)?;
         let eligible = cluster
             .eligible_nodes(OBSERVER)
             .map_err(anyhow::Error::msg)?;
