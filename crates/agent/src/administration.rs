@@ -147,8 +147,9 @@ impl Agent for Administration {
         peermon_transport::call_once(self.node_key(), None, &[address], &route, request).await
     }
 
-    async fn save(&self, state: Vec<u8>) -> Result<(), Error> {
-        self.store(|dir| dir.store_settings(state)).await
+    async fn save(&self, state: Vec<u8>, receipt: peermon_admin::Receipt) -> Result<(), Error> {
+        self.store(move |dir| dir.store_settings(state, &receipt))
+            .await
     }
 
     async fn finish_join(&self, new_cluster: bool) -> Result<(), Error> {

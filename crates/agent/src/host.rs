@@ -4,6 +4,7 @@ use crate::clock;
 use crate::shared::Shared;
 use peermon_api::gpus::GpuAllocation;
 use peermon_api::{Error, Reply, Route};
+use peermon_model::Principal;
 use peermon_model::{Extension, Instant, NodeId, Notice, ProcessPrivacy, Samples, Snapshot};
 use peermon_runtime::Host;
 use peermon_transport::Transport;
@@ -86,8 +87,14 @@ impl Host for DaemonHost {
         self.shared.features.sections.subscribe()
     }
 
-    fn send(&self, peer: NodeId, route: &Route, request: Vec<u8>) -> Reply {
-        let reply = self.transport.send(peer, route, request);
+    fn send(
+        &self,
+        peer: NodeId,
+        client: Option<Principal>,
+        route: &Route,
+        request: Vec<u8>,
+    ) -> Reply {
+        let reply = self.transport.send(peer, client, route, request);
         let shared = Arc::clone(&self.shared);
         Box::pin(async move {
             let explain = |error| mention_black_hole(error, &shared.snapshot.load(), peer);

@@ -54,6 +54,7 @@ mod journal;
 mod located;
 mod log;
 mod mailbox;
+mod memory;
 mod message;
 mod net;
 mod panics;

@@ -8,6 +8,8 @@ use crate::peers::{self, Membership, PeerDirectory};
 use crate::shared::Shared;
 use crate::{clock, feed, journal, panics};
 use peermon_admin::{State, Store};
+use peermon_model::Principal;
+use peermon_model::memory::{Pool, Reservation};
 use peermon_runtime::{Context, Router, panic};
 use peermon_settings::Token;
 use peermon_transport::Transport;
@@ -113,7 +115,8 @@ fn wire(
     membership: &Arc<Membership>,
     (state, token): (State, Option<Token>),
 ) -> Context {
-    let router = Arc::<Router>::default();
+    let router = Arc::new(Router::new(shared.bus.memory().clone()));
+    peermon_transport::draw_on(shared.bus.memory());
     let directory = Arc::new(PeerDirectory::new(shared, membership));
     let transport = Transport::new(directory.clone(), router.clone());
     let host = Arc::new(DaemonHost {
@@ -129,9 +132,8 @@ fn wire(
     };
     let store = Store::new(Arc::new(agent), state);
 
-    let mut cx = Context::new(host, store.clone());
+    let mut cx = Context::new(host, store.clone(), Arc::clone(&shared.bus));
     cx.router = router;
-    cx.bus = Arc::clone(&shared.bus);
     shared.features.context.store(Some(Arc::new(cx.clone())));
     shared
         .features
@@ -161,6 +163,7 @@ fn wire(
 
 async fn maintain(cx: Context, shared: Arc<Shared>, transport: Transport) {
     let mut trimmed = clock::now();
+    let mut vitals = cx.memory.reservation(Pool::Vitals, Principal::Daemon);
     loop {
         if clock::now().since(trimmed) >= TRIM_INTERVAL {
             crate::allocator::trim();
@@ -169,11 +172,22 @@ async fn maintain(cx: Context, shared: Arc<Shared>, transport: Transport) {
         keep_one_worker();
         panics::report(&cx);
         cx.bus.expire();
+        account_for_vitals(&shared, &mut vitals);
         transport.maintain();
         shared.collisions.expire(&shared, clock::now());
         shared.publish_daemon_series(feed::daemon::INTERVAL);
         tokio::time::sleep(MAINTENANCE_INTERVAL).await;
     }
+}
+
+/// The gossip thread appends the vitals, and must not wait for the ledger, so this does it instead.
+fn account_for_vitals(shared: &Shared, memory: &mut Reservation) {
+    let limit = memory.limit();
+    let mut history = (shared.history.lock()).unwrap_or_else(std::sync::PoisonError::into_inner);
+    history.set_memory_max(limit);
+    let bytes = history.stats().bytes;
+    drop(history);
+    memory.set(bytes);
 }
 
 /// Tokio panics if it has no worker and cannot spawn one. Calling this more often than

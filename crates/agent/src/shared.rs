@@ -119,7 +119,7 @@ impl Shared {
         history: peermon_tsdb::Limits,
     ) -> Self {
         let now = clock::now();
-        let bus = Arc::<Bus>::default();
+        let bus = Arc::new(Bus::new(crate::memory::ledger()));
         Shared {
             snapshot: ArcSwap::from_pointee(Snapshot::empty(id)),
             snapshot_read_at: AtomicU64::default(),

@@ -6,7 +6,8 @@
 use crate::claims::Demand;
 use crate::gpus::AssignGpus;
 use peermon_api::gpus::AssignedGpu;
-use peermon_api::{Caller, Error, Identity, Role};
+use peermon_api::{Caller, Error, Role};
+use peermon_model::Principal;
 use peermon_model::{Instant, NodeId, Resources, Snapshot, TokenBucket};
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -22,14 +23,14 @@ const OVERCOMMIT_MAX: f64 = 2.0;
 /// The owners of local claims, and the rate at which each user makes them.
 #[derive(Debug, Default)]
 pub struct ClaimLedger {
-    owners: BTreeMap<u16, (Identity, Instant)>,
-    rates: BTreeMap<Identity, (TokenBucket, Instant)>,
+    owners: BTreeMap<u16, (Principal, Instant)>,
+    rates: BTreeMap<Principal, (TokenBucket, Instant)>,
     gpus: BTreeMap<u16, (AssignGpus, Vec<AssignedGpu>)>,
 }
 
 impl ClaimLedger {
     /// Returns the user who made a claim.
-    pub fn owner(&self, number: u16) -> Option<&Identity> {
+    pub fn owner(&self, number: u16) -> Option<&Principal> {
         self.owners.get(&number).map(|(owner, _)| owner)
     }
 
@@ -49,8 +50,8 @@ impl ClaimLedger {
     ///
     /// Fails unless the caller is its owner or an admin.
     pub fn check_owner(&self, caller: &Caller, number: u16) -> Result<(), Error> {
-        let owner = self.owner(number).unwrap_or(&Identity::Daemon);
-        if caller.role == Role::Admin || *owner == caller.identity {
+        let owner = self.owner(number).unwrap_or(&Principal::Daemon);
+        if caller.role == Role::Admin || *owner == caller.principal {
             return Ok(());
         }
         Err(Error::Forbidden(format!(
@@ -78,7 +79,7 @@ impl ClaimLedger {
             return Ok(());
         }
 
-        let user = &caller.identity;
+        let user = &caller.principal;
         let is_kept =
             |number: u16| self.owner(number) == Some(user) && !demand.replaces.contains(&number);
         let held = self
@@ -115,7 +116,7 @@ impl ClaimLedger {
     /// Records the claims that were made for `demand`. A renewed claim keeps its owner.
     pub fn record(&mut self, caller: &Caller, demand: &Demand, numbers: &[u16], now: Instant) {
         for number in numbers {
-            let mut entry = (caller.identity.clone(), now + demand.duration);
+            let mut entry = (caller.principal.clone(), now + demand.duration);
             if demand.replaces.contains(number)
                 && let Some((owner, expiry)) = self.owners.remove(number)
             {
@@ -129,7 +130,7 @@ impl ClaimLedger {
 }
 
 fn check_capacity(
-    user: &Identity,
+    user: &Principal,
     table: &Snapshot,
     node: &NodeId,
     claims: &[Resources],

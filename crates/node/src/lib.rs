@@ -32,6 +32,7 @@ pub mod claims;
 pub mod gpus;
 mod health;
 mod ledger;
+mod names;
 pub mod parameters;
 mod probes;
 mod record;

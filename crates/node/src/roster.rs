@@ -1,32 +1,43 @@
-//! The members of the cluster, remembered until they are forgotten or revoked.
+//! Lists the members of the cluster until they are forgotten or revoked, each under its own name.
 //!
-//! Gossip keeps its table in memory, and drops members that have been gone for long. Without the
-//! roster, no table would list a node that failed to boot after a power cut.
+//! Gossip keeps its table in memory, and drops members that have been gone for long. The cluster
+//! settings say who the members are, so even a node that has just joined lists the dead. This node
+//! also keeps the last record that it saw of each, which has the machine's facts, and which covers
+//! the time until an administrator node has recorded a new member.
 //!
-//! Where gossip only summarises the other zones, the roster has only this node's zone.
+//! Where gossip only summarises the other zones, only this node's zone is listed.
 
+use crate::names::Names;
 use crate::{Node, SignedRecord};
-use peermon_model::{Extension, Instant, MemberState, NodeEntry, NodeId, Record, Snapshot, Vitals};
+use peermon_model::{
+    Extension, Instant, MemberState, Members, NodeEntry, NodeId, Record, Snapshot, Vitals,
+};
 use serde::{Deserialize, Serialize};
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::hash::{DefaultHasher, Hash, Hasher};
 use std::sync::Arc;
 use std::time::Duration;
 
 /// Time for the other nodes to boot, after this one has started. See [`NodeEntry::awaited`].
 const BOOT_GRACE: Duration = Duration::from_mins(1);
+/// Time for gossip to bring news of a member that the settings have brought first.
+const GOSSIP_GRACE: Duration = Duration::from_secs(15);
 /// The time between saves, which bounds disk writes while many nodes join.
 const SAVE_INTERVAL: Duration = Duration::from_secs(10);
 /// Twice the largest supported cluster. Beyond it, those that have been gone longest are dropped.
 const MEMBERS_MAX: usize = 4_096;
-/// A node on which this label is `true` comes and goes, and is not remembered.
-const EPHEMERAL_LABEL: &str = "ephemeral";
 
 /// Adds the members that gossip no longer knows to snapshots.
 ///
 /// Pass every snapshot to [`Roster::apply`], and store what [`Roster::poll_save`] returns.
 #[derive(Debug)]
 pub struct Roster {
+    /// What the settings say.
+    settings: Arc<Members>,
+    /// Stand-ins for the recorded members of which this node has no record, and since when.
+    unseen: BTreeMap<NodeId, (Arc<Record>, Instant)>,
+    names: Names,
+    /// The last record of each member.
     members: BTreeMap<NodeId, Member>,
     /// The generation of the last snapshot that `members` was updated from, and its time.
     observed: Option<(u64, Instant)>,
@@ -44,12 +55,14 @@ struct Member {
     seen_at: Instant,
     /// Whether gossip listed it in the last snapshot that was observed.
     is_listed: bool,
+    /// Whether the settings have had it. If they no longer do, it has been removed.
+    is_recorded: bool,
 }
 
 #[derive(Serialize, Deserialize)]
 enum Stored {
-    /// Each member's signed record, and how long it had been gone.
-    V1(Vec<(Box<[u8]>, Option<Duration>)>),
+    /// Each member's signed record, how long it had been gone, and whether it was recorded.
+    V1(Vec<(Box<[u8]>, Option<Duration>, bool)>),
 }
 
 impl Roster {
@@ -64,12 +77,13 @@ impl Roster {
     pub fn decode(now: Instant, bytes: &[u8]) -> Option<Roster> {
         let Stored::V1(stored) = postcard::from_bytes(bytes).ok()?;
         let mut members = BTreeMap::new();
-        for (record, gone_for) in stored {
+        for (record, gone_for, is_recorded) in stored {
             let member = Member {
                 signed: SignedRecord::decode_trusted(record)?,
                 gone_for,
                 seen_at: now,
                 is_listed: false,
+                is_recorded,
             };
             members.insert(member.record().id, member);
         }
@@ -78,6 +92,9 @@ impl Roster {
 
     fn with_members(now: Instant, members: BTreeMap<NodeId, Member>) -> Roster {
         let mut roster = Roster {
+            settings: Arc::default(),
+            unseen: BTreeMap::new(),
+            names: Names::default(),
             members,
             observed: None,
             grace_end: now + BOOT_GRACE,
@@ -86,6 +103,21 @@ impl Roster {
         };
         roster.saved = Some(roster.digest());
         roster
+    }
+
+    /// Follows the cluster settings. Returns whether they have changed.
+    pub fn handle_members(&mut self, settings: &Arc<Members>) -> bool {
+        if Arc::ptr_eq(&self.settings, settings) || self.settings == *settings {
+            return false;
+        }
+        self.settings = Arc::clone(settings);
+        self.observed = None;
+        self.members.retain(|id, member| {
+            let was_recorded = member.is_recorded;
+            member.is_recorded = settings.recorded.contains_key(id);
+            member.is_recorded || !was_recorded
+        });
+        true
     }
 
     /// Gives gossip time to find the members again, after the node was replaced.
@@ -112,12 +144,24 @@ impl Roster {
             self.observe(node, snapshot);
         }
 
-        for entry in &mut snapshot.nodes {
-            if entry.state == MemberState::Down && self.members.contains_key(&entry.record.id) {
+        let added = self.add_missing(node, snapshot);
+        let replaced = self.names.apply(&self.settings, snapshot);
+        self.members.retain(|id, _| !replaced.contains(id));
+        if !added.is_disjoint(&replaced) {
+            snapshot.nodes.retain(|entry| {
+                !(added.contains(&entry.record.id) && replaced.contains(&entry.record.id))
+            });
+            rehash(snapshot, &replaced);
+        }
+
+        for entry in snapshot.nodes.iter_mut().filter(|e| !e.state.is_live()) {
+            let id = entry.record.id;
+            if is_replaced(&self.settings, id) {
+                entry.hidden = true;
+            } else if entry.state == MemberState::Down && self.members.contains_key(&id) {
                 entry.hidden = false;
             }
         }
-        self.add_missing(node, snapshot);
     }
 
     /// Returns the encoded roster if it should be stored now.
@@ -142,7 +186,7 @@ impl Roster {
     pub fn encode(&self, now: Instant) -> Vec<u8> {
         let members = self.members.values().map(|member| {
             let gone_for = member.gone_for.map(|_| member.downtime(now));
-            (member.signed.bytes.clone(), gone_for)
+            (member.signed.bytes.clone(), gone_for, member.is_recorded)
         });
         postcard::to_stdvec(&Stored::V1(members.collect())).expect("all lengths are known")
     }
@@ -163,6 +207,7 @@ impl Roster {
                 gone_for: is_gone.then_some(entry.in_state),
                 seen_at: now,
                 is_listed: true,
+                is_recorded: self.settings.recorded.contains_key(&id),
             };
             self.members.insert(id, member);
         }
@@ -171,31 +216,32 @@ impl Roster {
         self.members.retain(|_, member| {
             let record = member.record();
             (has_all_zones || record.zone == node.record().zone)
-                && record.facts.label(EPHEMERAL_LABEL) != Some("true")
+                && !record.is_ephemeral()
                 && !node.engine().is_blocked(record)
         });
-        self.drop_replaced(now);
+        let settings = &self.settings;
+        self.members.retain(|id, _| !is_replaced(settings, *id));
         self.members.remove(&node.id());
         self.limit(now);
+        self.find_unseen(node, now);
     }
 
-    /// Drops the former identities of reinstalled machines: members that are gone, and whose name
-    /// another member of their zone has used since.
-    fn drop_replaced(&mut self, now: Instant) {
-        let is_up = |member: &Member| member.gone_for.is_none() && member.is_listed;
-        if self.members.values().all(is_up) {
-            return;
+    fn find_unseen(&mut self, node: &Node, now: Instant) {
+        let previous = std::mem::take(&mut self.unseen);
+        let zone = node
+            .engine()
+            .is_partial()
+            .then(|| node.record().zone.as_str());
+        for (&id, entry) in &self.settings.recorded {
+            let is_seen = self.members.contains_key(&id) || id == node.id();
+            if is_seen || entry.replaced_by.is_some() || zone.is_some_and(|z| z != entry.zone) {
+                continue;
+            }
+            if let Some(record) = entry.to_record(id) {
+                let since = previous.get(&id).map_or(now, |(_, since)| *since);
+                self.unseen.insert(id, (Arc::new(record), since));
+            }
         }
-
-        let name = |member: &Member| (member.record().zone.clone(), member.record().name.clone());
-        let mut latest = BTreeMap::new();
-        for member in self.members.values() {
-            let downtime = member.downtime(now);
-            let least = latest.entry(name(member)).or_insert(downtime);
-            *least = downtime.min(*least);
-        }
-        self.members
-            .retain(|_, member| member.downtime(now) == latest[&name(member)]);
     }
 
     fn limit(&mut self, now: Instant) {
@@ -206,30 +252,63 @@ impl Roster {
         }
     }
 
-    fn add_missing(&self, node: &Node, snapshot: &mut Snapshot) {
+    /// Returns the members that it has added.
+    fn add_missing(&self, node: &Node, snapshot: &mut Snapshot) -> BTreeSet<NodeId> {
         let now = snapshot.taken;
-        let awaited = now < self.grace_end;
-        let missing: Vec<_> = (self.members.values())
-            .filter(|member| !member.is_listed)
-            .filter(|member| snapshot.node(&member.record().id).is_none())
-            .filter(|member| !node.engine().is_blocked(member.record()))
-            .map(|member| member.entry(now, node.engine().hide_after()))
-            .map(|entry| NodeEntry { awaited, ..entry })
-            .collect();
-        if missing.is_empty() {
-            return;
+        let hide_after = node.engine().hide_after();
+        let mut missing = Vec::new();
+        for member in self.members.values().filter(|member| !member.is_listed) {
+            if !node.engine().is_blocked(member.record()) {
+                let record = self.current_record(member);
+                missing.push(absent(
+                    record,
+                    member.downtime(now),
+                    hide_after,
+                    now < self.grace_end,
+                ));
+            }
         }
+        let is_alone = snapshot.nodes.iter().all(|e| e.record.id == node.id());
+        for (record, since) in self.unseen.values() {
+            let awaited = now.since(*since) < GOSSIP_GRACE || (is_alone && now < self.grace_end);
+            missing.push(absent(
+                Arc::clone(record),
+                now.since(*since),
+                hide_after,
+                awaited,
+            ));
+        }
+        missing.retain(|entry| snapshot.node(&entry.record.id).is_none());
 
-        // A different generation invalidates the frontends' caches, and makes the node rebuild the
-        // list when it reuses this snapshot.
-        let mut hasher = DefaultHasher::new();
-        (snapshot.generation, awaited).hash(&mut hasher);
-        for entry in &missing {
-            entry.record.id.hash(&mut hasher);
+        if !missing.is_empty() {
+            let states = missing.iter().map(|e| {
+                (
+                    e.record.id,
+                    e.awaited,
+                    e.record.left,
+                    e.record.name.as_str(),
+                )
+            });
+            rehash(snapshot, &Vec::from_iter(states));
         }
-        snapshot.generation = hasher.finish();
-        snapshot.nodes.extend(missing);
-        snapshot.nodes.sort_by_key(|entry| entry.record.id);
+        let added = missing.iter().map(|entry| entry.record.id).collect();
+        if !missing.is_empty() {
+            snapshot.nodes.extend(missing);
+            snapshot.nodes.sort_by_key(|entry| entry.record.id);
+        }
+        added
+    }
+
+    /// Returns the last record of a member, with the stop that this node may have missed.
+    fn current_record(&self, member: &Member) -> Arc<Record> {
+        let record = &member.signed.record;
+        match self.settings.recorded.get(&record.id) {
+            Some(entry) if entry.left && !record.left => Arc::new(Record {
+                left: true,
+                ..Record::clone(record)
+            }),
+            _ => Arc::clone(record),
+        }
     }
 
     /// Hashes what is worth a write to the disk. Records also change for passing reasons.
@@ -238,7 +317,7 @@ impl Roster {
         for member in self.members.values() {
             let record = member.record();
             (record.id, record.incarnation.0, record.name.as_str()).hash(&mut hasher);
-            (record.left, member.gone_for.is_some()).hash(&mut hasher);
+            (record.left, member.gone_for.is_some(), member.is_recorded).hash(&mut hasher);
             record.extensions.get(&Extension::DRAINED).hash(&mut hasher);
             for label in record.facts.labels() {
                 label.hash(&mut hasher);
@@ -257,22 +336,38 @@ impl Member {
         let gone_for = self.gone_for.unwrap_or_default();
         gone_for.saturating_add(now - self.seen_at)
     }
+}
 
-    fn entry(&self, now: Instant, hide_after: Duration) -> NodeEntry {
-        let has_left = self.record().left;
-        let in_state = self.downtime(now);
-        NodeEntry {
-            state: if has_left {
-                MemberState::Left
-            } else {
-                MemberState::Down
-            },
-            age: None,
-            in_state,
-            hidden: has_left && in_state > hide_after,
-            ..NodeEntry::new(Arc::clone(&self.signed.record), Vitals::default())
-        }
+fn absent(
+    record: Arc<Record>,
+    downtime: Duration,
+    hide_after: Duration,
+    awaited: bool,
+) -> NodeEntry {
+    NodeEntry {
+        state: if record.left {
+            MemberState::Left
+        } else {
+            MemberState::Down
+        },
+        age: None,
+        in_state: downtime,
+        hidden: record.left && downtime > hide_after,
+        awaited,
+        ..NodeEntry::new(record, Vitals::default())
     }
+}
+
+fn is_replaced(settings: &Members, node: NodeId) -> bool {
+    (settings.recorded.get(&node)).is_some_and(|entry| entry.replaced_by.is_some())
+}
+
+/// A different generation invalidates the frontends' caches, and makes the node rebuild the list when
+/// it reuses this snapshot.
+fn rehash(snapshot: &mut Snapshot, change: &impl Hash) {
+    let mut hasher = DefaultHasher::new();
+    (snapshot.generation, change).hash(&mut hasher);
+    snapshot.generation = hasher.finish();
 }
 
 #[cfg(test)]
@@ -373,6 +468,31 @@ mod tests {
             let expected = format!("a alive, {name} alive");
             assert_eq!(list(&mut roster, &local, 60), expected);
         }
+    }
+
+    #[test]
+    fn settings_list_members_that_this_node_never_saw_and_remove_those_it_did() {
+        let recorded = |nodes: &[&Node]| {
+            let entries = nodes
+                .iter()
+                .map(|n| (n.id(), peermon_model::RosterEntry::of(n.record())));
+            Arc::new(Members {
+                recorded: entries.collect(),
+                admitted: BTreeMap::new(),
+            })
+        };
+        let (local, seen, unseen) = (node(1, "a"), node(2, "b"), node(3, "c"));
+        let mut roster = after_power_cut(&seen);
+        roster.handle_members(&recorded(&[&seen, &unseen]));
+        assert_eq!(
+            list(&mut roster, &local, 60),
+            "a alive, b down, c down awaited"
+        );
+        assert_eq!(list(&mut roster, &local, 120), "a alive, b down, c down");
+
+        let mut roster = Roster::decode(START, &roster.encode(START)).expect("it round-trips");
+        roster.handle_members(&recorded(&[&local]));
+        assert_eq!(list(&mut roster, &local, 60), "a alive");
     }
 
     #[test]

@@ -57,7 +57,9 @@ pub(crate) fn connect_if_running(connection: &ConnectArgs) -> Result<Option<Clie
 
 fn client(connection: &ConnectArgs, target: Target, timeouts: Timeouts) -> Result<Client, Failure> {
     let client = Client::with_timeouts(target, token(connection)?, timeouts)?;
-    let client = client.with_admin_key(admin_key(connection)?);
+    let client = client
+        .with_admin_key(admin_key(connection)?)
+        .with_editors(crate::edits::EDITORS);
     Ok(client.with_ca_file(connection.ca_file.clone()))
 }
 

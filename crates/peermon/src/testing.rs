@@ -348,6 +348,7 @@ impl Service for FakeService {
             problems: Default::default(),
             omitted: BTreeMap::new(),
             retention: Vec::new(),
+            memory: Default::default(),
             clock_locked: true,
             clock_error_seconds: 0.000_12,
             seeds_waiting: vec!["10.0.0.9:19810".to_string()],
@@ -404,6 +405,14 @@ impl Connection for FakeService {
     fn send(&self, route: &Route, bytes: Vec<u8>) -> Result<Vec<u8>, Error> {
         use codec::{decode_request as decode, to_json as encode};
         match route.path {
+            "addresses/verify" => {
+                let peermon_api::VerifyAddress { node, .. } = decode(&bytes)?;
+                let best = self.best(&BestQuery::default())?.best;
+                let node = best.iter().find(|best| best.id == node);
+                let address = node.and_then(|node| node.address.parse().ok());
+                let address = address.ok_or_else(|| Error::Unavailable("no address".into()))?;
+                encode(&peermon_api::VerifiedAddress { address })
+            }
             "announce" => encode(&self.announce(&decode(&bytes)?)?),
             "best" => encode(&self.choose(&decode(&bytes)?)?),
             "claims/cancel" => {

@@ -9,9 +9,9 @@ pub use queue::BatchReceiver;
 
 use parking_lot::Mutex;
 use peermon_api::Error;
-use peermon_model::{
-    Kind, Metric, Point, Producer, Selector, Series, SeriesId, SeriesKey, Timestamp, Unit,
-};
+use peermon_model::Principal;
+use peermon_model::memory::Ledger;
+use peermon_model::{Kind, Metric, Point, Selector, Series, SeriesId, SeriesKey, Timestamp, Unit};
 use queue::Queue;
 use registry::Registry;
 use std::borrow::Cow;
@@ -125,6 +125,7 @@ pub struct Bus {
     registry: Mutex<Registry>,
     /// Batches are sent while `registry` is locked, so that they have the order of its changes.
     queue: Mutex<Queue>,
+    memory: Ledger,
     started: Instant,
     demands: watch::Sender<Vec<Arc<Demand>>>,
     polls: Mutex<Vec<Arc<Poll>>>,
@@ -134,9 +135,17 @@ pub struct Bus {
 
 impl Default for Bus {
     fn default() -> Self {
+        Bus::new(Ledger::default())
+    }
+}
+
+impl Bus {
+    /// Creates a bus without series, whose series and batches draw on `memory`.
+    pub fn new(memory: Ledger) -> Bus {
         Bus {
-            registry: Mutex::default(),
-            queue: Mutex::new(Queue::new()),
+            registry: Mutex::new(Registry::new(&memory)),
+            queue: Mutex::new(Queue::new(&memory)),
+            memory,
             started: Instant::now(),
             demands: watch::Sender::default(),
             polls: Mutex::default(),
@@ -144,9 +153,12 @@ impl Default for Bus {
             sampling: OnceLock::new(),
         }
     }
-}
 
-impl Bus {
+    /// Returns the memory ledger.
+    pub fn memory(&self) -> &Ledger {
+        &self.memory
+    }
+
     /// Connects the host's collectors. The agent calls this once, before features start.
     pub fn attach_host(&self, builtin: peermon_model::Registry, sampling: Arc<dyn FastSampling>) {
         self.builtin.set(builtin).ok();
@@ -185,9 +197,24 @@ impl Bus {
     /// name of another kind of producer's metric without a `pushed_by` label. Returns
     /// [`Error::TooMany`] if the producer or the node is at its limit, or if the producer creates
     /// new series too fast. A series that returns within minutes of its end is not new.
-    pub fn register(&self, producer: &Producer, spec: SeriesSpec) -> Result<Arc<Series>, Error> {
+    pub fn register(&self, producer: &Principal, spec: SeriesSpec) -> Result<Arc<Series>, Error> {
+        self.register_within(producer, quota::series_max(producer), spec)
+    }
+
+    /// Like [`Bus::register`], for a source, whose limit is one of its options. A series that is
+    /// registered within `usize::MAX` counts only towards the node's memory.
+    ///
+    /// # Errors
+    ///
+    /// See [`Bus::register`].
+    pub fn register_within(
+        &self,
+        producer: &Principal,
+        series_max: usize,
+        spec: SeriesSpec,
+    ) -> Result<Arc<Series>, Error> {
         let registry = &mut *self.registry.lock();
-        let series = registry.register(producer, spec, self.now())?;
+        let series = registry.register(producer, series_max, spec, self.now())?;
         self.announce_ended(registry);
         Ok(series)
     }

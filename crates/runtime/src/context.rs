@@ -1,7 +1,7 @@
 //! A feature's handle to the daemon.
 
 use crate::panic::{self, Restarts};
-use crate::{Bus, ExpiryClock, Host, MemoryBudget, Router, Settings};
+use crate::{Bus, ExpiryClock, Host, Router, Settings};
 use futures_util::StreamExt;
 use futures_util::future::BoxFuture;
 use parking_lot::Mutex;
@@ -9,6 +9,7 @@ use peermon_api::{
     Call, Caller, Dispatch, Error, JournalEvent, Reply, RetentionView, Route, Stream, Subscribe,
     codec,
 };
+use peermon_model::memory::{Ledger, Pool};
 use peermon_model::{NodeId, Timestamp};
 use serde::de::DeserializeOwned;
 use std::collections::BTreeMap;
@@ -40,8 +41,8 @@ pub struct Context {
     pub settings: Arc<dyn Settings>,
     /// The samples produced on this node.
     pub bus: Arc<Bus>,
-    /// The memory for queries and subscriptions.
-    pub memory: MemoryBudget,
+    /// The memory ledger.
+    pub memory: Ledger,
     /// The daemon's endpoints.
     pub router: Arc<Router>,
     /// The time by which drains, silences, tokens and invitations end.
@@ -58,14 +59,15 @@ pub struct Context {
 }
 
 impl Context {
-    /// Creates a context with no endpoints or series.
-    pub fn new(host: Arc<dyn Host>, settings: Arc<dyn Settings>) -> Context {
+    /// Creates a context with no endpoints, which uses the memory ledger of `bus`.
+    pub fn new(host: Arc<dyn Host>, settings: Arc<dyn Settings>, bus: Arc<Bus>) -> Context {
+        let memory = bus.memory().clone();
         Context {
             host,
             settings,
-            bus: Arc::default(),
-            memory: MemoryBudget::default(),
-            router: Arc::default(),
+            bus,
+            router: Arc::new(Router::new(memory.clone())),
+            memory,
             expiry_clock: ExpiryClock::default(),
             events: broadcast::Sender::new(EVENTS_MAX),
             problems: watch::Sender::default(),
@@ -209,7 +211,7 @@ impl Context {
     /// Returns all counters.
     pub fn counters(&self) -> BTreeMap<&'static str, u64> {
         let mut counters = self.counters.borrow().clone();
-        if let refused @ 1.. = self.memory.refused() {
+        if let refused @ 1.. = self.memory.usage(Pool::Requests).refused {
             counters.insert("query.refused.memory", refused);
         }
         let refused = self.bus.counters().into_iter();
@@ -316,10 +318,11 @@ impl Context {
     }
 
     fn send(&self, peer: NodeId, route: &Route, request: Vec<u8>) -> Reply {
+        let client = crate::requester::client();
         if peer == self.host.id() {
-            self.dispatch(Caller::peer(peer), route, request)
+            self.dispatch(Caller::peer(peer, client), route, request)
         } else {
-            self.host.send(peer, route, request)
+            self.host.send(peer, client, route, request)
         }
     }
 }

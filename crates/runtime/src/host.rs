@@ -2,6 +2,7 @@
 
 use peermon_api::gpus::GpuAllocation;
 use peermon_api::{Reply, Route};
+use peermon_model::Principal;
 use peermon_model::{Extension, Instant, NodeId, ProcessPrivacy, Samples, Snapshot};
 use std::collections::BTreeSet;
 use std::path::PathBuf;
@@ -57,6 +58,13 @@ pub trait Host: Send + Sync {
     /// Returns the validated feature sections of the local configuration, updated on reload.
     fn config(&self) -> watch::Receiver<toml::Table>;
 
-    /// Sends an encoded request to another member. Connection errors name the node and port.
-    fn send(&self, peer: NodeId, route: &Route, request: Vec<u8>) -> Reply;
+    /// Sends an encoded request to another member, on behalf of `client` if there is one. Connection
+    /// errors name the node and port.
+    fn send(
+        &self,
+        peer: NodeId,
+        client: Option<Principal>,
+        route: &Route,
+        request: Vec<u8>,
+    ) -> Reply;
 }

@@ -1,9 +1,10 @@
 //! Resolves the value of `--nodes` against the cluster table.
 
-use peermon_api::{Caller, Error, Identity};
+use peermon_api::Error;
 use peermon_expr::{Expression, NodeRow, NodeSchema, nodeset};
-use peermon_model::{NodeEntry, NodeId, Snapshot};
+use peermon_model::{NodeEntry, NodeRefs, Snapshot};
 use peermon_placement::group;
+use peermon_settings::Draft;
 use std::collections::{BTreeMap, BTreeSet};
 use std::str::FromStr;
 
@@ -38,7 +39,19 @@ impl NodeSelector {
     /// Returns the selected nodes in any state, sorted by name. If nodes share a name, as after a
     /// reinstallation, only the most recently live one is returned.
     pub fn select<'a>(&self, table: &'a Snapshot) -> Vec<&'a NodeEntry> {
+        NodeSelector::holders(&self.names(table), table)
+    }
+
+    /// Like [`NodeSelector::select`], for a selector that a setting has stored with `refs`.
+    pub fn select_through<'a>(&self, refs: &NodeRefs, table: &'a Snapshot) -> Vec<&'a NodeEntry> {
         let names = self.names(table);
+        let current = names
+            .iter()
+            .map(|name| refs.current_name(name, table).into());
+        NodeSelector::holders(&current.collect(), table)
+    }
+
+    fn holders<'a>(names: &BTreeSet<String>, table: &'a Snapshot) -> Vec<&'a NodeEntry> {
         let mut selected = BTreeMap::new();
         for node in &table.nodes {
             let name = node.record.name.as_str();
@@ -66,37 +79,41 @@ impl NodeSelector {
         Ok(nodes)
     }
 
-    /// Returns whether `name` can be selected, for a client that does not trust a table.
+    /// Returns the names that it lists, or `None` if it has a group, whose members can change.
     ///
-    /// Any node can be in a group. A word without `@` is a name, unless it is a built-in group.
-    pub fn may_select(&self, name: &str) -> bool {
+    /// A word without `@` is a name, unless it is a built-in group.
+    pub fn literal_names(&self) -> Option<BTreeSet<String>> {
         let is_builtin = group::BUILTIN_GROUPS.iter().any(|group| group.0 == self.0);
-        let literal = || nodeset::unfold_with(&self.0, |_| None).unwrap_or_default();
-        self.0.contains('@')
-            || self.0 == "all"
-            || is_builtin
-            || literal().iter().any(|literal| literal == name)
+        if self.0.contains('@') || self.0 == "all" || is_builtin {
+            return None;
+        }
+        Some(BTreeSet::from_iter(
+            nodeset::unfold_with(&self.0, |_| None).ok()?,
+        ))
     }
 
-    /// Like [`NodeSelector::names`], for a change that `caller` may have to sign.
+    /// Returns what it selects in `table`, for [`NodeSelector::confirm`].
+    pub fn selection(&self, table: &Snapshot) -> Selection {
+        Selection::of(self.names(table), table)
+    }
+
+    /// Returns the nodes that a change applies to. A client takes only the members of groups from
+    /// the node's `selection`, and looks up all IDs in the signed roster.
     ///
     /// # Errors
     ///
-    /// Returns [`Error::BadRequest`] if the client would refuse the names. See
-    /// [`NodeSelector::may_select`].
-    pub fn names_to_change(
-        &self,
-        table: &Snapshot,
-        caller: &Caller,
-    ) -> Result<BTreeSet<String>, Error> {
-        let names = self.names(table);
-        let signs = matches!(caller.identity, Identity::Administrator { .. });
-        if signs && names.first().is_some_and(|name| !self.may_select(name)) {
+    /// Returns [`Error::BadRequest`] if a client cannot tell that the selector is a group.
+    pub fn confirm(&self, selection: &Selection, draft: &Draft<'_>) -> Result<Selection, Error> {
+        let names = selection.names.clone();
+        if draft.is_remote() && self.literal_names().is_some_and(|literal| literal != names) {
             return Err(Error::BadRequest(format!(
                 "no node is named {self}; to select the nodes with that label, write @{self}"
             )));
         }
-        Ok(names)
+        Ok(Selection {
+            refs: draft.refs(&names, &selection.refs),
+            names,
+        })
     }
 
     /// Returns whether the local node is selected.
@@ -136,24 +153,26 @@ impl<'de> serde::Deserialize<'de> for NodeSelector {
     }
 }
 
-/// The most IDs in one setting, which keeps it within its size limit.
-const IDS_MAX: usize = 256;
+/// The nodes that a selector has in one node's table. It is a fact of an [`Edit`](crate::Edit).
+#[derive(Clone, Default, Debug, serde::Serialize, serde::Deserialize)]
+pub struct Selection {
+    /// Their names, including literal ones that are not in the table.
+    pub names: BTreeSet<String>,
+    /// The members among them.
+    pub refs: NodeRefs,
+}
 
-/// Returns the IDs of the named members, which a setting stores so that it survives a rename.
-///
-/// Of several members with one name, it chooses a live one, or else the one that was up last. The
-/// result is empty if there are more than 256 names.
-pub fn ids_by_name(table: &Snapshot, names: &BTreeSet<String>) -> BTreeMap<String, NodeId> {
-    if names.len() > IDS_MAX {
-        return BTreeMap::new();
+impl Selection {
+    /// Looks up `names`. While a reinstalled machine shares its name with its former installation,
+    /// it chooses the live one.
+    pub fn of(names: BTreeSet<String>, table: &Snapshot) -> Selection {
+        let nodes = NodeSelector::holders(&names, table).into_iter();
+        let refs = nodes.map(|node| (node.record.name.to_string(), node.record.id));
+        Selection {
+            refs: refs.collect(),
+            names,
+        }
     }
-    let id_of = |name: &String| {
-        let nodes = table.nodes.iter();
-        let named = nodes.filter(|node| node.record.name.as_str() == name);
-        let node = named.min_by_key(|node| (!is_live(node), node.in_state))?;
-        Some((name.clone(), node.record.id))
-    };
-    names.iter().filter_map(id_of).collect()
 }
 
 /// Returns whether a node is alive or merely suspected.

@@ -1,13 +1,17 @@
 //! Maps paths to the handlers of typed endpoints.
 
+use crate::offload::Offload;
 use crate::panic::{self, Panicked};
+use crate::requester::scope;
 use futures_util::{FutureExt, StreamExt, future, stream};
 use parking_lot::Mutex;
 use peermon_api::{
-    Call, Caller, Dispatch, EndpointInfo, Error, Identity, Message, Method, Reply, Route, Schemas,
-    Stream, Subscribe, codec,
+    Call, Caller, Dispatch, EndpointInfo, Error, Message, Method, Reply, Route, Schemas, Stream,
+    Subscribe, codec,
 };
 use peermon_model::NodeId;
+use peermon_model::Principal;
+use peermon_model::memory::{Ledger, Reservation};
 use std::collections::BTreeMap;
 use std::panic::AssertUnwindSafe;
 use std::sync::Arc;
@@ -16,15 +20,21 @@ use tracing::Instrument;
 use utoipa::ToSchema;
 use utoipa::openapi::{RefOr, Schema};
 
+/// The size of a request without parameters, which is at most `{}`.
+const EMPTY_BYTES_MAX: usize = 2;
+
 /// The endpoints of one daemon.
 ///
 /// A handler is an async function of its state, the caller and the request, such as
 /// `async fn list(self: Arc<Self>, caller: Caller, request: List) -> Result<_, Error>`.
+/// The handler of a [costly](Route::is_costly) route runs on worker threads.
 /// Registering a route twice panics. If a handler or its stream panics, the caller gets an error.
 #[derive(Default)]
 pub struct Router {
     entries: Mutex<BTreeMap<Key, Arc<Entry>>>,
     is_stopped: AtomicBool,
+    memory: Ledger,
+    offload: Offload,
 }
 
 #[derive(PartialEq, Eq, PartialOrd, Ord)]
@@ -43,6 +53,14 @@ struct Entry {
 }
 
 impl Router {
+    /// Creates a router without endpoints, which charges responses to `memory`.
+    pub fn new(memory: Ledger) -> Router {
+        Router {
+            memory,
+            ..Router::default()
+        }
+    }
+
     /// Serves a query or control request to API clients.
     pub fn call<S, R, F>(&self, state: &S, handler: fn(S, Caller, R) -> F)
     where
@@ -50,7 +68,11 @@ impl Router {
         R: Call<Response: ToSchema> + ToSchema,
         F: Future<Output = Result<R::Response, Error>> + Send + 'static,
     {
-        let reply = move |state, caller, request| reply_once::<R>(handler(state, caller, request));
+        let ledger = self.memory.clone();
+        let reply = move |state, caller: Caller, request| {
+            let memory = ledger.for_request(&caller.principal);
+            reply_once::<R>(handler(state, caller, request), Some(memory))
+        };
         self.serve(
             R::ROUTE,
             Some(call_info::<R>()),
@@ -123,13 +145,16 @@ impl Router {
         R: Call,
         F: Future<Output = Result<R::Response, Error>> + Send + 'static,
     {
+        let ledger = self.memory.clone();
         self.serve(
             R::ROUTE,
             None,
             codec::decode_request,
             state,
             move |state, caller, request| {
-                reply_once::<R>(handler(state, peer_id(&caller), request))
+                // The others, such as those about alerts, must work while the pool is full.
+                let memory = (R::ROUTE.is_costly).then(|| ledger.for_request(&caller.principal));
+                reply_once::<R>(handler(state, peer_id(&caller), request), memory)
             },
         );
     }
@@ -208,7 +233,7 @@ impl Dispatch for Router {
 
     fn dispatch(&self, caller: Caller, method: Method, path: &str, request: Vec<u8>) -> Reply {
         let key = Key {
-            is_peer: matches!(caller.identity, Identity::Peer(_)),
+            is_peer: caller.principal.peer().is_some(),
             path: path.into(),
             is_get: method.is_get(),
         };
@@ -225,22 +250,33 @@ impl Dispatch for Router {
 
         let path = entry.route.path;
         let span = tracing::debug_span!("request", path);
+        let Route {
+            role,
+            timeout,
+            is_costly,
+            ..
+        } = entry.route;
+        if let Err(error) = caller.require(role) {
+            return future::err(error).boxed();
+        }
+
+        let principal = caller.principal.clone();
+        // A request without parameters has no cost to choose, and must work when no worker is free.
+        let is_costly =
+            is_costly && principal != Principal::Daemon && request.len() > EMPTY_BYTES_MAX;
+        let handle = async move { (entry.handler)(caller, &request)?.await };
+        let mut reply = scope(principal.clone(), handle.instrument(span)).boxed();
+        if is_costly {
+            let offload = self.offload.clone();
+            reply = async move { offload.run(&principal, reply).await }.boxed();
+        }
         let reply = async move {
-            let Route {
-                path,
-                role,
-                timeout,
-                ..
-            } = entry.route;
-            caller.require(role)?;
-            let reply = (entry.handler)(caller, &request)?;
             tokio::time::timeout(timeout, reply).await.map_err(|_| {
                 Error::Unavailable(format!(
                     "the {path} request timed out after {timeout:?}; check `peermon status`"
                 ))
             })?
-        }
-        .instrument(span);
+        };
 
         let failure = move || Error::Unavailable(format!("the {path} request {Panicked}"));
         Box::pin(async move {
@@ -253,9 +289,10 @@ impl Dispatch for Router {
 
 fn reply_once<R: Call>(
     response: impl Future<Output = Result<R::Response, Error>> + Send + 'static,
+    mut memory: Option<Reservation>,
 ) -> Reply {
     Box::pin(async move {
-        let bytes = codec::encode_response::<R>(&response.await?)?;
+        let bytes = codec::encode_response_within::<R>(&response.await?, memory.as_mut())?;
         Ok(once(bytes))
     })
 }
@@ -274,10 +311,7 @@ fn reply_stream<R: Subscribe>(
 }
 
 fn peer_id(caller: &Caller) -> NodeId {
-    match caller.identity {
-        Identity::Peer(id) => id,
-        _ => unreachable!("only peers are routed to peer endpoints"),
-    }
+    (caller.principal.peer()).expect("only peers are routed to peer endpoints")
 }
 
 fn call_info<R: Call<Response: ToSchema> + ToSchema>() -> EndpointInfo {

@@ -1,11 +1,12 @@
 //! Access to cluster settings.
 
-use crate::decode_tolerantly;
+use crate::{Context, decode_tolerantly};
 use async_trait::async_trait;
 use parking_lot::Mutex;
 use peermon_api::statement::SettingKey;
-use peermon_api::{Caller, Error};
+use peermon_api::{Caller, Error, codec};
 use peermon_model::{NodeId, Timestamp};
+use peermon_settings::{Draft, Edit};
 use serde::de::DeserializeOwned;
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -20,15 +21,13 @@ pub trait Settings: Send + Sync {
     /// Returns the current entries and notifications of changes.
     fn watch(&self) -> watch::Receiver<SettingsMap>;
 
-    /// Signs, stores and replicates `changes`, and records them in the audit log. They are visible
-    /// on this node when the call returns.
+    /// Signs, stores and replicates the statements that `edit` adds to a draft, and records them in
+    /// the audit log. They are visible on this node when the call returns. Use [`Context::edit`].
     ///
     /// # Errors
     ///
-    /// Returns [`Error::Forbidden`] unless the caller has the admin role, and one of these holds: the
-    /// caller has an administrator key, this node is an administrator, or every key is one of this
-    /// node's [`NodeSetting`](peermon_api::statement::NodeSetting)s.
-    async fn write(&self, caller: &Caller, changes: Vec<Change>) -> Result<(), Error>;
+    /// Returns [`Error::Forbidden`] unless the caller has the admin role, and fails if `edit` does.
+    async fn commit(&self, caller: &Caller, facts: String, edit: EditFn<'_>) -> Result<(), Error>;
 
     /// Returns the name of the person with this administrator key, unless it is revoked.
     fn administrator(&self, key: NodeId) -> Option<String>;
@@ -39,6 +38,47 @@ pub trait Settings: Send + Sync {
     /// Returns whether a member may sign changes for the whole cluster: it was admitted as an
     /// administrator, or has sent a valid [`Settings::root_proof`].
     fn is_administrator_node(&self, node: NodeId, root_proof: Option<&[u8]>) -> bool;
+}
+
+/// A function that adds the statements of a change to a draft.
+pub type EditFn<'a> = &'a mut (dyn FnMut(&mut Draft<'_>) -> Result<(), Error> + Send);
+
+impl dyn Settings {
+    /// Writes or deletes settings without a request, so a client cannot sign them.
+    ///
+    /// # Errors
+    ///
+    /// See [`Settings::commit`].
+    pub async fn write(&self, caller: &Caller, changes: Vec<Change>) -> Result<(), Error> {
+        let mut edit = |draft: &mut Draft<'_>| {
+            let mut changes = changes.iter().cloned();
+            changes.try_for_each(|(key, value)| draft.write(key, value, None))
+        };
+        self.commit(caller, String::new(), &mut edit).await
+    }
+}
+
+impl Context {
+    /// Makes the change that `request` asks for, with the authority of `caller`.
+    ///
+    /// # Errors
+    ///
+    /// See [`Settings::commit`].
+    pub async fn edit<R: Edit>(
+        &self,
+        caller: &Caller,
+        request: &R,
+        facts: &R::Facts,
+    ) -> Result<R::Outcome, Error> {
+        let mut outcome = None;
+        let mut edit = |draft: &mut Draft<'_>| {
+            outcome = Some(request.edit(facts, draft)?);
+            Ok(())
+        };
+        let json = String::from_utf8(codec::to_json(facts)?).expect("JSON is UTF-8");
+        self.settings.commit(caller, json, &mut edit).await?;
+        Ok(outcome.expect("a commit runs its edit"))
+    }
 }
 
 /// A key such as `alert/rule/disk-full` and its new value, or `None` to delete it.

@@ -2,7 +2,7 @@
 
 use futures_util::stream::{BoxStream, Stream, StreamExt};
 use parking_lot::Mutex;
-use peermon_api::Identity;
+use peermon_model::Principal;
 use std::collections::HashMap;
 use std::sync::{Arc, Weak};
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
@@ -14,7 +14,7 @@ use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 pub struct Slots {
     total: Arc<Semaphore>,
     per_caller: usize,
-    callers: Arc<Mutex<HashMap<Identity, Weak<Semaphore>>>>,
+    callers: Arc<Mutex<HashMap<Principal, Weak<Semaphore>>>>,
 }
 
 /// One of [`Slots`]. Dropping it frees the slot.
@@ -49,7 +49,7 @@ impl Slots {
     }
 
     /// Waits for a slot. Callers are served in order of arrival.
-    pub async fn acquire(&self, caller: &Identity) -> Slot {
+    pub async fn acquire(&self, caller: &Principal) -> Slot {
         let own = self.share_of(caller).acquire_owned().await;
         let shared = Arc::clone(&self.total).acquire_owned().await;
         Slot {
@@ -57,7 +57,7 @@ impl Slots {
         }
     }
 
-    fn share_of(&self, caller: &Identity) -> Arc<Semaphore> {
+    fn share_of(&self, caller: &Principal) -> Arc<Semaphore> {
         let mut callers = self.callers.lock();
         if let Some(share) = callers.get(caller).and_then(Weak::upgrade) {
             return share;
@@ -77,10 +77,10 @@ mod tests {
     #[test]
     fn backlog_of_one_caller_does_not_delay_another() {
         let slots = Slots::new(2, 1);
-        let held = slots.acquire(&Identity::Anonymous).now_or_never();
-        let mut waiting = Box::pin(slots.acquire(&Identity::Anonymous));
+        let held = slots.acquire(&Principal::ANONYMOUS).now_or_never();
+        let mut waiting = Box::pin(slots.acquire(&Principal::ANONYMOUS));
         assert!((&mut waiting).now_or_never().is_none());
-        assert!(slots.acquire(&Identity::Daemon).now_or_never().is_some());
+        assert!(slots.acquire(&Principal::Daemon).now_or_never().is_some());
 
         drop(held);
         assert!(waiting.now_or_never().is_some());

@@ -120,7 +120,7 @@ impl Table {
         caller: &Caller,
         work: impl FnOnce(&dyn Local) -> Result<T, Error> + Send + 'static,
     ) -> Result<T, Error> {
-        let slot = self.workers.acquire(&caller.identity).await;
+        let slot = self.workers.acquire(&caller.principal).await;
         let service = Arc::clone(&self.service);
         // The worker holds the slot, so that cancelled requests cannot accumulate work.
         // The box makes tokio's task code independent of the request type.

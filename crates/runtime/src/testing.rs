@@ -1,13 +1,15 @@
 //! An in-memory cluster for testing features.
 
-use crate::{Change, Context, Feature, Host, Setting, Settings, SettingsMap, now};
+use crate::{Context, EditFn, Feature, Host, Setting, Settings, SettingsMap, now};
 use async_trait::async_trait;
 use futures_util::StreamExt;
 use peermon_api::gpus::GpuAllocation;
 use peermon_api::{Caller, Dispatch, Error, Reply, Role, Route};
+use peermon_model::Principal;
 use peermon_model::{
     Extension, Incarnation, Instant, MemberState, NodeEntry, NodeId, Record, Samples, Snapshot,
 };
+use peermon_settings::{Authority, Draft, Replica, RootSecret, SignedEntry, Statement, Terms};
 use std::collections::BTreeSet;
 use std::path::PathBuf;
 use std::sync::Arc;
@@ -115,7 +117,7 @@ impl Cluster {
             network: Arc::clone(&self.network),
         };
         std::fs::create_dir_all(host.state_dir()).expect("a state directory");
-        let context = Context::new(Arc::new(host), self.settings.clone());
+        let context = Context::new(Arc::new(host), self.settings.clone(), Arc::default());
         self.network
             .edit(index, |member| member.context = Some(context.clone()));
         for feature in &self.features {
@@ -184,35 +186,65 @@ pub async fn eventually<T>(what: &str, mut check: impl AsyncFnMut() -> Option<T>
     }
 }
 
-/// Settings that are neither signed, stored nor replicated.
-#[derive(Debug, Default)]
-pub struct MemorySettings(watch::Sender<SettingsMap>);
+/// Settings that are neither stored nor replicated. Every change has the authority of the root key.
+#[derive(Debug)]
+pub struct MemorySettings {
+    map: watch::Sender<SettingsMap>,
+    root: RootSecret,
+    replica: parking_lot::Mutex<Replica>,
+}
+
+impl Default for MemorySettings {
+    fn default() -> Self {
+        let root = RootSecret::new(&[0; 32]);
+        MemorySettings {
+            map: watch::Sender::default(),
+            replica: Replica::new(root.cluster(), root.initial_key()).into(),
+            root,
+        }
+    }
+}
 
 #[async_trait]
 impl Settings for MemorySettings {
     fn watch(&self) -> watch::Receiver<SettingsMap> {
-        self.0.subscribe()
+        self.map.subscribe()
     }
 
-    async fn write(&self, caller: &Caller, changes: Vec<Change>) -> Result<(), Error> {
+    async fn commit(&self, caller: &Caller, _: String, edit: EditFn<'_>) -> Result<(), Error> {
         caller.require(Role::Admin)?;
-        self.0.send_modify(|map| {
-            for (key, value) in changes {
-                let author = caller.identity.to_string();
-                let time = now();
-                match value {
-                    Some(value) => map.0.insert(
-                        key,
-                        Setting {
-                            value,
-                            author,
-                            time,
-                        },
-                    ),
-                    None => map.0.remove(&key),
-                };
+        let mut replica = self.replica.lock();
+        let cluster = replica.cluster();
+        let mut seed = [0; 32];
+        seed[..8].copy_from_slice(&replica.digest().unwrap_or_default().to_le_bytes());
+        let terms = Terms {
+            principal: caller.principal.clone(),
+            authority: Authority::Root,
+            signer: cluster,
+            node: cluster,
+            node_name: "n0".parse().expect("a valid name"),
+            time: now(),
+            seed,
+        };
+        let mut draft = Draft::new(&replica, &terms);
+        edit(&mut draft)?;
+        let bodies = draft.finish()?;
+
+        let sign = |body| SignedEntry::new(cluster, self.root.key(), body);
+        assert_eq!(replica.merge(bodies.iter().map(sign).collect()), 0);
+        for body in bodies {
+            if let Statement::Set { key, value, .. } = body.statement {
+                let setting = value.map(|value| Setting {
+                    value: value.parse().expect("a setting is JSON"),
+                    author: caller.principal.to_string(),
+                    time: body.time,
+                });
+                self.map.send_modify(|map| match setting {
+                    Some(setting) => drop(map.0.insert(key, setting)),
+                    None => drop(map.0.remove(&key)),
+                });
             }
-        });
+        }
         Ok(())
     }
 
@@ -338,9 +370,15 @@ impl Host for MemoryHost {
         self.network.members.borrow()[self.index].config.subscribe()
     }
 
-    fn send(&self, peer: NodeId, route: &Route, request: Vec<u8>) -> Reply {
+    fn send(
+        &self,
+        peer: NodeId,
+        client: Option<Principal>,
+        route: &Route,
+        request: Vec<u8>,
+    ) -> Reply {
         let (from, to) = (self.index, usize::from(peer.0[0]));
-        let caller = Caller::peer(self.id());
+        let caller = Caller::peer(self.id(), client);
         let Route { method, path, .. } = *route;
         let mut members = self.network.members.subscribe();
         Box::pin(async move {

@@ -1,7 +1,8 @@
 //! Ownership, limits and expiry of series on the sample bus.
 
 use peermon_api::Error;
-use peermon_model::{Kind, Point, Producer, ProducerKind, Selector, SeriesKey, Timestamp, Unit};
+use peermon_model::Principal;
+use peermon_model::{Kind, Point, Selector, SeriesKey, Timestamp, Unit};
 use peermon_runtime::{Bus, Demand, SeriesSpec};
 use std::ops::Range;
 use std::time::Duration;
@@ -15,18 +16,14 @@ fn publish(bus: &Bus, producer: &str, metric: &str) -> Result<Point, Error> {
 }
 
 fn publish_key(bus: &Bus, producer: &str, key: SeriesKey) -> Result<Point, Error> {
-    let producer = Producer {
-        kind: match producer {
-            "host" => ProducerKind::Host,
-            "scrape" => ProducerKind::Source,
-            "statsd" => ProducerKind::Listener,
-            _ => ProducerKind::User,
-        },
-        name: producer.into(),
-        series_max: 2,
+    let producer = match producer {
+        "host" => Principal::Host,
+        "scrape" => Principal::Source(producer.into()),
+        "statsd" => Principal::Listener(producer.into()),
+        _ => Principal::User(producer.into()),
     };
     let point = Point {
-        series: bus.register(&producer, spec(key))?,
+        series: bus.register_within(&producer, 2, spec(key))?,
         time: Timestamp(1000),
         value: 1.0,
     };
@@ -44,21 +41,12 @@ fn spec(key: SeriesKey) -> SeriesSpec {
     }
 }
 
-fn producer(kind: ProducerKind, name: &str, series_max: usize) -> Producer {
-    Producer {
-        kind,
-        name: name.into(),
-        series_max,
-    }
-}
-
 /// Registers series with a label value of `width` bytes, and returns how many were accepted.
-fn register(bus: &Bus, producer: &Producer, ids: Range<u32>, width: usize) -> usize {
-    let name = &*producer.name;
+fn register(bus: &Bus, (name, series_max): (&str, usize), ids: Range<u32>, width: usize) -> usize {
     let padding = "x".repeat(width);
     let key = |id| SeriesKey::new("n0", name).with_label("id", &format!("{id}{padding}"));
-    ids.filter(|id| bus.register(producer, spec(key(*id))).is_ok())
-        .count()
+    let registered = ids.map(|id| bus.register_within(&name.into(), series_max, spec(key(id))));
+    registered.flatten().count()
 }
 
 #[test]
@@ -142,57 +130,51 @@ fn equal_demands_are_withdrawn_separately() {
 
 #[tokio::test(start_paused = true)]
 async fn only_new_series_count_towards_a_producers_rate() {
-    use ProducerKind::{Host, Source};
     let cluster = peermon_runtime::testing::Cluster::new(1, &[]);
     let cx = cluster.node(0);
-    let replace = async |kind, name, first| {
+    let replace = async |name, first| {
         tokio::time::advance(TTL + Duration::from_secs(1)).await;
         cx.bus.expire();
-        register(&cx.bus, &producer(kind, name, 1000), first..first + 1000, 0)
+        register(&cx.bus, (name, 1000), first..first + 1000, 0)
     };
     for first in [0, 0, 0, 1000, 0] {
-        assert_eq!(replace(Source, "app", first).await, 1000);
+        assert_eq!(replace("source:app", first).await, 1000);
     }
     assert!(cx.problems().is_empty());
 
-    let accepted = replace(Source, "app", 2000).await;
+    let accepted = replace("source:app", 2000).await;
     assert!((1..500).contains(&accepted), "{accepted}");
     assert_eq!(cx.counters()["series.refused.rate"], 1000 - accepted as u64);
-    assert!(cx.problems()["series"].starts_with("app creates new series too fast"));
+    assert!(cx.problems()["series"].starts_with("source app creates new series too fast"));
 
-    assert_eq!(replace(Source, "other", 0).await, 1000);
+    assert_eq!(replace("source:other", 0).await, 1000);
     for first in [0, 1000, 2000, 3000] {
-        assert_eq!(replace(Host, "host", first).await, 1000);
+        assert_eq!(replace("(host)", first).await, 1000);
     }
     tokio::time::advance(Duration::from_mins(5)).await;
-    assert_eq!(replace(Source, "app", 3000).await, 1000);
+    assert_eq!(replace("source:app", 3000).await, 1000);
     assert!(cx.problems().is_empty());
 }
 
 #[test]
 fn users_leave_room_for_each_other_and_for_sources() {
-    use ProducerKind::{Host, Source, User};
     let bus = Bus::default();
-    let fill = |kind, name| register(&bus, &producer(kind, name, 150_000), 0..1000, 64 << 10);
-    let users = ["a", "b", "c", "d", "e"].map(|name| fill(User, name));
+    let fill = |name| register(&bus, (name, 150_000), 0..1000, 64 << 10);
+    let users = ["a", "b", "c", "d", "e"].map(fill);
     assert!(users.iter().all(|count| *count > 0), "{users:?}");
 
-    let source = fill(Source, "source");
+    let source = fill("source:source");
     assert!(source >= 2 * users.iter().sum::<usize>() && source < 1000);
-    assert!((1..source / 4).contains(&fill(Source, "late")));
-    for small in [
-        producer(Source, "quiet", 1000),
-        producer(Host, "host", 1000),
-    ] {
-        assert_eq!(register(&bus, &small, 0..1000, 0), 1000);
+    assert!((1..source / 4).contains(&fill("source:late")));
+    for small in [("source:quiet", 1000), ("(host)", 1000)] {
+        assert_eq!(register(&bus, small, 0..1000, 0), 1000);
     }
 }
 
 #[test]
 fn long_labels_count_as_several_new_series() {
     let bus = Bus::default();
-    let source = producer(ProducerKind::Source, "app", 1000);
-    let accepted = register(&bus, &source, 0..1000, 4 << 10);
+    let accepted = register(&bus, ("source:app", 1000), 0..1000, 4 << 10);
     assert!((100..250).contains(&accepted), "{accepted}");
 }
 

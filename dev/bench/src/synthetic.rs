@@ -64,6 +64,7 @@ pub(crate) fn run(args: impl Iterator<Item = String>) -> Result<()> {
     let router = peermon_runtime::Router::default();
     peermon_runtime::serve_table(&router, service.service());
     let backend = Backend {
+        memory: Default::default(),
         service: service.service(),
         endpoints: std::sync::Arc::new(router),
         tokens: None,
@@ -220,6 +221,7 @@ fn snapshot(machines: &[Machine]) -> Snapshot {
             in_state: uptime,
             hidden: false,
             awaited: false,
+            claimed: None,
         }
     });
 

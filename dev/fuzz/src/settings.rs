@@ -26,8 +26,11 @@ pub(crate) const ENTRY: Target = Target {
         }
 
         replica.gossip_key();
-        replica.set("k".into(), None, Timestamp(0)).ok();
-        replica.kept(key(2).id(), Timestamp(0));
+        replica.set("k".into(), None, None, Timestamp(0)).ok();
+        replica.kept(&[key(2).id()].into(), &[].into(), Timestamp(0));
+        let garbage = replica.garbage(Some(Timestamp(0)));
+        replica.compaction(replica.horizon(), &garbage, Timestamp(0));
+        replica.next_position(key(2).id(), Timestamp(0)).ok();
         let mut copy = Replica::new(root.cluster(), root.initial_key());
         copy.merge(replica.missing_from(copy.summary()));
         (replica.bodies().count() > 0).then_some(())
@@ -45,6 +48,7 @@ pub(crate) const ENTRY: Target = Target {
             key: "k".into(),
             version: 1,
             value: Some("[1]".into()),
+            expires: None,
         };
         let revocation = Revocation {
             nodes: [(key(2).id(), "n2".into())].into(),
@@ -65,11 +69,7 @@ pub(crate) const ENTRY: Target = Target {
             (0, Statement::Revoke(revocation)),
         ]
         .map(|(signer, statement)| {
-            let body = Body {
-                author: "a".into(),
-                time: Timestamp(1),
-                statement,
-            };
+            let body = Body::new("a".into(), Timestamp(1), statement);
             format!("{signer}{}", serde_json::json!(body))
         });
         vec![lines[..4].join("\n").into(), lines.join("\n").into()]

@@ -9,8 +9,8 @@ use hyper::body::Incoming;
 use hyper::{Request, StatusCode, header};
 use parking_lot::Mutex;
 use peermon_api::signing::{CHALLENGE_PATH, Challenge};
-use peermon_api::statement::Body;
 use peermon_api::{Connection, Error, Method, Next, Receive, Route};
+use peermon_settings::Editor;
 use rustls::{ClientConfig, ClientConnection};
 use serde::Deserialize;
 use std::io;
@@ -24,6 +24,7 @@ pub struct Client {
     target: Target,
     token: Option<String>,
     admin_key: Option<AdminKey>,
+    editors: &'static [Editor],
     timeouts: Timeouts,
     ca_file: Option<PathBuf>,
     tls: Arc<OnceLock<Result<Arc<ClientConfig>, String>>>,
@@ -98,6 +99,7 @@ impl Client {
             target,
             token,
             admin_key: None,
+            editors: &[],
             timeouts,
             ca_file: None,
             tls: Arc::default(),
@@ -124,6 +126,16 @@ impl Client {
     /// Acts as the person who has this key, instead of using a token. The key is never sent.
     pub fn with_admin_key(self, admin_key: Option<AdminKey>) -> Client {
         Client { admin_key, ..self }
+    }
+
+    /// Lists the requests whose statements it can build, and so sign with an administrator key.
+    pub fn with_editors(self, editors: &'static [Editor]) -> Client {
+        Client { editors, ..self }
+    }
+
+    pub(crate) fn send_as_is(&self, route: &Route, request: Vec<u8>) -> Result<Vec<u8>, Error> {
+        let (method, path, body) = to_http(route, request)?;
+        self.fetch(method, &path, body, self.timeout(route))
     }
 
     /// Sends a request, reads the whole response and keeps the connection for reuse.
@@ -329,21 +341,11 @@ impl std::fmt::Debug for Client {
 
 impl Connection for Client {
     fn send(&self, route: &Route, request: Vec<u8>) -> Result<Vec<u8>, Error> {
-        let (method, path, body) = to_http(route, request)?;
-        self.fetch(method, &path, body, self.timeout(route))
-    }
-
-    fn send_and_sign(
-        &self,
-        route: &Route,
-        request: Vec<u8>,
-        approve: &dyn Fn(&Body) -> bool,
-    ) -> Result<Vec<u8>, Error> {
         match &self.admin_key {
-            Some(key) if route.method == Method::Control => {
-                signing::call(self, key, route, &request, approve)
+            Some(key) if route.method == Method::Control && !route.path.starts_with("signed/") => {
+                signing::call(self, key, self.editors, route, &request)
             }
-            _ => self.send(route, request),
+            _ => self.send_as_is(route, request),
         }
     }
 

@@ -1,12 +1,13 @@
 //! Signs requests and statements with an administrator key. See [`peermon_api::signing`].
 
+use crate::Client;
 use data_encoding::HEXLOWER;
 use peermon_api::signing::{RequestProof, Signatures, SignedCall, SigningStep};
-use peermon_api::statement::Body;
-use peermon_api::{Call, Connection, Error, Route, codec};
-use peermon_model::Timestamp;
-use peermon_settings::AdminKey;
+use peermon_api::{Call, Error, Route, codec};
+use peermon_model::{NodeId, Timestamp};
+use peermon_settings::{AdminKey, Editor};
 use ring::digest::{SHA256, digest};
+use ring::rand::{SecureRandom, SystemRandom};
 use std::time::UNIX_EPOCH;
 
 /// Returns the `Authorization` header of a request.
@@ -27,28 +28,33 @@ pub(crate) fn authorization(
     proof.to_string()
 }
 
-/// Sends an encoded control request, signs its statements, and returns the encoded response.
+/// Sends an encoded control request, builds and signs its statements, and returns the encoded
+/// response.
 ///
 /// It signs once, so that a node cannot collect several versions of one change.
 pub(crate) fn call(
-    daemon: &dyn Connection,
+    daemon: &Client,
     key: &AdminKey,
+    editors: &[Editor],
     route: &Route,
     request: &[u8],
-    approve: &dyn Fn(&Body) -> bool,
 ) -> Result<Vec<u8>, Error> {
+    let mut seed = [0; 32];
+    (SystemRandom::new().fill(&mut seed)).expect("getrandom(2) is available since Linux 3.17");
     let call = SignedCall {
         path: route.path.into(),
         request: codec::from_json(request)?,
+        key: Some(key.key().id()),
+        seed: Some(NodeId(seed)),
     };
     let mut step = send(daemon, route, &call)?;
-    if let SigningStep::Sign { id, bodies } = &step {
+    if let SigningStep::Sign { id, bodies, basis } = step {
+        let editor = editors.iter().find(|editor| editor.path == route.path);
+        let basis = basis.and_then(|basis| serde_json::from_value(basis).ok());
+        let (editor, basis) = editor.zip(basis).ok_or_else(|| unexpected_change(route))?;
         let now = Timestamp(0) + UNIX_EPOCH.elapsed().unwrap_or_default();
-        let signatures = Signatures {
-            id: *id,
-            signatures: key.sign(bodies, now, approve)?,
-        };
-        step = send(daemon, route, &signatures)?;
+        let signatures = key.sign((editor, request), basis, seed, now, &bodies)?;
+        step = send(daemon, route, &Signatures { id, signatures })?;
     }
 
     match step {
@@ -62,12 +68,16 @@ pub(crate) fn call(
 }
 
 /// Sends one step with the time limit of the wrapped request.
-fn send<R: Call>(
-    daemon: &dyn Connection,
-    wrapped: &Route,
-    request: &R,
-) -> Result<R::Response, Error> {
+fn send<R: Call>(daemon: &Client, wrapped: &Route, request: &R) -> Result<R::Response, Error> {
     let route = R::ROUTE.timeout(wrapped.timeout);
-    let response = daemon.send(&route, codec::encode_request(request)?)?;
+    let response = daemon.send_as_is(&route, codec::encode_request(request)?)?;
     codec::decode_response::<R>(&response)
+}
+
+fn unexpected_change(route: &Route) -> Error {
+    Error::Conflict(format!(
+        "nothing was signed, because the node asks for a change that this client cannot build for \
+         {}; it runs another version or is compromised, so use another node",
+        route.path
+    ))
 }

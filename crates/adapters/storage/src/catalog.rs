@@ -17,6 +17,7 @@ use crate::blocks::{self, BATCH_BYTES};
 use crate::error::Result;
 use crate::origin;
 use hash::KeyMap;
+use peermon_model::Principal;
 use peermon_model::{Kind, Point, Series, SeriesKey, Timestamp, Unit};
 use rows::{NewRow, Row};
 use rusqlite::Connection;
@@ -152,7 +153,7 @@ impl Catalog {
         // In this order, a transaction extends few pages of the index.
         new.sort_by_key(|&(_, point)| (&point.series.producer, &point.series.key.metric));
         for group in new.chunk_by(|a, b| a.1.series.producer == b.1.series.producer) {
-            let owner = Owner::find(db, origin, &group[0].1.series, budget)?;
+            let owner = Share::find(db, origin, &group[0].1.series, budget)?;
             let mut group = group.iter().peekable();
             while group.peek().is_some() {
                 let mut batch = Vec::new();
@@ -290,7 +291,7 @@ impl Catalog {
     fn insert(
         &mut self,
         db: &Connection,
-        owner: &Owner,
+        owner: &Share,
         batch: &[(KeyHash, NewRow<'_>)],
     ) -> Result<()> {
         let needed = batch.iter().map(|(_, row)| row.weight()).sum();
@@ -299,7 +300,7 @@ impl Catalog {
         let transaction = db.unchecked_transaction()?;
         let mut inserted = Vec::new();
         for (hash, row) in batch {
-            if (row.weight() <= room || owner.is_built_in)
+            if (row.weight() <= room || owner.principal.is_built_in())
                 && let Some(number) = row.insert(db, owner.id)?
             {
                 room -= row.weight();
@@ -309,7 +310,7 @@ impl Catalog {
         transaction.commit()?;
 
         if inserted.len() < batch.len() {
-            self.refused.insert(owner.name.clone());
+            self.refused.insert(owner.principal.describe());
         }
         for (hash, row, number) in inserted {
             *self.usage.entry(owner.id).or_default() += row.weight();
@@ -327,8 +328,8 @@ impl Catalog {
 
     /// Deletes the owner's longest-ended series until rows of the weight `needed` fit its share.
     /// Returns the weight that it may add, which is less if too few have ended.
-    fn make_room(&mut self, db: &Connection, owner: &Owner, needed: i64) -> Result<i64> {
-        let mut share = owner.share;
+    fn make_room(&mut self, db: &Connection, owner: &Share, needed: i64) -> Result<i64> {
+        let mut share = owner.weight_max;
         if self.usage.values().sum::<i64>() >= owner.total_max {
             share /= CROWDED_SHARE_DIVISOR;
         }
@@ -433,46 +434,29 @@ impl Catalog {
     }
 }
 
-/// The producer or other node whose share new rows count towards.
-struct Owner {
+/// The part of the catalogue that new rows of one principal count towards.
+struct Share {
+    /// The principal's row in the table `producers`.
     id: i64,
-    /// The name for messages.
-    name: String,
-    /// Whether its live series may exceed its share.
-    is_built_in: bool,
-    share: i64,
+    principal: Principal,
+    weight_max: i64,
     /// The weight of all rows at which shares shrink.
     total_max: i64,
 }
 
-impl Owner {
-    fn find(db: &Connection, origin: &str, series: &Series, budget: i64) -> Result<Owner> {
-        let share = budget / BYTES_PER_SHARED_ROW;
-        let total_max = share * SHARES_MAX;
-
+impl Share {
+    fn find(db: &Connection, origin: &str, series: &Series, budget: i64) -> Result<Share> {
+        let full = budget / BYTES_PER_SHARED_ROW;
         // A node can have any number of names, so its share follows its ID.
-        if let Some(author) = origin::author(origin) {
-            let name = match origin::name(origin) {
-                origin::LOCAL => format!("the node {}", author.short()),
-                name => format!("the node {name}"),
-            };
-            return Ok(Owner {
-                id: rows::producer_id(db, &format!("node {author}"))?,
-                name,
-                is_built_in: false,
-                share: share / AUTHOR_SHARE_DIVISOR,
-                total_max,
-            });
-        }
-
-        let producer = series.producer.as_ref();
-        let name = producer.map_or("the host", |producer| &producer.name);
-        Ok(Owner {
-            id: rows::producer_id(db, name)?,
-            name: name.into(),
-            is_built_in: producer.is_none_or(|producer| producer.kind.is_built_in()),
-            share,
-            total_max,
+        let (principal, weight_max) = match origin::author(origin) {
+            Some(author) => (Principal::Peer(author), full / AUTHOR_SHARE_DIVISOR),
+            None => (series.producer.clone().unwrap_or(Principal::Host), full),
+        };
+        Ok(Share {
+            id: rows::producer_id(db, &principal.to_string())?,
+            principal,
+            weight_max,
+            total_max: full * SHARES_MAX,
         })
     }
 }

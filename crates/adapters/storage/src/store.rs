@@ -37,6 +37,8 @@ pub struct Store {
     pub(crate) blocks: Blocks,
     pub(crate) head: Head,
     pub(crate) unregistered: Unregistered,
+    /// See [`Store::set_memory_max`].
+    pub(crate) memory_max: i64,
     pub(crate) compactor: Compactor,
     pub(crate) journal: Journal,
     /// The bytes of samples that each other node has appended in `quota_period`.
@@ -58,6 +60,7 @@ impl Store {
         Ok(Store {
             head,
             unregistered: Unregistered::default(),
+            memory_max: i64::from(i32::MAX),
             compactor,
             catalog: Catalog::load(&db)?,
             db,
@@ -152,7 +155,19 @@ impl Store {
 
     /// Returns whether so many samples are in memory that the next save will compress them.
     pub fn is_head_full(&self) -> bool {
-        self.head.bytes() > HEAD_BYTES_TARGET.min(self.budget / 16)
+        let target = HEAD_BYTES_TARGET.min(self.memory_max / 2);
+        self.head.bytes() > target.min(self.budget / 16)
+    }
+
+    /// Returns the memory of the samples that have not been compressed into the file, in bytes.
+    pub fn memory_bytes(&self) -> usize {
+        (self.head.bytes() + self.unregistered.bytes()) as usize
+    }
+
+    /// Drops further samples while [`Store::memory_bytes`] is at `bytes`, which it normally reaches
+    /// only if the file cannot be written. The host's samples are the last to be dropped.
+    pub fn set_memory_max(&mut self, bytes: usize) {
+        self.memory_max = bytes as i64;
     }
 
     /// Returns whether a read has skipped data with a wrong checksum.

@@ -6,8 +6,6 @@ use peermon_model::{Point, Timestamp};
 use std::collections::HashMap;
 use std::sync::Arc;
 
-/// Further samples are dropped. This holds a host's series for several hours.
-const BYTES_MAX: i64 = 16 << 20;
 /// The memory of a series, including its key, which outlives it on the bus.
 const SERIES_BYTES: i64 = 600;
 
@@ -24,12 +22,16 @@ impl Unregistered {
         self.series.is_empty()
     }
 
-    /// Keeps a sample or end marker. Returns false if there is no room for it.
-    pub(crate) fn push(&mut self, hash: KeyHash, point: &Point) -> bool {
+    pub(crate) fn bytes(&self) -> i64 {
+        self.samples.bytes() + self.series.len() as i64 * SERIES_BYTES
+    }
+
+    /// Keeps a sample or end marker. Returns false if it already has `bytes_max`.
+    pub(crate) fn push(&mut self, hash: KeyHash, point: &Point, bytes_max: i64) -> bool {
         if point.is_end() && !self.series.contains_key(&hash) {
             return true;
         }
-        if self.samples.bytes() + self.series.len() as i64 * SERIES_BYTES >= BYTES_MAX {
+        if self.bytes() >= bytes_max {
             return false;
         }
 

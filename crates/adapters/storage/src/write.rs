@@ -9,8 +9,8 @@ use peermon_model::{NodeId, Point};
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
-/// Samples are dropped at this size, which the head reaches only if it cannot be saved.
-const HEAD_BYTES_MAX: i64 = 32 << 20;
+/// The memory beyond the limit that only the host's and the daemon's samples may use.
+const BUILT_IN_RESERVE_BYTES: i64 = 4 << 20;
 /// Another node may append samples of this fraction of the size limit in each quota period, so
 /// that it cannot replace this node's history with its own.
 const AUTHOR_BYTES_DIVISOR: i64 = 4;
@@ -50,20 +50,22 @@ impl Store {
 
         let author = origin::author(origin);
         let before = self.head.bytes();
-        let bytes_max = author.map_or(HEAD_BYTES_MAX, |author| {
+        let head_max = self.memory_max - self.unregistered.bytes();
+        let bytes_max = author.map_or(head_max, |author| {
             let appended = self.appended.get(&author).copied().unwrap_or_default();
-            HEAD_BYTES_MAX.min(before + self.budget / AUTHOR_BYTES_DIVISOR - appended)
+            head_max.min(before + self.budget / AUTHOR_BYTES_DIVISOR - appended)
         });
         // In a loop of their own, the lookups wait for memory at the same time.
         let record = |(hash, point)| (self.catalog.record(hash, point), hash, point);
         let numbered: Vec<_> = hashed.into_iter().map(record).collect();
         for (number, hash, point) in numbered {
             match number {
-                Some(number) if self.head.bytes() < bytes_max => {
+                Some(number) if self.head.bytes() < bytes_max + reserve_for(point) => {
                     self.head.push(number, point.time, point.value);
                 }
                 None if must_wait => {
-                    self.dropped += u64::from(!self.unregistered.push(hash, point));
+                    let room = self.memory_max - self.head.bytes() + reserve_for(point);
+                    self.dropped += u64::from(!self.unregistered.push(hash, point, room));
                 }
                 None if point.is_end() => {}
                 None if registered.is_ok() => self.refused += 1,
@@ -150,4 +152,8 @@ impl Store {
         }
         Ok(())
     }
+}
+
+fn reserve_for(point: &Point) -> i64 {
+    BUILT_IN_RESERVE_BYTES * i64::from(point.series.is_built_in())
 }

@@ -6,12 +6,13 @@
 
 use crate::directory::Directory;
 use crate::limits::{
-    CONNECTION_BYTES, EVICTED_BYTES_MAX, GUEST_BUDGET, MEMBER_ALLOWANCE, MEMBER_BUDGET,
-    MEMBERS_BUDGET, SLOT_BYTES, WEIGHT_AGE_MAX,
+    CONNECTION_BYTES, EVICTED_BYTES_MAX, GUEST_DIVISOR, MEMBER_ALLOWANCE, MEMBER_DIVISOR,
+    SLOT_BYTES, WEIGHT_AGE_MAX,
 };
 use bytes::Bytes;
 use parking_lot::Mutex;
-use peermon_model::NodeId;
+use peermon_model::memory::{self, Pool, Reservation};
+use peermon_model::{NodeId, Principal};
 use std::collections::{BTreeMap, BTreeSet, HashMap};
 use std::io;
 use std::net::IpAddr;
@@ -20,41 +21,34 @@ use tokio::task::JoinHandle;
 use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
 
-/// Whose budget a connection uses.
-#[derive(Clone, Copy, PartialEq, Eq, Hash, Debug)]
-pub(crate) enum Owner {
-    /// All peers that have not proved membership.
-    Guests,
-    /// All members that the table does not list. One member can create any number of these.
-    Unlisted,
-    /// A member in the table.
-    Member(NodeId),
+/// All peers that have not proved membership.
+pub(crate) const GUESTS: Principal = Principal::ANONYMOUS;
+/// All members that the table does not list. One member can create any number of these.
+pub(crate) const UNLISTED: Principal = Principal::Peer(NodeId([0xff; 32]));
+
+/// Returns whom a member's connections are charged to.
+pub(crate) fn member(directory: &dyn Directory, peer: NodeId) -> Principal {
+    match directory.target(peer) {
+        Ok(_) => Principal::Peer(peer),
+        Err(_) => UNLISTED,
+    }
 }
 
-impl Owner {
-    /// Returns the owner of a member's connections.
-    pub(crate) fn member(directory: &dyn Directory, peer: NodeId) -> Owner {
-        match directory.target(peer) {
-            Ok(_) => Owner::Member(peer),
-            Err(_) => Owner::Unlisted,
-        }
+/// Returns how much of the `bytes` of `owner` can be taken away to keep the pool within its limit.
+fn beyond_allowance(owner: &Principal, bytes: usize) -> usize {
+    if *owner == GUESTS || *owner == UNLISTED {
+        return bytes;
     }
+    bytes.saturating_sub(MEMBER_ALLOWANCE)
+}
 
-    fn budget(self) -> usize {
-        match self {
-            Owner::Guests => GUEST_BUDGET,
-            Owner::Unlisted | Owner::Member(_) => MEMBER_BUDGET,
-        }
-    }
-
-    /// Returns how much of its `bytes` count towards [`MEMBERS_BUDGET`].
-    fn shared(self, bytes: usize) -> usize {
-        match self {
-            Owner::Guests => 0,
-            Owner::Unlisted => bytes,
-            Owner::Member(_) => bytes.saturating_sub(MEMBER_ALLOWANCE),
-        }
-    }
+/// Makes the peer connections of this process draw on `memory`.
+pub(crate) fn draw_on(memory: &memory::Ledger) {
+    let accounts = accounts();
+    let mut accounts = accounts.lock();
+    let mut reservation = memory.reservation(Pool::Connections, Principal::Daemon);
+    reservation.set(accounts.memory.bytes());
+    accounts.memory = reservation;
 }
 
 /// The memory and tasks of one connection. Clones refer to the same connection.
@@ -62,16 +56,20 @@ impl Owner {
 pub(crate) struct Meter(Arc<Handle>);
 
 struct Handle {
-    ledger: Arc<Mutex<Ledger>>,
+    accounts: Arc<Mutex<Accounts>>,
     id: u64,
     closed: CancellationToken,
 }
 
 impl Meter {
     /// Charges for a new connection. `closed` is cancelled if it is evicted.
-    pub(crate) fn open(owner: Owner, source: Option<IpAddr>, closed: CancellationToken) -> Meter {
-        let ledger = ledger();
-        let id = ledger.lock().insert(Usage {
+    pub(crate) fn open(
+        owner: Principal,
+        source: Option<IpAddr>,
+        closed: CancellationToken,
+    ) -> Meter {
+        let accounts = accounts();
+        let id = accounts.lock().insert(Usage {
             owner,
             source,
             opened: Instant::now(),
@@ -80,23 +78,33 @@ impl Meter {
             charges: 0,
             charges_peak: 0,
         });
-        let meter = Meter(Arc::new(Handle { ledger, id, closed }));
+        let meter = Meter(Arc::new(Handle {
+            accounts,
+            id,
+            closed,
+        }));
         meter.grow(CONNECTION_BYTES).ok();
         meter
     }
 
     /// Moves the connection and its charges to another budget.
-    pub(crate) fn set_owner(&self, owner: Owner) {
-        let mut ledger = self.0.ledger.lock();
-        if let Some(usage) = ledger.remove(self.0.id) {
-            ledger.attach(self.0.id, Usage { owner, ..usage });
-            ledger.enforce(owner);
+    pub(crate) fn set_owner(&self, owner: Principal) {
+        let mut accounts = self.0.accounts.lock();
+        if let Some(usage) = accounts.remove(self.0.id) {
+            accounts.attach(
+                self.0.id,
+                Usage {
+                    owner: owner.clone(),
+                    ..usage
+                },
+            );
+            accounts.enforce(&owner);
         }
     }
 
     /// Charges for `bytes` until the result is dropped. Fails if the connection is evicted.
     pub(crate) fn charge(&self, bytes: usize) -> io::Result<Charge> {
-        let slot = self.0.ledger.lock().add_charge(self.0.id);
+        let slot = self.0.accounts.lock().add_charge(self.0.id);
         let charge = Charge {
             meter: self.clone(),
             bytes,
@@ -107,11 +115,11 @@ impl Meter {
 
     /// Charges for `bytes` until the connection closes. Fails if it is evicted.
     pub(crate) fn grow(&self, bytes: usize) -> io::Result<()> {
-        let mut ledger = self.0.ledger.lock();
-        if let Some(owner) = ledger.resize(self.0.id, 0, bytes) {
-            ledger.enforce(owner);
+        let mut accounts = self.0.accounts.lock();
+        if let Some(owner) = accounts.resize(self.0.id, 0, bytes) {
+            accounts.enforce(&owner);
         }
-        if ledger.connections.contains_key(&self.0.id) {
+        if accounts.connections.contains_key(&self.0.id) {
             Ok(())
         } else {
             Err(io::ErrorKind::OutOfMemory.into())
@@ -126,12 +134,12 @@ impl Meter {
 
     /// Returns whether the connection was closed to free memory.
     pub(crate) fn is_evicted(&self) -> bool {
-        !self.0.ledger.lock().connections.contains_key(&self.0.id)
+        !self.0.accounts.lock().connections.contains_key(&self.0.id)
     }
 
     /// Waits until evicted connections have dropped their data, which they do when they next run.
     pub(crate) async fn wait_for_evictions(&self) {
-        while self.0.ledger.lock().evicted_bytes > EVICTED_BYTES_MAX {
+        while self.0.accounts.lock().evicted_bytes > EVICTED_BYTES_MAX {
             tokio::task::yield_now().await;
         }
     }
@@ -152,13 +160,13 @@ impl Meter {
 
     /// Increments a counter that [`take_counts`] returns.
     pub(crate) fn count(&self, name: &'static str) {
-        self.0.ledger.lock().count(name);
+        self.0.accounts.lock().count(name);
     }
 }
 
 impl Drop for Handle {
     fn drop(&mut self) {
-        self.ledger.lock().remove(self.id);
+        self.accounts.lock().remove(self.id);
     }
 }
 
@@ -170,8 +178,8 @@ pub(crate) struct Charge {
 
 impl Drop for Charge {
     fn drop(&mut self) {
-        let Handle { ledger, id, .. } = &*self.meter.0;
-        ledger.lock().remove_charge(*id, self.bytes);
+        let Handle { accounts, id, .. } = &*self.meter.0;
+        accounts.lock().remove_charge(*id, self.bytes);
     }
 }
 
@@ -216,33 +224,49 @@ impl AsRef<[u8]> for Buffer {
 
 /// Returns the counters of evictions and refusals, and resets them.
 pub(crate) fn take_counts() -> BTreeMap<&'static str, u64> {
-    std::mem::take(&mut ledger().lock().counts)
+    std::mem::take(&mut accounts().lock().counts)
 }
 
-/// Returns the ledger of the process, which [`crate::call_once`] shares with the transport.
+/// Returns the accounts of the process, which [`crate::call_once`] shares with the transport.
 #[cfg(not(test))]
-fn ledger() -> Arc<Mutex<Ledger>> {
-    static LEDGER: std::sync::LazyLock<Arc<Mutex<Ledger>>> = std::sync::LazyLock::new(Arc::default);
-    Arc::clone(&LEDGER)
+fn accounts() -> Arc<Mutex<Accounts>> {
+    static ACCOUNTS: std::sync::LazyLock<Arc<Mutex<Accounts>>> =
+        std::sync::LazyLock::new(Arc::default);
+    Arc::clone(&ACCOUNTS)
 }
 
-/// Returns the ledger of the current test.
+/// Returns the accounts of the current test.
 #[cfg(test)]
-fn ledger() -> Arc<Mutex<Ledger>> {
-    thread_local!(static LEDGER: Arc<Mutex<Ledger>> = Arc::default());
-    LEDGER.with(Arc::clone)
+fn accounts() -> Arc<Mutex<Accounts>> {
+    thread_local!(static ACCOUNTS: Arc<Mutex<Accounts>> = Arc::default());
+    ACCOUNTS.with(Arc::clone)
 }
 
-#[derive(Default)]
-struct Ledger {
+struct Accounts {
     connections: HashMap<u64, Usage>,
-    accounts: HashMap<Owner, Account>,
-    /// The sum of [`Owner::shared`] over all accounts.
+    accounts: HashMap<Principal, Account>,
+    /// The bytes of all accounts.
+    memory: Reservation,
+    /// The sum of [`beyond_allowance`] over all accounts.
     shared_bytes: usize,
     /// Held by evicted connections whose tasks have not run since.
     evicted_bytes: usize,
     counts: BTreeMap<&'static str, u64>,
     next_id: u64,
+}
+
+impl Default for Accounts {
+    fn default() -> Self {
+        Accounts {
+            connections: HashMap::new(),
+            accounts: HashMap::new(),
+            memory: memory::Ledger::default().reservation(Pool::Connections, Principal::Daemon),
+            shared_bytes: 0,
+            evicted_bytes: 0,
+            counts: BTreeMap::new(),
+            next_id: 0,
+        }
+    }
 }
 
 #[derive(Default)]
@@ -252,7 +276,7 @@ struct Account {
 }
 
 struct Usage {
-    owner: Owner,
+    owner: Principal,
     /// `None` for a tunnel, or a connection that the pool dialled.
     source: Option<IpAddr>,
     opened: Instant,
@@ -270,7 +294,7 @@ impl Usage {
     }
 }
 
-impl Ledger {
+impl Accounts {
     fn insert(&mut self, usage: Usage) -> u64 {
         self.next_id += 1;
         self.attach(self.next_id, usage);
@@ -278,15 +302,15 @@ impl Ledger {
     }
 
     fn attach(&mut self, id: u64, usage: Usage) {
-        let account = self.accounts.entry(usage.owner).or_default();
+        let account = self.accounts.entry(usage.owner.clone()).or_default();
         account.connections.insert(id);
-        self.resize_account(usage.owner, 0, usage.bytes);
+        self.resize_account(&usage.owner, 0, usage.bytes);
         self.connections.insert(id, usage);
     }
 
     fn remove(&mut self, id: u64) -> Option<Usage> {
         let usage = self.connections.remove(&id)?;
-        let account = self.resize_account(usage.owner, usage.bytes, 0);
+        let account = self.resize_account(&usage.owner, usage.bytes, 0);
         account.connections.remove(&id);
         if account.connections.is_empty() {
             self.accounts.remove(&usage.owner);
@@ -315,39 +339,47 @@ impl Ledger {
     }
 
     /// Returns the connection's owner, unless it has been evicted.
-    fn resize(&mut self, id: u64, removed: usize, added: usize) -> Option<Owner> {
+    fn resize(&mut self, id: u64, removed: usize, added: usize) -> Option<Principal> {
         let usage = self.connections.get_mut(&id)?;
         usage.bytes = usage.bytes - removed + added;
-        let owner = usage.owner;
-        self.resize_account(owner, removed, added);
+        let owner = usage.owner.clone();
+        self.resize_account(&owner, removed, added);
         Some(owner)
     }
 
-    fn resize_account(&mut self, owner: Owner, removed: usize, added: usize) -> &mut Account {
-        let account = self.accounts.entry(owner).or_default();
-        self.shared_bytes -= owner.shared(account.bytes);
+    fn resize_account(&mut self, owner: &Principal, removed: usize, added: usize) -> &mut Account {
+        self.memory.set(self.memory.bytes() - removed + added);
+        let account = self.accounts.entry(owner.clone()).or_default();
+        self.shared_bytes -= beyond_allowance(owner, account.bytes);
         account.bytes = account.bytes - removed + added;
-        self.shared_bytes += owner.shared(account.bytes);
+        self.shared_bytes += beyond_allowance(owner, account.bytes);
         account
     }
 
-    /// Evicts connections until `owner`, and all members together, are within their budgets.
-    fn enforce(&mut self, owner: Owner) {
-        while (self.accounts.get(&owner)).is_some_and(|account| account.bytes > owner.budget()) {
+    /// Evicts connections until `owner` is within its part of the pool, and the pool within its limit.
+    fn enforce(&mut self, owner: &Principal) {
+        let limit = self.memory.limit();
+        let divisor = if *owner == GUESTS {
+            GUEST_DIVISOR
+        } else {
+            MEMBER_DIVISOR
+        };
+        while (self.accounts.get(owner)).is_some_and(|account| account.bytes > limit / divisor) {
             self.evict(owner);
         }
-        while self.shared_bytes > MEMBERS_BUDGET {
+        while self.shared_bytes > limit {
             let accounts = self.accounts.iter();
-            let largest = accounts.max_by_key(|(owner, account)| owner.shared(account.bytes));
-            let (&largest, _) = largest.expect("an account holds the bytes");
-            self.evict(largest);
+            let largest =
+                accounts.max_by_key(|(owner, account)| beyond_allowance(owner, account.bytes));
+            let largest = largest.expect("an account holds the bytes").0.clone();
+            self.evict(&largest);
         }
     }
 
     /// Closes the heaviest connection from the owner's heaviest address.
-    fn evict(&mut self, owner: Owner) {
+    fn evict(&mut self, owner: &Principal) {
         let now = Instant::now();
-        let ids = &self.accounts[&owner].connections;
+        let ids = &self.accounts[owner].connections;
         let mut by_source = HashMap::<_, u128>::new();
         for usage in ids.iter().map(|id| &self.connections[id]) {
             *by_source.entry(usage.source).or_default() += usage.weight(now);
@@ -360,16 +392,17 @@ impl Ledger {
 
         let usage = heaviest.and_then(|id| self.remove(id));
         let Usage { closed, bytes, .. } = usage.expect("an account has a connection");
-        tracing::debug!(?owner, bytes, "closing a peer connection to free memory");
+        tracing::debug!(%owner, bytes, "closing a peer connection to free memory");
         closed.cancel();
+        self.memory.note_refusal(owner);
         self.count(match owner {
-            Owner::Guests => "peer.dropped.guest_memory",
-            Owner::Unlisted | Owner::Member(_) => "peer.dropped.member_memory",
+            Principal::Guest(_) => "peer.dropped.guest_memory",
+            _ => "peer.dropped.member_memory",
         });
 
         // This task runs after those that the cancellation has woken.
         self.evicted_bytes += bytes;
-        tokio::spawn(async move { ledger().lock().evicted_bytes -= bytes });
+        tokio::spawn(async move { accounts().lock().evicted_bytes -= bytes });
     }
 
     fn count(&mut self, name: &'static str) {
@@ -380,30 +413,31 @@ impl Ledger {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::limits::{MEMBER_BUDGET, MEMBERS_BUDGET};
     use std::time::Duration;
 
     const MIB: usize = 1 << 20;
 
-    fn open(owner: Owner, host: u8) -> Meter {
+    fn open(owner: Principal, host: u8) -> Meter {
         let source = Some([10, 0, 0, host].into());
         Meter::open(owner, source, CancellationToken::new())
     }
 
-    fn member(number: u16) -> Owner {
+    fn member(number: u16) -> Principal {
         let mut id = [0; 32];
         id[..2].copy_from_slice(&number.to_le_bytes());
-        Owner::Member(NodeId(id))
+        Principal::Peer(NodeId(id))
     }
 
     #[tokio::test(start_paused = true)]
     async fn slow_guests_make_room_for_a_larger_fast_one() -> io::Result<()> {
-        let slow: Vec<_> = (0..14).map(|host| open(Owner::Guests, host)).collect();
+        let slow: Vec<_> = (0..14).map(|host| open(GUESTS, host)).collect();
         for meter in &slow {
             meter.grow(MIB)?;
         }
         tokio::time::advance(Duration::from_secs(1)).await;
 
-        let joining = open(Owner::Guests, 99);
+        let joining = open(GUESTS, 99);
         tokio::time::advance(Duration::from_millis(50)).await;
         joining.grow(8 * MIB)?;
         assert_eq!(slow.iter().filter(|meter| meter.is_evicted()).count(), 7);
@@ -426,8 +460,8 @@ mod tests {
     #[tokio::test]
     async fn largest_cluster_fits_beside_a_member_with_many_keys() -> io::Result<()> {
         let both_directions = (0..4_000).map(|index| open(member(index / 2), 1));
-        let honest: Vec<_> = both_directions.chain([open(Owner::Unlisted, 1)]).collect();
-        let hostile: Vec<_> = (0..1_000).map(|_| open(Owner::Unlisted, 2)).collect();
+        let honest: Vec<_> = both_directions.chain([open(UNLISTED, 1)]).collect();
+        let hostile: Vec<_> = (0..1_000).map(|_| open(UNLISTED, 2)).collect();
         for meter in &honest {
             meter.grow(16 << 10)?;
         }
@@ -440,16 +474,16 @@ mod tests {
 
     #[tokio::test]
     async fn nothing_stays_charged_after_connections_close() -> io::Result<()> {
-        let meter = open(Owner::Guests, 0);
+        let meter = open(GUESTS, 0);
         let mut buffer = Buffer::new(&meter)?;
         buffer.extend(&vec![0; MIB], MIB)?;
         meter.set_owner(member(1));
         drop(meter);
-        assert!(ledger().lock().shared_bytes > 0);
+        assert!(accounts().lock().shared_bytes > 0);
 
         drop(buffer);
-        assert!(ledger().lock().accounts.is_empty());
-        assert_eq!(ledger().lock().shared_bytes, 0);
+        assert!(accounts().lock().accounts.is_empty());
+        assert_eq!(accounts().lock().shared_bytes, 0);
         Ok(())
     }
 }

@@ -1,6 +1,7 @@
 //! The requesting end of one connection.
 
-use crate::budget::{Meter, Owner};
+use crate::CLIENT_HEADER;
+use crate::budget::Meter;
 use crate::limits::{
     ATTEMPT_DELAY, CONNECTION_WINDOW, GUEST_RESPONSE_BYTES_MAX, HANDSHAKE_TIMEOUT,
     HEADER_BYTES_MAX, MESSAGE_BYTES_MAX, REQUEST_BYTES_MAX, RESET_STREAMS_MAX, SEND_BUFFER_BYTES,
@@ -12,10 +13,12 @@ use crate::{frame, tls};
 use bytes::Bytes;
 use futures_util::stream::{self, FuturesUnordered, StreamExt};
 use h2::client::{ResponseFuture, SendRequest};
+use http::HeaderValue;
 use http::Request;
 use http::request::Builder;
 use peermon_api::{Error, Stream};
 use peermon_model::NodeId;
+use peermon_model::Principal;
 use peermon_trust::NodeKey;
 use socket2::SockRef;
 use std::io;
@@ -79,13 +82,14 @@ impl Connection {
     pub(crate) async fn dial(
         key: &NodeKey,
         peer: Option<NodeId>,
-        owner: Owner,
+        owner: Principal,
         addresses: &[SocketAddr],
         on_accept: &(dyn Fn() + Sync),
     ) -> Result<Arc<Self>, String> {
         let connector = &tls::connector(tls::credentials(key.clone()), peer);
         let mut attempts = FuturesUnordered::new();
         for (index, &address) in (0..).zip(addresses) {
+            let owner = owner.clone();
             let attempt = timeout(HANDSHAKE_TIMEOUT, async move {
                 sleep(ATTEMPT_DELAY * index).await;
                 let stream = TcpStream::connect(address).await?;
@@ -115,10 +119,10 @@ impl Connection {
     pub(crate) async fn handshake(
         connector: &TlsConnector,
         io: Box<dyn Io>,
-        owner: Owner,
+        owner: Principal,
         source: Option<IpAddr>,
     ) -> io::Result<Arc<Self>> {
-        let meter = Meter::open(owner, source, CancellationToken::new());
+        let meter = Meter::open(owner.clone(), source, CancellationToken::new());
         let name = "peer".try_into().expect("a valid DNS name");
         let stream = meter
             .closed()
@@ -128,8 +132,8 @@ impl Connection {
         let peer = tls::peer_id(stream.get_ref().1)?;
 
         let (window, item_bytes_max) = match owner {
-            Owner::Guests => (STREAM_WINDOW, GUEST_RESPONSE_BYTES_MAX),
-            Owner::Unlisted | Owner::Member(_) => (CONNECTION_WINDOW, MESSAGE_BYTES_MAX),
+            Principal::Guest(_) => (STREAM_WINDOW, GUEST_RESPONSE_BYTES_MAX),
+            _ => (CONNECTION_WINDOW, MESSAGE_BYTES_MAX),
         };
         let stream = Paced::new(stream, b"", &meter);
         let activity = stream.activity();
@@ -183,12 +187,16 @@ impl Connection {
         name: &str,
         path: &str,
         proof: &str,
+        client: Option<Principal>,
         body: Vec<u8>,
     ) -> Result<Stream<Vec<u8>>, Error> {
         if body.len() > REQUEST_BYTES_MAX {
             return Err(frame::too_large("request", REQUEST_BYTES_MAX));
         }
-        let request = Request::post(format!("https://peer/v1/{path}"));
+        let mut request = Request::post(format!("https://peer/v1/{path}"));
+        if let Some(Ok(client)) = client.map(|client| HeaderValue::try_from(client.to_string())) {
+            request = request.header(CLIENT_HEADER, client);
+        }
         let (response, mut outgoing) = self.start(name, request, proof, &self.meter).await?;
         // If the peer has already refused the request, the response says why.
         outgoing.finish(body).ok();

@@ -27,11 +27,11 @@ mod tls;
 pub use directory::{Access, Directory, Target};
 pub use server::bind;
 
-use budget::Owner;
 use connection::{Connection, Tunnel};
 use futures_util::StreamExt;
 use peermon_api::{Dispatch, Error, Reply, Route};
 use peermon_model::NodeId;
+use peermon_model::Principal;
 use peermon_trust::NodeKey;
 use pool::{Pool, Reach};
 use server::Server;
@@ -71,9 +71,16 @@ impl Transport {
     /// Sends a request at most once, and waits up to the route's timeout for the response to begin.
     /// Dropping the future or the stream cancels the work on the peer.
     ///
+    /// The peer charges the work to `client`, within this node's share.
     /// The peer's errors are returned unchanged. Connection errors are [`Error::Unavailable`].
-    pub fn send(&self, peer: NodeId, route: &Route, request: Vec<u8>) -> Reply {
-        Box::pin(Arc::clone(&self.pool).send(peer, *route, request))
+    pub fn send(
+        &self,
+        peer: NodeId,
+        client: Option<Principal>,
+        route: &Route,
+        request: Vec<u8>,
+    ) -> Reply {
+        Box::pin(Arc::clone(&self.pool).send(peer, client, *route, request))
     }
 
     /// Opens a connection for `peer` to send requests on, and serves it until it closes.
@@ -109,6 +116,14 @@ impl std::fmt::Debug for Transport {
     }
 }
 
+/// Names the client of the API for which a member makes a request.
+const CLIENT_HEADER: &str = "peermon-client";
+
+/// Makes all peer connections of this process draw on `memory`.
+pub fn draw_on(memory: &peermon_model::memory::Ledger) {
+    budget::draw_on(memory);
+}
+
 /// Sends one request on a new connection, and returns the ID and response of the node that
 /// answered. If `peer` is `None`, any node is accepted, and the caller must decide to trust it.
 ///
@@ -125,13 +140,15 @@ pub async fn call_once(
     route: &Route,
     request: Vec<u8>,
 ) -> Result<(NodeId, Vec<u8>), Error> {
-    let connection = Connection::dial(&key, peer, Owner::Guests, addresses, &|| ());
+    let connection = Connection::dial(&key, peer, crate::budget::GUESTS, addresses, &|| ());
     let connection = Box::pin(connection).await.map_err(Error::Unavailable)?;
     let responder = connection.peer();
     let name = format!("node {}", responder.short());
 
     let response = tokio::time::timeout(route.timeout, async {
-        let mut items = connection.send(&name, route.path, "", request).await?;
+        let mut items = connection
+            .send(&name, route.path, "", None, request)
+            .await?;
         items.next().await.transpose()
     });
     match response.await.unwrap_or(Ok(None)) {
@@ -140,6 +157,20 @@ pub async fn call_once(
         Err(error) if peer.is_none() => Err(with_local_message(error, &name)),
         Err(error) => Err(error),
     }
+}
+
+/// Checks that the holder of the key `peer` answers at `address`, on a new connection.
+///
+/// # Errors
+///
+/// Returns [`Error::Unavailable`] if nothing or another machine answers.
+pub async fn authenticate(key: &NodeKey, peer: NodeId, address: SocketAddr) -> Result<(), Error> {
+    let addresses = [address];
+    let connection = Connection::dial(key, Some(peer), budget::GUESTS, &addresses, &|| ());
+    Box::pin(connection)
+        .await
+        .map(drop)
+        .map_err(Error::Unavailable)
 }
 
 /// Replaces the message of an error from an unknown node.

@@ -35,7 +35,7 @@ pub(crate) const GUESTS_MAX: usize = 256;
 pub(crate) const GUEST_REQUESTS_MAX: usize = 4;
 /// Requests on a non-member's connection, served or refused, after which it is closed.
 pub(crate) const GUEST_STREAMS_MAX: usize = 64;
-/// Maximum size of a response to or from a non-member. All cluster settings must fit.
+/// Maximum size of a response to or from a non-member. A page of the cluster settings must fit.
 pub(crate) const GUEST_RESPONSE_BYTES_MAX: usize = 8 << 20;
 /// Maximum size of a non-member's request.
 pub(crate) const GUEST_REQUEST_BYTES_MAX: usize = 64 << 10;
@@ -66,12 +66,10 @@ pub(crate) const CONNECTION_WINDOW: u32 = 2 * STREAMS_MAX * STREAM_WINDOW;
 /// black hole, and the commands that diagnose one still work.
 pub(crate) const SEGMENT_BYTES_MAX: u32 = 536;
 
-/// Memory for all non-members together: two of their largest responses.
-pub(crate) const GUEST_BUDGET: usize = 16 << 20;
-/// Memory for all members together, beyond their allowances.
-pub(crate) const MEMBERS_BUDGET: usize = 64 << 20;
-/// Memory for one member. Two of the largest responses fit, and a third still fits for the others.
-pub(crate) const MEMBER_BUDGET: usize = 40 << 20;
+/// The fraction of the pool for all non-members together. By default, two of their largest responses fit.
+pub(crate) const GUEST_DIVISOR: usize = 5;
+/// The fraction of the pool for one member. By default, two of the largest responses fit.
+pub(crate) const MEMBER_DIVISOR: usize = 2;
 /// Memory that each listed member can always use: a connection each way, with a few streams. This
 /// part grows with the cluster, so that a subscription to all nodes is not limited by its size.
 pub(crate) const MEMBER_ALLOWANCE: usize = 160 << 10;
@@ -88,3 +86,10 @@ pub(crate) const STREAM_BYTES: usize = 4 << 10;
 pub(crate) const SLOT_BYTES: usize = 1 << 10;
 /// The estimated memory of a decoded request per encoded byte. An empty string takes 24.
 pub(crate) const DECODED_BYTES_PER_BYTE: usize = 32;
+
+/// Memory for all members together, with the default ledger.
+#[cfg(test)]
+pub(crate) const MEMBERS_BUDGET: usize = 80 << 20;
+/// Memory for one member, with the default ledger.
+#[cfg(test)]
+pub(crate) const MEMBER_BUDGET: usize = MEMBERS_BUDGET / MEMBER_DIVISOR;

@@ -1,6 +1,6 @@
 //! Finds a way to each peer, and reuses the connection.
 
-use crate::budget::{Meter, Owner};
+use crate::budget::Meter;
 use crate::connection::{self, Connection, Io, Tunnel};
 use crate::directory::{Directory, Target};
 use crate::limits::{
@@ -14,6 +14,7 @@ use futures_util::stream::{FuturesUnordered, StreamExt};
 use parking_lot::Mutex;
 use peermon_api::{Error, Route, Stream};
 use peermon_model::NodeId;
+use peermon_model::Principal;
 use std::collections::HashMap;
 use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
 use std::sync::{Arc, Weak};
@@ -72,6 +73,7 @@ impl Pool {
     pub(crate) async fn send(
         self: Arc<Self>,
         peer: NodeId,
+        client: Option<Principal>,
         route: Route,
         request: Vec<u8>,
     ) -> Result<Stream<Vec<u8>>, Error> {
@@ -88,7 +90,7 @@ impl Pool {
         };
 
         let proof = self.directory.proof();
-        let response = connection?.send(&target.name, route.path, &proof, request);
+        let response = connection?.send(&target.name, route.path, &proof, client, request);
         timeout_at(deadline, response)
             .await
             .map_err(|_| connection::timed_out(&target.name, route.timeout))?
@@ -207,7 +209,7 @@ impl Pool {
         let direct = async {
             let key = self.directory.key();
             let on_accept = || accepted.store(true, Relaxed);
-            let owner = Owner::Member(peer);
+            let owner = Principal::Peer(peer);
             let result =
                 Connection::dial(&key, Some(peer), owner, &target.addresses, &on_accept).await;
             failed.notify_one();
@@ -291,7 +293,7 @@ impl Pool {
 
     async fn handshake(&self, peer: NodeId, io: Box<dyn Io>) -> Option<Arc<Connection>> {
         let connector = tls::connector(tls::credentials(self.directory.key()), Some(peer));
-        let owner = Owner::member(&*self.directory, peer);
+        let owner = crate::budget::member(&*self.directory, peer);
         timeout(
             HANDSHAKE_TIMEOUT,
             Box::pin(Connection::handshake(&connector, io, owner, None)),

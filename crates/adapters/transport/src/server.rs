@@ -1,7 +1,8 @@
 //! Accepts connections, and serves requests and tunnels.
 
+use crate::CLIENT_HEADER;
 use crate::admission::{Admission, ConnectionId};
-use crate::budget::{Buffer, Meter, Owner};
+use crate::budget::{Buffer, Meter};
 use crate::connection::{self, Io, PROOF_HEADER, Tunnel};
 use crate::directory::{Access, Directory};
 use crate::limits::{
@@ -24,6 +25,7 @@ use http::{Method, Response};
 use parking_lot::Mutex;
 use peermon_api::{Caller, Dispatch, Error, codec};
 use peermon_model::NodeId;
+use peermon_model::Principal;
 use socket2::{Domain, Socket, Type};
 use std::future::poll_fn;
 use std::io;
@@ -51,7 +53,11 @@ struct Client {
 
 /// What a client has asked for, and may have.
 enum Operation {
-    Call { path: String, sizes: Sizes },
+    Call {
+        path: String,
+        sizes: Sizes,
+        caller: Caller,
+    },
     Tunnel(Tunnel),
 }
 
@@ -114,7 +120,7 @@ impl Server {
     ) -> BoxFuture<'static, ()> {
         Box::pin(async move {
             let (id, closed) = self.admission.lock().add(source);
-            let meter = Meter::open(Owner::Guests, source, closed.clone());
+            let meter = Meter::open(crate::budget::GUESTS, source, closed.clone());
             let connection = Box::pin(self.serve(id, io, meter));
             let result = closed.run_until_cancelled(connection).await;
             tracing::debug!(?source, ?result, "peer connection closed");
@@ -142,7 +148,7 @@ impl Server {
             return Err(io::ErrorKind::PermissionDenied.into());
         }
         if access == Access::Member {
-            meter.set_owner(Owner::member(&*self.directory, peer));
+            meter.set_owner(crate::budget::member(&*self.directory, peer));
         }
 
         // The peer may prove its membership with any request, and the number of streams cannot be
@@ -209,7 +215,7 @@ impl Server {
             } else if previous != Access::Member {
                 client
                     .meter
-                    .set_owner(Owner::member(&*self.directory, client.peer));
+                    .set_owner(crate::budget::member(&*self.directory, client.peer));
                 connection.set_target_window_size(CONNECTION_WINDOW);
             }
 
@@ -246,7 +252,17 @@ impl Server {
             return tunnel.map(Operation::Tunnel).ok_or_else(unsupported);
         }
         let path = path.ok_or_else(unsupported)?.into();
-        Ok(Operation::Call { path, sizes })
+        let named = head
+            .headers
+            .get(CLIENT_HEADER)
+            .filter(|_| access == Access::Member);
+        let named = named.map(|name| Principal::from(&*String::from_utf8_lossy(name.as_bytes())));
+        let caller = Caller::peer(client.peer, named);
+        Ok(Operation::Call {
+            path,
+            sizes,
+            caller,
+        })
     }
 
     async fn respond(
@@ -261,8 +277,12 @@ impl Server {
             meter: client.meter.clone(),
         };
         match operation {
-            Ok(Operation::Call { path, sizes }) => {
-                self.serve_call(&client, &path, sizes, body, responder)
+            Ok(Operation::Call {
+                path,
+                sizes,
+                caller,
+            }) => {
+                self.serve_call(&client, caller, &path, sizes, body, responder)
                     .await
             }
             Ok(Operation::Tunnel(tunnel)) => {
@@ -275,6 +295,7 @@ impl Server {
     async fn serve_call(
         &self,
         client: &Client,
+        caller: Caller,
         path: &str,
         sizes: Sizes,
         body: RecvStream,
@@ -290,12 +311,9 @@ impl Server {
         let body = body.into_vec();
         let decoded = (body.len() * DECODED_BYTES_PER_BYTE).min(codec::REQUEST_MEMORY_MAX);
         let request_charge = client.meter.charge(decoded)?;
-        let reply = self.dispatch.dispatch(
-            Caller::peer(client.peer),
-            peermon_api::Method::Peer,
-            path,
-            body,
-        );
+        let reply = self
+            .dispatch
+            .dispatch(caller, peermon_api::Method::Peer, path, body);
         let mut items = match responder.unless_cancelled(reply).await? {
             Ok(items) => items,
             Err(error) => return responder.refuse(error),

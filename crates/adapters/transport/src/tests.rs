@@ -2,7 +2,7 @@
 
 mod hostile;
 
-use crate::budget::{Meter, Owner};
+use crate::budget::Meter;
 use crate::connection::Connection;
 use crate::limits::{
     GUEST_REQUEST_BYTES_MAX, GUESTS_MAX, IDLE_TIMEOUT, MESSAGE_BYTES_MAX, REQUEST_BYTES_MAX,
@@ -91,7 +91,7 @@ impl Network {
     fn open(&self, from: u8, path: &'static str, body: &[u8]) -> Reply {
         let route = Route::peer(path).timeout(TIMEOUT);
         self.transport(from)
-            .send(key(SERVER).id(), &route, body.into())
+            .send(key(SERVER).id(), None, &route, body.into())
     }
 
     async fn call(&self, from: u8, path: &'static str, body: &[u8]) -> Result<Vec<u8>, Error> {
@@ -144,7 +144,7 @@ impl Dispatch for Network {
         let once = |item| stream::iter([Ok(item)]).boxed();
         let items = match path {
             "echo" | "guest/echo" => once(body),
-            "caller" => once(caller.identity.to_string().into()),
+            "caller" => once(caller.principal.to_string().into()),
             "zeros" | "guest/zeros" => {
                 let length = String::from_utf8_lossy(&body).parse().expect("a length");
                 once(vec![0; length])
@@ -247,7 +247,10 @@ async fn assert_lost(mut items: Stream<Vec<u8>>) {
 
 #[tokio::test]
 async fn requests_share_one_connection_and_identify_the_caller() {
-    let expected = Ok(Caller::peer(key(CLIENT).id()).identity.to_string().into());
+    let expected = Ok(Caller::peer(key(CLIENT).id(), None)
+        .principal
+        .to_string()
+        .into());
     for (network, counter) in topologies() {
         for response in join_all((0..50).map(|_| network.call(CLIENT, "caller", b""))).await {
             assert_eq!(response, expected);
@@ -392,8 +395,10 @@ async fn member_id_without_its_private_key_is_refused() -> io::Result<()> {
     let stream = Box::new(network.connect_from([127, 0, 0, 1]).await?);
 
     // In TLS 1.3 the client may finish its handshake before the server rejects it.
-    if let Ok(connection) = Connection::handshake(&connector, stream, Owner::Guests, None).await {
-        assert!(connection.send("", "echo", "", vec![]).await.is_err());
+    if let Ok(connection) =
+        Connection::handshake(&connector, stream, crate::budget::GUESTS, None).await
+    {
+        assert!(connection.send("", "echo", "", None, vec![]).await.is_err());
     }
     assert_eq!(network.counter("peer.dropped.handshake"), 1);
     Ok(())
@@ -446,7 +451,7 @@ async fn messages_are_limited_in_size() -> Result<(), Error> {
 
 #[tokio::test]
 async fn long_error_is_shortened_to_fit_its_frame() {
-    let meter = Meter::open(Owner::Guests, None, CancellationToken::new());
+    let meter = Meter::open(crate::budget::GUESTS, None, CancellationToken::new());
     let encoded = frame::encode(Err(Error::Conflict("\"".repeat(100_000))), 0);
     let decoded = frame::read(&mut &encoded[..], &meter, 0).await;
     assert!(
@@ -457,7 +462,7 @@ async fn long_error_is_shortened_to_fit_its_frame() {
 
 #[tokio::test]
 async fn malformed_frames_are_errors() {
-    let meter = Meter::open(Owner::Guests, None, CancellationToken::new());
+    let meter = Meter::open(crate::budget::GUESTS, None, CancellationToken::new());
     for (mut bytes, expected) in [
         (&[255, 255, 255, 255][..], "too big"),
         (&[0, 0, 0, 9, 0], "remaining"),
@@ -480,7 +485,7 @@ async fn dead_address_delays_neither_other_addresses_nor_other_peers() -> io::Re
 
     let client = network.transport(CLIENT);
     let stalled =
-        join_all((0..50).map(|_| client.send(key(RELAY).id(), &Route::peer("echo"), vec![])));
+        join_all((0..50).map(|_| client.send(key(RELAY).id(), None, &Route::peer("echo"), vec![])));
     tokio::select! {
         biased;
         _ = stalled => panic!("the request waited for the dead peer"),

@@ -17,9 +17,9 @@ pub(crate) struct Guest {
 }
 
 impl Guest {
-    pub(crate) fn new() -> Guest {
+    pub(crate) fn new(limits: Limiter) -> Guest {
         Guest {
-            limits: Limiter::new(),
+            limits,
             params: Vec::new(),
             outputs: Vec::new(),
             call_samples: 0,

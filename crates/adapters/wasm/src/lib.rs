@@ -7,6 +7,8 @@ mod imports;
 mod limiter;
 
 use imports::Guest;
+use peermon_model::Principal;
+use peermon_model::memory::Ledger;
 use wasmi::{
     CompilationMode, Config, EnforcedLimits, Engine, ExternType, Instance, Module, Store, TrapCode,
     TypedFunc, WasmParams,
@@ -16,8 +18,6 @@ use wasmi::{
 pub const CALL_FUEL_MAX: u64 = 1_000_000;
 /// The size of a module's memory.
 pub const MEMORY_BYTES_MAX: usize = 8 << 20;
-/// The memory of all modules in a process: an eighth of the packaged unit's `MemoryMax`.
-pub const TOTAL_MEMORY_BYTES_MAX: usize = 32 << 20;
 /// Samples that one call may emit: one for each series that a module can have.
 pub const CALL_SAMPLES_MAX: usize = 4096;
 /// Events that one call may emit. A module that needs more should summarise them.
@@ -39,7 +39,7 @@ pub enum Fault {
     #[error("{0} ran out of fuel after about {CALL_FUEL_MAX} instructions; check for a loop")]
     OutOfFuel(&'static str),
     /// The module asked for too much memory, or for too large a table.
-    #[error("the module exceeded the memory limit of {} MiB, or of {} MiB for all modules", MEMORY_BYTES_MAX >> 20, TOTAL_MEMORY_BYTES_MAX >> 20)]
+    #[error("the module exceeded the memory limit of {} MiB, or the limit for all modules in `peermon status`", MEMORY_BYTES_MAX >> 20)]
     OutOfMemory,
     /// A call trapped, or misused an imported function.
     #[error("{0} trapped: {1}")]
@@ -80,12 +80,13 @@ pub struct Sandbox {
 }
 
 impl Sandbox {
-    /// Validates and instantiates a module, and asks it for its manifest.
+    /// Validates and instantiates a module, and asks it for its manifest. Its memory is charged
+    /// to `owner`.
     ///
     /// # Errors
     ///
     /// Fails if the module is invalid, or if its start function or `manifest` fails.
-    pub fn new(bytes: &[u8]) -> Result<Sandbox, Fault> {
+    pub fn new(bytes: &[u8], ledger: &Ledger, owner: Principal) -> Result<Sandbox, Fault> {
         let mut config = Config::default();
         config
             .consume_fuel(true)
@@ -100,7 +101,7 @@ impl Sandbox {
         let module = Module::new(&engine, bytes).map_err(|error| invalid(&error))?;
         check_interface(&module)?;
 
-        let mut store = Store::new(&engine, Guest::new());
+        let mut store = Store::new(&engine, Guest::new(limiter::Limiter::new(ledger, owner)));
         store.limiter(|guest| &mut guest.limits);
         refuel(&mut store);
         let instance = imports::linker(&engine)

@@ -1,7 +1,8 @@
 //! Limits the memory and tables of each module, and the memory of all modules together.
 
-use crate::{MEMORY_BYTES_MAX, TOTAL_MEMORY_BYTES_MAX};
-use std::sync::atomic::{AtomicUsize, Ordering};
+use crate::MEMORY_BYTES_MAX;
+use peermon_model::Principal;
+use peermon_model::memory::{Ledger, Pool, Reservation};
 use wasmi::errors::{LimiterError, MemoryError, TableError};
 use wasmi::{ResourceLimiter, StoreLimits, StoreLimitsBuilder};
 
@@ -10,24 +11,27 @@ const TABLE_ELEMENTS_MAX: usize = 10_000;
 /// Compilers produce one table for indirect calls, and sometimes one for references.
 const TABLES_MAX: usize = 2;
 
-/// The memory of all modules in this process.
-static TOTAL_BYTES: AtomicUsize = AtomicUsize::new(0);
-
 /// The limits of one module. Dropping it returns the module's memory to the others.
 pub(crate) struct Limiter {
     own: StoreLimits,
-    bytes: usize,
+    module: Principal,
+    memory: Reservation,
 }
 
 impl Limiter {
-    pub(crate) fn new() -> Limiter {
+    pub(crate) fn new(ledger: &Ledger, module: Principal) -> Limiter {
         let own = StoreLimitsBuilder::new()
             .memory_size(MEMORY_BYTES_MAX)
             .tables(TABLES_MAX)
             .table_elements(TABLE_ELEMENTS_MAX)
             .trap_on_grow_failure(true)
             .build();
-        Limiter { own, bytes: 0 }
+        let memory = ledger.reservation(Pool::Modules, module.clone());
+        Limiter {
+            own,
+            module,
+            memory,
+        }
     }
 }
 
@@ -41,13 +45,12 @@ impl ResourceLimiter for Limiter {
         if !self.own.memory_growing(current, desired, maximum)? {
             return Ok(false);
         }
-        let growth = desired - current;
-        self.bytes += growth;
-        if TOTAL_BYTES.fetch_add(growth, Ordering::Relaxed) + growth > TOTAL_MEMORY_BYTES_MAX {
-            self.bytes -= growth;
-            TOTAL_BYTES.fetch_sub(growth, Ordering::Relaxed);
+        let bytes = self.memory.bytes() + desired - current;
+        if bytes > self.memory.limit() {
+            self.memory.note_refusal(&self.module);
             return Err(LimiterError::ResourceLimiterDeniedAllocation);
         }
+        self.memory.set(bytes);
         Ok(true)
     }
 
@@ -81,27 +84,25 @@ impl ResourceLimiter for Limiter {
     }
 }
 
-impl Drop for Limiter {
-    fn drop(&mut self) {
-        TOTAL_BYTES.fetch_sub(self.bytes, Ordering::Relaxed);
-    }
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
 
-    fn full_module() -> Result<Limiter, LimiterError> {
-        let mut limiter = Limiter::new();
+    fn full_module(ledger: &Ledger) -> Result<Limiter, LimiterError> {
+        let mut limiter = Limiter::new(ledger, Principal::Daemon);
         limiter.memory_growing(0, MEMORY_BYTES_MAX, None)?;
         Ok(limiter)
     }
 
     #[test]
     fn modules_share_one_limit() {
-        let mut modules = Vec::from_iter((0..16).map_while(|_| full_module().ok()));
-        assert_eq!(modules.len(), TOTAL_MEMORY_BYTES_MAX / MEMORY_BYTES_MAX);
+        let ledger = Ledger::default();
+        let mut modules = Vec::from_iter((0..16).map_while(|_| full_module(&ledger).ok()));
+        assert_eq!(
+            modules.len(),
+            ledger.usage(Pool::Modules).limit / MEMORY_BYTES_MAX
+        );
         modules.pop();
-        assert!(full_module().is_ok());
+        assert!(full_module(&ledger).is_ok());
     }
 }

@@ -343,8 +343,8 @@ options! {
         retention: Duration = Duration::from_hours(1), Restart;
 
         /// Memory limit for history (1MB to 16GB). At the limit, the oldest data is dropped
-        /// and counted in `peermon status`. The packaged systemd unit limits the daemon to
-        /// 256 MB, so raise MemoryMax= if you set more than 150MB.
+        /// and counted in `peermon status`. The daemon's memory ledger can set a
+        /// lower limit, which `peermon status` shows for the pool `vitals`.
         #[serde(with = "Size::<1_000_000, 16_000_000_000>")]
         bytes_max: f64 = 64e6, Restart;
     }

@@ -30,8 +30,12 @@ impl DrainMarker {
         if self.generation != snapshot.generation {
             self.generation = snapshot.generation;
             self.replacements.clear();
+            let named = drains.by_name.iter();
+            let named =
+                named.map(|(name, reason)| (drains.refs.current_name(name, snapshot), reason));
+            let named = std::collections::BTreeMap::from_iter(named);
             for (index, node) in snapshot.nodes.iter().enumerate() {
-                let by_name = drains.by_name.get(node.record.name.as_str());
+                let by_name = named.get(node.record.name.as_str()).copied();
                 if let Some(reason) = by_name.or_else(|| drains.by_id.get(&node.record.id)) {
                     let mut record = Record::clone(&node.record);
                     record

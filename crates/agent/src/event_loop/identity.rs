@@ -50,6 +50,11 @@ impl Identity {
         self.policy.cluster
     }
 
+    /// Returns the members according to the policy that the node enforces.
+    pub(super) fn members(&self) -> &Arc<peermon_model::Members> {
+        &self.policy.members
+    }
+
     pub(super) fn incarnation(&self) -> Incarnation {
         self.incarnation
     }
@@ -85,7 +90,8 @@ impl Identity {
             node.handle_command(now, Command::Leave);
             return Some(PolicyChange::Cluster);
         }
-        if policy.blocked.get(&node.id()) == Some(&self.incarnation) {
+        let last = policy.blocked.get(&node.id());
+        if last >= Some(&self.incarnation) && !policy.is_revoked(node.id()) {
             tracing::info!("this node was forgotten while it was unreachable; rejoining");
             return Some(PolicyChange::Forgotten);
         }

@@ -512,7 +512,15 @@ impl EventLoop {
     }
 
     fn enforce_policy(&mut self, now: Instant) {
-        match self.identity.enforce_policy(now, &mut self.node) {
+        let change = self.identity.enforce_policy(now, &mut self.node);
+        if self
+            .publisher
+            .roster()
+            .handle_members(self.identity.members())
+        {
+            self.publisher.schedule(now);
+        }
+        match change {
             None => {}
             Some(PolicyChange::Key) => self.publish_status(now),
             Some(PolicyChange::Forgotten) => self.restart_node(now),
@@ -597,6 +605,11 @@ impl EventLoop {
             budget,
             counters,
         );
+        // The name in the node's record may belong to another.
+        let table = self.shared.snapshot.load();
+        if let Some(own) = table.node(&table.me).filter(|own| own.claimed.is_some()) {
+            status.name = own.record.name.to_string();
+        }
         status
             .unreached
             .extend(self.diagnostics.unknown_senders(now));

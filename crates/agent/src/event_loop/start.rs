@@ -109,7 +109,8 @@ pub(crate) fn start(
     // Do this late so that an earlier failure does not consume an incarnation.
     let stored = state.next_incarnation(clock::unix_seconds());
     let peers = state.peers();
-    let roster = load_roster(&state, cluster.policy().cluster);
+    let mut roster = load_roster(&state, cluster.policy().cluster);
+    roster.handle_members(&cluster.policy().members);
     let clone_check = CloneCheck::new(state.own_addresses());
     let mut store = Store::start(state, shared.sender.clone())
         .map_err(system_error("start the state thread"))?;

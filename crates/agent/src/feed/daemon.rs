@@ -4,10 +4,10 @@ use super::series::SeriesCache;
 use crate::shared::{DaemonStatus, Shared};
 use crate::{clock, self_metrics};
 use peermon_api::Status;
+use peermon_model::Principal;
 use peermon_model::Unit::{Bytes, Count, None as NoUnit, Seconds};
 use peermon_model::{
-    Facts, Instant, LabelValues, Metric, MetricRef, Producer, ProducerKind, Registry, Sample,
-    Timestamp, names,
+    Facts, Instant, LabelValues, Metric, MetricRef, Registry, Sample, Timestamp, names,
 };
 use peermon_runtime::Bus;
 use std::collections::{BTreeSet, HashMap};
@@ -18,8 +18,6 @@ use std::time::Duration;
 pub(crate) const INTERVAL: Duration = Duration::from_secs(5);
 /// Time between samples of a fact that does not change.
 const FACTS_INTERVAL: Duration = Duration::from_secs(30);
-/// Enough for a link to every node, and a problem with each of several hundred polled targets.
-const SERIES_MAX: usize = 8_192;
 
 macro_rules! metrics {
     ($($name:ident = $metric:expr;)*) => {
@@ -52,6 +50,13 @@ metrics! {
     HISTORY_BYTES = Metric::gauge("peermon_history_bytes", Bytes, "Bytes stored in the in-memory history.");
     HTTP_REFUSED = Metric::counter("peermon_http_refused_total", Count, "HTTP requests and connections refused, by reason.")
         .with_labels(&["reason"]);
+    MEMORY_TOTAL = Metric::gauge("peermon_memory_total_bytes", Bytes, "Memory that all pools of the daemon together may hold.");
+    POOL_USED = Metric::gauge("peermon_memory_pool_used_bytes", Bytes, "Memory that a pool of the daemon holds.")
+        .with_labels(&["pool"]);
+    POOL_LIMIT = Metric::gauge("peermon_memory_pool_limit_bytes", Bytes, "Memory that a pool of the daemon could hold now.")
+        .with_labels(&["pool"]);
+    POOL_REFUSED = Metric::counter("peermon_memory_pool_refused_total", Count, "Times that a pool of the daemon refused or dropped something.")
+        .with_labels(&["pool"]);
     PROBLEMS = Metric::gauge("peermon_problems", Count, "Number of problems that `peermon status` shows.");
     PROBLEM = Metric::gauge("peermon_problem", NoUnit, "Whether this component of the daemon has a problem.")
         .with_labels(&["component"]);
@@ -75,11 +80,7 @@ impl std::fmt::Debug for DaemonPublisher {
 
 impl DaemonPublisher {
     pub(crate) fn new(bus: Arc<Bus>) -> Self {
-        let producer = Producer {
-            kind: ProducerKind::Daemon,
-            name: "the daemon".into(),
-            series_max: SERIES_MAX,
-        };
+        let producer = Principal::Daemon;
         DaemonPublisher {
             cache: SeriesCache::new(bus, producer, None),
             published: None,
@@ -109,6 +110,7 @@ impl DaemonPublisher {
             samples.push(Sample::new(&SAMPLES_AGE, now.since(latest.1).as_secs_f64()));
         }
         samples.extend(self.problems(&status));
+        samples.extend(memory(&status.memory));
         for sample in &samples {
             self.cache.add(sample, time);
         }
@@ -245,4 +247,18 @@ fn replayed_identity(facts: &Facts, registry: &Registry) -> Vec<Sample> {
         ("node_boot_time_seconds", facts.number("boot.time")),
     ];
     values.into_iter().filter_map(sample).collect()
+}
+
+fn memory(ledger: &peermon_api::LedgerView) -> Vec<Sample> {
+    let mut samples = vec![Sample::new(&MEMORY_TOTAL, ledger.total_bytes as f64)];
+    for pool in &ledger.pools {
+        for (metric, value) in [
+            (&POOL_USED, pool.used_bytes),
+            (&POOL_LIMIT, pool.limit_bytes),
+            (&POOL_REFUSED, pool.refused),
+        ] {
+            samples.push(Sample::labelled(metric, [&pool.name], value as f64));
+        }
+    }
+    samples
 }

@@ -16,7 +16,8 @@ use crate::{clock, collect};
 use fast::{Measure, Samplers};
 use peermon_api::Error;
 use peermon_collector::Sampler;
-use peermon_model::{Kind, Metric, Point, ProducerKind, Sample, Samples, Selector, names};
+use peermon_model::Principal;
+use peermon_model::{Kind, Metric, Point, Sample, Samples, Selector, names};
 use peermon_runtime::{Context, Demand, FastRound, FastSampling};
 use rounds::RoundPublisher;
 use series::SeriesCache;
@@ -109,8 +110,8 @@ pub(crate) fn pushed_vitals(shared: &Shared, config: &Config) -> Vec<Sample> {
             && key.target == status.name
             && key.labels.keys().all(|label| label == names::JOB)
             && !matches!(
-                series.producer_kind(),
-                Some(ProducerKind::Host | ProducerKind::Listener)
+                series.producer,
+                Some(Principal::Host | Principal::Listener(_))
             )
     });
     let samples = points.iter().map(|point| {
@@ -144,7 +145,7 @@ impl FastSampling for HostSampling {
         let selectors = Some(demand.selectors.clone());
         let sampler = fast::Sampler {
             measure,
-            cache: SeriesCache::new(cx.bus, rounds::producer(), selectors),
+            cache: SeriesCache::new(cx.bus, Principal::Host, selectors),
             host: Arc::clone(&cx.host),
             period: config.engine.period,
         };

@@ -2,30 +2,16 @@
 
 use super::series::SeriesCache;
 use peermon_collector::{COLLECTORS, ScheduledBy, changes_rarely};
-use peermon_model::{
-    CollectorReport, Instant, Kind, Metric, MetricRef, Producer, ProducerKind, Sample, Samples,
-    vitals,
-};
+use peermon_model::Principal;
+use peermon_model::{CollectorReport, Instant, Kind, Metric, MetricRef, Sample, Samples, vitals};
 use peermon_runtime::Bus;
 use std::collections::HashMap;
 use std::sync::Arc;
 use std::time::Duration;
 
-/// Enough for a host with a thousand CPUs and as many interfaces.
-const SERIES_MAX: usize = 100_000;
-
 /// Time after which an unchanged limit or state is published again. It is well within the lookback
 /// of queries, and just under a multiple of the collectors' intervals.
 const UNCHANGED_INTERVAL: Duration = Duration::from_secs(55);
-
-/// Returns the owner of the collectors' series.
-pub(super) fn producer() -> Producer {
-    Producer {
-        kind: ProducerKind::Host,
-        name: "the host".into(),
-        series_max: SERIES_MAX,
-    }
-}
 
 pub(super) struct RoundPublisher {
     bus: Arc<Bus>,
@@ -51,7 +37,7 @@ impl RoundPublisher {
         collectors.extend(crate::ebpf::METRICS.iter().map(|m| (&*m.name, "ebpf")));
 
         RoundPublisher {
-            cache: SeriesCache::new(Arc::clone(&bus), producer(), None),
+            cache: SeriesCache::new(Arc::clone(&bus), Principal::Host, None),
             bus,
             collectors,
             repeated_counters,

@@ -1,7 +1,8 @@
 //! Keeps the bus's series in step with rounds of samples.
 
+use peermon_model::Principal;
 use peermon_model::{
-    Instant, Metric, MetricRef, Point, Producer, Sample, Selector, Series, SeriesKey, Timestamp,
+    Instant, Metric, MetricRef, Point, Sample, Selector, Series, SeriesKey, Timestamp,
 };
 use peermon_runtime::{Bus, SeriesSpec};
 use std::collections::HashMap;
@@ -39,7 +40,7 @@ struct Known {
 
 struct Registrar {
     bus: Arc<Bus>,
-    producer: Producer,
+    producer: Principal,
     target: String,
     ttl: Duration,
     selectors: Option<Vec<Selector>>,
@@ -48,7 +49,11 @@ struct Registrar {
 
 impl SeriesCache {
     /// Creates a cache of the series that match `selectors`, or of all series.
-    pub(super) fn new(bus: Arc<Bus>, producer: Producer, selectors: Option<Vec<Selector>>) -> Self {
+    pub(super) fn new(
+        bus: Arc<Bus>,
+        producer: Principal,
+        selectors: Option<Vec<Selector>>,
+    ) -> Self {
         SeriesCache {
             registrar: Registrar {
                 bus,

@@ -11,7 +11,6 @@ use peermon_collector::faults::Faults;
 use peermon_localfile::write_durably;
 use peermon_model::NodeId;
 use peermon_runtime::{Context, blocking};
-use serde_json::json;
 use std::cmp::Reverse;
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -100,7 +99,7 @@ async fn acknowledge(
     request: AcknowledgeFaults,
 ) -> Result<Vec<FaultView>, Error> {
     let cx = &service.cx;
-    let AcknowledgeFaults { node, device } = request;
+    let AcknowledgeFaults { node, device } = request.clone();
     let id = find_node(&cx.host.table(), &node)?.record.id;
     let mut faults = cx.peer_call(id, &ReadHardware {}).await?.faults;
     let hint = device_hint(&faults);
@@ -115,7 +114,7 @@ async fn acknowledge(
     let ids = Vec::from_iter(faults.iter().map(|fault| fault.id));
     let acknowledgement = Acknowledgement { device, ids };
     if id == cx.host.id() {
-        let author = caller.identity.to_string();
+        let author = caller.principal.to_string();
         apply(&service.shared.faults, &acknowledgement, &author);
         // A reboot often follows. `peermon status` reports a write that fails.
         service.save().await;
@@ -123,9 +122,7 @@ async fn acknowledge(
     }
 
     // Only a signed setting proves to another node that an administrator asked.
-    let key = format!("{}{node}", Acknowledgement::PREFIX);
-    let changes = vec![(key, Some(json!(acknowledgement)))];
-    cx.settings.write(&caller, changes).await?;
+    cx.edit(&caller, &request, &acknowledgement.ids).await?;
     let late = |_| {
         Error::Unavailable(format!(
             "{node} has not received the acknowledgement yet; check `peermon fault list` later"

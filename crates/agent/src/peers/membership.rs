@@ -56,8 +56,8 @@ impl Membership {
 
         let is_listed = self.shared.snapshot.load().node(&peer).is_some_and(is_live);
         // A node that had only the previous key stays listed until it misses its own periods.
-        let is_trusted =
-            clock::now() < **self.key_expiry.load() || self.policy.load().admitted.contains(&peer);
+        let is_trusted = clock::now() < **self.key_expiry.load()
+            || self.policy.load().members.admitted.contains_key(&peer);
         if (is_listed && is_trusted) || self.proof_keys.load().verify(peer, proof) {
             Access::Member
         } else {

@@ -1,5 +1,6 @@
 //! Connects the transport to the cluster table, and serves this node's reports to members.
 
+mod addresses;
 mod dial_back;
 mod directory;
 mod fan_out;
@@ -49,6 +50,7 @@ pub(crate) fn start(
         dial_back::answer(cx, transport.clone())
     });
     versions::start(cx);
+    addresses::register(cx, shared, directory);
     gpus::register(cx, shared);
     faults::start(cx, shared);
     locate::register(cx);

@@ -4,10 +4,11 @@ use super::fan_out::FanOut;
 use crate::clock;
 use crate::shared::Shared;
 use peermon_api::{
-    Call, Caller, Error, FindProcesses, FoundProcesses, GetArguments, Identity, ProcessArguments,
+    Call, Caller, Error, FindProcesses, FoundProcesses, GetArguments, ProcessArguments,
     ProcessesResponse, Role, Route,
 };
 use peermon_collector::{Root, local_user_id, process_arguments, user_processes};
+use peermon_model::Principal;
 use peermon_model::{NodeId, Usage, WorkloadIndex};
 use peermon_runtime::Context;
 use serde::{Deserialize, Serialize};
@@ -32,7 +33,9 @@ struct ListProcesses {
 
 impl Call for ListProcesses {
     type Response = ProcessesResponse;
-    const ROUTE: Route = Route::peer("processes").timeout(Duration::from_secs(8));
+    const ROUTE: Route = Route::peer("processes")
+        .costly()
+        .timeout(Duration::from_secs(8));
 }
 
 struct Lister {
@@ -134,9 +137,9 @@ impl Lister {
                 GetArguments::PIDS_MAX
             )));
         }
-        let user = match caller.identity {
+        let user = match caller.principal {
             _ if caller.role == Role::Admin => None,
-            Identity::User(name) => Some(name),
+            Principal::User(name) => Some(name),
             _ => return Ok(Vec::new()),
         };
 

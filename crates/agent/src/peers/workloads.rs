@@ -28,7 +28,7 @@ struct ListLocal {
 
 impl Call for ListLocal {
     type Response = WorkloadList;
-    const ROUTE: Route = Route::peer("workloads");
+    const ROUTE: Route = Route::peer("workloads").costly();
 }
 
 /// The last two rounds that measured workloads, oldest first. Rates are calculated from them.

@@ -4,7 +4,7 @@ use super::LocalService;
 use crate::clock;
 use crate::message::Message;
 use peermon_api::{DeviceStats, Error, ProcessesResponse, ReportKind, Service};
-use peermon_model::{ProducerKind, Series};
+use peermon_model::Series;
 
 impl LocalService {
     /// Returns a report as JSON. May wait for the event loop.
@@ -36,7 +36,7 @@ impl LocalService {
         let latest = self.0.read_samples();
         let age = latest.map_or(0.0, |latest| (clock::now() - latest.1).as_secs_f64());
         let name = self.0.status.load().name.clone();
-        let is_host = |series: &Series| series.producer_kind() == Some(ProducerKind::Host);
+        let is_host = |series: &Series| series.is_from_host();
         let points = self.0.bus.latest(is_host);
         Ok(DeviceStats::from_points(name, &points, age))
     }

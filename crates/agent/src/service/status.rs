@@ -116,6 +116,7 @@ pub(crate) fn build(shared: &Shared, status: &DaemonStatus, now: Instant) -> Sta
             .iter()
             .flat_map(peermon_runtime::Context::retention)
             .collect(),
+        memory: shared.bus.memory().into(),
         problems: cx.map(|cx| cx.problems()).unwrap_or_default(),
     }
 }

@@ -8,7 +8,7 @@ use std::os::unix::fs::{DirBuilderExt, MetadataExt, OpenOptionsExt};
 use std::path::Path;
 
 /// Read limit. The largest state files, `settings` and `roster`, stay below it.
-const FILE_BYTES_MAX: u64 = 8 << 20;
+const FILE_BYTES_MAX: u64 = peermon_settings::Replica::BYTES_MAX as u64 + (1 << 20);
 
 /// Creates the directory if necessary and checks that other users cannot write to it.
 pub(super) fn ensure_private_directory(dir: &Path) -> Result<(), StateError> {

@@ -5,11 +5,12 @@
 //! | `node.key` | The node's private key, as 64 hexadecimal digits |
 //! | `cluster.keys` | The root secret, if this node created the cluster |
 //! | `settings` | Cluster settings and membership, from which the gossip key derives |
+//! | `cluster` | The cluster ID and the revoked keys, by which the node notices a loss of `settings` |
 //! | `invitation` | A token that was saved while the daemon was stopped, until it is used |
 //! | `incarnation` | The last incarnation number |
 //! | `peers` | Member addresses to try at the next start |
 //! | `faults` | Hardware faults, and the devices that the machine is expected to have |
-//! | `roster` | The members of the node's zone, so that those that do not return are still listed |
+//! | `roster` | The last record of each member, which is shown while it is down |
 //! | `addresses` | The node's own addresses, at which a copy of the directory finds the original |
 //! | `pid` | Process ID of the daemon using the directory |
 //!
@@ -25,7 +26,7 @@ pub use lock::PID;
 pub(crate) use worker::{Job, StateWorker};
 
 use data_encoding::HEXLOWER;
-use peermon_admin::State;
+use peermon_admin::{Receipt, State};
 use peermon_model::{Incarnation, NodeId};
 use peermon_settings::{RootSecret, Token};
 use peermon_trust::NodeKey;
@@ -42,6 +43,7 @@ const NODE_KEY: &str = "node.key";
 const CLUSTER_KEYS: &str = "cluster.keys";
 const INCARNATION: &str = "incarnation";
 const SETTINGS: &str = "settings";
+const RECEIPT: &str = "cluster";
 const INVITATION: &str = "invitation";
 const PEERS: &str = "peers";
 const ROSTER: &str = "roster";
@@ -140,26 +142,63 @@ impl StateDir {
         Ok(NodeKey::from_seed(&seed))
     }
 
-    /// Loads the node's cluster. On first use, generates the root secret of a new one.
+    /// Loads the node's cluster. A node that has never had one founds a new one, and a node that has
+    /// lost its settings recovers them from a member.
     ///
     /// # Errors
     ///
-    /// Fails if a file is accessible to other users, is corrupt or cannot be created, or if an
-    /// explicitly configured key file is missing.
+    /// Fails if a file is accessible to other users, is corrupt or cannot be created, if an explicitly
+    /// configured key file is missing, or if the node no longer knows which cluster it belongs to.
     pub fn cluster(&self) -> Result<State, StateError> {
-        match (self.read(SETTINGS)?, self.root_secret()?) {
-            (Some(bytes), root) => State::decode(&bytes, root).ok_or_else(|| StateError::Corrupt {
+        let root = self.root_secret()?;
+        let mut receipt = self.receipt();
+        receipt.take_if(|receipt| root.as_ref().is_some_and(|r| receipt.is_superseded_by(r)));
+        let was_moved = receipt.is_none() && self.receipt().is_some();
+
+        if let Some(bytes) = self.read(SETTINGS)? {
+            let state = State::decode(&bytes, root.clone()).ok_or_else(|| StateError::Corrupt {
                 path: self.dir.join(SETTINGS),
                 expected: "a settings file".into(),
-                hint: "copy it from another member, or remove it and join again",
-            }),
-            (None, Some(root)) => Ok(State::new(root)),
+                hint: "remove it, and the node will fetch the settings from another member",
+            })?;
+            return Ok(match receipt {
+                Some(receipt) if state.is_behind(&receipt) => State::lost(receipt, root),
+                _ => state,
+            });
+        }
+
+        let had_peers = !self.peers().is_empty() && !was_moved;
+        let root = match (receipt, root) {
+            (Some(receipt), root) => return Ok(State::lost(receipt, root)),
+            (None, Some(root)) if had_peers => {
+                return Ok(State::lost(Receipt::of_root(&root), Some(root)));
+            }
+            (None, Some(root)) => root,
+            (None, None) if had_peers && self.invitation()?.is_none() => {
+                return Err(StateError::Corrupt {
+                    path: self.dir.clone(),
+                    expected: "a complete state directory: it has peers, but no cluster".into(),
+                    hint: "run `peermon join` with a new invitation, or remove `peers` there to found a new cluster",
+                });
+            }
             (None, None) => {
                 let secret = random();
                 self.write(CLUSTER_KEYS, format!("{}\n", HEXLOWER.encode(&secret)))?;
-                Ok(State::new(RootSecret::new(&secret)))
+                RootSecret::new(&secret)
             }
+        };
+
+        // From now on, a missing file is a loss. If this fails, the first change is stored instead.
+        let state = State::new(root);
+        if let Err(error) = self.store_settings(state.encode(), &state.receipt()) {
+            tracing::warn!(%error, "cannot store the cluster settings");
         }
+        Ok(state)
+    }
+
+    /// Returns what was recorded beside the settings. If it is damaged, they have to do alone.
+    fn receipt(&self) -> Option<Receipt> {
+        serde_json::from_slice(&self.read(RECEIPT).ok()??).ok()
     }
 
     fn root_secret(&self) -> Result<Option<RootSecret>, StateError> {
@@ -179,8 +218,17 @@ impl StateDir {
             .transpose()
     }
 
-    pub(crate) fn store_settings(&self, encoded: Vec<u8>) -> Result<(), StateError> {
-        self.write(SETTINGS, encoded)
+    pub(crate) fn store_settings(
+        &self,
+        encoded: Vec<u8>,
+        receipt: &Receipt,
+    ) -> Result<(), StateError> {
+        self.write(SETTINGS, encoded)?;
+        let json = serde_json::to_vec(receipt).expect("a receipt has no map");
+        if self.contents.borrow().get(RECEIPT) != Some(&json) {
+            self.write(RECEIPT, json)?;
+        }
+        Ok(())
     }
 
     /// Returns the token from [`store_invitation`], if it has not been used yet.

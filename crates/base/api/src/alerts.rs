@@ -44,7 +44,7 @@ pub struct Alert {
     /// The labels of the node, series and rule, with `alertname`, `node` and `severity`.
     pub labels: BTreeMap<String, String>,
     /// The source, module or user whose series raised the alert, or null for the host.
-    pub producer: Option<String>,
+    pub producer: Option<peermon_model::Principal>,
     /// When the condition became true, in Unix seconds.
     pub since: Timestamp,
     /// What is wrong, in one line.

@@ -77,7 +77,9 @@ pub struct ReadArchive {
 
 impl Call for ReadArchive {
     type Response = Option<Vec<ArchivedSeries>>;
-    const ROUTE: Route = Route::peer_binary("archive/samples").timeout(READ_TIMEOUT);
+    const ROUTE: Route = Route::peer_binary("archive/samples")
+        .costly()
+        .timeout(READ_TIMEOUT);
 }
 
 /// One series from an external store.
@@ -131,5 +133,5 @@ pub struct ReadArchivedEvents {
 
 impl Call for ReadArchivedEvents {
     type Response = Option<Vec<JournalEvent>>;
-    const ROUTE: Route = Route::peer("archive/events").timeout(READ_TIMEOUT);
+    const ROUTE: Route = Route::peer("archive/events").costly().timeout(READ_TIMEOUT);
 }

@@ -1,7 +1,7 @@
-//! The identity and role of whoever made a request.
+//! The principal and role of whoever made a request.
 
 use crate::Error;
-use peermon_model::NodeId;
+use peermon_model::{NodeId, Principal};
 use serde::{Deserialize, Serialize};
 use std::fmt;
 
@@ -9,7 +9,7 @@ use std::fmt;
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Caller {
     /// The key for ownership, quotas and the audit log.
-    pub identity: Identity,
+    pub principal: Principal,
     /// What the caller may do.
     pub role: Role,
 }
@@ -17,14 +17,14 @@ pub struct Caller {
 impl Caller {
     /// The daemon itself.
     pub const DAEMON: Caller = Caller {
-        identity: Identity::Daemon,
+        principal: Principal::Daemon,
         role: Role::Admin,
     };
 
-    /// Returns the caller for a request from another member.
-    pub fn peer(id: NodeId) -> Caller {
+    /// Returns the caller for a request from another member, which may name the client that it acts for.
+    pub fn peer(id: NodeId, client: Option<Principal>) -> Caller {
         Caller {
-            identity: Identity::Peer(id),
+            principal: Principal::through(id, client),
             role: Role::Viewer,
         }
     }
@@ -41,7 +41,7 @@ impl Caller {
         Err(Error::Forbidden(format!(
             "this needs the {role} role, but {} has the {} role; run the command as root, or \
              pass --admin-key or a token with that role",
-            self.identity, self.role
+            self.principal, self.role
         )))
     }
 }
@@ -53,41 +53,6 @@ pub trait Authenticate: Send + Sync {
 
     /// Returns the person with this public key, or `None` if it is unknown or revoked.
     fn administrator(&self, key: NodeId) -> Option<Caller>;
-}
-
-/// How a caller was identified.
-#[derive(Clone, PartialEq, Eq, PartialOrd, Ord, Hash, Debug)]
-pub enum Identity {
-    /// The daemon itself.
-    Daemon,
-    /// A local user on the Unix socket, by name or, failing that, by numeric ID.
-    User(String),
-    /// The holder of the API token with this name.
-    Token(String),
-    /// A person with an administrator key, which signs in the client.
-    Administrator {
-        /// The person's name.
-        name: String,
-        /// The public key.
-        key: NodeId,
-    },
-    /// A TCP client without credentials.
-    Anonymous,
-    /// Another member, on a peer connection.
-    Peer(NodeId),
-}
-
-impl fmt::Display for Identity {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        match self {
-            Identity::Daemon => f.write_str("(daemon)"),
-            Identity::User(name) => f.write_str(name),
-            Identity::Token(name) => write!(f, "token:{name}"),
-            Identity::Administrator { name, .. } => write!(f, "admin:{name}"),
-            Identity::Anonymous => f.write_str("(anonymous)"),
-            Identity::Peer(id) => write!(f, "node:{}", id.short()),
-        }
-    }
 }
 
 /// A level of access. Each role includes the ones before it.

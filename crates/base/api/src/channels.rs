@@ -1,6 +1,6 @@
 //! Subscriptions, conditions, pushed metrics and named channels.
 
-use crate::statement::{Body, SettingKey};
+use crate::statement::SettingKey;
 use crate::{Call, Role, Route, Subscribe};
 use peermon_model::{Float, Kind, Labels, Timestamp, Unit};
 use serde::{Deserialize, Serialize};
@@ -270,12 +270,6 @@ pub struct Channel {
     pub is_local: bool,
 }
 
-/// Returns whether `body` stores `watch` as the channel `name`.
-fn stores_channel(body: &Body, name: &str, watch: &Watch) -> bool {
-    let stored = body.value(SETTINGS_PREFIX.raw(), name);
-    stored.is_some_and(|stored| stored["watch"] == serde_json::json!(watch))
-}
-
 /// Creates a named channel. An administrator's is cluster-wide and persistent.
 #[derive(Clone, Default, PartialEq, Debug, Serialize, Deserialize, ToSchema)]
 #[serde(deny_unknown_fields)]
@@ -289,10 +283,6 @@ pub struct CreateChannel {
 impl Call for CreateChannel {
     type Response = ChannelView;
     const ROUTE: Route = Route::control("channels/create", Role::User);
-
-    fn asks_for(&self, body: &Body) -> bool {
-        stores_channel(body, &self.name, &self.watch)
-    }
 }
 
 /// Replaces the definition of a named channel. Its subscribers follow the change.
@@ -303,15 +293,14 @@ pub struct SetChannel {
     pub name: String,
     /// The new definition.
     pub watch: Watch,
+    /// The definition from which the client made the new one. The request fails if it differs.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub expected: Option<Watch>,
 }
 
 impl Call for SetChannel {
     type Response = ChannelView;
     const ROUTE: Route = Route::control("channels/set", Role::User);
-
-    fn asks_for(&self, body: &Body) -> bool {
-        stores_channel(body, &self.name, &self.watch)
-    }
 }
 
 /// Deletes a named channel and ends its subscriptions.
@@ -325,10 +314,6 @@ pub struct DeleteChannel {
 impl Call for DeleteChannel {
     type Response = ChannelView;
     const ROUTE: Route = Route::control("channels/delete", Role::User);
-
-    fn asks_for(&self, body: &Body) -> bool {
-        body.deleted(SETTINGS_PREFIX) == Some(&self.name)
-    }
 }
 
 /// Lists named channels and the subscriptions that this node receives and serves.

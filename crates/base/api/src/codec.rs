@@ -5,12 +5,17 @@
 
 use crate::limited::Allowance;
 use crate::{Call, Error, Message, Method, Subscribe};
+use peermon_model::memory::Reservation;
 use std::fmt::Display;
+use std::io;
 
 /// Maximum memory of a decoded request from a peer, in bytes. A full notification log fits.
 pub const REQUEST_MEMORY_MAX: usize = 16 << 20;
 /// Maximum memory of a decoded response from a peer: three times its largest encoded size.
 const RESPONSE_MEMORY_MAX: usize = 48 << 20;
+
+/// The part of a response that is not charged, so that a client at its limit still gets small ones.
+const FREE_BYTES: usize = 128 << 10;
 
 /// Encodes `$message` as the body of a request or response of `$method`.
 macro_rules! encode_body {
@@ -59,6 +64,19 @@ pub fn encode_response<R: Call>(response: &R::Response) -> Result<Vec<u8>, Error
     encode_body!(R::ROUTE.method, response)
 }
 
+/// Like [`encode_response`], but grows `memory` by the size of a JSON response as it is written.
+/// Escapes can make that six times the size of its text.
+pub fn encode_response_within<R: Call>(
+    response: &R::Response,
+    memory: Option<&mut Reservation>,
+) -> Result<Vec<u8>, Error> {
+    if const { R::ROUTE.method.is_binary() } {
+        to_binary(response)
+    } else {
+        to_json_within(response, memory)
+    }
+}
+
 /// Decodes the response to `R`.
 pub fn decode_response<R: Call>(bytes: &[u8]) -> Result<R::Response, Error> {
     decode_response_with::<R>(bytes, &invalid_response)
@@ -102,7 +120,52 @@ pub fn decode_item<R: Subscribe>(bytes: &[u8]) -> Result<R::Item, Error> {
 
 /// Encodes a message as JSON, for a caller that knows its endpoint only at run time.
 pub fn to_json<T: Message>(message: &T) -> Result<Vec<u8>, Error> {
-    serde_json::to_vec(message).map_err(cannot_encode)
+    to_json_within(message, None)
+}
+
+/// Like [`to_json`], but grows `memory` by the size of the result as it is written.
+pub fn to_json_within<T: serde::Serialize>(
+    message: &T,
+    memory: Option<&mut Reservation>,
+) -> Result<Vec<u8>, Error> {
+    let mut output = Output {
+        bytes: Vec::with_capacity(128),
+        memory,
+        charged: FREE_BYTES,
+        refusal: None,
+    };
+    let written = serde_json::to_writer(&mut output, message);
+    written.map_err(|cause| output.refusal.unwrap_or_else(|| cannot_encode(cause)))?;
+    Ok(output.bytes)
+}
+
+/// A buffer whose growth is charged.
+struct Output<'a> {
+    bytes: Vec<u8>,
+    memory: Option<&'a mut Reservation>,
+    /// The length that needs no further charge.
+    charged: usize,
+    refusal: Option<Error>,
+}
+
+impl io::Write for Output<'_> {
+    fn write(&mut self, data: &[u8]) -> io::Result<usize> {
+        let length = self.bytes.len() + data.len();
+        if let Some(memory) = self.memory.as_mut().filter(|_| length > self.charged) {
+            let step = (length - self.charged).max(FREE_BYTES);
+            if let Err(refusal) = memory.grow(step) {
+                self.refusal = Some(refusal.into());
+                return Err(io::ErrorKind::OutOfMemory.into());
+            }
+            self.charged += step;
+        }
+        self.bytes.extend_from_slice(data);
+        Ok(data.len())
+    }
+
+    fn flush(&mut self) -> io::Result<()> {
+        Ok(())
+    }
 }
 
 /// Like [`to_json`], in the format of [`Method::PeerBinary`] and [`Method::Raw`].

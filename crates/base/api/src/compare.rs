@@ -138,7 +138,7 @@ pub struct LocateJob {
 
 impl Call for LocateJob {
     type Response = JobExtent;
-    const ROUTE: Route = Route::peer("jobs/locate").timeout(QUERY_TIMEOUT);
+    const ROUTE: Route = Route::peer("jobs/locate").costly().timeout(QUERY_TIMEOUT);
 }
 
 /// The result of [`LocateJob`].

@@ -1,10 +1,11 @@
-//! Lists nodes for Prometheus HTTP service discovery.
+//! Tells other programs where nodes are: Prometheus, ssh and job launchers.
 
 use crate::{Call, FactValue, NodeView, NodesQuery, Route, State};
 use peermon_model::Escaping;
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
-use std::net::SocketAddr;
+use std::net::{IpAddr, SocketAddr};
+use std::time::Duration;
 use utoipa::ToSchema;
 
 /// Lists the nodes for Prometheus HTTP service discovery.
@@ -93,4 +94,32 @@ fn labels(node: &NodeView) -> BTreeMap<String, String> {
         }
     }
     labels
+}
+
+/// Returns an address at which a node has just proved its identity.
+///
+/// A member chooses its own name and addresses, so they could lead to any machine. Only those
+/// addresses are tried that the node advertises, or that its name has on the daemon's machine.
+#[derive(Clone, Debug, Default, Serialize, Deserialize, ToSchema)]
+#[serde(deny_unknown_fields)]
+pub struct VerifyAddress {
+    /// Node name or ID.
+    pub node: String,
+    /// IP addresses to try first. Repeatable.
+    #[serde(default)]
+    #[schema(value_type = Vec<String>)]
+    pub prefer: Vec<IpAddr>,
+}
+
+/// An address that leads to a node.
+#[derive(Clone, Debug, Serialize, Deserialize, ToSchema)]
+pub struct VerifiedAddress {
+    /// The IP address.
+    #[schema(value_type = String)]
+    pub address: IpAddr,
+}
+
+impl Call for VerifyAddress {
+    type Response = VerifiedAddress;
+    const ROUTE: Route = Route::query("addresses/verify").timeout(Duration::from_secs(20));
 }

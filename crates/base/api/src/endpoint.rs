@@ -3,7 +3,6 @@
 //! A request type declares its route once, by implementing [`Call`] or [`Subscribe`]. The HTTP
 //! route, the role check, the OpenAPI entry and the client all follow from that declaration.
 
-use crate::statement::Body;
 use crate::{Caller, Error, Role, codec};
 use futures_core::future::BoxFuture;
 use futures_core::stream::BoxStream;
@@ -24,14 +23,6 @@ pub trait Call: Message {
     type Response: Message;
     /// Where the request is served, and to whom.
     const ROUTE: Route;
-
-    /// Returns whether this request asks for the change in `body`.
-    ///
-    /// A client with an administrator key signs only such statements, because it does not trust the
-    /// node that prepared them. A request that changes cluster settings must implement this.
-    fn asks_for(&self, _body: &Body) -> bool {
-        false
-    }
 }
 
 /// A request with a stream of responses. Dropping the stream cancels the work behind it.
@@ -63,6 +54,9 @@ pub struct Route {
     pub host_parameter: Option<&'static str>,
     /// Whether the stream follows the whole cluster table. A client may open fewer of these.
     pub is_table_stream: bool,
+    /// Whether the caller chooses what the request costs, for example by a pattern. Its handler then
+    /// runs on worker threads. This holds for every request by which a client reads.
+    pub is_costly: bool,
 }
 
 /// How a request is sent.
@@ -129,6 +123,7 @@ impl Route {
             timeout: Duration::from_secs(10),
             host_parameter: None,
             is_table_stream: false,
+            is_costly: true,
         }
     }
 
@@ -145,6 +140,7 @@ impl Route {
         Route {
             method: Method::Control,
             role,
+            is_costly: false,
             ..Route::query(path)
         }
     }
@@ -169,6 +165,7 @@ impl Route {
         Route {
             method: Method::Peer,
             timeout: Duration::from_secs(4),
+            is_costly: false,
             ..Route::query(path)
         }
     }
@@ -184,6 +181,14 @@ impl Route {
     /// Sets the required role.
     pub const fn role(self, role: Role) -> Route {
         Route { role, ..self }
+    }
+
+    /// Sets [`Route::is_costly`].
+    pub const fn costly(self) -> Route {
+        Route {
+            is_costly: true,
+            ..self
+        }
     }
 
     /// Sets the time limit.
@@ -249,7 +254,7 @@ pub trait Dispatch: Send + Sync {
     /// Checks the caller's role and serves an encoded request within the route's time limit.
     ///
     /// `method` chooses between a query and a control request with the same path. Only the caller's
-    /// identity chooses between the endpoints for members and those for API clients.
+    /// principal chooses between the endpoints for members and those for API clients.
     fn dispatch(&self, caller: Caller, method: Method, path: &str, request: Vec<u8>) -> Reply;
 }
 
@@ -257,17 +262,6 @@ pub trait Dispatch: Send + Sync {
 pub trait Connection: Send + Sync {
     /// Sends an encoded [`Call`] and returns the encoded response.
     fn send(&self, route: &Route, request: Vec<u8>) -> Result<Vec<u8>, Error>;
-
-    /// Like [`Connection::send`]. A connection that has an administrator key also signs the
-    /// statements that `approve` accepts.
-    fn send_and_sign(
-        &self,
-        route: &Route,
-        request: Vec<u8>,
-        _approve: &dyn Fn(&Body) -> bool,
-    ) -> Result<Vec<u8>, Error> {
-        self.send(route, request)
-    }
 
     /// Sends an encoded [`Subscribe`] request.
     fn open(&self, route: &Route, request: Vec<u8>) -> Result<Receive, Error>;
@@ -286,7 +280,7 @@ pub trait ConnectionExt: Connection {
     /// Sends a request and waits for its response.
     fn call<R: Call>(&self, request: &R) -> Result<R::Response, Error> {
         let encoded = codec::encode_request(request)?;
-        let response = self.send_and_sign(&R::ROUTE, encoded, &|body| request.asks_for(body))?;
+        let response = self.send(&R::ROUTE, encoded)?;
         codec::decode_response_with::<R>(&response, &|cause| {
             self.invalid_response(&R::ROUTE, cause)
         })

@@ -1,3 +1,5 @@
+use peermon_model::memory::OutOfMemory;
+use peermon_model::units;
 use serde::{Deserialize, Serialize};
 
 /// An API error. The message names the problem and the next step, and the variant determines the
@@ -57,5 +59,15 @@ impl Error {
             Error::TooMany(_) => 429,
             Error::Unavailable(_) => 503,
         }
+    }
+}
+
+impl From<OutOfMemory> for Error {
+    fn from(error: OutOfMemory) -> Error {
+        Error::TooMany(format!(
+            "your queries and subscriptions need more than their memory limit of {}; select fewer \
+             series or nodes, a shorter range or a longer step",
+            units::bytes(error.share as f64)
+        ))
     }
 }

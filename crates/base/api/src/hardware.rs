@@ -1,6 +1,6 @@
 //! Hardware faults, and the checks that find them.
 
-use crate::statement::{Body, SettingKey};
+use crate::statement::SettingKey;
 use crate::{Call, Role, Route};
 use peermon_model::Timestamp;
 use serde::{Deserialize, Serialize};
@@ -132,11 +132,6 @@ impl Call for AcknowledgeFaults {
     type Response = Vec<FaultView>;
     const ROUTE: Route =
         Route::control("faults/acknowledge", Role::Admin).timeout(Duration::from_secs(40));
-
-    fn asks_for(&self, body: &Body) -> bool {
-        body.value(Acknowledgement::PREFIX, &self.node)
-            .is_some_and(|stored| stored.device == self.device)
-    }
 }
 
 /// The cluster setting that carries an acknowledgement to another node, under that node's name.

@@ -267,7 +267,9 @@ pub struct ScanEvents {
 
 impl Call for ScanEvents {
     type Response = ScannedEvents;
-    const ROUTE: Route = Route::peer("history/scan-events").timeout(QUERY_TIMEOUT);
+    const ROUTE: Route = Route::peer("history/scan-events")
+        .costly()
+        .timeout(QUERY_TIMEOUT);
 }
 
 /// The result of [`ScanEvents`].

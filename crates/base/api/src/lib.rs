@@ -42,10 +42,12 @@ mod view;
 pub mod workloads;
 
 pub use alerts::{Alert, AlertEvidence, AlertList, AlertSeverity, AlertState, ListAlerts};
-pub use caller::{Authenticate, Caller, Identity, Role};
+pub use caller::{Authenticate, Caller, Role};
 pub use claims::{CancelClaim, ChooseRequest, ClaimRequest, ClaimTerms, ListClaims};
 pub use devices::*;
-pub use discovery::{ListScrapeTargets, ScrapeTarget, scrape_targets};
+pub use discovery::{
+    ListScrapeTargets, ScrapeTarget, VerifiedAddress, VerifyAddress, scrape_targets,
+};
 pub use endpoint::*;
 pub use error::Error;
 pub use events::{Event, EventSink, EventStream, NextEvent, WatchEvents};

@@ -200,7 +200,7 @@ pub struct ReadWindow {
 
 impl Subscribe for ReadWindow {
     type Item = WindowSeries;
-    const ROUTE: Route = Route::peer_binary("history/window");
+    const ROUTE: Route = Route::peer_binary("history/window").costly();
 }
 
 /// One series of a [`ReadWindow`].
@@ -208,6 +208,8 @@ impl Subscribe for ReadWindow {
 pub struct WindowSeries {
     /// The series.
     pub series: Arc<Series>,
+    /// Who produced it, according to the store.
+    pub producer: Option<peermon_model::Principal>,
     /// Unix milliseconds and values, oldest first, with end markers.
     pub samples: Vec<(i64, f64)>,
     /// The width in milliseconds, and the minimum, maximum, sum and count, of the rollup that each

@@ -1,8 +1,9 @@
 //! Requests by a person whose administrator key stays in the client.
 //!
 //! The key signs twice. Each HTTP request carries a [`RequestProof`], which identifies the person.
-//! A request that changes the cluster is wrapped in a [`SignedCall`]: the daemon prepares the
-//! statements, and the client checks and signs them. The daemon never holds a reusable credential.
+//! A request that changes the cluster is wrapped in a [`SignedCall`]: the daemon validates it and
+//! waits for signatures. The client builds the statements from its own request and the signed
+//! settings, and signs only those. The daemon never holds a reusable credential.
 
 use crate::{Call, Role, Route};
 use peermon_model::NodeId;
@@ -81,6 +82,15 @@ pub struct SignedCall {
     pub path: String,
     /// The endpoint's request.
     pub request: serde_json::Value,
+    /// The signer's public key, which tells two people with one name apart.
+    #[serde(default)]
+    #[schema(value_type = Option<String>)]
+    pub key: Option<NodeId>,
+    /// 64 random hexadecimal digits, from which the statements take their IDs and secrets. If it is
+    /// given, the daemon sends the basis from which the client can build the statements itself.
+    #[serde(default)]
+    #[schema(value_type = Option<String>)]
+    pub seed: Option<NodeId>,
 }
 
 impl Call for SignedCall {
@@ -112,8 +122,11 @@ pub enum SigningStep {
     Sign {
         /// The ID to send with the signatures.
         id: u32,
-        /// The statements as JSON text. Sign only those that the request asks for.
+        /// The statements as JSON text. Sign them as they are only if you trust the node.
         bodies: Vec<String>,
+        /// The signed settings and the facts from which they were built, if the call had a seed.
+        #[serde(default, skip_serializing_if = "Option::is_none")]
+        basis: Option<serde_json::Value>,
     },
     /// The call has finished.
     Done {

@@ -1,6 +1,7 @@
 //! Request and response types for nodes, zones, placement, status and cluster administration.
 use crate::gpus::AssignedGpu;
 use crate::{Call, Role, Route};
+use peermon_model::memory::{Ledger, Pool};
 use serde::{Deserialize, Deserializer, Serialize, de};
 use std::collections::BTreeMap;
 
@@ -481,9 +482,56 @@ pub struct Status {
     /// How far back each tier of the history reaches, finest first. Empty if history is off.
     #[serde(default)]
     pub retention: Vec<RetentionView>,
+    /// The memory ledger.
+    #[serde(default)]
+    pub memory: LedgerView,
     /// Current problems, by component.
     #[serde(default)]
     pub problems: BTreeMap<String, String>,
+}
+
+/// The memory that the daemon counts, in bytes.
+#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize, utoipa::ToSchema)]
+pub struct LedgerView {
+    /// What all pools together may hold. It follows the memory limit of the daemon's cgroup.
+    pub total_bytes: u64,
+    /// The pools.
+    pub pools: Vec<PoolView>,
+}
+
+/// One use of memory.
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize, utoipa::ToSchema)]
+pub struct PoolView {
+    /// A name such as `series` or `requests`.
+    pub name: String,
+    /// What it holds.
+    pub used_bytes: u64,
+    /// What no other pool can take.
+    pub guaranteed_bytes: u64,
+    /// What it could hold now.
+    pub limit_bytes: u64,
+    /// How often it has refused or dropped something since the start.
+    pub refused: u64,
+    /// The principal on which that fell most recently.
+    pub last_refused: Option<peermon_model::Principal>,
+}
+
+impl From<&Ledger> for LedgerView {
+    fn from(ledger: &Ledger) -> LedgerView {
+        let usages = Pool::ALL.into_iter().map(|pool| ledger.usage(pool));
+        let pools = usages.map(|usage| PoolView {
+            name: usage.pool.name().into(),
+            used_bytes: usage.used as u64,
+            guaranteed_bytes: usage.guaranteed as u64,
+            limit_bytes: usage.limit as u64,
+            refused: usage.refused,
+            last_refused: usage.last_refused,
+        });
+        LedgerView {
+            total_bytes: ledger.total() as u64,
+            pools: pools.collect(),
+        }
+    }
 }
 
 /// The retention of one tier of the history.

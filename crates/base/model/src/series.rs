@@ -1,8 +1,9 @@
 //! Series and their timestamped, full-precision samples.
 
+use crate::Principal;
 use crate::labels::ALLOCATION_BYTES;
 use crate::names::{self, INSTANCE, JOB, NAME_LABEL, NODE_JOB, Quoted, RESERVED_LABELS};
-use crate::{Kind, LabelSet, Labels, Producer, Unit, float};
+use crate::{Kind, LabelSet, Labels, Unit, float};
 use serde::{Deserialize, Deserializer, Serialize, Serializer};
 use std::fmt;
 use std::ops::{Add, Sub};
@@ -125,15 +126,25 @@ pub struct Series {
     pub unit: Unit,
     /// Gauge or counter.
     pub kind: Kind,
-    /// The owner, or `None` if the series was read from a store or received from a peer.
+    /// The owner, or `None` if it is not known, as for a series that was received from a peer.
     #[serde(skip)]
-    pub producer: Option<Producer>,
+    pub producer: Option<Principal>,
 }
 
 impl Series {
-    /// Returns the kind of the producer, if it is known.
-    pub fn producer_kind(&self) -> Option<crate::ProducerKind> {
-        Some(self.producer.as_ref()?.kind)
+    /// Returns whether the host's collectors produce the series.
+    pub fn is_from_host(&self) -> bool {
+        self.producer == Some(Principal::Host)
+    }
+
+    /// Returns whether the host or the daemon produces the series.
+    pub fn is_built_in(&self) -> bool {
+        self.producer.as_ref().is_some_and(Principal::is_built_in)
+    }
+
+    /// Returns whether anyone who can reach a port may have chosen its samples.
+    pub fn is_untrusted(&self) -> bool {
+        self.producer.as_ref().is_some_and(Principal::is_untrusted)
     }
 
     /// Estimates the memory of one copy of the series, in bytes.

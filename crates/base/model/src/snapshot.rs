@@ -66,6 +66,9 @@ pub struct NodeEntry {
     pub awaited: bool,
     /// The reason the local node avoids this node, if it does.
     pub avoided: Option<PeerFault>,
+    /// The name that the node asks for, if that belongs to another. Its record then has the name
+    /// under which it is listed instead.
+    pub claimed: Option<crate::NodeName>,
 }
 
 impl NodeEntry {
@@ -82,6 +85,7 @@ impl NodeEntry {
             hidden: false,
             awaited: false,
             avoided: None,
+            claimed: None,
         }
     }
 }

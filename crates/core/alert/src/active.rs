@@ -10,6 +10,8 @@ use crate::rule::{CompiledRule, Scope};
 use crate::tracker::{Doubt, Setting, Tracker};
 use peermon_api::Alert;
 use peermon_api::query::WindowSeries;
+use peermon_model::Principal;
+use peermon_model::memory::Ledger;
 use peermon_model::names::INSTANCE;
 use peermon_model::{Instant, LabelSet, MemberState, NodeEntry, Point, Selector};
 use peermon_promql::{Error, FixedBudget};
@@ -101,8 +103,12 @@ enum Phase {
 }
 
 impl ActiveRule {
-    pub(crate) fn new(rule: CompiledRule, is_for_lost_members: bool) -> ActiveRule {
-        let live = (rule.scope() == Scope::Local).then(|| LiveSeries::new(&rule));
+    pub(crate) fn new(
+        rule: CompiledRule,
+        is_for_lost_members: bool,
+        ledger: &Ledger,
+    ) -> ActiveRule {
+        let live = (rule.scope() == Scope::Local).then(|| LiveSeries::new(&rule, ledger));
         let has_windows = live.is_some() && !rule.window().is_zero();
         ActiveRule {
             rule: Arc::new(rule),
@@ -309,9 +315,9 @@ impl ActiveRule {
             Err(error) => return self.fail(&error),
         };
         // Each rule gets a share of the limits, so none can crowd out the host's alerts.
-        let producer: Arc<str> = format!("rule {}", self.rule.name()).into();
+        let producer = Principal::Rule(self.rule.name().into());
         for element in &mut observation.when.holds {
-            element.producer = Some(Arc::clone(&producer));
+            element.producer = Some(producer.clone());
         }
         let unanswered = observation.unanswered.clone();
         let changes = self.apply(round, observation, outputs);

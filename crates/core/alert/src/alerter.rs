@@ -22,6 +22,7 @@ use crate::summary::{DrainState, Summary, reference_clock};
 use crate::tracker::SavedAlert;
 use peermon_api::query::WindowSeries;
 use peermon_api::{Alert, AlertList, AlertState};
+use peermon_model::memory::Ledger;
 use peermon_model::{Extension, Instant, NodeEntry, NodeId, Point, SeriesId, Timestamp};
 use serde::{Deserialize, Serialize};
 use std::cmp::Reverse;
@@ -79,8 +80,13 @@ pub struct SavedState {
 }
 
 impl Alerter {
-    /// Creates an alerter that continues from `saved`.
-    pub fn new(moment: &Moment<'_>, policy: Policy, mut saved: SavedState) -> Alerter {
+    /// Creates an alerter that continues from `saved`. The samples of its rules draw on `ledger`.
+    pub fn new(
+        moment: &Moment<'_>,
+        policy: Policy,
+        mut saved: SavedState,
+        ledger: Ledger,
+    ) -> Alerter {
         let notifiers = saved
             .logs
             .into_iter()
@@ -91,7 +97,7 @@ impl Alerter {
             seen_at: (moment.now, moment.wall),
             clock: AgreedClock::new(moment.now, saved.time),
             policy: Policy::default(),
-            rules: Rules::default(),
+            rules: Rules::new(ledger),
             rule_errors: BTreeMap::new(),
             reports: Reports::default(),
             notifiers: notifiers.collect(),
@@ -514,7 +520,7 @@ impl Alerter {
         let now = self.clock.for_silences(moment);
         let is_allowed = |alert: &Alert| {
             let node = (alert.node == moment.name).then_some(me);
-            suppression(policy, now, alert, Some(me.record.id), node).is_none()
+            suppression(policy, moment.table, now, alert, Some(me.record.id), node).is_none()
         };
         for (rule, tracker) in self.rules.iter_mut().map(ActiveRule::parts) {
             for (alert, attempt) in tracker.start_attempts(rule, moment.wall, &is_allowed) {
@@ -630,7 +636,15 @@ impl Alerter {
             is_observable: &|sent| evidence.is_observable(sent),
             is_suppressed: &|sent| {
                 let node = subject_of(moment, &by_name, sent);
-                suppression(&self.policy, now, &sent.alert, sent.origin, node).is_some()
+                suppression(
+                    &self.policy,
+                    moment.table,
+                    now,
+                    &sent.alert,
+                    sent.origin,
+                    node,
+                )
+                .is_some()
             },
             is_disputed: &|sent| evidence.is_disputed(sent),
             closed: &closed,
@@ -681,7 +695,9 @@ impl Alerter {
             // Without its node's record, it is unknown whether a restored alert is silenced.
             let unlisted = (!closing::is_listed(moment, by_name, &sourced))
                 .then(|| "node is not listed".to_string());
-            if let Some(reason) = suppression(&self.policy, now, alert, origin, node).or(unlisted) {
+            if let Some(reason) =
+                suppression(&self.policy, moment.table, now, alert, origin, node).or(unlisted)
+            {
                 Arc::make_mut(&mut sourced.alert).suppressed = Some(reason);
             }
             insert(&mut alerts, sourced);
@@ -760,6 +776,7 @@ fn insert(alerts: &mut BTreeMap<String, Sourced>, mut new: Sourced) {
 /// Returns the reason why an alert about `node` causes no notification or action.
 fn suppression(
     policy: &Policy,
+    table: &peermon_model::Snapshot,
     now: SilenceTime,
     alert: &Alert,
     origin: Option<NodeId>,
@@ -769,7 +786,7 @@ fn suppression(
     if let Some(silence) = policy
         .silences
         .values()
-        .find(|silence| silence.covers(alert, origin, subject, now))
+        .find(|silence| silence.covers(alert, origin, subject, table, now))
     {
         return Some(format!("silenced by {}", silence.id));
     }

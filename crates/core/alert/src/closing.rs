@@ -9,6 +9,7 @@ use crate::reports::{self, Reports};
 use crate::rule::Scope;
 use crate::rules::Rules;
 use peermon_api::Alert;
+use peermon_model::Principal;
 use peermon_model::{Instant, NodeEntry, NodeId};
 use peermon_targets::Summary as Polled;
 use std::collections::{BTreeMap, BTreeSet};
@@ -37,7 +38,7 @@ pub(crate) struct Evidence<'a> {
     pub(crate) reports: &'a Reports,
     pub(crate) unlisted: &'a Unlisted,
     /// The producers whose alerts did not all fit in this node's own report.
-    pub(crate) omitted: &'a BTreeSet<Option<String>>,
+    pub(crate) omitted: &'a BTreeSet<Option<Principal>>,
 }
 
 impl Evidence<'_> {

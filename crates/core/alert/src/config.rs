@@ -4,6 +4,7 @@ use crate::clock::SilenceTime;
 use crate::{CLOCK_LEAD_MAX, Recurrence};
 use peermon_api::{Alert, AlertSeverity};
 use peermon_model::{Labels, NodeId, Timestamp, glob, units};
+use peermon_model::{NodeRefs, Snapshot};
 use serde::{Deserialize, Deserializer, Serialize};
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Range;
@@ -182,10 +183,10 @@ pub struct Silence {
     pub matchers: BTreeMap<String, String>,
     /// The nodes, or empty for all.
     pub nodes: BTreeSet<String>,
-    /// The IDs of the members among them. The silence still covers these after a rename.
-    #[serde(default, skip_serializing_if = "BTreeSet::is_empty")]
-    #[schema(value_type = Vec<String>, required = false)]
-    pub node_ids: BTreeSet<NodeId>,
+    /// The members among them. The silence follows these through a rename.
+    #[serde(default, skip_serializing_if = "NodeRefs::is_empty")]
+    #[schema(required = false)]
+    pub node_ids: NodeRefs,
     /// When it was created, in Unix seconds.
     #[serde(default)]
     pub created: Timestamp,
@@ -198,7 +199,7 @@ pub struct Silence {
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub recurrence: Option<Recurrence>,
     /// Who created it.
-    pub author: String,
+    pub author: peermon_model::Principal,
     /// Why it was created.
     pub comment: String,
     /// The ID of the member that silenced itself. The silence covers no other member's alerts.
@@ -242,16 +243,19 @@ impl Silence {
         alert: &Alert,
         origin: Option<NodeId>,
         subject: Option<NodeId>,
+        table: &Snapshot,
         time: SilenceTime,
     ) -> bool {
-        let has_id = subject.is_some_and(|id| self.node_ids.contains(&id));
+        // An alert can still have the name that its node had before a rename.
+        let has_id = subject.is_some_and(|id| self.node_ids.contains(id));
+        let has_name = || self.node_ids.current_name(&alert.node, table) == alert.node;
         let is_about_its_nodes =
-            has_id || self.nodes.is_empty() || self.nodes.contains(&alert.node);
+            has_id || self.nodes.is_empty() || (self.nodes.contains(&alert.node) && has_name());
         let has_labels = self.matchers.iter().all(|(label, pattern)| {
-            let names_it = has_id
-                && NODE_LABELS.contains(&label.as_str())
-                && self.matched_node() == Some(pattern);
-            names_it || has_label(alert, label, pattern)
+            if !NODE_LABELS.contains(&label.as_str()) || self.matched_node() != Some(pattern) {
+                return has_label(alert, label, pattern);
+            }
+            has_id || has_label(alert, label, self.node_ids.current_name(pattern, table))
         });
         // Whatever the clocks say, a silence that exists has been created.
         let alternative = time.alternative.map(|other| other.max(self.created));

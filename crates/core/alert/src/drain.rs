@@ -35,7 +35,8 @@ impl Drain {
         policy: &Policy,
         causes: &[(&Alert, bool)],
     ) {
-        if self.undrain != policy.undrain {
+        // The setting goes away after a month, which is no new request.
+        if self.undrain != policy.undrain && !policy.undrain.is_empty() {
             self.undrain.clone_from(&policy.undrain);
             self.overridden = causes.iter().map(|(alert, _)| alert.id.clone()).collect();
         }

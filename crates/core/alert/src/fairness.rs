@@ -1,20 +1,21 @@
 //! The order in which alerts get a limited resource, so that no producer can crowd out another.
 
 use peermon_api::Alert;
+use peermon_model::Principal;
 use std::collections::BTreeMap;
 
 /// What one item asks of a limit.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Claim<'a> {
     /// [`Alert::producer`], which is `None` for the host.
-    pub(crate) producer: Option<&'a str>,
+    pub(crate) producer: Option<&'a Principal>,
     pub(crate) weight: usize,
 }
 
 impl<'a> From<&'a Alert> for Claim<'a> {
     fn from(alert: &'a Alert) -> Self {
         Claim {
-            producer: alert.producer.as_deref(),
+            producer: alert.producer.as_ref(),
             weight: 1,
         }
     }
@@ -43,7 +44,7 @@ pub(crate) fn interleave<T>(items: Vec<T>, claim: impl Fn(&T) -> Claim<'_>) -> V
 
 /// The number of alerts that a limit left out, by producer.
 #[derive(Clone, Debug, Default)]
-pub(crate) struct Excess(BTreeMap<Option<String>, usize>);
+pub(crate) struct Excess(BTreeMap<Option<Principal>, usize>);
 
 impl Excess {
     pub(crate) fn add(&mut self, alert: &Alert) {
@@ -51,14 +52,14 @@ impl Excess {
     }
 
     /// Returns the producers, with `None` for the host.
-    pub(crate) fn producers(&self) -> impl Iterator<Item = &Option<String>> {
+    pub(crate) fn producers(&self) -> impl Iterator<Item = &Option<Principal>> {
         self.0.keys()
     }
 
     /// Returns texts such as `12 alerts of user ann`.
     pub(crate) fn describe(&self) -> impl Iterator<Item = String> {
         self.0.iter().map(|(producer, count)| {
-            let producer = producer.as_deref().unwrap_or("the host");
+            let producer = producer.as_ref().unwrap_or(&Principal::Host).describe();
             format!("{count} alerts of {producer}")
         })
     }

@@ -3,14 +3,19 @@
 use crate::observation::{Element, Observation, elements};
 use crate::rule::CompiledRule;
 use peermon_api::query::{ReadWindow, WindowSeries};
-use peermon_model::names::{JOB, NAME_LABEL, NODE_JOB, PUSHED_BY};
-use peermon_model::{LabelSet, Point, Producer, ProducerKind, Selector, Series, Timestamp};
+use peermon_model::Principal;
+use peermon_model::memory::{Ledger, Pool, Reservation};
+use peermon_model::names::{JOB, NAME_LABEL, PUSHED_BY};
+use peermon_model::{LabelSet, Point, Selector, Series, Timestamp};
 use peermon_promql::{Budget, Buffer, Detail, Error, Rollup, Sample, StoredSeries, series_labels};
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 /// The samples of one query: about 25,000 series, or 3,000 with a window.
 const BUFFER_BYTES_MAX: usize = 12 << 20;
+
+/// The memory that a rule asks the ledger for at a time, and that it has even if the pool is full.
+const STEP_BYTES: usize = 16 << 10;
 
 /// A window to fill from the node's store.
 #[derive(Clone, Debug)]
@@ -27,10 +32,13 @@ pub(crate) struct LiveSeries {
     buffers: Vec<Buffer>,
     /// The node's name and labels.
     node: (String, LabelSet),
+    memory: Reservation,
+    /// Whether the ledger has refused more memory since the last evaluation.
+    is_short: bool,
 }
 
 impl LiveSeries {
-    pub(crate) fn new(rule: &CompiledRule) -> LiveSeries {
+    pub(crate) fn new(rule: &CompiledRule, ledger: &Ledger) -> LiveSeries {
         let conditions = std::iter::once(rule.when()).chain(rule.clear());
         let buffers = conditions.map(|condition| {
             Buffer::new(&condition.query, BUFFER_BYTES_MAX).expect("the rule was checked")
@@ -38,6 +46,8 @@ impl LiveSeries {
         LiveSeries {
             buffers: buffers.collect(),
             node: Default::default(),
+            memory: ledger.reservation(Pool::Alerts, Principal::Rule(rule.name().into())),
+            is_short: false,
         }
     }
 
@@ -60,9 +70,35 @@ impl LiveSeries {
     /// Returns whether the rule selects the series.
     pub(crate) fn push(&mut self, point: &Point) -> bool {
         let buffers = self.buffers.iter_mut();
-        buffers.fold(false, |is_selected, buffer| {
+        let is_selected = buffers.fold(false, |is_selected, buffer| {
             buffer.push(point) | is_selected
-        })
+        });
+        if is_selected && !self.is_short && self.used_bytes() > self.memory.bytes() {
+            self.reserve();
+        }
+        is_selected
+    }
+
+    fn used_bytes(&self) -> usize {
+        self.buffers.iter().map(Buffer::memory_bytes).sum()
+    }
+
+    /// Reserves what the buffers use. If the ledger refuses, the other producers' series get only
+    /// what the rule already has, while the host's series are always kept.
+    fn reserve(&mut self) {
+        let needed = self.used_bytes().next_multiple_of(STEP_BYTES);
+        self.is_short = self.memory.resize(needed).is_err();
+        let granted = self.memory.bytes() / self.buffers.len();
+        for buffer in &mut self.buffers {
+            let guaranteed = buffer.built_in_bytes() + STEP_BYTES;
+            buffer.set_bytes_max(match self.is_short {
+                true => granted.max(guaranteed).min(BUFFER_BYTES_MAX),
+                false => BUFFER_BYTES_MAX,
+            });
+        }
+        if self.is_short {
+            self.memory.set(self.used_bytes());
+        }
     }
 
     pub(crate) fn missing(&self, now: Timestamp) -> Vec<Window> {
@@ -96,9 +132,10 @@ impl LiveSeries {
             .collect();
         for stored in stored {
             let series = known.get(&stored.series.key).cloned();
-            let series = series.unwrap_or_else(|| with_assumed_producer(&stored.series));
+            let series = series.unwrap_or_else(|| with_producer(stored));
             buffer.restore(window.selector, &series, &samples_of(stored));
         }
+        self.reserve();
     }
 
     /// Evaluates the rule. `is_active` says that it has alerts, and `needs_subject` asks for the
@@ -114,6 +151,7 @@ impl LiveSeries {
         for buffer in &mut self.buffers {
             buffer.expire(now.as_millis());
         }
+        self.reserve();
         let mut observation = Observation {
             when: (rule.when()).evaluate(
                 now,
@@ -134,9 +172,9 @@ impl LiveSeries {
         }
         if !results.is_empty()
             && rule.distrusts_listeners()
-            && self.buffers[0].series().any(|s| is_from_listener(s))
+            && self.buffers[0].series().any(|s| s.is_untrusted())
         {
-            let trusted = self.buffers[0].view(|series| !is_from_listener(series));
+            let trusted = self.buffers[0].view(|series| !series.is_untrusted());
             let confirmed = elements(&rule.when().query, now, &trusted, budget)?;
             mark_untrusted(results, confirmed, rule.rule().record.is_some());
         }
@@ -149,7 +187,7 @@ impl LiveSeries {
         let first = all().next().and_then(|series| share(series));
         if all().all(|series| share(series) == first) {
             for result in results {
-                result.producer = first.cloned();
+                result.producer = first.map(Principal::owner);
             }
             return;
         }
@@ -181,7 +219,7 @@ impl LiveSeries {
             let [job, user] = [JOB, PUSHED_BY].map(|name| labels.get(name).unwrap_or_default());
             let found = by_labels.get(&labels).copied();
             let found = found.or_else(|| by_job.get(&(job, user)).copied());
-            result.producer = found.unwrap_or(other).cloned();
+            result.producer = found.unwrap_or(other).map(Principal::owner);
         }
     }
 }
@@ -199,35 +237,16 @@ fn mark_untrusted(results: &mut [Element], confirmed: Vec<Element>, is_recorded:
     }
 }
 
-fn is_from_listener(series: &Series) -> bool {
-    matches!(
-        series.producer_kind(),
-        Some(ProducerKind::Listener | ProducerKind::UntrustedRule)
-    )
+/// Returns the principal whose share of a limit a series takes, or `None` for the host and the daemon.
+fn share(series: &Series) -> Option<&Principal> {
+    (series.producer.as_ref()).filter(|producer| !producer.is_built_in())
 }
 
-/// Returns the name under which a series shares a limit, or `None` for the host and the daemon.
-fn share(series: &Series) -> Option<&Arc<str>> {
-    let producer = series.producer.as_ref()?;
-    (!producer.kind.is_built_in()).then_some(&producer.name)
-}
-
-/// The store does not know producers. Until a series of a source is measured again, it gets no more
-/// trust than that of a listener.
-fn with_assumed_producer(series: &Arc<Series>) -> Arc<Series> {
-    let (kind, name) = match (series.key.label(JOB), series.key.label(PUSHED_BY)) {
-        (NODE_JOB, "") => return Arc::clone(series),
-        (NODE_JOB, user) => (ProducerKind::User, format!("user {user}")),
-        (job, _) => (ProducerKind::Listener, format!("source {job}")),
-    };
-    let producer = Producer {
-        kind,
-        name: name.into(),
-        series_max: 0,
-    };
+/// Returns a stored series with the producer that the store has for it.
+fn with_producer(stored: &WindowSeries) -> Arc<Series> {
     Arc::new(Series {
-        producer: Some(producer),
-        ..Series::clone(series)
+        producer: stored.producer.clone(),
+        ..Series::clone(&stored.series)
     })
 }
 

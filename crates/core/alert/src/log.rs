@@ -453,7 +453,7 @@ fn by_importance<'a>(entries: impl Iterator<Item = (&'a String, &'a Entry)>) -> 
     let mut entries: Vec<_> = entries.collect();
     entries.sort_by_key(|(_, entry)| (class(entry), Reverse(entry.time)));
     let mut entries = interleave(entries, |(_, entry)| Claim {
-        producer: (entry.firing.as_ref()).and_then(|sent| sent.alert.producer.as_deref()),
+        producer: (entry.firing.as_ref()).and_then(|sent| sent.alert.producer.as_ref()),
         weight: 1,
     });
     entries.sort_by_key(|(_, entry)| class(entry));

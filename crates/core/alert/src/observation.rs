@@ -3,7 +3,6 @@
 use peermon_model::{LabelSet, Timestamp, Unit};
 use peermon_promql::{Budget, Error, Grid, Query, Storage};
 use std::collections::BTreeSet;
-use std::sync::Arc;
 
 /// A rule's `when` or `clear`.
 #[derive(Clone, Debug)]
@@ -71,7 +70,7 @@ pub struct Element {
     /// The value in base units.
     pub value: f64,
     /// The producer whose share of limits the series takes, or `None` for the host.
-    pub(crate) producer: Option<Arc<str>>,
+    pub(crate) producer: Option<peermon_model::Principal>,
     /// Whether, without the samples of listeners, the result would lack the series or a recording
     /// rule would store another value.
     pub is_from_listener: bool,

@@ -35,7 +35,7 @@ pub(crate) struct Outbox {
     /// When a change of each author was last attempted.
     served: BTreeMap<Option<NodeId>, Instant>,
     /// The same for each producer of an author.
-    served_producers: BTreeMap<Option<NodeId>, BTreeMap<Option<String>, Instant>>,
+    served_producers: BTreeMap<Option<NodeId>, BTreeMap<Option<peermon_model::Principal>, Instant>>,
     overflow: Excess,
 }
 

@@ -6,6 +6,7 @@ use crate::log::{Log, Sourced};
 use crate::observation::Element;
 use crate::rule::CompiledRule;
 use peermon_api::{Alert, Call, Route};
+use peermon_model::Principal;
 use peermon_model::{Extension, Labels, NodeId, Timestamp};
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeSet;
@@ -97,7 +98,7 @@ pub struct Report {
     pub(crate) alerts: Vec<Arc<Alert>>,
     /// The producers some of whose alerts did not fit, with `None` for the host.
     #[serde(default)]
-    pub(crate) omitted: BTreeSet<Option<String>>,
+    pub(crate) omitted: BTreeSet<Option<Principal>>,
 }
 
 /// Exchanges a receiver's notification log, and takes or releases the lease to send to it.

@@ -6,6 +6,7 @@ use crate::moment::{Moment, is_live};
 use crate::protocol::Report;
 use crate::summary::Summary;
 use peermon_api::{Alert, AlertState};
+use peermon_model::Principal;
 use peermon_model::{Instant, NodeEntry, NodeId, Timestamp};
 use std::cmp::Reverse;
 use std::collections::BTreeMap;
@@ -43,7 +44,7 @@ pub(crate) fn choose<'a>(
         (Reverse(urgency), alert.since)
     });
     let mut alerts = interleave(alerts, |(alert, weight)| Claim {
-        producer: alert.producer.as_deref(),
+        producer: alert.producer.as_ref(),
         weight: *weight,
     });
     alerts.sort_by_key(|(alert, _)| !alert.state.is_firing());
@@ -67,7 +68,8 @@ fn weight(alert: &Alert) -> usize {
     let pairs = alert.labels.iter().chain(&alert.annotations);
     let labels = pairs.flat_map(|(name, value)| [name, value]);
     let texts = [&alert.name, &alert.node, &alert.message, &alert.advice];
-    let bytes: usize = (labels.chain(texts).chain(&alert.producer))
+    let producer = alert.producer.as_ref().map(Principal::to_string);
+    let bytes: usize = (labels.chain(texts).chain(&producer))
         .chain(&alert.evidence.processes)
         .chain(&alert.evidence.metric)
         .map(|text| text.len() + size_of::<u16>())
@@ -111,7 +113,7 @@ impl Reports {
     }
 
     /// Returns whether a node's report left out alerts of this producer.
-    pub(crate) fn has_omitted(&self, node: NodeId, producer: &Option<String>) -> bool {
+    pub(crate) fn has_omitted(&self, node: NodeId, producer: &Option<Principal>) -> bool {
         let report = self.0.get(&node).and_then(|cached| cached.report.as_ref());
         report.is_some_and(|(_, report)| report.omitted.contains(producer))
     }

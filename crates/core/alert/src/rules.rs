@@ -9,6 +9,7 @@ use crate::observation::Observation;
 use crate::protocol::{EvaluateRule, Output};
 use crate::rule::{CompiledRule, Scope};
 use peermon_api::{Alert, AlertState};
+use peermon_model::memory::Ledger;
 use peermon_model::names::NAME_LABEL;
 use peermon_model::{
     Instant, LabelSet, MemberState, Metric, NodeEntry, NodeId, Point, Selector, Series, SeriesId,
@@ -41,6 +42,7 @@ pub static ISOLATED: Metric = Metric::gauge(
 #[derive(Debug, Default)]
 pub(crate) struct Rules {
     rules: Vec<ActiveRule>,
+    ledger: Ledger,
     names: SelectedNames,
     /// Only for the series with those names, which on a scraper are a small share.
     routes: BTreeMap<SeriesId, Route>,
@@ -95,6 +97,14 @@ impl SelectedNames {
 }
 
 impl Rules {
+    /// Creates an empty set of rules, whose samples will draw on `ledger`.
+    pub(crate) fn new(ledger: Ledger) -> Rules {
+        Rules {
+            ledger,
+            ..Rules::default()
+        }
+    }
+
     /// Replaces the rules, and closes the alerts of those that were removed. Returns the errors of
     /// rules that do not compile, by name. Their previous versions stay active.
     pub(crate) fn configure(
@@ -116,8 +126,8 @@ impl Rules {
                 }
             };
             let twin = rule.for_lost_members();
-            let twin = twin.map(|twin| ActiveRule::new(twin, true));
-            for mut new in std::iter::once(ActiveRule::new(rule, false)).chain(twin) {
+            let twin = twin.map(|twin| ActiveRule::new(twin, true, &self.ledger));
+            for mut new in std::iter::once(ActiveRule::new(rule, false, &self.ledger)).chain(twin) {
                 if let Some(old) = previous.remove(&new.key()) {
                     let closed = new.inherit(old);
                     self.note_changes(new.rule().scope(), closed);

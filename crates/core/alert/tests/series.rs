@@ -3,19 +3,20 @@
 use peermon_alert::{AlertRule, Alerter, Moment, Output, Policy, SavedState, default_rules};
 use peermon_api::Alert;
 use peermon_api::query::WindowSeries;
+use peermon_model::Principal;
 use peermon_model::facts::Value;
 use peermon_model::{
-    Extension, Instant, Kind, MemberState, NodeEntry, NodeId, Point, Producer, ProducerKind,
-    Record, Selector, Series, SeriesId, SeriesKey, Snapshot, Timestamp, Unit, Vitals, float,
+    Extension, Instant, Kind, MemberState, NodeEntry, NodeId, Point, Record, Selector, Series,
+    SeriesId, SeriesKey, Snapshot, Timestamp, Unit, Vitals, float,
 };
 use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
-const HOST: (ProducerKind, &str) = (ProducerKind::Host, "host");
-const SOURCE: (ProducerKind, &str) = (ProducerKind::Source, "source web");
-const STATSD: (ProducerKind, &str) = (ProducerKind::Listener, "source statsd");
-const ANN: (ProducerKind, &str) = (ProducerKind::User, "user ann");
+const HOST: &str = "(host)";
+const SOURCE: &str = "source:web";
+const STATSD: &str = "listener:statsd";
+const ANN: &str = "ann";
 
 struct Node {
     alerter: Alerter,
@@ -36,7 +37,12 @@ impl Node {
             ..Policy::default()
         };
         Node {
-            alerter: Alerter::new(&moment(&table, 0), policy, SavedState::default()),
+            alerter: Alerter::new(
+                &moment(&table, 0),
+                policy,
+                SavedState::default(),
+                Default::default(),
+            ),
             table,
             seconds: 0,
             ids: BTreeMap::new(),
@@ -49,7 +55,7 @@ impl Node {
     }
 
     /// Publishes a sample of the series `name{label=value}`.
-    fn push(&mut self, (kind, name): (ProducerKind, &str), series: &str, value: f64) {
+    fn push(&mut self, producer: &str, series: &str, value: f64) {
         let selector: Selector = series.parse().expect("a series");
         let mut key = SeriesKey::new("n1", selector.name().expect("a name"));
         for matcher in &selector.matchers()[1..] {
@@ -61,11 +67,7 @@ impl Node {
             key,
             unit: Unit::None,
             kind: Kind::Gauge,
-            producer: Some(Producer {
-                kind,
-                name: name.into(),
-                series_max: usize::MAX,
-            }),
+            producer: Some(Principal::from(producer)),
         };
         self.alerter.handle_points(&[Point {
             series: Arc::new(series),
@@ -261,7 +263,12 @@ fn restored_absent_alert_is_resolved_as_soon_as_there_is_data() {
         rules: toml::from_str(rules).expect("valid rules"),
         ..Policy::default()
     };
-    node.alerter = Alerter::new(&moment(&node.table, node.seconds), policy, saved);
+    node.alerter = Alerter::new(
+        &moment(&node.table, node.seconds),
+        policy,
+        saved,
+        Default::default(),
+    );
     evaluate(&mut node, &[]);
     assert_eq!(node.firing(), []);
 }
@@ -309,6 +316,11 @@ fn window_is_filled_from_the_store_which_a_listener_cannot_use_for_an_action() {
             producer: None,
         };
         node.stored.push(WindowSeries {
+            producer: Some(if acts {
+                Principal::Host
+            } else {
+                Principal::Listener(job.into())
+            }),
             series: Arc::new(series),
             samples: vec![(moment(&node.table, 0).wall.as_millis() - 600_000, 9.0)],
             rollups: Vec::new(),
@@ -428,10 +440,10 @@ fn flood_leaves_room_for_the_host_and_other_producers() {
     let mut counts = BTreeMap::<_, usize>::new();
     for alert in node.firing() {
         *counts
-            .entry(alert.producer.unwrap_or_default())
+            .entry(alert.producer.map(|p| p.to_string()).unwrap_or_default())
             .or_default() += 1;
     }
-    let expected = [("", 100), (STATSD.1, 78), (SOURCE.1, 77), (ANN.1, 1)];
+    let expected = [("", 100), (STATSD, 78), (SOURCE, 77), (ANN, 1)];
     assert_eq!(counts, expected.map(|(name, n)| (name.into(), n)).into());
 
     let problems = node.alerter.problems().join("; ");

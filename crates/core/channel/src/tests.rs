@@ -3,6 +3,7 @@ use crate::*;
 use peermon_api::channels::{Wait, Watch};
 use peermon_api::query::WindowSeries;
 use peermon_api::{Error, Subscribe, codec};
+use peermon_model::Principal;
 use peermon_model::float::STALE;
 use peermon_model::{Instant, Kind, Point, Series, SeriesId, SeriesKey, Timestamp, Unit};
 use peermon_promql::Partial;
@@ -207,6 +208,7 @@ fn history_fills_windows() {
     let (now, time) = at(100_000);
     let latest = point(0, time, 1.0);
     let stored = WindowSeries {
+        producer: None,
         series: Arc::clone(&latest.series),
         samples: vec![(30_000, 9.0), (50_000, 7.0)],
         rollups: Vec::new(),
@@ -223,11 +225,7 @@ fn series_whose_end_marker_was_lost_leaves_the_result() {
     let mut source = source::<Wait>("expr=app.s0 > 0");
     let (now, time) = at(0);
     let mut sample = point(0, time, 1.0);
-    Arc::make_mut(&mut sample.series).producer = Some(peermon_model::Producer {
-        kind: peermon_model::ProducerKind::Host,
-        name: "host".into(),
-        series_max: 1,
-    });
+    Arc::make_mut(&mut sample.series).producer = Some(Principal::Host);
     source.handle_points(now, time, &[sample], Origin::Bus);
     source.handle_missed(1);
     source.retain(time, |_| false);

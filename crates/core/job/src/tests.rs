@@ -1,7 +1,6 @@
 use super::*;
-use peermon_model::{
-    Instant, Kind, Point, Producer, ProducerKind, Series, SeriesId, SeriesKey, Timestamp, Unit,
-};
+use peermon_model::Principal;
+use peermon_model::{Instant, Kind, Point, Series, SeriesId, SeriesKey, Timestamp, Unit};
 use std::sync::Arc;
 
 const GIB: f64 = (1 << 30) as f64;
@@ -12,7 +11,7 @@ fn time(second: u64) -> Timestamp {
     Timestamp::from_seconds(EPOCH + second as f64)
 }
 
-fn series(id: &str, user: &str, metric: &str, kind: ProducerKind) -> Arc<Series> {
+fn series(id: &str, user: &str, metric: &str, producer: Principal) -> Arc<Series> {
     let key = SeriesKey::new("n1", format!("peermon_workload_{metric}"));
     let key = key.with_label("kind", "job").with_label("id", id);
     Arc::new(Series {
@@ -20,11 +19,7 @@ fn series(id: &str, user: &str, metric: &str, kind: ProducerKind) -> Arc<Series>
         key: key.with_label("user", user),
         unit: Unit::None,
         kind: Kind::Gauge,
-        producer: Some(Producer {
-            kind,
-            name: "test".into(),
-            series_max: 1,
-        }),
+        producer: Some(producer),
     })
 }
 
@@ -36,7 +31,7 @@ fn sample(user: &str, start: u64, second: u64, cpu_seconds: f64) -> Vec<Point> {
         ("memory_bytes", second as f64),
     ];
     let point = |(metric, value)| Point {
-        series: series("7", user, metric, ProducerKind::Host),
+        series: series("7", user, metric, Principal::Host),
         time: time(second),
         value,
     };
@@ -44,7 +39,7 @@ fn sample(user: &str, start: u64, second: u64, cpu_seconds: f64) -> Vec<Point> {
 }
 
 fn end(user: &str) -> Vec<Point> {
-    let series = series("7", user, "cpu_seconds_total", ProducerKind::Host);
+    let series = series("7", user, "cpu_seconds_total", Principal::Host);
     vec![Point::end(series, time(0))]
 }
 
@@ -153,7 +148,7 @@ fn job_whose_series_expire_is_lost() {
 fn pushed_series_are_not_jobs() {
     let mut tracker = Tracker::default();
     let point = Point {
-        series: series("7", "ada", "cpu_seconds_total", ProducerKind::User),
+        series: series("7", "ada", "cpu_seconds_total", "ada".into()),
         time: time(1),
         value: 1.0,
     };

@@ -1,7 +1,7 @@
 //! Summarises the jobs of one node from their series.
 
 use crate::summary::{JobState, MARKS_MAX, Mark, Summary, higher, is_amount};
-use peermon_model::{Instant, Point, ProducerKind, Timestamp};
+use peermon_model::{Instant, Point, Timestamp};
 use std::collections::BTreeMap;
 use std::time::Duration;
 
@@ -122,8 +122,7 @@ fn readings(points: &[Point]) -> BTreeMap<Key, Reading<'_>> {
         let Some(metric) = series.metric.strip_prefix(PREFIX) else {
             continue;
         };
-        if series.label("kind") != "job" || point.series.producer_kind() != Some(ProducerKind::Host)
-        {
+        if series.label("kind") != "job" || !point.series.is_from_host() {
             continue;
         }
 

@@ -1,13 +1,12 @@
 //! The personal key that `peermon admin add` prints.
 
 use crate::entry::message;
-use crate::replica::version_at;
 use crate::token::BASE32;
-use crate::{Body, RootSecret, Statement};
+use crate::{Authority, Basis, Body, Draft, Editor, Person, Replica, RootSecret, Terms};
 use data_encoding::HEXLOWER;
 use peermon_api::Error;
-use peermon_model::{NodeId, Timestamp};
-use peermon_trust::{NodeKey, digest64};
+use peermon_model::{NodeId, Principal, Timestamp};
+use peermon_trust::{ClusterKey, NodeKey, digest64};
 use std::str::FromStr;
 use std::time::Duration;
 
@@ -15,8 +14,6 @@ use std::time::Duration;
 /// It stops that node from hiding an audit entry in the past, or making a change that wins over
 /// those of other partitions for long.
 const CLOCK_DIFFERENCE_MAX: Duration = Duration::from_hours(48);
-/// Size of an audit entry, whose text the node chooses.
-const AUDIT_BYTES_MAX: usize = 4096;
 
 /// An administrator's private key for one cluster.
 #[derive(Clone, Debug)]
@@ -47,54 +44,57 @@ impl AdminKey {
         &self.key
     }
 
-    /// Signs statements that a node prepared, and returns the signatures in hexadecimal.
+    /// Builds the statements of a request from the node's `basis`, and returns their signatures in
+    /// hexadecimal.
     ///
-    /// `now` is the client's time. One audit entry is accepted without asking `approve`.
+    /// `request` is JSON for `editor`, `seed` is the one in the call, and `now` is the client's time.
+    /// Nothing that the node wrote is signed. `proposed` are the statements that it expects, and are
+    /// only compared, so that the caller does not take the node's response for a success.
     ///
     /// # Errors
     ///
-    /// Returns [`Error::Conflict`], and signs nothing, if any statement is malformed or not
-    /// approved, or if the node's clock is more than two days off.
+    /// Returns [`Error::Conflict`], and signs nothing, if the statements differ, or if the node's
+    /// clock is more than two days off. Fails like the request if the signed settings rule it out.
     pub fn sign(
         &self,
-        bodies: &[String],
+        (editor, request): (&Editor, &[u8]),
+        basis: Basis,
+        seed: [u8; 32],
         now: Timestamp,
-        approve: &dyn Fn(&Body) -> bool,
+        proposed: &[String],
     ) -> Result<Vec<String>, Error> {
-        let mut audit_entries = 0;
-        for text in bodies {
-            let body: Body = serde_json::from_str(text).map_err(|_| unrequested(text))?;
-            if body.time.since(now).max(now.since(body.time)) > CLOCK_DIFFERENCE_MAX {
-                return Err(Error::Conflict(
-                    "nothing was signed, because the node's clock differs from this machine's by \
-                     more than two days; correct it, or use another node"
-                        .into(),
-                ));
-            }
-
-            let is_approved = match body.statement {
-                Statement::Audit { .. } => {
-                    audit_entries += 1;
-                    audit_entries == 1 && text.len() <= AUDIT_BYTES_MAX
-                }
-                // The limit moves with the clock, so every signed version can be superseded.
-                Statement::Set { version, .. }
-                    if version > version_at(now + CLOCK_DIFFERENCE_MAX) =>
-                {
-                    return Err(Error::Conflict(
-                        "nothing was signed, because the change would be dated more than two days \
-                         ahead. If other nodes give the same result, the setting was last written \
-                         with a wrong clock; change it as root on an administrator node"
-                            .into(),
-                    ));
-                }
-                _ => approve(&body),
-            };
-            if !is_approved {
-                return Err(unrequested(text));
-            }
+        if basis.time.since(now).max(now.since(basis.time)) > CLOCK_DIFFERENCE_MAX {
+            return Err(Error::Conflict(
+                "nothing was signed, because the node's clock differs from this machine's by more \
+                 than two days; correct it, or use another node"
+                    .into(),
+            ));
         }
 
+        let mut replica = Replica::new(self.cluster, ClusterKey::new([0; 32]));
+        replica.merge(basis.entries);
+        let signer = self.key.id();
+        let (name, authority) = match replica.trust().person(signer) {
+            Some(person) => (person.name.as_str(), Authority::Person),
+            None if signer == self.cluster => (Person::ROOT_NAME, Authority::Root),
+            None => return Err(differs()),
+        };
+        let terms = Terms {
+            principal: Principal::Administrator(name.into()),
+            authority,
+            signer,
+            node: basis.node,
+            node_name: basis.node_name.parse().map_err(|_| differs())?,
+            time: basis.time,
+            seed,
+        };
+
+        let mut draft = Draft::in_client(&replica, &terms);
+        editor.edit(request, &basis.facts, &mut draft)?;
+        let bodies = Vec::from_iter(draft.finish()?.iter().map(Body::to_json));
+        if bodies != proposed {
+            return Err(differs());
+        }
         let sign = |text: &String| HEXLOWER.encode(&self.key.sign(&message(self.cluster, text)));
         Ok(bodies.iter().map(sign).collect())
     }
@@ -126,10 +126,10 @@ impl FromStr for AdminKey {
     }
 }
 
-fn unrequested(text: &str) -> Error {
-    let excerpt: String = text.chars().filter(|c| !c.is_control()).take(300).collect();
-    Error::Conflict(format!(
-        "nothing was signed, because the node asked for a change that the command did not request; \
-         it runs another version or is compromised, so use another node. The change: {excerpt}"
-    ))
+fn differs() -> Error {
+    Error::Conflict(
+        "nothing was signed, because the node expects another change than the command makes; it \
+         runs another version or is compromised, so use another node"
+            .into(),
+    )
 }

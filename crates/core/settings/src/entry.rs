@@ -1,6 +1,6 @@
 //! Entries and their signatures.
 
-use crate::{Admission, Body, NodeSetting, Statement};
+use crate::{Admission, Body, NodeSetting, Position, Statement};
 use data_encoding::HEXLOWER;
 use peermon_model::{NodeId, NodeName};
 use peermon_trust::{NodeKey, SIGNATURE_BYTES, derive_secret, verify};
@@ -10,6 +10,13 @@ use serde::{Deserialize, Serialize};
 const ADMISSION_BYTES_MAX: usize = 768;
 /// Size of a setting that a member signs for itself.
 pub(crate) const NODE_SETTING_BYTES_MAX: usize = 1536;
+
+/// Size of a setting, which fits the largest value with every character escaped.
+const SETTING_BYTES_MAX: usize = 132 << 10;
+/// Size of an audit entry, invitation or appointment.
+const NOTE_BYTES_MAX: usize = 4 << 10;
+/// Size of a revocation or compaction, which list other entries.
+const LIST_BYTES_MAX: usize = 1 << 20;
 
 /// An entry as it is sent and stored. It may not have been verified.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
@@ -23,7 +30,7 @@ pub struct SignedEntry {
 impl SignedEntry {
     /// Signs `body`. The signature is valid in one cluster only.
     pub fn new(cluster: NodeId, key: &NodeKey, body: &Body) -> Self {
-        let body = serde_json::to_string(body).expect("all map keys are strings");
+        let body = body.to_json();
         let signature = key.sign(&message(cluster, &body)).to_vec();
         SignedEntry::from_parts(key.id(), body, signature)
     }
@@ -43,7 +50,7 @@ impl SignedEntry {
     }
 
     fn decode(&self) -> Option<(NodeId, Body)> {
-        Some((NodeId(self.signer), serde_json::from_str(&self.body).ok()?))
+        Some((NodeId(self.signer), Body::parse(&self.body)?))
     }
 
     fn verify(&self, cluster: NodeId) -> bool {
@@ -74,15 +81,22 @@ pub(crate) struct Entry {
 }
 
 impl Entry {
-    /// Decodes an entry without verifying it. Returns `None` if it is malformed.
+    /// Decodes an entry without verifying it. Returns `None` if it is malformed or too large.
     pub(crate) fn decode(signed: SignedEntry) -> Option<Entry> {
         if signed.signature.len() != SIGNATURE_BYTES {
             return None;
         }
         let (signer, body) = signed.decode()?;
-        if matches!(body.statement, Statement::Admit(_))
-            && (signed.bytes() > ADMISSION_BYTES_MAX || body.author.parse::<NodeName>().is_err())
-        {
+        let bytes_max = match &body.statement {
+            Statement::Admit(_) if body.author.parse::<NodeName>().is_err() => 0,
+            Statement::Admit(_) => ADMISSION_BYTES_MAX,
+            Statement::Set { .. } | Statement::Unknown => SETTING_BYTES_MAX,
+            Statement::Audit { .. } | Statement::Appoint(_) | Statement::Invite(_) => {
+                NOTE_BYTES_MAX
+            }
+            Statement::Revoke(_) | Statement::Compact(_) => LIST_BYTES_MAX,
+        };
+        if signed.bytes() > bytes_max {
             return None;
         }
         Some(Entry {
@@ -102,6 +116,21 @@ impl Entry {
                 }
                 _ => true,
             }
+    }
+
+    /// Returns its position. A member cannot place what it signs among another node's changes.
+    pub(crate) fn position(&self, cluster: NodeId) -> Position {
+        let Position(node, serial) = self.body.position;
+        let is_admission = matches!(self.body.statement, Statement::Admit(_));
+        if self.signer != cluster && (is_admission || self.is_node_setting()) {
+            return Position(self.signer.nid(), serial);
+        }
+        Position(node, serial)
+    }
+
+    /// Returns how a compaction lists it.
+    pub(crate) fn short_hash(&self) -> u64 {
+        u64::from_le_bytes(*self.hash.first_chunk().expect("a hash has 32 bytes"))
     }
 
     /// Returns whether this is a small setting that a node wrote for itself.

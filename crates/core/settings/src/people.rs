@@ -135,7 +135,7 @@ pub(crate) fn evaluate(
                         revocations.add(junior, revocation);
                     }
                 }
-                Statement::Set { .. } | Statement::Audit { .. } | Statement::Invite(_) => {}
+                _ => {}
             }
             valid.push(index);
         }

@@ -1,21 +1,21 @@
 //! One member's copy of the entries.
 
 use crate::entry::{Entry, NODE_SETTING_BYTES_MAX, SignedEntry};
+use crate::people::names_person;
 use crate::trust::Trust;
 use crate::{Body, EntryId, NodeSetting, Statement};
-use peermon_model::{NodeId, Timestamp};
+use peermon_api::statement::{ROSTER, TOKEN_PREFIX};
+use peermon_model::{Members, NodeId, Timestamp};
 use peermon_trust::{ClusterKey, derive_secret, digest64};
 use serde::{Deserialize, Serialize};
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
-/// Size of the entries that administrators sign. With the next two limits, all entries fit in one
-/// 8 MiB response, with room left for revocations.
-const BYTES_MAX: usize = 3 << 20;
-/// Size of all admissions: about 4,000. Members sign them, so they must not use the space above.
-const ADMISSIONS_BYTES_MAX: usize = 2 << 20;
-/// Size of all settings that members sign for themselves.
-const NODE_SETTINGS_BYTES_MAX: usize = 2 << 20;
+/// Size of the settings and invitations beyond which writers refuse additions. The rest of their
+/// [`Budget`] is for tombstones, and for what other writers add at the same time.
+const LIVE_BYTES_MAX: usize = 3 << 20;
+/// The most entries of a revoked key that stay valid, which keeps the revocation within its limit.
+const KEPT_MAX: usize = 12_000;
 const KEY_BYTES_MAX: usize = 256;
 const VALUE_BYTES_MAX: usize = 64 << 10;
 /// Size of the value of a [`NodeSetting`], which leaves room for the rest of its entry.
@@ -24,7 +24,7 @@ const NODE_VALUE_BYTES_MAX: usize = NODE_SETTING_BYTES_MAX / 2;
 const AUDIT_MAX: usize = 1000;
 /// How far ahead of the clock a version may be for a writer to build on it. The bound moves with
 /// the clock, so that the writer's own version can always be superseded in turn.
-const VERSION_LEAD_MAX: u64 = 1 << 62;
+pub(crate) const VERSION_LEAD_MAX: u64 = 1 << 62;
 const BUCKETS: usize = 32;
 
 /// The verified and authorised entries that a node knows. Clones share the entries.
@@ -53,6 +53,18 @@ pub enum Error {
     /// This key signed a version that no clock can have produced.
     #[error("the node or person with the ID {0} gave this setting an invalid version; revoke it")]
     InvalidVersion(NodeId),
+    /// An entry has a position for this node that no clock can have produced.
+    #[error(
+        "an administrator has signed an entry that blocks further changes on this node; use another \
+         node, and revoke that administrator"
+    )]
+    InvalidPosition,
+}
+
+impl From<Error> for peermon_api::Error {
+    fn from(error: Error) -> Self {
+        peermon_api::Error::BadRequest(error.to_string())
+    }
 }
 
 /// A replica holds one entry per slot.
@@ -66,15 +78,42 @@ enum Slot {
     Immutable([u8; 32]),
 }
 
-/// The limit that an entry counts against.
-#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+/// The limit that an entry counts against. Every replica enforces all of them, so whatever a node
+/// has accepted, it can also store, load and send.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
 enum Budget {
-    Administrators,
+    /// Settings, invitations for plain members and unknown statements.
+    Settings,
+    /// About 4,000 admissions. Members sign them, so they must not use the space of others.
     Admissions,
     NodeSettings,
+    Roster,
+    Closures,
+    Compactions,
+    /// Limited by [`AUDIT_MAX`] instead.
+    Audit,
+    /// What is never compacted, such as revocations. Each level of authority has its own, so that
+    /// none can prevent its own revocation.
+    LastingByRoot,
+    LastingByPeople,
+    LastingByNodes,
+}
+
+impl Budget {
+    fn bytes_max(self) -> usize {
+        match self {
+            Budget::Settings => 4 << 20,
+            Budget::Audit => usize::MAX,
+            Budget::LastingByNodes => 1 << 20,
+            _ => 2 << 20,
+        }
+    }
 }
 
 impl Replica {
+    /// The most that all entries together can take, in bytes.
+    pub const BYTES_MAX: usize = 23 << 20;
+
     /// Creates an empty replica.
     pub fn new(cluster: NodeId, initial_key: ClusterKey) -> Self {
         Replica {
@@ -94,6 +133,14 @@ impl Replica {
         replica.initial_key =
             ClusterKey::new(replica.trust.invitation(invitation)?.terms.initial_key);
         Some(replica)
+    }
+
+    /// Sets the gossip key before any rotation.
+    pub fn with_initial_key(self, initial_key: ClusterKey) -> Self {
+        Replica {
+            initial_key,
+            ..self
+        }
     }
 
     /// Returns the cluster ID.
@@ -133,7 +180,62 @@ impl Replica {
 
     /// Returns whether writers should refuse everything except deletions and revocations.
     pub fn is_full(&self) -> bool {
-        self.bytes(Budget::Administrators) > BYTES_MAX
+        let counted = self.entries_in(Budget::Settings);
+        let live =
+            counted.filter(|e| !matches!(e.body.statement, Statement::Set { value: None, .. }));
+        live.map(|entry| entry.signed.bytes()).sum::<usize>() > LIVE_BYTES_MAX
+    }
+
+    /// Returns whether half of the space for settings is used.
+    pub fn is_short_of_space(&self) -> bool {
+        self.is_half_used(Budget::Settings)
+    }
+
+    pub(crate) fn is_short_of_admissions(&self) -> bool {
+        self.is_half_used(Budget::Admissions)
+    }
+
+    fn is_half_used(&self, budget: Budget) -> bool {
+        let bytes: usize = self.entries_in(budget).map(|e| e.signed.bytes()).sum();
+        bytes > budget.bytes_max() / 2
+    }
+
+    fn entries_in(&self, budget: Budget) -> impl Iterator<Item = &Entry> {
+        self.entries()
+            .filter(move |entry| entry.budget(self.cluster) == budget)
+    }
+
+    pub(crate) fn entries(&self) -> impl Iterator<Item = &Entry> {
+        self.entries.values().map(|entry| &**entry)
+    }
+
+    /// Returns the value of a setting, as JSON.
+    pub fn value(&self, key: &str) -> Option<&str> {
+        self.entries.get(&Slot::Setting(key.into()))?.value()
+    }
+
+    /// Iterates over the settings whose keys start with `prefix`: the rest of the key, and the JSON.
+    pub fn values<'a>(&'a self, prefix: &'a str) -> impl Iterator<Item = (&'a str, &'a str)> {
+        let following = self.entries.range(Slot::Setting(prefix.into())..);
+        let below = following.map_while(move |(slot, entry)| match slot {
+            Slot::Setting(key) => Some((key.strip_prefix(prefix)?, entry)),
+            _ => None,
+        });
+        below.filter_map(|(name, entry)| Some((name, entry.value()?)))
+    }
+
+    /// Returns the roster and the admitted nodes, without those that are revoked.
+    pub fn members(&self) -> Members {
+        let decode =
+            |(id, text): (&str, &str)| Some((id.parse().ok()?, serde_json::from_str(text).ok()?));
+        let mut recorded: BTreeMap<_, _> =
+            self.values(ROSTER.as_str()).filter_map(decode).collect();
+        recorded.retain(|id, _| !self.trust.revoked().contains_key(id));
+        let admitted = self.trust.invitations().flat_map(|i| i.members.clone());
+        Members {
+            recorded,
+            admitted: admitted.collect(),
+        }
     }
 
     /// Returns a hash of all entries, or `None` if there are none.
@@ -167,6 +269,7 @@ impl Replica {
         &self,
         key: String,
         value: Option<serde_json::Value>,
+        expires: Option<Timestamp>,
         now: Timestamp,
     ) -> Result<Statement, Error> {
         if key.is_empty() || key.len() > KEY_BYTES_MAX || key.contains(char::is_control) {
@@ -192,6 +295,7 @@ impl Replica {
             key,
             version,
             value,
+            expires,
         })
     }
 
@@ -208,22 +312,40 @@ impl Replica {
         }
     }
 
-    /// Returns the [`crate::Revocation::kept`] that leaves an administrator's changes in force, and
-    /// the keys of the settings that it omits because their versions could never be superseded.
-    pub fn kept(&self, administrator: NodeId, now: Timestamp) -> (BTreeSet<EntryId>, Vec<String>) {
+    /// Returns the [`crate::Revocation::kept`] that leaves the changes of `keys` in force, and the
+    /// keys of the settings that it omits.
+    ///
+    /// It omits their API tokens, their admissions of `expelled`, entries that could never be
+    /// superseded, and the latest ones if there are too many.
+    pub fn kept(
+        &self,
+        keys: &BTreeSet<NodeId>,
+        expelled: &BTreeSet<NodeId>,
+        now: Timestamp,
+    ) -> (BTreeSet<EntryId>, Vec<String>) {
+        let mut signed = Vec::from_iter(self.entries().filter(|e| keys.contains(&e.signer)));
+        signed.retain(|entry| !entry.is_node_setting());
+        signed.sort_by_key(|entry| entry.body.time);
+
+        let highest = version_at(now) + VERSION_LEAD_MAX;
         let mut kept = BTreeSet::new();
         let mut omitted = Vec::new();
-        for entry in self.entries.values() {
-            if entry.signer != administrator || entry.budget() != Budget::Administrators {
-                continue;
-            }
-            match &entry.body.statement {
-                Statement::Set { key, version, .. }
-                    if *version > version_at(now) + VERSION_LEAD_MAX =>
-                {
-                    omitted.push(key.clone());
-                }
-                _ => drop(kept.insert(entry.hash.into())),
+        for entry in signed {
+            let is_wanted = match &entry.body.statement {
+                Statement::Set {
+                    key,
+                    value: Some(_),
+                    ..
+                } if key.starts_with(TOKEN_PREFIX) => false,
+                Statement::Set { version, .. } => *version <= highest,
+                Statement::Admit(admission) => !expelled.contains(&admission.node),
+                Statement::Compact(compaction) => compaction.seen.highest() <= highest,
+                _ => true,
+            };
+            if is_wanted && entry.body.position.1 <= highest && kept.len() < KEPT_MAX {
+                kept.insert(entry.hash.into());
+            } else if let Statement::Set { key, .. } = &entry.body.statement {
+                omitted.push(key.clone());
             }
         }
         (kept, omitted)
@@ -304,7 +426,12 @@ impl Replica {
         }
 
         self.retain(&authorised);
-        let inserted = self.insert(&incoming);
+        // A compaction counts only if it is stored, and it has a budget of its own.
+        let (compactions, mut others): (Vec<_>, Vec<_>) =
+            (incoming.into_iter()).partition(|entry| entry.compaction().is_some());
+        let mut inserted = self.insert(&compactions) + others.len();
+        self.drop_compacted(&trust, &mut others);
+        inserted -= others.len() - self.insert(&others);
         self.trim_audit_log();
 
         // What was left out above may have been the authority for other entries.
@@ -314,6 +441,16 @@ impl Replica {
         self.trust = trust;
         self.summary = self.summarise();
         offered - inserted
+    }
+
+    /// Removes what the stored compactions have dropped, from the replica and from `incoming`.
+    fn drop_compacted(&mut self, trust: &Trust, incoming: &mut Vec<&Arc<Entry>>) {
+        let stored = self.entries.values().filter(|e| e.compaction().is_some());
+        let stored = Vec::from_iter(stored.cloned());
+        let compactions = Vec::from_iter(stored.iter().map(|entry| &**entry));
+        let cluster = self.cluster;
+        (self.entries).retain(|_, entry| !entry.is_dropped_by(&compactions, cluster, trust));
+        incoming.retain(|entry| !entry.is_dropped_by(&compactions, cluster, trust));
     }
 
     /// Keeps the entries at these positions.
@@ -328,8 +465,11 @@ impl Replica {
 
     /// Stores each entry unless its slot has a later one. Returns how many were within the limits.
     fn insert(&mut self, incoming: &[&Arc<Entry>]) -> usize {
-        let mut admissions = self.bytes(Budget::Admissions);
-        let mut node_settings = self.bytes(Budget::NodeSettings);
+        let mut used = BTreeMap::<Budget, usize>::new();
+        for entry in self.entries() {
+            *used.entry(entry.budget(self.cluster)).or_default() += entry.signed.bytes();
+        }
+
         let mut accepted = incoming.len();
         for entry in incoming {
             let slot = entry.slot();
@@ -339,21 +479,16 @@ impl Replica {
                 continue;
             }
 
-            let limited = match entry.budget() {
-                Budget::Administrators => None,
-                Budget::Admissions => Some((&mut admissions, ADMISSIONS_BYTES_MAX)),
-                Budget::NodeSettings => Some((&mut node_settings, NODE_SETTINGS_BYTES_MAX)),
-            };
-            if let Some((used, limit)) = limited {
-                let replaced = current.filter(|current| current.budget() == entry.budget());
-                let freed = replaced.map_or(0, |current| current.signed.bytes());
-                let needed = *used - freed + entry.signed.bytes();
-                if needed > limit {
-                    accepted -= 1;
-                    continue;
-                }
-                *used = needed;
+            let budget = entry.budget(self.cluster);
+            let replaced = current.filter(|current| current.budget(self.cluster) == budget);
+            let freed = replaced.map_or(0, |current| current.signed.bytes());
+            let used = used.entry(budget).or_default();
+            let needed = *used - freed + entry.signed.bytes();
+            if needed > budget.bytes_max() {
+                accepted -= 1;
+                continue;
             }
+            *used = needed;
             self.entries.insert(slot, Arc::clone(entry));
         }
         accepted
@@ -367,12 +502,6 @@ impl Replica {
         }
     }
 
-    fn bytes(&self, budget: Budget) -> usize {
-        let entries = self.entries.values();
-        let counted = entries.filter(|entry| entry.budget() == budget);
-        counted.map(|entry| entry.signed.bytes()).sum()
-    }
-
     fn summarise(&self) -> Summary {
         let mut buckets: [Vec<u8>; BUCKETS] = Default::default();
         for entry in self.entries.values() {
@@ -383,11 +512,26 @@ impl Replica {
 }
 
 impl Entry {
-    fn budget(&self) -> Budget {
-        match self.body.statement {
+    fn budget(&self, cluster: NodeId) -> Budget {
+        match &self.body.statement {
             Statement::Admit(_) => Budget::Admissions,
-            _ if self.is_node_setting() => Budget::NodeSettings,
-            _ => Budget::Administrators,
+            Statement::Audit { .. } => Budget::Audit,
+            Statement::Compact(_) => Budget::Compactions,
+            Statement::Set { .. } if self.is_node_setting() => Budget::NodeSettings,
+            Statement::Set { key, .. } if key.starts_with(ROSTER.as_str()) => Budget::Roster,
+            Statement::Set { .. } | Statement::Unknown => Budget::Settings,
+            Statement::Invite(terms) if !terms.admin => Budget::Settings,
+            Statement::Revoke(revocation) if revocation.is_closure() => Budget::Closures,
+            _ if self.signer == cluster => Budget::LastingByRoot,
+            _ if names_person(self) => Budget::LastingByPeople,
+            _ => Budget::LastingByNodes,
+        }
+    }
+
+    fn value(&self) -> Option<&str> {
+        match &self.body.statement {
+            Statement::Set { value, .. } => value.as_deref(),
+            _ => None,
         }
     }
 
@@ -398,9 +542,7 @@ impl Entry {
             Statement::Admit(admission) => {
                 Slot::Admission(admission.invitation, admission.node, self.signer)
             }
-            Statement::Appoint(_) | Statement::Invite(_) | Statement::Revoke(_) => {
-                Slot::Immutable(self.hash)
-            }
+            _ => Slot::Immutable(self.hash),
         }
     }
 

@@ -1,5 +1,7 @@
+mod compaction;
+mod signing;
+
 use crate::*;
-use peermon_api::statement::SettingKey;
 use peermon_model::{NodeId, Timestamp};
 use peermon_trust::NodeKey;
 use proptest::prelude::*;
@@ -23,11 +25,7 @@ fn empty() -> Replica {
 const FIRST_PERSON: u8 = 200;
 
 fn sign_as(key: &NodeKey, author: &str, statement: Statement) -> SignedEntry {
-    let body = Body {
-        author: author.into(),
-        time: NOW,
-        statement,
-    };
+    let body = Body::new(author.into(), NOW, statement);
     SignedEntry::new(root().cluster(), key, &body)
 }
 
@@ -97,7 +95,7 @@ fn cluster() -> Replica {
 fn revocation(replica: &Replica, revoked: u8) -> Statement {
     let mut revocation = replica.trust().rotation([revoked; 32]);
     let id = key(revoked).id();
-    revocation.kept = replica.kept(id, NOW).0;
+    revocation.kept = replica.kept(&[id].into(), &[].into(), NOW).0;
     match revoked {
         FIRST_PERSON.. => revocation.people.insert(id, String::new()),
         _ => revocation.nodes.insert(id, String::new()),
@@ -122,6 +120,7 @@ fn setting(version: u64, value: Option<u8>) -> Statement {
         key: "k".into(),
         version,
         value: value.map(|value| value.to_string()),
+        expires: None,
     }
 }
 
@@ -180,7 +179,7 @@ fn replaying_old_entries_changes_nothing() {
     let old = replica.missing_from(&Summary::default());
 
     // The deletion wins although its author's clock is behind.
-    let deletion = replica.set("k".into(), None, NOW).expect("valid key");
+    let deletion = replica.set("k".into(), None, None, NOW).expect("valid key");
     replica.merge(vec![
         sign(&key(2), deletion),
         sign(&key(2), revocation(&replica, 1)),
@@ -403,14 +402,17 @@ fn revoking_an_administrator_frees_an_exhausted_version() {
     let hostile = by(2, setting(u64::MAX, Some(1)));
     replica.merge(vec![hostile.clone()]);
     assert_eq!(
-        replica.set("k".into(), None, NOW),
+        replica.set("k".into(), None, None, NOW),
         Err(Error::InvalidVersion(key(2).id()))
     );
-    assert_eq!(replica.kept(key(2).id(), NOW).1, ["k"]);
+    assert_eq!(
+        replica.kept(&[key(2).id()].into(), &[].into(), NOW).1,
+        ["k"]
+    );
     revoke(&mut replica, 0, 2);
 
     let update = replica
-        .set("k".into(), Some(json!(2)), NOW)
+        .set("k".into(), Some(json!(2)), None, NOW)
         .expect("valid version");
     assert_eq!(replica.merge(vec![by(3, update), hostile]), 1);
     assert_eq!(value(&replica), Some(json!(2)));
@@ -422,6 +424,7 @@ fn member_writes_only_its_own_small_settings_until_it_is_revoked() {
         key,
         version: 1,
         value: Some("1".repeat(bytes)),
+        expires: None,
     };
     let own = |setting: NodeSetting| setting.key(key(1).id());
     let mut replica = cluster();
@@ -479,51 +482,18 @@ fn admin_key_detects_typing_mistakes() {
 }
 
 #[test]
-fn admin_key_signs_only_approved_statements() {
-    let admin_key: AdminKey = AdminKey::encode(root().cluster(), &[201; 32])
-        .parse()
-        .expect("valid");
-    let text = |statement| by(201, statement).body;
-    let sign = |bodies: &[String], now| {
-        admin_key.sign(bodies, now, &|b| {
-            b.deleted(SettingKey::<()>::new("k")).is_some()
-        })
-    };
-    let audit = text(Statement::Audit {
-        action: "a".into(),
-        detail: "d".into(),
-    });
-    let approved = text(setting(1, None));
-
-    assert_eq!(
-        sign(&[approved.clone(), audit.clone()], NOW).map(|s| s.len()),
-        Ok(2)
-    );
-    for extra in [
-        text(appointment(210)),
-        text(setting(1 << 60, None)),
-        audit.clone(),
-        "{".into(),
-    ] {
-        assert!(sign(&[approved.clone(), audit.clone(), extra], NOW).is_err());
-    }
-    let hours = |hours| NOW + std::time::Duration::from_hours(hours);
-    assert!(sign(std::slice::from_ref(&approved), hours(12)).is_ok());
-    assert!(sign(&[approved], hours(100)).is_err());
-}
-
-#[test]
 fn audit_log_keeps_the_newest_entries() {
     let root = root();
     let entries = (0..1010).map(|second| {
-        let body = Body {
-            author: "test".into(),
-            time: Timestamp::from_seconds(second.into()),
-            statement: Statement::Audit {
-                action: "test".into(),
-                detail: String::new(),
-            },
+        let statement = Statement::Audit {
+            action: "test".into(),
+            detail: String::new(),
         };
+        let body = Body::new(
+            "test".into(),
+            Timestamp::from_seconds(second.into()),
+            statement,
+        );
         SignedEntry::new(root.cluster(), root.key(), &body)
     });
     let mut replica = empty();

@@ -35,6 +35,8 @@ pub struct InvitationState {
     pub created: Timestamp,
     /// Whether an administrator has signed the final list of its nodes.
     pub closed: bool,
+    /// Whether an administrator has told members to refuse it.
+    pub withdrawn: bool,
     /// The names of the current members that it admitted.
     pub members: BTreeMap<NodeId, String>,
     /// Every node that it admitted, including revoked ones.
@@ -71,7 +73,7 @@ impl InvitationState {
         } else if now > self.terms.expires {
             Some(Spent::Expired)
         } else {
-            self.closed.then_some(Spent::Revoked)
+            (self.closed || self.withdrawn).then_some(Spent::Revoked)
         }
     }
 
@@ -111,6 +113,7 @@ impl Trust {
             authorised: Vec::new(),
             revocations: Revocations::default(),
             closures: BTreeMap::new(),
+            withdrawn: BTreeSet::new(),
         };
         evaluation.apply(by_people);
         evaluation.admit_administrators();
@@ -154,11 +157,11 @@ impl Trust {
         self.invitations.get(&id)
     }
 
-    /// Returns a statement that closes all invitations and changes the gossip key.
+    /// Returns a statement that withdraws all invitations and changes the gossip key.
     pub fn rotation(&self, key_share: [u8; 32]) -> Revocation {
         let open = self.invitations().filter(|invitation| !invitation.closed);
         Revocation {
-            invitations: open.flat_map(|i| i.closure().invitations).collect(),
+            withdrawn: open.map(|invitation| invitation.terms.id).collect(),
             key_share: Some(key_share),
             ..Revocation::default()
         }
@@ -178,6 +181,7 @@ struct Evaluation<'a> {
     revocations: Revocations<'a>,
     /// For each closed invitation, the nodes that all its closures keep.
     closures: BTreeMap<NodeId, BTreeSet<NodeId>>,
+    withdrawn: BTreeSet<NodeId>,
 }
 
 impl<'a> Evaluation<'a> {
@@ -211,6 +215,7 @@ impl<'a> Evaluation<'a> {
             author: entry.body.author.clone(),
             created: entry.body.time,
             closed: false,
+            withdrawn: false,
             members: BTreeMap::new(),
             admitted: BTreeSet::new(),
         });
@@ -226,6 +231,8 @@ impl<'a> Evaluation<'a> {
             }
         }
 
+        self.withdrawn
+            .extend(revocation.withdrawn.difference(protected));
         for (id, kept) in &revocation.invitations {
             if !protected.contains(id) {
                 let nodes = self.closures.entry(*id).or_insert_with(|| kept.clone());
@@ -257,7 +264,10 @@ impl<'a> Evaluation<'a> {
                 Statement::Appoint(_) | Statement::Admit(_) => false,
                 Statement::Invite(terms) => !terms.admin,
                 Statement::Set { .. } => !entry.is_node_setting(),
-                Statement::Audit { .. } | Statement::Revoke(_) => true,
+                Statement::Audit { .. }
+                | Statement::Revoke(_)
+                | Statement::Compact(_)
+                | Statement::Unknown => true,
             };
             is_permitted && !names_person(entry) && self.revocations.allow(entry)
         };
@@ -294,13 +304,15 @@ impl<'a> Evaluation<'a> {
             else {
                 continue;
             };
-            if terms.admin != admin || entry.body.time > terms.expires {
+            if terms.admin != admin
+                || entry.body.time > terms.expires
+                || !self.revocations.allow(entry)
+            {
                 continue;
             }
 
             let is_allowed = match self.closures.get(&terms.id) {
                 Some(kept) => kept.contains(&admission.node),
-                None if self.revocations.contains(entry.signer) => false,
                 None if terms.reusable => true,
                 None => *first_uses.entry(terms.id).or_insert(admission.node) == admission.node,
             };
@@ -330,6 +342,7 @@ impl<'a> Evaluation<'a> {
             .retain(|id| !revoked.contains_key(id));
         for (id, invitation) in &mut trust.invitations {
             invitation.closed = self.closures.contains_key(id);
+            invitation.withdrawn = self.withdrawn.contains(id);
             invitation.members.retain(|id, _| !revoked.contains_key(id));
         }
 
@@ -339,6 +352,16 @@ impl<'a> Evaluation<'a> {
         let positions = 0..self.entries.len();
         let node_settings = positions.filter(|index| is_authorised(&self.entries[*index]));
         self.authorised.extend(node_settings);
+
+        // A closure goes when its invitations do.
+        let entries = self.entries;
+        (self.authorised).retain(|index| match &entries[*index].body.statement {
+            Statement::Revoke(closure) if closure.is_closure() => {
+                let mut named = closure.invitations.keys().chain(&closure.withdrawn);
+                named.any(|id| trust.invitations.contains_key(id))
+            }
+            _ => true,
+        });
         (self.trust, self.authorised)
     }
 }

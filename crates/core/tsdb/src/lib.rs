@@ -52,6 +52,8 @@ pub struct Stats {
 #[derive(Debug)]
 pub struct Head {
     limits: Limits,
+    /// See [`Head::set_memory_max`].
+    memory_max: usize,
     /// Sorted by node id.
     nodes: Vec<NodeSeries>,
     /// The owner of each closed chunk, oldest chunk first.
@@ -107,6 +109,7 @@ impl Head {
     pub fn new(limits: Limits) -> Self {
         Head {
             limits,
+            memory_max: usize::MAX,
             nodes: Vec::new(),
             eviction_queue: VecDeque::new(),
             last_sweep: Instant::ZERO,
@@ -181,6 +184,12 @@ impl Head {
         }
     }
 
+    /// Sets a second limit in bytes, for the memory that is available now. It applies from the next
+    /// append.
+    pub fn set_memory_max(&mut self, bytes: usize) {
+        self.memory_max = bytes;
+    }
+
     /// Returns the configured retention time.
     pub fn retention(&self) -> Duration {
         self.limits.retention
@@ -196,7 +205,7 @@ impl Head {
                 .chunks
                 .front()
                 .expect("a queued node should have a chunk");
-            let over_limit = self.stats.bytes > self.limits.bytes_max;
+            let over_limit = self.stats.bytes > self.limits.bytes_max.min(self.memory_max);
             if chunk.end() >= cutoff && !over_limit {
                 break;
             }

@@ -1,7 +1,5 @@
 //! The endpoints for tokens.
 
-use crate::{KEY_PREFIX, Stored};
-use peermon_api::statement::Body;
 use peermon_api::{Call, Role, Route};
 use serde::{Deserialize, Serialize};
 use utoipa::ToSchema;
@@ -43,21 +41,6 @@ pub struct CreateToken {
 impl Call for CreateToken {
     type Response = CreatedToken;
     const ROUTE: Route = Route::control("tokens/create", Role::Admin);
-
-    fn asks_for(&self, body: &Body) -> bool {
-        let Some(Stored { sha256, view }) = body.value(KEY_PREFIX, &self.name) else {
-            return false;
-        };
-        let latest = self
-            .ttl_seconds
-            .map(|ttl| body.time.as_seconds() + ttl + 1.0);
-        let ends_in_time =
-            latest.is_none_or(|latest| view.expires.is_some_and(|time| time <= latest));
-        Some(sha256) == self.sha256
-            && view.name == self.name
-            && view.role == self.role
-            && ends_in_time
-    }
 }
 
 /// A new token.
@@ -80,7 +63,8 @@ impl Call for ListTokens {
     const ROUTE: Route = Route::query("tokens").role(Role::Admin);
 }
 
-/// Revokes an API token on every node, and ends its streams and sessions.
+/// Revokes an API token on every node, and ends its streams and sessions, and the tokens and
+/// invitations that it created.
 #[derive(Debug, Serialize, Deserialize, ToSchema)]
 #[serde(deny_unknown_fields)]
 pub struct RevokeToken {
@@ -91,10 +75,6 @@ pub struct RevokeToken {
 impl Call for RevokeToken {
     type Response = TokenView;
     const ROUTE: Route = Route::control("tokens/revoke", Role::Admin);
-
-    fn asks_for(&self, body: &Body) -> bool {
-        body.deleted(KEY_PREFIX) == Some(&self.name)
-    }
 }
 
 /// The properties of an API token.

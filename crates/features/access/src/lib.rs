@@ -8,13 +8,16 @@ pub mod api;
 use api::{CallerView, CreateToken, CreatedToken, ListTokens, RevokeToken, TokenView, WhoAmI};
 use data_encoding::HEXLOWER;
 use parking_lot::Mutex;
-use peermon_api::statement::SettingKey;
-use peermon_api::{Authenticate, Caller, Error, Identity, Role};
+use peermon_api::statement::{SettingKey, TOKEN_PREFIX};
+use peermon_api::{Authenticate, Caller, Error, Role};
+use peermon_model::Principal;
 use peermon_model::{NodeId, Timestamp};
-use peermon_runtime::{CLOCK_LEAD_MAX, Context, ExpiryClock, Feature, Settings, SettingsMap};
+use peermon_runtime::{
+    Authority, CLOCK_LEAD_MAX, Context, Draft, Edit, ExpiryClock, Feature, Settings, SettingsMap,
+};
 use ring::rand::{SecureRandom, SystemRandom};
 use serde::{Deserialize, Serialize};
-use std::collections::{BTreeMap, HashMap};
+use std::collections::{BTreeMap, BTreeSet, HashMap};
 use std::sync::Arc;
 use tokio::sync::watch;
 
@@ -24,14 +27,14 @@ pub const FEATURE: Feature = Feature {
     options: &[],
     start: |cx| {
         cx.router.call(&(), whoami);
-        cx.router.call(&(cx.clone(), Arc::default()), create);
+        cx.router.call(cx, create);
         cx.router.call(cx, list);
         cx.router.call(cx, revoke);
         cx.supervise("tokens", cx, check_stored);
     },
 };
 
-const KEY_PREFIX: SettingKey<Stored> = SettingKey::new("token/");
+const KEY_PREFIX: SettingKey<Stored> = SettingKey::new(TOKEN_PREFIX);
 /// Keeps tokens to a small part of the space for cluster settings.
 const TOKENS_MAX: usize = 256;
 const NAME_BYTES_MAX: usize = 64;
@@ -80,7 +83,7 @@ impl Authenticate for Credentials {
         let mut index = self.tokens.lock();
         if index.settings.has_changed().ok()? {
             let stored = index.settings.borrow_and_update().list(KEY_PREFIX);
-            index.by_hash = stored
+            index.by_hash = without_orphans(stored)
                 .into_values()
                 .map(|token| (token.sha256, token.view))
                 .collect();
@@ -88,7 +91,7 @@ impl Authenticate for Credentials {
 
         let view = index.by_hash.get(&hash(token))?;
         is_current(view, self.clock.now()).then(|| Caller {
-            identity: Identity::Token(view.name.clone()),
+            principal: Principal::Token(view.name.as_str().into()),
             role: view.role,
         })
     }
@@ -96,7 +99,7 @@ impl Authenticate for Credentials {
     fn administrator(&self, key: NodeId) -> Option<Caller> {
         let name = self.settings.administrator(key)?;
         Some(Caller {
-            identity: Identity::Administrator { name, key },
+            principal: Principal::Administrator(name.into()),
             role: Role::Admin,
         })
     }
@@ -105,50 +108,64 @@ impl Authenticate for Credentials {
 #[derive(Serialize, Deserialize)]
 struct Stored {
     sha256: String,
+    /// The hash of the token that created it, with which it ends.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    parent: Option<String>,
     #[serde(flatten)]
     view: TokenView,
 }
 
 async fn whoami((): (), caller: Caller, _: WhoAmI) -> Result<CallerView, Error> {
     Ok(CallerView {
-        identity: caller.identity.to_string(),
+        identity: caller.principal.to_string(),
         role: caller.role,
     })
 }
 
-async fn create(
-    (cx, creating): (Context, Arc<tokio::sync::Mutex<()>>),
-    caller: Caller,
-    request: CreateToken,
-) -> Result<CreatedToken, Error> {
-    // Otherwise two requests for one name could both succeed, and one secret would not work.
-    let _exclusive = creating.lock().await;
-    let now = cx.expiry_clock.now();
-    validate(&request, &stored(&cx), now)?;
-
-    let (token, sha256) = match request.sha256 {
-        Some(sha256) => (None, sha256),
-        None => generate().map(|(token, sha256)| (Some(token), sha256))?,
-    };
-
-    let created = now.as_seconds();
-    let view = TokenView {
-        name: request.name,
-        role: request.role,
-        created_by: caller.identity.to_string(),
-        created,
-        expires: request.ttl_seconds.map(|ttl| created + ttl),
-    };
-    let entry = Stored {
-        sha256,
-        view: view.clone(),
-    };
-    let change = (
-        format!("{KEY_PREFIX}{}", view.name),
-        Some(serde_json::json!(entry)),
-    );
-    cx.settings.write(&caller, vec![change]).await?;
+async fn create(cx: Context, caller: Caller, request: CreateToken) -> Result<CreatedToken, Error> {
+    let (token, sha256) = generate()?;
+    let view = cx.edit(&caller, &request, &sha256).await?;
+    let token = request.sha256.is_none().then_some(token);
     Ok(CreatedToken { token, view })
+}
+
+impl Edit for CreateToken {
+    /// The hash for a request that has none.
+    type Facts = String;
+    type Outcome = TokenView;
+
+    fn edit(&self, sha256: &String, draft: &mut Draft<'_>) -> Result<TokenView, Error> {
+        let existing = without_orphans(draft.list(KEY_PREFIX));
+        validate(self, &existing, draft.time())?;
+
+        let parent = match draft.principal() {
+            Principal::Token(name) => existing.get(&**name),
+            _ => None,
+        };
+        if parent.is_none() {
+            // Nothing would end the token when a proxy's user or a token file does.
+            draft.require(Authority::Node, "create an API token")?;
+        }
+        let created = draft.time().as_seconds();
+        let own_end = self.ttl_seconds.map(|ttl| created + ttl);
+        let ends = own_end
+            .into_iter()
+            .chain(parent.and_then(|p| p.view.expires));
+        let stored = Stored {
+            sha256: self.sha256.as_ref().unwrap_or(sha256).clone(),
+            parent: parent.map(|parent| parent.sha256.clone()),
+            view: TokenView {
+                name: self.name.clone(),
+                role: self.role,
+                created_by: draft.principal().to_string(),
+                created,
+                expires: ends.reduce(f64::min),
+            },
+        };
+        let expires = stored.view.expires.map(Timestamp::from_seconds);
+        draft.set_until(format!("{KEY_PREFIX}{}", self.name), &stored, expires)?;
+        Ok(stored.view)
+    }
 }
 
 /// Returns a new token, and its hash for [`CreateToken::sha256`].
@@ -171,15 +188,54 @@ async fn list(cx: Context, _: Caller, _: ListTokens) -> Result<Vec<TokenView>, E
 }
 
 async fn revoke(cx: Context, caller: Caller, request: RevokeToken) -> Result<TokenView, Error> {
-    let name = request.name;
-    let token = stored(&cx).remove(&name).ok_or_else(|| {
-        Error::NotFound(format!(
-            "no token is named {name:?}; see `peermon token list`"
-        ))
-    })?;
-    let change = (format!("{KEY_PREFIX}{name}"), None);
-    cx.settings.write(&caller, vec![change]).await?;
-    Ok(token.view)
+    cx.edit(&caller, &request, &()).await
+}
+
+impl Edit for RevokeToken {
+    type Facts = ();
+    type Outcome = TokenView;
+
+    fn edit(&self, (): &(), draft: &mut Draft<'_>) -> Result<TokenView, Error> {
+        let name = &self.name;
+        let mut tokens = draft.list(KEY_PREFIX);
+        let token = tokens.remove(name).ok_or_else(|| {
+            Error::NotFound(format!(
+                "no token is named {name:?}; see `peermon token list`"
+            ))
+        })?;
+
+        // The tokens and invitations that it created end with it.
+        let mut ended = BTreeSet::from_iter(tokens.keys().cloned());
+        let remaining = without_orphans(tokens);
+        ended.retain(|name| !remaining.contains_key(name));
+        ended.insert(name.clone());
+        for name in ended {
+            draft.delete(format!("{KEY_PREFIX}{name}"))?;
+            let author = format!("{}@", Principal::Token(name.into()));
+            let invitations = draft.trust().invitations();
+            draft.end_invitations(
+                invitations.filter(|i| i.author.starts_with(&author)),
+                &BTreeSet::new(),
+            );
+        }
+        Ok(token.view)
+    }
+}
+
+/// Removes the tokens that were created by one that no longer exists.
+fn without_orphans(mut tokens: BTreeMap<String, Stored>) -> BTreeMap<String, Stored> {
+    let mut rooted = BTreeMap::new();
+    let mut hashes = BTreeSet::new();
+    loop {
+        let has_parent =
+            |_: &String, token: &mut Stored| token.parent.iter().all(|p| hashes.contains(p));
+        let found = Vec::from_iter(tokens.extract_if(.., has_parent));
+        if found.is_empty() {
+            return rooted;
+        }
+        hashes.extend(found.iter().map(|(_, token)| token.sha256.clone()));
+        rooted.extend(found);
+    }
 }
 
 fn validate(
@@ -233,7 +289,7 @@ fn is_current(token: &TokenView, now: Timestamp) -> bool {
 }
 
 fn stored(cx: &Context) -> BTreeMap<String, Stored> {
-    cx.settings.watch().borrow().list(KEY_PREFIX)
+    without_orphans(cx.settings.watch().borrow().list(KEY_PREFIX))
 }
 
 fn hash(token: &str) -> String {

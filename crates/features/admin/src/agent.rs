@@ -3,9 +3,9 @@
 use crate::api::{ConfigValue, GossipKey};
 use async_trait::async_trait;
 use peermon_api::{Call, Error, Route, codec};
-use peermon_model::{Incarnation, NodeId};
+use peermon_model::{Incarnation, Members, NodeId, NodeRefs};
 use peermon_trust::{ClusterKey, NodeKey};
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 use std::net::SocketAddr;
 use std::time::Duration;
 
@@ -48,8 +48,8 @@ pub trait Agent: Send + Sync {
         request: Vec<u8>,
     ) -> Result<(NodeId, Vec<u8>), Error>;
 
-    /// Stores an encoded [`State`](crate::State) durably.
-    async fn save(&self, state: Vec<u8>) -> Result<(), Error>;
+    /// Stores an encoded [`State`](crate::State) durably, and then its receipt.
+    async fn save(&self, state: Vec<u8>, receipt: crate::Receipt) -> Result<(), Error>;
 
     /// Removes the saved token and, if the cluster changed, sets aside the old root secret.
     async fn finish_join(&self, new_cluster: bool) -> Result<(), Error>;
@@ -82,8 +82,9 @@ impl dyn Agent {
 pub struct Drains {
     /// The drains by administrators, by node name.
     pub by_name: BTreeMap<String, String>,
-    /// The same by ID, and the drains that members wrote for themselves. A member can choose its
-    /// name, but not its ID.
+    /// The nodes that had those names.
+    pub refs: NodeRefs,
+    /// The drains that members wrote for themselves.
     pub by_id: BTreeMap<NodeId, String>,
 }
 
@@ -96,8 +97,8 @@ pub struct Policy {
     pub key: ClusterKey,
     /// How long earlier keys remain valid.
     pub overlap: Duration,
-    /// The members that joined with an invitation.
-    pub admitted: BTreeSet<NodeId>,
+    /// The roster, and the members that joined with an invitation.
+    pub members: std::sync::Arc<Members>,
     /// The highest refused incarnation of each forgotten node, or `u32::MAX` for a revoked node.
     pub blocked: BTreeMap<NodeId, Incarnation>,
 }

@@ -1,11 +1,7 @@
 //! The requests and responses of the administration endpoints.
 
-use crate::config::CONFIG;
-use crate::drain::{DRAIN, OWN_DRAIN};
-use peermon_api::statement::{Body, FORGOTTEN, SettingKey, Statement, UNDRAIN};
 use peermon_api::{Call, Error, Role, Route, State};
-use peermon_model::{NodeId, Timestamp};
-use peermon_runtime::NodeSelector;
+use peermon_model::{NodeId, NodeRefs, Timestamp};
 use serde::{Deserialize, Serialize};
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -36,17 +32,6 @@ impl Invite {
 impl Call for Invite {
     type Response = NewInvitation;
     const ROUTE: Route = Route::control("invite", Role::Admin);
-
-    fn asks_for(&self, body: &Body) -> bool {
-        let Statement::Invite(terms) = &body.statement else {
-            return false;
-        };
-        let ttl = self.ttl_seconds.unwrap_or(Self::DEFAULT_TTL_SECONDS);
-        Some(terms.id) == self.key
-            && terms.admin == self.admin
-            && terms.reusable == self.reusable
-            && lasts_at_most(body, terms.expires, ttl)
-    }
 }
 
 /// An invitation with its token, which cannot be retrieved later.
@@ -86,11 +71,6 @@ pub struct RevokeInvitation {
 impl Call for RevokeInvitation {
     type Response = InvitationView;
     const ROUTE: Route = Route::control("invitations/revoke", Role::Admin);
-
-    fn asks_for(&self, body: &Body) -> bool {
-        matches!(&body.statement, Statement::Revoke(revocation)
-if revocation.nodes.is_empty() && revocation.people.is_empty() && revocation.invitations.keys().all(|id| id.short() == self.id))
-    }
 }
 
 /// An invitation.
@@ -210,11 +190,6 @@ pub struct Revoke {
 impl Call for Revoke {
     type Response = Revoked;
     const ROUTE: Route = Route::control("members/revoke", Role::Admin);
-
-    fn asks_for(&self, body: &Body) -> bool {
-        matches!(&body.statement, Statement::Revoke(revocation)
-if revocation.people.is_empty() && is_only(&self.node, &revocation.nodes))
-    }
 }
 
 /// The result of a revocation.
@@ -256,11 +231,6 @@ impl AddAdministrator {
 impl Call for AddAdministrator {
     type Response = AddedAdministrator;
     const ROUTE: Route = Route::control("administrators/add", Role::Admin);
-
-    fn asks_for(&self, body: &Body) -> bool {
-        matches!(&body.statement, Statement::Appoint(terms)
-            if terms.key == self.key && terms.name == self.name && terms.rank >= self.rank_min)
-    }
 }
 
 /// A new administrator.
@@ -302,22 +272,21 @@ pub struct AdministratorView {
     pub revoked: bool,
 }
 
-/// Revokes a person's key permanently, rotates the gossip key and revokes open invitations.
+/// Revokes a person's key permanently, with the API tokens and keys that the person created. Rotates
+/// the gossip key and revokes open invitations.
 #[derive(Clone, Default, Debug, Serialize, Deserialize, ToSchema)]
 #[serde(deny_unknown_fields)]
 pub struct RevokeAdministrator {
     /// A name, or at least 4 digits of an ID.
     pub name: String,
+    /// Whether the administrators that the person added keep their keys.
+    #[serde(default)]
+    pub keep_added: bool,
 }
 
 impl Call for RevokeAdministrator {
     type Response = Revoked;
     const ROUTE: Route = Route::control("administrators/revoke", Role::Admin);
-
-    fn asks_for(&self, body: &Body) -> bool {
-        matches!(&body.statement, Statement::Revoke(revocation)
-            if revocation.nodes.is_empty() && is_only(&self.name, &revocation.people))
-    }
 }
 
 /// Removes a dead node from the cluster table, and returns its name and short ID.
@@ -331,10 +300,6 @@ pub struct Forget {
 impl Call for Forget {
     type Response = Vec<String>;
     const ROUTE: Route = Route::control("members/forget", Role::Admin);
-
-    fn asks_for(&self, body: &Body) -> bool {
-        body.change(FORGOTTEN).is_some()
-    }
 }
 
 /// Lists the gossip keys, oldest first and without their secrets.
@@ -355,11 +320,6 @@ pub struct RotateKey {}
 impl Call for RotateKey {
     type Response = Vec<GossipKey>;
     const ROUTE: Route = Route::control("keys/rotate", Role::Admin);
-
-    fn asks_for(&self, body: &Body) -> bool {
-        matches!(&body.statement, Statement::Revoke(revocation)
-if revocation.nodes.is_empty() && revocation.people.is_empty())
-    }
 }
 
 /// A gossip key.
@@ -392,18 +352,6 @@ pub struct Drain {
 impl Call for Drain {
     type Response = Vec<String>;
     const ROUTE: Route = Route::control("drain", Role::Admin);
-
-    fn asks_for(&self, body: &Body) -> bool {
-        let Some((name, Some(drain))) = body.change(DRAIN) else {
-            return false;
-        };
-        let ends_in_time = self.seconds.is_none_or(|seconds| {
-            drain
-                .until
-                .is_some_and(|until| lasts_at_most(body, until, seconds))
-        });
-        may_select(&self.nodes, name) && drain.reason == self.reason.trim() && ends_in_time
-    }
 }
 
 /// Ends drains, and returns the names of the nodes.
@@ -417,14 +365,6 @@ pub struct Undrain {
 impl Call for Undrain {
     type Response = Vec<String>;
     const ROUTE: Route = Route::control("undrain", Role::Admin);
-
-    fn asks_for(&self, body: &Body) -> bool {
-        let marked = body.change(UNDRAIN).map(|(name, _)| name);
-        match body.deleted(DRAIN).or(marked) {
-            Some(name) => may_select(&self.nodes, name),
-            None => body.deleted(OWN_DRAIN).is_some(),
-        }
-    }
 }
 
 /// Lists the drained nodes.
@@ -465,29 +405,6 @@ pub struct SetConfig {
 impl Call for SetConfig {
     type Response = Vec<ConfigOverride>;
     const ROUTE: Route = Route::control("config/set", Role::Admin);
-
-    fn asks_for(&self, body: &Body) -> bool {
-        let prefix = format!("{}/", self.key);
-        let change = body.change(CONFIG);
-        let rule = match change.and_then(|(id, rule)| Some((id.strip_prefix(&prefix)?, rule))) {
-            Some((_, Some(rule))) if rule.key == self.key => rule,
-            Some((scope, None)) => return scope != "all" || self.nodes.is_none(),
-            _ => return false,
-        };
-        let has_value = Some(&rule.value) == self.value.as_ref();
-        let (Some(requested), Some(names)) = (&self.nodes, &rule.nodes) else {
-            return has_value && self.nodes.is_none() && rule.nodes.is_none();
-        };
-
-        // The requested nodes are also removed from the option's other values. Only the node knows
-        // the members of a group, which may select any name.
-        let is_group = may_select(requested, "");
-        let selected = names
-            .iter()
-            .filter(|name| may_select(requested, name))
-            .count();
-        is_group || selected == 0 || (has_value && selected == names.len())
-    }
 }
 
 /// Lists the configuration overrides.
@@ -510,9 +427,9 @@ pub struct ConfigOverride {
     /// The names of the nodes, or null for all.
     pub nodes: Option<BTreeSet<String>>,
     /// The IDs of the nodes that had those names. The value still applies to them after a rename.
-    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
-    #[schema(value_type = BTreeMap<String, String>, required = false)]
-    pub ids: BTreeMap<String, NodeId>,
+    #[serde(default, skip_serializing_if = "NodeRefs::is_empty")]
+    #[schema(required = false)]
+    pub ids: NodeRefs,
 }
 
 /// Asks nodes for the options that can be changed at run time.
@@ -584,22 +501,32 @@ pub struct SettingView {
     pub time: Timestamp,
 }
 
-/// Writes cluster settings without interpreting them, and returns their keys.
+/// Writes cluster settings without interpreting them, and returns those that change.
 #[derive(Clone, Default, Debug, Serialize, Deserialize, ToSchema)]
 #[serde(deny_unknown_fields)]
 pub struct ImportSettings {
     /// Values by key. Null deletes a setting.
     pub settings: BTreeMap<String, serde_json::Value>,
+    /// Also delete all other settings, which restores an exported state.
+    #[serde(default)]
+    pub prune: bool,
+    /// Only return what would change.
+    #[serde(default)]
+    pub dry_run: bool,
+}
+
+/// The effect of an import on one setting.
+#[derive(Clone, PartialEq, Debug, Serialize, Deserialize, ToSchema)]
+pub struct ImportedSetting {
+    /// The key.
+    pub key: String,
+    /// `added`, `changed` or `deleted`.
+    pub effect: String,
 }
 
 impl Call for ImportSettings {
-    type Response = Vec<String>;
+    type Response = Vec<ImportedSetting>;
     const ROUTE: Route = Route::control("settings/import", Role::Admin);
-
-    fn asks_for(&self, body: &Body) -> bool {
-        body.change(SettingKey::<serde_json::Value>::new(""))
-            .is_some_and(|(key, value)| self.settings.get(key) == Some(&value.unwrap_or_default()))
-    }
 }
 
 /// Lists the last 1,000 administrative actions, all joins, and the latest changes that members
@@ -639,18 +566,4 @@ pub(crate) fn lifetime(seconds: f64) -> Result<Duration, Error> {
 /// Returns whether `text` is this name, or at least 4 digits of this ID.
 pub(crate) fn identifies(text: &str, id: NodeId, name: &str) -> bool {
     name == text || (text.len() >= 4 && id.to_string().starts_with(text))
-}
-
-fn is_only(text: &str, revoked: &BTreeMap<NodeId, String>) -> bool {
-    revoked.len() == 1 && revoked.iter().all(|(id, name)| identifies(text, *id, name))
-}
-
-fn may_select(nodes: &str, name: &str) -> bool {
-    let selector = nodes.parse::<NodeSelector>();
-    selector.is_ok_and(|selector| selector.may_select(name))
-}
-
-/// Allows a second for rounding.
-fn lasts_at_most(body: &Body, end: Timestamp, seconds: f64) -> bool {
-    end.since(body.time).as_secs_f64() <= seconds + 1.0
 }

@@ -5,8 +5,8 @@ use crate::agent::ConfigOverrides;
 use crate::api::{ConfigOverride, ConfigValue, GetConfig, ListOverrides, NodeConfig, SetConfig};
 use peermon_api::statement::SettingKey;
 use peermon_api::{Call, Caller, Error, Route};
-use peermon_model::NodeId;
-use peermon_runtime::{NodeSelector, ids_by_name, is_live};
+use peermon_model::{NodeId, NodeRefs, Snapshot};
+use peermon_runtime::{Authority, Draft, Edit, NodeSelector, Selection, is_live};
 use peermon_trust::digest64;
 use serde::{Deserialize, Serialize};
 use serde_json::json;
@@ -37,13 +37,10 @@ pub(crate) fn start(admin: &Admin) {
 /// Applies the overrides for this node whenever they change.
 async fn follow(admin: Admin) {
     let mut settings = admin.cx.settings.watch();
+    let mut table = admin.cx.host.table_changes();
     let mut applied = Some(ConfigOverrides::new());
     loop {
-        let overrides = resolve(
-            &rules(&admin),
-            &admin.agent.name(),
-            Some(admin.cx.host.id()),
-        );
+        let overrides = resolve(&rules(&admin), &admin.agent.name(), &admin.cx.host.table());
         if applied.as_ref() != Some(&overrides) {
             let result = admin.agent.set_config(overrides.clone()).await;
             applied = result.is_ok().then_some(overrides);
@@ -51,7 +48,11 @@ async fn follow(admin: Admin) {
                 .cx
                 .set_problem("config", result.err().map(|error| error.to_string()));
         }
-        settings.changed().await.ok();
+        tokio::select! {
+            _ = settings.changed() => {}
+            // A value can pass to this node when it takes a name, or when another is no longer listed.
+            _ = table.changed(), if rules(&admin).values().any(|rule| rule.nodes.is_some()) => {}
+        }
     }
 }
 
@@ -60,11 +61,11 @@ fn rules(admin: &Admin) -> Rules {
 }
 
 /// Returns the values for one node. A value for named nodes takes precedence over one for all.
-fn resolve(rules: &Rules, name: &str, id: Option<NodeId>) -> ConfigOverrides {
+fn resolve(rules: &Rules, name: &str, table: &Snapshot) -> ConfigOverrides {
     let general = rules.values().filter(|rule| rule.nodes.is_none());
     let specific = rules.values().filter(|rule| {
         let mut names = rule.nodes.iter().flatten();
-        names.any(|named| named == name || (id.is_some() && rule.ids.get(named) == id.as_ref()))
+        names.any(|named| rule.ids.current_name(named, table) == name)
     });
     general
         .chain(specific)
@@ -78,16 +79,15 @@ fn edit(
     key: &str,
     value: Option<String>,
     nodes: Option<BTreeSet<String>>,
-    ids: BTreeMap<String, NodeId>,
+    ids: NodeRefs,
 ) {
     rules.retain(|_, rule| match (&mut rule.nodes, &nodes) {
         _ if rule.key != key => true,
         (Some(previous), Some(nodes)) => {
-            let is_selected = |id: &NodeId| ids.values().any(|selected| selected == id);
             previous.retain(|name| {
-                !nodes.contains(name) && !rule.ids.get(name).is_some_and(is_selected)
+                !nodes.contains(name) && !rule.ids.id(name).is_some_and(|id| ids.contains(id))
             });
-            rule.ids.retain(|name, _| previous.contains(name));
+            rule.ids.retain(|name| previous.contains(name));
             !previous.is_empty()
         }
         (None, Some(_)) => true,
@@ -115,62 +115,87 @@ async fn set(
     caller: Caller,
     request: SetConfig,
 ) -> Result<Vec<ConfigOverride>, Error> {
-    let mut transaction = admin.store.begin(&caller).await?;
-    let SetConfig { key, value, nodes } = request;
-    let names = match &nodes {
-        Some(nodes) if value.is_some() => Some(admin.known_names(nodes, &caller)?),
-        Some(nodes) => Some(nodes.parse::<NodeSelector>()?.names(&admin.cx.host.table())),
-        None => None,
+    let selection = match &request.nodes {
+        Some(nodes) if request.value.is_some() => admin.known(nodes)?,
+        Some(nodes) => nodes
+            .parse::<NodeSelector>()?
+            .selection(&admin.cx.host.table()),
+        None => Selection::default(),
     };
-
-    let before = rules(&admin);
-    let mut after = before.clone();
-    let ids = names
-        .as_ref()
-        .map(|names| ids_by_name(&admin.cx.host.table(), names));
-    edit(
-        &mut after,
-        &key,
-        value.clone(),
-        names,
-        ids.unwrap_or_default(),
-    );
-    if value.is_some() {
+    if request.value.is_some() {
+        let mut after = rules(&admin);
+        let names = request.nodes.as_ref().map(|_| selection.names.clone());
+        edit(
+            &mut after,
+            &request.key,
+            request.value.clone(),
+            names,
+            selection.refs.clone(),
+        );
         validate(&admin, &after)?;
-    } else if before == after {
-        return Err(Error::NotFound(format!(
-            "{key} has no cluster setting for that selection; see `peermon config list`, and omit \
-             --nodes to remove a value that was set for all nodes"
-        )));
     }
+    admin.cx.edit(&caller, &request, &selection).await
+}
 
-    for id in BTreeSet::from_iter(before.keys().chain(after.keys())) {
-        if before.get(id) != after.get(id) {
-            transaction.set(
-                format!("{CONFIG}{id}"),
-                after.get(id).map(|rule| json!(rule)),
-            )?;
+impl Edit for SetConfig {
+    type Facts = Selection;
+    type Outcome = Vec<ConfigOverride>;
+
+    fn edit(&self, selection: &Selection, draft: &mut Draft<'_>) -> Result<Self::Outcome, Error> {
+        draft.require(Authority::Delegate, "change options")?;
+        let SetConfig { key, value, nodes } = self;
+        let selection = match nodes {
+            Some(nodes) => Some(nodes.parse::<NodeSelector>()?.confirm(selection, draft)?),
+            None => None,
+        };
+        let (names, ids) = selection.map(|s| (s.names, s.refs)).unzip();
+
+        let before = draft.list(CONFIG);
+        let mut after = before.clone();
+        edit(
+            &mut after,
+            key,
+            value.clone(),
+            names,
+            ids.unwrap_or_default(),
+        );
+        if value.is_none() && before == after {
+            return Err(Error::NotFound(format!(
+                "{key} has no cluster setting for that selection; see `peermon config list`, and \
+                 omit --nodes to remove a value that was set for all nodes"
+            )));
         }
+
+        for id in BTreeSet::from_iter(before.keys().chain(after.keys())) {
+            if before.get(id) != after.get(id) {
+                draft.write(
+                    format!("{CONFIG}{id}"),
+                    after.get(id).map(|rule| json!(rule)),
+                    None,
+                )?;
+            }
+        }
+        let scope = nodes.as_deref().unwrap_or("all nodes");
+        match value {
+            Some(value) => draft.describe("config.set", format!("{key} = {value} on {scope}")),
+            None => draft.describe("config.unset", format!("{key} on {scope}")),
+        }
+        Ok(after.into_values().collect())
     }
-    let scope = nodes.as_deref().unwrap_or("all nodes");
-    let (action, detail) = match value {
-        Some(value) => ("config.set", format!("{key} = {value} on {scope}")),
-        None => ("config.unset", format!("{key} on {scope}")),
-    };
-    transaction.commit(action, detail).await?;
-    Ok(after.into_values().collect())
 }
 
 /// Checks each distinct combination of values, because some limits span several options.
 fn validate(admin: &Admin, rules: &Rules) -> Result<(), Error> {
-    let names = rules
-        .values()
-        .flat_map(|rule| &rule.nodes)
-        .flatten()
-        .map(String::as_str);
+    let table = admin.cx.host.table();
+    let mut names = Vec::new();
+    for rule in rules.values() {
+        let named = rule.nodes.iter().flatten();
+        names.extend(named.map(|name| rule.ids.current_name(name, &table)));
+    }
     let combinations: BTreeSet<_> = names
+        .into_iter()
         .chain([""])
-        .map(|name| resolve(rules, name, None))
+        .map(|name| resolve(rules, name, &table))
         .collect();
     combinations
         .iter()
@@ -214,7 +239,7 @@ async fn get(admin: Admin, _: Caller, request: GetConfig) -> Result<Vec<NodeConf
         };
         values.retain(|value| is_requested(&value.key));
 
-        let mut expected = resolve(&rules, node.record.name.as_str(), Some(node.record.id));
+        let mut expected = resolve(&rules, node.record.name.as_str(), &table);
         expected.retain(|key, _| is_requested(key));
         let actual = values
             .iter()
@@ -240,7 +265,7 @@ mod tests {
     fn value_follows_a_renamed_node_and_is_removed_under_its_new_name() {
         let id = NodeId([1; 32]);
         let set = |rules: &mut Rules, name: &str, value: Option<&str>| {
-            let ids = BTreeMap::from([(name.to_string(), id)]);
+            let ids = NodeRefs::from_iter([(name.to_string(), id)]);
             edit(
                 rules,
                 "k",
@@ -251,8 +276,14 @@ mod tests {
         };
         let mut rules = Rules::new();
         set(&mut rules, "old", Some("1"));
-        assert_eq!(resolve(&rules, "new", Some(id))["k"], "1");
-        assert!(resolve(&rules, "other", Some(NodeId([2; 32]))).is_empty());
+        let record = peermon_model::Record::new(id, "new".parse().expect("a valid name"));
+        let mut table = Snapshot::empty(id);
+        (table.nodes).push(peermon_model::NodeEntry::new(
+            record.into(),
+            Default::default(),
+        ));
+        assert_eq!(resolve(&rules, "new", &table)["k"], "1");
+        assert!(resolve(&rules, "old", &table).is_empty());
 
         set(&mut rules, "new", None);
         assert!(rules.is_empty());
@@ -274,10 +305,10 @@ mod tests {
                 "k",
                 value.map(String::from),
                 nodes,
-                BTreeMap::new(),
+                NodeRefs::default(),
             );
             let values = ["a", "b", "c"].map(|name| {
-                resolve(&rules, name, None)
+                resolve(&rules, name, &Snapshot::empty(NodeId([0; 32])))
                     .remove("k")
                     .unwrap_or("-".into())
             });

@@ -1,19 +1,16 @@
 //! Takes nodes out of placement.
 //!
-//! An administrator's drain applies to the node's ID, so it survives a rename, and to its name, so it
-//! survives a reinstallation. A member's own drain applies only to its ID, so it cannot affect
-//! another node.
+//! An administrator's drain follows its node as [`NodeRefs`] describes. A member's own drain applies
+//! only to its ID, so it cannot affect another node.
 
 use crate::api::{self, Drain, DrainView, ListDrains, Undrain};
-use crate::store::not_an_administrator;
 use crate::{Admin, Drains};
 use peermon_api::statement::{SettingKey, UNDRAIN};
-use peermon_api::{Caller, Error, Identity};
-use peermon_model::{Extension, NodeId, Snapshot, Timestamp};
-use peermon_runtime::{CLOCK_LEAD_MAX, NodeSelector, SettingsMap, ids_by_name};
-use peermon_settings::NodeSetting;
+use peermon_api::{Caller, Error};
+use peermon_model::{Extension, NodeId, NodeRefs, Timestamp};
+use peermon_runtime::{CLOCK_LEAD_MAX, NodeSelector, Selection, SettingsMap};
+use peermon_settings::{Authority, Draft, Edit, NodeSetting};
 use serde::{Deserialize, Serialize};
-use serde_json::json;
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
@@ -21,6 +18,8 @@ pub(crate) const DRAIN: SettingKey<Stored> = SettingKey::new("drain/");
 /// The drains that members set for themselves, by ID.
 pub(crate) const OWN_DRAIN: SettingKey<Stored> = SettingKey::new(NodeSetting::DRAIN_PREFIX);
 const REASON_BYTES_MAX: usize = 200;
+/// Time for a node that is off to learn that the drain which an alert began has been ended.
+const UNDRAIN_LIFETIME: Duration = Duration::from_hours(30 * 24);
 /// Longest time between checks for expiry, in case the wall clock is stepped.
 const CHECK_INTERVAL_MAX: Duration = Duration::from_mins(1);
 
@@ -29,26 +28,18 @@ pub(crate) struct Stored {
     pub(crate) reason: String,
     pub(crate) until: Option<Timestamp>,
     /// The node that had the name when an administrator drained it.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
-    id: Option<NodeId>,
+    #[serde(default, skip_serializing_if = "NodeRefs::is_empty")]
+    ids: NodeRefs,
 }
 
 /// The drains that have not expired.
 struct Active {
     /// The drains by administrators, by the name that they gave.
     by_name: BTreeMap<String, DrainView>,
-    /// The IDs of the nodes that had those names.
-    ids: BTreeMap<String, NodeId>,
+    /// The nodes that had those names.
+    refs: NodeRefs,
     /// The drains that members wrote for themselves.
     own: BTreeMap<NodeId, DrainView>,
-}
-
-impl Active {
-    /// Returns the present name of the node that was drained as `name`.
-    fn current_name<'a>(&self, table: &'a Snapshot, name: &'a str) -> &'a str {
-        let node = self.ids.get(name).and_then(|id| table.node(id));
-        node.map_or(name, |node| node.record.name.as_str())
-    }
 }
 
 pub(crate) fn start(admin: &Admin) {
@@ -84,18 +75,17 @@ fn apply(admin: &Admin) -> Duration {
     let remaining = ends.map(|until| until.since(now));
     let delay = remaining.fold(CHECK_INTERVAL_MAX, Duration::min);
 
-    let mut drains = Drains::default();
-    for (id, drain) in active.own {
-        drains.by_id.insert(id, drain.reason);
-    }
-    for (name, drain) in active.by_name {
-        if let Some(id) = active.ids.get(&name) {
-            drains.by_id.insert(*id, drain.reason.clone());
-        }
-        drains.by_name.insert(name, drain.reason);
-    }
-    admin.agent.set_drains(drains);
+    admin.agent.set_drains(Drains {
+        by_name: reasons(active.by_name),
+        refs: active.refs,
+        by_id: reasons(active.own),
+    });
     delay
+}
+
+fn reasons<K: Ord>(drains: BTreeMap<K, DrainView>) -> BTreeMap<K, String> {
+    let drains = drains.into_iter();
+    drains.map(|(node, drain)| (node, drain.reason)).collect()
 }
 
 /// Waits until the local table shows the current drains.
@@ -112,8 +102,8 @@ fn active(admin: &Admin) -> Active {
     let own = unexpired(&settings, OWN_DRAIN, now).into_iter();
     Active {
         by_name: unexpired(&settings, DRAIN, now),
-        ids: ids
-            .filter_map(|(name, drain)| Some((name, drain.id?)))
+        refs: ids
+            .filter_map(|(name, drain)| Some((name.clone(), drain.ids.id(&name)?)))
             .collect(),
         own: own
             .filter_map(|(id, drain)| Some((id.parse().ok()?, drain)))
@@ -151,7 +141,7 @@ fn all(admin: &Admin) -> Vec<DrainView> {
     let mut active = active(admin);
     let mut drains = BTreeMap::new();
     for (name, drain) in &active.by_name {
-        let node = active.current_name(&table, name).to_string();
+        let node = active.refs.current_name(name, &table).to_string();
         drains.insert(
             node.clone(),
             DrainView {
@@ -185,120 +175,142 @@ async fn list(admin: Admin, _: Caller, _: ListDrains) -> Result<Vec<DrainView>, 
 }
 
 async fn drain(admin: Admin, caller: Caller, request: Drain) -> Result<Vec<String>, Error> {
-    let mut transaction = admin.store.begin_local(&caller).await?;
-    let reason = request.reason.trim();
-    if reason.is_empty() || reason.len() > REASON_BYTES_MAX || reason.contains(char::is_control) {
-        return Err(Error::BadRequest(format!(
-            "the reason must be one line of 1 to {REASON_BYTES_MAX} bytes"
-        )));
-    }
-    let duration = request.seconds.map(api::lifetime).transpose()?;
-    let start = admin.cx.expiry_clock.now().min(transaction.time);
-    let stored = |id| Stored {
-        reason: reason.into(),
-        until: duration.map(|duration| start + duration),
-        id,
-    };
-
-    let names = Vec::from_iter(admin.known_names(&request.nodes, &caller)?);
-    if !transaction.is_administrator() && names == [admin.agent.name()] {
-        let key = NodeSetting::Drain.key(transaction.signer());
-        transaction.set(key, Some(json!(stored(None))))?;
-    } else {
-        let table = admin.cx.host.table();
-        let active = active(&admin);
-        for name in &names {
-            let current = active.current_name(&table, name);
-            if active.by_name.contains_key(name) && current != name {
-                return Err(Error::Conflict(format!(
-                    "{current} is drained under its former name {name}; run `peermon drain remove \
-                     {name}`, and drain it again as {current} first"
-                )));
-            }
-            let id = ids_by_name(&table, &BTreeSet::from([name.clone()])).remove(name);
-            transaction.set(format!("{DRAIN}{name}"), Some(json!(stored(id))))?;
+    let selection = admin.known(&request.nodes)?;
+    let table = admin.cx.host.table();
+    let active = active(&admin);
+    for name in &selection.names {
+        let current = active.refs.current_name(name, &table);
+        if active.by_name.contains_key(name) && current != name {
+            return Err(Error::Conflict(format!(
+                "{current} is drained under its former name {name}; run `peermon drain remove \
+                 {name}`, and drain it again as {current} first"
+            )));
         }
     }
-    transaction
-        .commit("drain", format!("{}: {reason}", request.nodes))
-        .await?;
+
+    admin.cx.edit(&caller, &request, &selection).await?;
     apply_now(&admin).await?;
-    Ok(names)
+    Ok(Vec::from_iter(selection.names))
+}
+
+impl Edit for Drain {
+    type Facts = Selection;
+    type Outcome = ();
+
+    fn edit(&self, selection: &Selection, draft: &mut Draft<'_>) -> Result<(), Error> {
+        let reason = self.reason.trim();
+        if reason.is_empty() || reason.len() > REASON_BYTES_MAX || reason.contains(char::is_control)
+        {
+            return Err(Error::BadRequest(format!(
+                "the reason must be one line of 1 to {REASON_BYTES_MAX} bytes"
+            )));
+        }
+        let duration = self.seconds.map(api::lifetime).transpose()?;
+        let until = duration.map(|duration| draft.time() + duration);
+        let stored = |ids| Stored {
+            reason: reason.into(),
+            until,
+            ids,
+        };
+        draft.describe("drain", format!("{}: {reason}", self.nodes));
+
+        let Selection { names, refs } =
+            (self.nodes.parse::<NodeSelector>()?).confirm(selection, draft)?;
+        if !draft.is_administrator() && is_only_this_node(&names, draft) {
+            let key = NodeSetting::Drain.key(draft.terms().node);
+            return draft.set_until(key, &stored(NodeRefs::default()), until);
+        }
+        for name in names {
+            let ids = refs.id(&name).map(|id| (name.clone(), id));
+            draft.set_until(
+                format!("{DRAIN}{name}"),
+                &stored(ids.into_iter().collect()),
+                until,
+            )?;
+        }
+        Ok(())
+    }
+}
+
+fn is_only_this_node(names: &BTreeSet<String>, draft: &Draft<'_>) -> bool {
+    names.iter().eq([draft.terms().node_name.as_str()])
 }
 
 async fn undrain(admin: Admin, caller: Caller, request: Undrain) -> Result<Vec<String>, Error> {
-    let mut transaction = admin.store.begin_local(&caller).await?;
     let table = admin.cx.host.table();
-    let selector: NodeSelector = request.nodes.parse()?;
-    let selected = selector.names_to_change(&table, &caller)?;
-    if !transaction.is_administrator() && !selected.iter().eq([&admin.agent.name()]) {
-        return Err(not_an_administrator());
-    }
-
+    let selection = request.nodes.parse::<NodeSelector>()?.selection(&table);
     // The drain of a renamed node can be ended under either name.
-    let active = active(&admin);
-    let mut keys = BTreeSet::from_iter(all(&admin).into_iter().map(|drain| drain.node));
-    keys.retain(|name| selected.contains(name));
-    for name in active.by_name.keys() {
-        let current = active.current_name(&table, name);
-        if selected.contains(name) || selected.contains(current) {
-            let is_signed_by_client = matches!(caller.identity, Identity::Administrator { .. });
-            if is_signed_by_client && !selector.may_select(name) {
-                return Err(Error::Conflict(format!(
-                    "{current} was drained under its former name; run `peermon drain remove {name}`"
-                )));
-            }
-            keys.insert(name.clone());
-        }
-    }
-    let current_names = keys.iter().map(|key| {
-        if selected.contains(key) {
-            key
-        } else {
-            active.current_name(&table, key)
-        }
-    });
-    let names: Vec<_> = BTreeSet::from_iter(current_names)
-        .into_iter()
-        .map(String::from)
-        .collect();
-    if names.is_empty() {
-        let nodes = request.nodes;
-        return Err(Error::NotFound(format!(
-            "no drained node matches {nodes:?}; `peermon drain` lists them"
-        )));
-    }
+    let mut drained = BTreeSet::from_iter(all(&admin).into_iter().map(|drain| drain.node));
+    drained.extend(active(&admin).by_name.into_keys());
+    let drained = drained.intersection(&selection.names).cloned().collect();
 
-    let time = Some(json!(transaction.time));
-    if transaction.is_administrator() {
-        for name in &keys {
-            transaction.set(format!("{DRAIN}{name}"), None)?;
-            transaction.set(format!("{UNDRAIN}{name}"), time.clone())?;
-        }
-    } else if let Some(drain) = keys.iter().find_map(|key| active.by_name.get(key)) {
-        return Err(Error::Forbidden(format!(
-            "{} drained this node, and only an administrator can end that; pass --admin-key",
-            drain.author.as_deref().unwrap_or_default()
-        )));
-    } else if !active.own.contains_key(&table.me) {
-        transaction.set(NodeSetting::Undrain.key(table.me), time)?;
-    }
-    for record in table.nodes.iter().map(|node| &node.record) {
-        let may_end = transaction.is_administrator() || record.id == table.me;
-        if may_end && active.own.contains_key(&record.id) && selected.contains(record.name.as_str())
-        {
-            transaction.set(NodeSetting::Drain.key(record.id), None)?;
-        }
-    }
-    transaction.commit("undrain", request.nodes).await?;
+    let facts = (selection, drained);
+    admin.cx.edit(&caller, &request, &facts).await?;
     apply_now(&admin).await?;
-    Ok(names)
+    Ok(Vec::from_iter(facts.1))
+}
+
+impl Edit for Undrain {
+    /// The selected nodes, and those of them that are drained, perhaps by an alert.
+    type Facts = (Selection, BTreeSet<String>);
+    type Outcome = ();
+
+    fn edit(&self, (selection, drained): &Self::Facts, draft: &mut Draft<'_>) -> Result<(), Error> {
+        let mut names = (self.nodes.parse::<NodeSelector>()?)
+            .confirm(selection, draft)?
+            .names;
+        if !is_only_this_node(&names, draft) {
+            draft.require(Authority::Delegate, "undrain other nodes")?;
+        }
+        names.retain(|name| drained.contains(name));
+        if names.is_empty() {
+            return Err(Error::NotFound(format!(
+                "no drained node matches {:?}; `peermon drain` lists them",
+                self.nodes
+            )));
+        }
+        draft.describe("undrain", self.nodes.clone());
+
+        let stored = draft.list(DRAIN);
+        let time = draft.time();
+        let expires = Some(time + UNDRAIN_LIFETIME);
+        for name in names {
+            let id = draft
+                .refs(&[name.clone()].into(), &selection.refs)
+                .id(&name);
+            let applies = |(key, drain): &(&String, &Stored)| {
+                **key == name || id.is_some_and(|id| drain.ids.contains(id))
+            };
+            for (key, drain) in stored.iter().filter(applies) {
+                if draft.is_administrator() {
+                    draft.delete(format!("{DRAIN}{key}"))?;
+                } else if drain.until.is_none_or(|until| until > time) {
+                    return Err(Error::Forbidden(
+                        "an administrator drained this node, and only an administrator can end that; \
+                         pass --admin-key"
+                            .into(),
+                    ));
+                }
+            }
+
+            if let Some(id) = id {
+                draft.delete(NodeSetting::Drain.key(id))?;
+            }
+            let marker = match draft.is_administrator() {
+                true => format!("{UNDRAIN}{name}"),
+                false => NodeSetting::Undrain.key(draft.terms().node),
+            };
+            draft.set_until(marker, &time, expires)?;
+        }
+        Ok(())
+    }
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
     use peermon_runtime::{Setting, now};
+    use serde_json::json;
 
     #[test]
     fn drain_from_a_clock_that_was_far_ahead_does_not_apply() {

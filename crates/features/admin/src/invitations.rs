@@ -2,10 +2,13 @@
 
 use crate::api::{self, InvitationView, Invite, ListInvitations, NewInvitation, RevokeInvitation};
 use crate::{Admin, State, random, sync};
+use peermon_api::statement::{SettingKey, TOKEN_PREFIX};
 use peermon_api::{Caller, Error};
-use peermon_model::{NodeId, Snapshot, units};
+use peermon_model::{NodeId, Principal, Snapshot, Timestamp, units};
 use peermon_runtime::is_live;
-use peermon_settings::{Body, Invitation, InvitationState, SignedEntry, Spent, Statement, Token};
+use peermon_settings::{
+    Authority, Body, Draft, Edit, Invitation, InvitationState, SignedEntry, Spent, Statement, Token,
+};
 use peermon_trust::NodeKey;
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::SocketAddr;
@@ -23,54 +26,87 @@ pub(crate) fn start(admin: &Admin) {
 }
 
 async fn invite(admin: Admin, caller: Caller, request: Invite) -> Result<NewInvitation, Error> {
-    let mut transaction = admin.store.begin(&caller).await?;
-    if request.admin {
-        transaction.require_person_or_root()?;
-    }
-    let ttl = api::lifetime(request.ttl_seconds.unwrap_or(Invite::DEFAULT_TTL_SECONDS))?;
-
-    let replica = &transaction.state.replica;
+    let state = admin.store.state();
     let token = Token {
         addresses: addresses(&admin, request.admin)?,
-        cluster: replica.cluster(),
+        cluster: state.replica.cluster(),
         seed: random(),
     };
-    let id = request.key.unwrap_or_else(|| token.key().id());
-    if replica.trust().invitation(id).is_some() {
-        return Err(Error::Conflict(
-            "an invitation with this key exists; generate a new one".into(),
-        ));
-    }
-
-    let expires = transaction.time + ttl;
-    let initial_key = *replica.initial_key().secret();
-    transaction.push(Statement::Invite(Invitation {
-        id,
-        expires,
-        reusable: request.reusable,
-        admin: request.admin,
-        issuer: admin.agent.node_key().id(),
-        initial_key,
-    }));
-
-    let role = if request.admin { "admin" } else { "member" };
-    let uses = if request.reusable {
-        "reusable"
-    } else {
-        "single-use"
-    };
-    let id = id.short();
-    let ttl = units::seconds(ttl.as_secs_f64());
-    transaction
-        .commit("invite", format!("{id}: {role}, {uses}, valid for {ttl}"))
-        .await?;
+    let facts = (token.key().id(), *state.replica.initial_key().secret());
+    let terms = admin.cx.edit(&caller, &request, &facts).await?;
     Ok(NewInvitation {
-        id,
-        expires,
+        id: terms.id.short(),
+        expires: terms.expires,
         token: request.key.is_none().then(|| token.to_string()),
         cluster: token.cluster,
         addresses: token.addresses.iter().map(ToString::to_string).collect(),
     })
+}
+
+impl Edit for Invite {
+    /// The key for a request that has none, and the cluster's first gossip key.
+    type Facts = (NodeId, [u8; 32]);
+    type Outcome = Invitation;
+
+    fn edit(
+        &self,
+        &(key, initial_key): &Self::Facts,
+        draft: &mut Draft<'_>,
+    ) -> Result<Invitation, Error> {
+        draft.require(Authority::Delegate, "invite a node")?;
+        if self.admin {
+            draft.require(Authority::Person, "invite an administrator node")?;
+        }
+        let ttl = api::lifetime(self.ttl_seconds.unwrap_or(Invite::DEFAULT_TTL_SECONDS))?;
+        let ttl = ttl.min(lifetime_of_credential(draft));
+        let id = self.key.unwrap_or(key);
+        if draft.trust().invitation(id).is_some() {
+            return Err(Error::Conflict(
+                "an invitation with this key exists; generate a new one".into(),
+            ));
+        }
+
+        let terms = Invitation {
+            id,
+            expires: draft.time() + ttl,
+            reusable: self.reusable,
+            admin: self.admin,
+            issuer: draft.terms().node,
+            initial_key,
+        };
+        draft.push(Statement::Invite(terms.clone()));
+        let role = if self.admin { "admin" } else { "member" };
+        let uses = if self.reusable {
+            "reusable"
+        } else {
+            "single-use"
+        };
+        let ttl = units::seconds(ttl.as_secs_f64());
+        draft.describe(
+            "invite",
+            format!("{}: {role}, {uses}, valid for {ttl}", id.short()),
+        );
+        Ok(terms)
+    }
+}
+
+/// Returns the longest that an invitation by this caller may last. It must not outlive a token, and
+/// gets the default from a proxy or a token file, whose end the cluster cannot see.
+fn lifetime_of_credential(draft: &Draft<'_>) -> Duration {
+    if draft.terms().authority != Authority::Delegate {
+        return Duration::MAX;
+    }
+    let stored = match draft.principal() {
+        Principal::Token(name) => {
+            draft.get(SettingKey::<serde_json::Value>::new(TOKEN_PREFIX), name)
+        }
+        _ => None,
+    };
+    match stored.map(|token| token["expires"].as_f64()) {
+        Some(Some(end)) => Timestamp::from_seconds(end).since(draft.time()),
+        Some(None) => Duration::MAX,
+        None => Duration::from_secs_f64(Invite::DEFAULT_TTL_SECONDS),
+    }
 }
 
 /// Returns addresses of this node and of other members, in case this one is down later. Other
@@ -121,30 +157,38 @@ async fn revoke(
     caller: Caller,
     request: RevokeInvitation,
 ) -> Result<InvitationView, Error> {
-    let mut transaction = admin.store.begin(&caller).await?;
-    let trust = transaction.state.replica.trust();
-    let found = trust
-        .invitations()
-        .find(|i| i.terms.id.short() == request.id)
-        .cloned();
-    let mut invitation = found.ok_or_else(|| {
-        let id = &request.id;
-        Error::NotFound(format!(
-            "no invitation has the ID {id:?}; see `peermon invite list`"
-        ))
-    })?;
-    if invitation.terms.admin {
-        transaction.require_person_or_root()?;
-    }
-
-    transaction.push(Statement::Revoke(invitation.closure()));
-    transaction.commit("invite.revoke", request.id).await?;
-
-    invitation.closed = true;
+    let mut invitation = admin.cx.edit(&caller, &request, &()).await?;
+    invitation.withdrawn = true;
     Ok(view(&admin, &invitation))
 }
 
-/// On an administrator node, signs the final list of nodes of each used or expired invitation.
+impl Edit for RevokeInvitation {
+    type Facts = ();
+    type Outcome = InvitationState;
+
+    fn edit(&self, (): &(), draft: &mut Draft<'_>) -> Result<InvitationState, Error> {
+        draft.require(Authority::Delegate, "revoke an invitation")?;
+        let id = &self.id;
+        let mut invitations = draft.trust().invitations();
+        let invitation = invitations
+            .find(|i| i.terms.id.short() == *id)
+            .ok_or_else(|| {
+                Error::NotFound(format!(
+                    "no invitation has the ID {id:?}; see `peermon invite list`"
+                ))
+            })?;
+        if invitation.terms.admin {
+            draft.require(Authority::Person, "revoke an administrator invitation")?;
+        }
+
+        draft.end_invitations([invitation], &BTreeSet::new());
+        draft.describe("invite.revoke", id.clone());
+        Ok(invitation.clone())
+    }
+}
+
+/// On an administrator node, signs the final list of nodes of each used, expired or withdrawn
+/// invitation.
 /// After that, not even a member can use its token.
 async fn close_spent(admin: Admin) {
     let mut changes = admin.store.changes();
@@ -200,18 +244,21 @@ fn is_final(
     match invitation.spent(invitation.created) {
         Some(Spent::Used) => true,
         Some(Spent::Expired) | None => known_for > lifetime + CLOSING_DELAY && is_current(),
-        Some(Spent::Revoked) => false,
+        Some(Spent::Revoked) => is_current(),
     }
 }
 
 /// Returns whether most other members are up and have the same entries as this node. Otherwise it
 /// may not know of nodes that have joined, and closing their invitation would exclude them.
-fn agrees_with_most_members(state: &State, table: &Snapshot) -> bool {
+pub(crate) fn agrees_with_most_members(state: &State, table: &Snapshot) -> bool {
     // The table alone is not enough: after a restart, it lacks the members that are still down.
     let invitations = state.replica.trust().invitations();
     let admitted = invitations.flat_map(|invitation| invitation.members.keys().copied());
     let listed = table.nodes.iter().filter(|node| !node.hidden);
     let mut others: BTreeSet<_> = admitted.chain(listed.map(|node| node.record.id)).collect();
+    let is_replaced =
+        |id: &NodeId| (state.members.recorded.get(id)).is_some_and(|e| e.replaced_by.is_some());
+    others.retain(|id| !is_replaced(id));
     let forgotten = state.policy().blocked;
     others
         .retain(|id| *id != table.me && (table.node(id).is_some() || !forgotten.contains_key(id)));
@@ -225,11 +272,8 @@ fn agrees_with_most_members(state: &State, table: &Snapshot) -> bool {
 
 /// Holders of the root secret sign identical entries, so the cluster stores only one.
 fn sign_closure(cluster: NodeId, key: &NodeKey, invitation: &InvitationState) -> SignedEntry {
-    let body = Body {
-        author: Caller::DAEMON.identity.to_string(),
-        time: invitation.created,
-        statement: Statement::Revoke(invitation.closure()),
-    };
+    let closure = Statement::Revoke(invitation.closure());
+    let body = Body::new(Principal::Daemon.to_string(), invitation.created, closure);
     SignedEntry::new(cluster, key, &body)
 }
 
@@ -261,6 +305,8 @@ mod tests {
         let id = NodeKey::from_seed(&[1; 32]).id();
         for time in [now() - 9000 * HOUR, now() + 9000 * HOUR] {
             let body = Body {
+                position: Default::default(),
+                critical: false,
                 author: "n1".into(),
                 time,
                 statement: Statement::Invite(Invitation {
@@ -300,6 +346,8 @@ mod tests {
         ];
         let sign = |statement| {
             let body = Body {
+                position: Default::default(),
+                critical: false,
                 author: "n2".into(),
                 time: now(),
                 statement,

@@ -5,11 +5,13 @@
 
 use crate::api::{Join, Joined};
 use crate::{Admin, sync};
-use peermon_api::{Call, Caller, Error, Identity, JournalEvent, Route};
+use peermon_api::statement::TOKEN_PREFIX;
+use peermon_api::{Call, Caller, Error, JournalEvent, Route};
+use peermon_model::Principal;
 use peermon_model::{Backoff, NodeId};
 use peermon_runtime::live_peers;
 use peermon_settings::{
-    Admission, Body, Replica, SignedEntry, Spent, Statement, Summary, Token, admission_request,
+    Admission, Body, Replica, SignedEntry, Spent, Statement, Token, admission_request,
     is_admission_request,
 };
 use serde::{Deserialize, Serialize};
@@ -30,7 +32,7 @@ impl Call for GetAdmitter {
     const ROUTE: Route = Route::peer_binary("guest/admitter");
 }
 
-/// Asks for admission, and for all entries.
+/// Asks for admission. The new member then pulls the entries.
 #[derive(Serialize, Deserialize)]
 struct Enrol {
     name: String,
@@ -40,7 +42,7 @@ struct Enrol {
 /// The response to [`Enrol`]. The new node cannot trust its sender yet, so it contains no text.
 #[derive(Serialize, Deserialize)]
 enum Enrolment {
-    Admitted(Vec<SignedEntry>),
+    Admitted,
     UnknownInvitation,
     Spent(Spent),
     /// The node's key is revoked, as these entries should prove.
@@ -64,9 +66,10 @@ pub(crate) fn start(admin: &Admin, token: Option<Token>) {
 }
 
 async fn join(admin: Admin, caller: Caller, request: Join) -> Result<Joined, Error> {
-    if matches!(caller.identity, Identity::Administrator { .. }) {
+    if !matches!(caller.principal, Principal::User(_) | Principal::Daemon) {
         return Err(Error::Forbidden(
-            "an administrator key cannot move a node; run `peermon join` as root on it".into(),
+            "an administrator key or token cannot move a node; run `peermon join` as root on it"
+                .into(),
         ));
     }
     let token = request
@@ -133,7 +136,7 @@ async fn use_saved_token(admin: Admin, token: Token) {
 async fn use_token(admin: &Admin, token: &Token) -> Result<(), Error> {
     let state = admin.store.state();
     let new_cluster = token.cluster != state.replica.cluster();
-    if new_cluster {
+    if new_cluster || state.lost.is_some() {
         admin.store.replace(enrol(admin, token).await?).await?;
     } else if state.root().is_none() {
         let replica = enrol(admin, token).await?;
@@ -157,10 +160,12 @@ async fn enrol(admin: &Admin, token: &Token) -> Result<Replica, Error> {
     let mut lines = vec!["cannot join the cluster:".to_string()];
     for &address in &token.addresses {
         let reason = match request_admission(admin, token, address).await {
-            Ok(Enrolment::Admitted(entries)) => {
-                match Replica::invited(token.cluster, token.key().id(), entries) {
-                    Some(replica) if replica.trust().is_admitted(local) => return Ok(replica),
-                    _ => "the response is not signed by the cluster's administrators".into(),
+            Ok(Enrolment::Admitted) => {
+                let entries = sync::fetch_all(admin, token.cluster, address).await;
+                match entries.map(|all| Replica::invited(token.cluster, token.key().id(), all)) {
+                    Ok(Some(replica)) if replica.trust().is_admitted(local) => return Ok(replica),
+                    Ok(_) => "the response is not signed by the cluster's administrators".into(),
+                    Err(error) => error.to_string(),
                 }
             }
             Ok(Enrolment::Spent(spent)) => {
@@ -244,14 +249,14 @@ async fn admit(
     // A node may repeat its request, for example if the response was lost.
     if !invitation.members.contains_key(&peer) {
         let time = admin.cx.expiry_clock.now();
-        if let Some(spent) = invitation.spent(time) {
+        let orphaned = is_orphaned(&state.replica, &invitation.author).then_some(Spent::Revoked);
+        if let Some(spent) = invitation.spent(time).or(orphaned) {
             admin.cx.count("settings.refused.invitation", 1);
             return Ok(Enrolment::Spent(spent));
         }
         let body = Body {
-            author: name,
-            time,
-            statement: Statement::Admit(admission),
+            position: state.replica.next_position(admin.cx.host.id(), time)?,
+            ..Body::new(name, time, Statement::Admit(admission))
         };
         let entry = SignedEntry::new(cluster, &key, &body);
         if admin.store.merge(vec![entry], Duration::ZERO) > 0 {
@@ -267,7 +272,16 @@ async fn admit(
             data: serde_json::json!({ "id": peer }),
         });
     }
-    let state = admin.store.state();
-    let entries = state.replica.missing_from(&Summary::default());
-    Ok(Enrolment::Admitted(entries))
+    Ok(Enrolment::Admitted)
+}
+
+/// Returns whether `author` is an API token that no longer exists.
+fn is_orphaned(replica: &Replica, author: &str) -> bool {
+    match Principal::from(author.split('@').next().unwrap_or_default()) {
+        // The token in a file has a name in parentheses, and is not in the settings.
+        Principal::Token(name) => {
+            !name.starts_with('(') && replica.value(&format!("{TOKEN_PREFIX}{name}")).is_none()
+        }
+        _ => false,
+    }
 }

@@ -16,15 +16,15 @@ mod signing;
 mod state;
 mod store;
 mod sync;
+mod upkeep;
 
 pub use agent::{Agent, ConfigOverrides, Drains, Policy};
-pub use state::State;
+pub use state::{Receipt, State};
 pub use store::Store;
 
-use peermon_api::{Caller, Error};
-use peermon_runtime::{Context, NodeSelector};
+use peermon_api::Error;
+use peermon_runtime::{Context, NodeSelector, Selection};
 use peermon_settings::Token;
-use std::collections::BTreeSet;
 use std::sync::Arc;
 
 /// The state of this crate's handlers and tasks.
@@ -37,21 +37,21 @@ struct Admin {
 
 impl Admin {
     /// Resolves a node set. A name that is not in the table is an error, since it may be a typo.
-    fn known_names(&self, nodes: &str, caller: &Caller) -> Result<BTreeSet<String>, Error> {
+    fn known(&self, nodes: &str) -> Result<Selection, Error> {
         let selector = nodes.parse::<NodeSelector>()?;
         let table = self.cx.host.table();
-        let nodes = selector.require(&table)?;
-        let known = nodes
+        selector.require(&table)?;
+        let selection = selector.selection(&table);
+        if let Some(name) = selection
+            .names
             .iter()
-            .map(|node| node.record.name.to_string())
-            .collect();
-        let named = selector.names_to_change(&table, caller)?;
-        if let Some(name) = named.difference(&known).next() {
+            .find(|name| selection.refs.id(name).is_none())
+        {
             return Err(Error::NotFound(format!(
                 "no node is named {name:?}; see `peermon nodes --all`"
             )));
         }
-        Ok(known)
+        Ok(selection)
     }
 }
 
@@ -79,6 +79,7 @@ pub fn start(cx: &Context, store: Arc<Store>, token: Option<Token>) {
     settings::start(&admin);
     signing::start(&admin);
     sync::start(&admin);
+    upkeep::start(&admin);
 
     cx.on_shutdown(async move {
         if let Err(error) = admin.store.save().await {

@@ -5,13 +5,16 @@ use crate::api::{
     identifies,
 };
 use crate::state::State;
-use crate::{Admin, random, sync};
-use peermon_api::statement::FORGOTTEN;
+use crate::{Admin, sync};
+use peermon_api::statement::{FORGOTTEN, ROSTER};
 use peermon_api::{Caller, Error};
-use peermon_model::{MemberState, NodeId};
+use peermon_model::{MemberState, Members, NodeId};
 use peermon_runtime::{is_live, now};
-use peermon_settings::{Revocation, Statement, Trust};
-use std::collections::BTreeMap;
+use peermon_settings::{
+    Admission, Authority, DEPARTURE_GRACE, Draft, Edit, Replica, Revocation, Statement, Trust,
+};
+use serde::{Deserialize, Serialize};
+use std::collections::{BTreeMap, BTreeSet};
 
 pub(crate) fn start(admin: &Admin) {
     let router = &admin.cx.router;
@@ -60,6 +63,11 @@ pub(crate) fn members(admin: &Admin) -> Vec<MemberView> {
     }
     for invitation in trust.invitations() {
         for (&id, name) in &invitation.members {
+            // A former installation keeps its admission for a while, but is no longer listed.
+            let entry = state.members.recorded.get(&id);
+            if entry.is_some_and(|entry| entry.replaced_by.is_some()) && table.node(&id).is_none() {
+                continue;
+            }
             // The root secret may have been restored on an invited node.
             let node = table
                 .node(&id)
@@ -103,45 +111,135 @@ fn find(admin: &Admin, text: &str) -> Result<MemberView, Error> {
 }
 
 async fn revoke(admin: Admin, caller: Caller, request: Revoke) -> Result<Revoked, Error> {
-    let mut transaction = admin.store.begin(&caller).await?;
     let member = find(&admin, &request.node)?;
-    let state = transaction.state.clone();
-    let trust = state.replica.trust();
+    let table = admin.cx.host.table();
+    let facts = Revocable {
+        id: member.id,
+        name: member.name.clone(),
+        listed: table.nodes.iter().map(|node| node.record.id).collect(),
+    };
+    let before = admin.store.state();
+    let mut revoked = admin.cx.edit(&caller, &request, &facts).await?;
 
-    if member.this {
-        return Err(Error::Conflict(
-            "a node cannot revoke itself; run the command on another node".into(),
-        ));
-    }
-    let is_administrator = trust.is_administrator(member.id);
-    if is_administrator {
-        transaction.require_person_or_root()?;
-    }
-
-    let nodes = BTreeMap::from([(member.id, member.name.clone())]);
-    let (kept, omitted) = state.replica.kept(member.id, transaction.time);
-    transaction.push(Statement::Revoke(Revocation {
-        nodes: nodes.clone(),
-        kept,
-        ..trust.rotation(random())
-    }));
-    // The revoked node must not see the new key, so it gets this as proof.
-    transaction.push(Statement::Revoke(Revocation {
-        nodes,
-        ..Revocation::default()
-    }));
-    let node = format!("{} ({})", member.name, member.id.short());
-    transaction.commit("revoke", node.clone()).await?;
-
-    let mut warnings = remaining_risks(&member, &state);
-    if is_administrator {
-        warnings.extend(remaining_changes(&member.name, &omitted));
-    }
-    warnings.extend(closed_invitations(
-        trust,
-        admin.store.state().replica.trust(),
+    let after = admin.store.state();
+    revoked
+        .warnings
+        .splice(..0, remaining_risks(&member, &after));
+    (revoked.warnings).extend(closed_invitations(
+        before.replica.trust(),
+        after.replica.trust(),
     ));
-    Ok(Revoked { node, warnings })
+    Ok(revoked)
+}
+
+/// The member that a node finds for a request to revoke one.
+#[derive(Debug, Serialize, Deserialize)]
+pub struct Revocable {
+    id: NodeId,
+    name: String,
+    /// All nodes in the table.
+    listed: BTreeSet<NodeId>,
+}
+
+impl Edit for Revoke {
+    type Facts = Revocable;
+    type Outcome = Revoked;
+
+    fn edit(&self, facts: &Revocable, draft: &mut Draft<'_>) -> Result<Revoked, Error> {
+        draft.require(Authority::Delegate, "revoke a node")?;
+        let id = facts.id;
+        let name = confirm_name(
+            draft,
+            &draft.replica().members(),
+            &self.node,
+            id,
+            &facts.name,
+        )?;
+        if id == draft.terms().node {
+            return Err(Error::Conflict(
+                "a node cannot revoke itself; run the command on another node".into(),
+            ));
+        }
+        let trust = draft.trust();
+        let is_administrator = trust.is_administrator(id);
+        if is_administrator {
+            draft.require(Authority::Person, "revoke an administrator node")?;
+        }
+
+        let expelled = never_seen(draft.replica(), id, &facts.listed);
+        let nodes = BTreeMap::from([(id, name.clone())]);
+        let (kept, omitted) = draft.replica().kept(&[id].into(), &expelled, draft.time());
+        let rotation = trust.rotation(draft.random());
+        draft.push(Statement::Revoke(Revocation {
+            nodes: nodes.clone(),
+            kept,
+            ..rotation
+        }));
+        // The revoked node must not see the new key, so it gets this as proof.
+        draft.push(Statement::Revoke(Revocation {
+            nodes,
+            ..Revocation::default()
+        }));
+        draft.end_invitations(trust.invitations(), &expelled);
+        let node = format!("{name} ({})", id.short());
+        draft.describe("revoke", node.clone());
+
+        let mut warnings = Vec::new();
+        if !expelled.is_empty() {
+            warnings.push(format!(
+                "{name} admitted {} node(s) that no table has listed, which are no longer members. A \
+                 listen-only node among them needs a new invitation.",
+                expelled.len()
+            ));
+        }
+        if is_administrator {
+            warnings.extend(remaining_changes(&name, &omitted));
+        }
+        Ok(Revoked { node, warnings })
+    }
+}
+
+/// Returns the name of the node `id`, which a member has found for `text` under the name `listed`.
+///
+/// A client looks the name up in the signed roster, so that the member cannot choose another node.
+fn confirm_name(
+    draft: &Draft<'_>,
+    members: &Members,
+    text: &str,
+    id: NodeId,
+    listed: &str,
+) -> Result<String, Error> {
+    if !draft.is_remote() {
+        return Ok(listed.into());
+    }
+    let name = members.name(id).map_or_else(|| id.short(), String::from);
+    if !identifies(text, id, &name) {
+        return Err(Error::Conflict(format!(
+            "the roster does not confirm that {text} is the node {}; name the node by its ID",
+            id.short()
+        )));
+    }
+    Ok(name)
+}
+
+/// Returns the nodes that `admitter` admitted with a reusable invitation, and that have never run.
+/// It may have invented them, to use up the space for admissions.
+fn never_seen(replica: &Replica, admitter: NodeId, listed: &BTreeSet<NodeId>) -> BTreeSet<NodeId> {
+    let recorded = replica.members().recorded;
+    let mut unseen = BTreeSet::new();
+    for (signer, body) in replica.signed_bodies() {
+        if let Statement::Admit(Admission {
+            node, invitation, ..
+        }) = body.statement
+            && signer == admitter
+            && !listed.contains(&node)
+            && !recorded.contains_key(&node)
+            && (replica.trust().invitation(invitation)).is_some_and(|i| i.terms.reusable)
+        {
+            unseen.insert(node);
+        }
+    }
+    unseen
 }
 
 /// Describes what the revocation of a member cannot guarantee.
@@ -158,7 +256,7 @@ fn remaining_risks(member: &MemberView, state: &State) -> Vec<String> {
     }
     if trust
         .invitations()
-        .any(|i| i.terms.reusable && i.members.len() > 1 && i.members.contains_key(&member.id))
+        .any(|i| i.terms.reusable && !i.members.is_empty() && i.admitted.contains(&member.id))
     {
         warnings.push(format!(
             "{name} knew a reusable invitation. Check \
@@ -188,7 +286,7 @@ pub(crate) fn remaining_changes(name: &str, omitted: &[String]) -> Vec<String> {
     if !omitted.is_empty() {
         let omitted = omitted.join(", ");
         warnings.push(format!(
-            "These settings had invalid versions and were removed; set them again: {omitted}."
+            "Its API tokens, and its settings with invalid versions, were removed: {omitted:.500}."
         ));
     }
     warnings
@@ -213,7 +311,6 @@ pub(crate) fn closed_invitations(before: &Trust, after: &Trust) -> Vec<String> {
 }
 
 async fn forget(admin: Admin, caller: Caller, request: Forget) -> Result<Vec<String>, Error> {
-    let mut transaction = admin.store.begin(&caller).await?;
     let table = admin.cx.host.table();
     let mut nodes = table.matching(&request.node);
     nodes.retain(|node| matches!(node.state, MemberState::Down | MemberState::Left));
@@ -225,31 +322,67 @@ async fn forget(admin: Admin, caller: Caller, request: Forget) -> Result<Vec<Str
         )));
     }
 
-    let mut names = Vec::new();
-    for record in nodes.iter().map(|node| &node.record) {
-        transaction.set(
-            format!("{FORGOTTEN}{}", record.id),
-            Some(record.incarnation.0.into()),
-        )?;
-        names.push(format!("{} ({})", record.name, record.id.short()));
+    let records = nodes.iter().map(|node| &node.record);
+    let gone = records.map(|r| (r.id, r.name.to_string(), r.incarnation.0));
+    admin.cx.edit(&caller, &request, &gone.collect()).await
+}
+
+impl Edit for Forget {
+    /// The ID, the name and the last incarnation of each node, which is 0 if it is not known.
+    type Facts = Vec<(NodeId, String, u32)>;
+    type Outcome = Vec<String>;
+
+    fn edit(&self, gone: &Self::Facts, draft: &mut Draft<'_>) -> Result<Vec<String>, Error> {
+        let members = draft.replica().members();
+        // An incarnation is the time of a start, so the node's next one will be higher.
+        let now = draft.time().as_seconds() as u32;
+        let mut names = Vec::new();
+        for (id, listed, last) in gone {
+            let name = confirm_name(draft, &members, &self.node, *id, listed)?;
+            let last = match *last {
+                0 => now,
+                last if draft.is_remote() => last.min(now),
+                last => last,
+            };
+            let expires = draft.time() + DEPARTURE_GRACE;
+            draft.set_until(format!("{FORGOTTEN}{id}"), &last, Some(expires))?;
+            draft.delete(format!("{ROSTER}{id}"))?;
+            names.push(format!("{name} ({})", id.short()));
+        }
+        draft.describe("forget", names.join(", "));
+        Ok(names)
     }
-    transaction.commit("forget", names.join(", ")).await?;
-    Ok(names)
 }
 
 async fn keys(admin: Admin, _: Caller, _: ListKeys) -> Result<Vec<GossipKey>, Error> {
     Ok(admin.agent.keys())
 }
 
-async fn rotate(admin: Admin, caller: Caller, _: RotateKey) -> Result<Vec<GossipKey>, Error> {
-    let mut transaction = admin.store.begin(&caller).await?;
-    let replica = &transaction.state.replica;
-    let detail = format!("replaced key {}", replica.gossip_key().fingerprint());
-    let rotation = replica.trust().rotation(random());
-    transaction.push(Statement::Revoke(rotation));
-    transaction.commit("key.rotate", detail).await?;
+async fn rotate(admin: Admin, caller: Caller, request: RotateKey) -> Result<Vec<GossipKey>, Error> {
+    let fingerprint = admin.store.state().replica.gossip_key().fingerprint();
+    admin.cx.edit(&caller, &request, &fingerprint).await?;
 
     // Wait until the gossip thread has the key.
     admin.agent.contact(Vec::new()).await?;
     Ok(admin.agent.keys())
+}
+
+impl Edit for RotateKey {
+    /// The fingerprint of the current key.
+    type Facts = String;
+    type Outcome = ();
+
+    fn edit(&self, fingerprint: &String, draft: &mut Draft<'_>) -> Result<(), Error> {
+        draft.require(Authority::Delegate, "rotate the key")?;
+        let trust = draft.trust();
+        let rotation = trust.rotation(draft.random());
+        draft.push(Statement::Revoke(rotation));
+        draft.end_invitations(trust.invitations(), &BTreeSet::new());
+        let digits = fingerprint.chars().filter(char::is_ascii_hexdigit).take(16);
+        draft.describe(
+            "key.rotate",
+            format!("replaced key {}", String::from_iter(digits)),
+        );
+        Ok(())
+    }
 }

@@ -4,12 +4,15 @@ use crate::api::{
     AddAdministrator, AddedAdministrator, AdministratorView, ListAdministrators, MemberRole,
     RevokeAdministrator, Revoked,
 };
-use crate::{Admin, members, random};
+use crate::{Admin, members};
 use peermon_api::signing::{AdministratorCount, CountAdministrators};
 use peermon_api::{Caller, Error};
 use peermon_model::NodeId;
 use peermon_runtime::is_live;
-use peermon_settings::{Appointment, Person, Revocation, Statement, Trust, is_person_name};
+use peermon_settings::{
+    Appointment, Authority, Draft, Edit, Person, Revocation, Statement, Trust, is_person_name,
+};
+use std::collections::{BTreeMap, BTreeSet};
 
 pub(crate) fn start(admin: &Admin) {
     admin.cx.router.call(admin, add);
@@ -21,48 +24,57 @@ pub(crate) fn start(admin: &Admin) {
 async fn add(
     admin: Admin,
     caller: Caller,
-    AddAdministrator {
-        name,
-        key,
-        rank_min,
-    }: AddAdministrator,
+    request: AddAdministrator,
 ) -> Result<AddedAdministrator, Error> {
-    let mut transaction = admin.store.begin(&caller).await?;
-    transaction.require_person_or_root()?;
-    if !is_person_name(&name) {
-        return Err(Error::BadRequest(
-            "the name must be 1 to 64 letters, digits, dots, dashes or underscores, and not \"root\""
-                .into(),
-        ));
-    }
+    admin.cx.edit(&caller, &request, &()).await
+}
 
-    let cluster = transaction.state.replica.cluster();
-    let trust = transaction.state.replica.trust();
-    if current(trust).any(|person| person.name == name) {
-        return Err(Error::Conflict(format!(
-            "{name} is already an administrator; choose another name, or replace a lost key by \
-             running `peermon admin remove {name}` first"
-        )));
-    }
-    if key == cluster || trust.people().any(|person| person.key == key) {
-        return Err(Error::Conflict(
-            "this key has been used before; generate a new one".into(),
-        ));
-    }
+impl Edit for AddAdministrator {
+    type Facts = ();
+    type Outcome = AddedAdministrator;
 
-    let last = current(trust).map(|person| person.rank).max();
-    let detail = format!("{name} ({})", key.short());
-    transaction.push(Statement::Appoint(Appointment {
-        key,
-        name: name.clone(),
-        rank: last.unwrap_or(0).saturating_add(1).max(rank_min),
-    }));
-    transaction.commit("admin.add", detail).await?;
-    Ok(AddedAdministrator {
-        name,
-        id: key,
-        cluster,
-    })
+    fn edit(&self, (): &(), draft: &mut Draft<'_>) -> Result<AddedAdministrator, Error> {
+        draft.require(Authority::Person, "add an administrator")?;
+        let AddAdministrator {
+            name,
+            key,
+            rank_min,
+        } = self.clone();
+        if !is_person_name(&name) {
+            return Err(Error::BadRequest(
+                "the name must be 1 to 64 letters, digits, dots, dashes or underscores, and not \
+                 \"root\""
+                    .into(),
+            ));
+        }
+
+        let cluster = draft.replica().cluster();
+        let trust = draft.trust();
+        if current(trust).any(|person| person.name == name) {
+            return Err(Error::Conflict(format!(
+                "{name} is already an administrator; choose another name, or replace a lost key by \
+                 running `peermon admin remove {name}` first"
+            )));
+        }
+        if key == cluster || trust.people().any(|person| person.key == key) {
+            return Err(Error::Conflict(
+                "this key has been used before; generate a new one".into(),
+            ));
+        }
+
+        let last = current(trust).map(|person| person.rank).max();
+        draft.describe("admin.add", format!("{name} ({})", key.short()));
+        draft.push(Statement::Appoint(Appointment {
+            key,
+            name: name.clone(),
+            rank: last.unwrap_or(0).saturating_add(1).max(rank_min),
+        }));
+        Ok(AddedAdministrator {
+            name,
+            id: key,
+            cluster,
+        })
+    }
 }
 
 async fn list(
@@ -89,47 +101,78 @@ async fn revoke(
     caller: Caller,
     request: RevokeAdministrator,
 ) -> Result<Revoked, Error> {
-    let mut transaction = admin.store.begin(&caller).await?;
-    transaction.require_person_or_root()?;
-    let state = transaction.state.clone();
-    let trust = state.replica.trust();
-
-    let person = find(trust, &request.name)?;
-    let name = &person.name;
-    let signer = trust.person(transaction.signer());
-    if signer.is_some_and(|signer| !signer.outranks(person)) {
-        return Err(Error::Forbidden(format!(
-            "only an administrator above {name} in `peermon admin list`, or the root secret, can \
-             revoke that key; run the command on the first node, or pass a backup of its \
-             cluster.keys as --admin-key"
-        )));
-    }
-
-    // The person has seen parts of the gossip key, in the statements that it signed.
-    let (kept, omitted) = state.replica.kept(person.key, transaction.time);
-    transaction.push(Statement::Revoke(Revocation {
-        people: [(person.key, name.clone())].into(),
-        kept,
-        ..trust.rotation(random())
-    }));
-    let label = format!("{name} ({})", person.key.short());
-    transaction.commit("admin.revoke", label.clone()).await?;
-
-    let mut warnings = members::remaining_changes(name, &omitted);
-    let appointed = current(trust).filter(|other| other.sponsor == person.key);
-    let appointed: Vec<_> = appointed.map(|other| other.name.as_str()).collect();
-    if !appointed.is_empty() {
-        let appointed = appointed.join(", ");
-        warnings.push(format!(
-            "{name} added these administrators, whose keys remain valid: {appointed}."
-        ));
-    }
+    let before = admin.store.state();
+    let mut revoked = admin.cx.edit(&caller, &request, &()).await?;
     let after = admin.store.state();
-    warnings.extend(members::closed_invitations(trust, after.replica.trust()));
-    Ok(Revoked {
-        node: label,
-        warnings,
-    })
+    (revoked.warnings).extend(members::closed_invitations(
+        before.replica.trust(),
+        after.replica.trust(),
+    ));
+    Ok(revoked)
+}
+
+impl Edit for RevokeAdministrator {
+    type Facts = ();
+    type Outcome = Revoked;
+
+    fn edit(&self, (): &(), draft: &mut Draft<'_>) -> Result<Revoked, Error> {
+        draft.require(Authority::Person, "revoke an administrator")?;
+        let trust = draft.trust();
+        let person = find(trust, &self.name)?;
+        let name = &person.name;
+        let signer = trust.person(draft.terms().signer);
+        if signer.is_some_and(|signer| !signer.outranks(person)) {
+            return Err(Error::Forbidden(format!(
+                "only an administrator above {name} in `peermon admin list`, or the root secret, \
+                 can revoke that key; run the command on the first node, or pass a backup of its \
+                 cluster.keys as --admin-key"
+            )));
+        }
+
+        let added = added_by(trust, person.key);
+        let mut people = BTreeMap::from([(person.key, name.clone())]);
+        if !self.keep_added {
+            people.extend(added.iter().map(|other| (other.key, other.name.clone())));
+        }
+        let keys = people.keys().copied().collect();
+        let (kept, omitted) = draft.replica().kept(&keys, &BTreeSet::new(), draft.time());
+        // The person has seen the gossip key, in the settings.
+        let rotation = trust.rotation(draft.random());
+        draft.push(Statement::Revoke(Revocation {
+            people,
+            kept,
+            ..rotation
+        }));
+        draft.end_invitations(trust.invitations(), &BTreeSet::new());
+        let label = format!("{name} ({})", person.key.short());
+        draft.describe("admin.revoke", label.clone());
+
+        let mut warnings = members::remaining_changes(name, &omitted);
+        if !added.is_empty() {
+            let added = Vec::from_iter(added.iter().map(|other| other.name.as_str())).join(", ");
+            let fate = if self.keep_added {
+                "remain valid"
+            } else {
+                "were revoked too"
+            };
+            warnings.push(format!(
+                "{name} added these administrators, whose keys {fate}: {added}."
+            ));
+        }
+        Ok(Revoked {
+            node: label,
+            warnings,
+        })
+    }
+}
+
+/// Returns the current administrators that `sponsor` added, directly or through others.
+fn added_by(trust: &Trust, sponsor: NodeId) -> Vec<&Person> {
+    let mut by_rank = Vec::from_iter(current(trust));
+    by_rank.sort_by_key(|person| person.rank);
+    let mut sponsors = BTreeSet::from([sponsor]);
+    by_rank.retain(|person| sponsors.contains(&person.sponsor) && sponsors.insert(person.key));
+    by_rank
 }
 
 async fn count(

@@ -1,9 +1,15 @@
 //! Exports and imports settings, and serves the audit log.
 
 use crate::Admin;
-use crate::api::{AuditEntry, ImportSettings, ListAudit, ListSettings, SettingView};
+use crate::api::{
+    AuditEntry, ImportSettings, ImportedSetting, ListAudit, ListSettings, SettingView,
+};
+use peermon_api::statement::{FORGOTTEN, ROSTER, TOKEN_PREFIX};
 use peermon_api::{Caller, Error};
-use peermon_settings::{Admission, NodeSetting, Statement};
+use peermon_model::Timestamp;
+use peermon_settings::{Admission, Authority, Draft, Edit, NodeSetting, Statement};
+use serde_json::Value;
+use std::collections::BTreeMap;
 use tokio::sync::broadcast::error::RecvError;
 
 pub(crate) fn start(admin: &Admin) {
@@ -27,6 +33,7 @@ pub(crate) fn start(admin: &Admin) {
 async fn list(admin: Admin, _: Caller, _: ListSettings) -> Result<Vec<SettingView>, Error> {
     let settings = admin.store.state().settings().0.into_iter();
     Ok(settings
+        .filter(|(key, _)| !is_membership(key))
         .map(|(key, setting)| SettingView {
             key,
             value: setting.value,
@@ -40,15 +47,76 @@ async fn import(
     admin: Admin,
     caller: Caller,
     request: ImportSettings,
-) -> Result<Vec<String>, Error> {
-    let keys = request.settings.keys().cloned().collect();
-    let changes = request
-        .settings
-        .into_iter()
-        .map(|(key, value)| (key, (!value.is_null()).then_some(value)));
-    let changes = changes.collect();
-    admin.cx.settings.write(&caller, changes).await?;
-    Ok(keys)
+) -> Result<Vec<ImportedSetting>, Error> {
+    admin.cx.edit(&caller, &request, &()).await
+}
+
+impl Edit for ImportSettings {
+    type Facts = ();
+    type Outcome = Vec<ImportedSetting>;
+
+    fn edit(&self, (): &(), draft: &mut Draft<'_>) -> Result<Self::Outcome, Error> {
+        let replica = draft.replica();
+        let mut wanted = BTreeMap::new();
+        if self.prune {
+            let keys = replica.values("").map(|(key, _)| key);
+            wanted.extend(
+                keys.filter(|key| !is_membership(key))
+                    .map(|key| (key, None)),
+            );
+        }
+        for (key, value) in &self.settings {
+            wanted.insert(key, Some(value).filter(|value| !value.is_null()));
+        }
+
+        let mut changes = Vec::new();
+        for (key, value) in wanted {
+            let stored = replica
+                .value(key)
+                .and_then(|text| text.parse::<Value>().ok());
+            let effect = match (&stored, value) {
+                (stored, value) if stored.as_ref() == value => continue,
+                (None, _) => "added",
+                (_, None) => "deleted",
+                _ => "changed",
+            };
+            if is_membership(key) {
+                return Err(Error::BadRequest(format!(
+                    "{key} is part of the roster, which cannot be imported; remove it from the file"
+                )));
+            }
+            if key.starts_with(TOKEN_PREFIX) && value.is_some() {
+                draft.require(Authority::Node, "import API tokens")?;
+            }
+            if !self.dry_run {
+                draft.write(
+                    key.into(),
+                    value.cloned(),
+                    value.and_then(|v| expiry(key, v)),
+                )?;
+            }
+            changes.push(ImportedSetting {
+                key: key.into(),
+                effect: effect.into(),
+            });
+        }
+        Ok(changes)
+    }
+}
+
+/// Returns whether a key says who the members are. A backup must not bring back an old roster.
+fn is_membership(key: &str) -> bool {
+    key.starts_with(ROSTER.as_str()) || key.starts_with(FORGOTTEN.as_str())
+}
+
+/// Returns the end of a silence, drain or token, which an export has only as a part of its value.
+fn expiry(key: &str, value: &Value) -> Option<Timestamp> {
+    let field = match key.split('/').next()? {
+        "token" => "expires",
+        "alert" | "drain" | "node" => "until",
+        _ => return None,
+    };
+    value[field].as_f64().map(Timestamp::from_seconds)
 }
 
 async fn audit(admin: Admin, _: Caller, _: ListAudit) -> Result<Vec<AuditEntry>, Error> {

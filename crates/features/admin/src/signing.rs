@@ -1,6 +1,6 @@
 //! Runs requests whose statements are signed by the client. See [`peermon_api::signing`].
 //!
-//! The wrapped request runs until its handler commits a transaction. It is then suspended, and
+//! The wrapped request runs until its handler commits a change. It is then suspended, and
 //! resumes when the client sends the signatures.
 
 use crate::{Admin, random};
@@ -9,8 +9,11 @@ use futures_util::StreamExt;
 use futures_util::future::BoxFuture;
 use parking_lot::Mutex;
 use peermon_api::signing::{Signatures, SignedCall, SigningStep};
-use peermon_api::{Caller, Dispatch, Error, Identity, Method};
+use peermon_api::{Caller, Dispatch, Error, Method};
+use peermon_model::NodeId;
+use peermon_model::Principal;
 use peermon_runtime::Context;
+use peermon_settings::Basis;
 use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
@@ -26,9 +29,15 @@ tokio::task_local! {
     static CLIENT: ClientSigner;
 }
 
-/// A transaction's connection to the client that signs it.
+/// A change's connection to the client that signs it.
 #[derive(Clone)]
-pub(crate) struct ClientSigner(mpsc::Sender<Proposal>);
+pub(crate) struct ClientSigner {
+    proposals: mpsc::Sender<Proposal>,
+    /// See [`SignedCall::key`].
+    pub(crate) key: Option<NodeId>,
+    /// See [`SignedCall::seed`].
+    pub(crate) seed: Option<[u8; 32]>,
+}
 
 impl ClientSigner {
     /// Returns the client of the current [`SignedCall`].
@@ -43,10 +52,21 @@ impl ClientSigner {
     }
 
     /// Returns one unverified signature for each body.
-    pub(crate) async fn sign(&self, bodies: Vec<String>) -> Result<Vec<Vec<u8>>, Error> {
+    pub(crate) async fn sign(
+        &self,
+        bodies: Vec<String>,
+        basis: Option<Basis>,
+    ) -> Result<Vec<Vec<u8>>, Error> {
         let count = bodies.len();
         let (reply, signatures) = oneshot::channel();
-        self.0.send(Proposal { bodies, reply }).await.ok();
+        self.proposals
+            .send(Proposal {
+                bodies,
+                basis,
+                reply,
+            })
+            .await
+            .ok();
 
         let signatures = signatures.await.unwrap_or_default();
         let decode = |text: &String| HEXLOWER.decode(text.as_bytes()).ok();
@@ -61,13 +81,14 @@ impl ClientSigner {
 }
 
 struct Proposal {
+    basis: Option<Basis>,
     bodies: Vec<String>,
     reply: oneshot::Sender<Vec<String>>,
 }
 
 /// A wrapped request. It makes progress only while it is polled.
 struct Request {
-    identity: Identity,
+    principal: Principal,
     response: BoxFuture<'static, Result<Vec<u8>, Error>>,
     proposals: mpsc::Receiver<Proposal>,
 }
@@ -116,7 +137,7 @@ impl Requests {
             )));
         }
 
-        let identity = caller.identity.clone();
+        let principal = caller.principal.clone();
         let body = call.request.to_string().into_bytes();
         let reply = self
             .cx
@@ -128,9 +149,14 @@ impl Requests {
         };
 
         let (client, proposals) = mpsc::channel(1);
+        let client = ClientSigner {
+            proposals: client,
+            key: call.key,
+            seed: call.seed.map(|seed| seed.0),
+        };
         let request = Request {
-            identity,
-            response: Box::pin(CLIENT.scope(ClientSigner(client), response)),
+            principal,
+            response: Box::pin(CLIENT.scope(client, response)),
             proposals,
         };
         self.run(request).await
@@ -141,7 +167,7 @@ impl Requests {
         caller: Caller,
         Signatures { id, signatures }: Signatures,
     ) -> Result<SigningStep, Error> {
-        let Some(Suspended { request, reply }) = self.take(id, &caller.identity) else {
+        let Some(Suspended { request, reply }) = self.take(id, &caller.principal) else {
             return Err(Error::NotFound(
                 "nothing was changed, because the signatures came too late; try again".into(),
             ));
@@ -151,7 +177,11 @@ impl Requests {
     }
 
     async fn run(self: Arc<Self>, mut request: Request) -> Result<SigningStep, Error> {
-        let Proposal { bodies, reply } = tokio::select! {
+        let Proposal {
+            bodies,
+            basis,
+            reply,
+        } = tokio::select! {
             response = &mut request.response => {
                 let response = serde_json::from_slice(&response?).expect("responses are JSON");
                 return Ok(SigningStep::Done { response });
@@ -160,7 +190,7 @@ impl Requests {
         };
 
         let id = u32::from_le_bytes(random());
-        let identity = request.identity.clone();
+        let principal = request.principal.clone();
         {
             let mut suspended = self.suspended.lock();
             if suspended.len() >= SUSPENDED_MAX {
@@ -174,14 +204,15 @@ impl Requests {
         let this = Arc::clone(&self);
         self.cx.spawn(async move {
             tokio::time::sleep(SIGNING_TIMEOUT).await;
-            this.take(id, &identity);
+            this.take(id, &principal);
         });
-        Ok(SigningStep::Sign { id, bodies })
+        let basis = basis.map(|basis| serde_json::json!(basis));
+        Ok(SigningStep::Sign { id, bodies, basis })
     }
 
-    fn take(&self, id: u32, identity: &Identity) -> Option<Suspended> {
+    fn take(&self, id: u32, principal: &Principal) -> Option<Suspended> {
         let mut suspended = self.suspended.lock();
-        if suspended.get(&id)?.request.identity != *identity {
+        if suspended.get(&id)?.request.principal != *principal {
             return None;
         }
         suspended.remove(&id)

@@ -1,12 +1,14 @@
 //! The cluster that a node belongs to, and its stored form.
 
 use crate::agent::Policy;
-use peermon_api::statement::FORGOTTEN;
-use peermon_model::{Incarnation, NodeId};
+use peermon_api::statement::{FORGOTTEN, ROSTER};
+use peermon_model::{Incarnation, Members, NodeId};
 use peermon_runtime::{Setting, SettingsMap};
 use peermon_settings::{Body, NodeSetting, Replica, RootSecret, SignedEntry, Statement, Summary};
 use peermon_trust::{ClusterKey, NodeKey};
 use serde::{Deserialize, Serialize};
+use std::collections::BTreeSet;
+use std::sync::Arc;
 use std::time::Duration;
 use tokio::time::Instant;
 
@@ -18,6 +20,32 @@ pub struct State {
     pub(crate) overlap_end: Instant,
     /// The secret in the key file. After a join, it belongs to another cluster.
     key_file: Option<RootSecret>,
+    /// What the replica says about the members.
+    pub(crate) members: Arc<Members>,
+    /// While the node lacks settings that it once had: what it knows about those.
+    pub(crate) lost: Option<Receipt>,
+}
+
+/// What a node records beside its settings, so that it notices if it loses them.
+#[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
+pub struct Receipt {
+    cluster: NodeId,
+    /// The cluster of the root secret in the key file, if there is one.
+    key_file: Option<NodeId>,
+    /// The nodes and people that had been revoked.
+    pub(crate) revoked: BTreeSet<NodeId>,
+}
+
+impl Receipt {
+    /// Returns the receipt of a node that knows only its root secret.
+    pub fn of_root(root: &RootSecret) -> Receipt {
+        State::new(root.clone()).receipt()
+    }
+
+    /// Returns whether the key file has since been given the secret of another cluster.
+    pub fn is_superseded_by(&self, root: &RootSecret) -> bool {
+        root.cluster() != self.cluster && Some(root.cluster()) != self.key_file
+    }
 }
 
 /// The file format. A new version is a new variant.
@@ -34,11 +62,67 @@ enum Stored {
 impl State {
     /// Returns the state of a node that has only the root secret.
     pub fn new(root: RootSecret) -> State {
+        State::with(Replica::new(root.cluster(), root.initial_key()), Some(root))
+    }
+
+    /// Returns the state of a node that has lost its settings. It gossips with nobody and changes
+    /// nothing until it has fetched them from a member.
+    pub fn lost(receipt: Receipt, root: Option<RootSecret>) -> State {
+        let replica = Replica::new(receipt.cluster, ClusterKey::new(crate::random()));
         State {
-            replica: Replica::new(root.cluster(), root.initial_key()),
-            overlap_end: Instant::now(),
-            key_file: Some(root),
+            lost: Some(receipt),
+            ..State::with(replica, root)
         }
+    }
+
+    fn with(replica: Replica, key_file: Option<RootSecret>) -> State {
+        State {
+            members: Arc::new(replica.members()),
+            replica,
+            overlap_end: Instant::now(),
+            key_file,
+            lost: None,
+        }
+    }
+
+    /// Returns the state of this node with another replica.
+    pub(crate) fn with_replica(&self, replica: Replica) -> State {
+        State::with(replica, self.key_file.clone())
+    }
+
+    /// Returns what to record beside these settings.
+    pub fn receipt(&self) -> Receipt {
+        let trust = self.replica.trust();
+        let people = trust.people().filter(|person| person.revoked);
+        let revoked = trust.revoked().keys().copied();
+        Receipt {
+            cluster: self.replica.cluster(),
+            key_file: self.key_file.as_ref().map(RootSecret::cluster),
+            revoked: revoked.chain(people.map(|person| person.key)).collect(),
+        }
+    }
+
+    /// Returns whether it lacks revocations that `receipt` has, as an old backup does.
+    pub fn is_behind(&self, receipt: &Receipt) -> bool {
+        let own = self.receipt();
+        own.cluster == receipt.cluster && !own.revoked.is_superset(&receipt.revoked)
+    }
+
+    /// Returns the replica that a peer's `entries` make, if they can stand for those that `node` lost.
+    pub(crate) fn recover(&self, node: NodeId, entries: Vec<SignedEntry>) -> Option<Replica> {
+        let mut replica = Replica::new(self.replica.cluster(), ClusterKey::new([0; 32]));
+        replica.merge(entries);
+        let mut invitations = replica.trust().invitations();
+        let admitting = invitations.find(|invitation| invitation.members.contains_key(&node));
+        let initial_key = match self.root() {
+            Some(root) => root.initial_key(),
+            None => ClusterKey::new(admitting?.terms.initial_key),
+        };
+        drop(invitations);
+
+        let state = self.with_replica(replica.with_initial_key(initial_key));
+        let is_complete = state.replica.digest().is_some() && !state.is_behind(self.lost.as_ref()?);
+        is_complete.then_some(state.replica)
     }
 
     /// Decodes a stored state, or returns `None` if it is corrupt.
@@ -64,37 +148,32 @@ impl State {
         if replica.merge(entries) > 0 {
             return None;
         }
-        Some(State {
-            replica,
-            overlap_end: Instant::now(),
-            key_file: root,
-        })
+        Some(State::with(replica, root))
     }
 
-    /// Returns the gossip key and the nodes that gossip must refuse.
+    /// Returns the gossip key, the members and the nodes that gossip must refuse.
     pub fn policy(&self) -> Policy {
-        let forgotten = self.settings().list(FORGOTTEN).into_iter();
-        let revoked = self.replica.trust().revoked().keys();
+        let forgotten = self
+            .replica
+            .values(FORGOTTEN.as_str())
+            .filter_map(|(id, last)| {
+                let last = last.parse::<u32>().ok()?.min(u32::MAX - 1);
+                Some((id.parse().ok()?, Incarnation(last)))
+            });
+        let known = self.lost.iter().flat_map(|receipt| &receipt.revoked);
+        let revoked = self.replica.trust().revoked().keys().chain(known);
+        let revoked = revoked.map(|id| (*id, Incarnation(u32::MAX)));
         Policy {
             cluster: self.replica.cluster(),
             key: self.replica.gossip_key(),
             overlap: self.overlap(),
-            admitted: self
-                .replica
-                .trust()
-                .invitations()
-                .flat_map(|i| i.members.keys().copied())
-                .collect(),
-            blocked: forgotten
-                .filter_map(|(id, last)| {
-                    Some((id.parse().ok()?, Incarnation(last.min(u32::MAX - 1))))
-                })
-                .chain(revoked.map(|id| (*id, Incarnation(u32::MAX))))
-                .collect(),
+            members: Arc::clone(&self.members),
+            blocked: forgotten.chain(revoked).collect(),
         }
     }
 
-    pub(crate) fn encode(&self) -> Vec<u8> {
+    /// Encodes it for [`State::decode`].
+    pub fn encode(&self) -> Vec<u8> {
         let stored = Stored::V1 {
             cluster: self.replica.cluster(),
             key_file: self.key_file.as_ref().map(RootSecret::cluster),
@@ -108,6 +187,7 @@ impl State {
         self.overlap_end.saturating_duration_since(Instant::now())
     }
 
+    /// Returns the settings that features read, which do not include the roster.
     pub(crate) fn settings(&self) -> SettingsMap {
         let mut settings = SettingsMap::default();
         for (signer, body) in self.replica.signed_bodies() {
@@ -116,6 +196,7 @@ impl State {
                 value: Some(value),
                 ..
             } = &body.statement
+                && !key.starts_with(ROSTER.as_str())
                 && let Ok(value) = value.parse()
             {
                 let setting = Setting {

@@ -4,23 +4,27 @@ use crate::agent::Agent;
 use crate::signing::ClientSigner;
 use crate::state::State;
 use async_trait::async_trait;
-use peermon_api::{Caller, Error, Identity, JournalEvent, Role};
+use peermon_api::{Caller, Error, JournalEvent, Role};
+use peermon_model::Principal;
 use peermon_model::{NodeId, Timestamp};
-use peermon_runtime::{Change, Context, ExpiryClock, Settings, SettingsMap, now};
-use peermon_settings::{Body, NodeSetting, Person, Replica, SignedEntry, Statement, is_root_proof};
+use peermon_runtime::{Context, EditFn, ExpiryClock, Settings, SettingsMap, now};
+use peermon_settings::{
+    Authority, Basis, Body, Draft, Person, Replica, SignedEntry, Statement, Summary, Terms,
+    is_root_proof,
+};
 use peermon_trust::NodeKey;
-use std::collections::BTreeMap;
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
-use tokio::sync::{Mutex, MutexGuard, broadcast, watch};
+use tokio::sync::{Mutex, broadcast, watch};
 use tokio::time::{Instant, sleep};
 
 /// How long the previous gossip key stays valid: long enough for every reachable member to get the
 /// new one, and short enough to exclude a revoked member within 10 s.
 const KEY_OVERLAP: Duration = Duration::from_secs(5);
 const SAVE_RETRY_INTERVAL: Duration = Duration::from_secs(10);
-/// Length of the description in an audit entry.
-const DETAIL_BYTES_MAX: usize = 300;
+/// A change that took longer than this to sign must still be the node's latest. A compaction waits
+/// longer for changes that are out of order.
+const PROMPT_SIGNING: Duration = Duration::from_secs(1);
 /// Audit events on their way to the journal.
 const EVENTS_MAX: usize = 16;
 
@@ -36,26 +40,11 @@ pub struct Store {
     saved: Mutex<Option<u64>>,
 }
 
-/// Changes that take effect together or not at all.
-pub(crate) struct Transaction<'a> {
-    /// The state at the start.
-    pub(crate) state: Arc<State>,
-    pub(crate) time: Timestamp,
-    store: &'a Store,
-    saved: MutexGuard<'a, Option<u64>>,
-    signer: Signer,
-    author: String,
-    statements: Vec<Statement>,
-}
-
-/// Who signs a transaction.
+/// Who signs a change.
 enum Signer {
-    /// This node, with the root key or as an administrator node.
-    Administrator(NodeKey),
-    /// This node, which may only change its own [`NodeSetting`]s.
-    Member(NodeKey),
-    /// The client, which holds the private half of this key.
-    Client(NodeId, ClientSigner),
+    /// This node, with the root key, as an administrator node or for its own settings.
+    Node(NodeKey),
+    Client(ClientSigner),
 }
 
 impl Store {
@@ -91,38 +80,105 @@ impl Store {
         self.events.subscribe()
     }
 
-    /// Starts a transaction if the caller has an administrator key, or if both the caller and this
-    /// node are administrators.
-    pub(crate) async fn begin(&self, caller: &Caller) -> Result<Transaction<'_>, Error> {
-        let transaction = self.begin_local(caller).await?;
-        if !transaction.is_administrator() {
-            return Err(not_an_administrator());
-        }
-        Ok(transaction)
+    /// Returns the time for a new entry.
+    pub(crate) fn now(&self) -> Timestamp {
+        self.clock.get().map_or_else(now, ExpiryClock::now)
     }
 
-    /// Like [`Self::begin`], but also on a member, which can change its own [`NodeSetting`]s.
-    pub(crate) async fn begin_local(&self, caller: &Caller) -> Result<Transaction<'_>, Error> {
-        caller.require(Role::Admin)?;
-        let saved = self.saved.lock().await;
-        let state = self.state();
-        let signer = match caller.identity {
-            // Never lend this node's authority: another node may be relaying the request.
-            Identity::Administrator { key, .. } => Signer::Client(key, ClientSigner::current()?),
-            _ => match state.administrator_key(self.agent.node_key()) {
-                Some(key) => Signer::Administrator(key),
-                None => Signer::Member(self.agent.node_key()),
-            },
+    /// Decides who signs a change by `principal`, and what it may do.
+    fn terms(&self, principal: &Principal, state: &State) -> Result<(Terms, Signer), Error> {
+        let cluster = state.replica.cluster();
+        let node_key = self.agent.node_key();
+        let mut terms = Terms {
+            principal: principal.clone(),
+            authority: Authority::Member,
+            signer: node_key.id(),
+            node: node_key.id(),
+            node_name: self.agent.name().parse().expect("the node's name is valid"),
+            time: self.now(),
+            seed: crate::random(),
         };
-        Ok(Transaction {
-            signer,
-            author: format!("{}@{}", caller.identity, self.agent.name()),
-            time: self.clock.get().map_or_else(now, ExpiryClock::now),
-            store: self,
-            saved,
-            state,
-            statements: Vec::new(),
-        })
+
+        // Never lend this node's authority to a person: another node may be relaying the request.
+        if let Principal::Administrator(name) = principal {
+            let client = ClientSigner::current()?;
+            terms.signer = key_of(state, name, client.key)?;
+            terms.seed = client.seed.unwrap_or(terms.seed);
+            terms.authority = if terms.signer == cluster {
+                Authority::Root
+            } else {
+                Authority::Person
+            };
+            return Ok((terms, Signer::Client(client)));
+        }
+
+        let Some(key) = state.administrator_key(node_key.clone()) else {
+            return Ok((terms, Signer::Node(node_key)));
+        };
+        terms.signer = key.id();
+        terms.authority = match principal {
+            // These can read the key in the state directory.
+            Principal::Daemon | Principal::User(_) if key.id() == cluster => Authority::Root,
+            Principal::Daemon | Principal::User(_) => Authority::Node,
+            _ => Authority::Delegate,
+        };
+        Ok((terms, Signer::Node(key)))
+    }
+
+    /// Signs and applies statements that an administrator node makes by itself. They are not audited.
+    pub(crate) async fn maintain(&self, statements: Vec<Statement>) -> Result<(), Error> {
+        // A change that is being stored has an earlier position, and must be applied first.
+        let _writing = self.saved.lock().await;
+        let state = self.state();
+        let node_key = self.agent.node_key();
+        let time = self.now();
+        let position = state.replica.next_position(node_key.id(), time)?;
+        let Some(key) = state.administrator_key(node_key) else {
+            return Ok(());
+        };
+
+        let sign = |statement| {
+            let body = Body::new(Principal::Daemon.to_string(), time, statement);
+            SignedEntry::new(state.replica.cluster(), &key, &Body { position, ..body })
+        };
+        match self.merge(statements.into_iter().map(sign).collect(), Duration::ZERO) {
+            0 => Ok(()),
+            count => Err(Error::TooMany(format!("{count} entries do not fit"))),
+        }
+    }
+
+    /// Has the client sign `bodies`, which it builds again from `state` and `facts`.
+    async fn sign_in_client(
+        &self,
+        client: &ClientSigner,
+        (terms, state): (&Terms, &State),
+        facts: String,
+        bodies: &[Body],
+    ) -> Result<Vec<SignedEntry>, Error> {
+        let basis = client.seed.map(|_| Basis {
+            entries: state.replica.missing_from(&Summary::default()),
+            facts,
+            node: terms.node,
+            node_name: terms.node_name.to_string(),
+            time: terms.time,
+        });
+        let texts = Vec::from_iter(bodies.iter().map(Body::to_json));
+        let started = Instant::now();
+        let signatures = client.sign(texts.clone(), basis).await?;
+
+        let next = self
+            .state()
+            .replica
+            .next_position(terms.node, terms.time)
+            .ok();
+        if started.elapsed() > PROMPT_SIGNING && next.is_some_and(|n| n != bodies[0].position) {
+            return Err(Error::Conflict(
+                "nothing was changed, because another change on this node came first; try again"
+                    .into(),
+            ));
+        }
+        let entry = |(body, signature)| SignedEntry::from_parts(terms.signer, body, signature);
+        Ok(texts.into_iter().zip(signatures).map(entry).collect())
     }
 
     /// Applies entries and returns how many were refused. It does not wait for the disk, whose
@@ -149,6 +205,10 @@ impl Store {
             let digest = state.replica.digest();
             let key = state.replica.gossip_key();
             refused = merge(&mut state.replica);
+            let members = state.replica.members();
+            if members != *state.members {
+                state.members = Arc::new(members);
+            }
             if state.replica.gossip_key() != key {
                 state.overlap_end = Instant::now() + overlap.min(KEY_OVERLAP);
             }
@@ -161,11 +221,10 @@ impl Store {
         refused
     }
 
-    /// Moves the node to another cluster.
+    /// Moves the node to another cluster, or gives it the settings that it had lost.
     pub(crate) async fn replace(&self, replica: Replica) -> Result<(), Error> {
         let mut saved = self.saved.lock().await;
-        let mut state = State::clone(&self.state());
-        state.replica = replica;
+        let state = self.state().with_replica(replica);
         self.save_ahead(&mut saved, &state).await?;
 
         self.state.send_replace(Arc::new(state));
@@ -191,8 +250,8 @@ impl Store {
     pub(crate) async fn save(&self) -> Result<(), Error> {
         let mut saved = self.saved.lock().await;
         let state = self.state();
-        if *saved != state.replica.digest() {
-            self.agent.save(state.encode()).await?;
+        if *saved != state.replica.digest() && state.lost.is_none() {
+            self.agent.save(state.encode(), state.receipt()).await?;
             *saved = state.replica.digest();
         }
         Ok(())
@@ -205,7 +264,7 @@ impl Store {
         *saved = state.replica.digest();
         self.state.send_modify(|_| {});
 
-        let result = self.agent.save(state.encode()).await;
+        let result = self.agent.save(state.encode(), state.receipt()).await;
         result.map_err(|error| Error::Unavailable(format!("nothing was changed: {error}")))
     }
 
@@ -226,19 +285,63 @@ impl Settings for Store {
         self.settings.subscribe()
     }
 
-    async fn write(&self, caller: &Caller, changes: Vec<Change>) -> Result<(), Error> {
-        let mut transaction = self.begin_local(caller).await?;
-        let mut details = Vec::new();
-        for (key, value) in BTreeMap::from_iter(changes) {
-            let verb = if value.is_some() { "set" } else { "delete" };
-            details.push(format!("{verb} {key}"));
-            transaction.set(key, value)?;
+    async fn commit(&self, caller: &Caller, facts: String, edit: EditFn<'_>) -> Result<(), Error> {
+        caller.require(Role::Admin)?;
+        let mut saved = self.saved.lock().await;
+        let state = self.state();
+        if state.lost.is_some() {
+            return Err(crate::sync::recovering());
         }
-
-        if details.is_empty() {
+        let (terms, signer) = self.terms(&caller.principal, &state)?;
+        let mut draft = Draft::new(&state.replica, &terms);
+        edit(&mut draft)?;
+        let (action, detail) = draft.description();
+        let bodies = draft.finish()?;
+        if bodies.is_empty() {
             return Ok(());
         }
-        transaction.commit("settings", details.join(", ")).await
+
+        let entries: Vec<_> = match &signer {
+            Signer::Node(key) => {
+                let sign = |body| SignedEntry::new(state.replica.cluster(), key, body);
+                bodies.iter().map(sign).collect()
+            }
+            Signer::Client(client) => {
+                // A slow client must not delay the storing of other changes.
+                drop(saved);
+                let signed = self.sign_in_client(client, (&terms, &state), facts, &bodies);
+                let entries = signed.await?;
+                saved = self.saved.lock().await;
+                entries
+            }
+        };
+
+        let mut state = State::clone(&self.state());
+        if state.replica.merge(entries.clone()) > 0 {
+            return Err(refused(&terms, &state.replica));
+        }
+        // Deletions and revocations are always possible, and members have their own limit.
+        let is_limited = terms.authority > Authority::Member && bodies.iter().any(is_addition);
+        if is_limited && state.replica.is_full() {
+            return Err(Error::TooMany(
+                "the cluster settings are full; find unused ones with `peermon config list --raw`"
+                    .into(),
+            ));
+        }
+        self.save_ahead(&mut saved, &state).await?;
+        self.merge(entries, KEY_OVERLAP);
+
+        let author = &bodies[0].author;
+        tracing::info!(author, action, detail, "administrative action");
+        let event = JournalEvent {
+            time: terms.time,
+            kind: format!("admin.{action}"),
+            node: self.agent.name(),
+            message: format!("{detail} (by {author})"),
+            data: serde_json::json!({ "author": author }),
+        };
+        self.events.send(event).ok();
+        Ok(())
     }
 
     fn root_proof(&self) -> Option<Vec<u8>> {
@@ -261,168 +364,43 @@ impl Settings for Store {
     }
 }
 
-impl Transaction<'_> {
-    /// Returns the key that will sign.
-    pub(crate) fn signer(&self) -> NodeId {
-        match &self.signer {
-            Signer::Administrator(key) | Signer::Member(key) => key.id(),
-            Signer::Client(key, _) => *key,
-        }
-    }
-
-    /// Returns whether the signer may change more than this node's own settings.
-    pub(crate) fn is_administrator(&self) -> bool {
-        !matches!(self.signer, Signer::Member(_))
-    }
-
-    /// Checks that the signer may add and revoke administrators.
-    pub(crate) fn require_person_or_root(&self) -> Result<(), Error> {
-        let replica = &self.state.replica;
-        if self.signer() == replica.cluster() || replica.trust().person(self.signer()).is_some() {
-            return Ok(());
-        }
-        Err(Error::Forbidden(
-            "adding or revoking an administrator needs the root secret or a personal key; pass \
-             --admin-key, or run the command on the node that created the cluster"
+/// Returns the error for entries that the replica did not accept.
+fn refused(terms: &Terms, replica: &Replica) -> Error {
+    if terms.authority > Authority::Member && replica.is_short_of_space() {
+        return Error::TooMany(
+            "nothing was changed, because the cluster settings are full of deleted entries; an \
+             administrator node compacts them within seconds, so start one if none is running"
                 .into(),
-        ))
+        );
     }
-
-    /// Writes or deletes a setting. Each key may be used once.
-    pub(crate) fn set(
-        &mut self,
-        key: String,
-        value: Option<serde_json::Value>,
-    ) -> Result<(), Error> {
-        let is_own = NodeSetting::parse(&key).is_some_and(|(_, node)| node == self.signer());
-        if !self.is_administrator() && !is_own {
-            return Err(not_an_administrator());
+    let cause = match (&terms.principal, terms.authority) {
+        (Principal::Administrator(_), _) => {
+            "a signature is invalid, or the key was revoked; see `peermon admin list`"
         }
-        let statement = self.state.replica.set(key, value, self.time);
-        self.push(statement.map_err(|error| Error::BadRequest(error.to_string()))?);
-        Ok(())
-    }
-
-    pub(crate) fn push(&mut self, statement: Statement) {
-        self.statements.push(statement);
-    }
-
-    /// Adds an audit entry, then signs, stores and publishes the changes.
-    pub(crate) async fn commit(mut self, action: &str, mut detail: String) -> Result<(), Error> {
-        if detail.len() > DETAIL_BYTES_MAX {
-            detail.truncate(detail.floor_char_boundary(DETAIL_BYTES_MAX));
-            detail.push_str("...");
+        (_, Authority::Member) => {
+            "this node is not admitted, or the space for members' own settings is full; see \
+             `peermon status`, or pass --admin-key"
         }
-        // Deletions and revocations are always possible, and members have their own limit.
-        let is_limited = self.is_administrator() && self.statements.iter().any(is_addition);
-        // A member could push the actions of others out of the audit log.
-        if self.is_administrator() {
-            self.push(Statement::Audit {
-                action: action.into(),
-                detail: detail.clone(),
-            });
-        }
-
-        let Transaction {
-            store,
-            mut saved,
-            signer,
-            author,
-            time,
-            ..
-        } = self;
-        let audit_time = self.state.replica.audit_time(time);
-        let body = |statement| Body {
-            author: author.clone(),
-            time: match statement {
-                Statement::Audit { .. } => audit_time,
-                _ => time,
-            },
-            statement,
-        };
-        let bodies: Vec<_> = self.statements.into_iter().map(body).collect();
-        let entries: Vec<_> = match &signer {
-            Signer::Administrator(key) | Signer::Member(key) => {
-                let cluster = self.state.replica.cluster();
-                let sign = |body| SignedEntry::new(cluster, key, body);
-                bodies.iter().map(sign).collect()
-            }
-            Signer::Client(key, client) => {
-                // A slow client must not delay the storing of other changes.
-                drop(saved);
-                let entries = sign_in_client(*key, client, &bodies).await?;
-                saved = store.saved.lock().await;
-                entries
-            }
-        };
-
-        let mut state = State::clone(&store.state());
-        if state.replica.merge(entries.clone()) > 0 {
-            return Err(signer.refused());
-        }
-        if is_limited && state.replica.is_full() {
-            return Err(Error::TooMany(
-                "the cluster settings are full; find unused ones with `peermon config list --raw`"
-                    .into(),
-            ));
-        }
-        store.save_ahead(&mut saved, &state).await?;
-        store.merge(entries, KEY_OVERLAP);
-
-        tracing::info!(author, action, detail, "administrative action");
-        let event = JournalEvent {
-            time,
-            kind: format!("admin.{action}"),
-            node: store.agent.name(),
-            message: format!("{detail} (by {author})"),
-            data: serde_json::json!({ "author": author }),
-        };
-        store.events.send(event).ok();
-        Ok(())
-    }
+        _ => "this node is no longer an administrator, or has used its space for revocations",
+    };
+    Error::Forbidden(format!("nothing was changed: {cause}"))
 }
 
-impl Signer {
-    /// Returns the error for entries that the replica did not accept.
-    fn refused(&self) -> Error {
-        let cause = match self {
-            Signer::Administrator(_) => "this node is no longer an administrator",
-            Signer::Member(_) => {
-                "this node is not admitted, or the space for members' own settings is full; see \
-                 `peermon status`, or pass --admin-key"
-            }
-            Signer::Client(..) => {
-                "a signature is invalid, or the key was revoked; see `peermon admin list`"
-            }
-        };
-        Error::Forbidden(format!("nothing was changed: {cause}"))
-    }
-}
-
-pub(crate) fn not_an_administrator() -> Error {
-    Error::Forbidden(
-        "this node is not an administrator, so without a key it can only drain and silence itself; \
-         pass --admin-key with a key from `peermon admin add`, or run the command on a node that \
-         `peermon nodes --members` lists as root or admin"
-            .into(),
-    )
-}
-
-fn is_addition(statement: &Statement) -> bool {
+fn is_addition(body: &Body) -> bool {
     matches!(
-        statement,
-        Statement::Set { value: Some(_), .. } | Statement::Invite(_) | Statement::Appoint(_)
+        body.statement,
+        Statement::Set { value: Some(_), .. } | Statement::Invite(_)
     )
 }
 
-async fn sign_in_client(
-    key: NodeId,
-    client: &ClientSigner,
-    bodies: &[Body],
-) -> Result<Vec<SignedEntry>, Error> {
-    let encode = |body| serde_json::to_string(body).expect("all map keys are strings");
-    let bodies: Vec<_> = bodies.iter().map(encode).collect();
-    let signatures = client.sign(bodies.clone()).await?;
-    let entry = |(body, signature)| SignedEntry::from_parts(key, body, signature);
-    Ok(bodies.into_iter().zip(signatures).map(entry).collect())
+/// Returns the key of the administrator `name`. `claimed` chooses between two with that name.
+fn key_of(state: &State, name: &str, claimed: Option<NodeId>) -> Result<NodeId, Error> {
+    if name == Person::ROOT_NAME {
+        return Ok(state.replica.cluster());
+    }
+    let mut people = state.replica.trust().people();
+    let person =
+        people.find(|p| p.name == name && !p.revoked && claimed.is_none_or(|k| k == p.key));
+    let revoked = || Error::Forbidden("the key was revoked; see `peermon admin list`".into());
+    Ok(person.ok_or_else(revoked)?.key)
 }

@@ -5,11 +5,13 @@
 //! which is how it recovers from a missed key rotation.
 
 use crate::{Admin, random};
+use async_trait::async_trait;
 use parking_lot::Mutex;
 use peermon_api::{Call, Error, Route};
 use peermon_model::{Backoff, Extension, MemberState, NodeEntry, NodeId, Snapshot};
-use peermon_runtime::{is_live, live_peers};
-use peermon_settings::{SignedEntry, Summary, is_root_proof};
+use peermon_runtime::{Pulled, Puller, is_live, live_peers};
+use peermon_settings::{Replica, SignedEntry, Summary, is_root_proof};
+use peermon_trust::ClusterKey;
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
 use std::net::SocketAddr;
@@ -21,8 +23,8 @@ use tokio::time::{Instant, sleep};
 pub(crate) const PROBLEM: &str = "membership";
 /// Peers that each node notifies of a change.
 const FAN_OUT: usize = 3;
-/// Concurrent pulls from members.
-const PULLS_MAX: usize = 16;
+/// A response ends with the entry that reaches this size. It then fits the limit for non-members.
+const PAGE_BYTES: usize = 4 << 20;
 /// Interval between comparisons of digests.
 const REPAIR_INTERVAL: Duration = Duration::from_secs(1);
 /// Comparisons between pulls from a random peer, in case a member is withholding others' digests.
@@ -36,7 +38,7 @@ const BACKOFF_MAX: Duration = Duration::from_mins(1);
 /// Time for which a member must refuse this node before that is reported. A new admission takes a
 /// moment to reach every member.
 const REFUSED_MIN: Duration = Duration::from_secs(10);
-/// Addresses or digests with a backoff timer.
+/// Addresses with a backoff timer.
 const BACKOFFS_MAX: usize = 256;
 
 /// Requests the entries that the sender lacks. The sender may be missing from the cluster table.
@@ -45,6 +47,8 @@ struct Pull {
     cluster: NodeId,
     root_proof: Option<Vec<u8>>,
     summary: Summary,
+    /// The number of missing entries that earlier pages have had.
+    skip: usize,
 }
 
 #[derive(Serialize, Deserialize)]
@@ -70,8 +74,6 @@ impl Call for Changed {
 
 struct Replicator {
     admin: Admin,
-    /// The pulls in progress, and whether each must be repeated.
-    pulls: Mutex<BTreeMap<NodeId, bool>>,
     /// The local digest and the time when a peer last proved that this node is revoked.
     revoked: Mutex<Option<(Option<u64>, Instant)>>,
     /// The members that refuse to send their entries, with the first and the latest time.
@@ -81,17 +83,15 @@ struct Replicator {
 pub(crate) fn start(admin: &Admin) {
     let replicator = Arc::new(Replicator {
         admin: admin.clone(),
-        pulls: Mutex::default(),
         revoked: Mutex::default(),
         refused: Mutex::default(),
     });
+    let state = (Arc::clone(&replicator), Puller::new(&admin.cx, replicator));
     admin.cx.router.peer_call(admin, serve);
-    admin.cx.router.peer_call(&replicator, Replicator::changed);
+    admin.cx.router.peer_call(&state, changed);
     admin.cx.supervise("settings notifications", admin, notify);
     admin.cx.supervise("settings digest", admin, advertise);
-    admin
-        .cx
-        .supervise("settings repair", &replicator, Replicator::repair);
+    admin.cx.supervise("settings repair", &state, repair);
 }
 
 /// Returns the digest in a node's record.
@@ -115,6 +115,15 @@ pub(crate) fn revoked() -> Error {
     )
 }
 
+pub(crate) fn recovering() -> Error {
+    Error::Unavailable(
+        "this node has lost its cluster settings, and waits for a member to send them; if no other \
+         member has them, stop it and restore `settings` in its state directory, or delete the files \
+         `cluster` and `peers` there to go on without its rules, members and revocations"
+            .into(),
+    )
+}
+
 fn not_admitted() -> Error {
     Error::Forbidden(
         "this node's key was not admitted to the cluster, so it receives no settings or new keys; \
@@ -133,6 +142,9 @@ async fn serve(admin: Admin, peer: NodeId, request: Pull) -> Result<Entries, Err
         ));
     }
 
+    if state.lost.is_some() {
+        return Err(recovering());
+    }
     if trust.revoked().contains_key(&peer) {
         admin.cx.count("settings.refused.revoked", 1);
         return Ok(Entries {
@@ -150,10 +162,88 @@ async fn serve(admin: Admin, peer: NodeId, request: Pull) -> Result<Entries, Err
         return Err(not_admitted());
     }
 
+    let mut bytes = 0;
+    let missing = state.replica.missing_from(&request.summary).into_iter();
+    let page = missing.skip(request.skip).take_while(|entry| {
+        let has_room = bytes < PAGE_BYTES;
+        bytes += entry.bytes();
+        has_room
+    });
     Ok(Entries {
-        entries: state.replica.missing_from(&request.summary),
+        entries: page.collect(),
         overlap: state.overlap(),
     })
+}
+
+/// Where to pull from.
+#[derive(Clone, Copy)]
+enum Origin {
+    Member(NodeId),
+    Address(SocketAddr),
+}
+
+/// Returns all entries of the member at `address`, for a node that has just been admitted there.
+pub(crate) async fn fetch_all(
+    admin: &Admin,
+    cluster: NodeId,
+    address: SocketAddr,
+) -> Result<Vec<SignedEntry>, Error> {
+    let empty = Replica::new(cluster, ClusterKey::new([0; 32]));
+    let (_, Entries { entries, .. }) = fetch(admin, &empty, Origin::Address(address)).await?;
+    Ok(entries)
+}
+
+/// Returns the ID of the peer at `origin`, and the entries that it has and `replica` lacks.
+///
+/// They are the peer's entries at one moment, as a compaction requires. If they take several pages,
+/// it therefore asks again for what has changed in the meantime.
+async fn fetch(
+    admin: &Admin,
+    replica: &Replica,
+    origin: Origin,
+) -> Result<(NodeId, Entries), Error> {
+    let (mut peer, mut page) = fetch_page(admin, replica, origin, 0).await?;
+    let mut entries = Vec::new();
+    while size_of_entries(&page.entries) >= PAGE_BYTES {
+        entries.append(&mut page.entries);
+        if size_of_entries(&entries) > Replica::BYTES_MAX {
+            return Err(Error::TooMany("the peer sends too many settings".into()));
+        }
+        (peer, page) = fetch_page(admin, replica, origin, entries.len()).await?;
+    }
+
+    if !entries.is_empty() {
+        entries.append(&mut page.entries);
+        let mut merged = replica.clone();
+        merged.merge(entries.clone());
+        (peer, page) = fetch_page(admin, &merged, origin, 0).await?;
+        page.entries.append(&mut entries);
+    }
+    Ok((peer, page))
+}
+
+async fn fetch_page(
+    admin: &Admin,
+    replica: &Replica,
+    origin: Origin,
+    skip: usize,
+) -> Result<(NodeId, Entries), Error> {
+    let state = admin.store.state();
+    let root = state.root().filter(|r| r.cluster() == replica.cluster());
+    let request = Pull {
+        cluster: replica.cluster(),
+        root_proof: root.map(|root| root.proof(admin.agent.node_key().id())),
+        summary: replica.summary().clone(),
+        skip,
+    };
+    match origin {
+        Origin::Member(peer) => Ok((peer, admin.cx.peer_call(peer, &request).await?)),
+        Origin::Address(address) => admin.agent.call(address, &request).await,
+    }
+}
+
+fn size_of_entries(entries: &[SignedEntry]) -> usize {
+    entries.iter().map(SignedEntry::bytes).sum()
 }
 
 /// Tells a few peers about each change.
@@ -208,61 +298,87 @@ async fn advertise(Admin { cx, store, .. }: Admin) {
     }
 }
 
-impl Replicator {
-    async fn changed(self: Arc<Self>, peer: NodeId, request: Changed) -> Result<(), Error> {
-        if self.admin.cx.host.table().node(&peer).is_some()
-            && request.0 != self.admin.store.state().replica.digest()
-        {
-            self.pull(peer);
+async fn changed(
+    (replicator, puller): (Arc<Replicator>, Puller),
+    peer: NodeId,
+    Changed(digest): Changed,
+) -> Result<(), Error> {
+    let Admin { cx, store, .. } = &replicator.admin;
+    if cx.host.table().node(&peer).is_some() && digest != store.state().replica.digest() {
+        puller.pull(peer, digest.map_or(Vec::new(), |d| d.to_le_bytes().into()));
+    }
+    Ok(())
+}
+
+/// Catches up with changes for which no notification arrived.
+async fn repair((replicator, puller): (Arc<Replicator>, Puller)) {
+    let Admin { cx, store, agent } = &replicator.admin;
+    let mut addresses = Attempts(BTreeMap::new());
+    replicator.report(&cx.host.table());
+    for round in 1_u64.. {
+        sleep(REPAIR_INTERVAL).await;
+        let table = cx.host.table();
+        let own = store.state().replica.digest().map(u64::to_le_bytes);
+
+        let advertised = Puller::advertised(&table, Extension::SETTINGS).into_iter();
+        let digests =
+            advertised.filter_map(|(id, bytes)| Some((id, bytes.get(..size_of::<u64>())?)));
+        let mut peers = Vec::from_iter(digests.filter(|(id, _)| *id != table.me));
+        let first = usize::from_le_bytes(random()) % peers.len().max(1);
+        peers.rotate_left(first);
+        if let Some((peer, digest)) = peers.first().filter(|_| round % RANDOM_PULL_ROUNDS == 0) {
+            puller.pull(*peer, digest.to_vec());
         }
+        // One peer that is ahead has everything, so one is asked at a time.
+        peers.retain(|(_, digest)| own.is_none_or(|own| own != **digest));
+        puller.follow(&peers, 1);
+
+        let mut unreached = agent.unreached();
+        if live_peers(&table).next().is_none() {
+            unreached.extend(down_addresses(&table));
+        }
+        let due = unreached
+            .into_iter()
+            .filter(|address| addresses.begin(*address));
+        for address in due.take(ADDRESSES_PER_ROUND) {
+            cx.spawn(Arc::clone(&replicator).pull_from_address(address));
+        }
+        replicator.report(&table);
+    }
+}
+
+#[async_trait]
+impl Pulled for Replicator {
+    async fn pull(&self, peer: NodeId) -> Result<(), Error> {
+        let state = self.admin.store.state();
+        let result = fetch(&self.admin, &state.replica, Origin::Member(peer)).await;
+        if let Err(Error::Forbidden(_)) = result {
+            let now = Instant::now();
+            self.refused.lock().entry(peer).or_insert((now, now)).1 = now;
+        }
+        let (_, entries) = result?;
+        self.refused.lock().remove(&peer);
+        self.merge(peer, entries).await;
         Ok(())
     }
 
-    /// Catches up with changes for which no notification arrived.
-    async fn repair(self: Arc<Self>) {
-        let mut digests = Attempts(BTreeMap::new());
-        let mut addresses = Attempts(BTreeMap::new());
-        for round in 1_u64.. {
-            sleep(REPAIR_INTERVAL).await;
-            let table = self.admin.cx.host.table();
-            let digest = self.admin.store.state().replica.digest();
+    /// Entries are signed, and do not depend on the member that passed them on.
+    fn withdraw(&self, _: NodeId) {}
+}
 
-            let mut peers: Vec<_> = live_peers(&table).collect();
-            let first = usize::from_le_bytes(random()) % peers.len().max(1);
-            peers.rotate_left(first);
-            let source = peers.iter().find(|peer| {
-                advertised_digest(peer).is_some_and(|theirs| {
-                    round % RANDOM_PULL_ROUNDS == 0
-                        || (Some(theirs) != digest && digests.begin(theirs))
-                })
-            });
-            if let Some(peer) = source {
-                self.pull(peer.record.id);
-            }
-
-            let mut unreached = self.admin.agent.unreached();
-            if peers.is_empty() {
-                unreached.extend(down_addresses(&table));
-            }
-            let due = unreached
-                .into_iter()
-                .filter(|address| addresses.begin(*address));
-            for address in due.take(ADDRESSES_PER_ROUND) {
-                self.admin
-                    .cx
-                    .spawn(Arc::clone(&self).pull_from_address(address));
-            }
-
-            self.admin.cx.set_revoked(self.is_revoked(&table));
-            self.admin.cx.set_problem(PROBLEM, self.problem(&table));
-            self.admin
-                .cx
-                .set_problem("admission", self.admission_problem(&table));
-        }
+impl Replicator {
+    fn report(&self, table: &Snapshot) {
+        let cx = &self.admin.cx;
+        cx.set_revoked(self.is_revoked(table));
+        cx.set_problem(PROBLEM, self.problem(table));
+        cx.set_problem("admission", self.admission_problem(table));
     }
 
     fn problem(&self, table: &Snapshot) -> Option<String> {
         let state = self.admin.store.state();
+        if state.lost.is_some() {
+            return Some(recovering().to_string());
+        }
         if state.root().is_none() && !state.replica.trust().is_admitted(table.me) {
             return Some(not_admitted().to_string());
         }
@@ -293,43 +409,18 @@ impl Replicator {
         ))
     }
 
-    /// Pulls from a member in the background, so that a slow peer delays no other pull.
-    fn pull(self: &Arc<Self>, peer: NodeId) {
-        let mut pulls = self.pulls.lock();
-        if let Some(repeat) = pulls.get_mut(&peer) {
-            *repeat = true;
-            return;
-        }
-        if pulls.len() >= PULLS_MAX {
-            return self.admin.cx.count("settings.dropped.busy", 1);
-        }
-        pulls.insert(peer, false);
-
-        let this = Arc::clone(self);
-        self.admin.cx.spawn(async move {
-            match this.admin.cx.peer_call(peer, &this.request()).await {
-                Ok(entries) => {
-                    this.refused.lock().remove(&peer);
-                    this.merge(peer, entries);
-                }
-                Err(Error::Forbidden(_)) => {
-                    let now = Instant::now();
-                    this.refused.lock().entry(peer).or_insert((now, now)).1 = now;
-                }
-                Err(error) => tracing::debug!(?peer, %error, "cannot pull settings"),
-            }
-            if this.pulls.lock().remove(&peer) == Some(true) {
-                this.pull(peer);
-            }
-        });
-    }
-
     async fn pull_from_address(self: Arc<Self>, address: SocketAddr) {
         let Admin { agent, store, .. } = &self.admin;
-        match agent.call(address, &self.request()).await {
+        match fetch(
+            &self.admin,
+            &store.state().replica,
+            Origin::Address(address),
+        )
+        .await
+        {
             Ok((peer, entries)) => {
                 let digest = store.state().replica.digest();
-                self.merge(peer, entries);
+                self.merge(peer, entries).await;
                 if store.state().replica.digest() != digest {
                     agent.contact(vec![address]).await.ok();
                 }
@@ -338,21 +429,31 @@ impl Replicator {
         }
     }
 
-    fn request(&self) -> Pull {
-        let state = self.admin.store.state();
-        Pull {
-            cluster: state.replica.cluster(),
-            root_proof: state
-                .root()
-                .map(|root| root.proof(self.admin.agent.node_key().id())),
-            summary: state.replica.summary().clone(),
+    /// Replaces the settings that this node has lost, if those of `peer` are at least as recent.
+    async fn recover(&self, peer: NodeId, entries: Vec<SignedEntry>) {
+        let Admin { cx, store, .. } = &self.admin;
+        let state = store.state();
+        let is_trusted = state
+            .lost
+            .as_ref()
+            .is_some_and(|lost| !lost.revoked.contains(&peer));
+        let Some(replica) = state.recover(cx.host.id(), entries).filter(|_| is_trusted) else {
+            return cx.count("settings.dropped.outdated", 1);
+        };
+        match store.replace(replica).await {
+            Ok(()) => tracing::info!(?peer, "recovered the cluster settings"),
+            Err(error) => tracing::warn!(%error, "cannot store the recovered settings"),
         }
     }
 
-    fn merge(&self, peer: NodeId, Entries { entries, overlap }: Entries) {
+    async fn merge(&self, peer: NodeId, Entries { entries, overlap }: Entries) {
         let Admin { cx, store, .. } = &self.admin;
         if entries.is_empty() {
             return;
+        }
+
+        if store.state().lost.is_some() {
+            return self.recover(peer, entries).await;
         }
 
         // The notice is not stored, because the revocation may itself turn out to be invalid.

@@ -1,6 +1,7 @@
 //! Limits the commands of actions, with a queue for each producer.
 
 use parking_lot::Mutex;
+use peermon_model::Principal;
 use std::collections::BTreeMap;
 use std::sync::{Arc, Weak};
 use tokio::sync::Semaphore;
@@ -13,7 +14,7 @@ const QUEUED_MAX: usize = 256;
 #[derive(Debug)]
 pub(crate) struct Actions {
     /// The queues in use, by producer. `None` is the host.
-    queues: Mutex<BTreeMap<Option<String>, Weak<Queue>>>,
+    queues: Mutex<BTreeMap<Option<Principal>, Weak<Queue>>>,
     shared: Semaphore,
 }
 
@@ -33,7 +34,7 @@ impl Actions {
     }
 
     /// Runs `command` when it is its turn. Returns false if the producer's queue is full.
-    pub(crate) async fn run(&self, producer: Option<String>, command: impl Future) -> bool {
+    pub(crate) async fn run(&self, producer: Option<Principal>, command: impl Future) -> bool {
         let is_host = producer.is_none();
         let queue = self.queue(producer);
         let Ok(_place) = queue.places.try_acquire() else {
@@ -49,7 +50,7 @@ impl Actions {
         true
     }
 
-    fn queue(&self, producer: Option<String>) -> Arc<Queue> {
+    fn queue(&self, producer: Option<Principal>) -> Arc<Queue> {
         let mut queues = self.queues.lock();
         if let Some(queue) = queues.get(&producer).and_then(Weak::upgrade) {
             return queue;
@@ -74,7 +75,7 @@ mod tests {
     async fn flood_of_actions_fills_only_its_own_queue() {
         const COMMAND: Duration = Duration::from_secs(30);
         let actions = Arc::new(Actions::new());
-        let flooder = || Some("source statsd".to_string());
+        let flooder = || Some(Principal::from("listener:statsd"));
         for _ in 0..QUEUED_MAX {
             let actions = Arc::clone(&actions);
             tokio::spawn(
@@ -87,7 +88,7 @@ mod tests {
         let start = Instant::now();
         assert!(actions.run(None, async {}).await);
         assert_eq!(start.elapsed(), Duration::ZERO);
-        assert!(actions.run(Some("user root".into()), async {}).await);
+        assert!(actions.run(Some("root".into()), async {}).await);
         assert!(start.elapsed() < COMMAND);
     }
 }

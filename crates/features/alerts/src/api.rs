@@ -4,12 +4,9 @@ pub use peermon_alert::replay::AlertEpisode;
 pub use peermon_alert::{AlertAction, AlertRule, Routing, Seconds, Silence, TimeOfDay, Weekday};
 pub use peermon_notify::ReceiverKind;
 
-use crate::schedule;
-use crate::settings::{DRAIN_LIMIT, OWN_SILENCES, RECEIVERS, RULES, SILENCES};
-use peermon_api::statement::Body;
 use peermon_api::{Call, Role, Route};
+use peermon_model::NodeRefs;
 use peermon_model::Timestamp;
-use peermon_runtime::NodeSelector;
 use serde::{Deserialize, Serialize};
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -29,6 +26,9 @@ pub struct ApplyAlerts {
     pub prune: bool,
     /// Only check the request.
     pub dry_run: bool,
+    /// The rules from which the client made changed ones. The request fails if they differ now.
+    #[serde(skip_serializing_if = "BTreeMap::is_empty")]
+    pub expected: BTreeMap<String, AlertRule>,
 }
 
 impl Call for ApplyAlerts {
@@ -36,25 +36,6 @@ impl Call for ApplyAlerts {
     // A slow node needs several seconds to check and sign a thousand rules.
     const ROUTE: Route =
         Route::control("alerts/apply", Role::Admin).timeout(Duration::from_secs(60));
-
-    fn asks_for(&self, body: &Body) -> bool {
-        if let Some((name, stored)) = body.change(RULES) {
-            return match (self.rules.get(name), stored) {
-                // A rule that is disabled by name alone is stored with its default definition.
-                (Some(rule), Some(stored)) => *rule == stored || (!rule.enabled && !stored.enabled),
-                (Some(_), None) => self.prune || peermon_alert::default_rules().contains_key(name),
-                (None, stored) => self.prune && stored.is_none(),
-            };
-        }
-        if let Some((name, Some(mut stored))) = body.change(RECEIVERS) {
-            return self.receivers.get(name).is_some_and(|receiver| {
-                // The default interval depends on the kind.
-                stored.routing.repeat = receiver.routing.repeat;
-                stored == *receiver
-            });
-        }
-        self.drain_limit.is_some() && body.value(DRAIN_LIMIT, "") == self.drain_limit
-    }
 }
 
 /// The result of a change.
@@ -110,18 +91,6 @@ pub struct RemoveAlertSetting {
 impl Call for RemoveAlertSetting {
     type Response = AlertChange;
     const ROUTE: Route = Route::control("alerts/remove", Role::Admin);
-
-    fn asks_for(&self, body: &Body) -> bool {
-        match self.kind {
-            AlertSettingKind::Rule => body.change(RULES).is_some_and(|(name, rule)| {
-                name == self.name && rule.is_none_or(|rule| !rule.enabled && !self.reset)
-            }),
-            AlertSettingKind::Receiver => body.deleted(RECEIVERS) == Some(&self.name),
-            AlertSettingKind::Silence => {
-                body.deleted(SILENCES) == Some(&self.name) || body.deleted(OWN_SILENCES).is_some()
-            }
-        }
-    }
 }
 
 /// A kind of alert setting.
@@ -176,6 +145,11 @@ pub struct AlertReceiver {
     pub from: Option<String>,
     /// The nodes that may send, as a node set or group. The default is all nodes.
     pub nodes: Option<String>,
+    /// The members that had the names in `nodes`, which the receiver follows through a rename. The
+    /// daemon sets it.
+    #[serde(default, skip_serializing_if = "NodeRefs::is_empty")]
+    #[schema(required = false)]
+    pub node_ids: NodeRefs,
     /// The address of the web UI in links. The default is that of a node where it is open.
     pub link: Option<String>,
     /// Which alerts it gets, and when.
@@ -274,26 +248,6 @@ pub struct SilenceRepeat {
 impl Call for CreateSilence {
     type Response = SilenceView;
     const ROUTE: Route = Route::control("alerts/silences/create", Role::Admin);
-
-    fn asks_for(&self, body: &Body) -> bool {
-        let silence = match body.change(SILENCES) {
-            Some((_, Some(silence))) => silence,
-            // At the limit, a silence that has ended makes room.
-            change => return change.is_some(),
-        };
-        let selector = self
-            .nodes
-            .as_ref()
-            .and_then(|nodes| nodes.parse::<NodeSelector>().ok());
-        let has_requested_nodes = selector.is_none_or(|selector| {
-            !silence.nodes.is_empty() && silence.nodes.iter().all(|name| selector.may_select(name))
-        });
-        let matched_nodes = usize::from(silence.matched_node().is_some());
-        has_requested_nodes
-            && silence.node_ids.len() <= silence.nodes.len().max(matched_nodes)
-            && silence.matchers == self.matchers
-            && schedule::is_as_requested(&silence, self, body.time)
-    }
 }
 
 /// A silence, and when it is in force.

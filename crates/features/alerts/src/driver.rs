@@ -137,14 +137,11 @@ impl Driver {
         let outputs = self.service.with(|alerter, moment| {
             if std::mem::take(&mut self.table_changed) {
                 alerter.handle_table_change(moment, |name| {
-                    match self
-                        .receivers
-                        .get(name)
-                        .and_then(|receiver| receiver.nodes.as_ref())
-                    {
-                        Some(nodes) => nodes
+                    let receiver = self.receivers.get(name);
+                    match receiver.and_then(|r| Some((r.nodes.as_ref()?, &r.node_ids))) {
+                        Some((nodes, refs)) => nodes
                             .parse::<NodeSelector>()
-                            .map(|nodes| nodes.select(moment.table))
+                            .map(|nodes| nodes.select_through(refs, moment.table))
                             .unwrap_or_default(),
                         None => moment.table.nodes.iter().collect(),
                     }
@@ -260,7 +257,7 @@ mod tests {
     use crate::api::ListAlertRules;
     use peermon_alert::SyncLog;
     use peermon_api::{Caller, Error, ListAlerts};
-    use peermon_model::{Metric, NodeId, Point, Producer, ProducerKind, Unit};
+    use peermon_model::{Metric, NodeId, Point, Unit};
     use peermon_runtime::SeriesSpec;
     use peermon_runtime::testing::{Cluster, eventually};
     use serde_json::json;
@@ -277,11 +274,7 @@ mod tests {
 
         let rules = cx.call(&ListAlertRules {}).await?;
         assert!(rules.iter().any(|rule| rule.name == "new"));
-        let producer = Producer {
-            kind: ProducerKind::User,
-            name: "user root".into(),
-            series_max: 1,
-        };
+        let producer = "root".into();
         let metric = Metric::gauge("app.x", Unit::None, "");
         let spec = SeriesSpec::of(&metric, &cx.host.name(), &[], Duration::from_mins(5));
         let series = cx.bus.register(&producer, spec)?;

@@ -1,24 +1,26 @@
 //! Endpoints that change rules, receivers and silences.
 
 use crate::api::{
-    AlertChange, AlertDifference, AlertEffect, AlertSettingKind, ApplyAlerts, CreateSilence,
-    RemoveAlertSetting, SilenceView,
+    AlertChange, AlertDifference, AlertEffect, AlertReceiver, AlertSettingKind, ApplyAlerts,
+    CreateSilence, RemoveAlertSetting, SilenceView,
 };
-use crate::settings::{self, DRAIN_LIMIT, RECEIVERS, RULES, SILENCES};
+use crate::settings::{self, DRAIN_LIMIT, OWN_SILENCES, RECEIVERS, RULES, SILENCES};
 use crate::{schedule, validate, warnings};
-use peermon_alert::{AlertRule, Silence, default_rules};
+use peermon_alert::{AlertRule, Silence, ZoneOffset, default_rules};
 use peermon_api::statement::NodeSetting;
 use peermon_api::{Caller, Error};
-use peermon_runtime::{Context, NodeSelector, ids_by_name, now};
+use peermon_model::{NodeId, NodeRefs};
+use peermon_runtime::{Context, Draft, Edit, NodeSelector, Selection, decode_tolerantly};
 use serde_json::{Value, json};
 use std::collections::{BTreeMap, BTreeSet};
 
 /// Entries of each kind. Every node evaluates every rule, and each receiver has its own log.
-const LIMITS: [(&str, &str, usize); 3] = [
+const LIMITS: [(&str, &str, usize); 2] = [
     (RULES.as_str(), "rules", 1_000),
     (RECEIVERS.as_str(), "receivers", 32),
-    (SILENCES.as_str(), "silences", 500),
 ];
+/// Silences that have not ended. Each is compared with every alert.
+const SILENCES_MAX: usize = 500;
 /// The JSON of all rules. It leaves half of the cluster settings to other features.
 const RULES_BYTES_MAX: usize = 1_500_000;
 
@@ -32,65 +34,113 @@ pub(crate) fn register(cx: &Context) {
 }
 
 async fn apply(cx: Context, caller: Caller, request: ApplyAlerts) -> Result<AlertChange, Error> {
-    let mut changes = Changes::new();
     let mut warnings = Vec::new();
-    if request.prune {
-        changes.extend(
-            settings::list(&cx, RULES.raw())
-                .keys()
-                .map(|name| (format!("{RULES}{name}"), None)),
-        );
-    }
-
     let defaults = default_rules();
-    for (name, mut rule) in request.rules.clone() {
-        if let Some(default) = defaults
-            .get(&name)
-            .filter(|_| !rule.enabled && rule.when.is_empty())
-        {
-            rule = AlertRule {
-                enabled: false,
-                ..default.clone()
-            };
-        }
-        validate::rule(&cx, &name, &rule, &mut warnings).map_err(Error::BadRequest)?;
-        // An unchanged default is not stored, so that later versions can improve it.
-        let value = (defaults.get(&name) != Some(&rule)).then(|| json!(rule));
-        changes.insert(format!("{RULES}{name}"), value);
+    for (name, rule) in &request.rules {
+        let rule = completed(name, rule, &defaults);
+        validate::rule(&cx, name, &rule, &mut warnings).map_err(Error::BadRequest)?;
         tokio::task::yield_now().await;
     }
-    for (name, mut receiver) in request.receivers.clone() {
-        validate::receiver(&cx, &name, &mut receiver)
+    let mut names = BTreeSet::new();
+    for (name, receiver) in &request.receivers {
+        validate::receiver(&cx, name, receiver)
             .map_err(|error| Error::BadRequest(format!("receiver {name}: {error}")))?;
-        changes.insert(format!("{RECEIVERS}{name}"), Some(json!(receiver)));
+        names.extend(senders(receiver));
     }
-    changes.extend(
-        request
-            .drain_limit
-            .map(|limit| (DRAIN_LIMIT.to_string(), Some(json!(limit)))),
-    );
-
-    check_limits(&cx, &changes)?;
     // These come first, because clients shorten a long list.
     warnings.splice(..0, warnings::of_request(&cx, &request).await);
-    changes.retain(|key, value| settings::get(&cx, key) != *value);
-    let mut differences = Vec::from_iter(
-        (changes.iter()).filter_map(|(key, value)| difference(&cx, &defaults, key, value.as_ref())),
-    );
-    differences.sort_by_key(|difference| difference.effect);
-    if !request.dry_run && !changes.is_empty() {
-        cx.settings.write(&caller, Vec::from_iter(changes)).await?;
-    }
+
+    let listed = Selection::of(names, &cx.host.table()).refs;
+    let differences = cx.edit(&caller, &request, &listed).await?;
     Ok(AlertChange {
         warnings,
         differences,
     })
 }
 
+impl Edit for ApplyAlerts {
+    /// The members that have the names which the receivers list.
+    type Facts = NodeRefs;
+    type Outcome = Vec<AlertDifference>;
+
+    fn edit(&self, listed: &NodeRefs, draft: &mut Draft<'_>) -> Result<Self::Outcome, Error> {
+        let defaults = default_rules();
+        for (name, expected) in &self.expected {
+            let stored = stored(draft, &format!("{RULES}{name}"));
+            let stored =
+                stored.and_then(|value| Some(decode_tolerantly::<AlertRule>(&value).ok()?.0));
+            if stored.as_ref().or(defaults.get(name)) != Some(expected) {
+                return Err(Error::Conflict(format!(
+                    "the rule {name} has changed since it was read; try again"
+                )));
+            }
+        }
+
+        let mut changes = Changes::new();
+        if self.prune {
+            let names = draft.replica().values(RULES.as_str());
+            changes.extend(names.map(|(name, _)| (format!("{RULES}{name}"), None)));
+        }
+        for (name, rule) in &self.rules {
+            let rule = completed(name, rule, &defaults);
+            // An unchanged default is not stored, so that later versions can improve it.
+            let value = (defaults.get(name) != Some(&rule)).then(|| json!(rule));
+            changes.insert(format!("{RULES}{name}"), value);
+        }
+        for (name, mut receiver) in self.receivers.clone() {
+            validate::keep_alive(&mut receiver);
+            receiver.node_ids = draft.refs(&senders(&receiver), listed);
+            changes.insert(format!("{RECEIVERS}{name}"), Some(json!(receiver)));
+        }
+        changes.extend(
+            self.drain_limit
+                .map(|limit| (DRAIN_LIMIT.to_string(), Some(json!(limit)))),
+        );
+
+        check_limits(draft, &changes)?;
+        changes.retain(|key, value| stored(draft, key) != *value);
+        let mut differences = Vec::from_iter(
+            (changes.iter())
+                .filter_map(|(key, value)| difference(draft, &defaults, key, value.as_ref())),
+        );
+        differences.sort_by_key(|difference| difference.effect);
+        for (key, value) in changes.into_iter().filter(|_| !self.dry_run) {
+            draft.write(key, value, None)?;
+        }
+        Ok(differences)
+    }
+}
+
+/// Gives a default rule that is disabled by name alone its definition.
+fn completed(name: &str, rule: &AlertRule, defaults: &BTreeMap<String, AlertRule>) -> AlertRule {
+    match defaults.get(name) {
+        Some(default) if !rule.enabled && rule.when.is_empty() => AlertRule {
+            enabled: false,
+            ..default.clone()
+        },
+        _ => rule.clone(),
+    }
+}
+
+/// Returns the nodes that a receiver lists by name.
+fn senders(receiver: &AlertReceiver) -> BTreeSet<String> {
+    let selector = receiver
+        .nodes
+        .as_ref()
+        .and_then(|nodes| nodes.parse::<NodeSelector>().ok());
+    selector
+        .and_then(|selector| selector.literal_names())
+        .unwrap_or_default()
+}
+
+fn stored(draft: &Draft<'_>, key: &str) -> Option<Value> {
+    draft.replica().value(key)?.parse().ok()
+}
+
 /// Describes the writing of one setting, unless that has no effect. It names fields without their
 /// values, because a receiver's URL can be secret.
 fn difference(
-    cx: &Context,
+    draft: &Draft<'_>,
     defaults: &BTreeMap<String, AlertRule>,
     key: &str,
     value: Option<&Value>,
@@ -102,7 +152,7 @@ fn difference(
         _ => ("setting", "drain_limit"),
     };
     let default = rule.and_then(|name| Some(json!(defaults.get(name)?)));
-    let stored = settings::get(cx, key);
+    let stored = stored(draft, key);
 
     let before = stored.as_ref().or(default.as_ref());
     let after = value.or(default.as_ref());
@@ -131,43 +181,63 @@ async fn remove(
     caller: Caller,
     request: RemoveAlertSetting,
 ) -> Result<AlertChange, Error> {
-    let RemoveAlertSetting { kind, name, reset } = request;
-    let (prefix, command) = match kind {
-        AlertSettingKind::Rule => (RULES.as_str(), "rules"),
-        AlertSettingKind::Receiver => (RECEIVERS.as_str(), "receiver list"),
-        AlertSettingKind::Silence => (SILENCES.as_str(), "silences"),
-    };
-    let mut silences = settings::silences(&cx).into_iter();
-    let silence = silences.find(|(_, s)| kind == AlertSettingKind::Silence && s.id == name);
-    let key = silence.map_or_else(|| format!("{prefix}{name}"), |(key, _)| key);
-    let default = default_rules()
-        .remove(&name)
-        .filter(|_| kind == AlertSettingKind::Rule);
-    if default.is_none() && (reset || settings::get(&cx, &key).is_none()) {
-        let problem = if reset {
-            "is not a default rule"
-        } else {
-            "does not exist"
-        };
-        return Err(Error::NotFound(format!(
-            "{name:?} {problem}; see `peermon alert {command}`"
-        )));
-    }
-
-    let disabled = default.filter(|_| !reset).map(|rule| AlertRule {
-        enabled: false,
-        ..rule
-    });
-    let warning =
-        format!("{name} is a default rule; `peermon alert rule reset {name}` restores it");
-    let warnings = Vec::from_iter(disabled.is_some().then_some(warning));
-    cx.settings
-        .write(&caller, vec![(key, disabled.map(|rule| json!(rule)))])
-        .await?;
     Ok(AlertChange {
-        warnings,
+        warnings: cx.edit(&caller, &request, &()).await?,
         differences: Vec::new(),
     })
+}
+
+impl Edit for RemoveAlertSetting {
+    type Facts = ();
+    /// Warnings.
+    type Outcome = Vec<String>;
+
+    fn edit(&self, (): &(), draft: &mut Draft<'_>) -> Result<Vec<String>, Error> {
+        let RemoveAlertSetting { kind, name, reset } = self;
+        let (key, command) = match kind {
+            AlertSettingKind::Rule => (format!("{RULES}{name}"), "rules"),
+            AlertSettingKind::Receiver => (format!("{RECEIVERS}{name}"), "receiver list"),
+            AlertSettingKind::Silence => (silence_key(draft, name), "silences"),
+        };
+        let default = default_rules()
+            .remove(name)
+            .filter(|_| *kind == AlertSettingKind::Rule);
+        if default.is_none() && (*reset || stored(draft, &key).is_none()) {
+            let problem = if *reset {
+                "is not a default rule"
+            } else {
+                "does not exist"
+            };
+            return Err(Error::NotFound(format!(
+                "{name:?} {problem}; see `peermon alert {command}`"
+            )));
+        }
+
+        let Some(rule) = default.filter(|_| !reset) else {
+            return draft.delete(key).map(|()| Vec::new());
+        };
+        draft.set(
+            key,
+            &AlertRule {
+                enabled: false,
+                ..rule
+            },
+        )?;
+        Ok(vec![format!(
+            "{name} is a default rule; `peermon alert rule reset {name}` restores it"
+        )])
+    }
+}
+
+/// Returns the key of the silence with this ID, which a member may have written for itself.
+fn silence_key(draft: &Draft<'_>, id: &str) -> String {
+    let own = draft.replica().values(OWN_SILENCES.as_str());
+    let mut keys = own.map(|(rest, _)| format!("{OWN_SILENCES}{rest}"));
+    let found = keys.find(|key| {
+        matches!(NodeSetting::parse(key), Some((NodeSetting::Silence(slot), member))
+            if settings::member_silence_id(member, slot) == id)
+    });
+    found.unwrap_or_else(|| format!("{SILENCES}{id}"))
 }
 
 async fn silence(
@@ -175,109 +245,104 @@ async fn silence(
     caller: Caller,
     request: CreateSilence,
 ) -> Result<SilenceView, Error> {
-    let nodes = match &request.nodes {
-        Some(nodes) => nodes
-            .parse::<NodeSelector>()?
-            .names_to_change(&cx.host.table(), &caller)?,
-        None => BTreeSet::new(),
+    let table = cx.host.table();
+    let selection = match &request.nodes {
+        Some(nodes) => nodes.parse::<NodeSelector>()?.selection(&table),
+        None => Selection::default(),
     };
-    if nodes.is_empty() && (request.nodes.is_some() || request.matchers.is_empty()) {
-        return Err(Error::BadRequest(
-            "the silence selects nothing; name a rule, nodes or labels, or use '*' for all".into(),
-        ));
-    }
+    let matched = Selection::of(request.matchers.values().cloned().collect(), &table).refs;
+    let offsets = schedule::zone_offsets(&request, cx.expiry_clock.now()).await;
+    let offsets = offsets.map_err(|error| Error::BadRequest(error.to_string()))?;
+    cx.edit(&caller, &request, &(selection, matched, offsets))
+        .await
+}
 
-    let created = cx.expiry_clock.now();
-    let times = schedule::plan(&request, created).await;
-    let times = times.map_err(|error| Error::BadRequest(error.to_string()))?;
-    let mut silence = Silence {
-        id: format!(
-            "{:08x}",
-            (now().0.cast_unsigned() ^ cx.host.id().nid()) as u32
-        ),
-        matchers: request.matchers,
-        nodes,
-        author: caller.identity.to_string(),
-        comment: request.comment,
-        ..times
-    };
-    let mut names = silence.nodes.clone();
-    if let Some(matched) = silence.matched_node() {
-        let is_selected = names.is_empty() || names.contains(matched);
-        names = BTreeSet::from_iter(is_selected.then(|| matched.clone()));
-    }
-    let ids = ids_by_name(&cx.host.table(), &names);
-    silence.node_ids = ids.into_values().collect();
-    let view = SilenceView::new(silence.clone(), created).ok_or_else(|| {
-        Error::BadRequest("the silence would never be in force; check its times".into())
-    })?;
+impl Edit for CreateSilence {
+    /// The selected nodes, the members that the matchers name, and the offsets of the time zone.
+    type Facts = (Selection, NodeRefs, Vec<ZoneOffset>);
+    type Outcome = SilenceView;
 
-    let mut changes = Changes::from([(format!("{SILENCES}{}", silence.id), Some(json!(silence)))]);
-    // Only this node's clock says that a silence has ended, so delete no more than is necessary.
-    let mut ended = Vec::from_iter(settings::list(&cx, SILENCES));
-    ended.retain(|(_, old)| old.until < cx.expiry_clock.now());
-    ended.sort_by_key(|(_, old)| old.until);
-    for (id, _) in ended {
-        if check_limits(&cx, &changes).is_ok() {
-            break;
+    fn edit(&self, facts: &Self::Facts, draft: &mut Draft<'_>) -> Result<SilenceView, Error> {
+        let (selection, matched, offsets) = facts;
+        let Selection { names, refs } = match &self.nodes {
+            Some(nodes) => nodes.parse::<NodeSelector>()?.confirm(selection, draft)?,
+            None => Selection::default(),
+        };
+        if names.is_empty() && (self.nodes.is_some() || self.matchers.is_empty()) {
+            return Err(Error::BadRequest(
+                "the silence selects nothing; name a rule, nodes or labels, or use '*' for all"
+                    .into(),
+            ));
         }
-        changes.insert(format!("{SILENCES}{id}"), None);
-    }
 
-    check_limits(&cx, &changes)?;
-    match cx.settings.write(&caller, Vec::from_iter(changes)).await {
-        Err(Error::Forbidden(_)) if silence.nodes.iter().eq([&cx.host.name()]) => {
-            let silence = silence_this_member(&cx, &caller, silence).await?;
-            Ok(SilenceView { silence, ..view })
+        let times = schedule::plan(self, offsets, draft.time());
+        let mut silence = Silence {
+            id: NodeId(draft.random()).short(),
+            matchers: self.matchers.clone(),
+            nodes: names,
+            node_ids: refs,
+            author: draft.principal().clone(),
+            comment: self.comment.clone(),
+            ..times.map_err(|error| Error::BadRequest(error.to_string()))?
+        };
+        if let Some(name) = silence.matched_node() {
+            let is_selected = silence.nodes.is_empty() || silence.nodes.contains(name);
+            let names = BTreeSet::from_iter(is_selected.then(|| name.clone()));
+            silence.node_ids = draft.refs(&names, matched);
         }
-        result => result.map(|()| view),
+
+        let terms = draft.terms();
+        let key =
+            if !draft.is_administrator() && silence.nodes.iter().eq([terms.node_name.as_str()]) {
+                let slot = free_slot(draft)?;
+                silence.id = settings::member_silence_id(terms.node, slot);
+                silence.member = Some(terms.node);
+                NodeSetting::Silence(slot).key(terms.node)
+            } else {
+                check_silence_limit(draft)?;
+                format!("{SILENCES}{}", silence.id)
+            };
+        draft.set_until(key, &silence, Some(silence.until))?;
+        SilenceView::new(silence, draft.time()).ok_or_else(|| {
+            Error::BadRequest("the silence would never be in force; check its times".into())
+        })
     }
 }
 
-/// Stores a silence as one of this node's own settings, which needs no administrator.
-async fn silence_this_member(
-    cx: &Context,
-    caller: &Caller,
-    silence: Silence,
-) -> Result<Silence, Error> {
-    let member = cx.host.id();
-    let existing = settings::silences(cx);
-    let key = |slot| NodeSetting::Silence(slot).key(member);
+/// Returns a place among this node's own settings, which need no administrator.
+fn free_slot(draft: &Draft<'_>) -> Result<u8, Error> {
+    let existing = draft.list(OWN_SILENCES);
     let is_free = |slot: &u8| {
-        existing
-            .get(&key(*slot))
-            .is_none_or(|old| old.until < cx.expiry_clock.now())
+        let old = existing.get(&format!("{}/{slot}", draft.terms().node));
+        old.is_none_or(|old| old.until < draft.time())
     };
-    let slot = (0..NodeSetting::SILENCES).find(is_free).ok_or_else(|| {
+    (0..NodeSetting::SILENCES).find(is_free).ok_or_else(|| {
         Error::TooMany(format!(
-            "a node can have {} silences of its own; end one with \
-             `peermon alert silence remove`, or pass --admin-key",
+            "a node can have {} silences of its own; end one with `peermon alert silence remove`, \
+             or pass --admin-key",
             NodeSetting::SILENCES
         ))
-    })?;
-
-    let silence = Silence {
-        id: settings::member_silence_id(member, slot),
-        member: Some(member),
-        ..silence
-    };
-    let change = (key(slot), Some(json!(silence)));
-    cx.settings.write(caller, vec![change]).await?;
-    Ok(silence)
+    })
 }
 
-fn check_limits(cx: &Context, changes: &Changes) -> Result<(), Error> {
-    let watch = cx.settings.watch();
-    let stored = watch.borrow();
+/// Silences that have ended do not count. They are compacted away.
+fn check_silence_limit(draft: &Draft<'_>) -> Result<(), Error> {
+    let silences = draft.list(SILENCES).into_values();
+    if silences.filter(|s| s.until >= draft.time()).count() >= SILENCES_MAX {
+        return Err(Error::TooMany(format!(
+            "the limit is {SILENCES_MAX} silences; remove some first"
+        )));
+    }
+    Ok(())
+}
+
+fn check_limits(draft: &Draft<'_>, changes: &Changes) -> Result<(), Error> {
     for (prefix, noun, limit) in LIMITS {
-        let kept = (stored.0.iter())
-            .filter(|(key, _)| !changes.contains_key(*key))
-            .map(|(key, setting)| (key, &setting.value));
-        let written = (changes.iter()).filter_map(|(key, value)| Some((key, value.as_ref()?)));
-        let entries = Vec::from_iter(
-            kept.chain(written)
-                .filter(|(key, _)| key.starts_with(prefix)),
-        );
+        let stored = draft.replica().values(prefix);
+        let kept = stored.filter(|(name, _)| !changes.contains_key(&format!("{prefix}{name}")));
+        let written = changes.iter().filter(|(key, _)| key.starts_with(prefix));
+        let written = written.filter_map(|(_, value)| Some(value.as_ref()?.to_string().len()));
+        let entries = Vec::from_iter(kept.map(|(_, json)| json.len()).chain(written));
         if entries.len() > limit {
             return Err(Error::TooMany(format!(
                 "there would be {} {noun}, and the limit is {limit} {noun}; remove some first",
@@ -286,7 +351,7 @@ fn check_limits(cx: &Context, changes: &Changes) -> Result<(), Error> {
         }
 
         if prefix == RULES.as_str() && changes.keys().any(|key| key.starts_with(RULES.as_str())) {
-            let bytes: usize = entries.iter().map(|(_, rule)| rule.to_string().len()).sum();
+            let bytes: usize = entries.iter().sum();
             if bytes > RULES_BYTES_MAX {
                 return Err(Error::TooMany(format!(
                     "the rules would take {bytes} bytes, and the limit is {RULES_BYTES_MAX}; remove \
@@ -304,6 +369,7 @@ mod tests {
     use crate::api::ListSilences;
     use peermon_alert::Weekday;
     use peermon_api::ListAlerts;
+    use peermon_runtime::now;
     use peermon_runtime::testing::{Cluster, eventually};
     use std::time::Duration;
 

@@ -1,14 +1,13 @@
 //! Series that describe alerts, and those that the default rules need and no collector produces.
 
 use peermon_alert::{Alerter, Moment, clock_skew};
-use peermon_model::{Metric, Notice, Point, Producer, ProducerKind, Unit};
+use peermon_model::Principal;
+use peermon_model::{Metric, Notice, Point, Unit};
 use peermon_runtime::{Context, SeriesSpec};
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 const TTL: Duration = Duration::from_secs(30);
-/// Enough for one series per rule.
-const SERIES_MAX: usize = 2_000;
 
 static FIRING: Metric = Metric::gauge(
     "peermon_alerts_firing",
@@ -99,11 +98,7 @@ impl Metrics {
             }
         }
 
-        let producer = Producer {
-            kind: ProducerKind::Daemon,
-            name: "alerts".into(),
-            series_max: SERIES_MAX,
-        };
+        let producer = Principal::Daemon;
         let mut points = Vec::new();
         for (spec, value) in samples {
             match cx.bus.register(&producer, spec) {

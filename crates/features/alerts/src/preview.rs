@@ -9,7 +9,7 @@ use peermon_api::query::{Evaluate, ResultSeries};
 use peermon_api::{Caller, Error};
 use peermon_model::{MemberState, Timestamp, units};
 use peermon_promql::Query;
-use peermon_runtime::{Context, NodeSelector, Owner, Reservation, Slots, blocking, now};
+use peermon_runtime::{Context, NodeSelector, Reservation, Slots, blocking, now};
 use std::ops::Range;
 use std::sync::Arc;
 use std::time::Duration;
@@ -45,8 +45,8 @@ async fn preview(
     let from = to - request.last.map_or(DEFAULT_PERIOD, Seconds::get);
     let range = from - rule.rule().hold.get()..to;
 
-    let slot = slots.acquire(&caller.identity).await;
-    let mut memory = cx.memory.reservation(Owner::from(&caller.identity));
+    let slot = slots.acquire(&caller.principal).await;
+    let mut memory = cx.memory.for_request(&caller.principal);
     memory.grow(REPLAY_BYTES)?;
     let mut reader = Reader {
         cx: &cx,

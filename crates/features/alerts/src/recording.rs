@@ -1,16 +1,15 @@
 //! Publishes the results of recording rules on the bus.
 
 use peermon_alert::{AlertRule, Element, Recording, Scope};
+use peermon_model::Principal;
 use peermon_model::names::{INSTANCE, JOB, NAME_LABEL, NODE_JOB, PUSHED_BY};
-use peermon_model::{Kind, Point, Producer, ProducerKind, Series, SeriesKey, Timestamp};
+use peermon_model::{Kind, Point, Series, SeriesKey, Timestamp};
 use peermon_promql::NO_INSTANCE;
 use peermon_runtime::{Context, SeriesSpec, now};
 use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
-/// The series of one rule on one node, as many as a source has by default.
-const SERIES_MAX: usize = 10_000;
 /// The intervals after which a series ends if its rule fails or gets another owner.
 const INTERVALS_TO_LIVE: u32 = 3;
 
@@ -22,8 +21,8 @@ impl Recorder {
     /// Publishes a result, and ends the rule's series that it lacks.
     pub(crate) fn publish(&mut self, cx: &Context, recording: &Recording) {
         let name = recording.rule.name();
-        let trusted = producer(name, ProducerKind::Source);
-        let untrusted = producer(name, ProducerKind::UntrustedRule);
+        let trusted = Principal::Rule(name.into());
+        let untrusted = Principal::UntrustedRule(name.into());
         let mut problem = None;
         let mut results = BTreeMap::new();
         for element in &recording.elements {
@@ -118,14 +117,6 @@ fn key(recording: &Recording, element: &Element) -> SeriesKey {
     let explicit_job = job.filter(|_| target == NO_INSTANCE).unwrap_or_default();
     key.with_label(JOB, &explicit_job)
         .with_label(PUSHED_BY, &user)
-}
-
-fn producer(rule: &str, kind: ProducerKind) -> Producer {
-    Producer {
-        kind,
-        name: format!("rule {rule}").into(),
-        series_max: SERIES_MAX,
-    }
 }
 
 /// Returns whether a result may start actions. The producers of other nodes' series are not known.

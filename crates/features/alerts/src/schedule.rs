@@ -35,8 +35,29 @@ pub(crate) enum Error {
     TooLong,
 }
 
+/// Returns the offsets of the time zone of a recurring silence, which only a node can look up.
+pub(crate) async fn zone_offsets(
+    request: &CreateSilence,
+    now: Timestamp,
+) -> Result<Vec<ZoneOffset>, Error> {
+    let Some(repeat) = &request.repeat else {
+        return Ok(Vec::new());
+    };
+    let until = repeat
+        .until
+        .unwrap_or(now + LIFETIME_MAX)
+        .min(now + LIFETIME_MAX);
+    let zone = read_zone(&repeat.time_zone).await;
+    let offsets = zone.and_then(|zone| offsets(&zone, now - WINDOW_MAX..until));
+    offsets.ok_or_else(|| Error::UnknownZone(repeat.time_zone.clone()))
+}
+
 /// Returns a silence in which only the times are set.
-pub(crate) async fn plan(request: &CreateSilence, now: Timestamp) -> Result<Silence, Error> {
+pub(crate) fn plan(
+    request: &CreateSilence,
+    offsets: &[ZoneOffset],
+    now: Timestamp,
+) -> Result<Silence, Error> {
     let start = request.start.unwrap_or(now);
     let mut silence = Silence {
         created: now,
@@ -55,41 +76,14 @@ pub(crate) async fn plan(request: &CreateSilence, now: Timestamp) -> Result<Sile
     if silence.until > now + LIFETIME_MAX {
         return Err(Error::TooLong);
     }
-    let zone = read_zone(&repeat.time_zone).await;
-    let offsets = zone.and_then(|zone| offsets(&zone, now - WINDOW_MAX..silence.until));
     silence.recurrence = Some(Recurrence {
         days: repeat.days.clone(),
         at: repeat.at,
         duration: request.duration,
         time_zone: repeat.time_zone.clone(),
-        offsets: offsets.ok_or_else(|| Error::UnknownZone(repeat.time_zone.clone()))?,
+        offsets: offsets.iter().take(OFFSETS_MAX).cloned().collect(),
     });
     Ok(silence)
-}
-
-/// Returns whether a silence that a node prepared at `time` has the times of the request.
-pub(crate) fn is_as_requested(silence: &Silence, request: &CreateSilence, time: Timestamp) -> bool {
-    const ROUNDING: Duration = Duration::from_secs(1);
-    let is_near = |a: Timestamp, b: Timestamp| a.since(b).max(b.since(a)) <= ROUNDING;
-    let has_start = match (silence.start, request.start) {
-        (Some(stored), Some(requested)) => is_near(stored, requested),
-        (stored, requested) => stored == requested,
-    };
-
-    let end = match (&silence.recurrence, &request.repeat) {
-        (None, None) => request.start.unwrap_or(time) + request.duration.get(),
-        (Some(stored), Some(repeat))
-            if stored.days == repeat.days
-                && stored.at == repeat.at
-                && stored.duration == request.duration
-                && stored.time_zone == repeat.time_zone
-                && stored.offsets.len() <= OFFSETS_MAX =>
-        {
-            repeat.until.unwrap_or(time + LIFETIME_MAX)
-        }
-        _ => return false,
-    };
-    has_start && silence.until <= end + ROUNDING
 }
 
 /// Returns the longest time between the starts of two consecutive windows.
@@ -169,7 +163,7 @@ mod tests {
     #[tokio::test]
     async fn unknown_zones_and_windows_without_a_pause_are_refused() {
         for zone in ["Mars/Olympus", "../zoneinfo/UTC", "/etc/localtime", ""] {
-            let result = plan(&request(&["sat"], "1h", zone), NOW).await;
+            let result = zone_offsets(&request(&["sat"], "1h", zone), NOW).await;
             assert!(matches!(result, Err(Error::UnknownZone(_))), "{zone}");
         }
         for (days, duration, has_pause) in [
@@ -178,32 +172,8 @@ mod tests {
             (&["mon", "thu"], "3d", true),
             (&["mon", "thu"], "4d", false),
         ] {
-            let result = plan(&request(days, duration, "UTC"), NOW).await;
+            let result = plan(&request(days, duration, "UTC"), &[], NOW);
             assert_eq!(result.is_ok(), has_pause, "{days:?} {duration}");
         }
-    }
-
-    #[tokio::test]
-    async fn client_signs_only_the_times_that_it_asked_for() -> Result<(), Error> {
-        let weekly = request(&["sat"], "1h", "UTC");
-        let once = CreateSilence {
-            repeat: None,
-            ..weekly.clone()
-        };
-        let later = CreateSilence {
-            start: Some(NOW + Duration::from_hours(5)),
-            ..once.clone()
-        };
-        let longer = request(&["sat"], "2h", "UTC");
-        let more_often = request(&["sat", "sun"], "1h", "UTC");
-
-        let requests = [weekly, once, later, longer, more_often];
-        for (planned, request) in requests.iter().enumerate() {
-            let silence = plan(request, NOW).await?;
-            for (asked, request) in requests.iter().enumerate() {
-                assert_eq!(is_as_requested(&silence, request, NOW), planned == asked);
-            }
-        }
-        Ok(())
     }
 }

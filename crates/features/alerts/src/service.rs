@@ -197,7 +197,7 @@ impl Drop for PanicGuard<'_> {
 
 fn restore(cx: &Context, saved: SavedState) -> Alerter {
     let mut alerter = at_present(cx, |moment| {
-        Alerter::new(moment, settings::policy(cx), saved)
+        Alerter::new(moment, settings::policy(cx), saved, cx.memory.clone())
     });
     alerter.handle_revoked(revoked_nodes(cx));
     alerter

@@ -52,7 +52,7 @@ pub(crate) fn silences(cx: &Context) -> BTreeMap<String, Silence> {
             // The member chose the value, so these come from what its signature proves.
             let silence = Silence {
                 id: member_silence_id(member, slot),
-                author: settings.0[&key].author.clone(),
+                author: settings.0[&key].author.as_str().into(),
                 member: Some(member),
                 ..silence
             };
@@ -88,9 +88,8 @@ pub(crate) fn policy(cx: &Context) -> Policy {
         receivers: receivers.collect(),
         silences: silences(cx),
         drain_limit: cx.settings.watch().borrow().get(DRAIN_LIMIT, ""),
-        undrain: undrains
-            .iter()
-            .filter_map(|key| Some(get(cx, key)?.to_string()))
-            .collect(),
+        undrain: (undrains.iter().filter_map(|key| get(cx, key)?.as_f64()))
+            .reduce(f64::max)
+            .map_or_else(String::new, |time| time.to_string()),
     }
 }

@@ -114,11 +114,7 @@ fn with_pushed_by(selector: &Selector, value: &str) -> String {
 }
 
 /// Checks a receiver, and fills in the defaults that depend on its kind.
-pub(crate) fn receiver(
-    cx: &Context,
-    name: &str,
-    receiver: &mut AlertReceiver,
-) -> Result<(), String> {
+pub(crate) fn receiver(cx: &Context, name: &str, receiver: &AlertReceiver) -> Result<(), String> {
     check_name(name)?;
     let local_name = match receiver.kind {
         ReceiverKind::Command => Some(receiver.target.as_str()),
@@ -158,18 +154,22 @@ pub(crate) fn receiver(
             .map_err(|error| error.to_string())?;
     }
 
-    let repeat = &mut receiver.routing.repeat;
+    let repeat = receiver.routing.repeat;
     if !(Duration::from_secs(1)..=Duration::from_hours(7 * 24)).contains(&repeat.get()) {
         return Err("the repeat interval must be from 1s to 7d".into());
     }
-    if matches!(
+    Ok(())
+}
+
+/// Replaces the default repeat interval of a receiver that expects to hear regularly.
+pub(crate) fn keep_alive(receiver: &mut AlertReceiver) {
+    let is_regular = matches!(
         receiver.kind,
         ReceiverKind::Alertmanager | ReceiverKind::Heartbeat
-    ) && *repeat == Routing::default().repeat
-    {
-        *repeat = KEEPALIVE.into();
+    );
+    if is_regular && receiver.routing.repeat == Routing::default().repeat {
+        receiver.routing.repeat = KEEPALIVE.into();
     }
-    Ok(())
 }
 
 fn check_name(name: &str) -> Result<(), String> {

@@ -3,9 +3,8 @@
 use peermon_alert::{AlertRule, CompiledRule, default_rules, replay};
 use peermon_alerts::api::ApplyAlerts;
 use peermon_api::{Error, ListAlerts};
-use peermon_model::{
-    LabelSet, Metric, NodeId, Notice, Point, Producer, ProducerKind, Snapshot, Timestamp, Unit,
-};
+use peermon_model::Principal;
+use peermon_model::{LabelSet, Metric, NodeId, Notice, Point, Snapshot, Timestamp, Unit};
 use peermon_promql::{FixedBudget, MemoryStorage};
 use peermon_runtime::SeriesSpec;
 use peermon_runtime::testing::{Cluster, eventually};
@@ -60,11 +59,7 @@ async fn receiver_that_refuses_a_message_or_a_heartbeat_is_failing() -> Result<(
 async fn rule_over_pushed_series_is_told_how_to_select_them() -> Result<(), Error> {
     let cluster = Cluster::new(1, &[peermon_alerts::FEATURE]);
     let cx = cluster.node(0);
-    let producer = Producer {
-        kind: ProducerKind::User,
-        name: "user ann".into(),
-        series_max: 1,
-    };
+    let producer = Principal::User("ann".into());
     let metric = Metric::gauge("app.x", Unit::None, "").with_labels(&["pushed_by", "a"]);
     let spec = SeriesSpec::of(&metric, "n0", &["ann", "1"], Duration::from_mins(5));
     cx.bus.publish(vec![Point {

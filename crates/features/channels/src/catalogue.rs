@@ -4,7 +4,7 @@ use crate::targets;
 use peermon_api::channels::{ListMetrics, MetricList, MetricSeries, WatchSample, WatchSeries};
 use peermon_api::{Call, Caller, Error, Route};
 use peermon_channel::{Definition, Node, Plan};
-use peermon_model::{NodeId, Point, ProducerKind, Selector, SeriesKey, facts, names};
+use peermon_model::{NodeId, Point, Selector, SeriesKey, facts, names};
 use peermon_promql::Query;
 use peermon_runtime::{Bus, Context, NodeSelector};
 use serde::{Deserialize, Serialize};
@@ -22,7 +22,7 @@ struct ListLocal(ListMetrics);
 
 impl Call for ListLocal {
     type Response = MetricList;
-    const ROUTE: Route = Route::peer("channels/metrics");
+    const ROUTE: Route = Route::peer("channels/metrics").costly();
 }
 
 pub(crate) fn start(cx: &Context) {
@@ -237,7 +237,7 @@ async fn list_local(
     };
 
     let mut points = cx.bus.latest(|series| {
-        let is_built_in = (series.producer_kind()).is_some_and(ProducerKind::is_built_in);
+        let is_built_in = series.is_built_in();
         let is_on_node = (request.node.as_ref()).is_none_or(|node| *node == series.key.target);
         is_on_node && !(request.pushed && is_built_in)
     });

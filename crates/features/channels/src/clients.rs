@@ -7,10 +7,11 @@ use parking_lot::Mutex;
 use peermon_api::channels::{
     ChangeWatch, ChannelScope, ChannelView, Watch, WatchEvent, WatchNotice,
 };
-use peermon_api::{Caller, Error, Identity, Role};
+use peermon_api::{Caller, Error, Role};
 use peermon_channel::Definition;
 use peermon_model::Point;
-use peermon_runtime::{Context, Owner};
+use peermon_model::Principal;
+use peermon_runtime::Context;
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
@@ -32,7 +33,7 @@ struct State {
 }
 
 struct Client {
-    owner: Identity,
+    owner: Principal,
     channel: Option<String>,
     inbox: Arc<Inbox>,
     feed: Arc<Feed>,
@@ -63,7 +64,7 @@ impl Clients {
         caller: Caller,
         definition: Definition,
     ) -> Result<Subscription, Error> {
-        let account = self.cpu.account(&Owner::from(&caller.identity));
+        let account = self.cpu.account(&caller.principal);
         account.check()?;
         let add = || account.check().and_then(|()| self.add(caller, definition));
         account.run(add).await
@@ -75,7 +76,7 @@ impl Clients {
         definition: Definition,
     ) -> Result<Subscription, Error> {
         let mut state = self.state.lock();
-        let owner = caller.identity;
+        let owner = caller.principal;
         let owned = state
             .clients
             .values()
@@ -89,7 +90,7 @@ impl Clients {
         }
 
         let channel = definition.watch.channel.clone();
-        let inbox = Arc::new(Inbox::new(self.cx.memory.reservation(Owner::from(&owner)))?);
+        let inbox = Arc::new(Inbox::new(self.cx.memory.for_request(&owner))?);
         let feed = state.feed(self, definition, &owner)?;
         feed.fanout().attach(&inbox);
         state.last_id += 1;
@@ -125,7 +126,7 @@ impl Clients {
                 "no watch has the ID {id}; see `peermon channel list`"
             ))
         })?;
-        if client.owner != caller.identity {
+        if client.owner != caller.principal {
             caller.require(Role::Admin)?;
         }
         state.redirect(&self, id, watch.clone())?;
@@ -200,7 +201,7 @@ impl State {
         &self,
         node: &Clients,
         mut definition: Definition,
-        owner: &Identity,
+        owner: &Principal,
     ) -> Result<Arc<Feed>, Error> {
         if let Some(name) = definition.watch.channel.take() {
             if definition.watch != Watch::default() {
@@ -221,7 +222,7 @@ impl State {
             .find(|client| client.owner == *owner && *client.feed.definition() == definition)
         {
             Some(client) => Ok(Arc::clone(&client.feed)),
-            None => Feed::start(&node.cx, &node.cpu, &definition, owner.into()).map(Arc::new),
+            None => Feed::start(&node.cx, &node.cpu, &definition, owner.clone()).map(Arc::new),
         }
     }
 

@@ -7,7 +7,7 @@
 use parking_lot::Mutex;
 use peermon_api::Error;
 use peermon_model::NodeId;
-use peermon_runtime::Owner;
+use peermon_model::Principal;
 use rustix::time::{ClockId, clock_gettime};
 use std::collections::HashMap;
 use std::hash::Hash;
@@ -38,7 +38,7 @@ const DELAY_MAX: Duration = Duration::from_secs(10);
 
 /// The CPU time for evaluating the subscriptions on this node.
 pub(crate) struct CpuBudget {
-    owners: Mutex<HashMap<Owner, Arc<Share>>>,
+    owners: Mutex<HashMap<Principal, Arc<Share>>>,
     peers: Mutex<HashMap<NodeId, Arc<Share>>>,
     total: Arc<Share>,
     evaluations: Arc<Turns>,
@@ -57,10 +57,10 @@ impl CpuBudget {
         })
     }
 
-    pub(crate) fn account(&self, owner: &Owner) -> Account {
+    pub(crate) fn account(&self, owner: &Principal) -> Account {
         Account {
             owner: find_share(&self.owners, owner.clone(), OWNER),
-            peer: owner.peer.map(|peer| find_share(&self.peers, peer, PEER)),
+            peer: owner.peer().map(|peer| find_share(&self.peers, peer, PEER)),
             total: Arc::clone(&self.total),
             turns: Arc::clone(&self.evaluations),
         }
@@ -249,16 +249,16 @@ mod tests {
     use crate::serve::Server;
     use futures_util::StreamExt;
     use peermon_api::channels::Watch;
-    use peermon_api::{Dispatch, Identity, Role};
+    use peermon_api::{Dispatch, Role};
     use peermon_runtime::testing::Cluster;
     use tokio::time::sleep;
 
     const PIECE: Duration = Duration::from_millis(100);
 
-    fn owner(peer: Option<NodeId>, user: &str) -> Owner {
-        Owner {
-            peer,
-            user: user.into(),
+    fn owner(peer: Option<NodeId>, user: &str) -> Principal {
+        match peer {
+            Some(peer) => Principal::through(peer, Some(user.into())),
+            None => user.into(),
         }
     }
 
@@ -310,10 +310,10 @@ mod tests {
         crate::streams::start(&cx, &Clients::new(&cx, &budget));
         Server::start(&cx, &budget);
         let ann = peermon_api::Caller {
-            identity: Identity::User("ann".into()),
+            principal: Principal::User("ann".into()),
             role: Role::User,
         };
-        let account = budget.account(&Owner::from(&ann.identity));
+        let account = budget.account(&ann.principal);
         let reply = cx.router.dispatch(
             ann,
             peermon_api::Method::Query,

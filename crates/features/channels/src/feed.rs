@@ -9,7 +9,8 @@ use parking_lot::{Mutex, MutexGuard};
 use peermon_api::{Error, Stream};
 use peermon_channel::{Action, Combination, Definition, Frame, LEASE, Link};
 use peermon_model::NodeId;
-use peermon_runtime::{Context, NodeSelector, Owner, Reservation, is_live};
+use peermon_model::Principal;
+use peermon_runtime::{Context, NodeSelector, Reservation, is_live};
 use std::collections::BTreeMap;
 use std::hash::{BuildHasher, RandomState};
 use std::sync::Arc;
@@ -45,7 +46,7 @@ struct Shared {
     /// The memory of the definition and its plan.
     plan_bytes: usize,
     /// The client whose shares of memory and CPU time the feed uses.
-    owner: Owner,
+    owner: Principal,
     account: Account,
     cpu: Arc<CpuBudget>,
     nodes: NodeSelector,
@@ -65,7 +66,7 @@ impl Feed {
         cx: &Context,
         cpu: &Arc<CpuBudget>,
         definition: &Definition,
-        owner: Owner,
+        owner: Principal,
     ) -> Result<Feed, Error> {
         let (plan, nodes) = catalogue::validate(&cx.bus, definition)?;
         let combination = Combination::new(&plan);
@@ -122,7 +123,7 @@ impl Shared {
         let Some(period) = period else {
             return;
         };
-        let mut memory = self.cx.memory.reservation(self.owner.clone());
+        let mut memory = self.cx.memory.for_request(&self.owner);
         let mut ticks = interval(period);
         ticks.set_missed_tick_behavior(MissedTickBehavior::Skip);
         loop {
@@ -132,7 +133,7 @@ impl Shared {
                 if !fanout.send_combined() {
                     ticks.reset_after(ANSWER_INTERVAL);
                 }
-                memory.resize(fanout.combined_bytes())
+                Ok(memory.resize(fanout.combined_bytes())?)
             })
             .await;
         }
@@ -141,7 +142,7 @@ impl Shared {
     async fn follow_nodes(self: &Arc<Self>) {
         let mut changes = self.cx.host.table_changes();
         let mut links = BTreeMap::new();
-        let mut memory = self.cx.memory.reservation(self.owner.clone());
+        let mut memory = self.cx.memory.for_request(&self.owner);
         loop {
             self.evaluate(|| self.select_nodes(&mut links, &mut memory))
                 .await;
@@ -227,7 +228,7 @@ impl Shared {
     ) {
         let host = &self.cx.host;
         let mut link = Link::new(host.now());
-        let mut memory = self.cx.memory.reservation(self.owner.clone());
+        let mut memory = self.cx.memory.for_request(&self.owner);
         let mut lease = 0;
         let mut frames = stream::pending().boxed();
         let mut renewal = stream::empty().boxed();
@@ -288,7 +289,7 @@ impl Shared {
             series_max,
             includes_node,
             definition: self.definition.clone(),
-            user: self.owner.user.clone(),
+            user: self.owner.clone(),
         };
         self.cx.peer_subscribe(peer, &request).await
     }

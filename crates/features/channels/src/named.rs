@@ -10,6 +10,7 @@ use peermon_api::channels::{
 };
 use peermon_api::{Caller, Error, Role};
 use peermon_runtime::Context;
+use peermon_runtime::Edit;
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
@@ -51,11 +52,12 @@ impl Channels {
     async fn create(
         self: Arc<Self>,
         caller: Caller,
-        CreateChannel { name, watch }: CreateChannel,
+        request: CreateChannel,
     ) -> Result<ChannelView, Error> {
+        let CreateChannel { name, watch } = request.clone();
         check_name(&name)?;
         let all = self.all();
-        let owner = caller.identity.to_string();
+        let owner = caller.principal.to_string();
         if all.contains_key(&name) {
             return Err(Error::Conflict(format!(
                 "the channel {name:?} already exists; change it with `peermon channel set`"
@@ -79,11 +81,11 @@ impl Channels {
             watch,
             is_local: caller.role < Role::Admin,
         };
-        match self.store(&caller, &name, &channel).await {
+        match self.store(&caller, &request, &name, &channel).await {
             // The caller administers this node, but the node cannot sign cluster settings.
             Err(Error::Forbidden(_)) => {
                 channel.is_local = true;
-                self.store(&caller, &name, &channel).await?;
+                self.store(&caller, &request, &name, &channel).await?;
             }
             result => result?,
         }
@@ -93,27 +95,28 @@ impl Channels {
     async fn set(
         self: Arc<Self>,
         caller: Caller,
-        SetChannel { name, watch }: SetChannel,
+        request: SetChannel,
     ) -> Result<ChannelView, Error> {
+        let SetChannel { name, watch, .. } = request.clone();
         let channel = Channel {
             watch,
             ..self.find_owned(&caller, &name)?
         };
-        self.store(&caller, &name, &channel).await?;
+        self.store(&caller, &request, &name, &channel).await?;
         Ok(self.view(name, channel))
     }
 
     async fn delete(
         self: Arc<Self>,
         caller: Caller,
-        DeleteChannel { name }: DeleteChannel,
+        request: DeleteChannel,
     ) -> Result<ChannelView, Error> {
+        let name = request.name.clone();
         let channel = self.find_owned(&caller, &name)?;
         if channel.is_local {
             self.local.lock().remove(&name);
         } else {
-            let change = (format!("{SETTINGS_PREFIX}{name}"), None);
-            self.cx.settings.write(&caller, vec![change]).await?;
+            self.cx.edit(&caller, &request, &()).await?;
         }
         self.update_clients();
         Ok(self.view(name, channel))
@@ -130,7 +133,13 @@ impl Channels {
             .collect())
     }
 
-    async fn store(&self, caller: &Caller, name: &str, channel: &Channel) -> Result<(), Error> {
+    async fn store(
+        &self,
+        caller: &Caller,
+        request: &impl Edit<Facts = ()>,
+        name: &str,
+        channel: &Channel,
+    ) -> Result<(), Error> {
         if channel.watch.channel.is_some() {
             return Err(Error::BadRequest(
                 "a channel cannot follow another; give it selectors".into(),
@@ -141,11 +150,7 @@ impl Channels {
         if channel.is_local {
             self.local.lock().insert(name.into(), channel.clone());
         } else {
-            let change = (
-                format!("{SETTINGS_PREFIX}{name}"),
-                Some(serde_json::json!(channel)),
-            );
-            self.cx.settings.write(caller, vec![change]).await?;
+            self.cx.edit(caller, request, &()).await?;
         }
         self.update_clients();
         Ok(())
@@ -163,7 +168,7 @@ impl Channels {
             .all()
             .remove(name)
             .ok_or_else(|| unknown_channel(name))?;
-        if caller.role < Role::Admin && channel.owner != caller.identity.to_string() {
+        if caller.role < Role::Admin && channel.owner != caller.principal.to_string() {
             return Err(Error::Forbidden(format!(
                 "the channel {name:?} belongs to {}; create one of your own",
                 channel.owner

@@ -2,13 +2,12 @@
 
 use peermon_api::channels::{Push, PushSample, Pushed};
 use peermon_api::{Caller, Error, Role};
+use peermon_model::Principal;
 use peermon_model::names::{self, NAME_BYTES_MAX, NODE_JOB, PUSHED_BY, Quoted};
-use peermon_model::{Kind, Point, Producer, ProducerKind, SeriesKey, Timestamp, Unit, float};
+use peermon_model::{Kind, Point, SeriesKey, Timestamp, Unit, float};
 use peermon_runtime::{Bus, Context, SeriesSpec};
 use std::time::Duration;
 
-/// The quota of each user or token.
-const SERIES_MAX: usize = 5_000;
 /// These bound the memory of one series.
 const LABELS_MAX: usize = 16;
 const LABEL_BYTES_MAX: usize = 512;
@@ -24,12 +23,8 @@ async fn push(cx: Context, caller: Caller, request: Push) -> Result<Pushed, Erro
     let ttl = peermon_channel::seconds("ttl", request.ttl).map_err(Error::BadRequest)?;
     let publisher = Publisher {
         bus: &cx.bus,
-        producer: Producer {
-            kind: ProducerKind::User,
-            name: format!("user {}", caller.identity).into(),
-            series_max: SERIES_MAX,
-        },
-        pushed_by: (caller.role < Role::Admin).then(|| caller.identity.to_string()),
+        producer: caller.principal.clone(),
+        pushed_by: (caller.role < Role::Admin).then(|| caller.principal.to_string()),
         target: cx.host.name(),
         time: peermon_runtime::now(),
         ttl: ttl.unwrap_or(DEFAULT_TTL),
@@ -79,7 +74,7 @@ async fn push(cx: Context, caller: Caller, request: Push) -> Result<Pushed, Erro
 /// What the samples of one request have in common.
 struct Publisher<'a> {
     bus: &'a Bus,
-    producer: Producer,
+    producer: Principal,
     /// The caller's name, unless it is an administrator.
     pushed_by: Option<String>,
     target: String,

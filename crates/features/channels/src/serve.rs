@@ -10,10 +10,9 @@ use parking_lot::Mutex;
 use peermon_api::channels::{ChannelScope, ChannelView, Watch};
 use peermon_api::{Call, Error, Route, Stream, Subscribe};
 use peermon_channel::{Definition, Frame, LEASE, Origin, Source, Window};
-use peermon_model::{Instant, NodeId, Point, ProducerKind, Timestamp};
-use peermon_runtime::{
-    Batch, BatchReceiver, Context, Demand, DemandGuard, FastRound, Owner, Reservation,
-};
+use peermon_model::Principal;
+use peermon_model::{Instant, NodeId, Point, Timestamp};
+use peermon_runtime::{Batch, BatchReceiver, Context, Demand, DemandGuard, FastRound, Reservation};
 use serde::{Deserialize, Serialize};
 use std::borrow::Cow;
 use std::collections::BTreeMap;
@@ -44,12 +43,12 @@ pub(crate) struct Open {
     /// False if the source is asked only for the targets that it polls.
     pub(crate) includes_node: bool,
     /// The client whose shares of memory and CPU time the lease uses.
-    pub(crate) user: String,
+    pub(crate) user: Principal,
 }
 
 impl Subscribe for Open {
     type Item = Frame;
-    const ROUTE: Route = Route::peer_binary("channels/open");
+    const ROUTE: Route = Route::peer_binary("channels/open").costly();
 }
 
 /// Renews a lease. Returns its cost as a fraction of one CPU, or `None` if it is unknown.
@@ -92,7 +91,7 @@ impl Inputs {
     /// Reserves the memory of the lease, and of the samples that it has copied to handle them.
     fn account_for(&mut self, source: &Source, copied: usize) -> Result<(), Error> {
         let bytes = self.fixed_bytes + self.targets.memory_bytes() + source.memory_bytes();
-        self.memory.resize(bytes + copied * size_of::<Point>())
+        Ok(self.memory.resize(bytes + copied * size_of::<Point>())?)
     }
 }
 
@@ -136,9 +135,9 @@ impl Server {
     }
 
     async fn open(self: Arc<Self>, peer: NodeId, request: Open) -> Result<Stream<Frame>, Error> {
-        let owner = Owner {
-            peer: (peer != self.cx.host.id()).then_some(peer),
-            user: request.user.clone(),
+        let owner = match Principal::through(peer, Some(request.user.clone())) {
+            _ if peer == self.cx.host.id() => request.user.clone(),
+            remote => remote,
         };
         let account = Arc::new(self.cpu.account(&owner));
         self.count_refusal(account.check())?;
@@ -150,16 +149,17 @@ impl Server {
         self: Arc<Self>,
         peer: NodeId,
         request: Open,
-        owner: Owner,
+        owner: Principal,
         account: Arc<Account>,
     ) -> Result<Stream<Frame>, Error> {
         let cx = self.cx.clone();
         let key = (peer, request.lease);
         self.count_refusal(account.check())?;
         self.admit(key)?;
-        let mut fixed_bytes =
-            LEASE_BYTES + request.user.len() + catalogue::plan_bytes(&request.definition);
-        let mut memory = cx.memory.reservation(owner);
+        let mut fixed_bytes = LEASE_BYTES
+            + request.user.to_string().len()
+            + catalogue::plan_bytes(&request.definition);
+        let mut memory = cx.memory.for_request(&owner);
         memory.grow(fixed_bytes)?;
         let plan = catalogue::compile(&request.definition)?;
         fixed_bytes += plan.memory_bytes();
@@ -182,7 +182,7 @@ impl Server {
         let mut initial = cx.bus.select(&demand.selectors);
         if plan.is_plain() && sampler.is_some() && demand.interval < Duration::from_secs(1) {
             // The sampler is about to provide newer values of the host's metrics.
-            initial.retain(|point| point.series.producer_kind() != Some(ProducerKind::Host));
+            initial.retain(|point| !point.series.is_from_host());
         }
         initial.shrink_to_fit();
         let mut inputs = Inputs {
@@ -491,7 +491,7 @@ mod tests {
                     trigger: None,
                 },
                 includes_node: true,
-                user: String::new(),
+                user: peermon_model::Principal::Daemon,
             };
             cluster
                 .node(index)

@@ -4,9 +4,11 @@ use anyhow::{Context as _, Result};
 use futures_util::{FutureExt, StreamExt, TryStreamExt};
 use peermon_api::channels::*;
 use peermon_api::query::{ReadWindow, WindowSeries};
-use peermon_api::{Caller, Dispatch, Error, Identity, Role, Stream};
+use peermon_api::{Caller, Dispatch, Error, Role, Stream};
 use peermon_channel::{LEASE, QUEUE_SAMPLES_MAX};
-use peermon_model::{Point, Producer, ProducerKind, Value, float, vitals};
+use peermon_model::Principal;
+use peermon_model::memory::Pool;
+use peermon_model::{Point, Value, float, vitals};
 use peermon_runtime::testing::Cluster;
 use peermon_runtime::{Context, SeriesSpec};
 use std::time::Duration;
@@ -18,7 +20,7 @@ fn cluster(count: usize) -> Cluster {
 
 fn user(name: &str) -> Caller {
     Caller {
-        identity: Identity::User(name.into()),
+        principal: Principal::User(name.into()),
         role: Role::User,
     }
 }
@@ -233,6 +235,7 @@ async fn sum_waits_for_a_source_that_is_filling_its_window() -> Result<()> {
     slow.router
         .peer_subscribe(&slow, |cx, _, read: ReadWindow| async move {
             let stored = WindowSeries {
+                producer: None,
                 series: cx.bus.latest(|_| true).remove(0).series,
                 samples: vec![(read.end - 60_000, 20.0)],
                 rollups: Vec::new(),
@@ -358,6 +361,7 @@ async fn subscribers_follow_a_cluster_wide_channel() -> Result<()> {
         .call(&SetChannel {
             name: name(),
             watch: watch(),
+            expected: None,
         })
         .await?;
     assert_eq!(received(&mut stream).await?, "Changed n0=1");
@@ -458,11 +462,7 @@ async fn watch_shows_special_values_but_not_the_end_of_a_series() -> Result<()> 
 async fn vitals_are_listed_by_either_name() -> Result<()> {
     let cluster = cluster(1);
     let cx = cluster.node(0);
-    let host = Producer {
-        kind: ProducerKind::Host,
-        name: "host".into(),
-        series_max: 1,
-    };
+    let host = Principal::Host;
     let metric = &vitals::find("cpu.busy").context("a vital")?.metric;
     let series = cx
         .bus
@@ -508,7 +508,7 @@ async fn windows_of_one_user_cannot_take_the_memory_of_another() -> Result<()> {
         streams.push(stream);
     }
     assert!((1..8).contains(&refused), "{refused}");
-    assert!(source.memory.used() <= 32 << 20);
+    assert!(source.memory.usage(Pool::Requests).used <= 32 << 20);
 
     let mut other = here.subscribe(&watch()).await?;
     let updates = drain(&mut other).await?;
@@ -516,7 +516,13 @@ async fn windows_of_one_user_cannot_take_the_memory_of_another() -> Result<()> {
 
     drop((streams, other));
     sleep(LEASE * 2).await;
-    assert_eq!([here.memory.used(), source.memory.used()], [0, 0]);
+    assert_eq!(
+        [
+            here.memory.usage(Pool::Requests).used,
+            source.memory.usage(Pool::Requests).used
+        ],
+        [0, 0]
+    );
     Ok(())
 }
 
@@ -534,7 +540,7 @@ async fn queues_of_stalled_clients_stay_within_their_share() -> Result<()> {
     let point = cx.bus.latest(|_| true).remove(0);
     cx.bus.publish(vec![point; QUEUE_SAMPLES_MAX / 2]);
     sleep(Duration::from_secs(1)).await;
-    assert!(cx.memory.used() <= 32 << 20);
+    assert!(cx.memory.usage(Pool::Requests).used <= 32 << 20);
     assert!(cx.counters()["channel.dropped.slow_client"] > 0);
     Ok(())
 }

@@ -38,7 +38,7 @@ struct GetMetrics {
 
 impl Call for GetMetrics {
     type Response = String;
-    const ROUTE: Route = Route::peer_binary("prometheus/text");
+    const ROUTE: Route = Route::peer_binary("prometheus/text").costly();
 }
 
 /// Serves the result of `render` to members, and theirs to API clients. `render` is given the

@@ -1,8 +1,6 @@
 //! The endpoints for dashboards.
 
-use crate::stored::KEY_PREFIX;
 use crate::{Dashboard, Imported};
-use peermon_api::statement::Body;
 use peermon_api::{Call, Role, Route};
 use serde::{Deserialize, Serialize};
 use utoipa::ToSchema;
@@ -60,7 +58,7 @@ pub struct SavedDashboard {
 }
 
 /// Creates or replaces a dashboard on every node.
-#[derive(Debug, Serialize, Deserialize, ToSchema)]
+#[derive(Clone, Debug, Serialize, Deserialize, ToSchema)]
 #[serde(deny_unknown_fields)]
 pub struct SaveDashboard {
     /// Up to 64 lower-case letters, digits and dashes.
@@ -75,11 +73,6 @@ pub struct SaveDashboard {
 impl Call for SaveDashboard {
     type Response = DashboardSummary;
     const ROUTE: Route = Route::control("dashboards/save", Role::Admin);
-
-    fn asks_for(&self, body: &Body) -> bool {
-        body.value(KEY_PREFIX, &self.name)
-            .is_some_and(|stored| stored.holds(&self.dashboard))
-    }
 }
 
 /// Removes a dashboard from every node.
@@ -93,10 +86,6 @@ pub struct RemoveDashboard {
 impl Call for RemoveDashboard {
     type Response = DashboardSummary;
     const ROUTE: Route = Route::control("dashboards/remove", Role::Admin);
-
-    fn asks_for(&self, body: &Body) -> bool {
-        body.deleted(KEY_PREFIX) == Some(&self.name)
-    }
 }
 
 /// Reads a dashboard file in Grafana's format or peermon's. Saves nothing.

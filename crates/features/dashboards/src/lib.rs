@@ -22,7 +22,8 @@ use api::{
     SaveDashboard, SavedDashboard,
 };
 use peermon_api::{Caller, Error};
-use peermon_runtime::{Context, Feature, Owner, SettingsMap, blocking};
+use peermon_runtime::{Context, Feature, SettingsMap, blocking};
+use peermon_runtime::{Draft, Edit};
 use std::sync::Arc;
 use stored::{KEY_PREFIX, Stored};
 
@@ -63,7 +64,7 @@ async fn list(cx: Context, _: Caller, _: ListDashboards) -> Result<Vec<Dashboard
 async fn get(cx: Context, caller: Caller, request: GetDashboard) -> Result<SavedDashboard, Error> {
     let name = request.name;
     let (summary, stored) = find(&cx, &name)?;
-    let mut memory = cx.memory.reservation(Owner::from(&caller.identity));
+    let mut memory = cx.memory.for_request(&caller.principal);
     memory.grow(UNPACK_BYTES)?;
     let dashboard = blocking(move || stored.unpack()).await?.ok_or_else(|| {
         Error::Unavailable(format!(
@@ -82,7 +83,7 @@ async fn save(
         name,
         dashboard,
         replaces,
-    } = request;
+    } = request.clone();
     check_name(&name)?;
     dashboard.validate()?;
     let stored = blocking(move || Stored::pack(&dashboard)).await??;
@@ -96,8 +97,7 @@ async fn save(
     }
     check_space(&stored, current.first(), &others)?;
 
-    let change = (key(&name), Some(serde_json::json!(stored)));
-    cx.settings.write(&caller, vec![change]).await?;
+    cx.edit(&caller, &request, &stored).await?;
     Ok(find(&cx, &name)?.0)
 }
 
@@ -107,9 +107,27 @@ async fn remove(
     request: RemoveDashboard,
 ) -> Result<DashboardSummary, Error> {
     let (summary, _) = find(&cx, &request.name)?;
-    let change = (key(&request.name), None);
-    cx.settings.write(&caller, vec![change]).await?;
+    cx.edit(&caller, &request, &()).await?;
     Ok(summary)
+}
+
+impl Edit for SaveDashboard {
+    type Facts = Stored;
+    type Outcome = ();
+
+    fn edit(&self, packed: &Stored, draft: &mut Draft<'_>) -> Result<(), Error> {
+        let stored = draft.derived(packed, || Stored::pack(&self.dashboard))?;
+        draft.set(key(&self.name), &stored)
+    }
+}
+
+impl Edit for RemoveDashboard {
+    type Facts = ();
+    type Outcome = ();
+
+    fn edit(&self, (): &(), draft: &mut Draft<'_>) -> Result<(), Error> {
+        draft.delete(key(&self.name))
+    }
 }
 
 async fn convert(
@@ -117,7 +135,7 @@ async fn convert(
     caller: Caller,
     request: ConvertDashboard,
 ) -> Result<Imported, Error> {
-    let mut memory = cx.memory.reservation(Owner::from(&caller.identity));
+    let mut memory = cx.memory.for_request(&caller.principal);
     memory.grow(request.text.len() * PARSED_BYTES_PER_BYTE)?;
     Ok(blocking(move || import(&request.text)).await??)
 }

@@ -19,8 +19,9 @@ const STORED_BYTES_MAX: usize = 60 << 10;
 const ENTRY_OVERHEAD_BYTES: usize = 512;
 const COMPRESSION_LEVEL: u8 = 9;
 
-#[derive(PartialEq, Debug, Hash, Serialize, Deserialize)]
-pub(crate) struct Stored {
+/// A dashboard as the value of a setting.
+#[derive(Clone, PartialEq, Debug, Hash, Serialize, Deserialize)]
+pub struct Stored {
     pub(crate) title: String,
     pub(crate) panels: usize,
     /// The dashboard's JSON, compressed with DEFLATE, in Base64.
@@ -60,14 +61,6 @@ impl Stored {
         let (dashboard, _) = decode_tolerantly::<Dashboard>(&json).ok()?;
         dashboard.validate().ok()?;
         Some(dashboard)
-    }
-
-    /// Returns whether this contains `dashboard` and nothing else, however it was compressed.
-    pub(crate) fn holds(&self, dashboard: &Dashboard) -> bool {
-        let content = self.json().map(|json| serde_json::from_slice(&json));
-        content.is_some_and(|content| content.is_ok_and(|content: Dashboard| content == *dashboard))
-            && self.title == dashboard.title
-            && self.panels == dashboard.panels().count()
     }
 
     /// Returns the space that the setting takes.

@@ -1,6 +1,4 @@
 use super::*;
-use peermon_api::Call;
-use peermon_api::statement::{Body, Statement};
 use peermon_runtime::testing::Cluster;
 use serde_json::{Value, json};
 
@@ -93,28 +91,6 @@ async fn dashboards_stay_within_their_space() -> Result<(), Error> {
     .await?;
     store(&cx, "another", large, None).await?;
     Ok(())
-}
-
-#[test]
-fn client_signs_only_the_dashboard_that_it_sent() {
-    let body = |name: &str, dashboard: &Dashboard| Body {
-        author: "ada".into(),
-        time: peermon_runtime::now(),
-        statement: Statement::Set {
-            key: key(name),
-            version: 1,
-            value: Some(json!(Stored::pack(dashboard).expect("it is small")).to_string()),
-        },
-    };
-    let request = SaveDashboard {
-        name: "web".into(),
-        dashboard: dashboard("ours"),
-        replaces: None,
-    };
-    assert!(request.asks_for(&body("web", &dashboard("ours"))));
-    assert!(!request.asks_for(&body("web", &dashboard("theirs"))));
-    assert!(!request.asks_for(&body("other", &dashboard("ours"))));
-    assert!(!RemoveDashboard { name: "web".into() }.asks_for(&body("web", &dashboard(""))));
 }
 
 #[test]

@@ -2,10 +2,11 @@
 
 use peermon_api::archive::{ArchivedSeries, ReadArchive, ReadArchivedEvents};
 use peermon_api::select::check_selectors;
-use peermon_api::{Call, Error, Identity, JournalEvent};
+use peermon_api::{Call, Error, JournalEvent};
 use peermon_backends::Store;
 use peermon_model::{Extension, NodeId, Selector, rendezvous};
-use peermon_runtime::{Context, Owner, Slots, is_live};
+use peermon_runtime::requester;
+use peermon_runtime::{Context, Slots, is_live};
 use std::sync::Arc;
 use tokio::sync::watch;
 
@@ -46,13 +47,13 @@ impl Archive {
         query: ReadArchive,
     ) -> Result<Option<Vec<ArchivedSeries>>, Error> {
         check_selectors(&query.selectors)?;
-        let mut memory = (self.cx.memory).reservation(Owner::from(&Identity::Peer(from)));
+        let mut memory = (self.cx.memory).for_request(&requester(from));
         memory.grow(query.selectors.iter().map(Selector::memory_bytes).sum())?;
 
         let Some(store) = self.store() else {
             return self.forward(from, &query).await;
         };
-        let _slot = self.queries.acquire(&Identity::Peer(from)).await;
+        let _slot = self.queries.acquire(&requester(from)).await;
         peermon_backends::read(&*store, &query)
             .await
             .map(Some)
@@ -67,7 +68,7 @@ impl Archive {
         let Some(store) = self.store() else {
             return self.forward(from, &query).await;
         };
-        let _slot = self.queries.acquire(&Identity::Peer(from)).await;
+        let _slot = self.queries.acquire(&requester(from)).await;
         store.events(&query).await.map(Some).map_err(api_error)
     }
 

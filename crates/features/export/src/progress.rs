@@ -1,6 +1,7 @@
 //! Publishes whether an export has stalled, for the default rule `export-stalled`.
 
-use peermon_model::{Metric, Point, Producer, ProducerKind, Unit};
+use peermon_model::Principal;
+use peermon_model::{Metric, Point, Unit};
 use peermon_runtime::{Context, SeriesSpec, now};
 use std::time::Duration;
 use tokio::sync::watch;
@@ -10,8 +11,6 @@ const INTERVAL: Duration = Duration::from_secs(10);
 const TTL: Duration = Duration::from_secs(30);
 /// Longer than the timeouts of reading and writing one batch.
 const BATCH_DURATION_MAX: Duration = Duration::from_mins(2);
-/// Far more exports than a node has.
-const SERIES_MAX: usize = 1_024;
 
 pub(crate) static STALLED: Metric = Metric::gauge(
     "peermon_export_stalled",
@@ -41,11 +40,7 @@ impl Progress {
 
 /// Publishes the state of the export `name` until the future is dropped.
 pub(crate) async fn publish(cx: Context, name: String, progress: watch::Receiver<Progress>) {
-    let producer = Producer {
-        kind: ProducerKind::Daemon,
-        name: "export".into(),
-        series_max: SERIES_MAX,
-    };
+    let producer = Principal::Daemon;
     loop {
         sleep(INTERVAL).await;
         let Some(is_stalled) = progress.borrow().is_stalled() else {

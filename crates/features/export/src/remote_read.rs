@@ -6,7 +6,7 @@ use peermon_api::select::Select;
 use peermon_api::{Call, Caller, Error, RawRequest, Route};
 use peermon_backends::prometheus::{ReadQuery, ReadResponse, decode_read_request};
 use peermon_model::{Escaping, labels_bytes};
-use peermon_runtime::{Context, Owner, Slots, blocking, now};
+use peermon_runtime::{Context, Slots, blocking, now};
 use serde::{Deserialize, Serialize};
 
 /// Requests in progress, and those of one caller. Each holds its whole result in memory.
@@ -40,10 +40,10 @@ async fn serve(
     RemoteRead(request): RemoteRead,
 ) -> Result<Vec<u8>, Error> {
     let escaping = escaping(&request)?;
-    let mut memory = cx.memory.reservation(Owner::from(&caller.identity));
+    let mut memory = cx.memory.for_request(&caller.principal);
     // The router keeps a second copy of the body.
     memory.grow(2 * request.body.len())?;
-    let slot = slots.acquire(&caller.identity).await;
+    let slot = slots.acquire(&caller.principal).await;
 
     let queries = decode_read_request(&request.body, escaping)
         .map_err(|error| Error::BadRequest(error.to_string()))?;

@@ -3,12 +3,14 @@
 use crate::process_reader::{CommandLines, PAGE_BYTES, Scan};
 use crate::reader::{Reader, find_live_node};
 use peermon_api::files::{ProcessFilesPage, ReadProcessFiles};
-use peermon_api::{Call, Caller, Error, Identity, Role, Route};
+use peermon_api::{Call, Caller, Error, Role, Route};
 use peermon_collector::{has_hidepid, local_user_id};
+use peermon_model::Principal;
 use peermon_model::{NodeId, ProcessPrivacy};
 use peermon_options::options;
 use peermon_options::syntax::{Choice, OneOf, Syntax};
-use peermon_runtime::{Context, Owner};
+use peermon_runtime::Context;
+use peermon_runtime::requester;
 use serde::{Deserialize, Serialize};
 use std::ops::Range;
 use std::time::Duration;
@@ -79,13 +81,13 @@ async fn forward(
     request: ReadProcessFiles,
 ) -> Result<ProcessFilesPage, Error> {
     let node = find_live_node(&cx, &request.node)?;
-    let mut memory = cx.memory.reservation(Owner::from(&caller.identity));
+    let mut memory = cx.memory.for_request(&caller.principal);
     memory.grow(2 * PAGE_BYTES)?;
 
     let viewer = Viewer {
         has_admin_role: caller.role == Role::Admin,
-        user: match caller.identity {
-            Identity::User(name) => Some(name),
+        user: match caller.principal {
+            Principal::User(name) => Some(name.to_string()),
             _ => None,
         },
     };
@@ -108,7 +110,7 @@ async fn serve(
     if privacy == ProcessPrivacy::Off {
         return Ok(ProcessFilesPage::default());
     }
-    let mut memory = cx.memory.reservation(Owner::from(&Identity::Peer(peer)));
+    let mut memory = cx.memory.for_request(&requester(peer));
     memory.grow(2 * PAGE_BYTES)?;
 
     let audience = cx.config::<Config>("enter").command_lines;

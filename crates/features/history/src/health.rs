@@ -1,7 +1,8 @@
 //! Publishes whether history is being recorded, for the default rule `history-failing`.
 
 use crate::worker::Worker;
-use peermon_model::{Metric, Point, Producer, ProducerKind, Unit};
+use peermon_model::Principal;
+use peermon_model::{Metric, Point, Unit};
 use peermon_runtime::{Context, SeriesSpec, now};
 use std::time::Duration;
 use tokio::time::{sleep, timeout};
@@ -21,11 +22,7 @@ pub(crate) static FAILING: Metric = Metric::gauge(
 
 /// Checks the store until the future is dropped.
 pub(crate) async fn run(cx: Context, worker: Worker) {
-    let producer = Producer {
-        kind: ProducerKind::Daemon,
-        name: "history health".into(),
-        series_max: 16,
-    };
+    let producer = Principal::Daemon;
     loop {
         sleep(INTERVAL).await;
         let is_failing = is_failing(&cx, &worker).await;

@@ -5,8 +5,9 @@ use crate::steps::ClockSteps;
 use crate::worker::Worker;
 use crate::{seconds, timestamp};
 use parking_lot::Mutex;
+use peermon_api::Error;
 use peermon_api::archive::{LogPage, RawSeries, ReadLog};
-use peermon_api::{Error, Identity};
+use peermon_model::Principal;
 use peermon_model::{NodeId, Timestamp};
 use peermon_runtime::{Context, Slots, blocking, now};
 use peermon_storage::{Cursor, Listing, RangeQuery, SeriesData, SeriesFilter, Store};
@@ -71,7 +72,7 @@ impl Log {
             });
         }
 
-        let _slot = self.reads.acquire(&Identity::Peer(reader)).await;
+        let _slot = self.reads.acquire(&Principal::Peer(reader)).await;
         let filter = SeriesFilter {
             selectors: request.selectors,
             ..SeriesFilter::default()

@@ -10,7 +10,8 @@ use crate::steps::ClockSteps;
 use crate::worker::{Append, Worker};
 use crate::{bucket_time, host_selector, seconds, segments, timestamps};
 use futures_util::{StreamExt, stream};
-use peermon_api::{Error, Identity, Route, Stream, Subscribe};
+use peermon_api::{Error, Route, Stream, Subscribe};
+use peermon_model::Principal;
 use peermon_model::names::{JOB, NODE_JOB, PUSHED_BY};
 use peermon_model::{Kind, MatchOperator, NodeId, Selector};
 use peermon_runtime::{Context, Slots, now};
@@ -51,7 +52,7 @@ async fn serve(
     peer: NodeId,
     request: ReplicateMinutes,
 ) -> Result<Stream<Segment>, Error> {
-    let slot = streams.acquire(&Identity::Peer(peer)).await;
+    let slot = streams.acquire(&Principal::Peer(peer)).await;
     let from = first_period(&worker, request.from).await?;
     let sender = Sender { cx, worker, from };
     let segments = stream::try_unfold(sender, |mut sender| async move {

@@ -5,9 +5,10 @@ use crate::worker::{HISTORY_OFF, Worker};
 use crate::{seconds, segments};
 use futures_util::{StreamExt, TryStreamExt, stream};
 use peermon_api::history::{ScanEvents, ScannedEvents};
-use peermon_api::{Call, Caller, Error, Identity, Route, Stream, Subscribe};
+use peermon_api::{Call, Caller, Error, Route, Stream, Subscribe};
 use peermon_model::{NodeId, Point, Selector, Timestamp};
-use peermon_runtime::{Context, Owner, blocking};
+use peermon_runtime::requester;
+use peermon_runtime::{Context, blocking};
 use peermon_storage::{
     Cursor, EventFilter, EventPage, LOCAL, Listing, ProcessList, RangeQuery, SeriesData,
     SeriesFilter, Store,
@@ -33,7 +34,9 @@ pub(crate) struct ReadLatest(pub(crate) SeriesFilter);
 
 impl Subscribe for ReadLatest {
     type Item = SeriesData;
-    const ROUTE: Route = Route::peer_binary("history/latest").timeout(READ_TIMEOUT);
+    const ROUTE: Route = Route::peer_binary("history/latest")
+        .costly()
+        .timeout(READ_TIMEOUT);
 }
 
 /// Reads stored samples, as fast as the caller takes them. A series can be split into several
@@ -43,7 +46,9 @@ pub(crate) struct ReadSamples(pub(crate) RangeQuery);
 
 impl Subscribe for ReadSamples {
     type Item = SeriesData;
-    const ROUTE: Route = Route::peer_binary("history/samples").timeout(READ_TIMEOUT);
+    const ROUTE: Route = Route::peer_binary("history/samples")
+        .costly()
+        .timeout(READ_TIMEOUT);
 }
 
 /// Reads events, including replicas.
@@ -52,7 +57,7 @@ pub(crate) struct ReadEvents(pub(crate) EventFilter);
 
 impl Call for ReadEvents {
     type Response = EventPage;
-    const ROUTE: Route = Route::peer("history/events").timeout(READ_TIMEOUT);
+    const ROUTE: Route = Route::peer("history/events").costly().timeout(READ_TIMEOUT);
 }
 
 /// Reads the process list of a node that is closest to a time.
@@ -146,7 +151,7 @@ fn send(cx: Context, peer: NodeId, pages: Stream<Vec<SeriesData>>) -> Stream<Ser
 
 /// Divides a page into messages. It counts against `peer` until they have been sent.
 fn split(cx: &Context, peer: NodeId, page: Vec<SeriesData>) -> Result<Stream<SeriesData>, Error> {
-    let mut memory = cx.memory.reservation(Owner::from(&Identity::Peer(peer)));
+    let mut memory = cx.memory.for_request(&requester(peer));
     memory.grow(page.iter().map(SeriesData::memory_bytes).sum())?;
 
     let items = page.into_iter().flat_map(|data| {
@@ -229,7 +234,7 @@ async fn metrics(
         replicas: true,
     };
     let mut listing = Listing::new(filter);
-    let mut memory = cx.memory.reservation(Owner::from(&caller.identity));
+    let mut memory = cx.memory.for_request(&caller.principal);
     let mut names = Vec::new();
     while !listing.is_done() {
         let _turn = worker.turn(cx.host.id()).await;

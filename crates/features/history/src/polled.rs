@@ -6,7 +6,8 @@
 
 use crate::worker::{Append, Worker};
 use futures_util::{StreamExt, stream};
-use peermon_api::{Error, Identity, Route, Stream, Subscribe};
+use peermon_api::{Error, Route, Stream, Subscribe};
+use peermon_model::Principal;
 use peermon_model::{NodeId, Point, Series, SeriesId, Timestamp};
 use peermon_runtime::{Batch, BatchReceiver, Context, Slots};
 use serde::{Deserialize, Serialize};
@@ -49,7 +50,7 @@ async fn serve(
     peer: NodeId,
     _: ReplicatePolled,
 ) -> Result<Stream<Update>, Error> {
-    let slot = streams.acquire(&Identity::Peer(peer)).await;
+    let slot = streams.acquire(&Principal::Peer(peer)).await;
     let name = cx.host.name();
     let sender = Sender {
         batches: cx.bus.subscribe(),

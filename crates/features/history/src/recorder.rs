@@ -5,7 +5,8 @@ use crate::{seconds, timestamp};
 use futures_util::stream::{self, BoxStream, StreamExt};
 use peermon_api::ProcessesResponse;
 use peermon_api::hardware::KERNEL_WARNING;
-use peermon_model::{Metric, Point, Producer, ProducerKind, Selector, Unit};
+use peermon_model::Principal;
+use peermon_model::{Metric, Point, Selector, Unit};
 use peermon_runtime::{Batch, Context, Demand, SeriesSpec, now};
 use peermon_storage::{ProcessList, Store};
 use std::sync::Arc;
@@ -74,8 +75,6 @@ const DEMAND_INTERVAL: Duration = Duration::from_secs(15);
 const PAUSE_MAX: i64 = 10;
 /// The series of a user end this long after the user was last among the top ones.
 const SERIES_TTL: Duration = Duration::from_secs(10);
-/// Far more than the users that can be among the top ones within [`SERIES_TTL`].
-const SERIES_MAX: usize = 4096;
 
 /// Starts recording, and returns a receiver that is notified after each tick and kernel warning.
 pub(crate) fn start(cx: &Context, worker: &Worker) -> watch::Receiver<()> {
@@ -106,11 +105,7 @@ pub(crate) fn start(cx: &Context, worker: &Worker) -> watch::Receiver<()> {
     cx.supervise("history recorder", &state, move |(cx, worker)| {
         let sampler = Sampler {
             cx,
-            producer: Producer {
-                kind: ProducerKind::Daemon,
-                name: "history".into(),
-                series_max: SERIES_MAX,
-            },
+            producer: Principal::Daemon,
             previous: 0,
         };
         sampler.run(worker, ticks.clone())
@@ -165,8 +160,7 @@ fn forward<T: Send + 'static>(
 
 fn without_redundant_rates(points: Batch) -> Batch {
     let is_redundant = |point: &Point| {
-        point.series.producer_kind() == Some(ProducerKind::Host)
-            && REDUNDANT_RATES.contains(&point.series.key.metric.as_str())
+        point.series.is_from_host() && REDUNDANT_RATES.contains(&point.series.key.metric.as_str())
     };
     if !points.iter().any(is_redundant) {
         return points;
@@ -188,7 +182,7 @@ async fn save_periodically(cx: Context, worker: Worker) {
 /// Publishes the heartbeat and the usage by user, and records the top processes.
 struct Sampler {
     cx: Context,
-    producer: Producer,
+    producer: Principal,
     /// The time of the previous tick.
     previous: i64,
 }
@@ -294,19 +288,18 @@ mod tests {
                 key: SeriesKey::new("n1", metric),
                 unit: Unit::PerSecond,
                 kind: Kind::Gauge,
-                producer: Some(Producer {
-                    kind,
-                    name: "test".into(),
-                    series_max: 2,
-                }),
+                producer: Some(kind),
             }),
             time: timestamp(1),
             value: 1.0,
         };
         let points = [
-            point(ProducerKind::Host, "peermon_procs_forks_per_second"),
-            point(ProducerKind::Host, "peermon_net_rx_bytes_per_second"),
-            point(ProducerKind::Source, "peermon_procs_forks_per_second"),
+            point(Principal::Host, "peermon_procs_forks_per_second"),
+            point(Principal::Host, "peermon_net_rx_bytes_per_second"),
+            point(
+                Principal::Source("app".into()),
+                "peermon_procs_forks_per_second",
+            ),
         ];
         assert_eq!(*without_redundant_rates(points.clone().into()), points[1..]);
     }

@@ -7,7 +7,8 @@ use crate::steps::ClockSteps;
 use crate::worker::{Append, Worker};
 use crate::{bucket_time, host_selector, minutes, polled, ring, seconds, timestamp, timestamps};
 use futures_util::{StreamExt, stream};
-use peermon_api::{Error, Identity, JournalEvent, Route, Stream, Subscribe};
+use peermon_api::{Error, JournalEvent, Route, Stream, Subscribe};
+use peermon_model::Principal;
 use peermon_model::{
     Backoff, NodeId, Point, Selector, Series, SeriesId, SeriesKey, Timestamp, vitals,
 };
@@ -114,7 +115,7 @@ async fn serve(
     peer: NodeId,
     request: Replicate,
 ) -> Result<Stream<Update>, Error> {
-    let slot = streams.acquire(&Identity::Peer(peer)).await;
+    let slot = streams.acquire(&Principal::Peer(peer)).await;
     let state = (worker, ticks, Cursor::new(request.from));
     let updates = stream::try_unfold(state, |(worker, mut ticks, mut cursor)| async move {
         if cursor.behind {

@@ -4,9 +4,10 @@ use crate::recorder::TICK;
 use crate::worker::Worker;
 use crate::{ceil_seconds, is_storable, ring, seconds};
 use futures_util::{StreamExt, TryStreamExt, stream};
-use peermon_api::{Error, Identity, Stream};
+use peermon_api::{Error, Stream};
 use peermon_model::{NodeId, Series, SeriesKey};
-use peermon_runtime::{CLOCK_LEAD_MAX, Context, Owner, Reservation, blocking, now};
+use peermon_runtime::requester;
+use peermon_runtime::{CLOCK_LEAD_MAX, Context, Reservation, blocking, now};
 use peermon_storage::{
     Cursor, RangeQuery, Segment, SegmentWriter, SeriesData, Span, StoredSegment, decode_segment,
     origin,
@@ -135,7 +136,7 @@ pub(crate) async fn read_copy(
     let mut reader = Reader {
         query,
         series: BTreeMap::new(),
-        memory: cx.memory.reservation(Owner::from(&Identity::Peer(peer))),
+        memory: cx.memory.for_request(&requester(peer)),
     };
     // Segments from different holders can overlap, so each time is read from only one.
     let mut covered = i64::MIN;
@@ -201,7 +202,7 @@ impl Reader {
         }
         // A vector's capacity can be twice its length.
         let added = resampler.bucket_count() - before;
-        self.memory.grow(2 * added * size_of::<Bucket>())
+        Ok(self.memory.grow(2 * added * size_of::<Bucket>())?)
     }
 
     /// Returns the series that have data.

@@ -5,7 +5,9 @@ use crate::late::{self, LateSamples};
 use crate::{problems, seconds, timestamp};
 use futures_util::{StreamExt, stream};
 use parking_lot::Mutex;
-use peermon_api::{Error, Identity, JournalEvent, Stream};
+use peermon_api::{Error, JournalEvent, Stream};
+use peermon_model::Principal;
+use peermon_model::memory::{Pool, Reservation};
 use peermon_model::{NodeId, Point, units};
 use peermon_runtime::{Batch, CLOCK_LEAD_MAX, Context, Slot, Slots, now, panic};
 use peermon_storage::{
@@ -29,8 +31,9 @@ const JOBS_MAX: usize = 64;
 /// Reads in progress, and those of one node. With one each, no node can fill the queue of jobs.
 const READS_MAX: usize = JOBS_MAX / 2;
 const READS_PER_NODE_MAX: usize = 1;
-/// Samples that can wait for the thread: about 12 MB. Other nodes' data has its own such limit.
-const QUEUED_SAMPLES_MAX: usize = 500_000;
+/// The queue may take this fraction of what is free for recording. Other nodes' data has its own
+/// such limit, and the store gets the rest.
+const QUEUE_DIVISOR: usize = 4;
 /// An event or a process list counts as this many queued samples.
 const RECORD_WEIGHT: usize = 100;
 /// Above this many queued samples of other nodes, their streams wait for the thread.
@@ -55,14 +58,26 @@ pub(crate) struct Append {
     pub(crate) segments: Vec<Segment>,
 }
 
-#[derive(Debug, Default)]
+#[derive(Debug)]
 struct Queue {
     appends: Vec<Append>,
     own_weight: usize,
     received_weight: usize,
+    memory: Reservation,
 }
 
-type Job = Box<dyn FnOnce(&mut Owner) + Send>;
+impl Queue {
+    fn new(cx: &Context) -> Queue {
+        Queue {
+            appends: Vec::new(),
+            own_weight: 0,
+            received_weight: 0,
+            memory: cx.memory.reservation(Pool::Recording, Principal::Daemon),
+        }
+    }
+}
+
+type Job = Box<dyn FnOnce(&mut StoreThread) + Send>;
 
 /// A handle to the thread, which exits when all handles are dropped.
 #[derive(Clone)]
@@ -82,7 +97,7 @@ impl Worker {
         let worker = Worker {
             cx: cx.clone(),
             jobs,
-            queue: Arc::default(),
+            queue: Arc::new(Mutex::new(Queue::new(cx))),
             reads: Slots::new(READS_MAX, READS_PER_NODE_MAX),
             late: Arc::default(),
             is_enabled: config.enabled,
@@ -94,7 +109,7 @@ impl Worker {
         let directory = cx.host.state_dir().join(&config.directory);
         *worker.late.lock() = LateSamples::load(&directory, now());
         let queue = Arc::clone(&worker.queue);
-        let mut owner = Owner {
+        let mut owner = StoreThread {
             cx: cx.clone(),
             directory,
             late: Arc::clone(&worker.late),
@@ -103,6 +118,7 @@ impl Worker {
                 size_max: config.size_max as u64,
             },
             store: None,
+            memory: cx.memory.reservation(Pool::Recording, Principal::Daemon),
             recovery: None,
             clock_stepped: None,
             revoked: cx.host.revoked(),
@@ -128,12 +144,20 @@ impl Worker {
         let records = data.events.len() + data.processes.len() + data.segments.len();
         let segment_bytes: usize = data.segments.iter().map(|s| s.data.len()).sum();
         let mut queue = self.queue.lock();
+        let mut weight_max = queue.memory.limit() / QUEUE_DIVISOR / size_of::<Point>();
+        if data.points.first().is_some_and(|p| p.series.is_built_in()) {
+            // Other producers must not crowd out the host's samples.
+            weight_max *= 2;
+        }
         let weight = if data.origin == origin::LOCAL {
             &mut queue.own_weight
         } else {
             &mut queue.received_weight
         };
-        if *weight >= QUEUED_SAMPLES_MAX {
+        if *weight >= weight_max {
+            let producer = data.points.first().and_then(|p| p.series.producer.clone());
+            let sender = origin::author(&data.origin).map(Principal::Peer);
+            (queue.memory).note_refusal(&sender.or(producer).unwrap_or(Principal::Daemon));
             self.cx.count(
                 "history.dropped.queue_full",
                 (data.points.len() + records) as u64,
@@ -146,6 +170,8 @@ impl Worker {
             self.late.lock().note(&data.points);
         }
         queue.appends.push(data);
+        let bytes = (queue.own_weight + queue.received_weight) * size_of::<Point>();
+        queue.memory.set(bytes);
     }
 
     /// Queues another node's data, without what has an implausible time or size. It waits for the
@@ -261,7 +287,7 @@ impl Worker {
 
     /// Waits until the member `node` may read.
     pub(crate) async fn turn(&self, node: NodeId) -> Slot {
-        self.reads.acquire(&Identity::Peer(node)).await
+        self.reads.acquire(&Principal::Peer(node)).await
     }
 
     /// Returns whether this node has a store.
@@ -271,12 +297,12 @@ impl Worker {
 
     /// Saves the store, or tries again to open it. Failures also appear in `peermon status`.
     pub(crate) async fn save(&self) -> Result<(), Error> {
-        self.submit(Owner::save).await?
+        self.submit(StoreThread::save).await?
     }
 
     async fn submit<T: Send + 'static>(
         &self,
-        job: impl FnOnce(&mut Owner) -> T + Send + 'static,
+        job: impl FnOnce(&mut StoreThread) -> T + Send + 'static,
     ) -> Result<T, Error> {
         let (sender, receiver) = oneshot::channel();
         let job: Job = Box::new(move |owner| {
@@ -292,7 +318,9 @@ impl Worker {
 }
 
 /// The state of the thread.
-struct Owner {
+struct StoreThread {
+    /// The samples that the store has in memory.
+    memory: Reservation,
     cx: Context,
     directory: PathBuf,
     late: Arc<Mutex<LateSamples>>,
@@ -309,7 +337,7 @@ struct Owner {
     needs_maintenance: bool,
 }
 
-impl Owner {
+impl StoreThread {
     /// Runs jobs until all handles are dropped. Slices of maintenance alternate with the jobs that
     /// have arrived in the meantime, so that neither can delay the other for long.
     fn serve(&mut self, queue: &Mutex<Queue>, mut jobs: mpsc::Receiver<Job>) {
@@ -357,14 +385,27 @@ impl Owner {
             }
             if self.store.is_some() {
                 self.withdraw_revoked();
-                let Queue { appends, .. } = std::mem::take(&mut *queue.lock());
-                appends.into_iter().for_each(|data| self.append(data));
+                self.account_for_store();
+                let waiting = std::mem::replace(&mut *queue.lock(), Queue::new(&self.cx));
+                for data in waiting.appends {
+                    self.append(data);
+                }
             }
             job(self);
+            self.account_for_store();
         });
         if result.is_err() {
             self.store = None;
             self.restart_at = Some(Instant::now() + self.cx.report_panic("history store"));
+        }
+    }
+
+    fn account_for_store(&mut self) {
+        let store = self.store.as_ref();
+        self.memory.set(store.map_or(0, Store::memory_bytes));
+        if let Some(store) = &mut self.store {
+            let limit = self.memory.limit();
+            store.set_memory_max(limit - limit / QUEUE_DIVISOR);
         }
     }
 

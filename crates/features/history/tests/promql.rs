@@ -8,10 +8,11 @@ use peermon_api::query::{
 };
 use peermon_api::{Error, Route, Stream, Subscribe};
 use peermon_history::FEATURE;
+use peermon_model::Principal;
 use peermon_model::float::{STALE, is_stale};
+use peermon_model::memory::Pool;
 use peermon_model::{
-    Extension, Kind, NodeId, Point, Producer, ProducerKind, Series, SeriesId, SeriesKey, Timestamp,
-    Unit, Value, names,
+    Extension, Kind, NodeId, Point, Series, SeriesId, SeriesKey, Timestamp, Unit, Value, names,
 };
 use peermon_promql::{FixedBudget, Grid, MemoryStorage, Query, Sample, notation, series_labels};
 use peermon_runtime::testing::{Cluster, eventually};
@@ -112,11 +113,7 @@ impl Fixture {
             ttl: Duration::from_hours(1),
         };
         // With the recorder's name, a test can add earlier heartbeats.
-        let producer = Producer {
-            kind: ProducerKind::Daemon,
-            name: "history".into(),
-            series_max: usize::MAX,
-        };
+        let producer = Principal::Daemon;
         let series = cx.bus.register(&producer, spec).expect("a series");
         let mut points = Vec::new();
         for (second, value) in samples {
@@ -288,7 +285,7 @@ async fn distributed_evaluation_equals_evaluation_in_one_place() {
     let found = cx.call(&some).await.expect("a result");
     assert_eq!(values(&found), [5.0]);
     assert_eq!(unanswered(&found), ["typo"]);
-    assert_eq!(cx.memory.used(), 0);
+    assert_eq!(cx.memory.usage(Pool::Requests).used, 0);
 }
 
 #[tokio::test]

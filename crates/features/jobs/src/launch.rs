@@ -4,8 +4,9 @@ use crate::Jobs;
 use crate::api::{FinishRun, StartRun};
 use crate::record::Record;
 use parking_lot::Mutex;
-use peermon_api::{Call, Caller, Error, Identity, Route};
+use peermon_api::{Call, Caller, Error, Route};
 use peermon_job::Launch;
+use peermon_model::Principal;
 use peermon_model::TokenBucket;
 use peermon_runtime::{NodeSelector, is_live, now};
 use serde::{Deserialize, Serialize};
@@ -31,7 +32,7 @@ impl Call for ExpectJob {
     const ROUTE: Route = Route::peer("jobs/expect");
 }
 
-type Quotas = Arc<Mutex<HashMap<Identity, TokenBucket>>>;
+type Quotas = Arc<Mutex<HashMap<Principal, TokenBucket>>>;
 
 pub(crate) fn register(jobs: &Jobs) {
     let router = &jobs.cx.router;
@@ -68,7 +69,7 @@ async fn finish(
     let launch = Launch {
         id: request.id,
         name: request.name,
-        user: caller.identity.to_string(),
+        user: caller.principal.to_string(),
         start: end - duration,
         end,
         nodes: (Some(request.nodes).filter(|nodes| Launch::can_hold(nodes))).unwrap_or_default(),
@@ -81,7 +82,7 @@ async fn finish(
         ));
     }
 
-    if !take_token(&jobs, &quotas, caller.identity) {
+    if !take_token(&jobs, &quotas, caller.principal) {
         jobs.cx.count("jobs.refused.rate", 1);
         return Err(Error::TooMany(format!(
             "you have run more than {BURST} jobs in a short time; this node records one more \
@@ -93,14 +94,14 @@ async fn finish(
     Ok(())
 }
 
-fn take_token(jobs: &Jobs, quotas: &Quotas, identity: Identity) -> bool {
+fn take_token(jobs: &Jobs, quotas: &Quotas, principal: Principal) -> bool {
     let now = jobs.cx.host.now();
     let mut quotas = quotas.lock();
     quotas.retain(|_, bucket| {
         bucket.refill(now);
         bucket.tokens() < bucket.capacity()
     });
-    let bucket = quotas.entry(identity);
+    let bucket = quotas.entry(principal);
     let bucket = bucket.or_insert_with(|| TokenBucket::new(RATE, BURST, now));
     bucket.try_take(1.0, now)
 }

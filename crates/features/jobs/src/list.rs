@@ -9,10 +9,12 @@ use crate::record::Record;
 use crate::report::{live_nodes, node_name};
 use futures_util::{StreamExt, stream};
 use peermon_api::history::{JOB_EVENTS, ScanEvents, UnansweredNode};
-use peermon_api::{Call, Caller, Error, Identity, Route};
+use peermon_api::{Call, Caller, Error, Route};
 use peermon_job::{JobOrder, Ledger, Ranking};
+use peermon_model::Principal;
 use peermon_model::{NodeId, Snapshot, Timestamp};
-use peermon_runtime::{CLOCK_LEAD_MAX, NodeSelector, Owner, blocking, is_live, now};
+use peermon_runtime::requester;
+use peermon_runtime::{CLOCK_LEAD_MAX, NodeSelector, blocking, is_live, now};
 use serde::{Deserialize, Serialize};
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -90,12 +92,12 @@ async fn serve(jobs: Jobs, caller: Caller, query: ListJobs) -> Result<JobList, E
     let selected = selector.require(&table)?.into_iter();
     let cluster = Cluster {
         jobs: &jobs,
-        owner: Owner::from(&caller.identity),
+        owner: caller.principal.clone(),
         table: &table,
         selected: selected.map(|node| node.record.name.to_string()).collect(),
     };
 
-    let _slot = jobs.queries.acquire(&caller.identity).await;
+    let _slot = jobs.queries.acquire(&caller.principal).await;
     let (mut ranking, mut unanswered) = cluster.rank(&request).await?;
     if ranking.truncated {
         request.ids = Some(ranking.jobs.iter().map(|job| job.id.clone()).collect());
@@ -133,7 +135,7 @@ fn period_start(query: &ListJobs) -> Result<Timestamp, Error> {
 /// The nodes that a query covers.
 struct Cluster<'a> {
     jobs: &'a Jobs,
-    owner: Owner,
+    owner: Principal,
     table: &'a Snapshot,
     selected: BTreeSet<String>,
 }
@@ -156,7 +158,7 @@ impl Cluster<'_> {
         let mut total = Ranking::default();
         let mut unanswered = BTreeMap::new();
         let mut copies = BTreeMap::<String, (String, Replica)>::new();
-        let mut memory = cx.memory.reservation(self.owner.clone());
+        let mut memory = cx.memory.for_request(&self.owner);
         while let Some((id, answer)) = answers.next().await {
             let holder = node_name(self.table, id);
             let is_selected = self.selected.contains(&holder);
@@ -261,10 +263,10 @@ impl RankJobs {
 }
 
 async fn rank(jobs: Jobs, peer: NodeId, request: RankJobs) -> Result<NodeRankings, Error> {
-    let identity = Identity::Peer(peer);
+    let identity = requester(peer);
     let _slot = jobs.scans.acquire(&identity).await;
     let cx = &jobs.cx;
-    let mut memory = cx.memory.reservation(Owner::from(&identity));
+    let mut memory = cx.memory.for_request(&identity);
     let name = cx.host.name();
     let from = request.from;
     let names = down_nodes(&cx.host.table()).into_iter();

@@ -10,7 +10,7 @@ use peermon_api::history::{JOB_EVENTS, StoredEvents, StoredEventsQuery, Unanswer
 use peermon_api::{Call, Caller, Error, Route};
 use peermon_job::{JobReport, NodeSummary, Records};
 use peermon_model::{NodeId, Snapshot, Timestamp};
-use peermon_runtime::{CLOCK_LEAD_MAX, Owner, Reservation, blocking, is_live, now};
+use peermon_runtime::{CLOCK_LEAD_MAX, Reservation, blocking, is_live, now};
 use serde::{Deserialize, Serialize};
 use std::time::Duration;
 use tokio::time::timeout;
@@ -148,9 +148,9 @@ async fn gather(jobs: Jobs, caller: Caller, request: GetJob) -> Result<JobRespon
             "give a job ID, such as 4711 or run-3fa9c01d".into(),
         ));
     }
-    let _slot = jobs.queries.acquire(&caller.identity).await;
+    let _slot = jobs.queries.acquire(&caller.principal).await;
     let mut found = Found {
-        memory: jobs.cx.memory.reservation(Owner::from(&caller.identity)),
+        memory: jobs.cx.memory.for_request(&caller.principal),
         request,
         records: Records::default(),
         unanswered: Vec::new(),

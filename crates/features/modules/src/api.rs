@@ -1,7 +1,5 @@
 //! The endpoints for modules.
 
-use crate::deployment::{ADJUSTMENT_PREFIX, KEY_PREFIX};
-use peermon_api::statement::Body;
 use peermon_api::{Call, Role, Route};
 use peermon_model::Timestamp;
 use serde::{Deserialize, Serialize};
@@ -42,15 +40,6 @@ impl DeployModule {
 impl Call for DeployModule {
     type Response = ModuleView;
     const ROUTE: Route = Route::control("modules/deploy", Role::Admin);
-
-    fn asks_for(&self, body: &Body) -> bool {
-        let Some(deployment) = body.value(KEY_PREFIX, &self.name) else {
-            return body.deleted(ADJUSTMENT_PREFIX) == Some(&self.name);
-        };
-        let file = data_encoding::BASE64.decode(self.file.as_bytes());
-        file.is_ok_and(|file| crate::files::hash(&file) == deployment.sha256)
-            && deployment.nodes == self.nodes.as_deref().unwrap_or("all").trim()
-    }
 }
 
 /// Changes a module's parameters or nodes. It keeps its state, and restarts where it is disabled.
@@ -69,15 +58,6 @@ pub struct SetModule {
 impl Call for SetModule {
     type Response = ModuleView;
     const ROUTE: Route = Route::control("modules/set", Role::Admin);
-
-    fn asks_for(&self, body: &Body) -> bool {
-        body.value(ADJUSTMENT_PREFIX, &self.name)
-            .is_some_and(|adjustment| {
-                self.nodes
-                    .as_ref()
-                    .is_none_or(|nodes| nodes.trim() == adjustment.nodes)
-            })
-    }
 }
 
 /// Stops a module on all nodes and deletes its file.
@@ -91,10 +71,6 @@ pub struct RemoveModule {
 impl Call for RemoveModule {
     type Response = ModuleView;
     const ROUTE: Route = Route::control("modules/remove", Role::Admin);
-
-    fn asks_for(&self, body: &Body) -> bool {
-        body.deleted(KEY_PREFIX).or(body.deleted(ADJUSTMENT_PREFIX)) == Some(&self.name)
-    }
 }
 
 /// Lists the modules, and asks the selected nodes for their state.

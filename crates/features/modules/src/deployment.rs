@@ -61,15 +61,20 @@ impl Deployment {
 
         let adjustments = cx.settings.watch().borrow().list(ADJUSTMENT_PREFIX);
         for (name, adjustment) in adjustments {
-            if let Some(deployment) = all.get_mut(&name)
-                && deployment.deployed == adjustment.deployed
-            {
-                deployment.nodes = adjustment.nodes;
-                deployment.params = adjustment.params;
-                deployment.revision = adjustment.revision;
+            if let Some(deployment) = all.get_mut(&name) {
+                deployment.adjust(adjustment);
             }
         }
         all
+    }
+
+    /// Applies a change, unless that was for an earlier deployment.
+    pub(crate) fn adjust(&mut self, adjustment: Adjustment) {
+        if self.deployed == adjustment.deployed {
+            self.nodes = adjustment.nodes;
+            self.params = adjustment.params;
+            self.revision = adjustment.revision;
+        }
     }
 
     pub(crate) fn selector(&self) -> Option<NodeSelector> {

@@ -109,7 +109,9 @@ impl Manifest {
 
         let (kind, text) = match file {
             [0, b'a', b's', b'm', ..] => {
-                let sandbox = Sandbox::new(file).map_err(|fault| fault.to_string())?;
+                let sandbox =
+                    Sandbox::new(file, &Default::default(), peermon_model::Principal::Daemon)
+                        .map_err(|fault| fault.to_string())?;
                 (ModuleKind::Wasm, sandbox.manifest().to_string())
             }
             #[cfg(feature = "ebpf")]

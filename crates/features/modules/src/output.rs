@@ -3,10 +3,10 @@
 use crate::api::ModuleUsage;
 use crate::manifest::{MetricDefinition, MetricType};
 use peermon_api::JournalEvent;
+use peermon_model::Principal;
 use peermon_model::names::{NODE_JOB, short_name};
 use peermon_model::{
-    Instant, Kind, Labels, Point, Producer, ProducerKind, Series, SeriesKey, Timestamp,
-    TokenBucket, Unit,
+    Instant, Kind, Labels, Point, Series, SeriesKey, Timestamp, TokenBucket, Unit,
 };
 use peermon_runtime::{Bus, SeriesSpec};
 use std::collections::HashMap;
@@ -77,7 +77,7 @@ pub(crate) struct Outputs {
     pub(crate) usage: ModuleUsage,
     module: String,
     node: String,
-    producer: Producer,
+    producer: Principal,
     series: HashMap<OutputId, Registered>,
     emitted: Emitted,
     event_budget: TokenBucket,
@@ -91,17 +91,21 @@ struct Registered {
 }
 
 impl Outputs {
+    /// Creates a sandbox whose memory is charged to the module.
+    pub(crate) fn sandbox(
+        &self,
+        file: &[u8],
+    ) -> Result<peermon_wasm::Sandbox, peermon_wasm::Fault> {
+        peermon_wasm::Sandbox::new(file, self.bus.memory(), self.producer.clone())
+    }
+
     pub(crate) fn new(bus: Arc<Bus>, module: &str, node: String, now: Instant) -> Outputs {
         Outputs {
             bus,
             usage: ModuleUsage::default(),
             module: module.into(),
             node,
-            producer: Producer {
-                kind: ProducerKind::Module,
-                name: format!("the module {module}").into(),
-                series_max: SERIES_MAX,
-            },
+            producer: Principal::Module(module.into()),
             series: HashMap::new(),
             emitted: Emitted::default(),
             event_budget: TokenBucket::new(EVENTS_PER_SECOND, EVENT_BURST, now),

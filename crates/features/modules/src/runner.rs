@@ -28,7 +28,8 @@ impl Runner {
         let params = values(kind, &manifest, params)?;
         let engine: Box<dyn Engine> = match kind {
             ModuleKind::Wasm => {
-                let handler = crate::wasm::Handler::new(file, metrics, inputs, params, now)?;
+                let handler =
+                    crate::wasm::Handler::new(file, metrics, inputs, params, &outputs, now)?;
                 Box::new(handler)
             }
             #[cfg(feature = "ebpf")]

@@ -1,5 +1,6 @@
 //! Serves the endpoints in [`crate::api`].
 
+use crate::api::ModuleKind;
 use crate::api::{
     DeployModule, ListModules, ModuleInstance, ModuleState, ModuleView, RemoveModule, SetModule,
 };
@@ -9,8 +10,11 @@ use crate::manifest::{Manifest, change_params, check_name};
 use crate::supervisor::GetReports;
 use crate::worker::Report;
 use peermon_api::{Caller, Error};
+use peermon_model::Selector;
 use peermon_model::{NodeEntry, NodeId, Timestamp};
-use peermon_runtime::{Context, NodeSelector, blocking, is_live, now};
+use peermon_runtime::{Context, NodeSelector, blocking, is_live};
+use peermon_runtime::{Draft, Edit};
+use serde::{Deserialize, Serialize};
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
@@ -48,71 +52,38 @@ impl Service {
         caller: Caller,
         request: DeployModule,
     ) -> Result<ModuleView, Error> {
-        let name = request.name;
-        check_name(&name).map_err(Error::BadRequest)?;
-        let nodes = self.check_nodes(request.nodes.as_deref().unwrap_or("all"))?;
-        let inspect = move || -> Result<_, String> {
-            let file = data_encoding::BASE64
-                .decode(request.file.as_bytes())
-                .map_err(|error| format!("the file is not in base64: {error}"))?;
-            Ok((Manifest::from_file(&file)?, file))
-        };
-        let ((kind, manifest), file) = blocking(inspect).await?.map_err(Error::BadRequest)?;
-        let inputs = manifest.resolve_inputs(kind, &request.inputs);
-        let params = manifest.resolve_params(kind, &request.params);
-        let inputs = inputs.map_err(Error::BadRequest)?;
-        let params = params.map_err(Error::BadRequest)?;
+        check_name(&request.name).map_err(Error::BadRequest)?;
+        self.check_nodes(request.nodes.as_deref().unwrap_or("all"))?;
+        let (request, inspected) = blocking(move || {
+            let inspected = inspect(&request);
+            (request, inspected)
+        })
+        .await?;
+        let (contents, file) = inspected?;
 
         let exclusive = self.files.lock().await;
         let existing = Deployment::all(&self.cx);
-        if existing.len() >= MODULES_MAX && !existing.contains_key(&name) {
+        if existing.len() >= MODULES_MAX && !existing.contains_key(&request.name) {
             return Err(Error::TooMany(format!(
                 "the cluster already has {MODULES_MAX} modules; remove one first"
             )));
         }
-        let time = next_revision(existing.get(&name));
-        let deployment = Deployment {
-            sha256: self.files.save(file).await?,
-            kind,
-            description: manifest.description,
-            metrics: manifest.metrics.into_iter().map(|m| m.name).collect(),
-            nodes,
-            inputs,
-            params,
-            origin: self.cx.host.name(),
-            deployed: time,
-            deployed_by: caller.identity.to_string(),
-            revision: time,
-        };
-        let result = self.write(&caller, &name, Some(&deployment)).await;
+        self.files.save(file).await?;
+        let result = self.cx.edit(&caller, &request, &contents).await;
         drop(exclusive);
 
         if result.is_err() {
             self.files.remove_unused().await;
         }
-        result.map(|()| deployment.into_view(name))
+        result
     }
 
     async fn set(self: Arc<Self>, caller: Caller, request: SetModule) -> Result<ModuleView, Error> {
         let _exclusive = self.files.lock().await;
-        let mut deployment = self.find(&request.name)?;
-        change_params(deployment.kind, &mut deployment.params, &request.params)
-            .map_err(Error::BadRequest)?;
         if let Some(nodes) = &request.nodes {
-            deployment.nodes = self.check_nodes(nodes)?;
+            self.check_nodes(nodes)?;
         }
-        deployment.revision = next_revision(Some(&deployment));
-
-        let adjustment = Adjustment {
-            deployed: deployment.deployed,
-            nodes: deployment.nodes.clone(),
-            params: deployment.params.clone(),
-            revision: deployment.revision,
-        };
-        let key = format!("{ADJUSTMENT_PREFIX}{}", request.name);
-        let change = (key, Some(serde_json::json!(adjustment)));
-        self.cx.settings.write(&caller, vec![change]).await?;
-        Ok(deployment.into_view(request.name))
+        self.cx.edit(&caller, &request, &()).await
     }
 
     async fn remove(
@@ -122,7 +93,7 @@ impl Service {
     ) -> Result<ModuleView, Error> {
         let _exclusive = self.files.lock().await;
         let deployment = self.find(&request.name)?;
-        self.write(&caller, &request.name, None).await?;
+        self.cx.edit(&caller, &request, &()).await?;
         Ok(deployment.into_view(request.name))
     }
 
@@ -175,45 +146,121 @@ impl Service {
     }
 
     fn find(&self, name: &str) -> Result<Deployment, Error> {
-        Deployment::all(&self.cx).remove(name).ok_or_else(|| {
-            Error::NotFound(format!(
-                "no module is named \"{name:.64}\"; see `peermon module list`"
-            ))
-        })
+        (Deployment::all(&self.cx).remove(name)).ok_or_else(|| unknown(name))
     }
 
-    fn check_nodes(&self, nodes: &str) -> Result<String, Error> {
+    fn check_nodes(&self, nodes: &str) -> Result<(), Error> {
         let selector: NodeSelector = nodes.parse()?;
-        selector.require(&self.cx.host.table())?;
-        Ok(nodes.trim().into())
-    }
-
-    async fn write(
-        &self,
-        caller: &Caller,
-        name: &str,
-        deployment: Option<&Deployment>,
-    ) -> Result<(), Error> {
-        let value = deployment.map(|deployment| serde_json::json!(deployment));
-        let mut changes = vec![(format!("{KEY_PREFIX}{name}"), value)];
-        let adjustment = format!("{ADJUSTMENT_PREFIX}{name}");
-        if self
-            .cx
-            .settings
-            .watch()
-            .borrow()
-            .0
-            .contains_key(&adjustment)
-        {
-            changes.push((adjustment, None));
-        }
-        self.cx.settings.write(caller, changes).await
+        selector.require(&self.cx.host.table()).map(drop)
     }
 }
 
-/// Returns the time, or a later one if the previous change came from a clock that is ahead.
-fn next_revision(previous: Option<&Deployment>) -> Timestamp {
-    previous.map_or_else(now, |d| now().max(d.revision + Duration::from_millis(1)))
+/// What follows from a module's file and the request to deploy it.
+#[derive(Clone, Debug, Serialize, Deserialize)]
+pub struct Contents {
+    sha256: String,
+    kind: ModuleKind,
+    description: String,
+    metrics: Vec<String>,
+    inputs: Vec<Selector>,
+    params: crate::manifest::Params,
+}
+
+/// Loads the module of a request. Also returns its file.
+fn inspect(request: &DeployModule) -> Result<(Contents, Vec<u8>), Error> {
+    let file = (data_encoding::BASE64.decode(request.file.as_bytes()))
+        .map_err(|error| Error::BadRequest(format!("the file is not in base64: {error}")))?;
+    let (kind, manifest) = Manifest::from_file(&file).map_err(Error::BadRequest)?;
+    let contents = Contents {
+        sha256: crate::files::hash(&file),
+        kind,
+        inputs: (manifest.resolve_inputs(kind, &request.inputs)).map_err(Error::BadRequest)?,
+        params: (manifest.resolve_params(kind, &request.params)).map_err(Error::BadRequest)?,
+        description: manifest.description,
+        metrics: manifest.metrics.into_iter().map(|m| m.name).collect(),
+    };
+    Ok((contents, file))
+}
+
+impl Edit for DeployModule {
+    type Facts = Contents;
+    type Outcome = ModuleView;
+
+    fn edit(&self, contents: &Contents, draft: &mut Draft<'_>) -> Result<ModuleView, Error> {
+        let contents = draft.derived(contents, || Ok(inspect(self)?.0))?;
+        let name = &self.name;
+        let time = next_revision(stored(draft, name).as_ref(), draft.time());
+        let deployment = Deployment {
+            sha256: contents.sha256,
+            kind: contents.kind,
+            description: contents.description,
+            metrics: contents.metrics,
+            nodes: self.nodes.as_deref().unwrap_or("all").trim().into(),
+            inputs: contents.inputs,
+            params: contents.params,
+            origin: draft.terms().node_name.to_string(),
+            deployed: time,
+            deployed_by: draft.principal().to_string(),
+            revision: time,
+        };
+        draft.set(format!("{KEY_PREFIX}{name}"), &deployment)?;
+        draft.delete(format!("{ADJUSTMENT_PREFIX}{name}"))?;
+        Ok(deployment.into_view(name.clone()))
+    }
+}
+
+impl Edit for SetModule {
+    type Facts = ();
+    type Outcome = ModuleView;
+
+    fn edit(&self, (): &(), draft: &mut Draft<'_>) -> Result<ModuleView, Error> {
+        let name = &self.name;
+        let mut deployment = stored(draft, name).ok_or_else(|| unknown(name))?;
+        change_params(deployment.kind, &mut deployment.params, &self.params)
+            .map_err(Error::BadRequest)?;
+        if let Some(nodes) = &self.nodes {
+            deployment.nodes = nodes.trim().into();
+        }
+        deployment.revision = next_revision(Some(&deployment), draft.time());
+
+        let adjustment = Adjustment {
+            deployed: deployment.deployed,
+            nodes: deployment.nodes.clone(),
+            params: deployment.params.clone(),
+            revision: deployment.revision,
+        };
+        draft.set(format!("{ADJUSTMENT_PREFIX}{name}"), &adjustment)?;
+        Ok(deployment.into_view(name.clone()))
+    }
+}
+
+impl Edit for RemoveModule {
+    type Facts = ();
+    type Outcome = ();
+
+    fn edit(&self, (): &(), draft: &mut Draft<'_>) -> Result<(), Error> {
+        draft.delete(format!("{KEY_PREFIX}{}", self.name))?;
+        draft.delete(format!("{ADJUSTMENT_PREFIX}{}", self.name))
+    }
+}
+
+fn stored(draft: &Draft<'_>, name: &str) -> Option<Deployment> {
+    let mut deployment = draft.get(KEY_PREFIX, name)?;
+    if let Some(adjustment) = draft.get(ADJUSTMENT_PREFIX, name) {
+        deployment.adjust(adjustment);
+    }
+    Some(deployment)
+}
+
+fn unknown(name: &str) -> Error {
+    Error::NotFound(format!(
+        "no module is named \"{name:.64}\"; see `peermon module list`"
+    ))
+}
+
+/// Returns `now`, or a later time if the previous change came from a clock that is ahead.
+fn next_revision(previous: Option<&Deployment>, now: Timestamp) -> Timestamp {
+    previous.map_or(now, |d| now.max(d.revision + Duration::from_millis(1)))
 }
 
 fn instance(

@@ -5,7 +5,8 @@ use crate::files::FetchFile;
 use crate::{FEATURE, Trial};
 use anyhow::{Result, anyhow, ensure};
 use peermon_api::channels::WatchSample;
-use peermon_api::{Caller, Error, Identity, Role};
+use peermon_api::{Caller, Error, Role};
+use peermon_model::Principal;
 use peermon_model::{Timestamp, Unit};
 use peermon_runtime::testing::{Cluster, eventually};
 use peermon_runtime::{Context, Feature};
@@ -452,7 +453,7 @@ async fn invalid_requests_are_refused() -> Result<()> {
     .await?;
 
     let user = Caller {
-        identity: Identity::User("ada".into()),
+        principal: Principal::User("ada".into()),
         role: Role::User,
     };
     let result = node.call_as(user, &valid).await;

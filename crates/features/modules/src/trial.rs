@@ -5,9 +5,8 @@ use crate::manifest::{Manifest, check_name};
 use crate::output::{Emitted, Outputs};
 use crate::runner::Runner;
 use peermon_api::channels::WatchSample;
-use peermon_model::{
-    Instant, Kind, Point, Producer, ProducerKind, Selector, SeriesKey, Timestamp, names,
-};
+use peermon_model::Principal;
+use peermon_model::{Instant, Kind, Point, Selector, SeriesKey, Timestamp, names};
 use peermon_runtime::{Bus, SeriesSpec};
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -57,11 +56,7 @@ impl Trial {
     /// Registers the series of a sample and returns the sample as a point. A vital or fact may
     /// have its short name.
     pub fn point(&self, sample: WatchSample) -> Result<Point, String> {
-        let producer = Producer {
-            kind: ProducerKind::Source,
-            name: "the input".into(),
-            series_max: usize::MAX,
-        };
+        let producer = Principal::Source("input".into());
         let aliased = names::resolve_alias(&sample.metric);
         let spec = SeriesSpec {
             key: SeriesKey {

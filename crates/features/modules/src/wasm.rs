@@ -37,9 +37,10 @@ impl Handler {
         metrics: Vec<MetricDefinition>,
         inputs: Vec<Selector>,
         params: Vec<f64>,
+        outputs: &Outputs,
         now: Instant,
     ) -> Result<Handler, String> {
-        let mut sandbox = Sandbox::new(file).map_err(|fault| fault.to_string())?;
+        let mut sandbox = outputs.sandbox(file).map_err(|fault| fault.to_string())?;
         sandbox.set_params(params);
         Ok(Handler {
             sandbox,

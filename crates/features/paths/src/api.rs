@@ -1,6 +1,5 @@
 //! The requests and responses of path tests.
 
-use peermon_api::statement::Body;
 use peermon_api::{Call, Role, Route, Subscribe};
 use peermon_diagnosis::tuning::Check;
 use peermon_diagnosis::{Report, Verdict};
@@ -185,10 +184,6 @@ pub struct SetMeshSchedule {
 impl Call for SetMeshSchedule {
     type Response = ();
     const ROUTE: Route = Route::control("paths/mesh/set", Role::Admin);
-
-    fn asks_for(&self, body: &Body) -> bool {
-        body.change(crate::mesh::PREFIX) == Some((&self.name, self.schedule.clone()))
-    }
 }
 
 /// Returns the mesh schedules and their latest results.

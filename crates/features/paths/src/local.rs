@@ -3,8 +3,9 @@
 use crate::budget::HourlyBudget;
 use crate::config::{self, Config};
 use parking_lot::Mutex;
-use peermon_api::{Caller, Error, Identity, Role};
+use peermon_api::{Caller, Error, Role};
 use peermon_diagnosis::Endpoint;
+use peermon_model::Principal;
 use peermon_model::facts::Value;
 use peermon_netprobe::{Reflector, host, on_thread, random, unspecified};
 use peermon_runtime::Context;
@@ -30,7 +31,7 @@ pub(crate) struct Local {
     reflectors: Mutex<HashMap<Binding, Weak<Reflector>>>,
     load: Mutex<HourlyBudget>,
     /// One entry for each local account or token that has started a test.
-    users: Mutex<HashMap<Identity, HourlyBudget>>,
+    users: Mutex<HashMap<Principal, HourlyBudget>>,
 }
 
 impl Local {
@@ -102,7 +103,7 @@ impl Local {
         }
         let limit = self.config().user_time_per_hour;
         let mut users = self.users.lock();
-        let budget = users.entry(caller.identity.clone()).or_default();
+        let budget = users.entry(caller.principal.clone()).or_default();
         if budget.try_spend(time, limit, self.cx.host.now()) {
             return Ok(());
         }
@@ -110,7 +111,7 @@ impl Local {
         Err(Error::TooMany(format!(
             "{} may run tests for {limit:?} per hour (path.user_time_per_hour); try a shorter \
              test, or again later",
-            caller.identity
+            caller.principal
         )))
     }
 

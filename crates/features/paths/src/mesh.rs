@@ -10,11 +10,12 @@ use parking_lot::Mutex;
 use peermon_api::statement::SettingKey;
 use peermon_api::{Call, Caller, Error, Route};
 use peermon_diagnosis::{OneWay, Probes};
+use peermon_model::Principal;
 use peermon_model::{
-    Extension, Metric, NodeEntry, NodeId, Point, Producer, ProducerKind, Snapshot, Timestamp, Unit,
-    rendezvous,
+    Extension, Metric, NodeEntry, NodeId, Point, Snapshot, Timestamp, Unit, rendezvous,
 };
 use peermon_netprobe::{Pattern, Reflector, on_thread, probe};
+use peermon_runtime::{Draft, Edit};
 use peermon_runtime::{NodeSelector, SeriesSpec, is_live, now};
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
@@ -89,6 +90,19 @@ impl Call for ReadLinks {
     const ROUTE: Route = Route::peer("paths/links");
 }
 
+impl Edit for SetMeshSchedule {
+    type Facts = ();
+    type Outcome = ();
+
+    fn edit(&self, (): &(), draft: &mut Draft<'_>) -> Result<(), Error> {
+        let key = format!("{PREFIX}{}", self.name);
+        match &self.schedule {
+            Some(schedule) => draft.set(key, schedule),
+            None => draft.delete(key),
+        }
+    }
+}
+
 impl Mesh {
     fn schedules(&self) -> BTreeMap<String, MeshSchedule> {
         self.local.cx.settings.watch().borrow().list(PREFIX)
@@ -132,10 +146,7 @@ impl Mesh {
                     .require(&cx.host.table())?,
             ),
         }
-        let value = request.schedule.map(|schedule| serde_json::json!(schedule));
-        cx.settings
-            .write(&caller, vec![(format!("{PREFIX}{name}"), value)])
-            .await
+        cx.edit(&caller, &request, &()).await
     }
 
     async fn show(self: Arc<Self>, _: Caller, request: ShowMesh) -> Result<MeshView, Error> {
@@ -286,11 +297,7 @@ impl Mesh {
         ];
 
         // Twice the need, because the series of former peers take a while to expire.
-        let producer = Producer {
-            kind: ProducerKind::Daemon,
-            name: "the path mesh".into(),
-            series_max: 2 * metrics.len() * SCHEDULES_MAX * PEERS_MAX,
-        };
+        let producer = Principal::Daemon;
         let ttl = 2 * interval + Duration::from_secs(30);
         let mut points = Vec::new();
         for (metric, value) in metrics {

@@ -3,7 +3,8 @@
 use crate::api::RunPathTest;
 use crate::protocol::{Action, Open, Opened, Step, Target};
 use futures_util::StreamExt;
-use peermon_api::{Caller, Dispatch, Error, Identity, Role, Stream, Subscribe, codec};
+use peermon_api::{Caller, Dispatch, Error, Role, Stream, Subscribe, codec};
+use peermon_model::Principal;
 use peermon_runtime::testing::Cluster;
 use serde_json::Value;
 use std::net::{IpAddr, Ipv4Addr, SocketAddr, TcpListener};
@@ -159,10 +160,15 @@ async fn each_user_has_an_hourly_limit() {
         ("bob", Role::User, true),
         ("ann", Role::Admin, true),
     ] {
-        let identity = Identity::User(name.into());
+        let principal = Principal::User(name.into());
         let request = codec::encode_subscription(&request).unwrap();
         let router = cluster.node(0).router;
-        let result = router.dispatch(Caller { identity, role }, route.method, route.path, request);
+        let result = router.dispatch(
+            Caller { principal, role },
+            route.method,
+            route.path,
+            request,
+        );
         match result.await.err() {
             None => assert!(is_allowed, "{name}"),
             Some(error) => assert!(!is_allowed && matches!(error, Error::TooMany(_)), "{error}"),

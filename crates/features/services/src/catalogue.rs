@@ -2,21 +2,21 @@
 
 use crate::api::{ListServices, ServiceHealth, ServiceInstance, ServiceRecord};
 use crate::validate::{self, INSTANCES_MAX};
+use async_trait::async_trait;
+use parking_lot::Mutex;
 use peermon_api::{Call, Error, Route};
 use peermon_model::{Extension, NodeEntry, NodeId};
-use peermon_runtime::{Context, is_live};
+use peermon_runtime::{Context, PullSource, Pulled, Puller, is_live};
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
 use std::net::IpAddr;
 use std::sync::Arc;
 use std::time::Duration;
-use tokio::sync::{Semaphore, watch};
-use tokio::time::{Instant, sleep, timeout};
+use tokio::sync::watch;
+use tokio::time::{sleep, timeout};
 
-/// Concurrent requests, which bounds the connections that are opened at once.
-const FETCHES_MAX: usize = 64;
-/// Time between requests to a node that did not respond.
-const RETRY_INTERVAL: Duration = Duration::from_secs(2);
+/// Time between checks for a retry, while a node does not respond.
+const RETRY_INTERVAL: Duration = Duration::from_secs(1);
 /// Time that a query waits for responses before it uses the cached lists.
 const LOAD_TIMEOUT: Duration = Duration::from_secs(5);
 /// The least time between updates, which bounds the CPU use of a stream.
@@ -35,17 +35,31 @@ impl Call for FetchServices {
 #[derive(Clone, Debug)]
 pub struct Catalogue {
     cx: Context,
-    entries: watch::Sender<BTreeMap<NodeId, Entry>>,
-    fetches: Arc<Semaphore>,
+    lists: Arc<Lists>,
+    puller: Puller,
 }
 
-#[derive(Debug, Default)]
-struct Entry {
-    /// What the node advertised before `records` was fetched. The records are at least as new.
-    version: Vec<u8>,
-    records: Vec<ServiceRecord>,
-    is_fetching: bool,
-    failure: Option<(Instant, String)>,
+/// The instances that each node had when it was last asked.
+#[derive(Debug)]
+struct Lists {
+    cx: Context,
+    by_node: Mutex<BTreeMap<NodeId, Vec<ServiceRecord>>>,
+}
+
+#[async_trait]
+impl Pulled for Lists {
+    async fn pull(&self, node: NodeId) -> Result<(), Error> {
+        let response = self.cx.peer_call(node, &FetchServices {}).await;
+        let mut by_node = self.by_node.lock();
+        // After a failure, the old list is known to be out of date.
+        by_node.remove(&node);
+        by_node.insert(node, validated(response?)?);
+        Ok(())
+    }
+
+    fn withdraw(&self, node: NodeId) {
+        self.by_node.lock().remove(&node);
+    }
 }
 
 impl Catalogue {
@@ -64,13 +78,13 @@ impl Catalogue {
     /// Returns the cached instances that match `query`, sorted by service and then best first.
     pub fn instances(&self, query: &ListServices) -> Vec<ServiceInstance> {
         let table = self.cx.host.table();
-        let entries = self.entries.borrow();
+        let lists = self.lists.by_node.lock();
         let mut instances = Vec::new();
         for node in table.nodes.iter().filter(|node| is_live(node)) {
-            let Some(entry) = entries.get(&node.record.id) else {
+            let Some(records) = lists.get(&node.record.id) else {
                 continue;
             };
-            let records = entry.records.iter().filter(|record| matches(query, record));
+            let records = records.iter().filter(|record| matches(query, record));
             instances.extend(records.filter_map(|record| instance(node, record)));
         }
 
@@ -85,18 +99,22 @@ impl Catalogue {
     }
 
     pub(crate) fn new(cx: &Context) -> Catalogue {
+        let lists = Arc::new(Lists {
+            cx: cx.clone(),
+            by_node: Mutex::default(),
+        });
         Catalogue {
             cx: cx.clone(),
-            entries: watch::Sender::default(),
-            fetches: Arc::new(Semaphore::new(FETCHES_MAX)),
+            puller: Puller::new(cx, lists.clone()),
+            lists,
         }
     }
 
     /// Brings the cache up to date. It does not wait for nodes that failed to respond before.
     pub(crate) async fn load(&self) {
-        let mut entries = self.entries.subscribe();
+        let mut entries = self.puller.sources();
         self.refresh(true);
-        let is_settled = |entry: &Entry| !entry.is_fetching || entry.failure.is_some();
+        let is_settled = |entry: &PullSource| !entry.is_pulling || entry.failure.is_some();
         let settled = entries.wait_for(|entries| entries.values().all(is_settled));
         timeout(LOAD_TIMEOUT, settled).await.ok();
     }
@@ -104,12 +122,13 @@ impl Catalogue {
     /// Explains which nodes' instances are missing or may be out of date.
     pub(crate) fn warnings(&self) -> Vec<String> {
         let table = self.cx.host.table();
-        let entries = self.entries.borrow();
+        let sources = self.puller.sources();
+        let entries = sources.borrow();
         let warning = |node: &NodeEntry| {
             let entry = entries.get(&node.record.id)?;
             let reason = match &entry.failure {
-                Some((_, reason)) => reason.as_str(),
-                None if entry.is_fetching && entry.version.is_empty() => "no response yet",
+                Some(error) => error.to_string(),
+                None if entry.is_pulling && entry.digest.is_none() => "no response yet".into(),
                 None => return None,
             };
             let name = &node.record.name;
@@ -129,17 +148,18 @@ impl Catalogue {
             return format!("the node's state is {}", node.state.name());
         }
 
-        let entries = self.entries.borrow();
-        let name = &instance.service.name;
-        let port = instance.service.port;
-        match entries.get(&node.record.id) {
-            Some(entry) if entry.failure.is_some() => "the node cannot be reached",
-            Some(entry) if (entry.records.iter()).any(|r| r.name == *name && r.port == port) => {
-                "its labels no longer match"
-            }
-            _ => "its lease ended",
+        let id = &node.record.id;
+        let sources = self.puller.sources();
+        if (sources.borrow().get(id)).is_some_and(|source| source.failure.is_some()) {
+            return "the node cannot be reached".into();
         }
-        .into()
+        let ServiceRecord { name, port, .. } = &instance.service;
+        let lists = self.lists.by_node.lock();
+        let mut records = lists.get(id).into_iter().flatten();
+        if records.any(|record| record.name == *name && record.port == *port) {
+            return "its labels no longer match".into();
+        }
+        "its lease ended".into()
     }
 
     pub(crate) fn updates(&self) -> Updates {
@@ -147,7 +167,7 @@ impl Catalogue {
         table.mark_changed();
         Updates {
             table,
-            entries: self.entries.subscribe(),
+            entries: self.puller.sources(),
             catalogue: self.clone(),
         }
     }
@@ -157,54 +177,19 @@ impl Catalogue {
     /// The table lags behind local changes, so `reload_local` lets clients read their own writes.
     fn refresh(&self, reload_local: bool) {
         let table = self.cx.host.table();
-        let mut versions = BTreeMap::from([(table.me, [].as_slice())]);
-        for node in table.nodes.iter().filter(|node| is_live(node)) {
-            if let Some(version) = node.record.extensions.get(&Extension::SERVICES) {
-                versions.insert(node.record.id, version.as_slice());
-            }
+        let mut wanted = Puller::advertised(&table, Extension::SERVICES);
+        let own = wanted.iter().find(|(id, _)| *id == table.me);
+        let own = own.map(|(_, digest)| digest.to_vec());
+        wanted.extend(own.is_none().then_some((table.me, [].as_slice())));
+
+        // An instance that was read early may end before it is ever advertised.
+        let lists = self.lists.by_node.lock();
+        let is_early = own.is_none() && lists.get(&table.me).is_some_and(|own| !own.is_empty());
+        drop(lists);
+        if reload_local || is_early {
+            self.puller.pull(table.me, own.unwrap_or_default());
         }
-
-        self.entries.send_if_modified(|entries| {
-            let count = entries.len();
-            // Removing an entry during its request would allow a second, concurrent request.
-            entries.retain(|id, entry| entry.is_fetching || versions.contains_key(id));
-            let removed = entries.len() != count;
-
-            for (id, version) in versions {
-                let entry = entries.entry(id).or_default();
-                let is_due = match &entry.failure {
-                    Some((time, _)) => time.elapsed() >= RETRY_INTERVAL,
-                    None if id == table.me && reload_local => true,
-                    // An instance that was read early may end before it is ever advertised.
-                    None if id == table.me && version.is_empty() => !entry.records.is_empty(),
-                    None => entry.version != version,
-                };
-                if is_due && !entry.is_fetching {
-                    entry.is_fetching = true;
-                    self.cx.spawn(self.clone().fetch(id, version.to_vec()));
-                }
-            }
-            removed
-        });
-    }
-
-    async fn fetch(self, id: NodeId, version: Vec<u8>) {
-        let _permit = self.fetches.acquire().await;
-        let response = self.cx.peer_call(id, &FetchServices {}).await;
-        let (records, failure) = match response.and_then(validated) {
-            Ok(records) => (records, None),
-            // The old list is known to be out of date.
-            Err(error) => (Vec::new(), Some((Instant::now(), error.to_string()))),
-        };
-        let entry = Entry {
-            version,
-            records,
-            is_fetching: false,
-            failure,
-        };
-        self.entries.send_modify(|entries| {
-            entries.insert(id, entry);
-        });
+        self.puller.follow(&wanted, usize::MAX);
     }
 }
 
@@ -212,7 +197,7 @@ impl Catalogue {
 pub(crate) struct Updates {
     catalogue: Catalogue,
     table: watch::Receiver<()>,
-    entries: watch::Receiver<BTreeMap<NodeId, Entry>>,
+    entries: watch::Receiver<BTreeMap<NodeId, PullSource>>,
 }
 
 impl Updates {

@@ -94,7 +94,7 @@ impl Registry {
             ));
         }
 
-        let owner = caller.identity.to_string();
+        let owner = caller.principal.to_string();
         let key = (request.name.clone(), request.port);
         let owned = {
             let leases = self.leases.lock();
@@ -324,7 +324,7 @@ impl Lease {
     }
 
     fn authorise(&self, caller: &Caller) -> Result<(), Error> {
-        if caller.role == Role::Admin || caller.identity.to_string() == self.owner {
+        if caller.role == Role::Admin || caller.principal.to_string() == self.owner {
             return Ok(());
         }
         Err(Error::Conflict(format!(

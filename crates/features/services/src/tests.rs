@@ -2,8 +2,9 @@ use crate::FEATURE;
 use crate::api::*;
 use crate::validate::USER_INSTANCES_MAX;
 use futures_util::StreamExt;
-use peermon_api::{Caller, Error, Identity, Role, Stream};
+use peermon_api::{Caller, Error, Role, Stream};
 use peermon_model::Extension;
+use peermon_model::Principal;
 use peermon_runtime::Context;
 use peermon_runtime::testing::{Cluster, eventually};
 use std::time::Duration;
@@ -21,7 +22,7 @@ fn web(port: u16) -> RegisterService {
 
 fn user(name: &str) -> Caller {
     Caller {
-        identity: Identity::User(name.into()),
+        principal: Principal::User(name.into()),
         role: Role::User,
     }
 }

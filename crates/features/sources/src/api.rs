@@ -1,7 +1,5 @@
 //! Requests and responses.
 
-use crate::manager::SETTINGS_PREFIX;
-use peermon_api::statement::Body;
 use peermon_api::{Call, JournalEvent, Role, Route};
 use peermon_model::{Kind, Labels, Timestamp, Unit};
 use serde::{Deserialize, Serialize};
@@ -75,17 +73,6 @@ pub struct AddSource {
 impl Call for AddSource {
     type Response = SourceView;
     const ROUTE: Route = Route::control("sources/add", Role::Admin);
-
-    fn asks_for(&self, body: &Body) -> bool {
-        let Some((name, Some(stored))) = body.change(SETTINGS_PREFIX.raw()) else {
-            return false;
-        };
-        self.source
-            .name
-            .as_ref()
-            .is_none_or(|requested| requested == name)
-            && stored == serde_json::json!(self.source)
-    }
 }
 
 /// Removes a source from the cluster settings.
@@ -98,10 +85,6 @@ pub struct RemoveSource {
 impl Call for RemoveSource {
     type Response = ();
     const ROUTE: Route = Route::control("sources/remove", Role::Admin);
-
-    fn asks_for(&self, body: &Body) -> bool {
-        body.deleted(SETTINGS_PREFIX) == Some(&self.name)
-    }
 }
 
 /// Lists the sources of all nodes.

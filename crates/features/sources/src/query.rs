@@ -9,6 +9,7 @@ use crate::spec::{Origin, Spec};
 use peermon_api::{Call, Caller, Error, Route};
 use peermon_model::{NodeEntry, NodeId, SeriesKey};
 use peermon_runtime::{Context, is_live};
+use peermon_runtime::{Draft, Edit};
 use peermon_targets::{ListTargets, Summary, TargetList, TargetPort, TargetView};
 use serde::{Deserialize, Serialize};
 use std::collections::{BTreeMap, BTreeSet};
@@ -48,51 +49,69 @@ async fn add(
     caller: Caller,
     request: AddSource,
 ) -> Result<SourceView, Error> {
-    let cx = &manager.cx;
-    let spec = kinds::validate(request.source, Origin::Settings).map_err(Error::BadRequest)?;
+    let spec = validate(&request)?;
     if let Some(nodes) = &spec.nodes {
-        nodes.require(&cx.host.table())?;
+        nodes.require(&manager.cx.host.table())?;
     }
-
-    let name = &spec.name;
-    let key = format!("{SETTINGS_PREFIX}{name}");
-    let (exists, count) = {
-        let settings = cx.settings.watch();
-        let entries = &settings.borrow().0;
-        let sources = entries
-            .keys()
-            .filter(|k| k.starts_with(SETTINGS_PREFIX.as_str()));
-        (entries.contains_key(&key), sources.count())
-    };
-    if (exists && !request.replace) || manager.file().iter().any(|other| other.name == *name) {
-        let hint = if exists { ", or add --replace" } else { "" };
-        return Err(Error::Conflict(format!(
-            "a source named {name} exists; choose another with --name{hint}"
-        )));
+    if manager.file().iter().any(|other| other.name == spec.name) {
+        return Err(name_is_taken(&spec.name, ""));
     }
-    if !exists && count >= SETTINGS_SOURCES_MAX {
-        return Err(Error::TooMany(format!(
-            "the cluster settings are limited to {SETTINGS_SOURCES_MAX} sources; put the others \
-             in configuration files"
-        )));
-    }
-
-    let value = serde_json::json!(spec.definition);
-    cx.settings.write(&caller, vec![(key, Some(value))]).await?;
+    manager.cx.edit(&caller, &request, &()).await?;
     Ok(spec.view(None))
 }
 
-async fn remove(manager: Arc<Manager>, caller: Caller, request: RemoveSource) -> Result<(), Error> {
-    let key = format!("{SETTINGS_PREFIX}{}", request.name);
-    let settings = &manager.cx.settings;
-    if !settings.watch().borrow().0.contains_key(&key) {
-        return Err(Error::NotFound(format!(
-            "the cluster settings have no source \"{:.80}\"; see `peermon source list`. To remove \
-             a [[source]] table, edit the file and reload the daemon",
-            request.name
-        )));
+fn validate(request: &AddSource) -> Result<crate::spec::Spec, Error> {
+    kinds::validate(request.source.clone(), Origin::Settings).map_err(Error::BadRequest)
+}
+
+fn name_is_taken(name: &str, hint: &str) -> Error {
+    Error::Conflict(format!(
+        "a source named {name} exists; choose another with --name{hint}"
+    ))
+}
+
+impl Edit for AddSource {
+    type Facts = ();
+    type Outcome = ();
+
+    fn edit(&self, (): &(), draft: &mut Draft<'_>) -> Result<(), Error> {
+        let spec = validate(self)?;
+        let key = format!("{SETTINGS_PREFIX}{}", spec.name);
+        let exists = draft.replica().value(&key).is_some();
+        if exists && !self.replace {
+            return Err(name_is_taken(&spec.name, ", or add --replace"));
+        }
+        if !exists
+            && draft.replica().values(SETTINGS_PREFIX.as_str()).count() >= SETTINGS_SOURCES_MAX
+        {
+            return Err(Error::TooMany(format!(
+                "the cluster settings are limited to {SETTINGS_SOURCES_MAX} sources; put the others \
+                 in configuration files"
+            )));
+        }
+        draft.set(key, &spec.definition)
     }
-    settings.write(&caller, vec![(key, None)]).await
+}
+
+async fn remove(manager: Arc<Manager>, caller: Caller, request: RemoveSource) -> Result<(), Error> {
+    manager.cx.edit(&caller, &request, &()).await
+}
+
+impl Edit for RemoveSource {
+    type Facts = ();
+    type Outcome = ();
+
+    fn edit(&self, (): &(), draft: &mut Draft<'_>) -> Result<(), Error> {
+        let key = format!("{SETTINGS_PREFIX}{}", self.name);
+        if draft.replica().value(&key).is_none() {
+            return Err(Error::NotFound(format!(
+                "the cluster settings have no source \"{:.80}\"; see `peermon source list`. To \
+                 remove a [[source]] table, edit the file and reload the daemon",
+                self.name
+            )));
+        }
+        draft.delete(key)
+    }
 }
 
 async fn list_sources(

@@ -1,7 +1,5 @@
 //! The endpoints for updates.
 
-use crate::rollout;
-use peermon_api::statement::Body;
 use peermon_api::{Call, Role, Route};
 use peermon_model::Timestamp;
 use serde::{Deserialize, Serialize};
@@ -65,15 +63,6 @@ impl Call for ApplyUpdate {
     type Response = UpdateStatus;
     const ROUTE: Route =
         Route::control("updates/apply", Role::Admin).timeout(Duration::from_mins(12));
-
-    fn asks_for(&self, body: &Body) -> bool {
-        // Each node checks the release against its own keys.
-        body.value(rollout::KEY, "").is_some_and(|rollout| {
-            self.signature
-                .as_ref()
-                .is_none_or(|signature| signature.trim() == String::from(rollout.release).trim())
-        })
-    }
 }
 
 /// Stops the rollout. Nodes that have already restarted finish their update.
@@ -84,11 +73,6 @@ pub struct CancelUpdate {}
 impl Call for CancelUpdate {
     type Response = UpdateStatus;
     const ROUTE: Route = Route::control("updates/cancel", Role::Admin);
-
-    fn asks_for(&self, body: &Body) -> bool {
-        body.value(rollout::KEY, "")
-            .is_some_and(|rollout| rollout.cancelled)
-    }
 }
 
 /// Returns the version of each node and the progress of the latest rollout.

@@ -12,7 +12,8 @@ use crate::{Updater, download};
 use minisign_verify::PublicKey;
 use peermon_api::{Caller, Error};
 use peermon_model::{NodeEntry, Snapshot};
-use peermon_runtime::{NodeSelector, is_live, now};
+use peermon_runtime::{Draft, Edit};
+use peermon_runtime::{NodeSelector, is_live};
 use std::sync::Arc;
 
 /// The default number of batches after the canary.
@@ -89,13 +90,22 @@ async fn apply(
 async fn cancel(
     updater: Arc<Updater>,
     caller: Caller,
-    _: CancelUpdate,
+    request: CancelUpdate,
 ) -> Result<UpdateStatus, Error> {
-    let missing = || Error::NotFound("there is no rollout to cancel".into());
-    let mut rollout = Rollout::current(&updater.cx).ok_or_else(missing)?;
-    rollout.cancelled = true;
-    write(&updater, &caller, &rollout).await?;
+    updater.cx.edit(&caller, &request, &()).await?;
     Ok(status(&updater).await)
+}
+
+impl Edit for CancelUpdate {
+    type Facts = ();
+    type Outcome = ();
+
+    fn edit(&self, (): &(), draft: &mut Draft<'_>) -> Result<(), Error> {
+        let missing = || Error::NotFound("there is no rollout to cancel".into());
+        let mut rollout = draft.get(rollout::KEY, "").ok_or_else(missing)?;
+        rollout.cancelled = true;
+        draft.set(rollout::KEY.to_string(), &rollout)
+    }
 }
 
 /// Starts the rollout of a release that this node has stored.
@@ -107,21 +117,58 @@ pub(crate) async fn begin(
 ) -> Result<(), Error> {
     require_no_rollout(updater)?;
     let nodes = plan(&updater.cx.host.table(), &release, request)?;
-    let batch_size = match request.batch {
-        Some(0) => return Err(Error::BadRequest("the batch size must be 1 or more".into())),
-        Some(size) => size.into(),
-        None => nodes.len().div_ceil(DEFAULT_BATCHES),
-    };
-    let rollout = Rollout {
-        id: now().0.cast_unsigned(),
-        release,
-        source: updater.cx.host.id(),
-        nodes,
-        batch_size,
-        author: caller.identity.to_string(),
-        cancelled: false,
-    };
-    write(updater, caller, &rollout).await
+    updater
+        .cx
+        .edit(caller, request, &(release.into(), nodes))
+        .await
+}
+
+impl Edit for ApplyUpdate {
+    /// The signature of the release, which each node checks against its own keys, and the short IDs
+    /// of the nodes that need it.
+    type Facts = (String, Vec<u64>);
+    type Outcome = ();
+
+    fn edit(&self, (downloaded, nodes): &Self::Facts, draft: &mut Draft<'_>) -> Result<(), Error> {
+        let selector = self
+            .nodes
+            .as_deref()
+            .map(str::parse::<NodeSelector>)
+            .transpose()?;
+        if let Some(names) = selector
+            .and_then(|s| s.literal_names())
+            .filter(|_| draft.is_remote())
+        {
+            let mut named = draft.replica().members().holders();
+            named.retain(|name, _| names.contains(name));
+            if !nodes
+                .iter()
+                .all(|nid| named.values().any(|id| id.nid() == *nid))
+            {
+                let message =
+                    "the roster does not confirm which nodes have these names; use a group";
+                return Err(Error::Conflict(message.into()));
+            }
+        }
+
+        let signature = self.signature.as_ref().unwrap_or(downloaded);
+        let rollout = Rollout {
+            id: draft.time().0.cast_unsigned(),
+            release: Release::try_from(signature.clone()).map_err(Error::BadRequest)?,
+            source: draft.terms().node,
+            batch_size: match self.batch {
+                Some(0) => {
+                    return Err(Error::BadRequest("the batch size must be 1 or more".into()));
+                }
+                Some(size) => size.into(),
+                None => nodes.len().div_ceil(DEFAULT_BATCHES),
+            },
+            nodes: nodes.clone(),
+            author: draft.principal().to_string(),
+            cancelled: false,
+        };
+        draft.set(rollout::KEY.to_string(), &rollout)
+    }
 }
 
 /// Returns the short IDs of the nodes to update, in order.
@@ -203,10 +250,4 @@ fn require_no_rollout(updater: &Updater) -> Result<(), Error> {
         )));
     }
     Ok(())
-}
-
-async fn write(updater: &Updater, caller: &Caller, rollout: &Rollout) -> Result<(), Error> {
-    let value = serde_json::to_value(rollout).expect("a rollout has only string keys");
-    let changes = vec![(rollout::KEY.to_string(), Some(value))];
-    updater.cx.settings.write(caller, changes).await
 }

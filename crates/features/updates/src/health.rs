@@ -68,15 +68,28 @@ async fn monitor(updater: Arc<Updater>) {
     }
 }
 
-/// Problems that any user can cause by pushing series, which must not undo an update.
-const CAUSED_BY_USERS: [&str; 3] = ["metrics", "series", "history.series"];
+/// The starts of the names of the problems that count against a release: it panics, a feature does not
+/// start, or it cannot use the configuration or its peers' protocol.
+///
+/// A local user can cause almost any other, by taking a port, filling a disk or pushing series, and
+/// must not be able to undo an update in that way.
+const FAULTS_OF_A_RELEASE: [&str; 7] = [
+    "panic",
+    "restarted ",
+    "feature ",
+    "config",
+    "cluster configuration",
+    "versions",
+    "newer settings",
+];
 
 async fn check(cx: &Context, baseline: &Baseline) -> Result<(), String> {
     if cx.host.samples().is_none() {
         return Err("it collects no metrics".into());
     }
     let problems = cx.problems().into_iter();
-    let mut problems = problems.filter(|(name, _)| !CAUSED_BY_USERS.contains(&name.as_str()));
+    let mut problems =
+        problems.filter(|(name, _)| FAULTS_OF_A_RELEASE.iter().any(|f| name.starts_with(f)));
     if let Some((name, problem)) = problems.find(|(name, _)| !baseline.problems.contains(name)) {
         return Err(format!("{name}: {problem}"));
     }

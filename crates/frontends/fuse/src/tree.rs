@@ -200,6 +200,7 @@ impl Tree {
             let mut watch = self.channel(name)?;
             control.apply(&mut watch, text)?;
             self.daemon()?.call(&SetChannel {
+                expected: None,
                 name: name.to_string(),
                 watch,
             })?;

@@ -1,7 +1,6 @@
 //! Identifies the caller of a request.
 
 use crate::challenge::Challenges;
-use crate::clients::Client;
 use crate::error::ApiError;
 use crate::sessions::{Sessions, session_id};
 use crate::users::Users;
@@ -9,7 +8,8 @@ use crate::{origin, proxy};
 use axum::http::request::Parts;
 use axum::http::{HeaderMap, StatusCode, Version, header};
 use peermon_api::signing::{CHALLENGE_PATH, RequestProof};
-use peermon_api::{Authenticate, Caller, Error, Identity, Role};
+use peermon_api::{Authenticate, Caller, Error, Role};
+use peermon_model::Principal;
 use std::net::{IpAddr, SocketAddr};
 use std::sync::Arc;
 use std::time::Instant;
@@ -25,7 +25,7 @@ pub(crate) const PUBLIC_PATHS: &[&str] = &[
 ];
 
 const ANONYMOUS: Caller = Caller {
-    identity: Identity::Anonymous,
+    principal: Principal::ANONYMOUS,
     role: Role::Viewer,
 };
 
@@ -43,13 +43,13 @@ pub(crate) enum Transport {
 }
 
 impl Transport {
-    /// Returns the party whose quota applies to `identity` on this connection.
-    pub(crate) fn client(self, identity: &Identity) -> Client {
-        match (self, identity) {
-            (Transport::Unix { uid, .. }, _) => Client::User(uid),
-            (_, Identity::Token(name)) => Client::Token(name.clone()),
-            (_, Identity::Administrator { .. }) => Client::Token(identity.to_string()),
-            (Transport::Tcp { peer, .. }, _) => Client::Address(peer.ip().to_canonical()),
+    /// Returns the principal whose quota applies to a caller on this connection. A local user is
+    /// known by number before the user database has answered.
+    pub(crate) fn client(self, caller: &Principal) -> Principal {
+        match (self, caller) {
+            (Transport::Unix { uid, .. }, _) => Principal::User(uid.to_string().into()),
+            (Transport::Tcp { peer, .. }, Principal::Guest(_)) => Principal::guest(peer.ip()),
+            (Transport::Tcp { .. }, _) => caller.clone(),
         }
     }
 }
@@ -193,7 +193,7 @@ impl Access {
         match &self.file_token {
             Some(expected) if bool::from(expected.as_bytes().ct_eq(token.as_bytes())) => {
                 Some(Caller {
-                    identity: Identity::Token("(file)".into()),
+                    principal: Principal::Token("(file)".into()),
                     role: Role::Admin,
                 })
             }

@@ -2,23 +2,12 @@
 
 use crate::limits;
 use parking_lot::Mutex;
+use peermon_model::Principal;
 use std::cmp::Reverse;
 use std::collections::HashMap;
-use std::net::{IpAddr, Ipv4Addr};
 use std::sync::{Arc, Weak};
 use std::time::Instant;
 use tokio::sync::{Notify, Semaphore};
-
-/// The party that a connection or request counts against.
-#[derive(Clone, PartialEq, Eq, Hash, Debug)]
-pub(crate) enum Client {
-    /// A user ID on the Unix socket.
-    User(u32),
-    /// The name of a token that was presented over TCP.
-    Token(String),
-    /// A TCP client that has not authenticated.
-    Address(IpAddr),
-}
 
 /// What one client may have in progress.
 pub(crate) struct Quota {
@@ -39,25 +28,18 @@ pub(crate) struct Quota {
 
 /// The quotas of the clients that have requests in progress.
 #[derive(Default)]
-pub(crate) struct Quotas(Mutex<HashMap<Client, Weak<Quota>>>);
+pub(crate) struct Quotas(Mutex<HashMap<Principal, Weak<Quota>>>);
 
 impl Quotas {
-    pub(crate) fn get(&self, client: &Client) -> Arc<Quota> {
-        // Any local user can connect from millions of loopback addresses.
-        let client = match client {
-            Client::Address(address) if address.to_canonical().is_loopback() => {
-                &Client::Address(Ipv4Addr::LOCALHOST.into())
-            }
-            client => client,
-        };
+    pub(crate) fn get(&self, client: &Principal) -> Arc<Quota> {
         let mut quotas = self.0.lock();
         if let Some(quota) = quotas.get(client).and_then(Weak::upgrade) {
             return quota;
         }
 
         let streams_max = match client {
-            Client::User(_) => limits::UNIX_STREAMS_MAX,
-            Client::Token(_) | Client::Address(_) => limits::TCP_STREAMS_MAX,
+            Principal::User(_) => limits::UNIX_STREAMS_MAX,
+            _ => limits::TCP_STREAMS_MAX,
         };
         let quota = Arc::new(Quota {
             streams: Arc::new(Semaphore::new(streams_max)),
@@ -91,7 +73,7 @@ pub(crate) struct Slot {
 
 #[derive(Clone)]
 struct Usage {
-    client: Client,
+    client: Principal,
     busy: bool,
     since: Instant,
 }
@@ -105,7 +87,7 @@ impl Connections {
     }
 
     /// Adds a connection, evicting another one if the set is full.
-    pub(crate) fn admit(&self, client: Client) -> Arc<Slot> {
+    pub(crate) fn admit(&self, client: Principal) -> Arc<Slot> {
         let mut slots = self.slots.lock();
         slots.retain(|slot| slot.strong_count() > 0);
         if slots.len() >= self.capacity {
@@ -132,7 +114,7 @@ impl Connections {
 
 impl Slot {
     /// Records who uses the connection, and whether a request or stream is in progress.
-    pub(crate) fn update(&self, client: Client, busy: bool) {
+    pub(crate) fn update(&self, client: Principal, busy: bool) {
         *self.usage.lock() = Usage {
             client,
             busy,
@@ -141,7 +123,7 @@ impl Slot {
     }
 
     /// Returns the client that last used the connection.
-    pub(crate) fn client(&self) -> Client {
+    pub(crate) fn client(&self) -> Principal {
         self.usage.lock().client.clone()
     }
 
@@ -158,13 +140,13 @@ impl Slot {
 
 /// Returns the index of the oldest connection of the largest client, preferring idle ones.
 fn choose_eviction(usages: &[Usage]) -> Option<usize> {
-    let mut held = HashMap::<&Client, usize>::new();
+    let mut held = HashMap::<&Principal, usize>::new();
     for usage in usages {
         *held.entry(&usage.client).or_default() += 1;
     }
 
     // An attacker may have many addresses, so half of the set is reserved for token holders.
-    let is_anonymous = |usage: &&Usage| matches!(usage.client, Client::Address(_));
+    let is_anonymous = |usage: &&Usage| matches!(usage.client, Principal::Guest(_));
     let mostly_anonymous = usages.iter().filter(is_anonymous).count() * 2 > usages.len();
     // If almost all connections were busy, preferring idle ones would evict each new connection
     // before it could send its request.
@@ -195,8 +177,8 @@ mod tests {
         let start = Instant::now();
         let usage = |(name, age): (char, u64)| Usage {
             client: match name {
-                '0'..='9' => Client::Address([10, 0, 0, name as u8].into()),
-                _ => Client::Token(name.to_lowercase().collect()),
+                '0'..='9' => Principal::guest([10, 0, 0, name as u8].into()),
+                _ => Principal::Token(name.to_lowercase().to_string().into()),
             },
             busy: name.is_uppercase(),
             since: start + Duration::from_secs(age),
@@ -219,7 +201,7 @@ mod tests {
     #[test]
     fn loopback_addresses_share_one_quota() {
         let quotas = Quotas::default();
-        let get = |last| quotas.get(&Client::Address([127, 0, 0, last].into()));
+        let get = |last| quotas.get(&Principal::guest([127, 0, 0, last].into()));
         assert!(Arc::ptr_eq(&get(1), &get(9)));
     }
 

@@ -17,7 +17,7 @@ use hyper::body::Body as _;
 use hyper::server::conn::http1;
 use hyper::service::service_fn;
 use hyper_util::rt::{TokioIo, TokioTimer};
-use peermon_api::Identity;
+use peermon_model::Principal;
 use std::convert::Infallible;
 use std::future::poll_fn;
 use std::io::{self, Write};
@@ -102,7 +102,7 @@ impl Acceptor {
     async fn supervise(self: Arc<Self>, stream: Box<dyn Stream>, transport: Transport) {
         let slot = self
             .connections
-            .admit(transport.client(&Identity::Anonymous));
+            .admit(transport.client(&Principal::ANONYMOUS));
         let served = async {
             match self.handshake(stream).await {
                 Ok(stream) => serve(stream, transport, &self, &slot).await,
@@ -268,7 +268,7 @@ async fn route(
     }
 
     let (caller, credential) = app.access.authenticate(&parts, transport).await?;
-    let client = transport.client(&caller.identity);
+    let client = transport.client(&caller.principal);
     let scope = Scope {
         app: app.clone(),
         transport,

@@ -24,10 +24,7 @@ pub const ADMIN_BODY_BYTES_MAX: usize = 8 * 1024 * 1024;
 pub const SMALL_BODY_BYTES_MAX: usize = 4096;
 /// Request bodies that are received from one client at a time. Further ones wait.
 pub const UPLOADS_MAX: usize = 8;
-/// Maximum size of the responses that clients have not read yet, not counting the largest one.
-/// Beyond it, the client with the most unread bytes loses a connection.
-pub const UNREAD_BYTES_MAX: usize = 16 * 1024 * 1024;
-/// Maximum size of a response that does not count against [`UNREAD_BYTES_MAX`].
+/// Maximum size of a response that is not charged while its client has not read it.
 pub const SMALL_RESPONSE_BYTES_MAX: usize = 4096;
 
 /// Timeout for receiving request headers, and for idle connections. Exceeds the usual Prometheus

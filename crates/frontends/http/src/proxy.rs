@@ -4,7 +4,8 @@
 //! connect from the address of a proxy on the same host.
 
 use axum::http::HeaderMap;
-use peermon_api::{Caller, Error, Identity, Role};
+use peermon_api::{Caller, Error, Role};
+use peermon_model::Principal;
 use subtle::ConstantTimeEq;
 
 const SECRET_HEADER: &str = "X-Peermon-Proxy-Secret";
@@ -46,8 +47,7 @@ pub(crate) fn caller(secret: Option<&str>, headers: &HeaderMap) -> Result<Option
         }
     };
     Ok(Some(Caller {
-        // The name of a token cannot have a colon.
-        identity: Identity::Token(format!("proxy:{user}")),
+        principal: Principal::ProxyUser(user.into()),
         role,
     }))
 }

@@ -51,6 +51,8 @@ pub struct Backend {
     pub endpoints: Arc<dyn Dispatch>,
     /// The named API tokens.
     pub tokens: Option<Arc<dyn Authenticate>>,
+    /// The ledger on which unread responses draw.
+    pub memory: peermon_model::memory::Ledger,
     /// The runtime on which the server runs.
     pub runtime: Handle,
 }
@@ -133,7 +135,7 @@ impl Server {
             stopping: watch::Sender::new(false),
         });
         let (open, closed) = mpsc::channel();
-        let unread = Unread::default();
+        let unread = Unread::new(&backend.memory);
         let acceptor = |connections, tls| {
             Arc::new(Acceptor {
                 app: app.clone(),

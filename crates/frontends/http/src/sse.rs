@@ -69,7 +69,7 @@ impl StreamPermit {
         let permit = semaphore.clone().try_acquire_owned().map_err(|_| {
             Error::TooMany(format!(
                 "{} has too many open streams (limit {limit}); close one first",
-                self.scope.caller.identity
+                self.scope.caller.principal
             ))
         })?;
         self.permits.push(permit);

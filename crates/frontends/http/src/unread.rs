@@ -1,10 +1,12 @@
 //! Bounds the memory of responses that clients have not read yet.
 
-use crate::clients::{Client, Slot};
+use crate::clients::Slot;
 use crate::limits;
 use axum::body::{Body, Bytes, HttpBody};
 use hyper::body::{Frame, SizeHint};
 use parking_lot::Mutex;
+use peermon_model::Principal;
+use peermon_model::memory::{Ledger, Pool, Reservation};
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, HashMap};
 use std::pin::Pin;
@@ -12,24 +14,31 @@ use std::sync::{Arc, Weak};
 use std::task::{Context, Poll};
 
 /// The parts of responses that have been produced but not yet written to their sockets.
-#[derive(Clone, Default)]
+#[derive(Clone)]
 pub(crate) struct Unread(Arc<Mutex<Chunks>>);
 
-#[derive(Default)]
 struct Chunks {
     /// Oldest first.
     by_id: BTreeMap<u64, Chunk>,
     last_id: u64,
-    bytes: usize,
+    memory: Reservation,
 }
 
 struct Chunk {
     bytes: usize,
-    client: Client,
+    client: Principal,
     connection: Weak<Slot>,
 }
 
 impl Unread {
+    pub(crate) fn new(ledger: &Ledger) -> Unread {
+        Unread(Arc::new(Mutex::new(Chunks {
+            by_id: BTreeMap::new(),
+            last_id: 0,
+            memory: ledger.reservation(Pool::Responses, Principal::Daemon),
+        })))
+    }
+
     /// Counts each chunk of `body` until it has been written to `connection`.
     pub(crate) fn track(&self, body: Body, connection: &Arc<Slot>) -> Body {
         Body::new(TrackedBody {
@@ -45,7 +54,8 @@ impl Unread {
         }
         let mut chunks = self.0.lock();
         chunks.last_id += 1;
-        chunks.bytes += data.len();
+        let bytes = chunks.memory.bytes() + data.len();
+        chunks.memory.set(bytes);
         let id = chunks.last_id;
         let chunk = Chunk {
             bytes: data.len(),
@@ -55,6 +65,7 @@ impl Unread {
         chunks.by_id.insert(id, chunk);
 
         while let Some(chunk) = chunks.choose_eviction().and_then(|id| chunks.remove(id)) {
+            chunks.memory.note_refusal(&chunk.client);
             if let Some(connection) = chunk.connection.upgrade() {
                 connection.evict();
             }
@@ -70,18 +81,19 @@ impl Unread {
 impl Chunks {
     fn remove(&mut self, id: u64) -> Option<Chunk> {
         let chunk = self.by_id.remove(&id)?;
-        self.bytes -= chunk.bytes;
+        self.memory.shrink(chunk.bytes);
         Some(chunk)
     }
 
-    /// Returns the oldest chunk of the client with the most bytes, if the limit is exceeded.
+    /// Returns the oldest chunk of the client with the most bytes, if the pool is over its limit
+    /// even without its largest chunk.
     fn choose_eviction(&self) -> Option<u64> {
-        let excess = self.bytes.checked_sub(limits::UNREAD_BYTES_MAX)?;
+        let excess = self.memory.bytes().checked_sub(self.memory.limit())?;
         if self.by_id.values().any(|chunk| chunk.bytes >= excess) {
             return None;
         }
 
-        let mut held = HashMap::<&Client, usize>::new();
+        let mut held = HashMap::<&Principal, usize>::new();
         for chunk in self.by_id.values() {
             *held.entry(&chunk.client).or_default() += chunk.bytes;
         }

@@ -5,7 +5,8 @@ use futures_util::FutureExt;
 use futures_util::future::{BoxFuture, Shared};
 use nix::unistd::{Group, User, geteuid};
 use parking_lot::Mutex;
-use peermon_api::{Caller, Identity, Role};
+use peermon_api::{Caller, Role};
+use peermon_model::Principal;
 use std::collections::HashMap;
 use std::time::Instant;
 
@@ -83,7 +84,7 @@ fn resolve(uid: u32, gid: u32, admin_group: Option<&str>) -> Caller {
 fn caller(uid: u32, name: Option<String>, in_admin_group: bool) -> Caller {
     let is_admin = in_admin_group || uid == geteuid().as_raw();
     Caller {
-        identity: Identity::User(name.unwrap_or_else(|| uid.to_string())),
+        principal: Principal::User(name.unwrap_or_else(|| uid.to_string()).into()),
         role: if is_admin { Role::Admin } else { Role::User },
     }
 }

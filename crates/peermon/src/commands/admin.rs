@@ -43,12 +43,16 @@ enum Action {
     List,
     /// Revoke a person's key on every node
     ///
-    /// The person's earlier changes remain. The gossip key is rotated, and open invitations are
-    /// revoked. This needs the root secret, or the key of a person who was added earlier.
+    /// The person's earlier changes remain, but the API tokens and administrators that the person
+    /// added end too. The gossip key is rotated, and open invitations are revoked.
+    /// This needs the root secret, or the key of a person who was added earlier.
     #[command(after_help = "Examples:\n  peermon admin remove grace --admin-key ada.key")]
     Remove {
         /// Name or ID of the person
         name: String,
+        /// Leave the keys of the administrators that the person added valid
+        #[arg(long)]
+        keep_added: bool,
     },
 }
 
@@ -60,8 +64,8 @@ pub(crate) fn run(
     match args.action.unwrap_or(Action::List) {
         Action::Add { name } => add(name, args.json, daemon, output),
         Action::List => list(args.json, daemon, output),
-        Action::Remove { name } => {
-            let revoked = daemon.call(&RevokeAdministrator { name })?;
+        Action::Remove { name, keep_added } => {
+            let revoked = daemon.call(&RevokeAdministrator { name, keep_added })?;
             let json = json!({ "name": revoked.node, "warnings": revoked.warnings });
             let text = format!("Revoked the key of {}.", revoked.node);
             output.result(args.json, &json, &text)?;

@@ -1,9 +1,8 @@
 use crate::Failure;
 use crate::claiming::{choose_request, parse_claim_seconds};
+use crate::hosts::connect_hosts;
 use crate::output::{Cell, Column, Output, Screen, Table, age, bytes, number, sanitise, wrap};
-use crate::selection::{
-    CountArg, SelectionArgs, connect_hosts, no_eligible_nodes, warn_if_busy, warn_if_too_few,
-};
+use crate::selection::{CountArg, SelectionArgs, no_eligible_nodes, warn_if_busy, warn_if_too_few};
 use owo_colors::Style;
 use peermon_api::{Api, BestNode, BestQuery, BestResponse, ConnectionExt, RankBy};
 use peermon_placement::lsf::Lsf;

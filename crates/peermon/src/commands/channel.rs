@@ -111,7 +111,11 @@ fn set(
             watch: client.call(&ChangeWatch { id, watch })?,
             ..view
         },
-        Err(_) => client.call(&SetChannel { name, watch })?,
+        Err(_) => client.call(&SetChannel {
+            name,
+            watch,
+            expected: Some(view.watch),
+        })?,
     })
 }
 

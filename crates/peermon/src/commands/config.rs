@@ -60,10 +60,18 @@ enum Action {
     #[command(after_help = "Example:\n  peermon config export > settings.json")]
     Export,
     /// Write the cluster settings in a file from `export`
-    #[command(after_help = "Example:\n  peermon config import settings.json")]
+    #[command(
+        after_help = "Examples:\n  peermon config import settings.json\n  peermon config import backup.json --prune --dry-run"
+    )]
     Import {
         /// JSON object of values by key; a null value deletes a setting
         file: PathBuf,
+        /// Also delete all other settings, which restores the state that was exported
+        #[arg(long)]
+        prune: bool,
+        /// Only list what would change
+        #[arg(long)]
+        dry_run: bool,
     },
 }
 
@@ -88,7 +96,18 @@ pub(crate) fn run(
         }
         Some(Action::List { .. }) => return settings::list(args.json, daemon, output),
         Some(Action::Export) => return settings::list(true, daemon, output),
-        Some(Action::Import { file }) => return settings::import(file, args.json, daemon, output),
+        Some(Action::Import {
+            file,
+            prune,
+            dry_run,
+        }) => {
+            let request = peermon_admin::api::ImportSettings {
+                settings: settings::read(file)?,
+                prune: *prune,
+                dry_run: *dry_run,
+            };
+            return settings::import(&request, args.json, daemon, output);
+        }
         Some(Action::Set { key, value }) => (key.clone(), Some(value.clone())),
         Some(Action::Remove { key }) => (key.clone(), None),
     };

@@ -273,6 +273,7 @@ fn start_http(
         tokens: Some(Arc::new(peermon_access::Credentials::new(
             &daemon.context(),
         ))),
+        memory: daemon.context().memory,
         runtime: daemon.runtime(),
     };
     Server::start(config, backend).map_err(failure_with_causes)

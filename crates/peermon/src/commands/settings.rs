@@ -1,22 +1,42 @@
 //! The raw cluster settings: `peermon config list --raw`, `config export` and `config import`.
 
 use crate::Failure;
-use crate::output::{Cell, Column, Output, Table};
+use crate::output::{Cell, Column, Output, Table, sanitise};
 use peermon_admin::api::{ImportSettings, ListSettings};
 use peermon_api::{Connection, ConnectionExt};
+use std::collections::BTreeMap;
 use std::path::Path;
 
+pub(super) fn read(path: &Path) -> Result<BTreeMap<String, serde_json::Value>, Failure> {
+    std::fs::read(path)
+        .and_then(|bytes| Ok(serde_json::from_slice(&bytes)?))
+        .map_err(|error| Failure::new(format!("cannot read {}: {error}", path.display())))
+}
+
 pub(super) fn import(
-    path: &Path,
+    request: &ImportSettings,
     json: bool,
     daemon: &dyn Connection,
     output: &mut Output<'_>,
 ) -> Result<(), Failure> {
-    let settings = std::fs::read(path)
-        .and_then(|bytes| Ok(serde_json::from_slice(&bytes)?))
-        .map_err(|error| Failure::new(format!("cannot read {}: {error}", path.display())))?;
-    let keys = daemon.call(&ImportSettings { settings })?;
-    output.result(json, &keys, &format!("Imported {} setting(s).", keys.len()))
+    let changes = daemon.call(request)?;
+    if json {
+        return output.json(&changes);
+    }
+    for change in &changes {
+        output.line(&format!(
+            "{:<8} {}",
+            sanitise(&change.effect),
+            sanitise(&change.key)
+        ))?;
+    }
+    output.line(&match request.dry_run {
+        true => format!(
+            "{} setting(s) would change. Omit --dry-run to import them.",
+            changes.len()
+        ),
+        false => format!("Changed {} setting(s).", changes.len()),
+    })
 }
 
 pub(super) fn list(

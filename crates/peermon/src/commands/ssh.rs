@@ -1,17 +1,17 @@
 use crate::Failure;
 use crate::claiming::{ClaimArgs, choose_request, release, release_on_error};
 use crate::gpu_claims::{HeldClaim, shell_prefixes};
+use crate::hosts::{connect_hosts, verified_address};
 use crate::output::Output;
-use crate::selection::{SelectionArgs, connect_hosts};
+use crate::selection::SelectionArgs;
 use crate::signals;
 use peermon_api::{
     Api, BestNode, BestQuery, BestResponse, ClaimRequest, ClaimTerms, ConnectionExt,
 };
 use rustix::process::{Pid, Signal, kill_process};
-use std::collections::BTreeSet;
 use std::ffi::OsString;
 use std::io::{self, IsTerminal, Write};
-use std::net::{IpAddr, Shutdown, SocketAddr, TcpStream};
+use std::net::{Shutdown, SocketAddr, TcpStream};
 use std::os::unix::net::UnixStream;
 use std::os::unix::process::{CommandExt, ExitStatusExt};
 use std::process::Command;
@@ -65,10 +65,7 @@ const OPTIONS_WITH_VALUES: &str = "BbcDEeFIiJLlmOoPpQRSWw";
 
 pub(crate) fn run(args: &Args, service: &dyn Api, output: &mut Output<'_>) -> Result<(), Failure> {
     if let Some(port) = args.proxy {
-        let query = BestQuery {
-            include_nodes: true,
-            ..args.selection.query(Some(PROXY_CANDIDATES))
-        };
+        let query = args.selection.query(Some(PROXY_CANDIDATES));
         let response = args.claiming.choose(service, &query, Some(1), output)?;
         if query.gpu_count() > 0 {
             output
@@ -76,7 +73,7 @@ pub(crate) fn run(args: &Args, service: &dyn Api, output: &mut Output<'_>) -> Re
         }
         let claimed = response.claims.first().map(|c| c.number);
 
-        let connected = connect(&response, port);
+        let connected = connect(service, &response.best, port);
         let number = match &connected {
             // Move the claim to the node that accepted the connection.
             Ok((_, rank)) if *rank > 0 => {
@@ -241,48 +238,26 @@ fn claim_fallback(
 }
 
 /// Connects to the first reachable node. Returns the stream and the node's index in the ranking.
-fn connect(response: &BestResponse, port: u16) -> Result<(TcpStream, usize), Failure> {
+fn connect(
+    service: &dyn Api,
+    nodes: &[BestNode],
+    port: u16,
+) -> Result<(TcpStream, usize), Failure> {
     let mut errors = Vec::new();
-    for (i, node) in response.best.iter().enumerate() {
-        let mut error = io::Error::other("no address");
-        for ip in addresses(response, node) {
-            match TcpStream::connect_timeout(&SocketAddr::new(ip, port), PROXY_CONNECT_TIMEOUT) {
-                Ok(stream) => return Ok((stream, i)),
-                // The node is reachable but refused. Skip its other addresses: a private one could
-                // belong to a different machine on this network.
-                Err(e) if e.kind() == io::ErrorKind::ConnectionRefused => {
-                    error = e;
-                    break;
-                }
-                Err(e) => error = e,
-            }
+    for (index, node) in nodes.iter().enumerate() {
+        let address = verified_address(service, node, Vec::new()).map_err(io::Error::other);
+        match address.and_then(|ip| {
+            TcpStream::connect_timeout(&SocketAddr::new(ip, port), PROXY_CONNECT_TIMEOUT)
+        }) {
+            Ok(stream) => return Ok((stream, index)),
+            Err(error) => errors.push(format!("{} ({error})", node.name)),
         }
-        errors.push(format!("{} ({error})", node.name));
     }
 
     Err(Failure::new(format!(
         "cannot connect to port {port} on {}; check that an ssh server is running",
         errors.join(", ")
     )))
-}
-
-/// Returns the node's distinct addresses, preferred address first.
-fn addresses(response: &BestResponse, node: &BestNode) -> Vec<IpAddr> {
-    let view = response.nodes.iter().find(|n| n.id == node.id);
-    let advertised = view
-        .into_iter()
-        .flat_map(|n| &n.addresses)
-        .filter_map(|a| Some(a.parse::<SocketAddr>().ok()?.ip()));
-    let mut ips: Vec<IpAddr> = node
-        .address
-        .parse()
-        .ok()
-        .into_iter()
-        .chain(advertised)
-        .collect();
-    let mut seen = BTreeSet::new();
-    ips.retain(|ip| seen.insert(*ip));
-    ips
 }
 
 /// Shuts down `stream` on a termination signal.
@@ -377,28 +352,21 @@ mod tests {
             ],
             ..BestResponse::default()
         };
-        assert_eq!(connect(&response, port).expect("third node accepts").1, 2);
+        let fake = crate::testing::FakeService::new(Vec::new(), response.clone());
+        assert_eq!(
+            connect(&fake, &response.best, port)
+                .expect("third node accepts")
+                .1,
+            2
+        );
 
         response.best.truncate(2);
-        let error = connect(&response, port)
+        let error = connect(&fake, &response.best, port)
             .expect_err("no reachable node")
             .to_string();
         assert!(
             error.contains("a (no address), b (") && error.contains("ssh server"),
             "{error}"
-        );
-
-        // A multihomed node whose first address is unreachable.
-        let mut view = crate::testing::FakeService::five_nodes()
-            .nodes(&peermon_api::NodesQuery::default())
-            .expect("nodes")
-            .remove(0);
-        view.id.clone_from(&response.best[0].id);
-        view.addresses = vec!["255.255.255.255:9".into(), "127.0.0.1:9".into()];
-        response.nodes = vec![view];
-        assert_eq!(
-            connect(&response, port).expect("second address accepts").1,
-            0
         );
     }
 }

@@ -250,6 +250,7 @@ fn print_summary(status: &Status, output: &mut Output<'_>) -> Result<(), Failure
         "cluster time",
         &format!("{clock}, offset {}", seconds(status.clock_error_seconds)),
     )?;
+    print_pools(&status.memory, output)?;
     if !status.retention.is_empty() {
         let tiers: Vec<_> = status.retention.iter().map(describe_tier).collect();
         output.entry("history", &tiers.join(", "))?;
@@ -262,6 +263,42 @@ fn print_summary(status: &Status, output: &mut Output<'_>) -> Result<(), Failure
                 status.seeds_waiting.join(", ")
             ),
         )?;
+    }
+    Ok(())
+}
+
+/// Prints the pools of the memory ledger that are in use or have refused something.
+fn print_pools(ledger: &peermon_api::LedgerView, output: &mut Output<'_>) -> Result<(), Failure> {
+    use peermon_model::units::bytes;
+    if ledger.pools.is_empty() {
+        return Ok(());
+    }
+    let used: u64 = ledger.pools.iter().map(|pool| pool.used_bytes).sum();
+    let total = format!(
+        "{} of {}",
+        bytes(used as f64),
+        bytes(ledger.total_bytes as f64)
+    );
+    output.entry("memory pools", &total)?;
+
+    for pool in ledger
+        .pools
+        .iter()
+        .filter(|p| p.used_bytes > 0 || p.refused > 0)
+    {
+        let (used, limit) = (
+            bytes(pool.used_bytes as f64),
+            bytes(pool.limit_bytes as f64),
+        );
+        let mut text = format!("{used} of {limit}");
+        if let Some(principal) = &pool.last_refused {
+            text += &format!(
+                ", {} refusals, last of {}",
+                pool.refused,
+                principal.describe()
+            );
+        }
+        output.entry(&format!("  {}", pool.name.replace('_', " ")), &text)?;
     }
     Ok(())
 }

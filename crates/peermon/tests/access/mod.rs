@@ -3,6 +3,7 @@
 
 mod claims;
 mod https;
+mod inputs;
 mod limits;
 mod proxy;
 mod routes;

@@ -16,7 +16,7 @@ pub(crate) fn token_file() -> anyhow::Result<(tempfile::NamedTempFile, String)> 
     Ok((file, config))
 }
 
-fn document(daemon: &Daemon) -> Value {
+pub(super) fn document(daemon: &Daemon) -> Value {
     let json = daemon
         .client()
         .send(&Route::query("openapi.json"), Vec::new());

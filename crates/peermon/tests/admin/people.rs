@@ -2,13 +2,11 @@
 
 use super::harness::{BINARY, Cli, start, start_invited, start_with};
 use anyhow::{Context, Result, ensure};
-use peermon_access::api::{CreateToken, WhoAmI};
-use peermon_admin::api::{AddAdministrator, Drain, Invite, Revoke, SetConfig};
+use peermon_access::api::WhoAmI;
+use peermon_admin::api::Drain;
 use peermon_api::signing::{Signatures, SignedCall, SigningStep};
-use peermon_api::statement::{Appointment, Body, Invitation, Revocation, Statement};
-use peermon_api::{Call, Connection, ConnectionExt, Error, Role};
+use peermon_api::{Call, Connection, ConnectionExt, Error};
 use peermon_client::{AdminKey, Client, Target};
-use peermon_model::{NodeId, Timestamp};
 use peermon_testbed::{Daemon, TestDir};
 use serde_json::json;
 use std::fs;
@@ -305,9 +303,11 @@ fn node_that_relays_a_signed_request_gains_nothing() -> Result<()> {
     let call = SignedCall {
         path: "keys/rotate".into(),
         request: json!({}),
+        key: None,
+        seed: None,
     };
     let step = ada.send(&SignedCall::ROUTE, serde_json::to_vec(&call)?)?;
-    let SigningStep::Sign { id, bodies } = serde_json::from_slice(&step)? else {
+    let SigningStep::Sign { id, bodies, .. } = serde_json::from_slice(&step)? else {
         panic!("nothing to sign");
     };
     let forged = Signatures {
@@ -321,146 +321,4 @@ fn node_that_relays_a_signed_request_gains_nothing() -> Result<()> {
     let result = ada.send(&Signatures::ROUTE, serde_json::to_vec(&forged)?);
     assert!(matches!(result, Err(Error::Forbidden(_))), "{result:?}");
     first.omits("events --audit", "key.rotate")
-}
-
-#[test]
-fn requests_do_not_ask_for_what_a_hostile_node_would_add() {
-    let body = |statement| Body {
-        author: "admin:ada@n1".into(),
-        time: Timestamp(0),
-        statement,
-    };
-    let set = |key: &str, value: serde_json::Value| {
-        body(Statement::Set {
-            key: key.into(),
-            version: 1,
-            value: Some(value.to_string()),
-        })
-    };
-    let invite = |id, admin| {
-        body(Statement::Invite(Invitation {
-            id,
-            expires: Timestamp::from_seconds(60.0),
-            reusable: false,
-            admin,
-            issuer: id,
-            initial_key: [0; 32],
-        }))
-    };
-    let ours = NodeId([1; 32]);
-    let theirs = NodeId([2; 32]);
-    let revoke = |names: &[&str]| {
-        let nodes = names.iter().zip([ours, theirs]);
-        body(Statement::Revoke(Revocation {
-            nodes: nodes.map(|(name, id)| (id, name.to_string())).collect(),
-            ..Revocation::default()
-        }))
-    };
-    let token = |sha256: &str, role: &str| {
-        let stored =
-            json!({"sha256": sha256, "name": "t", "role": role, "created_by": "", "created": 0});
-        set("token/t", stored)
-    };
-    let appoint = body(Statement::Appoint(Appointment {
-        key: theirs,
-        name: "x".into(),
-        rank: 1,
-    }));
-
-    fn check(request: &impl Call, requested: &Body, others: &[&Body]) {
-        assert!(request.asks_for(requested), "{requested:?}");
-        for other in others {
-            assert!(!request.asks_for(other), "{other:?}");
-        }
-    }
-
-    let drain = Drain {
-        nodes: "n[1-2]".into(),
-        reason: "disk".into(),
-        seconds: Some(60.0),
-    };
-    let stored = json!({"reason": "disk", "until": 60});
-    let endless = set("drain/n1", json!({"reason": "disk"}));
-    let other_node = set("drain/n3", stored.clone());
-    let admin_token = token("b", "admin");
-    check(
-        &drain,
-        &set("drain/n2", stored),
-        &[&other_node, &endless, &admin_token, &appoint],
-    );
-
-    let request = Invite {
-        key: Some(ours),
-        ..Invite::default()
-    };
-    check(
-        &request,
-        &invite(ours, false),
-        &[&invite(theirs, false), &invite(ours, true)],
-    );
-
-    let request = SetConfig {
-        key: "k".into(),
-        value: Some("a".into()),
-        nodes: Some("n1".into()),
-    };
-    let rule = |value: &str, nodes| {
-        set(
-            "config/k/1",
-            json!({"key": "k", "value": value, "nodes": nodes}),
-        )
-    };
-    let other_value = rule("b", json!(["n1"]));
-    check(
-        &request,
-        &rule("a", json!(["n1"])),
-        &[&other_value, &rule("a", json!(null))],
-    );
-    assert!(!AddAdministrator::new("x".into(), theirs).asks_for(&appoint));
-
-    let request = Revoke { node: "n1".into() };
-    check(
-        &request,
-        &revoke(&["n1"]),
-        &[&revoke(&["n2"]), &revoke(&["n1", "n1"]), &appoint],
-    );
-
-    let delete = |key: &str| {
-        body(Statement::Set {
-            key: key.into(),
-            version: 1,
-            value: None,
-        })
-    };
-    let acknowledge = |node: &str, device: Option<&str>| {
-        body(Statement::Set {
-            key: format!("acknowledged-faults/{node}"),
-            version: 1,
-            value: Some(serde_json::json!({"device": device, "ids": [1]}).to_string()),
-        })
-    };
-    let request = peermon_api::hardware::AcknowledgeFaults {
-        node: "n1".into(),
-        device: Some("sda".into()),
-    };
-    check(
-        &request,
-        &acknowledge("n1", Some("sda")),
-        &[&acknowledge("n2", Some("sda")), &acknowledge("n1", None)],
-    );
-
-    let request = peermon_dashboards::api::RemoveDashboard { name: "t".into() };
-    check(&request, &delete("dashboard/t"), &[&delete("token/t")]);
-
-    let request = CreateToken {
-        name: "t".into(),
-        role: Role::Viewer,
-        ttl_seconds: None,
-        sha256: Some("a".into()),
-    };
-    check(
-        &request,
-        &token("a", "viewer"),
-        &[&token("b", "viewer"), &token("a", "admin")],
-    );
 }

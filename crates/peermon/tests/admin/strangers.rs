@@ -95,11 +95,11 @@ fn offer(daemon: &Daemon, key: &NodeKey, response: Result<Vec<SignedEntry>, Erro
 }
 
 fn sign(cluster: NodeId, key: &NodeKey, statement: Statement) -> SignedEntry {
-    let body = Body {
-        author: "intruder".into(),
-        time: now() - Duration::from_mins(10),
+    let body = Body::new(
+        "intruder".into(),
+        now() - Duration::from_mins(10),
         statement,
-    };
+    );
     SignedEntry::new(cluster, key, &body)
 }
 

@@ -7,7 +7,8 @@ use peermon_api::history::StoredEventsQuery;
 use peermon_api::workloads::{CPU, CPU_LIMIT, START_TIME};
 use peermon_api::{ConnectionExt, Service};
 use peermon_jobs::api::{FinishRun, GetJob, JobList, JobOrder, JobState, ListJobs};
-use peermon_model::{Point, Producer, ProducerKind};
+use peermon_model::Point;
+use peermon_model::Principal;
 use peermon_runtime::testing::{Cluster, eventually};
 use peermon_runtime::{Context, SeriesSpec, now};
 use peermon_testbed::{Daemon, Testbed, report, skip_unless_ci};
@@ -22,11 +23,7 @@ const SCRIPTS: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/tests/protocols");
 
 /// Publishes jobs that have run for 100 s and used 1 of 4 CPUs. Returns the ends of their series.
 fn publish_jobs(cx: &Context, ids: Range<u32>) -> Vec<Point> {
-    let producer = Producer {
-        kind: ProducerKind::Host,
-        name: "the host".into(),
-        series_max: 100_000,
-    };
+    let producer = Principal::Host;
     let time = now().whole_millis();
     let start = time.as_seconds() - 100.0;
     let mut points = Vec::new();

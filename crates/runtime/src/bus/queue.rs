@@ -2,6 +2,8 @@
 
 use super::Batch;
 use parking_lot::Mutex;
+use peermon_model::Principal;
+use peermon_model::memory::{Ledger, Pool, Reservation};
 use std::collections::VecDeque;
 use std::sync::{Arc, Weak};
 use tokio::sync::broadcast;
@@ -9,8 +11,9 @@ use tokio::sync::broadcast::error::{RecvError, TryRecvError};
 
 /// Batches that a consumer may fall behind by before it loses the oldest.
 const BATCHES_MAX: usize = 256;
-/// The memory of those batches, which is enough for several of the largest scrapes.
-const BYTES_MAX: usize = 16 << 20;
+/// The fraction of the memory for recording that those batches may take. With the default total,
+/// that is enough for several of the largest scrapes.
+const MEMORY_DIVISOR: usize = 4;
 
 /// A batch, until it is discarded to make room. It is freed when all consumers have received it.
 type Slot = Mutex<Option<Batch>>;
@@ -20,7 +23,7 @@ pub(super) struct Queue {
     sender: broadcast::Sender<Arc<Slot>>,
     /// The slots that a consumer may still be waiting for and their sizes, oldest first.
     waiting: VecDeque<(Weak<Slot>, usize)>,
-    bytes: usize,
+    memory: Reservation,
 }
 
 /// Receives the batches of a [`Bus`](super::Bus).
@@ -28,11 +31,11 @@ pub(super) struct Queue {
 pub struct BatchReceiver(broadcast::Receiver<Arc<Slot>>);
 
 impl Queue {
-    pub(super) fn new() -> Queue {
+    pub(super) fn new(ledger: &Ledger) -> Queue {
         Queue {
             sender: broadcast::Sender::new(BATCHES_MAX),
             waiting: VecDeque::new(),
-            bytes: 0,
+            memory: ledger.reservation(Pool::Recording, Principal::Daemon),
         }
     }
 
@@ -42,16 +45,19 @@ impl Queue {
 
     pub(super) fn send(&mut self, batch: Batch) {
         let bytes = size_of_val(&*batch);
-        self.bytes += bytes;
+        let mut held = self.memory.bytes() + bytes;
+        let held_max = self.memory.limit() / MEMORY_DIVISOR;
         while let Some((oldest, oldest_bytes)) = self.waiting.front() {
             match oldest.upgrade() {
-                Some(_) if self.bytes <= BYTES_MAX => break,
+                Some(_) if held <= held_max => break,
                 Some(slot) => *slot.lock() = None,
                 None => {}
             }
-            self.bytes -= oldest_bytes;
+            held -= oldest_bytes;
             self.waiting.pop_front();
         }
+
+        self.memory.set(held);
 
         let slot = Arc::new(Mutex::new(Some(batch)));
         self.waiting.push_back((Arc::downgrade(&slot), bytes));

@@ -2,12 +2,12 @@
 
 use super::SeriesSpec;
 use super::id_map::IdMap;
-use super::quota::{self, Quotas};
+use super::quota::{Charge, Quotas};
 use peermon_api::Error;
+use peermon_model::Principal;
+use peermon_model::memory::Ledger;
 use peermon_model::names::{NAME_LABEL, PUSHED_BY};
-use peermon_model::{
-    Instant, Point, Producer, ProducerKind, Selector, Series, SeriesId, SeriesKey, Timestamp,
-};
+use peermon_model::{Instant, Point, Selector, Series, SeriesId, SeriesKey, Timestamp};
 use std::borrow::{Borrow, Cow};
 use std::cmp::Ordering;
 use std::collections::{BTreeMap, BTreeSet, HashMap};
@@ -25,7 +25,7 @@ const CLEANUP_INTERVAL: Duration = Duration::from_secs(20);
 
 type Help = Arc<Cow<'static, str>>;
 
-#[derive(Debug, Default)]
+#[derive(Debug)]
 pub(super) struct Registry {
     entries: IdMap<Entry>,
     families: BTreeMap<String, Family>,
@@ -43,7 +43,7 @@ pub(super) struct Registry {
 struct Entry {
     series: Arc<Series>,
     help: Help,
-    weight: usize,
+    charge: Charge,
     ttl: Duration,
     updated: Instant,
     /// Its time in [`Registry::checks`].
@@ -66,7 +66,7 @@ struct ByKey(Arc<Series>);
 /// A metric name that listeners may use only with a `pushed_by` label, which alert rules ignore.
 #[derive(Debug)]
 struct Claim {
-    producer: Arc<str>,
+    producer: Principal,
     series: usize,
     changed: Instant,
 }
@@ -80,28 +80,43 @@ enum Standing {
 }
 
 impl Registry {
+    pub(super) fn new(ledger: &Ledger) -> Registry {
+        Registry {
+            entries: IdMap::default(),
+            families: BTreeMap::new(),
+            checks: BTreeSet::new(),
+            claims: HashMap::new(),
+            quotas: Quotas::new(ledger),
+            ended: Vec::new(),
+            next_id: 0,
+            cleaned: Instant::default(),
+        }
+    }
+
     /// Implements [`Bus::register`](super::Bus::register).
     pub(super) fn register(
         &mut self,
-        producer: &Producer,
+        producer: &Principal,
+        series_max: usize,
         spec: SeriesSpec,
         now: Instant,
     ) -> Result<Arc<Series>, Error> {
-        let standing = Standing::of(&spec.key, Some(producer.kind));
+        let standing = Standing::of(&spec.key, Some(producer));
         let existing = self.find(&spec.key).cloned();
         if let Some(existing) = &existing {
             let owner = existing.producer.as_ref().expect("a registered series");
-            if owner.name == producer.name {
+            if owner.owner() == producer.owner() {
                 self.renew(existing.id, spec.ttl, now);
                 return Ok(Arc::clone(existing));
             }
             // Whoever came first, the host's series belong to the host.
-            let is_displaced = (producer.kind.is_built_in() && !owner.kind.is_built_in())
-                || (standing == Standing::Claims && owner.kind == ProducerKind::Listener);
+            let is_displaced = (producer.is_built_in() && !owner.is_built_in())
+                || (standing == Standing::Claims && matches!(owner, Principal::Listener(_)));
             if !is_displaced {
                 return Err(Error::Conflict(format!(
                     "{} belongs to {}; choose another name or add a label",
-                    spec.key, owner.name
+                    spec.key,
+                    owner.describe()
                 )));
             }
         }
@@ -110,7 +125,8 @@ impl Registry {
         {
             return Err(Error::Conflict(format!(
                 "{} is a metric of {}; choose another name",
-                spec.key.metric, claim.producer
+                spec.key.metric,
+                claim.producer.describe()
             )));
         }
 
@@ -127,8 +143,8 @@ impl Registry {
             kind: spec.kind,
             producer: Some(producer.clone()),
         });
-        let weight = quota::weight(&series, help_bytes);
-        self.quotas.add(producer, &series.key, weight, now)?;
+        let charge = Charge::new(&series, help_bytes, series_max);
+        self.quotas.add(&series, charge, series_max, now)?;
 
         if let Some(displaced) = existing {
             self.end(displaced.id, now);
@@ -139,7 +155,7 @@ impl Registry {
         self.insert(Entry {
             series: Arc::clone(&series),
             help,
-            weight,
+            charge,
             ttl: spec.ttl,
             updated: now,
             check: now + spec.ttl,
@@ -163,7 +179,7 @@ impl Registry {
         let entry = self.entries.remove(&id)?;
         let series = entry.series;
         self.checks.remove(&(entry.check, id));
-        self.quotas.remove(&series, entry.weight, now);
+        self.quotas.remove(&series, entry.charge, now);
 
         let name = &series.key.metric;
         let family = self.families.get_mut(name).expect("an indexed series");
@@ -171,7 +187,7 @@ impl Registry {
         if family.series.is_empty() {
             self.families.remove(name);
         }
-        if Standing::of(&series.key, series.producer_kind()) == Standing::Claims
+        if Standing::of(&series.key, series.producer.as_ref()) == Standing::Claims
             && let Some(claim) = self.claims.get_mut(name)
         {
             claim.series -= 1;
@@ -293,13 +309,13 @@ impl Registry {
     }
 
     /// Counts a series that claims its name. The first one ends the listeners' series of that name.
-    fn claim(&mut self, producer: &Producer, name: &str, now: Instant) {
+    fn claim(&mut self, producer: &Principal, name: &str, now: Instant) {
         if let Some(claim) = self.claims.get_mut(name) {
             claim.series += 1;
             return;
         }
         let claim = Claim {
-            producer: Arc::clone(&producer.name),
+            producer: producer.clone(),
             series: 1,
             changed: now,
         };
@@ -307,7 +323,7 @@ impl Registry {
 
         let named = self.families.get(name).into_iter().flat_map(|f| &f.series);
         let yielding: Vec<_> = named
-            .filter(|ByKey(s)| Standing::of(&s.key, s.producer_kind()) == Standing::Yields)
+            .filter(|ByKey(s)| Standing::of(&s.key, s.producer.as_ref()) == Standing::Yields)
             .map(|ByKey(series)| series.id)
             .collect();
         for id in yielding {
@@ -329,10 +345,10 @@ impl Registry {
 }
 
 impl Standing {
-    fn of(key: &SeriesKey, producer: Option<ProducerKind>) -> Standing {
+    fn of(key: &SeriesKey, producer: Option<&Principal>) -> Standing {
         match producer {
             _ if key.labels.contains_key(PUSHED_BY) => Standing::Neutral,
-            Some(ProducerKind::Listener) => Standing::Yields,
+            Some(Principal::Listener(_)) => Standing::Yields,
             _ => Standing::Claims,
         }
     }

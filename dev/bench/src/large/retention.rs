@@ -6,7 +6,8 @@
 use super::verdict;
 use anyhow::Result;
 use peermon_bench::table::Table;
-use peermon_model::{Kind, Point, Producer, ProducerKind, Selector, Series, Timestamp};
+use peermon_model::Principal;
+use peermon_model::{Kind, Point, Selector, Series, Timestamp};
 use peermon_sim::Rng;
 use peermon_storage::{LOCAL, Limits, RangeQuery, SeriesData, SeriesFilter, Store};
 use peermon_testbed::TestDir;
@@ -150,11 +151,7 @@ impl Model {
         let is_exact = |scale: &f64| values.iter().all(|v| (v * scale).round() / scale == *v);
 
         let series = Series {
-            producer: Some(Producer {
-                kind: ProducerKind::Host,
-                name: "host".into(),
-                series_max: usize::MAX,
-            }),
+            producer: Some(Principal::Host),
             ..Series::clone(&data.series)
         };
         Some(Model {

@@ -3,7 +3,8 @@
 use super::{DAY, HOUR};
 use anyhow::{Result, ensure};
 use peermon_api::archive::RawSeries;
-use peermon_model::{Kind, Point, Producer, ProducerKind, Series, SeriesId, Timestamp};
+use peermon_model::Principal;
+use peermon_model::{Kind, Point, Series, SeriesId, Timestamp};
 use peermon_storage::{LOCAL, Limits, Store};
 use std::ops::Range;
 use std::path::Path;
@@ -74,11 +75,7 @@ fn register((raw, id): (&RawSeries, u64)) -> Arc<Series> {
         key: raw.key.clone(),
         unit: raw.unit,
         kind: raw.kind,
-        producer: Some(Producer {
-            kind: ProducerKind::Host,
-            name: "host".into(),
-            series_max: usize::MAX,
-        }),
+        producer: Some(Principal::Host),
     })
 }
 

@@ -117,6 +117,7 @@ impl Publisher {
             in_state: Duration::from_secs_f64(now),
             hidden: false,
             awaited: false,
+            claimed: None,
         }
     }
 }

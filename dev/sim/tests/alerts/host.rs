@@ -126,7 +126,12 @@ impl Host {
                 [] => SavedState::default(),
                 json => serde_json::from_slice(json).expect("the state file is valid"),
             };
-            let mut alerter = Alerter::new(&moment, self.settings.policy.clone(), saved);
+            let mut alerter = Alerter::new(
+                &moment,
+                self.settings.policy.clone(),
+                saved,
+                Default::default(),
+            );
             alerter.handle_revoked(self.settings.revoked.clone());
             alerter
         });

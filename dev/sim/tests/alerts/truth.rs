@@ -165,7 +165,7 @@ impl<'a> Truth<'a> {
         let may_apply = |silence: &Silence| {
             frame.time < silence.until + slack
                 && self.installations().any(|host| {
-                    silence.node_ids.contains(&host.id)
+                    silence.node_ids.contains(host.id)
                         || host.names().any(|name| silence.nodes.contains(name))
                 })
         };
@@ -180,7 +180,7 @@ impl<'a> Truth<'a> {
             let mut hosts = self.installations();
             frame.time + slack < silence.until
                 && (silence.nodes.contains(&self.key.node)
-                    || hosts.all(|host| silence.node_ids.contains(&host.id)))
+                    || hosts.all(|host| silence.node_ids.contains(host.id)))
         };
         let host = frame.hosts.get(host);
         host.is_some_and(|host| host.settings.policy.silences.values().any(applies))

@@ -16,13 +16,9 @@ fn settings_converge_after_a_partition_and_survive_a_restart() {
     let set = |replica: &mut Replica, time, key: &str, value: Option<u8>| {
         let time = Timestamp(time);
         let statement = replica
-            .set(key.into(), value.map(Into::into), time)
+            .set(key.into(), value.map(Into::into), None, time)
             .expect("valid key");
-        let body = Body {
-            author: "test".into(),
-            time,
-            statement,
-        };
+        let body = Body::new("test".into(), time, statement);
         replica.merge(vec![SignedEntry::new(root.cluster(), root.key(), &body)]);
     };
 

@@ -187,7 +187,8 @@ impl SeriesCursor {
         // Conditions in SQL could skip any number of rows without a look at the deadline.
         let mut statement = db.prepare_cached(
             "SELECT id, target, labels,
-                    (NOT ended OR last >= ?3) AND (?4 OR origin = '' OR (?5 AND origin GLOB '/*'))
+                    (NOT ended OR last >= ?3) AND (?4 OR origin = '' OR (?5 AND origin GLOB '/*')),
+                    (SELECT name FROM producers WHERE producers.id = producer)
              FROM series WHERE metric = ?1 AND id > ?2 ORDER BY id",
         )?;
         let mut rows = statement.query(params![
@@ -214,7 +215,7 @@ impl SeriesCursor {
                         key,
                         unit: metric.unit,
                         kind: metric.kind,
-                        producer: None,
+                        producer: (row.get::<_, Option<String>>(4)?.as_deref()).map(Into::into),
                     });
                 }
             }

@@ -1,8 +1,7 @@
 //! The table of series: shares, expiry, and what constants cost.
 
-use peermon_model::{
-    Kind, Point, Producer, ProducerKind, Series, SeriesId, SeriesKey, Timestamp, Unit,
-};
+use peermon_model::Principal;
+use peermon_model::{Kind, Point, Series, SeriesId, SeriesKey, Timestamp, Unit};
 use peermon_storage::{Error, LOCAL, Limits, Listing, RangeQuery, Refused, SeriesFilter, Store};
 use std::ops::Range;
 use std::sync::Arc;
@@ -24,22 +23,18 @@ fn open(directory: &TempDir) -> Result<Store, Error> {
 }
 
 /// Returns one sample for each ID, of a metric that is named after its producer.
-fn points(producer: &str, ids: Range<usize>, time: i64) -> Vec<Point> {
-    let kind = match producer {
-        "host" => ProducerKind::Host,
-        _ => ProducerKind::User,
+fn points(name: &str, ids: Range<usize>, time: i64) -> Vec<Point> {
+    let producer = match name {
+        "host" => Principal::Host,
+        _ => name.into(),
     };
     let point = |id: usize| Point {
         series: Arc::new(Series {
             id: SeriesId(0),
-            key: SeriesKey::new("n1", producer).with_label("id", &id.to_string()),
+            key: SeriesKey::new("n1", name).with_label("id", &id.to_string()),
             unit: Unit::Count,
             kind: Kind::Gauge,
-            producer: Some(Producer {
-                kind,
-                name: producer.into(),
-                series_max: usize::MAX,
-            }),
+            producer: Some(producer.clone()),
         }),
         time: Timestamp::from_millis(time * 1000),
         value: 1.0,

@@ -231,7 +231,7 @@ async fn responses_that_the_caller_does_not_read_are_limited() -> TestResult {
     let requests = (0..=MEMBER_BUDGET / STREAM_WINDOW as usize).map(|_| {
         network
             .transport(SERVER)
-            .send(key(RELAY).id(), &route, vec![])
+            .send(key(RELAY).id(), None, &route, vec![])
     });
     let _unread = tokio::spawn(future::join_all(requests));
     let mut session = listed_member().accept(&listener).await?;

@@ -58,9 +58,11 @@ fn incompatible_member_is_named_until_versions_overlap() {
         problem.starts_with("new supports protocol versions 8 to 9"),
         "{problem}"
     );
-    let reply = old
-        .runtime()
-        .block_on(cx.host.send(new_host.id(), &Route::peer("locate"), vec![]));
+    let reply =
+        old.runtime().block_on(
+            cx.host
+                .send(new_host.id(), None, &Route::peer("locate"), vec![]),
+        );
     assert_eq!(reply.err().map(|error| error.to_string()), Some(problem));
 
     new_host.advertise(Extension::VERSIONS, Some(vec![1, 9]));

@@ -9,7 +9,8 @@ use crate::{
     Detail, Error, Grid, LOOKBACK, Millis, Query, Read, Storage, StoredSeries, Visitor,
     matches_series, series_labels,
 };
-use peermon_model::{LabelSet, Point, Producer, Selector, Series, SeriesKey};
+use peermon_model::Principal;
+use peermon_model::{LabelSet, Point, Selector, Series, SeriesKey};
 use recent::{Recent, Retention};
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -32,7 +33,7 @@ pub struct Buffer {
     /// The node, and the labels that its series get.
     node: (String, LabelSet),
     /// The memory of each producer's series. `None` is the host and the daemon.
-    bytes: BTreeMap<Option<Producer>, usize>,
+    bytes: BTreeMap<Option<Principal>, usize>,
     bytes_max: usize,
     dropped: u64,
 }
@@ -179,6 +180,19 @@ impl Buffer {
         self.bytes.values().sum()
     }
 
+    /// Returns the part of [`Buffer::memory_bytes`] that the host's and the daemon's series take.
+    pub fn built_in_bytes(&self) -> usize {
+        self.bytes.get(&None).copied().unwrap_or_default()
+    }
+
+    /// Changes the limit on its memory, and removes what no longer fits.
+    pub fn set_bytes_max(&mut self, bytes_max: usize) {
+        self.bytes_max = bytes_max;
+        if self.memory_bytes() > bytes_max + bytes_max / 8 {
+            self.evict();
+        }
+    }
+
     /// Counts how often a series was refused or removed for lack of memory.
     pub fn dropped(&self) -> u64 {
         self.dropped
@@ -233,7 +247,7 @@ impl Buffer {
     }
 
     /// Returns the producer that must give up memory first.
-    fn largest(&self) -> Option<Producer> {
+    fn largest(&self) -> Option<Principal> {
         let shares = self.bytes.iter().filter(|(_, bytes)| **bytes > 0);
         let largest = shares.max_by_key(|(producer, bytes)| (producer.is_some(), **bytes));
         largest.and_then(|(producer, _)| producer.clone())
@@ -350,12 +364,12 @@ fn node_labels(node: &(String, LabelSet), key: &SeriesKey) -> LabelSet {
 }
 
 /// Returns the producer whose share a series counts against, or `None` if it comes first.
-fn share(series: &Series) -> Option<Producer> {
+fn share(series: &Series) -> Option<Principal> {
     let producer = series.producer.as_ref();
-    producer.filter(|p| !p.kind.is_built_in()).cloned()
+    producer.filter(|p| !p.is_built_in()).cloned()
 }
 
-fn subtract(bytes: &mut BTreeMap<Option<Producer>, usize>, entry: &Entry) {
+fn subtract(bytes: &mut BTreeMap<Option<Principal>, usize>, entry: &Entry) {
     if let Some(total) = bytes.get_mut(&share(&entry.series)) {
         *total = total.saturating_sub(entry.memory_bytes());
     }

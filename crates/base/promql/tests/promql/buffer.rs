@@ -1,10 +1,9 @@
 //! Live evaluation over a [`Buffer`].
 
 use crate::{assert_near, evaluate, value_at};
+use peermon_model::Principal;
 use peermon_model::float::STALE;
-use peermon_model::{
-    Kind, LabelSet, Point, Producer, ProducerKind, Series, SeriesId, SeriesKey, Timestamp, Unit,
-};
+use peermon_model::{Kind, LabelSet, Point, Series, SeriesId, SeriesKey, Timestamp, Unit};
 use peermon_promql::{Buffer, Grid, MemoryStorage, Millis, Query, Sample, StoredSeries, notation};
 use std::sync::Arc;
 
@@ -14,11 +13,7 @@ fn series(device: usize, user: Option<&str>) -> Arc<Series> {
         key: SeriesKey::new("n1", "x").with_label("device", &device.to_string()),
         unit: Unit::Bytes,
         kind: Kind::Gauge,
-        producer: Some(Producer {
-            kind: user.map_or(ProducerKind::Host, |_| ProducerKind::User),
-            name: user.unwrap_or("host").into(),
-            series_max: usize::MAX,
-        }),
+        producer: Some(user.map_or(Principal::Host, Principal::from)),
     })
 }
 

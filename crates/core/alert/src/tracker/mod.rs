@@ -70,7 +70,7 @@ pub(crate) struct Tracker {
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
 struct Tracked {
     /// The owner of the series, or `None` for the host.
-    producer: Option<Arc<str>>,
+    producer: Option<peermon_model::Principal>,
     /// Whether the rule's action may not be taken, because a listener caused the alert.
     is_from_listener: bool,
     /// The labels of the alert's series in the rule's subject.
@@ -206,11 +206,11 @@ impl Tracker {
                     None if tracked.lifecycle.is_firing() => 2,
                     None => 3,
                 };
-                (rank, labels, tracked.producer.as_deref())
+                (rank, labels, tracked.producer.as_ref())
             });
             let added = new
                 .iter()
-                .map(|(labels, e)| (1, *labels, e.producer.as_deref()));
+                .map(|(labels, e)| (1, *labels, e.producer.as_ref()));
             let mut candidates: Vec<_> = old.chain(added).collect();
             candidates.sort_by_key(|(rank, ..)| *rank);
             let candidates = interleave(candidates, |(_, _, producer)| Claim {
@@ -544,7 +544,7 @@ impl Tracked {
                     state,
                     suppressed,
                     since: self.lifecycle.since(),
-                    producer: self.producer.as_deref().map(Into::into),
+                    producer: self.producer.clone(),
                     ..describe::alert(setting, occurrence)
                 }));
                 self.is_outdated = false;

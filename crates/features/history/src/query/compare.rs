@@ -10,7 +10,7 @@ use peermon_api::{Caller, Error, find_node};
 use peermon_compare::{Comparer, Node, Period, Question};
 use peermon_model::{NodeEntry, Snapshot, Timestamp};
 use peermon_promql::{Query, ValueType};
-use peermon_runtime::{NodeSelector, Owner, Reservation, blocking, now};
+use peermon_runtime::{NodeSelector, Reservation, blocking, now};
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Range;
 use std::time::Duration;
@@ -40,14 +40,14 @@ pub(super) async fn serve(
     let job = timeout_at(deadline, locate_job(&queries, &request)).await;
     let job = job.map_err(timed_out)??;
     let period = Period::covering(period(&request, job.as_ref())?);
-    let slot = timeout_at(deadline, queries.comparisons.acquire(&caller.identity)).await;
+    let slot = timeout_at(deadline, queries.comparisons.acquire(&caller.principal)).await;
     let _slot = slot.map_err(timed_out)?;
 
     let table = queries.cx.host.table();
     let subject = request.node.as_ref().map(|name| find_node(&table, name));
     let subject = subject.transpose()?;
     let (nodes, strangers) = choose_nodes(&table, &request, job.as_ref(), subject)?;
-    let mut memory = queries.cx.memory.reservation(Owner::from(&caller.identity));
+    let mut memory = queries.cx.memory.for_request(&caller.principal);
     memory.grow(nodes.len() * NODE_BYTES)?;
     let question = Question {
         node: subject.map(|node| node.record.name.to_string()),

@@ -64,7 +64,7 @@ impl Queries {
         nodes: Option<&str>,
         source: HistorySource,
     ) -> Result<Scope, Error> {
-        let slot = self.slots.acquire(&caller.identity).await;
-        Scope::new(&self.cx, &caller.identity, slot, nodes, source)
+        let slot = self.slots.acquire(&caller.principal).await;
+        Scope::new(&self.cx, &caller.principal, slot, nodes, source)
     }
 }

@@ -14,6 +14,7 @@ use peermon_api::history::{
 use peermon_api::query::{Evaluate, Evaluation};
 use peermon_api::select::{SELECTORS_MAX, check_selectors};
 use peermon_api::{Caller, Error};
+use peermon_model::labels_bytes;
 use peermon_model::{Kind, Labels, Selector, SeriesKey, Timestamp, Unit};
 use peermon_promql::{Query, STEPS_MAX};
 use peermon_runtime::{Reservation, blocking};
@@ -87,7 +88,11 @@ pub(super) async fn serve(
         };
         let evaluation = promql::evaluate(queries.clone(), caller.clone(), range).await?;
         let known = response.series.len();
+        // A series without a name is named after its query.
+        let copies = query.to_string().len() * evaluation.series.len();
+        memory.grow(copies)?;
         add_evaluation(&mut response, query, evaluation, &node_labels);
+        memory.shrink(copies);
         reserve(&mut memory, &response.series[known..])?;
     }
 
@@ -347,7 +352,10 @@ fn identity(series: &HistorySeries) -> (&str, &str, &Labels) {
 /// Counts series that are kept while further queries run.
 fn reserve(memory: &mut Reservation, series: &[HistorySeries]) -> Result<(), Error> {
     let bytes = series.iter().map(|one| {
-        one.metric.len() + one.points.len() * POINT_BYTES + one.bands.len() * BAND_BYTES
+        one.metric.len()
+            + labels_bytes(&one.labels)
+            + one.points.len() * POINT_BYTES
+            + one.bands.len() * BAND_BYTES
     });
     memory.grow(bytes.sum())?;
     Ok(())

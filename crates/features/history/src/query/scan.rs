@@ -64,7 +64,7 @@ impl Forwarder<'_> {
         let mut coverage = self.coverage.lock();
         coverage.add(series, &mut data.buckets, provenance);
         let bytes = coverage.periods.len() * PERIOD_BYTES;
-        self.coverage_memory.lock().resize(bytes)
+        Ok(self.coverage_memory.lock().resize(bytes)?)
     }
 }
 

@@ -3,10 +3,11 @@
 use super::probes::Probes;
 use futures_util::{Stream, StreamExt, stream};
 use peermon_api::history::{HistorySource, UnansweredNode};
-use peermon_api::{Call, Error, Identity};
+use peermon_api::{Call, Error};
+use peermon_model::Principal;
 use peermon_model::names::INSTANCE;
 use peermon_model::{NodeId, Selector, Snapshot, Timestamp};
-use peermon_runtime::{Context, NodeSelector, Owner, Reservation, Slot, is_live, now};
+use peermon_runtime::{Context, NodeSelector, Reservation, Slot, is_live, now};
 use std::collections::BTreeSet;
 use std::ops::Range;
 use std::sync::Arc;
@@ -75,7 +76,7 @@ pub(super) struct Scope {
     pub(super) probes: Option<Probes>,
     /// Whether to ignore the latest values of nodes whose history is off.
     pub(super) stored_only: bool,
-    owner: Owner,
+    owner: Principal,
     /// The caller's slot, and the memory of the names above.
     _held: Arc<(Slot, Reservation)>,
 }
@@ -83,7 +84,7 @@ pub(super) struct Scope {
 impl Scope {
     pub(super) fn new(
         cx: &Context,
-        caller: &Identity,
+        caller: &Principal,
         slot: Slot,
         nodes: Option<&str>,
         source: HistorySource,
@@ -103,8 +104,8 @@ impl Scope {
                 .filter(|node| node.hidden && !node.record.listen_only);
             selected.extend(hidden.filter(|node| names.insert(node.record.name.to_string())));
         }
-        let owner = Owner::from(caller);
-        let mut memory = cx.memory.reservation(owner.clone());
+        let owner = caller.clone();
+        let mut memory = cx.memory.for_request(&owner);
         let bytes: usize = names.iter().map(|name| name.len() + NAME_BYTES).sum();
         memory.grow(bytes * NAME_COPIES)?;
         let targets = nodes.map(|_| names.iter().cloned().collect());
@@ -140,7 +141,7 @@ impl Scope {
 
     /// Returns an empty reservation that counts against the caller.
     pub(super) fn reservation(&self) -> Reservation {
-        self.cx.memory.reservation(self.owner.clone())
+        self.cx.memory.for_request(&self.owner)
     }
 
     /// Returns the part of this scope that concerns one target.

@@ -56,7 +56,7 @@ impl Engine {
                 "`timeout` must be at most {TIMEOUT_MAX:?}"
             )));
         }
-        let slot = self.statements.acquire(&caller.identity).await;
+        let slot = self.statements.acquire(&caller.principal).await;
         let mut scope = self
             .queries
             .begin(&caller, query.nodes.as_deref(), query.source)
@@ -82,7 +82,7 @@ impl Engine {
         }
 
         let memory = Mutex::new(scope.reservation());
-        let reserve: sql::Reserve = Arc::new(move |bytes| memory.lock().grow(bytes));
+        let reserve: sql::Reserve = Arc::new(move |bytes| Ok(memory.lock().grow(bytes)?));
         // This future is dropped if the client disconnects.
         let cancelled = CancellationToken::new();
         let _cancel_on_drop = cancelled.clone().drop_guard();

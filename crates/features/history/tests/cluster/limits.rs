@@ -4,12 +4,14 @@ use super::{
     ReadSamples, TestResult, ago, publish, query, register, select, statement, values,
     wait_for_copy,
 };
-use peermon_api::{Caller, Error, Identity, Role, Stream};
+use peermon_api::{Caller, Error, Role, Stream};
 use peermon_history::FEATURE;
 use peermon_history::api::SqlQuery;
+use peermon_model::Principal;
+use peermon_model::memory::Pool;
 use peermon_model::{NodeId, Series, Timestamp};
 use peermon_runtime::testing::{Cluster, eventually};
-use peermon_runtime::{Context, Feature, Owner, now};
+use peermon_runtime::{Context, Feature, now};
 use peermon_storage::{RangeQuery, SeriesData, SeriesFilter};
 use peermon_timeseries::Bucket;
 use serde_json::json;
@@ -17,7 +19,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 const ANONYMOUS: Caller = Caller {
-    identity: Identity::Anonymous,
+    principal: Principal::ANONYMOUS,
     role: Role::Viewer,
 };
 
@@ -73,7 +75,8 @@ async fn sql_reads_as_much_as_it_needs_and_stops_when_it_is_cancelled() -> TestR
     let references = Arc::strong_count(&series);
     let is_reading = || Arc::strong_count(&series) > references;
     let stopped = async || {
-        let check = async || (!is_reading() && cx.memory.used() == 0).then_some(());
+        let check =
+            async || (!is_reading() && cx.memory.usage(Pool::Requests).used == 0).then_some(());
         // The statements' own time limit is longer.
         let wait = tokio::time::timeout(Duration::from_secs(30), eventually("the end", check));
         wait.await.expect("the statement stops");
@@ -123,12 +126,12 @@ async fn unread_stream_holds_one_page_and_delays_nobody() -> TestResult {
         .await
         .transpose()?;
     let series_bytes = 10_000 * size_of::<Bucket>();
-    assert_eq!(cx.memory.used() / series_bytes, 1);
+    assert_eq!(cx.memory.usage(Pool::Requests).used / series_bytes, 1);
 
     publish(&cx, "app_y", ago(10), &[2.0]).await;
     assert_eq!(values(&cx.call(&query("app_y")).await?), [2.0]);
     drop(items);
-    let is_free = async || (cx.memory.used() == 0).then_some(());
+    let is_free = async || (cx.memory.usage(Pool::Requests).used == 0).then_some(());
     eventually("the memory", is_free).await;
     Ok(())
 }
@@ -152,7 +155,7 @@ async fn memory_limit_falls_on_the_caller_that_reached_it() -> TestResult {
     let cluster = Cluster::new(1, &[FEATURE]);
     let cx = cluster.node(0);
     publish(&cx, "app.x", ago(30_000), &vec![1.0; 30_000]).await;
-    let mut held = cx.memory.reservation(Owner::from(&ANONYMOUS.identity));
+    let mut held = cx.memory.for_request(&ANONYMOUS.principal);
     held.grow(31 << 20)?;
 
     let sum = statement("SELECT sum(value) FROM samples WHERE metric = 'app.x'");

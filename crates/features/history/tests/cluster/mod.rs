@@ -12,9 +12,8 @@ use peermon_api::history::{HistoryQuery, HistoryResponse};
 use peermon_api::select::Select;
 use peermon_api::{Error, JournalEvent, Route, Subscribe};
 use peermon_history::api::SqlQuery;
-use peermon_model::{
-    Kind, Point, Producer, ProducerKind, Series, SeriesKey, Timestamp, Unit, names,
-};
+use peermon_model::Principal;
+use peermon_model::{Kind, Point, Series, SeriesKey, Timestamp, Unit, names};
 use peermon_runtime::testing::{Cluster, eventually};
 use peermon_runtime::{Context, SeriesSpec, now};
 use peermon_storage::{RangeQuery, SeriesData, SeriesFilter};
@@ -46,11 +45,7 @@ fn register(cx: &Context, name: &str) -> Arc<Series> {
         ttl: Duration::from_hours(1),
     };
     // With the recorder's name, a test can add earlier heartbeats.
-    let producer = Producer {
-        kind: ProducerKind::Daemon,
-        name: "history".into(),
-        series_max: usize::MAX,
-    };
+    let producer = Principal::Daemon;
     cx.bus.register(&producer, spec).expect("a new series")
 }
 

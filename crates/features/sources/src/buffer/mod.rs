@@ -17,8 +17,9 @@ use crate::spec::Spec;
 use keys::Keys;
 use lines::{Lines, Outcome};
 use peermon_api::JournalEvent;
+use peermon_model::Principal;
 use peermon_model::names::UP;
-use peermon_model::{Metric, ProducerKind, SeriesKey, Timestamp, Unit};
+use peermon_model::{Metric, SeriesKey, Timestamp, Unit};
 use peermon_runtime::Bus;
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -137,15 +138,16 @@ struct Warnings {
 
 impl Buffer {
     pub(crate) fn new(spec: Arc<Spec>, node: &str, jobs: Jobs) -> Buffer {
-        let kind = if spec.is_listener() {
-            ProducerKind::Listener
+        let source = Principal::Source(spec.name.as_str().into());
+        let producer = if spec.is_listener() {
+            Principal::Listener(spec.name.as_str().into())
         } else {
-            ProducerKind::Source
+            source.clone()
         };
         Buffer {
             keys: Keys::new(Arc::clone(&spec), node, jobs),
-            series: Table::new(&spec, kind, spec.series_max),
-            reports: Table::new(&spec, ProducerKind::Source, usize::MAX),
+            series: Table::new(&spec, producer, spec.series_max),
+            reports: Table::new(&spec, source, usize::MAX),
             lines: Lines::new(spec.series_max),
             spec,
             targets: BTreeMap::new(),

@@ -7,8 +7,9 @@ use crate::sample::Sample;
 use crate::spec::Spec;
 use indexmap::IndexMap;
 use peermon_api::Error;
+use peermon_model::Principal;
 use peermon_model::names::PUSHED_BY;
-use peermon_model::{Kind, Point, Producer, ProducerKind, Series, SeriesKey, Timestamp, Unit};
+use peermon_model::{Kind, Point, Series, SeriesKey, Timestamp, Unit};
 use peermon_runtime::{Bus, SeriesSpec};
 use std::collections::HashMap;
 use std::hash::BuildHasher;
@@ -108,19 +109,16 @@ struct Usage {
 
 /// Registers series on the bus.
 struct Registrar {
-    producer: Producer,
+    producer: Principal,
+    /// The source's own limit, from which the rate of its new series follows.
+    series_max: usize,
     source: String,
     /// Expires only if the source stops without ending its series.
     ttl: Duration,
 }
 
 impl Table {
-    pub(super) fn new(spec: &Spec, kind: ProducerKind, series_max: usize) -> Table {
-        let producer = Producer {
-            kind,
-            name: format!("source {}", spec.name).into(),
-            series_max,
-        };
+    pub(super) fn new(spec: &Spec, producer: Principal, series_max: usize) -> Table {
         Table {
             entries: IndexMap::new(),
             position: Position::default(),
@@ -131,6 +129,7 @@ impl Table {
             series_max,
             registrar: Registrar {
                 producer,
+                series_max,
                 source: spec.name.clone(),
                 ttl: spec.ttl + spec.interval * 4 + spec.timeout,
             },
@@ -394,7 +393,7 @@ impl Table {
     }
 
     fn is_listener(&self) -> bool {
-        self.registrar.producer.kind == ProducerKind::Listener
+        self.registrar.producer.is_untrusted()
     }
 
     fn is_full(&self) -> bool {
@@ -544,9 +543,10 @@ impl Registrar {
         entry: &mut Entry,
         warnings: &mut Warnings,
     ) -> Option<Arc<Series>> {
-        let is_listener = self.producer.kind == ProducerKind::Listener;
+        let is_listener = self.producer.is_untrusted();
         if let Identity::New(key) = &entry.identity {
-            let register = |key| bus.register(&self.producer, self.spec(key, entry));
+            let register =
+                |key| bus.register_within(&self.producer, self.series_max, self.spec(key, entry));
             let result = match register(SeriesKey::clone(key)) {
                 Err(Error::Conflict(_)) if is_listener => {
                     register(SeriesKey::clone(key).with_label(PUSHED_BY, &self.source))

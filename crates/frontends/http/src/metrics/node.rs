@@ -3,7 +3,7 @@
 use super::text::{Format, Type, Writer, counter_family};
 use peermon_api::Local;
 use peermon_model::names::{INSTANCE, JOB, NODE_JOB, UP};
-use peermon_model::{Kind, Point, ProducerKind, SeriesId, SeriesKey};
+use peermon_model::{Kind, Point, SeriesId, SeriesKey};
 use std::borrow::Cow;
 use std::time::UNIX_EPOCH;
 
@@ -154,23 +154,26 @@ impl<'a> Family<'a> {
 }
 
 fn is_built_in(point: &Point) -> bool {
-    let kind = point.series.producer_kind();
-    kind.is_some_and(ProducerKind::is_built_in)
+    point.series.is_built_in()
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
     use Kind::{Counter, Gauge};
-    use ProducerKind::{Daemon, Host, Source, User};
-    use peermon_model::{Producer, Series, Timestamp, Unit};
+    use peermon_model::{Principal, Series, Timestamp, Unit};
 
-    type Definition<'a> = (ProducerKind, Kind, &'a str, &'a [(&'a str, &'a str)], f64);
+    const HOST: &str = "(host)";
+    const DAEMON: &str = "(daemon)";
+    const SOURCE: &str = "source:app";
+    const USER: &str = "ann";
+
+    type Definition<'a> = (&'a str, Kind, &'a str, &'a [(&'a str, &'a str)], f64);
 
     /// Renders series on the node `n1`, and compares the lines. The help text names the producer.
     /// Returns the collisions.
     fn check(accept: &str, series: &[Definition<'_>], expected: &[&str]) -> Vec<String> {
-        let up: Definition<'_> = (Daemon, Gauge, UP, &[], 1.0);
+        let up: Definition<'_> = (DAEMON, Gauge, UP, &[], 1.0);
         let mut points = Vec::new();
         for (id, &(producer, kind, name, labels, value)) in (0..).zip(series.iter().chain([&up])) {
             let mut key = SeriesKey::new("n1", name);
@@ -180,11 +183,7 @@ mod tests {
                     _ => key = key.with_label(label, value),
                 }
             }
-            let producer = Producer {
-                kind: producer,
-                name: "".into(),
-                series_max: 0,
-            };
+            let producer = Principal::from(producer);
             let series = Series {
                 id: SeriesId(id),
                 key,
@@ -200,9 +199,10 @@ mod tests {
         }
 
         let help = |id: SeriesId| match series[id.0 as usize].0 {
-            Host => "A\\b\n\"c\"".into(),
-            Source => " \r".into(),
-            other => format!("{other:?}").into(),
+            HOST => "A\\b\n\"c\"".into(),
+            SOURCE => " \r".into(),
+            DAEMON => "Daemon".into(),
+            _ => "User".into(),
         };
         let (text, collisions) = render(&points, Format::negotiate(accept), help);
         assert_eq!(text.lines().collect::<Vec<_>>(), expected);
@@ -214,10 +214,10 @@ mod tests {
         check(
             "",
             &[
-                (Source, Gauge, UP, &[(INSTANCE, "db"), (JOB, "sql")], 0.0),
-                (Source, Gauge, "x", &[(JOB, "app")], f64::NAN),
-                (User, Gauge, "x", &[(INSTANCE, "pdu")], f64::NEG_INFINITY),
-                (User, Gauge, "x", &[("l", "a\\b\n\"é\"")], 1e300),
+                (SOURCE, Gauge, UP, &[(INSTANCE, "db"), (JOB, "sql")], 0.0),
+                (SOURCE, Gauge, "x", &[(JOB, "app")], f64::NAN),
+                (USER, Gauge, "x", &[(INSTANCE, "pdu")], f64::NEG_INFINITY),
+                (USER, Gauge, "x", &[("l", "a\\b\n\"é\"")], 1e300),
             ],
             &[
                 "# TYPE up gauge",
@@ -233,9 +233,9 @@ mod tests {
     #[test]
     fn other_producers_cannot_change_the_families_of_the_host() {
         let series: &[Definition<'_>] = &[
-            (User, Gauge, "h", &[], 1.0),
-            (User, Gauge, "h_total", &[], 2.0),
-            (Host, Counter, "h_total", &[("cpu", "0")], 3.0),
+            (USER, Gauge, "h", &[], 1.0),
+            (USER, Gauge, "h_total", &[], 2.0),
+            (HOST, Counter, "h_total", &[("cpu", "0")], 3.0),
         ];
         let samples = ["h_total 2", r#"h_total{cpu="0"} 3"#];
         let text = [
@@ -257,12 +257,12 @@ mod tests {
         check(
             "application/openmetrics-text",
             &[
-                (Source, Counter, "_total", &[], 1.0),
-                (Source, Gauge, "a", &[], 2.0),
-                (Source, Counter, "a_total", &[], 3.0),
-                (Source, Counter, "b_total", &[(JOB, "x")], 4.0),
-                (Source, Gauge, "b_total", &[(JOB, "y")], 5.0),
-                (Source, Counter, "c_sum", &[], 6.0),
+                (SOURCE, Counter, "_total", &[], 1.0),
+                (SOURCE, Gauge, "a", &[], 2.0),
+                (SOURCE, Counter, "a_total", &[], 3.0),
+                (SOURCE, Counter, "b_total", &[(JOB, "x")], 4.0),
+                (SOURCE, Gauge, "b_total", &[(JOB, "y")], 5.0),
+                (SOURCE, Counter, "c_sum", &[], 6.0),
             ],
             &[
                 "# TYPE _total unknown",
@@ -284,8 +284,8 @@ mod tests {
     #[test]
     fn names_are_quoted_or_escaped_and_collisions_are_reported() {
         let series: &[Definition<'_>] = &[
-            (Source, Gauge, "a.b", &[("x.y", "1")], 1.0),
-            (Source, Gauge, "a_b", &[], 2.0),
+            (SOURCE, Gauge, "a.b", &[("x.y", "1")], 1.0),
+            (SOURCE, Gauge, "a_b", &[], 2.0),
         ];
         let quoted = [
             r#"# TYPE "a.b" gauge"#,
@@ -303,7 +303,7 @@ mod tests {
         ];
         assert_eq!(check("", series, &escaped).len(), 1);
 
-        let imitation: Definition<'_> = (Source, Gauge, "U__a_2e_b", &[("x_y", "1")], 1.0);
+        let imitation: Definition<'_> = (SOURCE, Gauge, "U__a_2e_b", &[("x_y", "1")], 1.0);
         let collisions = check("", &[series, &[imitation]].concat(), &escaped);
         assert!(collisions[1].starts_with(r#"a.b{x.y="1"} is omitted"#));
     }

@@ -37,6 +37,7 @@ pub(crate) fn backend(fake: Arc<FakeService>) -> Backend {
     });
     router.subscribe(&fake, count);
     Backend {
+        memory: Default::default(),
         service: fake,
         endpoints: Arc::new(router),
         tokens: None,

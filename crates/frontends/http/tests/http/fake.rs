@@ -1,10 +1,8 @@
 //! A fake [`Service`] with fixed data. Special node names trigger errors, panics and hangs.
 
 use peermon_api::*;
-use peermon_model::{
-    Instant, Kind, NodeId, Point, Producer, ProducerKind, SeriesId, SeriesKey, Snapshot, Timestamp,
-    Unit,
-};
+use peermon_model::Principal;
+use peermon_model::{Instant, Kind, NodeId, Point, SeriesId, SeriesKey, Snapshot, Timestamp, Unit};
 use std::borrow::Cow;
 use std::collections::BTreeMap;
 use std::sync::{Arc, Condvar, Mutex};
@@ -328,6 +326,7 @@ impl Service for FakeService {
             ]),
             omitted: Default::default(),
             retention: Vec::new(),
+            memory: Default::default(),
             collectors: vec![CollectorView {
                 name: "cpu".into(),
                 seconds: 0.0001,
@@ -371,8 +370,8 @@ impl Local for FakeService {
     fn latest(&self) -> Vec<Point> {
         let mut points = Vec::new();
         for (target, kind, list) in [
-            ("alpha", ProducerKind::Host, HOST_SERIES),
-            ("db", ProducerKind::Source, SCRAPED_SERIES),
+            ("alpha", Principal::Host, HOST_SERIES),
+            ("db", Principal::Source("db".into()), SCRAPED_SERIES),
         ] {
             for &(name, labels, value) in list {
                 let mut key = SeriesKey::new(target, name);
@@ -387,11 +386,7 @@ impl Local for FakeService {
                         true => Kind::Counter,
                         false => Kind::Gauge,
                     },
-                    producer: Some(Producer {
-                        kind,
-                        name: target.into(),
-                        series_max: 0,
-                    }),
+                    producer: Some(kind.clone()),
                 };
                 points.push(Point {
                     series: Arc::new(series),

@@ -84,6 +84,9 @@ pub(super) fn run(args: Args, client: &dyn Api, output: &mut Output<'_>) -> Resu
         .call(&ListAlertRules {})?
         .into_iter()
         .find(|view| view.name == name);
+    // The new rule is made from what the node says, which a signature must not simply approve.
+    let read = existing.iter().filter(|_| args.when.is_none());
+    let expected = read.map(|view| (name.clone(), view.rule.clone())).collect();
     let (verb, mut base) = match (args.when, existing) {
         (Some(when), existing) => (
             existing.map_or("Added", |_| "Replaced"),
@@ -131,6 +134,7 @@ pub(super) fn run(args: Args, client: &dyn Api, output: &mut Output<'_>) -> Resu
     };
     let change = client.call(&ApplyAlerts {
         rules: [(name.clone(), rule)].into(),
+        expected,
         ..ApplyAlerts::default()
     })?;
     print_change(&change, args.json, &format!("{verb} rule {name}."), output)

@@ -174,6 +174,7 @@ fn add(args: AddArgs, client: &dyn Api, output: &mut Output<'_>) -> Result<(), F
         to,
         from,
         nodes,
+        node_ids: Default::default(),
         link,
         routing,
     };

@@ -270,7 +270,7 @@ fn list(args: &ListArgs, client: &dyn Api, output: &mut Output<'_>) -> Result<()
             Cell::new(when),
             text_cell(&nodeset::fold(silence.nodes.iter().map(String::as_str)).text),
             text_cell(&format_labels(&silence.matchers)),
-            Cell::new(&silence.author),
+            Cell::new(silence.author.to_string()),
             text_cell(&silence.comment),
         ]);
     }

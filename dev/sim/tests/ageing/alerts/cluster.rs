@@ -159,7 +159,12 @@ impl Cluster {
 
         self.table.me = member.id();
         let moment = moment(&self.table, &member.name);
-        let mut alerter = Alerter::new(&moment, policy.clone(), SavedState::default());
+        let mut alerter = Alerter::new(
+            &moment,
+            policy.clone(),
+            SavedState::default(),
+            Default::default(),
+        );
         alerter.handle_revoked(self.revoked.clone());
         Host {
             id: member.id(),

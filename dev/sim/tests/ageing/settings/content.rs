@@ -1,11 +1,10 @@
 //! Divides the bytes of a replica by what they are needed for.
 
 use super::super::fleet::{Fleet, Member};
-use super::site::{DRAINS, SILENCES};
-use peermon_api::statement::{FORGOTTEN, UNDRAIN};
+use super::site::DRAINS;
+use peermon_api::statement::{FORGOTTEN, ROSTER, UNDRAIN};
 use peermon_model::{NodeId, Timestamp};
 use peermon_settings::{Replica, Statement, Summary};
-use serde_json::Value;
 
 /// The sizes of signed entries, in bytes.
 #[derive(Debug, Default)]
@@ -50,6 +49,10 @@ fn is_about_former_node(statement: &Statement, replica: &Replica, fleet: &Fleet)
     let is_former = |id: &NodeId| fleet.members.iter().map(Member::id).all(|own| own != *id);
     match statement {
         Statement::Set { key, .. } if key.starts_with(FORGOTTEN.as_str()) => true,
+        Statement::Set { key, .. } if key.starts_with(ROSTER.as_str()) => {
+            let id = key[ROSTER.as_str().len()..].parse();
+            id.is_ok_and(|id| is_former(&id))
+        }
         Statement::Set { key, .. } => {
             let name = key.strip_prefix(DRAINS);
             let name = name.or(key.strip_prefix(UNDRAIN.as_str()));
@@ -61,20 +64,10 @@ fn is_about_former_node(statement: &Statement, replica: &Replica, fleet: &Fleet)
             invitation.is_none_or(|invitation| invitation.admitted.iter().all(is_former))
         }
         Statement::Revoke(closure) => closure.invitations.values().flatten().all(is_former),
-        Statement::Audit { .. } | Statement::Appoint(_) => false,
+        _ => false,
     }
 }
 
 fn has_expired(statement: &Statement, now: Timestamp) -> bool {
-    match statement {
-        Statement::Set {
-            key,
-            value: Some(value),
-            ..
-        } if key.starts_with(SILENCES) || key.starts_with(DRAINS) => {
-            let value: Value = value.parse().expect("a setting is JSON");
-            value["until"].as_f64().expect("it has an end") < now.as_seconds()
-        }
-        _ => false,
-    }
+    matches!(statement, Statement::Set { expires: Some(end), .. } if *end < now)
 }

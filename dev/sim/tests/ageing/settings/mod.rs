@@ -27,7 +27,8 @@ pub(super) fn run(seed: u64, measurements: &mut Measurements) {
         }
 
         // Refused changes stay in the replica, so that the live population remains the same.
-        if let Err(refusal) = site.writer.flush() {
+        let flushed = site.writer.flush();
+        if let Err(refusal) = flushed.and(site.writer.compact(start + DAY)) {
             measurements.fail(day, "refused", refusal.tag(), &refusal.to_string());
         }
         if measurements.is_measured(day) {

@@ -4,16 +4,18 @@ use super::super::fleet::{Fleet, Member, Removal, Replacement, random_bytes};
 use super::super::{DAY, EPOCH};
 use super::writer::{AUTHOR, Writer};
 use peermon_alert::{AlertRule, Silence};
-use peermon_api::statement::{FORGOTTEN, UNDRAIN};
-use peermon_model::{NodeId, Timestamp};
-use peermon_settings::{Invitation, Revocation, RootSecret, Statement, admission_request};
+use peermon_api::statement::{FORGOTTEN, ROSTER, UNDRAIN};
+use peermon_model::{NodeId, NodeRefs, Timestamp};
+use peermon_settings::{
+    DEPARTURE_GRACE, Invitation, Revocation, RootSecret, Statement, admission_request,
+};
 use peermon_sim::Rng;
 use peermon_trust::NodeKey;
 use serde_json::{Value, json};
-use std::collections::{BTreeSet, VecDeque};
+use std::collections::VecDeque;
 use std::time::Duration;
 
-pub(super) const SILENCES: &str = "alert/silence/";
+const SILENCES: &str = "alert/silence/";
 pub(super) const DRAINS: &str = "drain/";
 const RULES: &str = "alert/rule/";
 const TOKENS: &str = "token/";
@@ -25,17 +27,15 @@ const SILENCES_PER_DAY: u32 = 35;
 const DRAINS_PER_DAY: u32 = 2;
 /// The share of silences and drains that are removed. The others expire.
 const REMOVED_SHARE: f64 = 0.6;
-/// The limit at which `features/alerts` deletes the silence that ended first.
-const SILENCES_MAX: usize = 500;
 /// The time until a silence or drain is removed. It is less than the time between two silences.
 const REMOVAL_DELAY: Duration = Duration::from_mins(30);
+/// How long `features/admin` keeps the mark of an undrain.
+const UNDRAIN_LIFETIME: Duration = Duration::from_hours(30 * 24);
 
 pub(super) struct Site {
     pub(super) writer: Writer,
     pub(super) fleet: Fleet,
     rng: Rng,
-    /// The end and the key of each silence that has not been deleted.
-    silences: BTreeSet<(Timestamp, String)>,
     /// The keys of the rules and of the tokens, oldest first.
     rules: VecDeque<String>,
     tokens: VecDeque<String>,
@@ -49,7 +49,6 @@ impl Site {
             writer: Writer::new(RootSecret::new(&random_bytes(&mut rng))),
             fleet: Fleet::new(&mut rng, NODE_COUNT),
             rng,
-            silences: BTreeSet::new(),
             rules: VecDeque::new(),
             tokens: VecDeque::new(),
         };
@@ -72,8 +71,7 @@ impl Site {
             let now = start + DAY * number / SILENCES_PER_DAY;
             let silence = self.silence(now);
             if self.rng.random_bool(REMOVED_SHARE) {
-                self.silences.remove(&silence);
-                self.delete(now + REMOVAL_DELAY, silence.1);
+                self.delete(now + REMOVAL_DELAY, silence);
             }
         }
         for number in 0..DRAINS_PER_DAY {
@@ -94,13 +92,13 @@ impl Site {
         }
     }
 
-    /// Silences a node for a few hours. Returns the end and the key of the silence.
-    pub(super) fn silence(&mut self, now: Timestamp) -> (Timestamp, String) {
+    /// Silences a node for a few hours. Returns the key of the silence.
+    pub(super) fn silence(&mut self, now: Timestamp) -> String {
         let member = self.any_member();
         let silence = Silence {
             id: self.unique_name(),
             nodes: [member.name.clone()].into(),
-            node_ids: [member.id()].into(),
+            node_ids: refs(&member),
             created: now,
             until: now + self.some_hours(),
             author: "root".into(),
@@ -108,27 +106,25 @@ impl Site {
             ..Silence::default()
         };
         let key = format!("{SILENCES}{}", silence.id);
-
-        let mut changes = vec![(key.clone(), Some(json!(silence)))];
-        if self.silences.len() == SILENCES_MAX {
-            changes.extend(self.silences.pop_first().map(|(_, key)| (key, None)));
-        }
-        self.writer.write(now, changes);
-        self.silences.insert((silence.until, key.clone()));
-        (silence.until, key)
+        self.set(now, key.clone(), json!(silence), Some(silence.until));
+        key
     }
 
     fn drain(&mut self, now: Timestamp) {
         let member = self.any_member();
         let key = format!("{DRAINS}{}", member.name);
         let until = now + self.some_hours();
-        let drain = json!({ "reason": "maintenance", "until": until, "id": member.id() });
-        self.set(now, key.clone(), drain);
+        let drain = json!({ "reason": "maintenance", "until": until, "ids": refs(&member) });
+        self.set(now, key.clone(), drain, Some(until));
 
         if self.rng.random_bool(REMOVED_SHARE) {
             let end = now + REMOVAL_DELAY;
-            let undrain = (format!("{UNDRAIN}{}", member.name), Some(json!(end)));
-            self.writer.write(end, vec![(key, None), undrain]);
+            let undrain = (
+                format!("{UNDRAIN}{}", member.name),
+                Some(json!(end)),
+                Some(end + UNDRAIN_LIFETIME),
+            );
+            self.writer.write(end, vec![(key, None, None), undrain]);
         }
     }
 
@@ -139,7 +135,7 @@ impl Site {
             ..AlertRule::default()
         };
         let key = format!("{RULES}queue-{name}");
-        self.set(now, key.clone(), json!(rule));
+        self.set(now, key.clone(), json!(rule), None);
         self.rules.push_back(key);
     }
 
@@ -154,22 +150,30 @@ impl Site {
             "expires": now + DAY * 30,
         });
         let key = format!("{TOKENS}{name}");
-        self.set(now, key.clone(), token);
+        self.set(now, key.clone(), token, Some(now + DAY * 30));
         self.tokens.push_back(key);
     }
 
     fn replace(&mut self, now: Timestamp, replacement: &Replacement) {
         let old = &replacement.old;
+        let new = self.fleet.members[replacement.index].clone();
+        let entry = format!("{ROSTER}{}", old.id());
+        let end = Some(now + DEPARTURE_GRACE);
         match replacement.removal {
-            Removal::Reinstalled => {}
-            Removal::Forgotten => self.set(now, format!("{FORGOTTEN}{}", old.id()), json!(1)),
+            Removal::Reinstalled => {
+                let replaced = json!({ "name": old.name, "zone": "", "replaced_by": new.id() });
+                self.set(now, entry, replaced, end);
+            }
+            Removal::Forgotten => {
+                let forgotten = (format!("{FORGOTTEN}{}", old.id()), Some(json!(1)), end);
+                self.writer.write(now, vec![forgotten, (entry, None, None)]);
+            }
             Removal::Revoked => self.revoke(now, old),
         }
-        let new = self.fleet.members[replacement.index].clone();
         self.admit(now, &new);
     }
 
-    /// Signs a single-use invitation, its use and its closure.
+    /// Signs a single-use invitation, its use and its closure, and the entry in the roster.
     fn admit(&mut self, now: Timestamp, member: &Member) {
         let token = NodeKey::from_seed(&random_bytes(&mut self.rng));
         let replica = self.writer.replica();
@@ -195,6 +199,9 @@ impl Site {
             ..Revocation::default()
         };
         self.writer.sign(now, AUTHOR, Statement::Revoke(closure));
+
+        let entry = json!({ "name": member.name, "zone": "" });
+        self.set(now, format!("{ROSTER}{}", member.id()), entry, None);
     }
 
     /// Signs a revocation with a new gossip key, and one without it as proof for the node.
@@ -211,12 +218,12 @@ impl Site {
         self.writer.audit(now, "revoke", detail);
     }
 
-    fn set(&mut self, now: Timestamp, key: String, value: Value) {
-        self.writer.write(now, vec![(key, Some(value))]);
+    fn set(&mut self, now: Timestamp, key: String, value: Value, expires: Option<Timestamp>) {
+        self.writer.write(now, vec![(key, Some(value), expires)]);
     }
 
     fn delete(&mut self, now: Timestamp, key: String) {
-        self.writer.write(now, vec![(key, None)]);
+        self.writer.write(now, vec![(key, None, None)]);
     }
 
     fn any_member(&mut self) -> Member {
@@ -230,4 +237,8 @@ impl Site {
     fn unique_name(&mut self) -> String {
         format!("{:08x}", self.rng.next_u64() as u32)
     }
+}
+
+fn refs(member: &Member) -> NodeRefs {
+    NodeRefs::from_iter([(member.name.clone(), member.id())])
 }

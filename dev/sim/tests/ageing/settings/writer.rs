@@ -1,9 +1,12 @@
-//! Signs and merges changes, as `Transaction::commit` in `features/admin` does.
+//! Signs, merges and compacts changes, as the store and the upkeep of `features/admin` do.
 
 use peermon_model::Timestamp;
-use peermon_settings::{Body, Replica, RootSecret, SignedEntry, Statement};
+use peermon_settings::{Body, Position, Replica, RootSecret, SignedEntry, Statement};
 use serde_json::Value;
 use std::fmt;
+
+/// A key, its new value unless it is deleted, and the time at which that expires.
+pub(super) type Change = (String, Option<Value>, Option<Timestamp>);
 
 pub(super) const AUTHOR: &str = "root@node0000";
 
@@ -12,6 +15,7 @@ pub(super) struct Writer {
     root: RootSecret,
     replica: Replica,
     pending: Vec<SignedEntry>,
+    position: Position,
 }
 
 /// Why the daemon would have refused a change.
@@ -27,6 +31,7 @@ impl Writer {
             replica: Replica::new(root.cluster(), root.initial_key()),
             root,
             pending: Vec::new(),
+            position: Position(1, 0),
         }
     }
 
@@ -35,12 +40,12 @@ impl Writer {
     }
 
     /// Writes or deletes settings, with one audit entry.
-    pub(super) fn write(&mut self, now: Timestamp, changes: Vec<(String, Option<Value>)>) {
+    pub(super) fn write(&mut self, now: Timestamp, changes: Vec<Change>) {
         let mut details = Vec::new();
-        for (key, value) in changes {
+        for (key, value, expires) in changes {
             let verb = if value.is_some() { "set" } else { "delete" };
             details.push(format!("{verb} {key}"));
-            let statement = self.replica.set(key, value, now);
+            let statement = self.replica.set(key, value, expires, now);
             self.sign(now, AUTHOR, statement.expect("a valid setting"));
         }
         self.audit(now, "settings", details.join(", "));
@@ -52,13 +57,26 @@ impl Writer {
     }
 
     pub(super) fn sign(&mut self, time: Timestamp, author: &str, statement: Statement) {
+        self.position.1 = (self.position.1 + 1).max(time.0 as u64);
         let body = Body {
-            author: author.into(),
-            time,
-            statement,
+            position: self.position,
+            ..Body::new(author.into(), time, statement)
         };
         let entry = SignedEntry::new(self.root.cluster(), self.root.key(), &body);
         self.pending.push(entry);
+    }
+
+    /// Compacts the replica if that is worth it.
+    pub(super) fn compact(&mut self, now: Timestamp) -> Result<(), Refusal> {
+        let garbage = self.replica.garbage(Some(now));
+        if !garbage.is_worth_compacting() {
+            return Ok(());
+        }
+        let compaction = self
+            .replica
+            .compaction(self.replica.horizon(), &garbage, now);
+        self.sign(now, AUTHOR, Statement::Compact(compaction));
+        self.flush()
     }
 
     /// Merges the pending entries, among which there must be an addition.

@@ -208,7 +208,10 @@ impl Sim {
         let silence = Silence {
             id: self.settings.version.to_string(),
             nodes: [self.hosts[index].name.clone()].into(),
-            node_ids: [self.world.hosts[index].id].into(),
+            node_ids: FromIterator::from_iter([(
+                self.hosts[index].name.clone(),
+                self.world.hosts[index].id,
+            )]),
             created: now,
             until: now + duration,
             ..Silence::default()

@@ -2,9 +2,10 @@
 
 use super::{api_error, engine_error};
 use parking_lot::Mutex;
-use peermon_api::{Error, Identity};
+use peermon_api::Error;
+use peermon_model::Principal;
 use peermon_promql::{self as promql, Budget};
-use peermon_runtime::{Context, Owner, Reservation, blocking};
+use peermon_runtime::{Context, Reservation, blocking};
 use std::sync::Arc;
 use tokio::runtime::Handle;
 use tokio::time::{Instant, timeout_at};
@@ -28,9 +29,9 @@ struct Memory {
 }
 
 impl QueryBudget {
-    pub(super) fn new(cx: &Context, caller: &Identity, deadline: Instant) -> QueryBudget {
+    pub(super) fn new(cx: &Context, caller: &Principal, deadline: Instant) -> QueryBudget {
         let memory = Memory {
-            reservation: cx.memory.reservation(Owner::from(caller)),
+            reservation: cx.memory.for_request(caller),
             reserved: 0,
             used: 0,
         };
@@ -124,7 +125,7 @@ mod tests {
     async fn work_ends_and_returns_its_memory_when_the_caller_goes() {
         let cluster = Cluster::new(1, &[]);
         let cx = cluster.node(0);
-        let caller = Identity::Peer(cx.host.id());
+        let caller = Principal::Peer(cx.host.id());
         for is_waiting in [false, true] {
             let budget = QueryBudget::new(&cx, &caller, Instant::now() + Duration::from_hours(1));
             let work = move |budget: &QueryBudget| -> Result<(), promql::Error> {
@@ -137,9 +138,10 @@ mod tests {
                 }
             };
             let task = tokio::spawn(async move { budget.run(work).await });
-            eventually("the start", async || (cx.memory.used() > 0).then_some(())).await;
+            let used = || cx.memory.usage(peermon_model::memory::Pool::Requests).used;
+            eventually("the start", async || (used() > 0).then_some(())).await;
             task.abort();
-            eventually("the end", async || (cx.memory.used() == 0).then_some(())).await;
+            eventually("the end", async || (used() == 0).then_some(())).await;
         }
     }
 }

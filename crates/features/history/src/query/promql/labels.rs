@@ -12,11 +12,12 @@ use futures_util::StreamExt;
 use peermon_api::history::{HistorySource, UnansweredNode};
 use peermon_api::query::{LabelList, LabelListing, ListLabels, MetricMetadata};
 use peermon_api::select::{check_selectors, deserialize_selectors};
-use peermon_api::{Call, Caller, Error, Identity, Route};
+use peermon_api::{Call, Caller, Error, Route};
 use peermon_model::names::NAME_LABEL;
 use peermon_model::{LabelSet, NodeId, Selector, Series, Timestamp};
 use peermon_promql::Query;
-use peermon_runtime::{Context, Owner, Reservation, blocking, is_live};
+use peermon_runtime::requester;
+use peermon_runtime::{Context, Reservation, blocking, is_live};
 use peermon_storage::{self as storage, Listing, RangeQuery, SeriesFilter, Store};
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
@@ -43,7 +44,9 @@ pub(super) struct ListNode {
 
 impl Call for ListNode {
     type Response = Vec<(Entry, Option<MetricMetadata>)>;
-    const ROUTE: Route = Route::peer_binary("history/labels").timeout(READ_TIMEOUT);
+    const ROUTE: Route = Route::peer_binary("history/labels")
+        .costly()
+        .timeout(READ_TIMEOUT);
 }
 
 #[derive(PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
@@ -170,7 +173,7 @@ pub(super) async fn serve_node(
     request: ListNode,
 ) -> Result<Vec<(Entry, Option<MetricMetadata>)>, Error> {
     let Evaluator { cx, worker, .. } = &evaluator;
-    let _slot = evaluator.evaluations.acquire(&Identity::Peer(from)).await;
+    let _slot = evaluator.evaluations.acquire(&requester(from)).await;
     let mut lister = Lister::new(cx, from, request);
 
     if !worker.is_enabled() || lister.request.list == LabelListing::Metadata {
@@ -222,7 +225,7 @@ impl Lister {
             targets: None,
             replicas: request.replicas,
         };
-        let memory = cx.memory.reservation(Owner::from(&Identity::Peer(peer)));
+        let memory = cx.memory.for_request(&requester(peer));
         Lister {
             listing: Listing::own(filter.clone(), request.from),
             entries: Entries::new(request.limit.min(ENTRIES_MAX), memory),
@@ -340,7 +343,7 @@ impl Entries {
 
     /// Accounts for what has been inserted.
     fn reserve(&mut self) -> Result<(), Error> {
-        self.memory.resize(self.bytes)
+        Ok(self.memory.resize(self.bytes)?)
     }
 
     fn into_list(self, missing: &[UnansweredNode]) -> LabelList {

@@ -12,13 +12,13 @@ use super::{all_reads, engine_error};
 use crate::peer::READ_TIMEOUT;
 use crate::query::scope::unanswered;
 use crate::worker::HISTORY_OFF;
-use peermon_api::{Error, Identity};
+use peermon_api::Error;
 use peermon_model::names::INSTANCE;
 use peermon_model::{Point, SeriesKey, Timestamp};
 use peermon_promql::{
     self as promql, Budget, Detail, LOOKBACK, Millis, Read, Storage, StoredSeries, Visitor,
 };
-use peermon_runtime::{Owner, Reservation, now};
+use peermon_runtime::{Reservation, now};
 use peermon_storage::{
     self as storage, Listing, SeriesFilter, Store, TierCursor, TierQuery, TieredSeries,
 };
@@ -162,10 +162,7 @@ impl<'a> NodeStorage<'a> {
         read: fn(&Store, &mut P, std::time::Instant) -> Result<T, storage::Error>,
     ) -> Result<(T, P), promql::Error> {
         let evaluator = &self.task.evaluator;
-        let asker = match self.task.caller {
-            Identity::Peer(node) => node,
-            _ => self.assignment.node,
-        };
+        let asker = self.task.caller.peer().unwrap_or(self.assignment.node);
         let slice = async {
             let _turn = evaluator.worker.turn(asker).await;
             evaluator.worker.resume(position, read).await
@@ -177,8 +174,8 @@ impl<'a> NodeStorage<'a> {
     }
 
     fn reservation(&self) -> Reservation {
-        let owner = Owner::from(&self.task.caller);
-        self.task.evaluator.cx.memory.reservation(owner)
+        let owner = self.task.caller.clone();
+        self.task.evaluator.cx.memory.for_request(&owner)
     }
 
     /// Returns the values on the bus, if the read needs them.

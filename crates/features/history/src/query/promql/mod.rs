@@ -34,6 +34,7 @@ use peermon_model::{Timestamp, labels_bytes};
 use peermon_promql::{
     self as promql, Answer, Budget, Combine, Grid, Millis, Part, Plan, Query, Read, Value,
 };
+use peermon_runtime::Reservation;
 use peermon_runtime::{Context, Slots, blocking, now};
 use rest::Gathered;
 use std::sync::Arc;
@@ -51,8 +52,6 @@ const RELAYS_MAX: usize = 32;
 const RELAYS_PER_PEER_MAX: usize = 8;
 /// A longer query is parsed on a blocking thread.
 const INLINE_QUERY_BYTES_MAX: usize = 512;
-/// The size of a point in JSON.
-const ENCODED_POINT_BYTES: usize = 32;
 /// The metric names on the bus among which a misspelt one is looked for.
 const KNOWN_NAMES_MAX: usize = 10_000;
 /// How long the start of the store is remembered, and how long finding it may take.
@@ -86,10 +85,8 @@ pub(super) async fn evaluate(
 }
 
 async fn serve(queries: Queries, caller: Caller, request: Evaluate) -> Result<Vec<u8>, Error> {
-    let encode: Output<Vec<u8>> = |evaluation, budget| {
-        budget.reserve(encoded_bytes(&evaluation))?;
-        codec::encode_response::<Evaluate>(&evaluation).map_err(engine_error)
-    };
+    let encode: Output<Vec<u8>> =
+        |evaluation, memory| codec::encode_response_within::<Evaluate>(&evaluation, Some(memory));
     run(&queries, &caller, &request, encode).await
 }
 
@@ -98,21 +95,14 @@ async fn serve_as_prometheus(
     caller: Caller,
     EvaluateAsPrometheus(request): EvaluateAsPrometheus,
 ) -> Result<Vec<u8>, Error> {
-    let encode: Output<Vec<u8>> = |evaluation, budget| {
-        budget.reserve(encoded_bytes(&evaluation))?;
-        let json = serde_json::to_vec(&prometheus::Response(&evaluation));
-        Ok(json.expect("a result serialises to JSON"))
+    let encode: Output<Vec<u8>> = |evaluation, memory| {
+        codec::to_json_within(&prometheus::Response(&evaluation), Some(memory))
     };
     run(&queries, &caller, &request, encode).await
 }
 
-fn encoded_bytes(evaluation: &Evaluation) -> usize {
-    let points: usize = evaluation.series.iter().map(|one| one.points.len()).sum();
-    points * ENCODED_POINT_BYTES
-}
-
 /// The last step of a query, which runs on its blocking thread.
-type Output<T> = fn(Evaluation, &dyn Budget) -> Result<T, promql::Error>;
+type Output<T> = fn(Evaluation, &mut Reservation) -> Result<T, Error>;
 
 async fn run<T: Send + 'static>(
     queries: &Queries,
@@ -128,7 +118,7 @@ async fn run<T: Send + 'static>(
         let scope = queries.begin(caller, nodes, request.source).await?;
         let task = Task {
             evaluator: queries.evaluator.clone(),
-            caller: caller.identity.clone(),
+            caller: caller.principal.clone(),
             parts: Arc::new(prepared.plan.parts().to_vec()),
             source: request.source,
         };
@@ -136,7 +126,7 @@ async fn run<T: Send + 'static>(
         match attempt(&task, &scope, &prepared, deadline, output).await {
             // The caller's other queries may have had the memory, so the large ones take turns.
             Err(Error::TooMany(_)) => {
-                let _turn = queries.evaluator.retries.acquire(&caller.identity).await;
+                let _turn = queries.evaluator.retries.acquire(&caller.principal).await;
                 attempt(&task, &scope, &prepared, deadline, output).await
             }
             result => result,
@@ -167,10 +157,12 @@ async fn attempt<T: Send + 'static>(
 
     let cx = scope.cx.clone();
     let prepared = Arc::clone(prepared);
+    let mut memory = scope.reservation();
     let finish = budget.run(move |budget| {
         let answer = prepared.plan.finish(combiners, &gathered, budget)?;
         drop(gathered);
-        output(prepared.present(&cx, answer, report, budget)?, budget)
+        let evaluation = prepared.present(&cx, answer, report, budget)?;
+        output(evaluation, &mut memory).map_err(engine_error)
     });
     finish.await
 }
@@ -386,8 +378,8 @@ fn api_error(error: promql::Error) -> Error {
 }
 
 /// Converts the error of a store or a reservation.
-fn engine_error(error: Error) -> promql::Error {
-    match error {
+fn engine_error(error: impl Into<Error>) -> promql::Error {
+    match error.into() {
         Error::TooMany(message) => promql::Error::Limit(message),
         other => promql::Error::Storage(other.to_string()),
     }

@@ -7,9 +7,10 @@ use crate::segments;
 use crate::worker::HISTORY_OFF;
 use futures_util::{StreamExt, TryStreamExt, stream};
 use peermon_api::query::{ReadWindow, WindowSeries};
-use peermon_api::{Error, Identity, Route, Stream, Subscribe};
+use peermon_api::{Error, Route, Stream, Subscribe};
 use peermon_model::{LabelSet, NodeId, Point, Timestamp};
-use peermon_runtime::{Owner, blocking};
+use peermon_runtime::blocking;
+use peermon_runtime::requester;
 use peermon_storage::{
     RangeQuery, Resolution, SeriesFilter, Store, StoredSegment, TierCursor, TierQuery, TieredSeries,
 };
@@ -31,7 +32,9 @@ pub(super) struct ReadTiers {
 
 impl Subscribe for ReadTiers {
     type Item = TieredSeries;
-    const ROUTE: Route = Route::peer_binary("history/tiers").timeout(READ_TIMEOUT);
+    const ROUTE: Route = Route::peer_binary("history/tiers")
+        .costly()
+        .timeout(READ_TIMEOUT);
 }
 
 pub(super) async fn serve_tiers(
@@ -84,6 +87,7 @@ fn window_series(data: TieredSeries, is_counter: bool) -> WindowSeries {
     let rollups = stored.rollups.into_iter();
     let rollups = rollups.map(|r| (r.width, [r.min, r.max, r.sum, r.count]));
     WindowSeries {
+        producer: series.producer.clone(),
         series,
         samples: samples.collect(),
         rollups: rollups.collect(),
@@ -97,9 +101,9 @@ fn send<T: Send + 'static>(
     pages: Pages,
     convert: impl Fn(TieredSeries) -> T + Copy + Send + 'static,
 ) -> Stream<T> {
-    let owner = Owner::from(&Identity::Peer(peer));
+    let owner = requester(peer);
     let items = pages.and_then(move |page| {
-        let mut memory = evaluator.cx.memory.reservation(owner.clone());
+        let mut memory = evaluator.cx.memory.for_request(&owner);
         async move {
             memory.grow(page.iter().map(TieredSeries::memory_bytes).sum())?;
             let items = blocking(move || Vec::from_iter(page.into_iter().map(convert))).await?;
@@ -113,8 +117,8 @@ fn send<T: Send + 'static>(
 }
 
 fn store_pages(evaluator: &Evaluator, peer: NodeId, query: TierQuery) -> Pages {
-    let owner = Owner::from(&Identity::Peer(peer));
-    let memory = evaluator.cx.memory.reservation(owner);
+    let owner = requester(peer);
+    let memory = evaluator.cx.memory.for_request(&owner);
     let state = (TierCursor::new(query, |_| true), memory);
     let worker = evaluator.worker.clone();
     let pages = stream::try_unfold(state, move |(cursor, mut memory)| {

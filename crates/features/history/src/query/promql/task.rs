@@ -6,11 +6,13 @@ use super::{Evaluator, TIMEOUT_MAX, api_error};
 use futures_util::stream::FuturesUnordered;
 use futures_util::{StreamExt, stream};
 use peermon_api::history::{HistorySource, UnansweredNode};
-use peermon_api::{Error, Identity, Route, Stream, Subscribe};
+use peermon_api::{Error, Route, Stream, Subscribe};
+use peermon_model::Principal;
 use peermon_model::names::INSTANCE;
 use peermon_model::{NodeId, Timestamp};
 use peermon_promql::{Budget, Combine, NO_INSTANCE, Part, Partial};
 use peermon_runtime::now;
+use peermon_runtime::requester;
 use serde::{Deserialize, Serialize};
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::sync::Arc;
@@ -89,7 +91,7 @@ pub(super) enum Origin {
 #[derive(Clone)]
 pub(super) struct Task {
     pub(super) evaluator: Evaluator,
-    pub(super) caller: Identity,
+    pub(super) caller: Principal,
     pub(super) parts: Arc<Vec<Part>>,
     pub(super) source: HistorySource,
 }
@@ -107,7 +109,9 @@ pub(super) struct EvaluateParts {
 
 impl Subscribe for EvaluateParts {
     type Item = Progress;
-    const ROUTE: Route = Route::peer_binary("history/evaluate").timeout(SILENCE_MAX);
+    const ROUTE: Route = Route::peer_binary("history/evaluate")
+        .costly()
+        .timeout(SILENCE_MAX);
 }
 
 #[derive(Serialize, Deserialize)]
@@ -253,7 +257,7 @@ pub(super) async fn serve(
     let clock = clock_warning(evaluator.cx.host.name(), request.sent, now());
     let task = Task {
         evaluator,
-        caller: Identity::Peer(from),
+        caller: requester(from),
         parts: request.parts,
         source: request.source,
     };

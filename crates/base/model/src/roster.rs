@@ -1,0 +1,83 @@
+//! The members of a cluster, as its settings record them.
+
+use crate::{NodeId, Record, Value, ZoneName};
+use serde::{Deserialize, Serialize};
+use std::collections::BTreeMap;
+
+/// What the cluster settings say about the members.
+#[derive(Clone, Default, PartialEq, Debug)]
+pub struct Members {
+    /// The nodes that an administrator node has seen, until they are forgotten or revoked.
+    pub recorded: BTreeMap<NodeId, RosterEntry>,
+    /// The nodes that joined with an invitation, and the names under which they did.
+    pub admitted: BTreeMap<NodeId, String>,
+}
+
+/// A member in the roster. It has enough to list the node while it is down.
+#[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
+pub struct RosterEntry {
+    /// The name that belongs to the node.
+    pub name: String,
+    /// Its zone.
+    pub zone: String,
+    /// Its labels.
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    pub labels: BTreeMap<String, String>,
+    /// Whether it was stopped, and has stayed off.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub left: bool,
+    /// The new installation that has taken its place and its name.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub replaced_by: Option<NodeId>,
+}
+
+impl Members {
+    /// Returns the name that was last recorded or admitted for a node.
+    pub fn name(&self, node: NodeId) -> Option<&str> {
+        let recorded = self.recorded.get(&node).map(|entry| &entry.name);
+        recorded.or(self.admitted.get(&node)).map(String::as_str)
+    }
+
+    /// Returns the node to which each name belongs.
+    pub fn holders(&self) -> BTreeMap<String, NodeId> {
+        let admitted = (self.admitted.iter()).filter(|(id, _)| !self.recorded.contains_key(id));
+        let current = (self.recorded.iter()).filter(|(_, entry)| entry.replaced_by.is_none());
+        let admitted = admitted.map(|(id, name)| (name.clone(), *id));
+        let current = current.map(|(id, entry)| (entry.name.clone(), *id));
+        admitted.chain(current).collect()
+    }
+}
+
+impl RosterEntry {
+    /// Describes a node that is running.
+    pub fn of(record: &Record) -> RosterEntry {
+        let labels = record.facts.labels();
+        RosterEntry {
+            name: record.name.to_string(),
+            zone: record.zone.to_string(),
+            labels: labels.map(|(k, v)| (k.into(), v.into())).collect(),
+            left: false,
+            replaced_by: None,
+        }
+    }
+
+    /// Returns a record with incarnation 0 that stands for the node `id`, or `None` if the entry is
+    /// invalid.
+    pub fn to_record(&self, id: NodeId) -> Option<Record> {
+        let mut record = Record::new(id, self.name.parse().ok()?);
+        record.incarnation = crate::Incarnation(0);
+        record.zone = self.zone.parse::<ZoneName>().ok()?;
+        record.left = self.left;
+        for (name, value) in &self.labels {
+            record.facts.put("label.{}", Some(name), Value::text(value));
+        }
+        Some(record)
+    }
+}
+
+impl Record {
+    /// Returns whether the node comes and goes, so that no roster remembers it.
+    pub fn is_ephemeral(&self) -> bool {
+        self.facts.label("ephemeral") == Some("true")
+    }
+}

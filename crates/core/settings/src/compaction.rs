@@ -1,0 +1,250 @@
+//! Finds the entries that are no longer needed, and says which ones a [`Compaction`] has dropped.
+
+use crate::entry::Entry;
+use crate::replica::{VERSION_LEAD_MAX, version_at};
+use crate::{Compaction, Error, Horizon, Position, Replica, Statement, Trust};
+use peermon_api::statement::{FORGOTTEN, ROSTER};
+use peermon_model::{NodeId, Timestamp};
+use std::collections::{BTreeMap, BTreeSet};
+use std::time::Duration;
+
+/// How long a node that was forgotten or replaced can return without a new invitation.
+pub const DEPARTURE_GRACE: Duration = Duration::from_hours(30 * 24);
+/// How long an expired setting is kept, in case the clocks that say so are wrong.
+const EXPIRY_GRACE: Duration = Duration::from_hours(24);
+/// The age at which the position of a former node becomes part of [`Horizon::floor`]. A node's first
+/// change is lost only if no administrator node hears of it for this long.
+const POSITION_RETENTION: Duration = Duration::from_hours(90 * 24);
+/// Less garbage than this is not worth a change that every node must fetch.
+const GARBAGE_BYTES_MIN: usize = 16 << 10;
+/// Nor is less than this fraction of the entries that a compaction has to list.
+const GARBAGE_DIVISOR: usize = 8;
+
+/// The entries of a replica that are no longer needed.
+#[derive(Debug)]
+pub struct Garbage {
+    hashes: BTreeSet<u64>,
+    /// Their size.
+    pub bytes: usize,
+    /// The size of the other entries that a compaction lists.
+    needed_bytes: usize,
+}
+
+impl Garbage {
+    /// Returns whether there is enough of it for a compaction.
+    pub fn is_worth_compacting(&self) -> bool {
+        self.bytes >= GARBAGE_BYTES_MIN.max(self.needed_bytes / GARBAGE_DIVISOR)
+    }
+}
+
+impl Replica {
+    /// Returns what this replica has seen, including what has been compacted away.
+    pub fn horizon(&self) -> Horizon {
+        let mut horizon = Horizon::default();
+        for compaction in self.entries().filter_map(|entry| entry.compaction()) {
+            horizon.extend(&compaction.seen);
+        }
+        for entry in self.entries().filter(|e| e.is_compactable(self.trust())) {
+            let Position(node, serial) = entry.position(self.cluster());
+            horizon.nodes.insert(node, horizon.of(node).max(serial));
+        }
+        horizon
+    }
+
+    /// Returns the position for the next change that `node` prepares.
+    ///
+    /// # Errors
+    ///
+    /// Returns [`Error::InvalidPosition`] if an entry has one that no clock can have produced.
+    pub fn next_position(&self, node: NodeId, now: Timestamp) -> Result<Position, Error> {
+        let last = self.horizon().of(node.nid());
+        if last > version_at(now) + VERSION_LEAD_MAX {
+            return Err(Error::InvalidPosition);
+        }
+        // Following the clock keeps it growing when a node has lost its latest entries.
+        Ok(Position(node.nid(), version_at(now).max(last + 1)))
+    }
+
+    /// Finds the tombstones, and what remains of revoked nodes.
+    ///
+    /// `now` adds expired settings and the admissions of nodes that were forgotten or replaced. It
+    /// must be a time on which most members agree, so that no single clock deletes anything.
+    pub fn garbage(&self, now: Option<Timestamp>) -> Garbage {
+        let cutoff = now.map(|now| {
+            if self.is_short_of_space() {
+                now
+            } else {
+                now - EXPIRY_GRACE
+            }
+        });
+        let departed = self.departed(cutoff);
+        let admitted = self.needed_admissions(&departed);
+
+        let mut garbage = Garbage {
+            hashes: BTreeSet::new(),
+            bytes: 0,
+            needed_bytes: 0,
+        };
+        for entry in self.entries().filter(|e| e.is_compactable(self.trust())) {
+            let is_garbage = match &entry.body.statement {
+                Statement::Set { value: None, .. } => true,
+                Statement::Set { key, .. } => {
+                    let subject = node_in(key, ROSTER.as_str());
+                    entry.has_expired(cutoff) || subject.is_some_and(|id| departed.contains(&id))
+                }
+                Statement::Admit(admission) => !admitted.contains(&admission.node),
+                Statement::Invite(terms) => (self.trust().invitation(terms.id))
+                    .is_some_and(|state| state.closed && state.admitted.is_disjoint(&admitted)),
+                _ => false,
+            };
+            if is_garbage {
+                garbage.hashes.insert(entry.short_hash());
+                garbage.bytes += entry.signed.bytes();
+            } else {
+                garbage.needed_bytes += entry.signed.bytes();
+            }
+        }
+        garbage
+    }
+
+    /// Returns a statement that drops the garbage and the earlier compactions within `seen`, which is
+    /// this replica's [`Replica::horizon`] now or a moment ago.
+    pub fn compaction(&self, mut seen: Horizon, garbage: &Garbage, now: Timestamp) -> Compaction {
+        let members = self.members();
+        let current = members.recorded.keys().chain(members.admitted.keys());
+        let current: BTreeSet<_> = current.map(|id| id.nid()).collect();
+        let oldest = version_at(now - POSITION_RETENTION);
+        let is_former = |node: &u64, serial: &mut u64| *serial < oldest && !current.contains(node);
+        let former = seen
+            .nodes
+            .extract_if(.., is_former)
+            .map(|(_, serial)| serial);
+        seen.floor = former.fold(seen.floor, u64::max);
+
+        let covered = self.entries().filter(|entry| {
+            entry.is_compactable(self.trust()) && seen.contains(entry.position(self.cluster()))
+        });
+        let needed = covered.filter(|entry| entry.compaction().is_none());
+        let mut kept: BTreeSet<_> = needed.map(|entry| entry.short_hash()).collect();
+        kept.retain(|hash| !garbage.hashes.contains(hash));
+        Compaction { seen, kept }
+    }
+
+    /// Returns the nodes that are revoked, or whose grace has ended.
+    fn departed(&self, cutoff: Option<Timestamp>) -> BTreeSet<NodeId> {
+        let mut departed = BTreeSet::from_iter(self.trust().revoked().keys().copied());
+        let recorded = self.members().recorded;
+        let is_urgent = cutoff.is_some() && self.is_short_of_admissions();
+        for entry in self.entries() {
+            let Statement::Set {
+                key,
+                value: Some(_),
+                expires: Some(_),
+                ..
+            } = &entry.body.statement
+            else {
+                continue;
+            };
+            if is_urgent || entry.has_expired(cutoff) {
+                // A forgotten node that has returned is in the roster again.
+                let forgotten = node_in(key, FORGOTTEN.as_str());
+                departed.extend(forgotten.filter(|id| !recorded.contains_key(id)));
+                // Only the entry of a replaced node expires.
+                departed.extend(node_in(key, ROSTER.as_str()));
+            }
+        }
+        departed
+    }
+
+    /// Returns the admitted nodes that remain, and those on whose countersignatures they depend.
+    fn needed_admissions(&self, departed: &BTreeSet<NodeId>) -> BTreeSet<NodeId> {
+        let mut admitters = BTreeMap::<_, Vec<_>>::new();
+        for entry in self.entries() {
+            if let Statement::Admit(admission) = &entry.body.statement {
+                admitters
+                    .entry(admission.node)
+                    .or_default()
+                    .push(entry.signer);
+            }
+        }
+
+        let remaining = admitters.keys().filter(|node| !departed.contains(node));
+        let mut waiting = Vec::from_iter(remaining.copied());
+        let mut needed = BTreeSet::new();
+        while let Some(node) = waiting.pop() {
+            if needed.insert(node) {
+                waiting.extend(admitters.get(&node).into_iter().flatten());
+            }
+        }
+        needed
+    }
+}
+
+impl Horizon {
+    fn of(&self, node: u64) -> u64 {
+        self.nodes.get(&node).copied().unwrap_or(self.floor)
+    }
+
+    fn contains(&self, Position(node, serial): Position) -> bool {
+        serial <= self.of(node)
+    }
+
+    fn extend(&mut self, other: &Horizon) {
+        let nodes = self.nodes.keys().chain(other.nodes.keys());
+        let highest = nodes.map(|&node| (node, self.of(node).max(other.of(node))));
+        self.nodes = highest.collect();
+        self.floor = self.floor.max(other.floor);
+    }
+
+    pub(crate) fn highest(&self) -> u64 {
+        self.nodes.values().copied().fold(self.floor, u64::max)
+    }
+}
+
+impl Entry {
+    pub(crate) fn compaction(&self) -> Option<&Compaction> {
+        match &self.body.statement {
+            Statement::Compact(compaction) => Some(compaction),
+            _ => None,
+        }
+    }
+
+    /// Returns whether one of `compactions` has dropped this entry.
+    pub(crate) fn is_dropped_by(
+        &self,
+        compactions: &[&Entry],
+        cluster: NodeId,
+        trust: &Trust,
+    ) -> bool {
+        let position = self.position(cluster);
+        let others = compactions.iter().filter(|other| other.hash != self.hash);
+        let mut others = others.filter_map(|other| other.compaction());
+        others.any(|c| c.seen.contains(position) && !c.kept.contains(&self.short_hash()))
+            && self.is_compactable(trust)
+    }
+
+    /// Nothing that gives or takes an administrator's authority can be compacted away, so a
+    /// compaction can do no more than its author could by deleting settings and revoking members.
+    fn is_compactable(&self, trust: &Trust) -> bool {
+        match &self.body.statement {
+            Statement::Set { .. } | Statement::Compact(_) | Statement::Unknown => true,
+            Statement::Invite(terms) => !terms.admin,
+            Statement::Admit(admission) => (trust.invitation(admission.invitation))
+                .is_some_and(|invitation| !invitation.terms.admin),
+            Statement::Audit { .. } | Statement::Appoint(_) | Statement::Revoke(_) => false,
+        }
+    }
+
+    fn has_expired(&self, cutoff: Option<Timestamp>) -> bool {
+        match self.body.statement {
+            Statement::Set {
+                expires: Some(end), ..
+            } => cutoff.is_some_and(|cutoff| end < cutoff),
+            _ => false,
+        }
+    }
+}
+
+fn node_in(key: &str, prefix: &str) -> Option<NodeId> {
+    key.strip_prefix(prefix)?.parse().ok()
+}

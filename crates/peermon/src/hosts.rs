@@ -1,0 +1,179 @@
+//! Chooses the host names that are given to ssh and to job launchers.
+//!
+//! A member chooses its own name and addresses, so they could lead to any machine, including the
+//! user's own. The name is used where possible, because `known_hosts` and ssh's configuration
+//! depend on it.
+
+use crate::Failure;
+use peermon_api::{Api, BestNode, ConnectionExt, Error, VerifyAddress};
+use std::net::{IpAddr, ToSocketAddrs};
+use std::path::Path;
+use std::process::{Command, Stdio};
+use std::{fs, thread};
+
+/// Nodes that are checked at the same time.
+const THREADS_MAX: usize = 8;
+
+/// Returns a host for each node: its name, unless that leads elsewhere or `use_addresses` is set,
+/// and otherwise an address at which the node has proved its identity.
+///
+/// # Errors
+///
+/// Fails if a node needs an address and has none.
+pub(crate) fn connect_hosts(
+    api: &dyn Api,
+    nodes: &[BestNode],
+    use_addresses: bool,
+) -> Result<Vec<String>, Failure> {
+    let has_aliases = !use_addresses && ssh_has_aliases();
+    let host = |node: &BestNode| {
+        if use_addresses || !is_host_name(&node.name) {
+            return verified_address(api, node, Vec::new()).map(|address| address.to_string());
+        }
+        name_or_address(api, node, resolve(&node.name, has_aliases))
+    };
+    let hosts = |nodes: &[BestNode]| nodes.iter().map(host).collect::<Result<Vec<_>, _>>();
+
+    thread::scope(|scope| {
+        let chunks = nodes.chunks(nodes.len().div_ceil(THREADS_MAX).max(1));
+        let threads = Vec::from_iter(chunks.map(|nodes| scope.spawn(|| hosts(nodes))));
+        let mut all = Vec::new();
+        for thread in threads {
+            all.extend(thread.join().expect("the check does not panic")?);
+        }
+        Ok(all)
+    })
+}
+
+/// Returns an address at which `node` has proved its identity, which is one of `prefer` if possible.
+///
+/// # Errors
+///
+/// Fails if there is none.
+pub(crate) fn verified_address(
+    api: &dyn Api,
+    node: &BestNode,
+    prefer: Vec<IpAddr>,
+) -> Result<IpAddr, Error> {
+    let node = node.id.clone();
+    Ok(api.call(&VerifyAddress { node, prefer })?.address)
+}
+
+/// `resolved` are the addresses of the node's name. Without any, it leads to no other machine either.
+fn name_or_address(api: &dyn Api, node: &BestNode, resolved: Vec<IpAddr>) -> Result<String, Error> {
+    if resolved.is_empty() {
+        return Ok(node.name.clone());
+    }
+    let address = verified_address(api, node, resolved.clone())?;
+    Ok(match resolved.contains(&address) {
+        true => node.name.clone(),
+        false => address.to_string(),
+    })
+}
+
+/// ssh reads a leading `-` as an option, `@` as a user name, and `127.1` or `0x7f000001` as an address.
+fn is_host_name(name: &str) -> bool {
+    let lower = name.to_ascii_lowercase();
+    let last = lower
+        .trim_end_matches('.')
+        .rsplit('.')
+        .next()
+        .unwrap_or_default();
+    let is_number = last.starts_with("0x") || last.chars().all(|c| c.is_ascii_digit());
+    let is_localhost =
+        lower.starts_with("localhost") || ["localhost", "ip6-localhost"].contains(&last);
+
+    name.starts_with(|c: char| c.is_alphanumeric() || c == '_')
+        && name
+            .chars()
+            .all(|c| c.is_alphanumeric() || ".-_".contains(c))
+        && !is_number
+        && !is_localhost
+}
+
+/// Returns the addresses to which ssh would connect.
+fn resolve(name: &str, has_aliases: bool) -> Vec<IpAddr> {
+    let host = has_aliases.then(|| ssh_host_name(name)).flatten();
+    let addresses = (host.as_deref().unwrap_or(name), 0).to_socket_addrs();
+    addresses
+        .into_iter()
+        .flatten()
+        .map(|address| address.ip())
+        .collect()
+}
+
+/// Returns whether ssh's configuration may map names to other hosts. If not, ssh need not be asked.
+fn ssh_has_aliases() -> bool {
+    let user = std::env::home_dir().map(|home| home.join(".ssh/config"));
+    let included = fs::read_dir("/etc/ssh/ssh_config.d")
+        .into_iter()
+        .flatten()
+        .flatten();
+    let mut system = included
+        .map(|entry| entry.path())
+        .chain(["/etc/ssh/ssh_config".into()]);
+    user.is_some_and(|file| has_keyword(&file, "hostname") || has_keyword(&file, "include"))
+        || system.any(|file| has_keyword(&file, "hostname"))
+}
+
+fn has_keyword(file: &Path, keyword: &str) -> bool {
+    let text = fs::read_to_string(file)
+        .unwrap_or_default()
+        .to_ascii_lowercase();
+    text.lines()
+        .any(|line| line.trim_start().starts_with(keyword))
+}
+
+fn ssh_host_name(name: &str) -> Option<String> {
+    let output = Command::new("ssh")
+        .args(["-G", name])
+        .stdin(Stdio::null())
+        .output()
+        .ok()?;
+    let text = String::from_utf8(output.stdout).ok()?;
+    text.lines()
+        .find_map(|line| line.strip_prefix("hostname "))
+        .map(Into::into)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::testing::FakeService;
+    use peermon_api::{BestQuery, Service};
+
+    #[test]
+    fn options_users_and_addresses_are_not_host_names() {
+        for name in ["node-1.lab", "größe", "10g-node", "n1."] {
+            assert!(is_host_name(name), "{name}");
+        }
+        for name in [
+            "-oProxyCommand=reboot",
+            "root@node",
+            "$(reboot)",
+            "a|b",
+            "",
+            "Localhost",
+            "localhost.localdomain",
+            "a.localhost.",
+            "192.0.2.7",
+            "127.1",
+            "2130706433",
+            "0x7f000001",
+            "::1",
+        ] {
+            assert!(!is_host_name(name), "{name}");
+        }
+    }
+
+    #[test]
+    fn name_is_used_unless_it_leads_to_another_machine() -> anyhow::Result<()> {
+        let fake = FakeService::five_nodes();
+        let node = &fake.best(&BestQuery::default())?.best[0];
+        let (own, other) = (node.address.parse()?, "192.0.2.7".parse()?);
+        assert_eq!(name_or_address(&fake, node, vec![])?, node.name);
+        assert_eq!(name_or_address(&fake, node, vec![other, own])?, node.name);
+        assert_eq!(name_or_address(&fake, node, vec![other])?, node.address);
+        Ok(())
+    }
+}
