@@ -1,6 +1,6 @@
 //! One direction of a path, with the derived values that several rules need.
 
-use crate::model::FULL;
+use crate::model::{FULL, STALLED};
 use crate::units::{bit_rate, delay};
 use crate::{
     Direction, Domain, Endpoint, Finding, Leg, Measurements, OneWay, Severity, TcpInfo, Transfer,
@@ -228,8 +228,15 @@ impl<'a> Flow<'a> {
             .is_some_and(|(path, own)| path >= own)
     }
 
-    /// Returns the largest packet that arrives, if larger ones are dropped without an ICMP error.
+    /// Returns the largest packet that arrives, if larger ones are dropped without an ICMP error, and
+    /// that stalls TCP.
     pub(crate) fn black_hole(&self) -> Option<u32> {
+        let is_flowing = self.leg.throughput() >= Some(STALLED);
+        self.probe_size_limit().filter(|_| !is_flowing)
+    }
+
+    /// Returns the largest UDP probe that arrives, if larger ones are dropped without an ICMP error.
+    pub(crate) fn probe_size_limit(&self) -> Option<u32> {
         let route = self.leg.route.as_ref()?;
         let path = route.mtu?;
         let own = self.sender.facts.mtu?.min(65535);

@@ -12,8 +12,12 @@ pub(crate) const CONGESTION_QUEUE_MIN: f64 = 0.008;
 pub(crate) const BUFFER_EFFICIENCY: f64 = 0.8;
 /// Fewer losses than this may be a single accident.
 pub(crate) const LOST_MIN: u32 = 3;
+/// A transfer below this many bits per second has stalled.
+pub(crate) const STALLED: f64 = 50e3;
+/// If the probes' loss rate would have cost TCP this many segments, chance does not spare most of them.
+const EXPECTED_LOSSES_MIN: f64 = 15.0;
 /// The IP and TCP headers of a segment, with timestamps.
-const TCP_HEADER_BYTES: f64 = 52.0;
+pub(crate) const TCP_HEADER_BYTES: f64 = 52.0;
 /// The constant of the Mathis bound, for one acknowledgement per segment.
 const MATHIS_FACTOR: f64 = 1.22;
 
@@ -163,6 +167,20 @@ impl<'a> Flow<'a> {
 
     /// Returns the loss that full-size segments suffer, and whether small packets are spared.
     pub(crate) fn random_loss(&self) -> Option<(Loss, bool)> {
+        self.probe_loss()
+            .filter(|(loss, _)| !self.spares_tcp(*loss))
+    }
+
+    /// Returns whether TCP retransmitted far less than it would have at this loss rate.
+    pub(crate) fn spares_tcp(&self, loss: Loss) -> bool {
+        self.tcp_info().is_some_and(|info| {
+            let expected = loss.share() * info.segments as f64;
+            expected >= EXPECTED_LOSSES_MIN && (info.retransmits as f64) < 0.2 * expected
+        })
+    }
+
+    /// Returns the loss of UDP probes, and whether small ones are spared.
+    pub(crate) fn probe_loss(&self) -> Option<(Loss, bool)> {
         let small = self.small_loss();
         let large = self.large_loss();
         let small_share_max = f64::from(small.lost + 1) / f64::from(small.sent.max(1));

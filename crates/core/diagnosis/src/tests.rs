@@ -235,6 +235,65 @@ fn overload_finds_the_capacity_and_ends_before_it_does_harm() {
     }
 }
 
+/// Diagnoses a 20 Mbit/s path whose forward transfer had this rate and these retransmissions of 5,000
+/// segments, after `change`. Returns the verdict, and the rules other than `bottleneck`.
+fn with_tcp(rate: f64, retransmits: u64, change: fn(&mut Leg)) -> (Verdict, Vec<String>) {
+    let mut path = diagnose(|_| {}).measurements;
+    path.a.facts.mtu = Some(1500);
+    path.reverse.tcp = transfer(19e6);
+    path.forward.overload = Some(overload(25e6, 0.04).0);
+    path.forward.tcp = Some(Transfer {
+        bits_per_second: rate,
+        rtt: Delay::from_samples(vec![0.02]),
+        tcp_info: Some(TcpInfo {
+            segments: 5000,
+            retransmits,
+            mss_bytes: 1448,
+            min_rtt_seconds: 0.02,
+            ..TcpInfo::default()
+        }),
+        ..Transfer::default()
+    });
+    change(&mut path.forward);
+
+    let report = Report::new("1".into(), Timestamp(0), path, None);
+    let rules = report.findings.into_iter().map(|finding| finding.rule);
+    let rules = rules.filter(|rule| rule != "bottleneck");
+    (report.verdict, rules.collect())
+}
+
+#[test]
+fn verdict_follows_the_transfer_where_udp_is_treated_differently() {
+    let limit_size: fn(&mut Leg) = |leg| {
+        leg.route = Some(Route {
+            reachable: true,
+            mtu: Some(1280),
+            ..Route::default()
+        });
+    };
+    let lose_probes: fn(&mut Leg) = |leg| {
+        let mut stream = overload(25e6, 0.04).0;
+        stream.lost = 0;
+        for slice in &mut stream.slices {
+            slice.queueing_seconds = 0.0;
+            slice.unanswered = slice.sent / 20;
+            stream.lost += slice.unanswered;
+        }
+        leg.large_packets = Some(stream);
+    };
+
+    for (rate, retransmits, change, verdict, rule) in [
+        (19e6, 1, limit_size, Verdict::Ok, "udp_only"),
+        (0.0, 1, limit_size, Verdict::Problem, "mtu_black_hole"),
+        (19e6, 1, lose_probes, Verdict::Ok, "udp_only"),
+        (3e6, 250, lose_probes, Verdict::Problem, "loss"),
+        (2e6, 300, |_| {}, Verdict::Problem, "loss"),
+    ] {
+        let expected = (verdict, vec![rule.to_string()]);
+        assert_eq!(with_tcp(rate, retransmits, change), expected);
+    }
+}
+
 #[test]
 fn gap_that_no_finding_explains_is_never_ok() {
     let report = |rate, is_host_faulty| {

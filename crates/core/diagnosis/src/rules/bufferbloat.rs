@@ -21,8 +21,11 @@ pub(super) fn check(flow: &Flow<'_>) -> Option<Finding> {
         return None;
     }
 
+    // A congestion control such as BBR keeps TCP from filling the queue.
+    let is_confirmed = is_congested || from_transfers(flow) >= Some(QUEUEING_MIN);
+    let load = if is_confirmed { "load" } else { "UDP load" };
     let summary = format!(
-        "{flow} has bufferbloat: load adds at least {} of delay.",
+        "{flow} has bufferbloat: {load} adds at least {} of delay.",
         delay(queueing)
     );
     let evidence = if is_congested {

@@ -2,6 +2,7 @@
 
 use crate::flow::Flow;
 use crate::model::{FULL, LOST_MIN};
+use crate::stream::QUEUE_MIN;
 use crate::units::{bit_rate, delay};
 use crate::{Domain, Finding, Severity};
 use peermon_model::units::percent;
@@ -10,11 +11,14 @@ use peermon_model::units::percent;
 const SHARE_MIN: f64 = 0.0003;
 /// With a longer round trip in seconds, the short Reno transfer is mostly slow start.
 const RENO_RTT_MAX: f64 = 0.03;
+/// Fewer retransmissions can be spurious ones, after the pauses of a busy host.
+const RETRANSMITS_MIN: u64 = 8;
 
 pub(super) fn check(flow: &Flow<'_>) -> Option<Finding> {
     // A queue that other traffic keeps full drops probes too.
     if flow.leg.overload.is_some() {
-        return from_probes(flow).filter(|_| !flow.is_congested());
+        let finding = from_probes(flow).or_else(|| from_tcp_alone(flow));
+        return finding.filter(|_| !flow.is_congested());
     }
     from_probes(flow)
         .or_else(|| from_reno(flow))
@@ -33,20 +37,26 @@ fn from_probes(flow: &Flow<'_>) -> Option<Finding> {
     } else {
         Domain::Network
     };
+    // A short or slow transfer can be too small to confirm light loss.
+    let is_confirmed = flow.tcp_info().is_some_and(|info| info.retransmits > 0);
+    let udp = if is_confirmed { "" } else { "UDP " };
     let mut finding = if spares_small {
         let small = flow.small_loss();
-        flow.finding(domain, format!("{flow} has {share} loss of large packets."))
-            .evidence(format!(
-                "{} of {} full-size packets were lost below the path's capacity, but {} of {} \
+        flow.finding(
+            domain,
+            format!("{flow} has {share} loss of large {udp}packets."),
+        )
+        .evidence(format!(
+            "{} of {} full-size packets were lost below the path's capacity, but {} of {} \
                  small ones.",
-                loss.lost, loss.sent, small.lost, small.sent
-            ))
-            .advice("Bit errors hit large packets most: check the CRC counters along the route.")
+            loss.lost, loss.sent, small.lost, small.sent
+        ))
+        .advice("Bit errors hit large packets most: check the CRC counters along the route.")
     } else {
         let finding = if flow.all.latency.as_ref()?.loss_direction_known {
-            flow.finding(domain, format!("{flow} has {share} packet loss."))
+            flow.finding(domain, format!("{flow} has {share} {udp}packet loss."))
         } else {
-            let summary = format!("The round trip has {share} packet loss.");
+            let summary = format!("The round trip has {share} {udp}packet loss.");
             flow.finding(domain, summary).undirected()
         };
         finding
@@ -81,6 +91,54 @@ fn from_probes(flow: &Flow<'_>) -> Option<Finding> {
     Some(finding.severity(Severity::warning_if(
         is_limiting || loss.share() >= SHARE_MIN,
     )))
+}
+
+/// A policer or filter can drop TCP and let the probes pass.
+fn from_tcp_alone(flow: &Flow<'_>) -> Option<Finding> {
+    let info = flow.tcp_info()?;
+    let rate = flow.rate()?;
+    let share = info.retransmitted();
+    let passed = flow
+        .leg
+        .overload
+        .as_ref()?
+        .steady(|slice| slice.delivered_bits_per_second)?;
+    let is_limiting = share >= 0.005 || rate > 0.35 * flow.mathis_bound(share)?;
+    if info.retransmits < RETRANSMITS_MIN
+        || !is_limiting
+        || rate > 0.6 * passed
+        || flow.queueing(flow.transfer()?)? >= QUEUE_MIN
+        || has_other_cause(flow)
+    {
+        return None;
+    }
+
+    let cause = "loss that affects only TCP";
+    Some(
+        flow.limited_by(Domain::Network, cause)?
+            .evidence(format!(
+                "TCP retransmitted {} of {} segments, although it built no queue.",
+                info.retransmits, info.segments
+            ))
+            .evidence(format!("The path carried {} of UDP.", bit_rate(passed)))
+            .advice(
+                "Look for a policer, firewall or traffic class on the route that applies to TCP \
+                 or to single connections.",
+            ),
+    )
+}
+
+/// Returns whether something else makes TCP retransmit, or keeps it slow.
+fn has_other_cause(flow: &Flow<'_>) -> bool {
+    let waits_for_host = flow.tcp_info().is_some_and(|info| {
+        info.receive_window_limited > Some(0.5) || info.send_buffer_limited > Some(0.5)
+    });
+    waits_for_host
+        || flow.is_capped()
+        || flow.limit().is_some_and(|limit| limit.is_policer())
+        || flow.back().is_congested()
+        || super::reordering::check(flow).is_some()
+        || super::competing_traffic::check(flow).is_some()
 }
 
 /// On a fast path, loss that is too light for probes to show can still limit TCP.

@@ -54,6 +54,7 @@ rules! {
     below_expected: Inferred,
     slow_disk: Observed,
     slow_dns: Observed,
+    udp_only: Observed,
 }
 
 /// Returns the findings, most important first.

@@ -3,11 +3,13 @@
 use crate::flow::Flow;
 use crate::model::Limit;
 use crate::units::{bit_rate, delay};
-use crate::{Domain, Finding};
+use crate::{Domain, Finding, Severity};
 use peermon_model::units::percent;
 
 const CAUSE: &str = "a policer or a very small switch buffer";
 const ADVICE: &str = "Raise the rate limit, replace it with a shaper, or pace the sender below it.";
+/// Bytes that a policer's burst allowance is unlikely to exceed.
+const BURST_BYTES_MAX: f64 = 4e6;
 
 pub(super) fn check(flow: &Flow<'_>) -> Option<Finding> {
     if flow.leg.overload.is_some() {
@@ -22,6 +24,10 @@ fn from_overload(flow: &Flow<'_>) -> Option<Finding> {
     let limit = flow.limit().filter(Limit::is_policer)?;
     if flow.shaper().is_some() || flow.is_congested() {
         return None;
+    }
+
+    if let Some(finding) = of_udp(flow, limit) {
+        return Some(finding);
     }
 
     let lost = f64::from(flow.leg.overload.as_ref()?.lost);
@@ -41,6 +47,31 @@ fn from_overload(flow: &Flow<'_>) -> Option<Finding> {
         finding = finding.evidence(format!("Below that rate, {loss} was lost."));
     }
     Some(finding.advice(ADVICE))
+}
+
+/// Returns the finding for a policer that the transfer does not confirm.
+fn of_udp(flow: &Flow<'_>, limit: Limit) -> Option<Finding> {
+    let tcp = flow.transfer()?;
+    let ratio = tcp.bits_per_second / limit.bits_per_second;
+    let is_unharmed = flow.tcp_info()?.retransmitted() < 0.02;
+    if ratio < if is_unharmed { 1.2 } else { 3.0 } {
+        return None;
+    }
+
+    let summary = format!(
+        "A policer limits UDP from {flow} to {}, but TCP carried {}.",
+        bit_rate(limit.bits_per_second),
+        bit_rate(tcp.bits_per_second)
+    );
+    // A short transfer can fit in the burst allowance of a policer that applies to it too.
+    let excess_bytes = (tcp.bits_per_second - limit.bits_per_second) / 8.0 * tcp.seconds;
+    let may_affect_tcp = !is_unharmed || excess_bytes < BURST_BYTES_MAX;
+    Some(
+        flow.finding(Domain::Network, summary)
+            .severity(Severity::warning_if(may_affect_tcp))
+            .evidence("UDP above that rate was dropped without being queued.")
+            .advice("Repeat the test with a longer --duration to see if TCP is limited later."),
+    )
 }
 
 /// For paths that are too fast for an overload, and for hosts outside the cluster.

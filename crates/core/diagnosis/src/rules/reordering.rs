@@ -10,7 +10,7 @@ pub(super) fn check(flow: &Flow<'_>) -> Option<Finding> {
         .filter(|probes| probes.reordered >= 5 && probes.reordering() >= 0.01)?;
 
     let summary = format!(
-        "{flow} reorders {} of its packets.",
+        "{flow} reorders {} of its UDP probes.",
         percent(probes.reordering())
     );
     let evidence = format!(

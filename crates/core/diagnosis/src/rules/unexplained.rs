@@ -1,11 +1,10 @@
 //! TCP is much slower than the models of the path allow.
 
 use crate::flow::Flow;
+use crate::model::STALLED;
 use crate::units::bit_rate;
 use crate::{Domain, Finding, Severity};
 
-/// A transfer below this many bits per second has stalled.
-const STALLED: f64 = 50e3;
 /// The share of a measured capacity that TCP reaches on a sound path, even in a short test.
 const CAPACITY_SHARE_MIN: f64 = 0.7;
 /// The same share for a capacity that is only estimated from packet trains or the link speed.
@@ -25,6 +24,7 @@ const MODELLED: &[&str] = &[
     "send_buffer",
     "slow_disk",
     "slow_dns",
+    "udp_only",
     "window_scaling",
 ];
 
