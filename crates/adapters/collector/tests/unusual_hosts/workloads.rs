@@ -158,6 +158,14 @@ const LAYOUTS: &[(&str, &[&str])] = &[
     ("qemu.slice/102.scope", &["vm 102 - -"]),
     (r"machine.slice/machine-qemu\x2d3\x2dwin\x2d11.scope/libvirt/vcpu0", &["vm qemu-3-win-11 win-11 -"]),
     ("machine/qemu-3-build.libvirt-qemu", &["vm qemu-3-build build -"]),
+    ("machine/build.libvirt-qemu/vcpu0", &["vm build build -"]),
+    ("libvirt/qemu/build", &["vm build build -"]),
+    (r"machine.slice/machine-lxc\x2d77\x2ddb.scope/libvirt/system.slice/cron.service", &["container lxc-77-db db root"]),
+    ("lxc.payload/101/ns/system.slice/cron.service", &["container 101 - root"]),
+    (r"machine.slice/machine-my\x2dweb.scope/payload/system.slice/cron.service", &["container my-web my-web root"]),
+    ("machine.slice/web.scope/payload/user.slice/user-1000.slice", &["container web web root"]),
+    ("machine.slice/systemd-nspawn@web.service/payload/system.slice/cron.service", &["container web web root"]),
+    ("machine.slice/systemd-vmspawn@web.service", &["vm web web -"]),
     ("system.slice/ssh.service", &["service ssh.service ssh.service -"]),
     ("system.slice/system-pg.slice/pg@15.service", &["service pg@15.service pg@15.service -"]),
     ("user.slice/user-1000.slice/session-4.scope", &["user 1000 ada ada"]),
@@ -311,6 +319,30 @@ fn usage_and_limits_are_the_same_in_both_versions() {
         let pressure = "peermon_workload_pressure_io_waiting_seconds_total";
         let expected = (version == V2).then_some(0.25);
         assert_eq!(machine.collect().value_of(pressure), expected);
+    }
+}
+
+#[test]
+fn container_has_the_traffic_of_its_own_network_only() {
+    let interfaces = "Inter-| Receive | Transmit\n  lo: 9 9 0 0 0 0 0 0 9 9 0 0 0 0 0 0\n\
+                      eth0: 700 7 0 0 0 0 0 0 300 3 0 0 0 0 0 0\n";
+    for is_on_host_s_network in [false, true] {
+        let mut machine = Machine::new(V2);
+        machine.process("docker/#", 77, 1, 0, "nginx");
+        let host = &machine.host;
+        host.write("proc/1/net/dev", interfaces);
+        if is_on_host_s_network {
+            std::os::unix::fs::symlink(host.path("proc/1/net"), host.path("proc/77/net")).unwrap();
+        } else {
+            host.write("proc/77/net/dev", interfaces);
+        }
+
+        let samples = machine.collect();
+        let sent = samples.list.iter();
+        let sent = sent.filter(|s| s.metric.name == "container_network_transmit_bytes_total");
+        let sent = Vec::from_iter(sent.map(|s| (s.label("interface"), s.value)));
+        let expected = (!is_on_host_s_network).then_some((Some("eth0"), 300.0));
+        assert_eq!(sent, Vec::from_iter(expected));
     }
 }
 

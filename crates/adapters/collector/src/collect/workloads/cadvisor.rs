@@ -2,7 +2,7 @@
 
 use super::Reading;
 use super::recognise::Identity;
-use crate::metrics::push_labelled_opt;
+use crate::metrics::{push_labelled, push_labelled_opt};
 use peermon_model::Unit::{self, Bytes, Count, Seconds};
 use peermon_model::{LabelValues, Metric, Sample};
 
@@ -15,6 +15,11 @@ const fn counter(name: &'static str, unit: Unit, help: &'static str) -> Metric {
 
 const fn gauge(name: &'static str, unit: Unit, help: &'static str) -> Metric {
     Metric::gauge(name, unit, help).with_labels(LABELS)
+}
+
+const fn network(name: &'static str, unit: Unit, help: &'static str) -> Metric {
+    let labels = &["id", "name", "image", "namespace", "pod", "interface"];
+    Metric::counter(name, unit, help).with_labels(labels)
 }
 
 pub(super) static CPU: Metric = counter(
@@ -67,6 +72,48 @@ pub(super) static HEALTH: Metric = gauge(
     Unit::None,
     "1 if the container passes its health check, and 0 if it fails. Absent without a check.",
 );
+pub(super) static NETWORK: [Metric; 8] = [
+    network(
+        "container_network_receive_bytes_total",
+        Bytes,
+        "Bytes received by the container.",
+    ),
+    network(
+        "container_network_receive_packets_total",
+        Count,
+        "Packets received by the container.",
+    ),
+    network(
+        "container_network_receive_errors_total",
+        Count,
+        "Errors of packets received by the container.",
+    ),
+    network(
+        "container_network_receive_packets_dropped_total",
+        Count,
+        "Packets that were dropped instead of being received by the container.",
+    ),
+    network(
+        "container_network_transmit_bytes_total",
+        Bytes,
+        "Bytes sent by the container.",
+    ),
+    network(
+        "container_network_transmit_packets_total",
+        Count,
+        "Packets sent by the container.",
+    ),
+    network(
+        "container_network_transmit_errors_total",
+        Count,
+        "Errors of packets sent by the container.",
+    ),
+    network(
+        "container_network_transmit_packets_dropped_total",
+        Count,
+        "Packets that were dropped instead of being sent by the container.",
+    ),
+];
 
 /// Returns the values of [`LABELS`] for the container in the cgroup `path`.
 pub(super) fn label_values(path: &str, identity: &Identity) -> LabelValues {
@@ -97,4 +144,11 @@ pub(super) fn push_samples(reading: &Reading, labels: &LabelValues, out: &mut Ve
     push_labelled_opt(out, &WRITTEN, labels, reading.written);
     push_labelled_opt(out, &START_TIME, labels, reading.start_time);
     push_labelled_opt(out, &HEALTH, labels, reading.healthy);
+
+    for interface in &reading.interfaces {
+        let labels = LabelValues::from_iter(labels.iter().chain([interface.name.as_str()]));
+        for (metric, count) in NETWORK.iter().zip(interface.counters) {
+            push_labelled(out, metric, &labels, count);
+        }
+    }
 }

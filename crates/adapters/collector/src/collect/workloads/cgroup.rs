@@ -1,17 +1,18 @@
 //! Reads the files of a cgroup, in either version of the hierarchy.
 
 use super::Reading;
+use super::stacks::Stacks;
 use crate::container::{NO_LIMIT, count_cpus};
 use crate::error::{CollectError, FirstError};
 use crate::file::{read_prefix, read_trimmed};
 use crate::limits::{CGROUP_FILE_BYTES_MAX, CGROUPS_PER_WORKLOAD_MAX};
 use crate::root::Root;
 use crate::sysfs::is_unavailable;
-use crate::text::{Text, parse_u64, split_fields};
+use crate::text::{Text, lossy_str, parse_u64, split_fields};
 use peermon_model::WorkloadKind;
 use rustix::fs::{Mode, OFlags};
 use rustix::io::Errno;
-use std::collections::HashMap;
+use std::collections::{BTreeMap, HashMap};
 use std::fs;
 use std::path::{Path, PathBuf};
 
@@ -226,13 +227,15 @@ fn cpuset_size(file: &Path) -> Option<f64> {
 pub(super) struct Reader {
     buffer: Vec<u8>,
     errors: FirstError,
+    stacks: Stacks,
 }
 
 impl Reader {
-    pub(super) fn new() -> Self {
+    pub(super) fn new(root: &Root) -> Self {
         Reader {
             buffer: vec![0; CGROUP_FILE_BYTES_MAX],
             errors: FirstError::default(),
+            stacks: Stacks::new(root),
         }
     }
 
@@ -268,7 +271,7 @@ impl Reader {
         })?
     }
 
-    /// Adds up, for each key, the fields that `find` returns for it in the file's lines.
+    /// Adds up, for each key, the fields that `find` returns for it in the lines of block devices.
     fn sums(
         &mut self,
         file: &Path,
@@ -276,15 +279,21 @@ impl Reader {
         find: for<'a> fn(&'a [u8], &[u8]) -> Option<&'a [u8]>,
     ) -> [Option<u64>; 2] {
         let sums = self.parse(file, |text| {
-            let mut sums = [0_u64; 2];
-            for (sum, key) in sums.iter_mut().zip(keys) {
-                for field in text.lines().filter_map(|line| find(line, key.as_bytes())) {
-                    *sum = sum.saturating_add(text.parse_u64(Some(field), key)?);
+            let mut sums = [BTreeMap::new(), BTreeMap::new()];
+            for (by_device, key) in sums.iter_mut().zip(keys) {
+                for line in text.lines() {
+                    // Some kernels end no line after a device without I/O, so the last one counts.
+                    let devices = split_fields(line).take_while(|field| field.contains(&b':'));
+                    if let Some((device, field)) = devices.last().zip(find(line, key.as_bytes())) {
+                        let bytes = text.parse_u64(Some(field), key)?;
+                        by_device.insert(lossy_str(device).into_owned(), bytes);
+                    }
                 }
             }
-            Ok(sums.map(Some))
+            Ok(sums)
         });
-        sums.unwrap_or_default()
+        let totals = sums.map(|sums| sums.map(|by_device| Some(self.stacks.total(&by_device))));
+        totals.unwrap_or_default()
     }
 
     /// Returns the total of a file that starts with `some avg10=0.00 ... total=12`, in seconds.

@@ -7,9 +7,11 @@ mod cadvisor;
 mod cgroup;
 mod engine;
 mod last_kills;
+mod network;
 mod recognise;
 mod run;
 mod scan;
+mod stacks;
 mod tracker;
 
 pub use run::RunMarker;
@@ -59,6 +61,14 @@ pub(crate) static METRICS: &[&Metric] = &[
     &cadvisor::WRITTEN,
     &cadvisor::START_TIME,
     &cadvisor::HEALTH,
+    &cadvisor::NETWORK[0],
+    &cadvisor::NETWORK[1],
+    &cadvisor::NETWORK[2],
+    &cadvisor::NETWORK[3],
+    &cadvisor::NETWORK[4],
+    &cadvisor::NETWORK[5],
+    &cadvisor::NETWORK[6],
+    &cadvisor::NETWORK[7],
 ];
 
 /// See [`super::changes_rarely`].
@@ -117,6 +127,8 @@ struct Reading {
     memory_pressure: Option<f64>,
     io_pressure: Option<f64>,
     healthy: Option<bool>,
+    /// Only for containers with a network of their own.
+    interfaces: Vec<network::Interface>,
 }
 
 /// What this collector exchanges with those of processes and GPUs.

@@ -3,6 +3,7 @@
 use super::cgroup::{Hierarchy, Reader, processes};
 use super::engine::Engines;
 use super::last_kills::UnexplainedKills;
+use super::network::Namespace;
 use super::recognise::Inspection;
 use super::scan::{Found, scan};
 use super::{Members, Reading, Report, cadvisor};
@@ -47,6 +48,7 @@ struct Tracked {
     reading: Reading,
     /// The highest count of OOM kills seen in each cgroup below, including those that are gone.
     nested_kills: HashMap<PathBuf, u64>,
+    network: Option<Namespace>,
     has_new_kills: bool,
     /// Whether the memory usage has changed since its details were read.
     has_memory_changed: bool,
@@ -94,7 +96,7 @@ impl Tracker {
         self.refused = scan.truncated;
         let ended = self.replace_tracked(scan.found, round.now);
 
-        let mut reader = Reader::new();
+        let mut reader = Reader::new(&self.root);
         let is_asking_engines = self.ask_engines(round.now);
         self.read_memory(&hierarchy, round.now, &mut reader);
         reports.extend(self.report_killed(ended));
@@ -118,6 +120,7 @@ impl Tracker {
             let has_series = is_selected && !(awaits_name && tracked.found.identity.name.is_none());
             if has_series {
                 tracked.read_usage(path, &run.hierarchy, is_refreshed, &mut reader);
+                tracked.read_network(&self.root, is_refreshed);
             }
             tracked.had_series = has_series;
             reports.push(tracked.report(path));
@@ -160,6 +163,7 @@ impl Tracker {
                 key: [&path].into(),
                 reading: Reading::default(),
                 nested_kills: HashMap::new(),
+                network: None,
                 has_new_kills: false,
                 has_memory_changed: false,
                 refreshed_at: None,
@@ -382,6 +386,19 @@ impl Tracked {
             let kind = self.found.identity.kind;
             hierarchy.read_memory_details(path, kind, reader, &mut self.reading);
         }
+    }
+
+    fn read_network(&mut self, root: &Root, is_refreshed: bool) {
+        if self.found.identity.kind != WorkloadKind::Container {
+            return;
+        }
+        let mut interfaces = self.network.as_ref().and_then(Namespace::read);
+        // A container on the host's network is examined again only with its other details.
+        if interfaces.is_none() && (is_refreshed || self.network.is_some()) {
+            self.network = Namespace::find(root, &self.found.dir);
+            interfaces = self.network.as_ref().and_then(Namespace::read);
+        }
+        self.reading.interfaces = interfaces.unwrap_or_default();
     }
 
     fn report(&self, path: &str) -> Report {

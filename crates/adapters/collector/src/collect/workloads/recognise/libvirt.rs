@@ -1,26 +1,33 @@
 //! libvirt guests: `machine-qemu\x2dN\x2dNAME.scope`, or `qemu-N-NAME.libvirt-qemu` without systemd.
+//! Older versions have `NAME.libvirt-qemu` or `libvirt/qemu/NAME`.
 
-use super::{Identity, Recogniser, between, is_number};
+use super::{Identity, Recogniser, between, is_number, unescape};
 use peermon_model::WorkloadKind;
 
 pub(super) const RECOGNISER: Recogniser = Recogniser::new(recognise);
 
 fn recognise(path: &[&str]) -> Option<Identity> {
-    let cgroup = path.last()?;
-    let machine = between(cgroup, "machine-", ".scope")
-        .or_else(|| Some(cgroup.rsplit_once(".libvirt-")?.0))?;
-    // Machine names are host names, in which systemd escapes only the hyphen.
-    let machine = machine.replace(r"\x2d", "-");
-
-    let (driver, rest) = machine.split_once('-')?;
-    let kind = match driver {
-        "qemu" => WorkloadKind::Vm,
+    let (driver, machine) = match path {
+        [.., "libvirt", "qemu", name] => ("qemu".to_string(), name.to_string()),
+        [.., cgroup] => match cgroup.rsplit_once(".libvirt-") {
+            Some((name, driver)) => (driver.to_string(), unescape(name)),
+            None => {
+                let machine = unescape(between(cgroup, "machine-", ".scope")?);
+                (machine.split_once('-')?.0.to_string(), machine)
+            }
+        },
+        [] => return None,
+    };
+    let kind = match driver.as_str() {
+        "qemu" | "ch" => WorkloadKind::Vm,
         "lxc" => WorkloadKind::Container,
         _ => return None,
     };
-    let name = match rest.split_once('-') {
+
+    let numbered = machine.strip_prefix(&format!("{driver}-"));
+    let name = match numbered.and_then(|rest| rest.split_once('-')) {
         Some((number, name)) if is_number(number) => name,
-        _ => rest,
+        _ => numbered.unwrap_or(&machine),
     };
     Some(Identity::new(kind, &machine).with_name(name))
 }

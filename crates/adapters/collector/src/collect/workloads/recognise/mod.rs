@@ -19,7 +19,7 @@ macro_rules! recognisers {
 }
 
 recognisers!(
-    slurm, docker, podman, kubernetes, lxc, proxmox, libvirt, systemd
+    slurm, docker, podman, kubernetes, lxc, proxmox, libvirt, machined, systemd
 );
 
 /// Knows the cgroups of one manager.
@@ -132,6 +132,22 @@ pub(super) fn clean_name(name: &str) -> Option<String> {
 /// Returns the text between `prefix` and `suffix`.
 fn between<'a>(text: &'a str, prefix: &str, suffix: &str) -> Option<&'a str> {
     text.strip_prefix(prefix)?.strip_suffix(suffix)
+}
+
+/// Undoes systemd's escapes, such as `\x2d` for a hyphen.
+fn unescape(unit: &str) -> String {
+    let mut parts = unit.split(r"\x");
+    let mut name = parts.next().unwrap_or_default().to_string();
+    for part in parts {
+        let byte = part
+            .get(..2)
+            .and_then(|hex| u8::from_str_radix(hex, 16).ok());
+        match byte.filter(u8::is_ascii_graphic) {
+            Some(byte) => name.extend([char::from(byte)].into_iter().chain(part[2..].chars())),
+            None => name.extend([r"\x", part]),
+        }
+    }
+    name
 }
 
 fn is_number(text: &str) -> bool {

@@ -13,7 +13,7 @@ pub(super) const RECOGNISER: Recogniser = Recogniser {
 
 fn recognise(path: &[&str]) -> Option<Identity> {
     let (kind, id) = match path {
-        [.., "lxc", id] => (WorkloadKind::Container, *id),
+        [.., "lxc" | "lxc.payload", id] => (WorkloadKind::Container, *id),
         [.., "qemu.slice", scope] => (WorkloadKind::Vm, scope.strip_suffix(".scope")?),
         _ => return None,
     };
