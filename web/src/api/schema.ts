@@ -535,6 +535,7 @@ export interface Responses {
       component: string;
       device: string;
       effect: "record" | "device" | "degraded" | "avoid";
+      evidence?: string;
       id: number;
       kind: string;
       next_step: string;
@@ -1178,6 +1179,7 @@ export interface FaultView {
   component: string;
   device: string;
   effect: "record" | "device" | "degraded" | "avoid";
+  evidence?: string;
   id: number;
   kind: string;
   next_step: string;

@@ -3,6 +3,7 @@
 use crate::collect::networks::diag;
 use crate::collect::workloads::{self, RunMarker};
 use crate::faults::kernel_log::Record;
+use crate::faults::machine_check::Assembler;
 use crate::faults::{patterns, smartctl};
 
 /// Recognises the workload of a cgroup, such as `/system.slice/nginx.service`.
@@ -12,10 +13,15 @@ pub fn cgroup_path(path: &str) -> bool {
 
 /// Parses a record of `/dev/kmsg`, and looks for a hardware error in it.
 pub fn kernel_log(line: &str) -> bool {
-    let record = Record::parse(line);
-    record
-        .inspect(|record| drop(patterns::classify(record)))
-        .is_some()
+    let Some(record) = Record::parse(line) else {
+        return false;
+    };
+    patterns::classify(&record);
+    let mut assembler = Assembler::default();
+    assembler.push(&record);
+    assembler.finish_if_quiet();
+    assembler.finish_if_quiet();
+    true
 }
 
 /// Parses the command of a shell that may be a job of `peermon run`.

@@ -16,7 +16,7 @@
 //! The header is followed by facts, the column names, and one row per second. Values are in base
 //! units, and `-` marks a missing value. A `sample` line among the facts adds any built-in series,
 //! with its first value and its change per second. A line `fault COMPONENT KIND DEVICE REASON` there
-//! adds a hardware fault.
+//! adds a hardware fault. Its evidence can follow, after ` | `.
 
 use crate::faults::{Fault, Faults, kinds};
 use crate::limits::TRACE_BYTES_MAX;
@@ -263,13 +263,14 @@ fn parse_sample(line: &str) -> Result<(Sample, f64), String> {
     Ok((sample, slope))
 }
 
-/// Parses `COMPONENT KIND DEVICE REASON`.
+/// Parses `COMPONENT KIND DEVICE REASON [| EVIDENCE]`.
 fn parse_fault(line: &str) -> Result<Fault, &'static str> {
     let [component, kind, device, reason] = Vec::from_iter(line.splitn(4, ' '))[..] else {
         return Err("expected \"fault COMPONENT KIND DEVICE REASON\"");
     };
     let kind = kinds::find(component, kind).ok_or("unknown kind of fault")?;
-    Ok(Fault::new(kind, device, reason))
+    let (reason, evidence) = reason.split_once(" | ").unwrap_or((reason, "a trace"));
+    Ok(Fault::new(kind, device, reason, evidence))
 }
 
 /// Parses a fact such as `cpu.threads 16` or `nic.eth0.mtu 1500` and adds it to `facts`.

@@ -27,6 +27,8 @@ gpu_metrics! {
     BUSY = ("device_busy_ratio", Ratio, ["gpu"], "Fraction of time the GPU was busy.");
     MEMORY_USED = ("device_mem_used_bytes", Bytes, ["gpu"], "Memory in use on the GPU.");
     MEMORY_TOTAL = ("device_mem_total_bytes", Bytes, ["gpu"], "Total memory of the GPU.");
+    SHARES_HOST_MEMORY = ("shares_host_memory", Unit::None, ["gpu"],
+        "1 if the GPU's memory is that of the host. Absent otherwise.");
     TEMPERATURE = ("temperature_celsius", Celsius, ["gpu"], "Temperature of the GPU.");
     POWER = ("power_watts", Watts, ["gpu"], "Power draw of the GPU.");
     CLOCK = ("clock_hertz", Hertz, ["gpu"], "Clock frequency of the GPU's cores.");
@@ -77,7 +79,7 @@ pub enum GpuState {
     Free,
     /// Held and working.
     Busy,
-    /// Held by a process, a claim or a scheduler's job, but not working.
+    /// Held by a process, a claim or a scheduler's job, but not known to be working.
     Held,
     /// It would be free, but its node takes no jobs.
     Unavailable,
@@ -154,7 +156,8 @@ pub struct GpuStatus {
     pub power: Option<f64>,
     /// Who holds it. Empty if nobody does, or if the node cannot see its processes.
     pub holders: Vec<GpuHolder>,
-    /// Seconds for which it has been in the state `held`. Null in other states.
+    /// Seconds for which it has been in the state `held`. Null in other states, and if its
+    /// utilisation is unknown.
     pub idle_seconds: Option<f64>,
 }
 

@@ -55,6 +55,9 @@ pub struct FaultView {
     pub kind: String,
     /// What was found.
     pub reason: String,
+    /// The reading or message that shows it.
+    #[serde(default)]
+    pub evidence: String,
     /// What to do about it.
     pub next_step: String,
     /// The effect on placement, unless the fault is acknowledged.

@@ -5,7 +5,7 @@ use peermon_api::workloads;
 use peermon_model::{Sample, Samples};
 use std::collections::BTreeMap;
 
-/// The GPUs of one node that are considered. Large servers have 16.
+/// The GPUs of one node that are considered. Eight partitioned GPUs are up to 64.
 pub const GPUS_MAX: usize = 64;
 
 /// Returns the GPUs by index. Those without a problem are [`GpuState::Free`] so far, and their
@@ -25,6 +25,12 @@ pub(super) fn read(round: &Samples) -> BTreeMap<u32, GpuStatus> {
         }
     }
     gpus
+}
+
+/// Returns whether the memory of the GPU with this index is the host's.
+pub(super) fn shares_host_memory(round: &Samples, index: u32) -> bool {
+    let mut flags = (round.list.iter()).filter(|s| s.metric.is(&metrics::SHARES_HOST_MEMORY));
+    flags.any(|sample| sample.label("gpu").and_then(|gpu| gpu.parse().ok()) == Some(index))
 }
 
 fn identify(index: u32, info: &Sample) -> GpuStatus {

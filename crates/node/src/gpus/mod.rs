@@ -88,6 +88,8 @@ pub struct GpuPool {
 struct Device {
     measured: GpuStatus,
     measured_at: Instant,
+    /// If so, memory in use does not show that anybody holds the GPU.
+    shares_host_memory: bool,
     /// When it was first seen held and not working, and the users who held it.
     idle: Option<(Instant, BTreeSet<String>)>,
 }
@@ -115,10 +117,16 @@ impl GpuPool {
 
     /// Takes the measurements of a round, and appends the series that describe the holders.
     pub fn handle_samples(&mut self, now: Instant, round: &mut Samples) {
-        for (index, measured) in measured::read(round) {
+        let gpus = measured::read(round);
+        // The list gets shorter when partitions are removed.
+        if !gpus.is_empty() {
+            self.devices.retain(|index, _| gpus.contains_key(index));
+        }
+        for (index, measured) in gpus {
             let device = Device {
                 measured,
                 measured_at: now,
+                shares_host_memory: measured::shares_host_memory(round, index),
                 idle: self.devices.remove(&index).and_then(|device| device.idle),
             };
             self.devices.insert(index, device);
@@ -241,20 +249,26 @@ impl GpuPool {
                 ..gpu
             };
         }
-        gpu.holders.extend(self.reservations(gpu.index));
+        gpu.holders.extend(self.reservations(&device.measured));
         if gpu.state != GpuState::Free {
             return gpu;
         }
 
         let memory = gpu.mem_used.zip(gpu.mem_total);
         let Some((busy, (used, total))) = gpu.busy.zip(memory) else {
-            gpu.state = GpuState::Unknown;
-            gpu.reason = Some("the driver does not report its utilisation or memory".into());
+            // Drivers do not measure the utilisation of a partition.
+            if gpu.holders.is_empty() {
+                gpu.state = GpuState::Unknown;
+                gpu.reason = Some("the driver does not report its utilisation or memory".into());
+            } else {
+                gpu.state = GpuState::Held;
+            }
             return gpu;
         };
+        let is_filled = !device.shares_host_memory && used as f64 > MEMORY_TOLERANCE * total as f64;
         if busy >= BUSY_MIN {
             gpu.state = GpuState::Busy;
-        } else if !gpu.holders.is_empty() || used as f64 > MEMORY_TOLERANCE * total as f64 {
+        } else if !gpu.holders.is_empty() || is_filled {
             let since = device.idle.as_ref().map_or(now, |(since, _)| *since);
             gpu.state = GpuState::Held;
             gpu.idle_seconds = Some((now - since).as_secs_f64().floor());
@@ -266,7 +280,7 @@ impl GpuPool {
     }
 
     /// Returns those who hold a GPU whether or not they use it.
-    fn reservations(&self, index: u32) -> Vec<GpuHolder> {
+    fn reservations(&self, gpu: &GpuStatus) -> Vec<GpuHolder> {
         let holder = |through, user: Option<&String>, job: Option<&String>| GpuHolder {
             user: user.cloned(),
             workload: job.map(|id| Workload {
@@ -278,15 +292,21 @@ impl GpuPool {
             through,
         };
 
+        // Indices move when an earlier GPU is partitioned anew.
+        let is_same = |assigned: &AssignedGpu| match gpu.uuid {
+            Some(_) => assigned.visible_as == gpu.visible_as,
+            None => assigned.index == gpu.index,
+        };
+
         let mut holders = Vec::new();
         for lease in self.leases.values() {
-            if lease.devices.iter().any(|gpu| gpu.index == index) {
+            if lease.devices.iter().any(is_same) {
                 let owner = Some(&lease.owner);
                 holders.push(holder(HeldThrough::Claim, owner, lease.job.as_ref()));
             }
         }
         for allocation in self.allocations.iter().flat_map(|all| &all.list) {
-            if allocation.index == index {
+            if allocation.index == gpu.index {
                 let GpuAllocation { user, job, .. } = allocation;
                 holders.push(holder(HeldThrough::Scheduler, user.as_ref(), job.as_ref()));
             }

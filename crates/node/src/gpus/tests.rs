@@ -87,6 +87,19 @@ fn only_healthy_idle_and_unheld_gpus_are_free() {
 }
 
 #[test]
+fn host_s_memory_does_not_hold_a_gpu_and_a_partition_in_use_is_not_idle() {
+    let mut pool = idle_pool(3);
+    let mut round = round(&[(Some(0.0), 30.0), (None, 5.0)]);
+    round.list.extend([
+        Sample::labelled(&metrics::SHARES_HOST_MEMORY, ["0"], 1.0),
+        Sample::labelled(&metrics::HOLDER, ["1", "", "", "", ""], 1.0),
+    ]);
+    pool.handle_samples(at(1), &mut round);
+    assert_eq!(states(&pool, 1), "free held");
+    assert_eq!(pool.list(at(1))[1].idle_seconds, None);
+}
+
+#[test]
 fn claims_get_different_gpus_and_keep_them() {
     let mut pool = idle_pool(4);
     assert_eq!(assign(&mut pool, &request(1, 1)), Some(vec![0]));

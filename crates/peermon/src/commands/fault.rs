@@ -44,7 +44,7 @@ enum Action {
 struct List {
     #[command(flatten)]
     nodes: NodesArg,
-    /// Print a JSON array: node, component, device, kind, reason, next_step, effect and more
+    /// Print a JSON array: node, component, device, kind, reason, evidence, next_step and more
     #[arg(long)]
     json: bool,
 }
@@ -129,6 +129,7 @@ fn print_fault(fault: &FaultView, output: &mut Output<'_>) -> Result<(), Failure
         "device",
         &format!("{device} ({component} {kind}, for {age})"),
     )?;
+    output.entry("evidence", &fault.evidence)?;
     output.entry("effect", &effect)?;
     output.entry("next step", &fault.next_step)?;
     output.entry("clears", &fault.clears)

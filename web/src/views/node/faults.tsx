@@ -37,6 +37,7 @@ export function Faults({ node }: { node: Node }) {
           <p class={style(fault)}>
             <b>{fault.reason}</b>
           </p>
+          {fault.evidence && <p>Evidence: {fault.evidence}</p>}
           <p>
             <Prose text={fault.next_step} />
           </p>

@@ -50,7 +50,8 @@ fn fault(sample: &Sample) -> Option<Fault> {
     }
     let device = format!("mc{}", sample.label("controller")?);
     let reason = format!("memory controller {device} has had uncorrectable errors");
-    Some(Fault::new(&MEMORY_ECC, &device, &reason).with_count(sample.value as u64))
+    let evidence = format!("EDAC has counted {} since boot", sample.value);
+    Some(Fault::new(&MEMORY_ECC, &device, &reason, &evidence).with_count(sample.value as u64))
 }
 
 fn read(root: &Root, out: &mut Vec<Sample>) -> Result<(), CollectError> {

@@ -99,7 +99,8 @@ impl Scanner {
         for drive in drives::list(&self.root) {
             if drive.is_offline {
                 let reason = format!("drive {} is offline", drive.name);
-                offline.push(Fault::new(&DRIVE_OFFLINE, &drive.name, &reason));
+                let evidence = "its state in /sys is offline or dead";
+                offline.push(Fault::new(&DRIVE_OFFLINE, &drive.name, &reason, evidence));
             }
             let item = Item {
                 class: if drive.block.is_some() { DISK } else { NVME }.into(),
@@ -159,7 +160,12 @@ impl Scanner {
             gib(*expected),
             gib(total)
         );
-        let fault = Fault::new(&MEMORY_MISSING, "memory", &reason);
+        let evidence = format!(
+            "MemTotal was {} kB, and is {} kB",
+            *expected >> 10,
+            total >> 10
+        );
+        let fault = Fault::new(&MEMORY_MISSING, "memory", &reason, &evidence);
 
         let mut found = Vec::new();
         if is_lost && !self.faults.is_acknowledged(&fault) && !has_balloon(&self.root) {
@@ -204,7 +210,8 @@ fn missing(item: &Item) -> Fault {
         "{} {} has gone ({})",
         item.class, item.name, item.description
     );
-    Fault::new(kind, &item.name, &reason)
+    let evidence = "this node has had it, and /sys no longer lists it";
+    Fault::new(kind, &item.name, &reason, evidence)
 }
 
 fn read_pci(dir: &Path) -> Option<Item> {

@@ -4,8 +4,10 @@ use super::workloads::WorkloadExchange;
 use super::{Collector, ProcessPrivacy, Round, Setup};
 use crate::CollectError;
 use crate::faults::kernel_log::{Access, KernelLog, Record, WARNING};
-use crate::faults::patterns::{Finding, Xid, classify};
-use crate::faults::{Fault, Faults, helper, kinds};
+use crate::faults::machine_check::Assembler;
+use crate::faults::patterns::{Finding, classify};
+use crate::faults::xid::{Action, Xid};
+use crate::faults::{Fault, Faults, drives, helper, kinds};
 use crate::privacy::Privacy;
 use crate::process_info::{ProcessInfo, find_workload};
 use crate::root::Root;
@@ -36,6 +38,7 @@ struct Reader {
     /// Opened in the first round.
     log: Option<KernelLog>,
     access: Option<Access>,
+    machine_checks: Assembler,
     warnings: TokenBucket,
     warnings_omitted: u64,
     application_errors: TokenBucket,
@@ -53,6 +56,7 @@ pub(crate) fn make(setup: &Setup) -> Box<dyn Collector> {
         privacy: Privacy::new(setup),
         log: None,
         access: None,
+        machine_checks: Assembler::default(),
         warnings: bucket(),
         warnings_omitted: 0,
         application_errors: bucket(),
@@ -85,6 +89,9 @@ impl Collector for Reader {
             {
                 self.handle(now, record, finding);
             }
+        }
+        if let Some((first, fault)) = self.machine_checks.finish_if_quiet() {
+            self.raise(now, &first, fault);
         }
         if self.warnings_omitted > 0 && self.warnings.tokens() >= EVENTS_BURST / 2.0 {
             let count = std::mem::take(&mut self.warnings_omitted);
@@ -129,26 +136,47 @@ impl Reader {
     }
 
     fn handle(&mut self, now: Instant, record: &Record, finding: Finding) {
+        match finding {
+            Finding::Fault(fault) if drives::is_virtual_nvme(&self.root, &fault.device) => {}
+            Finding::Fault(fault) => self.raise(now, record, fault),
+            Finding::Xid(xid) => self.handle_xid(now, record, xid),
+            Finding::MachineCheck => {
+                if let Some((first, fault)) = self.machine_checks.push(record) {
+                    self.raise(now, &first, fault);
+                }
+            }
+        }
+    }
+
+    fn handle_xid(&mut self, now: Instant, record: &Record, xid: Xid) {
+        let gpu = self.faults.with_gpus(|gpus| gpus.name(&xid.device));
+        match xid.action {
+            Action::Application if !record.is_backlog => self.blame_application(now, xid, &gpu),
+            Action::Application | Action::Ignore => {}
+            Action::Recovered => {
+                let kinds = [&kinds::GPU_NEEDS_RESET, &kinds::GPU_NEEDS_REBOOT];
+                self.faults.resolve(&kinds, &xid.device);
+            }
+            Action::Fault(kind) => {
+                let reason = format!("{gpu} reported Xid {}: {}", xid.number, xid.meaning);
+                // The message can name a process.
+                let evidence = match self.privacy.level(now) {
+                    ProcessPrivacy::Names => format!("kernel log: {}", record.text),
+                    _ => format!("kernel log: Xid {} of {}", xid.number, xid.device),
+                };
+                let fault = Fault::new(kind, &xid.device, &reason, &evidence);
+                self.raise(now, record, fault);
+            }
+        }
+    }
+
+    /// Raises a fault that happened at the time of `record`.
+    fn raise(&mut self, now: Instant, record: &Record, fault: Fault) {
         // The log's clock stops during a suspend, so it is used only where there is no other.
         let time = if record.is_backlog {
             record.time()
         } else {
             now
-        };
-        let fault = match finding {
-            Finding::Fault(fault) => fault,
-            Finding::Xid(xid) => {
-                let (kind, meaning) = xid.class();
-                let gpu = self.faults.with_gpus(|gpus| gpus.name(&xid.device));
-                let Some(kind) = kind else {
-                    if !record.is_backlog {
-                        self.blame_application(now, xid, &gpu);
-                    }
-                    return;
-                };
-                let reason = format!("{gpu} reported Xid {}: {meaning}", xid.number);
-                Fault::new(kind, &xid.device, &reason)
-            }
         };
         if *fault.kind != kinds::PCIE_CORRECTED || self.is_frequent(time, &fault.device) {
             self.faults.raise(now, now.since(time), fault);
@@ -172,8 +200,7 @@ impl Reader {
                     && (xid.pid.is_none() || xid.pid == last.pid)
                     && now.since(*at) < APPLICATION_ERROR_WINDOW
             });
-        // Xid 45 also follows Ctrl-C, or an error that is reported separately.
-        if is_repeat || xid.number == 45 {
+        if is_repeat {
             return;
         }
 
@@ -193,7 +220,7 @@ impl Reader {
             let culprit = workload
                 .as_ref()
                 .map_or("a process".into(), ToString::to_string);
-            let (_, meaning) = xid.class();
+            let meaning = xid.meaning;
             let message = format!("{culprit} caused Xid {} on {gpu}: {meaning}", xid.number);
             let data = json!({
                 "kind": workload.as_ref().map(|workload| workload.kind),

@@ -68,7 +68,9 @@ impl Collector for Links {
             let mut link = known.remove(&name).unwrap_or_default();
             if link.is_flapping(now, downs) {
                 let reason = format!("link {name} went down {FLAPS_MIN} times within 10 minutes");
-                let fault = Fault::new(&LINK_FLAPPING, &name, &reason);
+                let total = downs.unwrap_or_default();
+                let evidence = format!("the kernel has counted {total} losses of the link");
+                let fault = Fault::new(&LINK_FLAPPING, &name, &reason, &evidence);
                 self.faults.raise(now, Duration::ZERO, fault);
             }
 
@@ -82,6 +84,7 @@ impl Collector for Links {
                     &LINK_DOWN,
                     &name,
                     &format!("port {name} is down"),
+                    "its state was ACTIVE, and has not been for 4 minutes",
                 ));
             } else {
                 inactive.push(name.clone());

@@ -3,14 +3,20 @@
 use super::{Collector, Round, Setup};
 use crate::CollectError;
 use crate::background::Background;
+use crate::faults::drive_health::Health;
+use crate::faults::growth::Growth;
 use crate::faults::helper::{self, ReportFile};
-use crate::faults::kinds::{DRIVE_FAILING, DRIVE_MEDIA, DRIVE_WORN};
-use crate::faults::smartctl::{self, Health, Poller, Survey};
-use crate::faults::{Fault, Faults, drives};
+use crate::faults::kinds::{
+    DRIVE_FAILING, DRIVE_GROWING, DRIVE_MEDIA, DRIVE_SELF_TEST, DRIVE_UNRESPONSIVE, DRIVE_WORN,
+    Kind,
+};
+use crate::faults::smartctl::{self, DriveReport, Poller, Survey};
+use crate::faults::{Fault, Faults, drives, wall_clock};
 use crate::metrics::{metrics, push_labelled, push_labelled_opt};
 use crate::root::Root;
 use peermon_model::Unit::{Celsius, Count, None as NoUnit, Ratio};
 use peermon_model::{Instant, LabelValues, Metric, Sample};
+use std::collections::BTreeMap;
 use std::time::Duration;
 
 metrics! {
@@ -18,7 +24,13 @@ metrics! {
         "1 if the drive passes its own health assessment, otherwise 0.")
         .with_labels(&["device"]);
     MEDIA_ERRORS = &Metric::gauge("peermon_smart_media_errors", Count,
-        "Bad sectors of a disk, or media errors of an NVMe drive.")
+        "Reads and writes that the drive could not complete in its life.")
+        .with_labels(&["device"]);
+    REMAPPED = &Metric::gauge("peermon_smart_remapped_sectors", Count,
+        "Sectors or blocks that the drive has replaced with spares.")
+        .with_labels(&["device"]);
+    UNREADABLE = &Metric::gauge("peermon_smart_unreadable_sectors", Count,
+        "Sectors that the drive cannot read now.")
         .with_labels(&["device"]);
     WORN = &Metric::gauge("peermon_smart_worn_ratio", Ratio,
         "Fraction of the drive's rated endurance that is used. It can exceed 1.")
@@ -111,52 +123,129 @@ impl Smart {
 }
 
 fn report(faults: &Faults, survey: &Survey, is_from_helper: bool, out: &mut Vec<Sample>) {
+    let now = wall_clock();
+    let mut previous = faults.drive_growth();
+    let mut growths = BTreeMap::new();
     let mut found = Vec::new();
     for (device, drive) in &survey.drives {
+        if drive.is_unresponsive {
+            let evidence = drive.error.as_deref().unwrap_or_default();
+            let text = "has stopped answering";
+            found.push(fault(&DRIVE_UNRESPONSIVE, device, drive, text, evidence));
+        }
         let Some(health) = &drive.health else {
             continue;
         };
-        let labels = LabelValues::from([device]);
-        push_labelled(out, PASSED, &labels, health.failure.is_none());
-        push_labelled_opt(out, MEDIA_ERRORS, &labels, health.media_errors);
-        push_labelled_opt(out, WORN, &labels, health.worn);
-        push_labelled_opt(out, TEMPERATURE, &labels, health.celsius);
-        find_faults(device, health, &mut found);
+        if !drive.is_unresponsive {
+            push_samples(device, health, out);
+        }
+
+        // A disk with two paths appears twice.
+        let key = health.serial.as_ref().unwrap_or(device);
+        let growth = growths
+            .entry(key.clone())
+            .or_insert_with(|| previous.remove(key).unwrap_or_else(|| Growth::new(now)));
+        growth.update(now, health);
+        for (kind, text, evidence, count) in judge(health, growth) {
+            let evidence = format!("SMART: {evidence}");
+            found.push(fault(kind, device, drive, &text, &evidence).with_count(count));
+        }
     }
+
+    // A drive that has not been read yet may be one of those with a history.
+    let unread = survey.drives.values().filter(|d| d.health.is_none());
+    growths.extend(previous.into_iter().take(unread.count()));
+    faults.set_drive_growth(growths);
+
     let is_unknown = |device: &str| {
-        survey
-            .drives
-            .get(device)
-            .is_some_and(|d| d.health.is_none())
+        let drive = survey.drives.get(device);
+        drive.is_some_and(|drive| drive.health.is_none())
     };
-    faults.observe(
-        &[&DRIVE_FAILING, &DRIVE_MEDIA, &DRIVE_WORN],
-        found,
-        is_unknown,
-    );
+    let kinds = [
+        &DRIVE_FAILING,
+        &DRIVE_MEDIA,
+        &DRIVE_GROWING,
+        &DRIVE_SELF_TEST,
+        &DRIVE_WORN,
+        &DRIVE_UNRESPONSIVE,
+    ];
+    faults.observe(&kinds, found, is_unknown);
 
     let (detail, fix) = describe(survey, is_from_helper);
     faults.set_check(CHECK, &detail, fix);
 }
 
-fn find_faults(device: &str, health: &Health, found: &mut Vec<Fault>) {
-    let serial = health
-        .serial
-        .as_ref()
-        .map(|serial| format!(" (serial {serial})"));
-    let serial = serial.unwrap_or_default();
-    let fault =
-        |kind, text: &str| Fault::new(kind, device, &format!("drive {device} {text}{serial}"));
+fn push_samples(device: &str, health: &Health, out: &mut Vec<Sample>) {
+    let labels = LabelValues::from([device]);
+    push_labelled(out, PASSED, &labels, health.failure.is_none());
+    push_labelled_opt(out, MEDIA_ERRORS, &labels, health.media_errors);
+    push_labelled_opt(out, REMAPPED, &labels, health.remapped);
+    push_labelled_opt(out, UNREADABLE, &labels, health.unreadable);
+    push_labelled_opt(out, WORN, &labels, health.worn);
+    push_labelled_opt(out, TEMPERATURE, &labels, health.celsius);
+}
 
+/// Returns each fault's kind, what follows the drive's name in its reason, its evidence and its count.
+fn judge(health: &Health, growth: &Growth) -> Vec<(&'static Kind, String, String, u64)> {
+    let mut found = Vec::new();
     if let Some(failure) = &health.failure {
-        found.push(fault(&DRIVE_FAILING, &format!("is failing: {failure}")));
+        let evidence = "the drive's own health status is FAILED".into();
+        found.push((
+            &DRIVE_FAILING,
+            format!("is failing: {failure}"),
+            evidence,
+            0,
+        ));
     }
-    if let Some(count @ 1..) = health.media_errors {
-        found.push(fault(&DRIVE_MEDIA, "has bad sectors or media errors").with_count(count));
+
+    // Only ATA drives reliably say whether the sectors of past errors are still unreadable.
+    let errors = health.media_errors.filter(|_| !health.is_ata);
+    if let Some(count @ 1..) = health.unreadable {
+        let evidence = format!("{count} sectors are waiting to be rewritten");
+        found.push((
+            &DRIVE_MEDIA,
+            "has unreadable sectors".into(),
+            evidence,
+            count,
+        ));
+    } else if let Some(count @ 1..) = errors {
+        let evidence = format!("{count} errors were not corrected");
+        let text = "has failed to read or write data".into();
+        found.push((&DRIVE_MEDIA, text, evidence, count));
     }
-    if health.worn >= Some(WORN_OUT) {
-        found.push(fault(&DRIVE_WORN, "has used 95% of its rated endurance"));
+
+    if let Some((evidence, count)) = growth.finding() {
+        found.push((&DRIVE_GROWING, "has new defects".into(), evidence, count));
     }
+    if let Some(result) = &health.failed_self_test {
+        let evidence = format!("its last self-test ended with \"{result}\"");
+        found.push((
+            &DRIVE_SELF_TEST,
+            "has failed a self-test".into(),
+            evidence,
+            0,
+        ));
+    }
+    if let Some(worn) = health.worn.filter(|worn| *worn >= WORN_OUT) {
+        let evidence = format!("{:.0}% is used", 100.0 * worn);
+        let text = "has used 95% of its rated endurance".into();
+        found.push((&DRIVE_WORN, text, evidence, 0));
+    }
+    found
+}
+
+fn fault(
+    kind: &'static Kind,
+    device: &str,
+    drive: &DriveReport,
+    text: &str,
+    evidence: &str,
+) -> Fault {
+    let reason = match drive.health.as_ref().and_then(|h| h.serial.as_ref()) {
+        Some(serial) => format!("drive {device} {text} (serial {serial})"),
+        None => format!("drive {device} {text}"),
+    };
+    Fault::new(kind, device, &reason, evidence)
 }
 
 /// Returns the state of the check, and its fix if it does not cover all drives.
@@ -172,8 +261,7 @@ fn describe(survey: &Survey, is_from_helper: bool) -> (String, Option<&'static s
 
     let errors = Vec::from_iter(survey.drives.values().filter_map(|d| d.error.as_ref()));
     if let Some(error) = errors.first() {
-        let is_denied = error.contains("Permission denied") || error.contains("not permitted");
-        let fix = if is_denied && !is_from_helper {
+        let fix = if smartctl::is_denied(error) && !is_from_helper {
             helper::START
         } else {
             "try `smartctl -H` on the drive"

@@ -42,10 +42,20 @@ pub(crate) fn list(root: &Root) -> Vec<Drive> {
     all.take(DISKS_MAX).collect()
 }
 
+/// Returns whether `name` is that of an NVMe controller that is remote or virtual.
+pub(crate) fn is_virtual_nvme(root: &Root, name: &str) -> bool {
+    name.starts_with("nvme") && is_virtual_controller(&root.path("sys/class/nvme").join(name))
+}
+
+fn is_virtual_controller(dir: &Path) -> bool {
+    read_trimmed(&dir.join("transport")).is_some_and(|transport| transport != "pcie")
+        || read_trimmed(&dir.join("model")).is_some_and(|model| is_virtual(&model))
+}
+
 fn read_nvme(dir: &Path) -> Option<Drive> {
     let read = |file: &str| read_trimmed(&dir.join(file));
     let model = read("model").unwrap_or_default();
-    if read("transport").is_some_and(|transport| transport != "pcie") || is_virtual(&model) {
+    if is_virtual_controller(dir) {
         return None;
     }
     Some(Drive {

@@ -53,6 +53,7 @@ macro_rules! kinds {
 }
 
 const RESET_GPU: &str = "Reset the GPU or reboot the node. If the fault returns, replace the GPU.";
+const REBOOT: &str = "Reboot the node. If the fault returns, replace the GPU.";
 const FIND_DEVICE: &str =
     "Reseat or replace it. If it was removed on purpose, acknowledge the fault.";
 const FIND_MODULE: &str =
@@ -70,6 +71,18 @@ kinds! {
     GPU_FIRMWARE = "gpu" "firmware", Avoid, Clears::AtReboot, RESET_GPU;
     GPU_NVLINK_ERROR = "gpu" "nvlink_error", Avoid, Clears::AtReboot,
         "Reboot the node. If the fault returns, have its NVLink connections inspected.";
+    GPU_NEEDS_RESET = "gpu" "needs_reset", Device, Clears::AtReboot,
+        "Run `nvidia-smi --gpu-reset` and acknowledge the fault, or reboot the node.";
+    GPU_NEEDS_REBOOT = "gpu" "needs_reboot", Avoid, Clears::AtReboot, REBOOT;
+    GPU_NOT_STARTED = "gpu" "not_started", Record, Clears::AtReboot,
+        "Find the cause with `journalctl -k`. If the driver supports the GPU, power-cycle the node.";
+    GPU_POWER = "gpu" "power", Device, Clears::AtReboot,
+        "Power the node off, and check the GPU's power cables.";
+    GPU_RESET_PENDING = "gpu" "reset_pending", Device, Clears::WhenGone, RESET_GPU;
+    GPU_REBOOT_PENDING = "gpu" "reboot_pending", Avoid, Clears::WhenGone, REBOOT;
+    GPU_UNREADABLE = "gpu" "unreadable", Device, Clears::WhenGone, RESET_GPU;
+    GPU_FABRIC = "gpu" "fabric", Device, Clears::WhenGone,
+        "See `systemctl status nvidia-fabricmanager` and the Fabric section of `nvidia-smi -q`.";
     GPU_XID = "gpu" "xid", Record, HOUR,
         "Look up the number in NVIDIA's Xid catalogue, and run `dcgmi diag` if it repeats.";
     GPU_RESET = "gpu" "reset", Device, TEN_MINUTES,
@@ -84,11 +97,19 @@ kinds! {
         "Reseat the GPU and its riser. If the slot has no more lanes, acknowledge the fault.";
     GPU_NVLINK_DOWN = "gpu" "nvlink_down", Device, Clears::WhenGone,
         "See `nvidia-smi nvlink --status`, and reset the GPU.";
+    GPU_INCOMPLETE = "gpu" "incomplete", Record, Clears::WhenGone,
+        "Compare `nvidia-smi topo -m` with a like node. If this is intended, acknowledge the fault.";
 
     DRIVE_FAILING = "drive" "failing", Degraded, Clears::WhenGone,
         "Copy its data and replace it. `smartctl -x` shows the details.";
     DRIVE_MEDIA = "drive" "media_errors", Record, Clears::WhenGone,
-        "Run `smartctl -t long`, and replace the drive if the count grows.";
+        "Scrub its array or file system to restore the data, and replace the drive if more follow.";
+    DRIVE_GROWING = "drive" "growing_defects", Record, Clears::WhenGone,
+        "Check that its data has a copy, and plan to replace the drive.";
+    DRIVE_SELF_TEST = "drive" "self_test", Record, Clears::WhenGone,
+        "Repeat the test with `smartctl -t long`, and replace the drive if it fails again.";
+    DRIVE_UNRESPONSIVE = "drive" "unresponsive", Degraded, Clears::WhenGone,
+        "Find the cause with `smartctl -x` and `journalctl -k`, then reseat or replace the drive.";
     DRIVE_WORN = "drive" "worn", Record, Clears::WhenGone, "Plan to replace the drive.";
     DRIVE_OFFLINE = "drive" "offline", Degraded, Clears::WhenGone,
         "Find the cause with `journalctl -k`, then reseat or replace the drive.";
@@ -100,12 +121,18 @@ kinds! {
 
     MEMORY_ECC = "memory" "ecc", Avoid, Clears::WhenGone, FIND_MODULE;
     MEMORY_UNCORRECTABLE = "memory" "uncorrectable", Avoid, Clears::AtReboot, FIND_MODULE;
+    MEMORY_CORRECTED = "memory" "corrected", Record, HOUR,
+        "If it repeats, find the module with `ras-mc-ctl --error-count` or in the BMC's log.";
     MEMORY_MISSING = "memory" "missing", Degraded, Clears::WhenGone,
         "Find the module with `dmidecode -t memory`. If this was planned, acknowledge the fault.";
     MACHINE_CHECK = "cpu" "machine_check", Avoid, Clears::Never,
         "Find the part with `ras-mc-ctl --errors` or in the BMC's log, then acknowledge the fault.";
     MACHINE_CHECK_CORRECTED = "cpu" "corrected", Record, HOUR,
         "If it repeats, find the part with `ras-mc-ctl --errors`.";
+    MACHINE_CHECK_UNIDENTIFIED = "cpu" "unidentified", Degraded, HOUR,
+        "Find the part in the BMC's log.";
+    MACHINE_CHECK_EARLIER = "cpu" "previous_boot", Record, HOUR,
+        "If the node crashed, find the part in the BMC's log.";
 
     PCIE_UNCORRECTED = "pcie" "uncorrected", Degraded, HOUR,
         "Identify the device with `lspci -s`, and reseat it.";

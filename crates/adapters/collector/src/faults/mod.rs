@@ -3,20 +3,25 @@
 //! A check either reports a state, with `observe`, or something that happened once, with
 //! `raise`. The fault's kind decides its effect and how it ends.
 
+pub(crate) mod drive_health;
 pub(crate) mod drives;
 mod gpus;
+pub(crate) mod growth;
 pub mod helper;
 pub(crate) mod kernel_log;
 pub(crate) mod kinds;
+pub(crate) mod machine_check;
 pub(crate) mod patterns;
 mod saved;
 pub(crate) mod smartctl;
 #[cfg(test)]
 pub(crate) mod tests;
+pub(crate) mod xid;
 
 pub(crate) use gpus::GpuUsers;
 pub(crate) use saved::{Inventory, Item};
 
+use growth::Growth;
 use kinds::{Clears, Kind};
 use peermon_api::JournalEvent;
 use peermon_api::hardware::{FaultEffect, FaultView, HardwareCheck};
@@ -36,7 +41,7 @@ const RECOVERY_HOLD: Duration = Duration::from_mins(2);
 const SERIES_MAX: usize = 2 * FAULTS_MAX;
 /// Events that wait for the daemon, which takes them after each round.
 const EVENTS_MAX: usize = 4 * FAULTS_MAX;
-/// Size of a reason or a line of the kernel log.
+/// Size of a reason, its evidence or a line of the kernel log.
 const TEXT_BYTES_MAX: usize = 200;
 
 /// One series for each fault that is not acknowledged. It is 0 for two minutes before it ends.
@@ -61,16 +66,19 @@ pub(crate) struct Fault {
     pub(crate) device: String,
     /// It is a label of an alert, so it should not contain a number that keeps changing.
     pub(crate) reason: String,
+    /// The reading or message that shows it, and where that comes from.
+    evidence: String,
     /// How bad it is, such as a number of errors. A rise cancels an acknowledgement.
     count: u64,
 }
 
 impl Fault {
-    pub(crate) fn new(kind: &'static Kind, device: &str, reason: &str) -> Fault {
+    pub(crate) fn new(kind: &'static Kind, device: &str, reason: &str, evidence: &str) -> Fault {
         Fault {
             kind,
             device: one_line(device),
             reason: one_line(reason),
+            evidence: one_line(evidence),
             count: 0,
         }
     }
@@ -105,6 +113,8 @@ struct State {
     /// Records of the kernel log before this sequence number have already raised their faults.
     log_position: u64,
     inventory: Inventory,
+    /// By the drive's serial number.
+    drive_growth: BTreeMap<String, Growth>,
     gpus: GpuUsers,
     checks: BTreeMap<&'static str, HardwareCheck>,
     events: Vec<JournalEvent>,
@@ -217,6 +227,12 @@ impl Faults {
             _ => None,
         };
         self.lock().insert(fault, expires);
+    }
+
+    /// Ends a device's faults of `kinds`, because its driver says that they are over.
+    pub(crate) fn resolve(&self, kinds: &[&'static Kind], device: &str) {
+        self.lock()
+            .clear(|Entry { fault, .. }| kinds.contains(&fault.kind) && fault.device == device);
     }
 
     /// Returns why a device should not be offered, if it has such a fault.
@@ -344,6 +360,7 @@ impl State {
             "device": fault.device,
             "kind": fault.kind.name,
             "effect": fault.kind.effect,
+            "evidence": fault.evidence,
         });
         self.emit(event, format!("{prefix}{}", fault.reason), data);
         self.is_unsaved = true;
@@ -392,6 +409,7 @@ impl Entry {
             device: self.fault.device.clone(),
             kind: kind.name.into(),
             reason: self.fault.reason.clone(),
+            evidence: self.fault.evidence.clone(),
             next_step: kind.next_step.into(),
             effect: kind.effect,
             clears: kind.clears.describe(),
@@ -401,7 +419,7 @@ impl Entry {
     }
 }
 
-fn wall_clock() -> Timestamp {
+pub(crate) fn wall_clock() -> Timestamp {
     Timestamp(0) + UNIX_EPOCH.elapsed().unwrap_or_default()
 }
 

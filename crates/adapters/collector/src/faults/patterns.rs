@@ -5,89 +5,57 @@
 
 use super::kernel_log::Record;
 use super::kinds::{self, Kind};
-use super::{Fault, pci_address};
+use super::xid::Xid;
+use super::{Fault, machine_check, pci_address};
 
-/// The bit of a machine check's status that marks an uncorrected error.
-const MCE_UNCORRECTED: u64 = 1 << 61;
+/// The drivers of network adapters that a hypervisor provides. An interface that a user creates, such
+/// as a tunnel, has none.
+const VIRTUAL_NETWORK_DRIVERS: [&str; 9] = [
+    "",
+    "tun",
+    "veth",
+    "virtio_net",
+    "vif",
+    "hv_netvsc",
+    "vmxnet3",
+    "ena",
+    "gve",
+];
 
 /// What a record reports.
 #[derive(PartialEq, Debug)]
 pub(crate) enum Finding {
     Fault(Fault),
     Xid(Xid),
-}
-
-/// An error report from NVIDIA's driver.
-#[derive(PartialEq, Debug)]
-pub(crate) struct Xid {
-    pub(crate) number: u32,
-    /// The GPU's PCI address.
-    pub(crate) device: String,
-    pub(crate) pid: Option<u32>,
-}
-
-impl Xid {
-    /// Returns the kind of fault, or `None` if the application is to blame, and what it means.
-    pub(crate) fn class(&self) -> (Option<&'static Kind>, &'static str) {
-        match self.number {
-            13 => (None, "graphics engine exception"),
-            31 => (None, "illegal memory access"),
-            43 => (None, "stopped by a software fault"),
-            45 => (None, "work was aborted"),
-            48 | 95 | 140 => (Some(&kinds::GPU_MEMORY), "uncorrectable memory error"),
-            61 | 62 | 119 | 120 => (Some(&kinds::GPU_FIRMWARE), "firmware error or timeout"),
-            74 => (Some(&kinds::GPU_NVLINK_ERROR), "NVLink error"),
-            79 => (Some(&kinds::GPU_OFF_BUS), "fallen off the bus"),
-            // NVML's flags tell whether these need an action.
-            63 => (Some(&kinds::GPU_XID), "a memory row was remapped"),
-            64 => (Some(&kinds::GPU_XID), "a memory row could not be remapped"),
-            92 => (Some(&kinds::GPU_XID), "many corrected memory errors"),
-            94 => (Some(&kinds::GPU_XID), "contained memory error"),
-            _ => (Some(&kinds::GPU_XID), "driver error"),
-        }
-    }
+    /// One of the lines that [`machine_check::Assembler`] needs.
+    MachineCheck,
 }
 
 /// Returns the hardware error that a record reports, if any.
 pub(crate) fn classify(record: &Record) -> Option<Finding> {
     let text = record.text.as_str();
-    if let Some(xid) = xid(text) {
+    if machine_check::is_line(text) {
+        return Some(Finding::MachineCheck);
+    }
+    if let Some(xid) = Xid::parse(text) {
         return Some(Finding::Xid(xid));
     }
     let patterns = [
-        machine_check,
+        lost_page,
         pci_device,
         nvme,
         storage_controller,
         network_adapter,
+        nvswitch,
+        nvidia_start,
     ];
     let fault = patterns.iter().find_map(|pattern| pattern(text));
-    fault.or_else(|| nvswitch(text)).map(Finding::Fault)
+    fault.map(Finding::Fault)
 }
 
-/// `NVRM: Xid (PCI:0000:05:00): 79, pid=1234, name=python, ...`
-fn xid(text: &str) -> Option<Xid> {
-    if let Some(rest) = text.strip_prefix("NVRM: GPU ") {
-        let (address, message) = rest.trim_start_matches("at ").split_once(' ')?;
-        let device = pci_address(address.trim_end_matches(':'))?;
-        return message.contains("fallen off the bus").then_some(Xid {
-            number: 79,
-            device,
-            pid: None,
-        });
-    }
-
-    let (address, rest) = text.strip_prefix("NVRM: Xid (")?.split_once("): ")?;
-    // A MIG instance follows the address.
-    let address = address.trim_start_matches("PCI:").split(' ').next()?;
-    let mut fields = rest.split(',').map(str::trim);
-    Some(Xid {
-        number: fields.next()?.parse().ok()?,
-        device: pci_address(address)?,
-        pid: fields
-            .next()
-            .and_then(|f| f.strip_prefix("pid=")?.parse().ok()),
-    })
+/// Returns a fault whose evidence is the message `text`.
+fn logged(kind: &'static Kind, device: &str, reason: &str, text: &str) -> Fault {
+    Fault::new(kind, device, reason, &format!("kernel log: {text}"))
 }
 
 /// `nvidia-nvswitch3: SXid (PCI:0000:c1:00.0): 20034, Fatal, Link 30 LTSSM Fault Up`
@@ -102,50 +70,26 @@ fn nvswitch(text: &str) -> Option<Fault> {
         _ => return None,
     };
     let reason = format!("NVSwitch {device} reported SXid {number}");
-    Some(Fault::new(kind, &device, &reason))
+    Some(logged(kind, &device, &reason, text))
 }
 
-fn machine_check(text: &str) -> Option<Fault> {
-    if text.starts_with("mce: Uncorrected hardware memory error") {
-        let reason = "a process read memory that had an uncorrectable error";
-        return Some(Fault::new(&kinds::MEMORY_UNCORRECTABLE, "memory", reason));
-    }
+/// `NVRM: GPU 0000:01:00.0: RmInitAdapter failed! (0x22:0x56:894)`
+fn nvidia_start(text: &str) -> Option<Fault> {
+    let (address, message) = text.strip_prefix("NVRM: GPU ")?.split_once(": ")?;
+    let device = pci_address(address)?;
+    message.strip_prefix("RmInitAdapter failed")?;
+    let reason = format!("GPU {device} did not start");
+    Some(logged(&kinds::GPU_NOT_STARTED, &device, &reason, text))
+}
 
-    // The firmware's reports start with a number in braces.
-    let numbered = text
-        .strip_prefix('{')
-        .map(|rest| rest.trim_start_matches(char::is_numeric));
-    let rest = numbered.and_then(|rest| rest.strip_prefix('}'));
-    let rest = rest.or(text.strip_prefix("mce: ")).unwrap_or(text);
-    let rest = rest.strip_prefix("[Hardware Error]: ")?;
-
-    let is_uncorrected = if rest.starts_with("CPU ") && rest.contains(" Bank ") {
-        let status = u64::from_str_radix(rest.rsplit(' ').next()?, 16);
-        // A status with all of its top bits set looks like an address, and has been masked.
-        status.map_or(true, |status| status & MCE_UNCORRECTED != 0)
-    } else if rest.starts_with("Uncorrected") || rest.starts_with("event severity: fatal") {
-        true
-    } else if rest.starts_with("Machine check events logged")
-        || rest.starts_with("Corrected error")
-        || rest.starts_with("event severity: corrected")
-        || rest.starts_with("event severity: recoverable")
-    {
-        false
-    } else {
+/// `Memory failure: 0x3a2b1c: recovery action for dirty LRU page: Recovered`
+fn lost_page(text: &str) -> Option<Fault> {
+    let is_failure = text.starts_with("Memory failure: 0x") && text.contains(": recovery action ");
+    if !is_failure && !text.starts_with("mce: Uncorrected hardware memory error") {
         return None;
-    };
-    let (kind, reason) = if is_uncorrected {
-        (
-            &kinds::MACHINE_CHECK,
-            "a machine check reported an uncorrected error",
-        )
-    } else {
-        (
-            &kinds::MACHINE_CHECK_CORRECTED,
-            "a machine check reported a corrected error",
-        )
-    };
-    Some(Fault::new(kind, "cpu", reason))
+    }
+    let reason = "a page of memory had an uncorrectable error";
+    Some(logged(&kinds::MEMORY_UNCORRECTABLE, "memory", reason, text))
 }
 
 /// `DRIVER 0000:01:00.0: MESSAGE`
@@ -171,14 +115,18 @@ fn pci_device(text: &str) -> Option<Fault> {
         {
             (&kinds::GPU_FIRMWARE, "did not recover from a reset")
         }
+        "amdgpu" if has("Fatal error during GPU init") => {
+            (&kinds::GPU_NOT_STARTED, "did not start")
+        }
+        "amdgpu" if has("device lost from bus") => (&kinds::GPU_OFF_BUS, "has fallen off the bus"),
+        "amdgpu" if has("Saved bad pages") && message.contains("reaches threshold") => {
+            (&kinds::GPU_MEMORY, "has too many bad pages of memory")
+        }
         "megaraid_sas" if has("resetting fusion adapter") => (&kinds::DRIVE_RESET, "was reset"),
         _ => return None,
     };
-    Some(Fault::new(
-        kind,
-        &device,
-        &format!("{driver} device {device} {reason}"),
-    ))
+    let reason = format!("{driver} device {device} {reason}");
+    Some(logged(kind, &device, &reason, text))
 }
 
 /// `nvme nvme0: I/O 12 QID 3 timeout, reset controller`
@@ -198,11 +146,8 @@ fn nvme(text: &str) -> Option<Fault> {
     } else {
         return None;
     };
-    Some(Fault::new(
-        kind,
-        device,
-        &format!("drive {device} {reason}"),
-    ))
+    let reason = format!("drive {device} {reason}");
+    Some(logged(kind, device, &reason, text))
 }
 
 /// `ata3.00: exception Emask 0x0 ... frozen` or `mpt3sas_cm0: sending diag reset !!`
@@ -215,28 +160,36 @@ fn storage_controller(text: &str) -> Option<Fault> {
         && message.ends_with(" frozen");
     let is_sas = device.starts_with("mpt") && message.starts_with("sending diag reset");
     let reason = || format!("{device} stopped responding and was reset");
-    (is_ata || is_sas).then(|| Fault::new(&kinds::DRIVE_RESET, device, &reason()))
+    (is_ata || is_sas).then(|| logged(&kinds::DRIVE_RESET, device, &reason(), text))
 }
 
 /// `NETDEV WATCHDOG: eth0 (ixgbe): transmit queue 0 timed out`, or since Linux 6.8
 /// `ixgbe 0000:01:00.0 eth0: NETDEV WATCHDOG: CPU: 3: transmit queue 0 timed out 5 ms`
 fn network_adapter(text: &str) -> Option<Fault> {
-    let device = if let Some(rest) = text.strip_prefix("NETDEV WATCHDOG: ") {
-        rest.split(' ').next()?
+    let (driver, device) = if let Some(rest) = text.strip_prefix("NETDEV WATCHDOG: ") {
+        let (device, rest) = rest.split_once(' ')?;
+        let (driver, message) = rest.strip_prefix('(')?.split_once("): ")?;
+        message.strip_prefix("transmit queue ")?;
+        (driver, device)
     } else {
         let (source, message) = text.split_once(": ")?;
         message.strip_prefix("NETDEV WATCHDOG: ")?;
         let mut words = source.split(' ');
-        pci_address(words.nth(1)?)?;
-        words.next()?
+        let driver = words.next()?;
+        pci_address(words.next()?)?;
+        (driver, words.next()?)
     };
+    if VIRTUAL_NETWORK_DRIVERS.contains(&driver) {
+        return None;
+    }
     let reason = format!("{device} stopped transmitting and was reset");
-    Some(Fault::new(&kinds::LINK_RESET, device, &reason))
+    Some(logged(&kinds::LINK_RESET, device, &reason, text))
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::faults::xid::Action;
 
     /// Each line of the file is the expected finding, ` <- ` and a message.
     #[test]
@@ -250,9 +203,12 @@ mod tests {
                 Some(Finding::Fault(Fault { kind, device, .. })) => {
                     format!("{} {} {device}", kind.component, kind.name)
                 }
-                Some(Finding::Xid(xid)) => match xid.class().0 {
-                    Some(kind) => format!("gpu {} {}", kind.name, xid.device),
-                    None => format!("application {}", xid.pid.unwrap_or(0)),
+                Some(Finding::MachineCheck) => "machine check".into(),
+                Some(Finding::Xid(xid)) => match xid.action {
+                    Action::Fault(kind) => format!("gpu {} {}", kind.name, xid.device),
+                    Action::Application => format!("application {}", xid.pid.unwrap_or(0)),
+                    Action::Recovered => "recovered".into(),
+                    Action::Ignore => "nothing".into(),
                 },
             };
             assert_eq!(actual, expected, "{text}");

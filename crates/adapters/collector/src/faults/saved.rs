@@ -1,5 +1,6 @@
 //! The part of [`Faults`] that outlasts the daemon.
 
+use super::growth::Growth;
 use super::kinds::{self, Clears};
 use super::{Entry, FAULTS_MAX, Fault, Faults, SERIES_MAX, Series};
 use crate::file::read_trimmed;
@@ -37,6 +38,8 @@ struct Saved {
     log_position: u64,
     last_id: u64,
     inventory: Inventory,
+    #[serde(default)]
+    drive_growth: BTreeMap<String, Growth>,
     faults: Vec<SavedFault>,
     /// Lets the next run publish a 0 for the faults that have ended, so that their alerts resolve.
     #[serde(default)]
@@ -57,6 +60,8 @@ struct SavedFault {
     kind: String,
     device: String,
     reason: String,
+    #[serde(default)]
+    evidence: String,
     count: u64,
     id: u64,
     since: Timestamp,
@@ -89,6 +94,7 @@ impl Faults {
 
         state.last_id = saved.last_id;
         state.inventory = saved.inventory;
+        state.drive_growth = saved.drive_growth;
         let entries = saved.faults.into_iter().filter_map(SavedFault::into_entry);
         state.entries = entries.take(FAULTS_MAX).collect();
         let series = saved.series.iter().filter_map(SavedSeries::to_series);
@@ -117,11 +123,22 @@ impl Faults {
             log_position: state.log_position,
             last_id: state.last_id,
             inventory: state.inventory.clone(),
+            drive_growth: state.drive_growth.clone(),
             faults: state.entries.iter().map(SavedFault::new).collect(),
             series: state.series.iter().map(SavedSeries::new).collect(),
         };
         drop(state);
         Some(serde_json::to_vec(&saved).expect("all map keys are strings"))
+    }
+
+    pub(crate) fn drive_growth(&self) -> BTreeMap<String, Growth> {
+        self.lock().drive_growth.clone()
+    }
+
+    pub(crate) fn set_drive_growth(&self, growth: BTreeMap<String, Growth>) {
+        let mut state = self.lock();
+        state.is_unsaved |= state.drive_growth != growth;
+        state.drive_growth = growth;
     }
 
     pub(crate) fn inventory(&self) -> Inventory {
@@ -148,7 +165,12 @@ impl SavedSeries {
     /// Returns `None` for a kind that only another version knows.
     fn to_series(&self) -> Option<Series> {
         let kind = kinds::find(&self.component, &self.kind)?;
-        Some(Series::new(Fault::new(kind, &self.device, &self.reason)))
+        Some(Series::new(Fault::new(
+            kind,
+            &self.device,
+            &self.reason,
+            "",
+        )))
     }
 }
 
@@ -159,6 +181,7 @@ impl SavedFault {
             kind: entry.fault.kind.name.into(),
             device: entry.fault.device.clone(),
             reason: entry.fault.reason.clone(),
+            evidence: entry.fault.evidence.clone(),
             count: entry.fault.count,
             id: entry.id,
             since: entry.since,
@@ -171,7 +194,8 @@ impl SavedFault {
     fn into_entry(self) -> Option<Entry> {
         let kind = kinds::find(&self.component, &self.kind)?;
         Some(Entry {
-            fault: Fault::new(kind, &self.device, &self.reason).with_count(self.count),
+            fault: Fault::new(kind, &self.device, &self.reason, &self.evidence)
+                .with_count(self.count),
             id: self.id,
             since: self.since,
             expires: self.expires.map(Instant::from_micros),

@@ -1,5 +1,6 @@
 //! Reads the health of drives with `smartctl`, without waking them or keeping them awake.
 
+use super::drive_health::{Health, items};
 use super::drives::{self, Drive};
 use super::one_line;
 use crate::file::read_trimmed;
@@ -7,7 +8,7 @@ use crate::root::Root;
 use rustix::event::{PollFd, PollFlags, Timespec, poll};
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::io::{self, Read};
 use std::path::{Path, PathBuf};
 use std::process::{Child, Command, Stdio};
@@ -24,49 +25,33 @@ const TIMEOUT: Duration = Duration::from_secs(30);
 const OUTPUT_BYTES_MAX: usize = 1 << 20;
 /// Searched after `PATH`, which lacks them for an ordinary user.
 const DIRECTORIES: [&str; 2] = ["/usr/sbin", "/usr/local/sbin"];
-/// The attributes 5, 187, 197 and 198. Some SSDs use those numbers for something else.
-const BAD_SECTOR_ATTRIBUTES: [&str; 4] = [
-    "Reallocated_Sector_Ct",
-    "Reported_Uncorrect",
-    "Current_Pending_Sector",
-    "Offline_Uncorrectable",
-];
-/// The meaning of each bit of an NVMe drive's critical warning.
-const CRITICAL_WARNINGS: [&str; 5] = [
-    "few spare blocks are left",
-    "its temperature is out of range",
-    "its reliability is degraded",
-    "it has become read-only",
-    "its power-loss protection has failed",
-];
+/// Failed queries in a row after which a drive has stopped answering.
+const FAILURES_MIN: u32 = 2;
+/// Drives behind the RAID controllers of one node.
+const MEMBERS_MAX: usize = 256;
+/// Numbers in a row without a drive, after which a Smart Array controller has no more.
+const EMPTY_SLOTS_MAX: usize = 8;
+const OPTIONS: [&str; 6] = ["-j", "-n", "standby", "-i", "-H", "-A"];
+/// The logs with a SAS disk's errors, self-tests and unreadable sectors, and a SATA SSD's wear.
+const DISK_LOGS: [&str; 4] = ["error", "selftest", "defects", "devstat"];
 
 /// The health of all drives.
 #[derive(Clone, Default, PartialEq, Debug, Serialize, Deserialize)]
 pub(crate) struct Survey {
     pub(crate) lacks_smartctl: bool,
-    /// By the name in `/dev`.
+    /// By the name in `/dev`. That of a drive behind a RAID controller is like `bus/0:megaraid,1`.
     pub(crate) drives: BTreeMap<String, DriveReport>,
 }
 
 #[derive(Clone, Default, PartialEq, Debug, Serialize, Deserialize)]
+#[serde(default)]
 pub(crate) struct DriveReport {
     /// The last reading, which remains while the drive sleeps or does not answer.
     pub(crate) health: Option<Health>,
     /// Why the last query failed.
     pub(crate) error: Option<String>,
-}
-
-/// What a drive says about itself. `None` is a value that it does not report.
-#[derive(Clone, Default, PartialEq, Debug, Serialize, Deserialize)]
-pub(crate) struct Health {
-    pub(crate) serial: Option<String>,
-    /// Why the drive considers itself failing, if it does.
-    pub(crate) failure: Option<String>,
-    /// Bad sectors, or an NVMe drive's media errors.
-    pub(crate) media_errors: Option<u64>,
-    /// The fraction of its rated endurance that is used, which can exceed 1.
-    pub(crate) worn: Option<f64>,
-    pub(crate) celsius: Option<f64>,
+    /// Whether queries keep failing because of the drive, and not for lack of access to it.
+    pub(crate) is_unresponsive: bool,
 }
 
 #[derive(PartialEq, Debug)]
@@ -75,6 +60,8 @@ pub(crate) enum Answer {
     Asleep,
     /// The drive has no SMART, like the volume of a RAID controller.
     Unsupported,
+    /// The volume of an HPE Smart Array controller, whose drives `--scan` does not list.
+    SmartArray,
     Failed(String),
 }
 
@@ -83,18 +70,45 @@ pub(crate) struct Poller {
     root: Root,
     /// `None` searches for it.
     program: Option<PathBuf>,
+    /// The drives that the kernel shows.
     drives: BTreeMap<String, Polled>,
+    /// The drives behind RAID controllers. One that goes stays, so that its silence is reported.
+    members: BTreeMap<String, Polled>,
+    last_scan: Option<Instant>,
+    scanner: Runner,
     pub(crate) survey: Survey,
+}
+
+/// How smartctl reaches a drive.
+#[derive(Clone, Default, PartialEq)]
+struct Target {
+    /// Below `/dev`.
+    device: String,
+    /// The value of `-d`, for a drive behind a RAID controller.
+    member: Option<String>,
+    is_nvme: bool,
+    /// The directory in `/sys/block`.
+    block: Option<PathBuf>,
+    /// See [`Drive::identity`].
+    identity: String,
 }
 
 #[derive(Default)]
 struct Polled {
-    identity: String,
+    target: Target,
     /// The time of the last query, and the sectors that the drive had transferred by then.
     last: Option<(Instant, Option<u64>)>,
-    /// A query that was killed and has not exited. No other starts until it has.
-    stuck: Option<Child>,
+    runner: Runner,
+    failures: u32,
+    is_smart_array: bool,
     report: DriveReport,
+}
+
+/// Runs one smartctl at a time.
+#[derive(Default)]
+struct Runner {
+    /// One that was killed and has not exited. No other starts until it has.
+    stuck: Option<Child>,
 }
 
 impl Poller {
@@ -103,70 +117,222 @@ impl Poller {
             root: root.clone(),
             program: None,
             drives: BTreeMap::new(),
+            members: BTreeMap::new(),
+            last_scan: None,
+            scanner: Runner::default(),
             survey: Survey::default(),
         }
     }
 
     /// Updates the survey. Blocks for up to 30 s for each drive.
     pub(crate) fn poll(&mut self, now: Instant) {
-        let program = self.program.clone().or_else(find_program);
         let mut previous = std::mem::take(&mut self.drives);
-        for drive in drives::list(&self.root) {
-            let known = previous.remove(&drive.name);
-            let mut polled = known
-                .filter(|p| p.identity == drive.identity)
-                .unwrap_or_default();
-            polled.identity.clone_from(&drive.identity);
-            if let Some(program) = &program {
-                polled.update(now, program, &self.root, &drive);
-            }
-            self.drives.insert(drive.name, polled);
+        for target in drives::list(&self.root).into_iter().map(Target::direct) {
+            let name = target.name();
+            let known = previous.remove(&name).filter(|p| p.target == target);
+            let polled = known.unwrap_or_else(|| Polled::new(target));
+            self.drives.insert(name, polled);
         }
 
-        let reports = self
-            .drives
-            .iter()
-            .map(|(name, p)| (name.clone(), p.report.clone()));
+        let program = self.program.clone().or_else(find_program);
+        if let Some(program) = &program {
+            for drive in self.drives.values_mut() {
+                drive.update(now, program, &self.root);
+            }
+            self.find_members(now, program);
+            for member in self.members.values_mut() {
+                member.update(now, program, &self.root);
+            }
+        }
         self.survey = Survey {
             lacks_smartctl: program.is_none(),
-            drives: reports.collect(),
+            drives: self.reports(),
         };
+    }
+
+    fn find_members(&mut self, now: Instant, program: &Path) {
+        let is_due = (self.last_scan).is_none_or(|at| now.duration_since(at) >= DISK_INTERVAL);
+        if !is_due || self.drives.values().all(|drive| drive.target.is_nvme) {
+            return;
+        }
+        self.last_scan = Some(now);
+
+        let output = self
+            .scanner
+            .run(Command::new(program).args(["-j", "--scan"]));
+        for target in parse_scan(&output.unwrap_or_default()) {
+            if self.members.len() < MEMBERS_MAX {
+                let entry = self.members.entry(target.name());
+                entry.or_insert_with(|| Polled::new(target));
+            }
+        }
+        let volumes = self.drives.values().filter(|drive| drive.is_smart_array);
+        for volume in Vec::from_iter(volumes.map(|drive| drive.target.device.clone())) {
+            self.try_slots(now, program, &volume);
+        }
+    }
+
+    /// Adds the drives of a Smart Array controller, which have consecutive numbers.
+    fn try_slots(&mut self, now: Instant, program: &Path, volume: &str) {
+        let mut empty = 0;
+        for number in 0.. {
+            if empty == EMPTY_SLOTS_MAX || self.members.len() >= MEMBERS_MAX {
+                return;
+            }
+            let target = Target::member(volume, format!("cciss,{number}"));
+            let name = target.name();
+            if self.members.contains_key(&name) {
+                empty = 0;
+                continue;
+            }
+
+            let mut polled = Polled::new(target);
+            polled.update(now, program, &self.root);
+            if polled.report.health.is_some() {
+                self.members.insert(name, polled);
+                empty = 0;
+            } else if polled.runner.stuck.is_some() {
+                self.scanner = polled.runner;
+                return;
+            } else {
+                empty += 1;
+            }
+        }
+    }
+
+    /// Reports each drive once, although a controller can show it directly and through each volume.
+    fn reports(&self) -> BTreeMap<String, DriveReport> {
+        let mut serials = BTreeSet::new();
+        let mut reports = BTreeMap::new();
+        for (name, polled) in self.drives.iter().chain(&self.members) {
+            let health = polled.report.health.as_ref();
+            let serial = health.and_then(|health| health.serial.as_ref());
+            let is_new = serial.is_none_or(|serial| serials.insert(serial));
+            if is_new || polled.target.member.is_none() {
+                reports.insert(name.clone(), polled.report.clone());
+            }
+        }
+        reports
+    }
+}
+
+impl Target {
+    fn direct(drive: Drive) -> Target {
+        Target {
+            device: drive.name,
+            member: None,
+            is_nvme: drive.block.is_none(),
+            block: drive.block,
+            identity: drive.identity,
+        }
+    }
+
+    fn member(device: &str, member: String) -> Target {
+        Target {
+            device: device.into(),
+            member: Some(member),
+            ..Target::default()
+        }
+    }
+
+    fn name(&self) -> String {
+        match &self.member {
+            Some(member) => format!("{}:{member}", self.device),
+            None => self.device.clone(),
+        }
+    }
+
+    fn command(&self, program: &Path, root: &Root) -> Command {
+        let mut command = Command::new(program);
+        command.args(OPTIONS);
+        if !self.is_nvme {
+            command.args(DISK_LOGS.iter().flat_map(|log| ["-l", log]));
+        }
+        match &self.member {
+            // `/dev/bus/N` is smartctl's name for a controller, and not a file.
+            Some(member) if self.device.starts_with("bus/") => {
+                command.args(["-d", member, &format!("/dev/{}", self.device)]);
+            }
+            member => {
+                command.args(member.iter().flat_map(|member| ["-d", member]));
+                command.arg(root.path("dev").join(&self.device));
+            }
+        }
+        command
     }
 }
 
 impl Polled {
-    fn update(&mut self, now: Instant, program: &Path, root: &Root, drive: &Drive) {
-        self.stuck
-            .take_if(|child| !matches!(child.try_wait(), Ok(None)));
-        let sectors = drive.block.as_deref().and_then(hard_disk_sectors);
-        let is_due = self.last.is_none_or(|(at, before)| {
-            let interval = match drive.block {
-                None => Duration::ZERO,
-                Some(_) if sectors.is_some() && sectors == before => IDLE_DISK_INTERVAL,
-                Some(_) => DISK_INTERVAL,
-            };
-            now.duration_since(at) >= interval
-        });
-        if !is_due || self.stuck.is_some() {
-            return;
-        }
-
-        self.last = Some((now, sectors));
-        let output = self.run(program, &root.path("dev").join(&drive.name));
-        let failed = |error| Answer::Failed(format!("smartctl: {error}"));
-        self.report.error = None;
-        match output.map_or_else(failed, |output| parse(&output)) {
-            Answer::Health(health) => self.report.health = Some(health),
-            Answer::Failed(error) => self.report.error = Some(one_line(&error)),
-            Answer::Asleep | Answer::Unsupported => {}
+    fn new(target: Target) -> Polled {
+        Polled {
+            target,
+            ..Polled::default()
         }
     }
 
+    fn update(&mut self, now: Instant, program: &Path, root: &Root) {
+        let sectors = self.target.block.as_deref().and_then(hard_disk_sectors);
+        if !self.is_due(now, sectors) {
+            return;
+        }
+        self.last = Some((now, sectors));
+
+        let output = self.runner.run(&mut self.target.command(program, root));
+        let failed = |error| Answer::Failed(format!("smartctl: {error}"));
+        let answer = output.map_or_else(failed, |output| parse(&output));
+        self.is_smart_array = answer == Answer::SmartArray;
+        self.report.error = None;
+        match answer {
+            Answer::Health(health) => self.report.health = Some(health),
+            Answer::Failed(error) => self.report.error = Some(one_line(&error)),
+            Answer::Asleep | Answer::Unsupported | Answer::SmartArray => {}
+        }
+
+        let was_read = self.report.health.is_some();
+        let error = self.report.error.as_deref();
+        self.failures = match error.filter(|error| is_drive_s_fault(error, was_read)) {
+            Some(_) => self.failures.saturating_add(1),
+            None => 0,
+        };
+        self.report.is_unresponsive = self.failures >= FAILURES_MIN;
+    }
+
+    fn is_due(&self, now: Instant, sectors: Option<u64>) -> bool {
+        let Some((at, before)) = self.last else {
+            return true;
+        };
+        let interval = if self.target.is_nvme || (1..FAILURES_MIN).contains(&self.failures) {
+            Duration::ZERO
+        } else if sectors.is_some() && sectors == before && self.failures == 0 {
+            IDLE_DISK_INTERVAL
+        } else {
+            DISK_INTERVAL
+        };
+        now.duration_since(at) >= interval
+    }
+}
+
+/// Returns whether a query failed because the process may not use the drive.
+pub(crate) fn is_denied(error: &str) -> bool {
+    error.contains("Permission denied") || error.contains("not permitted")
+}
+
+/// A drive that was never read may only be out of reach, as in a container without its device file.
+fn is_drive_s_fault(error: &str, was_read: bool) -> bool {
+    let signs = ["timed out", "Input/output error", "temporarily unavailable"];
+    signs.iter().any(|sign| error.contains(sign)) || (was_read && !is_denied(error))
+}
+
+impl Runner {
     /// Returns the output. The exit status is also set for a failing drive, so it is ignored.
-    fn run(&mut self, program: &Path, device: &Path) -> io::Result<Vec<u8>> {
-        let mut child = Command::new(program)
-            .args(["-j", "-n", "standby", "-i", "-H", "-A"])
-            .arg(device)
+    fn run(&mut self, command: &mut Command) -> io::Result<Vec<u8>> {
+        self.stuck
+            .take_if(|child| !matches!(child.try_wait(), Ok(None)));
+        if self.stuck.is_some() {
+            return Err(io::ErrorKind::TimedOut.into());
+        }
+
+        let mut child = command
             .stdin(Stdio::null())
             .stdout(Stdio::piped())
             .stderr(Stdio::null())
@@ -222,67 +388,30 @@ pub(crate) fn parse(output: &[u8]) -> Answer {
     let Ok(json) = serde_json::from_slice::<Value>(output) else {
         return Answer::Failed("smartctl printed no JSON, which needs version 7.0 or later".into());
     };
-    let Some(has_passed) = json["smart_status"]["passed"].as_bool() else {
-        return parse_without_status(&json);
-    };
+    Health::from_json(&json).map_or_else(|| parse_without_status(&json), Answer::Health)
+}
 
-    let nvme = &json["nvme_smart_health_information_log"];
-    let bits = nvme["critical_warning"].as_u64().unwrap_or(0);
-    let warnings = CRITICAL_WARNINGS.iter().enumerate();
-    let warnings = Vec::from_iter(
-        warnings
-            .filter(|(bit, _)| bits >> bit & 1 == 1)
-            .map(|w| *w.1),
-    );
-    let failure = if warnings.is_empty() {
-        (!has_passed).then(|| "its SMART self-assessment failed".to_string())
-    } else {
-        Some(warnings.join(", "))
+/// Returns the drives behind RAID controllers in the output of `--scan`. Their types are like
+/// `megaraid,1`.
+fn parse_scan(output: &[u8]) -> Vec<Target> {
+    let json = serde_json::from_slice::<Value>(output).unwrap_or_default();
+    let member = |entry: &Value| {
+        let device = entry["name"].as_str()?.strip_prefix("/dev/")?;
+        let member = entry["type"].as_str().filter(|kind| kind.contains(','))?;
+        Some(Target::member(device, member.into()))
     };
-
-    let attributes = json["ata_smart_attributes"]["table"]
-        .as_array()
-        .into_iter()
-        .flatten();
-    let bad_sectors = attributes
-        .filter(|attribute| {
-            BAD_SECTOR_ATTRIBUTES
-                .iter()
-                .any(|name| attribute["name"] == *name)
-        })
-        .filter_map(|attribute| attribute["raw"]["value"].as_u64())
-        .reduce(u64::saturating_add);
-    let percent_used = [
-        &nvme["percentage_used"],
-        &json["scsi_percentage_used_endurance_indicator"],
-        &json["endurance_used"]["current_percent"],
-    ];
-    Answer::Health(Health {
-        serial: json["serial_number"].as_str().map(one_line),
-        failure,
-        media_errors: (nvme["media_errors"].as_u64())
-            .or(bad_sectors)
-            .or(json["scsi_grown_defect_list"].as_u64()),
-        worn: percent_used
-            .into_iter()
-            .find_map(Value::as_f64)
-            .map(|p| p / 100.0),
-        celsius: json["temperature"]["current"].as_f64(),
-    })
+    items(&json["devices"]).iter().filter_map(member).collect()
 }
 
 fn parse_without_status(json: &Value) -> Answer {
-    let messages = json["smartctl"]["messages"]
-        .as_array()
-        .into_iter()
-        .flatten();
+    let messages = items(&json["smartctl"]["messages"]).iter();
     let messages = Vec::from_iter(messages.filter_map(|message| message["string"].as_str()));
-    if messages
-        .iter()
-        .any(|text| text.starts_with("Device is in "))
-    {
+    let says = |part: &str| messages.iter().any(|text| text.contains(part));
+    if says("Device is in ") {
         Answer::Asleep
-    } else if json["smart_support"]["available"] == false {
+    } else if says("-d cciss") || json["scsi_product"] == "LOGICAL VOLUME" {
+        Answer::SmartArray
+    } else if says("-d megaraid") || json["smart_support"]["available"] == false {
         Answer::Unsupported
     } else {
         let message = messages
@@ -308,33 +437,7 @@ mod tests {
     }
 
     #[test]
-    fn output_is_parsed() {
-        let nvme = json!({
-            "smart_status": {"passed": false},
-            "nvme_smart_health_information_log":
-                {"critical_warning": 5, "percentage_used": 101, "media_errors": 2},
-        });
-        let expected = Health {
-            failure: Some("few spare blocks are left, its reliability is degraded".into()),
-            media_errors: Some(2),
-            worn: Some(1.01),
-            ..Health::default()
-        };
-        assert_eq!(answer(&nvme), Answer::Health(expected));
-
-        let attribute = |name, value| json!({"name": name, "raw": {"value": value}});
-        let table = [
-            attribute("Reallocated_Sector_Ct", 8),
-            attribute("Host_Reads_GiB", 900),
-        ];
-        let ata =
-            json!({"smart_status": {"passed": true}, "ata_smart_attributes": {"table": table}});
-        let expected = Health {
-            media_errors: Some(8),
-            ..Health::default()
-        };
-        assert_eq!(answer(&ata), Answer::Health(expected));
-
+    fn output_without_a_status_is_explained() {
         assert_eq!(
             answer(&message("Device is in STANDBY mode, exit(2)")),
             Answer::Asleep
@@ -353,17 +456,10 @@ mod tests {
         ));
     }
 
-    #[test]
-    fn idle_hard_disk_is_left_alone_and_keeps_its_reading_while_asleep() {
-        let machine = Machine::new();
-        machine.write("sys/block/sda/queue/rotational", "1");
-        machine.write("sys/block/sda/stat", "1 0 8 0 1 0 8");
-        machine.write("answer", r#"{"smart_status": {"passed": false}}"#);
+    /// Returns a poller whose smartctl runs `script` in the machine's root.
+    fn poller(machine: &Machine, script: &str) -> Poller {
         // Another test's fork can hold a file open that this process wrote, and prevent its exec.
-        machine.write(
-            "script",
-            "#!/bin/sh\ncd ${0%/*}; echo $* >>calls; cat answer\n",
-        );
+        machine.write("script", &format!("#!/bin/sh\ncd ${{0%/*}}; {script}\n"));
         let program = machine.root.path("smartctl");
         let mut copy = Command::new("cp");
         copy.arg(machine.root.path("script"))
@@ -374,6 +470,49 @@ mod tests {
 
         let mut poller = Poller::new(&machine.root);
         poller.program = Some(program);
+        poller
+    }
+
+    #[test]
+    fn drives_behind_controllers_are_read_once_and_missed_when_they_stop_answering() {
+        let machine = Machine::new();
+        machine.write("sys/block/sda/size", "1");
+        let member = |number| json!({"name": "/dev/bus/0", "type": format!("megaraid,{number}")});
+        let drive = |serial| json!({"smart_status": {"passed": true}, "serial_number": serial});
+        for (file, output) in [
+            ("scan", json!({"devices": [member(0), member(1)]})),
+            ("volume", message("requires option '-d cciss,N'")),
+            ("megaraid,0", drive("A")),
+            ("megaraid,1", drive("A")),
+            ("cciss,1", drive("B")),
+        ] {
+            machine.write(file, &output.to_string());
+        }
+        let script =
+            "f=volume; for a; do case $a in *,?) f=$a;; --scan) f=scan;; esac; done; cat $f";
+        let mut poller = poller(&machine, script);
+        let start = Instant::now();
+        let mut unresponsive_after = |minutes| {
+            poller.poll(start + Duration::from_mins(minutes));
+            let drives = &poller.survey.drives;
+            assert!(drives.keys().eq(["bus/0:megaraid,0", "sda", "sda:cciss,1"]));
+            drives.values().filter(|d| d.is_unresponsive).count()
+        };
+        assert_eq!(unresponsive_after(0), 0);
+
+        machine.write("cciss,1", &message("No such device").to_string());
+        assert_eq!([10, 11].map(&mut unresponsive_after), [0, 1]);
+        machine.write("cciss,1", &message("Permission denied").to_string());
+        assert_eq!(unresponsive_after(21), 0);
+    }
+
+    #[test]
+    fn idle_hard_disk_is_left_alone_and_keeps_its_reading_while_asleep() {
+        let machine = Machine::new();
+        machine.write("sys/block/sda/queue/rotational", "1");
+        machine.write("sys/block/sda/stat", "1 0 8 0 1 0 8");
+        machine.write("answer", r#"{"smart_status": {"passed": false}}"#);
+        let mut poller = poller(&machine, "echo $* >>calls; cat answer");
         let start = Instant::now();
         let mut calls_after = |minutes| {
             poller.poll(start + Duration::from_mins(minutes));

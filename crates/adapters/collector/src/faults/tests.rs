@@ -1,8 +1,9 @@
 //! Runs the collectors that find faults on an imitated machine.
 
+use super::drive_health::Health;
 use super::helper::{self, Recent};
 use super::kernel_log::Record;
-use super::smartctl::{DriveReport, Health, Survey};
+use super::smartctl::{DriveReport, Survey};
 use super::{FAULTS_MAX, Fault, Faults, kinds};
 use crate::collect::{Collector, Round, Setup, edac, inventory, kernel_log, links, smart};
 use crate::root::Root;
@@ -153,7 +154,7 @@ impl Machine {
                 "sda".into(),
                 DriveReport {
                     health,
-                    error: None,
+                    ..DriveReport::default()
                 },
             )]
             .into(),
@@ -178,8 +179,9 @@ fn logged_fault_survives_a_restart_and_ends_with_a_reboot_or_an_acknowledgement(
         9003,
         "[Hardware Error]: Uncorrected, software containable error.",
     );
+    machine.run(9003);
     assert_eq!(
-        machine.run(9003),
+        machine.run(9004),
         ["off_bus 0000:05:00.0", "machine_check cpu"]
     );
 
@@ -313,7 +315,7 @@ fn helper_passes_on_errors_despite_a_flood() {
 fn drive_keeps_its_fault_while_unknown_and_an_acknowledgement_until_it_gets_worse() {
     let with_errors = |count| {
         Some(Health {
-            media_errors: Some(count),
+            unreadable: Some(count),
             ..Health::default()
         })
     };
@@ -336,6 +338,50 @@ fn drive_keeps_its_fault_while_unknown_and_an_acknowledgement_until_it_gets_wors
 
     machine.run(4000);
     assert!(machine.fix("drive health").is_some(), "the helper is stuck");
+}
+
+#[test]
+fn old_defects_are_no_fault_but_their_growth_is_also_across_a_restart() {
+    let with_remapped = |count| {
+        Some(Health {
+            serial: Some("A".into()),
+            remapped: Some(count),
+            media_errors: Some(3),
+            is_ata: true,
+            ..Health::default()
+        })
+    };
+    let mut machine = Machine::new();
+    machine.report_drive(with_remapped(8));
+    assert_eq!(machine.run(1), NONE);
+
+    machine.report_drive(None);
+    machine.restart();
+    assert_eq!(machine.run(2), NONE);
+    machine.report_drive(with_remapped(200));
+    assert_eq!(machine.run(3), ["growing_defects sda"]);
+    assert_eq!(
+        machine.setup.faults.list("n")[0].evidence,
+        "SMART: remapped sectors rose from 8 to 200"
+    );
+}
+
+#[test]
+fn driver_ends_its_own_request_for_a_reset() {
+    let change = "NVRM: Xid (PCI:0000:05:00): 154, GPU recovery action changed from";
+    let mut machine = Machine::new();
+    machine.log(1, &format!("{change} 0x0 (None) to 0x1 (Reset)"));
+    assert_eq!(machine.run(1), ["needs_reset 0000:05:00.0"]);
+    machine.log(2, &format!("{change} 0x1 (Reset) to 0x0 (None)"));
+    assert_eq!(machine.run(2), NONE);
+}
+
+#[test]
+fn reset_of_a_remote_drive_is_no_fault() {
+    let mut machine = Machine::new();
+    machine.write("sys/class/nvme/nvme0/transport", "tcp");
+    machine.log(1, NVME_RESET);
+    assert_eq!(machine.run(1), NONE);
 }
 
 #[test]
@@ -426,7 +472,11 @@ fn minor_faults_do_not_displace_a_severe_one() {
     let machine = Machine::new();
     let faults = &machine.setup.faults;
     let raise = |kind, device: &str| {
-        faults.raise(Instant::ZERO, Duration::ZERO, Fault::new(kind, device, ""));
+        faults.raise(
+            Instant::ZERO,
+            Duration::ZERO,
+            Fault::new(kind, device, "", ""),
+        );
     };
     for device in 0..2 * FAULTS_MAX {
         raise(&kinds::PCIE_CORRECTED, &device.to_string());

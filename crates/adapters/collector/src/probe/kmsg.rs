@@ -1,8 +1,15 @@
 //! Watches the kernel log for disk errors, hung tasks and OOM kills.
+//!
+//! A user chooses the 15 bytes of a process's name, with which some messages start, and file names
+//! further on. Each pattern is therefore anchored, fixes more than 15 bytes, and has no gap that is
+//! long enough to reach a file name.
 
 use super::{Kind, Probe, ProbeContext, ProbeOutcome, TargetSpec};
 use crate::faults::kernel_log::{Access, KernelLog};
+use crate::root::Root;
 use peermon_model::Severity;
+use regex_lite::Regex;
+use std::sync::LazyLock;
 use std::time::{Duration, Instant};
 
 const INTERVAL: Duration = Duration::from_secs(2);
@@ -25,6 +32,7 @@ fn discover(context: &ProbeContext) -> Vec<TargetSpec> {
         make: Box::new(move || {
             Box::new(LogProbe {
                 log: KernelLog::open_at_end(&root),
+                root: root.clone(),
                 active: None,
             })
         }),
@@ -33,6 +41,7 @@ fn discover(context: &ProbeContext) -> Vec<TargetSpec> {
 
 /// Log patterns that indicate a fault, and how long a match keeps the node degraded.
 struct Rule {
+    /// Regular expressions for the start of a message. `DEVICE` stands for a block device's name.
     patterns: &'static [&'static str],
     message: &'static str,
     hold_time: Duration,
@@ -41,42 +50,56 @@ struct Rule {
 static RULES: [Rule; 3] = [
     Rule {
         patterns: &[
-            "I/O error",
-            "EXT4-fs error",
-            "XFS (",
-            "BTRFS error",
-            "Medium Error",
-            "critical medium error",
+            r"(?:\w+_(?:request|error): )?(?:I/O|critical medium) error, dev DEVICE, sector \d",
+            r"Buffer I/O error on dev(?:ice)? DEVICE, logical block",
+            r"EXT4-fs error \(device DEVICE\)",
+            r"EXT4-fs \(DEVICE\): (?:previous )?I/O error ",
+            r"XFS \(DEVICE\): (?:metadata I/O|[Ll]og I/O|Internal|Metadata CRC) [Ee]rror",
+            r"XFS \(DEVICE\): (?:Metadata corruption|Corruption) ",
+            r"BTRFS(?: error|: error| critical) \(device DEVICE[ ):]",
+            r"sd [\d:]+ \[DEVICE\] (?:tag#\d+ )?Sense Key : Medium Error",
         ],
         message: "the kernel reported disk errors",
         hold_time: Duration::from_mins(10),
     },
     Rule {
         patterns: &[
-            "blocked for more than",
-            "soft lockup",
-            "hard LOCKUP",
-            "self-detected stall",
+            r"INFO: task .{1,15}:\d+ blocked (?:in I/O wait )?for more than \d+ seconds",
+            r"(?:(?:NMI )?watchdog: )?BUG: soft lockup - CPU",
+            r"(?:(?:NMI )?watchdog: )?(?:CPU\d+: )?Watchdog detected hard LOCKUP",
+            r"(?:rcu: )?INFO: rcu_\w+ self-detected stall",
         ],
         message: "the kernel reported hung tasks",
         hold_time: Duration::from_mins(2),
     },
     Rule {
-        patterns: &["Out of memory: Kill", "oom-kill:"],
+        patterns: &[
+            r"Out of memory(?: \(oom_kill_allocating_task\))?: Kill(?:ed)? process \d",
+            r"oom-kill:constraint=CONSTRAINT_NONE,",
+        ],
         message: "the kernel killed a process: out of memory",
         hold_time: Duration::from_mins(1),
     },
 ];
-/// An `XFS (` message indicates a fault only if it also contains one of these.
-const XFS_ERROR_PATTERNS: [&str; 3] = ["error", "corruption", "Corruption"];
 
-/// Floppy and optical drives, which report harmless I/O errors when empty.
-const REMOVABLE_DRIVES: [&str; 2] = ["dev fd", "dev sr"];
+/// The patterns of [`RULES`], compiled when the first message arrives.
+static PATTERNS: LazyLock<Vec<(&Rule, Regex)>> = LazyLock::new(|| {
+    let mut compiled = Vec::new();
+    for rule in &RULES {
+        for pattern in rule.patterns {
+            let pattern = format!("^{}", pattern.replace("DEVICE", "([a-z][a-z0-9-]*)"));
+            compiled.push((rule, Regex::new(&pattern).expect("a valid pattern")));
+        }
+    }
+    compiled
+});
 
-/// Starts of the messages about a cgroup at its own limit, which is not a fault of the node.
-const WORKLOAD_PREFIXES: [&str; 2] = ["Memory cgroup ", "oom-kill:constraint=CONSTRAINT_MEMCG"];
+/// Floppy and optical drives, which report errors when empty, and devices that a file or program
+/// backs, which users can create and break.
+const IGNORED_DEVICES: [&str; 7] = ["fd", "sr", "loop", "nbd", "ublk", "ram", "zram"];
 
 struct LogProbe {
+    root: Root,
     log: KernelLog,
     /// The matched rule that expires last, and its expiry time.
     active: Option<(&'static Rule, Instant)>,
@@ -88,7 +111,7 @@ impl Probe for LogProbe {
             return None;
         };
         let new = records.iter().filter(|record| !record.is_backlog);
-        for rule in new.filter_map(|record| match_rule(&record.text)) {
+        for rule in new.filter_map(|record| match_rule(&self.root, &record.text)) {
             let until = Instant::now() + rule.hold_time;
             if self.active.is_none_or(|(_, expires)| expires <= until) {
                 self.active = Some((rule, until));
@@ -105,18 +128,21 @@ impl Probe for LogProbe {
 }
 
 /// Returns the rule that matches a message of the kernel.
-fn match_rule(text: &str) -> Option<&'static Rule> {
-    let text = Some(text)
-        .filter(|t| !REMOVABLE_DRIVES.iter().any(|d| t.contains(d)))
-        .filter(|t| !WORKLOAD_PREFIXES.iter().any(|start| t.starts_with(start)))?;
+fn match_rule(root: &Root, text: &str) -> Option<&'static Rule> {
+    PATTERNS.iter().find_map(|(rule, pattern)| {
+        let device = pattern.captures(text)?.get(1);
+        let is_ignored = device.is_some_and(|device| is_ignored(root, device.as_str()));
+        (!is_ignored).then_some(*rule)
+    })
+}
 
-    let is_match = |rule: &&Rule| {
-        rule.patterns.iter().any(|m| {
-            text.contains(m)
-                && (*m != "XFS (" || XFS_ERROR_PATTERNS.iter().any(|t| text.contains(t)))
-        })
-    };
-    RULES.iter().find(is_match)
+/// Returns whether errors of a block device say nothing about the node.
+fn is_ignored(root: &Root, device: &str) -> bool {
+    let location = root.path("sys/class/block").join(device).read_link();
+    IGNORED_DEVICES
+        .iter()
+        .any(|start| device.starts_with(start))
+        || location.is_ok_and(|path| path.to_string_lossy().contains("/usb"))
 }
 
 #[cfg(test)]
@@ -127,7 +153,8 @@ mod tests {
     use proptest::prelude::*;
 
     fn check(record: &str, expected: Option<&str>) {
-        let rule = Record::parse(record).and_then(|record| match_rule(&record.text));
+        let root = Machine::new().root;
+        let rule = Record::parse(record).and_then(|record| match_rule(&root, &record.text));
         assert_eq!(rule.map(|rule| rule.message), expected, "{record}");
     }
 
@@ -177,15 +204,32 @@ mod tests {
     }
 
     #[test]
+    fn users_text_and_virtual_devices_match_nothing() {
+        for text in [
+            "netlink: 4 bytes leftover after parsing attributes in process `I/O error'.",
+            "soft lockup: page allocation failure: order:5",
+            "Out of memory:  invoked oom-killer: gfp_mask=0xcc0",
+            "I/O error, dev [7]: segfault at 0 ip 1 sp 2 error 4 in a, sector 5[400000+1000]",
+            "XFS (sda): [7]: segfault at 0 ip 1 sp 2 error 4 in Corruption [400000+1000]",
+            "INFO: task [7]: segfault at 0 ip 1 sp 2 error 4 in a:1 blocked for more than 1 seconds",
+            "I/O error, dev loop3, sector 0 op 0x0:(READ)",
+            "EXT4-fs error (device nbd0): ext4_find_entry:1455",
+        ] {
+            check(&format!("3,1,2,-;{text}"), None);
+        }
+    }
+
+    #[test]
     fn shorter_hold_time_does_not_replace_longer() {
         let machine = Machine::new();
         let mut log = LogProbe {
+            root: machine.root.clone(),
             log: KernelLog::open_at_end(&machine.root),
             active: None,
         };
         machine.write(
             "dev/kmsg",
-            "3,1,2,-;I/O error, dev sda, sector 5\n6,2,3,-;oom-kill:task=x\n",
+            "3,1,2,-;I/O error, dev sda, sector 5\n6,2,3,-;oom-kill:constraint=CONSTRAINT_NONE,task=x\n",
         );
         assert_eq!(
             log.run(&ProbeContext::default())
@@ -198,7 +242,7 @@ mod tests {
     proptest! {
         #[test]
         fn match_rule_accepts_any_input(line in ".{0,100}") {
-            match_rule(&line);
+            match_rule(&Root::host(), &line);
         }
     }
 }

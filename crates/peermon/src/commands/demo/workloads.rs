@@ -85,11 +85,13 @@ sample node_systemd_unit_state{name="sample-backup.service",state="active",type=
 const FAULTS: [(&str, &str); 2] = [
     (
         "file-server",
-        "fault drive failing nvme1 drive nvme1 is failing: few spare blocks are left (sample)\n",
+        "fault drive failing nvme1 drive nvme1 is failing: few spare blocks are left (sample) \
+         | SMART: the drive's own health status is FAILED\n",
     ),
     (
         "busy-compute",
-        "fault gpu ecc 0000:3e:00.0 GPU 3 has uncorrectable ECC errors (sample)\n",
+        "fault gpu ecc 0000:3e:00.0 GPU 3 has uncorrectable ECC errors (sample) \
+         | the driver has counted 2 since the GPU's last reset\n",
     ),
 ];
 

@@ -50,20 +50,35 @@ impl Inventory {
     /// Discards the readings. A GPU that is lost stays so.
     pub(super) fn invalidate(&mut self, problem: &Problem) {
         for gpu in &mut self.0 {
-            let lost = gpu.problem.take().filter(|old| *old == Problem::Lost);
-            *gpu = Gpu {
-                identity: std::mem::take(&mut gpu.identity),
-                problem: lost.or_else(|| Some(problem.clone())),
-                ..Gpu::default()
-            };
+            gpu.invalidate(problem);
         }
     }
 
-    /// A GPU that does not respond keeps the identity that it had.
+    /// A GPU that does not respond keeps the identity and the partitions that it had.
     fn replace(&mut self, place: usize, gpu: &Gpu) {
         let known = std::mem::replace(&mut self.0[place], gpu.clone());
-        if gpu.problem.is_some() {
-            self.0[place].identity = known.identity;
+        if gpu.problem.is_some() && gpu.memory_total.is_none() && gpu.partitions.is_empty() {
+            let replaced = &mut self.0[place];
+            replaced.identity = known.identity;
+            replaced.partitions = known.partitions;
+            for partition in &mut replaced.partitions {
+                partition.problem.clone_from(&gpu.problem);
+            }
+        }
+    }
+}
+
+impl Gpu {
+    fn invalidate(&mut self, problem: &Problem) {
+        let lost = self.problem.take().filter(|old| *old == Problem::Lost);
+        *self = Gpu {
+            identity: std::mem::take(&mut self.identity),
+            partitions: std::mem::take(&mut self.partitions),
+            problem: lost.or_else(|| Some(problem.clone())),
+            ..Gpu::default()
+        };
+        for partition in &mut self.partitions {
+            partition.invalidate(problem);
         }
     }
 }

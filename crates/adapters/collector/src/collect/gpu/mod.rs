@@ -8,19 +8,25 @@ mod holders;
 mod inventory;
 mod kfd;
 mod nvidia;
+mod nvml_status;
+mod pci;
+mod readings;
 
 use super::{Collector, Round, Setup};
 use crate::CollectError;
 use crate::executor::{Outcome, TimeoutExecutor, Timeouts};
 use crate::faults::kinds::GPU_DRIVER;
 use crate::faults::{Fault, Faults};
+use crate::file::read_prefix;
 use crate::limits::{COLLECTOR_TIMEOUT, GPU_DETECT_INTERVAL, GPU_READING_TTL, GPU_TIMEOUT};
 use crate::metrics::{push, push_labelled, push_labelled_opt, push_opt, vital};
+use crate::root::Root;
 use holders::Holders;
 use inventory::Inventory;
 use peermon_api::gpus::{self as series, GpuState};
 use peermon_model::Unit::Count;
 use peermon_model::{Facts, Instant, Metric, Sample, Samples, Value};
+use readings::Readings;
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 
@@ -45,6 +51,7 @@ pub(crate) static METRICS: &[&Metric] = &[
     &series::BUSY,
     &series::MEMORY_USED,
     &series::MEMORY_TOTAL,
+    &series::SHARES_HOST_MEMORY,
     &series::TEMPERATURE,
     &series::POWER,
     &series::CLOCK,
@@ -61,20 +68,64 @@ pub(crate) static METRICS: &[&Metric] = &[
     health::NVLINKS,
 ];
 
-/// The state of one GPU. Values that the driver does not report are `None`.
+/// The state of one GPU, or of one partition of it. Values that the driver does not report are `None`.
 #[derive(Clone, Default, PartialEq, Debug)]
 struct Gpu {
     identity: Identity,
-    /// Why it has no readings.
+    /// Why it cannot be used, or has no readings.
     problem: Option<Problem>,
     busy: Option<f64>,
     memory_used: Option<u64>,
     memory_total: Option<u64>,
+    /// Whether the two values above are the host's, because it has no memory of its own.
+    shares_host_memory: bool,
     celsius: Option<f64>,
     watts: Option<f64>,
     hertz: Option<f64>,
     processes: Option<Vec<GpuProcess>>,
-    health: health::Readings,
+    health: Readings,
+    /// If there are any, jobs get these instead of the whole GPU.
+    partitions: Vec<Gpu>,
+}
+
+impl Gpu {
+    /// Returns the devices that stand for it in lists.
+    fn listed(&self) -> &[Gpu] {
+        match self.partitions.as_slice() {
+            [] => std::slice::from_ref(self),
+            partitions => partitions,
+        }
+    }
+
+    /// Returns a partition of it. Drivers measure the utilisation and sensors only of the whole GPU, so
+    /// all that is known is that a partition without a process is idle.
+    fn partition(&self, identity: Identity, processes: Option<Vec<GpuProcess>>) -> Gpu {
+        Gpu {
+            identity,
+            problem: self.problem.clone(),
+            busy: processes.as_ref().filter(|p| p.is_empty()).map(|_| 0.0),
+            processes,
+            celsius: self.celsius,
+            hertz: self.hertz,
+            ..Gpu::default()
+        }
+    }
+
+    /// Gives it the host's memory. Such a GPU is part of the processor, and its PCIe link is nominal.
+    fn share_host_memory(&mut self, root: &Root) {
+        let start = read_prefix(&root.path("proc/meminfo"), 256).unwrap_or_default();
+        let text = String::from_utf8_lossy(&start);
+        let bytes = |key: &str| {
+            let value = text.lines().find_map(|line| line.strip_prefix(key))?;
+            let kib = value.trim().strip_suffix(" kB")?.parse::<u64>().ok()?;
+            kib.checked_mul(1024)
+        };
+        self.memory_total = bytes("MemTotal:");
+        let sizes = self.memory_total.zip(bytes("MemAvailable:"));
+        self.memory_used = sizes.map(|(total, available)| total.saturating_sub(available));
+        self.shares_host_memory = true;
+        self.health.lanes = None;
+    }
 }
 
 /// What identifies a GPU, and remains known when it is lost.
@@ -93,12 +144,14 @@ struct Identity {
     firmware: Option<String>,
 }
 
-/// The reasons why a GPU has no readings.
+/// The reasons why a GPU cannot be used, or has no readings.
 #[derive(Clone, PartialEq, Debug)]
 enum Problem {
     /// It has fallen off the bus, or is no longer listed.
     Lost,
-    /// The driver fails or hangs, as described.
+    /// The driver reaches it, but its readings fail with this error.
+    Failing(String),
+    /// The driver fails or hangs, or the GPU is not set up for jobs, as described.
     Unknown(String),
 }
 
@@ -221,14 +274,15 @@ impl DriverResults {
             return None;
         };
         let reason = format!("the GPU driver is not answering: {cause}");
-        Some(Fault::new(&GPU_DRIVER, self.vendor, &reason))
+        let evidence = "no query of the GPUs has succeeded since the fault began";
+        Some(Fault::new(&GPU_DRIVER, self.vendor, &reason, evidence))
     }
 }
 
 pub(super) fn make(setup: &Setup) -> Box<dyn Collector> {
     let drivers: Vec<Box<dyn Driver>> = vec![
         Box::new(nvidia::Nvidia::new(setup.root.clone())),
-        Box::new(amd::Amd(setup.root.clone())),
+        Box::new(amd::Amd::new(setup.root.clone())),
     ];
     Box::new(Gpus::new(setup, drivers))
 }
@@ -368,16 +422,23 @@ impl Collector for Gpus {
         self.report_drivers(now);
 
         let inventories = self.results.iter().map(|results| &results.inventory);
-        let gpus: Vec<&Gpu> = inventories.flat_map(Inventory::gpus).collect();
+        let devices = number(inventories.flat_map(Inventory::gpus));
+        let gpus = Vec::from_iter(devices.iter().flat_map(|device| device.gpu.listed()));
         if std::mem::take(&mut self.has_news) {
             self.facts.set(&gpus);
             self.holders.update(now, &gpus);
-            self.health.update(now, &health_devices(&gpus));
+            self.health.update(now, &devices);
         }
 
-        for (index, gpu) in (0..).zip(&gpus) {
-            let fault = self.health.fault(index, gpu.identity.pci.as_deref());
-            push_device(index, gpu, fault, out);
+        for device in &devices {
+            let fault = self.health.fault(device);
+            for (index, gpu) in (device.index..).zip(device.gpu.listed()) {
+                push_device(index, gpu, fault.clone(), out);
+            }
+            // These appear once, so that a sum over partitions is right.
+            let labels = [device.index.to_string()].into();
+            push_labelled_opt(out, &series::POWER, &labels, device.gpu.watts);
+            health::push_samples(&device.gpu.health, &labels, out);
         }
         self.holders.push_samples(&gpus, out);
         push_vitals(&gpus, out);
@@ -391,16 +452,15 @@ impl Collector for Gpus {
     }
 }
 
-fn health_devices<'a>(gpus: &[&'a Gpu]) -> Vec<health::Device<'a>> {
-    let device = |(index, gpu): (u32, &'a Gpu)| health::Device {
-        index,
-        pci: gpu.identity.pci.as_deref(),
-        is_lost: gpu.problem == Some(Problem::Lost),
-        busy: gpu.busy,
-        pids: gpu.processes.iter().flatten().map(|p| p.pid).collect(),
-        readings: &gpu.health,
-    };
-    (0..).zip(gpus.iter().copied()).map(device).collect()
+/// Gives each physical GPU an index, leaving room for its partitions.
+fn number<'a>(gpus: impl Iterator<Item = &'a Gpu>) -> Vec<health::Device<'a>> {
+    let mut devices = Vec::new();
+    let mut index = 0;
+    for gpu in gpus {
+        devices.push(health::Device { index, gpu });
+        index += gpu.listed().len() as u32;
+    }
+    devices
 }
 
 fn push_device(index: u32, gpu: &Gpu, fault: Option<String>, out: &mut Vec<Sample>) {
@@ -424,7 +484,9 @@ fn push_device(index: u32, gpu: &Gpu, fault: Option<String>, out: &mut Vec<Sampl
             Some((GpuState::Lost, reason))
         }
         (_, Some(reason)) => Some((GpuState::Faulty, reason)),
-        (Some(Problem::Unknown(reason)), None) => Some((GpuState::Unknown, reason.clone())),
+        (Some(Problem::Unknown(reason) | Problem::Failing(reason)), None) => {
+            Some((GpuState::Unknown, reason.clone()))
+        }
         (None, None) => None,
     };
     if let Some((state, reason)) = unusable {
@@ -437,12 +499,13 @@ fn push_device(index: u32, gpu: &Gpu, fault: Option<String>, out: &mut Vec<Sampl
     push_labelled_opt(out, &series::MEMORY_USED, &labels, gpu.memory_used);
     push_labelled_opt(out, &series::MEMORY_TOTAL, &labels, gpu.memory_total);
     push_labelled_opt(out, &series::TEMPERATURE, &labels, gpu.celsius);
-    push_labelled_opt(out, &series::POWER, &labels, gpu.watts);
     push_labelled_opt(out, &series::CLOCK, &labels, gpu.hertz);
     if let Some(processes) = &gpu.processes {
         push_labelled(out, PROCESSES, &labels, processes.len() as u64);
     }
-    health::push_samples(&gpu.health, &labels, out);
+    if gpu.shares_host_memory {
+        push_labelled(out, &series::SHARES_HOST_MEMORY, &labels, true);
+    }
 }
 
 fn push_vitals(gpus: &[&Gpu], out: &mut Vec<Sample>) {
@@ -467,7 +530,6 @@ mod tests {
     use super::*;
     use crate::faults::tests::Machine;
     use crate::metrics::value_of;
-    use crate::root::Root;
 
     /// Alternates between failing and reporting two GPUs, the second with missing values.
     struct FakeDriver {

@@ -1,8 +1,12 @@
 //! NVIDIA GPUs, read through NVML. The library is loaded only if a driver is present.
 
-use super::{Driver, Gpu, GpuProcess, Identity, Problem, health};
+use super::nvml_status::Fabric;
+use super::pci::{self, Vendor};
+use super::readings::{self, Recovery};
+use super::{Driver, Gpu, GpuProcess, Identity, Problem};
+use crate::file::read_trimmed;
 use crate::root::Root;
-use nvml_wrapper::enum_wrappers::device::{Clock, TemperatureSensor};
+use nvml_wrapper::enum_wrappers::device::{Clock, ComputeMode, TemperatureSensor};
 use nvml_wrapper::enums::device::UsedGpuMemory;
 use nvml_wrapper::error::NvmlError;
 use nvml_wrapper::struct_wrappers::device::ProcessInfo;
@@ -11,6 +15,7 @@ use peermon_api::gpus::NVIDIA;
 use std::collections::HashSet;
 use std::ffi::OsStr;
 use std::fs::File;
+use std::io::ErrorKind;
 
 /// The versioned name is installed with the driver. The unversioned one needs the CUDA toolkit.
 const LIBRARY: &str = "libnvidia-ml.so.1";
@@ -18,12 +23,24 @@ const LIBRARY: &str = "libnvidia-ml.so.1";
 const DRIVER_FILES: [&str; 3] = ["proc/driver/nvidia/version", "dev/nvidiactl", "dev/dxg"];
 /// While a GPU is lost, NVML is initialised again after this many readings, to see if it is back.
 const READINGS_BEFORE_RETRY: u32 = 30;
+/// Readings between comparisons with the PCI bus.
+const READINGS_PER_BUS_SCAN: u32 = 30;
+/// The driver's directory for each GPU that it has bound.
+const PROC_GPUS: &str = "proc/driver/nvidia/gpus";
+const VENDOR: Vendor = Vendor {
+    name: NVIDIA,
+    id: "0x10de",
+    driver: "nvidia",
+};
 
 pub(super) struct Nvidia {
     root: Root,
     nvml: Option<Nvml>,
     readings_with_loss: u32,
     lacks_access: bool,
+    /// The GPUs on the bus that NVML did not list at the last scan.
+    unlisted: Vec<Gpu>,
+    readings_until_scan: u32,
 }
 
 impl Nvidia {
@@ -33,6 +50,8 @@ impl Nvidia {
             nvml: None,
             readings_with_loss: 0,
             lacks_access: false,
+            unlisted: Vec::new(),
+            readings_until_scan: 0,
         }
     }
 
@@ -46,6 +65,29 @@ impl Nvidia {
                 .write(true)
                 .open(control)
                 .is_err()
+    }
+
+    /// Appends the GPUs that are on the bus and that NVML should have listed.
+    fn add_unlisted(&mut self, gpus: &mut Vec<Gpu>) {
+        // A GPU without an address could be any of them.
+        let addresses = gpus.iter().map(|gpu| gpu.identity.pci.clone());
+        let Some(listed) = addresses.collect::<Option<Vec<_>>>() else {
+            return;
+        };
+        if self.readings_until_scan == 0 {
+            self.readings_until_scan = READINGS_PER_BUS_SCAN;
+            self.unlisted = pci::unlisted(&self.root, &VENDOR, &listed);
+            self.unlisted.retain(|gpu| !is_hidden(&self.root, gpu));
+        }
+        self.readings_until_scan -= 1;
+
+        self.unlisted.retain(|gpu| {
+            gpu.identity
+                .pci
+                .as_ref()
+                .is_some_and(|pci| !listed.contains(pci))
+        });
+        gpus.extend_from_slice(&self.unlisted);
     }
 }
 
@@ -84,7 +126,10 @@ impl Driver for Nvidia {
             }
         };
 
-        let result = read_all(library);
+        let mut result = read_all(library, &self.root);
+        if let Ok(gpus) = &mut result {
+            self.add_unlisted(gpus);
+        }
         let mut gpus = result.iter().flatten();
         self.readings_with_loss += u32::from(gpus.any(|gpu| gpu.problem == Some(Problem::Lost)));
         // NVML must be reinitialised after a driver upgrade or the loss of a GPU.
@@ -96,7 +141,23 @@ impl Driver for Nvidia {
     }
 }
 
-fn read_all(library: &Nvml) -> Result<Vec<Gpu>, NvmlError> {
+/// Returns whether NVML leaves a GPU out because the driver excludes it, or because the daemon's
+/// container or cgroup was not given it.
+fn is_hidden(root: &Root, gpu: &Gpu) -> bool {
+    let address = gpu.identity.pci.as_deref().unwrap_or_default();
+    let Some(text) = read_trimmed(&root.path(&format!("{PROC_GPUS}/{address}/information"))) else {
+        let driver = root.path(&format!("sys/bus/pci/devices/{address}/driver"));
+        return driver.exists() && root.path(PROC_GPUS).exists();
+    };
+    let field = |name: &str| Some(text.lines().find_map(|l| l.strip_prefix(name))?.trim());
+    let is_denied = |minor: &str| {
+        let error = File::open(root.path(&format!("dev/nvidia{minor}"))).err();
+        error.is_some_and(|e| matches!(e.kind(), ErrorKind::NotFound | ErrorKind::PermissionDenied))
+    };
+    field("GPU Excluded:") == Some("Yes") || field("Device Minor:").is_some_and(is_denied)
+}
+
+fn read_all(library: &Nvml, root: &Root) -> Result<Vec<Gpu>, NvmlError> {
     let count = match library.device_count() {
         Err(NvmlError::GpuLost) => 0,
         count => count?,
@@ -112,7 +173,9 @@ fn read_all(library: &Nvml) -> Result<Vec<Gpu>, NvmlError> {
         };
         // A GPU that has fallen off the bus must not hide the others.
         match library.device_by_index(index) {
-            Ok(device) => read_gpu(&device, identify(&device, identity)),
+            Ok(device) => read_gpu(root, &device, identify(&device, identity)),
+            // Many drivers report a GPU that has fallen off the bus as an unknown error.
+            Err(NvmlError::Unknown) => unreadable(identity, &NvmlError::GpuLost),
             Err(error) => unreadable(identity, &error),
         }
     };
@@ -141,47 +204,119 @@ fn kernel_address(bus_id: &str) -> Option<String> {
 }
 
 fn unreadable(identity: Identity, error: &NvmlError) -> Gpu {
-    let problem = match error {
-        // Many drivers report a GPU that has fallen off the bus as an unknown error.
-        NvmlError::GpuLost | NvmlError::Unknown => Problem::Lost,
-        error => Problem::Unknown(error.to_string()),
-    };
-    Gpu {
+    let mut gpu = Gpu {
         identity,
-        problem: Some(problem),
         ..Gpu::default()
+    };
+    let text = format!("NVML: {error}");
+    gpu.problem = Some(match error {
+        NvmlError::GpuLost => Problem::Lost,
+        NvmlError::ResetRequired => {
+            gpu.health.recovery = Some(Recovery::Reset);
+            Problem::Unknown(text)
+        }
+        error if is_failure(error) => Problem::Failing(text),
+        _ => Problem::Unknown(text),
+    });
+    gpu
+}
+
+/// Returns whether an error is about the GPU, and not about what its model, the library or this process
+/// can do.
+fn is_failure(error: &NvmlError) -> bool {
+    matches!(
+        error,
+        NvmlError::GpuLost
+            | NvmlError::ResetRequired
+            | NvmlError::Unknown
+            | NvmlError::Timeout
+            | NvmlError::IrqIssue
+            | NvmlError::InsufficientPower
+            | NvmlError::CorruptedInfoROM
+    )
+}
+
+/// Reads one physical GPU. Older models, and GPUs with MIG, support only some of the queries.
+fn read_gpu(root: &Root, device: &Device<'_>, identity: Identity) -> Gpu {
+    let memory = device.memory_info();
+    let utilisation = device.utilization_rates();
+    let celsius = device.temperature(TemperatureSensor::Gpu);
+    let milliwatts = device.power_usage();
+
+    // Some sound GPUs have one sensor that always fails.
+    let sensor_error = celsius.as_ref().err().filter(|error| is_failure(error));
+    let sensor_error = sensor_error.and(milliwatts.as_ref().err());
+    let errors = [
+        memory.as_ref().err(),
+        utilisation.as_ref().err(),
+        sensor_error,
+    ];
+    if let Some(error) = errors.into_iter().flatten().find(|error| is_failure(error)) {
+        return unreadable(identity, error);
+    }
+
+    let mut gpu = Gpu {
+        identity,
+        busy: (utilisation.ok()).map(|u| (f64::from(u.gpu) / 100.0).min(1.0)),
+        memory_used: memory.as_ref().ok().map(|m| m.used),
+        memory_total: memory.as_ref().ok().map(|m| m.total),
+        celsius: celsius.ok().map(f64::from),
+        watts: (milliwatts.ok()).map(|milliwatts| f64::from(milliwatts) / 1e3),
+        hertz: (device.clock_info(Clock::SM).ok()).map(|megahertz| f64::from(megahertz) * 1e6),
+        processes: read_processes(device),
+        health: readings::read_nvidia(device),
+        ..Gpu::default()
+    };
+    let address = gpu.identity.pci.as_deref();
+    gpu.health.lanes = (gpu.health.lanes).map(|lanes| lanes.along_path(root, address));
+    gpu.problem = obstacle(device, &gpu).map(|text| Problem::Unknown(text.into()));
+
+    if device.mig_mode().is_ok_and(|mode| mode.current != 0) {
+        read_instances(device, &mut gpu);
+    } else if matches!(memory, Err(NvmlError::NotSupported)) {
+        gpu.share_host_memory(root);
+    }
+    gpu
+}
+
+/// Returns why CUDA cannot use a GPU that may well be sound.
+fn obstacle(device: &Device<'_>, gpu: &Gpu) -> Option<&'static str> {
+    if gpu.health.fabric == Some(Fabric::Waiting) {
+        return Some("it is waiting for the NVLink fabric manager");
+    }
+    let is_prohibited = matches!(device.compute_mode(), Ok(ComputeMode::Prohibited));
+    is_prohibited.then_some("its compute mode is Prohibited")
+}
+
+/// Reads the MIG instances of a GPU. CUDA can use nothing else of it.
+fn read_instances(device: &Device<'_>, gpu: &mut Gpu) {
+    // MIG turns NVLink off.
+    gpu.health.nvlinks = None;
+    let slots = 0..device.mig_device_count().unwrap_or(0);
+    let instances =
+        slots.filter_map(|slot| read_instance(&device.mig_device_by_index(slot).ok()?, gpu));
+    gpu.partitions = instances.collect();
+    if gpu.partitions.is_empty() {
+        let text = "MIG is enabled, but it has no instance that the daemon can read";
+        gpu.problem = Some(Problem::Unknown(text.into()));
     }
 }
 
-/// Reads one GPU. MIG instances and older models support only some of the queries.
-fn read_gpu(device: &Device<'_>, identity: Identity) -> Gpu {
-    let memory = device.memory_info();
-    let utilisation = device.utilization_rates();
-    for error in [memory.as_ref().err(), utilisation.as_ref().err()] {
-        if let Some(error @ (NvmlError::GpuLost | NvmlError::ResetRequired)) = error {
-            return unreadable(identity, error);
-        }
-    }
-
-    let memory = memory.ok();
-    Gpu {
-        identity,
-        problem: None,
-        busy: (utilisation.ok()).map(|u| (f64::from(u.gpu) / 100.0).min(1.0)),
+fn read_instance(instance: &Device<'_>, parent: &Gpu) -> Option<Gpu> {
+    let uuid = instance.uuid().ok()?;
+    let identity = Identity {
+        // It ends with the profile, such as `MIG 1g.10gb`.
+        model: instance.name().ok().or(parent.identity.model.clone()),
+        visible_as: uuid.clone(),
+        uuid: Some(uuid),
+        ..parent.identity.clone()
+    };
+    let memory = instance.memory_info().ok();
+    Some(Gpu {
         memory_used: memory.as_ref().map(|m| m.used),
         memory_total: memory.as_ref().map(|m| m.total),
-        celsius: device
-            .temperature(TemperatureSensor::Gpu)
-            .ok()
-            .map(f64::from),
-        watts: device
-            .power_usage()
-            .ok()
-            .map(|milliwatts| f64::from(milliwatts) / 1e3),
-        hertz: (device.clock_info(Clock::SM).ok()).map(|megahertz| f64::from(megahertz) * 1e6),
-        processes: read_processes(device),
-        health: health::read_nvidia(device),
-    }
+        ..parent.partition(identity, read_processes(instance))
+    })
 }
 
 fn read_processes(device: &Device<'_>) -> Option<Vec<GpuProcess>> {
@@ -208,5 +343,55 @@ fn convert_process(process: &ProcessInfo, is_compute: bool) -> GpuProcess {
         pid: process.pid,
         memory,
         is_compute,
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::faults::tests::Machine;
+    use std::process::Command;
+
+    /// Reads GPUs from the stand-in for NVML, which takes one line for each.
+    fn read(lines: &str) -> Vec<Gpu> {
+        let machine = Machine::new();
+        machine.write("state", lines);
+        machine.write("proc/meminfo", "MemTotal: 8 kB\nMemAvailable: 6 kB\n");
+        let library = machine.root.path(LIBRARY);
+        let source = concat!(env!("CARGO_MANIFEST_DIR"), "/../../../testdata/nvml/nvml.c");
+        let state = format!("-DSTATE_FILE={:?}", machine.root.path("state"));
+        let mut compiler = Command::new("cc");
+        compiler.args(["-shared", "-fPIC", &state, source, "-o"]);
+        assert!(compiler.arg(&library).status().expect("cc").success());
+
+        let nvml = Nvml::builder().lib_path(library.as_os_str()).init();
+        read_all(&nvml.expect("loaded"), &machine.root).expect("no error")
+    }
+
+    #[test]
+    fn states_in_which_a_gpu_cannot_be_used_are_read() {
+        let gpus = read("fabric=3\nerror=16\nrecovery=2\nerror=999\nfabric=2\n");
+        assert_eq!(gpus[0].problem, None);
+        assert_eq!(gpus[0].health.fabric, Some(Fabric::Ready));
+        assert_eq!(gpus[1].health.recovery, Some(Recovery::Reset));
+        assert_eq!(gpus[2].health.recovery, Some(Recovery::Reboot));
+        assert!(matches!(gpus[3].problem, Some(Problem::Failing(_))));
+        assert!(matches!(gpus[4].problem, Some(Problem::Unknown(_))));
+    }
+
+    #[test]
+    fn mig_instances_and_shared_memory_are_read() {
+        let gpus = read("mig=2 pid=77\nmig=0\nshared=1\n");
+        let instances = gpus[0].listed().iter().map(|instance| {
+            let name = &instance.identity.visible_as[..12];
+            (name, instance.memory_total, instance.busy)
+        });
+        let expected = [
+            ("MIG-00000001", Some(10 << 30), None),
+            ("MIG-00000002", Some(10 << 30), Some(0.0)),
+        ];
+        assert_eq!(Vec::from_iter(instances), expected);
+        assert!(matches!(gpus[1].problem, Some(Problem::Unknown(_))));
+        assert!(gpus[2].shares_host_memory && gpus[2].memory_total == Some(8192));
     }
 }
