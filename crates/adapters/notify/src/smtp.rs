@@ -5,6 +5,7 @@ use crate::{Delivery, Error};
 use lettre::message::header::ContentType;
 use lettre::message::{Mailbox, MessageBuilder};
 use lettre::transport::smtp;
+use lettre::transport::smtp::extension::ClientId;
 use lettre::{Address, AsyncSmtpTransport, AsyncTransport, Tokio1Executor};
 use peermon_outbound::describe;
 use url::Url;
@@ -80,9 +81,14 @@ pub(crate) async fn send(
         .map_err(|error| describe(&error))?;
 
     let builder = AsyncSmtpTransport::<Tokio1Executor>::from_url(server.as_str());
-    let transport = builder
-        .map_err(|error| describe(&error))?
-        .build::<Tokio1Executor>();
+    let mut builder = builder.map_err(|error| describe(&error))?;
+    // The library greets with the URL's path if there is one, and otherwise as 127.0.0.1.
+    if server.path().len() <= 1
+        && let Some(name) = host_name()
+    {
+        builder = builder.hello_name(ClientId::Domain(name));
+    }
+    let transport = builder.build::<Tokio1Executor>();
 
     // The library gives up at the first refused recipient, and does not say which it was. Halving
     // the list finds it with few connections.
@@ -118,6 +124,23 @@ pub(crate) async fn send(
     Ok(Delivery { refusals })
 }
 
+fn host_name() -> Option<String> {
+    let hosts = std::fs::read_to_string("/etc/hosts").unwrap_or_default();
+    greeting_name(rustix::system::uname().nodename().to_str().ok()?, &hosts)
+}
+
+/// Returns the host's `name` for EHLO, which should be fully qualified (RFC 5321, section 4.1.4). A
+/// short name gets its domain from `hosts`, the text of `/etc/hosts`.
+fn greeting_name(name: &str, hosts: &str) -> Option<String> {
+    let entries = hosts.lines().filter_map(|line| line.split('#').next());
+    let mut known = entries.flat_map(|entry| entry.split_whitespace().skip(1));
+    let qualified = known.find(|other| other.split_once('.').is_some_and(|(own, _)| own == name));
+    let name = qualified.unwrap_or(name).replace('_', "-");
+
+    let is_allowed = |c: char| c.is_ascii_alphanumeric() || c == '-' || c == '.';
+    (!name.is_empty() && name.chars().all(is_allowed)).then_some(name)
+}
+
 fn may_concern_recipient(error: &smtp::Error, group: &[Address]) -> bool {
     match error.status() {
         Some(code) => !SESSION_FAILURES.contains(&code.into()),
@@ -145,6 +168,19 @@ fn describe_failure(server: &Url, error: &smtp::Error) -> String {
 mod tests {
     use super::*;
     use std::io::Write;
+
+    #[test]
+    fn greeting_is_the_host_s_full_name() {
+        let hosts = "127.0.0.1 localhost # n8.old.org\n10.0.0.7 n7.example.org n7\n";
+        for (name, expected) in [
+            ("n7", Some("n7.example.org")),
+            ("n8", Some("n8")),
+            ("n7.other.org", Some("n7.other.org")),
+            ("(none)", None),
+        ] {
+            assert_eq!(greeting_name(name, hosts).as_deref(), expected);
+        }
+    }
 
     #[tokio::test]
     async fn reply_of_a_local_service_is_not_quoted() -> std::io::Result<()> {
