@@ -30,7 +30,7 @@ pub(crate) fn connect_hosts(
         if use_addresses || !is_host_name(&node.name) {
             return verified_address(api, node, Vec::new()).map(|address| address.to_string());
         }
-        name_or_address(api, node, resolve(&node.name, has_aliases))
+        name_or_address(api, node, &resolve(&node.name, has_aliases))
     };
     let hosts = |nodes: &[BestNode]| nodes.iter().map(host).collect::<Result<Vec<_>, _>>();
 
@@ -60,11 +60,11 @@ pub(crate) fn verified_address(
 }
 
 /// `resolved` are the addresses of the node's name. Without any, it leads to no other machine either.
-fn name_or_address(api: &dyn Api, node: &BestNode, resolved: Vec<IpAddr>) -> Result<String, Error> {
+fn name_or_address(api: &dyn Api, node: &BestNode, resolved: &[IpAddr]) -> Result<String, Error> {
     if resolved.is_empty() {
         return Ok(node.name.clone());
     }
-    let address = verified_address(api, node, resolved.clone())?;
+    let address = verified_address(api, node, resolved.to_vec())?;
     Ok(match resolved.contains(&address) {
         true => node.name.clone(),
         false => address.to_string(),
@@ -171,9 +171,9 @@ mod tests {
         let fake = FakeService::five_nodes();
         let node = &fake.best(&BestQuery::default())?.best[0];
         let (own, other) = (node.address.parse()?, "192.0.2.7".parse()?);
-        assert_eq!(name_or_address(&fake, node, vec![])?, node.name);
-        assert_eq!(name_or_address(&fake, node, vec![other, own])?, node.name);
-        assert_eq!(name_or_address(&fake, node, vec![other])?, node.address);
+        assert_eq!(name_or_address(&fake, node, &[])?, node.name);
+        assert_eq!(name_or_address(&fake, node, &[other, own])?, node.name);
+        assert_eq!(name_or_address(&fake, node, &[other])?, node.address);
         Ok(())
     }
 }

@@ -84,7 +84,7 @@ fn vitals(busy: f64, load: f64, available: f64) -> [(&'static str, f64); 7] {
 }
 
 impl FakeService {
-    fn new(nodes: Vec<NodeView>, best: BestResponse) -> FakeService {
+    pub(crate) fn new(nodes: Vec<NodeView>, best: BestResponse) -> FakeService {
         FakeService {
             nodes,
             best,

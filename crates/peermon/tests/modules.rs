@@ -337,7 +337,7 @@ fn start(dir: &TestDir, name: &str, seed: Option<&Daemon>) -> Result<Daemon> {
 }
 
 /// Builds a module whose `on_sample` is `body`, and returns its path.
-fn assemble(directory: &Path, name: &str, body: &str) -> Result<String> {
+pub(crate) fn assemble(directory: &Path, name: &str, body: &str) -> Result<String> {
     let source = directory.join(format!("{name}.wat"));
     std::fs::write(&source, TEMPLATE.replace("BODY", body))?;
     let file = source.with_extension("wasm");

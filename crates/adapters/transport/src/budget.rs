@@ -91,14 +91,9 @@ impl Meter {
     pub(crate) fn set_owner(&self, owner: Principal) {
         let mut accounts = self.0.accounts.lock();
         if let Some(usage) = accounts.remove(self.0.id) {
-            accounts.attach(
-                self.0.id,
-                Usage {
-                    owner: owner.clone(),
-                    ..usage
-                },
-            );
-            accounts.enforce(&owner);
+            let enforced = owner.clone();
+            accounts.attach(self.0.id, Usage { owner, ..usage });
+            accounts.enforce(&enforced);
         }
     }
 

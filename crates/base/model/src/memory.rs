@@ -381,7 +381,7 @@ mod tests {
     use super::*;
 
     fn exhaust(ledger: &Ledger, principal: Principal) -> Reservation {
-        let mut reservation = ledger.for_request(&principal);
+        let mut reservation = ledger.reservation(Pool::Requests, principal);
         while reservation.grow(MIB).is_ok() {}
         reservation
     }

@@ -112,7 +112,7 @@ impl Replica {
     pub fn compaction(&self, mut seen: Horizon, garbage: &Garbage, now: Timestamp) -> Compaction {
         let members = self.members();
         let current = members.recorded.keys().chain(members.admitted.keys());
-        let current: BTreeSet<_> = current.map(|id| id.nid()).collect();
+        let current: BTreeSet<_> = current.map(NodeId::nid).collect();
         let oldest = version_at(now - POSITION_RETENTION);
         let is_former = |node: &u64, serial: &mut u64| *serial < oldest && !current.contains(node);
         let former = seen
@@ -125,7 +125,7 @@ impl Replica {
             entry.is_compactable(self.trust()) && seen.contains(entry.position(self.cluster()))
         });
         let needed = covered.filter(|entry| entry.compaction().is_none());
-        let mut kept: BTreeSet<_> = needed.map(|entry| entry.short_hash()).collect();
+        let mut kept: BTreeSet<_> = needed.map(Entry::short_hash).collect();
         kept.retain(|hash| !garbage.hashes.contains(hash));
         Compaction { seen, kept }
     }

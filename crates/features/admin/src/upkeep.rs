@@ -148,7 +148,7 @@ fn roster_changes(
             (_, Some(recorded)) if !is_live(node) => entry = recorded.clone(),
             // Only its own signature shows that a new node without an admission has the root secret.
             (Some(name), None) if id == table.me && !is_up(name.as_str()) => {
-                entry.name = name.to_string()
+                entry.name = name.to_string();
             }
             (Some(name), None) if !is_up(name.as_str()) || node.in_state < LASTING => continue,
             _ => {}

@@ -81,7 +81,7 @@ pub(crate) fn plan(
         at: repeat.at,
         duration: request.duration,
         time_zone: repeat.time_zone.clone(),
-        offsets: offsets.iter().take(OFFSETS_MAX).cloned().collect(),
+        offsets: offsets.iter().take(OFFSETS_MAX).copied().collect(),
     });
     Ok(silence)
 }

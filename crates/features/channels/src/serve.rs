@@ -141,7 +141,7 @@ impl Server {
         };
         let account = Arc::new(self.cpu.account(&owner));
         self.count_refusal(account.check())?;
-        let start = || self.start_lease(peer, request, owner, Arc::clone(&account));
+        let start = || self.start_lease(peer, request, &owner, Arc::clone(&account));
         account.run(start).await
     }
 
@@ -149,7 +149,7 @@ impl Server {
         self: Arc<Self>,
         peer: NodeId,
         request: Open,
-        owner: Principal,
+        owner: &Principal,
         account: Arc<Account>,
     ) -> Result<Stream<Frame>, Error> {
         let cx = self.cx.clone();
@@ -159,7 +159,7 @@ impl Server {
         let mut fixed_bytes = LEASE_BYTES
             + request.user.to_string().len()
             + catalogue::plan_bytes(&request.definition);
-        let mut memory = cx.memory.for_request(&owner);
+        let mut memory = cx.memory.for_request(owner);
         memory.grow(fixed_bytes)?;
         let plan = catalogue::compile(&request.definition)?;
         fixed_bytes += plan.memory_bytes();

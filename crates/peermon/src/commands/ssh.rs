@@ -313,7 +313,6 @@ fn relay_stdio(stream: TcpStream) -> Result<(), Failure> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use peermon_api::Service;
     use std::net::TcpListener;
 
     #[test]
@@ -333,7 +332,7 @@ mod tests {
     fn proxy_falls_back_to_the_next_node() {
         let node = |name: &str, address: &str| BestNode {
             name: name.into(),
-            id: "01".repeat(32),
+            id: name.into(),
             address: address.into(),
             score: 0.0,
             busy: false,

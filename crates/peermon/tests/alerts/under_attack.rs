@@ -28,6 +28,17 @@ const COUNTERS: [&str; 4] = [
     "peer.dropped.limit",
 ];
 
+/// The pools that others can fill, each of which must have been full. The host's series, the vitals
+/// and the samples on their way to the disk grow only with the machine and the cluster.
+const POOLS: [&str; 6] = [
+    "series",
+    "alerts",
+    "modules",
+    "requests",
+    "responses",
+    "connections",
+];
+
 #[test]
 #[ignore = "slow; needs root for a memory cgroup"]
 fn daemon_delivers_an_alert_within_its_memory_limit() -> Result<()> {
@@ -48,6 +59,8 @@ fn daemon_delivers_an_alert_within_its_memory_limit() -> Result<()> {
     lab.add(binary.as_ref(), "")?;
     lab.add_webhook("--group-wait 0 --nodes n0")?;
     lab.run(0, "alert rule add queue --when 'app.queue > 5'")?;
+
+    fill_with_series_rules_and_modules(&lab)?;
 
     let victim = lab.daemons[0].spec();
     let attacker = Attacker {
@@ -73,6 +86,40 @@ fn daemon_delivers_an_alert_within_its_memory_limit() -> Result<()> {
     delivered
 }
 
+/// Asks for more live series, samples in rules and memory of modules than there is room for.
+fn fill_with_series_rules_and_modules(lab: &Lab) -> Result<()> {
+    // Each grows to 7 MiB, which is within the limit of one module.
+    let grow = "(if (i32.eq (memory.size) (i32.const 1)) (then (drop (memory.grow (i32.const 110)))
+        (memory.fill (i32.const 65536) (i32.const 1) (i32.const 7000000))))";
+    for number in 0..6 {
+        let file = crate::modules::assemble(&lab.path(""), &format!("m{number}"), grow)?;
+        lab.run(0, &format!("module add {file} --timeout 0 --nodes n0"))?;
+    }
+
+    let padding = "p".repeat(200);
+    for source in 0..3 {
+        let directory = lab.path(&format!("source{source}"));
+        std::fs::create_dir(&directory)?;
+        let line = |id| format!("flood{{id=\"{source}-{id}{padding}\"}} {id}\n");
+        std::fs::write(
+            directory.join("a.prom"),
+            String::from_iter((0..40_000).map(line)),
+        )?;
+        let options = format!("--name s{source} --nodes n0 --interval 5s --set series_max=150000");
+        lab.run(
+            0,
+            &format!("source add textfile {} {options}", directory.display()),
+        )?;
+    }
+    for hours in 1..=8 {
+        lab.run(
+            0,
+            &format!("alert rule add r{hours} --when 'avg_over_time(flood[{hours}h]) < 0'"),
+        )?;
+    }
+    Ok(())
+}
+
 /// Waits for the attacks to take effect, and then for an alert to be delivered.
 fn observe(lab: &Lab) -> Result<()> {
     eventually(|| {
@@ -80,11 +127,27 @@ fn observe(lab: &Lab) -> Result<()> {
         for name in COUNTERS {
             ensure!(status["counters"][name].as_u64() > Some(0), "no {name}");
         }
+        let pools = &status["memory"]["pools"];
+        for pool in pools.as_array().context("no pools")? {
+            let is_fillable = POOLS.iter().any(|name| pool["name"] == *name);
+            ensure!(
+                !is_fillable || pool["refused"] != 0,
+                "{pool} has room: {pools:#}"
+            );
+        }
+        report(&format!("{pools:#}"));
         Ok(())
     })?;
     // This is the length of the load, in which the attacks overlap in different phases.
     std::thread::sleep(2 * ROUND);
 
+    let recent =
+        "select 'recorded' from samples where metric = 'cpu.busy' and time > unixepoch() - 10";
+    lab.expect(
+        0,
+        &format!("sql \"{recent}\" -w n0 --csv | tail -n +2"),
+        "recorded",
+    )?;
     lab.run(0, "push app.queue 9")?;
     lab.expect_messages("queue", &[("FIRING", "n0")])
 }
@@ -106,6 +169,7 @@ impl Attacker {
             repeat(|| self.member_expanding_requests()),
             repeat(|| self.anonymous_sql()),
             repeat(|| self.anonymous_regex()),
+            repeat(|| self.anonymous_unread_responses()),
         ];
         let done = async {
             while !is_done() {
@@ -249,6 +313,28 @@ impl Attacker {
         let head = "POST /api/v1/read HTTP/1.0\r\nContent-Type: application/x-protobuf\r\n\
             Content-Encoding: snappy\r\n";
         self.http(head.into(), body).await
+    }
+
+    /// Asks for all series from many addresses, and reads nothing.
+    async fn anonymous_unread_responses(&self) -> io::Result<()> {
+        let mut streams = Vec::new();
+        for host in 1..=24 {
+            let socket = TcpSocket::new_v4()?;
+            socket.set_recv_buffer_size(4096)?;
+            socket.bind(([127, 0, 3, host], 0).into())?;
+            let mut stream = socket.connect(self.http).await?;
+            let path = match host % 3 {
+                0 => "/metrics",
+                1 => "/prometheus/api/v1/query?query=flood",
+                _ => {
+                    "/prometheus/api/v1/query?query=count_values(%22v%22,timestamp(vector(1)))%5B2h:1s%5D"
+                }
+            };
+            let head = format!("GET {path} HTTP/1.0\r\nHost: {}\r\n\r\n", self.http);
+            stream.write_all(head.as_bytes()).await?;
+            streams.push(stream);
+        }
+        hold(streams).await
     }
 
     async fn http(&self, head: String, body: Vec<u8>) -> io::Result<()> {
