@@ -104,7 +104,7 @@ export function Administrators() {
         <Action
           list={list}
           label="Revoke"
-          question={`Revoke the key of ${name}? This cannot be undone.`}
+          question={`Revoke the key of ${name}, with the tokens and keys that ${name} created? This cannot be undone.`}
           run={() => revoke(id)}
         />,
       ]}
