@@ -407,8 +407,7 @@ impl Connection for FakeService {
         match route.path {
             "addresses/verify" => {
                 let peermon_api::VerifyAddress { node, .. } = decode(&bytes)?;
-                let best = self.best(&BestQuery::default())?.best;
-                let node = best.iter().find(|best| best.id == node);
+                let node = self.best.best.iter().find(|best| best.id == node);
                 let address = node.and_then(|node| node.address.parse().ok());
                 let address = address.ok_or_else(|| Error::Unavailable("no address".into()))?;
                 encode(&peermon_api::VerifiedAddress { address })

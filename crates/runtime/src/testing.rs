@@ -118,6 +118,9 @@ impl Cluster {
         };
         std::fs::create_dir_all(host.state_dir()).expect("a state directory");
         let context = Context::new(Arc::new(host), self.settings.clone(), Arc::default());
+        if index == 0 {
+            *self.settings.clock.lock() = context.expiry_clock.clone();
+        }
         self.network
             .edit(index, |member| member.context = Some(context.clone()));
         for feature in &self.features {
@@ -191,6 +194,8 @@ pub async fn eventually<T>(what: &str, mut check: impl AsyncFnMut() -> Option<T>
 pub struct MemorySettings {
     map: watch::Sender<SettingsMap>,
     root: RootSecret,
+    /// The first node's, which dates the changes.
+    clock: parking_lot::Mutex<crate::ExpiryClock>,
     replica: parking_lot::Mutex<Replica>,
 }
 
@@ -199,6 +204,7 @@ impl Default for MemorySettings {
         let root = RootSecret::new(&[0; 32]);
         MemorySettings {
             map: watch::Sender::default(),
+            clock: Default::default(),
             replica: Replica::new(root.cluster(), root.initial_key()).into(),
             root,
         }
@@ -223,7 +229,7 @@ impl Settings for MemorySettings {
             signer: cluster,
             node: cluster,
             node_name: "n0".parse().expect("a valid name"),
-            time: now(),
+            time: self.clock.lock().now(),
             seed,
         };
         let mut draft = Draft::new(&replica, &terms);

@@ -49,6 +49,7 @@ pub(crate) const ENTRY: Target = Target {
             version: 1,
             value: Some("[1]".into()),
             expires: None,
+            replaces: [].into(),
         };
         let revocation = Revocation {
             nodes: [(key(2).id(), "n2".into())].into(),

@@ -444,7 +444,7 @@ mod tests {
     async fn largest_member_pays_when_all_exceed_the_total() -> io::Result<()> {
         let meters = [1, 2, 3].map(|number| open(member(number), 0));
         meters[0].grow(MEMBER_BUDGET - MIB)?;
-        meters[1].grow(MEMBERS_BUDGET - MEMBER_BUDGET)?;
+        meters[1].grow(MEMBERS_BUDGET - MEMBER_BUDGET - 2 * MIB)?;
         meters[2].grow(16 * MIB)?;
 
         let closed = meters.each_ref().map(|meter| meter.closed().is_cancelled());

@@ -392,6 +392,7 @@ fn crash_leave_and_restart_update_membership() {
 
     let service = a.service();
     a.stop();
+    while let NextEvent::Event(_) = events.next(Duration::ZERO) {}
     assert_eq!(events.next(Duration::ZERO), NextEvent::Closed);
     assert!(service.ready().is_err());
 }

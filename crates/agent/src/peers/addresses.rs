@@ -106,7 +106,7 @@ async fn attempt(
 fn unverified(target: &Target) -> Error {
     Error::Unavailable(format!(
         "{0} does not answer at any of its addresses, so they may belong to another machine; see \
-         `peermon doctor`, or leave the node out with `peermon drain {0}`",
+         `peermon status --doctor`, or leave the node out with `peermon drain {0}`",
         target.name
     ))
 }

@@ -303,7 +303,7 @@ mod tests {
     use peermon_model::{Snapshot, Timestamp};
 
     const NODE: NodeId = NodeId([1; 32]);
-    const FLOODER: Option<&str> = Some("source statsd");
+    const FLOODER: Option<&str> = Some("listener:statsd");
 
     /// One receiver that gets the alerts of one node.
     #[derive(Default)]

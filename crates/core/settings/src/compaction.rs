@@ -20,6 +20,9 @@ const GARBAGE_BYTES_MIN: usize = 16 << 10;
 /// Nor is less than this fraction of the entries that a compaction has to list.
 const GARBAGE_DIVISOR: usize = 8;
 
+/// The most earlier writers that one setting records.
+const REPLACED_MAX: usize = 32;
+
 /// The entries of a replica that are no longer needed.
 #[derive(Debug)]
 pub struct Garbage {
@@ -38,17 +41,29 @@ impl Garbage {
 }
 
 impl Replica {
-    /// Returns what this replica has seen, including what has been compacted away.
+    /// Returns what this replica has seen, including what has been replaced or compacted away.
     pub fn horizon(&self) -> Horizon {
         let mut horizon = Horizon::default();
-        for compaction in self.entries().filter_map(|entry| entry.compaction()) {
+        for compaction in self.entries().filter_map(Entry::compaction) {
             horizon.extend(&compaction.seen);
         }
-        for entry in self.entries().filter(|e| e.is_compactable(self.trust())) {
-            let Position(node, serial) = entry.position(self.cluster());
+        let entries = self.entries().filter(|e| e.is_compactable(self.trust()));
+        for Position(node, serial) in entries.flat_map(|e| e.positions(self.cluster())) {
             horizon.nodes.insert(node, horizon.of(node).max(serial));
         }
         horizon
+    }
+
+    /// Returns the positions that the successor of `entry` must record, by node.
+    pub(crate) fn replaced_with(&self, entry: &Entry) -> BTreeMap<u64, u64> {
+        let mut positions = Vec::from_iter(entry.positions(self.cluster()));
+        positions.sort_by_key(|position| position.1);
+        // The oldest are the most likely to be in a compaction already.
+        let excess = positions.len().saturating_sub(REPLACED_MAX);
+        let latest = positions.into_iter().skip(excess);
+        latest
+            .map(|Position(node, serial)| (node, serial))
+            .collect()
     }
 
     /// Returns the position for the next change that `node` prepares.

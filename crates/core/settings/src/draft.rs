@@ -248,7 +248,11 @@ impl<'a> Draft<'a> {
             return Err(not_an_administrator());
         }
         if value.is_some() || self.replica.value(&key).is_some() {
-            let statement = self.replica.set(key, value, expires, self.terms.time)?;
+            let mut statement = self.replica.set(key, value, expires, self.terms.time)?;
+            // A node's own setting must be small, and replicas would not trust this part of it.
+            if is_own && let Statement::Set { replaces, .. } = &mut statement {
+                replaces.clear();
+            }
             self.push(statement);
         }
         Ok(())

@@ -128,6 +128,16 @@ impl Entry {
         Position(node, serial)
     }
 
+    /// Returns its position, and those of the entries that an administrator says it replaces.
+    pub(crate) fn positions(&self, cluster: NodeId) -> impl Iterator<Item = Position> {
+        let replaced = match &self.body.statement {
+            Statement::Set { replaces, .. } if !self.is_node_setting() => Some(replaces),
+            _ => None,
+        };
+        let replaced = replaced.into_iter().flatten();
+        (replaced.map(|(node, serial)| Position(*node, *serial))).chain([self.position(cluster)])
+    }
+
     /// Returns how a compaction lists it.
     pub(crate) fn short_hash(&self) -> u64 {
         u64::from_le_bytes(*self.hash.first_chunk().expect("a hash has 32 bytes"))

@@ -285,17 +285,20 @@ impl Replica {
         }
 
         let mut version = version_at(now);
+        let mut replaces = BTreeMap::new();
         if let Some(current) = self.entries.get(&Slot::Setting(key.clone())) {
             if current.version() > version + VERSION_LEAD_MAX {
                 return Err(Error::InvalidVersion(current.signer));
             }
             version = version.max(current.version() + 1);
+            replaces = self.replaced_with(current);
         }
         Ok(Statement::Set {
             key,
             version,
             value,
             expires,
+            replaces,
         })
     }
 
@@ -342,7 +345,10 @@ impl Replica {
                 Statement::Compact(compaction) => compaction.seen.highest() <= highest,
                 _ => true,
             };
-            if is_wanted && entry.body.position.1 <= highest && kept.len() < KEPT_MAX {
+            let is_plausible = entry
+                .positions(self.cluster)
+                .all(|position| position.1 <= highest);
+            if is_wanted && is_plausible && kept.len() < KEPT_MAX {
                 kept.insert(entry.hash.into());
             } else if let Statement::Set { key, .. } = &entry.body.statement {
                 omitted.push(key.clone());

@@ -98,6 +98,10 @@ pub enum Statement {
         /// The time after which the value has no effect, so that it can be compacted away.
         #[serde(default, skip_serializing_if = "Option::is_none")]
         expires: Option<Timestamp>,
+        /// The [`Position`]s of the earlier entries for this key. Replicas forget those entries, but
+        /// a compaction must count them as seen, or a node that was off could bring them back.
+        #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+        replaces: BTreeMap<u64, u64>,
     },
     /// Records an administrative action.
     Audit {

@@ -121,6 +121,7 @@ fn setting(version: u64, value: Option<u8>) -> Statement {
         version,
         value: value.map(|value| value.to_string()),
         expires: None,
+        replaces: [].into(),
     }
 }
 
@@ -425,6 +426,7 @@ fn member_writes_only_its_own_small_settings_until_it_is_revoked() {
         version: 1,
         value: Some("1".repeat(bytes)),
         expires: None,
+        replaces: [].into(),
     };
     let own = |setting: NodeSetting| setting.key(key(1).id());
     let mut replica = cluster();

@@ -97,6 +97,7 @@ fn client_does_not_build_on_forged_entries_or_a_wrong_clock() {
         version: 1 << 60,
         value: Some("{}".into()),
         expires: None,
+        replaces: [].into(),
     };
     let mut imagined = replica.clone();
     imagined.merge(vec![by(0, inflated.clone())]);
