@@ -261,6 +261,8 @@ fn keeps_running_on_a_full_disk() {
             wait_for_convergence(cluster, JOIN_BOUND, "at the start")?;
             let watch = MembershipWatch::new(cluster, &[0, 2])?;
             disk.fill()?;
+            let settings = cluster.daemons[1].state_dir().join("settings");
+            let stored = std::fs::read(&settings)?;
 
             let keys = cluster.daemons[0].client().call(&RotateKey {})?;
             let new = &keys.last().context("no keys")?.fingerprint;
@@ -288,7 +290,7 @@ fn keeps_running_on_a_full_disk() {
                 if found { Ok(()) } else { Err(log) }
             })?;
             ensure!(
-                !cluster.daemons[1].state_dir().join("settings").exists(),
+                std::fs::read(&settings)? == stored,
                 "a partial file was stored"
             );
 

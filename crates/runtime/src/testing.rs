@@ -1,6 +1,6 @@
 //! An in-memory cluster for testing features.
 
-use crate::{Context, EditFn, Feature, Host, Setting, Settings, SettingsMap, now};
+use crate::{Context, EditFn, Feature, Host, Setting, Settings, SettingsMap};
 use async_trait::async_trait;
 use futures_util::StreamExt;
 use peermon_api::gpus::GpuAllocation;

@@ -8,6 +8,9 @@ export type LiveRow = [{}, {}];
 
 export interface Responses {
   get: {
+    "addresses/verify": {
+      address: string;
+    };
     administrators: {
       added: number;
       added_by: string;
@@ -29,6 +32,7 @@ export interface Responses {
       from?: string | null;
       kind: "webhook" | "smtp" | "slack" | "ntfy" | "alertmanager" | "command" | "heartbeat";
       link?: string | null;
+      node_ids?: NodeRefs;
       nodes?: string | null;
       routing?: AlertRouting;
       target: string;
@@ -110,9 +114,7 @@ export interface Responses {
       values: ConfigValue[];
     }[];
     "config/overrides": {
-      ids?: {
-        [k: string]: string;
-      };
+      ids?: NodeRefs;
       key: string;
       nodes?: string[] | null;
       value: string;
@@ -499,9 +501,7 @@ export interface Responses {
     claims: ClaimView;
     "claims/cancel": ClaimView;
     "config/set": {
-      ids?: {
-        [k: string]: string;
-      };
+      ids?: NodeRefs;
       key: string;
       nodes?: string[] | null;
       value: string;
@@ -658,9 +658,13 @@ export interface Responses {
       port: number;
       problem?: string | null;
     };
-    "settings/import": string[];
+    "settings/import": {
+      effect: string;
+      key: string;
+    }[];
     "signed/call":
       | {
+          basis?: unknown;
           bodies: string[];
           id: number;
           step: "sign";
@@ -671,6 +675,7 @@ export interface Responses {
         };
     "signed/signatures":
       | {
+          basis?: unknown;
           bodies: string[];
           id: number;
           step: "sign";
@@ -843,6 +848,9 @@ export interface AlertEpisode {
   fired: number;
   resolved?: number | null;
 }
+export interface NodeRefs {
+  [k: string]: string;
+}
 export interface AlertRouting {
   group_by?: string[];
   group_wait?: number;
@@ -869,7 +877,7 @@ export interface Silence {
     [k: string]: string;
   };
   member?: string | null;
-  node_ids?: string[];
+  node_ids?: NodeRefs;
   nodes: string[];
   recurrence?: SilenceRecurrence | null;
   start?: number | null;
@@ -1469,6 +1477,7 @@ export interface Status {
   incarnation: number;
   links: LinkView[];
   listen: string[];
+  memory?: LedgerView;
   name: string;
   nodes: {
     [k: string]: number;
@@ -1504,6 +1513,18 @@ export interface LinkView {
   name: string;
   role: string;
   rtt_seconds?: number | null;
+}
+export interface LedgerView {
+  pools: PoolView[];
+  total_bytes: number;
+}
+export interface PoolView {
+  guaranteed_bytes: number;
+  last_refused?: string | null;
+  limit_bytes: number;
+  name: string;
+  refused: number;
+  used_bytes: number;
 }
 export interface PaceView {
   age_max_seconds: number;

@@ -443,7 +443,7 @@ fn flood_leaves_room_for_the_host_and_other_producers() {
             .entry(alert.producer.map(|p| p.to_string()).unwrap_or_default())
             .or_default() += 1;
     }
-    let expected = [("", 100), (STATSD, 78), (SOURCE, 77), (ANN, 1)];
+    let expected = [("", 100), ("source:statsd", 78), (SOURCE, 77), (ANN, 1)];
     assert_eq!(counts, expected.map(|(name, n)| (name.into(), n)).into());
 
     let problems = node.alerter.problems().join("; ");

@@ -315,6 +315,8 @@ async fn forget(admin: Admin, caller: Caller, request: Forget) -> Result<Vec<Str
     let mut nodes = table.matching(&request.node);
     nodes.retain(|node| matches!(node.state, MemberState::Down | MemberState::Left));
     if nodes.is_empty() {
+        // This changes nothing, but tells a caller without authority not to stop the node in vain.
+        admin.cx.edit(&caller, &request, &Vec::new()).await?;
         let node = peermon_api::find_node(&table, &request.node)?;
         return Err(Error::Conflict(format!(
             "{} is {}; stop it first, or use `peermon nodes remove --revoke` to exclude it",
@@ -333,6 +335,7 @@ impl Edit for Forget {
     type Outcome = Vec<String>;
 
     fn edit(&self, gone: &Self::Facts, draft: &mut Draft<'_>) -> Result<Vec<String>, Error> {
+        draft.require(Authority::Delegate, "remove a node")?;
         let members = draft.replica().members();
         // An incarnation is the time of a start, so the node's next one will be higher.
         let now = draft.time().as_seconds() as u32;

@@ -5,9 +5,7 @@ use crate::hosts::{connect_hosts, verified_address};
 use crate::output::Output;
 use crate::selection::SelectionArgs;
 use crate::signals;
-use peermon_api::{
-    Api, BestNode, BestQuery, BestResponse, ClaimRequest, ClaimTerms, ConnectionExt,
-};
+use peermon_api::{Api, BestNode, BestQuery, ClaimRequest, ClaimTerms, ConnectionExt};
 use rustix::process::{Pid, Signal, kill_process};
 use std::ffi::OsString;
 use std::io::{self, IsTerminal, Write};
@@ -313,6 +311,7 @@ fn relay_stdio(stream: TcpStream) -> Result<(), Failure> {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use peermon_api::BestResponse;
     use std::net::TcpListener;
 
     #[test]

@@ -60,6 +60,7 @@ fn daemon_delivers_an_alert_within_its_memory_limit() -> Result<()> {
     lab.add_webhook("--group-wait 0 --nodes n0")?;
     lab.run(0, "alert rule add queue --when 'app.queue > 5'")?;
 
+    lab.run(0, "push app.queue 0 --ttl 1h")?;
     fill_with_series_rules_and_modules(&lab)?;
 
     let victim = lab.daemons[0].spec();

@@ -96,7 +96,7 @@ fn live_series_beyond_a_share_are_refused_except_for_the_host() -> Result<(), Er
 
     let expected = Refused {
         samples: 7,
-        producers: ["bob".into()].into(),
+        producers: ["user bob".into()].into(),
     };
     assert_eq!(store.take_refused(), expected);
     assert_eq!(store.take_dropped(), 0);

@@ -6,6 +6,8 @@ use crate::sample::Sample;
 use crate::source::{Kind, Source};
 use crate::spec::{Mode, Spec};
 use async_trait::async_trait;
+use peermon_model::Principal;
+use peermon_model::memory::{Pool, Reservation};
 use peermon_model::{Labels, Unit, labels_bytes};
 use serde::Deserialize;
 use std::collections::{BTreeSet, HashMap, HashSet};
@@ -27,8 +29,6 @@ const DEFAULT_PERIOD: Duration = Duration::from_secs(10);
 const VALUES_MAX: usize = 1 << 20;
 /// DogStatsD clients pack values into lines of up to this size.
 const LINE_BYTES_MAX: usize = 8 << 10;
-/// The memory for the names and tags of all timers and sets in one period.
-const KEYS_BYTES_MAX: usize = 16 << 20;
 /// The gauges of a timer, each with its percentile. The mean has none.
 const STATISTICS: [(&str, Option<usize>); 4] = [
     ("mean", None),
@@ -49,7 +49,8 @@ struct StatsD {
     timers: HashMap<Key, (Unit, Vec<f64>)>,
     sets: HashMap<Key, HashSet<u64>>,
     values: usize,
-    keys_bytes: usize,
+    /// The memory of their names and tags.
+    keys: Option<Reservation>,
 }
 
 type Key = (String, Labels);
@@ -193,14 +194,10 @@ impl StatsD {
                 "more than {limit} series, at {name:.60}; use `drop` or raise `series_max`"
             ));
         }
-        let bytes = self.keys_bytes + name.len() + labels_bytes(labels);
-        if bytes > KEYS_BYTES_MAX {
-            return Err(format!(
-                "timers and sets need more than {KEYS_BYTES_MAX} bytes, at {name:.60}; use fewer tags"
-            ));
-        }
-        self.keys_bytes = bytes;
-        Ok(())
+        let keys = self.keys.get_or_insert_with(|| reservation(env));
+        (keys.grow(name.len() + labels_bytes(labels))).map_err(|error| {
+            format!("timers and sets need more memory, at {name:.60}: {error}; use fewer tags")
+        })
     }
 
     fn end_period(&mut self, env: &Env) {
@@ -220,6 +217,17 @@ impl StatsD {
             push(Sample::gauge(name, Unit::Count, set.len() as f64).labels(labels));
         }
     }
+}
+
+fn reservation(env: &Env) -> Reservation {
+    let ledger = env
+        .context()
+        .map(|cx| cx.memory.clone())
+        .unwrap_or_default();
+    ledger.reservation(
+        Pool::Recording,
+        Principal::Listener(env.spec().name.as_str().into()),
+    )
 }
 
 impl<'a> Line<'a> {
@@ -368,10 +376,10 @@ mod tests {
         let (_, env) = source(json!({"kind": "statsd"}));
         let mut statsd = StatsD::default();
         let tags: String = (0..250).map(|tag| format!("{tag},")).collect();
-        for id in 0..500 {
+        for id in 0..1000 {
             statsd.read(&env, format!("s{id}:1|s|#{tags}").as_bytes());
         }
-        assert!(statsd.sets.len() < 500);
+        assert!(statsd.sets.len() < 1000);
         assert!(env.report(Ok(())).warnings[0].starts_with("timers and sets need more"));
     }
 
