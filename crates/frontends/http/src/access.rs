@@ -48,7 +48,9 @@ impl Transport {
     pub(crate) fn client(self, caller: &Principal) -> Principal {
         match (self, caller) {
             (Transport::Unix { uid, .. }, _) => Principal::User(uid.to_string().into()),
-            (Transport::Tcp { peer, .. }, Principal::Guest(_)) => Principal::guest(peer.ip()),
+            (Transport::Tcp { peer, .. }, Principal::Guest(_)) => {
+                Principal::Guest(Some(peer.ip().to_canonical()))
+            }
             (Transport::Tcp { .. }, _) => caller.clone(),
         }
     }

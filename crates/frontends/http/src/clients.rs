@@ -32,6 +32,10 @@ pub(crate) struct Quotas(Mutex<HashMap<Principal, Weak<Quota>>>);
 
 impl Quotas {
     pub(crate) fn get(&self, client: &Principal) -> Arc<Quota> {
+        let client = match client {
+            Principal::Guest(Some(address)) => &Principal::guest(*address),
+            client => client,
+        };
         let mut quotas = self.0.lock();
         if let Some(quota) = quotas.get(client).and_then(Weak::upgrade) {
             return quota;
@@ -201,7 +205,7 @@ mod tests {
     #[test]
     fn loopback_addresses_share_one_quota() {
         let quotas = Quotas::default();
-        let get = |last| quotas.get(&Principal::guest([127, 0, 0, last].into()));
+        let get = |last| quotas.get(&Principal::Guest(Some([127, 0, 0, last].into())));
         assert!(Arc::ptr_eq(&get(1), &get(9)));
     }
 

@@ -149,7 +149,6 @@ fn only_administrators_change_the_cluster() -> Result<()> {
         "key rotate",
         "drain root --reason x",
         "drain remove root",
-        "admin add ada",
         "alert silence --nodes root",
         "config set labels.a b",
         "token add t --role admin",
@@ -157,6 +156,7 @@ fn only_administrators_change_the_cluster() -> Result<()> {
         plain.fails(command, "not an administrator")?;
     }
 
+    plain.fails("admin add ada", "needs the root secret or a personal key")?;
     deputy.fails("invite --admin", "needs the root secret")?;
     let guest = start_invited(&dir, "guest", &deputy.run("invite")?)?;
     deputy.run("drain plain --reason kept")?;
