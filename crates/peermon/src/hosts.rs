@@ -7,12 +7,12 @@
 use crate::Failure;
 use peermon_api::{Api, BestNode, ConnectionExt, Error, VerifyAddress};
 use std::net::{IpAddr, ToSocketAddrs};
-use std::path::Path;
 use std::process::{Command, Stdio};
 use std::{fs, thread};
 
 /// Nodes that are checked at the same time.
 const THREADS_MAX: usize = 8;
+const SSH_CONFIG_DIRECTORY: &str = "/etc/ssh/ssh_config.d";
 
 /// Returns a host for each node: its name, unless that leads elsewhere or `use_addresses` is set,
 /// and otherwise an address at which the node has proved its identity.
@@ -105,23 +105,23 @@ fn resolve(name: &str, has_aliases: bool) -> Vec<IpAddr> {
 /// Returns whether ssh's configuration may map names to other hosts. If not, ssh need not be asked.
 fn ssh_has_aliases() -> bool {
     let user = std::env::home_dir().map(|home| home.join(".ssh/config"));
-    let included = fs::read_dir("/etc/ssh/ssh_config.d")
+    let included = fs::read_dir(SSH_CONFIG_DIRECTORY)
         .into_iter()
         .flatten()
         .flatten();
-    let mut system = included
+    let files = included
         .map(|entry| entry.path())
+        .chain(user)
         .chain(["/etc/ssh/ssh_config".into()]);
-    user.is_some_and(|file| has_keyword(&file, "hostname") || has_keyword(&file, "include"))
-        || system.any(|file| has_keyword(&file, "hostname"))
+    let mut texts = files.filter_map(|file| fs::read_to_string(file).ok());
+    texts.any(|text| text.lines().any(may_map_names))
 }
 
-fn has_keyword(file: &Path, keyword: &str) -> bool {
-    let text = fs::read_to_string(file)
-        .unwrap_or_default()
-        .to_ascii_lowercase();
-    text.lines()
-        .any(|line| line.trim_start().starts_with(keyword))
+fn may_map_names(line: &str) -> bool {
+    let line = line.trim().to_ascii_lowercase();
+    line.starts_with("hostname")
+        || line.starts_with("canonicalizehostname")
+        || line.starts_with("include") && line != format!("include {SSH_CONFIG_DIRECTORY}/*.conf")
 }
 
 fn ssh_host_name(name: &str) -> Option<String> {

@@ -228,6 +228,7 @@ impl Settings for MemorySettings {
             authority: Authority::Root,
             signer: cluster,
             node: cluster,
+            run: cluster,
             node_name: "n0".parse().expect("a valid name"),
             time: self.clock.lock().now(),
             seed,

@@ -30,7 +30,9 @@ pub(crate) const ENTRY: Target = Target {
         replica.kept(&[key(2).id()].into(), &[].into(), Timestamp(0));
         let garbage = replica.garbage(Some(Timestamp(0)));
         replica.compaction(replica.horizon(), &garbage, Timestamp(0));
-        replica.next_position(key(2).id(), Timestamp(0)).ok();
+        replica
+            .next_position(key(2).id(), key(3).id(), Timestamp(0))
+            .ok();
         let mut copy = Replica::new(root.cluster(), root.initial_key());
         copy.merge(replica.missing_from(copy.summary()));
         (replica.bodies().count() > 0).then_some(())

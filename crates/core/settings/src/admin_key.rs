@@ -84,6 +84,7 @@ impl AdminKey {
             authority,
             signer,
             node: basis.node,
+            run: basis.run,
             node_name: basis.node_name.parse().map_err(|_| differs())?,
             time: basis.time,
             seed,

@@ -1,6 +1,6 @@
 //! Finds the entries that are no longer needed, and says which ones a [`Compaction`] has dropped.
 
-use crate::entry::Entry;
+use crate::entry::{Entry, stream};
 use crate::replica::{VERSION_LEAD_MAX, version_at};
 use crate::{Compaction, Error, Horizon, Position, Replica, Statement, Trust};
 use peermon_api::statement::{FORGOTTEN, ROSTER};
@@ -12,8 +12,8 @@ use std::time::Duration;
 pub const DEPARTURE_GRACE: Duration = Duration::from_hours(30 * 24);
 /// How long an expired setting is kept, in case the clocks that say so are wrong.
 const EXPIRY_GRACE: Duration = Duration::from_hours(24);
-/// The age at which the position of a former node becomes part of [`Horizon::floor`]. A node's first
-/// change is lost only if no administrator node hears of it for this long.
+/// The age at which the position of a stream becomes part of [`Horizon::floor`]. The first changes of a
+/// stream are lost only if no administrator node hears of them for this long.
 const POSITION_RETENTION: Duration = Duration::from_hours(90 * 24);
 /// Less garbage than this is not worth a change that every node must fetch.
 const GARBAGE_BYTES_MIN: usize = 16 << 10;
@@ -48,36 +48,50 @@ impl Replica {
             horizon.extend(&compaction.seen);
         }
         let entries = self.entries().filter(|e| e.is_compactable(self.trust()));
-        for Position(node, serial) in entries.flat_map(|e| e.positions(self.cluster())) {
-            horizon.nodes.insert(node, horizon.of(node).max(serial));
+        for Position(stream, serial) in entries.flat_map(Entry::positions) {
+            horizon
+                .streams
+                .insert(stream, horizon.of(stream).max(serial));
         }
         horizon
     }
 
-    /// Returns the positions that the successor of `entry` must record, by node.
+    /// Returns the positions that the successor of `entry` must record, by stream.
     pub(crate) fn replaced_with(&self, entry: &Entry) -> BTreeMap<u64, u64> {
-        let mut positions = Vec::from_iter(entry.positions(self.cluster()));
+        let mut positions = Vec::from_iter(entry.positions());
         positions.sort_by_key(|position| position.1);
         // The oldest are the most likely to be in a compaction already.
         let excess = positions.len().saturating_sub(REPLACED_MAX);
         let latest = positions.into_iter().skip(excess);
         latest
-            .map(|Position(node, serial)| (node, serial))
+            .map(|Position(stream, serial)| (stream, serial))
             .collect()
     }
 
-    /// Returns the position for the next change that `node` prepares.
+    /// Returns the position for the next change that `signer` signs in one run of a daemon.
+    ///
+    /// `run` is a random value that only that run and its clients know. Entries show only its hash,
+    /// so that another node cannot make a client sign in the same stream.
     ///
     /// # Errors
     ///
     /// Returns [`Error::InvalidPosition`] if an entry has one that no clock can have produced.
-    pub fn next_position(&self, node: NodeId, now: Timestamp) -> Result<Position, Error> {
-        let last = self.horizon().of(node.nid());
+    pub fn next_position(
+        &self,
+        signer: NodeId,
+        run: NodeId,
+        now: Timestamp,
+    ) -> Result<Position, Error> {
+        let run = peermon_trust::digest64(&run.0);
+        let horizon = self.horizon();
+        let last = horizon
+            .of(stream(signer, run))
+            .max(horizon.of(signer.nid()));
         if last > version_at(now) + VERSION_LEAD_MAX {
             return Err(Error::InvalidPosition);
         }
-        // Following the clock keeps it growing when a node has lost its latest entries.
-        Ok(Position(node.nid(), version_at(now).max(last + 1)))
+        // Following the clock tells later compactions how old the stream is.
+        Ok(Position(run, version_at(now).max(last + 1)))
     }
 
     /// Finds the tombstones, and what remains of revoked nodes.
@@ -131,14 +145,14 @@ impl Replica {
         let oldest = version_at(now - POSITION_RETENTION);
         let is_former = |node: &u64, serial: &mut u64| *serial < oldest && !current.contains(node);
         let former = seen
-            .nodes
+            .streams
             .extract_if(.., is_former)
             .map(|(_, serial)| serial);
         seen.floor = former.fold(seen.floor, u64::max);
 
-        let covered = self.entries().filter(|entry| {
-            entry.is_compactable(self.trust()) && seen.contains(entry.position(self.cluster()))
-        });
+        let covered = self
+            .entries()
+            .filter(|entry| entry.is_compactable(self.trust()) && seen.contains(entry.position()));
         let needed = covered.filter(|entry| entry.compaction().is_none());
         let mut kept: BTreeSet<_> = needed.map(Entry::short_hash).collect();
         kept.retain(|hash| !garbage.hashes.contains(hash));
@@ -196,23 +210,23 @@ impl Replica {
 }
 
 impl Horizon {
-    fn of(&self, node: u64) -> u64 {
-        self.nodes.get(&node).copied().unwrap_or(self.floor)
+    fn of(&self, stream: u64) -> u64 {
+        self.streams.get(&stream).copied().unwrap_or(self.floor)
     }
 
-    fn contains(&self, Position(node, serial): Position) -> bool {
-        serial <= self.of(node)
+    fn contains(&self, Position(stream, serial): Position) -> bool {
+        serial <= self.of(stream)
     }
 
     fn extend(&mut self, other: &Horizon) {
-        let nodes = self.nodes.keys().chain(other.nodes.keys());
-        let highest = nodes.map(|&node| (node, self.of(node).max(other.of(node))));
-        self.nodes = highest.collect();
+        let streams = self.streams.keys().chain(other.streams.keys());
+        let highest = streams.map(|&stream| (stream, self.of(stream).max(other.of(stream))));
+        self.streams = highest.collect();
         self.floor = self.floor.max(other.floor);
     }
 
     pub(crate) fn highest(&self) -> u64 {
-        self.nodes.values().copied().fold(self.floor, u64::max)
+        self.streams.values().copied().fold(self.floor, u64::max)
     }
 }
 
@@ -225,13 +239,8 @@ impl Entry {
     }
 
     /// Returns whether one of `compactions` has dropped this entry.
-    pub(crate) fn is_dropped_by(
-        &self,
-        compactions: &[&Entry],
-        cluster: NodeId,
-        trust: &Trust,
-    ) -> bool {
-        let position = self.position(cluster);
+    pub(crate) fn is_dropped_by(&self, compactions: &[&Entry], trust: &Trust) -> bool {
+        let position = self.position();
         let others = compactions.iter().filter(|other| other.hash != self.hash);
         let mut others = others.filter_map(|other| other.compaction());
         others.any(|c| c.seen.contains(position) && !c.kept.contains(&self.short_hash()))

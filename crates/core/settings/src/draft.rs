@@ -42,6 +42,8 @@ pub struct Terms {
     pub signer: NodeId,
     /// The node that prepares it.
     pub node: NodeId,
+    /// The value that stands for this run of that node; see [`Replica::next_position`].
+    pub run: NodeId,
     /// That node's name.
     pub node_name: NodeName,
     /// Its time.
@@ -286,6 +288,16 @@ impl<'a> Draft<'a> {
         }
     }
 
+    /// Ends the invitations that `principal` has created.
+    pub fn end_invitations_of(&mut self, principal: &Principal) {
+        let author = format!("{principal}@");
+        let created = self
+            .trust()
+            .invitations()
+            .filter(|i| i.author.starts_with(&author));
+        self.end_invitations(created, &BTreeSet::new());
+    }
+
     /// Describes the change in the audit log, in place of the list of its keys.
     pub fn describe(&mut self, action: &'static str, detail: String) {
         self.description = Some((action, detail));
@@ -320,7 +332,8 @@ impl<'a> Draft<'a> {
 
         let Terms {
             principal,
-            node,
+            signer,
+            run,
             node_name,
             time,
             ..
@@ -329,7 +342,7 @@ impl<'a> Draft<'a> {
             .statements
             .iter()
             .any(|s| matches!(s, Statement::Revoke(_)));
-        let position = match self.replica.next_position(*node, *time) {
+        let position = match self.replica.next_position(*signer, *run, *time) {
             // This is the way out, so it must always be possible.
             Err(_) if is_revocation => Default::default(),
             position => position?,

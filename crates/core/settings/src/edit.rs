@@ -68,6 +68,8 @@ pub struct Basis {
     pub facts: String,
     /// The node's ID.
     pub node: NodeId,
+    /// See [`crate::Terms::run`].
+    pub run: NodeId,
     /// The node's name.
     pub node_name: String,
     /// The time of the change.

@@ -118,24 +118,24 @@ impl Entry {
             }
     }
 
-    /// Returns its position. A member cannot place what it signs among another node's changes.
-    pub(crate) fn position(&self, cluster: NodeId) -> Position {
-        let Position(node, serial) = self.body.position;
-        let is_admission = matches!(self.body.statement, Statement::Admit(_));
-        if self.signer != cluster && (is_admission || self.is_node_setting()) {
-            return Position(self.signer.nid(), serial);
+    /// Returns its position. No key can place what it signs in the stream of another.
+    pub(crate) fn position(&self) -> Position {
+        let Position(run, serial) = self.body.position;
+        match self.is_node_setting() {
+            // These do not record what they replace, so all those of a node must be in one stream.
+            true => Position(self.signer.nid(), serial),
+            false => Position(stream(self.signer, run), serial),
         }
-        Position(node, serial)
     }
 
     /// Returns its position, and those of the entries that an administrator says it replaces.
-    pub(crate) fn positions(&self, cluster: NodeId) -> impl Iterator<Item = Position> {
+    pub(crate) fn positions(&self) -> impl Iterator<Item = Position> {
         let replaced = match &self.body.statement {
             Statement::Set { replaces, .. } if !self.is_node_setting() => Some(replaces),
             _ => None,
         };
         let replaced = replaced.into_iter().flatten();
-        (replaced.map(|(node, serial)| Position(*node, *serial))).chain([self.position(cluster)])
+        (replaced.map(|(node, serial)| Position(*node, *serial))).chain([self.position()])
     }
 
     /// Returns how a compaction lists it.
@@ -191,4 +191,9 @@ fn request_message(cluster: NodeId, node: NodeId, name: &str, admitter: NodeId) 
 /// Returns the bytes that the signature of an entry covers.
 pub(crate) fn message(cluster: NodeId, body: &str) -> Vec<u8> {
     [b"peermon setting\0".as_slice(), &cluster.0, body.as_bytes()].concat()
+}
+
+/// Returns the stream of what `signer` signs in one run of a daemon.
+pub(crate) fn stream(signer: NodeId, run: u64) -> u64 {
+    peermon_trust::digest64(&[&signer.0[..], &run.to_le_bytes()].concat())
 }

@@ -345,9 +345,7 @@ impl Replica {
                 Statement::Compact(compaction) => compaction.seen.highest() <= highest,
                 _ => true,
             };
-            let is_plausible = entry
-                .positions(self.cluster)
-                .all(|position| position.1 <= highest);
+            let is_plausible = entry.positions().all(|position| position.1 <= highest);
             if is_wanted && is_plausible && kept.len() < KEPT_MAX {
                 kept.insert(entry.hash.into());
             } else if let Statement::Set { key, .. } = &entry.body.statement {
@@ -454,9 +452,8 @@ impl Replica {
         let stored = self.entries.values().filter(|e| e.compaction().is_some());
         let stored = Vec::from_iter(stored.cloned());
         let compactions = Vec::from_iter(stored.iter().map(|entry| &**entry));
-        let cluster = self.cluster;
-        (self.entries).retain(|_, entry| !entry.is_dropped_by(&compactions, cluster, trust));
-        incoming.retain(|entry| !entry.is_dropped_by(&compactions, cluster, trust));
+        (self.entries).retain(|_, entry| !entry.is_dropped_by(&compactions, trust));
+        incoming.retain(|entry| !entry.is_dropped_by(&compactions, trust));
     }
 
     /// Keeps the entries at these positions.

@@ -14,7 +14,7 @@ pub struct Body {
     pub time: Timestamp,
     /// The content.
     pub statement: Statement,
-    /// Its place among the changes that one node has prepared.
+    /// Its place among the changes of its signer.
     #[serde(default, skip_serializing_if = "Position::is_unknown")]
     pub position: Position,
     /// Whether a version that does not know this kind of statement must report that.
@@ -22,10 +22,12 @@ pub struct Body {
     pub critical: bool,
 }
 
-/// The short ID of the node that prepared a change, and a number that grows with each of its changes.
+/// A stream of changes, and a number that grows with each of them.
 ///
-/// A replica that has one change of a node has seen all its earlier ones, so the highest number for
-/// each node says exactly what a replica has seen. This is a version vector (Parker and others, 1983).
+/// A stream is what one key signs through one run of one daemon. A replica that has one change of a
+/// stream has seen all its earlier ones, so the highest number for each stream says exactly what a
+/// replica has seen. This is a version vector (Parker and others, 1983). It would not hold for a node
+/// as a whole, whose disk can go back to an earlier state.
 #[derive(Clone, Copy, Default, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub struct Position(pub u64, pub u64);
 
@@ -137,12 +139,12 @@ pub struct Compaction {
     pub kept: BTreeSet<u64>,
 }
 
-/// The highest [`Position`] of each node.
+/// The highest [`Position`] of each stream.
 #[derive(Clone, Default, PartialEq, Debug, Serialize, Deserialize)]
 pub struct Horizon {
-    /// By short node ID.
-    pub nodes: BTreeMap<u64, u64>,
-    /// The position of all other nodes. It stands for those that left the cluster long ago.
+    /// By stream.
+    pub streams: BTreeMap<u64, u64>,
+    /// The position of all other streams. It stands for those that ended long ago.
     pub floor: u64,
 }
 

@@ -211,12 +211,7 @@ impl Edit for RevokeToken {
         ended.insert(name.clone());
         for name in ended {
             draft.delete(format!("{KEY_PREFIX}{name}"))?;
-            let author = format!("{}@", Principal::Token(name.into()));
-            let invitations = draft.trust().invitations();
-            draft.end_invitations(
-                invitations.filter(|i| i.author.starts_with(&author)),
-                &BTreeSet::new(),
-            );
+            draft.end_invitations_of(&Principal::Token(name.into()));
         }
         Ok(token.view)
     }

@@ -520,7 +520,7 @@ pub struct ImportSettings {
 pub struct ImportedSetting {
     /// The key.
     pub key: String,
-    /// `added`, `changed` or `deleted`.
+    /// `added`, `changed`, `deleted`, or `skipped` for an API token, which an import never restores.
     pub effect: String,
 }
 

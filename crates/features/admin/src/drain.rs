@@ -171,6 +171,7 @@ fn all(admin: &Admin) -> Vec<DrainView> {
 }
 
 async fn list(admin: Admin, _: Caller, _: ListDrains) -> Result<Vec<DrainView>, Error> {
+    admin.store.complete_state()?;
     Ok(all(&admin))
 }
 
@@ -183,7 +184,7 @@ async fn drain(admin: Admin, caller: Caller, request: Drain) -> Result<Vec<Strin
         if active.by_name.contains_key(name) && current != name {
             return Err(Error::Conflict(format!(
                 "{current} is drained under its former name {name}; run `peermon drain remove \
-                 {name}`, and drain it again as {current} first"
+                 {current}`, and drain it again first"
             )));
         }
     }
@@ -239,9 +240,15 @@ fn is_only_this_node(names: &BTreeSet<String>, draft: &Draft<'_>) -> bool {
 async fn undrain(admin: Admin, caller: Caller, request: Undrain) -> Result<Vec<String>, Error> {
     let table = admin.cx.host.table();
     let selection = request.nodes.parse::<NodeSelector>()?.selection(&table);
-    // The drain of a renamed node can be ended under either name.
+    // The drain of a renamed node can be ended under either name, unless another node has that.
     let mut drained = BTreeSet::from_iter(all(&admin).into_iter().map(|drain| drain.node));
-    drained.extend(active(&admin).by_name.into_keys());
+    let is_free = |name: &String| {
+        table
+            .nodes
+            .iter()
+            .all(|node| node.record.name.as_str() != name)
+    };
+    drained.extend(active(&admin).by_name.into_keys().filter(is_free));
     let drained = drained.intersection(&selection.names).cloned().collect();
 
     let facts = (selection, drained);

@@ -66,13 +66,18 @@ impl Edit for Invite {
             ));
         }
 
+        // An earlier invitation is signed, unlike the facts.
+        let earlier = draft.trust().invitations().min_by_key(|i| i.created);
+        let signed_key = earlier
+            .filter(|_| draft.is_remote())
+            .map(|i| i.terms.initial_key);
         let terms = Invitation {
             id,
             expires: draft.time() + ttl,
             reusable: self.reusable,
             admin: self.admin,
             issuer: draft.terms().node,
-            initial_key,
+            initial_key: signed_key.unwrap_or(initial_key),
         };
         draft.push(Statement::Invite(terms.clone()));
         let role = if self.admin { "admin" } else { "member" };

@@ -10,6 +10,7 @@ use peermon_api::{Call, Caller, Error, JournalEvent, Route};
 use peermon_model::Principal;
 use peermon_model::{Backoff, NodeId};
 use peermon_runtime::live_peers;
+use peermon_settings::InvitationState;
 use peermon_settings::{
     Admission, Body, Replica, SignedEntry, Spent, Statement, Token, admission_request,
     is_admission_request,
@@ -249,13 +250,15 @@ async fn admit(
     // A node may repeat its request, for example if the response was lost.
     if !invitation.members.contains_key(&peer) {
         let time = admin.cx.expiry_clock.now();
-        let orphaned = is_orphaned(&state.replica, &invitation.author).then_some(Spent::Revoked);
+        let orphaned = is_orphaned(&state.replica, invitation).then_some(Spent::Revoked);
         if let Some(spent) = invitation.spent(time).or(orphaned) {
             admin.cx.count("settings.refused.invitation", 1);
             return Ok(Enrolment::Spent(spent));
         }
         let body = Body {
-            position: state.replica.next_position(admin.cx.host.id(), time)?,
+            position: state
+                .replica
+                .next_position(key.id(), admin.store.run, time)?,
             ..Body::new(name, time, Statement::Admit(admission))
         };
         let entry = SignedEntry::new(cluster, &key, &body);
@@ -275,13 +278,17 @@ async fn admit(
     Ok(Enrolment::Admitted)
 }
 
-/// Returns whether `author` is an API token that no longer exists.
-fn is_orphaned(replica: &Replica, author: &str) -> bool {
-    match Principal::from(author.split('@').next().unwrap_or_default()) {
-        // The token in a file has a name in parentheses, and is not in the settings.
-        Principal::Token(name) => {
-            !name.starts_with('(') && replica.value(&format!("{TOKEN_PREFIX}{name}")).is_none()
-        }
-        _ => false,
-    }
+/// Returns whether an API token that no longer exists created the invitation.
+fn is_orphaned(replica: &Replica, invitation: &InvitationState) -> bool {
+    let author = invitation.author.split('@').next().unwrap_or_default();
+    // The token in a file has a name in parentheses, and is not in the settings.
+    let Principal::Token(name) = Principal::from(author) else {
+        return false;
+    };
+    let token = replica.value(&format!("{TOKEN_PREFIX}{name}"));
+    let token = token.and_then(|text| text.parse::<serde_json::Value>().ok());
+    let created = token.and_then(|token| token["created"].as_f64());
+    // A later token can have the same name.
+    !name.starts_with('(')
+        && created.is_none_or(|created| created > invitation.created.as_seconds())
 }

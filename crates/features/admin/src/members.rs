@@ -164,6 +164,11 @@ impl Edit for Revoke {
         let is_administrator = trust.is_administrator(id);
         if is_administrator {
             draft.require(Authority::Person, "revoke an administrator node")?;
+        } else if !trust.is_admitted(id) {
+            draft.require(
+                Authority::Node,
+                "revoke a node that may hold the root secret",
+            )?;
         }
 
         let expelled = never_seen(draft.replica(), id, &facts.listed);

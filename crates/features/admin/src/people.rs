@@ -159,6 +159,21 @@ impl Edit for RevokeAdministrator {
                 "{name} added these administrators, whose keys {fate}: {added}."
             ));
         }
+        let author = format!(
+            "{}@",
+            peermon_model::Principal::Administrator(name.as_str().into())
+        );
+        let invited = trust
+            .invitations()
+            .filter(|i| i.terms.admin && i.author.starts_with(&author));
+        let nodes = Vec::from_iter(invited.flat_map(|i| i.members.values().map(String::as_str)));
+        if !nodes.is_empty() {
+            warnings.push(format!(
+                "{name} invited these administrator nodes, on which root can still change the \
+                 cluster: {}. Revoke those that {name} controls with `peermon nodes remove --revoke`.",
+                nodes.join(", ")
+            ));
+        }
         Ok(Revoked {
             node: label,
             warnings,

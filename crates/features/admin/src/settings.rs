@@ -6,8 +6,9 @@ use crate::api::{
 };
 use peermon_api::statement::{FORGOTTEN, ROSTER, TOKEN_PREFIX};
 use peermon_api::{Caller, Error};
+use peermon_model::Principal;
 use peermon_model::Timestamp;
-use peermon_settings::{Admission, Authority, Draft, Edit, NodeSetting, Statement};
+use peermon_settings::{Admission, Draft, Edit, NodeSetting, Statement};
 use serde_json::Value;
 use std::collections::BTreeMap;
 use tokio::sync::broadcast::error::RecvError;
@@ -31,7 +32,7 @@ pub(crate) fn start(admin: &Admin) {
 }
 
 async fn list(admin: Admin, _: Caller, _: ListSettings) -> Result<Vec<SettingView>, Error> {
-    let settings = admin.store.state().settings().0.into_iter();
+    let settings = admin.store.complete_state()?.settings().0.into_iter();
     Ok(settings
         .filter(|(key, _)| !is_membership(key))
         .map(|(key, setting)| SettingView {
@@ -85,10 +86,14 @@ impl Edit for ImportSettings {
                     "{key} is part of the roster, which cannot be imported; remove it from the file"
                 )));
             }
-            if key.starts_with(TOKEN_PREFIX) && value.is_some() {
-                draft.require(Authority::Node, "import API tokens")?;
-            }
-            if !self.dry_run {
+            // A token that is no longer stored has been revoked, and must not come back.
+            let token = key.strip_prefix(TOKEN_PREFIX);
+            let is_skipped = token.is_some() && value.is_some();
+            let effect = if is_skipped { "skipped" } else { effect };
+            if !self.dry_run && !is_skipped {
+                if let Some(name) = token {
+                    draft.end_invitations_of(&Principal::Token(name.into()));
+                }
                 draft.write(
                     key.into(),
                     value.cloned(),
@@ -121,7 +126,7 @@ fn expiry(key: &str, value: &Value) -> Option<Timestamp> {
 
 async fn audit(admin: Admin, _: Caller, _: ListAudit) -> Result<Vec<AuditEntry>, Error> {
     let mut entries = Vec::new();
-    let state = admin.store.state();
+    let state = admin.store.complete_state()?;
     for (signer, body) in state.replica.signed_bodies() {
         let (action, detail) = match &body.statement {
             Statement::Audit { action, detail } => (action.clone(), detail.clone()),

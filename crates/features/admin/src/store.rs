@@ -32,6 +32,8 @@ const EVENTS_MAX: usize = 16;
 pub struct Store {
     /// Dates the entries, once the feature has started.
     clock: OnceLock<ExpiryClock>,
+    /// Stands for this run of the daemon in the positions of changes.
+    pub(crate) run: NodeId,
     agent: Arc<dyn Agent>,
     state: watch::Sender<Arc<State>>,
     settings: watch::Sender<SettingsMap>,
@@ -53,6 +55,7 @@ impl Store {
         Arc::new(Store {
             agent,
             clock: OnceLock::new(),
+            run: NodeId(crate::random()),
             settings: watch::Sender::new(state.settings()),
             events: broadcast::Sender::new(EVENTS_MAX),
             saved: Mutex::new(state.replica.digest()),
@@ -70,6 +73,15 @@ impl Store {
 
     pub(crate) fn state(&self) -> Arc<State> {
         Arc::clone(&self.state.borrow())
+    }
+
+    /// Like [`Store::state`], for an answer that would be wrong while the settings are lost.
+    pub(crate) fn complete_state(&self) -> Result<Arc<State>, Error> {
+        let state = self.state();
+        match state.lost {
+            Some(_) => Err(crate::sync::recovering()),
+            None => Ok(state),
+        }
     }
 
     pub(crate) fn changes(&self) -> watch::Receiver<Arc<State>> {
@@ -94,6 +106,7 @@ impl Store {
             authority: Authority::Member,
             signer: node_key.id(),
             node: node_key.id(),
+            run: self.run,
             node_name: self.agent.name().parse().expect("the node's name is valid"),
             time: self.now(),
             seed: crate::random(),
@@ -132,10 +145,10 @@ impl Store {
         let state = self.state();
         let node_key = self.agent.node_key();
         let time = self.now();
-        let position = state.replica.next_position(node_key.id(), time)?;
         let Some(key) = state.administrator_key(node_key) else {
             return Ok(());
         };
+        let position = state.replica.next_position(key.id(), self.run, time)?;
 
         let sign = |statement| {
             let body = Body::new(Principal::Daemon.to_string(), time, statement);
@@ -159,6 +172,7 @@ impl Store {
             entries: state.replica.missing_from(&Summary::default()),
             facts,
             node: terms.node,
+            run: terms.run,
             node_name: terms.node_name.to_string(),
             time: terms.time,
         });
@@ -169,7 +183,7 @@ impl Store {
         let next = self
             .state()
             .replica
-            .next_position(terms.node, terms.time)
+            .next_position(terms.signer, terms.run, terms.time)
             .ok();
         if started.elapsed() > PROMPT_SIGNING && next.is_some_and(|n| n != bodies[0].position) {
             return Err(Error::Conflict(
@@ -288,10 +302,7 @@ impl Settings for Store {
     async fn commit(&self, caller: &Caller, facts: String, edit: EditFn<'_>) -> Result<(), Error> {
         caller.require(Role::Admin)?;
         let mut saved = self.saved.lock().await;
-        let state = self.state();
-        if state.lost.is_some() {
-            return Err(crate::sync::recovering());
-        }
+        let state = self.complete_state()?;
         let (terms, signer) = self.terms(&caller.principal, &state)?;
         let mut draft = Draft::new(&state.replica, &terms);
         edit(&mut draft)?;

@@ -290,7 +290,7 @@ fn print_pools(ledger: &peermon_api::LedgerView, output: &mut Output<'_>) -> Res
             bytes(pool.used_bytes as f64),
             bytes(pool.limit_bytes as f64),
         );
-        let mut text = format!("{used} of {limit}");
+        let mut text = format!("{:<12} {used} of {limit}", pool.name);
         if let Some(principal) = &pool.last_refused {
             text += &format!(
                 ", {} refusals, last of {}",
@@ -298,7 +298,7 @@ fn print_pools(ledger: &peermon_api::LedgerView, output: &mut Output<'_>) -> Res
                 principal.describe()
             );
         }
-        output.entry(&format!("  {}", pool.name.replace('_', " ")), &text)?;
+        output.entry("", &text)?;
     }
     Ok(())
 }

@@ -6,10 +6,20 @@ use std::time::Duration;
 
 const YEAR: Duration = Duration::from_hours(365 * 24);
 
-/// Makes a change on administrator node `node`.
+/// Makes a change on administrator node `node`, in its first run.
 fn change(replica: &mut Replica, node: u8, now: Timestamp, statement: Statement) {
+    change_in_run(replica, (node, 1), now, statement);
+}
+
+fn change_in_run(
+    replica: &mut Replica,
+    (node, run): (u8, u8),
+    now: Timestamp,
+    statement: Statement,
+) {
+    let position = replica.next_position(key(node).id(), NodeId([run; 32]), now);
     let body = Body {
-        position: replica.next_position(key(node).id(), now).expect("valid"),
+        position: position.expect("valid"),
         ..Body::new("test".into(), now, statement)
     };
     let entry = SignedEntry::new(root().cluster(), &key(node), &body);
@@ -70,6 +80,19 @@ fn changes_in_another_partition_survive_a_compaction() {
     exchange(&mut first, &mut second);
     assert_eq!(stored(&first), ["unseen"]);
     assert_eq!(first.digest(), second.digest());
+}
+
+#[test]
+fn node_that_starts_from_a_backup_erases_none_of_its_later_changes() {
+    let mut peer = cluster();
+    let mut restored = peer.clone();
+    write(&mut peer, 2, "after the backup", Some(1), NOW);
+
+    let now = NOW + Duration::from_hours(1);
+    change_in_run(&mut restored, (2, 2), now, setting(1, Some(1)));
+    compact(&mut restored, 3, now);
+    exchange(&mut peer, &mut restored);
+    assert_eq!(stored(&restored), ["after the backup", "k"]);
 }
 
 #[test]

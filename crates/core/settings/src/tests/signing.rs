@@ -29,6 +29,7 @@ fn proposal(replica: &Replica, name: &str) -> Vec<String> {
         authority: Authority::Person,
         signer: key(201).id(),
         node: key(1).id(),
+        run: NodeId(SEED),
         node_name: "n".parse().expect("a valid name"),
         time: NOW,
         seed: SEED,
@@ -54,6 +55,7 @@ fn sign_deletion(entries: Vec<SignedEntry>, proposed: &[String], now: Timestamp)
         entries,
         facts: "null".into(),
         node: key(1).id(),
+        run: NodeId(SEED),
         node_name: "n".into(),
         time: NOW,
     };
