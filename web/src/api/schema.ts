@@ -215,6 +215,7 @@ export interface Responses {
     "jobs/report": (JobUsage & {
       advice: string;
       end: number;
+      gpu_usage?: JobGpu[];
       id: string;
       imbalance?: number | null;
       launch?: JobLaunch | null;
@@ -1396,6 +1397,14 @@ export interface JobUsage {
   oom_kills?: number | null;
   read?: number | null;
   written?: number | null;
+}
+export interface JobGpu {
+  busy?: number | null;
+  index: number;
+  memory_peak?: number | null;
+  memory_total?: number | null;
+  node: string;
+  shared: boolean;
 }
 export interface JobLaunch {
   end?: number;

@@ -18,9 +18,17 @@ const EXCESS: f64 = 1.25;
 const IMBALANCE_HIGH: f64 = 0.2;
 /// Nodes whose jobs all use fewer CPUs than this are idle, however much they differ.
 const IDLE_CPUS: f64 = 0.1;
+/// A GPU that is busy for less than this share of the time is not in use.
+const GPU_IDLE: f64 = 0.05;
+/// A GPU that is busy for less than this share of the time mostly waits for its job.
+const GPU_LOW: f64 = 0.6;
+
+type Rule = fn(&JobReport) -> Option<String>;
 
 /// Each returns a sentence if it applies. The most urgent comes first.
-const RULES: [fn(&JobReport) -> Option<String>; 5] = [lost, oom_kills, cpus, imbalance, memory];
+const RULES: [Rule; 7] = [
+    lost, oom_kills, idle_gpus, slow_gpus, cpus, imbalance, memory,
+];
 
 pub(crate) fn advise(job: &JobReport) -> String {
     if job.nodes.is_empty() {
@@ -36,7 +44,8 @@ pub(crate) fn advise(job: &JobReport) -> String {
     let usage = &job.usage;
     let sentence = if job.seconds() < SECONDS_MIN {
         "The job was sampled too briefly for advice."
-    } else if usage.cpu_limit.is_none() && usage.memory_limit.is_none() {
+    } else if usage.cpu_limit.is_none() && usage.memory_limit.is_none() && job.gpu_busy().is_none()
+    {
         "The job requested no CPUs or memory, so there is nothing to compare its usage with."
     } else {
         "The job's request fits its usage."
@@ -70,6 +79,50 @@ fn oom_kills(job: &JobReport) -> Option<String> {
     Some(format!(
         "The job ran out of memory on {nodes}, and {killed} killed; ask for more."
     ))
+}
+
+fn idle_gpus(job: &JobReport) -> Option<String> {
+    let mut idle = (job.gpu_usage.iter()).filter(|gpu| gpu.busy.is_some_and(|b| b < GPU_IDLE));
+    let first = idle.next().filter(|_| job.seconds() >= SECONDS_MIN)?;
+    let count = idle.count() + 1;
+    Some(match job.gpu_usage.len() {
+        1 => "The job did not use its GPU; check that the program finds it.".into(),
+        all if all == count => {
+            format!("The job used none of its {all} GPUs; check that the program finds them.")
+        }
+        all => format!(
+            "The job left {count} of {all} GPUs idle, such as GPU {} of {}; ask for fewer.",
+            first.index, first.node
+        ),
+    })
+}
+
+fn slow_gpus(job: &JobReport) -> Option<String> {
+    let working = Vec::from_iter(job.gpu_usage.iter().filter(|g| g.busy >= Some(GPU_IDLE)));
+    let busy = working.iter().filter_map(|gpu| gpu.busy).sum::<f64>() / working.len() as f64;
+    if working.is_empty() || busy >= GPU_LOW || job.seconds() < SECONDS_MIN {
+        return None;
+    }
+    let subject = if working.len() == 1 {
+        "GPU was"
+    } else {
+        "GPUs were"
+    };
+    let mut advice = format!(
+        "The job's {subject} busy {} of the time; check whether it waits for data or for its CPUs.",
+        units::percent(busy)
+    );
+
+    let sizes = working.iter().map(|g| g.memory_peak.zip(g.memory_total));
+    let fullest = (sizes.flatten()).max_by(|a, b| (a.0 / a.1).total_cmp(&(b.0 / b.1)));
+    if let Some((peak, total)) = fullest.filter(|(peak, total)| *peak < total * MEMORY_LOW) {
+        advice += &format!(
+            " It used at most {} of {} of GPU memory; try larger batches, or a smaller GPU.",
+            units::bytes(peak),
+            units::bytes(total)
+        );
+    }
+    Some(advice)
 }
 
 fn cpus(job: &JobReport) -> Option<String> {

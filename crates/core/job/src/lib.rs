@@ -4,6 +4,7 @@
 //! [`JobReport::new`] combines the summaries of one job, and a [`Ledger`] ranks many jobs.
 
 mod advice;
+mod gpus;
 mod ledger;
 mod report;
 mod summary;
@@ -12,6 +13,7 @@ mod tests;
 mod tracker;
 
 pub use advice::format_cpus;
+pub use gpus::{GpuSummary, JobGpu};
 pub use ledger::{JobOrder, JobTotals, Ledger, Ranking, UserAllocation};
 pub use report::{JobNode, JobReport, JobTimeline, JobUsage, NodeSummary, OtherJob, Records};
 pub use summary::{JobState, Launch, Mark, Summary, is_run_id};

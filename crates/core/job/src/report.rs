@@ -1,6 +1,7 @@
 //! Combines the summaries of one job.
 
 use crate::advice;
+use crate::gpus::{self, GpuSummary, JobGpu};
 use crate::summary::{JobState, Launch, Summary, add, higher, is_run_id};
 use peermon_model::Timestamp;
 use serde::{Deserialize, Serialize};
@@ -56,6 +57,9 @@ pub struct JobReport {
     pub advice: String,
     /// The nodes on which it was sampled, sorted by name.
     pub nodes: Vec<JobNode>,
+    /// Its GPUs, sorted by node and index.
+    #[serde(default)]
+    pub gpu_usage: Vec<JobGpu>,
     /// The sums over its nodes.
     pub timeline: JobTimeline,
     /// What `peermon run` reported, if that started the job.
@@ -159,6 +163,12 @@ impl JobReport {
     pub fn seconds(&self) -> f64 {
         self.end.since(self.start).as_secs_f64()
     }
+
+    /// Returns the mean utilisation of its GPUs from 0 to 1, or `None` if none reported one.
+    pub fn gpu_busy(&self) -> Option<f64> {
+        let known = Vec::from_iter(self.gpu_usage.iter().filter_map(|gpu| gpu.busy));
+        (!known.is_empty()).then(|| known.iter().sum::<f64>() / known.len() as f64)
+    }
 }
 
 impl JobNode {
@@ -237,7 +247,10 @@ fn combine(records: Vec<NodeSummary>) -> JobReport {
     report.timeline = JobTimeline::empty(report.seconds());
     let empty = report.timeline.clone();
     for (name, summaries) in by_node {
-        let node = on_node(name, summaries, report.start, empty.clone());
+        let stays = stays(summaries);
+        let entries = Vec::from_iter(stays.iter().flat_map(|stay| stay.gpu_usage.iter().copied()));
+        report.gpu_usage.extend(gpus::combine(&name, &entries));
+        let node = on_node(name, &stays, report.start, empty.clone());
         report.state = report.state.max(node.state);
         report.timeline.add(&node.timeline);
         report.nodes.push(node);
@@ -249,14 +262,14 @@ fn combine(records: Vec<NodeSummary>) -> JobReport {
 
 fn on_node(
     node: String,
-    summaries: Vec<Summary>,
+    stays: &[Summary],
     origin: Timestamp,
     mut timeline: JobTimeline,
 ) -> JobNode {
     let mut usage = JobUsage::default();
     let mut seconds = 0.0;
     let mut state = JobState::Finished;
-    for stay in stays(summaries) {
+    for stay in stays {
         seconds += stay.seconds();
         state = state.max(stay.state);
         usage.cpu_seconds = add(usage.cpu_seconds, Some(stay.cpu_seconds));
@@ -267,7 +280,7 @@ fn on_node(
         usage.read = add(usage.read, stay.read);
         usage.written = add(usage.written, stay.written);
         usage.gpus = higher(usage.gpus, stay.gpus);
-        timeline.draw(&stay, origin);
+        timeline.draw(stay, origin);
     }
     let cpu_seconds = usage.cpu_seconds.filter(|_| seconds > 0.0);
     usage.cpus = cpu_seconds.map(|cpu_seconds| cpu_seconds / seconds);
@@ -295,6 +308,12 @@ fn stays(mut summaries: Vec<Summary>) -> Vec<Summary> {
                 let missing = earlier.marks.into_iter().filter(|mark| mark.age < first);
                 later.marks.splice(..0, missing);
                 later.memory_peak = higher(later.memory_peak, earlier.memory_peak);
+                for entry in earlier.gpu_usage {
+                    let key = |entry: &GpuSummary| (entry.index, entry.since);
+                    if !later.gpu_usage.iter().any(|own| key(own) == key(&entry)) {
+                        later.gpu_usage.push(entry);
+                    }
+                }
             }
             _ => stays.push(earlier),
         }

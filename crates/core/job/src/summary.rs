@@ -1,5 +1,6 @@
 //! The records that are stored for each job.
 
+use crate::gpus::{GPUS_MAX, GpuSummary};
 use peermon_model::Timestamp;
 use serde::{Deserialize, Serialize};
 use std::time::Duration;
@@ -73,6 +74,9 @@ pub struct Summary {
     /// The most GPUs that it had.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub gpus: Option<f64>,
+    /// What it used of each GPU.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub gpu_usage: Vec<GpuSummary>,
     /// The timeline, oldest first.
     pub marks: Vec<Mark>,
 }
@@ -129,6 +133,8 @@ impl Summary {
         are_short([&self.id, &self.name, &self.user])
             && self.start <= self.end
             && self.marks.len() <= MARKS_MAX
+            && self.gpu_usage.len() <= GPUS_MAX
+            && self.gpu_usage.iter().all(GpuSummary::is_valid)
             && is_amount(self.cpu_seconds)
             && amounts.all(is_amount)
     }

@@ -279,3 +279,56 @@ fn impossible_summaries_are_invalid() {
     assert!(!edited(1.0, |s| s.marks = s.marks.repeat(33)).is_valid());
     assert!(!edited(1.0, |s| s.user = "x".repeat(300)).is_valid());
 }
+
+/// Returns a reading of a GPU. Job 7 of ada is the holder, if the metric has one.
+fn gpu_point(gpu: &str, metric: &str, value: f64) -> Point {
+    let template = series("7", "ada", "", ProducerKind::Host);
+    let key = SeriesKey::new("n1", format!("peermon_gpu_{metric}")).with_label("gpu", gpu);
+    let key = key.with_label("kind", "job").with_label("id", "7");
+    let series = Series {
+        key: key.with_label("user", "ada"),
+        ..Arc::into_inner(template).expect("one owner")
+    };
+    Point {
+        series: Arc::new(series),
+        time: time(0),
+        value,
+    }
+}
+
+#[test]
+fn gpu_usage_is_weighted_by_time_and_survives_a_restart() {
+    let run = |seconds: std::ops::RangeInclusive<u64>, busy: f64| {
+        let readings = [
+            gpu_point("0", "holder_procs", 1.0),
+            gpu_point("0", "device_busy_ratio", busy),
+            gpu_point("0", "device_mem_used_bytes", 12.0 * GIB),
+            gpu_point("0", "device_mem_total_bytes", 80.0 * GIB),
+            gpu_point("1", "holder_procs", 0.0),
+            gpu_point("1", "device_busy_ratio", 0.0),
+            gpu_point("2", "device_busy_ratio", 1.0),
+        ];
+        let mut tracker = Tracker::default();
+        feed(&mut tracker, *seconds.start(), &readings);
+        let mut summaries = Vec::new();
+        for second in seconds {
+            let points = sample("ada", 0, second, second as f64);
+            summaries.extend(feed(&mut tracker, second, &points));
+        }
+        summaries.extend(tracker.running().cloned());
+        summaries
+    };
+
+    let summaries = [run(0..=75, 0.5), run(80..=105, 0.25)].concat();
+    assert!(summaries.iter().all(Summary::is_valid));
+    let job = report(summaries.into_iter().map(|summary| ("n1", summary)));
+    let usage = Vec::from_iter(job.gpu_usage.iter().map(|gpu| (gpu.index, gpu.busy)));
+    assert_eq!(usage, [(0, Some(0.4375)), (1, Some(0.0))]);
+    for part in [
+        "left 1 of 2 GPUs idle, such as GPU 1 of n1",
+        "GPU was busy 44 % of the time",
+        "12.0 GiB of 80.0 GiB of GPU memory",
+    ] {
+        assert!(job.advice.contains(part), "{}", job.advice);
+    }
+}

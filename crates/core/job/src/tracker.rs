@@ -1,5 +1,6 @@
 //! Summarises the jobs of one node from their series.
 
+use crate::gpus::Devices;
 use crate::summary::{JobState, MARKS_MAX, Mark, Summary, higher, is_amount};
 use peermon_model::{Instant, Point, ProducerKind, Timestamp};
 use std::collections::BTreeMap;
@@ -22,6 +23,7 @@ const CHECKPOINT_INTERVAL_MAX: Duration = Duration::from_hours(6);
 #[derive(Debug, Default)]
 pub struct Tracker {
     jobs: BTreeMap<Key, Job>,
+    gpus: Devices,
 }
 
 /// Users choose the IDs of `peermon run`, so two users' jobs can have the same one.
@@ -59,6 +61,7 @@ impl Tracker {
     /// Reads a batch from the bus, and returns the summaries to store: those of the jobs that have
     /// ended, and the checkpoints that are due.
     pub fn handle_batch(&mut self, now: Instant, points: &[Point]) -> Vec<Summary> {
+        self.gpus.handle_batch(points);
         let mut due = Vec::new();
         for (key, reading) in readings(points) {
             if let Some(cpu_seconds) = reading.get(CPU) {
@@ -109,6 +112,7 @@ impl Tracker {
         job.last_seen = now;
         job.update(reading);
         job.advance(reading, cpu_seconds);
+        (self.gpus).account(&mut job.summary, job.interval.as_secs_f64());
         self.jobs.insert(key, job);
         former
     }

@@ -8,7 +8,8 @@ use serde::{Deserialize, Serialize};
 use utoipa::ToSchema;
 
 pub use peermon_job::{
-    JobNode, JobOrder, JobReport, JobState, JobTimeline, JobTotals, JobUsage, UserAllocation,
+    JobGpu, JobNode, JobOrder, JobReport, JobState, JobTimeline, JobTotals, JobUsage,
+    UserAllocation,
 };
 
 /// Reports on a running or finished job across its nodes, including nodes that are down.

@@ -46,6 +46,7 @@ export function JobPage({ id, user }: { id: string; user: string | null }) {
             <Timeline job={job} of="cpus" />
             <Timeline job={job} of="memory" />
           </div>
+          {!!job.gpu_usage?.length && <Gpus job={job} />}
           <Nodes job={job} />
         </>
       )}
@@ -139,6 +140,25 @@ function Nodes({ job }: { job: Job }) {
           u.optional(node.read, u.bytes),
           u.optional(node.written, u.bytes),
           <span class={node.oom_kills ? "warn" : ""}>{u.optional(node.oom_kills, u.integer)}</span>,
+        ])}
+      />
+    </section>
+  );
+}
+
+function Gpus({ job }: { job: Job }) {
+  return (
+    <section class="panel job-gpus" aria-label="GPUs">
+      <h2>GPUs</h2>
+      <DataTable
+        columns={["GPU", numeric("Mean utilisation"), "Peak memory", "Shared with others"]}
+        rows={job.gpu_usage?.map((gpu) => [
+          <>
+            <a href={nodeUrl(gpu.node)}>{gpu.node}</a> GPU {gpu.index}
+          </>,
+          u.optional(gpu.busy, u.percent),
+          <Usage used={gpu.memory_peak} limit={gpu.memory_total} format={u.bytes} />,
+          gpu.shared ? "yes" : "no",
         ])}
       />
     </section>

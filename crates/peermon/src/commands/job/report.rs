@@ -5,10 +5,12 @@ use crate::Failure;
 use crate::clock::format_time;
 use crate::output::{Cell, Column, Output, Table, bytes, percent, sanitise, seconds};
 use peermon_job::format_cpus;
-use peermon_jobs::api::{JobNode, JobReport, JobState};
+use peermon_jobs::api::{JobGpu, JobNode, JobReport, JobState};
 
 /// A job with more nodes shows only the busiest and the idlest, and those with a problem.
 const NODES_MAX: usize = 16;
+/// A job with more GPUs shows only the idlest.
+const GPUS_MAX: usize = 32;
 /// The characters of a node's timeline.
 const NODE_TIMELINE_WIDTH: usize = 16;
 const LEVELS: [char; 8] = ['▁', '▂', '▃', '▄', '▅', '▆', '▇', '█'];
@@ -28,6 +30,13 @@ pub(super) fn print(job: &JobReport, output: &mut Output<'_>) -> Result<(), Fail
         output.prose_table(node_table(job, &shown))?;
         if let hidden @ 1.. = job.nodes.len() - shown.len() {
             output.hint(&format!("{hidden} more nodes; --json lists all."))?;
+        }
+    }
+    if !job.gpu_usage.is_empty() {
+        output.line("")?;
+        output.prose_table(gpu_table(&job.gpu_usage))?;
+        if let hidden @ 1.. = job.gpu_usage.len().saturating_sub(GPUS_MAX) {
+            output.hint(&format!("{hidden} busier GPUs; --json lists all."))?;
         }
     }
     for other in &job.others {
@@ -83,13 +92,17 @@ fn entries(job: &JobReport) -> Vec<(&'static str, String)> {
     let disk = (usage.read.zip(usage.written))
         .map(|(read, written)| format!("{} read, {} written", bytes(read), bytes(written)));
     let count = |count: f64| format!("{count:.0}");
+    let gpus = usage.gpus.map(|gpus| match job.gpu_busy() {
+        Some(busy) => format!("{}, {} busy on average", count(gpus), percent(busy)),
+        None => count(gpus),
+    });
 
     let entries = [
         ("Time", Some(period)),
         ("Run", launch),
         ("CPUs", cpus),
         ("Memory", memory),
-        ("GPUs", usage.gpus.map(count)),
+        ("GPUs", gpus),
         ("Disk", disk),
         ("OOM kills", usage.oom_kills.map(count)),
         ("Imbalance", job.imbalance.map(percent)),
@@ -189,6 +202,33 @@ fn node_table(job: &JobReport, nodes: &[&JobNode]) -> Table {
             Cell::optional(usage.memory_limit, bytes),
             Cell::optional(usage.oom_kills, |count| format!("{count:.0}")),
             Cell::new(sparkline(&node.timeline.cpus, top, NODE_TIMELINE_WIDTH)),
+        ]);
+    }
+    table
+}
+
+fn gpu_table(gpus: &[JobGpu]) -> Table {
+    let mut gpus = Vec::from_iter(gpus);
+    gpus.sort_by(|a, b| a.busy.unwrap_or(0.0).total_cmp(&b.busy.unwrap_or(0.0)));
+    gpus.truncate(GPUS_MAX);
+    gpus.sort_by_key(|gpu| (&gpu.node, gpu.index));
+
+    let mut table = Table::new(&[
+        Column::text("NODE", 255).shrinks_to(8),
+        Column::number("GPU", 250),
+        Column::number("BUSY", 245),
+        Column::number("MEMORY MAX", 240),
+        Column::number("OF", 235),
+        Column::text("SHARED", 150),
+    ]);
+    for gpu in gpus {
+        table.row(vec![
+            Cell::new(&gpu.node),
+            Cell::new(gpu.index.to_string()),
+            Cell::optional(gpu.busy, percent),
+            Cell::optional(gpu.memory_peak, bytes),
+            Cell::optional(gpu.memory_total, bytes),
+            Cell::new(if gpu.shared { "yes" } else { "no" }),
         ]);
     }
     table
