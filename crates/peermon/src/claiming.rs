@@ -70,30 +70,7 @@ impl ClaimArgs {
         output: &mut Output<'_>,
     ) -> Result<BestResponse, Failure> {
         let request = choose_request(query.clone(), self.claim, max_nodes);
-        self.send(service, &request, output)
-    }
-
-    /// Like [`ClaimArgs::choose`], for a request from [`choose_request`].
-    pub(crate) fn send(
-        &self,
-        service: &dyn Api,
-        request: &ChooseRequest,
-        output: &mut Output<'_>,
-    ) -> Result<BestResponse, Failure> {
-        let query = &request.query;
-        let claimed = (!self.no_claim).then(|| service.call(request));
-        let response = match claimed {
-            Some(Ok(response)) => response,
-            Some(Err(e)) if self.claim.is_none() && is_claim_error(&e, query) => {
-                output.hint(&format!(
-                    "Continuing without a claim (silence with --no-claim): {e}"
-                ))?;
-                service.best(query)?
-            }
-            Some(Err(e)) => return Err(e.into()),
-            None => service.best(query)?,
-        };
-
+        let response = self.try_claim(service, &request, output)?;
         if response.best.is_empty() {
             return Err(no_eligible_nodes(service, query)?);
         }
@@ -104,6 +81,25 @@ impl ClaimArgs {
             .min(request.max_nodes.unwrap_or(usize::MAX));
         warn_if_busy(query, &response.best[..used], output)?;
         Ok(response)
+    }
+
+    /// Like [`ClaimArgs::choose`], but returns an empty selection if no node is eligible.
+    pub(crate) fn try_claim(
+        &self,
+        service: &dyn Api,
+        request: &ChooseRequest,
+        output: &mut Output<'_>,
+    ) -> Result<BestResponse, Error> {
+        let query = &request.query;
+        match (!self.no_claim).then(|| service.call(request)) {
+            Some(Err(e)) if self.claim.is_none() && is_claim_error(&e, query) => {
+                let hint = format!("Continuing without a claim (silence with --no-claim): {e}");
+                output.hint(&hint).ok();
+                service.best(query)
+            }
+            Some(result) => result,
+            None => service.best(query),
+        }
     }
 }
 

@@ -131,6 +131,19 @@ impl HeldClaim {
         self.renew_at = None;
     }
 
+    /// Like [`HeldClaim::release`], for a claim whose GPUs another process has been renewing.
+    pub(crate) fn release_after_renewals(mut self, api: &dyn Api) {
+        if !self.claim.devices.is_empty() {
+            self.expiry = Instant::now() + self.lifetime;
+        }
+        self.release(api);
+    }
+
+    /// Returns whether the claim has neither expired nor been released.
+    pub(crate) fn is_current(&self) -> bool {
+        Instant::now() < self.expiry
+    }
+
     /// Returns whether the claim still exists. A restarted daemon gives its number to another.
     fn is_listed(&self, api: &dyn Api) -> bool {
         let ours = &self.claim;

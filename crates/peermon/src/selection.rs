@@ -235,7 +235,7 @@ pub(crate) fn no_eligible_nodes(
 }
 
 /// Lists the first few excluded nodes with their reasons.
-fn describe_exclusions(response: &BestResponse) -> String {
+pub(crate) fn describe_exclusions(response: &BestResponse) -> String {
     const SHOWN_MAX: usize = 8;
     if response.left_out.is_empty() {
         return "no eligible nodes: the daemon knows no nodes; check `peermon status`".to_string();

@@ -122,21 +122,13 @@ fn errors_name_the_invalid_argument() -> Result<()> {
         (&["best", "--mem", "16"], 2, &["needs a unit", "16GiB"]),
         (&["best", "--mem", "8 parsecs"], 2, &["--mem", "8GiB"]),
         (&["run", "-n", "2"], 2, &["<COMMAND>"]),
-        (
-            &["run", "-n", "2", "-w", "a", "--", "true"],
-            2,
-            &["--count", "--nodes"],
-        ),
+        (&["run", "-o", "log", "--", "true"], 2, &["--detach"]),
         (
             &["run", "--group", "up", "--cpus", "4", "--", "true"],
             2,
             &["--group", "--cpus"],
         ),
-        (
-            &["run", "-w", "a", "--claim=9", "--", "true"],
-            2,
-            &["--nodes", "--claim"],
-        ),
+        (&["job", "cancel", "4711"], 2, &["run-3fa9c01d", "scancel"]),
         (
             &["hostfile", "--format", "lam"],
             2,

@@ -167,7 +167,10 @@ fn simultaneous_jobs_get_different_gpus() {
         for job in jobs {
             let output = job.wait_with_output()?;
             let line = String::from_utf8(output.stdout)?;
-            ensure!(output.status.success() && line.contains(": GPU-"), "{line}");
+            ensure!(
+                output.status.success() && line.starts_with("GPU-"),
+                "{line}"
+            );
             devices.insert(line);
         }
         ensure!(devices.len() == 8, "{devices:?}");

@@ -581,6 +581,41 @@ fn run_executes_on_several_nodes() {
 }
 
 #[test]
+fn job_ends_with_its_client_or_when_cancelled() {
+    with_cluster(&[], |env, cluster| {
+        let line =
+            "cd /dev && echo input | peermon run -w 'node-[2-3]' --mem 1M -- 'pwd; cat; exit 7'";
+        let out = env.output(&["sh", "-c", line])?;
+        assert_eq!(out.stdout, b"/dev\ninput\n", "{out:?}");
+        assert_eq!(out.status.code(), Some(7));
+
+        let file = env.path("child");
+        let job = format!("setsid sleep 600 & echo $! >{file}.new; mv {file}.new {file}; wait");
+        let started = format!("until test -e {file}; do sleep 0.1; done");
+        for script in [
+            format!("peermon run --claim=300 -- '{job}' & {started}; kill -KILL $!"),
+            format!(
+                "id=$(peermon run -w node-2 --detach -o {file}.out -- '{job}') && {started} && \
+                 peermon job cancel $id --nodes node-2"
+            ),
+        ] {
+            env.run(&["sh", "-c", &script])?;
+            let stat = format!("/proc/{}/stat", std::fs::read_to_string(&file)?.trim());
+            wait_for("the end of the job and its claim", TIMEOUT, || {
+                let stat = std::fs::read_to_string(&stat).ok();
+                let claims = cluster.daemons[0].client().claims();
+                match (stat.filter(|stat| !stat.contains(") Z ")), claims) {
+                    (None, Ok(claims)) if claims.is_empty() => Ok(()),
+                    other => Err(format!("{other:?}")),
+                }
+            })?;
+            std::fs::remove_file(&file)?;
+        }
+        Ok(())
+    });
+}
+
+#[test]
 fn selected_nodes_are_claimed_until_the_job_ends() {
     with_cluster(&[], |env, cluster| {
         let claims = |node: usize| {

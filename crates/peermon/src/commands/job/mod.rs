@@ -1,5 +1,6 @@
-//! `peermon job`: reports on one job, or lists jobs.
+//! `peermon job`: reports on one job, lists jobs, or cancels one.
 
+mod cancel;
 pub(super) mod list;
 mod report;
 
@@ -11,18 +12,24 @@ use peermon_api::ConnectionExt;
 use peermon_client::Client;
 use peermon_jobs::api::{GetJob, JobOrder, JobState, ListJobs};
 
-/// Report on a running or finished job, or list jobs
+/// Report on a job, list jobs, or cancel one
 ///
 /// Compares what a job of Slurm or of `peermon run` used on all its nodes with what it requested,
 /// and gives advice. Without an ID, it lists the jobs of the last day. See docs/jobs.md.
 #[derive(clap::Args, Debug)]
-#[command(after_help = "\
+#[command(
+    args_conflicts_with_subcommands = true,
+    after_help = "\
 Examples:
   peermon job 4711
   peermon job run-3fa9c01d --json | jq .advice
   peermon job --user ada --last 7d
-  peermon job --unused --last 30d")]
+  peermon job --unused --last 30d
+  peermon job cancel run-3fa9c01d"
+)]
 pub(crate) struct Args {
+    #[command(subcommand)]
+    action: Option<Action>,
     /// A Slurm job ID, or the ID that `peermon run` printed
     #[arg(conflicts_with_all = ["nodes", "last", "since", "unused", "limit"])]
     id: Option<String>,
@@ -44,10 +51,18 @@ pub(crate) struct Args {
     json: bool,
 }
 
+#[derive(clap::Subcommand, Debug)]
+enum Action {
+    Cancel(cancel::Args),
+}
+
 const DEFAULT_SECONDS: f64 = 86_400.0;
 const DIFFERENCES_MAX: usize = 8;
 
 pub(crate) fn run(args: &Args, client: &Client, output: &mut Output<'_>) -> Result<(), Failure> {
+    if let Some(Action::Cancel(args)) = &args.action {
+        return cancel::run(args, client, output);
+    }
     let Some(id) = &args.id else {
         return run_list(args, client, output);
     };

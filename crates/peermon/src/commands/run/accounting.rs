@@ -1,7 +1,7 @@
 //! Makes the command of `peermon run` a job.
 
 use super::Args;
-use super::job::Outcome;
+use super::session::Outcome;
 use crate::Failure;
 use crate::output::Output;
 use peermon_api::gpus::AssignedGpu;
@@ -9,12 +9,13 @@ use peermon_api::{Api, BestNode, ConnectionExt, Error};
 use peermon_collector::RunMarker;
 use peermon_expr::nodeset;
 use peermon_jobs::api::{FinishRun, StartRun};
-use std::time::Instant;
+use std::time::{Duration, Instant};
 
 /// A job that has started.
 pub(super) struct Accounting {
     marker: RunMarker,
-    nodes: String,
+    /// The record of its end, without the duration and the failures.
+    record: FinishRun,
     started: Instant,
 }
 
@@ -35,16 +36,22 @@ impl Accounting {
             memory: args.selection.mem.map(|bytes| bytes as u64),
             gpus: Vec::new(),
         };
-        let nodes = nodeset::fold(nodes.iter().map(|node| node.name.as_str())).text;
+        let record = FinishRun {
+            id: marker.id.clone(),
+            name: marker.name.clone(),
+            nodes: nodeset::fold(nodes.iter().map(|node| node.name.as_str())).text,
+            node_count: nodes.len() as u32,
+            ..FinishRun::default()
+        };
         // Without this, the nodes only find the job later.
         let request = StartRun {
-            nodes: nodes.clone(),
+            nodes: record.nodes.clone(),
         };
         api.call(&request).ok();
 
         Accounting {
             marker,
-            nodes,
+            record,
             started: Instant::now(),
         }
     }
@@ -53,14 +60,17 @@ impl Accounting {
         &self.marker.id
     }
 
-    /// Returns the text before the command, by which `node` recognises the job and its GPUs.
-    pub(super) fn prefix(&self, node: &str, gpus: &[AssignedGpu]) -> String {
-        let marker = RunMarker {
+    pub(super) fn record(&self) -> &FinishRun {
+        &self.record
+    }
+
+    /// Returns the marker by which `node` recognises the job and its GPUs.
+    pub(super) fn marker(&self, node: &str, gpus: &[AssignedGpu]) -> RunMarker {
+        RunMarker {
             node: node.into(),
             gpus: gpus.iter().map(|gpu| gpu.visible_as.clone()).collect(),
             ..self.marker.clone()
-        };
-        marker.prefix()
+        }
     }
 
     /// Records the end, which is the only trace of a job that no node has sampled.
@@ -72,12 +82,9 @@ impl Accounting {
     ) {
         let failed = outcomes.iter().filter(|o| **o != Some(Outcome::Success));
         let recorded = api.call(&FinishRun {
-            id: self.id().into(),
-            name: self.marker.name.clone(),
             seconds: self.started.elapsed().as_secs_f64(),
-            nodes: self.nodes.clone(),
-            node_count: outcomes.len() as u32,
             failed: failed.count() as u32,
+            ..self.record.clone()
         });
         // A viewer may run commands, but not store records.
         if let Err(error) = recorded
@@ -86,5 +93,15 @@ impl Accounting {
             let warning = format!("warning: cannot record the end of {}: {error}", self.id());
             output.hint(&warning).ok();
         }
+    }
+
+    /// Records the end of a job whose `peermon run` was killed after `duration`.
+    pub(super) fn record_killed(api: &dyn Api, record: &FinishRun, duration: Duration) {
+        let record = FinishRun {
+            seconds: duration.as_secs_f64(),
+            failed: record.node_count,
+            ..record.clone()
+        };
+        api.call(&record).ok();
     }
 }

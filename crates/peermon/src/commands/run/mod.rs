@@ -1,50 +1,59 @@
-//! `peermon run`: runs a command on several nodes in parallel.
+//! `peermon run`: runs a job on one node, or on several in parallel.
 
 mod accounting;
-mod job;
+mod guard;
+pub(super) mod remote;
+pub(super) mod session;
+pub(super) mod targets;
 
 use crate::Failure;
-use crate::claiming::{ClaimArgs, choose_request, release_on_error};
-use crate::gpu_claims::{HeldClaim, shell_prefixes};
-use crate::group;
+use crate::claiming::ClaimArgs;
+use crate::gpu_claims::HeldClaim;
 use crate::output::{Output, Progress, sanitise};
 use crate::selection::{CountArg, SelectionArgs, connect_hosts, parse_count, warn_if_too_few};
 use crate::signals;
 use accounting::Accounting;
-use job::{Job, JobEvent, Outcome};
-use peermon_api::{Api, BestNode, ChooseRequest, NodeView, NodesQuery, State};
+use guard::{Guard, Note};
+use peermon_api::{Api, BestNode};
 use peermon_expr::nodeset;
+use remote::RemoteJob;
+use rustix::process::{Pid, Signal, kill_process};
 use serde_json::json;
-use std::collections::{BTreeSet, VecDeque};
+use session::{Outcome, Session, SessionEvent, Streams};
+use std::collections::BTreeMap;
 use std::io::Write;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
-use std::sync::mpsc::{RecvTimeoutError, sync_channel};
-use std::time::Duration;
+use std::sync::mpsc::{SyncSender, sync_channel};
+use std::time::{Duration, Instant};
 
 /// Maximum delay before a signal is noticed.
 const SIGNAL_POLL_INTERVAL: Duration = Duration::from_millis(100);
+/// The time for ssh to restore the terminal and exit after SIGTERM.
+const SSH_EXIT_TIMEOUT: Duration = Duration::from_secs(1);
 
-/// Run a command on the best nodes over ssh
+/// Run a job on the best nodes over ssh
 ///
-/// Each output line is prefixed with the node name. If the command fails on any node, prints a
-/// summary and exits with 1. ssh must be able to log in without a prompt.
+/// The job starts in the current directory, if the node has it. ssh must be able to log in without
+/// a prompt. A single argument is run by the remote shell. Multiple arguments are passed as is.
 ///
-/// A single argument is run by the remote shell. Multiple arguments are quoted and passed as is.
+/// On one node, standard input, the terminal and the exit status pass through. On several, each
+/// output line is prefixed with the node name, and a failure gives a summary and the status 1.
+///
+/// Ctrl-C, a lost connection and `peermon job cancel` end the job with all its processes.
+/// `peermon job` reports on it. Its ID is printed to standard error.
 ///
 /// The requested --cpus and --mem (or one CPU) are reserved on each node for a minute, or until its
 /// command finishes. The requested --gpus are reserved until then, and named in CUDA_VISIBLE_DEVICES
 /// or ROCR_VISIBLE_DEVICES.
-///
-/// The command is a job, on which `peermon job` reports. Its ID is printed to standard error.
 #[derive(clap::Args, Debug)]
 #[command(after_help = "\
 Examples:
-  peermon run -n 4 -- hostname
-  peermon run -n 4 --mem 8G -- 'cd /data && ls | wc -l'
   peermon run --gpus 2 -- python train.py
+  peermon run --gpus 1 --wait --detach -- python train.py
+  peermon run -w 'gpu[01-04]' --gpus 1 -- bash
+  peermon run -n 4 --mem 8G -- 'cd /data && ls | wc -l'
   peermon run --nodes 'node[1-8]' -- systemctl is-active chrony
-  peermon run --group up -- uptime
   peermon run --group up --json -- uname -r | jq -r 'select(.line) | .line'")]
 pub(crate) struct Args {
     #[command(flatten)]
@@ -53,19 +62,37 @@ pub(crate) struct Args {
     selection: SelectionArgs,
     #[command(flatten)]
     claiming: ClaimArgs,
-    /// Node name, node set or group to run on, regardless of state. --label, --zone and --where
-    /// still apply
-    #[arg(
-        long,
-        short = 'w',
-        value_name = "SET",
-        conflicts_with = "group",
-        conflicts_with_all = RANKING_OPTIONS
-    )]
+    /// Node name, node set or group. With -n, --wait, or a request such as --gpus or --mem, choose
+    /// the best of them. Otherwise run on all of them, regardless of state
+    #[arg(long, short = 'w', value_name = "SET", conflicts_with = "group")]
     nodes: Option<String>,
     /// Run on every node in a group (see `peermon groups`). --label, --zone and --where still apply
-    #[arg(long, value_name = "GROUP", conflicts_with_all = RANKING_OPTIONS)]
+    #[arg(long, value_name = "GROUP", conflicts_with_all = PLACEMENT_OPTIONS)]
     group: Option<String>,
+    /// Wait until enough nodes are eligible, for at most this long. This is no queue: waiting jobs
+    /// start in any order
+    #[arg(
+        long,
+        value_name = "DURATION",
+        num_args = 0..=1,
+        require_equals = true,
+        value_parser = crate::duration::parse_seconds
+    )]
+    #[allow(clippy::option_option, reason = "clap's type for an optional value")]
+    wait: Option<Option<f64>>,
+    /// Leave the job running with its output in a file, and print its ID
+    #[arg(long, short, conflicts_with = "no_job")]
+    detach: bool,
+    /// Output file of a detached job, on its node. With several nodes, their names are appended
+    /// [default: peermon-ID.out]
+    #[arg(
+        long,
+        short,
+        value_name = "FILE",
+        requires = "detach",
+        value_parser = clap::builder::NonEmptyStringValueParser::new()
+    )]
+    output: Option<String>,
     /// Use addresses instead of names
     #[arg(long, short = 'I')]
     addresses: bool,
@@ -75,15 +102,15 @@ pub(crate) struct Args {
     /// Extra argument for ssh, such as --ssh-option=-luser (repeatable)
     #[arg(long, value_name = "OPTION", allow_hyphen_values = true)]
     ssh_option: Vec<String>,
-    /// Send the command unchanged, without the prefix that makes it a job. Use it if the nodes
-    /// allow only certain commands
+    /// Send the command unchanged, as ssh does: it starts in the home directory, and nothing ends
+    /// its processes. Use it to start a daemon, or if the nodes allow only certain commands
     #[arg(long)]
     no_job: bool,
     /// Print JSON Lines: node, id, job, stream (out or err) and line for output; node, id, job,
     /// success and, on failure, reason when a command exits
     #[arg(long)]
     json: bool,
-    /// Hide the progress bar and the job's ID
+    /// Hide the progress bar, the job's ID and the reasons for waiting
     #[arg(long, short)]
     quiet: bool,
     /// Command to run
@@ -91,9 +118,9 @@ pub(crate) struct Args {
     command: Vec<String>,
 }
 
-/// Options that conflict with `--nodes` and `--group`. Ignoring them silently would run the command
-/// on more nodes than intended.
-const RANKING_OPTIONS: [&str; 9] = [
+/// Options that conflict with `--group`. Ignoring them silently would run the command on more nodes
+/// than intended.
+const PLACEMENT_OPTIONS: [&str; 10] = [
     "n",
     "cpus",
     "mem",
@@ -103,58 +130,89 @@ const RANKING_OPTIONS: [&str; 9] = [
     "select",
     "order",
     "claim",
+    "wait",
 ];
 
-pub(crate) fn run(args: &Args, service: &dyn Api, output: &mut Output<'_>) -> Result<(), Failure> {
-    let job_id = (!args.no_job).then(Accounting::new_id).transpose()?;
-    // Before claiming, so that a signal cannot leave the claims behind.
-    let stop = register_signals()?;
-    let mut targets = select_targets(args, service, job_id.clone(), output)?;
-    warn_if_too_few(args.count.n, targets.nodes.len(), output)?;
-    if let Some(id) = job_id {
-        let job = Accounting::start(id, args, service, &targets.nodes);
-        if !args.quiet && !args.json {
-            output.hint(&format!("Job {0}; see `peermon job {0}`.", job.id()))?;
-        }
-        targets.job = Some(job);
+impl Args {
+    /// Returns whether the best nodes are chosen, instead of all that were named.
+    fn uses_placement(&self) -> bool {
+        let query = self.selection.query(None);
+        let has_request = query.cpus.is_some()
+            || query.mem.is_some()
+            || query.gpus.is_some()
+            || query.gpu_count() > 0
+            || query.select.is_some()
+            || !query.order.is_empty()
+            || self.count.n.is_some()
+            || self.claiming.claim.is_some()
+            || self.wait.is_some();
+        self.group.is_none() && (self.nodes.is_none() || has_request)
     }
 
-    let mut outcomes = vec![None; targets.nodes.len()];
-    let result = run_jobs(args, service, &mut targets, &stop, &mut outcomes, output);
+    /// Returns whether one node was asked for. The form of the output must not depend on how many
+    /// members a group happens to have.
+    fn asks_for_one_node(&self) -> bool {
+        match &self.nodes {
+            _ if self.uses_placement() => self.count.n.is_none_or(|n| n == 1),
+            Some(set) => !set.contains(['@', '=', '*']) && set != "all",
+            None => false,
+        }
+    }
+}
 
-    let unfinished: Vec<usize> = (0..outcomes.len())
-        .filter(|i| outcomes[*i].is_none())
-        .collect();
+pub(crate) fn run(args: &Args, api: &dyn Api, output: &mut Output<'_>) -> Result<(), Failure> {
+    if guard::is_guard() {
+        guard::serve(api);
+        return Ok(());
+    }
+
+    let job_id = (!args.no_job).then(Accounting::new_id).transpose()?;
+    let directory = remote::current_directory().map_err(|e| {
+        Failure::new(format!(
+            "cannot read the current directory: {e}; change to another"
+        ))
+    })?;
+    // Before claiming, so that a signal cannot leave the claims behind.
+    let stop = register_signals()?;
+    let targets = targets::select(args, api, job_id.clone(), &stop, output)?;
+    if targets.nodes.is_empty() {
+        die_from(stop.load(Ordering::Relaxed));
+    }
+
+    let mut guard = Guard::spawn();
+    let claims = targets.claims.iter().map(HeldClaim::new).collect();
+    guard.tell(&Note::Claims(targets.claims));
+    let job = job_id.map(|id| Accounting::start(id, args, api, &targets.nodes));
+    if let Some(job) = &job {
+        guard.tell(&Note::Job(job.record().clone()));
+    }
+    let is_single = targets.nodes.len() == 1 && args.asks_for_one_node();
+    let mut run = Run {
+        args,
+        api,
+        directory,
+        streams: if is_single && !args.json && !args.detach {
+            Streams::Attached
+        } else {
+            Streams::Lines
+        },
+        is_single,
+        outcomes: vec![None; targets.nodes.len()],
+        nodes: targets.nodes,
+        claims,
+        gpu_prefixes: targets.gpu_prefixes,
+        job,
+        guard,
+        sessions: BTreeMap::new(),
+    };
+
+    let result = run.execute(&stop, output);
     // Closing terminals and `timeout` signal twice in a row. Reset the flag so that only a later
     // signal interrupts the cleanup.
     let signal = stop.swap(0, Ordering::Relaxed);
-    for i in unfinished
-        .iter()
-        .take_while(|_| stop.load(Ordering::Relaxed) == 0)
-    {
-        release(&mut targets.claims, service, *i);
-    }
-    if let Some(job) = targets.job.as_ref()
-        && stop.load(Ordering::Relaxed) == 0
-    {
-        job.finish(service, &outcomes, output);
-    }
-    if signal > 0 {
-        // Die from the signal, so that Ctrl-C also stops a calling shell loop.
-        drop(signal_hook::low_level::emulate_default_handler(
-            signal as i32,
-        ));
-    }
-
-    match result {
-        Err(Failure::OutputClosed) if !unfinished.is_empty() => Err(Failure::new(format!(
-            "standard output was closed before the command finished on {} of {} nodes",
-            unfinished.len(),
-            outcomes.len()
-        ))),
-        Ok(()) | Err(Failure::OutputClosed) => summarise(&targets.nodes, &outcomes),
-        Err(e) => Err(e),
-    }
+    run.clean_up(&stop, output);
+    die_from(signal);
+    run.conclude(result, output)
 }
 
 /// Returns a cell that holds the last termination signal received, or 0.
@@ -167,220 +225,254 @@ fn register_signals() -> Result<Arc<AtomicUsize>, Failure> {
     Ok(stop)
 }
 
-/// Runs the command on all targets and prints their output. Returns early on a signal.
-fn run_jobs(
-    args: &Args,
-    service: &dyn Api,
-    targets: &mut Targets,
-    stop: &AtomicUsize,
-    outcomes: &mut [Option<Outcome>],
-    output: &mut Output<'_>,
-) -> Result<(), Failure> {
-    let nodes = &targets.nodes;
-    let hosts = connect_hosts(service, nodes, args.addresses)?;
-    let mut command = job::remote_command(&args.command);
-    if targets.job.is_some() {
-        command = peermon_collector::RunMarker::keep_shell(command);
+/// Dies from `signal` unless it is 0, so that Ctrl-C also stops a calling shell loop.
+fn die_from(signal: usize) {
+    if signal > 0 {
+        signal_hook::low_level::emulate_default_handler(signal as i32).ok();
     }
-    let job_id = targets.job.as_ref().map(Accounting::id);
-    let width = nodes
-        .iter()
-        .map(|n| n.name.chars().count())
-        .max()
-        .unwrap_or_default();
-
-    let mut waiting: VecDeque<usize> = (0..nodes.len()).collect();
-    let (sender, events) = sync_channel(job::EVENT_QUEUE_CAPACITY);
-    let mut progress = Progress::new(!args.quiet && !args.json);
-    let mut running = 0;
-    let mut done = 0;
-
-    while done < nodes.len() && stop.load(Ordering::Relaxed) == 0 {
-        while running < args.parallel
-            && let Some(index) = waiting.pop_front()
-        {
-            let devices = targets
-                .claims
-                .get(index)
-                .map_or(&[][..], HeldClaim::devices);
-            let prefix = (targets.job.as_ref()).map(|job| job.prefix(&nodes[index].name, devices));
-            let gpus = targets.gpu_prefixes.get(index).map_or("", String::as_str);
-            let command = prefix.unwrap_or_default() + gpus + &command;
-            let job = Job {
-                index,
-                host: &hosts[index],
-                options: &args.ssh_option,
-                command: &command,
-            };
-            job::start(&job, &sender);
-            running += 1;
-        }
-
-        for claim in &mut targets.claims {
-            claim.keep(service, output);
-        }
-
-        match events.recv_timeout(SIGNAL_POLL_INTERVAL) {
-            Ok(JobEvent::Line {
-                index,
-                is_stderr,
-                line,
-            }) => {
-                if args.json {
-                    let line = String::from_utf8_lossy(&line);
-                    let node = &nodes[index];
-                    let stream = if is_stderr { "err" } else { "out" };
-                    output.json_line(&json!({
-                        "node": node.name,
-                        "id": node.id,
-                        "job": job_id,
-                        "stream": stream,
-                        "line": line,
-                    }))?;
-                    continue;
-                }
-
-                progress.hide(output)?;
-                let name = sanitise(&nodes[index].name);
-                let writer: &mut dyn Write = if is_stderr { output.hints } else { output.out };
-                write!(writer, "{name:width$}: ")?;
-                writer.write_all(&line)?;
-                writeln!(writer)?;
-                writer.flush()?;
-            }
-            Ok(JobEvent::Exit { index, outcome }) => {
-                release(&mut targets.claims, service, index);
-                running -= 1;
-                done += 1;
-                outcomes[index] = Some(outcome);
-                if args.json {
-                    let node = &nodes[index];
-                    let outcome = &outcomes[index];
-                    let mut event = json!({
-                        "node": node.name,
-                        "id": node.id,
-                        "job": job_id,
-                        "success": *outcome == Some(Outcome::Success),
-                    });
-                    if let Some(Outcome::Failed(reason)) = outcome {
-                        event["reason"] = reason.as_str().into();
-                    }
-                    output.json_line(&event)?;
-                }
-            }
-            Err(RecvTimeoutError::Timeout) => continue,
-            // Unreachable while `sender` is in scope.
-            Err(RecvTimeoutError::Disconnected) => break,
-        }
-        progress.show(done, nodes.len(), "done", output)?;
-    }
-    progress.hide(output)
 }
 
-/// The nodes to run on and their claims.
-struct Targets {
+/// A job whose nodes have been chosen. The lists have the order of `nodes`.
+struct Run<'a> {
+    args: &'a Args,
+    api: &'a dyn Api,
+    directory: String,
+    streams: Streams,
+    /// Whether one node was asked for, so that its output and status need no name.
+    is_single: bool,
     nodes: Vec<BestNode>,
-    /// The claim on each node; empty if nothing was claimed.
     claims: Vec<HeldClaim>,
-    /// The text that limits each node's command to its GPUs; empty if nodes were named.
     gpu_prefixes: Vec<String>,
+    outcomes: Vec<Option<Outcome>>,
     job: Option<Accounting>,
+    guard: Guard,
+    /// The running ssh processes, by the index of their node.
+    sessions: BTreeMap<usize, Pid>,
 }
 
-fn release(claims: &mut [HeldClaim], service: &dyn Api, index: usize) {
-    if let Some(claim) = claims.get_mut(index) {
-        claim.release(service);
+impl Run<'_> {
+    /// Runs the command on all nodes and prints their output. Returns early on a signal.
+    fn execute(&mut self, stop: &AtomicUsize, output: &mut Output<'_>) -> Result<(), Failure> {
+        let count = self.nodes.len();
+        let hosts = connect_hosts(self.api, &self.nodes, self.args.addresses)?;
+        warn_if_too_few(self.args.count.n, count, output)?;
+        let is_verbose = !self.args.quiet && !self.args.json;
+        if let Some(job) = self.job.as_ref().filter(|_| is_verbose) {
+            let place = match self.nodes.as_slice() {
+                [only] => sanitise(&only.name),
+                _ => format!("{count} nodes"),
+            };
+            output.hint(&format!(
+                "Job {0} on {place}; see `peermon job {0}`.",
+                job.id()
+            ))?;
+        }
+
+        let names = self.nodes.iter().map(|node| node.name.chars().count());
+        let width = names.max().unwrap_or_default();
+        let cancellation = self.job_id().map(remote::cancellation_notice);
+        let (sender, events) = sync_channel(session::EVENT_QUEUE_CAPACITY);
+        let mut progress = Progress::new(is_verbose && !self.is_single);
+        let mut started = 0;
+        let mut done = 0;
+
+        while done < count && stop.load(Ordering::Relaxed) == 0 {
+            while started < count && started - done < self.args.parallel {
+                self.start(started, &hosts[started], &sender);
+                started += 1;
+            }
+            for claim in &mut self.claims {
+                claim.keep(self.api, output);
+            }
+
+            match events.recv_timeout(SIGNAL_POLL_INTERVAL) {
+                Ok(SessionEvent::Line {
+                    index,
+                    is_stderr,
+                    line,
+                }) => {
+                    progress.hide(output)?;
+                    self.print_line(index, is_stderr, &line, width, output)?;
+                    // Nodes that are still waiting for their turn must not start it.
+                    let notice = cancellation.as_ref().filter(|_| is_stderr && count > 1);
+                    if notice.is_some_and(|notice| line.ends_with(notice.as_bytes())) {
+                        return Err(Failure::new("the job was cancelled"));
+                    }
+                }
+                Ok(SessionEvent::Exit { index, outcome }) => {
+                    done += 1;
+                    self.handle_exit(index, outcome, output)?;
+                }
+                Err(_) => continue,
+            }
+            progress.show(done, count, "done", output)?;
+        }
+        progress.hide(output)
     }
-}
 
-fn select_targets(
-    args: &Args,
-    service: &dyn Api,
-    job: Option<String>,
-    output: &mut Output<'_>,
-) -> Result<Targets, Failure> {
-    if args.nodes.is_none() && args.group.is_none() {
-        let query = args.selection.query(args.count.n);
-        let request = ChooseRequest {
-            job: job.filter(|_| query.gpu_count() > 0),
-            ..choose_request(query, args.claiming.claim, None)
+    fn job_id(&self) -> Option<&str> {
+        self.job.as_ref().map(Accounting::id)
+    }
+
+    fn start(&mut self, index: usize, host: &str, events: &SyncSender<SessionEvent>) {
+        let session = Session {
+            index,
+            host,
+            options: &self.args.ssh_option,
+            command: &self.remote_command(index),
+            streams: self.streams,
         };
-        let response = args.claiming.send(service, &request, output)?;
-        let prefixes = || shell_prefixes(service, &request.query, &response);
-        return Ok(Targets {
-            gpu_prefixes: release_on_error(service, &response, prefixes)?,
-            claims: response.claims.iter().map(HeldClaim::new).collect(),
-            nodes: response.best,
-            job: None,
+        if let Some(pid) = session.start(events) {
+            self.sessions.insert(index, pid);
+            let pid = pid.as_raw_pid();
+            self.guard.tell(&Note::Started { index, pid });
+        }
+    }
+
+    fn remote_command(&self, index: usize) -> String {
+        let gpu_prefix = self.gpu_prefixes.get(index).map_or("", String::as_str);
+        let Some(job) = &self.job else {
+            return gpu_prefix.to_string() + &remote::command_line(&self.args.command);
+        };
+
+        let name = &self.nodes[index].name;
+        let devices = self.claims.get(index).map_or(&[][..], HeldClaim::devices);
+        let mut file = (self.args.output.clone()).unwrap_or(format!("peermon-{}.out", job.id()));
+        if !self.is_single {
+            // The nodes may share the directory.
+            file += &format!(".{}", name.replace('/', "_"));
+        }
+        let remote = RemoteJob {
+            marker: &job.marker(name, devices),
+            directory: &self.directory,
+            output: self.args.detach.then_some(&file),
+            gpu_prefix,
+            command: &self.args.command,
+        };
+        remote.start()
+    }
+
+    fn print_line(
+        &self,
+        index: usize,
+        is_stderr: bool,
+        line: &[u8],
+        width: usize,
+        output: &mut Output<'_>,
+    ) -> Result<(), Failure> {
+        let node = &self.nodes[index];
+        if self.args.json {
+            return output.json_line(&json!({
+                "node": node.name,
+                "id": node.id,
+                "job": self.job_id(),
+                "stream": if is_stderr { "err" } else { "out" },
+                "line": String::from_utf8_lossy(line),
+            }));
+        }
+
+        // With --detach, standard output has only the job's ID.
+        let is_hint = is_stderr || self.args.detach;
+        let writer: &mut dyn Write = if is_hint { output.hints } else { output.out };
+        if !self.is_single {
+            write!(writer, "{:width$}: ", sanitise(&node.name))?;
+        }
+        writer.write_all(line)?;
+        writeln!(writer)?;
+        Ok(writer.flush()?)
+    }
+
+    fn handle_exit(
+        &mut self,
+        index: usize,
+        outcome: Outcome,
+        output: &mut Output<'_>,
+    ) -> Result<(), Failure> {
+        self.sessions.remove(&index);
+        let detached = self.args.detach && outcome == Outcome::Success;
+        if let Some(claim) = self.claims.get_mut(index).filter(|_| !detached) {
+            claim.release(self.api);
+        }
+        self.guard.tell(&Note::Exited { index, detached });
+
+        let reason = outcome.reason();
+        self.outcomes[index] = Some(outcome);
+        if !self.args.json {
+            return Ok(());
+        }
+        let node = &self.nodes[index];
+        let mut event = json!({
+            "node": node.name,
+            "id": node.id,
+            "job": self.job_id(),
+            "success": reason.is_none(),
         });
+        if let Some(reason) = reason {
+            event["reason"] = reason.into();
+        }
+        output.json_line(&event)
     }
 
-    let mut query = NodesQuery {
-        all: true,
-        conditions: filter_conditions(&args.selection),
-        ..NodesQuery::default()
-    };
-    if let Some(group) = &args.group {
-        let condition = group::condition(group);
-        group::ensure_exists(service, group, &condition)?;
-        query.conditions.push(condition);
+    /// Returns whether the job was left running on some node.
+    fn is_detached(&self) -> bool {
+        self.args.detach && self.outcomes.contains(&Some(Outcome::Success))
     }
 
-    let mut found = service.nodes(&query)?;
-    let is_gone = |n: &NodeView| matches!(n.state, State::Down | State::Left);
-    if let Some(set) = &args.nodes {
-        super::nodes::retain_nodeset(&mut found, set, service)?;
-        // A reinstalled machine leaves a dead entry with the same name. Do not run there twice.
-        let live_names = service
-            .nodes(&NodesQuery::default())?
-            .into_iter()
-            .filter(|n| !is_gone(n))
-            .map(|n| n.name);
-        let live_names: BTreeSet<String> = live_names.collect();
-        found.retain(|n| !is_gone(n) || !live_names.contains(&n.name));
-    } else {
-        // Label groups also match dead nodes.
-        found.retain(|n| !is_gone(n));
-    }
-    if found.is_empty() {
-        return Err(Failure::new("no matching nodes; see `peermon nodes`"));
+    /// Ends what is still running, and records the job. After another signal, the guard does that.
+    fn clean_up(&mut self, stop: &AtomicUsize, output: &mut Output<'_>) {
+        // Each node ends its part of the job when its connection closes.
+        for pid in self.sessions.values() {
+            kill_process(*pid, Signal::TERM).ok();
+        }
+        let deadline = Instant::now() + SSH_EXIT_TIMEOUT;
+        let is_running = |pid: &Pid| rustix::process::test_kill_process(*pid).is_ok();
+        while self.sessions.values().any(is_running) && Instant::now() < deadline {
+            std::thread::sleep(SIGNAL_POLL_INTERVAL / 10);
+        }
+
+        for index in (0..self.nodes.len()).filter(|index| self.outcomes[*index].is_none()) {
+            if stop.load(Ordering::Relaxed) != 0 {
+                return;
+            }
+            if let Some(claim) = self.claims.get_mut(index) {
+                claim.release(self.api);
+            }
+            let detached = false;
+            self.guard.tell(&Note::Exited { index, detached });
+        }
+        if let Some(job) = self.job.as_ref().filter(|_| !self.is_detached()) {
+            job.finish(self.api, &self.outcomes, output);
+        }
+        self.guard.tell(&Note::Finished);
     }
 
-    let to_target = |n: NodeView| BestNode {
-        address: n
-            .addresses
-            .first()
-            .and_then(|a| a.parse().ok())
-            .map_or(String::new(), |a: std::net::SocketAddr| a.ip().to_string()),
-        age_seconds: n.age_seconds.unwrap_or_default(),
-        name: n.name,
-        id: n.id,
-        score: 0.0,
-        busy: false,
-        reasons: Vec::new(),
-    };
-    Ok(Targets {
-        nodes: found.into_iter().map(to_target).collect(),
-        claims: Vec::new(),
-        gpu_prefixes: Vec::new(),
-        job: None,
-    })
-}
+    /// Turns the outcomes into the result of the command.
+    fn conclude(
+        &self,
+        result: Result<(), Failure>,
+        output: &mut Output<'_>,
+    ) -> Result<(), Failure> {
+        if let Some(id) = self.job_id()
+            && self.is_detached()
+            && !self.args.json
+        {
+            output.line(id)?;
+        }
 
-/// Converts `--where`, `--label` and `--zone` to filter expressions.
-fn filter_conditions(selection: &SelectionArgs) -> Vec<String> {
-    let labels = selection.label.iter().map(|l| group::label_condition(l));
-    let zone = selection
-        .zone
-        .iter()
-        .map(|z| format!("zone == {}", group::quote(z)));
-    selection
-        .conditions
-        .iter()
-        .cloned()
-        .chain(labels)
-        .chain(zone)
-        .collect()
+        let unfinished = self.outcomes.iter().filter(|o| o.is_none()).count();
+        match (result, self.outcomes.as_slice()) {
+            (Err(Failure::OutputClosed), _) if unfinished > 0 => Err(Failure::new(format!(
+                "standard output was closed before the command finished on {unfinished} of {} nodes",
+                self.nodes.len()
+            ))),
+            (Ok(()), [Some(Outcome::Exited(code))]) if self.is_single => {
+                output.out.flush()?;
+                std::process::exit(*code)
+            }
+            (Ok(()) | Err(Failure::OutputClosed), outcomes) => summarise(&self.nodes, outcomes),
+            (Err(e), _) => Err(e),
+        }
+    }
 }
 
 /// Returns an error that groups the failed nodes by reason, if any failed.
@@ -388,13 +480,13 @@ fn summarise(nodes: &[BestNode], outcomes: &[Option<Outcome>]) -> Result<(), Fai
     let mut by_reason: Vec<(String, Vec<&str>)> = Vec::new();
     for (node, outcome) in nodes.iter().zip(outcomes) {
         let reason = match outcome {
-            Some(Outcome::Success) => continue,
-            Some(Outcome::Failed(reason)) => reason.as_str(),
-            None => "did not finish",
+            Some(outcome) => outcome.reason(),
+            None => Some("did not finish".into()),
         };
+        let Some(reason) = reason else { continue };
         match by_reason.iter_mut().find(|k| k.0 == reason) {
             Some(entry) => entry.1.push(&node.name),
-            None => by_reason.push((reason.to_string(), vec![&node.name])),
+            None => by_reason.push((reason, vec![&node.name])),
         }
     }
     if by_reason.is_empty() {
@@ -424,25 +516,6 @@ mod tests {
     use crate::testing::FakeService;
     use peermon_api::BestQuery;
     use peermon_api::Service;
-
-    #[test]
-    fn selection_options_become_filters() {
-        let selection = SelectionArgs {
-            label: vec!["role=web".into(), "ssd".into()],
-            zone: Some("rack \"7\"".into()),
-            conditions: vec!["me".into()],
-            ..SelectionArgs::default()
-        };
-        assert_eq!(
-            filter_conditions(&selection),
-            [
-                "me",
-                "label.\"role\" == \"web\"",
-                "tag(\"ssd\")",
-                "zone == \"rack \\\"7\\\"\""
-            ]
-        );
-    }
 
     #[test]
     fn failures_are_grouped_by_reason() {

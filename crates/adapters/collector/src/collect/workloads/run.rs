@@ -18,9 +18,6 @@ use std::os::unix::fs::DirEntryExt;
 
 /// The start of a marker. `true` ignores its arguments in every shell.
 const MARKER: &str = "true peermon-job ";
-/// A shell with a trap does not replace itself with its last command, which would remove the
-/// marker. csh, which sets `$shell`, has no traps.
-const KEEP_SHELL: &str = r#"test -n "$shell" || trap true EXIT"#;
 /// Commands that run the program after them, and words that say nothing about a job.
 const WRAPPERS: [&str; 5] = ["env", "exec", "nice", "nohup", "time"];
 const KEYWORDS: [&str; 6] = ["export", "for", "if", "set", "source", "while"];
@@ -65,7 +62,7 @@ impl RunMarker {
         name.filter(|name| is_name(name)).unwrap_or_default().into()
     }
 
-    /// Returns the text to put before a shell command. It works in POSIX shells, csh and fish.
+    /// Returns the text to put before the script of the job's shell, which must outlive the job.
     pub fn prefix(&self) -> String {
         let mut text = format!("{MARKER}{}", self.id);
         let fields = [
@@ -78,16 +75,7 @@ impl RunMarker {
         for (key, value) in fields {
             text.extend(value.map(|value| format!(" {key}={value}")));
         }
-        format!("{text}; {KEEP_SHELL}; ")
-    }
-
-    /// Returns a shell command that does the same as `command`, but leaves the marked shell running.
-    pub fn keep_shell(command: String) -> String {
-        let mut words = command.split(|c: char| c.is_whitespace() || ";&|(){}".contains(c));
-        if !words.any(|word| word == "exec") {
-            return command;
-        }
-        format!(r#""$SHELL" -c '{}'"#, command.replace('\'', r"'\''"))
+        text + "; "
     }
 
     pub(crate) fn parse(command: &str) -> Option<RunMarker> {
@@ -470,6 +458,7 @@ mod tests {
         for (command, name) in [
             ("./bin/solver --key secret", "solver"),
             ("cd /data && python3 train.py", "python3"),
+            ("cd / && exec nohup prog", "prog"),
             ("KEY=a/secret solver", ""),
             ("'my program'", ""),
             ("", ""),
@@ -479,20 +468,10 @@ mod tests {
     }
 
     #[test]
-    fn command_with_exec_does_not_replace_the_shell() {
-        let command = RunMarker::keep_shell("cd / && exec echo 'it works'".into());
-        let mut shell = Command::new("sh");
-        shell.args(["-c", &format!("{command}; echo kept")]);
-        let output = shell.env("SHELL", "sh").output().expect("a shell");
-        assert_eq!(output.stdout, b"it works\nkept\n");
-        assert_eq!(RunMarker::program_name("cd / && exec nohup prog"), "prog");
-    }
-
-    #[test]
     fn real_shells_keep_the_marker_and_the_exit_code() {
         for shell in ["sh", "bash"] {
             let marker = marker(std::process::id());
-            let command = format!("{}sh -c 'echo; read line; exit 7'", marker.prefix());
+            let command = format!("{}echo; read line; exit 7", marker.prefix());
             let mut child = (Command::new(shell).args(["-c", &command]))
                 .stdin(Stdio::piped())
                 .stdout(Stdio::piped())
