@@ -2,6 +2,7 @@ import { render } from "preact";
 import { useEffect, useRef, useState } from "preact/hooks";
 import { Banner, Header, SectionBar } from "./app/header";
 import { Help } from "./app/help";
+import { LOGIN_PATH, Login } from "./app/login";
 import { startLiveUpdates } from "./cluster/live";
 import { announcement, navigate, route, theme } from "./dom";
 import { NodePage } from "./views/node";
@@ -44,7 +45,7 @@ function App() {
         return;
       const shortcut = VIEWS.find(({ key }) => key === e.key);
       if (e.key === "/")
-        document.getElementById(route.value.view === "nodes" ? "filter" : "search")?.focus();
+        (document.getElementById("filter") ?? document.getElementById("search"))?.focus();
       else if (e.key === "?") setHelp(true);
       else if (e.key === "t") document.querySelector<HTMLElement>("[data-theme-switch]")?.click();
       else if (e.key === "Escape" && route.value.view === "node") history.back();
@@ -94,6 +95,13 @@ function App() {
   );
 }
 
+function start() {
+  if (location.pathname === LOGIN_PATH) history.replaceState(null, "", `/${location.hash}`);
+  startLiveUpdates();
+  render(<App />, page);
+}
+
+const page = document.getElementById("page")!;
 void theme.value;
-startLiveUpdates();
-render(<App />, document.getElementById("page")!);
+if (location.pathname === LOGIN_PATH) render(<Login onDone={start} />, page);
+else start();

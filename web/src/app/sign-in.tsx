@@ -47,8 +47,7 @@ function SignIn(props: { reason: string; name: string | undefined; finish(ok: bo
   const maySignOut = props.name && !caller.value?.identity.startsWith("token:proxy:");
 
   const signIn = async () => {
-    const secret = text.trim();
-    await (/^pmk1-/i.test(secret) ? signInWithKey(secret) : signInWithToken(secret));
+    await signInWith(text);
     props.finish(true);
   };
 
@@ -111,6 +110,12 @@ function SignIn(props: { reason: string; name: string | undefined; finish(ok: bo
       </form>
     </dialog>
   );
+}
+
+/** Checks a key or token, and uses it for this tab's requests. */
+export function signInWith(text: string): Promise<void> {
+  const secret = text.trim();
+  return /^pmk1-/i.test(secret) ? signInWithKey(secret) : signInWithToken(secret);
 }
 
 async function signInWithKey(text: string) {

@@ -19,10 +19,11 @@ const RELOAD_TIMEOUT: Duration = Duration::from_secs(3);
 /// Variable that holds the path of the configuration file.
 const CONFIG_VARIABLE: &str = "PEERMON_CONFIG";
 /// Variables that are not options.
-const OTHER_VARIABLES: [&str; 4] = [
+const OTHER_VARIABLES: [&str; 5] = [
     CONFIG_VARIABLE,
     "PEERMON_ADMIN_KEY",
     "PEERMON_API",
+    "PEERMON_JOB_ID",
     "PEERMON_TOKEN",
 ];
 

@@ -292,7 +292,8 @@ options! {
     /// API options.
     "api." => pub struct Api {
         /// Listen address of the HTTP API and web UI, or "" to disable them. A loopback
-        /// address is open to all local users; any other address requires api.token_file.
+        /// address is open to all local users; any other address requires api.token_file
+        /// or api.anonymous_viewers.
         /// With 0.0.0.0 or `[::]`, peers poll /healthz and avoid this node if it stops
         /// responding.
         #[serde(with = "Listener")]
@@ -313,6 +314,12 @@ options! {
         /// daemon's own user. All other local users have the user role.
         #[serde(with = "Optional::<Parsed<String>>")]
         admin_group: Option<String> = None, Restart;
+
+        /// Up to 256 networks, such as "10.1.0.0/24", whose clients may read without a login.
+        /// They see all that the viewer role does: metrics, history, alerts, settings, and the
+        /// names of users, jobs and processes. An empty list allows none.
+        #[serde(with = "Networks")]
+        anonymous_viewers: AllowList = AllowList::default(), Restart;
 
         /// HTTPS address of the API and web UI, or "" to disable it. Unless it is
         /// a loopback address, requests need a token from `peermon token add`.

@@ -39,6 +39,7 @@ pub(super) fn check(config: &Config) -> Result<(), ConfigError> {
     if let Some(http) = config.api.http
         && !http.ip().is_loopback()
         && config.api.token_file.is_none()
+        && config.api.anonymous_viewers.0.is_empty()
     {
         return invalid(format!(
             "api.http ({http}) is reachable from other hosts; set api.token_file (--token-file) \

@@ -3,26 +3,22 @@
 use crate::challenge::Challenges;
 use crate::clients::Client;
 use crate::error::ApiError;
-use crate::sessions::{Sessions, session_id};
+use crate::server::Config;
+use crate::sessions::{Login, Sessions, session_id};
 use crate::users::Users;
-use crate::{origin, proxy};
+use crate::{assets, login, origin, proxy};
 use axum::http::request::Parts;
 use axum::http::{HeaderMap, StatusCode, Version, header};
 use peermon_api::signing::{CHALLENGE_PATH, RequestProof};
 use peermon_api::{Authenticate, Caller, Error, Identity, Role};
+use peermon_model::IpPrefix;
 use std::net::{IpAddr, SocketAddr};
 use std::sync::Arc;
-use std::time::Instant;
+use std::time::SystemTime;
 use subtle::ConstantTimeEq;
 
 /// Paths that need no authentication.
-pub(crate) const PUBLIC_PATHS: &[&str] = &[
-    "/healthz",
-    "/login",
-    "/login.css",
-    "/logout",
-    CHALLENGE_PATH,
-];
+pub(crate) const PUBLIC_PATHS: &[&str] = &["/healthz", "/login", "/logout", CHALLENGE_PATH];
 
 const ANONYMOUS: Caller = Caller {
     identity: Identity::Anonymous,
@@ -69,6 +65,7 @@ pub(crate) enum Credential {
 pub(crate) struct Access {
     file_token: Option<String>,
     proxy_secret: Option<String>,
+    anonymous_viewers: Vec<IpPrefix>,
     tokens: Option<Arc<dyn Authenticate>>,
     users: Users,
     pub(crate) sessions: Sessions,
@@ -76,18 +73,21 @@ pub(crate) struct Access {
 }
 
 impl Access {
-    pub(crate) fn new(
-        file_token: Option<String>,
-        proxy_secret: Option<String>,
-        tokens: Option<Arc<dyn Authenticate>>,
-        admin_group: Option<String>,
-    ) -> Access {
+    pub(crate) fn new(config: &Config, tokens: Option<Arc<dyn Authenticate>>) -> Access {
+        for network in &config.anonymous_viewers {
+            tracing::info!(
+                %network,
+                "clients may read metrics, alerts, settings and the names of users and processes \
+                 without a login"
+            );
+        }
         Access {
-            file_token,
-            proxy_secret,
+            file_token: config.token.clone(),
+            proxy_secret: config.proxy_secret.clone(),
+            anonymous_viewers: config.anonymous_viewers.clone(),
             tokens,
-            users: Users::new(admin_group),
-            sessions: Sessions::default(),
+            users: Users::new(config.admin_group.clone()),
+            sessions: Sessions::load(config.sessions_file.clone()),
             challenges: Challenges::new(),
         }
     }
@@ -99,11 +99,16 @@ impl Access {
         transport: Transport,
     ) -> Result<(Caller, Credential), ApiError> {
         origin::check_fetch_metadata(&request.method, request.uri.path(), &request.headers)?;
-        if self.needs_token(transport) && PUBLIC_PATHS.contains(&request.uri.path()) {
+        let path = request.uri.path();
+        let proof = authorization(&request.headers, RequestProof::SCHEME);
+        // The login page is part of the web UI, whose files say nothing about the cluster.
+        let is_public = PUBLIC_PATHS.contains(&path) || (path != "/" && assets::exists(path));
+        let is_key_login = path == login::PATH && proof.is_some();
+        if self.needs_token(transport) && is_public && !is_key_login {
             return Ok((ANONYMOUS, Credential::None));
         }
 
-        if let Some(proof) = authorization(&request.headers, RequestProof::SCHEME) {
+        if let Some(proof) = proof {
             return Ok(self.authenticate_key(proof, request)?);
         }
         if let Some(token) = authorization(&request.headers, "bearer") {
@@ -121,8 +126,8 @@ impl Access {
             return Ok((caller, Credential::Proxy));
         }
 
-        let local = match transport {
-            Transport::Tcp { local, .. } => local,
+        let (local, peer, tls) = match transport {
+            Transport::Tcp { local, peer, tls } => (local, peer, tls),
             Transport::Unix { uid, gid } => {
                 return Ok((self.users.caller(uid, gid).await, Credential::None));
             }
@@ -138,6 +143,13 @@ impl Access {
             // Browsers attach cookies automatically, so cookie authentication needs a CSRF check.
             origin::check_cookie_request(&request.method, &request.headers)?;
             return Ok((caller, Credential::Session(id.into())));
+        }
+
+        // Over HTTPS, the certificate prevents DNS rebinding.
+        if (self.anonymous_viewers.iter()).any(|network| network.contains(peer.ip()))
+            && (tls || check_host(request, local).is_ok())
+        {
+            return Ok((ANONYMOUS, Credential::None));
         }
 
         let message = "authentication required; pass --token-file, send `Authorization: Bearer \
@@ -203,7 +215,10 @@ impl Access {
 
     /// A session is read-only, because browsers also send its cookie to other services on the host.
     fn session_holder(&self, id: &str) -> Option<Caller> {
-        let holder = self.token_holder(&self.sessions.refresh(id, Instant::now())?)?;
+        let holder = match self.sessions.refresh(id, SystemTime::now())? {
+            Login::Token(token) => self.token_holder(&token)?,
+            Login::Key(key) => self.tokens.as_ref()?.administrator(key)?,
+        };
         Some(Caller {
             role: Role::Viewer,
             ..holder

@@ -38,6 +38,11 @@ pub(crate) fn respond(path: &str, headers: &HeaderMap) -> Option<Response> {
         .map(|f| file_response(f, headers))
 }
 
+/// Returns whether there is a file at `path`.
+pub(crate) fn exists(path: &str) -> bool {
+    FILES.iter().any(|file| file.path == path)
+}
+
 fn file_response(file: &File, headers: &HeaderMap) -> Response {
     let caching = if file.hashed {
         CACHE_IMMUTABLE

@@ -1,55 +1,28 @@
-//! Browser login: exchanges the token for a session cookie. The form needs no JavaScript.
+//! Browser login: exchanges a token, or a request that a key has signed, for a session cookie.
 
-use crate::access::{Access, Transport};
-use crate::error::{ApiError, ErrorCode};
-use crate::sessions::{cookie_name, session_id};
+use crate::access::{Access, Credential, Transport};
+use crate::error::ApiError;
+use crate::sessions::{Login, cookie_name, session_id};
 use axum::http::{HeaderMap, HeaderValue, StatusCode, header};
 use axum::response::{IntoResponse, Response};
-use std::time::Instant;
+use peermon_api::Error;
+use std::time::SystemTime;
 
-/// Path of the login form.
+/// Path of the login page.
 pub(crate) const PATH: &str = "/login";
-/// Path of the form's stylesheet.
-pub(crate) const STYLE_PATH: &str = "/login.css";
 
-const FORM: &str = include_str!("login.html");
-const STYLE: &str = include_str!("login.css");
-
-/// The submitted login form.
+/// The submitted login form. A request that an administrator key has signed needs none.
 #[derive(serde::Deserialize, utoipa::ToSchema)]
 pub(crate) struct LoginForm {
     /// An API token with any role.
     token: String,
 }
 
-/// Renders the login form. `error` is not escaped, so it must never contain user input.
-pub(crate) fn form(status: StatusCode, error: &'static str) -> Response {
-    let html = [(
-        header::CONTENT_TYPE,
-        HeaderValue::from_static("text/html; charset=utf-8"),
-    )];
-    let mut response = (status, html, FORM.replace("%ERROR%", error)).into_response();
-    if status == StatusCode::UNAUTHORIZED {
-        response
-            .headers_mut()
-            .insert(header::WWW_AUTHENTICATE, HeaderValue::from_static("Bearer"));
-    }
-    response
-}
-
-/// Returns the form's stylesheet.
-pub(crate) fn style() -> Response {
-    let headers = [
-        (header::CONTENT_TYPE, "text/css; charset=utf-8"),
-        (header::CACHE_CONTROL, "no-cache"),
-    ];
-    (headers, STYLE).into_response()
-}
-
-/// Handles a submitted form, creating a session if the token is correct.
+/// Creates a session if the request has a correct token or signature.
 pub(crate) fn log_in(
     access: &Access,
     transport: Transport,
+    credential: &Credential,
     body: &[u8],
 ) -> Result<Response, ApiError> {
     // No session is needed where no token is required.
@@ -57,34 +30,32 @@ pub(crate) fn log_in(
     else {
         return Ok(redirect("/"));
     };
-    let Ok(LoginForm { token }) = serde_urlencoded::from_bytes(body) else {
-        let message = "missing token; send a form body with token=TOKEN";
-        return Err(ApiError::new(
-            StatusCode::BAD_REQUEST,
-            "bad_request",
-            message,
-        ));
+    let login = match credential {
+        Credential::Key(proof) => Login::Key(proof.key),
+        _ => Login::Token(read_token(access, body)?),
     };
 
-    let token = token.trim();
-    if access.token_holder(token).is_none() {
-        let mut response = form(StatusCode::UNAUTHORIZED, "Incorrect token.");
-        response.extensions_mut().insert(ErrorCode("unauthorised"));
-        return Ok(response);
-    }
-
-    let Some(id) = access.sessions.open(token, Instant::now()) else {
-        let message = "cannot generate a random session ID; try again";
-        return Err(ApiError::new(
-            StatusCode::SERVICE_UNAVAILABLE,
-            "unavailable",
-            message,
-        ));
-    };
+    let id = access.sessions.open(&login, SystemTime::now());
+    let id = id.ok_or_else(|| {
+        Error::Unavailable("cannot generate a random session ID; try again".into())
+    })?;
     let name = cookie_name(local.port());
     let secure = if tls { "; Secure" } else { "" };
     let cookie = format!("{name}={id}; Path=/; HttpOnly; SameSite=Strict{secure}");
     Ok(with_cookie(redirect("/"), &cookie))
+}
+
+fn read_token(access: &Access, body: &[u8]) -> Result<String, Error> {
+    let Ok(LoginForm { token }) = serde_urlencoded::from_bytes(body) else {
+        let message = "missing token; send a form body with token=TOKEN";
+        return Err(Error::BadRequest(message.into()));
+    };
+    match access.token_holder(token.trim()) {
+        Some(_) => Ok(token.trim().into()),
+        None => Err(Error::Unauthorised(
+            "incorrect token; it may have expired or been revoked".into(),
+        )),
+    }
 }
 
 /// Ends the client's session and clears its cookie.
@@ -140,21 +111,5 @@ mod tests {
                 HeaderMap::from_iter([(header::COOKIE, HeaderValue::from_static(cookies))]);
             assert_eq!(session_id(&headers, 19811), id, "{cookies}");
         }
-    }
-
-    #[test]
-    fn form_has_no_scripts_inline_styles_or_external_urls() {
-        for forbidden in [
-            "<script",
-            "style=",
-            "<style",
-            "javascript:",
-            "http:",
-            "https:",
-            "//",
-        ] {
-            assert!(!FORM.contains(forbidden), "{forbidden}");
-        }
-        assert!(!STYLE.contains("url(") && !STYLE.contains("@import"));
     }
 }

@@ -8,7 +8,6 @@ use crate::{assets, endpoints, limits, login, openapi, origin, prometheus};
 use axum::body::Body;
 use axum::http::{HeaderMap, HeaderValue, Method, StatusCode, Uri, header};
 use axum::response::{IntoResponse, Response};
-use axum::routing::get;
 use axum::{Extension, Router};
 use peermon_api::signing::Challenge;
 use peermon_api::{
@@ -26,7 +25,6 @@ pub(crate) fn router(endpoints: &[EndpointInfo]) -> Router {
     Router::from(fixed_routes())
         .merge(endpoints::router(endpoints))
         .merge(prometheus::router())
-        .route(login::STYLE_PATH, get(login_style))
         .fallback(static_file)
         .method_not_allowed_fallback(method_not_allowed)
 }
@@ -135,16 +133,17 @@ const NO_WEB_UI_HINT: &str = "This build does not include the web UI. To add it,
                               (requires npm), rebuild\npeermon and restart the daemon. You can \
                               also use `peermon top`. API endpoints:\n\n";
 
-/// Shows the login form.
+/// Shows the web UI's login page.
 #[utoipa::path(get, path = "/login", responses(
-    (status = 200, description = "The login form", body = String, content_type = "text/html"),
+    (status = 200, description = "The login page", body = String, content_type = "text/html"),
     (status = 303, description = "No login is required; redirects to `/`")))]
-async fn login_form(scope: Scope) -> Response {
-    if scope.app.access.needs_token(scope.transport) {
-        login::form(StatusCode::OK, "")
-    } else {
-        login::redirect("/")
+async fn login_form(scope: Scope, headers: HeaderMap) -> Response {
+    if !scope.app.access.needs_token(scope.transport) {
+        return login::redirect("/");
     }
+    let hint = "This build does not include the web UI. Send a token in the header \
+                `Authorization: Bearer TOKEN`.\n";
+    assets::respond("/", &headers).unwrap_or_else(|| ([TEXT], hint).into_response())
 }
 
 /// Creates a read-only browser session.
@@ -157,13 +156,18 @@ async fn login_form(scope: Scope) -> Response {
     ),
     responses(
         (status = 303, description = "Sets the session cookie and redirects to `/`"),
-        (status = 401, description = "Incorrect token", body = String, content_type = "text/html")
+        (status = 401, description = "Incorrect token or signature", body = ErrorBody)
     )
 )]
 async fn log_in(scope: Scope, method: Method, headers: HeaderMap, body: Body) -> ApiResult {
     origin::check_write_origin(&method, &headers)?;
     let bytes = scope.read_body(body, limits::SMALL_BODY_BYTES_MAX).await?;
-    login::log_in(&scope.app.access, scope.transport, &bytes)
+    login::log_in(
+        &scope.app.access,
+        scope.transport,
+        &scope.credential,
+        &bytes,
+    )
 }
 
 /// Ends the browser session.
@@ -180,10 +184,6 @@ async fn log_out(scope: Scope, method: Method, headers: HeaderMap) -> ApiResult 
 async fn challenge(scope: Scope) -> Response {
     let challenge = scope.app.access.challenges.issue(Instant::now());
     json_response(to_json(&Challenge { challenge }))
-}
-
-async fn login_style() -> Response {
-    login::style()
 }
 
 /// Exports this host's and this daemon's metrics for Prometheus.

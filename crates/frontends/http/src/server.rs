@@ -10,6 +10,7 @@ use crate::unread::Unread;
 use crate::{limits, routes};
 use parking_lot::Mutex;
 use peermon_api::{Authenticate, Dispatch, Local};
+use peermon_model::IpPrefix;
 use rustix::process::{Resource, getrlimit};
 use std::collections::BTreeMap;
 use std::io::ErrorKind;
@@ -39,6 +40,10 @@ pub struct Config {
     pub proxy_secret: Option<String>,
     /// The group whose members have the admin role on the Unix socket.
     pub admin_group: Option<String>,
+    /// The networks whose clients have the viewer role without credentials.
+    pub anonymous_viewers: Vec<IpPrefix>,
+    /// The file in which browser sessions survive a restart.
+    pub sessions_file: Option<PathBuf>,
     /// Time limits.
     pub timeouts: limits::Timeouts,
 }
@@ -88,6 +93,8 @@ impl Server {
         listen::validate_token(config.token.as_deref())?;
         listen::validate_token(config.proxy_secret.as_deref())?;
 
+        let access = Access::new(&config, backend.tokens);
+
         // Leave at least a quarter of the file descriptors to the rest of the daemon.
         let files = getrlimit(Resource::Nofile)
             .current
@@ -120,12 +127,7 @@ impl Server {
         let app = Arc::new(App {
             service: backend.service,
             endpoints: backend.endpoints,
-            access: Access::new(
-                config.token,
-                config.proxy_secret,
-                backend.tokens,
-                config.admin_group,
-            ),
+            access,
             quotas: Quotas::default(),
             scrapes: Arc::new(tokio::sync::Semaphore::new(crate::limits::SCRAPES_MAX)),
             counters: Arc::default(),

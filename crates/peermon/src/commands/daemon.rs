@@ -37,6 +37,10 @@ pub(crate) struct Args {
     /// HTTPS API address; the certificate is self-signed unless one is configured
     #[arg(long, value_name = "ADDR:PORT")]
     https: Option<String>,
+    /// Network, such as 10.1.0.0/24, that may read without a login (repeatable). It sees all
+    /// metrics, history, alerts and settings, and the names of users, jobs and processes
+    #[arg(long, value_name = "NETWORK")]
+    anonymous_viewers: Vec<String>,
     /// Unix socket for the API, which commands use by default
     #[arg(long, value_name = "PATH")]
     socket: Option<PathBuf>,
@@ -261,6 +265,8 @@ fn start_http(
         token,
         proxy_secret,
         admin_group: api.admin_group,
+        anonymous_viewers: api.anonymous_viewers.0,
+        sessions_file: Some(state_dir.join("sessions.json")),
         ..Default::default()
     };
     let service = daemon.service();
@@ -375,6 +381,7 @@ fn overrides(args: &Args, connection: &ConnectArgs) -> Result<Overrides, Failure
 
     for (key, list) in [
         ("gossip.listen", &args.listen),
+        ("api.anonymous_viewers", &args.anonymous_viewers),
         ("join", &args.join),
         ("labels", &args.label),
     ] {

@@ -66,26 +66,13 @@ fn browser_without_a_session_is_redirected_to_login() {
         .expect_error(401, "unauthorised");
 
     let form = env.tcp.request("GET", "/login", &[BROWSER], "");
-    assert_eq!(
-        (
-            form.status,
-            form.header("content-type"),
-            form.header("cache-control")
-        ),
-        (200, "text/html; charset=utf-8", "no-store")
-    );
-    for part in [
-        "<form method=\"post\">",
-        "type=\"password\"",
-        "<label for=\"token\">",
-        "href=\"/login.css\"",
-    ] {
-        assert!(form.body.contains(part), "{part}");
+    assert_eq!(form.status, 200);
+    assert_eq!(form.body.contains("<script"), has_web_ui());
+    // The page needs the files of the web UI.
+    for attribute in form.body.split('"').filter(|text| text.contains("assets/")) {
+        let path = attribute.trim_start_matches('.');
+        assert_eq!(env.tcp.get(path).status, 200, "{path}");
     }
-    assert_eq!(
-        env.tcp.get("/login.css").header("content-type"),
-        "text/css; charset=utf-8"
-    );
 
     for endpoint in [&env.unix, &setup().tcp] {
         let response = endpoint.get("/login");
@@ -157,6 +144,35 @@ fn session_grants_read_access_until_logout() {
 }
 
 #[test]
+fn anonymous_viewers_only_read_and_only_from_their_networks() {
+    let status = |network: &str, request: &str| {
+        let config = peermon_http::Config {
+            tcp: vec![([127, 0, 0, 1], 0).into()],
+            token: Some(crate::backend::TOKEN.into()),
+            anonymous_viewers: vec![network.parse().unwrap()],
+            ..peermon_http::Config::default()
+        };
+        let backend = crate::backend::backend(FakeService::new());
+        let server = peermon_http::Server::start(config, backend).unwrap();
+        let address = server.urls()[0].replace("http://", "");
+        let mut stream = std::net::TcpStream::connect(address).unwrap();
+        let head = format!("{request}\r\nContent-Length: 0\r\n\r\n");
+        std::io::Write::write_all(&mut stream, head.as_bytes()).unwrap();
+        let mut line = [0; 12];
+        std::io::Read::read_exact(&mut stream, &mut line).unwrap();
+        String::from_utf8_lossy(&line[9..]).into_owned()
+    };
+
+    let read = "GET /api/v1/nodes HTTP/1.1\r\nHost: 127.0.0.1";
+    assert_eq!(status("127.0.0.0/8", read), "200");
+    assert_eq!(status("10.0.0.0/8", read), "401");
+    let write = "POST /api/v1/echo HTTP/1.1\r\nHost: 127.0.0.1";
+    assert_eq!(status("127.0.0.0/8", write), "401");
+    let rebound = "GET /api/v1/nodes HTTP/1.1\r\nHost: evil.example.org";
+    assert_eq!(status("127.0.0.0/8", rebound), "401");
+}
+
+#[test]
 fn logout_closes_open_streams() {
     let env = start_with_token();
     let cookie = session_cookie(&env);
@@ -187,15 +203,15 @@ fn logout_closes_open_streams() {
 fn invalid_login_creates_no_session() {
     let env = start_with_token();
     for (body, status, expected) in [
-        ("token=s3cre", 401, "Incorrect token."),
-        ("token=", 401, "Incorrect token."),
-        ("token=%00%ff", 401, "Incorrect token."),
+        ("token=s3cre", 401, "incorrect token"),
+        ("token=", 401, "incorrect token"),
+        ("token=%00%ff", 401, "incorrect token"),
         (
             "token=s3cret-01234567892&token=s3cret-0123456789",
             400,
             "token=TOKEN",
         ),
-        ("token=<script>", 401, "Incorrect token."),
+        ("token=<script>", 401, "incorrect token"),
         ("tokne=s3cret-0123456789", 400, "missing token"),
         ("", 400, "missing token"),
         ("{\"token\":\"s3cret-0123456789\"}", 400, "missing token"),
@@ -240,7 +256,7 @@ fn failed_logins_are_counted_and_cause_no_lockout() {
 #[test]
 fn all_responses_have_security_headers() {
     let env = setup();
-    for path in ["/", "/api/v1/nodes", "/login.css", "/nothing", "/healthz"] {
+    for path in ["/", "/api/v1/nodes", "/login", "/nothing", "/healthz"] {
         for accept in ["text/html", "*/*"] {
             let response = env.tcp.request("GET", path, &[("Accept", accept)], "");
             let csp = response.header("content-security-policy");
