@@ -59,9 +59,9 @@ export const age = (v: number) => (v < 9.95 ? `${fixed(v, 1)} s` : seconds(v));
 /** Formats Unix seconds as a local time, such as 2026-01-31 03:00:00. */
 export const localTime = (time: number) => new Date(time * 1000).toLocaleString("sv-SE");
 
-/** Formats a value that may be unknown. */
+/** Formats a value that may be unknown. NaN, such as the ratio 0 / 0, is unknown too. */
 export const optional = (v: number | null | undefined, format: (v: number) => string) =>
-  v == null ? DASH : format(v);
+  v == null || Number.isNaN(v) ? DASH : format(v);
 
 /** Formats a count and a noun with a regular plural. */
 export const count = (n: number, noun: string) => `${integer(n)} ${noun}${n === 1 ? "" : "s"}`;

@@ -216,19 +216,19 @@ function Totals() {
         load{" "}
         <b>
           {bound}
-          {u.number(t.load)}
+          {u.optional(t.load, u.number)}
         </b>
       </span>
       <span>
         network ↓{" "}
         <b>
           {bound}
-          {u.vitalRate(t.rx)}
+          {u.optional(t.rx, u.vitalRate)}
         </b>{" "}
         ↑{" "}
         <b>
           {bound}
-          {u.vitalRate(t.tx)}
+          {u.optional(t.tx, u.vitalRate)}
         </b>
       </span>
       {t.gpus > 0 && (

@@ -12,13 +12,20 @@ const REFRESH_MS = 5_000;
 /** `alerts` is ordered by severity, and undefined until the first response. */
 export const firing = signal<{ alerts?: Alert[]; error?: string }>({});
 
-/** The worst firing alert of each node, by its name. Informational ones do not count. */
-export const alertLevels = computed(() => {
-  const levels = new Map<string, "critical" | "warning">();
-  for (const { node, severity } of firing.value.alerts ?? [])
-    if (severity !== "info" && levels.get(node) !== "critical") levels.set(node, severity);
-  return levels;
+/** The firing alerts by the name of their node or target. */
+export const alertsByNode = computed(() => {
+  const groups = new Map<string, Alert[]>();
+  for (const alert of firing.value.alerts ?? [])
+    if (!groups.get(alert.node)?.push(alert)) groups.set(alert.node, [alert]);
+  return groups;
 });
+
+/** Returns a link from an annotation, unless it could run code. */
+export const webUrl = (text: string | undefined) =>
+  text && /^https?:\/\/\S+$/i.test(text.trim()) ? text.trim() : undefined;
+
+export const runbookUrl = ({ annotations }: Pick<Partial<Alert>, "annotations">) =>
+  webUrl(annotations?.runbook_url ?? annotations?.runbook);
 
 export const needsAttention = (alert: Alert) => alert.state !== "pending" && !alert.suppressed;
 

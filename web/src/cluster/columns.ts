@@ -1,5 +1,6 @@
 // Column definitions for the node table and the heat map. Names match those of `peermon top`.
 
+import { THRESHOLDS, type Trouble, troubleAt } from "../thresholds";
 import * as u from "../units";
 import { clamp, LEVELS, loadLevel, memoryUsed, pressure, type TraceName, traffic } from "./levels";
 import type { Node } from "./store";
@@ -24,9 +25,6 @@ export interface Column {
   /** Set for ages, which keep advancing between updates. */
   clock?: boolean;
 }
-
-const formatOrDash = (v: number | null, format: (v: number) => string) =>
-  v === null ? u.DASH : format(v);
 
 function textColumn(
   name: string,
@@ -66,7 +64,7 @@ function ratioColumn(
     width: 62,
     priority,
     value,
-    text: (n) => formatOrDash(value(n), u.percent),
+    text: (n) => u.optional(value(n), u.percent),
     level: (n) => clamp(value(n)),
   };
   return trace ? { ...column, trace } : column;
@@ -90,7 +88,7 @@ function numberColumn(
     width,
     priority,
     value,
-    text: (n) => formatOrDash(value(n), format),
+    text: (n) => u.optional(value(n), format),
   };
 }
 
@@ -304,6 +302,15 @@ export const COLUMNS: Column[] = [
   ),
   textColumn("id", "ID", "Node ID", false, 84, 40, (n) => n.view.id.slice(0, 8)),
 ];
+
+/** Returns how much trouble a column's value means. Most only show that a node is in use. */
+export function columnTrouble({ name, level }: Column, n: Node): Trouble | null {
+  if (!n.up) return null;
+  if (name === "mem" || name === "fs") return troubleAt(level!(n), THRESHOLDS.capacity);
+  if (name === "press") return troubleAt(n.vital("pressure.memory"), THRESHOLDS.memoryPressure);
+  if (name === "temp") return troubleAt(n.vital("temperature.max"), THRESHOLDS.temperature);
+  return name === "health" ? troubleAt(level!(n), THRESHOLDS.healthLoss) : null;
+}
 
 export const column = (name: string) => COLUMNS.find((c) => c.name === name);
 

@@ -135,9 +135,10 @@ export interface Totals {
   busy: number;
   memTotal: number;
   memUsed: number;
-  load: number;
-  rx: number;
-  tx: number;
+  /** These are null if no node reports them. */
+  load: number | null;
+  rx: number | null;
+  tx: number | null;
   gpus: number;
 }
 
@@ -207,9 +208,9 @@ class Table {
       busy: 0,
       memTotal: 0,
       memUsed: 0,
-      load: 0,
-      rx: 0,
-      tx: 0,
+      load: null,
+      rx: null,
+      tx: null,
       gpus: 0,
     };
     for (const n of this.nodes.values()) {
@@ -230,9 +231,9 @@ class Table {
         t.memTotal += total;
         t.memUsed += total - free;
       }
-      t.load += n.vital("load.1") ?? 0;
-      t.rx += n.vital("net.rx.rate") ?? 0;
-      t.tx += n.vital("net.tx.rate") ?? 0;
+      t.load = add(t.load, n.vital("load.1"));
+      t.rx = add(t.rx, n.vital("net.rx.rate"));
+      t.tx = add(t.tx, n.vital("net.tx.rate"));
     }
     return t;
   }
@@ -254,6 +255,10 @@ class Table {
     return Array.from(sums, (sum, i) => (weights[i]! > 0 ? sum / weights[i]! : null));
   }
 }
+
+/** Adds two values. The sum is unknown only if both are. */
+export const add = (a: number | null, b: number | null | undefined) =>
+  b == null ? a : (a ?? 0) + b;
 
 export const cellNow = () => Math.floor(Date.now() / 1000 / CELL_SECONDS);
 

@@ -165,7 +165,7 @@ export function SignInHint({ to, needs }: { to: string; needs: "user" | "admin" 
   return (
     <p class="dim sign-in-hint">
       To {to},{" "}
-      <button type="button" onClick={() => requestSignIn()}>
+      <button type="button" class="link" onClick={() => requestSignIn()}>
         sign in as {needs === "admin" ? "an admin" : "a user"}
       </button>
       .
@@ -174,11 +174,11 @@ export function SignInHint({ to, needs }: { to: string; needs: "user" | "admin" 
 }
 
 /** A horizontal gauge for a level from 0 to 1. */
-export function Bar({ level, label }: { level: number | null; label: string }) {
-  const width = `${((level ?? 0) * 100).toFixed(1)}%`;
+export function Bar(props: { level: number | null; label: string; trouble?: string | null }) {
+  const width = `${((props.level ?? 0) * 100).toFixed(1)}%`;
   return (
-    <div class="bar" role="img" aria-label={label}>
-      <div style={{ width }} />
+    <div class="bar" role="img" aria-label={props.label}>
+      <div class={props.trouble ?? ""} style={{ width }} />
     </div>
   );
 }

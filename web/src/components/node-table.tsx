@@ -2,7 +2,7 @@
 
 import { signal } from "@preact/signals";
 import { useEffect, useMemo, useRef, useState } from "preact/hooks";
-import { COLUMNS, type Column, column as findColumn } from "../cluster/columns";
+import { COLUMNS, type Column, columnTrouble, column as findColumn } from "../cluster/columns";
 import { isBest, troubleOf } from "../cluster/problems";
 import { byName, collator, type Node, table, tick } from "../cluster/store";
 import { navigate, nodeUrl, persisted } from "../dom";
@@ -325,8 +325,6 @@ export function NodeMark({ node }: { node: Node }) {
   );
 }
 
-/** High values in the other columns only mean that a node is in use. */
-const LIMITED_COLUMNS = new Set(["mem", "fs", "temp", "health"]);
 const TEXT_COLUMNS = new Set(["name", "state", "zone", "version", "address", "source", "id"]);
 const numeric = (c: Column) => !TEXT_COLUMNS.has(c.name);
 
@@ -367,8 +365,7 @@ function Cell({
         <Age node={node} />
       </td>
     );
-  const level = LIMITED_COLUMNS.has(column.name) ? column.level!(node) : null;
-  const heat = level === null || !node.up ? "" : level > 0.9 ? "hot" : level > 0.75 ? "warm" : "";
+  const heat = columnTrouble(column, node) ?? "";
   return (
     <td class={`${numeric(column) ? "number" : ""} ${heat}`}>
       {sparks && column.trace && node.up && (

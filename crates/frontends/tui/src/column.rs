@@ -3,6 +3,7 @@
 use crate::table::Node;
 use crate::text::natural_cmp;
 use crate::theme::Role;
+use crate::thresholds::{HEALTH_LOSS, MEMORY_PRESSURE, TEMPERATURE};
 use crate::trace::Trace;
 use crate::units;
 use peermon_api::State;
@@ -426,9 +427,9 @@ impl Column {
     pub(crate) fn trouble(&self, n: &Node) -> Option<Role> {
         match self.name {
             "mem" | "fs" => Role::for_capacity(self.value(n)?),
-            "press" => Role::above(n.vital("pressure.memory")?, 0.1, 0.4),
-            "temp" => Role::above(self.value(n)?, 85.0, 95.0),
-            "health" => Role::above(1.0 - self.value(n)?, 0.005, 0.5),
+            "press" => Role::above(n.vital("pressure.memory")?, MEMORY_PRESSURE),
+            "temp" => Role::above(self.value(n)?, TEMPERATURE),
+            "health" => Role::above(1.0 - self.value(n)?, HEALTH_LOSS),
             _ => None,
         }
     }

@@ -43,6 +43,7 @@ mod targets;
 mod terminal;
 mod text;
 mod theme;
+pub mod thresholds;
 mod trace;
 mod units;
 mod update;

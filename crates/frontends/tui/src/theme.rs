@@ -1,5 +1,6 @@
 //! Colour themes, adapted to the colour depth of the terminal.
 
+use crate::thresholds::{CAPACITY, Thresholds};
 use peermon_api::State;
 use ratatui::style::{Color, Modifier, Style};
 
@@ -102,15 +103,15 @@ pub(crate) enum Role {
 impl Role {
     /// Returns how much trouble it means that this fraction of memory or storage is in use.
     pub(crate) fn for_capacity(used: f64) -> Option<Role> {
-        Role::above(used, 0.9, 0.95)
+        Role::above(used, CAPACITY)
     }
 
     /// Returns the role of a value that has reached one of two thresholds.
-    pub(crate) fn above(value: f64, warning: f64, critical: f64) -> Option<Role> {
-        if value >= critical {
+    pub(crate) fn above(value: f64, thresholds: Thresholds) -> Option<Role> {
+        if value >= thresholds.critical {
             Some(Role::Bad)
         } else {
-            (value >= warning).then_some(Role::Warn)
+            (value >= thresholds.warning).then_some(Role::Warn)
         }
     }
 }

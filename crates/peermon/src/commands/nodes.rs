@@ -9,6 +9,7 @@ use owo_colors::Style;
 use peermon_api::{Api, FactValue, NodeView, NodesQuery, Service, State};
 use peermon_expr::nodeset;
 use peermon_model::units::vital_rate;
+use peermon_tui::thresholds::CAPACITY;
 use std::collections::BTreeSet;
 use std::io::Write;
 
@@ -455,8 +456,8 @@ pub(crate) fn state_style(state: State) -> Style {
 /// Highlights file systems that are nearly full.
 fn fs_style(used: Option<f64>) -> Style {
     match used {
-        Some(0.95..) => Style::new().red(),
-        Some(0.9..) => Style::new().yellow(),
+        Some(used) if used >= CAPACITY.critical => Style::new().red(),
+        Some(used) if used >= CAPACITY.warning => Style::new().yellow(),
         _ => Style::new(),
     }
 }

@@ -27,6 +27,23 @@ mod tests {
     use std::collections::BTreeMap;
 
     #[test]
+    fn web_ui_has_the_same_thresholds() {
+        use peermon_tui::thresholds::{CAPACITY, HEALTH_LOSS, MEMORY_PRESSURE, TEMPERATURE};
+
+        let file = include_str!("../../../../web/src/thresholds.json");
+        let web: serde_json::Value = serde_json::from_str(file).expect("valid JSON");
+        for (name, own) in [
+            ("capacity", CAPACITY),
+            ("memoryPressure", MEMORY_PRESSURE),
+            ("temperature", TEMPERATURE),
+            ("healthLoss", HEALTH_LOSS),
+        ] {
+            let pair = ["warning", "critical"].map(|level| web[name][level].as_f64());
+            assert_eq!(pair, [Some(own.warning), Some(own.critical)], "{name}");
+        }
+    }
+
+    #[test]
     fn names_are_short_and_safe_for_a_terminal() {
         let root = [("device", "sda1"), ("fstype", "xfs"), ("mountpoint", "/")];
         for (metric, labels, expected) in [

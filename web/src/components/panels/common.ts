@@ -1,12 +1,16 @@
 // Parts of panels that several built-in pages use.
 
+import { THRESHOLDS, type Thresholds } from "../../thresholds";
 import type { Panel } from "./types";
 
 /** Only values that need attention get a colour of their own. */
-export const NEARLY_FULL = [
-  { from: 0.9, colour: "yellow" },
-  { from: 0.95, colour: "red" },
+const steps = ({ warning, critical }: Thresholds) => [
+  { from: warning, colour: "yellow" },
+  { from: critical, colour: "red" },
 ];
+
+export const NEARLY_FULL = steps(THRESHOLDS.capacity);
+export const TOO_HOT = steps(THRESHOLDS.temperature);
 
 /** The rate of a counter over the step of the chart. */
 export const rate = (selector: string) => `rate(${selector}[$__rate_interval])`;

@@ -9,7 +9,7 @@ import { route } from "../../dom";
 import { Prose } from "..";
 import { currentRange, setParameters } from "../history/api";
 import { RangePicker } from "../history/parts";
-import { LivePanel, WithMarkers, WithWarnings } from ".";
+import { LivePanel, WithMarkers } from ".";
 import { periodOf, type Scope } from "./load";
 import type { Dashboard, Range, Row, Variable } from "./types";
 import {
@@ -27,6 +27,14 @@ const DEFAULT_RANGE_SECONDS = 3600;
 const REPEATS_MAX = 50;
 const RETRY_MS = 3_000;
 
+/** The controls for editing. Rows and panels are given by their indices. */
+export interface Editor {
+  /** Replaces the heading of a panel. */
+  heading(row: number, panel: number, scope: Scope): ComponentChildren;
+  /** Follows the panels of a row. */
+  footer(row: number, scope: Scope): ComponentChildren;
+}
+
 export function DashboardView(props: {
   dashboard: Dashboard;
   nodes?: string;
@@ -36,27 +44,25 @@ export function DashboardView(props: {
   controls?: ComponentChildren;
   /** Shown before the panels. */
   children?: ComponentChildren;
-  /** Returns the controls that replace the heading of a panel, while the dashboard is edited. */
-  editor?: (row: number, panel: number) => ComponentChildren;
+  /** Present while the dashboard is edited. */
+  editor?: Editor;
 }) {
   const { dashboard, nodes, editor } = props;
   const range = currentRange() ?? { last: dashboard.range_seconds ?? DEFAULT_RANGE_SECONDS };
   const { choices, error } = useChoices(dashboard.variables ?? [], range);
   const bindings = choices && bindingsOf(choices);
   const rows = bindings && (
-    <WithWarnings>
+    <>
       {dashboard.rows.map((row, index) => (
         <Repeated
           key={`${index} ${row.title}`}
           over={row.repeat}
           scope={{ range, bindings, nodes }}
         >
-          {(scope) => (
-            <RowView row={row} scope={scope} editor={editor && ((panel) => editor(index, panel))} />
-          )}
+          {(scope) => <RowView row={row} scope={scope} index={index} editor={editor} />}
         </Repeated>
       ))}
-    </WithWarnings>
+    </>
   );
 
   return (
@@ -98,7 +104,7 @@ export function DashboardView(props: {
   );
 }
 
-function RowView(props: { row: Row; scope: Scope; editor?: (panel: number) => ComponentChildren }) {
+function RowView(props: { row: Row; scope: Scope; index: number; editor?: Editor }) {
   const { row, scope, editor } = props;
   const [toggled, setToggled] = useState<boolean>();
   const open = toggled ?? (!row.collapsed || !row.title);
@@ -119,11 +125,12 @@ function RowView(props: { row: Row; scope: Scope; editor?: (panel: number) => Co
             <Repeated key={index} over={panel.repeat} scope={scope}>
               {(scope) => (
                 <LivePanel panel={panel} scope={scope}>
-                  {editor?.(index)}
+                  {editor?.heading(props.index, index, scope)}
                 </LivePanel>
               )}
             </Repeated>
           ))}
+          {editor?.footer(props.index, scope)}
         </div>
       )}
     </>

@@ -2,9 +2,8 @@
 //
 // A page describes its panels in the dashboard format and passes them to `PanelGrid`.
 
-import { type Signal, useSignal } from "@preact/signals";
-import { type ComponentChildren, type ComponentType, createContext } from "preact";
-import { useContext, useEffect, useRef, useState } from "preact/hooks";
+import type { ComponentChildren, ComponentType } from "preact";
+import { useEffect, useRef, useState } from "preact/hooks";
 import { daemonTime } from "../../api/client";
 import { age, localTime } from "../../units";
 import { Prose } from "..";
@@ -24,7 +23,9 @@ export const DEFAULT_WIDTH = 12;
 export const DEFAULT_HEIGHT = 7;
 /** On a phone, two panels up to this width share a line if they are not charts. */
 const SMALL_WIDTH_MAX = 6;
-const WARNINGS_MAX = 3;
+/** A lower panel has room only for the symbol of a warning. */
+const WARNING_LINE_HEIGHT_MIN = 4;
+const WARNINGS_MAX = 20;
 
 export const PANEL_TYPES: Record<PanelType, { title: string; view: ComponentType<ViewProps> }> = {
   timeseries: { title: "Time series", view: TimeSeries },
@@ -35,7 +36,7 @@ export const PANEL_TYPES: Record<PanelType, { title: string; view: ComponentType
   table: { title: "Table", view: Table },
 };
 
-/** Draws panels in a grid of 24 columns, below the warnings of their queries. */
+/** Draws panels in a grid of 24 columns. */
 export function PanelGrid(
   props: {
     panels: Panel[];
@@ -49,14 +50,14 @@ export function PanelGrid(
   const { panels, range, nodes, gossipOf, hideEmpty } = props;
   const scope = { range, nodes, gossipOf, bindings: bind(props.variables ?? {}) };
   return (
-    <WithWarnings>
+    <>
       <div class="panel-grid">
         {panels.map((panel) => (
           <LivePanel key={panel.title} panel={panel} scope={scope} hideEmpty={hideEmpty} />
         ))}
       </div>
       {hideEmpty && <p class="dim no-charts">There are no samples to chart in this period.</p>}
-    </WithWarnings>
+    </>
   );
 }
 
@@ -64,34 +65,6 @@ export function PanelGrid(
 export function WithMarkers(props: { nodes?: string; range: Range; children: ComponentChildren }) {
   const { events } = useEvents(props.nodes ?? null, props.range);
   return <Markers.Provider value={events}>{props.children}</Markers.Provider>;
-}
-
-/** The warnings of each panel on the page. */
-const Warnings = createContext<Signal<Map<object, string[]>> | null>(null);
-
-/** Shows each warning of the panels inside it once. */
-export function WithWarnings({ children }: { children: ComponentChildren }) {
-  const warnings = useSignal(new Map<object, string[]>());
-  return (
-    <Warnings.Provider value={warnings}>
-      <WarningList warnings={warnings} />
-      {children}
-    </Warnings.Provider>
-  );
-}
-
-function WarningList({ warnings }: { warnings: Signal<Map<object, string[]>> }) {
-  const texts = [...new Set([...warnings.value.values()].flat())];
-  return (
-    <div class="panel-warnings">
-      {texts.slice(0, WARNINGS_MAX).map((text) => (
-        <p key={text} class="warn">
-          ⚠ <Prose text={text} />
-        </p>
-      ))}
-      {texts.length > WARNINGS_MAX && <p class="warn">and {texts.length - WARNINGS_MAX} more</p>}
-    </div>
-  );
 }
 
 /** A panel that runs its queries while it is on screen. `children` replace its heading. */
@@ -115,14 +88,6 @@ export function LivePanel(props: {
   }, []);
 
   const loaded = usePanelData(panel, scope, visible);
-  const warnings = useContext(Warnings);
-  useEffect(() => {
-    if (!warnings || loaded.warnings.length === 0) return;
-    warnings.value = new Map(warnings.peek()).set(element, loaded.warnings);
-    return () => {
-      warnings.value = new Map([...warnings.peek()].filter(([owner]) => owner !== element));
-    };
-  }, [loaded.warnings.join()]);
 
   return (
     <PanelBox
@@ -149,13 +114,14 @@ export function PanelBox(props: {
   const type = panel.type ?? "timeseries";
   const View = PANEL_TYPES[type].view;
   const width = panel.width ?? DEFAULT_WIDTH;
+  const height = panel.height ?? DEFAULT_HEIGHT;
   const isSmall = width <= SMALL_WIDTH_MAX && ["stat", "gauge", "bars"].includes(type);
   const state = error ? "failed" : !frame ? "loading" : frame.lines.length ? "drawn" : "empty";
   return (
     <figure
       ref={props.elementRef}
       class={`chart chart-${type}${isSmall ? " chart-small" : ""}`}
-      style={{ "--width": width, "--height": panel.height ?? DEFAULT_HEIGHT }}
+      style={{ "--width": width, "--height": height }}
       data-state={state}
       hidden={props.hidden}
       aria-label={panel.title}
@@ -167,9 +133,7 @@ export function PanelBox(props: {
           </span>
         )}
         {warnings.length > 0 && (
-          <span class="warn" role="img" aria-label="May be incomplete" title={warnings.join("\n")}>
-            ⚠
-          </span>
+          <Warnings warnings={warnings} hasRoom={height >= WARNING_LINE_HEIGHT_MIN} />
         )}
       </figcaption>
       {error && (
@@ -185,5 +149,35 @@ export function PanelBox(props: {
         </small>
       )}
     </figure>
+  );
+}
+
+/** Shows why a panel's data is partial or approximate: the first reason, and all on request. */
+function Warnings({ warnings, hasRoom }: { warnings: string[]; hasRoom: boolean }) {
+  const dialog = useRef<HTMLDialogElement>(null);
+  const omitted = warnings.length - WARNINGS_MAX;
+  return (
+    <div class="panel-warnings">
+      <button
+        type="button"
+        class="warn"
+        title={warnings[0]}
+        onClick={() => dialog.current!.showModal()}
+      >
+        ⚠ <span class={hasRoom ? "" : "hidden"}>{warnings[0]}</span>
+      </button>
+      <dialog ref={dialog} aria-label="Warnings">
+        <h2>This panel may be incomplete or approximate</h2>
+        {warnings.slice(0, WARNINGS_MAX).map((text) => (
+          <p key={text}>
+            <Prose text={text} />
+          </p>
+        ))}
+        {omitted > 0 && <p class="dim">and {omitted} more</p>}
+        <button type="button" onClick={() => dialog.current!.close()}>
+          Close
+        </button>
+      </dialog>
+    </div>
   );
 }

@@ -8,7 +8,7 @@ import { parsePattern } from "./variables";
 const PALETTE_SIZE = 12;
 /** The units that `inUnit` scales, or needs no suffix for. */
 const KNOWN_UNITS = /^(bytes(\/s)?|bits(\/s)?|ratio|seconds|timestamp|celsius|hertz|watts|rpm)$/;
-const NAMED_COLOURS = new Map([
+export const NAMED_COLOURS = new Map([
   ["green", "--good"],
   ["yellow", "--warm"],
   ["orange", "--c2"],
@@ -57,7 +57,7 @@ export function styleOf(panel: Panel, original: string): Style & { name: string 
 }
 
 export function reduce(values: Values, reducer: Reducer = "last"): number | null {
-  const present = values.filter((value) => value != null);
+  const present = values.filter((value): value is number => value != null && !Number.isNaN(value));
   if (reducer === "last") return present.findLast(isNumber) ?? present.at(-1) ?? null;
   const finite = present.filter(isNumber);
   if (finite.length === 0) return null;
@@ -81,7 +81,7 @@ export function format(
   { unit, scale }: Style,
   { decimals, value_names }: Partial<Panel> = {},
 ): string {
-  if (value == null) return u.DASH;
+  if (value == null || Number.isNaN(value)) return u.DASH;
   if (value_names && Object.hasOwn(value_names, value)) return value_names[value]!;
   const scaled = value * (scale ?? 1);
   if (!isNumber(scaled)) return u.specialName(scaled)!;

@@ -162,7 +162,6 @@ async function load(panel: Panel, scope: Scope, period: Period, signal: AbortSig
   return { frame: { times, lines: lines.filter((line) => !line.hidden) }, warnings };
 }
 
-/** Does not name the holders of copies, so that the panels of a page have the same few warnings. */
 function warningsOf(results: Result[]): string[] {
   const unanswered = results.flatMap((result) => result.unanswered ?? []);
   // A query that matches nothing names no copy, even if there is one.
@@ -173,7 +172,14 @@ function warningsOf(results: Result[]): string[] {
   });
   const names = new Set(unanswered.map(({ node }) => node));
   const others = results.flatMap(({ warnings }) => warnings);
-  return [...new Set([...ofNodes, ...others.filter((text) => !names.has(text.split(" ")[0]!))])];
+  const summary = names.size > 1 ? [`${names.size} nodes did not answer.`] : [];
+  return [
+    ...new Set([
+      ...summary,
+      ...ofNodes,
+      ...others.filter((text) => !names.has(text.split(" ")[0]!)),
+    ]),
+  ];
 }
 
 /** Returns the stored samples of a vital, or else the recent ones that gossip has carried. */

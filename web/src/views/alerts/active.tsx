@@ -1,43 +1,186 @@
-// The current alerts and their evidence.
+// The current alerts, in groups, with a filter for their labels.
 
 import { useState } from "preact/hooks";
+import { daemonTime, errorMessage } from "../../api/client";
 import { useQuery } from "../../api/endpoints";
 import { mayAdminister } from "../../api/session";
 import type { Alert } from "../../api/types";
-import { diagnosisUrl, needsAttention } from "../../cluster/alerts";
-import { Status } from "../../components";
+import { diagnosisUrl, needsAttention, runbookUrl, webUrl } from "../../cluster/alerts";
+import { LEVELS } from "../../cluster/problems";
+import { collator } from "../../cluster/store";
+import { Prose, Status, Unanswered } from "../../components";
+import { route, setQuery } from "../../dom";
 import * as u from "../../units";
-import { chartUrl, REFRESH_MS, type Rule } from "./api";
+import { chartUrl, type Labels, REFRESH_MS, type Rule } from "./api";
+import { matcher, parseFilter } from "./filter";
 import { SilenceForm } from "./silences";
 
-const ROWS_MAX = 200;
+const GROUPS_MAX = 100;
+const PAGE_ROWS = 20;
+/** With more alerts than this, groups of several start closed, so that all groups are in view. */
+const OPEN_MAX = 6;
+/** The nodes that the heading of a group names. */
+const NODES_MAX = 5;
 /** The daemon shortens a long query in a message, so only this much is compared. */
 const QUERY_START_LENGTH = 40;
+/** These are shown in another place than the list of labels or annotations. */
+const HEADING_LABELS = ["alertname", "severity"];
+const HEADING_ANNOTATIONS = ["runbook_url", "runbook"];
+
+function setParameter(name: string, value: string) {
+  const query = new URLSearchParams(route.value.query);
+  if (value) query.set(name, value);
+  else query.delete(name);
+  setQuery(query);
+}
+
+const currentFilter = () => route.value.query.get("filter") ?? "";
+const labelsOf = ({ name, severity, labels }: Alert): Labels => ({
+  alertname: name,
+  severity,
+  ...labels,
+});
 
 export function Active() {
   const { data, ...status } = useQuery("alerts", {}, REFRESH_MS);
-  const alerts = data?.alerts ?? [];
-  const rules = useQuery(alerts.length ? "alerts/rules" : null, {}, 5 * REFRESH_MS).data ?? [];
+  const all = data?.alerts ?? [];
+  const rules = useQuery(all.length ? "alerts/rules" : null, {}, 5 * REFRESH_MS).data ?? [];
+  const groupBy = route.value.query.get("group") ?? "alertname";
+  const { alerts, error } = applyFilter(all, currentFilter());
+  const groups = group(alerts, groupBy);
+  const names = new Set([
+    groupBy,
+    "alertname",
+    ...all.flatMap((one) => Object.keys(labelsOf(one))),
+  ]);
+
   return (
     <section class="panel" aria-label="Current alerts">
-      <h2>Current alerts</h2>
-      <Status {...status} />
-      {!!data?.unreachable.length && (
-        <p class="warn">Cannot fetch the alerts of {data.unreachable.join(", ")}.</p>
+      <div class="panel-head">
+        <input
+          id="filter"
+          type="search"
+          aria-label="Filter alerts"
+          aria-invalid={!!error}
+          placeholder='Filter, such as severity=critical instance=~"gpu.*"'
+          value={currentFilter()}
+          onInput={(event) => setParameter("filter", event.currentTarget.value)}
+        />
+        <label>
+          Group by{" "}
+          <select
+            value={groupBy}
+            onChange={(event) => setParameter("group", event.currentTarget.value)}
+          >
+            {[...names].sort().map((name) => (
+              <option key={name}>{name}</option>
+            ))}
+          </select>
+        </label>
+        {all.length > 0 && <p class="dim">{describeCounts(alerts, all.length)}</p>}
+      </div>
+      <Status loading={status.loading} error={status.error ?? error} />
+      <Unanswered nodes={data?.unreachable} />
+      {data && !error && alerts.length === 0 && (
+        <p class="dim">{all.length ? "No alert matches the filter." : "No alerts."}</p>
       )}
-      {data && alerts.length === 0 && <p class="dim">No alerts.</p>}
-      <ul>
-        {alerts.slice(0, ROWS_MAX).map((alert) => (
-          <Row key={alert.id} alert={alert} rules={rules} />
-        ))}
-      </ul>
-      {alerts.length > ROWS_MAX && (
+      {groups.slice(0, GROUPS_MAX).map(([value, members]) => (
+        <Group
+          key={`${groupBy} ${value}`}
+          title={groupBy === "alertname" ? value : value ? `${groupBy}=${value}` : `no ${groupBy}`}
+          alerts={members}
+          rules={rules}
+          startsOpen={alerts.length <= OPEN_MAX || groups.length === 1 || members.length === 1}
+        />
+      ))}
+      {groups.length > GROUPS_MAX && (
         <p class="dim">
-          {alerts.length - ROWS_MAX} more are listed by <code>peermon alert list</code>.
+          Filter the alerts to see {u.count(groups.length - GROUPS_MAX, "more group")}.
         </p>
       )}
     </section>
   );
+}
+
+function applyFilter(all: Alert[], text: string): { alerts: Alert[]; error?: string } {
+  try {
+    const accepts = parseFilter(text);
+    return { alerts: all.filter((alert) => accepts(labelsOf(alert), alert.message)) };
+  } catch (e) {
+    return { alerts: [], error: errorMessage(e) };
+  }
+}
+
+const urgency = (alert: Alert) =>
+  needsAttention(alert) ? LEVELS.indexOf(alert.severity) : LEVELS.length;
+
+/** Groups alerts by the value of a label. Groups and their alerts start with the most urgent. */
+function group(alerts: Alert[], label: string): [string, Alert[]][] {
+  const groups = new Map<string, Alert[]>();
+  const order = (a: Alert, b: Alert) =>
+    urgency(a) - urgency(b) || collator.compare(a.name, b.name) || collator.compare(a.node, b.node);
+  for (const alert of [...alerts].sort(order)) {
+    const labels = labelsOf(alert);
+    const value = Object.hasOwn(labels, label) ? labels[label]! : "";
+    if (!groups.get(value)?.push(alert)) groups.set(value, [alert]);
+  }
+  return [...groups];
+}
+
+function describeCounts(alerts: Alert[], total: number): string {
+  const pending = alerts.filter(({ state }) => state === "pending").length;
+  const firing = alerts.filter(needsAttention).length;
+  const counts = {
+    firing,
+    pending,
+    muted: alerts.length - firing - pending,
+    "filtered out": total - alerts.length,
+  };
+  const known = Object.entries(counts).filter(([, count]) => count > 0);
+  return known.map(([state, count]) => `${u.integer(count)} ${state}`).join(", ");
+}
+
+function Group(props: { title: string; alerts: Alert[]; rules: Rule[]; startsOpen: boolean }) {
+  const { alerts } = props;
+  const [toggled, setToggled] = useState<boolean>();
+  const [limit, setLimit] = useState(PAGE_ROWS);
+  const open = toggled ?? props.startsOpen;
+  const nodes = [...new Set(alerts.flatMap(({ node }) => node || []))];
+  const omitted = nodes.length - NODES_MAX;
+  return (
+    <div class="alert-group">
+      <h2>
+        <button type="button" aria-expanded={open} onClick={() => setToggled(!open)}>
+          <span aria-hidden="true">{open ? "▾" : "▸"}</span>
+          <StateTag alert={alerts[0]!} />
+          {props.title}
+          <span class="dim">
+            {u.count(alerts.length, "alert")}
+            {!open && nodes.length > 0 && ` on ${nodes.slice(0, NODES_MAX).join(", ")}`}
+            {!open && omitted > 0 && ` and ${u.integer(omitted)} more`}
+          </span>
+        </button>
+      </h2>
+      {open && (
+        <ul>
+          {alerts.slice(0, limit).map((alert) => (
+            <Row key={alert.id} alert={alert} rules={props.rules} />
+          ))}
+        </ul>
+      )}
+      {open && alerts.length > limit && (
+        <button type="button" class="more-rows" onClick={() => setLimit(limit + 5 * PAGE_ROWS)}>
+          Show more
+        </button>
+      )}
+    </div>
+  );
+}
+
+function StateTag({ alert }: { alert: Alert }) {
+  if (needsAttention(alert))
+    return <span class={`alert-tag ${alert.severity}`}>{alert.severity}</span>;
+  return <span class="alert-tag">{alert.suppressed ? "muted" : "pending"}</span>;
 }
 
 /** Returns a headline for an alert whose rule has no message, so that it only repeats the query. */
@@ -56,39 +199,27 @@ function substituteHeadline(alert: Alert, rules: Rule[]): string | undefined {
 function Row({ alert, rules }: { alert: Alert; rules: Rule[] }) {
   const headline = substituteHeadline(alert, rules);
   const [silencing, setSilencing] = useState(false);
-  const { trend, processes } = alert.evidence;
   const diagnosis = diagnosisUrl(alert);
-  const age = u.seconds(Math.max(1, Date.now() / 1000 - alert.since));
+  const runbook = runbookUrl(alert);
+  const age = u.seconds(Math.max(1, daemonTime() - alert.since));
+  const facts = [alert.severity, alert.name, alert.state, `began ${age} ago`, alert.suppressed];
   return (
     <li class="alert-row">
-      <span class={`alert-tag ${needsAttention(alert) ? alert.severity : ""}`}>
-        {alert.severity}
-      </span>
       <div class="alert-text">
-        <b>{headline ?? alert.message}</b>
+        <b>{headline ?? alert.message}</b>{" "}
+        <span class="dim">{facts.filter(Boolean).join(" · ")}</span>
         {headline && <p class="code dim">{alert.message}</p>}
-        <p class="dim">
-          {[alert.node, alert.name, alert.state, `began ${age} ago`, alert.suppressed]
-            .filter(Boolean)
-            .join(" · ")}
-        </p>
-        <p>
-          {alert.advice.split("`").map((part, index) => (index % 2 ? <code>{part}</code> : part))}
-        </p>
-        {trend.length + processes.length > 0 && (
-          <details>
-            <summary>Trend and top processes</summary>
-            <p>{trend.map((value) => u.inUnit(value, alert.unit ?? "none")).join(" → ")}</p>
-            {processes.map((process) => (
-              <p class="code" key={process}>
-                {process}
-              </p>
-            ))}
-          </details>
-        )}
+        <Annotations alert={alert} />
+        <LabelButtons labels={alert.labels} />
+        <Evidence alert={alert} />
         {silencing && <SilenceForm labels={alert.labels} onDone={() => setSilencing(false)} />}
       </div>
       <div class="alert-buttons">
+        {runbook && (
+          <a href={runbook} target="_blank" rel="noreferrer">
+            Runbook
+          </a>
+        )}
         {diagnosis && <a href={diagnosis}>Diagnose</a>}
         <a href={chartUrl(alert)}>Chart</a>
         {mayAdminister.value && (
@@ -98,5 +229,71 @@ function Row({ alert, rules }: { alert: Alert; rules: Rule[] }) {
         )}
       </div>
     </li>
+  );
+}
+
+/** Shows the advice, and the annotations that do not repeat it or the message. */
+function Annotations({ alert }: { alert: Alert }) {
+  const isShown = (name: string, text: string) =>
+    [alert.message, alert.advice].includes(text) ||
+    (HEADING_ANNOTATIONS.includes(name) && webUrl(text) === runbookUrl(alert) && !!webUrl(text));
+  const others = Object.entries(alert.annotations).filter(([name, text]) => !isShown(name, text));
+  return (
+    <>
+      <p>
+        <Prose text={alert.advice} />
+      </p>
+      {others.map(([name, text]) => (
+        <p key={name}>
+          <span class="dim">{name}:</span>{" "}
+          {webUrl(text) ? (
+            <a href={webUrl(text)} target="_blank" rel="noreferrer">
+              {text}
+            </a>
+          ) : (
+            <Prose text={text} />
+          )}
+        </p>
+      ))}
+    </>
+  );
+}
+
+function LabelButtons({ labels }: { labels: Labels }) {
+  const narrow = (term: string) => {
+    if (!currentFilter().includes(term))
+      setParameter("filter", `${currentFilter()} ${term}`.trim());
+  };
+  const shown = Object.entries(labels).filter(([name]) => !HEADING_LABELS.includes(name));
+  return (
+    <p class="alert-labels">
+      {shown.map(([name, value]) => (
+        <button
+          key={name}
+          type="button"
+          title={`Show only alerts with ${name}=${value}`}
+          onClick={() => narrow(matcher(name, value))}
+        >
+          {name}={value}
+        </button>
+      ))}
+    </p>
+  );
+}
+
+function Evidence({ alert }: { alert: Alert }) {
+  const { trend, processes } = alert.evidence;
+  if (trend.length + processes.length === 0) return null;
+  const format = (value: number) => u.optional(value, (v) => u.inUnit(v, alert.unit ?? "none"));
+  return (
+    <details>
+      <summary>Trend and top processes</summary>
+      <p>{trend.map(format).join(" → ")}</p>
+      {processes.map((process) => (
+        <p class="code" key={process}>
+          {process}
+        </p>
+      ))}
+    </details>
   );
 }

@@ -3,7 +3,7 @@
 import { useQuery } from "../../api/endpoints";
 import { NodesField } from "../../components/history/parts";
 import type { Dashboard, Panel } from "../../components/panels";
-import { chart, NEARLY_FULL, PORT_PANELS, rate } from "../../components/panels/common";
+import { chart, NEARLY_FULL, PORT_PANELS, rate, TOO_HOT } from "../../components/panels/common";
 import { DashboardView } from "../../components/panels/dashboard";
 import { route } from "../../dom";
 import { GpuList } from "./gpu-list";
@@ -47,7 +47,10 @@ const CLUSTER: Dashboard = {
           ],
           overrides: [{ series: "total", dashed: true, colour: "grey" }],
         },
-        heatMap("Memory by node", "1 - mem.available / mem.total", { unit: "ratio" }),
+        heatMap("Memory by node", "1 - mem.available / mem.total", {
+          unit: "ratio",
+          thresholds: NEARLY_FULL,
+        }),
         {
           title: "Network",
           queries: [
@@ -71,16 +74,13 @@ const GPUS: Dashboard = {
   rows: [
     {
       panels: [
-        stat("GPUs", "sum(gpu.count)", { width: 6 }),
-        stat("Held but idle", "sum(peermon_gpu_held_idle_seconds >= bool 30)", {
-          width: 6,
-          unit: "count",
-        }),
-        stat("Mean utilisation", `avg(${GPU_BUSY})`, { width: 6 }),
-        stat("Total power", "sum(peermon_gpu_power_watts)", { width: 6 }),
         { title: "Utilisation", type: "heatmap", queries: [gpu(GPU_BUSY)] },
         { title: "Memory in use", type: "heatmap", unit: "ratio", queries: [gpu(GPU_MEMORY)] },
-        { title: "Temperature", queries: [gpu("peermon_gpu_temperature_celsius")] },
+        {
+          title: "Temperature",
+          thresholds: TOO_HOT,
+          queries: [gpu("peermon_gpu_temperature_celsius")],
+        },
         { title: "Power", stacked: true, queries: [gpu("peermon_gpu_power_watts")] },
         chart("Busiest GPU of each node", "gpu.busy", { width: 24 }),
       ],
@@ -102,7 +102,10 @@ const STORAGE: Dashboard = {
           thresholds: NEARLY_FULL,
           queries: [mount("sort_desc(topk(20, peermon_filesystem_used_ratio))")],
         },
-        chart("Fullest file system of each node", "fs.used.max", { max: 1 }),
+        chart("Fullest file system of each node", "fs.used.max", {
+          max: 1,
+          thresholds: NEARLY_FULL,
+        }),
         {
           title: "Throughput",
           unit: "bytes/s",

@@ -1,14 +1,16 @@
-// Every GPU of the cluster, with its state and who holds it.
+// The GPUs of the cluster: totals, and a row for each node with a cell for each GPU.
 
+import { useState } from "preact/hooks";
 import { useQuery } from "../../api/endpoints";
-import type { Get } from "../../api/types";
-import { Command, Status, Unanswered } from "../../components";
-import { DataTable, numeric, secondary, wideOnly, wrapped } from "../../components/data-table";
+import { add, collator } from "../../cluster/store";
+import { Status, Unanswered } from "../../components";
+import { Card, RatioCard } from "../../components/card";
+import { DataTable, numeric, secondary, wideOnly } from "../../components/data-table";
+import { type Gpu, GpuCells, hasFailed, memoryOf, usersOf } from "../../components/gpu-cells";
 import { nodeUrl } from "../../dom";
+import { THRESHOLDS, troubleAt, troubleClass } from "../../thresholds";
 import * as u from "../../units";
 import { jobUrl } from "../workloads/parts";
-
-type Gpu = Get["gpus"]["gpus"][number];
 
 const COLUMNS = [
   "GPU",
@@ -19,67 +21,128 @@ const COLUMNS = [
   secondary("Temperature"),
   "User",
   "Workload",
-  wrapped("Problem"),
 ];
-const STATE_CLASSES: Record<Gpu["state"], string> = {
-  free: "ok",
-  busy: "",
-  held: "warn",
-  unavailable: "dim",
-  faulty: "warn",
-  lost: "warn",
-  unknown: "warn",
-};
 const POLL_INTERVAL_MS = 5_000;
-/** A longer list starts with the GPUs that need attention. */
-const IN_ORDER_MAX = 64;
+const PAGE_NODES = 50;
 
 export function GpuList({ nodes }: { nodes: string | undefined }) {
   const { data, ...status } = useQuery("gpus", { nodes: nodes ?? null }, POLL_INTERVAL_MS);
-  const gpus = data?.gpus ?? [];
-  const shown =
-    gpus.length > IN_ORDER_MAX ? [...gpus].sort((a, b) => urgency(b) - urgency(a)) : gpus;
-
+  const [limit, setLimit] = useState(PAGE_NODES);
+  const rows = byNode(data?.gpus ?? []);
+  const isComplete = Object.keys(data?.unanswered ?? {}).length === 0;
   return (
-    <section class="panel" aria-label="All GPUs">
-      <h2>All GPUs</h2>
-      <Status {...status} />
-      <Unanswered nodes={data?.unanswered} />
-      {data && <p class="dim">{totals(gpus)}</p>}
-      <DataTable columns={COLUMNS} rows={shown.map(cells)} />
-      <Command text="peermon gpus" description="for this list" />
-    </section>
+    <>
+      {data && rows.length > 0 && (
+        <Totals gpus={data.gpus} nodes={rows.length} isComplete={isComplete} />
+      )}
+      <section class="panel" aria-label="All GPUs">
+        <Status {...status} />
+        <Unanswered nodes={data?.unanswered} />
+        {data && isComplete && rows.length === 0 && <p class="dim">No node reports a GPU.</p>}
+        <ul>
+          {rows.slice(0, limit).map(([name, gpus]) => (
+            <NodeRow key={name} name={name} gpus={gpus} />
+          ))}
+        </ul>
+        {rows.length > limit && (
+          <p class="dim more-rows">
+            Showing {limit} of {u.integer(rows.length)} nodes.{" "}
+            <button type="button" onClick={() => setLimit(limit + PAGE_NODES)}>
+              Show more
+            </button>
+          </p>
+        )}
+      </section>
+    </>
   );
 }
 
-const urgency = (gpu: Gpu) => Number(STATE_CLASSES[gpu.state] === "warn");
+/** Groups GPUs by node. Nodes with a failed GPU come first. */
+function byNode(gpus: Gpu[]): [string, Gpu[]][] {
+  const groups = new Map<string, Gpu[]>();
+  for (const gpu of gpus) if (!groups.get(gpu.node)?.push(gpu)) groups.set(gpu.node, [gpu]);
+  const urgency = (gpus: Gpu[]) => Number(gpus.some(hasFailed));
+  return [...groups].sort((a, b) => urgency(b[1]) - urgency(a[1]) || collator.compare(a[0], b[0]));
+}
 
-function totals(gpus: Gpu[]): string {
-  if (gpus.length === 0) return "No node reports a GPU.";
-  const counts = Object.keys(STATE_CLASSES).flatMap((state) => {
-    const count = gpus.filter((gpu) => gpu.state === state).length;
-    return count > 0 ? [`${count} ${state}`] : [];
-  });
-  return `${u.count(gpus.length, "GPU")}: ${counts.join(", ")}`;
+function Totals({ gpus, nodes, isComplete }: { gpus: Gpu[]; nodes: number; isComplete: boolean }) {
+  const inState = (...states: Gpu["state"][]) =>
+    gpus.filter((gpu) => states.includes(gpu.state)).length;
+  const sum = (field: "busy" | "power") => gpus.map((gpu) => gpu[field]).reduce(add, null);
+  const bound = isComplete ? "" : "≥ ";
+  const count = (value: number) => bound + u.integer(value);
+  const [held, failed, other] = [
+    inState("held"),
+    inState("faulty", "lost"),
+    inState("unavailable", "unknown"),
+  ];
+  const busy = sum("busy");
+  const measured = gpus.filter((gpu) => gpu.busy != null).length;
+  return (
+    <div class="cards compact" role="group" aria-label="GPU totals">
+      <Card title="Free" value={count(inState("free"))}>
+        <p class="dim">
+          of {count(gpus.length)} on {u.count(nodes, "node")}
+        </p>
+      </Card>
+      <Card title="Busy" value={count(inState("busy"))} />
+      <Card title="Held but idle" value={count(held)} trouble={held ? "warning" : null} />
+      <Card title="Faulty or lost" value={count(failed)} trouble={failed ? "critical" : null} />
+      {other > 0 && <Card title="Unavailable or unknown" value={count(other)} />}
+      <RatioCard
+        title="Mean utilisation"
+        ratio={busy === null ? null : busy / measured}
+        state="busy"
+      />
+      <Card title="Power" value={u.optional(sum("power"), (watts) => `${count(watts)} W`)} />
+    </div>
+  );
+}
+
+function NodeRow({ name, gpus }: { name: string; gpus: Gpu[] }) {
+  const [open, setOpen] = useState(false);
+  const models = new Set(gpus.flatMap((gpu) => gpu.model ?? []));
+  const reasons = new Map(gpus.flatMap((gpu) => (gpu.reason ? [[gpu.reason, gpu] as const] : [])));
+  return (
+    <li class="gpu-node">
+      <div>
+        <a href={nodeUrl(name)}>{name}</a>
+        <p class="dim">
+          {[...models].join(", ")}{" "}
+          <button
+            type="button"
+            class="link"
+            aria-expanded={open}
+            aria-label={`Details of ${name}`}
+            onClick={() => setOpen(!open)}
+          >
+            Details
+          </button>
+        </p>
+      </div>
+      <GpuCells gpus={gpus} />
+      {[...reasons].map(([reason, gpu]) => (
+        <p key={reason} class={hasFailed(gpu) ? "severe" : "dim"}>
+          {reason}
+        </p>
+      ))}
+      {open && <DataTable columns={COLUMNS} rows={gpus.map(cells)} />}
+    </li>
+  );
 }
 
 function cells(gpu: Gpu) {
-  const users = new Set(gpu.holders.flatMap((holder) => holder.user ?? []));
   return [
-    <>
-      <a href={nodeUrl(gpu.node)}>{gpu.node}</a> {gpu.index}
-    </>,
+    gpu.index,
     gpu.model ?? u.DASH,
-    <span class={STATE_CLASSES[gpu.state]}>
-      {gpu.state}
-      {gpu.idle_seconds != null && `, idle for ${u.seconds(gpu.idle_seconds)}`}
-    </span>,
+    gpu.state,
     u.optional(gpu.busy, u.percent),
-    `${u.optional(gpu.mem_used, u.bytes)} of ${u.optional(gpu.mem_total, u.bytes)}`,
-    u.optional(gpu.temperature, u.celsius),
-    [...users].join(", ") || u.DASH,
+    memoryOf(gpu),
+    <span class={troubleClass(troubleAt(gpu.temperature, THRESHOLDS.temperature))}>
+      {u.optional(gpu.temperature, u.celsius)}
+    </span>,
+    usersOf(gpu) || u.DASH,
     <Workloads holders={gpu.holders} />,
-    gpu.reason,
   ];
 }
 

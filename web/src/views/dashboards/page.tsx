@@ -1,19 +1,19 @@
-// One saved dashboard, and the controls that rename, reorder and resize its panels.
+// One saved dashboard, and the controls that add, move and remove its panels.
 
 import { signal } from "@preact/signals";
-import { useEffect } from "preact/hooks";
+import { useEffect, useState } from "preact/hooks";
 import { control, useAction, useQuery } from "../../api/endpoints";
 import { mayAdminister } from "../../api/session";
 import { Empty, Prose, Status } from "../../components";
-import { DEFAULT_HEIGHT, DEFAULT_WIDTH, PANEL_TYPES } from "../../components/panels";
-import { DashboardView } from "../../components/panels/dashboard";
-import type { Dashboard, Panel, PanelType } from "../../components/panels/types";
+import { DashboardView, type Editor } from "../../components/panels/dashboard";
+import type { Scope } from "../../components/panels/load";
+import type { Dashboard, Panel } from "../../components/panels/types";
 import { download, navigate } from "../../dom";
+import { PanelEditor } from "./panel-editor";
 
 /** A wall display picks up changes, and a dashboard that is still on its way to this node. */
 const REFRESH_MS = 15_000;
-const WIDTHS = [2, 3, 4, 6, 8, 12, 16, 18, 24];
-const HEIGHTS = [2, 3, 4, 5, 7, 9, 12, 16, 24];
+const NEW_PANEL: Panel = { title: "", queries: [{ expr: "" }] };
 
 /** Unsaved changes, and the revision that they started from. */
 interface Draft {
@@ -37,6 +37,8 @@ export function SavedDashboard({ name }: { name: string }) {
     drafts.value = changed;
   }
   const action = useAction();
+  /** The panel in the editor. Its index is past the end of the row if it is new. */
+  const [open, setOpen] = useState<{ row: number; index: number; scope: Scope }>();
   useEffect(() => {
     if (data) document.title = `${data.title}, peermon`;
   }, [data?.title]);
@@ -76,7 +78,7 @@ export function SavedDashboard({ name }: { name: string }) {
           change((d) => Object.assign(d, { title: value }))
         }
       />
-      <button type="button" disabled={action.busy} onClick={() => action.run(save)}>
+      <button type="button" class="primary" disabled={action.busy} onClick={() => action.run(save)}>
         Save
       </button>
       <button type="button" onClick={() => setDraft(null)}>
@@ -93,7 +95,7 @@ export function SavedDashboard({ name }: { name: string }) {
       {mayAdminister.value && (
         <button
           type="button"
-          onClick={() => setDraft({ dashboard: data.dashboard, replaces: data.revision })}
+          onClick={() => setDraft({ dashboard: withRow(data.dashboard), replaces: data.revision })}
         >
           Edit
         </button>
@@ -107,15 +109,26 @@ export function SavedDashboard({ name }: { name: string }) {
       </button>
     </>
   );
-  const editor = (row: number, index: number) => (
-    <PanelEditor
-      panel={draft!.dashboard.rows[row]!.panels[index]!}
-      update={(fields) => change((d) => Object.assign(d.rows[row]!.panels[index]!, fields))}
-      move={(direction) => change((d) => move(d, row, index, direction))}
-      remove={() => change((d) => d.rows[row]!.panels.splice(index, 1))}
-    />
-  );
   const dashboard = draft?.dashboard ?? data.dashboard;
+  const editor: Editor = {
+    heading: (row, index, scope) => (
+      <PanelTools
+        title={dashboard.rows[row]!.panels[index]!.title}
+        edit={() => setOpen({ row, index, scope })}
+        move={(direction) => change((d) => move(d, row, index, direction))}
+        remove={() => change((d) => d.rows[row]!.panels.splice(index, 1))}
+      />
+    ),
+    footer: (row, scope) => (
+      <button
+        type="button"
+        class="add-panel"
+        onClick={() => setOpen({ row, index: dashboard.rows[row]!.panels.length, scope })}
+      >
+        + Add panel
+      </button>
+    ),
+  };
   return (
     <div class={draft ? "editing" : ""}>
       <DashboardView
@@ -123,6 +136,14 @@ export function SavedDashboard({ name }: { name: string }) {
         controls={controls}
         editor={draft ? editor : undefined}
       />
+      {draft && open && (
+        <PanelEditor
+          panel={dashboard.rows[open.row]!.panels[open.index] ?? NEW_PANEL}
+          scope={open.scope}
+          onApply={(panel) => change((d) => d.rows[open.row]!.panels.splice(open.index, 1, panel))}
+          onClose={() => setOpen(undefined)}
+        />
+      )}
       {dashboard.description && (
         <p class="dim dashboard-description">
           <Prose text={dashboard.description} />
@@ -140,47 +161,28 @@ function move({ rows }: Dashboard, row: number, index: number, direction: -1 | 1
   else neighbour?.splice(direction > 0 ? 0 : neighbour.length, 0, ...panels.splice(index, 1));
 }
 
-function PanelEditor(props: {
-  panel: Panel;
-  update: (fields: Partial<Panel>) => void;
+/** Gives an empty dashboard a row to add panels to. */
+const withRow = (dashboard: Dashboard): Dashboard =>
+  dashboard.rows.length ? dashboard : { ...dashboard, rows: [{ panels: [] }] };
+
+function PanelTools(props: {
+  title: string;
+  edit: () => void;
   move: (direction: -1 | 1) => void;
   remove: () => void;
 }) {
-  const { panel, update, move } = props;
-  const width = panel.width ?? DEFAULT_WIDTH;
-  const height = panel.height ?? DEFAULT_HEIGHT;
-  const below = (sizes: number[], size: number) => sizes.findLast((s) => s < size) ?? size;
-  const above = (sizes: number[], size: number) => sizes.find((s) => s > size) ?? size;
   const buttons: [string, string, () => void][] = [
-    ["Move earlier", "←", () => move(-1)],
-    ["Move later", "→", () => move(1)],
-    ["Narrower", "↔−", () => update({ width: below(WIDTHS, width) })],
-    ["Wider", "↔+", () => update({ width: above(WIDTHS, width) })],
-    ["Shorter", "↕−", () => update({ height: below(HEIGHTS, height) })],
-    ["Taller", "↕+", () => update({ height: above(HEIGHTS, height) })],
+    ["Edit panel", "Edit panel", props.edit],
+    ["Move earlier", "←", () => props.move(-1)],
+    ["Move later", "→", () => props.move(1)],
     ["Remove panel", "✕", props.remove],
   ];
   return (
-    <div class="panel-editor">
-      <input
-        aria-label="Panel title"
-        value={panel.title}
-        onInput={(event) => update({ title: event.currentTarget.value })}
-      />
-      <select
-        aria-label="Panel type"
-        value={panel.type}
-        onChange={(event) => update({ type: event.currentTarget.value as PanelType })}
-      >
-        {Object.entries(PANEL_TYPES).map(([type, { title }]) => (
-          <option key={type} value={type}>
-            {title}
-          </option>
-        ))}
-      </select>
-      {buttons.map(([label, symbol, onClick]) => (
+    <div class="panel-tools">
+      <span class="chart-title">{props.title}</span>
+      {buttons.map(([label, text, onClick]) => (
         <button key={label} type="button" aria-label={label} title={label} onClick={onClick}>
-          {symbol}
+          {text}
         </button>
       ))}
     </div>

@@ -145,7 +145,9 @@ function Comparison(props: { panel: Panel; history: History; series: Series[]; l
             columns={[wrapped("Series"), ...["Min", "Mean", "Max", "Last"].map(numeric)]}
             rows={rows.map(({ name, min, mean, max, last }) => [
               name,
-              ...[min, mean, max, last].map((value) => u.inUnit(value, series[0]!.unit)),
+              ...[min, mean, max, last].map((value) =>
+                u.optional(value, (known) => u.inUnit(known, series[0]!.unit)),
+              ),
             ])}
           />
           {series.length > ROWS_MAX && (

@@ -1,7 +1,7 @@
 // The panels of each tab of a node. Panels without data are not shown.
 
 import type { Panel } from "../../components/panels";
-import { NEARLY_FULL, rate } from "../../components/panels/common";
+import { NEARLY_FULL, rate, TOO_HOT } from "../../components/panels/common";
 
 const SIZE = { width: 8, height: 6 };
 
@@ -19,6 +19,7 @@ const by = (label: string, title: string, expr: string, options: Partial<Panel> 
 
 const BYTE_RATE = { unit: "bytes/s" };
 const RATIO = { unit: "ratio", max: 1 };
+const CAPACITY = { ...RATIO, thresholds: NEARLY_FULL };
 
 /** These use only vitals, which are available even for a node that cannot be queried. */
 export const SUMMARY: Panel[] = [
@@ -32,9 +33,9 @@ export const SUMMARY: Panel[] = [
     { unit: "ratio", description: "Share of the time in which at least one task was stalled" },
   ),
   lines("Disk I/O", { "busiest disk": "disk.busy" }, RATIO),
-  lines("Fullest file system", { used: "fs.used.max" }, { ...RATIO, thresholds: NEARLY_FULL }),
+  lines("Fullest file system", { used: "fs.used.max" }, CAPACITY),
   lines("GPUs", { busiest: "gpu.busy", memory: "gpu.mem.used" }, RATIO),
-  lines("Temperature", { hottest: "temperature.max" }, { unit: "celsius" }),
+  lines("Temperature", { hottest: "temperature.max" }, { unit: "celsius", thresholds: TOO_HOT }),
 ];
 
 const CPU_TIME = rate("node_cpu_seconds_total");
@@ -82,8 +83,8 @@ export const STORAGE: Panel[] = [
   by("device", "Writes by disk", rate("node_disk_written_bytes_total"), BYTE_RATE),
   by("device", "Time busy", "peermon_disk_device_busy_ratio", RATIO),
   by("device", "Latency", "peermon_disk_latency_seconds"),
-  by("mountpoint", "Space used", "peermon_filesystem_used_ratio", RATIO),
-  by("mountpoint", "Inodes used", "peermon_filesystem_inodes_used_ratio", RATIO),
+  by("mountpoint", "Space used", "peermon_filesystem_used_ratio", CAPACITY),
+  by("mountpoint", "Inodes used", "peermon_filesystem_inodes_used_ratio", CAPACITY),
 ];
 
 const bothWays = (counter: string) =>

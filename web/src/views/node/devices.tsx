@@ -5,6 +5,7 @@ import type { DeviceStats } from "../../api/types";
 import { colour } from "../../components/colour";
 import { DataTable, numeric, secondary, wrapped } from "../../components/data-table";
 import { dark } from "../../dom";
+import { THRESHOLDS, troubleAt, troubleClass } from "../../thresholds";
 import * as u from "../../units";
 import type { Reports } from "./reports";
 
@@ -143,7 +144,13 @@ function FileSystems({ response: { file_systems } }: { response: DeviceStats }) 
       ]}
       rows={sorted.map((f) => [
         <span title={f.device}>{f.mountpoint}</span>,
-        f.responsive ? u.optional(f.used, u.percent) : <span class="severe">no response</span>,
+        f.responsive ? (
+          <span class={troubleClass(troubleAt(f.used, THRESHOLDS.capacity))}>
+            {u.optional(f.used, u.percent)}
+          </span>
+        ) : (
+          <span class="severe">no response</span>
+        ),
         u.optional(f.available, u.bytes),
         u.optional(f.size, u.bytes),
         f.read_only ? `${f.kind}, read-only` : f.kind,
@@ -161,7 +168,9 @@ function Gpus({ response: { gpus = [] } }: { response: DeviceStats }) {
         u.optional(gpu.busy, u.percent),
         u.optional(gpu.mem_used, u.bytes),
         u.optional(gpu.mem_total, u.bytes),
-        u.optional(gpu.temperature, u.celsius),
+        <span class={troubleClass(troubleAt(gpu.temperature, THRESHOLDS.temperature))}>
+          {u.optional(gpu.temperature, u.celsius)}
+        </span>,
         u.optional(gpu.power, (watts) => u.inUnit(watts, "watts")),
       ])}
     />

@@ -1,4 +1,4 @@
-// The node view. Its first tab says what is wrong and who is using the node.
+// The node view. Its first tab has the problems, the current values, charts, and then a diagnosis.
 
 import type { ComponentType } from "preact";
 import { useEffect, useMemo } from "preact/hooks";
@@ -15,11 +15,12 @@ import { nodeUrl, route } from "../../dom";
 import * as u from "../../units";
 import { COMPUTE, NETWORK, STORAGE, SUMMARY, USAGE } from "./charts";
 import { ComputeDevices, NetworkDevices, StorageDevices } from "./devices";
-import { Faults } from "./faults";
-import { Health } from "./health";
+import { ProbePanel } from "./probes";
+import { NodeProblems } from "./problems";
 import { Processes } from "./processes";
 import { type Reports, staleSeconds, useReports } from "./reports";
 import { Usage } from "./usage";
+import { CurrentValues } from "./values";
 import { Why } from "./why";
 
 const DEFAULT_RANGE = { last: 600 };
@@ -39,10 +40,12 @@ interface Tab {
   /** What comes before the charts. */
   content: ComponentType<TabProps>;
   panels: Panel[];
+  /** What comes after them. */
+  footer?: ComponentType<TabProps>;
 }
 
 const TABS: Tab[] = [
-  { name: "summary", title: "Summary", content: Summary, panels: SUMMARY },
+  { name: "summary", title: "Summary", content: Summary, panels: SUMMARY, footer: Explanation },
   { name: "processes", title: "Processes", content: ProcessTables, panels: USAGE },
   { name: "compute", title: "Compute", content: ComputeDevices, panels: COMPUTE },
   { name: "storage", title: "Storage", content: StorageDevices, panels: STORAGE },
@@ -116,9 +119,8 @@ function NodeDetails({ node }: { node: Node }) {
           <Age node={node} /> ago, zone <b>{view.zone}</b>
           {view.this && ", local node"}
         </p>
-        {view.drained && <p class="warn">Drained: {view.drained}</p>}
         {node.textFact("source") && <p class="note">Data source: {node.textFact("source")}.</p>}
-        {reports && <ReportWarning reports={reports} />}
+        {reports && (node.up || tab !== TABS[0]) && <ReportWarning reports={reports} />}
         {node.up && <Omitted id={view.id} />}
       </div>
       <div class="dashboard-controls">
@@ -133,6 +135,7 @@ function NodeDetails({ node }: { node: Node }) {
       </div>
       <tab.content node={node} range={range} reports={reports} />
       {tab.panels.length > 0 && <Charts key={tab.name} node={node} panels={tab.panels} />}
+      {tab.footer && <tab.footer node={node} range={range} reports={reports} />}
     </>
   );
 }
@@ -158,14 +161,22 @@ function tabUrl(name: string): string {
   return `${nodeUrl(route.value.param)}?${query}`;
 }
 
-function Summary({ node, reports }: TabProps) {
+function Summary({ node }: TabProps) {
+  return (
+    <>
+      <NodeProblems node={node} />
+      <CurrentValues node={node} />
+    </>
+  );
+}
+
+function Explanation({ node, reports }: TabProps) {
   const { name, state } = node.view;
   return (
     <div class="columns-2 node-summary">
       <div>
-        <Faults node={node} />
-        <Health node={node} report={reports?.health} />
         <Why name={name} state={state} />
+        <ProbePanel node={node} report={reports?.health} />
       </div>
       <Usage name={name} up={node.up} reports={reports} />
     </div>

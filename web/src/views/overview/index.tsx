@@ -1,13 +1,16 @@
 // The Overview: current problems, cluster totals, the heat map and the best nodes.
 
+import { signal } from "@preact/signals";
 import { column as findColumn, MAP_COLUMNS } from "../../cluster/columns";
 import { partial } from "../../cluster/live";
-import { isBest } from "../../cluster/problems";
-import { best, byName, collator, type Node, table, tick } from "../../cluster/store";
-import { Bar, Spark } from "../../components";
+import { isBest, problemsOf } from "../../cluster/problems";
+import { add, best, byName, collator, type Node, table, tick } from "../../cluster/store";
+import { Spark } from "../../components";
+import { Card, RatioCard } from "../../components/card";
 import { NoNodes } from "../../components/no-nodes";
 import { Rows, sortNodes } from "../../components/node-table";
 import { nodeUrl, persisted } from "../../dom";
+import { THRESHOLDS } from "../../thresholds";
 import * as u from "../../units";
 import { NodeMap, Scale } from "./map";
 import { Problems } from "./problems";
@@ -17,68 +20,105 @@ const INLINE_TABLE_MAX = 24;
 const colouredBy = persisted("map.colour", "cpu");
 /** The grouping key: `zone`, a fact name such as `label.rack`, or empty for none. */
 const groupedBy = persisted("map.group", "zone");
+const filter = signal("");
 
 export function Overview() {
   void tick.value;
   const nodes = table.list().sort(byName);
   if (nodes.length === 0) return <NoNodes />;
+  const show = (kind: string) => {
+    filter.value = kind;
+    document.getElementById("map-filter")?.focus();
+  };
+  return (
+    <>
+      <h1 class="hidden">Overview</h1>
+      <Problems nodes={nodes} onShow={show} />
+      <Cards />
+      <div class="overview">
+        <Nodes all={nodes} />
+        <div class="side">
+          <BestNodes />
+        </div>
+      </div>
+    </>
+  );
+}
 
+/** Returns whether a node has each word in its name, zone, labels or problems. */
+function matches(node: Node, words: string[]): boolean {
+  const { name, zone, facts } = node.view;
+  const labels = Object.keys(facts).filter((fact) => LABEL.test(fact));
+  const problems = problemsOf(node).flatMap(({ kind, message }) => [kind, message]);
+  const parts = [name, zone, ...labels.map((label) => facts[label]), ...problems];
+  const text = parts.join(" ").toLowerCase();
+  return words.every((word) => text.includes(word));
+}
+
+/** The map and the table. Typing in the filter renders only these. */
+function Nodes({ all }: { all: Node[] }) {
+  const words = filter.value.toLowerCase().split(/\s+/).filter(Boolean);
+  const nodes = words.length ? all.filter((node) => matches(node, words)) : all;
   const colourColumn = findColumn(colouredBy.value) ?? MAP_COLUMNS[0]!;
   const available = MAP_COLUMNS.filter(
-    (c) => c === colourColumn || nodes.some((n) => c.level!(n) !== null),
+    (c) => c === colourColumn || all.some((n) => c.level!(n) !== null),
   );
-  const groupKeys = groupings(nodes);
+  const groupKeys = groupings(all);
   const group = groupKeys.includes(groupedBy.value) ? groupedBy.value : "";
   const groups: [string, Node[]][] = group === "" ? [["", nodes]] : groupNodes(nodes, group);
 
   return (
     <>
-      <h1 class="hidden">Overview</h1>
-      <Problems nodes={nodes} />
-      <Cards />
-      <div class="overview">
-        <section class="panel map-panel" aria-label="Map">
-          <div class="panel-head">
-            <h2>Nodes</h2>
+      <section class="panel map-panel" aria-label="Map">
+        <div class="panel-head">
+          <h2>Nodes{words.length > 0 && ` (${nodes.length} of ${all.length})`}</h2>
+          <input
+            id="map-filter"
+            type="search"
+            aria-label="Filter nodes"
+            placeholder="Filter by name, label or problem"
+            value={filter.value}
+            onInput={(e) => (filter.value = e.currentTarget.value)}
+          />
+          <label>
+            Colour by{" "}
+            <select
+              value={colourColumn.name}
+              onChange={(e) => (colouredBy.value = e.currentTarget.value)}
+            >
+              {available.map((c) => (
+                <option key={c.name} value={c.name}>
+                  {c.title}
+                </option>
+              ))}
+            </select>
+          </label>
+          {groupKeys.length > 0 && (
             <label>
-              Colour by{" "}
-              <select
-                value={colourColumn.name}
-                onChange={(e) => (colouredBy.value = e.currentTarget.value)}
-              >
-                {available.map((c) => (
-                  <option key={c.name} value={c.name}>
-                    {c.title}
+              Group by{" "}
+              <select value={group} onChange={(e) => (groupedBy.value = e.currentTarget.value)}>
+                <option value="">None</option>
+                {groupKeys.map((k) => (
+                  <option key={k} value={k}>
+                    {k.replace(LABEL, "")}
                   </option>
                 ))}
               </select>
             </label>
-            {groupKeys.length > 0 && (
-              <label>
-                Group by{" "}
-                <select value={group} onChange={(e) => (groupedBy.value = e.currentTarget.value)}>
-                  <option value="">None</option>
-                  {groupKeys.map((k) => (
-                    <option key={k} value={k}>
-                      {k.replace(LABEL, "")}
-                    </option>
-                  ))}
-                </select>
-              </label>
-            )}
-            <Scale column={colourColumn} nodes={nodes} />
-          </div>
-          <NodeMap groups={groups} column={colourColumn} />
-        </section>
-        {nodes.length <= INLINE_TABLE_MAX && (
-          <section class="inline-table" aria-label="Node table">
-            <Rows nodes={sortNodes([...nodes])} allNodes={nodes} expanded />
-          </section>
-        )}
-        <div class="side">
-          <BestNodes />
+          )}
         </div>
-      </div>
+        {nodes.length > 0 ? (
+          <NodeMap groups={groups} column={colourColumn} />
+        ) : (
+          <p class="dim">No node matches the filter.</p>
+        )}
+        <Scale column={colourColumn} nodes={nodes} />
+      </section>
+      {nodes.length > 0 && nodes.length <= INLINE_TABLE_MAX && (
+        <section class="inline-table" aria-label="Node table">
+          <Rows nodes={sortNodes([...nodes])} allNodes={nodes} expanded />
+        </section>
+      )}
     </>
   );
 }
@@ -129,68 +169,66 @@ function Cards() {
   const nodeCount = Object.values(t.states).reduce((a, b) => a + b, 0);
   const up = table.list().filter((node) => node.up);
   const lastPressure = press[press.length - 1] ?? null;
+  const traffic = add(t.rx, t.tx);
 
   return (
     <div class="cards" role="group" aria-label="Cluster totals">
-      <div class="card">
-        <h2>Nodes up</h2>
-        <p class="big">
-          {bound}
-          {u.integer(t.states.alive)}
-          <small> of {u.integer(nodeCount)}</small>
-        </p>
+      <Card
+        title="Nodes up"
+        trouble={t.states.down > 0 ? "critical" : null}
+        value={
+          <>
+            {bound}
+            {u.integer(t.states.alive)}
+            <small> of {u.integer(nodeCount)}</small>
+          </>
+        }
+      >
         <p class="dim">
           {(["suspect", "stale", "down", "left"] as const)
             .filter((s) => t.states[s] > 0)
             .map((s) => `${t.states[s]} ${s}`)
             .join(", ") || "all up"}
         </p>
-      </div>
-      <div class="card">
-        <h2>
-          <a href="#/cluster">CPU</a>
-        </h2>
-        <p class="big">{busy === null ? u.DASH : u.percent(busy)}</p>
-        <Bar level={busy} label={`CPU ${busy === null ? "unknown" : u.percent(busy)} busy`} />
+      </Card>
+      <RatioCard title="CPU" href="#/cluster" ratio={busy} state="busy">
         <p class="dim">
           of {bound}
           {u.integer(t.threads)} CPUs, load {bound}
-          {u.number(t.load)}
+          {u.optional(t.load, u.number)}
         </p>
         <Spark levelAt={(i) => cpu[i] ?? null} />
-      </div>
-      <div class="card">
-        <h2>
-          <a href="#/cluster">Memory</a>
-        </h2>
-        <p class="big">{used === null ? u.DASH : u.percent(used)}</p>
-        <Bar level={used} label={`Memory ${used === null ? "unknown" : u.percent(used)} in use`} />
-        <p class="dim">
-          {bound}
-          {u.bytes(t.memUsed)} of {bound}
-          {u.bytes(t.memTotal)}
-        </p>
+      </RatioCard>
+      <RatioCard
+        title="Memory"
+        href="#/cluster"
+        ratio={used}
+        state="in use"
+        thresholds={THRESHOLDS.capacity}
+      >
+        {used !== null && (
+          <p class="dim">
+            {bound}
+            {u.bytes(t.memUsed)} of {bound}
+            {u.bytes(t.memTotal)}
+          </p>
+        )}
         <Spark levelAt={(i) => mem[i] ?? null} />
-      </div>
-      <div class="card">
-        <h2>
-          <a href="#/cluster">Network</a>
-        </h2>
-        <p class="big">
-          {bound}
-          {u.vitalRate(t.rx + t.tx)}
-        </p>
+      </RatioCard>
+      <Card
+        title="Network"
+        href="#/cluster"
+        value={u.optional(traffic, (rate) => bound + u.vitalRate(rate))}
+      >
         <p class="dim">
-          ↓ {u.vitalRate(t.rx)} ↑ {u.vitalRate(t.tx)}
+          ↓ {u.optional(t.rx, u.vitalRate)} ↑ {u.optional(t.tx, u.vitalRate)}
         </p>
         <Spark levelAt={(i) => net[i] ?? null} />
-      </div>
-      <div class="card">
-        <h2>Pressure</h2>
-        <p class="big">{lastPressure === null ? u.DASH : u.percent(lastPressure)}</p>
-        <p class="dim">time stalled, mean across nodes</p>
+      </Card>
+      <Card title="Pressure" value={u.optional(lastPressure, u.percent)}>
+        <p class="dim">mean time stalled</p>
         <Spark levelAt={(i) => press[i] ?? null} />
-      </div>
+      </Card>
       <GpuCard nodes={up} />
       <StorageCard nodes={up} />
     </div>
@@ -202,23 +240,17 @@ function GpuCard({ nodes }: { nodes: Node[] }) {
   const sum = (fact: string) => nodes.reduce((all, node) => all + (node.fact(fact) ?? 0), 0);
   const total = sum("gpu.count");
   if (total === 0) return null;
-  const problems = [
-    [sum("gpu.held_idle"), "held but idle"],
-    [sum("gpu.failed"), "faulty or lost"],
-  ].filter(([count]) => count !== 0);
+  const [idle, failed] = [sum("gpu.held_idle"), sum("gpu.failed")];
   const history = table.meanHistory("gpu", () => 1);
   return (
-    <div class="card">
-      <h2>
-        <a href="#/gpus">GPUs</a>
-      </h2>
-      <p class="big">{u.integer(sum("gpu.free"))} free</p>
+    <Card title="GPUs" href="#/gpus" value={`${u.integer(sum("gpu.free"))} free`}>
       <p class="dim">
-        of {u.count(total, "GPU")}
-        {problems.map((problem) => `, ${problem.join(" ")}`)}
+        of {u.integer(total)}
+        {idle > 0 && `, ${u.integer(idle)} held but idle`}
+        {failed > 0 && <span class="severe">, {u.integer(failed)} failed</span>}
       </p>
       <Spark levelAt={(i) => history[i] ?? null} />
-    </div>
+    </Card>
   );
 }
 
@@ -227,14 +259,15 @@ function StorageCard({ nodes }: { nodes: Node[] }) {
   const fullest = nodes.reduce((a, b) => (used(b) > used(a) ? b : a), nodes[0]!);
   if (used(fullest) < 0) return null;
   return (
-    <div class="card">
-      <h2>
-        <a href="#/storage">Storage</a>
-      </h2>
-      <p class="big">{u.percent(used(fullest))}</p>
-      <Bar level={used(fullest)} label={`${u.percent(used(fullest))} full`} />
+    <RatioCard
+      title="Storage"
+      href="#/storage"
+      ratio={used(fullest)}
+      state="full"
+      thresholds={THRESHOLDS.capacity}
+    >
       <p class="dim">fullest file system, on {fullest.view.name}</p>
-    </div>
+    </RatioCard>
   );
 }
 

@@ -2,11 +2,12 @@
 
 import { useEffect, useRef, useState } from "preact/hooks";
 import { type Column, MAP_COLUMNS } from "../../cluster/columns";
-import { isBest, troubleOf } from "../../cluster/problems";
+import { isBest, problemsOf, troubleOf } from "../../cluster/problems";
 import { best, CELLS, type Node, tick } from "../../cluster/store";
 import { STATE_SYMBOLS } from "../../components";
 import { colour, css, TROUBLE } from "../../components/colour";
 import { dark, navigate, nodeUrl } from "../../dom";
+import { troubleClass } from "../../thresholds";
 import * as u from "../../units";
 
 /**
@@ -32,7 +33,11 @@ const STRETCH = 1.5;
 const DRAW_TIMINGS_MAX = 100;
 /** In a lower cell, the sparkline would cross the text. */
 const SPARKLINE_CELL_HEIGHT_MIN = 72;
+/** A narrower cell has no room for the word that names its problem. */
+const TAGGED_CELL_WIDTH_MIN = 22;
+const LINE_HEIGHT = 16;
 const TITLE_HEIGHT = 22;
+const TOOLTIP_PROBLEMS_MAX = 3;
 const GAP = 8;
 /** Height that each group may always use, even if the map then scrolls. */
 const GROUP_ROW_HEIGHT = 34;
@@ -142,6 +147,7 @@ function draw(
     const level = node.up || node.view.state === "stale" ? (column.level?.(node) ?? null) : null;
     const down = node.view.state === "down";
     const trouble = troubleOf(node);
+    const problem = trouble && problemsOf(node)[0];
     const usual = level === null ? { fill: background, foreground: muted } : colour(level, isDark);
     // A large tile has room for a warning beside its value.
     const isFlagged = trouble === "warning" && w >= 28;
@@ -166,7 +172,7 @@ function draw(
       ctx.fill();
     }
 
-    if (h >= SPARKLINE_CELL_HEIGHT_MIN && column.trace && node.up)
+    if (h >= SPARKLINE_CELL_HEIGHT_MIN && column.trace && node.up && !problem)
       drawSparkline(
         ctx,
         node,
@@ -190,13 +196,14 @@ function draw(
           : `${STATE_SYMBOLS[node.view.state]} `;
       drawTruncated(ctx, star + node.view.name, x + 10, y + 8, w - gap - 20);
       ctx.font = `${w >= 136 ? 13 : 11}px ${font}`;
-      drawTruncated(
-        ctx,
-        node.up ? column.text(node) : node.view.state,
-        x + 10,
-        y + (w >= 136 ? 26 : 23),
-        w - gap - 20,
-      );
+      const top = y + (w >= 136 ? 26 : 23);
+      const lines = Math.floor((y + h - gap - (isFlagged ? 6 : 2) - top) / LINE_HEIGHT);
+      const value = node.up ? column.text(node) : node.view.state;
+      const reason = problem && (lines > 1 ? problem.message : problem.tag);
+      drawWrapped(ctx, reason || value, x + 10, top, w - gap - 20, Math.max(1, lines));
+    } else if (problem && w >= TAGGED_CELL_WIDTH_MIN) {
+      ctx.font = `600 ${w >= 48 ? 11 : 9}px ${font}`;
+      ctx.fillText(problem.tag, x + 2, y + (h - gap) / 2 - (isFlagged ? 7 : 5), w - gap - 4);
     } else if (w >= 36 && node.up) {
       ctx.font = `10px ${font}`;
       drawTruncated(
@@ -251,6 +258,25 @@ function drawSparkline(
   ctx.stroke();
 }
 
+/** Draws text in at most `lines` lines, and truncates the last. */
+function drawWrapped(
+  ctx: CanvasRenderingContext2D,
+  text: string,
+  x: number,
+  y: number,
+  maxWidth: number,
+  lines: number,
+): void {
+  const words = text.slice(0, 200).split(" ");
+  for (let line = 0; line < lines && words.length > 0; line++) {
+    let count = line === lines - 1 ? words.length : 1;
+    const fits = (count: number) =>
+      ctx.measureText(words.slice(0, count).join(" ")).width <= maxWidth;
+    while (count < words.length && fits(count + 1)) count++;
+    drawTruncated(ctx, words.splice(0, count).join(" "), x, y + line * LINE_HEIGHT, maxWidth);
+  }
+}
+
 function drawTruncated(
   ctx: CanvasRenderingContext2D,
   text: string,
@@ -270,9 +296,9 @@ function drawTruncated(
 function describeNode(node: Node, column: Column): string {
   const age = node.age();
   const ageText = age === null ? "no data yet" : `${u.age(age)} old`;
-  const trouble = troubleOf(node);
+  const problems = problemsOf(node).map(({ level, message }) => `, ${level}: ${message}`);
   const star = isBest(node) ? ", one of the best nodes" : "";
-  return `${node.view.name}, ${node.view.state}, ${column.title} ${column.text(node)}, ${ageText}${star}${trouble ? `, ${trouble}` : ""}`;
+  return `${node.view.name}, ${node.view.state}, ${column.title} ${column.text(node)}, ${ageText}${star}${problems.join("")}`;
 }
 
 export function NodeMap({ groups, column }: { groups: [string, Node[]][]; column: Column }) {
@@ -288,7 +314,7 @@ export function NodeMap({ groups, column }: { groups: [string, Node[]][]; column
     const element = container.current!;
     const measure = () => {
       const top = element.getBoundingClientRect().top + scrollY;
-      setSize({ width: element.clientWidth, maxHeight: Math.max(260, innerHeight - top - 24) });
+      setSize({ width: element.clientWidth, maxHeight: Math.max(260, innerHeight - top - 48) });
     };
     const observer = new ResizeObserver(measure);
     observer.observe(element);
@@ -374,7 +400,7 @@ export function NodeMap({ groups, column }: { groups: [string, Node[]][]; column
         ref={canvas}
         tabIndex={0}
         role="application"
-        aria-label={`Map of ${cells.length} nodes, coloured by ${column.title}. Arrow keys move, Enter opens a node.`}
+        aria-label={`Map of ${groups.reduce((sum, [, nodes]) => sum + nodes.length, 0)} nodes, coloured by ${column.title}. Arrow keys move, Enter opens a node.`}
         onPointerMove={(e) => {
           // Browsers also fire this event when content moves under a stationary pointer. That must
           // not override a keyboard selection.
@@ -420,6 +446,13 @@ function Tooltip({ cell, layout }: { cell: Cell; layout: Layout }) {
         {STATE_SYMBOLS[node.view.state]} {node.view.state},{" "}
         {age === null ? "no data yet" : `${u.age(age)} old`}, zone {node.view.zone}
       </p>
+      {problemsOf(node)
+        .slice(0, TOOLTIP_PROBLEMS_MAX)
+        .map(({ level, message }) => (
+          <p key={message} class={troubleClass(level)}>
+            {message}
+          </p>
+        ))}
       <dl>
         {MAP_COLUMNS.filter((c) => c.level!(node) !== null).map((c) => (
           <div key={c.name}>

@@ -1,53 +1,52 @@
-// The alerts and unhealthy nodes at the top of the overview.
+// The problems at the top of the overview. One that many nodes have is listed once.
 
 import { useState } from "preact/hooks";
-import type { Alert } from "../../api/types";
-import { firing } from "../../cluster/alerts";
+import { alertsByNode, firing } from "../../cluster/alerts";
 import { connection } from "../../cluster/live";
-import { findProblem, repeatsState } from "../../cluster/problems";
+import { alertProblem, LEVELS, type Problem, problemsOf } from "../../cluster/problems";
 import type { Node } from "../../cluster/store";
 import { Prose } from "../../components";
 import { nodeUrl } from "../../dom";
+import * as u from "../../units";
+import { matcher } from "../alerts/filter";
 
-/** Problems listed at first, and after the user asks for more. */
+/** Entries listed at first, and after the user asks for more. */
 const LISTED_FIRST = 6;
 const LISTED_MAX = 200;
-/** Messages listed for each node. */
-const MESSAGES_MAX = 3;
+/** Problems of one kind share an entry from this number. */
+const GROUP_MIN = 4;
+/** The places that such an entry names. */
+const PLACES_MAX = 4;
 
-/** Everything that is wrong with one node or target, or with the whole cluster. */
-interface Problem {
-  name: string;
+/** A problem of a node, a target or the whole cluster. */
+interface Located extends Problem {
+  place: string;
   url: string;
-  messages: string[];
-  severe: boolean;
 }
 
-export function Problems({ nodes }: { nodes: Node[] }) {
+export function Problems(props: { nodes: Node[]; onShow: (kind: string) => void }) {
   const [limit, setLimit] = useState(LISTED_FIRST);
   const { alerts, error } = firing.value;
   const live = connection.value.state === "live";
-  const problems = collect(nodes, alerts ?? []);
+  const all = locate(props.nodes);
+  const entries = group(all);
   return (
     <section class="panel problems-panel" aria-label="Problems">
       <div class="panel-head">
-        <h2>Problems{problems.length > 0 && ` (${problems.length})`}</h2>
-        {problems.length > LISTED_FIRST && (
+        <h2>Problems{all.length > 0 && ` (${u.integer(all.length)})`}</h2>
+        {entries.length > LISTED_FIRST && (
           <button
             type="button"
             onClick={() => setLimit(limit === LISTED_MAX ? LISTED_FIRST : LISTED_MAX)}
           >
-            {limit === LISTED_MAX ? "Show fewer" : "Show more"}
+            {limit === LISTED_MAX ? "Show fewer" : `Show ${entries.length - LISTED_FIRST} more`}
           </button>
         )}
       </div>
       <ul class="problems">
-        {problems.slice(0, limit).map(({ name, url, messages, severe }) => (
-          <li key={`${url} ${name}`} class={severe ? "severe" : ""}>
-            <a href={url}>{name}</a>{" "}
-            <span class="dim">
-              <Prose text={summarise(messages)} />
-            </span>
+        {entries.slice(0, limit).map((problems, index) => (
+          <li key={index} class={problems[0]!.level === "critical" ? "severe" : problems[0]!.level}>
+            <Entry problems={problems} onShow={props.onShow} />
           </li>
         ))}
       </ul>
@@ -56,7 +55,7 @@ export function Problems({ nodes }: { nodes: Node[] }) {
           Cannot load alerts: <Prose text={error} />
         </p>
       )}
-      {problems.length === 0 &&
+      {all.length === 0 &&
         (live ? (
           <p class="ok">
             ✓ All nodes are healthy{alerts && !error && ", and no alert needs attention"}.
@@ -68,46 +67,64 @@ export function Problems({ nodes }: { nodes: Node[] }) {
   );
 }
 
-/** Combines the state of each node with its alerts. Severe problems come first. */
-function collect(nodes: Node[], alerts: Alert[]): Problem[] {
-  const problems: Problem[] = [];
-  const nodeOf = new Map(nodes.map((node) => [node.view.name, node]));
-  const byName = new Map<string, Problem>();
-  for (const node of nodes) {
-    const { name, id } = node.view;
-    const found = findProblem(node);
-    const messages = found ? [found.message] : [];
-    const problem = { name, url: nodeUrl(id), messages, severe: found?.severe ?? false };
-    problems.push(problem);
-    byName.set(name, problem);
-  }
+function Entry({ problems, onShow }: { problems: Located[]; onShow: (kind: string) => void }) {
+  const { place, url, message, kind, alert } = problems[0]!;
+  if (problems.length === 1)
+    return (
+      <>
+        <a href={url}>{place}</a> <Prose text={message} />
+      </>
+    );
 
-  for (const { name, node, message, severity } of alerts) {
-    if (repeatsState({ name }, nodeOf.get(node))) continue;
-    let problem = byName.get(node);
-    if (!problem) {
-      problem = { name: node || "Cluster", url: "#/alerts", messages: [], severe: false };
-      problems.push(problem);
-      byName.set(node, problem);
-    }
-    // The reason for a node's poor health can also be part of an alert.
-    problem.messages = problem.messages.filter((earlier) => !message.endsWith(`: ${earlier}`));
-    problem.messages.push(withoutName(message, node));
-    problem.severe ||= severity === "critical";
-  }
-
-  return problems
-    .filter(({ messages }) => messages.length > 0)
-    .sort((a, b) => Number(b.severe) - Number(a.severe));
+  const places = [...new Map(problems.map((problem) => [problem.place, problem.url]))];
+  const omitted = places.length - PLACES_MAX;
+  const isSame = problems.every((problem) => problem.message === message);
+  const alertsUrl = `#/alerts?${new URLSearchParams({ filter: matcher("alertname", kind) })}`;
+  return (
+    <>
+      <b>
+        {u.integer(problems.length)} × <Prose text={isSame ? message : kind} />
+      </b>{" "}
+      on{" "}
+      {places.slice(0, PLACES_MAX).map(([place, url], index) => (
+        <>
+          {index > 0 && ", "}
+          <a href={url}>{place}</a>
+        </>
+      ))}{" "}
+      {omitted > 0 &&
+        (alert ? (
+          <a href={alertsUrl}>and {u.integer(omitted)} more</a>
+        ) : (
+          <button type="button" class="link" onClick={() => onShow(kind)}>
+            and {u.integer(omitted)} more
+          </button>
+        ))}
+    </>
+  );
 }
 
-/** Removes the node from "n1 has no memory" or "sshd failed on n1", which follow its name. */
-function withoutName(message: string, name: string): string {
-  if (message.startsWith(`${name} `)) return message.slice(name.length + 1);
-  return `${message} `.replace(` on ${name} `, " ").replace(` on ${name}: `, ": ").trimEnd();
+function locate(nodes: Node[]): Located[] {
+  const all = nodes.flatMap((node) =>
+    problemsOf(node).map((one) => ({ ...one, place: node.view.name, url: nodeUrl(node.view.id) })),
+  );
+  const names = new Set(nodes.map((node) => node.view.name));
+  for (const [name, alerts] of alertsByNode.value)
+    for (const alert of names.has(name) ? [] : alerts)
+      all.push({ ...alertProblem(alert), place: name || "Cluster", url: "#/alerts" });
+  return all;
 }
 
-function summarise(messages: string[]): string {
-  const omitted = messages.length - MESSAGES_MAX;
-  return messages.slice(0, MESSAGES_MAX).join(" · ") + (omitted > 0 ? ` · ${omitted} more` : "");
+/** Returns the entries, the worst first, and among those the most widespread. */
+function group(all: Located[]): Located[][] {
+  const byKind = new Map<string, Located[]>();
+  for (const problem of all) {
+    const key = `${problem.level} ${problem.kind}`;
+    if (!byKind.get(key)?.push(problem)) byKind.set(key, [problem]);
+  }
+  const entries = [...byKind.values()].flatMap((problems) =>
+    problems.length >= GROUP_MIN ? [problems] : problems.map((problem) => [problem]),
+  );
+  const rank = ([first]: Located[]) => LEVELS.indexOf(first!.level);
+  return entries.sort((a, b) => rank(a) - rank(b) || b.length - a.length);
 }

@@ -4,6 +4,7 @@ use super::section::{Item, Section};
 use crate::app::App;
 use crate::table::Node;
 use crate::theme::Role;
+use crate::thresholds::HEALTH_LOSS;
 use crate::units;
 use peermon_api::{HealthResponse, NoticeView, State};
 use ratatui::style::Style;
@@ -97,14 +98,18 @@ fn status(app: &App, n: &Node) -> (String, Style) {
 
     match (n.view.state, n.vital("health")) {
         (State::Alive, Some(t)) if t <= 0.0 => (format!("unhealthy{duration}"), role(Role::Bad)),
-        (State::Alive, Some(t)) if t < 0.995 && failures().next().is_none() => (
-            format!(
-                "score {}: recovering, or a collector is failing",
-                units::percent(t)
-            ),
-            role(Role::Warn),
-        ),
-        (State::Alive, Some(t)) if t < 0.995 => (format!("degraded{duration}"), role(Role::Warn)),
+        (State::Alive, Some(t)) if t < 1.0 - HEALTH_LOSS.warning && failures().next().is_none() => {
+            (
+                format!(
+                    "score {}: recovering, or a collector is failing",
+                    units::percent(t)
+                ),
+                role(Role::Warn),
+            )
+        }
+        (State::Alive, Some(t)) if t < 1.0 - HEALTH_LOSS.warning => {
+            (format!("degraded{duration}"), role(Role::Warn))
+        }
         (State::Alive, Some(_)) => (format!("healthy, up for {since}"), role(Role::Good)),
         (State::Alive, None) => (format!("up for {since}, no health probes"), Style::new()),
         (State::Suspect, _) => (

@@ -7,6 +7,7 @@ use crate::app::{App, Page};
 use crate::connection::UNRESPONSIVE_AFTER;
 use crate::table::{Id, Node, Table};
 use crate::theme::Role;
+use crate::thresholds::HEALTH_LOSS;
 use crate::trace::Trace;
 use crate::units;
 use peermon_api::gpus::GpuStatus;
@@ -189,7 +190,7 @@ fn status(n: &Node) -> String {
         (State::Left, _) => "Left the cluster.".into(),
         (State::Stale, _) => "Zone unreachable; showing last known values.".into(),
         (State::Alive, Some(h)) if h <= 0.0 => "Unhealthy.".into(),
-        (State::Alive, Some(h)) if h < 0.995 => {
+        (State::Alive, Some(h)) if h < 1.0 - HEALTH_LOSS.warning => {
             format!("Degraded (health score {}).", units::percent(h))
         }
         (State::Alive, _) if n.view.drained.is_some() => "Drained.".into(),

@@ -1,60 +1,24 @@
-// The health panel of a node: alerts, failures, reachability, notices and probes.
+// The probes of a node: those of the local node, its own, and its notices.
 
 import { useQuery } from "../../api/endpoints";
 import type { HealthResponse } from "../../api/types";
-import { firing } from "../../cluster/alerts";
-import { findProblem, repeatsState } from "../../cluster/problems";
-import { type Node, tick } from "../../cluster/store";
-import { Prose } from "../../components";
+import { PROBE_TOPIC } from "../../cluster/problems";
+import type { Node } from "../../cluster/store";
 import { DataTable, secondary, wrapped } from "../../components/data-table";
 import { nodeUrl } from "../../dom";
 import * as u from "../../units";
 
 const POLL_INTERVAL_MS = 2_000;
-/** Matches the topics of notices that report self-probe failures. */
-const PROBE_TOPIC = /^health(\.|$)/;
 
-export function Health({ node, report }: { node: Node; report: HealthResponse | undefined }) {
-  void tick.value;
+export function ProbePanel({ node, report }: { node: Node; report: HealthResponse | undefined }) {
   const response = useQuery("health", {}, POLL_INTERVAL_MS).data;
-  const alerts = (firing.value.alerts ?? []).filter(
-    (alert) => alert.node === node.view.name && !repeatsState(alert, node),
-  );
-  const { notices = [] } = node.view;
-  const failures = notices.filter((n) => PROBE_TOPIC.test(n.topic));
-  const others = notices.filter((n) => !failures.includes(n));
-  const health = node.vital("health");
-  const problem = findProblem(node);
-  const shownAsFailure = problem != null && failures.some((n) => problem.message.includes(n.text));
+  const others = (node.view.notices ?? []).filter((n) => !PROBE_TOPIC.test(n.topic));
   const peer = response?.peers.find((p) => p.id === node.view.id);
 
   return (
-    <section class="panel health" aria-label="Health">
-      <h2>Health</h2>
-      {problem && !shownAsFailure && (
-        <p class={problem.severe ? "severe" : "warn"}>{capitalise(problem.message)}.</p>
-      )}
-      {failures.map((n) => (
-        <p key={`${n.topic} ${n.text}`} class={health != null && health < 0.5 ? "severe" : "warn"}>
-          <b>{n.topic.replace(PROBE_TOPIC, "")}</b> <Prose text={n.text} />
-          {typeof n.seconds === "number" && (
-            <span class="dim"> for {u.seconds(node.currentDuration(n.seconds))}</span>
-          )}
-        </p>
-      ))}
-      {alerts.map(({ id, name, message, severity, evidence }) => (
-        <p key={id} class={severity === "critical" ? "severe" : "warn"}>
-          <a href="#/alerts">Alert {name}</a>: <Prose text={message} />
-          {evidence.processes[0] && (
-            <span class="dim"> · top process: {evidence.processes[0]}</span>
-          )}
-        </p>
-      ))}
-      {!problem && failures.length + alerts.length === 0 && (
-        <p class="ok">
-          ✓ {health == null ? "Up" : health >= 1 ? "Healthy" : `Health score ${u.percent(health)}`}
-        </p>
-      )}
+    <section class="panel" aria-label="Probes">
+      <h2>Probes</h2>
+      <p>Health score: {u.optional(node.up ? node.vital("health") : null, u.percent)}</p>
       {peer && (
         <p class="dim">
           Probes from the local node: <ProbeHistory text={peer.history} />
@@ -78,8 +42,6 @@ export function Health({ node, report }: { node: Node; report: HealthResponse | 
     </section>
   );
 }
-
-const capitalise = (text: string) => text.charAt(0).toUpperCase() + text.slice(1);
 
 const RESULT_CLASSES: Record<string, string> = { ".": "good", l: "late", x: "bad" };
 
@@ -105,7 +67,7 @@ function ProbeHistory({ text }: { text: string }) {
 function Probes({ response }: { response: HealthResponse }) {
   const failing = response.probes.filter((p) => p.reason).length;
   return (
-    <details class="probes" open={failing > 0}>
+    <details class="probes">
       <summary>
         {u.count(response.probes.length, "self-probe")}
         {failing > 0 && `, ${failing} failing`}; can reach {response.outbound.reachable} of{" "}
