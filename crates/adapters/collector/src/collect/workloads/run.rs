@@ -152,6 +152,8 @@ struct Job {
 #[derive(Clone, Copy)]
 struct Stat {
     is_shell: bool,
+    /// Whether it is a zombie, and no other thread of it is left.
+    has_exited: bool,
     parent: u32,
     session: u32,
     /// Its CPU time and that of the children that it has waited for, in clock ticks.
@@ -178,7 +180,7 @@ impl RunJobs {
             job.refresh(&self.root);
         }
         self.adopt_new_processes();
-        self.jobs.retain(|_, job| !job.members.is_empty());
+        self.jobs.retain(|_, job| job.is_running());
 
         self.admit();
         for ((_, uid), job) in &mut self.jobs {
@@ -307,6 +309,11 @@ impl RunJobs {
 }
 
 impl Job {
+    /// Zombies do not count, because a container's init may never wait for them.
+    fn is_running(&self) -> bool {
+        self.members.values().any(|stat| !stat.has_exited)
+    }
+
     /// Reads the members again, and removes those that have exited.
     fn refresh(&mut self, root: &Root) {
         let previous = std::mem::take(&mut self.members);
@@ -368,6 +375,7 @@ impl Stat {
         let times = [field(14)?, field(15)?, field(16)?, field(17)?];
         Some(Stat {
             is_shell: line[..name_end].ends_with(b"sh"),
+            has_exited: *fields.first()? == b"Z" && field(20)? <= 1,
             parent: field(4)?.try_into().ok()?,
             session: field(6)?.try_into().ok()?,
             ticks: times.into_iter().fold(0, u64::saturating_add),
@@ -506,6 +514,20 @@ mod tests {
         assert_eq!(host.ticks(), [521]);
         host.exit(12);
         assert!(host.ticks().is_empty());
+    }
+
+    #[test]
+    fn job_of_only_zombies_has_ended() {
+        let mut host = Host::new();
+        host.process(10, 3, 1000, 0, &marker(1).prefix());
+        host.process(11, 10, 1000, 0, "");
+        assert_eq!(host.reports().len(), 1);
+
+        host.exit(10);
+        let stat = host.directory.path().join("proc/11/stat");
+        let running = fs::read_to_string(&stat).expect("a process");
+        fs::write(&stat, running.replace(") S ", ") Z ")).expect("a file");
+        assert!(host.reports().is_empty());
     }
 
     #[test]
