@@ -19,11 +19,12 @@ const RELOAD_TIMEOUT: Duration = Duration::from_secs(3);
 /// Variable that holds the path of the configuration file.
 const CONFIG_VARIABLE: &str = "PEERMON_CONFIG";
 /// Variables that are not options.
-const OTHER_VARIABLES: [&str; 5] = [
+const OTHER_VARIABLES: [&str; 6] = [
     CONFIG_VARIABLE,
     "PEERMON_ADMIN_KEY",
     "PEERMON_API",
     "PEERMON_JOB_ID",
+    "PEERMON_JOB_PART",
     "PEERMON_TOKEN",
 ];
 

@@ -592,8 +592,13 @@ fn job_ends_with_its_client_or_when_cancelled() {
         let file = env.path("child");
         let job = format!("setsid sleep 600 & echo $! >{file}.new; mv {file}.new {file}; wait");
         let started = format!("until test -e {file}; do sleep 0.1; done");
+        let shared = format!(
+            "--ssh-option=-oControlMaster=auto --ssh-option=-oControlPersist=5 --ssh-option=-S{}",
+            env.path("master")
+        );
         for script in [
             format!("peermon run --claim=300 -- '{job}' & {started}; kill -KILL $!"),
+            format!("peermon run {shared} -- '{job}' & {started}; kill -TERM $!"),
             format!(
                 "id=$(peermon run -w node-2 --detach -o {file}.out -- '{job}') && {started} && \
                  peermon job cancel $id --nodes node-2"

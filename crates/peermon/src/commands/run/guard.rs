@@ -4,6 +4,8 @@
 //! the guard ends the ssh processes, which ends the job, and releases the claims.
 
 use super::accounting::Accounting;
+use super::remote;
+use super::session::{self, Session, Streams};
 use crate::gpu_claims::HeldClaim;
 use peermon_api::{Api, ClaimView, ConnectionExt};
 use peermon_jobs::api::{FinishRun, JobState, ListJobs};
@@ -13,6 +15,7 @@ use std::collections::BTreeMap;
 use std::io::{self, Write};
 use std::os::unix::process::CommandExt;
 use std::process::{ChildStdin, Command, Stdio};
+use std::sync::mpsc::sync_channel;
 use std::time::{Duration, Instant};
 
 /// Set for the guard, which has the same arguments as `run` so that it finds the same daemon.
@@ -30,7 +33,13 @@ pub(super) enum Note {
     /// The record of the job, to be completed when it ends.
     Job(FinishRun),
     /// ssh has been started for the node with this index.
-    Started { index: usize, pid: i32 },
+    Started {
+        index: usize,
+        pid: i32,
+        host: String,
+    },
+    /// That ssh has passed on the command's exit status, so there is nothing to cancel.
+    Completed { index: usize },
     /// That ssh has exited. Unless the job is `detached` there, its claim has been released.
     Exited { index: usize, detached: bool },
     /// `run` has cleaned up, except for the claims of a detached job.
@@ -66,11 +75,12 @@ pub(super) fn is_guard() -> bool {
 }
 
 /// Runs the guard until nothing is left to clean up.
-pub(super) fn serve(api: &dyn Api) {
+pub(super) fn serve(api: &dyn Api, ssh_options: &[String]) {
     let started = Instant::now();
     let mut claims = BTreeMap::new();
     let mut detached = Vec::new();
     let mut sessions = BTreeMap::new();
+    let mut interrupted = BTreeMap::new();
     let mut job = None;
     let mut is_finished = false;
 
@@ -79,7 +89,11 @@ pub(super) fn serve(api: &dyn Api) {
         match note {
             Note::Claims(all) => claims = all.iter().map(HeldClaim::new).enumerate().collect(),
             Note::Job(record) => job = Some(record),
-            Note::Started { index, pid } => drop(sessions.insert(index, pid)),
+            Note::Started { index, pid, host } => {
+                sessions.insert(index, pid);
+                interrupted.insert(index, host);
+            }
+            Note::Completed { index } => drop(interrupted.remove(&index)),
             Note::Exited {
                 index,
                 detached: is_detached,
@@ -103,8 +117,30 @@ pub(super) fn serve(api: &dyn Api) {
         }
     }
     if let Some(job) = &job {
+        cancel_over_shared_connections(&job.id, &interrupted, ssh_options);
         release_when_ended(api, job, detached);
     }
+}
+
+/// Ends the job on those `hosts` whose connection has outlived its ssh, as with `ControlMaster`.
+/// Their sshd keeps the job's standard error open, so the job does not notice that it has no client.
+fn cancel_over_shared_connections(id: &str, hosts: &BTreeMap<usize, String>, options: &[String]) {
+    let command = remote::cancel(id);
+    let (sender, events) = sync_channel(session::EVENT_QUEUE_CAPACITY);
+    for (&index, host) in hosts {
+        let session = Session {
+            index,
+            host,
+            options,
+            command: &command,
+            streams: Streams::Lines,
+        };
+        if session.has_shared_connection() {
+            session.start(&sender);
+        }
+    }
+    drop(sender);
+    events.into_iter().for_each(drop);
 }
 
 /// Releases the claims of a detached job if it ends before they expire.

@@ -3,7 +3,8 @@
 #
 # A job is every process that has its ID in PEERMON_JOB_ID, with their descendants and the sessions
 # that they lead. Three shells supervise it: the leader of its session, and that shell's children
-# `watch_client` and `run_command`.
+# `watch_client` and `run_command`. They end only the processes with their own PEERMON_JOB_PART,
+# because several nodes, such as containers on one host, can see the same processes.
 
 # Seconds between SIGTERM and SIGKILL, in which a program can save its state.
 grace=10
@@ -15,7 +16,8 @@ start() {
     if ! cd -- "$directory" 2>/dev/null; then
         printf 'peermon: cannot enter %s on %s; starting in %s\n' "$directory" "$node" "$PWD" >&2
     fi
-    set -- env PEERMON_JOB_ID="$id" /bin/sh -c "$marker"'eval "$(printf %b "$PEERMON_SCRIPT")"' \
+    set -- env PEERMON_JOB_ID="$id" PEERMON_JOB_PART="$$-$id" \
+        /bin/sh -c "$marker"'eval "$(printf %b "$PEERMON_SCRIPT")"' \
         peermon supervise "$id" "${output:+detached}" "$@"
     [ -n "$output" ] || exec "$@"
 
@@ -40,6 +42,7 @@ start() {
 # Usage: supervise ID DETACHED SHELL COMMAND. An empty SHELL is the user's.
 supervise() {
     id=$1 detached=$2 interpreter=${3:-${SHELL:-/bin/sh}} line=$4 found=
+    variable=PEERMON_JOB_PART=$PEERMON_JOB_PART
     unset PEERMON_SCRIPT
     trap : HUP INT QUIT TERM USR1
     exec 3<&0 4>&2
@@ -112,7 +115,7 @@ is_connected() {
 
 # Usage: cancel ID. Exits with 3 if this user has no process in the job, and 4 if some remain.
 cancel() {
-    id=$1 self=$$ found=
+    id=$1 variable=PEERMON_JOB_ID=$1 self=$$ found=
     found=$(list_processes)
     [ -n "$found" ] || exit 3
     supervised=
@@ -151,7 +154,7 @@ wait_for_end() {
 # IDs are taken from the file names, because a process can put any text into its own stat file.
 list_processes() {
     {
-        grep -ls "PEERMON_JOB_ID=$id" /proc/[0-9]*/environ
+        grep -ls "$variable" /proc/[0-9]*/environ
         LC_ALL=C grep -as '' /proc/[0-9]*/stat /dev/null
     } | LC_ALL=C awk -v top=$$ -v self="$self" -v only="$1" -v found="$found" '
         BEGIN { split(found, known, " "); for (i in known) member[known[i]]; own[self] }

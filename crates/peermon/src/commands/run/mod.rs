@@ -162,7 +162,7 @@ impl Args {
 
 pub(crate) fn run(args: &Args, api: &dyn Api, output: &mut Output<'_>) -> Result<(), Failure> {
     if guard::is_guard() {
-        guard::serve(api);
+        guard::serve(api, &args.ssh_option);
         return Ok(());
     }
 
@@ -324,8 +324,11 @@ impl Run<'_> {
         };
         if let Some(pid) = session.start(events) {
             self.sessions.insert(index, pid);
-            let pid = pid.as_raw_pid();
-            self.guard.tell(&Note::Started { index, pid });
+            self.guard.tell(&Note::Started {
+                index,
+                pid: pid.as_raw_pid(),
+                host: host.into(),
+            });
         }
     }
 
@@ -389,6 +392,9 @@ impl Run<'_> {
         output: &mut Output<'_>,
     ) -> Result<(), Failure> {
         self.sessions.remove(&index);
+        if outcome.is_from_command() {
+            self.guard.tell(&Note::Completed { index });
+        }
         let detached = self.args.detach && outcome == Outcome::Success;
         if let Some(claim) = self.claims.get_mut(index).filter(|_| !detached) {
             claim.release(self.api);

@@ -59,6 +59,11 @@ pub(in crate::commands) enum Outcome {
 }
 
 impl Outcome {
+    /// Returns whether this is certain to be the command's own exit status.
+    pub(super) fn is_from_command(&self) -> bool {
+        !matches!(self, Outcome::Exited(SSH_ERROR) | Outcome::Failed(_))
+    }
+
     /// Returns why the command failed, or `None` if it did not.
     pub(in crate::commands) fn reason(&self) -> Option<String> {
         match self {
@@ -90,6 +95,13 @@ impl Session<'_> {
             let _ = events.send(SessionEvent::Exit { index, outcome });
         });
         pid
+    }
+
+    /// Returns whether ssh would use the open connection of a `ControlMaster`. It connects nowhere.
+    pub(super) fn has_shared_connection(&self) -> bool {
+        let mut ssh = Command::new("ssh");
+        ssh.args(self.options).args(["-O", "check", self.host]);
+        ssh.output().is_ok_and(|output| output.status.success())
     }
 
     fn ssh(&self) -> Command {
