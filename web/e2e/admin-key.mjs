@@ -14,7 +14,7 @@ try {
     if (sent.includes(key.slice(60, 90))) violations.errors.push("the key was sent");
   });
 
-  await page.goto(`${url}/#/alerts`);
+  await page.goto(`${url}/#/alerts/silences`);
   await click(page, "sign in as an admin");
   const dialog = page.getByRole("dialog", { name: "Sign in" });
   await dialog.getByLabel("Administrator key").fill(key.slice(0, -1));

@@ -10,9 +10,12 @@ try {
   const { page, violations } = await open(browser, url);
   const panel = (name) => page.getByRole("region", { name });
   const click = (scope, name) => scope.getByRole("button", { name, exact: true }).click();
+  const openTab = (name) =>
+    page.getByRole("navigation", { name: "Tabs" }).getByRole("link", { name }).press("Enter");
   await page.goto(`${url}/#token=${token}`);
   await page.getByRole("link", { name: "Alerts" }).first().click();
 
+  await openTab("Rules");
   await click(page, "New rule");
   await panel("Rules").getByLabel("Name").fill("backlog");
   await page.getByLabel("Fire when").fill("app.queue > > 5");
@@ -21,12 +24,15 @@ try {
   await page.getByText("would have fired").waitFor();
   if (screenshot) await page.screenshot({ path: screenshot, fullPage: true });
   await click(page, "Save rule");
+  await panel("Rules").locator("li", { hasText: "backlog" }).waitFor();
 
+  await openTab("Current");
   const alert = panel("Current alerts").locator("li", { hasText: "backlog · firing" }).last();
   await alert.getByText(/^backlog on .*: 9$/).waitFor();
   await click(alert, "Silence");
   await click(page, "Create silence");
   await alert.getByText("silenced by").waitFor();
+  await openTab("Silences");
   await click(panel("Silences"), "End");
   await page.getByText("Nothing is silenced").waitFor();
 
@@ -38,6 +44,7 @@ try {
   await click(page, "Create silence");
   await page.getByText("every mon, tue, wed, thu, fri, sat at 02:00 UTC").waitFor();
 
+  await openTab("Receivers");
   await click(page, "New receiver");
   const form = page.getByRole("form", { name: "Receiver editor" });
   await form.getByLabel("Name").fill("pager");
@@ -52,15 +59,19 @@ try {
 
   await click(panel("Receivers"), "Test");
   await page.getByText("trial message was accepted").waitFor();
+  await openTab("Current");
   await alert.getByRole("link", { name: "Chart" }).click();
   await page.getByRole("img", { name: /^app.queue/ }).waitFor();
 
   await page.goto(`${url}/#token=${viewerToken}`);
   await page.getByRole("link", { name: "Alerts" }).first().click();
   await page.getByText("sign in as an admin").waitFor();
-  await alert.waitFor();
   const controls = page.getByRole("button", { name: /^(New |Silence|End|Test|Edit|Remove)/ });
-  assert.equal(await controls.count(), 0);
+  for (const name of ["Current", "Silences", "Rules", "Receivers"]) {
+    await openTab(name);
+    await panel(name).locator("li").first().waitFor();
+    assert.equal(await controls.count(), 0, name);
+  }
   assert.deepEqual(violations.errors, []);
 } finally {
   await browser.close();

@@ -34,7 +34,7 @@ try {
 
   demo.nodes.get("here-1").signal("SIGKILL");
   await viewer.page.reload();
-  await viewer.page.locator(".panel-warnings", { hasText: "here-1" }).waitFor();
+  await viewer.page.locator(".panel-warnings", { hasText: "here-1" }).first().waitFor();
   await checkSaved(viewer.page);
   await checkMarker(viewer.page, other);
   assert.deepEqual(viewer.violations, { externalRequests: [], errors: [] });
@@ -74,9 +74,27 @@ async function build(page) {
 
   await page.getByRole("link", { name: "Night shift" }).click();
   await click(page, "Edit");
-  await page.getByRole("figure").first().getByLabel("Panel title").fill("Processors");
+  const dialog = page.getByRole("dialog", { name: "Panel editor" });
+  await page.getByRole("button", { name: "Edit panel" }).first().press("Enter");
+  assert.equal(await dialog.getByLabel("Metric or PromQL").inputValue(), "cpu.busy");
+  await dialog.getByLabel("Title").fill("Processors");
+  await dialog.getByLabel("Width").fill("16");
+  await page.keyboard.press("Enter");
+
+  await page.getByRole("button", { name: "Add panel" }).press("Enter");
+  await dialog.getByLabel("Metric or PromQL").fill("vector(0) / 0");
+  await dialog.getByLabel("Type").selectOption({ label: "Gauge" });
+  await dialog.getByLabel("Unit").selectOption("ratio");
+  await dialog.getByRole("figure").and(page.locator(":not([data-state=loading])")).waitFor();
+  assert.doesNotMatch(await dialog.innerText(), /NaN/);
+  await dialog.getByLabel("Metric or PromQL").fill("vector(0.97)");
+  await dialog.getByRole("button", { name: "Add threshold" }).press("Enter");
+  await dialog.getByRole("region", { name: "Preview" }).getByText("97 %").waitFor();
+  await checkAccessibility(page, "the panel editor");
+  await dialog.getByRole("button", { name: "Apply" }).press("Enter");
+  await click(page.getByRole("figure", { name: "vector(0.97)" }).first(), "Remove panel");
+
   const renamed = page.getByRole("figure", { name: "Processors" });
-  await click(renamed, "Wider");
   await click(renamed, "Move later");
   await checkAccessibility(page, "a dashboard that is being edited");
 

@@ -20,13 +20,18 @@ try {
 
     await page.goto(shared);
     await submit("wrong");
-    await page.getByRole("alert").getByText("Incorrect token.").waitFor();
+    await page.getByRole("alert").getByText("incorrect").waitFor();
     await checkAccessibility(page, `login ${colorScheme}`);
     assert.ok((await page.evaluate(() => document.documentElement.scrollWidth)) <= width);
 
     await submit(token);
     await page.locator("main[data-view=alerts]").waitFor();
     assert.equal(page.url(), shared);
+    // The token gives this tab its role without a second sign-in, and lets other tabs read.
+    await page.locator(".account", { hasText: "admin" }).waitFor();
+    const other = await page.context().newPage();
+    await other.goto(url);
+    await other.locator(".pill-live").waitFor({ state: "attached" });
     assert.deepEqual(violations, { externalRequests: [], errors: [] });
   }
 } finally {

@@ -179,7 +179,7 @@ await step("node: history, synchronised charts, facts and health", async () => {
   await page.getByRole("button", { name: "2 min", pressed: true }).waitFor();
   await page.getByRole("button", { name: "10 min" }).click();
 
-  await page.locator(".health p", { hasText: "Alert example-queue: The render queue" }).waitFor();
+  await page.locator(".health .problem", { hasText: "The render queue" }).waitFor();
   await page
     .getByRole("img", { name: /^\d+ of \d+ succeeded/ })
     .first()
@@ -279,7 +279,7 @@ await step("the duration of a probe failure keeps advancing", async () => {
     "http://x/api/v1/announce",
   ]);
   await visit("#/node/here-2");
-  const failure = page.locator(".health p", { hasText: "test failure" });
+  const failure = page.locator(".health .problem", { hasText: "test failure" });
   const duration = async () => Number.parseFloat((await failure.innerText()).split(" for ").pop());
   const first = await duration();
   await until("the duration increases", async () => (await duration()) >= first + 2 || first);
@@ -422,12 +422,14 @@ const VIEWS = Object.entries({
   "#/dashboards": "[aria-label='Saved dashboards'] td",
   "#/dashboards/example": ".chart table",
   "#/cluster": ".chart canvas",
-  "#/gpus": ".chart:not([data-state=loading])",
+  "#/gpus": ".gpu-cells li",
   "#/storage": ".chart canvas",
   "#/switches": ".chart:not([data-state=loading])",
   "#/explorer": ".explorer canvas",
   "#/watch?selector=cpu.busy": ".spark",
-  "#/alerts": "[aria-label=Rules] .alert-row",
+  "#/alerts": ".alert-group",
+  "#/alerts/silences": "[aria-label=Silences] li",
+  "#/alerts/rules": "[aria-label=Rules] .alert-row",
   "#/network": ".path-matrix",
   "#/zones": ".world",
   "#/targets": "[aria-label=Sources] td",
@@ -440,10 +442,10 @@ const VIEWS = Object.entries({
 /** Opens a view, waits for its data and expands all collapsed sections. */
 async function openView(hash, loaded) {
   await visit(hash);
-  // Charts load only on screen, and on a phone those of a node are below its summary.
+  // Charts load only on screen, and on a phone those of a node are below its values.
   await until(`${hash} shows ${loaded}`, async () => {
     await page.evaluate(() =>
-      document.querySelector(".node-summary ~ .panel-grid")?.scrollIntoView(),
+      document.querySelector("[data-view=node] .panel-grid")?.scrollIntoView(),
     );
     return main.locator(loaded).filter({ visible: true }).first().isVisible();
   });
@@ -522,7 +524,12 @@ await step("a job among the workloads leads to its report", async () => {
 
 await step("a full file system appears in the problems, the table and the charts", async () => {
   const tab = await openWithNode({ "fs.used.max": 0.99, "disk.busy": 0 }, false);
-  await tab.locator(".rows td", { hasText: /^99 ?%/ }).waitFor();
+  await tab.locator(".rows td.critical", { hasText: /^99 ?%/ }).waitFor();
+  await tab.getByRole("img", { name: /^99 ?% full/ }).locator(".critical").waitFor();
+  await until("the tile names its reason", async () => {
+    const labels = await tab.locator(".map canvas").evaluate((canvas) => canvas.labels ?? []);
+    return labels.some((label) => /file system|disk/.test(label)) || labels;
+  });
   await tab
     .locator(".problems li", { hasText: /file system is 99 ?% full/ })
     .getByRole("link")
@@ -530,6 +537,39 @@ await step("a full file system appears in the problems, the table and the charts
   await tab.getByRole("figure", { name: "Fullest file system" }).scrollIntoViewIfNeeded();
   await tab.getByRole("img", { name: /Fullest file system: used 99/ }).waitFor();
   await tab.close();
+});
+
+await step("by keyboard: from a problem to its node, GPUs, alerts and runbook", async () => {
+  await visit("#/");
+  await page.getByLabel("Filter nodes").pressSequentially("ecc errors");
+  await page.getByRole("heading", { name: "Nodes (1 of 5)" }).waitFor();
+  await page.getByLabel("Filter nodes").clear();
+  const fault = page.locator(".problems li", { hasText: /GPU/ });
+  await fault.first().waitFor();
+  assert.equal(await fault.count(), 1);
+  await fault.getByRole("link").press("Enter");
+
+  await page.locator(".node-gpus .gpu-faulty").waitFor();
+  await page.locator(".health summary", { hasText: /GPU/ }).press("Enter");
+  await page.locator(".health").getByText("It clears").waitFor();
+  const chart = await page.getByRole("figure", { name: "CPU", exact: true }).boundingBox();
+  assert.ok(chart.y + chart.height <= 900, "the first screen has a whole chart");
+
+  await page.keyboard.press("g");
+  await page.getByRole("group", { name: "GPU totals" }).waitFor();
+  await page.getByRole("button", { name: "Details of replay-busy-compute" }).press("Enter");
+  await page.getByRole("link", { name: "job 4713" }).first().waitFor();
+
+  await page.keyboard.press("a");
+  await page.locator(".alert-group").nth(1).waitFor();
+  await page.keyboard.press("/");
+  await page.keyboard.type('alertname=~"example-.*"');
+  await page.locator(".alert-group").nth(1).waitFor({ state: "detached" });
+  assert.match(await page.getByRole("link", { name: "Runbook" }).getAttribute("href"), /runbooks/);
+  await page.getByRole("button", { name: "queue=render" }).press("Enter");
+  await page.waitForURL(/filter=.*queue%3D/);
+  await page.getByRole("link", { name: "Rules" }).press("Enter");
+  await page.locator(".alert-row", { hasText: /1 firing.*example-queue/ }).waitFor();
 });
 
 await step("the axes of an idle node have no duplicate labels", async () => {
@@ -567,6 +607,8 @@ await step("an alert on the overview leads to the diagnosis of its node", async 
   const tab = await page.context().newPage();
   const evidence = { processes: ["stress (PID 7)"] };
   const alert = (node, message, state) => ({
+    id: node,
+    name: "heat",
     node,
     message,
     state,
@@ -584,7 +626,8 @@ await step("an alert on the overview leads to the diagnosis of its node", async 
   assert.doesNotMatch(await marked.innerText(), /[●★]/);
   await problem.getByRole("link", { name: "here-2" }).click();
   await tab.getByRole("heading", { name: "here-2" }).waitFor();
-  await tab.locator(".health p", { hasText: /too hot.*stress/ }).waitFor();
+  await tab.locator(".health summary", { hasText: "too hot" }).press("Enter");
+  await tab.getByText("top process: stress").waitFor();
   await tab.getByRole("region", { name: "Diagnosis" }).waitFor();
   await tab.close();
 });
@@ -670,9 +713,7 @@ await step("axe finds no serious accessibility violations in any view or theme",
   }).map(([tab, loaded]) => [`#/node/here-1?tab=${tab}`, loaded]);
   for (const [hash, loaded] of [...VIEWS, ...tabs]) {
     await openView(hash, loaded);
-    if (hash === "#/alerts")
-      for (const name of ["New silence", "New rule"])
-        await page.getByRole("button", { name }).click();
+    if (hash.startsWith("#/alerts/")) await page.getByRole("button", { name: /^New / }).click();
     await check(hash);
   }
 

@@ -6,6 +6,8 @@ use peermon_alerts::api::{AlertRule, ApplyAlerts, CreateSilence, SilenceRepeat, 
 use peermon_api::ConnectionExt;
 use std::time::Duration;
 
+const RUNBOOK: &str = "https://example.org/runbooks/example-queue";
+
 pub(super) fn seed(members: &[Member]) -> Result<(), Failure> {
     // Each node's example queue is ten jobs longer than that of the node before it.
     let rule = AlertRule {
@@ -15,6 +17,7 @@ pub(super) fn seed(members: &[Member]) -> Result<(), Failure> {
                 .into(),
         ),
         advice: "This is an example. Kill a daemon to see the node-down rule fire too.".into(),
+        annotations: [("runbook_url".into(), RUNBOOK.into())].into(),
         ..AlertRule::default()
     };
     let rules = [("example-queue".into(), rule)].into();
