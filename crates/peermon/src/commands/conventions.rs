@@ -22,6 +22,8 @@ const EXCEPTIONS: &[(&str, &str)] = &[
     ("label", "best ssh run hostfile dns service"),
     // Also sorts by metrics.
     ("sort", "nodes"),
+    // Also takes a time limit, because resources may never become free.
+    ("wait", "run"),
 ];
 
 /// Calls `check` with the path, such as `token add`, and the definition of each visible command.
@@ -132,8 +134,9 @@ fn objects_are_managed_with_add_list_and_remove() {
         let is_synonym = VERBS.iter().any(|(_, others)| others.contains(&name))
             || name == "forget"
             || name.starts_with("un");
-        // A rollout is stopped, not removed.
-        assert!(!is_synonym || path == "update cancel", "rename {path}");
+        // A rollout or a job is stopped, not removed.
+        let is_stopped = ["update cancel", "job cancel"].contains(&path);
+        assert!(!is_synonym || is_stopped, "rename {path}");
 
         let has = |verb| command.find_subcommand(verb).is_some();
         if has("add") || has("remove") {

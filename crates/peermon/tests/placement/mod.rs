@@ -601,7 +601,7 @@ fn job_ends_with_its_client_or_when_cancelled() {
             format!("peermon run {shared} -- '{job}' & {started}; kill -TERM $!"),
             format!(
                 "id=$(peermon run -w node-2 --detach -o {file}.out -- '{job}') && {started} && \
-                 peermon job cancel $id --nodes node-2"
+                 peermon job cancel $id --nodes node-2 --json | grep node-2"
             ),
         ] {
             env.run(&["sh", "-c", &script])?;

@@ -13,6 +13,7 @@ use peermon_api::{BestNode, ConnectionExt, Error, NodesQuery, Service};
 use peermon_client::Client;
 use peermon_expr::nodeset;
 use peermon_jobs::api::{GetJob, JobReport, JobResponse, JobState};
+use serde_json::json;
 use std::collections::BTreeMap;
 use std::sync::mpsc::sync_channel;
 use std::time::{Duration, Instant};
@@ -36,7 +37,7 @@ pub(super) struct Args {
     /// The ID that `peermon run` printed
     #[arg(value_parser = parse_id)]
     id: String,
-    /// Look for the job on these nodes, instead of those that report it
+    /// Node name, node set or group on which to look for the job [default: those that report it]
     #[arg(long, short = 'w', value_name = "SET")]
     nodes: Option<String>,
     /// Use addresses instead of names
@@ -45,6 +46,9 @@ pub(super) struct Args {
     /// Extra argument for ssh, such as --ssh-option=-luser (repeatable)
     #[arg(long, value_name = "OPTION", allow_hyphen_values = true)]
     ssh_option: Vec<String>,
+    /// Print JSON: id, cancelled (node names) and failed (the reason for each node)
+    #[arg(long)]
+    json: bool,
 }
 
 fn parse_id(text: &str) -> Result<String, &'static str> {
@@ -183,11 +187,8 @@ impl Cancellation<'_> {
     fn conclude(&self, job: Option<&JobReport>, output: &mut Output<'_>) -> Result<(), Failure> {
         let id = &self.args.id;
         let cancelled = self.nodes_with(&Outcome::Success);
-        if let Some(nodes) = &cancelled {
-            output.line(&format!("Cancelled job {id} on {nodes}."))?;
-        }
 
-        let mut problems = Vec::new();
+        let mut failed = BTreeMap::new();
         for (name, outcome) in &self.outcomes {
             let reason = match outcome {
                 // Ending one part of a job ends the others.
@@ -199,16 +200,25 @@ impl Cancellation<'_> {
                 ),
                 other => other.reason(),
             };
-            problems.extend(reason.map(|reason| sanitise(&format!("  {name}: {reason}"))));
+            failed.extend(reason.map(|reason| (name, reason)));
         }
-        if !problems.is_empty() {
-            let problems = problems.join("\n");
-            return Err(Failure::new(format!("cannot cancel job {id}:\n{problems}")));
-        }
-        if cancelled.is_none() {
+
+        if self.args.json {
+            let ended = self.outcomes.iter().filter(|o| *o.1 == Outcome::Success);
+            let names = Vec::from_iter(ended.map(|(name, _)| name));
+            output.json(&json!({ "id": id, "cancelled": names, "failed": failed }))?;
+        } else if let Some(nodes) = &cancelled {
+            output.line(&format!("Cancelled job {id} on {nodes}."))?;
+        } else if failed.is_empty() {
             output.line(&format!("Job {id} has already ended."))?;
         }
-        Ok(())
+        if failed.is_empty() {
+            return Ok(());
+        }
+
+        let lines = (failed.iter()).map(|(name, reason)| sanitise(&format!("  {name}: {reason}")));
+        let lines = Vec::from_iter(lines).join("\n");
+        Err(Failure::new(format!("cannot cancel job {id}:\n{lines}")))
     }
 }
 
