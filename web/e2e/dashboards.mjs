@@ -102,7 +102,7 @@ async function build(page) {
   await page.getByRole("link", { name: "Saved", exact: true }).click();
   await page.getByRole("link", { name: "Night shift" }).click();
   await click(page, "Save");
-  await page.getByRole("button", { name: "Edit" }).waitFor();
+  await page.getByRole("button", { name: "Edit", exact: true }).waitFor();
 }
 
 async function checkSaved(page) {

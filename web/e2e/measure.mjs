@@ -106,6 +106,15 @@ const draws = await page.evaluate(() => {
   return { median: all[all.length >> 1], max: all[all.length - 1] };
 });
 
+await printRow(
+  "overview, typing",
+  await measureFrames(async () => {
+    const filter = page.getByLabel("Filter nodes");
+    for (const end = Date.now() + SECONDS * 1000; Date.now() < end; await filter.clear())
+      await filter.pressSequentially("node-012", { delay: 100 });
+  }),
+);
+
 await page.goto(`${base}/#/nodes`);
 await page.locator(".rows tbody tr").nth(5).waitFor();
 await page.waitForTimeout(2000);

@@ -19,7 +19,17 @@ const PAGES = [
     "explorer",
     "watch?selector=load.1",
   ],
-  ...["alerts", "alerts/rules", "network", "zones", "targets", "services", "admin", "daemon", "node/here-1"],
+  ...[
+    "alerts",
+    "alerts/rules",
+    "network",
+    "zones",
+    "targets",
+    "services",
+    "admin",
+    "daemon",
+    "node/here-1",
+  ],
 ];
 const STATES = ["small", "large", "empty", "disconnected"];
 const LAYOUTS = {

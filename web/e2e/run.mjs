@@ -525,7 +525,10 @@ await step("a job among the workloads leads to its report", async () => {
 await step("a full file system appears in the problems, the table and the charts", async () => {
   const tab = await openWithNode({ "fs.used.max": 0.99, "disk.busy": 0 }, false);
   await tab.locator(".rows td.critical", { hasText: /^99 ?%/ }).waitFor();
-  await tab.getByRole("img", { name: /^99 ?% full/ }).locator(".critical").waitFor();
+  await tab
+    .getByRole("img", { name: /^99 ?% full/ })
+    .locator(".critical")
+    .waitFor();
   await until("the tile names its reason", async () => {
     const labels = await tab.locator(".map canvas").evaluate((canvas) => canvas.labels ?? []);
     return labels.some((label) => /file system|disk/.test(label)) || labels;

@@ -19,6 +19,8 @@ const HEALTHY_SHOTS = [
   ["nodes-large", "#/nodes", 1440, 560, "light", true],
   ["node", "#/node/replay-file-server", 1440, 926, "dark", false],
   ["dashboard", "#/dashboards/example?last=120", 1440, 660, "light", false],
+  ["gpus", "#/gpus?last=120", 1440, 420, "dark", false],
+  ["alerts", "#/alerts", 1440, 640, "light", false],
   ["which", "#/which?n=2&cpus=1&mem=8G", 1440, 620, "light", false],
   ["ports", "#/targets/example-switch", 1440, 502, "light", false],
   ["zones", "#/zones", 1440, 666, "light", false],

@@ -102,6 +102,7 @@ function start() {
 }
 
 const page = document.getElementById("page")!;
+page.replaceChildren();
 void theme.value;
 if (location.pathname === LOGIN_PATH) render(<Login onDone={start} />, page);
 else start();

@@ -57,7 +57,7 @@ export const isBest = (node: Node) =>
 
 export function alertProblem(alert: Alert): Problem {
   const message = withoutName(alert.message, alert.node);
-  const tag = tagOf(`${alert.name} ${message}`, "alert");
+  const tag = tagOf(alert.name, tagOf(message, "alert"));
   return { kind: alert.name, tag, message, level: alert.severity, alert };
 }
 

@@ -83,8 +83,9 @@ fn run_in_browser(script: &str, config: &str) {
     }
     with_cluster(1, config, |cluster| {
         let token = create_token(&cluster.daemons[0], Role::Admin);
+        let key = peermon(&cluster.daemons[0], "admin add ada")?;
         let script = format!("{}/../../web/e2e/{script}", env!("CARGO_MANIFEST_DIR"));
-        run(Command::new("node").args([&script, HTTP, &token])).map(drop)
+        run(Command::new("node").args([&script, HTTP, &token, key.trim()])).map(drop)
     });
 }
 

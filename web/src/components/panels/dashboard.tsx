@@ -51,19 +51,13 @@ export function DashboardView(props: {
   const range = currentRange() ?? { last: dashboard.range_seconds ?? DEFAULT_RANGE_SECONDS };
   const { choices, error } = useChoices(dashboard.variables ?? [], range);
   const bindings = choices && bindingsOf(choices);
-  const rows = bindings && (
-    <>
-      {dashboard.rows.map((row, index) => (
-        <Repeated
-          key={`${index} ${row.title}`}
-          over={row.repeat}
-          scope={{ range, bindings, nodes }}
-        >
-          {(scope) => <RowView row={row} scope={scope} index={index} editor={editor} />}
-        </Repeated>
-      ))}
-    </>
-  );
+  const rows =
+    bindings &&
+    dashboard.rows.map((row, index) => (
+      <Repeated key={`${index} ${row.title}`} over={row.repeat} scope={{ range, bindings, nodes }}>
+        {(scope) => <RowView row={row} scope={scope} index={index} editor={editor} />}
+      </Repeated>
+    ));
 
   return (
     <div class="dashboard">

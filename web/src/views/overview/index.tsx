@@ -2,6 +2,7 @@
 
 import { signal } from "@preact/signals";
 import { column as findColumn, MAP_COLUMNS } from "../../cluster/columns";
+import { pressure } from "../../cluster/levels";
 import { partial } from "../../cluster/live";
 import { isBest, problemsOf } from "../../cluster/problems";
 import { add, best, byName, collator, type Node, table, tick } from "../../cluster/store";
@@ -76,7 +77,7 @@ function Nodes({ all }: { all: Node[] }) {
             id="map-filter"
             type="search"
             aria-label="Filter nodes"
-            placeholder="Filter by name, label or problem"
+            placeholder="Name, label or problem"
             value={filter.value}
             onInput={(e) => (filter.value = e.currentTarget.value)}
           />
@@ -168,7 +169,8 @@ function Cards() {
   const used = t.memTotal > 0 ? t.memUsed / t.memTotal : null;
   const nodeCount = Object.values(t.states).reduce((a, b) => a + b, 0);
   const up = table.list().filter((node) => node.up);
-  const lastPressure = press[press.length - 1] ?? null;
+  const pressures = up.flatMap((node) => pressure(node) ?? []);
+  const stalled = pressures.reduce((a, b) => a + b, 0) / pressures.length;
   const traffic = add(t.rx, t.tx);
 
   return (
@@ -225,7 +227,7 @@ function Cards() {
         </p>
         <Spark levelAt={(i) => net[i] ?? null} />
       </Card>
-      <Card title="Pressure" value={u.optional(lastPressure, u.percent)}>
+      <Card title="Pressure" value={u.optional(stalled, u.percent)}>
         <p class="dim">mean time stalled</p>
         <Spark levelAt={(i) => press[i] ?? null} />
       </Card>
