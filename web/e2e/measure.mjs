@@ -111,7 +111,7 @@ await printRow(
   await measureFrames(async () => {
     const filter = page.getByLabel("Filter nodes");
     for (const end = Date.now() + SECONDS * 1000; Date.now() < end; await filter.clear())
-      await filter.pressSequentially("node-012", { delay: 100 });
+      await filter.pressSequentially("node0123", { delay: 100 });
   }),
 );
 
