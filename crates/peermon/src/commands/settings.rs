@@ -30,12 +30,17 @@ pub(super) fn import(
             sanitise(&change.key)
         ))?;
     }
+    let count = changes
+        .iter()
+        .filter(|change| change.effect != "skipped")
+        .count();
+    if count < changes.len() {
+        output
+            .hint("An import never restores API tokens; create them with `peermon token add`.")?;
+    }
     output.line(&match request.dry_run {
-        true => format!(
-            "{} setting(s) would change. Omit --dry-run to import them.",
-            changes.len()
-        ),
-        false => format!("Changed {} setting(s).", changes.len()),
+        true => format!("{count} setting(s) would change. Omit --dry-run to import them."),
+        false => format!("Changed {count} setting(s)."),
     })
 }
 

@@ -18,9 +18,6 @@ use std::os::unix::fs::DirEntryExt;
 
 /// The start of a marker. `true` ignores its arguments in every shell.
 const MARKER: &str = "true peermon-job ";
-/// A shell with a trap does not replace itself with its last command, which would remove the
-/// marker. csh, which sets `$shell`, has no traps.
-const KEEP_SHELL: &str = r#"test -n "$shell" || trap true EXIT"#;
 /// Commands that run the program after them, and words that say nothing about a job.
 const WRAPPERS: [&str; 5] = ["env", "exec", "nice", "nohup", "time"];
 const KEYWORDS: [&str; 6] = ["export", "for", "if", "set", "source", "while"];
@@ -65,7 +62,7 @@ impl RunMarker {
         name.filter(|name| is_name(name)).unwrap_or_default().into()
     }
 
-    /// Returns the text to put before a shell command. It works in POSIX shells, csh and fish.
+    /// Returns the text to put before the script of the job's shell, which must outlive the job.
     pub fn prefix(&self) -> String {
         let mut text = format!("{MARKER}{}", self.id);
         let fields = [
@@ -78,16 +75,7 @@ impl RunMarker {
         for (key, value) in fields {
             text.extend(value.map(|value| format!(" {key}={value}")));
         }
-        format!("{text}; {KEEP_SHELL}; ")
-    }
-
-    /// Returns a shell command that does the same as `command`, but leaves the marked shell running.
-    pub fn keep_shell(command: String) -> String {
-        let mut words = command.split(|c: char| c.is_whitespace() || ";&|(){}".contains(c));
-        if !words.any(|word| word == "exec") {
-            return command;
-        }
-        format!(r#""$SHELL" -c '{}'"#, command.replace('\'', r"'\''"))
+        text + "; "
     }
 
     pub(crate) fn parse(command: &str) -> Option<RunMarker> {
@@ -164,6 +152,8 @@ struct Job {
 #[derive(Clone, Copy)]
 struct Stat {
     is_shell: bool,
+    /// Whether it is a zombie, and no other thread of it is left.
+    has_exited: bool,
     parent: u32,
     session: u32,
     /// Its CPU time and that of the children that it has waited for, in clock ticks.
@@ -190,7 +180,7 @@ impl RunJobs {
             job.refresh(&self.root);
         }
         self.adopt_new_processes();
-        self.jobs.retain(|_, job| !job.members.is_empty());
+        self.jobs.retain(|_, job| job.is_running());
 
         self.admit();
         for ((_, uid), job) in &mut self.jobs {
@@ -319,6 +309,11 @@ impl RunJobs {
 }
 
 impl Job {
+    /// Zombies do not count, because a container's init may never wait for them.
+    fn is_running(&self) -> bool {
+        self.members.values().any(|stat| !stat.has_exited)
+    }
+
     /// Reads the members again, and removes those that have exited.
     fn refresh(&mut self, root: &Root) {
         let previous = std::mem::take(&mut self.members);
@@ -380,6 +375,7 @@ impl Stat {
         let times = [field(14)?, field(15)?, field(16)?, field(17)?];
         Some(Stat {
             is_shell: line[..name_end].ends_with(b"sh"),
+            has_exited: *fields.first()? == b"Z" && field(20)? <= 1,
             parent: field(4)?.try_into().ok()?,
             session: field(6)?.try_into().ok()?,
             ticks: times.into_iter().fold(0, u64::saturating_add),
@@ -470,6 +466,7 @@ mod tests {
         for (command, name) in [
             ("./bin/solver --key secret", "solver"),
             ("cd /data && python3 train.py", "python3"),
+            ("cd / && exec nohup prog", "prog"),
             ("KEY=a/secret solver", ""),
             ("'my program'", ""),
             ("", ""),
@@ -479,20 +476,10 @@ mod tests {
     }
 
     #[test]
-    fn command_with_exec_does_not_replace_the_shell() {
-        let command = RunMarker::keep_shell("cd / && exec echo 'it works'".into());
-        let mut shell = Command::new("sh");
-        shell.args(["-c", &format!("{command}; echo kept")]);
-        let output = shell.env("SHELL", "sh").output().expect("a shell");
-        assert_eq!(output.stdout, b"it works\nkept\n");
-        assert_eq!(RunMarker::program_name("cd / && exec nohup prog"), "prog");
-    }
-
-    #[test]
     fn real_shells_keep_the_marker_and_the_exit_code() {
         for shell in ["sh", "bash"] {
             let marker = marker(std::process::id());
-            let command = format!("{}sh -c 'echo; read line; exit 7'", marker.prefix());
+            let command = format!("{}echo; read line; exit 7", marker.prefix());
             let mut child = (Command::new(shell).args(["-c", &command]))
                 .stdin(Stdio::piped())
                 .stdout(Stdio::piped())
@@ -527,6 +514,20 @@ mod tests {
         assert_eq!(host.ticks(), [521]);
         host.exit(12);
         assert!(host.ticks().is_empty());
+    }
+
+    #[test]
+    fn job_of_only_zombies_has_ended() {
+        let mut host = Host::new();
+        host.process(10, 3, 1000, 0, &marker(1).prefix());
+        host.process(11, 10, 1000, 0, "");
+        assert_eq!(host.reports().len(), 1);
+
+        host.exit(10);
+        let stat = host.directory.path().join("proc/11/stat");
+        let running = fs::read_to_string(&stat).expect("a process");
+        fs::write(&stat, running.replace(") S ", ") Z ")).expect("a file");
+        assert!(host.reports().is_empty());
     }
 
     #[test]
