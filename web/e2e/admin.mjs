@@ -35,7 +35,7 @@ try {
   await click(page, "Undrain");
   await panel("Drained nodes").getByText("None.").waitFor();
   await click(panel("Members").locator("tr", { hasText: peer }), "Revoke");
-  await page.getByText("holds the root secret").waitFor();
+  await page.getByText("Open invitations were revoked").waitFor();
   await page.getByText("No invitation is open").waitFor();
   assert.deepEqual(violations.errors, []);
 } finally {

@@ -1,6 +1,6 @@
 //! The administration view, in headless Chromium.
 
-use super::harness::{Cli, start, start_root, start_with};
+use super::harness::{Cli, start, start_invited, start_with};
 use anyhow::{Result, ensure};
 use peermon_testbed::{Daemon, TestDir, require_program, skip_unless_ci};
 use std::path::Path;
@@ -44,7 +44,7 @@ fn administration_view_changes_the_cluster() -> Result<()> {
     }
     let dir = TestDir::new()?;
     let first = start_with_http(&dir, "node-1")?;
-    let _second = start_root(&dir, "node-2", &first)?;
+    let _second = start_invited(&dir, "node-2", &first.run("invite")?)?;
     first.sees("node-1 node-2")?;
     let token = first.run("token add browser --role admin")?;
 
