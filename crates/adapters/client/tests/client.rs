@@ -514,6 +514,8 @@ fn incomplete_responses_time_out() {
     let port = listener.local_addr().unwrap().port();
     let trickle = std::thread::spawn(move || {
         let (mut s, _) = listener.accept().unwrap();
+        // A client closes a connection on which a response precedes its request.
+        let _request = s.read(&mut [0; 1024]);
         while s.write_all(b"HTTP/1.1 100 Continue\r\n\r\n").is_ok() {
             std::thread::sleep(Duration::from_millis(10));
         }
