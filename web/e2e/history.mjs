@@ -72,6 +72,7 @@ try {
   await page.goto(`${base}/#/node/replay-file-server?last=600`);
   await page
     .locator(".panel-warnings", { hasText: /replay-file-server.*Showing a copy/ })
+    .first()
     .waitFor();
   await chart(/^CPU/);
   await page.getByRole("link", { name: "Events" }).click();
