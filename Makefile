@@ -236,6 +236,10 @@ bench-alerts: bench-build ## Compare alert latency and cost with Prometheus and 
 	@dev/xtask/deps.sh test
 	@"$(TARGET)/release/peermon-bench" alerts --peermon "$(TARGET)/release/peermon"
 
+.PHONY: bench-storm
+bench-storm: bench-build ## Deliver 10,000 alerts at once, ten times, and measure the cost of a notification (5 min, root)
+	@"$(TARGET)/release/peermon-bench" storm --peermon "$(TARGET)/release/peermon"
+
 .PHONY: bench-sources
 bench-sources: bench-build ## Measure the loss and cost of pushed datagrams and of SNMP polls (3 min, root)
 	@"$(TARGET)/release/peermon-bench" sources --peermon "$(TARGET)/release/peermon"

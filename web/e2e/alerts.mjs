@@ -60,6 +60,9 @@ try {
   await click(panel("Receivers"), "Test");
   await page.getByText("trial message was accepted").waitFor();
   await openTab("Current");
+  await alert.getByRole("link", { name: "Why" }).click();
+  await panel("Why").getByText("1 alert is firing").waitFor();
+  await openTab("Current");
   await alert.getByRole("link", { name: "Chart" }).click();
   await page.getByRole("img", { name: /^app.queue/ }).waitFor();
 

@@ -44,6 +44,7 @@ impl Names {
         for mut group in groups {
             group.sort_by_key(|at| precedence(members, &table.nodes[*at]));
             let holder = &table.nodes[group[0]];
+            self.sharing.remove(&holder.record.id);
             let (mut sharing, others): (Vec<_>, Vec<_>) = (group[1..].iter())
                 .partition(|at| self.may_share(members, holder, &table.nodes[**at], table.taken));
             renamed.extend(others);

@@ -33,7 +33,7 @@ pub use context::{CLOCK_LEAD_MAX, Context, now};
 pub use feature::Feature;
 pub use host::Host;
 pub use nodes::{NodeSelector, Selection, is_live, live_peers};
-pub use peermon_localfile::{rename_durably, write_durably};
+pub use peermon_localfile::{rename_durably, write_durably, write_durably_with};
 pub use peermon_model::memory::Reservation;
 pub use peermon_settings::{Authority, Draft, Edit};
 pub use pull::{Pulled, Puller, Source as PullSource};

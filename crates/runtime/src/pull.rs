@@ -1,23 +1,17 @@
 //! Copies data from members by digest and pull.
 //!
-//! A member advertises a digest of its data in its record, and whoever wants the data fetches it when
-//! the digest changes. This module decides when to fetch: it limits concurrent requests, retries with
-//! a backoff, and withdraws the copy of a member that has gone. Each kind of data has its own request
-//! and its own merge.
+//! [`Pull`] decides when to fetch. This module runs the requests, limits how many run at once, and
+//! withdraws the copy of a member that has gone. Each kind of data has its own request and its own
+//! merge.
 
 use crate::{Context, is_live};
 use async_trait::async_trait;
 use peermon_api::Error;
-use peermon_model::{Backoff, Extension, NodeId, Snapshot};
+use peermon_model::pull::{PULLS_MAX, Progress, Pull};
+use peermon_model::{Extension, Instant, NodeId, Snapshot};
 use std::collections::BTreeMap;
 use std::sync::Arc;
-use std::time::Duration;
 use tokio::sync::{Semaphore, watch};
-use tokio::time::Instant;
-
-/// Concurrent requests, which bounds the connections that are opened at once.
-const PULLS_MAX: usize = 64;
-const RETRY: Backoff = Backoff::new(Duration::from_secs(1), Duration::from_secs(8));
 
 /// A kind of data that members pull from each other.
 #[async_trait]
@@ -30,18 +24,14 @@ pub trait Pulled: Send + Sync + 'static {
 }
 
 /// The state of the copy from one member.
-#[derive(Clone, Debug)]
+#[derive(Clone, Debug, Default)]
 pub struct Source {
-    /// What the member advertised before the last pull that succeeded. The copy is at least as new.
-    pub digest: Option<Vec<u8>>,
-    /// Whether a request is in progress.
-    pub is_pulling: bool,
+    /// The copy, and the request in progress.
+    pub pull: Pull<Vec<u8>>,
     /// Why the last pull failed, if it did.
     pub failure: Option<Error>,
     /// The digest for which another pull must follow the one in progress.
     next: Option<Vec<u8>>,
-    retry_at: Instant,
-    backoff: Backoff,
 }
 
 /// Keeps copies of one kind of data up to date. Clones share their state.
@@ -51,6 +41,7 @@ pub struct Puller {
     data: Arc<dyn Pulled>,
     sources: watch::Sender<BTreeMap<NodeId, Source>>,
     permits: Arc<Semaphore>,
+    created: tokio::time::Instant,
 }
 
 impl Puller {
@@ -61,6 +52,7 @@ impl Puller {
             data,
             sources: watch::Sender::default(),
             permits: Arc::new(Semaphore::new(PULLS_MAX)),
+            created: tokio::time::Instant::now(),
         }
     }
 
@@ -86,7 +78,8 @@ impl Puller {
         let mut gone = Vec::new();
         self.sources.send_if_modified(|sources| {
             // Removing a source during its request would allow a second, concurrent one.
-            let is_gone = |id: &NodeId, s: &mut Source| !s.is_pulling && !listed.contains_key(id);
+            let is_gone =
+                |id: &NodeId, s: &mut Source| !s.pull.is_pulling() && !listed.contains_key(id);
             gone.extend(sources.extract_if(.., is_gone).map(|(id, _)| id));
             !gone.is_empty()
         });
@@ -96,7 +89,8 @@ impl Puller {
 
         let due = wanted.iter().filter(|(node, digest)| {
             let sources = self.sources.borrow();
-            sources.get(node).is_none_or(|source| source.is_due(digest))
+            (sources.get(node))
+                .is_none_or(|source| source.pull.is_due(self.now(), &digest.to_vec()))
         });
         for (node, digest) in due.take(count) {
             self.pull(*node, digest.to_vec());
@@ -105,37 +99,45 @@ impl Puller {
 
     /// Pulls from `node` now, or as soon as the request in progress has ended.
     pub fn pull(&self, node: NodeId, digest: Vec<u8>) {
-        let mut start = None;
         self.sources.send_if_modified(|sources| {
-            let source = sources.entry(node).or_insert_with(Source::new);
-            if std::mem::replace(&mut source.is_pulling, true) {
+            let source = sources.entry(node).or_default();
+            if source.pull.is_pulling() {
                 source.next = Some(digest);
             } else {
-                start = Some(digest);
+                source.pull.start(digest);
+                self.cx.spawn(self.clone().run(node));
             }
             false
         });
-        if let Some(digest) = start {
-            self.cx.spawn(self.clone().run(node, digest));
-        }
     }
 
-    async fn run(self, node: NodeId, digest: Vec<u8>) {
-        let mut next = Some(digest);
-        while let Some(digest) = next.take() {
+    async fn run(self, node: NodeId) {
+        let mut is_due = true;
+        while is_due {
             let permit = self.permits.acquire().await;
             let result = self.data.pull(node).await;
             drop(permit);
-            if let Err(error) = &result {
-                tracing::debug!(?node, %error, "cannot pull");
-            }
+            let progress = match &result {
+                Ok(()) => Progress::Complete,
+                Err(error) => {
+                    tracing::debug!(?node, %error, "cannot pull");
+                    Progress::Failed
+                }
+            };
             self.sources.send_modify(|sources| {
                 let source = sources.get_mut(&node).expect("it stays during a request");
-                source.finish(result.map(|()| digest));
-                next = source.next.take();
-                source.is_pulling = next.is_some();
+                source.pull.finish(self.now(), progress);
+                source.failure = result.err();
+                if let Some(digest) = source.next.take() {
+                    source.pull.start(digest);
+                }
+                is_due = source.pull.is_pulling();
             });
         }
+    }
+
+    fn now(&self) -> Instant {
+        Instant::ZERO + self.created.elapsed()
     }
 }
 
@@ -145,46 +147,12 @@ impl std::fmt::Debug for Puller {
     }
 }
 
-impl Source {
-    fn new() -> Source {
-        Source {
-            digest: None,
-            is_pulling: false,
-            failure: None,
-            next: None,
-            retry_at: Instant::now(),
-            backoff: RETRY,
-        }
-    }
-
-    fn is_due(&self, digest: &[u8]) -> bool {
-        match &self.failure {
-            _ if self.is_pulling => false,
-            Some(_) => Instant::now() >= self.retry_at,
-            None => self.digest.as_deref() != Some(digest),
-        }
-    }
-
-    fn finish(&mut self, result: Result<Vec<u8>, Error>) {
-        match result {
-            Ok(digest) => {
-                self.digest = Some(digest);
-                self.failure = None;
-                self.backoff = RETRY;
-            }
-            Err(error) => {
-                self.failure = Some(error);
-                self.retry_at = Instant::now() + self.backoff.next_delay();
-            }
-        }
-    }
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
     use crate::testing::Cluster;
     use parking_lot::Mutex;
+    use std::time::Duration;
 
     const NODE: NodeId = NodeId([1; 32]);
 

@@ -7,6 +7,7 @@
     reason = "benchmarks print their results"
 )]
 
+mod alert_storm;
 mod alerts;
 mod channels;
 mod diagnosis;
@@ -46,6 +47,7 @@ Benchmarks:
   read       Shared memory, FUSE and the API compared with /proc/loadavg (needs root)
   channels   Latency, throughput and cost of subscriptions, compared with bare TCP (60 s)
   alerts     Alert latency and the cost of rules, compared with Prometheus and Alertmanager
+  storm      10,000 alerts at once, and the cost of a notification after 100,000 (needs root)
   modules    Cost per sample of the example WebAssembly modules
   sources    Loss and cost of 50,000 StatsD or ApMon datagrams per second
   snmp       Cost of polling 500 SNMP targets (130 s, needs root)
@@ -173,6 +175,7 @@ fn run() -> Result<()> {
             options.store.as_deref(),
         ),
         "alerts" => alerts::run(&options.peermon, seconds(30)),
+        "storm" => alert_storm::run(&options.peermon),
         "sources" => sources::run(&options.peermon, seconds(30)),
         "snmp" => snmp::run(&options.peermon, seconds(60)),
         "loaded" => loaded::run(&options.peermon, seconds(20)),

@@ -87,6 +87,11 @@ impl Webhook {
         lock(&self.state).retry_after = Some(delay);
     }
 
+    /// Returns the requests since the last call, and forgets them.
+    pub fn take_requests(&self) -> Vec<WebhookRequest> {
+        std::mem::take(&mut lock(&self.state).requests)
+    }
+
     /// Returns the requests so far, oldest first.
     pub fn requests(&self) -> Vec<WebhookRequest> {
         lock(&self.state).requests.clone()
@@ -124,12 +129,15 @@ fn serve(mut stream: &TcpStream, state: &Mutex<State>) -> Result<()> {
     let time = Instant::now();
     let body = String::from_utf8(body)?;
     let accepted = !state.is_failing;
-    state.requests.push(WebhookRequest {
-        time,
-        head,
-        body,
-        accepted,
-    });
+    // A probe is no message.
+    if !head.starts_with("HEAD ") {
+        state.requests.push(WebhookRequest {
+            time,
+            head,
+            body,
+            accepted,
+        });
+    }
     let status = if accepted {
         "200 OK"
     } else {

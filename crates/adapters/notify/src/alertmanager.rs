@@ -12,9 +12,8 @@ pub(crate) fn request(client: &Client, server: &Url, message: &Message) -> Reque
     let mut url = server.clone();
     url.set_path(&format!("{prefix}{PATH}"));
 
-    let alerts: Vec<_> = message
-        .alerts()
-        .map(|alert| alert_fields(message, alert))
+    let alerts: Vec<_> = (message.notification.alerts.iter())
+        .map(|notified| alert_fields(message, notified))
         .collect();
     client.post(url).json(&alerts)
 }

@@ -1,7 +1,10 @@
 //! Commands, as receivers and as actions.
 
+use crate::Error;
 use crate::message::Message;
 use crate::webhook;
+use peermon_alert::{NotifiedAlert, SendOutcome};
+use peermon_outbound::command;
 use std::time::Duration;
 
 /// Runs `argv` without a shell. It gets the webhook payload on standard input, and the main
@@ -10,7 +13,7 @@ use std::time::Duration;
 /// # Errors
 ///
 /// Fails unless the command exits with status 0 within `timeout`.
-pub async fn run(argv: &[String], message: &Message, timeout: Duration) -> Result<(), String> {
+pub async fn run(argv: &[String], message: &Message, timeout: Duration) -> Result<(), Error> {
     let mut variables = vec![
         ("ID".to_string(), message.notification.id.clone()),
         ("NAME".into(), message.rules()),
@@ -20,7 +23,12 @@ pub async fn run(argv: &[String], message: &Message, timeout: Duration) -> Resul
         ("SUBJECT".into(), message.subject()),
         ("TEXT".into(), message.body()),
     ];
-    if let [(alert, sequence)] = &message.notification.alerts[..] {
+    if let [
+        NotifiedAlert {
+            alert, sequence, ..
+        },
+    ] = &message.notification.alerts[..]
+    {
         variables.push(("SEQUENCE".into(), sequence.to_string()));
         variables.extend(alert.value.map(|value| ("VALUE".into(), value.to_string())));
         for (name, value) in webhook::valid_names(&alert.labels) {
@@ -32,7 +40,13 @@ pub async fn run(argv: &[String], message: &Message, timeout: Duration) -> Resul
         .map(|(name, value)| (format!("ALERT_{name}"), value.replace('\0', "")))
         .collect();
     let input = webhook::payload(message).to_string() + "\n";
-    let result =
-        peermon_outbound::command::run(argv, &environment, input.as_bytes(), timeout).await;
-    result.map(drop).map_err(|error| error.to_string())
+    let result = command::run(argv, &environment, input.as_bytes(), timeout).await;
+    result.map(drop).map_err(|error| Error {
+        outcome: match error {
+            command::Error::Start(..) => SendOutcome::TryLater(None),
+            command::Error::Status(..) => SendOutcome::Failed,
+            _ => SendOutcome::Unconfirmed,
+        },
+        message: error.to_string(),
+    })
 }

@@ -9,6 +9,15 @@ mod ntfy;
 mod post;
 mod slack;
 mod smtp;
+/// Finds out whether the server of a receiver can be reached, without sending it a message.
+pub async fn probe(kind: ReceiverKind, url: &Url) -> SendOutcome {
+    match kind {
+        ReceiverKind::Smtp => Box::pin(smtp::probe(url)).await,
+        ReceiverKind::Command | ReceiverKind::Heartbeat => SendOutcome::Accepted,
+        _ => post::probe(url).await,
+    }
+}
+
 #[cfg(test)]
 mod tests;
 mod webhook;
@@ -16,10 +25,14 @@ mod webhook;
 pub use message::Message;
 pub use smtp::Envelope;
 
+use peermon_alert::SendOutcome;
 use peermon_outbound::http;
 use serde::{Deserialize, Serialize};
 use std::time::Duration;
 use url::Url;
+
+/// The time limit for a probe. It is longer than that for connecting.
+const PROBE_TIMEOUT: Duration = Duration::from_secs(6);
 
 /// A message that reached its receiver.
 #[derive(Debug, Default)]
@@ -34,15 +47,16 @@ pub struct Delivery {
 pub struct Error {
     /// The cause.
     pub message: String,
-    /// How long the server asks to wait before the next attempt, up to 5 minutes.
-    pub retry_after: Option<Duration>,
+    /// What it means for the next attempt. A wait that the server asks for is at most 5 minutes.
+    pub outcome: SendOutcome,
 }
 
+/// A failure that has nothing to do with the message, such as a mistake in the settings.
 impl From<String> for Error {
     fn from(message: String) -> Error {
         Error {
             message,
-            retry_after: None,
+            outcome: SendOutcome::TryLater(None),
         }
     }
 }

@@ -1,6 +1,6 @@
 //! The text that all kinds of receiver share.
 
-use peermon_alert::{CLOSED_BECAUSE, Notification};
+use peermon_alert::{CLOSED_BECAUSE, Notification, NotifiedAlert};
 use peermon_api::{Alert, AlertSeverity, AlertState};
 use peermon_expr::nodeset;
 use peermon_model::{Timestamp, units};
@@ -27,7 +27,10 @@ pub struct Message {
 
 impl Message {
     pub(crate) fn alerts(&self) -> impl Iterator<Item = &Alert> {
-        self.notification.alerts.iter().map(|(alert, _)| &**alert)
+        self.notification
+            .alerts
+            .iter()
+            .map(|notified| &*notified.alert)
     }
 
     pub(crate) fn is_firing(&self) -> bool {
@@ -76,10 +79,9 @@ impl Message {
     }
 
     pub(crate) fn body(&self) -> String {
-        let mut paragraphs: Vec<_> = self
-            .alerts()
+        let mut paragraphs: Vec<_> = (self.notification.alerts.iter())
             .take(DETAILS_MAX)
-            .map(|alert| self.details(alert))
+            .map(|notified| self.details(notified))
             .collect();
         if let more @ 1.. = self.alerts().count().saturating_sub(DETAILS_MAX) {
             paragraphs.push(format!("... and {more} more: {}/#/alerts", self.base_url));
@@ -122,7 +124,7 @@ impl Message {
         )
     }
 
-    fn details(&self, alert: &Alert) -> String {
+    fn details(&self, NotifiedAlert { alert, end, .. }: &NotifiedAlert) -> String {
         let prefix = match alert.state {
             AlertState::Resolved if alert.annotations.contains_key(CLOSED_BECAUSE) => "Closed: ",
             AlertState::Resolved => "Resolved: ",
@@ -133,6 +135,7 @@ impl Message {
             ("Node", alert.node.clone()),
             ("Severity", alert.severity.name().into()),
             ("Started", rfc3339(alert.since)),
+            ("Ended", end.map(rfc3339).unwrap_or_default()),
             ("Value", values(alert, alert.value.as_slice())),
             ("Trend", values(alert, &alert.evidence.trend)),
             (
@@ -184,7 +187,11 @@ pub(crate) mod tests {
                 id: String::new(),
                 receiver: String::new(),
                 group: [].into(),
-                alerts: vec![(Arc::new(alert), 1)],
+                alerts: vec![NotifiedAlert {
+                    alert: Arc::new(alert),
+                    end: None,
+                    sequence: 1,
+                }],
             },
             sender: "sender".into(),
             base_url: String::new(),

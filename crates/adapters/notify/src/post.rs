@@ -1,7 +1,8 @@
 //! Delivery over HTTP.
 
 use crate::message::Message;
-use crate::{Delivery, Error};
+use crate::{Delivery, Error, PROBE_TIMEOUT};
+use peermon_alert::SendOutcome;
 use peermon_outbound::http;
 use reqwest::header::{DATE, RETRY_AFTER};
 use reqwest::{RequestBuilder, Response, StatusCode};
@@ -39,10 +40,34 @@ pub(crate) async fn send_text(
     outcome(&response, message)
 }
 
+/// Asks for the headers of the server's front page, because any request to the receiver's own path
+/// could have an effect.
+pub(crate) async fn probe(url: &url::Url) -> SendOutcome {
+    let root = format!("{}/", url.origin().ascii_serialization());
+    match http::client()
+        .head(root)
+        .timeout(PROBE_TIMEOUT)
+        .send()
+        .await
+    {
+        Err(error) if error.is_connect() => SendOutcome::Unreachable,
+        Ok(response) if (502..=504).contains(&response.status().as_u16()) => {
+            SendOutcome::TryLater(None)
+        }
+        _ => SendOutcome::Accepted,
+    }
+}
+
 async fn attempt(request: RequestBuilder, message: &Message) -> Result<Response, Error> {
     let request = request.header("Idempotency-Key", &message.notification.id);
     let response = request.send().await;
-    response.map_err(|error| http::Error::from(error).to_string().into())
+    response.map_err(|error| Error {
+        outcome: match error.is_connect() {
+            true => SendOutcome::Unreachable,
+            false => SendOutcome::Unconfirmed,
+        },
+        message: http::Error::from(error).to_string(),
+    })
 }
 
 /// Ignores the body, because error pages often repeat the path of the request.
@@ -61,7 +86,18 @@ fn outcome(response: &Response, message: &Message) -> Result<Delivery, Error> {
     let advice = retry_after.map(|delay| format!("; waiting {} s as it asks", delay.as_secs()));
     Err(Error {
         message: format!("the server returned {status}{}", advice.unwrap_or_default()),
-        retry_after,
+        outcome: match status {
+            _ if retry_after.is_some() => SendOutcome::TryLater(retry_after),
+            StatusCode::PAYLOAD_TOO_LARGE => SendOutcome::TooLarge,
+            StatusCode::BAD_REQUEST | StatusCode::UNPROCESSABLE_ENTITY => SendOutcome::Refused,
+            // A firewall for web applications answers 403 to a body that it dislikes.
+            StatusCode::INTERNAL_SERVER_ERROR
+            | StatusCode::FORBIDDEN
+            | StatusCode::NOT_ACCEPTABLE => SendOutcome::Failed,
+            // The proxy has passed the message on.
+            StatusCode::GATEWAY_TIMEOUT => SendOutcome::Unconfirmed,
+            _ => SendOutcome::TryLater(None),
+        },
     })
 }
 

@@ -1,5 +1,6 @@
 //! Mail.
 
+use crate::PROBE_TIMEOUT;
 use crate::message::{Message, truncate};
 use crate::{Delivery, Error};
 use lettre::message::header::ContentType;
@@ -7,7 +8,9 @@ use lettre::message::{Mailbox, MessageBuilder};
 use lettre::transport::smtp;
 use lettre::transport::smtp::extension::ClientId;
 use lettre::{Address, AsyncSmtpTransport, AsyncTransport, Tokio1Executor};
+use peermon_alert::SendOutcome;
 use peermon_outbound::describe;
+use tokio::net::TcpStream;
 use url::Url;
 
 /// Keeps a long node set within the line length that SMTP allows.
@@ -67,13 +70,11 @@ pub(crate) async fn send(
     envelope: &Envelope,
     message: &Message,
 ) -> Result<Delivery, Error> {
-    // Mail systems discard a repeated ID forever, but a notification's ID is unique for a week.
-    let day = message.time.as_seconds() as i64 / 86_400;
     let mail = envelope
         .builder()?
         .subject(truncate(&message.subject(), SUBJECT_BYTES_MAX))
         .message_id(Some(format!(
-            "<{}.{day}@peermon.invalid>",
+            "<{}@peermon.invalid>",
             message.notification.id
         )))
         .header(ContentType::TEXT_PLAIN)
@@ -103,7 +104,13 @@ pub(crate) async fn send(
         match (transport.send_raw(&envelope, &content).await, group) {
             (Ok(_), _) => {}
             (Err(error), _) if !may_concern_recipient(&error, group) => {
-                return Err(describe_failure(server, &error).into());
+                return Err(Error {
+                    message: describe_failure(server, &error),
+                    outcome: match error.status() {
+                        Some(_) => SendOutcome::TryLater(None),
+                        None => SendOutcome::Unconfirmed,
+                    },
+                });
             }
             (Err(error), [address]) => {
                 refusals.push(format!(
@@ -119,9 +126,32 @@ pub(crate) async fn send(
     }
 
     if refusals.len() == recipients.len() {
-        return Err(refusals.join("; ").into());
+        // A filter that refuses the content looks the same.
+        return Err(Error {
+            message: refusals.join("; "),
+            outcome: SendOutcome::Failed,
+        });
     }
     Ok(Delivery { refusals })
+}
+
+/// Connects to the server, and sends no mail.
+pub(crate) async fn probe(server: &Url) -> SendOutcome {
+    let port = server
+        .port()
+        .unwrap_or(match (server.scheme(), server.query()) {
+            ("smtps", _) => 465,
+            (_, Some(_)) => 587,
+            (_, None) => 25,
+        });
+    let host = server
+        .host_str()
+        .unwrap_or_default()
+        .trim_matches(['[', ']']);
+    match tokio::time::timeout(PROBE_TIMEOUT, TcpStream::connect((host, port))).await {
+        Ok(Ok(_)) => SendOutcome::Accepted,
+        _ => SendOutcome::Unreachable,
+    }
 }
 
 fn host_name() -> Option<String> {

@@ -1,7 +1,8 @@
 //! Deliveries to scripted servers.
 
 use crate::message::tests::message;
-use crate::{Delivery, Envelope, Error, ReceiverKind, send};
+use crate::{Delivery, Envelope, Error, ReceiverKind, probe, send};
+use peermon_alert::SendOutcome;
 use std::io::{self, BufRead, BufReader, Read, Write};
 use std::net::{SocketAddr, TcpListener, TcpStream};
 use std::sync::mpsc;
@@ -122,9 +123,55 @@ async fn retry_after_is_returned_within_its_limit() {
     ] {
         let (server, _) = http_server(0, format!("429 Too Many Requests\r\nRetry-After: {header}"));
         let error = post(ReceiverKind::Webhook, server, "").await;
-        let delay = error.expect_err("refused").retry_after;
-        assert_eq!(delay, seconds.map(Duration::from_secs), "{header}");
+        let expected = SendOutcome::TryLater(seconds.map(Duration::from_secs));
+        assert_eq!(error.expect_err("refused").outcome, expected, "{header}");
     }
+}
+
+#[tokio::test]
+async fn status_tells_whether_to_try_again_and_whether_the_server_is_reachable() -> Result<(), Error>
+{
+    let later = SendOutcome::TryLater(None);
+    for (status, expected, probed) in [
+        (
+            "400 Bad Request",
+            SendOutcome::Refused,
+            SendOutcome::Accepted,
+        ),
+        ("404 Not Found", later, SendOutcome::Accepted),
+        (
+            "413 Payload Too Large",
+            SendOutcome::TooLarge,
+            SendOutcome::Accepted,
+        ),
+        (
+            "500 Internal Server Error",
+            SendOutcome::Failed,
+            SendOutcome::Accepted,
+        ),
+        ("503 Service Unavailable", later, later),
+    ] {
+        let (server, _) = server(move |mut stream, _| {
+            let _request = stream.read(&mut [0; 8_192])?;
+            write!(stream, "HTTP/1.1 {status}\r\nContent-Length: 0\r\n\r\n")?;
+            io::copy(&mut stream, &mut io::sink()).map(drop)
+        });
+        let kind = ReceiverKind::Webhook;
+        let error = post(kind, server, "").await.expect_err("refused");
+        assert_eq!(error.outcome, expected, "{status}");
+        assert_eq!(
+            probe(kind, &kind.parse_url(&format!("http://{server}/x"))?).await,
+            probed,
+            "{status}"
+        );
+    }
+
+    let closed = "127.0.0.1:1".parse().expect("an address");
+    let error = post(ReceiverKind::Webhook, closed, "")
+        .await
+        .expect_err("no server");
+    assert_eq!(error.outcome, SendOutcome::Unreachable);
+    Ok(())
 }
 
 #[tokio::test]

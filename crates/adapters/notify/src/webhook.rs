@@ -1,6 +1,7 @@
 //! Version 4 of Alertmanager's webhook payload.
 
 use crate::message::{Message, rfc3339, values};
+use peermon_alert::NotifiedAlert;
 use peermon_api::Alert;
 use peermon_model::Labels;
 use serde_json::{Value, json};
@@ -10,11 +11,11 @@ const NO_END: &str = "0001-01-01T00:00:00Z";
 
 pub(crate) fn payload(message: &Message) -> Value {
     let notification = &message.notification;
-    let alerts = notification.alerts.iter().map(|(alert, sequence)| {
-        let mut fields = alert_fields(message, alert);
+    let alerts = notification.alerts.iter().map(|notified| {
+        let mut fields = alert_fields(message, notified);
         fields["status"] = message.status().into();
-        fields["fingerprint"] = alert.id.as_str().into();
-        fields["sequence"] = (*sequence).into();
+        fields["fingerprint"] = notified.alert.id.as_str().into();
+        fields["sequence"] = notified.sequence.into();
         fields
     });
     let group: Vec<_> = notification
@@ -44,13 +45,15 @@ pub(crate) fn payload(message: &Message) -> Value {
 }
 
 /// Returns the fields that the webhook payload and Alertmanager's API have in common.
-pub(crate) fn alert_fields(message: &Message, alert: &Alert) -> Value {
+pub(crate) fn alert_fields(message: &Message, notified: &NotifiedAlert) -> Value {
+    let NotifiedAlert { alert, end, .. } = notified;
+    // Alertmanager counts an end in the future as firing, and rejects one before the start.
+    let end = end.map(|end| end.min(message.time));
     json!({
         "labels": valid_names(&alert.labels),
         "annotations": annotations(alert),
-        // Alertmanager rejects an alert that ends before it starts, which clock skew could cause.
-        "startsAt": rfc3339(alert.since.min(message.time)),
-        "endsAt": if message.is_firing() { NO_END.into() } else { rfc3339(message.time) },
+        "startsAt": rfc3339(alert.since.min(end.unwrap_or(message.time))),
+        "endsAt": end.map_or(NO_END.into(), rfc3339),
         "generatorURL": message.link(alert),
     })
 }

@@ -31,6 +31,7 @@ mod node_refs;
 mod prefix;
 mod principal;
 mod probe;
+pub mod pull;
 pub mod quantity;
 mod record;
 mod registry;

@@ -33,6 +33,8 @@ pub enum Pool {
     Series,
     /// The recent samples of alert rules.
     Alerts,
+    /// The alerts that fire or are owed to a receiver, and the record of their delivery.
+    Episodes,
     /// Samples on their way to consumers and to the disk.
     Recording,
     /// The recent vitals of all nodes.
@@ -58,10 +60,11 @@ struct Terms {
 
 impl Pool {
     /// All pools.
-    pub const ALL: [Pool; 9] = [
+    pub const ALL: [Pool; 10] = [
         Pool::HostSeries,
         Pool::Series,
         Pool::Alerts,
+        Pool::Episodes,
         Pool::Recording,
         Pool::Vitals,
         Pool::Modules,
@@ -76,6 +79,7 @@ impl Pool {
             Pool::HostSeries => "host_series",
             Pool::Series => "series",
             Pool::Alerts => "alerts",
+            Pool::Episodes => "episodes",
             Pool::Recording => "recording",
             Pool::Vitals => "vitals",
             Pool::Modules => "modules",
@@ -90,6 +94,7 @@ impl Pool {
             Pool::HostSeries => (5, 50, false),
             Pool::Series => (5, 65, false),
             Pool::Alerts => (8, 40, false),
+            Pool::Episodes => (4, 40, false),
             Pool::Recording => (8, 40, false),
             Pool::Vitals => (1, 40, false),
             Pool::Modules => (0, 20, false),

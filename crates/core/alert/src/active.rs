@@ -2,7 +2,7 @@
 
 use crate::describe::{self, Cause};
 use crate::live::{LiveSeries, Window};
-use crate::members::{MemberSeries, is_lost};
+use crate::members::{MemberSeries, is_absent, is_lost};
 use crate::moment::Moment;
 use crate::observation::Observation;
 use crate::protocol::{EvaluateRule, FillWindows, Output, Recording};
@@ -53,6 +53,8 @@ pub(crate) struct Round<'a> {
     pub(crate) uptime: Duration,
     pub(crate) isolated_from: &'a BTreeSet<&'a str>,
     pub(crate) duty: Duty,
+    /// Whether the table's times show what happened to members before this node started.
+    pub(crate) trusts_past: bool,
 }
 
 /// A node's part in the rules that span nodes.
@@ -80,6 +82,8 @@ pub struct ActiveRule {
     long_missing: Option<BTreeSet<String>>,
     schedule: Schedule,
     error: Option<String>,
+    /// The alerts that the last evaluation left out, because the rule has too many.
+    excess: u64,
 }
 
 #[derive(Debug)]
@@ -131,6 +135,7 @@ impl ActiveRule {
                 has_run: false,
             },
             error: None,
+            excess: 0,
         }
     }
 
@@ -152,6 +157,11 @@ impl ActiveRule {
     /// Returns why this node's last evaluation failed or was incomplete.
     pub fn error(&self) -> Option<&str> {
         self.error.as_deref()
+    }
+
+    /// Returns how many alerts the last evaluation left out, because the rule has too many.
+    pub fn excess(&self) -> u64 {
+        self.excess
     }
 
     /// Counts the samples and alerts that were left out because the rule matches too many series.
@@ -287,6 +297,7 @@ impl ActiveRule {
         };
         if !has_duty {
             self.error = None;
+            self.excess = 0;
             self.long_missing = None;
             return Vec::new();
         }
@@ -375,7 +386,9 @@ impl ActiveRule {
             // The series that fit must still alert, so that a flood cannot hide a fault.
             Ok(observation) => {
                 let changes = self.apply(round, observation, outputs);
-                self.error = is_incomplete.then(|| INCOMPLETE.into());
+                if is_incomplete {
+                    self.error = Some(INCOMPLETE.into());
+                }
                 changes
             }
             Err(error) => self.fail(&error),
@@ -399,7 +412,7 @@ impl ActiveRule {
         let moment = round.moment;
         let is_active = self.tracker.is_active();
         let by_name = moment.members_by_name();
-        let is_lost = |name: &str| by_name.get(name).is_some_and(|node| is_lost(node));
+        let is_lost = |name: &str| by_name.get(name).is_some_and(|node| is_absent(node));
         let mut nodes: Vec<_> = by_name.values().copied().collect();
         if self.is_for_lost_members && !is_active {
             nodes.retain(|node| is_lost(node.record.name.as_str()));
@@ -459,9 +472,12 @@ impl ActiveRule {
             _ => (has_lost_node && instance.is_empty()).then_some(Doubt::MissingNode),
         };
         let may_add = scope != Scope::Cluster || round.duty != Duty::None;
-        with_setting(round, &self.rule, &doubt, was_incomplete, |setting| {
+        let dropped = self.tracker.dropped();
+        let changes = with_setting(round, &self.rule, &doubt, was_incomplete, |setting| {
             self.tracker.apply(setting, &observation, may_add)
-        })
+        });
+        self.excess = self.tracker.dropped() - dropped;
+        changes
     }
 
     /// Returns the nodes that a result lacks, and whether any was lost while the rule had alerts.
@@ -522,5 +538,6 @@ fn with_setting<T>(
         member: &member,
         doubt,
         was_incomplete,
+        uptime: (round.trusts_past && rule.follows_member_state()).then_some(round.uptime),
     })
 }

@@ -29,6 +29,16 @@ pub struct Policy {
     pub undrain: String,
     /// The nodes that an administrator has forgotten.
     pub removed: BTreeSet<NodeId>,
+    /// The former installations of machines that have been reinstalled.
+    pub replaced: BTreeSet<NodeId>,
+}
+
+impl Policy {
+    /// Returns the names of the alerts of the enabled rules.
+    pub(crate) fn alert_names(&self) -> impl Iterator<Item = &String> {
+        let enabled = self.rules.iter().filter(|(_, rule)| rule.enabled);
+        enabled.map(|(name, rule)| rule.alert_name.as_ref().unwrap_or(name))
+    }
 }
 
 /// Returns the rules that apply until an administrator replaces them.
@@ -161,7 +171,8 @@ impl Default for Routing {
 }
 
 impl Routing {
-    pub(crate) fn accepts(&self, alert: &Alert) -> bool {
+    /// Returns whether the receiver gets this alert.
+    pub fn accepts(&self, alert: &Alert) -> bool {
         let mut matchers = self.matchers.iter();
         alert.severity >= self.severity
             && matchers.all(|(label, pattern)| has_label(alert, label, pattern))

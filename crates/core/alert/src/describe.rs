@@ -15,9 +15,9 @@ pub const CLOSED_BECAUSE: &str = "closed_because";
 
 /// Processes listed as evidence, by CPU and again by memory.
 const TOP_PROCESSES: usize = 3;
-/// Bounds the size of reports and of the notification log. It also applies to a rule's labels.
+/// Bounds the size of episodes and messages. It also applies to a rule's labels.
 const MESSAGE_BYTES_MAX: usize = 400;
-/// Bounds the size of reports.
+/// Bounds the size of episodes.
 const ANNOTATION_BYTES_MAX: usize = 2_048;
 /// Leaves room in a message for the node and the labels.
 const CONDITION_BYTES_MAX: usize = 200;
@@ -52,7 +52,7 @@ pub(crate) enum Cause {
     NodeForgotten,
     NodeRevoked,
     NodeUnlisted,
-    ReportFull,
+    CutOff,
 }
 
 impl Cause {
@@ -69,7 +69,7 @@ impl Cause {
             Cause::NodeForgotten => "its node was forgotten",
             Cause::NodeRevoked => "its node was revoked",
             Cause::NodeUnlisted => "its node is no longer listed",
-            Cause::ReportFull => "its node has more alerts than it can report",
+            Cause::CutOff => "it was seen from a part of the cluster that was cut off",
         }
     }
 }

@@ -51,11 +51,6 @@ impl Excess {
         *self.0.entry(alert.producer.clone()).or_default() += 1;
     }
 
-    /// Returns the producers, with `None` for the host.
-    pub(crate) fn producers(&self) -> impl Iterator<Item = &Option<Principal>> {
-        self.0.keys()
-    }
-
     /// Returns texts such as `12 alerts of user ann`.
     pub(crate) fn describe(&self) -> impl Iterator<Item = String> {
         self.0.iter().map(|(producer, count)| {

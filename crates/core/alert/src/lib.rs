@@ -1,57 +1,55 @@
-//! Alert rules, their states, and the ownership of notifications.
+//! Alert rules, their episodes, and their delivery to receivers.
 //!
-//! Every node runs an [`Alerter`]. It evaluates rules and gossips a short summary of the result.
-//! For each receiver, three nodes fetch the alerts behind those summaries and share a log of what
-//! was sent. See `docs/decisions/0025-alert-delivery.md` for the protocol.
+//! Every node runs an [`Alerter`]. It evaluates rules, records each episode, and gossips a digest of
+//! them. For each receiver, three nodes fetch the episodes and share a log of what was sent. See
+//! `docs/decisions/0025-alert-delivery.md` for the protocol.
 //!
 //! This crate does no I/O. The daemon and the simulator carry out each [`Output`].
 
 mod active;
 mod alerter;
 mod clock;
-mod closing;
 mod config;
+mod delivery;
 mod describe;
 mod drain;
+mod episode;
 mod fairness;
-mod gone;
 mod live;
 mod log;
 mod members;
 mod moment;
-mod notifier;
 mod observation;
-mod outbox;
 pub mod prometheus;
 mod protocol;
 mod recurrence;
 pub mod replay;
-mod reports;
 mod rule;
 mod rules;
+mod saved;
 mod state;
 mod summary;
 pub mod template;
 mod tracker;
 
 pub use active::ActiveRule;
-pub use alerter::{Alerter, SavedState};
+pub use alerter::Alerter;
 pub use config::{AlertAction, AlertRule, Policy, Routing, Seconds, Silence, default_rules};
+pub use delivery::{ClaimAlerts, ClaimReply, ReceiverStatus, SyncLog, UNREACHABLE};
 pub use describe::CLOSED_BECAUSE;
-pub use gone::{FetchLastAlerts, LastAlerts};
+pub use episode::Run;
 pub use live::Window;
 pub use members::MEMBER_METRICS;
 pub use moment::Moment;
-pub use notifier::SEND_TIMEOUT;
 pub use observation::{Condition, Element, Observation, Outcome};
 pub use protocol::{
-    EvaluateRule, FetchReport, FillWindows, Notification, Output, Recording, Report, SyncLog,
-    SyncReply,
+    AttemptId, DropReason, EvaluateRule, FillWindows, Note, Notification, NotifiedAlert, Output,
+    Recording, SEND_TIMEOUT, SendOutcome,
 };
 pub use recurrence::{Recurrence, TimeOfDay, Weekday, ZoneOffset};
-pub use reports::UNREACHABLE;
 pub use rule::{CompiledRule, RuleError, Scope};
 pub use rules::ISOLATED;
+pub use saved::{Save, SavedState};
 pub use summary::clock_skew;
 
 /// How far ahead of this node's clock another node's times may be. It allows for a wrong time zone.

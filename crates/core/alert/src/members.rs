@@ -46,8 +46,20 @@ pub(crate) fn is_lost(node: &NodeEntry) -> bool {
     matches!(node.state, MemberState::Down | MemberState::Stale)
 }
 
-/// Serves [`MEMBER_METRICS`] and `up`. A member that has left has no `up`, like a target that was
-/// removed from Prometheus's configuration.
+/// Returns whether the member's `up` is 0, as it is for a target that Prometheus cannot scrape.
+pub(crate) fn is_absent(node: &NodeEntry) -> bool {
+    is_lost(node) || (node.state == MemberState::Left && !node.record.is_ephemeral())
+}
+
+/// Returns whether the selector's series change only with the state of their member.
+pub(crate) fn follows_state(selector: &Selector) -> bool {
+    selector
+        .name()
+        .is_some_and(|name| name == STATE.name || name == UP)
+}
+
+/// Serves [`MEMBER_METRICS`] and `up`. An ephemeral member that has left has no `up`, like a target
+/// that was removed from Prometheus's configuration.
 pub(crate) struct MemberSeries<'a> {
     /// One member for each name.
     pub(crate) nodes: Vec<&'a NodeEntry>,
@@ -98,8 +110,8 @@ impl MemberSeries<'_> {
             Some(state) => Some(f64::from(node.state == state)),
             None if name == STATE_AGE.name => Some(seconds(node.in_state)),
             None if name == AGE.name => node.age.map(seconds),
-            None if node.state == MemberState::Left => None,
-            None if read.detail == Detail::Latest => Some(f64::from(!is_lost(node))),
+            None if node.state == MemberState::Left && !is_absent(node) => None,
+            None if read.detail == Detail::Latest => Some(f64::from(!is_absent(node))),
             None => return up_window(read, node),
         };
         let time = read.end;
@@ -113,7 +125,7 @@ fn up_window(read: &Read, node: &NodeEntry) -> Vec<Sample> {
     let step = ((read.end - read.start) / WINDOW_SAMPLES).max(1);
     let samples = (0..=WINDOW_SAMPLES).rev().map(|index| {
         let before = index * step;
-        let was_lost = is_lost(node) && Duration::from_millis(before.unsigned_abs()) <= lost_for;
+        let was_lost = is_absent(node) && Duration::from_millis(before.unsigned_abs()) <= lost_for;
         Sample {
             time: read.end - before,
             value: f64::from(!was_lost),

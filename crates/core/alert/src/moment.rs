@@ -1,5 +1,6 @@
 //! The time and the cluster table at one step.
 
+use crate::members::is_lost;
 use peermon_model::{
     Instant, MemberState, NodeEntry, NodeId, Snapshot, Timestamp, Usage, rendezvous,
 };
@@ -18,18 +19,19 @@ pub struct Moment<'a> {
     pub wall: Timestamp,
     /// The node's name.
     pub name: &'a str,
-    /// The cluster table.
+    /// The cluster table, without the former installations of reinstalled machines.
     pub table: &'a Snapshot,
     /// The node's top processes.
     pub usage: Option<&'a Usage>,
 }
 
 impl<'a> Moment<'a> {
+    /// Members that may still be booting are left out, because they are no reason for an alert yet.
     pub(crate) fn members(&self) -> impl Iterator<Item = &'a NodeEntry> + Clone + use<'a> {
         self.table
             .nodes
             .iter()
-            .filter(|node| !node.record.listen_only)
+            .filter(|node| !node.record.listen_only && !node.awaited)
     }
 
     /// Returns one member per name. A reinstalled machine replaces its former identity.
@@ -42,6 +44,26 @@ impl<'a> Moment<'a> {
             }
         }
         by_name
+    }
+
+    /// Returns whether this node sees no more members up than it has lost. It may then be on the
+    /// smaller side of a partition.
+    pub(crate) fn is_minority(&self) -> bool {
+        let nodes = self
+            .table
+            .nodes
+            .iter()
+            .filter(|node| !node.record.listen_only);
+        let live = nodes.clone().filter(|node| is_live(node));
+        let lost = nodes.filter(|node| is_lost(node) && !node.record.is_ephemeral());
+        if lost.clone().count() < live.clone().count().max(1) {
+            return false;
+        }
+        // A former installation of a machine that is up does not count.
+        let names = BTreeSet::from_iter(live.map(|node| node.record.name.as_str()));
+        lost.filter(|node| !names.contains(node.record.name.as_str()))
+            .count()
+            >= names.len().max(1)
     }
 
     /// Returns the names of the nodes that this node lost together, if it is now alone. Its own

@@ -1,31 +1,36 @@
-//! Messages between nodes, and the work that an alerter asks its caller to do.
+//! The work that an alerter asks its caller to do, and its results.
 
 use crate::config::AlertAction;
+use crate::delivery::{ClaimAlerts, SyncLog};
 use crate::live::Window;
-use crate::log::{Log, Sourced};
 use crate::observation::Element;
 use crate::rule::CompiledRule;
-use peermon_api::{Alert, Call, Route};
-use peermon_model::Principal;
+use peermon_api::Alert;
 use peermon_model::{Extension, Labels, NodeId, Timestamp};
-use serde::{Deserialize, Serialize};
-use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
+
+/// The time limit for one attempt to deliver a message.
+pub const SEND_TIMEOUT: Duration = Duration::from_secs(15);
 
 /// Work for the caller of [`Alerter`](crate::Alerter). Every request must get a result.
 #[derive(Clone, Debug)]
 pub enum Output {
     /// Set or remove an extension of the node's record.
     Advertise(Extension, Option<Vec<u8>>),
-    /// Send [`FetchReport`] to a node, then call `handle_report`.
-    Fetch(NodeId),
     /// Send the request to a node, then call `handle_sync_reply`.
-    Sync(NodeId, SyncLog),
-    /// Deliver a message within [`SEND_TIMEOUT`](crate::SEND_TIMEOUT), then call `handle_sent`.
-    Send(Notification),
+    Sync(NodeId, Box<SyncLog>),
+    /// Send the request to a node, then call `handle_claim_reply`.
+    Claim(NodeId, Arc<ClaimAlerts>),
+    /// Deliver a message within [`SEND_TIMEOUT`], then call `handle_sent`.
+    Send(AttemptId, Notification),
+    /// Find out whether a receiver can be reached, without sending it a message. Then call
+    /// `handle_probe`.
+    Probe(String),
     /// Record in history that an alert fired, began to flap or was resolved.
     Record(Arc<Alert>),
+    /// Record in history something else that happened to an alert.
+    Note(Arc<Alert>, Note),
     /// Run an action's command. The number counts attempts from 1.
     Run(AlertAction, Arc<Alert>, u32),
     /// Read windows from the store. Call `handle_window` for their series, and then
@@ -35,6 +40,100 @@ pub enum Output {
     Evaluate(EvaluateRule),
     /// Publish the result of a recording rule on the bus, and end the series that it lacks.
     Publish(Recording),
+}
+
+/// Identifies one attempt of a running daemon to send a message.
+#[derive(
+    Clone,
+    Copy,
+    Debug,
+    Default,
+    PartialEq,
+    Eq,
+    PartialOrd,
+    Ord,
+    serde::Serialize,
+    serde::Deserialize,
+)]
+pub struct AttemptId(pub(crate) u64);
+
+/// What became of a message or a probe.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum SendOutcome {
+    /// The receiver accepted it.
+    Accepted,
+    /// It was sent, but there was no answer. It may have arrived.
+    Unconfirmed,
+    /// There was no connection.
+    Unreachable,
+    /// The receiver cannot take it now, and may have said how long to wait.
+    TryLater(Option<Duration>),
+    /// The receiver had an error, which the content may or may not have caused.
+    Failed,
+    /// The receiver does not take a message of this size.
+    TooLarge,
+    /// The receiver does not take a message with this content.
+    Refused,
+}
+
+/// An event in the course of an alert, other than a change of its state.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum Note {
+    /// It is not sent, for this reason.
+    Muted(String),
+    /// It can be sent again.
+    Unmuted,
+    /// This node ended an episode for which the evaluating node has no reading, for this reason.
+    Closed(String),
+    /// An episode that was owed to a receiver will not be sent to it.
+    Dropped {
+        /// The name of the receiver.
+        receiver: String,
+        /// Why not.
+        reason: DropReason,
+    },
+}
+
+/// Why an episode is not sent to a receiver that it was owed to.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum DropReason {
+    /// The end of a partition has refuted it.
+    Refuted,
+    /// Its origin was revoked.
+    Revoked,
+    /// A silence has begun since.
+    Silenced,
+    /// The receiver refuses it, and takes other alerts.
+    Refused,
+    /// It was owed for too long.
+    Expired,
+    /// Its alert has too many later episodes.
+    Superseded,
+    /// Newer episodes need its memory.
+    MemoryFull,
+}
+
+impl DropReason {
+    /// Returns the text that follows "because".
+    pub fn describe(self) -> &'static str {
+        match self {
+            DropReason::Refuted => "only a part of the cluster that was cut off saw it",
+            DropReason::Revoked => "its node was revoked",
+            DropReason::Silenced => "a silence covers it",
+            DropReason::Refused => "the receiver refuses it",
+            DropReason::Expired => "it was owed for a week",
+            DropReason::Superseded => "too many later episodes of the alert are owed",
+            DropReason::MemoryFull => "the memory for alerts is full",
+        }
+    }
+
+    /// Returns whether the receiver should have had the episode.
+    pub fn is_loss(self) -> bool {
+        !matches!(
+            self,
+            DropReason::Refuted | DropReason::Revoked | DropReason::Silenced
+        )
+    }
 }
 
 /// The stored samples that a rule needs before its first evaluation.
@@ -71,69 +170,24 @@ pub struct Recording {
 /// One message to a receiver. Its alerts are either all firing or all resolved.
 #[derive(Clone, Debug)]
 pub struct Notification {
-    /// The same for every attempt to deliver these changes, whichever node makes it.
+    /// The same for every attempt to deliver these changes, whichever node makes it. No other
+    /// message ever has it.
     pub id: String,
     /// The name of the receiver.
     pub receiver: String,
     /// The labels by which the alerts were grouped.
     pub group: Labels,
-    /// Each alert, and the number of this message among those about it.
-    pub alerts: Vec<(Arc<Alert>, u32)>,
+    /// The alerts. One that has had several episodes since the last message appears once for each.
+    pub alerts: Vec<NotifiedAlert>,
 }
 
-/// Asks a node for the alerts about its own series.
-#[derive(Clone, Debug, Serialize, Deserialize)]
-pub struct FetchReport {}
-
-impl Call for FetchReport {
-    type Response = Report;
-    const ROUTE: Route = Route::peer("alerts/peer/report");
-}
-
-/// The alerts about a node's own series, those of the rules that it owns, and those that it has
-/// recently closed without a recovery.
-#[derive(Clone, Debug, Default, Serialize, Deserialize)]
-pub struct Report {
-    pub(crate) digest: u32,
-    pub(crate) alerts: Vec<Arc<Alert>>,
-    /// The producers some of whose alerts did not fit, with `None` for the host.
-    #[serde(default)]
-    pub(crate) omitted: BTreeSet<Option<Principal>>,
-}
-
-/// Exchanges a receiver's notification log, and takes or releases the lease to send to it.
-#[derive(Clone, Debug, Serialize, Deserialize)]
-pub struct SyncLog {
-    pub(crate) receiver: String,
-    /// Orders one node's requests, so that a delayed release cannot end a later lease.
-    pub(crate) serial: u64,
-    /// Distinguishes a restarted node from the holder of a lease.
-    pub(crate) incarnation: u32,
-    pub(crate) claim: bool,
-    /// The IDs of the alerts that the caller is about to resolve.
-    pub(crate) resolving: BTreeSet<String>,
-    /// The alerts that the caller is about to send, and that its log does not list as firing.
-    #[serde(default)]
-    pub(crate) raising: Vec<Sourced>,
-    /// The members that the caller is about to report from its table.
-    pub(crate) members: BTreeSet<String>,
-    /// Whether the caller has messages that it failed to deliver earlier, or that only it knows to
-    /// be due.
-    pub(crate) is_retry: bool,
-    pub(crate) log: Log,
-}
-
-impl Call for SyncLog {
-    type Response = SyncReply;
-    const ROUTE: Route = Route::peer("alerts/peer/sync");
-}
-
-/// The response to [`SyncLog`].
-#[derive(Clone, Debug, Serialize, Deserialize)]
-pub struct SyncReply {
-    pub(crate) granted: bool,
-    pub(crate) log: Log,
-    /// The IDs of the firing alerts in `log` whose nodes the responder's table lists.
-    #[serde(default)]
-    pub(crate) listed: BTreeSet<String>,
+/// One episode in a message.
+#[derive(Clone, Debug)]
+pub struct NotifiedAlert {
+    /// The alert, whose `since` is the start.
+    pub alert: Arc<Alert>,
+    /// The end, if the alert is resolved.
+    pub end: Option<Timestamp>,
+    /// Counts what the receiver has been told about this alert, from 1.
+    pub sequence: u32,
 }

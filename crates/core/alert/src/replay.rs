@@ -219,6 +219,7 @@ impl Replay {
             member: &|name| by_name.get(name).copied(),
             doubt: &|_| None,
             was_incomplete: false,
+            uptime: None,
         };
         for alert in self.tracker.apply(&setting, observation, true) {
             if !alert.state.is_firing() {

@@ -13,6 +13,9 @@ use std::time::Duration;
 const INTERVALS: std::ops::RangeInclusive<Duration> =
     Duration::from_secs(1)..=Duration::from_hours(24);
 
+/// The metrics that say whether a target answers.
+const REACHABILITY: [&str; 4] = [UP, "source.up", "source_up", "probe_success"];
+
 /// Where a rule is evaluated.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
 pub enum Scope {
@@ -144,6 +147,23 @@ impl CompiledRule {
     /// Returns whether a selector can match several metrics, so that names tell results apart.
     pub(crate) fn keeps_names(&self) -> bool {
         self.selectors().any(|selector| selector.name().is_none())
+    }
+
+    /// Returns whether each alert depends only on the state of its member.
+    pub(crate) fn follows_member_state(&self) -> bool {
+        self.scope == Scope::Members
+            && self.window.is_zero()
+            && self.is_per_instance()
+            && self.selectors().all(members::follows_state)
+    }
+
+    /// Returns whether the rule can fire because its node cannot reach a target.
+    pub(crate) fn reads_reachability(&self) -> bool {
+        let is_reachability = |name: &str| REACHABILITY.contains(&name);
+        self.when.query.is_absence()
+            || self
+                .selectors()
+                .any(|selector| selector.name().is_some_and(is_reachability))
     }
 
     pub(crate) fn is_per_instance(&self) -> bool {

@@ -3,30 +3,26 @@
 use crate::active::{ActiveRule, Duty, Round};
 use crate::clock::ClockStep;
 use crate::config::AlertRule;
-use crate::describe::{CLOSED_BECAUSE, Cause};
+use crate::describe::Cause;
 use crate::moment::{Moment, is_live, rank};
 use crate::observation::Observation;
 use crate::protocol::{EvaluateRule, Output};
 use crate::rule::{CompiledRule, Scope};
-use peermon_api::{Alert, AlertState};
+use peermon_api::Alert;
 use peermon_model::memory::Ledger;
 use peermon_model::names::NAME_LABEL;
 use peermon_model::{
     Instant, LabelSet, MemberState, Metric, NodeEntry, NodeId, Point, Selector, Series, SeriesId,
     SeriesKey, Timestamp, Unit,
 };
-use std::collections::{BTreeMap, BTreeSet, VecDeque};
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 
 /// A sample that goes back further than this follows a clock step, and is used.
 const REORDER_MAX: Duration = Duration::from_secs(5);
-/// How long the reason why an alert was closed is offered to notifiers.
-const CLOSED_RETENTION: Duration = Duration::from_mins(2);
-/// As many as a node can report.
-const CLOSED_MAX: usize = 256;
-/// The nodes that keep the alerts of the others, as many as a receiver has notifiers.
-const KEEPERS: usize = 3;
+/// Time after a start by which the table has all members that the node remembers.
+const STARTING: Duration = Duration::from_secs(90);
 /// The time between samples of [`ISOLATED`] while it does not change.
 const ISOLATED_INTERVAL: Duration = Duration::from_secs(15);
 /// An ID that the bus never assigns.
@@ -56,14 +52,12 @@ pub(crate) struct Rules {
     needs_samples: bool,
     /// The owner and the standby of the rules that span nodes, or `None` after the table changed.
     evaluators: Option<Vec<NodeId>>,
-    /// See [`Rules::keepers`].
-    keepers: Vec<NodeId>,
+    /// Whether this node has lost all its peers at once since it started.
+    was_isolated: bool,
     /// The last value of [`ISOLATED`], and when the next is due.
     isolation: Option<(bool, Instant)>,
     /// The alerts that fired, began to flap or were resolved since the last step.
     changes: Vec<(Scope, Arc<Alert>)>,
-    /// The alerts that recently ended without a recovery, oldest first.
-    closed: VecDeque<(Instant, Scope, Arc<Alert>)>,
 }
 
 /// Where the samples of one series go.
@@ -165,26 +159,9 @@ impl Rules {
         (self.rules.iter()).filter(move |active| active.rule().alert_name() == alert_name)
     }
 
-    /// Returns whether a rule over the table has this alert name, and has not been evaluated yet.
-    pub(crate) fn is_warming_up(&self, alert_name: &str) -> bool {
-        (self.named(alert_name))
-            .any(|active| active.rule().scope() == Scope::Members && !active.has_run())
-    }
-
-    /// Returns the alerts that recently ended without a recovery.
-    pub(crate) fn closed(&self) -> impl Iterator<Item = (Scope, &Arc<Alert>)> {
-        self.closed.iter().map(|(_, scope, alert)| (*scope, alert))
-    }
-
     /// Returns the node that owns the rules that span nodes, if there are any.
     pub(crate) fn owner(&self) -> Option<NodeId> {
         self.evaluators.as_ref()?.first().copied()
-    }
-
-    /// Returns the nodes that fetch all reports even if there is no receiver, so that the alerts of
-    /// a node can still be listed after it has stopped.
-    pub(crate) fn keepers(&self) -> &[NodeId] {
-        &self.keepers
     }
 
     /// Returns how long a live member has been so. A busy one can be suspect every few seconds.
@@ -269,8 +246,7 @@ impl Rules {
     }
 
     pub(crate) fn handle_table_change(&mut self, moment: &Moment<'_>) {
-        let nodes = moment.table.nodes.iter();
-        let members = nodes.map(|node| (node.record.id, node.state));
+        let members = moment.members().map(|node| (node.record.id, node.state));
         if !members.clone().eq(self.members.iter().copied()) {
             self.members = members.collect();
             let live = moment.members().filter(|node| is_live(node));
@@ -280,7 +256,6 @@ impl Rules {
             });
             self.live_since = since.collect();
             self.evaluators = None;
-            self.keepers = ranked_members(moment).into_iter().take(KEEPERS).collect();
             for rule in &mut self.rules {
                 rule.handle_table_change();
             }
@@ -308,6 +283,7 @@ impl Rules {
             uptime,
             isolated_from: &moment.isolated_from(),
             duty: self.duty(moment),
+            trusts_past: false,
         };
         if let Some(rule) = self.find(&request.rule) {
             let changes = rule.handle_evaluation(&round, result, outputs);
@@ -322,11 +298,14 @@ impl Rules {
         uptime: Duration,
         outputs: &mut Vec<Output>,
     ) -> Vec<(Scope, Arc<Alert>)> {
+        let isolated_from = &moment.isolated_from();
+        self.was_isolated |= !isolated_from.is_empty();
         let round = Round {
             moment,
             uptime,
-            isolated_from: &moment.isolated_from(),
+            isolated_from,
             duty: self.duty(moment),
+            trusts_past: uptime < STARTING && !self.was_isolated,
         };
         self.push_isolation(moment, !round.isolated_from.is_empty());
         for rule in &mut self.rules {
@@ -335,9 +314,7 @@ impl Rules {
             self.changes.extend(changes.map(|alert| (scope, alert)));
         }
 
-        let changes = std::mem::take(&mut self.changes);
-        self.remember_closed(moment.now, &changes);
-        changes
+        std::mem::take(&mut self.changes)
     }
 
     /// Keeps the changes that this node should record.
@@ -347,7 +324,7 @@ impl Rules {
     /// the copies.
     pub(crate) fn keep_own_changes(
         moment: &Moment<'_>,
-        is_notifier: bool,
+        is_holder: bool,
         changes: &mut Vec<(Scope, Arc<Alert>)>,
     ) {
         if changes.iter().all(|(scope, _)| *scope == Scope::Local) {
@@ -358,27 +335,13 @@ impl Rules {
         changes.retain(|(scope, alert)| match scope {
             Scope::Local => true,
             Scope::Members if alert.node == moment.name => ranked.iter().all(|id| *id == me),
-            Scope::Members => is_notifier || ranked.iter().take(KEEPERS).any(|id| *id == me),
+            Scope::Members => is_holder,
             Scope::Cluster => ranked.first().is_none_or(|id| *id == me),
         });
     }
 
     fn note_changes(&mut self, scope: Scope, alerts: Vec<Arc<Alert>>) {
         (self.changes).extend(alerts.into_iter().map(|alert| (scope, alert)));
-    }
-
-    fn remember_closed(&mut self, now: Instant, changes: &[(Scope, Arc<Alert>)]) {
-        self.closed.retain(|(time, _, closed)| {
-            now - *time < CLOSED_RETENTION && changes.iter().all(|(_, a)| a.id != closed.id)
-        });
-        for (scope, alert) in changes {
-            if alert.state == AlertState::Resolved && alert.annotations.contains_key(CLOSED_BECAUSE)
-            {
-                self.closed.push_back((now, *scope, Arc::clone(alert)));
-            }
-        }
-        let excess = self.closed.len().saturating_sub(CLOSED_MAX);
-        self.closed.drain(..excess);
     }
 
     /// Makes the rules choose their series again.
@@ -423,7 +386,7 @@ impl Rules {
             return;
         }
         // A node that has only just started cannot tell yet.
-        if moment.table.nodes.len() < 2 && !self.routes.contains_key(&ISOLATED_ID) {
+        if moment.members().nth(1).is_none() && !self.routes.contains_key(&ISOLATED_ID) {
             return;
         }
         self.isolation = Some((is_isolated, moment.now + ISOLATED_INTERVAL));

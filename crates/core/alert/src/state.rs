@@ -51,6 +51,20 @@ impl Lifecycle {
         self.since
     }
 
+    /// Returns since when the condition has held, if it does.
+    pub(crate) fn holds_since(&self) -> Option<Timestamp> {
+        self.is_bad.then_some(self.changed)
+    }
+
+    /// Starts a pending alert whose condition has held since before its first reading.
+    pub(crate) fn begin_at(&mut self, time: Timestamp) {
+        self.state = Some(AlertState::Pending);
+        self.since = time;
+        self.is_bad = true;
+        self.changed = time;
+        self.attempts = 0;
+    }
+
     pub(crate) fn is_firing(&self) -> bool {
         self.state.is_some_and(AlertState::is_firing)
     }

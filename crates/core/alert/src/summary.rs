@@ -12,8 +12,10 @@ const CLOCK_TOLERANCE_MS: u64 = 500;
 /// The value of [`Extension::ALERTS`]. A node without one has not loaded its alerts yet.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Serialize, Deserialize)]
 pub(crate) struct Summary {
-    /// A hash of the firing alerts, or 0 if there are none.
+    /// A number that changes with the node's episodes, or 0 if it has none.
     pub(crate) digest: u32,
+    /// Whether an alert fires, other than one that follows from the cluster table.
+    pub(crate) firing: bool,
     /// Whether an alert was pending recently. Pending alerts change too often to be gossiped.
     pub(crate) pending: bool,
     pub(crate) drain: DrainState,

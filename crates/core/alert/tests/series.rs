@@ -1,6 +1,8 @@
 //! Which series raise alerts on one node, and how producers share its limits.
 
-use peermon_alert::{AlertRule, Alerter, Moment, Output, Policy, SavedState, default_rules};
+use peermon_alert::{
+    AlertRule, Alerter, Moment, Output, Policy, Run, Save, SavedState, default_rules,
+};
 use peermon_api::Alert;
 use peermon_api::query::WindowSeries;
 use peermon_model::Principal;
@@ -39,9 +41,10 @@ impl Node {
         Node {
             alerter: Alerter::new(
                 &moment(&table, 0),
+                Run(1),
                 policy,
                 SavedState::default(),
-                Default::default(),
+                &Default::default(),
             ),
             table,
             seconds: 0,
@@ -76,6 +79,20 @@ impl Node {
         }]);
     }
 
+    /// Restarts the daemon for the first time, which takes `seconds`.
+    fn restart(&mut self, toml: &str, seconds: u64) {
+        let Some(Save::Replace(saved)) = self.alerter.poll_save() else {
+            panic!("the first write has the whole state");
+        };
+        let policy = Policy {
+            rules: toml::from_str(toml).expect("valid rules"),
+            ..Policy::default()
+        };
+        self.seconds += seconds;
+        let moment = moment(&self.table, self.seconds);
+        self.alerter = Alerter::new(&moment, Run(2), policy, saved, &Default::default());
+    }
+
     /// Steps now and after `seconds`.
     fn run(&mut self, seconds: u64) -> Vec<Output> {
         let mut outputs = self.step();
@@ -99,7 +116,7 @@ impl Node {
 
     /// Returns the firing alerts that the node reports.
     fn firing(&self) -> Vec<Alert> {
-        let list = self.alerter.list(&moment(&self.table, self.seconds), None);
+        let list = self.alerter.list(&moment(&self.table, self.seconds), true);
         let alerts = list.alerts.into_iter();
         alerts.filter(|alert| alert.state.is_firing()).collect()
     }
@@ -258,18 +275,9 @@ fn restored_absent_alert_is_resolved_as_soon_as_there_is_data() {
     node.run(1);
     assert_eq!(node.firing().len(), 1);
 
-    let saved = node.alerter.poll_save().expect("a new alert");
-    let policy = Policy {
-        rules: toml::from_str(rules).expect("valid rules"),
-        ..Policy::default()
-    };
-    node.alerter = Alerter::new(
-        &moment(&node.table, node.seconds),
-        policy,
-        saved,
-        Default::default(),
-    );
+    node.restart(rules, 0);
     evaluate(&mut node, &[]);
+    node.run(1);
     assert_eq!(node.firing(), []);
 }
 
@@ -282,7 +290,7 @@ fn failing_query_keeps_the_alerts_and_is_a_problem() {
     node.push(HOST, "limit{n=2}", 5.0);
     node.run(600);
     assert_eq!(node.firing().len(), 1);
-    assert!(node.alerter.problems()[0].starts_with("rule a: "));
+    assert!(node.alerter.rule_errors()["a"].starts_with("rule a: "));
 }
 
 #[test]
@@ -341,7 +349,7 @@ fn incomplete_input_resolves_nothing() {
             node.push(HOST, &format!("x{{b={index}{padding}}}"), 0.0);
         }
         assert_eq!(resolved(node.run(100)), []);
-        assert!(node.alerter.problems()[0].contains("incomplete"));
+        assert!(node.alerter.rule_errors()["a"].contains("incomplete"));
 
         // The evicted series has not returned when the overflow ends.
         let mut outputs = node.run(30);
@@ -369,13 +377,15 @@ fn own_failures_raise_default_alerts() {
 }
 
 #[test]
-fn stopped_node_is_an_alert_unless_it_is_drained_or_ephemeral() {
-    let mut node = Node::new(default_rules());
-    for (id, name) in [(2, "stopped"), (3, "drained"), (4, "ephemeral")] {
+fn stopped_node_is_an_alert_even_if_it_is_drained_but_not_if_it_is_ephemeral() {
+    let mut rules = default_rules();
+    rules.extend(toml::from_str::<BTreeMap<_, _>>("up = { when = 'up == 0' }").expect("a rule"));
+    let mut node = Node::new(rules);
+    for (id, name) in [(2, "drained"), (3, "ephemeral")] {
         let mut record = Record::new(NodeId([id; 32]), name.parse().expect("a name"));
         if name == "drained" {
             record.extensions.insert(Extension::DRAINED, Vec::new());
-        } else if name == "ephemeral" {
+        } else {
             record
                 .facts
                 .put("label.{}", Some(name), Value::text("true"));
@@ -387,8 +397,8 @@ fn stopped_node_is_an_alert_unless_it_is_drained_or_ephemeral() {
     }
     node.run(180);
     let alerts = node.firing().into_iter();
-    let states = alerts.map(|alert| (alert.node, alert.suppressed.is_some()));
-    let expected = [("stopped".into(), false), ("drained".into(), true)];
+    let states = alerts.map(|alert| (alert.name, alert.node, alert.suppressed));
+    let expected = ["node-stopped", "up"].map(|name| (name.into(), "drained".into(), None));
     assert_eq!(Vec::from_iter(states), expected);
 }
 
@@ -422,17 +432,14 @@ fn file_system_with_several_mounts_is_one_alert() {
 
 #[test]
 fn flood_leaves_room_for_the_host_and_other_producers() {
-    let mut node = Node::with_rules(
-        "flood = { when = 'x > 0', severity = 'critical' }\nother = { when = 'y > 0' }",
-    );
-    let padding = "p".repeat(200);
-    for index in 0..6_000 {
+    let mut node = Node::with_rules("flood = { when = 'x > 0' }");
+    for index in 0..11_000 {
         node.push(STATSD, &format!("x{{a={index}}}"), 1.0);
     }
     node.run(1);
     for index in 0..100 {
         node.push(HOST, &format!("x{{b={index}}}"), 1.0);
-        node.push(SOURCE, &format!("y{{c={index}{padding}}}"), 1.0);
+        node.push(SOURCE, &format!("x{{c={index}}}"), 1.0);
     }
     node.push(ANN, "x{d=1}", 1.0);
     node.run(1);
@@ -443,16 +450,34 @@ fn flood_leaves_room_for_the_host_and_other_producers() {
             .entry(alert.producer.map(|p| p.to_string()).unwrap_or_default())
             .or_default() += 1;
     }
-    let expected = [("", 100), ("source:statsd", 78), (SOURCE, 77), (ANN, 1)];
+    let expected = [
+        ("", 100),
+        ("source:statsd", 10_039),
+        (SOURCE, 100),
+        (ANN, 1),
+    ];
     assert_eq!(counts, expected.map(|(name, n)| (name.into(), n)).into());
 
-    let problems = node.alerter.problems().join("; ");
-    for text in [
-        "rule flood matches too many series",
-        "23 alerts of source web exceed",
-        "alerts of source statsd exceed",
-    ] {
-        assert!(problems.contains(text), "{problems}");
+    let limits = node
+        .alerter
+        .exceeded_limits(&moment(&node.table, node.seconds));
+    assert_eq!(
+        limits,
+        ["rule flood matches too many series, so 961 of its alerts are not sent"]
+    );
+}
+
+#[test]
+fn brief_restart_does_not_extend_the_wait_before_firing() {
+    let rules = "a = { when = 'x > 0', for = '100s' }";
+    for (downtime, fires) in [(30, true), (600, false)] {
+        let mut node = Node::with_rules(rules);
+        node.push(HOST, "x", 1.0);
+        node.run(60);
+        node.restart(rules, downtime);
+        node.push(HOST, "x", 1.0);
+        node.run(15);
+        assert_eq!(!node.firing().is_empty(), fires, "after {downtime} s");
     }
 }
 
@@ -461,15 +486,15 @@ fn series_that_come_and_go_do_not_accumulate() {
     let mut node = Node::with_rules("churn = { when = 'x > 0' }");
     for round in 0..3 {
         for value in [1.0, float::STALE] {
-            for index in 0..3_000 {
+            for index in 0..4_000 {
                 node.push(STATSD, &format!("x{{a={round}-{index}}}"), value);
             }
             node.run(1);
         }
     }
     let rule = node.alerter.rules().next().expect("a rule");
-    assert_eq!(rule.alerts().count() as u64 + rule.dropped(), 9_000);
-    assert_eq!(rule.alerts().count(), 4_096);
+    assert_eq!(rule.alerts().count() as u64 + rule.dropped(), 12_000);
+    assert_eq!(rule.alerts().count(), 10_240);
 }
 
 #[test]

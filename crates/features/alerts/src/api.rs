@@ -323,3 +323,52 @@ pub struct AlertPreview {
     /// Reasons why the result may be incomplete.
     pub warnings: Vec<String>,
 }
+
+/// Tells what became of the alerts of one rule.
+#[derive(Clone, Debug, Default, Serialize, Deserialize, ToSchema)]
+#[serde(deny_unknown_fields)]
+pub struct ExplainAlert {
+    /// The name of the rule, or of its alerts.
+    pub name: String,
+    /// The nodes that the alerts are about: a name, node set or group. The default is all.
+    pub nodes: Option<String>,
+    /// The start of the period, in Unix seconds.
+    pub from: Option<Timestamp>,
+    /// Its end. The default is now.
+    pub to: Option<Timestamp>,
+    /// Its length in seconds, instead of `from`. The default is one day.
+    pub last: Option<f64>,
+}
+
+impl Call for ExplainAlert {
+    type Response = AlertStory;
+    const ROUTE: Route = Route::query("alerts/why").timeout(Duration::from_secs(60));
+}
+
+/// The present state of a rule's alerts, and their past.
+#[derive(Clone, Debug, Default, Serialize, Deserialize, ToSchema)]
+pub struct AlertStory {
+    /// Sentences about the present: where the rule runs, what fires, what is muted, and which
+    /// receivers get it.
+    pub summary: Vec<String>,
+    /// What happened in the period, oldest first.
+    pub steps: Vec<AlertStep>,
+    /// Reasons why the story may be incomplete.
+    pub warnings: Vec<String>,
+}
+
+/// One event in an [`AlertStory`].
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize, ToSchema)]
+pub struct AlertStep {
+    /// When it happened, in Unix seconds.
+    pub time: Timestamp,
+    /// `pending`, `firing`, `flapping`, `resolved`, `closed`, `muted`, `unmuted`, `action`, `sent`,
+    /// `failed` or `dropped`.
+    pub kind: String,
+    /// The node that evaluated the rule or made the attempt.
+    pub by: String,
+    /// What happened, in one line.
+    pub text: String,
+    /// The times at which the same attempt failed again in the same way, in Unix seconds.
+    pub repeats: Vec<Timestamp>,
+}

@@ -1,28 +1,30 @@
 //! Sends notifications and runs actions.
 
 use crate::api::{AlertReceiver, ReceiverKind};
-use crate::{config, links, settings};
-use peermon_alert::{AlertAction, Notification, SEND_TIMEOUT};
-use peermon_api::{Alert, AlertSeverity, AlertState, JournalEvent};
+use crate::{config, events, links, settings};
+use peermon_alert::{AlertAction, Notification, NotifiedAlert, SEND_TIMEOUT, SendOutcome};
+use peermon_api::{Alert, AlertSeverity, AlertState};
 use peermon_model::Labels;
 use peermon_notify::{Delivery, Envelope, Error, Message, command};
 use peermon_runtime::{Context, now};
 use std::sync::Arc;
+use url::Url;
 
-/// Starts the name under which `peermon status` shows a receiver's last error.
-pub(crate) const PROBLEM_PREFIX: &str = "alerts.receiver.";
-
-/// Makes one attempt to deliver a notification, and records the result in the daemon's status.
-pub(crate) async fn send(cx: &Context, notification: Notification) -> Result<Delivery, Error> {
+/// Makes one attempt to deliver a notification.
+pub(crate) async fn send(cx: &Context, notification: &Notification) -> Result<Delivery, Error> {
     let name = notification.receiver.clone();
     let receiver = settings::receivers(cx)
         .remove(&name)
         .ok_or("the receiver does not exist".to_string())?;
-    let message = message(cx, notification, receiver.link.as_deref());
+    let message = message(cx, notification.clone(), receiver.link.as_deref());
 
     let result = tokio::time::timeout(SEND_TIMEOUT, attempt(cx, receiver, &message)).await;
-    let result =
-        result.unwrap_or_else(|_| Err(format!("no response within {SEND_TIMEOUT:?}").into()));
+    let result = result.unwrap_or_else(|_| {
+        Err(Error {
+            message: format!("no response within {SEND_TIMEOUT:?}"),
+            outcome: SendOutcome::Unconfirmed,
+        })
+    });
     tracing::debug!(receiver = name, ?result, "{}", message.subject());
     cx.count(
         if result.is_ok() {
@@ -37,12 +39,23 @@ pub(crate) async fn send(cx: &Context, notification: Notification) -> Result<Del
     {
         cx.count("alerts.dropped.recipients", refusals.len() as u64);
     }
-    cx.set_problem(&format!("{PROBLEM_PREFIX}{name}"), problem(&result));
     result
 }
 
+/// Finds out whether a receiver can be reached. If its address is unusable, an attempt will say why.
+pub(crate) async fn probe(cx: &Context, name: &str) -> SendOutcome {
+    let receiver = settings::receivers(cx).remove(name);
+    let Some(receiver) = receiver.filter(|receiver| receiver.kind != ReceiverKind::Command) else {
+        return SendOutcome::Accepted;
+    };
+    match url(cx, &receiver).await {
+        Ok(url) => peermon_notify::probe(receiver.kind, &url).await,
+        Err(_) => SendOutcome::Accepted,
+    }
+}
+
 /// Describes what went wrong, even if some of the recipients got the message.
-fn problem(result: &Result<Delivery, Error>) -> Option<String> {
+pub(crate) fn problem(result: &Result<Delivery, Error>) -> Option<String> {
     match result {
         Ok(Delivery { refusals }) if refusals.is_empty() => None,
         Ok(Delivery { refusals }) => Some(format!(
@@ -54,7 +67,7 @@ fn problem(result: &Result<Delivery, Error>) -> Option<String> {
 }
 
 /// Sends a trial message, or a heartbeat.
-pub(crate) async fn send_trial(cx: &Context, receiver: &str) -> Result<(), String> {
+pub(crate) async fn send_trial(cx: &Context, receiver: &str) -> Result<Delivery, Error> {
     let name = "peermon-test";
     let node = cx.host.name();
     let labels = [("alertname", name), ("node", &node), ("severity", "info")];
@@ -71,8 +84,7 @@ pub(crate) async fn send_trial(cx: &Context, receiver: &str) -> Result<(), Strin
         message: format!("This is a test of the receiver {receiver}. Nothing is wrong."),
         ..Alert::default()
     };
-    let result = send(cx, single(receiver, Arc::new(alert), 1)).await;
-    problem(&result).map_or(Ok(()), Err)
+    send(cx, &single(receiver, Arc::new(alert), 1)).await
 }
 
 /// Runs an action's command, and records the result in history.
@@ -86,7 +98,7 @@ pub(crate) async fn run_action(
     let message = message(cx, single(name, Arc::clone(&alert), attempt), None);
     let result = match config::command(cx, name) {
         Ok(argv) => command::run(&argv, &message, action.timeout.get()).await,
-        Err(error) => Err(error),
+        Err(error) => Err(error.into()),
     };
 
     cx.count(
@@ -97,8 +109,8 @@ pub(crate) async fn run_action(
         },
         1,
     );
-    let outcome = result.err().unwrap_or_else(|| "succeeded".into());
-    record(
+    let outcome = result.map_or_else(|error| error.message, |()| "succeeded".into());
+    events::record(
         cx,
         "action",
         &alert,
@@ -107,18 +119,6 @@ pub(crate) async fn run_action(
             action.attempts
         ),
     );
-}
-
-/// Logs an event about an alert and stores it in history.
-pub(crate) fn record(cx: &Context, kind: &str, alert: &Alert, text: &str) {
-    tracing::info!(rule = alert.name, "alert {kind}: {text}");
-    cx.emit(JournalEvent {
-        time: now(),
-        kind: format!("alert.{kind}"),
-        node: alert.node.clone(),
-        message: format!("{} {kind}: {text}", alert.name),
-        data: serde_json::json!(alert),
-    });
 }
 
 async fn attempt(
@@ -131,21 +131,19 @@ async fn attempt(
         command::run(&argv, message, SEND_TIMEOUT).await?;
         return Ok(Delivery::default());
     }
-    let url = match receiver.target.strip_prefix(settings::SECRET) {
-        Some(name) => config::secret(cx, name).await?,
-        None => receiver.target,
-    };
+    let url = url(cx, &receiver).await?;
     let envelope = Envelope {
         from: receiver.from,
         to: receiver.to,
     };
-    peermon_notify::send(
-        receiver.kind,
-        &receiver.kind.parse_url(&url)?,
-        &envelope,
-        message,
-    )
-    .await
+    peermon_notify::send(receiver.kind, &url, &envelope, message).await
+}
+
+async fn url(cx: &Context, receiver: &AlertReceiver) -> Result<Url, String> {
+    match receiver.target.strip_prefix(settings::SECRET) {
+        Some(name) => receiver.kind.parse_url(&config::secret(cx, name).await?),
+        None => receiver.kind.parse_url(&receiver.target),
+    }
 }
 
 fn single(receiver: &str, alert: Arc<Alert>, sequence: u32) -> Notification {
@@ -153,7 +151,11 @@ fn single(receiver: &str, alert: Arc<Alert>, sequence: u32) -> Notification {
         id: alert.id.clone(),
         receiver: receiver.into(),
         group: Labels::from([("alertname".into(), alert.name.clone())]),
-        alerts: vec![(alert, sequence)],
+        alerts: vec![NotifiedAlert {
+            alert,
+            end: None,
+            sequence,
+        }],
     }
 }
 

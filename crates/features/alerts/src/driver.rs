@@ -4,11 +4,10 @@ use crate::api::{AlertReceiver, ReceiverKind};
 use crate::metrics::Metrics;
 use crate::service::{Service, revoked_nodes};
 use crate::{delivery, settings};
-use parking_lot::Mutex;
 use peermon_alert::{ActiveRule, Alerter, default_rules};
 use peermon_model::Selector;
 use peermon_runtime::{Batch, Demand, DemandGuard, NodeSelector, now};
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::sync::broadcast::error::RecvError;
@@ -19,7 +18,9 @@ use tokio::time::{Instant, sleep_until};
 const STEP_INTERVAL_MAX: Duration = Duration::from_millis(1_100);
 /// The shortest time between steps, which bounds the cost of a fast series.
 const STEP_INTERVAL_MIN: Duration = Duration::from_millis(50);
-/// The time between updates of metrics and status, and between removals of expired series.
+/// The time between updates of the problems in `peermon status`.
+const REPORT_INTERVAL: Duration = Duration::from_secs(2);
+/// The time between updates of metrics, and between removals of expired series.
 const UPKEEP_INTERVAL: Duration = Duration::from_secs(10);
 /// The longest sampling interval that rules ask for. The default rules need no more.
 const SAMPLE_INTERVAL_MAX: Duration = Duration::from_secs(30);
@@ -38,9 +39,9 @@ pub(crate) async fn run(service: Arc<Service>) {
         receivers: BTreeMap::new(),
         demands: Vec::new(),
         heartbeats: BTreeMap::new(),
-        failed_heartbeats: Arc::default(),
         metrics: Metrics::default(),
         next_upkeep: Instant::now(),
+        next_report: Instant::now(),
         table_changed: true,
         is_revoked: false,
     };
@@ -82,10 +83,9 @@ struct Driver {
     demands: Vec<DemandGuard>,
     /// When each heartbeat is next due.
     heartbeats: BTreeMap<String, Instant>,
-    /// The heartbeats whose last request failed.
-    failed_heartbeats: Arc<Mutex<BTreeSet<String>>>,
     metrics: Metrics,
     next_upkeep: Instant,
+    next_report: Instant,
     table_changed: bool,
     /// Whether the alerter has been told that this node is revoked.
     is_revoked: bool,
@@ -97,14 +97,14 @@ impl Driver {
         let receivers = settings::receivers(cx);
         for (name, old) in &self.receivers {
             if receivers.get(name) != Some(old) {
-                cx.set_problem(&format!("{}{name}", delivery::PROBLEM_PREFIX), None);
                 self.heartbeats.remove(name);
-                self.failed_heartbeats.lock().remove(name);
-                self.service.end_pause(name);
+                self.service.faults.lock().forget(name);
+                self.service.lock().handle_receiver_change(name);
             }
         }
         self.receivers = receivers;
         self.table_changed = true;
+        self.next_upkeep = Instant::now();
 
         let policy = settings::policy(cx);
         self.service.recorder.lock().retain(cx, &policy.rules);
@@ -133,7 +133,6 @@ impl Driver {
             self.is_revoked = !self.is_revoked;
             self.service.lock().handle_revoked(revoked_nodes(cx));
         }
-        let failed_heartbeats = self.failed_heartbeats.lock().clone();
         let outputs = self.service.with(|alerter, moment| {
             if std::mem::take(&mut self.table_changed) {
                 alerter.handle_table_change(moment, |name| {
@@ -164,23 +163,14 @@ impl Driver {
             }
 
             let is_upkeep_due = Instant::now() >= self.next_upkeep;
-            let is_failing = |name: &String| {
-                let is_sender = || alerter.notifiers(name).contains(&moment.table.me);
-                alerter.is_failing(name) || (failed_heartbeats.contains(name) && is_sender())
-            };
-            let failing = self
-                .receivers
-                .keys()
-                .map(|name| (name.clone(), is_failing(name)));
-            let failing = failing.collect();
-            (self.metrics).publish(cx, alerter, moment, failing, is_upkeep_due);
+            self.metrics.publish(cx, alerter, moment, is_upkeep_due);
             if is_upkeep_due {
                 self.next_upkeep = Instant::now() + UPKEEP_INTERVAL;
                 alerter.retain_series(now(), &|id| cx.bus.contains(id));
-                cx.set_problem(
-                    "alerts",
-                    Some(alerter.problems().join("; ")).filter(|text| !text.is_empty()),
-                );
+            }
+            if is_upkeep_due || Instant::now() >= self.next_report {
+                self.next_report = Instant::now() + REPORT_INTERVAL;
+                self.service.faults.lock().report(cx, alerter, moment);
             }
             outputs
         });
@@ -201,14 +191,11 @@ impl Driver {
             {
                 self.heartbeats
                     .insert(name.clone(), now + receiver.routing.repeat.get());
-                let context = cx.clone();
+                let service = Arc::clone(&self.service);
                 let name = name.clone();
-                let failed = Arc::clone(&self.failed_heartbeats);
                 cx.spawn(async move {
-                    match delivery::send_trial(&context, &name).await {
-                        Ok(()) => failed.lock().remove(&name),
-                        Err(_) => failed.lock().insert(name),
-                    };
+                    let result = delivery::send_trial(&service.cx, &name).await;
+                    service.faults.lock().handle_heartbeat(&name, &result);
                 });
             }
         }
@@ -300,13 +287,19 @@ mod tests {
         let change = ("alert/receiver/ops".into(), Some(receiver));
         cx.settings.write(&Caller::DAEMON, vec![change]).await?;
 
-        let entry = json!({"time": peermon_runtime::now(), "sequence": 1, "in_doubt": false});
+        let entry = json!({
+            "receiver": "ops", "alert": "forged", "version": {"count": 1, "writer": 1}, "sequence": 1,
+            "message": 1, "time": peermon_runtime::now(), "is_time_confirmed": true,
+            "certainty": "confirmed",
+        });
+        let cursor = json!({"token": 0, "run": 0, "serial": 0});
         let request = json!({
-            "receiver": "ops", "serial": 1, "incarnation": 1, "claim": false, "resolving": [],
-            "members": [], "is_retry": false, "log": {"forged": entry},
+            "run": 1, "attempts": {"open": [], "next": 0},
+            "want": {"cursor": cursor, "episodes": false, "receivers": []},
+            "page": {"token": 0, "after": 0, "upto": 0, "is_last": false, "changes": {"entries": [entry]}},
         });
         let request: SyncLog = serde_json::from_value(request).expect("a valid request");
-        let file = cx.host.state_dir().join("alerts.json");
+        let file = crate::store::path(&cx);
         let is_stored = || Some(std::fs::read_to_string(&file).ok()?.contains("forged"));
         eventually("the entry to be stored", async || {
             cluster

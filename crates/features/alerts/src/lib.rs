@@ -10,9 +10,11 @@ mod delivery;
 mod driver;
 mod edit;
 mod evaluate;
+mod events;
 mod links;
 mod metrics;
 mod preview;
+mod problems;
 mod query;
 mod recording;
 mod schedule;
@@ -21,6 +23,7 @@ mod settings;
 mod store;
 mod validate;
 mod warnings;
+mod why;
 
 pub use metrics::ALL as METRICS;
 pub use validate::check_rule;
@@ -39,5 +42,6 @@ fn start(cx: &Context) {
     query::register(&service);
     edit::register(cx);
     preview::register(cx);
+    why::register(cx);
     cx.supervise("alerts", &service, driver::run);
 }

@@ -20,10 +20,16 @@ static RULES: Metric = Metric::gauge(
     Unit::Count,
     "Number of enabled alert rules.",
 );
-static RECEIVER_FAILING: Metric = Metric::gauge(
-    "peermon_alert_receiver_failing",
-    Unit::None,
-    "1 while this node has messages for the receiver that it has failed to deliver, otherwise 0.",
+static OWED: Metric = Metric::gauge(
+    "peermon_alert_receiver_owed",
+    Unit::Count,
+    "Number of alerts about which this node, as a sender, has a message due for the receiver.",
+)
+.with_labels(&["receiver"]);
+static OVERDUE: Metric = Metric::gauge(
+    "peermon_alert_receiver_overdue_seconds",
+    Unit::Seconds,
+    "Time for which the oldest of those messages has been due.",
 )
 .with_labels(&["receiver"]);
 static PROBLEM: Metric = Metric::gauge(
@@ -39,10 +45,11 @@ static SKEW: Metric = Metric::gauge(
 );
 
 /// The metrics of this feature, some of which have series only at times.
-pub static ALL: [&Metric; 6] = [
+pub static ALL: [&Metric; 7] = [
     &FIRING,
     &RULES,
-    &RECEIVER_FAILING,
+    &OWED,
+    &OVERDUE,
     &PROBLEM,
     &SKEW,
     &peermon_alert::ISOLATED,
@@ -57,8 +64,6 @@ pub(crate) struct Metrics {
     /// The counts that were above zero when last published.
     firing: Counts,
     problems: Counts,
-    /// Whether each receiver is failing.
-    receivers: BTreeMap<String, bool>,
 }
 
 impl Metrics {
@@ -68,13 +73,9 @@ impl Metrics {
         cx: &Context,
         alerter: &Alerter,
         moment: &Moment<'_>,
-        receivers: BTreeMap<String, bool>,
         refresh: bool,
     ) {
-        let current = Metrics {
-            receivers,
-            ..Metrics::measure(alerter, moment)
-        };
+        let current = Metrics::measure(alerter, moment);
         if current == *self && !refresh {
             return;
         }
@@ -83,8 +84,9 @@ impl Metrics {
         let spec = |metric, labels: &[&str]| SeriesSpec::of(metric, moment.name, labels, TTL);
         let mut samples = vec![(spec(&RULES, &[]), self.rules as f64)];
         samples.extend(clock_skew(moment).map(|skew| (spec(&SKEW, &[]), skew)));
-        for (name, is_failing) in &self.receivers {
-            samples.push((spec(&RECEIVER_FAILING, &[name]), f64::from(*is_failing)));
+        for (name, status) in alerter.receivers(moment) {
+            samples.push((spec(&OWED, &[&name]), status.owed as f64));
+            samples.push((spec(&OVERDUE, &[&name]), status.overdue.as_secs_f64()));
         }
         for (metric, old, new) in [
             (&FIRING, &previous.firing, &self.firing),

@@ -6,10 +6,7 @@ use crate::api::{
 };
 use crate::service::Service;
 use crate::{delivery, settings};
-use futures_util::future::join_all;
-use peermon_alert::{
-    FetchLastAlerts, FetchReport, LastAlerts, Report, SyncLog, SyncReply, default_rules,
-};
+use peermon_alert::{ClaimAlerts, ClaimReply, SyncLog, default_rules};
 use peermon_api::{AlertList, Call, Caller, Error, ListAlerts, Route};
 use peermon_model::NodeId;
 use peermon_runtime::Context;
@@ -19,8 +16,8 @@ use std::sync::Arc;
 use std::time::Duration;
 use tokio::time::{Instant, sleep};
 
-/// How long a list waits for other nodes' reports.
-const LIST_WAIT: Duration = Duration::from_secs(1);
+/// How long a list waits for other nodes.
+const LIST_WAIT: Duration = Duration::from_secs(2);
 /// How long a trial message waits for a new receiver to reach its owner.
 const REPLICATION_WAIT: Duration = Duration::from_secs(5);
 const POLL: Duration = Duration::from_millis(10);
@@ -32,54 +29,25 @@ pub(crate) fn register(service: &Arc<Service>) {
     router.call(&service.cx, silences);
     router.call(service, receivers);
     router.call(service, test_receiver);
-    router.peer_call(service, report);
-    router.peer_call(service, last_alerts);
     router.peer_call(service, sync);
+    router.peer_call(service, claim);
     router.peer_call(service, rule_errors);
-    router.peer_call(&service.cx, delivery_errors);
-    router.peer_call(&service.cx, send_trial);
+    router.peer_call(service, delivery_errors);
+    router.peer_call(service, send_trial);
 }
 
 async fn list(service: Arc<Service>, _: Caller, request: ListAlerts) -> Result<AlertList, Error> {
     let deadline = Instant::now() + LIST_WAIT;
-    // Only the first round asks for pending alerts, so that a list never contacts every node.
-    let mut include_pending = true;
+    let mut is_new_list = true;
     while !request.local && Instant::now() < deadline {
-        service.execute(service.with(|alerter, moment| alerter.refresh(moment, include_pending)));
-        include_pending = false;
+        service.execute(service.with(|alerter, moment| alerter.refresh(moment, is_new_list)));
+        is_new_list = false;
         if !service.lock().is_refreshing() {
             break;
         }
         sleep(POLL).await;
     }
-    let last = if request.local {
-        None
-    } else {
-        Some(gather_last_alerts(&service).await)
-    };
-    Ok(service.with(|alerter, moment| alerter.list(moment, last.as_ref())))
-}
-
-/// Returns the alerts that nodes had when they went down or stopped.
-async fn gather_last_alerts(service: &Service) -> LastAlerts {
-    let mut last = service.with(|alerter, moment| alerter.last_alerts(moment));
-    let keepers = service.with(|alerter, moment| alerter.keepers_to_ask(moment, &last));
-    let requests = keepers.into_iter().map(|keeper| {
-        tokio::time::timeout(LIST_WAIT, service.cx.peer_call(keeper, &FetchLastAlerts {}))
-    });
-    // The list names the nodes whose alerts remain unknown.
-    for response in join_all(requests).await.into_iter().flatten().flatten() {
-        last.merge(response);
-    }
-    last
-}
-
-async fn last_alerts(
-    service: Arc<Service>,
-    _: NodeId,
-    _: FetchLastAlerts,
-) -> Result<LastAlerts, Error> {
-    Ok(service.with(|alerter, moment| alerter.last_alerts(moment)))
+    Ok(service.with(|alerter, moment| alerter.list(moment, request.local)))
 }
 
 async fn rules(
@@ -203,14 +171,16 @@ fn node_name(cx: &Context, id: NodeId) -> String {
         .map_or_else(|| id.short(), |node| node.record.name.to_string())
 }
 
-async fn report(service: Arc<Service>, _: NodeId, _: FetchReport) -> Result<Report, Error> {
-    Ok(service.lock().report())
+async fn sync(service: Arc<Service>, from: NodeId, request: SyncLog) -> Result<SyncLog, Error> {
+    Ok(service.update(|alerter, moment| alerter.handle_sync(moment, from, &request)))
 }
 
-async fn sync(service: Arc<Service>, from: NodeId, request: SyncLog) -> Result<SyncReply, Error> {
-    service
-        .update(|alerter, moment| alerter.handle_sync(moment, from, &request))
-        .ok_or_else(not_replicated)
+async fn claim(
+    service: Arc<Service>,
+    from: NodeId,
+    claim: ClaimAlerts,
+) -> Result<ClaimReply, Error> {
+    Ok(service.update(|alerter, moment| alerter.handle_claim(moment, from, &claim)))
 }
 
 /// Asks a node why its rules fail, by name.
@@ -240,19 +210,11 @@ impl Call for DeliveryErrors {
 }
 
 async fn delivery_errors(
-    cx: Context,
+    service: Arc<Service>,
     _: NodeId,
     _: DeliveryErrors,
 ) -> Result<BTreeMap<String, String>, Error> {
-    let errors = cx.problems().into_iter().filter_map(|(component, error)| {
-        Some((
-            component
-                .strip_prefix(delivery::PROBLEM_PREFIX)?
-                .to_string(),
-            error,
-        ))
-    });
-    Ok(errors.collect())
+    Ok(service.faults.lock().errors())
 }
 
 /// Asks a node to send a trial message, once its own settings contain this receiver.
@@ -267,7 +229,8 @@ impl Call for SendTrial {
     const ROUTE: Route = Route::peer("alerts/peer/trial").timeout(Duration::from_secs(25));
 }
 
-async fn send_trial(cx: Context, _: NodeId, request: SendTrial) -> Result<(), Error> {
+async fn send_trial(service: Arc<Service>, _: NodeId, request: SendTrial) -> Result<(), Error> {
+    let cx = &service.cx;
     let mut watch = cx.settings.watch();
     let replicated = watch.wait_for(|map| {
         map.list(settings::RECEIVERS).get(&request.name) == Some(&request.receiver)
@@ -278,9 +241,9 @@ async fn send_trial(cx: Context, _: NodeId, request: SendTrial) -> Result<(), Er
     {
         return Err(not_replicated());
     }
-    delivery::send_trial(&cx, &request.name)
-        .await
-        .map_err(Error::Unavailable)
+    let result = delivery::send_trial(cx, &request.name).await;
+    service.faults.lock().handle_attempt(&request.name, &result);
+    delivery::problem(&result).map_or(Ok(()), |problem| Err(Error::Unavailable(problem)))
 }
 
 fn not_replicated() -> Error {

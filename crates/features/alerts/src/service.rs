@@ -1,52 +1,59 @@
 //! The node's [`Alerter`], and the tasks that carry out its outputs.
 
 use crate::actions::Actions;
+use crate::problems::Faults;
 use crate::recording::Recorder;
-use crate::{delivery, evaluate, settings, store};
+use crate::{delivery, evaluate, events, settings, store};
 use parking_lot::{Mutex, MutexGuard};
-use peermon_alert::{Alerter, FetchReport, Moment, Notification, Output, SavedState};
+use peermon_alert::{Alerter, AttemptId, Moment, Notification, Output, Run, Save, SendOutcome};
 use peermon_api::{Error, JournalEvent};
-use peermon_model::{Extension, NodeId};
+use peermon_model::{Extension, NodeEntry, NodeId};
 use peermon_runtime::{Context, now, panic};
-use std::collections::{BTreeSet, HashMap};
+use std::collections::BTreeSet;
+use std::hash::{BuildHasher, RandomState};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
-use tokio::sync::{Notify, Semaphore, watch};
+use std::time::Duration;
+use tokio::sync::{Notify, Semaphore};
 use tokio::time::Instant;
 
 /// The rules that read stores at once, so that they leave room for the queries of people.
 const READS_MAX: usize = 2;
+/// The least time between writes, for alerts that change continuously, and that after a failure.
+const WRITE_PAUSE: Duration = Duration::from_millis(100);
+const WRITE_RETRY: Duration = Duration::from_secs(10);
 
 #[derive(Debug)]
 pub(crate) struct Service {
     pub(crate) cx: Context,
     alerter: Mutex<Alerter>,
-    /// The latest state to store, or `None` if it has not changed since the start.
-    saved: watch::Sender<Option<SavedState>>,
+    /// When the state may next be written. It is locked during a write.
+    next_write: Arc<tokio::sync::Mutex<Instant>>,
     /// Whether a panic may have left the alerter inconsistent.
     is_damaged: AtomicBool,
     changed: Notify,
     actions: Actions,
     reads: Semaphore,
     pub(crate) recorder: Mutex<Recorder>,
-    /// Until when each receiver has asked, with `Retry-After`, not to be sent anything.
-    pauses: Mutex<HashMap<String, Instant>>,
+    pub(crate) faults: Mutex<Faults>,
 }
 
 impl Service {
-    /// Loads the saved state at once, because peers must never see an empty report or log instead.
+    /// Loads the saved state at once, because peers must never see an empty log instead.
     pub(crate) fn new(cx: &Context) -> Arc<Service> {
-        Arc::new(Service {
+        let service = Arc::new(Service {
             cx: cx.clone(),
-            alerter: Mutex::new(restore(cx, store::load(cx))),
-            saved: store::spawn_writer(cx),
+            alerter: Mutex::new(restore(cx)),
+            next_write: Arc::new(Instant::now().into()),
             is_damaged: AtomicBool::new(false),
             changed: Notify::new(),
             actions: Actions::new(),
             reads: Semaphore::new(READS_MAX),
             recorder: Mutex::default(),
-            pauses: Mutex::default(),
-        })
+            faults: Mutex::default(),
+        });
+        cx.on_shutdown(Arc::clone(&service).save_finally());
+        service
     }
 
     pub(crate) fn lock(&self) -> MutexGuard<'_, Alerter> {
@@ -68,17 +75,55 @@ impl Service {
     pub(crate) fn repair(&self) -> bool {
         let is_damaged = self.is_damaged.swap(false, Ordering::Relaxed);
         if is_damaged {
-            let saved = self.saved.borrow().clone();
-            *self.lock() = restore(&self.cx, saved.unwrap_or_else(|| store::load(&self.cx)));
+            *self.lock() = restore(&self.cx);
         }
         is_damaged
     }
 
-    /// Passes the state to the task that stores it, if it has changed.
-    pub(crate) fn save(&self) {
-        if let Some(state) = self.lock().poll_save() {
-            self.saved.send_replace(Some(state));
+    /// Starts to write what has changed, unless a write is in progress. The changes then wait in the
+    /// alerter, so a full or slow disk delays no notification.
+    pub(crate) fn save(self: &Arc<Self>) {
+        let next_write = Arc::clone(&self.next_write).try_lock_owned().ok();
+        let Some(mut next_write) = next_write.filter(|time| **time <= Instant::now()) else {
+            return;
+        };
+        let Some(save) = self.lock().poll_save() else {
+            return;
+        };
+        let service = Arc::clone(self);
+        self.cx.spawn(async move {
+            if service.write(save).await {
+                tokio::time::sleep(WRITE_PAUSE).await;
+                drop(next_write);
+                service.save();
+            } else {
+                *next_write = Instant::now() + WRITE_RETRY;
+            }
+        });
+    }
+
+    async fn save_finally(self: Arc<Self>) {
+        let _writing = self.next_write.lock().await;
+        let save = self.lock().poll_save();
+        if let Some(save) = save.filter(|_| !self.is_damaged.load(Ordering::Relaxed)) {
+            self.write(save).await;
         }
+    }
+
+    /// Returns whether the write succeeded.
+    async fn write(&self, save: Save) -> bool {
+        let path = store::path(&self.cx);
+        let task = tokio::task::spawn_blocking(move || store::write(&path, &save));
+        let result = task.await.unwrap_or_else(|error| Err(error.into()));
+        if result.is_err() {
+            self.lock().handle_save_failure();
+        }
+        let problem = result
+            .as_ref()
+            .err()
+            .map(|error| format!("cannot write {}: {error}", store::FILE));
+        self.cx.set_problem("alerts.state", problem);
+        result.is_ok()
     }
 
     /// Like [`Service::with`], and has the alerter stepped soon afterwards.
@@ -92,24 +137,24 @@ impl Service {
         self.changed.notified().await;
     }
 
-    /// Forgets a receiver's `Retry-After`, because its settings have changed.
-    pub(crate) fn end_pause(&self, receiver: &str) {
-        self.pauses.lock().remove(receiver);
-    }
-
-    /// Returns whether the notification was delivered. During a pause it fails without a request,
-    /// so the alerter keeps it and tries again.
-    async fn deliver(&self, notification: Notification) -> bool {
-        let receiver = notification.receiver.clone();
-        if self.pauses.lock().get(&receiver) > Some(&Instant::now()) {
-            return false;
-        }
-
-        let result = delivery::send(&self.cx, notification).await;
-        if let Some(delay) = result.as_ref().err().and_then(|error| error.retry_after) {
-            self.pauses.lock().insert(receiver, Instant::now() + delay);
-        }
-        result.is_ok()
+    async fn deliver(&self, attempt: AttemptId, notification: Notification) {
+        let delivery = delivery::send(&self.cx, &notification);
+        let result = panic::catch_async(Box::pin(delivery))
+            .await
+            .unwrap_or_else(|error| {
+                Err(peermon_notify::Error {
+                    message: format!("the delivery {error}"),
+                    outcome: SendOutcome::Unconfirmed,
+                })
+            });
+        let outcome = result
+            .as_ref()
+            .map_or_else(|error| error.outcome, |_| SendOutcome::Accepted);
+        self.faults
+            .lock()
+            .handle_attempt(&notification.receiver, &result);
+        self.update(|alerter, moment| alerter.handle_sent(moment, attempt, outcome));
+        events::record_attempt(&self.cx, &notification, result.as_ref().err());
     }
 
     pub(crate) fn execute(self: &Arc<Self>, outputs: Vec<Output>) {
@@ -127,34 +172,36 @@ impl Service {
                 }
                 cx.host.advertise(extension, value);
             }
-            Output::Record(alert) => {
-                delivery::record(cx, alert.state.name(), &alert, &alert.message);
-            }
-            Output::Fetch(peer) => {
-                let report = cx.peer_call(peer, &FetchReport {}).await;
-                let report = report
-                    .inspect_err(|error| tracing::debug!(%error, "no alert report"))
-                    .ok();
-                self.update(|alerter, moment| alerter.handle_report(moment, peer, report));
+            Output::Record(alert) => events::record(cx, alert.state.name(), &alert, &alert.message),
+            Output::Note(alert, note) => {
+                self.faults.lock().handle_note(&note);
+                events::record_note(cx, &alert, &note);
             }
             Output::Sync(peer, request) => {
-                let reply = cx.peer_call(peer, &request).await;
+                let reply = cx.peer_call(peer, &*request).await;
                 let reply = reply
-                    .inspect_err(|error| tracing::debug!(%error, "no alert log"))
+                    .inspect_err(|error| tracing::debug!(?peer, %error, "no alert log"))
+                    .ok();
+                let next = self.update(|alerter, moment| {
+                    alerter.handle_sync_reply(moment, peer, reply.as_ref())
+                });
+                self.execute(Vec::from_iter(next));
+            }
+            Output::Claim(peer, claim) => {
+                let reply = cx.peer_call(peer, &*claim).await;
+                let reply = reply
+                    .inspect_err(|error| tracing::debug!(?peer, %error, "no answer to a claim"))
                     .ok();
                 self.update(|alerter, moment| {
-                    alerter.handle_sync_reply(moment, peer, &request, reply.as_ref());
+                    alerter.handle_claim_reply(moment, peer, claim.attempt(), reply.as_ref())
                 });
             }
-            Output::Send(notification) => {
-                let receiver = notification.receiver.clone();
-                let result = panic::catch_async(Box::pin(self.deliver(notification))).await;
-                if let Err(error) = result {
-                    let component = format!("{}{receiver}", delivery::PROBLEM_PREFIX);
-                    cx.set_problem(&component, Some(format!("the delivery {error}")));
-                }
-                let delivered = matches!(result, Ok(true));
-                self.update(|alerter, moment| alerter.handle_sent(moment, &receiver, delivered));
+            Output::Send(attempt, notification) => self.deliver(attempt, notification).await,
+            Output::Probe(receiver) => {
+                let outcome = panic::catch_async(Box::pin(delivery::probe(cx, &receiver))).await;
+                let outcome = outcome.unwrap_or(SendOutcome::Accepted);
+                tracing::debug!(receiver, ?outcome, "probed a receiver from a minority");
+                self.update(|alerter, moment| alerter.handle_probe(moment, &receiver, outcome));
             }
             Output::FillWindows(request) => {
                 let _permit = self.reads.acquire().await;
@@ -195,9 +242,12 @@ impl Drop for PanicGuard<'_> {
     }
 }
 
-fn restore(cx: &Context, saved: SavedState) -> Alerter {
+fn restore(cx: &Context) -> Alerter {
+    let saved = store::load(&store::path(cx));
+    // The keys of a hash map come from the system's random numbers.
+    let run = Run(RandomState::new().hash_one(now()));
     let mut alerter = at_present(cx, |moment| {
-        Alerter::new(moment, settings::policy(cx), saved, cx.memory.clone())
+        Alerter::new(moment, run, settings::policy(cx), saved, &cx.memory)
     });
     alerter.handle_revoked(revoked_nodes(cx));
     alerter
@@ -212,10 +262,13 @@ pub(crate) fn revoked_nodes(cx: &Context) -> BTreeSet<NodeId> {
 
 fn at_present<T>(cx: &Context, function: impl FnOnce(&Moment<'_>) -> T) -> T {
     let samples = cx.host.samples();
-    // Members that may still be booting are not a reason for an alert yet.
     let mut table = cx.host.table();
-    if table.nodes.iter().any(|node| node.awaited) {
-        Arc::make_mut(&mut table).nodes.retain(|node| !node.awaited);
+    let is_replaced =
+        |node: &NodeEntry| node.hidden && !node.state.is_live() && !node.record.is_ephemeral();
+    if table.nodes.iter().any(is_replaced) {
+        Arc::make_mut(&mut table)
+            .nodes
+            .retain(|node| !is_replaced(node));
     }
     function(&Moment {
         table: &table,

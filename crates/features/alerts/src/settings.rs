@@ -2,7 +2,7 @@
 
 use crate::api::{AlertReceiver, ReceiverKind};
 use peermon_alert::{AlertRule, Policy, Silence, default_rules};
-use peermon_api::statement::{FORGOTTEN, NodeSetting, SettingKey, UNDRAIN};
+use peermon_api::statement::{FORGOTTEN, NodeSetting, ROSTER, SettingKey, UNDRAIN};
 use peermon_model::NodeId;
 use peermon_runtime::Context;
 use serde::de::DeserializeOwned;
@@ -78,12 +78,15 @@ pub(crate) fn policy(cx: &Context) -> Policy {
         (name, receiver.routing)
     });
     let removed = list(cx, FORGOTTEN).into_keys();
+    let roster = list(cx, ROSTER).into_iter();
+    let replaced = roster.filter(|(_, entry)| entry.replaced_by.is_some());
     let undrains = [
         format!("{UNDRAIN}{}", cx.host.name()),
         NodeSetting::Undrain.key(cx.host.id()),
     ];
     Policy {
         removed: removed.filter_map(|key| key.parse().ok()).collect(),
+        replaced: replaced.filter_map(|(key, _)| key.parse().ok()).collect(),
         rules: rules(cx),
         receivers: receivers.collect(),
         silences: silences(cx),

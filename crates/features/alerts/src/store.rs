@@ -1,77 +1,64 @@
-//! Keeps alert states and notification logs in the state directory.
+//! Keeps the alerter's state in a file of JSON lines: the whole state, and then its changes.
 
-use peermon_alert::SavedState;
-use peermon_runtime::{Context, write_durably};
-use std::io;
-use std::sync::Arc;
-use std::time::Duration;
-use tokio::sync::{Mutex, watch};
+use peermon_alert::{Save, SavedState};
+use peermon_runtime::{Context, write_durably_with};
+use std::fs::File;
+use std::io::{self, BufRead, BufReader, BufWriter, Write};
+use std::path::{Path, PathBuf};
 
-const FILE: &str = "alerts.json";
-/// The least time between writes, for alerts that change continuously.
-const WRITE_PAUSE: Duration = Duration::from_millis(200);
-const RETRY: Duration = Duration::from_secs(10);
+pub(crate) const FILE: &str = "alerts.jsonl";
 
-/// Reads the saved state. A damaged file is renamed, and alerting starts afresh.
-pub(crate) fn load(cx: &Context) -> SavedState {
-    let path = cx.host.state_dir().join(FILE);
-    let state = std::fs::read(&path).and_then(|bytes| Ok(serde_json::from_slice(&bytes)?));
-    state.unwrap_or_else(|error| {
-        if error.kind() != io::ErrorKind::NotFound {
-            tracing::warn!(%error, "cannot read {FILE}; current alerts may be sent again");
-            std::fs::rename(&path, path.with_extension("corrupt")).ok();
+pub(crate) fn path(cx: &Context) -> PathBuf {
+    cx.host.state_dir().join(FILE)
+}
+
+/// Reads the saved state. A damaged line loses only itself, and the file is kept for inspection.
+pub(crate) fn load(path: &Path) -> SavedState {
+    let mut state = SavedState::default();
+    match read(path, &mut state) {
+        Err(error) if error.kind() != io::ErrorKind::NotFound => {
+            tracing::warn!(%error, "cannot read all of {FILE}; current alerts may be sent again");
+            std::fs::copy(path, path.with_extension("corrupt")).ok();
         }
-        SavedState::default()
-    })
-}
-
-/// Starts a task that stores the latest value sent. A full or slow disk delays no notification.
-pub(crate) fn spawn_writer(cx: &Context) -> watch::Sender<Option<SavedState>> {
-    let (sender, mut changes) = watch::channel(None);
-    let writer = Arc::new(Writer {
-        cx: cx.clone(),
-        latest: Mutex::new(changes.clone()),
-    });
-
-    let on_shutdown = Arc::clone(&writer);
-    cx.on_shutdown(async move {
-        on_shutdown.flush().await;
-    });
-    // A panic while writing stays on the worker thread, and is retried like any other failure.
-    cx.spawn(async move {
-        while changes.changed().await.is_ok() {
-            while !writer.flush().await {
-                tokio::time::sleep(RETRY).await;
-            }
-            tokio::time::sleep(WRITE_PAUSE).await;
-        }
-    });
-    sender
-}
-
-struct Writer {
-    cx: Context,
-    /// Locked while the file is written.
-    latest: Mutex<watch::Receiver<Option<SavedState>>>,
-}
-
-impl Writer {
-    /// Writes the latest state, and returns whether that succeeded.
-    async fn flush(&self) -> bool {
-        let latest = self.latest.lock().await;
-        let Some(state) = latest.borrow().clone() else {
-            return true;
-        };
-        let path = self.cx.host.state_dir().join(FILE);
-        let task =
-            tokio::task::spawn_blocking(move || write_durably(&path, &serde_json::to_vec(&state)?));
-        let result = task.await.unwrap_or_else(|error| Err(error.into()));
-
-        let problem = result
-            .as_ref()
-            .err()
-            .map(|error| format!("cannot write {FILE}: {error}"));
-        self.cx.set_problem("alerts.state", problem);
-        result.is_ok()
+        _ => {}
     }
+    state
+}
+
+/// Writes a change or the whole state, and waits until it is on the disk.
+pub(crate) fn write(path: &Path, save: &Save) -> io::Result<()> {
+    match save {
+        Save::Replace(state) => {
+            write_durably_with(path, &[], 0o666, |file| write_line(file, state))
+        }
+        Save::Append(change) => {
+            let file = File::options().append(true).open(path)?;
+            write_line(&file, change)?;
+            file.sync_data()
+        }
+    }
+}
+
+/// Adds all valid lines to `state`, and returns the first error.
+fn read(path: &Path, state: &mut SavedState) -> io::Result<()> {
+    let mut reader = BufReader::new(File::open(path)?);
+    let mut result = Ok(());
+    let mut line = Vec::new();
+    while reader.read_until(b'\n', &mut line)? > 0 {
+        match serde_json::from_slice(&line) {
+            Ok(change) => state.extend(change),
+            // A crash can interrupt the last write.
+            Err(error) if error.is_eof() && !line.ends_with(b"\n") => {}
+            Err(error) => result = result.and(Err(error.into())),
+        }
+        line.clear();
+    }
+    result
+}
+
+fn write_line(file: &File, state: &SavedState) -> io::Result<()> {
+    let mut writer = BufWriter::new(file);
+    serde_json::to_writer(&mut writer, state)?;
+    writer.write_all(b"\n")?;
+    writer.flush()
 }

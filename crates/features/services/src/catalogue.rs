@@ -114,7 +114,7 @@ impl Catalogue {
     pub(crate) async fn load(&self) {
         let mut entries = self.puller.sources();
         self.refresh(true);
-        let is_settled = |entry: &PullSource| !entry.is_pulling || entry.failure.is_some();
+        let is_settled = |entry: &PullSource| !entry.pull.is_pulling() || entry.failure.is_some();
         let settled = entries.wait_for(|entries| entries.values().all(is_settled));
         timeout(LOAD_TIMEOUT, settled).await.ok();
     }
@@ -128,7 +128,9 @@ impl Catalogue {
             let entry = entries.get(&node.record.id)?;
             let reason = match &entry.failure {
                 Some(error) => error.to_string(),
-                None if entry.is_pulling && entry.digest.is_none() => "no response yet".into(),
+                None if entry.pull.is_pulling() && entry.pull.copied().is_none() => {
+                    "no response yet".into()
+                }
                 None => return None,
             };
             let name = &node.record.name;

@@ -6,6 +6,8 @@ use peermon_model::{NodeId, rendezvous};
 use peermon_testbed::report;
 use std::collections::BTreeMap;
 use std::time::Instant;
+use time::OffsetDateTime;
+use time::format_description::well_known::Rfc3339;
 
 #[test]
 fn killed_node_gives_one_message_and_a_quick_restart_none() -> Result<()> {
@@ -103,7 +105,7 @@ fn state_and_silences_survive_restarting_all_nodes() -> Result<()> {
     lab.expect(0, "alert list", "silenced by")?;
     let delivered = (0..3).map(|node| (node, r#""sequence":1"#));
     for (node, text) in delivered.chain([(1, "app.queue"), (2, "app.queue")]) {
-        let file = lab.daemons[node].state_dir().join("alerts.json");
+        let file = lab.daemons[node].state_dir().join("alerts.jsonl");
         eventually(|| contains(&std::fs::read_to_string(&file)?, text))?;
     }
 
@@ -137,4 +139,51 @@ fn state_and_silences_survive_restarting_all_nodes() -> Result<()> {
         "queue",
         &[("FIRING", "n1"), ("FIRING", "n2"), ("RESOLVED", "n1")],
     )
+}
+
+#[test]
+fn episode_that_ends_in_an_outage_arrives_with_its_times_and_has_a_story() -> Result<()> {
+    let mut lab = Lab::start(2)?;
+    lab.add_webhook("--group-wait 0 --match alertname=queue")?;
+    lab.webhook.set_failing(true);
+    lab.run(0, "alert rule add queue --when 'app.queue > 5'")?;
+    lab.run(1, "push app.queue 9")?;
+    lab.expect(
+        0,
+        "alert why queue",
+        "could not send a firing alert about n1",
+    )?;
+    lab.run(1, "push app.queue 0")?;
+    lab.expect(
+        0,
+        "alert why queue",
+        "could not send a resolved alert about n1",
+    )?;
+
+    lab.daemons
+        .iter_mut()
+        .try_for_each(peermon_testbed::Daemon::stop)?;
+    let stopped = OffsetDateTime::now_utc();
+    lab.webhook.set_failing(false);
+    lab.daemons
+        .iter_mut()
+        .try_for_each(peermon_testbed::Daemon::restart)?;
+    lab.expect_messages("queue", &[("RESOLVED", "n1")])?;
+    let end = lab.messages("queue")[0]["alerts"][0]["endsAt"].take();
+    ensure!(
+        OffsetDateTime::parse(end.as_str().context("no end")?, &Rfc3339)? <= stopped,
+        "{end}"
+    );
+
+    lab.expect(
+        1,
+        "alert why queue --nodes n1",
+        "sent a resolved alert about n1",
+    )?;
+    lab.expect(
+        1,
+        "alert why queue --nodes n0",
+        "No alert is pending or firing",
+    )?;
+    lab.expect_error("alert why qeueu", "there is no rule")
 }

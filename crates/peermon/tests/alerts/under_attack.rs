@@ -201,7 +201,7 @@ impl Attacker {
     }
 
     async fn outsider_unread_refusals(&self) -> io::Result<()> {
-        let guests = (0..120).map(|_| self.unread(HostilePeer::outsider(), "x"));
+        let guests = (0..120).map(|_| self.unread(HostilePeer::outsider(), "x", "{}"));
         hold(join_all(guests).await).await
     }
 
@@ -233,7 +233,13 @@ impl Attacker {
     async fn member_unread_responses(&self) -> io::Result<()> {
         // Let the unfinished requests grow first, because new connections replace old ones.
         sleep(ROUND / 2).await;
-        let sessions = (0..100).map(|_| self.unread(self.member.clone(), "alerts/peer/report"));
+        let request = serde_json::json!({
+            "run": 1, "attempts": {"open": [], "next": 0},
+            "want": {"cursor": {"token": 0, "run": 0, "serial": 0}, "episodes": true, "receivers": []},
+        });
+        let body = request.to_string();
+        let sessions =
+            (0..100).map(|_| self.unread(self.member.clone(), "alerts/peer/sync", &body));
         hold(join_all(sessions).await).await
     }
 
@@ -249,11 +255,11 @@ impl Attacker {
     }
 
     /// Opens as many requests as a member may, and lets no response through.
-    async fn unread(&self, peer: HostilePeer, path: &str) -> io::Result<Session> {
+    async fn unread(&self, peer: HostilePeer, path: &str, body: &str) -> io::Result<Session> {
         let mut session = peer.connect(self.gossip).await?;
         session.set_window(0).await?;
         for _ in 0..2_048 {
-            session.request(path, b"{}").await?;
+            session.request(path, body.as_bytes()).await?;
         }
         Ok(session)
     }

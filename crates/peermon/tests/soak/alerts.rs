@@ -1,4 +1,4 @@
-//! Raises numbered alerts, and checks that each receiver hears of their start and their end.
+//! Raises numbered alerts, and checks that each receiver hears of them, and of no false failure.
 
 use super::{NODES, TICK, append_line};
 use anyhow::Result;
@@ -9,7 +9,9 @@ use peermon_testbed::{Daemon, Webhook, report};
 use serde_json::Value;
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
-use std::time::{Duration, Instant};
+use std::time::{Duration, Instant, SystemTime};
+use time::OffsetDateTime;
+use time::format_description::well_known::Rfc3339;
 
 /// Only the stable daemons send to the first receiver, and only the others to the second.
 const RECEIVERS: [&str; 2] = ["stable", "killed"];
@@ -18,6 +20,11 @@ const RAISE_INTERVAL: Duration = Duration::from_secs(2);
 const DEADLINE: Duration = Duration::from_secs(150);
 /// How long a condition stays true after its notifications have arrived.
 const HOLD: Duration = Duration::from_secs(10);
+/// How long every second condition is true, whether or not a notification has arrived. It is long
+/// enough to be owed, and shorter than most faults.
+const BRIEF: Duration = Duration::from_secs(12);
+/// The start in a `node-down` is within this time of when its node was dead or cut off.
+const DETECTION: Duration = Duration::from_secs(10);
 /// The lifetime in seconds of a series that is no longer pushed.
 const TTL: f64 = 30.0;
 
@@ -28,6 +35,8 @@ pub(super) struct Alerts<'a> {
     next_raise: Instant,
     /// The time that each alert took to reach both receivers.
     delays: Vec<Duration>,
+    /// The alerts that ended before both receivers had them.
+    ended_early: usize,
     interrupted: usize,
     resolved: usize,
     reported_down: usize,
@@ -56,7 +65,8 @@ impl<'a> Alerts<'a> {
             inbox: Inbox {
                 webhook,
                 record: directory.join("notifications"),
-                read: 0,
+                absences: BTreeMap::new(),
+                false_pages: Vec::new(),
                 is_firing: BTreeMap::new(),
                 duplicates: 0,
             },
@@ -64,6 +74,7 @@ impl<'a> Alerts<'a> {
             raised: 0,
             next_raise: Instant::now(),
             delays: Vec::new(),
+            ended_early: 0,
             interrupted: 0,
             resolved: 0,
             reported_down: 0,
@@ -73,6 +84,15 @@ impl<'a> Alerts<'a> {
 
     pub(super) fn is_waiting(&self) -> bool {
         !self.open.is_empty()
+    }
+
+    /// Notes that a `node-down` about this node would be true now.
+    pub(super) fn note_absence(&mut self, node: &str) {
+        self.inbox
+            .absences
+            .entry(node.into())
+            .or_default()
+            .push(SystemTime::now());
     }
 
     /// Raises an alert on each running daemon in turn.
@@ -110,6 +130,11 @@ impl<'a> Alerts<'a> {
                 Phase::Raised if self.inbox.all_have(&subject, true) => {
                     self.delays.push(elapsed);
                     alert.phase = Phase::Delivered;
+                    alert.since = Instant::now();
+                }
+                Phase::Raised if alert.number % 2 == 0 && elapsed >= BRIEF => {
+                    self.ended_early += 1;
+                    alert.phase = Phase::Cleared;
                     alert.since = Instant::now();
                 }
                 Phase::Delivered if elapsed >= HOLD => {
@@ -153,7 +178,7 @@ impl<'a> Alerts<'a> {
         true
     }
 
-    /// Waits until nothing is firing, prints the results and returns the lost notifications.
+    /// Waits until nothing is firing, prints the results and returns the lost and false notifications.
     pub(super) fn finish(mut self) -> Result<Vec<String>> {
         let start = Instant::now();
         self.inbox.read()?;
@@ -169,20 +194,22 @@ impl<'a> Alerts<'a> {
         self.delays.sort_unstable();
         let delay = |index: usize| self.delays.get(index).map_or(0.0, Duration::as_secs_f64);
         report(&format!(
-            "alerts: {} raised, {} delivered (median {:.0} s, maximum {:.0} s), {} resolved \
+            "alerts: {} raised, {} delivered (median {:.0} s, maximum {:.0} s), {} ended first, {} resolved \
              ({} across a kill of their node)\n        \
-             {} dead nodes reported, {} duplicate notifications, {} lost",
+             {} dead nodes reported, {} duplicate notifications, {} false, {} lost",
             self.raised,
             self.delays.len(),
             delay(self.delays.len() / 2),
             delay(self.delays.len().saturating_sub(1)),
+            self.ended_early,
             self.resolved,
             self.interrupted,
             self.reported_down,
             self.inbox.duplicates,
+            self.inbox.false_pages.len(),
             self.lost.len(),
         ));
-        Ok(self.lost)
+        Ok([self.lost, self.inbox.false_pages].concat())
     }
 }
 
@@ -214,7 +241,9 @@ struct Inbox<'a> {
     webhook: &'a Webhook,
     /// The file that lists what arrived, for the diagnosis of a failed run.
     record: PathBuf,
-    read: usize,
+    /// When each node was seen to be dead or cut off.
+    absences: BTreeMap<String, Vec<SystemTime>>,
+    false_pages: Vec<String>,
     /// The state by receiver and subject.
     is_firing: BTreeMap<(String, String), bool>,
     duplicates: usize,
@@ -223,8 +252,7 @@ struct Inbox<'a> {
 impl Inbox<'_> {
     fn read(&mut self) -> Result<()> {
         let text = |value: &Value| value.as_str().unwrap_or_default().to_owned();
-        let requests = self.webhook.requests().split_off(self.read);
-        self.read += requests.len();
+        let requests = self.webhook.take_requests();
         // A sender that is killed after it has connected leaves an empty request.
         for request in requests.iter().filter(|r| r.accepted && !r.body.is_empty()) {
             let payload: Value = serde_json::from_str(&request.body)?;
@@ -232,7 +260,10 @@ impl Inbox<'_> {
                 let labels = &alert["labels"];
                 let subject = match labels["alertname"].as_str() {
                     Some("soak") => format!("alert {}", text(&labels["number"])),
-                    Some("node-down") => format!("node-down {}", text(&labels["node"])),
+                    Some("node-down") => {
+                        self.check_absence(&text(&labels["node"]), &text(&alert["startsAt"]))?;
+                        format!("node-down {}", text(&labels["node"]))
+                    }
                     _ => continue,
                 };
                 let key = (text(&payload["receiver"]), subject);
@@ -242,6 +273,17 @@ impl Inbox<'_> {
                 let previous = self.is_firing.insert(key, is_firing);
                 self.duplicates += usize::from(previous == Some(is_firing));
             }
+        }
+        Ok(())
+    }
+
+    fn check_absence(&mut self, node: &str, start: &str) -> Result<()> {
+        let time = SystemTime::from(OffsetDateTime::parse(start, &Rfc3339)?);
+        let mut absences = self.absences.get(node).into_iter().flatten();
+        if !absences.any(|seen| (time - DETECTION..time + DETECTION).contains(seen)) {
+            self.false_pages.push(format!(
+                "{node} was reported down since {start}, but was not"
+            ));
         }
         Ok(())
     }

@@ -18,6 +18,8 @@ pub(super) struct Faults<'a> {
     plan: VecDeque<(Duration, Fault)>,
     /// The killed daemons, with the time of each kill.
     down: Vec<(usize, Duration, Restart)>,
+    /// The hosts that a partition separates from the receiver.
+    cut_off: Vec<usize>,
     counts: BTreeMap<&'static str, usize>,
 }
 
@@ -50,6 +52,7 @@ impl<'a> Faults<'a> {
             webhook,
             plan: plan.into(),
             down: Vec::new(),
+            cut_off: Vec::new(),
             counts: BTreeMap::new(),
         }
     }
@@ -85,7 +88,18 @@ impl<'a> Faults<'a> {
             log(cluster, &format!("{fault:?}"))?;
             self.inject(now, fault, cluster)?;
         }
+        for node in self.absent() {
+            alerts.note_absence(cluster.daemons[node].name());
+        }
         Ok(())
+    }
+
+    /// Returns the daemons that are dead, or are cut off from the receiver or from the majority.
+    fn absent(&self) -> Vec<usize> {
+        let is_up = |node: &usize| self.down.iter().all(|(dead, ..)| dead != node);
+        let has_majority = 2 * self.cut_off.iter().filter(|node| is_up(node)).count() > NODES;
+        let is_absent = |node: &usize| has_majority || !is_up(node) || self.cut_off.contains(node);
+        (0..NODES).filter(is_absent).collect()
     }
 
     pub(super) fn report(&self) {
@@ -104,6 +118,7 @@ impl<'a> Faults<'a> {
             }
             Fault::Partition(side) => {
                 cluster.testbed.partition(&side)?;
+                self.cut_off = side;
                 "partitions"
             }
             Fault::Loss(loss_percent) => {
@@ -119,6 +134,7 @@ impl<'a> Faults<'a> {
             }
             Fault::Heal => {
                 self.webhook.set_failing(false);
+                self.cut_off.clear();
                 return cluster.testbed.heal();
             }
         };

@@ -97,7 +97,7 @@ fn renamed_node_closes_its_alert_and_raises_it_under_the_new_name() {
     assert_eq!(sim.told_firing(), ["fault renamed".into()].into());
 
     let (.., end) = sim.messages().filter(|m| m.0 == old).last().expect("sent");
-    let message = &end.notification.alerts[0].0.message;
+    let message = &end.notification.alerts[0].alert.message;
     assert!(message.ends_with("its node was renamed)"), "{message}");
 }
 
@@ -113,23 +113,17 @@ fn removal_of_a_rule_closes_the_alert_of_a_dead_node() {
 }
 
 #[test]
-fn alerts_are_closed_once_no_notifier_lists_their_node() {
+fn senders_that_do_not_list_a_dead_node_leave_its_alerts_open() {
     let (mut sim, host) = with_sent_fault();
     sim.crash(host);
     sim.run_for(40);
 
     let id = sim.world.hosts[host].id;
-    let owner = sim.owner();
-    sim.hosts[owner].unaware_of = Some(id);
-    sim.run_for(660);
-    assert_eq!(sim.deliveries.len(), 2, "{}", sim.transcript());
-
     for other in &mut sim.hosts {
         other.unaware_of = Some(id);
     }
-    sim.run_for(660);
-    assert_eq!(sim.told_firing(), [].into());
-    assert!(sim.last_message_of("fault").contains("no longer listed"));
+    sim.run_for(900);
+    assert_eq!(sim.deliveries.len(), 2, "{}", sim.transcript());
 }
 
 #[test]

@@ -15,7 +15,7 @@ use std::ops::Range;
 const QUICK_SEEDS: Range<u64> = 0..3;
 /// Examples with hundreds of series, which only the long test runs.
 const SLOW_EXAMPLES: [u64; 3] = [70, 174, 184];
-const ALL_SEEDS: Range<u64> = 0..400;
+const ALL_SEEDS: Range<u64> = 0..500;
 
 #[test]
 fn invariants_hold_in_a_few_generated_scenarios() {

@@ -3,7 +3,7 @@
 use super::history::{Settings, Status};
 use super::sensors::Sensors;
 use super::sim::EPOCH;
-use peermon_alert::{Alerter, Moment, SavedState};
+use peermon_alert::{Alerter, Moment, Run, Save, SavedState};
 use peermon_model::{Extension, Instant, NodeId, Timestamp};
 use peermon_node::{Node, Roster};
 use std::collections::BTreeMap;
@@ -23,7 +23,7 @@ pub(crate) struct Host {
     /// The wall-clock time at the start of the simulation.
     pub(crate) clock: Timestamp,
     pub(crate) extensions: BTreeMap<Extension, Vec<u8>>,
-    /// Alerts that the host adds to its reports.
+    /// Alerts for which the host adds episodes to its responses.
     pub(crate) forged_alerts: Vec<serde_json::Value>,
     /// Whether the host has sent a forged log.
     pub(crate) has_lied: bool,
@@ -48,9 +48,10 @@ pub(crate) struct Host {
 pub(crate) struct Daemon {
     alerter: Option<Alerter>,
     roster: Option<Roster>,
-    /// The state file, or nothing if there is none.
-    saved_state: Vec<u8>,
+    /// The lines of the state file.
+    saved_state: Vec<Vec<u8>>,
     saved_roster: Vec<u8>,
+    starts: u64,
 }
 
 impl Host {
@@ -86,9 +87,21 @@ impl Host {
 
     /// Writes the state file if it has changed, and returns its size.
     pub(crate) fn save(&mut self) -> Option<usize> {
-        let state = self.daemon.alerter.as_mut()?.poll_save()?;
-        self.daemon.saved_state = serde_json::to_vec(&state).expect("the state is serialisable");
-        Some(self.daemon.saved_state.len())
+        let lines = &mut self.daemon.saved_state;
+        let state = match self.daemon.alerter.as_mut()?.poll_save()? {
+            Save::Append(change) => change,
+            Save::Replace(state) => {
+                lines.clear();
+                state
+            }
+        };
+        lines.push(serde_json::to_vec(&state).expect("the state is serialisable"));
+        Some(lines.iter().map(Vec::len).sum())
+    }
+
+    /// Deletes the state file of a daemon that is off.
+    pub(crate) fn lose_state_file(&mut self) {
+        self.daemon.saved_state.clear();
     }
 
     /// Calls `function` with the alerter, which is started from disk if necessary.
@@ -111,7 +124,8 @@ impl Host {
         table.nodes.retain(|node| {
             let id = node.record.id;
             let is_removed = id != table.me && self.settings.has_removed(id);
-            !node.awaited && !is_removed && Some(id) != self.unaware_of
+            let is_replaced = self.settings.policy.replaced.contains(&id) && !node.state.is_live();
+            !is_removed && !is_replaced && Some(id) != self.unaware_of
         });
 
         let moment = Moment {
@@ -122,16 +136,20 @@ impl Host {
             usage: None,
         };
         let alerter = daemon.alerter.get_or_insert_with(|| {
-            let saved = match &daemon.saved_state[..] {
-                [] => SavedState::default(),
-                json => serde_json::from_slice(json).expect("the state file is valid"),
-            };
-            let mut alerter = Alerter::new(
-                &moment,
-                self.settings.policy.clone(),
-                saved,
-                Default::default(),
-            );
+            let mut saved = SavedState::default();
+            for line in &daemon.saved_state {
+                saved.extend(serde_json::from_slice(line).expect("the state file is valid"));
+            }
+            daemon.starts += 1;
+            let id = node
+                .id()
+                .0
+                .into_iter()
+                .take(4)
+                .fold(0, |id, byte| id << 8 | u64::from(byte));
+            let run = Run((id << 32 | id).wrapping_add(daemon.starts << 20));
+            let policy = self.settings.policy.clone();
+            let mut alerter = Alerter::new(&moment, run, policy, saved, &Default::default());
             alerter.handle_revoked(self.settings.revoked.clone());
             alerter
         });

@@ -1,9 +1,8 @@
 //! A member that tries to stop the notifications about another node.
 
-use super::policy;
 use super::sim::Sim;
-use peermon_model::NodeId;
-use serde_json::{Map, Value, json};
+use super::{forgery, policy};
+use serde_json::{Value, json};
 
 struct Scene {
     sim: Sim,
@@ -11,8 +10,8 @@ struct Scene {
     /// Two nodes that have never been notifiers.
     plain: usize,
     victim: usize,
-    /// The alert that the victim has just begun to fire.
-    alert: Value,
+    /// The episode that the victim has just opened.
+    episode: Value,
 }
 
 impl Scene {
@@ -23,9 +22,8 @@ impl Scene {
         let victim = others[1];
         sim.hosts[victim].is_faulty = true;
         sim.tick();
-        let report = sim.with(victim, |alerter, _| json!(alerter.report()));
         Scene {
-            alert: report.expect("running")["alerts"][0].take(),
+            episode: forgery::first_episode(&mut sim, victim),
             standby: notifiers[1],
             plain: others[0],
             victim,
@@ -33,22 +31,14 @@ impl Scene {
         }
     }
 
-    /// Returns a log entry that says that `alert` has just been delivered.
-    fn entry(&mut self, origin: NodeId, alert: &Value) -> Value {
-        let time = self.sim.with(0, |_, moment| moment.wall);
-        let firing = json!({"origin": origin, "alert": alert});
-        json!({"time": time, "sequence": 1, "in_doubt": false, "firing": firing})
-    }
-
     fn claim_delivery(&mut self, sender: usize) {
-        let entry = self.entry(self.sim.world.hosts[self.victim].id, &self.alert.clone());
-        let id = self.alert["id"].as_str().expect("an ID");
-        self.sim.forge_sync(sender, false, &json!({id: entry}));
+        let entry = forgery::entry(&mut self.sim, &self.episode);
+        forgery::send_changes(&mut self.sim, sender, &json!({"entries": [entry]}));
     }
 
     /// Returns an alert of its own rule and group.
     fn other_alert(&self, id: &str) -> Value {
-        let mut alert = self.alert.clone();
+        let mut alert = self.episode["alert"].clone();
         alert["id"] = id.into();
         alert["name"] = id.into();
         alert["labels"] = json!({"alertname": id});
@@ -65,12 +55,15 @@ impl Scene {
 #[test]
 fn full_log_from_a_notifier_does_not_stop_other_alerts() {
     let mut scene = Scene::new();
-    let mut log = Map::new();
-    for id in (0..4096).map(|number| number.to_string()) {
-        let alert = scene.other_alert(&id);
-        log.insert(id, scene.entry(NodeId([9; 32]), &alert));
+    let mut entries = Vec::new();
+    for number in 0..2_000 {
+        let mut episode = scene.episode.clone();
+        episode["id"] = json!({"origin": "09".repeat(32), "run": 1, "number": number});
+        episode["alert"] = scene.other_alert(&number.to_string());
+        episode["alert"]["advice"] = "x".repeat(12_000).into();
+        entries.push(forgery::entry(&mut scene.sim, &episode));
     }
-    scene.sim.forge_sync(scene.standby, false, &log.into());
+    forgery::send_changes(&mut scene.sim, scene.standby, &json!({"entries": entries}));
     assert!(scene.is_delivered_after(15));
 }
 
@@ -78,7 +71,14 @@ fn full_log_from_a_notifier_does_not_stop_other_alerts() {
 fn plain_member_can_neither_claim_a_delivery_nor_take_the_lease() {
     let mut scene = Scene::new();
     scene.claim_delivery(scene.plain);
-    scene.sim.forge_sync(scene.plain, true, &json!({}));
+    forgery::claim(&mut scene.sim, scene.plain, &scene.episode);
+    let id = &scene.episode["id"];
+    let finished = json!({"origin": id["origin"], "run": id["run"], "numbers": [[0, 1_000]]});
+    forgery::send_changes(
+        &mut scene.sim,
+        scene.plain,
+        &json!({"finished": [finished]}),
+    );
     assert!(scene.is_delivered_after(15));
 }
 
@@ -98,8 +98,8 @@ fn false_delivery_ends_with_the_revocation_of_its_author() {
 #[test]
 fn standby_cannot_keep_the_lease_from_the_owner() {
     let mut scene = Scene::new();
-    let is_delivered = (0..70).any(|_| {
-        scene.sim.forge_sync(scene.standby, true, &json!({}));
+    let is_delivered = (0..50).any(|_| {
+        forgery::claim(&mut scene.sim, scene.standby, &scene.episode);
         scene.is_delivered_after(1)
     });
     assert!(is_delivered);
@@ -113,16 +113,13 @@ fn report_cannot_hide_the_alert_of_another_node() {
         if is_swapped {
             scene.sim.hosts[scene.plain].is_faulty = true;
             scene.sim.tick();
-            let report = scene
-                .sim
-                .with(scene.plain, |alerter, _| json!(alerter.report()));
-            scene.alert = report.expect("running")["alerts"][0].take();
+            scene.episode = forgery::first_episode(&mut scene.sim, scene.plain);
             std::mem::swap(&mut scene.plain, &mut scene.victim);
         }
 
-        let mut suppressed = scene.alert.clone();
+        let mut suppressed = scene.episode["alert"].clone();
         suppressed["suppressed"] = "forged".into();
-        let same_id = scene.other_alert(scene.alert["id"].as_str().expect("an ID"));
+        let same_id = scene.other_alert(suppressed["id"].as_str().expect("an ID"));
         let host = &mut scene.sim.hosts[scene.plain];
         host.is_faulty = true;
         host.forged_alerts = vec![suppressed, same_id];

@@ -1,6 +1,8 @@
 //! Runs alerters on simulated gossip nodes, with crashes, partitions and an unreliable receiver.
 
 mod closing;
+mod episodes;
+mod forgery;
 mod generated;
 mod history;
 mod host;
@@ -163,7 +165,7 @@ fn receiver_hears_of_an_alert_that_ended_while_it_was_down() {
     }
     sim.receiver.is_down = false;
     sim.run_for(60);
-    assert_eq!((sim.deliveries.len(), sim.told_firing().len()), (2, 0));
+    assert_eq!((sim.deliveries.len(), sim.told_firing().len()), (1, 0));
     assert_eq!(
         sim.attempted_ids.len(),
         2,

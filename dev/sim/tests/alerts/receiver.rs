@@ -1,6 +1,6 @@
 //! The service that notifications are sent to.
 
-use peermon_alert::{Notification, SEND_TIMEOUT};
+use peermon_alert::{Notification, SEND_TIMEOUT, SendOutcome};
 use std::time::Duration;
 
 /// The name of the one receiver in the settings.
@@ -14,6 +14,8 @@ pub(crate) struct Receiver {
     pub(crate) delay: Duration,
     /// The size above which it refuses a body.
     pub(crate) body_bytes_max: Option<usize>,
+    /// A node whose alerts it cannot process, and its answer to a message that has one.
+    pub(crate) chokes_on: Option<(&'static str, Outcome)>,
 }
 
 /// What became of an attempt to send a message.
@@ -23,8 +25,12 @@ pub(crate) enum Outcome {
     /// The receiver took the message, but the sender gave up before the answer.
     Unconfirmed,
     TooLarge,
-    /// The receiver answered with an error, or the connection was refused.
+    /// The receiver answered that the content is invalid.
+    Refused,
+    /// The receiver answered with an error.
     Failed,
+    /// The connection was refused.
+    NoRoute,
     /// A partition dropped the packets.
     Dropped,
 }
@@ -37,8 +43,12 @@ impl Receiver {
 
     pub(crate) fn answer(&self, notification: &Notification) -> Outcome {
         let is_too_large = |bytes_max| body_bytes(notification) > bytes_max;
+        let has_node =
+            |(node, _): &(&str, _)| notification.alerts.iter().any(|n| n.alert.node == *node);
         if self.is_down {
             Outcome::Failed
+        } else if let Some((_, outcome)) = self.chokes_on.filter(has_node) {
+            outcome
         } else if self.body_bytes_max.is_some_and(is_too_large) {
             Outcome::TooLarge
         } else if self.delay >= SEND_TIMEOUT {
@@ -53,12 +63,26 @@ impl Receiver {
         match outcome {
             Outcome::Accepted => self.delay,
             Outcome::Unconfirmed | Outcome::Dropped => SEND_TIMEOUT,
-            Outcome::TooLarge | Outcome::Failed => Duration::ZERO,
+            Outcome::TooLarge | Outcome::Refused | Outcome::Failed | Outcome::NoRoute => {
+                Duration::ZERO
+            }
         }
     }
 }
 
 impl Outcome {
+    /// Returns what the sender learns.
+    pub(crate) fn as_seen(self) -> SendOutcome {
+        match self {
+            Outcome::Accepted => SendOutcome::Accepted,
+            Outcome::Unconfirmed => SendOutcome::Unconfirmed,
+            Outcome::TooLarge => SendOutcome::TooLarge,
+            Outcome::Refused => SendOutcome::Refused,
+            Outcome::Failed => SendOutcome::Failed,
+            Outcome::NoRoute | Outcome::Dropped => SendOutcome::Unreachable,
+        }
+    }
+
     pub(crate) fn has_arrived(self) -> bool {
         matches!(self, Outcome::Accepted | Outcome::Unconfirmed)
     }
@@ -66,6 +90,7 @@ impl Outcome {
 
 /// Returns the size of the alerts as JSON, which stands for that of the webhook's payload.
 fn body_bytes(notification: &Notification) -> usize {
-    let body = serde_json::to_vec(&notification.alerts);
+    let alerts = notification.alerts.iter().map(|notified| &notified.alert);
+    let body = serde_json::to_vec(&Vec::from_iter(alerts));
     body.expect("alerts are serialisable").len()
 }

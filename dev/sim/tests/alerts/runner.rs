@@ -35,7 +35,6 @@ pub(crate) fn run(scenario: &Scenario) -> (History, String) {
     while runner.now <= scenario.end {
         runner.advance();
     }
-    runner.forget_former_installations();
     while runner.now < scenario.end + SETTLE_MAX && !runner.has_settled() {
         runner.advance();
     }
@@ -110,6 +109,7 @@ impl Runner<'_> {
             }
             Fault::Reinstall(_) if begins => {
                 sim.reinstall(host);
+                sim.record_replacement(host);
                 let new = sim.hosts.len() - 1;
                 self.story += &format!("{} s: host {new} replaces host {host}\n", self.now);
                 let machine = self.hosts.iter().position(|other| *other == host);
@@ -207,18 +207,6 @@ impl Runner<'_> {
             });
             if !is_kept_off && !self.sim.is_running(host) && !self.sim.is_retired(host) {
                 self.sim.restart(host);
-            }
-        }
-    }
-
-    /// Forgets the former installations that may be listed under a name that no member has.
-    fn forget_former_installations(&mut self) {
-        for host in (0..self.sim.hosts.len()).filter(|host| !self.hosts.contains(host)) {
-            let sim = &self.sim;
-            let old = &sim.hosts[host];
-            let has_successor = (sim.world.running()).any(|new| sim.hosts[new].name == old.name);
-            if !has_successor || !old.former_names.is_empty() {
-                self.sim.forget(host);
             }
         }
     }

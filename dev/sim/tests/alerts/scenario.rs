@@ -207,7 +207,7 @@ impl Generator {
             let series = self.choose(&[40, 100, 300]) / machines as u32;
             self.episodes(0..machines, series, true);
             if self.rng.random_bool(0.4) {
-                // Their records must then expire.
+                // No node may take their records for news afterwards.
                 let end = self.calm_from;
                 self.push(end - 1..end, Fault::Shutdown { days: 30 });
             }

@@ -189,7 +189,7 @@ impl<'a> Truth<'a> {
     /// Returns whether the start in a message lies in `episode`. A start that fits no clock fits
     /// every episode before the message.
     pub(crate) fn is_about(&self, notice: &Notice, episode: &Range<Second>) -> bool {
-        let within = episode.start.saturating_sub(ROUNDING)..episode.end + 1;
+        let within = episode.start.saturating_sub(ROUNDING)..episode.end + 2;
         match &self.possible_starts(notice)[..] {
             [] => episode.start <= notice.attempt.sent,
             starts => starts.iter().any(|start| within.contains(start)),

@@ -11,7 +11,7 @@ import { collator } from "../../cluster/store";
 import { Prose, Status, Unanswered } from "../../components";
 import { route, setQuery } from "../../dom";
 import * as u from "../../units";
-import { chartUrl, type Labels, REFRESH_MS, type Rule } from "./api";
+import { chartUrl, type Labels, REFRESH_MS, type Rule, storyUrl } from "./api";
 import { matcher, parseFilter } from "./filter";
 import { SilenceForm } from "./silences";
 
@@ -222,6 +222,7 @@ function Row({ alert, rules }: { alert: Alert; rules: Rule[] }) {
         )}
         {diagnosis && <a href={diagnosis}>Diagnose</a>}
         <a href={chartUrl(alert)}>Chart</a>
+        <a href={storyUrl(alert)}>Why</a>
         {mayAdminister.value && (
           <button type="button" aria-pressed={silencing} onClick={() => setSilencing(!silencing)}>
             Silence

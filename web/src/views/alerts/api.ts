@@ -17,3 +17,8 @@ export function chartUrl({ evidence, node, since }: Alert): string {
   const metric = evidence.metric === "peermon_cluster_isolated" ? null : evidence.metric;
   return `#/explorer?${new URLSearchParams({ metric: metric ?? "cpu.busy", nodes: node, last })}`;
 }
+
+/** Returns a link to the story of an alert. */
+export function storyUrl({ name, node }: Alert): string {
+  return `#/alerts/why?${new URLSearchParams(node ? { name, nodes: node } : { name })}`;
+}

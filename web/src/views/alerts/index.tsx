@@ -10,6 +10,7 @@ import { Active } from "./active";
 import { Receivers } from "./receivers";
 import { Rules } from "./rules";
 import { Silences } from "./silences";
+import { Why } from "./why";
 import "./alerts.css";
 
 const EVENTS_REFRESH_MS = 30_000;
@@ -21,6 +22,7 @@ const TABS: Record<string, { title: string; content: ComponentType }> = {
   rules: { title: "Rules", content: Rules },
   receivers: { title: "Receivers", content: Receivers },
   history: { title: "History", content: History },
+  why: { title: "Why", content: Why },
 };
 
 export function Alerts() {

@@ -5,6 +5,7 @@ mod trends;
 
 use crate::clock::ClockStep;
 use crate::describe::{self, Cause, Occurrence};
+use crate::episode::alert_size;
 use crate::fairness::{Claim, interleave};
 use crate::moment::Moment;
 use crate::observation::{Element, Observation};
@@ -21,7 +22,7 @@ use std::time::Duration;
 use trends::Trends;
 
 /// The alerts of a rule that are remembered, unless they are all the host's.
-const ALERTS_MAX: usize = 4_096;
+const ALERTS_MAX: usize = 10_240;
 /// The least time that a restored alert waits for its data to return.
 const RESTORE_GRACE: Duration = Duration::from_mins(5);
 /// How long it waits for its node to appear in the table.
@@ -31,8 +32,9 @@ const RESTORE_GRACE_WITHOUT_SUBJECT: Duration = Duration::from_mins(1);
 /// How long an alert waits for a node whose series are missing from the result.
 const MISSING_NODE_GRACE: Duration = Duration::from_mins(15);
 
-/// Why an alert is not sent between the rename of its node and its next evaluation.
-const RENAMED: &str = "node was renamed; waiting for data";
+/// The size of a saved alert without its texts, and that of typical texts.
+const SAVED_BASE_BYTES: usize = 400;
+const TYPICAL_ALERT_BYTES: usize = 800;
 
 /// The circumstances of an evaluation.
 #[derive(Clone, Copy)]
@@ -45,6 +47,8 @@ pub(crate) struct Setting<'a> {
     pub(crate) doubt: &'a dyn Fn(&str) -> Option<Doubt>,
     /// Whether the previous evaluation lacked series that did not fit in memory.
     pub(crate) was_incomplete: bool,
+    /// This node's uptime, if a member that has been gone for longer has had its alert since then.
+    pub(crate) uptime: Option<Duration>,
 }
 
 /// A reason not to trust a result.
@@ -65,6 +69,20 @@ pub(crate) struct Tracker {
     trends: Trends,
     /// The alerts that were refused or closed because of [`ALERTS_MAX`].
     dropped: u64,
+    /// The alerts that have been removed since the last save.
+    removed: Vec<LabelSet>,
+}
+
+/// An alert that fires.
+#[derive(Clone, Copy)]
+pub(crate) struct Firing<'a> {
+    pub(crate) alert: &'a Arc<Alert>,
+    /// The member that it is about.
+    pub(crate) member: Option<NodeId>,
+    /// For how long the condition has held, if it did at the last evaluation.
+    pub(crate) holds_for: Option<Duration>,
+    /// Whether the last evaluation had its data.
+    pub(crate) is_observed: bool,
 }
 
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
@@ -91,6 +109,8 @@ struct Tracked {
     /// Whether `alert` describes an earlier version of the rule.
     #[serde(skip)]
     is_outdated: bool,
+    #[serde(skip)]
+    is_saved: bool,
 }
 
 /// What one evaluation says about one alert.
@@ -102,12 +122,23 @@ struct Verdict {
     cause: Option<Cause>,
 }
 
-/// The state of one alert across a restart.
+/// The state of one alert across a restart, or its removal.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub(crate) struct SavedAlert {
     labels: LabelSet,
-    #[serde(flatten)]
-    tracked: Tracked,
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    tracked: Option<Tracked>,
+}
+
+impl SavedAlert {
+    /// Returns about how many bytes it takes as JSON.
+    pub(crate) fn size(&self) -> usize {
+        let alert = self
+            .tracked
+            .as_ref()
+            .and_then(|tracked| tracked.alert.as_deref());
+        SAVED_BASE_BYTES + alert.map_or(0, alert_size)
+    }
 }
 
 /// The results of one evaluation.
@@ -123,6 +154,29 @@ impl Tracker {
     /// Returns the pending, firing and flapping alerts.
     pub(crate) fn alerts(&self) -> impl Iterator<Item = &Arc<Alert>> {
         (self.alerts.values()).filter_map(|tracked| tracked.alert.as_ref())
+    }
+
+    /// Returns the firing and flapping alerts.
+    pub(crate) fn firing(&self, now: Timestamp) -> impl Iterator<Item = Firing<'_>> {
+        self.alerts.values().filter_map(move |tracked| {
+            let is_bad = tracked.reading() == Some(Reading::Bad);
+            let since = tracked.lifecycle.holds_since().filter(|_| is_bad);
+            Some(Firing {
+                alert: tracked
+                    .alert
+                    .as_ref()
+                    .filter(|alert| alert.state.is_firing())?,
+                member: tracked.member,
+                holds_for: since.map(|since| now.since(since)),
+                is_observed: tracked.is_observed(),
+            })
+        })
+    }
+
+    /// Returns the alerts whose data the last evaluation had.
+    pub(crate) fn observed_alerts(&self) -> impl Iterator<Item = &Arc<Alert>> {
+        let observed = self.alerts.values().filter(|tracked| tracked.is_observed());
+        observed.filter_map(|tracked| tracked.alert.as_ref())
     }
 
     /// Returns the alerts for which the rule's action may be taken.
@@ -174,6 +228,8 @@ impl Tracker {
                 verdict.cause = last.cause.or(verdict.cause);
             }
             changes.extend(tracked.update(setting, labels, verdict, &self.trends));
+            self.removed
+                .extend(tracked.lifecycle.is_idle().then(|| labels.clone()));
             !tracked.lifecycle.is_idle()
         });
         changes
@@ -186,6 +242,8 @@ impl Tracker {
             if let Some(verdict) = tracked.last {
                 changes.extend(tracked.update(setting, labels, verdict, &self.trends));
             }
+            self.removed
+                .extend(tracked.lifecycle.is_idle().then(|| labels.clone()));
             !tracked.lifecycle.is_idle()
         });
         changes
@@ -223,7 +281,10 @@ impl Tracker {
 
         self.dropped += refused.len() as u64;
         for labels in &refused {
-            let alert = self.alerts.remove(labels).and_then(|tracked| tracked.alert);
+            let Some(Tracked { alert, .. }) = self.alerts.remove(labels) else {
+                continue;
+            };
+            self.removed.push(labels.clone());
             changes.extend(alert.and_then(|alert| describe::close(&alert, Cause::Limit)));
         }
         for (labels, _) in new.into_iter().filter(|(l, _)| !refused.contains(*l)) {
@@ -242,7 +303,9 @@ impl Tracker {
         let start = |tracked: &mut Tracked| {
             let may_act = !tracked.is_from_listener && tracked.restored.is_none();
             let alert = (tracked.alert.clone()).filter(|alert| may_act && is_allowed(alert))?;
-            Some((alert, tracked.lifecycle.start_attempt(now, action)?))
+            let attempt = tracked.lifecycle.start_attempt(now, action)?;
+            tracked.is_saved = false;
+            Some((alert, attempt))
         };
         match action.run {
             Some(_) => self.alerts.values_mut().filter_map(start).collect(),
@@ -268,6 +331,7 @@ impl Tracker {
     pub(crate) fn handle_clock_step(&mut self, step: ClockStep) {
         for tracked in self.alerts.values_mut() {
             tracked.lifecycle.handle_clock_step(step);
+            tracked.is_saved = false;
             let times = tracked.restored.iter_mut();
             for time in times.chain(&mut tracked.doubted_since) {
                 step.apply(time);
@@ -298,13 +362,13 @@ impl Tracker {
 
         let mut closed = Vec::new();
         for (labels, mut tracked) in renamed {
+            self.removed.push(labels.clone());
             let labels = relabel(&labels);
             if let Some(alert) = &mut tracked.alert {
                 closed.extend(describe::close(alert, Cause::NodeRenamed));
                 let alert = Arc::make_mut(alert);
                 alert.id = describe::id(rule, &labels);
                 alert.node = moment.name.into();
-                alert.suppressed = Some(RENAMED.into());
                 for name in [INSTANCE, "node"] {
                     alert.labels.insert(name.into(), moment.name.into());
                 }
@@ -312,6 +376,8 @@ impl Tracker {
             tracked.subject = tracked.subject.as_ref().map(relabel);
             tracked.restored = Some(moment.wall);
             tracked.last = None;
+            tracked.is_outdated = true;
+            tracked.is_saved = false;
             if is_selected {
                 self.alerts.insert(labels, tracked);
             }
@@ -325,31 +391,52 @@ impl Tracker {
         cause: &dyn Fn(NodeId, &str) -> Option<Cause>,
     ) -> Vec<Arc<Alert>> {
         let mut closed = Vec::new();
-        self.alerts.retain(|_, tracked| {
+        self.alerts.retain(|labels, tracked| {
             let (Some(alert), Some(member)) = (&tracked.alert, tracked.member) else {
                 return true;
             };
             let cause = cause(member, &alert.node);
             closed.extend(cause.and_then(|cause| describe::close(alert, cause)));
+            self.removed.extend(cause.map(|_| labels.clone()));
             cause.is_none()
         });
         closed
     }
 
-    /// Returns the state to keep across a restart. Pending alerts start again, because nothing is
-    /// known about the time in which the daemon was stopped.
-    pub(crate) fn save(&self) -> Vec<SavedAlert> {
-        let kept = (self.alerts.iter())
-            .filter(|(_, tracked)| tracked.lifecycle.state() != Some(AlertState::Pending));
-        kept.map(|(labels, tracked)| SavedAlert {
-            labels: labels.clone(),
-            tracked: tracked.clone(),
-        })
-        .collect()
+    /// Returns what has changed since the last call, or else all alerts.
+    pub(crate) fn take_unsaved(&mut self, is_complete: bool) -> Vec<SavedAlert> {
+        let removed = self.removed.drain(..).filter(|_| !is_complete);
+        let mut saved = Vec::from_iter(removed.map(|labels| SavedAlert {
+            labels,
+            tracked: None,
+        }));
+        for (labels, tracked) in &mut self.alerts {
+            if !std::mem::replace(&mut tracked.is_saved, true) || is_complete {
+                saved.push(SavedAlert {
+                    labels: labels.clone(),
+                    tracked: Some(tracked.clone()),
+                });
+            }
+        }
+        saved
     }
 
-    pub(crate) fn restore(&mut self, now: Timestamp, saved: Vec<SavedAlert>) {
+    /// Returns about how many bytes all alerts take when they are saved.
+    pub(crate) fn saved_size(&self) -> usize {
+        SAVED_BASE_BYTES * self.alerts.len() + TYPICAL_ALERT_BYTES * self.alerts().count()
+    }
+
+    /// Takes all changes that were saved, oldest first. Unless `keeps_pending` is set, pending alerts
+    /// start again.
+    pub(crate) fn restore(&mut self, now: Timestamp, saved: Vec<SavedAlert>, keeps_pending: bool) {
+        let is_kept = |tracked: &Tracked| {
+            keeps_pending || tracked.lifecycle.state() != Some(AlertState::Pending)
+        };
         for SavedAlert { labels, tracked } in saved {
+            let Some(tracked) = tracked.filter(is_kept) else {
+                self.alerts.remove(&labels);
+                continue;
+            };
             let tracked = Tracked {
                 restored: Some(now),
                 last: None,
@@ -386,6 +473,15 @@ impl<'a> Results<'a> {
 }
 
 impl Tracked {
+    fn reading(&self) -> Option<Reading> {
+        self.last.map(|verdict| verdict.reading)
+    }
+
+    fn is_observed(&self) -> bool {
+        // A change of the rule clears the last verdict until the next evaluation.
+        self.restored.is_none() && self.reading() != Some(Reading::Unknown)
+    }
+
     fn judge(
         &mut self,
         setting: &Setting<'_>,
@@ -498,6 +594,36 @@ impl Tracked {
 
     /// Applies a verdict. Returns the alert if the change is worth recording.
     fn update(
+        &mut self,
+        setting: &Setting<'_>,
+        labels: &LabelSet,
+        verdict: Verdict,
+        trends: &Trends,
+    ) -> Option<Arc<Alert>> {
+        let before = (self.lifecycle.holds_since(), self.alert.clone());
+        if verdict.reading == Reading::Bad && self.lifecycle.state().is_none() {
+            self.backdate(setting, labels);
+        }
+        let change = self.apply_verdict(setting, labels, verdict, trends);
+
+        let is_same_alert =
+            before.1.as_ref().map(Arc::as_ptr) == self.alert.as_ref().map(Arc::as_ptr);
+        self.is_saved &= is_same_alert && before.0 == self.lifecycle.holds_since();
+        change
+    }
+
+    /// Lets `for` count from when the member went, if that was before this node started.
+    fn backdate(&mut self, setting: &Setting<'_>, labels: &LabelSet) {
+        let node = setting.uptime.and_then(|uptime| {
+            let node = (setting.member)(labels.get(INSTANCE)?)?;
+            (!node.state.is_live() && node.in_state > uptime).then_some(node)
+        });
+        if let Some(node) = node {
+            self.lifecycle.begin_at(setting.moment.wall - node.in_state);
+        }
+    }
+
+    fn apply_verdict(
         &mut self,
         setting: &Setting<'_>,
         labels: &LabelSet,

@@ -13,6 +13,7 @@ mod rules;
 mod shared;
 mod silence;
 mod test;
+mod why;
 
 pub(super) use list::{firing, summarise};
 
@@ -29,6 +30,7 @@ use crate::output::Output;
 #[command(after_help = "\
 Examples:
   peermon alert list
+  peermon alert why node-down
   peermon alert receiver add ops --webhook https://example.org/hook
   peermon alert rule add low-memory --when 'mem.available < 1GiB' --for 5m
   peermon alert apply rules/*.yml --dry-run
@@ -46,6 +48,7 @@ enum Command {
     #[command(after_help = "Examples:\n  peermon alert list --json | jq -r '.[].message'")]
     List(list::Options),
     History(history::Args),
+    Why(why::Args),
     Rule(rule::Args),
     Silence(silence::Args),
     Receiver(receiver::Args),
@@ -63,6 +66,7 @@ pub(crate) fn run(
     match command {
         Command::List(args) => list::run(&args, &client()?, output),
         Command::History(args) => history::run(args, &client()?, output),
+        Command::Why(args) => why::run(args, &client()?, output),
         Command::Rule(args) => rule::run(args, &client()?, output),
         Command::Apply(args) => apply::run(&args, &client()?, output),
         Command::Check(args) => check::run(&args, output),

@@ -5,7 +5,10 @@
 
 use super::super::fleet::Member;
 use super::super::{DAY, EPOCH};
-use peermon_alert::{Alerter, Moment, Notification, Output, Policy, SavedState};
+use peermon_alert::{
+    Alerter, Moment, Notification, NotifiedAlert, Output, Policy, Run, Save, SavedState,
+    SendOutcome,
+};
 use peermon_model::{
     Instant, NodeEntry, NodeId, Point, Record, Series, Snapshot, Timestamp, Vitals,
 };
@@ -17,7 +20,7 @@ pub(super) const RECEIVER: &str = "hook";
 const TICK: Duration = Duration::from_secs(1);
 
 pub(super) struct Cluster {
-    /// Whether to encode messages and files, to count their bytes.
+    /// Whether to encode messages, to count their bytes.
     pub(super) is_measured: bool,
     hosts: Vec<Host>,
     table: Snapshot,
@@ -32,10 +35,9 @@ pub(super) struct Traffic {
     /// The alerts in those notifications.
     pub(super) fired: usize,
     pub(super) resolved: usize,
-    /// Requests and replies that exchange logs and leases.
+    /// All requests between nodes, and their replies.
     pub(super) sync: usize,
-    pub(super) reports: usize,
-    /// All writes of `alerts.json`.
+    /// What was appended to the state files.
     pub(super) saved: usize,
     pub(super) largest_file: usize,
 }
@@ -44,6 +46,7 @@ struct Host {
     id: NodeId,
     name: String,
     alerter: Alerter,
+    file_bytes: usize,
 }
 
 impl Cluster {
@@ -140,9 +143,11 @@ impl Cluster {
     }
 
     /// Describes the limits that are exceeded.
-    pub(super) fn problems(&self) -> Vec<String> {
-        let hosts = self.hosts.iter();
-        hosts.flat_map(|host| host.alerter.problems()).collect()
+    pub(super) fn problems(&mut self) -> Vec<String> {
+        let hosts = 0..self.hosts.len();
+        let limits =
+            hosts.map(|host| self.with(host, |alerter, moment| alerter.exceeded_limits(moment)));
+        limits.flatten().collect()
     }
 
     /// Returns how many alerts and log entries of their peers the nodes have dropped.
@@ -161,15 +166,17 @@ impl Cluster {
         let moment = moment(&self.table, &member.name);
         let mut alerter = Alerter::new(
             &moment,
+            Run(member.id().0[0].into()),
             policy.clone(),
             SavedState::default(),
-            Default::default(),
+            &Default::default(),
         );
         alerter.handle_revoked(self.revoked.clone());
         Host {
             id: member.id(),
             name: member.name.clone(),
             alerter,
+            file_bytes: 0,
         }
     }
 
@@ -184,13 +191,17 @@ impl Cluster {
         for output in self.with(index, Alerter::step) {
             self.execute(index, output);
         }
-        if let Some(state) = self.hosts[index].alerter.poll_save()
-            && self.is_measured
-        {
-            let bytes = length(serde_json::to_vec(&state));
-            self.traffic.saved += bytes;
-            self.traffic.largest_file = self.traffic.largest_file.max(bytes);
+        let host = &mut self.hosts[index];
+        match host.alerter.poll_save() {
+            Some(Save::Append(change)) => {
+                let bytes = length(serde_json::to_vec(&change));
+                self.traffic.saved += bytes;
+                host.file_bytes += bytes;
+            }
+            Some(Save::Replace(state)) => host.file_bytes = length(serde_json::to_vec(&state)),
+            None => {}
         }
+        self.traffic.largest_file = self.traffic.largest_file.max(host.file_bytes);
     }
 
     fn execute(&mut self, index: usize, output: Output) {
@@ -203,39 +214,43 @@ impl Cluster {
                 extensions.remove(&extension);
                 extensions.extend(value.map(|value| (extension, value)));
             }
-            Output::Fetch(peer) => {
-                let report = self.hosts[self.index(peer)].alerter.report();
-                if self.is_measured {
-                    self.traffic.reports += length(serde_json::to_vec(&report));
-                }
-                self.with(index, |alerter, moment| {
-                    alerter.handle_report(moment, peer, Some(report));
-                });
-            }
             Output::Sync(peer, request) => {
                 let reply = self.with(self.index(peer), |alerter, moment| {
                     alerter.handle_sync(moment, id, &request)
                 });
                 if self.is_measured {
-                    self.traffic.sync += length(serde_json::to_vec(&request));
-                    self.traffic.sync += length(serde_json::to_vec(&reply));
+                    self.traffic.sync += length(serde_json::to_vec(&(&request, &reply)));
+                }
+                let next = self.with(index, |alerter, moment| {
+                    alerter.handle_sync_reply(moment, peer, Some(&reply))
+                });
+                if let Some(request) = next {
+                    self.execute(index, request);
+                }
+            }
+            Output::Claim(peer, claim) => {
+                let reply = self.with(self.index(peer), |alerter, moment| {
+                    alerter.handle_claim(moment, id, &claim)
+                });
+                if self.is_measured {
+                    self.traffic.sync += length(serde_json::to_vec(&(&claim, &reply)));
                 }
                 self.with(index, |alerter, moment| {
-                    alerter.handle_sync_reply(moment, peer, &request, reply.as_ref());
+                    alerter.handle_claim_reply(moment, peer, claim.attempt(), Some(&reply));
                 });
             }
-            Output::Send(notification) => {
+            Output::Send(attempt, notification) => {
                 self.traffic.count(&notification);
                 self.with(index, |alerter, moment| {
-                    alerter.handle_sent(moment, &notification.receiver, true);
+                    alerter.handle_sent(moment, attempt, SendOutcome::Accepted)
                 });
             }
             Output::FillWindows(request) => {
                 self.hosts[index].alerter.handle_windows_filled(&request);
             }
-            Output::Record(_) => {}
-            Output::Evaluate(_) | Output::Run(..) | Output::Publish(_) => {
-                panic!("no rule spans nodes, has an action or records a series");
+            Output::Record(_) | Output::Note(..) => {}
+            Output::Evaluate(_) | Output::Run(..) | Output::Publish(_) | Output::Probe(_) => {
+                panic!("no node is lost, and no rule spans nodes, acts or records a series");
             }
         }
     }
@@ -255,7 +270,7 @@ impl Cluster {
 impl Traffic {
     fn count(&mut self, notification: &Notification) {
         self.notifications += 1;
-        for (alert, _) in &notification.alerts {
+        for NotifiedAlert { alert, .. } in &notification.alerts {
             if alert.state.is_firing() {
                 self.fired += 1;
             } else {

@@ -62,7 +62,6 @@ fn judge_incident(traffic: &Traffic, day: u32, measurements: &mut Measurements) 
             "alerts-notification-saved-bytes",
             per_message(traffic.saved),
         ),
-        ("alerts-incident-report-bytes", traffic.reports),
         ("alerts-file-bytes", traffic.largest_file),
     ] {
         measurements.record(day, quantity, value);
@@ -129,8 +128,6 @@ impl Site {
         }
         self.cluster.set_policy(&self.policy);
         self.cluster.run_for(PHASE, &[], 0.0);
-        // A new node drops the log of the notifier that it displaces, and takes those of the others.
-        self.cluster.take_dropped();
     }
 
     /// Starts containers that fail, recover and end.

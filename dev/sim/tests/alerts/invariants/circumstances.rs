@@ -14,8 +14,6 @@ type Tags = BTreeSet<&'static str>;
 const AFTERMATH: usize = 30;
 /// The restarts of one sender that count as a loop.
 const RESTARTS_MIN: usize = 3;
-/// The documented number of alerts that one node reports.
-const REPORTED_MAX: usize = 256;
 /// The documented time for which the senders remember a message.
 const WEEK: Duration = Duration::from_hours(7 * 24);
 
@@ -74,8 +72,10 @@ fn of_attempts(truth: &Truth<'_>, seconds: &Range<Second>) -> Tags {
         if attempt.sent < seconds.end && attempt.finished >= seconds.start {
             tags.extend(match attempt.outcome {
                 Outcome::Accepted => None,
-                Outcome::TooLarge => Some("body-refused"),
-                Outcome::Unconfirmed | Outcome::Failed | Outcome::Dropped => Some("attempt-failed"),
+                Outcome::TooLarge | Outcome::Refused => Some("body-refused"),
+                Outcome::Unconfirmed | Outcome::Failed | Outcome::NoRoute | Outcome::Dropped => {
+                    Some("attempt-failed")
+                }
             });
         }
     }
@@ -116,7 +116,6 @@ fn of_subject(truth: &Truth<'_>, seconds: &Range<Second>) -> Tags {
                 ("node-renamed", !host.former_names.is_empty()),
                 ("node-reinstalled", host.is_replaced),
                 ("node-removed", frame.settings.has_removed(host.id)),
-                ("over-256-alerts", host.failing.len() > REPORTED_MAX),
                 ("muted", truth.may_be_muted(frame)),
             ]));
         }

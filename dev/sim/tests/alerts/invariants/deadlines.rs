@@ -173,11 +173,19 @@ fn arrival(truth: &Truth<'_>, page: &Page) -> Option<Second> {
         // The alerts about a node's series move to its new name.
         let can_continue = alias == truth.key || matches!(truth.condition, Condition::Absent(_));
         let earlier = firing_at(notices, page.from).filter(|_| can_continue);
-        let earlier = earlier.filter(|notice| notice.attempt.arrived >= first);
+        let earlier = earlier.filter(|notice| {
+            notice.attempt.arrived >= first || was_cut_off_until(truth, notice, first)
+        });
         let notice = earlier.or_else(|| notices.iter().find(tells));
         arrivals.extend(notice.map(|notice| notice.attempt.arrived));
     }
     arrivals.into_iter().min()
+}
+
+/// Returns whether a node failed behind the partition across which it had been reported as down.
+fn was_cut_off_until(truth: &Truth<'_>, notice: &Notice, start: Second) -> bool {
+    let mut frames = truth.history.during(notice.attempt.arrived..start).iter();
+    matches!(truth.condition, Condition::Absent(_)) && frames.all(Frame::is_partitioned)
 }
 
 /// Returns the start of the first of the episodes that follow each other too closely to need a

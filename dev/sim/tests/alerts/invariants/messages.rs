@@ -33,8 +33,13 @@ pub(super) fn check(truth: &Truth<'_>) -> Vec<Difference> {
         for (check, from) in violations.into_iter().flatten() {
             let attempt = &notice.attempt;
             let detail = format!(
-                "host {} sent {} at {} s with firing={}; its episodes were {:?}",
-                attempt.sender, truth.key, attempt.sent, notice.is_firing, truth.episodes
+                "host {} sent {} at {} s with firing={} and the start {} s; its episodes were {:?}",
+                attempt.sender,
+                truth.key,
+                attempt.sent,
+                notice.is_firing,
+                truth.claimed_start(notice),
+                truth.episodes
             );
             let tags = circumstances::of_notice(truth, notice, from..attempt.sent + 1);
             found.push(Difference::new(check, tags, detail));
@@ -131,7 +136,9 @@ fn can_know_of(history: &History, first: &Attempt, second: &Attempt) -> bool {
 
     let recent = history.during(second.sent.saturating_sub(NOTICE)..second.sent + 1);
     let is_at_hand = |witness: &usize| {
-        *witness == second.sender || recent.iter().all(|f| f.connects(second.sender, *witness))
+        let has_record = replication.iter().all(|f| f.is_running(*witness));
+        let connects = |frame: &Frame| frame.connects(second.sender, *witness);
+        has_record && (*witness == second.sender || recent.iter().all(connects))
     };
     let revoked = |time: Second| &history.frames[time].settings.revoked;
     is_recorded

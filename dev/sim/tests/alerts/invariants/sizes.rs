@@ -7,7 +7,6 @@ use super::deadlines::{DEADLINE, deadline, firing_at};
 use peermon_differences::Difference;
 use std::collections::BTreeMap;
 use std::ops::Range;
-use std::time::Duration;
 
 /// One request or response. The base leaves room for a page of records for a node that catches up.
 const MESSAGE: Limit = Limit {
@@ -23,15 +22,13 @@ const NOTIFICATION: Limit = Limit {
     per_current: 32 << 10,
     per_retained: 0,
 };
-/// The state file.
+/// The state file. Changes are appended to it until it has twice the size of the state and 32 KiB.
 const DISK: Limit = Limit {
     check: "disk-size",
-    base: 16 << 10,
-    per_current: 4 << 10,
-    per_retained: 512,
+    base: 48 << 10,
+    per_current: 12 << 10,
+    per_retained: 1 << 10,
 };
-/// How long a node may keep a record of an episode that has been delivered.
-const RETENTION: Duration = Duration::from_hours(8 * 24);
 /// The seconds before and after a notification whose traffic counts towards its cost.
 const COST_WINDOW: usize = 10;
 /// The numbers of alerts from which they are a circumstance of a violation.
@@ -51,7 +48,7 @@ struct Limit {
 struct Load {
     /// Alerts that hold or are about to, and those whose message is owed or was just sent.
     current: usize,
-    /// Episodes that began within [`RETENTION`].
+    /// Episodes that have begun. Their records expire after a week of uptime, which no run has.
     retained: usize,
 }
 
@@ -123,9 +120,7 @@ fn loads(history: &History, truths: &[Truth<'_>]) -> Vec<Load> {
             let start = episode.start.saturating_sub(COST_WINDOW);
             is_current[start..settled.unwrap_or(frames.len())].fill(true);
 
-            let expiry = frames[episode.end - 1].time + RETENTION;
-            let expired = frames.partition_point(|frame| frame.time < expiry);
-            for load in &mut loads[episode.start..expired] {
+            for load in &mut loads[episode.start..] {
                 load.retained += 1;
             }
         }

@@ -1,11 +1,13 @@
 //! Steps the alerters, carries their messages, and records the history.
 
+use super::super::forgery::{self, through_json};
 use super::super::history::{AlertKey, Attempt, Frame, HostFrame, Notice, Second, Size, Status};
 use super::super::receiver::{Outcome, RECEIVER};
 use super::super::sensors::FAULT;
 use super::{Delivery, Sim};
 use peermon_alert::{
-    Element, Notification, Observation, Output, Report, SEND_TIMEOUT, SyncLog, SyncReply,
+    AttemptId, ClaimAlerts, ClaimReply, Element, Notification, NotifiedAlert, Observation, Output,
+    SEND_TIMEOUT, SyncLog,
 };
 use peermon_api::Call;
 use peermon_model::{Instant, LabelSet, NodeId, Unit};
@@ -18,16 +20,19 @@ const TICK: Duration = Duration::from_millis(1_000 / TICKS_PER_SECOND as u64);
 const STEP_INTERVAL: Duration = Duration::from_secs(1);
 /// The time limit for a request to a peer and its response.
 const PEER_TIMEOUT: Duration = SyncLog::ROUTE.timeout;
+/// The time after which a probe gives up.
+const CONNECT_TIMEOUT: Duration = Duration::from_secs(3);
 /// A peer that had a request from the sender within this time may know of a message.
 const WITNESS_WINDOW: Duration = Duration::from_secs(15);
 
 pub(super) enum Event {
     /// A request reaches its destination. The time is that at which it was made.
     Request(Output, Instant),
-    Report(NodeId, Option<Report>),
-    Reply(NodeId, SyncLog, Option<SyncReply>),
+    SyncReply(NodeId, Option<Box<SyncLog>>),
+    ClaimReply(NodeId, AttemptId, Option<ClaimReply>),
     /// The receiver has answered, or the sender has given up.
-    Sent(Outcome),
+    Sent(AttemptId, Outcome),
+    Probed(Outcome),
 }
 
 impl Sim {
@@ -137,23 +142,35 @@ impl Sim {
         }
     }
 
-    fn start_request(&mut self, host: usize, output: Output) {
+    pub(super) fn start_request(&mut self, host: usize, output: Output) {
         let now = self.world.now;
         // Random delays reorder requests, and make some deliveries slow.
         let ticks = match output {
             Output::Advertise(..) => 0,
-            Output::Send(_) => self.world.rng.below(12),
+            Output::Send(..) => self.world.rng.below(12),
             _ => self.world.rng.below(3),
         };
         let mut arrival = now + TICK * ticks as u32;
 
-        if let Output::Sync(peer, request) = &output
+        let to_peer = match &output {
+            Output::Sync(peer, request) => Some((
+                peer,
+                serde_json::to_vec(request),
+                Event::SyncReply(*peer, None),
+            )),
+            Output::Claim(peer, claim) => Some((
+                peer,
+                serde_json::to_vec(claim),
+                Event::ClaimReply(*peer, claim.attempt(), None),
+            )),
+            _ => None,
+        };
+        if let Some((peer, body, failure)) = to_peer
             && self.can_reach(host, self.index(*peer))
         {
-            arrival += self.transfer(host, serde_json::to_vec(request));
+            arrival += self.transfer(host, body);
             if arrival > now + PEER_TIMEOUT {
                 self.history.timeouts.insert(self.history.now());
-                let failure = Event::Reply(*peer, request.clone(), None);
                 return self.events.push((now + PEER_TIMEOUT, host, failure));
             }
         }
@@ -164,19 +181,27 @@ impl Sim {
     fn handle(&mut self, host: usize, event: Event) {
         match event {
             Event::Request(output, started) => self.perform(host, output, started),
-            Event::Report(peer, report) => {
+            Event::SyncReply(peer, reply) => {
+                let next = self.with(host, |alerter, moment| {
+                    alerter.handle_sync_reply(moment, peer, reply.as_deref())
+                });
+                if let Some(request) = next.flatten() {
+                    self.start_request(host, request);
+                }
+            }
+            Event::ClaimReply(peer, attempt, reply) => {
                 self.with(host, |alerter, moment| {
-                    alerter.handle_report(moment, peer, report);
+                    alerter.handle_claim_reply(moment, peer, attempt, reply.as_ref())
                 });
             }
-            Event::Reply(peer, request, reply) => {
+            Event::Sent(attempt, outcome) => {
                 self.with(host, |alerter, moment| {
-                    alerter.handle_sync_reply(moment, peer, &request, reply.as_ref());
+                    alerter.handle_sent(moment, attempt, outcome.as_seen())
                 });
             }
-            Event::Sent(outcome) => {
+            Event::Probed(outcome) => {
                 self.with(host, |alerter, moment| {
-                    alerter.handle_sent(moment, RECEIVER, outcome == Outcome::Accepted);
+                    alerter.handle_probe(moment, RECEIVER, outcome.as_seen())
                 });
             }
         }
@@ -192,9 +217,11 @@ impl Sim {
                     node.handle_extensions(now, extensions.clone());
                 });
             }
-            Output::Fetch(peer) => self.fetch_report(host, peer, started),
-            Output::Sync(peer, request) => self.exchange(host, peer, request, started),
-            Output::Send(notification) => self.send(host, notification, started),
+            Output::Sync(peer, request) => self.exchange(host, peer, &request, started),
+            Output::Claim(peer, claim) => self.claim(host, peer, &claim, started),
+            Output::Send(id, notification) => self.send(host, id, notification, started),
+            Output::Probe(_) => self.probe(host),
+            Output::Note(alert, note) => self.notes.push((AlertKey::of(&alert).to_string(), note)),
             Output::FillWindows(request) => {
                 self.with(host, |alerter, _| alerter.handle_windows_filled(&request));
             }
@@ -211,38 +238,61 @@ impl Sim {
         }
     }
 
-    fn fetch_report(&mut self, host: usize, id: NodeId, started: Instant) {
-        let peer = self.index(id);
-        let mut report = self.serve(host, peer, |alerter, _| alerter.report());
-        let due = self.respond(peer, report.as_ref().map(serde_json::to_vec), started);
-
-        let forged = &self.hosts[peer].forged_alerts;
-        if let Some(report) = report.as_mut().filter(|_| !forged.is_empty()) {
-            let mut json = serde_json::json!(report);
-            let alerts = json["alerts"].as_array_mut().expect("a list");
-            alerts.extend_from_slice(forged);
-            *report = serde_json::from_value(json).expect("a valid report");
-        }
-        let event = Event::Report(id, due.and(report));
-        let due = due.unwrap_or(started + PEER_TIMEOUT);
-        self.events.push((due, host, event));
-    }
-
-    fn exchange(&mut self, host: usize, id: NodeId, request: SyncLog, started: Instant) {
+    fn exchange(&mut self, host: usize, id: NodeId, request: &SyncLog, started: Instant) {
         let peer = self.index(id);
         let caller = self.world.hosts[host].id;
+        let request = through_json(request);
         let reply = self.serve(host, peer, |alerter, moment| {
             alerter.handle_sync(moment, caller, &request)
         });
-        let reply = reply.flatten();
+        let due = self.respond(peer, reply.as_ref().map(serde_json::to_vec), started);
+
+        let forged = &self.hosts[peer].forged_alerts;
+        let reply = due
+            .and(reply)
+            .map(|reply| Box::new(forgery::add_episodes(&reply, id, forged)));
+        let due = due.unwrap_or(started + PEER_TIMEOUT);
+        self.events.push((due, host, Event::SyncReply(id, reply)));
+    }
+
+    fn claim(&mut self, host: usize, id: NodeId, claim: &ClaimAlerts, started: Instant) {
+        let peer = self.index(id);
+        let caller = self.world.hosts[host].id;
+        let reply = self.serve(host, peer, |alerter, moment| {
+            alerter.handle_claim(moment, caller, claim)
+        });
         if reply.is_some() {
             self.hosts[host].contacts.insert(peer, self.world.now);
         }
 
         let due = self.respond(peer, reply.as_ref().map(serde_json::to_vec), started);
-        let event = Event::Reply(id, request, due.and(reply));
+        let event = Event::ClaimReply(id, claim.attempt(), due.and(reply));
         let due = due.unwrap_or(started + PEER_TIMEOUT);
         self.events.push((due, host, event));
+    }
+
+    /// A probe shows an outage as a proxy in front of the receiver would, and is never slow.
+    fn probe(&mut self, host: usize) {
+        let outcome = self
+            .path_failure(host)
+            .unwrap_or(match self.receiver.is_down {
+                true => Outcome::Failed,
+                false => Outcome::Accepted,
+            });
+        let wait = if outcome == Outcome::Dropped {
+            CONNECT_TIMEOUT
+        } else {
+            TICK
+        };
+        self.events
+            .push((self.world.now + wait, host, Event::Probed(outcome)));
+    }
+
+    fn path_failure(&self, host: usize) -> Option<Outcome> {
+        match self.is_beside_receiver(host) {
+            true => (!self.hosts[host].reaches_receiver).then_some(Outcome::NoRoute),
+            false => Some(Outcome::Dropped),
+        }
     }
 
     /// Sends a response, and returns when it arrives if the caller is still waiting then.
@@ -267,18 +317,13 @@ impl Sim {
         TICK * ((bytes * TICKS_PER_SECOND) as u64 / self.bytes_per_second) as u32
     }
 
-    fn send(&mut self, host: usize, notification: Notification, started: Instant) {
+    fn send(&mut self, host: usize, id: AttemptId, notification: Notification, started: Instant) {
         let now = self.world.now;
-        let outcome = if !self.is_beside_receiver(host) {
-            Outcome::Dropped
-        } else if !self.hosts[host].reaches_receiver {
-            Outcome::Failed
-        } else {
-            self.receiver.answer(&notification)
-        };
+        let outcome =
+            (self.path_failure(host)).unwrap_or_else(|| self.receiver.answer(&notification));
         let wait = self.receiver.time_until(outcome);
         let finished = (now + wait).min(started + SEND_TIMEOUT);
-        self.events.push((finished, host, Event::Sent(outcome)));
+        self.events.push((finished, host, Event::Sent(id, outcome)));
 
         let contacts = self.hosts[host].contacts.iter();
         let witnesses = contacts.filter(|(_, time)| now - **time <= WITNESS_WINDOW);
@@ -298,7 +343,7 @@ impl Sim {
     }
 
     fn deliver(&mut self, notification: Notification, attempt: &Attempt) {
-        for (alert, _) in &notification.alerts {
+        for NotifiedAlert { alert, .. } in &notification.alerts {
             let notices = self.history.notices.entry(AlertKey::of(alert));
             notices.or_default().push(Notice {
                 is_firing: alert.state.is_firing(),

@@ -9,7 +9,9 @@ use super::host::Host;
 use super::invariants::{self, SUITE};
 use super::receiver::{RECEIVER, Receiver};
 use driver::Event;
-use peermon_alert::{Alerter, CLOSED_BECAUSE, Moment, Notification, Policy, Silence, SyncLog};
+use peermon_alert::{
+    Alerter, CLOSED_BECAUSE, Moment, Note, Notification, NotifiedAlert, Policy, Silence,
+};
 use peermon_api::AlertList;
 use peermon_model::{Instant, NodeId, Timestamp};
 use peermon_sim::World;
@@ -38,6 +40,8 @@ pub(crate) struct Sim {
     pub(crate) attempted_ids: BTreeSet<String>,
     /// The alerts that any node has recorded in history.
     pub(crate) recorded: BTreeSet<String>,
+    /// What else they have recorded, with the rule and node of the alert.
+    pub(crate) notes: Vec<(String, Note)>,
     /// Crash the next node that delivers a message, before it can tell anyone.
     pub(crate) crash_next_sender: bool,
     /// The same, but all nodes lose power.
@@ -98,6 +102,7 @@ impl Sim {
             deliveries: Vec::new(),
             attempted_ids: BTreeSet::new(),
             recorded: BTreeSet::new(),
+            notes: Vec::new(),
             crash_next_sender: false,
             cut_power_after_next_send: false,
             queries_fail: false,
@@ -246,16 +251,12 @@ impl Sim {
 
     /// Returns what `peermon alert list` shows on a host.
     pub(crate) fn list(&mut self, index: usize) -> AlertList {
-        let own = self.with(index, |alerter, moment| {
-            let last = alerter.last_alerts(moment);
-            (alerter.keepers_to_ask(moment, &last), last)
-        });
-        let (keepers, mut last) = own.expect("running");
-        for keeper in keepers {
-            let response = self.serve(index, self.index(keeper), |a, moment| a.last_alerts(moment));
-            last.merge(response.unwrap_or_default());
+        let requests = self.with(index, |alerter, moment| alerter.refresh(moment, true));
+        for request in requests.expect("running") {
+            self.start_request(index, request);
         }
-        let list = self.with(index, |alerter, moment| alerter.list(moment, Some(&last)));
+        self.run_for(2);
+        let list = self.with(index, |alerter, moment| alerter.list(moment, false));
         list.expect("running")
     }
 
@@ -263,10 +264,8 @@ impl Sim {
     pub(crate) fn last_message_of(&self, rule: &str) -> &str {
         let deliveries = self.deliveries.iter();
         let mut alerts = deliveries.flat_map(|delivery| &delivery.notification.alerts);
-        let (alert, _) = alerts
-            .rfind(|(alert, _)| alert.name == rule)
-            .expect("it was sent");
-        &alert.message
+        let last = alerts.rfind(|notified| notified.alert.name == rule);
+        &last.expect("it was sent").alert.message
     }
 
     /// Removes a dead node from all tables, as `peermon nodes remove` does.
@@ -293,20 +292,13 @@ impl Sim {
         self.hosts[index].apply_settings(&Rc::new(settings));
     }
 
-    /// Sends all other hosts a log from `sender`, with a claim to the lease if `claim` is set.
-    pub(crate) fn forge_sync(&mut self, sender: usize, claim: bool, log: &serde_json::Value) {
-        let request = serde_json::json!({
-            "receiver": "hook", "serial": u64::MAX, "incarnation": 0, "claim": claim,
-            "resolving": [], "members": [], "is_retry": true, "log": log,
+    /// Records in the settings that a former installation has been replaced, as an administrator
+    /// node does once it sees the new one.
+    pub(crate) fn record_replacement(&mut self, index: usize) {
+        let id = self.world.hosts[index].id;
+        self.change_policy(|policy| {
+            policy.replaced.insert(id);
         });
-        let request: SyncLog = serde_json::from_value(request).expect("a valid request");
-        self.hosts[sender].has_lied = true;
-        let id = self.world.hosts[sender].id;
-        for host in (0..self.hosts.len()).filter(|host| *host != sender) {
-            self.with(host, |alerter, moment| {
-                alerter.handle_sync(moment, id, &request)
-            });
-        }
     }
 
     pub(crate) fn partition(&mut self, side: &[usize]) {
@@ -372,7 +364,7 @@ impl Sim {
         for delivery in &self.deliveries {
             let alerts = &delivery.notification.alerts;
             text += &format!("{} s: host {} sent", delivery.second, delivery.sender);
-            for (alert, _) in alerts.iter().take(NAMED_MAX) {
+            for NotifiedAlert { alert, .. } in alerts.iter().take(NAMED_MAX) {
                 text += &format!(" [{} {}]", alert.state.name(), AlertKey::of(alert));
                 if let Some(reason) = alert.annotations.get(CLOSED_BECAUSE) {
                     text += &format!(" because {reason}");
@@ -389,13 +381,17 @@ impl Sim {
     /// Returns each alert in each message, and whether it was firing.
     pub(crate) fn messages(&self) -> impl Iterator<Item = (String, bool, &Delivery)> {
         self.deliveries.iter().flat_map(|delivery| {
-            delivery.notification.alerts.iter().map(move |(alert, _)| {
-                (
-                    format!("{} {}", alert.name, alert.node),
-                    alert.state.is_firing(),
-                    delivery,
-                )
-            })
+            delivery
+                .notification
+                .alerts
+                .iter()
+                .map(move |NotifiedAlert { alert, .. }| {
+                    (
+                        format!("{} {}", alert.name, alert.node),
+                        alert.state.is_firing(),
+                        delivery,
+                    )
+                })
         })
     }
 
@@ -409,7 +405,7 @@ impl Sim {
     /// Returns the text of the last alert that the receiver got.
     pub(crate) fn last_message(&self) -> &str {
         let delivery = self.deliveries.last().expect("a delivery");
-        &delivery.notification.alerts[0].0.message
+        &delivery.notification.alerts[0].alert.message
     }
 
     /// Calls `function` on a running host, starting its alerter from disk if necessary.

@@ -1,0 +1,376 @@
+//! Ends the episodes whose origins cannot.
+//!
+//! That takes another node's reading, or a statement: that a node was removed, renamed or
+//! reinstalled, or that a rule was removed. Not knowing a node closes nothing for a week.
+
+use super::opening::UNREACHABLE;
+use super::sync::Links;
+use super::view::View;
+use crate::active::ActiveRule;
+use crate::describe::Cause;
+use crate::episode::{End, Episode, EpisodeId, Kind};
+use crate::log::{Log, RETENTION};
+use crate::moment::is_live;
+use crate::rule::Scope;
+use crate::rules::Rules;
+use peermon_model::{Instant, MemberState, NodeEntry, Timestamp};
+use peermon_targets::Summary as Polled;
+use std::collections::{BTreeMap, BTreeSet};
+use std::time::Duration;
+
+/// Time for another node to take over a target or a rule, and to evaluate it.
+const HANDOVER: Duration = Duration::from_secs(30);
+/// Time for this node's table to agree with those of the others.
+const TABLE_LAG: Duration = Duration::from_secs(3);
+/// Time for a new rule to reach this node.
+const SETTINGS_LAG: Duration = Duration::from_secs(45);
+/// How long a minority waits before it closes an alert about the whole cluster.
+const MINORITY_WAIT: Duration = Duration::from_mins(15);
+/// How long the alerts of an ephemeral node outlast its entry in the table.
+const EPHEMERAL_WAIT: Duration = Duration::from_mins(10);
+
+#[derive(Debug, Default)]
+pub(super) struct Closer {
+    unobserved: BTreeMap<EpisodeId, Absence>,
+    /// The names of the alerts whose rules this node has seen being removed.
+    removed_rules: BTreeSet<String>,
+}
+
+#[derive(Clone, Copy, Debug)]
+struct Absence {
+    /// Since when the origin has had no reading.
+    since: Instant,
+    /// Since when no other node has had the alert either.
+    alone_since: Instant,
+    /// Since when the table has lacked the origin or the subject.
+    unlisted_since: Option<Instant>,
+}
+
+/// What a node can judge an episode by.
+pub(super) struct Evidence<'a, 'v> {
+    pub(super) view: &'a View<'v>,
+    pub(super) log: &'a Log,
+    pub(super) rules: &'a Rules,
+    pub(super) links: &'a Links,
+    /// The IDs of the pending and firing alerts that follow from this node's table.
+    pub(super) table_alerts: &'a BTreeSet<&'a str>,
+}
+
+/// When an episode ended, and why unless it recovered.
+type Verdict = (Timestamp, Option<Cause>);
+
+impl Closer {
+    /// Notes which names of alerts have just lost their last rule.
+    pub(super) fn handle_removed_rules(&mut self, names: BTreeSet<String>) {
+        self.removed_rules = names;
+    }
+
+    /// Returns the ends of the episodes that can be closed now. Those of other nodes are judged only
+    /// if this node follows them.
+    pub(super) fn judge(
+        &mut self,
+        evidence: &Evidence<'_, '_>,
+        follows_others: bool,
+    ) -> Vec<(EpisodeId, End)> {
+        let view = evidence.view;
+        let now = view.now();
+        let previous = std::mem::take(&mut self.unobserved);
+        let mut ends = Vec::new();
+        for episode in evidence.log.episodes().filter(|episode| episode.is_open()) {
+            if evidence.is_observed(episode) || !(follows_others || episode.id.origin == view.me())
+            {
+                continue;
+            }
+            let old = previous.get(&episode.id);
+            let is_alone = !evidence
+                .others(episode)
+                .any(|other| other.is_open() && evidence.is_observed(other));
+            let absence = Absence {
+                since: old.map_or(now, |old| old.since),
+                alone_since: old.filter(|_| is_alone).map_or(now, |old| old.alone_since),
+                unlisted_since: (!view.is_listed(episode))
+                    .then(|| old.and_then(|old| old.unlisted_since).unwrap_or(now)),
+            };
+            self.unobserved.insert(episode.id, absence);
+
+            if let Some((time, cause)) = self.verdict(evidence, episode, absence) {
+                let reason = cause.map(|cause| cause.reason().into());
+                let audible = view
+                    .muting(episode)
+                    .is_none()
+                    .then(|| time.since(episode.fired));
+                let end = end_of(view, episode, reason, audible);
+                ends.push((
+                    episode.id,
+                    End {
+                        time: time.max(episode.fired),
+                        ..end
+                    },
+                ));
+            }
+        }
+        ends
+    }
+
+    fn verdict(
+        &self,
+        evidence: &Evidence<'_, '_>,
+        episode: &Episode,
+        absence: Absence,
+    ) -> Option<Verdict> {
+        let view = evidence.view;
+        let now = view.now();
+        let is_rule_removed = !evidence.has_rule(episode)
+            && (self.removed_rules.contains(&episode.alert.name)
+                || now - absence.since >= SETTINGS_LAG);
+        let unlisted_max = if episode.is_ephemeral {
+            EPHEMERAL_WAIT
+        } else {
+            RETENTION
+        };
+        if is_rule_removed {
+            return Some((view.moment.wall, Some(Cause::RuleRemoved)));
+        } else if absence
+            .unlisted_since
+            .is_some_and(|since| now - since >= unlisted_max)
+        {
+            return Some((view.moment.wall, Some(Cause::NodeUnlisted)));
+        }
+
+        match episode.kind {
+            Kind::Own => {
+                let cause = evidence.judge_own(episode, absence);
+                let own_recovery = evidence
+                    .recovery(episode)
+                    .filter(|_| episode.id.origin == view.me());
+                own_recovery.or(cause.map(|cause| (view.moment.wall, Some(cause))))
+            }
+            Kind::Member => evidence.judge_member(episode, absence),
+            Kind::Target => evidence
+                .recovery(episode)
+                .or_else(|| evidence.judge_target(episode, absence)),
+            Kind::Cluster if !evidence.sees_cluster() => None,
+            Kind::Cluster => evidence
+                .recovery(episode)
+                .or_else(|| evidence.judge_cluster(episode, absence)),
+        }
+    }
+}
+
+impl Evidence<'_, '_> {
+    fn is_observed(&self, episode: &Episode) -> bool {
+        let origin = episode.id.origin;
+        let is_reachable =
+            episode.kind == Kind::Own || self.links.unreachable_for(self.view, origin).is_none();
+        episode.is_observed && self.view.is_up(origin) && is_reachable
+    }
+
+    /// Returns the other episodes of the same alert.
+    fn others(&self, episode: &Episode) -> impl Iterator<Item = &Episode> {
+        let all = self
+            .log
+            .episodes_of(&episode.alert.id)
+            .map(|held| &held.value);
+        all.filter(|other| other.id != episode.id)
+    }
+
+    /// Returns whether a rule can still raise the alert, even one that this node cannot compile.
+    fn has_rule(&self, episode: &Episode) -> bool {
+        let name = &episode.alert.name;
+        name == UNREACHABLE
+            || self.rules.named(name).next().is_some()
+            || self.view.policy.alert_names().any(|n| n == name)
+    }
+
+    fn judge_own(&self, episode: &Episode, absence: Absence) -> Option<Cause> {
+        let view = self.view;
+        let origin = episode.id.origin;
+        let alert = &episode.alert;
+        let is_about_origin = episode
+            .subject
+            .is_some_and(|subject| subject.node == origin);
+        if origin == view.me() {
+            // The rule has lost its alert, as it does with the state file.
+            let is_renamed = is_about_origin && alert.node != view.moment.name;
+            let has_waited = self.has_had_time(episode, view.now() - absence.since);
+            return is_renamed
+                .then_some(Cause::NodeRenamed)
+                .or(has_waited.then_some(Cause::MissingData));
+        } else if view.is_up(origin) {
+            return None;
+        }
+
+        match self.departure(episode, origin) {
+            Some(Cause::NodeRenamed) if !is_about_origin => {}
+            Some(cause) => return Some(cause),
+            None => {}
+        }
+        // A new installation must have had the time to raise the alert again.
+        let elapsed = view.now() - absence.since;
+        let successor = view
+            .member_named(&alert.node)
+            .filter(|node| is_about_origin && is_live(node));
+        let is_replaced = match successor {
+            Some(node) => {
+                self.links.is_current(view, node)
+                    && self
+                        .has_had_time(episode, elapsed.min(self.rules.time_live(view.now(), node)))
+            }
+            None => {
+                !is_about_origin
+                    && view.policy.replaced.contains(&origin)
+                    && self.has_had_time(episode, elapsed)
+            }
+        };
+        is_replaced.then_some(Cause::NodeReinstalled)
+    }
+
+    fn judge_member(&self, episode: &Episode, absence: Absence) -> Option<Verdict> {
+        let view = self.view;
+        let now = view.moment.wall;
+        if let Some(cause) = episode
+            .subject
+            .and_then(|subject| self.departure(episode, subject.node))
+        {
+            return Some((now, Some(cause)));
+        }
+
+        let mut rules = self
+            .rules
+            .named(&episode.alert.name)
+            .filter(|r| r.rule().scope() == Scope::Members);
+        let has_reading = view.now() - absence.since >= TABLE_LAG
+            && self.has_rule(episode)
+            && rules.all(|rule| rule.has_run() && rule.error().is_none());
+        if !has_reading || self.table_alerts.contains(episode.alert.id.as_str()) {
+            return None;
+        }
+        let Some(subject) = episode.subject else {
+            return self.sees_cluster().then_some((now, None));
+        };
+
+        // A node that has missed a member's stop lists it as down, which is no news.
+        let node = view.member_named(&episode.alert.node)?;
+        let incarnation = node.record.incarnation.0;
+        let is_news = match node.state {
+            MemberState::Alive => node.in_state >= TABLE_LAG,
+            MemberState::Left => incarnation >= subject.incarnation,
+            MemberState::Suspect => false,
+            MemberState::Down | MemberState::Stale => {
+                subject.incarnation != 0 && incarnation > subject.incarnation
+            }
+        };
+        is_news.then(|| (now - node.in_state.min(view.uptime), None))
+    }
+
+    fn judge_target(&self, episode: &Episode, absence: Absence) -> Option<Verdict> {
+        let view = self.view;
+        let origin = episode.id.origin;
+        if !self.has_had_time(episode, view.now() - absence.alone_since) {
+            return None;
+        }
+        let mut pollers = view
+            .moment
+            .members()
+            .filter(|node| is_live(node) && is_polled_by(node, episode))
+            .peekable();
+        let cause = if pollers.peek().is_some() {
+            // An origin that still polls the target ends the episode itself.
+            let has_answer = pollers.all(|node| {
+                self.links.is_current(view, node)
+                    && (node.record.id != origin || origin == view.me())
+            });
+            has_answer.then_some(None)?
+        } else if view.is_up(origin) {
+            Some(Cause::MissingData)
+        } else {
+            let departure = self.departure(episode, origin);
+            Some(departure.filter(|cause| *cause != Cause::NodeRenamed)?)
+        };
+        Some((view.moment.wall, cause))
+    }
+
+    fn judge_cluster(&self, episode: &Episode, absence: Absence) -> Option<Verdict> {
+        let view = self.view;
+        let mut rules = self.rules.named(&episode.alert.name);
+        let is_failing = rules.any(|rule| rule.error().is_some());
+        let owner = self.rules.owner().and_then(|id| view.node(id));
+        let has_answer =
+            !is_failing && owner.is_none_or(|owner| self.links.is_current(view, owner));
+        (has_answer && self.has_had_time(episode, view.now() - absence.alone_since))
+            .then_some((view.moment.wall, None))
+    }
+
+    /// Returns the recovery that another node has read, unless some node still has the alert.
+    fn recovery(&self, episode: &Episode) -> Option<Verdict> {
+        if self
+            .others(episode)
+            .any(|other| other.is_open() && self.is_observed(other))
+        {
+            return None;
+        }
+        let same = self
+            .others(episode)
+            .filter(|other| episode.is_same_event(other) && other.witnesses.is_empty());
+        let ends = same.filter_map(|other| other.end.as_ref());
+        let recoveries = ends.filter(|end| end.reason.is_none() && end.time > episode.fired);
+        recoveries.map(|end| (end.time, None)).next()
+    }
+
+    /// Like [`View::departure`], except for a name that this node may have from an older record.
+    fn departure(&self, episode: &Episode, member: peermon_model::NodeId) -> Option<Cause> {
+        let seen = episode.subject.filter(|subject| subject.node == member);
+        let is_newer = |node: &NodeEntry| {
+            seen.is_some_and(|seen| node.record.incarnation.0 > seen.incarnation)
+        };
+        let cause = self.view.departure(member, &episode.alert.node)?;
+        (cause != Cause::NodeRenamed || self.view.node(member).is_some_and(is_newer))
+            .then_some(cause)
+    }
+
+    /// Returns whether this node's view can stand for the whole cluster's.
+    fn sees_cluster(&self) -> bool {
+        let view = self.view;
+        let is_minority = view
+            .minority_since
+            .is_some_and(|since| view.now() - since < MINORITY_WAIT);
+        !is_minority && !view.moment.table.nodes.iter().any(|node| node.awaited)
+    }
+
+    /// Returns whether a node that took over `elapsed` ago would have raised the alert.
+    fn has_had_time(&self, episode: &Episode, elapsed: Duration) -> bool {
+        let delay = |active: &ActiveRule| {
+            let rule = active.rule();
+            let evaluation = match rule.scope() {
+                Scope::Cluster => active.interval(),
+                Scope::Local | Scope::Members => rule.window(),
+            };
+            rule.rule().hold.get().saturating_add(evaluation)
+        };
+        let delay = self.rules.named(&episode.alert.name).map(delay).max();
+        elapsed.saturating_sub(HANDOVER) > delay.unwrap_or_default()
+    }
+}
+
+/// Returns an end at the present time. The episode is owed to the receivers for whose group wait it
+/// was `audible`, as Alertmanager sends no alert that ends within that wait.
+pub(super) fn end_of(
+    view: &View<'_>,
+    episode: &Episode,
+    reason: Option<String>,
+    audible: Option<Duration>,
+) -> End {
+    let receivers = view.policy.receivers.iter().filter(|(_, routing)| {
+        routing.accepts(&episode.alert) && audible >= Some(routing.group_wait.get())
+    });
+    End {
+        time: view.moment.wall.max(episode.alert.since),
+        reason,
+        owed: receivers.map(|(name, _)| name.clone()).collect(),
+    }
+}
+
+/// Returns whether a node may poll the target that an episode is about. False positives are possible.
+pub(super) fn is_polled_by(node: &NodeEntry, episode: &Episode) -> bool {
+    Polled::may_poll(node, [&episode.alert.node])
+}

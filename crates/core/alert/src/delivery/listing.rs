@@ -1,0 +1,128 @@
+//! The list of the cluster's alerts.
+
+use super::Delivery;
+use super::view::View;
+use crate::episode::{Episode, Kind};
+use crate::moment::is_live;
+use crate::rule::Scope;
+use crate::rules::Rules;
+use crate::summary::Summary;
+use peermon_api::{Alert, AlertList, AlertState};
+use peermon_model::{MemberState, NodeEntry};
+use std::cmp::Reverse;
+use std::collections::BTreeMap;
+
+/// Lists the known alerts, most severe first. A `local` list has only what this node evaluates.
+pub(super) fn list(
+    delivery: &Delivery,
+    view: &View<'_>,
+    rules: &Rules,
+    is_local: bool,
+) -> AlertList {
+    let mut alerts = BTreeMap::new();
+    let mut add = |alert: &Alert, muting: Option<String>| {
+        let alert = Alert {
+            suppressed: alert.suppressed.clone().or(muting),
+            ..alert.clone()
+        };
+        let old = alerts.get(&alert.id);
+        if old.is_none_or(|old| urgency(old) < urgency(&alert)) {
+            alerts.insert(alert.id.clone(), alert);
+        }
+    };
+
+    for episode in delivery.log.episodes() {
+        let is_wanted = episode.id.origin == view.me() || !is_local;
+        // This node's own table tells the state of members.
+        if is_wanted
+            && episode.is_open()
+            && episode.kind != Kind::Member
+            && !episode.is_refuted(view.moment.table)
+        {
+            add(
+                &episode.alert,
+                absence(view, episode).or_else(|| view.silence_of(episode)),
+            );
+        }
+    }
+    for active in rules.iter() {
+        let is_from_table = active.rule().scope() == Scope::Members;
+        let origin = (!is_from_table).then(|| view.me());
+        let firing = active.tracker().firing(view.local_time);
+        let firing = firing.filter(|firing| is_from_table || firing.holds_for.is_some());
+        let pending = active
+            .alerts()
+            .filter(|alert| alert.state == AlertState::Pending);
+        for alert in firing.map(|firing| firing.alert).chain(pending) {
+            add(alert, view.silence(alert, origin, None));
+        }
+    }
+    if !is_local {
+        for alert in delivery.opener.unreachable() {
+            add(alert, view.silence(alert, None, None));
+        }
+        for (origin, alert) in delivery
+            .links
+            .pending()
+            .filter(|(origin, _)| view.is_up(*origin))
+        {
+            add(alert, view.silence(alert, Some(origin), None));
+        }
+    }
+
+    let mut alerts = Vec::from_iter(alerts.into_values());
+    alerts.sort_by_cached_key(|alert| {
+        (
+            Reverse(urgency(alert)),
+            alert.name.clone(),
+            alert.node.clone(),
+        )
+    });
+    let others = view
+        .moment
+        .members()
+        .filter(|node| !is_local && node.record.id != view.me());
+    let unknown = others.filter(|node| has_unknown_alerts(delivery, view, node));
+    AlertList {
+        alerts,
+        unreachable: unknown.map(|node| node.record.name.to_string()).collect(),
+    }
+}
+
+fn urgency(alert: &Alert) -> impl Ord + use<> {
+    (
+        alert.state.is_firing(),
+        alert.suppressed.is_none(),
+        alert.severity,
+    )
+}
+
+/// Says why an alert that only its origin can observe is not repeated or resolved.
+fn absence(view: &View<'_>, episode: &Episode) -> Option<String> {
+    let origin = episode.id.origin;
+    let is_about_origin = episode
+        .subject
+        .is_some_and(|subject| subject.node == origin);
+    if view.is_up(origin) || !(episode.kind == Kind::Own || is_about_origin) {
+        return None;
+    }
+    let reason = match view.node(origin).map(|node| node.state) {
+        Some(MemberState::Left) => "node is stopped",
+        Some(_) => "node is down",
+        None => "node is not listed",
+    };
+    Some(reason.into())
+}
+
+fn has_unknown_alerts(delivery: &Delivery, view: &View<'_>, node: &NodeEntry) -> bool {
+    let id = node.record.id;
+    let has_alerts = Summary::of(node).is_some_and(|summary| summary.firing);
+    let is_known = if is_live(node) {
+        delivery.links.is_current(view, node)
+            && delivery.links.incomplete().all(|other| other != id)
+    } else {
+        let holder_of_name = view.member_named(node.record.name.as_str());
+        delivery.log.knows_of(id) || holder_of_name.is_some_and(|other| other.record.id != id)
+    };
+    has_alerts && !is_known
+}

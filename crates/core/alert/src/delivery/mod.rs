@@ -1,0 +1,547 @@
+//! From the alerts of rules to the messages that receivers get.
+//!
+//! | Module | Decides |
+//! | --- | --- |
+//! | `opening` | When this node's episodes begin and end |
+//! | `sync` | What is copied between nodes |
+//! | `closing` | When an episode ends whose origin cannot say so |
+//! | `plan` | What a receiver is owed about one alert |
+//! | `outbox`, `pace` | When that is sent, and with which other alerts |
+//! | `leases`, `notifier` | Which node sends it |
+//! | `retention` | When an episode leaves the log |
+//!
+//! See `docs/decisions/0025-alert-delivery.md`.
+
+mod closing;
+mod leases;
+mod listing;
+mod notifier;
+mod opening;
+mod outbox;
+mod pace;
+mod plan;
+mod retention;
+mod roles;
+mod sync;
+mod view;
+
+pub(crate) use leases::SavedLease;
+pub use leases::{ClaimAlerts, ClaimReply};
+pub use notifier::ReceiverStatus;
+pub use opening::UNREACHABLE;
+pub(crate) use roles::Roles;
+pub use sync::SyncLog;
+pub(crate) use view::View;
+
+use crate::active::ActiveRule;
+use crate::config::Policy;
+use crate::episode::{Kind, Run};
+use crate::log::{Changes, Delta, Log, MessageSubject, Stream};
+use crate::moment::Moment;
+use crate::protocol::{AttemptId, Note, Output, SendOutcome};
+use crate::rule::Scope;
+use crate::rules::Rules;
+use closing::{Closer, Evidence};
+use leases::Leases;
+use notifier::{Notifier, Shared};
+use opening::Opener;
+use peermon_api::{Alert, AlertList};
+use peermon_model::memory::Ledger;
+use peermon_model::pull::Progress;
+use peermon_model::{Instant, NodeEntry, NodeId};
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
+use std::time::Duration;
+use sync::{Links, Own, PAGE_BYTES};
+
+/// The time between reviews of all episodes. Between them, only those that change are looked at.
+const ROUND: Duration = Duration::from_millis(900);
+/// The time between removals of old records, and the number of changes that brings one forward.
+const EXPIRY_INTERVAL: Duration = Duration::from_mins(1);
+const EXPIRY_CHANGES: u64 = 8_192;
+
+/// One node's part in the delivery of alerts.
+#[derive(Debug)]
+pub(crate) struct Delivery {
+    log: Log,
+    opener: Opener,
+    closer: Closer,
+    roles: Roles,
+    links: Links,
+    leases: Leases,
+    notifiers: BTreeMap<String, Notifier>,
+    next_round: Instant,
+    /// When old records were last removed, and the log's serial number then.
+    expired: (Instant, u64),
+    /// When this node last had a use for the episodes of others.
+    kept_at: Instant,
+    started: Instant,
+}
+
+impl Delivery {
+    pub(crate) fn new(
+        moment: &Moment<'_>,
+        run: Run,
+        log: Changes,
+        leases: Vec<SavedLease>,
+        ledger: &Ledger,
+    ) -> Delivery {
+        let (now, me) = (moment.now, moment.table.me);
+        let mut log = Log::new(now, me, run, log, ledger);
+        Delivery {
+            leases: Leases::new(now, me, leases, &mut log),
+            log,
+            opener: Opener::default(),
+            closer: Closer::default(),
+            roles: Roles::new(me),
+            links: Links::new(run),
+            notifiers: BTreeMap::new(),
+            next_round: now,
+            expired: (now, 0),
+            kept_at: now,
+            started: now,
+        }
+    }
+
+    pub(crate) fn roles(&self) -> &Roles {
+        &self.roles
+    }
+
+    /// Returns the log, to save it.
+    pub(crate) fn log(&mut self) -> &mut Log {
+        &mut self.log
+    }
+
+    pub(crate) fn take_unsaved_leases(&mut self, is_complete: bool) -> Vec<SavedLease> {
+        self.leases.take_unsaved(is_complete)
+    }
+
+    pub(crate) fn take_rejected(&mut self) -> usize {
+        self.links.take_rejected()
+    }
+
+    pub(crate) fn handle_policy(&mut self, old: &Policy, new: &Policy) {
+        if old.rules != new.rules {
+            let remaining = BTreeSet::from_iter(new.alert_names());
+            let removed = old.alert_names().filter(|name| !remaining.contains(name));
+            self.closer.handle_removed_rules(removed.cloned().collect());
+        }
+        let removed = self
+            .notifiers
+            .extract_if(.., |name, _| !new.receivers.contains_key(name));
+        for (name, notifier) in removed {
+            notifier.close(&mut self.leases);
+            self.log.retain_receivers(|receiver| receiver != name);
+        }
+        for name in new.receivers.keys() {
+            self.notifiers
+                .entry(name.clone())
+                .or_insert_with(|| Notifier::new(name));
+        }
+        self.next_round = Instant::ZERO;
+    }
+
+    pub(crate) fn handle_receiver_change(&mut self, receiver: &str) {
+        if let Some(notifier) = self.notifiers.get_mut(receiver) {
+            notifier.handle_new_settings();
+        }
+    }
+
+    pub(crate) fn handle_revoked(&mut self, now: Instant, revoked: &BTreeSet<NodeId>) {
+        self.log.withdraw(now, revoked);
+        self.links.restart();
+        self.next_round = Instant::ZERO;
+    }
+
+    pub(crate) fn assign(
+        &mut self,
+        moment: &Moment<'_>,
+        eligible: BTreeMap<String, Vec<&NodeEntry>>,
+    ) {
+        self.roles.assign(moment, eligible);
+    }
+
+    /// Takes the alerts that this node's rules have just resolved, and follows those that fire.
+    pub(crate) fn follow_rules<'a>(
+        &mut self,
+        view: &View<'_>,
+        rules: &Rules,
+        resolved: impl Iterator<Item = &'a Alert>,
+        outputs: &mut Vec<Output>,
+    ) {
+        self.log.update_budget();
+        if view.revoked.contains(&view.me()) {
+            return self.opener.close_all(view, &mut self.log);
+        }
+        let is_holder = self.roles.is_holder();
+        let unreachable = self.opener.follow_links(view, &self.links);
+        let is_resolved = |alert: &&Alert| !alert.state.is_firing();
+        self.opener.end(view, resolved, &mut self.log);
+        self.opener.end(
+            view,
+            unreachable.iter().map(|alert| &**alert).filter(is_resolved),
+            &mut self.log,
+        );
+        outputs.extend(
+            unreachable
+                .into_iter()
+                .filter(|_| is_holder)
+                .map(Output::Record),
+        );
+        self.opener
+            .follow_rules(view, rules, is_holder, &mut self.log);
+    }
+
+    /// Advances everything else. Until it `is_ready`, the node sends no message.
+    pub(crate) fn step(
+        &mut self,
+        view: &View<'_>,
+        rules: &Rules,
+        is_ready: bool,
+        outputs: &mut Vec<Output>,
+    ) {
+        let now = view.now();
+        let is_round = now >= self.next_round;
+        if is_round {
+            self.next_round = now + ROUND;
+            self.review(view, rules, outputs);
+        }
+        self.leases.expire(view, &mut self.log);
+
+        let mut changed = self.log.take_changed();
+        let mut shared = Shared {
+            log: &mut self.log,
+            leases: &mut self.leases,
+            links: &mut self.links,
+            outputs,
+        };
+        for (name, notifier) in &mut self.notifiers {
+            let is_sender = is_ready && self.roles.position(name).is_some();
+            notifier.plan(view, is_sender, &changed, is_round, &mut shared);
+            let senders = if is_sender {
+                self.roles.senders(name)
+            } else {
+                &[]
+            };
+            notifier.step(view, senders, &mut shared);
+        }
+
+        if is_round {
+            changed.extend(self.log.alerts().cloned());
+        }
+        self.finish_settled(view, &changed);
+        self.start_exchanges(view, outputs);
+    }
+
+    /// Returns the digest of this node's episodes, which is 0 if it has none, and whether any is open
+    /// that other nodes cannot tell from the table.
+    pub(crate) fn summary(&self, me: NodeId) -> (u32, bool) {
+        let mut own = self.log.episodes_from(me).peekable();
+        let digest = match own.peek() {
+            Some(_) => (self.log.run().0 as u32)
+                .wrapping_add(self.opener.changes())
+                .max(1),
+            None => 0,
+        };
+        (
+            digest,
+            own.any(|episode| episode.is_open() && episode.kind != Kind::Member),
+        )
+    }
+
+    pub(crate) fn handle_sync(
+        &mut self,
+        view: &View<'_>,
+        rules: &Rules,
+        peer: NodeId,
+        request: &SyncLog,
+    ) -> SyncLog {
+        self.receive(view, peer, request);
+        let own = Own {
+            log: &self.log,
+            roles: &self.roles,
+            attempts: self.leases.in_progress(),
+            table: view.moment.table,
+        };
+        let mut reply = self.links.reply(view.now(), peer, own);
+        if request.wants_pending {
+            let rules = rules
+                .iter()
+                .filter(|active| active.rule().scope() != Scope::Members);
+            reply.add_pending(rules.flat_map(ActiveRule::alerts));
+        }
+        reply
+    }
+
+    pub(crate) fn handle_sync_reply(
+        &mut self,
+        view: &View<'_>,
+        peer: NodeId,
+        reply: Option<&SyncLog>,
+    ) -> Option<Output> {
+        let progress = match reply {
+            Some(reply) if self.receive(view, peer, reply) => Progress::Complete,
+            Some(_) => Progress::Partial,
+            None => Progress::Failed,
+        };
+        let own = Own {
+            log: &self.log,
+            roles: &self.roles,
+            attempts: self.leases.in_progress(),
+            table: view.moment.table,
+        };
+        self.links.finish(view, peer, progress, own)
+    }
+
+    pub(crate) fn handle_claim(
+        &mut self,
+        view: &View<'_>,
+        peer: NodeId,
+        claim: &ClaimAlerts,
+    ) -> ClaimReply {
+        let receiver = &claim.intent.receiver;
+        let Some(notifier) = self.notifiers.get_mut(receiver) else {
+            return ClaimReply::default();
+        };
+        // Any other node gets the same answer, because it may be right about who the senders are.
+        let is_believed =
+            self.roles.sends_to(peer).contains(receiver) && !view.revoked.contains(&peer);
+        let mut refused = notifier.handle_claim(view.me(), peer, claim, is_believed);
+
+        let leased = self.leases.leased(receiver, Some(peer));
+        let stream = Stream {
+            node: peer,
+            token: claim.cursor.token,
+        };
+        let position = claim.cursor.position(self.log.run());
+        let mut news = Delta::default();
+        for claimed in &claim.intent.alerts {
+            let subject = MessageSubject {
+                receiver,
+                alert: &claimed.alert,
+                episode: claimed.episode,
+                is_firing: claim.intent.is_firing,
+                count: claimed.count,
+            };
+            if self
+                .log
+                .find_news(stream, position, &subject, &mut news, PAGE_BYTES)
+                || leased.contains(subject.alert)
+            {
+                refused.insert(claimed.alert.clone());
+            }
+        }
+
+        let reply = ClaimReply {
+            refused,
+            news: news.changes,
+        };
+        if is_believed {
+            self.leases.grant(view.now(), peer, claim, &reply);
+        }
+        reply
+    }
+
+    pub(crate) fn handle_claim_reply(
+        &mut self,
+        view: &View<'_>,
+        peer: NodeId,
+        attempt: AttemptId,
+        reply: Option<&ClaimReply>,
+    ) {
+        if let Some(reply) = reply {
+            self.links
+                .receive_news(view, &self.roles, &mut self.log, peer, &reply.news);
+        }
+        for notifier in self.notifiers.values_mut() {
+            notifier.handle_claim_reply(view.now(), peer, attempt, reply);
+        }
+    }
+
+    pub(crate) fn handle_sent(
+        &mut self,
+        view: &View<'_>,
+        attempt: AttemptId,
+        outcome: SendOutcome,
+        outputs: &mut Vec<Output>,
+    ) {
+        let mut shared = Shared {
+            log: &mut self.log,
+            leases: &mut self.leases,
+            links: &mut self.links,
+            outputs,
+        };
+        if let Some(notifier) = self.notifiers.values_mut().find(|n| n.has_attempt(attempt)) {
+            notifier.handle_sent(view, attempt, outcome, &mut shared);
+        }
+    }
+
+    pub(crate) fn handle_probe(&mut self, now: Instant, receiver: &str, outcome: SendOutcome) {
+        if let Some(notifier) = self.notifiers.get_mut(receiver) {
+            notifier.handle_probe(now, outcome);
+        }
+    }
+
+    /// Starts what brings [`Delivery::list`] up to date. `is_new_list` also asks for pending alerts.
+    pub(crate) fn refresh(&mut self, view: &View<'_>, is_new_list: bool) -> Vec<Output> {
+        self.roles.start_reading(view.now());
+        if is_new_list {
+            self.links.refresh(view, &self.roles);
+        }
+        let mut outputs = Vec::new();
+        self.start_exchanges(view, &mut outputs);
+        outputs
+    }
+
+    pub(crate) fn is_refreshing(&self) -> bool {
+        self.links.is_busy()
+    }
+
+    pub(crate) fn list(&self, view: &View<'_>, rules: &Rules, is_local: bool) -> AlertList {
+        listing::list(self, view, rules, is_local)
+    }
+
+    /// Returns the state of the receivers to which this node sends.
+    pub(crate) fn receivers(&self, now: Instant) -> BTreeMap<String, ReceiverStatus> {
+        let notifiers = self
+            .notifiers
+            .iter()
+            .filter(|(name, _)| self.roles.position(name).is_some());
+        notifiers
+            .map(|(name, notifier)| (name.clone(), notifier.status(now)))
+            .collect()
+    }
+
+    /// Returns the receivers that have no sender, if this node is the one to report that.
+    pub(crate) fn without_senders(&self) -> impl Iterator<Item = &String> {
+        let names = self
+            .notifiers
+            .keys()
+            .filter(|_| self.roles.is_first_keeper());
+        names.filter(|name| self.roles.senders(name).is_empty())
+    }
+
+    /// Describes the alerts that have no room in the log.
+    pub(crate) fn exceeded_limits(&self, view: &View<'_>) -> Vec<String> {
+        let own = self.opener.refused().describe();
+        let peers = self.links.incomplete().filter_map(|id| view.node(id));
+        let peers = peers.map(|node| format!("some alerts from {}", node.record.name));
+        let all = own.chain(peers.filter(|_| self.roles.is_holder()));
+        all.map(|alerts| format!("{alerts} are not sent, because the memory for alerts is full"))
+            .collect()
+    }
+
+    fn receive(&mut self, view: &View<'_>, peer: NodeId, message: &SyncLog) -> bool {
+        let is_complete = self
+            .links
+            .receive(view, &self.roles, &mut self.log, peer, message);
+        if is_complete {
+            self.leases.release(
+                view.now(),
+                peer,
+                message.run,
+                &message.attempts,
+                &mut self.log,
+            );
+        }
+        is_complete
+    }
+
+    fn start_exchanges(&mut self, view: &View<'_>, outputs: &mut Vec<Output>) {
+        let own = Own {
+            log: &self.log,
+            roles: &self.roles,
+            attempts: self.leases.in_progress(),
+            table: view.moment.table,
+        };
+        self.links.step(view, own, outputs);
+    }
+
+    fn finish_settled(&mut self, view: &View<'_>, alerts: &BTreeSet<String>) {
+        for id in retention::settled(view, alerts.iter(), &self.log) {
+            self.log.finish(view.now(), id);
+        }
+    }
+
+    /// Does what depends on time, on the table or on the settings, and not on a change of the log.
+    fn review(&mut self, view: &View<'_>, rules: &Rules, outputs: &mut Vec<Output>) {
+        let now = view.now();
+        self.roles.expire(now);
+        self.links.expire(view, &self.roles);
+        self.opener.review(view, &mut self.log, outputs);
+        self.close_unobserved(view, rules, outputs);
+        if retention::enforce_limits(view, &mut self.log, outputs) {
+            self.opener.note_change();
+        }
+
+        if self.roles.keeps_episodes() {
+            self.kept_at = now;
+        }
+        let (time, serial) = self.expired;
+        if now - time >= EXPIRY_INTERVAL || self.log.serial() - serial >= EXPIRY_CHANGES {
+            self.expired = (now, self.log.serial());
+            self.log.expire(now, &|id| view.node(id).is_some());
+            self.drop_handed_over(view);
+        }
+    }
+
+    fn close_unobserved(&mut self, view: &View<'_>, rules: &Rules, outputs: &mut Vec<Output>) {
+        let from_table = rules
+            .iter()
+            .filter(|active| active.rule().scope() == Scope::Members);
+        let table_alerts = from_table.flat_map(|active| active.tracker().observed_alerts());
+        let table_alerts = table_alerts.chain(self.opener.unreachable());
+        let evidence = Evidence {
+            view,
+            log: &self.log,
+            rules,
+            links: &self.links,
+            table_alerts: &table_alerts.map(|alert| alert.id.as_str()).collect(),
+        };
+        for (id, end) in self.closer.judge(&evidence, self.roles.keeps_episodes()) {
+            let is_own = id.origin == view.me();
+            if is_own {
+                self.opener.note_change();
+            }
+            self.log.update_episode(view.now(), &id, |episode| {
+                // Each node's own evaluation records the end of what follows from the table.
+                if episode.kind != Kind::Member && (is_own || self.roles.is_holder()) {
+                    let reason = end
+                        .reason
+                        .as_deref()
+                        .unwrap_or("the node that took over does not have it");
+                    outputs.push(Output::Note(
+                        Arc::clone(&episode.alert),
+                        Note::Closed(reason.into()),
+                    ));
+                }
+                episode.end = Some(end);
+            });
+        }
+    }
+
+    /// Removes the records that this node needed for a role that it no longer has.
+    fn drop_handed_over(&mut self, view: &View<'_>) {
+        let now = view.now();
+        let own = Own {
+            log: &self.log,
+            roles: &self.roles,
+            attempts: self.leases.in_progress(),
+            table: view.moment.table,
+        };
+        let is_due = now - self.started >= roles::HANDOVER && self.log.has_foreign_records();
+        if !is_due || !self.links.has_handed_over(view.me(), own) {
+            return;
+        }
+
+        let recent = self.roles.sends_to(view.me());
+        self.log.retain_receivers(|name| {
+            let has_no_sender =
+                self.notifiers.contains_key(name) && self.roles.senders(name).is_empty();
+            recent.contains(name) || has_no_sender
+        });
+        if now - self.kept_at >= roles::HANDOVER {
+            self.log.remove_foreign_episodes();
+        }
+    }
+}

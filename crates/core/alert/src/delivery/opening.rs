@@ -1,0 +1,494 @@
+//! Keeps this node's episodes in step with the alerts of its rules. Only a reading opens one.
+
+use super::closing::{end_of, is_polled_by};
+use super::sync::Links;
+use super::view::View;
+use crate::clock::distance;
+use crate::describe::{CLOSED_BECAUSE, Cause};
+use crate::episode::{Episode, EpisodeId, Kind, Sighting};
+use crate::fairness::Excess;
+use crate::log::Log;
+use crate::protocol::{Note, Output};
+use crate::rule::{CompiledRule, Scope};
+use crate::rules::Rules;
+use crate::tracker::Firing;
+use peermon_api::{Alert, AlertState};
+use peermon_model::{Instant, NodeId};
+use std::collections::BTreeMap;
+use std::sync::Arc;
+use std::time::Duration;
+
+/// The name of the alert that stands for those that a node cannot report.
+pub const UNREACHABLE: &str = "alerts-unreachable";
+
+/// Time for this node's table and readings to follow the end of a partition.
+const SETTLE: Duration = Duration::from_secs(20);
+/// Members that are lost for the same reason are noticed within this time of each other.
+const SAME_CAUSE: Duration = Duration::from_secs(10);
+/// An alert keeps the start by this node's clock if the agreed clock differs by less.
+const CLOCK_TOLERANCE: Duration = Duration::from_secs(2);
+
+#[derive(Debug, Default)]
+pub(super) struct Opener {
+    /// By the ID of the alert.
+    open: BTreeMap<String, Open>,
+    /// The alerts whose episodes another node has ended, and until when they are not opened again.
+    paused: BTreeMap<String, Instant>,
+    /// The alerts about the nodes that cannot be asked for theirs.
+    unreachable: BTreeMap<NodeId, Arc<Alert>>,
+    /// The alerts that had no room at the last step.
+    refused: Excess,
+    /// Counts the changes that other nodes must fetch.
+    changes: u32,
+    pass: u64,
+}
+
+/// What this node remembers about one of its open episodes.
+#[derive(Debug)]
+struct Open {
+    id: EpisodeId,
+    /// The rule's alert from which the episode was last written.
+    source: Option<Arc<Alert>>,
+    opened: Instant,
+    muting: Option<String>,
+    /// Since when it has not been muted, and the longest earlier time for which it was not.
+    audible_since: Option<Instant>,
+    audible_before: Duration,
+    /// Since when its witnesses have been out of date.
+    doubted_since: Option<Instant>,
+    /// The last pass in which its alert fired.
+    pass: u64,
+}
+
+/// A firing alert, and what its rule says about who can observe it.
+struct Candidate<'a> {
+    firing: Firing<'a>,
+    rule: Option<&'a CompiledRule>,
+}
+
+impl Opener {
+    /// Returns a number that changes with this node's episodes.
+    pub(super) fn changes(&self) -> u32 {
+        self.changes
+    }
+
+    pub(super) fn note_change(&mut self) {
+        self.changes = self.changes.wrapping_add(1);
+    }
+
+    pub(super) fn refused(&self) -> &Excess {
+        &self.refused
+    }
+
+    pub(super) fn unreachable(&self) -> impl Iterator<Item = &Arc<Alert>> {
+        self.unreachable.values()
+    }
+
+    /// Ends the episodes of alerts that a rule has resolved or closed.
+    pub(super) fn end<'a>(
+        &mut self,
+        view: &View<'_>,
+        alerts: impl Iterator<Item = &'a Alert>,
+        log: &mut Log,
+    ) {
+        for alert in alerts {
+            let Some(open) = self
+                .open
+                .remove(&alert.id)
+                .or_else(|| self.adopt(view, alert, log))
+            else {
+                continue;
+            };
+            let reason = alert.annotations.get(CLOSED_BECAUSE).cloned();
+            let is_statement = reason
+                .as_deref()
+                .is_some_and(|r| r != Cause::MissingData.reason());
+            let audible = open.audible(view.now());
+            self.update(view, log, open.id, |episode| {
+                if !is_statement && has_lost_sight(view, episode) {
+                    episode.is_observed = false;
+                } else if episode.is_open() {
+                    episode.end = Some(end_of(view, episode, reason, audible));
+                }
+            });
+        }
+    }
+
+    /// Raises and resolves [`UNREACHABLE`]. Returns the alerts that have changed.
+    pub(super) fn follow_links(&mut self, view: &View<'_>, links: &Links) -> Vec<Arc<Alert>> {
+        let mut previous = std::mem::take(&mut self.unreachable);
+        let mut changes = Vec::new();
+        for (node, duration) in links.unreachable(view) {
+            let alert = previous.remove(&node.record.id).unwrap_or_else(|| {
+                let alert = Arc::new(unreachable_alert(view, node.record.name.as_str(), duration));
+                changes.push(Arc::clone(&alert));
+                alert
+            });
+            self.unreachable.insert(node.record.id, alert);
+        }
+        for mut alert in previous.into_values() {
+            Arc::make_mut(&mut alert).state = AlertState::Resolved;
+            changes.push(alert);
+        }
+        changes
+    }
+
+    /// Opens and updates the episodes of the alerts that fire. All nodes see the same table, so only
+    /// senders and keepers open those that follow from it.
+    pub(super) fn follow_rules(
+        &mut self,
+        view: &View<'_>,
+        rules: &Rules,
+        is_holder: bool,
+        log: &mut Log,
+    ) {
+        self.pass += 1;
+        self.refused = Excess::default();
+        for active in rules.iter() {
+            let rule = active.rule();
+            for firing in active.tracker().firing(view.local_time) {
+                let may_open = is_holder || rule.scope() != Scope::Members;
+                self.follow(
+                    view,
+                    &Candidate {
+                        firing,
+                        rule: Some(rule),
+                    },
+                    may_open,
+                    log,
+                );
+            }
+        }
+        for (node, alert) in self.unreachable.clone() {
+            let firing = Firing {
+                alert: &alert,
+                member: Some(node),
+                holds_for: Some(view.local_time.since(alert.since)),
+                is_observed: true,
+            };
+            self.follow(view, &Candidate { firing, rule: None }, is_holder, log);
+        }
+    }
+
+    /// Does what can wait for a second: follows silences, and gives up the episodes that no rule has.
+    pub(super) fn review(&mut self, view: &View<'_>, log: &mut Log, outputs: &mut Vec<Output>) {
+        let now = view.now();
+        self.paused.retain(|_, until| now < *until);
+        self.open.retain(|_, open| open.pass == self.pass);
+        for open in self.open.values_mut() {
+            if let Some(episode) = log.episode(&open.id) {
+                open.follow_muting(view, episode, outputs);
+            }
+        }
+
+        let abandoned = log.episodes_from(view.me()).filter(|episode| {
+            let followed = self.open.get(&episode.alert.id);
+            episode.is_open()
+                && episode.is_observed
+                && followed.is_none_or(|open| open.id != episode.id)
+        });
+        for id in Vec::from_iter(abandoned.map(|episode| episode.id)) {
+            self.update(view, log, id, |episode| episode.is_observed = false);
+        }
+    }
+
+    /// Ends all episodes of a node that has been revoked.
+    pub(super) fn close_all(&mut self, view: &View<'_>, log: &mut Log) {
+        self.open.clear();
+        let open = log
+            .episodes_from(view.me())
+            .filter(|episode| episode.is_open());
+        for id in Vec::from_iter(open.map(|episode| episode.id)) {
+            self.update(view, log, id, |episode| {
+                let reason = Some(Cause::NodeRevoked.reason().into());
+                episode.end = Some(end_of(view, episode, reason, None));
+            });
+        }
+    }
+
+    fn follow(
+        &mut self,
+        view: &View<'_>,
+        candidate: &Candidate<'_>,
+        may_open: bool,
+        log: &mut Log,
+    ) {
+        let alert = candidate.firing.alert;
+        if !self.open.contains_key(&alert.id) {
+            let Some(open) = self
+                .adopt(view, alert, log)
+                .or_else(|| self.begin(view, candidate, may_open, log))
+            else {
+                return;
+            };
+            self.open.insert(alert.id.clone(), open);
+        }
+
+        let open = self.open.get_mut(&alert.id).expect("it was just found");
+        open.pass = self.pass;
+        let Some(episode) = log.episode(&open.id).filter(|episode| episode.is_open()) else {
+            // That node may know better, and this node's readings may be about to agree.
+            self.open.remove(&alert.id);
+            self.paused.insert(alert.id.clone(), view.now() + SETTLE);
+            return;
+        };
+        if let Some(revised) = open.revise(view, candidate, episode) {
+            self.update(view, log, revised.id, |episode| *episode = revised);
+        }
+    }
+
+    /// Continues an episode from before a restart, or from before its target moved away and back.
+    fn adopt(&self, view: &View<'_>, alert: &Alert, log: &Log) -> Option<Open> {
+        let mut episodes = log.episodes_of(&alert.id).map(|held| &held.value);
+        let episode =
+            episodes.find(|episode| episode.id.origin == view.me() && episode.is_open())?;
+        let mut open = Open::new(view, episode);
+        open.muting = view.muting(episode);
+        if open.muting.is_none() {
+            open.audible_before = Duration::MAX;
+        }
+        Some(open)
+    }
+
+    fn begin(
+        &mut self,
+        view: &View<'_>,
+        candidate: &Candidate<'_>,
+        may_open: bool,
+        log: &mut Log,
+    ) -> Option<Open> {
+        let Firing {
+            alert,
+            member,
+            holds_for,
+            ..
+        } = candidate.firing;
+        let holds_for = holds_for.filter(|_| may_open && !self.paused.contains_key(&alert.id))?;
+        let start = view.moment.wall - holds_for;
+        let mut alert = Arc::clone(alert);
+        if distance(start, alert.since) >= CLOCK_TOLERANCE {
+            Arc::make_mut(&mut alert).since = start;
+        }
+
+        let mut episode = Episode {
+            id: log.next_id(),
+            version: 1,
+            alert,
+            kind: Kind::Own,
+            subject: None,
+            is_ephemeral: false,
+            fired: view.moment.wall,
+            is_observed: true,
+            witnesses: Vec::new(),
+            end: None,
+            settled: [].into(),
+            via: Vec::new(),
+        };
+        candidate.describe(view, &mut episode);
+        if candidate.reads_silence(view, &episode) {
+            episode.witnesses = view.witnesses(member);
+        }
+        let mut open = Open::new(view, &episode);
+        open.source = Some(Arc::clone(candidate.firing.alert));
+        if !log.open(view.now(), episode) {
+            self.refused.add(candidate.firing.alert);
+            return None;
+        }
+        self.note_change();
+        Some(open)
+    }
+
+    fn update(
+        &mut self,
+        view: &View<'_>,
+        log: &mut Log,
+        id: EpisodeId,
+        change: impl FnOnce(&mut Episode),
+    ) {
+        let Some(old) = log.episode(&id) else {
+            return;
+        };
+        let mut episode = old.clone();
+        change(&mut episode);
+        if episode != *old {
+            episode.version += 1;
+            log.update_episode(view.now(), &id, |stored| *stored = episode);
+            self.note_change();
+        }
+    }
+}
+
+impl Open {
+    fn new(view: &View<'_>, episode: &Episode) -> Open {
+        Open {
+            id: episode.id,
+            source: None,
+            opened: view.now(),
+            muting: None,
+            audible_since: view.muting(episode).is_none().then(|| view.now()),
+            audible_before: Duration::ZERO,
+            doubted_since: None,
+            pass: 0,
+        }
+    }
+
+    /// Returns the longest time for which it has not been muted, unless it always has been.
+    fn audible(&self, now: Instant) -> Option<Duration> {
+        let before = Some(self.audible_before).filter(|time| !time.is_zero());
+        before.max(self.audible_since.map(|since| now - since))
+    }
+
+    fn follow_muting(&mut self, view: &View<'_>, episode: &Episode, outputs: &mut Vec<Output>) {
+        let muting = view.muting(episode);
+        if muting == self.muting && muting.is_none() == self.audible_since.is_some() {
+            return;
+        }
+        self.audible_before = self.audible(view.now()).unwrap_or_default();
+        self.audible_since = muting.is_none().then(|| view.now());
+        if muting != self.muting {
+            let note = muting.clone().map_or(Note::Unmuted, Note::Muted);
+            outputs.push(Output::Note(Arc::clone(&episode.alert), note));
+        }
+        self.muting = muting;
+    }
+
+    /// Returns the episode as it should be now, if that may differ.
+    fn revise(
+        &mut self,
+        view: &View<'_>,
+        candidate: &Candidate<'_>,
+        episode: &Episode,
+    ) -> Option<Episode> {
+        let Firing {
+            alert, is_observed, ..
+        } = candidate.firing;
+        let witnesses = self.review_witnesses(view, candidate, episode);
+        let is_new = self
+            .source
+            .as_ref()
+            .is_none_or(|source| !Arc::ptr_eq(source, alert));
+        // Nobody else can observe such an alert, so it makes no difference to others.
+        let is_observed = is_observed || episode.kind == Kind::Own;
+        // The table can lag behind a new target, and a member can be reinstalled.
+        let may_differ = match episode.kind {
+            Kind::Own => alert.producer.is_some() && view.now() - self.opened < SETTLE,
+            Kind::Member => episode.subject.map(|s| s.node) != candidate.firing.member,
+            Kind::Target | Kind::Cluster => false,
+        };
+        if !is_new && !may_differ && is_observed == episode.is_observed && witnesses.is_none() {
+            return None;
+        }
+
+        let mut revised = Episode {
+            alert: Arc::clone(alert),
+            is_observed,
+            witnesses: witnesses.unwrap_or_else(|| episode.witnesses.clone()),
+            ..episode.clone()
+        };
+        if alert.since != episode.alert.since {
+            Arc::make_mut(&mut revised.alert).since = episode.alert.since;
+        }
+        if may_differ {
+            candidate.describe(view, &mut revised);
+        }
+        self.source = Some(Arc::clone(alert));
+        Some(revised)
+    }
+
+    /// Returns new witnesses if this node has lost the majority just after opening the episode, or
+    /// if the alert has outlasted a partition.
+    fn review_witnesses(
+        &mut self,
+        view: &View<'_>,
+        candidate: &Candidate<'_>,
+        episode: &Episode,
+    ) -> Option<Vec<Sighting>> {
+        let now = view.now();
+        let is_due = if episode.witnesses.is_empty() {
+            let is_recent = |since| since - self.opened < SAME_CAUSE && since >= self.opened;
+            view.minority_since.is_some_and(is_recent)
+                && view.moment.wall.since(episode.fired) < 2 * SAME_CAUSE
+                && candidate.reads_silence(view, episode)
+        } else {
+            let is_outdated = candidate.firing.holds_for.is_some()
+                && (view.minority_since.is_none() || episode.is_refuted(view.moment.table));
+            self.doubted_since = is_outdated.then(|| self.doubted_since.unwrap_or(now));
+            self.doubted_since
+                .take_if(|since| now - *since >= SETTLE)
+                .is_some()
+        };
+        is_due.then(|| view.witnesses(candidate.firing.member))
+    }
+}
+
+impl Candidate<'_> {
+    /// Sets what tells other nodes how to follow the episode.
+    fn describe(&self, view: &View<'_>, episode: &mut Episode) {
+        let me = view.node(view.me());
+        let is_polled =
+            episode.alert.producer.is_some() && me.is_some_and(|me| is_polled_by(me, episode));
+        episode.kind = match self.rule.map_or(Scope::Members, CompiledRule::scope) {
+            Scope::Members => Kind::Member,
+            Scope::Cluster => Kind::Cluster,
+            Scope::Local if is_polled => Kind::Target,
+            Scope::Local => Kind::Own,
+        };
+        let subject = self.firing.member.and_then(|id| view.node(id));
+        episode.subject = subject.map(Sighting::of);
+        let depends_on = if episode.kind == Kind::Own {
+            me
+        } else {
+            subject
+        };
+        episode.is_ephemeral = depends_on.is_some_and(|node| node.record.is_ephemeral());
+    }
+
+    /// Returns whether the alert would also fire if this node were merely cut off.
+    fn reads_silence(&self, view: &View<'_>, episode: &Episode) -> bool {
+        match episode.kind {
+            Kind::Member | Kind::Cluster => true,
+            Kind::Target => {
+                episode.alert.node != view.moment.name
+                    && self.rule.is_some_and(CompiledRule::reads_reachability)
+            }
+            Kind::Own => false,
+        }
+    }
+}
+
+/// Returns whether an alert has left this node's results without having ended: another node has taken
+/// over its target, or its member is missing from the table.
+fn has_lost_sight(view: &View<'_>, episode: &Episode) -> bool {
+    match episode.kind {
+        Kind::Target => !view
+            .node(view.me())
+            .is_some_and(|me| is_polled_by(me, episode)),
+        Kind::Member => {
+            episode.subject.is_some()
+                && !episode.is_ephemeral
+                && view.member_named(&episode.alert.node).is_none()
+        }
+        Kind::Cluster | Kind::Own => false,
+    }
+}
+
+fn unreachable_alert(view: &View<'_>, node: &str, duration: Duration) -> Alert {
+    let labels = [
+        ("alertname", UNREACHABLE),
+        ("node", node),
+        ("severity", "warning"),
+    ];
+    Alert {
+        id: format!("{:016x}", crate::stable_hash([UNREACHABLE, node])),
+        name: UNREACHABLE.into(),
+        node: node.into(),
+        state: AlertState::Firing,
+        labels: labels
+            .map(|(name, value)| (name.to_string(), value.to_string()))
+            .into(),
+        since: view.local_time - duration,
+        message: format!("{node} has alerts, but does not accept peer connections"),
+        advice: "Run `peermon alert list` on it, and allow TCP on the gossip port.".into(),
+        ..Alert::default()
+    }
+}

@@ -1,0 +1,347 @@
+//! The messages that are due for one receiver: when each may be tried, and with which others.
+
+use super::leases::ALERTS_PER_MESSAGE_MAX;
+use super::plan::Notice;
+use super::view::View;
+use crate::config::Routing;
+use crate::episode::alert_size;
+use crate::fairness::{Claim, interleave};
+use crate::protocol::SendOutcome;
+use peermon_model::{Instant, NodeId, Principal};
+use std::collections::BTreeMap;
+use std::time::Duration;
+
+/// The wait for the rest of a group, of a change that has waited elsewhere.
+const GATHER: Duration = Duration::from_secs(1);
+/// The wait before resolving an alert whose episode is gone. Another sender has probably done so.
+const ENTRY_WAIT: Duration = Duration::from_secs(10);
+/// The wait after another sender has refused a claim.
+const CLAIM_RETRY: Duration = Duration::from_secs(1);
+/// Other senders can keep a node from an alert for this long. It then sends without their consent.
+/// Two honest ones that each need a whole attempt to fail take less.
+pub(super) const BLOCKED_MAX: Duration = Duration::from_secs(36);
+/// The waits before an alert that the receiver has refused by itself is offered again.
+const REFUSED_RETRY: Duration = Duration::from_secs(15);
+const REFUSED_RETRY_MAX: Duration = Duration::from_mins(5);
+/// The refusals after which an episode that has ended is dropped.
+const REFUSALS_MAX: u32 = 5;
+
+#[derive(Debug, Default)]
+pub(super) struct Outbox {
+    due: BTreeMap<String, Due>,
+    /// When each origin, and each of its producers, last had a turn.
+    served: BTreeMap<NodeId, u64>,
+    served_producers: BTreeMap<(NodeId, Option<Principal>), u64>,
+    turns: u64,
+    /// Counts the accepted messages.
+    accepted: u64,
+}
+
+/// The next message about one alert.
+#[derive(Debug)]
+pub(super) struct Due {
+    pub(super) notices: Vec<Notice>,
+    /// A hash of the labels of its group, and of whether it fires.
+    group: u64,
+    /// Since when the receiver has been owed a message about the alert.
+    owed_since: Instant,
+    ready_at: Instant,
+    retry_at: Instant,
+    attempted: Option<Instant>,
+    blocked_for: Duration,
+    /// The number of alerts that may share its message.
+    batch_max: usize,
+    /// [`Outbox::accepted`] at its last failure.
+    accepted_at_failure: Option<u64>,
+    /// How often it has been refused by itself, and [`Outbox::accepted`] the first time.
+    refusals: Option<(u32, u64)>,
+    /// Whether it is sent without its details, because it was too large.
+    pub(super) is_shortened: bool,
+}
+
+/// The alerts of one message.
+#[derive(Debug)]
+pub(super) struct Batch {
+    /// Each alert's ID, and those of its notices that fit.
+    pub(super) alerts: Vec<(String, Vec<Notice>)>,
+    /// The longest time for which other senders have kept this node from one of them.
+    pub(super) blocked_for: Duration,
+}
+
+/// Which messages may be tried now.
+pub(super) struct Openings<'a> {
+    pub(super) now: Instant,
+    /// The extra wait of a standby.
+    pub(super) delay: Duration,
+    /// The time since the last call.
+    pub(super) elapsed: Duration,
+    /// The number of messages, and of those among them that have been tried before.
+    pub(super) messages: usize,
+    pub(super) retries: usize,
+    pub(super) bytes_max: usize,
+    /// Whether an alert must wait for this node, and whether it must for another.
+    pub(super) is_held: &'a dyn Fn(&str, &Due) -> bool,
+    pub(super) is_leased: &'a dyn Fn(&str) -> bool,
+}
+
+impl Outbox {
+    pub(super) fn is_empty(&self) -> bool {
+        self.due.is_empty()
+    }
+
+    pub(super) fn get(&self, alert: &str) -> Option<&Due> {
+        self.due.get(alert)
+    }
+
+    pub(super) fn iter(&self) -> impl Iterator<Item = (&String, &Due)> {
+        self.due.iter()
+    }
+
+    /// Replaces the next message about an alert. It keeps its place if it says the same.
+    pub(super) fn update(
+        &mut self,
+        view: &View<'_>,
+        routing: &Routing,
+        alert: &str,
+        notices: Vec<Notice>,
+    ) {
+        let Some(first) = notices.first() else {
+            self.due.remove(alert);
+            return;
+        };
+        let is_firing = first.is_firing();
+        let labels = &first.episode.alert.labels;
+        let values = routing
+            .group_by
+            .iter()
+            .map(|name| labels.get(name).map_or("", String::as_str));
+        let group = crate::stable_hash(values.chain([if is_firing { "firing" } else { "" }]));
+
+        let old = self.due.get_mut(alert);
+        let owed_since = old.as_ref().map(|old| old.owed_since);
+        if let Some(old) = old.filter(|old| old.notices[0].is_firing() == is_firing) {
+            old.group = group;
+            old.notices = notices;
+            return;
+        }
+
+        let wait = routing.group_wait.get();
+        let wait = if !is_firing && first.settles.is_empty() {
+            ENTRY_WAIT
+        } else {
+            wait.saturating_sub(view.moment.wall.since(first.time()))
+                .max(wait.min(GATHER))
+        };
+        let ready_at = view.now() + wait;
+        let due = Due {
+            notices,
+            group,
+            owed_since: owed_since.map_or(ready_at, |since| since.min(ready_at)),
+            ready_at,
+            retry_at: Instant::ZERO,
+            attempted: None,
+            blocked_for: Duration::ZERO,
+            batch_max: ALERTS_PER_MESSAGE_MAX,
+            accepted_at_failure: None,
+            refusals: None,
+            is_shortened: false,
+        };
+        self.due.insert(alert.into(), due);
+    }
+
+    /// Returns the next messages. Origins, their producers and their groups take turns, so that
+    /// neither a flood of alerts nor a message that fails keeps the others waiting.
+    pub(super) fn take_batches(&mut self, openings: &Openings<'_>) -> Vec<Batch> {
+        let now = openings.now;
+        let mut groups = BTreeMap::<_, Vec<(&String, &Due)>>::new();
+        for (alert, due) in &mut self.due {
+            if now < due.retry_at || (openings.is_held)(alert, due) {
+                continue;
+            }
+            if (openings.is_leased)(alert) && due.blocked_for < BLOCKED_MAX {
+                if now >= due.ready_at + openings.delay {
+                    due.blocked_for += openings.elapsed;
+                }
+                continue;
+            }
+            groups
+                .entry((due.group, due.batch_max))
+                .or_default()
+                .push((alert, due));
+        }
+
+        let is_ready = |due: &Due| now >= due.ready_at + openings.delay;
+        let mut groups = Vec::from_iter(groups.into_values());
+        for group in &mut groups {
+            group.sort_by_key(|(_, due)| (!is_ready(due), due.attempted));
+            *group = interleave(std::mem::take(group), |(_, due)| {
+                Claim::from(&*due.notices[0].episode.alert)
+            });
+        }
+
+        let mut batches = Vec::new();
+        let mut retries = 0;
+        while batches.len() < openings.messages {
+            let may_start = |due: &Due| {
+                is_ready(due) && (due.attempted.is_none() || retries < openings.retries)
+            };
+            let leaders = groups.iter().enumerate().filter_map(|(index, group)| {
+                let (_, due) = group.iter().find(|(_, due)| may_start(due))?;
+                let share = due.share();
+                let served = (self.served.get(&share.0), self.served_producers.get(&share));
+                Some((served, due.attempted, due.ready_at, index, *due))
+            });
+            let Some((.., index, leader)) = leaders.min_by_key(|(a, b, c, d, _)| (*a, *b, *c, *d))
+            else {
+                break;
+            };
+
+            retries += usize::from(leader.attempted.is_some());
+            self.turns += 1;
+            self.served.insert(leader.share().0, self.turns);
+            self.served_producers.insert(leader.share(), self.turns);
+            batches.push(fill(&mut groups[index], openings.bytes_max));
+        }
+
+        if self.due.is_empty() {
+            self.served.clear();
+            self.served_producers.clear();
+        }
+        batches
+    }
+
+    /// Notes that another sender has refused the claim to an alert.
+    pub(super) fn handle_refused_claim(&mut self, now: Instant, alert: &str, claimed_at: Instant) {
+        if let Some(due) = self.due.get_mut(alert) {
+            due.retry_at = now + CLAIM_RETRY;
+            due.blocked_for += due.retry_at - claimed_at;
+        }
+    }
+
+    pub(super) fn handle_attempt(&mut self, now: Instant, alert: &str) {
+        if let Some(due) = self.due.get_mut(alert) {
+            due.attempted = Some(now);
+            due.blocked_for = Duration::ZERO;
+        }
+    }
+
+    /// Takes the result of a message. Returns the alerts that are to be given up.
+    pub(super) fn handle_outcome<'a>(
+        &mut self,
+        now: Instant,
+        alerts: &[&'a str],
+        notices: usize,
+        outcome: SendOutcome,
+    ) -> Vec<&'a str> {
+        if outcome == SendOutcome::Accepted {
+            self.handle_accepted(alerts);
+            return Vec::new();
+        }
+
+        let accepted = self.accepted;
+        let half = notices.div_ceil(2);
+        let mut hopeless = Vec::new();
+        for alert in alerts {
+            let Some(due) = self.due.get_mut(*alert) else {
+                continue;
+            };
+            let have_others_passed = due
+                .accepted_at_failure
+                .is_some_and(|count| count < accepted);
+            match outcome {
+                SendOutcome::TooLarge if notices > 1 => {}
+                SendOutcome::Refused if notices > 1 => due.batch_max = half,
+                SendOutcome::TooLarge | SendOutcome::Refused if !due.is_shortened => {
+                    due.is_shortened = true
+                }
+                SendOutcome::TooLarge | SendOutcome::Refused => {
+                    hopeless.extend(due.handle_refusal(now, accepted).then_some(*alert));
+                }
+                // If other messages get through, this one may have an alert that breaks the receiver.
+                SendOutcome::Failed | SendOutcome::Unconfirmed => {
+                    if have_others_passed {
+                        due.batch_max = half;
+                    }
+                    due.accepted_at_failure = Some(accepted);
+                }
+                SendOutcome::TryLater(_) | SendOutcome::Unreachable | SendOutcome::Accepted => {}
+            }
+        }
+        hopeless
+    }
+
+    /// Forgets what the receiver has refused, because it has changed.
+    pub(super) fn retry_all(&mut self) {
+        for due in self.due.values_mut() {
+            due.retry_at = Instant::ZERO;
+            due.batch_max = ALERTS_PER_MESSAGE_MAX;
+            due.refusals = None;
+            due.is_shortened = false;
+        }
+    }
+
+    pub(super) fn remove(&mut self, alert: &str) -> Option<Due> {
+        self.due.remove(alert)
+    }
+
+    fn handle_accepted(&mut self, alerts: &[&str]) {
+        self.accepted += 1;
+        let delivered = alerts.iter().filter_map(|alert| self.due.remove(*alert));
+        if delivered.filter(Due::is_refused).count() > 0 {
+            self.retry_all();
+        }
+    }
+}
+
+impl Due {
+    /// Returns for how long the message has been due.
+    pub(super) fn overdue(&self, now: Instant) -> Duration {
+        now - self.owed_since
+    }
+
+    /// Returns whether the receiver has refused this alert by itself.
+    pub(super) fn is_refused(&self) -> bool {
+        self.refusals.is_some()
+    }
+
+    fn share(&self) -> (NodeId, Option<Principal>) {
+        let episode = &self.notices[0].episode;
+        (episode.id.origin, episode.alert.producer.clone())
+    }
+
+    /// Returns whether to give up. A receiver that accepts nothing is at fault itself, and an alert
+    /// that fires remains worth another attempt.
+    fn handle_refusal(&mut self, now: Instant, accepted: u64) -> bool {
+        let (count, accepted_before) = self.refusals.get_or_insert((0, accepted));
+        let wait = REFUSED_RETRY.saturating_mul(2_u32.saturating_pow(*count));
+        *count += 1;
+        self.retry_at = now + wait.min(REFUSED_RETRY_MAX);
+        self.batch_max = 1;
+        *count >= REFUSALS_MAX && accepted > *accepted_before && !self.notices[0].is_firing()
+    }
+}
+
+/// Takes as many notices from the front of a group as fit in one message, and at least one.
+fn fill(group: &mut Vec<(&String, &Due)>, bytes_max: usize) -> Batch {
+    let mut batch = Batch {
+        alerts: Vec::new(),
+        blocked_for: Duration::ZERO,
+    };
+    let mut count = 0;
+    let mut bytes = 0;
+    for (alert, due) in group.iter() {
+        let fitting = due.notices.iter().take_while(|notice| {
+            count += 1;
+            bytes += alert_size(&notice.episode.alert);
+            count == 1 || (count <= due.batch_max && bytes <= bytes_max)
+        });
+        let notices = Vec::from_iter(fitting.cloned());
+        if notices.is_empty() {
+            break;
+        }
+        batch.alerts.push(((*alert).clone(), notices));
+        batch.blocked_for = batch.blocked_for.max(due.blocked_for);
+    }
+    group.drain(..batch.alerts.len());
+    batch
+}

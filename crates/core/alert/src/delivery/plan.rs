@@ -1,0 +1,359 @@
+//! What one receiver is owed about one alert.
+
+use super::sync::Links;
+use super::view::View;
+use crate::config::Routing;
+use crate::describe::Cause;
+use crate::episode::{End, Episode, EpisodeId, Kind};
+use crate::log::{Certainty, Entry, Held, Log};
+use crate::protocol::DropReason;
+use peermon_model::Timestamp;
+use std::time::Duration;
+
+/// How long a minority's episode waits after its end for the other witnesses to return.
+const WITNESS_WAIT: Duration = Duration::from_secs(15);
+/// How long an episode that has ended waits for other nodes' records of it to end too. After that,
+/// one of those takes its place.
+const HANDOVER_WAIT: Duration = Duration::from_secs(20);
+/// How long after its start a node may still be learning what it has missed.
+const CATCHING_UP: Duration = Duration::from_mins(5);
+
+/// The next steps for one alert.
+#[derive(Debug, Default)]
+pub(super) struct Plan {
+    /// The next message: one firing episode, or all that have ended.
+    pub(super) notices: Vec<Notice>,
+    /// The episodes that need no message, each with the reason if one was owed.
+    pub(super) settled: Vec<(EpisodeId, Option<DropReason>)>,
+    /// The episode that takes the place of the one that was announced.
+    pub(super) successor: Option<EpisodeId>,
+    /// Whether the entry is from before a resolution that the other senders have forgotten.
+    pub(super) is_entry_outdated: bool,
+}
+
+/// One episode as a receiver is to hear of it.
+#[derive(Clone, Debug)]
+pub(super) struct Notice {
+    /// With its end, if the message resolves it.
+    pub(super) episode: Episode,
+    /// Whether the receiver may already count it as firing.
+    pub(super) is_announced: bool,
+    /// The records of the same event that its delivery settles. It is empty if none is left.
+    pub(super) settles: Vec<EpisodeId>,
+}
+
+impl Notice {
+    pub(super) fn is_firing(&self) -> bool {
+        self.episode.is_open()
+    }
+
+    /// Returns when the change happened that it reports.
+    pub(super) fn time(&self) -> Timestamp {
+        self.episode
+            .end
+            .as_ref()
+            .map_or(self.episode.fired, |end| end.time)
+    }
+}
+
+/// One receiver's part of the log.
+#[derive(Clone, Copy)]
+pub(super) struct Planner<'a, 'v> {
+    pub(super) view: &'a View<'v>,
+    pub(super) log: &'a Log,
+    pub(super) links: &'a Links,
+    pub(super) receiver: &'a str,
+    pub(super) routing: &'a Routing,
+}
+
+/// The records about one alert.
+struct Records<'a> {
+    entry: Option<&'a Held<Entry>>,
+    /// The episode that the receiver may count as firing.
+    announced: Option<&'a Episode>,
+    /// The open episodes, without those that the end of a partition has refuted.
+    open: Vec<&'a Episode>,
+    /// The episodes whose end this receiver has not settled: the announced one, then by their ends.
+    ended: Vec<&'a Held<Episode>>,
+}
+
+impl<'a> Planner<'a, '_> {
+    /// The ends of episodes go first, so that the last message tells the present state.
+    pub(super) fn plan(&self, alert: &str) -> Plan {
+        let records = self.records(alert);
+        let mut plan = Plan::default();
+        self.plan_ends(&records, &mut plan);
+        if plan.notices.is_empty() {
+            self.plan_present(&records, &mut plan);
+        }
+
+        // The members report everything but the end of a revoked node's own alerts.
+        let me = self.view.me();
+        if self.view.revoked.contains(&me) {
+            plan.notices.retain(|notice| {
+                let is_own = notice.episode.id.origin == me && notice.episode.kind == Kind::Own;
+                is_own && notice.is_announced && !notice.is_firing()
+            });
+        }
+        plan
+    }
+
+    fn records(&self, alert: &str) -> Records<'a> {
+        let entry = self.log.entry(self.receiver, alert);
+        let announced = entry.and_then(|held| held.value.firing.as_ref());
+        let (open, mut ended): (Vec<_>, Vec<_>) =
+            (self.log.episodes_of(alert)).partition(|held| held.value.is_open());
+        ended.retain(|held| !held.value.settled.contains(self.receiver));
+        ended.sort_by_key(|Held { value, .. }| {
+            let is_announced = announced.is_some_and(|a| a.id == value.id);
+            (
+                !is_announced,
+                value.end.as_ref().map(|end| end.time),
+                value.id,
+            )
+        });
+        let open = open.into_iter().map(|held| &held.value);
+        Records {
+            entry,
+            announced,
+            open: open.filter(|episode| !self.is_refuted(episode)).collect(),
+            ended,
+        }
+    }
+
+    fn plan_ends(&self, records: &Records<'a>, plan: &mut Plan) {
+        let mut remaining = records.ended.clone();
+        while !remaining.is_empty() {
+            let held = remaining.remove(0);
+            let episode = &held.value;
+            let announced = records.announced.filter(|a| a.id == episode.id);
+            let age = self.view.now() - held.changed;
+
+            if announced.is_none() && !episode.witnesses.is_empty() {
+                if self.is_refuted(episode) {
+                    let reason = DropReason::Refuted;
+                    plan.settled
+                        .push((episode.id, self.is_owed(episode).then_some(reason)));
+                    continue;
+                } else if age < WITNESS_WAIT {
+                    continue;
+                }
+            }
+            if let Some(successor) = records.open.iter().find(|o| episode.is_same_event(o)) {
+                let is_told = records.is_confirmed()
+                    && (announced.is_some() || records.is_announced_open(self.log));
+                if is_told && age >= HANDOVER_WAIT && plan.notices.is_empty() {
+                    plan.settled.push((episode.id, None));
+                    plan.successor = plan.successor.or(announced.map(|_| successor.id));
+                }
+                continue;
+            }
+
+            let copies = self.take_copies(episode, &mut remaining);
+            if let Some(announced) = announced {
+                plan.notices.push(self.resolution(announced, &copies));
+            } else if let Err(reason) = self.check_owed(records, &copies) {
+                plan.settled
+                    .extend(copies.iter().map(|copy| (copy.id, reason)));
+            } else {
+                plan.notices.push(Notice {
+                    is_announced: false,
+                    ..self.resolution(episode, &copies)
+                });
+            }
+        }
+    }
+
+    /// Returns `episode` and each other node's first record of the same event.
+    fn take_copies(
+        &self,
+        episode: &'a Episode,
+        remaining: &mut Vec<&'a Held<Episode>>,
+    ) -> Vec<&'a Episode> {
+        let mut copies = vec![episode];
+        remaining.retain(|Held { value, .. }| {
+            let is_copy = episode.is_same_event(value)
+                && !self.is_refuted(value)
+                && copies.iter().all(|copy| copy.id.origin != value.id.origin);
+            copies.extend(is_copy.then_some(value));
+            !is_copy
+        });
+        copies
+    }
+
+    /// Fails if an event that the receiver has not heard of needs no message, with the reason if it
+    /// once did.
+    fn check_owed(
+        &self,
+        records: &Records<'a>,
+        copies: &[&Episode],
+    ) -> Result<(), Option<DropReason>> {
+        let is_resolved = (records.entry).is_some_and(|held| held.value.has_resolved(copies[0]));
+        if is_resolved || !copies.iter().any(|copy| self.is_owed(copy)) {
+            Err(None)
+        } else if copies
+            .iter()
+            .all(|copy| self.view.revoked.contains(&copy.id.origin))
+        {
+            Err(Some(DropReason::Revoked))
+        } else if self.view.silence_of(copies[0]).is_some() {
+            Err(Some(DropReason::Silenced))
+        } else {
+            Ok(())
+        }
+    }
+
+    /// Resolves an event under the labels and the start of `known`, at the last end of its copies.
+    fn resolution(&self, known: &Episode, copies: &[&Episode]) -> Notice {
+        let ends = copies.iter().filter_map(|copy| copy.end.as_ref());
+        let mut end = ends.max_by_key(|end| end.time).cloned();
+        if let Some(end) = end
+            .as_mut()
+            .filter(|_| copies.iter().all(|c| self.is_refuted(c)))
+        {
+            end.reason.get_or_insert(Cause::CutOff.reason().into());
+        }
+        Notice {
+            episode: Episode {
+                end,
+                ..known.clone()
+            },
+            is_announced: true,
+            settles: copies.iter().map(|copy| copy.id).collect(),
+        }
+    }
+
+    fn plan_present(&self, records: &Records<'a>, plan: &mut Plan) {
+        let announced_id = records.announced.map(|announced| announced.id);
+        let candidates = records
+            .open
+            .iter()
+            .filter(|e| self.may_announce(records, e));
+        let candidate = candidates.min_by_key(|episode| {
+            let is_announced = Some(episode.id) == announced_id;
+            (
+                !self.is_observed(episode),
+                !is_announced,
+                episode.alert.since,
+                episode.id,
+            )
+        });
+        let current = records.announced.filter(|announced| {
+            let episode = self.log.episode(&announced.id);
+            // The majority's record replaces one with a false start.
+            let is_replaced = |episode: &Episode| candidate.is_some() && self.is_refuted(episode);
+            episode.is_some_and(|episode| {
+                !episode.settled.contains(self.receiver) && !is_replaced(episode)
+            })
+        });
+
+        match (candidate, current) {
+            (Some(episode), Some(_))
+                if records.is_confirmed() && !self.is_reminder_due(records, episode) => {}
+            (Some(episode), _) => plan.notices.push(Notice {
+                episode: with_start_of(episode, current),
+                is_announced: current.is_some(),
+                settles: Vec::new(),
+            }),
+            (None, None) if records.open.is_empty() => self.plan_without_episode(records, plan),
+            (None, _) => {}
+        }
+    }
+
+    /// Resolves an alert whose episode was settled by a node that did not know of its announcement.
+    fn plan_without_episode(&self, records: &Records<'a>, plan: &mut Plan) {
+        let (Some(entry), Some(announced)) = (records.entry, records.announced) else {
+            return;
+        };
+        let held = self.log.episode(&announced.id);
+        let now = self.view.moment.wall;
+        if self.view.uptime < CATCHING_UP && self.log.is_outdated(now, &entry.value) {
+            plan.is_entry_outdated = true;
+        } else if held.is_some() || self.log.is_finished(&announced.id) {
+            let end = held.and_then(|episode| episode.end.clone()).unwrap_or(End {
+                time: now,
+                reason: None,
+                owed: [].into(),
+            });
+            plan.notices.push(Notice {
+                episode: Episode {
+                    end: Some(end),
+                    ..announced.clone()
+                },
+                is_announced: true,
+                settles: Vec::new(),
+            });
+        }
+    }
+
+    fn may_announce(&self, records: &Records<'a>, episode: &Episode) -> bool {
+        // Any node can see a member's state, and another's old record may be of an event that is over.
+        let is_outdated = || {
+            let is_resolved = (records.entry).is_some_and(|held| held.value.has_resolved(episode));
+            !self.is_observed(episode) && (episode.kind == Kind::Member || is_resolved)
+        };
+        let origin = episode.id.origin;
+        self.routing.accepts(&episode.alert)
+            && (self.view.is_up(origin) || self.links.has_followed(origin))
+            && self.view.is_listed(episode)
+            && !is_outdated()
+            && self.view.muting(episode).is_none()
+    }
+
+    fn is_reminder_due(&self, records: &Records<'a>, episode: &Episode) -> bool {
+        let Some(Held {
+            value: entry,
+            changed,
+            ..
+        }) = records.entry
+        else {
+            return false;
+        };
+        let now = self.view.moment.wall;
+        let is_time_wrong =
+            entry.time > now || (self.view.is_time_confirmed && !entry.is_time_confirmed);
+        let age = match is_time_wrong {
+            true => self.view.now() - *changed,
+            false => now.since(entry.time),
+        };
+        age >= self.routing.repeat.get() && self.is_observed(episode)
+    }
+
+    fn is_observed(&self, episode: &Episode) -> bool {
+        episode.is_observed && self.view.is_up(episode.id.origin)
+    }
+
+    fn is_owed(&self, episode: &Episode) -> bool {
+        let end = episode.end.as_ref();
+        end.is_some_and(|end| end.owed.contains(self.receiver))
+            && self.routing.accepts(&episode.alert)
+    }
+
+    fn is_refuted(&self, episode: &Episode) -> bool {
+        episode.is_refuted(self.view.moment.table)
+    }
+}
+
+impl Records<'_> {
+    /// Returns whether the receiver certainly counts the alert as firing.
+    fn is_confirmed(&self) -> bool {
+        let certainty = self.entry.map(|held| held.value.certainty);
+        self.announced.is_some() && certainty == Some(Certainty::Confirmed)
+    }
+
+    fn is_announced_open(&self, log: &Log) -> bool {
+        let episode = self
+            .announced
+            .and_then(|announced| log.episode(&announced.id));
+        episode.is_some_and(Episode::is_open)
+    }
+}
+
+/// Receivers tell episodes apart by their starts, so a repetition keeps that of the first message.
+fn with_start_of(episode: &Episode, announced: Option<&Episode>) -> Episode {
+    let mut episode = episode.clone();
+    if let Some(announced) = announced.filter(|a| a.alert.since != episode.alert.since) {
+        std::sync::Arc::make_mut(&mut episode.alert).since = announced.alert.since;
+    }
+    episode
+}

@@ -1,0 +1,169 @@
+//! Which nodes send to each receiver, and which keep the episodes of all nodes.
+
+use crate::moment::{Moment, is_live, rank};
+use peermon_model::{Instant, NodeEntry, NodeId};
+use std::collections::{BTreeMap, BTreeSet};
+use std::time::Duration;
+
+/// An owner and two standbys. As many nodes keep episodes if there is no receiver.
+const SENDERS: usize = 3;
+/// Time for a node that no longer sends to hand over its log.
+pub(super) const HANDOVER: Duration = Duration::from_mins(5);
+/// How long a node follows all episodes after it was asked for a list of them.
+const READING: Duration = Duration::from_mins(1);
+
+#[derive(Debug)]
+pub(crate) struct Roles {
+    me: NodeId,
+    /// The owner of each receiver, then its standbys.
+    senders: BTreeMap<String, Vec<NodeId>>,
+    /// The nodes that keep episodes even if they send to no receiver. They record the failures of
+    /// members while all senders are off, and can list the alerts of a node that has stopped.
+    keepers: Vec<NodeId>,
+    /// The recent senders of each receiver, and when their [`HANDOVER`] ends.
+    former: BTreeMap<(NodeId, String), Instant>,
+    reading_until: Option<Instant>,
+    /// Changes whenever the result of [`Roles::terms`] may.
+    generation: u64,
+}
+
+/// What a node asks of one peer, and how far it believes it.
+#[derive(Clone, Debug, Default, PartialEq)]
+pub(super) struct Terms {
+    pub(super) keeps_episodes: bool,
+    /// The receivers to which this node sends.
+    pub(super) receivers: BTreeSet<String>,
+    /// Those to which the peer sends or has recently sent.
+    pub(super) peer_sends_to: BTreeSet<String>,
+}
+
+impl Terms {
+    /// Returns whether it takes a record that `other` does not.
+    pub(super) fn exceeds(&self, other: &Terms) -> bool {
+        (self.keeps_episodes && !other.keeps_episodes)
+            || !self.receivers.is_subset(&other.receivers)
+            || !self.peer_sends_to.is_subset(&other.peer_sends_to)
+    }
+}
+
+impl Roles {
+    pub(super) fn new(me: NodeId) -> Roles {
+        Roles {
+            me,
+            senders: BTreeMap::new(),
+            keepers: Vec::new(),
+            former: BTreeMap::new(),
+            reading_until: None,
+            generation: 1,
+        }
+    }
+
+    /// Chooses the senders of each receiver among the nodes that may send to it.
+    pub(super) fn assign(
+        &mut self,
+        moment: &Moment<'_>,
+        eligible: BTreeMap<String, Vec<&NodeEntry>>,
+    ) {
+        let keepers = choose(moment.members());
+        let senders = eligible.into_iter();
+        let senders: BTreeMap<_, _> = senders.map(|(name, nodes)| (name, choose(nodes))).collect();
+        if senders == self.senders && keepers == self.keepers {
+            return;
+        }
+
+        self.keepers = keepers;
+        self.generation += 1;
+        for (receiver, nodes) in std::mem::replace(&mut self.senders, senders) {
+            let former = nodes.into_iter().map(|node| (node, receiver.clone()));
+            self.former
+                .extend(former.map(|key| (key, moment.now + HANDOVER)));
+        }
+    }
+
+    /// Makes this node follow all episodes for a while.
+    pub(super) fn start_reading(&mut self, now: Instant) {
+        self.generation += u64::from(self.reading_until.replace(now + READING).is_none());
+    }
+
+    pub(super) fn expire(&mut self, now: Instant) {
+        let ended = self.former.extract_if(.., |_, until| now >= *until).count();
+        let has_stopped_reading = self.reading_until.take_if(|until| now >= *until).is_some();
+        self.generation += u64::from(ended > 0 || has_stopped_reading);
+    }
+
+    pub(super) fn generation(&self) -> u64 {
+        self.generation
+    }
+
+    /// Returns a receiver's owner, followed by its standbys.
+    pub(crate) fn senders(&self, receiver: &str) -> &[NodeId] {
+        self.senders.get(receiver).map_or(&[], Vec::as_slice)
+    }
+
+    /// Returns 0 if this node owns the receiver, and 1 or 2 if it is a standby.
+    pub(super) fn position(&self, receiver: &str) -> Option<usize> {
+        self.senders(receiver).iter().position(|id| *id == self.me)
+    }
+
+    /// Returns the senders and the keepers.
+    pub(super) fn holders(&self) -> BTreeSet<NodeId> {
+        let senders = self.senders.values().flatten();
+        senders.chain(&self.keepers).copied().collect()
+    }
+
+    pub(crate) fn is_holder(&self) -> bool {
+        let mut senders = self.senders.values().flatten();
+        self.keepers.contains(&self.me) || senders.any(|id| *id == self.me)
+    }
+
+    /// Returns whether this node speaks for the cluster about what all nodes can see.
+    pub(super) fn is_first_keeper(&self) -> bool {
+        self.keepers.first() == Some(&self.me)
+    }
+
+    pub(super) fn keeps_episodes(&self) -> bool {
+        self.is_holder() || self.reading_until.is_some()
+    }
+
+    /// Returns whether this node sends to any receiver, or has recently.
+    pub(super) fn has_sent(&self) -> bool {
+        let former = self.former.keys().map(|(id, _)| id);
+        self.senders
+            .values()
+            .flatten()
+            .chain(former)
+            .any(|id| *id == self.me)
+    }
+
+    /// Returns the receivers to which a node sends or has recently sent.
+    pub(super) fn sends_to(&self, node: NodeId) -> BTreeSet<String> {
+        let former = self.former.keys().filter(|(id, _)| *id == node);
+        let mut receivers = self.receivers_of(node);
+        receivers.extend(former.map(|(_, receiver)| receiver.clone()));
+        receivers
+    }
+
+    pub(super) fn terms(&self, peer: NodeId) -> Terms {
+        Terms {
+            keeps_episodes: self.keeps_episodes(),
+            receivers: self.receivers_of(self.me),
+            peer_sends_to: self.sends_to(peer),
+        }
+    }
+
+    fn receivers_of(&self, node: NodeId) -> BTreeSet<String> {
+        let senders = self
+            .senders
+            .iter()
+            .filter(|(_, nodes)| nodes.contains(&node));
+        senders.map(|(receiver, _)| receiver.clone()).collect()
+    }
+}
+
+fn choose<'a>(nodes: impl IntoIterator<Item = &'a NodeEntry>) -> Vec<NodeId> {
+    let nodes = nodes.into_iter();
+    let live = nodes.filter(|node| is_live(node) && !node.record.listen_only);
+    let mut chosen = rank(live.map(|node| node.record.id));
+    chosen.truncate(SENDERS);
+    chosen
+}

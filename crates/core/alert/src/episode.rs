@@ -1,0 +1,202 @@
+//! An episode: one alert from the time that it fires until it ends.
+
+use peermon_api::Alert;
+use peermon_model::{Incarnation, NodeEntry, NodeId, Snapshot, Timestamp};
+use serde::{Deserialize, Serialize};
+use std::collections::BTreeSet;
+use std::sync::Arc;
+use std::time::Duration;
+
+/// Two evaluators differ by less than this about when something happened.
+const SAME_TIME: Duration = Duration::from_secs(3);
+/// The size of an alert as JSON without its texts, and that of an episode without its alert.
+const ALERT_BASE_BYTES: usize = 256;
+pub(crate) const EPISODE_BASE_BYTES: usize = 384;
+/// The size of a node's ID or of a number as JSON.
+const NODE_BYTES: usize = 96;
+const NUMBER_BYTES: usize = 20;
+
+/// Identifies one run of a daemon. It is random, so that no ID is used twice even if a state
+/// directory is lost, cloned or restored from a backup.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+pub struct Run(pub u64);
+
+/// The node that opened an episode, and its place among those of that run.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+pub(crate) struct EpisodeId {
+    pub(crate) origin: NodeId,
+    pub(crate) run: Run,
+    pub(crate) number: u32,
+}
+
+/// Which nodes can tell whether an alert still fires.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+pub(crate) enum Kind {
+    /// Whichever node polls its target.
+    Target,
+    /// Any node, from its cluster table.
+    Member,
+    /// The owner and the standby of the rules that span nodes.
+    Cluster,
+    /// Only the origin.
+    #[serde(other)]
+    Own,
+}
+
+/// One node's record of an alert that fired. Several nodes can each have one of the same event.
+///
+/// The origin writes the fields up to `witnesses`, and counts its changes in `version`. The origin or
+/// a sender sets `end`. Senders add to `settled`.
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
+pub(crate) struct Episode {
+    pub(crate) id: EpisodeId,
+    /// It is 0 in a copy that any version from the origin replaces.
+    pub(crate) version: u64,
+    /// The alert as it fires. Its `since` is the start, by the agreed clock.
+    pub(crate) alert: Arc<Alert>,
+    pub(crate) kind: Kind,
+    /// The member that the alert is about.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(crate) subject: Option<Sighting>,
+    /// Whether that member can leave without being forgotten.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub(crate) is_ephemeral: bool,
+    /// When `for` had passed.
+    pub(crate) fired: Timestamp,
+    /// Whether the origin has a current reading.
+    pub(crate) is_observed: bool,
+    /// Some of the members that the origin had lost, if it was in a minority and the alert may rest
+    /// on their silence.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub(crate) witnesses: Vec<Sighting>,
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(crate) end: Option<End>,
+    /// The receivers that have been told of the end, or need not be.
+    #[serde(default, skip_serializing_if = "BTreeSet::is_empty")]
+    pub(crate) settled: BTreeSet<String>,
+    /// The nodes other than the origin that this copy came through.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub(crate) via: Vec<NodeId>,
+}
+
+/// How an episode ended.
+#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+pub(crate) struct End {
+    pub(crate) time: Timestamp,
+    /// Why it was closed, unless it recovered.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(crate) reason: Option<String>,
+    /// The receivers for whose group wait it fired without being muted.
+    pub(crate) owed: BTreeSet<String>,
+}
+
+/// A member, and the run of it that was last heard of.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) struct Sighting {
+    pub(crate) node: NodeId,
+    pub(crate) incarnation: u32,
+}
+
+impl Sighting {
+    pub(crate) fn of(node: &NodeEntry) -> Sighting {
+        Sighting {
+            node: node.record.id,
+            incarnation: node.record.incarnation.0,
+        }
+    }
+
+    /// Returns whether `node` is that member, and has been running ever since `time`.
+    fn has_kept_running(self, node: &NodeEntry, time: Timestamp) -> bool {
+        let Incarnation(present) = node.record.incarnation;
+        // Of a member that is known only from the roster, the incarnation tells when it started.
+        let is_same_run = match self.incarnation {
+            0 => f64::from(present) < time.as_seconds(),
+            seen => seen == present,
+        };
+        node.state.is_live() && is_same_run
+    }
+}
+
+impl Episode {
+    pub(crate) fn is_open(&self) -> bool {
+        self.end.is_none()
+    }
+
+    /// Returns whether a witness is back without having restarted. The origin was then cut off, and
+    /// the record of the other side stands.
+    pub(crate) fn is_refuted(&self, table: &Snapshot) -> bool {
+        self.witnesses.iter().any(|witness| {
+            let node = table.node(&witness.node);
+            node.is_some_and(|node| witness.has_kept_running(node, self.alert.since))
+        })
+    }
+
+    /// Returns whether `other`, of the same alert, is another record of the same event. Within one run,
+    /// a node makes only one.
+    pub(crate) fn is_same_event(&self, other: &Episode) -> bool {
+        let starts_within = |a: &Episode, b: &Episode| {
+            (b.end.as_ref()).is_none_or(|end| a.alert.since <= end.time + SAME_TIME)
+        };
+        (self.id.origin, self.id.run) != (other.id.origin, other.id.run)
+            && starts_within(self, other)
+            && starts_within(other, self)
+    }
+
+    /// Returns the union of two copies.
+    pub(crate) fn merged_with(&self, other: &Episode) -> Episode {
+        let newer = if other.version > self.version {
+            other
+        } else {
+            self
+        };
+        let mut end = self.end.iter().chain(&other.end).min().cloned();
+        if let Some(end) = &mut end {
+            for known in self.end.iter().chain(&other.end) {
+                end.owed.extend(known.owed.iter().cloned());
+            }
+        }
+        Episode {
+            end,
+            settled: &self.settled | &other.settled,
+            via: self.via.clone(),
+            ..newer.clone()
+        }
+    }
+
+    /// Returns about how many bytes it takes as JSON.
+    pub(crate) fn size(&self) -> usize {
+        let owed = self
+            .end
+            .iter()
+            .flat_map(|end| end.owed.iter().chain(&end.reason));
+        EPISODE_BASE_BYTES
+            + alert_size(&self.alert)
+            + text_size(self.settled.iter().chain(owed))
+            + NODE_BYTES * (self.witnesses.len() + self.via.len())
+    }
+}
+
+/// Returns about how many bytes an alert takes as JSON.
+pub(crate) fn alert_size(alert: &Alert) -> usize {
+    let pairs = alert.labels.iter().chain(&alert.annotations);
+    let texts = [
+        &alert.id,
+        &alert.name,
+        &alert.node,
+        &alert.message,
+        &alert.advice,
+    ];
+    let texts = (pairs.flat_map(|(name, value)| [name, value]))
+        .chain(texts)
+        .chain(&alert.evidence.processes)
+        .chain(&alert.evidence.metric)
+        .chain(&alert.suppressed);
+    let producer = alert.producer.as_ref().map_or(0, crate::encoded_size);
+    ALERT_BASE_BYTES + text_size(texts) + producer + NUMBER_BYTES * alert.evidence.trend.len()
+}
+
+/// Counts more than the quotes and separators, because short strings take more in memory.
+fn text_size<'a>(texts: impl Iterator<Item = &'a String>) -> usize {
+    texts.map(|text| text.len() + 12).sum()
+}

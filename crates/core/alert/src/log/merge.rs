@@ -1,0 +1,406 @@
+//! What a node takes from a peer, and what it withdraws when that peer is revoked.
+//!
+//! A node is believed about its own episodes. Only a sender is believed about those of others, and
+//! about what a receiver was told. Each recipient adds the peer to a record's `via`, so a node can
+//! name false relays but cannot omit itself, and no signatures are needed.
+
+use super::entry::{PAST_MAX, SEEN_MAX, copy_of};
+use super::finished::Finished;
+use super::{Certainty, Changes, ENTRY_BASE_BYTES, Entry, Log, RETENTION, Stream};
+use crate::episode::{Episode, Kind};
+use crate::moment::{Moment, is_live};
+use peermon_model::{Instant, NodeId, Timestamp};
+use std::collections::BTreeSet;
+use std::sync::Arc;
+use std::time::Duration;
+
+/// The size of one episode or entry. Templates expand to much less, unless labels are huge.
+const RECORD_BYTES_MAX: usize = 256 << 10;
+/// An ID has 16 bytes, and can get a suffix.
+const ID_BYTES_MAX: usize = 64;
+/// The relays that a record names.
+const VIA_MAX: usize = 16;
+/// A node that returns with an entry older than this may have missed its resolution.
+const STALE_ENTRY: Duration = Duration::from_hours(1);
+/// The end of the year 9999, which is the last time that receivers can be told.
+const TIME_MAX: Timestamp = Timestamp(253_402_300_799_000_000);
+
+/// How far a peer is believed.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct Trust<'a> {
+    pub(crate) stream: Stream,
+    /// The receivers to which it sends or has recently sent.
+    pub(crate) sends_to: &'a BTreeSet<String>,
+    /// The receivers whose entries this node keeps.
+    pub(crate) receivers: &'a BTreeSet<String>,
+    /// Whether this node keeps the episodes of others.
+    pub(crate) keeps_episodes: bool,
+    pub(crate) revoked: &'a BTreeSet<NodeId>,
+}
+
+impl Trust<'_> {
+    fn is_sender(&self) -> bool {
+        !self.sends_to.is_empty()
+    }
+
+    /// Adds the peer to the relays of a record, and returns whether none of them is revoked.
+    fn add_relay(&self, via: &mut Vec<NodeId>) -> bool {
+        let is_clean = !has_any(via, self.revoked);
+        add_relays(via, &[self.stream.node]);
+        is_clean
+    }
+}
+
+/// The records that were not stored.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub(crate) struct Rejected {
+    pub(crate) invalid: usize,
+    pub(crate) over_limit: usize,
+}
+
+impl Log {
+    pub(crate) fn merge(
+        &mut self,
+        moment: &Moment<'_>,
+        trust: &Trust<'_>,
+        changes: &Changes,
+    ) -> Rejected {
+        let mut rejected = Rejected::default();
+        if trust.revoked.contains(&trust.stream.node) {
+            return rejected;
+        }
+        for finished in &changes.finished {
+            self.merge_finished(moment.now, trust, finished, &mut rejected);
+        }
+        for episode in &changes.episodes {
+            if !is_valid(episode) {
+                rejected.invalid += 1;
+            } else if let Some(episode) = self.believe(moment, trust, episode) {
+                self.merge_episode(moment, trust.stream, episode, &mut rejected);
+            }
+        }
+        for entry in changes
+            .entries
+            .iter()
+            .filter(|e| trust.receivers.contains(&e.receiver))
+        {
+            self.merge_entry(moment, trust, entry, &mut rejected);
+        }
+        rejected
+    }
+
+    /// Removes what came through revoked nodes. The origins then send their episodes again, and
+    /// receivers are told the present state of the alerts concerned.
+    pub(crate) fn withdraw(&mut self, now: Instant, revoked: &BTreeSet<NodeId>) {
+        let me = self.me;
+        let is_tainted = |origin: NodeId, via: &[NodeId]| origin != me && has_any(via, revoked);
+        let episodes = self.episodes().filter(|e| is_tainted(e.id.origin, &e.via));
+        let episodes = Vec::from_iter(episodes.map(|episode| episode.id));
+        let finished = self.finished.iter();
+        let finished = finished.filter(|((origin, _), held)| is_tainted(*origin, &held.value.via));
+        let finished = Vec::from_iter(finished.map(|(key, _)| *key));
+        let entries = self.entries.values().flat_map(|entries| entries.values());
+        let entries = entries.filter(|held| has_any(&held.value.via, revoked));
+        let entries = Vec::from_iter(entries.map(|held| held.value.clone()));
+        self.has_removals |= !(episodes.is_empty() && finished.is_empty() && entries.is_empty());
+
+        for key in &finished {
+            self.remove_finished(key);
+        }
+        for entry in entries {
+            self.remove_entry(&entry.receiver, &entry.alert);
+            if let Some(entry) = entry.withdrawn() {
+                self.put_entry(now, entry, None);
+            }
+        }
+        for id in episodes {
+            let episode = copy_of(&self.episodes[&id].value);
+            self.remove_episode(&id);
+            // An announced episode must stay, so that it is closed if its origin does not return.
+            let mut entries = self
+                .entries
+                .values()
+                .filter_map(|e| e.get(&episode.alert.id));
+            if entries.any(|held| held.value.firing.as_ref().is_some_and(|f| f.id == id)) {
+                self.put_episode(now, episode, None);
+            }
+        }
+    }
+
+    /// Returns as much of a peer's episode as that peer is believed about.
+    fn believe(
+        &self,
+        moment: &Moment<'_>,
+        trust: &Trust<'_>,
+        episode: &Episode,
+    ) -> Option<Episode> {
+        let origin = episode.id.origin;
+        if origin != self.me && !trust.keeps_episodes {
+            return None;
+        }
+        let mut episode = episode.clone();
+        if origin == trust.stream.node {
+            episode.via.clear();
+            return Some(episode);
+        }
+
+        // The origin must be able to replace any version.
+        episode.version = episode.version.min(u32::MAX.into());
+        if !trust.is_sender() {
+            // Any node may say which alerts another had when it went down.
+            let is_gone = moment
+                .table
+                .node(&origin)
+                .is_some_and(|node| !is_live(node));
+            if !is_gone || !episode.is_open() || self.episode(&episode.id).is_some() {
+                return None;
+            }
+            episode = copy_of(&episode);
+        }
+        trust.add_relay(&mut episode.via).then_some(episode)
+    }
+
+    fn merge_episode(
+        &mut self,
+        moment: &Moment<'_>,
+        from: Stream,
+        mut new: Episode,
+        rejected: &mut Rejected,
+    ) {
+        if self.is_finished(&new.id) {
+            return;
+        }
+        self.keep_alerts_apart(moment, &mut new);
+        let Some(old) = self.episode(&new.id) else {
+            if new.id.origin == self.me && new.id.run == self.run {
+                rejected.invalid += 1;
+            } else if self.admits(&new) {
+                self.put_episode(moment.now, new, Some(from));
+            } else {
+                rejected.over_limit += 1;
+            }
+            return;
+        };
+
+        let mut merged = old.merged_with(&new);
+        if merged == *old {
+            return;
+        }
+        // An end must always fit, because it leads to freeing the episode.
+        let growth = merged.size().saturating_sub(old.size());
+        if merged.version > old.version && growth > 0 && !self.budget.has_room(growth) {
+            rejected.over_limit += 1;
+            return;
+        }
+        let old_relays = std::mem::replace(&mut merged.via, new.via.clone());
+        let is_copy = merged == new;
+        if !is_copy {
+            add_relays(&mut merged.via, &old_relays);
+        }
+        self.put_episode(moment.now, merged, is_copy.then_some(from));
+    }
+
+    /// Gives the alert another ID if it could pass for a different one. A node chooses the IDs of its
+    /// alerts, and could otherwise hide or resolve those of another.
+    fn keep_alerts_apart(&self, moment: &Moment<'_>, episode: &mut Episode) {
+        let origin = episode.id.origin;
+        let suffix = format!("-{}", origin.short());
+        let alert = &episode.alert;
+        if origin == self.me || alert.id.ends_with(&suffix) {
+            return;
+        }
+
+        let is_host_alert = |e: &Episode| e.kind == Kind::Own && e.alert.producer.is_none();
+        let needs_suffix = match self.episode(&episode.id) {
+            Some(old) => old.alert.id.ends_with(&suffix),
+            None => {
+                let differs = |other: &Episode| {
+                    other.id.origin != origin
+                        && (other.alert.name != alert.name
+                            || other.alert.node != alert.node
+                            || is_host_alert(other) != is_host_alert(episode))
+                };
+                let is_impostor = is_host_alert(episode) && speaks_for_another(moment, episode);
+                is_impostor || self.episodes_of(&alert.id).any(|held| differs(&held.value))
+            }
+        };
+        if needs_suffix {
+            Arc::make_mut(&mut episode.alert).id += &suffix;
+        }
+    }
+
+    fn merge_finished(
+        &mut self,
+        now: Instant,
+        trust: &Trust<'_>,
+        new: &Finished,
+        rejected: &mut Rejected,
+    ) {
+        let mut new = new.clone();
+        let is_believed = if new.origin == trust.stream.node {
+            new.via.clear();
+            true
+        } else {
+            trust.is_sender() && trust.add_relay(&mut new.via)
+        };
+        if !is_believed || (new.origin != self.me && !trust.keeps_episodes) {
+            return;
+        }
+        if new.origin == self.me && new.run == self.run {
+            new.numbers.remove(self.next_number..u32::MAX);
+        }
+
+        let old = self
+            .finished
+            .get(&(new.origin, new.run))
+            .map(|held| &held.value);
+        let mut merged = new.clone();
+        if let Some(old) = old {
+            merged.numbers.extend(old.numbers.iter().cloned());
+            if merged.numbers == old.numbers {
+                return;
+            }
+        }
+        let growth = merged.size().saturating_sub(old.map_or(0, Finished::size));
+        // A small record must always fit, because it is what frees the episodes.
+        let is_small = merged.size() < ENTRY_BASE_BYTES
+            && self.runs_of(new.origin).count() < 2 * super::RUNS_MAX;
+        if merged.size() > RECORD_BYTES_MAX
+            || !(is_small || growth == 0 || self.budget.has_room(growth))
+        {
+            rejected.over_limit += 1;
+            return;
+        }
+
+        let is_copy = merged.numbers == new.numbers;
+        if let Some(old) = old.filter(|_| !is_copy) {
+            add_relays(&mut merged.via, &old.via);
+        }
+        self.put_finished(now, merged, is_copy.then_some(trust.stream));
+    }
+
+    fn merge_entry(
+        &mut self,
+        moment: &Moment<'_>,
+        trust: &Trust<'_>,
+        new: &Entry,
+        rejected: &mut Rejected,
+    ) {
+        let is_valid = new.alert.len() <= ID_BYTES_MAX
+            && new.seen.len() <= SEEN_MAX
+            && new.past.len() <= PAST_MAX
+            && (new.firing.as_ref()).is_none_or(|f| is_valid(f) && f.alert.id == new.alert);
+        if !is_valid {
+            rejected.invalid += 1;
+            return;
+        }
+        let mut new = new.clone();
+        if !trust.add_relay(&mut new.via) {
+            let Some(doubt) = new.withdrawn() else {
+                return;
+            };
+            new = doubt;
+        }
+
+        let is_believed = trust.sends_to.contains(&new.receiver);
+        let old = self
+            .entry(&new.receiver, &new.alert)
+            .map(|held| &held.value);
+        let merged = match old {
+            // Nodes expire an entry at different times, and would otherwise pass it back and forth.
+            None if new.firing.is_none() && moment.wall.since(new.time) >= RETENTION => None,
+            None if self.is_outdated(moment.wall, &new) => None,
+            _ if !is_believed => Entry::merge_unverified(old, &new),
+            Some(old) => Some(old.merged_with(&new)),
+            None => Some(new.clone()),
+        };
+        let Some(mut merged) = merged.filter(|merged| old.is_none_or(|old| !is_same(old, merged)))
+        else {
+            return;
+        };
+        let size = ENTRY_BASE_BYTES + merged.firing.as_ref().map_or(0, Episode::size);
+        let is_growing = merged.firing.is_some() || old.is_none();
+        let is_admitted = match is_believed {
+            true => self.budget.has_room(size),
+            // Any node can send these, so they may fill only half of the log.
+            false => self.budget.has_room(self.budget.total() + size),
+        };
+        if is_growing && !is_admitted {
+            rejected.over_limit += 1;
+            return;
+        }
+
+        let is_copy = is_same(&merged, &new);
+        merged.via.clone_from(&new.via);
+        if let Some(old) = old.filter(|_| !is_copy) {
+            add_relays(&mut merged.via, &old.via);
+        }
+        // Without its episode, nothing would close the alert if the origin does not return.
+        let missing = merged
+            .firing
+            .as_ref()
+            .filter(|f| self.episode(&f.id).is_none());
+        if let Some(firing) = missing.filter(|_| is_believed) {
+            let mut episode = copy_of(firing);
+            episode.via.clone_from(&merged.via);
+            self.merge_episode(moment, trust.stream, episode, rejected);
+        }
+        self.put_entry(moment.now, merged, is_copy.then_some(trust.stream));
+    }
+
+    /// Returns whether an entry is from before the resolution of its episode, which has been
+    /// forgotten since.
+    pub(crate) fn is_outdated(&self, now: Timestamp, entry: &Entry) -> bool {
+        entry.certainty != Certainty::InDoubt
+            && now.since(entry.time) >= STALE_ENTRY
+            && (entry.firing.as_ref()).is_some_and(|firing| self.is_finished(&firing.id))
+    }
+}
+
+fn is_valid(episode: &Episode) -> bool {
+    let times = [episode.alert.since, episode.fired];
+    let mut times = times
+        .into_iter()
+        .chain(episode.end.as_ref().map(|end| end.time));
+    episode.alert.id.len() <= ID_BYTES_MAX
+        && episode.alert.state.is_firing()
+        && episode.id.number < u32::MAX
+        && episode.size() <= RECORD_BYTES_MAX
+        && times.all(|time| (Timestamp(0)..TIME_MAX).contains(&time))
+}
+
+/// Returns whether the alert is about a member other than its origin and that one's predecessors.
+fn speaks_for_another(moment: &Moment<'_>, episode: &Episode) -> bool {
+    let name = episode.alert.node.as_str();
+    let origin = moment.table.node(&episode.id.origin);
+    origin.is_some_and(|origin| origin.record.name.as_str() != name)
+        && moment
+            .members()
+            .any(|node| node.record.name.as_str() == name)
+}
+
+/// Compares two entries without their relays, and without the details that a peer leaves out.
+fn is_same(a: &Entry, b: &Entry) -> bool {
+    let summary = |entry: &Entry| {
+        let firing = entry.firing.as_ref().map(|episode| episode.id);
+        (
+            entry.version,
+            entry.certainty,
+            firing,
+            entry.sequence,
+            entry.handovers,
+        )
+    };
+    summary(a) == summary(b) && a.seen == b.seen && a.past == b.past
+}
+
+fn has_any(nodes: &[NodeId], set: &BTreeSet<NodeId>) -> bool {
+    nodes.iter().any(|node| set.contains(node))
+}
+
+/// Adds relays to a record. The first are dropped if there are too many.
+fn add_relays(via: &mut Vec<NodeId>, added: &[NodeId]) {
+    via.retain(|node| !added.contains(node));
+    via.extend(added);
+    via.drain(..via.len().saturating_sub(VIA_MAX));
+}

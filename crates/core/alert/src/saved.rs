@@ -1,0 +1,89 @@
+//! What an alerter keeps across restarts.
+
+use crate::delivery::SavedLease;
+use crate::drain::Drain;
+use crate::log::Changes;
+use crate::tracker::SavedAlert;
+use peermon_model::Timestamp;
+use serde::{Deserialize, Serialize};
+use std::collections::BTreeMap;
+
+/// A file may have this much more than twice the size of the state before it is written anew.
+const SLACK_BYTES: usize = 32 << 10;
+
+/// The state of an [`Alerter`](crate::Alerter), or a change of it.
+#[derive(Clone, Debug, Default, Serialize, Deserialize)]
+#[serde(default)]
+pub struct SavedState {
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub(crate) node: Option<NodeState>,
+    /// The alerts of each rule.
+    #[serde(skip_serializing_if = "BTreeMap::is_empty")]
+    pub(crate) alerts: BTreeMap<String, Vec<SavedAlert>>,
+    #[serde(skip_serializing_if = "Changes::is_empty")]
+    pub(crate) log: Changes,
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub(crate) leases: Vec<SavedLease>,
+}
+
+#[derive(Clone, Debug, Default, Serialize, Deserialize)]
+#[serde(default)]
+pub(crate) struct NodeState {
+    pub(crate) name: String,
+    /// The time on which the nodes agreed.
+    pub(crate) agreed_time: Option<Timestamp>,
+    /// The time by the node's own clock.
+    pub(crate) time: Timestamp,
+    pub(crate) drain: Drain,
+}
+
+/// What to write to the disk.
+#[derive(Clone, Debug)]
+pub enum Save {
+    /// A change, to add to what is stored.
+    Append(SavedState),
+    /// The whole state, to store in place of it.
+    Replace(SavedState),
+}
+
+impl SavedState {
+    /// Applies a later change.
+    pub fn extend(&mut self, later: SavedState) {
+        self.node = later.node.or(self.node.take());
+        for (rule, alerts) in later.alerts {
+            self.alerts.entry(rule).or_default().extend(alerts);
+        }
+        self.log.extend(later.log);
+        self.leases.extend(later.leases);
+    }
+
+    pub(crate) fn is_empty(&self) -> bool {
+        self.alerts.is_empty() && self.log.is_empty() && self.leases.is_empty()
+    }
+
+    /// Returns about how many bytes it takes as JSON, without the log.
+    pub(crate) fn size(&self) -> usize {
+        let alerts = self.alerts.values().flatten().map(SavedAlert::size);
+        200 + alerts
+            .chain(self.leases.iter().map(SavedLease::size))
+            .sum::<usize>()
+    }
+}
+
+/// How much of the state is stored, and in how many bytes.
+#[derive(Debug, Default)]
+pub(crate) struct Stored {
+    /// The serial number of the log.
+    pub(crate) serial: u64,
+    /// `None` if nothing can be appended to the file.
+    pub(crate) bytes: Option<usize>,
+}
+
+impl Stored {
+    /// Returns whether to write the whole state, which takes about `bytes`. Doing so once the file
+    /// has doubled keeps the cost of a change constant.
+    pub(crate) fn needs_replacement(&self, bytes: usize) -> bool {
+        self.bytes
+            .is_none_or(|stored| stored > 2 * bytes + SLACK_BYTES)
+    }
+}

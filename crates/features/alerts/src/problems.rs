@@ -1,0 +1,153 @@
+//! The faults of alerting itself, as `peermon status` shows them.
+
+use crate::delivery;
+use peermon_alert::{Alerter, DropReason, Moment, Note, ReceiverStatus};
+use peermon_model::units;
+use peermon_notify::{Delivery, Error};
+use peermon_runtime::Context;
+use std::collections::{BTreeMap, BTreeSet};
+use std::time::Duration;
+use tokio::time::Instant;
+
+/// A message that has been due for this long is a problem, even if no attempt has failed.
+const OVERDUE: Duration = Duration::from_mins(1);
+/// How long a loss remains a problem. It outlasts the `for` of the default rule.
+const LOSS_SHOWN: Duration = Duration::from_mins(15);
+/// The rules that are problems of their own. Each is a series and an alert.
+const RULES_MAX: usize = 20;
+
+/// What has recently gone wrong with each receiver on this node.
+#[derive(Debug, Default)]
+pub(crate) struct Faults {
+    receivers: BTreeMap<String, ReceiverFaults>,
+    /// The components for which problems are set.
+    reported: BTreeSet<String>,
+}
+
+#[derive(Debug, Default)]
+struct ReceiverFaults {
+    /// What went wrong in the last attempt.
+    error: Option<String>,
+    /// When an attempt last reached only some recipients.
+    partial_at: Option<Instant>,
+    is_heartbeat_failing: bool,
+    /// The number of episodes that were dropped, the last reason, and its time.
+    lost: Option<(usize, DropReason, Instant)>,
+}
+
+impl Faults {
+    /// Returns the error of the last attempt to each receiver, if it had one.
+    pub(crate) fn errors(&self) -> BTreeMap<String, String> {
+        let receivers = self.receivers.iter();
+        receivers
+            .filter_map(|(name, faults)| Some((name.clone(), faults.error.clone()?)))
+            .collect()
+    }
+
+    pub(crate) fn handle_attempt(&mut self, receiver: &str, result: &Result<Delivery, Error>) {
+        let faults = self.receivers.entry(receiver.into()).or_default();
+        faults.error = delivery::problem(result);
+        faults.partial_at = (result.is_ok() && faults.error.is_some()).then(Instant::now);
+    }
+
+    pub(crate) fn handle_heartbeat(&mut self, receiver: &str, result: &Result<Delivery, Error>) {
+        self.handle_attempt(receiver, result);
+        self.receivers
+            .entry(receiver.into())
+            .or_default()
+            .is_heartbeat_failing = result.is_err();
+    }
+
+    pub(crate) fn handle_note(&mut self, note: &Note) {
+        if let Note::Dropped { receiver, reason } = note
+            && reason.is_loss()
+        {
+            let faults = self.receivers.entry(receiver.clone()).or_default();
+            let count = faults.lost.map_or(0, |(count, ..)| count);
+            faults.lost = Some((count + 1, *reason, Instant::now()));
+        }
+    }
+
+    /// Forgets a receiver that was changed or removed.
+    pub(crate) fn forget(&mut self, receiver: &str) {
+        self.receivers.remove(receiver);
+    }
+
+    /// Sets the problems that exist, and clears the others.
+    pub(crate) fn report(&mut self, cx: &Context, alerter: &Alerter, moment: &Moment<'_>) {
+        let statuses = alerter.receivers(moment);
+        let mut problems = BTreeMap::<String, Vec<String>>::new();
+        for (index, (rule, error)) in alerter.rule_errors().into_iter().enumerate() {
+            let component = match index {
+                ..RULES_MAX => format!("alerts.rule.{rule}"),
+                _ => "alerts.rules".into(),
+            };
+            problems.entry(component).or_default().push(error);
+        }
+        problems.insert("alerts.limit".into(), alerter.exceeded_limits(moment));
+
+        for name in alerter.receivers_without_senders() {
+            let text = "no node that may send to it is up; start one, or change its --nodes";
+            problems.insert(format!("alerts.receiver.{name}"), vec![text.into()]);
+        }
+        for name in statuses.keys() {
+            self.receivers.entry(name.clone()).or_default();
+        }
+        for (name, faults) in &mut self.receivers {
+            let texts = faults.describe(statuses.get(name));
+            problems
+                .entry(format!("alerts.receiver.{name}"))
+                .or_default()
+                .extend(texts);
+        }
+
+        problems.retain(|_, texts| !texts.is_empty());
+        let previous = std::mem::replace(&mut self.reported, problems.keys().cloned().collect());
+        for component in previous.difference(&self.reported) {
+            cx.set_problem(component, None);
+        }
+        for (component, texts) in problems {
+            cx.set_problem(&component, Some(texts.join("; ")));
+        }
+    }
+}
+
+impl ReceiverFaults {
+    /// `status` is missing if this node does not send to the receiver.
+    fn describe(&mut self, status: Option<&ReceiverStatus>) -> Vec<String> {
+        self.partial_at.take_if(|time| time.elapsed() >= LOSS_SHOWN);
+        self.lost.take_if(|(.., time)| time.elapsed() >= LOSS_SHOWN);
+        let is_failing = status.is_some_and(|status| {
+            status.is_failing || self.is_heartbeat_failing || !status.refused.is_empty()
+        });
+
+        let mut texts = Vec::from_iter(
+            self.error
+                .clone()
+                .filter(|_| is_failing || self.partial_at.is_some()),
+        );
+        if let Some(status) = status.filter(|status| status.overdue >= OVERDUE) {
+            let waited = units::format(
+                peermon_model::Unit::Seconds,
+                status.overdue.as_secs() as f64,
+            );
+            texts.push(format!(
+                "{} alerts are owed, the oldest for {waited}",
+                status.owed
+            ));
+        }
+        if let Some([first, others @ ..]) = status.map(|status| &status.refused[..]) {
+            texts.push(match others.len() {
+                0 => format!("it refuses the alert \"{first}\""),
+                count => format!("it refuses the alert \"{first}\" and {count} others"),
+            });
+        }
+        if let Some((count, reason, _)) = self.lost {
+            texts.push(format!(
+                "{count} episodes were dropped because {}; `peermon alert history` lists them",
+                reason.describe()
+            ));
+        }
+        texts
+    }
+}

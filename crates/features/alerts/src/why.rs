@@ -1,0 +1,310 @@
+//! `peermon alert why`: the present state of a rule's alerts, and their events in history.
+
+use crate::api::{
+    AlertReceiverView, AlertRuleView, AlertStep, AlertStory, ExplainAlert, ListAlertReceivers,
+    ListAlertRules, ReceiverKind,
+};
+use crate::events::{ALERT_EVENTS, ATTEMPT_EVENTS, Attempt};
+use peermon_alert::{CompiledRule, Scope, UNREACHABLE};
+use peermon_api::history::StoredEventsQuery;
+use peermon_api::{Alert, AlertState, Caller, Error, JournalEvent, ListAlerts};
+use peermon_expr::nodeset;
+use peermon_model::{Unit, units};
+use peermon_runtime::{Context, NodeSelector};
+use serde::Deserialize;
+use std::collections::{BTreeMap, BTreeSet};
+use std::time::Duration;
+
+const DEFAULT_SECONDS: f64 = 86_400.0;
+/// An alert that fires sooner than this after its start was not pending.
+const PENDING_MIN: Duration = Duration::from_secs(1);
+
+pub(crate) fn register(cx: &Context) {
+    cx.router.call(cx, explain);
+}
+
+async fn explain(cx: Context, caller: Caller, request: ExplainAlert) -> Result<AlertStory, Error> {
+    let mut rules = cx.call(&ListAlertRules {}).await?;
+    let named = rules.iter().find(|view| view.name == request.name);
+    let name = named.map_or(&request.name, alert_name).clone();
+    rules.retain(|view| *alert_name(view) == name && view.rule.record.is_none());
+
+    let mut story = AlertStory::default();
+    let list = cx.call(&ListAlerts::default()).await?;
+    if !list.unreachable.is_empty() {
+        let nodes = fold(&list.unreachable);
+        story
+            .warnings
+            .push(format!("The alerts of {nodes} could not be fetched."));
+    }
+    let selector = request
+        .nodes
+        .as_deref()
+        .map(str::parse::<NodeSelector>)
+        .transpose()?;
+    let selected = selector.map(|selector| selector.names(&cx.host.table()));
+    let mut current = list.alerts;
+    current.retain(|alert| {
+        alert.name == name && selected.as_ref().is_none_or(|s| s.contains(&alert.node))
+    });
+
+    let query = |kind: &str, nodes| StoredEventsQuery {
+        kind: kind.into(),
+        nodes,
+        from: request.from,
+        to: request.to,
+        last: request
+            .last
+            .or(request.from.is_none().then_some(DEFAULT_SECONDS)),
+        contains: format!("\"alertname\":{}", serde_json::json!(name)),
+        ..StoredEventsQuery::default()
+    };
+    let changes = read(
+        &cx,
+        &caller,
+        &query(ALERT_EVENTS, request.nodes.clone()),
+        &mut story.warnings,
+    )
+    .await?;
+    let attempts = read(
+        &cx,
+        &caller,
+        &query(ATTEMPT_EVENTS, None),
+        &mut story.warnings,
+    )
+    .await?;
+    if rules.is_empty() && name != UNREACHABLE && changes.is_empty() {
+        return Err(Error::NotFound(format!(
+            "there is no rule {name:?}, and no alert had that name in this period; see `peermon alert rule list`"
+        )));
+    }
+
+    let past = changes
+        .iter()
+        .filter_map(|event| Alert::deserialize(&event.data).ok());
+    let alerts = Vec::from_iter(current.iter().cloned().chain(past));
+    story.summary.extend(rules.iter().map(describe_rule));
+    story.summary.extend(describe_present(&current));
+    story.summary.extend(describe_receivers(
+        &cx.call(&ListAlertReceivers {}).await?,
+        &alerts,
+    ));
+
+    let nodes =
+        selected.map(|_| BTreeSet::from_iter(alerts.iter().map(|alert| alert.node.as_str())));
+    story.steps = steps(&changes, &attempts, nodes.as_ref());
+    Ok(story)
+}
+
+fn alert_name(view: &AlertRuleView) -> &String {
+    view.rule.alert_name.as_ref().unwrap_or(&view.name)
+}
+
+/// Reads events. The present state is still worth telling if history is off.
+async fn read(
+    cx: &Context,
+    caller: &Caller,
+    query: &StoredEventsQuery,
+    warnings: &mut Vec<String>,
+) -> Result<Vec<JournalEvent>, Error> {
+    let mut found = Vec::new();
+    let events = match cx.call_as(caller, query).await {
+        Ok(stored) => {
+            if !stored.unanswered.is_empty() {
+                let nodes = fold(stored.unanswered.iter().map(|node| &node.node));
+                found.push(format!("The events that {nodes} recorded may be missing."));
+            }
+            if stored.truncated {
+                found.push(
+                    "Only the latest events are shown. Choose fewer nodes or a shorter period."
+                        .into(),
+                );
+            }
+            stored.events
+        }
+        Err(error @ (Error::NotFound(_) | Error::Unavailable(_))) => {
+            found.push(format!("History cannot be read: {error}"));
+            Vec::new()
+        }
+        Err(error) => return Err(error),
+    };
+    found.retain(|text| !warnings.contains(text));
+    warnings.extend(found);
+    Ok(events)
+}
+
+fn describe_rule(view: &AlertRuleView) -> String {
+    let AlertRuleView { name, rule, .. } = view;
+    if !rule.enabled {
+        return format!("The rule {name} is disabled.");
+    } else if let Some(error) = &view.error {
+        return format!("The rule {name} is failing: {error}");
+    }
+    let place = match CompiledRule::new(name, rule).map(|compiled| compiled.scope()) {
+        Ok(Scope::Members) => "Each node evaluates it over the cluster table",
+        Ok(Scope::Cluster) => "An owner and a standby evaluate it over the series of all nodes",
+        Ok(Scope::Local) | Err(_) => "Each node evaluates it over its own series and targets",
+    };
+    let wait = match rule.hold.get() {
+        Duration::ZERO => "at once".into(),
+        hold => format!("after {}", seconds(hold)),
+    };
+    format!("The rule {name} fires {wait}. {place}.")
+}
+
+fn describe_present(alerts: &[Alert]) -> Vec<String> {
+    let mut groups = BTreeMap::<_, Vec<&String>>::new();
+    for alert in alerts {
+        let key = (
+            alert.state == AlertState::Pending,
+            alert.state.name(),
+            &alert.suppressed,
+        );
+        groups.entry(key).or_default().push(&alert.node);
+    }
+    let mut sentences = Vec::new();
+    for ((_, state, suppressed), nodes) in groups {
+        let mut text = match nodes.len() {
+            1 => format!("1 alert is {state}"),
+            count => format!("{count} alerts are {state}"),
+        };
+        let nodes = fold(nodes);
+        if !nodes.is_empty() {
+            text += &format!(" on {nodes}");
+        }
+        sentences.push(match suppressed {
+            Some(reason) => format!("{text}, and not sent: {reason}."),
+            None => format!("{text}."),
+        });
+    }
+    if sentences.is_empty() {
+        sentences.push("No alert is pending or firing now.".into());
+    }
+    sentences
+}
+
+/// Says which receivers get `alerts`. Without any, it cannot be known.
+fn describe_receivers(receivers: &[AlertReceiverView], alerts: &[Alert]) -> Vec<String> {
+    let receivers = receivers
+        .iter()
+        .filter(|view| view.receiver.kind != ReceiverKind::Heartbeat);
+    if receivers.clone().next().is_none() {
+        return vec!["There is no receiver. See `peermon alert receiver add --help`.".into()];
+    }
+    let describe = |view: &AlertReceiverView| {
+        let (name, routing) = (&view.name, &view.receiver.routing);
+        let accepted = alerts.iter().filter(|alert| routing.accepts(alert)).count();
+        if accepted == 0 {
+            let matchers = routing
+                .matchers
+                .iter()
+                .map(|(label, value)| format!(" and {label}={value}"));
+            let severity = routing.severity.name();
+            return format!(
+                "The receiver {name} does not get it: it needs the severity {severity} or higher{}.",
+                String::from_iter(matchers)
+            );
+        }
+        let share = if accepted < alerts.len() {
+            "some of its alerts"
+        } else {
+            "it"
+        };
+        let wait = seconds(routing.group_wait.get());
+        match (&view.owner, &view.error) {
+            (None, _) => {
+                format!("The receiver {name} gets {share}, but no node that may send to it is up.")
+            }
+            (Some(owner), Some(error)) => format!(
+                "The receiver {name} gets {share}, but the last attempt of {owner} failed: {error}"
+            ),
+            (Some(owner), None) => format!(
+                "The receiver {name} gets {share} from {owner}, after a group wait of {wait}."
+            ),
+        }
+    };
+    receivers
+        .filter(|_| !alerts.is_empty())
+        .map(describe)
+        .collect()
+}
+
+/// Merges the events into one list. Attempts are limited to those about `nodes`.
+fn steps(
+    changes: &[JournalEvent],
+    attempts: &[JournalEvent],
+    nodes: Option<&BTreeSet<&str>>,
+) -> Vec<AlertStep> {
+    let mut steps = Vec::from_iter(changes.iter().flat_map(steps_of_change));
+    for event in attempts {
+        let Ok(attempt) = Attempt::deserialize(&event.data) else {
+            continue;
+        };
+        let is_about_nodes = (nodes.zip(attempt.nodes.as_ref()))
+            .is_none_or(|(wanted, named)| named.iter().any(|node| wanted.contains(node.as_str())));
+        steps.extend(is_about_nodes.then(|| step(event, &event.node, attempt.describe())));
+    }
+    steps.sort_by_key(|step| step.time);
+    merge_repeats(steps)
+}
+
+fn steps_of_change(event: &JournalEvent) -> Vec<AlertStep> {
+    let by = event.data["reported_by"].as_str().unwrap_or(&event.node);
+    let text = event
+        .message
+        .split_once(": ")
+        .map_or(&*event.message, |(_, text)| text);
+    let change = step(event, by, text.into());
+    let since = Alert::deserialize(&event.data).map(|alert| alert.since);
+    match since {
+        Ok(since) if change.kind == "firing" && event.time.since(since) >= PENDING_MIN => {
+            let pending = AlertStep {
+                time: since,
+                kind: "pending".into(),
+                ..change.clone()
+            };
+            vec![pending, change]
+        }
+        _ => vec![change],
+    }
+}
+
+fn step(event: &JournalEvent, by: &str, text: String) -> AlertStep {
+    AlertStep {
+        time: event.time,
+        kind: event.kind.rsplit('.').next().unwrap_or_default().into(),
+        by: by.into(),
+        text,
+        repeats: Vec::new(),
+    }
+}
+
+/// Lists a failure once for each sender, until something else happens.
+fn merge_repeats(steps: Vec<AlertStep>) -> Vec<AlertStep> {
+    let mut merged: Vec<AlertStep> = Vec::new();
+    for step in steps {
+        let mut failures = merged
+            .iter_mut()
+            .rev()
+            .take_while(|earlier| earlier.kind == "failed");
+        match failures.find(|earlier| earlier.by == step.by && earlier.text == step.text) {
+            Some(earlier) => earlier.repeats.push(step.time),
+            None => merged.push(step),
+        }
+    }
+    merged
+}
+
+fn fold<'a>(nodes: impl IntoIterator<Item = &'a String>) -> String {
+    let names = nodes
+        .into_iter()
+        .map(String::as_str)
+        .filter(|name| !name.is_empty());
+    let folded = nodeset::fold(names);
+    let parts = std::iter::once(folded.text).chain(folded.skipped);
+    Vec::from_iter(parts.filter(|part| !part.is_empty())).join(",")
+}
+
+fn seconds(duration: Duration) -> String {
+    units::format(Unit::Seconds, duration.as_secs_f64())
+}
