@@ -35,10 +35,8 @@ pub(crate) fn register(cx: &Context) {
 
 async fn apply(cx: Context, caller: Caller, request: ApplyAlerts) -> Result<AlertChange, Error> {
     let mut warnings = Vec::new();
-    let defaults = default_rules();
     for (name, rule) in &request.rules {
-        let rule = completed(name, rule, &defaults);
-        validate::rule(&cx, name, &rule, &mut warnings).map_err(Error::BadRequest)?;
+        validate::rule(&cx, name, rule, &mut warnings).map_err(Error::BadRequest)?;
         tokio::task::yield_now().await;
     }
     let mut names = BTreeSet::new();
@@ -82,9 +80,9 @@ impl Edit for ApplyAlerts {
             changes.extend(names.map(|(name, _)| (format!("{RULES}{name}"), None)));
         }
         for (name, rule) in &self.rules {
-            let rule = completed(name, rule, &defaults);
+            let rule = validate::completed(name, rule);
             // An unchanged default is not stored, so that later versions can improve it.
-            let value = (defaults.get(name) != Some(&rule)).then(|| json!(rule));
+            let value = (defaults.get(name) != Some(&*rule)).then(|| json!(rule));
             changes.insert(format!("{RULES}{name}"), value);
         }
         for (name, mut receiver) in self.receivers.clone() {
@@ -108,17 +106,6 @@ impl Edit for ApplyAlerts {
             draft.write(key, value, None)?;
         }
         Ok(differences)
-    }
-}
-
-/// Gives a default rule that is disabled by name alone its definition.
-fn completed(name: &str, rule: &AlertRule, defaults: &BTreeMap<String, AlertRule>) -> AlertRule {
-    match defaults.get(name) {
-        Some(default) if !rule.enabled && rule.when.is_empty() => AlertRule {
-            enabled: false,
-            ..default.clone()
-        },
-        _ => rule.clone(),
     }
 }
 

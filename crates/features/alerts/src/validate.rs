@@ -3,12 +3,13 @@
 use crate::api::{AlertReceiver, ReceiverKind};
 use crate::metrics;
 use crate::settings::SECRET;
-use peermon_alert::{AlertRule, CompiledRule, MEMBER_METRICS, Routing, RuleError};
+use peermon_alert::{AlertRule, CompiledRule, MEMBER_METRICS, Routing, RuleError, default_rules};
 use peermon_model::names::{self, NAME_LABEL, PUSHED_BY, Quoted};
 use peermon_model::{Labels, Point, Selector};
 use peermon_notify::Envelope;
 use peermon_promql::Query;
 use peermon_runtime::{Context, NodeSelector};
+use std::borrow::Cow;
 use std::time::Duration;
 
 const NAME_BYTES_MAX: usize = 64;
@@ -62,7 +63,8 @@ pub(crate) fn rule(
     Ok(compiled)
 }
 
-/// Compiles a rule after the checks that need no daemon.
+/// Compiles a rule after the checks that need no daemon. The client and the daemon both use it, so
+/// they accept the same rules. A default rule that is only being disabled needs no query.
 ///
 /// # Errors
 ///
@@ -74,6 +76,13 @@ pub fn check_rule(name: &str, rule: &AlertRule) -> Result<CompiledRule, RuleErro
         cause,
     };
     check_name(name).map_err(error)?;
+    let rule = &*completed(name, rule);
+    if rule.when.is_empty() && !rule.enabled {
+        return Err(error(
+            "no default rule has this name; check it with `peermon alert rule list`, or add `when`"
+                .into(),
+        ));
+    }
 
     let bytes = |texts: &Labels| texts.iter().map(|(k, v)| k.len() + v.len()).sum::<usize>();
     if bytes(&rule.labels) + rule.advice.len() > LABEL_BYTES_MAX {
@@ -87,6 +96,20 @@ pub fn check_rule(name: &str, rule: &AlertRule) -> Result<CompiledRule, RuleErro
         )));
     }
     CompiledRule::new(name, rule)
+}
+
+/// Gives a default rule that is disabled by name alone its definition.
+pub(crate) fn completed<'a>(name: &str, rule: &'a AlertRule) -> Cow<'a, AlertRule> {
+    if !rule.enabled
+        && rule.when.is_empty()
+        && let Some(default) = default_rules().remove(name)
+    {
+        return Cow::Owned(AlertRule {
+            enabled: false,
+            ..default
+        });
+    }
+    Cow::Borrowed(rule)
 }
 
 /// Explains how to select pushed series, if the selector matches only such series and ignores them.

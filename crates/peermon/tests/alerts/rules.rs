@@ -2,6 +2,7 @@
 
 use super::lab::{Lab, contains, eventually, http_get};
 use anyhow::{Context, Result, ensure};
+use std::path::Path;
 
 #[test]
 fn bad_rule_is_rejected_with_its_position_and_the_old_one_stays() -> Result<()> {
@@ -119,4 +120,48 @@ fn replay_finds_an_episode_on_another_node() -> Result<()> {
     lab.expect(0, both, "ongoing")?;
     let short = "alert rule test --when 'avg_over_time(app.queue[10s]) > 5' --last 300d 2>&1";
     lab.expect(0, short, "miss alerts")
+}
+
+/// Returns the rule files in the guides below `directory`, with their extensions.
+fn documented_rule_files(directory: &Path) -> Result<Vec<(&'static str, String)>> {
+    let mut files = Vec::new();
+    for entry in std::fs::read_dir(directory)? {
+        let path = entry?.path();
+        if path.is_dir() {
+            files.extend(documented_rule_files(&path)?);
+        } else if path.extension().is_some_and(|extension| extension == "md") {
+            for block in std::fs::read_to_string(&path)?.split("```") {
+                match block.split_once('\n') {
+                    Some(("toml", text)) if text.contains("[rules.") => {
+                        files.push(("toml", text.into()));
+                    }
+                    Some(("yaml", text)) if text.starts_with("groups:") => {
+                        files.push(("yml", text.into()));
+                    }
+                    _ => {}
+                }
+            }
+        }
+    }
+    Ok(files)
+}
+
+#[test]
+fn rule_files_in_the_guides_apply() -> Result<()> {
+    let lab = Lab::start(1)?;
+    let files = documented_rule_files(&Path::new(env!("CARGO_MANIFEST_DIR")).join("../../docs"))?;
+    ensure!(files.len() >= 4, "{files:?}");
+    for (extension, text) in files {
+        // An alert of the test machine must not be mailed to the example's server.
+        let text = text.replace("mail.example.org", "127.0.0.1:9");
+        lab.write(&format!("rules.{extension}"), &text)?;
+        lab.run(0, &format!("alert check rules.{extension}"))?;
+        lab.run(0, &format!("alert apply rules.{extension}"))?;
+    }
+    let rules = lab.json(0, "alert rule list")?;
+    let disabled = rules.iter().filter(|rule| rule["enabled"] == false);
+    ensure!(disabled.map(|rule| &rule["name"]).eq(["oom-kill"]));
+
+    lab.write("typo.toml", "[rules.oom-kil]\nenabled = false")?;
+    lab.expect_error("alert apply typo.toml", "no default rule has this name")
 }
