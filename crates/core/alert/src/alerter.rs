@@ -783,19 +783,7 @@ fn suppression(
     node: Option<&NodeEntry>,
 ) -> Option<String> {
     let subject = node.map(|node| node.record.id);
-    if let Some(silence) = policy
-        .silences
-        .values()
-        .find(|silence| silence.covers(alert, origin, subject, table, now))
-    {
-        return Some(format!("silenced by {}", silence.id));
-    }
-
-    // Nobody is attending to a node that drained itself, so the cause and its death are reported.
-    let node = node.filter(|node| node.record.extensions.contains_key(&Extension::DRAINED))?;
-    let is_automatic = Summary::of(node).is_some_and(|summary| summary.drain != DrainState::None);
-    let is_cause = policy.rules.iter().any(|(name, rule)| {
-        rule.action.drain && *rule.alert_name.as_ref().unwrap_or(name) == alert.name
-    });
-    (!(is_automatic && (is_cause || origin.is_none()))).then(|| "node is drained".into())
+    let mut silences = policy.silences.values();
+    let silence = silences.find(|silence| silence.covers(alert, origin, subject, table, now))?;
+    Some(format!("silenced by {}", silence.id))
 }

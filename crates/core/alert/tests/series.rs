@@ -369,7 +369,7 @@ fn own_failures_raise_default_alerts() {
 }
 
 #[test]
-fn stopped_node_is_an_alert_unless_it_is_drained_or_ephemeral() {
+fn stopped_node_is_an_alert_unless_it_is_ephemeral() {
     let mut node = Node::new(default_rules());
     for (id, name) in [(2, "stopped"), (3, "drained"), (4, "ephemeral")] {
         let mut record = Record::new(NodeId([id; 32]), name.parse().expect("a name"));
@@ -388,7 +388,7 @@ fn stopped_node_is_an_alert_unless_it_is_drained_or_ephemeral() {
     node.run(180);
     let alerts = node.firing().into_iter();
     let states = alerts.map(|alert| (alert.node, alert.suppressed.is_some()));
-    let expected = [("stopped".into(), false), ("drained".into(), true)];
+    let expected = [("drained".into(), false), ("stopped".into(), false)];
     assert_eq!(Vec::from_iter(states), expected);
 }
 

@@ -35,7 +35,7 @@ fn command_runs_twice_before_the_node_notifies_and_drains() -> Result<()> {
     )?;
 
     lab.expect(0, "nodes --json", "alert web")?;
-    lab.expect(0, "alert list", "(node is drained)")?;
+    lab.expect_messages("other", &[("FIRING", "n0")])?;
     lab.run(0, "drain remove n0")?;
     eventually(|| {
         lab.json(0, "nodes")?[0]["drained"]
