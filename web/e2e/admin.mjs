@@ -17,7 +17,9 @@ try {
 
   await page.getByLabel("Nodes to drain").fill(peer);
   await page.getByLabel("Reason").fill("replacing a disk");
+  await page.getByLabel("Alerts during the drain").selectOption("Silence for 2 hours");
   await click(page, "Drain");
+  await panel("Drained nodes").getByText("silenced for").waitFor();
   await panel("Audit log").getByText("replacing a disk").waitFor();
 
   await page.getByLabel("Option").fill("ebpf");

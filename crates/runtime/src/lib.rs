@@ -35,7 +35,7 @@ pub use host::Host;
 pub use nodes::{NodeSelector, Selection, is_live, live_peers};
 pub use peermon_localfile::{rename_durably, write_durably};
 pub use peermon_model::memory::Reservation;
-pub use peermon_settings::{Authority, Draft, Edit};
+pub use peermon_settings::{Authority, Draft, Edit, SilencePlace};
 pub use pull::{Pulled, Puller, Source as PullSource};
 pub use requester::requester;
 pub use router::Router;

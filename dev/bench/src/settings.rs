@@ -42,7 +42,7 @@ fn measure(writer: &Daemon, daemons: &[Daemon], reason: &str) -> Result<Duration
     writer.client().call(&Drain {
         nodes: writer.name().into(),
         reason: reason.into(),
-        seconds: None,
+        ..Drain::default()
     })?;
 
     for daemon in daemons {

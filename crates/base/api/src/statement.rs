@@ -15,6 +15,8 @@ pub const FORGOTTEN: SettingKey<u32> = SettingKey::new("forgotten/");
 pub const UNDRAIN: SettingKey<Timestamp> = SettingKey::new("undrain/");
 /// The roster, by node ID. Administrator nodes write it by themselves.
 pub const ROSTER: SettingKey<peermon_model::RosterEntry> = SettingKey::new("member/");
+/// The start of the keys of the silences that administrators create.
+pub const SILENCE_PREFIX: &str = "alert/silence/";
 /// The start of the keys of API tokens, which end with the administrator who wrote them.
 pub const TOKEN_PREFIX: &str = "token/";
 
@@ -84,6 +86,11 @@ impl NodeSetting {
             NodeSetting::Undrain => format!("{}{node}", Self::UNDRAIN_PREFIX),
             NodeSetting::Silence(slot) => format!("{}{node}/{slot}", Self::SILENCE_PREFIX),
         }
+    }
+
+    /// Returns the ID of the silence that `node` has in this slot.
+    pub fn silence_id(node: NodeId, slot: u8) -> String {
+        format!("{}-{slot}", node.short())
     }
 
     /// Returns the setting and the node that `key` names, if it is the result of [`Self::key`].

@@ -206,6 +206,9 @@ pub struct Silence {
     #[serde(default, skip_serializing_if = "Option::is_none")]
     #[schema(value_type = Option<String>)]
     pub member: Option<NodeId>,
+    /// Whether it was created with a drain. It then ends for each node whose drain is removed.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub with_drain: bool,
 }
 
 impl Silence {

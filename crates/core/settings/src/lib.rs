@@ -17,6 +17,7 @@ mod entry;
 mod people;
 mod replica;
 mod root;
+mod silences;
 mod statement;
 #[cfg(test)]
 mod tests;
@@ -32,6 +33,7 @@ pub use peermon_api::statement::NodeSetting;
 pub use people::{Person, is_person_name};
 pub use replica::{Error, Replica, Summary};
 pub use root::{RootSecret, is_root_proof};
+pub use silences::SilencePlace;
 pub use statement::{
     Admission, Appointment, Body, Compaction, EntryId, Horizon, Invitation, Position, Revocation,
     Statement,

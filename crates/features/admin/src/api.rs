@@ -337,7 +337,7 @@ pub struct GossipKey {
     pub fingerprint: String,
 }
 
-/// Takes nodes out of placement, and returns their names.
+/// Takes nodes out of placement, and returns their names. This replaces their earlier drains.
 #[derive(Clone, Default, Debug, Serialize, Deserialize, ToSchema)]
 #[serde(deny_unknown_fields)]
 pub struct Drain {
@@ -347,6 +347,8 @@ pub struct Drain {
     pub reason: String,
     /// The duration. By default, the drain does not expire.
     pub seconds: Option<f64>,
+    /// Also silences the nodes' alerts for this long. By default, alerts continue.
+    pub silence_seconds: Option<f64>,
 }
 
 impl Call for Drain {
@@ -354,7 +356,7 @@ impl Call for Drain {
     const ROUTE: Route = Route::control("drain", Role::Admin);
 }
 
-/// Ends drains, and returns the names of the nodes.
+/// Ends drains and the silences that were created with them, and returns the names of the nodes.
 #[derive(Clone, Default, Debug, Serialize, Deserialize, ToSchema)]
 #[serde(deny_unknown_fields)]
 pub struct Undrain {
@@ -386,6 +388,8 @@ pub struct DrainView {
     pub reason: String,
     /// The expiry time, if any.
     pub until: Option<Timestamp>,
+    /// The end of the silence that was created with the drain, while that is in force.
+    pub silenced_until: Option<Timestamp>,
     /// Who drained it, unless the node did so itself.
     pub author: Option<String>,
 }

@@ -4,13 +4,15 @@ use crate::api::{
     AlertChange, AlertDifference, AlertEffect, AlertReceiver, AlertSettingKind, ApplyAlerts,
     CreateSilence, RemoveAlertSetting, SilenceView,
 };
-use crate::settings::{self, DRAIN_LIMIT, OWN_SILENCES, RECEIVERS, RULES, SILENCES};
+use crate::settings::{DRAIN_LIMIT, OWN_SILENCES, RECEIVERS, RULES, SILENCES};
 use crate::{schedule, validate, warnings};
 use peermon_alert::{AlertRule, Silence, ZoneOffset, default_rules};
 use peermon_api::statement::NodeSetting;
 use peermon_api::{Caller, Error};
-use peermon_model::{NodeId, NodeRefs};
-use peermon_runtime::{Context, Draft, Edit, NodeSelector, Selection, decode_tolerantly};
+use peermon_model::NodeRefs;
+use peermon_runtime::{
+    Context, Draft, Edit, NodeSelector, Selection, SilencePlace, decode_tolerantly,
+};
 use serde_json::{Value, json};
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -19,8 +21,6 @@ const LIMITS: [(&str, &str, usize); 2] = [
     (RULES.as_str(), "rules", 1_000),
     (RECEIVERS.as_str(), "receivers", 32),
 ];
-/// Silences that have not ended. Each is compared with every alert.
-const SILENCES_MAX: usize = 500;
 /// The JSON of all rules. It leaves half of the cluster settings to other features.
 const RULES_BYTES_MAX: usize = 1_500_000;
 
@@ -222,7 +222,7 @@ fn silence_key(draft: &Draft<'_>, id: &str) -> String {
     let mut keys = own.map(|(rest, _)| format!("{OWN_SILENCES}{rest}"));
     let found = keys.find(|key| {
         matches!(NodeSetting::parse(key), Some((NodeSetting::Silence(slot), member))
-            if settings::member_silence_id(member, slot) == id)
+            if NodeSetting::silence_id(member, slot) == id)
     });
     found.unwrap_or_else(|| format!("{SILENCES}{id}"))
 }
@@ -264,7 +264,6 @@ impl Edit for CreateSilence {
 
         let times = schedule::plan(self, offsets, draft.time());
         let mut silence = Silence {
-            id: NodeId(draft.random()).short(),
             matchers: self.matchers.clone(),
             nodes: names,
             node_ids: refs,
@@ -278,49 +277,14 @@ impl Edit for CreateSilence {
             silence.node_ids = draft.refs(&names, matched);
         }
 
-        let terms = draft.terms();
-        let key =
-            if !draft.is_administrator() && silence.nodes.iter().eq([terms.node_name.as_str()]) {
-                let slot = free_slot(draft)?;
-                silence.id = settings::member_silence_id(terms.node, slot);
-                silence.member = Some(terms.node);
-                NodeSetting::Silence(slot).key(terms.node)
-            } else {
-                check_silence_limit(draft)?;
-                format!("{SILENCES}{}", silence.id)
-            };
+        let SilencePlace { key, id, member } = SilencePlace::find(&silence.nodes, draft)?;
+        silence.id = id;
+        silence.member = member;
         draft.set_until(key, &silence, Some(silence.until))?;
         SilenceView::new(silence, draft.time()).ok_or_else(|| {
             Error::BadRequest("the silence would never be in force; check its times".into())
         })
     }
-}
-
-/// Returns a place among this node's own settings, which need no administrator.
-fn free_slot(draft: &Draft<'_>) -> Result<u8, Error> {
-    let existing = draft.list(OWN_SILENCES);
-    let is_free = |slot: &u8| {
-        let old = existing.get(&format!("{}/{slot}", draft.terms().node));
-        old.is_none_or(|old| old.until < draft.time())
-    };
-    (0..NodeSetting::SILENCES).find(is_free).ok_or_else(|| {
-        Error::TooMany(format!(
-            "a node can have {} silences of its own; end one with `peermon alert silence remove`, \
-             or pass --admin-key",
-            NodeSetting::SILENCES
-        ))
-    })
-}
-
-/// Silences that have ended do not count. They are compacted away.
-fn check_silence_limit(draft: &Draft<'_>) -> Result<(), Error> {
-    let silences = draft.list(SILENCES).into_values();
-    if silences.filter(|s| s.until >= draft.time()).count() >= SILENCES_MAX {
-        return Err(Error::TooMany(format!(
-            "the limit is {SILENCES_MAX} silences; remove some first"
-        )));
-    }
-    Ok(())
 }
 
 fn check_limits(draft: &Draft<'_>, changes: &Changes) -> Result<(), Error> {

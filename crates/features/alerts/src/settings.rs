@@ -2,15 +2,14 @@
 
 use crate::api::{AlertReceiver, ReceiverKind};
 use peermon_alert::{AlertRule, Policy, Silence, default_rules};
-use peermon_api::statement::{FORGOTTEN, NodeSetting, SettingKey, UNDRAIN};
-use peermon_model::NodeId;
+use peermon_api::statement::{FORGOTTEN, NodeSetting, SILENCE_PREFIX, SettingKey, UNDRAIN};
 use peermon_runtime::Context;
 use serde::de::DeserializeOwned;
 use std::collections::BTreeMap;
 
 pub(crate) const RULES: SettingKey<AlertRule> = SettingKey::new("alert/rule/");
 pub(crate) const RECEIVERS: SettingKey<AlertReceiver> = SettingKey::new("alert/receiver/");
-pub(crate) const SILENCES: SettingKey<Silence> = SettingKey::new("alert/silence/");
+pub(crate) const SILENCES: SettingKey<Silence> = SettingKey::new(SILENCE_PREFIX);
 /// The silences that members wrote for themselves.
 pub(crate) const OWN_SILENCES: SettingKey<Silence> = SettingKey::new(NodeSetting::SILENCE_PREFIX);
 pub(crate) const DRAIN_LIMIT: SettingKey<usize> = SettingKey::new("alert/drain-limit");
@@ -51,7 +50,7 @@ pub(crate) fn silences(cx: &Context) -> BTreeMap<String, Silence> {
         if let Some((NodeSetting::Silence(slot), member)) = NodeSetting::parse(&key) {
             // The member chose the value, so these come from what its signature proves.
             let silence = Silence {
-                id: member_silence_id(member, slot),
+                id: NodeSetting::silence_id(member, slot),
                 author: settings.0[&key].author.as_str().into(),
                 member: Some(member),
                 ..silence
@@ -60,10 +59,6 @@ pub(crate) fn silences(cx: &Context) -> BTreeMap<String, Silence> {
         }
     }
     silences
-}
-
-pub(crate) fn member_silence_id(member: NodeId, slot: u8) -> String {
-    format!("{}-{slot}", member.short())
 }
 
 pub(crate) fn policy(cx: &Context) -> Policy {

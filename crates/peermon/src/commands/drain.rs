@@ -2,14 +2,16 @@ use crate::Failure;
 use crate::cli::SubjectArg;
 use crate::output::{Cell, Column, Output, Table, seconds};
 use peermon_admin::api::{Drain, ListDrains, Undrain};
-use peermon_api::{Connection, ConnectionExt};
+use peermon_api::{Connection, ConnectionExt, Error};
+use peermon_model::Timestamp;
 use peermon_model::units::parse_duration;
 use peermon_runtime::now;
 use std::time::Duration;
 
 /// Take nodes out of placement, or return them to it
 ///
-/// A drained node is still monitored, but is never recommended. Running jobs are not affected.
+/// A drained node is never recommended. Running jobs are not affected, and its alerts continue
+/// unless you add --silence.
 /// Root on any member can drain that node. Draining others needs --admin-key, or an administrator
 /// node.
 ///
@@ -20,7 +22,7 @@ use std::time::Duration;
     after_help = "\
 Examples:
   peermon drain node-7 --reason 'replacing a disk' --for 2h
-  peermon drain 'node-[1-8]' --reason 'kernel upgrade'
+  peermon drain 'node-[1-8]' --reason 'kernel upgrade' --silence 1h
   peermon drain list
   peermon drain remove node-7"
 )]
@@ -29,7 +31,7 @@ pub(crate) struct Args {
     action: Option<Action>,
     #[command(flatten)]
     add: AddArgs,
-    /// Print a JSON array: the names or, when listing, node, reason, until, author
+    /// Print a JSON array: the names or, when listing, node, reason, until, silenced_until, author
     #[arg(long, global = true)]
     json: bool,
 }
@@ -43,7 +45,7 @@ enum Action {
     /// List the drained nodes
     #[command(after_help = "Examples:\n  peermon drain list --json")]
     List,
-    /// Return drained nodes to placement
+    /// Return drained nodes to placement, and end the silence of their drain
     #[command(mut_group("subject", |group| group.required(true)))]
     #[command(after_help = "Examples:\n  peermon drain remove node-7\n  peermon drain remove all")]
     Remove(SubjectArg),
@@ -60,6 +62,10 @@ struct AddArgs {
     #[arg(long = "for", value_name = "DURATION", requires = "subject")]
     #[arg(value_parser = parse_duration)]
     duration: Option<Duration>,
+    /// Also silence the nodes' alerts for this time, or until `peermon drain remove`
+    #[arg(long, value_name = "DURATION", requires = "subject")]
+    #[arg(value_parser = parse_duration)]
+    silence: Option<Duration>,
 }
 
 pub(crate) fn run(
@@ -72,9 +78,7 @@ pub(crate) fn run(
         None | Some(Action::List) => list(args.json, daemon, output),
         Some(Action::Add(options)) => add(options, args.json, daemon, output),
         Some(Action::Remove(nodes)) => {
-            let nodes = nodes.get().unwrap_or_default().into();
-            let names = daemon.call(&Undrain { nodes })?;
-            let text = format!("Returned {} to placement.", names.join(", "));
+            let (names, text) = remove(nodes.get().unwrap_or_default(), daemon)?;
             output.result(args.json, &names, &text)
         }
     }
@@ -87,16 +91,40 @@ fn add(
     output: &mut Output<'_>,
 ) -> Result<(), Failure> {
     let duration = args.duration.as_ref().map(Duration::as_secs_f64);
+    let silence = args.silence.as_ref().map(Duration::as_secs_f64);
     let names = daemon.call(&Drain {
         nodes: args.nodes.get().unwrap_or_default().into(),
         reason: args.reason.as_deref().unwrap_or("no reason given").into(),
         seconds: duration,
+        silence_seconds: silence,
     })?;
     let end = duration.map_or("until `peermon drain remove`".into(), |duration| {
         format!("for {}", seconds(duration))
     });
-    let text = format!("Drained {} {end}.", names.join(", "));
-    output.result(json, &names, &text)
+    let alerts = match silence {
+        Some(duration) => format!("Alerts are silenced for {}.", seconds(duration)),
+        None => "Alerts continue; to stop them, add --silence DURATION.".into(),
+    };
+    if json {
+        return output.json(&names);
+    }
+    output.paragraph(&format!("Drained {} {end}.", names.join(", ")))?;
+    output.paragraph(&alerts)
+}
+
+/// Ends drains. Returns the names of the nodes, and a text that says what has changed.
+pub(super) fn remove(nodes: &str, daemon: &dyn Connection) -> Result<(Vec<String>, String), Error> {
+    let drains = daemon.call(&ListDrains {})?;
+    let names = daemon.call(&Undrain {
+        nodes: nodes.into(),
+    })?;
+
+    let mut text = format!("Returned {} to placement.", names.join(", "));
+    let mut ended = drains.iter().filter(|drain| names.contains(&drain.node));
+    if ended.any(|drain| drain.silenced_until.is_some()) {
+        text += " The silence of the drain has ended too.";
+    }
+    Ok((names, text))
 }
 
 fn list(json: bool, daemon: &dyn Connection, output: &mut Output<'_>) -> Result<(), Failure> {
@@ -105,18 +133,22 @@ fn list(json: bool, daemon: &dyn Connection, output: &mut Output<'_>) -> Result<
     let mut table = Table::new(&[
         Column::text("NODE", 255),
         Column::number("ENDS IN", 200),
+        Column::number("SILENCED FOR", 190),
         Column::text("BY", 100),
         Column::text("REASON", 255).wraps_to(20),
     ]);
     for drain in &drains {
         table.row(vec![
             Cell::new(&drain.node),
-            Cell::optional(drain.until, |until| {
-                seconds(until.since(now()).as_secs_f64())
-            }),
+            Cell::optional(drain.until, time_left),
+            Cell::optional(drain.silenced_until, time_left),
             Cell::new(drain.author.as_deref().unwrap_or("itself")),
             Cell::new(&drain.reason),
         ]);
     }
     output.list(json, &drains, table, "No node is drained.")
+}
+
+fn time_left(end: Timestamp) -> String {
+    seconds(end.since(now()).as_secs_f64())
 }

@@ -5,7 +5,7 @@ use crate::duration::parse_seconds;
 use crate::output::{Output, seconds};
 use crate::process;
 use clap::ValueEnum;
-use peermon_admin::api::{Drain, Undrain};
+use peermon_admin::api::Drain;
 use peermon_alerts::api::CreateSilence;
 use peermon_api::{Api, ConnectionExt, Error};
 use peermon_client::Target;
@@ -144,13 +144,11 @@ fn perform(daemon: &dyn Api, action: Action) -> Result<String, Error> {
                 nodes: node,
                 reason,
                 seconds: duration.map(|duration| duration.as_secs_f64()),
+                silence_seconds: None,
             })?;
-            Ok(format!("Drained {}.", names.join(", ")))
+            Ok(format!("Drained {}. Alerts continue.", names.join(", ")))
         }
-        Action::Undrain(nodes) => {
-            let names = daemon.call(&Undrain { nodes })?;
-            Ok(format!("Returned {} to placement.", names.join(", ")))
-        }
+        Action::Undrain(nodes) => Ok(super::drain::remove(&nodes, daemon)?.1),
     }
 }
 

@@ -236,6 +236,54 @@ fn root_on_a_member_drains_and_silences_only_that_node() -> Result<()> {
     first.omits("config list --raw", "again")
 }
 
+#[test]
+fn silence_of_a_drain_ends_with_it() -> Result<()> {
+    let dir = TestDir::new()?;
+    let first = start(&dir, "first")?;
+    let mut member = start_invited(&dir, "member", &first.run("invite")?)?;
+    member.sees("first member")?;
+    first.sees("first member")?;
+    let ada = add_person(&dir, &first, "ada", "")?;
+    member.shows("admin list", "ada")?;
+    let silenced = |node: &Daemon| -> Result<String> {
+        let silences = node.json("alert silence list")?;
+        let silences = silences.as_array().context("no list")?.iter();
+        Ok(silences.map(|view| view["nodes"].to_string()).collect())
+    };
+
+    // A member's new drain replaces its earlier one, so it does not run out of silences.
+    member.fails("drain all --silence 1h", "not an administrator")?;
+    let reason = "x".repeat(200);
+    for _ in 0..6 {
+        member.run(&format!("drain member --reason {reason} --silence 1h"))?;
+    }
+    assert_eq!(silenced(&member)?, r#"["member"]"#);
+    assert!(member.run("drain remove member")?.contains("silence"));
+    assert_eq!(silenced(&member)?, "");
+
+    // A set shares one silence, and other silences are left alone.
+    let signed = |line: &str| member.run(&format!("{line} {ada}"));
+    assert!(signed("drain first,member --silence 1h")?.contains("silenced for 1 h"));
+    assert_eq!(silenced(&member)?, r#"["first","member"]"#);
+    signed("drain remove first")?;
+    assert_eq!(silenced(&member)?, r#"["member"]"#);
+    assert!(member.json("drain list")?[0]["silenced_until"].is_number());
+    let other = member.json("alert silence --nodes member")?;
+    assert!(signed("drain member")?.contains("Alerts continue"));
+    assert!(!signed("drain remove member")?.contains("silence"));
+    assert_eq!(silenced(&member)?, r#"["member"]"#);
+    let id = other["id"].as_str().context("no ID")?;
+    member.run(&format!("alert silence remove {id}"))?;
+
+    // The silence is in force while the node is off, and an administrator can end it.
+    member.run("drain member --reason reboot --silence 1h")?;
+    first.shows("alert silence list", "drained: reboot")?;
+    member.kill()?;
+    first.shows("alert list --json", "silenced by")?;
+    first.run("drain remove member")?;
+    first.omits("alert list --json", "silenced by")
+}
+
 /// Returns the head and body of the first request that `client` authenticates.
 fn capture(key: AdminKey, challenge: &str) -> Result<(String, String)> {
     let listener = TcpListener::bind("127.0.0.1:0")?;
@@ -244,7 +292,7 @@ fn capture(key: AdminKey, challenge: &str) -> Result<(String, String)> {
     let request = Drain {
         nodes: "first".into(),
         reason: "aaa".into(),
-        seconds: None,
+        ..Drain::default()
     };
     std::thread::spawn(move || client.call(&request));
 

@@ -73,7 +73,7 @@ fn original_clients_get_the_nodes_that_accept_jobs() -> Result<()> {
         daemons[0].client().call(&Drain {
             nodes: "n1".into(),
             reason: "test".into(),
-            seconds: None,
+            ..Drain::default()
         })?;
         await_ports(&[7000])
     })

@@ -119,7 +119,7 @@ fn placement_avoids_allocated_and_drained_nodes() -> Result<()> {
         await_gpus(&observer, "held root job 1, unavailable")?;
         await_placement(&observer, 2, "reserved by slurm: allocated")?;
         await_metrics(&[&["batch_jobs{", r#"queue="main",state="running""#, " 1;"]])?;
-        // A drain would silence the node's alerts.
+        // A reservation is not a drain.
         ensure!(observer.client().node("n1")?.drained.is_none());
 
         run(&mut slurm(

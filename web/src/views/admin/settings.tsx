@@ -15,12 +15,13 @@ export function Drains() {
     <Panel
       title="Drained nodes"
       list={list}
-      empty="None. A drained node is monitored but never recommended."
-      columns={["Node", wrapped("Reason"), "Ends in", "Actions"]}
-      row={({ node, reason, until }) => [
+      empty="None. A drained node is never recommended. Its alerts continue unless you silence them."
+      columns={["Node", wrapped("Reason"), "Ends in", "Alerts", "Actions"]}
+      row={({ node, reason, until, silenced_until }) => [
         node,
         reason,
         until ? distance(until) : DASH,
+        silenced_until ? `silenced for ${distance(silenced_until)}` : "continue",
         <Action list={list} label="Undrain" run={() => control("undrain", { nodes: node })} />,
       ]}
     >
@@ -28,7 +29,11 @@ export function Drains() {
         list={list}
         label="Drain"
         submit={(fields) =>
-          control("drain", { ...fields, seconds: Number(fields.seconds) || null })
+          control("drain", {
+            ...fields,
+            seconds: Number(fields.seconds) || null,
+            silence_seconds: Number(fields.silence_seconds) || null,
+          })
         }
       >
         <input name="nodes" aria-label="Nodes to drain" placeholder="Node or node set" required />
@@ -37,6 +42,11 @@ export function Drains() {
           <option value="">Until undrained</option>
           <option value="7200">2 hours</option>
           <option value="86400">1 day</option>
+        </select>
+        <select name="silence_seconds" aria-label="Alerts during the drain">
+          <option value="">Alerts continue</option>
+          <option value="7200">Silence for 2 hours</option>
+          <option value="86400">Silence for 1 day</option>
         </select>
       </Form>
     </Panel>

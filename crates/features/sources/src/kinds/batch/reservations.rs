@@ -1,7 +1,7 @@
 //! Tells placement which nodes a scheduler has allocated or drained.
 //!
 //! The polling node sends each affected node a lease. That node advertises the reason in its own
-//! record, so placement sees it everywhere. This is not a drain, which would silence its alerts.
+//! record, so placement sees it everywhere.
 //!
 //! A node accepts a lease only from the poller of a scheduler that it knows from the cluster
 //! settings or its own configuration.

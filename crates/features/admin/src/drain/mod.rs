@@ -2,12 +2,16 @@
 //!
 //! An administrator's drain follows its node as [`NodeRefs`] describes. A member's own drain applies
 //! only to its ID, so it cannot affect another node.
+//!
+//! A drain does not affect alerts, but a request can add a silence; see [`silence`].
+
+mod silence;
 
 use crate::api::{self, Drain, DrainView, ListDrains, Undrain};
 use crate::{Admin, Drains};
 use peermon_api::statement::{SettingKey, UNDRAIN};
 use peermon_api::{Caller, Error};
-use peermon_model::{Extension, NodeId, NodeRefs, Timestamp};
+use peermon_model::{Extension, NodeId, NodeRefs, Timestamp, units};
 use peermon_runtime::{CLOCK_LEAD_MAX, NodeSelector, Selection, SettingsMap};
 use peermon_settings::{Authority, Draft, Edit, NodeSetting};
 use serde::{Deserialize, Serialize};
@@ -127,6 +131,7 @@ fn unexpired(
                 // Any member can write one, and it is printed on terminals.
                 reason: reason.replace(char::is_control, " "),
                 until,
+                silenced_until: None,
                 author: Some(setting.author.clone()),
             };
             drains.insert(node, drain);
@@ -139,6 +144,7 @@ fn unexpired(
 fn all(admin: &Admin) -> Vec<DrainView> {
     let table = admin.cx.host.table();
     let mut active = active(admin);
+    let silences = silence::Ends::new(&admin.cx);
     let mut drains = BTreeMap::new();
     for (name, drain) in &active.by_name {
         let node = active.refs.current_name(name, &table).to_string();
@@ -146,16 +152,20 @@ fn all(admin: &Admin) -> Vec<DrainView> {
             node.clone(),
             DrainView {
                 node,
+                silenced_until: silences.by_name.get(name).copied(),
                 ..drain.clone()
             },
         );
     }
     for node in &table.nodes {
         if let Some(drain) = active.own.remove(&node.record.id) {
+            let silenced_until = silences.own.get(&node.record.id).copied();
             let node = node.record.name.to_string();
-            drains
-                .entry(node.clone())
-                .or_insert(DrainView { node, ..drain });
+            drains.entry(node.clone()).or_insert(DrainView {
+                node,
+                silenced_until,
+                ..drain
+            });
         } else if let Some(reason) = node.record.extensions.get(&Extension::DRAINED) {
             drains
                 .entry(node.record.name.to_string())
@@ -163,6 +173,7 @@ fn all(admin: &Admin) -> Vec<DrainView> {
                     node: name.clone(),
                     reason: String::from_utf8_lossy(reason).into(),
                     until: None,
+                    silenced_until: None,
                     author: None,
                 });
         }
@@ -213,10 +224,22 @@ impl Edit for Drain {
             until,
             ids,
         };
-        draft.describe("drain", format!("{}: {reason}", self.nodes));
+        let silenced_for = self.silence_seconds.map(api::lifetime).transpose()?;
+        let note = silenced_for.map_or(String::new(), |duration| {
+            format!(" (silenced for {})", units::seconds(duration.as_secs_f64()))
+        });
+        draft.describe("drain", format!("{}{note}: {reason}", self.nodes));
 
-        let Selection { names, refs } =
-            (self.nodes.parse::<NodeSelector>()?).confirm(selection, draft)?;
+        let selection = (self.nodes.parse::<NodeSelector>()?).confirm(selection, draft)?;
+        if !is_only_this_node(&selection.names, draft) {
+            draft.require(Authority::Delegate, "drain other nodes")?;
+        }
+        silence::end(&selection, draft)?;
+        if let Some(duration) = silenced_for {
+            silence::add(&selection, duration, reason, draft)?;
+        }
+
+        let Selection { names, refs } = selection;
         if !draft.is_administrator() && is_only_this_node(&names, draft) {
             let key = NodeSetting::Drain.key(draft.terms().node);
             return draft.set_until(key, &stored(NodeRefs::default()), until);
@@ -278,13 +301,20 @@ impl Edit for Undrain {
         }
         draft.describe("undrain", self.nodes.clone());
 
+        // One at a time, because a large set gets no IDs.
+        let with_id = |name: &String| {
+            let refs = draft.refs(&[name.clone()].into(), &selection.refs);
+            Some((name.clone(), refs.id(name)?))
+        };
+        let refs = names.iter().filter_map(with_id).collect();
+        let ended = Selection { names, refs };
+        silence::end(&ended, draft)?;
+
         let stored = draft.list(DRAIN);
         let time = draft.time();
         let expires = Some(time + UNDRAIN_LIFETIME);
-        for name in names {
-            let id = draft
-                .refs(&[name.clone()].into(), &selection.refs)
-                .id(&name);
+        for name in ended.names {
+            let id = ended.refs.id(&name);
             let applies = |(key, drain): &(&String, &Stored)| {
                 **key == name || id.is_some_and(|id| drain.ids.contains(id))
             };
