@@ -133,7 +133,7 @@ impl Roster {
     /// Learns from a snapshot that `node` has just refreshed, and adds the members that it lacks.
     ///
     /// They are added as down, or as having left, and are [awaited](NodeEntry::awaited) for a minute
-    /// after the start. A remembered member that is down is never hidden.
+    /// after the start. A remembered member is never hidden, whether it died or was stopped.
     pub fn apply(&mut self, node: &Node, snapshot: &mut Snapshot) {
         let now = snapshot.taken;
         let is_current = self.observed.is_some_and(|(generation, time)| {
@@ -158,7 +158,7 @@ impl Roster {
             let id = entry.record.id;
             if is_replaced(&self.settings, id) {
                 entry.hidden = true;
-            } else if entry.state == MemberState::Down && self.members.contains_key(&id) {
+            } else if self.members.contains_key(&id) {
                 entry.hidden = false;
             }
         }
@@ -255,28 +255,17 @@ impl Roster {
     /// Returns the members that it has added.
     fn add_missing(&self, node: &Node, snapshot: &mut Snapshot) -> BTreeSet<NodeId> {
         let now = snapshot.taken;
-        let hide_after = node.engine().hide_after();
         let mut missing = Vec::new();
         for member in self.members.values().filter(|member| !member.is_listed) {
             if !node.engine().is_blocked(member.record()) {
                 let record = self.current_record(member);
-                missing.push(absent(
-                    record,
-                    member.downtime(now),
-                    hide_after,
-                    now < self.grace_end,
-                ));
+                missing.push(absent(record, member.downtime(now), now < self.grace_end));
             }
         }
         let is_alone = snapshot.nodes.iter().all(|e| e.record.id == node.id());
         for (record, since) in self.unseen.values() {
             let awaited = now.since(*since) < GOSSIP_GRACE || (is_alone && now < self.grace_end);
-            missing.push(absent(
-                Arc::clone(record),
-                now.since(*since),
-                hide_after,
-                awaited,
-            ));
+            missing.push(absent(Arc::clone(record), now.since(*since), awaited));
         }
         missing.retain(|entry| snapshot.node(&entry.record.id).is_none());
 
@@ -338,12 +327,7 @@ impl Member {
     }
 }
 
-fn absent(
-    record: Arc<Record>,
-    downtime: Duration,
-    hide_after: Duration,
-    awaited: bool,
-) -> NodeEntry {
+fn absent(record: Arc<Record>, downtime: Duration, awaited: bool) -> NodeEntry {
     NodeEntry {
         state: if record.left {
             MemberState::Left
@@ -352,7 +336,6 @@ fn absent(
         },
         age: None,
         in_state: downtime,
-        hidden: record.left && downtime > hide_after,
         awaited,
         ..NodeEntry::new(record, Vitals::default())
     }
@@ -456,7 +439,25 @@ mod tests {
         let mut roster = after_power_cut(&peer);
         let local = node(1, "a");
         assert_eq!(list(&mut roster, &local, 60), "a alive, b left");
-        assert_eq!(list(&mut roster, &local, 3_600), "a alive, b left hidden");
+        assert_eq!(list(&mut roster, &local, 9_000_000), "a alive, b left");
+    }
+
+    #[test]
+    fn stopped_member_that_gossip_still_has_is_not_hidden() {
+        let mut local = node(1, "a");
+        introduce(&mut local, &node(2, "b"));
+        let mut snapshot = local.snapshot(START);
+        for entry in snapshot
+            .nodes
+            .iter_mut()
+            .filter(|e| e.record.id != local.id())
+        {
+            entry.state = MemberState::Left;
+            entry.hidden = true;
+        }
+        Roster::new(START).apply(&local, &mut snapshot);
+        let hidden = snapshot.nodes.iter().map(|entry| entry.hidden);
+        assert_eq!(Vec::from_iter(hidden), [false, false]);
     }
 
     #[test]

@@ -2,7 +2,7 @@
 
 use futures_util::StreamExt;
 use peermon_api::{Call, Error};
-use peermon_model::{MemberState, NodeEntry, NodeId};
+use peermon_model::{NodeEntry, NodeId};
 use peermon_runtime::{Context, NodeSelector};
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -29,7 +29,7 @@ impl<'a> FanOut<'a> {
         let pending = selector
             .require(&table)?
             .into_iter()
-            .filter(|node| nodes.is_some() || node.state != MemberState::Left)
+            .filter(|node| nodes.is_some() || !node.is_retired())
             .map(|node| (node.record.id, node.record.name.to_string()))
             .collect();
 

@@ -16,7 +16,7 @@ pub struct ListScrapeTargets {
     pub address: Option<String>,
     /// Include only nodes in this state.
     pub state: Option<State>,
-    /// Also include nodes that went down long ago.
+    /// Also include hidden nodes: those that were replaced, and ephemeral ones that are long gone.
     pub all: bool,
     /// Include only nodes that meet all of these conditions, such as `mem.available > 4GiB`.
     #[serde(rename = "where")]
@@ -53,13 +53,14 @@ pub struct ScrapeTarget {
 
 /// Returns targets that are scraped through `address`.
 ///
-/// Nodes that are down stay in the list, so that Prometheus reports them as `up == 0`.
+/// Nodes that are down or were shut down stay in the list, so that Prometheus reports them as
+/// `up == 0`. Only an ephemeral node leaves it by shutting down.
 pub fn scrape_targets(nodes: &[NodeView], address: &str) -> Vec<ScrapeTarget> {
     // A reinstalled machine has an old entry with the same name.
     let mut by_name = BTreeMap::new();
-    for node in nodes.iter().filter(|node| node.state != State::Left) {
+    for node in nodes.iter().filter(|node| !is_retired(node)) {
         let listed = by_name.entry(&node.name).or_insert(node);
-        if node.state == State::Alive {
+        if node.state.is_live() && listed.state != State::Alive {
             *listed = node;
         }
     }
@@ -69,6 +70,12 @@ pub fn scrape_targets(nodes: &[NodeView], address: &str) -> Vec<ScrapeTarget> {
         labels: labels(node),
     };
     by_name.into_values().map(target).collect()
+}
+
+/// See [`peermon_model::NodeEntry::is_retired`].
+fn is_retired(node: &NodeView) -> bool {
+    let label = node.facts.get("label.ephemeral");
+    node.state == State::Left && matches!(label, Some(FactValue::Text(text)) if text == "true")
 }
 
 fn labels(node: &NodeView) -> BTreeMap<String, String> {
@@ -122,4 +129,42 @@ pub struct VerifiedAddress {
 impl Call for VerifyAddress {
     type Response = VerifiedAddress;
     const ROUTE: Route = Route::query("addresses/verify").timeout(Duration::from_secs(20));
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use peermon_model::{MemberState, NodeEntry, NodeId, Record, Snapshot, Value, Vitals};
+
+    #[test]
+    fn stopped_node_is_a_target_unless_it_is_ephemeral_or_replaced() {
+        let table = Snapshot::empty(NodeId([0; 32]));
+        let nodes = [
+            (1, "dead", MemberState::Down),
+            (2, "ephemeral", MemberState::Left),
+            (3, "reinstalled", MemberState::Left),
+            (4, "reinstalled", MemberState::Suspect),
+            (5, "stopped", MemberState::Left),
+        ];
+        let entries = nodes.map(|(id, name, state)| {
+            let mut record = Record::new(NodeId([id; 32]), name.parse().expect("a name"));
+            (record.facts).put("label.{}", Some(name), Value::text("true"));
+            NodeEntry {
+                state,
+                ..NodeEntry::new(record.into(), Vitals::default())
+            }
+        });
+        let views =
+            (entries.each_ref()).map(|node| NodeView::from_entry(node, &table, table.taken));
+
+        let targets = scrape_targets(&views, "host:1");
+        let paths = targets
+            .iter()
+            .map(|target| &target.labels["__metrics_path__"]);
+        let ids = Vec::from_iter(paths.map(|path| &path["/api/v1/nodes/".len()..][..2]));
+        assert_eq!(ids, ["01", "04", "05"]);
+
+        let zone = peermon_model::ZoneSummary::from_nodes(&entries.each_ref());
+        assert_eq!((zone.up, zone.down), (1, 2));
+    }
 }

@@ -37,7 +37,7 @@ pub struct NodesQuery {
     /// Include only nodes in this state.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub state: Option<State>,
-    /// Also include nodes that went down or left long ago.
+    /// Also include hidden nodes: those that were replaced, and ephemeral ones that are long gone.
     #[serde(default)]
     pub all: bool,
     /// Include only nodes that meet all of these conditions, such as `mem.available > 4GiB`.
@@ -151,7 +151,7 @@ pub struct ZoneView {
 pub struct ZoneTotals {
     /// Number of nodes that are up.
     pub up: u32,
-    /// Number of nodes that are down but have not yet expired.
+    /// Number of nodes that are down or were shut down, and have not yet expired.
     pub down: u32,
     /// Number of logical CPUs.
     pub threads: u32,

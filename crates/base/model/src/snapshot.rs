@@ -1,4 +1,5 @@
 use crate::{ClaimEntry, Instant, NodeId, PeerFault, Record, Vitals, ZoneName, limits};
+use std::collections::BTreeSet;
 use std::fmt;
 use std::sync::Arc;
 use std::time::Duration;
@@ -59,7 +60,7 @@ pub struct NodeEntry {
     pub age: Option<Duration>,
     /// Time spent in the current state when the snapshot was taken.
     pub in_state: Duration,
-    /// Whether the node has been down or departed for so long that listings omit it by default.
+    /// Whether listings omit the node by default: it was replaced, or is long gone and not in the roster.
     pub hidden: bool,
     /// Whether the node counts as lost only because the local node has just started, and has not
     /// heard of it yet. Views list it, but alerts and events wait.
@@ -72,6 +73,12 @@ pub struct NodeEntry {
 }
 
 impl NodeEntry {
+    /// Returns whether the node has the label `ephemeral=true` and was shut down. Unlike other nodes
+    /// that are not running, it is not expected back, so it does not count as missing.
+    pub fn is_retired(&self) -> bool {
+        self.state == MemberState::Left && self.record.is_ephemeral()
+    }
+
     /// Creates the entry of a live node whose row has just arrived.
     pub fn new(record: Arc<Record>, vitals: Vitals) -> Self {
         NodeEntry {
@@ -95,7 +102,7 @@ impl NodeEntry {
 pub struct ZoneSummary {
     /// Number of nodes that are up.
     pub up: u32,
-    /// Number of nodes that are down but still in the table.
+    /// Number of nodes that are down or were shut down, but are still in the table.
     pub down: u32,
     /// Number of logical CPUs.
     pub threads: u32,
@@ -117,6 +124,8 @@ impl ZoneSummary {
         let mut threads = 0.0;
         let mut busy_threads = 0.0;
         let mut gpus = 0.0;
+        let live = nodes.iter().filter(|node| node.state.is_live());
+        let live_names = BTreeSet::from_iter(live.map(|node| &node.record.name));
 
         for node in nodes {
             let fact = |name| or_zero(node.record.facts.number(name));
@@ -130,7 +139,10 @@ impl ZoneSummary {
                     busy_threads += vital("cpu.busy") * fact("cpu.threads");
                     gpus += fact("gpu.count");
                 }
+                // The former installation of a machine that is up is not missing.
+                _ if live_names.contains(&node.record.name) => {}
                 MemberState::Down => summary.down += 1,
+                MemberState::Left if !node.is_retired() => summary.down += 1,
                 _ => {}
             }
         }

@@ -58,9 +58,9 @@ options! {
         #[serde(with = "Integer::<usize, 2, 65_534>")]
         members_max: usize = limits::MEMBERS_MAX, Restart;
 
-        /// Time after which a node that has left is hidden from default listings (10s to 366d).
-        /// A node that is down is hidden only if it is in another zone or has the label
-        /// ephemeral=true.
+        /// Time after which default listings hide a node that is down or has left (10s to 366d), if
+        /// it is in a summarised zone or has the label ephemeral=true. Other nodes stay listed until
+        /// they are forgotten.
         #[serde(with = "Time::<{ 10 * SECOND }, { 366 * DAY }>")]
         hide_after: Duration = Duration::from_mins(10), Restart;
 

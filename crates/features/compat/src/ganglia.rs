@@ -2,7 +2,7 @@
 
 use crate::config::Config;
 use crate::listener::Port;
-use peermon_model::{Instant, MemberState, NodeEntry, Snapshot, Unit, Value};
+use peermon_model::{Instant, NodeEntry, Snapshot, Unit, Value};
 use peermon_runtime::{NodeSelector, is_live};
 use std::fmt::{self, Display, Write};
 
@@ -59,10 +59,10 @@ fn write_cluster(
     for node in NodeSelector::all().select(table) {
         let age = table.age(node, now).unwrap_or(node.in_state).as_secs();
         // Make Ganglia agree with the membership state, whatever the gossip period is.
-        let age = match node.state {
-            MemberState::Left => continue,
-            _ if is_live(node) => age.min(TMAX),
-            _ => age.max(4 * TMAX + 1),
+        let age = match is_live(node) {
+            true => age.min(TMAX),
+            false if node.is_retired() => continue,
+            false => age.max(4 * TMAX + 1),
         };
         write_host(xml, node, age, time)?;
     }
@@ -164,8 +164,8 @@ mod tests {
     use peermon_runtime::testing::Cluster;
 
     #[tokio::test]
-    async fn text_is_escaped_and_failed_nodes_are_down() {
-        let cluster = Cluster::new(2, &[]);
+    async fn text_is_escaped_and_failed_or_stopped_nodes_are_down() {
+        let cluster = Cluster::new(3, &[]);
         for index in 0..2 {
             cluster.edit_record(index, |record| {
                 record.facts.put("os.kernel", None, Value::text("<é&\""));
@@ -173,6 +173,8 @@ mod tests {
             });
         }
         cluster.crash(1);
+        cluster.edit_record(2, |record| record.left = true);
+        cluster.crash(2);
 
         let host = cluster.node(0).host;
         let mut xml = String::new();
@@ -182,6 +184,7 @@ mod tests {
         assert!(up.contains(r#"VAL="&#60;&#233;&#38;&#34;""#), "{up}");
         assert!(up.contains(r#""mem_total" VAL="4.000""#), "{up}");
         assert!(down.contains(r#"REPORTED="919" TN="81""#), "{down}");
+        assert!(down.contains(r#"<HOST NAME="n2""#), "{down}");
         assert!(!down.contains("<METRIC"), "{down}");
     }
 }

@@ -60,7 +60,7 @@ struct ListArgs {
     /// Filter by state; down and left imply --all
     #[arg(long, value_enum, value_name = "STATE")]
     state: Option<StateFilter>,
-    /// Include nodes that went down or left long ago
+    /// Include nodes that were replaced, and ephemeral ones that are long gone
     #[arg(long, short)]
     all: bool,
     /// Filter by group: up, down, idle, gpufree, or a label as KEY or KEY=VALUE

@@ -2,20 +2,32 @@
 
 use super::programs;
 use crate::export::rig::{Server, command, daemon, get, isolated, until};
-use anyhow::{Result, ensure};
+use anyhow::{Context, Result, ensure};
 use peermon_admin::api::Drain;
 use peermon_api::ConnectionExt;
 use serde_json::Value;
 use std::io::Read;
 use std::net::TcpStream;
+use std::path::Path;
+use std::process::Command;
 
-const PROMETHEUS_YML: &str = "
-global: { scrape_interval: 2s }
-scrape_configs:
-  - job_name: peermon
-    http_sd_configs:
-      - { url: 'http://127.0.0.1:9000/api/v1/prometheus/targets', refresh_interval: 1s }
-";
+const GUIDE: &str = include_str!("../../../../docs/outputs.md");
+
+/// Returns a configuration with the job of the guide, for the node `n0`.
+fn documented_job(token: &Path, certificate: &Path) -> Result<String> {
+    let mut blocks = GUIDE.split("```").filter_map(|b| b.strip_prefix("yaml\n"));
+    let job = (blocks.next().context("the guide has no job")?)
+        .replace("/etc/prometheus/peermon.token", &token.to_string_lossy())
+        .replace(
+            "/etc/prometheus/peermon.crt",
+            &certificate.to_string_lossy(),
+        )
+        .replace("- url:", "- refresh_interval: 1s\n      url:")
+        .replace("node-1", "127.0.0.1");
+    Ok(format!(
+        "global: {{ scrape_interval: 2s }}\nscrape_configs:\n{job}"
+    ))
+}
 
 #[test]
 fn prometheus_discovers_and_scrapes_all_nodes_through_one() -> Result<()> {
@@ -23,8 +35,17 @@ fn prometheus_discovers_and_scrapes_all_nodes_through_one() -> Result<()> {
         return Ok(());
     };
     isolated(move |directory| {
-        let mut daemons = [daemon(directory, 0, "")?, daemon(directory, 1, "")?];
-        std::fs::write(directory.path().join("prometheus.yml"), PROMETHEUS_YML)?;
+        let mut daemons = [
+            daemon(directory, 0, "api.https = '127.0.0.1:19443'")?,
+            daemon(directory, 1, "")?,
+            daemon(directory, 2, "")?,
+        ];
+        let token = directory.path().join("token");
+        let mut add = Command::new(env!("CARGO_BIN_EXE_peermon"));
+        add.args(["token", "add", "prometheus", "--api"]);
+        std::fs::write(&token, add.arg(daemons[0].socket()).output()?.stdout)?;
+        let job = documented_job(&token, &daemons[0].state_dir().join("https.crt"))?;
+        std::fs::write(directory.path().join("prometheus.yml"), job)?;
         let arguments = "--config.file=prometheus.yml --storage.tsdb.path=data --log.level=warn";
         let _server = Server::start(command(&prometheus, directory.path(), arguments), 9090)?;
         let await_instances = |query: &str, expected: &[&str]| {
@@ -39,9 +60,19 @@ fn prometheus_discovers_and_scrapes_all_nodes_through_one() -> Result<()> {
             })
         };
 
-        await_instances("node_memory_MemTotal_bytes", &["n0", "n1"])?;
+        await_instances("node_memory_MemTotal_bytes", &["n0", "n1", "n2"])?;
         daemons[1].kill()?;
-        await_instances("up == 0", &["n1"])
+        daemons[2].stop()?;
+        await_instances("up == 0", &["n1", "n2"])?;
+
+        until("the daemon's own answers", || {
+            let targets = get(9000, "/api/v1/prometheus/targets", &[])?;
+            ensure!(targets.contains("\"n2\""), "{targets}");
+            let query = [("query", r#"up{job="node", instance="n2"} == 0"#)];
+            let result = get(9000, "/prometheus/api/v1/query", &query)?;
+            ensure!(result.contains(r#""instance":"n2""#), "{result}");
+            Ok(())
+        })
     })
 }
 

@@ -177,7 +177,7 @@ function Cards() {
     <div class="cards" role="group" aria-label="Cluster totals">
       <Card
         title="Nodes up"
-        trouble={t.states.down > 0 ? "critical" : null}
+        trouble={t.states.down > 0 ? "critical" : t.states.left > 0 ? "warning" : null}
         value={
           <>
             {bound}

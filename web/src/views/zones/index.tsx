@@ -97,8 +97,7 @@ function Topology({ zones }: { zones: ZoneView[] }) {
   if (!localZone) return null;
 
   const nodes = table.list().sort(byName);
-  const nodesIn = (z: ZoneView) =>
-    nodes.filter((n) => n.view.zone === z.name && n.view.state !== "left");
+  const nodesIn = (z: ZoneView) => nodes.filter((n) => n.view.zone === z.name);
   const others = zones.filter((z) => z !== localZone);
 
   const height = others.length === 0 ? 300 : others.length < 3 ? 330 : 560;

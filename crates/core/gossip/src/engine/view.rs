@@ -299,11 +299,6 @@ impl Engine {
         self.cx.keys.is_blocked(record.id, record.incarnation)
     }
 
-    /// Returns the time after which listings omit a member that is gone.
-    pub fn hide_after(&self) -> Duration {
-        self.cx.config.hide_after
-    }
-
     /// Returns whether this node relays rows to other zones.
     pub fn is_relay(&self) -> bool {
         self.cx.is_relay()

@@ -1,4 +1,4 @@
-//! Shows a member that is down as Prometheus shows a target that it cannot scrape: its series end,
+//! Shows a member that is down or stopped as Prometheus shows a target that it cannot scrape: its series end,
 //! and `up` is 0. The member could not record either itself.
 
 use parking_lot::Mutex;
@@ -60,8 +60,8 @@ impl WrongClock {
 /// The members that are not running, and since when.
 pub(super) struct Lost {
     since: BTreeMap<String, Millis>,
-    /// Those that were stopped, or may still be booting. Like a removed target, they have no `up`.
-    left: BTreeSet<String>,
+    /// Those that are retired, or may still be booting. Like a removed target, they have no `up`.
+    without_up: BTreeSet<String>,
     /// The name of this node.
     own_name: Option<String>,
     wrong_clock: Vec<Range<Millis>>,
@@ -82,10 +82,10 @@ impl Lost {
             nodes.partition(|n| matches!(n.state, MemberState::Down | MemberState::Left));
 
         let mut since = BTreeMap::new();
-        let mut left = BTreeSet::new();
+        let mut without_up = BTreeSet::new();
         for node in down {
-            if node.state == MemberState::Left || node.awaited {
-                left.insert(node.record.name.to_string());
+            if node.is_retired() || node.awaited {
+                without_up.insert(node.record.name.to_string());
             }
             let time = now - node.in_state;
             since.insert(node.record.name.to_string(), time.as_millis());
@@ -96,7 +96,7 @@ impl Lost {
         }
         Lost {
             since,
-            left,
+            without_up,
             own_name: table.node(&table.me).map(|me| me.record.name.to_string()),
             wrong_clock: wrong_clock.0.lock().clone(),
             now: now.as_millis(),
@@ -105,7 +105,10 @@ impl Lost {
 
     /// Lists the keys of the lost members' `up`.
     pub(super) fn up_keys(&self) -> impl Iterator<Item = SeriesKey> {
-        let down = self.since.keys().filter(|name| !self.left.contains(*name));
+        let down = self
+            .since
+            .keys()
+            .filter(|name| !self.without_up.contains(*name));
         down.map(|name| SeriesKey::new(name, UP))
     }
 
@@ -125,7 +128,7 @@ impl Lost {
         let after_last = series.samples.last().map(|last| last.time + 1);
         let since = since.max(after_last.unwrap_or(since));
 
-        if !is_up || self.left.contains(instance) {
+        if !is_up || self.without_up.contains(instance) {
             let time = since;
             let value = STALE;
             series.samples.push(Sample { time, value });
@@ -175,7 +178,7 @@ mod tests {
     fn series_of_a_lost_member_end_and_up_becomes_zero() -> Result<(), peermon_promql::Error> {
         let lost = Lost {
             since: [("n1".into(), 20_000)].into(),
-            left: BTreeSet::new(),
+            without_up: BTreeSet::new(),
             own_name: None,
             wrong_clock: Vec::new(),
             now: 40_000,
