@@ -1,8 +1,52 @@
-//! Creates the memory ledger from the limit of the daemon's cgroup.
+//! Creates the memory ledger from the limit of the daemon's cgroup, and reports its full pools.
 
-use peermon_model::memory::Ledger;
+use peermon_model::Instant;
+use peermon_model::memory::{Ledger, Pool};
+use peermon_runtime::Context;
+use std::collections::BTreeMap;
 use std::fs;
 use std::path::Path;
+use std::time::Duration;
+
+/// How long a pool counts as full after a refusal. This is less than the `for` of the default rule
+/// `monitoring-problem`, so that one oversized request raises no alert.
+const FULL_FOR: Duration = Duration::from_mins(1);
+/// The holders of these pools report what they leave out, and whose it is.
+const REPORTED_BY_HOLDERS: [Pool; 2] = [Pool::Series, Pool::Alerts];
+
+/// Shows the pools that have refused something recently as problems.
+#[derive(Default)]
+pub(crate) struct FullPools {
+    /// The count of each pool's refusals, and when that last rose.
+    refusals: BTreeMap<Pool, (u64, Instant)>,
+}
+
+impl FullPools {
+    /// Sets or clears the problem of each pool.
+    pub(crate) fn report(&mut self, cx: &Context, now: Instant) {
+        for pool in Pool::ALL {
+            let usage = cx.memory.usage(pool);
+            let Some(principal) = usage.last_refused else {
+                continue;
+            };
+            if REPORTED_BY_HOLDERS.contains(&pool) {
+                continue;
+            }
+            let (count, time) = self.refusals.entry(pool).or_insert((0, now));
+            if std::mem::replace(count, usage.refused) != usage.refused {
+                *time = now;
+            }
+            let problem = (now.since(*time) < FULL_FOR).then(|| {
+                format!(
+                    "the pool had no room for {}; reduce that load, or raise the daemon's memory \
+                     limit",
+                    principal.describe()
+                )
+            });
+            cx.set_problem(&format!("memory.{}", pool.name()), problem);
+        }
+    }
+}
 
 /// Returns a ledger whose total suits this process.
 pub(crate) fn ledger() -> Ledger {
@@ -36,6 +80,31 @@ fn cgroup_limit(memberships: &str, mount: &Path) -> Option<usize> {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[tokio::test]
+    async fn pool_is_a_problem_for_a_while_after_each_refusal() {
+        let cluster = peermon_runtime::testing::Cluster::new(1, &[]);
+        let cx = cluster.node(0);
+        let mut pools = FullPools::default();
+        let mut memory = cx.memory.for_request(&peermon_model::Principal::Daemon);
+        for (seconds, is_refused, is_full) in [
+            (0, false, false),
+            (10, true, true),
+            (60, true, true),
+            (119, false, true),
+            (120, false, false),
+        ] {
+            if is_refused {
+                assert!(memory.grow(cx.memory.total()).is_err());
+            }
+            pools.report(&cx, Instant::from_millis(seconds * 1000));
+            assert_eq!(
+                cx.problems().contains_key("memory.requests"),
+                is_full,
+                "{seconds}"
+            );
+        }
+    }
 
     #[test]
     fn lowest_limit_above_the_process_applies() -> std::io::Result<()> {

@@ -163,6 +163,7 @@ fn wire(
 
 async fn maintain(cx: Context, shared: Arc<Shared>, transport: Transport) {
     let mut trimmed = clock::now();
+    let mut full_pools = crate::memory::FullPools::default();
     let mut vitals = cx.memory.reservation(Pool::Vitals, Principal::Daemon);
     loop {
         if clock::now().since(trimmed) >= TRIM_INTERVAL {
@@ -173,6 +174,7 @@ async fn maintain(cx: Context, shared: Arc<Shared>, transport: Transport) {
         panics::report(&cx);
         cx.bus.expire();
         account_for_vitals(&shared, &mut vitals);
+        full_pools.report(&cx, clock::now());
         transport.maintain();
         shared.collisions.expire(&shared, clock::now());
         shared.publish_daemon_series(feed::daemon::INTERVAL);

@@ -146,7 +146,7 @@ impl Block {
 #[derive(Debug, Default)]
 pub(crate) struct Blocks {
     live: Vec<Block>,
-    damaged: Cell<bool>,
+    damaged: Cell<u64>,
 }
 
 impl Blocks {
@@ -233,7 +233,7 @@ impl Blocks {
             data = [times, data].concat();
         }
         if checksum(&data) != expected {
-            self.damaged.set(true);
+            self.damaged.set(self.damaged.get() + 1);
             return Ok(None);
         }
         Ok(Some(data))
@@ -251,14 +251,14 @@ impl Blocks {
             if let Some(data) = self.chunk(db, block, series)?
                 && chunk::decode(&data, &mut visit).is_none()
             {
-                self.damaged.set(true);
+                self.damaged.set(self.damaged.get() + 1);
             }
         }
         Ok(())
     }
 
-    /// Returns whether a read has skipped a damaged chunk.
-    pub(crate) fn is_damaged(&self) -> bool {
+    /// Returns how often a read has skipped a damaged chunk.
+    pub(crate) fn damaged_reads(&self) -> u64 {
         self.damaged.get()
     }
 

@@ -170,9 +170,9 @@ impl Store {
         self.memory_max = bytes as i64;
     }
 
-    /// Returns whether a read has skipped data with a wrong checksum.
-    pub fn is_damaged(&self) -> bool {
-        self.blocks.is_damaged()
+    /// Returns how often a read has skipped data with a wrong checksum.
+    pub fn damaged_reads(&self) -> u64 {
+        self.blocks.damaged_reads()
     }
 
     /// Returns the bytes of the file that hold data. The rest is reused before the file grows.

@@ -18,7 +18,7 @@ use std::time::Duration;
 const RESPONSE_WAIT: Duration = Duration::from_secs(1);
 /// Time to store a new key.
 const KEY_WAIT: Duration = Duration::from_secs(10);
-/// How long the original shows a clone in its status. It records one event in this time.
+/// How long the original and its clone show that in their status. Each records one event in this time.
 const CLONE_NOTICE: Duration = Duration::from_mins(10);
 
 pub(super) struct CloneCheck {
@@ -32,6 +32,8 @@ pub(super) struct CloneCheck {
     clone: Option<SocketAddr>,
     /// When the status stops showing that machine.
     notice_end: Option<Instant>,
+    /// When the status stops showing that this node has given up its ID.
+    identity_notice_end: Option<Instant>,
 }
 
 impl CloneCheck {
@@ -42,6 +44,7 @@ impl CloneCheck {
             duplicate: None,
             clone: None,
             notice_end: None,
+            identity_notice_end: None,
         }
     }
 
@@ -127,7 +130,14 @@ impl CloneCheck {
     }
 
     /// Reports in the status and as an event that the node has given up its ID.
-    pub(super) fn report(&mut self, node: &Node, shared: &Shared) {
+    pub(super) fn report(&mut self, now: Instant, node: &Node, shared: &Shared) {
+        if self
+            .identity_notice_end
+            .take_if(|end| *end <= now)
+            .is_some()
+        {
+            shared.set_problem("identity", None);
+        }
         let Some((old_id, others)) = self.duplicate.take_if(|(id, _)| *id != node.id()) else {
             return;
         };
@@ -143,6 +153,7 @@ impl CloneCheck {
              `peermon nodes --members`, and leave that directory out of disk images"
         );
         cx.set_problem("identity", Some(message.clone()));
+        self.identity_notice_end = Some(now + CLONE_NOTICE);
         cx.emit(JournalEvent {
             time: peermon_runtime::now(),
             kind: "member.cloned".into(),

@@ -455,7 +455,7 @@ impl EventLoop {
         }
         self.clone_check
             .store_addresses(&self.network, &mut self.store);
-        self.clone_check.report(&self.node, &self.shared);
+        self.clone_check.report(now, &self.node, &self.shared);
         self.clone_check.report_clone(now, &self.node, &self.shared);
     }
 

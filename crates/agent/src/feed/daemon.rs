@@ -10,7 +10,7 @@ use peermon_model::{
     Facts, Instant, LabelValues, Metric, MetricRef, Registry, Sample, Timestamp, names,
 };
 use peermon_runtime::Bus;
-use std::collections::{BTreeSet, HashMap};
+use std::collections::{BTreeMap, BTreeSet, HashMap};
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -18,6 +18,10 @@ use std::time::Duration;
 pub(crate) const INTERVAL: Duration = Duration::from_secs(5);
 /// Time between samples of a fact that does not change.
 const FACTS_INTERVAL: Duration = Duration::from_secs(30);
+/// Components that have their own series. Rules and settings can give a node a thousand problems.
+const COMPONENTS_MAX: usize = 64;
+/// The component that stands for all beyond that limit.
+const OTHER_COMPONENTS: &str = "other components";
 
 macro_rules! metrics {
     ($($name:ident = $metric:expr;)*) => {
@@ -58,7 +62,7 @@ metrics! {
     POOL_REFUSED = Metric::counter("peermon_memory_pool_refused_total", Count, "Times that a pool of the daemon refused or dropped something.")
         .with_labels(&["pool"]);
     PROBLEMS = Metric::gauge("peermon_problems", Count, "Number of problems that `peermon status` shows.");
-    PROBLEM = Metric::gauge("peermon_problem", NoUnit, "Whether this component of the daemon has a problem.")
+    PROBLEM = Metric::gauge("peermon_problem", NoUnit, "1 while `peermon status` shows a problem of this component. The series ends with the problem.")
         .with_labels(&["component"]);
 }
 
@@ -69,6 +73,7 @@ pub(crate) struct DaemonPublisher {
     counters_time: Timestamp,
     /// By the counter's name in the status.
     counters: HashMap<String, MetricRef>,
+    /// The components that have a series of [`PROBLEM`].
     failing: BTreeSet<String>,
 }
 
@@ -109,7 +114,7 @@ impl DaemonPublisher {
         if let Some(latest) = &*shared.samples.load() {
             samples.push(Sample::new(&SAMPLES_AGE, now.since(latest.1).as_secs_f64()));
         }
-        samples.extend(self.problems(&status));
+        samples.extend(problems(&mut self.failing, &status.problems));
         samples.extend(memory(&status.memory));
         for sample in &samples {
             self.cache.add(sample, time);
@@ -123,18 +128,6 @@ impl DaemonPublisher {
         if refused > 0 {
             cx.count("bus.dropped.daemon_series", refused);
         }
-    }
-
-    /// Returns 1 for each component with a problem, and 0 once for each that has recovered.
-    fn problems(&mut self, status: &Status) -> Vec<Sample> {
-        let failing: BTreeSet<_> = status.problems.keys().cloned().collect();
-        let mut samples = vec![Sample::new(&PROBLEMS, failing.len() as f64)];
-        for component in failing.union(&self.failing) {
-            let value = f64::from(failing.contains(component));
-            samples.push(Sample::labelled(&PROBLEM, [component], value));
-        }
-        self.failing = failing;
-        samples
     }
 
     fn add_counters(
@@ -178,6 +171,24 @@ impl DaemonPublisher {
         let metric = self.counters.entry(name.into()).or_insert_with(define);
         Sample::new(metric.clone(), value)
     }
+}
+
+/// Returns a sample for each component with a problem. Those in `failing` had one in the previous
+/// round, and keep their series, so that the limit cannot resolve their alerts.
+fn problems(failing: &mut BTreeSet<String>, current: &BTreeMap<String, String>) -> Vec<Sample> {
+    failing.retain(|component| current.contains_key(component));
+    for component in current.keys() {
+        if failing.len() < COMPONENTS_MAX {
+            failing.insert(component.clone());
+        }
+    }
+
+    let others = (failing.len() < current.len()).then_some(OTHER_COMPONENTS);
+    let mut samples = vec![Sample::new(&PROBLEMS, current.len() as f64)];
+    for component in failing.iter().map(String::as_str).chain(others) {
+        samples.push(Sample::labelled(&PROBLEM, [component], 1.0));
+    }
+    samples
 }
 
 fn gauges(status: &Status) -> Vec<Sample> {
@@ -261,4 +272,28 @@ fn memory(ledger: &peermon_api::LedgerView) -> Vec<Sample> {
         }
     }
     samples
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn series_of_problems_are_bounded_and_last_as_long_as_their_problems() {
+        let mut failing = BTreeSet::new();
+        let mut components = |current: &BTreeMap<String, String>| -> Vec<String> {
+            let samples = problems(&mut failing, current);
+            let labels = samples
+                .iter()
+                .filter_map(|sample| sample.label("component"));
+            labels.map(String::from).collect()
+        };
+        let mut current = BTreeMap::from([("history".to_string(), "full".to_string())]);
+        assert_eq!(components(&current), ["history"]);
+
+        current.extend((0..1000).map(|i| (format!("alerts.rule.{i}"), String::new())));
+        let many = components(&current);
+        assert_eq!(many[COMPONENTS_MAX - 1..], ["history", OTHER_COMPONENTS]);
+        assert!(components(&BTreeMap::new()).is_empty());
+    }
 }

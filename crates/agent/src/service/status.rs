@@ -1,6 +1,7 @@
 use crate::shared::{DaemonStatus, Shared};
 use peermon_api::{BudgetView, CollectorView, LinkView, PaceView, State, Status};
 use peermon_model::{Instant, MemberState};
+use std::collections::BTreeMap;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
@@ -25,7 +26,7 @@ pub(crate) fn build(shared: &Shared, status: &DaemonStatus, now: Instant) -> Sta
         .filter_map(|n| snapshot.age(n, now))
         .collect();
 
-    let mut counters: std::collections::BTreeMap<_, _> = status
+    let mut counters: BTreeMap<_, _> = status
         .counters
         .iter()
         .map(|(k, v)| ((*k).to_string(), *v))
@@ -68,6 +69,9 @@ pub(crate) fn build(shared: &Shared, status: &DaemonStatus, now: Instant) -> Sta
         };
         latest.0.reports.iter().map(view).collect()
     });
+
+    let mut problems = BTreeMap::from_iter(cx.iter().flat_map(peermon_runtime::Context::problems));
+    problems.extend(collectors.iter().filter_map(collector_problem));
 
     Status {
         name: status.name.clone(),
@@ -117,12 +121,23 @@ pub(crate) fn build(shared: &Shared, status: &DaemonStatus, now: Instant) -> Sta
             .flat_map(peermon_runtime::Context::retention)
             .collect(),
         memory: shared.bus.memory().into(),
-        problems: cx.map(|cx| cx.problems()).unwrap_or_default(),
+        problems,
     }
 }
 
+/// Returns the component and the problem of a collector that fails. No rule can fire on the series
+/// that it no longer provides.
+fn collector_problem(collector: &CollectorView) -> Option<(String, String)> {
+    let CollectorView { name, failure, .. } = collector;
+    let problem = format!(
+        "{}; to turn it off, add {name} to without_collectors",
+        failure.as_ref()?
+    );
+    Some((format!("collector.{name}"), problem))
+}
+
 /// Returns the number of devices or processes that limits leave out, by collector.
-fn omitted(shared: &Shared) -> std::collections::BTreeMap<String, u64> {
+fn omitted(shared: &Shared) -> BTreeMap<String, u64> {
     let latest = shared.samples.load_full();
     let samples = latest.iter().flat_map(|latest| &latest.0.list);
     samples

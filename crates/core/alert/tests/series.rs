@@ -351,21 +351,30 @@ fn incomplete_input_resolves_nothing() {
 }
 
 #[test]
-fn own_failures_raise_default_alerts() {
+fn lasting_problem_is_one_alert_unless_it_has_its_own_rule() {
     let mut node = Node::new(default_rules());
-    for value in [1.0, 0.0] {
-        node.push(HOST, "peermon_export_stalled{export=store}", value);
-        node.push(HOST, "peermon_alert_receiver_failing{receiver=ops}", value);
-        node.push(HOST, "peermon_history_failing", value);
-        node.run(180);
+    let publish = |node: &mut Node, value| {
+        for component in ["alerts.receiver.ops", "sources", "restarted alerts"] {
+            let series = format!("peermon_problem{{component=\"{component}\"}}");
+            node.push(HOST, &series, value);
+        }
+    };
+    publish(&mut node, 1.0);
+    node.run(60);
+    assert_eq!(node.firing(), []);
 
-        let expected = [
-            "n1 cannot deliver to the receiver ops",
-            "The export store on n1 has stalled",
-            "n1 is not recording its history",
-        ];
-        assert_eq!(node.messages(), expected[..3 * value as usize]);
-    }
+    publish(&mut node, 1.0);
+    node.run(30);
+    let message = "peermon on n1 has a problem with alerts.receiver.ops";
+    assert_eq!(node.messages(), [message]);
+    assert!(node.firing()[0].advice.contains("`peermon status n1`"));
+
+    // The end of the series is a recovery, not missing data.
+    node.seconds += 5;
+    publish(&mut node, float::STALE);
+    let mut outputs = node.run(5);
+    outputs.extend(node.run(60));
+    assert_eq!(resolved(outputs)[0].message, message);
 }
 
 #[test]

@@ -42,7 +42,9 @@ async fn keep_roster(admin: Admin) {
         let table = admin.cx.host.table();
         admin.cx.set_problem("names", name_problem(&table));
 
-        if !roster_statements(&admin).is_empty() {
+        if roster_statements(&admin).is_empty() {
+            admin.cx.set_problem("roster", None);
+        } else {
             wait_for_turn(&admin).await;
             record(&admin).await;
         }
@@ -65,7 +67,7 @@ async fn keep_roster(admin: Admin) {
 async fn record(admin: &Admin) {
     let statements = roster_statements(admin);
     if statements.is_empty() {
-        return;
+        return admin.cx.set_problem("roster", None);
     }
     tracing::debug!(members = statements.len(), "updating the roster");
     let problem = admin.store.maintain(statements).await.err().map(|error| {

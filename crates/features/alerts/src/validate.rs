@@ -214,11 +214,9 @@ fn is_read(selector: &Selector, point: &Point) -> bool {
 fn is_known(cx: &Context, selector: &Selector) -> bool {
     let is_declared = |name: &String| {
         let mut own = metrics::ALL.into_iter().chain(MEMBER_METRICS);
-        // Default rules read the state of these, even on a node without sources, exports or history.
-        matches!(
-            name.as_str(),
-            names::UP | "source.up" | "peermon_export_stalled" | "peermon_history_failing"
-        ) || own.any(|metric| metric.name == *name)
+        // Default rules read the state of these, even on a node without sources.
+        matches!(name.as_str(), names::UP | "source.up")
+            || own.any(|metric| metric.name == *name)
             || cx.bus.builtin().find(name).is_some()
     };
     let names = selector.possible_values(NAME_LABEL).unwrap_or_default();

@@ -32,30 +32,6 @@ async fn failing_probe_is_an_alert_unless_load_explains_it() {
 }
 
 #[tokio::test]
-async fn receiver_that_refuses_a_message_or_a_heartbeat_is_failing() -> Result<(), Error> {
-    let cluster = Cluster::new(1, &[peermon_alerts::FEATURE]);
-    let cx = cluster.node(0);
-    let target = "http://127.0.0.1:9/";
-    let request = serde_json::json!({
-        "rules": {"always": {"when": "peermon_alert_rules > 0"}},
-        "receivers": {
-            "ops": {"kind": "webhook", "target": target, "routing": {"group_wait": 0}},
-            "beat": {"kind": "heartbeat", "target": target},
-        },
-    });
-    let request: ApplyAlerts = serde_json::from_value(request).expect("a valid request");
-    cx.call(&request).await?;
-
-    eventually("an alert for each receiver", async || {
-        let list = cx.call(&ListAlerts::default()).await.ok()?;
-        let failing = list.alerts.iter().filter(|a| a.name == "receiver-failing");
-        (failing.count() == 2).then_some(())
-    })
-    .await;
-    Ok(())
-}
-
-#[tokio::test]
 async fn rule_over_pushed_series_is_told_how_to_select_them() -> Result<(), Error> {
     let cluster = Cluster::new(1, &[peermon_alerts::FEATURE]);
     let cx = cluster.node(0);

@@ -2,7 +2,6 @@
 
 use crate::config::Export;
 use crate::cursor::{Cursor, Cursors};
-use crate::progress::{self, Progress};
 use futures_util::future::join_all;
 use peermon_api::archive::{LogPage, ReadLog};
 use peermon_backends::{Error, WriteReport};
@@ -17,6 +16,8 @@ use tokio::time::Instant;
 const PAGES_MAX: usize = 16;
 /// Ends a write to a server that accepted the connection and then stopped responding.
 const WRITE_TIMEOUT: Duration = Duration::from_mins(1);
+/// Longer than the timeouts of reading and writing one batch.
+const BATCH_DURATION_MAX: Duration = Duration::from_mins(2);
 /// How long `peermon status` shows a rejection or a collision after the last batch that had one.
 const NOTICE_DURATION: Duration = Duration::from_mins(10);
 
@@ -27,7 +28,8 @@ pub(crate) struct Exporter {
     cursors: Cursors,
     /// The latest problem of the current round.
     problem: Option<String>,
-    progress: watch::Sender<Progress>,
+    /// Changes at the start of each batch, and is false between rounds.
+    is_busy: watch::Sender<bool>,
     /// The problems that outlast their round: their components, and when they end.
     notices: BTreeMap<String, Instant>,
 }
@@ -41,16 +43,15 @@ impl Exporter {
             export,
             cursors,
             problem: None,
-            progress: watch::Sender::default(),
+            is_busy: watch::Sender::default(),
             notices: BTreeMap::new(),
         }
     }
 
     /// Exports until the future is dropped.
     pub(crate) async fn run(self) {
-        let name = self.export.name.clone();
-        let publisher = progress::publish(self.cx.clone(), name, self.progress.subscribe());
-        tokio::join!(publisher, self.copy());
+        let watchdog = report_hangs(self.cx.clone(), self.component(), self.is_busy.subscribe());
+        tokio::join!(watchdog, self.copy());
     }
 
     async fn copy(mut self) {
@@ -60,10 +61,7 @@ impl Exporter {
                 self.problem = Some(format!("cannot write, will retry: {error}"));
                 false
             });
-            self.progress.send_replace(Progress {
-                has_failed: Some(self.problem.is_some()),
-                busy_since: None,
-            });
+            self.is_busy.send_replace(false);
             self.cx.set_problem(&self.component(), self.problem.take());
             self.expire_notices(Instant::now());
             if !is_behind {
@@ -76,7 +74,7 @@ impl Exporter {
     async fn round(&mut self) -> Result<bool, Error> {
         let mut is_behind = false;
         for nodes in self.nodes().chunks(PAGES_MAX) {
-            (self.progress).send_modify(|progress| progress.busy_since = Some(Instant::now()));
+            self.is_busy.send_replace(true);
             let mut pages = Vec::new();
             let results = join_all(nodes.iter().map(|(id, name)| self.read(*id, name))).await;
             for ((_, name), result) in nodes.iter().zip(results) {
@@ -228,6 +226,18 @@ impl Drop for Exporter {
     }
 }
 
+/// Reports a batch that does not end. The end of its round clears or replaces the problem.
+async fn report_hangs(cx: Context, component: String, mut is_busy: watch::Receiver<bool>) {
+    while is_busy.wait_for(|is_busy| *is_busy).await.is_ok() {
+        let progress = tokio::time::timeout(BATCH_DURATION_MAX, is_busy.changed());
+        if progress.await.is_err() {
+            let problem =
+                "a batch hangs; check the destination, and the disk of the state directory";
+            cx.set_problem(&component, Some(problem.into()));
+        }
+    }
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -239,6 +249,25 @@ mod tests {
     fn exporter(cx: &Context) -> Exporter {
         let options = serde_json::from_str(r#"{"command": ["true"]}"#).expect("valid options");
         Exporter::new(cx, Export::new(options).expect("a valid export"))
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn only_a_batch_that_hangs_is_a_problem() {
+        let cluster = Cluster::new(1, &[]);
+        let cx = cluster.node(0);
+        let (sender, receiver) = watch::channel(false);
+        cx.spawn(report_hangs(cx.clone(), "export.a".into(), receiver));
+
+        for (is_busy, seconds, hangs) in [
+            (true, 100, false),
+            (true, 100, false),
+            (false, 1000, false),
+            (true, 130, true),
+        ] {
+            sender.send_replace(is_busy);
+            tokio::time::sleep(Duration::from_secs(seconds)).await;
+            assert_eq!(cx.problems().contains_key("export.a"), hangs, "{seconds}");
+        }
     }
 
     #[tokio::test]

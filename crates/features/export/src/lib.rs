@@ -7,7 +7,6 @@ mod archive;
 mod config;
 mod cursor;
 mod exporter;
-mod progress;
 mod remote_read;
 
 use archive::Archive;
@@ -15,9 +14,6 @@ use config::{Export, Exports};
 use exporter::Exporter;
 use futures_util::future::join_all;
 use peermon_runtime::{Context, Feature};
-
-/// The metrics that this feature publishes.
-pub static METRICS: &[&peermon_model::Metric] = &[&progress::STALLED];
 
 /// External stores, writers and Prometheus remote read.
 pub const FEATURE: Feature = Feature {

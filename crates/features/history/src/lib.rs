@@ -9,7 +9,6 @@
 pub mod api;
 mod config;
 mod handover;
-mod health;
 mod late;
 mod log;
 mod minutes;
@@ -42,7 +41,6 @@ const LABEL_BYTES: usize = 48;
 
 /// The metrics that this feature publishes.
 pub static METRICS: &[&peermon_model::Metric] = &[
-    &health::FAILING,
     &recorder::HEARTBEAT,
     &recorder::USER_CPUS,
     &recorder::USER_MEMORY,
@@ -69,9 +67,6 @@ fn start(cx: &Context) {
         let state = (cx.clone(), worker.clone());
         cx.supervise("history segments", &state, |(cx, worker)| {
             segments::prune(cx, worker)
-        });
-        cx.supervise("history health", &state, |(cx, worker)| {
-            health::run(cx, worker)
         });
         if config.replicate {
             let store = worker.clone();

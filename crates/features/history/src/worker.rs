@@ -44,8 +44,8 @@ const RECEIVED_AGE_MAX: Duration = Duration::from_hours(48);
 const RECORD_BYTES_MAX: usize = 512 << 10;
 /// The clock counts as stepped back when it is this many seconds before the previous save.
 const CLOCK_TOLERANCE: i64 = 2;
-/// How long `peermon status` reports a clock step.
-const CLOCK_NOTICE: Duration = Duration::from_hours(1);
+/// How long `peermon status` reports a clock step, or a corruption that has left no file behind.
+const NOTICE: Duration = Duration::from_hours(1);
 
 /// Data for the store.
 #[derive(Debug, Default)]
@@ -120,6 +120,8 @@ impl Worker {
             store: None,
             memory: cx.memory.reservation(Pool::Recording, Principal::Daemon),
             recovery: None,
+            damaged_reads: 0,
+            corruption_seen: None,
             clock_stepped: None,
             revoked: cx.host.revoked(),
             restart_at: None,
@@ -328,6 +330,10 @@ struct StoreThread {
     store: Option<Store>,
     /// What became of the last corrupt file since the start.
     recovery: Option<Recovery>,
+    /// The store's count at the last report.
+    damaged_reads: u64,
+    /// When the store was last recovered, or a read skipped corrupt samples.
+    corruption_seen: Option<Instant>,
     clock_stepped: Option<Instant>,
     /// Marked as seen once the store holds nothing from these nodes.
     revoked: watch::Receiver<BTreeSet<NodeId>>,
@@ -535,6 +541,7 @@ impl StoreThread {
                 Ok(recovery) => {
                     tracing::warn!(%error, ?recovery, "the history store was corrupt");
                     self.recovery = Some(recovery);
+                    self.corruption_seen = Some(Instant::now());
                 }
                 Err(error) => problem += &format!(", and cannot replace the file: {error}"),
             }
@@ -560,7 +567,7 @@ impl StoreThread {
             self.cx.set_problem("history.clock", Some(problem));
         } else if self
             .clock_stepped
-            .take_if(|time| time.elapsed() > CLOCK_NOTICE)
+            .take_if(|time| time.elapsed() > NOTICE)
             .is_some()
         {
             self.cx.set_problem("history.clock", None);
@@ -585,10 +592,16 @@ impl StoreThread {
     }
 
     fn report_losses(&mut self) {
+        let damaged_reads = self.store.as_ref().map_or(0, Store::damaged_reads);
+        if std::mem::replace(&mut self.damaged_reads, damaged_reads) < damaged_reads {
+            self.corruption_seen = Some(Instant::now());
+        }
+        let is_recent = self.corruption_seen.is_some_and(|at| at.elapsed() < NOTICE);
         let set_aside = storage::set_aside_files(&self.directory);
         let corrupt = problems::corruption(self.recovery.as_ref(), set_aside.first());
-        let damaged = self.store.as_ref().is_some_and(Store::is_damaged);
-        let damaged = damaged.then(|| "corrupt samples were skipped; check the disk".into());
+        let corrupt = corrupt.filter(|_| is_recent || !set_aside.is_empty());
+        let damaged = (is_recent && damaged_reads > 0)
+            .then(|| "corrupt samples were skipped; check the disk".into());
         self.cx.set_problem("history.file", corrupt.or(damaged));
 
         let dropped = self.store.as_mut().map_or(0, Store::take_dropped);

@@ -11,11 +11,14 @@ use url::Url;
 
 /// The longest wait before the first check, in which the node finds its peers.
 const FIRST_CHECK_DELAY: Duration = Duration::from_mins(1);
+/// The wait after a failed check, which doubles. The problem is shown until a check succeeds.
+const RETRY_DELAY_MIN: Duration = Duration::from_mins(1);
 
 /// Checks `update.url` for a newer release, if it is set.
 pub(crate) async fn run(updater: Arc<Updater>) {
     let mut reloads = updater.cx.host.config();
     let mut delay_max = FIRST_CHECK_DELAY;
+    let mut retry_delay = RETRY_DELAY_MIN;
     loop {
         let config = updater.config();
         let url = config.url.as_ref();
@@ -31,8 +34,11 @@ pub(crate) async fn run(updater: Arc<Updater>) {
         tokio::select! {
             Ok(()) = reloads.changed() => delay_max = FIRST_CHECK_DELAY,
             () = tokio::time::sleep(config.check_interval.min(delay_max)) => {
-                delay_max = Duration::MAX;
                 let result = Box::pin(check(&updater, &config, url)).await;
+                (delay_max, retry_delay) = match result {
+                    Ok(()) => (Duration::MAX, RETRY_DELAY_MIN),
+                    Err(_) => (retry_delay, retry_delay.saturating_mul(2)),
+                };
                 updater.cx.set_problem("update check", result.err());
             }
         }

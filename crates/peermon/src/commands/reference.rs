@@ -57,10 +57,9 @@ fn options_are_up_to_date() {
 
 #[test]
 fn metrics_are_up_to_date() {
-    let of_features: [&'static [&'static Metric]; 6] = [
+    let of_features: [&'static [&'static Metric]; 5] = [
         &peermon_alert::MEMBER_METRICS,
         &peermon_alerts::METRICS,
-        peermon_export::METRICS,
         peermon_history::METRICS,
         peermon_paths::METRICS,
         peermon_sources::METRICS,

@@ -135,3 +135,31 @@ fn kernel_faults_meet_their_rules_and_load_does_not() -> Result<()> {
     );
     Ok(())
 }
+
+#[test]
+fn problems_of_the_daemon_are_sent_until_they_end() -> Result<()> {
+    let mut lab = Lab::start(0)?;
+    lab.add(BINARY.as_ref(), "history.directory = '/dev/null/store'")?;
+    lab.add_webhook("--group-wait 0 --group-by component")?;
+    lab.run(
+        0,
+        "alert rule add monitoring-problem --for 0s --keep-firing-for 0s",
+    )?;
+    lab.run(0, "alert receiver add beat --heartbeat http://127.0.0.1:9/")?;
+    let await_message = |status: &str, component: &str| {
+        eventually(|| {
+            let messages = lab.messages("monitoring-problem");
+            let mut sent = messages.iter().filter(|m| m["status"] == status);
+            ensure!(
+                sent.any(|m| m["commonLabels"]["component"] == component),
+                "{messages:?}"
+            );
+            Ok(())
+        })
+    };
+
+    await_message("firing", "history")?;
+    await_message("firing", "alerts.receiver.beat")?;
+    lab.run(0, "alert receiver remove beat")?;
+    await_message("resolved", "alerts.receiver.beat")
+}

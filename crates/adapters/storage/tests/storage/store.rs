@@ -378,7 +378,7 @@ fn damaged_log_entry_does_not_affect_new_samples() {
     tamper(&directory, "UPDATE chunks SET checksum = 1 WHERE id & 1");
 
     fixture = Fixture::open(directory, Limits::default());
-    assert!(fixture.store.is_damaged());
+    assert!(fixture.store.damaged_reads() > 0);
     fixture.record(START + 20..START + 30, 1);
     assert_eq!(
         Fixture::open(fixture.close(), Limits::default()).sample_count(),
@@ -462,7 +462,7 @@ fn recovery_keeps_what_any_damaged_page_leaves_readable() {
             for time in filled_times() {
                 let is_kept = buckets.iter().any(|bucket| bucket.time == time * 1000);
                 assert!(
-                    is_kept || admits_loss(&recovery, time) || fixture.store.is_damaged(),
+                    is_kept || admits_loss(&recovery, time) || fixture.store.damaged_reads() > 0,
                     "page {page}, time {time}: {recovery:?}"
                 );
             }
