@@ -83,8 +83,8 @@ export function NodePage() {
     return (
       <Empty title="Node not found">
         <p>
-          No node has the name or ID prefix <code>{nameOrId.slice(0, 80)}</code>. Ephemeral
-          nodes that are long gone are hidden; <code>peermon nodes --all</code> lists them.
+          No node has the name or ID prefix <code>{nameOrId.slice(0, 80)}</code>. Ephemeral nodes
+          that are long gone are hidden; <code>peermon nodes --all</code> lists them.
         </p>
         <a href="#/nodes">Show all nodes</a>
       </Empty>
