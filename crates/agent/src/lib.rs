@@ -60,6 +60,7 @@ mod net;
 mod panics;
 mod peers;
 mod realtime;
+mod redact;
 mod runtime;
 mod self_metrics;
 mod service;

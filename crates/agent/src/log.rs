@@ -5,9 +5,9 @@
 
 use crate::config::{Log, LogFormat, LogLevel};
 use peermon_model::Instant;
-use std::collections::BTreeMap;
-use std::io::IsTerminal;
-use std::sync::OnceLock;
+use std::collections::{BTreeMap, VecDeque};
+use std::io::{self, IsTerminal, Write};
+use std::sync::{Mutex, OnceLock, PoisonError};
 use std::time::Duration;
 use tracing_appender::non_blocking::{ErrorCounter, NonBlockingBuilder, WorkerGuard};
 use tracing_subscriber::filter::{LevelFilter, Targets};
@@ -17,6 +17,10 @@ use tracing_subscriber::{Registry, fmt, reload};
 
 static LEVEL: OnceLock<reload::Handle<Targets, Registry>> = OnceLock::new();
 static DROPPED: OnceLock<ErrorCounter> = OnceLock::new();
+static RECENT: Mutex<RecentLines> = Mutex::new(RecentLines(VecDeque::new()));
+
+/// The end of the log that is kept for `peermon status --bundle`: about a thousand lines.
+const RECENT_BYTES_MAX: usize = 128 << 10;
 
 /// Capacity of the line queue. Further lines are dropped and counted.
 const LINES_MAX: usize = 1024;
@@ -64,7 +68,7 @@ pub fn init(log: Log) -> Option<LogGuard> {
         .buffered_lines_limit(LINES_MAX)
         .lossy(true)
         .thread_name("log");
-    let (writer, guard) = thread.finish(std::io::stderr());
+    let (writer, guard) = thread.finish(Destination);
     let dropped = writer.error_counter();
 
     let layer = fmt::layer().with_writer(writer).with_target(false);
@@ -80,6 +84,50 @@ pub fn init(log: Log) -> Option<LogGuard> {
             writer: Some(guard),
         },
     )
+}
+
+/// Standard error, and the copy of the latest lines.
+struct Destination;
+
+impl Write for Destination {
+    fn write(&mut self, line: &[u8]) -> io::Result<usize> {
+        (RECENT.lock().unwrap_or_else(PoisonError::into_inner)).push(line);
+        io::stderr().write_all(line).map(|()| line.len())
+    }
+
+    fn flush(&mut self) -> io::Result<()> {
+        io::stderr().flush()
+    }
+}
+
+/// Whole lines only, because a secret that is cut could not be recognised.
+struct RecentLines(VecDeque<u8>);
+
+impl RecentLines {
+    fn push(&mut self, mut line: &[u8]) {
+        if line.len() > RECENT_BYTES_MAX / 8 {
+            line = b"(a very long line is omitted)\n";
+        }
+        while self.0.len() + line.len() > RECENT_BYTES_MAX {
+            let end = self.0.iter().position(|byte| *byte == b'\n');
+            self.0.drain(..end.map_or(self.0.len(), |end| end + 1));
+        }
+        self.0.extend(line);
+    }
+
+    /// Returns the lines without the colours that they have on a terminal.
+    fn text(&mut self) -> String {
+        let text = String::from_utf8_lossy(self.0.make_contiguous());
+        let mut pieces = text.split("\x1b[");
+        let first = pieces.next();
+        let others = pieces.map(|piece| piece.split_once('m').map_or(piece, |(_, rest)| rest));
+        first.into_iter().chain(others).collect()
+    }
+}
+
+/// Returns the latest lines of the log, oldest first.
+pub(crate) fn recent() -> String {
+    (RECENT.lock().unwrap_or_else(PoisonError::into_inner)).text()
 }
 
 /// Returns the number of lines dropped because the queue was full.
@@ -165,6 +213,19 @@ impl<K: Ord> LogRateLimiter<K> {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn latest_whole_lines_are_kept_without_colours() {
+        let mut lines = RecentLines(VecDeque::new());
+        for number in 0..20_000 {
+            lines.push(format!("\x1b[2mline\x1b[0m {number}\n").as_bytes());
+        }
+        lines.push(&[b'x'; RECENT_BYTES_MAX]);
+        assert!(lines.0.len() <= RECENT_BYTES_MAX);
+        let text = lines.text();
+        assert!(text.starts_with("line 1"));
+        assert!(text.ends_with("line 19999\n(a very long line is omitted)\n"));
+    }
 
     #[test]
     fn rate_limiter_counts_suppressed_messages() {

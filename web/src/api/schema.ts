@@ -132,6 +132,14 @@ export interface Responses {
       dashboard: Dashboard;
     };
     devices: DeviceStats;
+    diagnostics: {
+      missing: {
+        [k: string]: string;
+      };
+      parts: {
+        [k: string]: unknown;
+      };
+    };
     doctor: {
       checks: DoctorCheck[];
       node: string;
@@ -140,6 +148,7 @@ export interface Responses {
       author?: string | null;
       node: string;
       reason: string;
+      silenced_until?: number | null;
       until?: number | null;
     }[];
     facts: {
@@ -279,6 +288,14 @@ export interface Responses {
     nodes: NodeView[];
     "nodes/{node}": NodeView;
     "nodes/{node}/devices": DeviceStats;
+    "nodes/{node}/diagnostics": {
+      missing: {
+        [k: string]: string;
+      };
+      parts: {
+        [k: string]: unknown;
+      };
+    };
     "nodes/{node}/health": HealthResponse;
     "nodes/{node}/processes": ProcessesResponse;
     "nodes/{node}/status": Status;
@@ -883,6 +900,7 @@ export interface Silence {
   recurrence?: SilenceRecurrence | null;
   start?: number | null;
   until: number;
+  with_drain?: boolean;
 }
 export interface SilenceRecurrence {
   at: string;

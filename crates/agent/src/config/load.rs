@@ -6,6 +6,7 @@ use super::options::{Config, Origin};
 use super::overrides::Overrides;
 use super::paths::DefaultPaths;
 use super::{sections, validate};
+use crate::redact::Redactor;
 use peermon_options::{Applied, OptionSpec};
 use std::collections::BTreeMap;
 use std::ffi::OsString;
@@ -146,10 +147,15 @@ impl Config {
 
     /// Returns the options as lines of TOML. Credentials in the options of features are hidden.
     pub fn lines(&self) -> Vec<String> {
+        self.redacted_lines(&mut Redactor::default())
+    }
+
+    /// Like [`Config::lines`], and `redactor` learns the credentials.
+    pub(crate) fn redacted_lines(&self, redactor: &mut Redactor) -> Vec<String> {
         let line = |option: &OptionSpec| {
             let mut value = self.get(option);
             if sections::get(&self.sections, option.key).is_some() {
-                sections::hide_secrets(option.key, &mut value, false);
+                value = redactor.hide_option(option.key, &value);
             }
             format!("{} = {value}", option.key)
         };

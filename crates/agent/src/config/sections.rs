@@ -4,20 +4,6 @@ use peermon_options::OptionSpec;
 use peermon_runtime::Feature;
 use toml::{Table, Value};
 
-/// A value is hidden if its key contains one of these words.
-const SECRET_WORDS: [&str; 9] = [
-    "auth",
-    "community",
-    "env",
-    "header",
-    "key",
-    "pass",
-    "priv",
-    "secret",
-    "token",
-];
-const HIDDEN: &str = "(hidden)";
-
 /// The features that a daemon starts.
 #[derive(Clone, Copy, Default, Debug)]
 pub struct Features(pub &'static [Feature]);
@@ -60,47 +46,5 @@ pub(super) fn set(table: &mut Table, key: &str, value: Option<Value>) {
             set(&mut section, key, value);
             set(table, name, (!section.is_empty()).then(|| section.into()));
         }
-    }
-}
-
-/// Replaces the credentials in the value of `key`. `is_secret` is inherited from enclosing tables.
-pub(super) fn hide_secrets(key: &str, value: &mut Value, mut is_secret: bool) {
-    is_secret |= SECRET_WORDS.iter().any(|word| key.contains(word)) && !key.ends_with("_file");
-    match value {
-        Value::String(text) if is_secret || text.contains("password=") => *text = HIDDEN.into(),
-        // A URL can have credentials in any part but its scheme; webhooks have them in the path.
-        Value::String(text) => {
-            if let Some((scheme, rest)) = text.split_once("://")
-                && rest.contains(['@', '/', '?'])
-            {
-                *text = format!("{scheme}://{HIDDEN}");
-            }
-        }
-        Value::Array(items) => {
-            for item in items {
-                hide_secrets(key, item, is_secret);
-            }
-        }
-        Value::Table(table) => {
-            for (key, value) in table {
-                hide_secrets(key, value, is_secret);
-            }
-        }
-        _ => {}
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn credentials_are_hidden() {
-        let text = "[[store]]\npassword = 'XX'\nurl = 'postgres://a:XX@db'\nhook = 'https://h/XX'\n\
-                    headers = { A = 'XX' }\ntoken_file = '/etc/t'";
-        let mut value = Value::Table(text.parse().expect("valid TOML"));
-        hide_secrets("", &mut value, false);
-        let shown = value.to_string();
-        assert!(!shown.contains("XX") && shown.contains("/etc/t"), "{shown}");
     }
 }

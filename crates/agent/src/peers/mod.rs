@@ -1,6 +1,7 @@
 //! Connects the transport to the cluster table, and serves this node's reports to members.
 
 mod addresses;
+mod diagnostics;
 mod dial_back;
 mod directory;
 mod fan_out;
@@ -51,6 +52,7 @@ pub(crate) fn start(
     });
     versions::start(cx);
     addresses::register(cx, shared, directory);
+    diagnostics::register(cx, shared);
     gpus::register(cx, shared);
     faults::start(cx, shared);
     locate::register(cx);

@@ -15,6 +15,7 @@ mod claims;
 pub mod codec;
 pub mod compare;
 mod devices;
+pub mod diagnostics;
 mod discovery;
 mod endpoint;
 mod error;

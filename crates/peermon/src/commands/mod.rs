@@ -4,6 +4,7 @@ mod admin;
 mod alert;
 mod audit;
 mod best;
+mod bundle;
 mod channel;
 mod claims;
 mod compare;

@@ -1,6 +1,6 @@
-//! `peermon status`. The modules `show`, `health` and `doctor` print its other views.
+//! `peermon status`. The modules `show`, `health`, `doctor` and `bundle` make its other views.
 
-use super::{doctor, health, show};
+use super::{bundle, doctor, health, show};
 use crate::Failure;
 use crate::cli::SubjectArg;
 use crate::duration::parse_seconds;
@@ -8,6 +8,7 @@ use crate::each_node::each_node;
 use crate::output::{Cell, Column, Output, Table, age, bytes, rate, sanitise, seconds};
 use owo_colors::Style;
 use peermon_api::{Api, ConnectionExt, ListAlerts, NodeView, RetentionView, Status};
+use std::path::PathBuf;
 
 /// Show a node's condition: its state, health, alerts and daemon
 ///
@@ -20,6 +21,7 @@ Examples:
   peermon status node-7 --health    # why is node-7 avoided?
   peermon status 3f9a --info        # by ID prefix
   peermon status --doctor           # check the installation
+  peermon status --bundle report.tar.gz --nodes 'node-[1-4]'
   peermon status 'node-[1-4]' --json | jq .problems")]
 pub(crate) struct Args {
     #[command(flatten)]
@@ -41,20 +43,30 @@ pub(crate) struct Args {
     doctor: bool,
     /// With --doctor, the longest round trip to size TCP buffers for [default: a LAN]
     #[arg(long, value_name = "DURATION", value_parser = parse_seconds)]
-    #[arg(requires = "doctor", conflicts_with_all = ["info", "health", "all"])]
+    #[arg(requires = "doctor", conflicts_with_all = ["info", "health", "all", "bundle"])]
     rtt: Option<f64>,
     /// Show all of the daemon's counters and collectors, not only errors
     #[arg(long, short, group = "view")]
     all: bool,
+    /// Write what a bug report needs to a .tar.gz file, without secrets
+    ///
+    /// It has the status, configuration, recent events and log of each node, and the cluster's
+    /// settings, table and alerts. Needs the admin role.
+    #[arg(long, value_name = "FILE", group = "view")]
+    bundle: Option<PathBuf>,
     /// Print a JSON object for each node, with numbers in base units
     ///
     /// By default it describes the daemon. With --info it has state, vitals and facts; with --health
-    /// score, reasons, probes and peers; and with --doctor node and checks.
+    /// score, reasons, probes and peers; and with --doctor node and checks. With --bundle there is one
+    /// object, with nodes, unanswered and missing.
     #[arg(long)]
     json: bool,
 }
 
 pub(crate) fn run(args: &Args, service: &dyn Api, output: &mut Output<'_>) -> Result<(), Failure> {
+    if let Some(file) = &args.bundle {
+        return bundle::run(file, args.nodes.get(), args.json, service, output);
+    }
     let report = |node: Option<&str>, output: &mut Output<'_>| match args {
         Args { info: true, .. } => show::run(node, args.json, service, output),
         Args { health: true, .. } => health::run(node, args.json, service, output),

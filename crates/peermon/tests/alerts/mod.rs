@@ -1,6 +1,7 @@
 //! Alerts on real daemons, with real mail and Alertmanager servers.
 
 mod actions;
+mod bundle;
 mod defaults;
 mod delivery;
 mod lab;
