@@ -120,6 +120,12 @@ impl Access {
                 .ok_or_else(|| Error::Unauthorised(message.into()))?;
             return Ok((caller, Credential::Token(token.into())));
         }
+        // The HTTP discovery of Prometheus 2.42 omits the scheme, unless its job names one.
+        if let Some(token) = without_scheme(&request.headers)
+            && let Some(caller) = self.token_holder(token)
+        {
+            return Ok((caller, Credential::Token(token.into())));
+        }
 
         if let Some(caller) = proxy::caller(self.proxy_secret.as_deref(), &request.headers)? {
             // The proxy's login is a cookie or similar, which browsers attach automatically.
@@ -232,6 +238,12 @@ fn authorization<'a>(headers: &'a HeaderMap, wanted: &str) -> Option<&'a str> {
     let value = headers.get(header::AUTHORIZATION)?.to_str().ok()?;
     let (scheme, token) = value.split_once(' ').unwrap_or((value, ""));
     scheme.eq_ignore_ascii_case(wanted).then(|| token.trim())
+}
+
+/// Returns the `Authorization` header if it is a single word.
+fn without_scheme(headers: &HeaderMap) -> Option<&str> {
+    let value = headers.get(header::AUTHORIZATION)?.to_str().ok()?;
+    Some(value).filter(|value| !value.is_empty() && !value.contains(char::is_whitespace))
 }
 
 /// Prevents DNS rebinding by accepting only local names and addresses in the `Host` header.

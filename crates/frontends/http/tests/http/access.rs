@@ -57,7 +57,8 @@ fn token_is_required_on_tcp_except_for_healthz() {
         ("Bearer s3cre", false),
         ("Bearer s3cret-01234567892", false),
         ("Bearer", false),
-        ("s3cret-0123456789", false),
+        ("s3cret-0123456789", true),
+        ("s3cre", false),
         ("Basic s3cret-0123456789", false),
         ("Bearer\ts3cret-0123456789", false),
     ] {
