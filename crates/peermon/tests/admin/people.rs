@@ -263,7 +263,7 @@ fn silence_of_a_drain_ends_with_it() -> Result<()> {
 
     // A set shares one silence, and other silences are left alone.
     let signed = |line: &str| member.run(&format!("{line} {ada}"));
-    assert!(signed("drain first,member --silence 1h")?.contains("silenced for 1 h"));
+    assert!(signed("drain first,member --silence 2h")?.contains("silenced for 2 h"));
     assert_eq!(silenced(&member)?, r#"["first","member"]"#);
     signed("drain remove first")?;
     assert_eq!(silenced(&member)?, r#"["member"]"#);

@@ -43,7 +43,12 @@ fn prometheus_discovers_and_scrapes_all_nodes_through_one() -> Result<()> {
         let token = directory.path().join("token");
         let mut add = Command::new(env!("CARGO_BIN_EXE_peermon"));
         add.args(["token", "add", "prometheus", "--api"]);
-        std::fs::write(&token, add.arg(daemons[0].socket()).output()?.stdout)?;
+        add.arg(daemons[0].socket());
+        until("a token", || {
+            let output = add.output()?;
+            ensure!(output.status.success(), "{output:?}");
+            Ok(std::fs::write(&token, output.stdout)?)
+        })?;
         let job = documented_job(&token, &daemons[0].state_dir().join("https.crt"))?;
         std::fs::write(directory.path().join("prometheus.yml"), job)?;
         let arguments = "--config.file=prometheus.yml --storage.tsdb.path=data --log.level=warn";
