@@ -48,7 +48,7 @@ pub(crate) fn is_lost(node: &NodeEntry) -> bool {
 
 /// Returns whether the member's `up` is 0, as it is for a target that Prometheus cannot scrape.
 pub(crate) fn is_absent(node: &NodeEntry) -> bool {
-    is_lost(node) || (node.state == MemberState::Left && !node.record.is_ephemeral())
+    !node.state.is_live() && !node.is_retired()
 }
 
 /// Returns whether the selector's series change only with the state of their member.
@@ -110,7 +110,7 @@ impl MemberSeries<'_> {
             Some(state) => Some(f64::from(node.state == state)),
             None if name == STATE_AGE.name => Some(seconds(node.in_state)),
             None if name == AGE.name => node.age.map(seconds),
-            None if node.state == MemberState::Left && !is_absent(node) => None,
+            None if node.is_retired() => None,
             None if read.detail == Detail::Latest => Some(f64::from(!is_absent(node))),
             None => return up_window(read, node),
         };

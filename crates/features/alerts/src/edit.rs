@@ -4,13 +4,15 @@ use crate::api::{
     AlertChange, AlertDifference, AlertEffect, AlertReceiver, AlertSettingKind, ApplyAlerts,
     CreateSilence, RemoveAlertSetting, SilenceView,
 };
-use crate::settings::{self, DRAIN_LIMIT, OWN_SILENCES, RECEIVERS, RULES, SILENCES};
+use crate::settings::{DRAIN_LIMIT, OWN_SILENCES, RECEIVERS, RULES, SILENCES};
 use crate::{schedule, validate, warnings};
 use peermon_alert::{AlertRule, Silence, ZoneOffset, default_rules};
 use peermon_api::statement::NodeSetting;
 use peermon_api::{Caller, Error};
-use peermon_model::{NodeId, NodeRefs};
-use peermon_runtime::{Context, Draft, Edit, NodeSelector, Selection, decode_tolerantly};
+use peermon_model::NodeRefs;
+use peermon_runtime::{
+    Context, Draft, Edit, NodeSelector, Selection, SilencePlace, decode_tolerantly,
+};
 use serde_json::{Value, json};
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -19,8 +21,6 @@ const LIMITS: [(&str, &str, usize); 2] = [
     (RULES.as_str(), "rules", 1_000),
     (RECEIVERS.as_str(), "receivers", 32),
 ];
-/// Silences that have not ended. Each is compared with every alert.
-const SILENCES_MAX: usize = 500;
 /// The JSON of all rules. It leaves half of the cluster settings to other features.
 const RULES_BYTES_MAX: usize = 1_500_000;
 
@@ -35,10 +35,8 @@ pub(crate) fn register(cx: &Context) {
 
 async fn apply(cx: Context, caller: Caller, request: ApplyAlerts) -> Result<AlertChange, Error> {
     let mut warnings = Vec::new();
-    let defaults = default_rules();
     for (name, rule) in &request.rules {
-        let rule = completed(name, rule, &defaults);
-        validate::rule(&cx, name, &rule, &mut warnings).map_err(Error::BadRequest)?;
+        validate::rule(&cx, name, rule, &mut warnings).map_err(Error::BadRequest)?;
         tokio::task::yield_now().await;
     }
     let mut names = BTreeSet::new();
@@ -82,9 +80,9 @@ impl Edit for ApplyAlerts {
             changes.extend(names.map(|(name, _)| (format!("{RULES}{name}"), None)));
         }
         for (name, rule) in &self.rules {
-            let rule = completed(name, rule, &defaults);
+            let rule = validate::completed(name, rule);
             // An unchanged default is not stored, so that later versions can improve it.
-            let value = (defaults.get(name) != Some(&rule)).then(|| json!(rule));
+            let value = (defaults.get(name) != Some(&*rule)).then(|| json!(rule));
             changes.insert(format!("{RULES}{name}"), value);
         }
         for (name, mut receiver) in self.receivers.clone() {
@@ -108,17 +106,6 @@ impl Edit for ApplyAlerts {
             draft.write(key, value, None)?;
         }
         Ok(differences)
-    }
-}
-
-/// Gives a default rule that is disabled by name alone its definition.
-fn completed(name: &str, rule: &AlertRule, defaults: &BTreeMap<String, AlertRule>) -> AlertRule {
-    match defaults.get(name) {
-        Some(default) if !rule.enabled && rule.when.is_empty() => AlertRule {
-            enabled: false,
-            ..default.clone()
-        },
-        _ => rule.clone(),
     }
 }
 
@@ -235,7 +222,7 @@ fn silence_key(draft: &Draft<'_>, id: &str) -> String {
     let mut keys = own.map(|(rest, _)| format!("{OWN_SILENCES}{rest}"));
     let found = keys.find(|key| {
         matches!(NodeSetting::parse(key), Some((NodeSetting::Silence(slot), member))
-            if settings::member_silence_id(member, slot) == id)
+            if NodeSetting::silence_id(member, slot) == id)
     });
     found.unwrap_or_else(|| format!("{SILENCES}{id}"))
 }
@@ -277,7 +264,6 @@ impl Edit for CreateSilence {
 
         let times = schedule::plan(self, offsets, draft.time());
         let mut silence = Silence {
-            id: NodeId(draft.random()).short(),
             matchers: self.matchers.clone(),
             nodes: names,
             node_ids: refs,
@@ -291,49 +277,14 @@ impl Edit for CreateSilence {
             silence.node_ids = draft.refs(&names, matched);
         }
 
-        let terms = draft.terms();
-        let key =
-            if !draft.is_administrator() && silence.nodes.iter().eq([terms.node_name.as_str()]) {
-                let slot = free_slot(draft)?;
-                silence.id = settings::member_silence_id(terms.node, slot);
-                silence.member = Some(terms.node);
-                NodeSetting::Silence(slot).key(terms.node)
-            } else {
-                check_silence_limit(draft)?;
-                format!("{SILENCES}{}", silence.id)
-            };
+        let SilencePlace { key, id, member } = SilencePlace::find(&silence.nodes, draft)?;
+        silence.id = id;
+        silence.member = member;
         draft.set_until(key, &silence, Some(silence.until))?;
         SilenceView::new(silence, draft.time()).ok_or_else(|| {
             Error::BadRequest("the silence would never be in force; check its times".into())
         })
     }
-}
-
-/// Returns a place among this node's own settings, which need no administrator.
-fn free_slot(draft: &Draft<'_>) -> Result<u8, Error> {
-    let existing = draft.list(OWN_SILENCES);
-    let is_free = |slot: &u8| {
-        let old = existing.get(&format!("{}/{slot}", draft.terms().node));
-        old.is_none_or(|old| old.until < draft.time())
-    };
-    (0..NodeSetting::SILENCES).find(is_free).ok_or_else(|| {
-        Error::TooMany(format!(
-            "a node can have {} silences of its own; end one with `peermon alert silence remove`, \
-             or pass --admin-key",
-            NodeSetting::SILENCES
-        ))
-    })
-}
-
-/// Silences that have ended do not count. They are compacted away.
-fn check_silence_limit(draft: &Draft<'_>) -> Result<(), Error> {
-    let silences = draft.list(SILENCES).into_values();
-    if silences.filter(|s| s.until >= draft.time()).count() >= SILENCES_MAX {
-        return Err(Error::TooMany(format!(
-            "the limit is {SILENCES_MAX} silences; remove some first"
-        )));
-    }
-    Ok(())
 }
 
 fn check_limits(draft: &Draft<'_>, changes: &Changes) -> Result<(), Error> {
