@@ -76,6 +76,11 @@ export interface Responses {
       window_end: number;
       window_start: number;
     })[];
+    "alerts/why": {
+      steps: AlertStep[];
+      summary: string[];
+      warnings: string[];
+    };
     audit: {
       action: string;
       author: string;
@@ -908,6 +913,13 @@ export interface SilenceRecurrence {
   for: number;
   offsets: number[][];
   time_zone: string;
+}
+export interface AlertStep {
+  by: string;
+  kind: string;
+  repeats: number[];
+  text: string;
+  time: number;
 }
 export interface BestResponse {
   best: BestNode[];

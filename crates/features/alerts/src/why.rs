@@ -108,7 +108,7 @@ async fn read(
     warnings: &mut Vec<String>,
 ) -> Result<Vec<JournalEvent>, Error> {
     let mut found = Vec::new();
-    let events = match cx.call_as(caller, query).await {
+    let events = match cx.call_as(caller.clone(), query).await {
         Ok(stored) => {
             if !stored.unanswered.is_empty() {
                 let nodes = fold(stored.unanswered.iter().map(|node| &node.node));

@@ -6,7 +6,7 @@
 
 use super::entry::{PAST_MAX, SEEN_MAX, copy_of};
 use super::finished::Finished;
-use super::{Certainty, Changes, ENTRY_BASE_BYTES, Entry, Log, RETENTION, Stream};
+use super::{Certainty, Changes, ENTRY_BASE_BYTES, Entry, Log, RETENTION, RUNS_MAX, Stream};
 use crate::episode::{Episode, Kind};
 use crate::moment::{Moment, is_live};
 use peermon_model::{Instant, NodeId, Timestamp};
@@ -263,11 +263,9 @@ impl Log {
         }
         let growth = merged.size().saturating_sub(old.map_or(0, Finished::size));
         // A small record must always fit, because it is what frees the episodes.
-        let is_small = merged.size() < ENTRY_BASE_BYTES
-            && self.runs_of(new.origin).count() < 2 * super::RUNS_MAX;
-        if merged.size() > RECORD_BYTES_MAX
-            || !(is_small || growth == 0 || self.budget.has_room(growth))
-        {
+        let fits = growth == 0 || merged.size() < ENTRY_BASE_BYTES || self.budget.has_room(growth);
+        let has_too_many_runs = old.is_none() && self.runs_of(new.origin).count() >= 2 * RUNS_MAX;
+        if !fits || has_too_many_runs || merged.size() > RECORD_BYTES_MAX {
             rejected.over_limit += 1;
             return;
         }
