@@ -168,6 +168,13 @@ fn every_administrative_command_works_with_a_key() -> Result<()> {
         "channel set busy mem.available",
         "channel remove busy",
         "config set labels.rack r1 --nodes member",
+    ] {
+        member.run(&format!("{command} {ada}"))?;
+    }
+
+    // The label reaches the table a moment after its setting is saved.
+    member.shows("nodes --json", r#""r1""#)?;
+    for command in [
         "drain @rack --reason move",
         "drain remove all",
         "config remove labels.rack",

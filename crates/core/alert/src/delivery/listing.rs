@@ -33,11 +33,10 @@ pub(super) fn list(
 
     for episode in delivery.log.episodes() {
         let is_wanted = episode.id.origin == view.me() || !is_local;
-        // This node's own table tells the state of members.
         if is_wanted
             && episode.is_open()
-            && episode.kind != Kind::Member
             && !episode.is_refuted(view.moment.table)
+            && (episode.kind != Kind::Member || agrees_with_table(view, episode))
         {
             add(
                 &episode.alert,
@@ -95,6 +94,16 @@ fn urgency(alert: &Alert) -> impl Ord + use<> {
         alert.suppressed.is_none(),
         alert.severity,
     )
+}
+
+/// Returns whether to list another node's episode about a member. This node's own table decides, but
+/// may not have shown the member as gone for long enough.
+fn agrees_with_table(view: &View<'_>, episode: &Episode) -> bool {
+    let subject = episode.subject.and_then(|subject| view.node(subject.node));
+    let is_observed = episode.is_observed && view.is_up(episode.id.origin);
+    is_observed
+        && subject
+            .is_some_and(|node| !is_live(node) && node.record.name.as_str() == episode.alert.node)
 }
 
 /// Says why an alert that only its origin can observe is not repeated or resolved.
