@@ -19,7 +19,7 @@ use std::time::{Duration, Instant};
 const NODES: usize = 3;
 const STORM_ALERTS: usize = 10_000;
 const STORMS: usize = 10;
-const SAMPLES_PER_PUSH: usize = 1_000;
+const SAMPLES_PER_PUSH: usize = 200;
 /// The alerts over which the cost of a notification is averaged, and the time for each of their
 /// two messages.
 const PROBES: usize = 40;
@@ -48,9 +48,11 @@ pub(crate) fn run(peermon: &Path) -> Result<()> {
     for storm in 0..STORMS {
         let ids = Vec::from_iter((0..STORM_ALERTS).map(|index| format!("{storm}-{index}")));
         let start = Instant::now();
-        duplicates += site.deliver("storm", storm % NODES, &ids, true)?;
+        duplicates += site.deliver("storm", 0, &ids, true)?;
         seconds.push(start.elapsed().as_secs_f64());
-        duplicates += site.deliver("storm", storm % NODES, &ids, false)?;
+        duplicates += site.deliver("storm", 0, &ids, false)?;
+        // A user may have 5,000 series on a node, and those that have ended are removed in the background.
+        sleep(Duration::from_secs(15));
     }
     // Rules remember an alert for ten minutes to detect flapping, which is no cost of delivery.
     site.apply(&json!({ "rules": { "storm": { "when": "bench.storm > 0", "enabled": false } } }))?;
@@ -64,7 +66,7 @@ pub(crate) fn run(peermon: &Path) -> Result<()> {
     let past = STORMS * STORM_ALERTS;
     let rows = [
         (
-            format!("{STORM_ALERTS} alerts on one node delivered, median / worst of {STORMS}"),
+            format!("{STORM_ALERTS} alerts on {NODES} nodes delivered, median / worst of {STORMS}"),
             format!(
                 "{:.1} s / {:.1} s",
                 seconds[STORMS / 2],
@@ -146,16 +148,16 @@ impl Site {
         Ok(())
     }
 
-    /// Raises or ends alerts on one node, and waits for all. Returns how many arrived twice.
-    fn deliver(&self, rule: &str, node: usize, ids: &[String], is_firing: bool) -> Result<usize> {
-        for chunk in ids.chunks(SAMPLES_PER_PUSH) {
+    /// Raises or ends alerts on each node in turn, from `first`, and waits for all. Returns how many arrived twice.
+    fn deliver(&self, rule: &str, first: usize, ids: &[String], is_firing: bool) -> Result<usize> {
+        for (turn, chunk) in (first..).zip(ids.chunks(SAMPLES_PER_PUSH)) {
             let samples = chunk.iter().map(|id| PushSample {
                 metric: format!("bench.{rule}"),
                 value: f64::from(is_firing),
                 labels: [("id".into(), id.clone())].into(),
                 ..PushSample::default()
             });
-            self.cluster.daemons[node].client().call(&Push {
+            self.cluster.daemons[turn % NODES].client().call(&Push {
                 samples: samples.collect(),
                 ttl: Some(if is_firing {
                     TIMEOUT.as_secs_f64()

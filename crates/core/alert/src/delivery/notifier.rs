@@ -12,7 +12,7 @@ use super::sync::Links;
 use super::view::View;
 use crate::config::Routing;
 use crate::describe::mark_closed;
-use crate::episode::alert_size;
+use crate::episode::{Kind, alert_size};
 use crate::fairness::{Claim, interleave};
 use crate::log::{Log, without_evidence};
 use crate::moment::rank;
@@ -178,11 +178,7 @@ impl Notifier {
         let now = view.now();
         let elapsed = now - std::mem::replace(&mut self.stepped_at, now);
         if let Some(position) = senders.iter().position(|id| *id == view.me()) {
-            let is_needed = || {
-                self.outbox
-                    .iter()
-                    .any(|(_, due)| rests_on_silence(view, due))
-            };
+            let is_needed = || self.outbox.iter().any(|(_, due)| is_shared(view, due));
             if self.path.poll_probe(view, is_needed) {
                 shared.outputs.push(Output::Probe(self.receiver.clone()));
             }
@@ -296,7 +292,7 @@ impl Notifier {
         if view.minority_since.is_some()
             && matches!(outcome, SendOutcome::Unreachable | SendOutcome::Unconfirmed)
         {
-            self.path.handle_failure(now, outcome);
+            self.path.handle_unreachable(now);
         }
 
         let ids = Vec::from_iter(alerts.iter().map(|(alert, _)| alert.as_str()));
@@ -525,14 +521,15 @@ fn busy(attempts: &BTreeMap<AttemptId, Attempt>) -> BTreeSet<&str> {
 /// Returns whether a message may turn out to be outdated in a moment.
 fn must_wait(view: &View<'_>, links: &Links, is_path_open: bool, due: &Due) -> bool {
     let first = &due.notices[0];
-    (!is_path_open && rests_on_silence(view, due))
+    (!is_path_open && is_shared(view, due))
         || (first.is_firing() && links.is_catching_up(view, first.episode.id.origin))
 }
 
-/// Returns whether the nodes on the other side of a partition could know better.
-fn rests_on_silence(view: &View<'_>, due: &Due) -> bool {
+/// Returns whether the nodes on the other side of a partition could know better, or could have
+/// sent the message already.
+fn is_shared(view: &View<'_>, due: &Due) -> bool {
     let mut episodes = due.notices.iter().map(|notice| &notice.episode);
-    episodes.any(|episode| !episode.witnesses.is_empty() || !view.is_up(episode.id.origin))
+    episodes.any(|episode| episode.kind != Kind::Own || !view.is_up(episode.id.origin))
 }
 
 /// Returns the message for a batch, and its ID as a number.

@@ -3,6 +3,7 @@
 use super::view::View;
 use crate::protocol::SendOutcome;
 use peermon_model::Instant;
+use std::ops::Range;
 use std::time::Duration;
 
 /// Concurrent messages to one receiver.
@@ -17,10 +18,10 @@ const BACKOFF_MAX: Duration = Duration::from_secs(15);
 /// The time between probes, and how long the result of one holds.
 const PROBE_INTERVAL: Duration = Duration::from_secs(4);
 const PROBE_VALIDITY: Duration = Duration::from_secs(8);
+/// The same after an error. The receiver must not come back between the probe and the message.
+const ERROR_VALIDITY: Duration = Duration::from_millis(1_500);
 /// How long a node probes after it has lost the majority, even if it has nothing to send yet.
 const PROBING: Duration = Duration::from_mins(1);
-/// A server that answers probes with errors for this long may do so even when it takes messages.
-const PROBE_ERRORS_MAX: Duration = Duration::from_mins(5);
 /// Time for gossip to find the others after a partition. Its attempts to reconnect begin
 /// [`RECONNECT_MIN`] apart, and that doubles every minute.
 const REJOIN: Duration = Duration::from_secs(10);
@@ -119,26 +120,17 @@ impl Pace {
 pub(super) struct PathCheck {
     is_probing: bool,
     next_probe: Instant,
-    confirmed_at: Option<Instant>,
-    failing_since: Option<Instant>,
+    /// When messages may be sent.
+    open: Range<Instant>,
     unreachable_since: Option<Instant>,
-    trusted_from: Instant,
+    /// Whether the last probe was answered with an error.
+    has_error: bool,
 }
 
 impl PathCheck {
-    /// Returns whether this node may send what rests on the silence of others.
+    /// Returns whether this node may send what the other side of a partition would know about.
     pub(super) fn is_open(&self, view: &View<'_>) -> bool {
-        let now = view.now();
-        let is_confirmed = self
-            .confirmed_at
-            .is_some_and(|time| now - time < PROBE_VALIDITY);
-        let is_probe_useless = self.unreachable_since.is_none()
-            && self
-                .failing_since
-                .is_some_and(|since| now - since >= PROBE_ERRORS_MAX);
-        view.minority_since.is_none()
-            || (is_confirmed && now >= self.trusted_from)
-            || is_probe_useless
+        view.minority_since.is_none() || self.open.contains(&view.now())
     }
 
     /// Returns whether to start a probe. `is_needed` says whether a message depends on it.
@@ -153,7 +145,7 @@ impl PathCheck {
         };
         let is_due = !self.is_probing
             && now >= self.next_probe
-            && (now - since < PROBING || self.failing_since.is_some() || is_needed());
+            && (now - since < PROBING || self.unreachable_since.is_some() || is_needed());
         if is_due {
             self.is_probing = true;
             self.next_probe = now + PROBE_INTERVAL;
@@ -163,26 +155,33 @@ impl PathCheck {
 
     pub(super) fn handle_probe(&mut self, now: Instant, outcome: SendOutcome) {
         self.is_probing = false;
-        if outcome != SendOutcome::Accepted {
-            return self.handle_failure(now, outcome);
+        if outcome == SendOutcome::Unreachable {
+            return self.handle_unreachable(now);
         }
-        self.confirmed_at = Some(now);
-        if self.failing_since.take().is_some() {
-            let outage = self.unreachable_since.take().map(|since| now - since);
+
+        // A server may answer all probes with errors, and still take messages. If it stops doing so,
+        // it was down, perhaps for the same reason as the network.
+        let had_error = std::mem::replace(&mut self.has_error, outcome != SendOutcome::Accepted);
+        let outage = self.unreachable_since.take().map(|since| now - since);
+        if outage.is_some() || (had_error && !self.has_error) {
             let minutes = outage.unwrap_or_default().as_secs() / 60;
             let reconnect = RECONNECT_MIN.saturating_mul(2_u32.saturating_pow(minutes as u32));
-            self.trusted_from = now + REJOIN + reconnect.min(RECONNECT_MAX);
+            self.open.start = self
+                .open
+                .start
+                .max(now + REJOIN + reconnect.min(RECONNECT_MAX));
         }
+        self.open.end = now
+            + if self.has_error {
+                ERROR_VALIDITY
+            } else {
+                PROBE_VALIDITY
+            };
     }
 
-    /// Notes that a probe failed, or that a message got no answer.
-    pub(super) fn handle_failure(&mut self, now: Instant, outcome: SendOutcome) {
-        self.confirmed_at = None;
-        self.failing_since.get_or_insert(now);
-        if matches!(outcome, SendOutcome::Unreachable | SendOutcome::Unconfirmed) {
-            self.unreachable_since.get_or_insert(now);
-        } else if self.unreachable_since.take().is_some() {
-            self.failing_since = Some(now);
-        }
+    /// Notes that a probe or a message got no answer.
+    pub(super) fn handle_unreachable(&mut self, now: Instant) {
+        self.open.end = now;
+        self.unreachable_since.get_or_insert(now);
     }
 }
