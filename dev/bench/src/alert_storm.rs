@@ -24,6 +24,8 @@ const SAMPLES_PER_PUSH: usize = 200;
 /// two messages.
 const PROBES: usize = 40;
 const PROBE_PERIOD: Duration = Duration::from_millis(250);
+/// It outlasts a storm.
+const SERIES_TTL: Duration = Duration::from_mins(1);
 const TIMEOUT: Duration = Duration::from_secs(180);
 
 struct Site {
@@ -45,17 +47,22 @@ pub(crate) fn run(peermon: &Path) -> Result<()> {
     let new = site.notification_cost("new")?;
     let mut seconds = Vec::new();
     let mut duplicates = 0;
+    let ids = Vec::from_iter((0..STORM_ALERTS).map(|index| index.to_string()));
     for storm in 0..STORMS {
-        let ids = Vec::from_iter((0..STORM_ALERTS).map(|index| format!("{storm}-{index}")));
+        // A user may create only so many series, so a new rule makes new alerts of the same ones.
+        let rule = format!("storm{storm}");
+        site.apply(&json!({ "rules": { &rule: { "when": "bench.storm > 0" } } }))?;
+        sleep(Duration::from_secs(2));
         let start = Instant::now();
-        duplicates += site.deliver("storm", 0, &ids, true)?;
+        duplicates += site.deliver(&rule, 0, &ids, true)?;
         seconds.push(start.elapsed().as_secs_f64());
-        duplicates += site.deliver("storm", 0, &ids, false)?;
-        // A user may have 5,000 series on a node, and those that have ended are removed in the background.
-        sleep(Duration::from_secs(15));
+        duplicates += site.deliver(&rule, 0, &ids, false)?;
+        site.apply(
+            &json!({ "rules": { &rule: { "when": "bench.storm > 0", "enabled": false } } }),
+        )?;
     }
-    // Rules remember an alert for ten minutes to detect flapping, which is no cost of delivery.
-    site.apply(&json!({ "rules": { "storm": { "when": "bench.storm > 0", "enabled": false } } }))?;
+    // The series of the storms must not count towards the cost.
+    sleep(SERIES_TTL);
     let old = site.notification_cost("old")?;
 
     seconds.sort_by(f64::total_cmp);
@@ -134,7 +141,7 @@ impl Site {
         let webhook = thread.join().expect("binding does not panic")??;
         let site = Site { cluster, webhook };
         site.apply(&json!({
-            "rules": { "storm": { "when": "bench.storm > 0" }, "probe": { "when": "bench.probe > 0" } },
+            "rules": { "probe": { "when": "bench.probe > 0" } },
             "receivers": { "ops": {
                 "kind": "webhook", "target": site.webhook.url(""), "routing": { "group_wait": 0 },
             } },
@@ -152,18 +159,14 @@ impl Site {
     fn deliver(&self, rule: &str, first: usize, ids: &[String], is_firing: bool) -> Result<usize> {
         for (turn, chunk) in (first..).zip(ids.chunks(SAMPLES_PER_PUSH)) {
             let samples = chunk.iter().map(|id| PushSample {
-                metric: format!("bench.{rule}"),
+                metric: format!("bench.{}", rule.trim_end_matches(char::is_numeric)),
                 value: f64::from(is_firing),
                 labels: [("id".into(), id.clone())].into(),
                 ..PushSample::default()
             });
             self.cluster.daemons[turn % NODES].client().call(&Push {
                 samples: samples.collect(),
-                ttl: Some(if is_firing {
-                    TIMEOUT.as_secs_f64()
-                } else {
-                    3.0
-                }),
+                ttl: Some(SERIES_TTL.as_secs_f64()),
             })?;
         }
 

@@ -10,7 +10,7 @@ use crate::fairness::{Claim, interleave};
 use crate::live::Window;
 use crate::moment::Moment;
 use crate::observation::Observation;
-use crate::protocol::{AttemptId, EvaluateRule, FillWindows, Output, SendOutcome};
+use crate::protocol::{AttemptId, EvaluateRule, FillWindows, Note, Output, SendOutcome};
 use crate::rule::Scope;
 use crate::rules::Rules;
 use crate::saved::{NodeState, Save, SavedState, Stored};
@@ -412,8 +412,9 @@ impl Alerter {
 
         let alerts = changes.iter().map(|(_, alert)| &**alert);
         let resolved = alerts.filter(|alert| alert.state == AlertState::Resolved);
-        self.delivery
-            .follow_rules(&view, &self.rules, resolved, outputs);
+        let released = (self.delivery).follow_rules(&view, &self.rules, resolved, outputs);
+        let unobserved = changes.extract_if(.., |(_, alert)| released.contains(&alert.id));
+        outputs.extend(unobserved.map(|(_, alert)| Output::Note(alert, Note::Unobserved)));
 
         Rules::keep_own_changes(moment, self.delivery.roles().is_holder(), &mut changes);
         let changes = interleave(changes, |(_, alert)| Claim::from(&**alert));

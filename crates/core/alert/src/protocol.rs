@@ -83,6 +83,8 @@ pub enum Note {
     Muted(String),
     /// It can be sent again.
     Unmuted,
+    /// This node no longer has its data, and leaves it to the others.
+    Unobserved,
     /// This node ended an episode for which the evaluating node has no reading, for this reason.
     Closed(String),
     /// An episode that was owed to a receiver will not be sent to it.

@@ -362,8 +362,8 @@ pub struct AlertStory {
 pub struct AlertStep {
     /// When it happened, in Unix seconds.
     pub time: Timestamp,
-    /// `pending`, `firing`, `flapping`, `resolved`, `closed`, `muted`, `unmuted`, `action`, `sent`,
-    /// `failed` or `dropped`.
+    /// `pending`, `firing`, `flapping`, `resolved`, `closed`, `unobserved`, `muted`, `unmuted`,
+    /// `action`, `sent`, `failed` or `dropped`.
     pub kind: String,
     /// The node that evaluated the rule or made the attempt.
     pub by: String,

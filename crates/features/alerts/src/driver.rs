@@ -9,6 +9,7 @@ use peermon_model::Selector;
 use peermon_runtime::{Batch, Demand, DemandGuard, NodeSelector, now};
 use std::collections::BTreeMap;
 use std::sync::Arc;
+use std::sync::atomic::Ordering;
 use std::time::Duration;
 use tokio::sync::broadcast::error::RecvError;
 use tokio::time::{Instant, sleep_until};
@@ -51,7 +52,9 @@ pub(crate) async fn run(service: Arc<Service>) {
         if service.repair() {
             driver.apply_settings();
         }
-        driver.step();
+        if !service.is_stopping.load(Ordering::Relaxed) {
+            driver.step();
+        }
         service.save();
 
         let stepped = Instant::now();
@@ -195,7 +198,7 @@ impl Driver {
                 let name = name.clone();
                 cx.spawn(async move {
                     let result = delivery::send_trial(&service.cx, &name).await;
-                    service.faults.lock().handle_heartbeat(&name, &result);
+                    service.faults.lock().handle_trial(&name, &result, true);
                 });
             }
         }

@@ -63,6 +63,10 @@ pub(crate) fn record_note(cx: &Context, alert: &Alert, note: &Note) {
     let (kind, detail) = match note {
         Note::Muted(reason) => ("muted", reason.clone()),
         Note::Unmuted => ("unmuted", "it can be sent".into()),
+        Note::Unobserved => (
+            "unobserved",
+            "this node no longer has its data; another may take over".into(),
+        ),
         Note::Closed(reason) => ("closed", format!("because {reason}")),
         Note::Dropped { receiver, reason } => {
             cx.count("alerts.dropped.episodes", 1);

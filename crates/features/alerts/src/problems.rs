@@ -9,6 +9,8 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 use tokio::time::Instant;
 
+/// Starts the component under which a receiver's problem is reported.
+pub(crate) const RECEIVER_PROBLEM: &str = "alerts.receiver.";
 /// A message that has been due for this long is a problem, even if no attempt has failed.
 const OVERDUE: Duration = Duration::from_mins(1);
 /// How long a loss remains a problem. It outlasts the `for` of the default rule.
@@ -28,6 +30,8 @@ pub(crate) struct Faults {
 struct ReceiverFaults {
     /// What went wrong in the last attempt.
     error: Option<String>,
+    /// Whether that was a trial, whose result stands until the next attempt.
+    is_trial: bool,
     /// When an attempt last reached only some recipients.
     partial_at: Option<Instant>,
     is_heartbeat_failing: bool,
@@ -47,15 +51,22 @@ impl Faults {
     pub(crate) fn handle_attempt(&mut self, receiver: &str, result: &Result<Delivery, Error>) {
         let faults = self.receivers.entry(receiver.into()).or_default();
         faults.error = delivery::problem(result);
+        faults.is_trial = false;
         faults.partial_at = (result.is_ok() && faults.error.is_some()).then(Instant::now);
     }
 
-    pub(crate) fn handle_heartbeat(&mut self, receiver: &str, result: &Result<Delivery, Error>) {
+    /// Takes the result of a trial message or a heartbeat.
+    pub(crate) fn handle_trial(
+        &mut self,
+        receiver: &str,
+        result: &Result<Delivery, Error>,
+        is_heartbeat: bool,
+    ) {
         self.handle_attempt(receiver, result);
-        self.receivers
-            .entry(receiver.into())
-            .or_default()
-            .is_heartbeat_failing = result.is_err();
+        let faults = self.receivers.entry(receiver.into()).or_default();
+        faults.is_trial = true;
+        faults.is_heartbeat_failing =
+            result.is_err() && (is_heartbeat || faults.is_heartbeat_failing);
     }
 
     pub(crate) fn handle_note(&mut self, note: &Note) {
@@ -88,7 +99,7 @@ impl Faults {
 
         for name in alerter.receivers_without_senders() {
             let text = "no node that may send to it is up; start one, or change its --nodes";
-            problems.insert(format!("alerts.receiver.{name}"), vec![text.into()]);
+            problems.insert(format!("{RECEIVER_PROBLEM}{name}"), vec![text.into()]);
         }
         for name in statuses.keys() {
             self.receivers.entry(name.clone()).or_default();
@@ -96,7 +107,7 @@ impl Faults {
         for (name, faults) in &mut self.receivers {
             let texts = faults.describe(statuses.get(name));
             problems
-                .entry(format!("alerts.receiver.{name}"))
+                .entry(format!("{RECEIVER_PROBLEM}{name}"))
                 .or_default()
                 .extend(texts);
         }
@@ -121,6 +132,14 @@ impl ReceiverFaults {
             status.is_failing || self.is_heartbeat_failing || !status.refused.is_empty()
         });
 
+        // Another sender has delivered what this one could not.
+        if status.is_none_or(|status| status.owed == 0)
+            && !self.is_trial
+            && self.partial_at.is_none()
+        {
+            self.error = None;
+        }
+
         let mut texts = Vec::from_iter(
             self.error
                 .clone()
@@ -131,10 +150,10 @@ impl ReceiverFaults {
                 peermon_model::Unit::Seconds,
                 status.overdue.as_secs() as f64,
             );
-            texts.push(format!(
-                "{} alerts are owed, the oldest for {waited}",
-                status.owed
-            ));
+            texts.push(match status.owed {
+                1 => format!("an alert has been owed for {waited}"),
+                count => format!("{count} alerts are owed, the oldest for {waited}"),
+            });
         }
         if let Some([first, others @ ..]) = status.map(|status| &status.refused[..]) {
             texts.push(match others.len() {

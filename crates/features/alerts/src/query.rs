@@ -4,6 +4,7 @@ use crate::api::{
     AlertReceiver, AlertReceiverView, AlertRuleView, AlertTrial, ListAlertReceivers,
     ListAlertRules, ListSilences, ReceiverKind, SilenceView, TestAlertReceiver,
 };
+use crate::problems::RECEIVER_PROBLEM;
 use crate::service::Service;
 use crate::{delivery, settings};
 use peermon_alert::{ClaimAlerts, ClaimReply, SyncLog, default_rules};
@@ -214,7 +215,13 @@ async fn delivery_errors(
     _: NodeId,
     _: DeliveryErrors,
 ) -> Result<BTreeMap<String, String>, Error> {
-    Ok(service.faults.lock().errors())
+    let mut errors = service.faults.lock().errors();
+    for (component, problem) in service.cx.problems() {
+        if let Some(name) = component.strip_prefix(RECEIVER_PROBLEM) {
+            errors.entry(name.into()).or_insert(problem);
+        }
+    }
+    Ok(errors)
 }
 
 /// Asks a node to send a trial message, once its own settings contain this receiver.
@@ -242,7 +249,10 @@ async fn send_trial(service: Arc<Service>, _: NodeId, request: SendTrial) -> Res
         return Err(not_replicated());
     }
     let result = delivery::send_trial(cx, &request.name).await;
-    service.faults.lock().handle_attempt(&request.name, &result);
+    service
+        .faults
+        .lock()
+        .handle_trial(&request.name, &result, false);
     delivery::problem(&result).map_or(Ok(()), |problem| Err(Error::Unavailable(problem)))
 }
 

@@ -31,6 +31,8 @@ pub(crate) struct Service {
     next_write: Arc<tokio::sync::Mutex<Instant>>,
     /// Whether a panic may have left the alerter inconsistent.
     is_damaged: AtomicBool,
+    /// Whether the daemon is stopping. The end of its series must then change no alert.
+    pub(crate) is_stopping: AtomicBool,
     changed: Notify,
     actions: Actions,
     reads: Semaphore,
@@ -46,6 +48,7 @@ impl Service {
             alerter: Mutex::new(restore(cx)),
             next_write: Arc::new(Instant::now().into()),
             is_damaged: AtomicBool::new(false),
+            is_stopping: AtomicBool::new(false),
             changed: Notify::new(),
             actions: Actions::new(),
             reads: Semaphore::new(READS_MAX),
@@ -103,6 +106,7 @@ impl Service {
     }
 
     async fn save_finally(self: Arc<Self>) {
+        self.is_stopping.store(true, Ordering::Relaxed);
         let _writing = self.next_write.lock().await;
         let save = self.lock().poll_save();
         if let Some(save) = save.filter(|_| !self.is_damaged.load(Ordering::Relaxed)) {

@@ -18,6 +18,8 @@ use std::time::Duration;
 const DEFAULT_SECONDS: f64 = 86_400.0;
 /// An alert that fires sooner than this after its start was not pending.
 const PENDING_MIN: Duration = Duration::from_secs(1);
+/// Equal drops within this time are of the same event.
+const SAME_DROP: Duration = Duration::from_secs(30);
 
 pub(crate) fn register(cx: &Context) {
     cx.router.call(cx, explain);
@@ -283,6 +285,14 @@ fn step(event: &JournalEvent, by: &str, text: String) -> AlertStep {
 fn merge_repeats(steps: Vec<AlertStep>) -> Vec<AlertStep> {
     let mut merged: Vec<AlertStep> = Vec::new();
     for step in steps {
+        // Each node's record of one event is dropped by itself.
+        let mut drops = merged
+            .iter()
+            .rev()
+            .take_while(|earlier| step.time.since(earlier.time) < SAME_DROP);
+        if step.kind == "dropped" && drops.any(|earlier| earlier.text == step.text) {
+            continue;
+        }
         let mut failures = merged
             .iter_mut()
             .rev()

@@ -13,13 +13,16 @@ use crate::log::{Log, RETENTION};
 use crate::moment::is_live;
 use crate::rule::Scope;
 use crate::rules::Rules;
-use peermon_model::{Instant, MemberState, NodeEntry, Timestamp};
+use crate::summary::Summary;
+use peermon_model::{Instant, MemberState, NodeEntry, NodeId, Timestamp};
 use peermon_targets::Summary as Polled;
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 /// Time for another node to take over a target or a rule, and to evaluate it.
 const HANDOVER: Duration = Duration::from_secs(30);
+/// How long a node waits for the data of a target that it still polls.
+const DATA_WAIT: Duration = Duration::from_mins(6);
 /// Time for this node's table to agree with those of the others.
 const TABLE_LAG: Duration = Duration::from_secs(3);
 /// Time for a new rule to reach this node.
@@ -40,8 +43,10 @@ pub(super) struct Closer {
 struct Absence {
     /// Since when the origin has had no reading.
     since: Instant,
-    /// Since when no other node has had the alert either.
+    /// Since when no other node has had the alert either, even as pending.
     alone_since: Instant,
+    /// The node that took over, if the alert was last seen to be pending there.
+    pending_on: Option<NodeId>,
     /// Since when the table has lacked the origin or the subject.
     unlisted_since: Option<Instant>,
 }
@@ -54,6 +59,16 @@ pub(super) struct Evidence<'a, 'v> {
     pub(super) links: &'a Links,
     /// The IDs of the pending and firing alerts that follow from this node's table.
     pub(super) table_alerts: &'a BTreeSet<&'a str>,
+    /// The IDs of all alerts that are pending on this node.
+    pub(super) own_pending: &'a BTreeSet<&'a str>,
+}
+
+/// The result of [`Closer::judge`].
+#[derive(Default)]
+pub(super) struct Judgement {
+    pub(super) ends: Vec<(EpisodeId, End)>,
+    /// The nodes whose pending alerts would decide other episodes.
+    pub(super) to_ask: BTreeSet<NodeId>,
 }
 
 /// When an episode ended, and why unless it recovered.
@@ -67,15 +82,11 @@ impl Closer {
 
     /// Returns the ends of the episodes that can be closed now. Those of other nodes are judged only
     /// if this node follows them.
-    pub(super) fn judge(
-        &mut self,
-        evidence: &Evidence<'_, '_>,
-        follows_others: bool,
-    ) -> Vec<(EpisodeId, End)> {
+    pub(super) fn judge(&mut self, evidence: &Evidence<'_, '_>, follows_others: bool) -> Judgement {
         let view = evidence.view;
         let now = view.now();
         let previous = std::mem::take(&mut self.unobserved);
-        let mut ends = Vec::new();
+        let mut judgement = Judgement::default();
         for episode in evidence.log.episodes().filter(|episode| episode.is_open()) {
             if evidence.is_observed(episode) || !(follows_others || episode.id.origin == view.me())
             {
@@ -85,7 +96,22 @@ impl Closer {
             let is_alone = !evidence
                 .others(episode)
                 .any(|other| other.is_open() && evidence.is_observed(other));
+            let successors = if is_alone {
+                evidence.successors(episode)
+            } else {
+                Vec::new()
+            };
+            let pending = successors
+                .iter()
+                .find(|node| evidence.is_pending_on(node, episode) == Some(true));
+            let pending_on = pending.map(|node| node.record.id);
+            let remote = successors
+                .iter()
+                .filter(|node| node.record.id != view.me() && has_pending(node));
+            judgement.to_ask.extend(remote.map(|node| node.record.id));
+            let is_alone = is_alone && pending_on.is_none();
             let absence = Absence {
+                pending_on: pending_on.or(old.filter(|_| is_alone).and_then(|old| old.pending_on)),
                 since: old.map_or(now, |old| old.since),
                 alone_since: old.filter(|_| is_alone).map_or(now, |old| old.alone_since),
                 unlisted_since: (!view.is_listed(episode))
@@ -100,7 +126,7 @@ impl Closer {
                     .is_none()
                     .then(|| time.since(episode.fired));
                 let end = end_of(view, episode, reason, audible);
-                ends.push((
+                judgement.ends.push((
                     episode.id,
                     End {
                         time: time.max(episode.fired),
@@ -109,7 +135,7 @@ impl Closer {
                 ));
             }
         }
-        ends
+        judgement
     }
 
     fn verdict(
@@ -266,39 +292,77 @@ impl Evidence<'_, '_> {
     fn judge_target(&self, episode: &Episode, absence: Absence) -> Option<Verdict> {
         let view = self.view;
         let origin = episode.id.origin;
-        if !self.has_had_time(episode, view.now() - absence.alone_since) {
-            return None;
+        let successors = self.successors(episode);
+        if !successors.is_empty() {
+            return self.judge_successors(episode, absence, &successors);
         }
-        let mut pollers = view
-            .moment
-            .members()
-            .filter(|node| is_live(node) && is_polled_by(node, episode))
-            .peekable();
-        let cause = if pollers.peek().is_some() {
-            // An origin that still polls the target ends the episode itself.
-            let has_answer = pollers.all(|node| {
-                self.links.is_current(view, node)
-                    && (node.record.id != origin || origin == view.me())
-            });
-            has_answer.then_some(None)?
-        } else if view.is_up(origin) {
-            Some(Cause::MissingData)
-        } else {
-            let departure = self.departure(episode, origin);
-            Some(departure.filter(|cause| *cause != Cause::NodeRenamed)?)
+
+        // The origin's own rule waits longer for its data after a restart.
+        let elapsed = view.now() - absence.alone_since;
+        let is_polled = pollers(view, episode).next().is_some();
+        let cause = match view.is_up(origin) {
+            true if is_polled => {
+                (origin == view.me() && elapsed > DATA_WAIT).then_some(Cause::MissingData)?
+            }
+            true => Cause::MissingData,
+            false => self
+                .departure(episode, origin)
+                .filter(|cause| *cause != Cause::NodeRenamed)?,
         };
-        Some((view.moment.wall, cause))
+        self.has_had_time(episode, elapsed)
+            .then_some((view.moment.wall, Some(cause)))
     }
 
     fn judge_cluster(&self, episode: &Episode, absence: Absence) -> Option<Verdict> {
-        let view = self.view;
         let mut rules = self.rules.named(&episode.alert.name);
-        let is_failing = rules.any(|rule| rule.error().is_some());
-        let owner = self.rules.owner().and_then(|id| view.node(id));
-        let has_answer =
-            !is_failing && owner.is_none_or(|owner| self.links.is_current(view, owner));
-        (has_answer && self.has_had_time(episode, view.now() - absence.alone_since))
-            .then_some((view.moment.wall, None))
+        if rules.any(|rule| rule.error().is_some()) {
+            return None;
+        }
+        self.judge_successors(episode, absence, &self.successors(episode))
+    }
+
+    /// Returns the nodes that may now evaluate the alert in place of its origin.
+    fn successors(&self, episode: &Episode) -> Vec<&NodeEntry> {
+        match episode.kind {
+            Kind::Target => pollers(self.view, episode)
+                .filter(|node| node.record.id != episode.id.origin)
+                .collect(),
+            Kind::Cluster => Vec::from_iter(self.rules.owner().and_then(|id| self.view.node(id))),
+            Kind::Member | Kind::Own => Vec::new(),
+        }
+    }
+
+    /// An alert has recovered if it is not even pending on the nodes that took over.
+    fn judge_successors(
+        &self,
+        episode: &Episode,
+        absence: Absence,
+        successors: &[&NodeEntry],
+    ) -> Option<Verdict> {
+        let view = self.view;
+        let elapsed = view.now() - absence.alone_since;
+        let are_current = successors
+            .iter()
+            .all(|node| self.links.is_current(view, node));
+        let is_absent = successors
+            .iter()
+            .all(|node| self.is_pending_on(node, episode) == Some(false));
+        let has_ended_there = successors
+            .iter()
+            .any(|node| Some(node.record.id) == absence.pending_on);
+        let has_reading =
+            has_ended_there || elapsed > HANDOVER + self.longest(episode, evaluation_time);
+        let has_recovered = (is_absent && has_reading && elapsed >= TABLE_LAG)
+            || self.has_had_time(episode, elapsed);
+        (are_current && has_recovered).then_some((view.moment.wall, None))
+    }
+
+    fn is_pending_on(&self, node: &NodeEntry, episode: &Episode) -> Option<bool> {
+        let alert = &episode.alert;
+        if node.record.id != self.view.me() {
+            return self.links.is_pending_on(self.view.now(), node, &alert.id);
+        }
+        Some(self.own_pending.contains(alert.id.as_str()))
     }
 
     /// Returns the recovery that another node has read, unless some node still has the alert.
@@ -318,7 +382,7 @@ impl Evidence<'_, '_> {
     }
 
     /// Like [`View::departure`], except for a name that this node may have from an older record.
-    fn departure(&self, episode: &Episode, member: peermon_model::NodeId) -> Option<Cause> {
+    fn departure(&self, episode: &Episode, member: NodeId) -> Option<Cause> {
         let seen = episode.subject.filter(|subject| subject.node == member);
         let is_newer = |node: &NodeEntry| {
             seen.is_some_and(|seen| node.record.incarnation.0 > seen.incarnation)
@@ -339,16 +403,18 @@ impl Evidence<'_, '_> {
 
     /// Returns whether a node that took over `elapsed` ago would have raised the alert.
     fn has_had_time(&self, episode: &Episode, elapsed: Duration) -> bool {
-        let delay = |active: &ActiveRule| {
-            let rule = active.rule();
-            let evaluation = match rule.scope() {
-                Scope::Cluster => active.interval(),
-                Scope::Local | Scope::Members => rule.window(),
-            };
-            rule.rule().hold.get().saturating_add(evaluation)
-        };
-        let delay = self.rules.named(&episode.alert.name).map(delay).max();
-        elapsed.saturating_sub(HANDOVER) > delay.unwrap_or_default()
+        let delay =
+            |rule: &ActiveRule| evaluation_time(rule).saturating_add(rule.rule().rule().hold.get());
+        elapsed.saturating_sub(HANDOVER) > self.longest(episode, delay)
+    }
+
+    /// Returns the longest `time` of the rules that raise the alert.
+    fn longest(&self, episode: &Episode, time: impl Fn(&ActiveRule) -> Duration) -> Duration {
+        self.rules
+            .named(&episode.alert.name)
+            .map(time)
+            .max()
+            .unwrap_or_default()
     }
 }
 
@@ -368,6 +434,28 @@ pub(super) fn end_of(
         reason,
         owed: receivers.map(|(name, _)| name.clone()).collect(),
     }
+}
+
+/// Returns how long a node that has just got a rule's data needs for a full result.
+fn evaluation_time(active: &ActiveRule) -> Duration {
+    match active.rule().scope() {
+        Scope::Cluster => active.interval(),
+        Scope::Local | Scope::Members => active.rule().window(),
+    }
+}
+
+fn has_pending(node: &NodeEntry) -> bool {
+    Summary::of(node).is_some_and(|summary| summary.pending)
+}
+
+/// Returns the nodes that are up, and poll the target of an episode or have recently.
+pub(super) fn pollers<'a>(
+    view: &View<'a>,
+    episode: &Episode,
+) -> impl Iterator<Item = &'a NodeEntry> {
+    view.moment
+        .members()
+        .filter(|node| is_live(node) && is_polled_by(node, episode))
 }
 
 /// Returns whether a node may poll the target that an episode is about. False positives are possible.

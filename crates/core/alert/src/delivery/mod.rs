@@ -161,22 +161,24 @@ impl Delivery {
         self.roles.assign(moment, eligible);
     }
 
-    /// Takes the alerts that this node's rules have just resolved, and follows those that fire.
+    /// Takes the alerts that this node's rules have just resolved, and follows those that fire. Returns
+    /// the resolved ones that have not ended, because another node may still have them.
     pub(crate) fn follow_rules<'a>(
         &mut self,
         view: &View<'_>,
         rules: &Rules,
         resolved: impl Iterator<Item = &'a Alert>,
         outputs: &mut Vec<Output>,
-    ) {
+    ) -> BTreeSet<String> {
         self.log.update_budget();
         if view.revoked.contains(&view.me()) {
-            return self.opener.close_all(view, &mut self.log);
+            self.opener.close_all(view, &mut self.log);
+            return BTreeSet::new();
         }
         let is_holder = self.roles.is_holder();
         let unreachable = self.opener.follow_links(view, &self.links);
         let is_resolved = |alert: &&Alert| !alert.state.is_firing();
-        self.opener.end(view, resolved, &mut self.log);
+        let released = self.opener.end(view, resolved, &mut self.log);
         self.opener.end(
             view,
             unreachable.iter().map(|alert| &**alert).filter(is_resolved),
@@ -190,6 +192,7 @@ impl Delivery {
         );
         self.opener
             .follow_rules(view, rules, is_holder, &mut self.log);
+        released
     }
 
     /// Advances everything else. Until it `is_ready`, the node sends no message.
@@ -491,14 +494,21 @@ impl Delivery {
             .filter(|active| active.rule().scope() == Scope::Members);
         let table_alerts = from_table.flat_map(|active| active.tracker().observed_alerts());
         let table_alerts = table_alerts.chain(self.opener.unreachable());
+        let alerts = rules.iter().flat_map(ActiveRule::alerts);
+        let pending = alerts.filter(|alert| !alert.state.is_firing());
         let evidence = Evidence {
+            own_pending: &pending.map(|alert| alert.id.as_str()).collect(),
             view,
             log: &self.log,
             rules,
             links: &self.links,
             table_alerts: &table_alerts.map(|alert| alert.id.as_str()).collect(),
         };
-        for (id, end) in self.closer.judge(&evidence, self.roles.keeps_episodes()) {
+        let judgement = self.closer.judge(&evidence, self.roles.keeps_episodes());
+        for node in judgement.to_ask {
+            self.links.ask_for_pending(view.now(), node, &self.roles);
+        }
+        for (id, end) in judgement.ends {
             let is_own = id.origin == view.me();
             if is_own {
                 self.opener.note_change();

@@ -1,6 +1,6 @@
 //! Keeps this node's episodes in step with the alerts of its rules. Only a reading opens one.
 
-use super::closing::{end_of, is_polled_by};
+use super::closing::{end_of, is_polled_by, pollers};
 use super::sync::Links;
 use super::view::View;
 use crate::clock::distance;
@@ -14,7 +14,7 @@ use crate::rules::Rules;
 use crate::tracker::Firing;
 use peermon_api::{Alert, AlertState};
 use peermon_model::{Instant, NodeId};
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -23,6 +23,8 @@ pub const UNREACHABLE: &str = "alerts-unreachable";
 
 /// Time for this node's table and readings to follow the end of a partition.
 const SETTLE: Duration = Duration::from_secs(20);
+/// The same for a target, which is polled less often while it fails.
+const TARGET_SETTLE: Duration = Duration::from_mins(5);
 /// Members that are lost for the same reason are noticed within this time of each other.
 const SAME_CAUSE: Duration = Duration::from_secs(10);
 /// An alert keeps the start by this node's clock if the agreed clock differs by less.
@@ -32,8 +34,10 @@ const CLOCK_TOLERANCE: Duration = Duration::from_secs(2);
 pub(super) struct Opener {
     /// By the ID of the alert.
     open: BTreeMap<String, Open>,
-    /// The alerts whose episodes another node has ended, and until when they are not opened again.
-    paused: BTreeMap<String, Instant>,
+    /// The alerts whose episodes another node has ended, and when.
+    ended_elsewhere: BTreeMap<String, Instant>,
+    /// When this node was last in a minority, and its witnesses then.
+    last_minority: Option<(Instant, Vec<Sighting>)>,
     /// The alerts about the nodes that cannot be asked for theirs.
     unreachable: BTreeMap<NodeId, Arc<Alert>>,
     /// The alerts that had no room at the last step.
@@ -84,13 +88,15 @@ impl Opener {
         self.unreachable.values()
     }
 
-    /// Ends the episodes of alerts that a rule has resolved or closed.
+    /// Ends the episodes of alerts that a rule has resolved or closed. Returns the alerts whose episodes
+    /// stay open, because this node has only lost sight of them.
     pub(super) fn end<'a>(
         &mut self,
         view: &View<'_>,
         alerts: impl Iterator<Item = &'a Alert>,
         log: &mut Log,
-    ) {
+    ) -> BTreeSet<String> {
+        let mut released = BTreeSet::new();
         for alert in alerts {
             let Some(open) = self
                 .open
@@ -105,13 +111,15 @@ impl Opener {
                 .is_some_and(|r| r != Cause::MissingData.reason());
             let audible = open.audible(view.now());
             self.update(view, log, open.id, |episode| {
-                if !is_statement && has_lost_sight(view, episode) {
+                if !is_statement && has_lost_sight(view, episode, reason.is_some()) {
                     episode.is_observed = false;
+                    released.insert(alert.id.clone());
                 } else if episode.is_open() {
                     episode.end = Some(end_of(view, episode, reason, audible));
                 }
             });
         }
+        released
     }
 
     /// Raises and resolves [`UNREACHABLE`]. Returns the alerts that have changed.
@@ -173,7 +181,11 @@ impl Opener {
     /// Does what can wait for a second: follows silences, and gives up the episodes that no rule has.
     pub(super) fn review(&mut self, view: &View<'_>, log: &mut Log, outputs: &mut Vec<Output>) {
         let now = view.now();
-        self.paused.retain(|_, until| now < *until);
+        self.ended_elsewhere
+            .retain(|_, time| now - *time < 2 * SETTLE);
+        if view.minority_since.is_some() {
+            self.last_minority = Some((now, view.witnesses(None)));
+        }
         self.open.retain(|_, open| open.pass == self.pass);
         for open in self.open.values_mut() {
             if let Some(episode) = log.episode(&open.id) {
@@ -229,7 +241,7 @@ impl Opener {
         let Some(episode) = log.episode(&open.id).filter(|episode| episode.is_open()) else {
             // That node may know better, and this node's readings may be about to agree.
             self.open.remove(&alert.id);
-            self.paused.insert(alert.id.clone(), view.now() + SETTLE);
+            self.ended_elsewhere.insert(alert.id.clone(), view.now());
             return;
         };
         if let Some(revised) = open.revise(view, candidate, episode) {
@@ -263,7 +275,13 @@ impl Opener {
             holds_for,
             ..
         } = candidate.firing;
-        let holds_for = holds_for.filter(|_| may_open && !self.paused.contains_key(&alert.id))?;
+        let since_end = self
+            .ended_elsewhere
+            .get(&alert.id)
+            .map(|time| view.now() - *time);
+        let holds_for =
+            holds_for.filter(|_| may_open && since_end.is_none_or(|time| time >= SETTLE))?;
+        let holds_for = holds_for.min(since_end.unwrap_or(holds_for));
         let start = view.moment.wall - holds_for;
         let mut alert = Arc::clone(alert);
         if distance(start, alert.since) >= CLOCK_TOLERANCE {
@@ -287,6 +305,14 @@ impl Opener {
         candidate.describe(view, &mut episode);
         if candidate.reads_silence(view, &episode) {
             episode.witnesses = view.witnesses(member);
+            // A poller can go on reporting a target as down that it could not reach in a partition.
+            if let Some((time, witnesses)) = &self.last_minority
+                && episode.kind == Kind::Target
+                && episode.witnesses.is_empty()
+                && view.now() - *time < (holds_for + SAME_CAUSE).min(TARGET_SETTLE)
+            {
+                episode.witnesses.clone_from(witnesses);
+            }
         }
         let mut open = Open::new(view, &episode);
         open.source = Some(Arc::clone(candidate.firing.alert));
@@ -413,8 +439,13 @@ impl Open {
             let is_outdated = candidate.firing.holds_for.is_some()
                 && (view.minority_since.is_none() || episode.is_refuted(view.moment.table));
             self.doubted_since = is_outdated.then(|| self.doubted_since.unwrap_or(now));
+            let wait = if episode.kind == Kind::Target {
+                TARGET_SETTLE
+            } else {
+                SETTLE
+            };
             self.doubted_since
-                .take_if(|since| now - *since >= SETTLE)
+                .take_if(|since| now - *since >= wait)
                 .is_some()
         };
         is_due.then(|| view.witnesses(candidate.firing.member))
@@ -458,11 +489,13 @@ impl Candidate<'_> {
 
 /// Returns whether an alert has left this node's results without having ended: another node has taken
 /// over its target, or its member is missing from the table.
-fn has_lost_sight(view: &View<'_>, episode: &Episode) -> bool {
+fn has_lost_sight(view: &View<'_>, episode: &Episode, is_data_missing: bool) -> bool {
     match episode.kind {
-        Kind::Target => !view
-            .node(view.me())
-            .is_some_and(|me| is_polled_by(me, episode)),
+        Kind::Target => {
+            let (own, others): (Vec<_>, Vec<_>) =
+                pollers(view, episode).partition(|node| node.record.id == view.me());
+            own.is_empty() || (is_data_missing && !others.is_empty())
+        }
         Kind::Member => {
             episode.subject.is_some()
                 && !episode.is_ephemeral

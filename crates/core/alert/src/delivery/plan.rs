@@ -131,9 +131,11 @@ impl<'a> Planner<'a, '_> {
 
             if announced.is_none() && !episode.witnesses.is_empty() {
                 if self.is_refuted(episode) {
-                    let reason = DropReason::Refuted;
+                    let is_told = records.announced.is_some()
+                        || (records.entry).is_some_and(|held| held.value.has_resolved(episode));
+                    let is_dropped = self.is_owed(episode) && !is_told;
                     plan.settled
-                        .push((episode.id, self.is_owed(episode).then_some(reason)));
+                        .push((episode.id, is_dropped.then_some(DropReason::Refuted)));
                     continue;
                 } else if age < WITNESS_WAIT {
                     continue;

@@ -132,7 +132,9 @@ impl Entry {
         let until = episode.end.as_ref().map(|end| end.time);
         self.past.iter().any(|(start, end)| {
             let overlaps = since < *end && until.is_none_or(|until| *start < until);
-            distance(*start, since).is_zero() || (overlaps && episode.kind != Kind::Own)
+            // A wrong clock can make two episodes of one node overlap.
+            let is_same = *start == since && until.is_some_and(|until| until <= *end);
+            is_same || (overlaps && episode.kind != Kind::Own)
         })
     }
 

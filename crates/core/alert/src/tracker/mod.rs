@@ -29,6 +29,8 @@ const RESTORE_GRACE: Duration = Duration::from_mins(5);
 const RESTORE_GRACE_MEMBER: Duration = Duration::from_hours(24);
 /// How long it waits if missing data looks the same as a recovery.
 const RESTORE_GRACE_WITHOUT_SUBJECT: Duration = Duration::from_mins(1);
+/// How long after that a gap in the data does not make a pending alert start again.
+const REJOIN_GRACE: Duration = Duration::from_secs(30);
 /// How long an alert waits for a node whose series are missing from the result.
 const MISSING_NODE_GRACE: Duration = Duration::from_mins(15);
 
@@ -103,6 +105,9 @@ struct Tracked {
     /// When the alert was restored, if no data has arrived since.
     #[serde(skip)]
     restored: Option<Timestamp>,
+    /// When its data first returned after that, and whether the alert was firing then.
+    #[serde(skip)]
+    resumed: Option<(Timestamp, bool)>,
     /// Since when a missing node has kept the alert from being resolved.
     #[serde(skip)]
     doubted_since: Option<Timestamp>,
@@ -160,7 +165,12 @@ impl Tracker {
     pub(crate) fn firing(&self, now: Timestamp) -> impl Iterator<Item = Firing<'_>> {
         self.alerts.values().filter_map(move |tracked| {
             let is_bad = tracked.reading() == Some(Reading::Bad);
+            // What was restored may be from an earlier episode, whose end was not saved.
+            let resumed = tracked
+                .resumed
+                .and_then(|(time, was_firing)| was_firing.then_some(time));
             let since = tracked.lifecycle.holds_since().filter(|_| is_bad);
+            let since = since.map(|since| since.max(resumed.unwrap_or(since)));
             Some(Firing {
                 alert: tracked
                     .alert
@@ -222,7 +232,9 @@ impl Tracker {
             if tracked.awaits_data(setting, &verdict) {
                 return true;
             }
-            tracked.restored = None;
+            if tracked.restored.take().is_some() {
+                tracked.resumed = Some((now, tracked.lifecycle.is_firing()));
+            }
             // The first reason for the loss of the data remains the reason.
             if let (Some(Cause::MissingData), Some(last)) = (verdict.cause, tracked.last) {
                 verdict.cause = last.cause.or(verdict.cause);
@@ -332,7 +344,8 @@ impl Tracker {
         for tracked in self.alerts.values_mut() {
             tracked.lifecycle.handle_clock_step(step);
             tracked.is_saved = false;
-            let times = tracked.restored.iter_mut();
+            let resumed = tracked.resumed.iter_mut().map(|(time, _)| time);
+            let times = tracked.restored.iter_mut().chain(resumed);
             for time in times.chain(&mut tracked.doubted_since) {
                 step.apply(time);
             }
@@ -580,6 +593,15 @@ impl Tracked {
 
     /// Returns whether the alert was restored, and its data may still arrive.
     fn awaits_data(&self, setting: &Setting<'_>, verdict: &Verdict) -> bool {
+        // A target can move back and forth while its poller rejoins.
+        let is_rejoining = |(time, _)| setting.moment.wall < time + REJOIN_GRACE;
+        if self.lifecycle.state() == Some(AlertState::Pending)
+            && verdict.reading == Reading::Unknown
+            && self.resumed.is_some_and(is_rejoining)
+        {
+            return true;
+        }
+
         let grace = match (verdict.reading, setting.rule.scope()) {
             (Reading::Unknown, Scope::Members) => RESTORE_GRACE_MEMBER,
             (Reading::Unknown, _) => RESTORE_GRACE + setting.rule.window(),
