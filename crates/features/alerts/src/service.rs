@@ -197,7 +197,7 @@ impl Service {
                     .inspect_err(|error| tracing::debug!(?peer, %error, "no answer to a claim"))
                     .ok();
                 self.update(|alerter, moment| {
-                    alerter.handle_claim_reply(moment, peer, claim.attempt(), reply.as_ref())
+                    alerter.handle_claim_reply(moment, peer, claim.attempt(), reply.as_ref());
                 });
             }
             Output::Send(attempt, notification) => self.deliver(attempt, notification).await,

@@ -45,7 +45,7 @@ fn no_two_messages_have_the_same_id() {
         run_episode(&mut sim, 0);
         run_episode(&mut sim, 0);
         sim.crash(0);
-        sim.hosts[0].lose_state_file();
+        sim.hosts[0].state_file().clear();
         sim.restart(0);
     }
     let ids = sim
@@ -61,7 +61,7 @@ fn origin_that_loses_its_state_file_continues_its_episode() {
     sim.hosts[2].is_faulty = true;
     sim.run_for(20);
     sim.crash(2);
-    sim.hosts[2].lose_state_file();
+    sim.hosts[2].state_file().clear();
     sim.restart(2);
     sim.run_for(90);
     assert_eq!(sim.deliveries.len(), 1, "{}", sim.transcript());
@@ -69,6 +69,33 @@ fn origin_that_loses_its_state_file_continues_its_episode() {
     sim.hosts[2].is_faulty = false;
     sim.run_for(60);
     assert_eq!(sim.told_firing(), [].into());
+}
+
+#[test]
+fn origin_with_an_old_state_file_does_not_take_a_new_episode_for_the_old_one() {
+    let mut sim = Sim::new(26, 4, policy());
+    sim.hosts[2].is_faulty = true;
+    sim.run_for(20);
+    let old_file = sim.hosts[2].state_file().clone();
+    sim.hosts[2].is_faulty = false;
+    sim.run_for(20);
+
+    sim.crash(2);
+    *sim.hosts[2].state_file() = old_file;
+    sim.receiver.is_down = true;
+    sim.hosts[2].is_faulty = true;
+    sim.restart(2);
+    sim.run_for(40);
+    sim.hosts[2].is_faulty = false;
+    sim.run_for(10);
+    sim.receiver.is_down = false;
+    sim.run_for(30);
+
+    let starts = sim
+        .deliveries
+        .iter()
+        .map(|delivery| delivery.notification.alerts[0].alert.since);
+    assert_eq!(BTreeSet::from_iter(starts).len(), 2, "{}", sim.transcript());
 }
 
 #[test]

@@ -99,9 +99,9 @@ impl Host {
         Some(lines.iter().map(Vec::len).sum())
     }
 
-    /// Deletes the state file of a daemon that is off.
-    pub(crate) fn lose_state_file(&mut self) {
-        self.daemon.saved_state.clear();
+    /// Returns the lines of the state file, to damage or replace it while the daemon is off.
+    pub(crate) fn state_file(&mut self) -> &mut Vec<Vec<u8>> {
+        &mut self.daemon.saved_state
     }
 
     /// Calls `function` with the alerter, which is started from disk if necessary.

@@ -275,7 +275,7 @@ impl Notifier {
         for (alert, notices) in alerts {
             match outcome {
                 SendOutcome::Accepted => {
-                    self.record_delivery(view, alert, notices, attempt.message, shared.log)
+                    self.record_delivery(view, alert, notices, attempt.message, shared.log);
                 }
                 SendOutcome::Unconfirmed => self.record_doubt(view, alert, &notices[0], shared.log),
                 _ => {}
@@ -320,7 +320,7 @@ impl Notifier {
     ) {
         if let Some(successor) = plan.successor.and_then(|id| log.episode(&id)).cloned() {
             log.update_entry(now, &self.receiver, alert, |entry| {
-                entry.hand_over(&successor)
+                entry.hand_over(&successor);
             });
         }
         for (id, reason) in &plan.settled {

@@ -252,7 +252,7 @@ impl Outbox {
                 SendOutcome::TooLarge if notices > 1 => {}
                 SendOutcome::Refused if notices > 1 => due.batch_max = half,
                 SendOutcome::TooLarge | SendOutcome::Refused if !due.is_shortened => {
-                    due.is_shortened = true
+                    due.is_shortened = true;
                 }
                 SendOutcome::TooLarge | SendOutcome::Refused => {
                     hopeless.extend(due.handle_refusal(now, accepted).then_some(*alert));

@@ -163,11 +163,11 @@ fn flood_from_one_node_leaves_room_for_the_others() {
 fn entries_of_past_alerts_are_bounded_and_those_of_open_ones_stay() {
     let mut log = with_episodes(ORIGIN, 1);
     log.update_entry(Instant::ZERO, "ops", "1-0", |entry| {
-        entry.set_firing(&episode(ORIGIN, 0))
+        entry.set_firing(&episode(ORIGIN, 0));
     });
     for number in 0..2 * PAST_ENTRIES_MAX {
         log.update_entry(Instant::ZERO, "ops", &number.to_string(), |e| {
-            e.set_resolved(NOW, NOW)
+            e.set_resolved(NOW, NOW);
         });
     }
     for (age, expected) in [(Duration::ZERO, PAST_ENTRIES_MAX + 1), (RETENTION, 1)] {

@@ -242,7 +242,7 @@ impl Cluster {
             Output::Send(attempt, notification) => {
                 self.traffic.count(&notification);
                 self.with(index, |alerter, moment| {
-                    alerter.handle_sent(moment, attempt, SendOutcome::Accepted)
+                    alerter.handle_sent(moment, attempt, SendOutcome::Accepted);
                 });
             }
             Output::FillWindows(request) => {

@@ -191,17 +191,17 @@ impl Sim {
             }
             Event::ClaimReply(peer, attempt, reply) => {
                 self.with(host, |alerter, moment| {
-                    alerter.handle_claim_reply(moment, peer, attempt, reply.as_ref())
+                    alerter.handle_claim_reply(moment, peer, attempt, reply.as_ref());
                 });
             }
             Event::Sent(attempt, outcome) => {
                 self.with(host, |alerter, moment| {
-                    alerter.handle_sent(moment, attempt, outcome.as_seen())
+                    alerter.handle_sent(moment, attempt, outcome.as_seen());
                 });
             }
             Event::Probed(outcome) => {
                 self.with(host, |alerter, moment| {
-                    alerter.handle_probe(moment, RECEIVER, outcome.as_seen())
+                    alerter.handle_probe(moment, RECEIVER, outcome.as_seen());
                 });
             }
         }
