@@ -59,6 +59,7 @@ const SANS_IO_LIBRARIES: &[&str] = &[
     "promql-parser",
     "prost",
     "rand_xoshiro",
+    "rangemap",
     "regex-lite",
     "ring",
     "serde",
