@@ -52,7 +52,7 @@ pub(crate) fn run(peermon: &Path) -> Result<()> {
         // A user may create only so many series, so a new rule makes new alerts of the same ones.
         let rule = format!("storm{storm}");
         site.apply(&json!({ "rules": { &rule: { "when": "bench.storm > 0" } } }))?;
-        sleep(Duration::from_secs(2));
+        sleep(Duration::from_secs(1));
         let start = Instant::now();
         duplicates += site.deliver(&rule, 0, &ids, true)?;
         seconds.push(start.elapsed().as_secs_f64());
@@ -184,7 +184,12 @@ impl Site {
             for request in self.webhook.take_requests() {
                 let payload: Value = serde_json::from_str(&request.body)?;
                 let alerts = payload["alerts"].as_array().into_iter().flatten();
-                for alert in alerts.filter(|alert| alert["labels"]["alertname"] == rule) {
+                for alert in alerts {
+                    let name = alert["labels"]["alertname"].as_str().unwrap_or_default();
+                    if name != rule {
+                        duplicates += usize::from(name.starts_with("storm"));
+                        continue;
+                    }
                     let id = alert["labels"]["id"].as_str().unwrap_or_default();
                     duplicates += usize::from(alert["status"] != status || !missing.remove(id));
                 }

@@ -28,6 +28,10 @@ use std::time::Duration;
 pub(crate) const RETENTION: Duration = Duration::from_hours(7 * 24);
 /// The entries of alerts that have ended. Losing one can at worst repeat a message.
 const PAST_ENTRIES_MAX: usize = 4_096;
+/// The same for entries that still await a resolution, or that other senders may still lack.
+const NEEDED_ENTRIES_MAX: usize = 32_768;
+/// Time for an entry to reach the other senders. Until then, they count the alert as firing.
+const SHARING: Duration = Duration::from_secs(45);
 /// The runs of one origin whose finished episodes are remembered.
 const RUNS_MAX: usize = 16;
 /// The size of an entry without its episode.
@@ -441,8 +445,14 @@ impl Log {
             .collect();
         past.sort_by_key(|held| (held.value.firing.is_none(), std::cmp::Reverse(held.serial)));
         let expired = past.iter().enumerate().filter(|(rank, held)| {
-            let limit = PAST_ENTRIES_MAX * (1 + 3 * usize::from(held.value.firing.is_some()));
-            *rank >= limit || now - held.changed >= RETENTION
+            let age = now - held.changed;
+            let is_needed = held.value.firing.is_some() || age < SHARING;
+            let limit = if is_needed {
+                NEEDED_ENTRIES_MAX
+            } else {
+                PAST_ENTRIES_MAX
+            };
+            *rank >= limit || age >= RETENTION
         });
         let keys = expired.map(|(_, held)| (held.value.receiver.clone(), held.value.alert.clone()));
         for (receiver, alert) in Vec::from_iter(keys) {

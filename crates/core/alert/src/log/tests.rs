@@ -170,7 +170,11 @@ fn entries_of_past_alerts_are_bounded_and_those_of_open_ones_stay() {
             e.set_resolved(NOW, NOW);
         });
     }
-    for (age, expected) in [(Duration::ZERO, PAST_ENTRIES_MAX + 1), (RETENTION, 1)] {
+    for (age, expected) in [
+        (Duration::ZERO, 2 * PAST_ENTRIES_MAX + 1),
+        (SHARING, PAST_ENTRIES_MAX + 1),
+        (RETENTION, 1),
+    ] {
         log.expire(Instant::ZERO + age, &|_| true);
         assert_eq!(log.entries["ops"].len(), expected);
     }
