@@ -1,38 +1,26 @@
 //! Durable history: recording, replicas and cluster-wide queries.
 //!
 //! Each node records its samples, events and top processes in an embedded store, and keeps a copy
-//! of the main data of two other nodes. Queries read each node's latest values or own store, then
-//! the replicas of nodes that did not answer, then the external store if there is one.
-//! `query::gather` brings the samples to the asking node, and `query::promql` evaluates PromQL on
-//! the nodes that have them.
+//! of the main data of two other nodes. Each module imports only those before it in this list:
+//! `store`, `recording`, `replication`, `reading`, `analyses`.
 
+mod analyses;
 pub mod api;
 mod config;
-mod handover;
-mod late;
-mod log;
-mod minutes;
-mod peer;
-mod polled;
-mod problems;
-mod query;
-mod recorder;
-mod renames;
-mod replica;
-mod restore;
-mod ring;
-mod segments;
-mod steps;
-mod why;
-mod worker;
+mod reading;
+mod recording;
+mod replication;
+mod store;
 
 use config::Config;
 use peermon_model::names::{self, JOB, NAME_LABEL, NODE_JOB, PUSHED_BY};
 use peermon_model::{Extension, MatchOperator, Selector, SeriesKey, Timestamp};
 use peermon_runtime::{Context, Feature, now};
 use peermon_timeseries::Bucket;
+use recording::{recorder, renames};
+use replication::{log, replica, restore, segments};
 use std::ops::Range;
-use worker::Worker;
+use store::worker::Worker;
 
 /// The size of the name and labels of a replicated series.
 const KEY_BYTES_MAX: usize = 4096;
@@ -56,9 +44,8 @@ pub const FEATURE: Feature = Feature {
 fn start(cx: &Context) {
     let config: Config = cx.config("history");
     let worker = Worker::start(cx, &config);
-    peer::register(cx, &worker);
     log::register(cx, &worker);
-    query::register(cx, &worker);
+    analyses::register(reading::register(cx, &worker));
 
     if config.enabled {
         let started = seconds(now());

@@ -1,0 +1,18 @@
+//! The endpoints that interpret history. They get their data only from [`crate::reading`].
+
+mod compare;
+mod range;
+mod report;
+mod sql;
+mod why;
+
+use crate::reading::Queries;
+
+pub(crate) fn register(queries: Queries) {
+    let router = queries.cx.router.clone();
+    router.call(&queries, range::serve);
+    router.call(&queries, report::serve);
+    router.call(&queries, why::serve);
+    router.call(&queries, compare::serve);
+    router.call(&sql::Engine::new(queries), sql::Engine::serve);
+}

@@ -1,0 +1,197 @@
+//! The usage report.
+
+use crate::api::{GpuUserTotals, NodeUtilisation, UsageReport, UsageReportQuery, UserTotals};
+use crate::reading::Queries;
+use crate::reading::scope::{SECONDS_MAX, Scope, time_range};
+use crate::reading::select::{Selected, Window, select};
+use crate::recording::recorder::{
+    HEARTBEAT, MEMORY_TOTAL, TICK, USER_CPUS, USER_LABEL, USER_MEMORY,
+};
+use crate::{bucket_time, ceil_seconds, host_selector, long_name, seconds, timestamps};
+use peermon_api::gpus::{USER_HELD, USER_HELD_IDLE};
+use peermon_api::{Caller, Error};
+use peermon_model::SeriesKey;
+use peermon_runtime::now;
+use peermon_timeseries::Bucket;
+use std::collections::{BTreeMap, BTreeSet};
+use std::ops::Range;
+
+/// Seconds by which the newest heartbeat of a running node can lag.
+const HEARTBEAT_LAG: i64 = 5;
+
+pub(super) async fn serve(
+    queries: Queries,
+    caller: Caller,
+    query: UsageReportQuery,
+) -> Result<UsageReport, Error> {
+    let present = now();
+    let times = time_range(
+        query.from,
+        Some(query.to.unwrap_or(present).min(present)),
+        query.last,
+    )?;
+    let mut scope = queries
+        .begin(&caller, query.nodes.as_deref(), query.source)
+        .await?;
+    scope.stored_only = true;
+
+    // The bounds are moved to those of the rollups that are read.
+    let from = ceil_seconds(times.start);
+    let to = ceil_seconds(times.end);
+    let width = if ceil_seconds(present) - from > 7 * 86_400 {
+        3600
+    } else {
+        60
+    };
+    let range = from / width * width..if times.end < present {
+        to / width * width
+    } else {
+        to
+    };
+    let metrics = [
+        &*HEARTBEAT.name,
+        &USER_CPUS.name,
+        &USER_MEMORY.name,
+        &USER_HELD.name,
+        &USER_HELD_IDLE.name,
+        MEMORY_TOTAL,
+        "cpu.busy",
+        "mem.available",
+        "gpu.busy",
+    ];
+    let heartbeat = [&*HEARTBEAT.name];
+    let (during, before) = tokio::try_join!(
+        summarise(&scope, &metrics, range.clone(), width),
+        summarise(&scope, &heartbeat, 0..range.start, width),
+    )?;
+    if during.series.is_empty() {
+        scope.require_member()?;
+    }
+
+    let keys = during.series.keys().chain(before.series.keys());
+    let names: BTreeSet<_> = keys
+        .filter(|key| key.metric == HEARTBEAT.name)
+        .map(|key| &key.target)
+        .collect();
+    let nodes = names.into_iter().map(|name| {
+        utilisation(
+            &during,
+            name,
+            &range,
+            summary(&before, name, &HEARTBEAT.name).is_some(),
+        )
+    });
+    Ok(UsageReport {
+        from: crate::timestamp(range.start),
+        to: crate::timestamp(range.end),
+        nodes: nodes.collect(),
+        users: users(&during),
+        gpu_users: gpu_users(&during),
+        unanswered: during.unanswered,
+    })
+}
+
+/// Reads one bucket per series, from rollups of at most `width` seconds.
+async fn summarise(
+    scope: &Scope,
+    metrics: &[&str],
+    range: Range<i64>,
+    width: i64,
+) -> Result<Selected, Error> {
+    let selectors = metrics.iter().copied().map(host_selector).collect();
+    let window = Window::summaries(timestamps(range), SECONDS_MAX + width);
+    select(scope, selectors, Some(window)).await
+}
+
+fn summary(found: &Selected, node: &str, metric: &str) -> Option<Bucket> {
+    let data = found.series.get(&SeriesKey::new(node, long_name(metric)))?;
+    data.buckets.first().copied().filter(Bucket::is_finite)
+}
+
+fn utilisation(found: &Selected, node: &str, range: &Range<i64>, existed: bool) -> NodeUtilisation {
+    let mut start = range.start as f64;
+    let mut end = range.end as f64;
+    let mut running = 0.0;
+    if let Some(heartbeat) = summary(found, node, &HEARTBEAT.name) {
+        running = heartbeat.count as f64;
+        if !existed {
+            start = heartbeat.min;
+        }
+        if seconds(bucket_time(&heartbeat)) >= range.end - HEARTBEAT_LAG {
+            end = heartbeat.max + 1.0;
+        }
+    }
+
+    let cpu = summary(found, node, "cpu.busy");
+    let total = summary(found, node, MEMORY_TOTAL).map(|total| total.mean().max(1.0));
+    let memory = summary(found, node, "mem.available").zip(total);
+    NodeUtilisation {
+        node: node.into(),
+        observed_seconds: end - start,
+        availability: (running / (end - start)).min(1.0),
+        cpu_mean: cpu.map(|cpu| cpu.mean()),
+        cpu_max: cpu.map(|cpu| cpu.max),
+        memory_mean: memory.map(|(available, total)| 1.0 - available.mean() / total),
+        memory_max: memory.map(|(available, total)| 1.0 - available.min / total),
+        gpu_mean: summary(found, node, "gpu.busy").map(|gpu| gpu.mean()),
+    }
+}
+
+fn gpu_users(found: &Selected) -> Vec<GpuUserTotals> {
+    let mut users = BTreeMap::new();
+    for (key, data) in &found.series {
+        let is_held = key.metric == USER_HELD.name;
+        let name = key.labels.get(USER_LABEL).filter(|_| key.labels.len() == 1);
+        let name = name.filter(|_| is_held || key.metric == USER_HELD_IDLE.name);
+        let Some((name, bucket)) = name.zip(data.buckets.first()) else {
+            continue;
+        };
+        let user = users.entry(name).or_insert_with(|| GpuUserTotals {
+            user: name.into(),
+            ..GpuUserTotals::default()
+        });
+        let seconds = bucket.sum * round_seconds(found, &key.target);
+        if is_held {
+            user.held_seconds += seconds;
+        } else {
+            user.idle_seconds += seconds;
+        }
+    }
+
+    let mut users: Vec<_> = users.into_values().collect();
+    users.sort_by(|a, b| b.idle_seconds.total_cmp(&a.idle_seconds));
+    users
+}
+
+/// Returns the mean time between a node's collection rounds. Each has a sample of its memory.
+fn round_seconds(found: &Selected, node: &str) -> f64 {
+    let count = |metric: &str| summary(found, node, metric).map(|bucket| bucket.count as f64);
+    let counts = count(&HEARTBEAT.name).zip(count("mem.available"));
+    counts.map_or(1.0, |(seconds, rounds)| seconds / rounds.max(1.0))
+}
+
+fn users(found: &Selected) -> Vec<UserTotals> {
+    let mut users = BTreeMap::new();
+    for (key, data) in &found.series {
+        // An administrator can push a series with one of these names and other labels.
+        let name = key.labels.get(USER_LABEL).filter(|_| key.labels.len() == 1);
+        let is_usage = key.metric == USER_CPUS.name || key.metric == USER_MEMORY.name;
+        let Some((name, bucket)) = name.zip(data.buckets.first()).filter(|_| is_usage) else {
+            continue;
+        };
+        let user = users.entry(name).or_insert_with(|| UserTotals {
+            user: name.into(),
+            ..UserTotals::default()
+        });
+        if key.metric == USER_CPUS.name {
+            user.cpu_seconds += bucket.sum * TICK.as_secs_f64();
+            user.nodes += 1;
+        } else {
+            user.memory_max = user.memory_max.max(bucket.max);
+        }
+    }
+
+    let mut users: Vec<_> = users.into_values().collect();
+    users.sort_by(|a, b| b.cpu_seconds.total_cmp(&a.cpu_seconds));
+    users
+}

@@ -1,0 +1,214 @@
+//! Connects the SQL engine to the cluster's stores.
+
+use crate::api::{SqlQuery, SqlResponse};
+use crate::reading::Queries;
+use crate::reading::events::{self, EVENTS_MAX};
+use crate::reading::probes::{PROBE_TIMEOUT, Probes};
+use crate::reading::scan::{Part, scan};
+use crate::reading::scope::{SECONDS_MAX, Scope, duration};
+use crate::store::worker::READ_TIMEOUT;
+use crate::timestamp;
+use parking_lot::Mutex;
+use peermon_api::history::{StoredEvents, StoredEventsQuery, UnansweredNode};
+use peermon_api::{Caller, Error, NodesQuery, list_nodes};
+use peermon_model::Timestamp;
+use peermon_runtime::{Reservation, Slots};
+use peermon_storage::SeriesData;
+use peermon_storage::sql::{self, Deadline, Scan, SeriesIter, SqlError, Tables};
+use std::collections::BTreeMap;
+use std::sync::Arc;
+use std::time::Duration;
+use tokio::runtime::Handle;
+use tokio::sync::{mpsc, oneshot};
+use tokio::time::{Instant, sleep_until, timeout_at};
+use tokio_util::sync::CancellationToken;
+
+/// Statements that run at once. Each can occupy a CPU until its time limit. A local user can also
+/// be the anonymous caller, and must still leave one for others.
+const STATEMENTS_MAX: usize = 3;
+const STATEMENTS_PER_CALLER_MAX: usize = 1;
+/// The time after which the caller no longer waits for a statement that has reached its limit.
+const OVERRUN_MAX: Duration = Duration::from_secs(2);
+const DEFAULT_TIMEOUT_SECONDS: f64 = 10.0;
+const TIMEOUT_MAX: Duration = Duration::from_secs(50);
+/// A join can ask for any number of names of any length. These bound the list of unknown ones.
+const UNANSWERED_MAX: usize = 4096;
+const NAME_BYTES_MAX: usize = 256;
+
+#[derive(Clone)]
+pub(super) struct Engine {
+    queries: Queries,
+    statements: Slots,
+}
+
+impl Engine {
+    pub(super) fn new(queries: Queries) -> Engine {
+        Engine {
+            queries,
+            statements: Slots::new(STATEMENTS_MAX, STATEMENTS_PER_CALLER_MAX),
+        }
+    }
+
+    pub(super) async fn serve(self, caller: Caller, query: SqlQuery) -> Result<SqlResponse, Error> {
+        let timeout = duration("timeout", query.timeout.unwrap_or(DEFAULT_TIMEOUT_SECONDS))?;
+        if timeout > TIMEOUT_MAX {
+            return Err(Error::BadRequest(format!(
+                "`timeout` must be at most {TIMEOUT_MAX:?}"
+            )));
+        }
+        let slot = self.statements.acquire(&caller.principal).await;
+        let mut scope = self
+            .queries
+            .begin(&caller, query.nodes.as_deref(), query.source)
+            .await?;
+        // A statement makes several reads, and an unresponsive peer must not use up its time.
+        let probe_timeout = (timeout / 4).clamp(PROBE_TIMEOUT, READ_TIMEOUT / 2);
+        scope.probes = Some(Probes::new(probe_timeout));
+        let all = NodesQuery {
+            all: true,
+            ..NodesQuery::default()
+        };
+        let nodes = list_nodes(&scope.table, &all, scope.cx.host.now());
+
+        // Reading events involves every node, so skip it for statements that cannot need them.
+        let mut stored = StoredEvents::default();
+        if query.sql.to_lowercase().contains("events") {
+            let request = StoredEventsQuery {
+                from: Some(Timestamp(0)),
+                limit: Some(EVENTS_MAX),
+                ..StoredEventsQuery::default()
+            };
+            stored = events::read(&scope, request).await?;
+        }
+
+        let memory = Mutex::new(scope.reservation());
+        let reserve: sql::Reserve = Arc::new(move |bytes| Ok(memory.lock().grow(bytes)?));
+        // This future is dropped if the client disconnects.
+        let cancelled = CancellationToken::new();
+        let _cancel_on_drop = cancelled.clone().drop_guard();
+        let reader = Arc::new(Reader {
+            scope,
+            runtime: Handle::current(),
+            deadline: Instant::now() + timeout,
+            cancelled: cancelled.clone(),
+            unanswered: Mutex::default(),
+        });
+        let deadline = Deadline {
+            time: reader.deadline.into_std(),
+            is_cancelled: Arc::new(move || cancelled.is_cancelled()),
+        };
+        reader.record(stored.unanswered);
+        let source = Arc::clone(&reader);
+        let samples: sql::Source = Arc::new(move |scan| Ok(source.scan(scan)));
+        let tables = Tables {
+            samples,
+            nodes,
+            events: stored.events,
+        };
+
+        // The runtime's blocking threads have too little stack for deeply nested statements.
+        let (sender, receiver) = oneshot::channel();
+        let thread = std::thread::Builder::new()
+            .name("sql".into())
+            .spawn(move || {
+                let result = sql::execute(&query.sql, tables, &deadline, &reserve);
+                // The reservation covers the result until the runtime has it.
+                sender.send((result, reserve, slot)).ok();
+            });
+        thread.map_err(|error| Error::Unavailable(format!("cannot start a thread: {error}")))?;
+        let result = match timeout_at(reader.deadline + OVERRUN_MAX, receiver).await {
+            Ok(Ok((result, ..))) => result,
+            Ok(Err(error)) => return Err(Error::Unavailable(error.to_string())),
+            Err(_) => Err(SqlError::TimedOut),
+        };
+        let result = result.map_err(|error| match error {
+            SqlError::Refused(error) => error,
+            error => Error::BadRequest(error.to_string()),
+        })?;
+
+        let unanswered = reader.unanswered.lock();
+        Ok(SqlResponse {
+            columns: result.columns,
+            rows: result.rows,
+            events_truncated: stored.truncated,
+            unanswered: unanswered.values().cloned().collect(),
+        })
+    }
+}
+
+/// Reads samples on behalf of one statement's thread.
+struct Reader {
+    scope: Scope,
+    runtime: Handle,
+    deadline: Instant,
+    cancelled: CancellationToken,
+    unanswered: Mutex<BTreeMap<String, UnansweredNode>>,
+}
+
+impl Reader {
+    /// Starts a scan, which stops on all nodes when the result is dropped.
+    fn scan(self: &Arc<Self>, request: Scan) -> SeriesIter {
+        let scope = match &request.node {
+            Some(node) => self.scope.only(node),
+            None => Some(self.scope.clone()),
+        };
+        let Some(scope) = scope else {
+            return Box::new(std::iter::empty());
+        };
+
+        let (sender, parts) = mpsc::unbounded_channel();
+        let (finish, outcome) = oneshot::channel();
+        let reader = Arc::clone(self);
+        self.runtime.spawn(async move {
+            let range = request.range.start..request.range.end.min(timestamp(SECONDS_MAX));
+            tokio::select! {
+                result = scan(&scope, request.selector, range, &sender) => {
+                    finish.send(result.map(|nodes| reader.record(nodes))).ok();
+                }
+                () = sender.closed() => {}
+                () = reader.cancelled.cancelled() => {}
+                () = sleep_until(reader.deadline) => {}
+            }
+        });
+        Box::new(Parts {
+            parts,
+            outcome: Some(outcome),
+            memory: None,
+        })
+    }
+
+    fn record(&self, nodes: Vec<UnansweredNode>) {
+        let mut unanswered = self.unanswered.lock();
+        for entry in nodes {
+            if unanswered.len() < UNANSWERED_MAX && entry.node.len() <= NAME_BYTES_MAX {
+                unanswered.insert(entry.node.clone(), entry);
+            }
+        }
+    }
+}
+
+/// The receiving end of a scan.
+struct Parts {
+    parts: mpsc::UnboundedReceiver<Part>,
+    /// Follows the last part. A scan that was stopped has none.
+    outcome: Option<oneshot::Receiver<Result<(), Error>>>,
+    /// Covers the part that the statement is reading.
+    memory: Option<Reservation>,
+}
+
+impl Iterator for Parts {
+    type Item = Result<SeriesData, String>;
+
+    fn next(&mut self) -> Option<Self::Item> {
+        drop(self.memory.take());
+        if let Some(part) = self.parts.blocking_recv() {
+            self.memory = Some(part.memory);
+            return Some(Ok(part.data));
+        }
+        match self.outcome.take()?.blocking_recv() {
+            Ok(Ok(())) => None,
+            Ok(Err(error)) => Some(Err(error.to_string())),
+            Err(_) => Some(Err("reading samples was interrupted".into())),
+        }
+    }
+}

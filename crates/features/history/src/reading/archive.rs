@@ -1,0 +1,169 @@
+//! Reads the external store.
+
+use super::scope::{SECONDS_MAX, unanswered};
+use crate::recording::renames::Renames;
+use peermon_api::archive::{ArchivedBucket, ArchivedSeries, ReadArchive};
+use peermon_api::history::{HistorySource, UnansweredNode};
+use peermon_api::{Call, Error};
+use peermon_model::names::INSTANCE;
+use peermon_model::{Kind, Selector, Series, SeriesId, SeriesKey, Timestamp};
+use peermon_runtime::Context;
+use peermon_storage::{RangeQuery, SeriesData};
+use peermon_timeseries::Bucket;
+use std::collections::BTreeMap;
+use std::sync::Arc;
+use std::time::Duration;
+
+/// The name of the external store in lists of nodes.
+pub(super) const NAME: &str = "archive";
+
+/// Sends a request if `source` allows it. Unless the external store is the only source, a failure
+/// is added to `failures` and the result is empty.
+pub(super) async fn call<T>(
+    cx: &Context,
+    source: HistorySource,
+    request: &impl Call<Response = Option<Vec<T>>>,
+    failures: &mut Vec<UnansweredNode>,
+) -> Result<Vec<T>, Error> {
+    if source == HistorySource::Embedded {
+        return Ok(Vec::new());
+    }
+
+    let response = cx.peer_call(cx.host.id(), request).await;
+    match (response, source) {
+        (Ok(Some(found)), _) => Ok(found),
+        (Ok(None), HistorySource::Archive) => Err(Error::NotFound(
+            "no live node has an external store; configure one, or use another source".into(),
+        )),
+        (Err(error), HistorySource::Archive) => Err(error),
+        (Ok(None) | Err(Error::NotFound(_)), _) => Ok(Vec::new()),
+        (Err(error), _) => {
+            failures.push(unanswered(NAME, error.to_string()));
+            Ok(Vec::new())
+        }
+    }
+}
+
+/// Answers `query` like an embedded store.
+pub(super) async fn samples(
+    cx: &Context,
+    source: HistorySource,
+    query: &RangeQuery,
+    failures: &mut Vec<UnansweredNode>,
+) -> Result<Vec<SeriesData>, Error> {
+    // The previous step is the base of a counter's first rate.
+    let lookback = if query.step.as_secs() < SECONDS_MAX as u64 {
+        query.step
+    } else {
+        Duration::ZERO
+    };
+    let request = ReadArchive {
+        selectors: query.filter.selectors.clone(),
+        targets: query.filter.targets.clone().unwrap_or_default(),
+        from: (query.range.start - lookback).max(Timestamp(0)),
+        to: query.range.end,
+        step: query.step,
+    };
+    let mut found = call(cx, source, &request, failures).await?;
+
+    let renames = Renames::new(&cx.host.table());
+    if !renames.is_empty() {
+        if let Some(earlier) = under_former_names(&request, &renames) {
+            found.retain(|series| !earlier.targets.contains(&series.key.target));
+            found.extend(call(cx, source, &earlier, failures).await?);
+        }
+        found = with_present_names(found, &renames);
+        found.retain(|series| query.filter.matches(&series.key));
+    }
+    let converted = found.into_iter().map(|series| convert(series, query));
+    Ok(converted.filter(|data| !data.buckets.is_empty()).collect())
+}
+
+/// Returns the request for what the selected nodes exported before they were renamed, if any was.
+fn under_former_names(request: &ReadArchive, renames: &Renames) -> Option<ReadArchive> {
+    let targets = renames.former_names(|name| {
+        let mut selectors = request.selectors.iter();
+        (request.targets.is_empty() || request.targets.contains(name))
+            && selectors.any(|selector| selector.matches_label(INSTANCE, name))
+    });
+    let any_instance = |one: &Selector| one.filtered(|matcher| matcher.label() != INSTANCE);
+    let selectors = request.selectors.iter().map(any_instance).collect();
+    (!targets.is_empty()).then_some(ReadArchive {
+        selectors,
+        targets,
+        ..*request
+    })
+}
+
+/// Moves each bucket to the series of the node that had its name at the time.
+fn with_present_names(found: Vec<ArchivedSeries>, renames: &Renames) -> Vec<ArchivedSeries> {
+    let mut by_key = BTreeMap::new();
+    for series in found {
+        let name = |bucket: &ArchivedBucket| renames.present_name(&series.key.target, bucket.time);
+        for run in series.buckets.chunk_by(|a, b| name(a) == name(b)) {
+            let key = SeriesKey {
+                target: name(&run[0]).into(),
+                ..series.key.clone()
+            };
+            let renamed = by_key.entry(key.clone()).or_insert(ArchivedSeries {
+                key,
+                unit: series.unit,
+                kind: series.kind,
+                buckets: Vec::new(),
+            });
+            renamed.buckets.extend_from_slice(run);
+            renamed.buckets.sort_by_key(|bucket| bucket.time);
+        }
+    }
+    by_key.into_values().collect()
+}
+
+fn convert(archived: ArchivedSeries, query: &RangeQuery) -> SeriesData {
+    let ArchivedSeries {
+        key,
+        unit,
+        kind,
+        buckets,
+    } = archived;
+    let mut resampler = query.resampler(kind);
+    let is_rate = kind == Kind::Counter && !query.totals;
+    for archived in buckets {
+        let mut bucket = bucket(&archived);
+        if is_rate && archived.last.is_finite() && archived.last < archived.max {
+            // The counter was reset within the step, after it had reached `max`.
+            let elapsed = bucket.time.rem_euclid(query.step_millis().max(1));
+            resampler.push(Bucket::sample(
+                bucket.time - (elapsed + 1) / 2,
+                archived.max,
+            ));
+            bucket.max = archived.last;
+        }
+        resampler.push(bucket);
+    }
+    let series = Arc::new(Series {
+        id: SeriesId(0),
+        key,
+        unit,
+        kind,
+        producer: None,
+    });
+    SeriesData {
+        series,
+        buckets: resampler.finish(),
+    }
+}
+
+fn bucket(archived: &ArchivedBucket) -> Bucket {
+    let time = archived.time.as_millis();
+    // An end marker has a count of 0.
+    if archived.count <= 1 {
+        return Bucket::sample(time, archived.last);
+    }
+    Bucket {
+        time,
+        min: archived.min,
+        max: archived.max,
+        sum: archived.sum,
+        count: archived.count,
+    }
+}

@@ -1,0 +1,147 @@
+//! The limits of an evaluation: memory, a deadline, and the presence of its caller.
+
+use super::promql::{api_error, engine_error};
+use parking_lot::Mutex;
+use peermon_api::Error;
+use peermon_model::Principal;
+use peermon_promql::{self as promql, Budget};
+use peermon_runtime::{Context, Reservation, blocking};
+use std::sync::Arc;
+use tokio::runtime::Handle;
+use tokio::time::{Instant, timeout_at};
+use tokio_util::sync::CancellationToken;
+
+/// Memory is reserved in multiples of this, because all queries share the lock of the ledger.
+const STEP_BYTES: usize = 64 << 10;
+
+/// A [`Budget`] that counts against the daemon's memory until its last clone is dropped.
+#[derive(Clone)]
+pub(super) struct QueryBudget {
+    memory: Arc<Mutex<Memory>>,
+    deadline: Instant,
+    cancelled: CancellationToken,
+}
+
+struct Memory {
+    reservation: Reservation,
+    reserved: usize,
+    used: usize,
+}
+
+impl QueryBudget {
+    pub(super) fn new(cx: &Context, caller: &Principal, deadline: Instant) -> QueryBudget {
+        let memory = Memory {
+            reservation: cx.memory.for_request(caller),
+            reserved: 0,
+            used: 0,
+        };
+        QueryBudget {
+            memory: Arc::new(Mutex::new(memory)),
+            deadline,
+            cancelled: CancellationToken::new(),
+        }
+    }
+
+    pub(super) fn deadline(&self) -> Instant {
+        self.deadline
+    }
+
+    /// Runs `work` on a blocking thread. Dropping the future makes the budget fail, which ends it.
+    pub(super) async fn run<T: Send + 'static>(
+        &self,
+        work: impl FnOnce(&QueryBudget) -> Result<T, promql::Error> + Send + 'static,
+    ) -> Result<T, Error> {
+        let cancel_on_drop = self.cancelled.clone().drop_guard();
+        let budget = self.clone();
+        let result = blocking(move || work(&budget)).await;
+        cancel_on_drop.disarm();
+        result?.map_err(api_error)
+    }
+
+    /// Waits for `future` within [`QueryBudget::run`], until the deadline or a cancellation.
+    pub(super) fn wait<T>(
+        &self,
+        future: impl Future<Output = Result<T, Error>>,
+    ) -> Result<T, promql::Error> {
+        let limited = timeout_at(self.deadline, future);
+        match Handle::current().block_on(self.cancelled.run_until_cancelled(limited)) {
+            Some(Ok(result)) => result.map_err(engine_error),
+            Some(Err(_)) | None => Err(promql::Error::Timeout),
+        }
+    }
+}
+
+impl Budget for QueryBudget {
+    fn reserve(&self, bytes: usize) -> Result<(), promql::Error> {
+        let mut memory = self.memory.lock();
+        let used = memory.used + bytes;
+        if used > memory.reserved {
+            memory.resize(used).map_err(engine_error)?;
+        }
+        memory.used = used;
+        Ok(())
+    }
+
+    fn release(&self, bytes: usize) {
+        let mut memory = self.memory.lock();
+        let used = memory.used.saturating_sub(bytes);
+        memory.used = used;
+        if memory.reserved - used > 2 * STEP_BYTES {
+            memory.resize(used).expect("shrinking cannot fail");
+        }
+    }
+
+    fn spend(&self, _samples: usize) -> Result<(), promql::Error> {
+        if Instant::now() >= self.deadline || self.cancelled.is_cancelled() {
+            return Err(promql::Error::Timeout);
+        }
+        Ok(())
+    }
+}
+
+impl Memory {
+    fn resize(&mut self, bytes: usize) -> Result<(), Error> {
+        let bytes = bytes.next_multiple_of(STEP_BYTES);
+        self.reservation.resize(bytes)?;
+        self.reserved = bytes;
+        Ok(())
+    }
+}
+
+/// Returns the time at which `share` of what remains until `deadline` has passed. A step that may
+/// fail ends then, so that its fallback still has time.
+pub(super) fn before(deadline: Instant, share: f64) -> Instant {
+    let now = Instant::now();
+    now + deadline.saturating_duration_since(now).mul_f64(share)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use peermon_runtime::testing::{Cluster, eventually};
+    use std::time::Duration;
+
+    #[tokio::test]
+    async fn work_ends_and_returns_its_memory_when_the_caller_goes() {
+        let cluster = Cluster::new(1, &[]);
+        let cx = cluster.node(0);
+        let caller = Principal::Peer(cx.host.id());
+        for is_waiting in [false, true] {
+            let budget = QueryBudget::new(&cx, &caller, Instant::now() + Duration::from_hours(1));
+            let work = move |budget: &QueryBudget| -> Result<(), promql::Error> {
+                budget.reserve(1)?;
+                if is_waiting {
+                    return budget.wait(std::future::pending());
+                }
+                loop {
+                    budget.spend(1)?;
+                }
+            };
+            let task = tokio::spawn(async move { budget.run(work).await });
+            let used = || cx.memory.usage(peermon_model::memory::Pool::Requests).used;
+            eventually("the start", async || (used() > 0).then_some(())).await;
+            task.abort();
+            eventually("the end", async || (used() == 0).then_some(())).await;
+        }
+    }
+}

@@ -1,0 +1,199 @@
+//! Chooses the instances that selectors can match, and attaches the labels of their nodes.
+
+use super::scope::Scope;
+use peermon_api::history::UnansweredNode;
+use peermon_model::names::{INSTANCE, RESERVED_LABELS};
+use peermon_model::{
+    LabelSet, Matcher, NodeEntry, NodeId, Registry, Selector, SeriesKey, Snapshot,
+};
+use peermon_promql::{matches_series, series_labels};
+use peermon_runtime::is_live;
+use peermon_targets::Summary;
+use std::cell::LazyCell;
+use std::collections::{BTreeMap, BTreeSet, HashMap};
+
+/// The instances of a query.
+pub(super) struct Choice {
+    /// The chosen members that can be asked, by name.
+    pub(super) live: BTreeMap<String, NodeId>,
+    /// The chosen members that cannot.
+    pub(super) down: Vec<UnansweredNode>,
+    /// The instances that the query names and that are not members.
+    pub(super) named: BTreeSet<String>,
+    /// Whether other instances can match, such as polled targets and former members.
+    pub(super) is_open: bool,
+    /// The names of all members in the scope, chosen or not.
+    members: BTreeSet<String>,
+}
+
+impl Choice {
+    pub(super) fn new(scope: &Scope, selectors: &[Selector]) -> Choice {
+        let builtin = scope.cx.bus.builtin();
+        // Most queries have no matcher for the label of a node.
+        let labels = LazyCell::new(|| NodeLabels::new(&scope.table, |_| true));
+        let is_chosen = |name: &str| {
+            selectors.iter().any(|selector| {
+                let mut matchers = node_matchers(selector, builtin);
+                selector.matches_label(INSTANCE, name)
+                    && matchers.all(|matcher| labels.allows(name, matcher))
+            })
+        };
+
+        let mut live: BTreeMap<_, _> = scope.live.iter().map(|id| (scope.name(*id), *id)).collect();
+        let mut down = scope.down.clone();
+        let members = live.keys().chain(down.iter().map(|entry| &entry.node));
+        let members: BTreeSet<_> = members.cloned().collect();
+        live.retain(|name, _| is_chosen(name));
+        down.retain(|entry| is_chosen(&entry.node));
+
+        let lists = selectors.iter().map(|one| one.possible_values(INSTANCE));
+        let is_open = scope.targets.is_none() && lists.clone().any(|list| list.is_none());
+        let candidates: Vec<_> = match scope.targets {
+            Some(_) => scope.unknown.iter().collect(),
+            None => lists.flatten().flatten().collect(),
+        };
+        let named = (candidates.into_iter())
+            .filter(|name| !name.is_empty() && !members.contains(*name) && is_chosen(name));
+        Choice {
+            named: named.cloned().collect(),
+            live,
+            down,
+            is_open,
+            members,
+        }
+    }
+
+    /// Returns whether instances that are not members can match.
+    pub(super) fn has_others(&self) -> bool {
+        self.is_open || !self.named.is_empty()
+    }
+
+    /// Returns whether an instance that a store has is chosen, and is not a member.
+    pub(super) fn is_other(&self, name: &str) -> bool {
+        self.named.contains(name) || (self.is_open && !self.members.contains(name))
+    }
+
+    /// Lists the names of the chosen members.
+    pub(super) fn chosen_members(&self) -> impl Iterator<Item = &String> {
+        (self.live.keys()).chain(self.down.iter().map(|entry| &entry.node))
+    }
+
+    /// Returns whether `node` may poll one of the instances.
+    pub(super) fn is_poller(&self, node: &NodeEntry) -> bool {
+        (self.is_open && Summary::polls_any(node))
+            || Summary::may_poll(node, self.chosen_members().chain(&self.named))
+    }
+
+    /// Returns the live nodes whose stores can have chosen instances that are not members.
+    pub(super) fn holders_of_others(&self, table: &Snapshot) -> BTreeSet<NodeId> {
+        if !self.has_others() {
+            return BTreeSet::new();
+        }
+        // A named target may have had any node as its poller, or have been that node.
+        let nodes = table.nodes.iter().filter(|node| {
+            let can_hold = !self.named.is_empty() || Summary::of(node).is_some();
+            can_hold && is_live(node) && !node.record.listen_only
+        });
+        nodes.map(|node| node.record.id).chain([table.me]).collect()
+    }
+}
+
+/// Returns `scope` without the members whose zone or labels rule them out. Pollers stay, because their
+/// targets have other labels.
+pub(crate) fn narrow(scope: &Scope, selectors: &[Selector]) -> Scope {
+    let choice = Choice::new(scope, selectors);
+    let chosen: BTreeSet<_> = choice.chosen_members().map(String::as_str).collect();
+    let nodes = by_name(&scope.table);
+    let is_needed = |name: &str| {
+        chosen.contains(name) || nodes.get(name).is_some_and(|node| choice.is_poller(node))
+    };
+
+    let mut narrowed = scope.clone();
+    narrowed.live.retain(|id| is_needed(&scope.name(*id)));
+    narrowed.down.retain(|entry| is_needed(&entry.node));
+    narrowed
+}
+
+/// Lists the matchers that only the label of a node can satisfy. There are some only if the metric
+/// is built in, because any other series can have a label of its own that hides that of the node.
+fn node_matchers<'a>(
+    selector: &'a Selector,
+    builtin: &Registry,
+) -> impl Iterator<Item = &'a Matcher> + use<'a> {
+    let metric = selector.name().and_then(|name| builtin.find(name));
+    selector.matchers().iter().filter(move |matcher| {
+        let label = matcher.label();
+        !RESERVED_LABELS.contains(&label) && metric.is_some_and(|m| !m.labels.contains(&label))
+    })
+}
+
+/// Returns the members by name. Of several with one name, it is the most recently live one.
+fn by_name(table: &Snapshot) -> HashMap<&str, &NodeEntry> {
+    let mut nodes = HashMap::new();
+    for node in &table.nodes {
+        let best = nodes.entry(node.record.name.as_str()).or_insert(node);
+        *best = std::cmp::min_by_key(*best, node, |node| (!is_live(node), node.in_state));
+    }
+    nodes
+}
+
+/// The labels that queries attach to the series of members.
+#[derive(Default)]
+pub(crate) struct NodeLabels {
+    by_instance: BTreeMap<String, LabelSet>,
+    names: BTreeSet<String>,
+    none: LabelSet,
+}
+
+impl NodeLabels {
+    /// Collects the labels of the members for whose names `is_wanted` is true.
+    pub(crate) fn new(table: &Snapshot, is_wanted: impl Fn(&str) -> bool) -> NodeLabels {
+        let mut all = NodeLabels::default();
+        for (name, node) in by_name(table) {
+            if is_wanted(name) {
+                let labels = node.record.target_labels();
+                all.names.extend(labels.keys().map(String::from));
+                all.by_instance.insert(name.into(), labels);
+            }
+        }
+        all
+    }
+
+    /// Returns the labels of each member, by its name.
+    pub(crate) fn by_instance(&self) -> &BTreeMap<String, LabelSet> {
+        &self.by_instance
+    }
+
+    /// Returns whether any of the members has this label.
+    pub(super) fn has(&self, label: &str) -> bool {
+        self.names.contains(label)
+    }
+
+    /// Returns false if `matcher` is for a label of nodes, and rejects the member `instance`.
+    fn allows(&self, instance: &str, matcher: &Matcher) -> bool {
+        match self.by_instance.get(instance) {
+            Some(labels) if self.has(matcher.label()) => {
+                matcher.matches(labels.get(matcher.label()).unwrap_or_default())
+            }
+            _ => true,
+        }
+    }
+
+    /// Removes the matchers that a store cannot decide. Use [`NodeLabels::matches`] afterwards.
+    pub(crate) fn for_store(&self, selector: &Selector) -> Selector {
+        selector.filtered(|matcher| !self.has(matcher.label()))
+    }
+
+    pub(crate) fn matches(&self, selector: &Selector, key: &SeriesKey) -> bool {
+        matches_series(selector, key, self.of_node(key))
+    }
+
+    /// Returns all labels of a series, as queries see them.
+    pub(super) fn of_series(&self, key: &SeriesKey) -> LabelSet {
+        series_labels(key, self.of_node(key))
+    }
+
+    fn of_node(&self, key: &SeriesKey) -> &LabelSet {
+        self.by_instance.get(&key.target).unwrap_or(&self.none)
+    }
+}

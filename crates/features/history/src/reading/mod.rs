@@ -1,0 +1,74 @@
+//! The read path: finds the data of a query in the cluster. `docs/internals/queries.md` describes how.
+
+mod archive;
+mod budget;
+pub(crate) mod choice;
+mod copies;
+mod distribute;
+pub(crate) mod events;
+mod gather;
+mod labels;
+mod local;
+mod lost;
+mod outcome;
+pub(crate) mod peer;
+pub(crate) mod probes;
+pub(crate) mod processes;
+pub(crate) mod promql;
+mod read;
+mod rest;
+pub(crate) mod scan;
+pub(crate) mod scope;
+pub(crate) mod select;
+mod series;
+mod task;
+
+use crate::store::worker::Worker;
+use peermon_api::history::HistorySource;
+use peermon_api::{Caller, Error};
+use peermon_runtime::{Context, Slots};
+use scope::Scope;
+
+/// Queries in progress, and those of one caller. Most of them wait for other nodes.
+const QUERIES_MAX: usize = 32;
+const QUERIES_PER_CALLER_MAX: usize = 6;
+/// Comparisons in progress, and those of one caller. Each runs several queries.
+const COMPARISONS_MAX: usize = 4;
+const COMPARISONS_PER_CALLER_MAX: usize = 2;
+
+pub(crate) fn register(cx: &Context, worker: &Worker) -> Queries {
+    peer::register(cx, worker);
+    let queries = Queries {
+        cx: cx.clone(),
+        slots: Slots::new(QUERIES_MAX, QUERIES_PER_CALLER_MAX),
+        comparisons: Slots::new(COMPARISONS_MAX, COMPARISONS_PER_CALLER_MAX),
+        evaluator: promql::Evaluator::new(cx, worker),
+    };
+    promql::register(&queries);
+    cx.router.call(&queries, select::serve);
+    cx.router.call(&queries, events::serve);
+    cx.router.call(&queries, processes::serve);
+    queries
+}
+
+/// Admits queries of all kinds.
+#[derive(Clone)]
+pub(crate) struct Queries {
+    pub(crate) cx: Context,
+    slots: Slots,
+    pub(crate) comparisons: Slots,
+    evaluator: promql::Evaluator,
+}
+
+impl Queries {
+    /// Waits for the caller's turn, which lasts until the scope and its clones are dropped.
+    pub(crate) async fn begin(
+        &self,
+        caller: &Caller,
+        nodes: Option<&str>,
+        source: HistorySource,
+    ) -> Result<Scope, Error> {
+        let slot = self.slots.acquire(&caller.principal).await;
+        Scope::new(&self.cx, &caller.principal, slot, nodes, source)
+    }
+}

@@ -1,0 +1,123 @@
+//! The results of a query's parts, and their combination.
+
+use super::budget::QueryBudget;
+use super::promql::api_error;
+use peermon_api::Error;
+use peermon_api::history::UnansweredNode;
+use peermon_model::NodeId;
+use peermon_promql::{self as promql, Budget, Combiner, Part, Partial};
+use serde::{Deserialize, Serialize};
+use std::collections::{BTreeMap, BTreeSet};
+
+/// Smaller results are combined on the runtime thread, which is faster than changing threads.
+const INLINE_BYTES_MAX: usize = 256 << 10;
+
+/// The complete answer of one node or zone.
+pub(super) struct Outcome {
+    /// One for each part.
+    pub(super) partials: Vec<Partial>,
+    pub(super) report: Report,
+    /// Holds the memory of the partials.
+    pub(super) budget: QueryBudget,
+}
+
+/// What an evaluation found out besides its result.
+#[derive(Clone, Default, Debug, Serialize, Deserialize)]
+pub(super) struct Report {
+    /// The nodes whose assignments are not in the result, and why.
+    pub(super) failed: BTreeMap<NodeId, String>,
+    /// The other stores that could not be read, and the nodes whose history is off.
+    pub(super) unanswered: Vec<UnansweredNode>,
+    /// The names of the replicas that supplied data, by instance.
+    pub(super) covered: BTreeMap<String, BTreeSet<String>>,
+    /// The instances that each surveyed node has matching series of, besides those assigned to it.
+    pub(super) surveyed: BTreeMap<NodeId, BTreeSet<String>>,
+    /// The metric names in the selectors that matched a series.
+    pub(super) metrics: BTreeSet<String>,
+}
+
+impl Report {
+    pub(super) fn merge(&mut self, other: Report) {
+        self.failed.extend(other.failed);
+        self.surveyed.extend(other.surveyed);
+        self.metrics.extend(other.metrics);
+        for (instance, holders) in other.covered {
+            self.covered.entry(instance).or_default().extend(holders);
+        }
+        for entry in other.unanswered {
+            self.add_unanswered(entry);
+        }
+    }
+
+    /// Adds an entry, unless its node already has one.
+    pub(super) fn add_unanswered(&mut self, entry: UnansweredNode) {
+        let position = (self.unanswered).binary_search_by(|known| known.node.cmp(&entry.node));
+        if let Err(position) = position {
+            self.unanswered.insert(position, entry);
+        }
+    }
+
+    /// Estimates its memory, in bytes.
+    pub(super) fn memory_bytes(&self) -> usize {
+        /// The memory of a text besides its characters.
+        const ENTRY_BYTES: usize = 64;
+        let sets = self.surveyed.values().chain(self.covered.values());
+        let texts = (sets.flatten())
+            .chain(self.covered.keys())
+            .chain(self.failed.values())
+            .chain(&self.metrics)
+            .chain(self.unanswered.iter().flat_map(|u| [&u.node, &u.error]));
+        texts.map(|text| text.len() + ENTRY_BYTES).sum()
+    }
+}
+
+/// The sum of outcomes for different instances.
+pub(super) struct Combination {
+    /// One for each part.
+    pub(super) combiners: Vec<Combiner>,
+    pub(super) report: Report,
+    /// Holds the memory of the combiners.
+    pub(super) budget: QueryBudget,
+}
+
+impl Combination {
+    pub(super) fn new(parts: &[Part], budget: QueryBudget) -> Combination {
+        Combination {
+            combiners: parts.iter().map(Part::combiner).collect(),
+            report: Report::default(),
+            budget,
+        }
+    }
+
+    /// Adds the result of all parts. After an error, the combination is unusable.
+    pub(super) async fn add(&mut self, outcome: Outcome) -> Result<(), Error> {
+        drop(outcome.budget);
+        let report_bytes = outcome.report.memory_bytes();
+        self.budget.reserve(report_bytes).map_err(api_error)?;
+        self.report.merge(outcome.report);
+
+        let partials = outcome.partials;
+        let bytes: usize = partials.iter().map(Partial::memory_bytes).sum();
+        let mut combiners = std::mem::take(&mut self.combiners);
+        let add_all = move |budget: &QueryBudget| -> Result<_, promql::Error> {
+            for (combiner, partial) in combiners.iter_mut().zip(partials) {
+                budget.reserve(combiner.add(partial)?)?;
+            }
+            Ok(combiners)
+        };
+        self.combiners = if bytes <= INLINE_BYTES_MAX {
+            add_all(&self.budget).map_err(api_error)?
+        } else {
+            self.budget.run(add_all).await?
+        };
+        Ok(())
+    }
+
+    pub(super) fn finish(self) -> Outcome {
+        Outcome {
+            partials: self.combiners.into_iter().map(Combiner::finish).collect(),
+            report: self.report,
+            budget: self.budget,
+        }
+    }
+}

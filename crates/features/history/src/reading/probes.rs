@@ -1,0 +1,54 @@
+//! Checks once per query whether a peer responds.
+//!
+//! A failed peer counts as live until gossip declares it down. A query that consists of several
+//! reads would otherwise wait for it in each of them.
+
+use crate::reading::peer::Ping;
+use peermon_api::Error;
+use peermon_model::NodeId;
+use peermon_runtime::Context;
+use std::collections::HashMap;
+use std::sync::Arc;
+use std::time::Duration;
+use tokio::sync::{Mutex, OnceCell};
+
+/// Enough to connect to another continent, or to have a peer dial back.
+pub(crate) const PROBE_TIMEOUT: Duration = Duration::from_secs(1);
+
+type Outcome = OnceCell<Result<(), Error>>;
+
+/// The peers that a query has probed. Clones share the results.
+#[derive(Clone)]
+pub(crate) struct Probes {
+    timeout: Duration,
+    outcomes: Arc<Mutex<HashMap<NodeId, Arc<Outcome>>>>,
+}
+
+impl Probes {
+    pub(crate) fn new(timeout: Duration) -> Probes {
+        Probes {
+            timeout,
+            outcomes: Arc::default(),
+        }
+    }
+
+    /// Fails if `peer` is unreachable. Only the first call for a peer sends a request.
+    pub(crate) async fn check(&self, cx: &Context, peer: NodeId) -> Result<(), Error> {
+        let outcome = Arc::clone(self.outcomes.lock().await.entry(peer).or_default());
+        outcome.get_or_init(|| self.probe(cx, peer)).await.clone()
+    }
+
+    async fn probe(&self, cx: &Context, peer: NodeId) -> Result<(), Error> {
+        // The task outlives the timeout, so that a slow connection is ready for the next query.
+        let cx = cx.clone();
+        let ping = tokio::spawn(async move { cx.peer_call(peer, &Ping {}).await });
+        match tokio::time::timeout(self.timeout, ping).await {
+            Ok(Ok(Err(error @ Error::Unavailable(_)))) => Err(error),
+            Ok(_) => Ok(()),
+            Err(_) => Err(Error::Unavailable(format!(
+                "no response within {} s",
+                self.timeout.as_secs_f64()
+            ))),
+        }
+    }
+}

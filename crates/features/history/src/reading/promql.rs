@@ -1,0 +1,370 @@
+//! Evaluates PromQL on the nodes that have the data. `docs/internals/queries.md` describes how.
+
+use super::choice::Choice;
+use super::distribute::{distribute, group_by_zone};
+use super::lost::WrongClock;
+use super::outcome::{Combination, Report};
+use super::rest::Gathered;
+use super::scope::{Scope, duration};
+use super::task::Task;
+use super::{Queries, labels, read, task};
+use crate::recording::renames::first_heartbeat;
+use crate::store::worker::Worker;
+use parking_lot::Mutex;
+use peermon_api::history::{QUERY_TIMEOUT, UnansweredNode};
+use peermon_api::prometheus::{self, EvaluateAsPrometheus};
+use peermon_api::query::{
+    Evaluate, Evaluation, Explain, ExplainedPart, Explanation, ResultSeries, ResultType,
+};
+use peermon_api::{Caller, Error, codec};
+use peermon_model::{Timestamp, labels_bytes};
+use peermon_promql::{
+    self as promql, Answer, Budget, Combine, Grid, Millis, Part, Plan, Query, Read, Value,
+};
+use peermon_runtime::{Context, Reservation, Slots, blocking, now};
+use std::sync::Arc;
+use std::time::Duration;
+use tokio::time::{Instant, timeout, timeout_at};
+
+/// Shorter than the limit of the endpoint, so that the caller gets the engine's explanation.
+pub(super) const TIMEOUT_MAX: Duration = QUERY_TIMEOUT.saturating_sub(Duration::from_secs(2));
+/// Evaluations on this node, and those for one caller or peer. Each occupies a thread.
+const EVALUATIONS_MAX: usize = 8;
+const EVALUATIONS_PER_CALLER_MAX: usize = 3;
+/// Queries whose results this node combines for its zone, and those of one peer.
+const RELAYS_MAX: usize = 32;
+const RELAYS_PER_PEER_MAX: usize = 8;
+/// A longer query is parsed on a blocking thread.
+const INLINE_QUERY_BYTES_MAX: usize = 512;
+/// The metric names on the bus among which a misspelt one is looked for.
+const KNOWN_NAMES_MAX: usize = 10_000;
+/// How long the start of the store is remembered, and how long finding it may take.
+const START_TTL: Duration = Duration::from_mins(1);
+const START_TIMEOUT: Duration = Duration::from_secs(2);
+
+pub(crate) fn register(queries: &Queries) {
+    let router = &queries.cx.router;
+    router.call_encoded(queries, serve);
+    router.call_encoded(queries, serve_as_prometheus);
+    router.call(queries, explain);
+    router.call(queries, labels::serve);
+    router.peer_call(&queries.evaluator, labels::serve_node);
+    router.peer_subscribe(&queries.evaluator, task::serve);
+    router.peer_subscribe(&queries.evaluator, read::serve_tiers);
+    router.peer_subscribe(&queries.evaluator, read::serve_window);
+}
+
+/// Evaluates a query over the cluster, after waiting for the caller's turn.
+///
+/// # Errors
+///
+/// Returns `BadRequest` for an invalid query or range, `Conflict` if it does not suit the data,
+/// `TooMany` if it exceeds a limit, and `Unavailable` if it runs out of time.
+pub(crate) async fn evaluate(
+    queries: Queries,
+    caller: Caller,
+    request: Evaluate,
+) -> Result<Evaluation, Error> {
+    run(&queries, &caller, &request, |evaluation, _| Ok(evaluation)).await
+}
+
+async fn serve(queries: Queries, caller: Caller, request: Evaluate) -> Result<Vec<u8>, Error> {
+    let encode: Output<Vec<u8>> =
+        |evaluation, memory| codec::encode_response_within::<Evaluate>(&evaluation, Some(memory));
+    run(&queries, &caller, &request, encode).await
+}
+
+async fn serve_as_prometheus(
+    queries: Queries,
+    caller: Caller,
+    EvaluateAsPrometheus(request): EvaluateAsPrometheus,
+) -> Result<Vec<u8>, Error> {
+    let encode: Output<Vec<u8>> = |evaluation, memory| {
+        codec::to_json_within(&prometheus::Response(&evaluation), Some(memory))
+    };
+    run(&queries, &caller, &request, encode).await
+}
+
+/// The last step of a query, which runs on its blocking thread.
+type Output<T> = fn(Evaluation, &mut Reservation) -> Result<T, Error>;
+
+async fn run<T: Send + 'static>(
+    queries: &Queries,
+    caller: &Caller,
+    request: &Evaluate,
+    output: Output<T>,
+) -> Result<T, Error> {
+    let limit = request.timeout.map(|seconds| duration("timeout", seconds));
+    let deadline = Instant::now() + limit.transpose()?.unwrap_or(TIMEOUT_MAX).min(TIMEOUT_MAX);
+    let work = async {
+        let prepared = Arc::new(Prepared::new(request).await?);
+        let nodes = request.nodes.as_deref();
+        let scope = queries.begin(caller, nodes, request.source).await?;
+        let task = Task {
+            evaluator: queries.evaluator.clone(),
+            caller: caller.principal.clone(),
+            parts: Arc::new(prepared.plan.parts().to_vec()),
+            source: request.source,
+        };
+
+        match attempt(&task, &scope, &prepared, deadline, output).await {
+            // The caller's other queries may have had the memory, so the large ones take turns.
+            Err(Error::TooMany(_)) => {
+                let _turn = queries.evaluator.retries.acquire(&caller.principal).await;
+                attempt(&task, &scope, &prepared, deadline, output).await
+            }
+            result => result,
+        }
+    };
+    let result = timeout_at(deadline, Box::pin(work)).await;
+    result.map_err(|_| api_error(promql::Error::Timeout))?
+}
+
+async fn attempt<T: Send + 'static>(
+    task: &Task,
+    scope: &Scope,
+    prepared: &Arc<Prepared>,
+    deadline: Instant,
+    output: Output<T>,
+) -> Result<T, Error> {
+    let Combination {
+        combiners,
+        mut report,
+        budget,
+    } = distribute(task, scope, deadline).await?;
+    let gathered = Gathered::new(&prepared.plan, scope, &mut report).await?;
+
+    let is_unknown = |name: &String| report.unanswered.iter().any(|entry| entry.node == *name);
+    if scope.unknown.iter().all(is_unknown) {
+        scope.require_member()?;
+    }
+
+    let cx = scope.cx.clone();
+    let prepared = Arc::clone(prepared);
+    let mut memory = scope.reservation();
+    let finish = budget.run(move |budget| {
+        let answer = prepared.plan.finish(combiners, &gathered, budget)?;
+        drop(gathered);
+        let evaluation = prepared.present(&cx, answer, report, budget)?;
+        output(evaluation, &mut memory).map_err(engine_error)
+    });
+    finish.await
+}
+
+/// A query that is ready to run.
+struct Prepared {
+    query: Query,
+    grid: Grid,
+    plan: Plan,
+}
+
+impl Prepared {
+    async fn new(request: &Evaluate) -> Result<Prepared, Error> {
+        let grid = grid(request)?;
+        let text = request.query.clone();
+        let prepare = move || {
+            let query = Query::parse(&text)?;
+            let plan = query.plan(grid)?;
+            Ok(Prepared { query, grid, plan })
+        };
+        let prepared = match request.query.len() {
+            ..=INLINE_QUERY_BYTES_MAX => prepare(),
+            _ => blocking(prepare).await?,
+        };
+        prepared.map_err(api_error)
+    }
+
+    fn present(
+        &self,
+        cx: &Context,
+        answer: Answer,
+        report: Report,
+        budget: &dyn Budget,
+    ) -> Result<Evaluation, promql::Error> {
+        let (result_type, text) = match &answer.value {
+            Value::Scalar(_) => (ResultType::Scalar, None),
+            Value::String(text) => (ResultType::String, Some(text.clone())),
+            Value::Vector(_) => (ResultType::Vector, None),
+            Value::Matrix(_) => (ResultType::Matrix, None),
+        };
+
+        let mut series = Vec::new();
+        for one in answer.value.into_series() {
+            let labels = one.labels.to_map();
+            budget.reserve(labels_bytes(&labels))?;
+            let points = one.samples.into_iter();
+            let points = points.map(|sample| (Timestamp::from_millis(sample.time), sample.value));
+            series.push(ResultSeries {
+                labels,
+                unit: one.unit,
+                points: points.collect(),
+            });
+        }
+
+        let mut infos = Vec::from_iter(answer.notes.infos);
+        if series.is_empty() {
+            infos.extend(self.misspelling(cx, &report));
+        }
+        let warnings = report.unanswered.iter().map(warning);
+        Ok(Evaluation {
+            result_type,
+            time: Timestamp::from_millis(self.grid.end()),
+            series,
+            text,
+            warnings: warnings.chain(answer.notes.warnings).collect(),
+            infos,
+            unanswered: report.unanswered,
+        })
+    }
+
+    /// Suggests a name for a metric that this node does not know and that no node had.
+    fn misspelling(&self, cx: &Context, report: &Report) -> Option<String> {
+        let builtin = cx.bus.builtin();
+        let selectors = self.query.selectors();
+        let mut names = selectors.iter().filter_map(|selector| selector.name());
+        if names.all(|name| report.metrics.contains(name) || builtin.find(name).is_some()) {
+            return None;
+        }
+
+        let live = cx.bus.names(KNOWN_NAMES_MAX);
+        let mut known: Vec<&str> = builtin.iter().map(|metric| &*metric.name).collect();
+        known.extend(live.iter().chain(&report.metrics).map(String::as_str));
+        Some(self.query.misspelling(&known)?.to_string())
+    }
+}
+
+fn grid(request: &Evaluate) -> Result<Grid, Error> {
+    let end = request.to.unwrap_or_else(now).as_millis();
+    let grid = match (request.from, request.step) {
+        (None, None) => Grid::instant(end),
+        (Some(from), Some(step)) => {
+            Grid::range(from.as_millis(), end, (step * 1000.0).round() as Millis)
+        }
+        _ => {
+            let message = "a range query needs both `from` and `step`; give both or neither";
+            return Err(Error::BadRequest(message.into()));
+        }
+    };
+    grid.map_err(api_error)
+}
+
+/// Describes a node that did not answer.
+pub(crate) fn warning(entry: &UnansweredNode) -> String {
+    let consequence = match entry.covered_by.as_slice() {
+        [] => "the result may be incomplete".into(),
+        holders => format!("the result has what {} had about it", holders.join(", ")),
+    };
+    let UnansweredNode { node, error, .. } = entry;
+    format!("{node} did not answer ({error}), so {consequence}")
+}
+
+async fn explain(
+    queries: Queries,
+    caller: Caller,
+    Explain(request): Explain,
+) -> Result<Explanation, Error> {
+    let Prepared { query, plan, .. } = Prepared::new(&request).await?;
+    let nodes = request.nodes.as_deref();
+    let scope = queries.begin(&caller, nodes, request.source).await?;
+    blocking(move || Explanation {
+        expansion: query.expansion(),
+        parts: Vec::from_iter(plan.parts().iter().map(|part| explain_part(&scope, part))),
+        rest: plan.rest(),
+        node: scope.cx.host.name(),
+    })
+    .await
+}
+
+fn explain_part(scope: &Scope, part: &Part) -> ExplainedPart {
+    let selectors: Vec<_> = part.query.selectors().into_iter().cloned().collect();
+    let choice = Choice::new(scope, &selectors);
+    let nodes: Vec<_> = choice.live.values().copied().collect();
+    let groups = group_by_zone(&scope.table, &nodes);
+    let relays = groups.iter().filter(|group| group.len() > 1);
+    let relays = relays.filter_map(|group| scope.table.node(&group[0]));
+    let combine = match part.combine {
+        Combine::Union => "union",
+        Combine::Sum => "sum",
+        Combine::Min => "min",
+        Combine::Max => "max",
+    };
+    ExplainedPart {
+        query: part.query.expansion(),
+        combine: combine.into(),
+        nodes: choice.live.into_keys().collect(),
+        replaced: choice.down.into_iter().map(|entry| entry.node).collect(),
+        zones: relays.map(|node| node.record.zone.to_string()).collect(),
+    }
+}
+
+/// What the evaluations on one node share.
+#[derive(Clone)]
+pub(crate) struct Evaluator {
+    pub(super) cx: Context,
+    pub(super) worker: Worker,
+    pub(super) evaluations: Slots,
+    pub(super) relays: Slots,
+    /// Admits one query of each caller that is repeated for lack of memory.
+    retries: Slots,
+    /// When the start of the store was found, and that start.
+    start: Arc<Mutex<Option<(Instant, Millis)>>>,
+    pub(super) wrong_clock: WrongClock,
+}
+
+impl Evaluator {
+    pub(crate) fn new(cx: &Context, worker: &Worker) -> Evaluator {
+        Evaluator {
+            cx: cx.clone(),
+            worker: worker.clone(),
+            evaluations: Slots::new(EVALUATIONS_MAX, EVALUATIONS_PER_CALLER_MAX),
+            relays: Slots::new(RELAYS_MAX, RELAYS_PER_PEER_MAX),
+            retries: Slots::new(EVALUATIONS_MAX, 1),
+            start: Arc::default(),
+            wrong_clock: WrongClock::watch(cx),
+        }
+    }
+
+    /// Returns the time from which the store has what this node recorded, or else the present.
+    pub(super) async fn recorded_since(&self) -> Millis {
+        let known = *self.start.lock();
+        if let Some((_, start)) = known.filter(|(found, _)| found.elapsed() < START_TTL) {
+            return start;
+        }
+
+        let read = self.worker.run(first_heartbeat);
+        let Ok(Ok(first)) = timeout(START_TIMEOUT, read).await else {
+            return now().as_millis();
+        };
+        let start = first.unwrap_or_else(now).as_millis();
+        *self.start.lock() = Some((Instant::now(), start));
+        start
+    }
+}
+
+pub(super) fn all_reads(parts: &[Part]) -> Result<Vec<Read>, promql::Error> {
+    let mut reads = Vec::new();
+    for part in parts {
+        reads.extend(part.query.reads(part.grid)?);
+    }
+    Ok(reads)
+}
+
+pub(super) fn api_error(error: promql::Error) -> Error {
+    use promql::Error::{Evaluation, Limit, Range, Storage, Syntax, Timeout, Unsupported};
+    match error {
+        Syntax(error) | Unsupported(error) => Error::BadRequest(error.to_string()),
+        Range(message) => Error::BadRequest(message),
+        Evaluation(message) => Error::Conflict(message),
+        Limit(message) => Error::TooMany(message),
+        Storage(message) => Error::Unavailable(message),
+        Timeout => Error::Unavailable(Timeout.to_string()),
+    }
+}
+
+/// Converts the error of a store or a reservation.
+pub(super) fn engine_error(error: impl Into<Error>) -> promql::Error {
+    match error.into() {
+        Error::TooMany(message) => promql::Error::Limit(message),
+        other => promql::Error::Storage(other.to_string()),
+    }
+}

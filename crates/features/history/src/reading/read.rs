@@ -1,0 +1,191 @@
+//! Serves the local store, with its rollups, to evaluations on other nodes and to [`ReadWindow`].
+
+use super::promql::Evaluator;
+use super::series::{MINUTE, summarise, to_stored, transfer_width, with_width};
+use crate::replication::segments;
+use crate::store::worker::{HISTORY_OFF, READ_TIMEOUT};
+use futures_util::{StreamExt, TryStreamExt, stream};
+use peermon_api::query::{ReadWindow, WindowSeries};
+use peermon_api::{Error, Route, Stream, Subscribe};
+use peermon_model::{LabelSet, NodeId, Point, Timestamp};
+use peermon_runtime::{blocking, requester};
+use peermon_storage::{
+    RangeQuery, Resolution, SeriesFilter, Store, StoredSegment, TierCursor, TierQuery, TieredSeries,
+};
+use peermon_timeseries::Bucket;
+use serde::{Deserialize, Serialize};
+use std::sync::Arc;
+use std::time::Duration;
+
+type Pages = Stream<Vec<TieredSeries>>;
+
+/// Reads series for an evaluation on another node, summarised as far as the resolution allows. A
+/// key can appear several times. A node whose history is off sends its latest values.
+#[derive(Clone, Serialize, Deserialize)]
+pub(super) struct ReadTiers {
+    pub(super) query: TierQuery,
+    /// Whether rollups must keep the increases of a counter, whatever the kind of the series.
+    pub(super) is_counter: bool,
+}
+
+impl Subscribe for ReadTiers {
+    type Item = TieredSeries;
+    const ROUTE: Route = Route::peer_binary("history/tiers")
+        .costly()
+        .timeout(READ_TIMEOUT);
+}
+
+pub(super) async fn serve_tiers(
+    evaluator: Evaluator,
+    from: NodeId,
+    ReadTiers { query, is_counter }: ReadTiers,
+) -> Result<Stream<TieredSeries>, Error> {
+    let width = transfer_width(query.resolution);
+    let pages = if evaluator.worker.is_enabled() {
+        let copies = segment_pages(evaluator.clone(), from, query.clone());
+        store_pages(&evaluator, from, query).chain(copies).boxed()
+    } else {
+        latest_page(&evaluator, query)
+    };
+    Ok(send(evaluator, from, pages, move |data| {
+        summarise(data, width, is_counter)
+    }))
+}
+
+pub(super) async fn serve_window(
+    evaluator: Evaluator,
+    from: NodeId,
+    request: ReadWindow,
+) -> Result<Stream<WindowSeries>, Error> {
+    if !evaluator.worker.is_enabled() {
+        return Err(Error::NotFound(HISTORY_OFF.into()));
+    }
+    // Let the recorder queue what has just been published.
+    tokio::task::yield_now().await;
+    let query = TierQuery {
+        filter: SeriesFilter {
+            selectors: vec![request.selector],
+            ..SeriesFilter::default()
+        },
+        times: request.start..=request.end,
+        resolution: request.resolution,
+        lookback: 0,
+    };
+    let is_counter = request.is_counter;
+    let pages = store_pages(&evaluator, from, query);
+    Ok(send(evaluator, from, pages, move |data| {
+        window_series(data, is_counter)
+    }))
+}
+
+fn window_series(data: TieredSeries, is_counter: bool) -> WindowSeries {
+    let series = Arc::clone(&data.series);
+    let stored = to_stored(data, LabelSet::new(), is_counter);
+    let samples = stored.samples.into_iter().map(|s| (s.time, s.value));
+    let rollups = stored.rollups.into_iter();
+    let rollups = rollups.map(|r| (r.width, [r.min, r.max, r.sum, r.count]));
+    WindowSeries {
+        producer: series.producer.clone(),
+        series,
+        samples: samples.collect(),
+        rollups: rollups.collect(),
+    }
+}
+
+/// Takes the next page only when `peer` has received the previous one, which counts against it.
+fn send<T: Send + 'static>(
+    evaluator: Evaluator,
+    peer: NodeId,
+    pages: Pages,
+    convert: impl Fn(TieredSeries) -> T + Copy + Send + 'static,
+) -> Stream<T> {
+    let owner = requester(peer);
+    let items = pages.and_then(move |page| {
+        let mut memory = evaluator.cx.memory.for_request(&owner);
+        async move {
+            memory.grow(page.iter().map(TieredSeries::memory_bytes).sum())?;
+            let items = blocking(move || Vec::from_iter(page.into_iter().map(convert))).await?;
+            Ok(stream::iter(items).map(move |item| {
+                let _memory = &memory;
+                Ok(item)
+            }))
+        }
+    });
+    items.try_flatten().boxed()
+}
+
+fn store_pages(evaluator: &Evaluator, peer: NodeId, query: TierQuery) -> Pages {
+    let owner = requester(peer);
+    let memory = evaluator.cx.memory.for_request(&owner);
+    let state = (TierCursor::new(query, |_| true), memory);
+    let worker = evaluator.worker.clone();
+    let pages = stream::try_unfold(state, move |(cursor, mut memory)| {
+        let worker = worker.clone();
+        async move {
+            if cursor.is_done() {
+                return Ok(None);
+            }
+            let _turn = worker.turn(peer).await;
+            let (page, cursor) = worker.resume(cursor, Store::read_tiers).await?;
+            memory.resize(cursor.memory_bytes())?;
+            Ok(Some((page, (cursor, memory))))
+        }
+    });
+    pages.boxed()
+}
+
+/// Reads the segments, with one page for each copy.
+fn segment_pages(evaluator: Evaluator, peer: NodeId, query: TierQuery) -> Pages {
+    if !query.filter.replicas {
+        return stream::empty().boxed();
+    }
+    let width = transfer_width(query.resolution);
+    let margin = 2 * width.max(MINUTE);
+    let start = Timestamp::from_millis(query.times.start().saturating_sub(margin).max(0));
+    let end = Timestamp::from_millis(query.times.end().saturating_add(margin));
+    let query = RangeQuery {
+        filter: query.filter,
+        range: start..end,
+        step: Duration::from_millis(width as u64),
+        totals: true,
+    };
+
+    let pages = async move {
+        let copies = segments::copies(&evaluator.cx, &evaluator.worker, peer, &query).await?;
+        let page = move |copy| read_copy(evaluator.clone(), peer, query.clone(), copy);
+        Ok::<_, Error>(stream::iter(copies).then(page))
+    };
+    stream::once(pages).try_flatten().boxed()
+}
+
+async fn read_copy(
+    evaluator: Evaluator,
+    peer: NodeId,
+    mut query: RangeQuery,
+    copy: Vec<StoredSegment>,
+) -> Result<Vec<TieredSeries>, Error> {
+    let mut width = query.step_millis();
+    if copy[0].span.resolution == Resolution::Minutes {
+        // A day of minutes is small, and a step would remove the resets and end markers.
+        query.step = Duration::ZERO;
+        width = MINUTE;
+    }
+    let found = segments::read_copy(evaluator.cx, evaluator.worker, peer, query, copy).await?;
+    blocking(move || Vec::from_iter(found.into_iter().map(|data| with_width(data, width)))).await
+}
+
+fn latest_page(evaluator: &Evaluator, query: TierQuery) -> Pages {
+    let bus = Arc::clone(&evaluator.cx.bus);
+    let page = blocking(move || {
+        let mut points = bus.select(&query.filter.selectors);
+        points.retain(|point| query.filter.matches(&point.series.key));
+        Vec::from_iter(points.into_iter().map(from_point))
+    });
+    stream::once(page).boxed()
+}
+
+fn from_point(point: Point) -> TieredSeries {
+    let mut data = TieredSeries::new(point.series);
+    data.push(0, Bucket::sample(point.time.as_millis(), point.value));
+    data
+}

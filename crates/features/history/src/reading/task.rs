@@ -1,0 +1,364 @@
+//! Has nodes evaluate the parts of a query, directly or through a node of their zone.
+
+use super::budget::{QueryBudget, before};
+use super::outcome::{Combination, Outcome, Report};
+use super::promql::{Evaluator, TIMEOUT_MAX, api_error};
+use futures_util::stream::FuturesUnordered;
+use futures_util::{StreamExt, stream};
+use peermon_api::history::{HistorySource, UnansweredNode};
+use peermon_api::{Error, Route, Stream, Subscribe};
+use peermon_model::names::INSTANCE;
+use peermon_model::{NodeId, Principal, Timestamp};
+use peermon_promql::{Budget, Combine, NO_INSTANCE, Part, Partial};
+use peermon_runtime::{now, requester};
+use serde::{Deserialize, Serialize};
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
+use std::sync::Arc;
+use std::time::Duration;
+use tokio::time::{Instant, timeout, timeout_at};
+
+/// Requests of one query that are in progress at the same time.
+const CONCURRENT_REQUESTS_MAX: usize = 64;
+/// A node that is working or waiting for its turn says so at this interval.
+const KEEPALIVE: Duration = Duration::from_secs(1);
+/// A node that is silent for this long counts as hung.
+const SILENCE_MAX: Duration = Duration::from_secs(5);
+/// A larger difference between two nodes' clocks can move samples out of a query's windows. It is
+/// well above the time that a request can take to arrive.
+const CLOCK_DIFFERENCE_MAX: Duration = Duration::from_secs(15);
+/// The size of the messages of a result.
+const PIECE_BYTES: usize = 256 << 10;
+/// A query has at most 64 selectors, and `avg` makes two parts of one.
+const PARTS_MAX: usize = 128;
+/// The share of its time that a node may work. The rest is for sending the result.
+const WORK_SHARE: f64 = 0.9;
+
+/// What one node is to do for a query.
+#[derive(Clone, Debug, Serialize, Deserialize)]
+pub(super) struct Assignment {
+    pub(super) node: NodeId,
+    /// The instances to evaluate. No other assignment of the query has them.
+    pub(super) instances: BTreeSet<String>,
+    /// The stores that have their series, which can include that of `node`.
+    pub(super) holders: Holders,
+    /// If set, the node also lists the other instances that it has matching series of.
+    pub(super) survey: Option<Origin>,
+}
+
+impl Assignment {
+    /// Creates an assignment with nothing to do.
+    pub(super) fn new(node: NodeId) -> Assignment {
+        Assignment {
+            node,
+            instances: BTreeSet::new(),
+            holders: Holders::new(),
+            survey: None,
+        }
+    }
+
+    /// Adds an instance, whose series these stores have.
+    pub(super) fn add(&mut self, instance: &str, holders: impl IntoIterator<Item = Holder>) {
+        self.instances.insert(instance.into());
+        for holder in holders {
+            let instances = self.holders.entry(holder).or_default();
+            instances.insert(instance.into());
+        }
+    }
+}
+
+/// The instances to read from each store.
+pub(super) type Holders = BTreeMap<Holder, BTreeSet<String>>;
+
+/// A part of a node's store.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug, Serialize, Deserialize)]
+pub(super) struct Holder {
+    pub(super) origin: Origin,
+    pub(super) node: NodeId,
+}
+
+/// Which series of a store are meant.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug, Serialize, Deserialize)]
+pub(super) enum Origin {
+    /// Those that its node recorded.
+    Own,
+    /// Its replicas too.
+    Any,
+}
+
+/// The parts of one query, and on whose behalf this node has them evaluated.
+#[derive(Clone)]
+pub(super) struct Task {
+    pub(super) evaluator: Evaluator,
+    pub(super) caller: Principal,
+    pub(super) parts: Arc<Vec<Part>>,
+    pub(super) source: HistorySource,
+}
+
+/// Asks a node for the combined result of some assignments. It passes on those of other nodes.
+#[derive(Serialize, Deserialize)]
+pub(super) struct EvaluateParts {
+    parts: Arc<Vec<Part>>,
+    source: HistorySource,
+    assignments: Vec<Assignment>,
+    timeout: Duration,
+    /// The time on the sender's clock.
+    sent: Timestamp,
+}
+
+impl Subscribe for EvaluateParts {
+    type Item = Progress;
+    const ROUTE: Route = Route::peer_binary("history/evaluate")
+        .costly()
+        .timeout(SILENCE_MAX);
+}
+
+#[derive(Serialize, Deserialize)]
+pub(super) enum Progress {
+    Working,
+    /// Some series of the part with this index.
+    Piece(usize, Partial),
+    /// The result is complete.
+    Done(Report),
+}
+
+impl Task {
+    pub(super) fn budget(&self, deadline: Instant) -> QueryBudget {
+        QueryBudget::new(&self.evaluator.cx, &self.caller, deadline)
+    }
+
+    /// Adds the results of groups of assignments to `total`. Each group is sent to the node of its
+    /// first assignment. The nodes that fail or miss the deadline are added to [`Report::failed`].
+    ///
+    /// # Errors
+    ///
+    /// Fails if the query is at fault: it exceeds a limit, or does not suit the data.
+    pub(super) async fn run(
+        &self,
+        groups: Vec<Vec<Assignment>>,
+        deadline: Instant,
+        total: &mut Combination,
+    ) -> Result<(), Error> {
+        let mut waiting = VecDeque::from(groups);
+        let mut running = FuturesUnordered::new();
+        loop {
+            while running.len() < CONCURRENT_REQUESTS_MAX
+                && let Some(group) = waiting.pop_front()
+            {
+                running.push(async move { (self.run_group(&group, deadline).await, group) });
+            }
+            let Some((outcome, group)) = running.next().await else {
+                return Ok(());
+            };
+
+            match outcome {
+                Ok(outcome) => total.add(outcome).await?,
+                Err(error @ Error::Conflict(_)) => return Err(error),
+                Err(_) if group.len() > 1 => waiting.extend(group.into_iter().map(|one| vec![one])),
+                Err(error @ Error::TooMany(_)) => return Err(error),
+                Err(error) => {
+                    total.report.failed.insert(group[0].node, error.to_string());
+                }
+            }
+        }
+    }
+
+    async fn run_group(&self, group: &[Assignment], deadline: Instant) -> Result<Outcome, Error> {
+        let outcome = async {
+            match group {
+                [own] if own.node == self.evaluator.cx.host.id() => {
+                    self.evaluate_locally(own.clone(), deadline).await
+                }
+                _ => self.ask(group, deadline).await,
+            }
+        };
+        let timed_out = |_| Error::Unavailable("timed out".into());
+        timeout_at(deadline, outcome).await.map_err(timed_out)?
+    }
+
+    /// Receives and checks the whole answer of a peer, so that a partial one is never used.
+    async fn ask(&self, group: &[Assignment], deadline: Instant) -> Result<Outcome, Error> {
+        let request = EvaluateParts {
+            parts: Arc::clone(&self.parts),
+            source: self.source,
+            assignments: group.to_vec(),
+            timeout: deadline.saturating_duration_since(Instant::now()),
+            sent: now(),
+        };
+        let opening = self.evaluator.cx.peer_subscribe(group[0].node, &request);
+        let mut items = timeout(SILENCE_MAX, opening).await.map_err(silent)??;
+
+        let mut answer = Combination::new(&self.parts, self.budget(deadline));
+        let mut instances = BTreeSet::new();
+        let report = loop {
+            let item = timeout(SILENCE_MAX, items.next()).await.map_err(silent)?;
+            match item.ok_or_else(|| invalid("it ends early"))?? {
+                Progress::Working => {}
+                Progress::Piece(index, piece) => {
+                    let part = self.parts.get(index);
+                    if part.ok_or_else(|| invalid("unknown part"))?.combine == Combine::Union {
+                        let names = piece.labels().map(|labels| labels.get(INSTANCE));
+                        instances.extend(names.map(|name| name.unwrap_or(NO_INSTANCE).to_string()));
+                    }
+                    let added = answer.combiners[index].add(piece);
+                    let bytes = added.map_err(|error| invalid(&error.to_string()))?;
+                    answer.budget.reserve(bytes).map_err(api_error)?;
+                }
+                Progress::Done(report) => break report,
+            }
+        };
+
+        check_authority(group, &report, instances)?;
+        answer.report = report;
+        Ok(answer.finish())
+    }
+}
+
+/// Checks that an answer is only about the nodes and instances that were assigned.
+fn check_authority(
+    group: &[Assignment],
+    report: &Report,
+    mut instances: BTreeSet<String>,
+) -> Result<(), Error> {
+    let nodes: BTreeSet<_> = group.iter().map(|one| one.node).collect();
+    let mut reported = report.failed.keys().chain(report.surveyed.keys());
+    if !reported.all(|node| nodes.contains(node)) {
+        return Err(invalid("it reports on a node that it was not asked about"));
+    }
+
+    let included = (group.iter()).filter(|one| !report.failed.contains_key(&one.node));
+    for name in included.flat_map(|one| &one.instances) {
+        instances.remove(name);
+    }
+    match instances.first() {
+        Some(name) => Err(invalid(&format!("it has series of {name:?}"))),
+        None => Ok(()),
+    }
+}
+
+fn silent(_: tokio::time::error::Elapsed) -> Error {
+    Error::Unavailable(format!("no response within {} s", SILENCE_MAX.as_secs()))
+}
+
+fn invalid(problem: &str) -> Error {
+    Error::Unavailable(format!("invalid answer: {problem}"))
+}
+
+pub(super) async fn serve(
+    evaluator: Evaluator,
+    from: NodeId,
+    request: EvaluateParts,
+) -> Result<Stream<Progress>, Error> {
+    if request.parts.len() > PARTS_MAX {
+        return Err(Error::BadRequest(format!("more than {PARTS_MAX} parts")));
+    }
+    let deadline = Instant::now() + request.timeout.min(TIMEOUT_MAX);
+    let clock = clock_warning(evaluator.cx.host.name(), request.sent, now());
+    let task = Task {
+        evaluator,
+        caller: requester(from),
+        parts: request.parts,
+        source: request.source,
+    };
+    let work = Box::pin(async move {
+        let mut outcome = combine(task, request.assignments, deadline).await?;
+        if let Some(warning) = clock {
+            outcome.report.add_unanswered(warning);
+        }
+        Ok::<_, Error>(outcome)
+    });
+
+    let batches = stream::unfold(Some(work), |work| async {
+        let mut work = work?;
+        Some(match timeout(KEEPALIVE, &mut work).await {
+            Ok(Ok(outcome)) => (send(outcome), None),
+            Ok(Err(error)) => (stream::iter([Err(error)]).boxed(), None),
+            Err(_) => (stream::iter([Ok(Progress::Working)]).boxed(), Some(work)),
+        })
+    });
+    Ok(batches.flatten().boxed())
+}
+
+/// Reports `node` if its clock, which stamps its samples, disagrees with that of the query.
+fn clock_warning(node: String, sent: Timestamp, received: Timestamp) -> Option<UnansweredNode> {
+    let difference = Duration::from_millis(sent.as_millis().abs_diff(received.as_millis()));
+    (difference > CLOCK_DIFFERENCE_MAX).then(|| UnansweredNode {
+        node,
+        error: format!(
+            "its clock differs from the asking node's by {} s",
+            difference.as_secs()
+        ),
+        covered_by: Vec::new(),
+    })
+}
+
+async fn combine(
+    task: Task,
+    assignments: Vec<Assignment>,
+    deadline: Instant,
+) -> Result<Outcome, Error> {
+    let mut total = Combination::new(&task.parts, task.budget(deadline));
+    // The requests that it passes on take no such slot, so nodes cannot wait for each other.
+    let _slot = match assignments.len() {
+        0 | 1 => None,
+        _ => Some(task.evaluator.relays.acquire(&task.caller).await),
+    };
+    let groups = assignments.into_iter().map(|one| vec![one]).collect();
+    (task.run(groups, before(deadline, WORK_SHARE), &mut total)).await?;
+    Ok(total.finish())
+}
+
+fn send(outcome: Outcome) -> Stream<Progress> {
+    let Outcome {
+        partials,
+        report,
+        budget,
+    } = outcome;
+    let pieces = partials.into_iter().enumerate().flat_map(|(index, all)| {
+        let pieces = all.into_pieces(PIECE_BYTES).into_iter();
+        pieces.map(move |piece| Progress::Piece(index, piece))
+    });
+    let items = pieces.chain([Progress::Done(report)]).map(move |item| {
+        let _memory = &budget;
+        Ok(item)
+    });
+    stream::iter(items).boxed()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn node_with_another_time_is_reported() {
+        for (lead, is_reported) in [(5.0, false), (7200.0, true), (-7200.0, true)] {
+            let [sent, received] = [1e9, 1e9 + lead].map(Timestamp::from_seconds);
+            let warning = clock_warning("n1".into(), sent, received);
+            assert_eq!(warning.is_some(), is_reported, "{lead}");
+        }
+    }
+
+    #[test]
+    fn answer_may_only_be_about_what_was_assigned() {
+        let id = |number| NodeId([number; 32]);
+        let group = [1, 2].map(|number| Assignment {
+            node: id(number),
+            instances: [format!("n{number}")].into(),
+            holders: Holders::new(),
+            survey: None,
+        });
+        for (instance, failed, is_valid) in [
+            ("n1", 2, true),
+            ("n2", 2, false),
+            ("n3", 2, false),
+            ("", 2, false),
+            ("n1", 3, false),
+        ] {
+            let report = Report {
+                failed: [(id(failed), String::new())].into(),
+                ..Report::default()
+            };
+            let checked = check_authority(&group, &report, [instance.into()].into());
+            assert_eq!(checked.is_ok(), is_valid, "{instance} {failed}");
+        }
+    }
+}

@@ -1,0 +1,4 @@
+//! Writes what this node measures to its store.
+
+pub(crate) mod recorder;
+pub(crate) mod renames;

@@ -1,0 +1,305 @@
+//! Feeds this node's samples, events and top processes to the store.
+
+use crate::store::worker::{Append, Worker};
+use crate::{seconds, timestamp};
+use futures_util::stream::{self, BoxStream, StreamExt};
+use peermon_api::ProcessesResponse;
+use peermon_api::hardware::KERNEL_WARNING;
+use peermon_model::{Metric, Point, Principal, Selector, Unit};
+use peermon_runtime::{Batch, Context, Demand, SeriesSpec, now};
+use peermon_storage::{ProcessList, Store};
+use std::sync::Arc;
+use std::time::Duration;
+use tokio::sync::broadcast::error::RecvError;
+use tokio::sync::watch;
+use tokio::time::{MissedTickBehavior, interval, sleep, timeout};
+
+/// The time between process lists, and between updates of replicas.
+pub(crate) const TICK: Duration = Duration::from_secs(2);
+/// The fact that holds the size of the memory.
+pub(crate) const MEMORY_TOTAL: &str = "mem.total";
+/// The label of [`USER_CPUS`] and [`USER_MEMORY`].
+pub(crate) const USER_LABEL: &str = "user";
+
+pub(crate) static HEARTBEAT: Metric = Metric::gauge(
+    "peermon_history_heartbeat_seconds",
+    Unit::Seconds,
+    "The Unix time, recorded for every second in which the daemon was running.",
+);
+/// Sampled every [`TICK`].
+pub(crate) static USER_CPUS: Metric = Metric::gauge(
+    "peermon_user_cpus",
+    Unit::Count,
+    "CPUs in use by one of the top users.",
+)
+.with_labels(&[USER_LABEL]);
+pub(crate) static USER_MEMORY: Metric = Metric::gauge(
+    "peermon_user_memory_bytes",
+    Unit::Bytes,
+    "Resident memory of one of the top users.",
+)
+.with_labels(&[USER_LABEL]);
+
+/// The host's rates that are not stored, because their counters are. Vitals are always stored.
+const REDUNDANT_RATES: [&str; 19] = [
+    "peermon_cpu_thread_busy_ratio",
+    "peermon_cpu_thread_iowait_ratio",
+    "peermon_cpu_thread_system_ratio",
+    "peermon_disk_read_bytes_per_second",
+    "peermon_disk_reads_per_second",
+    "peermon_disk_write_bytes_per_second",
+    "peermon_disk_writes_per_second",
+    "peermon_infiniband_receive_bytes_per_second",
+    "peermon_infiniband_transmit_bytes_per_second",
+    "peermon_network_drops_per_second",
+    "peermon_network_errors_per_second",
+    "peermon_network_receive_bytes_per_second",
+    "peermon_network_transmit_bytes_per_second",
+    "peermon_procs_forks_per_second",
+    "peermon_procs_interrupts_per_second",
+    "peermon_procs_switches_per_second",
+    "peermon_swap_in_bytes_per_second",
+    "peermon_swap_out_bytes_per_second",
+    "peermon_tcp_retransmits_per_second",
+];
+
+/// Bounds what a crash loses. Shorter intervals write more to the disk.
+const SAVE_INTERVAL: Duration = Duration::from_secs(10);
+/// A save that takes this long is reported in `peermon status`.
+const SAVE_TIMEOUT: Duration = Duration::from_mins(1);
+/// The interval of collectors that otherwise run only on demand. It gives four samples in
+/// Grafana's usual rate window of a minute.
+const DEMAND_INTERVAL: Duration = Duration::from_secs(15);
+/// A pause of more seconds than this between ticks counts as downtime.
+const PAUSE_MAX: i64 = 10;
+/// The series of a user end this long after the user was last among the top ones.
+const SERIES_TTL: Duration = Duration::from_secs(10);
+
+/// Starts recording, and returns a receiver that is notified after each tick and kernel warning.
+pub(crate) fn start(cx: &Context, worker: &Worker) -> watch::Receiver<()> {
+    let (ticks, receiver) = watch::channel(());
+    let batches = stream::unfold(cx.bus.subscribe(), |mut batches| async {
+        Some((batches.recv().await, batches))
+    });
+    let events = stream::unfold(cx.events(), |mut events| async {
+        Some((events.recv().await, events))
+    });
+    // The node may not live until the next tick. The event is queued before the replicas can run.
+    let replicas = ticks.clone();
+    let events = events.inspect(move |event| {
+        if (event.as_ref()).is_ok_and(|event| event.kind == KERNEL_WARNING) {
+            replicas.send_replace(());
+        }
+    });
+    forward(cx, worker, batches.boxed(), |points| Append {
+        points: without_redundant_rates(points),
+        ..Append::default()
+    });
+    forward(cx, worker, events.boxed(), |event| Append {
+        events: vec![Arc::unwrap_or_clone(event)],
+        ..Append::default()
+    });
+
+    let state = (cx.clone(), worker.clone());
+    cx.supervise("history recorder", &state, move |(cx, worker)| {
+        let sampler = Sampler {
+            cx,
+            producer: Principal::Daemon,
+            previous: 0,
+        };
+        sampler.run(worker, ticks.clone())
+    });
+    cx.supervise("history saver", &state, |(cx, worker)| {
+        save_periodically(cx, worker)
+    });
+
+    let worker = worker.clone();
+    cx.on_shutdown(async move {
+        // The second save includes what was published while the first one waited for the disk.
+        let mut saved = Ok(());
+        for _ in 0..2 {
+            tokio::task::yield_now().await;
+            saved = worker.save().await;
+            worker.run(Store::sync).await.ok();
+        }
+        if saved.is_err() && worker.is_enabled() {
+            tracing::error!(
+                "the samples since the last successful save are lost, unless another node has a \
+                 copy; check the free space and permissions of the history directory"
+            );
+        }
+    });
+    receiver
+}
+
+fn forward<T: Send + 'static>(
+    cx: &Context,
+    worker: &Worker,
+    receiver: BoxStream<'static, Result<T, RecvError>>,
+    convert: fn(T) -> Append,
+) {
+    // A restarted task continues with the same receiver, so that it misses nothing.
+    let receiver = Arc::new(tokio::sync::Mutex::new(receiver));
+    let state = (cx.clone(), worker.clone(), receiver);
+    cx.supervise(
+        "history recorder",
+        &state,
+        move |(cx, worker, receiver)| async move {
+            let mut receiver = receiver.lock().await;
+            while let Some(received) = receiver.next().await {
+                match received {
+                    Ok(item) => worker.append(convert(item)),
+                    Err(RecvError::Lagged(count)) => cx.count("history.dropped.lagged", count),
+                    Err(RecvError::Closed) => return,
+                }
+            }
+        },
+    );
+}
+
+fn without_redundant_rates(points: Batch) -> Batch {
+    let is_redundant = |point: &Point| {
+        point.series.is_from_host() && REDUNDANT_RATES.contains(&point.series.key.metric.as_str())
+    };
+    if !points.iter().any(is_redundant) {
+        return points;
+    }
+    let kept = points.iter().filter(|point| !is_redundant(point));
+    kept.cloned().collect()
+}
+
+async fn save_periodically(cx: Context, worker: Worker) {
+    loop {
+        sleep(SAVE_INTERVAL).await;
+        if timeout(SAVE_TIMEOUT, worker.save()).await.is_err() {
+            let problem = "saving has taken more than a minute; check the disk";
+            cx.set_problem("history", Some(problem.into()));
+        }
+    }
+}
+
+/// Publishes the heartbeat and the usage by user, and records the top processes.
+struct Sampler {
+    cx: Context,
+    producer: Principal,
+    /// The time of the previous tick.
+    previous: i64,
+}
+
+impl Sampler {
+    async fn run(mut self, worker: Worker, ticks: watch::Sender<()>) {
+        let selectors = vec![Selector::all()];
+        let _demand = self.cx.bus.demand(Demand {
+            selectors,
+            interval: DEMAND_INTERVAL,
+        });
+        let mut timer = interval(TICK);
+        timer.set_missed_tick_behavior(MissedTickBehavior::Skip);
+        loop {
+            timer.tick().await;
+            worker.append(self.sample(seconds(now())));
+            // Let the published samples reach the queue before replicas read the store.
+            tokio::task::yield_now().await;
+            ticks.send_replace(());
+            // Empty the queue, which fills quickly while someone watches at a high rate.
+            timeout(TICK, worker.run(|_| Ok(()))).await.ok();
+        }
+    }
+
+    fn sample(&mut self, time: i64) -> Append {
+        let previous = std::mem::replace(&mut self.previous, time);
+        let first = if (0..=PAUSE_MAX).contains(&(time - previous)) {
+            previous + 1
+        } else {
+            time
+        };
+        let mut points = Vec::new();
+        for second in first..=time {
+            points.extend(self.point(&HEARTBEAT, &[], second, second as f64));
+        }
+
+        let usage = self.processes();
+        for user in usage.iter().flat_map(|usage| &usage.users) {
+            points.extend(self.point(&USER_CPUS, &[&user.user], time, user.cpus));
+            points.extend(self.point(&USER_MEMORY, &[&user.user], time, user.mem as f64));
+        }
+        self.cx.bus.publish(points);
+
+        let lists = usage.iter().map(|usage| ProcessList::new(time, usage));
+        Append {
+            processes: lists.collect(),
+            ..Append::default()
+        }
+    }
+
+    /// Returns the top processes without insignificant digits, which would not compress.
+    fn processes(&self) -> Option<ProcessesResponse> {
+        let samples = self.cx.host.samples()?;
+        let usage = samples.usage.as_deref()?;
+        let gpus = samples.gpu_usage.as_deref();
+        let mut usage = ProcessesResponse::new(self.cx.host.name(), Some(usage), gpus, 0.0);
+
+        let thousandths = |value: f64| (value * 1e3).round() / 1e3;
+        for process in &mut usage.processes {
+            process.cpus = process.cpus.map(thousandths);
+            process.age_seconds = process.age_seconds.round();
+            for value in [
+                &mut process.read,
+                &mut process.written,
+                &mut process.running_seconds,
+            ] {
+                *value = value.map(f64::round);
+            }
+        }
+        for user in &mut usage.users {
+            user.cpus = thousandths(user.cpus);
+            user.read = user.read.map(f64::round);
+            user.written = user.written.map(f64::round);
+        }
+        Some(usage)
+    }
+
+    /// Returns a sample at the Unix second `time`. A whole second compresses better.
+    fn point(&self, metric: &Metric, labels: &[&str], time: i64, value: f64) -> Option<Point> {
+        let spec = SeriesSpec::of(metric, &self.cx.host.name(), labels, SERIES_TTL);
+        let Ok(series) = self.cx.bus.register(&self.producer, spec) else {
+            self.cx.count("history.dropped.refused", 1);
+            return None;
+        };
+        Some(Point {
+            series,
+            time: timestamp(time),
+            value,
+        })
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use peermon_model::{Kind, Series, SeriesId, SeriesKey};
+
+    #[test]
+    fn only_the_redundant_rates_of_the_host_are_left_out() {
+        let point = |kind, metric: &str| Point {
+            series: Arc::new(Series {
+                id: SeriesId(0),
+                key: SeriesKey::new("n1", metric),
+                unit: Unit::PerSecond,
+                kind: Kind::Gauge,
+                producer: Some(kind),
+            }),
+            time: timestamp(1),
+            value: 1.0,
+        };
+        let points = [
+            point(Principal::Host, "peermon_procs_forks_per_second"),
+            point(Principal::Host, "peermon_net_rx_bytes_per_second"),
+            point(
+                Principal::Source("app".into()),
+                "peermon_procs_forks_per_second",
+            ),
+        ];
+        assert_eq!(*without_redundant_rates(points.clone().into()), points[1..]);
+    }
+}
