@@ -8,7 +8,10 @@ use peermon_timeseries::{Bucket, Buffer, chunk};
 
 pub(crate) const CHUNK: Target = Target {
     name: "history-chunk",
-    run: |input| chunk::decode(input, |_| {}),
+    run: |input| {
+        chunk::SampleDecoder::default().decode(input, &(0..=100), &mut Vec::new());
+        chunk::decode(input, |_| {})
+    },
     seeds: || {
         let regular = (0..30).map(|i| Bucket::sample(i, 0.25));
         let irregular = (0..30).map(|i| Bucket::sample(i * i, (i as f64).sqrt()));

@@ -4,6 +4,7 @@
 //! together, so a query reads either a block or its children and never counts a sample twice.
 
 use crate::error::Result;
+use peermon_timeseries::chunk::SampleDecoder;
 use peermon_timeseries::{Bucket, chunk};
 use rusqlite::types::Null;
 use rusqlite::{Connection, OptionalExtension, params};
@@ -253,6 +254,24 @@ impl Blocks {
             {
                 self.damaged.set(self.damaged.get() + 1);
             }
+        }
+        Ok(())
+    }
+
+    /// Appends the samples that one series has at `times` in a block of samples.
+    pub(crate) fn read_samples(
+        &self,
+        db: &Connection,
+        block: &Block,
+        decoder: &mut SampleDecoder,
+        series: u32,
+        times: &RangeInclusive<i64>,
+        samples: &mut Vec<(i64, f64)>,
+    ) -> Result<()> {
+        if let Some(data) = self.chunk(db, block, series)?
+            && decoder.decode(&data, times, samples).is_none()
+        {
+            self.damaged.set(self.damaged.get() + 1);
         }
         Ok(())
     }

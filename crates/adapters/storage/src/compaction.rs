@@ -10,7 +10,6 @@ use crate::head::Head;
 use crate::journal::Table;
 use crate::store::Store;
 use crate::{catalog, database};
-use peermon_model::Kind;
 use peermon_timeseries::{Bucket, Mode, Resampler, chunk};
 use rusqlite::Connection;
 use std::collections::{BTreeSet, VecDeque};
@@ -423,10 +422,8 @@ impl Writer {
         head: Option<&Head>,
         number: u32,
     ) -> Result<Vec<Bucket>> {
-        let mode = match catalog::kind(db, number)? {
-            Some(Kind::Counter) => Mode::Counter,
-            Some(Kind::Gauge) => Mode::Gauge,
-            None => return Ok(Vec::new()),
+        let Some(kind) = catalog::kind(db, number)? else {
+            return Ok(Vec::new());
         };
         if let Some(head) = head {
             let mut samples = Vec::new();
@@ -434,7 +431,7 @@ impl Writer {
             return Ok(samples);
         }
 
-        let mut resampler = Resampler::new(mode, self.block.width, 0..i64::MAX);
+        let mut resampler = Resampler::new(Mode::Rollup(kind), self.block.width, 0..i64::MAX);
         blocks.scan(db, &self.sources, number, |bucket| resampler.push(bucket))?;
         Ok(resampler.finish())
     }
@@ -444,7 +441,7 @@ impl Writer {
             return;
         }
         for bucket in buckets {
-            self.block.first = self.block.first.min(bucket.time);
+            self.block.first = self.block.first.min(bucket.first_time);
             self.block.last = self.block.last.max(bucket.time);
         }
         let data = chunk::encode(buckets);

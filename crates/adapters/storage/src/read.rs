@@ -20,7 +20,7 @@ use std::time::{Duration, Instant};
 const RATE_LOOKBACK: i64 = 3_600_000;
 /// A page ends with the series that takes it beyond this size.
 const PAGE_BYTES: usize = 256 << 10;
-/// Buckets of one series, which take 16 MB. The default retention keeps fewer.
+/// Buckets of one series, which take 29 MB. The default retention keeps fewer.
 const SERIES_POINTS_MAX: usize = 400_000;
 /// Series that are loaded from the catalogue together.
 const BATCH_SERIES: usize = 64;
@@ -87,10 +87,8 @@ impl SeriesData {
     pub fn samples(&self) -> impl Iterator<Item = (Timestamp, f64)> {
         self.buckets.iter().map(|bucket| {
             let value = match self.series.kind {
-                // Dividing would turn an end marker into an ordinary NaN.
-                _ if bucket.count == 1 => bucket.sum,
-                Kind::Counter => bucket.max,
-                Kind::Gauge => bucket.mean(),
+                Kind::Gauge if bucket.count > 1 => bucket.mean(),
+                _ => bucket.last,
             };
             (Timestamp::from_millis(bucket.time), value)
         })

@@ -15,6 +15,7 @@
 //! ```
 
 mod backoff;
+mod bucket;
 mod claim;
 pub mod columns;
 mod contention;
@@ -49,6 +50,7 @@ pub mod vitals;
 mod zone;
 
 pub use backoff::Backoff;
+pub use bucket::Bucket;
 pub use claim::{ClaimEntry, Resources};
 pub use contention::{Contention, ContentionCodes};
 pub use escaping::Escaping;

@@ -80,6 +80,16 @@ impl Buffer {
         (!self.bytes.is_empty()).then_some((self.end.time, f64::from_bits(self.end.bits)))
     }
 
+    /// Returns the memory of the encoded samples, in bytes.
+    pub fn memory_bytes(&self) -> usize {
+        self.bytes.capacity()
+    }
+
+    /// Frees the space that is reserved for further samples.
+    pub fn shrink_to_fit(&mut self) {
+        self.bytes.shrink_to_fit();
+    }
+
     /// Returns the bytes added since [`Buffer::mark_saved`].
     pub fn unsaved(&self) -> &[u8] {
         &self.bytes[self.saved as usize..]

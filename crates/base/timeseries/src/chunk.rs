@@ -1,10 +1,16 @@
 //! Lossless compression of a finished sequence of buckets, column by column.
+//!
+//! Every chunk has the time and the last value of each bucket, which is all that samples need. A
+//! chunk of rollups adds numbered columns. One is left out if the others predict all its values,
+//! and a reader skips numbers that it does not know.
 
 use crate::Bucket;
 use pco::ChunkConfig;
 use pco::data_types::Number;
 use pco::standalone::{DecompressorItem, FileDecompressor, simple_compress};
 use serde::{Deserialize, Serialize};
+use std::borrow::Cow;
+use std::ops::RangeInclusive;
 
 /// Up to this many runs take less space than pco's header and tables.
 const RUNS_MAX: usize = 16;
@@ -13,74 +19,226 @@ const DECIMALS: [u8; 5] = [0, 2, 3, 6, 9];
 /// Bounds what a few bytes can expand to. An hour of samples has 3,600 buckets.
 const BUCKETS_MAX: usize = 1 << 20;
 
+/// The number of the column of counts. The others have a row only where the count is not 1.
+const COUNTS: u8 = 0;
+/// The number of the column of milliseconds from the first sample to the last.
+const SPANS: u8 = 1;
+
+/// The values of a rollup besides its last. A prediction may use the columns before its own.
+const VALUE_COLUMNS: [ValueColumn; 5] = [
+    ValueColumn {
+        number: 2,
+        field: |b| &mut b.first,
+        predict: |b| b.last,
+    },
+    ValueColumn {
+        number: 3,
+        field: |b| &mut b.min,
+        predict: |b| if b.first < b.last { b.first } else { b.last },
+    },
+    ValueColumn {
+        number: 4,
+        field: |b| &mut b.max,
+        predict: |b| if b.first > b.last { b.first } else { b.last },
+    },
+    ValueColumn {
+        number: 5,
+        field: |b| &mut b.sum,
+        predict: linear_sum,
+    },
+    ValueColumn {
+        number: 6,
+        field: |b| &mut b.reset_sum,
+        predict: |b| if b.first > b.last { b.first } else { 0.0 },
+    },
+];
+
+struct ValueColumn {
+    number: u8,
+    field: fn(&mut Bucket) -> &mut f64,
+    predict: fn(&Bucket) -> f64,
+}
+
 #[derive(Serialize, Deserialize)]
-struct Chunk {
-    times: Integers,
-    sums: Floats,
-    /// The counts, minima and maxima. Absent if every bucket is a single sample.
-    summaries: Option<(Integers, Floats, Floats)>,
+struct Chunk<'a> {
+    #[serde(borrow)]
+    times: Integers<'a>,
+    #[serde(borrow)]
+    values: Floats<'a>,
+    #[serde(borrow)]
+    layout: Layout<'a>,
+}
+
+#[derive(Serialize, Deserialize)]
+enum Layout<'a> {
+    Samples,
+    /// Rollups without their first and last value. They cannot be read.
+    Obsolete,
+    Rollups(#[serde(borrow)] Vec<Column<'a>>),
+}
+
+/// Encoded [`Integers`] or [`Floats`]. Their length precedes them, so they can be skipped.
+#[derive(Serialize, Deserialize)]
+struct Column<'a> {
+    number: u8,
+    #[serde(borrow)]
+    data: Cow<'a, [u8]>,
 }
 
 /// Compresses buckets.
 pub fn encode(buckets: &[Bucket]) -> Vec<u8> {
-    let integers = |field: fn(&Bucket) -> i64| {
-        Integers::encode(&buckets.iter().map(field).collect::<Vec<_>>())
-    };
-    let floats =
-        |field: fn(&Bucket) -> f64| Floats::encode(&buckets.iter().map(field).collect::<Vec<_>>());
-
-    let is_rollup = buckets.iter().any(|bucket| bucket.count != 1);
     let chunk = Chunk {
-        times: integers(|b| b.time),
-        sums: floats(|b| b.sum),
-        summaries: is_rollup.then(|| {
-            (
-                integers(|b| b.count as i64),
-                floats(|b| b.min),
-                floats(|b| b.max),
-            )
-        }),
+        times: Integers::encode(&Vec::from_iter(buckets.iter().map(|b| b.time))),
+        values: Floats::encode(&Vec::from_iter(buckets.iter().map(|b| b.last))),
+        layout: match buckets.iter().all(|bucket| bucket.count == 1) {
+            true => Layout::Samples,
+            false => Layout::Rollups(encode_columns(buckets)),
+        },
     };
     postcard::to_stdvec(&chunk).expect("chunks are serialisable")
 }
 
+/// Returns the sum that a rollup has if its values change evenly. Such sums take no space.
+pub fn linear_sum(bucket: &Bucket) -> f64 {
+    (bucket.first + bucket.last) / 2.0 * bucket.count as f64
+}
+
+fn encode_columns(buckets: &[Bucket]) -> Vec<Column<'static>> {
+    let counts = Vec::from_iter(buckets.iter().map(|b| b.count as i64));
+    let mut rollups = Vec::from_iter(buckets.iter().copied().filter(|b| b.count != 1));
+    let spans = Vec::from_iter(rollups.iter().map(|b| b.time.wrapping_sub(b.first_time)));
+    let mut columns = vec![
+        Column::new(COUNTS, &Integers::encode(&counts)),
+        Column::new(SPANS, &Integers::encode(&spans)),
+    ];
+
+    for column in VALUE_COLUMNS {
+        let values = Vec::from_iter(rollups.iter_mut().map(|b| *(column.field)(b)));
+        let predictions = rollups.iter().map(|b| (column.predict)(b).to_bits());
+        if !predictions.eq(values.iter().map(|value| value.to_bits())) {
+            columns.push(Column::new(column.number, &Floats::encode(&values)));
+        }
+    }
+    columns
+}
+
 /// Visits the buckets of a chunk. Returns `None` if it is malformed or has over a million buckets.
 pub fn decode(bytes: &[u8], mut visit: impl FnMut(Bucket)) -> Option<()> {
-    let chunk: Chunk = postcard::from_bytes(bytes).ok()?;
-    let rows = chunk.times.decode()?.into_iter().zip(chunk.sums.decode()?);
-    let Some((counts, minima, maxima)) = chunk.summaries else {
-        rows.for_each(|(time, value)| visit(Bucket::sample(time, value)));
-        return Some(());
+    let chunk: Chunk<'_> = postcard::from_bytes(bytes).ok()?;
+    let times = chunk.times.decode()?;
+    let values = chunk.values.decode()?;
+    let samples = times.into_iter().zip(values);
+    let mut samples = samples.map(|(time, value)| Bucket::sample(time, value));
+    let columns = match chunk.layout {
+        Layout::Samples => {
+            samples.for_each(visit);
+            return Some(());
+        }
+        Layout::Obsolete => return None,
+        Layout::Rollups(columns) => columns,
     };
 
-    let extremes = minima.decode()?.into_iter().zip(maxima.decode()?);
-    for (((time, sum), count), (min, max)) in rows.zip(counts.decode()?).zip(extremes) {
-        visit(Bucket {
-            time,
-            min,
-            max,
-            sum,
-            count: count as u64,
+    let integers = |number| find(&columns, number)?.parse::<Integers<'_>>()?.decode();
+    let mut spans = integers(SPANS)?.into_iter();
+    let mut stored = Vec::new();
+    for column in VALUE_COLUMNS {
+        stored.push(match find(&columns, column.number) {
+            Some(found) => Some(found.parse::<Floats<'_>>()?.decode()?.into_iter()),
+            None => None,
         });
+    }
+
+    for count in integers(COUNTS)? {
+        let mut bucket = samples.next()?;
+        if count != 1 {
+            bucket.count = count as u64;
+            bucket.first_time = bucket.time.wrapping_sub(spans.next()?);
+            for (column, values) in VALUE_COLUMNS.iter().zip(&mut stored) {
+                *(column.field)(&mut bucket) = match values {
+                    Some(values) => values.next()?,
+                    None => (column.predict)(&bucket),
+                };
+            }
+        }
+        visit(bucket);
     }
     Some(())
 }
 
+/// Decodes chunks of samples. It keeps the last column of times, which the series of a block share.
+#[derive(Default, Debug)]
+pub struct SampleDecoder {
+    encoded_times: Vec<u8>,
+    times: Vec<i64>,
+}
+
+impl SampleDecoder {
+    /// Appends the times and values of the samples in `range` to `samples`. Returns `None` if the
+    /// chunk is malformed or has rollups.
+    pub fn decode(
+        &mut self,
+        bytes: &[u8],
+        range: &RangeInclusive<i64>,
+        samples: &mut Vec<(i64, f64)>,
+    ) -> Option<()> {
+        let (times, rest) = postcard::take_from_bytes::<Integers<'_>>(bytes).ok()?;
+        let (values, Layout::Samples) = postcard::from_bytes::<(Floats<'_>, _)>(rest).ok()? else {
+            return None;
+        };
+        let encoded_times = &bytes[..bytes.len() - rest.len()];
+        if self.encoded_times != encoded_times {
+            self.times = times.decode()?;
+            encoded_times.clone_into(&mut self.encoded_times);
+        }
+
+        let is_wanted = |time: &i64| range.contains(time);
+        let wanted = self.times.iter().filter(|time| is_wanted(time)).count();
+        if wanted == 0 {
+            return Some(());
+        }
+        let rows = self.times.iter().copied().zip(values.decode()?);
+        if wanted == self.times.len() {
+            samples.extend(rows);
+        } else {
+            samples.extend(rows.filter(|(time, _)| is_wanted(time)));
+        }
+        Some(())
+    }
+}
+
+fn find<'a>(columns: &'a [Column<'a>], number: u8) -> Option<&'a Column<'a>> {
+    columns.iter().find(|column| column.number == number)
+}
+
+impl Column<'_> {
+    fn new(number: u8, values: &impl Serialize) -> Column<'static> {
+        let data = postcard::to_stdvec(values).expect("columns are serialisable");
+        Column {
+            number,
+            data: data.into(),
+        }
+    }
+
+    fn parse<'a, T: Deserialize<'a>>(&'a self) -> Option<T> {
+        postcard::from_bytes(&self.data).ok()
+    }
+}
+
 /// Splits a chunk after its column of times. The first part is empty if the chunk is malformed.
 pub fn split_times(bytes: &[u8]) -> (&[u8], &[u8]) {
-    let rest = postcard::take_from_bytes::<Integers>(bytes).map_or(bytes, |(_, rest)| rest);
+    let rest = postcard::take_from_bytes::<Integers<'_>>(bytes).map_or(bytes, |(_, rest)| rest);
     bytes.split_at(bytes.len() - rest.len())
 }
 
 #[derive(Serialize, Deserialize)]
-enum Integers {
+enum Integers<'a> {
     /// Differences between consecutive values, each with its number of repeats.
     Runs(Vec<(i64, u32)>),
-    Pco(Vec<u8>),
+    Pco(#[serde(borrow)] Cow<'a, [u8]>),
 }
 
-impl Integers {
-    fn encode(values: &[i64]) -> Integers {
+impl Integers<'_> {
+    fn encode(values: &[i64]) -> Integers<'static> {
         let mut runs: Vec<(i64, u32)> = Vec::new();
         let mut previous = 0;
         for &value in values {
@@ -90,7 +248,7 @@ impl Integers {
                 _ => runs.push((difference, 1)),
             }
             if runs.len() > RUNS_MAX {
-                return Integers::Pco(compress(values));
+                return Integers::Pco(compress(values).into());
             }
             previous = value;
         }
@@ -119,14 +277,14 @@ impl Integers {
 }
 
 #[derive(Serialize, Deserialize)]
-enum Floats {
+enum Floats<'a> {
     /// The number of decimal places, and the values without their decimal point.
-    Decimal(u8, Integers),
-    Pco(Vec<u8>),
+    Decimal(u8, #[serde(borrow)] Integers<'a>),
+    Pco(#[serde(borrow)] Cow<'a, [u8]>),
 }
 
-impl Floats {
-    fn encode(values: &[f64]) -> Floats {
+impl Floats<'_> {
+    fn encode(values: &[f64]) -> Floats<'static> {
         for decimals in DECIMALS {
             let scale = 10u64.pow(decimals.into()) as f64;
             let exact = |value: &f64| {
@@ -138,7 +296,7 @@ impl Floats {
                 return Floats::Decimal(decimals, Integers::encode(&scaled));
             }
         }
-        Floats::Pco(compress(values))
+        Floats::Pco(compress(values).into())
     }
 
     fn decode(&self) -> Option<Vec<f64>> {
@@ -180,23 +338,67 @@ fn decompress<T: Number>(bytes: &[u8]) -> Option<Vec<T>> {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::{Mode, Resampler};
+    use peermon_model::Kind;
     use peermon_model::float::STALE;
     use proptest::prelude::*;
+
+    fn decoded(bytes: &[u8]) -> Option<Vec<Bucket>> {
+        let mut buckets = Vec::new();
+        decode(bytes, |bucket| buckets.push(bucket))?;
+        Some(buckets)
+    }
+
+    fn minutes(value: impl Fn(i64) -> f64) -> Vec<Bucket> {
+        let mut resampler = Resampler::new(Mode::Rollup(Kind::Gauge), 60_000, 0..i64::MAX);
+        (0..3600).for_each(|second| resampler.push(Bucket::sample(second * 1000, value(second))));
+        resampler.finish()
+    }
 
     proptest! {
         #[test]
         fn chunks_are_lossless(
-            rows in prop::collection::vec((any::<i64>(), any::<f64>(), any::<i32>()), 0..40),
-            count in 1..3u64,
+            rows in prop::collection::vec((any::<[i64; 2]>(), any::<[f64; 6]>(), 1..3u64), 0..40),
         ) {
-            let buckets: Vec<_> = rows.into_iter().map(|(time, sum, ticks)| match count {
-                1 => Bucket::sample(time, sum),
-                _ => Bucket { time, sum, count, min: f64::from(ticks) / 100.0, max: 1e19 },
-            }).collect();
+            let mut buckets = Vec::new();
+            for ([first_time, time], [first, last, min, max, sum, reset_sum], count) in rows {
+                buckets.push(match count {
+                    1 => Bucket::sample(time, last),
+                    _ => Bucket { first_time, time, first, last, min, max, sum, count, reset_sum },
+                });
+            }
+            prop_assert_eq!(decoded(&encode(&buckets)), Some(buckets));
+        }
+    }
 
-            let mut decoded = Vec::new();
-            decode(&encode(&buckets), |bucket| decoded.push(bucket));
-            prop_assert_eq!(decoded, buckets);
+    #[test]
+    fn predictable_columns_are_left_out() {
+        for (buckets, expected) in [
+            (minutes(|_| 7.0), vec![0, 1]),
+            (minutes(|second| (second * second) as f64), vec![0, 1, 2, 5]),
+            (minutes(|second| (second % 7) as f64), Vec::from_iter(0..7)),
+        ] {
+            let numbers = encode_columns(&buckets).into_iter().map(|c| c.number);
+            assert_eq!(Vec::from_iter(numbers), expected);
+            assert_eq!(decoded(&encode(&buckets)), Some(buckets));
+        }
+    }
+
+    #[test]
+    fn unknown_column_is_skipped_and_obsolete_rollups_are_refused() {
+        let buckets = minutes(|_| 7.0);
+        let bytes = encode(&buckets);
+        let mut chunk: Chunk<'_> = postcard::from_bytes(&bytes).expect("a chunk");
+        let mut columns = encode_columns(&buckets);
+        columns.insert(0, Column::new(99, &"anything"));
+
+        for (layout, expected) in [
+            (Layout::Rollups(columns), Some(buckets)),
+            (Layout::Obsolete, None),
+        ] {
+            chunk.layout = layout;
+            let changed = postcard::to_stdvec(&chunk).expect("a chunk");
+            assert_eq!(decoded(&changed), expected);
         }
     }
 

@@ -6,11 +6,18 @@
 
 mod buffer;
 pub mod chunk;
+mod order;
 mod resample;
 mod throttle;
 mod trend;
 
 pub use buffer::Buffer;
-pub use resample::{Bucket, Mode, Resampler, union};
+pub use order::{next_time, sort_samples};
+pub use peermon_model::Bucket;
+pub use resample::{Mode, Resampler, union};
 pub use throttle::Throttle;
 pub use trend::Trend;
+
+/// How long a sample stays the value of its series, in milliseconds, as in Prometheus. A longer
+/// time without samples is a gap.
+pub const LOOKBACK: i64 = 300_000;

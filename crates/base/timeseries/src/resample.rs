@@ -1,74 +1,12 @@
 //! Summarises samples in steps that start at multiples of their width.
 
-use peermon_model::float::is_stale;
-use serde::{Deserialize, Serialize};
+use crate::LOOKBACK;
+use peermon_model::{Bucket, Kind};
 use std::cmp::Reverse;
 use std::ops::Range;
 
-/// A summary of one or more samples, or an end marker.
-///
-/// It includes NaN and infinite samples only if there are no others.
-#[derive(Clone, Copy, PartialEq, Debug, Serialize, Deserialize)]
-pub struct Bucket {
-    /// The time of the newest sample, in Unix milliseconds.
-    pub time: i64,
-    /// The lowest value.
-    pub min: f64,
-    /// The highest value.
-    pub max: f64,
-    /// The sum of the values. For a rate, 1,000 times the counter's increase.
-    pub sum: f64,
-    /// The number of samples. For a rate, the milliseconds covered.
-    pub count: u64,
-}
-
-impl Bucket {
-    /// Creates the bucket of a single sample.
-    pub fn sample(time: i64, value: f64) -> Bucket {
-        Bucket {
-            time,
-            min: value,
-            max: value,
-            sum: value,
-            count: 1,
-        }
-    }
-
-    /// Returns the mean value.
-    pub fn mean(&self) -> f64 {
-        self.sum / self.count as f64
-    }
-
-    /// Returns whether the samples are finite. Their sum can still overflow.
-    pub fn is_finite(&self) -> bool {
-        self.min.is_finite()
-    }
-
-    /// Returns whether this is the marker that ends a series.
-    pub fn is_end(&self) -> bool {
-        is_stale(self.sum)
-    }
-
-    /// Adds the samples of `other`. Neither may be an end marker.
-    pub fn merge(&mut self, other: &Bucket) {
-        match (self.is_finite(), other.is_finite()) {
-            (true, false) => return,
-            (false, true) => {
-                *self = *other;
-                return;
-            }
-            (true, true) => self.sum += other.sum,
-            // Infinities of both signs add up to NaN, but a measured NaN must not hide one.
-            (false, false) if self.min.is_nan() => self.sum = other.sum,
-            (false, false) if other.min.is_nan() => {}
-            (false, false) => self.sum += other.sum,
-        }
-        self.time = self.time.max(other.time);
-        self.min = self.min.min(other.min);
-        self.max = self.max.max(other.max);
-        self.count = self.count.saturating_add(other.count);
-    }
-}
+/// A pause up to this long never splits a rollup, which bounds their number for a bursty series.
+const PAUSE_MAX: i64 = 60_000;
 
 /// What a [`Resampler`] produces.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -77,9 +15,10 @@ pub enum Mode {
     Raw,
     /// One summary per step. End markers are omitted.
     Gauge,
-    /// One summary per step and another after each reset. End markers, and the first sample of a
-    /// series, stay separate. The result therefore has the same increases as the input.
-    Counter,
+    /// Rollups that can replace the samples: one per step, and another after each gap, end marker
+    /// and step of the clock, and where values begin or cease to be finite. End markers are kept.
+    /// A declared counter also starts another at each reset.
+    Rollup(Kind),
     /// One summary per step of a counter's rate per second. A decrease is a reset to zero. No rate
     /// spans an end marker, and samples that are not finite count as themselves.
     Rate,
@@ -119,27 +58,20 @@ impl Resampler {
             Mode::Raw => self.add_separately(bucket),
             Mode::Gauge if bucket.is_end() => {}
             Mode::Gauge => self.add(bucket),
-            Mode::Counter | Mode::Rate if bucket.is_end() => {
-                self.previous = None;
-                if self.mode == Mode::Counter {
-                    self.add_separately(bucket);
+            Mode::Rollup(kind) => {
+                if (self.output.last()).is_some_and(|last| !continues(last, &bucket, kind)) {
+                    self.window = 0..0;
                 }
+                self.add(bucket);
             }
-            Mode::Counter | Mode::Rate if !bucket.is_finite() => self.add(bucket),
-            Mode::Counter => match self.previous.replace(bucket) {
-                None => self.add_separately(bucket),
-                Some(previous) => {
-                    if bucket.min < previous.max {
-                        self.window = 0..0;
-                    }
-                    self.add(bucket);
-                }
-            },
+            Mode::Rate if bucket.is_end() => self.previous = None,
+            Mode::Rate if !bucket.is_finite() => self.add(bucket),
             Mode::Rate => {
-                if let Some(previous) = self.previous.replace(bucket)
-                    && previous.time < bucket.time
-                {
-                    self.add(rate(&previous, &bucket));
+                let previous = self.previous.replace(bucket);
+                let previous = previous.filter(|previous| previous.time < bucket.time);
+                let base = previous.unwrap_or(Bucket::sample(bucket.first_time, bucket.first));
+                if base.time < bucket.time {
+                    self.add(rate(&base, &bucket));
                 }
             }
         }
@@ -173,10 +105,11 @@ impl Resampler {
         self.output.len()
     }
 
-    /// Returns the result, oldest first. [`Mode::Counter`] keeps the order of measurement instead,
+    /// Returns the result, oldest first. [`Mode::Rollup`] keeps the order of measurement instead,
     /// because sorting samples from before and after a clock step would create false resets.
     pub fn finish(mut self) -> Vec<Bucket> {
-        if self.mode == Mode::Counter || self.output.is_sorted_by(|a, b| a.time < b.time) {
+        let is_rollup = matches!(self.mode, Mode::Rollup(_));
+        if is_rollup || self.output.is_sorted_by(|a, b| a.time < b.time) {
             return self.output;
         }
 
@@ -202,13 +135,33 @@ pub fn union(buckets: &mut Vec<Bucket>, copy: Vec<Bucket>, step: i64) {
     buckets.dedup_by_key(|bucket| index(bucket));
 }
 
+/// Returns whether `next` may join the rollup before it.
+#[inline]
+fn continues(rollup: &Bucket, next: &Bucket, kind: Kind) -> bool {
+    let pause = next.first_time.saturating_sub(rollup.time);
+    let is_reset = kind == Kind::Counter && next.first < rollup.last;
+    pause > 0
+        && !is_gap(pause, rollup, next)
+        && !is_reset
+        && !rollup.is_end()
+        && !next.is_end()
+        && rollup.is_finite() == next.is_finite()
+}
+
+/// Returns whether the series had no value during a pause, or missed at least two samples.
+#[inline]
+fn is_gap(pause: i64, before: &Bucket, after: &Bucket) -> bool {
+    if pause <= PAUSE_MAX {
+        return false;
+    }
+    let interval = before.interval().max(after.interval());
+    pause >= LOOKBACK || interval.is_some_and(|interval| pause * 2 / 5 > interval)
+}
+
 fn rate(previous: &Bucket, next: &Bucket) -> Bucket {
-    let base = if next.min < previous.max {
-        0.0
-    } else {
-        previous.max
-    };
-    let sum = (next.max - base) * 1000.0;
+    let is_reset = next.first < previous.last;
+    let base = if is_reset { 0.0 } else { previous.last };
+    let sum = (next.last - base + next.reset_sum) * 1000.0;
     let count = next.time.abs_diff(previous.time);
     Bucket {
         sum,
@@ -243,9 +196,29 @@ mod tests {
     #[test]
     fn rates_survive_a_reset_inside_a_rollup() {
         let counter = samples(&[(50, 10.0), (60, 30.0), (70, 20.0), (80, 40.0), (130, 90.0)]);
-        let rollup = resample(Mode::Counter, 60, &counter);
-        for input in [counter, rollup] {
+        let rollups = [Kind::Counter, Kind::Gauge].map(|k| resample(Mode::Rollup(k), 60, &counter));
+        for input in rollups.into_iter().chain([counter]) {
             assert_eq!(means(&resample(Mode::Rate, 60, &input)), [2.0, 1.0]);
+        }
+    }
+
+    #[test]
+    fn rollups_are_split_at_gaps_and_ends() {
+        let ones = |seconds: &[i64]| Vec::from_iter(seconds.iter().map(|second| (*second, 1.0)));
+        for (points, expected) in [
+            (ones(&[0, 60, 180, 240]), vec![(0, 240)]),
+            (ones(&[0, 10, 100, 110]), vec![(0, 10), (100, 110)]),
+            (ones(&[0, 900]), vec![(0, 0), (900, 900)]),
+            (ones(&[20, 30, 10, 40]), vec![(20, 30), (10, 40)]),
+            (
+                vec![(0, 1.0), (1, STALE), (2, 1.0), (3, 1.0), (4, f64::NAN)],
+                vec![(0, 0), (1, 1), (2, 3), (4, 4)],
+            ),
+        ] {
+            let mode = Mode::Rollup(Kind::Gauge);
+            let hours = resample(mode, 3600, &resample(mode, 60, &samples(&points)));
+            let spans = hours.iter().map(|b| (b.first_time / 1000, b.time / 1000));
+            assert_eq!(Vec::from_iter(spans), expected);
         }
     }
 
@@ -253,7 +226,7 @@ mod tests {
     fn steady_counter_with_jitter_has_a_steady_rate() {
         let times = (0..7200).map(|second| second * 1000 + second * 7919 % 900);
         let counter: Vec<_> = times.map(|t| Bucket::sample(t, t as f64)).collect();
-        let rollup = resample(Mode::Counter, 60, &counter);
+        let rollup = resample(Mode::Rollup(Kind::Counter), 60, &counter);
         for (input, step) in [(&counter, 1), (&counter, 7), (&rollup, 60), (&rollup, 3600)] {
             let rates = resample(Mode::Rate, step, input);
             assert!(!rates.is_empty());
@@ -296,7 +269,7 @@ mod tests {
             (150, 9000.0),
             (160, 9010.0),
         ]);
-        let rollup = resample(Mode::Counter, 60, &counter);
+        let rollup = resample(Mode::Rollup(Kind::Counter), 60, &counter);
         for input in [counter, rollup] {
             let rates = means(&resample(Mode::Rate, 60, &input));
             assert_eq!(format!("{rates:?}"), "[1.0, NaN, 1.0]");

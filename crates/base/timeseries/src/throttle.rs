@@ -1,6 +1,7 @@
 //! Limits a series to about one stored sample per second.
 
 use crate::Buffer;
+use crate::order::{after, next_time};
 use peermon_model::float::{STALE, is_stale};
 
 /// The lowest mean interval. It is below a second, so that a series with that period regains its
@@ -10,9 +11,6 @@ const INTERVAL: i64 = 990;
 const TOLERANCE: i64 = 3000;
 /// Samples that are further ahead than this show that the clock has stepped back.
 const LEAD_MAX: i64 = TOLERANCE + 2 * INTERVAL;
-/// A sample up to this much older than the previous one is placed after it. That exceeds the length
-/// of a burst, all of which can have the same time.
-const REORDER_MAX: i64 = 10;
 
 /// Decides which samples of a series enter its [`Buffer`], with the generic cell rate algorithm.
 ///
@@ -40,19 +38,15 @@ impl Throttle {
     /// An exact repeat is ignored. A different value with the same time is stored 1 ms later.
     pub fn push(&mut self, buffer: &mut Buffer, time: i64, value: f64) -> usize {
         let last = self.held().last().or(buffer.last());
-        let is_repeat = last.is_some_and(|(last_time, last_value)| {
-            last_value.to_bits() == value.to_bits() && (last_time == time || is_stale(value))
-        });
-        if is_repeat {
+        let Some(end_time) = next_time(last, time, value) else {
             return 0;
-        }
+        };
 
         if is_stale(value) {
-            let time = after(last, time);
             let Some(held) = &mut self.held else {
-                return buffer.push(time, value);
+                return buffer.push(end_time, value);
             };
-            held.end = Some(time);
+            held.end = Some(end_time);
             return 0;
         }
 
@@ -97,15 +91,6 @@ impl Throttle {
             _ => self.due = time.saturating_add(INTERVAL),
         }
         true
-    }
-}
-
-fn after(previous: Option<(i64, f64)>, time: i64) -> i64 {
-    match previous {
-        Some((previous, _)) if (0..REORDER_MAX).contains(&previous.saturating_sub(time)) => {
-            previous.saturating_add(1)
-        }
-        _ => time,
     }
 }
 

@@ -6,17 +6,16 @@ use crate::catalog::{Restored, SeriesCursor, SeriesFilter};
 use crate::error::{Error, Result};
 use crate::store::Store;
 use peermon_model::{Series, SeriesKey, Timestamp};
-use peermon_timeseries::Bucket;
+use peermon_timeseries::chunk::SampleDecoder;
+use peermon_timeseries::{Bucket, LOOKBACK, sort_samples};
 use serde::{Deserialize, Serialize};
-use std::cell::OnceCell;
 use std::collections::VecDeque;
 use std::ops::RangeInclusive;
 use std::sync::Arc;
 use std::time::Instant;
 
-/// A series is sparse if it has fewer than two samples in this many milliseconds.
-const SPARSE_SPAN: i64 = 300_000;
-/// The buckets from before the range that are kept of a sparse series. They show its interval.
+/// The buckets from before the range that are kept of a sparse series, which has fewer than two
+/// samples within the lookback. They show its interval.
 const EARLIER_BUCKETS_MAX: usize = 4;
 
 /// A request for samples and rollups. All times are in milliseconds.
@@ -24,10 +23,10 @@ const EARLIER_BUCKETS_MAX: usize = 4;
 pub struct TierQuery {
     /// The series.
     pub filter: SeriesFilter,
-    /// The times. Where rollups are read, the result has one more period at each end.
+    /// The times. The result includes the rollups that are partly within them.
     pub times: RangeInclusive<i64>,
     /// Rollups up to this width are preferred to finer data. Wider ones are read only where
-    /// nothing else remains.
+    /// nothing else remains, or if a series would have more than 400,000 samples and rollups.
     pub resolution: i64,
     /// How far before the range to look for the last samples of a series that is rarely measured.
     pub lookback: i64,
@@ -71,7 +70,7 @@ impl TieredSeries {
     #[inline]
     pub fn push(&mut self, width: i64, bucket: Bucket) {
         if width == 0 {
-            self.samples.push((bucket.time, bucket.sum));
+            self.samples.push((bucket.time, bucket.last));
             return;
         }
         self.rollups.extend(self.samples.drain(..).map(single));
@@ -101,9 +100,20 @@ impl TieredSeries {
         self.series.memory_bytes() + data
     }
 
+    /// Appends a bucket if it is at least partly within `times`, and the series is not too long.
+    #[inline]
+    fn push_within(&mut self, times: &RangeInclusive<i64>, width: i64, bucket: Bucket) {
+        let overlaps = bucket.time >= *times.start() && bucket.first_time <= *times.end();
+        if overlaps && self.len() <= SERIES_POINTS_MAX {
+            self.push(width, bucket);
+        }
+    }
+
     /// Restores the order of time, which late samples and clock steps disturb.
-    fn sorted(self) -> TieredSeries {
-        if self.buckets().is_sorted_by(|a, b| a.1.time < b.1.time) {
+    fn sorted(mut self) -> TieredSeries {
+        sort_samples(&mut self.samples, self.series.kind);
+        let leading = self.buckets().take(self.rollups.len() + 1);
+        if leading.is_sorted_by(|a, b| a.1.time < b.1.time) {
             return self;
         }
         let buckets = self.buckets().collect();
@@ -205,13 +215,13 @@ impl Store {
     ///
     /// # Errors
     ///
-    /// Returns [`Error::TooManyPoints`] if one series has more than 400,000 buckets.
+    /// Returns [`Error::TooManyPoints`] if one series has more than 400,000 buckets in every tier.
     pub fn read_tiers(
         &self,
         cursor: &mut TierCursor,
         deadline: Instant,
     ) -> Result<Vec<TieredSeries>> {
-        let reader = Reader::new(self, &cursor.query);
+        let mut reader = Reader::new(self, &cursor.query);
         let mut page = Vec::new();
         let mut bytes = 0;
         while !cursor.is_done() {
@@ -241,13 +251,13 @@ struct Reader<'a> {
     lookback: i64,
     range: Cover,
     /// The time before the range, which only sparse series need.
-    earlier: OnceCell<Cover>,
+    earlier: Option<Cover>,
 }
 
 /// The blocks that have the data of some times.
 struct Cover {
     times: RangeInclusive<i64>,
-    blocks: Vec<Block>,
+    blocks: Vec<(Block, SampleDecoder)>,
 }
 
 impl<'a> Reader<'a> {
@@ -259,93 +269,86 @@ impl<'a> Reader<'a> {
             tier,
             lookback: query.lookback,
             range: Cover::new(store, query.times.clone(), tier),
-            earlier: OnceCell::new(),
+            earlier: None,
         }
     }
 
     /// Reads the rows of one key, of which there is at least one.
-    fn read(&self, rows: &[Arc<Series>]) -> Result<TieredSeries> {
-        let data = self.scan(rows, &self.range)?;
+    fn read(&mut self, rows: &[Arc<Series>]) -> Result<TieredSeries> {
+        let data = self.read_range(rows)?;
         let start = *self.range.times.start();
         let first_two = data.buckets().take(2).map(|(_, bucket)| bucket);
-        let early = first_two.filter(|bucket| bucket.time.saturating_sub(start) < SPARSE_SPAN);
+        let early = first_two.filter(|bucket| bucket.first_time.saturating_sub(start) < LOOKBACK);
         let early_samples: u64 = early.map(|bucket| bucket.count).sum();
         if self.lookback <= 0 || early_samples >= 2 {
             return Ok(data);
         }
 
         let times = start.saturating_sub(self.lookback)..=start.saturating_sub(1);
-        let cover = (self.earlier).get_or_init(|| Cover::new(self.store, times, self.tier));
-        let earlier = self.scan(rows, cover)?;
-        if earlier.is_empty() {
+        let cover = (self.earlier).get_or_insert_with(|| Cover::new(self.store, times, self.tier));
+        let earlier = cover.read(self.store, rows)?;
+        let Some(earlier) = earlier.filter(|earlier| !earlier.is_empty()) else {
             return Ok(data);
-        }
+        };
         let latest = earlier.buckets().rev().take(EARLIER_BUCKETS_MAX);
         let buckets = latest.chain(data.buckets()).collect();
         Ok(TieredSeries::from_buckets(data.series, buckets))
     }
 
-    fn scan(&self, rows: &[Arc<Series>], cover: &Cover) -> Result<TieredSeries> {
-        let store = self.store;
-        let mut data = TieredSeries::new(Arc::clone(&rows[rows.len() - 1]));
-        let mut add = |width, times: &RangeInclusive<i64>, bucket: Bucket| {
-            if times.contains(&bucket.time) && data.len() <= SERIES_POINTS_MAX {
-                data.push(width, bucket);
-            }
-        };
-
-        for row in rows {
-            let number = row.id.0 as u32;
-            for block in &cover.blocks {
-                let width = rollup_width(block);
-                let times = widen(&cover.times, width);
-                let visit = |bucket| add(width, &times, bucket);
-                store.blocks.scan(&store.db, &[*block], number, visit)?;
-            }
-            let heads = [store.compactor.frozen_head(), Some(&store.head)];
-            for head in heads.into_iter().flatten() {
-                if head.oldest().is_some_and(|time| time <= *cover.times.end()) {
-                    let visit = |bucket| add(0, &cover.times, bucket);
-                    head.scan(number, *cover.times.start(), visit);
-                }
+    /// Reads the finest tier, from the preferred one on, in which the series is not too long.
+    fn read_range(&mut self, rows: &[Arc<Series>]) -> Result<TieredSeries> {
+        if let Some(data) = self.range.read(self.store, rows)? {
+            return Ok(data);
+        }
+        for tier in WIDTHS.into_iter().filter(|tier| *tier > self.tier) {
+            let mut cover = Cover::new(self.store, self.range.times.clone(), tier);
+            if let Some(data) = cover.read(self.store, rows)? {
+                return Ok(data);
             }
         }
-
-        if data.len() > SERIES_POINTS_MAX {
-            return Err(Error::TooManyPoints(SERIES_POINTS_MAX));
-        }
-        Ok(data.sorted())
+        Err(Error::TooManyPoints(SERIES_POINTS_MAX))
     }
 }
 
 impl Cover {
     fn new(store: &Store, times: RangeInclusive<i64>, tier: i64) -> Cover {
-        let widest = widen(&times, WIDTHS[WIDTHS.len() - 1]);
-        let widest = *widest.start()..widest.end().saturating_add(1);
-        let mut blocks = store.blocks.cover(&widest, tier);
-        blocks.retain(|block| {
-            let times = widen(&times, rollup_width(block));
-            block.first <= *times.end() && block.last >= *times.start()
-        });
+        let range = *times.start()..times.end().saturating_add(1);
+        let mut blocks = store.blocks.cover(&range, tier);
         blocks.extend(store.compactor.partly_sealed());
-        Cover { times, blocks }
+        let decoders = std::iter::repeat_with(SampleDecoder::default);
+        Cover {
+            times,
+            blocks: blocks.into_iter().zip(decoders).collect(),
+        }
     }
-}
 
-/// Returns zero for a block of samples.
-fn rollup_width(block: &Block) -> i64 {
-    if block.width > WIDTHS[0] {
-        block.width
-    } else {
-        0
-    }
-}
+    /// Returns `None` if the series has more than [`SERIES_POINTS_MAX`] samples and rollups.
+    fn read(&mut self, store: &Store, rows: &[Arc<Series>]) -> Result<Option<TieredSeries>> {
+        let Store { db, blocks, .. } = store;
+        let times = &self.times;
+        let mut data = TieredSeries::new(Arc::clone(&rows[rows.len() - 1]));
 
-/// Extends `times` to whole periods of `width`, and by one more at each end.
-fn widen(times: &RangeInclusive<i64>, width: i64) -> RangeInclusive<i64> {
-    if width == 0 {
-        return times.clone();
+        for row in rows {
+            let number = row.id.0 as u32;
+            for (block, decoder) in &mut self.blocks {
+                if block.width == WIDTHS[0] {
+                    blocks.read_samples(db, block, decoder, number, times, &mut data.samples)?;
+                } else {
+                    let add = |bucket| data.push_within(times, block.width, bucket);
+                    blocks.scan(db, &[*block], number, add)?;
+                }
+                if data.len() > SERIES_POINTS_MAX {
+                    return Ok(None);
+                }
+            }
+            let heads = [store.compactor.frozen_head(), Some(&store.head)];
+            for head in heads.into_iter().flatten() {
+                if head.oldest().is_some_and(|time| time <= *times.end()) {
+                    let add = |bucket| data.push_within(times, 0, bucket);
+                    head.scan(number, *times.start(), add);
+                }
+            }
+        }
+        Ok((data.len() <= SERIES_POINTS_MAX).then(|| data.sorted()))
     }
-    let period = |time: &i64| time.saturating_sub(time.rem_euclid(width));
-    period(times.start()).saturating_sub(width)..=period(times.end()).saturating_add(2 * width - 1)
 }

@@ -104,8 +104,13 @@ fn brute_force(range: Range<i64>, interval: usize, step: i64) -> Vec<Bucket> {
     let times: Vec<_> = range.step_by(interval).collect();
     let summarise = |times: &[i64]| {
         let values = || times.iter().copied().map(noise);
+        let pairs = values().zip(values().skip(1));
         Bucket {
+            first_time: times[0] * 1000,
             time: times[times.len() - 1] * 1000,
+            first: noise(times[0]),
+            last: noise(times[times.len() - 1]),
+            reset_sum: pairs.filter(|(a, b)| b < a).map(|(a, _)| a).sum(),
             min: values().fold(f64::MAX, f64::min),
             max: values().fold(f64::MIN, f64::max),
             sum: values().sum(),

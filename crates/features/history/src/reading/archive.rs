@@ -126,19 +126,11 @@ fn convert(archived: ArchivedSeries, query: &RangeQuery) -> SeriesData {
         buckets,
     } = archived;
     let mut resampler = query.resampler(kind);
-    let is_rate = kind == Kind::Counter && !query.totals;
+    let step = query.step_millis().max(1);
+    let count_max = buckets.iter().map(|bucket| bucket.count).max();
+    let interval = step as f64 / count_max.unwrap_or(1).max(1) as f64;
     for archived in buckets {
-        let mut bucket = bucket(&archived);
-        if is_rate && archived.last.is_finite() && archived.last < archived.max {
-            // The counter was reset within the step, after it had reached `max`.
-            let elapsed = bucket.time.rem_euclid(query.step_millis().max(1));
-            resampler.push(Bucket::sample(
-                bucket.time - (elapsed + 1) / 2,
-                archived.max,
-            ));
-            bucket.max = archived.last;
-        }
-        resampler.push(bucket);
+        resampler.push(bucket(&archived, kind, step, interval));
     }
     let series = Arc::new(Series {
         id: SeriesId(0),
@@ -153,17 +145,39 @@ fn convert(archived: ArchivedSeries, query: &RangeQuery) -> SeriesData {
     }
 }
 
-fn bucket(archived: &ArchivedBucket) -> Bucket {
+/// Converts the summary of a step. External stores do not return its first sample, so that is
+/// estimated from the extremes and from the `interval` of the series. Times are milliseconds.
+fn bucket(archived: &ArchivedBucket, kind: Kind, step: i64, interval: f64) -> Bucket {
+    let ArchivedBucket {
+        last,
+        min,
+        max,
+        sum,
+        count,
+        ..
+    } = *archived;
     let time = archived.time.as_millis();
     // An end marker has a count of 0.
-    if archived.count <= 1 {
-        return Bucket::sample(time, archived.last);
+    if count <= 1 {
+        return Bucket::sample(time, last);
     }
+
+    let first = match kind {
+        _ if last >= max => min,
+        // It was reset within the step, after it had reached `max`.
+        Kind::Counter => max,
+        Kind::Gauge => last,
+    };
+    let span = ((count - 1) as f64 * interval) as i64;
     Bucket {
+        first_time: time.saturating_sub(span.min(time.rem_euclid(step))),
         time,
-        min: archived.min,
-        max: archived.max,
-        sum: archived.sum,
-        count: archived.count,
+        first,
+        last,
+        min,
+        max,
+        sum,
+        count,
+        reset_sum: if last < first { first } else { 0.0 },
     }
 }

@@ -25,8 +25,7 @@ pub(super) fn to_stored(data: TieredSeries, labels: LabelSet, is_counter: bool) 
 
     for (index, &(width, bucket)) in data.rollups.iter().enumerate() {
         let value = match bucket.count {
-            // Dividing would turn an end marker into an ordinary NaN.
-            1 => bucket.sum,
+            1 => bucket.last,
             _ if is_counter => bucket.max,
             _ => bucket.mean(),
         };

@@ -18,7 +18,7 @@ use peermon_runtime::{Context, Slots, now};
 use peermon_storage::{
     Cursor, RangeQuery, Resolution, Segment, SeriesData, SeriesFilter, Span, origin,
 };
-use peermon_timeseries::{Bucket, Mode, Resampler};
+use peermon_timeseries::{Mode, Resampler, chunk};
 use serde::{Deserialize, Serialize};
 use std::time::Duration;
 use tokio::time::{sleep, timeout};
@@ -146,21 +146,18 @@ fn host_series() -> Selector {
         .expect("built-in selectors are valid")
 }
 
-/// Summarises each minute. Of a counter, only the values that its rates need are kept.
+/// Summarises each minute. The mean of a counter is rarely needed, so it is estimated to save space.
 fn summarise(data: SeriesData) -> SeriesData {
-    let mode = match data.series.kind {
-        Kind::Counter => Mode::Counter,
-        Kind::Gauge => Mode::Gauge,
-    };
-    let mut resampler = Resampler::new(mode, MINUTE * 1000, 0..i64::MAX);
+    let kind = data.series.kind;
+    let mut resampler = Resampler::new(Mode::Rollup(kind), MINUTE * 1000, 0..i64::MAX);
     for bucket in data.buckets {
         resampler.push(bucket);
     }
 
     let mut buckets = resampler.finish();
-    if mode == Mode::Counter {
+    if kind == Kind::Counter {
         for bucket in buckets.iter_mut().filter(|bucket| bucket.count > 1) {
-            *bucket = Bucket::sample(bucket.time, bucket.max);
+            bucket.sum = chunk::linear_sum(bucket);
         }
     }
     SeriesData {
