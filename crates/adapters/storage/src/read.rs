@@ -270,7 +270,7 @@ impl Store {
     }
 
     /// Returns the values that the next series have for a label, which may be `instance` or `job`.
-    /// A later call can repeat values. It stops at `deadline`.
+    /// For `instance` they are the targets of the keys. A later call can repeat values. It stops at `deadline`.
     pub fn list_label_values(
         &self,
         listing: &mut Listing,

@@ -15,7 +15,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 /// Time between samples.
-pub(crate) const INTERVAL: Duration = Duration::from_secs(5);
+pub(crate) const INTERVAL: Duration = names::UP_INTERVAL;
 /// Time between samples of a fact that does not change.
 const FACTS_INTERVAL: Duration = Duration::from_secs(30);
 /// Components that have their own series. Rules and settings can give a node a thousand problems.

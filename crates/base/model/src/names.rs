@@ -17,8 +17,14 @@ pub const RESERVED_LABELS: [&str; 4] = [NAME_LABEL, INSTANCE, JOB, PUSHED_BY];
 
 /// The `job` of the series that do not come from a source.
 pub const NODE_JOB: &str = "node";
+/// The target in the key of a series that has no `instance`, such as a recorded sum over nodes.
+pub const NO_INSTANCE: &str = "*";
+/// The job in the key of a series that has no `job`.
+pub const NO_JOB: &str = "*";
 /// The metric that is 1 for a running node and for a target whose last poll succeeded.
 pub const UP: &str = "up";
+/// The time between the samples of a member's [`UP`].
+pub const UP_INTERVAL: std::time::Duration = std::time::Duration::from_secs(5);
 
 /// The length of a metric or label name.
 pub const NAME_BYTES_MAX: usize = 256;

@@ -80,6 +80,8 @@ impl Extension {
     pub const FORMER_NAMES: Extension = Extension(13);
     /// A summary of the node's GPUs, for placement.
     pub const GPUS: Extension = Extension(14);
+    /// The other instances of which the node has series.
+    pub const HOLDINGS: Extension = Extension(15);
 }
 
 /// A node's signed description of itself: identity, addresses, facts and notices.

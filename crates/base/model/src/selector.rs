@@ -110,6 +110,28 @@ impl Selector {
         selector
     }
 
+    /// Returns a selector that also requires one of some values of a label. If that would exceed the
+    /// limits of a selector, it returns this one, so the caller must still check the label.
+    #[must_use]
+    pub fn with_one_of<'a>(&self, label: &str, values: impl Iterator<Item = &'a str>) -> Selector {
+        let mut pattern = String::new();
+        for value in values {
+            for character in value.chars() {
+                pattern.extend(r"\.+*?()|[]{}^$".contains(character).then_some('\\'));
+                pattern.push(character);
+            }
+            pattern.push('|');
+        }
+        pattern.pop();
+        let matcher = format!("{}=~{}", Quoted(label), Quoted(&pattern));
+        let text = self.to_promql();
+        let text = match text.strip_suffix('}') {
+            Some(start) => format!("{start},{matcher}}}"),
+            None => format!("{text}{{{matcher}}}"),
+        };
+        text.parse().unwrap_or_else(|_| self.clone())
+    }
+
     /// Returns the selector in plain PromQL, without the three additions.
     pub fn to_promql(&self) -> String {
         let mut matchers = &self.matchers[..];

@@ -2,7 +2,9 @@
 
 use crate::Principal;
 use crate::labels::ALLOCATION_BYTES;
-use crate::names::{self, INSTANCE, JOB, NAME_LABEL, NODE_JOB, Quoted, RESERVED_LABELS};
+use crate::names::{
+    self, INSTANCE, JOB, NAME_LABEL, NO_INSTANCE, NO_JOB, NODE_JOB, Quoted, RESERVED_LABELS,
+};
 use crate::{Kind, LabelSet, Labels, Unit, float};
 use serde::{Deserialize, Deserializer, Serialize, Serializer};
 use std::fmt;
@@ -13,7 +15,8 @@ use std::time::Duration;
 /// The identity of a series: a Prometheus name and labels.
 ///
 /// The labels `__name__` and `instance` have their own fields. `job` is in `labels` unless it is
-/// [`NODE_JOB`], which most series have. [`SeriesKey::label`] hides both details.
+/// [`NODE_JOB`], which most series have. The result of a rule can have [`NO_INSTANCE`] and [`NO_JOB`].
+/// [`SeriesKey::label`] hides these details.
 #[derive(Clone, PartialEq, Eq, PartialOrd, Ord, Hash, Debug, Serialize, Deserialize)]
 pub struct SeriesKey {
     /// The `instance` label: the name of the node, or of a device or host that a node polls.
@@ -73,8 +76,12 @@ impl SeriesKey {
     pub fn label(&self, name: &str) -> &str {
         match name {
             NAME_LABEL => &self.metric,
+            INSTANCE if self.target == NO_INSTANCE => "",
             INSTANCE => &self.target,
-            JOB => self.labels.get(JOB).unwrap_or(NODE_JOB),
+            JOB => match self.labels.get(JOB) {
+                Some(NO_JOB) => "",
+                job => job.unwrap_or(NODE_JOB),
+            },
             _ => self.labels.get(name).unwrap_or_default(),
         }
     }
@@ -84,6 +91,7 @@ impl SeriesKey {
         let mut labels = self.labels.to_map();
         labels
             .extend([NAME_LABEL, INSTANCE, JOB].map(|name| (name.into(), self.label(name).into())));
+        labels.retain(|_, value| !value.is_empty());
         labels
     }
 }

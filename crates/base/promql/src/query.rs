@@ -101,6 +101,16 @@ impl Query {
         plan::is_per_instance(&self.expr)
     }
 
+    /// Returns whether each series of the result depends on only one selected series.
+    pub fn is_per_series(&self) -> bool {
+        let combines = |expr: &Expr| match expr {
+            Expr::Aggregate(_) => true,
+            Expr::Call(function, _) => function.name.starts_with("histogram_"),
+            _ => false,
+        };
+        self.selectors().len() == 1 && self.is_per_instance() && !self.expr.any(&combines)
+    }
+
     /// Returns the quantity that a condition tests: `a / b` for `a / b > 0.9 and c`. It still has a
     /// value when the condition is false, unless the data is missing.
     ///

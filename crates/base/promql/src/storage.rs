@@ -6,9 +6,6 @@ use peermon_model::{LabelSet, Selector, SeriesKey, Unit};
 
 /// How far an instant selector looks back for a sample, unless the series says otherwise.
 pub const LOOKBACK: Millis = 300_000;
-/// The target of a recorded series that has no `instance`, such as a sum over nodes. It also has no
-/// `job`, unless that is among its labels.
-pub const NO_INSTANCE: &str = "*";
 /// A store reads rollups only if the range has at least this many, so short ranges are exact.
 const ROLLUPS_MIN: Millis = 360;
 
@@ -155,8 +152,9 @@ impl StoredSeries {
 /// Returns the labels that queries see: those of the series, and those of its node that the series
 /// does not have itself.
 pub fn series_labels(key: &SeriesKey, node_labels: &LabelSet) -> LabelSet {
-    let reserved = [NAME_LABEL, INSTANCE, JOB].map(|name| (name, own_label(key, name)));
-    let pairs = node_labels.iter().chain(&key.labels).chain(reserved);
+    let reserved = [NAME_LABEL, INSTANCE, JOB].map(|name| (name, key.label(name)));
+    let own = key.labels.iter().filter(|(name, _)| *name != JOB);
+    let pairs = node_labels.iter().chain(own).chain(reserved);
     pairs.filter(|(_, value)| !value.is_empty()).collect()
 }
 
@@ -164,16 +162,9 @@ pub fn series_labels(key: &SeriesKey, node_labels: &LabelSet) -> LabelSet {
 pub fn matches_series(selector: &Selector, key: &SeriesKey, node_labels: &LabelSet) -> bool {
     selector.matchers().iter().all(|matcher| {
         let name = matcher.label();
-        match own_label(key, name) {
+        match key.label(name) {
             "" => matcher.matches(node_labels.get(name).unwrap_or_default()),
             value => matcher.matches(value),
         }
     })
-}
-
-fn own_label<'a>(key: &'a SeriesKey, name: &str) -> &'a str {
-    match name {
-        INSTANCE | JOB if key.target == NO_INSTANCE => key.labels.get(name).unwrap_or_default(),
-        _ => key.label(name),
-    }
 }

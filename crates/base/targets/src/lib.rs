@@ -1,7 +1,9 @@
 //! Polled devices and hosts: their endpoints, and which nodes poll them.
 
+mod holdings;
 mod summary;
 
+pub use holdings::{HeldJob, Holdings, ListHeld};
 pub use summary::Summary;
 
 use peermon_api::{Call, Route};

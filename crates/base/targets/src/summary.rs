@@ -3,15 +3,18 @@
 use peermon_model::{Extension, NodeEntry};
 
 /// A node with 50 targets matches about a tenth of other names, which only costs a request.
-const BYTES: usize = 32;
+pub(crate) const BYTES: usize = 32;
 
 /// A Bloom filter of the names of the targets that a node polls.
 ///
 /// Every node that runs a source advertises one. It is empty if all samples describe the node.
 #[derive(Clone, Copy, Default, PartialEq, Eq, Debug)]
-pub struct Summary([u8; BYTES]);
+pub struct Summary(pub(crate) [u8; BYTES]);
 
 impl Summary {
+    /// The summary that contains every name.
+    pub const ALL: Summary = Summary([u8::MAX; BYTES]);
+
     /// Returns a node's summary, or `None` if it runs no sources.
     pub fn of(node: &NodeEntry) -> Option<Summary> {
         let bytes = node.record.extensions.get(&Extension::TARGETS)?;
@@ -51,7 +54,13 @@ impl Summary {
         self.0.to_vec()
     }
 
-    fn may_contain(&self, name: &str) -> bool {
+    /// Returns whether it has no targets.
+    pub fn is_empty(&self) -> bool {
+        *self == Summary::default()
+    }
+
+    /// Returns whether a target may have been added. False positives are possible.
+    pub fn may_contain(&self, name: &str) -> bool {
         (bits(name).iter()).all(|bit| self.0[bit / 8] & (1 << (bit % 8)) != 0)
     }
 }

@@ -17,6 +17,7 @@ use peermon_model::names::{self, JOB, NAME_LABEL, NODE_JOB, PUSHED_BY};
 use peermon_model::{Extension, MatchOperator, Selector, SeriesKey, Timestamp};
 use peermon_runtime::{Context, Feature, now};
 use peermon_timeseries::Bucket;
+use recording::holdings::Held;
 use recording::{recorder, renames};
 use replication::{log, replica, restore, segments};
 use std::ops::Range;
@@ -44,8 +45,10 @@ pub const FEATURE: Feature = Feature {
 fn start(cx: &Context) {
     let config: Config = cx.config("history");
     let worker = Worker::start(cx, &config);
+    let held = Held::start(cx, &worker);
+    restore::register(cx, &worker);
     log::register(cx, &worker);
-    analyses::register(reading::register(cx, &worker));
+    analyses::register(reading::register(cx, &worker, &held));
 
     if config.enabled {
         let started = seconds(now());
@@ -60,7 +63,7 @@ fn start(cx: &Context) {
             cx.supervise("history restore", cx, move |cx| {
                 restore::run(cx, store.clone(), started)
             });
-            return replica::start(cx, &worker, ticks);
+            return replica::start(cx, &worker, &held, ticks);
         }
     }
     cx.host.advertise(Extension::NO_REPLICAS, Some(Vec::new()));

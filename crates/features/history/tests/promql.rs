@@ -12,13 +12,12 @@ use peermon_model::Principal;
 use peermon_model::float::{STALE, is_stale};
 use peermon_model::memory::Pool;
 use peermon_model::{
-    Extension, Kind, NodeId, Point, Series, SeriesId, SeriesKey, Timestamp, Unit, Value, names,
+    Kind, NodeId, Point, Series, SeriesId, SeriesKey, Timestamp, Unit, Value, names,
 };
 use peermon_promql::{FixedBudget, Grid, MemoryStorage, Query, Sample, notation, series_labels};
 use peermon_runtime::testing::{Cluster, eventually};
 use peermon_runtime::{Context, Feature, SeriesSpec, now};
 use peermon_storage::{LOCAL, Limits, Store};
-use peermon_targets::Summary;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -76,13 +75,6 @@ impl Fixture {
     fn set_zone(&self, index: usize, zone: &str) {
         let zone = zone.parse().expect("a zone");
         self.cluster.edit_record(index, |record| record.zone = zone);
-    }
-
-    fn set_polled(&self, index: usize, targets: &[&str]) {
-        let mut summary = Summary::default();
-        targets.iter().for_each(|name| summary.insert(name));
-        let host = &self.cluster.node(index).host;
-        host.advertise(Extension::TARGETS, Some(summary.encode()));
     }
 
     /// Publishes Unix seconds and values on the node `index`.
@@ -234,8 +226,6 @@ async fn distributed_evaluation_equals_evaluation_in_one_place() {
     let ended = sawtooth(start..start + 200, 20).chain([(start + 200, STALE)]);
     fixture.publish(2, "n2", "g{state=\"ended\"}", ended);
     // The switch changed its poller. n1 polls two members, and n2 used to.
-    fixture.set_polled(1, &["switch", "n0", "n3"]);
-    fixture.set_polled(2, &[]);
     fixture.publish(2, "switch", "c_total", sawtooth(start..start + 400, 21));
     fixture.publish(1, "switch", "c_total", sawtooth(start + 400..end, 21));
     fixture.publish(1, "n0", "polled", sawtooth(start..end, 22));
@@ -298,7 +288,6 @@ async fn replicas_answer_once_for_a_dead_node() -> TestResult {
     let counter = (start..end).map(|second| (second, (second - start) as f64 * 3.0));
     fixture.publish(0, "n0", "disk_total", counter);
     fixture.publish(0, "n0", "cpu.busy", sawtooth(start..end, 0));
-    fixture.set_polled(0, &["switch"]);
     for index in 1..3 {
         fixture.cluster.add("");
         let samples = sawtooth(start..end, index as i64);
@@ -343,10 +332,56 @@ async fn replicas_answer_once_for_a_dead_node() -> TestResult {
 }
 
 #[tokio::test]
+async fn every_reader_sees_one_run_at_a_time_also_after_a_restart() -> TestResult {
+    let mut fixture = Fixture::new(3);
+    let start = ago(200, 10);
+    // Both poll from 60 to 100, and only the first finds version 1.
+    for (index, seconds, version) in [(1, 0..100, 1), (2, 63..200, 2)] {
+        for series in [
+            "up{job='web'}".into(),
+            format!("build{{job='web',version='{version}'}}"),
+        ] {
+            let polls = seconds
+                .clone()
+                .step_by(10)
+                .map(|second| (start + second, 1.0));
+            fixture.publish(index, "web:80", &series, polls);
+        }
+    }
+    tokio::task::yield_now().await;
+    fixture.cluster.stop(1).await;
+    fixture.cluster.restart(1);
+
+    for index in 0..3 {
+        let cx = fixture.cluster.node(index);
+        for (query, expected) in [
+            (r#"count_over_time(up{instance=~"web.*"}[1h])"#, vec![20.0]),
+            ("count(build)", vec![1.0]),
+            ("build{version='1'}", vec![]),
+        ] {
+            assert_eq!(
+                values(&cx.call(&instant(query, None)).await?),
+                expected,
+                "{query}"
+            );
+        }
+        assert_eq!(
+            values(&cx.call(&instant("up{job='web'}[1h]", None)).await?).len(),
+            20
+        );
+        let statement = peermon_history::api::SqlQuery {
+            sql: "SELECT count(*) FROM samples WHERE metric = 'up'".into(),
+            ..Default::default()
+        };
+        assert_eq!(cx.call(&statement).await?.rows, [[20]]);
+    }
+    Ok(())
+}
+
+#[tokio::test]
 async fn series_has_no_gap_when_its_poller_changes() -> TestResult {
     let mut fixture = Fixture::new(2);
     let start = ago(100, 10);
-    fixture.set_polled(0, &["switch"]);
     fixture.publish(0, "switch", "port_up", [(start, 1.0)]);
     let bus = fixture.cluster.node(0).bus;
     let last = bus.latest(|series| series.key.target == "switch").remove(0);
@@ -354,7 +389,6 @@ async fn series_has_no_gap_when_its_poller_changes() -> TestResult {
     assert_eq!(bus.latest(|series| series.key.target == "switch"), []);
     fixture.check(1, &instant("sum(port_up)", None)).await;
 
-    // The next poller has not advertised its target yet.
     fixture.publish(1, "switch", "port_up", [(start + 20, 2.0)]);
     for index in 0..2 {
         let query = range("sum(port_up)", start, start + 40, 5);

@@ -14,7 +14,7 @@ use peermon_targets::Summary;
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Arc, Weak};
 use std::time::Duration;
-use tokio::time::{Instant, sleep};
+use tokio::time::sleep;
 use tokio_util::sync::CancellationToken;
 use tokio_util::task::AbortOnDropHandle;
 use tracing::Instrument;
@@ -29,9 +29,6 @@ const STAGGER: Duration = Duration::from_millis(20);
 const PAUSE: Duration = Duration::from_millis(100);
 /// Groups such as `idle` change without a change of membership.
 const SELECTION_INTERVAL: Duration = Duration::from_secs(10);
-/// How long a node still advertises the targets that it has handed over, so that queries ask it for
-/// their latest samples. It is longer than PromQL looks back.
-const HANDOVER_RETENTION: Duration = Duration::from_mins(6);
 /// The failed sources that `peermon status` names.
 const NAMED_MAX: usize = 3;
 
@@ -55,8 +52,6 @@ struct Scheduler {
     /// The thread of all polled sources.
     pollers: Weak<Worker>,
     advertised: Option<Summary>,
-    /// The targets that have moved to other nodes, and when the last of them did.
-    handed_over: Option<(Summary, Instant)>,
     /// The node's name when the tasks were started.
     name: String,
 }
@@ -142,7 +137,6 @@ impl Scheduler {
         manager.runners.lock().clear();
         Scheduler {
             name: manager.cx.host.name(),
-            handed_over: None,
             manager,
             pool: Arc::default(),
             specs: BTreeMap::new(),
@@ -294,29 +288,13 @@ impl Scheduler {
             let runner = self.manager.runners.lock().remove(&name);
             if let Some(runner) = runner.filter(|_| continues(&name)) {
                 runner.env.buffer().hand_over();
-                let mut targets = self.former_targets().unwrap_or_default();
-                targets.merge(&runner.status().targets);
-                self.handed_over = Some((targets, Instant::now()));
             }
         }
     }
 
-    /// Returns the targets that were handed over recently. Later the summary is empty, which still
-    /// tells queries over all targets that this node has some of their history.
-    fn former_targets(&self) -> Option<Summary> {
-        let is_shared = self.specs.values().any(|spec| spec.has_one_owner());
-        let (targets, time) = self.handed_over.filter(|_| is_shared)?;
-        let is_recent = time.elapsed() < HANDOVER_RETENTION;
-        Some(if is_recent {
-            targets
-        } else {
-            Summary::default()
-        })
-    }
-
     /// Advertises the targets, and shows the failed sources in `peermon status`.
     fn report(&mut self) {
-        let mut summary = self.former_targets();
+        let mut summary: Option<Summary> = None;
         let mut failed = Vec::new();
         for status in self.manager.runners().iter().map(|runner| runner.status()) {
             summary.get_or_insert_default().merge(&status.targets);

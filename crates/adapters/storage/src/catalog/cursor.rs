@@ -2,6 +2,7 @@
 
 use super::rows::decode_labels;
 use crate::error::Result;
+use peermon_model::names::INSTANCE;
 use peermon_model::{Kind, Selector, Series, SeriesId, SeriesKey, Timestamp, Unit};
 use rusqlite::{Connection, OptionalExtension, params};
 use serde::{Deserialize, Serialize};
@@ -160,7 +161,10 @@ impl SeriesCursor {
     ) -> Result<()> {
         while !self.is_done() {
             self.step(db, deadline, |series| {
-                let value = series.key.label(label);
+                let value = match label {
+                    INSTANCE => &series.key.target,
+                    _ => series.key.label(label),
+                };
                 if !value.is_empty() && !values.contains(value) {
                     values.insert(value.into());
                 }

@@ -1,11 +1,12 @@
-//! The `history` endpoint. A plain selector is resampled by the stores, and any other query runs on
+//! The `history` endpoint. A plain selector is summarised by the nodes, and any other query runs on
 //! the PromQL engine.
 
 use crate::api::StoredMetricsQuery;
-use crate::reading::choice::{NodeLabels, narrow};
+use crate::reading::choice::NodeLabels;
 use crate::reading::probes::{PROBE_TIMEOUT, Probes};
 use crate::reading::scope::{Scope, duration, time_range};
-use crate::reading::select::{POINT_BYTES, Window, select};
+use crate::reading::select::{POINT_BYTES, select};
+use crate::reading::window::Window;
 use crate::reading::{Queries, promql};
 use crate::{ceil_seconds, timestamp};
 use peermon_api::history::{
@@ -20,7 +21,6 @@ use peermon_runtime::{Reservation, blocking};
 use peermon_storage::SeriesData;
 use peermon_timeseries::{Bucket, Trend};
 use std::collections::BTreeSet;
-use std::sync::Arc;
 use std::time::Duration;
 
 const DEFAULT_POINTS: u32 = 1000;
@@ -64,9 +64,9 @@ pub(super) async fn serve(
         ..HistoryResponse::default()
     };
     let mut memory = scope.reservation();
-    let node_labels = Arc::new(NodeLabels::new(&scope.table, |_| true));
+    let node_labels = NodeLabels::new(&scope.table, |_| true);
     if !arguments.plain.is_empty() {
-        read(&scope, &arguments, &request, &node_labels, &mut response).await?;
+        read(&scope, &arguments, &request, &mut response).await?;
         reserve(&mut memory, &response.series)?;
     }
     if response.series.is_empty() && !arguments.plain.is_empty() {
@@ -208,36 +208,28 @@ async fn read(
     scope: &Scope,
     arguments: &Arguments,
     request: &HistoryQuery,
-    node_labels: &Arc<NodeLabels>,
     response: &mut HistoryResponse,
 ) -> Result<(), Error> {
-    // The stores do not have the labels of nodes, so those are matched here.
-    let selectors = arguments.plain_selectors();
-    let stored = Vec::from_iter(selectors.iter().map(|one| node_labels.for_store(one)));
-    let narrowed = (stored != selectors).then(|| narrow(scope, &selectors));
-
     let step = response.step as i64;
     let window = Window {
         range: response.from..response.to,
         step: Duration::from_secs(step as u64),
         totals: false,
     };
-    let mut found = select(narrowed.as_ref().unwrap_or(scope), stored, Some(window)).await?;
+    let mut found = select(scope, arguments.plain_selectors(), Some(window)).await?;
     if found.series.is_empty() {
         scope.require_member()?;
     }
     if request.bands {
         let points: usize = found.series.values().map(|data| data.buckets.len()).sum();
-        found.memory.lock().grow(points * BAND_BYTES)?;
+        found.memory.grow(points * BAND_BYTES)?;
     }
 
     let has_bands = request.bands;
-    let node_labels = Arc::clone(node_labels);
     response.unanswered = std::mem::take(&mut found.unanswered);
     response.series = blocking(move || {
         let _memory = found.memory;
-        let is_match = |key: &SeriesKey| selectors.iter().any(|one| node_labels.matches(one, key));
-        let matching = found.series.into_iter().filter(|(key, _)| is_match(key));
+        let matching = found.series.into_iter();
         let series = matching.map(|(key, data)| resampled(key, &data, step, has_bands));
         // A series may have only an end marker in the range.
         series.filter(|one| !one.points.is_empty()).collect()

@@ -3,7 +3,8 @@
 use crate::api::{GpuUserTotals, NodeUtilisation, UsageReport, UsageReportQuery, UserTotals};
 use crate::reading::Queries;
 use crate::reading::scope::{SECONDS_MAX, Scope, time_range};
-use crate::reading::select::{Selected, Window, select};
+use crate::reading::select::{Selected, select};
+use crate::reading::window::Window;
 use crate::recording::recorder::{
     HEARTBEAT, MEMORY_TOTAL, TICK, USER_CPUS, USER_LABEL, USER_MEMORY,
 };

@@ -4,23 +4,24 @@ use crate::api::{SqlQuery, SqlResponse};
 use crate::reading::Queries;
 use crate::reading::events::{self, EVENTS_MAX};
 use crate::reading::probes::{PROBE_TIMEOUT, Probes};
-use crate::reading::scan::{Part, scan};
 use crate::reading::scope::{SECONDS_MAX, Scope, duration};
+use crate::reading::select::Scan;
+use crate::reading::window::Window;
 use crate::store::worker::READ_TIMEOUT;
 use crate::timestamp;
 use parking_lot::Mutex;
 use peermon_api::history::{StoredEvents, StoredEventsQuery, UnansweredNode};
 use peermon_api::{Caller, Error, NodesQuery, list_nodes};
 use peermon_model::Timestamp;
-use peermon_runtime::{Reservation, Slots};
+use peermon_runtime::Slots;
 use peermon_storage::SeriesData;
-use peermon_storage::sql::{self, Deadline, Scan, SeriesIter, SqlError, Tables};
+use peermon_storage::sql::{self, Deadline, SeriesIter, SqlError, Tables};
 use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::runtime::Handle;
-use tokio::sync::{mpsc, oneshot};
-use tokio::time::{Instant, sleep_until, timeout_at};
+use tokio::sync::oneshot;
+use tokio::time::{Instant, timeout_at};
 use tokio_util::sync::CancellationToken;
 
 /// Statements that run at once. Each can occupy a CPU until its time limit. A local user can also
@@ -147,7 +148,7 @@ struct Reader {
 
 impl Reader {
     /// Starts a scan, which stops on all nodes when the result is dropped.
-    fn scan(self: &Arc<Self>, request: Scan) -> SeriesIter {
+    fn scan(self: &Arc<Self>, request: sql::Scan) -> SeriesIter {
         let scope = match &request.node {
             Some(node) => self.scope.only(node),
             None => Some(self.scope.clone()),
@@ -156,25 +157,15 @@ impl Reader {
             return Box::new(std::iter::empty());
         };
 
-        let (sender, parts) = mpsc::unbounded_channel();
-        let (finish, outcome) = oneshot::channel();
-        let reader = Arc::clone(self);
-        self.runtime.spawn(async move {
-            let range = request.range.start..request.range.end.min(timestamp(SECONDS_MAX));
-            tokio::select! {
-                result = scan(&scope, request.selector, range, &sender) => {
-                    finish.send(result.map(|nodes| reader.record(nodes))).ok();
-                }
-                () = sender.closed() => {}
-                () = reader.cancelled.cancelled() => {}
-                () = sleep_until(reader.deadline) => {}
-            }
-        });
-        Box::new(Parts {
-            parts,
-            outcome: Some(outcome),
-            memory: None,
-        })
+        let _runtime = self.runtime.enter();
+        let range = request.range.start..request.range.end.min(timestamp(SECONDS_MAX));
+        match Scan::start(&scope, vec![request.selector], Some(Window::raw(range))) {
+            Ok(scan) => Box::new(Parts {
+                reader: Arc::clone(self),
+                scan,
+            }),
+            Err(error) => Box::new(std::iter::once(Err(error.to_string()))),
+        }
     }
 
     fn record(&self, nodes: Vec<UnansweredNode>) {
@@ -187,28 +178,32 @@ impl Reader {
     }
 }
 
-/// The receiving end of a scan.
+/// The samples of a scan, for the statement's thread.
 struct Parts {
-    parts: mpsc::UnboundedReceiver<Part>,
-    /// Follows the last part. A scan that was stopped has none.
-    outcome: Option<oneshot::Receiver<Result<(), Error>>>,
-    /// Covers the part that the statement is reading.
-    memory: Option<Reservation>,
+    reader: Arc<Reader>,
+    scan: Scan,
 }
 
 impl Iterator for Parts {
     type Item = Result<SeriesData, String>;
 
     fn next(&mut self) -> Option<Self::Item> {
-        drop(self.memory.take());
-        if let Some(part) = self.parts.blocking_recv() {
-            self.memory = Some(part.memory);
-            return Some(Ok(part.data));
-        }
-        match self.outcome.take()?.blocking_recv() {
-            Ok(Ok(())) => None,
-            Ok(Err(error)) => Some(Err(error.to_string())),
-            Err(_) => Some(Err("reading samples was interrupted".into())),
+        let reader = &self.reader;
+        let next = async { timeout_at(reader.deadline, self.scan.next()).await };
+        match reader
+            .runtime
+            .block_on(reader.cancelled.run_until_cancelled(next))
+        {
+            Some(Ok(Ok(Some(part)))) => Some(Ok(SeriesData {
+                buckets: part.buckets().map(|(_, bucket)| bucket).collect(),
+                series: part.series,
+            })),
+            Some(Ok(Ok(None))) => {
+                reader.record(std::mem::take(&mut self.scan.unanswered));
+                None
+            }
+            Some(Ok(Err(error))) => Some(Err(error.to_string())),
+            Some(Err(_)) | None => Some(Err("reading samples was interrupted".into())),
         }
     }
 }

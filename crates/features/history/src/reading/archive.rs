@@ -18,7 +18,7 @@ use std::time::Duration;
 pub(super) const NAME: &str = "archive";
 
 /// Sends a request if `source` allows it. Unless the external store is the only source, a failure
-/// is added to `failures` and the result is empty.
+/// is added to `failures` and the result is empty. A request that is too large always fails.
 pub(super) async fn call<T>(
     cx: &Context,
     source: HistorySource,
@@ -35,7 +35,7 @@ pub(super) async fn call<T>(
         (Ok(None), HistorySource::Archive) => Err(Error::NotFound(
             "no live node has an external store; configure one, or use another source".into(),
         )),
-        (Err(error), HistorySource::Archive) => Err(error),
+        (Err(error), HistorySource::Archive) | (Err(error @ Error::TooMany(_)), _) => Err(error),
         (Ok(None) | Err(Error::NotFound(_)), _) => Ok(Vec::new()),
         (Err(error), _) => {
             failures.push(unanswered(NAME, error.to_string()));

@@ -1,6 +1,5 @@
 //! The limits of an evaluation: memory, a deadline, and the presence of its caller.
 
-use super::promql::{api_error, engine_error};
 use parking_lot::Mutex;
 use peermon_api::Error;
 use peermon_model::Principal;
@@ -113,6 +112,26 @@ impl Memory {
 pub(super) fn before(deadline: Instant, share: f64) -> Instant {
     let now = Instant::now();
     now + deadline.saturating_duration_since(now).mul_f64(share)
+}
+
+pub(super) fn api_error(error: promql::Error) -> Error {
+    use promql::Error::{Evaluation, Limit, Range, Storage, Syntax, Timeout, Unsupported};
+    match error {
+        Syntax(error) | Unsupported(error) => Error::BadRequest(error.to_string()),
+        Range(message) => Error::BadRequest(message),
+        Evaluation(message) => Error::Conflict(message),
+        Limit(message) => Error::TooMany(message),
+        Storage(message) => Error::Unavailable(message),
+        Timeout => Error::Unavailable(Timeout.to_string()),
+    }
+}
+
+/// Converts the error of a store or a reservation.
+pub(super) fn engine_error(error: impl Into<Error>) -> promql::Error {
+    match error.into() {
+        Error::TooMany(message) => promql::Error::Limit(message),
+        other => promql::Error::Storage(other.to_string()),
+    }
 }
 
 #[cfg(test)]

@@ -2,13 +2,13 @@
 
 use super::scope::Scope;
 use peermon_api::history::UnansweredNode;
-use peermon_model::names::{INSTANCE, RESERVED_LABELS};
+use peermon_model::names::{INSTANCE, NO_INSTANCE, RESERVED_LABELS};
 use peermon_model::{
-    LabelSet, Matcher, NodeEntry, NodeId, Registry, Selector, SeriesKey, Snapshot,
+    LabelSet, Matcher, NodeEntry, NodeId, Registry, Selector, SeriesKey, Snapshot, Timestamp,
 };
 use peermon_promql::{matches_series, series_labels};
 use peermon_runtime::is_live;
-use peermon_targets::Summary;
+use peermon_targets::Holdings;
 use std::cell::LazyCell;
 use std::collections::{BTreeMap, BTreeSet, HashMap};
 
@@ -24,10 +24,12 @@ pub(super) struct Choice {
     pub(super) is_open: bool,
     /// The names of all members in the scope, chosen or not.
     members: BTreeSet<String>,
+    /// The time of the oldest sample that matters.
+    since: Timestamp,
 }
 
 impl Choice {
-    pub(super) fn new(scope: &Scope, selectors: &[Selector]) -> Choice {
+    pub(super) fn new(scope: &Scope, selectors: &[Selector], since: Timestamp) -> Choice {
         let builtin = scope.cx.bus.builtin();
         // Most queries have no matcher for the label of a node.
         let labels = LazyCell::new(|| NodeLabels::new(&scope.table, |_| true));
@@ -52,14 +54,16 @@ impl Choice {
             Some(_) => scope.unknown.iter().collect(),
             None => lists.flatten().flatten().collect(),
         };
-        let named = (candidates.into_iter())
-            .filter(|name| !name.is_empty() && !members.contains(*name) && is_chosen(name));
+        let named =
+            (candidates.into_iter()).filter(|name| !members.contains(*name) && is_chosen(name));
+        let named = named.map(|name| if name.is_empty() { NO_INSTANCE } else { name });
         Choice {
-            named: named.cloned().collect(),
+            named: named.map(String::from).collect(),
             live,
             down,
             is_open,
             members,
+            since,
         }
     }
 
@@ -78,40 +82,22 @@ impl Choice {
         (self.live.keys()).chain(self.down.iter().map(|entry| &entry.node))
     }
 
-    /// Returns whether `node` may poll one of the instances.
-    pub(super) fn is_poller(&self, node: &NodeEntry) -> bool {
-        (self.is_open && Summary::polls_any(node))
-            || Summary::may_poll(node, self.chosen_members().chain(&self.named))
+    /// Returns whether `node` may have series of a chosen instance other than itself.
+    pub(super) fn may_hold(&self, node: &NodeEntry) -> bool {
+        let held = Holdings::since(node, self.since);
+        let mut names = self.chosen_members().chain(&self.named);
+        !held.is_empty() && (self.is_open || names.any(|name| held.may_contain(name)))
     }
 
-    /// Returns the live nodes whose stores can have chosen instances that are not members.
-    pub(super) fn holders_of_others(&self, table: &Snapshot) -> BTreeSet<NodeId> {
-        if !self.has_others() {
-            return BTreeSet::new();
-        }
-        // A named target may have had any node as its poller, or have been that node.
-        let nodes = table.nodes.iter().filter(|node| {
-            let can_hold = !self.named.is_empty() || Summary::of(node).is_some();
-            can_hold && is_live(node) && !node.record.listen_only
-        });
-        nodes.map(|node| node.record.id).chain([table.me]).collect()
+    /// Returns the live nodes that may have such series.
+    pub(super) fn holders(&self, scope: &Scope) -> BTreeSet<NodeId> {
+        let nodes = scope.table.nodes.iter();
+        let nodes = nodes.filter(|node| is_live(node) && self.may_hold(node));
+        // The table shows this node's holdings a little late.
+        let me = scope.evaluator.held.has_any() && self.has_others();
+        let me = me.then_some(scope.table.me);
+        nodes.map(|node| node.record.id).chain(me).collect()
     }
-}
-
-/// Returns `scope` without the members whose zone or labels rule them out. Pollers stay, because their
-/// targets have other labels.
-pub(crate) fn narrow(scope: &Scope, selectors: &[Selector]) -> Scope {
-    let choice = Choice::new(scope, selectors);
-    let chosen: BTreeSet<_> = choice.chosen_members().map(String::as_str).collect();
-    let nodes = by_name(&scope.table);
-    let is_needed = |name: &str| {
-        chosen.contains(name) || nodes.get(name).is_some_and(|node| choice.is_poller(node))
-    };
-
-    let mut narrowed = scope.clone();
-    narrowed.live.retain(|id| is_needed(&scope.name(*id)));
-    narrowed.down.retain(|entry| is_needed(&entry.node));
-    narrowed
 }
 
 /// Lists the matchers that only the label of a node can satisfy. There are some only if the metric

@@ -1,35 +1,62 @@
 //! Fetches the series of an assignment that pollers, replicas and the external store hold.
 
 use super::archive;
+use super::budget::api_error;
+use super::need::{Latest, Need};
 use super::outcome::Report;
 use super::probes::Probes;
-use super::promql::api_error;
-use super::read::ReadTiers;
+use super::read::{ReadTiers, Recording};
+use super::runs::{Recorder, Recordings, Runs};
 use super::scope::unanswered;
-use super::series::{checked, merge, transfer_width, with_width};
+use super::series::{MINUTE, checked, merge, transfer_width, with_width};
 use super::task::{Holder, Holders, Origin, Task};
 use crate::store::worker::READ_TIMEOUT;
 use futures_util::{StreamExt, stream};
 use parking_lot::Mutex;
 use peermon_api::Error;
 use peermon_api::history::HistorySource;
-use peermon_model::{SeriesKey, Timestamp};
+use peermon_api::select::SELECTORS_MAX;
+use peermon_model::names::{JOB, NAME_LABEL, NODE_JOB, UP};
+use peermon_model::{MatchOperator, Selector, SeriesKey, Timestamp};
+use peermon_promql::Millis;
 use peermon_runtime::Reservation;
-use peermon_storage::{RangeQuery, SeriesData, TieredSeries};
+use peermon_storage::{RangeQuery, SeriesData, SeriesFilter, TierQuery, TieredSeries};
 use std::collections::{BTreeMap, BTreeSet};
+use std::ops::Range;
+use std::sync::Arc;
 use std::time::Duration;
 use tokio::time::{Instant, timeout_at};
 
 /// Stores that are read at the same time.
 const CONCURRENT_READS_MAX: usize = 16;
+/// The summaries of each series that stand in for samples that the external store refuses.
+const ARCHIVE_SUMMARIES: Millis = 1000;
 /// The time in which a holder of replicas must respond. Most have nothing that is needed.
 pub(super) const PROBE_TIMEOUT: Duration = Duration::from_secs(3);
 
-/// The series that were fetched for one read, with their copies merged.
+/// Selects the `up` of polled targets, which has a sample for each poll.
+pub(super) fn polls_selector() -> Selector {
+    let name = (NAME_LABEL, MatchOperator::Equal, UP);
+    Selector::from_matchers([name, (JOB, MatchOperator::NotEqual, NODE_JOB)])
+        .expect("built-in selectors are valid")
+}
+
+/// The series that were fetched for one read, with the copies of each recording merged.
 pub(super) struct Copies<'a> {
-    series: BTreeMap<SeriesKey, TieredSeries>,
+    series: BTreeMap<SeriesKey, Recordings>,
+    /// The recordings of `up`, by instance and job.
+    polls: BTreeMap<String, BTreeMap<String, Recordings>>,
     memory: Reservation,
     is_wanted: &'a dyn Fn(&SeriesKey) -> bool,
+}
+
+/// The runs of the targets that several nodes have polled, by instance and job.
+pub(super) struct TargetRuns(BTreeMap<String, BTreeMap<String, Runs>>);
+
+impl TargetRuns {
+    pub(super) fn of(&self, key: &SeriesKey) -> Option<&Runs> {
+        self.0.get(&key.target)?.get(key.label(JOB))
+    }
 }
 
 impl<'a> Copies<'a> {
@@ -39,33 +66,74 @@ impl<'a> Copies<'a> {
     ) -> Copies<'a> {
         Copies {
             series: BTreeMap::new(),
+            polls: BTreeMap::new(),
             memory,
             is_wanted,
         }
     }
 
     /// Returns the series and their memory.
-    pub(super) fn into_parts(self) -> (BTreeMap<SeriesKey, TieredSeries>, Reservation) {
+    pub(super) fn into_parts(self) -> (BTreeMap<SeriesKey, Recordings>, Reservation) {
         (self.series, self.memory)
     }
 
-    /// Adds a series, and returns its instance if it was wanted.
-    fn add(&mut self, mut data: TieredSeries) -> Result<Option<String>, Error> {
-        if data.is_empty() || !(self.is_wanted)(&data.series.key) {
+    pub(super) fn polled_instances(&self) -> Vec<String> {
+        self.polls.keys().cloned().collect()
+    }
+
+    pub(super) fn take_runs(&mut self) -> TargetRuns {
+        let mut all = BTreeMap::new();
+        for (instance, jobs) in std::mem::take(&mut self.polls) {
+            let jobs = jobs.into_iter();
+            let runs = jobs.filter_map(|(job, up)| Some((job, Runs::of_target(up)?)));
+            all.insert(instance, runs.collect());
+        }
+        TargetRuns(all)
+    }
+
+    /// Adds a recording of `up`.
+    pub(super) fn add_polls(&mut self, recorder: Recorder, up: TieredSeries) -> Result<(), Error> {
+        let key = &up.series.key;
+        let jobs = self.polls.entry(key.target.clone()).or_default();
+        let recordings = jobs.entry(key.label(JOB).into()).or_default();
+        insert(recordings, recorder, up, &mut self.memory)
+    }
+
+    /// Adds a recording, and returns its instance if the series was wanted.
+    fn add(&mut self, recorder: Recorder, data: TieredSeries) -> Result<Option<String>, Error> {
+        let series = Arc::clone(&data.series);
+        let key = &series.key;
+        if data.is_empty() {
             return Ok(None);
         }
-        // The key is a second copy of the description.
-        let bytes = |data: &TieredSeries| data.memory_bytes() + data.series.memory_bytes();
-        let key = data.series.key.clone();
-        if let Some(earlier) = self.series.remove(&key) {
-            self.memory.shrink(bytes(&earlier));
-            data = merge(earlier, &data);
+        if key.metric == UP && key.label(JOB) != NODE_JOB {
+            self.add_polls(recorder, data.clone())?;
         }
-        self.memory.grow(bytes(&data))?;
-        let instance = key.target.clone();
-        self.series.insert(key, data);
-        Ok(Some(instance))
+        if !(self.is_wanted)(key) {
+            return Ok(None);
+        }
+        let recordings = self.series.entry(key.clone()).or_default();
+        insert(recordings, recorder, data, &mut self.memory)?;
+        Ok(Some(key.target.clone()))
     }
+}
+
+/// Adds a recording, or completes it from a further copy.
+fn insert(
+    recordings: &mut Recordings,
+    recorder: Recorder,
+    mut data: TieredSeries,
+    memory: &mut Reservation,
+) -> Result<(), Error> {
+    // The key is a second copy of the description.
+    let bytes = |data: &TieredSeries| data.memory_bytes() + data.series.memory_bytes();
+    if let Some(earlier) = recordings.remove(&recorder) {
+        memory.shrink(bytes(&earlier));
+        data = merge(earlier, &data);
+    }
+    memory.grow(bytes(&data))?;
+    recordings.insert(recorder, data);
+    Ok(())
 }
 
 /// Reads other stores for one evaluation. A store that has failed is not read again.
@@ -81,7 +149,7 @@ impl<'a> Fetcher<'a> {
         Fetcher {
             task,
             holders,
-            probes: Probes::new(PROBE_TIMEOUT),
+            probes: task.probes.clone().unwrap_or(Probes::new(PROBE_TIMEOUT)),
             report: Report::default(),
         }
     }
@@ -94,43 +162,81 @@ impl<'a> Fetcher<'a> {
     /// node `is_holder`, the external store is read only for the time before its own store.
     pub(super) async fn fetch(
         &mut self,
-        request: &ReadTiers,
+        need: &Need,
+        query: &TierQuery,
         is_holder: bool,
         deadline: Instant,
         copies: &mut Copies<'_>,
     ) -> Result<(), Error> {
-        self.read_holders(request, deadline, copies).await?;
+        if !self.holders.is_empty() {
+            let mut request = ReadTiers {
+                query: query.clone(),
+                is_counter: need.is_counter,
+                latest: need.latest,
+            };
+            let selectors = &mut request.query.filter.selectors;
+            if need.latest != Latest::Only && selectors.len() < SELECTORS_MAX {
+                selectors.push(polls_selector());
+            }
+            self.read_holders(&request, deadline, copies).await?;
+        }
 
         let has_failed = (self.report.unanswered.iter()).any(|entry| entry.node == archive::NAME);
-        if self.task.source == HistorySource::Embedded || has_failed {
+        if self.task.source == HistorySource::Embedded || has_failed || need.latest == Latest::Only
+        {
             return Ok(());
         }
-        let width = transfer_width(request.query.resolution);
-        let start = (request.query.times.start() - 2 * width).max(0);
-        let mut end = request.query.times.end() + 2 * width + 1;
+        let mut end = need.times.end() + 1;
         if is_holder && self.report.unanswered.is_empty() {
             end = end.min(self.task.evaluator.recorded_since().await);
         }
-        if end <= start.max(*request.query.times.start()) {
+        let times = (*need.times.start()).max(0)..end;
+        if times.is_empty() {
             return Ok(());
         }
-        let query = RangeQuery {
-            filter: request.query.filter.clone(),
-            range: Timestamp::from_millis(start)..Timestamp::from_millis(end),
-            step: Duration::from_millis(width as u64),
-            totals: true,
-        };
         for data in self
-            .task
-            .read_archive(&query, deadline, &mut self.report)
+            .read_archive(need, &query.filter, times, deadline)
             .await?
         {
-            if let Some(instance) = copies.add(with_width(data, width))? {
+            if let Some(instance) = copies.add(None, data)? {
                 let holders = self.report.covered.entry(instance).or_default();
                 holders.insert(archive::NAME.into());
             }
         }
         Ok(())
+    }
+
+    /// Reads the external store. If it refuses so many points, wider summaries take their place.
+    async fn read_archive(
+        &mut self,
+        need: &Need,
+        filter: &SeriesFilter,
+        times: Range<Millis>,
+        deadline: Instant,
+    ) -> Result<Vec<TieredSeries>, Error> {
+        let mut width = need.archive_resolution;
+        let wide = transfer_width((times.end - times.start) / ARCHIVE_SUMMARIES).max(MINUTE);
+        loop {
+            let query = RangeQuery {
+                filter: filter.clone(),
+                range: Timestamp::from_millis(times.start)..Timestamp::from_millis(times.end),
+                step: Duration::from_millis(width as u64),
+                totals: true,
+            };
+            match self
+                .task
+                .read_archive(&query, deadline, &mut self.report)
+                .await
+            {
+                Err(Error::TooMany(_)) if need.accepts_summaries && width < wide => width = wide,
+                found => {
+                    return Ok(found?
+                        .into_iter()
+                        .map(|data| with_width(data, width))
+                        .collect());
+                }
+            }
+        }
     }
 
     async fn read_holders(
@@ -139,9 +245,6 @@ impl<'a> Fetcher<'a> {
         deadline: Instant,
         copies: &mut Copies<'_>,
     ) -> Result<(), Error> {
-        if self.holders.is_empty() {
-            return Ok(());
-        }
         let copies = Mutex::new(copies);
         let read = async |holder: Holder| {
             let mut instances = BTreeSet::new();
@@ -211,7 +314,10 @@ impl<'a> Fetcher<'a> {
         loop {
             let item = timeout_at(next_deadline(), items.next()).await;
             match item.map_err(timed_out)? {
-                Some(data) => instances.extend(copies.lock().add(checked(data?))?),
+                Some(recording) => {
+                    let Recording { recorder, data } = recording?;
+                    instances.extend(copies.lock().add(recorder, checked(data))?);
+                }
                 None => return Ok(()),
             }
         }

@@ -1,20 +1,21 @@
 //! Gives each instance of a query exactly one evaluator, and combines the results.
 
-use super::budget::before;
+use super::archive;
+use super::budget::{api_error, before};
 use super::choice::{Choice, NodeLabels};
+use super::need::{self, Latest, Need};
 use super::outcome::Combination;
-use super::promql::{all_reads, api_error};
 use super::scope::{SECONDS_MAX, Scope, unanswered};
 use super::series::HOUR;
-use super::task::{Assignment, Holder, Origin, Task};
+use super::task::{Assignment, Holder, Origin, Task, Work};
 use crate::replication::ring;
 use peermon_api::Error;
 use peermon_api::history::HistorySource;
 use peermon_model::{MemberState, NodeId, Snapshot, Timestamp};
-use peermon_promql::{self as promql, Read};
+use peermon_promql as promql;
 use peermon_runtime::is_live;
 use peermon_storage::{RangeQuery, SeriesFilter};
-use peermon_targets::Summary;
+use peermon_targets::Holdings;
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 use tokio::time::Instant;
@@ -27,7 +28,7 @@ const BATCH_INSTANCES: usize = 16;
 const SURVEY_SHARE: f64 = 0.25;
 const EVALUATION_SHARE: f64 = 0.7;
 
-/// Evaluates the parts of `task` over the instances of `scope`.
+/// Does the work of `task` for the instances of `scope`.
 ///
 /// [`Report::unanswered`](super::outcome::Report::unanswered) of the result names every node that
 /// the query needed and that did not answer.
@@ -36,30 +37,38 @@ pub(super) async fn distribute(
     scope: &Scope,
     deadline: Instant,
 ) -> Result<Combination, Error> {
-    let reads = all_reads(&task.parts).map_err(api_error)?;
-    let selectors: Vec<_> = reads.iter().map(|read| read.selector.clone()).collect();
+    let needs = task.work.needs().map_err(api_error)?;
+    let selectors = Vec::from_iter(needs.iter().flat_map(|need| need.selectors.clone()));
     let mut distribution = Distribution {
-        choice: Choice::new(scope, &selectors),
-        total: Combination::new(&task.parts, task.budget(deadline)),
+        choice: Choice::new(scope, &selectors, need::since(&needs)),
+        total: task.combination(deadline),
         holders: BTreeMap::new(),
+        with_series: BTreeSet::new(),
         failed: BTreeMap::new(),
         done: BTreeSet::new(),
         task,
         scope,
-        reads,
+        needs,
         deadline,
     };
-    if task.parts.is_empty() {
+    if selectors.is_empty() {
         return Ok(distribution.total);
     }
 
     if task.source != HistorySource::Archive {
-        distribution.survey_pollers().await?;
-        distribution.evaluate_members().await?;
-        distribution.survey_replicas().await?;
-        distribution.evaluate_at_pollers().await?;
+        let holders = distribution.choice.holders(scope);
+        distribution.survey(holders, Origin::Own).await?;
+        let surveyed = distribution.survey_replicas(&BTreeSet::new()).await?;
+        distribution.evaluate_at_holders().await?;
+        distribution.survey_replicas(&surveyed).await?;
     }
-    distribution.evaluate_remaining().await?;
+    if distribution
+        .needs
+        .iter()
+        .any(|need| need.latest != Latest::Only)
+    {
+        distribution.evaluate_remaining().await?;
+    }
     Ok(distribution.finish())
 }
 
@@ -92,12 +101,14 @@ pub(super) fn group_by_zone(table: &Snapshot, nodes: &[NodeId]) -> Vec<Vec<NodeI
 struct Distribution<'a> {
     task: &'a Task,
     scope: &'a Scope,
-    reads: Vec<Read>,
+    needs: Vec<Need>,
     deadline: Instant,
     choice: Choice,
     total: Combination,
     /// The stores that surveys found, by instance. A member's own store is not listed.
     holders: BTreeMap<String, BTreeSet<Holder>>,
+    /// The instances for which one of those stores has matching series, and not only runs.
+    with_series: BTreeSet<String>,
     /// The nodes that have failed, and are not asked again.
     failed: BTreeMap<NodeId, String>,
     /// The instances that are in `total`.
@@ -105,85 +116,65 @@ struct Distribution<'a> {
 }
 
 impl Distribution<'_> {
-    /// Finds the nodes that poll members, for example through a batch scheduler.
-    async fn survey_pollers(&mut self) -> Result<(), Error> {
-        let nodes = self.scope.table.nodes.iter();
-        let pollers = nodes
-            .filter(|node| is_live(node) && Summary::may_poll(node, self.choice.chosen_members()));
-        let pollers = pollers.map(|node| node.record.id).collect();
-        self.survey(pollers, Origin::Own).await
-    }
-
-    /// Has each member evaluate its own instance, and finds the instances that are not members.
-    async fn evaluate_members(&mut self) -> Result<(), Error> {
-        let first = self.member_assignments();
-        self.evaluate(first.clone()).await?;
-
-        // A former poller of a member shows only now.
-        let again = self.member_assignments();
-        let has_new_holder = |(id, new): (&NodeId, &Assignment)| {
-            (first.get(id)).is_some_and(|old| {
-                new.holders
-                    .keys()
-                    .any(|holder| !old.holders.contains_key(holder))
-            })
-        };
-        if again.iter().any(has_new_holder) {
-            self.total = Combination::new(&self.task.parts, self.task.budget(self.deadline));
-            self.done.clear();
-            self.evaluate(again).await?;
-        }
-        Ok(())
-    }
-
-    fn member_assignments(&self) -> BTreeMap<NodeId, Assignment> {
-        let others = self.choice.holders_of_others(&self.scope.table);
-        let mut assignments = surveys(others, Origin::Own);
-        for (name, &node) in &self.choice.live {
-            let mut assignment = Assignment::new(node);
-            let origin = Origin::Own;
-            assignment.add(name, [Holder { origin, node }]);
-            assignment.add(name, self.holders_of(name));
-            assignment.survey = self.choice.has_others().then_some(origin);
-            assignments.insert(node, assignment);
-        }
-        assignments.retain(|node, _| !self.failed.contains_key(node));
-        assignments
-    }
-
-    /// Finds the replicas of what the missing nodes polled.
-    async fn survey_replicas(&mut self) -> Result<(), Error> {
+    /// Finds the replicas of what missing nodes held of other instances. It skips the nodes in
+    /// `known`, and returns all that are missing.
+    async fn survey_replicas(
+        &mut self,
+        known: &BTreeSet<NodeId>,
+    ) -> Result<BTreeSet<NodeId>, Error> {
         let table = &self.scope.table;
         let missing = table.nodes.iter().filter(|node| {
             let is_missing = !is_live(node) || self.failed.contains_key(&node.record.id);
-            is_missing && self.choice.is_poller(node)
+            is_missing && self.choice.may_hold(node)
         });
-        let missing: Vec<_> = missing.collect();
-        if missing.is_empty() || !self.choice.has_others() {
-            return Ok(());
+        let missing = Vec::from_iter(missing);
+        let ids = missing.iter().map(|node| node.record.id).collect();
+        let new = missing
+            .iter()
+            .filter(|node| !known.contains(&node.record.id));
+        let names = Vec::from_iter(new.map(|node| node.record.name.to_string()));
+        if names.is_empty() || !self.choice.has_others() {
+            return Ok(ids);
         }
-        let names = missing.iter().map(|node| node.record.name.to_string());
-        let holders = ring::holders(table, &Vec::from_iter(names));
+
+        let earlier = self.holders.clone();
+        let holders = ring::holders(table, &names);
         (self.survey(holders.into_iter().collect(), Origin::Any)).await?;
 
-        // The holders also list what they poll themselves, and their replicas of running pollers.
-        for (name, holders) in &mut self.holders {
-            let is_affected = missing.iter().any(|node| Summary::may_poll(node, [name]));
-            if !is_affected && holders.iter().any(|holder| holder.origin == Origin::Own) {
-                holders.retain(|holder| holder.origin == Origin::Own);
-            }
+        // The holders also list their replicas of members and of running pollers.
+        let since = need::since(&self.needs);
+        let held = Vec::from_iter(missing.iter().map(|node| Holdings::since(node, since)));
+        let is_affected = |name: &String| held.iter().any(|held| held.may_contain(name));
+        (self.holders).retain(|name, _| self.choice.is_other(name) && is_affected(name));
+        for (name, holders) in earlier {
+            self.holders.entry(name).or_default().extend(holders);
         }
-        Ok(())
+        Ok(ids)
     }
 
-    /// Has each instance that is not a member evaluated by a node that has its series.
-    async fn evaluate_at_pollers(&mut self) -> Result<(), Error> {
+    /// Has each member evaluate its own instance, and each other instance evaluated by a node that
+    /// recorded it.
+    async fn evaluate_at_holders(&mut self) -> Result<(), Error> {
         let mut assignments = BTreeMap::new();
-        for name in self.holders.keys() {
+        for (name, &node) in &self.choice.live {
+            let origin = Origin::Own;
+            let mut assignment = Assignment::new(node);
+            assignment.add(name, [Holder { origin, node }]);
+            assignment.add(name, self.holders_of(name));
+            assignments.insert(node, assignment);
+        }
+        assignments.retain(|node, _| !self.failed.contains_key(node));
+
+        for name in self
+            .holders
+            .keys()
+            .filter(|name| self.choice.is_other(name))
+        {
             let holders = self.holders_of(name);
-            // The own stores sort first. Replicas are not streamed, so they gain nothing.
-            let poller = holders.first().filter(|first| first.origin == Origin::Own);
-            if let Some(&Holder { node, .. }) = poller.filter(|_| self.choice.is_other(name)) {
+            // Replicas are not streamed, so they gain nothing. The present poller has the most.
+            let recorders = holders.iter().filter(|holder| holder.origin == Origin::Own);
+            let best = recorders.min_by_key(|holder| !self.records_now(holder.node, name));
+            if let Some(&Holder { node, .. }) = best {
                 let entry = assignments.entry(node);
                 entry.or_insert(Assignment::new(node)).add(name, holders);
             }
@@ -191,10 +182,15 @@ impl Distribution<'_> {
         self.evaluate(assignments).await
     }
 
+    fn records_now(&self, node: NodeId, instance: &str) -> bool {
+        let holdings = self.scope.table.node(&node).and_then(Holdings::of);
+        holdings.is_some_and(|holdings| holdings.current.may_contain(instance))
+    }
+
     /// Evaluates the instances that no node has answered for, from replicas and the external store.
     async fn evaluate_remaining(&mut self) -> Result<(), Error> {
         let mut remaining = self.archived_instances().await?;
-        let found = (self.holders.keys()).filter(|name| self.choice.is_other(name));
+        let found = (self.with_series.iter()).filter(|name| self.choice.is_other(name));
         let chosen = self.choice.chosen_members().chain(&self.choice.named);
         remaining.extend(chosen.chain(found).cloned());
         remaining.retain(|name| !self.done.contains(name));
@@ -242,8 +238,18 @@ impl Distribution<'_> {
 
     /// Lists the instances in the external store that are not members, if the nodes may lack some.
     async fn archived_instances(&mut self) -> Result<BTreeSet<String>, Error> {
-        let start = self.reads.iter().map(|read| read.start).min().unwrap_or(0);
-        let end = self.reads.iter().map(|read| read.end).max().unwrap_or(0);
+        let start = self
+            .needs
+            .iter()
+            .map(|need| *need.times.start())
+            .min()
+            .unwrap_or(0);
+        let end = self
+            .needs
+            .iter()
+            .map(|need| *need.times.end())
+            .max()
+            .unwrap_or(0);
         let is_needed = match self.task.source {
             _ if !self.choice.is_open || end < 0 => false,
             HistorySource::Embedded => false,
@@ -259,7 +265,8 @@ impl Distribution<'_> {
         }
 
         let labels = NodeLabels::new(&self.scope.table, |_| true);
-        let selectors = (self.reads.iter()).map(|read| labels.for_store(&read.selector));
+        let selectors = self.needs.iter().flat_map(|need| &need.selectors);
+        let selectors = selectors.map(|selector| labels.for_store(selector));
         // Rollups list the series cheaply, but only for whole hours.
         let end = (end + HOUR).min(SECONDS_MAX * 1000);
         let start = (start / HOUR * HOUR).clamp(0, end - 1);
@@ -274,7 +281,13 @@ impl Distribution<'_> {
         };
         let deadline = before(self.deadline, SURVEY_SHARE);
         let report = &mut self.total.report;
-        let found = self.task.read_archive(&query, deadline, report).await?;
+        let found = match self.task.read_archive(&query, deadline, report).await {
+            Err(error @ Error::TooMany(_)) if self.task.source == HistorySource::Auto => {
+                report.add_unanswered(unanswered(archive::NAME, error.to_string()));
+                Vec::new()
+            }
+            found => found?,
+        };
         let names = found.iter().map(|data| &data.series.key.target);
         let names = names.filter(|name| self.choice.is_other(name));
         Ok(names.cloned().collect())
@@ -283,7 +296,7 @@ impl Distribution<'_> {
     async fn survey(&mut self, mut nodes: BTreeSet<NodeId>, origin: Origin) -> Result<(), Error> {
         nodes.retain(|node| !self.failed.contains_key(node));
         let deadline = before(self.deadline, SURVEY_SHARE);
-        self.run(surveys(nodes, origin), origin, deadline).await
+        self.run(surveys(nodes, origin), deadline).await
     }
 
     async fn evaluate(&mut self, assignments: BTreeMap<NodeId, Assignment>) -> Result<(), Error> {
@@ -292,7 +305,7 @@ impl Distribution<'_> {
         let share = if is_local { 1.0 } else { EVALUATION_SHARE };
         let deadline = before(self.deadline, share);
         let nodes: Vec<_> = assignments.keys().copied().collect();
-        self.run(assignments, Origin::Own, deadline).await?;
+        self.run(assignments, deadline).await?;
 
         // If no node finishes in time, not even this one, the query is too large.
         let have_all_failed = nodes.iter().all(|node| self.failed.contains_key(node));
@@ -302,16 +315,21 @@ impl Distribution<'_> {
         Ok(())
     }
 
-    /// Runs assignments whose surveys are of `origin`, and notes what became of them.
+    /// Runs assignments, and notes what became of them.
     async fn run(
         &mut self,
         assignments: BTreeMap<NodeId, Assignment>,
-        origin: Origin,
         deadline: Instant,
     ) -> Result<(), Error> {
         let nodes: Vec<_> = assignments.keys().copied().collect();
-        let groups = group_by_zone(&self.scope.table, &nodes).into_iter();
-        let groups = groups.map(|nodes| nodes.iter().map(|id| assignments[id].clone()).collect());
+        let groups = match *self.task.work {
+            Work::Parts(_) => group_by_zone(&self.scope.table, &nodes),
+            // Samples cannot be combined on the way.
+            Work::Samples(_) => nodes.iter().map(|node| vec![*node]).collect(),
+        };
+        let groups = groups
+            .into_iter()
+            .map(|nodes| nodes.iter().map(|id| assignments[id].clone()).collect());
         (self.task.run(groups.collect(), deadline, &mut self.total)).await?;
 
         self.failed.append(&mut self.total.report.failed);
@@ -321,16 +339,25 @@ impl Distribution<'_> {
             }
         }
         for (node, instances) in std::mem::take(&mut self.total.report.surveyed) {
-            for name in instances {
-                let holders = self.holders.entry(name).or_default();
-                holders.insert(Holder { origin, node });
+            for (name, finding) in instances {
+                self.with_series
+                    .extend(finding.has_series.then(|| name.clone()));
+                let found = finding
+                    .origins
+                    .iter()
+                    .map(|&origin| Holder { origin, node });
+                self.holders.entry(name).or_default().extend(found);
             }
         }
         Ok(())
     }
 
     fn holders_of(&self, instance: &str) -> BTreeSet<Holder> {
-        let holders = self.holders.get(instance).into_iter().flatten();
+        let holders = self
+            .holders
+            .get(instance)
+            .filter(|_| self.with_series.contains(instance));
+        let holders = holders.into_iter().flatten();
         let working = holders.filter(|holder| !self.failed.contains_key(&holder.node));
         working.copied().collect()
     }
@@ -341,9 +368,6 @@ impl Distribution<'_> {
         if self.task.source != HistorySource::Archive {
             missing.clone_from(&self.choice.down);
             let chosen: BTreeSet<_> = self.choice.live.values().collect();
-            let holders = self.holders.values().flatten();
-            let holders = holders.filter(|holder| holder.origin == Origin::Own);
-            let holders: BTreeSet<_> = holders.map(|holder| &holder.node).collect();
             for node in &self.scope.table.nodes {
                 let id = &node.record.id;
                 let error = match self.failed.get(id) {
@@ -351,7 +375,7 @@ impl Distribution<'_> {
                     None if !is_live(node) && !node.hidden => format!("state: {}", node.state),
                     None => continue,
                 };
-                if chosen.contains(id) || holders.contains(id) || self.choice.is_poller(node) {
+                if chosen.contains(id) || self.choice.may_hold(node) {
                     missing.push(unanswered(node.record.name.as_str(), error));
                 }
             }
@@ -360,7 +384,7 @@ impl Distribution<'_> {
         // A name that only a matcher has is not a mistake if it has no series.
         let report = &mut self.total.report;
         for name in &self.scope.unknown {
-            let is_found = self.holders.contains_key(name) || report.covered.contains_key(name);
+            let is_found = self.with_series.contains(name) || report.covered.contains_key(name);
             if self.choice.named.contains(name) && !is_found {
                 missing.push(unanswered(name, "not a member".into()));
             }

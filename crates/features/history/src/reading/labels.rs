@@ -1,10 +1,12 @@
 //! Lists series, labels and metrics from the catalogues of the nodes, without reading samples.
 
 use super::Queries;
+use super::budget::api_error;
 use super::choice::{Choice, NodeLabels};
 use super::copies::PROBE_TIMEOUT;
+use super::evaluator::Evaluator;
 use super::probes::Probes;
-use super::promql::{Evaluator, api_error, warning};
+use super::promql::warning;
 use super::scope::{SECONDS_MAX, Scope, unanswered};
 use crate::replication::{ring, segments};
 use crate::store::worker::READ_TIMEOUT;
@@ -14,10 +16,11 @@ use peermon_api::history::{HistorySource, UnansweredNode};
 use peermon_api::query::{LabelList, LabelListing, ListLabels, MetricMetadata};
 use peermon_api::select::{check_selectors, deserialize_selectors};
 use peermon_api::{Call, Caller, Error, Route};
-use peermon_model::names::NAME_LABEL;
+use peermon_model::names::{INSTANCE, NAME_LABEL, NO_INSTANCE};
 use peermon_model::{LabelSet, NodeId, Selector, Series, Timestamp};
 use peermon_promql::Query;
-use peermon_runtime::{Context, Reservation, blocking, is_live, requester};
+use peermon_runtime::is_live;
+use peermon_runtime::{Context, Reservation, blocking, requester};
 use peermon_storage::{self as storage, Listing, RangeQuery, SeriesFilter, Store};
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
@@ -65,19 +68,27 @@ pub(super) async fn serve(
     scope.probes = Some(Probes::new(PROBE_TIMEOUT));
     let mut request = blocking(move || ListNode::new(request)).await??;
     let table = &scope.table;
-    let choice = Choice::new(&scope, &request.selectors);
+    let choice = Choice::new(&scope, &request.selectors, request.from);
     let mut entries = Entries::new(request.limit, scope.reservation());
 
-    let mut nodes = choice.holders_of_others(table);
-    let pollers = table.nodes.iter().filter(|node| choice.is_poller(node));
-    nodes.extend((pollers.filter(|node| is_live(node))).map(|node| node.record.id));
+    let mut nodes = choice.holders(&scope);
     nodes.extend(choice.live.values());
     let failed = ask(&scope, Vec::from_iter(nodes), &request, &mut entries).await?;
 
     let mut missing = choice.down.clone();
+    let holders = table
+        .nodes
+        .iter()
+        .filter(|node| !is_live(node) && !node.hidden);
+    for node in holders.filter(|node| choice.may_hold(node)) {
+        let name = node.record.name.as_str();
+        if missing.iter().all(|entry| entry.node != name) {
+            missing.push(unanswered(name, format!("state: {}", node.state)));
+        }
+    }
     for (id, error) in &failed {
         let name = scope.name(*id);
-        if choice.live.contains_key(&name) || table.node(id).is_some_and(|n| choice.is_poller(n)) {
+        if choice.live.contains_key(&name) || table.node(id).is_some_and(|n| choice.may_hold(n)) {
             missing.push(unanswered(&name, error.to_string()));
         }
     }
@@ -261,7 +272,9 @@ impl Lister {
             }
             LabelListing::Values if !lister.labels.has(label) => {
                 for value in store.list_label_values(listing, label, deadline)? {
-                    lister.entries.insert(Entry::Text(value), None);
+                    if label != INSTANCE || value != NO_INSTANCE {
+                        lister.entries.insert(Entry::Text(value), None);
+                    }
                 }
                 return Ok(());
             }

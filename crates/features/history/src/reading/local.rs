@@ -1,33 +1,31 @@
-//! Evaluates an assignment on this node, over its store and what other stores add to it.
+//! Carries out an assignment on this node, over its store and what other stores add to it.
 
-use super::budget::{QueryBudget, before};
+use super::budget::{QueryBudget, before, engine_error};
 use super::choice::NodeLabels;
-use super::copies::{Copies, Fetcher};
+use super::copies::{Copies, Fetcher, polls_selector};
 use super::lost::Lost;
-use super::outcome::{Outcome, Report};
-use super::promql::{all_reads, engine_error};
-use super::read::ReadTiers;
+use super::need::{self, Latest, Need};
+use super::outcome::{Finding, Outcome, Report, Survey};
+use super::runs::{self, Recordings};
 use super::scope::unanswered;
-use super::series::{LOOKBACK_MAX, merge, to_stored};
-use super::task::{Assignment, Holder, Origin, Task};
+use super::series::{merge, to_stored};
+use super::task::{Assignment, Holder, Origin, Task, Work};
+use super::window::{SampleRead, Window, dividing_time, messages};
 use crate::store::worker::{HISTORY_OFF, READ_TIMEOUT};
 use peermon_api::Error;
 use peermon_model::names::INSTANCE;
-use peermon_model::{Point, SeriesKey, Timestamp};
-use peermon_promql::{
-    self as promql, Budget, Detail, LOOKBACK, Millis, Read, Storage, StoredSeries, Visitor,
-};
+use peermon_model::{Point, Selector, SeriesKey, Timestamp};
+use peermon_promql::{self as promql, Budget, Millis, Partial, Read, Storage, Visitor};
 use peermon_runtime::{Reservation, now};
 use peermon_storage::{
     self as storage, Listing, SeriesFilter, Store, TierCursor, TierQuery, TieredSeries,
 };
+use peermon_timeseries::Bucket;
 use std::cell::RefCell;
 use std::collections::{BTreeSet, HashMap};
 use std::sync::Arc;
 use tokio::time::{Instant, timeout};
 
-/// A time this close to the local clock means the present, whatever the clock of the asking node.
-const PRESENT_TOLERANCE: Millis = 10_000;
 /// The memory of a latest value and of its entry in an index.
 const POINT_BYTES: usize = 64;
 /// The share of the remaining time that one read of the other stores may take.
@@ -39,7 +37,12 @@ impl Task {
         assignment: Assignment,
         deadline: Instant,
     ) -> Result<Outcome, Error> {
-        let slot = self.evaluator.evaluations.acquire(&self.caller).await;
+        // A scan waits for its consumer, so it must not take the turn of a query.
+        let slots = match *self.work {
+            Work::Parts(_) => &self.evaluator.evaluations,
+            Work::Samples(_) => &self.evaluator.scans,
+        };
+        let slot = slots.acquire(&self.caller).await;
         // Let the recorder queue what has just been published.
         tokio::task::yield_now().await;
 
@@ -47,11 +50,8 @@ impl Task {
         let work = move |budget: &QueryBudget| {
             let _slot = slot;
             let storage = NodeStorage::new(&task, &assignment, budget);
-            let parts = task.parts.iter();
-            let partials = parts.map(|part| part.evaluate(&storage, budget));
-            let partials = partials.collect::<Result<_, _>>()?;
             Ok(Outcome {
-                partials,
+                partials: storage.work()?,
                 report: storage.finish()?,
                 budget: budget.clone(),
             })
@@ -79,6 +79,15 @@ struct Wanted {
     labels: NodeLabels,
 }
 
+/// One series as every reader sees it.
+struct Found {
+    data: TieredSeries,
+    /// Whether it is on this node's bus, and so has not ended however rarely it is measured.
+    is_live: bool,
+}
+
+type Visit<'a, T> = dyn FnMut(T) -> Result<(), promql::Error> + 'a;
+
 impl<'a> NodeStorage<'a> {
     fn new(task: &'a Task, assignment: &'a Assignment, budget: &'a QueryBudget) -> Self {
         let instances = assignment.instances.clone();
@@ -92,7 +101,7 @@ impl<'a> NodeStorage<'a> {
         NodeStorage {
             is_holder: others.remove(&own).is_some(),
             fetcher: RefCell::new(Fetcher::new(task, others)),
-            lost: Lost::new(&table, &instances, now(), &task.evaluator.wrong_clock),
+            lost: Lost::new(table, &instances, now(), &task.evaluator.wrong_clock),
             wanted: Arc::new(Wanted { instances, labels }),
             metrics: RefCell::default(),
             task,
@@ -101,18 +110,57 @@ impl<'a> NodeStorage<'a> {
         }
     }
 
+    /// Evaluates the parts, or sends the samples.
+    fn work(&self) -> Result<Vec<Partial>, promql::Error> {
+        match &*self.task.work {
+            Work::Parts(parts) => {
+                (parts.iter().map(|part| part.evaluate(self, self.budget))).collect()
+            }
+            Work::Samples(read) => self.send_samples(read).map(|()| Vec::new()),
+        }
+    }
+
+    /// Sends the series of a read. Samples that are too many for one step are read in several.
+    fn send_samples(&self, read: &SampleRead) -> Result<(), promql::Error> {
+        let mut windows = vec![read.window.clone()];
+        while let Some(window) = windows.pop() {
+            let need = Need::of_samples(read, window.as_ref());
+            let result = self.visit(&need, &mut |found| match &window {
+                Some(window) => self.send(&window.apply(found.data)),
+                None => self.send(&latest_sample(found.data)),
+            });
+
+            let raw = window.filter(|window| window.step.is_zero());
+            let time = raw
+                .as_ref()
+                .and_then(|raw| dividing_time(&raw.millis(), now().as_millis()));
+            match (result, raw.zip(time.map(Timestamp::from_millis))) {
+                (Err(promql::Error::Limit(_)), Some((Window { range, .. }, time))) => {
+                    windows.push(Some(Window::raw(time..range.end)));
+                    windows.push(Some(Window::raw(range.start..time)));
+                }
+                (result, _) => result?,
+            }
+        }
+        Ok(())
+    }
+
+    fn send(&self, data: &TieredSeries) -> Result<(), promql::Error> {
+        messages(data).try_for_each(|message| self.budget.wait(self.task.emit(message)))
+    }
+
     /// Makes the survey, if one was asked for, and returns the report.
     fn finish(self) -> Result<Report, promql::Error> {
-        let reads = all_reads(&self.task.parts)?;
+        let needs = self.task.work.needs()?;
         let survey = self.assignment.survey;
-        let found = survey.map(|origin| self.survey(&reads, origin));
+        let found = survey.map(|origin| self.survey(&needs, origin));
         let found = found.transpose()?.unwrap_or_default();
 
         let evaluator = &self.task.evaluator;
         let mut report = self.fetcher.into_inner().into_report();
         report.metrics = self.metrics.into_inner();
-        let is_needed = self.is_holder || !found.is_empty();
-        if is_needed && !evaluator.worker.is_enabled() && !reads.iter().all(is_present) {
+        let is_needed = self.is_holder || found.values().any(|finding| finding.has_series);
+        if is_needed && !evaluator.worker.is_enabled() && !needs.iter().all(Need::is_present) {
             report.add_unanswered(unanswered(&evaluator.cx.host.name(), HISTORY_OFF.into()));
         }
         if !found.is_empty() {
@@ -121,36 +169,67 @@ impl<'a> NodeStorage<'a> {
         Ok(report)
     }
 
-    /// Lists the other instances that have series for the reads, without reading samples.
-    fn survey(&self, reads: &[Read], origin: Origin) -> Result<BTreeSet<String>, promql::Error> {
-        let cx = &self.task.evaluator.cx;
-        let labels = NodeLabels::new(&cx.host.table(), |_| true);
-        let selectors = reads.iter().map(|read| labels.for_store(&read.selector));
-        let selectors = Vec::from_iter(selectors.collect::<BTreeSet<_>>());
+    /// Lists the instances that have series or runs for the reads, without reading samples.
+    fn survey(&self, needs: &[Need], origin: Origin) -> Result<Survey, promql::Error> {
+        let evaluator = &self.task.evaluator;
+        let labels = NodeLabels::new(&evaluator.cx.host.table(), |_| true);
+        let selectors = needs.iter().flat_map(|need| &need.selectors);
+        let selectors = BTreeSet::from_iter(selectors.map(|selector| labels.for_store(selector)));
+        let since = need::since(needs);
+        let is_stored = needs.iter().any(|need| need.latest != Latest::Only);
+
+        let mut parts = vec![(Origin::Own, None)];
+        match evaluator.held.interrupted_copies(since) {
+            _ if origin == Origin::Any => parts.push((Origin::Any, None)),
+            targets if targets.is_empty() => {}
+            targets => parts.push((Origin::Any, Some(targets))),
+        }
+        let mut survey = Survey::new();
+        for (origin, targets) in parts {
+            for has_series in [false, true] {
+                let filter = SeriesFilter {
+                    selectors: match has_series {
+                        true => selectors.iter().cloned().collect(),
+                        false => vec![polls_selector()],
+                    },
+                    targets: targets.clone(),
+                    replicas: origin == Origin::Any,
+                };
+                for name in self.instances(filter, is_stored.then_some(since))? {
+                    let finding = survey.entry(name).or_insert(Finding::default());
+                    finding.has_series |= has_series;
+                    finding.origins.insert(origin);
+                }
+            }
+        }
+        survey.remove(&evaluator.cx.host.name());
+        Ok(survey)
+    }
+
+    /// Lists the instances of the matching series in the store from `since` on, or else on the bus.
+    fn instances(
+        &self,
+        filter: SeriesFilter,
+        since: Option<Timestamp>,
+    ) -> Result<BTreeSet<String>, promql::Error> {
+        let evaluator = &self.task.evaluator;
+        let Some(since) = since.filter(|_| evaluator.worker.is_enabled()) else {
+            let points = evaluator.cx.bus.select(&filter.selectors).into_iter();
+            let own = points.filter(|_| !filter.replicas);
+            return Ok(own.map(|point| point.series.key.target.clone()).collect());
+        };
 
         let mut found = BTreeSet::new();
-        if self.task.evaluator.worker.is_enabled() {
-            let start = reads.iter().map(|read| read.start - lookback(read)).min();
-            let filter = SeriesFilter {
-                selectors,
-                targets: None,
-                replicas: origin == Origin::Any,
-            };
-            let mut listing = Listing::own(filter, Timestamp::from_millis(start.unwrap_or(0)));
-            while !listing.is_done() {
-                let page;
-                (page, listing) = self.resume(listing, |store, listing, deadline| {
-                    store.list_label_values(listing, INSTANCE, deadline)
-                })?;
-                let bytes = page.iter().map(|name| name.len() + POINT_BYTES).sum();
-                self.budget.reserve(bytes)?;
-                found.extend(page);
-            }
-        } else {
-            let points = cx.bus.select(&selectors);
-            found.extend(points.iter().map(|point| point.series.key.target.clone()));
+        let mut listing = Listing::own(filter, since);
+        while !listing.is_done() {
+            let page;
+            (page, listing) = self.resume(listing, |store, listing, deadline| {
+                store.list_label_values(listing, INSTANCE, deadline)
+            })?;
+            let bytes = page.iter().map(|name| name.len() + POINT_BYTES).sum();
+            self.budget.reserve(bytes)?;
+            found.extend(page);
         }
-        found.retain(|name| !self.wanted.instances.contains(name));
         Ok(found)
     }
 
@@ -177,128 +256,189 @@ impl<'a> NodeStorage<'a> {
         self.task.evaluator.cx.memory.for_request(&owner)
     }
 
+    /// Passes each matching series to `visit` once, with its runs chosen and its copies merged.
+    fn visit(&self, need: &Need, visit: &mut Visit<'_, Found>) -> Result<(), promql::Error> {
+        let instances = self.wanted.instances.iter();
+        let targets = Vec::from_iter(
+            instances
+                .filter(|name| need.selects_instance(name))
+                .cloned(),
+        );
+        if targets.is_empty() {
+            return Ok(());
+        }
+        let selectors = need.selectors.iter();
+        let query = TierQuery {
+            filter: SeriesFilter {
+                selectors: selectors
+                    .map(|one| self.wanted.labels.for_store(one))
+                    .collect(),
+                targets: Some(targets),
+                replicas: false,
+            },
+            times: need.times.clone(),
+            resolution: need.resolution,
+            lookback: need.lookback,
+        };
+
+        let is_wanted = |key: &SeriesKey| self.wanted.matches(&need.selectors, key);
+        let mut copies = self.fetch(need, &query, &is_wanted)?;
+        let runs = copies.take_runs();
+        let (mut copies, mut memory) = copies.into_parts();
+
+        let points = self.latest(need, &query);
+        (memory.grow(points.len() * POINT_BYTES)).map_err(engine_error)?;
+        let mut latest: HashMap<_, _> = points.iter().map(|p| (&p.series.key, p)).collect();
+        let lost_up = self
+            .lost
+            .up_series()
+            .filter(|_| need.latest != Latest::Only);
+        let mut lost_up = Vec::from_iter(lost_up.filter(|series| is_wanted(&series.key)));
+
+        let me = Some(self.assignment.node);
+        let own_name = self.task.evaluator.cx.host.name();
+        let mut emit = |key: &SeriesKey, own: Option<TieredSeries>, mut recordings: Recordings| {
+            let point = latest.remove(key);
+            if own.is_none() && point.is_none() && recordings.is_empty() {
+                return Ok(());
+            }
+            if let Some(own) = with_point(own, point) {
+                if own.series.is_built_in() && key.target == own_name {
+                    // No other node can have measured it.
+                    recordings.retain(|recorder, _| recorder.is_none());
+                }
+                let copy = recordings.remove(&me);
+                recordings.insert(me, copy.iter().fold(own, merge));
+            }
+            lost_up.retain(|series| series.key != *key);
+
+            let is_orphan = self.lost.is_orphan(recordings.keys());
+            let mut data = runs::combine(recordings, runs.of(key));
+            if need.latest != Latest::Only {
+                data = self.lost.complete(data, &need.times, is_orphan);
+            }
+            let is_live = point.is_some();
+            visit(Found { data, is_live })
+        };
+        if self.has_store(need) {
+            let selectors = need.selectors.clone();
+            let wanted = Arc::clone(&self.wanted);
+            let cursor = TierCursor::new(query, move |key| wanted.matches(&selectors, key));
+            self.scan(cursor, &mut |data| {
+                let series = Arc::clone(&data.series);
+                let others = copies.remove(&series.key).unwrap_or_default();
+                emit(&series.key, Some(data), others)
+            })?;
+        }
+        for (key, recordings) in copies {
+            emit(&key, None, recordings)?;
+        }
+        // The map has no fixed order, and the order of a sum affects its last digits.
+        for point in &points {
+            emit(&point.series.key, None, Recordings::new())?;
+        }
+
+        lost_up.into_iter().try_for_each(|series| {
+            let data = self
+                .lost
+                .complete(TieredSeries::new(series), &need.times, true);
+            let is_live = false;
+            visit(Found { data, is_live })
+        })
+    }
+
+    fn has_store(&self, need: &Need) -> bool {
+        self.is_holder && self.task.evaluator.worker.is_enabled() && need.latest != Latest::Only
+    }
+
+    /// Reads the other stores. If they have polls of a target, it adds those of this node.
+    fn fetch<'w>(
+        &self,
+        need: &Need,
+        query: &TierQuery,
+        is_wanted: &'w dyn Fn(&SeriesKey) -> bool,
+    ) -> Result<Copies<'w>, promql::Error> {
+        let mut copies = Copies::new(self.reservation(), is_wanted);
+        let deadline = before(self.budget.deadline(), FETCH_SHARE);
+        let mut fetcher = self.fetcher.borrow_mut();
+        (self.budget).wait(fetcher.fetch(need, query, self.is_holder, deadline, &mut copies))?;
+
+        let targets = copies.polled_instances();
+        if !targets.is_empty() && self.has_store(need) {
+            let mut query = query.clone();
+            query.filter.selectors = vec![polls_selector()];
+            query.filter.targets = Some(targets);
+            let me = Some(self.assignment.node);
+            self.scan(TierCursor::new(query, |_| true), &mut |data| {
+                copies.add_polls(me, data).map_err(engine_error)
+            })?;
+        }
+        Ok(copies)
+    }
+
     /// Returns the values on the bus, if the read needs them.
-    fn latest(&self, read: &Read, query: &TierQuery) -> Vec<Point> {
+    fn latest(&self, need: &Need, query: &TierQuery) -> Vec<Point> {
         let evaluator = &self.task.evaluator;
-        if !self.is_holder || (evaluator.worker.is_enabled() && !is_present(read)) {
+        let is_needed = match need.latest {
+            Latest::Never => false,
+            Latest::WithoutStore => !evaluator.worker.is_enabled(),
+            Latest::Also | Latest::Only => true,
+        };
+        if !self.is_holder || !is_needed {
             return Vec::new();
         }
         let mut points = evaluator.cx.bus.select(&query.filter.selectors);
-        points.retain(|point| self.wanted.matches(read, &point.series.key));
-        if is_present(read) && !evaluator.worker.is_enabled() {
+        points.retain(|point| self.wanted.matches(&need.selectors, &point.series.key));
+        if need.latest == Latest::Only {
+            return points;
+        }
+
+        let end = Timestamp::from_millis(*need.times.end());
+        if need.is_present() && !evaluator.worker.is_enabled() {
             // A sample that arrived after the query has replaced the one that it asks for.
-            let end = Timestamp::from_millis(read.end);
             points.iter_mut().for_each(|p| p.time = p.time.min(end));
         }
-        points.retain(|point| point.time.as_millis() <= read.end);
+        points.retain(|point| point.time <= end);
         points
     }
 
-    /// Passes the series in the own store to `visit`, holding one page at a time.
+    /// Passes series of the own store to `visit`, holding one page at a time.
     fn scan(
         &self,
-        read: &Read,
-        query: TierQuery,
-        mut visit: impl FnMut(TieredSeries) -> Result<(), promql::Error>,
+        mut cursor: TierCursor,
+        visit: &mut Visit<'_, TieredSeries>,
     ) -> Result<(), promql::Error> {
-        let wanted = Arc::clone(&self.wanted);
-        let read = read.clone();
-        let mut cursor = TierCursor::new(query, move |key| wanted.matches(&read, key));
         let mut memory = self.reservation();
         while !cursor.is_done() {
             let page;
             (page, cursor) = self.resume(cursor, Store::read_tiers)?;
             let bytes: usize = page.iter().map(TieredSeries::memory_bytes).sum();
-            // The engine's form of a series is a second copy.
+            // The reader's form of a series is a second copy.
             let bytes = 2 * bytes + cursor.memory_bytes();
             memory.resize(bytes).map_err(engine_error)?;
-            page.into_iter().try_for_each(&mut visit)?;
+            page.into_iter().try_for_each(&mut *visit)?;
         }
         Ok(())
-    }
-
-    /// Converts a series, and adds its value on the bus.
-    fn convert(&self, read: &Read, data: TieredSeries, latest: Option<&Point>) -> StoredSeries {
-        let labels = self.wanted.labels.of_series(&data.series.key);
-        let mut series = to_stored(data, labels, read.detail == Detail::Increase);
-        if let Some(point) = latest {
-            let time = point.time.as_millis();
-            if series.samples.last().is_none_or(|last| last.time < time) {
-                let value = point.value;
-                series.samples.push(promql::Sample { time, value });
-            }
-            // A series that is on the bus has not ended, however rarely it is measured.
-            if is_present(read) {
-                series.lookback = series.lookback.max(read.end - time + 1);
-            }
-        }
-        self.lost.complete(&mut series, read);
-        series
     }
 }
 
 impl Storage for NodeStorage<'_> {
     fn select(&self, read: &Read, visit: &mut Visitor<'_>) -> Result<(), promql::Error> {
-        let instances = self.wanted.instances.iter();
-        let targets = instances.filter(|name| read.selector.matches_label(INSTANCE, name));
-        let targets: Vec<_> = targets.cloned().collect();
-        if targets.is_empty() {
-            return Ok(());
-        }
-        let request = ReadTiers {
-            query: TierQuery {
-                filter: SeriesFilter {
-                    selectors: vec![self.wanted.labels.for_store(&read.selector)],
-                    targets: Some(targets),
-                    replicas: false,
-                },
-                times: read.start..=read.end,
-                resolution: read.stored_resolution(),
-                lookback: lookback(read),
-            },
-            is_counter: read.detail == Detail::Increase,
-        };
-
-        let is_wanted = |key: &SeriesKey| self.wanted.matches(read, key);
-        let mut copies = Copies::new(self.reservation(), &is_wanted);
-        let deadline = before(self.budget.deadline(), FETCH_SHARE);
-        let mut fetcher = self.fetcher.borrow_mut();
-        (self.budget).wait(fetcher.fetch(&request, self.is_holder, deadline, &mut copies))?;
-        let (mut copies, mut memory) = copies.into_parts();
-
-        let points = self.latest(read, &request.query);
-        (memory.grow(points.len() * POINT_BYTES)).map_err(engine_error)?;
-        let mut latest: HashMap<_, _> = points.iter().map(|p| (&p.series.key, p)).collect();
-
-        let mut lost_up: BTreeSet<_> = self.lost.up_keys().filter(is_wanted).collect();
+        let need = Need::of_selector(read);
         let mut is_found = false;
-        let mut emit = |data: TieredSeries| {
+        self.visit(&need, &mut |Found { data, is_live }| {
             is_found = true;
-            lost_up.remove(&data.series.key);
-            let point = latest.remove(&data.series.key);
-            visit(self.convert(read, data, point))
-        };
-        if self.is_holder && self.task.evaluator.worker.is_enabled() {
-            self.scan(read, request.query, |data| {
-                match copies.remove(&data.series.key) {
-                    Some(copy) => emit(merge(data, &copy)),
-                    None => emit(data),
-                }
-            })?;
-        }
-        copies.into_values().try_for_each(emit)?;
-        // The map has no fixed order, and the order of a sum affects its last digits.
-        for point in points.iter().filter(|p| latest.contains_key(&p.series.key)) {
-            is_found = true;
-            let data = TieredSeries::new(Arc::clone(&point.series));
-            visit(self.convert(read, data, Some(point)))?;
-        }
-        for key in lost_up {
-            is_found = true;
-            let mut series = StoredSeries::new(self.wanted.labels.of_series(&key), Vec::new());
-            self.lost.complete(&mut series, read);
-            visit(series)?;
-        }
+            let labels = self.wanted.labels.of_series(&data.series.key);
+            let mut series = to_stored(data, labels, need.is_counter);
+            if let Some(last) = series
+                .samples
+                .last()
+                .filter(|_| is_live && need.is_present())
+            {
+                series.lookback = series.lookback.max(read.end - last.time + 1);
+            }
+            visit(series)
+        })?;
 
         let name = read.selector.name().filter(|_| is_found);
         self.metrics.borrow_mut().extend(name.map(String::from));
@@ -307,22 +447,28 @@ impl Storage for NodeStorage<'_> {
 }
 
 impl Wanted {
-    fn matches(&self, read: &Read, key: &SeriesKey) -> bool {
-        self.instances.contains(&key.target) && self.labels.matches(&read.selector, key)
+    fn matches(&self, selectors: &[Selector], key: &SeriesKey) -> bool {
+        self.instances.contains(&key.target)
+            && (selectors.iter()).any(|selector| self.labels.matches(selector, key))
     }
 }
 
-/// Returns whether a read asks only for the current values.
-fn is_present(read: &Read) -> bool {
-    read.detail == Detail::Latest
-        && read.end - read.start < LOOKBACK
-        && (now().as_millis() - read.end).abs() <= PRESENT_TOLERANCE
+/// Adds a series' value on the bus to what the store has of it.
+fn with_point(stored: Option<TieredSeries>, point: Option<&Point>) -> Option<TieredSeries> {
+    let Some(point) = point else {
+        return stored;
+    };
+    let mut data = stored.unwrap_or_else(|| TieredSeries::new(Arc::clone(&point.series)));
+    let time: Millis = point.time.as_millis();
+    let last = data.buckets().next_back();
+    if last.is_none_or(|(_, last)| last.time < time) {
+        data.push(0, Bucket::sample(time, point.value));
+    }
+    Some(data)
 }
 
-/// Returns how far before a read the last sample of a series that is rarely measured can be.
-fn lookback(read: &Read) -> Millis {
-    match read.detail {
-        Detail::Latest => LOOKBACK_MAX - LOOKBACK,
-        _ => 0,
-    }
+/// Keeps the last sample. Two nodes can each have one while the poller changes.
+fn latest_sample(mut data: TieredSeries) -> TieredSeries {
+    data.samples.drain(..data.samples.len().saturating_sub(1));
+    data
 }

@@ -1,22 +1,30 @@
 //! Shows a member that is down or stopped as Prometheus shows a target that it cannot scrape: its series end,
 //! and `up` is 0. The member could not record either itself.
 
+use super::runs::Recorder;
+use super::series::{HOUR, MINUTE};
 use parking_lot::Mutex;
 use peermon_model::float::STALE;
-use peermon_model::names::{INSTANCE, JOB, NAME_LABEL, NODE_JOB, UP};
-use peermon_model::{MemberState, SeriesKey, Snapshot, Timestamp};
-use peermon_promql::{LOOKBACK, Millis, Read, Rollup, Sample, StoredSeries};
+use peermon_model::names::{JOB, NODE_JOB, UP, UP_INTERVAL};
+use peermon_model::{Kind, MemberState, Series, SeriesId, SeriesKey, Snapshot, Timestamp, Unit};
+use peermon_promql::{LOOKBACK, Millis};
 use peermon_runtime::{Context, ExpiryClock, now};
+use peermon_storage::TieredSeries;
+use peermon_timeseries::Bucket;
 use std::collections::{BTreeMap, BTreeSet};
-use std::ops::Range;
+use std::ops::{Range, RangeInclusive};
 use std::sync::Arc;
 use tokio::time::Instant;
 
-/// The time between the zeros of `up`, unless a long range would have too many.
-const INTERVAL: Millis = 15_000;
-const ZEROS_MAX: Millis = 10_000;
-/// A running node records `up` more often than this.
-const OUTAGE_MIN: Millis = 40_000;
+/// The time between the zeros of `up`, which is that between its ones.
+const INTERVAL: Millis = UP_INTERVAL.as_millis() as Millis;
+/// The zeros or rollups that one read gets at most, unless they are hourly.
+const ZEROS_MAX: Millis = 100_000;
+/// A longer gap in `up` is an outage. A busy node can be late by a few seconds.
+const OUTAGE_MIN: Millis = 3 * INTERVAL;
+/// A clock that differs from those of its peers by more is wrong, which takes the second to notice.
+const CLOCK_ERROR_MAX: Millis = 15_000;
+const NOTICE_TIME: Millis = 40_000;
 /// The periods that [`WrongClock`] remembers.
 const PERIODS_MAX: usize = 64;
 
@@ -34,20 +42,20 @@ impl WrongClock {
 
     async fn record(self, clock: ExpiryClock) {
         let mut changes = clock.changes();
-        let is_wrong = || (clock.now().as_millis() - now().as_millis()).abs() > INTERVAL;
+        let is_wrong = || (clock.now().as_millis() - now().as_millis()).abs() > CLOCK_ERROR_MAX;
         loop {
             while !is_wrong() {
                 changes.changed().await.ok();
             }
             let began = Instant::now();
-            let start = clock.now().as_millis() - OUTAGE_MIN;
+            let start = clock.now().as_millis() - NOTICE_TIME;
             self.0.lock().push(start..Millis::MAX);
 
             while is_wrong() {
                 changes.changed().await.ok();
             }
             // After a suspend the agreed time jumps to meet the clock, but that outage was real.
-            let end = start + began.elapsed().as_millis() as Millis + 2 * OUTAGE_MIN;
+            let end = start + began.elapsed().as_millis() as Millis + 2 * NOTICE_TIME;
             let mut periods = self.0.lock();
             periods.pop();
             periods.push(start..end);
@@ -62,8 +70,7 @@ pub(super) struct Lost {
     since: BTreeMap<String, Millis>,
     /// Those that are retired, or may still be booting. Like a removed target, they have no `up`.
     without_up: BTreeSet<String>,
-    /// The name of this node.
-    own_name: Option<String>,
+    table: Arc<Snapshot>,
     wrong_clock: Vec<Range<Millis>>,
     now: Millis,
 }
@@ -71,7 +78,7 @@ pub(super) struct Lost {
 impl Lost {
     /// Finds the lost members among `instances`.
     pub(super) fn new(
-        table: &Snapshot,
+        table: Arc<Snapshot>,
         instances: &BTreeSet<String>,
         now: Timestamp,
         wrong_clock: &WrongClock,
@@ -97,126 +104,198 @@ impl Lost {
         Lost {
             since,
             without_up,
-            own_name: table.node(&table.me).map(|me| me.record.name.to_string()),
+            table,
             wrong_clock: wrong_clock.0.lock().clone(),
             now: now.as_millis(),
         }
     }
 
-    /// Lists the keys of the lost members' `up`.
-    pub(super) fn up_keys(&self) -> impl Iterator<Item = SeriesKey> {
-        let down = self
+    /// Lists the `up` of the lost members.
+    pub(super) fn up_series(&self) -> impl Iterator<Item = Arc<Series>> {
+        let names = self
             .since
             .keys()
             .filter(|name| !self.without_up.contains(*name));
-        down.map(|name| SeriesKey::new(name, UP))
+        names.map(|name| up_series(name))
     }
 
-    /// Appends what followed the loss, if the series is one that a lost member measured itself.
-    pub(super) fn complete(&self, series: &mut StoredSeries, read: &Read) {
-        if series.labels.get(JOB) != Some(NODE_JOB) {
-            return;
-        }
-        let instance = series.labels.get(INSTANCE).unwrap_or_default();
-        let is_up = series.labels.get(NAME_LABEL) == Some(UP);
-        if is_up && self.own_name.as_deref() == Some(instance) {
-            return fill_outages(series, read, self.now, &self.wrong_clock);
-        }
-        let Some(&since) = self.since.get(instance) else {
-            return;
-        };
-        let after_last = series.samples.last().map(|last| last.time + 1);
-        let since = since.max(after_last.unwrap_or(since));
+    /// Returns whether no running node recorded a series. One that a rule records about a lost member
+    /// does not end with it.
+    pub(super) fn is_orphan<'a>(&self, recorders: impl Iterator<Item = &'a Recorder>) -> bool {
+        let mut nodes = recorders.flatten().filter_map(|id| self.table.node(id));
+        !self.since.is_empty() && nodes.all(|node| !node.state.is_live())
+    }
 
-        if !is_up || self.without_up.contains(instance) {
-            let time = since;
-            let value = STALE;
-            series.samples.push(Sample { time, value });
-            return;
+    /// Adds what a member could not record about its own series while it was not running.
+    pub(super) fn complete(
+        &self,
+        mut data: TieredSeries,
+        times: &RangeInclusive<Millis>,
+        is_orphan: bool,
+    ) -> TieredSeries {
+        let series = Arc::clone(&data.series);
+        let key = &series.key;
+        let is_up = key.metric == UP;
+        if !(is_up || is_orphan) || key.label(JOB) != NODE_JOB {
+            return data;
         }
-        let start = since.max(read.start);
-        let end = self.now.min(read.end);
-        let interval = INTERVAL.max((end - start) / ZEROS_MAX);
-        let times = (start..=end).step_by(interval as usize);
-        (series.samples).extend(times.map(|time| Sample { time, value: 0.0 }));
-        series.lookback = series.lookback.max(LOOKBACK + interval - INTERVAL);
+        let times = *times.start()..self.now.min(*times.end()) + 1;
+        let Some(&since) = self.since.get(&key.target) else {
+            let me = self.table.node(&self.table.me);
+            if is_up && me.is_some_and(|me| me.record.name.as_str() == key.target) {
+                return fill_outages(&data, &times, &self.wrong_clock);
+            }
+            return data;
+        };
+
+        let last = data.buckets().next_back().map(|(_, last)| last.time);
+        if !is_up || self.without_up.contains(&key.target) {
+            let time = since.max(last.map_or(since, |last| last + 1));
+            data.push(0, Bucket::sample(time, STALE));
+            return data;
+        }
+        // The member failed some time before that was noticed.
+        let next = last.map(|last| (last + INTERVAL).min(since).max(last + 1));
+        let start = next.filter(|next| since - next < LOOKBACK).unwrap_or(since);
+        let mut data = fill_outages(&data, &(times.start..start.min(times.end)), &[]);
+        let start = start.max(
+            data.buckets()
+                .next_back()
+                .map_or(start, |(_, b)| b.time + 1),
+        );
+        push_zeros(&mut data, start..times.end, &times);
+        data
     }
 }
 
-/// Adds zeros to this node's own `up` wherever it recorded nothing, outside the `excused` periods.
-fn fill_outages(series: &mut StoredSeries, read: &Read, now: Millis, excused: &[Range<Millis>]) {
-    let samples = std::mem::take(&mut series.samples);
-    let rollups = std::mem::take(&mut series.rollups);
-    let width = |index: usize| rollups.get(index).map_or(0, |rollup| rollup.width);
-    let end = read.end.min(now);
-    let interval = INTERVAL.max((end - read.start) / ZEROS_MAX);
+fn up_series(name: &str) -> Arc<Series> {
+    Arc::new(Series {
+        id: SeriesId(0),
+        key: SeriesKey::new(name, UP),
+        unit: Unit::None,
+        kind: Kind::Gauge,
+        producer: None,
+    })
+}
 
-    for (index, sample) in samples.iter().enumerate() {
-        series.samples.push(*sample);
-        series.rollups.extend(rollups.get(index));
-
-        let next = samples.get(index + 1).map_or(end, |next| next.time);
-        let running_again = next - width(index + 1).max(width(index));
-        if running_again - sample.time > OUTAGE_MIN {
-            let start = (sample.time + INTERVAL).max(read.start);
-            let times = (start..running_again.min(end + 1)).step_by(interval as usize);
-            for time in times.filter(|time| !excused.iter().any(|period| period.contains(time))) {
-                series.samples.push(Sample { time, value: 0.0 });
-                (series.rollups).extend(rollups.get(index + 1).map(|_| Rollup::single(0.0)));
-            }
+/// Adds zeros to a member's `up` wherever it recorded nothing, outside the `excused` periods.
+fn fill_outages(
+    up: &TieredSeries,
+    times: &Range<Millis>,
+    excused: &[Range<Millis>],
+) -> TieredSeries {
+    let mut filled = TieredSeries::new(Arc::clone(&up.series));
+    let mut buckets = up.buckets().peekable();
+    let first = buckets
+        .peek()
+        .map_or(times.start, |(_, first)| first.first_time);
+    let times = times.start.max(first)..times.end;
+    while let Some((width, bucket)) = buckets.next() {
+        // Stopping ends the series, but `up` is 0 from then on.
+        if !bucket.is_end() {
+            filled.push(width, bucket);
         }
+        let next = buckets
+            .peek()
+            .map_or(times.end, |(_, next)| next.first_time);
+        let mut start = bucket.time + if bucket.is_end() { 0 } else { INTERVAL };
+        if !bucket.is_end() && next - bucket.time <= OUTAGE_MIN {
+            continue;
+        }
+        for period in excused {
+            push_zeros(&mut filled, start..next.min(period.start), &times);
+            start = start.max(period.end);
+        }
+        push_zeros(&mut filled, start..next, &times);
+    }
+    filled
+}
+
+/// Appends a zero for each [`INTERVAL`] of an outage that is within `times`. If those are long, the
+/// zeros come as rollups, so that they keep their weight in a mean.
+fn push_zeros(up: &mut TieredSeries, outage: Range<Millis>, times: &Range<Millis>) {
+    let skipped = times.start.saturating_sub(outage.start).max(0) / INTERVAL;
+    let mut time = outage.start + skipped * INTERVAL;
+    let end = outage.end.min(times.end);
+    let span = times.end
+        - times
+            .start
+            .max(time.min(up.buckets().next().map_or(time, |b| b.1.time)));
+    let width = match span {
+        span if span <= ZEROS_MAX * INTERVAL => 0,
+        span if span <= ZEROS_MAX * MINUTE => MINUTE,
+        _ => HOUR,
+    };
+    while time < end {
+        let period_end = time - time.rem_euclid(width.max(1)) + width.max(1);
+        let count = (period_end.min(end) - time - 1) / INTERVAL + 1;
+        let zeros = Bucket {
+            first_time: time,
+            count: count as u64,
+            ..Bucket::sample(time + (count - 1) * INTERVAL, 0.0)
+        };
+        up.push(width, zeros);
+        time += count * INTERVAL;
     }
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
-    use peermon_model::LabelSet;
-    use peermon_promql::{Grid, Query, series_labels};
+    use peermon_runtime::testing::Cluster;
 
-    #[test]
-    fn series_of_a_lost_member_end_and_up_becomes_zero() -> Result<(), peermon_promql::Error> {
-        let lost = Lost {
-            since: [("n1".into(), 20_000)].into(),
-            without_up: BTreeSet::new(),
-            own_name: None,
-            wrong_clock: Vec::new(),
-            now: 40_000,
-        };
-        let read = &Query::parse("up")?.reads(Grid::instant(60_000)?)?[0];
-        let complete = |key: SeriesKey| {
-            let time = 10_000;
-            let value = 1.0;
-            let labels = series_labels(&key, &LabelSet::new());
-            let mut series = StoredSeries::new(labels, vec![Sample { time, value }]);
-            lost.complete(&mut series, read);
-            let added = series.samples[1..].iter();
-            format!("{:?}", Vec::from_iter(added.map(|s| (s.time, s.value))))
-        };
-
-        let up = SeriesKey::new("n1", UP);
-        assert_eq!(complete(up.clone()), "[(20000, 0.0), (35000, 0.0)]");
-        assert_eq!(complete(SeriesKey::new("n1", "x")), "[(20000, NaN)]");
-        assert_eq!(complete(SeriesKey::new("n2", UP)), "[]");
-        assert_eq!(complete(up.with_label(JOB, "slurm")), "[]");
-        Ok(())
+    fn ones(name: &str, seconds: impl IntoIterator<Item = Millis>) -> TieredSeries {
+        let mut data = TieredSeries::new(up_series(name));
+        data.samples
+            .extend(seconds.into_iter().map(|second| (second * 1000, 1.0)));
+        data
     }
 
-    #[test]
-    fn past_outage_shows_in_own_up() -> Result<(), peermon_promql::Error> {
-        let read = &Query::parse("up")?.reads(Grid::instant(110_000)?)?[0];
-        let ones = [0, 15_000, 75_000, 90_000].map(|time| Sample { time, value: 1.0 });
-        let mut series = StoredSeries::new(LabelSet::new(), ones.into());
-        fill_outages(&mut series, read, 200_000, &[]);
-
-        let zeros = series.samples.iter().filter(|sample| sample.value == 0.0);
-        assert!(zeros.map(|sample| sample.time).eq([30_000, 45_000, 60_000]));
-        Ok(())
+    fn mean(data: &TieredSeries) -> f64 {
+        let sum: f64 = data.buckets().map(|(_, bucket)| bucket.sum).sum();
+        sum / data.buckets().map(|(_, bucket)| bucket.count).sum::<u64>() as f64
     }
 
     #[tokio::test]
-    async fn jump_of_the_clock_is_no_outage() -> Result<(), peermon_promql::Error> {
-        let cluster = peermon_runtime::testing::Cluster::new(1, &[]);
+    async fn series_of_a_lost_member_end_and_up_becomes_zero() {
+        let lost = Lost {
+            since: [("n1".into(), 20_000)].into(),
+            without_up: BTreeSet::new(),
+            table: Cluster::new(1, &[]).node(0).host.table(),
+            wrong_clock: Vec::new(),
+            now: 27_000,
+        };
+        let added = |key: SeriesKey, is_orphan| {
+            let mut data = ones("", [10]);
+            Arc::make_mut(&mut data.series).key = key;
+            let data = lost.complete(data, &(0..=60_000), is_orphan);
+            format!("{:?}", &data.samples[1..])
+        };
+
+        let up = SeriesKey::new("n1", UP);
+        assert_eq!(
+            added(up.clone(), true),
+            "[(15000, 0.0), (20000, 0.0), (25000, 0.0)]"
+        );
+        assert_eq!(added(SeriesKey::new("n1", "x"), true), "[(20000, NaN)]");
+        assert_eq!(added(SeriesKey::new("n1", "ALERTS"), false), "[]");
+        assert_eq!(added(SeriesKey::new("n2", UP), true), "[]");
+        assert_eq!(added(up.with_label(JOB, "slurm"), true), "[]");
+    }
+
+    #[test]
+    fn mean_of_up_is_the_share_of_the_time() {
+        for quarter in [30, 3600, 200_000] {
+            let running = (0..quarter).chain(3 * quarter..4 * quarter);
+            let up = ones("n0", running.step_by(5));
+            let filled = fill_outages(&up, &(0..4000 * quarter), &[]);
+            assert_eq!(mean(&filled), 0.5, "{quarter}");
+        }
+    }
+
+    #[tokio::test]
+    async fn jump_of_the_clock_is_no_outage() {
+        let cluster = Cluster::new(1, &[]);
         let cx = cluster.node(0);
         let wrong_clock = WrongClock::watch(&cx);
         (cx.expiry_clock).set_lead(std::time::Duration::from_hours(2));
@@ -225,14 +304,8 @@ mod tests {
             tokio::task::yield_now().await;
         }
 
-        let read = &Query::parse("up")?.reads(Grid::instant(jumped + 100_000)?)?[0];
-        let last = Sample {
-            time: jumped,
-            value: 1.0,
-        };
-        let mut series = StoredSeries::new(LabelSet::new(), vec![last]);
-        fill_outages(&mut series, read, now().as_millis(), &wrong_clock.0.lock());
-        assert_eq!(series.samples.len(), 1);
-        Ok(())
+        let up = ones("n0", [jumped / 1000]);
+        let filled = fill_outages(&up, &(0..jumped + 100_000), &wrong_clock.0.lock());
+        assert_eq!(filled, up);
     }
 }

@@ -5,11 +5,12 @@ mod budget;
 pub(crate) mod choice;
 mod copies;
 mod distribute;
+mod evaluator;
 pub(crate) mod events;
-mod gather;
 mod labels;
 mod local;
 mod lost;
+mod need;
 mod outcome;
 pub(crate) mod peer;
 pub(crate) mod probes;
@@ -17,13 +18,16 @@ pub(crate) mod processes;
 pub(crate) mod promql;
 mod read;
 mod rest;
-pub(crate) mod scan;
+mod runs;
 pub(crate) mod scope;
 pub(crate) mod select;
 mod series;
 mod task;
+pub(crate) mod window;
 
+use crate::recording::holdings::Held;
 use crate::store::worker::Worker;
+use evaluator::Evaluator;
 use peermon_api::history::HistorySource;
 use peermon_api::{Caller, Error};
 use peermon_runtime::{Context, Slots};
@@ -36,13 +40,13 @@ const QUERIES_PER_CALLER_MAX: usize = 6;
 const COMPARISONS_MAX: usize = 4;
 const COMPARISONS_PER_CALLER_MAX: usize = 2;
 
-pub(crate) fn register(cx: &Context, worker: &Worker) -> Queries {
+pub(crate) fn register(cx: &Context, worker: &Worker, held: &Held) -> Queries {
     peer::register(cx, worker);
     let queries = Queries {
         cx: cx.clone(),
         slots: Slots::new(QUERIES_MAX, QUERIES_PER_CALLER_MAX),
         comparisons: Slots::new(COMPARISONS_MAX, COMPARISONS_PER_CALLER_MAX),
-        evaluator: promql::Evaluator::new(cx, worker),
+        evaluator: Evaluator::new(cx, worker, held),
     };
     promql::register(&queries);
     cx.router.call(&queries, select::serve);
@@ -57,7 +61,7 @@ pub(crate) struct Queries {
     pub(crate) cx: Context,
     slots: Slots,
     pub(crate) comparisons: Slots,
-    evaluator: promql::Evaluator,
+    evaluator: Evaluator,
 }
 
 impl Queries {
@@ -69,6 +73,6 @@ impl Queries {
         source: HistorySource,
     ) -> Result<Scope, Error> {
         let slot = self.slots.acquire(&caller.principal).await;
-        Scope::new(&self.cx, &caller.principal, slot, nodes, source)
+        Scope::new(&self.evaluator, &caller.principal, slot, nodes, source)
     }
 }

@@ -1,7 +1,7 @@
 //! The results of a query's parts, and their combination.
 
-use super::budget::QueryBudget;
-use super::promql::api_error;
+use super::budget::{QueryBudget, api_error};
+use super::task::Origin;
 use peermon_api::Error;
 use peermon_api::history::UnansweredNode;
 use peermon_model::NodeId;
@@ -30,10 +30,21 @@ pub(super) struct Report {
     pub(super) unanswered: Vec<UnansweredNode>,
     /// The names of the replicas that supplied data, by instance.
     pub(super) covered: BTreeMap<String, BTreeSet<String>>,
-    /// The instances that each surveyed node has matching series of, besides those assigned to it.
-    pub(super) surveyed: BTreeMap<NodeId, BTreeSet<String>>,
+    /// What each surveyed node holds.
+    pub(super) surveyed: BTreeMap<NodeId, Survey>,
     /// The metric names in the selectors that matched a series.
     pub(super) metrics: BTreeSet<String>,
+}
+
+/// What a node holds of other instances for one query, by instance.
+pub(super) type Survey = BTreeMap<String, Finding>;
+
+#[derive(Clone, Default, Debug, Serialize, Deserialize)]
+pub(super) struct Finding {
+    /// The parts of the store that have series or runs of the instance.
+    pub(super) origins: BTreeSet<Origin>,
+    /// Whether a series matches. If none does, a run can still end the series of other nodes.
+    pub(super) has_series: bool,
 }
 
 impl Report {
@@ -61,8 +72,8 @@ impl Report {
     pub(super) fn memory_bytes(&self) -> usize {
         /// The memory of a text besides its characters.
         const ENTRY_BYTES: usize = 64;
-        let sets = self.surveyed.values().chain(self.covered.values());
-        let texts = (sets.flatten())
+        let texts = (self.surveyed.values().flat_map(BTreeMap::keys))
+            .chain(self.covered.values().flatten())
             .chain(self.covered.keys())
             .chain(self.failed.values())
             .chain(&self.metrics)

@@ -1,17 +1,15 @@
 //! Evaluates PromQL on the nodes that have the data. `docs/internals/queries.md` describes how.
 
+use super::budget::{api_error, engine_error};
 use super::choice::Choice;
 use super::distribute::{distribute, group_by_zone};
-use super::lost::WrongClock;
+use super::evaluator::TIMEOUT_MAX;
 use super::outcome::{Combination, Report};
-use super::rest::Gathered;
+use super::rest::Rest;
 use super::scope::{Scope, duration};
-use super::task::Task;
+use super::task::{Task, Work};
 use super::{Queries, labels, read, task};
-use crate::recording::renames::first_heartbeat;
-use crate::store::worker::Worker;
-use parking_lot::Mutex;
-use peermon_api::history::{QUERY_TIMEOUT, UnansweredNode};
+use peermon_api::history::UnansweredNode;
 use peermon_api::prometheus::{self, EvaluateAsPrometheus};
 use peermon_api::query::{
     Evaluate, Evaluation, Explain, ExplainedPart, Explanation, ResultSeries, ResultType,
@@ -19,28 +17,16 @@ use peermon_api::query::{
 use peermon_api::{Caller, Error, codec};
 use peermon_model::{Timestamp, labels_bytes};
 use peermon_promql::{
-    self as promql, Answer, Budget, Combine, Grid, Millis, Part, Plan, Query, Read, Value,
+    self as promql, Answer, Budget, Combine, Grid, Millis, Part, Plan, Query, Value,
 };
-use peermon_runtime::{Context, Reservation, Slots, blocking, now};
+use peermon_runtime::{Context, Reservation, blocking, now};
 use std::sync::Arc;
-use std::time::Duration;
-use tokio::time::{Instant, timeout, timeout_at};
+use tokio::time::{Instant, timeout_at};
 
-/// Shorter than the limit of the endpoint, so that the caller gets the engine's explanation.
-pub(super) const TIMEOUT_MAX: Duration = QUERY_TIMEOUT.saturating_sub(Duration::from_secs(2));
-/// Evaluations on this node, and those for one caller or peer. Each occupies a thread.
-const EVALUATIONS_MAX: usize = 8;
-const EVALUATIONS_PER_CALLER_MAX: usize = 3;
-/// Queries whose results this node combines for its zone, and those of one peer.
-const RELAYS_MAX: usize = 32;
-const RELAYS_PER_PEER_MAX: usize = 8;
 /// A longer query is parsed on a blocking thread.
 const INLINE_QUERY_BYTES_MAX: usize = 512;
 /// The metric names on the bus among which a misspelt one is looked for.
 const KNOWN_NAMES_MAX: usize = 10_000;
-/// How long the start of the store is remembered, and how long finding it may take.
-const START_TTL: Duration = Duration::from_mins(1);
-const START_TIMEOUT: Duration = Duration::from_secs(2);
 
 pub(crate) fn register(queries: &Queries) {
     let router = &queries.cx.router;
@@ -100,12 +86,7 @@ async fn run<T: Send + 'static>(
         let prepared = Arc::new(Prepared::new(request).await?);
         let nodes = request.nodes.as_deref();
         let scope = queries.begin(caller, nodes, request.source).await?;
-        let task = Task {
-            evaluator: queries.evaluator.clone(),
-            caller: caller.principal.clone(),
-            parts: Arc::new(prepared.plan.parts().to_vec()),
-            source: request.source,
-        };
+        let task = Task::new(&scope, Work::Parts(prepared.plan.parts().to_vec()));
 
         match attempt(&task, &scope, &prepared, deadline, output).await {
             // The caller's other queries may have had the memory, so the large ones take turns.
@@ -132,7 +113,7 @@ async fn attempt<T: Send + 'static>(
         mut report,
         budget,
     } = distribute(task, scope, deadline).await?;
-    let gathered = Gathered::new(&prepared.plan, scope, &mut report).await?;
+    let rest = Rest::read(&prepared.plan, scope, &mut report).await?;
 
     let is_unknown = |name: &String| report.unanswered.iter().any(|entry| entry.node == *name);
     if scope.unknown.iter().all(is_unknown) {
@@ -143,8 +124,8 @@ async fn attempt<T: Send + 'static>(
     let prepared = Arc::clone(prepared);
     let mut memory = scope.reservation();
     let finish = budget.run(move |budget| {
-        let answer = prepared.plan.finish(combiners, &gathered, budget)?;
-        drop(gathered);
+        let answer = prepared.plan.finish(combiners, &rest, budget)?;
+        drop(rest);
         let evaluation = prepared.present(&cx, answer, report, budget)?;
         output(evaluation, &mut memory).map_err(engine_error)
     });
@@ -277,7 +258,7 @@ async fn explain(
 
 fn explain_part(scope: &Scope, part: &Part) -> ExplainedPart {
     let selectors: Vec<_> = part.query.selectors().into_iter().cloned().collect();
-    let choice = Choice::new(scope, &selectors);
+    let choice = Choice::new(scope, &selectors, now());
     let nodes: Vec<_> = choice.live.values().copied().collect();
     let groups = group_by_zone(&scope.table, &nodes);
     let relays = groups.iter().filter(|group| group.len() > 1);
@@ -294,77 +275,5 @@ fn explain_part(scope: &Scope, part: &Part) -> ExplainedPart {
         nodes: choice.live.into_keys().collect(),
         replaced: choice.down.into_iter().map(|entry| entry.node).collect(),
         zones: relays.map(|node| node.record.zone.to_string()).collect(),
-    }
-}
-
-/// What the evaluations on one node share.
-#[derive(Clone)]
-pub(crate) struct Evaluator {
-    pub(super) cx: Context,
-    pub(super) worker: Worker,
-    pub(super) evaluations: Slots,
-    pub(super) relays: Slots,
-    /// Admits one query of each caller that is repeated for lack of memory.
-    retries: Slots,
-    /// When the start of the store was found, and that start.
-    start: Arc<Mutex<Option<(Instant, Millis)>>>,
-    pub(super) wrong_clock: WrongClock,
-}
-
-impl Evaluator {
-    pub(crate) fn new(cx: &Context, worker: &Worker) -> Evaluator {
-        Evaluator {
-            cx: cx.clone(),
-            worker: worker.clone(),
-            evaluations: Slots::new(EVALUATIONS_MAX, EVALUATIONS_PER_CALLER_MAX),
-            relays: Slots::new(RELAYS_MAX, RELAYS_PER_PEER_MAX),
-            retries: Slots::new(EVALUATIONS_MAX, 1),
-            start: Arc::default(),
-            wrong_clock: WrongClock::watch(cx),
-        }
-    }
-
-    /// Returns the time from which the store has what this node recorded, or else the present.
-    pub(super) async fn recorded_since(&self) -> Millis {
-        let known = *self.start.lock();
-        if let Some((_, start)) = known.filter(|(found, _)| found.elapsed() < START_TTL) {
-            return start;
-        }
-
-        let read = self.worker.run(first_heartbeat);
-        let Ok(Ok(first)) = timeout(START_TIMEOUT, read).await else {
-            return now().as_millis();
-        };
-        let start = first.unwrap_or_else(now).as_millis();
-        *self.start.lock() = Some((Instant::now(), start));
-        start
-    }
-}
-
-pub(super) fn all_reads(parts: &[Part]) -> Result<Vec<Read>, promql::Error> {
-    let mut reads = Vec::new();
-    for part in parts {
-        reads.extend(part.query.reads(part.grid)?);
-    }
-    Ok(reads)
-}
-
-pub(super) fn api_error(error: promql::Error) -> Error {
-    use promql::Error::{Evaluation, Limit, Range, Storage, Syntax, Timeout, Unsupported};
-    match error {
-        Syntax(error) | Unsupported(error) => Error::BadRequest(error.to_string()),
-        Range(message) => Error::BadRequest(message),
-        Evaluation(message) => Error::Conflict(message),
-        Limit(message) => Error::TooMany(message),
-        Storage(message) => Error::Unavailable(message),
-        Timeout => Error::Unavailable(Timeout.to_string()),
-    }
-}
-
-/// Converts the error of a store or a reservation.
-pub(super) fn engine_error(error: impl Into<Error>) -> promql::Error {
-    match error.into() {
-        Error::TooMany(message) => promql::Error::Limit(message),
-        other => promql::Error::Storage(other.to_string()),
     }
 }

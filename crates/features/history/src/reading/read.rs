@@ -1,13 +1,15 @@
 //! Serves the local store, with its rollups, to evaluations on other nodes and to [`ReadWindow`].
 
-use super::promql::Evaluator;
+use super::evaluator::Evaluator;
+use super::need::Latest;
+use super::runs::Recorder;
 use super::series::{MINUTE, summarise, to_stored, transfer_width, with_width};
 use crate::replication::segments;
 use crate::store::worker::{HISTORY_OFF, READ_TIMEOUT};
 use futures_util::{StreamExt, TryStreamExt, stream};
 use peermon_api::query::{ReadWindow, WindowSeries};
 use peermon_api::{Error, Route, Stream, Subscribe};
-use peermon_model::{LabelSet, NodeId, Point, Timestamp};
+use peermon_model::{LabelSet, NodeId, Point, Principal, Timestamp};
 use peermon_runtime::{blocking, requester};
 use peermon_storage::{
     RangeQuery, Resolution, SeriesFilter, Store, StoredSegment, TierCursor, TierQuery, TieredSeries,
@@ -20,16 +22,24 @@ use std::time::Duration;
 type Pages = Stream<Vec<TieredSeries>>;
 
 /// Reads series for an evaluation on another node, summarised as far as the resolution allows. A
-/// key can appear several times. A node whose history is off sends its latest values.
+/// key can appear several times.
 #[derive(Clone, Serialize, Deserialize)]
 pub(super) struct ReadTiers {
     pub(super) query: TierQuery,
     /// Whether rollups must keep the increases of a counter, whatever the kind of the series.
     pub(super) is_counter: bool,
+    pub(super) latest: Latest,
+}
+
+/// One node's recording of a series, or a part of it.
+#[derive(Serialize, Deserialize)]
+pub(super) struct Recording {
+    pub(super) recorder: Recorder,
+    pub(super) data: TieredSeries,
 }
 
 impl Subscribe for ReadTiers {
-    type Item = TieredSeries;
+    type Item = Recording;
     const ROUTE: Route = Route::peer_binary("history/tiers")
         .costly()
         .timeout(READ_TIMEOUT);
@@ -38,17 +48,29 @@ impl Subscribe for ReadTiers {
 pub(super) async fn serve_tiers(
     evaluator: Evaluator,
     from: NodeId,
-    ReadTiers { query, is_counter }: ReadTiers,
-) -> Result<Stream<TieredSeries>, Error> {
+    ReadTiers {
+        query,
+        is_counter,
+        latest,
+    }: ReadTiers,
+) -> Result<Stream<Recording>, Error> {
     let width = transfer_width(query.resolution);
-    let pages = if evaluator.worker.is_enabled() {
+    let pages = if evaluator.worker.is_enabled() && latest != Latest::Only {
         let copies = segment_pages(evaluator.clone(), from, query.clone());
         store_pages(&evaluator, from, query).chain(copies).boxed()
+    } else if latest == Latest::Never {
+        stream::empty().boxed()
     } else {
         latest_page(&evaluator, query)
     };
-    Ok(send(evaluator, from, pages, move |data| {
-        summarise(data, width, is_counter)
+    let me = evaluator.cx.host.id();
+    Ok(send(evaluator, from, pages, move |data| Recording {
+        recorder: match data.series.producer {
+            Some(Principal::Peer(author)) => Some(author),
+            Some(_) => Some(me),
+            None => None,
+        },
+        data: summarise(data, width, is_counter),
     }))
 }
 

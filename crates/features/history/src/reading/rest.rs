@@ -1,70 +1,82 @@
-//! Fetches the samples that the asking node reads itself. See [`Plan::reads`].
+//! Reads the samples that the asking node evaluates itself. See [`Plan::reads`].
 
+use super::budget::api_error;
 use super::choice::NodeLabels;
-use super::copies::PROBE_TIMEOUT;
 use super::outcome::Report;
-use super::probes::Probes;
-use super::promql::api_error;
 use super::scope::Scope;
-use super::select::{Selected, Window, select};
-use super::series::{to_stored, with_width};
+use super::select::Scan;
+use super::series::to_stored;
+use super::window::Window;
 use peermon_api::Error;
-use peermon_model::Timestamp;
+use peermon_model::{SeriesKey, Timestamp};
 use peermon_promql::{self as promql, Detail, Plan, Read, Storage, Visitor};
+use peermon_runtime::Reservation;
+use peermon_storage::TieredSeries;
 use std::collections::BTreeMap;
+use std::sync::Arc;
 
 /// The series of all instances, by the index of their selector.
-#[derive(Default)]
-pub(super) struct Gathered {
-    selected: BTreeMap<usize, Selected>,
+pub(super) struct Rest {
+    series: BTreeMap<usize, BTreeMap<SeriesKey, TieredSeries>>,
     labels: NodeLabels,
+    memory: Reservation,
 }
 
-impl Gathered {
-    /// Gathers the reads of `plan`, and adds the nodes that did not answer to `report`.
-    pub(super) async fn new(
+impl Rest {
+    /// Makes the reads of `plan`, and adds the nodes that did not answer to `report`.
+    pub(super) async fn read(
         plan: &Plan,
         scope: &Scope,
         report: &mut Report,
-    ) -> Result<Gathered, Error> {
+    ) -> Result<Rest, Error> {
         let reads = plan.reads().map_err(api_error)?;
-        if reads.is_empty() {
-            return Ok(Gathered::default());
-        }
-        // Let the recorder queue what has just been published.
-        tokio::task::yield_now().await;
-        let mut scope = scope.clone();
-        scope.probes = Some(Probes::new(PROBE_TIMEOUT));
-
-        let labels = NodeLabels::new(&scope.table, |_| true);
-        let mut selected = BTreeMap::new();
+        let mut rest = Rest {
+            series: BTreeMap::new(),
+            labels: NodeLabels::new(&scope.table, |_| !reads.is_empty()),
+            memory: scope.reservation(),
+        };
         for read in reads {
-            let start = Timestamp::from_millis(read.start.max(0));
+            let start = Timestamp::from_millis(read.start);
             let window = Window::raw(start..Timestamp::from_millis(read.end + 1));
-            let selectors = vec![labels.for_store(&read.selector)];
-            let mut found = select(&scope, selectors, Some(window)).await?;
+            let mut scan = Scan::start(scope, vec![read.selector.clone()], Some(window))?;
+            while let Some(part) = scan.next().await? {
+                rest.add(read.index, &part)?;
+            }
 
-            for entry in found.unanswered.drain(..) {
+            for entry in scan.unanswered.drain(..) {
                 report.add_unanswered(entry);
             }
-            let name = read.selector.name().filter(|_| !found.series.is_empty());
+            let name = read
+                .selector
+                .name()
+                .filter(|_| rest.series.contains_key(&read.index));
             report.metrics.extend(name.map(String::from));
-            selected.insert(read.index, found);
         }
-        Ok(Gathered { selected, labels })
+        Ok(rest)
+    }
+
+    fn add(&mut self, index: usize, part: &TieredSeries) -> Result<(), Error> {
+        // The engine's form of a series is a second copy.
+        self.memory.grow(2 * part.memory_bytes())?;
+        let all = self.series.entry(index).or_default();
+        let data = all.entry(part.series.key.clone());
+        let data = data.or_insert_with(|| TieredSeries::new(Arc::clone(&part.series)));
+        part.buckets()
+            .for_each(|(width, bucket)| data.push(width, bucket));
+        Ok(())
     }
 }
 
-impl Storage for Gathered {
+impl Storage for Rest {
     fn select(&self, read: &Read, visit: &mut Visitor<'_>) -> Result<(), promql::Error> {
-        let found = self.selected.get(&read.index).into_iter();
-        for (key, data) in found.flat_map(|found| &found.series) {
-            if self.labels.matches(&read.selector, key) {
-                let data = with_width(data.clone(), 0);
-                let labels = self.labels.of_series(key);
-                visit(to_stored(data, labels, read.detail == Detail::Increase))?;
-            }
-        }
-        Ok(())
+        let mut found = self.series.get(&read.index).into_iter().flatten();
+        found.try_for_each(|(key, data)| {
+            let labels = self.labels.of_series(key);
+            visit(to_stored(
+                data.clone(),
+                labels,
+                read.detail == Detail::Increase,
+            ))
+        })
     }
 }

@@ -1,5 +1,6 @@
 //! The times and nodes that a query covers.
 
+use super::evaluator::Evaluator;
 use super::probes::Probes;
 use futures_util::{Stream, StreamExt, stream};
 use peermon_api::history::{HistorySource, UnansweredNode};
@@ -15,13 +16,11 @@ use std::time::Duration;
 /// About a century. It bounds times and durations, so that sums of them cannot overflow.
 pub(crate) const SECONDS_MAX: i64 = 3600 << 20;
 
-/// Nodes that are read at the same time.
-pub(crate) const CONCURRENT_READS_MAX: usize = 64;
 /// Nodes that are called at the same time. Each answer can be a megabyte.
 const CONCURRENT_CALLS_MAX: usize = 16;
 /// The memory of a selected name besides its text, and the copies that a query makes of it.
-pub(crate) const NAME_BYTES: usize = 48;
-pub(crate) const NAME_COPIES: usize = 6;
+const NAME_BYTES: usize = 48;
+const NAME_COPIES: usize = 6;
 
 /// Resolves the `from`, `to` and `last` parameters.
 pub(crate) fn time_range(
@@ -75,19 +74,21 @@ pub(crate) struct Scope {
     pub(crate) probes: Option<Probes>,
     /// Whether to ignore the latest values of nodes whose history is off.
     pub(crate) stored_only: bool,
-    owner: Principal,
+    pub(super) evaluator: Evaluator,
+    pub(super) owner: Principal,
     /// The caller's slot, and the memory of the names above.
     _held: Arc<(Slot, Reservation)>,
 }
 
 impl Scope {
-    pub(crate) fn new(
-        cx: &Context,
+    pub(super) fn new(
+        evaluator: &Evaluator,
         caller: &Principal,
         slot: Slot,
         nodes: Option<&str>,
         source: HistorySource,
     ) -> Result<Scope, Error> {
+        let cx = &evaluator.cx;
         let table = cx.host.table();
         let selector = nodes.map_or(Ok(NodeSelector::all()), str::parse)?;
         let mut names = selector.names(&table);
@@ -133,6 +134,7 @@ impl Scope {
             unknown,
             probes: None,
             stored_only: false,
+            evaluator: evaluator.clone(),
             owner,
             _held: Arc::new((slot, memory)),
         })

@@ -1,60 +1,42 @@
-//! Collects the samples of a query in memory.
+//! Reads the samples of the cluster, for every reader that does not use the PromQL engine.
+//!
+//! The nodes that would evaluate a query send their series instead, so all readers see the same.
 
 use super::Queries;
-use super::gather::{Provenance, Sink, gather};
+use super::distribute::distribute;
+use super::evaluator::TIMEOUT_MAX;
 use super::scope::{Scope, time_range};
-use parking_lot::Mutex;
+use super::task::{Task, Work};
+use super::window::{SampleRead, Window};
 use peermon_api::history::{HistorySource, UnansweredNode};
-use peermon_api::select::{Select, SelectedSeries, Selection};
+use peermon_api::select::{Select, SelectedSeries, Selection, check_selectors};
 use peermon_api::{Caller, Error};
-use peermon_model::{Selector, SeriesKey, Timestamp};
+use peermon_model::{Selector, SeriesKey};
+use peermon_promql::Millis;
 use peermon_runtime::{Reservation, blocking};
-use peermon_storage::SeriesData;
-use peermon_timeseries::{Bucket, union};
-use std::collections::BTreeMap;
+use peermon_storage::{SeriesData, TieredSeries};
 use std::collections::btree_map::Entry;
-use std::ops::Range;
+use std::collections::{BTreeMap, HashMap};
+use std::hash::{BuildHasher, RandomState};
 use std::sync::Arc;
-use std::time::Duration;
+use tokio::sync::mpsc;
+use tokio::time::Instant;
+use tokio_util::task::AbortOnDropHandle;
 
 /// The memory of a bucket and of the point that it becomes in a response.
-pub(crate) const POINT_BYTES: usize = 64;
+pub(crate) const POINT_BYTES: usize = 96;
+/// The memory with which a scan remembers a series.
+const POSITION_BYTES: usize = 40;
 
-/// The times to select, and how each store summarises them.
-#[derive(Clone, Debug)]
-pub(crate) struct Window {
-    pub(crate) range: Range<Timestamp>,
-    /// The width of a bucket, or zero for samples and end markers.
-    pub(crate) step: Duration,
-    /// Whether the buckets of a counter summarise its values instead of its rates.
-    pub(crate) totals: bool,
-}
-
-impl Window {
-    /// Selects the samples in `range` as they are stored.
-    pub(crate) fn raw(range: Range<Timestamp>) -> Window {
-        Window::summaries(range, 0)
-    }
-
-    /// Selects one summary of the values for every `step` seconds.
-    pub(crate) fn summaries(range: Range<Timestamp>, step: i64) -> Window {
-        Window {
-            range,
-            step: Duration::from_secs(step as u64),
-            totals: true,
-        }
-    }
-}
-
-/// The merged answers to one query.
+/// The series of one read.
 pub(crate) struct Selected {
     pub(crate) series: BTreeMap<SeriesKey, SeriesData>,
     pub(crate) unanswered: Vec<UnansweredNode>,
-    /// Covers everything that was received. Keep it for as long as the series.
-    pub(crate) memory: Arc<Mutex<Reservation>>,
+    /// Covers the series. Keep it for as long as them.
+    pub(crate) memory: Reservation,
 }
 
-pub(crate) async fn serve(
+pub(super) async fn serve(
     queries: Queries,
     caller: Caller,
     request: Select,
@@ -84,25 +66,27 @@ pub(crate) async fn select(
     selectors: Vec<Selector>,
     window: Option<Window>,
 ) -> Result<Selected, Error> {
-    let is_latest = window.is_none();
-    let collector = Collector {
-        step: window.as_ref().map_or(0, |w| w.step.as_millis() as i64),
-        series: Mutex::default(),
-        memory: Mutex::new(scope.reservation()),
-    };
-    let unanswered = gather(scope, selectors, window, &collector).await?;
-
-    let mut series = collector.series.into_inner();
-    if is_latest {
-        // Two nodes can have a sample of a series while its poller changes.
-        for data in series.values_mut() {
-            data.buckets.drain(..data.buckets.len().saturating_sub(1));
+    let mut scan = Scan::start(scope, selectors, window)?;
+    let mut series = BTreeMap::new();
+    let mut memory = scope.reservation();
+    while let Some(part) = scan.next().await? {
+        memory.grow(part.len() * POINT_BYTES)?;
+        let entry = series.entry(part.series.key.clone());
+        if matches!(entry, Entry::Vacant(_)) {
+            // The key is a second copy of the description.
+            memory.grow(2 * part.series.memory_bytes())?;
         }
+        let data = entry.or_insert_with(|| SeriesData {
+            series: Arc::clone(&part.series),
+            buckets: Vec::new(),
+        });
+        data.buckets
+            .extend(part.buckets().map(|(_, bucket)| bucket));
     }
     Ok(Selected {
         series,
-        unanswered,
-        memory: Arc::new(collector.memory),
+        unanswered: scan.unanswered,
+        memory,
     })
 }
 
@@ -123,67 +107,89 @@ impl Selected {
     }
 }
 
-/// Merges the parts and copies of each series.
-struct Collector {
-    /// In milliseconds.
-    step: i64,
-    series: Mutex<BTreeMap<SeriesKey, SeriesData>>,
-    memory: Mutex<Reservation>,
+/// A read whose samples need not fit in memory, because the nodes wait for the consumer. Dropping
+/// it stops the read on all nodes.
+pub(crate) struct Scan {
+    /// The nodes that did not answer. It is complete once [`Scan::next`] has returned `None`.
+    pub(crate) unanswered: Vec<UnansweredNode>,
+    parts: mpsc::Receiver<TieredSeries>,
+    task: Option<AbortOnDropHandle<Result<Vec<UnansweredNode>, Error>>>,
+    /// The time of the last sample that was returned, by the hash of its series.
+    positions: HashMap<u64, Millis>,
+    hasher: RandomState,
+    memory: Reservation,
 }
 
-impl Sink for Collector {
-    const IS_STREAM: bool = false;
+impl Scan {
+    /// Starts a read. The arguments are those of [`select`].
+    pub(crate) fn start(
+        scope: &Scope,
+        selectors: Vec<Selector>,
+        window: Option<Window>,
+    ) -> Result<Scan, Error> {
+        if selectors.is_empty() {
+            let message = "give at least one selector, such as cpu.busy";
+            return Err(Error::BadRequest(message.into()));
+        }
+        check_selectors(&selectors)?;
+        let mut request_memory = scope.reservation();
+        request_memory.grow(selectors.iter().map(Selector::memory_bytes).sum())?;
 
-    async fn add(&self, data: SeriesData, provenance: Provenance) -> Result<(), Error> {
-        let mut memory = self.memory.lock();
-        memory.grow(data.buckets.len() * POINT_BYTES)?;
-        match self.series.lock().entry(data.series.key.clone()) {
-            Entry::Occupied(entry) => {
-                let buckets = &mut entry.into_mut().buckets;
-                merge(buckets, data.buckets, self.step, provenance);
-            }
-            Entry::Vacant(entry) => {
-                // The key is a second copy of the description.
-                memory.grow(2 * data.series.memory_bytes())?;
-                entry.insert(data);
+        let is_empty = window.as_ref().is_some_and(|w| w.range.is_empty());
+        let read = SampleRead {
+            selectors,
+            window,
+            stored_only: scope.stored_only,
+        };
+        let (sender, parts) = mpsc::channel(1);
+        let task = Task {
+            output: Some(sender),
+            ..Task::new(scope, Work::Samples(read))
+        };
+        let memory = scope.reservation();
+        let scope = scope.clone();
+        let work = async move {
+            let _memory = request_memory;
+            let total = distribute(&task, &scope, Instant::now() + TIMEOUT_MAX).await?;
+            Ok(total.report.unanswered)
+        };
+        Ok(Scan {
+            unanswered: Vec::new(),
+            parts,
+            task: (!is_empty).then(|| AbortOnDropHandle::new(tokio::spawn(Box::pin(work)))),
+            positions: HashMap::new(),
+            hasher: RandomState::new(),
+            memory,
+        })
+    }
+
+    /// Returns the next part of any series. The parts of one series come in order of time, and no
+    /// sample comes twice.
+    pub(crate) async fn next(&mut self) -> Result<Option<TieredSeries>, Error> {
+        while let Some(part) = self.parts.recv().await {
+            if let Some(part) = self.without_repeats(part)? {
+                return Ok(Some(part));
             }
         }
-        Ok(())
-    }
-}
-
-fn merge(buckets: &mut Vec<Bucket>, more: Vec<Bucket>, step: i64, provenance: Provenance) {
-    let index = |bucket: &Bucket| bucket.time.div_euclid(step.max(1));
-    if buckets.last().map(index) < more.first().map(index) {
-        buckets.extend(more);
-    } else if step == 0 || provenance == Provenance::Copy {
-        union(buckets, more, step);
-    } else {
-        // The samples differ, so a step that both have is summarised from both.
-        buckets.extend(more);
-        buckets.sort_by_key(|bucket| bucket.time);
-        buckets.dedup_by(|next, kept| {
-            let is_same_step = index(next) == index(kept);
-            if is_same_step {
-                kept.merge(next);
-            }
-            is_same_step
-        });
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn originals_add_up_and_copies_do_not() {
-        for (provenance, expected) in [(Provenance::Original, 2), (Provenance::Copy, 1)] {
-            let mut buckets = vec![Bucket::sample(1, 1.0)];
-            let more = vec![Bucket::sample(9, 1.0), Bucket::sample(10, 1.0)];
-            merge(&mut buckets, more, 10, provenance);
-            let counts = buckets.iter().map(|bucket| bucket.count);
-            assert_eq!(Vec::from_iter(counts), [expected, 1]);
+        if let Some(task) = self.task.take() {
+            let failed = |error| Error::Unavailable(format!("the read failed: {error}"));
+            self.unanswered = task.await.map_err(failed)??;
         }
+        Ok(None)
+    }
+
+    /// Removes what a node had sent before it failed, and its replicas then send again.
+    fn without_repeats(&mut self, mut part: TieredSeries) -> Result<Option<TieredSeries>, Error> {
+        let hash = self.hasher.hash_one(&part.series.key);
+        let position = self.positions.entry(hash).or_insert(Millis::MIN);
+        part.rollups.retain(|(_, bucket)| bucket.time > *position);
+        part.samples.retain(|(time, _)| *time > *position);
+        let Some((_, last)) = part.buckets().next_back() else {
+            return Ok(None);
+        };
+        *position = last.time;
+        let bytes = self.positions.len() * POSITION_BYTES + part.len() * POINT_BYTES;
+        self.memory.resize(bytes)?;
+        Ok(Some(part))
     }
 }

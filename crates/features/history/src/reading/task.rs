@@ -1,24 +1,33 @@
-//! Has nodes evaluate the parts of a query, directly or through a node of their zone.
+//! Has nodes carry out their assignments, directly or through a node of their zone.
 
-use super::budget::{QueryBudget, before};
+use super::budget::{QueryBudget, api_error, before};
+use super::evaluator::{Evaluator, TIMEOUT_MAX};
+use super::need::Need;
 use super::outcome::{Combination, Outcome, Report};
-use super::promql::{Evaluator, TIMEOUT_MAX, api_error};
+use super::probes::Probes;
+use super::scope::Scope;
+use super::series::checked;
+use super::window::SampleRead;
 use futures_util::stream::FuturesUnordered;
 use futures_util::{StreamExt, stream};
 use peermon_api::history::{HistorySource, UnansweredNode};
 use peermon_api::{Error, Route, Stream, Subscribe};
-use peermon_model::names::INSTANCE;
+use peermon_model::names::{INSTANCE, NO_INSTANCE};
 use peermon_model::{NodeId, Principal, Timestamp};
-use peermon_promql::{Budget, Combine, NO_INSTANCE, Part, Partial};
+use peermon_promql::{self as promql, Budget, Combine, Part, Partial};
 use peermon_runtime::{now, requester};
+use peermon_storage::TieredSeries;
 use serde::{Deserialize, Serialize};
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::sync::Arc;
 use std::time::Duration;
-use tokio::time::{Instant, timeout, timeout_at};
+use tokio::sync::mpsc;
+use tokio::time::{Instant, sleep, timeout, timeout_at};
 
 /// Requests of one query that are in progress at the same time.
 const CONCURRENT_REQUESTS_MAX: usize = 64;
+/// The same for a read of samples, in which each request has buffers that fill while it waits.
+const CONCURRENT_SCANS_MAX: usize = 24;
 /// A node that is working or waiting for its turn says so at this interval.
 const KEEPALIVE: Duration = Duration::from_secs(1);
 /// A node that is silent for this long counts as hung.
@@ -41,7 +50,7 @@ pub(super) struct Assignment {
     pub(super) instances: BTreeSet<String>,
     /// The stores that have their series, which can include that of `node`.
     pub(super) holders: Holders,
-    /// If set, the node also lists the other instances that it has matching series of.
+    /// If set, the node lists the other instances that it has matching series of.
     pub(super) survey: Option<Origin>,
 }
 
@@ -85,19 +94,52 @@ pub(super) enum Origin {
     Any,
 }
 
-/// The parts of one query, and on whose behalf this node has them evaluated.
+/// What to do with the series of each instance.
+#[derive(Serialize, Deserialize)]
+pub(super) enum Work {
+    /// Evaluate the parts of a query over them.
+    Parts(Vec<Part>),
+    /// Send them.
+    Samples(SampleRead),
+}
+
+impl Work {
+    pub(super) fn parts(&self) -> &[Part] {
+        match self {
+            Work::Parts(parts) => parts,
+            Work::Samples(_) => &[],
+        }
+    }
+
+    pub(super) fn needs(&self) -> Result<Vec<Need>, promql::Error> {
+        let mut needs = Vec::new();
+        if let Work::Samples(read) = self {
+            needs.push(Need::of_samples(read, read.window.as_ref()));
+        }
+        for part in self.parts() {
+            needs.extend(part.query.reads(part.grid)?.iter().map(Need::of_selector));
+        }
+        Ok(needs)
+    }
+}
+
+/// The work of one query, and on whose behalf this node has it done.
 #[derive(Clone)]
 pub(super) struct Task {
     pub(super) evaluator: Evaluator,
     pub(super) caller: Principal,
-    pub(super) parts: Arc<Vec<Part>>,
+    pub(super) work: Arc<Work>,
     pub(super) source: HistorySource,
+    /// If set, peers are probed before they are asked.
+    pub(super) probes: Option<Probes>,
+    /// Takes the series of [`Work::Samples`].
+    pub(super) output: Option<mpsc::Sender<TieredSeries>>,
 }
 
 /// Asks a node for the combined result of some assignments. It passes on those of other nodes.
 #[derive(Serialize, Deserialize)]
-pub(super) struct EvaluateParts {
-    parts: Arc<Vec<Part>>,
+pub(super) struct Assignments {
+    work: Arc<Work>,
     source: HistorySource,
     assignments: Vec<Assignment>,
     timeout: Duration,
@@ -105,7 +147,7 @@ pub(super) struct EvaluateParts {
     sent: Timestamp,
 }
 
-impl Subscribe for EvaluateParts {
+impl Subscribe for Assignments {
     type Item = Progress;
     const ROUTE: Route = Route::peer_binary("history/evaluate")
         .costly()
@@ -119,9 +161,34 @@ pub(super) enum Progress {
     Piece(usize, Partial),
     /// The result is complete.
     Done(Report),
+    /// Some samples of one series.
+    Samples(TieredSeries),
 }
 
 impl Task {
+    pub(super) fn new(scope: &Scope, work: Work) -> Task {
+        Task {
+            evaluator: scope.evaluator.clone(),
+            caller: scope.owner.clone(),
+            work: Arc::new(work),
+            source: scope.source,
+            probes: scope.probes.clone(),
+            output: None,
+        }
+    }
+
+    /// Passes on a part of a series, once the consumer has taken the previous one.
+    pub(super) async fn emit(&self, data: TieredSeries) -> Result<(), Error> {
+        let output = self.output.as_ref();
+        let output = output.ok_or_else(|| invalid("it has samples that were not asked for"))?;
+        let ended = |_| Error::Unavailable("the query has ended".into());
+        output.send(data).await.map_err(ended)
+    }
+
+    pub(super) fn combination(&self, deadline: Instant) -> Combination {
+        Combination::new(self.work.parts(), self.budget(deadline))
+    }
+
     pub(super) fn budget(&self, deadline: Instant) -> QueryBudget {
         QueryBudget::new(&self.evaluator.cx, &self.caller, deadline)
     }
@@ -140,8 +207,12 @@ impl Task {
     ) -> Result<(), Error> {
         let mut waiting = VecDeque::from(groups);
         let mut running = FuturesUnordered::new();
+        let concurrency = match *self.work {
+            Work::Parts(_) => CONCURRENT_REQUESTS_MAX,
+            Work::Samples(_) => CONCURRENT_SCANS_MAX,
+        };
         loop {
-            while running.len() < CONCURRENT_REQUESTS_MAX
+            while running.len() < concurrency
                 && let Some(group) = waiting.pop_front()
             {
                 running.push(async move { (self.run_group(&group, deadline).await, group) });
@@ -175,10 +246,14 @@ impl Task {
         timeout_at(deadline, outcome).await.map_err(timed_out)?
     }
 
-    /// Receives and checks the whole answer of a peer, so that a partial one is never used.
+    /// Receives and checks the whole answer of a peer, so that a partial result is never used.
+    /// Samples are passed on at once.
     async fn ask(&self, group: &[Assignment], deadline: Instant) -> Result<Outcome, Error> {
-        let request = EvaluateParts {
-            parts: Arc::clone(&self.parts),
+        if let Some(probes) = &self.probes {
+            probes.check(&self.evaluator.cx, group[0].node).await?;
+        }
+        let request = Assignments {
+            work: Arc::clone(&self.work),
             source: self.source,
             assignments: group.to_vec(),
             timeout: deadline.saturating_duration_since(Instant::now()),
@@ -187,14 +262,14 @@ impl Task {
         let opening = self.evaluator.cx.peer_subscribe(group[0].node, &request);
         let mut items = timeout(SILENCE_MAX, opening).await.map_err(silent)??;
 
-        let mut answer = Combination::new(&self.parts, self.budget(deadline));
+        let mut answer = self.combination(deadline);
         let mut instances = BTreeSet::new();
         let report = loop {
             let item = timeout(SILENCE_MAX, items.next()).await.map_err(silent)?;
             match item.ok_or_else(|| invalid("it ends early"))?? {
                 Progress::Working => {}
                 Progress::Piece(index, piece) => {
-                    let part = self.parts.get(index);
+                    let part = self.work.parts().get(index);
                     if part.ok_or_else(|| invalid("unknown part"))?.combine == Combine::Union {
                         let names = piece.labels().map(|labels| labels.get(INSTANCE));
                         instances.extend(names.map(|name| name.unwrap_or(NO_INSTANCE).to_string()));
@@ -202,6 +277,13 @@ impl Task {
                     let added = answer.combiners[index].add(piece);
                     let bytes = added.map_err(|error| invalid(&error.to_string()))?;
                     answer.budget.reserve(bytes).map_err(api_error)?;
+                }
+                Progress::Samples(data) => {
+                    let target = &data.series.key.target;
+                    if !group.iter().any(|one| one.instances.contains(target)) {
+                        return Err(invalid(&format!("it has series of {target:?}")));
+                    }
+                    self.emit(checked(data)).await?;
                 }
                 Progress::Done(report) => break report,
             }
@@ -246,18 +328,21 @@ fn invalid(problem: &str) -> Error {
 pub(super) async fn serve(
     evaluator: Evaluator,
     from: NodeId,
-    request: EvaluateParts,
+    request: Assignments,
 ) -> Result<Stream<Progress>, Error> {
-    if request.parts.len() > PARTS_MAX {
+    if request.work.parts().len() > PARTS_MAX {
         return Err(Error::BadRequest(format!("more than {PARTS_MAX} parts")));
     }
     let deadline = Instant::now() + request.timeout.min(TIMEOUT_MAX);
     let clock = clock_warning(evaluator.cx.host.name(), request.sent, now());
+    let (output, samples) = mpsc::channel(1);
     let task = Task {
         evaluator,
         caller: requester(from),
-        parts: request.parts,
+        work: request.work,
         source: request.source,
+        probes: None,
+        output: Some(output),
     };
     let work = Box::pin(async move {
         let mut outcome = combine(task, request.assignments, deadline).await?;
@@ -267,13 +352,19 @@ pub(super) async fn serve(
         Ok::<_, Error>(outcome)
     });
 
-    let batches = stream::unfold(Some(work), |work| async {
-        let mut work = work?;
-        Some(match timeout(KEEPALIVE, &mut work).await {
-            Ok(Ok(outcome)) => (send(outcome), None),
-            Ok(Err(error)) => (stream::iter([Err(error)]).boxed(), None),
-            Err(_) => (stream::iter([Ok(Progress::Working)]).boxed(), Some(work)),
-        })
+    let batches = stream::unfold(Some((work, samples)), |state| async {
+        let (mut work, mut samples) = state?;
+        let progress = tokio::select! {
+            Some(data) = samples.recv() => Progress::Samples(data),
+            result = &mut work => {
+                let last = std::iter::from_fn(|| samples.try_recv().ok());
+                let last = Vec::from_iter(last.map(|data| Ok(Progress::Samples(data))));
+                let end = result.map_or_else(|error| stream::iter([Err(error)]).boxed(), send);
+                return Some((stream::iter(last).chain(end).boxed(), None));
+            }
+            () = sleep(KEEPALIVE) => Progress::Working,
+        };
+        Some((stream::iter([Ok(progress)]).boxed(), Some((work, samples))))
     });
     Ok(batches.flatten().boxed())
 }
@@ -296,7 +387,7 @@ async fn combine(
     assignments: Vec<Assignment>,
     deadline: Instant,
 ) -> Result<Outcome, Error> {
-    let mut total = Combination::new(&task.parts, task.budget(deadline));
+    let mut total = task.combination(deadline);
     // The requests that it passes on take no such slot, so nodes cannot wait for each other.
     let _slot = match assignments.len() {
         0 | 1 => None,

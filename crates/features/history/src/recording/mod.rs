@@ -1,4 +1,5 @@
 //! Writes what this node measures to its store.
 
+pub(crate) mod holdings;
 pub(crate) mod recorder;
 pub(crate) mod renames;

@@ -4,6 +4,7 @@
 //! The samples come from the bus. A node can poll far more series than it has vitals, so reading
 //! them back from the store would be slow. A new replica therefore starts without a backfill.
 
+use crate::recording::holdings::Held;
 use crate::store::worker::{Append, Worker};
 use futures_util::{StreamExt, stream};
 use peermon_api::{Error, Route, Stream, Subscribe};
@@ -115,18 +116,45 @@ impl Sender {
 }
 
 /// Stores what the node `id` polls, until the future is dropped.
-pub(crate) async fn copy(cx: &Context, worker: &Worker, id: NodeId, name: &str) {
+pub(crate) async fn copy(cx: &Context, worker: &Worker, held: &Held, id: NodeId, name: &str) {
     loop {
-        if let Err(error) = receive(cx, worker, id, name).await {
-            tracing::debug!(node = name, %error, "replication of polled series interrupted");
+        let mut copied = Copied {
+            held,
+            series: HashMap::new(),
+        };
+        match receive(cx, worker, id, name, &mut copied.series).await {
+            Ok(()) => copied.series.clear(),
+            Err(error) => {
+                tracing::debug!(node = name, %error, "replication of polled series interrupted");
+            }
         }
+        drop(copied);
         sleep(RETRY).await;
     }
 }
 
-async fn receive(cx: &Context, worker: &Worker, id: NodeId, name: &str) -> Result<(), Error> {
+/// The series of a stream. If it is interrupted or dropped, their poller may have crashed and lost
+/// its last samples, so queries must then read this copy too.
+struct Copied<'a> {
+    held: &'a Held,
+    series: HashMap<SeriesId, Arc<Series>>,
+}
+
+impl Drop for Copied<'_> {
+    fn drop(&mut self) {
+        let keys = self.series.values().map(|series| &series.key);
+        self.held.note_interrupted(keys);
+    }
+}
+
+async fn receive(
+    cx: &Context,
+    worker: &Worker,
+    id: NodeId,
+    name: &str,
+    known: &mut HashMap<SeriesId, Arc<Series>>,
+) -> Result<(), Error> {
     let mut updates = cx.peer_subscribe(id, &ReplicatePolled {}).await?;
-    let mut known = HashMap::new();
     while let Some(Update { series, samples }) = updates.next().await.transpose()? {
         if !series.is_empty() {
             // A member must not be able to write the history of another node.

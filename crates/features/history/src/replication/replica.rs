@@ -1,5 +1,6 @@
 //! Streams a node's main metrics, events and top processes to the nodes that keep a copy.
 
+use crate::recording::holdings::Held;
 use crate::recording::recorder::{HEARTBEAT, MEMORY_TOTAL, USER_CPUS, USER_MEMORY};
 use crate::recording::renames::CopyNames;
 use crate::replication::handover::{self, Handover};
@@ -16,7 +17,7 @@ use peermon_runtime::{Context, Slots, now};
 use peermon_storage::{
     self as storage, LOCAL, ProcessList, RangeQuery, SeriesData, SeriesFilter, Store,
 };
-use peermon_targets::Summary;
+use peermon_targets::Holdings;
 use serde::{Deserialize, Serialize};
 use std::collections::HashMap;
 use std::sync::Arc;
@@ -74,15 +75,17 @@ struct Update {
     processes: Vec<ProcessList>,
 }
 
-pub(crate) fn start(cx: &Context, worker: &Worker, ticks: watch::Receiver<()>) {
+pub(crate) fn start(cx: &Context, worker: &Worker, held: &Held, ticks: watch::Receiver<()>) {
     let streams = Slots::new(STREAMS_MAX, STREAMS_PER_PEER_MAX);
     cx.router
         .peer_subscribe(&(worker.clone(), ticks, streams.clone()), serve);
     minutes::start(cx, worker, streams.clone());
     polled::start(cx, streams);
     handover::start(cx, worker);
-    let worker = worker.clone();
-    cx.supervise("history replicas", cx, move |cx| assign(cx, worker.clone()));
+    let state = (cx.clone(), worker.clone(), held.clone());
+    cx.supervise("history replicas", &state, |(cx, worker, held)| {
+        assign(cx, worker, held)
+    });
 }
 
 /// Returns the metrics that are replicated.
@@ -222,7 +225,7 @@ enum Content {
 }
 
 /// Keeps tasks running for each node that this node should copy.
-async fn assign(cx: Context, worker: Worker) {
+async fn assign(cx: Context, worker: Worker, held: Held) {
     let mut changes = cx.host.table_changes();
     let mut replicas = HashMap::new();
     let mut handovers = HashMap::new();
@@ -249,10 +252,12 @@ async fn assign(cx: Context, worker: Worker) {
             let replica = Replica {
                 cx: cx.clone(),
                 worker: worker.clone(),
+                held: held.clone(),
                 id: source.record.id,
                 name: source.record.name.to_string(),
             };
-            let polled = Summary::polls_any(source).then_some(Content::Polled);
+            let has_others = Holdings::of(source).is_some_and(|held| !held.current.is_empty());
+            let polled = has_others.then_some(Content::Polled);
             for content in polled.into_iter().chain([Content::Main, Content::Minutes]) {
                 let name = replica.name.clone();
                 let key = (replica.id, source.record.incarnation, name, content);
@@ -300,6 +305,7 @@ async fn assign(cx: Context, worker: Worker) {
 struct Replica {
     cx: Context,
     worker: Worker,
+    held: Held,
     id: NodeId,
     name: String,
 }
@@ -309,6 +315,7 @@ impl Replica {
         let Replica {
             cx,
             worker,
+            held,
             id,
             name,
         } = &self;
@@ -318,7 +325,7 @@ impl Replica {
                 self.repeat(|| minutes::receive(cx, worker, *id, name))
                     .await;
             }
-            Content::Polled => polled::copy(cx, worker, *id, name).await,
+            Content::Polled => polled::copy(cx, worker, held, *id, name).await,
         }
     }
 

@@ -3,17 +3,17 @@
 //! A crash loses the samples since the last save, which are the ones that explain it. Queries ask
 //! replicas only while a node is down, so those samples would disappear when it returns.
 
-use crate::reading::peer::ReadSamples;
 use crate::recording::recorder::HEARTBEAT;
 use crate::replication::replica::{self, BACKFILL, BACKFILL_PAUSE, OVERLAP};
 use crate::replication::ring;
 use crate::store::worker::{Append, POINTS_MAX, READ_TIMEOUT, Worker};
 use crate::{bucket_time, seconds, timestamps};
-use futures_util::TryStreamExt;
-use peermon_api::Error;
+use futures_util::{StreamExt, TryStreamExt, stream};
+use peermon_api::{Error, Route, Stream, Subscribe};
 use peermon_model::{NodeId, Point, SeriesKey, Timestamp};
-use peermon_runtime::Context;
+use peermon_runtime::{Context, requester};
 use peermon_storage::{Cursor, RangeQuery, SeriesData, SeriesFilter, origin};
+use serde::{Deserialize, Serialize};
 use std::collections::{BTreeSet, HashMap};
 use std::ops::Range;
 use std::sync::Arc;
@@ -31,6 +31,57 @@ const RETRY: Duration = Duration::from_secs(10);
 const STARTUP_MAX: i64 = 300;
 /// Seconds by which the last samples of a run can follow its last heartbeat.
 const HEARTBEAT_LAG_MAX: i64 = 2;
+/// Points per message.
+const MESSAGE_POINTS: usize = 4096;
+
+/// Reads a node's store, as fast as the caller takes it. A series can be split into several items.
+#[derive(Serialize, Deserialize)]
+struct ReadCopy(RangeQuery);
+
+impl Subscribe for ReadCopy {
+    type Item = SeriesData;
+    const ROUTE: Route = Route::peer_binary("history/restore")
+        .costly()
+        .timeout(READ_TIMEOUT);
+}
+
+pub(crate) fn register(cx: &Context, worker: &Worker) {
+    cx.router
+        .peer_subscribe(&(cx.clone(), worker.clone()), serve);
+}
+
+/// Reads the next page only when `peer` has received the previous one.
+async fn serve(
+    (cx, worker): (Context, Worker),
+    peer: NodeId,
+    ReadCopy(query): ReadCopy,
+) -> Result<Stream<SeriesData>, Error> {
+    let pages = worker.read_pages(peer, Cursor::new(query));
+    Ok(pages
+        .map(move |page| split(&cx, peer, page?))
+        .try_flatten()
+        .boxed())
+}
+
+/// Divides a page into messages. It counts against `peer` until they have been sent.
+fn split(cx: &Context, peer: NodeId, page: Vec<SeriesData>) -> Result<Stream<SeriesData>, Error> {
+    let mut memory = cx.memory.for_request(&requester(peer));
+    memory.grow(page.iter().map(SeriesData::memory_bytes).sum())?;
+
+    let items = page.into_iter().flat_map(|data| {
+        let length = data.buckets.len();
+        let starts = (0..length).step_by(MESSAGE_POINTS);
+        starts.map(move |start| SeriesData {
+            series: Arc::clone(&data.series),
+            buckets: data.buckets[start..length.min(start + MESSAGE_POINTS)].to_vec(),
+        })
+    });
+    let items = items.map(move |item| {
+        let _memory = &memory;
+        Ok(item)
+    });
+    Ok(stream::iter(items).boxed())
+}
 
 /// Restores the samples between the end of the local store and `started`, in Unix seconds.
 pub(crate) async fn run(cx: Context, worker: Worker, started: i64) {
@@ -149,7 +200,7 @@ async fn read(
     range: Range<i64>,
     step: i64,
 ) -> Result<Vec<SeriesData>, Error> {
-    let request = ReadSamples(query(cx, range, step));
+    let request = ReadCopy(query(cx, range, step));
     let answer = timeout(READ_TIMEOUT, async {
         let mut items = cx.peer_subscribe(holder, &request).await?;
         let mut found = Vec::new();

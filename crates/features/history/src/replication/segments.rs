@@ -4,8 +4,7 @@ use crate::recording::recorder::TICK;
 use crate::replication::ring;
 use crate::store::worker::Worker;
 use crate::{ceil_seconds, is_storable, seconds};
-use futures_util::{StreamExt, TryStreamExt, stream};
-use peermon_api::{Error, Stream};
+use peermon_api::Error;
 use peermon_model::{NodeId, Series, SeriesKey};
 use peermon_runtime::{CLOCK_LEAD_MAX, Context, Reservation, blocking, now, requester};
 use peermon_storage::{
@@ -71,26 +70,6 @@ pub(crate) async fn prune(cx: Context, worker: Worker) {
         let pruned = worker.run(move |store| store.prune_segments(seconds(now()), is_live));
         pruned.await.ok();
     }
-}
-
-/// Answers a query of the member `peer` from segments, with one page for each copy.
-///
-/// A series can be in several pages, as it can be in the answers of several holders.
-pub(crate) fn read(
-    cx: Context,
-    worker: Worker,
-    peer: NodeId,
-    query: RangeQuery,
-) -> Stream<Vec<SeriesData>> {
-    if !query.filter.replicas {
-        return stream::empty().boxed();
-    }
-    let pages = async move {
-        let copies = copies(&cx, &worker, peer, &query).await?;
-        let page = move |copy| read_copy(cx.clone(), worker.clone(), peer, query.clone(), copy);
-        Ok::<_, Error>(stream::iter(copies).then(page))
-    };
-    stream::once(pages).try_flatten().boxed()
 }
 
 /// Returns the segments that can answer a query, grouped by node and resolution, and oldest first.

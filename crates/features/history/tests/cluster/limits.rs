@@ -1,8 +1,8 @@
 //! SQL, and the limits that keep one caller from delaying the others.
 
 use super::{
-    ReadSamples, TestResult, ago, publish, query, register, select, statement, values,
-    wait_for_copy,
+    Assignments, Progress, ReadCopy, TestResult, ago, one_sample, publish, query, register, select,
+    statement, values, wait_for_copy,
 };
 use peermon_api::{Caller, Error, Role, Stream};
 use peermon_history::FEATURE;
@@ -12,7 +12,7 @@ use peermon_model::memory::Pool;
 use peermon_model::{NodeId, Series, Timestamp};
 use peermon_runtime::testing::{Cluster, eventually};
 use peermon_runtime::{Context, Feature, now};
-use peermon_storage::{RangeQuery, SeriesData, SeriesFilter};
+use peermon_storage::{RangeQuery, SeriesFilter};
 use peermon_timeseries::Bucket;
 use serde_json::json;
 use std::sync::Arc;
@@ -49,14 +49,13 @@ async fn sql_reads_as_much_as_it_needs_and_stops_when_it_is_cancelled() -> TestR
     async fn endless(
         series: Arc<Series>,
         _: NodeId,
-        _: ReadSamples,
-    ) -> Result<Stream<SeriesData>, Error> {
+        _: Assignments,
+    ) -> Result<Stream<Progress>, Error> {
         let items = futures_util::stream::unfold(0, move |time| {
             let series = Arc::clone(&series);
             async move {
                 tokio::time::sleep(Duration::from_millis(1)).await;
-                let buckets = vec![Bucket::sample(time, 1.0)];
-                Some((Ok(SeriesData { series, buckets }), time + 1))
+                Some((Ok(one_sample(series, time, 1.0)), time + 1))
             }
         });
         Ok(Box::pin(items))
@@ -112,7 +111,7 @@ async fn unread_stream_holds_one_page_and_delays_nobody() -> TestResult {
         let name = format!("app_x index={index}");
         publish(&cx, &name, ago(20_000), &vec![1.0; 10_000]).await;
     }
-    let request = ReadSamples(RangeQuery {
+    let request = ReadCopy(RangeQuery {
         filter: SeriesFilter {
             selectors: select("app_x", None).selector,
             ..SeriesFilter::default()

@@ -16,7 +16,7 @@ use peermon_model::Principal;
 use peermon_model::{Kind, Point, Series, SeriesKey, Timestamp, Unit, names};
 use peermon_runtime::testing::{Cluster, eventually};
 use peermon_runtime::{Context, SeriesSpec, now};
-use peermon_storage::{RangeQuery, SeriesData, SeriesFilter};
+use peermon_storage::{RangeQuery, SeriesData, SeriesFilter, TieredSeries};
 use serde_json::json;
 use std::sync::Arc;
 use std::time::Duration;
@@ -116,13 +116,37 @@ fn statement(sql: &str) -> SqlQuery {
     }
 }
 
-/// The request with which a query reads a node's store.
+/// The request with which a node reads another's store to restore its own.
 #[derive(serde::Serialize, serde::Deserialize)]
-struct ReadSamples(RangeQuery);
+struct ReadCopy(RangeQuery);
 
-impl Subscribe for ReadSamples {
+impl Subscribe for ReadCopy {
     type Item = SeriesData;
-    const ROUTE: Route = Route::peer_binary("history/samples");
+    const ROUTE: Route = Route::peer_binary("history/restore");
+}
+
+/// Stands for the request with which a query gives a node its work.
+#[derive(serde::Serialize, serde::Deserialize)]
+struct Assignments {}
+
+impl Subscribe for Assignments {
+    type Item = Progress;
+    const ROUTE: Route = Route::peer_binary("history/evaluate");
+}
+
+/// A message of the answer. Its variants have the positions of the real ones.
+#[derive(serde::Serialize, serde::Deserialize)]
+enum Progress {
+    Working,
+    Piece,
+    Done,
+    Samples(TieredSeries),
+}
+
+fn one_sample(series: Arc<Series>, time: i64, value: f64) -> Progress {
+    let mut data = TieredSeries::new(series);
+    data.samples.push((time, value));
+    Progress::Samples(data)
 }
 
 /// Waits until the node `index` finds these values of `cpu.busy` for each name, and no others.
@@ -147,7 +171,7 @@ async fn wait_for_values(cluster: &Cluster, index: usize, expected: &[(&str, &[f
 
 /// Waits until the store of `cx` has a sample of `cpu.busy` on n0.
 async fn wait_for_replica(cx: &Context) {
-    let request = ReadSamples(RangeQuery {
+    let request = ReadCopy(RangeQuery {
         filter: SeriesFilter {
             selectors: vec!["cpu.busy".parse().expect("a selector")],
             targets: Some(vec!["n0".into()]),

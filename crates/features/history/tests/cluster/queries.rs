@@ -1,7 +1,8 @@
 //! Selecting samples from live nodes and from the external store.
 
 use super::{
-    ReadSamples, TestResult, ago, publish, query, register, select, values, wait_for_copy,
+    Assignments, Progress, TestResult, ago, one_sample, publish, query, register, select, values,
+    wait_for_copy,
 };
 use futures_util::StreamExt;
 use peermon_api::archive::{ArchivedBucket, ArchivedSeries, ReadArchive, ReadLog};
@@ -14,8 +15,6 @@ use peermon_model::float::STALE;
 use peermon_model::{Kind, NodeId, Series, SeriesKey, Timestamp, Unit, Value};
 use peermon_runtime::testing::Cluster;
 use peermon_runtime::{Context, Feature, now};
-use peermon_storage::SeriesData;
-use peermon_timeseries::Bucket;
 use serde_json::json;
 use std::sync::Arc;
 use std::time::Duration;
@@ -318,10 +317,9 @@ async fn peer_that_stalls_in_its_answer_is_named_and_does_not_fail_the_query() -
     async fn stall(
         series: Arc<Series>,
         _: NodeId,
-        _: ReadSamples,
-    ) -> Result<Stream<SeriesData>, Error> {
-        let buckets = vec![Bucket::sample(ago(5).as_millis(), 2.0)];
-        let first = futures_util::stream::iter([Ok(SeriesData { series, buckets })]);
+        _: Assignments,
+    ) -> Result<Stream<Progress>, Error> {
+        let first = futures_util::stream::iter([Ok(one_sample(series, ago(5).as_millis(), 2.0))]);
         Ok(Box::pin(first.chain(futures_util::stream::pending())))
     }
 
@@ -342,7 +340,7 @@ async fn peer_that_stalls_in_its_answer_is_named_and_does_not_fail_the_query() -
         panic!("{:?}", response.unanswered);
     };
     assert_eq!(unanswered.node, "n1");
-    assert!(unanswered.error.contains("a part of its answer"));
+    assert!(unanswered.error.contains("no response within 5 s"));
     Ok(())
 }
 

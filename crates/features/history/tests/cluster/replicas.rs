@@ -1,7 +1,7 @@
 //! Copies of a node's history on other nodes.
 
 use super::{
-    ReadSamples, TestResult, ago, emit, publish, query, statement, values, wait_for_copy,
+    ReadCopy, TestResult, ago, emit, publish, query, statement, values, wait_for_copy,
     wait_for_replica, wait_for_values,
 };
 use futures_util::TryStreamExt;
@@ -74,7 +74,7 @@ async fn returning_node_restores_what_it_lost_from_a_replica() -> TestResult {
         .await;
 
         // A summary counts both copies of a sample, whereas a raw read would drop one.
-        let summary = ReadSamples(RangeQuery {
+        let summary = ReadCopy(RangeQuery {
             filter: SeriesFilter {
                 selectors: vec!["cpu.busy".parse().expect("a selector")],
                 ..SeriesFilter::default()

@@ -9,7 +9,8 @@ use crate::api::{
 };
 use crate::reading::probes::{PROBE_TIMEOUT, Probes};
 use crate::reading::scope::{SECONDS_MAX, Scope};
-use crate::reading::select::{Selected, Window, select};
+use crate::reading::select::{Selected, select};
+use crate::reading::window::Window;
 use crate::reading::{Queries, events, processes};
 use crate::recording::recorder::{HEARTBEAT, MEMORY_TOTAL};
 use crate::store::worker::READ_TIMEOUT;

@@ -1,0 +1,76 @@
+//! What all reads on one node share.
+
+use super::lost::WrongClock;
+use crate::recording::holdings::Held;
+use crate::recording::renames::first_heartbeat;
+use crate::store::worker::Worker;
+use parking_lot::Mutex;
+use peermon_api::history::QUERY_TIMEOUT;
+use peermon_promql::Millis;
+use peermon_runtime::{Context, Slots, now};
+use std::sync::Arc;
+use std::time::Duration;
+use tokio::time::{Instant, timeout};
+
+/// Shorter than the limit of the endpoint, so that the caller gets the engine's explanation.
+pub(super) const TIMEOUT_MAX: Duration = QUERY_TIMEOUT.saturating_sub(Duration::from_secs(2));
+/// Evaluations on this node, and those for one caller or peer. Each occupies a thread.
+const EVALUATIONS_MAX: usize = 8;
+const EVALUATIONS_PER_CALLER_MAX: usize = 3;
+/// The same for reads of samples. A SQL join has one open for each use of the table.
+const SCANS_MAX: usize = 12;
+const SCANS_PER_CALLER_MAX: usize = 6;
+/// Queries whose results this node combines for its zone, and those of one peer.
+const RELAYS_MAX: usize = 32;
+const RELAYS_PER_PEER_MAX: usize = 8;
+/// How long the start of the store is remembered, and how long finding it may take.
+const START_TTL: Duration = Duration::from_mins(1);
+const START_TIMEOUT: Duration = Duration::from_secs(2);
+
+/// What the evaluations on one node share.
+#[derive(Clone)]
+pub(super) struct Evaluator {
+    pub(super) cx: Context,
+    pub(super) worker: Worker,
+    pub(super) held: Held,
+    pub(super) evaluations: Slots,
+    pub(super) scans: Slots,
+    pub(super) relays: Slots,
+    /// Admits one query of each caller that is repeated for lack of memory.
+    pub(super) retries: Slots,
+    /// When the start of the store was found, and that start.
+    start: Arc<Mutex<Option<(Instant, Millis)>>>,
+    pub(super) wrong_clock: WrongClock,
+}
+
+impl Evaluator {
+    pub(super) fn new(cx: &Context, worker: &Worker, held: &Held) -> Evaluator {
+        Evaluator {
+            cx: cx.clone(),
+            worker: worker.clone(),
+            evaluations: Slots::new(EVALUATIONS_MAX, EVALUATIONS_PER_CALLER_MAX),
+            held: held.clone(),
+            scans: Slots::new(SCANS_MAX, SCANS_PER_CALLER_MAX),
+            relays: Slots::new(RELAYS_MAX, RELAYS_PER_PEER_MAX),
+            retries: Slots::new(EVALUATIONS_MAX, 1),
+            start: Arc::default(),
+            wrong_clock: WrongClock::watch(cx),
+        }
+    }
+
+    /// Returns the time from which the store has what this node recorded, or else the present.
+    pub(super) async fn recorded_since(&self) -> Millis {
+        let known = *self.start.lock();
+        if let Some((_, start)) = known.filter(|(found, _)| found.elapsed() < START_TTL) {
+            return start;
+        }
+
+        let read = self.worker.run(first_heartbeat);
+        let Ok(Ok(first)) = timeout(START_TIMEOUT, read).await else {
+            return now().as_millis();
+        };
+        let start = first.unwrap_or_else(now).as_millis();
+        *self.start.lock() = Some((Instant::now(), start));
+        start
+    }
+}

@@ -1,0 +1,117 @@
+//! What one read asks of the stores, for PromQL and for samples alike.
+
+use super::series::{HOUR, LOOKBACK_MAX};
+use super::window::{SampleRead, Window};
+use peermon_model::names::{INSTANCE, NO_INSTANCE};
+use peermon_model::{Selector, Timestamp};
+use peermon_promql::{Detail, LOOKBACK, Millis, Read};
+use peermon_runtime::now;
+use serde::{Deserialize, Serialize};
+use std::ops::RangeInclusive;
+
+/// A time this close to the local clock means the present, whatever the clock of the asking node.
+const PRESENT_TOLERANCE: Millis = 10_000;
+
+/// The series and times of one read.
+#[derive(Clone, Debug)]
+pub(super) struct Need {
+    /// A series must match one of these, with the labels of its node.
+    pub(super) selectors: Vec<Selector>,
+    pub(super) times: RangeInclusive<Millis>,
+    /// The width of the widest rollups that give the same result as the samples.
+    pub(super) resolution: Millis,
+    /// The same for the external store, which can summarise any period.
+    pub(super) archive_resolution: Millis,
+    /// How far before `times` the last sample of a series that is rarely measured can be.
+    pub(super) lookback: Millis,
+    /// Whether rollups must keep the increases of a counter, whatever the kind of the series.
+    pub(super) is_counter: bool,
+    /// Whether summaries may stand in for samples that are too many. If not, the read fails.
+    pub(super) accepts_summaries: bool,
+    pub(super) latest: Latest,
+}
+
+/// The part that the latest values on a node's bus have in a read.
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
+pub(super) enum Latest {
+    /// They are not read.
+    Never,
+    /// They stand in for the store if history is off.
+    WithoutStore,
+    /// The read is about the present, so they count besides the store, and suffice without it.
+    Also,
+    /// No store is read.
+    Only,
+}
+
+impl Need {
+    pub(super) fn of_selector(read: &Read) -> Need {
+        let is_instant = read.detail == Detail::Latest;
+        let is_present = is_instant
+            && read.end - read.start < LOOKBACK
+            && (now().as_millis() - read.end).abs() <= PRESENT_TOLERANCE;
+        Need {
+            selectors: vec![read.selector.clone()],
+            times: read.start..=read.end,
+            resolution: read.resolution,
+            archive_resolution: super::series::transfer_width(read.resolution),
+            lookback: if is_instant {
+                LOOKBACK_MAX - LOOKBACK
+            } else {
+                0
+            },
+            is_counter: read.detail == Detail::Increase,
+            accepts_summaries: true,
+            latest: if is_present {
+                Latest::Also
+            } else {
+                Latest::WithoutStore
+            },
+        }
+    }
+
+    /// Returns the need of `read` if it had this window.
+    pub(super) fn of_samples(read: &SampleRead, window: Option<&Window>) -> Need {
+        let present = now().as_millis();
+        let step = window.map_or(0, Window::step_millis);
+        let resolution = window.map_or(0, Window::resolution);
+        Need {
+            selectors: read.selectors.clone(),
+            times: window.map_or(present..=present, Window::times_to_read),
+            resolution,
+            // A wider summary could not be combined with what the nodes have.
+            archive_resolution: if step <= HOUR { step } else { resolution },
+            lookback: if window.is_some_and(Window::has_rates) {
+                HOUR
+            } else {
+                0
+            },
+            is_counter: false,
+            accepts_summaries: step > 0,
+            latest: match window {
+                None => Latest::Only,
+                Some(_) if read.stored_only => Latest::Never,
+                Some(_) => Latest::WithoutStore,
+            },
+        }
+    }
+
+    /// Returns the time of the oldest sample that can matter.
+    pub(super) fn since(&self) -> Timestamp {
+        Timestamp::from_millis(self.times.start() - self.lookback)
+    }
+
+    pub(super) fn is_present(&self) -> bool {
+        matches!(self.latest, Latest::Also | Latest::Only)
+    }
+
+    pub(super) fn selects_instance(&self, name: &str) -> bool {
+        let value = if name == NO_INSTANCE { "" } else { name };
+        (self.selectors.iter()).any(|selector| selector.matches_label(INSTANCE, value))
+    }
+}
+
+/// Returns the time of the oldest sample that can matter to any of the reads.
+pub(super) fn since(needs: &[Need]) -> Timestamp {
+    needs.iter().map(Need::since).min().unwrap_or_else(now)
+}

@@ -1,0 +1,393 @@
+//! Chooses one recording of a series for each time.
+//!
+//! A *run* is one node's recording of a target. Runs follow each other after a failover, and overlap
+//! in a partition. Their clocks and their times of polling differ, so mixing them would count samples
+//! twice and make a counter step back. The method resembles Thanos's deduplication, but it decides
+//! for a whole target, from its `up`, so that all series of a target change together.
+
+use peermon_model::float::STALE;
+use peermon_promql::Millis;
+use peermon_storage::TieredSeries;
+use peermon_timeseries::Bucket;
+use std::collections::BTreeMap;
+
+/// The interval that is assumed if no recording has two samples.
+const INTERVAL_DEFAULT: Millis = 15_000;
+/// The store can move a sample by a few milliseconds, to keep it after the previous one.
+const TIME_TOLERANCE: Millis = 10;
+/// Queries warn about a node whose clock differs by more.
+const CLOCK_ERROR_MAX: Millis = 15_000;
+
+/// The node that measured some samples, or `None` if a copy does not say.
+pub(super) type Recorder = Option<peermon_model::NodeId>;
+
+/// The recordings of one series.
+pub(super) type Recordings = BTreeMap<Recorder, TieredSeries>;
+
+/// The recorder to read at each time.
+#[derive(Debug)]
+pub(super) struct Runs {
+    /// In order of time, and without overlaps.
+    runs: Vec<Run>,
+    /// The times of each recorder's polls, ascending.
+    polls: BTreeMap<Recorder, Vec<Millis>>,
+    interval: Millis,
+}
+
+/// Consecutive polls of one recorder.
+#[derive(Clone, Copy, Debug)]
+struct Run {
+    recorder: Recorder,
+    first: Millis,
+    last: Millis,
+}
+
+/// What a poll found. Where recorders disagree, the first of these is believed: one that cannot
+/// reach a target says less than one that can.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
+enum Finding {
+    Success,
+    Failure,
+    End,
+}
+
+/// Polls of one recorder with the same finding and without a gap.
+struct Stretch {
+    recorder: Recorder,
+    finding: Finding,
+    start: Millis,
+    times: Vec<Millis>,
+}
+
+/// Returns the one series that queries see. There must be a recording.
+///
+/// It follows the runs of its `target` if it was measured by those polls. Any other series, such as
+/// the result of a rule, has runs of its own.
+pub(super) fn combine(mut recordings: Recordings, target: Option<&Runs>) -> TieredSeries {
+    if let Some(target) = target {
+        let is_polled =
+            |recorder: &Recorder, data: &mut TieredSeries| target.polled(recorder, data);
+        let polled = Recordings::from_iter(recordings.extract_if(.., is_polled));
+        if let Some(recorder) = polled.keys().next() {
+            recordings.insert(*recorder, target.select(&polled));
+        }
+    }
+    if recordings.len() > 1 {
+        return Runs::new(&recordings, |_| Finding::Success).select(&recordings);
+    }
+    let (_, only) = recordings.pop_first().expect("there is a recording");
+    only
+}
+
+impl Runs {
+    /// Finds the runs of a target from the recordings of its `up`. Returns `None` if there is no
+    /// choice to make.
+    pub(super) fn of_target(mut up: Recordings) -> Option<Runs> {
+        let finding = |bucket: &Bucket| match bucket.max > 0.0 {
+            true => Finding::Success,
+            false => Finding::Failure,
+        };
+        // The external store has the samples of all pollers mixed.
+        up.remove(&None);
+        (up.len() > 1).then(|| Runs::new(&up, finding))
+    }
+
+    fn new(recordings: &Recordings, finding: fn(&Bucket) -> Finding) -> Runs {
+        let interval = usual_interval(recordings);
+        let mut all = Vec::new();
+        for (recorder, data) in recordings {
+            all.extend(stretches(*recorder, data, interval, finding));
+        }
+        all.sort_by_key(|one| (one.finding, one.recorder.is_none(), one.start));
+
+        let mut chosen = Chosen::default();
+        for stretch in &all {
+            chosen.fill_gaps(stretch, interval);
+        }
+        let times = |data: &TieredSeries| data.buckets().map(|(_, b)| b.time).collect();
+        let polls = recordings.iter().map(|(id, data)| (*id, times(data)));
+        Runs {
+            runs: chosen.into_runs(),
+            polls: polls.collect(),
+            interval,
+        }
+    }
+
+    /// Returns whether the samples have the times of the recorder's polls.
+    fn polled(&self, recorder: &Recorder, data: &TieredSeries) -> bool {
+        let Some(polls) = self.polls.get(recorder) else {
+            return false;
+        };
+        let is_poll = |time: Millis| {
+            let next = polls.partition_point(|poll| *poll < time - TIME_TOLERANCE);
+            polls
+                .get(next)
+                .is_some_and(|poll| *poll <= time + TIME_TOLERANCE)
+        };
+        // The first can be the backdated baseline of a counter, and a crash can cut the last poll.
+        let samples = data.buckets().filter(|(_, bucket)| !bucket.is_end());
+        let mut times = samples.take(3).map(|(_, bucket)| bucket.time).peekable();
+        times.peek().is_none() || times.any(is_poll)
+    }
+
+    /// Takes each run's samples from its recorder. The series ends where a run begins without it.
+    fn select(&self, recordings: &Recordings) -> TieredSeries {
+        let all = recordings.iter();
+        let all = BTreeMap::from_iter(all.map(|(id, data)| (id, Vec::from_iter(data.buckets()))));
+        let mut result: Vec<(Millis, Bucket)> = Vec::new();
+        for (index, run) in self.runs.iter().enumerate() {
+            let recorded = all.get(&run.recorder).map_or(&[][..], Vec::as_slice);
+            let start = match index {
+                0 => 0,
+                _ => recorded.partition_point(|(_, b)| b.time < run.first),
+            };
+            let end = recorded.partition_point(|(_, b)| b.time <= run.last + TIME_TOLERANCE);
+            let end = if index + 1 == self.runs.len() && !self.is_cut_short(run) {
+                recorded.len()
+            } else {
+                end
+            };
+            let taken = &recorded[start.min(end)..end];
+
+            let is_lacking = taken.first().is_none_or(|(width, bucket)| {
+                bucket.time - run.first > (self.interval / 2).max(*width)
+            });
+            if is_lacking && result.last().is_some_and(|(_, last)| !last.is_end()) {
+                result.push((0, Bucket::sample(run.first, STALE)));
+            }
+            let repeated = count_repeated(&result, taken);
+            result.extend(&taken[repeated..]);
+        }
+
+        let first = recordings.values().next().expect("there is a recording");
+        TieredSeries::from_buckets(first.series.clone(), result)
+    }
+
+    /// Returns whether the recorder has later polls, which were not chosen.
+    fn is_cut_short(&self, run: &Run) -> bool {
+        let last = self.polls.get(&run.recorder).and_then(|polls| polls.last());
+        last.is_some_and(|last| *last > run.last)
+    }
+}
+
+/// The polls that have been chosen so far.
+#[derive(Default)]
+struct Chosen {
+    polls: BTreeMap<Millis, Recorder>,
+    /// The periods that they cover, by their last time.
+    periods: BTreeMap<Millis, (Run, Finding)>,
+}
+
+impl Chosen {
+    /// Chooses the polls of a stretch for whose times no other recorder has been chosen.
+    fn fill_gaps(&mut self, stretch: &Stretch, interval: Millis) {
+        let times = stretch.times.iter();
+        let is_free =
+            Vec::from_iter(times.map(|time| (*time, self.is_free(stretch, *time, interval))));
+        for part in is_free.chunk_by(|a, b| a.1 == b.1).filter(|part| part[0].1) {
+            let is_start = part[0].0 == stretch.times[0];
+            let run = Run {
+                recorder: stretch.recorder,
+                first: if is_start { stretch.start } else { part[0].0 },
+                last: part[part.len() - 1].0,
+            };
+            self.periods.insert(run.last, (run, stretch.finding));
+            let polls = part.iter().map(|(time, _)| (*time, stretch.recorder));
+            self.polls.extend(polls);
+        }
+    }
+
+    fn is_free(&self, stretch: &Stretch, time: Millis, interval: Millis) -> bool {
+        // A worse finding counts only once the better one has missed a poll.
+        let wide = interval + interval / 2;
+        let near = self.periods.range(time - wide..).map(|(_, period)| period);
+        let mut near = near.take_while(|(run, _)| run.first <= time + wide);
+        !near.any(|(run, finding)| {
+            let (before, after) = match stretch.finding {
+                // The next recorder says at once that a series is gone.
+                Finding::End => (wide, 0),
+                same if same == *finding => (interval / 2, interval / 2),
+                _ => (wide, wide),
+            };
+            run.recorder != stretch.recorder
+                && (run.first - before..=run.last + after).contains(&time)
+        })
+    }
+
+    fn into_runs(self) -> Vec<Run> {
+        let mut runs: Vec<Run> = Vec::new();
+        for (time, recorder) in self.polls {
+            match runs.last_mut() {
+                Some(run) if run.recorder == recorder => run.last = time,
+                _ => runs.push(Run {
+                    recorder,
+                    first: time,
+                    last: time,
+                }),
+            }
+        }
+        runs
+    }
+}
+
+fn stretches(
+    recorder: Recorder,
+    data: &TieredSeries,
+    interval: Millis,
+    finding: fn(&Bucket) -> Finding,
+) -> Vec<Stretch> {
+    let mut all: Vec<Stretch> = Vec::new();
+    let mut previous = 0;
+    for (_, bucket) in data.buckets() {
+        let finding = match bucket.is_end() {
+            true => Finding::End,
+            false => finding(&bucket),
+        };
+        // One missed poll is no reason to change the recorder.
+        let has_gap = bucket.first_time - previous > interval * 5 / 2;
+        match all.last_mut() {
+            Some(last) if last.finding == finding && !has_gap => last.times.push(bucket.time),
+            _ => all.push(Stretch {
+                recorder,
+                finding,
+                start: bucket.first_time,
+                times: vec![bucket.time],
+            }),
+        }
+        previous = bucket.time;
+    }
+    all
+}
+
+/// Returns the median time between two samples of one recorder.
+fn usual_interval(recordings: &Recordings) -> Millis {
+    let mut intervals = Vec::new();
+    for data in recordings.values() {
+        let samples = || data.buckets().filter(|(_, bucket)| !bucket.is_end());
+        let pairs = samples().zip(samples().skip(1));
+        intervals.extend(pairs.map(|((_, a), (_, b))| b.first_time - a.time));
+    }
+    let middle = intervals.len().saturating_sub(1) / 2;
+    match intervals.is_empty() {
+        true => INTERVAL_DEFAULT,
+        false => (*intervals.select_nth_unstable(middle).1).max(1),
+    }
+}
+
+/// Counts the first samples of the `next` run that repeat the end of the `previous` ones.
+///
+/// If the next recorder's clock is ahead, it has stamped older readings with later times. A rising
+/// series then returns to a value that it had just before, whereas a reset takes it further down.
+fn count_repeated(previous: &[(Millis, Bucket)], next: &[(Millis, Bucket)]) -> usize {
+    let Some((_, last)) = previous.last() else {
+        return 0;
+    };
+    let recent = previous.partition_point(|(_, b)| b.time <= last.time - CLOCK_ERROR_MAX);
+    let recent = &previous[recent.saturating_sub(1)..];
+    if !recent.is_sorted_by(|(_, a), (_, b)| a.last <= b.first) {
+        return 0;
+    }
+    let passed = recent[0].1.first..last.last;
+    let is_repeat = |(_, bucket): &&(Millis, Bucket)| {
+        // A step from one constant to the next, as of `up`, is not a rise.
+        bucket.time - last.time <= CLOCK_ERROR_MAX
+            && passed.contains(&bucket.last)
+            && bucket.last > passed.start
+    };
+    next.iter().take_while(is_repeat).count()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use peermon_model::{Kind, NodeId, Series, SeriesId, SeriesKey, Unit};
+    use std::sync::Arc;
+
+    /// Parses one recording for each text, of `second=value` pairs in which `x` is an end marker.
+    fn recordings(texts: &[&str]) -> Recordings {
+        let series = Arc::new(Series {
+            id: SeriesId(0),
+            key: SeriesKey::new("web", "x"),
+            unit: Unit::None,
+            kind: Kind::Gauge,
+            producer: None,
+        });
+        let mut all = Recordings::new();
+        for (text, number) in texts.iter().zip(0..).filter(|(text, _)| !text.is_empty()) {
+            let mut data = TieredSeries::new(Arc::clone(&series));
+            for (second, value) in text.split(' ').filter_map(|pair| pair.split_once('=')) {
+                let time = second.parse::<Millis>().expect("a time") * 1000;
+                data.push(0, Bucket::sample(time, value.parse().unwrap_or(STALE)));
+            }
+            all.insert(Some(NodeId([number; 32])), data);
+        }
+        all
+    }
+
+    #[track_caller]
+    fn check(up: &[&str], series: &[&str], expected: &str) {
+        let found = combine(recordings(series), Runs::of_target(recordings(up)).as_ref());
+        let pairs = found.buckets().map(|(_, bucket)| match bucket.is_end() {
+            true => format!("{}=x", bucket.time / 1000),
+            false => format!("{}={}", bucket.time / 1000, bucket.last),
+        });
+        assert_eq!(Vec::from_iter(pairs).join(" "), expected);
+    }
+
+    #[test]
+    fn pollers_that_overlap_are_not_interleaved() {
+        let up = ["0=1 10=1 20=1 30=1", "13=1 23=1 33=1 43=1"];
+        check(&up, &up, "0=1 10=1 20=1 30=1 43=1");
+        check(&[], &up, "0=1 10=1 20=1 30=1 43=1");
+    }
+
+    #[test]
+    fn former_poller_resumes_after_its_gap() {
+        let up = ["0=1 10=1 50=1 60=1", "22=1 32=1 42=1 52=1"];
+        check(&up, &up, "0=1 10=1 22=1 32=1 42=1 52=1 60=1");
+    }
+
+    #[test]
+    fn poller_that_reaches_the_target_is_believed() {
+        let up = ["0=1 10=1 20=0 30=0 40=0 50=0 60=0", "24=1 34=1 44=0 54=0"];
+        check(&up, &up, "0=1 10=1 24=1 34=1 50=0 60=0");
+        check(
+            &up,
+            &["0=5 10=6 20=x", "24=7 34=8 44=x"],
+            "0=5 10=6 24=7 34=8 50=x",
+        );
+    }
+
+    #[test]
+    fn series_that_the_next_run_lacks_ends() {
+        let up = ["0=1 10=1", "25=1 35=1"];
+        check(&up, &["0=7 10=7", ""], "0=7 10=7 25=x");
+        check(&up, &["0=7 10=7", "35=7"], "0=7 10=7 25=x 35=7");
+        check(&up, &["", "25=7 35=7"], "25=7 35=7");
+    }
+
+    #[test]
+    fn removed_target_has_a_gap_until_it_is_added_again() {
+        let up = ["0=1 10=1 12=x", "100=1 110=1"];
+        check(&up, &up, "0=1 10=1 12=x 100=1 110=1");
+    }
+
+    #[test]
+    fn series_with_other_times_keeps_its_samples() {
+        let up = ["0=1 10=1", "25=1 35=1"];
+        check(&up, &["2=7 17=7", "32=8"], "2=7 17=7 32=8");
+        check(&[], &["2=7 17=7", "20=x"], "2=7 17=7 20=x");
+    }
+
+    #[test]
+    fn clock_that_is_ahead_causes_no_reset_but_a_real_one_stays() {
+        let up = ["0=1 2=1 4=1 6=1 8=1", "6=1 8=1 10=1 12=1 14=1"];
+        let old = "0=100 2=102 4=104 6=106 8=108";
+        check(
+            &up,
+            &[old, "6=101 8=103 10=105 12=107 14=109"],
+            &format!("{old} 14=109"),
+        );
+        check(&up, &[old, "10=1 12=3"], &format!("{old} 10=1 12=3"));
+    }
+}

@@ -1,0 +1,402 @@
+//! Tracks the other instances of which this node has series, and advertises them as [`Holdings`].
+
+use crate::store::worker::Worker;
+use parking_lot::Mutex;
+use peermon_api::Error;
+use peermon_model::names::{JOB, NO_INSTANCE, NODE_JOB};
+use peermon_model::{Extension, NodeId, Principal, Selector, Series, SeriesKey, Timestamp};
+use peermon_runtime::{Context, now};
+use peermon_storage::{Listing, SeriesFilter, Store};
+use peermon_targets::{HeldJob, Holdings, ListHeld, Summary};
+use std::collections::{BTreeMap, BTreeSet};
+use std::hash::{BuildHasher, RandomState};
+use std::sync::Arc;
+use std::time::Duration;
+use tokio::sync::Notify;
+use tokio::sync::broadcast::error::RecvError;
+use tokio::time::{sleep, timeout};
+
+/// An instance counts as being recorded for this long after a sample.
+const CURRENT: Duration = Duration::from_mins(5);
+/// How often that is checked.
+const REVIEW_INTERVAL: Duration = Duration::from_mins(1);
+/// The least time between two changes of the node's record.
+const PAUSE: Duration = Duration::from_millis(500);
+/// The time between readings of the catalogue, which drop what has expired. After a failure, the
+/// second applies.
+const RELOAD_INTERVAL: Duration = Duration::from_hours(24);
+const RELOAD_RETRY: Duration = Duration::from_secs(10);
+/// The memory of the names. Beyond it, the node counts as holding every instance.
+const BYTES_MAX: usize = 4 << 20;
+/// The memory of a name besides its text.
+const NAME_BYTES: usize = 64;
+
+/// What this node holds. Clones share it.
+#[derive(Clone)]
+pub(crate) struct Held(Arc<Shared>);
+
+struct Shared {
+    cx: Context,
+    index: Mutex<Index>,
+    changed: Notify,
+}
+
+#[derive(Default)]
+struct Index {
+    jobs: BTreeMap<String, Job>,
+    /// When this node's copy of each instance was last interrupted. The copy may then have samples
+    /// that their recorder has lost.
+    copies: BTreeMap<String, Timestamp>,
+    bytes: usize,
+    is_loading: bool,
+}
+
+#[derive(Default)]
+struct Job {
+    instances: BTreeMap<String, Seen>,
+    metrics: BTreeSet<String>,
+}
+
+#[derive(Clone, Copy)]
+struct Seen {
+    /// No sample is later.
+    last: Timestamp,
+    is_current: bool,
+}
+
+impl Held {
+    pub(crate) fn start(cx: &Context, worker: &Worker) -> Held {
+        let index = Index {
+            is_loading: worker.is_enabled(),
+            ..Index::default()
+        };
+        let held = Held(Arc::new(Shared {
+            cx: cx.clone(),
+            index: Mutex::new(index),
+            changed: Notify::new(),
+        }));
+        cx.router.peer_call(&held, Held::serve);
+        cx.supervise("history holdings", &held, Held::follow_bus);
+        cx.supervise("history holdings", &held, Held::advertise);
+        let state = (held.clone(), worker.clone());
+        cx.supervise("history holdings", &state, |(held, worker)| {
+            held.follow_catalogue(worker)
+        });
+        held
+    }
+
+    /// Returns whether this node may have samples of any other instance.
+    pub(crate) fn has_any(&self) -> bool {
+        let index = self.0.index.lock();
+        index.is_loading || !index.jobs.is_empty()
+    }
+
+    /// Lists the instances whose copy here was interrupted at or after `since`.
+    pub(crate) fn interrupted_copies(&self, since: Timestamp) -> Vec<String> {
+        let index = self.0.index.lock();
+        let copies = index.copies.iter().filter(|(_, time)| **time >= since);
+        copies.map(|(name, _)| name.clone()).collect()
+    }
+
+    /// Notes that the copying of these series has stopped, for example because their poller has.
+    pub(crate) fn note_interrupted<'a>(&self, keys: impl Iterator<Item = &'a SeriesKey>) {
+        let time = now();
+        let mut index = self.0.index.lock();
+        keys.for_each(|key| index.add_copy(key, time));
+        self.0.changed.notify_one();
+    }
+
+    async fn serve(self, _: NodeId, request: ListHeld) -> Result<Option<Vec<HeldJob>>, Error> {
+        let index = self.0.index.lock();
+        if index.is_loading {
+            return Err(Error::Unavailable("the store is still opening".into()));
+        }
+        let jobs = index.jobs.iter();
+        let jobs = jobs.filter_map(|(name, job)| job.describe(name, &request.instances));
+        Ok((!index.is_full()).then(|| jobs.collect()))
+    }
+
+    async fn follow_bus(self) {
+        let cx = &self.0.cx;
+        let mut batches = cx.bus.subscribe();
+        let mut batch = cx.bus.latest(|series| !series.is_built_in()).into();
+        loop {
+            self.note_samples(&batch);
+            batch = match batches.recv().await {
+                Ok(batch) => batch,
+                Err(RecvError::Lagged(_)) => cx.bus.latest(|_| true).into(),
+                Err(RecvError::Closed) => return,
+            };
+        }
+    }
+
+    fn note_samples(&self, batch: &peermon_runtime::Batch) {
+        let name = self.0.cx.host.name();
+        let keys = batch.iter().map(|point| &point.series.key);
+        let mut others = keys.filter(|key| key.target != name).peekable();
+        if others.peek().is_none() {
+            return;
+        }
+
+        let seen = Seen {
+            last: now(),
+            is_current: true,
+        };
+        let mut index = self.0.index.lock();
+        let mut previous = None;
+        for key in others {
+            // A scrape lists the series of each metric together.
+            let names = Some((&key.metric, &key.target, key.label(JOB)));
+            if std::mem::replace(&mut previous, names) != names && index.add(key, seen) {
+                self.0.changed.notify_one();
+            }
+        }
+    }
+
+    async fn follow_catalogue(self, worker: Worker) {
+        loop {
+            let stored = self.read_catalogue(&worker).await;
+            let pause = match stored {
+                Ok(_) => RELOAD_INTERVAL,
+                Err(_) => RELOAD_RETRY,
+            };
+            {
+                // A store that cannot be read holds nothing that a query could get.
+                let mut index = self.0.index.lock();
+                index.is_loading = false;
+                if let Ok(stored) = stored {
+                    index.replace(stored, now() - RELOAD_INTERVAL);
+                }
+            }
+            self.0.changed.notify_one();
+            sleep(pause).await;
+        }
+    }
+
+    async fn read_catalogue(&self, worker: &Worker) -> Result<Index, Error> {
+        let filter = SeriesFilter {
+            selectors: vec![Selector::all()],
+            targets: None,
+            replicas: true,
+        };
+        let mut listing = Listing::new(filter);
+        let mut index = Index::default();
+        let name = self.0.cx.host.name();
+        let time = now();
+        while worker.is_enabled() && !listing.is_done() {
+            let page;
+            (page, listing) = worker.resume(listing, Store::list_series).await?;
+            for series in page.iter().filter(|series| series.key.target != name) {
+                index.add_stored(series, time);
+            }
+        }
+        Ok(index)
+    }
+
+    async fn advertise(self) {
+        let Shared { cx, index, changed } = &*self.0;
+        let hasher = RandomState::new();
+        loop {
+            let value = index.lock().review(now(), &hasher);
+            let has_any = value.is_some();
+            cx.host.advertise(Extension::HOLDINGS, value);
+            if has_any {
+                timeout(REVIEW_INTERVAL, changed.notified()).await.ok();
+            } else {
+                changed.notified().await;
+            }
+            if index.lock().bytes > 0 && has_any {
+                sleep(PAUSE).await;
+            }
+        }
+    }
+}
+
+impl Index {
+    fn is_full(&self) -> bool {
+        self.bytes > BYTES_MAX
+    }
+
+    /// Notes a series, and returns whether other nodes must learn of it.
+    fn add(&mut self, key: &SeriesKey, seen: Seen) -> bool {
+        if self.is_full() {
+            return false;
+        }
+        let before = self.bytes;
+        let name = key.label(JOB);
+        if !self.jobs.contains_key(name) {
+            self.bytes += name.len() + NAME_BYTES;
+            self.jobs.insert(name.into(), Job::default());
+        }
+        let job = self.jobs.get_mut(name).expect("it was just added");
+        if !job.metrics.contains(&key.metric) {
+            self.bytes += key.metric.len() + NAME_BYTES;
+            job.metrics.insert(key.metric.clone());
+        }
+
+        let Some(known) = job.instances.get_mut(&key.target) else {
+            self.bytes += key.target.len() + NAME_BYTES;
+            job.instances.insert(key.target.clone(), seen);
+            return true;
+        };
+        let is_resumed = seen.is_current && !known.is_current;
+        known.is_current |= seen.is_current;
+        known.last = known.last.max(seen.last);
+        is_resumed || self.bytes > before
+    }
+
+    fn add_copy(&mut self, key: &SeriesKey, time: Timestamp) {
+        if !self.is_full() {
+            self.add(key, Seen::former(time));
+            self.copies.insert(key.target.clone(), time);
+        }
+    }
+
+    /// Notes a row of the catalogue, whose last sample is not after `time`.
+    fn add_stored(&mut self, series: &Series, time: Timestamp) {
+        let key = &series.key;
+        if !matches!(series.producer, Some(Principal::Peer(_))) {
+            self.add(key, Seen::former(time));
+        } else if key.label(JOB) != NODE_JOB || key.target == NO_INSTANCE {
+            // The copies of a member's own series are found through the ring.
+            self.add_copy(key, time);
+        }
+    }
+
+    /// Continues with what is `stored`, and with what has been seen since `recent`.
+    fn replace(&mut self, mut stored: Index, recent: Timestamp) {
+        for (name, old) in std::mem::take(&mut self.jobs) {
+            let job = stored.jobs.entry(name).or_default();
+            for (instance, seen) in old.instances {
+                if seen.last >= recent || job.instances.contains_key(&instance) {
+                    job.instances.insert(instance, seen);
+                }
+            }
+            if job.instances.values().any(|seen| seen.last >= recent) {
+                job.metrics.extend(old.metrics);
+            }
+        }
+        stored.jobs.retain(|_, job| !job.instances.is_empty());
+        for (instance, time) in std::mem::take(&mut self.copies) {
+            if time >= recent || stored.copies.contains_key(&instance) {
+                stored.copies.insert(instance, time);
+            }
+        }
+
+        let jobs = stored.jobs.iter();
+        let names = jobs.flat_map(|(name, job)| job.names().chain([name]));
+        stored.bytes = names.map(|name| name.len() + NAME_BYTES).sum();
+        *self = stored;
+    }
+
+    /// Ends the instances that have had no sample for a while, and returns the value to advertise.
+    fn review(&mut self, time: Timestamp, hasher: &RandomState) -> Option<Vec<u8>> {
+        if self.is_loading {
+            return Some(Holdings::LOADING);
+        }
+        let mut holdings = Holdings::default();
+        let mut version = 0_u64;
+        for (name, job) in &mut self.jobs {
+            version ^= hasher.hash_one((name, &job.metrics));
+            for (instance, seen) in &mut job.instances {
+                seen.is_current &= time.since(seen.last) < CURRENT;
+                version ^= hasher.hash_one((name, instance, seen.until()));
+                if seen.is_current {
+                    holdings.current.insert(instance);
+                } else {
+                    holdings.former.insert(instance);
+                    holdings.until = holdings.until.max(seen.last);
+                }
+            }
+        }
+        if self.is_full() {
+            holdings.current = Summary::ALL;
+        }
+        holdings.version = version as u32;
+        (!self.jobs.is_empty()).then(|| holdings.encode())
+    }
+}
+
+impl Job {
+    fn names(&self) -> impl Iterator<Item = &String> {
+        self.instances.keys().chain(&self.metrics)
+    }
+
+    /// Describes the job, if it has one of the `wanted` instances.
+    fn describe(&self, name: &str, wanted: &BTreeSet<String>) -> Option<HeldJob> {
+        let instances = self.instances.iter();
+        let instances = instances.filter(|(instance, _)| wanted.contains(*instance));
+        let instances = instances.map(|(instance, seen)| (instance.clone(), seen.until()));
+        let instances = BTreeMap::from_iter(instances);
+        (!instances.is_empty()).then(|| HeldJob {
+            job: name.into(),
+            instances,
+            metrics: self.metrics.clone(),
+        })
+    }
+}
+
+impl Seen {
+    fn former(last: Timestamp) -> Seen {
+        Seen {
+            last,
+            is_current: false,
+        }
+    }
+
+    fn until(&self) -> Option<Timestamp> {
+        (!self.is_current).then_some(self.last)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn minutes(count: i64) -> Timestamp {
+        Timestamp::from_millis(count * 60_000)
+    }
+
+    fn sample(index: &mut Index, instance: &str, minute: i64) -> bool {
+        let seen = Seen {
+            last: minutes(minute),
+            is_current: true,
+        };
+        index.add(&SeriesKey::new(instance, "x"), seen)
+    }
+
+    fn untils(index: &Index) -> Vec<Option<Timestamp>> {
+        Vec::from_iter(index.jobs[NODE_JOB].instances.values().map(Seen::until))
+    }
+
+    #[test]
+    fn record_changes_only_when_a_recording_begins_or_ends() {
+        let hasher = RandomState::new();
+        let mut index = Index::default();
+        assert_eq!(index.review(minutes(0), &hasher), None);
+        assert!(sample(&mut index, "a", 0));
+        let recording = index.review(minutes(0), &hasher);
+
+        assert!(!sample(&mut index, "a", 1));
+        assert_eq!(index.review(minutes(5), &hasher), recording);
+        assert_ne!(index.review(minutes(6), &hasher), recording);
+        assert_eq!(untils(&index), [Some(minutes(1))]);
+
+        assert!(sample(&mut index, "a", 7));
+        assert_eq!(index.review(minutes(7), &hasher), recording);
+    }
+
+    #[test]
+    fn instance_is_forgotten_with_its_last_stored_series() {
+        let mut index = Index::default();
+        for (instance, minute) in [("expired", 0), ("stored", 1), ("unsaved", 99)] {
+            sample(&mut index, instance, minute);
+        }
+        index.review(minutes(100), &RandomState::new());
+        let mut stored = Index::default();
+        stored.add(&SeriesKey::new("stored", "x"), Seen::former(minutes(100)));
+
+        index.replace(stored, minutes(50));
+        assert_eq!(untils(&index), [Some(minutes(1)), None]);
+    }
+}
