@@ -80,7 +80,7 @@ impl Api {
     /// # Errors
     ///
     /// Fails if there is no valid response, or it is an error.
-    pub fn firing_alerts(&self) -> Result<Vec<Labels>> {
+    pub fn firing_alerts(&self) -> Result<(Vec<Labels>, Vec<String>)> {
         let envelope = self.get("alerts", &[])?;
         if let Some(error) = envelope.error {
             bail!("listing alerts: {error}");
@@ -88,7 +88,10 @@ impl Api {
 
         let alerts = envelope.data.alerts.into_iter();
         let firing = alerts.filter(|alert| alert.state == "firing");
-        Ok(firing.map(|alert| alert.labels).collect())
+        Ok((
+            firing.map(|alert| alert.labels).collect(),
+            envelope.warnings,
+        ))
     }
 
     fn get(&self, path: &str, parameters: &[(&str, &str)]) -> Result<Envelope> {

@@ -88,6 +88,8 @@ pub struct Listing {
     pub asked: Span,
     /// Their labels.
     pub firing: Vec<Labels>,
+    /// The reasons why the list may be incomplete.
+    pub warnings: Vec<String>,
 }
 
 /// One alert in a webhook request that was accepted.

@@ -26,6 +26,12 @@ pub struct AlertList {
     pub alerts: Vec<Alert>,
     /// Nodes that have alerts but did not answer in time.
     pub unreachable: Vec<String>,
+    /// Nodes that are down or cut off. If they are running, they can have alerts that are not listed.
+    #[serde(default)]
+    pub lost: Vec<String>,
+    /// Whether the node has only just started, and may not have learnt of all alerts yet.
+    #[serde(default)]
+    pub is_starting: bool,
 }
 
 /// A rule's condition holding for one node and set of labels.

@@ -4,21 +4,26 @@ use crate::describe::{self, Cause};
 use crate::live::{LiveSeries, Window};
 use crate::members::{MemberSeries, is_absent, is_lost};
 use crate::moment::Moment;
-use crate::observation::Observation;
+use crate::observation::{Element, Observation};
 use crate::protocol::{EvaluateRule, FillWindows, Output, Recording};
 use crate::rule::{CompiledRule, Scope};
+use crate::shared::{Coverage, Shared};
+use crate::sharing::Sharing;
 use crate::tracker::{Doubt, Setting, Tracker};
-use peermon_api::Alert;
 use peermon_api::query::WindowSeries;
+use peermon_api::{Alert, AlertState};
 use peermon_model::Principal;
 use peermon_model::memory::Ledger;
 use peermon_model::names::INSTANCE;
-use peermon_model::{Instant, LabelSet, MemberState, NodeEntry, Point, Selector};
+use peermon_model::{Instant, LabelSet, MemberState, NodeEntry, Point, Selector, Unit};
 use peermon_promql::{Error, FixedBudget};
 use std::cell::LazyCell;
 use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
+
+/// The metric that has a series for each pending or firing alert, as in Prometheus.
+pub const ALERTS: &str = "ALERTS";
 
 /// A refused series is refused again with its next sample, which normally comes within this time.
 const OVERFLOW_LINGER: Duration = Duration::from_mins(2);
@@ -53,6 +58,8 @@ pub(crate) struct Round<'a> {
     pub(crate) uptime: Duration,
     pub(crate) isolated_from: &'a BTreeSet<&'a str>,
     pub(crate) duty: Duty,
+    /// Whether this node writes the [`ALERTS`] of the rules that are not local.
+    pub(crate) is_first: bool,
     /// Whether the table's times show what happened to members before this node started.
     pub(crate) trusts_past: bool,
 }
@@ -74,6 +81,11 @@ pub struct ActiveRule {
     tracker: Tracker,
     /// The samples of a local rule.
     live: Option<LiveSeries>,
+    /// The instances for which those are not enough.
+    shared: Shared,
+    output: Written,
+    /// When this node first had the rule's query.
+    added: Option<Instant>,
     /// Whether the last evaluation lacked series that did not fit in memory.
     was_incomplete: bool,
     /// [`LiveSeries::dropped`] when it last grew, and the time.
@@ -84,6 +96,20 @@ pub struct ActiveRule {
     error: Option<String>,
     /// The alerts that the last evaluation left out, because the rule has too many.
     excess: u64,
+}
+
+/// What the rule has written to the bus.
+#[derive(Debug, Default)]
+struct Written {
+    /// Whether this node is the one that writes the series of a rule that is not local.
+    is_owner: bool,
+    /// The instances whose source has moved to another node since the last time.
+    moved: BTreeSet<String>,
+    /// The IDs of the alerts in [`ALERTS`] and whether each is firing, and when to repeat them.
+    alerts: Vec<(String, bool)>,
+    alerts_due: Instant,
+    /// What the previous evaluator left in [`ALERTS`].
+    inherited: Vec<Element>,
 }
 
 #[derive(Debug)]
@@ -119,6 +145,9 @@ impl ActiveRule {
             is_for_lost_members,
             tracker: Tracker::default(),
             live,
+            shared: Shared::default(),
+            output: Written::default(),
+            added: None,
             was_incomplete: false,
             overflow: None,
             long_missing: None,
@@ -156,7 +185,7 @@ impl ActiveRule {
 
     /// Returns why this node's last evaluation failed or was incomplete.
     pub fn error(&self) -> Option<&str> {
-        self.error.as_deref()
+        self.error.as_deref().or(self.shared.error.as_deref())
     }
 
     /// Returns how many alerts the last evaluation left out, because the rule has too many.
@@ -196,6 +225,11 @@ impl ActiveRule {
         self.schedule.has_run
     }
 
+    /// Returns whether the queries for shared instances fail.
+    pub(crate) fn lacks_results(&self) -> bool {
+        self.shared.error.is_some()
+    }
+
     pub(crate) fn tracker(&self) -> &Tracker {
         &self.tracker
     }
@@ -217,6 +251,8 @@ impl ActiveRule {
             return previous.close(Cause::RuleChanged);
         }
 
+        self.output = previous.output;
+        self.added = previous.added.filter(|_| old.when == new.when);
         self.tracker = previous.tracker;
         self.tracker.handle_rule_change(old.when != new.when);
         if old.when == new.when && old.clear == new.clear && previous.schedule.phase == Phase::Ready
@@ -245,6 +281,10 @@ impl ActiveRule {
     pub(crate) fn push(&mut self, point: &Point) -> bool {
         let is_selected = self.live.as_mut().is_some_and(|live| live.push(point));
         self.schedule.has_new_data |= is_selected;
+        let target = &point.series.key.target;
+        if is_selected && point.is_moved() && !self.output.moved.contains(target) {
+            self.output.moved.insert(target.clone());
+        }
         is_selected
     }
 
@@ -263,7 +303,25 @@ impl ActiveRule {
     }
 
     /// Does what is due, and returns the alerts that fired, began to flap or were resolved.
-    pub(crate) fn step(&mut self, round: &Round<'_>, outputs: &mut Vec<Output>) -> Vec<Arc<Alert>> {
+    pub(crate) fn step(
+        &mut self,
+        round: &Round<'_>,
+        sharing: &mut Sharing,
+        outputs: &mut Vec<Output>,
+    ) -> Vec<Arc<Alert>> {
+        self.added.get_or_insert(round.moment.now);
+        let changes = self.evaluate_if_due(round, sharing, outputs);
+        self.query_shared(round.moment.now, outputs);
+        self.write_alerts(round, sharing, outputs);
+        changes
+    }
+
+    fn evaluate_if_due(
+        &mut self,
+        round: &Round<'_>,
+        sharing: &mut Sharing,
+        outputs: &mut Vec<Output>,
+    ) -> Vec<Arc<Alert>> {
         let now = round.moment.now;
         match (self.schedule.phase, &self.live) {
             (Phase::New, Some(live)) => {
@@ -299,6 +357,9 @@ impl ActiveRule {
             self.error = None;
             self.excess = 0;
             self.long_missing = None;
+            if is_recording && std::mem::take(&mut self.output.is_owner) {
+                outputs.push(Output::Publish(self.handover(round)));
+            }
             return Vec::new();
         }
         if self.rule.scope() == Scope::Cluster {
@@ -307,19 +368,136 @@ impl ActiveRule {
             outputs.push(Output::Evaluate(EvaluateRule {
                 rule: Arc::clone(&self.rule),
                 is_active: self.tracker.is_active(),
+                instances: None,
+                // The standby has followed the alerts, so it needs none of their past.
+                takeover: (round.is_first && !self.output.is_owner).then_some(Duration::ZERO),
             }));
             return Vec::new();
         }
-        self.evaluate(round, outputs)
+        self.evaluate(round, sharing, outputs)
+    }
+
+    /// Starts the query for the shared instances of a local rule, if it is due.
+    fn query_shared(&mut self, now: Instant, outputs: &mut Vec<Output>) {
+        if self.shared.instances.is_empty() || self.shared.is_waiting || now < self.shared.due {
+            return;
+        }
+        let rule = self.rule.rule();
+        let interval = match rule.record {
+            Some(_) => self.interval(),
+            None => self.interval().min(CLUSTER_INTERVAL.max(self.data_pause())),
+        };
+        self.shared.is_waiting = true;
+        self.shared.due = now + interval;
+        // A new rule waits for its whole `for`, whatever happened before.
+        let known_for = now - self.added.unwrap_or(now);
+        outputs.push(Output::Evaluate(EvaluateRule {
+            rule: Arc::clone(&self.rule),
+            is_active: self.tracker.is_active(),
+            instances: Some(self.shared.instances.clone()),
+            takeover: (self.shared.is_takeover()).then(|| rule.hold.get().min(known_for)),
+        }));
+    }
+
+    /// Takes the result of that query.
+    fn handle_shared(
+        &mut self,
+        round: &Round<'_>,
+        asked: &BTreeSet<String>,
+        result: Result<Observation, peermon_api::Error>,
+        outputs: &mut Vec<Output>,
+    ) -> Vec<Arc<Alert>> {
+        self.shared.is_waiting = false;
+        let moment = round.moment;
+        let mut observation = match result {
+            Ok(observation) => observation,
+            Err(error) => {
+                self.shared.error = Some(error.to_string());
+                return Vec::new();
+            }
+        };
+        // Replicas answer for a node that is down, but a minority may have lost those as well.
+        let is_cut_off = moment.is_minority() && observation.unanswered.len() > 1;
+        let needs_others = !self.rule.is_per_series() || !self.rule.window().is_zero();
+        let is_missing = |node: &NodeEntry| is_cut_off || node.state == MemberState::Alive;
+        if let Some(error) =
+            describe_lack(moment, &observation, is_missing).filter(|_| needs_others)
+        {
+            self.shared.error = Some(error);
+            return Vec::new();
+        }
+
+        let coverage = (self.shared).adopt(moment, self.rule.name(), asked, &mut observation);
+        self.apply(round, observation, coverage, BTreeSet::new(), outputs)
+    }
+
+    /// Writes [`ALERTS`] when the alerts have changed, and regularly while there are any.
+    fn write_alerts(&mut self, round: &Round<'_>, sharing: &Sharing, outputs: &mut Vec<Output>) {
+        if self.rule.rule().record.is_some() {
+            return;
+        }
+        if self.rule.scope() != Scope::Local && !round.is_first {
+            self.output.is_owner = false;
+            if !std::mem::take(&mut self.output.alerts).is_empty() {
+                outputs.push(Output::Publish(self.handover(round)));
+            }
+            return;
+        }
+
+        let now = round.moment.now;
+        let states = || self.tracker.alerts().map(|a| (&a.id, a.state.is_firing()));
+        let written = &mut self.output;
+        let is_same = states().eq(written
+            .alerts
+            .iter()
+            .map(|(id, is_firing)| (id, *is_firing)));
+        let is_due = now >= written.alerts_due && !written.alerts.is_empty();
+        if is_same && !is_due && written.inherited.is_empty() {
+            return;
+        }
+        written.alerts = states()
+            .map(|(id, is_firing)| (id.clone(), is_firing))
+            .collect();
+        written.alerts_due = now + RECORD_INTERVAL;
+        let previous = std::mem::take(&mut written.inherited);
+        written
+            .moved
+            .retain(|name| sharing.is_recorded_elsewhere(name));
+        let continued = Coverage::Only(written.moved.clone());
+        let elements = self.tracker.alerts().map(|alert| alert_series(alert));
+        outputs.push(Output::Publish(Recording {
+            interval: RECORD_INTERVAL,
+            elements: elements.collect(),
+            continued,
+            previous,
+            ..self.handover(round)
+        }));
+    }
+
+    /// Returns a recording that leaves all series of the rule to another node.
+    fn handover(&self, round: &Round<'_>) -> Recording {
+        Recording {
+            rule: Arc::clone(&self.rule),
+            time: round.moment.wall,
+            interval: self.interval(),
+            elements: Vec::new(),
+            coverage: Coverage::ALL,
+            continued: Coverage::ALL,
+            previous: Vec::new(),
+        }
     }
 
     /// Takes the result of [`Output::Evaluate`], and returns the same as [`ActiveRule::step`].
     pub(crate) fn handle_evaluation(
         &mut self,
         round: &Round<'_>,
+        request: &EvaluateRule,
         result: Result<Observation, peermon_api::Error>,
         outputs: &mut Vec<Output>,
     ) -> Vec<Arc<Alert>> {
+        if let Some(asked) = &request.instances {
+            return self.handle_shared(round, asked, result, outputs);
+        }
         self.schedule.phase = Phase::Ready;
         let mut observation = match result {
             Ok(observation) => observation,
@@ -330,18 +508,11 @@ impl ActiveRule {
         for element in &mut observation.when.holds {
             element.producer = Some(producer.clone());
         }
-        let unanswered = observation.unanswered.clone();
-        let changes = self.apply(round, observation, outputs);
-
-        let is_running = |node: &&NodeEntry| node.state == MemberState::Alive;
-        let running = round.moment.members().filter(is_running);
-        let names = running.map(|node| node.record.name.as_str());
-        let silent: Vec<_> = names.filter(|n| unanswered.contains(*n)).collect();
-        if !silent.is_empty() {
-            let names = peermon_expr::nodeset::fold(silent).text;
-            self.error = Some(format!("the result lacks {names}, which did not answer"));
-        }
-        changes
+        self.output.is_owner |= request.takeover.is_some();
+        self.error = describe_lack(round.moment, &observation, |node| {
+            node.state == MemberState::Alive
+        });
+        self.apply(round, observation, Coverage::ALL, BTreeSet::new(), outputs)
     }
 
     fn needs_whole_table(&self) -> bool {
@@ -357,7 +528,12 @@ impl ActiveRule {
     }
 
     /// Evaluates the rule over its own samples or the table.
-    fn evaluate(&mut self, round: &Round<'_>, outputs: &mut Vec<Output>) -> Vec<Arc<Alert>> {
+    fn evaluate(
+        &mut self,
+        round: &Round<'_>,
+        sharing: &mut Sharing,
+        outputs: &mut Vec<Output>,
+    ) -> Vec<Arc<Alert>> {
         let Moment { now, wall, .. } = *round.moment;
         let budget = FixedBudget::new(EVALUATION_BYTES_MAX, EVALUATION_SAMPLES_MAX);
         let is_active = self.tracker.is_active();
@@ -384,14 +560,36 @@ impl ActiveRule {
         match result {
             Ok(_) if is_incomplete && is_recording => self.fail(&INCOMPLETE),
             // The series that fit must still alert, so that a flood cannot hide a fault.
-            Ok(observation) => {
-                let changes = self.apply(round, observation, outputs);
-                if is_incomplete {
-                    self.error = Some(INCOMPLETE.into());
-                }
-                changes
+            Ok(mut observation) => {
+                self.error = is_incomplete.then(|| INCOMPLETE.into());
+                self.output.is_owner = is_recording;
+                let continued = self.find_shared(round.moment, sharing);
+                let coverage = self.shared.divide(round.moment.name, &mut observation);
+                self.apply(round, observation, coverage, continued, outputs)
             }
             Err(error) => self.fail(&error),
+        }
+    }
+
+    /// Updates the shared instances, and returns those that this node has just left to another.
+    fn find_shared(&mut self, moment: &Moment<'_>, sharing: &mut Sharing) -> BTreeSet<String> {
+        let Some(live) = &self.live else {
+            return BTreeSet::new();
+        };
+        let jobs = live.jobs();
+        let is_gone = |name: &String| !jobs.contains_key(name.as_str());
+        let formerly_shared = self.shared.instances.iter().filter(|name| is_gone(name));
+        let continued = formerly_shared.filter(|name| sharing.is_recorded_elsewhere(name));
+        let moved = &mut self.output.moved;
+        moved.extend(continued.cloned());
+        moved.retain(is_gone);
+
+        self.shared
+            .set_instances(sharing.find(moment, &self.rule, &jobs));
+        // Alerts outlast their data, and so must the knowledge that it has moved.
+        match self.tracker.is_active() {
+            true => moved.clone(),
+            false => std::mem::take(moved),
         }
     }
 
@@ -444,21 +642,24 @@ impl ActiveRule {
     fn apply(
         &mut self,
         round: &Round<'_>,
-        observation: Observation,
+        mut observation: Observation,
+        coverage: Coverage,
+        continued: BTreeSet<String>,
         outputs: &mut Vec<Output>,
     ) -> Vec<Arc<Alert>> {
-        self.error = None;
         self.schedule.has_run = true;
         self.schedule.timers_due = round.moment.now + TIMER_INTERVAL;
         if self.rule.rule().record.is_some() {
             outputs.push(Output::Publish(Recording {
-                rule: Arc::clone(&self.rule),
-                time: round.moment.wall,
-                interval: self.interval(),
                 elements: observation.when.holds,
+                coverage,
+                continued: Coverage::Only(continued),
+                previous: observation.previous,
+                ..self.handover(round)
             }));
             return Vec::new();
         }
+        self.output.inherited.append(&mut observation.previous);
 
         let is_incomplete = self.has_overflowed(round.moment.now);
         let was_incomplete = std::mem::replace(&mut self.was_incomplete, is_incomplete);
@@ -473,9 +674,14 @@ impl ActiveRule {
         };
         let may_add = scope != Scope::Cluster || round.duty != Duty::None;
         let dropped = self.tracker.dropped();
-        let changes = with_setting(round, &self.rule, &doubt, was_incomplete, |setting| {
-            self.tracker.apply(setting, &observation, may_add)
-        });
+        let changes = with_setting(
+            round,
+            &self.rule,
+            &doubt,
+            &coverage,
+            was_incomplete,
+            |setting| self.tracker.apply(setting, &observation, may_add),
+        );
         self.excess = self.tracker.dropped() - dropped;
         changes
     }
@@ -507,14 +713,50 @@ impl ActiveRule {
 
     fn advance_timers(&mut self, round: &Round<'_>) -> Vec<Arc<Alert>> {
         // Nothing is known about a rule that spans nodes until its next evaluation.
-        let is_current = self.rule.scope() != Scope::Cluster && self.error.is_none();
+        let is_current = self.rule.scope() != Scope::Cluster && self.error().is_none();
         if !is_current || round.moment.now < self.schedule.timers_due {
             return Vec::new();
         }
         self.schedule.timers_due = round.moment.now + TIMER_INTERVAL;
-        with_setting(round, &self.rule, &|_| None, false, |setting| {
-            self.tracker.advance(setting)
-        })
+        with_setting(
+            round,
+            &self.rule,
+            &|_| None,
+            &Coverage::ALL,
+            false,
+            |setting| self.tracker.advance(setting),
+        )
+    }
+}
+
+/// Names the members that did not answer, as far as `counts` accepts them.
+fn describe_lack(
+    moment: &Moment<'_>,
+    observation: &Observation,
+    counts: impl Fn(&NodeEntry) -> bool,
+) -> Option<String> {
+    let members = moment.members().filter(|node| counts(node));
+    let names = members.map(|node| node.record.name.as_str());
+    let silent = Vec::from_iter(names.filter(|name| observation.unanswered.contains(*name)));
+    let names = (!silent.is_empty()).then(|| peermon_expr::nodeset::fold(silent).text)?;
+    Some(format!("the result lacks {names}, which did not answer"))
+}
+
+/// Returns an alert's series in [`ALERTS`].
+fn alert_series(alert: &Alert) -> Element {
+    let state = match alert.state {
+        AlertState::Pending => "pending",
+        _ => "firing",
+    };
+    let labels = alert
+        .labels
+        .iter()
+        .map(|(name, value)| (name.as_str(), value.as_str()));
+    let labels = labels.chain([("alertname", alert.name.as_str()), ("alertstate", state)]);
+    Element {
+        // An alert can have any cause, so it must not start the action of another rule.
+        is_from_listener: true,
+        ..Element::new(labels.collect(), Unit::None, 1.0)
     }
 }
 
@@ -522,6 +764,7 @@ fn with_setting<T>(
     round: &Round<'_>,
     rule: &CompiledRule,
     doubt: &dyn Fn(&str) -> Option<Doubt>,
+    coverage: &Coverage,
     was_incomplete: bool,
     function: impl FnOnce(&Setting<'_>) -> T,
 ) -> T {
@@ -537,6 +780,7 @@ fn with_setting<T>(
         rule,
         member: &member,
         doubt,
+        coverage,
         was_incomplete,
         uptime: (round.trusts_past && rule.follows_member_state()).then_some(round.uptime),
     })

@@ -19,6 +19,7 @@ use peermon_api::query::WindowSeries;
 use peermon_api::{Alert, AlertList, AlertState};
 use peermon_model::memory::Ledger;
 use peermon_model::{Extension, Instant, NodeEntry, NodeId, Point, SeriesId, Timestamp};
+use peermon_targets::{HeldJob, ListHeld};
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
@@ -214,6 +215,16 @@ impl Alerter {
         self.follow_name_and_clock(moment);
         let uptime = moment.now - self.circumstances.started;
         (self.rules).handle_evaluation(moment, uptime, request, result, &mut self.outputs);
+    }
+
+    /// Takes the result of [`Output::ListHeld`].
+    pub fn handle_held(
+        &mut self,
+        from: NodeId,
+        request: ListHeld,
+        result: Result<Option<Vec<HeldJob>>, peermon_api::Error>,
+    ) {
+        self.rules.sharing.handle_held(from, request, result);
     }
 
     /// Ends the series for which `exists` is false.
@@ -530,6 +541,7 @@ impl Alerter {
             digest,
             firing,
             pending: (self.last_pending).is_some_and(|time| now - time < PENDING_LINGER),
+            lacks_results: self.rules.iter().any(|active| active.lacks_results()),
             drain: self.drain.state(),
             clock: reference_clock(moment, self.summary.and_then(|old| old.clock))
                 .filter(|_| is_warm),

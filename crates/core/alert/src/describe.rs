@@ -24,9 +24,9 @@ const CONDITION_BYTES_MAX: usize = 200;
 /// The labels that identify an alert. Those of a series get the prefix `exported_`.
 const OWN_LABELS: [&str; 3] = ["alertname", "node", "severity"];
 /// The advice of an alert whose action was not taken.
-const ACTION_WITHHELD: &str = "The rule's action was not taken, because anyone can send this series, \
-                               or what it was recorded from, to a listener. To allow it, select the \
-                               series' job in the rule.";
+const ACTION_WITHHELD: &str = "The rule's action was not taken, because it depends on series of other \
+                               nodes, or on one that anyone can send to a listener. To allow a \
+                               listener, select the series' job in the rule.";
 
 /// A series that a rule's query has returned.
 pub(crate) struct Occurrence<'a> {

@@ -27,11 +27,14 @@ pub mod replay;
 mod rule;
 mod rules;
 mod saved;
+mod shared;
+mod sharing;
 mod state;
 mod summary;
 pub mod template;
 mod tracker;
 
+pub use active::ALERTS;
 pub use active::ActiveRule;
 pub use alerter::Alerter;
 pub use config::{AlertAction, AlertRule, Policy, Routing, Seconds, Silence, default_rules};
@@ -50,6 +53,7 @@ pub use recurrence::{Recurrence, TimeOfDay, Weekday, ZoneOffset};
 pub use rule::{CompiledRule, RuleError, Scope};
 pub use rules::ISOLATED;
 pub use saved::{Save, SavedState};
+pub use shared::Coverage;
 pub use summary::clock_skew;
 
 /// How far ahead of this node's clock another node's times may be. It allows for a wrong time zone.

@@ -2,6 +2,7 @@
 
 use crate::observation::{Element, Observation, elements};
 use crate::rule::CompiledRule;
+use crate::sharing::Jobs;
 use peermon_api::query::{ReadWindow, WindowSeries};
 use peermon_model::Principal;
 use peermon_model::memory::{Ledger, Pool, Reservation};
@@ -60,6 +61,16 @@ impl LiveSeries {
 
     pub(crate) fn selectors(&self) -> Vec<Selector> {
         self.buffers.iter().flat_map(Buffer::selectors).collect()
+    }
+
+    /// Lists the jobs of each instance that the rule has samples of.
+    pub(crate) fn jobs(&self) -> Jobs<'_> {
+        let mut jobs = Jobs::new();
+        for series in self.buffers.iter().flat_map(Buffer::series) {
+            let key = &series.key;
+            jobs.entry(&key.target).or_default().insert(key.label(JOB));
+        }
+        jobs
     }
 
     /// Counts how often a series was refused or evicted for lack of memory.

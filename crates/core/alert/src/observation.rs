@@ -3,6 +3,7 @@
 use peermon_model::{LabelSet, Timestamp, Unit};
 use peermon_promql::{Budget, Error, Grid, Query, Storage};
 use std::collections::BTreeSet;
+use std::time::Duration;
 
 /// A rule's `when` or `clear`.
 #[derive(Clone, Debug)]
@@ -49,6 +50,8 @@ pub struct Observation {
     pub unanswered: BTreeSet<String>,
     /// Whether it is known that `when` selects no series at all.
     pub lacks_input: bool,
+    /// After a takeover, the series that the rule had written until now.
+    pub previous: Vec<Element>,
 }
 
 /// The result of a [`Condition`].
@@ -71,9 +74,11 @@ pub struct Element {
     pub value: f64,
     /// The producer whose share of limits the series takes, or `None` for the host.
     pub(crate) producer: Option<peermon_model::Principal>,
-    /// Whether, without the samples of listeners, the result would lack the series or a recording
-    /// rule would store another value.
+    /// Whether, without the samples of listeners and other nodes, the result would lack the series or
+    /// a recording rule would store another value.
     pub is_from_listener: bool,
+    /// After a takeover, for how long the result has had the series.
+    pub holds_for: Duration,
 }
 
 impl Element {
@@ -85,6 +90,7 @@ impl Element {
             value,
             producer: None,
             is_from_listener: false,
+            holds_for: Duration::ZERO,
         }
     }
 }

@@ -5,8 +5,11 @@ use crate::delivery::{ClaimAlerts, SyncLog};
 use crate::live::Window;
 use crate::observation::Element;
 use crate::rule::CompiledRule;
+use crate::shared::Coverage;
 use peermon_api::Alert;
 use peermon_model::{Extension, Labels, NodeId, Timestamp};
+use peermon_targets::ListHeld;
+use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -38,7 +41,9 @@ pub enum Output {
     FillWindows(FillWindows),
     /// Evaluate a rule over the whole cluster, then call `handle_evaluation`.
     Evaluate(EvaluateRule),
-    /// Publish the result of a recording rule on the bus, and end the series that it lacks.
+    /// Send the request to a node, then call `handle_held`.
+    ListHeld(NodeId, ListHeld),
+    /// Publish the series of a rule on the bus, and end those that it no longer has.
     Publish(Recording),
 }
 
@@ -147,16 +152,21 @@ pub struct FillWindows {
     pub windows: Vec<Window>,
 }
 
-/// A rule that spans nodes and is due.
+/// A rule that is due, and needs the series of other nodes.
 #[derive(Clone, Debug)]
 pub struct EvaluateRule {
     /// The rule.
     pub rule: Arc<CompiledRule>,
     /// Whether it has alerts. If not, `clear` is not needed, and nor is the subject of an empty result.
     pub is_active: bool,
+    /// The instances that are needed, or `None` for all.
+    pub instances: Option<BTreeSet<String>>,
+    /// If another node may have evaluated it until now, how far back to look for the start of each
+    /// result. The observation must then have [`Observation::previous`](crate::Observation::previous).
+    pub takeover: Option<Duration>,
 }
 
-/// The result of a recording rule.
+/// The result of a recording rule, or the `ALERTS` of another rule.
 #[derive(Clone, Debug)]
 pub struct Recording {
     /// The rule.
@@ -165,8 +175,14 @@ pub struct Recording {
     pub time: Timestamp,
     /// The time until the next result.
     pub interval: Duration,
-    /// The series that the query returned.
+    /// The series.
     pub elements: Vec<Element>,
+    /// The instances that they are about. The rule's other series stay as they are.
+    pub coverage: Coverage,
+    /// The instances whose series another node continues, so that they must not end in history.
+    pub continued: Coverage,
+    /// The series that another node had written. Those that are not among `elements` must end.
+    pub previous: Vec<Element>,
 }
 
 /// One message to a receiver. Its alerts are either all firing or all resolved.

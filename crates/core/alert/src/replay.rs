@@ -4,6 +4,7 @@ use crate::members::MemberSeries;
 use crate::moment::Moment;
 use crate::observation::{Element, Observation, Outcome};
 use crate::rule::CompiledRule;
+use crate::shared::Coverage;
 use crate::tracker::{Setting, Tracker};
 use peermon_api::Alert;
 use peermon_api::query::ResultSeries;
@@ -218,6 +219,7 @@ impl Replay {
             rule,
             member: &|name| by_name.get(name).copied(),
             doubt: &|_| None,
+            coverage: &Coverage::ALL,
             was_incomplete: false,
             uptime: None,
         };

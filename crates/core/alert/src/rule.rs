@@ -19,7 +19,8 @@ const REACHABILITY: [&str; 4] = [UP, "source.up", "source_up", "probe_success"];
 /// Where a rule is evaluated.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
 pub enum Scope {
-    /// On each node, over its own series. The rule's queries are per instance.
+    /// On each node, for the instances whose series it has. The rule's queries are per instance. For
+    /// an instance of which other nodes have series too, they run over the whole cluster.
     Local,
     /// On each node, over the cluster table. The rule selects only the state of members.
     Members,
@@ -168,6 +169,14 @@ impl CompiledRule {
 
     pub(crate) fn is_per_instance(&self) -> bool {
         self.queries().all(Query::is_per_instance)
+    }
+
+    /// Returns whether each alert depends on only one series.
+    pub(crate) fn is_per_series(&self) -> bool {
+        let when = &self.when.query;
+        let is_alike =
+            |query: &Query| query.is_per_series() && query.selectors() == when.selectors();
+        self.queries().all(is_alike)
     }
 
     /// Returns the part of a local rule that is about members that are down, if it selects their

@@ -8,6 +8,7 @@ use crate::moment::{Moment, is_live, rank};
 use crate::observation::Observation;
 use crate::protocol::{EvaluateRule, Output};
 use crate::rule::{CompiledRule, Scope};
+use crate::sharing::Sharing;
 use peermon_api::Alert;
 use peermon_model::memory::Ledger;
 use peermon_model::names::NAME_LABEL;
@@ -40,6 +41,7 @@ pub(crate) struct Rules {
     rules: Vec<ActiveRule>,
     ledger: Ledger,
     names: SelectedNames,
+    pub(crate) sharing: Sharing,
     /// Only for the series with those names, which on a scraper are a small share.
     routes: BTreeMap<SeriesId, Route>,
     /// The node's name and labels.
@@ -52,6 +54,8 @@ pub(crate) struct Rules {
     needs_samples: bool,
     /// The owner and the standby of the rules that span nodes, or `None` after the table changed.
     evaluators: Option<Vec<NodeId>>,
+    /// Whether this node ranks first among the live ones, or `None` after the table changed.
+    is_first: Option<bool>,
     /// Whether this node has lost all its peers at once since it started.
     was_isolated: bool,
     /// The last value of [`ISOLATED`], and when the next is due.
@@ -246,6 +250,7 @@ impl Rules {
     }
 
     pub(crate) fn handle_table_change(&mut self, moment: &Moment<'_>) {
+        self.sharing.handle_table_change(moment);
         let members = moment.members().map(|node| (node.record.id, node.state));
         if !members.clone().eq(self.members.iter().copied()) {
             self.members = members.collect();
@@ -256,6 +261,7 @@ impl Rules {
             });
             self.live_since = since.collect();
             self.evaluators = None;
+            self.is_first = None;
             for rule in &mut self.rules {
                 rule.handle_table_change();
             }
@@ -283,11 +289,12 @@ impl Rules {
             uptime,
             isolated_from: &moment.isolated_from(),
             duty: self.duty(moment),
+            is_first: self.is_first(moment),
             trusts_past: false,
         };
         if let Some(rule) = self.find(&request.rule) {
-            let changes = rule.handle_evaluation(&round, result, outputs);
-            self.note_changes(Scope::Cluster, changes);
+            let changes = rule.handle_evaluation(&round, request, result, outputs);
+            self.note_changes(request.rule.scope(), changes);
         }
     }
 
@@ -305,14 +312,16 @@ impl Rules {
             uptime,
             isolated_from,
             duty: self.duty(moment),
+            is_first: self.is_first(moment),
             trusts_past: uptime < STARTING && !self.was_isolated,
         };
         self.push_isolation(moment, !round.isolated_from.is_empty());
         for rule in &mut self.rules {
             let scope = rule.rule().scope();
-            let changes = rule.step(&round, outputs).into_iter();
+            let changes = rule.step(&round, &mut self.sharing, outputs).into_iter();
             self.changes.extend(changes.map(|alert| (scope, alert)));
         }
+        self.sharing.poll(moment.now, outputs);
 
         std::mem::take(&mut self.changes)
     }
@@ -359,6 +368,11 @@ impl Rules {
         });
         self.isolation = None;
         self.needs_samples = true;
+    }
+
+    fn is_first(&mut self, moment: &Moment<'_>) -> bool {
+        let ranks_first = || ranked_members(moment).first() == Some(&moment.table.me);
+        *self.is_first.get_or_insert_with(ranks_first)
     }
 
     fn duty(&mut self, moment: &Moment<'_>) -> Duty {

@@ -1,14 +1,18 @@
-//! Reads stored series for rules: the windows of local rules, and the results of the others.
+//! Reads stored series for rules: the windows of local rules, and the results that need other nodes.
 
+use crate::recording;
 use crate::service::Service;
 use futures_util::StreamExt;
-use peermon_alert::{Condition, Element, EvaluateRule, FillWindows, Observation, Outcome, Window};
+use peermon_alert::{
+    CompiledRule, Condition, Element, EvaluateRule, FillWindows, Observation, Outcome, Window,
+};
 use peermon_api::Error;
 use peermon_api::query::Evaluate;
-use peermon_model::Timestamp;
+use peermon_model::names::{INSTANCE, NAME_LABEL, NO_INSTANCE};
+use peermon_model::{LabelSet, MatchOperator, Selector, Timestamp};
 use peermon_promql::Query;
 use peermon_runtime::{Context, now};
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 use tokio::time::{sleep, timeout};
 
@@ -22,6 +26,11 @@ const SERIES_PER_CHUNK: usize = 64;
 const QUERY_TIMEOUT: f64 = 20.0;
 /// The series of one result: ten for each node of the largest cluster.
 const SERIES_MAX: usize = 20_000;
+/// With more instances than this, a query is for all of them, which is simpler to match.
+const INSTANCES_NAMED_MAX: usize = 100;
+/// The steps in which a node that takes over looks for the start of each result, and their least length.
+const TAKEOVER_STEPS_MAX: u32 = 120;
+const TAKEOVER_STEP_MIN: Duration = Duration::from_secs(1);
 
 /// Passes the stored samples of a rule's windows to the alerter. A window that cannot be read stays
 /// empty, and fills from the bus.
@@ -67,11 +76,12 @@ async fn fill_window(
 pub(crate) async fn observe(cx: &Context, request: &EvaluateRule) -> Result<Observation, Error> {
     let mut queries = Queries {
         cx,
-        time: now(),
+        time: now().whole_millis(),
+        instances: (request.instances.as_ref()).filter(|names| names.len() <= INSTANCES_NAMED_MAX),
         unanswered: BTreeSet::new(),
     };
     let rule = &request.rule;
-    let when = if rule.rule().record.is_some() {
+    let mut when = if rule.rule().record.is_some() {
         Outcome {
             holds: queries.evaluate(&rule.when().query).await?,
             subject: None,
@@ -83,10 +93,26 @@ pub(crate) async fn observe(cx: &Context, request: &EvaluateRule) -> Result<Obse
         Some(clear) => queries.outcome(clear, true).await?,
         None => Outcome::default(),
     };
+    let unanswered = std::mem::take(&mut queries.unanswered);
+
+    let mut previous = Vec::new();
+    if let Some(period) = request.takeover {
+        // Without these the rule still works: `for` starts again, and old series last five minutes.
+        let failed =
+            |error| tracing::debug!(rule = rule.name(), %error, "cannot read a rule's past");
+        let starts = queries.find_starts(&rule.when().query, period, &mut when.holds);
+        starts.await.unwrap_or_else(failed);
+        previous = queries
+            .written_by(rule)
+            .await
+            .map_err(failed)
+            .unwrap_or_default();
+    }
     Ok(Observation {
         when,
         clear,
-        unanswered: queries.unanswered,
+        unanswered,
+        previous,
         ..Observation::default()
     })
 }
@@ -94,6 +120,8 @@ pub(crate) async fn observe(cx: &Context, request: &EvaluateRule) -> Result<Obse
 struct Queries<'a> {
     cx: &'a Context,
     time: Timestamp,
+    /// The instances to which every selector is limited.
+    instances: Option<&'a BTreeSet<String>>,
     unanswered: BTreeSet<String>,
 }
 
@@ -112,14 +140,73 @@ impl Queries<'_> {
         Ok(Outcome { holds, subject })
     }
 
-    async fn evaluate(&mut self, query: &Query) -> Result<Vec<Element>, Error> {
+    /// Sets for how much of the last `period` the query has returned each of its `results`.
+    async fn find_starts(
+        &self,
+        query: &Query,
+        period: Duration,
+        results: &mut [Element],
+    ) -> Result<(), Error> {
+        let step = (period / TAKEOVER_STEPS_MAX).max(TAKEOVER_STEP_MIN);
+        let step = Duration::from_secs(step.as_secs_f64().ceil() as u64);
+        if results.is_empty() || period < step {
+            return Ok(());
+        }
         let request = Evaluate {
-            query: query.to_string(),
+            from: Some(self.time - step * period.div_duration_f64(step).ceil() as u32),
+            step: Some(step.as_secs_f64()),
+            ..self.request(query)
+        };
+        let mut durations = BTreeMap::<LabelSet, _>::new();
+        for series in self.cx.call(&request).await?.series {
+            let times = series.points.iter().rev().map(|(time, _)| *time);
+            let unbroken = times
+                .zip(0..)
+                .take_while(|&(time, n)| time == self.time - step * n);
+            let steps = unbroken.last().map_or(0, |(_, steps)| steps);
+            durations.insert(series.labels.into(), (step * steps).min(period));
+        }
+        for result in results {
+            result.holds_for = durations.get(&result.labels).copied().unwrap_or_default();
+        }
+        Ok(())
+    }
+
+    /// Returns the present series that a rule has written, on any node.
+    async fn written_by(&mut self, rule: &CompiledRule) -> Result<Vec<Element>, Error> {
+        let mut labels = vec![(NAME_LABEL, recording::metric(rule.rule()))];
+        if rule.rule().record.is_none() {
+            labels.push(("alertname", rule.alert_name()));
+        }
+        // Rules with one name differ in their labels. Those of an alerting rule can be templates.
+        let own = rule
+            .rule()
+            .labels
+            .iter()
+            .filter(|(_, value)| !value.contains("{{"));
+        labels.extend(own.map(|(name, value)| (name.as_str(), value.as_str())));
+        let matchers = labels
+            .into_iter()
+            .map(|(name, value)| (name, MatchOperator::Equal, value));
+        let selector = Selector::from_matchers(matchers);
+        let selector = selector.map_err(|error| Error::BadRequest(error.to_string()))?;
+        self.evaluate(&selector.into()).await
+    }
+
+    fn request(&self, query: &Query) -> Evaluate {
+        let limited = self.instances.map(|names| {
+            query.map_selectors(|selector| selector.with_one_of(INSTANCE, label_values(names)))
+        });
+        Evaluate {
+            query: limited.as_ref().unwrap_or(query).to_string(),
             to: Some(self.time),
             timeout: Some(QUERY_TIMEOUT),
             ..Evaluate::default()
-        };
-        let evaluation = self.cx.call(&request).await?;
+        }
+    }
+
+    async fn evaluate(&mut self, query: &Query) -> Result<Vec<Element>, Error> {
+        let evaluation = self.cx.call(&self.request(query)).await?;
         if evaluation.series.len() > SERIES_MAX {
             return Err(Error::TooMany(format!(
                 "the query returns more than {SERIES_MAX} series; aggregate them"
@@ -134,4 +221,11 @@ impl Queries<'_> {
         });
         Ok(elements.collect())
     }
+}
+
+/// Returns the values of `instance` for the targets of some keys.
+fn label_values(targets: &BTreeSet<String>) -> impl Iterator<Item = &str> {
+    targets
+        .iter()
+        .map(|name| if name == NO_INSTANCE { "" } else { name })
 }

@@ -1,28 +1,34 @@
-//! Publishes the results of recording rules on the bus.
+//! Publishes the results of recording rules, and the `ALERTS` of alerting rules, on the bus.
 
-use peermon_alert::{AlertRule, Element, Recording, Scope};
+use peermon_alert::{ALERTS, AlertRule, Element, Recording, Scope};
 use peermon_model::Principal;
-use peermon_model::names::{INSTANCE, JOB, NAME_LABEL, NODE_JOB, PUSHED_BY};
-use peermon_model::{Kind, Point, Series, SeriesKey, Timestamp};
-use peermon_promql::NO_INSTANCE;
+use peermon_model::names::{INSTANCE, JOB, NAME_LABEL, NO_INSTANCE, NO_JOB, PUSHED_BY};
+use peermon_model::{Kind, Point, Series, SeriesKey};
 use peermon_runtime::{Context, SeriesSpec, now};
 use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
-/// The intervals after which a series ends if its rule fails or gets another owner.
+/// The intervals after which a series ends if its rule fails.
 const INTERVALS_TO_LIVE: u32 = 3;
+/// The resolution of the times of samples.
+const TICK: Duration = Duration::from_millis(1);
 
-/// The series that each rule last published.
+/// The series that each rule last published, by the name and scope of the rule.
 #[derive(Debug, Default)]
-pub(crate) struct Recorder(BTreeMap<String, BTreeMap<SeriesKey, Arc<Series>>>);
+pub(crate) struct Recorder(BTreeMap<(String, Scope), BTreeMap<SeriesKey, Recorded>>);
+
+#[derive(Debug)]
+struct Recorded {
+    series: Arc<Series>,
+    /// The instance that it was computed from, which the rule's labels can replace in its key.
+    instance: String,
+}
 
 impl Recorder {
-    /// Publishes a result, and ends the rule's series that it lacks.
+    /// Publishes a result, and ends the rule's series that it covers and lacks.
     pub(crate) fn publish(&mut self, cx: &Context, recording: &Recording) {
         let name = recording.rule.name();
-        let trusted = Principal::Rule(name.into());
-        let untrusted = Principal::UntrustedRule(name.into());
         let mut problem = None;
         let mut results = BTreeMap::new();
         for element in &recording.elements {
@@ -32,42 +38,45 @@ impl Recorder {
             }
         }
 
+        let published = self.0.entry((name.into(), recording.rule.scope()));
+        let published = published.or_default();
+        end_inherited(cx, recording, |key| {
+            results.contains_key(key) || published.contains_key(key)
+        });
         // Ending the old series first makes room for the new ones.
-        let mut previous = self.0.remove(name).unwrap_or_default();
-        let ended = previous.extract_if(.., |key, _| !results.contains_key(key));
-        end(cx, ended.map(|(_, series)| series), now());
+        let ended = published.extract_if(.., |key, old| {
+            recording.coverage.contains(&old.instance) && !results.contains_key(key)
+        });
+        let markers = ended.map(
+            |(_, old)| match recording.continued.contains(&old.instance) {
+                true => Point::moved(old.series, now()),
+                false => Point::end(old.series, now()),
+            },
+        );
+        publish(cx, markers);
 
         // A series keeps its producer, so one that a listener has changed starts again, just
         // before its new sample. It then stays untrusted, because windows still hold that sample.
-        let changed = previous.extract_if(.., |key, series| {
-            series.producer.as_ref() == Some(&trusted) && !is_trusted(recording, results[key])
+        let changed = published.extract_if(.., |key, old| {
+            let result = results.get(key);
+            !old.series.is_untrusted() && result.is_some_and(|new| !is_trusted(recording, new))
         });
-        let just_before = recording.time - Duration::from_millis(1);
-        end(cx, changed.map(|(_, series)| series), just_before);
+        publish(
+            cx,
+            changed.map(|(_, old)| Point::end(old.series, recording.time - TICK)),
+        );
 
-        let mut published = BTreeMap::new();
         let mut points = Vec::new();
         for (key, element) in results {
-            let spec = SeriesSpec {
-                key: key.clone(),
-                unit: element.unit,
-                kind: Kind::Gauge,
-                help: format!("Recorded by the rule {name}.").into(),
-                ttl: recording.interval * INTERVALS_TO_LIVE,
-            };
-            let producer = if is_trusted(recording, element) {
-                &trusted
-            } else {
-                &untrusted
-            };
-            match cx.bus.register(producer, spec) {
+            match register(cx, recording, key.clone(), element) {
                 Ok(series) => {
-                    published.insert(key, Arc::clone(&series));
                     points.push(Point {
-                        series,
+                        series: Arc::clone(&series),
                         time: recording.time,
                         value: element.value,
                     });
+                    let instance = element.labels.get(INSTANCE).unwrap_or(NO_INSTANCE).into();
+                    published.insert(key, Recorded { series, instance });
                 }
                 Err(error) => {
                     cx.count("alerts.dropped.series", 1);
@@ -75,48 +84,95 @@ impl Recorder {
                 }
             }
         }
-        if !points.is_empty() {
-            cx.bus.publish(points);
-        }
-        self.0.insert(name.into(), published);
+        publish(cx, points.into_iter());
         cx.set_problem(&component(name), problem);
     }
 
-    /// Ends the series of the rules that no longer record.
+    /// Ends the series of the rules that are gone, or record under another name.
     pub(crate) fn retain(&mut self, cx: &Context, rules: &BTreeMap<String, AlertRule>) {
-        let records = |name: &String| {
-            (rules.get(name)).is_some_and(|rule| rule.enabled && rule.record.is_some())
+        let is_outdated = |(name, _): &(String, Scope), published: &mut BTreeMap<SeriesKey, _>| {
+            let rule = rules.get(name).filter(|rule| rule.enabled);
+            rule.is_none_or(|rule| published.keys().any(|key| key.metric != metric(rule)))
         };
-        for (name, series) in self.0.extract_if(.., |name, _| !records(name)) {
-            end(cx, series.into_values(), now());
+        for ((name, _), published) in self.0.extract_if(.., is_outdated) {
+            publish(
+                cx,
+                published
+                    .into_values()
+                    .map(|old| Point::end(old.series, now())),
+            );
             cx.set_problem(&component(&name), None);
         }
     }
 }
 
-/// Returns the key under which a result is recorded. It does not depend on the rule's owner, so the
-/// series continues under the next one.
+/// Returns the name of the series that a rule writes.
+pub(crate) fn metric(rule: &AlertRule) -> &str {
+    rule.record.as_deref().unwrap_or(ALERTS)
+}
+
+/// Ends the series that the previous evaluator left, unless `is_continued` accepts them.
+fn end_inherited(cx: &Context, recording: &Recording, is_continued: impl Fn(&SeriesKey) -> bool) {
+    for element in &recording.previous {
+        let key = key(recording, element);
+        if is_continued(&key) {
+            continue;
+        }
+        // A store takes no marker for a series that it does not have, so the value comes once more.
+        if let Ok(series) = register(cx, recording, key, element) {
+            let last = Point {
+                series: Arc::clone(&series),
+                time: recording.time - TICK,
+                value: element.value,
+            };
+            publish(cx, [last, Point::end(series, recording.time)].into_iter());
+        }
+    }
+}
+
+fn register(
+    cx: &Context,
+    recording: &Recording,
+    key: SeriesKey,
+    element: &Element,
+) -> Result<Arc<Series>, peermon_api::Error> {
+    let name = recording.rule.name();
+    let help = match recording.rule.rule().record {
+        Some(_) => format!("Recorded by the rule {name}.").into(),
+        None => "1 for each alert that is pending or firing.".into(),
+    };
+    let spec = SeriesSpec {
+        key,
+        unit: element.unit,
+        kind: Kind::Gauge,
+        help,
+        ttl: recording.interval * INTERVALS_TO_LIVE,
+    };
+    let producer = match is_trusted(recording, element) {
+        true => Principal::Rule(name.into()),
+        false => Principal::UntrustedRule(name.into()),
+    };
+    cx.bus.register(&producer, spec)
+}
+
+/// Returns the key under which a result is recorded. It has exactly the labels of the result and the
+/// rule, so the series continues on whichever node evaluates the rule next.
 fn key(recording: &Recording, element: &Element) -> SeriesKey {
     let rule = recording.rule.rule();
     let mut labels = element.labels.to_map();
     labels.remove(NAME_LABEL);
-    labels.extend(rule.labels.clone());
-
-    // Queries ask each node only for its own instances.
-    let mut target = NO_INSTANCE.to_string();
-    if recording.rule.scope() == Scope::Local {
-        if let Some(instance) = element.labels.get(INSTANCE) {
-            target = instance.into();
-        }
-        labels.retain(|name, value| name != INSTANCE || *value != target);
+    if rule.record.is_some() {
+        labels.extend(rule.labels.clone());
     }
-    let job = labels.remove(JOB).filter(|job| !job.is_empty());
-    let user = labels.remove(PUSHED_BY).unwrap_or_default();
-    let metric = rule.record.clone().unwrap_or_default();
-    let key = SeriesKey::received(&target, job.as_deref().unwrap_or(NODE_JOB), metric, labels);
-    let explicit_job = job.filter(|_| target == NO_INSTANCE).unwrap_or_default();
-    key.with_label(JOB, &explicit_job)
-        .with_label(PUSHED_BY, &user)
+
+    let mut take = |name, default: &str| {
+        let value = labels.remove(name).filter(|value| !value.is_empty());
+        value.unwrap_or_else(|| default.into())
+    };
+    let target = take(INSTANCE, NO_INSTANCE);
+    let job = take(JOB, NO_JOB);
+    let user = take(PUSHED_BY, "");
+    SeriesKey::received(&target, &job, metric(rule).into(), labels).with_label(PUSHED_BY, &user)
 }
 
 /// Returns whether a result may start actions. The producers of other nodes' series are not known.
@@ -124,10 +180,10 @@ fn is_trusted(recording: &Recording, element: &Element) -> bool {
     recording.rule.scope() == Scope::Local && !element.is_from_listener
 }
 
-fn end(cx: &Context, series: impl Iterator<Item = Arc<Series>>, time: Timestamp) {
-    let markers: Vec<_> = series.map(|series| Point::end(series, time)).collect();
-    if !markers.is_empty() {
-        cx.bus.publish(markers);
+fn publish(cx: &Context, points: impl Iterator<Item = Point>) {
+    let points = Vec::from_iter(points);
+    if !points.is_empty() {
+        cx.bus.publish(points);
     }
 }
 

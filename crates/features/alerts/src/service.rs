@@ -223,6 +223,13 @@ impl Service {
                 });
                 self.update(|alerter, moment| alerter.handle_evaluation(moment, &request, result));
             }
+            Output::ListHeld(peer, request) => {
+                let result = cx.peer_call(peer, &request).await;
+                if let Err(error) = &result {
+                    tracing::debug!(?peer, %error, "no list of held series");
+                }
+                self.update(|alerter, _| alerter.handle_held(peer, request, result));
+            }
             Output::Publish(recording) => self.recorder.lock().publish(cx, &recording),
             Output::Run(action, alert, attempt) => {
                 let producer = alert.producer.clone();

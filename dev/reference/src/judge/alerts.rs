@@ -65,6 +65,12 @@ fn check_listing(alert: &Alert<'_>, truth: &Truth, listing: &Listing, found: &mu
         .timeline
         .is_stopped(listing.node, listing.asked.widen(FAILOVER, 0.0));
     circumstances.note("seen-after-start", is_new);
+    // A warning excuses only a node that cannot know better.
+    let cannot_know = is_new || alert.timeline.is_partitioned(period);
+    let is_outdated = check == "missing-alert" || (check == "stale-alert" && is_cut_off);
+    if cannot_know && is_outdated && !listing.warnings.is_empty() {
+        return;
+    }
     let place = format!("node {} at {:.0} s", listing.node, listing.asked.start);
     alert.report(check, circumstances, &place, found);
 }

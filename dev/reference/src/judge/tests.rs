@@ -57,6 +57,7 @@ fn episode_that_ends_in_an_outage_is_still_owed() {
 fn listed_alerts_must_agree_except_near_a_change() {
     let check = |time: f64, is_listed: bool, expected: &[&str]| {
         let listing = Listing {
+            warnings: Vec::new(),
             node: 1,
             asked: Span::at(time),
             firing: Vec::from_iter(is_listed.then(alert)),

@@ -90,11 +90,13 @@ impl Observer<'_> {
         while next < f64::from(self.scenario.duration) {
             self.clock.sleep_until(next);
             let ask = || self.api.firing_alerts();
-            if let Some(firing) = self.incarnations.while_running(self.node, ask) {
+            if let Some(answer) = self.incarnations.while_running(self.node, ask) {
+                let (firing, warnings) = answer?;
                 listings.push(Listing {
                     node: self.node,
                     asked: Span::new(next, self.clock.now()),
-                    firing: firing?,
+                    firing,
+                    warnings,
                 });
             }
             next = self.clock.now() + f64::from(LISTING_PERIOD);

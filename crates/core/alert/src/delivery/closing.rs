@@ -350,8 +350,14 @@ impl Evidence<'_, '_> {
         let has_ended_there = successors
             .iter()
             .any(|node| Some(node.record.id) == absence.pending_on);
-        let has_reading =
-            has_ended_there || elapsed > HANDOVER + self.longest(episode, evaluation_time);
+        // A new poller reads the past of its windows from the other nodes, unless it says otherwise.
+        let has_past =
+            episode.kind == Kind::Target && !successors.iter().any(|node| lacks_results(node));
+        let wait = match has_past {
+            true => Duration::ZERO,
+            false => self.longest(episode, evaluation_time),
+        };
+        let has_reading = has_ended_there || elapsed > HANDOVER + wait;
         let has_recovered = (is_absent && has_reading && elapsed >= TABLE_LAG)
             || self.has_had_time(episode, elapsed);
         (are_current && has_recovered).then_some((view.moment.wall, None))
@@ -444,11 +450,15 @@ fn evaluation_time(active: &ActiveRule) -> Duration {
     }
 }
 
+fn lacks_results(node: &NodeEntry) -> bool {
+    Summary::of(node).is_none_or(|summary| summary.lacks_results)
+}
+
 fn has_pending(node: &NodeEntry) -> bool {
     Summary::of(node).is_some_and(|summary| summary.pending)
 }
 
-/// Returns the nodes that are up, and poll the target of an episode or have recently.
+/// Returns the nodes that are up, and poll the target of an episode.
 pub(super) fn pollers<'a>(
     view: &View<'a>,
     episode: &Episode,

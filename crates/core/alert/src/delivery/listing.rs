@@ -3,6 +3,7 @@
 use super::Delivery;
 use super::view::View;
 use crate::episode::{Episode, Kind};
+use crate::members::is_lost;
 use crate::moment::is_live;
 use crate::rule::Scope;
 use crate::rules::Rules;
@@ -11,6 +12,10 @@ use peermon_api::{Alert, AlertList, AlertState};
 use peermon_model::{MemberState, NodeEntry};
 use std::cmp::Reverse;
 use std::collections::BTreeMap;
+use std::time::Duration;
+
+/// Time for a starting node to learn the table, and for its own rules to have their data.
+const STARTING: Duration = Duration::from_secs(30);
 
 /// Lists the known alerts, most severe first. A `local` list has only what this node evaluates.
 pub(super) fn list(
@@ -81,10 +86,13 @@ pub(super) fn list(
         .moment
         .members()
         .filter(|node| !is_local && node.record.id != view.me());
+    let lost = others.clone().filter(|node| is_lost(node));
     let unknown = others.filter(|node| has_unknown_alerts(delivery, view, node));
     AlertList {
         alerts,
         unreachable: unknown.map(|node| node.record.name.to_string()).collect(),
+        lost: lost.map(|node| node.record.name.to_string()).collect(),
+        is_starting: !is_local && view.uptime < STARTING,
     }
 }
 

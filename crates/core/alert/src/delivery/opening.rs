@@ -23,7 +23,7 @@ pub const UNREACHABLE: &str = "alerts-unreachable";
 
 /// Time for this node's table and readings to follow the end of a partition.
 const SETTLE: Duration = Duration::from_secs(20);
-/// The same for a target, which is polled less often while it fails.
+/// The same for a target, which may be polled only every few minutes.
 const TARGET_SETTLE: Duration = Duration::from_mins(5);
 /// Members that are lost for the same reason are noticed within this time of each other.
 const SAME_CAUSE: Duration = Duration::from_secs(10);

@@ -10,6 +10,7 @@ use crate::fairness::{Claim, interleave};
 use crate::moment::Moment;
 use crate::observation::{Element, Observation};
 use crate::rule::{CompiledRule, Scope};
+use crate::shared::Coverage;
 use crate::state::{Lifecycle, Reading};
 use lookup::Lookup;
 use peermon_api::{Alert, AlertState};
@@ -47,6 +48,8 @@ pub(crate) struct Setting<'a> {
     pub(crate) member: &'a dyn Fn(&str) -> Option<&'a NodeEntry>,
     /// Says how far the result for an instance can be trusted.
     pub(crate) doubt: &'a dyn Fn(&str) -> Option<Doubt>,
+    /// The instances that the evaluation is about. The alerts of others stay as they are.
+    pub(crate) coverage: &'a Coverage,
     /// Whether the previous evaluation lacked series that did not fit in memory.
     pub(crate) was_incomplete: bool,
     /// This node's uptime, if a member that has been gone for longer has had its alert since then.
@@ -219,7 +222,7 @@ impl Tracker {
     ) -> Vec<Arc<Alert>> {
         let results = Results::new(setting, observation);
         let now = setting.moment.wall;
-        if let Some(subject) = &results.subject {
+        if let (Some(subject), Coverage::Except(_)) = (&results.subject, setting.coverage) {
             self.trends.record(now, subject);
         }
 
@@ -228,6 +231,9 @@ impl Tracker {
             self.admit(&results.when, &mut changes);
         }
         self.alerts.retain(|labels, tracked| {
+            if !setting.coverage.includes(labels) {
+                return true;
+            }
             let mut verdict = tracked.judge(setting, labels, &results);
             if tracked.awaits_data(setting, &verdict) {
                 return true;
@@ -515,6 +521,9 @@ impl Tracked {
 
         if let Some(element) = results.when.get(labels) {
             self.note_result(labels, element, results);
+            if self.lifecycle.state().is_none() && !element.holds_for.is_zero() {
+                self.lifecycle.begin_at(now - element.holds_for);
+            }
             self.member = (setting.member)(instance).map(|node| node.record.id);
             verdict.reading = Reading::Bad;
             verdict.value = Some((element.value, element.unit));

@@ -2,7 +2,7 @@
 
 use super::text::{Format, Type, Writer, counter_family};
 use peermon_api::Local;
-use peermon_model::names::{INSTANCE, JOB, NODE_JOB, UP};
+use peermon_model::names::{INSTANCE, JOB, NO_INSTANCE, NO_JOB, NODE_JOB, UP};
 use peermon_model::{Kind, Point, SeriesId, SeriesKey};
 use std::borrow::Cow;
 use std::time::UNIX_EPOCH;
@@ -86,7 +86,8 @@ impl Row<'_> {
         let instance = (!is_local).then_some((INSTANCE, self.key.target.as_str()));
         let job = (!is_local && !self.key.labels.contains_key(JOB)).then_some((JOB, NODE_JOB));
         let own = self.key.labels.iter();
-        instance.into_iter().chain(job).chain(own)
+        let all = instance.into_iter().chain(job).chain(own);
+        all.filter(|label| ![(INSTANCE, NO_INSTANCE), (JOB, NO_JOB)].contains(label))
     }
 
     fn value(&self) -> f64 {

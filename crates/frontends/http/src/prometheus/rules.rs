@@ -206,5 +206,15 @@ fn describe_alert(alert: &Alert) -> serde_json::Value {
 fn warnings(list: &AlertList) -> Vec<String> {
     let warning =
         |node| format!("{node} has alerts, but did not answer; check `peermon status --health`");
-    list.unreachable.iter().map(warning).collect()
+    let mut warnings = Vec::from_iter(list.unreachable.iter().map(warning));
+    if !list.lost.is_empty() {
+        let nodes = list.lost.join(", ");
+        warnings.push(format!(
+            "the alerts of {nodes}, which cannot be reached, may be missing or outdated"
+        ));
+    }
+    if list.is_starting {
+        warnings.push("this node has just started, so alerts may be missing".into());
+    }
+    warnings
 }

@@ -149,6 +149,7 @@ async fn list_alerts((): (), _: Caller, _: ListAlerts) -> Result<AlertList, Erro
     Ok(AlertList {
         alerts: vec![alert],
         unreachable: vec!["c".into()],
+        ..AlertList::default()
     })
 }
 

@@ -249,7 +249,8 @@ impl Cluster {
                 self.hosts[index].alerter.handle_windows_filled(&request);
             }
             Output::Record(_) | Output::Note(..) => {}
-            Output::Evaluate(_) | Output::Run(..) | Output::Publish(_) | Output::Probe(_) => {
+            Output::Publish(_) => {}
+            Output::Evaluate(_) | Output::Run(..) | Output::ListHeld(..) | Output::Probe(_) => {
                 panic!("no node is lost, and no rule spans nodes, acts or records a series");
             }
         }

@@ -234,7 +234,7 @@ impl Sim {
             Output::Record(alert) => {
                 self.recorded.insert(AlertKey::of(&alert).to_string());
             }
-            Output::Run(..) | Output::Publish(_) => {}
+            Output::Run(..) | Output::Publish(_) | Output::ListHeld(..) => {}
         }
     }
 

@@ -1,0 +1,4 @@
+//! Tests of rules on clusters in one process.
+
+mod defaults;
+mod placement;
