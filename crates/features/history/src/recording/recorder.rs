@@ -6,7 +6,7 @@ use futures_util::stream::{self, BoxStream, StreamExt};
 use peermon_api::ProcessesResponse;
 use peermon_api::hardware::KERNEL_WARNING;
 use peermon_model::{Metric, Point, Principal, Selector, Unit};
-use peermon_runtime::{Batch, Context, Demand, SeriesSpec, now};
+use peermon_runtime::{Context, Demand, SeriesSpec, now};
 use peermon_storage::{ProcessList, Store};
 use std::sync::Arc;
 use std::time::Duration;
@@ -40,29 +40,6 @@ pub(crate) static USER_MEMORY: Metric = Metric::gauge(
 )
 .with_labels(&[USER_LABEL]);
 
-/// The host's rates that are not stored, because their counters are. Vitals are always stored.
-const REDUNDANT_RATES: [&str; 19] = [
-    "peermon_cpu_thread_busy_ratio",
-    "peermon_cpu_thread_iowait_ratio",
-    "peermon_cpu_thread_system_ratio",
-    "peermon_disk_read_bytes_per_second",
-    "peermon_disk_reads_per_second",
-    "peermon_disk_write_bytes_per_second",
-    "peermon_disk_writes_per_second",
-    "peermon_infiniband_receive_bytes_per_second",
-    "peermon_infiniband_transmit_bytes_per_second",
-    "peermon_network_drops_per_second",
-    "peermon_network_errors_per_second",
-    "peermon_network_receive_bytes_per_second",
-    "peermon_network_transmit_bytes_per_second",
-    "peermon_procs_forks_per_second",
-    "peermon_procs_interrupts_per_second",
-    "peermon_procs_switches_per_second",
-    "peermon_swap_in_bytes_per_second",
-    "peermon_swap_out_bytes_per_second",
-    "peermon_tcp_retransmits_per_second",
-];
-
 /// Bounds what a crash loses. Shorter intervals write more to the disk.
 const SAVE_INTERVAL: Duration = Duration::from_secs(10);
 /// A save that takes this long is reported in `peermon status`.
@@ -92,7 +69,7 @@ pub(crate) fn start(cx: &Context, worker: &Worker) -> watch::Receiver<()> {
         }
     });
     forward(cx, worker, batches.boxed(), |points| Append {
-        points: without_redundant_rates(points),
+        points,
         ..Append::default()
     });
     forward(cx, worker, events.boxed(), |event| Append {
@@ -155,17 +132,6 @@ fn forward<T: Send + 'static>(
             }
         },
     );
-}
-
-fn without_redundant_rates(points: Batch) -> Batch {
-    let is_redundant = |point: &Point| {
-        point.series.is_from_host() && REDUNDANT_RATES.contains(&point.series.key.metric.as_str())
-    };
-    if !points.iter().any(is_redundant) {
-        return points;
-    }
-    let kept = points.iter().filter(|point| !is_redundant(point));
-    kept.cloned().collect()
 }
 
 async fn save_periodically(cx: Context, worker: Worker) {
@@ -271,35 +237,5 @@ impl Sampler {
             time: timestamp(time),
             value,
         })
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-    use peermon_model::{Kind, Series, SeriesId, SeriesKey};
-
-    #[test]
-    fn only_the_redundant_rates_of_the_host_are_left_out() {
-        let point = |kind, metric: &str| Point {
-            series: Arc::new(Series {
-                id: SeriesId(0),
-                key: SeriesKey::new("n1", metric),
-                unit: Unit::PerSecond,
-                kind: Kind::Gauge,
-                producer: Some(kind),
-            }),
-            time: timestamp(1),
-            value: 1.0,
-        };
-        let points = [
-            point(Principal::Host, "peermon_procs_forks_per_second"),
-            point(Principal::Host, "peermon_net_rx_bytes_per_second"),
-            point(
-                Principal::Source("app".into()),
-                "peermon_procs_forks_per_second",
-            ),
-        ];
-        assert_eq!(*without_redundant_rates(points.clone().into()), points[1..]);
     }
 }
