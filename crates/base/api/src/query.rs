@@ -194,8 +194,6 @@ pub struct ReadWindow {
     pub end: i64,
     /// The width of the widest acceptable rollups in milliseconds. Zero asks for all samples.
     pub resolution: i64,
-    /// Whether rollups must keep the increases of a counter, whatever the kind of the series.
-    pub is_counter: bool,
 }
 
 impl Subscribe for ReadWindow {
@@ -210,9 +208,9 @@ pub struct WindowSeries {
     pub series: Arc<Series>,
     /// Who produced it, according to the store.
     pub producer: Option<peermon_model::Principal>,
-    /// Unix milliseconds and values, oldest first, with end markers.
+    /// The width in milliseconds and the bucket of everything up to the last rollup, oldest first.
+    /// A sample or an end marker has a width of zero.
+    pub rollups: Vec<(i64, peermon_model::Bucket)>,
+    /// The Unix milliseconds and values of the samples and end markers after that.
     pub samples: Vec<(i64, f64)>,
-    /// The width in milliseconds, and the minimum, maximum, sum and count, of the rollup that each
-    /// of the first samples stands for.
-    pub rollups: Vec<(i64, [f64; 4])>,
 }

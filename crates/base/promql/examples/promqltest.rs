@@ -5,13 +5,16 @@
 #[path = "../tests/promql/runner.rs"]
 mod runner;
 
+use peermon_promql::FixedBudget;
 use std::process::ExitCode;
 
 fn main() -> Result<ExitCode, Box<dyn std::error::Error>> {
     let directory = std::env::args()
         .nth(1)
         .ok_or("usage: promqltest DIRECTORY")?;
-    let totals = runner::run_directory(directory.as_ref())?;
+    let totals = runner::run_directory(directory.as_ref(), &|data, query, grid| {
+        Some(query.evaluate(grid, data, &FixedBudget::default()))
+    })?;
     for failure in &totals.failures {
         println!("{failure}");
     }

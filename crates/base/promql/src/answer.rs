@@ -1,6 +1,6 @@
 //! The result of a query.
 
-use crate::Sample;
+use crate::{Millis, Sample, format_duration};
 use peermon_model::{LabelSet, Unit};
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeSet;
@@ -63,6 +63,8 @@ pub struct Notes {
     pub warnings: BTreeSet<String>,
     /// Other remarks.
     pub infos: BTreeSet<String>,
+    /// The width of the widest rollups that the result used, or zero. One warning names it.
+    rollup_width: Millis,
 }
 
 impl Notes {
@@ -78,8 +80,32 @@ impl Notes {
         }
     }
 
-    pub(crate) fn merge(&mut self, other: Notes) {
+    /// Warns that rollups of this width entered the result, unless wider ones did.
+    pub(crate) fn warn_of_rollups(&mut self, width: Millis) {
+        if width > self.rollup_width {
+            self.remove_rollup_warning();
+            self.rollup_width = width;
+            self.warnings.insert(rollup_warning(width));
+        }
+    }
+
+    fn remove_rollup_warning(&mut self) {
+        if self.rollup_width > 0 {
+            self.warnings.remove(&rollup_warning(self.rollup_width));
+        }
+    }
+
+    pub(crate) fn merge(&mut self, mut other: Notes) {
+        other.remove_rollup_warning();
+        self.warn_of_rollups(other.rollup_width);
         other.warnings.into_iter().for_each(|text| self.warn(text));
         other.infos.into_iter().for_each(|text| self.inform(text));
     }
+}
+
+fn rollup_warning(width: Millis) -> String {
+    let width = format_duration(width);
+    format!(
+        "the result is approximate: for some of its time, only rollups of {width} are available"
+    )
 }

@@ -53,6 +53,6 @@ pub use plan::{Combine, Combiner, Part, Partial, Plan};
 pub use print::format_duration;
 pub use query::Query;
 pub use storage::{
-    Detail, LOOKBACK, NO_INSTANCE, Read, Rollup, Sample, Storage, StoredSeries, Visitor,
-    matches_series, series_labels,
+    Detail, LOOKBACK, LOOKBACK_MAX, NO_INSTANCE, Read, Rollup, Sample, Storage, StoredSeries,
+    Visitor, matches_series, series_labels,
 };

@@ -1,16 +1,19 @@
 //! The interface through which the engine reads samples.
 
+use crate::column::is_present;
 use crate::{Error, Millis};
 use peermon_model::names::{INSTANCE, JOB, NAME_LABEL};
-use peermon_model::{LabelSet, Selector, SeriesKey, Unit};
+use peermon_model::{Bucket, LabelSet, Selector, SeriesKey, Unit};
 
 /// How far an instant selector looks back for a sample, unless the series says otherwise.
-pub const LOOKBACK: Millis = 300_000;
+pub const LOOKBACK: Millis = peermon_timeseries::LOOKBACK;
+/// The longest time for which a sample stays the value of a series that is rarely measured.
+pub const LOOKBACK_MAX: Millis = 7_200_000;
+/// A series that is measured at this interval or more could have gaps with the usual lookback.
+const SLOW_INTERVAL: Millis = LOOKBACK * 9 / 10;
 /// The target of a recorded series that has no `instance`, such as a sum over nodes. It also has no
 /// `job`, unless that is among its labels.
 pub const NO_INSTANCE: &str = "*";
-/// A store reads rollups only if the range has at least this many, so short ranges are exact.
-const ROLLUPS_MIN: Millis = 360;
 
 /// Receives the series of a [`Read`].
 pub type Visitor<'a> = dyn FnMut(StoredSeries) -> Result<(), Error> + 'a;
@@ -20,8 +23,8 @@ pub trait Storage {
     /// Passes each matching series to `visit` once, in any order.
     ///
     /// The engine keeps no samples after `visit` returns, and starts no other read meanwhile. A
-    /// series may have samples outside the range. If it has rollups, it should include the last one
-    /// before the range and the one that contains its end.
+    /// series may have samples outside the range. If it has rollups, it must include those that
+    /// are partly within the range. They make the answer warn that it is approximate.
     ///
     /// # Errors
     ///
@@ -42,30 +45,18 @@ pub struct Read {
     pub end: Millis,
     /// What the query uses.
     pub detail: Detail,
-    /// The width of the widest rollups that still give a correct result. Zero asks for all samples.
+    /// The width of the widest rollups that give the same result as their samples. Zero asks for
+    /// the finest data that exists.
     pub resolution: Millis,
 }
 
-impl Read {
-    /// Returns the width up to which a store should prefer rollups to the samples that it also has.
-    pub fn stored_resolution(&self) -> Millis {
-        self.resolution.min((self.end - self.start) / ROLLUPS_MIN)
-    }
-}
-
-/// What a query uses of the samples, and so what a rollup must preserve.
+/// What a query uses of the samples.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Detail {
     /// The value at each time. An instant selector needs this and the end markers.
     Latest,
-    /// Minima, maxima, sums, counts or a trend.
-    Statistics,
-    /// The increase of a counter. A rollup has its last value, and does not span a reset.
-    Increase,
-    /// The samples on both sides of each change.
-    Changes,
-    /// Every sample.
-    All,
+    /// The samples in a window before each time.
+    Window,
 }
 
 /// A value and its time.
@@ -77,32 +68,21 @@ pub struct Sample {
     pub value: f64,
 }
 
-/// The statistics of the samples in one period, which starts at a multiple of its width.
-///
-/// Its [`Sample`] has the time of the newest of them, and the last value or, for a gauge, the mean.
+/// Consecutive samples of which only a summary remains. Its [`Sample`] is the last of them.
 #[derive(Clone, Copy, PartialEq, Debug)]
 pub struct Rollup {
-    /// The length of the period, or zero for a single sample between rollups.
+    /// The resolution of its tier, or zero for a single sample between rollups.
     pub width: Millis,
-    /// The lowest value.
-    pub min: f64,
-    /// The highest value.
-    pub max: f64,
-    /// The sum of the values.
-    pub sum: f64,
-    /// The number of samples.
-    pub count: f64,
+    /// The summary. It is ignored if `width` is zero.
+    pub bucket: Bucket,
 }
 
 impl Rollup {
-    /// Returns the statistics of one sample.
+    /// Returns the entry of a single sample between rollups.
     pub fn single(value: f64) -> Rollup {
         Rollup {
             width: 0,
-            min: value,
-            max: value,
-            sum: value,
-            count: 1.0,
+            bucket: Bucket::sample(0, value),
         }
     }
 }
@@ -135,20 +115,89 @@ impl StoredSeries {
         }
     }
 
-    /// Returns the width of the rollup at `index`, or zero for a single sample.
-    pub(crate) fn width(&self, index: usize) -> Millis {
-        self.rollups.get(index).map_or(0, |rollup| rollup.width)
+    /// Creates a series from widths and rollups, and the times and values that follow them. Both
+    /// must be sorted by time. What overlaps an earlier rollup, as after a clock step, is cut off.
+    ///
+    /// If the median interval is 4.5 minutes or more, the lookback is 1.5 intervals, up to
+    /// [`LOOKBACK_MAX`].
+    pub fn from_parts(
+        labels: LabelSet,
+        rollups: &[(Millis, Bucket)],
+        samples: Vec<(Millis, f64)>,
+    ) -> StoredSeries {
+        let mut series = StoredSeries::new(labels, Vec::new());
+        let mut previous = Millis::MIN;
+        for &(width, mut bucket) in rollups {
+            if bucket.time > previous {
+                bucket.first_time = bucket.first_time.clamp(previous + 1, bucket.time);
+                previous = bucket.time;
+                series.rollups.push(Rollup { width, bucket });
+                series.samples.push(Sample {
+                    time: bucket.time,
+                    value: bucket.last,
+                });
+            }
+        }
+
+        let overlap = samples.partition_point(|(time, _)| *time <= previous);
+        let samples = samples.into_iter();
+        let samples = samples.map(|(time, value)| Sample { time, value });
+        if series.samples.is_empty() {
+            // This reuses the allocation.
+            series.samples = samples.collect();
+        } else {
+            series.samples.extend(samples.skip(overlap));
+        }
+        series.lookback = series.usual_lookback();
+        series
     }
 
-    /// Finds the rollup whose period contains `time`. `next` is the first sample after that time.
-    pub(crate) fn covering(&self, next: usize, time: Millis) -> Option<usize> {
-        let mut candidates = next.checked_sub(1).into_iter().chain([next]);
-        candidates.find(|&index| {
-            let width = self.width(index);
-            let period = |time: Millis| time.div_euclid(width);
-            let sample = self.samples.get(index);
-            width > 0 && sample.is_some_and(|sample| period(sample.time) == period(time))
-        })
+    fn usual_lookback(&self) -> Millis {
+        let samples = &self.samples;
+        let (Some(first), Some(last)) = (samples.first(), samples.last()) else {
+            return LOOKBACK;
+        };
+        // The median is at most twice the mean, so this settles nearly all series.
+        if last.time.saturating_sub(first.time) < SLOW_INTERVAL / 2 * (samples.len() as Millis - 1)
+        {
+            return LOOKBACK;
+        }
+
+        let mut intervals = Vec::new();
+        for (index, sample) in samples.iter().enumerate() {
+            let within = self.rollup(index).and_then(Bucket::interval);
+            let previous = samples[..index].last();
+            let previous = previous.filter(|p| is_present(p.value) && is_present(sample.value));
+            intervals.extend(within.or(previous.map(|p| sample.time.saturating_sub(p.time))));
+        }
+        intervals.sort_unstable();
+        match intervals.get(intervals.len().saturating_sub(1) / 2) {
+            Some(&median) if median >= SLOW_INTERVAL => {
+                (median.saturating_mul(3) / 2).min(LOOKBACK_MAX)
+            }
+            _ => LOOKBACK,
+        }
+    }
+
+    /// Returns the rollup that ends with the sample at `index`, if that is not a single sample.
+    #[inline]
+    pub(crate) fn rollup(&self, index: usize) -> Option<&Bucket> {
+        let rollup = self.rollups.get(index).filter(|rollup| rollup.width > 0);
+        rollup.map(|rollup| &rollup.bucket)
+    }
+
+    /// Returns the rollup or the single sample at `index`.
+    pub(crate) fn bucket(&self, index: usize) -> Option<Bucket> {
+        let sample = self.samples.get(index)?;
+        let single = Bucket::sample(sample.time, sample.value);
+        Some(self.rollup(index).copied().unwrap_or(single))
+    }
+
+    /// Returns the width of the widest rollup that is at least partly within a read, or zero.
+    pub(crate) fn widest_rollup(&self, read: &Read) -> Millis {
+        let overlaps = |bucket: &Bucket| bucket.time >= read.start && bucket.first_time <= read.end;
+        let used = self.rollups.iter().filter(|r| overlaps(&r.bucket));
+        used.map(|rollup| rollup.width).max().unwrap_or_default()
     }
 }
 

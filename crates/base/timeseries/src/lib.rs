@@ -21,3 +21,6 @@ pub use trend::Trend;
 /// How long a sample stays the value of its series, in milliseconds, as in Prometheus. A longer
 /// time without samples is a gap.
 pub const LOOKBACK: i64 = 300_000;
+/// The samples from before its range that a read keeps of a series with fewer than two in the first
+/// [`LOOKBACK`] of the range. They show its interval.
+pub const EARLIER_SAMPLES_MAX: usize = 4;

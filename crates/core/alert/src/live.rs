@@ -7,11 +7,11 @@ use peermon_model::Principal;
 use peermon_model::memory::{Ledger, Pool, Reservation};
 use peermon_model::names::{JOB, NAME_LABEL, PUSHED_BY};
 use peermon_model::{LabelSet, Point, Selector, Series, Timestamp};
-use peermon_promql::{Budget, Buffer, Detail, Error, Rollup, Sample, StoredSeries, series_labels};
+use peermon_promql::{Budget, Buffer, Error, series_labels};
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
-/// The samples of one query: about 25,000 series, or 3,000 with a window.
+/// The samples of one query: about 25,000 series, or fewer with a window.
 const BUFFER_BYTES_MAX: usize = 12 << 20;
 
 /// The memory that a rule asks the ledger for at a time, and that it has even if the pool is full.
@@ -115,7 +115,6 @@ impl LiveSeries {
                             start: read.start,
                             end: read.end,
                             resolution: read.resolution,
-                            is_counter: read.detail == Detail::Increase,
                             selector: read.selector,
                         },
                     }),
@@ -133,7 +132,7 @@ impl LiveSeries {
         for stored in stored {
             let series = known.get(&stored.series.key).cloned();
             let series = series.unwrap_or_else(|| with_producer(stored));
-            buffer.restore(window.selector, &series, &samples_of(stored));
+            buffer.restore(window.selector, &series, &stored.rollups, &stored.samples);
         }
         self.reserve();
     }
@@ -248,19 +247,4 @@ fn with_producer(stored: &WindowSeries) -> Arc<Series> {
         producer: stored.producer.clone(),
         ..Series::clone(&stored.series)
     })
-}
-
-fn samples_of(stored: &WindowSeries) -> StoredSeries {
-    let samples = (stored.samples.iter()).map(|&(time, value)| Sample { time, value });
-    let mut series = StoredSeries::new(LabelSet::new(), samples.collect());
-    for &(width, [min, max, sum, count]) in stored.rollups.iter().take(stored.samples.len()) {
-        series.rollups.push(Rollup {
-            width,
-            min,
-            max,
-            sum,
-            count,
-        });
-    }
-    series
 }

@@ -2,8 +2,8 @@
 
 use crate::Node;
 use peermon_api::query::{ReadWindow, WindowSeries};
-use peermon_model::{LabelSet, Point, Selector, SeriesId, Timestamp};
-use peermon_promql::{Buffer, Detail, Query, Rollup, Sample, StoredSeries};
+use peermon_model::{Point, Selector, SeriesId, Timestamp};
+use peermon_promql::{Buffer, Query};
 
 #[derive(Debug)]
 pub(crate) struct Input {
@@ -46,7 +46,6 @@ impl Input {
                 start: read.start,
                 end: read.end,
                 resolution: read.resolution,
-                is_counter: read.detail == Detail::Increase,
                 selector: read.selector,
             };
             (read.index, request)
@@ -54,19 +53,7 @@ impl Input {
     }
 
     pub(crate) fn restore(&mut self, selector: usize, window: &WindowSeries) {
-        let sample = |&(time, value): &(i64, f64)| Sample { time, value };
-        let rollup = |&(width, [min, max, sum, count]): &(i64, [f64; 4])| Rollup {
-            width,
-            min,
-            max,
-            sum,
-            count,
-        };
-        let stored = StoredSeries {
-            rollups: window.rollups.iter().map(rollup).collect(),
-            ..StoredSeries::new(LabelSet::new(), window.samples.iter().map(sample).collect())
-        };
-        self.buffer.restore(selector, &window.series, &stored);
+        (self.buffer).restore(selector, &window.series, &window.rollups, &window.samples);
     }
 
     /// Ends the series that no longer exist, whose end markers may have been lost.

@@ -397,7 +397,7 @@ fn fill_store(cluster: &Cluster, start: i64, hours: i64, limits: Limits) -> Cont
 }
 
 #[tokio::test]
-async fn long_ranges_read_rollups() -> TestResult {
+async fn rollups_are_read_only_where_samples_have_expired() -> TestResult {
     let cluster = Cluster::new(1, &[FEATURE]);
     let start = ago(3 * DAY, DAY);
     // Only the minutes of the first hours remain.
@@ -405,12 +405,14 @@ async fn long_ranges_read_rollups() -> TestResult {
     limits.retention[0] = Duration::from_hours(18);
     let cx = fill_store(&cluster, start, 30, limits);
 
-    // The minutes have the mean of `saw`, and the samples at these times are 0.
-    let late = start + 22 * HOUR;
-    for (from, hours, expected) in [(late, 1, 0.0), (late, 7, 25.0), (start + HOUR, 1, 25.0)] {
+    // Within a minute, a selector has the first sample, which is 0.
+    let late = start + 22 * HOUR + 30;
+    let early = start + HOUR + 30;
+    for (from, hours, expected, warnings) in [(late, 7, 30.0, 0), (early, 1, 0.0, 1)] {
         let request = range("saw", from, from + hours * HOUR, 10 * MINUTE);
-        let found = values(&cx.call(&request).await?);
-        assert_eq!(found, vec![expected; hours as usize * 6 + 1], "{request:?}");
+        let found = cx.call(&request).await?;
+        assert_eq!(values(&found), vec![expected; hours as usize * 6 + 1]);
+        assert_eq!(found.warnings.len(), warnings, "{:?}", found.warnings);
     }
 
     for (query, expected) in [
@@ -436,13 +438,12 @@ async fn long_ranges_read_rollups() -> TestResult {
         start: (start + 10 * HOUR) * 1000,
         end: (start + 11 * HOUR) * 1000,
         resolution: 60_000,
-        is_counter: false,
     };
     let items = cx.peer_subscribe(cx.host.id(), &window).await?;
     let found: Vec<_> = items.try_collect().await?;
     let widths = found[0].rollups.iter().map(|(width, _)| *width);
-    assert_eq!(Vec::from_iter(widths), [60_000, 60_000, 0]);
-    assert!(is_stale(found[0].samples[2].1));
+    assert_eq!(Vec::from_iter(widths), [60_000, 0]);
+    assert!(is_stale(found[0].rollups[1].1.last));
     Ok(())
 }
 

@@ -7,16 +7,12 @@ use crate::error::{Error, Result};
 use crate::store::Store;
 use peermon_model::{Series, SeriesKey, Timestamp};
 use peermon_timeseries::chunk::SampleDecoder;
-use peermon_timeseries::{Bucket, LOOKBACK, sort_samples};
+use peermon_timeseries::{Bucket, EARLIER_SAMPLES_MAX, LOOKBACK, sort_samples};
 use serde::{Deserialize, Serialize};
 use std::collections::VecDeque;
 use std::ops::RangeInclusive;
 use std::sync::Arc;
 use std::time::Instant;
-
-/// The buckets from before the range that are kept of a sparse series, which has fewer than two
-/// samples within the lookback. They show its interval.
-const EARLIER_BUCKETS_MAX: usize = 4;
 
 /// A request for samples and rollups. All times are in milliseconds.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
@@ -290,7 +286,7 @@ impl<'a> Reader<'a> {
         let Some(earlier) = earlier.filter(|earlier| !earlier.is_empty()) else {
             return Ok(data);
         };
-        let latest = earlier.buckets().rev().take(EARLIER_BUCKETS_MAX);
+        let latest = earlier.buckets().rev().take(EARLIER_SAMPLES_MAX);
         let buckets = latest.chain(data.buckets()).collect();
         Ok(TieredSeries::from_buckets(data.series, buckets))
     }

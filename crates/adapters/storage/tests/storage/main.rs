@@ -1,6 +1,7 @@
 //! Tests of the store with simulated time, and of the SQL engine.
 
 mod catalog;
+mod promql;
 mod segments;
 mod slices;
 mod sql;

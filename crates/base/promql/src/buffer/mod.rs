@@ -5,27 +5,21 @@ mod recent;
 
 use crate::ast::{At, Expr};
 use crate::column::ENTRY_BYTES;
-use crate::{
-    Detail, Error, Grid, LOOKBACK, Millis, Query, Read, Storage, StoredSeries, Visitor,
-    matches_series, series_labels,
-};
+use crate::{Error, Grid, Millis, Query, Read, Storage, Visitor, matches_series, series_labels};
 use peermon_model::Principal;
-use peermon_model::{LabelSet, Point, Selector, Series, SeriesKey};
+use peermon_model::{Bucket, LabelSet, Point, Selector, Series, SeriesKey};
 use recent::{Recent, Retention};
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-/// A long window is kept as about this many rollups.
-const ROLLUPS_PER_WINDOW: Millis = 60;
-
 /// The recent samples of the series that one query selects, for instant queries at the present.
 ///
-/// A selector without a window keeps one sample for each series. A window keeps up to about 128
-/// samples exactly, and beyond that rollups of a sixtieth of its length, unless its function needs
-/// every sample. A series has a value until its end marker, however rarely it is measured.
+/// A selector without a window or offset keeps one sample for each series, which is its value until
+/// its end marker. Others keep every sample, compressed, and give the results that a store would.
 ///
 /// Memory is limited. The host's and daemon's series come first, and other producers share the rest
-/// equally. [`Buffer::dropped`] counts what did not fit.
+/// equally. A producer with too much first has its samples replaced by rollups of 15 s, and then
+/// loses series, which [`Buffer::dropped`] counts.
 #[derive(Clone, Debug)]
 pub struct Buffer {
     /// One for each selector of the query.
@@ -122,21 +116,28 @@ impl Buffer {
             .filter(|track| track.retention.length > 0);
         let read = |track: &Track| Read {
             selector: self.stored_selector(track),
-            start: now - track.retention.length - track.retention.width,
+            start: now - track.retention.length - track.retention.lookback(),
             end: now,
-            resolution: track.retention.width,
             ..track.read
         };
         tracks.map(read).collect()
     }
 
-    /// Adds the stored samples of a series that are older than those it has. `index` is that of the
-    /// [`Read`]. The labels of `stored` are ignored.
-    pub fn restore(&mut self, index: usize, series: &Arc<Series>, stored: &StoredSeries) {
+    /// Adds the stored rollups and samples of a series that are older than those it has. `index` is
+    /// that of the [`Read`], and the data is as for [`StoredSeries::from_parts`].
+    ///
+    /// [`StoredSeries::from_parts`]: crate::StoredSeries::from_parts
+    pub fn restore(
+        &mut self,
+        index: usize,
+        series: &Arc<Series>,
+        rollups: &[(Millis, Bucket)],
+        samples: &[(Millis, f64)],
+    ) {
         let position = self.tracks.iter().position(|t| t.read.index == index);
         if let Some(position) = position.filter(|&p| self.selects(p, &series.key)) {
             self.update(position, series, |recent, retention| {
-                recent.restore(stored, retention);
+                recent.restore(rollups, samples, retention);
             });
         }
     }
@@ -253,11 +254,22 @@ impl Buffer {
         largest.and_then(|(producer, _)| producer.clone())
     }
 
-    /// Removes series of the largest producers until the memory is within its limit.
+    /// Summarises and then removes series of the largest producers, until the memory is within its
+    /// limit.
     fn evict(&mut self) {
         while self.memory_bytes() > self.bytes_max {
             let producer = self.largest();
-            let mut excess = self.memory_bytes() - self.bytes_max;
+            self.retain_entries(|_, _, entry| {
+                if share(&entry.series) == producer {
+                    entry.recent.roll_up(entry.series.kind);
+                }
+                true
+            });
+
+            if self.largest() != producer {
+                continue;
+            }
+            let mut excess = self.memory_bytes().saturating_sub(self.bytes_max);
             let mut removed = 0;
             self.retain_entries(|_, _, entry| {
                 let is_removed = excess > 0 && share(&entry.series) == producer;
@@ -303,7 +315,9 @@ impl<F: Fn(&Series) -> bool> Storage for View<'_, F> {
         for entry in track.entries.values() {
             if (self.is_visible)(&entry.series) {
                 let labels = entry.labels.clone();
-                let mut stored = entry.recent.read(labels, read.end, &track.retention);
+                let times = read.start..=read.end;
+                let kind = entry.series.kind;
+                let mut stored = entry.recent.read(labels, kind, times, &track.retention);
                 stored.unit = entry.series.unit;
                 visit(stored)?;
             }
@@ -314,15 +328,9 @@ impl<F: Fn(&Series) -> bool> Storage for View<'_, F> {
 
 impl Track {
     fn new(read: Read, reach: Millis) -> Track {
-        let mut width = read.resolution.min(reach / ROLLUPS_PER_WINDOW);
-        if read.detail == Detail::Latest {
-            // An offset needs the value at one past time, which a nearby sample approximates.
-            width = (reach / ROLLUPS_PER_WINDOW).min(LOOKBACK / 2);
-        }
         Track {
             retention: Retention {
                 length: reach,
-                width,
                 detail: read.detail,
             },
             read,

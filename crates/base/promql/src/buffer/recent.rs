@@ -1,178 +1,247 @@
-//! The recent samples of one series.
+//! The recent samples of one series, in the encoding of the store's head.
 
 use crate::column::is_present;
-use crate::{Detail, LOOKBACK, Millis, Rollup, Sample, StoredSeries};
-use peermon_model::LabelSet;
+use crate::{Detail, LOOKBACK, LOOKBACK_MAX, Millis, Sample, StoredSeries};
+use peermon_model::{Bucket, Kind, LabelSet};
+use peermon_timeseries::{
+    Buffer as Encoded, EARLIER_SAMPLES_MAX, Mode, Resampler, next_time, sort_samples,
+};
+use std::ops::RangeInclusive;
 
-/// The samples that are kept exactly before they are merged into rollups.
-const SINGLE_SAMPLES_MAX: usize = 128;
-/// Once a series has rollups, precision no longer depends on keeping many.
-const SINGLE_SAMPLES_AFTER_ROLLUPS_MAX: usize = 16;
+/// The width of the rollups that replace samples when memory is short. It is Prometheus's usual
+/// scrape interval.
+const ROLLUP_WIDTH: Millis = 15_000;
+/// The samples of a full chunk. A few show the interval of a series that is rarely measured.
+const CHUNK_SAMPLES: RangeInclusive<usize> = 8..=256;
+/// Samples expire a chunk at a time, so a chunk covers at most this fraction of the window.
+const CHUNKS_PER_WINDOW: Millis = 2;
 
 /// What one selector needs of each series.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Retention {
     /// How far back the query reads. With zero, it needs only the latest sample.
     pub(super) length: Millis,
-    /// The width of rollups, or zero if they are not allowed.
-    pub(super) width: Millis,
     pub(super) detail: Detail,
 }
 
 #[derive(Clone, Default, Debug)]
 pub(super) struct Recent {
-    samples: Vec<Sample>,
-    /// The statistics of the first samples.
-    rollups: Vec<Rollup>,
+    /// The time and value of the sample that arrived last.
+    last: Option<(Millis, f64)>,
+    /// In order of arrival. There are none if only the latest sample is needed.
+    chunks: Vec<Chunk>,
     /// Whether the series was measured in this run, so that it will get an end marker.
     is_live: bool,
+}
+
+/// Samples or rollups with ascending times.
+#[derive(Clone, Debug)]
+struct Chunk {
+    oldest: Millis,
+    newest: Millis,
+    data: Data,
+}
+
+#[derive(Clone, Debug)]
+enum Data {
+    /// The samples, and their number.
+    Samples(Encoded, usize),
+    /// The width and the contents of each rollup.
+    Rollups(Vec<(Millis, Bucket)>),
 }
 
 impl Recent {
     pub(super) fn push(&mut self, time: Millis, value: f64, retention: &Retention) {
         self.is_live = true;
-        let sample = Sample { time, value };
         if retention.length == 0 {
-            self.samples.clear();
-            self.samples.reserve_exact(1);
-            self.samples.extend(is_present(value).then_some(sample));
-            return;
+            self.last = is_present(value).then_some((time, value));
+        } else if let Some(time) = next_time(self.last, time, value) {
+            self.append(time, value, retention);
         }
+    }
 
-        // After a clock has stepped back, the newer measurement is the one to believe.
-        let kept = self.samples.partition_point(|known| known.time < time);
-        self.samples.truncate(kept);
-        self.rollups.truncate(kept);
-
-        if retention.detail == Detail::Changes
-            && let [.., before, last] = self.samples.as_mut_slice()
-            && [before.value, last.value].map(f64::to_bits) == [value.to_bits(); 2]
+    fn append(&mut self, time: Millis, value: f64, retention: &Retention) {
+        self.last = Some((time, value));
+        if let Some(chunk) = self.chunks.last_mut()
+            && let Data::Samples(encoded, count) = &mut chunk.data
         {
-            last.time = time;
-            return;
+            let is_long = time - chunk.oldest > retention.length / CHUNKS_PER_WINDOW;
+            let is_full =
+                *count >= *CHUNK_SAMPLES.end() || (is_long && *count >= *CHUNK_SAMPLES.start());
+            if time > chunk.newest && !is_full {
+                encoded.push(time, value);
+                *count += 1;
+                chunk.newest = time;
+                return;
+            }
+            encoded.shrink_to_fit();
         }
-        self.samples.push(sample);
 
-        let singles_max = match self.rollups.len() {
-            0 => SINGLE_SAMPLES_MAX,
-            _ => SINGLE_SAMPLES_AFTER_ROLLUPS_MAX,
-        };
-        if retention.width > 0 && self.samples.len() - self.rollups.len() > singles_max {
-            self.roll_up(retention);
-        }
+        let mut encoded = Encoded::default();
+        encoded.push(time, value);
+        self.chunks.reserve_exact(1);
+        self.chunks.push(Chunk {
+            oldest: time,
+            newest: time,
+            data: Data::Samples(encoded, 1),
+        });
     }
 
-    /// Inserts the stored samples that are older than all others.
-    pub(super) fn restore(&mut self, stored: &StoredSeries, retention: &Retention) {
-        let oldest = self.samples.first().map_or(Millis::MAX, |first| first.time);
-        let count = stored
-            .samples
-            .partition_point(|sample| sample.time < oldest);
-        let older = &stored.samples[..count];
-        if !self.rollups.is_empty() || !stored.rollups.is_empty() {
-            let rollups = older.iter().enumerate().map(|(index, sample)| {
-                let rollup = stored.rollups.get(index).copied();
-                rollup.unwrap_or(Rollup::single(sample.value))
+    /// Inserts the stored rollups and samples that are older than all others.
+    pub(super) fn restore(
+        &mut self,
+        rollups: &[(Millis, Bucket)],
+        samples: &[(Millis, f64)],
+        retention: &Retention,
+    ) {
+        let oldest = self.chunks.iter().map(|chunk| chunk.oldest).min();
+        let oldest = oldest.unwrap_or(Millis::MAX);
+        let mut older = Recent::default();
+        let count = rollups.partition_point(|(_, bucket)| bucket.time < oldest);
+        for part in rollups[..count].chunks(*CHUNK_SAMPLES.end()) {
+            let (_, last) = part[part.len() - 1];
+            older.last = Some((last.time, last.last));
+            older.chunks.push(Chunk {
+                oldest: part[0].1.first_time,
+                newest: last.time,
+                data: Data::Rollups(part.to_vec()),
             });
-            self.rollups.splice(..0, rollups);
         }
-        self.samples.splice(..0, older.iter().copied());
+        for &(time, value) in samples.iter().take_while(|(time, _)| *time < oldest) {
+            older.append(time, value, retention);
+        }
 
-        if retention.width > 0 && self.samples.len() > SINGLE_SAMPLES_MAX {
-            self.roll_up(retention);
+        self.last = self.last.or(older.last);
+        self.chunks.splice(..0, older.chunks);
+    }
+
+    /// Replaces the samples of full chunks with rollups, where these take less memory.
+    pub(super) fn roll_up(&mut self, kind: Kind) {
+        for chunk in self.chunks.iter_mut().rev().skip(1) {
+            let Data::Samples(encoded, _) = &chunk.data else {
+                continue;
+            };
+            let periods = ((chunk.newest - chunk.oldest) / ROLLUP_WIDTH + 1) as usize;
+            if periods * size_of::<(Millis, Bucket)>() >= encoded.memory_bytes() {
+                continue;
+            }
+
+            let always = Millis::MIN..Millis::MAX;
+            let mut resampler = Resampler::new(Mode::Rollup(kind), ROLLUP_WIDTH, always);
+            encoded.scan(Millis::MIN, |time, value| {
+                resampler.push(Bucket::sample(time, value));
+            });
+            let buckets = resampler.finish();
+            let rollups = Vec::from_iter(buckets.iter().map(|bucket| (ROLLUP_WIDTH, *bucket)));
+            if size_of_val(rollups.as_slice()) < encoded.memory_bytes() {
+                chunk.data = Data::Rollups(rollups);
+            }
         }
     }
 
-    /// Merges all samples but the newest into rollups. End markers and resets start a new one.
-    fn roll_up(&mut self, retention: &Retention) {
-        let Some((&newest, older)) = self.samples.split_last() else {
-            return;
-        };
-        let period = |sample: &Sample| sample.time.div_euclid(retention.width);
-        let mut samples: Vec<Sample> = Vec::new();
-        let mut rollups: Vec<Rollup> = Vec::new();
-        for (index, sample) in older.iter().enumerate() {
-            let mut rollup =
-                (self.rollups.get(index).copied()).unwrap_or(Rollup::single(sample.value));
-            if is_present(sample.value) {
-                rollup.width = rollup.width.max(retention.width);
-            }
-
-            let is_counter = retention.detail == Detail::Increase;
-            // The first value of a counter is the base of its increase.
-            let is_mergeable = samples.len() > usize::from(is_counter);
-            match samples.last_mut().zip(rollups.last_mut()) {
-                Some((last, total))
-                    if is_mergeable
-                        && period(last) == period(sample)
-                        && is_present(last.value)
-                        && is_present(sample.value)
-                        && !(is_counter && sample.value < last.value) =>
-                {
-                    *last = *sample;
-                    total.min = total.min.min(rollup.min);
-                    total.max = total.max.max(rollup.max);
-                    total.sum += rollup.sum;
-                    total.count += rollup.count;
-                }
-                _ => {
-                    samples.push(*sample);
-                    rollups.push(rollup);
-                }
-            }
-        }
-
-        rollups.extend(self.rollups.get(older.len()));
-        samples.reserve_exact(1 + SINGLE_SAMPLES_AFTER_ROLLUPS_MAX);
-        samples.push(newest);
-        samples.shrink_to(samples.len() + SINGLE_SAMPLES_AFTER_ROLLUPS_MAX);
-        rollups.shrink_to_fit();
-        self.samples = samples;
-        self.rollups = rollups;
-    }
-
-    /// Removes the samples before the window, except for the last of them. That one is the value at
-    /// the start of the window, and the base of a rollup's increase.
+    /// Removes the chunks that an evaluation at `now` or later does not need.
     pub(super) fn expire(&mut self, now: Millis, retention: &Retention) {
         let start = now - retention.length;
-        let before = self.samples.partition_point(|sample| sample.time <= start);
-        let has_ended = match self.samples.last() {
-            Some(last) if self.is_live => !is_present(last.value),
-            Some(last) => last.time + LOOKBACK <= start,
+        let has_ended = match self.last {
+            Some((time, value)) if !is_present(value) => time <= start,
+            Some((time, _)) => !self.is_live && time + retention.lookback() <= start,
             None => true,
         };
-        let removed = match before {
-            _ if before == self.samples.len() && has_ended => before,
-            _ => before.saturating_sub(1),
+        if has_ended {
+            *self = Recent::default();
+            return;
+        }
+
+        let Some(current) = self.chunks.pop() else {
+            return;
         };
-        self.samples.drain(..removed);
-        self.rollups.drain(..removed.min(self.rollups.len()));
+        // These are from before the clock stepped back, and would disturb the window much later.
+        self.chunks.retain(|chunk| chunk.oldest <= now + LOOKBACK);
+        let old = self.chunks.iter().take_while(|chunk| chunk.newest <= start);
+        // An instant selector takes its value from the last sample before the start.
+        let kept = usize::from(retention.detail == Detail::Latest);
+        let expired = old.count().saturating_sub(kept);
+        self.chunks.drain(..expired);
+        self.chunks.push(current);
     }
 
+    /// Returns the samples at `times`, and those before them that show the series' interval.
     pub(super) fn read(
         &self,
         labels: LabelSet,
-        end: Millis,
+        kind: Kind,
+        times: RangeInclusive<Millis>,
         retention: &Retention,
     ) -> StoredSeries {
-        let mut series = StoredSeries::new(labels, self.samples.clone());
-        series.rollups.clone_from(&self.rollups);
-        if self.is_live {
-            series.lookback = Millis::MAX;
+        let (start, end) = times.into_inner();
+        if retention.length == 0 {
+            return self.read_latest(labels, end);
         }
-        // The latest sample counts even if it was measured just after the evaluation time.
-        if let ([only], 0) = (series.samples.as_mut_slice(), retention.length) {
-            only.time = only.time.min(end);
+
+        let mut rollups = Vec::new();
+        let mut samples = Vec::new();
+        let from = match retention.detail {
+            Detail::Latest => start - (LOOKBACK_MAX - LOOKBACK),
+            Detail::Window => start,
+        };
+        for chunk in &self.chunks {
+            match &chunk.data {
+                _ if chunk.newest < from || chunk.oldest > end => {}
+                Data::Samples(encoded, _) => encoded.scan(from, |time, value| {
+                    if (from..=end).contains(&time) {
+                        samples.push((time, value));
+                    }
+                }),
+                Data::Rollups(more) => {
+                    let singles = samples.drain(..);
+                    rollups.extend(singles.map(|(time, value)| (0, Bucket::sample(time, value))));
+                    rollups.extend(more);
+                }
+            }
         }
-        series
+        sort_samples(&mut samples, kind);
+
+        let mut unused = samples.partition_point(|(time, _)| *time < start);
+        let second = samples.get(unused + 1);
+        if second.is_none_or(|(time, _)| time - start >= LOOKBACK) {
+            unused = unused.saturating_sub(EARLIER_SAMPLES_MAX);
+        }
+        samples.drain(..unused);
+        StoredSeries::from_parts(labels, &rollups, samples)
+    }
+
+    /// Returns the present value, which lasts until the series ends, as it does on the bus.
+    fn read_latest(&self, labels: LabelSet, end: Millis) -> StoredSeries {
+        // It counts even if it was measured just after the evaluation time.
+        let sample = self.last.map(|(time, value)| Sample {
+            time: time.min(end),
+            value,
+        });
+        StoredSeries {
+            lookback: Millis::MAX,
+            ..StoredSeries::new(labels, Vec::from_iter(sample))
+        }
     }
 
     pub(super) fn is_empty(&self) -> bool {
-        self.samples.is_empty()
+        self.last.is_none()
     }
 
     pub(super) fn memory_bytes(&self) -> usize {
-        self.samples.capacity() * size_of::<Sample>()
-            + self.rollups.capacity() * size_of::<Rollup>()
+        let data = self.chunks.iter().map(|chunk| match &chunk.data {
+            Data::Samples(encoded, _) => encoded.memory_bytes(),
+            Data::Rollups(rollups) => size_of_val(rollups.as_slice()),
+        });
+        self.chunks.capacity() * size_of::<Chunk>() + data.sum::<usize>()
+    }
+}
+
+impl Retention {
+    /// Returns how long before the start of the read a sample can still matter.
+    pub(super) fn lookback(&self) -> Millis {
+        match self.detail {
+            Detail::Latest => LOOKBACK_MAX,
+            Detail::Window => LOOKBACK,
+        }
     }
 }

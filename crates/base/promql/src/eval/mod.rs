@@ -6,6 +6,7 @@
 mod aggregate;
 mod binary;
 mod call;
+mod rollups;
 mod select;
 
 use crate::ast::{Aggregator, Expr};

@@ -1,12 +1,13 @@
 //! Selectors, subqueries and the functions of windows.
 
+use super::rollups::{Clipped, outer_samples};
 use super::{Evaluator, SERIES_WORK, Sink, samples, wrong_type};
 use crate::ast::{Expr, Selection, Timing};
 use crate::budget::Held;
 use crate::column::{ABSENT, Column, is_present};
 use crate::functions::Function;
-use crate::functions::window::{Precision, Window, WindowFunction};
-use crate::{Detail, Error, Grid, Millis, Read, Sample, Series, StoredSeries, Visitor, reads};
+use crate::functions::window::{Estimate, Window, WindowFunction};
+use crate::{Error, Grid, Millis, Read, Sample, Series, StoredSeries, Visitor, reads};
 use peermon_model::LabelSet;
 
 /// The work between two checks of the budget within one series.
@@ -28,7 +29,7 @@ impl Evaluator<'_> {
         field: Field,
         sink: &mut Sink<'_>,
     ) -> Result<(), Error> {
-        let read = reads::instant(selection, grid, field == Field::Time);
+        let read = reads::instant(selection, grid);
         self.select(&read, &mut |series| {
             let mut next = 0;
             let values = grid.times().map(|time| {
@@ -77,13 +78,7 @@ impl Evaluator<'_> {
             parameters,
         };
         let keeps_name = matches!(function.name, "first_over_time" | "last_over_time");
-        self.ranges(input, Some(body), grid, &mut |series, drops_name| {
-            let has_rollups = series.rollups.iter().any(|rollup| rollup.width > 0);
-            if has_rollups && matches!(body.detail, Detail::All | Detail::Changes) {
-                let name = function.name;
-                let message = format!("{name} is approximate where only rollups remain");
-                self.notes.borrow_mut().inform(message);
-            }
+        self.ranges(input, grid, &mut |series, drops_name| {
             let values = self.slide(&slide, &series)?;
             sink(Column {
                 labels: series.labels,
@@ -103,9 +98,13 @@ impl Evaluator<'_> {
             };
         };
 
-        let read = reads::range(selection, *range, None, grid);
+        let read = reads::range(selection, *range, grid);
         let mut results = Vec::new();
-        self.ranges(expr, None, grid, &mut |mut series, _| {
+        self.ranges(expr, grid, &mut |mut series, _| {
+            if !series.rollups.is_empty() {
+                let buckets = (0..).map_while(|index| series.bucket(index));
+                series.samples = buckets.flat_map(|b| outer_samples(&b)).collect();
+            }
             (series.samples).retain(|sample| (read.start..=read.end).contains(&sample.time));
             if !series.samples.is_empty() {
                 results.push(self.keep(Series {
@@ -124,13 +123,12 @@ impl Evaluator<'_> {
     fn ranges(
         &self,
         expr: &Expr,
-        function: Option<&WindowFunction>,
         grid: Grid,
         visit: &mut dyn FnMut(StoredSeries, bool) -> Result<(), Error>,
     ) -> Result<(), Error> {
         match expr {
             Expr::Range(selection, range) => {
-                let read = reads::range(selection, *range, function, grid);
+                let read = reads::range(selection, *range, grid);
                 self.select(&read, &mut |mut series| {
                     remove_end_markers(&mut series);
                     visit(series, false)
@@ -158,6 +156,7 @@ impl Evaluator<'_> {
         self.storage.select(read, &mut |mut series| {
             self.budget.spend(SERIES_WORK + series.samples.len())?;
             series.rollups.truncate(series.samples.len());
+            (self.notes.borrow_mut()).warn_of_rollups(series.widest_rollup(read));
             visit(series)
         })
     }
@@ -166,12 +165,14 @@ impl Evaluator<'_> {
         let samples = series.samples.as_slice();
         let function = slide.function;
         let mut resets = Vec::new();
-        if function.detail == Detail::Increase {
-            let is_reset = |&index: &usize| samples[index].value < samples[index - 1].value;
-            resets.extend((1..samples.len()).filter(is_reset));
+        if function.estimate == Estimate::Counter {
+            let pairs = samples.windows(2);
+            let decreases = pairs.filter(|pair| pair[1].value < pair[0].value);
+            resets.extend(decreases.map(|pair| pair[0]));
         }
-        let reads_all = function.precision != Precision::Interpolated || !resets.is_empty();
+        let reads_all = function.estimate != Estimate::Counter || !resets.is_empty();
 
+        let mut clipped = Clipped::default();
         let mut values = Vec::with_capacity(slide.grid.steps());
         let mut inside = 0..0;
         let mut work = 0;
@@ -182,21 +183,31 @@ impl Evaluator<'_> {
             inside.end = advance(samples, inside.end.max(inside.start), end);
 
             let mut window = Window {
-                series,
+                samples: &samples[inside.clone()],
+                rollups: &[],
                 resets: &resets,
-                indices: inside.clone(),
                 start,
                 end,
                 time,
                 parameter: slide.parameters.get(step).copied().unwrap_or_default(),
             };
-            if inside.start <= series.rollups.len() {
-                window.include_rollups(function.precision);
+            // The rollup that ends after the window can begin in it.
+            let indices = inside.start..inside.end + 1;
+            let mut candidates = indices.start..indices.end.min(series.rollups.len());
+            let has_rollups = candidates.any(|index| series.rollup(index).is_some());
+            if has_rollups {
+                clipped.fill(series, indices, (start, end), function.estimate);
+                window.samples = &clipped.samples;
+                window.rollups = &clipped.buckets;
             }
-            let result = (!window.indices.is_empty()).then(|| (function.reduce)(&window));
+            let result = (!window.samples.is_empty()).then(|| (function.reduce)(&window));
             values.push(result.flatten().unwrap_or(ABSENT));
 
-            work += if reads_all { inside.len() } else { 0 };
+            work += if reads_all || has_rollups {
+                inside.len()
+            } else {
+                0
+            };
             if work >= WORK_BATCH {
                 self.budget.spend(std::mem::take(&mut work))?;
             }
@@ -227,11 +238,14 @@ fn advance(samples: &[Sample], index: usize, time: Millis) -> usize {
 }
 
 /// Returns the sample that is the value of a series at `time`. `next` is the first sample after it.
-fn latest(series: &StoredSeries, next: usize, time: Millis) -> Option<&Sample> {
-    let previous = next.checked_sub(1);
-    let recent = previous.filter(|&index| time - series.samples[index].time < series.lookback);
-    let index = recent.or_else(|| series.covering(next, time))?;
-    Some(&series.samples[index]).filter(|sample| is_present(sample.value))
+///
+/// Within a rollup, that is its first sample, however long ago it was.
+fn latest(series: &StoredSeries, next: usize, time: Millis) -> Option<Sample> {
+    let sample = match series.rollup(next) {
+        Some(rollup) if rollup.first_time <= time => outer_samples(rollup).next(),
+        _ => (series.samples[..next].last().copied()).filter(|s| time - s.time < series.lookback),
+    };
+    sample.filter(|sample| is_present(sample.value))
 }
 
 fn remove_end_markers(series: &mut StoredSeries) {

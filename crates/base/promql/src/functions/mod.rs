@@ -5,11 +5,11 @@ pub(crate) mod labels;
 pub(crate) mod statistics;
 pub(crate) mod window;
 
+use crate::ValueType;
 use crate::ast::AGGREGATORS;
-use crate::{Detail, ValueType};
 use peermon_model::Unit;
 use time::OffsetDateTime;
-use window::{Precision, Window, WindowFunction};
+use window::{Estimate, Window, WindowFunction};
 
 #[derive(Debug)]
 pub(crate) struct Function {
@@ -163,25 +163,25 @@ static FUNCTIONS: &[Function] = &[
     date("days_in_month", |date| date.month().length(date.year()).into()),
     date("month", |date| u8::from(date.month()).into()),
     date("year", |date| date.year().into()),
-    windowed("rate", window::rate, per_second, Detail::Increase, Precision::Interpolated),
-    windowed("increase", window::increase, same, Detail::Increase, Precision::Interpolated),
-    windowed("delta", window::delta, same, Detail::Statistics, Precision::Slope),
-    windowed("deriv", window::deriv, per_second, Detail::Statistics, Precision::Slope),
-    windowed("predict_linear", window::predict, same, Detail::Statistics, Precision::Slope),
-    windowed("irate", window::irate, per_second, Detail::All, Precision::Slope),
-    windowed("idelta", window::idelta, same, Detail::All, Precision::Slope),
-    windowed("changes", window::changes, count, Detail::Changes, Precision::Total),
-    windowed("resets", window::resets, count, Detail::Changes, Precision::Total),
-    windowed("sum_over_time", window::sum, same, Detail::Statistics, Precision::Total),
-    windowed("count_over_time", window::count, count, Detail::Statistics, Precision::Total),
+    windowed("rate", window::rate, per_second, Estimate::Counter),
+    windowed("increase", window::increase, same, Estimate::Counter),
+    windowed("delta", window::delta, same, Estimate::Linear),
+    windowed("deriv", window::deriv, per_second, Estimate::Linear),
+    windowed("predict_linear", window::predict, same, Estimate::Linear),
+    windowed("irate", window::irate, per_second, Estimate::Counter),
+    windowed("idelta", window::idelta, same, Estimate::Linear),
+    summary("changes", window::changes, count),
+    summary("resets", window::resets, count),
+    summary("sum_over_time", window::sum, same),
+    summary("count_over_time", window::count, count),
     summary("avg_over_time", window::mean, same),
     summary("min_over_time", window::min, same),
     summary("max_over_time", window::max, same),
-    windowed("first_over_time", window::first, same, Detail::All, Precision::Summary),
+    summary("first_over_time", window::first, same),
     summary("last_over_time", window::last, same),
-    windowed("quantile_over_time", window::quantile, same, Detail::All, Precision::Summary),
-    windowed("stddev_over_time", window::deviation, same, Detail::All, Precision::Summary),
-    windowed("stdvar_over_time", window::variance, plain, Detail::All, Precision::Summary),
+    summary("quantile_over_time", window::quantile, same),
+    summary("stddev_over_time", window::deviation, same),
+    summary("stdvar_over_time", window::variance, plain),
     special("absent_over_time", Special::AbsentOverTime),
     special("histogram_fraction", Special::HistogramFraction),
     special("histogram_quantile", Special::HistogramQuantile),
@@ -219,21 +219,19 @@ const fn special(name: &'static str, special: Special) -> Function {
 }
 
 const fn summary(name: &'static str, reduce: Reduce, unit: UnitRule) -> Function {
-    windowed(name, reduce, unit, Detail::Statistics, Precision::Summary)
+    windowed(name, reduce, unit, Estimate::Measured)
 }
 
 const fn windowed(
     name: &'static str,
     reduce: Reduce,
     unit: UnitRule,
-    detail: Detail,
-    precision: Precision,
+    estimate: Estimate,
 ) -> Function {
     let body = Body::Window(WindowFunction {
         reduce,
         unit,
-        detail,
-        precision,
+        estimate,
     });
     Function { name, body }
 }

@@ -1,10 +1,14 @@
 //! Live evaluation over a [`Buffer`].
 
-use crate::{assert_near, evaluate, value_at};
+use crate::{assert_near, check_cases, evaluate, recorded, value_at};
 use peermon_model::Principal;
 use peermon_model::float::STALE;
 use peermon_model::{Kind, LabelSet, Point, Series, SeriesId, SeriesKey, Timestamp, Unit};
-use peermon_promql::{Buffer, Grid, MemoryStorage, Millis, Query, Sample, StoredSeries, notation};
+use peermon_promql::{
+    Answer, Buffer, Error, FixedBudget, Grid, LOOKBACK, MemoryStorage, Millis, Query, Sample,
+    Value, notation,
+};
+use std::collections::BTreeMap;
 use std::sync::Arc;
 
 fn series(device: usize, user: Option<&str>) -> Arc<Series> {
@@ -29,35 +33,93 @@ fn push(buffer: &mut Buffer, series: &Arc<Series>, time: Millis, value: f64) {
     });
 }
 
+/// Evaluates a query as a rule does, after passing it the samples up to `now`.
+fn evaluate_live(data: &MemoryStorage, query: &Query, now: Millis) -> Result<Answer, Error> {
+    let mut live = Buffer::new(query, 1 << 20)?;
+    for (labels, samples) in data.iter() {
+        let series = recorded::series(labels);
+        let mut expiry = Millis::MAX;
+        for sample in samples.iter().take_while(|sample| sample.time <= now) {
+            push(&mut live, &series, sample.time, sample.value);
+            expiry = sample.time + LOOKBACK;
+        }
+        // The bus ends a silent series, which only a selector without an offset relies on.
+        if expiry <= now && live.window() == 0 {
+            push(&mut live, &series, expiry, STALE);
+        }
+    }
+    live.expire(now);
+    query.evaluate(Grid::instant(now)?, &live, &FixedBudget::default())
+}
+
+/// Evaluates each step with [`evaluate_live`], and joins the results.
+fn evaluate_steps(data: &MemoryStorage, query: &Query, grid: Grid) -> Result<Answer, Error> {
+    let mut answer = evaluate_live(data, query, grid.start())?;
+    if grid.step().is_some() {
+        let mut joined: BTreeMap<LabelSet, peermon_promql::Series> = BTreeMap::new();
+        for time in grid.times() {
+            for series in evaluate_live(data, query, time)?.value.into_series() {
+                match joined.get_mut(&series.labels) {
+                    Some(known) => known.samples.extend(series.samples),
+                    None => drop(joined.insert(series.labels.clone(), series)),
+                }
+            }
+        }
+        answer.value = Value::Matrix(joined.into_values().collect());
+    }
+    Ok(answer)
+}
+
 #[test]
-fn long_windows_are_small_and_close_to_the_exact_result() {
+fn cases_pass() {
+    // A rule has no range whose end it could read.
+    let skipped = check_cases(&|data, query, grid| {
+        let is_live = !query.to_string().contains("@ end()");
+        is_live.then(|| evaluate_steps(data, query, grid))
+    });
+    assert_eq!(skipped, 1);
+}
+
+#[test]
+fn long_windows_stay_exact_and_small_while_samples_expire() {
     let one = series(0, None);
-    for (text, tolerance) in [
-        ("rate(x[1h])", 0.001),
-        ("max_over_time(x[1h])", 0.0),
-        ("avg_over_time(x[1h])", 0.02),
-        ("count_over_time(x[1h])", 0.02),
-        ("sum_over_time(x[1m])", 0.0),
-        ("predict_linear(x[10m], 60)", 0.001),
-        ("resets(x[5m] offset 1m) + 1", 0.0),
-        ("x offset 10m", 0.01),
-        ("max_over_time(rate(x[1m])[10m:1m])", 0.001),
+    for text in [
+        "rate(x[1h])",
+        "avg_over_time(x[1h])",
+        "predict_linear(x[10m], 60)",
+        "resets(x[1h] offset 1m)",
+        "x offset 10m",
+        "max_over_time(rate(x[1m])[10m:1m])",
     ] {
         let mut live = buffer(text);
         let mut exact = MemoryStorage::default();
         for second in 0..=10_000 {
             let sample = Sample {
-                time: second * 1000,
+                time: second * 1000 + second % 3,
                 value: (second % 8000 * 3) as f64,
             };
             push(&mut live, &one, sample.time, sample.value);
             live.expire(sample.time);
             exact.add(notation::labels("x").unwrap(), sample);
+            if second % 997 == 0 {
+                let expected = value_at(text, sample.time, &exact);
+                assert_eq!(value_at(text, sample.time, &live), expected, "{text}");
+            }
         }
-        let expected = value_at(text, 10_000_000, &exact).unwrap();
-        assert_near(value_at(text, 10_000_000, &live), expected, tolerance);
-        assert!(live.memory_bytes() < 10 << 10, "{text}");
+        assert!(live.memory_bytes() < 20 << 10, "{text}");
     }
+}
+
+#[test]
+fn samples_that_do_not_fit_become_rollups_before_a_series_is_lost() {
+    let text = "avg_over_time(x[10m])";
+    let mut live = buffer(text);
+    let one = series(0, None);
+    for tick in 0..=60_000 {
+        push(&mut live, &one, tick * 10, (tick % 10) as f64 / 9.0);
+    }
+    assert_eq!(live.dropped(), 0);
+    assert_near(value_at(text, 600_000, &live), 0.5, 1e-4);
 }
 
 #[test]
@@ -82,12 +144,7 @@ fn stored_samples_fill_a_window() {
     push(&mut live, &one, 500_000, 9.0);
 
     let read = &live.missing(500_000)[0];
-    let samples = [(100_000, 2.0), (500_000, 1.0)].map(|(time, value)| Sample { time, value });
-    live.restore(
-        read.index,
-        &one,
-        &StoredSeries::new(LabelSet::new(), samples.into()),
-    );
+    live.restore(read.index, &one, &[], &[(100_000, 2.0), (500_000, 1.0)]);
     assert_eq!(value_at(text, 500_000, &live), Some(2.0));
 }
 

@@ -5,17 +5,27 @@
 mod buffer;
 mod distributed;
 mod limits;
+mod recorded;
 mod rollups;
+#[expect(clippy::disallowed_methods, reason = "the cases are files")]
 mod runner;
 
 use peermon_promql::{FixedBudget, Grid, Millis, Query, Series, Storage};
 
 #[test]
 fn cases_pass() {
+    let skipped =
+        check_cases(&|data, query, grid| Some(query.evaluate(grid, data, &FixedBudget::default())));
+    assert_eq!(skipped, 0);
+}
+
+/// Runs the test files, and returns the number of evaluations that were skipped.
+fn check_cases(evaluate: &runner::Evaluate<'_>) -> usize {
     let directory = concat!(env!("CARGO_MANIFEST_DIR"), "/tests/cases");
-    let totals = runner::run_directory(directory.as_ref()).unwrap();
+    let totals = runner::run_directory(directory.as_ref(), evaluate).unwrap();
     assert!(totals.failures.is_empty(), "{}", totals.failures.join("\n"));
-    assert!(totals.passed > 50 && totals.skipped == 0, "{totals:?}");
+    assert!(totals.passed > 50, "{totals:?}");
+    totals.skipped
 }
 
 fn evaluate(text: &str, grid: Grid, storage: &dyn Storage) -> Vec<Series> {

@@ -1,107 +1,168 @@
 //! Queries over ranges of which only rollups remain.
 
 use crate::{assert_near, evaluate, value_at};
+use peermon_model::float::STALE;
+use peermon_model::{Bucket, Kind};
 use peermon_promql::{
-    Error, Grid, Millis, Query, Read, Rollup, Sample, Storage, StoredSeries, Visitor, notation,
+    Error, FixedBudget, Grid, MemoryStorage, Millis, Query, Read, Storage, StoredSeries, Visitor,
+    notation,
 };
+use peermon_timeseries::{Mode, Resampler};
 
 const MINUTE: Millis = 60_000;
 const HOUR: Millis = 60 * MINUTE;
 
-/// One series with hourly rollups of a sample per minute.
-struct Hourly(StoredSeries);
+/// The rollups of some samples, in which every series is taken for a gauge.
+struct Rollups {
+    samples: MemoryStorage,
+    width: Millis,
+}
 
-impl Hourly {
-    fn new(hours: &[Millis], value: impl Fn(Millis) -> f64) -> Hourly {
-        let mut series = StoredSeries::new(notation::labels("x").unwrap(), Vec::new());
-        for hour in hours {
-            let values: Vec<f64> = (0..60).map(|minute| value(hour * 60 + minute)).collect();
-            series.samples.push(Sample {
-                time: hour * HOUR + 59 * MINUTE,
-                value: values[59],
-            });
-            series.rollups.push(Rollup {
-                width: HOUR,
-                min: values.iter().copied().fold(f64::NAN, f64::min),
-                max: values.iter().copied().fold(f64::NAN, f64::max),
-                sum: values.iter().sum(),
-                count: 60.0,
-            });
-        }
-        Hourly(series)
+impl Rollups {
+    /// Creates hourly rollups of the series `x`, which has at most a sample a minute for six hours.
+    fn hourly(value: impl Fn(Millis) -> Option<f64>) -> Rollups {
+        let mut rollups = Rollups {
+            samples: MemoryStorage::default(),
+            width: HOUR,
+        };
+        rollups.load("x", value);
+        rollups
+    }
+
+    fn load(&mut self, series: &str, value: impl Fn(Millis) -> Option<f64>) {
+        let values = Vec::from_iter((0..360).map(value));
+        (self.samples).load(notation::labels(series).unwrap(), MINUTE, &values);
+    }
+
+    /// Returns the times and values of a query at each minute, from the rollups and the samples.
+    fn both(&self, text: &str) -> [Vec<(Millis, f64)>; 2] {
+        let grid = Grid::range(0, 7 * HOUR, MINUTE).unwrap();
+        [self as &dyn Storage, &self.samples].map(|storage| {
+            let found = evaluate(text, grid, storage).into_iter();
+            let samples = found.flat_map(|series| series.samples);
+            samples.map(|sample| (sample.time, sample.value)).collect()
+        })
     }
 }
 
-impl Storage for Hourly {
-    fn select(&self, _: &Read, visit: &mut Visitor<'_>) -> Result<(), Error> {
-        visit(self.0.clone())
+impl Storage for Rollups {
+    fn select(&self, read: &Read, visit: &mut Visitor<'_>) -> Result<(), Error> {
+        let all = self.samples.iter();
+        for (labels, samples) in all.filter(|(labels, _)| read.selector.matches_labels(labels)) {
+            let mode = Mode::Rollup(Kind::Gauge);
+            let mut resampler = Resampler::new(mode, self.width, 0..Millis::MAX);
+            for sample in samples {
+                resampler.push(Bucket::sample(sample.time, sample.value));
+            }
+            let rollups = Vec::from_iter(resampler.finish().into_iter().map(|b| (self.width, b)));
+            visit(StoredSeries::from_parts(
+                labels.clone(),
+                &rollups,
+                Vec::new(),
+            ))?;
+        }
+        Ok(())
     }
 }
 
 #[test]
 fn rate_is_right_for_windows_shorter_and_longer_than_a_rollup() {
-    let counter = Hourly::new(&[0, 1, 2, 3, 4, 5], |minute| 1e6 + 120.0 * minute as f64);
-    for window in ["1m", "5m", "1h", "150m"] {
-        for time in [4 * HOUR, 4 * HOUR + 20 * MINUTE, 4 * HOUR + 59 * MINUTE] {
-            assert_near(
-                value_at(&format!("rate(x[{window}])"), time, &counter),
-                2.0,
-                1e-9,
-            );
-            assert_near(
-                value_at(&format!("irate(x[{window}])"), time, &counter),
-                2.0,
-                1e-9,
-            );
+    let counter = Rollups::hourly(|minute| Some(1e6 + 120.0 * minute as f64));
+    for function in ["rate", "irate", "deriv"] {
+        for window in ["2m", "5m", "1h", "150m"] {
+            for minute in [0, 1, 20, 59] {
+                let text = format!("{function}(x[{window}])");
+                let found = value_at(&text, 4 * HOUR + minute * MINUTE, &counter);
+                assert_near(found, 2.0, 1e-9);
+            }
         }
     }
 }
 
 #[test]
-fn a_short_peak_survives_in_minima_maxima_and_totals() {
-    let gauge = Hourly::new(&[0, 1, 2], |minute| if minute == 70 { 61.0 } else { 1.0 });
-    assert_eq!(
-        value_at("max_over_time(x[3h])", 3 * HOUR, &gauge),
-        Some(61.0)
-    );
-    assert_eq!(
-        value_at("max_over_time(x[5m])", 72 * MINUTE, &gauge),
-        Some(61.0)
-    );
-    assert_eq!(
-        value_at("min_over_time(x[1h])", 2 * HOUR, &gauge),
-        Some(1.0)
-    );
-    assert_eq!(
-        value_at("avg_over_time(x[1h])", 2 * HOUR, &gauge),
-        Some(2.0)
-    );
-
-    let grid = Grid::range(10 * MINUTE, 3 * HOUR, 10 * MINUTE).unwrap();
-    let counts = evaluate("count_over_time(x[10m])", grid, &gauge);
-    assert_eq!(
-        counts[0].samples.iter().map(|s| s.value).sum::<f64>(),
-        180.0
-    );
-}
-
-#[test]
-fn an_hour_without_samples_stays_a_gap() {
-    let counter = Hourly::new(&[0, 1, 3, 4], |minute| minute as f64);
-    for text in ["x", "rate(x[5m])", "max_over_time(x[5m])"] {
-        assert!(value_at(text, 90 * MINUTE, &counter).is_some(), "{text}");
-        assert_eq!(value_at(text, 150 * MINUTE, &counter), None, "{text}");
+fn windows_of_whole_rollups_are_exact_across_resets() {
+    let counter = Rollups::hourly(|minute| Some((minute % 25 * (minute % 25) + 3) as f64));
+    for function in [
+        "increase",
+        "delta",
+        "avg_over_time",
+        "count_over_time",
+        "first_over_time",
+        "last_over_time",
+        "max_over_time",
+        "min_over_time",
+        "sum_over_time",
+    ] {
+        let text = format!("{function}(x[3h])");
+        let expected = value_at(&text, 4 * HOUR - 1, &counter.samples).unwrap();
+        assert_near(value_at(&text, 4 * HOUR - 1, &counter), expected, 1e-12);
     }
 }
 
 #[test]
-fn only_long_ranges_read_rollups() {
-    let resolution = |text: &str, hours: Millis| {
-        let grid = Grid::range(0, hours * HOUR, MINUTE).unwrap();
-        Query::parse(text).unwrap().reads(grid).unwrap()[0].stored_resolution()
-    };
-    assert!(resolution("rate(x[5m])", 1) < MINUTE);
-    assert_eq!(resolution("rate(x[5m])", 24), MINUTE);
-    assert!(resolution("rate(x[30s])", 24) < MINUTE);
-    assert_eq!(resolution("quantile_over_time(0.5, x[5m])", 24), 0);
+fn results_exist_exactly_when_they_did_for_the_samples() {
+    let gauge = Rollups::hourly(|minute| match minute {
+        0..7 | 70..170 | 200..203 | 251..254 => None,
+        250 => Some(STALE),
+        _ => Some((minute % 2 * 2) as f64),
+    });
+    for text in [
+        "x",
+        "rate(x[5m])",
+        "max_over_time(x[1m])",
+        "quantile_over_time(0.5, x[3m])",
+        "absent_over_time(x[2m])",
+        "avg_over_time(x[10m:1m])",
+    ] {
+        let [found, expected] =
+            (gauge.both(text)).map(|all| Vec::from_iter(all.iter().map(|p| p.0)));
+        assert_eq!(found, expected, "{text}");
+    }
+
+    let [found, expected] = gauge.both("count_over_time(x[5m])");
+    assert_eq!(found, expected);
+    assert_eq!(gauge.both("x != 0 != 2")[0], []);
+    assert_eq!(gauge.both("last_over_time(x[5m]) != 0 != 2")[0], []);
+}
+
+#[test]
+fn short_peak_survives_and_a_range_selector_has_only_measurements() {
+    let gauge = Rollups::hourly(|minute| Some(if minute == 70 { 61.0 } else { 1.0 }));
+    let peak = value_at("max_over_time(x[5m])", 72 * MINUTE, &gauge);
+    assert_eq!(peak, Some(61.0));
+
+    let found = evaluate("x[70m]", Grid::instant(2 * HOUR).unwrap(), &gauge);
+    let minutes = found[0].samples.iter().map(|sample| sample.time / MINUTE);
+    assert_eq!(Vec::from_iter(minutes), [59, 60, 119, 120]);
+}
+
+#[test]
+fn join_follows_a_label_that_changes_within_a_rollup() {
+    let mut rollups = Rollups::hourly(|_| Some(5.0));
+    let old = |minute| (minute <= 90).then_some(if minute < 90 { 1.0 } else { STALE });
+    rollups.load("info{version='1'}", old);
+    rollups.load("info{version='2'}", |minute| (minute >= 90).then_some(1.0));
+    let [found, expected] = rollups.both("x * on () group_left (version) info");
+    assert_eq!(found, expected);
+}
+
+#[test]
+fn one_warning_names_the_widest_rollups_that_were_used() -> Result<(), Error> {
+    let mut rollups = Rollups::hourly(|_| Some(1.0));
+    let budget = FixedBudget::default();
+    let query = Query::parse("sum(x + max_over_time(x[5m]))")?;
+    let later = query.evaluate(Grid::instant(7 * HOUR)?, &rollups, &budget)?;
+    assert_eq!(later.notes.warnings.len(), 0);
+
+    let plan = query.plan(Grid::instant(HOUR)?)?;
+    let part = &plan.parts()[0];
+    let mut combiner = part.combiner();
+    for width in [MINUTE, HOUR, MINUTE] {
+        rollups.width = width;
+        combiner.add(part.evaluate(&rollups, &budget)?)?;
+    }
+    let answer = plan.finish(vec![combiner], &MemoryStorage::default(), &budget)?;
+    let warnings = Vec::from_iter(answer.notes.warnings);
+    assert!(matches!(&warnings[..], [text] if text.contains("approximate") && text.contains("1h")));
+    Ok(())
 }

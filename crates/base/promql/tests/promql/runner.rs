@@ -4,15 +4,17 @@ use peermon_model::LabelSet;
 use peermon_model::float::is_stale;
 use peermon_model::names::NAME_LABEL;
 use peermon_promql::notation::{self, NotationError};
-use peermon_promql::{
-    Answer, Error, FixedBudget, Grid, MemoryStorage, Millis, Query, Sample, Series, Value,
-};
+use peermon_promql::{Answer, Error, Grid, MemoryStorage, Millis, Query, Sample, Series, Value};
 use std::path::Path;
 
 /// The relative difference that Prometheus's own runner allows.
 const TOLERANCE: f64 = 1e-6;
 
 type Outcome<T> = Result<T, Box<dyn std::error::Error>>;
+
+/// Evaluates a query over the loaded samples, or returns `None` to skip it.
+pub(crate) type Evaluate<'a> =
+    dyn Fn(&MemoryStorage, &Query, Grid) -> Option<Result<Answer, Error>> + 'a;
 
 /// The evaluations of some files, by outcome.
 #[derive(Default, Debug)]
@@ -24,8 +26,7 @@ pub(crate) struct Totals {
 }
 
 /// Runs every `*.test` file in a directory.
-#[expect(clippy::disallowed_methods, reason = "the cases are files")]
-pub(crate) fn run_directory(directory: &Path) -> Outcome<Totals> {
+pub(crate) fn run_directory(directory: &Path, evaluate: &Evaluate<'_>) -> Outcome<Totals> {
     let entries = std::fs::read_dir(directory)?.map(|entry| Ok(entry?.path()));
     let mut paths = entries.collect::<Outcome<Vec<_>>>()?;
     paths.retain(|path| path.extension().is_some_and(|e| e == "test"));
@@ -35,7 +36,7 @@ pub(crate) fn run_directory(directory: &Path) -> Outcome<Totals> {
     for path in paths {
         let mut data = Data::default();
         for command in commands(&std::fs::read_to_string(&path)?) {
-            if let Err(error) = data.run(&command, &mut totals) {
+            if let Err(error) = data.run(&command, evaluate, &mut totals) {
                 let Command { line, header, .. } = command;
                 (totals.failures).push(format!("{}:{line}: {header}\n  {error}", path.display()));
             }
@@ -79,11 +80,16 @@ struct Data {
 }
 
 impl Data {
-    fn run(&mut self, command: &Command<'_>, totals: &mut Totals) -> Outcome<()> {
+    fn run(
+        &mut self,
+        command: &Command<'_>,
+        evaluate: &Evaluate<'_>,
+        totals: &mut Totals,
+    ) -> Outcome<()> {
         let (verb, rest) = next_word(command.header);
         match verb {
             "clear" => *self = Data::default(),
-            "eval" if self.check(rest, &command.body)? => totals.passed += 1,
+            "eval" if self.check(rest, &command.body, evaluate)? => totals.passed += 1,
             "eval" => totals.skipped += 1,
             _ => {
                 for line in &command.body {
@@ -110,14 +116,20 @@ impl Data {
     }
 
     /// Checks one evaluation. Returns `false` if it is skipped.
-    fn check(&self, header: &str, body: &[&str]) -> Outcome<bool> {
+    fn check(&self, header: &str, body: &[&str], evaluate: &Evaluate<'_>) -> Outcome<bool> {
         let (grid, text) = parse_grid(header)?;
         let query = match Query::parse(text) {
             Err(Error::Unsupported(_)) => return Ok(false),
             Ok(query) if self.reads_histograms(&query, grid)? => return Ok(false),
             other => other,
         };
-        let answer = query.and_then(|q| q.evaluate(grid, &self.floats, &FixedBudget::default()));
+        let answer = match query {
+            Ok(query) => evaluate(&self.floats, &query, grid),
+            Err(error) => Some(Err(error)),
+        };
+        let Some(answer) = answer else {
+            return Ok(false);
+        };
 
         let (expectations, lines): (Vec<&str>, Vec<&str>) =
             body.iter().partition(|line| line.starts_with("expect "));

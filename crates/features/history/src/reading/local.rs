@@ -8,14 +8,15 @@ use super::outcome::{Outcome, Report};
 use super::promql::{all_reads, engine_error};
 use super::read::ReadTiers;
 use super::scope::unanswered;
-use super::series::{LOOKBACK_MAX, merge, to_stored};
+use super::series::{merge, to_stored};
 use super::task::{Assignment, Holder, Origin, Task};
 use crate::store::worker::{HISTORY_OFF, READ_TIMEOUT};
 use peermon_api::Error;
 use peermon_model::names::INSTANCE;
 use peermon_model::{Point, SeriesKey, Timestamp};
 use peermon_promql::{
-    self as promql, Budget, Detail, LOOKBACK, Millis, Read, Storage, StoredSeries, Visitor,
+    self as promql, Budget, Detail, LOOKBACK, LOOKBACK_MAX, Millis, Read, Storage, StoredSeries,
+    Visitor,
 };
 use peermon_runtime::{Reservation, now};
 use peermon_storage::{
@@ -220,7 +221,7 @@ impl<'a> NodeStorage<'a> {
     /// Converts a series, and adds its value on the bus.
     fn convert(&self, read: &Read, data: TieredSeries, latest: Option<&Point>) -> StoredSeries {
         let labels = self.wanted.labels.of_series(&data.series.key);
-        let mut series = to_stored(data, labels, read.detail == Detail::Increase);
+        let mut series = to_stored(data, labels);
         if let Some(point) = latest {
             let time = point.time.as_millis();
             if series.samples.last().is_none_or(|last| last.time < time) {
@@ -253,10 +254,9 @@ impl Storage for NodeStorage<'_> {
                     replicas: false,
                 },
                 times: read.start..=read.end,
-                resolution: read.stored_resolution(),
+                resolution: read.resolution,
                 lookback: lookback(read),
             },
-            is_counter: read.detail == Detail::Increase,
         };
 
         let is_wanted = |key: &SeriesKey| self.wanted.matches(read, key);
@@ -323,6 +323,6 @@ fn is_present(read: &Read) -> bool {
 fn lookback(read: &Read) -> Millis {
     match read.detail {
         Detail::Latest => LOOKBACK_MAX - LOOKBACK,
-        _ => 0,
+        Detail::Window => 0,
     }
 }

@@ -1,13 +1,13 @@
 //! Serves the local store, with its rollups, to evaluations on other nodes and to [`ReadWindow`].
 
 use super::promql::Evaluator;
-use super::series::{MINUTE, summarise, to_stored, transfer_width, with_width};
+use super::series::{MINUTE, summarise, transfer_width, with_width};
 use crate::replication::segments;
 use crate::store::worker::{HISTORY_OFF, READ_TIMEOUT};
 use futures_util::{StreamExt, TryStreamExt, stream};
 use peermon_api::query::{ReadWindow, WindowSeries};
 use peermon_api::{Error, Route, Stream, Subscribe};
-use peermon_model::{LabelSet, NodeId, Point, Timestamp};
+use peermon_model::{NodeId, Point, Timestamp};
 use peermon_runtime::{blocking, requester};
 use peermon_storage::{
     RangeQuery, Resolution, SeriesFilter, Store, StoredSegment, TierCursor, TierQuery, TieredSeries,
@@ -24,8 +24,6 @@ type Pages = Stream<Vec<TieredSeries>>;
 #[derive(Clone, Serialize, Deserialize)]
 pub(super) struct ReadTiers {
     pub(super) query: TierQuery,
-    /// Whether rollups must keep the increases of a counter, whatever the kind of the series.
-    pub(super) is_counter: bool,
 }
 
 impl Subscribe for ReadTiers {
@@ -38,7 +36,7 @@ impl Subscribe for ReadTiers {
 pub(super) async fn serve_tiers(
     evaluator: Evaluator,
     from: NodeId,
-    ReadTiers { query, is_counter }: ReadTiers,
+    ReadTiers { query }: ReadTiers,
 ) -> Result<Stream<TieredSeries>, Error> {
     let width = transfer_width(query.resolution);
     let pages = if evaluator.worker.is_enabled() {
@@ -48,7 +46,7 @@ pub(super) async fn serve_tiers(
         latest_page(&evaluator, query)
     };
     Ok(send(evaluator, from, pages, move |data| {
-        summarise(data, width, is_counter)
+        summarise(data, width)
     }))
 }
 
@@ -71,24 +69,16 @@ pub(super) async fn serve_window(
         resolution: request.resolution,
         lookback: 0,
     };
-    let is_counter = request.is_counter;
     let pages = store_pages(&evaluator, from, query);
-    Ok(send(evaluator, from, pages, move |data| {
-        window_series(data, is_counter)
-    }))
+    Ok(send(evaluator, from, pages, window_series))
 }
 
-fn window_series(data: TieredSeries, is_counter: bool) -> WindowSeries {
-    let series = Arc::clone(&data.series);
-    let stored = to_stored(data, LabelSet::new(), is_counter);
-    let samples = stored.samples.into_iter().map(|s| (s.time, s.value));
-    let rollups = stored.rollups.into_iter();
-    let rollups = rollups.map(|r| (r.width, [r.min, r.max, r.sum, r.count]));
+fn window_series(data: TieredSeries) -> WindowSeries {
     WindowSeries {
-        producer: series.producer.clone(),
-        series,
-        samples: samples.collect(),
-        rollups: rollups.collect(),
+        producer: data.series.producer.clone(),
+        series: data.series,
+        rollups: data.rollups,
+        samples: data.samples,
     }
 }
 

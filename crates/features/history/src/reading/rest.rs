@@ -10,7 +10,7 @@ use super::select::{Selected, Window, select};
 use super::series::{to_stored, with_width};
 use peermon_api::Error;
 use peermon_model::Timestamp;
-use peermon_promql::{self as promql, Detail, Plan, Read, Storage, Visitor};
+use peermon_promql::{self as promql, Plan, Read, Storage, Visitor};
 use std::collections::BTreeMap;
 
 /// The series of all instances, by the index of their selector.
@@ -62,7 +62,7 @@ impl Storage for Gathered {
             if self.labels.matches(&read.selector, key) {
                 let data = with_width(data.clone(), 0);
                 let labels = self.labels.of_series(key);
-                visit(to_stored(data, labels, read.detail == Detail::Increase))?;
+                visit(to_stored(data, labels))?;
             }
         }
         Ok(())
