@@ -171,7 +171,7 @@ impl<'a> Fetcher<'a> {
         if !self.holders.is_empty() {
             let mut request = ReadTiers {
                 query: query.clone(),
-                is_counter: need.is_counter,
+
                 latest: need.latest,
             };
             let selectors = &mut request.query.filter.selectors;

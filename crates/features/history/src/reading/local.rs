@@ -429,7 +429,7 @@ impl Storage for NodeStorage<'_> {
         self.visit(&need, &mut |Found { data, is_live }| {
             is_found = true;
             let labels = self.wanted.labels.of_series(&data.series.key);
-            let mut series = to_stored(data, labels, need.is_counter);
+            let mut series = to_stored(data, labels);
             if let Some(last) = series
                 .samples
                 .last()

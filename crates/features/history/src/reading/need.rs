@@ -1,10 +1,10 @@
 //! What one read asks of the stores, for PromQL and for samples alike.
 
-use super::series::{HOUR, LOOKBACK_MAX};
+use super::series::{HOUR, transfer_width};
 use super::window::{SampleRead, Window};
 use peermon_model::names::{INSTANCE, NO_INSTANCE};
 use peermon_model::{Selector, Timestamp};
-use peermon_promql::{Detail, LOOKBACK, Millis, Read};
+use peermon_promql::{Detail, LOOKBACK, LOOKBACK_MAX, Millis, Read};
 use peermon_runtime::now;
 use serde::{Deserialize, Serialize};
 use std::ops::RangeInclusive;
@@ -24,8 +24,6 @@ pub(super) struct Need {
     pub(super) archive_resolution: Millis,
     /// How far before `times` the last sample of a series that is rarely measured can be.
     pub(super) lookback: Millis,
-    /// Whether rollups must keep the increases of a counter, whatever the kind of the series.
-    pub(super) is_counter: bool,
     /// Whether summaries may stand in for samples that are too many. If not, the read fails.
     pub(super) accepts_summaries: bool,
     pub(super) latest: Latest,
@@ -54,13 +52,12 @@ impl Need {
             selectors: vec![read.selector.clone()],
             times: read.start..=read.end,
             resolution: read.resolution,
-            archive_resolution: super::series::transfer_width(read.resolution),
+            archive_resolution: transfer_width(read.resolution),
             lookback: if is_instant {
                 LOOKBACK_MAX - LOOKBACK
             } else {
                 0
             },
-            is_counter: read.detail == Detail::Increase,
             accepts_summaries: true,
             latest: if is_present {
                 Latest::Also
@@ -86,7 +83,6 @@ impl Need {
             } else {
                 0
             },
-            is_counter: false,
             accepts_summaries: step > 0,
             latest: match window {
                 None => Latest::Only,

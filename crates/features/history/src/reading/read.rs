@@ -3,13 +3,13 @@
 use super::evaluator::Evaluator;
 use super::need::Latest;
 use super::runs::Recorder;
-use super::series::{MINUTE, summarise, to_stored, transfer_width, with_width};
+use super::series::{MINUTE, summarise, transfer_width, with_width};
 use crate::replication::segments;
 use crate::store::worker::{HISTORY_OFF, READ_TIMEOUT};
 use futures_util::{StreamExt, TryStreamExt, stream};
 use peermon_api::query::{ReadWindow, WindowSeries};
 use peermon_api::{Error, Route, Stream, Subscribe};
-use peermon_model::{LabelSet, NodeId, Point, Principal, Timestamp};
+use peermon_model::{NodeId, Point, Principal, Timestamp};
 use peermon_runtime::{blocking, requester};
 use peermon_storage::{
     RangeQuery, Resolution, SeriesFilter, Store, StoredSegment, TierCursor, TierQuery, TieredSeries,
@@ -26,8 +26,6 @@ type Pages = Stream<Vec<TieredSeries>>;
 #[derive(Clone, Serialize, Deserialize)]
 pub(super) struct ReadTiers {
     pub(super) query: TierQuery,
-    /// Whether rollups must keep the increases of a counter, whatever the kind of the series.
-    pub(super) is_counter: bool,
     pub(super) latest: Latest,
 }
 
@@ -48,11 +46,7 @@ impl Subscribe for ReadTiers {
 pub(super) async fn serve_tiers(
     evaluator: Evaluator,
     from: NodeId,
-    ReadTiers {
-        query,
-        is_counter,
-        latest,
-    }: ReadTiers,
+    ReadTiers { query, latest }: ReadTiers,
 ) -> Result<Stream<Recording>, Error> {
     let width = transfer_width(query.resolution);
     let pages = if evaluator.worker.is_enabled() && latest != Latest::Only {
@@ -70,7 +64,7 @@ pub(super) async fn serve_tiers(
             Some(_) => Some(me),
             None => None,
         },
-        data: summarise(data, width, is_counter),
+        data: summarise(data, width),
     }))
 }
 
@@ -93,24 +87,16 @@ pub(super) async fn serve_window(
         resolution: request.resolution,
         lookback: 0,
     };
-    let is_counter = request.is_counter;
     let pages = store_pages(&evaluator, from, query);
-    Ok(send(evaluator, from, pages, move |data| {
-        window_series(data, is_counter)
-    }))
+    Ok(send(evaluator, from, pages, window_series))
 }
 
-fn window_series(data: TieredSeries, is_counter: bool) -> WindowSeries {
-    let series = Arc::clone(&data.series);
-    let stored = to_stored(data, LabelSet::new(), is_counter);
-    let samples = stored.samples.into_iter().map(|s| (s.time, s.value));
-    let rollups = stored.rollups.into_iter();
-    let rollups = rollups.map(|r| (r.width, [r.min, r.max, r.sum, r.count]));
+fn window_series(data: TieredSeries) -> WindowSeries {
     WindowSeries {
-        producer: series.producer.clone(),
-        series,
-        samples: samples.collect(),
-        rollups: rollups.collect(),
+        producer: data.series.producer.clone(),
+        series: data.series,
+        rollups: data.rollups,
+        samples: data.samples,
     }
 }
 

@@ -9,7 +9,7 @@ use super::series::to_stored;
 use super::window::Window;
 use peermon_api::Error;
 use peermon_model::{SeriesKey, Timestamp};
-use peermon_promql::{self as promql, Detail, Plan, Read, Storage, Visitor};
+use peermon_promql::{self as promql, Plan, Read, Storage, Visitor};
 use peermon_runtime::Reservation;
 use peermon_storage::TieredSeries;
 use std::collections::BTreeMap;
@@ -72,11 +72,7 @@ impl Storage for Rest {
         let mut found = self.series.get(&read.index).into_iter().flatten();
         found.try_for_each(|(key, data)| {
             let labels = self.labels.of_series(key);
-            visit(to_stored(
-                data.clone(),
-                labels,
-                read.detail == Detail::Increase,
-            ))
+            visit(to_stored(data.clone(), labels))
         })
     }
 }
