@@ -4,8 +4,8 @@
 //! what it hides there, and removes that from free text too, along with whatever has the form of a
 //! credential. In doubt it hides too much.
 
+use peermon_model::{Captures, Pattern};
 use peermon_outbound::secret;
-use regex_lite::{Captures, Regex};
 use serde_json::Value;
 use std::collections::BTreeSet;
 use std::path::PathBuf;
@@ -44,9 +44,9 @@ const URL_KEY_BYTES_MIN: usize = 8;
 /// A shorter secret is hidden only where it is a whole word.
 const SUBSTRING_BYTES_MIN: usize = 8;
 
-static URL: LazyLock<Regex> = LazyLock::new(|| compile(r#"[a-zA-Z][a-zA-Z0-9+]*://[^\s"]+"#));
+static URL: LazyLock<Pattern> = LazyLock::new(|| compile(r#"[a-zA-Z][a-zA-Z0-9+]*://[^\s"]+"#));
 /// Each match keeps its first group, and loses the rest.
-static CREDENTIALS: LazyLock<[Regex; 4]> = LazyLock::new(|| {
+static CREDENTIALS: LazyLock<[Pattern; 4]> = LazyLock::new(|| {
     [
         // Invitations, administrator keys and API tokens.
         r"(pm1-|pmk1-|pmt_)[0-9A-Za-z_-]{8,}",
@@ -59,8 +59,8 @@ static CREDENTIALS: LazyLock<[Regex; 4]> = LazyLock::new(|| {
     .map(compile)
 });
 
-fn compile(pattern: &str) -> Regex {
-    Regex::new(pattern).expect("the pattern is valid")
+fn compile(pattern: &str) -> Pattern {
+    Pattern::new(pattern).expect("the pattern is valid")
 }
 
 /// Hides secrets, and remembers them.
@@ -141,10 +141,10 @@ impl Redactor {
         let mut text = (found.iter()).fold(text.to_string(), |text, s| without(&text, s));
 
         if text.contains("://") {
-            text = URL.replace_all(&text, shorten_url).into_owned();
+            text = URL.replace_all(&text, shorten_url);
         }
         for pattern in CREDENTIALS.iter() {
-            text = pattern.replace_all(&text, "${1}(hidden)").into_owned();
+            text = pattern.replace_all(&text, |found| found.expand("${1}(hidden)"));
         }
         text
     }
@@ -291,8 +291,10 @@ fn without(text: &str, secret: &str) -> String {
 
 /// Replaces a URL in free text, and keeps the punctuation that follows it.
 fn shorten_url(found: &Captures<'_>) -> String {
-    let url = found[0].trim_end_matches(['.', ',', ':', ';', ')', '\'', '`', '>', '\\']);
-    match &found[0][url.len()..] {
+    let url = found
+        .as_str()
+        .trim_end_matches(['.', ',', ':', ';', ')', '\'', '`', '>', '\\']);
+    match &found.as_str()[url.len()..] {
         rest if url.ends_with('/') && rest.starts_with("...") => {
             origin(&format!("{url}x")) + &rest[3..]
         }

@@ -28,6 +28,7 @@ pub mod memory;
 pub mod metric;
 pub mod names;
 mod node_refs;
+mod pattern;
 mod prefix;
 mod principal;
 mod probe;
@@ -58,6 +59,7 @@ pub use id::{Incarnation, NodeId, NodeName, ParseNodeIdError, ParseNodeNameError
 pub use labels::{LabelPairs, LabelSet, Labels, labels_bytes};
 pub use metric::{Kind, Metric, MetricRef, Unit};
 pub use node_refs::NodeRefs;
+pub use pattern::{Captures, Pattern, PatternError};
 pub use prefix::{AllowList, IpPrefix, ParsePrefixError};
 pub use principal::Principal;
 pub use probe::{Outcome, PeerFault, ProbeResult, Severity};

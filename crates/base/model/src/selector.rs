@@ -21,11 +21,13 @@ const TEXT_BYTES_MAX: usize = 128 << 10;
 /// Together, these bound the cost of matching one series.
 const MATCHERS_MAX: usize = 17;
 const PATTERN_BYTES_MAX: usize = 1024;
+/// The memory of the compiled patterns.
+const COMPILED_BYTES_MAX: usize = 3 << 19;
 
 /// A Prometheus series selector, such as `node_network_up{device!~"lo|veth.*"}`.
 ///
-/// Quoted values have Prometheus's meaning: patterns are anchored at both ends, and a missing label
-/// has the empty value. There are three additions, none of which is valid PromQL:
+/// Quoted values have Prometheus's meaning: [patterns](crate::Pattern) are anchored at both ends, and
+/// a missing label has the empty value. There are three additions, none of which is valid PromQL:
 ///
 /// - A name may contain dots without being quoted.
 /// - The short name of a vital or fact, such as `cpu.busy`, also selects its series.

@@ -1,8 +1,8 @@
 //! Reads a dashboard file, and lists what cannot be shown.
 
 use crate::{Dashboard, Invalid, grafana};
+use peermon_model::Pattern;
 use peermon_promql::Query;
-use regex_lite::{Captures, Regex};
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
 use std::collections::BTreeMap;
@@ -22,8 +22,8 @@ const TIME_VARIABLES: [&str; 8] = [
 ];
 
 /// `$name`, `${name}`, `${name:format}` or `[[name]]`. `$1` belongs to `label_replace`.
-static REFERENCE: LazyLock<Regex> = LazyLock::new(|| {
-    Regex::new(r"\$([A-Za-z_]\w*)|\$\{([A-Za-z_]\w*)(?::\w+)?\}|\[\[([A-Za-z_]\w*)\]\]")
+static REFERENCE: LazyLock<Pattern> = LazyLock::new(|| {
+    Pattern::new(r"\$([A-Za-z_]\w*)|\$\{([A-Za-z_]\w*)(?::\w+)?\}|\[\[([A-Za-z_]\w*)\]\]")
         .expect("the pattern is valid")
 });
 
@@ -102,9 +102,9 @@ pub fn import(text: &str) -> Result<Imported, Invalid> {
 /// Parses a query with an example in the place of each variable.
 fn query_problem(expr: &str, dashboard: &Dashboard) -> Option<String> {
     let mut unknown = None;
-    let expanded = REFERENCE.replace_all(expr, |reference: &Captures<'_>| {
-        let name = reference.iter().skip(1).flatten().next();
-        let name = name.map_or("", |name| name.as_str());
+    let expanded = REFERENCE.replace_all(expr, |reference| {
+        let name = (1..=3).find_map(|group| reference.get(group));
+        let name = name.unwrap_or_default();
         let variable = dashboard.variables.iter().find(|v| v.name == name);
         if variable.is_none() && !TIME_VARIABLES.contains(&name) {
             unknown = Some(name.to_string());

@@ -4,6 +4,7 @@ mod actions;
 mod bundle;
 mod defaults;
 mod delivery;
+mod dialect;
 mod lab;
 mod prometheus;
 mod receivers;

@@ -4,7 +4,7 @@ use super::wire;
 use crate::backend::Error;
 use peermon_api::archive::RawSeries;
 use peermon_model::names::NAME_LABEL;
-use peermon_model::{Escaping, MatchOperator, Selector, Timestamp};
+use peermon_model::{Escaping, MatchOperator, Pattern, Selector, Timestamp};
 use prost::Message;
 
 /// The size of a decompressed request, enough for a pattern that lists 2,000 nodes.
@@ -91,7 +91,7 @@ fn selector(matchers: Vec<wire::Matcher>, escaping: Escaping) -> Result<Selector
                 label = unescape(&label).unwrap_or(label);
             } else if let Some(name) = unescape(&value) {
                 // A producer may have escaped the name itself, so both forms match.
-                value = format!("{value}|{}", regex_lite::escape(&name));
+                value = format!("{value}|{}", Pattern::escape(&name));
                 operator = match operator {
                     MatchOperator::Equal | MatchOperator::Regex => MatchOperator::Regex,
                     MatchOperator::NotEqual | MatchOperator::NotRegex => MatchOperator::NotRegex,

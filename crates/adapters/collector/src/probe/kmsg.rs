@@ -7,8 +7,7 @@
 use super::{Kind, Probe, ProbeContext, ProbeOutcome, TargetSpec};
 use crate::faults::kernel_log::{Access, KernelLog};
 use crate::root::Root;
-use peermon_model::Severity;
-use regex_lite::Regex;
+use peermon_model::{Pattern, Severity};
 use std::sync::LazyLock;
 use std::time::{Duration, Instant};
 
@@ -83,12 +82,12 @@ static RULES: [Rule; 3] = [
 ];
 
 /// The patterns of [`RULES`], compiled when the first message arrives.
-static PATTERNS: LazyLock<Vec<(&Rule, Regex)>> = LazyLock::new(|| {
+static PATTERNS: LazyLock<Vec<(&Rule, Pattern)>> = LazyLock::new(|| {
     let mut compiled = Vec::new();
     for rule in &RULES {
         for pattern in rule.patterns {
             let pattern = format!("^{}", pattern.replace("DEVICE", "([a-z][a-z0-9-]*)"));
-            compiled.push((rule, Regex::new(&pattern).expect("a valid pattern")));
+            compiled.push((rule, Pattern::new(&pattern).expect("a valid pattern")));
         }
     }
     compiled
@@ -131,7 +130,7 @@ impl Probe for LogProbe {
 fn match_rule(root: &Root, text: &str) -> Option<&'static Rule> {
     PATTERNS.iter().find_map(|(rule, pattern)| {
         let device = pattern.captures(text)?.get(1);
-        let is_ignored = device.is_some_and(|device| is_ignored(root, device.as_str()));
+        let is_ignored = device.is_some_and(|device| is_ignored(root, device));
         (!is_ignored).then_some(*rule)
     })
 }

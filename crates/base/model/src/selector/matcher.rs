@@ -1,16 +1,9 @@
 //! A condition on the value of one label.
 
 use crate::names::{NAME_LABEL, Quoted, is_identifier, resolve_alias};
-use regex_lite::{Regex, RegexBuilder};
+use crate::{Pattern, PatternError};
 use std::fmt;
 
-/// The compiled size of a pattern: a part for each byte, and a fixed part.
-const COMPILED_BYTES_PER_BYTE: usize = 64;
-const COMPILED_BYTES_BASE: usize = 8 << 10;
-/// The further part for a pattern with counted repetitions, enough for `[\w.-]{1,255}`.
-const COMPILED_BYTES_COUNTED: usize = 32 << 10;
-/// A search allocates up to twice the compiled size, because a pattern has no capturing groups.
-const SEARCH_FACTOR: usize = 3;
 /// The memory of a string without its text.
 const STRING_BYTES: usize = 48;
 /// Characters with a meaning in a pattern.
@@ -57,7 +50,7 @@ enum Test {
     /// The sorted alternatives of a pattern such as `a|b`.
     OneOf(Vec<String>),
     Glob,
-    Regex(Regex),
+    Regex(Pattern),
 }
 
 impl Matcher {
@@ -78,22 +71,9 @@ impl Matcher {
         Some(Matcher::new(label, pattern, Test::OneOf(values)))
     }
 
-    pub(super) fn regex(label: &str, pattern: &str) -> Result<Matcher, String> {
-        let describe = |error| format!("the pattern for {label} is invalid: {error}");
-        let build = |pattern: &str| {
-            RegexBuilder::new(pattern)
-                .size_limit(compiled_bytes(pattern))
-                .build()
-                .map_err(describe)
-        };
-        // A pattern such as `a)|(b` is valid only inside the anchors.
-        let plain = without_captures(pattern);
-        build(&plain)?;
-        let regex = build(&format!("^(?s:{plain})$"))?;
-        if regex.captures_len() > 1 {
-            return Err(format!("the pattern for {label} has a named group"));
-        }
-        Ok(Matcher::new(label, pattern, Test::Regex(regex)))
+    pub(super) fn regex(label: &str, pattern: &str) -> Result<Matcher, PatternError> {
+        let test = Test::Regex(Pattern::matcher(pattern)?);
+        Ok(Matcher::new(label, pattern, test))
     }
 
     fn new(label: &str, value: &str, test: Test) -> Matcher {
@@ -160,7 +140,7 @@ impl Matcher {
                 values.iter().map(|v| STRING_BYTES + v.len()).sum()
             }
             Test::Glob => 0,
-            Test::Regex(regex) => compiled_bytes(regex.as_str()) * SEARCH_FACTOR,
+            Test::Regex(regex) => regex.memory_bytes(),
         };
         size_of::<Matcher>() + self.label.len() + self.value.len() + test
     }
@@ -188,7 +168,7 @@ impl fmt::Display for Matcher {
                 write!(f, "{regex}\".+\"")
             }
             Test::Glob => {
-                let parts: Vec<_> = self.value.split('*').map(regex_lite::escape).collect();
+                let parts: Vec<_> = self.value.split('*').map(Pattern::escape).collect();
                 write!(f, "{regex}{}", Quoted(&parts.join(".*")))
             }
         }
@@ -213,11 +193,6 @@ pub fn glob(pattern: &str, text: &str) -> bool {
         .is_some()
 }
 
-fn compiled_bytes(pattern: &str) -> usize {
-    let counted = usize::from(pattern.contains('{')) * COMPILED_BYTES_COUNTED;
-    COMPILED_BYTES_BASE + counted + pattern.len() * COMPILED_BYTES_PER_BYTE
-}
-
 /// Returns the distinct values of a pattern such as `a|b\.c`, which dashboards send for a
 /// selection of nodes, optionally in parentheses.
 fn literal_alternatives(pattern: &str) -> Option<Vec<String>> {
@@ -238,43 +213,4 @@ fn literal_alternatives(pattern: &str) -> Option<Vec<String>> {
     }
     values.insert(value);
     Some(values.into_iter().collect())
-}
-
-/// Rewrites `(` as `(?:`. A search allocates memory for each group in each state of the pattern.
-fn without_captures(pattern: &str) -> String {
-    let mut plain = String::with_capacity(pattern.len());
-    let mut rest = pattern;
-    while let Some(c) = rest.chars().next() {
-        let length = match c {
-            '\\' => 1 + rest[1..].chars().next().map_or(0, char::len_utf8),
-            '[' => class_length(rest),
-            _ => c.len_utf8(),
-        };
-        plain.push_str(&rest[..length]);
-        rest = &rest[length..];
-        if c == '(' && !rest.starts_with('?') {
-            plain.push_str("?:");
-        }
-    }
-    plain
-}
-
-/// Returns the length of the character class at the start of `pattern`, or all of it if unclosed.
-fn class_length(pattern: &str) -> usize {
-    let bytes = pattern.as_bytes();
-    // A `]` directly after `[` or `[^` is a member of the class.
-    let first = if pattern.starts_with("[^") { 2 } else { 1 };
-    let mut at = first;
-    while let Some(byte) = bytes.get(at) {
-        match byte {
-            b']' if at > first => return at + 1,
-            b'\\' => at += 1,
-            b'[' if bytes.get(at + 1) == Some(&b':') => {
-                at += pattern[at..].find(":]").map_or(0, |end| end + 1);
-            }
-            _ => {}
-        }
-        at += 1;
-    }
-    pattern.len()
 }

@@ -1,6 +1,9 @@
 //! The syntax of selectors.
 
-use super::{MATCHERS_MAX, MatchOperator, Matcher, PATTERN_BYTES_MAX, TEXT_BYTES_MAX};
+use super::{
+    COMPILED_BYTES_MAX, MATCHERS_MAX, MatchOperator, Matcher, PATTERN_BYTES_MAX, TEXT_BYTES_MAX,
+};
+use crate::PatternError;
 use crate::names::{NAME_LABEL, is_bare_label_char, is_bare_name_char};
 
 const QUOTES: [char; 3] = ['"', '\'', '`'];
@@ -31,6 +34,7 @@ pub(super) fn matchers(text: &str) -> Result<Vec<Matcher>, String> {
     let mut parser = Parser {
         rest: list.trim_start(),
         pattern_bytes: 0,
+        compiled_bytes: 0,
     };
     let mut matchers = Vec::new();
     if !name.is_empty() {
@@ -54,6 +58,7 @@ struct Parser<'a> {
     /// The text that remains between the braces, without leading spaces.
     rest: &'a str,
     pattern_bytes: usize,
+    compiled_bytes: usize,
 }
 
 impl<'a> Parser<'a> {
@@ -121,7 +126,13 @@ impl<'a> Parser<'a> {
             return Ok(list);
         }
         self.count_pattern(pattern)?;
-        Matcher::regex(label, pattern)
+        let describe = |error: PatternError| format!("the pattern for {label} is invalid: {error}");
+        let matcher = Matcher::regex(label, pattern).map_err(describe)?;
+        self.compiled_bytes += matcher.memory_bytes();
+        if self.compiled_bytes > COMPILED_BYTES_MAX {
+            return Err(describe(PatternError::TooLarge));
+        }
+        Ok(matcher)
     }
 
     fn count_pattern(&mut self, pattern: &str) -> Result<(), String> {

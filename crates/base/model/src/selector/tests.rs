@@ -118,7 +118,7 @@ fn malformed_and_expensive_selectors_are_rejected() {
         "a{b='c' d=e}",
         "a{b=~\"(\"}",
         "a{b=~\"c)|(d\"}",
-        "a{b=~\"(?P<c>d)\"}",
+        "a{b=~'.{999}',c=~'.{999}',d=~'.{999}'}",
         "a{b=~\"(c{999}){999}\"}",
         &long,
         &many,

@@ -2,15 +2,11 @@
 
 use crate::Error;
 use crate::ast::Expr;
-use peermon_model::LabelSet;
 use peermon_model::names::{self, Quoted};
-use regex_lite::{Regex, RegexBuilder};
+use peermon_model::{LabelSet, Pattern};
 
 /// Each nested call could double the length of a value.
 const VALUE_BYTES_MAX: usize = 16 << 10;
-/// A search allocates memory for each group in each state of the pattern.
-const COMPILED_BYTES_MAX: usize = 64 << 10;
-const GROUPS_MAX: usize = 20;
 
 pub(crate) fn check_name(name: &str) -> Result<(), Error> {
     if names::is_valid(name) {
@@ -26,22 +22,15 @@ pub(crate) fn check_name(name: &str) -> Result<(), Error> {
 pub(crate) struct Replace<'a> {
     replacement: &'a str,
     source: &'a str,
-    pattern: Regex,
+    pattern: Pattern,
 }
 
 impl<'a> Replace<'a> {
     pub(crate) fn new(arguments: &'a [Expr]) -> Result<Replace<'a>, Error> {
         check_name(arguments[1].text())?;
-        let invalid = |reason: &dyn std::fmt::Display| {
-            Error::Evaluation(format!("the pattern of label_replace is invalid: {reason}"))
-        };
-        let pattern = RegexBuilder::new(&format!("^(?s:{})$", arguments[4].text()))
-            .size_limit(COMPILED_BYTES_MAX)
-            .build()
-            .map_err(|error| invalid(&error))?;
-        if pattern.captures_len() > GROUPS_MAX + 1 {
-            return Err(invalid(&format!("it has more than {GROUPS_MAX} groups")));
-        }
+        let pattern = Pattern::anchored(arguments[4].text()).map_err(|error| {
+            Error::Evaluation(format!("the pattern of label_replace is invalid: {error}"))
+        })?;
         Ok(Replace {
             replacement: arguments[2].text(),
             source: arguments[3].text(),
@@ -57,9 +46,7 @@ impl<'a> Replace<'a> {
         };
         let references = self.replacement.matches('$').count();
         check_length(self.replacement.len() + references * source.len())?;
-        let mut value = String::new();
-        groups.expand(self.replacement, &mut value);
-        Ok(Some(value))
+        Ok(Some(groups.expand(self.replacement)))
     }
 }
 

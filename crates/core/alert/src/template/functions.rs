@@ -2,7 +2,7 @@
 
 use super::{OUTPUT_BYTES_MAX, TemplateError, format, string};
 use gotmpl::{Template, Value, url_encode};
-use regex_lite::{Regex, RegexBuilder};
+use peermon_model::Pattern;
 use std::fmt::Write;
 use std::net::IpAddr;
 use std::sync::atomic::{AtomicUsize, Ordering};
@@ -19,8 +19,8 @@ pub(super) const UNSUPPORTED: [&str; 3] = ["query", "now", "value"];
 const WORK_MAX: usize = 1 << 20;
 /// The work of handling any value.
 const STEP_WORK: usize = 100;
-/// The memory of a compiled regular expression. Compiling one counts as this much work.
-const REGEX_BYTES_MAX: usize = 16_384;
+/// The work of compiling a regular expression, besides its memory.
+const COMPILE_WORK: usize = 16_384;
 
 /// Go's own functions.
 const BUILT_IN: &[&str] = &[
@@ -238,12 +238,11 @@ fn needs_query(_: &Run, _: &[Value]) -> Outcome {
     Err(TemplateError::Unsupported("query"))
 }
 
-fn regex(run: &Run, pattern: &str, text: &str) -> Result<Regex, TemplateError> {
-    run.spend(REGEX_BYTES_MAX + pattern.len() * text.len())?;
-    let regex = RegexBuilder::new(pattern)
-        .size_limit(REGEX_BYTES_MAX)
-        .build();
-    regex.map_err(|error| invalid(format!("has an invalid pattern: {error}")))
+fn regex(run: &Run, pattern: &str, text: &str) -> Result<Pattern, TemplateError> {
+    let pattern = Pattern::new(pattern);
+    let pattern = pattern.map_err(|error| invalid(format!("has an invalid pattern: {error}")))?;
+    run.spend(COMPILE_WORK + pattern.memory_bytes() + pattern.steps() * text.len())?;
+    Ok(pattern)
 }
 
 fn is_match(run: &Run, arguments: &[Value]) -> Outcome {
@@ -257,14 +256,12 @@ fn replace_all(run: &Run, arguments: &[Value]) -> Outcome {
     let mut result = String::new();
     let mut end = 0;
     for captures in regex(run, pattern, text)?.captures_iter(text) {
-        let Some(found) = captures.get(0) else {
-            continue;
-        };
+        let found = captures.range();
         // Each search can read the rest of the text.
         run.spend(text.len() + replacement.len() + references * found.len())?;
-        result.push_str(&text[end..found.start()]);
-        captures.expand(replacement, &mut result);
-        end = found.end();
+        result.push_str(&text[end..found.start]);
+        result.push_str(&captures.expand(replacement));
+        end = found.end;
         if result.len() > OUTPUT_BYTES_MAX {
             return Err(TemplateError::Limit);
         }
