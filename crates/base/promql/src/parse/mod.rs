@@ -3,6 +3,7 @@
 //! [`scan`] expands the additions and reports most mistakes with their position. `promql-parser`
 //! then applies the grammar and the type rules, and [`lower`] converts its tree.
 
+mod duration;
 pub(crate) mod literal;
 mod lower;
 mod scan;

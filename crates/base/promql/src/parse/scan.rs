@@ -4,6 +4,7 @@
 //! one syntax and one set of limits everywhere. The scanner also enforces the limits that the
 //! library lacks: it recurses for each token, and panics on a huge duration.
 
+use super::duration::DurationReader;
 use super::literal::{self, QUOTES, is_word_char, prefix_length};
 use super::{syntax, syntax_with_hint};
 use crate::Error;
@@ -20,6 +21,7 @@ const SELECTORS_MAX: usize = 64;
 const SELECTOR_BYTES_MAX: usize = 2 << 20;
 /// A century.
 const DURATION_SECONDS_MAX: f64 = 100.0 * 365.0 * 86_400.0;
+const EXPECTED_DURATION: &str = "expected a duration, such as 5m";
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(super) enum Syntax {
@@ -167,8 +169,7 @@ impl<'a> Scanner<'a> {
             self.at_modifier()?;
         } else if starts_with_keyword(rest, &["offset"]) {
             self.copy("offset".len())?;
-            self.sign()?;
-            self.duration(0.0)?;
+            self.offset()?;
         } else if starts_with_keyword(rest, &["anchored", "smoothed"]) {
             return Err(self.experimental(self.word()));
         } else {
@@ -179,11 +180,11 @@ impl<'a> Scanner<'a> {
 
     fn window(&mut self) -> Result<(), Error> {
         self.copy(1)?;
-        self.duration(0.001)?;
+        self.length()?;
         if self.rest().starts_with(':') {
             self.copy(1)?;
             if !self.rest().starts_with(']') {
-                self.duration(0.001)?;
+                self.length()?;
             }
         }
         self.expect(']', "expected `]`")
@@ -211,12 +212,25 @@ impl<'a> Scanner<'a> {
         Ok(())
     }
 
-    fn duration(&mut self, seconds_min: f64) -> Result<(), Error> {
-        let (seconds, length) = self.number("expected a duration, such as 5m")?;
-        if !(seconds_min..=DURATION_SECONDS_MAX).contains(&seconds) {
+    /// Consumes the length of a window or of a subquery's step.
+    fn length(&mut self) -> Result<(), Error> {
+        let number = |at| self.number_at(at, EXPECTED_DURATION);
+        let (seconds, length) = DurationReader::new(self.text, self.at, &number).expression()?;
+        if !(0.001..=DURATION_SECONDS_MAX).contains(&seconds) {
             return Err(self.error(length, "a duration must be between 1ms and 100y"));
         }
         self.emit(number_token(seconds), length)
+    }
+
+    /// Consumes the duration of an offset. An operator after it belongs to the query.
+    fn offset(&mut self) -> Result<(), Error> {
+        let number = |at| self.number_at(at, EXPECTED_DURATION);
+        let (seconds, length) = DurationReader::new(self.text, self.at, &number).operand()?;
+        if !(0.0..=DURATION_SECONDS_MAX).contains(&seconds.abs()) {
+            return Err(self.error(length, "an offset must be between -100y and 100y"));
+        }
+        let sign = if seconds < 0.0 { "- " } else { "" };
+        self.emit(format!("{sign}{}", number_token(seconds.abs())), length)
     }
 
     /// Consumes one of the keywords and its list of labels, if one follows.
@@ -252,15 +266,24 @@ impl<'a> Scanner<'a> {
 
     /// Reads a number or duration with its unit, without consuming it.
     fn number(&self, expectation: &str) -> Result<(f64, usize), Error> {
-        let rest = self.rest();
+        self.number_at(self.at, expectation)
+    }
+
+    /// Like [`Scanner::number`], for the number that starts at the byte `at`.
+    fn number_at(&self, at: usize, expectation: &str) -> Result<(f64, usize), Error> {
+        let rest = &self.text[at..];
+        let unexpected = || {
+            let length = prefix_length(rest, is_word_char).max(1);
+            syntax(self.text, at..at + length, expectation)
+        };
         if !rest.starts_with(|c: char| c.is_ascii_digit() || c == '.') {
-            return Err(self.error(self.word().len().max(1), expectation));
+            return Err(unexpected());
         }
         if let Some(duration) = literal::duration(rest) {
             return Ok(duration);
         }
 
-        let (value, length) = literal::number(rest).ok_or_else(|| self.error(1, expectation))?;
+        let (value, length) = literal::number(rest).ok_or_else(unexpected)?;
         let after = &rest[length..];
         let unit = literal::unit(after).filter(|unit| {
             self.syntax == Syntax::Extended && (unit.symbol != "%" || !starts_value(&after[1..]))
@@ -269,7 +292,7 @@ impl<'a> Scanner<'a> {
             (Some(unit), _) => Ok((literal::scale(value, unit), length + unit.symbol.len())),
             (None, "") => Ok((value, length)),
             (None, symbol) => {
-                let start = self.at + length;
+                let start = at + length;
                 let span = start..start + symbol.len();
                 let message = format!("unknown unit `{symbol:.40}`");
                 let hint = units::suggestion(symbol);
@@ -409,7 +432,7 @@ impl<'a> Scanner<'a> {
     }
 }
 
-fn skip_space(mut text: &str) -> &str {
+pub(super) fn skip_space(mut text: &str) -> &str {
     loop {
         text = text.trim_start();
         match text.strip_prefix('#') {

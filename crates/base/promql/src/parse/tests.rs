@@ -55,6 +55,30 @@ fn valid_promql_keeps_its_meaning() {
 }
 
 #[test]
+fn duration_expressions_are_computed() {
+    check_expansion("a[5s * 2]", "a[10s]");
+    check_expansion("a[1m+2m*3-1m-1m]", "a[5m]");
+    check_expansion("a[(5 + 2) * 1m : 1h / 2]", "a[7m:30m]");
+    check_expansion("a[2^3^2 % 500]", "a[12s]");
+    check_expansion("a[-2^2 + 10 * -(-1)]", "a[6s]");
+    check_expansion("a[20s / 3]", "a[6s666ms]");
+    check_expansion("a[max(1m, min_of(1h, 5m)) + 1.5h]", "a[1h35m]");
+    check_expansion("a offset (2s + 2s)", "a offset 4s");
+    check_expansion("a offset (1m - 3m)", "a offset -2m");
+    check_expansion("a offset -(1m - 3m)", "a offset 2m");
+    check_expansion("a offset 1m + 2", "a offset 1m + 2");
+    check_expansion("a offset -2 ^ 2", "a offset -2s ^ 2");
+
+    check_error("a[1m - 1m]", 3, "between 1ms and 100y");
+    check_error("a[(0 - 1) ^ 0.5]", 3, "between 1ms and 100y");
+    check_error("a[1m % 0]", 3, "divides by zero");
+    check_error("a[1m * b]", 8, "expected a duration");
+    check_error("a[(1m]", 6, "expected `)`");
+    check_error("a[2 * step()]", 7, "does not have step()");
+    check_error(&format!("a[{}1]", "-".repeat(9_999)), 36, "too deeply");
+}
+
+#[test]
 fn mistakes_have_a_position_and_a_hint() {
     check_error("sum(raet(a[5m]))", 5, "did you mean `rate`?");
     check_error("1 + sum(rate(a, 5m))", 9, "rate needs a window in brackets");
