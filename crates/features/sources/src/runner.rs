@@ -1,4 +1,4 @@
-//! Runs one source: its schedule, its retries and its status.
+//! Runs one source: its schedule and its status.
 
 use crate::api::{SourceState, SourceView};
 use crate::buffer::Jobs;
@@ -12,17 +12,16 @@ use peermon_targets::Summary;
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::sync::{Notify, Semaphore};
-use tokio::time::{Instant, MissedTickBehavior, interval, interval_at, sleep, sleep_until};
+use tokio::time::{
+    Instant, MissedTickBehavior, interval, interval_at, sleep, sleep_until, timeout,
+};
 
 /// Polls that run at once.
 const POLLS_MAX: usize = 64;
-/// Polls of sources whose last poll failed. They have their own limit, so that dead targets that
-/// wait for their timeouts cannot delay the others.
-const RETRIES_MAX: usize = 32;
-/// A failing source is tried at least this often, unless its interval is longer.
-const BACKOFF_MAX: Duration = Duration::from_mins(5);
-/// A failing source is tried at least once in this many intervals.
-const BACKOFF_INTERVALS_MAX: u32 = 8;
+/// Polls that have waited for [`SLOW_POLL`], or whose source failed or timed out last time. They have
+/// their own limit, so that dead targets cannot delay the others. Most only hold a socket.
+const SLOW_POLLS_MAX: usize = 2_048;
+const SLOW_POLL: Duration = Duration::from_millis(500);
 /// The time between publications of a listener's samples.
 const PUBLISH_INTERVAL: Duration = Duration::from_secs(1);
 /// Time for a listener to bind before it is reported as working.
@@ -35,7 +34,7 @@ const WARNING_RETENTION: Duration = Duration::from_mins(1);
 /// The state that the sources of one node share.
 pub(crate) struct Pool {
     polls: Semaphore,
-    retries: Semaphore,
+    slow_polls: Semaphore,
     /// Notified when the state or the targets of a source change.
     pub(crate) changed: Notify,
     pub(crate) jobs: Jobs,
@@ -45,10 +44,28 @@ impl Default for Pool {
     fn default() -> Pool {
         Pool {
             polls: Semaphore::new(POLLS_MAX),
-            retries: Semaphore::new(RETRIES_MAX),
+            slow_polls: Semaphore::new(SLOW_POLLS_MAX),
             changed: Notify::new(),
             jobs: Jobs::default(),
         }
+    }
+}
+
+impl Pool {
+    /// Runs `poll` when there is room for it. `is_slow` says that it will probably time out.
+    async fn run<T>(&self, is_slow: bool, poll: impl Future<Output = T>) -> T {
+        if is_slow {
+            let _permit = self.slow_polls.acquire().await;
+            return poll.await;
+        }
+
+        let permit = self.polls.acquire().await.ok();
+        let mut poll = std::pin::pin!(poll);
+        if let Ok(result) = timeout(SLOW_POLL, &mut poll).await {
+            return result;
+        }
+        let _permit = self.slow_polls.try_acquire().ok().or(permit);
+        poll.await
     }
 }
 
@@ -116,34 +133,20 @@ impl Runner {
         let mut ticks = interval(period);
         ticks.set_missed_tick_behavior(MissedTickBehavior::Skip);
 
-        let mut error = None::<String>;
-        let mut failures = 0_u32;
-        let mut skips = 0_u32;
+        let mut has_failed = false;
         loop {
             ticks.tick().await;
             let _pending = self.cx.bus.begin_poll(peermon_runtime::now());
-            if skips > 0 {
-                skips -= 1;
-            } else {
-                error = self.poll_once(source, error.is_some()).await.err();
-                failures = if error.is_some() {
-                    failures.saturating_add(1)
-                } else {
-                    0
-                };
-                skips = intervals_until_retry(failures, period) - 1;
-            }
-            // This also runs during the backoff, so that `up` stays at 0 without gaps.
-            self.publish(error.as_deref());
+            // A check that times out reports its target as down, but does not fail.
+            let previous = self.status.lock().view.duration.unwrap_or_default();
+            let is_slow = has_failed || previous >= self.env.spec().timeout.as_secs_f64();
+            let result = self.pool.run(is_slow, self.poll_once(source)).await;
+            has_failed = result.is_err();
+            self.publish(result.err().as_deref());
         }
     }
 
-    async fn poll_once(&self, source: &mut dyn Source, has_failed: bool) -> Result<(), String> {
-        // A check that times out reports its target as down, but does not fail.
-        let previous = self.status.lock().view.duration.unwrap_or_default();
-        let is_retry = has_failed || previous >= self.env.spec().timeout.as_secs_f64();
-        let Pool { polls, retries, .. } = &*self.pool;
-        let _permit = if is_retry { retries } else { polls }.acquire().await;
+    async fn poll_once(&self, source: &mut dyn Source) -> Result<(), String> {
         let start = Instant::now();
         self.env.buffer().begin_poll(peermon_runtime::now());
         let result = source::poll(source, &self.env).await;
@@ -228,26 +231,36 @@ impl Drop for Runner {
     }
 }
 
-/// Returns the intervals until the next poll. They double from the third failure on.
-fn intervals_until_retry(failures: u32, interval: Duration) -> u32 {
-    let limit = (BACKOFF_MAX.div_duration_f64(interval) as u32).clamp(1, BACKOFF_INTERVALS_MAX);
-    2_u32.saturating_pow(failures.saturating_sub(2)).min(limit)
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
+    use futures_util::future::join_all;
 
-    #[test]
-    fn backoff_doubles_up_to_its_limits() {
-        for (seconds, expected) in [
-            (10, [1, 1, 1, 2, 4, 8, 8]),
-            (60, [1, 1, 1, 2, 4, 5, 5]),
-            (3600, [1; 7]),
-        ] {
-            let intervals =
-                |failures| intervals_until_retry(failures, Duration::from_secs(seconds));
-            assert_eq!([0, 1, 2, 3, 4, 5, u32::MAX].map(intervals), expected);
-        }
+    const TIMEOUT: Duration = Duration::from_secs(10);
+
+    /// Starts polls of dead targets and then of a healthy one. Returns how long the last one waited,
+    /// and how long all took.
+    async fn poll_dead_targets(count: usize, have_failed: bool) -> (Duration, Duration) {
+        let pool = Pool::default();
+        let start = Instant::now();
+        let dead = (0..count).map(|_| pool.run(have_failed, async { sleep(TIMEOUT).await }));
+        let healthy = async {
+            sleep(Duration::from_millis(1)).await;
+            pool.run(false, async { start.elapsed() }).await
+        };
+        let (_, waited) = tokio::join!(join_all(dead), healthy);
+        (waited, start.elapsed())
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn dead_targets_delay_neither_each_other_nor_healthy_ones() {
+        let (waited, total) = poll_dead_targets(1_000, true).await;
+        assert!(waited < SLOW_POLL && total < TIMEOUT + SLOW_POLL);
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn targets_that_die_together_give_way_before_they_time_out() {
+        let (waited, _) = poll_dead_targets(3 * POLLS_MAX, false).await;
+        assert!(waited < 4 * SLOW_POLL, "{waited:?}");
     }
 }

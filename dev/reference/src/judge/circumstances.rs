@@ -9,9 +9,6 @@ use crate::scenario::{FaultKind, Function, Target};
 use crate::span::Span;
 use std::collections::BTreeSet;
 
-/// The number of intervals after its recovery for which a target counts as just recovered.
-const RECOVERY_INTERVALS: f64 = 9.0;
-
 /// A set of circumstances.
 #[derive(Clone, Debug, Default)]
 pub(super) struct Circumstances(pub(super) BTreeSet<String>);
@@ -113,12 +110,6 @@ impl Circumstances {
         let is_info = series.any(|s| s.metric == metric && s.function == Function::Info);
         let faults = timeline.scenario.faults_of(&target.job);
         for fault in faults.filter(|fault| fault.at <= data.end) {
-            if let FaultKind::TargetDown { .. } = fault.kind {
-                let recovery = RECOVERY_INTERVALS * timeline.interval();
-                let recovered = Span::at(fault.span().end).widen(0.0, recovery);
-                self.note("target-recovered", recovered.overlaps(data));
-            }
-
             let ends_series = match fault.kind {
                 FaultKind::TargetDown { .. } => metric != "up",
                 FaultKind::LabelChange { .. } => is_info,
