@@ -34,7 +34,16 @@ pub struct Rejection {
     pub reason: String,
 }
 
-/// A database. It creates its tables on first use, and writing data twice has no visible effect.
+/// What a [`Store`] may do with its account.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub enum Access {
+    /// It only runs queries. They fail until a writer has created the tables.
+    ReadOnly,
+    /// It creates its tables on first use.
+    ReadWrite,
+}
+
+/// A database. Writing data twice has no visible effect.
 #[async_trait]
 pub trait Store: Writer {
     /// Lists a page of series in the order of their IDs, which may repeat.

@@ -4,7 +4,8 @@
 //! too. In a cluster, each table is a `Distributed` table, sharded by ID.
 
 use crate::backend::{
-    Error, Store, StoredSeries, WriteReport, Writer, end_bucket, id, json, nullable, step_micros,
+    Access, Error, Store, StoredSeries, WriteReport, Writer, end_bucket, id, json, nullable,
+    step_micros,
 };
 use crate::endpoint::Endpoint;
 use crate::search::{Candidates, Filter};
@@ -49,12 +50,13 @@ pub(crate) struct ClickHouse {
     servers: Vec<Url>,
     database: String,
     cluster: Option<String>,
+    access: Access,
     has_tables: AtomicBool,
 }
 
 impl ClickHouse {
     /// Parses `clickhouse://HOST[:PORT][/DATABASE][?cluster=NAME&server=HOST:PORT...]`.
-    pub(crate) fn new(endpoint: &Endpoint) -> Result<ClickHouse, Error> {
+    pub(crate) fn new(endpoint: &Endpoint, access: Access) -> Result<ClickHouse, Error> {
         let url = &endpoint.url;
         let (scheme, port) = if url.scheme().ends_with("https") {
             ("https", 8443)
@@ -100,6 +102,7 @@ impl ClickHouse {
             servers,
             database: database.into(),
             cluster,
+            access,
             has_tables: false.into(),
         })
     }
@@ -133,23 +136,28 @@ impl ClickHouse {
 
     /// Runs a statement, which may be followed by data.
     async fn execute(&self, body: Vec<u8>) -> Result<Vec<u8>, Error> {
-        if !self.has_tables.load(Ordering::Relaxed) {
+        let may_write = self.access == Access::ReadWrite;
+        if may_write && !self.has_tables.load(Ordering::Relaxed) {
             self.create_tables().await?;
         }
-        let request = self
+        let mut request = self
             .endpoint
             .post(&self.servers[0])
             .await?
             .body(body)
             .query(&[
                 ("database", &*self.database),
-                // Report success only after every shard has the data.
-                ("insert_distributed_sync", "1"),
-                ("output_format_json_quote_64bit_integers", "0"),
-                ("max_execution_time", "20"),
                 // Otherwise a late error is appended to a response that has the status 200.
                 ("wait_end_of_query", "1"),
             ]);
+        // An account with `readonly = 1` may change no setting.
+        if may_write {
+            request = request.query(&[
+                // Report success only after every shard has the data.
+                ("insert_distributed_sync", "1"),
+                ("max_execution_time", "20"),
+            ]);
+        }
         let response = self.fetch(request).await;
         // A server that failed may come back empty.
         self.has_tables.store(response.is_ok(), Ordering::Relaxed);
@@ -239,7 +247,7 @@ impl Store for ClickHouse {
         );
         let rows = self.select(&sql).await?.into_iter();
         rows.map(|(id, node, metric, labels, unit, kind)| {
-            StoredSeries::from_row(id, [node, metric, labels, unit, kind])
+            StoredSeries::from_row(integer(&id)?, [node, metric, labels, unit, kind])
         })
         .collect()
     }
@@ -293,7 +301,7 @@ impl Store for ClickHouse {
             .rev();
         rows.map(|(time, kind, node, message, data)| {
             Ok(JournalEvent {
-                time: Timestamp(time),
+                time: Timestamp(integer(&time)?),
                 kind,
                 node,
                 message,
@@ -302,6 +310,14 @@ impl Store for ClickHouse {
         })
         .collect()
     }
+}
+
+/// Decodes a 64-bit integer, which a server quotes or not depending on its settings.
+fn integer(value: &serde_json::Value) -> Result<i64, Error> {
+    Ok(match value.as_str() {
+        Some(digits) => serde_json::from_str(digits)?,
+        None => i64::deserialize(value)?,
+    })
 }
 
 /// Decodes a row of the query for buckets.

@@ -12,7 +12,7 @@ pub mod prometheus;
 mod search;
 mod split;
 
-pub use backend::{Error, Rejection, Store, StoredSeries, WriteReport, Writer};
+pub use backend::{Access, Error, Rejection, Store, StoredSeries, WriteReport, Writer};
 pub use command::Command;
 pub use endpoint::Endpoint;
 pub use otlp::Otlp;
@@ -25,10 +25,12 @@ use std::sync::Arc;
 /// # Errors
 ///
 /// Fails if the scheme is unknown or the URL is invalid for it.
-pub fn store(endpoint: Endpoint) -> Result<Arc<dyn Store>, Error> {
+pub fn store(endpoint: Endpoint, access: Access) -> Result<Arc<dyn Store>, Error> {
     Ok(match endpoint.url.scheme() {
-        "postgres" | "postgresql" => Arc::new(postgres::Postgres::new(endpoint)?),
-        "clickhouse" | "clickhouse+https" => Arc::new(clickhouse::ClickHouse::new(&endpoint)?),
+        "postgres" | "postgresql" => Arc::new(postgres::Postgres::new(endpoint, access)?),
+        "clickhouse" | "clickhouse+https" => {
+            Arc::new(clickhouse::ClickHouse::new(&endpoint, access)?)
+        }
         scheme => {
             return Err(Error::Invalid(format!(
                 "unknown store {scheme:?}; use postgres://, clickhouse:// or clickhouse+https://"

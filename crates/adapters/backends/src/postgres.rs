@@ -1,7 +1,8 @@
 //! The PostgreSQL store.
 
 use crate::backend::{
-    Error, Store, StoredSeries, WriteReport, Writer, end_bucket, id, json, nullable, step_micros,
+    Access, Error, Store, StoredSeries, WriteReport, Writer, end_bucket, id, json, nullable,
+    step_micros,
 };
 use crate::endpoint::Endpoint;
 use crate::search::Candidates;
@@ -24,10 +25,11 @@ const HUGE_SCALE: f64 = 4_294_967_296.0;
 pub(crate) struct Postgres {
     endpoint: Endpoint,
     config: Config,
+    access: Access,
 }
 
 impl Postgres {
-    pub(crate) fn new(endpoint: Endpoint) -> Result<Postgres, Error> {
+    pub(crate) fn new(endpoint: Endpoint, access: Access) -> Result<Postgres, Error> {
         // Certificates are always verified, so the two modes are the same.
         let url = endpoint
             .url
@@ -37,7 +39,11 @@ impl Postgres {
         config
             .application_name("peermon")
             .connect_timeout(CONNECT_TIMEOUT);
-        Ok(Postgres { endpoint, config })
+        Ok(Postgres {
+            endpoint,
+            config,
+            access,
+        })
     }
 
     /// Returns a client and the task that drives its connection.
@@ -61,7 +67,8 @@ impl Postgres {
 
         let setup = "SELECT to_regclass('peermon.samples') IS NULL,
                             set_config('statement_timeout', '20s', false)";
-        if client.query_one(setup, &[]).await?.try_get(0)? {
+        let lacks_tables: bool = client.query_one(setup, &[]).await?.try_get(0)?;
+        if lacks_tables && self.access == Access::ReadWrite {
             client.batch_execute(include_str!("postgres.sql")).await?;
         }
         Ok((client, task))

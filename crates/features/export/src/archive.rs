@@ -1,5 +1,7 @@
 //! Reads from the external store on behalf of any node, so that only some nodes need credentials.
 
+use crate::readers::Readers;
+use futures_util::future::BoxFuture;
 use peermon_api::archive::{ArchivedSeries, ReadArchive, ReadArchivedEvents};
 use peermon_api::select::check_selectors;
 use peermon_api::{Call, Error, JournalEvent};
@@ -20,6 +22,7 @@ pub(crate) struct Archive {
     cx: Context,
     store: watch::Sender<Option<Arc<dyn Store>>>,
     queries: Slots,
+    readers: Arc<Readers>,
 }
 
 impl Archive {
@@ -28,6 +31,7 @@ impl Archive {
             cx: cx.clone(),
             store: watch::Sender::default(),
             queries: Slots::new(QUERIES_MAX, QUERIES_PER_NODE_MAX),
+            readers: Arc::default(),
         };
         cx.router.peer_call(&archive, Archive::samples);
         cx.router.peer_call(&archive, Archive::events);
@@ -50,14 +54,15 @@ impl Archive {
         let mut memory = (self.cx.memory).for_request(&requester(from));
         memory.grow(query.selectors.iter().map(Selector::memory_bytes).sum())?;
 
-        let Some(store) = self.store() else {
-            return self.forward(from, &query).await;
+        let read = async {
+            let Some(store) = self.store() else {
+                return Ok(None);
+            };
+            let _slot = self.queries.acquire(&requester(from)).await;
+            let series = peermon_backends::read(&*store, &query).await;
+            series.map(Some).map_err(api_error)
         };
-        let _slot = self.queries.acquire(&requester(from)).await;
-        peermon_backends::read(&*store, &query)
-            .await
-            .map(Some)
-            .map_err(api_error)
+        self.read_anywhere(from, &query, Box::pin(read)).await
     }
 
     async fn events(
@@ -65,40 +70,59 @@ impl Archive {
         from: NodeId,
         query: ReadArchivedEvents,
     ) -> Result<Option<Vec<JournalEvent>>, Error> {
-        let Some(store) = self.store() else {
-            return self.forward(from, &query).await;
+        let read = async {
+            let Some(store) = self.store() else {
+                return Ok(None);
+            };
+            let _slot = self.queries.acquire(&requester(from)).await;
+            store.events(&query).await.map(Some).map_err(api_error)
         };
-        let _slot = self.queries.acquire(&requester(from)).await;
-        store.events(&query).await.map(Some).map_err(api_error)
+        self.read_anywhere(from, &query, Box::pin(read)).await
     }
 
     fn store(&self) -> Option<Arc<dyn Store>> {
         self.store.borrow().clone()
     }
 
-    /// Sends a query to a node that has a store. A query is forwarded at most once.
-    async fn forward<R: Call<Response: Default>>(
+    /// Answers a query through any node that has a store, and prefers this one, which runs `local`. A
+    /// query from another node is not forwarded again.
+    async fn read_anywhere<T, R>(
         &self,
         from: NodeId,
         query: &R,
-    ) -> Result<R::Response, Error> {
+        local: BoxFuture<'_, Result<Option<T>, Error>>,
+    ) -> Result<Option<T>, Error>
+    where
+        T: Send,
+        R: Call<Response = Option<T>> + Sync,
+    {
         let table = self.cx.host.table();
+        if from != table.me {
+            return local.await;
+        }
         let (live, down): (Vec<_>, Vec<_>) = table
             .nodes
             .iter()
             .filter(|node| node.record.extensions.contains_key(&Extension::ARCHIVE))
-            .filter(|node| from == table.me && node.record.id != from && !node.hidden)
+            .filter(|node| node.record.id != from && !node.hidden)
             .partition(|node| is_live(node));
 
-        let ranked = rendezvous::rank(&self.cx.host.name(), live.iter().map(|node| node.record.id));
-        match (ranked.first(), down.first()) {
-            (Some(peer), _) => self.cx.peer_call(*peer, query).await,
-            (None, Some(node)) => Err(Error::Unavailable(format!(
+        let mut ids = Vec::from_iter(self.store().map(|_| from));
+        let peers = live.iter().map(|node| node.record.id);
+        ids.extend(rendezvous::rank(&self.cx.host.name(), peers));
+        if let ([], [node, ..]) = (&ids[..], &down[..]) {
+            return Err(Error::Unavailable(format!(
                 "{}, which reads the external store, is not running",
                 node.record.name
-            ))),
-            (None, None) => Ok(R::Response::default()),
+            )));
         }
+
+        let mut local = Some(local);
+        let ask = |id| match local.take_if(|_| id == from) {
+            Some(read) => read,
+            None => Box::pin(self.cx.peer_call(id, query)),
+        };
+        self.readers.first_answer(ids, ask).await
     }
 }
 

@@ -2,7 +2,7 @@
 
 use peermon_api::select::check_selectors;
 use peermon_backends::prometheus::RemoteWrite;
-use peermon_backends::{Command, Endpoint, Otlp, Store, Writer};
+use peermon_backends::{Access, Command, Endpoint, Otlp, Store, Writer};
 use peermon_model::{Escaping, Selector};
 use peermon_options::OptionSpec;
 use peermon_options::syntax::{DAY, Syntax, Time};
@@ -113,8 +113,12 @@ impl Export {
             &options.command[..],
         ) {
             (Some(url), None, None, []) => {
-                let backend =
-                    peermon_backends::store(options.endpoint(url)?).map_err(|e| e.to_string())?;
+                let access = match options.read_only {
+                    true => Access::ReadOnly,
+                    false => Access::ReadWrite,
+                };
+                let backend = peermon_backends::store(options.endpoint(url)?, access);
+                let backend = backend.map_err(|error| error.to_string())?;
                 ("store", store.insert(backend).clone())
             }
             (None, Some(url), None, []) => (

@@ -7,6 +7,7 @@ mod archive;
 mod config;
 mod cursor;
 mod exporter;
+mod readers;
 mod remote_read;
 
 use archive::Archive;

@@ -7,11 +7,12 @@ use anyhow::{Result, ensure};
 use peermon_api::JournalEvent;
 use peermon_api::archive::{ArchivedBucket, LogPage, RawSeries, ReadArchive, ReadArchivedEvents};
 use peermon_api::history::HistorySource;
-use peermon_backends::{Endpoint, Store, read};
+use peermon_backends::{Access, Endpoint, Store, read};
 use peermon_model::{Kind, MatchOperator, Selector, SeriesKey, Timestamp, Unit, float};
 use peermon_testbed::{TestDir, require_program};
 use std::os::unix::process::CommandExt;
 use std::path::{Path, PathBuf};
+use std::sync::Arc;
 use std::time::Duration;
 
 pub(crate) const POSTGRES_URL: &str = "postgres://me:s3%40cret@127.0.0.1/postgres";
@@ -37,7 +38,14 @@ fn postgresql_passes_the_store_suite() -> Result<()> {
             .output()?;
         let expected = "NaN 1 -Infinity Infinity Infinity NaN NaN 1e+308 1e+308 -0\n";
         ensure!(output.stdout == expected.as_bytes(), "{output:?}");
-        Ok(())
+
+        let sql = "CREATE ROLE reader LOGIN PASSWORD 'r'; GRANT USAGE ON SCHEMA peermon TO reader;
+                   GRANT SELECT ON ALL TABLES IN SCHEMA peermon TO reader";
+        let output = command(Path::new("psql"), directory.path(), "-XAt -c")
+            .args([sql, POSTGRES_URL])
+            .output()?;
+        ensure!(output.status.success(), "{output:?}");
+        check_reader("postgres://reader:r@127.0.0.1/postgres")
     })
 }
 
@@ -82,7 +90,7 @@ fn two_clickhouse_shards_pass_the_store_suite() -> Result<()> {
             )?;
             ensure!(count.trim() != "0", "the shard on port {port} is empty");
         }
-        Ok(())
+        check_reader("clickhouse://reader@127.0.0.1/metrics")
     })
 }
 
@@ -103,12 +111,16 @@ pub(crate) fn clickhouse(program: &Path, directory: &TestDir, index: u16) -> Res
            <mark_cache_size>10000000</mark_cache_size>
            <logger><level>fatal</level><console>1</console></logger>
            <remote_servers><pair>{shards}</pair></remote_servers>
-           <profiles><default><poll_interval>1</poll_interval></default></profiles>
+           <profiles><default><poll_interval>1</poll_interval></default>
+             <reading><readonly>1</readonly></reading></profiles>
            <quotas><default/></quotas>
            <users><default>
              <profile>default</profile><quota>default</quota><password/>
              <networks><ip>127.0.0.1</ip></networks>
-           </default></users>
+           </default><reader>
+             <profile>reading</profile><quota>default</quota><password/>
+             <networks><ip>127.0.0.1</ip></networks>
+           </reader></users>
          </yandex>"
     );
 
@@ -118,8 +130,37 @@ pub(crate) fn clickhouse(program: &Path, directory: &TestDir, index: u16) -> Res
     Server::start(command(program, &home, "--config-file=config.xml"), http)
 }
 
+fn open_store(url: &str, access: Access) -> Result<Arc<dyn Store>> {
+    Ok(peermon_backends::store(
+        Endpoint::new(url.parse()?, None),
+        access,
+    )?)
+}
+
+/// Reads what [`check_store`] has written, through an account that may do nothing else.
+fn check_reader(url: &str) -> Result<()> {
+    let store = open_store(url, Access::ReadOnly)?;
+    let events = ReadArchivedEvents {
+        kind: String::new(),
+        nodes: Vec::new(),
+        from: at(0),
+        to: peermon_runtime::now(),
+        limit: 1,
+    };
+    block_on(async {
+        ensure!(
+            !read(&*store, &query(Selector::named("special")))
+                .await?
+                .is_empty()
+        );
+        ensure!(store.events(&events).await?.len() == 1);
+        ensure!(store.write(&page()).await.is_err(), "the account can write");
+        Ok(())
+    })
+}
+
 fn check_store(directory: &TestDir, url: &str, server: &mut Server) -> Result<()> {
-    let open = || anyhow::Ok(peermon_backends::store(Endpoint::new(url.parse()?, None))?);
+    let open = || open_store(url, Access::ReadWrite);
     until("the first write", || {
         block_on(async { Ok(open()?.write(&page()).await.map(drop)?) })
     })?;
