@@ -62,9 +62,9 @@ use peermon_api::HealthResponse;
 use peermon_gossip::{ClusterTime, Engine};
 use peermon_health::ProbeSchedule;
 use peermon_model::{
-    AllowList, CustomVital, Extension, Facts, Incarnation, Instant, NodeId, NodeName, Notice,
-    PeerFault, ProbeResult, Record, Resources, Samples, Sequence, Snapshot, Vitals, ZoneName,
-    limits,
+    AllowList, CustomVital, Extension, Facts, Incarnation, Instant, NodeEntry, NodeId, NodeName,
+    Notice, PeerFault, ProbeResult, Record, Resources, Samples, Sequence, Snapshot, Vitals,
+    ZoneName, limits,
 };
 use peermon_trust::{ClusterKey, Keyring, NodeKey};
 use record::RecordSpec;
@@ -140,6 +140,7 @@ pub struct Node {
     self_probes: ProbeSchedule,
     http: probes::HttpSchedule,
     exporter: zone::ZoneExporter,
+    absent: Arc<[NodeEntry]>,
 }
 
 impl Node {
@@ -201,6 +202,7 @@ impl Node {
             self_probes: ProbeSchedule::default(),
             http: probes::HttpSchedule::new(now),
             exporter: zone::ZoneExporter::default(),
+            absent: Arc::default(),
         }
     }
 
@@ -233,9 +235,14 @@ impl Node {
         self.handle_row(now, &row);
     }
 
+    /// Takes the members that only the roster still lists, which the totals of the zone count as down.
+    pub fn handle_roster(&mut self, roster: &Roster) {
+        self.absent = roster.absent();
+    }
+
     /// Publishes a row that is already quantised.
     pub fn handle_row(&mut self, now: Instant, row: &Vitals) {
-        self.exporter.update(&mut self.engine, now);
+        self.exporter.update(&mut self.engine, &self.absent, now);
         self.engine.publish(now, row);
     }
 

@@ -41,6 +41,8 @@ pub struct Roster {
     members: BTreeMap<NodeId, Member>,
     /// The generation of the last snapshot that `members` was updated from, and its time.
     observed: Option<(u64, Instant)>,
+    /// What was added to the last snapshot.
+    absent: Arc<[NodeEntry]>,
     grace_end: Instant,
     next_save: Instant,
     /// The [`Roster::digest`] of what was last saved, or `None` if that failed.
@@ -97,6 +99,7 @@ impl Roster {
             names: Names::default(),
             members,
             observed: None,
+            absent: Arc::default(),
             grace_end: now + BOOT_GRACE,
             next_save: now,
             saved: None,
@@ -162,6 +165,13 @@ impl Roster {
                 entry.hidden = false;
             }
         }
+        let absent = added.iter().filter_map(|id| snapshot.node(id));
+        self.absent = absent.cloned().collect();
+    }
+
+    /// Returns the members that gossip lacked in the last snapshot.
+    pub(crate) fn absent(&self) -> Arc<[NodeEntry]> {
+        Arc::clone(&self.absent)
     }
 
     /// Returns the encoded roster if it should be stored now.
@@ -494,6 +504,26 @@ mod tests {
         let mut roster = Roster::decode(START, &roster.encode(START)).expect("it round-trips");
         roster.handle_members(&recorded(&[&local]));
         assert_eq!(list(&mut roster, &local, 60), "a alive");
+    }
+
+    #[test]
+    fn zone_totals_count_a_member_that_gossip_has_lost() {
+        let mut roster = after_power_cut(&node(2, "b"));
+        let mut local = node(1, "a");
+        list(&mut roster, &local, 9_000_000);
+        local.handle_roster(&roster);
+
+        let totals = |node: &Node| {
+            let snapshot = node.snapshot(START);
+            let members = crate::zone::members(&snapshot, &node.absent, &node.record().zone);
+            let summary = peermon_model::ZoneSummary::from_nodes(&members);
+            (summary.up, summary.down)
+        };
+        assert_eq!(totals(&local), (1, 1));
+
+        introduce(&mut local, &node(2, "b"));
+        let (up, down) = totals(&local);
+        assert_eq!(up + down, 2, "a member that returns counts once");
     }
 
     #[test]

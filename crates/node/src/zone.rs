@@ -2,7 +2,7 @@
 //! nodes.
 
 use peermon_gossip::Engine;
-use peermon_model::{Instant, NodeEntry, NodeId, ZoneSummary};
+use peermon_model::{Instant, NodeEntry, NodeId, Snapshot, ZoneName, ZoneSummary};
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
@@ -36,8 +36,9 @@ pub(crate) struct ZoneExporter {
 }
 
 impl ZoneExporter {
-    /// Updates the zone summary and exports. Called before each row is published.
-    pub(crate) fn update(&mut self, engine: &mut Engine, now: Instant) {
+    /// Updates the zone summary and exports. Called before each row is published. `absent` has
+    /// the members that gossip has lost.
+    pub(crate) fn update(&mut self, engine: &mut Engine, absent: &[NodeEntry], now: Instant) {
         let partial = engine.is_relay() && engine.is_partial();
         if !partial {
             *self = ZoneExporter::default();
@@ -55,12 +56,7 @@ impl ZoneExporter {
         }
 
         let snapshot = engine.snapshot(now);
-        let zone = engine.record().zone.clone();
-        let members: Vec<&NodeEntry> = snapshot
-            .nodes
-            .iter()
-            .filter(|node| node.record.zone == zone && !node.record.listen_only)
-            .collect();
+        let members = members(&snapshot, absent, &engine.record().zone);
         if engine.wants_summary() {
             engine.set_summary(ZoneSummary::from_nodes(&members));
         }
@@ -96,6 +92,20 @@ impl ZoneExporter {
             engine.set_exports(now, Some(&select_exports(&self.scores, &exported)));
         }
     }
+}
+
+/// Returns the members of a zone: those in gossip's table, and the `absent` ones that are not.
+pub(crate) fn members<'a>(
+    table: &'a Snapshot,
+    absent: &'a [NodeEntry],
+    zone: &ZoneName,
+) -> Vec<&'a NodeEntry> {
+    let absent = absent
+        .iter()
+        .filter(|node| table.node(&node.record.id).is_none());
+    let all = table.nodes.iter().chain(absent);
+    all.filter(|node| node.record.zone == *zone && !node.record.listen_only)
+        .collect()
 }
 
 impl CapacityScore {

@@ -375,6 +375,7 @@ impl EventLoop {
             }
             let pushed = feed::pushed_vitals(&self.shared, config);
             samples.list.extend(pushed);
+            self.node.handle_roster(self.publisher.roster());
             self.node.handle_samples(now, samples);
             samples.list.truncate(collected);
             self.publisher.schedule_after_row(now);

@@ -8,7 +8,7 @@ use peermon_model::facts::FactKind;
 use peermon_model::{
     ClaimEntry, Instant, MemberState, NodeEntry, Notice, Snapshot, Value, ZoneEntry, ZoneSummary,
 };
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 /// Returns the nodes that match the `state` and `all` fields of `query`, sorted by name and ID.
 ///
@@ -107,7 +107,33 @@ pub fn zones(snapshot: &Snapshot, now: Instant) -> Vec<ZoneView> {
             cpu_busy: s.cpu_busy,
         }),
     };
-    snapshot.zones.iter().map(view).collect()
+    let lost = lost_zones(snapshot);
+    let mut views = Vec::from_iter(snapshot.zones.iter().chain(&lost).map(view));
+    views.sort_by(|a, b| (!a.this, &a.name).cmp(&(!b.this, &b.name)));
+    views
+}
+
+/// Returns the zones that gossip has dropped, but whose members are still listed.
+fn lost_zones(snapshot: &Snapshot) -> Vec<ZoneEntry> {
+    let known = BTreeSet::from_iter(snapshot.zones.iter().map(|zone| &zone.name));
+    let mut lost = BTreeMap::<_, Vec<_>>::new();
+    for node in snapshot.nodes.iter().filter(|node| !node.state.is_live()) {
+        if !node.hidden && !node.record.listen_only && !known.contains(&node.record.zone) {
+            lost.entry(&node.record.zone).or_default().push(node);
+        }
+    }
+
+    let entries = lost.into_iter().map(|(name, members)| ZoneEntry {
+        name: name.clone(),
+        is_local: false,
+        stale: true,
+        age: None,
+        period: members[0].period,
+        partial: false,
+        relays: Vec::new(),
+        summary: Some(ZoneSummary::from_nodes(&members)),
+    });
+    entries.collect()
 }
 
 /// Returns a zone's totals. Summaries are gossiped only when there are several zones, so the local
@@ -303,6 +329,21 @@ mod tests {
     };
     use std::sync::Arc;
     use std::time::Duration;
+
+    #[test]
+    fn zone_that_gossip_has_dropped_keeps_its_totals() {
+        let mut snapshot = Snapshot::empty(NodeId([0; 32]));
+        snapshot.nodes = vec![
+            entry("a", 1, MemberState::Down),
+            entry("b", 2, MemberState::Left),
+        ];
+        let zones = zones(&snapshot, snapshot.taken);
+        let totals = zones[0].totals.as_ref().expect("totals");
+        assert_eq!(
+            (zones.len(), zones[0].stale, totals.up, totals.down),
+            (1, true, 0, 2)
+        );
+    }
 
     fn entry(name: &str, first_byte: u8, state: MemberState) -> NodeEntry {
         let mut facts = Facts::default();

@@ -102,7 +102,7 @@ impl NodeEntry {
 pub struct ZoneSummary {
     /// Number of nodes that are up.
     pub up: u32,
-    /// Number of nodes that are down or were shut down, but are still in the table.
+    /// Number of nodes that are down or were shut down, and have not been forgotten.
     pub down: u32,
     /// Number of logical CPUs.
     pub threads: u32,
