@@ -40,6 +40,25 @@ const CLUSTER_INTERVAL: Duration = Duration::from_secs(5);
 const RECORD_INTERVAL: Duration = Duration::from_secs(15);
 /// Time for a starting node to learn the table, before which counts would be too low.
 const WARM_UP: Duration = Duration::from_secs(10);
+
+impl CompiledRule {
+    /// See [`ActiveRule::interval`].
+    pub(crate) fn interval(&self) -> Duration {
+        let default = match self.rule().record {
+            Some(_) => RECORD_INTERVAL,
+            None => CLUSTER_INTERVAL.max(self.data_pause()),
+        };
+        self.rule().interval.map_or(default, crate::Seconds::get)
+    }
+
+    /// Returns the least time between evaluations that new samples cause.
+    pub(crate) fn data_pause(&self) -> Duration {
+        match self.window() {
+            window if window < LONG_WINDOW => Duration::ZERO,
+            window => (window / EVALUATIONS_PER_WINDOW).min(IDLE_INTERVAL_MAX),
+        }
+    }
+}
 /// The memory and the samples of one evaluation, which runs on the caller's thread.
 const EVALUATION_BYTES_MAX: usize = 32 << 20;
 const EVALUATION_SAMPLES_MAX: usize = 20_000_000;
@@ -171,12 +190,7 @@ impl ActiveRule {
 
     /// Returns the time between evaluations of a recording rule or a rule that spans nodes.
     pub fn interval(&self) -> Duration {
-        let rule = self.rule.rule();
-        let default = match rule.record {
-            Some(_) => RECORD_INTERVAL,
-            None => CLUSTER_INTERVAL.max(self.data_pause()),
-        };
-        rule.interval.map_or(default, crate::Seconds::get)
+        self.rule.interval()
     }
 
     /// Returns the name under which the alerts are saved. No rule has a `/` in its name.
@@ -348,14 +362,6 @@ impl ActiveRule {
         self.rule.scope() == Scope::Cluster || !self.rule.is_per_instance()
     }
 
-    /// Returns the least time between evaluations that new samples cause.
-    fn data_pause(&self) -> Duration {
-        match self.rule.window() {
-            window if window < LONG_WINDOW => Duration::ZERO,
-            window => (window / EVALUATIONS_PER_WINDOW).min(IDLE_INTERVAL_MAX),
-        }
-    }
-
     /// Evaluates the rule over its own samples or the table.
     fn evaluate(&mut self, round: &Round<'_>, outputs: &mut Vec<Output>) -> Vec<Arc<Alert>> {
         let Moment { now, wall, .. } = *round.moment;
@@ -378,7 +384,7 @@ impl ActiveRule {
             (self.rule.window() / 60).clamp(IDLE_INTERVAL_MIN, IDLE_INTERVAL_MAX)
         };
         self.schedule.has_new_data = false;
-        self.schedule.earliest = now + pause.max(self.data_pause());
+        self.schedule.earliest = now + pause.max(self.rule.data_pause());
         self.schedule.due = now + pause.max(idle);
         let is_incomplete = self.has_overflowed(now);
         match result {

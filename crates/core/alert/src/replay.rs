@@ -3,7 +3,7 @@
 use crate::members::MemberSeries;
 use crate::moment::Moment;
 use crate::observation::{Element, Observation, Outcome};
-use crate::rule::CompiledRule;
+use crate::rule::{CompiledRule, Scope};
 use crate::tracker::{Setting, Tracker};
 use peermon_api::Alert;
 use peermon_api::query::ResultSeries;
@@ -40,27 +40,14 @@ pub struct Ranges {
     pub subject: Option<Vec<ResultSeries>>,
 }
 
-/// Replays a rule over the results of range queries whose steps are `times`. The labels of nodes
-/// come from `table`. It stops after more than [`EPISODES_MAX`] episodes.
-pub fn over_ranges(
-    rule: &CompiledRule,
-    table: &Snapshot,
-    [when, clear]: [&Ranges; 2],
-    times: impl Iterator<Item = Timestamp>,
-) -> Vec<AlertEpisode> {
-    let mut replay = Replay::default();
-    let [when, clear] = [when, clear].map(Cursor::new);
-    for time in times {
-        let observation = Observation {
-            when: when.at(time),
-            clear: clear.at(time),
-            ..Observation::default()
-        };
-        if !replay.apply(rule, table, time, &observation) {
-            break;
-        }
-    }
-    replay.episodes
+/// Returns the shortest time between the evaluations of an alerting rule, in whole seconds. A rule
+/// about a node's own series follows their samples, of which history has at most one per second.
+pub fn interval(rule: &CompiledRule) -> Duration {
+    let interval = match rule.scope() {
+        Scope::Cluster => rule.interval(),
+        Scope::Local | Scope::Members => rule.data_pause(),
+    };
+    Duration::from_secs(interval.as_secs().max(1))
 }
 
 /// Replays a rule over a storage at each of `times`.
@@ -174,8 +161,9 @@ impl<'a> Cursor<'a> {
     }
 }
 
-#[derive(Default)]
-struct Replay {
+/// A replay in progress. It stops after more than [`EPISODES_MAX`] episodes.
+#[derive(Debug, Default)]
+pub struct Replay {
     tracker: Tracker,
     episodes: Vec<AlertEpisode>,
     /// The position of each episode that has not ended, by the ID of its alert.
@@ -183,6 +171,36 @@ struct Replay {
 }
 
 impl Replay {
+    /// Continues over the results of range queries whose steps are `times`. The labels of nodes come
+    /// from `table`. Returns whether there is room for more episodes.
+    pub fn advance(
+        &mut self,
+        rule: &CompiledRule,
+        table: &Snapshot,
+        [when, clear]: [&Ranges; 2],
+        mut times: impl Iterator<Item = Timestamp>,
+    ) -> bool {
+        let [when, clear] = [when, clear].map(Cursor::new);
+        times.all(|time| {
+            let observation = Observation {
+                when: when.at(time),
+                clear: clear.at(time),
+                ..Observation::default()
+            };
+            self.apply(rule, table, time, &observation)
+        })
+    }
+
+    /// Returns whether an alert is pending or firing. If not, only a result of `when` can change that.
+    pub fn is_active(&self) -> bool {
+        self.tracker.is_active()
+    }
+
+    /// Returns the episodes, in the order in which they began.
+    pub fn into_episodes(self) -> Vec<AlertEpisode> {
+        self.episodes
+    }
+
     /// Evaluates the rule, and returns whether there is room for more episodes.
     fn evaluate(
         &mut self,

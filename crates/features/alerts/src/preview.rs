@@ -2,20 +2,25 @@
 
 use crate::api::{AlertEpisode, AlertPreview, PreviewAlertRule, Seconds};
 use crate::{settings, validate};
-use peermon_alert::replay::{self, EPISODES_MAX, Ranges};
+use peermon_alert::replay::{self, EPISODES_MAX, Ranges, Replay};
 use peermon_alert::{AlertAction, AlertRule, CompiledRule, Condition, Scope};
 use peermon_api::history::StoredEventsQuery;
 use peermon_api::query::{Evaluate, ResultSeries};
 use peermon_api::{Caller, Error};
 use peermon_model::{MemberState, Timestamp, units};
 use peermon_promql::Query;
-use peermon_runtime::{Context, NodeSelector, Reservation, Slots, blocking, now};
+use peermon_runtime::{Context, NodeSelector, Reservation, Slot, Slots, blocking, now};
 use std::ops::Range;
 use std::sync::Arc;
 use std::time::Duration;
+use tokio::time::Instant;
 
 const DEFAULT_PERIOD: Duration = Duration::from_hours(6);
-/// The steps of a replay are this divided by the number of nodes, within the next two limits.
+/// The evaluations of a replay: every second of two days, or every 5 s of eleven.
+const EVALUATIONS_MAX: u64 = 200_000;
+/// A replay that would take longer continues with longer steps.
+const TIME_MAX: Duration = Duration::from_secs(40);
+/// The steps of one query are this divided by the number of nodes, within the next two limits.
 const POINTS_PER_METRIC: usize = 200_000;
 const STEPS_MIN: usize = 100;
 const STEPS_MAX: usize = 3_600;
@@ -26,9 +31,6 @@ const REPLAYS_MAX: usize = 3;
 const REPLAYS_PER_CALLER_MAX: usize = 1;
 /// The memory of a replay's alerts.
 const REPLAY_BYTES: usize = 8 << 20;
-
-/// A replay that is ready to run on another thread.
-type Job = Box<dyn FnOnce() -> Result<Vec<AlertEpisode>, peermon_promql::Error> + Send>;
 
 pub(crate) fn register(cx: &Context) {
     let slots = Slots::new(REPLAYS_MAX, REPLAYS_PER_CALLER_MAX);
@@ -52,17 +54,16 @@ async fn preview(
         cx: &cx,
         caller: &caller,
         nodes: request.nodes,
+        slot: Arc::new(slot),
         memory,
+        has_samples: false,
         warnings: Vec::new(),
     };
-    let job = match rule.scope() {
-        Scope::Local | Scope::Cluster => reader.series_job(rule, range).await?,
-        Scope::Members => reader.membership_job(rule, range).await?,
+    let mut episodes = match rule.scope() {
+        Scope::Local | Scope::Cluster => reader.replay_series(rule, range).await?,
+        Scope::Members => reader.replay_membership(rule, range).await?,
     };
     let mut warnings = reader.warnings;
-    let memory = reader.memory;
-    let (episodes, ..) = blocking(move || (job(), slot, memory)).await?;
-    let mut episodes = episodes.map_err(|error| Error::Conflict(error.to_string()))?;
 
     if episodes.len() > EPISODES_MAX {
         episodes.truncate(EPISODES_MAX);
@@ -105,80 +106,173 @@ fn compile(cx: &Context, request: &PreviewAlertRule) -> Result<CompiledRule, Err
     validate::rule(cx, name, &rule, &mut Vec::new()).map_err(Error::BadRequest)
 }
 
+/// Divides the period of a replay into range queries.
+struct Schedule {
+    /// The last time that was evaluated, or one just before the period.
+    after: Timestamp,
+    end: Timestamp,
+    step: Duration,
+    steps_per_part: u32,
+}
+
+/// The times of one range query.
+#[derive(Clone, Copy)]
+struct Part {
+    start: Timestamp,
+    step: Duration,
+    steps: u32,
+}
+
+impl Schedule {
+    fn new(range: &Range<Timestamp>, interval: Duration, nodes: usize) -> Schedule {
+        let seconds = range.end.since(range.start).as_secs();
+        let step = interval.max(Duration::from_secs(seconds.div_ceil(EVALUATIONS_MAX)));
+        Schedule {
+            after: range.start - step,
+            end: range.end,
+            step,
+            steps_per_part: (POINTS_PER_METRIC / nodes.max(1)).clamp(STEPS_MIN, STEPS_MAX) as u32,
+        }
+    }
+
+    fn next_part(&mut self) -> Option<Part> {
+        // With steps at multiples of their length, a repeated replay finds the same episodes.
+        let step = self.step.as_micros() as i64;
+        let start = Timestamp(self.after.0 - self.after.0.rem_euclid(step) + step);
+        if start > self.end {
+            return None;
+        }
+        let steps = ((self.end.0 - start.0) / step + 1).min(self.steps_per_part.into()) as u32;
+        self.after = start + self.step * (steps - 1);
+        Some(Part {
+            start,
+            step: self.step,
+            steps,
+        })
+    }
+
+    /// Lengthens the step if the remaining parts, each as slow as the last, would exceed `time_left`.
+    fn keep_pace(&mut self, last_part: Duration, time_left: Duration) {
+        let affordable = time_left.div_duration_f64(last_part).max(1.0);
+        let remaining = self.end.since(self.after).as_secs_f64();
+        let seconds = remaining / (affordable * f64::from(self.steps_per_part));
+        self.step = self.step.max(Duration::from_secs(seconds.ceil() as u64));
+    }
+}
+
+impl Part {
+    fn times(self) -> impl Iterator<Item = Timestamp> {
+        (0..self.steps).map(move |index| self.start + self.step * index)
+    }
+}
+
 /// Reads the history for one replay.
 struct Reader<'a> {
     cx: &'a Context,
     caller: &'a Caller,
     nodes: Option<String>,
+    slot: Arc<Slot>,
     memory: Reservation,
+    /// Whether history may have samples of the rule's metrics.
+    has_samples: bool,
     warnings: Vec<String>,
 }
 
 impl Reader<'_> {
-    async fn series_job(
+    /// Evaluates the rule at its own interval, with one range query for each part of the period.
+    async fn replay_series(
         &mut self,
         rule: CompiledRule,
         range: Range<Timestamp>,
-    ) -> Result<Job, Error> {
+    ) -> Result<Vec<AlertEpisode>, Error> {
         let table = self.cx.host.table();
         let nodes = self.nodes.as_deref();
         let nodes = nodes
             .map_or(Ok(NodeSelector::all()), str::parse)?
             .names(&table);
-        let steps = (POINTS_PER_METRIC / nodes.len().max(1)).clamp(STEPS_MIN, STEPS_MAX);
-        let seconds = range
-            .end
-            .since(range.start)
-            .as_secs()
-            .div_ceil(steps as u64);
-        let step = Duration::from_secs(seconds.max(1));
-        // With steps at multiples of their length, a repeated replay finds the same episodes.
-        let start = Timestamp(range.start.0 - range.start.0.rem_euclid(step.as_micros() as i64));
-        let request = Evaluate {
-            from: Some(start),
-            to: Some(range.end),
-            step: Some(step.as_secs_f64()),
-            nodes: self.nodes.clone(),
-            ..Evaluate::default()
-        };
+        let interval = replay::interval(&rule);
+        let mut schedule = Schedule::new(&range, interval, nodes.len());
 
-        let when = self.ranges(rule.when(), &request).await?;
-        let clear = match rule.clear().filter(|_| !when.holds.is_empty()) {
-            Some(clear) => self.ranges(clear, &request).await?,
-            None => Ranges::default(),
-        };
+        let rule = Arc::new(rule);
+        let started = Instant::now();
+        let mut replay = Replay::default();
+        let mut has_room = true;
+        while has_room && let Some(part) = schedule.next_part() {
+            let part_started = Instant::now();
+            if let Some([when, clear]) = self.read_part(&rule, part, replay.is_active()).await? {
+                let (rule, table) = (Arc::clone(&rule), Arc::clone(&table));
+                let advance = self.run(move || {
+                    let has_room = replay.advance(&rule, &table, [&when, &clear], part.times());
+                    (replay, has_room)
+                });
+                (replay, has_room) = advance.await?;
+            }
+            self.memory.resize(REPLAY_BYTES)?;
+            schedule.keep_pace(
+                part_started.elapsed(),
+                TIME_MAX.saturating_sub(started.elapsed()),
+            );
+        }
+
         if let Ok(written) = Query::parse(&rule.rule().when) {
             let selectors = written.selectors().into_iter();
             let ignored = |selector| validate::describe_ignored(self.cx, rule.name(), selector);
             self.warnings.extend(selectors.filter_map(ignored));
         }
-        if when.holds.is_empty() && when.subject.as_ref().is_some_and(Vec::is_empty) {
+        if !self.has_samples {
             self.warn("history has no samples of the rule's metrics in this period".into());
         }
-        if step
-            > rule
-                .rule()
-                .hold
-                .get()
-                .max(rule.window())
-                .max(Duration::from_secs(1))
-        {
+        if schedule.step > interval {
+            let [step, interval] =
+                [schedule.step, interval].map(|t| units::seconds(t.as_secs_f64()));
             self.warn(format!(
-                "the rule was evaluated every {}, so the replay can miss alerts; a shorter period \
-                 or fewer nodes give finer results",
-                units::seconds(step.as_secs_f64())
+                "the rule runs every {interval}, but was replayed in steps of up to {step}, so the \
+                 replay can miss alerts and recoveries that are shorter than that; a shorter \
+                 period or fewer nodes give exact results"
             ));
         }
-
-        let times = (0..).map(move |index| start + step * index);
-        let times = times.take_while(move |time| *time <= range.end);
-        Ok(Box::new(move || {
-            Ok(replay::over_ranges(&rule, &table, [&when, &clear], times))
-        }))
+        Ok(replay.into_episodes())
     }
 
-    async fn ranges(&mut self, condition: &Condition, request: &Evaluate) -> Result<Ranges, Error> {
-        let holds = self.evaluate(&condition.query, request).await?;
+    /// Returns the results of `when` and `clear`, or `None` if they can change no alert.
+    async fn read_part(
+        &mut self,
+        rule: &CompiledRule,
+        part: Part,
+        is_active: bool,
+    ) -> Result<Option<[Ranges; 2]>, Error> {
+        let request = Evaluate {
+            from: Some(part.start),
+            to: part.times().last(),
+            step: Some(part.step.as_secs_f64()),
+            nodes: self.nodes.clone(),
+            ..Evaluate::default()
+        };
+        let holds = self.evaluate(&rule.when().query, &request).await?;
+        let is_quiet = holds.is_empty() && !is_active;
+        if is_quiet && self.has_samples {
+            return Ok(None);
+        }
+
+        let when = self.with_subject(holds, rule.when(), &request).await?;
+        self.has_samples |= !is_quiet || !when.subject.as_ref().is_some_and(Vec::is_empty);
+        if is_quiet {
+            return Ok(None);
+        }
+        let mut clear = Ranges::default();
+        if let Some(condition) = rule.clear() {
+            let holds = self.evaluate(&condition.query, &request).await?;
+            clear = self.with_subject(holds, condition, &request).await?;
+        }
+        Ok(Some([when, clear]))
+    }
+
+    async fn with_subject(
+        &mut self,
+        holds: Vec<ResultSeries>,
+        condition: &Condition,
+        request: &Evaluate,
+    ) -> Result<Ranges, Error> {
         let mut subject = None;
         if let Some(query) = &condition.subject {
             match self.evaluate(query, request).await {
@@ -217,11 +311,11 @@ impl Reader<'_> {
         Ok(evaluation.series)
     }
 
-    async fn membership_job(
+    async fn replay_membership(
         &mut self,
         rule: CompiledRule,
         range: Range<Timestamp>,
-    ) -> Result<Job, Error> {
+    ) -> Result<Vec<AlertEpisode>, Error> {
         let query = StoredEventsQuery {
             kind: "member.".into(),
             from: Some(range.start),
@@ -256,14 +350,62 @@ impl Reader<'_> {
             let names = nodes.parse::<NodeSelector>()?.names(&table);
             (table.nodes).retain(|node| names.contains(node.record.name.as_str()));
         }
-        Ok(Box::new(move || {
-            replay::over_membership(&rule, &table, &changes, &range)
-        }))
+        let episodes = self.run(move || replay::over_membership(&rule, &table, &changes, &range));
+        episodes
+            .await?
+            .map_err(|error| Error::Conflict(error.to_string()))
+    }
+
+    /// Runs `work` on another thread, where it keeps the slot even if the request is cancelled.
+    async fn run<T: Send + 'static>(
+        &self,
+        work: impl FnOnce() -> T + Send + 'static,
+    ) -> Result<T, Error> {
+        let slot = Arc::clone(&self.slot);
+        let (result, _) = blocking(move || (work(), slot)).await?;
+        Ok(result)
     }
 
     fn warn(&mut self, warning: String) {
         if !self.warnings.contains(&warning) {
             self.warnings.push(warning);
         }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    const SECOND: Duration = Duration::from_secs(1);
+
+    /// Returns the times of a replay of one day, in which each query takes `cost`.
+    fn times(interval: Duration, cost: Duration) -> Vec<Timestamp> {
+        let start = Timestamp(0) + Duration::from_hours(1);
+        let mut schedule = Schedule::new(&(start..start + Duration::from_hours(24)), interval, 10);
+        let mut times = Vec::new();
+        let mut time_left = TIME_MAX;
+        while let Some(part) = schedule.next_part() {
+            times.extend(part.times());
+            time_left = time_left.saturating_sub(cost);
+            schedule.keep_pace(cost, time_left);
+        }
+        times
+    }
+
+    #[test]
+    fn long_replay_has_every_evaluation_once() {
+        for seconds in [1, 5, 60] {
+            let times = times(SECOND * seconds, SECOND);
+            assert_eq!(times.len() as u32, 86_400 / seconds + 1);
+            assert!(times.is_sorted_by(|a, b| b.since(*a) == SECOND * seconds));
+        }
+    }
+
+    #[test]
+    fn slow_replay_takes_longer_steps_and_still_reaches_the_end() {
+        let times = times(SECOND, TIME_MAX / 4);
+        assert!(times.len() <= 4 * STEPS_MAX && times.is_sorted_by(|a, b| a < b));
+        assert!(times[times.len() - 1].as_seconds() > 25.0 * 3600.0 - 10.0);
     }
 }
