@@ -70,6 +70,7 @@ export interface Responses {
       error?: string | null;
       name: string;
       source: string;
+      unmatched?: string | null;
     })[];
     "alerts/silences": (Silence & {
       active: boolean;

@@ -85,6 +85,13 @@ impl Query {
         selections.map(|selection| &selection.selector).collect()
     }
 
+    /// Returns the selectors because of which the query never has a result, if those that `is_empty`
+    /// accepts match no series. The list is empty if the query can still have one, as `absent(a)`,
+    /// `b or a` and `b unless a` can without `a`.
+    pub fn empty_because(&self, is_empty: &dyn Fn(&Selector) -> bool) -> Vec<&Selector> {
+        empty_because(&self.expr, is_empty)
+    }
+
     /// Returns a query in which `replace` has changed each selector. Its text is plain PromQL.
     #[must_use]
     pub fn map_selectors(&self, mut replace: impl FnMut(&Selector) -> Selector) -> Query {
@@ -198,6 +205,32 @@ impl Query {
             expr.to_mut().pin(grid);
         }
         expr
+    }
+}
+
+fn empty_because<'a>(expr: &'a Expr, is_empty: &dyn Fn(&Selector) -> bool) -> Vec<&'a Selector> {
+    match expr {
+        Expr::Instant(selection) | Expr::Range(selection, _) => {
+            Vec::from_iter(Some(&selection.selector).filter(|selector| is_empty(selector)))
+        }
+        Expr::Binary(binary) if binary.operator == Operator::Or => {
+            let sides = [&binary.left, &binary.right].map(|side| empty_because(side, is_empty));
+            if sides.iter().any(Vec::is_empty) {
+                return Vec::new();
+            }
+            sides.concat()
+        }
+        Expr::Binary(binary) if binary.operator == Operator::Unless => {
+            empty_because(&binary.left, is_empty)
+        }
+        Expr::Call(function, _)
+            if matches!(function.name, "absent" | "absent_over_time" | "scalar") =>
+        {
+            Vec::new()
+        }
+        _ => (expr.children().into_iter())
+            .flat_map(|child| empty_because(child, is_empty))
+            .collect(),
     }
 }
 

@@ -362,7 +362,12 @@ fn incomplete_input_resolves_nothing() {
 fn lasting_problem_is_one_alert_unless_it_has_its_own_rule() {
     let mut node = Node::new(default_rules());
     let publish = |node: &mut Node, value| {
-        for component in ["alerts.receiver.ops", "sources", "restarted alerts"] {
+        for component in [
+            "alerts.receiver.ops",
+            "alerts.unmatched",
+            "sources",
+            "restarted alerts",
+        ] {
             let series = format!("peermon_problem{{component=\"{component}\"}}");
             node.push(HOST, &series, value);
         }

@@ -41,7 +41,7 @@ impl Call for ApplyAlerts {
 /// The result of a change.
 #[derive(Clone, Debug, Default, Serialize, Deserialize, ToSchema)]
 pub struct AlertChange {
-    /// Things that may be mistakes, such as a metric that this node does not have.
+    /// Things that may be mistakes, such as a rule that matches no series.
     pub warnings: Vec<String>,
     /// What [`ApplyAlerts`] changed, or would change in a dry run. Empty for other requests.
     #[serde(default)]
@@ -124,6 +124,10 @@ pub struct AlertRuleView {
     pub source: String,
     /// Why the rule fails on this node or, if it spans nodes, on its owner.
     pub error: Option<String>,
+    /// Present if the rule cannot fire because it matches no series in the cluster. It names the
+    /// matcher at fault and the values that exist.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub unmatched: Option<String>,
     /// The definition.
     #[serde(flatten)]
     pub rule: AlertRule,

@@ -5,7 +5,8 @@ use crate::api::{
     CreateSilence, RemoveAlertSetting, SilenceView,
 };
 use crate::settings::{DRAIN_LIMIT, OWN_SILENCES, RECEIVERS, RULES, SILENCES};
-use crate::{schedule, validate, warnings};
+use crate::unmatched::Unmatched;
+use crate::{schedule, settings, validate, warnings};
 use peermon_alert::{AlertRule, Silence, ZoneOffset, default_rules};
 use peermon_api::statement::NodeSetting;
 use peermon_api::{Caller, Error};
@@ -16,27 +17,34 @@ use peermon_runtime::{
 use serde_json::{Value, json};
 use std::collections::{BTreeMap, BTreeSet};
 
-/// Entries of each kind. Every node evaluates every rule, and each receiver has its own log.
-const LIMITS: [(&str, &str, usize); 2] = [
-    (RULES.as_str(), "rules", 1_000),
-    (RECEIVERS.as_str(), "receivers", 32),
-];
+/// Every node evaluates every rule, and each receiver has its own log.
+const RULES_MAX: usize = 1_000;
+const RECEIVERS_MAX: usize = 32;
 /// The JSON of all rules. It leaves half of the cluster settings to other features.
 const RULES_BYTES_MAX: usize = 1_500_000;
 
 type Changes = BTreeMap<String, Option<Value>>;
 
-pub(crate) fn register(cx: &Context) {
-    cx.router.call(cx, apply);
+pub(crate) fn register(cx: &Context, unmatched: &Unmatched) {
+    cx.router.call(&(cx.clone(), unmatched.clone()), apply);
     cx.router.call(cx, remove);
     cx.router.call(cx, silence);
     warnings::register(cx);
 }
 
-async fn apply(cx: Context, caller: Caller, request: ApplyAlerts) -> Result<AlertChange, Error> {
+async fn apply(
+    (cx, unmatched): (Context, Unmatched),
+    caller: Caller,
+    request: ApplyAlerts,
+) -> Result<AlertChange, Error> {
     let mut warnings = Vec::new();
+    let mut without_warning = BTreeMap::new();
     for (name, rule) in &request.rules {
+        let count = warnings.len();
         validate::rule(&cx, name, rule, &mut warnings).map_err(Error::BadRequest)?;
+        if warnings.len() == count {
+            without_warning.insert(name.clone(), rule.clone());
+        }
         tokio::task::yield_now().await;
     }
     let mut names = BTreeSet::new();
@@ -50,6 +58,9 @@ async fn apply(cx: Context, caller: Caller, request: ApplyAlerts) -> Result<Aler
 
     let listed = Selection::of(names, &cx.host.table()).refs;
     let differences = cx.edit(&caller, &request, &listed).await?;
+
+    let all = settings::rules_after(&cx, &request);
+    warnings.extend(unmatched.notes(without_warning, &all).await);
     Ok(AlertChange {
         warnings,
         differences,
@@ -288,28 +299,43 @@ impl Edit for CreateSilence {
 }
 
 fn check_limits(draft: &Draft<'_>, changes: &Changes) -> Result<(), Error> {
-    for (prefix, noun, limit) in LIMITS {
-        let stored = draft.replica().values(prefix);
-        let kept = stored.filter(|(name, _)| !changes.contains_key(&format!("{prefix}{name}")));
-        let written = changes.iter().filter(|(key, _)| key.starts_with(prefix));
-        let written = written.filter_map(|(_, value)| Some(value.as_ref()?.to_string().len()));
-        let entries = Vec::from_iter(kept.map(|(_, json)| json.len()).chain(written));
-        if entries.len() > limit {
+    let rules = sizes_after(draft, changes, RULES.as_str());
+    let receivers = sizes_after(draft, changes, RECEIVERS.as_str());
+    let changes_rules = changes.keys().any(|key| key.starts_with(RULES.as_str()));
+    let bytes = if changes_rules { rules.iter().sum() } else { 0 };
+    check_size(rules.len(), bytes, receivers.len())
+}
+
+/// Returns the size of each setting that will start with `prefix`.
+fn sizes_after(draft: &Draft<'_>, changes: &Changes, prefix: &str) -> Vec<usize> {
+    let stored = draft.replica().values(prefix);
+    let kept = stored.filter(|(name, _)| !changes.contains_key(&format!("{prefix}{name}")));
+    let written = changes.iter().filter(|(key, _)| key.starts_with(prefix));
+    let written = written.filter_map(|(_, value)| Some(value.as_ref()?.to_string().len()));
+    kept.map(|(_, json)| json.len()).chain(written).collect()
+}
+
+/// Checks that a cluster can store this many rules, with this much JSON, and this many receivers.
+///
+/// # Errors
+///
+/// Returns [`Error::TooMany`] if it cannot.
+pub fn check_size(rules: usize, rule_bytes: usize, receivers: usize) -> Result<(), Error> {
+    for (count, noun, limit) in [
+        (rules, "rules", RULES_MAX),
+        (receivers, "receivers", RECEIVERS_MAX),
+    ] {
+        if count > limit {
             return Err(Error::TooMany(format!(
-                "there would be {} {noun}, and the limit is {limit} {noun}; remove some first",
-                entries.len()
+                "there would be {count} {noun}, and the limit is {limit} {noun}; remove some first"
             )));
         }
-
-        if prefix == RULES.as_str() && changes.keys().any(|key| key.starts_with(RULES.as_str())) {
-            let bytes: usize = entries.iter().sum();
-            if bytes > RULES_BYTES_MAX {
-                return Err(Error::TooMany(format!(
-                    "the rules would take {bytes} bytes, and the limit is {RULES_BYTES_MAX}; remove \
-                     some, or shorten their annotations"
-                )));
-            }
-        }
+    }
+    if rule_bytes > RULES_BYTES_MAX {
+        return Err(Error::TooMany(format!(
+            "the rules would take {rule_bytes} bytes, and the limit is {RULES_BYTES_MAX}; remove \
+             some, or shorten their annotations"
+        )));
     }
     Ok(())
 }

@@ -21,12 +21,14 @@ mod schedule;
 mod service;
 mod settings;
 mod store;
+mod unmatched;
 mod validate;
 mod warnings;
 mod why;
 
+pub use edit::check_size;
 pub use metrics::ALL as METRICS;
-pub use validate::check_rule;
+pub use validate::{check_receiver, check_rule, find_misspelling};
 
 use peermon_runtime::{Context, Feature};
 
@@ -39,9 +41,11 @@ pub const FEATURE: Feature = Feature {
 
 fn start(cx: &Context) {
     let service = service::Service::new(cx);
-    query::register(&service);
-    edit::register(cx);
+    let unmatched = unmatched::Unmatched::new(cx);
+    query::register(&service, &unmatched);
+    edit::register(cx, &unmatched);
     preview::register(cx);
     why::register(cx);
     cx.supervise("alerts", &service, driver::run);
+    cx.supervise("rule checks", &unmatched, unmatched::Unmatched::report);
 }

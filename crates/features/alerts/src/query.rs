@@ -6,6 +6,7 @@ use crate::api::{
 };
 use crate::problems::RECEIVER_PROBLEM;
 use crate::service::Service;
+use crate::unmatched::Unmatched;
 use crate::{delivery, settings};
 use peermon_alert::{ClaimAlerts, ClaimReply, SyncLog, default_rules};
 use peermon_api::{AlertList, Call, Caller, Error, ListAlerts, Route};
@@ -23,10 +24,10 @@ const LIST_WAIT: Duration = Duration::from_secs(2);
 const REPLICATION_WAIT: Duration = Duration::from_secs(5);
 const POLL: Duration = Duration::from_millis(10);
 
-pub(crate) fn register(service: &Arc<Service>) {
+pub(crate) fn register(service: &Arc<Service>, unmatched: &Unmatched) {
     let router = &service.cx.router;
     router.call(service, list);
-    router.call(service, rules);
+    router.call(&(Arc::clone(service), unmatched.clone()), rules);
     router.call(&service.cx, silences);
     router.call(service, receivers);
     router.call(service, test_receiver);
@@ -52,7 +53,7 @@ async fn list(service: Arc<Service>, _: Caller, request: ListAlerts) -> Result<A
 }
 
 async fn rules(
-    service: Arc<Service>,
+    (service, unmatched): (Arc<Service>, Unmatched),
     _: Caller,
     _: ListAlertRules,
 ) -> Result<Vec<AlertRuleView>, Error> {
@@ -69,6 +70,7 @@ async fn rules(
         }
     }
     errors.extend(service.lock().rule_errors());
+    let mut unmatched = unmatched.list().await;
 
     let defaults = default_rules();
     let views = settings::rules(cx).into_iter().map(|(name, rule)| {
@@ -79,6 +81,7 @@ async fn rules(
         };
         AlertRuleView {
             error: errors.remove(&name),
+            unmatched: unmatched.remove(&name),
             name,
             source: source.into(),
             rule,

@@ -1,6 +1,6 @@
 //! The layout of alerting in cluster settings.
 
-use crate::api::{AlertReceiver, ReceiverKind};
+use crate::api::{AlertReceiver, ApplyAlerts, ReceiverKind};
 use peermon_alert::{AlertRule, Policy, Silence, default_rules};
 use peermon_api::statement::{FORGOTTEN, NodeSetting, ROSTER, SILENCE_PREFIX, SettingKey, UNDRAIN};
 use peermon_runtime::Context;
@@ -30,6 +30,16 @@ pub(crate) fn get(cx: &Context, key: &str) -> Option<serde_json::Value> {
 /// Returns the default rules, overridden by the stored ones.
 pub(crate) fn rules(cx: &Context) -> BTreeMap<String, AlertRule> {
     default_rules().into_iter().chain(list(cx, RULES)).collect()
+}
+
+/// Returns the rules that exist once `request` has been applied.
+pub(crate) fn rules_after(cx: &Context, request: &ApplyAlerts) -> BTreeMap<String, AlertRule> {
+    let mut all = match request.prune {
+        true => default_rules(),
+        false => rules(cx),
+    };
+    all.extend(request.rules.clone());
+    all
 }
 
 pub(crate) fn receivers(cx: &Context) -> BTreeMap<String, AlertReceiver> {

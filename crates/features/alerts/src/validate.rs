@@ -4,12 +4,13 @@ use crate::api::{AlertReceiver, ReceiverKind};
 use crate::metrics;
 use crate::settings::SECRET;
 use peermon_alert::{AlertRule, CompiledRule, MEMBER_METRICS, Routing, RuleError, default_rules};
-use peermon_model::names::{self, NAME_LABEL, PUSHED_BY, Quoted};
-use peermon_model::{Labels, Point, Selector};
+use peermon_model::names::{self, PUSHED_BY, Quoted};
+use peermon_model::{Labels, Point, Registry, Selector};
 use peermon_notify::Envelope;
 use peermon_promql::Query;
 use peermon_runtime::{Context, NodeSelector};
 use std::borrow::Cow;
+use std::collections::BTreeSet;
 use std::time::Duration;
 
 const NAME_BYTES_MAX: usize = 64;
@@ -20,47 +21,62 @@ const ANNOTATION_BYTES_MAX: usize = 4_096;
 /// Alertmanager resolves an alert that is not repeated, by default after five minutes.
 const KEEPALIVE: Duration = Duration::from_mins(1);
 
-/// Compiles a rule, and warns about selectors that match nothing on this node.
+/// Compiles a rule, and warns about misspelt metrics and ignored series.
 pub(crate) fn rule(
     cx: &Context,
     name: &str,
     rule: &AlertRule,
     warnings: &mut Vec<String>,
 ) -> Result<CompiledRule, String> {
-    let compiled = check_rule(name, rule).map_err(|error| error.to_string())?;
-    if let Some(metric) = (rule.record.as_ref()).filter(|m| cx.bus.builtin().is_reserved(m)) {
-        return Err(format!(
-            "rule {name}: {metric} belongs to peermon; record under another name"
-        ));
-    }
+    let builtin = cx.bus.builtin();
+    let compiled = check_rule(name, rule, builtin).map_err(|error| error.to_string())?;
 
-    let fields = [("when", Some(&rule.when)), ("clear", rule.clear.as_ref())];
-    for (field, text) in fields {
-        let Some(query) = text.and_then(|text| Query::parse(text).ok()) else {
-            continue;
-        };
-        for selector in query.selectors().into_iter().filter(|s| !is_known(cx, s)) {
-            let metric = selector.name().unwrap_or_default();
-            let warning = if let Some(warning) = describe_ignored(cx, name, selector) {
-                warning
-            } else if let Some(error) = misspelling(cx, &query, metric) {
-                let message = format!("rule {name}, `{field}`, {error}");
-                // Prometheus accepts any name, so its rule files must not fail here.
-                if rule.group.is_none() {
-                    return Err(message);
-                }
-                message
-            } else {
-                format!(
-                    "this node has no series {selector}; rule {name} applies wherever one appears"
-                )
-            };
-            if !warnings.contains(&warning) {
-                warnings.push(warning);
+    let mut found = BTreeSet::new();
+    for (_, query) in queries(rule) {
+        let selectors = query.selectors().into_iter();
+        found.extend(selectors.filter_map(|selector| describe_ignored(cx, name, selector)));
+    }
+    let exists = |selector: &Selector| !cx.bus.select(std::slice::from_ref(selector)).is_empty();
+    if let Some(error) = find_misspelling(name, rule, builtin, &exists) {
+        // Prometheus accepts any name, so its rule files must not fail here.
+        if rule.group.is_none() {
+            return Err(error.to_string());
+        }
+        found.insert(error.to_string());
+    }
+    warnings.extend(found);
+    Ok(compiled)
+}
+
+/// Finds the first metric of a rule that is one keystroke away from one of `builtin`, unless its
+/// selector `exists`. The daemon refuses such a rule if it is not from a Prometheus rule file.
+pub fn find_misspelling(
+    name: &str,
+    rule: &AlertRule,
+    builtin: &Registry,
+    exists: &dyn Fn(&Selector) -> bool,
+) -> Option<RuleError> {
+    for (field, query) in queries(rule) {
+        for selector in query.selectors() {
+            if let Some(metric) = selector.name().filter(|name| !is_declared(builtin, name))
+                && let Some(error) = misspelling(builtin, &query, metric)
+                && !exists(selector)
+            {
+                return Some(RuleError {
+                    rule: name.into(),
+                    field: Some(field),
+                    cause: error.to_string(),
+                });
             }
         }
     }
-    Ok(compiled)
+    None
+}
+
+/// Returns the valid queries of a rule as they were written, with the names of their fields.
+fn queries(rule: &AlertRule) -> impl Iterator<Item = (&'static str, Query)> {
+    let fields = [("when", Some(&rule.when)), ("clear", rule.clear.as_ref())];
+    (fields.into_iter()).filter_map(|(field, text)| Some((field, Query::parse(text?).ok()?)))
 }
 
 /// Compiles a rule after the checks that need no daemon. The client and the daemon both use it, so
@@ -68,8 +84,13 @@ pub(crate) fn rule(
 ///
 /// # Errors
 ///
-/// Fails if the rule or its name is invalid, or if its texts are too long.
-pub fn check_rule(name: &str, rule: &AlertRule) -> Result<CompiledRule, RuleError> {
+/// Fails if the rule or its name is invalid, if its texts are too long, or if it records one of
+/// the metrics in `builtin`.
+pub fn check_rule(
+    name: &str,
+    rule: &AlertRule,
+    builtin: &Registry,
+) -> Result<CompiledRule, RuleError> {
     let error = |cause| RuleError {
         rule: name.into(),
         field: None,
@@ -93,6 +114,15 @@ pub fn check_rule(name: &str, rule: &AlertRule) -> Result<CompiledRule, RuleErro
     if bytes(&rule.annotations) > ANNOTATION_BYTES_MAX {
         return Err(error(format!(
             "the annotations exceed {ANNOTATION_BYTES_MAX} bytes; link to a runbook"
+        )));
+    }
+    if let Some(metric) = rule
+        .record
+        .as_ref()
+        .filter(|name| builtin.is_reserved(name))
+    {
+        return Err(error(format!(
+            "{metric} belongs to peermon; record under another name"
         )));
     }
     CompiledRule::new(name, rule)
@@ -127,7 +157,7 @@ pub(crate) fn describe_ignored(cx: &Context, rule: &str, selector: &Selector) ->
 }
 
 /// Returns the text of a selector that also requires this value of `pushed_by`.
-fn with_pushed_by(selector: &Selector, value: &str) -> String {
+pub(crate) fn with_pushed_by(selector: &Selector, value: &str) -> String {
     let text = selector.to_string();
     let matcher = format!("{PUSHED_BY}={}", Quoted(value));
     match text.split_once('{') {
@@ -136,8 +166,23 @@ fn with_pushed_by(selector: &Selector, value: &str) -> String {
     }
 }
 
-/// Checks a receiver, and fills in the defaults that depend on its kind.
+/// Checks a receiver, and that its nodes exist.
 pub(crate) fn receiver(cx: &Context, name: &str, receiver: &AlertReceiver) -> Result<(), String> {
+    check_receiver(name, receiver)?;
+    if let Some(Ok(nodes)) = receiver.nodes.as_deref().map(str::parse::<NodeSelector>) {
+        nodes
+            .require(&cx.host.table())
+            .map_err(|error| error.to_string())?;
+    }
+    Ok(())
+}
+
+/// Makes the checks of a receiver that need no daemon.
+///
+/// # Errors
+///
+/// Returns the first mistake, and the next step.
+pub fn check_receiver(name: &str, receiver: &AlertReceiver) -> Result<(), String> {
     check_name(name)?;
     let local_name = match receiver.kind {
         ReceiverKind::Command => Some(receiver.target.as_str()),
@@ -169,11 +214,8 @@ pub(crate) fn receiver(cx: &Context, name: &str, receiver: &AlertReceiver) -> Re
             .map_err(|error| format!("`link`: {error}"))?;
     }
     if let Some(nodes) = &receiver.nodes {
-        let nodes = nodes
-            .parse::<NodeSelector>()
-            .map_err(|error| error.to_string())?;
         nodes
-            .require(&cx.host.table())
+            .parse::<NodeSelector>()
             .map_err(|error| error.to_string())?;
     }
 
@@ -210,27 +252,20 @@ fn is_read(selector: &Selector, point: &Point) -> bool {
     selector.mentions(PUSHED_BY) || !point.series.key.labels.contains_key(PUSHED_BY)
 }
 
-/// Returns whether a selector names a built-in metric, or matches a series that rules read.
-fn is_known(cx: &Context, selector: &Selector) -> bool {
-    let is_declared = |name: &String| {
-        let mut own = metrics::ALL.into_iter().chain(MEMBER_METRICS);
-        // Default rules read the state of these, even on a node without sources.
-        matches!(name.as_str(), names::UP | "source.up")
-            || own.any(|metric| metric.name == *name)
-            || cx.bus.builtin().find(name).is_some()
-    };
-    let names = selector.possible_values(NAME_LABEL).unwrap_or_default();
-    names.iter().any(is_declared) || {
-        let points = cx.bus.select(std::slice::from_ref(selector));
-        points.iter().any(|point| is_read(selector, point))
-    }
+/// Returns whether peermon itself has a metric with this name.
+fn is_declared(builtin: &Registry, name: &str) -> bool {
+    let mut own = metrics::ALL.into_iter().chain(MEMBER_METRICS);
+    // Default rules read the state of these, even on a node without sources.
+    matches!(name, names::UP | "source.up")
+        || own.any(|metric| metric.name == name)
+        || builtin.find(name).is_some()
 }
 
 /// Returns an error if a built-in metric of the same family is one keystroke away from `name`. Any
 /// other unknown name may be an application's metric that does not exist yet.
-fn misspelling(cx: &Context, query: &Query, name: &str) -> Option<peermon_expr::Error> {
+fn misspelling(builtin: &Registry, query: &Query, name: &str) -> Option<peermon_expr::Error> {
     let family = |name| str::split(name, ['.', '_']).next();
-    let long = cx.bus.builtin().iter().chain(MEMBER_METRICS);
+    let long = builtin.iter().chain(MEMBER_METRICS);
     let short = names::aliases().map(|(alias, _)| alias);
     let intended = (long.map(|metric| &*metric.name).chain(short))
         .find(|known| family(*known) == family(name) && strsim::osa_distance(known, name) == 1)?;

@@ -4,7 +4,7 @@ use crate::api::{AlertReceiver, ApplyAlerts, ReceiverKind};
 use crate::config::{self, Table};
 use crate::settings::{self, SECRET};
 use futures_util::future::join_all;
-use peermon_alert::{AlertRule, MEMBER_METRICS, Routing, UNREACHABLE, default_rules};
+use peermon_alert::{AlertRule, MEMBER_METRICS, Routing, UNREACHABLE};
 use peermon_api::{Call, Error, Route};
 use peermon_model::names::{INSTANCE, JOB};
 use peermon_model::{NodeId, glob};
@@ -52,11 +52,7 @@ pub(crate) async fn of_request(cx: &Context, request: &ApplyAlerts) -> Vec<Strin
         return warnings;
     }
 
-    let mut rules = match request.prune {
-        true => default_rules(),
-        false => settings::rules(cx),
-    };
-    rules.extend(request.rules.clone());
+    let mut rules = settings::rules_after(cx, request);
     rules.insert(UNREACHABLE.into(), AlertRule::default());
     rules.retain(|_, rule| rule.enabled && rule.record.is_none());
 
@@ -263,8 +259,7 @@ mod tests {
     /// Expects one warning that contains `expected`, or none if that is empty.
     async fn check(cx: &Context, request: serde_json::Value, expected: &str) {
         let request: ApplyAlerts = serde_json::from_value(request).expect("a valid request");
-        let mut warnings = cx.call(&request).await.expect("accepted").warnings;
-        warnings.retain(|warning| !warning.starts_with("this node has no series"));
+        let warnings = cx.call(&request).await.expect("accepted").warnings;
         match &warnings[..] {
             [] if expected.is_empty() => {}
             [warning] if !expected.is_empty() && warning.contains(expected) => {}

@@ -141,6 +141,8 @@ fn describe_rule(view: &AlertRuleView) -> String {
         return format!("The rule {name} is disabled.");
     } else if let Some(error) = &view.error {
         return format!("The rule {name} is failing: {error}");
+    } else if let Some(reason) = &view.unmatched {
+        return format!("The rule {name} matches no series in the cluster: {reason}.");
     }
     let place = match CompiledRule::new(name, rule).map(|compiled| compiled.scope()) {
         Ok(Scope::Members) => "Each node evaluates it over the cluster table",

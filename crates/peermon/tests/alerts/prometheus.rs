@@ -80,6 +80,21 @@ fn check_reports_each_mistake_with_its_position() -> Result<()> {
             "c.toml:2:1: unknown field `whn`",
         ),
         (
+            "e.toml",
+            "[rules.c]\nwhen = 'x'\nrecord = 'node_load1'",
+            "e.toml:1:8: rule c: node_load1 belongs to peermon",
+        ),
+        (
+            "f.toml",
+            "[rules.c]\nwhen = 'cpu.bussy > 0'",
+            "f.toml:2:1: rule c, `when`, column 1",
+        ),
+        (
+            "g.toml",
+            "[receivers.r]\nkind = 'command'\ntarget = 'page'",
+            "g.toml: receiver r: say which nodes",
+        ),
+        (
             "d.yml",
             "rule_files: [none*]",
             "d.yml:1:14: no file matches none*",

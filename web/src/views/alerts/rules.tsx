@@ -88,6 +88,7 @@ export function Rules() {
                   <Prose text={rule.error} />
                 </p>
               )}
+              {rule.unmatched && <p>Matches no series in the cluster: {rule.unmatched}</p>}
             </div>
             {runbookUrl(rule) && !runbookUrl(rule)!.includes("{{") && (
               <a href={runbookUrl(rule)} target="_blank" rel="noreferrer">
@@ -144,6 +145,7 @@ function stateOf(rule: Rule, alerts: Alert[] | undefined) {
   });
   if (!rule.enabled) return state(4, "disabled");
   if (rule.error) return state(0, "error", "critical");
+  if (rule.unmatched && !mine.length) return state(2, "no series", "warning");
   if (rule.record) return state(3, "recording");
   if (!alerts) return state(3, u.DASH);
   if (firing) return state(1, `${u.integer(firing)} firing`, rule.severity);

@@ -1,4 +1,4 @@
-use super::files::{Diagnostic, Format, Source};
+use super::files::{Diagnostic, Format, Source, misspelling};
 use super::shared::{count, one_line};
 use crate::Failure;
 use crate::output::Output;
@@ -83,6 +83,14 @@ impl Report {
         self.rules += contents.rules.len();
         self.errors.extend(contents.errors);
         self.warnings.extend(contents.warnings);
+        for rule in &contents.rules {
+            // As in the daemon, a rule from a Prometheus file may name any metric.
+            let found = match rule.rule.group {
+                Some(_) => &mut self.warnings,
+                None => &mut self.errors,
+            };
+            found.extend(misspelling(rule).map(|problem| Diagnostic::new(&source.name, problem)));
+        }
         contents.rules
     }
 

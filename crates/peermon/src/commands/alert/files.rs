@@ -1,15 +1,21 @@
 //! Reads and checks rule files, in TOML and in Prometheus's format.
 
+use peermon_alert::RuleError;
 use peermon_alert::prometheus::{FileRule, Position, Problem, RuleFile, TestFile};
 use peermon_alerts::api::ApplyAlerts;
+use peermon_model::Registry;
 use serde::Serialize;
 use std::collections::BTreeMap;
 use std::fmt;
 use std::io::Read;
 use std::path::Path;
+use std::sync::LazyLock;
 
 /// The size of a file. It is several times what the cluster settings hold.
 const FILE_BYTES_MAX: u64 = 16 << 20;
+
+/// The metrics that every daemon has.
+static BUILTIN: LazyLock<Registry> = LazyLock::new(|| Registry::new(peermon_agent::metric_lists()));
 
 /// An error or a warning about a file.
 #[derive(Clone, Debug, Serialize)]
@@ -122,10 +128,14 @@ impl Source {
         );
         file.errors.sort_by_key(|error| error.position.line);
         let locate = |problem| Diagnostic::new(&self.name, problem);
+        let mut errors = Vec::from_iter(file.errors.into_iter().map(locate));
+        for message in check_settings(&file.rules, &settings) {
+            errors.push(Diagnostic::without_position(&self.name, message));
+        }
         Contents {
             rules: file.rules,
             settings,
-            errors: file.errors.into_iter().map(locate).collect(),
+            errors,
             warnings: file.warnings.into_iter().map(locate).collect(),
         }
     }
@@ -151,13 +161,44 @@ fn check(rule: &FileRule, format: Format) -> Option<Problem> {
     } else {
         "imported"
     };
-    let mut error = peermon_alerts::check_rule(key, &rule.rule).err()?;
+    let error = peermon_alerts::check_rule(key, &rule.rule, &BUILTIN).err()?;
+    Some(problem(rule, error))
+}
+
+/// Finds a metric that looks like a misspelt built-in one. Only a daemon can know that it exists.
+pub(super) fn misspelling(rule: &FileRule) -> Option<Problem> {
+    let error = peermon_alerts::find_misspelling(&rule.name, &rule.rule, &BUILTIN, &|_| false)?;
+    Some(problem(rule, error))
+}
+
+fn problem(rule: &FileRule, mut error: RuleError) -> Problem {
     error.rule.clone_from(&rule.name);
     let field = error.field.and_then(|field| rule.fields.get(field));
-    Some(Problem {
+    Problem {
         position: *field.unwrap_or(&rule.position),
         message: error.to_string(),
-    })
+    }
+}
+
+/// Returns the mistakes that are not in one rule: invalid receivers, and more than a cluster stores.
+fn check_settings(rules: &[FileRule], settings: &ApplyAlerts) -> Vec<String> {
+    let mut mistakes = Vec::new();
+    for (name, receiver) in &settings.receivers {
+        if let Err(error) = peermon_alerts::check_receiver(name, receiver) {
+            mistakes.push(format!("receiver {name}: {error}"));
+        }
+    }
+
+    // An unchanged default rule is not stored.
+    let defaults = peermon_alert::default_rules();
+    let stored = rules
+        .iter()
+        .filter(|one| defaults.get(&one.name) != Some(&one.rule));
+    let sizes = Vec::from_iter(stored.map(|one| serde_json::json!(one.rule).to_string().len()));
+    let size =
+        peermon_alerts::check_size(sizes.len(), sizes.iter().sum(), settings.receivers.len());
+    mistakes.extend(size.err().map(|error| error.to_string()));
+    mistakes
 }
 
 fn read_text(reader: impl Read) -> std::io::Result<String> {

@@ -18,7 +18,7 @@ pub(super) struct Args {
     /// Print a file for `peermon alert apply`
     #[arg(long, conflicts_with = "json")]
     toml: bool,
-    /// Print a JSON array: name, source, error, enabled, when, for, severity, labels, annotations, record
+    /// Print a JSON array: name, source, error, unmatched, enabled, when, for, severity, labels, annotations, record
     #[arg(long)]
     json: bool,
 }
@@ -56,11 +56,13 @@ pub(super) fn run(args: &Args, client: &dyn Api, output: &mut Output<'_>) -> Res
         return output.json(&rules);
     }
     if args.toml || args.name.is_some() {
-        return output.line(
-            to_toml(&rules)
-                .map_err(|error| Failure::new(error.to_string()))?
-                .trim_end(),
-        );
+        let text = to_toml(&rules).map_err(|error| Failure::new(error.to_string()))?;
+        output.line(text.trim_end())?;
+        // As comments, they leave the file valid.
+        for note in rules.iter().filter_map(describe_unmatched) {
+            output.line(&format!("# {note}"))?;
+        }
+        return Ok(());
     }
 
     let mut table = Table::new(&[
@@ -75,11 +77,13 @@ pub(super) fn run(args: &Args, client: &dyn Api, output: &mut Output<'_>) -> Res
         source,
         rule,
         error,
+        unmatched,
     } in &rules
     {
         let state = match error {
             _ if !rule.enabled => "disabled",
             Some(_) => "failing",
+            None if unmatched.is_some() => "no series",
             None => source,
         };
         table.row(vec![
@@ -100,7 +104,18 @@ pub(super) fn run(args: &Args, client: &dyn Api, output: &mut Output<'_>) -> Res
     for error in rules.iter().filter_map(|view| view.error.as_ref()) {
         output.line(&one_line(error))?;
     }
+    for note in rules.iter().filter_map(describe_unmatched) {
+        output.line(&note)?;
+    }
     Ok(())
+}
+
+fn describe_unmatched(view: &AlertRuleView) -> Option<String> {
+    let reason = one_line(view.unmatched.as_ref()?);
+    Some(format!(
+        "rule {} matches no series in the cluster: {reason}",
+        view.name
+    ))
 }
 
 /// Formats the rules without the fields that have their default value.

@@ -1,4 +1,4 @@
-//! Gives the demo cluster a rule that fires, and a recurring silence.
+//! Gives the demo cluster a rule that fires, one that cannot, and a recurring silence.
 
 use super::cluster::Member;
 use crate::Failure;
@@ -20,7 +20,16 @@ pub(super) fn seed(members: &[Member]) -> Result<(), Failure> {
         annotations: [("runbook_url".into(), RUNBOOK.into())].into(),
         ..AlertRule::default()
     };
-    let rules = [("example-queue".into(), rule)].into();
+    let unmatched = AlertRule {
+        when: r#"app.queue{queue="print"} > 100"#.into(),
+        message: Some("This example cannot fire, because there is no print queue".into()),
+        ..AlertRule::default()
+    };
+    let rules = [
+        ("example-queue".into(), rule),
+        ("example-unmatched".into(), unmatched),
+    ]
+    .into();
     members[0].client()?.call(&ApplyAlerts {
         rules,
         ..ApplyAlerts::default()
