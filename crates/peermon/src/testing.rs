@@ -148,12 +148,12 @@ impl FakeService {
             chosen(
                 &nodes[1],
                 25.85e9,
-                &["7 of 8 CPUs idle, 24.1 GiB available", "highest score"],
+                &["7/8 CPUs idle, 24.1 GiB available", "highest score"],
             ),
             chosen(
                 &nodes[0],
                 25.85e9,
-                &["7 of 8 CPUs idle, 24.1 GiB available", "highest score"],
+                &["7/8 CPUs idle, 24.1 GiB available", "highest score"],
             ),
         ];
         let excluded = |n: &NodeView, reason: &str| ExcludedNode {

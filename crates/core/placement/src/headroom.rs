@@ -27,7 +27,7 @@ const CONFIRMATION_TIMEOUT: Duration = Duration::from_millis(2_500);
 
 /// The spare capacity of a node, after claims.
 ///
-/// It displays as a summary such as "13 of 16 CPUs idle, 46.0 GiB available".
+/// It displays as a summary such as "13/16 CPUs idle, 46.0 GiB available".
 #[derive(Clone, Copy, Debug, PartialEq)]
 pub struct Headroom {
     /// Number of logical CPUs.
@@ -94,7 +94,7 @@ impl fmt::Display for Headroom {
 
         match self.idle_cpus() {
             Some(idle) if self.cpus == 1.0 => write!(f, "CPU {} idle", units::percent(idle))?,
-            Some(idle) => write!(f, "{idle:.0} of {:.0} CPUs idle", self.cpus)?,
+            Some(idle) => write!(f, "{idle:.0}/{:.0} CPUs idle", self.cpus)?,
             None => f.write_str("CPU usage unknown")?,
         }
         if let Some(bytes) = self.available {

@@ -856,7 +856,7 @@ fn saturated_node_stops_being_recommended() {
             "the idle node to be recommended",
             || {
                 check_best(cluster, |n| {
-                    n.name == "node-1" && n.reasons == ["8 of 8 CPUs idle, 11.2 GiB available"]
+                    n.name == "node-1" && n.reasons == ["8/8 CPUs idle, 11.2 GiB available"]
                 })
             },
         )?;

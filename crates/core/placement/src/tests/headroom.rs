@@ -142,23 +142,19 @@ fn summary_names_the_spare_capacity_and_any_contention() {
     check(
         46.0,
         &[("cpu.busy", 0.25), ("pressure.io", 0.05)],
-        "6 of 8 CPUs idle, 46.0 GiB available",
+        "6/8 CPUs idle, 46.0 GiB available",
     );
-    check(
-        46.0,
-        SATURATED,
-        "busy: 0 of 8 CPUs idle, 46.0 GiB available",
-    );
+    check(46.0, SATURATED, "busy: 0/8 CPUs idle, 46.0 GiB available");
     check(
         12.0,
         THRASHING,
-        "busy: 8 of 8 CPUs idle, 12.0 GiB available, memory pressure 60 %",
+        "busy: 8/8 CPUs idle, 12.0 GiB available, memory pressure 60 %",
     );
-    check(0.0, IDLE, "busy: 8 of 8 CPUs idle, 0 B available");
+    check(0.0, IDLE, "busy: 8/8 CPUs idle, 0 B available");
     check(
         12.0,
         &[("health", 0.5)],
-        "8 of 8 CPUs idle, 12.0 GiB available, health 50 %",
+        "8/8 CPUs idle, 12.0 GiB available, health 50 %",
     );
 }
 
