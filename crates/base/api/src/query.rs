@@ -192,8 +192,6 @@ pub struct ReadWindow {
     pub start: i64,
     /// The last time in Unix milliseconds, inclusive.
     pub end: i64,
-    /// The width of the widest acceptable rollups in milliseconds. Zero asks for all samples.
-    pub resolution: i64,
 }
 
 impl Subscribe for ReadWindow {

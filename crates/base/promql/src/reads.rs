@@ -21,7 +21,6 @@ fn read(selection: &Selection, grid: Grid, range: Millis, detail: Detail) -> Rea
         end: selection.timing.apply(grid.end()),
         detail,
         // A window excludes its start and a rollup includes it, so none is known to be equivalent.
-        resolution: 0,
     }
 }
 

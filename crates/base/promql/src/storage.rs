@@ -42,9 +42,6 @@ pub struct Read {
     pub end: Millis,
     /// What the query uses.
     pub detail: Detail,
-    /// The width of the widest rollups that give the same result as their samples. Zero asks for
-    /// the finest data that exists.
-    pub resolution: Millis,
 }
 
 /// What a query uses of the samples.

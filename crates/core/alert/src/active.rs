@@ -399,7 +399,9 @@ impl ActiveRule {
         let rule = self.rule.rule();
         let interval = match rule.record {
             Some(_) => self.interval(),
-            None => self.interval().min(CLUSTER_INTERVAL.max(self.data_pause())),
+            None => self
+                .interval()
+                .min(CLUSTER_INTERVAL.max(self.rule.data_pause())),
         };
         self.shared.is_waiting = true;
         self.shared.due = now + interval;

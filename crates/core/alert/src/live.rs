@@ -125,7 +125,6 @@ impl LiveSeries {
                         request: ReadWindow {
                             start: read.start,
                             end: read.end,
-                            resolution: read.resolution,
                             selector: read.selector,
                         },
                     }),

@@ -45,7 +45,6 @@ impl Input {
             let request = ReadWindow {
                 start: read.start,
                 end: read.end,
-                resolution: read.resolution,
                 selector: read.selector,
             };
             (read.index, request)

@@ -471,7 +471,6 @@ async fn rollups_are_read_only_where_samples_have_expired() -> TestResult {
         selector: "ended".parse().expect("a selector"),
         start: (start + 10 * HOUR) * 1000,
         end: (start + 11 * HOUR) * 1000,
-        resolution: 60_000,
     };
     let items = cx.peer_subscribe(cx.host.id(), &window).await?;
     let found: Vec<_> = items.try_collect().await?;

@@ -54,7 +54,7 @@ impl Storage for Stored {
                 ..SeriesFilter::default()
             },
             times: read.start..=read.end,
-            resolution: read.resolution,
+            resolution: 0,
             lookback: match read.detail {
                 Detail::Latest => LOOKBACK_MAX - LOOKBACK,
                 Detail::Window => 0,

@@ -272,7 +272,7 @@ impl Distribution<'_> {
         let start = (start / HOUR * HOUR).clamp(0, end - 1);
         let query = RangeQuery {
             filter: SeriesFilter {
-                selectors: Vec::from_iter(selectors.collect::<BTreeSet<_>>()),
+                selectors: selectors.collect(),
                 ..SeriesFilter::default()
             },
             range: Timestamp::from_millis(start)..Timestamp::from_millis(end),

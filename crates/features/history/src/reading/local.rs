@@ -174,7 +174,7 @@ impl<'a> NodeStorage<'a> {
         let evaluator = &self.task.evaluator;
         let labels = NodeLabels::new(&evaluator.cx.host.table(), |_| true);
         let selectors = needs.iter().flat_map(|need| &need.selectors);
-        let selectors = BTreeSet::from_iter(selectors.map(|selector| labels.for_store(selector)));
+        let selectors = Vec::from_iter(selectors.map(|selector| labels.for_store(selector)));
         let since = need::since(needs);
         let is_stored = needs.iter().any(|need| need.latest != Latest::Only);
 
@@ -189,7 +189,7 @@ impl<'a> NodeStorage<'a> {
             for has_series in [false, true] {
                 let filter = SeriesFilter {
                     selectors: match has_series {
-                        true => selectors.iter().cloned().collect(),
+                        true => selectors.clone(),
                         false => vec![polls_selector()],
                     },
                     targets: targets.clone(),

@@ -1,6 +1,6 @@
 //! What one read asks of the stores, for PromQL and for samples alike.
 
-use super::series::{HOUR, transfer_width};
+use super::series::HOUR;
 use super::window::{SampleRead, Window};
 use peermon_model::names::{INSTANCE, NO_INSTANCE};
 use peermon_model::{Selector, Timestamp};
@@ -18,7 +18,7 @@ pub(super) struct Need {
     /// A series must match one of these, with the labels of its node.
     pub(super) selectors: Vec<Selector>,
     pub(super) times: RangeInclusive<Millis>,
-    /// The width of the widest rollups that give the same result as the samples.
+    /// The width of the widest rollups that give the same result as the samples, or zero.
     pub(super) resolution: Millis,
     /// The same for the external store, which can summarise any period.
     pub(super) archive_resolution: Millis,
@@ -51,8 +51,8 @@ impl Need {
         Need {
             selectors: vec![read.selector.clone()],
             times: read.start..=read.end,
-            resolution: read.resolution,
-            archive_resolution: transfer_width(read.resolution),
+            resolution: 0,
+            archive_resolution: 0,
             lookback: if is_instant {
                 LOOKBACK_MAX - LOOKBACK
             } else {

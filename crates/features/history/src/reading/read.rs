@@ -84,7 +84,7 @@ pub(super) async fn serve_window(
             ..SeriesFilter::default()
         },
         times: request.start..=request.end,
-        resolution: request.resolution,
+        resolution: 0,
         lookback: 0,
     };
     let pages = store_pages(&evaluator, from, query);

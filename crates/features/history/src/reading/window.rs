@@ -67,7 +67,11 @@ impl Window {
     /// Returns the times to read, which include the base of a counter's first rate.
     pub(super) fn times_to_read(&self) -> RangeInclusive<Millis> {
         let Range { start, end } = self.millis();
-        let margin = if self.has_rates() { LOOKBACK } else { 0 };
+        let margin = if self.has_rates() {
+            LOOKBACK.max(self.resolution())
+        } else {
+            0
+        };
         start - margin..=end - 1
     }
 
