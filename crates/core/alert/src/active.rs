@@ -434,8 +434,12 @@ impl ActiveRule {
         };
         // Replicas answer for a node that is down, but a minority may have lost those as well.
         let is_cut_off = moment.is_minority() && observation.unanswered.len() > 1;
-        let needs_others = !self.rule.is_per_series() || !self.rule.window().is_zero();
-        let is_missing = |node: &NodeEntry| is_cut_off || node.state == MemberState::Alive;
+        let needs_others = self.rule.reads_beyond_one_sample();
+        let is_missing = |node: &NodeEntry| {
+            is_cut_off
+                || node.state == MemberState::Alive
+                || (node.awaited && round.uptime < WARM_UP)
+        };
         if let Some(error) =
             describe_lack(moment, &observation, is_missing).filter(|_| needs_others)
         {
@@ -571,7 +575,7 @@ impl ActiveRule {
             Ok(mut observation) => {
                 self.error = is_incomplete.then(|| INCOMPLETE.into());
                 self.output.is_owner = is_recording;
-                let continued = self.find_shared(round.moment, sharing);
+                let continued = self.find_shared(round, sharing);
                 let coverage = self.shared.divide(round.moment.name, &mut observation);
                 self.apply(round, observation, coverage, continued, outputs)
             }
@@ -580,7 +584,7 @@ impl ActiveRule {
     }
 
     /// Updates the shared instances, and returns those that this node has just left to another.
-    fn find_shared(&mut self, moment: &Moment<'_>, sharing: &mut Sharing) -> BTreeSet<String> {
+    fn find_shared(&mut self, round: &Round<'_>, sharing: &mut Sharing) -> BTreeSet<String> {
         let Some(live) = &self.live else {
             return BTreeSet::new();
         };
@@ -592,8 +596,12 @@ impl ActiveRule {
         moved.extend(continued.cloned());
         moved.retain(is_gone);
 
-        self.shared
-            .set_instances(sharing.find(moment, &self.rule, &jobs));
+        self.shared.set_instances(sharing.find(
+            round.moment,
+            &self.rule,
+            &jobs,
+            round.uptime < WARM_UP,
+        ));
         // Alerts outlast their data, and so must the knowledge that it has moved.
         match self.tracker.is_active() {
             true => moved.clone(),
@@ -743,7 +751,7 @@ fn describe_lack(
     observation: &Observation,
     counts: impl Fn(&NodeEntry) -> bool,
 ) -> Option<String> {
-    let members = moment.members().filter(|node| counts(node));
+    let members = moment.table.nodes.iter().filter(|node| counts(node));
     let names = members.map(|node| node.record.name.as_str());
     let silent = Vec::from_iter(names.filter(|name| observation.unanswered.contains(*name)));
     let names = (!silent.is_empty()).then(|| peermon_expr::nodeset::fold(silent).text)?;

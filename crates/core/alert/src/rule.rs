@@ -179,6 +179,11 @@ impl CompiledRule {
         self.queries().all(is_alike)
     }
 
+    /// Returns whether a result depends on more than the latest sample of its own series.
+    pub(crate) fn reads_beyond_one_sample(&self) -> bool {
+        !self.is_per_series() || !self.window.is_zero()
+    }
+
     /// Returns the part of a local rule that is about members that are down, if it selects their
     /// `up`. Such a member cannot evaluate the rule itself.
     pub(crate) fn for_lost_members(&self) -> Option<CompiledRule> {

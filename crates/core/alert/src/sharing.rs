@@ -27,6 +27,10 @@ pub(crate) type Jobs<'a> = BTreeMap<&'a str, BTreeSet<&'a str>>;
 #[derive(Debug, Default)]
 pub(crate) struct Sharing {
     holders: BTreeMap<NodeId, Holder>,
+    /// Whether a running node does not know its holdings yet.
+    has_loading: bool,
+    /// Whether this node has not heard from some members since it started.
+    has_awaited: bool,
 }
 
 #[derive(Debug, Default)]
@@ -63,6 +67,9 @@ struct Interest<'a> {
 impl Sharing {
     pub(crate) fn handle_table_change(&mut self, moment: &Moment<'_>) {
         let mut previous = std::mem::take(&mut self.holders);
+        self.has_loading =
+            (moment.members()).any(|node| is_live(node) && Holdings::is_loading(node));
+        self.has_awaited = moment.table.nodes.iter().any(|node| node.awaited);
         for node in moment
             .members()
             .filter(|node| node.record.id != moment.table.me)
@@ -83,13 +90,16 @@ impl Sharing {
         }
     }
 
-    /// Returns the shared instances among those of which `rule` has samples here.
+    /// Returns the shared instances among those of which `rule` has samples here. A node that
+    /// `is_starting` can poll any target for a moment, before it has heard of the present poller.
     pub(crate) fn find(
         &mut self,
         moment: &Moment<'_>,
         rule: &CompiledRule,
         local: &Jobs<'_>,
+        is_starting: bool,
     ) -> BTreeSet<String> {
+        let is_unsure = self.has_loading || (is_starting && self.has_awaited);
         let all = Vec::from_iter(rule.selectors());
         let is_open = |s: &&Selector| !s.name().is_some_and(|n| n.starts_with(RESERVED_PREFIX));
         let open = Vec::from_iter(all.iter().copied().filter(is_open));
@@ -116,7 +126,10 @@ impl Sharing {
                         .any(|label| all.iter().any(|s| s.mentions(label)))
             });
             let mut holders = self.holders.values_mut();
-            if needs_member || holders.any(|holder| holder.may_have(&interest)) {
+            if needs_member
+                || (is_unsure && !is_own && rule.reads_beyond_one_sample())
+                || holders.any(|holder| holder.may_have(&interest))
+            {
                 shared.insert(instance.into());
             }
         }

@@ -390,6 +390,7 @@ async fn series_has_no_gap_when_its_poller_changes() -> TestResult {
     fixture.check(1, &instant("sum(port_up)", None)).await;
 
     fixture.publish(1, "switch", "port_up", [(start + 20, 2.0)]);
+    tokio::task::yield_now().await;
     for index in 0..2 {
         let query = range("sum(port_up)", start, start + 40, 5);
         assert_eq!(unanswered(&fixture.check(index, &query).await), [""; 0]);

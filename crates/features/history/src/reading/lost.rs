@@ -151,7 +151,13 @@ impl Lost {
         let last = data.buckets().next_back().map(|(_, last)| last.time);
         if !is_up || self.without_up.contains(&key.target) {
             let time = since.max(last.map_or(since, |last| last + 1));
-            data.push(0, Bucket::sample(time, STALE));
+            if data
+                .buckets()
+                .next_back()
+                .is_none_or(|(_, last)| !last.is_end())
+            {
+                data.push(0, Bucket::sample(time, STALE));
+            }
             return data;
         }
         // The member failed some time before that was noticed.

@@ -20,7 +20,7 @@ use tokio::time::{sleep, timeout};
 const CURRENT: Duration = Duration::from_mins(5);
 /// How often that is checked.
 const REVIEW_INTERVAL: Duration = Duration::from_mins(1);
-/// The least time between two changes of the node's record.
+/// The least time between two changes of the node's record that no new instance causes.
 const PAUSE: Duration = Duration::from_millis(500);
 /// The time between readings of the catalogue, which drop what has expired. After a failure, the
 /// second applies.
@@ -39,6 +39,8 @@ struct Shared {
     cx: Context,
     index: Mutex<Index>,
     changed: Notify,
+    /// Makes the version. Its keys are random, so versions do not repeat after a restart.
+    hasher: RandomState,
 }
 
 #[derive(Default)]
@@ -49,6 +51,8 @@ struct Index {
     copies: BTreeMap<String, Timestamp>,
     bytes: usize,
     is_loading: bool,
+    /// The instances that were last advertised as current.
+    advertised: Summary,
 }
 
 #[derive(Default)]
@@ -74,10 +78,12 @@ impl Held {
             cx: cx.clone(),
             index: Mutex::new(index),
             changed: Notify::new(),
+            hasher: RandomState::new(),
         }));
+        held.advertise(&mut held.0.index.lock());
         cx.router.peer_call(&held, Held::serve);
         cx.supervise("history holdings", &held, Held::follow_bus);
-        cx.supervise("history holdings", &held, Held::advertise);
+        cx.supervise("history holdings", &held, Held::review_regularly);
         let state = (held.clone(), worker.clone());
         cx.supervise("history holdings", &state, |(held, worker)| {
             held.follow_catalogue(worker)
@@ -144,12 +150,18 @@ impl Held {
         };
         let mut index = self.0.index.lock();
         let mut previous = None;
+        let mut is_urgent = false;
         for key in others {
             // A scrape lists the series of each metric together.
             let names = Some((&key.metric, &key.target, key.label(JOB)));
             if std::mem::replace(&mut previous, names) != names && index.add(key, seen) {
+                is_urgent |= !index.advertised.may_contain(&key.target);
                 self.0.changed.notify_one();
             }
+        }
+        // Queries do not find an instance until then. Each time sets a bit, so it is soon rare.
+        if is_urgent && !index.is_loading {
+            self.advertise(&mut index);
         }
     }
 
@@ -167,6 +179,7 @@ impl Held {
                 if let Ok(stored) = stored {
                     index.replace(stored, now() - RELOAD_INTERVAL);
                 }
+                self.advertise(&mut index);
             }
             self.0.changed.notify_one();
             sleep(pause).await;
@@ -193,22 +206,22 @@ impl Held {
         Ok(index)
     }
 
-    async fn advertise(self) {
-        let Shared { cx, index, changed } = &*self.0;
-        let hasher = RandomState::new();
+    async fn review_regularly(self) {
         loop {
-            let value = index.lock().review(now(), &hasher);
-            let has_any = value.is_some();
-            cx.host.advertise(Extension::HOLDINGS, value);
-            if has_any {
-                timeout(REVIEW_INTERVAL, changed.notified()).await.ok();
+            let changed = self.0.changed.notified();
+            if self.has_any() {
+                timeout(REVIEW_INTERVAL, changed).await.ok();
             } else {
-                changed.notified().await;
+                changed.await;
             }
-            if index.lock().bytes > 0 && has_any {
-                sleep(PAUSE).await;
-            }
+            self.advertise(&mut self.0.index.lock());
+            sleep(PAUSE).await;
         }
+    }
+
+    fn advertise(&self, index: &mut Index) {
+        let value = index.review(now(), &self.0.hasher);
+        self.0.cx.host.advertise(Extension::HOLDINGS, value);
     }
 }
 
@@ -312,6 +325,7 @@ impl Index {
         if self.is_full() {
             holdings.current = Summary::ALL;
         }
+        self.advertised = holdings.current;
         holdings.version = version as u32;
         (!self.jobs.is_empty()).then(|| holdings.encode())
     }

@@ -368,7 +368,7 @@ async fn invalid_queries_are_explained() {
         ),
         (
             HistoryQuery {
-                selector: vec![r#"{a=~"x+",b=~"x+",c=~"x+"}"#.into(); 60],
+                selector: vec![r#"{a=~`\pL+`,b=~`\pL+`,c=~`\pL+`}"#.into(); 60],
                 ..query("a")
             },
             "use fewer patterns",
