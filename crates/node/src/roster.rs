@@ -233,18 +233,20 @@ impl Roster {
         self.members.retain(|id, _| !is_replaced(settings, *id));
         self.members.remove(&node.id());
         self.limit(now);
-        self.find_unseen(node, now);
+        let others = snapshot
+            .zones
+            .iter()
+            .filter(|zone| !has_all_zones && !zone.is_local);
+        self.find_unseen(node, &others.map(|zone| zone.name.as_str()).collect(), now);
     }
 
-    fn find_unseen(&mut self, node: &Node, now: Instant) {
+    /// Finds the members that only the settings have. Those of a `summarised` zone are in its totals,
+    /// until all of them have been gone for so long that gossip drops the zone.
+    fn find_unseen(&mut self, node: &Node, summarised: &BTreeSet<&str>, now: Instant) {
         let previous = std::mem::take(&mut self.unseen);
-        let zone = node
-            .engine()
-            .is_partial()
-            .then(|| node.record().zone.as_str());
         for (&id, entry) in &self.settings.recorded {
             let is_seen = self.members.contains_key(&id) || id == node.id();
-            if is_seen || entry.replaced_by.is_some() || zone.is_some_and(|z| z != entry.zone) {
+            if is_seen || entry.replaced_by.is_some() || summarised.contains(entry.zone.as_str()) {
                 continue;
             }
             if let Some(record) = entry.to_record(id) {
@@ -504,6 +506,23 @@ mod tests {
         let mut roster = Roster::decode(START, &roster.encode(START)).expect("it round-trips");
         roster.handle_members(&recorded(&[&local]));
         assert_eq!(list(&mut roster, &local, 60), "a alive");
+    }
+
+    #[test]
+    fn members_of_a_summarised_zone_are_listed_once_gossip_has_dropped_it() {
+        let (local, remote) = (node(1, "a"), node(2, "b"));
+        let mut entry = peermon_model::RosterEntry::of(remote.record());
+        entry.zone = "west".into();
+        let mut roster = Roster::new(START);
+        roster.handle_members(&Arc::new(Members {
+            recorded: [(remote.id(), entry)].into(),
+            admitted: BTreeMap::new(),
+        }));
+
+        for (summarised, expected) in [("west", 0), ("east", 1)] {
+            roster.find_unseen(&local, &[summarised].into(), START);
+            assert_eq!(roster.unseen.len(), expected, "{summarised}");
+        }
     }
 
     #[test]

@@ -20,6 +20,8 @@ export interface Responses {
     }[];
     alerts: {
       alerts: Alert[];
+      is_starting?: boolean;
+      lost?: string[];
       unreachable: string[];
     };
     "alerts/preview": {

@@ -21,7 +21,8 @@ const JOBS: [(&str, u16); 4] = [
     ("alertmanager", 9093),
     ("missing", 9999),
 ];
-const SELECTOR: &str = r#"{job=~"exporter|prometheus|alertmanager|missing"}"#;
+/// Only peermon has a rule about the missing target.
+const SELECTOR: &str = r#"{job=~"exporter|prometheus|alertmanager|missing",alertname=""}"#;
 
 #[test]
 fn scrapes_give_the_same_series_as_in_prometheus() -> Result<()> {

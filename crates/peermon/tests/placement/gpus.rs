@@ -126,8 +126,11 @@ fn await_states(cluster: &Cluster, expected: &str) -> Result<()> {
 fn simultaneous_jobs_get_different_gpus() {
     with_gpus(|files, env, cluster| {
         let stop = files.join("stop");
+        let started = files.join("started");
+        fs::create_dir(&started)?;
         let script = format!(
-            "{SHOW_DEVICES}; while test -e {0} -a ! -e {0}/stop; do sleep 0.2; done",
+            "{SHOW_DEVICES}; touch {0}/started/$$; \
+             while test -e {0} -a ! -e {0}/stop; do sleep 0.2; done",
             files.display()
         );
         let mut jobs = Vec::new();
@@ -156,6 +159,14 @@ fn simultaneous_jobs_get_different_gpus() {
             );
         }
         await_offers(cluster, 1, &[])?;
+
+        // A job holds its claim before it has reached its node.
+        wait_for("all jobs", TIMEOUT, || {
+            match fs::read_dir(&started).map(Iterator::count) {
+                Ok(8) => Ok(()),
+                count => Err(format!("{count:?} have started")),
+            }
+        })?;
 
         // The restart ends the claims, so only the jobs themselves hold the GPUs.
         cluster.daemons[0].kill()?;

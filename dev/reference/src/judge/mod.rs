@@ -5,7 +5,6 @@ mod circumstances;
 mod deadline;
 mod messages;
 mod queries;
-mod recorded;
 mod samples;
 #[cfg(test)]
 mod tests;
@@ -67,7 +66,6 @@ pub fn findings(scenario: &Scenario, record: &Record) -> Findings {
     // Messages keep arriving while the last queries run.
     let end = f64::from(scenario.duration);
     record.messages.retain(|message| message.time <= end);
-    recorded::correct_labels(scenario, &mut record, &mut found);
 
     let record = &record;
     let timeline = Timeline { scenario, record };
