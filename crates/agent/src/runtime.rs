@@ -30,6 +30,10 @@ const WORKER_IDLE_MAX: Duration = Duration::from_secs(3);
 const OPEN_FILES: u64 = 16_384;
 /// Interval between checks for expired series and connections.
 const MAINTENANCE_INTERVAL: Duration = Duration::from_secs(1);
+/// A wait of this length means that the process was stopped or suspended. Producers then get some
+/// rounds to publish again or to hand over, or else all their series would end for a moment.
+const PAUSE_MIN: Duration = Duration::from_secs(3);
+const ROUNDS_BEFORE_EXPIRY: u64 = 10;
 /// The time between returns of free memory to the kernel.
 const TRIM_INTERVAL: Duration = Duration::from_secs(30);
 
@@ -165,6 +169,7 @@ async fn maintain(cx: Context, shared: Arc<Shared>, transport: Transport) {
     let mut trimmed = clock::now();
     let mut full_pools = crate::memory::FullPools::default();
     let mut vitals = cx.memory.reservation(Pool::Vitals, Principal::Daemon);
+    let mut rounds_awake = ROUNDS_BEFORE_EXPIRY;
     loop {
         if clock::now().since(trimmed) >= TRIM_INTERVAL {
             crate::allocator::trim();
@@ -172,13 +177,19 @@ async fn maintain(cx: Context, shared: Arc<Shared>, transport: Transport) {
         }
         keep_one_worker();
         panics::report(&cx);
-        cx.bus.expire();
+        if rounds_awake >= ROUNDS_BEFORE_EXPIRY {
+            cx.bus.expire();
+        }
         account_for_vitals(&shared, &mut vitals);
         full_pools.report(&cx, clock::now());
         transport.maintain();
         shared.collisions.expire(&shared, clock::now());
         shared.publish_daemon_series(feed::daemon::INTERVAL);
+
+        let asleep = clock::now();
         tokio::time::sleep(MAINTENANCE_INTERVAL).await;
+        let was_paused = clock::now().since(asleep) >= PAUSE_MIN;
+        rounds_awake = if was_paused { 0 } else { rounds_awake + 1_u64 };
     }
 }
 

@@ -148,6 +148,23 @@ impl Query {
         matches!(&*self.expr, Expr::Call(function, _) if is_absent(function.name))
     }
 
+    /// Returns whether missing series can be the reason for a result: the query uses `absent` or
+    /// `unless`, or tests whether an aggregate is small.
+    pub fn can_follow_from_missing_data(&self) -> bool {
+        let aggregates = |expr: &Expr| expr.any(&|part| matches!(part, Expr::Aggregate(_)));
+        self.expr.any(&|expr| match expr {
+            Expr::Call(function, _) => matches!(function.name, "absent" | "absent_over_time"),
+            Expr::Binary(binary) => match binary.operator {
+                Operator::Unless => true,
+                Operator::Less | Operator::LessOrEqual => aggregates(&binary.left),
+                Operator::Greater | Operator::GreaterOrEqual => aggregates(&binary.right),
+                Operator::Equal | Operator::NotEqual => aggregates(expr),
+                _ => false,
+            },
+            _ => false,
+        })
+    }
+
     /// Returns an error with a suggestion for the first metric name that is not `known`, but is
     /// close to a known name or to the short name of a vital or fact.
     pub fn misspelling(&self, known: &[&str]) -> Option<Error> {

@@ -302,6 +302,13 @@ impl ActiveRule {
         is_selected
     }
 
+    /// Leaves out the evaluations before `time`.
+    pub(crate) fn postpone(&mut self, time: Instant) {
+        self.schedule.due = self.schedule.due.max(time);
+        self.schedule.earliest = self.schedule.earliest.max(time);
+        self.shared.due = self.shared.due.max(time);
+    }
+
     pub(crate) fn handle_table_change(&mut self) {
         self.schedule.has_new_data |= self.rule.scope() == Scope::Members;
     }
@@ -447,7 +454,7 @@ impl ActiveRule {
             return Vec::new();
         }
 
-        let coverage = (self.shared).adopt(moment, self.rule.name(), asked, &mut observation);
+        let coverage = (self.shared).adopt(self.rule.name(), asked, &mut observation);
         self.apply(round, observation, coverage, BTreeSet::new(), outputs)
     }
 
@@ -667,6 +674,7 @@ impl ActiveRule {
         self.schedule.timers_due = round.moment.now + TIMER_INTERVAL;
         if self.rule.rule().record.is_some() {
             outputs.push(Output::Publish(Recording {
+                time: observation.time.unwrap_or(round.moment.wall),
                 elements: observation.when.holds,
                 coverage,
                 continued: Coverage::Only(continued),
@@ -688,7 +696,10 @@ impl ActiveRule {
             _ if missing.contains(instance) => Some(Doubt::MissingNode),
             _ => (has_lost_node && instance.is_empty()).then_some(Doubt::MissingNode),
         };
-        let may_add = scope != Scope::Cluster || round.duty != Duty::None;
+        // The error of a rule that spans nodes says that its result lacks a running node.
+        let is_unproven =
+            self.error.is_some() && self.rule.when().query.can_follow_from_missing_data();
+        let may_add = scope != Scope::Cluster || (round.duty != Duty::None && !is_unproven);
         let dropped = self.tracker.dropped();
         let changes = with_setting(
             round,

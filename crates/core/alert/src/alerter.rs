@@ -23,7 +23,7 @@ use peermon_targets::{HeldJob, ListHeld};
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
-/// Time for a starting node to find the other senders before it sends anything.
+/// Time for a node that starts or resumes to hear from the others.
 const WARM_UP: Duration = Duration::from_secs(3);
 /// How long the summary mentions pending alerts after the last one, to limit gossip.
 const PENDING_LINGER: Duration = Duration::from_mins(10);
@@ -171,6 +171,14 @@ impl Alerter {
                 .map(|name| (name.clone(), eligible(name)))
                 .collect(),
         );
+    }
+
+    /// Takes the news that the process has not run for several seconds, as after `SIGSTOP`. Its
+    /// samples and its table are then out of date, so the rules wait for new ones.
+    pub fn handle_resume(&mut self, moment: &Moment<'_>) {
+        for rule in self.rules.iter_mut() {
+            rule.postpone(moment.now + WARM_UP);
+        }
     }
 
     /// Takes samples of this node's series, and returns whether any rule reads them.

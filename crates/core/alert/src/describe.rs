@@ -87,7 +87,9 @@ pub(crate) fn alert(setting: &Setting<'_>, occurrence: Occurrence<'_>) -> Alert 
     let Occurrence { labels, value, .. } = occurrence;
     let instance = labels.get(INSTANCE).unwrap_or_default();
     let node = (setting.member)(instance);
-    let series = series_labels(labels, node);
+    // A poller of a member must give its alert the labels that the member itself would.
+    let polled = || (moment.members()).find(|node| node.record.name.as_str() == instance);
+    let series = series_labels(labels, node.or_else(polled));
     let mut variables = series.clone();
     variables.entry("node".into()).or_insert(instance.into());
     let expander = Expander {
@@ -103,7 +105,7 @@ pub(crate) fn alert(setting: &Setting<'_>, occurrence: Occurrence<'_>) -> Alert 
     let usage = moment.usage.filter(|_| is_local);
     let annotations = expander.values(&rule.rule().annotations, &variables, ANNOTATION_BYTES_MAX);
     let advice = match (&*rule.rule().advice, annotations.get("description")) {
-        _ if occurrence.is_withheld => ACTION_WITHHELD,
+        _ if occurrence.is_withheld && rule.has_action() => ACTION_WITHHELD,
         ("", Some(description)) => description,
         (advice, _) => advice,
     };

@@ -42,6 +42,8 @@ impl Condition {
 /// The results of a rule's queries at one time.
 #[derive(Clone, Debug, Default)]
 pub struct Observation {
+    /// The time for which the queries ran, if the result arrives later.
+    pub time: Option<Timestamp>,
     /// The result of `when`.
     pub when: Outcome,
     /// The result of `clear`. It may be empty while the rule has no alerts.

@@ -197,7 +197,7 @@ impl CompiledRule {
         })
     }
 
-    fn has_action(&self) -> bool {
+    pub(crate) fn has_action(&self) -> bool {
         self.rule.action.run.is_some() || self.rule.action.drain
     }
 

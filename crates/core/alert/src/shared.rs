@@ -2,7 +2,6 @@
 //!
 //! [`Sharing`]: crate::sharing::Sharing
 
-use crate::moment::Moment;
 use crate::observation::{Element, Observation};
 use peermon_model::names::{INSTANCE, NAME_LABEL, NO_INSTANCE};
 use peermon_model::{Instant, LabelSet, Principal};
@@ -86,7 +85,6 @@ impl Shared {
     /// Makes the result of a query for `asked` look like a local one, and returns what it covers.
     pub(crate) fn adopt(
         &mut self,
-        moment: &Moment<'_>,
         rule: &str,
         asked: &BTreeSet<String>,
         observation: &mut Observation,
@@ -96,7 +94,6 @@ impl Shared {
         self.error = None;
         let coverage = Coverage::Only(covered);
 
-        let members = moment.members_by_name();
         let Observation {
             when,
             clear,
@@ -106,17 +103,6 @@ impl Shared {
         let subjects = when.subject.iter_mut().chain(&mut clear.subject);
         for elements in subjects.chain([&mut when.holds, &mut clear.holds, previous]) {
             elements.retain(|element| coverage.includes(&element.labels));
-            for Element { labels, .. } in elements {
-                // An alert must keep its identity, and a poller does not attach the labels of a member.
-                let other = labels.get(INSTANCE).filter(|name| *name != moment.name);
-                if let Some(node) = other.and_then(|name| members.get(name)) {
-                    let attached = node.record.target_labels();
-                    let own = labels
-                        .iter()
-                        .filter(|(name, value)| attached.get(name) != Some(value));
-                    *labels = own.collect();
-                }
-            }
         }
 
         // The producers of other nodes' series are not known, so these alone start no action.

@@ -1,7 +1,7 @@
 //! Which series raise alerts on one node, and how producers share its limits.
 
 use peermon_alert::{
-    AlertRule, Alerter, Moment, Output, Policy, Run, Save, SavedState, default_rules,
+    AlertRule, Alerter, Element, EvaluateRule, Moment, Observation, Output, Recording, Policy, Run, Save, SavedState, default_rules,
 };
 use peermon_api::Alert;
 use peermon_api::query::WindowSeries;
@@ -60,8 +60,10 @@ impl Node {
     /// Publishes a sample of the series `name{label=value}`.
     fn push(&mut self, producer: &str, series: &str, value: f64) {
         let selector: Selector = series.parse().expect("a series");
-        let mut key = SeriesKey::new("n1", selector.name().expect("a name"));
-        for matcher in &selector.matchers()[1..] {
+        let instance = selector.required_value("instance").unwrap_or("n1");
+        let mut key = SeriesKey::new(instance, selector.name().expect("a name"));
+        let matchers = selector.matchers()[1..].iter();
+        for matcher in matchers.filter(|matcher| matcher.label() != "instance") {
             key = key.with_label(matcher.label(), matcher.required_value().expect("a value"));
         }
         let next_id = SeriesId(self.ids.len() as u64);
@@ -114,6 +116,30 @@ impl Node {
         outputs
     }
 
+    /// Adds a running member.
+    fn add_member(&mut self, name: &str) {
+        let record = Record::new(NodeId([2; 32]), name.parse().expect("a name"));
+        let entry = NodeEntry::new(Arc::new(record), Vitals::default());
+        self.table.nodes.push(entry);
+        let moment = moment(&self.table, self.seconds);
+        self.alerter.handle_table_change(&moment, |_| Vec::new());
+    }
+
+    /// Steps until the rule asks for a query.
+    fn next_query(&mut self) -> EvaluateRule {
+        let outputs = (0..60).flat_map(|_| self.run(1));
+        let mut queries = outputs.filter_map(|output| match output {
+            Output::Evaluate(request) => Some(request),
+            _ => None,
+        });
+        queries.next().expect("a query within a minute")
+    }
+
+    fn answer(&mut self, request: &EvaluateRule, observation: Observation) {
+        let moment = moment(&self.table, self.seconds);
+        (self.alerter).handle_evaluation(&moment, request, Ok(observation));
+    }
+
     /// Returns the firing alerts that the node reports.
     fn firing(&self) -> Vec<Alert> {
         let list = self.alerter.list(&moment(&self.table, self.seconds), true);
@@ -133,6 +159,21 @@ fn resolved(outputs: Vec<Output>) -> Vec<Arc<Alert>> {
         _ => None,
     });
     recorded.filter(|alert| !alert.state.is_firing()).collect()
+}
+
+fn recording(outputs: Vec<Output>) -> Option<Recording> {
+    outputs.into_iter().find_map(|output| match output {
+        Output::Publish(recording) => Some(recording),
+        _ => None,
+    })
+}
+
+/// Returns a result with one series that has no labels.
+fn one_result() -> Observation {
+    let mut observation = Observation::default();
+    let element = Element::new(Default::default(), Unit::None, 1.0);
+    observation.when.holds.push(element);
+    observation
 }
 
 fn moment(table: &Snapshot, seconds: u64) -> Moment<'_> {
@@ -202,11 +243,7 @@ fn recorded_result_says_whether_a_listener_has_changed_it() {
         node.push(SOURCE, "errors{job=web}", 1.0);
         node.push(STATSD, "errors{job=statsd}", 50.0);
 
-        let recording = node.run(20).into_iter().find_map(|output| match output {
-            Output::Publish(recording) => Some(recording),
-            _ => None,
-        });
-        let elements = recording.expect("the rule records").elements;
+        let elements = recording(node.run(20)).expect("the rule records").elements;
         let marks = elements.iter().map(|element| element.is_from_listener);
         assert_eq!(Vec::from_iter(marks), expected, "{when}");
     }
@@ -591,4 +628,70 @@ fn default_rules_fire_once_if_node_exporter_is_also_scraped() {
     for (message, start) in messages.iter().zip(expected) {
         assert!(message.starts_with(start), "{messages:#?}");
     }
+}
+
+#[test]
+fn result_that_lacks_a_running_node_opens_no_alert_that_the_lack_could_cause() {
+    for (when, fires) in [
+        ("absent(x)", false),
+        ("sum(x) unless sum(y)", false),
+        ("sum(x) < 3", false),
+        ("3 > sum(x)", false),
+        ("count(x) == 1", false),
+        ("sum(x) > 3", true),
+        ("count(x < 3) > 1", true),
+    ] {
+        let mut node = Node::with_rules(&format!("a = {{ when = '{when}' }}"));
+        node.add_member("n2");
+        let request = node.next_query();
+        let mut partial = one_result();
+        partial.unanswered.insert("n2".into());
+        node.answer(&request, partial);
+        let alerts = node.alerter.rules().flat_map(|rule| rule.alerts());
+        assert_eq!(alerts.count(), usize::from(fires), "{when}");
+        assert!(node.alerter.rule_errors()["a"].contains("lacks n2"));
+
+        let request = node.next_query();
+        node.answer(&request, one_result());
+        let alerts = node.alerter.rules().flat_map(|rule| rule.alerts());
+        assert_eq!(alerts.count(), 1, "{when}");
+    }
+}
+
+#[test]
+fn late_result_is_recorded_at_the_time_of_its_query() {
+    let mut node = Node::with_rules("a = { when = 'sum(x)', record = 'total' }");
+    let request = node.next_query();
+    let time = moment(&node.table, node.seconds).wall;
+    node.seconds += 15;
+    let late = Observation {
+        time: Some(time),
+        ..one_result()
+    };
+    node.answer(&request, late);
+    assert_eq!(recording(node.step()).expect("a recording").time, time);
+}
+
+#[test]
+fn sample_from_before_a_pause_is_not_recorded_as_new() {
+    let mut node = Node::with_rules("a = { when = 'x', record = 'copy' }");
+    node.push(SOURCE, "x", 1.0);
+    node.step();
+
+    node.seconds += 60;
+    let resumed = moment(&node.table, node.seconds);
+    node.alerter.handle_resume(&resumed);
+    assert!(recording(node.run(1)).is_none());
+    node.push(SOURCE, "x", 61.0);
+    let elements = recording(node.run(5)).expect("a recording").elements;
+    assert_eq!(elements[0].value, 61.0);
+}
+
+#[test]
+fn alert_about_a_polled_member_has_the_zone_of_that_member() {
+    let mut node = Node::with_rules("a = { when = 'watts > 5' }");
+    node.add_member("n2");
+    node.push(SOURCE, "watts{instance=n2,job=bmc}", 9.0);
+    node.run(1);
+    assert_eq!(node.firing()[0].labels["zone"], "default");
 }

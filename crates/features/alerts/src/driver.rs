@@ -17,6 +17,8 @@ use tokio::time::{Instant, sleep_until};
 /// The longest time between steps. It is a little above the usual collection interval, so that an
 /// idle daemon steps when samples arrive and does not wake up a second time.
 const STEP_INTERVAL_MAX: Duration = Duration::from_millis(1_100);
+/// After this long without a step, the process must have been stopped or suspended.
+const PAUSE_MIN: Duration = Duration::from_secs(5);
 /// The shortest time between steps, which bounds the cost of a fast series.
 const STEP_INTERVAL_MIN: Duration = Duration::from_millis(50);
 /// The time between updates of the problems in `peermon status`.
@@ -76,6 +78,10 @@ pub(crate) async fn run(service: Arc<Service>) {
                 }
             }
             next_step = stepped + STEP_INTERVAL_MIN;
+        }
+        if stepped.elapsed() >= PAUSE_MIN {
+            tracing::info!(pause = ?stepped.elapsed(), "rules wait for new samples after a pause");
+            service.with(|alerter, moment| alerter.handle_resume(moment));
         }
     }
 }

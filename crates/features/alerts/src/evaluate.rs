@@ -109,6 +109,7 @@ pub(crate) async fn observe(cx: &Context, request: &EvaluateRule) -> Result<Obse
             .unwrap_or_default();
     }
     Ok(Observation {
+        time: Some(queries.time),
         when,
         clear,
         unanswered,

@@ -9,8 +9,10 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
-/// The intervals after which a series ends if its rule fails.
+/// If its rule fails or is slow, a series ends after these intervals, but not before Prometheus
+/// would stop returning it.
 const INTERVALS_TO_LIVE: u32 = 3;
+const TIME_TO_LIVE_MIN: Duration = Duration::from_millis(peermon_promql::LOOKBACK as u64);
 /// The resolution of the times of samples.
 const TICK: Duration = Duration::from_millis(1);
 
@@ -146,7 +148,7 @@ fn register(
         unit: element.unit,
         kind: Kind::Gauge,
         help,
-        ttl: recording.interval * INTERVALS_TO_LIVE,
+        ttl: (recording.interval * INTERVALS_TO_LIVE).max(TIME_TO_LIVE_MIN),
     };
     let producer = match is_trusted(recording, element) {
         true => Principal::Rule(name.into()),

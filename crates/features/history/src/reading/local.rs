@@ -202,7 +202,9 @@ impl<'a> NodeStorage<'a> {
                 }
             }
         }
-        survey.remove(&evaluator.cx.host.name());
+        // The asker knows that a member has its own series.
+        let own_name = evaluator.cx.host.name();
+        survey.retain(|name, finding| *name != own_name || finding.origins.contains(&Origin::Any));
         Ok(survey)
     }
 

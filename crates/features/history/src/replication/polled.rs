@@ -4,11 +4,12 @@
 //! The samples come from the bus. A node can poll far more series than it has vitals, so reading
 //! them back from the store would be slow. A new replica therefore starts without a backfill.
 
+use peermon_model::names::{JOB, NODE_JOB};
 use crate::recording::holdings::Held;
 use crate::store::worker::{Append, Worker};
 use futures_util::{StreamExt, stream};
 use peermon_api::{Error, Route, Stream, Subscribe};
-use peermon_model::{NodeId, Point, Principal, Series, SeriesId, Timestamp};
+use peermon_model::{NodeId, Point, Principal, Series, SeriesId, SeriesKey, Timestamp};
 use peermon_runtime::{Batch, BatchReceiver, Context, Slots};
 use serde::{Deserialize, Serialize};
 use std::collections::{HashMap, HashSet};
@@ -157,13 +158,15 @@ async fn receive(
     let mut updates = cx.peer_subscribe(id, &ReplicatePolled {}).await?;
     while let Some(Update { series, samples }) = updates.next().await.transpose()? {
         if !series.is_empty() {
-            // A member must not be able to write the history of another node.
+            // A member must not be able to write the host metrics of another node.
             let table = cx.host.table();
             let names = table.nodes.iter().map(|node| node.record.name.as_str());
             let members: HashSet<_> = names.collect();
+            let is_of_host =
+                |key: &SeriesKey| key.label(JOB) == NODE_JOB && members.contains(&*key.target);
             let polled = series
                 .into_iter()
-                .filter(|s| !members.contains(&*s.key.target) && crate::is_storable(&s.key));
+                .filter(|s| !is_of_host(&s.key) && crate::is_storable(&s.key));
             let room = SERIES_MAX - known.len();
             known.extend(polled.take(room).map(|series| (series.id, series)));
         }

@@ -8,9 +8,9 @@ use futures_util::TryStreamExt;
 use peermon_api::Error;
 use peermon_api::history::{HistoryQuery, StoredEventsQuery};
 use peermon_history::FEATURE;
-use peermon_model::Timestamp;
+use peermon_model::{Kind, Point, Principal, SeriesKey, Timestamp, Unit};
 use peermon_runtime::testing::{Cluster, eventually};
-use peermon_runtime::{Context, now};
+use peermon_runtime::{Context, SeriesSpec, now};
 use peermon_storage::{RangeQuery, SeriesData, SeriesFilter};
 use serde_json::json;
 use std::time::Duration;
@@ -294,4 +294,39 @@ async fn copy_of_a_dead_node_is_passed_on_until_a_revocation_or_its_return() -> 
         Ok(())
     };
     tokio::try_join!(revoke(0), revoke(1), restart).map(drop)
+}
+
+#[tokio::test]
+async fn series_polled_about_a_member_outlive_their_poller() -> TestResult {
+    // With two nodes, the member itself has the only copy.
+    let cluster = Cluster::new(2, &[FEATURE]);
+    let poller = cluster.node(0);
+    let spec = SeriesSpec {
+        key: SeriesKey::new("n1", "watts").with_label("job", "bmc"),
+        unit: Unit::None,
+        kind: Kind::Gauge,
+        help: "".into(),
+        ttl: Duration::from_hours(1),
+    };
+    let series = (poller.bus.register(&Principal::Daemon, spec)).expect("a new series");
+    poller.bus.publish(vec![Point {
+        series,
+        time: ago(5),
+        value: 300.0,
+    }]);
+
+    let request = peermon_api::query::Evaluate {
+        query: r#"watts{instance="n1"}"#.into(),
+        ..Default::default()
+    };
+    eventually("the copy", async || {
+        cluster.partition(&[]);
+        tokio::time::sleep(Duration::from_secs(2)).await;
+        cluster.partition(&[0]);
+        tokio::time::sleep(Duration::from_secs(1)).await;
+        let response = cluster.node(1).call(&request).await.ok()?;
+        (response.series.first()?.points[0].1 == 300.0).then_some(())
+    })
+    .await;
+    Ok(())
 }
