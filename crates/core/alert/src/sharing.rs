@@ -118,7 +118,8 @@ impl Sharing {
             };
             // A member has series of its own, and labels that only queries attach to the others.
             let member = (!is_own).then(|| members.get(instance)).flatten();
-            let needs_member = member.is_some_and(|node| !is_per_series || !node.record.target_labels().is_empty());
+            let needs_member = member
+                .is_some_and(|node| !is_per_series || !node.record.target_labels().is_empty());
             let mut holders = self.holders.values_mut();
             if needs_member
                 || (is_unsure && !is_own && rule.reads_beyond_one_sample())

@@ -1,7 +1,8 @@
 //! Which series raise alerts on one node, and how producers share its limits.
 
 use peermon_alert::{
-    AlertRule, Alerter, Element, EvaluateRule, Moment, Observation, Output, Recording, Policy, Run, Save, SavedState, default_rules,
+    AlertRule, Alerter, Element, EvaluateRule, Moment, Observation, Output, Policy, Recording, Run,
+    Save, SavedState, default_rules,
 };
 use peermon_api::Alert;
 use peermon_api::query::WindowSeries;

@@ -21,6 +21,8 @@ use std::time::Duration;
 
 /// Time for another node to take over a target or a rule, and to evaluate it.
 const HANDOVER: Duration = Duration::from_secs(30);
+/// How long an alert stays open while the rules of its target's new poller fail.
+const RESULTS_WAIT: Duration = Duration::from_mins(15);
 /// How long a node waits for the data of a target that it still polls.
 const DATA_WAIT: Duration = Duration::from_mins(6);
 /// Time for this node's table to agree with those of the others.
@@ -350,9 +352,13 @@ impl Evidence<'_, '_> {
         let has_ended_there = successors
             .iter()
             .any(|node| Some(node.record.id) == absence.pending_on);
-        // A new poller reads the past of its windows from the other nodes, unless it says otherwise.
+        // A new poller reads the past of its windows from the other nodes. While it says that it
+        // cannot, it does not know whether the alert holds.
         let has_past =
             episode.kind == Kind::Target && !successors.iter().any(|node| lacks_results(node));
+        if episode.kind == Kind::Target && !has_past && elapsed < RESULTS_WAIT {
+            return None;
+        }
         let wait = match has_past {
             true => Duration::ZERO,
             false => self.longest(episode, evaluation_time),
