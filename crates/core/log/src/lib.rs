@@ -1,0 +1,25 @@
+//! The log in which a node keeps its history, and how other nodes copy it. It does no I/O.
+//!
+//! Everything that a node records gets a [`Number`]. A page has all data of one *part* of the log,
+//! such as the host's series, for some numbers. Only the node itself, the *author*, makes pages, and
+//! they never change. It merges small pages into larger ones, and those into rollups, each at a higher
+//! [`Level`]. A [`Log`] is the pages that one store has of one author.
+//!
+//! The [`Ring`] says which nodes must have a log, and a [`Link`] sends one of them the pages that
+//! it lacks. That one loop replicates a running node, passes on the log of a dead one, and repairs
+//! a store. `docs/internals/storage.md` follows a sample through it.
+
+mod link;
+mod log;
+mod merge;
+mod numbers;
+mod page;
+mod retention;
+mod ring;
+
+pub use link::{Link, OFFERS_MAX, Piece, Plan, Receipt};
+pub use log::{Choice, Log, PageId};
+pub use numbers::{Epoch, Number, Numbers};
+pub use page::{Content, Level, PageInfo, Tier};
+pub use retention::{Cutoffs, Reach, largest_log};
+pub use ring::{COPIES, Duty, Member, Ring};

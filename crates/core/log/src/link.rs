@@ -1,0 +1,212 @@
+//! Sends one node the pages of one log that it lacks.
+//!
+//! The sender offers each page once, and sends those that the receiver wants. A receiver that may
+//! have lost pages changes its *generation*, and is then offered all of them again.
+
+use crate::{Level, Log, PageId, PageInfo};
+use serde::{Deserialize, Serialize};
+use std::cmp::Reverse;
+use std::collections::BTreeSet;
+use std::ops::Range;
+
+/// The offers of one request.
+pub const OFFERS_MAX: usize = 256;
+/// Old pages beyond this size wait until the caller allows a backlog. Most new holders stand in
+/// for one that is only restarting.
+const BACKLOG_BYTES_FREE: u64 = 32 << 20;
+
+/// The state of the sender.
+#[derive(Clone, Debug)]
+pub struct Link {
+    /// Whether the receiver can have new pages only from this sender, so that offers are needless.
+    is_only_source: bool,
+    bytes_max: u64,
+    generation: Option<u64>,
+    /// The last page that has been offered or sent.
+    offered: PageId,
+    wanted: BTreeSet<Wanted>,
+    /// The page of which some pieces have been sent, and their size.
+    upload: Option<(Wanted, u64)>,
+    sent_bytes: u64,
+    is_caught_up: bool,
+}
+
+/// A page to send. Recent ones come first, and a rollup before the pages that it summarises.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
+struct Wanted {
+    is_backlog: bool,
+    order: Reverse<(i64, Level)>,
+    id: PageId,
+}
+
+/// The contents of one request.
+#[derive(Clone, Debug)]
+pub struct Plan {
+    /// The pages to offer.
+    pub offers: Vec<PageId>,
+    /// The data to send. At most one page is incomplete.
+    pub pieces: Vec<Piece>,
+    offered: PageId,
+    upload: Option<(Wanted, u64)>,
+    /// The wanted pages that are complete after this request, or no longer exist.
+    finished: Vec<Wanted>,
+    /// How to queue each offer.
+    queue: Vec<Wanted>,
+    has_all_offers: bool,
+}
+
+/// Some bytes of a page's data.
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub struct Piece {
+    /// The page.
+    pub page: PageId,
+    /// The range within [`PageInfo::bytes`].
+    pub bytes: Range<u64>,
+}
+
+/// The receiver's answer to a request whose pieces it has taken.
+#[derive(Clone, Default, PartialEq, Eq, Debug, Serialize, Deserialize)]
+pub struct Receipt {
+    /// Changes whenever the receiver may have lost pages.
+    pub generation: u64,
+    /// The indices of the offers that it wants.
+    pub wanted: Vec<u32>,
+}
+
+impl Link {
+    /// Creates a link whose requests have up to `bytes_max` of data. The author of a log
+    /// `is_only_source` of its new pages.
+    pub fn new(is_only_source: bool, bytes_max: u64) -> Link {
+        Link {
+            is_only_source,
+            bytes_max,
+            generation: None,
+            offered: PageId::default(),
+            wanted: BTreeSet::new(),
+            upload: None,
+            sent_bytes: 0,
+            is_caught_up: false,
+        }
+    }
+
+    /// Returns whether the receiver has had all pages that it wants, and has since been sent new
+    /// ones without a failure.
+    pub fn is_caught_up(&self) -> bool {
+        self.is_caught_up
+    }
+
+    /// Returns the receiver's generation if it [is caught up](Link::is_caught_up).
+    pub fn caught_up_with(&self) -> Option<u64> {
+        self.generation.filter(|_| self.is_caught_up)
+    }
+
+    /// Returns whether the receiver is known to lack pages.
+    pub fn has_wanted(&self) -> bool {
+        !self.wanted.is_empty()
+    }
+
+    /// Returns the last page that needs no further offer.
+    pub fn offered(&self) -> PageId {
+        self.offered
+    }
+
+    /// Returns whether there is something to send besides pages after [`Link::offered`].
+    pub fn has_work(&self, allows_backlog: bool) -> bool {
+        let next = self.wanted.first();
+        self.generation.is_none()
+            || self.upload.is_some()
+            || next.is_some_and(|wanted| self.may_send(wanted, allows_backlog))
+    }
+
+    /// Returns the next request. An empty one only asks for the receiver's generation.
+    pub fn plan<P: AsRef<PageInfo> + Clone>(&self, log: &Log<P>, allows_backlog: bool) -> Plan {
+        let mut plan = Plan {
+            offers: Vec::new(),
+            pieces: Vec::new(),
+            offered: log.newest(),
+            upload: None,
+            finished: Vec::new(),
+            queue: Vec::new(),
+            has_all_offers: true,
+        };
+        let mut room = self.bytes_max;
+
+        for (id, page) in log.after(self.offered) {
+            let info = page.as_ref();
+            let is_expected =
+                self.is_only_source && self.is_caught_up && info.level <= Level::Recent;
+            if is_expected && info.bytes <= room {
+                room -= info.bytes;
+                plan.add_piece(id, 0..info.bytes);
+                continue;
+            }
+            plan.offers.push(id);
+            plan.queue.push(Wanted {
+                is_backlog: info.level > Level::Recent,
+                order: Reverse((info.last, info.level)),
+                id,
+            });
+            if plan.offers.len() == OFFERS_MAX {
+                plan.offered = id;
+                plan.has_all_offers = false;
+                break;
+            }
+        }
+
+        let started = self.upload.map(|(wanted, _)| wanted);
+        let waiting = (self.wanted.iter())
+            .filter(|wanted| Some(**wanted) != started && self.may_send(wanted, allows_backlog));
+        for (wanted, start) in self.upload.into_iter().chain(waiting.map(|w| (*w, 0))) {
+            if let Some(page) = log.get(wanted.id) {
+                let size = page.as_ref().bytes;
+                let end = size.min(start + room);
+                room -= end - start;
+                if end > start {
+                    plan.add_piece(wanted.id, start..end);
+                }
+                if end < size {
+                    plan.upload = (end > 0).then_some((wanted, end));
+                    break;
+                }
+            }
+            plan.finished.push(wanted);
+        }
+        plan
+    }
+
+    /// Takes the answer to a request.
+    pub fn handle_receipt(&mut self, plan: &Plan, receipt: &Receipt) {
+        let known = self.generation.replace(receipt.generation);
+        if known.is_some_and(|known| known != receipt.generation) {
+            *self = Link::new(self.is_only_source, self.bytes_max);
+            return;
+        }
+
+        self.offered = plan.offered;
+        self.upload = plan.upload;
+        for wanted in &plan.finished {
+            self.wanted.remove(wanted);
+        }
+        let wanted = receipt.wanted.iter();
+        (self.wanted).extend(wanted.filter_map(|index| plan.queue.get(*index as usize)));
+        let sizes = plan.pieces.iter().map(|p| p.bytes.end - p.bytes.start);
+        self.sent_bytes += sizes.sum::<u64>();
+        self.is_caught_up |= plan.has_all_offers && self.wanted.is_empty();
+    }
+
+    /// Takes the failure of a request. What it had is offered or sent again.
+    pub fn handle_failure(&mut self) {
+        self.upload = None;
+        self.is_caught_up = false;
+    }
+
+    fn may_send(&self, wanted: &Wanted, allows_backlog: bool) -> bool {
+        allows_backlog || !wanted.is_backlog || self.sent_bytes < BACKLOG_BYTES_FREE
+    }
+}
+
+impl Plan {
+    fn add_piece(&mut self, page: PageId, bytes: Range<u64>) {
+        self.pieces.push(Piece { page, bytes });
+    }
+}

@@ -1,0 +1,157 @@
+//! What is known about a page without reading it.
+
+use crate::Numbers;
+use serde::{Deserialize, Serialize};
+use std::ops::RangeInclusive;
+
+/// Seconds by which an author's clock can be ahead and still be taken seriously.
+const CLOCK_LEAD_MAX: i64 = 86_400;
+
+/// The description of a page.
+#[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
+pub struct PageInfo {
+    /// The name of the part of the log. Each part is merged and deleted by itself.
+    pub part: String,
+    /// The kind of data.
+    pub content: Content,
+    /// How far it has been merged.
+    pub level: Level,
+    /// The page has all that the part recorded at these numbers.
+    pub numbers: Numbers,
+    /// The time of the oldest data, in Unix milliseconds.
+    pub first: i64,
+    /// The time of the newest data, in Unix milliseconds.
+    pub last: i64,
+    /// When its recording began, in Unix seconds.
+    pub created: i64,
+    /// The number of samples, rollups or records.
+    pub rows: u64,
+    /// The size of the data.
+    pub bytes: u64,
+}
+
+/// The kinds of data.
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
+pub enum Content {
+    /// Samples, which become rollups at [`Level::Minutes`].
+    Samples,
+    /// Events, which merging never changes.
+    Events,
+    /// Process lists, which are merged up to [`Level::Block`].
+    Processes,
+}
+
+/// The stages of merging, from the smallest pages to the largest.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug, Serialize, Deserialize)]
+pub enum Level {
+    /// Two seconds, which are only sent to holders.
+    Live,
+    /// The time between two saves.
+    Saved,
+    /// Five minutes.
+    Recent,
+    /// An hour.
+    Block,
+    /// Six hours, with a rollup for each minute.
+    Minutes,
+    /// Eight days, with a rollup for each hour.
+    Hours,
+}
+
+/// A resolution that has its own retention.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
+pub enum Tier {
+    /// Samples.
+    Raw,
+    /// Rollups of minutes.
+    Minute,
+    /// Rollups of hours.
+    Hour,
+}
+
+impl Level {
+    /// All levels in ascending order.
+    pub const ALL: [Level; 6] = [
+        Level::Live,
+        Level::Saved,
+        Level::Recent,
+        Level::Block,
+        Level::Minutes,
+        Level::Hours,
+    ];
+
+    /// Returns the seconds that a page covers, unless it fills up sooner.
+    pub fn span(self) -> i64 {
+        [2, 15, 300, 3600, 6 * 3600, 8 * 86_400][self as usize]
+    }
+
+    /// Returns the resolution of samples at this level.
+    pub fn tier(self) -> Tier {
+        match self {
+            Level::Minutes => Tier::Minute,
+            Level::Hours => Tier::Hour,
+            _ => Tier::Raw,
+        }
+    }
+}
+
+impl Tier {
+    /// All tiers, finest first.
+    pub const ALL: [Tier; 3] = [Tier::Raw, Tier::Minute, Tier::Hour];
+
+    /// Returns the milliseconds of a rollup, or zero for samples.
+    pub fn width(self) -> i64 {
+        [0, 60_000, 3_600_000][self as usize]
+    }
+
+    /// Returns the levels of samples with this resolution.
+    pub fn levels(self) -> RangeInclusive<Level> {
+        match self {
+            Tier::Raw => Level::Live..=Level::Block,
+            Tier::Minute => Level::Minutes..=Level::Minutes,
+            Tier::Hour => Level::Hours..=Level::Hours,
+        }
+    }
+}
+
+impl PageInfo {
+    /// Returns the resolution of the data.
+    pub fn tier(&self) -> Tier {
+        match self.content {
+            Content::Samples => self.level.tier(),
+            Content::Events | Content::Processes => Tier::Raw,
+        }
+    }
+
+    /// Returns whether it has data within `times`, which are Unix milliseconds.
+    pub fn overlaps(&self, times: &RangeInclusive<i64>) -> bool {
+        self.first <= *times.end() && self.last >= *times.start()
+    }
+
+    /// Returns the levels whose pages make this one unnecessary if they have its numbers.
+    pub(crate) fn replaced_at(&self) -> RangeInclusive<Level> {
+        match self.content {
+            Content::Samples => self.level..=*self.level.tier().levels().end(),
+            Content::Events | Content::Processes => self.level..=Level::Hours,
+        }
+    }
+
+    /// Returns the time of the newest data, without that of a clock that was far ahead of the Unix
+    /// second `now`. Such data would keep the page from expiring.
+    pub(crate) fn end(&self, now: i64) -> i64 {
+        match is_far_ahead(self.last, now) {
+            true => self.first.saturating_add(self.level.span() * 1000),
+            false => self.last,
+        }
+    }
+}
+
+pub(crate) fn is_far_ahead(millis: i64, now: i64) -> bool {
+    millis / 1000 > now.saturating_add(CLOCK_LEAD_MAX)
+}
+
+impl AsRef<PageInfo> for PageInfo {
+    fn as_ref(&self) -> &PageInfo {
+        self
+    }
+}

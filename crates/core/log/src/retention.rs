@@ -1,0 +1,197 @@
+//! Decides which pages to delete, by their age and by the size limit.
+//!
+//! A page of rollups is read in place of finer pages that no longer have all its numbers. Those
+//! finer pages are therefore deleted together.
+
+use crate::log::Part;
+use crate::page::is_far_ahead;
+use crate::{Content, Level, Log, Numbers, PageId, PageInfo, Tier};
+use std::collections::{BTreeMap, BTreeSet};
+use std::time::Duration;
+
+/// The relative sizes that the tiers of a part keep at the size limit.
+const TIER_SHARES: [u64; 3] = [4, 3, 2];
+/// Milliseconds of process lists that outlast samples, because they show why a node stopped.
+const LAST_PROCESSES: i64 = 86_400_000;
+
+/// The times before which the data of each tier expires.
+#[derive(Clone, Copy, Debug)]
+pub struct Cutoffs {
+    /// In Unix seconds.
+    now: i64,
+    /// In Unix milliseconds.
+    tiers: [i64; 3],
+}
+
+/// How far back a log reaches in one tier.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub struct Reach {
+    /// The Unix second from which it has this resolution or a finer one.
+    pub since: i64,
+    /// Whether data is missing that has not expired. `since` is then that of the shortest part.
+    pub is_shortened: bool,
+}
+
+impl Cutoffs {
+    /// Returns the cutoffs of a store at the Unix second `now`.
+    ///
+    /// Only the periods in which the store's `own` log was recording count. A clock that jumps
+    /// ahead, or a long stop, therefore ages a tier by at most one of its pages.
+    pub fn new<P: AsRef<PageInfo> + Clone>(
+        own: &Log<P>,
+        retention: [Duration; 3],
+        now: i64,
+    ) -> Cutoffs {
+        let cutoff = |tier: Tier| {
+            let level = *tier.levels().end();
+            let pages = own.at_levels(Level::Live..=level).map(P::as_ref);
+            let starts = BTreeSet::from_iter(pages.map(|info| info.created));
+
+            let mut position = now;
+            let mut remaining = retention[tier as usize].as_secs() as i64;
+            for &start in starts.range(..now).rev() {
+                let in_use = position.saturating_sub(start).min(level.span());
+                if in_use >= remaining {
+                    break;
+                }
+                remaining -= in_use;
+                position = start;
+            }
+            position.saturating_sub(remaining).saturating_mul(1000)
+        };
+        let tiers = Tier::ALL.map(cutoff);
+        Cutoffs { now, tiers }
+    }
+
+    fn has_passed(&self, info: &PageInfo, tier: Tier) -> bool {
+        info.end(self.now) < self.tiers[tier as usize]
+    }
+}
+
+impl<P: AsRef<PageInfo> + Clone> Log<P> {
+    /// Returns whether the log should take a page. If it `is_full`, it takes none that it would
+    /// delete first.
+    pub fn wants(&self, info: &PageInfo, cutoffs: &Cutoffs, is_full: bool) -> bool {
+        let Some(part) = self.parts.get(&info.part) else {
+            return !cutoffs.has_passed(info, Tier::Hour);
+        };
+        if self.has(info) || self.is_expired(part, info, cutoffs) {
+            return false;
+        }
+        let pages = self.infos(part).map(|(_, own)| own);
+        let same_tier = pages.filter(|own| own.tier() == info.tier());
+        let oldest = same_tier.map(|own| own.first).min();
+        !is_full || info.level < Level::Block || oldest.is_none_or(|oldest| info.last >= oldest)
+    }
+
+    /// Removes the pages that have expired, and returns them.
+    pub fn expire(&mut self, cutoffs: &Cutoffs) -> Vec<P> {
+        let mut expired = Vec::new();
+        for part in self.parts.values() {
+            let pages = self.infos(part);
+            let old = pages.filter(|(_, info)| self.is_expired(part, info, cutoffs));
+            expired.extend(old.map(|(id, _)| id));
+        }
+        self.remove(&expired)
+    }
+
+    /// Removes the oldest data of the largest part, from the tier that exceeds its share most.
+    /// A small part therefore loses nothing because of a large one. `now` is in Unix seconds.
+    pub fn evict(&mut self, now: i64) -> Vec<P> {
+        let Some(part) = self.parts.values().max_by_key(|part| part.bytes(..)) else {
+            return Vec::new();
+        };
+        let excess = |tier: &Tier| part.bytes(tier.levels()) / TIER_SHARES[*tier as usize];
+        let tier = Tier::ALL.into_iter().max_by_key(excess);
+        let is_candidate =
+            |info: &PageInfo| info.content != Content::Samples || Some(info.tier()) == tier;
+        let candidates = self.infos(part).filter(|(_, info)| is_candidate(info));
+        let age = |info: &PageInfo| (!is_far_ahead(info.first, now), info.end(now));
+        let Some((_, oldest)) = candidates.min_by_key(|(_, info)| age(info)) else {
+            return Vec::new();
+        };
+
+        let is_parent = |info: &&PageInfo| {
+            info.tier() as usize == oldest.tier() as usize + 1
+                && info.numbers.covers(&oldest.numbers)
+        };
+        let parent = self.infos(part).map(|(_, info)| info).find(is_parent);
+        let numbers = &parent.unwrap_or(oldest).numbers;
+        let family = (self.infos(part))
+            .filter(|(_, info)| info.tier() <= oldest.tier() && numbers.covers(&info.numbers));
+        let ids = Vec::from_iter(family.map(|(id, _)| id));
+        self.remove(&ids)
+    }
+
+    /// Returns how far back the samples reach in `tier`, if there are any.
+    pub fn reach(&self, tier: Tier, cutoffs: &Cutoffs) -> Option<Reach> {
+        let is_usual = |info: &&PageInfo| {
+            info.content == Content::Samples && !is_far_ahead(info.first, cutoffs.now)
+        };
+        let of_part = |part: &Part| {
+            let pages = || self.infos(part).map(|(_, info)| info).filter(is_usual);
+            let fine = pages().filter(|info| info.tier() <= tier);
+            let numbers = part.numbers(..=*tier.levels().end());
+            let mut coarser = pages().filter(|info| info.tier() > tier);
+            Some(Reach {
+                since: fine.map(|info| info.first / 1000).min()?,
+                is_shortened: coarser
+                    .any(|info| !cutoffs.has_passed(info, tier) && !numbers.covers(&info.numbers)),
+            })
+        };
+        let all = Vec::from_iter(self.parts.values().filter_map(of_part));
+        let shortened = all.iter().filter(|reach| reach.is_shortened);
+        let shortest = shortened.max_by_key(|reach| reach.since);
+        shortest.or(all.iter().min_by_key(|r| r.since)).copied()
+    }
+
+    fn is_expired(&self, part: &Part, info: &PageInfo, cutoffs: &Cutoffs) -> bool {
+        if cutoffs.has_passed(info, Tier::Hour) {
+            return true;
+        }
+        let mut coarser = Tier::ALL[info.tier() as usize..].iter();
+        if !coarser.any(|tier| cutoffs.has_passed(info, *tier)) {
+            return false;
+        }
+        let pages = || self.infos(part).map(|(_, info)| info);
+        match info.content {
+            Content::Events => false,
+            Content::Processes => {
+                let newest = pages().map(|info| info.end(cutoffs.now)).max();
+                let is_last =
+                    newest.is_none_or(|end| end.saturating_sub(info.last) < LAST_PROCESSES);
+                !is_last || cutoffs.has_passed(info, Tier::Minute)
+            }
+            // The last hours of a dead node have no rollups, so they stay as long as those would.
+            Content::Samples => {
+                let is_old_parent = |parent: &&PageInfo| {
+                    parent.tier() > info.tier()
+                        && parent.numbers.overlaps(&info.numbers)
+                        && cutoffs.has_passed(parent, Tier::ALL[parent.tier() as usize - 1])
+                };
+                let parents = pages().filter(is_old_parent);
+                Numbers::from_iter(parents.map(|parent| &parent.numbers)).covers(&info.numbers)
+            }
+        }
+    }
+
+    fn infos<'a>(&'a self, part: &'a Part) -> impl Iterator<Item = (PageId, &'a PageInfo)> {
+        part.ids(..).map(|id| (id, self.pages[&id].as_ref()))
+    }
+}
+
+/// Returns the copy that must shrink when a store is full, or `None` if its own log must.
+///
+/// The own log keeps half of the space, and what the copies do not need. Each copy is given with
+/// the node that it is charged to and its size. The node with the most loses first.
+pub fn largest_log<K: Copy + Ord>(own_bytes: u64, copies: &[(K, K, u64)]) -> Option<K> {
+    let mut charged = BTreeMap::<K, u64>::new();
+    for (_, node, bytes) in copies {
+        *charged.entry(*node).or_default() += bytes;
+    }
+    if own_bytes >= charged.values().sum() {
+        return None;
+    }
+    let largest = (copies.iter()).max_by_key(|(_, node, bytes)| (charged[node], *bytes));
+    largest.map(|(log, ..)| *log)
+}
