@@ -1,6 +1,7 @@
 //! The daemon as features see it.
 
 use crate::clock;
+use crate::peers::Membership;
 use crate::shared::Shared;
 use peermon_api::gpus::GpuAllocation;
 use peermon_api::{Error, Reply, Route};
@@ -17,6 +18,7 @@ use tokio::sync::watch;
 /// Implements [`Host`] with the state that the event loop publishes.
 pub(crate) struct DaemonHost {
     pub(crate) shared: Arc<Shared>,
+    pub(crate) membership: Arc<Membership>,
     pub(crate) transport: Transport,
     pub(crate) state_dir: PathBuf,
     pub(crate) host_root: PathBuf,
@@ -29,6 +31,14 @@ impl Host for DaemonHost {
 
     fn name(&self) -> String {
         self.shared.status.load().name.clone()
+    }
+
+    fn sign(&self, message: &[u8]) -> [u8; 64] {
+        self.membership.key().sign(message)
+    }
+
+    fn verify(&self, id: NodeId, message: &[u8], signature: &[u8]) -> bool {
+        peermon_trust::verify(&id, message, signature)
     }
 
     fn now(&self) -> Instant {

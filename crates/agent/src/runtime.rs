@@ -125,6 +125,7 @@ fn wire(
     let transport = Transport::new(directory.clone(), router.clone());
     let host = Arc::new(DaemonHost {
         shared: Arc::clone(shared),
+        membership: Arc::clone(membership),
         transport: transport.clone(),
         state_dir: config.node.state_dir.clone(),
         host_root: config.collect.host_root.clone(),

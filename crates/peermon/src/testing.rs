@@ -347,6 +347,7 @@ impl Service for FakeService {
             resident_bytes: Some(12_700_000),
             problems: Default::default(),
             omitted: BTreeMap::new(),
+            copies: Vec::new(),
             retention: Vec::new(),
             memory: Default::default(),
             clock_locked: true,

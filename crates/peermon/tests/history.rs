@@ -5,7 +5,7 @@ use peermon_api::history::HistoryQuery;
 use peermon_api::{ConnectionExt, Service, State};
 use peermon_model::{Kind, Point, Series, SeriesId, SeriesKey, Timestamp, Unit};
 use peermon_runtime::now;
-use peermon_storage::{LOCAL, Limits, Store};
+use peermon_storage::{Limits, Store};
 use peermon_testbed::{
     Daemon, DaemonSpec, SmallDisk, TestDir, WITHOUT_PROBES, report, skip, wait_for,
 };
@@ -158,7 +158,7 @@ fn full_disk_is_reported_and_loses_nothing() -> Result<()> {
     record(&daemon, 0.0)?;
 
     disk.fill()?;
-    wait_for_output(&daemon, "status", "disk is full")?;
+    wait_for_output(&daemon, "status", "No space left on device")?;
     let before = record(&daemon, 0.0)?;
 
     disk.free_space()?;
@@ -173,7 +173,7 @@ fn full_disk_is_reported_and_loses_nothing() -> Result<()> {
     // Only a stop before there is space again loses samples.
     let loss = "since the last successful save are lost";
     disk.fill()?;
-    wait_for_output(&daemon, "status", "disk is full")?;
+    wait_for_output(&daemon, "status", "No space left on device")?;
     ensure!(!daemon.log().contains(loss));
     daemon.stop()?;
     ensure!(daemon.log().contains(loss), "{}", daemon.log());
@@ -181,34 +181,34 @@ fn full_disk_is_reported_and_loses_nothing() -> Result<()> {
 }
 
 #[test]
-fn corrupt_files_are_recovered_and_set_aside() -> Result<()> {
+fn damaged_page_is_reported_and_repaired_from_a_holder() -> Result<()> {
     let directory = TestDir::new()?;
-    let store = directory.path().join("n1-store");
-    let mut daemon = start(&directory, "n1", None)?;
-    record(&daemon, 0.0)?;
+    write_day(&directory, now())?;
+    let holder = start(&directory, "n2", None)?;
+    let mut daemon = start(&directory, "n1", Some(&holder))?;
     wait_for_output(&daemon, "status", "of 2 d, minute")?;
     ensure!(json(&daemon, "status")?["retention"][0]["configured_seconds"] == 172_800.0);
+    wait_for_output(&daemon, "status", "1 of 1, on n2")?;
+    daemon.stop()?;
+    wait_for_output(&holder, "status", "not running): from ")?;
 
-    // A damaged header is found on opening; the tenth page, an index, only when it is used.
-    for (number, offset, outcome) in [
-        (1, 0, "nothing could be recovered"),
-        (2, 9 * 1024, "a copy of all its rows"),
-    ] {
-        let before = record(&daemon, 0.0)?;
-        daemon.stop()?;
-        let mut content = fs::read(store.join("history.db"))?;
-        content[offset..offset + 1024].fill(0x55);
-        fs::write(store.join("history.db"), &content)?;
-        daemon.restart()?;
+    // The day was written before the daemon had an ID.
+    let files = fs::read_dir(directory.path().join("n1-store"))?.flatten();
+    let mut files = files.map(|file| file.path());
+    let day = files.find(|path| path.to_string_lossy().contains("/ffffff"));
+    let day = day.context("no file of the day")?;
+    let mut content = fs::read(&day)?;
+    content[100] ^= 1;
+    fs::write(&day, &content)?;
 
-        record(&daemon, 0.0)?;
-        wait_for_output(&daemon, "status", "a corrupt store was set aside")?;
-        let problem = &daemon.client().status()?.problems["history.file"];
-        ensure!(problem.contains(outcome), "{problem}");
-        ensure!(fs::read(store.join(format!("corrupt-{number}.db")))? == content);
-        ensure!(record(&daemon, 0.0)?.starts_with(&before) == (offset > 0));
-    }
-    Ok(())
+    daemon.restart()?;
+    wait_for_output(&daemon, "status", "damaged, and repaired from another node")?;
+    drop(holder);
+    wait_for_output(
+        &daemon,
+        "sql SELECT count(*) FROM samples WHERE labels ->> 'mountpoint' = '/data' AND labels ->> 'device' IS NULL",
+        "1440",
+    )
 }
 
 /// Creates a store with the day before `end`, in which `/data` fills from 60% to 70%.
@@ -233,7 +233,7 @@ fn write_day(directory: &TestDir, end: Timestamp) -> Result<()> {
     });
 
     let mut store = Store::open(&directory.path().join("n1-store"), Limits::default())?;
-    store.append(LOCAL, &points.collect::<Vec<_>>())?;
+    store.append(&points.collect::<Vec<_>>());
     Ok(store.save(end.as_seconds() as i64)?)
 }
 
@@ -422,4 +422,57 @@ fn explorer_works_in_a_browser() -> Result<()> {
         String::from_utf8_lossy(&output.stderr)
     );
     Ok(())
+}
+
+/// Waits until every log that a running daemon has is on two other daemons.
+fn wait_for_full_copies(daemons: &[Daemon]) -> Result<()> {
+    eventually("full copies", || {
+        for daemon in daemons {
+            let status = daemon.client().status()?;
+            ensure!(
+                status.nodes.get("alive") == Some(&daemons.len()),
+                "{:?}",
+                status.nodes
+            );
+            ensure!(!status.copies.is_empty());
+            for log in &status.copies {
+                let is_judge = log.id == status.id || !log.is_running;
+                ensure!(
+                    log.incomplete.is_empty() && (!is_judge || log.holders.len() >= 2),
+                    "{log:?}"
+                );
+            }
+        }
+        Ok(())
+    })
+}
+
+#[test]
+#[ignore = "slow; run by make test-long"]
+fn history_outlives_the_replacement_of_every_node() -> Result<()> {
+    const SAMPLES: &str = "sql SELECT node, count(*), count(DISTINCT metric) FROM samples";
+    let directories = [TestDir::new()?, TestDir::new()?];
+    let mut daemons: Vec<Daemon> = Vec::new();
+    for number in 1..=5 {
+        daemons.push(start(
+            &directories[0],
+            &format!("n{number}"),
+            daemons.first(),
+        )?);
+    }
+    wait_for_full_copies(&daemons)?;
+    let until = now().as_seconds();
+    record(&daemons[0], 16.0)?;
+    let query = format!("{SAMPLES} WHERE time < {until} GROUP BY 1");
+    let before = run(&daemons[0], &query)?;
+
+    for _ in 0..5 {
+        let mut old = daemons.remove(0);
+        old.kill()?;
+        daemons.push(start(&directories[1], old.name(), daemons.first())?);
+        wait_for_full_copies(&daemons)?;
+    }
+    daemons
+        .iter()
+        .try_for_each(|daemon| wait_for_output(daemon, &query, &before))
 }

@@ -11,7 +11,7 @@ use parking_lot::Mutex;
 use peermon_api::Error;
 use peermon_model::Principal;
 use peermon_model::memory::Ledger;
-use peermon_model::{Kind, Metric, Point, Selector, Series, SeriesId, SeriesKey, Timestamp, Unit};
+use peermon_model::{Kind, Metric, Point, Selector, Series, SeriesId, SeriesKey, Unit};
 use queue::Queue;
 use registry::Registry;
 use std::borrow::Cow;
@@ -19,9 +19,6 @@ use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 use tokio::sync::{broadcast, watch};
 use tokio::time::Instant;
-
-/// The time that consumers are given to receive the samples of a finished poll.
-const DELIVERY_TIME: Duration = Duration::from_secs(1);
 
 /// Samples that were published together.
 pub type Batch = Arc<[Point]>;
@@ -79,29 +76,6 @@ impl Drop for DemandGuard {
     }
 }
 
-/// Marks a poll as finished when dropped. See [`Bus::begin_poll`].
-#[derive(Debug)]
-pub struct PollGuard(Arc<Poll>);
-
-impl Drop for PollGuard {
-    fn drop(&mut self) {
-        self.0.finished.set(Instant::now()).ok();
-    }
-}
-
-#[derive(Debug)]
-struct Poll {
-    time: Timestamp,
-    finished: OnceLock<Instant>,
-}
-
-impl Poll {
-    fn is_pending(&self) -> bool {
-        let finished = self.finished.get();
-        finished.is_none_or(|finished| finished.elapsed() < DELIVERY_TIME)
-    }
-}
-
 /// Host samples that were measured for one [`Demand`].
 #[derive(Clone, Debug)]
 pub struct FastRound {
@@ -128,7 +102,6 @@ pub struct Bus {
     memory: Ledger,
     started: Instant,
     demands: watch::Sender<Vec<Arc<Demand>>>,
-    polls: Mutex<Vec<Arc<Poll>>>,
     builtin: OnceLock<peermon_model::Registry>,
     sampling: OnceLock<Arc<dyn FastSampling>>,
 }
@@ -148,7 +121,6 @@ impl Bus {
             memory,
             started: Instant::now(),
             demands: watch::Sender::default(),
-            polls: Mutex::default(),
             builtin: OnceLock::new(),
             sampling: OnceLock::new(),
         }
@@ -242,24 +214,6 @@ impl Bus {
         refused
     }
 
-    /// Announces that samples with this time may be published until the guard is dropped. Exports
-    /// wait for them, so a poll that can take more than a second must call this.
-    pub fn begin_poll(&self, time: Timestamp) -> PollGuard {
-        let poll = Arc::new(Poll {
-            time: time.whole_millis(),
-            finished: OnceLock::new(),
-        });
-        self.polls.lock().push(Arc::clone(&poll));
-        PollGuard(poll)
-    }
-
-    /// Returns the time of the oldest poll whose samples consumers may not have received yet.
-    pub fn oldest_poll(&self) -> Option<Timestamp> {
-        let polls = self.polls.lock();
-        let pending = polls.iter().filter(|poll| poll.is_pending());
-        pending.map(|poll| poll.time).min()
-    }
-
     /// Receives every batch published from now on. Each series ends with a [`Point::end`].
     pub fn subscribe(&self) -> BatchReceiver {
         self.queue.lock().subscribe()
@@ -300,8 +254,6 @@ impl Bus {
 
     /// Ends expired series. The agent calls this about once a second.
     pub fn expire(&self) {
-        self.polls.lock().retain(|poll| poll.is_pending());
-
         let registry = &mut *self.registry.lock();
         registry.expire(self.now());
         self.announce_ended(registry);

@@ -6,8 +6,8 @@ use futures_util::StreamExt;
 use futures_util::future::BoxFuture;
 use parking_lot::Mutex;
 use peermon_api::{
-    Call, Caller, Dispatch, Error, JournalEvent, Reply, RetentionView, Route, Stream, Subscribe,
-    codec,
+    Call, Caller, CopiesView, Dispatch, Error, JournalEvent, Reply, RetentionView, Route, Stream,
+    Subscribe, codec,
 };
 use peermon_model::memory::{Ledger, Pool};
 use peermon_model::{NodeId, Timestamp};
@@ -51,6 +51,7 @@ pub struct Context {
     problems: watch::Sender<BTreeMap<String, String>>,
     counters: watch::Sender<BTreeMap<&'static str, u64>>,
     retention: watch::Sender<Vec<RetentionView>>,
+    copies: watch::Sender<Vec<CopiesView>>,
     restarts: Arc<Mutex<Restarts>>,
     is_revoked: Arc<AtomicBool>,
     stopping: CancellationToken,
@@ -73,6 +74,7 @@ impl Context {
             problems: watch::Sender::default(),
             counters: watch::Sender::default(),
             retention: watch::Sender::default(),
+            copies: watch::Sender::default(),
             restarts: Arc::default(),
             is_revoked: Arc::default(),
             stopping: CancellationToken::new(),
@@ -195,6 +197,16 @@ impl Context {
     /// Sets the retention of the history that `peermon status` shows.
     pub fn set_retention(&self, tiers: Vec<RetentionView>) {
         self.retention.send_replace(tiers);
+    }
+
+    /// Sets the copies of history that `peermon status` shows.
+    pub fn set_copies(&self, copies: Vec<CopiesView>) {
+        self.copies.send_replace(copies);
+    }
+
+    /// Returns the history that this node has, of itself and of others, and where its copies are.
+    pub fn copies(&self) -> Vec<CopiesView> {
+        self.copies.borrow().clone()
     }
 
     /// Returns the retention of each tier of the history, or nothing if history is off.

@@ -18,6 +18,12 @@ pub trait Host: Send + Sync {
     /// Returns the node's name.
     fn name(&self) -> String;
 
+    /// Signs `message` with the node's key. It must start with a text that names its purpose.
+    fn sign(&self, message: &[u8]) -> [u8; 64];
+
+    /// Returns whether the node `id` has signed `message`.
+    fn verify(&self, id: NodeId, message: &[u8], signature: &[u8]) -> bool;
+
     /// Returns the monotonic time used in snapshots.
     fn now(&self) -> Instant;
 

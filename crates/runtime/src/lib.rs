@@ -26,7 +26,7 @@ pub mod testing;
 mod tolerant;
 
 pub use bus::{
-    Batch, BatchReceiver, Bus, Demand, DemandGuard, FastRound, FastSampling, PollGuard, SeriesSpec,
+    Batch, BatchReceiver, Bus, Demand, DemandGuard, FastRound, FastSampling, SeriesSpec,
 };
 pub use clock::{Correction, ExpiryClock};
 pub use context::{CLOCK_LEAD_MAX, Context, now};

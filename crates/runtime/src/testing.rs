@@ -11,6 +11,7 @@ use peermon_model::{
 };
 use peermon_settings::{Authority, Draft, Replica, RootSecret, SignedEntry, Statement, Terms};
 use std::collections::BTreeSet;
+use std::hash::{BuildHasher, BuildHasherDefault, DefaultHasher};
 use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
@@ -287,9 +288,25 @@ struct MemoryHost {
     network: Arc<Network>,
 }
 
+/// Stands in for a signature, because the IDs of these nodes are not public keys.
+fn signature(id: NodeId, message: &[u8]) -> [u8; 64] {
+    let hash = BuildHasherDefault::<DefaultHasher>::new().hash_one((id, message));
+    let mut signature = [0; 64];
+    signature[..8].copy_from_slice(&hash.to_le_bytes());
+    signature
+}
+
 impl Host for MemoryHost {
     fn id(&self) -> NodeId {
         NodeId([self.index as u8; 32])
+    }
+
+    fn sign(&self, message: &[u8]) -> [u8; 64] {
+        signature(self.id(), message)
+    }
+
+    fn verify(&self, id: NodeId, message: &[u8], given: &[u8]) -> bool {
+        given == signature(id, message)
     }
 
     fn name(&self) -> String {

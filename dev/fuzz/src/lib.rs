@@ -85,10 +85,9 @@ pub const TARGETS: &[Target] = &[
     sources::SNMP,
     sources::SNMP_TRAP,
     sources::STATSD,
-    storage::BUFFER,
     storage::CHUNK,
     storage::ROSTER,
-    storage::SEGMENT,
+    storage::PAGE,
 ];
 
 fn text(input: &[u8]) -> Option<&str> {

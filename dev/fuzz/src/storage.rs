@@ -1,16 +1,18 @@
 //! Samples as the history stores and replicates them, and the saved list of members.
 
 use crate::{Target, samples};
+use peermon_log::{Link, Receipt};
 use peermon_model::Instant;
 use peermon_node::Roster;
-use peermon_storage::{SegmentWriter, SeriesData, SeriesFilter, decode_segment};
-use peermon_timeseries::{Bucket, Buffer, chunk};
+use peermon_storage::{Limits, ProcessList, Store, decode_page};
+use peermon_timeseries::{Bucket, chunk};
 
 pub(crate) const CHUNK: Target = Target {
     name: "history-chunk",
     run: |input| {
-        chunk::SampleDecoder::default().decode(input, &(0..=100), &mut Vec::new());
-        chunk::decode(input, |_| {})
+        chunk::decode_integers(input);
+        chunk::decode_samples(input);
+        chunk::decode(&[0; 30], input, |_| {})
     },
     seeds: || {
         let regular = (0..30).map(|i| Bucket::sample(i, 0.25));
@@ -21,41 +23,45 @@ pub(crate) const CHUNK: Target = Target {
     },
 };
 
-pub(crate) const BUFFER: Target = Target {
-    name: "history-buffer",
+/// A page as a peer sends it: the length of its header in one byte, the header and the body.
+pub(crate) const PAGE: Target = Target {
+    name: "history-page",
     run: |input| {
-        let mut buffer = Buffer::default();
-        buffer.restore(input, |_, _| {});
-        let (last, _) = buffer.last()?;
-        buffer.push(last.saturating_add(1), 1.0);
-        buffer.scan(0, |_, _| {});
-        Some(())
+        let (length, rest) = input.split_first()?;
+        let (header, body) = rest.split_at_checked(usize::from(*length))?;
+        decode_page(header, body).ok().map(drop)
     },
-    seeds: || {
-        let mut buffer = Buffer::default();
-        for (time, value) in [(1, 0.5), (2, 0.5), (3, 0.5), (9, 1e9)] {
-            buffer.push(time, value);
-        }
-        vec![buffer.unsaved().into()]
-    },
+    seeds: || pages().expect("a store in a temporary directory"),
 };
 
-/// The minutes that a peer sends to its replicas.
-pub(crate) const SEGMENT: Target = Target {
-    name: "history-segment",
-    run: |input| decode_segment(input, "n0", &SeriesFilter::default(), drop),
-    seeds: || {
-        let mut writer = SegmentWriter::default();
-        for point in samples::points(1) {
-            writer.push(&SeriesData {
-                series: point.series,
-                buckets: (0..3).map(|i| Bucket::sample(i, point.value)).collect(),
-            });
-        }
-        let (data, _) = writer.finish();
-        vec![data]
-    },
-};
+fn pages() -> Result<Vec<Vec<u8>>, peermon_storage::Error> {
+    let directory = tempfile::tempdir()?;
+    let mut store = Store::open(directory.path(), Limits::default())?;
+    store.append(&samples::points(1));
+    store.append_processes(ProcessList::new(0, &Default::default()));
+    store.save(0)?;
+
+    let author = store.summaries()[0].author;
+    let mut link = Link::new(false, u64::MAX / 2);
+    let mut pieces = Vec::new();
+    while pieces.is_empty()
+        && let Some((plan, shipment)) = store.ship(author, &link, true)?
+    {
+        let wanted = (0..shipment.offers.len() as u32).collect();
+        link.handle_receipt(
+            &plan,
+            &Receipt {
+                generation: 0,
+                wanted,
+            },
+        );
+        pieces = shipment.pieces;
+    }
+    let encode = |(header, _, body): (Vec<u8>, u64, Vec<u8>)| {
+        [vec![header.len() as u8], header, body].concat()
+    };
+    Ok(pieces.into_iter().map(encode).collect())
+}
 
 pub(crate) const ROSTER: Target = Target {
     name: "roster",

@@ -199,6 +199,7 @@ export interface Responses {
       unanswered: UnansweredNode[];
       warnings?: string[];
     };
+    "history/copies": CopiesView[];
     "history/events": {
       events: JournalEvent[];
       truncated: boolean;
@@ -1344,6 +1345,15 @@ export interface HistoryForecast {
   time: number;
   value: number;
 }
+export interface CopiesView {
+  bytes: number;
+  holders: string[];
+  id: string;
+  incomplete: string[];
+  is_running: boolean;
+  name: string;
+  since?: number | null;
+}
 export interface JournalEvent {
   data?: unknown;
   kind: string;
@@ -1511,6 +1521,7 @@ export interface Status {
   clock_error_seconds: number;
   clock_locked: boolean;
   collectors: CollectorView[];
+  copies?: CopiesView[];
   counters: {
     [k: string]: number;
   };

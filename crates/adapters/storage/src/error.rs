@@ -1,25 +1,26 @@
-use rusqlite::ErrorCode;
-
 pub(crate) type Result<T> = std::result::Result<T, Error>;
 
-/// An error reading or writing the store.
+/// An error reading or writing the store. The store remains usable afterwards.
 #[derive(Debug, thiserror::Error)]
 pub enum Error {
-    /// SQLite failed.
-    #[error(transparent)]
-    Database(#[from] rusqlite::Error),
-    /// The directory is not accessible.
+    /// The directory or a file is not accessible.
     #[error(transparent)]
     Io(#[from] std::io::Error),
-    /// A row contains malformed JSON.
-    #[error("malformed row: {0}")]
-    Json(#[from] serde_json::Error),
-    /// The labels of a series are malformed.
-    #[error("malformed labels: {0}")]
-    Labels(postcard::Error),
-    /// A newer version of peermon wrote the file.
-    #[error("the file has the newer schema version {0}; upgrade peermon or move the file away")]
-    NewerSchema(u32),
+    /// Another process has opened the store.
+    #[error("another daemon is using the directory")]
+    Locked,
+    /// A newer version of peermon wrote a file.
+    #[error("a file has the newer format {0}; upgrade peermon or move the directory away")]
+    NewerFormat(u8),
+    /// A page on the disk has a wrong checksum. [`Store::maintain`](crate::Store::maintain) removes it.
+    #[error("a page is damaged")]
+    Damaged,
+    /// A page has the right checksums, but cannot be decoded.
+    #[error("a page is malformed")]
+    Malformed,
+    /// A page from another node was not stored.
+    #[error("a page was refused, because {0}")]
+    Refused(&'static str),
     /// A query exceeded its limit.
     #[error(
         "the query matches more than {0} points; use a longer step, a shorter range or fewer series"
@@ -27,16 +28,8 @@ pub enum Error {
     TooManyPoints(usize),
 }
 
-impl Error {
-    /// Returns whether the file is damaged and should be [recovered](crate::recover).
-    pub fn is_corruption(&self) -> bool {
-        match self {
-            Error::Database(error) => matches!(
-                error.sqlite_error_code(),
-                Some(ErrorCode::DatabaseCorrupt | ErrorCode::NotADatabase)
-            ),
-            Error::Json(_) | Error::Labels(_) => true,
-            _ => false,
-        }
+impl From<postcard::Error> for Error {
+    fn from(_: postcard::Error) -> Error {
+        Error::Malformed
     }
 }

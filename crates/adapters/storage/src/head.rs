@@ -1,222 +1,261 @@
-//! The samples that are not in a block yet, and the log that restores them after a restart.
+//! The samples of the last few minutes, from which the smallest pages are made.
+//!
+//! Queries read them here instead of in those pages, until the head is replaced by an empty one.
 
-use crate::blocks::{BATCH_BYTES, Block, Blocks};
-use crate::error::Result;
-use flate2::Compression;
-use flate2::read::DeflateDecoder;
-use flate2::write::DeflateEncoder;
-use peermon_model::{Timestamp, float};
+use crate::page::{PageWriter, SeriesType, encode_key};
+use peermon_log::{Number, PageInfo};
+use peermon_model::{Point, Principal, Series};
 use peermon_timeseries::{Bucket, Buffer, Throttle};
-use rusqlite::Connection;
-use serde::{Deserialize, Serialize};
-use std::collections::BTreeMap;
-use std::io::{Read, Write};
+use std::collections::{BTreeMap, BTreeSet, HashMap};
+use std::ops::Range;
+use std::sync::Arc;
 
-/// The memory of a series besides its samples. It counts towards the size of the head once the
-/// series has ended, so that a seal frees it soon if many do.
-const SERIES_BYTES: usize = 160;
-/// Fewer ended series take too little memory to justify a block.
-const ENDED_SERIES_MIN: usize = 8192;
+/// The part with the host's series that holders get every two seconds.
+const MAIN: &str = "main";
+/// The parts with the other series of the host and the daemon, and with those of small producers.
+const HOST: &str = "host";
+const OTHERS: &str = "others";
+/// A producer with this many series gets its own part, so that it cannot shorten others' history.
+const LARGE_PRODUCER_SERIES: usize = 1000;
+/// Holders get a part with more series only when it is saved, because they would write it twice.
+const LIVE_SERIES_MAX: usize = 20_000;
+/// No further producer gets one if there are this many parts.
+const PARTS_MAX: usize = 40;
+/// The memory of a series besides its samples. It counts once the series has ended, because the
+/// bus limits only the live ones.
+const SERIES_BYTES: usize = 400;
 
+/// How series are sorted into the head.
 #[derive(Debug, Default)]
-struct Recent {
+pub(crate) struct Naming {
+    /// The author's name, and the one that it had before.
+    pub(crate) name: String,
+    pub(crate) former_name: String,
+    /// The metrics of the part [`MAIN`].
+    pub(crate) main_metrics: BTreeSet<String>,
+    /// The parts that the log has.
+    pub(crate) parts: BTreeSet<String>,
+}
+
+#[derive(Debug)]
+pub(crate) struct Head {
+    /// The first number. Each sample has its distance from it, in one byte.
+    pub(crate) start: Number,
+    /// The time of the oldest sample, in Unix milliseconds.
+    pub(crate) first: i64,
+    entries: Vec<Entry>,
+    /// The index of each series in `entries`, by part and key.
+    pub(crate) parts: BTreeMap<String, BTreeMap<Box<[u8]>, u32>>,
+    /// The same by the address of the series, which is unique because its entry keeps it alive.
+    by_address: HashMap<usize, u32>,
+    series_of_producer: HashMap<Principal, usize>,
+    /// For each part in the order of creation, its name and the number of its newest sample.
+    newest: Vec<(String, Number)>,
+    bytes: usize,
+    rows: u64,
+}
+
+#[derive(Debug)]
+struct Entry {
+    series: Arc<Series>,
     buffer: Buffer,
     throttle: Throttle,
+    /// For each sample, the distance of its number from the head's first.
+    numbers: Vec<u8>,
+    /// The index of its part in [`Head::newest`].
+    part: u16,
     has_ended: bool,
 }
 
-#[derive(Debug, Default)]
-pub(crate) struct Head {
-    /// The values are boxed because about half of a tree's slots are empty.
-    series: BTreeMap<u32, Box<Recent>>,
-    bytes: usize,
-    /// The number of series that have had an end marker.
-    ended: usize,
-    /// The time of the oldest sample, in Unix milliseconds.
-    oldest: Option<i64>,
-    /// The number of the next log entry.
-    sequence: u32,
-    saved_at: Option<i64>,
-    /// Whether the log has a damaged entry. Later entries depend on it, so none may be added.
-    broken: bool,
-}
-
 impl Head {
-    /// Replays a log, up to its first damaged or missing entry.
-    pub(crate) fn restore(db: &Connection, blocks: &Blocks, log: &Block) -> Result<Head> {
-        let mut head = Head::default();
-        for sequence in log.numbers(db)? {
-            let data = blocks.chunk(db, log, sequence)?.unwrap_or_default();
-            let is_next = sequence == head.sequence;
-            let Some(entry) = LogEntry::decode(&data).filter(|_| is_next) else {
-                head.broken = true;
-                break;
-            };
-            for (series, bytes) in entry.parts() {
-                let recent = head.series.entry(series).or_default();
-                recent.buffer.restore(bytes, |time, _| {
-                    head.oldest = Some(head.oldest.unwrap_or(time).min(time));
-                });
-            }
-            head.bytes += data.len().max(entry.bytes.len());
-            head.sequence = sequence + 1;
-            head.saved_at = Some(entry.saved_at);
+    /// The numbers that one head can have.
+    pub(crate) const NUMBERS_MAX: Number = 1 << u8::BITS;
+
+    pub(crate) fn new(start: Number) -> Head {
+        Head {
+            start,
+            first: i64::MAX,
+            entries: Vec::new(),
+            parts: BTreeMap::new(),
+            by_address: HashMap::new(),
+            series_of_producer: HashMap::new(),
+            newest: Vec::new(),
+            bytes: 0,
+            rows: 0,
         }
-        Ok(head)
     }
 
     /// Appends a sample or end marker, as far as the series' [`Throttle`] allows.
-    pub(crate) fn push(&mut self, series: u32, time: Timestamp, value: f64) {
-        let time = time.as_millis();
-        let recent = &mut **self.series.entry(series).or_default();
-        self.bytes += recent.throttle.push(&mut recent.buffer, time, value);
-        self.oldest = Some(self.oldest.unwrap_or(time).min(time));
-        if float::is_stale(value) && !recent.has_ended {
-            recent.has_ended = true;
-            self.ended += 1;
+    pub(crate) fn push(&mut self, point: &Point, number: Number, naming: &Naming) {
+        // The series continues under the new name.
+        if point.is_end() && naming.is_former(&point.series) {
+            return;
+        }
+        let index = match self.by_address.get(&address(&point.series)) {
+            Some(index) => *index,
+            None => self.register(&point.series, naming),
+        };
+        let time = point.time.as_millis();
+        self.first = self.first.min(time);
+        self.rows += 1;
+
+        let entry = &mut self.entries[index as usize];
+        self.newest[usize::from(entry.part)].1 = number;
+        self.bytes += entry.throttle.push(&mut entry.buffer, time, point.value);
+        self.bytes += entry.number_new_samples((number - self.start) as u8);
+        if point.is_end() && !std::mem::replace(&mut entry.has_ended, true) {
             self.bytes += SERIES_BYTES;
         }
     }
 
-    /// Appends the unsaved samples to `log`, including those that throttles hold.
-    ///
-    /// `also` runs in the last transaction, which spares it the pages that every commit writes.
-    pub(crate) fn save(
-        &mut self,
-        db: &Connection,
-        log: &Block,
-        now: i64,
-        mut also: impl FnMut() -> Result<()>,
-    ) -> Result<()> {
-        for recent in self.series.values_mut() {
-            self.bytes += recent.throttle.flush(&mut recent.buffer);
-        }
+    /// Lists the parts that have samples from the number `from` on, and that holders get at once.
+    /// The bulk of the host's series can wait for the next save.
+    pub(crate) fn live_parts(&self, from: Number) -> Vec<String> {
+        let changed = self.newest.iter().filter(|(_, newest)| *newest >= from);
+        let names = changed.map(|(name, _)| name.clone());
+        let is_live = |name: &String| name != HOST && self.parts[name].len() <= LIVE_SERIES_MAX;
+        names.filter(is_live).collect()
+    }
 
-        let buffers = self.series.iter_mut();
-        let buffers = buffers.map(|(series, recent)| (*series, &mut recent.buffer));
-        let mut changed = buffers.filter(|(_, buffer)| !buffer.unsaved().is_empty());
-        loop {
-            let mut entry = LogEntry {
-                saved_at: now,
-                ..LogEntry::default()
-            };
-            let mut batch = Vec::new();
-            let mut previous = 0;
-            while entry.bytes.len() < BATCH_BYTES
-                && let Some((series, buffer)) = changed.next()
-            {
-                entry.gaps.push(series - previous);
-                entry.lengths.push(buffer.unsaved().len());
-                entry.bytes.extend(buffer.unsaved());
-                previous = series;
-                batch.push(buffer);
-            }
-            let is_last = entry.bytes.len() < BATCH_BYTES;
-
-            let data = entry.encode();
-            let transaction = db.unchecked_transaction()?;
-            log.insert_entry(db, self.sequence, &data)?;
-            if is_last {
-                also()?;
-            }
-            transaction.commit()?;
-
-            batch.into_iter().for_each(Buffer::mark_saved);
-            self.bytes += data.len().saturating_sub(entry.bytes.len());
-            self.sequence += 1;
-            self.saved_at = Some(now);
-            if is_last {
-                return Ok(());
-            }
+    /// Gives the samples that the throttles of a part hold the open `number`.
+    pub(crate) fn flush(&mut self, part: &str, number: Number) {
+        for index in self.parts.get(part).into_iter().flat_map(BTreeMap::values) {
+            let entry = &mut self.entries[*index as usize];
+            self.bytes += entry.throttle.flush(&mut entry.buffer);
+            self.bytes += entry.number_new_samples((number - self.start) as u8);
         }
     }
 
-    /// Visits the samples of a series from the time `from` on, and possibly earlier ones.
-    pub(crate) fn scan(&self, series: u32, from: i64, mut visit: impl FnMut(Bucket)) {
-        if let Some(recent) = self.series.get(&series) {
-            let buffer = &recent.buffer;
-            buffer.scan(from, |time, value| visit(Bucket::sample(time, value)));
-            for (time, value) in recent.throttle.held() {
-                visit(Bucket::sample(time, value));
-            }
+    /// Writes the samples that a part has from the number `from` on.
+    pub(crate) fn write(&self, info: PageInfo, from: Number) -> PageWriter {
+        let series = self.parts.get(&info.part).into_iter().flatten();
+        let mut writer = PageWriter::new(info);
+        let (mut buckets, mut numbers) = (Vec::new(), Vec::new());
+        for (key, index) in series {
+            buckets.clear();
+            numbers.clear();
+            self.rows(*index, &(from..Number::MAX), |number, bucket| {
+                numbers.push(number);
+                buckets.push(bucket);
+            });
+            writer.add_series(key, &self.series_type(*index), &buckets, &numbers);
+        }
+        writer
+    }
+
+    /// Visits the samples that a series has at some numbers.
+    pub(crate) fn rows(
+        &self,
+        index: u32,
+        wanted: &Range<Number>,
+        mut visit: impl FnMut(Number, Bucket),
+    ) {
+        let entry = &self.entries[index as usize];
+        let mut numbers = entry.numbers.iter().map(|n| self.start + Number::from(*n));
+        if numbers
+            .clone()
+            .next_back()
+            .is_some_and(|last| last >= wanted.start)
+        {
+            entry.buffer.scan(|time, value| {
+                if let Some(number) = numbers.next().filter(|number| wanted.contains(number)) {
+                    visit(number, Bucket::sample(time, value));
+                }
+            });
         }
     }
 
-    /// Lists the numbers of the series in ascending order.
-    pub(crate) fn series(&self) -> impl Iterator<Item = u32> {
-        self.series.keys().copied()
+    /// Visits the times and values of a series, including those that its throttle holds.
+    pub(crate) fn samples(&self, index: u32, mut visit: impl FnMut(i64, f64)) {
+        let entry = &self.entries[index as usize];
+        entry.buffer.scan(&mut visit);
+        (entry.throttle.held()).for_each(|(time, value)| visit(time, value));
     }
 
-    /// Frees the samples of a series.
-    pub(crate) fn remove(&mut self, series: u32) {
-        self.series.remove(&series);
+    pub(crate) fn series_type(&self, index: u32) -> SeriesType {
+        let series = &self.entries[index as usize].series;
+        SeriesType {
+            unit: series.unit,
+            kind: series.kind,
+            producer: series.producer.clone(),
+        }
     }
 
-    /// Returns the size of the samples or of the log, whichever is larger, plus the memory of the
-    /// series that have ended.
-    pub(crate) fn bytes(&self) -> i64 {
-        self.bytes as i64
+    /// Returns the size of the samples, plus the memory of the series that have ended.
+    pub(crate) fn bytes(&self) -> usize {
+        self.bytes
     }
 
-    /// Returns whether there are many series, and most of them have ended.
-    pub(crate) fn is_mostly_ended(&self) -> bool {
-        self.ended >= ENDED_SERIES_MIN.max(self.series.len() / 2)
+    /// Returns about how many samples there are.
+    pub(crate) fn row_count(&self) -> u64 {
+        self.rows
     }
 
-    pub(crate) fn oldest(&self) -> Option<i64> {
-        self.oldest
+    fn register(&mut self, series: &Arc<Series>, naming: &Naming) -> u32 {
+        let is_own = series.key.target == naming.name || naming.is_former(series);
+        let part = self.choose_part(series, naming);
+        let position = self.newest.iter().position(|(name, _)| *name == part);
+        let position = position.unwrap_or_else(|| {
+            self.newest.push((part.clone(), self.start));
+            self.newest.len() - 1
+        });
+        let keys = self.parts.entry(part).or_default();
+        let next = self.entries.len() as u32;
+        let index = *keys.entry(encode_key(&series.key, is_own)).or_insert(next);
+
+        if let Some(entry) = self.entries.get_mut(index as usize) {
+            let old = std::mem::replace(&mut entry.series, Arc::clone(series));
+            self.by_address.remove(&address(&old));
+        } else {
+            self.entries.push(Entry {
+                series: Arc::clone(series),
+                buffer: Buffer::default(),
+                throttle: Throttle::default(),
+                numbers: Vec::new(),
+                part: position as u16,
+                has_ended: false,
+            });
+            if let Some(producer) = &series.producer {
+                *self.series_of_producer.entry(producer.clone()).or_default() += 1;
+            }
+        }
+        self.by_address.insert(address(series), index);
+        index
     }
 
-    pub(crate) fn saved_at(&self) -> Option<i64> {
-        self.saved_at
-    }
-
-    pub(crate) fn is_broken(&self) -> bool {
-        self.broken
+    fn choose_part(&self, series: &Series, naming: &Naming) -> String {
+        let Some(producer) = series.producer.as_ref().filter(|one| !one.is_built_in()) else {
+            let is_main = naming.main_metrics.contains(&series.key.metric);
+            return if is_main { MAIN } else { HOST }.into();
+        };
+        let own = format!("of {producer}");
+        let is_large = self.series_of_producer.get(producer) >= Some(&LARGE_PRODUCER_SERIES);
+        let has_room = naming.parts.len().max(self.parts.len()) < PARTS_MAX;
+        let exists = naming.parts.contains(&own) || self.parts.contains_key(&own);
+        match exists || (is_large && has_room) {
+            true => own,
+            false => OTHERS.into(),
+        }
     }
 }
 
-/// The bytes that some series have gained since the previous save.
-///
-/// Unchanged series of one round all gain the same bytes, so compression removes them.
-#[derive(Default, Serialize, Deserialize)]
-struct LogEntry {
-    /// Unix seconds.
-    saved_at: i64,
-    /// The number of each series, minus that of the one before it.
-    gaps: Vec<u32>,
-    /// How many of `bytes` belong to each series.
-    lengths: Vec<usize>,
-    /// They follow the other fields as they are, because serde would handle each byte separately.
-    #[serde(skip)]
-    bytes: Vec<u8>,
+impl Entry {
+    /// Returns how many samples had no number.
+    fn number_new_samples(&mut self, number: u8) -> usize {
+        let added = self.buffer.len() - self.numbers.len();
+        self.numbers.resize(self.buffer.len(), number);
+        added
+    }
 }
 
-impl LogEntry {
-    fn encode(&self) -> Vec<u8> {
-        let mut plain = postcard::to_stdvec(self).expect("log entries are serialisable");
-        plain.extend(&self.bytes);
-        let mut encoder = DeflateEncoder::new(Vec::new(), Compression::new(3));
-        let data = encoder.write_all(&plain).and_then(|()| encoder.finish());
-        data.expect("a vector accepts all writes")
+impl Naming {
+    fn is_former(&self, series: &Series) -> bool {
+        series.is_built_in()
+            && series.key.target == self.former_name
+            && self.former_name != self.name
     }
+}
 
-    fn decode(data: &[u8]) -> Option<LogEntry> {
-        let mut plain = Vec::new();
-        DeflateDecoder::new(data).read_to_end(&mut plain).ok()?;
-        let (mut entry, bytes) = postcard::take_from_bytes::<LogEntry>(&plain).ok()?;
-        entry.bytes = bytes.to_vec();
-        Some(entry)
-    }
-
-    /// Returns the number and the bytes of each series.
-    fn parts(&self) -> impl Iterator<Item = (u32, &[u8])> {
-        let mut series = 0u32;
-        let mut rest = self.bytes.as_slice();
-        let sizes = self.gaps.iter().zip(&self.lengths);
-        sizes.map_while(move |(gap, length)| {
-            series = series.checked_add(*gap)?;
-            Some((series, rest.split_off(..*length)?))
-        })
-    }
+fn address(series: &Arc<Series>) -> usize {
+    Arc::as_ptr(series).addr()
 }

@@ -1,36 +1,24 @@
-//! The embedded history store and the SQL engine, both built on SQLite.
+//! The history store of one node, and the SQL engine.
 //!
-//! A [`Store`] holds a node's samples, events and process lists, and its replicas of other nodes'
-//! data. `docs/internals/storage.md` describes the layout. All calls block, and the caller supplies
-//! the time. Times that are plain integers are Unix seconds, except in buckets and blocks, which
-//! use milliseconds.
+//! A [`Store`] is a directory of pages: the node's own log, and its copies of other nodes' logs.
+//! `docs/internals/storage.md` describes the layout. All calls block, and the caller supplies the
+//! time. Times that are plain integers are Unix seconds, except in buckets and pages, which use
+//! milliseconds.
+//!
+//! Each module imports only those before it in this list: `page`, `head`, `read`, `merge`, `store`.
 
-mod blocks;
-mod catalog;
-mod compaction;
-mod database;
 mod error;
 mod head;
-mod journal;
-pub mod origin;
+mod merge;
+mod page;
 mod read;
-mod recovery;
-mod rename;
-mod retention;
-mod segments;
 pub mod sql;
 mod store;
-mod unregistered;
-mod write;
 
-pub use catalog::SeriesFilter;
-pub use compaction::Limits;
-pub use database::set_aside_files;
 pub use error::Error;
-pub use journal::{EventFilter, EventPage, ProcessList, StoredEvent};
-pub use origin::LOCAL;
-pub use read::{Cursor, Listing, RangeQuery, SeriesData, TierCursor, TierQuery, TieredSeries};
-pub use recovery::{Loss, Recovery, recover};
-pub use segments::{Resolution, Segment, SegmentWriter, Span, StoredSegment, decode_segment};
-pub use store::Store;
-pub use write::Refused;
+pub use page::{Author, Keys, decode_page};
+pub use read::{
+    EventFilter, EventPage, ExportCursor, Listing, ProcessList, RangeQuery, SeriesData,
+    SeriesFilter, StoredEvent, TierCursor, TierQuery, TieredSeries,
+};
+pub use store::{Damage, Delivery, LOCAL, Limits, LogSummary, Shipment, Store};

@@ -120,6 +120,10 @@ pub(crate) fn build(shared: &Shared, status: &DaemonStatus, now: Instant) -> Sta
             .iter()
             .flat_map(peermon_runtime::Context::retention)
             .collect(),
+        copies: cx
+            .iter()
+            .flat_map(peermon_runtime::Context::copies)
+            .collect(),
         memory: shared.bus.memory().into(),
         problems,
     }

@@ -3,22 +3,25 @@
 use crate::{Call, JournalEvent, Route};
 use peermon_model::{Kind, Selector, SeriesKey, Timestamp, Unit};
 use serde::{Deserialize, Serialize};
+use std::ops::Range;
 use std::time::Duration;
 
 /// Time limit for reading from a disk or a database.
 const READ_TIMEOUT: Duration = Duration::from_secs(20);
 
-/// Reads the next page of the samples and events that a node has stored about itself and its
+/// Reads the next batch of the samples and events that a node has stored about itself and its
 /// targets, at the finest resolution that it still has.
-#[derive(Clone, PartialEq, Debug, Serialize, Deserialize)]
+#[derive(Clone, Default, PartialEq, Debug, Serialize, Deserialize)]
 pub struct ReadLog {
     /// The series to include.
     #[serde(deserialize_with = "crate::select::deserialize_selectors")]
     pub selectors: Vec<Selector>,
-    /// The start of the page, inclusive. The node skips ahead over periods without data.
-    pub from: Timestamp,
-    /// The latest end of the page. With the end of an earlier page, that page is read again.
-    pub until: Option<Timestamp>,
+    /// The numbers of the node's log that the reader has. The batch has the first that it lacks.
+    pub done: Vec<Range<u128>>,
+    /// The time of the oldest data that the reader wants, until it has caught up for the first time.
+    pub since: Option<Timestamp>,
+    /// The numbers of an earlier batch, which is then read again.
+    pub again: Option<Range<u128>>,
 }
 
 impl Call for ReadLog {
@@ -26,18 +29,15 @@ impl Call for ReadLog {
     const ROUTE: Route = Route::peer("history/log").timeout(READ_TIMEOUT);
 }
 
-/// All samples and events from the requested time until `next`, at most a few megabytes.
-///
-/// It also has the older samples that were recorded after their own page had been read.
+/// All samples and events that have some numbers of a log, normally a few megabytes at most.
 #[derive(Clone, Default, PartialEq, Debug, Serialize, Deserialize)]
 pub struct LogPage {
     /// The series that have samples in the page.
     pub series: Vec<RawSeries>,
     /// The events, oldest first.
     pub events: Vec<JournalEvent>,
-    /// The end of the page, exclusive. It lags the present enough that the page is final.
-    /// If the node's clock has stepped back, the page is empty and this is before its start.
-    pub next: Timestamp,
+    /// The numbers. They follow the order of recording, whatever the times of the samples are.
+    pub numbers: Range<u128>,
     /// Whether another page is ready.
     pub more: bool,
 }

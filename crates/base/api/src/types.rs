@@ -482,6 +482,9 @@ pub struct Status {
     /// How far back each tier of the history reaches, finest first. Empty if history is off.
     #[serde(default)]
     pub retention: Vec<RetentionView>,
+    /// The history that the node has, of itself and of others, and where its copies are.
+    #[serde(default)]
+    pub copies: Vec<CopiesView>,
     /// The memory ledger.
     #[serde(default)]
     pub memory: LedgerView,
@@ -545,6 +548,25 @@ pub struct RetentionView {
     pub achieved_seconds: f64,
     /// Whether data was deleted early to stay within `history.size_max`.
     pub limited_by_size: bool,
+}
+
+/// The history of one node, as a node that has it sees it.
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize, utoipa::ToSchema)]
+pub struct CopiesView {
+    /// The ID of the node that recorded it. A reinstalled machine has a history for each ID.
+    pub id: String,
+    /// The name of that node.
+    pub name: String,
+    /// Whether that node is running, and so has the original.
+    pub is_running: bool,
+    /// The time of the oldest data in Unix seconds, unless nothing has been saved yet.
+    pub since: Option<peermon_model::Timestamp>,
+    /// Its size, in bytes.
+    pub bytes: u64,
+    /// The nodes that are known to have a full copy. Of a running node, only that node knows them all.
+    pub holders: Vec<String>,
+    /// The nodes that must have a copy, and do not have all of it yet.
+    pub incomplete: Vec<String>,
 }
 
 /// A gossip link to a peer.

@@ -6,10 +6,15 @@ use crate::NodeId;
 ///
 /// Removing a candidate does not change the order of the others.
 pub fn rank(key: &str, candidates: impl IntoIterator<Item = NodeId>) -> Vec<NodeId> {
-    let seed = key.bytes().fold(0, |hash, b| mix(hash ^ u64::from(b)));
+    let seed = hash(key);
     let mut ranked: Vec<_> = candidates.into_iter().collect();
     ranked.sort_by_cached_key(|id| (mix(seed ^ id.nid()), *id));
     ranked
+}
+
+/// Returns a hash of `key` that is the same on every node.
+pub fn hash(key: &str) -> u64 {
+    key.bytes().fold(0, |hash, b| mix(hash ^ u64::from(b)))
 }
 
 /// One step of SplitMix64. Unlike the standard library's hasher, it is the same in every build.

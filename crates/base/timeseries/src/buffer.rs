@@ -6,21 +6,14 @@
 
 const REPEAT: u8 = 0x80;
 const NEW_INTERVAL: u8 = 0x40;
-/// A buffer with fewer samples is quick to decode from its start, so it keeps no other positions.
-const INDEXED_SAMPLES_MIN: u8 = 200;
 
 /// The recent samples of one series, in order of arrival.
 #[derive(Clone, Debug, Default)]
 pub struct Buffer {
     bytes: Vec<u8>,
     end: Position,
-    /// The ends at the last two saves, newest first. Reads of recent samples start there.
-    saves: Option<Box<[Position; 2]>>,
-    /// The number of bytes that have been saved. A store limits its buffers to far less than 4 GiB.
-    saved: u32,
-    /// The number of samples, up to 255.
-    samples: u8,
-    /// Whether the last byte is a repeat count that has not been saved.
+    samples: u32,
+    /// Whether the last byte is a repeat count.
     repeating: bool,
 }
 
@@ -29,8 +22,6 @@ pub struct Buffer {
 struct Position {
     offset: usize,
     time: i64,
-    /// The highest time so far, which differs from `time` after the clock steps back.
-    time_max: i64,
     interval: i64,
     bits: u64,
 }
@@ -68,7 +59,6 @@ impl Buffer {
         self.end = Position {
             offset: self.bytes.len(),
             time,
-            time_max: self.end.time_max.max(time),
             interval,
             bits: value.to_bits(),
         };
@@ -90,52 +80,26 @@ impl Buffer {
         self.bytes.shrink_to_fit();
     }
 
-    /// Returns the bytes added since [`Buffer::mark_saved`].
-    pub fn unsaved(&self) -> &[u8] {
-        &self.bytes[self.saved as usize..]
+    /// Counts the samples.
+    pub fn len(&self) -> usize {
+        self.samples as usize
     }
 
-    /// Records that all bytes have been saved.
-    pub fn mark_saved(&mut self) {
-        if self.samples >= INDEXED_SAMPLES_MIN {
-            let saves = self.saves.get_or_insert_default();
-            **saves = [self.end, saves[0]];
-        }
-        self.saved = self.bytes.len() as u32;
-        self.repeating = false;
+    /// Returns whether there is no sample.
+    pub fn is_empty(&self) -> bool {
+        self.samples == 0
     }
 
-    /// Appends bytes that [`Buffer::unsaved`] returned, and visits their samples. A malformed
-    /// entry and everything after it is ignored.
-    pub fn restore(&mut self, saved: &[u8], mut visit: impl FnMut(i64, f64)) {
-        self.bytes.extend(saved);
-        let mut samples = self.samples;
-        self.end = self.decode(self.end, |time, value| {
-            samples = samples.saturating_add(1);
-            visit(time, value);
-        });
-        self.samples = samples;
-        self.bytes.truncate(self.end.offset);
-        self.mark_saved();
-    }
-
-    /// Visits all samples from the time `from` on, and possibly earlier ones.
-    pub fn scan(&self, from: i64, visit: impl FnMut(i64, f64)) {
-        let mut saves = self.saves.iter().flat_map(|saves| saves.iter());
-        let start = saves.find(|save| save.time_max < from);
-        self.decode(start.copied().unwrap_or_default(), visit);
-    }
-
-    fn decode(&self, mut position: Position, mut visit: impl FnMut(i64, f64)) -> Position {
+    /// Visits the time and value of each sample.
+    pub fn scan(&self, mut visit: impl FnMut(i64, f64)) {
+        let mut position = Position::default();
         while let Some((next, count)) = self.read_entry(position) {
             position = next;
             for _ in 0..count {
                 position.time = position.time.wrapping_add(position.interval);
-                position.time_max = position.time_max.max(position.time);
                 visit(position.time, f64::from_bits(position.bits));
             }
         }
-        position
     }
 
     /// Returns the state after the next entry, except for the time, and its number of samples.
@@ -168,45 +132,24 @@ mod tests {
 
     proptest! {
         #[test]
-        fn samples_survive_saving_and_restoring(
-            runs in prop::collection::vec((-2..4i64, any::<f64>(), 1..200, any::<bool>()), 1..9),
-            from in 0..1000i64,
+        fn samples_keep_their_bits_and_order(
+            runs in prop::collection::vec((-2..4i64, any::<f64>(), 1..200), 1..9),
         ) {
             let mut buffer = Buffer::default();
-            let mut restored = Buffer::default();
             let mut time = 0;
             let mut expected = Vec::new();
-            for (interval, value, count, save) in runs {
-                for index in 0..count {
+            for (interval, value, count) in runs {
+                for _ in 0..count {
                     time += interval;
                     buffer.push(time, value);
                     expected.push((time, value));
-                    if save && index == count / 2 {
-                        restored.restore(buffer.unsaved(), |_, _| {});
-                        buffer.mark_saved();
-                    }
                 }
             }
-            restored.restore(buffer.unsaved(), |_, _| {});
 
-            expected.retain(|sample| sample.0 >= from);
-            for buffer in [buffer, restored] {
-                let mut found = Vec::new();
-                buffer.scan(from, |time, value| found.push((time, value)));
-                found.retain(|sample| sample.0 >= from);
-                prop_assert_eq!(&found, &expected);
-            }
-        }
-
-        #[test]
-        fn buffer_is_usable_after_malformed_input(bytes: Vec<u8>) {
-            let mut buffer = Buffer::default();
-            buffer.restore(&bytes, |_, _| {});
-            buffer.push(7, 1.5);
-
-            let mut last = None;
-            buffer.scan(0, |time, value| last = Some((time, value)));
-            prop_assert_eq!(last, Some((7, 1.5)));
+            let mut found = Vec::new();
+            buffer.scan(|time, value| found.push((time, value)));
+            prop_assert_eq!(buffer.len(), expected.len());
+            prop_assert_eq!(found, expected);
         }
     }
 }

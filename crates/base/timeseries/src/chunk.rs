@@ -1,7 +1,8 @@
 //! Lossless compression of a finished sequence of buckets, column by column.
 //!
-//! Every chunk has the time and the last value of each bucket, which is all that samples need. A
-//! chunk of rollups adds numbered columns. One is left out if the others predict all its values,
+//! Every chunk has the last value of each bucket, which is all that samples need. Their times are a
+//! separate column of integers, which series can share. A chunk of rollups adds
+//! numbered columns. One is left out if the others predict all its values,
 //! and a reader skips numbers that it does not know.
 
 use crate::Bucket;
@@ -10,10 +11,9 @@ use pco::data_types::Number;
 use pco::standalone::{DecompressorItem, FileDecompressor, simple_compress};
 use serde::{Deserialize, Serialize};
 use std::borrow::Cow;
-use std::ops::RangeInclusive;
 
-/// Up to this many runs take less space than pco's header and tables.
-const RUNS_MAX: usize = 16;
+/// For up to this many runs or values, pco saves too little space to be worth its time.
+const RUNS_MAX: usize = 24;
 /// The decimal places that kernels report: none, ticks, milli-, micro- and nanoseconds.
 const DECIMALS: [u8; 5] = [0, 2, 3, 6, 9];
 /// Bounds what a few bytes can expand to. An hour of samples has 3,600 buckets.
@@ -62,8 +62,6 @@ struct ValueColumn {
 #[derive(Serialize, Deserialize)]
 struct Chunk<'a> {
     #[serde(borrow)]
-    times: Integers<'a>,
-    #[serde(borrow)]
     values: Floats<'a>,
     #[serde(borrow)]
     layout: Layout<'a>,
@@ -72,8 +70,6 @@ struct Chunk<'a> {
 #[derive(Serialize, Deserialize)]
 enum Layout<'a> {
     Samples,
-    /// Rollups without their first and last value. They cannot be read.
-    Obsolete,
     Rollups(#[serde(borrow)] Vec<Column<'a>>),
 }
 
@@ -85,10 +81,9 @@ struct Column<'a> {
     data: Cow<'a, [u8]>,
 }
 
-/// Compresses buckets.
+/// Compresses buckets, without their `time`.
 pub fn encode(buckets: &[Bucket]) -> Vec<u8> {
     let chunk = Chunk {
-        times: Integers::encode(&Vec::from_iter(buckets.iter().map(|b| b.time))),
         values: Floats::encode(&Vec::from_iter(buckets.iter().map(|b| b.last))),
         layout: match buckets.iter().all(|bucket| bucket.count == 1) {
             true => Layout::Samples,
@@ -122,19 +117,18 @@ fn encode_columns(buckets: &[Bucket]) -> Vec<Column<'static>> {
     columns
 }
 
-/// Visits the buckets of a chunk. Returns `None` if it is malformed or has over a million buckets.
-pub fn decode(bytes: &[u8], mut visit: impl FnMut(Bucket)) -> Option<()> {
+/// Visits the buckets of a chunk that have these `times`. Returns `None` if it is malformed or has
+/// over a million buckets.
+pub fn decode(times: &[i64], bytes: &[u8], mut visit: impl FnMut(Bucket)) -> Option<()> {
     let chunk: Chunk<'_> = postcard::from_bytes(bytes).ok()?;
-    let times = chunk.times.decode()?;
     let values = chunk.values.decode()?;
-    let samples = times.into_iter().zip(values);
+    let samples = times.iter().copied().zip(values);
     let mut samples = samples.map(|(time, value)| Bucket::sample(time, value));
     let columns = match chunk.layout {
         Layout::Samples => {
             samples.for_each(visit);
             return Some(());
         }
-        Layout::Obsolete => return None,
         Layout::Rollups(columns) => columns,
     };
 
@@ -165,45 +159,20 @@ pub fn decode(bytes: &[u8], mut visit: impl FnMut(Bucket)) -> Option<()> {
     Some(())
 }
 
-/// Decodes chunks of samples. It keeps the last column of times, which the series of a block share.
-#[derive(Default, Debug)]
-pub struct SampleDecoder {
-    encoded_times: Vec<u8>,
-    times: Vec<i64>,
+/// Returns the values of a chunk of samples, or `None` if it is malformed or has rollups.
+pub fn decode_samples(bytes: &[u8]) -> Option<Vec<f64>> {
+    let chunk: Chunk<'_> = postcard::from_bytes(bytes).ok()?;
+    matches!(chunk.layout, Layout::Samples).then(|| chunk.values.decode())?
 }
 
-impl SampleDecoder {
-    /// Appends the times and values of the samples in `range` to `samples`. Returns `None` if the
-    /// chunk is malformed or has rollups.
-    pub fn decode(
-        &mut self,
-        bytes: &[u8],
-        range: &RangeInclusive<i64>,
-        samples: &mut Vec<(i64, f64)>,
-    ) -> Option<()> {
-        let (times, rest) = postcard::take_from_bytes::<Integers<'_>>(bytes).ok()?;
-        let (values, Layout::Samples) = postcard::from_bytes::<(Floats<'_>, _)>(rest).ok()? else {
-            return None;
-        };
-        let encoded_times = &bytes[..bytes.len() - rest.len()];
-        if self.encoded_times != encoded_times {
-            self.times = times.decode()?;
-            encoded_times.clone_into(&mut self.encoded_times);
-        }
+/// Compresses a column of integers, such as times.
+pub fn encode_integers(values: &[i64]) -> Vec<u8> {
+    postcard::to_stdvec(&Integers::encode(values)).expect("columns are serialisable")
+}
 
-        let is_wanted = |time: &i64| range.contains(time);
-        let wanted = self.times.iter().filter(|time| is_wanted(time)).count();
-        if wanted == 0 {
-            return Some(());
-        }
-        let rows = self.times.iter().copied().zip(values.decode()?);
-        if wanted == self.times.len() {
-            samples.extend(rows);
-        } else {
-            samples.extend(rows.filter(|(time, _)| is_wanted(time)));
-        }
-        Some(())
-    }
+/// Returns the integers of a column, or `None` if it is malformed or has over a million.
+pub fn decode_integers(bytes: &[u8]) -> Option<Vec<i64>> {
+    postcard::from_bytes::<Integers<'_>>(bytes).ok()?.decode()
 }
 
 fn find<'a>(columns: &'a [Column<'a>], number: u8) -> Option<&'a Column<'a>> {
@@ -222,12 +191,6 @@ impl Column<'_> {
     fn parse<'a, T: Deserialize<'a>>(&'a self) -> Option<T> {
         postcard::from_bytes(&self.data).ok()
     }
-}
-
-/// Splits a chunk after its column of times. The first part is empty if the chunk is malformed.
-pub fn split_times(bytes: &[u8]) -> (&[u8], &[u8]) {
-    let rest = postcard::take_from_bytes::<Integers<'_>>(bytes).map_or(bytes, |(_, rest)| rest);
-    bytes.split_at(bytes.len() - rest.len())
 }
 
 #[derive(Serialize, Deserialize)]
@@ -280,6 +243,9 @@ impl Integers<'_> {
 enum Floats<'a> {
     /// The number of decimal places, and the values without their decimal point.
     Decimal(u8, #[serde(borrow)] Integers<'a>),
+    /// The bits in which each value differs from the one before, with their bytes in reverse order.
+    /// Values with few digits and repeats are then small numbers.
+    Changes(Vec<u64>),
     Pco(#[serde(borrow)] Cow<'a, [u8]>),
 }
 
@@ -296,7 +262,14 @@ impl Floats<'_> {
                 return Floats::Decimal(decimals, Integers::encode(&scaled));
             }
         }
-        Floats::Pco(compress(values).into())
+        if values.len() > RUNS_MAX {
+            return Floats::Pco(compress(values).into());
+        }
+        let bits = values.iter().map(|value| value.to_bits().swap_bytes());
+        let changes = bits.scan(0, |previous, bits| {
+            Some(std::mem::replace(previous, bits) ^ bits)
+        });
+        Floats::Changes(changes.collect())
     }
 
     fn decode(&self) -> Option<Vec<f64>> {
@@ -310,6 +283,14 @@ impl Floats<'_> {
                         .map(|n| n as f64 / scale)
                         .collect(),
                 )
+            }
+            Floats::Changes(changes) => {
+                let mut bits = 0;
+                let value = |change: &u64| {
+                    bits ^= change;
+                    f64::from_bits(bits.swap_bytes())
+                };
+                Some(changes.iter().map(value).collect())
             }
             Floats::Pco(bytes) => decompress(bytes),
         }
@@ -343,9 +324,12 @@ mod tests {
     use peermon_model::float::STALE;
     use proptest::prelude::*;
 
-    fn decoded(bytes: &[u8]) -> Option<Vec<Bucket>> {
+    /// Decodes a chunk of `original`.
+    fn decoded(original: &[Bucket], bytes: &[u8]) -> Option<Vec<Bucket>> {
+        let times = Vec::from_iter(original.iter().map(|bucket| bucket.time));
+        let times = decode_integers(&encode_integers(&times))?;
         let mut buckets = Vec::new();
-        decode(bytes, |bucket| buckets.push(bucket))?;
+        decode(&times, bytes, |bucket| buckets.push(bucket))?;
         Some(buckets)
     }
 
@@ -367,7 +351,7 @@ mod tests {
                     _ => Bucket { first_time, time, first, last, min, max, sum, count, reset_sum },
                 });
             }
-            prop_assert_eq!(decoded(&encode(&buckets)), Some(buckets));
+            prop_assert_eq!(decoded(&buckets, &encode(&buckets)), Some(buckets));
         }
     }
 
@@ -380,26 +364,21 @@ mod tests {
         ] {
             let numbers = encode_columns(&buckets).into_iter().map(|c| c.number);
             assert_eq!(Vec::from_iter(numbers), expected);
-            assert_eq!(decoded(&encode(&buckets)), Some(buckets));
+            assert_eq!(decoded(&buckets, &encode(&buckets)), Some(buckets));
         }
     }
 
     #[test]
-    fn unknown_column_is_skipped_and_obsolete_rollups_are_refused() {
+    fn unknown_column_is_skipped() {
         let buckets = minutes(|_| 7.0);
         let bytes = encode(&buckets);
         let mut chunk: Chunk<'_> = postcard::from_bytes(&bytes).expect("a chunk");
         let mut columns = encode_columns(&buckets);
         columns.insert(0, Column::new(99, &"anything"));
 
-        for (layout, expected) in [
-            (Layout::Rollups(columns), Some(buckets)),
-            (Layout::Obsolete, None),
-        ] {
-            chunk.layout = layout;
-            let changed = postcard::to_stdvec(&chunk).expect("a chunk");
-            assert_eq!(decoded(&changed), expected);
-        }
+        chunk.layout = Layout::Rollups(columns);
+        let changed = postcard::to_stdvec(&chunk).expect("a chunk");
+        assert_eq!(decoded(&buckets, &changed), Some(buckets));
     }
 
     #[test]
@@ -420,10 +399,8 @@ mod tests {
                     .map(|(t, v)| Bucket::sample(t, *v))
                     .collect();
 
-                let mut decoded = Vec::new();
-                decode(&encode(&buckets), |bucket| {
-                    decoded.push(bucket.sum.to_bits());
-                });
+                let decoded = decode_samples(&encode(&buckets)).expect("samples");
+                let decoded = decoded.into_iter().map(f64::to_bits);
                 let expected = values.iter().map(|value| value.to_bits());
                 assert!(expected.eq(decoded), "{special} among {length}");
             }

@@ -14,7 +14,7 @@ mod trend;
 pub use buffer::Buffer;
 pub use order::{next_time, sort_samples};
 pub use peermon_model::Bucket;
-pub use resample::{Mode, Resampler, union};
+pub use resample::{Mode, Resampler};
 pub use throttle::Throttle;
 pub use trend::Trend;
 

@@ -2,7 +2,6 @@
 
 use crate::LOOKBACK;
 use peermon_model::{Bucket, Kind};
-use std::cmp::Reverse;
 use std::ops::Range;
 
 /// A pause up to this long never splits a rollup, which bounds their number for a bursty series.
@@ -124,15 +123,6 @@ impl Resampler {
             .for_each(|bucket| sorted.push(bucket));
         sorted.output
     }
-}
-
-/// Adds another copy of a series. Where both have a step, the one with more finite samples is
-/// kept.
-pub fn union(buckets: &mut Vec<Bucket>, copy: Vec<Bucket>, step: i64) {
-    let index = |bucket: &Bucket| bucket.time.div_euclid(step.max(1));
-    buckets.extend(copy);
-    buckets.sort_by_key(|bucket| (index(bucket), Reverse((bucket.is_finite(), bucket.count))));
-    buckets.dedup_by_key(|bucket| index(bucket));
 }
 
 /// Returns whether `next` may join the rollup before it.
@@ -282,17 +272,5 @@ mod tests {
         assert_eq!(means(&resample(Mode::Raw, 0, &input)), [100.0, 110.0]);
         assert_eq!(means(&resample(Mode::Gauge, 10, &input)), [110.0, 120.0]);
         assert_eq!(means(&resample(Mode::Rate, 10, &input)), [1.0]);
-    }
-
-    #[test]
-    fn union_prefers_the_more_complete_copy() {
-        let mut first = samples(&[(1, 1.0), (11, 2.0)]);
-        let second = resample(
-            Mode::Gauge,
-            10,
-            &samples(&[(11, 2.0), (12, 4.0), (21, 5.0)]),
-        );
-        union(&mut first, second, 10_000);
-        assert_eq!(means(&first), [1.0, 3.0, 5.0]);
     }
 }

@@ -109,7 +109,7 @@ mod tests {
         throttle.flush(&mut buffer);
 
         let mut stored = Vec::new();
-        buffer.scan(i64::MIN, |time, value| stored.push((time, value)));
+        buffer.scan(|time, value| stored.push((time, value)));
         bits(&stored)
     }
 

@@ -1,41 +1,47 @@
-//! The position of an export in each node's history.
+//! The position of an export in each node's log.
 
-use peermon_model::Timestamp;
+use peermon_api::archive::LogPage;
+use peermon_log::{Number, Numbers};
+use peermon_model::{NodeId, Timestamp};
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
 use std::io;
+use std::ops::Range;
 use std::path::PathBuf;
 
-/// A position in one node's history.
-#[derive(Clone, Copy, PartialEq, Debug, Serialize, Deserialize)]
+/// Each start of a node adds a range. Beyond this many, the gaps between the oldest count as done.
+const RANGES_MAX: usize = 64;
+
+/// A position in one node's log.
+#[derive(Clone, Default, PartialEq, Debug, Serialize, Deserialize)]
+#[serde(default)]
 pub(crate) struct Cursor {
-    /// Everything before this time has been written.
-    pub(crate) from: Timestamp,
-    /// The end of a page that was sent but not acknowledged. The retry ends there too: if the first
+    /// The numbers that have been written.
+    pub(crate) done: Numbers,
+    /// The start of the backfill, until it is complete. From then on, no time matters.
+    pub(crate) since: Option<Timestamp>,
+    /// A batch that was sent but not acknowledged. The retry has the same numbers: if the first
     /// attempt did arrive, Prometheus rejects the whole retry, which must contain nothing new.
-    pub(crate) pending: Option<Timestamp>,
-    /// The position before the node's clock stepped back. For the same reason, a page ends there.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub(crate) rewound_from: Option<Timestamp>,
+    pub(crate) pending: Option<Range<Number>>,
 }
 
 impl Cursor {
-    /// Returns the time at which the next page must end, if any.
-    pub(crate) fn until(&self) -> Option<Timestamp> {
-        let ends = [self.pending, self.rewound_from].into_iter().flatten();
-        ends.filter(|end| *end > self.from).min()
-    }
-
-    /// Returns the position after a page that ends at `next`.
-    pub(crate) fn moved_to(self, next: Timestamp) -> Cursor {
-        Cursor {
-            from: next,
-            pending: None,
-            rewound_from: [Some(self.from), self.rewound_from]
-                .into_iter()
-                .flatten()
-                .find(|old| *old > next),
+    /// Returns the position after a batch.
+    pub(crate) fn after(mut self, batch: &LogPage) -> Cursor {
+        if batch.numbers.is_empty() {
+            return self;
         }
+        self.pending = None;
+        self.done.insert(batch.numbers.clone());
+        if self.since.take_if(|_| !batch.more).is_some() {
+            self.done.insert(0..batch.numbers.end);
+        }
+        if let ranges @ [first, second, ..] = self.done.ranges()
+            && ranges.len() > RANGES_MAX
+        {
+            self.done.insert(first.start..second.end);
+        }
+        self
     }
 }
 
@@ -43,7 +49,7 @@ impl Cursor {
 pub(crate) struct Cursors {
     directory: PathBuf,
     start: Timestamp,
-    by_node: BTreeMap<String, Cursor>,
+    by_node: BTreeMap<NodeId, Cursor>,
 }
 
 impl Cursors {
@@ -56,21 +62,20 @@ impl Cursors {
         }
     }
 
-    pub(crate) async fn get(&self, node: &str) -> Cursor {
-        if let Some(cursor) = self.by_node.get(node) {
-            return *cursor;
+    pub(crate) async fn get(&self, node: NodeId) -> Cursor {
+        if let Some(cursor) = self.by_node.get(&node) {
+            return cursor.clone();
         }
         let bytes = tokio::fs::read(self.path(node)).await.unwrap_or_default();
         serde_json::from_slice(&bytes).unwrap_or(Cursor {
-            from: self.start,
-            pending: None,
-            rewound_from: None,
+            since: Some(self.start),
+            ..Cursor::default()
         })
     }
 
     /// Moves a cursor. The new position applies even if it cannot be saved.
-    pub(crate) async fn set(&mut self, node: &str, cursor: Cursor) -> io::Result<()> {
-        if self.by_node.insert(node.into(), cursor) == Some(cursor) {
+    pub(crate) async fn set(&mut self, node: NodeId, cursor: Cursor) -> io::Result<()> {
+        if self.by_node.insert(node, cursor.clone()).as_ref() == Some(&cursor) {
             return Ok(());
         }
         let path = self.path(node);
@@ -79,7 +84,7 @@ impl Cursors {
         tokio::task::spawn_blocking(move || peermon_runtime::write_durably(&path, &bytes)).await?
     }
 
-    fn path(&self, node: &str) -> PathBuf {
+    fn path(&self, node: NodeId) -> PathBuf {
         self.directory.join(format!("{node}.json"))
     }
 }

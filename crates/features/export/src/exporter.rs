@@ -76,10 +76,10 @@ impl Exporter {
         for nodes in self.nodes().chunks(PAGES_MAX) {
             self.is_busy.send_replace(true);
             let mut pages = Vec::new();
-            let results = join_all(nodes.iter().map(|(id, name)| self.read(*id, name))).await;
-            for ((_, name), result) in nodes.iter().zip(results) {
+            let results = join_all(nodes.iter().map(|(id, _)| self.read(*id))).await;
+            for ((id, name), result) in nodes.iter().zip(results) {
                 match result {
-                    Ok(page) => pages.push((name.as_str(), page)),
+                    Ok(page) => pages.push((*id, self.without_future(name, page))),
                     Err(error) => {
                         self.problem = Some(format!("cannot read the history of {name}: {error}"));
                     }
@@ -113,34 +113,59 @@ impl Exporter {
             .collect()
     }
 
-    async fn read(&self, id: NodeId, name: &str) -> Result<LogPage, peermon_api::Error> {
-        let cursor = self.cursors.get(name).await;
+    async fn read(&self, id: NodeId) -> Result<LogPage, peermon_api::Error> {
+        let cursor = self.cursors.get(id).await;
         let request = ReadLog {
             selectors: self.export.options.metrics.clone(),
-            from: cursor.from,
-            until: cursor.until(),
+            done: cursor.done.ranges().into(),
+            since: cursor.since,
+            again: cursor.pending,
         };
         let mut page = self.cx.peer_call(id, &request).await?;
-        // Samples with such times would stay in the destination, beyond its retention.
-        if page.next > self.cx.expiry_clock.now() + CLOCK_LEAD_MAX {
-            return Err(peermon_api::Error::Unavailable(
-                "its clock is more than a day ahead; correct it".into(),
-            ));
-        }
         // Only progress can be followed by another page at once.
-        page.more &= page.next > cursor.from;
+        page.more &= !cursor.done.covers(&page.numbers.clone().into());
         Ok(page)
     }
 
+    /// Leaves out what is far in the future. It would stay in the destination, beyond its retention.
+    fn without_future(&mut self, node: &str, mut page: LogPage) -> LogPage {
+        let limit = self.cx.expiry_clock.now() + CLOCK_LEAD_MAX;
+        let count = |page: &LogPage| {
+            page.events.len()
+                + page
+                    .series
+                    .iter()
+                    .map(|one| one.points.len())
+                    .sum::<usize>()
+        };
+        let before = count(&page);
+        page.events.retain(|event| event.time <= limit);
+        page.series.retain_mut(|series| {
+            series.points.retain(|(time, _)| *time <= limit);
+            !series.points.is_empty()
+        });
+        if let skipped @ 1.. = before - count(&page) {
+            self.cx.count("export.dropped.future", skipped as u64);
+            let text = format!(
+                "skipped {skipped} samples and events of {node}, whose clock is more than a day \
+                 ahead; correct it"
+            );
+            self.notice("clock", text);
+        }
+        page
+    }
+
     /// Writes the pages together, and advances their cursors unless the write must be retried.
-    async fn write(&mut self, pages: &mut [(&str, LogPage)]) -> Result<(), Error> {
+    async fn write(&mut self, pages: &mut [(NodeId, LogPage)]) -> Result<(), Error> {
         let mut merged = LogPage::default();
         for (node, page) in &mut *pages {
             merged.series.append(&mut page.series);
             merged.events.append(&mut page.events);
-            let mut cursor = self.cursors.get(node).await;
-            cursor.pending = Some(page.next);
-            self.save(node, cursor).await;
+            let mut cursor = self.cursors.get(*node).await;
+            if !page.numbers.is_empty() {
+                cursor.pending = Some(page.numbers.clone());
+            }
+            self.save(*node, cursor).await;
         }
 
         let samples = merged
@@ -156,16 +181,8 @@ impl Exporter {
         }
 
         for (node, page) in pages {
-            let cursor = self.cursors.get(node).await;
-            if page.next < cursor.from {
-                self.cx.count("export.rewinds", 1);
-                let text = format!(
-                    "the clock of {node} stepped back, so some samples may be sent twice; check its \
-                     time synchronisation"
-                );
-                self.notice("clock", text);
-            }
-            self.save(node, cursor.moved_to(page.next)).await;
+            let cursor = self.cursors.get(*node).await;
+            self.save(*node, cursor.after(page)).await;
         }
         Ok(())
     }
@@ -206,7 +223,7 @@ impl Exporter {
         }
     }
 
-    async fn save(&mut self, node: &str, cursor: Cursor) {
+    async fn save(&mut self, node: NodeId, cursor: Cursor) {
         if let Err(error) = self.cursors.set(node, cursor).await {
             self.problem = Some(format!(
                 "cannot save the position in the state directory: {error}"
@@ -302,46 +319,43 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn position_follows_a_clock_that_returns() -> Result<(), Error> {
+    async fn position_is_saved_and_needs_no_time_after_the_backfill() -> Result<(), Error> {
         let cluster = Cluster::new(1, &[]);
         let cx = cluster.node(0);
-        let returned = now().whole_millis() - Duration::from_hours(2);
+        let start = u128::MAX / 2;
         cx.router
-            .peer_call(&returned, |next, _, _: ReadLog| async move {
+            .peer_call(&start, |start, _, _: ReadLog| async move {
                 Ok(LogPage {
-                    next,
+                    numbers: start..start + 9,
                     ..LogPage::default()
                 })
             });
         let mut first = exporter(&cx);
-        let old = first.cursors.get("n0").await.from;
+        assert!(first.cursors.get(cx.host.id()).await.since.is_some());
         first.round().await?;
-        assert!(cx.problems()["export.command.clock"].contains("stepped back"));
 
-        let saved = exporter(&cx).cursors.get("n0").await;
-        assert_eq!(saved.from.as_millis(), returned.as_millis());
-        assert!(
-            saved
-                .until()
-                .is_some_and(|end| end.since(old).max(old.since(end)).as_millis() == 0)
-        );
-        assert_eq!(saved.moved_to(now()).until(), None);
+        let saved = exporter(&cx).cursors.get(cx.host.id()).await;
+        assert_eq!((saved.done, saved.since), ((0..start + 9).into(), None));
         Ok(())
     }
 
     #[tokio::test]
-    async fn node_cannot_move_its_position_far_into_the_future() {
-        let cluster = Cluster::new(2, &[]);
+    async fn events_far_in_the_future_are_skipped_and_reported() {
+        let cluster = Cluster::new(1, &[]);
         let cx = cluster.node(0);
-        let peer = cluster.node(1);
-        peer.router.peer_call(&(), |(), _, _: ReadLog| async {
-            Ok(LogPage {
-                next: now() + CLOCK_LEAD_MAX * 2,
-                ..LogPage::default()
-            })
-        });
-
-        let page = exporter(&cx).read(peer.host.id(), "n1").await;
-        assert!(page.is_err_and(|error| error.to_string().contains("ahead")));
+        let event = |time| peermon_api::JournalEvent {
+            time,
+            kind: "test".into(),
+            node: "n1".into(),
+            message: String::new(),
+            data: serde_json::Value::Null,
+        };
+        let page = LogPage {
+            events: vec![event(now()), event(now() + CLOCK_LEAD_MAX * 2)],
+            ..LogPage::default()
+        };
+        let mut exporter = exporter(&cx);
+        assert_eq!(exporter.without_future("n1", page).events.len(), 1);
+        assert!(cx.problems()["export.command.clock"].contains("ahead"));
     }
 }

@@ -23,6 +23,20 @@ impl Call for StoredMetricsQuery {
     const ROUTE: Route = Route::query("history/metrics");
 }
 
+/// Says how far back the history of a node reaches, and which nodes have a copy of it. There is an
+/// entry for each ID that the name has had, the present one first.
+#[derive(Clone, Debug, Default, Serialize, Deserialize, ToSchema)]
+#[serde(deny_unknown_fields)]
+pub struct StoredCopiesQuery {
+    /// The node's name or ID. It can be down. Defaults to the local node.
+    pub node: Option<String>,
+}
+
+impl Call for StoredCopiesQuery {
+    type Response = Vec<peermon_api::CopiesView>;
+    const ROUTE: Route = Route::query("history/copies").timeout(QUERY_TIMEOUT);
+}
+
 /// Returns a node's top processes and users at a past time, or the last ones recorded before it.
 #[derive(Clone, Debug, Serialize, Deserialize, ToSchema)]
 #[serde(deny_unknown_fields)]

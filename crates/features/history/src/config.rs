@@ -16,7 +16,7 @@ options! {
         #[serde(with = "Boolean")]
         enabled: bool = true, Restart;
 
-        /// Exchange copies of the main metrics, events and top processes with other nodes.
+        /// Have two other nodes keep a copy of this history, and keep copies of others.
         #[serde(with = "Boolean")]
         replicate: bool = true, Restart;
 

@@ -1,7 +1,7 @@
 //! Durable history: recording, replicas and cluster-wide queries.
 //!
-//! Each node records its samples, events and top processes in an embedded store, and keeps a copy
-//! of the main data of two other nodes. Each module imports only those before it in this list:
+//! Each node records its samples, events and top processes in its log, of which two other nodes
+//! keep a copy. Each module imports only those before it in this list:
 //! `store`, `recording`, `replication`, `reading`, `analyses`.
 
 mod analyses;
@@ -14,19 +14,13 @@ mod store;
 
 use config::Config;
 use peermon_model::names::{self, JOB, NAME_LABEL, NODE_JOB, PUSHED_BY};
-use peermon_model::{Extension, MatchOperator, Selector, SeriesKey, Timestamp};
-use peermon_runtime::{Context, Feature, now};
+use peermon_model::{Extension, MatchOperator, Selector, Timestamp};
+use peermon_runtime::{Context, Feature};
 use peermon_timeseries::Bucket;
 use recording::holdings::Held;
 use recording::{recorder, renames};
-use replication::{log, replica, restore, segments};
 use std::ops::Range;
 use store::worker::Worker;
-
-/// The size of the name and labels of a replicated series.
-const KEY_BYTES_MAX: usize = 4096;
-/// The memory that a label takes besides its text.
-const LABEL_BYTES: usize = 48;
 
 /// The metrics that this feature publishes.
 pub static METRICS: &[&peermon_model::Metric] = &[
@@ -44,29 +38,19 @@ pub const FEATURE: Feature = Feature {
 
 fn start(cx: &Context) {
     let config: Config = cx.config("history");
-    let worker = Worker::start(cx, &config);
+    let worker = Worker::start(cx, &config, recorder::main_metrics());
     let held = Held::start(cx, &worker);
-    restore::register(cx, &worker);
-    log::register(cx, &worker);
+    replication::export::register(cx, &worker);
     analyses::register(reading::register(cx, &worker, &held));
 
     if config.enabled {
-        let started = seconds(now());
         renames::start(cx, &worker);
-        let ticks = recorder::start(cx, &worker);
-        let state = (cx.clone(), worker.clone());
-        cx.supervise("history segments", &state, |(cx, worker)| {
-            segments::prune(cx, worker)
-        });
-        if config.replicate {
-            let store = worker.clone();
-            cx.supervise("history restore", cx, move |cx| {
-                restore::run(cx, store.clone(), started)
-            });
-            return replica::start(cx, &worker, &held, ticks);
-        }
+        recorder::start(cx, &worker);
+        replication::start(cx, &worker, &held, config.replicate);
     }
-    cx.host.advertise(Extension::NO_REPLICAS, Some(Vec::new()));
+    if !config.enabled || !config.replicate {
+        cx.host.advertise(Extension::NO_REPLICAS, Some(Vec::new()));
+    }
 }
 
 /// Converts to Unix seconds, rounding down.
@@ -107,13 +91,4 @@ fn host_selector(name: &str) -> Selector {
     ];
     Selector::from_matchers(labels.map(|(label, value)| (label, MatchOperator::Equal, value)))
         .expect("built-in selectors are valid")
-}
-
-/// Returns whether the name and labels of another node's series are of a size to store.
-fn is_storable(key: &SeriesKey) -> bool {
-    let labels = key
-        .labels
-        .iter()
-        .map(|(name, value)| name.len() + value.len() + LABEL_BYTES);
-    key.target.len() + key.metric.len() + labels.sum::<usize>() <= KEY_BYTES_MAX
 }

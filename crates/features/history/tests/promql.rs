@@ -17,7 +17,7 @@ use peermon_model::{
 use peermon_promql::{FixedBudget, Grid, MemoryStorage, Query, Sample, notation, series_labels};
 use peermon_runtime::testing::{Cluster, eventually};
 use peermon_runtime::{Context, Feature, SeriesSpec, now};
-use peermon_storage::{LOCAL, Limits, Store};
+use peermon_storage::{Limits, Store};
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -304,8 +304,6 @@ async fn replicas_answer_once_for_a_dead_node() -> TestResult {
         fixture.publish(0, "switch", "port_up", [(ago(0, 1), 1.0)]);
         tokio::time::sleep(Duration::from_millis(500)).await;
         fixture.cluster.partition(&[0]);
-        // The holders save the last minutes when they notice.
-        tokio::time::sleep(Duration::from_millis(200)).await;
         fixture.compare(1, &rate).await.ok()?;
         fixture.compare(1, &polled).await.ok()?;
         let found = fixture.compare(1, &sum).await.ok()?;
@@ -423,7 +421,7 @@ fn fill_store(cluster: &Cluster, start: i64, hours: i64, limits: Limits) -> Cont
                 }));
             }
         }
-        store.append(LOCAL, &points).expect("append");
+        store.append(&points);
         store.save(start + (hour + 1) * HOUR).expect("save");
     }
     drop(store);

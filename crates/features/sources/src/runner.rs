@@ -136,7 +136,6 @@ impl Runner {
         let mut has_failed = false;
         loop {
             ticks.tick().await;
-            let _pending = self.cx.bus.begin_poll(peermon_runtime::now());
             // A check that times out reports its target as down, but does not fail.
             let previous = self.status.lock().view.duration.unwrap_or_default();
             let is_slow = has_failed || previous >= self.env.spec().timeout.as_secs_f64();

@@ -7,7 +7,8 @@ use crate::duration::parse_seconds;
 use crate::each_node::each_node;
 use crate::output::{Cell, Column, Output, Table, age, bytes, rate, sanitise, seconds};
 use owo_colors::Style;
-use peermon_api::{Api, ConnectionExt, ListAlerts, NodeView, RetentionView, Status};
+use peermon_api::{Api, ConnectionExt, CopiesView, ListAlerts, NodeView, RetentionView, Status};
+use peermon_history::api::StoredCopiesQuery;
 use std::path::PathBuf;
 
 /// Show a node's condition: its state, health, alerts and daemon
@@ -96,6 +97,11 @@ fn print_overview(
             if let Some(Ok(node)) = node.map(|node| service.node(node)) {
                 print_heading(&node.name, "last known condition", output)?;
                 print_condition(&node, service, output)?;
+                let node = Some(node.id.clone());
+                let copies = service.call(&StoredCopiesQuery { node });
+                for view in copies.unwrap_or_default() {
+                    output.entry("history", &describe_copies(&view))?;
+                }
             }
             return Err(error.into());
         }
@@ -267,6 +273,7 @@ fn print_summary(status: &Status, output: &mut Output<'_>) -> Result<(), Failure
         let tiers: Vec<_> = status.retention.iter().map(describe_tier).collect();
         output.entry("history", &tiers.join(", "))?;
     }
+    print_copies(status, output)?;
     if !status.seeds_waiting.is_empty() {
         output.entry(
             "waiting for",
@@ -313,6 +320,56 @@ fn print_pools(ledger: &peermon_api::LedgerView, output: &mut Output<'_>) -> Res
         output.entry("", &text)?;
     }
     Ok(())
+}
+
+/// Prints where the copies of the node's history are, and which histories of others it has.
+fn print_copies(status: &Status, output: &mut Output<'_>) -> Result<(), Failure> {
+    let (own, mut others): (Vec<_>, Vec<_>) =
+        status.copies.iter().partition(|view| view.id == status.id);
+    for view in own {
+        output.entry("copies", &describe_holders(view))?;
+    }
+    others.sort_by_key(|view| (!view.is_running, &view.name));
+    for (index, view) in others.into_iter().enumerate() {
+        let name = &view.name;
+        let text = match (view.is_running, view.incomplete.is_empty()) {
+            (true, true) => format!("{name}: {}", describe_reach(view)),
+            (true, false) => format!("{name}: {}, still copying", describe_reach(view)),
+            (false, _) => {
+                let id = view.id.get(..8).unwrap_or_default();
+                format!("{name} ({id}, not running): {}", describe_copies(view))
+            }
+        };
+        output.entry(if index == 0 { "holds" } else { "" }, &text)?;
+    }
+    Ok(())
+}
+
+fn describe_copies(view: &CopiesView) -> String {
+    format!(
+        "{}, copies: {}",
+        describe_reach(view),
+        describe_holders(view)
+    )
+}
+
+fn describe_reach(view: &CopiesView) -> String {
+    let age = view.since.map(|since| peermon_runtime::now().since(since));
+    let age = seconds(age.unwrap_or_default().as_secs_f64().round());
+    format!("from {age} ago, {}", bytes(view.bytes as f64))
+}
+
+fn describe_holders(view: &CopiesView) -> String {
+    let (full, incomplete) = (&view.holders, &view.incomplete);
+    let count = format!("{} of {}", full.len(), full.len() + incomplete.len());
+    match (full.join(", "), incomplete.join(", ")) {
+        (full, incomplete) if full.is_empty() && incomplete.is_empty() => {
+            "none; no other node keeps history".into()
+        }
+        (full, incomplete) if incomplete.is_empty() => format!("{count}, on {full}"),
+        (full, incomplete) if full.is_empty() => format!("{count}; copying to {incomplete}"),
+        (full, incomplete) => format!("{count}, on {full}; copying to {incomplete}"),
+    }
 }
 
 fn describe_tier(view: &RetentionView) -> String {

@@ -134,6 +134,11 @@ fn every_administrative_command_works_with_a_key() -> Result<()> {
     let ada = add_person(&dir, &first, "ada", "")?;
     let member = start_invited(&dir, "member", &first.run("invite")?)?;
     member.sees("first member")?;
+    // It may stop before the roster has its name, and can then be removed only by its ID.
+    let first_id = first.json("status")?["id"]
+        .as_str()
+        .context("no ID")?
+        .to_string();
     drop(first);
     member.sees("member")?;
 
@@ -189,7 +194,7 @@ fn every_administrative_command_works_with_a_key() -> Result<()> {
         "token list",
         "token remove web",
         &format!("config import {}", settings.display()),
-        "nodes remove first",
+        &format!("nodes remove {first_id}"),
         "key rotate",
     ] {
         member.run(&format!("{command} {ada}"))?;

@@ -15,7 +15,7 @@ use peermon_bench::fleet::{Fleet, costs};
 use peermon_bench::process::{self, ProcessMonitor};
 use peermon_bench::table;
 use peermon_model::{Point, Timestamp, units};
-use peermon_storage::{LOCAL, Limits, RangeQuery, SeriesData, SeriesFilter, Store};
+use peermon_storage::{Limits, RangeQuery, SeriesData, SeriesFilter, Store};
 use peermon_testbed::{Daemon, DaemonSpec, TestDir, wait_for};
 use server::{Product, Server};
 use std::net::SocketAddr;
@@ -290,11 +290,11 @@ fn measure_peermon(
             if std::mem::replace(&mut hour, time / 3600) != time / 3600 {
                 store.save(time)?;
             }
-            store.append(LOCAL, &batch)?;
+            store.append(&batch);
             store.save(time)?;
         }
         store.save(end)?;
-        Ok(store.used_bytes()?)
+        Ok(store.used_bytes())
     };
     let from = workload.start + DAY;
     let (bytes, cpu_seconds) =

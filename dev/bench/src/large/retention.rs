@@ -9,7 +9,7 @@ use peermon_bench::table::Table;
 use peermon_model::Principal;
 use peermon_model::{Kind, Point, Selector, Series, Timestamp};
 use peermon_sim::Rng;
-use peermon_storage::{LOCAL, Limits, RangeQuery, SeriesData, SeriesFilter, Store};
+use peermon_storage::{Limits, RangeQuery, SeriesData, SeriesFilter, Store};
 use peermon_testbed::TestDir;
 use std::ops::{Range, RangeInclusive};
 use std::path::Path;
@@ -111,12 +111,12 @@ fn bytes_per_day(recording: &[SeriesData], index: usize) -> Result<f64> {
     let mut write = |range: Range<i64>| -> Result<f64> {
         for start in range.step_by(BATCH as usize) {
             for model in &mut models {
-                store.append(LOCAL, &model.continue_until(start + BATCH, &mut rng))?;
+                store.append(&model.continue_until(start + BATCH, &mut rng));
             }
             // The last batch of an hour is saved in the next one, which completes its block.
             store.save(start + BATCH)?;
         }
-        Ok(store.used_bytes()? as f64)
+        Ok(store.used_bytes() as f64)
     };
 
     // The first span also creates the series.

@@ -5,7 +5,7 @@ use anyhow::{Result, ensure};
 use peermon_api::archive::RawSeries;
 use peermon_model::Principal;
 use peermon_model::{Kind, Point, Series, SeriesId, Timestamp};
-use peermon_storage::{LOCAL, Limits, Store};
+use peermon_storage::{Limits, Store};
 use std::ops::Range;
 use std::path::Path;
 use std::sync::Arc;
@@ -58,13 +58,13 @@ pub(super) fn write_store(
                 time,
                 value,
             });
-            store.append(LOCAL, &points.collect::<Vec<_>>())?;
+            store.append(&points.collect::<Vec<_>>());
         }
         store.save(batch.end - 1)?;
     }
 
     store.save(end + HOUR)?;
-    let lost = store.take_dropped() + store.take_refused().samples;
+    let lost = store.take_dropped();
     ensure!(lost == 0, "the store lost {lost} samples");
     Ok(store.sync()?)
 }

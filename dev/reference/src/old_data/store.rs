@@ -4,7 +4,7 @@ use super::samples::{self, Samples};
 use super::{Case, DAY, END, HOUR, SECOND};
 use anyhow::{Context, Result, bail, ensure};
 use peermon_model::{Kind, Point, Series, SeriesId, SeriesKey, Timestamp, Unit};
-use peermon_storage::{LOCAL, Limits, Store};
+use peermon_storage::{Limits, Store};
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
@@ -14,8 +14,6 @@ const FOR_EVER: Duration = Duration::from_hours(10_000 * 24);
 const SAVE_DELAY: i64 = 10 * SECOND;
 /// The time after which all samples have been summarised in a block of hours.
 const ROLLUP_DELAY: i64 = 8 * DAY;
-/// A save deletes at least six hours of a tier. This many are more than a year needs.
-const EXPIRY_SAVES_MAX: usize = 4_000;
 
 /// A resolution at which the store keeps data.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -58,14 +56,14 @@ impl AgedStore {
                     time: Timestamp::from_millis(*time),
                     value: *value,
                 });
-                store.append(LOCAL, &Vec::from_iter(points))?;
+                store.append(&Vec::from_iter(points));
             }
             aged.save(&mut store, next)?;
         }
 
         // Otherwise the daemon would make the last rollups while it is being queried.
         aged.save(&mut store, aged.now + ROLLUP_DELAY)?;
-        let lost = store.take_dropped() + store.take_refused().samples;
+        let lost = store.take_dropped();
         ensure!(lost == 0, "the store lost {lost} samples");
         store.sync()?;
         Ok(aged)
@@ -74,18 +72,21 @@ impl AgedStore {
     /// Lets the store delete the oldest blocks of `tier` until it has none from before `time`.
     pub(super) fn expire(&mut self, tier: Tier, time: i64) -> Result<()> {
         let mut retention = [FOR_EVER; 3];
-        retention[tier as usize] = Duration::ZERO;
-        let mut store = self.open(retention)?;
+        // A store counts only the periods in which it was recording, so this is an upper bound.
+        let mut kept = self.now - time;
+        while kept > 0 {
+            retention[tier as usize] = Duration::from_millis(kept as u64);
+            let mut store = self.open(retention)?;
+            store.save(self.now / SECOND)?;
 
-        for _ in 0..EXPIRY_SAVES_MAX {
-            let seconds = store.retention(self.now / SECOND)?[tier as usize].achieved_seconds;
+            let seconds = store.retention(self.now / SECOND)[tier as usize].achieved_seconds;
             let start = self.now - seconds as i64 * SECOND;
             if start >= time {
                 ensure!(start < END, "nothing remains of {tier:?}");
                 self.starts[tier as usize] = start;
                 return Ok(store.sync()?);
             }
-            self.save(&mut store, self.now + HOUR)?;
+            kept -= ((time - start) / 2).max(HOUR);
         }
         bail!("{tier:?} do not expire")
     }
@@ -113,7 +114,7 @@ impl AgedStore {
             time: Timestamp::from_millis(self.now),
             value: 1.0,
         };
-        store.append(LOCAL, &[heartbeat])?;
+        store.append(&[heartbeat]);
         self.now = now;
         Ok(store.save(now / SECOND)?)
     }

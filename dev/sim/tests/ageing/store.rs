@@ -4,15 +4,17 @@ use super::fleet::{Fleet, Member, Removal};
 use super::measurements::Measurements;
 use super::{DAY, EPOCH, heap};
 use peermon_api::JournalEvent;
-use peermon_model::{Kind, Point, Series, SeriesId, SeriesKey, Timestamp, Unit};
+use peermon_log::Link;
+use peermon_model::{Kind, NodeId, Point, Series, SeriesId, SeriesKey, Timestamp, Unit};
 use peermon_sim::Rng;
-use peermon_storage::{Cursor, Error, LOCAL, Limits, RangeQuery, SeriesFilter, Store, origin};
-use std::collections::VecDeque;
-use std::path::Path;
+use peermon_storage::{
+    Author, Delivery, Error, Keys, Limits, RangeQuery, SeriesFilter, Store, TierCursor, TierQuery,
+};
+use std::collections::{BTreeMap, VecDeque};
 use std::sync::Arc;
 use std::time::{Duration, Instant};
+use tempfile::TempDir;
 
-const DATABASE: &str = "history.db";
 const HOUR: Duration = Duration::from_hours(1);
 const PEERS: usize = 2;
 const CONTAINERS: usize = 3;
@@ -36,9 +38,13 @@ pub(super) fn run(seed: u64, retention: Retention, measurements: &mut Measuremen
 }
 
 fn try_run(seed: u64, retention: Retention, measurements: &mut Measurements) -> Result<(), Error> {
-    let directory = tempfile::tempdir()?;
+    let directory = temporary_directory()?;
     let mark = heap::Mark::now();
-    let mut site = Site::new(seed, Store::open(directory.path(), retention.limits())?);
+    let mut site = Site::new(
+        seed,
+        retention,
+        open(&directory, retention, NodeId([0; 32]), "local")?,
+    );
     for days_before in (1..=retention.warm_up_days()).rev() {
         site.pass_day(EPOCH - DAY * days_before)?;
     }
@@ -50,7 +56,7 @@ fn try_run(seed: u64, retention: Retention, measurements: &mut Measurements) -> 
         measurements.record(day, "store-day-allocated-bytes", bytes);
 
         let store = &mut site.store;
-        let lost = store.take_refused().samples + store.take_dropped();
+        let lost = store.take_dropped();
         if lost > 0 {
             measurements.fail(day, "refused", "store", &format!("{lost} samples"));
         }
@@ -61,35 +67,39 @@ fn try_run(seed: u64, retention: Retention, measurements: &mut Measurements) -> 
         measure_recent_read(store, day, start + DAY, measurements)?;
         if retention == Retention::Short {
             store.sync()?;
-            count_rows(directory.path(), day, measurements)?;
-            measurements.record(day, "store-used-bytes", store.used_bytes()? as usize);
+            let files = std::fs::read_dir(directory.path())?.count();
+            measurements.record(day, "store-files", files);
+            measurements.record(day, "store-logs", store.summaries().len());
+            measurements.record(day, "store-used-bytes", store.used_bytes() as usize);
             measurements.record(day, "store-memory-bytes", mark.retained());
         }
     }
     Ok(())
 }
 
-/// Counts the rows of a copy of the database, because the store has locked the original.
-fn count_rows(directory: &Path, day: u32, measurements: &mut Measurements) -> Result<(), Error> {
-    let copy = tempfile::tempdir()?;
-    let file = copy.path().join(DATABASE);
-    std::fs::copy(directory.join(DATABASE), &file)?;
-    let database = rusqlite::Connection::open(file)?;
-    for (quantity, table) in [
-        ("store-block-rows", "blocks"),
-        ("store-chunk-rows", "chunks"),
-        ("store-event-rows", "events"),
-        ("store-producer-rows", "producers"),
-        ("store-series-rows", "series"),
-    ] {
-        let sql = format!("SELECT count(*) FROM {table}");
-        let rows: u32 = database.query_row(&sql, [], |row| row.get(0))?;
-        measurements.record(day, quantity, rows as usize);
+/// Accepts every signature.
+struct AnyKeys;
+
+impl Keys for AnyKeys {
+    fn sign(&self, _: &[u8]) -> [u8; 64] {
+        [0; 64]
     }
-    Ok(())
+
+    fn verify(&self, _: NodeId, _: &[u8], _: &[u8]) -> bool {
+        true
+    }
 }
 
-/// Reads the containers' last hour. With a deadline that has passed, each page visits one row.
+fn open(directory: &TempDir, retention: Retention, id: NodeId, name: &str) -> Result<Store, Error> {
+    let author = Author {
+        id,
+        name: name.into(),
+        keys: Arc::new(AnyKeys),
+    };
+    Store::open_as(directory.path(), retention.limits(), author, 0)
+}
+
+/// Reads the containers' last hour. With a deadline that has passed, each page visits one series.
 fn measure_recent_read(
     store: &Store,
     day: u32,
@@ -105,10 +115,16 @@ fn measure_recent_read(
         step: Duration::ZERO,
         totals: true,
     };
-    let mut cursor = Cursor::new(query.clone());
+    let tiers = TierQuery {
+        filter: query.filter.clone(),
+        times: (now - HOUR).as_millis()..=now.as_millis(),
+        resolution: 0,
+        lookback: 0,
+    };
+    let mut cursor = TierCursor::new(tiers, |_| true);
     let mut steps = 0;
     while !cursor.is_done() {
-        store.read_page(&mut cursor, Instant::now())?;
+        store.read_tiers(&mut cursor, Instant::now())?;
         steps += 1;
     }
     measurements.record(day, "store-recent-read-steps", steps);
@@ -147,17 +163,22 @@ impl Retention {
 struct Site {
     rng: Rng,
     store: Store,
+    retention: Retention,
     peers: Fleet,
+    /// The store of each peer, and its link to this one.
+    peer_stores: BTreeMap<NodeId, (Store, Link, TempDir)>,
     /// The series of the running containers, oldest first.
     containers: VecDeque<Arc<Series>>,
 }
 
 impl Site {
-    fn new(seed: u64, store: Store) -> Site {
+    fn new(seed: u64, retention: Retention, store: Store) -> Site {
         let mut rng = Rng::new(seed);
         Site {
             peers: Fleet::new(&mut rng, PEERS),
             containers: (0..CONTAINERS).map(|_| container(&mut rng)).collect(),
+            peer_stores: BTreeMap::new(),
+            retention,
             rng,
             store,
         }
@@ -168,17 +189,18 @@ impl Site {
         if let Some(replacement) = self.peers.pass_day(&mut self.rng)
             && replacement.removal == Removal::Revoked
         {
-            self.store.withdraw(&[replacement.old.id()].into())?;
+            self.store.withdraw(&[replacement.old.id()].into());
         }
+        self.copy_peers(start)?;
 
         let mut steps = 0;
         for hour in 0..24 {
             let start = start + HOUR * hour;
             if self.rng.random_bool(REPLACEMENT_PROBABILITY) {
-                self.replace_container(start)?;
+                self.replace_container(start);
             }
             for sample in 0..SAMPLES_PER_HOUR {
-                self.record(start + HOUR * sample / SAMPLES_PER_HOUR)?;
+                self.record(start + HOUR * sample / SAMPLES_PER_HOUR);
             }
 
             self.store.save_log((start + HOUR).as_millis() / 1000)?;
@@ -189,7 +211,7 @@ impl Site {
         Ok(steps)
     }
 
-    fn replace_container(&mut self, time: Timestamp) -> Result<(), Error> {
+    fn replace_container(&mut self, time: Timestamp) {
         let old = self.containers.pop_front().expect("there are containers");
         self.containers.push_back(container(&mut self.rng));
 
@@ -200,22 +222,53 @@ impl Site {
             message: format!("container {} ended", old.key.label("container")),
             data: serde_json::Value::Null,
         };
-        self.store.append_events(LOCAL, vec![event])?;
-        self.store.append(LOCAL, &[Point::end(old, time)])
+        self.store.append_events(vec![event]);
+        self.store.append(&[Point::end(old, time)]);
     }
 
-    fn record(&mut self, time: Timestamp) -> Result<(), Error> {
+    fn record(&mut self, time: Timestamp) {
         let point = |series| Point {
             series,
             time,
             value: time.as_seconds(),
         };
         let points = Vec::from_iter(self.containers.iter().cloned().map(point));
-        self.store.append(LOCAL, &points)?;
+        self.store.append(&points);
+    }
 
+    /// Has each peer record a sample, and send its new pages.
+    fn copy_peers(&mut self, time: Timestamp) -> Result<(), Error> {
+        let now = time.as_millis() / 1000;
+        let mut previous = std::mem::take(&mut self.peer_stores);
         for peer in &self.peers.members {
-            let origin = origin::received(&peer.name, peer.id());
-            self.store.append(&origin, &[point(host_series(peer))])?;
+            let (mut store, mut link, directory) = match previous.remove(&peer.id()) {
+                Some(known) => known,
+                None => {
+                    let directory = temporary_directory()?;
+                    let store = open(&directory, self.retention, peer.id(), &peer.name)?;
+                    (store, Link::new(true, 1 << 20), directory)
+                }
+            };
+            let series = host_series(peer);
+            store.append(&[Point {
+                series,
+                time,
+                value: 1.0,
+            }]);
+            store.save(now)?;
+
+            let delivery = Delivery {
+                sender: peer.id(),
+                is_author_known: true,
+                now,
+            };
+            while let Some((plan, shipment)) = store.ship(peer.id(), &link, true)? {
+                link.handle_receipt(&plan, &self.store.receive(shipment, delivery)?);
+                if !link.has_work(true) {
+                    break;
+                }
+            }
+            self.peer_stores.insert(peer.id(), (store, link, directory));
         }
         Ok(())
     }
@@ -238,4 +291,9 @@ fn counter(key: SeriesKey) -> Arc<Series> {
         kind: Kind::Counter,
         producer: None,
     })
+}
+
+/// Returns a directory in memory, because a store waits for the disk after each merge.
+fn temporary_directory() -> std::io::Result<TempDir> {
+    tempfile::tempdir_in("/dev/shm").or_else(|_| tempfile::tempdir())
 }

@@ -14,6 +14,7 @@ import { type Panel, PanelGrid, WithMarkers } from "../../components/panels";
 import { nodeUrl, route } from "../../dom";
 import * as u from "../../units";
 import { COMPUTE, NETWORK, STORAGE, SUMMARY, USAGE } from "./charts";
+import { HistoryCopies } from "./copies";
 import { ComputeDevices, NetworkDevices, StorageDevices } from "./devices";
 import { ProbePanel } from "./probes";
 import { NodeProblems } from "./problems";
@@ -205,6 +206,7 @@ function System({ node }: TabProps) {
     <div class="columns-2">
       <Facts node={node} />
       <div>
+        <HistoryCopies node={node} />
         <Claims node={node} />
         <section class="panel" aria-label="Commands">
           <h2>Commands</h2>

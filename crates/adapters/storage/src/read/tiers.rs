@@ -1,18 +1,21 @@
 //! Reads series as the tiers store them, with the width of each rollup and with end markers.
 
-use super::{BATCH_SERIES, PAGE_BYTES, SERIES_POINTS_MAX};
-use crate::blocks::{Block, WIDTHS};
-use crate::catalog::{Restored, SeriesCursor, SeriesFilter};
+use super::scan::Hit;
+use super::{Scan, SeriesFilter, Snapshot};
 use crate::error::{Error, Result};
-use crate::store::Store;
-use peermon_model::{Series, SeriesKey, Timestamp};
-use peermon_timeseries::chunk::SampleDecoder;
-use peermon_timeseries::{Bucket, EARLIER_SAMPLES_MAX, LOOKBACK, sort_samples};
+use peermon_log::Tier;
+use peermon_model::{Selector, Series, SeriesKey};
+use peermon_timeseries::{Bucket, EARLIER_SAMPLES_MAX, LOOKBACK, Mode, Resampler, sort_samples};
 use serde::{Deserialize, Serialize};
 use std::collections::VecDeque;
 use std::ops::RangeInclusive;
 use std::sync::Arc;
 use std::time::Instant;
+
+/// A page of results ends with the series that takes it beyond this size.
+const PAGE_BYTES: usize = 256 << 10;
+/// Buckets of one series, which take 29 MB. The default retention keeps fewer.
+const SERIES_POINTS_MAX: usize = 400_000;
 
 /// A request for samples and rollups. All times are in milliseconds.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
@@ -123,16 +126,20 @@ fn single((time, value): (i64, f64)) -> (i64, Bucket) {
 
 /// The position of a [`TierQuery`] in a store. Dropping it ends the read.
 ///
-/// Without replicas, each key appears once. With them, each copy is a series of its own.
+/// Each key appears once for each log that has it.
 pub struct TierCursor {
-    query: TierQuery,
-    catalog: SeriesCursor,
+    pub(crate) query: TierQuery,
     is_wanted: Box<dyn Fn(&SeriesKey) -> bool + Send + Sync>,
-    /// The rows of a metric that is still being listed. Later rows can have the same keys.
-    listed: Vec<Arc<Series>>,
-    /// The rows to read, sorted by key within each metric.
-    pending: VecDeque<Arc<Series>>,
-    row_bytes: usize,
+    /// The logs that remain, or `None` before the first page.
+    pub(crate) logs: Option<VecDeque<Snapshot>>,
+    scan: Option<Scan>,
+}
+
+impl TierQuery {
+    /// Returns the times of all samples that the result can have.
+    pub(crate) fn times_with_lookback(&self) -> RangeInclusive<i64> {
+        self.times.start().saturating_sub(self.lookback.max(0))..=*self.times.end()
+    }
 }
 
 impl TierCursor {
@@ -141,61 +148,71 @@ impl TierCursor {
         query: TierQuery,
         is_wanted: impl Fn(&SeriesKey) -> bool + Send + Sync + 'static,
     ) -> TierCursor {
-        let since = Timestamp::from_millis(query.times.start().saturating_sub(query.lookback));
         TierCursor {
-            catalog: SeriesCursor::new(query.filter.clone(), Restored::Include).since(since),
             query,
             is_wanted: Box::new(is_wanted),
-            listed: Vec::new(),
-            pending: VecDeque::new(),
-            row_bytes: 0,
+            logs: None,
+            scan: None,
         }
     }
 
     /// Returns whether all pages have been read.
     pub fn is_done(&self) -> bool {
-        self.pending.is_empty() && self.catalog.is_done()
+        self.logs.as_ref().is_some_and(VecDeque::is_empty)
     }
 
-    /// Estimates the memory of the rows that are listed and not yet read, in bytes.
+    /// Estimates the memory of the sections that are being read, in bytes.
     pub fn memory_bytes(&self) -> usize {
-        self.row_bytes
+        self.scan.as_ref().map_or(0, Scan::memory_bytes)
     }
 
-    fn list(&mut self, store: &Store, deadline: Instant) -> Result<()> {
-        let catalog = &mut self.catalog;
-        for row in catalog.next_series(&store.db, BATCH_SERIES, deadline)? {
-            if (self.listed.last()).is_some_and(|last| last.key.metric != row.key.metric) {
-                self.finish_metric();
+    /// Reads the next series, once the logs have been set.
+    pub(crate) fn read(&mut self, deadline: Instant) -> Result<Vec<TieredSeries>> {
+        let mut page = Vec::new();
+        let mut bytes = 0;
+        while let Some(log) = self.logs.as_ref().and_then(VecDeque::front) {
+            let copy_of = log.copy_of;
+            match self.next_series() {
+                Ok(data) => {
+                    bytes += data.as_ref().map_or(0, TieredSeries::memory_bytes);
+                    page.extend(data.filter(|data| !data.is_empty()));
+                }
+                Err(error) if Scan::can_skip(copy_of, &error) => self.next_log(),
+                Err(error) => return Err(error),
             }
-            if (self.is_wanted)(&row.key) {
-                self.row_bytes += row.memory_bytes();
-                self.listed.push(row);
+            if bytes >= PAGE_BYTES || Instant::now() >= deadline {
+                break;
             }
         }
-        if self.catalog.is_done() {
-            self.finish_metric();
-        }
-        Ok(())
+        Ok(page)
     }
 
-    fn finish_metric(&mut self) {
-        self.listed.sort_by(|a, b| a.key.cmp(&b.key));
-        self.pending.extend(self.listed.drain(..));
-    }
-
-    /// Takes the rows of the next series, if it has been listed.
-    fn next_rows(&mut self) -> Option<Vec<Arc<Series>>> {
-        let first = self.pending.front()?;
-        let count = if self.query.filter.replicas {
-            1
-        } else {
-            let rows = self.pending.iter();
-            rows.take_while(|row| row.key == first.key).count()
+    /// Advances by one series, and reads it if it is wanted.
+    fn next_series(&mut self) -> Result<Option<TieredSeries>> {
+        let scan = match (
+            &mut self.scan,
+            self.logs.as_mut().and_then(VecDeque::front_mut),
+        ) {
+            (Some(scan), _) => scan,
+            (unstarted, log) => {
+                let log = log.map(Snapshot::take).unwrap_or_default();
+                let selectors: &[Selector] = &self.query.filter.selectors;
+                unstarted.insert(Scan::new(log, Some(selectors), *self.query.times.start())?)
+            }
         };
-        let rows: Vec<_> = self.pending.drain(..count).collect();
-        self.row_bytes -= rows.iter().map(|row| row.memory_bytes()).sum::<usize>();
-        Some(rows)
+        let Some(group) = scan.next()? else {
+            self.next_log();
+            return Ok(None);
+        };
+        let series = scan.describe(&group, &self.query.filter)?;
+        let series = series.filter(|series| (self.is_wanted)(&series.key));
+        let read = |series| read_series(&self.query, Arc::new(series), &group.hits);
+        series.map(read).transpose()
+    }
+
+    fn next_log(&mut self) {
+        self.scan = None;
+        self.logs.as_mut().and_then(VecDeque::pop_front);
     }
 }
 
@@ -206,145 +223,60 @@ impl std::fmt::Debug for TierCursor {
     }
 }
 
-impl Store {
-    /// Like [`Store::read_page`], but it returns the data as it is stored.
-    ///
-    /// # Errors
-    ///
-    /// Returns [`Error::TooManyPoints`] if one series has more than 400,000 buckets in every tier.
-    pub fn read_tiers(
-        &self,
-        cursor: &mut TierCursor,
-        deadline: Instant,
-    ) -> Result<Vec<TieredSeries>> {
-        let mut reader = Reader::new(self, &cursor.query);
-        let mut page = Vec::new();
-        let mut bytes = 0;
-        while !cursor.is_done() {
-            match cursor.next_rows() {
-                Some(rows) => {
-                    let data = reader.read(&rows)?;
-                    if !data.is_empty() {
-                        bytes += data.memory_bytes();
-                        page.push(data);
-                    }
-                }
-                None => cursor.list(self, deadline)?,
-            }
-            if bytes >= PAGE_BYTES || Instant::now() >= deadline {
-                break;
-            }
-        }
-        Ok(page)
+/// Reads the range of `query`, and the last samples before it if it has few at its start.
+fn read_series(query: &TierQuery, series: Arc<Series>, hits: &[Hit]) -> Result<TieredSeries> {
+    let data = read_range(series, hits, &query.times)?;
+    let start = *query.times.start();
+    let first_two = data.buckets().take(2).map(|(_, bucket)| bucket);
+    let early = first_two.filter(|bucket| bucket.first_time.saturating_sub(start) < LOOKBACK);
+    let early_samples: u64 = early.map(|bucket| bucket.count).sum();
+    if query.lookback <= 0 || early_samples >= 2 {
+        return Ok(data);
     }
+
+    let times = start.saturating_sub(query.lookback)..=start.saturating_sub(1);
+    let earlier = read_range(Arc::clone(&data.series), hits, &times)?;
+    if earlier.is_empty() {
+        return Ok(data);
+    }
+    let latest = earlier.buckets().rev().take(EARLIER_SAMPLES_MAX);
+    let buckets = latest.chain(data.buckets()).collect();
+    Ok(TieredSeries::from_buckets(data.series, buckets))
 }
 
-/// Reads series while the store does not change.
-struct Reader<'a> {
-    store: &'a Store,
-    /// The width of the preferred tier.
-    tier: i64,
-    lookback: i64,
-    range: Cover,
-    /// The time before the range, which only sparse series need.
-    earlier: Option<Cover>,
-}
-
-/// The blocks that have the data of some times.
-struct Cover {
-    times: RangeInclusive<i64>,
-    blocks: Vec<(Block, SampleDecoder)>,
-}
-
-impl<'a> Reader<'a> {
-    fn new(store: &'a Store, query: &TierQuery) -> Reader<'a> {
-        let tier = WIDTHS.into_iter().rfind(|width| *width <= query.resolution);
-        let tier = tier.unwrap_or(WIDTHS[0]);
-        Reader {
-            store,
-            tier,
-            lookback: query.lookback,
-            range: Cover::new(store, query.times.clone(), tier),
-            earlier: None,
-        }
-    }
-
-    /// Reads the rows of one key, of which there is at least one.
-    fn read(&mut self, rows: &[Arc<Series>]) -> Result<TieredSeries> {
-        let data = self.read_range(rows)?;
-        let start = *self.range.times.start();
-        let first_two = data.buckets().take(2).map(|(_, bucket)| bucket);
-        let early = first_two.filter(|bucket| bucket.first_time.saturating_sub(start) < LOOKBACK);
-        let early_samples: u64 = early.map(|bucket| bucket.count).sum();
-        if self.lookback <= 0 || early_samples >= 2 {
-            return Ok(data);
-        }
-
-        let times = start.saturating_sub(self.lookback)..=start.saturating_sub(1);
-        let cover = (self.earlier).get_or_insert_with(|| Cover::new(self.store, times, self.tier));
-        let earlier = cover.read(self.store, rows)?;
-        let Some(earlier) = earlier.filter(|earlier| !earlier.is_empty()) else {
-            return Ok(data);
-        };
-        let latest = earlier.buckets().rev().take(EARLIER_SAMPLES_MAX);
-        let buckets = latest.chain(data.buckets()).collect();
-        Ok(TieredSeries::from_buckets(data.series, buckets))
-    }
-
-    /// Reads the finest tier, from the preferred one on, in which the series is not too long.
-    fn read_range(&mut self, rows: &[Arc<Series>]) -> Result<TieredSeries> {
-        if let Some(data) = self.range.read(self.store, rows)? {
-            return Ok(data);
-        }
-        for tier in WIDTHS.into_iter().filter(|tier| *tier > self.tier) {
-            let mut cover = Cover::new(self.store, self.range.times.clone(), tier);
-            if let Some(data) = cover.read(self.store, rows)? {
-                return Ok(data);
+/// Reads a series at the finest resolution at which it is not too long.
+fn read_range(
+    series: Arc<Series>,
+    hits: &[Hit],
+    times: &RangeInclusive<i64>,
+) -> Result<TieredSeries> {
+    for tier in Tier::ALL {
+        let mut data = TieredSeries::new(Arc::clone(&series));
+        let mut rest = hits.iter();
+        while data.len() <= SERIES_POINTS_MAX {
+            match rest.next() {
+                Some(hit) => data.read(hit, times, tier.width())?,
+                None => return Ok(data.sorted()),
             }
         }
-        Err(Error::TooManyPoints(SERIES_POINTS_MAX))
     }
+    Err(Error::TooManyPoints(SERIES_POINTS_MAX))
 }
 
-impl Cover {
-    fn new(store: &Store, times: RangeInclusive<i64>, tier: i64) -> Cover {
-        let range = *times.start()..times.end().saturating_add(1);
-        let mut blocks = store.blocks.cover(&range, tier);
-        blocks.extend(store.compactor.partly_sealed());
-        let decoders = std::iter::repeat_with(SampleDecoder::default);
-        Cover {
-            times,
-            blocks: blocks.into_iter().zip(decoders).collect(),
+impl TieredSeries {
+    /// Appends the data of `hit` that is within `times`, as rollups of at least `width`.
+    fn read(&mut self, hit: &Hit, times: &RangeInclusive<i64>, width: i64) -> Result<()> {
+        let stored = hit.width();
+        if stored < width {
+            let mut rollups = Resampler::new(Mode::Rollup(self.series.kind), width, 0..i64::MAX);
+            hit.buckets(times, |bucket| rollups.push(bucket))?;
+            (rollups.finish().into_iter())
+                .for_each(|bucket| self.push_within(times, width, bucket));
+            Ok(())
+        } else if stored == 0 {
+            hit.samples(times, &mut self.samples)
+        } else {
+            hit.buckets(times, |bucket| self.push_within(times, stored, bucket))
         }
-    }
-
-    /// Returns `None` if the series has more than [`SERIES_POINTS_MAX`] samples and rollups.
-    fn read(&mut self, store: &Store, rows: &[Arc<Series>]) -> Result<Option<TieredSeries>> {
-        let Store { db, blocks, .. } = store;
-        let times = &self.times;
-        let mut data = TieredSeries::new(Arc::clone(&rows[rows.len() - 1]));
-
-        for row in rows {
-            let number = row.id.0 as u32;
-            for (block, decoder) in &mut self.blocks {
-                if block.width == WIDTHS[0] {
-                    blocks.read_samples(db, block, decoder, number, times, &mut data.samples)?;
-                } else {
-                    let add = |bucket| data.push_within(times, block.width, bucket);
-                    blocks.scan(db, &[*block], number, add)?;
-                }
-                if data.len() > SERIES_POINTS_MAX {
-                    return Ok(None);
-                }
-            }
-            let heads = [store.compactor.frozen_head(), Some(&store.head)];
-            for head in heads.into_iter().flatten() {
-                if head.oldest().is_some_and(|time| time <= *times.end()) {
-                    let add = |bucket| data.push_within(times, 0, bucket);
-                    head.scan(number, *times.start(), add);
-                }
-            }
-        }
-        Ok((data.len() <= SERIES_POINTS_MAX).then(|| data.sorted()))
     }
 }

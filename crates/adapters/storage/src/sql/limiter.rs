@@ -92,7 +92,7 @@ pub(super) fn infallibly<T>(read: impl FnOnce() -> T) -> T {
 
 /// Installs the hooks once, and returns whether they are in place. Call it before any other use of
 /// SQLite, which cannot change its allocator afterwards.
-pub(crate) fn install() -> bool {
+fn install() -> bool {
     static INSTALLED: OnceLock<bool> = OnceLock::new();
     *INSTALLED.get_or_init(|| wrap_allocator().and_then(|()| wrap_file_system()).is_some())
 }

@@ -6,7 +6,6 @@ mod limiter;
 mod samples;
 mod trim;
 
-pub(crate) use limiter::install;
 pub use samples::{Scan, SeriesIter, Source};
 
 use limiter::{FILE_BYTES_MAX, FILE_SYSTEM, HEAP_BYTES_MAX, Limiter, infallibly};

@@ -1,15 +1,17 @@
 //! Tests of the store with simulated time, and of the SQL engine.
 
-mod catalog;
+mod copies;
 mod promql;
-mod segments;
 mod slices;
 mod sql;
 mod store;
 
 use peermon_api::JournalEvent;
 use peermon_model::{Kind, Series, SeriesId, SeriesKey, Timestamp, Unit};
+use std::fs;
+use std::path::Path;
 use std::sync::Arc;
+use tempfile::TempDir;
 
 fn series(metric: &str, kind: Kind) -> Arc<Series> {
     let labels = [("device", "sda")].into();
@@ -36,4 +38,14 @@ fn event(time: i64, kind: &str, data: serde_json::Value) -> JournalEvent {
         message: "text".into(),
         data,
     }
+}
+
+/// Returns the files as a crash would leave them.
+fn copy(directory: &Path) -> std::io::Result<TempDir> {
+    let copy = TempDir::new()?;
+    for file in fs::read_dir(directory)? {
+        let file = file?;
+        fs::copy(file.path(), copy.path().join(file.file_name()))?;
+    }
+    Ok(copy)
 }

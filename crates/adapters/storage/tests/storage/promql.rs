@@ -10,7 +10,7 @@ use peermon_promql::{
     Detail, Error, FixedBudget, Grid, LOOKBACK, LOOKBACK_MAX, MemoryStorage, Query, Read, Storage,
     StoredSeries, Visitor, matches_series, series_labels,
 };
-use peermon_storage::{LOCAL, Limits, SeriesFilter, Store, TierCursor, TierQuery};
+use peermon_storage::{Limits, SeriesFilter, Store, TierCursor, TierQuery};
 use std::time::{Duration, Instant};
 use tempfile::TempDir;
 
@@ -34,7 +34,7 @@ impl Stored {
                 time: Timestamp::from_millis(sample.time),
                 value: sample.value,
             });
-            (store.append(LOCAL, &Vec::from_iter(points))).expect("append");
+            store.append(&Vec::from_iter(points));
         }
         for time in saves {
             store.save(*time).expect("save");

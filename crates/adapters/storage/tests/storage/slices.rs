@@ -1,24 +1,22 @@
 //! Long work in slices. With a deadline that has passed, each slice is one step.
 
-use crate::series;
+use crate::{copy, series};
 use peermon_model::{Kind, Point, Timestamp};
 use peermon_storage::{
-    Cursor, Error, LOCAL, Limits, Listing, RangeQuery, SeriesData, SeriesFilter, Store,
+    Error, Limits, Listing, RangeQuery, SeriesData, SeriesFilter, Store, TierCursor, TierQuery,
 };
-use std::fs;
 use std::hash::{BuildHasher, BuildHasherDefault, DefaultHasher};
 use std::ops::Range;
-use std::path::Path;
 use std::time::{Duration, Instant};
 use tempfile::TempDir;
 
 const HOUR: i64 = 3600;
 const START: i64 = 480_000 * HOUR;
-/// More than a rollup lists at a time.
+/// Enough for many sections.
 const SERIES: usize = 300;
 
 /// Appends an incompressible sample to every series for each minute in `minutes`.
-fn record(store: &mut Store, minutes: Range<i64>) -> Result<(), Error> {
+fn record(store: &mut Store, minutes: Range<i64>) {
     let mut points = Vec::new();
     for index in 0..SERIES {
         let series = series(&format!("m{index:03}"), Kind::Gauge);
@@ -28,7 +26,7 @@ fn record(store: &mut Store, minutes: Range<i64>) -> Result<(), Error> {
             value: BuildHasherDefault::<DefaultHasher>::new().hash_one((index, minute)) as f64,
         }));
     }
-    store.append(LOCAL, &points)
+    store.append(&points);
 }
 
 fn everything() -> RangeQuery {
@@ -49,25 +47,15 @@ fn assert_counts(found: &[SeriesData], expected: u64) {
     assert_eq!(Vec::from_iter(found.iter().map(count)), [expected; SERIES]);
 }
 
-/// Returns the files as a crash would leave them.
-fn copy(directory: &Path) -> Result<TempDir, Error> {
-    let copy = TempDir::new()?;
-    for file in fs::read_dir(directory)? {
-        let file = file?;
-        fs::copy(file.path(), copy.path().join(file.file_name()))?;
-    }
-    Ok(copy)
-}
-
 #[test]
-fn seal_and_rollups_allow_reads_saves_and_crashes_between_their_steps() -> Result<(), Error> {
+fn merges_allow_reads_saves_and_crashes_between_their_steps() -> Result<(), Error> {
     let directory = TempDir::new()?;
     let mut store = Store::open(directory.path(), Limits::default())?;
     let mut minutes = 120;
-    record(&mut store, 0..minutes)?;
+    record(&mut store, 0..minutes);
     store.save(START)?;
 
-    // Both rollups are due after the seal, and the blocks take several transactions.
+    // All levels are due.
     let now = START + 200 * HOUR;
     store.save_log(now)?;
     let mut steps = 0;
@@ -76,7 +64,7 @@ fn seal_and_rollups_allow_reads_saves_and_crashes_between_their_steps() -> Resul
         if steps % 90 != 1 {
             continue;
         }
-        record(&mut store, minutes..minutes + 1)?;
+        record(&mut store, minutes..minutes + 1);
         minutes += 1;
         store.save_log(now)?;
         assert_counts(&store.read(&everything(), usize::MAX)?, minutes as u64);
@@ -97,19 +85,31 @@ fn seal_and_rollups_allow_reads_saves_and_crashes_between_their_steps() -> Resul
 fn read_returns_each_series_once_while_its_samples_move() -> Result<(), Error> {
     let directory = TempDir::new()?;
     let mut store = Store::open(directory.path(), Limits::default())?;
-    record(&mut store, 0..120)?;
+    record(&mut store, 0..120);
     store.save(START)?;
     store.save_log(START + 200 * HOUR)?;
 
-    let mut cursor = Cursor::new(everything());
+    let query = TierQuery {
+        filter: everything().filter,
+        times: 0..=i64::MAX,
+        resolution: 0,
+        lookback: 0,
+    };
+    let mut cursor = TierCursor::new(query, |_| true);
     let mut found = Vec::new();
     while !cursor.is_done() {
-        let page = store.read_page(&mut cursor, Instant::now())?;
+        let page = store.read_tiers(&mut cursor, Instant::now())?;
         assert!(page.len() <= 1);
         found.extend(page);
-        store.maintain(Instant::now())?;
+        // The pages that the read began with are replaced well before it ends.
+        for _ in 0..10 {
+            store.maintain(Instant::now())?;
+        }
     }
-    assert_counts(&found, 120);
+    assert_eq!(
+        Vec::from_iter(found.iter().map(|data| data.len())),
+        [120; SERIES]
+    );
 
     let mut listing = Listing::new(everything().filter);
     let mut names = Vec::new();
@@ -117,6 +117,6 @@ fn read_returns_each_series_once_while_its_samples_move() -> Result<(), Error> {
         names.extend(store.list_metrics(&mut listing, Instant::now())?);
     }
     let metrics = found.iter().map(|data| &data.series.key.metric);
-    assert!(names.iter().eq(metrics));
+    assert!(names.iter().map(|series| &series.key.metric).eq(metrics));
     Ok(())
 }

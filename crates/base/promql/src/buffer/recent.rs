@@ -128,7 +128,7 @@ impl Recent {
 
             let always = Millis::MIN..Millis::MAX;
             let mut resampler = Resampler::new(Mode::Rollup(kind), ROLLUP_WIDTH, always);
-            encoded.scan(Millis::MIN, |time, value| {
+            encoded.scan(|time, value| {
                 resampler.push(Bucket::sample(time, value));
             });
             let buckets = resampler.finish();
@@ -187,7 +187,7 @@ impl Recent {
         for chunk in &self.chunks {
             match &chunk.data {
                 _ if chunk.newest < from || chunk.oldest > end => {}
-                Data::Samples(encoded, _) => encoded.scan(from, |time, value| {
+                Data::Samples(encoded, _) => encoded.scan(|time, value| {
                     if (from..=end).contains(&time) {
                         samples.push((time, value));
                     }

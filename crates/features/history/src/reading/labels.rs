@@ -1,4 +1,4 @@
-//! Lists series, labels and metrics from the catalogues of the nodes, without reading samples.
+//! Lists series, labels and metrics from the stores of the nodes, without reading samples.
 
 use super::Queries;
 use super::budget::api_error;
@@ -7,21 +7,20 @@ use super::copies::PROBE_TIMEOUT;
 use super::evaluator::Evaluator;
 use super::probes::Probes;
 use super::promql::warning;
-use super::scope::{SECONDS_MAX, Scope, unanswered};
-use crate::replication::{ring, segments};
+use super::scope::{Scope, unanswered};
+use crate::replication::ring;
 use crate::store::worker::READ_TIMEOUT;
-use crate::timestamp;
 use futures_util::StreamExt;
 use peermon_api::history::{HistorySource, UnansweredNode};
 use peermon_api::query::{LabelList, LabelListing, ListLabels, MetricMetadata};
 use peermon_api::select::{check_selectors, deserialize_selectors};
 use peermon_api::{Call, Caller, Error, Route};
-use peermon_model::names::{INSTANCE, NAME_LABEL, NO_INSTANCE};
+use peermon_model::names::NAME_LABEL;
 use peermon_model::{LabelSet, NodeId, Selector, Series, Timestamp};
 use peermon_promql::Query;
 use peermon_runtime::is_live;
 use peermon_runtime::{Context, Reservation, blocking, requester};
-use peermon_storage::{self as storage, Listing, RangeQuery, SeriesFilter, Store};
+use peermon_storage::{self as storage, Listing, SeriesFilter, Store};
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
 use std::time::{Duration, Instant};
@@ -192,26 +191,17 @@ pub(super) async fn serve_node(
         lister = blocking(move || lister.with_latest(&cx)).await?;
         lister.entries.reserve()?;
     }
-    while worker.is_enabled() && !lister.listing.is_done() {
-        let _turn = worker.turn(from).await;
-        ((), lister) = worker.resume(lister, Lister::advance).await?;
-        lister.entries.reserve()?;
-    }
-
-    if lister.request.replicas && worker.is_enabled() {
-        let query = RangeQuery {
-            filter: lister.filter.clone(),
-            range: lister.request.from.max(Timestamp(0))..timestamp(SECONDS_MAX),
-            step: Duration::from_secs(SECONDS_MAX as u64),
-            totals: true,
-        };
-        // Segments have no catalogue, so the last one stands for each copy.
-        for mut copy in segments::copies(cx, worker, from, &query).await? {
-            let last = copy.split_off(copy.len() - 1);
-            let read = segments::read_copy(cx.clone(), worker.clone(), from, query.clone(), last);
-            for data in read.await? {
-                lister.add(&data.series, "");
-            }
+    let exposed = evaluator.held.exposed_instances(lister.request.from);
+    let copies = (!lister.request.replicas && !exposed.is_empty()).then(|| SeriesFilter {
+        targets: Some(exposed),
+        replicas: true,
+        ..lister.filter.clone()
+    });
+    for filter in [lister.filter.clone()].into_iter().chain(copies) {
+        lister.listing = Listing::new(filter).since(lister.request.from, Duration::ZERO);
+        while worker.is_enabled() && !lister.listing.is_done() {
+            let _turn = worker.turn(from).await;
+            ((), lister) = worker.resume(lister, Lister::advance).await?;
             lister.entries.reserve()?;
         }
     }
@@ -238,7 +228,7 @@ impl Lister {
         };
         let memory = cx.memory.for_request(&requester(peer));
         Lister {
-            listing: Listing::own(filter.clone(), request.from),
+            listing: Listing::new(filter.clone()),
             entries: Entries::new(request.limit.min(ENTRIES_MAX), memory),
             request,
             labels,
@@ -255,7 +245,7 @@ impl Lister {
         self
     }
 
-    /// Reads one slice of the catalogue, with the cheapest listing that can answer the request.
+    /// Reads one slice of the store, with the cheapest listing that can answer the request.
     fn advance(
         store: &Store,
         lister: &mut Lister,
@@ -264,21 +254,13 @@ impl Lister {
         let ListNode { list, label, .. } = &lister.request;
         let listing = &mut lister.listing;
         let is_decided_by_store = lister.filter.selectors == lister.request.selectors;
-        let found = match list {
-            _ if !is_decided_by_store => store.list_series(listing, deadline)?,
-            LabelListing::Metadata => store.list_first_series(listing, deadline)?,
-            LabelListing::Values if label == NAME_LABEL => {
-                store.list_first_series(listing, deadline)?
-            }
-            LabelListing::Values if !lister.labels.has(label) => {
-                for value in store.list_label_values(listing, label, deadline)? {
-                    if label != INSTANCE || value != NO_INSTANCE {
-                        lister.entries.insert(Entry::Text(value), None);
-                    }
-                }
-                return Ok(());
-            }
-            _ => store.list_series(listing, deadline)?,
+        let needs_only_metrics = *list == LabelListing::Metadata
+            || (*list == LabelListing::Values && label == NAME_LABEL);
+        let found = if is_decided_by_store && needs_only_metrics {
+            store.list_metrics(listing, deadline)?
+        } else {
+            let found = store.list_series(listing, deadline)?.into_iter();
+            found.map(|(series, _)| series).collect()
         };
         for series in found {
             lister.add(&series, "");

@@ -13,16 +13,16 @@ use super::task::{Assignment, Holder, Origin, Task, Work};
 use super::window::{SampleRead, Window, dividing_time, messages};
 use crate::store::worker::{HISTORY_OFF, READ_TIMEOUT};
 use peermon_api::Error;
-use peermon_model::names::INSTANCE;
 use peermon_model::{Point, Selector, SeriesKey, Timestamp};
 use peermon_promql::{self as promql, Budget, Millis, Partial, Read, Storage, Visitor};
 use peermon_runtime::{Reservation, now};
 use peermon_storage::{
-    self as storage, Listing, SeriesFilter, Store, TierCursor, TierQuery, TieredSeries,
+    self as storage, Damage, Listing, SeriesFilter, Store, TierCursor, TierQuery, TieredSeries,
 };
 use peermon_timeseries::Bucket;
 use std::cell::RefCell;
 use std::collections::{BTreeSet, HashMap};
+use std::ops::Range;
 use std::sync::Arc;
 use tokio::time::{Instant, timeout};
 
@@ -30,6 +30,7 @@ use tokio::time::{Instant, timeout};
 const POINT_BYTES: usize = 64;
 /// The share of the remaining time that one read of the other stores may take.
 const FETCH_SHARE: f64 = 0.5;
+const DAMAGED: &str = "a page of its history was damaged";
 
 impl Task {
     pub(super) async fn evaluate_locally(
@@ -67,6 +68,8 @@ struct NodeStorage<'a> {
     budget: &'a QueryBudget,
     wanted: Arc<Wanted>,
     lost: Lost,
+    /// The damage of the store before the first read.
+    damage: Damage,
     /// Whether the instances have series that this node recorded.
     is_holder: bool,
     fetcher: RefCell<Fetcher<'a>>,
@@ -103,6 +106,7 @@ impl<'a> NodeStorage<'a> {
             fetcher: RefCell::new(Fetcher::new(task, others)),
             lost: Lost::new(table, &instances, now(), &task.evaluator.wrong_clock),
             wanted: Arc::new(Wanted { instances, labels }),
+            damage: task.evaluator.worker.damage(),
             metrics: RefCell::default(),
             task,
             assignment,
@@ -156,6 +160,8 @@ impl<'a> NodeStorage<'a> {
         let found = survey.map(|origin| self.survey(&needs, origin));
         let found = found.transpose()?.unwrap_or_default();
 
+        let is_damaged = self.is_damaged(&needs)?;
+
         let evaluator = &self.task.evaluator;
         let mut report = self.fetcher.into_inner().into_report();
         report.metrics = self.metrics.into_inner();
@@ -163,10 +169,27 @@ impl<'a> NodeStorage<'a> {
         if is_needed && !evaluator.worker.is_enabled() && !needs.iter().all(Need::is_present) {
             report.add_unanswered(unanswered(&evaluator.cx.host.name(), HISTORY_OFF.into()));
         }
+        if is_needed && is_damaged {
+            report.add_unanswered(unanswered(&evaluator.cx.host.name(), DAMAGED.into()));
+        }
         if !found.is_empty() {
             report.surveyed.insert(self.assignment.node, found);
         }
         Ok(report)
+    }
+
+    /// Returns whether the store has lost a page that the reads may have needed.
+    fn is_damaged(&self, needs: &[Need]) -> Result<bool, promql::Error> {
+        // A page may have been lost or replaced between two reads.
+        let damage = self.task.evaluator.worker.damage();
+        if damage != self.damage || damage.missing == 0 {
+            return Ok(damage != self.damage);
+        }
+        let times = Vec::from_iter(needs.iter().map(|need| need.times.clone()));
+        let check = self.resume(times, |store, times, _| {
+            Ok(times.iter().any(|one| store.has_lost(one)))
+        });
+        Ok(check?.0)
     }
 
     /// Lists the instances that have series or runs for the reads, without reading samples.
@@ -176,10 +199,14 @@ impl<'a> NodeStorage<'a> {
         let selectors = needs.iter().flat_map(|need| &need.selectors);
         let selectors = Vec::from_iter(selectors.map(|selector| labels.for_store(selector)));
         let since = need::since(needs);
+        let starts = needs
+            .iter()
+            .map(|need| Timestamp::from_millis(*need.times.start()));
+        let start = starts.min().unwrap_or(since);
         let is_stored = needs.iter().any(|need| need.latest != Latest::Only);
 
         let mut parts = vec![(Origin::Own, None)];
-        match evaluator.held.interrupted_copies(since) {
+        match evaluator.held.exposed_instances(since) {
             _ if origin == Origin::Any => parts.push((Origin::Any, None)),
             targets if targets.is_empty() => {}
             targets => parts.push((Origin::Any, Some(targets))),
@@ -195,7 +222,7 @@ impl<'a> NodeStorage<'a> {
                     targets: targets.clone(),
                     replicas: origin == Origin::Any,
                 };
-                for name in self.instances(filter, is_stored.then_some(since))? {
+                for name in self.instances(filter, is_stored.then_some(since..start))? {
                     let finding = survey.entry(name).or_insert(Finding::default());
                     finding.has_series |= has_series;
                     finding.origins.insert(origin);
@@ -208,29 +235,31 @@ impl<'a> NodeStorage<'a> {
         Ok(survey)
     }
 
-    /// Lists the instances of the matching series in the store from `since` on, or else on the bus.
+    /// Lists the instances of the matching series in the store, or else on the bus. In the store,
+    /// a series must have samples after the `lookback`, or within it if it is rarely measured.
     fn instances(
         &self,
         filter: SeriesFilter,
-        since: Option<Timestamp>,
+        lookback: Option<Range<Timestamp>>,
     ) -> Result<BTreeSet<String>, promql::Error> {
         let evaluator = &self.task.evaluator;
-        let Some(since) = since.filter(|_| evaluator.worker.is_enabled()) else {
+        let Some(lookback) = lookback.filter(|_| evaluator.worker.is_enabled()) else {
             let points = evaluator.cx.bus.select(&filter.selectors).into_iter();
             let own = points.filter(|_| !filter.replicas);
             return Ok(own.map(|point| point.series.key.target.clone()).collect());
         };
 
         let mut found = BTreeSet::new();
-        let mut listing = Listing::own(filter, since);
+        let mut listing =
+            Listing::new(filter).since(lookback.end, lookback.end.since(lookback.start));
         while !listing.is_done() {
             let page;
-            (page, listing) = self.resume(listing, |store, listing, deadline| {
-                store.list_label_values(listing, INSTANCE, deadline)
-            })?;
-            let bytes = page.iter().map(|name| name.len() + POINT_BYTES).sum();
-            self.budget.reserve(bytes)?;
-            found.extend(page);
+            (page, listing) = self.resume(listing, Store::list_series)?;
+            for name in page.into_iter().map(|(series, _)| series.key.target) {
+                let bytes = name.len() + POINT_BYTES;
+                self.budget
+                    .reserve(bytes * usize::from(found.insert(name)))?;
+            }
         }
         Ok(found)
     }
@@ -306,8 +335,7 @@ impl<'a> NodeStorage<'a> {
             }
             if let Some(own) = with_point(own, point) {
                 if own.series.is_built_in() && key.target == own_name {
-                    // No other node can have measured it.
-                    recordings.retain(|recorder, _| recorder.is_none());
+                    keep_former_installations(&mut recordings, me, &own);
                 }
                 let copy = recordings.remove(&me);
                 recordings.insert(me, copy.iter().fold(own, merge));
@@ -453,6 +481,22 @@ impl Wanted {
         self.instances.contains(&key.target)
             && (selectors.iter()).any(|selector| self.labels.matches(selector, key))
     }
+}
+
+/// Removes what other nodes claim about the times of a host's `own` samples. Only a former
+/// installation of the machine can have measured its series, and only before them.
+fn keep_former_installations(recordings: &mut Recordings, me: runs::Recorder, own: &TieredSeries) {
+    let start = own
+        .buckets()
+        .next()
+        .map_or(Millis::MAX, |(_, first)| first.first_time);
+    recordings.retain(|recorder, data| {
+        if recorder.is_some() && *recorder != me {
+            data.rollups.retain(|(_, bucket)| bucket.time < start);
+            data.samples.retain(|(time, _)| *time < start);
+        }
+        !data.is_empty()
+    });
 }
 
 /// Adds a series' value on the bus to what the store has of it.

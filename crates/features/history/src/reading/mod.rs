@@ -7,6 +7,7 @@ mod copies;
 mod distribute;
 mod evaluator;
 pub(crate) mod events;
+mod holders;
 mod labels;
 mod local;
 mod lost;
@@ -52,6 +53,8 @@ pub(crate) fn register(cx: &Context, worker: &Worker, held: &Held) -> Queries {
     cx.router.call(&queries, select::serve);
     cx.router.call(&queries, events::serve);
     cx.router.call(&queries, processes::serve);
+    cx.router.call(&queries, holders::serve);
+    cx.router.peer_call(cx, holders::serve_node);
     queries
 }
 

@@ -9,6 +9,7 @@ use peermon_model::{NodeId, Selector, Timestamp};
 use peermon_runtime::Context;
 use peermon_storage::{EventFilter, EventPage, LOCAL, Listing, ProcessList, SeriesFilter, Store};
 use serde::{Deserialize, Serialize};
+use std::collections::BTreeSet;
 use std::time::Duration;
 
 /// Reads events, including replicas.
@@ -46,7 +47,7 @@ pub(crate) fn register(cx: &Context, worker: &Worker) {
     let state = (cx.clone(), worker.clone());
     cx.router.peer_call(worker, events);
     cx.router.peer_call(&state, scan_events);
-    cx.router.peer_call(&state, processes);
+    cx.router.peer_call(worker, processes);
     cx.router.call(&state, metrics);
 }
 
@@ -91,16 +92,11 @@ async fn scan_events(
 }
 
 async fn processes(
-    (cx, worker): (Context, Worker),
+    worker: Worker,
     from: NodeId,
     ReadProcesses { node, at }: ReadProcesses,
 ) -> Result<Option<ProcessList>, Error> {
-    let origin = if node == cx.host.name() {
-        LOCAL.into()
-    } else {
-        node
-    };
-    let job = move |store: &mut Store| store.processes_near(&origin, seconds(at));
+    let job = move |store: &mut Store| store.processes_near(&node, seconds(at));
     Ok(worker.read(from, job).await?.0)
 }
 
@@ -116,14 +112,15 @@ async fn metrics(
     };
     let mut listing = Listing::new(filter);
     let mut memory = cx.memory.for_request(&caller.principal);
-    let mut names = Vec::new();
+    let mut names = BTreeSet::new();
     while !listing.is_done() {
         let _turn = worker.turn(cx.host.id()).await;
         let page;
         (page, listing) = worker.resume(listing, Store::list_metrics).await?;
-        let text_bytes: usize = page.iter().map(String::len).sum();
-        memory.grow(text_bytes + size_of_val(page.as_slice()))?;
-        names.extend(page);
+        for name in page.into_iter().map(|series| series.key.metric) {
+            let bytes = name.len() + 2 * size_of::<String>();
+            memory.grow(bytes * usize::from(names.insert(name)))?;
+        }
     }
-    Ok(names)
+    Ok(names.into_iter().collect())
 }

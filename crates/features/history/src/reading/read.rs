@@ -3,21 +3,17 @@
 use super::evaluator::Evaluator;
 use super::need::Latest;
 use super::runs::Recorder;
-use super::series::{MINUTE, summarise, transfer_width, with_width};
-use crate::replication::segments;
+use super::series::{summarise, transfer_width};
 use crate::store::worker::{HISTORY_OFF, READ_TIMEOUT};
 use futures_util::{StreamExt, TryStreamExt, stream};
 use peermon_api::query::{ReadWindow, WindowSeries};
 use peermon_api::{Error, Route, Stream, Subscribe};
-use peermon_model::{NodeId, Point, Principal, Timestamp};
+use peermon_model::{NodeId, Point, Principal};
 use peermon_runtime::{blocking, requester};
-use peermon_storage::{
-    RangeQuery, Resolution, SeriesFilter, Store, StoredSegment, TierCursor, TierQuery, TieredSeries,
-};
+use peermon_storage::{SeriesFilter, Store, TierCursor, TierQuery, TieredSeries};
 use peermon_timeseries::Bucket;
 use serde::{Deserialize, Serialize};
 use std::sync::Arc;
-use std::time::Duration;
 
 type Pages = Stream<Vec<TieredSeries>>;
 
@@ -50,8 +46,7 @@ pub(super) async fn serve_tiers(
 ) -> Result<Stream<Recording>, Error> {
     let width = transfer_width(query.resolution);
     let pages = if evaluator.worker.is_enabled() && latest != Latest::Only {
-        let copies = segment_pages(evaluator.clone(), from, query.clone());
-        store_pages(&evaluator, from, query).chain(copies).boxed()
+        store_pages(&evaluator, from, query)
     } else if latest == Latest::Never {
         stream::empty().boxed()
     } else {
@@ -61,8 +56,7 @@ pub(super) async fn serve_tiers(
     Ok(send(evaluator, from, pages, move |data| Recording {
         recorder: match data.series.producer {
             Some(Principal::Peer(author)) => Some(author),
-            Some(_) => Some(me),
-            None => None,
+            _ => Some(me),
         },
         data: summarise(data, width),
     }))
@@ -140,46 +134,6 @@ fn store_pages(evaluator: &Evaluator, peer: NodeId, query: TierQuery) -> Pages {
         }
     });
     pages.boxed()
-}
-
-/// Reads the segments, with one page for each copy.
-fn segment_pages(evaluator: Evaluator, peer: NodeId, query: TierQuery) -> Pages {
-    if !query.filter.replicas {
-        return stream::empty().boxed();
-    }
-    let width = transfer_width(query.resolution);
-    let margin = 2 * width.max(MINUTE);
-    let start = Timestamp::from_millis(query.times.start().saturating_sub(margin).max(0));
-    let end = Timestamp::from_millis(query.times.end().saturating_add(margin));
-    let query = RangeQuery {
-        filter: query.filter,
-        range: start..end,
-        step: Duration::from_millis(width as u64),
-        totals: true,
-    };
-
-    let pages = async move {
-        let copies = segments::copies(&evaluator.cx, &evaluator.worker, peer, &query).await?;
-        let page = move |copy| read_copy(evaluator.clone(), peer, query.clone(), copy);
-        Ok::<_, Error>(stream::iter(copies).then(page))
-    };
-    stream::once(pages).try_flatten().boxed()
-}
-
-async fn read_copy(
-    evaluator: Evaluator,
-    peer: NodeId,
-    mut query: RangeQuery,
-    copy: Vec<StoredSegment>,
-) -> Result<Vec<TieredSeries>, Error> {
-    let mut width = query.step_millis();
-    if copy[0].span.resolution == Resolution::Minutes {
-        // A day of minutes is small, and a step would remove the resets and end markers.
-        query.step = Duration::ZERO;
-        width = MINUTE;
-    }
-    let found = segments::read_copy(evaluator.cx, evaluator.worker, peer, query, copy).await?;
-    blocking(move || Vec::from_iter(found.into_iter().map(|data| with_width(data, width)))).await
 }
 
 fn latest_page(evaluator: &Evaluator, query: TierQuery) -> Pages {

@@ -1,19 +1,19 @@
 //! Tracks the other instances of which this node has series, and advertises them as [`Holdings`].
 
-use crate::store::worker::Worker;
+use crate::store::worker::{Arrivals, Worker};
 use parking_lot::Mutex;
 use peermon_api::Error;
-use peermon_model::names::{JOB, NO_INSTANCE, NODE_JOB};
-use peermon_model::{Extension, NodeId, Principal, Selector, Series, SeriesKey, Timestamp};
-use peermon_runtime::{Context, now};
+use peermon_model::names::JOB;
+use peermon_model::{Extension, NodeId, Selector, SeriesKey, Timestamp};
+use peermon_runtime::{BatchReceiver, Context, now};
 use peermon_storage::{Listing, SeriesFilter, Store};
 use peermon_targets::{HeldJob, Holdings, ListHeld, Summary};
 use std::collections::{BTreeMap, BTreeSet};
 use std::hash::{BuildHasher, RandomState};
 use std::sync::Arc;
 use std::time::Duration;
-use tokio::sync::Notify;
 use tokio::sync::broadcast::error::RecvError;
+use tokio::sync::{Notify, watch};
 use tokio::time::{sleep, timeout};
 
 /// An instance counts as being recorded for this long after a sample.
@@ -22,7 +22,7 @@ const CURRENT: Duration = Duration::from_mins(5);
 const REVIEW_INTERVAL: Duration = Duration::from_mins(1);
 /// The least time between two changes of the node's record that no new instance causes.
 const PAUSE: Duration = Duration::from_millis(500);
-/// The time between readings of the catalogue, which drop what has expired. After a failure, the
+/// The time between listings of the own log, which drop what has expired. After a failure, the
 /// second applies.
 const RELOAD_INTERVAL: Duration = Duration::from_hours(24);
 const RELOAD_RETRY: Duration = Duration::from_secs(10);
@@ -39,6 +39,8 @@ struct Shared {
     cx: Context,
     index: Mutex<Index>,
     changed: Notify,
+    /// The authors of the copies that belong in the index.
+    exposed: watch::Sender<BTreeSet<NodeId>>,
     /// Makes the version. Its keys are random, so versions do not repeat after a restart.
     hasher: RandomState,
 }
@@ -46,9 +48,8 @@ struct Shared {
 #[derive(Default)]
 struct Index {
     jobs: BTreeMap<String, Job>,
-    /// When this node's copy of each instance was last interrupted. The copy may then have samples
-    /// that their recorder has lost.
-    copies: BTreeMap<String, Timestamp>,
+    /// What the copies have that queries must read here, because their authors cannot serve it.
+    copies: BTreeMap<NodeId, Index>,
     bytes: usize,
     is_loading: bool,
     /// The instances that were last advertised as current.
@@ -78,15 +79,27 @@ impl Held {
             cx: cx.clone(),
             index: Mutex::new(index),
             changed: Notify::new(),
+            exposed: watch::Sender::default(),
             hasher: RandomState::new(),
         }));
         held.advertise(&mut held.0.index.lock());
         cx.router.peer_call(&held, Held::serve);
-        cx.supervise("history holdings", &held, Held::follow_bus);
+        // Subscribing here misses no sample that the listing of the log can miss.
+        let batches = Arc::new(tokio::sync::Mutex::new(cx.bus.subscribe()));
+        cx.supervise(
+            "history holdings",
+            &(held.clone(), batches),
+            |(held, batches)| async move {
+                held.follow_bus(&mut *batches.lock().await).await;
+            },
+        );
         cx.supervise("history holdings", &held, Held::review_regularly);
         let state = (held.clone(), worker.clone());
         cx.supervise("history holdings", &state, |(held, worker)| {
-            held.follow_catalogue(worker)
+            held.follow_own_log(worker)
+        });
+        cx.supervise("history holdings", &state, |(held, worker)| {
+            held.follow_copies(worker)
         });
         held
     }
@@ -94,22 +107,22 @@ impl Held {
     /// Returns whether this node may have samples of any other instance.
     pub(crate) fn has_any(&self) -> bool {
         let index = self.0.index.lock();
-        index.is_loading || !index.jobs.is_empty()
+        index.is_loading || index.all_jobs().next().is_some()
     }
 
-    /// Lists the instances whose copy here was interrupted at or after `since`.
-    pub(crate) fn interrupted_copies(&self, since: Timestamp) -> Vec<String> {
+    /// Lists the instances of which an exposed copy has samples at or after `since`.
+    pub(crate) fn exposed_instances(&self, since: Timestamp) -> Vec<String> {
         let index = self.0.index.lock();
-        let copies = index.copies.iter().filter(|(_, time)| **time >= since);
-        copies.map(|(name, _)| name.clone()).collect()
+        let jobs = index.copies.values().flat_map(|copy| copy.jobs.values());
+        let instances = jobs.flat_map(|job| &job.instances);
+        let recent = instances.filter(|(_, seen)| seen.last >= since);
+        Vec::from_iter(BTreeSet::from_iter(recent.map(|(name, _)| name.clone())))
     }
 
-    /// Notes that the copying of these series has stopped, for example because their poller has.
-    pub(crate) fn note_interrupted<'a>(&self, keys: impl Iterator<Item = &'a SeriesKey>) {
-        let time = now();
-        let mut index = self.0.index.lock();
-        keys.for_each(|key| index.add_copy(key, time));
-        self.0.changed.notify_one();
+    /// Advertises the series of these authors' copies, which the authors cannot serve themselves.
+    /// Call it again when one has new pages.
+    pub(crate) fn expose(&self, authors: BTreeSet<NodeId>) {
+        self.0.exposed.send_replace(authors);
     }
 
     async fn serve(self, _: NodeId, request: ListHeld) -> Result<Option<Vec<HeldJob>>, Error> {
@@ -117,15 +130,14 @@ impl Held {
         if index.is_loading {
             return Err(Error::Unavailable("the store is still opening".into()));
         }
-        let jobs = index.jobs.iter();
+        let jobs = index.all_jobs();
         let jobs = jobs.filter_map(|(name, job)| job.describe(name, &request.instances));
-        Ok((!index.is_full()).then(|| jobs.collect()))
+        Ok((!index.is_any_full()).then(|| jobs.collect()))
     }
 
-    async fn follow_bus(self) {
+    async fn follow_bus(self, batches: &mut BatchReceiver) {
         let cx = &self.0.cx;
-        let mut batches = cx.bus.subscribe();
-        let mut batch = cx.bus.latest(|series| !series.is_built_in()).into();
+        let mut batch = cx.bus.latest(|_| true).into();
         loop {
             self.note_samples(&batch);
             batch = match batches.recv().await {
@@ -165,9 +177,9 @@ impl Held {
         }
     }
 
-    async fn follow_catalogue(self, worker: Worker) {
+    async fn follow_own_log(self, worker: Worker) {
         loop {
-            let stored = self.read_catalogue(&worker).await;
+            let stored = self.read_log(&worker, None).await;
             let pause = match stored {
                 Ok(_) => RELOAD_INTERVAL,
                 Err(_) => RELOAD_RETRY,
@@ -186,21 +198,50 @@ impl Held {
         }
     }
 
-    async fn read_catalogue(&self, worker: &Worker) -> Result<Index, Error> {
-        let filter = SeriesFilter {
+    async fn follow_copies(self, worker: Worker) {
+        let mut exposed = self.0.exposed.subscribe();
+        let mut listed = Arrivals::new();
+        while exposed.changed().await.is_ok() {
+            let mut wanted = worker.arrivals().borrow().clone();
+            wanted.retain(|author, _| exposed.borrow().contains(author));
+            if wanted == listed {
+                continue;
+            }
+            listed.retain(|author, page| wanted.get(author) == Some(page));
+            for (author, page) in &wanted {
+                // After a failure, the next review of the copies tries again.
+                if !listed.contains_key(author)
+                    && let Ok(copy) = self.read_log(&worker, Some(*author)).await
+                {
+                    listed.insert(*author, *page);
+                    self.0.index.lock().copies.insert(*author, copy);
+                }
+            }
+            let mut index = self.0.index.lock();
+            index.copies.retain(|author, _| wanted.contains_key(author));
+            self.advertise(&mut index);
+        }
+    }
+
+    /// Lists the copy of an author, or else the other instances in this node's log.
+    async fn read_log(&self, worker: &Worker, author: Option<NodeId>) -> Result<Index, Error> {
+        let mut listing = Listing::new(SeriesFilter {
             selectors: vec![Selector::all()],
-            targets: None,
-            replicas: true,
-        };
-        let mut listing = Listing::new(filter);
+            ..SeriesFilter::default()
+        });
+        if let Some(author) = author {
+            listing = listing.of_log(author);
+        }
         let mut index = Index::default();
         let name = self.0.cx.host.name();
-        let time = now();
         while worker.is_enabled() && !listing.is_done() {
             let page;
             (page, listing) = worker.resume(listing, Store::list_series).await?;
-            for series in page.iter().filter(|series| series.key.target != name) {
-                index.add_stored(series, time);
+            let time = now();
+            for (series, last) in page {
+                if author.is_some() || series.key.target != name {
+                    index.add(&series.key, Seen::former(last.min(time)));
+                }
             }
         }
         Ok(index)
@@ -258,22 +299,14 @@ impl Index {
         is_resumed || self.bytes > before
     }
 
-    fn add_copy(&mut self, key: &SeriesKey, time: Timestamp) {
-        if !self.is_full() {
-            self.add(key, Seen::former(time));
-            self.copies.insert(key.target.clone(), time);
-        }
+    fn is_any_full(&self) -> bool {
+        self.bytes + self.copies.values().map(|copy| copy.bytes).sum::<usize>() > BYTES_MAX
     }
 
-    /// Notes a row of the catalogue, whose last sample is not after `time`.
-    fn add_stored(&mut self, series: &Series, time: Timestamp) {
-        let key = &series.key;
-        if !matches!(series.producer, Some(Principal::Peer(_))) {
-            self.add(key, Seen::former(time));
-        } else if key.label(JOB) != NODE_JOB || key.target == NO_INSTANCE {
-            // The copies of a member's own series are found through the ring.
-            self.add_copy(key, time);
-        }
+    /// Lists the jobs of the own log and of each copy.
+    fn all_jobs(&self) -> impl Iterator<Item = (&String, &Job)> {
+        let copies = self.copies.values().flat_map(|copy| &copy.jobs);
+        self.jobs.iter().chain(copies)
     }
 
     /// Continues with what is `stored`, and with what has been seen since `recent`.
@@ -290,11 +323,7 @@ impl Index {
             }
         }
         stored.jobs.retain(|_, job| !job.instances.is_empty());
-        for (instance, time) in std::mem::take(&mut self.copies) {
-            if time >= recent || stored.copies.contains_key(&instance) {
-                stored.copies.insert(instance, time);
-            }
-        }
+        stored.copies = std::mem::take(&mut self.copies);
 
         let jobs = stored.jobs.iter();
         let names = jobs.flat_map(|(name, job)| job.names().chain([name]));
@@ -309,11 +338,17 @@ impl Index {
         }
         let mut holdings = Holdings::default();
         let mut version = 0_u64;
-        for (name, job) in &mut self.jobs {
-            version ^= hasher.hash_one((name, &job.metrics));
-            for (instance, seen) in &mut job.instances {
-                seen.is_current &= time.since(seen.last) < CURRENT;
-                version ^= hasher.hash_one((name, instance, seen.until()));
+        for seen in self
+            .jobs
+            .values_mut()
+            .flat_map(|job| job.instances.values_mut())
+        {
+            seen.is_current &= time.since(seen.last) < CURRENT;
+        }
+        for (name, job) in self.all_jobs() {
+            version = version.wrapping_add(hasher.hash_one((name, &job.metrics)));
+            for (instance, seen) in &job.instances {
+                version = version.wrapping_add(hasher.hash_one((name, instance, seen.until())));
                 if seen.is_current {
                     holdings.current.insert(instance);
                 } else {
@@ -322,12 +357,12 @@ impl Index {
                 }
             }
         }
-        if self.is_full() {
+        if self.is_any_full() {
             holdings.current = Summary::ALL;
         }
         self.advertised = holdings.current;
         holdings.version = version as u32;
-        (!self.jobs.is_empty()).then(|| holdings.encode())
+        self.all_jobs().next().map(|_| holdings.encode())
     }
 }
 
@@ -366,6 +401,7 @@ impl Seen {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use peermon_model::names::NODE_JOB;
 
     fn minutes(count: i64) -> Timestamp {
         Timestamp::from_millis(count * 60_000)

@@ -1,20 +1,21 @@
 //! Feeds this node's samples, events and top processes to the store.
 
 use crate::store::worker::{Append, Worker};
-use crate::{seconds, timestamp};
+use crate::{long_name, seconds, timestamp};
 use futures_util::stream::{self, BoxStream, StreamExt};
 use peermon_api::ProcessesResponse;
 use peermon_api::hardware::KERNEL_WARNING;
-use peermon_model::{Metric, Point, Principal, Selector, Unit};
+use peermon_model::{Metric, Point, Principal, Selector, Unit, vitals};
 use peermon_runtime::{Context, Demand, SeriesSpec, now};
 use peermon_storage::{ProcessList, Store};
+use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
+use tokio::sync::Notify;
 use tokio::sync::broadcast::error::RecvError;
-use tokio::sync::watch;
 use tokio::time::{MissedTickBehavior, interval, sleep, timeout};
 
-/// The time between process lists, and between updates of replicas.
+/// The time between process lists, and between the pages of main metrics that holders get.
 pub(crate) const TICK: Duration = Duration::from_secs(2);
 /// The fact that holds the size of the memory.
 pub(crate) const MEMORY_TOTAL: &str = "mem.total";
@@ -40,8 +41,14 @@ pub(crate) static USER_MEMORY: Metric = Metric::gauge(
 )
 .with_labels(&[USER_LABEL]);
 
-/// Bounds what a crash loses. Shorter intervals write more to the disk.
-const SAVE_INTERVAL: Duration = Duration::from_secs(10);
+/// The main metrics besides the vitals and those above.
+const MAIN_METRICS: [&str; 3] = [
+    MEMORY_TOTAL,
+    "peermon_filesystem_used_ratio",
+    "peermon_health_score_ratio",
+];
+/// Bounds what a crash loses, and what holders lack. Shorter intervals write more to the disk.
+const SAVE_INTERVAL: Duration = Duration::from_secs(14);
 /// A save that takes this long is reported in `peermon status`.
 const SAVE_TIMEOUT: Duration = Duration::from_mins(1);
 /// The interval of collectors that otherwise run only on demand. It gives four samples in
@@ -52,20 +59,28 @@ const PAUSE_MAX: i64 = 10;
 /// The series of a user end this long after the user was last among the top ones.
 const SERIES_TTL: Duration = Duration::from_secs(10);
 
-/// Starts recording, and returns a receiver that is notified after each tick and kernel warning.
-pub(crate) fn start(cx: &Context, worker: &Worker) -> watch::Receiver<()> {
-    let (ticks, receiver) = watch::channel(());
+/// Returns the metrics that can explain why a node stopped. Holders get them every [`TICK`].
+pub(crate) fn main_metrics() -> BTreeSet<String> {
+    let vitals = vitals::VITALS.iter().map(|vital| vital.name);
+    let recorded = [&HEARTBEAT, &USER_CPUS, &USER_MEMORY].map(|metric| &*metric.name);
+    let names = vitals.chain(MAIN_METRICS).chain(recorded);
+    names.map(|name| long_name(name).into()).collect()
+}
+
+/// Starts recording.
+pub(crate) fn start(cx: &Context, worker: &Worker) {
     let batches = stream::unfold(cx.bus.subscribe(), |mut batches| async {
         Some((batches.recv().await, batches))
     });
     let events = stream::unfold(cx.events(), |mut events| async {
         Some((events.recv().await, events))
     });
-    // The node may not live until the next tick. The event is queued before the replicas can run.
-    let replicas = ticks.clone();
+    // The node may not live until the next tick. The event is queued before the sampler can run.
+    let warned = Arc::new(Notify::new());
+    let warning = Arc::clone(&warned);
     let events = events.inspect(move |event| {
         if (event.as_ref()).is_ok_and(|event| event.kind == KERNEL_WARNING) {
-            replicas.send_replace(());
+            warning.notify_one();
         }
     });
     forward(cx, worker, batches.boxed(), |points| Append {
@@ -84,7 +99,7 @@ pub(crate) fn start(cx: &Context, worker: &Worker) -> watch::Receiver<()> {
             producer: Principal::Daemon,
             previous: 0,
         };
-        sampler.run(worker, ticks.clone())
+        sampler.run(worker, Arc::clone(&warned))
     });
     cx.supervise("history saver", &state, |(cx, worker)| {
         save_periodically(cx, worker)
@@ -106,7 +121,6 @@ pub(crate) fn start(cx: &Context, worker: &Worker) -> watch::Receiver<()> {
             );
         }
     });
-    receiver
 }
 
 fn forward<T: Send + 'static>(
@@ -153,7 +167,7 @@ struct Sampler {
 }
 
 impl Sampler {
-    async fn run(mut self, worker: Worker, ticks: watch::Sender<()>) {
+    async fn run(mut self, worker: Worker, warned: Arc<Notify>) {
         let selectors = vec![Selector::all()];
         let _demand = self.cx.bus.demand(Demand {
             selectors,
@@ -161,14 +175,17 @@ impl Sampler {
         });
         let mut timer = interval(TICK);
         timer.set_missed_tick_behavior(MissedTickBehavior::Skip);
+        let mut was_early = false;
         loop {
-            timer.tick().await;
+            tokio::select! {
+                _ = timer.tick() => {}
+                // A noisy kernel must not use up the numbers of the head.
+                () = warned.notified(), if !std::mem::take(&mut was_early) => was_early = true,
+            }
             worker.append(self.sample(seconds(now())));
-            // Let the published samples reach the queue before replicas read the store.
+            // Let the published samples reach the queue first.
             tokio::task::yield_now().await;
-            ticks.send_replace(());
-            // Empty the queue, which fills quickly while someone watches at a high rate.
-            timeout(TICK, worker.run(|_| Ok(()))).await.ok();
+            timeout(TICK, worker.tick()).await.ok();
         }
     }
 

@@ -1,16 +1,15 @@
 //! Makes history follow a node's ID when its name changes.
 //!
-//! The node and the holders of its replicas move what they have stored to the new name, so queries
-//! see one series. Events and external stores keep the name that a node had at the time. For those,
+//! A log does not name its author, so its series have the author's present name. Events and external stores keep the name that a node had at the time. For those,
 //! the node advertises its former names, and queries translate them with [`Renames`].
 //!
 //! A member can claim any former name, so a claim ends where the name's present holder began.
 
 use crate::recording::recorder::HEARTBEAT;
 use crate::store::worker::Worker;
-use crate::{host_selector, seconds, timestamp};
+use crate::{host_selector, timestamp};
 use peermon_api::Error;
-use peermon_model::{Extension, NodeEntry, NodeId, Record, Snapshot, Timestamp};
+use peermon_model::{Extension, NodeId, Record, Snapshot, Timestamp};
 use peermon_runtime::{Context, blocking, now, write_durably};
 use peermon_storage::{self as storage, RangeQuery, SeriesFilter, Store};
 use std::collections::{BTreeMap, BTreeSet};
@@ -98,14 +97,13 @@ fn named_since(record: &Record) -> Timestamp {
     (renamed.or(stated.map(Timestamp::from_millis))).unwrap_or(started)
 }
 
-/// Keeps this node's own history under its present name.
+/// Advertises this node's former names.
 pub(crate) fn start(cx: &Context, worker: &Worker) {
     let own = OwnName {
         cx: cx.clone(),
         worker: worker.clone(),
         id: cx.host.id(),
         name: None,
-        inherited: None,
         unsaved: Vec::new(),
         former: None,
     };
@@ -117,10 +115,8 @@ struct OwnName {
     cx: Context,
     worker: Worker,
     id: NodeId,
-    /// The name that the store has, once that is known.
+    /// The present name, once it has been compared with that in the store.
     name: Option<String>,
-    /// The name that the store had at the start, if it was another.
-    inherited: Option<String>,
     /// The words that are not yet in [`FILE`].
     unsaved: Vec<String>,
     /// The contents of [`FILE`], once they are known.
@@ -132,7 +128,7 @@ impl OwnName {
         let mut changes = self.cx.host.table_changes();
         loop {
             if let Err(error) = self.update().await {
-                tracing::warn!(%error, "cannot check that history has the node's present name");
+                tracing::warn!(%error, "cannot advertise the node's former names");
                 sleep(RETRY).await;
             } else if changes.changed().await.is_err() {
                 return;
@@ -151,7 +147,7 @@ impl OwnName {
             self.rename(&name).await?;
         }
         if self.id != id {
-            self.disown(name.clone()).await?;
+            self.disown().await?;
             self.id = id;
         }
         if self.former.is_none() || !self.unsaved.is_empty() {
@@ -173,30 +169,22 @@ impl OwnName {
     }
 
     async fn rename(&mut self, name: &str) -> Result<(), Error> {
-        let until = now().as_millis();
-        let present = name.to_string();
-        let job = move |store: &mut Store| rename_own(store, &present);
-        let found = self.worker.run(job).await?;
-        if self.name.replace(name.into()).is_none() {
-            self.inherited = found.first().cloned();
-        }
-        for former in found {
-            tracing::info!(former, name, "moved the history to the node's new name");
-            self.unsaved.insert(0, format!("{former}={until}"));
+        let stored = |store: &mut Store| Ok(store.previous_name().map(String::from));
+        let former = match self.name.clone() {
+            Some(former) => Some(former),
+            None => self.worker.run(stored).await?,
+        };
+        self.name = Some(name.into());
+        if let Some(former) = former.filter(|former| former != name) {
+            tracing::info!(former, name, "the history follows the node's new name");
+            self.unsaved
+                .insert(0, format!("{former}={}", now().as_millis()));
         }
         Ok(())
     }
 
-    /// Gives back the history that came with a cloned state directory, now that the node has an ID
-    /// of its own. Queries would otherwise count it for both nodes.
-    async fn disown(&mut self, name: String) -> Result<(), Error> {
-        let Some(original) = self.inherited.clone() else {
-            return Ok(());
-        };
-        let id = self.id;
-        let job = move |store: &mut Store| store.disown(&name, id, &original, seconds(now()));
-        self.worker.run(job).await?;
-        self.inherited = None;
+    /// Gives up the names that came with a cloned state directory, now that the node has its own ID.
+    async fn disown(&mut self) -> Result<(), Error> {
         self.unsaved.clear();
         self.publish(String::new()).await
     }
@@ -235,21 +223,6 @@ impl OwnName {
     }
 }
 
-/// Moves this node's series to `name`, and returns the names that they had. A node records a
-/// heartbeat only about itself, so its targets are the node's names.
-fn rename_own(store: &mut Store, name: &str) -> Result<BTreeSet<String>, storage::Error> {
-    let heartbeats = store.series(&SeriesFilter {
-        selectors: vec![host_selector(&HEARTBEAT.name)],
-        ..SeriesFilter::default()
-    })?;
-    let targets = heartbeats.iter().map(|series| series.key.target.clone());
-    let found: BTreeSet<_> = targets.filter(|target| target != name).collect();
-    for former in &found {
-        store.rename_own(former, name, seconds(now()))?;
-    }
-    Ok(found)
-}
-
 /// Returns the time from which the store has what this node recorded.
 pub(crate) fn first_heartbeat(store: &mut Store) -> Result<Option<Timestamp>, storage::Error> {
     let query = RangeQuery {
@@ -261,45 +234,10 @@ pub(crate) fn first_heartbeat(store: &mut Store) -> Result<Option<Timestamp>, st
         step: Duration::from_hours(1 << 20),
         totals: true,
     };
-    let found = store.read_own(&query, usize::MAX)?;
+    let found = store.read(&query, usize::MAX)?;
     // The value of a heartbeat is its time.
     let buckets = found.iter().flat_map(|data| &data.buckets);
     Ok(buckets.map(|b| Timestamp::from_seconds(b.min)).min())
-}
-
-/// Keeps the copies of other nodes under their present names.
-#[derive(Default)]
-pub(crate) struct CopyNames {
-    /// The nodes that the store has copies of, and under which names. `None` until it is read.
-    stored: Option<BTreeSet<(NodeId, String)>>,
-}
-
-impl CopyNames {
-    /// Renames the copies of members whose names have changed. Call it before copying `sources`.
-    pub(crate) async fn update(
-        &mut self,
-        worker: &Worker,
-        table: &Snapshot,
-        sources: &[&NodeEntry],
-    ) -> Result<(), Error> {
-        let stored = match &mut self.stored {
-            Some(stored) => stored,
-            unread => unread.insert(worker.run(Store::copied_nodes).await?),
-        };
-        let entry = |node: &NodeEntry| (node.record.id, node.record.name.to_string());
-        stored.extend(sources.iter().copied().map(entry));
-
-        for old in stored.clone() {
-            if let Some(new) = table.node(&old.0).map(entry).filter(|new| *new != old) {
-                let (id, name) = new.clone();
-                let job = move |store: &mut Store| store.rename_copy(id, &name, seconds(now()));
-                worker.run(job).await?;
-                stored.remove(&old);
-                stored.insert(new);
-            }
-        }
-        Ok(())
-    }
 }
 
 #[cfg(test)]

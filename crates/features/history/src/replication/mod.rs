@@ -1,10 +1,12 @@
-//! Copies history to other nodes and to external stores.
+//! Passes the pages of logs on: to holders, back to their author, and to exports.
+//!
+//! [`peermon_log`] decides who needs which page. These modules connect it to the table and the
+//! network.
 
-mod handover;
-pub(crate) mod log;
-mod minutes;
-mod polled;
-pub(crate) mod replica;
-pub(crate) mod restore;
+mod duties;
+pub(crate) mod export;
 pub(crate) mod ring;
-pub(crate) mod segments;
+mod sender;
+mod state;
+
+pub(crate) use duties::start;

@@ -1,86 +1,21 @@
 //! Describes the limits that the store has reached, for `peermon status`.
 
 use peermon_api::RetentionView;
-use peermon_model::{Timestamp, units};
-use peermon_storage::{Loss, Recovery};
-use std::collections::BTreeSet;
-use std::path::PathBuf;
-use time::OffsetDateTime;
-use time::format_description::well_known::Rfc3339;
+use peermon_model::units;
+use peermon_storage::Damage;
 
-/// Describes what became of a corrupt store. `set_aside` is one that is still there.
-pub(crate) fn corruption(
-    recovery: Option<&Recovery>,
-    set_aside: Option<&PathBuf>,
-) -> Option<String> {
-    let Some(file) = set_aside else {
-        let Some(Recovery::Replaced(losses)) = recovery else {
-            return None;
-        };
-        return Some(format!(
-            "the store was corrupt and was replaced with a copy{}; check the disk",
-            lacking(losses)
-        ));
+/// Describes the damaged pages that the store has found recently, if there are any.
+pub(crate) fn damage(Damage { found, missing }: Damage) -> Option<String> {
+    let pages = match found {
+        0 => return None,
+        1 => "a page of the history was".into(),
+        _ => format!("{found} pages of the history were"),
     };
-    let outcome = match recovery {
-        Some(Recovery::Failed(error)) => format!(", and nothing could be recovered ({error})"),
-        Some(Recovery::Copied(losses) | Recovery::Replaced(losses)) => {
-            format!(" and replaced with a copy{}", lacking(losses))
-        }
-        None => String::new(),
+    let outcome = match missing {
+        0 => "and repaired from another node".into(),
+        _ => format!("and no other node has replaced {missing} yet"),
     };
-    Some(format!(
-        "a corrupt store was set aside as {}{outcome}; check the disk, and move or delete the \
-         file, because it counts towards history.size_max",
-        file.display()
-    ))
-}
-
-/// Says what the copy of a corrupt store lacks.
-fn lacking(losses: &[Loss]) -> String {
-    if losses.is_empty() {
-        return " of all its rows".into();
-    }
-    let describe = |loss: &Loss| match *loss {
-        Loss::Samples { first, last } => match last {
-            Some(last) => format!("some samples from {} to {}", utc(first), utc(last)),
-            None => format!("some samples since {}", utc(first)),
-        },
-        Loss::Series => "some series".into(),
-        Loss::Periods => "the samples of some or all periods".into(),
-        Loss::Events => "some events".into(),
-        Loss::ProcessLists => "some process lists".into(),
-        Loss::Replicas => "some history of other nodes".into(),
-    };
-    let losses = Vec::from_iter(losses.iter().map(describe));
-    format!(" that lacks {}", losses.join(" and "))
-}
-
-fn utc(time: Timestamp) -> String {
-    let seconds = crate::seconds(time);
-    let date = OffsetDateTime::from_unix_timestamp(seconds).ok();
-    let text = date.and_then(|date| date.format(&Rfc3339).ok());
-    text.unwrap_or_else(|| seconds.to_string())
-}
-
-/// The number of producers that one message names.
-const PRODUCERS_MAX: usize = 5;
-
-/// Names the producers whose new series are not stored, if there are any.
-pub(crate) fn refused(producers: &BTreeSet<String>) -> Option<String> {
-    if producers.is_empty() {
-        return None;
-    }
-
-    let named = producers.iter().take(PRODUCERS_MAX).map(String::as_str);
-    let mut names = Vec::from_iter(named).join(", ");
-    if producers.len() > PRODUCERS_MAX {
-        names += &format!(" and {} more", producers.len() - PRODUCERS_MAX);
-    }
-    Some(format!(
-        "new series of {names} are not recorded, because a producer's live series may fill only \
-         its own share of the store; reduce these series or raise history.size_max"
-    ))
+    Some(format!("{pages} damaged, {outcome}; check the disk"))
 }
 
 /// Names the tiers that the size limit has made shorter than configured, if there are any.

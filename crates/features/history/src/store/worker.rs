@@ -1,22 +1,19 @@
 //! The thread that owns the store, so that a slow or failing disk affects only history.
 
 use crate::config::Config;
-use crate::store::late::{self, LateSamples};
+use crate::seconds;
 use crate::store::problems;
-use crate::{seconds, timestamp};
-use futures_util::{StreamExt, stream};
 use parking_lot::Mutex;
-use peermon_api::{Error, JournalEvent, Stream};
+use peermon_api::{Error, JournalEvent};
+use peermon_log::PageId;
 use peermon_model::memory::{Pool, Reservation};
 use peermon_model::{NodeId, Point, Principal, units};
-use peermon_runtime::{Batch, CLOCK_LEAD_MAX, Context, Slot, Slots, now, panic};
-use peermon_storage::{
-    self as storage, Cursor, Limits, ProcessList, Recovery, Resolution, Segment, SeriesData, Store,
-    origin,
-};
-use std::collections::BTreeSet;
+use peermon_runtime::{Batch, Context, Host, Slot, Slots, now, panic};
+use peermon_storage::{self as storage, Author, Damage, Keys, Limits, ProcessList, Store};
+use std::collections::{BTreeMap, BTreeSet};
 use std::path::PathBuf;
 use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::{Duration, Instant};
 use tokio::sync::mpsc::error::TryRecvError;
 use tokio::sync::{mpsc, oneshot, watch};
@@ -24,8 +21,6 @@ use tokio::sync::{mpsc, oneshot, watch};
 /// The error of a node without a store.
 pub(crate) const HISTORY_OFF: &str = "history is off; set history.enabled = true on that node";
 
-/// Points in a read of the store that is held in memory as a whole. They take 16 MB.
-pub(crate) const POINTS_MAX: usize = 400_000;
 /// The time limit for reading one node's store.
 pub(crate) const READ_TIMEOUT: Duration = Duration::from_secs(10);
 /// The time after which a long read or maintenance lets other jobs run.
@@ -35,38 +30,27 @@ const JOBS_MAX: usize = 64;
 /// Reads in progress, and those of one node. With one each, no node can fill the queue of jobs.
 const READS_MAX: usize = JOBS_MAX / 2;
 const READS_PER_NODE_MAX: usize = 1;
-/// The queue may take this fraction of what is free for recording. Other nodes' data has its own
-/// such limit, and the store gets the rest.
+/// The queue may take this fraction of what is free for recording. The store gets the rest.
 const QUEUE_DIVISOR: usize = 4;
 /// An event or a process list counts as this many queued samples.
 const RECORD_WEIGHT: usize = 100;
-/// Above this many queued samples of other nodes, their streams wait for the thread.
-const RECEIVED_SAMPLES_WAIT: usize = 1_000;
-/// The age of the oldest data from another node: a backfill, plus `CLOCK_LEAD_MAX`.
-const RECEIVED_AGE_MAX: Duration = Duration::from_hours(48);
-/// The size of another node's event or process list, which leaves room for a path report.
-const RECORD_BYTES_MAX: usize = 512 << 10;
 /// The clock counts as stepped back when it is this many seconds before the previous save.
 const CLOCK_TOLERANCE: i64 = 2;
-/// How long `peermon status` reports a clock step, or a corruption that has left no file behind.
+/// How long `peermon status` reports a clock step.
 const NOTICE: Duration = Duration::from_hours(1);
 
 /// Data for the store.
 #[derive(Debug, Default)]
 pub(crate) struct Append {
-    /// See [`origin`]. Empty for this node's own data.
-    pub(crate) origin: String,
     pub(crate) points: Batch,
     pub(crate) events: Vec<JournalEvent>,
     pub(crate) processes: Vec<ProcessList>,
-    pub(crate) segments: Vec<Segment>,
 }
 
 #[derive(Debug)]
 struct Queue {
     appends: Vec<Append>,
-    own_weight: usize,
-    received_weight: usize,
+    weight: usize,
     memory: Reservation,
 }
 
@@ -74,12 +58,14 @@ impl Queue {
     fn new(cx: &Context) -> Queue {
         Queue {
             appends: Vec::new(),
-            own_weight: 0,
-            received_weight: 0,
+            weight: 0,
             memory: cx.memory.reservation(Pool::Recording, Principal::Daemon),
         }
     }
 }
+
+/// The last page to arrive in each log, by its author.
+pub(crate) type Arrivals = BTreeMap<NodeId, PageId>;
 
 type Job = Box<dyn FnOnce(&mut StoreThread) + Send>;
 
@@ -90,20 +76,43 @@ pub(crate) struct Worker {
     jobs: mpsc::Sender<Job>,
     queue: Arc<Mutex<Queue>>,
     reads: Slots,
-    late: Arc<Mutex<LateSamples>>,
+    signals: Arc<Signals>,
     is_enabled: bool,
 }
 
+/// What the thread and its callers tell each other without a job.
+#[derive(Default)]
+struct Signals {
+    arrivals: watch::Sender<Arrivals>,
+    has_holders: AtomicBool,
+    is_restored: AtomicBool,
+    damage: Mutex<Damage>,
+}
+
+/// Signs pages with the node's key.
+struct HostKeys(Arc<dyn Host>);
+
+impl Keys for HostKeys {
+    fn sign(&self, message: &[u8]) -> [u8; 64] {
+        self.0.sign(message)
+    }
+
+    fn verify(&self, id: NodeId, message: &[u8], signature: &[u8]) -> bool {
+        self.0.verify(id, message, signature)
+    }
+}
+
 impl Worker {
-    /// Starts the thread. If history is off, there is no thread and every job fails.
-    pub(crate) fn start(cx: &Context, config: &Config) -> Worker {
+    /// Starts the thread. If history is off, there is no thread and every job fails. Holders get
+    /// the `main_metrics` at each [`Worker::tick`].
+    pub(crate) fn start(cx: &Context, config: &Config, main_metrics: BTreeSet<String>) -> Worker {
         let (jobs, receiver) = mpsc::channel::<Job>(JOBS_MAX);
         let worker = Worker {
             cx: cx.clone(),
             jobs,
             queue: Arc::new(Mutex::new(Queue::new(cx))),
             reads: Slots::new(READS_MAX, READS_PER_NODE_MAX),
-            late: Arc::default(),
+            signals: Arc::default(),
             is_enabled: config.enabled,
         };
         if !config.enabled {
@@ -111,21 +120,18 @@ impl Worker {
         }
 
         let directory = cx.host.state_dir().join(&config.directory);
-        *worker.late.lock() = LateSamples::load(&directory, now());
         let queue = Arc::clone(&worker.queue);
         let mut owner = StoreThread {
             cx: cx.clone(),
             directory,
-            late: Arc::clone(&worker.late),
+            main_metrics,
+            signals: Arc::clone(&worker.signals),
             limits: Limits {
                 retention: config.retention,
                 size_max: config.size_max as u64,
             },
             store: None,
             memory: cx.memory.reservation(Pool::Recording, Principal::Daemon),
-            recovery: None,
-            damaged_reads: 0,
-            corruption_seen: None,
             clock_stepped: None,
             revoked: cx.host.revoked(),
             restart_at: None,
@@ -147,73 +153,24 @@ impl Worker {
             let kept = data.points.iter().filter(|point| !point.is_moved());
             data.points = kept.cloned().collect();
         }
-        let records = data.events.len() + data.processes.len() + data.segments.len();
-        let segment_bytes: usize = data.segments.iter().map(|s| s.data.len()).sum();
+        let records = data.events.len() + data.processes.len();
         let mut queue = self.queue.lock();
         let mut weight_max = queue.memory.limit() / QUEUE_DIVISOR / size_of::<Point>();
         if data.points.first().is_some_and(|p| p.series.is_built_in()) {
             // Other producers must not crowd out the host's samples.
             weight_max *= 2;
         }
-        let weight = if data.origin == origin::LOCAL {
-            &mut queue.own_weight
-        } else {
-            &mut queue.received_weight
-        };
-        if *weight >= weight_max {
+        if queue.weight >= weight_max {
             let producer = data.points.first().and_then(|p| p.series.producer.clone());
-            let sender = origin::author(&data.origin).map(Principal::Peer);
-            (queue.memory).note_refusal(&sender.or(producer).unwrap_or(Principal::Daemon));
-            self.cx.count(
-                "history.dropped.queue_full",
-                (data.points.len() + records) as u64,
-            );
+            (queue.memory).note_refusal(&producer.unwrap_or(Principal::Daemon));
+            let count = (data.points.len() + records) as u64;
+            self.cx.count("history.dropped.queue_full", count);
             return;
         }
-        *weight += 1 + data.points.len() + records * RECORD_WEIGHT;
-        *weight += segment_bytes / size_of::<Point>();
-        if data.origin == origin::LOCAL {
-            self.late.lock().note(&data.points);
-        }
+        queue.weight += 1 + data.points.len() + records * RECORD_WEIGHT;
         queue.appends.push(data);
-        let bytes = (queue.own_weight + queue.received_weight) * size_of::<Point>();
+        let bytes = queue.weight * size_of::<Point>();
         queue.memory.set(bytes);
-    }
-
-    /// Queues another node's data, without what has an implausible time or size. It waits for the
-    /// thread after a large amount, so that one node cannot fill the queue.
-    pub(crate) async fn append_received(&self, mut data: Append) -> Result<(), Error> {
-        let count = |data: &Append| data.points.len() + data.events.len() + data.processes.len();
-        let before = count(&data);
-        let age_max = if origin::is_relayed(&data.origin) {
-            Duration::from_secs(Resolution::Samples.retention() as u64)
-        } else {
-            RECEIVED_AGE_MAX
-        };
-        let times = now() - age_max..now() + CLOCK_LEAD_MAX;
-        let points = data
-            .points
-            .iter()
-            .filter(|point| times.contains(&point.time));
-        data.points = points.cloned().collect();
-        data.events.retain(|event| {
-            let is_small =
-                serde_json::to_vec(event).is_ok_and(|json| json.len() <= RECORD_BYTES_MAX);
-            is_small && times.contains(&event.time)
-        });
-        data.processes.retain(|list| {
-            list.size() <= RECORD_BYTES_MAX && times.contains(&timestamp(list.time))
-        });
-        if let dropped @ 1.. = before - count(&data) {
-            self.cx
-                .count("history.replica.dropped.invalid", dropped as u64);
-        }
-
-        self.append(data);
-        if self.queue.lock().received_weight > RECEIVED_SAMPLES_WAIT {
-            self.run(|_| Ok(())).await?;
-        }
-        Ok(())
     }
 
     /// Runs `job` on the store, which then includes all data queued so far.
@@ -235,44 +192,6 @@ impl Worker {
         self.run(move |store| Ok((job(store)?, slot))).await
     }
 
-    /// Reads a page for the member `node` whenever the stream is polled, taking one turn for each.
-    /// Pages can be empty. Dropping the stream ends the read.
-    pub(crate) fn read_pages(&self, node: NodeId, cursor: Cursor) -> Stream<Vec<SeriesData>> {
-        let worker = self.clone();
-        let pages = stream::try_unfold(cursor, move |cursor| {
-            let worker = worker.clone();
-            async move {
-                if cursor.is_done() {
-                    return Ok(None);
-                }
-                let _turn = worker.turn(node).await;
-                worker.resume(cursor, Store::read_page).await.map(Some)
-            }
-        });
-        pages.boxed()
-    }
-
-    /// Reads all pages. Returns [`Error::TooMany`] if they have more than `points_max` buckets.
-    pub(crate) async fn read_all(
-        &self,
-        mut cursor: Cursor,
-        points_max: usize,
-    ) -> Result<Vec<SeriesData>, Error> {
-        let mut found = Vec::new();
-        let mut points = 0;
-        while !cursor.is_done() {
-            let page;
-            (page, cursor) = self.resume(cursor, Store::read_page).await?;
-            points += page.iter().map(|data| data.buckets.len()).sum::<usize>();
-            if points > points_max {
-                let error = storage::Error::TooManyPoints(points_max);
-                return Err(Error::TooMany(error.to_string()));
-            }
-            found.extend(page);
-        }
-        Ok(found)
-    }
-
     /// Runs one slice of a long read, and returns its result and the new position.
     pub(crate) async fn resume<P: Send + 'static, T: Send + 'static>(
         &self,
@@ -286,9 +205,36 @@ impl Worker {
         .await
     }
 
-    /// Returns the samples that were appended after the export log had passed their time.
-    pub(crate) fn late(&self) -> &Mutex<LateSamples> {
-        &self.late
+    /// Returns the last page of each log, and notifications of new ones.
+    pub(crate) fn arrivals(&self) -> watch::Receiver<Arrivals> {
+        self.signals.arrivals.subscribe()
+    }
+
+    /// Says whether any node keeps a copy of this one's log.
+    pub(crate) fn set_has_holders(&self, has_holders: bool) {
+        (self.signals.has_holders).store(has_holders, Ordering::Relaxed);
+    }
+
+    /// Says that the holders have returned whatever this node had lost before its start.
+    pub(crate) fn set_restored(&self) {
+        self.signals.is_restored.store(true, Ordering::Relaxed);
+    }
+
+    /// Returns whether that has been said, or history is off.
+    pub(crate) fn is_restored(&self) -> bool {
+        !self.is_enabled || self.signals.is_restored.load(Ordering::Relaxed)
+    }
+
+    /// Returns the damage that the store has found recently.
+    pub(crate) fn damage(&self) -> Damage {
+        *self.signals.damage.lock()
+    }
+
+    /// Saves the new events, and makes pages of the newest data for the holders.
+    pub(crate) async fn tick(&self) -> Result<(), Error> {
+        let has_holders = self.signals.has_holders.load(Ordering::Relaxed);
+        self.run(move |store| store.tick(seconds(now()), has_holders))
+            .await
     }
 
     /// Waits until the member `node` may read.
@@ -329,21 +275,16 @@ struct StoreThread {
     memory: Reservation,
     cx: Context,
     directory: PathBuf,
-    late: Arc<Mutex<LateSamples>>,
+    main_metrics: BTreeSet<String>,
+    signals: Arc<Signals>,
     limits: Limits,
     store: Option<Store>,
-    /// What became of the last corrupt file since the start.
-    recovery: Option<Recovery>,
-    /// The store's count at the last report.
-    damaged_reads: u64,
-    /// When the store was last recovered, or a read skipped corrupt samples.
-    corruption_seen: Option<Instant>,
     clock_stepped: Option<Instant>,
     /// Marked as seen once the store holds nothing from these nodes.
     revoked: watch::Receiver<BTreeSet<NodeId>>,
     /// When to open the store again after a panic.
     restart_at: Option<Instant>,
-    /// Whether a seal, a rollup or a deletion is unfinished.
+    /// Whether a merge or a check is unfinished.
     needs_maintenance: bool,
 }
 
@@ -394,6 +335,7 @@ impl StoreThread {
                 self.open();
             }
             if self.store.is_some() {
+                self.follow_identity();
                 self.withdraw_revoked();
                 self.account_for_store();
                 let waiting = std::mem::replace(&mut *queue.lock(), Queue::new(&self.cx));
@@ -403,6 +345,7 @@ impl StoreThread {
             }
             job(self);
             self.account_for_store();
+            self.report_changes();
         });
         if result.is_err() {
             self.store = None;
@@ -419,60 +362,70 @@ impl StoreThread {
         }
     }
 
+    /// Returns the node's ID and name. The table has a new name slightly earlier than the host.
+    fn identity(&self) -> (NodeId, String) {
+        let table = self.cx.host.table();
+        let listed = table.node(&table.me).map(|me| me.record.name.to_string());
+        (table.me, listed.unwrap_or_else(|| self.cx.host.name()))
+    }
+
+    fn follow_identity(&mut self) {
+        let (id, name) = self.identity();
+        self.with_store(|store| store.set_identity(id, &name)).ok();
+    }
+
     fn withdraw_revoked(&mut self) {
-        if self.revoked.has_changed().unwrap_or(false) {
-            let revoked = self.revoked.borrow_and_update().clone();
-            if !revoked.is_empty() && self.with_store(|store| store.withdraw(&revoked)).is_err() {
-                self.revoked.mark_changed();
-            }
+        if let Some(store) = &mut self.store
+            && self.revoked.has_changed().unwrap_or(false)
+        {
+            store.withdraw(&self.revoked.borrow_and_update());
         }
     }
 
     fn append(&mut self, data: Append) {
-        let Append {
-            origin,
-            points,
-            events,
-            processes,
-            segments,
-        } = data;
-        if origin::is_from(&origin, &self.revoked.borrow()) {
+        let Some(store) = &mut self.store else {
             return;
-        }
-
-        // Relayed events and process lists are deleted with their segments, so they need one.
-        if !self.append_segments(&origin, &segments) {
-            return;
-        }
-
-        let appended = self.with_store(|store| {
-            for list in processes {
-                store.append_processes(&origin, list);
-            }
-            let was_full = store.is_head_full();
-            store
-                .append(&origin, &points)
-                .and(store.append_events(&origin, events))?;
-            Ok(store.is_head_full() && !was_full)
-        });
-        if matches!(appended, Ok(true)) {
+        };
+        let was_full = store.is_head_full();
+        store.append(&data.points);
+        store.append_events(data.events);
+        (data.processes.into_iter()).for_each(|list| store.append_processes(list));
+        if store.is_head_full() && !was_full {
             self.save().ok();
         }
     }
 
-    /// Returns whether all segments were stored.
-    fn append_segments(&mut self, origin: &str, segments: &[Segment]) -> bool {
-        let mut is_stored = true;
-        for segment in segments {
-            let time = seconds(now());
-            let evicted = self.with_store(|store| store.append_segment(origin, segment, time));
-            let evicted = evicted.ok().flatten();
-            is_stored &= evicted.is_some();
-            if let dropped @ 1.. = evicted.unwrap_or(1) {
-                self.cx.count("history.replica.dropped.segments", dropped);
+    /// Tells the other tasks about new pages and about damage.
+    fn report_changes(&mut self) {
+        let Some(store) = &self.store else {
+            return;
+        };
+        self.signals.arrivals.send_if_modified(|known| {
+            let is_same = store
+                .arrivals()
+                .eq(known.iter().map(|(id, page)| (*id, *page)));
+            if !is_same {
+                *known = store.arrivals().collect();
             }
+            !is_same
+        });
+
+        let damage = store.damage();
+        let before = std::mem::replace(&mut *self.signals.damage.lock(), damage);
+        if damage != before {
+            tracing::warn!(
+                damage.found,
+                damage.missing,
+                "the state of damaged pages has changed"
+            );
+
+            self.cx.count(
+                "history.damaged_pages",
+                damage.found.saturating_sub(before.found),
+            );
+            self.cx
+                .set_problem("history.file", problems::damage(damage));
         }
-        is_stored
     }
 
     fn save(&mut self) -> Result<(), Error> {
@@ -482,37 +435,30 @@ impl StoreThread {
 
         let time = seconds(now());
         self.check_clock(time);
-        self.save_late();
         let saved = self.with_store(|store| store.save_log(time));
         // Maintenance may free the space that a failed save needs.
         if self.maintain().is_ok() && saved.is_ok() {
             self.cx.set_problem("history", None);
         }
         self.report_retention(time);
-        self.report_refusals();
         self.report_losses();
+        self.report_changes();
         saved
     }
 
-    fn save_late(&self) {
-        let unsaved = self.late.lock().take_unsaved();
-        if let Some(Err(error)) = unsaved.map(|bytes| late::save(&self.directory, &bytes)) {
-            // The store reports a failing disk in `peermon status`.
-            tracing::warn!(%error, "exports may miss backdated samples after a restart");
-        }
-    }
-
     fn open(&mut self) {
-        // The second attempt replaces a corrupt file.
-        for _ in 0..2 {
-            match Store::open(&self.directory, self.limits) {
-                Ok(store) => {
-                    self.store = Some(store);
-                    self.revoked.mark_changed();
-                    break;
-                }
-                Err(error) => self.handle_failure(&error),
+        let (id, name) = self.identity();
+        let keys = Arc::new(HostKeys(Arc::clone(&self.cx.host)));
+        let author = Author { id, name, keys };
+        match Store::open_as(&self.directory, self.limits, author, seconds(now())) {
+            Ok(mut store) => {
+                tracing::debug!(bytes = store.used_bytes(), "opened the history store");
+                store.set_main_metrics(self.main_metrics.clone());
+                self.store = Some(store);
+                self.revoked.mark_changed();
+                self.report_changes();
             }
+            Err(error) => self.handle_failure(&error),
         }
     }
 
@@ -524,6 +470,9 @@ impl StoreThread {
             Some(Ok(value)) => return Ok(value),
             Some(Err(error @ storage::Error::TooManyPoints(_))) => {
                 return Err(Error::TooMany(error.to_string()));
+            }
+            Some(Err(error @ (storage::Error::Refused(_) | storage::Error::Malformed))) => {
+                return Err(Error::Unavailable(error.to_string()));
             }
             Some(Err(error)) => {
                 self.handle_failure(&error);
@@ -538,20 +487,15 @@ impl StoreThread {
     }
 
     fn handle_failure(&mut self, error: &storage::Error) {
-        let mut problem = format!("cannot use {}: {error}", self.directory.display());
-        if error.is_corruption() {
-            self.store = None;
-            match storage::recover(&self.directory, self.limits) {
-                Ok(recovery) => {
-                    tracing::warn!(%error, ?recovery, "the history store was corrupt");
-                    self.recovery = Some(recovery);
-                    self.corruption_seen = Some(Instant::now());
-                }
-                Err(error) => problem += &format!(", and cannot replace the file: {error}"),
+        let advice = match (error, &mut self.store) {
+            (storage::Error::Damaged, Some(store)) => {
+                store.remove_damaged(seconds(now()));
+                return self.report_changes();
             }
-        } else if !matches!(error, storage::Error::NewerSchema(_)) {
-            problem += "; check its free space and permissions";
-        }
+            (storage::Error::Io(_), _) => "; check its free space and permissions",
+            _ => "",
+        };
+        let problem = format!("cannot use {}: {error}{advice}", self.directory.display());
         self.cx.set_problem("history", Some(problem));
     }
 
@@ -578,17 +522,8 @@ impl StoreThread {
         }
     }
 
-    fn report_refusals(&mut self) {
-        let refused = self.store.as_mut().map(Store::take_refused);
-        let refused = refused.unwrap_or_default();
-        self.cx
-            .count("history.dropped.series_quota", refused.samples);
-        self.cx
-            .set_problem("history.series", problems::refused(&refused.producers));
-    }
-
     fn report_retention(&mut self, time: i64) {
-        let tiers = self.with_store(|store| store.retention(time));
+        let tiers = self.store.as_ref().map(|store| store.retention(time));
         let tiers = tiers.unwrap_or_default();
         let problem = problems::retention(&tiers, self.limits.size_max);
         self.cx.set_problem("history.retention", problem);
@@ -596,18 +531,6 @@ impl StoreThread {
     }
 
     fn report_losses(&mut self) {
-        let damaged_reads = self.store.as_ref().map_or(0, Store::damaged_reads);
-        if std::mem::replace(&mut self.damaged_reads, damaged_reads) < damaged_reads {
-            self.corruption_seen = Some(Instant::now());
-        }
-        let is_recent = self.corruption_seen.is_some_and(|at| at.elapsed() < NOTICE);
-        let set_aside = storage::set_aside_files(&self.directory);
-        let corrupt = problems::corruption(self.recovery.as_ref(), set_aside.first());
-        let corrupt = corrupt.filter(|_| is_recent || !set_aside.is_empty());
-        let damaged = (is_recent && damaged_reads > 0)
-            .then(|| "corrupt samples were skipped; check the disk".into());
-        self.cx.set_problem("history.file", corrupt.or(damaged));
-
         let dropped = self.store.as_mut().map_or(0, Store::take_dropped);
         self.cx.count("history.dropped.store_full", dropped);
         let problem = "samples are being dropped; free disk space or raise history.size_max";

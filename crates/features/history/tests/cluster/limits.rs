@@ -1,7 +1,7 @@
 //! SQL, and the limits that keep one caller from delaying the others.
 
 use super::{
-    Assignments, Progress, ReadCopy, TestResult, ago, one_sample, publish, query, register, select,
+    Assignments, Progress, ReadTiers, TestResult, ago, one_sample, publish, query, register,
     statement, values, wait_for_copy,
 };
 use peermon_api::{Caller, Error, Role, Stream};
@@ -9,11 +9,9 @@ use peermon_history::FEATURE;
 use peermon_history::api::SqlQuery;
 use peermon_model::Principal;
 use peermon_model::memory::Pool;
-use peermon_model::{NodeId, Series, Timestamp};
+use peermon_model::{NodeId, Series};
 use peermon_runtime::testing::{Cluster, eventually};
-use peermon_runtime::{Context, Feature, now};
-use peermon_storage::{RangeQuery, SeriesFilter};
-use peermon_timeseries::Bucket;
+use peermon_runtime::{Context, Feature};
 use serde_json::json;
 use std::sync::Arc;
 use std::time::Duration;
@@ -111,21 +109,13 @@ async fn unread_stream_holds_one_page_and_delays_nobody() -> TestResult {
         let name = format!("app_x index={index}");
         publish(&cx, &name, ago(20_000), &vec![1.0; 10_000]).await;
     }
-    let request = ReadCopy(RangeQuery {
-        filter: SeriesFilter {
-            selectors: select("app_x", None).selector,
-            ..SeriesFilter::default()
-        },
-        range: Timestamp(0)..now(),
-        step: Duration::ZERO,
-        totals: true,
-    });
+    let request = ReadTiers::of_copies("app_x");
     let mut items = cx.peer_subscribe(cx.host.id(), &request).await?;
     futures_util::StreamExt::next(&mut items)
         .await
         .transpose()?;
-    let series_bytes = 10_000 * size_of::<Bucket>();
-    assert_eq!(cx.memory.usage(Pool::Requests).used / series_bytes, 1);
+    let series_bytes = 10_000 * size_of::<(i64, f64)>();
+    assert!((1..4).contains(&(cx.memory.usage(Pool::Requests).used / series_bytes)));
 
     publish(&cx, "app_y", ago(10), &[2.0]).await;
     assert_eq!(values(&cx.call(&query("app_y")).await?), [2.0]);

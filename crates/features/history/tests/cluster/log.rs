@@ -1,166 +1,100 @@
-//! The log from which exports read.
+//! The log as exports read it.
 
-use super::{TestResult, ago, emit, publish, select};
+use super::{TestResult, ago, emit, publish, select, wait_for_replica};
 use peermon_api::Error;
-use peermon_api::archive::ReadLog;
+use peermon_api::archive::{LogPage, ReadLog};
 use peermon_history::FEATURE;
 use peermon_history::api::SqlQuery;
-use peermon_model::Timestamp;
-use peermon_runtime::now;
+use peermon_runtime::Context;
 use peermon_runtime::testing::{Cluster, eventually};
 use serde_json::json;
-use std::time::Duration;
+
+fn request(selector: &str) -> ReadLog {
+    ReadLog {
+        selectors: select(selector, None).selector,
+        ..ReadLog::default()
+    }
+}
+
+/// Reads until it has caught up, and advances `request`.
+async fn read(cx: &Context, request: &mut ReadLog) -> Result<Vec<LogPage>, Error> {
+    let mut batches: Vec<LogPage> = Vec::new();
+    while batches.last().is_none_or(|batch| batch.more) {
+        let batch = cx.peer_call(cx.host.id(), &*request).await?;
+        request.done.push(batch.numbers.clone());
+        batches.push(batch);
+    }
+    Ok(batches)
+}
+
+fn values(batches: &[LogPage]) -> Vec<f64> {
+    let series = batches.iter().flat_map(|batch| &batch.series);
+    series
+        .flat_map(|one| &one.points)
+        .map(|point| point.1)
+        .collect()
+}
 
 #[tokio::test]
-async fn log_waits_for_a_slow_poll() -> TestResult {
+async fn each_sample_is_delivered_once_whatever_its_time() -> TestResult {
     let cluster = Cluster::new(1, &[FEATURE]);
     let cx = cluster.node(0);
-    let began = ago(30);
-    let poll = cx.bus.begin_poll(began);
-    let mut request = ReadLog {
-        selectors: select("app_x", None).selector,
-        from: ago(60),
-        until: None,
-    };
-    request.from = cx.peer_call(cx.host.id(), &request).await?.next;
-    assert_eq!(request.from, began);
+    let mut request = request("app_*");
+    publish(&cx, "app_a", ago(10), &[1.0]).await;
+    let first = read(&cx, &mut request).await?;
+    assert_eq!(values(&first), [1.0]);
 
-    publish(&cx, "app_x", began, &[1.0]).await;
-    drop(poll);
-    eventually("the sample", async || {
-        let mut page = cx.peer_call(cx.host.id(), &request).await.ok()?;
-        page.series.pop()
-    })
-    .await;
+    // One is late, and one is from before the clock was set.
+    publish(&cx, "app_b_total", ago(100), &[2.0]).await;
+    publish(&cx, "app_c", ago(300_000_000), &[3.0]).await;
+    assert_eq!(values(&read(&cx, &mut request).await?), [2.0, 3.0]);
+
+    // The unread one is in the same page as the others by then.
+    publish(&cx, "app_a", ago(5), &[4.0]).await;
+    cluster.stop(0).await;
+    let cx = cluster.restart(0);
+    publish(&cx, "app_d", ago(50), &[5.0]).await;
+    assert_eq!(values(&read(&cx, &mut request).await?), [4.0, 5.0]);
+    assert_eq!(values(&read(&cx, &mut request).await?), [0.0; 0]);
+
+    request.done.clear();
+    request.again = Some(first[0].numbers.clone());
+    assert_eq!(
+        values(&[cx.peer_call(cx.host.id(), &request).await?]),
+        [1.0]
+    );
     Ok(())
 }
 
 #[tokio::test]
-async fn log_delivers_a_late_sample_once_and_in_order() -> TestResult {
+async fn backfill_starts_at_its_time() -> TestResult {
     let cluster = Cluster::new(1, &[FEATURE]);
     let cx = cluster.node(0);
     let start = ago(100);
-    let at = |second| start + Duration::from_secs(second);
-    let read = async |seconds: std::ops::Range<u64>| {
-        let request = ReadLog {
-            selectors: select("app_*", None).selector,
-            from: at(seconds.start),
-            until: Some(at(seconds.end)),
-        };
-        let page = cx.peer_call(cx.host.id(), &request).await?;
-        assert_eq!(page.next, at(seconds.end));
-        let points = page.series.iter().flat_map(|series| &series.points);
-        Ok::<_, Error>(Vec::from_iter(points.map(|point| point.1)))
-    };
-    publish(&cx, "app_b", at(40), &[7.0]).await;
-    assert_eq!(read(0..50).await?, [7.0]);
-
-    publish(&cx, "app_a_total", at(10), &[0.0]).await;
-    publish(&cx, "app_a_total", at(55), &[5.0]).await;
-    // This one is older than a sample that has been delivered.
-    publish(&cx, "app_b", at(20), &[6.0]).await;
-    assert_eq!(read(0..15).await?, [0.0; 0], "a slower reader");
-    for _attempt in 0..2 {
-        assert_eq!(read(50..60).await?, [0.0, 5.0]);
-    }
-    assert_eq!(read(60..70).await?, [0.0; 0]);
-    assert_eq!(read(0..70).await?, [0.0, 5.0, 6.0, 7.0]);
-    Ok(())
-}
-
-#[tokio::test]
-async fn log_sends_a_reader_that_is_ahead_of_the_clock_back() -> TestResult {
-    let started = now();
-    let cluster = Cluster::new(1, &[FEATURE]);
-    let cx = cluster.node(0);
-    let request = ReadLog {
-        selectors: Vec::new(),
-        from: now() + Duration::from_hours(2),
-        until: None,
-    };
-    let page = cx.peer_call(cx.host.id(), &request).await?;
-    assert!((started - Duration::from_mins(1)..started).contains(&page.next));
-    Ok(())
-}
-
-#[tokio::test]
-async fn log_crosses_a_gap_of_years_in_few_pages() -> TestResult {
-    let cluster = Cluster::new(1, &[FEATURE]);
-    let cx = cluster.node(0);
-    let before_jump = ago(300_000_000);
-    publish(&cx, "app_x", before_jump, &[1.0]).await;
-    publish(&cx, "app_x", ago(100), &[2.0]).await;
-
-    let mut request = ReadLog {
-        selectors: select("app_x", None).selector,
-        from: before_jump,
-        until: None,
-    };
-    let mut values = Vec::new();
-    for _ in 0..4 {
-        let page = cx.peer_call(cx.host.id(), &request).await?;
-        let points = page.series.iter().flat_map(|series| &series.points);
-        values.extend(points.map(|point| point.1));
-        request.from = page.next;
-    }
-    assert_eq!(values, [1.0, 2.0]);
-    Ok(())
-}
-
-#[tokio::test]
-async fn log_delivers_late_samples_across_a_restart() -> TestResult {
-    let cluster = Cluster::new(1, &[FEATURE]);
-    let cx = cluster.node(0);
-    let mut request = ReadLog {
-        selectors: select("app_*", None).selector,
-        from: ago(60),
-        until: None,
-    };
-    request.from = cx.peer_call(cx.host.id(), &request).await?.next;
-
-    publish(&cx, "app_before_total", ago(50), &[0.0]).await;
-    cluster.stop(0).await;
-    let cx = cluster.restart(0);
-    publish(&cx, "app_after_total", ago(50), &[0.0]).await;
-    eventually("both zeros", async || {
-        let page = cx.peer_call(cx.host.id(), &request).await.ok()?;
-        (page.series.len() == 2).then_some(())
-    })
-    .await;
+    publish(&cx, "app_x", start, &[1.0, 2.0, 3.0]).await;
+    let mut request = request("app_x");
+    request.since = Some(start + std::time::Duration::from_secs(1));
+    assert_eq!(values(&read(&cx, &mut request).await?), [2.0, 3.0]);
     Ok(())
 }
 
 #[tokio::test]
 async fn log_and_sql_return_everything_after_a_clean_stop() -> TestResult {
     let cluster = Cluster::new(1, &[FEATURE]);
+    let cx = cluster.node(0);
     for metric in ["test.a", "test.b"] {
-        publish(&cluster.node(0), metric, ago(200_000), &vec![0.5; 130_000]).await;
+        publish(&cx, metric, ago(200_000), &vec![0.5; 130_000]).await;
+        // This gives each metric its own number.
+        read(&cx, &mut request("other")).await?;
     }
-    emit(&cluster.node(0), ago(150_000), "alert.firing").await;
+    emit(&cx, ago(150_000), "alert.firing").await;
     cluster.stop(0).await;
     let cx = cluster.restart(0);
 
-    let selectors = vec!["test.*".parse().expect("selector")];
-    let mut request = ReadLog {
-        selectors,
-        from: Timestamp(0),
-        until: None,
-    };
-    let mut samples = 0;
-    let mut events = 0;
-    let mut more = true;
-    while more {
-        let page = cx.peer_call(cx.host.id(), &request).await?;
-        samples += page
-            .series
-            .iter()
-            .map(|series| series.points.len())
-            .sum::<usize>();
-        events += page.events.len();
-        request.from = page.next;
-        more = page.more;
-    }
-    assert_eq!((samples, events), (260_000, 1));
+    let batches = read(&cx, &mut request("test.*")).await?;
+    let events: usize = batches.iter().map(|batch| batch.events.len()).sum();
+    assert_eq!((values(&batches).len(), events), (260_000, 1));
+    assert!(batches.iter().all(|batch| batch.series.len() <= 1));
 
     let sql = "SELECT state, count(*), (SELECT kind FROM events)
                FROM samples JOIN nodes ON name = node WHERE metric LIKE 'test.%'";
@@ -173,5 +107,27 @@ async fn log_and_sql_return_everything_after_a_clean_stop() -> TestResult {
         json!(cx.call(&request).await?.rows),
         json!([["alive", 260_000, "alert.firing"]])
     );
+    Ok(())
+}
+
+#[tokio::test]
+async fn batch_is_not_repeated_before_a_lost_store_has_been_restored() -> TestResult {
+    let cluster = Cluster::new(2, &[FEATURE]);
+    let cx = cluster.node(0);
+    publish(&cx, "cpu.busy", ago(10), &[0.5]).await;
+    let mut request = request("cpu.busy");
+    let read = async |cx: &Context, request: &ReadLog| {
+        eventually("a batch", async || {
+            let batch = cx.peer_call(cx.host.id(), request).await.ok()?;
+            (!batch.numbers.is_empty()).then_some(batch)
+        })
+        .await
+    };
+    request.again = Some(read(&cx, &request).await.numbers);
+    wait_for_replica(&cluster.node(1)).await;
+
+    cluster.crash(0);
+    std::fs::remove_dir_all(cx.host.state_dir().join("history")).expect("the store exists");
+    assert_eq!(values(&[read(&cluster.restart(0), &request).await]), [0.5]);
     Ok(())
 }

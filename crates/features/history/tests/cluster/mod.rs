@@ -13,10 +13,10 @@ use peermon_api::select::Select;
 use peermon_api::{Error, JournalEvent, Route, Subscribe};
 use peermon_history::api::SqlQuery;
 use peermon_model::Principal;
-use peermon_model::{Kind, Point, Series, SeriesKey, Timestamp, Unit, names};
+use peermon_model::{Kind, NodeId, Point, Series, SeriesKey, Timestamp, Unit, names};
 use peermon_runtime::testing::{Cluster, eventually};
 use peermon_runtime::{Context, SeriesSpec, now};
-use peermon_storage::{RangeQuery, SeriesData, SeriesFilter, TieredSeries};
+use peermon_storage::{SeriesFilter, TierQuery, TieredSeries};
 use serde_json::json;
 use std::sync::Arc;
 use std::time::Duration;
@@ -116,15 +116,6 @@ fn statement(sql: &str) -> SqlQuery {
     }
 }
 
-/// The request with which a node reads another's store to restore its own.
-#[derive(serde::Serialize, serde::Deserialize)]
-struct ReadCopy(RangeQuery);
-
-impl Subscribe for ReadCopy {
-    type Item = SeriesData;
-    const ROUTE: Route = Route::peer_binary("history/restore");
-}
-
 /// Stands for the request with which a query gives a node its work.
 #[derive(serde::Serialize, serde::Deserialize)]
 struct Assignments {}
@@ -169,21 +160,38 @@ async fn wait_for_values(cluster: &Cluster, index: usize, expected: &[(&str, &[f
     .await;
 }
 
-/// Waits until the store of `cx` has a sample of `cpu.busy` on n0.
+/// Waits until `cx` has a sample of `cpu.busy` on n0.
 async fn wait_for_replica(cx: &Context) {
-    let request = ReadCopy(RangeQuery {
-        filter: SeriesFilter {
-            selectors: vec!["cpu.busy".parse().expect("a selector")],
-            targets: Some(vec!["n0".into()]),
-            replicas: true,
-        },
-        range: ago(3600)..now(),
-        step: Duration::ZERO,
-        totals: true,
-    });
+    let request = ReadTiers::of_copies("cpu.busy{instance=n0}");
     eventually("a replica", async || {
         let mut found = cx.peer_subscribe(cx.host.id(), &request).await.ok()?;
         found.try_next().await.ok()?
     })
     .await;
+}
+
+/// Stands for the request with which a query reads one store. Its `latest` is the first variant.
+#[derive(serde::Serialize, serde::Deserialize)]
+struct ReadTiers(TierQuery, u8);
+
+impl Subscribe for ReadTiers {
+    type Item = (Option<NodeId>, TieredSeries);
+    const ROUTE: Route = Route::peer_binary("history/tiers");
+}
+
+impl ReadTiers {
+    fn of_copies(selector: &str) -> ReadTiers {
+        let filter = SeriesFilter {
+            selectors: vec![selector.parse().expect("a selector")],
+            targets: None,
+            replicas: true,
+        };
+        let query = TierQuery {
+            filter,
+            times: 0..=now().as_millis(),
+            resolution: 0,
+            lookback: 0,
+        };
+        ReadTiers(query, 0)
+    }
 }

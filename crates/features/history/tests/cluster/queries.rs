@@ -151,8 +151,7 @@ async fn special_values_and_milliseconds_reach_every_reader() -> TestResult {
     assert_eq!(bits(&cx.call(&request).await?.series[0].points), expected);
     let log = ReadLog {
         selectors: request.selector.clone(),
-        from: start,
-        until: None,
+        ..ReadLog::default()
     };
     let page = cx.peer_call(cx.host.id(), &log).await?;
     assert_eq!(bits(&page.series[0].points), expected);

@@ -325,6 +325,7 @@ impl Service for FakeService {
                 ("packets.sent".into(), 12345),
             ]),
             omitted: Default::default(),
+            copies: Vec::new(),
             retention: Vec::new(),
             memory: Default::default(),
             collectors: vec![CollectorView {

@@ -5,7 +5,7 @@ use crate::Failure;
 use peermon_api::hardware::KERNEL_WARNING;
 use peermon_api::{JournalEvent, ProcessView, ProcessesResponse, UserView};
 use peermon_model::{Kind, Point, Series, SeriesId, SeriesKey, Timestamp, Unit, names};
-use peermon_storage::{LOCAL, Limits, ProcessList, Store};
+use peermon_storage::{Limits, ProcessList, Store};
 use std::ops::Range;
 use std::path::Path;
 use std::sync::Arc;
@@ -55,11 +55,11 @@ fn write_day(directory: &Path, now: i64) -> Result<(), peermon_storage::Error> {
             let list = processes(ago);
             points.extend(metrics.iter().zip(totals(&list)).map(|(s, v)| point(s, v)));
             if ago % 60 == 0 {
-                store.append_processes(LOCAL, ProcessList::new(now - ago, &list));
+                store.append_processes(ProcessList::new(now - ago, &list));
             }
         }
     }
-    store.append(LOCAL, &points)?;
+    store.append(&points);
 
     let events = [
         (OUTAGE.end + 240, "alert.firing", "has little memory left"),
@@ -73,7 +73,7 @@ fn write_day(directory: &Path, now: i64) -> Result<(), peermon_storage::Error> {
         message: format!("{NODE} {text} (sample)"),
         data: serde_json::Value::Null,
     });
-    store.append_events(LOCAL, events.into())?;
+    store.append_events(events.into());
     let warning = JournalEvent {
         time: time(OUTAGE.end + 1),
         kind: KERNEL_WARNING.into(),
@@ -81,9 +81,9 @@ fn write_day(directory: &Path, now: i64) -> Result<(), peermon_storage::Error> {
         message: "sample-train: page allocation failure: order:0".into(),
         data: serde_json::Value::Null,
     };
-    store.append_events(LOCAL, vec![warning])?;
+    store.append_events(vec![warning]);
     let jobs = super::workloads::ended_jobs(NODE, time(LEAK.start));
-    store.append_events(LOCAL, jobs)?;
+    store.append_events(jobs);
     store.save(now)
 }
 

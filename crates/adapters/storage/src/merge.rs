@@ -1,0 +1,120 @@
+//! Writes one page from several smaller or finer ones, in short steps.
+
+use crate::error::Result;
+use crate::page::{Author, NewFile, Page, PageWriter};
+use crate::read::{Group, Scan, Snapshot, records_of};
+use peermon_log::{Choice, Content, Number, PageInfo};
+use peermon_timeseries::{Bucket, Mode, Resampler};
+use std::collections::VecDeque;
+use std::time::Instant;
+
+/// A merge in progress. Dropping it deletes its file.
+#[derive(Debug)]
+pub(crate) struct Merge {
+    sources: Vec<Page>,
+    input: Input,
+    /// The width of the rollups to make in milliseconds, or zero.
+    width: i64,
+    writer: PageWriter,
+    file: NewFile,
+}
+
+#[derive(Debug)]
+enum Input {
+    Series(Scan),
+    Records(VecDeque<Choice<Page>>),
+}
+
+impl Merge {
+    pub(crate) fn new(info: PageInfo, pages: Vec<Choice<Page>>, file: NewFile) -> Result<Merge> {
+        let sources = Vec::from_iter(pages.iter().map(|choice| choice.page.clone()));
+        let input = if info.content == Content::Samples {
+            let snapshot = Snapshot {
+                pages,
+                ..Snapshot::default()
+            };
+            Input::Series(Scan::new(snapshot, None, i64::MIN)?)
+        } else {
+            Input::Records(pages.into())
+        };
+        Ok(Merge {
+            sources,
+            input,
+            width: info.tier().width(),
+            writer: PageWriter::new(info),
+            file,
+        })
+    }
+
+    /// Returns the size of the file so far.
+    pub(crate) fn bytes(&self) -> u64 {
+        self.file.body_bytes()
+    }
+
+    pub(crate) fn sources(&self) -> &[Page] {
+        &self.sources
+    }
+
+    /// Merges until soon after `deadline`, and returns whether it is ready to finish.
+    pub(crate) fn advance(&mut self, deadline: Instant) -> Result<bool> {
+        loop {
+            match &mut self.input {
+                Input::Series(scan) => match scan.next_stored()? {
+                    Some(group) => self.add_series(&group)?,
+                    None => return Ok(true),
+                },
+                Input::Records(pages) => match pages.pop_front() {
+                    Some(page) => records_of(&page, |record| self.writer.add_record(&record))?,
+                    None => return Ok(true),
+                },
+            }
+            let output = self.writer.take_output();
+            if !output.is_empty() {
+                self.file.write(&output)?;
+            }
+            if Instant::now() >= deadline {
+                return Ok(false);
+            }
+        }
+    }
+
+    /// Signs the page. See [`NewFile::finish`] for `is_durable`.
+    pub(crate) fn finish(mut self, author: &Author, is_durable: bool) -> Result<Page> {
+        let (header, rest) = self.writer.finish(author);
+        self.file.write(&rest)?;
+        let signed = header.sign(&*author.keys);
+        Ok(self.file.finish(header, &signed, is_durable)?)
+    }
+
+    /// Only one series is decoded at a time.
+    fn add_series(&mut self, group: &Group) -> Result<()> {
+        let mode = Mode::Rollup(group.series_type.kind);
+        let mut rollups =
+            (self.width > 0).then(|| Resampler::new(mode, self.width, i64::MIN..i64::MAX));
+        let mut samples: Vec<Bucket> = Vec::new();
+        let mut numbers: Vec<Number> = Vec::new();
+        for hit in &group.hits {
+            hit.rows(&(0..Number::MAX), |number, bucket| match &mut rollups {
+                Some(rollups) => {
+                    rollups.push(bucket);
+                    numbers.truncate(rollups.bucket_count().saturating_sub(1));
+                    numbers.push(number);
+                }
+                // A new head does not know the last sample of the one before it.
+                None if samples.last().is_some_and(|last| is_repeat(last, &bucket)) => {}
+                None => {
+                    samples.push(bucket);
+                    numbers.push(number);
+                }
+            })?;
+        }
+        let buckets = rollups.map_or(samples, Resampler::finish);
+        (self.writer).add_series(&group.key, &group.series_type, &buckets, &numbers);
+        Ok(())
+    }
+}
+
+fn is_repeat(previous: &Bucket, sample: &Bucket) -> bool {
+    let previous = Some((previous.time, previous.last));
+    peermon_timeseries::next_time(previous, sample.time, sample.last).is_none()
+}

@@ -1,0 +1,122 @@
+//! The signed description of a page.
+
+use super::Block;
+use crate::error::{Error, Result};
+use peermon_log::PageInfo;
+use peermon_model::NodeId;
+use serde::{Deserialize, Serialize};
+use std::sync::Arc;
+
+/// The author of the pages that were written without a key. The next daemon adopts them.
+pub(crate) const UNSIGNED: NodeId = NodeId([0xff; 32]);
+/// A header with the most ranges of numbers has a fifth of this.
+pub(super) const HEADER_BYTES_MAX: usize = 1 << 20;
+/// The length of the names of nodes and parts.
+const NAME_BYTES_MAX: usize = 320;
+const SIGNATURE_BYTES: usize = 64;
+/// Keeps the signature of a page from being valid for anything else.
+const CONTEXT: &[u8] = b"peermon history page\0";
+
+/// Makes and checks signatures.
+pub trait Keys: Send + Sync {
+    /// Signs `message` with the key of this node.
+    fn sign(&self, message: &[u8]) -> [u8; SIGNATURE_BYTES];
+
+    /// Returns whether the node `id` has signed `message`.
+    fn verify(&self, id: NodeId, message: &[u8], signature: &[u8]) -> bool;
+}
+
+/// The node that records into a store.
+#[derive(Clone)]
+pub struct Author {
+    /// Its ID.
+    pub id: NodeId,
+    /// Its present name.
+    pub name: String,
+    /// Its key.
+    pub keys: Arc<dyn Keys>,
+}
+
+/// A later version can append fields, which this one ignores and passes on.
+#[derive(Clone, Debug, Serialize, Deserialize)]
+pub(crate) struct Header {
+    pub(crate) author: NodeId,
+    /// The author's name when it made the page.
+    pub(crate) name: String,
+    pub(crate) info: PageInfo,
+    /// The end of the body.
+    pub(super) directory: Block,
+    /// The SHA-256 of the body.
+    pub(crate) digest: [u8; 32],
+}
+
+impl Author {
+    pub(crate) fn unsigned() -> Author {
+        Author {
+            id: UNSIGNED,
+            name: String::new(),
+            keys: Arc::new(NoKeys),
+        }
+    }
+}
+
+impl std::fmt::Debug for Author {
+    fn fmt(&self, formatter: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        write!(formatter, "Author({})", self.name)
+    }
+}
+
+impl Header {
+    /// Returns the signature followed by the encoded header.
+    pub(crate) fn sign(&self, keys: &dyn Keys) -> Vec<u8> {
+        let encoded = postcard::to_stdvec(self).expect("headers are serialisable");
+        [&keys.sign(&[CONTEXT, &encoded].concat())[..], &encoded].concat()
+    }
+
+    /// Decodes the result of [`Header::sign`], without checking the signature.
+    pub(crate) fn decode(signed: &[u8]) -> Result<Header> {
+        let encoded = signed.get(SIGNATURE_BYTES..).ok_or(Error::Malformed)?;
+        if signed.len() > HEADER_BYTES_MAX {
+            return Err(Error::Malformed);
+        }
+        let header: Header = postcard::from_bytes(encoded)?;
+        let is_valid = header.name.len().max(header.info.part.len()) <= NAME_BYTES_MAX
+            && header.info.numbers.count() <= i64::MAX as u128
+            && (1..=u32::MAX.into()).contains(&header.info.bytes);
+        is_valid.then_some(header).ok_or(Error::Malformed)
+    }
+
+    /// Like [`Header::decode`], but it fails unless the author has signed it.
+    pub(crate) fn verify(signed: &[u8], keys: &dyn Keys) -> Result<Header> {
+        let header = Header::decode(signed)?;
+        let (signature, encoded) = signed.split_at(SIGNATURE_BYTES);
+        match keys.verify(header.author, &[CONTEXT, encoded].concat(), signature) {
+            true => Ok(header),
+            false => Err(Error::Refused("its author has not signed it")),
+        }
+    }
+}
+
+struct NoKeys;
+
+impl Keys for NoKeys {
+    fn sign(&self, _: &[u8]) -> [u8; SIGNATURE_BYTES] {
+        [0; SIGNATURE_BYTES]
+    }
+
+    fn verify(&self, _: NodeId, _: &[u8], _: &[u8]) -> bool {
+        false
+    }
+}
+
+pub(crate) mod digest {
+    pub(crate) use ring::digest::Context;
+
+    pub(crate) fn start() -> Context {
+        Context::new(&ring::digest::SHA256)
+    }
+
+    pub(crate) fn finish(context: Context) -> [u8; 32] {
+        (context.finish().as_ref().try_into()).expect("SHA-256 has 32 bytes")
+    }
+}

@@ -1,0 +1,374 @@
+//! Sends pages to other stores, and receives theirs. [`Link`] decides what to send.
+
+use super::logs::StoredLog;
+use super::{LogSummary, Store};
+use crate::error::{Error, Result};
+use crate::page::{Header, NewFile, Page, digest};
+use peermon_log::{Level, Link, OFFERS_MAX, PageId, PageInfo, Plan, Receipt};
+use peermon_model::NodeId;
+use serde::{Deserialize, Serialize};
+use std::collections::{BTreeMap, BTreeSet};
+
+/// Small pages of a running author stay in memory up to this size. It soon replaces them with a
+/// merged one, so writing them would only wear the disk.
+const UNWRITTEN_BYTES_MAX: usize = 1 << 20;
+/// The logs of a store, and those that one node can sponsor.
+const LOGS_MAX: usize = 512;
+const SPONSORED_LOGS_MAX: usize = 128;
+const SPONSORS_MAX: usize = 16;
+/// The parts and pages of a copy. Two years of 40 parts have about half as many pages.
+const PARTS_MAX: usize = 64;
+const PAGES_MAX: usize = 32_768;
+/// The pages that can be partly received. A further one replaces the one that has waited longest.
+const UPLOADS_MAX: usize = 8;
+/// A page may take this fraction of the store.
+const PAGE_DIVISOR: u64 = 4;
+
+/// One request from the sender of a log.
+#[derive(Clone, Debug, Serialize, Deserialize)]
+pub struct Shipment {
+    /// The author of the log.
+    pub author: NodeId,
+    /// The sender's [`Store::generation`].
+    pub generation: u64,
+    /// The receiver's generation, if the sender has no further page that it wants.
+    pub caught_up_with: Option<u64>,
+    /// The nodes that passed the log to the sender, if its author was not a member.
+    pub sponsors: Vec<NodeId>,
+    /// Pages that the sender has.
+    pub offers: Vec<PageInfo>,
+    /// For each piece of a page: its signed header, the offset in the body, and the bytes.
+    pub pieces: Vec<(Vec<u8>, u64, Vec<u8>)>,
+}
+
+/// What the receiver of a [`Shipment`] knows about it.
+#[derive(Clone, Copy, Debug)]
+pub struct Delivery {
+    /// The node that sent it.
+    pub sender: NodeId,
+    /// Whether the author is or was a member, as far as the receiver knows.
+    pub is_author_known: bool,
+    /// The Unix second.
+    pub now: i64,
+}
+
+/// The pages of which some pieces have arrived, by sender and author.
+#[derive(Debug, Default)]
+pub(super) struct Uploads(BTreeMap<(NodeId, NodeId), Upload>);
+
+struct Upload {
+    signed: Vec<u8>,
+    file: NewFile,
+    hash: digest::Context,
+    /// The Unix second of the last piece.
+    updated: i64,
+}
+
+impl Store {
+    /// Returns a number that changes whenever the store may have lost pages.
+    pub fn generation(&self) -> u64 {
+        self.losses.generation()
+    }
+
+    /// Lists the logs.
+    pub fn summaries(&self) -> Vec<LogSummary> {
+        let all = self.logs.all.iter();
+        let mut summaries = Vec::from_iter(all.map(|(author, log)| log.summary(*author)));
+        for own in summaries
+            .iter_mut()
+            .filter(|log| log.author == self.author.id)
+        {
+            own.name.clone_from(&self.author.name);
+        }
+        summaries
+    }
+
+    /// Returns the last page to arrive in each log.
+    pub fn arrivals(&self) -> impl Iterator<Item = (NodeId, PageId)> {
+        self.logs.arrivals()
+    }
+
+    /// Takes the present name of the author of a copy, if it is a member, and whether it is running.
+    /// The pages of one that is not are all written.
+    pub fn set_author_state(
+        &mut self,
+        author: NodeId,
+        name: Option<&str>,
+        is_running: bool,
+    ) -> Result<()> {
+        let Some(log) = self
+            .logs
+            .all
+            .get_mut(&author)
+            .filter(|_| author != self.author.id)
+        else {
+            return Ok(());
+        };
+        log.is_author_running = is_running;
+        if let Some(name) = name {
+            name.clone_into(&mut log.name);
+        }
+        self.write_copy(author)
+    }
+
+    /// Deletes the copy of a log.
+    pub fn delete_copy(&mut self, author: NodeId) {
+        self.uploads.0.retain(|(_, of), _| *of != author);
+        self.logs.delete(author);
+        self.losses.change_generation();
+    }
+
+    /// Deletes the copies that these nodes have written or sponsored.
+    pub fn withdraw(&mut self, nodes: &BTreeSet<NodeId>) {
+        let is_withdrawn = |(author, log): &(&NodeId, &StoredLog)| {
+            **author != self.author.id
+                && log
+                    .sponsors
+                    .iter()
+                    .chain([*author])
+                    .any(|id| nodes.contains(id))
+        };
+        let withdrawn = self.logs.all.iter().filter(is_withdrawn);
+        for author in Vec::from_iter(withdrawn.map(|(author, _)| *author)) {
+            self.delete_copy(author);
+        }
+    }
+
+    /// Returns the next request of a link, or `None` if the store no longer has the log.
+    pub fn ship(
+        &self,
+        author: NodeId,
+        link: &Link,
+        allows_backlog: bool,
+    ) -> Result<Option<(Plan, Shipment)>> {
+        let Some(log) = self.logs.all.get(&author) else {
+            return Ok(None);
+        };
+        let plan = link.plan(&log.pages, allows_backlog);
+        let page = |id: PageId| log.pages.get(id).expect("a plan has only pages of its log");
+
+        let mut pieces = Vec::new();
+        for piece in &plan.pieces {
+            let page = page(piece.page);
+            if piece.bytes.start == 0 {
+                // The receiver would refuse a damaged page for ever.
+                page.check()?;
+            }
+            pieces.push((
+                page.signed_header()?,
+                piece.bytes.start,
+                page.read(piece.bytes.clone())?,
+            ));
+        }
+        let shipment = Shipment {
+            author,
+            generation: self.generation(),
+            caught_up_with: link.caught_up_with(),
+            sponsors: log.sponsors.clone(),
+            offers: plan
+                .offers
+                .iter()
+                .map(|id| page(*id).info().clone())
+                .collect(),
+            pieces,
+        };
+        Ok(Some((plan, shipment)))
+    }
+
+    /// Stores the pieces of a request, and says which of its offers are wanted.
+    ///
+    /// # Errors
+    ///
+    /// Returns [`Error::Refused`] if a page is not signed by the author, or exceeds a limit.
+    pub fn receive(&mut self, shipment: Shipment, delivery: Delivery) -> Result<Receipt> {
+        let author = shipment.author;
+        if shipment.offers.len() > OFFERS_MAX {
+            return Err(Error::Refused("the request offers too many"));
+        }
+        if !self.logs.all.contains_key(&author) && !shipment.pieces.is_empty() {
+            self.create_copy(&shipment, delivery)?;
+        }
+        for (signed, offset, bytes) in shipment.pieces {
+            self.receive_piece(author, signed, offset, &bytes, delivery)?;
+        }
+        self.write_copy(author)?;
+        if author == self.author.id && shipment.caught_up_with == Some(self.generation()) {
+            self.handle_restored();
+        }
+        self.losses.review(&self.logs, delivery.now);
+
+        let empty = StoredLog::default();
+        let log = self.logs.all.get(&author).unwrap_or(&empty);
+        let is_full = !shipment.offers.is_empty() && self.has_its_share(author, log);
+        let is_wanted = |info| log.pages.wants(info, &self.maintenance.cutoffs, is_full);
+        let wanted = (0..)
+            .zip(&shipment.offers)
+            .filter(|(_, info)| is_wanted(info));
+        Ok(Receipt {
+            generation: self.generation(),
+            wanted: wanted.map(|(index, _)| index).collect(),
+        })
+    }
+
+    /// Returns whether a log would be among the first to shrink if it grew.
+    fn has_its_share(&self, author: NodeId, log: &StoredLog) -> bool {
+        let copies = self
+            .logs
+            .all
+            .iter()
+            .filter(|(id, _)| **id != self.author.id);
+        let sizes = copies.map(|(_, copy)| copy.pages.bytes());
+        let share = match author == self.author.id {
+            true => sizes.sum(),
+            false => sizes.max().unwrap_or_default(),
+        };
+        self.maintenance.is_full(&self.logs) && log.pages.bytes() >= share / 4 * 3
+    }
+
+    fn create_copy(&mut self, shipment: &Shipment, delivery: Delivery) -> Result<()> {
+        let mut sponsors = Vec::new();
+        if !delivery.is_author_known {
+            sponsors = [&[delivery.sender], &shipment.sponsors[..]].concat();
+            sponsors.truncate(SPONSORS_MAX);
+        }
+        let logs = self.logs.all.values();
+        let sponsored = logs.filter(|log| log.sponsors.first() == Some(&delivery.sender));
+        if !sponsors.is_empty()
+            && (self.logs.all.len() >= LOGS_MAX || sponsored.count() >= SPONSORED_LOGS_MAX)
+        {
+            return Err(Error::Refused(
+                "the store has the logs of too many former nodes",
+            ));
+        }
+        self.logs.create(shipment.author, sponsors)
+    }
+
+    fn receive_piece(
+        &mut self,
+        author: NodeId,
+        signed: Vec<u8>,
+        offset: u64,
+        bytes: &[u8],
+        delivery: Delivery,
+    ) -> Result<()> {
+        let header = Header::verify(&signed, &*self.author.keys)?;
+        self.admit(author, &header)?;
+        let is_whole = offset == 0 && bytes.len() as u64 == header.info.bytes;
+        if is_whole && self.logs.all[&author].pages.has(&header.info) {
+            return Ok(());
+        }
+        let name = header.name.clone();
+        let numbers = header.info.numbers.last();
+
+        let page = if is_whole && header.info.level <= Level::Saved {
+            let mut hash = digest::start();
+            hash.update(bytes);
+            check_digest(hash, &header)?;
+            Page::in_memory(header, bytes, &signed)
+        } else {
+            let key = (delivery.sender, author);
+            let mut upload = match (offset, is_whole) {
+                (0, _) => Upload::new(signed, self.logs.files.create(author)?),
+                _ => self.uploads.resume(key, &signed, offset)?,
+            };
+            self.maintenance
+                .make_room(&mut self.logs, offset + bytes.len() as u64, delivery.now);
+            upload.file.write(bytes)?;
+            upload.hash.update(bytes);
+            if upload.file.body_bytes() < header.info.bytes {
+                upload.updated = delivery.now;
+                self.uploads.keep(key, upload);
+                return Ok(());
+            }
+            check_digest(upload.hash, &header)?;
+            if author != self.author.id {
+                self.logs.start_shared_file(author);
+            }
+            upload.file.finish(header, &upload.signed, true)?
+        };
+
+        let log = self.logs.all.entry(author).or_default();
+        let is_newest = !log.is_author_running && numbers > log.pages.last_number();
+        if author != self.author.id && (is_newest || log.name.is_empty()) {
+            log.name = name;
+        }
+        self.logs.insert(author, page);
+        Ok(())
+    }
+
+    fn admit(&self, author: NodeId, header: &Header) -> Result<()> {
+        let log = &self.logs.all[&author].pages;
+        let is_new_part = !log.parts().any(|part| *part == header.info.part);
+        Err(Error::Refused(if header.author != author {
+            "it belongs to another log"
+        } else if header.info.bytes > self.maintenance.budget() / PAGE_DIVISOR {
+            "it is too large for history.size_max"
+        } else if log.pages().len() >= PAGES_MAX || (is_new_part && log.parts().len() >= PARTS_MAX)
+        {
+            "its log has too many"
+        } else {
+            return Ok(());
+        }))
+    }
+
+    /// Writes the small pages that another node has sent, unless they can wait to be replaced.
+    fn write_copy(&mut self, author: NodeId) -> Result<()> {
+        let Some(log) = self.logs.all.get(&author) else {
+            return Ok(());
+        };
+        if author == self.author.id {
+            self.logs.write(author, Level::Saved)
+        } else if !log.is_author_running || log.memory_bytes() > UNWRITTEN_BYTES_MAX {
+            let written = self.logs.write(author, Level::Live);
+            if written.is_err() && self.logs.all[&author].memory_bytes() > 4 * UNWRITTEN_BYTES_MAX {
+                // The sender's request fails, so it still has these.
+                self.logs
+                    .discard(author, |log| log.remove_if(|page| page.memory_bytes() > 0));
+                self.losses.change_generation();
+            }
+            written
+        } else {
+            Ok(())
+        }
+    }
+}
+
+impl Uploads {
+    fn resume(&mut self, key: (NodeId, NodeId), signed: &[u8], offset: u64) -> Result<Upload> {
+        let upload = self.0.remove(&key);
+        let upload = upload.filter(|one| one.signed == signed && one.file.body_bytes() == offset);
+        upload.ok_or(Error::Refused("its start is missing"))
+    }
+
+    fn keep(&mut self, key: (NodeId, NodeId), upload: Upload) {
+        self.0.insert(key, upload);
+        let oldest = self.0.iter().min_by_key(|(_, upload)| upload.updated);
+        if let Some((&key, _)) = oldest.filter(|_| self.0.len() > UPLOADS_MAX) {
+            self.0.remove(&key);
+        }
+    }
+}
+
+impl Upload {
+    fn new(signed: Vec<u8>, file: NewFile) -> Upload {
+        Upload {
+            signed,
+            file,
+            hash: digest::start(),
+            updated: 0,
+        }
+    }
+}
+
+impl std::fmt::Debug for Upload {
+    fn fmt(&self, formatter: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        write!(formatter, "Upload({:?})", self.file)
+    }
+}
+
+fn check_digest(hash: digest::Context, header: &Header) -> Result<()> {
+    match digest::finish(hash) == header.digest {
+        true => Ok(()),
+        false => Err(Error::Refused("it has changed since it was signed")),
+    }
+}

@@ -1,0 +1,117 @@
+//! Remembers the pages that were lost to damage, until another node has sent them again.
+
+use super::Store;
+use super::logs::Logs;
+use crate::page::{Page, Unreadable};
+use peermon_log::PageInfo;
+use peermon_model::NodeId;
+use std::ops::RangeInclusive;
+
+/// Seconds for which damage is reported after it was found, and for which a loss is.
+const REPAIRED_NOTICE: i64 = 3600;
+const LOST_NOTICE: i64 = 86_400;
+/// The lost pages that are remembered one by one.
+const LOST_MAX: usize = 1024;
+
+/// The damage that a store has found recently.
+#[derive(Clone, Copy, Default, PartialEq, Eq, Debug)]
+pub struct Damage {
+    /// The number of damaged pages.
+    pub found: u64,
+    /// How many of them are still missing.
+    pub missing: u64,
+}
+
+#[derive(Debug)]
+pub(super) struct Losses {
+    /// Tells senders to offer all pages again.
+    generation: u64,
+    lost: Vec<(NodeId, PageInfo)>,
+    /// The lost pages of this node of which nothing else is known.
+    unknown: u64,
+    found: u64,
+    /// The Unix second at which damage was last found.
+    found_at: i64,
+}
+
+impl Losses {
+    pub(super) fn new(generation: u64, unreadable: Unreadable, now: i64) -> Losses {
+        Losses {
+            generation,
+            lost: Vec::new(),
+            unknown: unreadable.own,
+            found: unreadable.all,
+            found_at: now,
+        }
+    }
+
+    pub(super) fn generation(&self) -> u64 {
+        self.generation
+    }
+
+    pub(super) fn change_generation(&mut self) {
+        self.generation = self.generation.wrapping_add(1);
+    }
+
+    /// Removes the pages that reads have marked as damaged.
+    pub(super) fn collect(&mut self, logs: &mut Logs, now: i64) {
+        for author in Vec::from_iter(logs.all.keys().copied()) {
+            for info in logs.discard(author, |log| log.remove_if(Page::is_damaged)) {
+                match self.lost.len() < LOST_MAX {
+                    true => self.lost.push((author, info)),
+                    false => self.unknown += 1,
+                }
+                self.found += 1;
+                self.found_at = now;
+                self.change_generation();
+            }
+        }
+    }
+
+    /// Forgets the pages that have been replaced, and old damage.
+    pub(super) fn review(&mut self, logs: &Logs, now: i64) {
+        self.lost.retain(|(author, info)| {
+            (logs.all.get(author)).is_some_and(|log| !log.pages.has(info))
+        });
+        let is_repaired = self.lost.is_empty() && self.unknown == 0;
+        let notice = if is_repaired {
+            REPAIRED_NOTICE
+        } else {
+            LOST_NOTICE
+        };
+        if now.abs_diff(self.found_at) > notice as u64 {
+            *self = Losses::new(self.generation, Unreadable::default(), now);
+        }
+    }
+}
+
+impl Store {
+    /// Returns the damage of the last hour, or of the last day if pages are still missing.
+    pub fn damage(&self) -> Damage {
+        Damage {
+            found: self.losses.found,
+            missing: self.losses.lost.len() as u64 + self.losses.unknown,
+        }
+    }
+
+    /// Returns whether this node's own data within `times`, in Unix milliseconds, may lack a page
+    /// that was damaged.
+    pub fn has_lost(&self, times: &RangeInclusive<i64>) -> bool {
+        let mut own = self
+            .losses
+            .lost
+            .iter()
+            .filter(|(author, _)| *author == self.author.id);
+        self.losses.unknown > 0 || own.any(|(_, info)| info.overlaps(times))
+    }
+
+    /// Removes the pages that reads have found damaged, so that other nodes send them again.
+    pub fn remove_damaged(&mut self, now: i64) {
+        self.losses.collect(&mut self.logs, now);
+    }
+
+    /// Takes the news that a holder has sent all pages of this node's log that it lacked.
+    pub(super) fn handle_restored(&mut self) {
+        self.losses.unknown = 0;
+    }
+}

@@ -1,0 +1,206 @@
+//! The logs of a store, and the files of their pages.
+
+use crate::error::Result;
+use crate::page::{Appender, Author, Files, Page, Unreadable};
+use peermon_log::{Level, Log, PageId, PageInfo};
+use peermon_model::NodeId;
+use std::collections::BTreeMap;
+use std::fs;
+use std::path::PathBuf;
+
+/// The pages that one store has of one author.
+#[derive(Debug, Default)]
+pub(super) struct StoredLog {
+    pub(super) pages: Log<Page>,
+    /// The name in the author's newest page, unless the author is a member with another name.
+    pub(super) name: String,
+    /// The nodes that passed on the log, last one first, if its author was not a member then. Any
+    /// node can invent an author, so the log is deleted if one of these is revoked.
+    pub(super) sponsors: Vec<NodeId>,
+    /// Whether small pages may stay in memory, because the author is running and has them.
+    pub(super) is_author_running: bool,
+    appender: Option<Appender>,
+}
+
+/// What a store has of one author.
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub struct LogSummary {
+    /// The author.
+    pub author: NodeId,
+    /// The author's name.
+    pub name: String,
+    /// The Unix millisecond of the oldest data, if it has a page.
+    pub since: Option<i64>,
+    /// The space that the pages take, in bytes.
+    pub bytes: u64,
+}
+
+#[derive(Debug)]
+pub(super) struct Logs {
+    pub(super) files: Files,
+    own: NodeId,
+    pub(super) all: BTreeMap<NodeId, StoredLog>,
+}
+
+impl StoredLog {
+    /// Returns the size of the pages that are not on the disk.
+    pub(super) fn memory_bytes(&self) -> usize {
+        let small = self.pages.at_levels(Level::Live..=Level::Saved);
+        small.map(Page::memory_bytes).sum()
+    }
+
+    pub(super) fn summary(&self, author: NodeId) -> LogSummary {
+        LogSummary {
+            author,
+            name: self.name.clone(),
+            since: self.pages.pages().map(|page| page.info().first).min(),
+            bytes: self.pages.bytes(),
+        }
+    }
+}
+
+impl Logs {
+    /// Reads the directory. It also counts the pages that are too damaged to be listed.
+    pub(super) fn load(files: Files, author: &Author) -> Result<(Logs, Unreadable)> {
+        let mut contents = files.scan(author)?;
+        let mut logs = Logs {
+            files,
+            own: author.id,
+            all: [(author.id, StoredLog::default())].into(),
+        };
+        (contents.pages).sort_by_key(|(_, _, page)| page.info().numbers.last());
+        for (author, name, page) in contents.pages {
+            logs.all.entry(author).or_default().name = name;
+            logs.insert(author, page);
+        }
+
+        for id in Vec::from_iter(logs.all.keys().copied()) {
+            let text = fs::read_to_string(logs.sponsors_path(id)).unwrap_or_default();
+            let sponsors = text.lines().filter_map(|line| line.parse().ok());
+            logs.all.entry(id).or_default().sponsors = sponsors.collect();
+        }
+        Ok((logs, contents.damaged))
+    }
+
+    pub(super) fn own(&self) -> &StoredLog {
+        &self.all[&self.own]
+    }
+
+    pub(super) fn own_id(&self) -> NodeId {
+        self.own
+    }
+
+    /// Adds a page, and discards those that are no longer needed.
+    pub(super) fn insert(&mut self, author: NodeId, page: Page) {
+        let log = self.all.entry(author).or_default();
+        log.pages.insert(page).iter().for_each(Page::discard);
+    }
+
+    /// Discards the pages that `remove` takes from a log, and returns their descriptions.
+    pub(super) fn discard(
+        &mut self,
+        author: NodeId,
+        remove: impl FnOnce(&mut Log<Page>) -> Vec<Page>,
+    ) -> Vec<PageInfo> {
+        let removed = self.all.get_mut(&author).map(|log| remove(&mut log.pages));
+        let removed = removed.unwrap_or_default();
+        removed.iter().for_each(Page::discard);
+        removed.iter().map(|page| page.info().clone()).collect()
+    }
+
+    /// Deletes the copy of another node.
+    pub(super) fn delete(&mut self, author: NodeId) {
+        if author != self.own
+            && let Some(log) = self.all.remove(&author)
+        {
+            log.pages.pages().for_each(Page::discard);
+            fs::remove_file(self.sponsors_path(author)).ok();
+        }
+    }
+
+    /// Makes `author` the owner of the store, and of the pages of `former` that `is_adopted` accepts.
+    pub(super) fn adopt(
+        &mut self,
+        former: NodeId,
+        author: &Author,
+        is_adopted: impl Fn(&PageInfo) -> bool,
+    ) -> Result<()> {
+        self.own = author.id;
+        self.all.entry(author.id).or_default();
+        let Some(log) = self.all.get_mut(&former).filter(|_| former != author.id) else {
+            return Ok(());
+        };
+        log.appender = None;
+        let pages = log.pages.remove_if(|page| is_adopted(page.info()));
+        if log.pages.pages().len() == 0 {
+            self.all.remove(&former);
+        }
+        for page in pages {
+            page.adopt(author)?;
+            self.insert(author.id, page);
+        }
+        Ok(())
+    }
+
+    /// Writes the small pages of a log that are only in memory, from the level `lowest` on.
+    pub(super) fn write(&mut self, author: NodeId, lowest: Level) -> Result<()> {
+        let Some(log) = self.all.get_mut(&author) else {
+            return Ok(());
+        };
+        let small = log.pages.at_levels(lowest..=Level::Saved);
+        for page in small.filter(|page| page.memory_bytes() > 0) {
+            self.files.append(&mut log.appender, author, page)?;
+        }
+        Ok(())
+    }
+
+    /// Lets the present shared file of a log be deleted once its pages have been merged.
+    pub(super) fn start_shared_file(&mut self, author: NodeId) {
+        if let Some(log) = self.all.get_mut(&author) {
+            log.appender = None;
+        }
+    }
+
+    pub(super) fn sync(&mut self) -> Result<()> {
+        for author in Vec::from_iter(self.all.keys().copied()) {
+            let lowest = if author == self.own {
+                Level::Saved
+            } else {
+                Level::Live
+            };
+            self.write(author, lowest)?;
+            self.all[&author]
+                .appender
+                .iter()
+                .try_for_each(Appender::sync)?;
+        }
+        Ok(self.files.sync()?)
+    }
+
+    /// Creates an empty copy.
+    pub(super) fn create(&mut self, author: NodeId, sponsors: Vec<NodeId>) -> Result<()> {
+        if !sponsors.is_empty() {
+            let lines = sponsors.iter().map(|id| format!("{id}\n"));
+            fs::write(self.sponsors_path(author), String::from_iter(lines))?;
+        }
+        self.all.entry(author).or_default().sponsors = sponsors;
+        Ok(())
+    }
+
+    /// Returns the last page to arrive in each log that has had one.
+    pub(super) fn arrivals(&self) -> impl Iterator<Item = (NodeId, PageId)> {
+        (self.all.iter()).map(|(author, log)| (*author, log.pages.newest()))
+    }
+
+    pub(super) fn bytes(&self) -> u64 {
+        self.all.values().map(|log| log.pages.bytes()).sum()
+    }
+
+    pub(super) fn memory_bytes(&self) -> usize {
+        self.all.values().map(StoredLog::memory_bytes).sum()
+    }
+
+    fn sponsors_path(&self, author: NodeId) -> PathBuf {
+        self.files.directory().join(format!("{author}.sponsors"))
+    }
+}

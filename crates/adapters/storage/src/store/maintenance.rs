@@ -1,0 +1,252 @@
+//! Merges pages, deletes them to meet the limits, and checks them for damage.
+//!
+//! The work consists of short steps. The store can be read and appended to between any two. A page
+//! appears in one step, so after a crash its merge is simply repeated.
+
+use super::logs::Logs;
+use super::{Limits, Store};
+use crate::error::{Error, Result};
+use crate::merge::Merge;
+use crate::page::{Page, UNSIGNED};
+use peermon_api::RetentionView;
+use peermon_log::{Content, Cutoffs, Log, PageInfo, Tier, largest_log};
+use std::time::Instant;
+
+/// The names of the tiers in the configuration.
+const TIER_NAMES: [&str; 3] = ["raw", "minute", "hour"];
+/// The pages may use this much even if other files fill the size limit.
+const BUDGET_MIN: u64 = 4 << 20;
+/// The fraction of the size limit that is kept free for merges and for replaced pages in shared files.
+const HEADROOM_DIVISOR: u64 = 16;
+/// Pages are merged early if they take this fraction of the budget, or this size.
+const MERGE_DIVISOR: u64 = 32;
+const MERGE_BYTES_MAX: u64 = 64 << 20;
+const HEAD_BYTES_MAX: u64 = 8 << 20;
+/// A store that uses less of its budget has room to grow, whatever it had to delete earlier.
+const FULL_RATIO: f64 = 0.75;
+/// Seconds between checks of all pages, of which the first is at the start.
+const CHECK_INTERVAL: i64 = 7 * 86_400;
+/// The bytes that are checked after each save, which keeps the check from competing with jobs.
+const CHECK_BYTES: u64 = 16 << 20;
+
+#[derive(Debug)]
+pub(super) struct Maintenance {
+    limits: Limits,
+    /// The bytes that the pages may take.
+    budget: u64,
+    pub(super) cutoffs: Cutoffs,
+    /// The time of the last save, in Unix seconds. No work is due before the first.
+    now: Option<i64>,
+    merge: Option<Merge>,
+    is_merge_due: bool,
+    is_expiry_due: bool,
+    /// For each tier, the Unix second of the newest own data that the size limit has deleted.
+    evicted: [Option<i64>; 3],
+    /// The pages that the present check has not read, newest last, and when it began.
+    unchecked: Vec<Page>,
+    checked_at: Option<i64>,
+    check_allowance: u64,
+}
+
+impl Maintenance {
+    pub(super) fn new(logs: &Logs, limits: Limits, now: i64) -> Maintenance {
+        Maintenance {
+            limits,
+            budget: budget(logs, limits),
+            cutoffs: Cutoffs::new(&logs.own().pages, limits.retention, now),
+            now: None,
+            merge: None,
+            is_merge_due: true,
+            is_expiry_due: true,
+            evicted: [None; 3],
+            unchecked: Vec::new(),
+            checked_at: None,
+            check_allowance: 0,
+        }
+    }
+
+    pub(super) fn saved_at(&self) -> Option<i64> {
+        self.now
+    }
+
+    pub(super) fn budget(&self) -> u64 {
+        self.budget
+    }
+
+    pub(super) fn head_bytes_max(&self) -> usize {
+        HEAD_BYTES_MAX.min(self.budget / MERGE_DIVISOR) as usize
+    }
+
+    pub(super) fn is_full(&self, logs: &Logs) -> bool {
+        logs.bytes() as f64 > self.budget as f64 * FULL_RATIO
+    }
+
+    pub(super) fn handle_save(&mut self, now: i64, has_new_head: bool) {
+        self.now = Some(now);
+        self.is_merge_due |= has_new_head;
+        self.is_expiry_due |= has_new_head;
+        self.check_allowance = CHECK_BYTES;
+    }
+
+    pub(super) fn cancel(&mut self) {
+        self.merge = None;
+    }
+
+    /// Deletes the oldest data of whatever exceeds its share most, until `extra` bytes fit.
+    pub(super) fn make_room(&mut self, logs: &mut Logs, extra: u64, now: i64) {
+        while logs.bytes() + extra > self.budget {
+            let own = logs.own_id();
+            let copies = logs.all.iter().filter(|(author, _)| **author != own);
+            let copies = copies.map(|(author, log)| {
+                let charged = log.sponsors.first().unwrap_or(author);
+                (*author, *charged, log.pages.bytes())
+            });
+            let largest = largest_log(logs.own().pages.bytes(), &Vec::from_iter(copies));
+            let evicted = logs.discard(largest.unwrap_or(own), |log| log.evict(now));
+            let own_samples =
+                |info: &&PageInfo| largest.is_none() && info.content == Content::Samples;
+            for info in evicted.iter().filter(own_samples) {
+                let newest = &mut self.evicted[info.tier() as usize];
+                *newest = (*newest).max(Some(now.min(info.last / 1000)));
+            }
+            if evicted.is_empty() {
+                break;
+            }
+        }
+    }
+
+    fn expire(&mut self, logs: &mut Logs, now: i64) {
+        self.budget = budget(logs, self.limits);
+        self.cutoffs = Cutoffs::new(&logs.own().pages, self.limits.retention, now);
+        for author in Vec::from_iter(logs.all.keys().copied()) {
+            logs.discard(author, |log| log.expire(&self.cutoffs));
+            let log = &logs.all[&author];
+            if log.pages.pages().len() == 0 && !log.is_author_running {
+                logs.delete(author);
+            }
+        }
+    }
+
+    /// Checks one page, and returns whether there was one to check.
+    fn check_next(&mut self, logs: &Logs, now: i64) -> Result<bool> {
+        if self
+            .checked_at
+            .is_none_or(|time| now.abs_diff(time) > CHECK_INTERVAL as u64)
+        {
+            self.checked_at = Some(now);
+            let pages = logs.all.values().flat_map(|log| log.pages.pages());
+            self.unchecked = pages.cloned().collect();
+            self.unchecked.sort_by_key(|page| page.info().last);
+        }
+        let Some(page) = self.unchecked.pop_if(|_| self.check_allowance > 0) else {
+            self.unchecked.shrink_to_fit();
+            return Ok(false);
+        };
+        self.check_allowance = self.check_allowance.saturating_sub(page.info().bytes);
+        page.check().map(|()| true)
+    }
+}
+
+impl Store {
+    /// Merges, deletes and checks pages, as far as that was due at the last save. It stops soon
+    /// after `deadline`, but always advances. Returns whether work may remain.
+    pub fn maintain(&mut self, deadline: Instant) -> Result<bool> {
+        let Some(now) = self.maintenance.now else {
+            return Ok(false);
+        };
+        loop {
+            match self.step(now, deadline) {
+                Ok(true) => {}
+                Ok(false) => return Ok(false),
+                Err(Error::Damaged) => self.remove_damaged(now),
+                Err(error) => return Err(error),
+            }
+            if Instant::now() >= deadline {
+                return Ok(true);
+            }
+        }
+    }
+
+    /// Returns the retention of each tier at the Unix second `now`, finest first.
+    pub fn retention(&self, now: i64) -> Vec<RetentionView> {
+        let Maintenance {
+            limits, cutoffs, ..
+        } = &self.maintenance;
+        let own: &Log<Page> = &self.logs.own().pages;
+        let is_full = self.maintenance.is_full(&self.logs);
+        let describe = |tier: Tier| {
+            let reach = own.reach(tier, cutoffs);
+            let evicted = self.maintenance.evicted[tier as usize];
+            let since = reach.map_or(now, |reach| reach.since.max(evicted.unwrap_or(i64::MIN)));
+            let achieved_seconds = (now - since).max(0) as f64;
+            let configured_seconds = limits.retention[tier as usize].as_secs_f64();
+            let was_early = evicted.is_some() || reach.is_some_and(|reach| reach.is_shortened);
+            RetentionView {
+                tier: TIER_NAMES[tier as usize].into(),
+                configured_seconds,
+                achieved_seconds,
+                limited_by_size: is_full && was_early && achieved_seconds < configured_seconds,
+            }
+        };
+        Tier::ALL.map(describe).into()
+    }
+
+    /// Does the most urgent piece of work. Returns false if there is none.
+    fn step(&mut self, now: i64, deadline: Instant) -> Result<bool> {
+        let unfinished = self.maintenance.merge.as_ref().map_or(0, Merge::bytes);
+        self.maintenance.make_room(&mut self.logs, unfinished, now);
+
+        if let Some(merge) = self.maintenance.merge.take() {
+            self.continue_merge(merge, deadline)?;
+        } else if self.maintenance.is_merge_due {
+            self.start_merge(now)?;
+        } else if std::mem::take(&mut self.maintenance.is_expiry_due) {
+            self.maintenance.expire(&mut self.logs, now);
+        } else {
+            self.losses.review(&self.logs, now);
+            // Nothing else reads what is being loaded for a daemon.
+            return Ok(self.author.id != UNSIGNED && self.maintenance.check_next(&self.logs, now)?);
+        }
+        Ok(true)
+    }
+
+    fn start_merge(&mut self, now: i64) -> Result<()> {
+        let bytes_max = MERGE_BYTES_MAX.min(self.maintenance.budget / MERGE_DIVISOR);
+        let own = &self.logs.own().pages;
+        let Some((info, sources)) = own.next_merge(now, bytes_max, self.recorder.is_in_head())
+        else {
+            self.maintenance.is_merge_due = false;
+            return Ok(());
+        };
+        let pages = Vec::from_iter(sources.iter().map(|choice| choice.page.clone()));
+        let file = self.logs.files.create(self.author.id)?;
+        let merge = Merge::new(info, sources, file);
+        self.maintenance.merge = Some(merge.map_err(|error| blame(error, &pages))?);
+        Ok(())
+    }
+
+    fn continue_merge(&mut self, mut merge: Merge, deadline: Instant) -> Result<()> {
+        let is_complete = merge.advance(deadline);
+        if is_complete.map_err(|error| blame(error, merge.sources()))? {
+            let page = merge.finish(&self.author, self.author.id != UNSIGNED)?;
+            self.logs.insert(self.author.id, page);
+        } else {
+            self.maintenance.merge = Some(merge);
+        }
+        Ok(())
+    }
+}
+
+/// Treats a malformed source as damaged, because it would keep the others from ever being merged.
+fn blame(error: Error, sources: &[Page]) -> Error {
+    let is_malformed = |page: &&Page| page.decode_all().is_err();
+    match error {
+        Error::Malformed => (sources.iter().find(is_malformed)).map_or(error, Page::mark_damaged),
+        _ => error,
+    }
+}
+
+fn budget(logs: &Logs, limits: Limits) -> u64 {
+    let available = limits.size_max.saturating_sub(logs.files.other_bytes());
+    (available - available / HEADROOM_DIVISOR).max(BUDGET_MIN)
+}

@@ -1,0 +1,242 @@
+//! Chooses the pages for each kind of read.
+
+use super::logs::StoredLog;
+use super::{LOCAL, Store, UNHURRIED};
+use crate::error::{Error, Result};
+use crate::page::Page;
+use crate::read::{
+    EventFilter, EventPage, EventSearch, ExportCursor, Listing, ProcessList, RangeQuery,
+    SeriesData, Snapshot, TierCursor, TieredSeries, nearest_list,
+};
+use peermon_api::archive::ReadLog;
+use peermon_log::{Choice, Content, Number, Numbers, PageInfo};
+use peermon_model::{NodeId, Series, Timestamp};
+use std::collections::VecDeque;
+use std::ops::{Range, RangeInclusive};
+use std::sync::Arc;
+use std::time::Instant;
+
+/// Seconds after the wanted time in which a process list still counts.
+const LIST_TOLERANCE: i64 = 15;
+/// The samples that a batch of an export should have.
+const EXPORT_POINTS: f64 = 50_000.0;
+
+impl Store {
+    /// Returns the next series that have data in the range, as it is stored. It stops soon after
+    /// `deadline`, but always advances. The page can be empty.
+    ///
+    /// # Errors
+    ///
+    /// Returns [`Error::TooManyPoints`] if one series has more than 400,000 rollups of hours.
+    pub fn read_tiers(
+        &self,
+        cursor: &mut TierCursor,
+        deadline: Instant,
+    ) -> Result<Vec<TieredSeries>> {
+        let query = &cursor.query;
+        if cursor.logs.is_none() {
+            let is_enough = |info: &PageInfo| info.tier().width() <= query.resolution;
+            let is_read = |id| query.filter.replicas || id == self.author.id;
+            cursor.logs = Some(self.snapshots(is_read, &query.times_with_lookback(), is_enough));
+        }
+        cursor.read(deadline)
+    }
+
+    /// Returns all series of a query at once. Use [`Store::read_tiers`] if there can be many.
+    ///
+    /// # Errors
+    ///
+    /// Returns [`Error::TooManyPoints`] if the result has more than `points_max` buckets.
+    pub fn read(&self, query: &RangeQuery, points_max: usize) -> Result<Vec<SeriesData>> {
+        let mut cursor = TierCursor::new(query.tiers(), |_| true);
+        let mut result = Vec::new();
+        let mut points = 0;
+        while !cursor.is_done() {
+            for data in self.read_tiers(&mut cursor, Instant::now() + UNHURRIED)? {
+                let mut resampler = query.resampler(data.series.kind);
+                data.buckets()
+                    .for_each(|(_, bucket)| resampler.push(bucket));
+                let (series, buckets) = (data.series, resampler.finish());
+                points += buckets.len();
+                if points > points_max {
+                    return Err(Error::TooManyPoints(points_max));
+                }
+                result.extend((!buckets.is_empty()).then_some(SeriesData { series, buckets }));
+            }
+        }
+        Ok(result)
+    }
+
+    /// Returns a few more series, each with a time after which it has no sample. It stops like
+    /// [`Store::read_tiers`].
+    pub fn list_series(
+        &self,
+        listing: &mut Listing,
+        deadline: Instant,
+    ) -> Result<Vec<(Series, Timestamp)>> {
+        let found = self
+            .start_listing(listing)
+            .read(false, deadline)?
+            .into_iter();
+        let time = |end: i64| Timestamp(end.saturating_mul(1000));
+        Ok(found.map(|(series, end)| (series, time(end))).collect())
+    }
+
+    /// Like [`Store::list_series`], but only with the first series of each metric in each log.
+    pub fn list_metrics(&self, listing: &mut Listing, deadline: Instant) -> Result<Vec<Series>> {
+        let found = self.start_listing(listing).read(true, deadline)?;
+        Ok(found.into_iter().map(|(series, _)| series).collect())
+    }
+
+    /// Returns the matching events of all logs, newest first.
+    pub fn search_events(&self, filter: &EventFilter) -> Result<EventPage> {
+        let times = filter.range.start.as_millis()..=filter.range.end.as_millis();
+        let mut pages = Vec::new();
+        for (author, log) in &self.logs.all {
+            let origin = if *author == self.author.id {
+                LOCAL
+            } else {
+                &log.name
+            };
+            let found = records(log, Content::Events, |info| info.overlaps(&times));
+            pages.extend(found.into_iter().map(|choice| (origin, choice)));
+        }
+        let mut search = EventSearch::new(filter);
+        (self.recorder.unsaved_events()).for_each(|record| search.add(LOCAL, record));
+        search.read(pages)?;
+        Ok(search.finish())
+    }
+
+    /// Returns the process list of the node `name` that is closest to the Unix second `time`, and
+    /// less than 15 s later. It can be from a former installation of that node.
+    pub fn processes_near(&self, name: &str, time: i64) -> Result<Option<ProcessList>> {
+        let end = time.saturating_add(LIST_TOLERANCE);
+        let mut pages = Vec::new();
+        for (author, log) in &self.logs.all {
+            if self.name_of(*author, log) == name {
+                pages.extend(records(log, Content::Processes, |info| {
+                    info.first / 1000 < end
+                }));
+            }
+        }
+        let is_own = self.author.name == name;
+        let unsaved = if is_own {
+            self.recorder.unsaved_lists()
+        } else {
+            &[]
+        };
+        nearest_list(pages, unsaved, time, end)
+    }
+
+    /// Starts to read the first numbers of this node's log that an export lacks. `now` is in Unix
+    /// seconds.
+    pub fn start_export(&mut self, request: ReadLog, now: i64) -> ExportCursor {
+        // Events that cannot be written stay in memory, and the next save reports that.
+        self.tick(now, false).ok();
+
+        let done = Numbers::from(request.done.clone());
+        let since = request.since.map_or(i64::MIN, Timestamp::as_millis);
+        let is_pending = |info: &PageInfo| info.last >= since && !done.covers(&info.numbers);
+        let own = self.logs.own();
+        let is_in_head = self.recorder.is_in_head();
+        let is_wanted = |info: &PageInfo| is_pending(info) && !is_in_head(info);
+        let samples = Snapshot {
+            name: self.author.name.clone(),
+            copy_of: None,
+            pages: own.pages.cover(Content::Samples, is_wanted, |_| false),
+            head: Some(Arc::clone(self.recorder.head())),
+        };
+        let events = records(own, Content::Events, is_pending);
+
+        let in_head = (
+            self.recorder.head_numbers().into(),
+            self.recorder.head().lock().row_count(),
+        );
+        let infos = samples
+            .pages
+            .iter()
+            .chain(&events)
+            .map(|choice| choice.page.info());
+        let sizes = Vec::from_iter(
+            infos
+                .map(|i| (&i.numbers, i.rows))
+                .chain([(&in_head.0, in_head.1)]),
+        );
+        let pending = Numbers::from_iter(sizes.iter().map(|(numbers, _)| *numbers)).without(&done);
+
+        let numbers = request
+            .again
+            .clone()
+            .unwrap_or_else(|| next_batch(&pending, &sizes));
+        let more = !pending.without(&numbers.clone().into()).is_empty();
+        ExportCursor::new(request, numbers, more, samples, events)
+    }
+
+    fn start_listing<'a>(&self, listing: &'a mut Listing) -> &'a mut Listing {
+        if listing.logs.is_none() {
+            let times = listing.from.saturating_sub(listing.lookback)..=i64::MAX;
+            let is_read = |id| match listing.only {
+                Some(only) => id == only,
+                None => listing.filter.replicas || id == self.author.id,
+            };
+            // Rollups list the same series in fewer pages, but with less exact times.
+            let is_enough = |info: &PageInfo| info.first >= listing.from;
+            listing.logs = Some(self.snapshots(is_read, &times, is_enough));
+        }
+        listing
+    }
+
+    fn snapshots(
+        &self,
+        is_read: impl Fn(NodeId) -> bool,
+        times: &RangeInclusive<i64>,
+        is_enough: impl Fn(&PageInfo) -> bool,
+    ) -> VecDeque<Snapshot> {
+        let is_in_head = self.recorder.is_in_head();
+        let head = self.recorder.head();
+        let snapshot = |(author, log): (&NodeId, &StoredLog)| {
+            let is_own = *author == self.author.id;
+            let is_wanted = |info: &PageInfo| info.overlaps(times) && !(is_own && is_in_head(info));
+            let has_head = is_own && head.lock().first <= *times.end();
+            Snapshot {
+                name: self.name_of(*author, log).into(),
+                copy_of: (!is_own).then_some(*author),
+                pages: log.pages.cover(Content::Samples, is_wanted, &is_enough),
+                head: has_head.then(|| Arc::clone(head)),
+            }
+        };
+        let logs = self.logs.all.iter().filter(|(author, _)| is_read(**author));
+        logs.map(snapshot).collect()
+    }
+
+    fn name_of<'a>(&'a self, author: NodeId, log: &'a StoredLog) -> &'a str {
+        match author == self.author.id {
+            true => &self.author.name,
+            false => &log.name,
+        }
+    }
+}
+
+fn records(
+    log: &StoredLog,
+    content: Content,
+    is_wanted: impl Fn(&PageInfo) -> bool,
+) -> Vec<Choice<Page>> {
+    log.pages.cover(content, is_wanted, |_| true)
+}
+
+/// Returns the first of the `pending` numbers, as many as should fit in a batch. `sizes` has the
+/// numbers and rows of each page.
+fn next_batch(pending: &Numbers, sizes: &[(&Numbers, u64)]) -> Range<Number> {
+    let Some(first) = pending.ranges().first() else {
+        return 0..0;
+    };
+    let at_start = sizes
+        .iter()
+        .filter(|(numbers, _)| numbers.contains(first.start));
+    let density: f64 = at_start
+        .map(|(numbers, rows)| *rows as f64 / numbers.count() as f64)
+        .sum();
+    let count = ((EXPORT_POINTS / density) as Number).max(1);
+    first.start..first.end.min(first.start.saturating_add(count))
+}

@@ -1,0 +1,280 @@
+//! Numbers what the node records, and makes the smallest pages of it.
+
+use crate::head::{Head, Naming};
+use crate::page::{Author, Page, PageWriter, Record};
+use crate::read::ProcessList;
+use parking_lot::Mutex;
+use peermon_api::JournalEvent;
+use peermon_api::hardware::KERNEL_WARNING;
+use peermon_api::history::JOB_EVENTS;
+use peermon_log::{Content, Epoch, Level, Log, Number, PageInfo};
+use peermon_model::{Point, Timestamp};
+use std::collections::BTreeMap;
+use std::ops::Range;
+use std::sync::Arc;
+
+/// The memory beyond the limit that only the host's and the daemon's samples may use.
+const BUILT_IN_RESERVE_BYTES: usize = 4 << 20;
+/// The events and process lists that can wait for a page.
+const RECORD_BYTES_MAX: usize = 4 << 20;
+/// Of the process lists between two saves, one is kept for each period of this length.
+const LIST_INTERVAL: i64 = 15_000;
+/// A head is replaced once it has used so many numbers that the next save could find none.
+const HEAD_NUMBERS: Number = Head::NUMBERS_MAX - 64;
+const PROCESSES: &str = "processes";
+
+#[derive(Debug)]
+pub(super) struct Recorder {
+    pub(super) naming: Naming,
+    pub(super) memory_max: usize,
+    pub(super) dropped: u64,
+    epoch: Epoch,
+    /// The number of what is appended now. All lower ones are final.
+    open: Number,
+    is_open_used: bool,
+    head: Arc<Mutex<Head>>,
+    /// The Unix second of the head's first page, or of its creation.
+    head_created: Option<i64>,
+    /// The first number that is in no saved page, and the first that is in no page at all.
+    unsaved: Number,
+    unsent: Number,
+    /// The end of each part's last saved page. The next one starts there, so that the numbers of
+    /// a part stay one range even if it is often empty.
+    part_ends: BTreeMap<String, Number>,
+    /// The events that are in no page, by part.
+    events: BTreeMap<&'static str, Vec<Record>>,
+    lists: Vec<Record>,
+    record_bytes: usize,
+}
+
+impl Recorder {
+    pub(super) fn new(epoch: Epoch, name: &str) -> Recorder {
+        let start = epoch.numbers().start;
+        Recorder {
+            naming: Naming {
+                name: name.into(),
+                former_name: name.into(),
+                ..Naming::default()
+            },
+            memory_max: usize::MAX / 2,
+            dropped: 0,
+            epoch,
+            open: start,
+            is_open_used: false,
+            head: Arc::new(Mutex::new(Head::new(start))),
+            head_created: None,
+            unsaved: start,
+            unsent: start,
+            part_ends: BTreeMap::new(),
+            events: BTreeMap::new(),
+            lists: Vec::new(),
+            record_bytes: 0,
+        }
+    }
+
+    pub(super) fn epoch(&self) -> Range<Number> {
+        self.epoch.numbers()
+    }
+
+    pub(super) fn head(&self) -> &Arc<Mutex<Head>> {
+        &self.head
+    }
+
+    /// Returns the final numbers of the head.
+    pub(super) fn head_numbers(&self) -> Range<Number> {
+        self.head.lock().start..self.open
+    }
+
+    /// Returns a test for the pages of the head's period. It also has their samples.
+    pub(super) fn is_in_head(&self) -> impl Fn(&PageInfo) -> bool + use<> {
+        let numbers = self.head.lock().start..self.epoch().end;
+        move |info| {
+            info.numbers
+                .last()
+                .is_some_and(|last| numbers.contains(&last))
+        }
+    }
+
+    pub(super) fn unsaved_events(&self) -> impl Iterator<Item = &Record> {
+        self.events.values().flatten()
+    }
+
+    pub(super) fn unsaved_lists(&self) -> &[Record] {
+        &self.lists
+    }
+
+    pub(super) fn rename(&mut self, name: &str) {
+        self.naming.former_name = std::mem::replace(&mut self.naming.name, name.into());
+    }
+
+    /// Appends to the head. `unwritten` is the memory of the pages that could not be written.
+    pub(super) fn append(&mut self, points: &[Point], own: &Log<Page>, unwritten: usize) {
+        if !own.parts().eq(&self.naming.parts) {
+            self.naming.parts = own.parts().cloned().collect();
+        }
+        let mut head = self.head.lock();
+        for point in points {
+            let reserve = BUILT_IN_RESERVE_BYTES * usize::from(point.series.is_built_in());
+            match head.bytes() + unwritten < self.memory_max + reserve {
+                true => head.push(point, self.open, &self.naming),
+                false => self.dropped += 1,
+            }
+        }
+        self.is_open_used |= !points.is_empty();
+    }
+
+    pub(super) fn append_event(&mut self, event: &JournalEvent) {
+        // Any user can cause many job summaries, and a noisy kernel many warnings.
+        let part = match &event.kind {
+            kind if kind.starts_with(JOB_EVENTS) => "job events",
+            kind if kind.starts_with(KERNEL_WARNING) => "kernel events",
+            _ => "events",
+        };
+        let json = serde_json::to_vec(event).expect("API types serialise to JSON");
+        if let Some(record) = self.admit(event.time, json) {
+            self.events.entry(part).or_default().push(record);
+        }
+    }
+
+    pub(super) fn append_processes(&mut self, list: ProcessList) {
+        let time = Timestamp::from_millis(list.time.saturating_mul(1000));
+        let record = self.admit(time, list.json);
+        self.lists.extend(record);
+    }
+
+    /// Makes the open number final, and returns the pages of the events. With a `level`, it also
+    /// returns pages of the live parts and the processes, or of everything for [`Level::Saved`].
+    pub(super) fn cut(&mut self, level: Option<Level>, author: &Author, now: i64) -> Vec<Page> {
+        let is_save = level == Some(Level::Saved);
+        // The head's last number is kept for the save that replaces it.
+        if !is_save && (self.head_numbers().count() as Number) + 1 >= Head::NUMBERS_MAX {
+            return Vec::new();
+        }
+        let head = Arc::clone(&self.head);
+        let mut head = head.lock();
+        let parts = match level {
+            Some(Level::Saved) => head.parts.keys().cloned().collect(),
+            Some(_) => head.live_parts(self.unsent),
+            None => Vec::new(),
+        };
+        parts.iter().for_each(|part| head.flush(part, self.open));
+        // A throttle may have released a sample.
+        if std::mem::take(&mut self.is_open_used) || level.is_some() {
+            self.open += 1;
+        }
+
+        let mut writers = Vec::new();
+        for (part, records) in std::mem::take(&mut self.events) {
+            writers.push(self.write_records(part, Content::Events, Level::Saved, &records, now));
+        }
+        if let Some(level) = level {
+            let from = if is_save { self.unsaved } else { self.unsent };
+            let created = *self.head_created.get_or_insert(now);
+            for part in parts {
+                let info = self.describe(&part, Content::Samples, level, created);
+                writers.push(head.write(info, from));
+            }
+            let lists = self.take_lists(from, is_save);
+            writers.push(self.write_records(PROCESSES, Content::Processes, level, &lists, now));
+            self.unsent = self.open;
+            self.unsaved = if is_save { self.open } else { self.unsaved };
+        }
+        self.record_bytes = self.lists.iter().map(|list| list.json.len()).sum();
+
+        let pages = writers
+            .into_iter()
+            .filter_map(|w| w.finish_in_memory(author));
+        let pages = Vec::from_iter(pages);
+        for page in pages
+            .iter()
+            .filter(|page| page.info().level == Level::Saved)
+        {
+            self.part_ends.insert(page.info().part.clone(), self.open);
+        }
+        pages
+    }
+
+    /// Replaces the head if its period has ended or it is full, and returns whether it did. All its
+    /// samples must have been saved.
+    pub(super) fn renew_head(&mut self, now: i64, bytes_max: usize) -> bool {
+        let period = |time: i64| time.div_euclid(Level::Recent.span());
+        let is_due = self.head_created.map(period) != Some(period(now))
+            || self.is_head_full(bytes_max)
+            || self.head_numbers().count() as Number >= HEAD_NUMBERS;
+        if is_due {
+            self.head = Arc::new(Mutex::new(Head::new(self.open)));
+            self.head_created = Some(now);
+        }
+        is_due
+    }
+
+    pub(super) fn is_head_full(&self, bytes_max: usize) -> bool {
+        self.head.lock().bytes() > bytes_max.min(self.memory_max / 2)
+    }
+
+    pub(super) fn memory_bytes(&self) -> usize {
+        self.head.lock().bytes() + self.record_bytes
+    }
+
+    fn admit(&mut self, time: Timestamp, json: Vec<u8>) -> Option<Record> {
+        if self.record_bytes + json.len() > RECORD_BYTES_MAX {
+            self.dropped += 1;
+            return None;
+        }
+        self.record_bytes += json.len();
+        self.is_open_used = true;
+        let number = self.open;
+        Some(Record { number, time, json })
+    }
+
+    /// Returns the newest list from the number `from` on, and those that are well before it.
+    fn take_lists(&mut self, from: Number, is_save: bool) -> Vec<Record> {
+        let mut kept: Vec<Record> = Vec::new();
+        for list in self.lists.iter().rev().filter(|list| list.number >= from) {
+            let age = |next: &Record| next.time.as_millis().abs_diff(list.time.as_millis());
+            if kept
+                .last()
+                .is_none_or(|next| age(next) >= LIST_INTERVAL as u64)
+            {
+                kept.push(list.clone());
+            }
+        }
+        if is_save {
+            self.lists.clear();
+        }
+        kept.reverse();
+        kept
+    }
+
+    fn write_records(
+        &self,
+        part: &str,
+        content: Content,
+        level: Level,
+        records: &[Record],
+        now: i64,
+    ) -> PageWriter {
+        let mut writer = PageWriter::new(self.describe(part, content, level, now));
+        records.iter().for_each(|record| writer.add_record(record));
+        writer
+    }
+
+    fn describe(&self, part: &str, content: Content, level: Level, created: i64) -> PageInfo {
+        let saved = self.part_ends.get(part).copied();
+        let start = match level {
+            Level::Live => self.unsent,
+            _ => saved.unwrap_or(self.epoch().start),
+        };
+        PageInfo {
+            part: part.into(),
+            content,
+            level,
+            numbers: (start..self.open).into(),
+            first: 0,
+            last: 0,
+            created,
+            rows: 0,
+            bytes: 0,
+        }
+    }
+}

@@ -1,0 +1,454 @@
+//! Pages between stores: copies, damage and repair.
+
+use crate::{event, series};
+use peermon_api::ProcessesResponse;
+use peermon_log::Link;
+use peermon_model::{Kind, NodeId, Point, Principal, Series, Timestamp};
+use peermon_storage::{
+    Author, Delivery, Error, EventFilter, Keys, Limits, ProcessList, RangeQuery, SeriesFilter,
+    Shipment, Store,
+};
+use serde_json::json;
+use std::collections::BTreeMap;
+use std::fs;
+use std::hash::{BuildHasher, BuildHasherDefault, DefaultHasher, Hash};
+use std::ops::Range;
+use std::path::PathBuf;
+use std::sync::Arc;
+use std::time::Duration;
+use tempfile::TempDir;
+
+const HOUR: i64 = 3600;
+const DAY: i64 = 24 * HOUR;
+const START: i64 = 20_000 * DAY;
+
+/// The number of samples of each target and metric, and the sum of their values.
+type Totals = BTreeMap<String, (u64, f64)>;
+
+struct TestKeys(NodeId);
+
+impl Keys for TestKeys {
+    fn sign(&self, message: &[u8]) -> [u8; 64] {
+        [hash((self.0, message)).to_le_bytes(); 8]
+            .concat()
+            .try_into()
+            .expect("64 bytes")
+    }
+
+    fn verify(&self, id: NodeId, message: &[u8], signature: &[u8]) -> bool {
+        signature == TestKeys(id).sign(message)
+    }
+}
+
+fn hash(value: impl Hash) -> u64 {
+    BuildHasherDefault::<DefaultHasher>::new().hash_one(value)
+}
+
+fn id(number: u8) -> NodeId {
+    NodeId([number; 32])
+}
+
+/// The store of the node `nNUMBER`.
+struct Node {
+    store: Store,
+    number: u8,
+    limits: Limits,
+    now: i64,
+    directory: TempDir,
+}
+
+impl Node {
+    fn new(number: u8, limits: Limits) -> Node {
+        Node::open(TempDir::new().expect("a directory"), number, limits, START)
+    }
+
+    fn open(directory: TempDir, number: u8, limits: Limits, now: i64) -> Node {
+        let author = Author {
+            id: id(number),
+            name: format!("n{number}"),
+            keys: Arc::new(TestKeys(id(number))),
+        };
+        Node {
+            store: Store::open_as(directory.path(), limits, author, now).expect("open"),
+            number,
+            limits,
+            now,
+            directory,
+        }
+    }
+
+    /// Starts another node on a copy of the files.
+    fn backup(&self) -> TempDir {
+        crate::copy(self.directory.path()).expect("copy")
+    }
+
+    fn restored(&self, backup: TempDir) -> Node {
+        Node::open(backup, self.number, self.limits, self.now)
+    }
+
+    fn own(&self, metric: &str, producer: Principal) -> Arc<Series> {
+        let mut own = Series::clone(&series(metric, Kind::Gauge));
+        own.key.target = format!("n{}", self.number);
+        own.producer = Some(producer);
+        Arc::new(own)
+    }
+
+    /// Records incompressible samples at these seconds, and saves.
+    fn record(&mut self, all: &[Arc<Series>], seconds: Range<i64>, interval: usize) {
+        for series in all {
+            let points = seconds.clone().step_by(interval).map(|time| Point {
+                series: Arc::clone(series),
+                time: Timestamp::from_seconds(time as f64),
+                value: (hash((time, &series.key.metric)) >> 44) as f64,
+            });
+            self.store.append(&Vec::from_iter(points));
+        }
+        self.now = seconds.end;
+        self.store.save(self.now).expect("save");
+    }
+
+    /// Records a few host series, with an event and a process list for each `step`.
+    fn record_host(&mut self, seconds: i64, step: i64) {
+        let all = ["a", "b", "c"].map(|name| self.own(name, Principal::Host));
+        for start in (self.now..self.now + seconds).step_by(step as usize) {
+            self.store
+                .append_events(vec![event(start, "test", json!(null))]);
+            (self.store).append_processes(ProcessList::new(start, &ProcessesResponse::default()));
+            self.record(&all, start..start + step, (step / 10) as usize);
+        }
+    }
+
+    fn totals(&self, step: i64) -> Result<Totals, Error> {
+        let query = RangeQuery {
+            filter: SeriesFilter {
+                selectors: vec![peermon_model::Selector::all()],
+                targets: None,
+                replicas: true,
+            },
+            range: Timestamp(0)..Timestamp(i64::MAX),
+            step: Duration::from_secs(step as u64),
+            totals: true,
+        };
+        let mut totals = Totals::new();
+        for data in self.store.read(&query, usize::MAX)? {
+            let key = &data.series.key;
+            let total = totals
+                .entry(format!("{} {}", key.target, key.metric))
+                .or_default();
+            for bucket in data.buckets {
+                *total = (total.0 + bucket.count, total.1 + bucket.sum);
+            }
+        }
+        Ok(totals)
+    }
+
+    fn events(&self) -> Result<usize, Error> {
+        let filter = EventFilter {
+            range: Timestamp(0)..Timestamp(i64::MAX),
+            limit: usize::MAX,
+            ..EventFilter::default()
+        };
+        Ok(self.store.search_events(&filter)?.events.len())
+    }
+
+    fn files(&self) -> Vec<PathBuf> {
+        let entries = fs::read_dir(self.directory.path()).expect("list").flatten();
+        let mut files = Vec::from_iter(entries.map(|entry| entry.path()));
+        files.sort();
+        files
+    }
+
+    /// Sends `receiver` all that it lacks of a log, and returns the bytes of data.
+    fn send(&self, author: u8, receiver: &mut Node) -> Result<usize, Error> {
+        self.send_changed(author, receiver, true, |_| {})
+    }
+
+    fn send_changed(
+        &self,
+        author: u8,
+        receiver: &mut Node,
+        is_author_known: bool,
+        change: fn(&mut Shipment),
+    ) -> Result<usize, Error> {
+        let mut link = Link::new(false, 20_000);
+        let mut bytes = 0;
+        let delivery = Delivery {
+            sender: id(self.number),
+            is_author_known,
+            now: self.now,
+        };
+        loop {
+            let was_caught_up = link.is_caught_up();
+            let (plan, mut shipment) = self.store.ship(id(author), &link, true)?.expect("the log");
+            change(&mut shipment);
+            bytes += shipment
+                .pieces
+                .iter()
+                .map(|piece| piece.2.len())
+                .sum::<usize>();
+            link.handle_receipt(&plan, &receiver.store.receive(shipment, delivery)?);
+            if was_caught_up {
+                return Ok(bytes);
+            }
+        }
+    }
+}
+
+/// Returns a node with pages of every level, and the holder of its copy.
+fn node_and_holder() -> Result<(Node, Node), Error> {
+    let mut node = Node::new(1, Limits::default());
+    for (seconds, step) in [(9 * DAY, DAY), (7 * HOUR, HOUR), (900, 300), (40, 10)] {
+        node.record_host(seconds, step);
+    }
+    let mut holder = Node::new(2, Limits::default());
+    node.send(1, &mut holder)?;
+    Ok((node, holder))
+}
+
+#[test]
+fn copy_has_everything_and_restores_a_lost_store() -> Result<(), Error> {
+    let (node, holder) = node_and_holder()?;
+    let mut holder = holder.restored(holder.backup());
+    let mut empty = node.restored(TempDir::new()?);
+    holder.send(1, &mut empty)?;
+
+    for store in [&holder, &empty] {
+        for step in [1, 60, HOUR] {
+            assert_eq!(store.totals(step)?, node.totals(1)?);
+        }
+        assert_eq!(store.events()?, 23);
+        let list = store.store.processes_near("n1", node.now)?;
+        assert_eq!(list.map(|list| list.time), Some(node.now - 10));
+    }
+    assert_eq!(node.send(1, &mut holder)?, 0, "nothing is sent twice");
+    Ok(())
+}
+
+#[test]
+fn holder_returns_the_seconds_that_a_crash_has_lost() -> Result<(), Error> {
+    let (mut node, mut holder) = node_and_holder()?;
+    node.store.set_main_metrics(["vital".into()].into());
+    let points = ["vital", "other"].map(|name| Point {
+        series: node.own(name, Principal::Host),
+        time: Timestamp::from_seconds(node.now as f64),
+        value: 7.0,
+    });
+    node.store.append(&points);
+    node.store.tick(node.now, true)?;
+    node.send(1, &mut holder)?;
+
+    let mut restarted = node.restored(node.backup());
+    assert!(!restarted.totals(1)?.contains_key("n1 vital"));
+    holder.send(1, &mut restarted)?;
+    restarted.record_host(DAY, DAY);
+    let totals = restarted.totals(HOUR)?;
+    assert_eq!(
+        (totals.get("n1 vital"), totals.get("n1 other")),
+        (Some(&(1, 7.0)), None)
+    );
+    Ok(())
+}
+
+#[test]
+fn restored_backup_that_merges_the_same_pages_again_counts_them_once() -> Result<(), Error> {
+    let (mut node, mut holder) = node_and_holder()?;
+    let backup = node.backup();
+    node.record_host(7 * HOUR, HOUR);
+    node.send(1, &mut holder)?;
+    let before = node.totals(1)?["n1 a"].0;
+
+    let mut restored = node.restored(backup);
+    restored.record_host(7 * HOUR, HOUR);
+    holder.send(1, &mut restored)?;
+    restored.send(1, &mut holder)?;
+    for store in [&restored, &holder] {
+        assert_eq!(store.totals(1)?["n1 a"].0, before + 70);
+        assert!(store.totals(60)?["n1 a"].0 <= before + 70);
+        assert_eq!(store.events()?, 23 + 14);
+    }
+    Ok(())
+}
+
+#[test]
+fn flipped_byte_is_reported_gives_no_wrong_value_and_is_repaired() -> Result<(), Error> {
+    let (node, holder) = node_and_holder()?;
+    let expected = node.totals(1)?;
+    let node = node.restored(node.backup());
+    let mut missed = 0;
+    for round in 0..200_u64 {
+        let backup = node.backup();
+        let files = node.files();
+        let file = &files[hash(round) as usize % files.len()];
+        let file = backup.path().join(file.file_name().expect("a name"));
+        let mut bytes = fs::read(&file)?;
+        let offset = hash((round, 1)) as usize % bytes.len();
+        bytes[offset] ^= 1 << (round % 8);
+        fs::write(&file, bytes)?;
+        let what = format!("byte {offset} of {file:?}");
+
+        let mut damaged = node.restored(backup);
+        match damaged.totals(1) {
+            Ok(found) if found == expected => {}
+            Ok(_) => assert!(damaged.store.has_lost(&(0..=i64::MAX)), "{what}"),
+            Err(error) => assert!(matches!(error, Error::Damaged), "{what}: {error}"),
+        }
+        damaged.store.save(node.now)?;
+        let damage = damaged.store.damage();
+        // A shared file also has pages that have been replaced.
+        assert!(
+            damage.found <= 1 && damage.missing <= damage.found,
+            "{what}"
+        );
+        missed += damage.missing;
+
+        holder.send(1, &mut damaged)?;
+        assert_eq!(damaged.store.damage().missing, 0, "{what}");
+        assert_eq!(
+            (damaged.totals(1)?, damaged.events()?),
+            (expected.clone(), 23),
+            "{what}"
+        );
+    }
+    assert!(missed > 190, "{missed}");
+    Ok(())
+}
+
+#[test]
+fn page_that_its_author_has_not_signed_is_refused() -> Result<(), Error> {
+    let (_, holder) = node_and_holder()?;
+    let changes: [fn(&mut Shipment); 3] = [
+        |shipment| {
+            shipment
+                .pieces
+                .iter_mut()
+                .for_each(|piece| piece.0[70] ^= 1)
+        },
+        |shipment| shipment.pieces.iter_mut().for_each(|piece| piece.2[0] ^= 1),
+        |shipment| shipment.author = id(3),
+    ];
+    for change in changes {
+        let mut receiver = Node::new(3, Limits::default());
+        let sent = holder.send_changed(1, &mut receiver, true, change);
+        assert!(matches!(sent, Err(Error::Refused(_))), "{sent:?}");
+        assert_eq!((receiver.totals(1)?.len(), receiver.events()?), (0, 0));
+    }
+    Ok(())
+}
+
+#[test]
+fn copy_ends_with_the_revocation_of_its_author_or_of_who_vouched_for_it() -> Result<(), Error> {
+    let (_, holder) = node_and_holder()?;
+    for (is_known, revoked, remains) in [
+        (true, 1, false),
+        (true, 2, true),
+        (false, 2, false),
+        (false, 9, true),
+    ] {
+        let [mut next, mut last] = [3, 4].map(|number| Node::new(number, Limits::default()));
+        holder.send_changed(1, &mut next, is_known, |_| {})?;
+        next.send_changed(1, &mut last, is_known, |_| {})?;
+
+        let mut last = last.restored(last.backup());
+        last.store.withdraw(&[id(revoked)].into());
+        assert_eq!(last.events()? > 0, remains, "{is_known} {revoked}");
+        assert_eq!(last.files().is_empty(), !remains);
+    }
+    Ok(())
+}
+
+#[test]
+fn large_producer_and_large_peer_shorten_only_their_own_history() -> Result<(), Error> {
+    let limits = Limits {
+        size_max: 8 << 20,
+        ..Limits::default()
+    };
+    let [mut node, mut small] = [1, 2].map(|number| Node::new(number, limits));
+    let mut large = Node::new(3, Limits::default());
+    let flood = |node: &Node| {
+        let producer = Principal::Source("large".into());
+        Vec::from_iter((0..1200).map(|n| node.own(&format!("m{n}"), producer.clone())))
+    };
+    let floods = [flood(&node), flood(&large)];
+    let quiet = [node.own("quiet", Principal::Source("small".into()))];
+
+    for start in (START..START + 30 * HOUR).step_by(HOUR as usize) {
+        for (node, flood) in [&mut node, &mut large].into_iter().zip(&floods) {
+            node.record(flood, start..start + HOUR - 10, 120);
+        }
+        node.record(&quiet, start..start + HOUR - 10, 360);
+        node.now = start;
+        node.record_host(HOUR, HOUR);
+        small.record_host(HOUR, HOUR);
+        small.send(2, &mut node)?;
+        large.send(3, &mut node)?;
+        assert!(node.store.used_bytes() <= limits.size_max);
+    }
+
+    let filter = |selector: &str| SeriesFilter {
+        selectors: vec![selector.parse().expect("a selector")],
+        targets: None,
+        replicas: true,
+    };
+    for (selector, has_all_samples) in [
+        ("a{instance=n1}", true),
+        ("quiet", true),
+        ("a{instance=n2}", true),
+        ("m1100{instance=n1}", false),
+        ("m1100{instance=n3}", false),
+    ] {
+        let query = RangeQuery {
+            filter: filter(selector),
+            range: Timestamp(0)..Timestamp::from_seconds((START + HOUR) as f64),
+            step: Duration::ZERO,
+            totals: true,
+        };
+        let found = node.store.read(&query, usize::MAX)?;
+        let buckets = Vec::from_iter(found.iter().flat_map(|data| &data.buckets));
+        let are_samples = buckets.len() >= 10 && buckets.iter().all(|bucket| bucket.count == 1);
+        assert_eq!(are_samples, has_all_samples, "{selector}");
+    }
+    Ok(())
+}
+
+#[test]
+fn series_follow_a_rename_and_a_clone_keeps_only_its_own() -> Result<(), Error> {
+    let mut node = Node::new(1, Limits::default());
+    node.record_host(100, 100);
+    let mut clone = node.restored(node.backup());
+    clone.store.set_identity(id(1), "n5")?;
+    clone.number = 5;
+    clone.record_host(100, 100);
+    assert_eq!(
+        Vec::from_iter(clone.totals(1)?.into_keys()),
+        ["n5 a", "n5 b", "n5 c"]
+    );
+    assert_eq!(clone.totals(1)?["n5 a"].0, 20);
+
+    clone.store.set_identity(id(5), "n5")?;
+    let mut clone = clone.restored(clone.backup());
+    clone.store.set_author_state(id(1), Some("n1"), true)?;
+    let totals = clone.totals(1)?;
+    assert_eq!((totals["n1 a"].0, totals["n5 a"].0), (10, 10));
+    Ok(())
+}
+
+#[test]
+fn flood_leaves_no_files_that_only_small_parts_keep() -> Result<(), Error> {
+    let limits = Limits {
+        size_max: 5 << 20,
+        ..Limits::default()
+    };
+    let mut node = Node::new(1, limits);
+    let producer = Principal::Source("large".into());
+    let flood = Vec::from_iter((0..2000).map(|n| node.own(&format!("m{n}"), producer.clone())));
+    for _ in 0..3 {
+        node.record_host(10, 10);
+        node.record(&flood, node.now..node.now + 30, 1);
+        let sizes = node
+            .files()
+            .into_iter()
+            .map(|file| Ok(fs::metadata(file)?.len()));
+        assert!(sizes.sum::<Result<u64, Error>>()? <= node.store.used_bytes());
+    }
+    Ok(())
+}

@@ -1,0 +1,378 @@
+//! Decides what this node does with each log that it has, and reports the copies.
+
+use super::state::{Outgoing, Replication, State, Transfer};
+use super::{ring, sender};
+use crate::recording::holdings::Held;
+use crate::store::worker::{Arrivals, Worker};
+use peermon_api::{CopiesView, Error};
+use peermon_log::{Duty, Member, Ring};
+use peermon_model::{Incarnation, NodeId, Snapshot, Timestamp};
+use peermon_runtime::{Context, is_live};
+use peermon_storage::{LogSummary, Store};
+use std::collections::{BTreeMap, BTreeSet};
+use std::time::Duration;
+use tokio::time::{Instant, sleep, timeout};
+use tokio_util::task::AbortOnDropHandle;
+
+/// The least and the longest time between two reviews.
+const REVIEW_PAUSE: Duration = Duration::from_millis(500);
+const REVIEW_INTERVAL: Duration = Duration::from_secs(15);
+/// How long after its start a node expects holders to appear, and to finish returning its pages.
+const HOLDERS_WAIT: Duration = Duration::from_secs(25);
+const RESTORE_WAIT: Duration = Duration::from_mins(10);
+/// A copy that is no longer this node's duty stays for this long, in case it becomes so again.
+const RELEASE_DELAY: Duration = Duration::from_mins(10);
+/// A transfer that has failed for this long is a problem.
+const FAILURE_NOTICE: Duration = Duration::from_mins(5);
+/// A node that starts under another name may be a clone. It has its own ID within this time, and
+/// must not add to the log of the original until then.
+const CLONE_DELAY: Duration = Duration::from_secs(15);
+/// The time that a stopping node gives its last pages to reach the holders.
+const STOP_TIMEOUT: Duration = Duration::from_secs(1);
+const STOP_POLL: Duration = Duration::from_millis(10);
+
+/// Starts to send and to receive pages if replication `is_enabled`. Queries find the copies that the
+/// store already has in any case.
+pub(crate) fn start(cx: &Context, worker: &Worker, held: &Held, is_enabled: bool) {
+    let shared = Replication::new(cx, worker, is_enabled);
+    cx.supervise(
+        "history replication",
+        &(shared.clone(), held.clone()),
+        |(shared, held)| Duties::new(shared, held).run(),
+    );
+    cx.on_shutdown(async move {
+        timeout(STOP_TIMEOUT, send_last_pages(&shared)).await.ok();
+    });
+}
+
+async fn send_last_pages(shared: &Replication) {
+    let me = shared.cx.host.id();
+    shared.worker.save().await.ok();
+    let last = shared.worker.arrivals().borrow().get(&me).copied();
+    let is_waiting = |state: &State| {
+        let mut own = state
+            .outgoing
+            .iter()
+            .filter(|((author, _), _)| *author == me);
+        own.any(|(_, sent)| sent.is_caught_up && Some(sent.delivered) < last)
+    };
+    while is_waiting(&shared.state.borrow()) {
+        sleep(STOP_POLL).await;
+    }
+}
+
+struct Duties {
+    shared: Replication,
+    held: Held,
+    senders: BTreeMap<(Transfer, Incarnation), AbortOnDropHandle<()>>,
+    /// Since when each copy has not been this node's duty.
+    unneeded: BTreeMap<NodeId, Instant>,
+    /// From when the own log may be sent, once that is known.
+    sends_from: Option<Instant>,
+    started: Instant,
+}
+
+/// One log at the time of a review.
+struct Entry {
+    log: LogSummary,
+    is_running: bool,
+    duty: Duty,
+}
+
+impl Duties {
+    fn new(shared: Replication, held: Held) -> Duties {
+        Duties {
+            shared,
+            held,
+            senders: BTreeMap::new(),
+            unneeded: BTreeMap::new(),
+            sends_from: None,
+            started: Instant::now(),
+        }
+    }
+
+    async fn run(mut self) {
+        let mut table = self.shared.cx.host.table_changes();
+        let mut state = self.shared.state.subscribe();
+        let mut arrivals = self.shared.worker.arrivals();
+        loop {
+            let before = arrivals.borrow().clone();
+            let (exposed, mut wait) = match self.review().await {
+                Ok(exposed) => (exposed, REVIEW_INTERVAL),
+                Err(error) => {
+                    tracing::debug!(%error, "cannot review the copies of history");
+                    (BTreeSet::new(), 10 * REVIEW_PAUSE)
+                }
+            };
+            if let Some(from) = self.sends_from.filter(|from| *from > Instant::now()) {
+                wait = from - Instant::now();
+            }
+            sleep(REVIEW_PAUSE).await;
+
+            // The first page of a log is news, and so is each page of one that queries read here.
+            let is_news = |now: &Arrivals| {
+                !now.keys().eq(before.keys())
+                    || exposed.iter().any(|id| now.get(id) != before.get(id))
+            };
+            tokio::select! {
+                result = table.changed() => if result.is_err() { return },
+                _ = state.changed() => {}
+                _ = arrivals.wait_for(is_news) => {}
+                () = sleep(wait) => {}
+            }
+        }
+    }
+
+    /// Returns the logs that queries must read here.
+    async fn review(&mut self) -> Result<BTreeSet<NodeId>, Error> {
+        let table = self.shared.cx.host.table();
+        let ring = match self.shared.is_enabled {
+            true => ring::of(&table),
+            false => Ring::new([]),
+        };
+        let known = table.clone();
+        let (logs, is_renamed) = self
+            .shared
+            .worker
+            .run(move |store| update_authors(store, &known))
+            .await?;
+        let delay = if is_renamed {
+            CLONE_DELAY
+        } else {
+            Duration::ZERO
+        };
+        self.sends_from.get_or_insert(Instant::now() + delay);
+
+        let entries = Vec::from_iter(logs.into_iter().map(|log| Entry::new(log, &table, &ring)));
+        self.start_senders(&table, &entries).await;
+        self.release(&entries).await?;
+
+        let state = self.shared.state.borrow();
+        if self.is_restored(&table, &entries, &state) {
+            self.shared.worker.set_restored();
+        }
+        let exposed = entries
+            .iter()
+            .filter(|entry| entry.is_exposed(table.me, &state));
+        let exposed = BTreeSet::from_iter(exposed.map(|entry| entry.log.author));
+        let kept = entries
+            .iter()
+            .filter(|entry| entry.is_kept(table.me, &state));
+        let kept = kept.map(|entry| entry.log.author).collect();
+        let views = entries.iter().map(|entry| entry.view(&table, &state));
+        self.shared.cx.set_copies(views.collect());
+        self.shared
+            .cx
+            .set_problem("history.copies", problem(&table, &entries, &state));
+        drop(state);
+
+        self.shared.state.send_if_modified(|state| {
+            state.kept = kept;
+            false
+        });
+        self.held.expose(exposed.clone());
+        Ok(exposed)
+    }
+
+    /// Returns whether no holder can still have pages that this node lost before its start.
+    fn is_restored(&self, table: &Snapshot, entries: &[Entry], state: &State) -> bool {
+        let own = entries.iter().filter(|entry| entry.log.author == table.me);
+        let mut holders = own.flat_map(|entry| &entry.duty.holders);
+        let has_reported = |holder: &NodeId| state.incoming.contains_key(&(table.me, *holder));
+        let is_awaiting = self.shared.is_enabled && table.nodes.iter().any(|node| node.awaited);
+        let knows_holders = !is_awaiting && holders.all(has_reported);
+        let mut incoming = state.incoming.iter();
+        let is_receiving = incoming.any(|((log, _), from)| *log == table.me && !from.is_complete);
+
+        let uptime = self.started.elapsed();
+        uptime >= RESTORE_WAIT || (!is_receiving && (knows_holders || uptime >= HOLDERS_WAIT))
+    }
+
+    /// Keeps one sender running for each log and target. A target that restarts gets a new one.
+    async fn start_senders(&mut self, table: &Snapshot, entries: &[Entry]) {
+        let may_send_own = self.sends_from.is_some_and(|from| Instant::now() >= from);
+        let mut wanted = BTreeSet::new();
+        for entry in entries
+            .iter()
+            .filter(|entry| may_send_own || entry.log.author != table.me)
+        {
+            let targets = entry.duty.targets.iter().filter_map(|id| table.node(id));
+            wanted.extend(
+                targets.map(|node| ((entry.log.author, node.record.id), node.record.incarnation)),
+            );
+        }
+
+        let ended = Vec::from_iter(self.senders.extract_if(.., |key, _| !wanted.contains(key)));
+        self.shared.state.send_if_modified(|state| {
+            for ((transfer, _), _) in &ended {
+                state.outgoing.remove(transfer);
+            }
+            let exists = |author| entries.iter().any(|entry| entry.log.author == author);
+            (state.incoming).retain(|(author, sender), _| {
+                exists(*author) && table.node(sender).is_some_and(is_live)
+            });
+            false
+        });
+        drop(ended);
+
+        let own = |(transfer, _): &&(Transfer, Incarnation)| transfer.0 == table.me;
+        self.shared
+            .worker
+            .set_has_holders(wanted.iter().any(|key| own(&key)));
+        wanted.retain(|key| !self.senders.contains_key(key));
+        if wanted.iter().any(|key| own(&key)) {
+            // A new holder then has everything at once.
+            self.shared.worker.save().await.ok();
+        }
+        for key @ (transfer, _) in wanted {
+            let (author, receiver) = (transfer.0.short(), transfer.1.short());
+            tracing::debug!(%author, %receiver, "sending a log");
+            let run = move |shared| sender::run(shared, transfer);
+            let task = self
+                .shared
+                .cx
+                .supervise("history sender", &self.shared, run);
+            self.senders.insert(key, AbortOnDropHandle::new(task));
+        }
+    }
+
+    /// Deletes the copies that others have taken over.
+    async fn release(&mut self, entries: &[Entry]) -> Result<(), Error> {
+        let mut previous = std::mem::take(&mut self.unneeded);
+        for entry in entries.iter().filter(|entry| !entry.duty.keeps) {
+            let author = entry.log.author;
+            let since = previous.remove(&author).unwrap_or_else(Instant::now);
+            self.unneeded.insert(author, since);
+
+            let last = self.shared.worker.arrivals().borrow().get(&author).copied();
+            let has_taken_over =
+                |sent: Outgoing| sent.is_caught_up && sent.keeps && Some(sent.delivered) == last;
+            let is_safe = entry
+                .transfers(&self.shared.state.borrow())
+                .all(|(_, sent)| has_taken_over(sent));
+            if is_safe && since.elapsed() >= RELEASE_DELAY {
+                tracing::info!(
+                    node = entry.log.name,
+                    "deleting a copy of history that other nodes now keep"
+                );
+                self.shared
+                    .worker
+                    .run(move |store| {
+                        store.delete_copy(author);
+                        Ok(())
+                    })
+                    .await?;
+            }
+        }
+        Ok(())
+    }
+}
+
+/// Tells the store which authors are running. Returns its logs, and whether the node was renamed
+/// while it was stopped.
+fn update_authors(
+    store: &mut Store,
+    table: &Snapshot,
+) -> Result<(Vec<LogSummary>, bool), peermon_storage::Error> {
+    for author in Vec::from_iter(store.arrivals().map(|(author, _)| author)) {
+        let node = table.node(&author);
+        let name = node.map(|node| node.record.name.as_str());
+        // The pages of a node that may have failed are written at once.
+        let is_alive = node.is_some_and(|node| node.state == peermon_model::MemberState::Alive);
+        if let Err(error) = store.set_author_state(author, name, is_alive) {
+            tracing::warn!(%error, "cannot write the last pages of another node");
+        }
+    }
+    let name = table.node(&table.me).map(|me| me.record.name.as_str());
+    let is_renamed = (store.previous_name().zip(name)).is_some_and(|(old, new)| old != new);
+    Ok((store.summaries(), is_renamed))
+}
+
+impl Entry {
+    fn new(log: LogSummary, table: &Snapshot, ring: &Ring) -> Entry {
+        let node = table.node(&log.author);
+        let unlisted = || Member {
+            id: log.author,
+            name: log.name.clone(),
+            zone: String::new(),
+        };
+        Entry {
+            is_running: node.is_some_and(is_live) || log.author == table.me,
+            duty: ring.duty(table.me, &node.map_or_else(unlisted, ring::member)),
+            log,
+        }
+    }
+
+    fn transfers(&self, state: &State) -> impl Iterator<Item = (NodeId, Outgoing)> {
+        let sent = |target| state.outgoing.get(&(self.log.author, target)).cloned();
+        (self.duty.targets.iter()).map(move |target| (*target, sent(*target).unwrap_or_default()))
+    }
+
+    /// Returns whether this is a copy with pages that the author cannot serve.
+    fn is_exposed(&self, me: NodeId, state: &State) -> bool {
+        let author = self.log.author;
+        let sent = state.outgoing.get(&(author, author));
+        let lacks = |sent: &Outgoing| sent.is_behind || sent.failure.is_some();
+        author != me && (self.duty.targets != [author] || sent.is_some_and(lacks))
+    }
+
+    fn is_kept(&self, me: NodeId, state: &State) -> bool {
+        match self.log.author == me {
+            true => self.transfers(state).all(|(_, sent)| sent.is_caught_up),
+            false => self.duty.holders.contains(&me),
+        }
+    }
+
+    fn view(&self, table: &Snapshot, state: &State) -> CopiesView {
+        let author = self.log.author;
+        let mut holders = BTreeMap::new();
+        if author != table.me {
+            let mut incoming = state.incoming.iter().filter(|((log, _), _)| *log == author);
+            holders.insert(table.me, incoming.all(|(_, incoming)| incoming.is_complete));
+        }
+        let others = self
+            .transfers(state)
+            .filter(|(target, _)| *target != author);
+        holders.extend(others.map(|(target, sent)| (target, sent.is_caught_up)));
+
+        let names = |is_complete: bool| {
+            let ids = holders
+                .iter()
+                .filter(|(_, has_all)| **has_all == is_complete);
+            let mut names = Vec::from_iter(ids.map(|(id, _)| name(table, *id)));
+            names.sort();
+            names
+        };
+        CopiesView {
+            id: author.to_string(),
+            name: self.log.name.clone(),
+            is_running: self.is_running,
+            since: self.log.since.map(Timestamp::from_millis),
+            bytes: self.log.bytes,
+            holders: names(true),
+            incomplete: names(false),
+        }
+    }
+}
+
+/// Describes the first transfer that has been failing for a while.
+fn problem(table: &Snapshot, entries: &[Entry], state: &State) -> Option<String> {
+    entries.iter().find_map(|entry| {
+        let (target, error) = entry.transfers(state).find_map(|(target, sent)| {
+            let (_, error) = sent
+                .failure
+                .filter(|(since, _)| since.elapsed() >= FAILURE_NOTICE)?;
+            Some((name(table, target), error))
+        })?;
+        let log = &entry.log.name;
+        Some(format!(
+            "the history of {log} cannot be copied to {target}: {error}"
+        ))
+    })
+}
+
+fn name(table: &Snapshot, id: NodeId) -> String {
+    table
+        .node(&id)
+        .map_or_else(|| id.short(), |node| node.record.name.to_string())
+}

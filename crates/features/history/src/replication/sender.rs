@@ -1,0 +1,158 @@
+//! Runs one [`Link`]: it sends one node the pages of one log that it lacks.
+
+use super::state::{Outgoing, Replication, SendPages, State, Transfer};
+use crate::store::worker::Arrivals;
+use peermon_api::Error;
+use peermon_log::Link;
+use peermon_model::Backoff;
+use std::time::Duration;
+use tokio::time::{Instant, sleep};
+
+/// The data of one request, and the pause before the next. They keep a backlog from competing with
+/// jobs, and let new pages pass between its pieces.
+const REQUEST_BYTES: u64 = 256 << 10;
+const BACKLOG_PAUSE: Duration = Duration::from_millis(20);
+/// A large backlog waits for this long, in which a holder that is only restarting has returned.
+const BACKLOG_DELAY: Duration = Duration::from_mins(2);
+/// The time between requests without news, which find out whether the receiver has lost pages.
+const POLL_INTERVAL: Duration = Duration::from_secs(30);
+const RETRY: Backoff = Backoff::new(Duration::from_millis(500), Duration::from_secs(15));
+
+struct Sender {
+    shared: Replication,
+    transfer: Transfer,
+    link: Link,
+    status: Outgoing,
+    started: Instant,
+}
+
+/// Sends until the future is dropped.
+pub(super) async fn run(shared: Replication, transfer: Transfer) {
+    let is_author = transfer.0 == shared.cx.host.id();
+    let mut sender = Sender {
+        shared,
+        transfer,
+        link: Link::new(is_author, REQUEST_BYTES),
+        status: Outgoing::default(),
+        started: Instant::now(),
+    };
+    let mut backoff = RETRY;
+    loop {
+        let generation = sender.receiver_generation(&sender.shared.state.borrow());
+        let was_caught_up = sender.link.is_caught_up();
+        match sender.send().await {
+            Ok(keeps) => {
+                backoff = RETRY;
+                sender.handle_success(keeps);
+                // One more request tells the receiver that it has everything.
+                if was_caught_up || !sender.link.is_caught_up() {
+                    sender.wait_for_work(generation).await;
+                }
+            }
+            Err(error) => {
+                sender.handle_failure(&error);
+                sleep(backoff.next_delay()).await;
+            }
+        }
+    }
+}
+
+impl Sender {
+    /// Makes one request, and returns whether the receiver keeps the log.
+    async fn send(&mut self) -> Result<bool, Error> {
+        let (author, receiver) = self.transfer;
+        let (link, allows_backlog) = (self.link.clone(), self.allows_backlog());
+        let next = (self.shared.worker).run(move |store| store.ship(author, &link, allows_backlog));
+        let deleted = || Error::NotFound("the log has been deleted".into());
+        let (plan, shipment) = next.await?.ok_or_else(deleted)?;
+
+        let bytes: usize = shipment.pieces.iter().map(|(_, _, data)| data.len()).sum();
+        let answer = self
+            .shared
+            .cx
+            .peer_call(receiver, &SendPages(shipment))
+            .await?;
+        self.shared
+            .cx
+            .count("history.replica.sent_bytes", bytes as u64);
+        self.link.handle_receipt(&plan, &answer.receipt);
+        Ok(answer.keeps)
+    }
+
+    fn allows_backlog(&self) -> bool {
+        let (author, receiver) = self.transfer;
+        author == receiver || self.started.elapsed() >= BACKLOG_DELAY
+    }
+
+    fn handle_success(&mut self, keeps: bool) {
+        let is_caught_up = self.link.is_caught_up();
+        if is_caught_up && !self.status.is_caught_up {
+            let (author, receiver) = (self.transfer.0.short(), self.transfer.1.short());
+            tracing::debug!(%author, %receiver, "a node has all pages of a log");
+        }
+        self.publish(Outgoing {
+            is_caught_up,
+            is_behind: !is_caught_up && self.link.has_wanted(),
+            keeps,
+            failure: None,
+            delivered: match self.link.has_wanted() {
+                true => self.status.delivered,
+                false => self.link.offered(),
+            },
+        });
+    }
+
+    fn handle_failure(&mut self, error: &Error) {
+        let (author, receiver) = (self.transfer.0.short(), self.transfer.1.short());
+        tracing::debug!(%author, %receiver, %error, "cannot send pages");
+        self.shared.cx.count("history.replica.interruptions", 1);
+        self.link.handle_failure();
+        let since = self
+            .status
+            .failure
+            .as_ref()
+            .map_or_else(Instant::now, |(since, _)| *since);
+        self.publish(Outgoing {
+            failure: Some((since, error.to_string())),
+            ..Outgoing::default()
+        });
+    }
+
+    fn publish(&mut self, status: Outgoing) {
+        self.status.delivered = status.delivered;
+        let has_changed = self.status != status;
+        self.status = status;
+        self.shared.state.send_if_modified(|state| {
+            let old = state.outgoing.insert(self.transfer, self.status.clone());
+            has_changed || old.is_none()
+        });
+    }
+
+    /// Waits for something to send, or for the receiver's `generation` to change.
+    async fn wait_for_work(&self, generation: Option<u64>) {
+        if self.link.has_work(self.allows_backlog()) {
+            return sleep(BACKLOG_PAUSE).await;
+        }
+        // What a holder gets while the author runs comes from the author.
+        let (author, receiver) = self.transfer;
+        let follows = author != receiver || !self.link.is_caught_up();
+        let has_new_page = |arrivals: &Arrivals| {
+            follows
+                && arrivals
+                    .get(&author)
+                    .is_some_and(|id| *id > self.link.offered())
+        };
+        let mut arrivals = self.shared.worker.arrivals();
+        let mut state = self.shared.state.subscribe();
+        tokio::select! {
+            _ = arrivals.wait_for(has_new_page) => {}
+            _ = state.wait_for(|state| self.receiver_generation(state) != generation) => {}
+            () = sleep(POLL_INTERVAL) => {}
+        }
+    }
+
+    /// Returns the generation in the receiver's own requests about this log.
+    fn receiver_generation(&self, state: &State) -> Option<u64> {
+        Some(state.incoming.get(&self.transfer)?.generation)
+    }
+}

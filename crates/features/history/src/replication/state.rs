@@ -1,0 +1,126 @@
+//! What this node knows about the transfers of each log, and the receiving end of them.
+
+use crate::seconds;
+use crate::store::worker::{READ_TIMEOUT, Worker};
+use peermon_api::{Call, Error, Route};
+use peermon_log::{PageId, Receipt};
+use peermon_model::{NodeId, Principal};
+use peermon_runtime::{Context, Slots, now};
+use peermon_storage::{Delivery, Shipment};
+use serde::{Deserialize, Serialize};
+use std::collections::{BTreeMap, BTreeSet};
+use tokio::sync::watch;
+use tokio::time::Instant;
+
+/// Requests that wait for the store, and those of one peer.
+const REQUESTS_MAX: usize = 16;
+const REQUESTS_PER_PEER_MAX: usize = 2;
+
+/// Offers and sends pages of one log.
+#[derive(Serialize, Deserialize)]
+pub(super) struct SendPages(pub(super) Shipment);
+
+#[derive(Serialize, Deserialize)]
+pub(super) struct Answer {
+    pub(super) receipt: Receipt,
+    /// Whether the sender can rely on the receiver to keep the log, and to have it copied.
+    pub(super) keeps: bool,
+}
+
+impl Call for SendPages {
+    type Response = Answer;
+    const ROUTE: Route = Route::peer_binary("history/pages").timeout(READ_TIMEOUT);
+}
+
+/// The author of a log, and the node at the other end of a transfer.
+pub(super) type Transfer = (NodeId, NodeId);
+
+/// It is sent only when a field changes, which the steady flow of pages does not cause.
+#[derive(Default)]
+pub(super) struct State {
+    pub(super) outgoing: BTreeMap<Transfer, Outgoing>,
+    pub(super) incoming: BTreeMap<Transfer, Incoming>,
+    /// The logs for which this node answers that it [keeps](Answer::keeps) them.
+    pub(super) kept: BTreeSet<NodeId>,
+}
+
+#[derive(Clone, Default, PartialEq, Eq)]
+pub(super) struct Outgoing {
+    pub(super) is_caught_up: bool,
+    /// Whether the receiver has asked for old pages that it does not have yet.
+    pub(super) is_behind: bool,
+    pub(super) keeps: bool,
+    /// Since when requests have failed, and the last error.
+    pub(super) failure: Option<(Instant, String)>,
+    /// The last page that the receiver has or does not want. Changing it notifies nobody.
+    pub(super) delivered: PageId,
+}
+
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(super) struct Incoming {
+    /// The sender's own generation. If it changes, the sender may lack pages itself.
+    pub(super) generation: u64,
+    pub(super) is_complete: bool,
+}
+
+/// What the tasks of replication share.
+#[derive(Clone)]
+pub(super) struct Replication {
+    pub(super) cx: Context,
+    pub(super) worker: Worker,
+    pub(super) state: watch::Sender<State>,
+    pub(super) is_enabled: bool,
+    requests: Slots,
+}
+
+impl Replication {
+    pub(super) fn new(cx: &Context, worker: &Worker, is_enabled: bool) -> Replication {
+        let replication = Replication {
+            cx: cx.clone(),
+            worker: worker.clone(),
+            state: watch::Sender::default(),
+            is_enabled,
+            requests: Slots::new(REQUESTS_MAX, REQUESTS_PER_PEER_MAX),
+        };
+        if is_enabled {
+            cx.router.peer_call(&replication, Replication::receive);
+        }
+        replication
+    }
+
+    async fn receive(
+        self,
+        sender: NodeId,
+        SendPages(shipment): SendPages,
+    ) -> Result<Answer, Error> {
+        let _slot = self.requests.acquire(&Principal::Peer(sender)).await;
+        let author = shipment.author;
+        let is_revoked = |id| self.cx.host.revoked().borrow().contains(id);
+        if shipment.sponsors.iter().chain([&author]).any(is_revoked) {
+            return Err(Error::Forbidden("the log is from a revoked node".into()));
+        }
+
+        let delivery = Delivery {
+            sender,
+            is_author_known: self.cx.host.table().node(&author).is_some(),
+            now: seconds(now()),
+        };
+        let (generation, caught_up_with) = (shipment.generation, shipment.caught_up_with);
+        let receipt = self
+            .worker
+            .run(move |store| store.receive(shipment, delivery));
+        let receipt = receipt.await?;
+
+        let incoming = Incoming {
+            generation,
+            is_complete: caught_up_with == Some(receipt.generation),
+        };
+        // A sender can name any author, so only the logs that exist here are remembered.
+        if self.worker.arrivals().borrow().contains_key(&author) {
+            let insert = |state: &mut State| state.incoming.insert((author, sender), incoming);
+            (self.state).send_if_modified(|state| insert(state) != Some(incoming));
+        }
+        let keeps = self.state.borrow().kept.contains(&author);
+        Ok(Answer { receipt, keeps })
+    }
+}

@@ -1,0 +1,44 @@
+// How far back a node's history reaches, and which nodes have a copy of it.
+
+import { useQuery } from "../../api/endpoints";
+import type { CopiesView } from "../../api/schema";
+import type { Node } from "../../cluster/store";
+import { Status } from "../../components";
+import * as u from "../../units";
+
+const POLL_INTERVAL_MS = 10_000;
+
+export function HistoryCopies({ node }: { node: Node }) {
+  const { data, error } = useQuery("history/copies", { node: node.view.id }, POLL_INTERVAL_MS);
+  return (
+    <section class="panel" aria-label="History">
+      <h2>History</h2>
+      {!data && <Status loading error={error} />}
+      {data?.length === 0 && <p class="dim">No running node has history of this node.</p>}
+      {data?.map((log) => (
+        <Copies key={log.id} log={log} isFormer={log.id !== node.view.id} />
+      ))}
+    </section>
+  );
+}
+
+function Copies({ log, isFormer }: { log: CopiesView; isFormer: boolean }) {
+  const wanted = log.holders.length + log.incomplete.length;
+  return (
+    <p>
+      {isFormer && <b>Former installation {log.id.slice(0, 8)}: </b>}
+      {log.since == null ? "Nothing saved yet" : `Since ${u.localTime(log.since)}`},{" "}
+      {u.bytes(log.bytes)}
+      <br />
+      {wanted === 0 ? (
+        <span class="warn">No other node has a copy</span>
+      ) : (
+        <span class={log.incomplete.length > 0 ? "warn" : "dim"}>
+          {log.holders.length} of {wanted} copies
+          {log.holders.length > 0 && `, on ${log.holders.join(", ")}`}
+          {log.incomplete.length > 0 && `; copying to ${log.incomplete.join(", ")}`}
+        </span>
+      )}
+    </p>
+  );
+}
