@@ -7,6 +7,7 @@ mod file;
 mod header;
 mod key;
 mod section;
+mod summary;
 mod writer;
 
 pub(crate) use file::{Appender, Files, NewFile, Unreadable};
@@ -19,10 +20,12 @@ pub(crate) use writer::PageWriter;
 use crate::error::{Error, Result};
 use file::Extent;
 use parking_lot::Mutex;
-use peermon_log::PageInfo;
+use peermon_log::{Level, PageInfo};
+use peermon_model::Selector;
 use std::ops::Range;
-use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::{Arc, OnceLock};
+use summary::Summary;
 
 /// The bytes that are read at a time to check a whole page.
 const CHECK_BYTES: u64 = 256 << 10;
@@ -37,6 +40,7 @@ struct Shared {
     directory: Block,
     place: Mutex<Place>,
     is_damaged: AtomicBool,
+    summary: OnceLock<Summary>,
 }
 
 #[derive(Clone, Debug)]
@@ -74,6 +78,7 @@ impl Page {
             directory: header.directory,
             place: Mutex::new(place),
             is_damaged: AtomicBool::new(false),
+            summary: OnceLock::new(),
         }))
     }
 
@@ -143,6 +148,22 @@ impl Page {
             true => Ok(()),
             false => Err(self.mark_damaged()),
         }
+    }
+
+    /// Returns false only if this page of samples has no series that matches one of `selectors`.
+    pub(crate) fn may_match(&self, selectors: &[Selector]) -> Result<bool> {
+        let info = self.info();
+        if info.level > Level::Saved || info.bytes > summary::PAGE_BYTES_MAX {
+            return Ok(true);
+        }
+        let summary = match self.0.summary.get() {
+            Some(summary) => summary,
+            None => {
+                let summary = Summary::of(self)?;
+                self.0.summary.get_or_init(|| summary)
+            }
+        };
+        Ok(selectors.iter().any(|one| summary.may_match(one)))
     }
 
     /// Lists the sections for which `is_wanted` is true.

@@ -115,6 +115,11 @@ impl Scan {
             memory: Arc::default(),
         };
         for Choice { page, repeated } in snapshot.pages {
+            if let Some(selectors) = selectors
+                && !page.may_match(selectors)?
+            {
+                continue;
+            }
             let is_earlier = page.info().last < start;
             let sections = page.sections(|entry| {
                 scan.names.may_be_within(entry.first, entry.last)
