@@ -245,6 +245,11 @@ bench-sources: bench-build ## Measure the loss and cost of pushed datagrams and 
 	@"$(TARGET)/release/peermon-bench" sources --peermon "$(TARGET)/release/peermon"
 	@"$(TARGET)/release/peermon-bench" snmp --peermon "$(TARGET)/release/peermon"
 
+.PHONY: bench-targets
+bench-targets: $(if $(PEERMON),,build) ## Compare 2,000 targets on five nodes with Prometheus, and kill a poller (9 min); OPTIONS="--help"
+	@dev/xtask/deps.sh test
+	@dev/bench/targets.py "$(or $(PEERMON),$(TARGET)/release/peermon)" $(OPTIONS)
+
 .PHONY: bench-settings
 bench-settings: bench-build ## Measure the time for a setting to reach 100 local daemons (60 s)
 	@"$(TARGET)/release/peermon-bench" settings --peermon "$(TARGET)/release/peermon"

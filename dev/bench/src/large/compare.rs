@@ -90,7 +90,7 @@ pub(super) fn host(options: &Options) -> Result<()> {
         costs[0],
         &[("node_exporter and Prometheus", together)],
     );
-    retention::estimate(&recording)?.print();
+    retention::estimate(&recording, &retention::ALONE)?.print();
     Ok(())
 }
 

@@ -25,15 +25,37 @@ const BATCH: i64 = 1200;
 /// Seconds between the samples of a series that was recorded only once.
 const INTERVAL_MAX: f64 = 60.0;
 
+/// The number of series from which a host counts as large.
+const LARGE_SERIES: usize = 10_000;
+
+/// The space that a history has, and the days that each tier should keep in it.
+pub(super) struct Goal {
+    title: &'static str,
+    /// Its part of the default size.
+    share: f64,
+    days: [f64; 3],
+}
+
+pub(super) const ALONE: Goal = Goal {
+    title: "Estimated retention in 1 GiB, if every tier keeps to its share",
+    share: 1.0,
+    days: [2.0, 23.0, 364.0],
+};
+/// A holder has two copies, which together get at least half of its space.
+pub(super) const AS_COPY: Goal = Goal {
+    title: "Estimated retention of this host's copy on a peer, in a quarter of 1 GiB",
+    share: 0.25,
+    days: [2.0, 15.0, 15.0],
+};
+
 struct Tier {
     name: &'static str,
     /// The seconds that one block covers.
     span: i64,
     /// Its part of a full store. See docs/internals/storage.md.
     share: f64,
-    /// Only one series in this many is written, so that the span takes seconds.
+    /// Of a large host, only one series in this many is written, so that the span takes seconds.
     sampling: usize,
-    target_days: f64,
 }
 
 const TIERS: [Tier; 3] = [
@@ -42,21 +64,18 @@ const TIERS: [Tier; 3] = [
         span: HOUR,
         share: 4.0 / 9.0,
         sampling: 1,
-        target_days: 2.0,
     },
     Tier {
         name: "1-minute rollups",
         span: 6 * HOUR,
         share: 3.0 / 9.0,
         sampling: 7,
-        target_days: 23.0,
     },
     Tier {
         name: "1-hour rollups",
         span: 8 * DAY,
         share: 2.0 / 9.0,
         sampling: 101,
-        target_days: 364.0,
     },
 ];
 
@@ -74,13 +93,10 @@ pub(super) fn load(directory: &Path, range: Range<Timestamp>) -> Result<Vec<Seri
     Ok(Store::open(directory, Limits::default())?.read(&query, usize::MAX)?)
 }
 
-pub(super) fn estimate(recording: &[SeriesData]) -> Result<Table> {
-    let mut table = Table::new(
-        "Estimated retention in 1 GiB, if every tier keeps to its share",
-        &["", "per day", "days", "target", "ratio", ""],
-    );
+pub(super) fn estimate(recording: &[SeriesData], goal: &Goal) -> Result<Table> {
+    let mut table = Table::new(goal.title, &["", "per day", "days", "target", "ratio", ""]);
     // The store keeps a sixteenth free.
-    let usable = Limits::default().size_max as f64 * 15.0 / 16.0;
+    let usable = Limits::default().size_max as f64 * goal.share * 15.0 / 16.0;
     for (index, tier) in TIERS.iter().enumerate() {
         let bytes = bytes_per_day(recording, index)?;
         let days = usable * tier.share / bytes;
@@ -88,9 +104,9 @@ pub(super) fn estimate(recording: &[SeriesData]) -> Result<Table> {
             tier.name.into(),
             peermon_model::units::bytes(bytes),
             format!("{days:.1}"),
-            format!("{:.0}", tier.target_days),
-            format!("{:.2}", days / tier.target_days),
-            verdict(days >= tier.target_days),
+            format!("{:.0}", goal.days[index]),
+            format!("{:.2}", days / goal.days[index]),
+            verdict(days >= goal.days[index]),
         ]);
     }
     Ok(table)
@@ -104,7 +120,8 @@ fn bytes_per_day(recording: &[SeriesData], index: usize) -> Result<f64> {
     let directory = TestDir::new()?;
     let mut store = Store::open(directory.path(), limits)?;
 
-    let sampled = recording.iter().step_by(tier.sampling);
+    let sampling = (tier.sampling * recording.len() / LARGE_SERIES).clamp(1, tier.sampling);
+    let sampled = recording.iter().step_by(sampling);
     let mut models: Vec<_> = sampled.filter_map(Model::new).collect();
     let mut rng = Rng::new(1);
     store.save(START)?;
@@ -122,7 +139,7 @@ fn bytes_per_day(recording: &[SeriesData], index: usize) -> Result<f64> {
     // The first span also creates the series.
     let before = write(START..START + tier.span)?;
     let after = write(START + tier.span..START + 2 * tier.span)?;
-    Ok((after - before) * tier.sampling as f64 * DAY as f64 / tier.span as f64)
+    Ok((after - before) * sampling as f64 * DAY as f64 / tier.span as f64)
 }
 
 /// Continues one series.

@@ -1,7 +1,8 @@
-//! Measures the bytes that a member of a three-node cluster and Netdata write on this host.
+//! Measures the bytes that a member of a three-node cluster and Netdata write on this host, and
+//! estimates how much of its history a peer keeps.
 
 use super::rig::{Node, Setup};
-use super::{Options, verdict};
+use super::{Options, retention, verdict};
 use crate::footprint::Netdata;
 use anyhow::Result;
 use peermon_bench::process::{descendants, written_bytes};
@@ -20,7 +21,7 @@ const COMPLETE_SECONDS: usize = 7200;
 pub(super) fn measure(options: &Options) -> Result<Table> {
     let directory = TestDir::new()?;
     let netdata = Netdata::start(directory.path())?;
-    let node = Node::start(options, &Setup::default())?;
+    let mut node = Node::start(options, &Setup::default())?;
     let joining = Setup {
         seed: Some(&node),
         ..Setup::default()
@@ -43,6 +44,12 @@ pub(super) fn measure(options: &Options) -> Result<Table> {
     let before = totals()?;
     sleep(Duration::from_secs(options.write_seconds as u64));
     let after = totals()?;
+    let end = peermon_runtime::now();
+    node.daemon.stop()?;
+    let start = end - Duration::from_secs(options.write_seconds as u64);
+    let recording = retention::load(&node.daemon.state_dir().join("history"), start..end)?;
+    retention::estimate(&recording, &retention::AS_COPY)?.print();
+
     let per_day =
         |index: usize| (after[index] - before[index]) * DAY / options.write_seconds as f64;
 
