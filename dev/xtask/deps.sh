@@ -64,6 +64,7 @@ if [ "$level" = test ] || [ "$level" = long ] || [ "$level" = comparisons ]; the
     need prometheus prometheus
     need promtool prometheus
     need prometheus-alertmanager prometheus-alertmanager
+    need prometheus-blackbox-exporter prometheus-blackbox-exporter
     need faketime faketime # gives a daemon a wrong clock
     /usr/bin/python3 -c "import aiosmtpd" >/dev/null 2>&1 || missing+=(python3-aiosmtpd)
     need prometheus-node-exporter prometheus-node-exporter

@@ -18,7 +18,15 @@ try {
     .waitFor();
   const link = panel("Targets").getByRole("link", { name: "example-switch" });
   await link.waitFor();
+  await panel("Dropped targets")
+    .getByRole("row", { name: /example-workers .*role is "spare"/ })
+    .waitFor();
   await shoot("targets");
+  await panel("Targets").getByRole("link", { name: "example-render" }).click();
+  await page.getByText("Labels", { exact: true }).click();
+  await page.getByRole("row", { name: /^instance .* example-render/ }).waitFor();
+  await shoot("labels");
+  await page.goBack();
   await link.click();
 
   await panel("Ports")

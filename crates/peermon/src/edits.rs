@@ -32,6 +32,7 @@ pub(crate) const EDITORS: &[Editor] = &[
     Editor::of::<peermon_modules::api::SetModule>(),
     Editor::of::<peermon_paths::api::SetMeshSchedule>(),
     Editor::of::<peermon_sources::api::AddSource>(),
+    Editor::of::<peermon_sources::api::ApplySources>(),
     Editor::of::<peermon_sources::api::RemoveSource>(),
     Editor::of::<peermon_updates::api::ApplyUpdate>(),
     Editor::of::<peermon_updates::api::CancelUpdate>(),

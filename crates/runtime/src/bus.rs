@@ -214,6 +214,19 @@ impl Bus {
         refused
     }
 
+    /// Ends series that only another node has published, by sending a marker for each to the
+    /// consumers. A key that is live on this node is left alone.
+    pub fn end_foreign(&self, producer: &Principal, keys: impl IntoIterator<Item = SeriesKey>) {
+        let mut registry = self.registry.lock();
+        let series = keys
+            .into_iter()
+            .filter_map(|key| registry.unregistered(producer, key));
+        let time = crate::now().whole_millis();
+        self.queue
+            .lock()
+            .send(series.map(|series| Point::end(series, time)).collect());
+    }
+
     /// Receives every batch published from now on. Each series ends with a [`Point::end`].
     pub fn subscribe(&self) -> BatchReceiver {
         self.queue.lock().subscribe()
@@ -245,6 +258,11 @@ impl Bus {
     /// Returns whether the series is still registered.
     pub fn contains(&self, id: SeriesId) -> bool {
         self.registry.lock().contains(id)
+    }
+
+    /// Returns the time of the latest sample of a series, unless it has ended.
+    pub fn latest_time(&self, id: SeriesId) -> Option<peermon_model::Timestamp> {
+        self.registry.lock().latest_time(id)
     }
 
     /// Returns the description of a series.

@@ -47,6 +47,8 @@ pub struct Context {
     pub router: Arc<Router>,
     /// The time by which drains, silences, tokens and invitations end.
     pub expiry_clock: ExpiryClock,
+    /// The targets that stand for members. The sources set them, and readers of series follow them.
+    pub host_targets: watch::Sender<peermon_model::HostTargets>,
     events: broadcast::Sender<Arc<JournalEvent>>,
     problems: watch::Sender<BTreeMap<String, String>>,
     counters: watch::Sender<BTreeMap<&'static str, u64>>,
@@ -70,6 +72,7 @@ impl Context {
             router: Arc::new(Router::new(memory.clone())),
             memory,
             expiry_clock: ExpiryClock::default(),
+            host_targets: watch::Sender::default(),
             events: broadcast::Sender::new(EVENTS_MAX),
             problems: watch::Sender::default(),
             counters: watch::Sender::default(),

@@ -94,6 +94,18 @@ impl Api {
         ))
     }
 
+    /// Returns the data of the endpoint `targets`.
+    ///
+    /// # Errors
+    ///
+    /// Fails if there is no response in JSON.
+    pub fn targets(&self) -> Result<serde_json::Value> {
+        let response = self
+            .endpoint
+            .get(&format!("{}/api/v1/targets", self.prefix))?;
+        Ok(serde_json::from_str::<serde_json::Value>(&response.body)?["data"].take())
+    }
+
     fn get(&self, path: &str, parameters: &[(&str, &str)]) -> Result<Envelope> {
         let parameters = serde_urlencoded::to_string(parameters)?;
         let path = format!("{}/api/v1/{path}?{parameters}", self.prefix);

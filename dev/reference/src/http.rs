@@ -141,8 +141,14 @@ fn serve(mut stream: &TcpStream, handler: &dyn Fn(&Request) -> Response) -> Resu
         body,
     });
     let length = body.len();
+    // Prometheus's HTTP discovery checks the type.
+    let kind = if body.starts_with('[') {
+        "application/json"
+    } else {
+        "text/plain; version=0.0.4"
+    };
     let response = format!(
-        "HTTP/1.1 {status} \r\nContent-Type: text/plain; version=0.0.4\r\n\
+        "HTTP/1.1 {status} \r\nContent-Type: {kind}\r\n\
          Content-Length: {length}\r\nConnection: close\r\n\r\n{body}"
     );
     Ok(stream.write_all(response.as_bytes())?)

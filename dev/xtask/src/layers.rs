@@ -30,6 +30,7 @@ enum Layer {
 const DIRECTORIES: &[(&str, Layer)] = &[
     ("crates/base/model", Layer::Model),
     ("crates/base/promql", Layer::Query),
+    ("crates/base/relabel", Layer::Endpoints),
     ("crates/base/targets", Layer::Endpoints),
     ("crates/base", Layer::Base),
     ("crates/core", Layer::Core),
@@ -53,6 +54,7 @@ const SANS_IO_LIBRARIES: &[&str] = &[
     "futures-core",
     "gotmpl",
     "ipnet",
+    "md-5",
     "miniz_oxide",
     "pco",
     "postcard",

@@ -419,6 +419,9 @@ export interface Responses {
     };
     status: Status;
     targets: {
+      dropped?: TargetView[];
+      dropped_total?: number;
+      pending?: TargetView[];
       targets: TargetView[];
       unanswered: {
         [k: string]: string;
@@ -725,6 +728,14 @@ export interface Responses {
       series: number;
       state: "pending" | "ok" | "warning" | "failed";
       target: string;
+      targets?: number;
+    };
+    "sources/apply": {
+      added: string[];
+      changed: string[];
+      removed: string[];
+      site_labels_changed: boolean;
+      unchanged: string[];
     };
     "sources/remove": {
       [k: string]: unknown;
@@ -1752,13 +1763,24 @@ export interface SourceView {
   series: number;
   state: "pending" | "ok" | "warning" | "failed";
   target: string;
+  targets?: number;
 }
 export interface TargetView {
+  address?: string;
+  discovered_labels?: {
+    [k: string]: string;
+  };
+  duration?: number | null;
   error?: string | null;
   facts: {
     [k: string]: string;
   };
+  interval?: number;
   kind: string;
+  labels?: {
+    [k: string]: string;
+  };
+  last_run?: number | null;
   last_seen?: number | null;
   name: string;
   node: string;
@@ -1767,6 +1789,7 @@ export interface TargetView {
   ports_up: number;
   series: number;
   source: string;
+  timeout?: number;
   up: boolean;
 }
 export interface TargetPort {

@@ -25,6 +25,7 @@ use std::os::unix::fs::MetadataExt;
 use std::path::Path;
 
 const READABLE_BY_ALL: u32 = 0o004;
+const STICKY: u32 = 0o1000;
 const WRITABLE_BY_OTHERS: u32 = 0o022;
 
 /// The privileges with which a path is used.
@@ -88,6 +89,24 @@ pub fn read(path: &Path, access: Access, bytes_max: u64) -> Result<Vec<u8>, Erro
         Ok(file)
     };
     open().map_err(|e| access.conceal(e))?.read(bytes_max)
+}
+
+/// Returns whether only root and this process's user can change what `path` leads to.
+///
+/// That holds if they own the file and all directories above it, if nobody else may write to those
+/// unless they are sticky, and if the same is true of where symbolic links lead.
+pub fn is_protected(path: &Path) -> bool {
+    let is_safe = |part: &Path| {
+        part.symlink_metadata().is_ok_and(|metadata| {
+            let is_sticky = metadata.is_dir() && metadata.mode() & STICKY != 0;
+            is_trusted(metadata.uid())
+                && (metadata.is_symlink() || is_sticky || metadata.mode() & WRITABLE_BY_OTHERS == 0)
+        })
+    };
+    path.ancestors().all(is_safe)
+        && path
+            .canonicalize()
+            .is_ok_and(|real| real.ancestors().all(is_safe))
 }
 
 /// An open directory, into which other users may write.

@@ -23,6 +23,10 @@ pub const NO_INSTANCE: &str = "*";
 pub const NO_JOB: &str = "*";
 /// The metric that is 1 for a running node and for a target whose last poll succeeded.
 pub const UP: &str = "up";
+/// The same for any source, including a listener.
+pub const SOURCE_UP: &str = "source.up";
+/// The label of [`SOURCE_UP`] that holds the name of the source.
+pub const SOURCE_LABEL: &str = "source";
 /// The time between the samples of a member's [`UP`].
 pub const UP_INTERVAL: std::time::Duration = std::time::Duration::from_secs(5);
 

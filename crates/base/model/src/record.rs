@@ -82,6 +82,8 @@ impl Extension {
     pub const GPUS: Extension = Extension(14);
     /// The other instances of which the node has series.
     pub const HOLDINGS: Extension = Extension(15);
+    /// A digest of the node's lists of discovered targets.
+    pub const DISCOVERY: Extension = Extension(16);
 }
 
 /// A node's signed description of itself: identity, addresses, facts and notices.

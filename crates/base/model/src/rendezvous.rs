@@ -8,8 +8,24 @@ use crate::NodeId;
 pub fn rank(key: &str, candidates: impl IntoIterator<Item = NodeId>) -> Vec<NodeId> {
     let seed = hash(key);
     let mut ranked: Vec<_> = candidates.into_iter().collect();
-    ranked.sort_by_cached_key(|id| (mix(seed ^ id.nid()), *id));
+    ranked.sort_by_cached_key(|id| order(seed, id));
     ranked
+}
+
+/// Returns whether `node` would [`rank`] before all other `candidates`. On average, it looks at a
+/// number of them that is the logarithm of their count.
+pub fn is_first<'a>(
+    key: &str,
+    node: NodeId,
+    mut candidates: impl Iterator<Item = &'a NodeId>,
+) -> bool {
+    let seed = hash(key);
+    let own = order(seed, &node);
+    candidates.all(|id| own <= order(seed, id))
+}
+
+fn order(seed: u64, id: &NodeId) -> (u64, NodeId) {
+    (mix(seed ^ id.nid()), *id)
 }
 
 /// Returns a hash of `key` that is the same on every node.
@@ -36,6 +52,8 @@ mod tests {
         for key in (0..1000).map(|i| format!("switch{i}")) {
             let ranked = rank(&key, nodes.clone());
             owned[usize::from(ranked[0].0[0])] += 1;
+            assert!(is_first(&key, ranked[0], ranked.iter()));
+            assert!(!is_first(&key, ranked[1], ranked.iter()));
             let others = nodes.clone().filter(|id| *id != ranked[0]);
             assert_eq!(rank(&key, others), ranked[1..]);
         }

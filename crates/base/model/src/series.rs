@@ -62,6 +62,24 @@ impl SeriesKey {
         }
     }
 
+    /// Creates the key whose [`SeriesKey::all_labels`] are `labels`, for a producer that may set any.
+    pub fn from_labels(mut labels: Labels) -> SeriesKey {
+        labels.retain(|_, value| !value.is_empty());
+        let metric = labels.remove(NAME_LABEL).unwrap_or_default();
+        let target = labels
+            .remove(INSTANCE)
+            .unwrap_or_else(|| NO_INSTANCE.into());
+        let job = labels.remove(JOB).unwrap_or_else(|| NO_JOB.into());
+        if job != NODE_JOB {
+            labels.insert(JOB.into(), job);
+        }
+        SeriesKey {
+            target,
+            metric,
+            labels: labels.into(),
+        }
+    }
+
     /// Adds a label that the daemon has chosen. An empty value adds nothing.
     #[must_use]
     pub fn with_label(mut self, name: &str, value: &str) -> SeriesKey {

@@ -19,6 +19,24 @@ pub struct ListTargets {
     /// Lists only this target, and includes its ports.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub name: Option<String>,
+    /// Includes the labels before relabelling, and the dropped targets. A `name` does so too.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub details: bool,
+}
+
+impl ListTargets {
+    /// Returns the request for one target, or for all without their details.
+    pub fn named(name: Option<String>) -> ListTargets {
+        ListTargets {
+            name,
+            details: false,
+        }
+    }
+
+    /// Returns whether the response has the details.
+    pub fn has_details(&self) -> bool {
+        self.details || self.name.is_some()
+    }
 }
 
 impl Call for ListTargets {
@@ -31,6 +49,15 @@ impl Call for ListTargets {
 pub struct TargetList {
     /// One entry for each target and source that reports it, sorted by name.
     pub targets: Vec<TargetView>,
+    /// The targets of jobs that no node has reported. They have an `error` if none can poll them.
+    #[serde(default)]
+    pub pending: Vec<TargetView>,
+    /// Up to 2,000 addresses that jobs do not poll, each with the reason as its `error`.
+    #[serde(default)]
+    pub dropped: Vec<TargetView>,
+    /// The number of such addresses, also if the request did not ask for details.
+    #[serde(default)]
+    pub dropped_total: usize,
     /// The errors of nodes that did not answer, by node.
     pub unanswered: BTreeMap<String, String>,
 }
@@ -52,6 +79,25 @@ pub struct TargetView {
     pub node: String,
     /// When the target was last up, in Unix seconds.
     pub last_seen: Option<Timestamp>,
+    /// The URL or address that is read, without the parts that can be secret.
+    #[serde(default)]
+    pub address: String,
+    /// The labels that its series get.
+    #[serde(default)]
+    pub labels: BTreeMap<String, String>,
+    /// The labels before relabelling, if the request asked for details.
+    #[serde(default)]
+    pub discovered_labels: BTreeMap<String, String>,
+    /// Seconds between polls.
+    #[serde(default)]
+    pub interval: f64,
+    /// Seconds after which a poll is stopped.
+    #[serde(default)]
+    pub timeout: f64,
+    /// When the last poll ended, in Unix seconds.
+    pub last_run: Option<Timestamp>,
+    /// Seconds that the last poll took.
+    pub duration: Option<f64>,
     /// The number of series.
     pub series: usize,
     /// Descriptive text, such as the model and location.

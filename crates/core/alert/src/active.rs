@@ -7,11 +7,13 @@ use crate::moment::Moment;
 use crate::observation::{Element, Observation};
 use crate::protocol::{EvaluateRule, FillWindows, Output, Recording};
 use crate::rule::{CompiledRule, Scope};
+use crate::rules::ClusterLabels;
 use crate::shared::{Coverage, Shared};
 use crate::sharing::Sharing;
 use crate::tracker::{Doubt, Setting, Tracker};
 use peermon_api::query::WindowSeries;
 use peermon_api::{Alert, AlertState};
+use peermon_model::HostTargets;
 use peermon_model::Principal;
 use peermon_model::memory::Ledger;
 use peermon_model::names::INSTANCE;
@@ -74,6 +76,7 @@ const SAMPLES_PER_PAUSE: usize = 200_000;
 /// What all rules need to know in one step.
 pub(crate) struct Round<'a> {
     pub(crate) moment: &'a Moment<'a>,
+    pub(crate) labels: Arc<ClusterLabels>,
     pub(crate) uptime: Duration,
     pub(crate) isolated_from: &'a BTreeSet<&'a str>,
     pub(crate) duty: Duty,
@@ -285,9 +288,9 @@ impl ActiveRule {
         closed.collect()
     }
 
-    pub(crate) fn set_node(&mut self, name: &str, labels: &LabelSet) {
+    pub(crate) fn set_node(&mut self, name: &str, labels: &LabelSet, targets: &HostTargets) {
         if let Some(live) = &mut self.live {
-            live.set_node(name, labels);
+            live.set_node(name, labels, targets);
         }
     }
 
@@ -640,6 +643,7 @@ impl ActiveRule {
         }
         let storage = MemberSeries {
             nodes,
+            host_targets: round.labels.host_targets.clone(),
             elapsed: moment.now - moment.table.taken,
         };
 
@@ -805,6 +809,7 @@ fn with_setting<T>(
     function(&Setting {
         moment,
         rule,
+        external_labels: &round.labels.external,
         member: &member,
         doubt,
         coverage,

@@ -126,6 +126,7 @@ impl Alerter {
             // The file must not bring back the alerts of a rule that is removed and added again.
             self.stored.bytes = None;
         }
+        self.rules.set_labels(&policy);
         self.delivery.handle_policy(old, &policy);
         self.circumstances.policy = policy;
     }
@@ -549,7 +550,7 @@ impl Alerter {
             digest,
             firing,
             pending: (self.last_pending).is_some_and(|time| now - time < PENDING_LINGER),
-            lacks_results: self.rules.iter().any(|active| active.lacks_results()),
+            lacks_results: self.rules.iter().any(crate::ActiveRule::lacks_results),
             drain: self.drain.state(),
             clock: reference_clock(moment, self.summary.and_then(|old| old.clock))
                 .filter(|_| is_warm),

@@ -31,6 +31,10 @@ pub struct Policy {
     pub removed: BTreeSet<NodeId>,
     /// The former installations of machines that have been reinstalled.
     pub replaced: BTreeSet<NodeId>,
+    /// The external labels, and the relabelling of alerts.
+    pub site_labels: peermon_relabel::SiteLabels,
+    /// The targets that stand for members.
+    pub host_targets: peermon_model::HostTargets,
 }
 
 impl Policy {

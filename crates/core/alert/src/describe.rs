@@ -96,6 +96,7 @@ pub(crate) fn alert(setting: &Setting<'_>, occurrence: Occurrence<'_>) -> Alert 
         value,
         context: template::Context {
             unit: Some(occurrence.unit),
+            external_labels: setting.external_labels.clone(),
             unreachable: nodeset::fold(moment.isolated_from()).text,
             ..template::Context::default()
         },

@@ -4,6 +4,7 @@ use crate::observation::{Element, Observation, elements};
 use crate::rule::CompiledRule;
 use crate::sharing::Jobs;
 use peermon_api::query::{ReadWindow, WindowSeries};
+use peermon_model::HostTargets;
 use peermon_model::Principal;
 use peermon_model::memory::{Ledger, Pool, Reservation};
 use peermon_model::names::{JOB, NAME_LABEL, PUSHED_BY};
@@ -52,10 +53,11 @@ impl LiveSeries {
         }
     }
 
-    pub(crate) fn set_node(&mut self, name: &str, labels: &LabelSet) {
+    pub(crate) fn set_node(&mut self, name: &str, labels: &LabelSet, targets: &HostTargets) {
         self.node = (name.into(), labels.clone());
         for buffer in &mut self.buffers {
             buffer.set_node(name, labels);
+            buffer.set_host_targets(targets);
         }
     }
 

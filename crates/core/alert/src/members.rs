@@ -1,6 +1,7 @@
 //! The cluster table as series, which only rules can read.
 
 use peermon_model::names::{INSTANCE, JOB, NAME_LABEL, NODE_JOB, UP};
+use peermon_model::{HostTargets, SeriesKey};
 use peermon_model::{LabelSet, MemberState, Metric, NodeEntry, Selector, Unit};
 use peermon_promql::{Detail, Error, Read, Sample, Storage, StoredSeries, Visitor};
 use std::time::Duration;
@@ -63,6 +64,7 @@ pub(crate) fn follows_state(selector: &Selector) -> bool {
 pub(crate) struct MemberSeries<'a> {
     /// One member for each name.
     pub(crate) nodes: Vec<&'a NodeEntry>,
+    pub(crate) host_targets: HostTargets,
     /// The time since the entries were current.
     pub(crate) elapsed: Duration,
 }
@@ -82,6 +84,10 @@ impl Storage for MemberSeries<'_> {
         };
 
         for node in &self.nodes {
+            let key = || SeriesKey::new(node.record.name.as_str(), UP);
+            if name == UP && self.host_targets.hides(&read.selector, &key()) {
+                continue;
+            }
             let node_labels = node.record.target_labels();
             for state in &states {
                 let own = [

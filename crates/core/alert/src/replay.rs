@@ -120,6 +120,7 @@ pub fn over_membership(
                 .members_by_name()
                 .into_values()
                 .collect(),
+            host_targets: Default::default(),
             elapsed: Duration::ZERO,
         };
         if !replay.evaluate(rule, &table, time, &storage, &FixedBudget::default())? {
@@ -233,6 +234,7 @@ impl Replay {
         let moment = moment(table, time);
         let by_name = moment.members_by_name();
         let setting = Setting {
+            external_labels: &Default::default(),
             moment: &moment,
             rule,
             member: &|name| by_name.get(name).copied(),

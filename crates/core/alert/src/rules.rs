@@ -2,7 +2,7 @@
 
 use crate::active::{ActiveRule, Duty, Round};
 use crate::clock::ClockStep;
-use crate::config::AlertRule;
+use crate::config::{AlertRule, Policy};
 use crate::describe::Cause;
 use crate::moment::{Moment, is_live, rank};
 use crate::observation::Observation;
@@ -13,8 +13,8 @@ use peermon_api::Alert;
 use peermon_model::memory::Ledger;
 use peermon_model::names::NAME_LABEL;
 use peermon_model::{
-    Instant, LabelSet, MemberState, Metric, NodeEntry, NodeId, Point, Selector, Series, SeriesId,
-    SeriesKey, Timestamp, Unit,
+    HostTargets, Instant, LabelSet, Labels, MemberState, Metric, NodeEntry, NodeId, Point,
+    Selector, Series, SeriesId, SeriesKey, Timestamp, Unit,
 };
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -46,6 +46,7 @@ pub(crate) struct Rules {
     routes: BTreeMap<SeriesId, Route>,
     /// The node's name and labels.
     node: (String, LabelSet),
+    labels: Arc<ClusterLabels>,
     /// The table's nodes and their states. Its other changes can wait for the next evaluation.
     members: Vec<(NodeId, MemberState)>,
     /// Since when each live member has been alive or suspect.
@@ -62,6 +63,13 @@ pub(crate) struct Rules {
     isolation: Option<(bool, Instant)>,
     /// The alerts that fired, began to flap or were resolved since the last step.
     changes: Vec<(Scope, Arc<Alert>)>,
+}
+
+/// The labels from the [`Policy`] that evaluations need.
+#[derive(Debug, Default, PartialEq)]
+pub(crate) struct ClusterLabels {
+    pub(crate) external: Labels,
+    pub(crate) host_targets: HostTargets,
 }
 
 /// Where the samples of one series go.
@@ -143,6 +151,17 @@ impl Rules {
         }
         self.reroute();
         errors
+    }
+
+    pub(crate) fn set_labels(&mut self, policy: &Policy) {
+        let labels = ClusterLabels {
+            external: policy.site_labels.external_labels.clone(),
+            host_targets: policy.host_targets.clone(),
+        };
+        if *self.labels != labels {
+            self.labels = Arc::new(labels);
+            self.reroute();
+        }
     }
 
     pub(crate) fn iter(&self) -> impl Iterator<Item = &ActiveRule> {
@@ -286,6 +305,7 @@ impl Rules {
     ) {
         let round = Round {
             moment,
+            labels: Arc::clone(&self.labels),
             uptime,
             isolated_from: &moment.isolated_from(),
             duty: self.duty(moment),
@@ -309,6 +329,7 @@ impl Rules {
         self.was_isolated |= !isolated_from.is_empty();
         let round = Round {
             moment,
+            labels: Arc::clone(&self.labels),
             uptime,
             isolated_from,
             duty: self.duty(moment),
@@ -356,7 +377,7 @@ impl Rules {
     /// Makes the rules choose their series again.
     fn reroute(&mut self) {
         for rule in &mut self.rules {
-            rule.set_node(&self.node.0, &self.node.1);
+            rule.set_node(&self.node.0, &self.node.1, &self.labels.host_targets);
         }
         self.names = SelectedNames::default();
         for selector in self.rules.iter().flat_map(ActiveRule::selectors) {

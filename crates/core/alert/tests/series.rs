@@ -648,13 +648,19 @@ fn result_that_lacks_a_running_node_opens_no_alert_that_the_lack_could_cause() {
         let mut partial = one_result();
         partial.unanswered.insert("n2".into());
         node.answer(&request, partial);
-        let alerts = node.alerter.rules().flat_map(|rule| rule.alerts());
+        let alerts = node
+            .alerter
+            .rules()
+            .flat_map(peermon_alert::ActiveRule::alerts);
         assert_eq!(alerts.count(), usize::from(fires), "{when}");
         assert!(node.alerter.rule_errors()["a"].contains("lacks n2"));
 
         let request = node.next_query();
         node.answer(&request, one_result());
-        let alerts = node.alerter.rules().flat_map(|rule| rule.alerts());
+        let alerts = node
+            .alerter
+            .rules()
+            .flat_map(peermon_alert::ActiveRule::alerts);
         assert_eq!(alerts.count(), 1, "{when}");
     }
 }

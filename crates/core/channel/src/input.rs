@@ -17,6 +17,7 @@ impl Input {
     pub(crate) fn new(query: &Query, node: &Node, bytes_max: usize) -> Input {
         let mut buffer = Buffer::new(query, bytes_max).expect("the plan has checked the query");
         buffer.set_node(&node.name, &node.labels);
+        buffer.set_host_targets(&node.host_targets);
         Input {
             query: query.clone(),
             unmatched: buffer.selectors(),

@@ -27,6 +27,8 @@ pub struct Node {
     pub name: String,
     /// The labels that queries see on those series, such as `zone`.
     pub labels: LabelSet,
+    /// The targets that stand for members in queries.
+    pub host_targets: peermon_model::HostTargets,
 }
 
 /// A window of a query that the node's history can fill.
@@ -298,7 +300,8 @@ impl Source {
 
     /// Returns whether a plain selector matches.
     fn selects(&self, key: &SeriesKey) -> bool {
-        let mut selectors = self.selectors.iter();
+        let selectors = self.selectors.iter();
+        let mut selectors = selectors.filter(|one| !self.node.host_targets.hides(one, key));
         if self.node.labels.is_empty() || key.target != self.node.name {
             selectors.any(|selector| selector.matches(key))
         } else {

@@ -20,6 +20,7 @@ fn source<R: Subscribe + Into<Definition>>(query: &str) -> Source {
 
 fn node(name: &str) -> Node {
     Node {
+        host_targets: Default::default(),
         name: name.into(),
         labels: [("zone", "east")].into(),
     }

@@ -154,7 +154,7 @@ impl Simulation {
             5 => self.nodes[index].clock_error = [-400_000, 0, 400_000][self.below(3)],
             6 => {
                 self.nodes[index].backup =
-                    Some((self.nodes[index].member.id, self.nodes[index].logs.clone()))
+                    Some((self.nodes[index].member.id, self.nodes[index].logs.clone()));
             }
             7 => {
                 // A backup is restored, or else the store is lost.

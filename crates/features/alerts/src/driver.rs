@@ -32,6 +32,7 @@ pub(crate) async fn run(service: Arc<Service>) {
     let cx = service.cx.clone();
     let mut batches = cx.bus.subscribe();
     let mut settings = cx.settings.watch();
+    let mut host_targets = cx.host_targets.subscribe();
     let mut table = cx.host.table_changes();
     let mut revoked = cx.host.revoked();
     revoked.mark_changed();
@@ -69,6 +70,10 @@ pub(crate) async fn run(service: Arc<Service>) {
                     driver.apply_settings();
                     break;
                 }
+                Ok(()) = host_targets.changed() => {
+                    driver.apply_settings();
+                    break;
+                }
                 Ok(()) = revoked.changed() => {
                     service.lock().handle_revoked(revoked_nodes(&cx));
                 }
@@ -81,7 +86,7 @@ pub(crate) async fn run(service: Arc<Service>) {
         }
         if stepped.elapsed() >= PAUSE_MIN {
             tracing::info!(pause = ?stepped.elapsed(), "rules wait for new samples after a pause");
-            service.with(|alerter, moment| alerter.handle_resume(moment));
+            service.with(peermon_alert::Alerter::handle_resume);
         }
     }
 }

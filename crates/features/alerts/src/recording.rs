@@ -2,7 +2,7 @@
 
 use peermon_alert::{ALERTS, AlertRule, Element, Recording, Scope};
 use peermon_model::Principal;
-use peermon_model::names::{INSTANCE, JOB, NAME_LABEL, NO_INSTANCE, NO_JOB, PUSHED_BY};
+use peermon_model::names::{INSTANCE, NAME_LABEL, NO_INSTANCE};
 use peermon_model::{Kind, Point, Series, SeriesKey};
 use peermon_runtime::{Context, SeriesSpec, now};
 use std::collections::BTreeMap;
@@ -120,7 +120,7 @@ fn end_inherited(cx: &Context, recording: &Recording, is_continued: impl Fn(&Ser
         if is_continued(&key) {
             continue;
         }
-        // A store takes no marker for a series that it does not have, so the value comes once more.
+        // The bus takes no marker for a series without a sample, so the value comes once more.
         if let Ok(series) = register(cx, recording, key, element) {
             let last = Point {
                 series: Arc::clone(&series),
@@ -167,14 +167,8 @@ fn key(recording: &Recording, element: &Element) -> SeriesKey {
         labels.extend(rule.labels.clone());
     }
 
-    let mut take = |name, default: &str| {
-        let value = labels.remove(name).filter(|value| !value.is_empty());
-        value.unwrap_or_else(|| default.into())
-    };
-    let target = take(INSTANCE, NO_INSTANCE);
-    let job = take(JOB, NO_JOB);
-    let user = take(PUSHED_BY, "");
-    SeriesKey::received(&target, &job, metric(rule).into(), labels).with_label(PUSHED_BY, &user)
+    labels.insert(NAME_LABEL.into(), metric(rule).into());
+    SeriesKey::from_labels(labels)
 }
 
 /// Returns whether a result may start actions. The producers of other nodes' series are not known.

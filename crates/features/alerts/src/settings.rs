@@ -3,6 +3,7 @@
 use crate::api::{AlertReceiver, ApplyAlerts, ReceiverKind};
 use peermon_alert::{AlertRule, Policy, Silence, default_rules};
 use peermon_api::statement::{FORGOTTEN, NodeSetting, ROSTER, SILENCE_PREFIX, SettingKey, UNDRAIN};
+use peermon_relabel::SITE_LABELS;
 use peermon_runtime::Context;
 use serde::de::DeserializeOwned;
 use std::collections::BTreeMap;
@@ -96,6 +97,8 @@ pub(crate) fn policy(cx: &Context) -> Policy {
         receivers: receivers.collect(),
         silences: silences(cx),
         drain_limit: cx.settings.watch().borrow().get(DRAIN_LIMIT, ""),
+        site_labels: (cx.settings.watch().borrow().get(SITE_LABELS, "")).unwrap_or_default(),
+        host_targets: cx.host_targets.borrow().clone(),
         undrain: (undrains.iter().filter_map(|key| get(cx, key)?.as_f64()))
             .reduce(f64::max)
             .map_or_else(String::new, |time| time.to_string()),

@@ -46,6 +46,7 @@ pub(crate) fn local_node(cx: &Context) -> Node {
     Node {
         name: cx.host.name(),
         labels: labels.unwrap_or_default(),
+        host_targets: Default::default(),
     }
 }
 

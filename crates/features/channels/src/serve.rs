@@ -164,7 +164,11 @@ impl Server {
         let plan = catalogue::compile(&request.definition)?;
         fixed_bytes += plan.memory_bytes();
         memory.resize(fixed_bytes)?;
-        let node = catalogue::local_node(&cx);
+        let mut node = catalogue::local_node(&cx);
+        // Whoever names nodes gets their own series, and not those of the targets that stand for them.
+        if request.definition.watch.nodes.is_none() {
+            node.host_targets = cx.host_targets.borrow().clone();
+        }
         let demand = Demand {
             selectors: plan.inputs(&node),
             interval: plan.interval().unwrap_or(Duration::from_secs(1)),

@@ -49,7 +49,7 @@ pub(crate) struct Options {
     name: Option<String>,
     // URLs are parsed later, because serde's errors would quote their passwords.
     store: Option<String>,
-    remote_write: Option<String>,
+    pub(crate) remote_write: Option<String>,
     otlp: Option<String>,
     command: Vec<String>,
     secret_file: Option<PathBuf>,
@@ -61,6 +61,7 @@ pub(crate) struct Options {
     #[serde(with = "Period")]
     pub(crate) backfill: Duration,
     pub(crate) read_only: bool,
+    pub(crate) write_relabel_configs: Vec<peermon_relabel::Rule>,
 }
 
 impl Default for Options {
@@ -78,6 +79,7 @@ impl Default for Options {
             interval: Duration::from_secs(10),
             backfill: Duration::from_mins(5),
             read_only: false,
+            write_relabel_configs: Vec::new(),
         }
     }
 }
@@ -151,6 +153,9 @@ impl Export {
         }
         if options.escaping.is_some() && options.remote_write.is_none() {
             return Err("escaping applies only to remote_write".into());
+        }
+        if !options.write_relabel_configs.is_empty() && options.remote_write.is_none() {
+            return Err("write_relabel_configs applies only to remote_write".into());
         }
         check_selectors(&options.metrics).map_err(|error| format!("metrics: {error}"))?;
         Ok(Export {

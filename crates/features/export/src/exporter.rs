@@ -5,7 +5,7 @@ use crate::cursor::{Cursor, Cursors};
 use futures_util::future::join_all;
 use peermon_api::archive::{LogPage, ReadLog};
 use peermon_backends::{Error, WriteReport};
-use peermon_model::NodeId;
+use peermon_model::{NodeId, SeriesKey};
 use peermon_runtime::{CLOCK_LEAD_MAX, Context, is_live};
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -168,6 +168,9 @@ impl Exporter {
             self.save(*node, cursor).await;
         }
 
+        if self.export.options.remote_write.is_some() {
+            self.relabel(&mut merged);
+        }
         let samples = merged
             .series
             .iter()
@@ -185,6 +188,32 @@ impl Exporter {
             self.save(*node, cursor.after(page)).await;
         }
         Ok(())
+    }
+
+    /// Gives the series the labels with which Prometheus would write them, and omits the dropped ones.
+    fn relabel(&self, page: &mut LogPage) {
+        let options = &self.export.options;
+        let site = crate::site_labels(&self.cx);
+        let host_targets = self.cx.host_targets.borrow().clone();
+        page.series.retain(|series| {
+            let mut selecting = options
+                .metrics
+                .iter()
+                .filter(|one| one.matches(&series.key))
+                .peekable();
+            selecting.peek().is_none() || selecting.any(|one| !host_targets.hides(one, &series.key))
+        });
+        if site.external_labels.is_empty() && options.write_relabel_configs.is_empty() {
+            return;
+        }
+        page.series.retain_mut(|series| {
+            let mut labels = series.key.all_labels();
+            site.add_external(&mut labels);
+            let is_kept =
+                peermon_relabel::apply(&options.write_relabel_configs, &mut labels).is_ok();
+            series.key = SeriesKey::from_labels(labels);
+            is_kept && !series.key.metric.is_empty()
+        });
     }
 
     /// Counts a batch of `samples`, and reports what did not arrive unchanged.

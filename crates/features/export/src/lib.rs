@@ -7,26 +7,35 @@ mod archive;
 mod config;
 mod cursor;
 mod exporter;
+mod federate;
 mod readers;
 mod remote_read;
+mod remote_write;
 
 use archive::Archive;
 use config::{Export, Exports};
 use exporter::Exporter;
 use futures_util::future::join_all;
+use peermon_relabel::{SITE_LABELS, SiteLabels};
 use peermon_runtime::{Context, Feature};
 
-/// External stores, writers and Prometheus remote read.
+/// External stores and writers, and Prometheus's federation, remote read and remote write.
 pub const FEATURE: Feature = Feature {
     name: "export",
-    options: &[&[config::EXPORTS]],
+    options: &[&[config::EXPORTS], remote_write::Receiver::OPTIONS],
     start,
 };
 
 fn start(cx: &Context) {
     let archive = Archive::register(cx);
+    federate::register(cx);
     remote_read::register(cx);
+    remote_write::register(cx);
     cx.supervise("export", cx, move |cx| run(cx, archive.clone()));
+}
+
+fn site_labels(cx: &Context) -> SiteLabels {
+    (cx.settings.watch().borrow().get(SITE_LABELS, "")).unwrap_or_default()
 }
 
 /// Runs the configured exports, and restarts them when their configuration changes.

@@ -14,17 +14,31 @@ pub struct SourceDefinition {
     /// The address, URL, path or command to read, depending on the kind.
     #[serde(default)]
     pub target: String,
-    /// A unique name, which is the `job` label. The default is the polled host, or else the kind.
+    /// Further targets, for the kinds `prometheus`, `http`, `tcp` and `snmp`.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub targets: Vec<String>,
+    /// A unique name. The default is the job, the polled host, or else the kind.
     pub name: Option<String>,
+    /// The `job` label, which several sources can share. The default is the name.
+    #[serde(default, alias = "job_name", skip_serializing_if = "Option::is_none")]
+    pub job: Option<String>,
+    /// The node that has the files of `file_sd_configs`, and that a loopback address means.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub home: Option<String>,
+    /// The Prometheus configuration from which `peermon source apply` took it.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub applied_from: Option<String>,
     /// The name of the polled target, which is the `instance` label.
     pub instance: Option<String>,
     /// The time between polls, such as `30s`.
+    #[serde(default, alias = "scrape_interval")]
     pub interval: Option<String>,
     /// The time limit of one poll.
+    #[serde(default, alias = "scrape_timeout")]
     pub timeout: Option<String>,
     /// How long a series lasts while polls fail or nothing is pushed.
     pub ttl: Option<String>,
-    /// The limit on series.
+    /// The limit on the series of one target.
     pub series_max: Option<u32>,
     /// Selectors for the series to record. The default is all.
     #[serde(default)]
@@ -75,6 +89,43 @@ impl Call for AddSource {
     const ROUTE: Route = Route::control("sources/add", Role::Admin);
 }
 
+/// Adds or replaces several sources in the cluster settings, or none if one is invalid.
+#[derive(Clone, Debug, Default, Serialize, Deserialize, ToSchema)]
+#[serde(default, deny_unknown_fields)]
+pub struct ApplySources {
+    /// The sources.
+    pub sources: Vec<SourceDefinition>,
+    /// Replaces the external labels and the relabelling of alerts.
+    pub site_labels: Option<peermon_relabel::SiteLabels>,
+    /// Removes the other sources whose `applied_from` is this.
+    pub prune: Option<String>,
+    /// Also replaces a source that has another `applied_from`, or that would lose `from_members` or
+    /// `nodes`.
+    pub replace: bool,
+    /// Only reports what would change.
+    pub dry_run: bool,
+}
+
+impl Call for ApplySources {
+    type Response = AppliedSources;
+    const ROUTE: Route = Route::control("sources/apply", Role::Admin);
+}
+
+/// The names of the sources, by what [`ApplySources`] did to them.
+#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize, ToSchema)]
+pub struct AppliedSources {
+    /// Those that are new.
+    pub added: Vec<String>,
+    /// Those that were replaced, each with the fields that differ.
+    pub changed: BTreeMap<String, Vec<String>>,
+    /// Those that were the same already.
+    pub unchanged: Vec<String>,
+    /// Those that were pruned.
+    pub removed: Vec<String>,
+    /// Whether the external labels or the relabelling of alerts changed.
+    pub site_labels_changed: bool,
+}
+
 /// Removes a source from the cluster settings.
 #[derive(Clone, Debug, Serialize, Deserialize, ToSchema)]
 pub struct RemoveSource {
@@ -112,7 +163,8 @@ pub struct SourceView {
     pub name: String,
     /// The kind.
     pub kind: String,
-    /// The target, without a URL's user, path and query, or a command's arguments.
+    /// The target, without a URL's user, path and query, or a command's arguments. For a job with
+    /// several, it says where they come from.
     pub target: String,
     /// The node that runs it, if any.
     pub node: Option<String>,
@@ -124,6 +176,9 @@ pub struct SourceView {
     pub error: Option<String>,
     /// Seconds between polls. Listeners have none.
     pub interval: Option<f64>,
+    /// The number of targets that the node polls.
+    #[serde(default)]
+    pub targets: usize,
     /// The number of series.
     pub series: usize,
     /// When the last poll ended.
@@ -137,7 +192,9 @@ pub struct SourceView {
 }
 
 /// The outcome of a source's last run.
-#[derive(Clone, Copy, Default, PartialEq, Eq, Debug, Serialize, Deserialize, ToSchema)]
+#[derive(
+    Clone, Copy, Default, PartialEq, Eq, PartialOrd, Ord, Debug, Serialize, Deserialize, ToSchema,
+)]
 #[serde(rename_all = "snake_case")]
 pub enum SourceState {
     /// It has not run yet.

@@ -1,8 +1,8 @@
 //! The `[[source]]` tables of the local configuration.
 
 use crate::api::SourceDefinition;
-use crate::kinds;
-use crate::spec::{Origin, Spec};
+use crate::job::Job;
+use crate::spec::Origin;
 use peermon_options::OptionSpec;
 use serde::Deserialize;
 use std::collections::BTreeSet;
@@ -21,25 +21,25 @@ interval = "30s"
 /// Valid `[[source]]` tables, with distinct names.
 #[derive(Default, Deserialize)]
 #[serde(try_from = "Vec<SourceDefinition>")]
-pub(crate) struct FileSources(pub(crate) Vec<Spec>);
+pub(crate) struct FileSources(pub(crate) Vec<Job>);
 
 impl TryFrom<Vec<SourceDefinition>> for FileSources {
     type Error = String;
 
     fn try_from(tables: Vec<SourceDefinition>) -> Result<FileSources, String> {
-        let mut specs = Vec::new();
+        let mut jobs = Vec::new();
         let mut names = BTreeSet::new();
         for (index, table) in tables.into_iter().enumerate() {
-            let spec = kinds::validate(table, Origin::File)
+            let job = Job::new(table, Origin::File)
                 .map_err(|error| format!("source {}: {error}", index + 1))?;
-            if !names.insert(spec.name.clone()) {
+            if !names.insert(job.name().to_string()) {
                 return Err(format!(
                     "two sources are named {:?}; set `name` on one of them",
-                    spec.name
+                    job.name()
                 ));
             }
-            specs.push(spec);
+            jobs.push(job);
         }
-        Ok(FileSources(specs))
+        Ok(FileSources(jobs))
     }
 }

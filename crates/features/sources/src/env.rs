@@ -154,17 +154,37 @@ impl Env {
             }
             None => secret.0.strip_prefix(Secret::FILE).map(PathBuf::from),
         };
+        // A file that all users can read is no less secret for a server outside the site.
+        if let Some(path) = &path
+            && self.access(path) == Access::Public
+            && !self
+                .permissions()
+                .secrets
+                .values()
+                .any(|named| named == path)
+        {
+            return Err(format!(
+                "this node does not allow {} as a credential; add its directory to \
+                 sources.directories in the node's configuration",
+                path.display()
+            ));
+        }
         let value = match path {
             Some(path) => secret::read(&path).await.map_err(|e| e.to_string())?,
             None => secret.0.clone(),
         };
 
+        self.hide(&value);
+        Ok(value)
+    }
+
+    /// Makes [`Env::redact`] remove a credential.
+    pub(crate) fn hide(&self, value: &str) {
         let mut secrets = self.0.secrets.lock();
         if secrets.len() >= SECRETS_MAX {
             secrets.clear();
         }
-        secrets.insert(value.clone());
-        Ok(value)
+        secrets.insert(value.into());
     }
 
     /// Returns the privileges with which the source may read `path`. Every path in a definition

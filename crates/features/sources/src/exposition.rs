@@ -2,7 +2,7 @@
 
 use crate::env::Env;
 use crate::sample::Sample;
-use peermon_model::{Kind, Labels, Unit};
+use peermon_model::{Kind, Labels, Timestamp, Unit};
 use std::borrow::Cow;
 use std::io::BufRead;
 
@@ -10,6 +10,9 @@ use std::io::BufRead;
 const LINE_BYTES_MAX: usize = 64 << 10;
 /// Each sample gets a copy of its family's help text.
 const HELP_CHARACTERS_MAX: usize = 256;
+
+/// A value, and its timestamp as it was written.
+type Reading = (f64, Option<f64>);
 
 /// Pushes the samples in `text`, and warns about invalid lines.
 ///
@@ -29,6 +32,8 @@ pub(crate) struct Reader<'a> {
     line_number: usize,
     has_samples: bool,
     first_error: Option<String>,
+    /// The milliseconds in the unit of timestamps, or `None` if they are ignored.
+    time_unit: Option<f64>,
 }
 
 impl<'a> Reader<'a> {
@@ -40,7 +45,13 @@ impl<'a> Reader<'a> {
             line_number: 0,
             has_samples: false,
             first_error: None,
+            time_unit: (env.spec().scrape.filter(|scrape| scrape.honor_timestamps)).map(|_| 1.0),
         }
+    }
+
+    /// Reads timestamps as seconds, which they are in OpenMetrics.
+    pub(crate) fn expect_seconds(&mut self) {
+        self.time_unit = self.time_unit.and(Some(1e3));
     }
 
     /// Reads the next piece of the text.
@@ -87,20 +98,32 @@ impl<'a> Reader<'a> {
         let Some(line) = self.family.sample_line(line) else {
             return Ok(());
         };
-        if let Some((series_text, value)) = split_line(line)
-            && self.env.buffer().record_known_line(series_text, value)
+        let time_unit = self.time_unit;
+        let own_time =
+            |time: Option<f64>| Some(Timestamp::from_millis((time? * time_unit?).round() as i64));
+        if let Some((series_text, (value, time))) = split_line(line)
+            && self
+                .env
+                .buffer()
+                .record_known_line(series_text, value, own_time(time))
         {
             self.has_samples = true;
             return Ok(());
         }
 
         match parse_line(line) {
-            Ok((series_text, sample)) => {
+            Ok((series_text, mut sample, time)) => {
                 self.has_samples = true;
+                sample.time = own_time(time);
+                sample.has_own_time = sample.time.is_some();
                 (self.env).push_line(series_text, self.family.describe(sample))
             }
             Err(error) => {
                 let error = format!("line {}: {error}", self.line_number);
+                // Prometheus fails the whole scrape.
+                if self.env.spec().scrape.is_some() {
+                    return Err(format!("not in the Prometheus text format: {error}"));
+                }
                 self.env.warn(&error);
                 self.first_error.get_or_insert(error);
                 Ok(())
@@ -117,7 +140,7 @@ pub(crate) fn samples(text: &[u8]) -> impl Iterator<Item = (usize, Result<Sample
     let lines = text.split(|byte| *byte == b'\n');
     lines.zip(1..).filter_map(move |(line, number)| {
         let parsed = parse_line(family.sample_line(line)?);
-        Some((number, parsed.map(|(_, sample)| family.describe(sample))))
+        Some((number, parsed.map(|(_, sample, _)| family.describe(sample))))
     })
 }
 
@@ -206,10 +229,10 @@ fn base_unit(word: &str) -> Unit {
     }
 }
 
-/// Returns the name and labels as they were written, and the value, without checking the former.
+/// Returns the name and labels as they were written, and the value and timestamp, without checking the former.
 ///
 /// It is only right if [`parse_line`] has returned the same text for another line.
-fn split_line(line: &[u8]) -> Option<(&[u8], f64)> {
+fn split_line(line: &[u8]) -> Option<(&[u8], Reading)> {
     if line.len() > LINE_BYTES_MAX {
         return None;
     }
@@ -221,8 +244,8 @@ fn split_line(line: &[u8]) -> Option<(&[u8], f64)> {
     Some((series_text, parse_value(str::from_utf8(rest).ok()?).ok()?))
 }
 
-/// Returns the name and labels as they were written, and the sample.
-fn parse_line(line: &[u8]) -> Result<(&[u8], Sample), String> {
+/// Returns the name and labels as they were written, the sample and its timestamp.
+fn parse_line(line: &[u8]) -> Result<(&[u8], Sample, Option<f64>), String> {
     if line.len() > LINE_BYTES_MAX {
         return Err(format!("it is longer than {LINE_BYTES_MAX} bytes"));
     }
@@ -238,24 +261,20 @@ fn parse_line(line: &[u8]) -> Result<(&[u8], Sample), String> {
         return Err("expected a space and a value after the name".into());
     }
 
-    let sample = Sample::gauge(name, Unit::None, parse_value(rest)?).labels(labels);
-    Ok((&line[..line.len() - rest.len()], sample))
+    let (value, time) = parse_value(rest)?;
+    let sample = Sample::gauge(name, Unit::None, value).labels(labels);
+    Ok((&line[..line.len() - rest.len()], sample, time))
 }
 
-/// Parses the text after the labels.
-fn parse_value(text: &str) -> Result<f64, &'static str> {
-    // A timestamp and an exemplar may follow. Samples get the time of the poll.
+/// Parses the value and the timestamp after the labels. An exemplar may follow them.
+fn parse_value(text: &str) -> Result<Reading, &'static str> {
     let mut words = text.split_whitespace().take_while(|word| *word != "#");
     let value = words.next().ok_or("the value is missing")?;
     let value = (value.parse()).map_err(|_| "the value is not a number")?;
-    if words
-        .next()
-        .is_some_and(|time| time.parse::<f64>().is_err())
-        || words.next().is_some()
-    {
-        return Err("unexpected text after the value");
+    match (words.next().map(str::parse).transpose(), words.next()) {
+        (Ok(time), None) => Ok((value, time)),
+        _ => Err("unexpected text after the value"),
     }
-    Ok(value)
 }
 
 /// Consumes the labels and the closing brace. A quoted text without a value is the metric name.

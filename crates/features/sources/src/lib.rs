@@ -1,7 +1,8 @@
 //! Metrics from devices, scripts, applications and other monitors.
 //!
 //! Each kind of source is one module in `kinds`. It implements `Source`, and reaches the rest of
-//! the daemon only through an `Env`.
+//! the daemon only through an `Env`. A definition is a `Job`, whose targets are listed or come from
+//! `discovery`. The `scheduler` gives each target that is placed on this node a `Runner`.
 
 // Some shared code is used only by SNMP.
 #![cfg_attr(not(feature = "snmp"), allow(dead_code))]
@@ -11,16 +12,21 @@ pub mod api;
 mod buffer;
 mod command;
 mod config;
+mod discovery;
+mod edit;
 mod env;
 mod exposition;
 mod filter;
+mod job;
 mod kinds;
 mod manager;
 mod option;
 mod permissions;
 mod query;
+mod removed;
 mod runner;
 mod sample;
+mod scheduler;
 mod source;
 mod spec;
 mod tls;
@@ -28,6 +34,7 @@ mod trial;
 mod web;
 mod worker;
 
+pub use job::file::{Additions, FileError, PrometheusFile};
 pub use kinds::fuzzing;
 pub use trial::Trial;
 
@@ -57,7 +64,8 @@ pub fn kinds() -> impl Iterator<Item = &'static str> {
 
 fn start(cx: &Context) {
     let manager = manager::Manager::new(cx);
-    manager.start();
+    scheduler::start(&manager);
     kinds::batch::reservations::start(&manager);
+    edit::start(&manager);
     query::start(&manager);
 }

@@ -13,7 +13,7 @@ pub(crate) fn text<'de, D: Deserializer<'de>>(deserializer: D) -> Result<String,
 }
 
 /// A credential: its text, `file:PATH` or `secret:NAME`. `Env::secret` returns its value.
-#[derive(Clone, PartialEq, Eq)]
+#[derive(Clone, PartialEq, Eq, serde::Serialize)]
 pub(crate) struct Secret(pub(crate) String);
 
 impl Secret {
@@ -21,6 +21,22 @@ impl Secret {
     pub(crate) const NAMED: &str = "secret:";
     /// Starts a path.
     pub(crate) const FILE: &str = "file:";
+
+    /// Returns the credential that the field `name` or the field `name_file` gives.
+    pub(crate) fn either(
+        name: &str,
+        value: Option<Secret>,
+        file: Option<std::path::PathBuf>,
+    ) -> Result<Option<Secret>, String> {
+        match (value, file) {
+            (Some(_), Some(_)) => Err(format!("set only one of {name} and {name}_file")),
+            (value, file) => Ok(value.or(file.as_deref().map(Secret::in_file))),
+        }
+    }
+
+    pub(crate) fn in_file(path: &std::path::Path) -> Secret {
+        Secret(format!("{}{}", Secret::FILE, path.display()))
+    }
 }
 
 impl std::fmt::Debug for Secret {

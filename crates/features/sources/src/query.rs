@@ -1,22 +1,22 @@
-//! The endpoints for sources and targets.
+//! The endpoints that list sources and targets.
 
-use crate::api::{AddSource, ListSources, RemoveSource, SourceList, SourceState, SourceView};
+use crate::api::{ListSources, SourceList, SourceState, SourceView};
 use crate::buffer::Entry;
-use crate::kinds;
-use crate::manager::{Manager, SETTINGS_PREFIX, eligible};
+use crate::job::placement::Cluster;
+use crate::job::{Job, Resolved, Target};
+use crate::manager::Manager;
 use crate::runner::Runner;
-use crate::spec::{Origin, Spec};
 use peermon_api::{Call, Caller, Error, Route};
+use peermon_model::names::INSTANCE;
 use peermon_model::{NodeEntry, NodeId, SeriesKey};
 use peermon_runtime::{Context, is_live};
-use peermon_runtime::{Draft, Edit};
 use peermon_targets::{ListTargets, Summary, TargetList, TargetPort, TargetView};
 use serde::{Deserialize, Serialize};
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
-/// Every node validates all sources in the cluster settings after each change.
-const SETTINGS_SOURCES_MAX: usize = 2_000;
+/// The dropped targets that one response describes. A discovery can list far more than it polls.
+const DROPPED_MAX: usize = 2_000;
 
 #[derive(Serialize, Deserialize)]
 struct LocalSources {}
@@ -31,87 +31,15 @@ struct LocalTargets(ListTargets);
 
 impl Call for LocalTargets {
     type Response = Vec<TargetView>;
-    const ROUTE: Route = Route::peer("sources/targets");
+    const ROUTE: Route = Route::peer("sources/targets").costly();
 }
 
 pub(crate) fn start(manager: &Arc<Manager>) {
     let router = &manager.cx.router;
-    router.call(manager, add);
-    router.call(manager, remove);
     router.call(manager, list_sources);
     router.call(manager, list_targets);
     router.peer_call(manager, local_sources);
     router.peer_call(manager, local_targets);
-}
-
-async fn add(
-    manager: Arc<Manager>,
-    caller: Caller,
-    request: AddSource,
-) -> Result<SourceView, Error> {
-    let spec = validate(&request)?;
-    if let Some(nodes) = &spec.nodes {
-        nodes.require(&manager.cx.host.table())?;
-    }
-    if manager.file().iter().any(|other| other.name == spec.name) {
-        return Err(name_is_taken(&spec.name, ""));
-    }
-    manager.cx.edit(&caller, &request, &()).await?;
-    Ok(spec.view(None))
-}
-
-fn validate(request: &AddSource) -> Result<crate::spec::Spec, Error> {
-    kinds::validate(request.source.clone(), Origin::Settings).map_err(Error::BadRequest)
-}
-
-fn name_is_taken(name: &str, hint: &str) -> Error {
-    Error::Conflict(format!(
-        "a source named {name} exists; choose another with --name{hint}"
-    ))
-}
-
-impl Edit for AddSource {
-    type Facts = ();
-    type Outcome = ();
-
-    fn edit(&self, (): &(), draft: &mut Draft<'_>) -> Result<(), Error> {
-        let spec = validate(self)?;
-        let key = format!("{SETTINGS_PREFIX}{}", spec.name);
-        let exists = draft.replica().value(&key).is_some();
-        if exists && !self.replace {
-            return Err(name_is_taken(&spec.name, ", or add --replace"));
-        }
-        if !exists
-            && draft.replica().values(SETTINGS_PREFIX.as_str()).count() >= SETTINGS_SOURCES_MAX
-        {
-            return Err(Error::TooMany(format!(
-                "the cluster settings are limited to {SETTINGS_SOURCES_MAX} sources; put the others \
-                 in configuration files"
-            )));
-        }
-        draft.set(key, &spec.definition)
-    }
-}
-
-async fn remove(manager: Arc<Manager>, caller: Caller, request: RemoveSource) -> Result<(), Error> {
-    manager.cx.edit(&caller, &request, &()).await
-}
-
-impl Edit for RemoveSource {
-    type Facts = ();
-    type Outcome = ();
-
-    fn edit(&self, (): &(), draft: &mut Draft<'_>) -> Result<(), Error> {
-        let key = format!("{SETTINGS_PREFIX}{}", self.name);
-        if draft.replica().value(&key).is_none() {
-            return Err(Error::NotFound(format!(
-                "the cluster settings have no source \"{:.80}\"; see `peermon source list`. To \
-                 remove a [[source]] table, edit the file and reload the daemon",
-                self.name
-            )));
-        }
-        draft.delete(key)
-    }
 }
 
 async fn list_sources(
@@ -125,13 +53,28 @@ async fn list_sources(
 
     // Sources that no node has started must not be missing from the list.
     let running: BTreeSet<_> = sources.iter().map(|view| view.name.clone()).collect();
-    let file = manager.file().into_iter();
-    let mut defined = manager.settings();
-    defined.extend(file.map(|spec| (spec.name.clone(), Ok(spec))));
-    for (name, spec) in defined {
-        if !running.contains(&name) {
-            sources.push(describe_unassigned(cx, name, spec));
+    for (name, error) in manager.settings() {
+        sources.extend(
+            error
+                .err()
+                .filter(|_| !running.contains(&name))
+                .map(|error| SourceView {
+                    name,
+                    in_settings: true,
+                    state: SourceState::Failed,
+                    error: Some(error),
+                    ..SourceView::default()
+                }),
+        );
+    }
+    let jobs = manager.jobs();
+    let cluster = Cluster::new(&cx.host.table(), jobs.values().map(|job| &**job));
+    for job in jobs.values() {
+        let problems = describe_discoveries(&manager, job, &cluster);
+        if problems.is_empty() && !running.contains(job.name()) {
+            sources.push(describe_unassigned(&manager, job, &cluster));
         }
+        sources.extend(problems);
     }
 
     sources.sort_by(|a, b| (&a.name, &a.node).cmp(&(&b.name, &b.node)));
@@ -141,29 +84,72 @@ async fn list_sources(
     })
 }
 
-fn describe_unassigned(cx: &Context, name: String, spec: Result<Spec, String>) -> SourceView {
-    let (view, error) = match spec {
-        Ok(spec) => {
-            let nodes = spec.nodes.as_ref();
-            let error = nodes
-                .filter(|nodes| eligible(nodes, &cx.host.table()).is_empty())
-                .map(|nodes| format!("no node in {nodes} is up; start one or change `nodes`"));
-            (spec.view(None), error)
+fn describe_unassigned(manager: &Manager, job: &Job, cluster: &Cluster) -> SourceView {
+    let lists = manager.discovery.lists().borrow().clone();
+    let resolved = manager.resolved.lock().get(job.name()).cloned();
+    let is_empty = resolved.is_some_and(|(_, resolved)| resolved.targets.is_empty())
+        && job
+            .mechanisms
+            .iter()
+            .all(|one| lists.contains_key(&one.key));
+    let (state, error) = match without_poller(job, cluster) {
+        Some(error) => (SourceState::Failed, Some(error)),
+        None if is_empty => {
+            let error = "it has no targets; see `peermon source targets --dropped`";
+            (SourceState::Warning, Some(error.into()))
         }
-        Err(error) => {
-            let view = SourceView {
-                name,
-                in_settings: true,
-                ..SourceView::default()
-            };
-            (view, Some(error))
-        }
+        None => (SourceState::Pending, None),
     };
     SourceView {
-        state: error.as_ref().map_or(view.state, |_| SourceState::Failed),
+        state,
         error,
-        ..view
+        ..job.view(None)
     }
+}
+
+fn without_poller(job: &Job, cluster: &Cluster) -> Option<String> {
+    let nodes = job
+        .spec
+        .nodes
+        .as_ref()
+        .filter(|nodes| !cluster.has_alive(nodes))?;
+    Some(format!(
+        "no node in {nodes} is up; start one or change `nodes`"
+    ))
+}
+
+/// Describes the discoveries of a job that do not work.
+fn describe_discoveries(manager: &Manager, job: &Job, cluster: &Cluster) -> Vec<SourceView> {
+    let lists = manager.discovery.lists().borrow().clone();
+    let table = manager.cx.host.table();
+    let mut views = Vec::new();
+    for mechanism in &job.mechanisms {
+        let list = lists.get(&mechanism.key).map(|held| &held.list);
+        let error = match mechanism
+            .nodes
+            .as_ref()
+            .filter(|nodes| !cluster.has_alive(nodes))
+        {
+            Some(nodes) => Some(format!("only {nodes} can run it, and is not up")),
+            None => list.and_then(|list| list.error.clone()),
+        };
+        let groups = list.iter().flat_map(|list| &list.groups);
+        let count: usize = groups.map(|group| group.targets.len()).sum();
+        let kept = if count > 0 {
+            format!(" (its last {count} targets stay)")
+        } else {
+            String::new()
+        };
+        let author = list.and_then(|list| table.node(&list.author));
+        views.extend(error.map(|error| SourceView {
+            target: format!("{} discovery", mechanism.method.name()),
+            state: SourceState::Failed,
+            error: Some(error + &kept),
+            interval: None,
+            ..job.view(author.map(|node| node.record.name.to_string()))
+        }));
+    }
+    views
 }
 
 async fn list_targets(
@@ -171,23 +157,100 @@ async fn list_targets(
     _: Caller,
     request: ListTargets,
 ) -> Result<TargetList, Error> {
-    let name = request.name.clone();
-    let polls = |node: &NodeEntry| match &name {
-        Some(name) => Summary::may_poll(node, [name]),
-        None => Summary::polls_any(node),
+    let polls = |node: &NodeEntry| match &request.name {
+        Some(name) if node.record.name.as_str() != name => Summary::may_poll(node, [name]),
+        _ => Summary::of(node).is_some(),
     };
-    let (mut targets, unanswered) = gather(&manager.cx, polls, &LocalTargets(request)).await;
-    if let Some(name) = name.filter(|_| targets.is_empty() && unanswered.is_empty()) {
+    let (targets, unanswered) = gather(&manager.cx, polls, &LocalTargets(request.clone())).await;
+    let mut list = TargetList {
+        targets,
+        unanswered,
+        ..TargetList::default()
+    };
+
+    let jobs = Vec::from_iter(manager.resolved.lock().values().cloned());
+    let cluster = Cluster::new(&manager.cx.host.table(), jobs.iter().map(|(job, _)| &**job));
+    for (job, resolved) in jobs
+        .iter()
+        .filter(|(job, _)| !job.spec.is_single || job.spec.scrape.is_some())
+    {
+        add_unpolled(
+            &mut list,
+            job,
+            resolved,
+            without_poller(job, &cluster).as_deref(),
+            &request,
+        );
+    }
+    let is_empty = list.targets.is_empty() && list.pending.is_empty() && list.dropped.is_empty();
+    if let Some(name) = request
+        .name
+        .filter(|_| is_empty && list.unanswered.is_empty())
+    {
         return Err(Error::NotFound(format!(
             "no node polls \"{name:.80}\"; see `peermon source targets`"
         )));
     }
 
-    targets.sort_by_cached_key(|view| (natural_key(&view.name), view.source.clone()));
-    Ok(TargetList {
-        targets,
-        unanswered,
-    })
+    for views in [&mut list.targets, &mut list.pending, &mut list.dropped] {
+        views.sort_by_cached_key(|view| (natural_key(&view.name), view.source.clone()));
+    }
+    Ok(list)
+}
+
+/// Adds the targets of a job that no node has reported, and those that it has dropped.
+fn add_unpolled(
+    list: &mut TargetList,
+    job: &Job,
+    resolved: &Resolved,
+    problem: Option<&str>,
+    request: &ListTargets,
+) {
+    let is_wanted = |name: &str| request.name.as_ref().is_none_or(|wanted| wanted == name);
+    let reported = list.targets.iter().filter(|view| view.source == job.name());
+    let reported = BTreeSet::from_iter(reported.map(|view| &view.labels));
+    for target in &resolved.targets {
+        if target.instance().is_some_and(is_wanted) && !reported.contains(&target.labels.to_map()) {
+            list.pending.push(TargetView {
+                error: problem.map(String::from),
+                ..describe(job.name(), job.spec.kind(), target, request)
+            });
+        }
+    }
+
+    for dropped in resolved
+        .dropped
+        .iter()
+        .filter(|dropped| is_wanted(dropped.address()))
+    {
+        list.dropped_total += 1;
+        if request.has_details() && list.dropped.len() < DROPPED_MAX {
+            list.dropped.push(TargetView {
+                name: dropped.address().into(),
+                error: Some(dropped.reason.to_string()),
+                source: job.name().into(),
+                kind: job.spec.kind().into(),
+                discovered_labels: dropped.discovered.to_map(),
+                ..TargetView::default()
+            });
+        }
+    }
+}
+
+/// Describes a target before its first poll.
+fn describe(source: &str, kind: &str, target: &Target, request: &ListTargets) -> TargetView {
+    let discovered = request.has_details().then(|| target.discovered.to_map());
+    TargetView {
+        name: target.instance().unwrap_or_default().into(),
+        source: source.into(),
+        kind: kind.into(),
+        address: target.public_address.clone(),
+        labels: target.labels.to_map(),
+        discovered_labels: discovered.unwrap_or_default(),
+        interval: target.interval.as_secs_f64(),
+        timeout: target.timeout.as_secs_f64(),
+        ..TargetView::default()
+    }
 }
 
 /// Asks this node and the live nodes that `includes` accepts. Returns the errors by node.
@@ -220,8 +283,53 @@ async fn local_sources(
     _: NodeId,
     _: LocalSources,
 ) -> Result<Vec<SourceView>, Error> {
+    let jobs = manager.resolved.lock().clone();
     let runners = manager.runners();
-    Ok(runners.iter().map(|runner| runner.status().view).collect())
+    let by_source = runners.chunk_by(|a, b| a.env.spec().name == b.env.spec().name);
+    let describe = |runners: &[Arc<Runner>]| {
+        let (job, _) = jobs.get(&runners[0].env.spec().name)?;
+        Some(summarise(job.view(Some(manager.cx.host.name())), runners))
+    };
+    Ok(by_source.filter_map(describe).collect())
+}
+
+/// Adds the outcomes of a job's targets to its `view`. The worst gives the state and the error.
+fn summarise(mut view: SourceView, runners: &[Arc<Runner>]) -> SourceView {
+    let outcomes = Vec::from_iter(runners.iter().map(|runner| (runner.view(), runner)));
+    for (one, _) in &outcomes {
+        view.targets += 1;
+        view.series += one.series;
+        view.received += one.received;
+        view.dropped += one.dropped;
+        view.last_run = view.last_run.max(one.last_run);
+        view.duration = view
+            .duration
+            .into_iter()
+            .chain(one.duration)
+            .reduce(f64::max);
+    }
+
+    let worst = outcomes.iter().rev().max_by_key(|(one, _)| one.state);
+    let (worst, runner) = worst.expect("a chunk is not empty");
+    view.state = worst.state;
+    view.error.clone_from(&worst.error);
+    if let Some(error) = view.error.as_mut().filter(|_| !runner.env.spec().is_single) {
+        let others = outcomes
+            .iter()
+            .filter(|(one, _)| one.error.is_some())
+            .count()
+            - 1;
+        let others = if others > 0 {
+            format!(" (and {others} more)")
+        } else {
+            String::new()
+        };
+        *error = format!(
+            "{}{others}: {error}",
+            runner.target.instance().unwrap_or_default()
+        );
+    }
+    view
 }
 
 async fn local_targets(
@@ -230,30 +338,34 @@ async fn local_targets(
     LocalTargets(request): LocalTargets,
 ) -> Result<Vec<TargetView>, Error> {
     let node = manager.cx.host.name();
-    let describe = |runner: &Arc<Runner>| targets(runner, &node, request.name.as_deref());
+    let describe = |runner: &Arc<Runner>| targets(runner, &node, &request);
     Ok(manager.runners().iter().flat_map(describe).collect())
 }
 
-/// Describes the targets of one source, other than `node`. With `only`, includes the ports.
-fn targets(runner: &Runner, node: &str, only: Option<&str>) -> Vec<TargetView> {
+/// Describes the targets of one runner. `node` itself is one only if it is scraped.
+fn targets(runner: &Runner, node: &str, request: &ListTargets) -> Vec<TargetView> {
+    let only = request.name.as_deref();
     let spec = runner.env.spec();
+    let status = runner.view();
     let buffer = runner.env.buffer();
     let mut views = BTreeMap::new();
     for (name, target) in &buffer.targets {
         // Until the first poll ends, the state is unknown.
         let is_known = target.last_seen.is_some() || target.error.is_some();
-        if is_known && name != node && only.is_none_or(|only| only == name) {
-            let view = TargetView {
+        let is_listed = name != node || spec.scrape.is_some() || !spec.is_single;
+        if is_known && is_listed && only.is_none_or(|only| only == name) {
+            let mut view = TargetView {
                 name: name.clone(),
                 up: target.error.is_none(),
                 error: target.error.clone(),
-                source: spec.name.clone(),
-                kind: spec.kind().into(),
                 node: node.into(),
                 last_seen: target.last_seen,
+                last_run: status.last_run,
+                duration: status.duration,
                 facts: target.facts.clone(),
-                ..TargetView::default()
+                ..describe(&spec.name, spec.kind(), &runner.target, request)
             };
+            view.labels.insert(INSTANCE.into(), name.clone());
             views.insert(name, (view, BTreeMap::<&str, TargetPort>::new()));
         }
     }
@@ -262,7 +374,9 @@ fn targets(runner: &Runner, node: &str, only: Option<&str>) -> Vec<TargetView> {
     }
 
     for (key, entry) in buffer.series.iter() {
-        let Some((view, ports)) = views.get_mut(&key.target) else {
+        // An exporter's series can have other instances.
+        let own = spec.scrape.and(buffer.targets.keys().next());
+        let Some((view, ports)) = views.get_mut(own.unwrap_or(&key.target)) else {
             continue;
         };
         view.series += 1;

@@ -1,8 +1,9 @@
-//! Runs one source: its schedule and its status.
+//! Runs one target: its schedule and its status.
 
 use crate::api::{SourceState, SourceView};
 use crate::buffer::Jobs;
 use crate::env::Env;
+use crate::job::Target;
 use crate::kinds;
 use crate::source::{self, Source};
 use crate::spec::Spec;
@@ -69,39 +70,73 @@ impl Pool {
     }
 }
 
-/// A source that is assigned to this node.
+/// A target that is placed on this node.
 pub(crate) struct Runner {
     pub(crate) env: Env,
+    pub(crate) target: Target,
     cx: Context,
     pool: Arc<Pool>,
     status: Mutex<Status>,
 }
 
-#[derive(Clone)]
-pub(crate) struct Status {
-    pub(crate) view: SourceView,
-    pub(crate) targets: Summary,
+struct Status {
+    /// Without the fields that come from the job.
+    view: SourceView,
+    targets: Summary,
     warned: Instant,
 }
 
+/// Takes the place of a source that cannot be polled, so that its `up` is 0.
+struct Refused(String);
+
+#[async_trait::async_trait]
+impl Source for Refused {
+    async fn run(&mut self, _: &Env) -> Result<(), String> {
+        Err(self.0.clone())
+    }
+}
+
 impl Runner {
-    pub(crate) fn new(cx: &Context, spec: Arc<Spec>, pool: &Arc<Pool>) -> Arc<Runner> {
-        let node = cx.host.name();
+    /// Creates a runner. It continues the series of a `previous` one for the same target.
+    pub(crate) fn new(
+        cx: &Context,
+        target: Target,
+        spec: Spec,
+        pool: &Arc<Pool>,
+        previous: Option<Arc<Runner>>,
+    ) -> Arc<Runner> {
+        let env = Env::new(
+            Arc::new(spec),
+            &cx.host.name(),
+            Some(cx.clone()),
+            Arc::clone(&pool.jobs),
+        );
+        if let Some(previous) = previous {
+            env.buffer().inherit(&mut previous.env.buffer());
+        }
         let status = Status {
-            view: spec.view(Some(node.clone())),
+            view: SourceView::default(),
             targets: Summary::default(),
             warned: Instant::now(),
         };
         Arc::new(Runner {
-            env: Env::new(spec, &node, Some(cx.clone()), Arc::clone(&pool.jobs)),
+            env,
+            target,
             cx: cx.clone(),
             pool: Arc::clone(pool),
             status: Mutex::new(status),
         })
     }
 
-    pub(crate) fn status(&self) -> Status {
-        self.status.lock().clone()
+    /// Returns the outcome of the last run, without the fields that come from the job.
+    pub(crate) fn view(&self) -> SourceView {
+        self.status.lock().view.clone()
+    }
+
+    /// Returns the state, and the instances of which it has series.
+    pub(crate) fn state(&self) -> (SourceState, Summary) {
+        let status = self.status.lock();
+        (status.view.state, status.targets)
     }
 
     /// Runs the source until the future is dropped. The first poll starts after `delay`.
@@ -120,10 +155,10 @@ impl Runner {
     async fn build_and_run(&self, delay: Duration) {
         let spec = self.env.spec();
         panic::checkpoint("source", &spec.name);
-        match kinds::build(spec) {
-            Ok(mut source) if spec.is_listener() => self.listen(&mut *source).await,
-            Ok(mut source) => self.poll(&mut *source, delay).await,
-            Err(error) => self.publish(Some(&error)),
+        let mut source = kinds::build(spec).unwrap_or_else(|error| Box::new(Refused(error)));
+        match spec.is_listener() {
+            true => self.listen(&mut *source).await,
+            false => self.poll(&mut *source, delay).await,
         }
     }
 
@@ -185,7 +220,7 @@ impl Runner {
         let mut buffer = self.env.buffer();
         buffer.publish(&self.cx.bus, error);
         let warnings = buffer.take_warnings();
-        let mut targets = Summary::default();
+        let mut targets = buffer.other_instances;
         let polled = buffer.targets.keys().filter(|name| **name != node);
         polled.for_each(|name| targets.insert(name));
 
@@ -209,10 +244,10 @@ impl Runner {
 
         if state != view.state {
             let source = &spec.name;
-            let state = state.name();
+            let (target, state) = (&spec.instance, state.name());
             match &message {
-                Some(message) => tracing::warn!(source, state, "{message}"),
-                None => tracing::debug!(source, state, "the source works"),
+                Some(message) => tracing::warn!(source, target, state, "{message}"),
+                None => tracing::debug!(source, target, state, "the source works"),
             }
         }
         if (state, targets) != (view.state, status.targets) {

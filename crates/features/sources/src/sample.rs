@@ -19,6 +19,8 @@ pub(crate) struct Sample {
     pub(crate) value: f64,
     /// When it arrived, or `None` for the start of the poll or a listener's next publication.
     pub(crate) time: Option<Timestamp>,
+    /// Whether an exporter chose `time`. As in Prometheus, the series then has no end marker.
+    pub(crate) has_own_time: bool,
 }
 
 impl Sample {
@@ -33,6 +35,7 @@ impl Sample {
             help: Cow::Borrowed(""),
             value,
             time: None,
+            has_own_time: false,
         }
     }
 

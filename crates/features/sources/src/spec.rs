@@ -1,13 +1,15 @@
-//! Validates a definition and fills in its defaults.
+//! The settings with which one target is read.
 
-use crate::api::{SourceDefinition, SourceView};
+use crate::api::SourceDefinition;
 use crate::filter::Filter;
+use crate::job::config::{Period, ScrapeConfig};
 use crate::option::Secret;
 use crate::source::Source;
 use parking_lot::Mutex;
 use peermon_model::limits::NAME_BYTES_MAX;
 use peermon_model::names::{NODE_JOB, RESERVED_LABELS};
-use peermon_model::{AllowList, units};
+use peermon_model::{AllowList, Labels, rendezvous};
+use peermon_relabel::Rule;
 use peermon_runtime::NodeSelector;
 use serde::de::DeserializeOwned;
 use std::collections::BTreeSet;
@@ -29,7 +31,8 @@ const LABELS_MAX: usize = 8;
 const LABEL_BYTES_MAX: usize = 128;
 /// The length of a DNS name.
 const INSTANCE_BYTES_MAX: usize = 253;
-const DURATION_MAX: Duration = Duration::from_hours(7 * 24);
+/// How many times its `series_max` the targets of a job may have on one node together.
+const FULL_TARGETS_MAX: usize = 16;
 const PRIVILEGED_PORTS: std::ops::Range<u16> = 1..1024;
 
 /// Where a source is defined.
@@ -55,40 +58,78 @@ pub(crate) enum Mode {
     },
 }
 
-/// A valid definition. [`crate::kinds::validate`] creates it.
+/// The unknown options of a stored definition.
+pub(crate) type Ignored = Arc<Mutex<BTreeSet<String>>>;
+
+/// The settings of one target, or those that all targets of a [`Job`](crate::job::Job) have.
 #[derive(Clone)]
 pub(crate) struct Spec {
+    /// The definition, with one target and without the fields that are about lists or relabelling.
     pub(crate) definition: SourceDefinition,
     pub(crate) origin: Origin,
     pub(crate) mode: Mode,
     pub(crate) name: String,
+    /// The label `job`.
+    pub(crate) job: String,
+    /// The name of the source's own target, or `None` for the node that runs the source.
+    pub(crate) instance: Option<String>,
+    /// The other labels of every series.
+    pub(crate) labels: Labels,
     pub(crate) interval: Duration,
     pub(crate) timeout: Duration,
     pub(crate) ttl: Duration,
     pub(crate) series_max: usize,
     pub(crate) filter: Filter,
+    pub(crate) metric_rules: Arc<[Rule]>,
     pub(crate) rate_max: f64,
     pub(crate) allow: AllowList,
     /// The nodes that may run the source, or `None` for this node.
     pub(crate) nodes: Option<NodeSelector>,
-    /// The name of the source's own target, or `None` for the node that runs the source.
-    pub(crate) instance: Option<String>,
-    /// Whether the source scrapes an exporter.
-    pub(crate) is_scrape: bool,
-    /// Collects the unknown options of a stored definition. If `None`, they are errors.
-    pub(crate) ignored: Option<Arc<Mutex<BTreeSet<String>>>>,
+    /// Whether the source has one target and no lists.
+    pub(crate) is_single: bool,
+    /// Set if the source scrapes an exporter.
+    pub(crate) scrape: Option<Scrape>,
+    /// Why each poll fails without a request.
+    pub(crate) refusal: Option<String>,
+    /// If `None`, unknown options are errors.
+    pub(crate) ignored: Option<Ignored>,
+}
+
+/// How the samples of a scrape are taken. A limit of 0 is none.
+#[derive(Clone, Copy, PartialEq)]
+pub(crate) struct Scrape {
+    pub(crate) honor_labels: bool,
+    pub(crate) honor_timestamps: bool,
+    pub(crate) sample_limit: usize,
+    pub(crate) label_limit: usize,
+    pub(crate) label_name_length_limit: usize,
+    pub(crate) label_value_length_limit: usize,
+    /// Whether the node's own host metrics take the place of a request.
+    pub(crate) reads_host: bool,
+}
+
+impl From<&ScrapeConfig> for Scrape {
+    fn from(config: &ScrapeConfig) -> Scrape {
+        Scrape {
+            honor_labels: config.honor_labels.unwrap_or(false),
+            honor_timestamps: config.honor_timestamps.unwrap_or(true),
+            sample_limit: config.sample_limit.unwrap_or(0),
+            label_limit: config.label_limit.unwrap_or(0),
+            label_name_length_limit: config.label_name_length_limit.unwrap_or(0),
+            label_value_length_limit: config.label_value_length_limit.unwrap_or(0),
+            reads_host: false,
+        }
+    }
 }
 
 impl Spec {
-    /// Checks the settings that all kinds have. `secrets` names the options that are credentials.
+    /// Checks the settings that all kinds have.
     pub(crate) fn new(
         definition: SourceDefinition,
         origin: Origin,
         mode: Mode,
-        secrets: &[&str],
+        ignored: Option<Ignored>,
     ) -> Result<Spec, String> {
-        check_credentials(&definition, secrets, origin)?;
-
         let interval = duration("interval", definition.interval.as_deref(), DEFAULT_INTERVAL)?;
         let timeout = DEFAULT_TIMEOUT.min(interval);
         let ttl = match mode {
@@ -121,9 +162,14 @@ impl Spec {
             rate_max: definition.rate_max.unwrap_or(DEFAULT_RATE_MAX).into(),
             allow: AllowList(allow.map_err(|error| format!("allow: {error}"))?),
             nodes,
+            job: String::new(),
             instance: None,
-            is_scrape: false,
-            ignored: None,
+            labels: definition.labels.clone(),
+            metric_rules: Arc::default(),
+            is_single: true,
+            scrape: None,
+            refusal: None,
+            ignored,
             definition,
         };
         spec.check_listener()?;
@@ -162,20 +208,23 @@ impl Spec {
         Ok(decoded)
     }
 
-    /// Splits a target such as `switch1`, `10.0.0.1:161` or `[::1]:161` into its host and port.
+    /// See [`host_and_port`].
     pub(crate) fn host_and_port(&self, default: Option<u16>) -> Result<(String, u16), String> {
-        let text = self.target();
-        let (host, port) = match text.rsplit_once(':') {
-            Some((host, port)) if text.parse::<IpAddr>().is_err() && !text.ends_with(']') => {
-                (host, port.parse().ok())
-            }
-            _ => (text, default),
-        };
-        let host = host.trim_matches(['[', ']']);
-        match port {
-            Some(port) if !host.is_empty() && !host.contains(['/', ' ']) => Ok((host.into(), port)),
-            _ => Err(format!("invalid target {text:?}; write it as HOST:PORT")),
-        }
+        host_and_port(self.target(), default)
+    }
+
+    /// Returns the limit on the series of all targets of the source on one node.
+    pub(crate) fn node_series_max(&self) -> usize {
+        self.series_max * if self.is_single { 1 } else { FULL_TARGETS_MAX }
+    }
+
+    /// Returns whether a runner with the `other` settings would do the same.
+    pub(crate) fn is_same(&self, other: &Spec) -> bool {
+        (&self.definition, self.origin, self.is_single)
+            == (&other.definition, other.origin, other.is_single)
+            && (self.interval, self.timeout) == (other.interval, other.timeout)
+            && (&self.metric_rules, self.scrape) == (&other.metric_rules, other.scrape)
+            && self.refusal == other.refusal
     }
 
     /// Returns the address that a listener binds: `IP:PORT`, `IP`, `PORT` or nothing.
@@ -215,19 +264,6 @@ impl Spec {
             return url;
         }
         first_word.into()
-    }
-
-    /// Describes a source that has not run yet.
-    pub(crate) fn view(&self, node: Option<String>) -> SourceView {
-        SourceView {
-            name: self.name.clone(),
-            kind: self.kind().into(),
-            target: self.public_target(),
-            node,
-            in_settings: self.origin == Origin::Settings,
-            interval: (!self.is_listener()).then_some(self.interval.as_secs_f64()),
-            ..SourceView::default()
-        }
     }
 
     fn check_listener(&self) -> Result<(), String> {
@@ -272,18 +308,34 @@ impl Spec {
         Ok(())
     }
 
-    /// Chooses the source's name and its own target.
-    pub(crate) fn identify(&mut self, source: &dyn Source) -> Result<(), String> {
+    /// Chooses the source's name and job, and its own target if it `is_single`.
+    pub(crate) fn identify(mut self, source: &dyn Source, is_single: bool) -> Result<Spec, String> {
+        self.is_single = is_single;
+        let job = self.definition.job.clone();
         let remote = source.host().filter(|host| !is_loopback(host));
         if self.definition.name.is_none() {
-            let name = remote.or(source.default_name());
-            let name = name.filter(|name| *name != NODE_JOB).unwrap_or(self.kind());
-            self.name = name.replace(|c| !is_name_character(c), "-");
+            let name = remote
+                .or(source.default_name())
+                .filter(|name| *name != NODE_JOB);
+            let name = match (&job, is_single) {
+                (Some(job), _) => job,
+                (None, true) => name.unwrap_or(self.kind()),
+                (None, false) => return Err("a job with several targets needs a `name`".into()),
+            };
+            let plain = name.replace(|c| !is_name_character(c), "-");
+            self.name = match name.is_ascii() {
+                true => plain,
+                // Names in another script would otherwise be all alike.
+                false => format!(
+                    "{}{:04x}",
+                    plain.trim_matches('-'),
+                    rendezvous::hash(name) as u16
+                ),
+            };
         }
-        if self.name == NODE_JOB {
-            return Err(format!(
-                "the name {NODE_JOB} is the job of the node's own metrics; choose another"
-            ));
+        self.job = job.unwrap_or_else(|| self.name.clone());
+        if !(1..=LABEL_BYTES_MAX).contains(&self.job.len()) && self.definition.job.is_some() {
+            return Err(format!("job must have 1 to {LABEL_BYTES_MAX} bytes"));
         }
         if !(1..=NAME_BYTES_MAX).contains(&self.name.len())
             || !self.name.chars().all(is_name_character)
@@ -295,12 +347,24 @@ impl Spec {
             ));
         }
 
-        self.is_scrape = source.scraped_address().is_some();
         self.instance = match &self.definition.instance {
+            _ if !is_single && (self.definition.each || self.definition.instance.is_some()) => {
+                return Err(
+                    "the series of several targets would collide with `each` or `instance`; \
+                            list the targets by host, and set `instance` in relabel_configs"
+                        .into(),
+                );
+            }
             Some(instance) => Some(self.check_instance(instance)?),
-            None => self.default_instance(source),
+            None => self.default_instance(source).filter(|_| is_single),
         };
-        Ok(())
+        if self.job == NODE_JOB && (self.scrape.is_none() || (is_single && self.instance.is_none()))
+        {
+            return Err(format!(
+                "the name {NODE_JOB} is the job of the node's own metrics; choose another"
+            ));
+        }
+        Ok(self)
     }
 
     fn check_instance(&self, instance: &str) -> Result<String, String> {
@@ -354,21 +418,37 @@ pub(crate) fn is_loopback(host: &str) -> bool {
     host == "localhost" || ip.is_ok_and(|ip| ip.to_canonical().is_loopback() || ip.is_unspecified())
 }
 
-fn check_credentials(
-    definition: &SourceDefinition,
+/// Splits a target such as `switch1`, `10.0.0.1:161` or `[::1]:161` into its host and port.
+pub(crate) fn host_and_port(text: &str, default: Option<u16>) -> Result<(String, u16), String> {
+    let (host, port) = match text.rsplit_once(':') {
+        Some((host, port)) if text.parse::<IpAddr>().is_err() && !text.ends_with(']') => {
+            (host, port.parse().ok())
+        }
+        _ => (text, default),
+    };
+    let host = host.trim_matches(['[', ']']);
+    match port {
+        Some(port) if !host.is_empty() && !host.contains(['/', ' ']) => Ok((host.into(), port)),
+        _ => Err(format!("invalid target {text:?}; write it as HOST:PORT")),
+    }
+}
+
+/// Refuses a credential in the cluster settings. `secrets` has the paths of those in `options`.
+pub(crate) fn check_credentials(
+    options: &serde_json::Value,
     secrets: &[&str],
     origin: Origin,
 ) -> Result<(), String> {
-    if url::Url::parse(&definition.target).is_ok_and(|url| url.password().is_some()) {
-        return Err("the URL contains a password; use the `password` option instead".into());
-    }
-    for key in secrets.iter().filter(|_| origin == Origin::Settings) {
-        if let Some(value) = definition.options.get(*key)
+    for path in secrets.iter().filter(|_| origin == Origin::Settings) {
+        if let Some(value) = options
+            .pointer(&format!("/{path}"))
+            .filter(|value| !value.is_null())
             && !value.as_str().is_some_and(|v| v.starts_with(Secret::NAMED))
         {
             return Err(format!(
-                "every member can read cluster settings, so {key} must be secret:NAME; put the \
-                 value in a file and name it under [sources.secrets] on the polling nodes"
+                "every member can read cluster settings, so {} must be secret:NAME; put the value \
+                 in a file and name it under [sources.secrets] on the polling nodes",
+                path.replace('/', ".")
             ));
         }
     }
@@ -376,14 +456,9 @@ fn check_credentials(
 }
 
 fn duration(key: &str, text: Option<&str>, default: Duration) -> Result<Duration, String> {
-    let Some(text) = text else {
-        return Ok(default);
-    };
-    let value = units::parse_duration(text).map_err(|error| format!("{key}: {error}"))?;
-    if !(Duration::from_secs(1)..=DURATION_MAX).contains(&value) {
-        return Err(format!("{key} must be from 1s to 7d"));
-    }
-    Ok(value)
+    let parse = |text: &str| Period::try_from(text.to_string()).map(|period| period.0);
+    text.map_or(Ok(default), parse)
+        .map_err(|error| format!("{key}: {error}"))
 }
 
 #[cfg(test)]
@@ -405,7 +480,7 @@ mod tests {
             ("tcp", "mail:25", "mail:25"),
         ] {
             let spec = validate(kind, target, Origin::File).unwrap();
-            assert_eq!(spec.view(None).target, expected);
+            assert_eq!(spec.public_target(), expected);
         }
     }
 

@@ -3,6 +3,8 @@
 //! Nothing is kept between polls, so a check sees what a new client would see.
 
 use crate::env::Env;
+use crate::job::config::{TlsConfig, TlsVersion};
+use crate::option::Secret;
 use crate::sample::Sample;
 use parking_lot::Mutex;
 use peermon_localfile::Access;
@@ -12,8 +14,9 @@ use rustls::client::danger::{HandshakeSignatureValid, ServerCertVerified, Server
 use rustls::client::{Resumption, verify_server_cert_signed_by_trust_anchor, verify_server_name};
 use rustls::crypto::{WebPkiSupportedAlgorithms, verify_tls12_signature, verify_tls13_signature};
 use rustls::pki_types::pem::PemObject;
-use rustls::pki_types::{CertificateDer, ServerName, UnixTime};
+use rustls::pki_types::{CertificateDer, PrivateKeyDer, ServerName, UnixTime};
 use rustls::server::ParsedCertificate;
+use rustls::sign::{CertifiedKey, SingleCertAndKey};
 use rustls::{
     CertificateError, ClientConfig, DigitallySignedStruct, RootCertStore, SignatureScheme,
 };
@@ -40,10 +43,38 @@ pub(crate) struct Trust {
     pub(crate) ca_file: Option<PathBuf>,
     /// Whether to accept any certificate.
     pub(crate) insecure_skip_verify: bool,
+    /// The files with the client's certificate and key.
+    pub(crate) identity: Option<(PathBuf, PathBuf)>,
+    pub(crate) needs_tls13: bool,
+    /// The name that the certificate must have, in place of the server's.
+    pub(crate) server_name: Option<ServerName<'static>>,
+}
+
+impl Trust {
+    pub(crate) fn new(config: &TlsConfig) -> Result<Trust, String> {
+        if config.cert_file.is_some() != config.key_file.is_some() {
+            return Err("tls_config needs both cert_file and key_file, or neither".into());
+        }
+        let name = config
+            .server_name
+            .clone()
+            .map(ServerName::try_from)
+            .transpose();
+        Ok(Trust {
+            server_name: name.map_err(|_| "tls_config.server_name is not a host name")?,
+            ca_file: config.ca_file.clone(),
+            insecure_skip_verify: config.insecure_skip_verify.unwrap_or(false),
+            identity: config.cert_file.clone().zip(config.key_file.clone()),
+            needs_tls13: config.min_version == Some(TlsVersion::Tls13),
+        })
+    }
 }
 
 /// The settings and the result of one TLS connection.
-pub(crate) struct Handshake(Arc<Verifier>);
+pub(crate) struct Handshake {
+    verifier: Arc<Verifier>,
+    config: ClientConfig,
+}
 
 impl Handshake {
     /// Reads the trusted certificates.
@@ -51,6 +82,7 @@ impl Handshake {
         let mut verifier = Verifier {
             roots: http::system_roots(),
             named: Vec::new(),
+            server_name: trust.server_name.clone(),
             accepts_any: trust.insecure_skip_verify,
             algorithms: (http::tls_config().crypto_provider()).signature_verification_algorithms,
             expiry: Mutex::default(),
@@ -64,21 +96,49 @@ impl Handshake {
             roots.add_parsable_certificates(verifier.named.iter().cloned());
             verifier.roots = Arc::new(roots);
         }
-        Ok(Handshake(Arc::new(verifier)))
+        let mut config = http::tls_config();
+        let provider = Arc::clone(config.crypto_provider());
+        if trust.needs_tls13 {
+            let builder = ClientConfig::builder_with_provider(Arc::clone(&provider));
+            let builder = builder.with_protocol_versions(&[&rustls::version::TLS13]);
+            let builder = builder.expect("the provider has TLS 1.3");
+            config = builder
+                .with_root_certificates(http::system_roots())
+                .with_no_client_auth();
+        }
+        if let Some((certificate, key)) = &trust.identity {
+            let chain = env.secret(&Secret::in_file(certificate)).await?;
+            let key = env.secret(&Secret::in_file(key)).await?;
+            let chain = Vec::from_iter(
+                CertificateDer::pem_slice_iter(chain.as_bytes()).map_while(Result::ok),
+            );
+            let key = PrivateKeyDer::from_pem_slice(key.as_bytes()).ok();
+            let key = key.and_then(|key| provider.key_provider.load_private_key(key).ok());
+            let key = key.filter(|_| !chain.is_empty());
+            let key =
+                key.ok_or("cert_file and key_file must be a certificate and a key, in PEM")?;
+            // Comparing them would refuse a certificate of version 1, which servers accept.
+            let identity = CertifiedKey::new(chain, key);
+            config.client_auth_cert_resolver = Arc::new(SingleCertAndKey::from(identity));
+        }
+
+        // A server does not present its certificate in a resumed session.
+        config.resumption = Resumption::disabled();
+        let verifier = Arc::new(verifier);
+        config
+            .dangerous()
+            .set_certificate_verifier(verifier.clone());
+        Ok(Handshake { verifier, config })
     }
 
     /// Returns the configuration for the connection.
     pub(crate) fn config(&self) -> ClientConfig {
-        let mut config = http::tls_config();
-        // A server does not present its certificate in a resumed session.
-        config.resumption = Resumption::disabled();
-        config.dangerous().set_certificate_verifier(self.0.clone());
-        config
+        self.config.clone()
     }
 
     /// Pushes the time until the server's chain expires, even if the chain was refused.
     pub(crate) fn push_expiry(&self, env: &Env) -> Result<(), String> {
-        let Some(expiry) = *self.0.expiry.lock() else {
+        let Some(expiry) = *self.verifier.expiry.lock() else {
             return Ok(());
         };
         let seconds = (expiry as f64 - peermon_runtime::now().as_seconds()).floor();
@@ -111,6 +171,7 @@ struct Verifier {
     roots: Arc<RootCertStore>,
     /// The certificates in `ca_file`.
     named: Vec<CertificateDer<'static>>,
+    server_name: Option<ServerName<'static>>,
     accepts_any: bool,
     algorithms: WebPkiSupportedAlgorithms,
     /// In Unix seconds.
@@ -142,6 +203,7 @@ impl ServerCertVerifier for Verifier {
         if expiry.is_some_and(|expiry| expiry < now.as_secs().cast_signed()) {
             return Err(CertificateError::Expired.into());
         }
+        let name = self.server_name.as_ref().unwrap_or(name);
         if !(self.is_named(leaf) && has_only_common_name(leaf, name)) {
             verify_server_name(&ParsedCertificate::try_from(leaf)?, name)?;
         }

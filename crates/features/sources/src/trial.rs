@@ -3,17 +3,23 @@
 use crate::api::{SourceDefinition, SourceTest, TestSample};
 use crate::buffer::Jobs;
 use crate::env::Env;
+use crate::job::Job;
 use crate::kinds;
-use crate::source::{self, Source};
-use crate::spec::Origin;
+use crate::source;
+use crate::spec::{Origin, Spec};
+use futures_util::future::{FutureExt, Shared};
+use futures_util::{StreamExt, stream};
 use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::Duration;
 
+/// The targets that are polled at once.
+const POLLS_MAX: usize = 32;
+
 /// One run of a source, with the privileges of this process.
 pub struct Trial {
-    source: Box<dyn Source>,
-    env: Env,
+    job: Job,
+    node: String,
 }
 
 impl Trial {
@@ -23,36 +29,80 @@ impl Trial {
     ///
     /// Fails if the definition is invalid.
     pub fn new(definition: SourceDefinition, node: &str) -> Result<Trial, String> {
-        let spec = kinds::validate(definition, Origin::File)?;
         Ok(Trial {
-            source: kinds::build(&spec)?,
-            env: Env::new(Arc::new(spec), node, None, Jobs::default()),
+            job: Job::new(definition, Origin::File)?,
+            node: node.into(),
         })
     }
 
     /// Returns the address of a listener, and for how long it will listen.
     pub fn listens(&self) -> Option<(SocketAddr, Duration)> {
-        let spec = self.env.spec();
+        let spec = &self.job.spec;
         Some((spec.address().ok()?, spec.timeout))
     }
 
-    /// Polls once, or listens until the timeout. It ends early if `interrupted` completes.
-    pub async fn run(mut self, interrupted: impl Future<Output = ()>) -> SourceTest {
-        let spec = self.env.spec();
-        let source = &mut *self.source;
-        let result = if spec.is_listener() {
-            tokio::select! {
-                result = source.run(&self.env) => result,
+    /// Discovers the targets and polls each once, or listens until the timeout. It ends early if
+    /// `interrupted` completes.
+    pub async fn run(self, interrupted: impl Future<Output = ()>) -> SourceTest {
+        let mut test = SourceTest::default();
+        let mut groups = Vec::new();
+        for mechanism in &self.job.mechanisms {
+            let (found, error) = mechanism
+                .try_once(&self.env(Spec::clone(&self.job.spec)))
+                .await;
+            groups.extend(found);
+            test.error = test.error.or(error);
+        }
+        let resolved = self.job.resolve(groups.iter());
+        let dropped = resolved.dropped.iter();
+        test.warnings
+            .extend(dropped.map(|one| format!("dropped {}: {}", one.address(), one.reason)));
+
+        let interrupted = interrupted.shared();
+        let runs = resolved
+            .targets
+            .iter()
+            .map(|target| self.run_one(self.job.spec_of(target), interrupted.clone()));
+        let results: Vec<_> = stream::iter(runs).buffered(POLLS_MAX).collect().await;
+        for (target, mut one) in resolved.targets.iter().zip(results) {
+            let name = target.instance().filter(|_| !self.job.spec.is_single);
+            let named = |text: String| name.map_or(text.clone(), |name| format!("{name}: {text}"));
+            test.samples.append(&mut one.samples);
+            test.facts.append(&mut one.facts);
+            test.events.append(&mut one.events);
+            test.warnings.extend(one.warnings.into_iter().map(named));
+            match test.error {
+                Some(_) => test.warnings.extend(one.error.map(named)),
+                None => test.error = one.error.map(named),
+            }
+        }
+        test
+    }
+
+    async fn run_one(
+        &self,
+        spec: Spec,
+        interrupted: Shared<impl Future<Output = ()>>,
+    ) -> SourceTest {
+        let env = self.env(spec);
+        let spec = env.spec();
+        let result = match kinds::build(spec) {
+            Err(error) => Err(error),
+            Ok(mut source) if spec.is_listener() => tokio::select! {
+                result = source.run(&env) => result,
                 () = tokio::time::sleep(spec.timeout) => Ok(()),
                 () = interrupted => Ok(()),
-            }
-        } else {
-            tokio::select! {
-                result = source::poll(source, &self.env) => result,
+            },
+            Ok(mut source) => tokio::select! {
+                result = source::poll(&mut *source, &env) => result,
                 () = interrupted => Err("interrupted".into()),
-            }
+            },
         };
-        self.env.report(result)
+        env.report(result)
+    }
+
+    fn env(&self, spec: Spec) -> Env {
+        Env::new(Arc::new(spec), &self.node, None, Jobs::default())
     }
 }
 
@@ -85,6 +135,7 @@ impl Env {
 #[cfg(test)]
 pub(crate) mod testing {
     use super::*;
+    use crate::source::Source;
 
     /// Creates a source and its environment from a definition in JSON, on a node named `here`.
     pub(crate) fn source(definition: serde_json::Value) -> (Box<dyn Source>, Env) {

@@ -259,7 +259,7 @@ impl Tree {
 
     fn has_target(&self, name: &str) -> Result<bool> {
         let name = Some(name.into());
-        match self.daemon()?.call(&ListTargets { name }) {
+        match self.daemon()?.call(&ListTargets::named(name)) {
             Err(peermon_api::Error::NotFound(_)) => Ok(false),
             result => Ok(!result?.targets.is_empty()),
         }

@@ -20,6 +20,14 @@ use std::sync::{Arc, OnceLock};
 /// Tells the web UI that signing in would help, which is not true of every 403.
 const REQUIRED_ROLE: &str = "x-required-role";
 
+/// The paths at which Prometheus has some endpoints.
+const ALIASES: [(&str, &str); 4] = [
+    ("federate", "/federate"),
+    ("federate", "/prometheus/federate"),
+    ("read", "/prometheus/api/v1/read"),
+    ("write", "/prometheus/api/v1/write"),
+];
+
 /// Builds a route for each endpoint.
 pub(crate) fn router(endpoints: &[EndpointInfo]) -> Router {
     endpoints.iter().fold(Router::new(), |router, &endpoint| {
@@ -33,6 +41,12 @@ pub(crate) fn router(endpoints: &[EndpointInfo]) -> Router {
             let shape = shape.get_or_init(|| Shape::of_request(&endpoint));
             serve(endpoint, shape, scope, request).await
         };
+        let aliases = ALIASES
+            .iter()
+            .filter(|(path, _)| *path == endpoint.route.path);
+        let router = aliases.fold(router, |router, (_, alias)| {
+            router.route(alias, on(method, handler.clone()))
+        });
         router.route(
             &format!("/api/v1/{}", endpoint.route.path),
             on(method, handler),

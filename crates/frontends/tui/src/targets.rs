@@ -75,7 +75,7 @@ impl Targets {
 }
 
 pub(crate) fn fetch(daemon: &dyn Connection, name: Option<String>) -> TargetData {
-    let request = ListTargets { name };
+    let request = ListTargets::named(name);
     TargetData {
         list: daemon.call(&request).map_err(|error| error.to_string()),
         name: request.name,

@@ -61,7 +61,6 @@ mod sql;
 mod ssh;
 mod status;
 pub(crate) mod suggestions;
-mod targets;
 mod token;
 mod top;
 #[cfg(feature = "updates")]

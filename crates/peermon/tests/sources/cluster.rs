@@ -148,7 +148,7 @@ fn polled_series_work_in_commands_alerts_and_files() -> Result<()> {
     lab.expect(
         other,
         "source targets",
-        &format!("sw1 up exec n{poller} 1/2 3"),
+        &format!("sw1 up sw1 exec n{poller} 1/2 3"),
     )?;
     lab.expect(
         other,

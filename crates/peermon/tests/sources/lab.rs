@@ -15,6 +15,8 @@ pub(crate) const PROGRAM: &str = env!("CARGO_BIN_EXE_peermon");
 /// Daemons named `n0`, `n1` and so on, and the servers that they poll.
 pub(crate) struct Lab {
     pub(crate) daemons: Vec<Daemon>,
+    /// Whether the daemons that start from now on serve HTTP.
+    pub(crate) has_http: bool,
     servers: Vec<Child>,
     directory: TestDir,
 }
@@ -23,6 +25,7 @@ impl Lab {
     pub(crate) fn new() -> Result<Lab> {
         Ok(Lab {
             daemons: Vec::new(),
+            has_http: false,
             servers: Vec::new(),
             directory: TestDir::new()?,
         })
@@ -46,7 +49,7 @@ impl Lab {
         let spec = DaemonSpec {
             name: format!("n{index}"),
             listen: free_address()?,
-            http: None,
+            http: self.has_http.then(free_address).transpose()?,
             join: Vec::from_iter(self.daemons.first().map(|seed| seed.spec().listen)),
             key: [45; 32],
             config: format!("discovery.enabled = false\n{WITHOUT_PROBES}\n{config}"),

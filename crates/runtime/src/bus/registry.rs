@@ -164,6 +164,24 @@ impl Registry {
         Ok(series)
     }
 
+    /// Returns a gauge with a new ID and without an entry, unless a live series has the key.
+    pub(super) fn unregistered(
+        &mut self,
+        producer: &Principal,
+        key: SeriesKey,
+    ) -> Option<Arc<Series>> {
+        self.next_id += 1;
+        self.find(&key).is_none().then(|| {
+            Arc::new(Series {
+                id: SeriesId(self.next_id),
+                key,
+                unit: peermon_model::Unit::None,
+                kind: peermon_model::Kind::Gauge,
+                producer: Some(producer.clone()),
+            })
+        })
+    }
+
     /// Records the latest sample of a series. Returns `false` if the series has ended.
     pub(super) fn record(&mut self, point: &Point, now: Instant) -> bool {
         let Some(entry) = self.entries.get_mut(&point.series.id) else {
@@ -255,6 +273,10 @@ impl Registry {
 
     pub(super) fn contains(&self, id: SeriesId) -> bool {
         self.entries.contains_key(&id)
+    }
+
+    pub(super) fn latest_time(&self, id: SeriesId) -> Option<Timestamp> {
+        self.entries.get(&id)?.latest.map(|(time, _)| time)
     }
 
     pub(super) fn help(&self, id: SeriesId) -> Option<Cow<'static, str>> {

@@ -51,12 +51,32 @@ impl<'a> Daemons<'a> {
         directory: &'a TestDir,
         services: &Services,
     ) -> Result<Daemons<'a>> {
+        let cluster = Daemons::form(
+            scenario,
+            binary,
+            hosts,
+            directory,
+            services.target_address(),
+        )?;
+        cluster.configure(services)?;
+        (1..=scenario.nodes).try_for_each(|node| cluster.wait_until_settled(node))?;
+        Ok(cluster)
+    }
+
+    /// Like [`Daemons::start`], without any settings. `targets` is the address of all exporters.
+    pub(super) fn form(
+        scenario: &'a Scenario,
+        binary: &'a Path,
+        hosts: &[Host],
+        directory: &'a TestDir,
+        targets: SocketAddr,
+    ) -> Result<Daemons<'a>> {
         let mut cluster = Daemons {
             scenario,
             binary,
             hosts: hosts[..scenario.nodes].to_vec(),
             directory,
-            targets: services.target_address(),
+            targets,
             daemons: Vec::new(),
             random: Random::new(scenario.seed.into()),
         };
@@ -70,8 +90,6 @@ impl<'a> Daemons<'a> {
         for node in 2..=scenario.nodes {
             cluster.join(node, 1)?;
         }
-        cluster.configure(services)?;
-        (1..=scenario.nodes).try_for_each(|node| cluster.wait_until_settled(node))?;
         Ok(cluster)
     }
 
@@ -140,7 +158,10 @@ impl<'a> Daemons<'a> {
             http: Some(HTTP),
             join: Vec::new(),
             key,
-            config: format!("discovery.enabled = false\n{WITHOUT_PROBES}"),
+            config: format!(
+                "discovery.enabled = false\nsources.directories = [{:?}]\n{WITHOUT_PROBES}",
+                self.directory.path()
+            ),
             flags: vec!["--realtime=off".into()],
         };
         let environment = wrong_clock(self.scenario.clock_error(node))?;
@@ -233,7 +254,7 @@ impl<'a> Daemons<'a> {
         self.directory.path().join("admin.key")
     }
 
-    fn administer(&self, node: usize, arguments: &[&str]) -> Result<String> {
+    pub(super) fn administer(&self, node: usize, arguments: &[&str]) -> Result<String> {
         let key = format!("--admin-key={}", self.admin_key().display());
         self.run(node, &[arguments, &[&key]].concat())
     }

@@ -3,6 +3,7 @@
 mod clock;
 mod daemons;
 mod faults;
+pub mod jobs;
 mod observe;
 mod services;
 mod stack;

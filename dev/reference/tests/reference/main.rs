@@ -1,4 +1,5 @@
 //! Tests against a real Prometheus and Alertmanager.
 
 mod cluster;
+mod jobs;
 mod old_data;

@@ -2,7 +2,7 @@
 
 import { useQuery } from "../../api/endpoints";
 import { Bar, Command, Prose, Status, shellQuote, Unanswered } from "../../components";
-import { DataTable, numeric, secondary, wideOnly } from "../../components/data-table";
+import { DataTable, numeric, secondary, wideOnly, wrapped } from "../../components/data-table";
 import * as u from "../../units";
 import { chartUrl, POLL_INTERVAL_MS, type Port, type Target } from "./api";
 import { Metrics } from "./metrics";
@@ -19,8 +19,16 @@ export function TargetPage({ name }: { name: string }) {
         </h1>
         <Status {...status} />
         <Unanswered nodes={data?.unanswered} />
-        {data?.targets.map((target) => (
-          <Summary key={`${target.source} ${target.node}`} target={target} />
+        {[...(data?.targets ?? []), ...(data?.pending ?? [])].map((target) => (
+          <Summary key={`${target.node} ${JSON.stringify(target.labels)}`} target={target} />
+        ))}
+        {data?.dropped?.map((target) => (
+          <div key={JSON.stringify(target.discovered_labels)}>
+            <p>
+              Dropped by source {target.source}: {target.error}
+            </p>
+            <Relabelling target={target} />
+          </div>
         ))}
         <Command
           text={`peermon source targets ${shellQuote(name)}`}
@@ -53,7 +61,9 @@ function Summary({ target }: { target: Target }) {
   return (
     <>
       <p>
-        <UpMark up={target.up} /> · polled by {target.node} · source {target.source} ({target.kind})
+        {target.node ? <UpMark up={target.up} /> : "pending"}
+        {target.node && ` · polled by ${target.node}`} · source {target.source} ({target.kind})
+        {target.address && ` · ${target.address}`}
         {!target.up && target.last_seen != null && ` · last seen ${u.localTime(target.last_seen)}`}
       </p>
       {target.error && (
@@ -69,7 +79,23 @@ function Summary({ target }: { target: Target }) {
           </div>
         ))}
       </dl>
+      <Relabelling target={target} />
     </>
+  );
+}
+
+function Relabelling({ target }: { target: Target }) {
+  const { discovered_labels: before = {}, labels: after = {} } = target;
+  const names = [...new Set([...Object.keys(before), ...Object.keys(after)])].sort();
+  if (Object.keys(before).length === 0) return null;
+  return (
+    <details open={!target.up}>
+      <summary>Labels</summary>
+      <DataTable
+        columns={["Label", wrapped("Discovered"), wrapped("After relabelling")]}
+        rows={names.map((name) => [name, before[name] ?? u.DASH, after[name] ?? u.DASH])}
+      />
+    </details>
   );
 }
 

@@ -11,3 +11,13 @@ export function UpMark({ up, expected = false }: { up: boolean; expected?: boole
     </span>
   );
 }
+
+export function LabelList({ labels }: { labels: Record<string, string> }) {
+  return (
+    <span class="target-labels">
+      {Object.entries(labels).map(([name, value]) => (
+        <code key={name}>{`${name}=${value}`}</code>
+      ))}
+    </span>
+  );
+}

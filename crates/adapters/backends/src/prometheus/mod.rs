@@ -2,8 +2,10 @@
 
 mod names;
 mod read;
+mod receive;
 mod wire;
 mod write;
 
 pub use read::{ReadQuery, ReadResponse, decode_read_request};
+pub use receive::{WriteRequest, WrittenSeries};
 pub use write::RemoteWrite;

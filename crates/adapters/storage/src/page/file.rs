@@ -250,7 +250,7 @@ impl Page {
         let body_bytes = self.info().bytes;
         match &mut *self.0.place.lock() {
             Place::Memory(bytes) => {
-                *bytes = [&bytes[..body_bytes as usize], &signed].concat().into()
+                *bytes = [&bytes[..body_bytes as usize], &signed].concat().into();
             }
             Place::File(Extent { file, start, .. }) => {
                 let file = OpenOptions::new().write(true).open(&file.path)?;

@@ -206,7 +206,7 @@ impl TierCursor {
         };
         let series = scan.describe(&group, &self.query.filter)?;
         let series = series.filter(|series| (self.is_wanted)(&series.key));
-        let read = |series| read_series(&self.query, Arc::new(series), &group.hits);
+        let read = |series| read_series(&self.query, &Arc::new(series), &group.hits);
         series.map(read).transpose()
     }
 
@@ -224,7 +224,7 @@ impl std::fmt::Debug for TierCursor {
 }
 
 /// Reads the range of `query`, and the last samples before it if it has few at its start.
-fn read_series(query: &TierQuery, series: Arc<Series>, hits: &[Hit]) -> Result<TieredSeries> {
+fn read_series(query: &TierQuery, series: &Arc<Series>, hits: &[Hit]) -> Result<TieredSeries> {
     let data = read_range(series, hits, &query.times)?;
     let start = *query.times.start();
     let first_two = data.buckets().take(2).map(|(_, bucket)| bucket);
@@ -235,7 +235,7 @@ fn read_series(query: &TierQuery, series: Arc<Series>, hits: &[Hit]) -> Result<T
     }
 
     let times = start.saturating_sub(query.lookback)..=start.saturating_sub(1);
-    let earlier = read_range(Arc::clone(&data.series), hits, &times)?;
+    let earlier = read_range(&data.series, hits, &times)?;
     if earlier.is_empty() {
         return Ok(data);
     }
@@ -246,12 +246,12 @@ fn read_series(query: &TierQuery, series: Arc<Series>, hits: &[Hit]) -> Result<T
 
 /// Reads a series at the finest resolution at which it is not too long.
 fn read_range(
-    series: Arc<Series>,
+    series: &Arc<Series>,
     hits: &[Hit],
     times: &RangeInclusive<i64>,
 ) -> Result<TieredSeries> {
     for tier in Tier::ALL {
-        let mut data = TieredSeries::new(Arc::clone(&series));
+        let mut data = TieredSeries::new(Arc::clone(series));
         let mut rest = hits.iter();
         while data.len() <= SERIES_POINTS_MAX {
             match rest.next() {

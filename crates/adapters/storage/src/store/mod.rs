@@ -128,10 +128,10 @@ impl Store {
     }
 
     /// Appends events.
-    pub fn append_events(&mut self, events: Vec<JournalEvent>) {
-        events
-            .iter()
-            .for_each(|event| self.recorder.append_event(event));
+    pub fn append_events(&mut self, events: impl IntoIterator<Item = JournalEvent>) {
+        for event in events {
+            self.recorder.append_event(&event);
+        }
     }
 
     /// Appends a process list. One is kept for each save, or for every 15 s.

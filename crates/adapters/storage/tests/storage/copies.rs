@@ -321,7 +321,7 @@ fn page_that_its_author_has_not_signed_is_refused() -> Result<(), Error> {
             shipment
                 .pieces
                 .iter_mut()
-                .for_each(|piece| piece.0[70] ^= 1)
+                .for_each(|piece| piece.0[70] ^= 1);
         },
         |shipment| shipment.pieces.iter_mut().for_each(|piece| piece.2[0] ^= 1),
         |shipment| shipment.author = id(3),

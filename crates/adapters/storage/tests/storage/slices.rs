@@ -107,7 +107,7 @@ fn read_returns_each_series_once_while_its_samples_move() -> Result<(), Error> {
         }
     }
     assert_eq!(
-        Vec::from_iter(found.iter().map(|data| data.len())),
+        Vec::from_iter(found.iter().map(peermon_storage::TieredSeries::len)),
         [120; SERIES]
     );
 

@@ -7,7 +7,7 @@ use crate::ast::{At, Expr};
 use crate::column::ENTRY_BYTES;
 use crate::{Error, Grid, Millis, Query, Read, Storage, Visitor, matches_series, series_labels};
 use peermon_model::Principal;
-use peermon_model::{Bucket, LabelSet, Point, Selector, Series, SeriesKey};
+use peermon_model::{Bucket, HostTargets, LabelSet, Point, Selector, Series, SeriesKey};
 use recent::{Recent, Retention};
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -26,6 +26,7 @@ pub struct Buffer {
     tracks: Vec<Track>,
     /// The node, and the labels that its series get.
     node: (String, LabelSet),
+    host_targets: HostTargets,
     /// The memory of each producer's series. `None` is the host and the daemon.
     bytes: BTreeMap<Option<Principal>, usize>,
     bytes_max: usize,
@@ -65,6 +66,7 @@ impl Buffer {
         Ok(Buffer {
             tracks: reads.map(|(read, reach)| Track::new(read, reach)).collect(),
             node: Default::default(),
+            host_targets: HostTargets::default(),
             bytes: BTreeMap::new(),
             bytes_max,
             dropped: 0,
@@ -84,6 +86,14 @@ impl Buffer {
             entry.labels = series_labels(&entry.series.key, &attached);
             read.selector.matches_labels(&entry.labels)
         });
+    }
+
+    /// Sets the targets that stand for members, and removes the series that they hide.
+    pub fn set_host_targets(&mut self, targets: &HostTargets) {
+        if self.host_targets != *targets {
+            self.host_targets = targets.clone();
+            self.retain_entries(|read, _, entry| !targets.hides(&read.selector, &entry.series.key));
+        }
     }
 
     /// Lists selectors for the samples to pass to [`Buffer::push`]. They have no matchers for the
@@ -203,6 +213,7 @@ impl Buffer {
         let selector = &self.tracks[track].read.selector;
         selector.matches_name(&key.metric)
             && matches_series(selector, key, &node_labels(&self.node, key))
+            && !self.host_targets.hides(selector, key)
     }
 
     fn stored_selector(&self, track: &Track) -> Selector {

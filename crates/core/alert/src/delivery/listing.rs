@@ -58,11 +58,13 @@ pub(super) fn list(
             .alerts()
             .filter(|alert| alert.state == AlertState::Pending);
         for alert in firing.map(|firing| firing.alert).chain(pending) {
+            let alert = &view.outgoing(alert);
             add(alert, view.silence(alert, origin, None));
         }
     }
     if !is_local {
         for alert in delivery.opener.unreachable() {
+            let alert = &view.outgoing(alert);
             add(alert, view.silence(alert, None, None));
         }
         for (origin, alert) in delivery
@@ -70,6 +72,7 @@ pub(super) fn list(
             .pending()
             .filter(|(origin, _)| view.is_up(*origin))
         {
+            let alert = &view.outgoing(alert);
             add(alert, view.silence(alert, Some(origin), None));
         }
     }

@@ -283,7 +283,7 @@ impl Opener {
             holds_for.filter(|_| may_open && since_end.is_none_or(|time| time >= SETTLE))?;
         let holds_for = holds_for.min(since_end.unwrap_or(holds_for));
         let start = view.moment.wall - holds_for;
-        let mut alert = Arc::clone(alert);
+        let mut alert = view.outgoing(alert);
         if distance(start, alert.since) >= CLOCK_TOLERANCE {
             Arc::make_mut(&mut alert).since = start;
         }
@@ -406,7 +406,7 @@ impl Open {
         }
 
         let mut revised = Episode {
-            alert: Arc::clone(alert),
+            alert: view.outgoing(alert),
             is_observed,
             witnesses: witnesses.unwrap_or_else(|| episode.witnesses.clone()),
             ..episode.clone()

@@ -10,6 +10,7 @@ use peermon_api::Alert;
 use peermon_model::{Instant, NodeEntry, NodeId, Timestamp};
 use std::cell::OnceCell;
 use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
 use std::time::Duration;
 
 /// The lost members that an episode names. One that returns is enough.
@@ -58,6 +59,21 @@ impl<'a> View<'a> {
         let is_listed = |id: NodeId| id == self.me() || self.node(id).is_some();
         let subject = episode.subject.filter(|_| episode.kind == Kind::Member);
         is_listed(episode.id.origin) && subject.is_none_or(|subject| is_listed(subject.node))
+    }
+
+    /// Returns a rule's alert as silences and receivers see it, with external labels and relabelled.
+    pub(crate) fn outgoing(&self, alert: &Arc<Alert>) -> Arc<Alert> {
+        let site = &self.policy.site_labels;
+        if site.is_empty() {
+            return Arc::clone(alert);
+        }
+        let mut outgoing = Alert::clone(alert);
+        if let Err(dropped) = site.relabel_alert(&mut outgoing.labels) {
+            let number = dropped.index + 1;
+            outgoing.suppressed =
+                Some(format!("dropped by rule {number} of alert_relabel_configs"));
+        }
+        Arc::new(outgoing)
     }
 
     /// Returns why an episode causes no message.

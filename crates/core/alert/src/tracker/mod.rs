@@ -42,6 +42,7 @@ const TYPICAL_ALERT_BYTES: usize = 800;
 /// The circumstances of an evaluation.
 #[derive(Clone, Copy)]
 pub(crate) struct Setting<'a> {
+    pub(crate) external_labels: &'a peermon_model::Labels,
     pub(crate) moment: &'a Moment<'a>,
     pub(crate) rule: &'a CompiledRule,
     /// Finds the member with a name.

@@ -129,6 +129,7 @@ pub(crate) struct NodeLabels {
     by_instance: BTreeMap<String, LabelSet>,
     names: BTreeSet<String>,
     none: LabelSet,
+    host_targets: peermon_model::HostTargets,
 }
 
 impl NodeLabels {
@@ -143,6 +144,12 @@ impl NodeLabels {
             }
         }
         all
+    }
+
+    /// Makes [`NodeLabels::matches`] hide the series that targets have copies of.
+    pub(super) fn with_host_targets(mut self, cx: &peermon_runtime::Context) -> NodeLabels {
+        self.host_targets = cx.host_targets.borrow().clone();
+        self
     }
 
     /// Returns the labels of each member, by its name.
@@ -171,7 +178,7 @@ impl NodeLabels {
     }
 
     pub(crate) fn matches(&self, selector: &Selector, key: &SeriesKey) -> bool {
-        matches_series(selector, key, self.of_node(key))
+        matches_series(selector, key, self.of_node(key)) && !self.host_targets.hides(selector, key)
     }
 
     /// Returns all labels of a series, as queries see them.

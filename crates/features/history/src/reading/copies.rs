@@ -16,8 +16,8 @@ use parking_lot::Mutex;
 use peermon_api::Error;
 use peermon_api::history::HistorySource;
 use peermon_api::select::SELECTORS_MAX;
-use peermon_model::names::{JOB, NAME_LABEL, NODE_JOB, UP};
-use peermon_model::{MatchOperator, Selector, SeriesKey, Timestamp};
+use peermon_model::names::{JOB, NAME_LABEL, NODE_JOB, SOURCE_LABEL, SOURCE_UP, UP};
+use peermon_model::{LabelSet, MatchOperator, Selector, SeriesKey, Timestamp};
 use peermon_promql::Millis;
 use peermon_runtime::Reservation;
 use peermon_storage::{RangeQuery, SeriesData, SeriesFilter, TierQuery, TieredSeries};
@@ -34,28 +34,63 @@ const ARCHIVE_SUMMARIES: Millis = 1000;
 /// The time in which a holder of replicas must respond. Most have nothing that is needed.
 pub(super) const PROBE_TIMEOUT: Duration = Duration::from_secs(3);
 
-/// Selects the `up` of polled targets, which has a sample for each poll.
-pub(super) fn polls_selector() -> Selector {
-    let name = (NAME_LABEL, MatchOperator::Equal, UP);
-    Selector::from_matchers([name, (JOB, MatchOperator::NotEqual, NODE_JOB)])
+/// Selects the series that have a sample for each poll of a target. That is `up`, unless the job has
+/// the name of the members' own.
+pub(super) fn polls_selectors() -> Vec<Selector> {
+    let select = |(name, operator)| {
+        Selector::from_matchers([
+            (NAME_LABEL, MatchOperator::Equal, name),
+            (JOB, operator, NODE_JOB),
+        ])
         .expect("built-in selectors are valid")
+    };
+    let both = [
+        (UP, MatchOperator::NotEqual),
+        (SOURCE_UP, MatchOperator::Equal),
+    ];
+    both.map(select).into()
+}
+
+/// Returns whether one of [`polls_selectors`] matches.
+fn is_polls(key: &SeriesKey) -> bool {
+    key.metric
+        == if key.label(JOB) == NODE_JOB {
+            SOURCE_UP
+        } else {
+            UP
+        }
 }
 
 /// The series that were fetched for one read, with the copies of each recording merged.
 pub(super) struct Copies<'a> {
     series: BTreeMap<SeriesKey, Recordings>,
-    /// The recordings of `up`, by instance and job.
-    polls: BTreeMap<String, BTreeMap<String, Recordings>>,
+    /// The recordings of `up`, by the instance and the other labels of the target.
+    polls: BTreeMap<String, BTreeMap<LabelSet, Recordings>>,
     memory: Reservation,
     is_wanted: &'a dyn Fn(&SeriesKey) -> bool,
 }
 
-/// The runs of the targets that several nodes have polled, by instance and job.
-pub(super) struct TargetRuns(BTreeMap<String, BTreeMap<String, Runs>>);
+/// The targets by instance, each with its other labels, and its runs if several nodes have polled it.
+pub(super) struct TargetRuns(BTreeMap<String, Vec<(LabelSet, Option<Runs>)>>);
 
 impl TargetRuns {
-    pub(super) fn of(&self, key: &SeriesKey) -> Option<&Runs> {
-        self.0.get(&key.target)?.get(key.label(JOB))
+    /// Returns the runs of the targets that a series can be from.
+    ///
+    /// Relabelling can remove labels of the target from a series, so only the job must be the same.
+    pub(super) fn of(&self, key: &SeriesKey) -> Vec<&Runs> {
+        let targets = self.0.get(&key.target).into_iter().flatten();
+        let of_job = targets.filter(|(labels, _)| labels.get(JOB) == key.labels.get(JOB));
+        let mut of_job = Vec::from_iter(of_job);
+        let has_all =
+            |labels: &LabelSet| labels.iter().all(|(name, value)| key.label(name) == value);
+        let closest = of_job.iter().filter(|(labels, _)| has_all(labels));
+        if let Some(closest) = closest.max_by_key(|(labels, _)| labels.len()) {
+            of_job = vec![*closest];
+        }
+        of_job
+            .iter()
+            .filter_map(|(_, runs)| runs.as_ref())
+            .collect()
     }
 }
 
@@ -83,9 +118,9 @@ impl<'a> Copies<'a> {
 
     pub(super) fn take_runs(&mut self) -> TargetRuns {
         let mut all = BTreeMap::new();
-        for (instance, jobs) in std::mem::take(&mut self.polls) {
-            let jobs = jobs.into_iter();
-            let runs = jobs.filter_map(|(job, up)| Some((job, Runs::of_target(up)?)));
+        for (instance, targets) in std::mem::take(&mut self.polls) {
+            let targets = targets.into_iter();
+            let runs = targets.map(|(labels, up)| (labels, Runs::of_target(up)));
             all.insert(instance, runs.collect());
         }
         TargetRuns(all)
@@ -94,8 +129,12 @@ impl<'a> Copies<'a> {
     /// Adds a recording of `up`.
     pub(super) fn add_polls(&mut self, recorder: Recorder, up: TieredSeries) -> Result<(), Error> {
         let key = &up.series.key;
-        let jobs = self.polls.entry(key.target.clone()).or_default();
-        let recordings = jobs.entry(key.label(JOB).into()).or_default();
+        let mut labels = key.labels.clone();
+        if key.metric == SOURCE_UP {
+            labels.remove(SOURCE_LABEL);
+        }
+        let targets = self.polls.entry(key.target.clone()).or_default();
+        let recordings = targets.entry(labels).or_default();
         insert(recordings, recorder, up, &mut self.memory)
     }
 
@@ -106,7 +145,7 @@ impl<'a> Copies<'a> {
         if data.is_empty() {
             return Ok(None);
         }
-        if key.metric == UP && key.label(JOB) != NODE_JOB {
+        if is_polls(key) {
             self.add_polls(recorder, data.clone())?;
         }
         if !(self.is_wanted)(key) {
@@ -171,12 +210,11 @@ impl<'a> Fetcher<'a> {
         if !self.holders.is_empty() {
             let mut request = ReadTiers {
                 query: query.clone(),
-
                 latest: need.latest,
             };
             let selectors = &mut request.query.filter.selectors;
-            if need.latest != Latest::Only && selectors.len() < SELECTORS_MAX {
-                selectors.push(polls_selector());
+            if need.latest != Latest::Only && selectors.len() < SELECTORS_MAX - 1 {
+                selectors.extend(polls_selectors());
             }
             self.read_holders(&request, deadline, copies).await?;
         }

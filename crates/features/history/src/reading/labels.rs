@@ -219,7 +219,7 @@ struct Lister {
 
 impl Lister {
     fn new(cx: &Context, peer: NodeId, request: ListNode) -> Lister {
-        let labels = NodeLabels::new(&cx.host.table(), |_| true);
+        let labels = NodeLabels::new(&cx.host.table(), |_| true).with_host_targets(cx);
         let selectors = request.selectors.iter().map(|one| labels.for_store(one));
         let filter = SeriesFilter {
             selectors: selectors.collect(),

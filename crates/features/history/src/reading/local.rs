@@ -2,10 +2,10 @@
 
 use super::budget::{QueryBudget, before, engine_error};
 use super::choice::NodeLabels;
-use super::copies::{Copies, Fetcher, polls_selector};
+use super::copies::{Copies, Fetcher, polls_selectors};
 use super::lost::Lost;
 use super::need::{self, Latest, Need};
-use super::outcome::{Finding, Outcome, Report, Survey};
+use super::outcome::{Outcome, Report, Survey};
 use super::runs::{self, Recordings};
 use super::scope::unanswered;
 use super::series::{merge, to_stored};
@@ -96,6 +96,10 @@ impl<'a> NodeStorage<'a> {
         let instances = assignment.instances.clone();
         let table = task.evaluator.cx.host.table();
         let labels = NodeLabels::new(&table, |name| instances.contains(name));
+        let labels = match task.has_nodes {
+            true => labels,
+            false => labels.with_host_targets(&task.evaluator.cx),
+        };
         let own = Holder {
             origin: Origin::Own,
             node: assignment.node,
@@ -217,13 +221,13 @@ impl<'a> NodeStorage<'a> {
                 let filter = SeriesFilter {
                     selectors: match has_series {
                         true => selectors.clone(),
-                        false => vec![polls_selector()],
+                        false => polls_selectors(),
                     },
                     targets: targets.clone(),
                     replicas: origin == Origin::Any,
                 };
                 for name in self.instances(filter, is_stored.then_some(since..start))? {
-                    let finding = survey.entry(name).or_insert(Finding::default());
+                    let finding = survey.entry(name).or_default();
                     finding.has_series |= has_series;
                     finding.origins.insert(origin);
                 }
@@ -343,7 +347,7 @@ impl<'a> NodeStorage<'a> {
             lost_up.retain(|series| series.key != *key);
 
             let is_orphan = self.lost.is_orphan(recordings.keys());
-            let mut data = runs::combine(recordings, runs.of(key));
+            let mut data = runs::combine(recordings, &runs.of(key));
             if need.latest != Latest::Only {
                 data = self.lost.complete(data, &need.times, is_orphan);
             }
@@ -396,7 +400,7 @@ impl<'a> NodeStorage<'a> {
         let targets = copies.polled_instances();
         if !targets.is_empty() && self.has_store(need) {
             let mut query = query.clone();
-            query.filter.selectors = vec![polls_selector()];
+            query.filter.selectors = polls_selectors();
             query.filter.targets = Some(targets);
             let me = Some(self.assignment.node);
             self.scan(TierCursor::new(query, |_| true), &mut |data| {

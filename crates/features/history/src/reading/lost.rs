@@ -136,7 +136,9 @@ impl Lost {
         let series = Arc::clone(&data.series);
         let key = &series.key;
         let is_up = key.metric == UP;
-        if !(is_up || is_orphan) || key.label(JOB) != NODE_JOB {
+        // With further labels, it is the `up` of a target.
+        let is_of_target = key.label(JOB) != NODE_JOB || (is_up && !key.labels.is_empty());
+        if !(is_up || is_orphan) || is_of_target {
             return data;
         }
         let times = *times.start()..self.now.min(*times.end()) + 1;

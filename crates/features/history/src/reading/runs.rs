@@ -61,10 +61,11 @@ struct Stretch {
 
 /// Returns the one series that queries see. There must be a recording.
 ///
-/// It follows the runs of its `target` if it was measured by those polls. Any other series, such as
+/// It follows the runs of the one of `targets` whose polls measured it. Any other series, such as
 /// the result of a rule, has runs of its own.
-pub(super) fn combine(mut recordings: Recordings, target: Option<&Runs>) -> TieredSeries {
-    if let Some(target) = target {
+pub(super) fn combine(mut recordings: Recordings, targets: &[&Runs]) -> TieredSeries {
+    let has_polled = |runs: &&&Runs| recordings.iter().any(|(id, data)| runs.polled(id, data));
+    if let Some(target) = targets.iter().find(has_polled) {
         let is_polled =
             |recorder: &Recorder, data: &mut TieredSeries| target.polled(recorder, data);
         let polled = Recordings::from_iter(recordings.extract_if(.., is_polled));
@@ -326,7 +327,8 @@ mod tests {
 
     #[track_caller]
     fn check(up: &[&str], series: &[&str], expected: &str) {
-        let found = combine(recordings(series), Runs::of_target(recordings(up)).as_ref());
+        let runs = Runs::of_target(recordings(up));
+        let found = combine(recordings(series), &Vec::from_iter(&runs));
         let pairs = found.buckets().map(|(_, bucket)| match bucket.is_end() {
             true => format!("{}=x", bucket.time / 1000),
             false => format!("{}={}", bucket.time / 1000, bucket.last),

@@ -64,6 +64,8 @@ pub(crate) struct Scope {
     pub(crate) source: HistorySource,
     /// The names of the targets, or `None` for all.
     pub(crate) targets: Option<Vec<String>>,
+    /// Whether the caller has chosen nodes, whose own series no target's copy then hides.
+    pub(super) has_nodes: bool,
     /// The selected members that can be asked.
     pub(crate) live: Vec<NodeId>,
     /// The selected members that cannot.
@@ -129,6 +131,7 @@ impl Scope {
             table,
             source,
             targets,
+            has_nodes: nodes.is_some(),
             live,
             down,
             unknown,

@@ -130,6 +130,8 @@ pub(super) struct Task {
     pub(super) caller: Principal,
     pub(super) work: Arc<Work>,
     pub(super) source: HistorySource,
+    /// See [`Scope::has_nodes`].
+    pub(super) has_nodes: bool,
     /// If set, peers are probed before they are asked.
     pub(super) probes: Option<Probes>,
     /// Takes the series of [`Work::Samples`].
@@ -141,6 +143,7 @@ pub(super) struct Task {
 pub(super) struct Assignments {
     work: Arc<Work>,
     source: HistorySource,
+    has_nodes: bool,
     assignments: Vec<Assignment>,
     timeout: Duration,
     /// The time on the sender's clock.
@@ -172,6 +175,7 @@ impl Task {
             caller: scope.owner.clone(),
             work: Arc::new(work),
             source: scope.source,
+            has_nodes: scope.has_nodes,
             probes: scope.probes.clone(),
             output: None,
         }
@@ -255,6 +259,7 @@ impl Task {
         let request = Assignments {
             work: Arc::clone(&self.work),
             source: self.source,
+            has_nodes: self.has_nodes,
             assignments: group.to_vec(),
             timeout: deadline.saturating_duration_since(Instant::now()),
             sent: now(),
@@ -341,6 +346,7 @@ pub(super) async fn serve(
         caller: requester(from),
         work: request.work,
         source: request.source,
+        has_nodes: request.has_nodes,
         probes: None,
         output: Some(output),
     };

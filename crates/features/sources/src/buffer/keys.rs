@@ -5,7 +5,7 @@ use crate::kinds::KINDS;
 use crate::sample::Sample;
 use crate::spec::Spec;
 use parking_lot::RwLock;
-use peermon_model::names::{self, JOB, NAME_BYTES_MAX, NODE_JOB};
+use peermon_model::names::{self, INSTANCE, JOB, NAME_BYTES_MAX, NAME_LABEL, NO_JOB, NODE_JOB};
 use peermon_model::{Escaping, Labels, Metric, Registry, SeriesKey, glob};
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -14,8 +14,8 @@ use std::sync::Arc;
 const LABELS_MAX: usize = 128;
 /// The names and values of one series' labels. A value can be an SQL statement or a command line.
 const LABEL_BYTES_MAX: usize = 16 << 10;
-/// The length of a target's name, which can be a DNS name and a port.
-const TARGET_BYTES_MAX: usize = 260;
+/// The length of a target's name, which can be a URL.
+const TARGET_BYTES_MAX: usize = 1024;
 
 /// The names of all sources that this node knows, which senders may not use as their `job`.
 pub(crate) type Jobs = Arc<RwLock<BTreeSet<String>>>;
@@ -42,10 +42,38 @@ impl Keys {
             .unwrap_or(&self.own_target)
     }
 
-    /// Moves the name and labels of a sample into a key.
-    pub(super) fn take_key(&self, sample: &mut Sample, warnings: &mut Warnings) -> SeriesKey {
+    /// Moves the name and labels of a sample into a key, unless the filters or the rules drop it.
+    pub(super) fn take_key(
+        &self,
+        sample: &mut Sample,
+        warnings: &mut Warnings,
+    ) -> Option<SeriesKey> {
+        let spec = &self.spec;
+        let key = match spec.scrape.is_some_and(|scrape| scrape.honor_labels) {
+            true => self.with_missing_labels(sample),
+            false => self.with_all_labels(sample, warnings),
+        };
+        if spec.metric_rules.is_empty() {
+            return spec.filter.accepts(&key).then_some(key);
+        }
+        let mut labels = key.all_labels();
+        peermon_relabel::apply(&spec.metric_rules, &mut labels).ok()?;
+        let key = (!labels.is_empty()).then(|| SeriesKey::from_labels(labels));
+        key.filter(|key| spec.filter.accepts(key))
+    }
+
+    /// Adds the target's labels that the sample does not have. One with an empty value counts.
+    fn with_missing_labels(&self, sample: &mut Sample) -> SeriesKey {
+        let mut labels = self.target_labels(&self.own_target);
+        labels.append(&mut sample.labels);
+        labels.insert(NAME_LABEL.into(), std::mem::take(&mut sample.metric));
+        SeriesKey::from_labels(labels)
+    }
+
+    /// Adds the target's labels. Those of the sample with the same names are renamed.
+    fn with_all_labels(&self, sample: &mut Sample, warnings: &mut Warnings) -> SeriesKey {
         let mut labels = std::mem::take(&mut sample.labels);
-        let mut job = &self.spec.name;
+        let mut job = &self.spec.job;
         if let Some(chosen) = sample.job.as_ref().filter(|chosen| *chosen != job) {
             if chosen == NODE_JOB || self.jobs.read().contains(chosen) {
                 warnings.add(&format!(
@@ -59,22 +87,69 @@ impl Keys {
         }
 
         let target = self.target(sample.target.as_deref());
+        let job = if job.is_empty() { NO_JOB } else { job };
         let mut key = SeriesKey::received(target, job, std::mem::take(&mut sample.metric), labels);
-        if self.spec.definition.labels.is_empty() {
+        if self.spec.labels.is_empty() {
             return key;
         }
         let mut labels = key.labels.to_map();
-        for (name, value) in &self.spec.definition.labels {
+        for (name, value) in &self.spec.labels {
             set_label(&mut labels, name, value);
         }
         key.labels = labels.into();
         key
     }
 
+    fn target_labels(&self, target: &str) -> Labels {
+        let mut labels = self.spec.labels.clone();
+        labels.extend([
+            (INSTANCE.into(), target.into()),
+            (JOB.into(), self.spec.job.clone()),
+        ]);
+        labels
+    }
+
     /// Returns the key of one of [`REPORTS`].
     pub(super) fn report_key(&self, target: &str, metric: &Metric) -> SeriesKey {
-        let labels = self.spec.definition.labels.clone();
-        SeriesKey::received(target, &self.spec.name, metric.name.to_string(), labels)
+        let mut labels = self.target_labels(target);
+        labels.insert(NAME_LABEL.into(), metric.name.to_string());
+        SeriesKey::from_labels(labels)
+    }
+
+    /// Returns why a series fails the whole scrape, if it does.
+    pub(super) fn check_limits(&self, key: &SeriesKey) -> Result<(), String> {
+        let Some(scrape) = self.spec.scrape else {
+            return Ok(());
+        };
+        if key.metric.is_empty() {
+            return Err("metric_relabel_configs leaves a series without __name__".into());
+        }
+        let limits = [
+            ("label_limit", scrape.label_limit),
+            ("label_name_length_limit", scrape.label_name_length_limit),
+            ("label_value_length_limit", scrape.label_value_length_limit),
+        ];
+        if limits.iter().all(|(_, limit)| *limit == 0) {
+            return Ok(());
+        }
+        let labels = key.all_labels();
+        let longest = |texts: Vec<&String>| texts.into_iter().map(String::len).max().unwrap_or(0);
+        let sizes = [
+            labels.len(),
+            longest(labels.keys().collect()),
+            longest(labels.values().collect()),
+        ];
+        match limits
+            .into_iter()
+            .zip(sizes)
+            .find(|((_, limit), size)| (1..*size).contains(limit))
+        {
+            Some(((name, limit), _)) => Err(format!(
+                "{:.60} exceeds the job's {name} of {limit}",
+                key.metric
+            )),
+            None => Ok(()),
+        }
     }
 
     /// Returns why the source may not have a series, if that is so.
@@ -103,9 +178,16 @@ impl Keys {
     /// A series such as `up{backend="a"}` is distinct from the daemon's, and is kept.
     fn is_report(&self, key: &SeriesKey) -> bool {
         let is_same = |metric: &Metric| {
-            metric.name == key.metric && self.report_key(&key.target, metric) == *key
+            let target = if self.spec.scrape.is_some() {
+                &self.own_target
+            } else {
+                &key.target
+            };
+            metric.name == key.metric && self.report_key(target, metric) == *key
         };
-        key.metric == SOURCE_UP.name || REPORTS.into_iter().any(is_same)
+        // That of another cluster has its own labels, and arrives by federation.
+        let is_own = |key: &SeriesKey| self.spec.scrape.is_none() || key.target == self.own_target;
+        (key.metric == SOURCE_UP.name && is_own(key)) || REPORTS.into_iter().any(is_same)
     }
 
     /// Names are compared as a scraper that needs escaping sees them.

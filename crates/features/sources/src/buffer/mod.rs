@@ -18,9 +18,10 @@ use keys::Keys;
 use lines::{Lines, Outcome};
 use peermon_api::JournalEvent;
 use peermon_model::Principal;
-use peermon_model::names::UP;
+use peermon_model::names::{self, SOURCE_LABEL, UP};
 use peermon_model::{Metric, SeriesKey, Timestamp, Unit};
 use peermon_runtime::Bus;
+use peermon_targets::Summary;
 use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
@@ -28,7 +29,7 @@ use table::Table;
 use tokio::time::Instant;
 
 pub(crate) static SOURCE_UP: Metric = Metric::gauge(
-    "source.up",
+    names::SOURCE_UP,
     Unit::None,
     "1 if the source works for the target, and otherwise 0.",
 );
@@ -75,6 +76,10 @@ const FACTS_MAX: usize = 16;
 /// Warnings beyond these are only counted.
 const WARNINGS_MAX: usize = 5;
 
+/// How far an exporter's own timestamps may be from the time of the poll, as in Prometheus.
+const OWN_TIME_LAG_MAX: Duration = Duration::from_hours(1);
+const OWN_TIME_LEAD_MAX: Duration = Duration::from_mins(10);
+
 /// The results that a source has reported.
 pub(crate) struct Buffer {
     spec: Arc<Spec>,
@@ -85,6 +90,8 @@ pub(crate) struct Buffer {
     reports: Table,
     lines: Lines,
     pub(crate) targets: BTreeMap<String, Target>,
+    /// The instances of a scrape's series besides its own.
+    pub(crate) other_instances: Summary,
     poll: Poll,
     warnings: Warnings,
     /// Whether the source is moving to another node.
@@ -100,7 +107,7 @@ pub(crate) struct Buffer {
 pub(crate) enum Refusal {
     /// The sample is at fault.
     Invalid(String),
-    /// The source has no room for another series or target.
+    /// The source has no room for another series or target, or the poll must fail for another reason.
     Full(String),
 }
 
@@ -127,6 +134,8 @@ struct Poll {
     samples: usize,
     samples_kept: usize,
     series_added: usize,
+    /// Whether it has reached the source's `series_max`.
+    is_full: bool,
 }
 
 /// The problems since the status was last updated.
@@ -151,12 +160,22 @@ impl Buffer {
             lines: Lines::new(spec.series_max),
             spec,
             targets: BTreeMap::new(),
+            other_instances: Summary::default(),
             poll: Poll::default(),
             warnings: Warnings::default(),
             is_handed_over: false,
             events: Vec::new(),
             received: 0,
             dropped: 0,
+        }
+    }
+
+    /// Continues the series of the same target with `previous` settings, if they would last as long.
+    pub(crate) fn inherit(&mut self, previous: &mut Buffer) {
+        let (old, new) = (&previous.spec, &self.spec);
+        if new.scrape.is_some() && old.scrape.is_some() && new.interval <= old.interval * 2 {
+            self.series.inherit(&mut previous.series);
+            self.reports.inherit(&mut previous.reports);
         }
     }
 
@@ -170,6 +189,11 @@ impl Buffer {
 
     pub(crate) fn end_poll(&mut self, duration: Duration) {
         self.poll.duration = duration;
+    }
+
+    /// Returns the number of the poll's samples that the filters and rules have kept.
+    pub(crate) fn samples_kept(&self) -> usize {
+        self.poll.samples_kept
     }
 
     /// Records a sample, unless the filters drop it. `builtin` has the metrics of the host.
@@ -196,11 +220,20 @@ impl Buffer {
     }
 
     /// Records a value without allocating. Returns `false` if that takes [`Buffer::record_line`].
-    pub(crate) fn record_known_line(&mut self, series_text: &[u8], value: f64) -> bool {
+    pub(crate) fn record_known_line(
+        &mut self,
+        series_text: &[u8],
+        value: f64,
+        own_time: Option<Timestamp>,
+    ) -> bool {
+        if own_time.is_some_and(|time| !self.is_plausible(time)) {
+            return false;
+        }
+        let time = own_time.or(self.poll.start);
         match self.lines.get(series_text) {
             Some(Outcome::Filtered) => {}
             Some(Outcome::Recorded(hash))
-                if self.series.set_known(hash, value, self.poll.start) =>
+                if self.series.set_known(hash, value, time, own_time.is_some()) =>
             {
                 self.poll.samples_kept += 1;
             }
@@ -217,10 +250,10 @@ impl Buffer {
         builtin: &peermon_model::Registry,
     ) -> Result<Outcome, Refusal> {
         self.poll.samples += 1;
-        let key = self.keys.take_key(&mut sample, &mut self.warnings);
-        if !self.spec.filter.accepts(&key) {
+        let Some(key) = self.keys.take_key(&mut sample, &mut self.warnings) else {
             return Ok(Outcome::Filtered);
-        }
+        };
+        self.keys.check_limits(&key).map_err(Refusal::Full)?;
         self.poll.samples_kept += 1;
         let hash = self.series.hash(&key);
         if matches!(update, Update::End) {
@@ -228,13 +261,25 @@ impl Buffer {
             return Ok(Outcome::Recorded(hash));
         }
 
+        let skipped =
+            |problem| Refusal::Invalid(format!("skipped \"{:.60}\": {problem}", key.metric));
+        if sample.has_own_time && sample.time.is_some_and(|time| !self.is_plausible(time)) {
+            let problem = "its timestamp is over an hour old or ten minutes ahead; check the clock, \
+                           or set honor_timestamps to false";
+            return Err(skipped(problem.into()));
+        }
         let is_new = !self.series.contains(hash);
         if is_new {
-            let skipped = |problem| format!("skipped \"{:.60}\": {problem}", key.metric);
-            (self.keys.check(&key, builtin)).map_err(|e| Refusal::Invalid(skipped(e)))?;
+            self.keys.check(&key, builtin).map_err(skipped)?;
         }
-        self.series.check_room(&key, hash).map_err(Refusal::Full)?;
-        self.touch(&key.target).map_err(Refusal::Full)?;
+        let room = self.series.check_room(&key, hash);
+        self.poll.is_full |= room.is_err();
+        room.map_err(Refusal::Full)?;
+        if self.spec.scrape.is_none() {
+            self.touch(&key.target).map_err(Refusal::Full)?;
+        } else if is_new && key.target != self.keys.target(None) {
+            self.other_instances.insert(&key.target);
+        }
 
         sample.time = sample.time.or(self.poll.start);
         let result = (self.series).record(key, hash, &sample, update, &mut self.warnings);
@@ -245,8 +290,14 @@ impl Buffer {
 
     /// Returns whether the filters would keep a sample.
     pub(crate) fn accepts(&mut self, mut sample: Sample) -> bool {
-        let key = self.keys.take_key(&mut sample, &mut self.warnings);
-        self.spec.filter.accepts(&key)
+        self.keys
+            .take_key(&mut sample, &mut self.warnings)
+            .is_some()
+    }
+
+    fn is_plausible(&self, own_time: Timestamp) -> bool {
+        let now = self.poll.start.unwrap_or_else(peermon_runtime::now);
+        (now - OWN_TIME_LAG_MAX..=now + OWN_TIME_LEAD_MAX).contains(&own_time)
     }
 
     pub(crate) fn set_fact(&mut self, target: Option<&str>, name: &str, value: &str) {
@@ -304,8 +355,12 @@ impl Buffer {
         };
 
         self.update_targets(time, ttl, error);
-        if self.spec.is_scrape {
+        if self.spec.scrape.is_some() {
             self.report_scrape();
+            // A scrape counts whole or not at all, but the node's own limit must not take everything.
+            if error.is_some() && !self.poll.is_full {
+                self.series.discard_waiting();
+            }
         }
         // The reports come first, so that the samples cannot take their room on the node.
         self.reports.publish(bus, time, ttl, &mut self.warnings);
@@ -354,7 +409,11 @@ impl Buffer {
 
         for (name, value) in states {
             let key = self.keys.report_key(&name, &SOURCE_UP);
-            self.report(key.with_label("source", &self.spec.name), &SOURCE_UP, value);
+            self.report(
+                key.with_label(SOURCE_LABEL, &self.spec.name),
+                &SOURCE_UP,
+                value,
+            );
             if !self.spec.is_listener() {
                 self.report(self.keys.report_key(&name, &TARGET_UP), &TARGET_UP, value);
             }

@@ -33,6 +33,8 @@ const LABELS_BYTES_BASE: usize = 1 << 20;
 /// The ended series that a listener remembers for each live one that it may have. Each takes about
 /// 100 bytes.
 const ENDED_PER_SERIES: usize = 4;
+/// How long a sample with its own time is the value of its series.
+const LOOKBACK: Duration = Duration::from_millis(peermon_promql::LOOKBACK.unsigned_abs());
 const DEFAULT_HELP: &str = "Reported by a source.";
 
 /// Stands for the key of a series within one [`Table`]. The hash function has a random key, so a
@@ -73,6 +75,8 @@ pub(crate) struct Entry {
     published: Option<Instant>,
     /// Whether the series ends after this sample.
     is_final: bool,
+    /// See [`Sample::has_own_time`].
+    has_own_time: bool,
     /// The time of the last point that was published with this key.
     last: Timestamp,
     /// The increase per second between a counter's last two samples.
@@ -129,11 +133,31 @@ impl Table {
             series_max,
             registrar: Registrar {
                 producer,
-                series_max,
+                series_max: if series_max == usize::MAX {
+                    series_max
+                } else {
+                    spec.node_series_max()
+                },
                 source: spec.name.clone(),
                 ttl: spec.ttl + spec.interval * 4 + spec.timeout,
             },
         }
+    }
+
+    /// Takes the series of another table. Those that the next poll lacks then end.
+    pub(super) fn inherit(&mut self, other: &mut Table) {
+        other.discard_waiting();
+        self.entries = std::mem::take(&mut other.entries);
+    }
+
+    /// Forgets the samples of the current poll.
+    pub(super) fn discard_waiting(&mut self) {
+        let now = Instant::now();
+        self.entries.retain(|_, entry| {
+            let is_known = entry.published.is_some() || entry.series().is_some();
+            entry.published.get_or_insert(now);
+            is_known
+        });
     }
 
     pub(crate) fn len(&self) -> usize {
@@ -179,7 +203,13 @@ impl Table {
 
     /// Sets the value of a polled series. Returns `false` if that takes [`Table::record`], because
     /// the series is unknown, repeated or beyond a limit.
-    pub(super) fn set_known(&mut self, hash: KeyHash, value: f64, time: Option<Timestamp>) -> bool {
+    pub(super) fn set_known(
+        &mut self,
+        hash: KeyHash,
+        value: f64,
+        time: Option<Timestamp>,
+        is_own_time: bool,
+    ) -> bool {
         if self.is_full() || self.is_listener() {
             return false;
         }
@@ -190,6 +220,7 @@ impl Table {
         self.used.series += 1;
         self.used.labels_bytes += entry.labels_bytes as usize;
         entry.set(value, time);
+        entry.has_own_time = is_own_time;
         true
     }
 
@@ -244,6 +275,7 @@ impl Table {
             time: None,
             published: None,
             is_final: false,
+            has_own_time: false,
             last: ended.map(|ended| ended.time).unwrap_or_default(),
             increase: None,
             running: None,
@@ -252,6 +284,7 @@ impl Table {
             entry.set_running(change.state, change.baseline);
         }
         entry.set(change.state.value, sample.time);
+        entry.has_own_time = sample.has_own_time;
         Ok(())
     }
 
@@ -273,7 +306,12 @@ impl Table {
         let time = time.whole_millis();
         let now = Instant::now();
         let expired = self.entries.extract_if(.., |_, entry| {
-            (entry.published).is_some_and(|then| entry.is_final || now - then >= ttl)
+            entry
+                .published
+                .is_some_and(|then| match entry.has_own_time {
+                    true => time.since(entry.last) >= LOOKBACK,
+                    false => entry.is_final || now - then >= ttl,
+                })
         });
         let expired = expired.collect();
         self.remove(bus, expired, time, warnings);
@@ -282,6 +320,12 @@ impl Table {
         let refused = self.entries.extract_if(.., |_, entry| {
             if entry.published.is_some() {
                 return false;
+            }
+            if entry.has_own_time {
+                entry.published = Some(now);
+                return !self
+                    .registrar
+                    .take_timed_points(bus, entry, time, &mut points, warnings);
             }
             let is_new = matches!(entry.identity, Identity::New(_));
             let Some(series) = self.registrar.register(bus, entry, warnings) else {
@@ -512,7 +556,10 @@ impl Entry {
 
     fn end(&mut self, time: Timestamp) -> Option<Point> {
         let series = Arc::clone(self.series()?);
-        Some(Point::end(series, self.advance(time)))
+        Some(match self.has_own_time {
+            true => Point::moved(series, self.last.max(time) + RESOLUTION),
+            false => Point::end(series, self.advance(time)),
+        })
     }
 
     fn point(&mut self, series: Arc<Series>, time: Timestamp, value: f64) -> Point {
@@ -536,6 +583,31 @@ impl Entry {
 }
 
 impl Registrar {
+    /// Adds a sample with its own time to `points`, unless it is no later than the previous one. A
+    /// series whose last sample is older than the lookback leaves the bus, but does not end in history.
+    ///
+    /// Returns `false` if the bus refuses the series.
+    fn take_timed_points(
+        &self,
+        bus: &Bus,
+        entry: &mut Entry,
+        now: Timestamp,
+        points: &mut Vec<Point>,
+        warnings: &mut Warnings,
+    ) -> bool {
+        if let Some(time) = entry.time.filter(|time| *time > entry.last) {
+            let Some(series) = self.register(bus, entry, warnings) else {
+                return false;
+            };
+            points.push(entry.point(series, time, entry.value));
+        }
+        if now.since(entry.last) >= LOOKBACK && entry.series().is_some() {
+            points.extend(entry.end(now));
+            entry.identity = Identity::New(Box::new(entry.key().clone()));
+        }
+        true
+    }
+
     /// Returns the series of an entry, or warns why it cannot have one.
     fn register(
         &self,
@@ -574,7 +646,7 @@ impl Registrar {
             unit: entry.unit,
             kind: entry.kind,
             help: entry.help.to_string().into(),
-            ttl: self.ttl,
+            ttl: self.ttl + LOOKBACK * u32::from(entry.has_own_time) * 3,
         }
     }
 }

@@ -291,3 +291,33 @@ async fn large_labels_stop_at_the_memory_limit() {
     assert!((70..90).contains(&rig.buffer.series.len()));
     assert!(rig.warnings().contains("MiB of labels"));
 }
+
+#[tokio::test(start_paused = true)]
+async fn failed_scrape_records_none_of_its_samples() {
+    let mut rig = Rig::new(json!({"kind": "prometheus", "target": "http://db/"}));
+    rig.poll(0, "a 1", None).await;
+    rig.poll(10, "a 2", Some("cut short")).await;
+    rig.poll(20, "a 3", None).await;
+    assert_eq!(rig.points("a"), "0=1 10=end 20=3");
+}
+
+#[tokio::test(start_paused = true)]
+async fn own_time_is_recorded_once_and_lasts_for_the_lookback() {
+    let mut rig = Rig::new(json!({"kind": "prometheus", "target": "http://db/"}));
+    let timed = |second, value| {
+        let mut sample = Sample::gauge("a", Unit::None, value);
+        (sample.time, sample.has_own_time) = (Some(at(second)), true);
+        [(sample, Update::Set)]
+    };
+    rig.step(10, &timed(5, 1.0), None).await;
+    rig.step(20, &timed(5, 2.0), None).await;
+    rig.step(30, &timed(25, 3.0), None).await;
+    rig.step(40, &[], None).await;
+    assert_eq!(rig.points("a"), "5=1 25=3");
+
+    for (second, sample_second) in [(330, 25), (900, 400)] {
+        rig.step(second, &timed(sample_second, 4.0), None).await;
+        assert!(rig.bus.select(&[Selector::named("a")]).is_empty());
+    }
+    assert!(rig.points("a").contains("400=4"));
+}

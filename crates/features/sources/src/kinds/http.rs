@@ -1,12 +1,12 @@
 //! Checks a web server, and picks values from a JSON response.
 
 use crate::env::Env;
+use crate::job::config::{CLIENT_SECRETS, ClientConfig};
 use crate::option::Secret;
 use crate::sample::Sample;
 use crate::source::{Kind, Source};
 use crate::spec::{Mode, Spec};
-use crate::tls::Trust;
-use crate::web::{SECRETS, Server, push_duration};
+use crate::web::{Server, push_duration};
 use async_trait::async_trait;
 use peermon_model::Unit;
 use peermon_outbound::http;
@@ -20,7 +20,7 @@ use std::time::Instant;
 pub(crate) const KIND: Kind = Kind {
     name: "http",
     mode: Mode::Poll,
-    secrets: SECRETS,
+    secrets: CLIENT_SECRETS,
     metrics: &[
         "check.certificate.remaining",
         "check.duration",
@@ -82,13 +82,11 @@ fn build(spec: &Spec) -> Result<Box<dyn Source>, String> {
             ));
         }
     }
-    let password = options.password.take();
-    let token = options.token.take();
-    let trust = Trust {
-        ca_file: options.ca_file.take(),
-        insecure_skip_verify: options.insecure_skip_verify,
-    };
-    let server = Server::new(spec, password, token, trust)?;
+    let mut client =
+        ClientConfig::default().with_short_options(options.password.take(), options.token.take());
+    client.tls_config.ca_file = options.ca_file.take();
+    client.tls_config.insecure_skip_verify = Some(options.insecure_skip_verify);
+    let server = Server::new(spec.target(), client, spec.timeout)?;
     Ok(Box::new(Http { server, options }))
 }
 

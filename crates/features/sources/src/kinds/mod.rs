@@ -17,6 +17,7 @@ mod tcp;
 mod textfile;
 
 use crate::api::SourceDefinition;
+use crate::job::Job;
 use crate::source::{Kind, Source};
 use crate::spec::{Origin, Spec};
 
@@ -45,33 +46,22 @@ pub(crate) const KINDS: &[Kind] = &[
     textfile::KIND,
 ];
 
-/// Checks a definition, including the options of its kind, and fills in its defaults.
+/// Returns the settings of the first target that a definition lists.
 pub(crate) fn validate(definition: SourceDefinition, origin: Origin) -> Result<Spec, String> {
-    let kind = find(&definition.kind)?;
-    complete(Spec::new(definition, origin, kind.mode, kind.secrets)?)
-}
-
-/// Like [`validate`] for a definition in the cluster settings, whose unknown options may be those
-/// of a newer version. They are collected in [`Spec::ignored`].
-pub(crate) fn validate_stored(definition: SourceDefinition) -> Result<Spec, String> {
-    let kind = find(&definition.kind)?;
-    let mut spec = Spec::new(definition, Origin::Settings, kind.mode, kind.secrets)?;
-    spec.ignored = Some(std::sync::Arc::default());
-    complete(spec)
-}
-
-fn complete(mut spec: Spec) -> Result<Spec, String> {
-    let source = build(&spec)?;
-    spec.identify(&*source)?;
-    Ok(spec)
+    let job = Job::new(definition, origin)?;
+    let targets = job.resolve(std::iter::empty()).targets;
+    Ok(job.spec_of(targets.first().ok_or("it has no target")?))
 }
 
 /// Creates the source that `spec` describes.
 pub(crate) fn build(spec: &Spec) -> Result<Box<dyn Source>, String> {
-    (find(spec.kind())?.build)(spec)
+    match &spec.refusal {
+        Some(refusal) => Err(refusal.clone()),
+        None => (find(spec.kind())?.build)(spec),
+    }
 }
 
-fn find(name: &str) -> Result<&'static Kind, String> {
+pub(crate) fn find(name: &str) -> Result<&'static Kind, String> {
     KINDS.iter().find(|kind| kind.name == name).ok_or_else(|| {
         let names: Vec<_> = KINDS.iter().map(|kind| kind.name).collect();
         format!(

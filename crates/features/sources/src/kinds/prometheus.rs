@@ -2,24 +2,29 @@
 
 use crate::env::Env;
 use crate::exposition::Reader;
-use crate::option::Secret;
+use crate::job::config::{CLIENT_SECRETS, ScrapeConfig};
+use crate::sample::Sample;
 use crate::source::{Kind, Source};
 use crate::spec::{Mode, Spec};
-use crate::tls::Trust;
-use crate::web::{SECRETS, Server};
+use crate::web::Server;
 use async_trait::async_trait;
 use flate2::write::MultiGzDecoder;
+use peermon_model::{NODE_EXPORTER_PREFIX, Point, Selector};
 use peermon_outbound::http;
-use reqwest::Response;
-use reqwest::header::{ACCEPT, ACCEPT_ENCODING, CONTENT_ENCODING, HeaderMap, HeaderValue};
-use serde::Deserialize;
+use peermon_runtime::Demand;
+use reqwest::header::{
+    ACCEPT, ACCEPT_ENCODING, CONTENT_ENCODING, CONTENT_TYPE, HeaderMap, HeaderValue,
+};
+use reqwest::{Response, StatusCode};
 use std::io::{self, Write};
-use std::path::PathBuf;
+use std::net::{IpAddr, UdpSocket};
+use std::time::Duration;
+use tokio::net::lookup_host;
 
 pub(crate) const KIND: Kind = Kind {
     name: "prometheus",
     mode: Mode::Poll,
-    secrets: SECRETS,
+    secrets: CLIENT_SECRETS,
     metrics: &["scrape_*"],
     build,
 };
@@ -31,31 +36,33 @@ const RESPONSE_BYTES_MAX: usize = 64 << 20;
 const FORMATS: &str = "text/plain;version=1.0.0;escaping=allow-utf-8,\
                        text/plain;version=0.0.4;escaping=allow-utf-8;q=0.5,*/*;q=0.1";
 
-#[derive(Default, Deserialize)]
-#[serde(default, deny_unknown_fields)]
-struct Options {
-    /// Patterns for the other hosts to which the exporter may redirect.
-    redirect_hosts: Vec<String>,
-    password: Option<Secret>,
-    token: Option<Secret>,
-    ca_file: Option<PathBuf>,
-    insecure_skip_verify: bool,
-}
-
 struct Prometheus {
     server: Server,
     redirect_hosts: Vec<String>,
+    accepts_gzip: bool,
+    bytes_max: usize,
+    /// Whether the target's name has led to this host.
+    is_host_confirmed: bool,
 }
 
 fn build(spec: &Spec) -> Result<Box<dyn Source>, String> {
-    let options: Options = spec.options()?;
-    let trust = Trust {
-        ca_file: options.ca_file,
-        insecure_skip_verify: options.insecure_skip_verify,
-    };
+    let options: ScrapeConfig = spec.options()?;
+    let mut client = options
+        .client()
+        .with_short_options(options.password, options.token);
+    let tls = &mut client.tls_config;
+    tls.ca_file = tls.ca_file.take().or(options.ca_file);
+    tls.insecure_skip_verify = tls.insecure_skip_verify.or(options.insecure_skip_verify);
+    let limit = options
+        .body_size_limit
+        .map(|size| size.0)
+        .filter(|bytes| *bytes > 0);
     Ok(Box::new(Prometheus {
-        server: Server::new(spec, options.password, options.token, trust)?,
+        server: Server::new(spec.target(), client, spec.timeout)?,
         redirect_hosts: options.redirect_hosts,
+        is_host_confirmed: false,
+        accepts_gzip: options.enable_compression.unwrap_or(true),
+        bytes_max: limit.unwrap_or(RESPONSE_BYTES_MAX).min(RESPONSE_BYTES_MAX),
     }))
 }
 
@@ -70,20 +77,100 @@ impl Source for Prometheus {
     }
 
     async fn run(&mut self, env: &Env) -> Result<(), String> {
+        let scrape = env.spec().scrape.expect("the job has decoded the options");
+        match scrape.reads_host && self.is_this_host(env).await {
+            true => read_host(env).await?,
+            false => self.request(env).await?,
+        }
+        let kept = env.buffer().samples_kept();
+        if (1..kept).contains(&scrape.sample_limit) {
+            let limit = scrape.sample_limit;
+            return Err(format!(
+                "{kept} samples exceed the job's sample_limit of {limit}"
+            ));
+        }
+        Ok(())
+    }
+}
+
+impl Prometheus {
+    /// Returns false if the target's domain name only starts like this node's, and leads elsewhere.
+    async fn is_this_host(&mut self, env: &Env) -> bool {
+        let host = self.server.host().unwrap_or_default();
+        let is_certain = !host.contains('.')
+            || host.parse::<IpAddr>().is_ok()
+            || env
+                .context()
+                .is_some_and(|cx| cx.host.name().eq_ignore_ascii_case(host));
+        if !is_certain && !self.is_host_confirmed {
+            let lookup = tokio::time::timeout(env.spec().timeout / 2, lookup_host((host, 0)));
+            let found = Vec::from_iter(lookup.await.into_iter().flatten().flatten());
+            // Only an address of this host can be bound.
+            self.is_host_confirmed = found.iter().any(|address| UdpSocket::bind(address).is_ok());
+            if !self.is_host_confirmed && !found.is_empty() {
+                env.warn(format!(
+                    "{host} is not an address of this node, so it is scraped"
+                ));
+                return false;
+            }
+        }
+        true
+    }
+
+    async fn request(&self, env: &Env) -> Result<(), String> {
         let mut headers = HeaderMap::new();
         headers.insert(ACCEPT, HeaderValue::from_static(FORMATS));
-        headers.insert(ACCEPT_ENCODING, HeaderValue::from_static("gzip"));
+        if self.accepts_gzip {
+            headers.insert(ACCEPT_ENCODING, HeaderValue::from_static("gzip"));
+        }
         let timeout = env.spec().timeout.as_secs();
         headers.insert("x-prometheus-scrape-timeout-seconds", timeout.into());
 
         let response = (self.server.follow(env, &headers, &self.redirect_hosts)).await?;
-        read_body(env, response).await
+        read_body(env, response, self.bytes_max).await
     }
 }
 
+/// Pushes the host metrics that node_exporter would have returned.
+async fn read_host(env: &Env) -> Result<(), String> {
+    let bus = &env.context().ok_or("only a daemon has host metrics")?.bus;
+    let selector: Selector = format!("{NODE_EXPORTER_PREFIX}*")
+        .parse()
+        .expect("a valid selector");
+    let selectors = vec![selector];
+    let start = peermon_runtime::now();
+    let mut batches = bus.subscribe();
+    let _demand = bus.demand(Demand {
+        selectors: selectors.clone(),
+        interval: Duration::from_secs(1),
+    });
+
+    // Older values would make a counter step back when the daemon takes over from an exporter.
+    let is_fresh =
+        |point: &&Point| point.series.is_from_host() && point.time > start && !point.is_end();
+    let time = loop {
+        let batch = batches.recv().await.unwrap_or_default();
+        if let Some(point) = batch.iter().find(is_fresh) {
+            break point.time;
+        }
+    };
+    env.buffer().begin_poll(time);
+    env.fact(None, "description", "host metrics from the daemon");
+    let points = bus.select(&selectors);
+    for Point { series, value, .. } in points.iter().filter(|point| point.series.is_from_host()) {
+        let sample = Sample {
+            kind: series.kind,
+            help: bus.help(series.id).unwrap_or_default(),
+            ..Sample::gauge(&series.key.metric, series.unit, *value)
+        };
+        env.push(sample.labels(series.key.labels.to_map()))?;
+    }
+    Ok(())
+}
+
 /// Pushes the samples of a response while it arrives.
-async fn read_body(env: &Env, mut response: Response) -> Result<(), String> {
-    if !response.status().is_success() {
+async fn read_body(env: &Env, mut response: Response, bytes_max: usize) -> Result<(), String> {
+    if response.status() != StatusCode::OK {
         let status = response.status();
         return Err(http::Error::Status(status, String::new()).to_string());
     }
@@ -94,10 +181,18 @@ async fn read_body(env: &Env, mut response: Response) -> Result<(), String> {
     let failed = |error: reqwest::Error| http::Error::from(error).to_string();
 
     let mut reader = Reader::new(env);
+    let format = response.headers().get(CONTENT_TYPE);
+    if format.is_some_and(|format| {
+        format
+            .as_bytes()
+            .starts_with(b"application/openmetrics-text")
+    }) {
+        reader.expect_seconds();
+    }
     let mut received_bytes = 0;
     let mut text_bytes = 0;
     while let Some(chunk) = response.chunk().await.map_err(failed)? {
-        count(&mut received_bytes, &chunk)?;
+        count(&mut received_bytes, &chunk, bytes_max)?;
         let Some(decoder) = &mut decoder else {
             reader.push(&chunk)?;
             continue;
@@ -112,7 +207,7 @@ async fn read_body(env: &Env, mut response: Response) -> Result<(), String> {
             rest = &rest[written..];
 
             let text = decoder.get_mut();
-            count(&mut text_bytes, text)?;
+            count(&mut text_bytes, text, bytes_max)?;
             reader.push(text)?;
             text.clear();
             tokio::task::coop::consume_budget().await;
@@ -125,10 +220,10 @@ async fn read_body(env: &Env, mut response: Response) -> Result<(), String> {
 }
 
 /// Adds the size of a piece of the response to `total`, within the limit.
-fn count(total: &mut usize, piece: &[u8]) -> Result<(), String> {
+fn count(total: &mut usize, piece: &[u8], bytes_max: usize) -> Result<(), String> {
     *total += piece.len();
-    if *total > RESPONSE_BYTES_MAX {
-        return Err(http::Error::TooLarge(RESPONSE_BYTES_MAX).to_string());
+    if *total > bytes_max {
+        return Err(http::Error::TooLarge(bytes_max).to_string());
     }
     Ok(())
 }

@@ -59,6 +59,7 @@ fn build(spec: &Spec) -> Result<Box<dyn Source>, String> {
         trust: Trust {
             ca_file: options.ca_file.take(),
             insecure_skip_verify: options.insecure_skip_verify,
+            ..Trust::default()
         },
         options,
     }))

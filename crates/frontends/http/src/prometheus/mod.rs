@@ -6,6 +6,7 @@ mod parameters;
 mod query;
 mod request;
 mod rules;
+mod targets;
 
 pub(crate) use error::convert_error;
 
@@ -110,6 +111,13 @@ pub(crate) const ENDPOINTS: &[Endpoint] = &[
         parameters: &[],
         accepts_form: false,
         handler: |request| Box::pin(rules::alerts(request)),
+    },
+    Endpoint {
+        path: "targets",
+        summary: "Lists the scraped and the dropped targets.",
+        parameters: &["state", "scrapePool"],
+        accepts_form: false,
+        handler: |request| Box::pin(targets::targets(request)),
     },
     Endpoint {
         path: "status/buildinfo",

@@ -191,16 +191,21 @@ fn describe_alert(alert: &Alert) -> serde_json::Value {
             annotations.insert(name.into(), text.clone());
         }
     }
-    let nanoseconds = i128::from(alert.since.as_millis()) * 1_000_000;
-    let since = OffsetDateTime::from_unix_timestamp_nanos(nanoseconds).ok();
-    let since = since.and_then(|time| time.format(&Rfc3339).ok());
     json!({
         "labels": alert.labels,
         "annotations": annotations,
         "state": if alert.state.is_firing() { "firing" } else { "pending" },
-        "activeAt": since.as_deref().unwrap_or(UNKNOWN_TIME),
+        "activeAt": timestamp(Some(alert.since)),
         "value": Value(alert.value.unwrap_or(f64::NAN)),
     })
+}
+
+/// Formats a time as RFC 3339.
+pub(super) fn timestamp(time: Option<peermon_model::Timestamp>) -> String {
+    let nanoseconds = time.map(|time| i128::from(time.as_millis()) * 1_000_000);
+    let time = nanoseconds.and_then(|time| OffsetDateTime::from_unix_timestamp_nanos(time).ok());
+    let text = time.and_then(|time| time.format(&Rfc3339).ok());
+    text.unwrap_or_else(|| UNKNOWN_TIME.into())
 }
 
 fn warnings(list: &AlertList) -> Vec<String> {

@@ -73,7 +73,7 @@ fn write_day(directory: &Path, now: i64) -> Result<(), peermon_storage::Error> {
         message: format!("{NODE} {text} (sample)"),
         data: serde_json::Value::Null,
     });
-    store.append_events(events.into());
+    store.append_events(events);
     let warning = JournalEvent {
         time: time(OUTAGE.end + 1),
         kind: KERNEL_WARNING.into(),

@@ -1,9 +1,10 @@
-//! Gives the demo cluster a simulated switch and application to scrape, and a service check.
+//! Gives the demo cluster a simulated switch, application and job to scrape, and a service check.
 
 use super::cluster::Member;
 use crate::Failure;
 use peermon_api::ConnectionExt;
 use peermon_sources::api::{AddSource, SourceDefinition};
+use serde_json::json;
 use std::io::{self, BufRead, BufReader, Read, Write};
 use std::net::{Ipv4Addr, SocketAddr, TcpListener, TcpStream};
 use std::time::{Duration, Instant};
@@ -36,7 +37,32 @@ pub(super) fn seed(members: &[Member]) -> Result<(), Failure> {
         let replace = false;
         client.call(&AddSource { source, replace })?;
     }
+    let source = workers().map_err(failure)?;
+    let replace = false;
+    client.call(&AddSource { source, replace })?;
     Ok(())
+}
+
+/// Starts three exporters, and returns a job that names them by relabelling and drops the spare one.
+fn workers() -> io::Result<SourceDefinition> {
+    let mut groups = Vec::new();
+    for (number, role) in [(1, "render"), (2, "encode"), (3, "spare")] {
+        let length =
+            move |seconds: f64| (10.0 + 8.0 * (seconds / 20.0 + f64::from(number)).sin()).round();
+        let address = serve(move |seconds| format!("worker_queue_length {}\n", length(seconds)))?;
+        groups.push(json!({"targets": [address], "labels": {"role": role}}));
+    }
+    let job = json!({
+        "kind": "prometheus",
+        "name": "example-workers",
+        "interval": "2s",
+        "static_configs": groups,
+        "relabel_configs": [
+            {"source_labels": ["role"], "regex": "spare", "action": "drop"},
+            {"source_labels": ["role"], "target_label": "instance", "replacement": "example-$1"},
+        ],
+    });
+    Ok(serde_json::from_value(job)?)
 }
 
 /// Serves `metrics`, which receives the seconds since the start, until the process exits.

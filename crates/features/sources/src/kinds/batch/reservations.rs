@@ -74,10 +74,10 @@ async fn reserve(
     request: Reserve,
 ) -> Result<(), Error> {
     let table = manager.cx.host.table();
-    let spec = manager.find(&request.source).filter(|spec| {
-        super::is_scheduler(spec.kind()) && manager::is_poller(spec, author, &table)
+    let job = manager.jobs().remove(&request.source).filter(|job| {
+        super::is_scheduler(job.spec.kind()) && manager::is_poller(job, author, &table)
     });
-    let Some(spec) = spec else {
+    let Some(spec) = job.map(|job| Arc::clone(&job.spec)) else {
         manager.cx.count("sources.refused.reservations", 1);
         return Err(Error::Forbidden(
             "that node does not know this one as the scheduler's poller; add the source with \

@@ -1,4 +1,8 @@
-use super::targets;
+//! `peermon source`.
+
+mod apply;
+mod targets;
+
 use crate::cli::ConnectArgs;
 use crate::connect::connect;
 use crate::output::{Cell, Column, Output, Table, sanitise, series_name};
@@ -25,6 +29,7 @@ const SIGNAL_INTERVAL: Duration = Duration::from_millis(50);
 Examples:
   peermon source test prometheus http://db1:9187/metrics
   peermon source add prometheus http://db1:9187/metrics
+  peermon source apply /etc/prometheus/prometheus.yml
   peermon source list
   peermon source targets")]
 pub(crate) struct Args {
@@ -37,12 +42,13 @@ pub(crate) struct Args {
 
 #[derive(clap::Subcommand, Debug)]
 enum Action {
-    /// Add a source to the cluster settings; one node polls it, and another takes over
+    /// Add a source to the cluster settings; one node polls each target, and another takes over
     #[command(after_help = "\
 Examples:
   peermon source add http https://www.example.org/ --set contains=Welcome
   peermon source add prometheus http://localhost:9400/metrics --each
   peermon source add prometheus http://db1:9187/metrics --set 'drop=[\"go_*\"]'
+  peermon source add prometheus 'http://web[1-3]:9113/metrics' --name web
   peermon source add statsd")]
     Add {
         #[command(flatten)]
@@ -57,6 +63,7 @@ Examples:
         #[arg(long)]
         replace: bool,
     },
+    Apply(apply::Args),
     /// List the sources of all nodes with their state and last error
     #[command(after_help = "Examples:\n  peermon source list --json")]
     List,
@@ -81,11 +88,15 @@ Examples:
 struct Definition {
     #[arg(help = format!("Kind of source: {}", kind_names()), value_parser = parse_kind)]
     kind: String,
-    /// Address, URL, directory or command, depending on the kind
-    target: Option<String>,
-    /// Name of the source, which is the job label of its series [default: the polled host]
+    /// Address, URL, directory or command; prometheus, http, tcp and snmp take several
+    #[arg(value_name = "TARGET")]
+    targets: Vec<String>,
+    /// Name of the source [default: the job, or the polled host]
     #[arg(long)]
     name: Option<String>,
+    /// The job label of its series [default: the name]
+    #[arg(long)]
+    job: Option<String>,
     /// Time between polls [default: 30s]
     #[arg(long, value_name = "DURATION", value_parser = check_duration)]
     interval: Option<String>,
@@ -112,7 +123,11 @@ pub(crate) fn run(
             let mut source = definition.parse()?;
             (source.nodes, source.each) = (nodes.or(source.nodes), each || source.each);
             let is_placed = source.each || source.nodes.is_some();
-            let view = connect(connection)?.call(&AddSource { source, replace })?;
+            let client = connect(connection)?;
+            if source.home.is_none() && source.options.contains_key("file_sd_configs") {
+                source.home = Some(apply::local_node(&client)?);
+            }
+            let view = client.call(&AddSource { source, replace })?;
             if !is_placed && view.interval.is_some() && is_loopback(&view.target) {
                 output.hint(
                     "warning: one node of the cluster will poll its own loopback address; add the \
@@ -125,6 +140,7 @@ pub(crate) fn run(
             output.line(&format!("Added source {}.", view.name))?;
             output.hint("`peermon source list` shows where it runs and whether it works.")
         }
+        Action::Apply(file) => apply::run(file, args.json, &connect(connection)?, output),
         Action::Remove { name } => {
             connect(connection)?.call(&RemoveSource { name: name.clone() })?;
             let text = format!("Removed source {name}.");
@@ -154,11 +170,17 @@ impl Definition {
     fn parse(self) -> Result<SourceDefinition, Failure> {
         let mut table = serde_json::json!({
             "kind": self.kind,
-            "target": self.target.unwrap_or_default(),
+            "target": self.targets.first().map_or("", String::as_str),
+            "targets": self.targets.get(1..).unwrap_or_default(),
             "name": self.name,
+            "job": self.job,
             "interval": self.interval,
             "timeout": self.timeout,
         });
+        // Serde would take a key and its alias for a repetition.
+        if let Some(fields) = table.as_object_mut() {
+            fields.retain(|_, value| !value.is_null());
+        }
         for assignment in &self.set {
             let (key, text) = (assignment.split_once('='))
                 .ok_or_else(|| Failure::new("--set needs KEY=VALUE, such as --set tls=true"))?;
@@ -272,9 +294,10 @@ fn print_list(views: &[SourceView], json: bool, output: &mut Output<'_>) -> Resu
     let mut table = Table::new(&[
         Column::text("NAME", 255),
         Column::text("KIND", 100),
-        Column::text("TARGET", 60).shrinks_to(16),
+        Column::text("READS", 60).shrinks_to(16),
         Column::text("NODE", 200),
         Column::number("INTERVAL", 30),
+        Column::number("TARGETS", 70),
         Column::number("SERIES", 80),
         Column::text("STATE", 255),
         Column::text("ERROR", 255).wraps_to(24),
@@ -292,6 +315,7 @@ fn print_list(views: &[SourceView], json: bool, output: &mut Output<'_>) -> Resu
             Cell::new(&view.target),
             Cell::optional(view.node.clone(), String::from),
             Cell::optional(view.interval, units::seconds),
+            Cell::new(view.targets.to_string()),
             Cell::new(view.series.to_string()),
             Cell::new(view.state.name()).styled(style),
             Cell::new(view.error.as_deref().unwrap_or_default()),

@@ -1,0 +1,113 @@
+//! Discovery from JSON and YAML files.
+
+use super::{Group, LIST_BYTES_MAX, Refresh, invalid_list, parse_json};
+use crate::env::Env;
+use crate::job::file::from_yaml;
+use peermon_localfile::{Access, Directory, Error};
+use std::path::{Path, PathBuf};
+
+const EXTENSIONS: [&str; 3] = ["json", "yml", "yaml"];
+/// The files that one pattern may match.
+const FILES_MAX: usize = 5_000;
+
+pub(super) fn check(patterns: &[PathBuf]) -> Result<String, String> {
+    for pattern in patterns {
+        let extension = pattern.extension().unwrap_or_default();
+        let is_valid = pattern.is_absolute()
+            && EXTENSIONS
+                .iter()
+                .any(|known| extension.eq_ignore_ascii_case(known))
+            && split(pattern)
+                .is_some_and(|(directory, _)| !directory.to_string_lossy().contains('*'));
+        if !is_valid {
+            return Err(format!(
+                "invalid pattern {}; write an absolute path that ends with .json, .yml or .yaml, \
+                 with `*` only in its last part",
+                pattern.display()
+            ));
+        }
+    }
+    Ok(format!("{patterns:?}"))
+}
+
+pub(super) async fn refresh(patterns: &[PathBuf], env: &Env) -> Refresh {
+    let patterns = Vec::from_iter(patterns.iter().map(|path| (path.clone(), env.access(path))));
+    let read = peermon_runtime::blocking(move || {
+        let mut refresh = Refresh::default();
+        for (pattern, access) in patterns {
+            read_matching(&pattern, access, &mut refresh);
+        }
+        refresh
+    });
+    read.await
+        .unwrap_or_else(|error| Refresh::failed(error.to_string()))
+}
+
+fn split(pattern: &Path) -> Option<(&Path, glob::Pattern)> {
+    let name = glob::Pattern::new(pattern.file_name()?.to_str()?).ok()?;
+    Some((pattern.parent()?, name))
+}
+
+fn read_matching(pattern: &Path, access: Access, refresh: &mut Refresh) {
+    let (directory, name) = split(pattern).expect("the pattern was checked");
+    let paths = match list(directory, &name, access) {
+        Ok(paths) => paths,
+        Err(error) => {
+            let origin = directory.to_string_lossy().into_owned();
+            return refresh.failures.push((origin, describe(directory, &error)));
+        }
+    };
+    for path in paths {
+        match read(&path, access) {
+            Ok(groups) => refresh.groups.extend(groups),
+            Err(error) => refresh
+                .failures
+                .push((path.to_string_lossy().into(), error)),
+        }
+    }
+}
+
+fn list(directory: &Path, name: &glob::Pattern, access: Access) -> Result<Vec<PathBuf>, Error> {
+    let mut paths = Vec::new();
+    for entry in Directory::open(directory, access)?.names()? {
+        let entry = entry?;
+        if entry.to_str().is_some_and(|entry| name.matches(entry)) {
+            paths.push(directory.join(entry));
+        }
+        if paths.len() > FILES_MAX {
+            return Err(std::io::Error::other(format!("more than {FILES_MAX} files match")).into());
+        }
+    }
+    Ok(paths)
+}
+
+fn read(path: &Path, access: Access) -> Result<Vec<Group>, String> {
+    let is_trusted = peermon_localfile::is_protected(path);
+    let bytes = peermon_localfile::read(path, access, LIST_BYTES_MAX as u64);
+    let bytes = bytes.map_err(|error| describe(path, &error))?;
+    let entries = match path
+        .extension()
+        .is_some_and(|one| one.eq_ignore_ascii_case("json"))
+    {
+        true => parse_json(&bytes),
+        false => from_yaml::<Option<_>>(&String::from_utf8_lossy(&bytes))
+            .map(Option::unwrap_or_default)
+            .map_err(|error| invalid_list(error.line)),
+    };
+
+    let origin = path.to_string_lossy();
+    let group = |entry| Group {
+        is_trusted,
+        ..Group::new(entry, "__meta_filepath", &origin)
+    };
+    let entries = entries.map_err(|error| format!("{origin}: {error}"))?;
+    Ok(entries.into_iter().map(group).collect())
+}
+
+fn describe(path: &Path, error: &Error) -> String {
+    let hint = match error {
+        Error::NotPublic => "; let all users read it, or add it to this node's sources.directories",
+        _ => "",
+    };
+    format!("cannot read {}: {error}{hint}", path.display())
+}

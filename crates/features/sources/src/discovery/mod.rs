@@ -1,0 +1,300 @@
+//! Finds the targets of jobs in files, in DNS and at HTTP endpoints.
+//!
+//! One node runs each mechanism. It signs the list that it finds, and all nodes keep a copy, so the
+//! targets outlive both that node and the server that it asked.
+
+mod dns;
+mod file;
+mod store;
+#[cfg(test)]
+mod tests;
+
+pub(crate) use store::{List, Store};
+
+use crate::env::Env;
+use crate::job::config::{CLIENT_SECRETS, DnsConfig, HttpConfig, Lists, Period, StaticConfig};
+use crate::job::{TARGETS_MAX, check_url};
+use crate::spec::{Origin, Spec, check_credentials};
+use crate::web::Server;
+use peermon_model::{Labels, rendezvous};
+use peermon_outbound::http;
+use peermon_runtime::NodeSelector;
+use reqwest::header::{ACCEPT, HeaderMap, HeaderValue};
+use serde::{Deserialize, Serialize};
+use std::path::PathBuf;
+use std::sync::Arc;
+use std::time::Duration;
+
+/// The size of a file, of a response and of a list.
+const LIST_BYTES_MAX: usize = 4 << 20;
+/// Each node keeps a list for each mechanism.
+const MECHANISMS_MAX: usize = 32;
+/// The time between reads of files, and the least between any two refreshes.
+const PAUSE: Duration = Duration::from_secs(1);
+/// Prometheus's defaults for `refresh_interval`.
+const DNS_INTERVAL: Period = Period(Duration::from_secs(30));
+const HTTP_INTERVAL: Period = Period(Duration::from_mins(1));
+/// The time limit of one refresh.
+const TIMEOUT: Duration = Duration::from_secs(30);
+
+/// One entry of a job's `file_sd_configs`, `dns_sd_configs` or `http_sd_configs`.
+#[derive(Clone, PartialEq)]
+pub(crate) struct Mechanism {
+    /// Names its list. It stays the same while other fields of the job change.
+    pub(crate) key: String,
+    pub(crate) method: Method,
+    /// The nodes that may run it, or `None` if each node with the job keeps its own list.
+    pub(crate) nodes: Option<NodeSelector>,
+}
+
+/// Where a mechanism looks.
+#[derive(Clone, PartialEq)]
+pub(crate) enum Method {
+    /// Patterns for paths.
+    File(Vec<PathBuf>),
+    Dns(DnsConfig),
+    Http(Box<HttpConfig>),
+}
+
+/// Addresses with common labels.
+#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
+#[serde(default)]
+pub(crate) struct Group {
+    /// The file, name or URL that it is from.
+    pub(crate) origin: String,
+    pub(crate) targets: Vec<String>,
+    pub(crate) labels: Labels,
+    /// Whether only an administrator can have written it.
+    pub(crate) is_trusted: bool,
+}
+
+/// The result of one refresh.
+#[derive(Default)]
+struct Refresh {
+    groups: Vec<Group>,
+    /// What could not be read, and why. The previous groups whose origins start with that stay.
+    failures: Vec<(String, String)>,
+}
+
+impl Mechanism {
+    /// Checks and lists the mechanisms of a job.
+    pub(crate) fn of(
+        spec: &Spec,
+        lists: &Lists,
+        home: Option<&NodeSelector>,
+    ) -> Result<Vec<Mechanism>, String> {
+        let files = lists
+            .file_sd_configs
+            .iter()
+            .map(|one| Method::File(one.files.clone()));
+        let dns = lists.dns_sd_configs.iter().cloned().map(Method::Dns);
+        let http = lists
+            .http_sd_configs
+            .iter()
+            .cloned()
+            .map(Box::new)
+            .map(Method::Http);
+
+        let mut all = Vec::<Mechanism>::new();
+        for method in files.chain(dns).chain(http) {
+            let name = method.name();
+            let subject = method
+                .check(spec)
+                .map_err(|error| format!("{name}_sd_configs: {error}"))?;
+            let is_on_home = match &method {
+                Method::File(_) => true,
+                Method::Http(config) => home.is_some() && is_on_loopback(&config.url),
+                Method::Dns(_) => false,
+            };
+            let (scope, nodes) = match (spec.origin, home) {
+                (Origin::File, _) => ("local", None),
+                (Origin::Settings, Some(home)) if is_on_home => ("shared", Some(home.clone())),
+                (Origin::Settings, None) if is_on_home => {
+                    return Err("file_sd_configs needs `home`, the node that has the files".into());
+                }
+                (Origin::Settings, _) => ("shared", spec.nodes.clone()),
+            };
+            let key = format!(
+                "{scope}/{}/{name}/{:016x}",
+                spec.name,
+                rendezvous::hash(&subject)
+            );
+            if all.iter().all(|other| other.key != key) {
+                all.push(Mechanism { key, method, nodes });
+            }
+        }
+        if all.len() > MECHANISMS_MAX {
+            return Err(format!(
+                "a job can have {MECHANISMS_MAX} discoveries; combine some"
+            ));
+        }
+        Ok(all)
+    }
+
+    /// Keeps the list in `store` up to date, until the future is dropped.
+    pub(crate) async fn run(self, env: Env, store: Arc<Store>) {
+        let mut lists = store.lists();
+        loop {
+            let found = tokio::time::timeout(TIMEOUT, self.method.refresh(&env)).await;
+            let found = found.unwrap_or_else(|_| Refresh::failed("timed out".into()));
+            let previous = lists.borrow().get(&self.key).cloned();
+            let previous = previous.as_ref().map_or(&[][..], |held| &held.list.groups);
+            let (groups, error) = found.merge(previous);
+            store.publish(&self.key, groups, error.map(|error| env.redact(&error)));
+
+            tokio::time::sleep(PAUSE).await;
+            // A list that another node has replaced, or whose author was revoked, is found again.
+            let replaced = lists.wait_for(|all| {
+                !all.get(&self.key)
+                    .is_some_and(|held| store.is_own(&held.list))
+            });
+            let rest = self.method.interval().saturating_sub(PAUSE);
+            tokio::time::timeout(rest, async { drop(replaced.await) })
+                .await
+                .ok();
+        }
+    }
+
+    /// Runs the mechanism once, and returns its groups and its first error.
+    pub(crate) async fn try_once(&self, env: &Env) -> (Vec<Group>, Option<String>) {
+        self.method.refresh(env).await.merge(&[])
+    }
+}
+
+impl Method {
+    pub(crate) fn name(&self) -> &'static str {
+        match self {
+            Method::File(_) => "file",
+            Method::Dns(_) => "dns",
+            Method::Http(_) => "http",
+        }
+    }
+
+    /// Returns a text that identifies what is asked.
+    fn check(&self, spec: &Spec) -> Result<String, String> {
+        match self {
+            Method::File(patterns) => file::check(patterns),
+            Method::Dns(config) => dns::check(config),
+            Method::Http(config) => {
+                check_url(&config.url)?;
+                let fields = serde_json::to_value(config).map_err(|error| error.to_string())?;
+                check_credentials(&fields, CLIENT_SECRETS, spec.origin)?;
+                Server::new(&config.url, config.client(), TIMEOUT).map(|_| config.url.clone())
+            }
+        }
+    }
+
+    fn interval(&self) -> Duration {
+        match self {
+            Method::File(_) => PAUSE,
+            Method::Dns(config) => config.refresh_interval.unwrap_or(DNS_INTERVAL).0,
+            Method::Http(config) => config.refresh_interval.unwrap_or(HTTP_INTERVAL).0,
+        }
+    }
+
+    async fn refresh(&self, env: &Env) -> Refresh {
+        match self {
+            Method::File(patterns) => file::refresh(patterns, env).await,
+            Method::Dns(config) => dns::refresh(config).await,
+            Method::Http(config) => match fetch(config, self.interval(), env).await {
+                Ok(groups) => Refresh {
+                    groups,
+                    failures: Vec::new(),
+                },
+                Err(error) => {
+                    let url = peermon_outbound::secret::redact_url(&config.url);
+                    Refresh::failed(format!("{url}: {error}"))
+                }
+            },
+        }
+    }
+}
+
+impl Refresh {
+    fn failed(error: String) -> Refresh {
+        Refresh {
+            groups: Vec::new(),
+            failures: vec![(String::new(), error)],
+        }
+    }
+
+    /// Returns the new groups, with the `previous` ones of what has failed, and the first error.
+    fn merge(self, previous: &[Group]) -> (Vec<Group>, Option<String>) {
+        let Refresh {
+            mut groups,
+            failures,
+        } = self;
+        let has_failed = |group: &&Group| {
+            failures
+                .iter()
+                .any(|(origin, _)| group.origin.starts_with(origin))
+                && groups.iter().all(|new| new.origin != group.origin)
+        };
+        let kept = Vec::from_iter(previous.iter().filter(has_failed).cloned());
+        groups.extend(kept);
+        groups.sort_by(|a, b| a.origin.cmp(&b.origin));
+
+        let count: usize = groups.iter().map(|group| group.targets.len()).sum();
+        let bytes = serde_json::to_vec(&groups).map_or(0, |json| json.len());
+        if count > TARGETS_MAX || bytes > LIST_BYTES_MAX {
+            let megabytes = LIST_BYTES_MAX >> 20;
+            let error = format!(
+                "it finds more than {TARGETS_MAX} targets or {megabytes} MiB; divide the job"
+            );
+            return (previous.to_vec(), Some(error));
+        }
+        (groups, failures.into_iter().next().map(|(_, error)| error))
+    }
+}
+
+impl Group {
+    /// Converts an entry of a file or response, and adds the label that names its `origin`.
+    fn new(config: StaticConfig, label: &str, origin: &str) -> Group {
+        let mut labels = config.labels;
+        labels.insert(label.into(), origin.into());
+        Group {
+            origin: origin.into(),
+            targets: config.targets,
+            labels,
+            is_trusted: false,
+        }
+    }
+}
+
+async fn fetch(config: &HttpConfig, interval: Duration, env: &Env) -> Result<Vec<Group>, String> {
+    let server = Server::new(&config.url, config.client(), TIMEOUT)?;
+    let mut headers = HeaderMap::new();
+    headers.insert(ACCEPT, HeaderValue::from_static("application/json"));
+    headers.insert(
+        "x-prometheus-refresh-interval-seconds",
+        interval.as_secs().into(),
+    );
+    let response = server.follow(env, &headers, &[]).await?;
+    let body = http::read(response, LIST_BYTES_MAX)
+        .await
+        .map_err(|error| error.to_string())?;
+
+    let mut url = url::Url::parse(&config.url).map_err(|error| error.to_string())?;
+    url.set_username("").ok();
+    url.set_query(None);
+    let groups = parse_json(&body)?.into_iter();
+    Ok(groups
+        .map(|one| Group::new(one, "__meta_url", url.as_str()))
+        .collect())
+}
+
+/// The error does not quote the text, which may be something else than a list of targets.
+fn parse_json(bytes: &[u8]) -> Result<Vec<StaticConfig>, String> {
+    let groups = serde_json::from_slice::<Option<_>>(bytes).map(Option::unwrap_or_default);
+    groups.map_err(|error| invalid_list(error.line() as u64))
+}
+
+fn invalid_list(line: u64) -> String {
+    format!(
+        r#"line {line} is invalid; write the list like [{{"targets": ["db1:9187"], "labels": {{"rack": "a"}}}}]"#
+    )
+}
+
+fn is_on_loopback(url: &str) -> bool {
+    url::Url::parse(url).is_ok_and(|url| url.host_str().is_some_and(crate::spec::is_loopback))
+}

@@ -1,0 +1,373 @@
+//! Keeps the lists of discovered targets on disk, and copies them between nodes by digest and pull.
+
+use super::{Group, LIST_BYTES_MAX};
+use async_trait::async_trait;
+use parking_lot::Mutex;
+use peermon_api::{Call, Error, Route};
+use peermon_model::{Extension, NodeId, Timestamp, rendezvous};
+use peermon_runtime::{CLOCK_LEAD_MAX, Context, NodeSelector, Pulled, Puller};
+use serde::{Deserialize, Serialize};
+use std::collections::BTreeMap;
+use std::path::PathBuf;
+use std::sync::Arc;
+use std::time::Duration;
+use tokio::sync::watch;
+use tokio::time::{Instant, sleep};
+
+const FILE: &str = "discovery.json";
+/// Starts what is signed, so that the signature fits no other message.
+const CONTEXT: &str = "peermon discovery 1\n";
+/// The nodes that are asked at once. Any of them can have the newest lists.
+const SOURCES_MAX: usize = 2;
+/// The requests of one pull.
+const PAGES_MAX: usize = 64;
+/// The least time between two comparisons of digests, and the most while some differ.
+const PAUSE: Duration = Duration::from_millis(250);
+const RETRY: Duration = Duration::from_secs(2);
+/// A starting node may not know all its jobs yet, and keeps their lists for this long.
+const STARTING: Duration = Duration::from_mins(1);
+/// The problem of a node that cannot save the lists.
+const COMPONENT: &str = "discovery.file";
+
+/// What one mechanism has found.
+#[derive(Clone, Debug, Serialize, Deserialize)]
+pub(crate) struct List {
+    key: String,
+    pub(crate) author: NodeId,
+    /// When it changed. It is later than the list that it replaces.
+    time: Timestamp,
+    #[serde(default)]
+    pub(crate) groups: Vec<Group>,
+    /// Why the last refresh failed.
+    #[serde(default)]
+    pub(crate) error: Option<String>,
+}
+
+/// A list, and the form in which it is stored and sent.
+#[derive(Debug)]
+pub(crate) struct Held {
+    pub(crate) list: Arc<List>,
+    signed: Signed,
+}
+
+/// The JSON of a [`List`], which keeps the fields that this version does not know.
+#[derive(Clone, Debug, Serialize, Deserialize)]
+struct Signed {
+    json: String,
+    signature: Vec<u8>,
+}
+
+/// The lists by key.
+pub(crate) type Lists = BTreeMap<String, Arc<Held>>;
+
+/// The keys of the mechanisms, each with the nodes that may write its list if that is shared.
+pub(crate) type Wanted = BTreeMap<String, Option<NodeSelector>>;
+
+type Version = (Timestamp, NodeId);
+
+/// Asks for some lists that are newer than the given versions.
+#[derive(Serialize, Deserialize)]
+struct PullLists {
+    known: BTreeMap<String, Option<Version>>,
+}
+
+impl Call for PullLists {
+    type Response = Vec<Signed>;
+    const ROUTE: Route = Route::peer("sources/discovery").costly();
+}
+
+/// This node's copies.
+pub(crate) struct Store {
+    cx: Context,
+    lists: watch::Sender<Lists>,
+    wanted: Mutex<Wanted>,
+    started: Instant,
+}
+
+impl List {
+    fn version(&self) -> Version {
+        (self.time, self.author)
+    }
+}
+
+impl Held {
+    fn parse(signed: Signed) -> Option<Held> {
+        let list = serde_json::from_str(&signed.json).ok()?;
+        Some(Held { list, signed })
+    }
+}
+
+impl Store {
+    /// Reads the saved lists, and starts to follow those of other nodes.
+    pub(crate) fn start(cx: &Context) -> Arc<Store> {
+        let saved = std::fs::read(path(cx)).unwrap_or_default();
+        let saved = serde_json::from_slice::<Vec<Signed>>(&saved).unwrap_or_default();
+        let saved = saved.into_iter().filter_map(Held::parse);
+        let store = Arc::new(Store {
+            cx: cx.clone(),
+            lists: watch::Sender::new(
+                saved
+                    .map(|held| (held.list.key.clone(), Arc::new(held)))
+                    .collect(),
+            ),
+            wanted: Mutex::default(),
+            started: Instant::now(),
+        });
+        cx.router.peer_call(&store, Store::serve);
+        cx.supervise("discovery", &store, Store::follow_peers);
+        cx.supervise("discovery", &store, Store::save_changes);
+        store
+    }
+
+    /// Returns the lists, and notifications of their changes.
+    pub(crate) fn lists(&self) -> watch::Receiver<Lists> {
+        self.lists.subscribe()
+    }
+
+    pub(crate) fn is_own(&self, list: &List) -> bool {
+        list.author == self.cx.host.id()
+    }
+
+    /// Sets the lists to keep.
+    pub(crate) fn set_wanted(&self, wanted: &Wanted) {
+        let is_new = std::mem::replace(&mut *self.wanted.lock(), wanted.clone()) != *wanted;
+        self.lists.send_if_modified(|lists| {
+            let count = lists.len();
+            lists.retain(|key, _| wanted.contains_key(key) || self.started.elapsed() < STARTING);
+            is_new || lists.len() < count
+        });
+    }
+
+    /// Replaces a list with what this node has found, unless nothing has changed.
+    pub(super) fn publish(&self, key: &str, groups: Vec<Group>, error: Option<String>) {
+        let previous = self.lists.borrow().get(key).cloned();
+        let previous = previous.as_ref().map(|held| &*held.list);
+        let is_same = |old: &List| self.is_own(old) && old.groups == groups && old.error == error;
+        if previous.is_some_and(is_same) {
+            return;
+        }
+        let count: usize = groups.iter().map(|group| group.targets.len()).sum();
+        match &error {
+            Some(error) => tracing::warn!(key, targets = count, "the discovery failed: {error}"),
+            None => tracing::info!(key, targets = count, "the discovery has a new list"),
+        }
+
+        let earliest = previous.map(|old| old.time + Duration::from_millis(1));
+        let list = List {
+            key: key.into(),
+            author: self.cx.host.id(),
+            time: self
+                .cx
+                .expiry_clock
+                .now()
+                .max(earliest.unwrap_or_default())
+                .whole_millis(),
+            groups,
+            error,
+        };
+        let json = serde_json::to_string(&list).expect("a list has only text keys");
+        let signature = self
+            .cx
+            .host
+            .sign(format!("{CONTEXT}{json}").as_bytes())
+            .into();
+        let signed = Signed { json, signature };
+        let list = Arc::new(list);
+        let held = Arc::new(Held { list, signed });
+        self.lists
+            .send_modify(|lists| drop(lists.insert(key.into(), held)));
+    }
+
+    async fn serve(self: Arc<Self>, _: NodeId, request: PullLists) -> Result<Vec<Signed>, Error> {
+        let shared = self.versions();
+        let lists = self.lists.borrow();
+        let is_newer = |(key, known): &(&String, &Option<Version>)| {
+            shared.get(*key).is_some_and(|own| own > *known)
+        };
+        let mut page = Vec::new();
+        let mut bytes = 0;
+        for held in request
+            .known
+            .iter()
+            .filter(is_newer)
+            .filter_map(|(key, _)| lists.get(key))
+        {
+            bytes += held.signed.json.len();
+            if bytes > LIST_BYTES_MAX && !page.is_empty() {
+                break;
+            }
+            page.push(held.signed.clone());
+        }
+        Ok(page)
+    }
+
+    /// Returns the version of each shared list that is wanted.
+    fn versions(&self) -> BTreeMap<String, Option<Version>> {
+        let wanted = self.wanted.lock().clone();
+        let lists = self.lists.borrow();
+        let shared = wanted.into_iter().filter(|(_, nodes)| nodes.is_some());
+        let with_version = |(key, _)| {
+            let version = lists.get(&key).map(|held| held.list.version());
+            (key, version)
+        };
+        shared.map(with_version).collect()
+    }
+
+    /// Takes a list from another node. Returns whether it was valid and new.
+    fn accept(&self, signed: Signed) -> bool {
+        let host = &self.cx.host;
+        let fits = signed.json.len() <= 2 * LIST_BYTES_MAX;
+        let Some(held) = fits.then(|| Held::parse(signed)).flatten() else {
+            return false;
+        };
+        let Held { list, signed } = &held;
+        let authors = self.wanted.lock().get(&list.key).cloned().flatten();
+        let table = host.table();
+        let is_valid = authors.is_some_and(|nodes| {
+            nodes
+                .select(&table)
+                .iter()
+                .any(|n| n.record.id == list.author)
+        }) && !host.revoked().borrow().contains(&list.author)
+            && list.time <= self.cx.expiry_clock.now() + CLOCK_LEAD_MAX
+            && host.verify(
+                list.author,
+                format!("{CONTEXT}{}", signed.json).as_bytes(),
+                &signed.signature,
+            );
+
+        self.lists.send_if_modified(|lists| {
+            let known = lists.get(&held.list.key).map(|known| known.list.version());
+            let is_taken = is_valid && known < Some(held.list.version());
+            if is_taken {
+                lists.insert(held.list.key.clone(), Arc::new(held));
+            }
+            is_taken
+        })
+    }
+
+    async fn follow_peers(self: Arc<Self>) {
+        let host = &self.cx.host;
+        let puller = Puller::new(&self.cx, self.clone());
+        let mut lists = self.lists();
+        let mut table = host.table_changes();
+        let mut revoked = host.revoked();
+        loop {
+            let gone = revoked.borrow_and_update().clone();
+            self.lists.send_if_modified(|lists| {
+                lists
+                    .extract_if(.., |_, held| gone.contains(&held.list.author))
+                    .count()
+                    > 0
+            });
+            let digest = self.digest();
+            host.advertise(Extension::DISCOVERY, digest.clone());
+
+            // A change of this node's jobs is a reason to ask the same peer again.
+            let snapshot = host.table();
+            let mut others = Vec::new();
+            for (node, theirs) in Puller::advertised(&snapshot, Extension::DISCOVERY) {
+                let own = digest
+                    .as_deref()
+                    .filter(|own| node != snapshot.me && *own != theirs);
+                others.extend(own.map(|own| (node, [theirs, own].concat())));
+            }
+            others.sort_by_cached_key(|(node, _)| {
+                rendezvous::hash(&format!("{}{node}", snapshot.me))
+            });
+            drop(snapshot);
+            puller.follow(
+                &Vec::from_iter(others.iter().map(|(node, key)| (*node, &key[..]))),
+                SOURCES_MAX,
+            );
+
+            sleep(PAUSE).await;
+            tokio::select! {
+                _ = lists.changed() => {}
+                Ok(()) = revoked.changed() => {}
+                Ok(()) = table.changed(), if digest.is_some() => {}
+                () = sleep(RETRY), if !others.is_empty() => {}
+            }
+        }
+    }
+
+    fn digest(&self) -> Option<Vec<u8>> {
+        let versions = self.versions();
+        let json = serde_json::to_string(&versions).expect("the keys are text");
+        (!versions.is_empty()).then(|| rendezvous::hash(&json).to_le_bytes().into())
+    }
+
+    async fn save_changes(self: Arc<Self>) {
+        let mut lists = self.lists();
+        while lists.changed().await.is_ok() {
+            let held = Vec::from_iter(lists.borrow_and_update().values().cloned());
+            let path = path(&self.cx);
+            let saved = peermon_runtime::blocking(move || {
+                let json =
+                    serde_json::to_vec(&Vec::from_iter(held.iter().map(|held| &held.signed)))?;
+                peermon_localfile::write_durably(&path, &json)
+            });
+            let error = saved.await.ok().and_then(Result::err);
+            let problem =
+                error.map(|error| format!("cannot save {FILE} in the state directory: {error}"));
+            if problem.is_some() {
+                lists.mark_changed();
+            }
+            self.cx.set_problem(COMPONENT, problem);
+            sleep(RETRY).await;
+        }
+    }
+}
+
+#[async_trait]
+impl Pulled for Store {
+    async fn pull(&self, node: NodeId) -> Result<(), Error> {
+        for _ in 0..PAGES_MAX {
+            let known = self.versions();
+            let page = self.cx.peer_call(node, &PullLists { known }).await?;
+            if page.is_empty() {
+                break;
+            }
+            // This node may not have heard of the author yet, so the pull is tried again.
+            let accepted = Vec::from_iter(page.into_iter().map(|signed| self.accept(signed)));
+            if !accepted.contains(&true) {
+                return Err(Error::Forbidden(
+                    "the node has lists of targets that are not valid".into(),
+                ));
+            }
+        }
+        Ok(())
+    }
+
+    /// A list has its own author, and does not depend on the node that passed it on.
+    fn withdraw(&self, _: NodeId) {}
+}
+
+fn path(cx: &Context) -> PathBuf {
+    cx.host.state_dir().join(FILE)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use peermon_runtime::testing::Cluster;
+
+    #[tokio::test]
+    async fn only_a_node_that_may_run_a_discovery_can_write_its_list() {
+        let cluster = Cluster::new(3, &[]);
+        let stores = [0, 1, 2].map(|index| Store::start(&cluster.node(index)));
+        let home = cluster.node(0).host.name().parse().unwrap();
+        stores[2].set_wanted(&[("a".into(), Some(home))].into());
+        let signed_by = |index: usize| {
+            stores[index].publish("a", Vec::new(), None);
+            stores[index].lists().borrow()["a"].signed.clone()
+        };
+
+        assert!(!stores[2].accept(signed_by(1)));
+        let mut altered = signed_by(0);
+        altered.json = altered.json.replace("[]", r#"[{"targets":["evil"]}]"#);
+        assert!(!stores[2].accept(altered));
+        assert!(stores[2].accept(signed_by(0)));
+        assert!(!stores[2].accept(signed_by(0)));
+    }
+}

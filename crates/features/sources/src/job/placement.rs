@@ -1,0 +1,290 @@
+//! Chooses the node that polls each target.
+//!
+//! Every node decides by itself, from the same job and table. Rendezvous hashing spreads the targets
+//! evenly, and moves only those of a node that comes or goes.
+
+use super::{Job, Target};
+use crate::manager::SETTINGS_PREFIX;
+use crate::spec::is_loopback;
+use peermon_model::{MemberState, NodeEntry, NodeId, Snapshot, Value, rendezvous};
+use peermon_runtime::NodeSelector;
+use std::collections::{BTreeMap, BTreeSet, HashMap};
+use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
+
+/// What placement needs of the cluster table. It changes far less often.
+#[derive(Clone, PartialEq, Debug)]
+pub(crate) struct Cluster {
+    me: NodeId,
+    members: Vec<Member>,
+    /// The members that each selector chooses, as positions in `members`.
+    selections: BTreeMap<NodeSelector, Vec<usize>>,
+}
+
+#[derive(Clone, PartialEq, Debug)]
+struct Member {
+    id: NodeId,
+    name: String,
+    /// A suspected node counts as dead, so that its targets move at once. If it is in fact running,
+    /// two nodes poll until it refutes the suspicion.
+    is_alive: bool,
+    gossip_addresses: Vec<IpAddr>,
+    /// The name and the addresses of its host.
+    aliases: Vec<String>,
+}
+
+/// Finds the member that a host name or address means.
+pub(crate) struct Hosts<'a> {
+    cluster: &'a Cluster,
+    /// By the member's name, its gossip address, and then its other names. `None` if several have it.
+    tables: [HashMap<String, Option<&'a Member>>; 3],
+}
+
+/// The placement of one job's targets.
+pub(crate) struct Placement<'a> {
+    job: &'a Job,
+    hosts: &'a Hosts<'a>,
+    /// The nodes that may poll, and are alive.
+    candidates: Vec<&'a Member>,
+    home: Vec<&'a Member>,
+    /// The members whose short name several hosts of the job have.
+    ambiguous: BTreeSet<&'a str>,
+}
+
+/// How a node polls a target.
+#[derive(Clone, PartialEq, Debug)]
+pub(crate) enum Access {
+    Direct,
+    /// The target is this member, which reads its own host metrics.
+    OwnHost,
+    /// The target is on the loopback address of this other node, so the poll can only fail.
+    Unreachable(String),
+}
+
+impl Cluster {
+    pub(crate) fn new<'a>(table: &Snapshot, jobs: impl Iterator<Item = &'a Job>) -> Cluster {
+        let nodes = NodeSelector::all().select(table);
+        let mut members = Vec::from_iter(nodes.into_iter().map(Member::new));
+        members.sort_by_key(|member| member.id);
+        let position =
+            |node: &&NodeEntry| members.binary_search_by_key(&node.record.id, |m| m.id).ok();
+
+        let mut selections = BTreeMap::new();
+        for selector in jobs.flat_map(|job| job.spec.nodes.iter().chain(&job.home)) {
+            if !selections.contains_key(selector) {
+                let selected = selector.select(table);
+                let mut positions = Vec::from_iter(selected.iter().filter_map(position));
+                positions.sort_unstable();
+                selections.insert(selector.clone(), positions);
+            }
+        }
+        Cluster {
+            me: table.me,
+            members,
+            selections,
+        }
+    }
+
+    /// Returns whether this node does the work named `key`, which one of `nodes` must do. Without
+    /// them, the work is local.
+    pub(crate) fn is_mine(&self, key: &str, nodes: Option<&NodeSelector>) -> bool {
+        let alive = |nodes| self.selected(nodes).filter(|member| member.is_alive);
+        nodes.is_none_or(|nodes| is_first(key, self.me, &Vec::from_iter(alive(nodes))))
+    }
+
+    /// Returns whether one of `nodes` is alive.
+    pub(crate) fn has_alive(&self, nodes: &NodeSelector) -> bool {
+        self.selected(nodes).any(|member| member.is_alive)
+    }
+
+    fn selected(&self, nodes: &NodeSelector) -> impl Iterator<Item = &Member> + use<'_> {
+        let positions = self.selections.get(nodes).into_iter().flatten();
+        positions.map(|position| &self.members[*position])
+    }
+}
+
+impl Member {
+    fn new(node: &NodeEntry) -> Member {
+        let record = &node.record;
+        let mut aliases = Vec::new();
+        for fact in ["host.name", "host.addresses"] {
+            if let Some(Value::Text(text)) = record.facts.value(fact) {
+                aliases.extend(text.split(' ').map(String::from));
+            }
+        }
+        Member {
+            id: record.id,
+            name: record.name.to_string(),
+            is_alive: node.state == MemberState::Alive,
+            gossip_addresses: record
+                .addresses
+                .iter()
+                .map(|address| address.ip().to_canonical())
+                .collect(),
+            aliases,
+        }
+    }
+
+    /// Returns whether both have the same loopback interface, as in a demo.
+    fn shares_host(&self, other: &Member) -> bool {
+        let is_local = |member: &Member| member.gossip_addresses.iter().all(IpAddr::is_loopback);
+        self.id == other.id || (is_local(self) && is_local(other))
+    }
+}
+
+impl<'a> Hosts<'a> {
+    pub(crate) fn new(cluster: &'a Cluster) -> Hosts<'a> {
+        let mut tables = <[HashMap<String, Option<&Member>>; 3]>::default();
+        let usual = [
+            IpAddr::from(Ipv4Addr::LOCALHOST),
+            Ipv6Addr::LOCALHOST.into(),
+        ];
+        for member in &cluster.members {
+            let addresses = member
+                .gossip_addresses
+                .iter()
+                .filter(|ip| !usual.contains(ip));
+            let short_name = member.name.split_once('.').map(|(short, _)| short.into());
+            let keys = [
+                vec![member.name.clone()],
+                addresses.map(IpAddr::to_string).collect(),
+                member.aliases.iter().cloned().chain(short_name).collect(),
+            ];
+            for (table, keys) in tables.iter_mut().zip(keys) {
+                for key in keys {
+                    let found = table
+                        .entry(key.to_ascii_lowercase())
+                        .or_insert(Some(member));
+                    *found = found.filter(|found| found.id == member.id);
+                }
+            }
+        }
+        Hosts { cluster, tables }
+    }
+
+    fn exact(&self, host: &str) -> Option<&'a Member> {
+        let host = host.trim_matches(['[', ']', '.']).to_ascii_lowercase();
+        *self.tables.iter().find_map(|table| table.get(&host))?
+    }
+
+    /// Returns the member whose name is the first part of a domain name.
+    fn by_short_name(&self, host: &str) -> Option<&'a Member> {
+        let (short, _) = host
+            .split_once('.')
+            .filter(|_| host.parse::<IpAddr>().is_err())?;
+        self.exact(short)
+    }
+}
+
+impl<'a> Placement<'a> {
+    pub(crate) fn new(job: &'a Job, targets: &'a [Target], hosts: &'a Hosts<'a>) -> Placement<'a> {
+        let selected = |nodes: &'a Option<NodeSelector>| {
+            nodes.iter().flat_map(|nodes| hosts.cluster.selected(nodes))
+        };
+        let mut domains = HashMap::new();
+        let mut ambiguous = BTreeSet::new();
+        for host in targets.iter().filter_map(|target| target.host.as_deref()) {
+            if let Some(member) = hosts.by_short_name(host)
+                && *domains.entry(member.id).or_insert(host) != host
+            {
+                ambiguous.insert(member.name.as_str());
+            }
+        }
+        Placement {
+            candidates: selected(&job.spec.nodes)
+                .filter(|member| member.is_alive)
+                .collect(),
+            home: selected(&job.home).collect(),
+            job,
+            hosts,
+            ambiguous,
+        }
+    }
+
+    /// Returns how `node` polls `target`, if it does.
+    pub(crate) fn access(&self, target: &Target, node: NodeId) -> Option<Access> {
+        let spec = &self.job.spec;
+        if spec.nodes.is_none() {
+            return (node == self.hosts.cluster.me).then_some(Access::Direct);
+        }
+        let is_candidate = |id: NodeId| self.candidates.binary_search_by_key(&id, |m| m.id).is_ok();
+        if !spec.has_one_owner() || !is_candidate(node) {
+            return is_candidate(node).then_some(Access::Direct);
+        }
+
+        let is_on_home = self.is_on_home(target);
+        let is_from_member = self.job.is_from_members();
+        let member = self.member(target).filter(|member| is_candidate(member.id));
+        if let Some(member) =
+            member.filter(|_| spec.scrape.is_some() && (is_from_member || !is_on_home))
+        {
+            let access = if is_from_member {
+                Access::OwnHost
+            } else {
+                Access::Direct
+            };
+            return (member.id == node).then_some(access);
+        }
+
+        // A check of a member must cross the network, and a node does not list itself as a target.
+        let is_suitable = |candidate: &&Member| match is_on_home {
+            true => self.home.iter().any(|home| home.shares_host(candidate)),
+            false => {
+                Some(candidate.name.as_str()) != target.instance()
+                    && member.is_none_or(|member| member.id != candidate.id)
+            }
+        };
+        let suitable = Vec::from_iter(self.candidates.iter().copied().filter(is_suitable));
+        let (nodes, access) = match (suitable.is_empty(), self.job.home.as_ref()) {
+            (false, _) => (&suitable, Access::Direct),
+            (true, Some(home)) if is_on_home => {
+                (&self.candidates, Access::Unreachable(home.to_string()))
+            }
+            (true, _) => (&self.candidates, Access::Direct),
+        };
+        // The jobs of one instance then have one poller, on which their series can be joined.
+        let key = match target.instance().filter(|_| !spec.is_single) {
+            Some(instance) => instance.into(),
+            None => format!("{SETTINGS_PREFIX}{}", spec.name),
+        };
+        is_first(&key, node, nodes).then_some(access)
+    }
+
+    /// Returns whether another node than this one may poll the job's targets.
+    pub(crate) fn has_successor(&self) -> bool {
+        let me = self.hosts.cluster.me;
+        self.job.spec.has_one_owner() && self.candidates.iter().any(|member| member.id != me)
+    }
+
+    /// Returns the name of the member whose host metrics `target` stands for.
+    pub(crate) fn host_of(&self, target: &Target) -> Option<&'a str> {
+        let member = self.member(target).filter(|_| self.job.is_from_members())?;
+        let mut selected =
+            (self.job.spec.nodes.iter()).flat_map(|nodes| self.hosts.cluster.selected(nodes));
+        selected
+            .any(|one| one.id == member.id)
+            .then_some(&member.name)
+    }
+
+    fn member(&self, target: &Target) -> Option<&'a Member> {
+        let host = target.host.as_deref()?;
+        if self.is_on_home(target) {
+            return self.home.first().copied().filter(|_| self.home.len() == 1);
+        }
+        let by_short_name = || {
+            let member = self.hosts.by_short_name(host);
+            member.filter(|member| !self.ambiguous.contains(member.name.as_str()))
+        };
+        self.hosts.exact(host).or_else(by_short_name)
+    }
+
+    /// Returns whether the target has a loopback address that means the job's home.
+    fn is_on_home(&self, target: &Target) -> bool {
+        let is_local = |host: &str| is_loopback(host) && self.hosts.exact(host).is_none();
+        self.job.home.is_some() && target.host.as_deref().is_some_and(is_local)
+    }
+}
+
+fn is_first(key: &str, node: NodeId, nodes: &[&Member]) -> bool {
+    let mut ids = nodes.iter().map(|member| &member.id);
+    rendezvous::is_first(key, node, ids.clone()) && ids.any(|id| *id == node)
+}

@@ -1,0 +1,494 @@
+//! Starts and stops the targets and discoveries that are placed on this node.
+
+use crate::api::SourceState;
+use crate::discovery::{List, Mechanism};
+use crate::env::Env;
+use crate::job::placement::{Access, Cluster, Hosts, Placement};
+use crate::job::{Job, Resolved, Target};
+use crate::manager::{Manager, TargetId};
+use crate::removed::Removed;
+use crate::runner::{Pool, Runner};
+use crate::spec::Spec;
+use crate::worker::Worker;
+use peermon_model::{Extension, HostTargets};
+use peermon_targets::Summary;
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::{Arc, Weak};
+use std::time::Duration;
+use tokio::time::sleep;
+use tokio_util::sync::CancellationToken;
+use tokio_util::task::AbortOnDropHandle;
+use tracing::Instrument;
+
+/// Each listener has a thread.
+const LISTENERS_MAX: usize = 32;
+/// The time between the first polls of targets that start together.
+const STAGGER: Duration = Duration::from_millis(20);
+/// Limits the work during a burst of changes.
+const PAUSE: Duration = Duration::from_millis(100);
+/// Groups such as `idle` change without a change of membership.
+const SELECTION_INTERVAL: Duration = Duration::from_secs(10);
+/// The failed sources that `peermon status` names.
+const NAMED_MAX: usize = 3;
+
+/// Starts running what is placed on this node.
+pub(crate) fn start(manager: &Arc<Manager>) {
+    let cx = &manager.cx;
+    let stop = CancellationToken::new();
+    let stopped = stop.clone();
+    let task = cx.supervise("sources", manager, move |manager| {
+        Scheduler::new(manager).run(stopped.clone())
+    });
+    // Commands must be killed before the process exits.
+    cx.on_shutdown(async move {
+        stop.cancel();
+        task.await.ok();
+    });
+}
+
+struct Scheduler {
+    manager: Arc<Manager>,
+    pool: Arc<Pool>,
+    jobs: BTreeMap<String, Known>,
+    removed: Removed,
+    /// What the tasks were chosen from, or `None` after a change of `jobs`.
+    cluster: Option<Cluster>,
+    polls: BTreeMap<TargetId, Task<Arc<Runner>>>,
+    /// By the key of the mechanism.
+    discoveries: BTreeMap<String, Task<Mechanism>>,
+    /// The sources whose targets another node can take over.
+    with_successor: BTreeSet<String>,
+    /// The thread of all polls and discoveries.
+    pollers: Weak<Worker>,
+    advertised: Option<Summary>,
+    /// The node's name when the tasks were started.
+    name: String,
+}
+
+/// A job, the lists that its mechanisms have found, and the targets that follow from both.
+#[derive(Clone)]
+struct Known {
+    job: Arc<Job>,
+    lists: Vec<Option<Arc<List>>>,
+    resolved: Arc<Resolved>,
+}
+
+struct Task<T> {
+    subject: T,
+    handle: AbortOnDropHandle<()>,
+    _worker: Arc<Worker>,
+}
+
+/// What this node is to do.
+#[derive(Default)]
+struct Plan {
+    polls: BTreeMap<TargetId, (Target, Spec)>,
+    /// The targets of other nodes, whose series continue there.
+    elsewhere: BTreeSet<TargetId>,
+    with_successor: BTreeSet<String>,
+    host_targets: HostTargets,
+}
+
+impl Scheduler {
+    fn new(manager: Arc<Manager>) -> Scheduler {
+        // The targets of a scheduler that panicked have stopped with it.
+        manager.running.lock().clear();
+        Scheduler {
+            name: manager.cx.host.name(),
+            manager,
+            pool: Arc::default(),
+            jobs: BTreeMap::new(),
+            removed: Removed::default(),
+            cluster: None,
+            polls: BTreeMap::new(),
+            discoveries: BTreeMap::new(),
+            with_successor: BTreeSet::new(),
+            pollers: Weak::new(),
+            advertised: None,
+        }
+    }
+
+    async fn run(mut self, stopped: CancellationToken) {
+        let cx = self.manager.cx.clone();
+        let pool = Arc::clone(&self.pool);
+        let mut settings = cx.settings.watch();
+        let mut config = cx.host.config();
+        let mut lists = self.manager.discovery.lists();
+        let mut table = cx.host.table_changes();
+        let mut has_new_jobs = true;
+        loop {
+            if has_new_jobs {
+                self.load().await;
+            }
+            self.assign().await;
+            self.report();
+            sleep(PAUSE).await;
+
+            let reads_table = self
+                .jobs
+                .values()
+                .any(|known| known.job.spec.nodes.is_some());
+            has_new_jobs = tokio::select! {
+                Ok(()) = settings.changed() => true,
+                Ok(()) = config.changed() => true,
+                Ok(()) = lists.changed() => true,
+                Ok(()) = table.changed(), if !self.jobs.is_empty() || self.advertised.is_some() => false,
+                () = sleep(SELECTION_INTERVAL), if reads_table => false,
+                () = pool.changed.notified() => false,
+                () = stopped.cancelled() => break,
+            };
+        }
+
+        for (id, runner) in self.stop(|_, _| true).await {
+            if self.with_successor.contains(&id.0) {
+                runner.env.buffer().hand_over();
+            }
+        }
+    }
+
+    /// Reads the definitions and the discovered lists, and finds the targets of the jobs that changed.
+    async fn load(&mut self) {
+        let jobs = self.manager.jobs();
+        let mechanisms = jobs.values().flat_map(|job| &job.mechanisms);
+        let wanted = mechanisms.map(|one| (one.key.clone(), one.nodes.clone()));
+        self.manager.discovery.set_wanted(&wanted.collect());
+        let names = jobs
+            .values()
+            .flat_map(|job| [job.name().into(), job.spec.job.clone()]);
+        *self.pool.jobs.write() = names.collect();
+
+        let found = self.manager.discovery.lists().borrow().clone();
+        let count = self.jobs.len();
+        for (_, old) in self.jobs.extract_if(.., |name, _| !jobs.contains_key(name)) {
+            self.removed.add(&old.job, &old.resolved, None);
+        }
+        let mut changed = Vec::new();
+        for job in jobs.into_values() {
+            let list = |one: &Mechanism| found.get(&one.key).map(|held| Arc::clone(&held.list));
+            let lists = Vec::from_iter(job.mechanisms.iter().map(list));
+            if !self
+                .jobs
+                .get(job.name())
+                .is_some_and(|known| known.is_for(&job, &lists))
+            {
+                changed.push((job, lists));
+            }
+        }
+        if changed.is_empty() && count == self.jobs.len() {
+            return;
+        }
+
+        // Relabelling thousands of targets would hold up the daemon's other work.
+        let resolve = move || {
+            Vec::from_iter(
+                changed
+                    .into_iter()
+                    .map(|(job, lists)| Known::new(job, lists)),
+            )
+        };
+        let changed = peermon_runtime::blocking(resolve).await;
+        for known in changed.expect("relabelling does not fail") {
+            if let Some(old) = self.jobs.insert(known.job.name().into(), known.clone()) {
+                self.removed
+                    .add(&old.job, &old.resolved, Some(&known.resolved));
+            }
+        }
+        let share = |known: &Known| (Arc::clone(&known.job), Arc::clone(&known.resolved));
+        let shared = self
+            .jobs
+            .iter()
+            .map(|(name, known)| (name.clone(), share(known)));
+        *self.manager.resolved.lock() = shared.collect();
+        self.cluster = None;
+    }
+
+    async fn assign(&mut self) {
+        let cx = self.manager.cx.clone();
+        // The series of a source have the node's name, and history continues them under the new one.
+        if std::mem::replace(&mut self.name, cx.host.name()) != self.name {
+            self.cluster = None;
+            for (_, runner) in self.stop(|_, _| true).await {
+                runner.env.buffer().hand_over();
+            }
+        }
+        let jobs = self.jobs.values().map(|known| &*known.job);
+        let cluster = Cluster::new(&cx.host.table(), jobs.chain(self.removed.jobs()));
+        if self.cluster.as_ref() == Some(&cluster) {
+            return;
+        }
+        let mut problem = self.assign_discoveries(&cluster).err();
+        let mut plan = self.plan(cluster.clone()).await;
+        self.cluster = Some(cluster);
+        self.with_successor = std::mem::take(&mut plan.with_successor);
+        cx.host_targets
+            .send_if_modified(|old| std::mem::replace(old, plan.host_targets.clone()) != *old);
+
+        let is_unwanted = |id: &TargetId, old: &Runner| {
+            (plan.polls.get(id)).is_none_or(|(_, new)| !new.is_same(old.env.spec()))
+        };
+        let mut stopped = self.stop(is_unwanted).await;
+        // The others end their series now, because a new target can have the same ones.
+        stopped.retain(|id, runner| {
+            if plan.elsewhere.contains(id) {
+                runner.env.buffer().hand_over();
+            }
+            plan.polls.contains_key(id)
+        });
+
+        plan.polls.retain(|id, _| !self.polls.contains_key(id));
+        for ((id, (target, spec)), index) in plan.polls.into_iter().zip(0..) {
+            let delay = Duration::from_nanos(
+                ((STAGGER * index).as_nanos() % spec.interval.as_nanos()) as u64,
+            );
+            let runner = Runner::new(&cx, target, spec, &self.pool, stopped.remove(&id));
+            let name = id.0.clone();
+            if let Err(error) = self.start(id, runner, delay) {
+                problem = Some(format!("cannot start {name}: {error}"));
+            }
+        }
+        cx.set_problem("source threads", problem);
+    }
+
+    /// Places all targets, and ends those that were removed before this node could take them over.
+    async fn plan(&mut self, cluster: Cluster) -> Plan {
+        let has_polled =
+            |(_, task): &(_, &Task<Arc<Runner>>)| task.subject.state().0 != SourceState::Pending;
+        let polled = BTreeSet::from_iter(
+            self.polls
+                .iter()
+                .filter(has_polled)
+                .map(|(id, _)| id.clone()),
+        );
+        let (cx, jobs) = (self.manager.cx.clone(), self.jobs.clone());
+        let mut removed = std::mem::take(&mut self.removed);
+        let work = peermon_runtime::blocking(move || {
+            let (hosts, me) = (Hosts::new(&cluster), cx.host.id());
+            let current = jobs.values().flat_map(|known| &known.resolved.targets);
+            removed.end(
+                &cx.bus,
+                &hosts,
+                me,
+                &polled,
+                current.map(|target| &target.labels),
+            );
+            (Plan::new(&jobs, &hosts, me, &polled), removed)
+        });
+        let plan;
+        (plan, self.removed) = work.await.expect("placement does not fail");
+        plan
+    }
+
+    fn assign_discoveries(&mut self, cluster: &Cluster) -> Result<(), String> {
+        let mut wanted = BTreeMap::new();
+        for Known { job, .. } in self.jobs.values() {
+            let own = job
+                .mechanisms
+                .iter()
+                .filter(|one| cluster.is_mine(&one.key, one.nodes.as_ref()));
+            wanted.extend(own.map(|one| (one.key.clone(), (one.clone(), Arc::clone(&job.spec)))));
+        }
+        (self.discoveries)
+            .retain(|key, task| wanted.get(key).is_some_and(|(one, _)| *one == task.subject));
+        wanted.retain(|key, _| !self.discoveries.contains_key(key));
+
+        for (key, (mechanism, spec)) in wanted {
+            tracing::debug!(key, "starting a discovery");
+            let env = Env::new(
+                spec,
+                &self.name,
+                Some(self.manager.cx.clone()),
+                Arc::default(),
+            );
+            let work = mechanism
+                .clone()
+                .run(env, Arc::clone(&self.manager.discovery));
+            let task = Task::spawn(mechanism, self.pollers()?, work);
+            self.discoveries.insert(key, task);
+        }
+        Ok(())
+    }
+
+    fn pollers(&mut self) -> Result<Arc<Worker>, String> {
+        let worker = self
+            .pollers
+            .upgrade()
+            .map_or_else(|| start_worker("sources"), Ok)?;
+        self.pollers = Arc::downgrade(&worker);
+        Ok(worker)
+    }
+
+    fn start(&mut self, id: TargetId, runner: Arc<Runner>, delay: Duration) -> Result<(), String> {
+        let spec = runner.env.spec();
+        let worker = if spec.is_listener() {
+            let runners = self.polls.values().map(|task| &task.subject);
+            if runners.filter(|one| one.env.spec().is_listener()).count() >= LISTENERS_MAX {
+                return Err(format!("a node runs at most {LISTENERS_MAX} listeners"));
+            }
+            start_worker(spec.kind())?
+        } else {
+            self.pollers()?
+        };
+
+        let span =
+            tracing::debug_span!(parent: None, "source", name = spec.name, target = spec.instance);
+        tracing::debug!(parent: &span, "starting");
+        let work = Arc::clone(&runner).run(delay).instrument(span);
+        self.manager
+            .running
+            .lock()
+            .insert(id.clone(), Arc::clone(&runner));
+        self.polls.insert(id, Task::spawn(runner, worker, work));
+        Ok(())
+    }
+
+    /// Stops some targets, and waits until they have released their ports. Their series end when
+    /// the result is dropped.
+    async fn stop(
+        &mut self,
+        is_unwanted: impl Fn(&TargetId, &Runner) -> bool,
+    ) -> BTreeMap<TargetId, Arc<Runner>> {
+        let tasks = Vec::from_iter(
+            self.polls
+                .extract_if(.., |id, task| is_unwanted(id, &task.subject)),
+        );
+        tasks.iter().for_each(|(_, task)| task.handle.abort());
+        let mut stopped = BTreeMap::new();
+        for (id, mut task) in tasks {
+            tracing::debug!(
+                source = id.0,
+                target = task.subject.target.instance(),
+                "stopping"
+            );
+            (&mut task.handle).await.ok();
+            self.manager.running.lock().remove(&id);
+            stopped.insert(id, task.subject);
+        }
+        stopped
+    }
+
+    /// Advertises the targets, and shows what has failed in `peermon status`.
+    fn report(&mut self) {
+        let mut summary = self.removed.ended();
+        let mut failed = BTreeSet::new();
+        for ((name, _), task) in &self.polls {
+            let (state, targets) = task.subject.state();
+            summary.get_or_insert_default().merge(&targets);
+            failed.extend((state == SourceState::Failed).then_some(name.as_str()));
+        }
+        let cx = &self.manager.cx;
+        if std::mem::replace(&mut self.advertised, summary) != summary {
+            cx.host
+                .advertise(Extension::TARGETS, summary.as_ref().map(Summary::encode));
+        }
+        cx.set_problem("sources", describe_failures("failing", &failed));
+
+        let has_failed = |known: &&Known| {
+            let mut lists = known.job.mechanisms.iter().zip(&known.lists);
+            lists.any(|(one, list)| {
+                self.discoveries.contains_key(&one.key)
+                    && list.as_ref().is_some_and(|list| list.error.is_some())
+            })
+        };
+        let failed = self
+            .jobs
+            .values()
+            .filter(has_failed)
+            .map(|known| known.job.name());
+        cx.set_problem(
+            "discovery",
+            describe_failures("cannot update the targets of", &failed.collect()),
+        );
+    }
+}
+
+impl Known {
+    fn new(job: Arc<Job>, lists: Vec<Option<Arc<List>>>) -> Known {
+        let groups = lists.iter().flatten().flat_map(|list| &list.groups);
+        Known {
+            resolved: Arc::new(job.resolve(groups)),
+            job,
+            lists,
+        }
+    }
+
+    fn is_for(&self, job: &Job, lists: &[Option<Arc<List>>]) -> bool {
+        let address = |list: &Option<Arc<List>>| list.as_ref().map(Arc::as_ptr);
+        (&self.job.definition, self.job.spec.origin) == (&job.definition, job.spec.origin)
+            && self.lists.iter().map(address).eq(lists.iter().map(address))
+    }
+}
+
+impl Plan {
+    fn new(
+        jobs: &BTreeMap<String, Known>,
+        hosts: &Hosts<'_>,
+        me: peermon_model::NodeId,
+        running: &BTreeSet<TargetId>,
+    ) -> Plan {
+        let mut plan = Plan::default();
+        let mut host_targets = Vec::new();
+        for (name, Known { job, resolved, .. }) in jobs {
+            let placement = Placement::new(job, &resolved.targets, hosts);
+            plan.with_successor
+                .extend(placement.has_successor().then(|| name.clone()));
+            for target in &resolved.targets {
+                let member = placement.host_of(target);
+                host_targets.extend(member.map(|member| (member.into(), target.labels.clone())));
+                let id = (name.clone(), target.labels.clone());
+                if let Some(access) = placement.access(target, me) {
+                    plan.polls
+                        .insert(id, (target.clone(), spec_for(job, target, access)));
+                } else if running.contains(&id) && placement.has_successor() {
+                    plan.elsewhere.insert(id);
+                }
+            }
+        }
+        plan.host_targets = host_targets.into_iter().collect();
+        plan
+    }
+}
+
+impl<T> Task<T> {
+    fn spawn(
+        subject: T,
+        worker: Arc<Worker>,
+        work: impl Future<Output = ()> + Send + 'static,
+    ) -> Task<T> {
+        Task {
+            subject,
+            handle: AbortOnDropHandle::new(worker.runtime.spawn(work)),
+            _worker: worker,
+        }
+    }
+}
+
+fn spec_for(job: &Job, target: &Target, access: Access) -> Spec {
+    let mut spec = job.spec_of(target);
+    match access {
+        Access::Direct => {}
+        Access::OwnHost => spec
+            .scrape
+            .iter_mut()
+            .for_each(|scrape| scrape.reads_host = true),
+        Access::Unreachable(home) => {
+            spec.refusal = Some(format!(
+                "it is on the loopback address of {home}, which is down or may not poll this job"
+            ));
+        }
+    }
+    spec
+}
+
+fn start_worker(name: &str) -> Result<Arc<Worker>, String> {
+    Worker::start(name)
+        .map(Arc::new)
+        .map_err(|error| error.to_string())
+}
+
+fn describe_failures(what: &str, names: &BTreeSet<&str>) -> Option<String> {
+    let mut named = Vec::from_iter(names.iter().take(NAMED_MAX).map(ToString::to_string));
+    if names.len() > NAMED_MAX {
+        named.push(format!("{} more", names.len() - NAMED_MAX));
+    }
+    (!names.is_empty()).then(|| format!("{what}: {}; see `peermon source list`", named.join(", ")))
+}
