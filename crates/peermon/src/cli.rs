@@ -7,9 +7,12 @@ use crate::Failure;
 use crate::clock::parse_time;
 use crate::duration::parse_seconds;
 use clap::builder::{PossibleValuesParser, TypedValueParser};
+use clap::error::ErrorKind;
 use peermon_model::Timestamp;
+use peermon_model::input::{self, InputError, LabelNames};
 use peermon_model::units::parse_duration;
 use serde::de::DeserializeOwned;
+use std::fmt::Display;
 use std::path::PathBuf;
 use std::time::{Duration, Instant};
 
@@ -127,11 +130,64 @@ impl StopArgs {
     }
 }
 
+// The consent to `--prune` with a file that defines nothing.
+#[derive(clap::Args, Clone, Copy, Debug, Default)]
+pub(crate) struct AllowEmptyArg {
+    /// Let --prune remove things although a file is empty
+    #[arg(long)]
+    allow_empty: bool,
+}
+
+impl AllowEmptyArg {
+    /// Refuses to prune by a `file` that has no `items`, unless that was asked for. Such a file is
+    /// more often the result of a failed command than a wish to remove everything.
+    pub(crate) fn permit(self, file: impl Display, items: &str) -> Result<(), Failure> {
+        if self.allow_empty {
+            return Ok(());
+        }
+        Err(Failure::new(format!(
+            "{file} has no {items}, so --prune would remove the existing ones; check the file, or \
+             add --allow-empty"
+        )))
+    }
+}
+
 /// Parses `KEY=VALUE`.
-pub(crate) fn parse_label(text: &str) -> Result<(String, String), &'static str> {
-    let pair = text.split_once('=').filter(|(name, _)| !name.is_empty());
-    let (name, value) = pair.ok_or("expected KEY=VALUE")?;
-    Ok((name.into(), value.into()))
+pub(crate) fn parse_pair(text: &str) -> Result<(String, String), InputError> {
+    let (key, value) = input::split_pair(text)?;
+    Ok((key.into(), value.into()))
+}
+
+/// Parses `KEY=VALUE`, where the key is the name of a label.
+pub(crate) fn parse_label(text: &str) -> Result<(String, String), InputError> {
+    let (name, value) = parse_pair(text)?;
+    LabelNames::ANY.check(&name)?;
+    Ok((name, value))
+}
+
+/// Refuses a key that is given twice to an argument whose values are named like `KEY=VALUE`, in the
+/// command or its subcommands.
+pub(crate) fn check_repeated_keys(
+    command: &clap::Command,
+    matches: &clap::ArgMatches,
+) -> Result<(), clap::Error> {
+    for arg in command.get_arguments() {
+        let names = arg.get_value_names().unwrap_or_default();
+        if names.iter().any(|name| name.starts_with("KEY=")) {
+            let values = matches.get_raw(arg.get_id().as_str()).into_iter().flatten();
+            let pairs = values.filter_map(|value| input::split_pair(value.to_str()?).ok());
+            if let Err(error) = input::unique(pairs) {
+                let flag = arg.get_long().map(|long| format!("--{long}: "));
+                let message = format!("{}{error}\n", flag.unwrap_or_default());
+                return Err(clap::Error::raw(ErrorKind::ArgumentConflict, message));
+            }
+        }
+    }
+
+    let Some((name, matches)) = matches.subcommand() else {
+        return Ok(());
+    };
+    (command.find_subcommand(name)).map_or(Ok(()), |inner| check_repeated_keys(inner, matches))
 }
 
 /// Returns a parser for an enum of the API, given the names of its variants in JSON.

@@ -192,11 +192,10 @@ fn damaged_page_is_reported_and_repaired_from_a_holder() -> Result<()> {
     daemon.stop()?;
     wait_for_output(&holder, "status", "not running): from ")?;
 
-    // The day was written before the daemon had an ID.
+    // Whether or not it has been merged yet, the day is larger than the seconds since.
     let files = fs::read_dir(directory.path().join("n1-store"))?.flatten();
-    let mut files = files.map(|file| file.path());
-    let day = files.find(|path| path.to_string_lossy().contains("/ffffff"));
-    let day = day.context("no file of the day")?;
+    let day = files.max_by_key(|file| file.metadata().map_or(0, |file| file.len()));
+    let day = day.context("no file of the day")?.path();
     let mut content = fs::read(&day)?;
     content[100] ^= 1;
     fs::write(&day, &content)?;

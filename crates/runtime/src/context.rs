@@ -49,6 +49,8 @@ pub struct Context {
     pub expiry_clock: ExpiryClock,
     /// The targets that stand for members. The sources set them, and readers of series follow them.
     pub host_targets: watch::Sender<peermon_model::HostTargets>,
+    /// Changes whenever samples of the past have been added to this node's history.
+    pub history_imports: watch::Sender<()>,
     events: broadcast::Sender<Arc<JournalEvent>>,
     problems: watch::Sender<BTreeMap<String, String>>,
     counters: watch::Sender<BTreeMap<&'static str, u64>>,
@@ -73,6 +75,7 @@ impl Context {
             memory,
             expiry_clock: ExpiryClock::default(),
             host_targets: watch::Sender::default(),
+            history_imports: watch::Sender::default(),
             events: broadcast::Sender::new(EVENTS_MAX),
             problems: watch::Sender::default(),
             counters: watch::Sender::default(),

@@ -124,6 +124,7 @@ impl Cluster {
         }
         self.network
             .edit(index, |member| member.context = Some(context.clone()));
+        crate::serve_local_names(&context);
         for feature in &self.features {
             (feature.start)(&context);
         }

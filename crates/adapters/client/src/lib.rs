@@ -32,6 +32,7 @@ mod tls;
 pub use client::{Client, Timeouts};
 pub use peermon_settings::AdminKey;
 pub use target::Target;
+pub use tls::config as tls_config;
 
 /// Size limits and default timeouts.
 pub mod limits {

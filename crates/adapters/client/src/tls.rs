@@ -9,8 +9,12 @@ use std::path::Path;
 use std::sync::Arc;
 
 /// Returns a configuration that trusts the certificates in `ca_file`, or else the system's.
+///
+/// # Errors
+///
+/// Fails if the file cannot be read, or if there is no certificate to trust.
 #[allow(deprecated, reason = "the post-quantum provider needs aws-lc")]
-pub(crate) fn config(ca_file: Option<&Path>) -> Result<ClientConfig, Box<dyn std::error::Error>> {
+pub fn config(ca_file: Option<&Path>) -> Result<ClientConfig, Box<dyn std::error::Error>> {
     let mut roots = RootCertStore::empty();
     let mut pinned = Vec::new();
     if let Some(path) = ca_file {

@@ -1,7 +1,7 @@
 //! Version 2 of Alertmanager's API.
 
 use crate::message::Message;
-use crate::webhook::alert_fields;
+use crate::webhook::{alert_fields, data};
 use reqwest::{Client, RequestBuilder};
 use url::Url;
 
@@ -12,8 +12,6 @@ pub(crate) fn request(client: &Client, server: &Url, message: &Message) -> Reque
     let mut url = server.clone();
     url.set_path(&format!("{prefix}{PATH}"));
 
-    let alerts: Vec<_> = (message.notification.alerts.iter())
-        .map(|notified| alert_fields(message, notified))
-        .collect();
+    let alerts = Vec::from_iter(data(message).alerts.iter().map(alert_fields));
     client.post(url).json(&alerts)
 }

@@ -39,7 +39,7 @@ pub async fn run(argv: &[String], message: &Message, timeout: Duration) -> Resul
     let environment: Vec<_> = (variables.into_iter())
         .map(|(name, value)| (format!("ALERT_{name}"), value.replace('\0', "")))
         .collect();
-    let input = webhook::payload(message).to_string() + "\n";
+    let input = webhook::payload(message, None).to_string() + "\n";
     let result = command::run(argv, &environment, input.as_bytes(), timeout).await;
     result.map(drop).map_err(|error| Error {
         outcome: match error {

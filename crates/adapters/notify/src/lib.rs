@@ -1,44 +1,62 @@
-//! Delivers alerts to webhooks, mail servers, chat services and commands.
+//! Delivers alerts to webhooks, mail servers, chat and paging services, and commands.
 //!
 //! Each function makes one attempt. Errors never contain a URL, which can be a secret.
 
 mod alertmanager;
 pub mod command;
+mod connection;
+mod fields;
+mod kind;
 mod message;
 mod ntfy;
+mod pagerduty;
 mod post;
 mod slack;
 mod smtp;
-/// Finds out whether the server of a receiver can be reached, without sending it a message.
-pub async fn probe(kind: ReceiverKind, url: &Url) -> SendOutcome {
-    match kind {
-        ReceiverKind::Smtp => Box::pin(smtp::probe(url)).await,
-        ReceiverKind::Command | ReceiverKind::Heartbeat => SendOutcome::Accepted,
-        _ => post::probe(url).await,
-    }
-}
-
+mod telegram;
 #[cfg(test)]
 mod tests;
 mod webhook;
 
+pub use connection::Connection;
+pub use kind::{OptionShape, ReceiverKind};
 pub use message::Message;
-pub use smtp::Envelope;
 
+use fields::Fields;
 use peermon_alert::SendOutcome;
-use peermon_outbound::http;
-use serde::{Deserialize, Serialize};
+use peermon_alert::template::Templates;
+use serde_json::Value;
+use std::collections::BTreeMap;
 use std::time::Duration;
 use url::Url;
 
 /// The time limit for a probe. It is longer than that for connecting.
 const PROBE_TIMEOUT: Duration = Duration::from_secs(6);
 
+/// How to reach one receiver, and how to write its messages.
+#[derive(Clone, Debug)]
+pub struct Integration {
+    /// The protocol.
+    pub kind: ReceiverKind,
+    /// The URL, or the key of PagerDuty or Telegram.
+    pub target: String,
+    /// The recipients of mail. Each is a template for a list of addresses.
+    pub to: Vec<String>,
+    /// The sender of mail. The default is the first recipient.
+    pub from: Option<String>,
+    /// The fields that [`ReceiverKind::options`] lists. Their texts are templates.
+    pub options: BTreeMap<String, Value>,
+    /// Authentication, TLS and the proxy.
+    pub connection: Connection,
+}
+
 /// A message that reached its receiver.
 #[derive(Debug, Default)]
 pub struct Delivery {
     /// Describes each mail address that was refused while others were accepted.
     pub refusals: Vec<String>,
+    /// Describes the first template that failed. Its field had the error and the default text.
+    pub template_error: Option<String>,
 }
 
 /// A failed attempt.
@@ -61,87 +79,89 @@ impl From<String> for Error {
     }
 }
 
-/// How a receiver is reached.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize, utoipa::ToSchema)]
-#[serde(rename_all = "snake_case")]
-pub enum ReceiverKind {
-    /// An HTTP POST with Alertmanager's webhook payload.
-    Webhook,
-    /// Mail.
-    Smtp,
-    /// A Slack-compatible incoming webhook.
-    Slack,
-    /// An ntfy topic.
-    Ntfy,
-    /// Alertmanager's API.
-    Alertmanager,
-    /// A command that the node's configuration allows.
-    Command,
-    /// A URL that is requested regularly, so that another system notices when the cluster is lost.
-    Heartbeat,
-}
-
-impl ReceiverKind {
-    /// Returns the name used in JSON and for display.
-    pub fn name(self) -> String {
-        format!("{self:?}").to_lowercase()
-    }
-
-    /// Parses a receiver's URL.
+impl Integration {
+    /// Checks everything but the target, which may be in a secret.
     ///
     /// # Errors
     ///
-    /// Fails if the URL is malformed or does not suit this kind of receiver.
-    pub fn parse_url(self, text: &str) -> Result<Url, String> {
-        let schemes = if self == ReceiverKind::Smtp {
-            ["smtp", "smtps"]
-        } else {
-            ["http", "https"]
-        };
-        let url = Url::parse(text)
-            .ok()
-            .filter(|url| schemes.contains(&url.scheme()) && url.has_host());
-        let url = url.ok_or_else(|| {
-            format!(
-                "expected a URL that starts with {}:// or {}://",
-                schemes[0], schemes[1]
-            )
-        })?;
-        match self {
-            ReceiverKind::Smtp => smtp::secure(url),
-            ReceiverKind::Ntfy if url.path() == "/" => Err("add the ntfy topic to the URL".into()),
-            _ => Ok(url),
+    /// Returns the first mistake. `templates` are those that the options can include, if they are known.
+    pub fn check(&self, templates: Option<&Templates>) -> Result<(), String> {
+        fields::check(self, templates)?;
+        self.connection.check()?;
+        match self.kind {
+            ReceiverKind::Smtp => smtp::check_addresses(self),
+            ReceiverKind::Telegram if !self.options.contains_key("chat_id") => {
+                Err("Telegram needs a chat; add --option chat_id=NUMBER".into())
+            }
+            _ => Ok(()),
         }
     }
-}
 
-/// Sends a message to a receiver that has a URL. The caller sets the time limit.
-///
-/// # Errors
-///
-/// Fails unless the server accepts the message: for mail, to at least one address, and for chat
-/// and push services, at least in a shortened form.
-pub async fn send(
-    kind: ReceiverKind,
-    url: &Url,
-    envelope: &Envelope,
-    message: &Message,
-) -> Result<Delivery, Error> {
-    let client = http::client();
-    let request = match kind {
-        ReceiverKind::Webhook => client.post(url.clone()).json(&webhook::payload(message)),
-        ReceiverKind::Slack => {
-            let request = |text: &str| client.post(url.clone()).json(&slack::payload(text));
-            return post::send_text(&slack::text(message), request, message).await;
+    /// Returns the URL to which messages go.
+    ///
+    /// # Errors
+    ///
+    /// Fails if it is malformed or does not suit the kind of receiver.
+    pub fn url(&self) -> Result<Url, String> {
+        match self.kind {
+            ReceiverKind::Pagerduty => self.kind.parse_url(pagerduty::url(self)?),
+            ReceiverKind::Telegram => self.kind.parse_url(&telegram::url(self)?),
+            _ => self.kind.parse_url(&self.target),
         }
-        ReceiverKind::Ntfy => {
-            let request = |text: &str| ntfy::request(&client, url, message, text);
-            return post::send_text(&ntfy::text(message), request, message).await;
+    }
+
+    /// Sends a message. The caller sets the time limit.
+    ///
+    /// # Errors
+    ///
+    /// Fails unless the server accepts the message: for mail, to at least one address, and for chat
+    /// and push services, at least in a shortened form.
+    pub async fn send(&self, message: &Message) -> Result<Delivery, Error> {
+        let url = self.url()?;
+        let fields = Fields::new(self, message);
+        let delivery = match self.kind {
+            ReceiverKind::Smtp => Box::pin(smtp::send(&url, &fields)).await?,
+            _ => self.send_over_http(url, &fields).await?,
+        };
+        Ok(Delivery {
+            template_error: fields.into_error(),
+            ..delivery
+        })
+    }
+
+    /// Finds out whether the server can be reached, without sending it a message. If the settings are
+    /// unusable, an attempt will say why.
+    pub async fn probe(&self) -> SendOutcome {
+        match (self.kind, self.url(), self.connection.client()) {
+            (ReceiverKind::Command | ReceiverKind::Heartbeat, ..) => SendOutcome::Accepted,
+            (ReceiverKind::Smtp, Ok(url), _) => Box::pin(smtp::probe(&url)).await,
+            (_, Ok(url), Ok(client)) => post::probe(&client, &url).await,
+            _ => SendOutcome::Accepted,
         }
-        ReceiverKind::Alertmanager => alertmanager::request(&client, url, message),
-        ReceiverKind::Heartbeat => client.get(url.clone()),
-        ReceiverKind::Smtp => return Box::pin(smtp::send(url, envelope, message)).await,
-        ReceiverKind::Command => return Err(String::from("a command receiver has no URL").into()),
-    };
-    post::send(request, message).await
+    }
+
+    async fn send_over_http(&self, url: Url, fields: &Fields<'_>) -> Result<Delivery, Error> {
+        let (client, message) = (self.connection.client()?, fields.message);
+        let json = |body: Value| client.post(url.clone()).json(&body);
+        let request = match self.kind {
+            ReceiverKind::Webhook => json(webhook::payload(message, fields.number("max_alerts"))),
+            ReceiverKind::Slack if fields.are_used() => json(slack::attachment(fields)),
+            ReceiverKind::Slack => {
+                let request = |text: &str| json(slack::payload(text));
+                return post::send_text(&slack::text(message), request, message).await;
+            }
+            ReceiverKind::Ntfy => {
+                let request = |text: &str| ntfy::request(&client, &url, message, text);
+                return post::send_text(&ntfy::text(message), request, message).await;
+            }
+            ReceiverKind::Pagerduty => json(pagerduty::event(fields)),
+            ReceiverKind::Telegram => json(telegram::payload(fields)),
+            ReceiverKind::Alertmanager => alertmanager::request(&client, &url, message),
+            ReceiverKind::Heartbeat => client.get(url.clone()),
+            ReceiverKind::Smtp | ReceiverKind::Command => {
+                return Err(format!("a {} receiver does not use HTTP", self.kind.name()).into());
+            }
+        };
+        post::send(request, message).await
+    }
 }

@@ -1,5 +1,6 @@
 //! The text that all kinds of receiver share.
 
+use peermon_alert::template::Templates;
 use peermon_alert::{CLOSED_BECAUSE, Notification, NotifiedAlert};
 use peermon_api::{Alert, AlertSeverity, AlertState};
 use peermon_expr::nodeset;
@@ -11,12 +12,20 @@ use url::form_urlencoded::byte_serialize;
 
 /// Alerts described in a message for people. The subject still names all nodes.
 const DETAILS_MAX: usize = 10;
+/// The labels that a message for people has in its subject or in fields of their own.
+const SHOWN_LABELS: [&str; 4] = ["alertname", "instance", "node", "severity"];
+/// The labels that most alerts have and that say nothing, with their values.
+const USUAL_LABELS: [(&str, &str); 2] = [("job", "node"), ("zone", "default")];
 
 /// A notification and the circumstances in which it is sent.
 #[derive(Clone, Debug)]
 pub struct Message {
     /// The alerts.
     pub notification: Notification,
+    /// The receiver's name in the route tree. If it has one, messages have Alertmanager's form.
+    pub routed_as: Option<String>,
+    /// The templates that the receiver's options can include.
+    pub templates: Templates,
     /// The name of the sending node.
     pub sender: String,
     /// The address of the web UI, without a trailing slash.
@@ -26,15 +35,37 @@ pub struct Message {
 }
 
 impl Message {
+    /// Returns the alerts that are news, and then the others.
+    pub(crate) fn notified(&self) -> impl Iterator<Item = &NotifiedAlert> {
+        (self.notification.alerts.iter()).chain(&self.notification.unchanged)
+    }
+
+    /// Returns the alerts in the order for programs and templates. That of a whole group is by job,
+    /// instance and then all labels, as in Alertmanager.
+    pub(crate) fn listed(&self) -> Vec<&NotifiedAlert> {
+        let mut listed = Vec::from_iter(self.notified());
+        if self.notification.is_whole_group {
+            listed.sort_by_key(|notified| {
+                let labels = &notified.alert.labels;
+                let first =
+                    ["job", "instance"].map(|name| (!labels.contains_key(name), labels.get(name)));
+                (first, labels.len(), labels)
+            });
+        }
+        listed
+    }
+
     pub(crate) fn alerts(&self) -> impl Iterator<Item = &Alert> {
-        self.notification
-            .alerts
-            .iter()
-            .map(|notified| &*notified.alert)
+        self.notified().map(|notified| &*notified.alert)
+    }
+
+    /// Returns the number of alerts that it is about and has no room for.
+    pub(crate) fn unlisted(&self) -> usize {
+        usize::from(self.notification.is_whole_group) * self.notification.unlisted
     }
 
     pub(crate) fn is_firing(&self) -> bool {
-        self.alerts().any(|alert| alert.state.is_firing())
+        self.alerts().any(|alert| alert.state.is_firing()) || self.unlisted() > 0
     }
 
     pub(crate) fn status(&self) -> &'static str {
@@ -79,14 +110,18 @@ impl Message {
     }
 
     pub(crate) fn body(&self) -> String {
-        let mut paragraphs: Vec<_> = (self.notification.alerts.iter())
+        let mut paragraphs: Vec<_> = self
+            .notified()
             .take(DETAILS_MAX)
             .map(|notified| self.details(notified))
             .collect();
-        if let more @ 1.. = self.alerts().count().saturating_sub(DETAILS_MAX) {
+        if let more @ 1.. = self.alerts().count().saturating_sub(DETAILS_MAX) + self.unlisted() {
             paragraphs.push(format!("... and {more} more: {}/#/alerts", self.base_url));
         }
-        let advice: BTreeSet<_> = self.alerts().map(|alert| alert.advice.clone()).collect();
+        let described = self.alerts().take(DETAILS_MAX);
+        let advice =
+            described.filter(|alert| alert.annotations.get("description") != Some(&alert.advice));
+        let advice: BTreeSet<_> = advice.map(|alert| alert.advice.clone()).collect();
         paragraphs.extend(advice.into_iter().filter(|advice| !advice.is_empty()));
         paragraphs.push(format!("Sent by peermon on {}.", self.sender));
         paragraphs.join("\n\n")
@@ -104,6 +139,9 @@ impl Message {
 
     /// Returns the address of a chart from half an hour before the alert to half an hour from now.
     pub(crate) fn link(&self, alert: &Alert) -> String {
+        if let Some(link) = &alert.link {
+            return link.clone();
+        }
         let encode = |text: &str| byte_serialize(text.as_bytes()).collect::<String>();
         // The CPU chart shows when a node stopped, and how busy it was.
         let metric = alert
@@ -131,26 +169,61 @@ impl Message {
             AlertState::Flapping => "Flapping: ",
             AlertState::Pending | AlertState::Firing => "",
         };
-        let fields = [
-            ("Node", alert.node.clone()),
-            ("Severity", alert.severity.name().into()),
-            ("Started", rfc3339(alert.since)),
-            ("Ended", end.map(rfc3339).unwrap_or_default()),
-            ("Value", values(alert, alert.value.as_slice())),
-            ("Trend", values(alert, &alert.evidence.trend)),
+        let mut fields = vec![
+            ("Node".into(), alert.node.clone()),
             (
-                "Processes",
-                alert.evidence.processes.join(&format!("\n{:13}", "")),
+                "Severity".into(),
+                alert.labels.get("severity").cloned().unwrap_or_default(),
             ),
-            ("Chart", self.link(alert)),
+            ("Labels".into(), labels(alert)),
+            ("Started".into(), rfc3339(alert.since)),
+            ("Ended".into(), end.map(rfc3339).unwrap_or_default()),
+            ("Value".into(), values(alert, alert.value.as_slice())),
+            ("Trend".into(), values(alert, &alert.evidence.trend)),
+            ("Processes".into(), alert.evidence.processes.join("\n")),
         ];
+        let annotations = alert.annotations.iter().filter(|(name, text)| {
+            *name != CLOSED_BECAUSE
+                && !(*name == "summary" && alert.message.starts_with(text.trim()))
+        });
+        fields.extend(annotations.map(|(name, text)| (heading(name), text.trim().into())));
+        fields.push(("Chart".into(), self.link(alert)));
+        fields.retain(|(_, value)| !value.is_empty());
 
+        let width = fields
+            .iter()
+            .map(|(name, _)| name.chars().count())
+            .fold(9, usize::max)
+            + 2;
         let mut text = format!("{prefix}{}", alert.message);
-        for (name, value) in fields.iter().filter(|(_, value)| !value.is_empty()) {
-            text += &format!("\n  {name:11}{value}");
+        for (name, value) in &fields {
+            let value = value.replace('\n', &format!("\n  {:width$}", ""));
+            text += &format!("\n  {name:width$}{value}");
         }
         text
     }
+}
+
+/// Lists the labels that tell an alert from others.
+fn labels(alert: &Alert) -> String {
+    let pairs = alert
+        .labels
+        .iter()
+        .map(|(name, value)| (name.as_str(), value.as_str()));
+    let is_shown = |(name, value): &(&str, &str)| {
+        SHOWN_LABELS.contains(name)
+            && (matches!(*name, "alertname" | "severity") || *value == alert.node)
+    };
+    let telling = pairs.filter(|pair| !is_shown(pair) && !USUAL_LABELS.contains(pair));
+    Vec::from_iter(telling.map(|(name, value)| format!("{name}={value}"))).join(", ")
+}
+
+/// Turns the name of an annotation such as `runbook_url` into `Runbook`.
+fn heading(name: &str) -> String {
+    let words = name.trim_end_matches("_url").replace('_', " ");
+    let mut characters = words.chars();
+    let first = characters.next().into_iter().flat_map(char::to_uppercase);
+    first.chain(characters).collect()
 }
 
 /// Formats numbers in the alert's unit.
@@ -184,15 +257,15 @@ pub(crate) mod tests {
         };
         Message {
             notification: Notification {
-                id: String::new(),
-                receiver: String::new(),
-                group: [].into(),
                 alerts: vec![NotifiedAlert {
                     alert: Arc::new(alert),
                     end: None,
                     sequence: 1,
                 }],
+                ..Notification::default()
             },
+            routed_as: None,
+            templates: Templates::new([].into()),
             sender: "sender".into(),
             base_url: String::new(),
             time: Timestamp(0),

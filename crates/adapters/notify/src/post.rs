@@ -42,14 +42,9 @@ pub(crate) async fn send_text(
 
 /// Asks for the headers of the server's front page, because any request to the receiver's own path
 /// could have an effect.
-pub(crate) async fn probe(url: &url::Url) -> SendOutcome {
+pub(crate) async fn probe(client: &reqwest::Client, url: &url::Url) -> SendOutcome {
     let root = format!("{}/", url.origin().ascii_serialization());
-    match http::client()
-        .head(root)
-        .timeout(PROBE_TIMEOUT)
-        .send()
-        .await
-    {
+    match client.head(root).timeout(PROBE_TIMEOUT).send().await {
         Err(error) if error.is_connect() => SendOutcome::Unreachable,
         Ok(response) if (502..=504).contains(&response.status().as_u16()) => {
             SendOutcome::TryLater(None)

@@ -1,14 +1,17 @@
 //! Mail.
 
 use crate::PROBE_TIMEOUT;
-use crate::message::{Message, truncate};
-use crate::{Delivery, Error};
-use lettre::message::header::ContentType;
-use lettre::message::{Mailbox, MessageBuilder};
+use crate::fields::Fields;
+use crate::message::truncate;
+use crate::{Delivery, Error, Integration};
+use lettre::message::header::{ContentType, HeaderName, HeaderValue};
+use lettre::message::{Mailbox, Mailboxes, MessageBuilder, MultiPart};
 use lettre::transport::smtp;
+use lettre::transport::smtp::client::Tls;
 use lettre::transport::smtp::extension::ClientId;
 use lettre::{Address, AsyncSmtpTransport, AsyncTransport, Tokio1Executor};
 use peermon_alert::SendOutcome;
+use peermon_alert::template::Markup;
 use peermon_outbound::describe;
 use tokio::net::TcpStream;
 use url::Url;
@@ -16,42 +19,99 @@ use url::Url;
 /// Keeps a long node set within the line length that SMTP allows.
 const SUBJECT_BYTES_MAX: usize = 250;
 
+/// The template that a site defines to change the body of all mail.
+const DEFAULT_HTML: &str = "email.default.html";
+
 /// Replies that concern the connection or the login, whichever the recipients are (RFC 4954).
 const SESSION_FAILURES: [u16; 7] = [421, 432, 454, 530, 534, 535, 538];
 
-/// The addresses of a mail.
-#[derive(Clone, Debug, Default)]
-pub struct Envelope {
-    /// The sender. The default is the first recipient.
-    pub from: Option<String>,
-    /// The recipients.
-    pub to: Vec<String>,
+/// Checks the addresses that are not templates.
+pub(crate) fn check_addresses(integration: &Integration) -> Result<(), String> {
+    if integration.to.is_empty() {
+        return Err("mail needs a recipient; add --to ADDRESS".into());
+    }
+    let all = integration.to.iter().chain(&integration.from);
+    all.filter(|text| !text.contains("{{"))
+        .try_for_each(|text| parse_addresses(text).map(drop))
 }
 
-impl Envelope {
-    /// Checks the addresses.
-    ///
-    /// # Errors
-    ///
-    /// Fails if an address is malformed or there is no recipient.
-    pub fn check(&self) -> Result<(), String> {
-        self.builder().map(drop)
-    }
+fn parse_addresses(text: &str) -> Result<Vec<Mailbox>, String> {
+    // A template that loops over alerts leaves a comma at the end.
+    let list = text.trim_matches(|c: char| c == ',' || c.is_whitespace());
+    let parsed = list.parse::<Mailboxes>().ok().map(Vec::from);
+    (parsed.filter(|list| !list.is_empty()))
+        .ok_or_else(|| format!("{text:.100?} is not a mail address"))
+}
 
-    fn builder(&self) -> Result<MessageBuilder, String> {
-        let parse = |text: &String| {
-            text.parse::<Mailbox>()
-                .map_err(|_| format!("{text:?} is not a mail address"))
-        };
-        let first = self
-            .to
-            .first()
-            .ok_or("mail needs a recipient; add --to ADDRESS")?;
-        let builder = MessageBuilder::new().from(parse(self.from.as_ref().unwrap_or(first))?);
-        self.to
-            .iter()
-            .try_fold(builder, |builder, to| Ok(builder.to(parse(to)?)))
+fn compose(fields: &Fields<'_>) -> Result<lettre::Message, Error> {
+    let Fields {
+        integration,
+        message,
+        ..
+    } = fields;
+    // The labels of one alert can make an address invalid.
+    let addresses = |text: &String| {
+        parse_addresses(&fields.expand(text, Markup::Text)).map_err(|message| Error {
+            message,
+            outcome: SendOutcome::Refused,
+        })
+    };
+    let to: Result<Vec<_>, _> = integration.to.iter().map(addresses).collect();
+    let to = to?.concat();
+    let from = integration.from.as_ref().map(addresses).transpose()?;
+    let from = from.iter().flatten().chain(&to).next();
+    let from = from.ok_or("mail needs a recipient".to_string())?.clone();
+
+    let mut recipients = Vec::from_iter(to.iter().map(|mailbox| mailbox.email.clone()));
+    let mut seen = std::collections::BTreeSet::new();
+    recipients.retain(|address| seen.insert(address.clone()));
+    let envelope = lettre::address::Envelope::new(Some(from.email.clone()), recipients);
+    let mut builder = MessageBuilder::new()
+        .envelope(envelope.map_err(|error| describe(&error))?)
+        .from(from)
+        .message_id(Some(format!(
+            "<{}@peermon.invalid>",
+            message.notification.id
+        )));
+    builder = to.into_iter().fold(builder, MessageBuilder::to);
+
+    let mut subject = match message.routed_as {
+        Some(_) => fields.named("email.default.subject", Markup::Text),
+        None => message.subject(),
+    };
+    for (name, value) in fields.nested("headers").as_object().into_iter().flatten() {
+        let value = value
+            .as_str()
+            .unwrap_or_default()
+            .replace(['\r', '\n'], " ");
+        match HeaderName::new_from_ascii(name.clone()) {
+            _ if name.eq_ignore_ascii_case("subject") => subject = value,
+            Ok(name) => builder = builder.raw_header(HeaderValue::new(name, value)),
+            Err(_) => return Err(format!("{name:?} is not the name of a mail header").into()),
+        }
     }
+    builder = builder.subject(truncate(subject.trim(), SUBJECT_BYTES_MAX).replace('\n', " "));
+
+    let html = match fields.written("html") {
+        Some(template) => fields.expand(template, Markup::Html),
+        None if message.templates.is_custom(DEFAULT_HTML) => {
+            fields.named(DEFAULT_HTML, Markup::Html)
+        }
+        None => String::new(),
+    };
+    let mail = match (fields.text("text", ""), html) {
+        (text, html) if html.is_empty() => {
+            let text = if text.is_empty() {
+                message.body()
+            } else {
+                text
+            };
+            builder.header(ContentType::TEXT_PLAIN).body(text)
+        }
+        (text, html) if text.is_empty() => builder.header(ContentType::TEXT_HTML).body(html),
+        (text, html) => builder.multipart(MultiPart::alternative_plain_html(text, html)),
+    };
+    Ok(mail.map_err(|error| describe(&error))?)
 }
 
 /// Requires STARTTLS if the URL has a password, unless it says `tls=none`.
@@ -65,22 +125,8 @@ pub(crate) fn secure(mut url: Url) -> Result<Url, String> {
     Ok(url)
 }
 
-pub(crate) async fn send(
-    server: &Url,
-    envelope: &Envelope,
-    message: &Message,
-) -> Result<Delivery, Error> {
-    let mail = envelope
-        .builder()?
-        .subject(truncate(&message.subject(), SUBJECT_BYTES_MAX))
-        .message_id(Some(format!(
-            "<{}@peermon.invalid>",
-            message.notification.id
-        )))
-        .header(ContentType::TEXT_PLAIN)
-        .body(message.body())
-        .map_err(|error| describe(&error))?;
-
+pub(crate) async fn send(server: &Url, fields: &Fields<'_>) -> Result<Delivery, Error> {
+    let mail = compose(fields)?;
     let builder = AsyncSmtpTransport::<Tokio1Executor>::from_url(server.as_str());
     let mut builder = builder.map_err(|error| describe(&error))?;
     // The library greets with the URL's path if there is one, and otherwise as 127.0.0.1.
@@ -88,6 +134,15 @@ pub(crate) async fn send(
         && let Some(name) = host_name()
     {
         builder = builder.hello_name(ClientId::Domain(name));
+    }
+    let host = server.host_str().unwrap_or_default();
+    if let Some(parameters) = fields.integration.connection.for_mail(host)? {
+        builder = builder.tls(match (server.scheme(), server.query()) {
+            ("smtps", _) => Tls::Wrapper(parameters),
+            (_, Some("tls=required")) => Tls::Required(parameters),
+            (_, Some(_)) => Tls::Opportunistic(parameters),
+            (_, None) => Tls::None,
+        });
     }
     let transport = builder.build::<Tokio1Executor>();
 
@@ -132,7 +187,10 @@ pub(crate) async fn send(
             outcome: SendOutcome::Failed,
         });
     }
-    Ok(Delivery { refusals })
+    Ok(Delivery {
+        refusals,
+        ..Delivery::default()
+    })
 }
 
 /// Connects to the server, and sends no mail.

@@ -1,7 +1,7 @@
 //! Deliveries to scripted servers.
 
 use crate::message::tests::message;
-use crate::{Delivery, Envelope, Error, ReceiverKind, probe, send};
+use crate::{Delivery, Error, Integration, ReceiverKind};
 use peermon_alert::SendOutcome;
 use std::io::{self, BufRead, BufReader, Read, Write};
 use std::net::{SocketAddr, TcpListener, TcpStream};
@@ -71,16 +71,44 @@ fn mail_server() -> (SocketAddr, mpsc::Receiver<String>) {
     })
 }
 
+fn integration(kind: ReceiverKind, target: String) -> Integration {
+    Integration {
+        kind,
+        target,
+        to: Vec::new(),
+        from: None,
+        options: [].into(),
+        connection: Default::default(),
+    }
+}
+
 async fn post(kind: ReceiverKind, server: SocketAddr, text: &str) -> Result<Delivery, Error> {
-    let url = kind.parse_url(&format!("http://{server}/topic"))?;
-    send(kind, &url, &Envelope::default(), &message("n1", text)).await
+    let integration = integration(kind, format!("http://{server}/topic"));
+    integration.send(&message("n1", text)).await
 }
 
 async fn mail(server: SocketAddr, names: &[&str]) -> Result<Delivery, Error> {
-    let kind = ReceiverKind::Smtp;
-    let url = kind.parse_url(&format!("smtp://{server}"))?;
-    let to = names.iter().map(|name| format!("{name}@x.test")).collect();
-    send(kind, &url, &Envelope { from: None, to }, &message("n1", "")).await
+    let mut integration = integration(ReceiverKind::Smtp, format!("smtp://{server}"));
+    integration.to = names.iter().map(|name| format!("{name}@x.test")).collect();
+    integration.send(&message("n1", "")).await
+}
+
+#[tokio::test]
+async fn alerts_arrive_although_their_template_fails() -> Result<(), Error> {
+    let (server, accepted) = http_server(usize::MAX, String::new());
+    let mut slack = integration(ReceiverKind::Slack, format!("http://{server}/"));
+    slack
+        .options
+        .insert("text".into(), "{{ (index .Alerts 5).Status }}".into());
+
+    let delivery = slack.send(&message("n1", "the queue is long")).await?;
+    assert!(delivery.template_error.is_some());
+    let body = accepted.recv().expect("a message");
+    assert!(
+        body.contains("the queue is long") && body.contains("a template failed"),
+        "{body}"
+    );
+    Ok(())
 }
 
 #[tokio::test]
@@ -160,7 +188,9 @@ async fn status_tells_whether_to_try_again_and_whether_the_server_is_reachable()
         let error = post(kind, server, "").await.expect_err("refused");
         assert_eq!(error.outcome, expected, "{status}");
         assert_eq!(
-            probe(kind, &kind.parse_url(&format!("http://{server}/x"))?).await,
+            integration(kind, format!("http://{server}/x"))
+                .probe()
+                .await,
             probed,
             "{status}"
         );

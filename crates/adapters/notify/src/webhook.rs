@@ -1,7 +1,8 @@
 //! Version 4 of Alertmanager's webhook payload.
 
 use crate::message::{Message, rfc3339, values};
-use peermon_alert::NotifiedAlert;
+use peermon_alert::template::{AlertData, Data};
+use peermon_alert::{CLOSED_BECAUSE, NotifiedAlert};
 use peermon_api::Alert;
 use peermon_model::Labels;
 use serde_json::{Value, json};
@@ -9,53 +10,107 @@ use serde_json::{Value, json};
 /// Alertmanager's `endsAt` for an alert that has not ended.
 const NO_END: &str = "0001-01-01T00:00:00Z";
 
-pub(crate) fn payload(message: &Message) -> Value {
+/// Lists at most `alerts_max` alerts, unless that is 0.
+pub(crate) fn payload(message: &Message, alerts_max: Option<i64>) -> Value {
     let notification = &message.notification;
-    let alerts = notification.alerts.iter().map(|notified| {
-        let mut fields = alert_fields(message, notified);
-        fields["status"] = message.status().into();
-        fields["fingerprint"] = notified.alert.id.as_str().into();
+    let mut listed = message.listed();
+    let alerts_max = alerts_max.and_then(|count| usize::try_from(count).ok());
+    let truncated = match alerts_max {
+        Some(count @ 1..) if count < listed.len() => listed.split_off(count).len(),
+        _ => 0,
+    };
+    let mut data = data_of(message, &listed);
+    if message.routed_as.is_none() {
+        let summary = data.common_annotations.entry("summary".into());
+        summary.or_insert_with(|| message.subject());
+    }
+    let alerts = listed.iter().zip(&data.alerts).map(|(notified, alert)| {
+        let mut fields = alert_fields(alert);
+        fields["status"] = if alert.end.is_some() {
+            "resolved"
+        } else {
+            "firing"
+        }
+        .into();
+        fields["fingerprint"] = alert.fingerprint.as_str().into();
         fields["sequence"] = notified.sequence.into();
         fields
     });
-    let group: Vec<_> = notification
-        .group
-        .iter()
-        .map(|(name, value)| format!("{name}={value:?}"))
-        .collect();
-    let mut common_annotations = common(message.alerts().map(annotations));
-    common_annotations
-        .entry("summary".into())
-        .or_insert_with(|| message.subject());
 
     json!({
         "version": "4",
         "id": notification.id,
         "title": message.subject(),
-        "groupKey": format!("{{}}:{{{}}}", group.join(", ")),
-        "truncatedAlerts": 0,
+        "groupKey": notification.group_key,
+        "truncatedAlerts": truncated + message.unlisted(),
         "status": message.status(),
-        "receiver": notification.receiver,
-        "groupLabels": valid_names(&notification.group),
-        "commonLabels": common(message.alerts().map(|alert| valid_names(&alert.labels))),
-        "commonAnnotations": common_annotations,
-        "externalURL": message.base_url,
+        "receiver": data.receiver,
+        "groupLabels": data.group_labels,
+        "commonLabels": data.common_labels,
+        "commonAnnotations": data.common_annotations,
+        "externalURL": data.external_url,
         "alerts": alerts.collect::<Vec<_>>(),
     })
 }
 
+/// Returns what templates read.
+pub(crate) fn data(message: &Message) -> Data {
+    Data {
+        text: message.body(),
+        ..data_of(message, &message.listed())
+    }
+}
+
 /// Returns the fields that the webhook payload and Alertmanager's API have in common.
-pub(crate) fn alert_fields(message: &Message, notified: &NotifiedAlert) -> Value {
-    let NotifiedAlert { alert, end, .. } = notified;
+pub(crate) fn alert_fields(alert: &AlertData) -> Value {
+    json!({
+        "labels": alert.labels,
+        "annotations": alert.annotations,
+        "startsAt": rfc3339(alert.start),
+        "endsAt": alert.end.map_or(NO_END.into(), rfc3339),
+        "generatorURL": alert.generator_url,
+    })
+}
+
+fn data_of(message: &Message, listed: &[&NotifiedAlert]) -> Data {
+    let notification = &message.notification;
+    let alerts = Vec::from_iter(listed.iter().map(|notified| alert_data(message, notified)));
+    Data {
+        receiver: message
+            .routed_as
+            .as_ref()
+            .unwrap_or(&notification.receiver)
+            .clone(),
+        is_firing: message.is_firing(),
+        group_labels: valid_names(&notification.group),
+        common_labels: common(alerts.iter().map(|alert| alert.labels.clone())),
+        common_annotations: common(alerts.iter().map(|alert| alert.annotations.clone())),
+        external_url: message.base_url.clone(),
+        text: String::new(),
+        time: message.time,
+        alerts,
+    }
+}
+
+fn alert_data(message: &Message, NotifiedAlert { alert, end, .. }: &NotifiedAlert) -> AlertData {
     // Alertmanager counts an end in the future as firing, and rejects one before the start.
     let end = end.map(|end| end.min(message.time));
-    json!({
-        "labels": valid_names(&alert.labels),
-        "annotations": annotations(alert),
-        "startsAt": rfc3339(alert.since.min(end.unwrap_or(message.time))),
-        "endsAt": end.map_or(NO_END.into(), rfc3339),
-        "generatorURL": message.link(alert),
-    })
+    let mut annotations = annotations(alert);
+    // A site's templates expect only its own annotations, but the default rules have none.
+    if message.routed_as.is_some() {
+        let has_own = alert.annotations.keys().any(|name| name != CLOSED_BECAUSE);
+        let own = valid_names(&alert.annotations);
+        let is_needed = |name: &str| !has_own && matches!(name, "summary" | "description");
+        annotations.retain(|name, _| own.contains_key(name) || is_needed(name));
+    }
+    AlertData {
+        labels: valid_names(&alert.labels),
+        annotations,
+        start: alert.since.min(end.unwrap_or(message.time)),
+        end,
+        generator_url: message.link(alert),
+        fingerprint: alert.id.clone(),
+    }
 }
 
 fn annotations(alert: &Alert) -> Labels {
@@ -73,10 +128,7 @@ fn annotations(alert: &Alert) -> Labels {
         .collect();
     annotations.extend(valid_names(&alert.annotations));
     // Receivers that show only the summary must not take the end of the data for a recovery.
-    if alert
-        .annotations
-        .contains_key(peermon_alert::CLOSED_BECAUSE)
-    {
+    if alert.annotations.contains_key(CLOSED_BECAUSE) {
         annotations.insert("summary".into(), alert.message.clone());
     }
     annotations

@@ -32,14 +32,19 @@ impl From<reqwest::Error> for Error {
 /// Creates a client with a 20 s time limit. It does not follow redirects, which would turn a POST
 /// into a GET that appears to succeed.
 pub fn client() -> Client {
+    builder(tls_config())
+        .build()
+        .expect("the client options are valid")
+}
+
+/// Starts a client like [`client`], with other TLS settings.
+pub fn builder(tls: ClientConfig) -> reqwest::ClientBuilder {
     Client::builder()
-        .tls_backend_preconfigured(tls_config())
+        .tls_backend_preconfigured(tls)
         .user_agent(concat!("peermon/", env!("CARGO_PKG_VERSION")))
         .redirect(reqwest::redirect::Policy::none())
         .connect_timeout(CONNECT_TIMEOUT)
         .timeout(REQUEST_TIMEOUT)
-        .build()
-        .expect("the client options are valid")
 }
 
 /// Returns the system's authorities, or those in `SSL_CERT_FILE`.

@@ -26,6 +26,26 @@ pub enum Error {
         "the query matches more than {0} points; use a longer step, a shorter range or fewer series"
     )]
     TooManyPoints(usize),
+    /// Imported history was not stored.
+    #[error(transparent)]
+    Import(#[from] ImportError),
+}
+
+/// The reason why imported history was not stored.
+#[derive(Debug, PartialEq, Eq, thiserror::Error)]
+pub enum ImportError {
+    /// A series did not follow the previous one in [`import_order`](crate::import_order).
+    #[error("the series are out of order, or one is repeated")]
+    Unordered,
+    /// The log already has a part of the period.
+    #[error("a part of the period has been imported meanwhile")]
+    Repeated,
+    /// The size limit would delete other data.
+    #[error("the history has reached its size limit; raise history.size_max")]
+    Full,
+    /// The log has the history of this many other servers.
+    #[error("a node can hold the history of {0} servers; import this one on another node")]
+    TooManyServers(usize),
 }
 
 impl From<postcard::Error> for Error {

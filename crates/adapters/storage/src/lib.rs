@@ -5,20 +5,23 @@
 //! time. Times that are plain integers are Unix seconds, except in buckets and pages, which use
 //! milliseconds.
 //!
-//! Each module imports only those before it in this list: `page`, `head`, `read`, `merge`, `store`.
+//! Each module imports only those before it in this list: `page`, `head`, `read`, `merge`, `import`,
+//! `store`.
 
 mod error;
 mod head;
+mod import;
 mod merge;
 mod page;
 mod read;
 pub mod sql;
 mod store;
 
-pub use error::Error;
+pub use error::{Error, ImportError};
+pub use import::{ImportSizer, ImportedPage, import_id, import_order};
 pub use page::{Author, Keys, decode_page};
 pub use read::{
-    EventFilter, EventPage, ExportCursor, Listing, ProcessList, RangeQuery, SeriesData,
-    SeriesFilter, StoredEvent, TierCursor, TierQuery, TieredSeries,
+    EventFilter, EventPage, ExportCursor, IMPORT_MARGIN, Listing, ProcessList, RangeQuery,
+    SeriesData, SeriesFilter, StoredEvent, TierCursor, TierQuery, TieredSeries,
 };
 pub use store::{Damage, Delivery, LOCAL, Limits, LogSummary, Shipment, Store};

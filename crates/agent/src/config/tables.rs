@@ -4,6 +4,8 @@
 use super::syntax::CollectorName;
 use peermon_collector::limits::{INTERVAL_MAX, PUBLISHED_INTERVAL_MAX};
 use peermon_collector::{COLLECTORS, interval_max};
+use peermon_model::input::{self, InputError, LabelNames};
+use peermon_model::names::{INSTANCE, JOB, RESERVED_LABELS};
 use peermon_model::{
     CustomVital, Metric, Notice, Quantiser, Sample, Samples, Selector, Unit, limits,
 };
@@ -16,8 +18,11 @@ use std::path::PathBuf;
 use std::time::Duration;
 use toml::Value;
 
-/// Maximum length of a label key, short enough for a column heading.
-const LABEL_KEY_BYTES_MAX: usize = 32;
+/// A name is short enough for a column heading.
+const LABEL_NAMES: LabelNames = LabelNames {
+    reserved: &RESERVED_LABELS,
+    bytes_max: 32,
+};
 /// Minimum collector period, equal to the minimum value of `period`.
 const PERIOD_MIN: Duration = Duration::from_millis(125);
 /// Maximum length of a notice topic.
@@ -61,17 +66,14 @@ impl Syntax for Labels {
 
     fn parse(value: &Value) -> Result<Self::Output, String> {
         let labels = pairs(value, limits::LABELS_MAX, "KEY=VALUE")?;
-        let is_valid = |c: char| c.is_ascii_alphanumeric() || "-_.".contains(c);
         for (key, value) in &labels {
-            if key.is_empty() || key.len() > LABEL_KEY_BYTES_MAX || !key.chars().all(is_valid) {
-                let expected = format!(
-                    "1 to {LABEL_KEY_BYTES_MAX} letters, digits, dots, dashes or underscores"
-                );
-                return Err(format!(
-                    "a key {}",
-                    mismatch(expected, &key.as_str().into())
-                ));
-            }
+            LABEL_NAMES.check(key).map_err(|error| match error {
+                InputError::ReservedLabel(name) if name == JOB || name == INSTANCE => format!(
+                    "cannot change {name}; to give host metrics the labels of a scrape job, use \
+                     `peermon source apply --from-members`"
+                ),
+                error => format!("has a mistake: {error}"),
+            })?;
             if value.len() > limits::FACT_TEXT_BYTES_MAX {
                 let max = limits::FACT_TEXT_BYTES_MAX;
                 return Err(format!("entry {key:?} is longer than {max} bytes"));
@@ -239,11 +241,12 @@ impl Syntax for VitalTable {
 /// separated by commas.
 fn pairs(value: &Value, max_len: usize, syntax: &str) -> Result<BTreeMap<String, String>, String> {
     let Value::Table(table) = value else {
-        let split = |item: &Value| match text(item)?.split_once('=') {
-            Some((key, value)) => Ok((key.trim().to_string(), value.trim().to_string())),
-            None => Err(mismatch(syntax, item)),
+        let split = |item: &Value| match input::split_pair(text(item)?) {
+            Ok((key, value)) => Ok((key.to_string(), value.trim().to_string())),
+            Err(_) => Err(mismatch(syntax, item)),
         };
-        return items(value, max_len)?.iter().map(split).collect();
+        let pairs: Result<Vec<_>, _> = items(value, max_len)?.iter().map(split).collect();
+        return input::unique(pairs?).map_err(|error| format!("has a mistake: {error}"));
     };
 
     if table.len() > max_len {

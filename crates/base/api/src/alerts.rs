@@ -49,6 +49,10 @@ pub struct Alert {
     pub severity: AlertSeverity,
     /// The labels of the node, series and rule, with `alertname`, `node` and `severity`.
     pub labels: BTreeMap<String, String>,
+    /// The labels that external labels and relabelling have changed, with the values that the rule
+    /// gave them. An empty value means that it had no such label.
+    #[serde(default)]
+    pub relabelled: BTreeMap<String, String>,
     /// The source, module or user whose series raised the alert, or null for the host.
     pub producer: Option<peermon_model::Principal>,
     /// When the condition became true, in Unix seconds.
@@ -66,8 +70,21 @@ pub struct Alert {
     pub unit: Option<Unit>,
     /// What the node observed when the alert fired.
     pub evidence: AlertEvidence,
-    /// Why no notification is sent, such as a silence or a drain.
+    /// For an alert that another program sent, the address of its page about it.
+    #[serde(default)]
+    pub link: Option<String>,
+    /// Why no notification is sent, such as a silence or another alert that inhibits it.
     pub suppressed: Option<String>,
+}
+
+impl Alert {
+    /// Returns the labels before external labels and relabelling, as Prometheus lists them.
+    pub fn rule_labels(&self) -> BTreeMap<String, String> {
+        let mut labels = self.labels.clone();
+        labels.extend(self.relabelled.clone());
+        labels.retain(|_, value| !value.is_empty());
+        labels
+    }
 }
 
 /// What a node observed when an alert fired.
@@ -75,7 +92,7 @@ pub struct Alert {
 pub struct AlertEvidence {
     /// Values from up to five minutes before, oldest first.
     pub trend: Vec<f64>,
-    /// The processes that used the most CPU and memory.
+    /// The processes that used the most CPU or memory, if the rule is about that.
     pub processes: Vec<String>,
     /// A selector for the metric to chart.
     pub metric: Option<String>,

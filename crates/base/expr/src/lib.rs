@@ -49,7 +49,7 @@ pub use error::Error;
 pub use node::{NODE_NAMES, NodeKey, NodeRow, NodeSchema};
 pub use peermon_model::units::Dimension;
 pub use schema::{Row, Schema, Type};
-pub use suggest::nearest;
+pub use suggest::{mistyped, nearest};
 
 use check::{Checker, Typed};
 use program::{OpId, Program};

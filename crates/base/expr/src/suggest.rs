@@ -21,6 +21,18 @@ pub fn nearest<S: AsRef<str>>(word: &str, candidates: impl IntoIterator<Item = S
     best.map(|b| b.1)
 }
 
+/// Returns the known name of which `word` is probably a mistyping: one within one edit, or two for a
+/// long word. This is stricter than [`nearest`], for places where an unknown name can be valid.
+pub fn mistyped<'a>(word: &str, known: impl IntoIterator<Item = &'a str>) -> Option<&'a str> {
+    let edits_max = if word.len() < 12 { 1 } else { 2 };
+    let known = known.into_iter();
+    let similar = known.filter(|known| known.len().abs_diff(word.len()) <= edits_max);
+    let (edits, known) = similar
+        .map(|known| (strsim::osa_distance(word, known), known))
+        .min()?;
+    (1..=edits_max).contains(&edits).then_some(known)
+}
+
 /// Returns the case-insensitive edit distance, counting an adjacent transposition as one edit.
 fn distance(a: &str, b: &str) -> usize {
     let normalise =

@@ -24,6 +24,7 @@ pub mod facts;
 pub mod float;
 mod host_targets;
 mod id;
+pub mod input;
 mod labels;
 pub mod limits;
 pub mod memory;
@@ -72,7 +73,9 @@ pub use record::{CustomVital, Extension, Notice, Record, Sequence};
 pub use registry::Registry;
 pub use roster::{Members, RosterEntry};
 pub use sample::{CollectorReport, LabelValues, Sample, Samples};
-pub use selector::{MatchOperator, Matcher, ParseSelectorError, Selector, glob};
+pub use selector::{
+    MatchOperator, Matcher, Matchers, ParseMatcherError, ParseSelectorError, Selector, glob,
+};
 pub use series::{Aggregation, Point, Series, SeriesId, SeriesKey, Timestamp};
 pub use snapshot::{MemberState, NodeEntry, Snapshot, ZoneEntry, ZoneSummary};
 pub use time::Instant;

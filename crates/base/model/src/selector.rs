@@ -1,11 +1,13 @@
 //! Selectors, which choose series by name and labels.
 
 mod matcher;
+mod matchers;
 mod parse;
 #[cfg(test)]
 mod tests;
 
 pub use matcher::{MatchOperator, Matcher, glob};
+pub use matchers::{Matchers, ParseMatcherError};
 
 use crate::names::{NAME_LABEL, Quoted, is_bare_in_query};
 use crate::{LabelSet, SeriesKey};

@@ -33,6 +33,7 @@ mod eval;
 mod functions;
 mod grid;
 mod memory;
+mod mistakes;
 pub mod notation;
 mod parse;
 mod plan;

@@ -12,6 +12,9 @@ use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
 use utoipa::ToSchema;
 
+/// The description of a target whose series are a member's host metrics, in place of a scrape.
+pub const FROM_DAEMON: &str = "host metrics from the daemon";
+
 /// Lists the devices and hosts that nodes poll.
 #[derive(Clone, Debug, Default, Serialize, Deserialize, ToSchema)]
 #[serde(deny_unknown_fields)]
@@ -111,6 +114,11 @@ pub struct TargetView {
 }
 
 impl TargetView {
+    /// Returns whether the series are a member's host metrics, in place of a scrape.
+    pub fn is_from_daemon(&self) -> bool {
+        (self.facts.get("description")).is_some_and(|text| text == FROM_DAEMON)
+    }
+
     /// Returns the error of a target that is down, or else its description.
     pub fn detail(&self) -> &str {
         let description = || self.facts.get("description");

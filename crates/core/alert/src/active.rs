@@ -323,7 +323,16 @@ impl ActiveRule {
     }
 
     pub(crate) fn handle_windows_filled(&mut self) {
-        self.schedule.phase = Phase::Ready;
+        if self.schedule.phase == Phase::Waiting {
+            self.schedule.phase = Phase::Ready;
+        }
+    }
+
+    pub(crate) fn refill_windows(&mut self) {
+        if self.live.is_some() && !self.rule.window().is_zero() {
+            self.schedule.phase = Phase::New;
+            self.schedule.due = Instant::ZERO;
+        }
     }
 
     /// Does what is due, and returns the alerts that fired, began to flap or were resolved.

@@ -3,7 +3,9 @@
 use crate::active::ActiveRule;
 use crate::clock::{AgreedClock, ClockStep};
 use crate::config::Policy;
-use crate::delivery::{ClaimAlerts, ClaimReply, Delivery, ReceiverStatus, SyncLog, View};
+use crate::delivery::{
+    ClaimAlerts, ClaimReply, Delivery, PostError, PostedAlert, ReceiverStatus, SyncLog, View,
+};
 use crate::drain::Drain;
 use crate::episode::Run;
 use crate::fairness::{Claim, interleave};
@@ -11,6 +13,7 @@ use crate::live::Window;
 use crate::moment::Moment;
 use crate::observation::Observation;
 use crate::protocol::{AttemptId, EvaluateRule, FillWindows, Note, Output, SendOutcome};
+use crate::routing::{Router, receiver_of};
 use crate::rule::Scope;
 use crate::rules::Rules;
 use crate::saved::{NodeState, Save, SavedState, Stored};
@@ -18,7 +21,7 @@ use crate::summary::{DrainState, Summary, reference_clock};
 use peermon_api::query::WindowSeries;
 use peermon_api::{Alert, AlertList, AlertState};
 use peermon_model::memory::Ledger;
-use peermon_model::{Extension, Instant, NodeEntry, NodeId, Point, SeriesId, Timestamp};
+use peermon_model::{Extension, Instant, NodeEntry, NodeId, Point, Principal, SeriesId, Timestamp};
 use peermon_targets::{HeldJob, ListHeld};
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -65,6 +68,7 @@ struct Circumstances {
     started: Instant,
     clock: AgreedClock,
     policy: Policy,
+    router: Router,
     revoked: BTreeSet<NodeId>,
     minority_since: Option<Instant>,
 }
@@ -90,6 +94,7 @@ impl Alerter {
                 started: moment.now,
                 clock: AgreedClock::new(moment.now, node.agreed_time),
                 policy: Policy::default(),
+                router: Router::default(),
                 revoked: BTreeSet::new(),
                 minority_since: None,
             },
@@ -127,7 +132,9 @@ impl Alerter {
             self.stored.bytes = None;
         }
         self.rules.set_labels(&policy);
-        self.delivery.handle_policy(old, &policy);
+        let router = Router::new(&policy.routing, &policy.receivers);
+        self.delivery.handle_policy(old, &policy, &router);
+        self.circumstances.router = router;
         self.circumstances.policy = policy;
     }
 
@@ -158,18 +165,18 @@ impl Alerter {
     ) {
         self.rules.handle_table_change(moment);
         let Circumstances {
-            policy,
+            router,
             minority_since,
             ..
         } = &mut self.circumstances;
         *minority_since = moment
             .is_minority()
             .then(|| minority_since.unwrap_or(moment.now));
-        let receivers = policy.receivers.keys();
+        let receivers = router.destinations().keys();
         self.delivery.assign(
             moment,
             receivers
-                .map(|name| (name.clone(), eligible(name)))
+                .map(|name| (name.clone(), eligible(receiver_of(name))))
                 .collect(),
         );
     }
@@ -182,11 +189,31 @@ impl Alerter {
         }
     }
 
+    /// Takes the news that this node's store has gained samples of the past. The rules fill their
+    /// windows again. Those of other nodes read such samples with a query.
+    pub fn handle_import(&mut self) {
+        self.rules.iter_mut().for_each(ActiveRule::refill_windows);
+    }
+
     /// Takes samples of this node's series, and returns whether any rule reads them.
     pub fn handle_points(&mut self, points: &[Point]) -> bool {
         points
             .iter()
             .fold(false, |used, point| self.rules.push(point) | used)
+    }
+
+    /// Takes an alert that `sender` has sent through Alertmanager's API.
+    ///
+    /// # Errors
+    ///
+    /// Fails if the alert is invalid, or if there is no room for it.
+    pub fn handle_posted(
+        &mut self,
+        moment: &Moment<'_>,
+        sender: &Principal,
+        alert: PostedAlert,
+    ) -> Result<(), PostError> {
+        self.delivery.handle_posted(moment, sender, alert)
     }
 
     /// Returns whether the rules' selectors have changed since the last call, or samples were lost.
@@ -570,9 +597,11 @@ impl Circumstances {
             silence_time: self.clock.for_silences(moment),
             uptime: moment.now - self.started,
             policy: &self.policy,
+            router: &self.router,
             revoked: &self.revoked,
             minority_since: self.minority_since,
             by_name: Default::default(),
+            routed: Default::default(),
         }
     }
 }

@@ -1,9 +1,10 @@
-//! Rules, routing and silences.
+//! Rules and silences.
 
 use crate::clock::SilenceTime;
+use crate::routing::{Routing, RoutingConfig};
 use crate::{CLOCK_LEAD_MAX, Recurrence};
 use peermon_api::{Alert, AlertSeverity};
-use peermon_model::{Labels, NodeId, Timestamp, glob, units};
+use peermon_model::{Labels, Matcher, Matchers, NodeId, Timestamp, units};
 use peermon_model::{NodeRefs, Snapshot};
 use serde::{Deserialize, Deserializer, Serialize};
 use std::collections::{BTreeMap, BTreeSet};
@@ -21,6 +22,8 @@ pub struct Policy {
     pub rules: BTreeMap<String, AlertRule>,
     /// The routing of each receiver, by name.
     pub receivers: BTreeMap<String, Routing>,
+    /// The route tree, the inhibition rules and the time intervals.
+    pub routing: RoutingConfig,
     /// The silences by ID.
     pub silences: BTreeMap<String, Silence>,
     /// How many nodes rules may drain. The default is a tenth of the cluster, and at least one.
@@ -80,6 +83,9 @@ pub struct AlertRule {
     pub alert_name: Option<String>,
     /// The group of a Prometheus rule file that the rule came from.
     pub group: Option<String>,
+    /// Whether `peermon import` added it, and so removes it once the files no longer have it.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub imported: bool,
     /// The time between evaluations of a recording rule, or of a rule that spans nodes.
     pub interval: Option<Seconds>,
     /// An alert that fires this many times in ten minutes is flapping. 0 turns detection off.
@@ -105,6 +111,7 @@ impl Default for AlertRule {
             record: None,
             alert_name: None,
             group: None,
+            imported: false,
             interval: None,
             flap_limit: 6,
             action: AlertAction::default(),
@@ -144,58 +151,15 @@ impl Default for AlertAction {
     }
 }
 
-/// Which alerts a receiver gets, and when.
-#[derive(Clone, Debug, PartialEq, Serialize, Deserialize, ToSchema)]
-#[serde(default, deny_unknown_fields)]
-#[schema(as = AlertRouting)]
-pub struct Routing {
-    /// The lowest severity to send.
-    pub severity: AlertSeverity,
-    /// Label values that an alert must have. `*` matches any text.
-    #[serde(rename = "match")]
-    pub matchers: BTreeMap<String, String>,
-    /// Alerts with the same values of these labels share a message.
-    pub group_by: Vec<String>,
-    /// How long to wait for more alerts of a group.
-    pub group_wait: Seconds,
-    /// The time after which an alert that still fires is sent again.
-    pub repeat: Seconds,
-}
-
-impl Default for Routing {
-    fn default() -> Self {
-        Routing {
-            severity: AlertSeverity::Info,
-            matchers: Labels::new(),
-            group_by: vec!["alertname".into()],
-            group_wait: Seconds(5.0),
-            repeat: Seconds(4.0 * 3600.0),
-        }
-    }
-}
-
-impl Routing {
-    /// Returns whether the receiver gets this alert.
-    pub fn accepts(&self, alert: &Alert) -> bool {
-        let mut matchers = self.matchers.iter();
-        alert.severity >= self.severity
-            && matchers.all(|(label, pattern)| has_label(alert, label, pattern))
-    }
-
-    pub(crate) fn group(&self, alert: &Alert) -> Labels {
-        let label = |name: &String| Some((name.clone(), alert.labels.get(name)?.clone()));
-        self.group_by.iter().filter_map(label).collect()
-    }
-}
-
 /// Stops the notifications and actions of matching alerts for a while.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize, ToSchema)]
 pub struct Silence {
     /// The ID.
     pub id: String,
-    /// Label values that an alert must have. `*` matches any text.
+    /// What an alert must match, such as `team=~"a|b"`.
     #[serde(rename = "match")]
-    pub matchers: BTreeMap<String, String>,
+    #[schema(value_type = Vec<String>)]
+    pub matchers: Matchers,
     /// The nodes, or empty for all.
     pub nodes: BTreeSet<String>,
     /// The members among them. The silence follows these through a rename.
@@ -215,6 +179,9 @@ pub struct Silence {
     pub recurrence: Option<Recurrence>,
     /// Who created it.
     pub author: peermon_model::Principal,
+    /// The name that a client of Alertmanager's API gave as the creator. Nothing verifies it.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub created_by: Option<String>,
     /// Why it was created.
     pub comment: String,
     /// The ID of the member that silenced itself. The silence covers no other member's alerts.
@@ -248,10 +215,9 @@ impl Silence {
         (window.start.max(time) < window.end).then_some(window)
     }
 
-    /// Returns the name that a matcher for `node` or `instance` asks for, unless it is a pattern.
-    pub fn matched_node(&self) -> Option<&String> {
-        let mut names = (NODE_LABELS.iter()).filter_map(|label| self.matchers.get(*label));
-        names.find(|name| !name.contains('*'))
+    /// Returns the name that `node` or `instance` must equal.
+    pub fn matched_node(&self) -> Option<&str> {
+        self.matchers.iter().find_map(node_name)
     }
 
     /// `origin` raised the alert, unless it is from the cluster table. `subject` is the member that
@@ -269,11 +235,12 @@ impl Silence {
         let has_name = || self.node_ids.current_name(&alert.node, table) == alert.node;
         let is_about_its_nodes =
             has_id || self.nodes.is_empty() || (self.nodes.contains(&alert.node) && has_name());
-        let has_labels = self.matchers.iter().all(|(label, pattern)| {
-            if !NODE_LABELS.contains(&label.as_str()) || self.matched_node() != Some(pattern) {
-                return has_label(alert, label, pattern);
+        let has_labels = self.matchers.iter().all(|matcher| {
+            let value = alert.labels.get(matcher.label()).map_or("", String::as_str);
+            match node_name(matcher).filter(|name| self.matched_node() == Some(name)) {
+                Some(name) => has_id || value == self.node_ids.current_name(name, table),
+                None => matcher.matches(value),
             }
-            has_id || has_label(alert, label, self.node_ids.current_name(pattern, table))
         });
         // Whatever the clocks say, a silence that exists has been created.
         let alternative = time.alternative.map(|other| other.max(self.created));
@@ -285,8 +252,9 @@ impl Silence {
     }
 }
 
-fn has_label(alert: &Alert, label: &str, pattern: &str) -> bool {
-    glob(pattern, alert.labels.get(label).map_or("", String::as_str))
+fn node_name(matcher: &Matcher) -> Option<&str> {
+    let is_about_node = NODE_LABELS.contains(&matcher.label());
+    matcher.required_value().filter(|_| is_about_node)
 }
 
 /// A duration in seconds. Requests and files may also use a string such as `"5m"`.

@@ -13,8 +13,26 @@ use std::sync::Arc;
 /// The annotation that says why an alert ended without a recovery.
 pub const CLOSED_BECAUSE: &str = "closed_because";
 
-/// Processes listed as evidence, by CPU and again by memory.
+/// Processes listed as evidence for each resource.
 const TOP_PROCESSES: usize = 3;
+/// How the names of the host's metrics about each of these start.
+const CPU_METRICS: &[&str] = &[
+    "node_cpu_",
+    "node_load",
+    "node_pressure_cpu_",
+    "node_procs_",
+    "peermon_cpu_",
+    "peermon_load_",
+    "peermon_pressure_cpu_",
+];
+const MEMORY_METRICS: &[&str] = &[
+    "node_memory_",
+    "node_pressure_memory_",
+    "node_vmstat_",
+    "peermon_mem_",
+    "peermon_pressure_memory_",
+    "peermon_swap_",
+];
 /// Bounds the size of episodes and messages. It also applies to a rule's labels.
 const MESSAGE_BYTES_MAX: usize = 400;
 /// Bounds the size of episodes.
@@ -91,7 +109,9 @@ pub(crate) fn alert(setting: &Setting<'_>, occurrence: Occurrence<'_>) -> Alert 
     let polled = || (moment.members()).find(|node| node.record.name.as_str() == instance);
     let series = series_labels(labels, node.or_else(polled));
     let mut variables = series.clone();
-    variables.entry("node".into()).or_insert(instance.into());
+    if rule.rule().group.is_none() {
+        variables.entry("node".into()).or_insert(instance.into());
+    }
     let expander = Expander {
         value,
         context: template::Context {
@@ -127,11 +147,22 @@ pub(crate) fn alert(setting: &Setting<'_>, occurrence: Occurrence<'_>) -> Alert 
         unit: Some(occurrence.unit),
         evidence: AlertEvidence {
             trend: occurrence.trend,
-            processes: usage.map(top_processes).unwrap_or_default(),
+            processes: usage
+                .map(|usage| top_processes(usage, rule))
+                .unwrap_or_default(),
             metric: charted_metric(rule),
         },
         ..Alert::default()
     };
+
+    // An external label must not lose to one that only peermon adds.
+    let is_own = |name: &str| labels.get(name).is_some() || rule.rule().labels.contains_key(name);
+    let gives_way = |name: &&str| {
+        rule.rule().group.is_some() && setting.external_labels.contains_key(*name) && !is_own(name)
+    };
+    for name in ["node", "zone"].into_iter().filter(gives_way) {
+        alert.labels.remove(name);
+    }
 
     let text = message(rule, &alert, labels, &expander);
     alert.message = truncate(text.trim(), MESSAGE_BYTES_MAX).replace(char::is_control, " ");
@@ -169,22 +200,27 @@ fn series_labels(labels: &LabelSet, node: Option<&NodeEntry>) -> Labels {
 
 /// Adds the rule's labels to those of the series.
 fn alert_labels(rule: &CompiledRule, series: &Labels, own: Labels) -> Labels {
+    // The routes that go with a Prometheus rule file expect the labels that Prometheus gives.
+    let is_from_prometheus = rule.rule().group.is_some();
     let mut labels = Labels::new();
     for (name, value) in series {
         let mut name = name.clone();
-        if OWN_LABELS.contains(&name.as_str()) {
+        if OWN_LABELS.contains(&name.as_str()) && !is_from_prometheus {
             while series.contains_key(&name) {
                 name.insert_str(0, "exported_");
             }
         }
         labels.insert(name, value.clone());
     }
-    // A rule file can have other severities than peermon, which its routes may match.
-    labels.insert("severity".into(), rule.rule().severity.name().into());
+    if !is_from_prometheus {
+        labels.insert("severity".into(), rule.rule().severity.name().into());
+    }
     labels.extend(own);
     labels.insert("alertname".into(), rule.alert_name().into());
-    let instance = series.get(INSTANCE).cloned();
-    labels.insert("node".into(), instance.unwrap_or_default());
+    if !is_from_prometheus || !labels.contains_key("node") {
+        let instance = series.get(INSTANCE).cloned();
+        labels.insert("node".into(), instance.unwrap_or_default());
+    }
     labels.retain(|_, value| !value.is_empty());
     labels
 }
@@ -251,14 +287,30 @@ fn truncate(text: &str, bytes_max: usize) -> &str {
     &text[..text.floor_char_boundary(bytes_max)]
 }
 
-/// Describes the processes that use the most CPU, then those that use the most memory.
-fn top_processes(usage: &Usage) -> Vec<String> {
-    let mut processes: Vec<_> = usage.processes.iter().collect();
-    if let Some(others) = processes.get_mut(TOP_PROCESSES..) {
+/// Describes the processes that use most of the resources that the rule is about.
+fn top_processes(usage: &Usage, rule: &CompiledRule) -> Vec<String> {
+    let query = Query::parse(&rule.rule().when).ok();
+    let selectors = query.iter().flat_map(Query::selectors);
+    let names = Vec::from_iter(selectors.filter_map(|selector| selector.name()));
+    let is_about =
+        |parts: &[&str]| (names.iter()).any(|name| parts.iter().any(|part| name.starts_with(part)));
+
+    let mut processes = Vec::from_iter(&usage.processes);
+    let by_cpu = if is_about(CPU_METRICS) {
+        TOP_PROCESSES
+    } else {
+        0
+    };
+    let by_memory = if is_about(MEMORY_METRICS) {
+        TOP_PROCESSES
+    } else {
+        0
+    };
+    if let Some(others) = processes.get_mut(by_cpu..) {
         others.sort_by_key(|process| std::cmp::Reverse(process.memory));
     }
 
-    let lines = processes.iter().take(2 * TOP_PROCESSES).map(|process| {
+    let lines = processes.iter().take(by_cpu + by_memory).map(|process| {
         format!(
             "{} (PID {}{}{}): {} CPU, {}",
             process

@@ -39,6 +39,8 @@ pub(crate) enum Kind {
     Member,
     /// The owner and the standby of the rules that span nodes.
     Cluster,
+    /// Any node that its sender posts it to.
+    Posted,
     /// Only the origin.
     #[serde(other)]
     Own,
@@ -179,7 +181,11 @@ impl Episode {
 
 /// Returns about how many bytes an alert takes as JSON.
 pub(crate) fn alert_size(alert: &Alert) -> usize {
-    let pairs = alert.labels.iter().chain(&alert.annotations);
+    let pairs = alert
+        .labels
+        .iter()
+        .chain(&alert.relabelled)
+        .chain(&alert.annotations);
     let texts = [
         &alert.id,
         &alert.name,
@@ -191,6 +197,7 @@ pub(crate) fn alert_size(alert: &Alert) -> usize {
         .chain(texts)
         .chain(&alert.evidence.processes)
         .chain(&alert.evidence.metric)
+        .chain(&alert.link)
         .chain(&alert.suppressed);
     let producer = alert.producer.as_ref().map_or(0, crate::encoded_size);
     ALERT_BASE_BYTES + text_size(texts) + producer + NUMBER_BYTES * alert.evidence.trend.len()

@@ -24,6 +24,7 @@ pub mod prometheus;
 mod protocol;
 mod recurrence;
 pub mod replay;
+pub mod routing;
 mod rule;
 mod rules;
 mod saved;
@@ -37,8 +38,11 @@ mod tracker;
 pub use active::ALERTS;
 pub use active::ActiveRule;
 pub use alerter::Alerter;
-pub use config::{AlertAction, AlertRule, Policy, Routing, Seconds, Silence, default_rules};
-pub use delivery::{ClaimAlerts, ClaimReply, ReceiverStatus, SyncLog, UNREACHABLE};
+pub use config::{AlertAction, AlertRule, Policy, Seconds, Silence, default_rules};
+pub use delivery::{
+    ClaimAlerts, ClaimReply, PostError, PostedAlert, ReceiverStatus, SILENCED_BY, SyncLog,
+    UNREACHABLE,
+};
 pub use describe::CLOSED_BECAUSE;
 pub use episode::Run;
 pub use live::Window;
@@ -50,6 +54,7 @@ pub use protocol::{
     Recording, SEND_TIMEOUT, SendOutcome,
 };
 pub use recurrence::{Recurrence, TimeOfDay, Weekday, ZoneOffset};
+pub use routing::Routing;
 pub use rule::{CompiledRule, RuleError, Scope};
 pub use rules::ISOLATED;
 pub use saved::{Save, SavedState};

@@ -110,6 +110,8 @@ pub enum DropReason {
     Revoked,
     /// A silence has begun since.
     Silenced,
+    /// Another alert or a time interval muted it until its end.
+    Muted,
     /// The receiver refuses it, and takes other alerts.
     Refused,
     /// It was owed for too long.
@@ -127,6 +129,7 @@ impl DropReason {
             DropReason::Refuted => "only a part of the cluster that was cut off saw it",
             DropReason::Revoked => "its node was revoked",
             DropReason::Silenced => "a silence covers it",
+            DropReason::Muted => "it was inhibited or muted by a time interval until it ended",
             DropReason::Refused => "the receiver refuses it",
             DropReason::Expired => "it was owed for a week",
             DropReason::Superseded => "too many later episodes of the alert are owed",
@@ -138,7 +141,7 @@ impl DropReason {
     pub fn is_loss(self) -> bool {
         !matches!(
             self,
-            DropReason::Refuted | DropReason::Revoked | DropReason::Silenced
+            DropReason::Refuted | DropReason::Revoked | DropReason::Silenced | DropReason::Muted
         )
     }
 }
@@ -185,8 +188,8 @@ pub struct Recording {
     pub previous: Vec<Element>,
 }
 
-/// One message to a receiver. Its alerts are either all firing or all resolved.
-#[derive(Clone, Debug)]
+/// One message to a receiver, about one group.
+#[derive(Clone, Debug, Default)]
 pub struct Notification {
     /// The same for every attempt to deliver these changes, whichever node makes it. No other
     /// message ever has it.
@@ -195,8 +198,18 @@ pub struct Notification {
     pub receiver: String,
     /// The labels by which the alerts were grouped.
     pub group: Labels,
-    /// The alerts. One that has had several episodes since the last message appears once for each.
+    /// Identifies the route and the group, as in Alertmanager.
+    pub group_key: String,
+    /// The alerts that are news, or are due to be repeated. One that has had several episodes since
+    /// the last message appears once for each.
     pub alerts: Vec<NotifiedAlert>,
+    /// Whether it describes the whole group, as the messages of a route with a group interval do.
+    /// Otherwise `alerts` are either all firing or all resolved.
+    pub is_whole_group: bool,
+    /// The other firing alerts of a whole group, as far as they fit.
+    pub unchanged: Vec<NotifiedAlert>,
+    /// The number of the group's firing alerts that it does not list.
+    pub unlisted: usize,
 }
 
 /// One episode in a message.

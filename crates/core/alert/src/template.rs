@@ -1,24 +1,24 @@
-//! Go templates, as in Prometheus's alerting rules, for labels, annotations and messages.
+//! Go templates: those of Prometheus's alerting rules, and those of Alertmanager's notifications.
 
 mod format;
 mod functions;
+mod go_time;
+mod methods;
+mod notification;
 mod rewrite;
 #[cfg(test)]
 mod tests;
 
-use gotmpl::parse::{Node, Parser};
+pub use notification::{AlertData, Data, Markup, Templates};
+
+use functions::{Dialect, Run};
+use gotmpl::parse::{ListNode, Node, Parser};
 use gotmpl::{Template, Value};
 use peermon_model::{Float, Labels, Unit, units};
 use rewrite::Rewriter;
 use std::fmt;
 use std::sync::Arc;
 
-/// The length of a template, which also limits the depth of its syntax tree.
-const TEMPLATE_BYTES_MAX: usize = 4_096;
-/// The length of the result. Every alert carries a copy.
-const OUTPUT_BYTES_MAX: usize = 8_192;
-/// The iterations of all loops together. The longest useful loop is over the labels.
-const ITERATIONS_MAX: u64 = 1_000;
 /// The name of the template's body, which differs from any name that it would define.
 const BODY: &str = "\0";
 /// Follows the template. `gotmpl` accepts a missing `{{end}}`, which leaves this text in a block.
@@ -32,8 +32,8 @@ const PRELUDE: &str = "{{$labels := .Labels}}{{$externalLabels := .ExternalLabel
 #[derive(Clone, PartialEq, Eq, Debug, thiserror::Error)]
 pub enum TemplateError {
     /// The template is too long.
-    #[error("the template is longer than {TEMPLATE_BYTES_MAX} bytes; shorten it")]
-    TooLong,
+    #[error("the template is longer than {0} bytes; shorten it")]
+    TooLong(usize),
     /// The syntax is invalid. The line counts from 1.
     #[error("line {line} of the template: {message}")]
     Syntax {
@@ -45,8 +45,11 @@ pub enum TemplateError {
     /// The template calls a function that Prometheus has, and peermon does not.
     #[error("peermon's templates have no `{0}`; use $value and $labels, or link to a dashboard")]
     Unsupported(&'static str),
+    /// The template includes one that is not defined.
+    #[error("the template {0:?} is not defined; check its name, and the files under `templates`")]
+    Undefined(String),
     /// The expansion is too long, or takes too much work.
-    #[error("the template does too much work or writes more than {OUTPUT_BYTES_MAX} bytes")]
+    #[error("the template does too much work or writes too much")]
     Limit,
     /// A function or an operation failed.
     #[error("{0}")]
@@ -101,8 +104,6 @@ pub(crate) fn expand_with(
     }
 
     let (template, _) = compile(text)?;
-    let run = Arc::new(functions::Run::default());
-    let template = functions::register(template, &run).max_range_iters(ITERATIONS_MAX);
     let data = Value::from_entries([
         ("Labels".into(), map(labels)),
         ("ExternalLabels".into(), map(&context.external_labels)),
@@ -115,8 +116,15 @@ pub(crate) fn expand_with(
         ("Unreachable".into(), string(&context.unreachable)),
     ]);
 
-    let mut output = Output(String::new());
-    match template.execute_template_fmt(&mut output, BODY, &data) {
+    execute(template, Run::new(&functions::RULES), &data)
+}
+
+fn execute(template: Template, run: Run, data: &Value) -> Result<String, TemplateError> {
+    let dialect = run.dialect;
+    let run = Arc::new(run);
+    let template = functions::register(template, &run).max_range_iters(dialect.iterations_max);
+    let mut output = Output(String::new(), dialect.output_bytes_max);
+    match template.execute_template_fmt(&mut output, BODY, data) {
         Ok(()) => Ok(output.0),
         Err(
             gotmpl::TemplateError::Write
@@ -132,11 +140,25 @@ pub(crate) fn expand_with(
 
 /// Returns the template, and the first function in it that peermon lacks.
 fn compile(text: &str) -> Result<(Template, Option<&'static str>), TemplateError> {
-    if text.len() > TEMPLATE_BYTES_MAX {
-        return Err(TemplateError::TooLong);
+    let (definitions, rewriter) = parse(text, &functions::RULES)?;
+    Ok((assemble(definitions), rewriter.unsupported()))
+}
+
+fn assemble(definitions: impl IntoIterator<Item = (String, ListNode)>) -> Template {
+    let add = |all: Template, (name, body): (String, _)| all.add_parse_tree(&name, body);
+    definitions.into_iter().fold(Template::new(""), add)
+}
+
+/// Returns the templates that a text defines, followed by its own under the name [`BODY`].
+fn parse(
+    text: &str,
+    dialect: &'static Dialect,
+) -> Result<(Vec<(String, ListNode)>, Rewriter), TemplateError> {
+    if text.len() > dialect.template_bytes_max {
+        return Err(TemplateError::TooLong(dialect.template_bytes_max));
     }
 
-    let source = format!("{PRELUDE}{text}{END}");
+    let source = format!("{}{text}{END}", dialect.prelude);
     let parsed = Parser::new(&source, "{{", "}}").and_then(Parser::parse);
     let (mut body, definitions) = parsed.map_err(|error| match error {
         gotmpl::TemplateError::Parse { line, message, .. }
@@ -157,14 +179,16 @@ fn compile(text: &str) -> Result<(Template, Option<&'static str>), TemplateError
     };
     *rest = rest.trim_end_matches(END).into();
 
-    let mut rewriter = Rewriter::default();
-    rewriter.list(&mut body)?;
-    let mut template = Template::new("").add_parse_tree(BODY, body);
-    for mut definition in definitions {
-        rewriter.list(&mut definition.body)?;
-        template = template.add_parse_tree(&definition.name, definition.body);
-    }
-    Ok((template, rewriter.unsupported()))
+    let mut all = Vec::from_iter(
+        definitions
+            .into_iter()
+            .map(|one| (one.name.to_string(), one.body)),
+    );
+    all.push((BODY.into(), body));
+    let mut rewriter = Rewriter::new(dialect);
+    all.iter_mut()
+        .try_for_each(|(_, body)| rewriter.list(body))?;
+    Ok((all, rewriter))
 }
 
 fn with_unit(value: f64, unit: Option<Unit>) -> String {
@@ -184,12 +208,12 @@ fn map(labels: &Labels) -> Value {
     Value::Map(Arc::new(entries.collect()))
 }
 
-/// Text of at most [`OUTPUT_BYTES_MAX`].
-struct Output(String);
+/// A text, and the most bytes that it may have.
+struct Output(String, usize);
 
 impl fmt::Write for Output {
     fn write_str(&mut self, text: &str) -> fmt::Result {
-        if self.0.len() + text.len() > OUTPUT_BYTES_MAX {
+        if self.0.len() + text.len() > self.1 {
             return Err(fmt::Error);
         }
         self.0.push_str(text);

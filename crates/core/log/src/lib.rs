@@ -9,6 +9,7 @@
 //! it lacks. That one loop replicates a running node, passes on the log of a dead one, and repairs
 //! a store. `docs/internals/storage.md` follows a sample through it.
 
+mod import;
 mod link;
 mod log;
 mod merge;
@@ -17,6 +18,7 @@ mod page;
 mod retention;
 mod ring;
 
+pub use import::ImportId;
 pub use link::{Link, OFFERS_MAX, Piece, Plan, Receipt};
 pub use log::{Choice, Log, PageId};
 pub use numbers::{Epoch, Number, Numbers};

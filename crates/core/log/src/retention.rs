@@ -45,7 +45,8 @@ impl Cutoffs {
         let cutoff = |tier: Tier| {
             let level = *tier.levels().end();
             let pages = own.at_levels(Level::Live..=level).map(P::as_ref);
-            let starts = BTreeSet::from_iter(pages.map(|info| info.created));
+            let recorded = pages.filter(|info| info.import().is_none());
+            let starts = BTreeSet::from_iter(recorded.map(|info| info.created));
 
             let mut position = now;
             let mut remaining = retention[tier as usize].as_secs() as i64;

@@ -1,12 +1,14 @@
 //! Requests and responses. [`peermon_api::ListAlerts`] lists the alerts themselves.
 
 pub use peermon_alert::replay::AlertEpisode;
+pub use peermon_alert::routing::{InhibitRule, RoutingConfig};
 pub use peermon_alert::{AlertAction, AlertRule, Routing, Seconds, Silence, TimeOfDay, Weekday};
-pub use peermon_notify::ReceiverKind;
+pub use peermon_notify::{Connection as ReceiverConnection, OptionShape, ReceiverKind};
 
+use peermon_api::AlertSeverity;
 use peermon_api::{Call, Role, Route};
-use peermon_model::NodeRefs;
 use peermon_model::Timestamp;
+use peermon_model::{Matchers, NodeRefs};
 use serde::{Deserialize, Serialize};
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -20,6 +22,13 @@ pub struct ApplyAlerts {
     pub rules: BTreeMap<String, AlertRule>,
     /// Receivers by name.
     pub receivers: BTreeMap<String, AlertReceiver>,
+    /// Replaces the route tree, the inhibition rules, the time intervals and the templates.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub routing: Option<RoutingConfig>,
+    /// Also remove the other rules that are marked as imported.
+    pub prune_imported_rules: bool,
+    /// Also remove the other receivers that are marked as imported.
+    pub prune_imported_receivers: bool,
     /// How many nodes rules may drain. Initially a tenth of the cluster, and at least one.
     pub drain_limit: Option<usize>,
     /// Also remove all other rules, and restore the default rules that are not listed.
@@ -139,14 +148,27 @@ pub struct AlertRuleView {
 pub struct AlertReceiver {
     /// How it is reached.
     pub kind: ReceiverKind,
-    /// A URL, `secret:NAME` for a URL in a local file, or the name of a command.
-    /// Responses show only the scheme, host and port of a URL.
+    /// A URL, the key of PagerDuty or Telegram, `secret:NAME` for either in a local file, or the name
+    /// of a command. Responses show only the scheme, host and port of a URL, and no key.
     pub target: String,
     /// The recipients of mail.
     #[serde(default)]
     pub to: Vec<String>,
     /// The sender of mail. The default is the first recipient.
     pub from: Option<String>,
+    /// The fields of a message, with the names that they have in Alertmanager. Texts are templates.
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    #[schema(required = false)]
+    pub options: BTreeMap<String, serde_json::Value>,
+    /// Authentication, TLS and the proxy.
+    #[serde(default)]
+    pub connection: ReceiverConnection,
+    /// Record each message in history instead of sending it, while another system still notifies.
+    #[serde(default)]
+    pub record_only: bool,
+    /// Whether `peermon import` added it, and so removes it once the file no longer has it.
+    #[serde(default)]
+    pub imported: bool,
     /// The nodes that may send, as a node set or group. The default is all nodes.
     pub nodes: Option<String>,
     /// The members that had the names in `nodes`, which the receiver follows through a rename. The
@@ -159,6 +181,99 @@ pub struct AlertReceiver {
     /// Which alerts it gets, and when.
     #[serde(default)]
     pub routing: Routing,
+}
+
+impl AlertReceiver {
+    /// Returns a receiver that gets all alerts, from any node.
+    pub fn new(kind: ReceiverKind, target: String) -> AlertReceiver {
+        AlertReceiver {
+            kind,
+            target,
+            to: Vec::new(),
+            from: None,
+            options: BTreeMap::new(),
+            connection: ReceiverConnection::default(),
+            record_only: false,
+            imported: false,
+            nodes: None,
+            node_ids: NodeRefs::default(),
+            link: None,
+            routing: Routing::default(),
+        }
+    }
+
+    /// Returns how to reach it, with `target` as it is written.
+    pub(crate) fn integration(&self) -> peermon_notify::Integration {
+        peermon_notify::Integration {
+            kind: self.kind,
+            target: self.target.clone(),
+            to: self.to.clone(),
+            from: self.from.clone(),
+            options: self.options.clone(),
+            connection: self.connection.clone(),
+        }
+    }
+}
+
+/// Lists the routes, and says which of them an alert would take.
+#[derive(Clone, Debug, Default, Serialize, Deserialize, ToSchema)]
+#[serde(default, deny_unknown_fields)]
+pub struct ListAlertRoutes {
+    /// The labels of the alert, such as `team=storage, severity="critical"`.
+    pub labels: Option<String>,
+}
+
+impl Call for ListAlertRoutes {
+    type Response = AlertRoutes;
+    const ROUTE: Route = Route::query("alerts/routes");
+}
+
+/// The routes and the inhibition rules.
+#[derive(Clone, Debug, Serialize, Deserialize, ToSchema)]
+pub struct AlertRoutes {
+    /// The tree in depth-first order, and then the receivers' own routes.
+    pub routes: Vec<AlertRouteView>,
+    /// Which alerts keep others from being sent.
+    pub inhibit_rules: Vec<InhibitRule>,
+    /// The labels that were matched, with the external labels and after relabelling.
+    pub labels: Option<BTreeMap<String, String>>,
+    /// Whether relabelling drops an alert with the given labels.
+    pub is_dropped: bool,
+}
+
+/// A route with all that it inherits.
+#[derive(Clone, Debug, Serialize, Deserialize, ToSchema)]
+pub struct AlertRouteView {
+    /// Its level in the tree, where the root has 0. Null for a receiver's own route.
+    pub depth: Option<usize>,
+    /// The name of its receiver in the tree, or that of the receiver whose own route it is.
+    pub receiver: String,
+    /// The receivers that get its messages. Without any, it discards alerts.
+    pub receivers: Vec<String>,
+    /// Its matchers, without those of its parents.
+    #[serde(rename = "match")]
+    pub matchers: Vec<String>,
+    /// The lowest severity that matches.
+    pub severity: AlertSeverity,
+    /// Whether the routes after it are matched too.
+    #[serde(rename = "continue")]
+    pub continues: bool,
+    /// The labels of a group, or only `...` for all.
+    pub group_by: Vec<String>,
+    /// The wait before the first message about a group.
+    pub group_wait: Seconds,
+    /// The time between messages about the whole group, or null if it sends each change.
+    pub group_interval: Option<Seconds>,
+    /// The time after which a group is sent again.
+    pub repeat_interval: Seconds,
+    /// The time intervals in which it sends nothing.
+    pub mute_time_intervals: Vec<String>,
+    /// If there are any, the only time intervals in which it sends.
+    pub active_time_intervals: Vec<String>,
+    /// Why it sends nothing at present.
+    pub muted: Option<String>,
+    /// Whether it sends an alert with the given labels.
+    pub is_taken: bool,
 }
 
 /// Lists the receivers, without their secrets.
@@ -217,9 +332,10 @@ pub struct AlertTrial {
 #[derive(Clone, Debug, Default, Serialize, Deserialize, ToSchema)]
 #[serde(deny_unknown_fields)]
 pub struct CreateSilence {
-    /// Label values that an alert must have, such as its `alertname`. `*` matches any text.
+    /// What an alert must match, such as `alertname=~"disk.*"`.
     #[serde(default, rename = "match")]
-    pub matchers: BTreeMap<String, String>,
+    #[schema(value_type = Vec<String>)]
+    pub matchers: Matchers,
     /// A node, node set or group.
     pub nodes: Option<String>,
     /// How long the silence lasts, or each of its windows if it repeats.
@@ -232,6 +348,8 @@ pub struct CreateSilence {
     /// The reason.
     #[serde(default)]
     pub comment: String,
+    /// A name to show as the creator, besides the caller's.
+    pub created_by: Option<String>,
 }
 
 /// When a silence recurs.
@@ -367,7 +485,7 @@ pub struct AlertStep {
     /// When it happened, in Unix seconds.
     pub time: Timestamp,
     /// `pending`, `firing`, `flapping`, `resolved`, `closed`, `unobserved`, `muted`, `unmuted`,
-    /// `action`, `sent`, `failed` or `dropped`.
+    /// `action`, `sent`, `recorded`, `failed` or `dropped`.
     pub kind: String,
     /// The node that evaluated the rule or made the attempt.
     pub by: String,

@@ -1,12 +1,12 @@
 //! The `[alerts]` section of the local configuration.
 
 use peermon_options::options;
-use peermon_options::syntax::{Syntax, TableOf};
+use peermon_options::syntax::{List, Parsed, Syntax, TableOf};
 use peermon_runtime::Context;
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 use std::path::PathBuf;
 
-const KEY: &str = "alerts";
+pub(crate) const KEY: &str = "alerts";
 
 options! {
     /// Cluster settings refer to these by name, so they cannot run or read anything else.
@@ -20,7 +20,7 @@ options! {
         #[serde(with = "TableOf::<BTreeMap<String, Vec<String>>>")]
         commands: BTreeMap<String, Vec<String>> = BTreeMap::new(), Reload;
 
-        /// Files that each hold the URL of a receiver, which refers to one as secret:NAME.
+        /// Files that each hold the URL or key of a receiver, which refers to one as secret:NAME.
         ///
         /// ```toml
         /// [alerts.secrets]
@@ -28,6 +28,11 @@ options! {
         /// ```
         #[serde(with = "TableOf::<BTreeMap<String, PathBuf>>")]
         secrets: BTreeMap<String, PathBuf> = BTreeMap::new(), Reload;
+
+        /// The API tokens of the role user that may send alerts to /api/v2/alerts on this node, as a
+        /// Prometheus does. Administrators always may.
+        #[serde(with = "List::<Parsed<String>, 64>")]
+        senders: Vec<String> = Vec::new(), Reload;
     }
 }
 
@@ -39,21 +44,12 @@ pub(crate) fn command(cx: &Context, name: &str) -> Result<Vec<String>, String> {
         .ok_or_else(|| missing(cx, name, "commands"))
 }
 
-/// Returns the names of this node's commands and secrets.
-pub(crate) fn local_names(cx: &Context) -> BTreeSet<(Table, String)> {
-    let Config { commands, secrets } = cx.config(KEY);
-    let commands = commands.into_keys().map(|name| (Table::Commands, name));
-    let secrets = secrets.into_keys().map(|name| (Table::Secrets, name));
-    commands.chain(secrets).collect()
-}
-
-/// A table of names in the section.
-#[derive(
-    Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, serde::Serialize, serde::Deserialize,
-)]
-pub(crate) enum Table {
-    Commands,
-    Secrets,
+/// Returns whether the configuration lets the token with this name send alerts.
+pub(crate) fn is_sender(cx: &Context, token: &str) -> bool {
+    cx.config::<Config>(KEY)
+        .senders
+        .iter()
+        .any(|name| name == token)
 }
 
 /// Reads a secret. It is not cached, so the file can be replaced at any time.

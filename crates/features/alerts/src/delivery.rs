@@ -2,13 +2,13 @@
 
 use crate::api::{AlertReceiver, ReceiverKind};
 use crate::{config, events, links, settings};
+use peermon_alert::template::Templates;
 use peermon_alert::{AlertAction, Notification, NotifiedAlert, SEND_TIMEOUT, SendOutcome};
 use peermon_api::{Alert, AlertSeverity, AlertState};
 use peermon_model::Labels;
-use peermon_notify::{Delivery, Envelope, Error, Message, command};
+use peermon_notify::{Delivery, Error, Integration, Message, command};
 use peermon_runtime::{Context, now};
 use std::sync::Arc;
-use url::Url;
 
 /// Makes one attempt to deliver a notification.
 pub(crate) async fn send(cx: &Context, notification: &Notification) -> Result<Delivery, Error> {
@@ -16,7 +16,7 @@ pub(crate) async fn send(cx: &Context, notification: &Notification) -> Result<De
     let receiver = settings::receivers(cx)
         .remove(&name)
         .ok_or("the receiver does not exist".to_string())?;
-    let message = message(cx, notification.clone(), receiver.link.as_deref());
+    let message = message(cx, notification.clone(), Some(&receiver));
 
     let result = tokio::time::timeout(SEND_TIMEOUT, attempt(cx, receiver, &message)).await;
     let result = result.unwrap_or_else(|_| {
@@ -34,7 +34,7 @@ pub(crate) async fn send(cx: &Context, notification: &Notification) -> Result<De
         },
         1,
     );
-    if let Ok(Delivery { refusals }) = &result
+    if let Ok(Delivery { refusals, .. }) = &result
         && !refusals.is_empty()
     {
         cx.count("alerts.dropped.recipients", refusals.len() as u64);
@@ -45,11 +45,11 @@ pub(crate) async fn send(cx: &Context, notification: &Notification) -> Result<De
 /// Finds out whether a receiver can be reached. If its address is unusable, an attempt will say why.
 pub(crate) async fn probe(cx: &Context, name: &str) -> SendOutcome {
     let receiver = settings::receivers(cx).remove(name);
-    let Some(receiver) = receiver.filter(|receiver| receiver.kind != ReceiverKind::Command) else {
+    let Some(receiver) = receiver.filter(|receiver| !receiver.record_only) else {
         return SendOutcome::Accepted;
     };
-    match url(cx, &receiver).await {
-        Ok(url) => peermon_notify::probe(receiver.kind, &url).await,
+    match integration(cx, &receiver).await {
+        Ok(integration) => integration.probe().await,
         Err(_) => SendOutcome::Accepted,
     }
 }
@@ -57,8 +57,8 @@ pub(crate) async fn probe(cx: &Context, name: &str) -> SendOutcome {
 /// Describes what went wrong, even if some of the recipients got the message.
 pub(crate) fn problem(result: &Result<Delivery, Error>) -> Option<String> {
     match result {
-        Ok(Delivery { refusals }) if refusals.is_empty() => None,
-        Ok(Delivery { refusals }) => Some(format!(
+        Ok(delivery) if delivery.refusals.is_empty() => delivery.template_error.clone(),
+        Ok(Delivery { refusals, .. }) => Some(format!(
             "{}; the other addresses got the message",
             refusals.join("; ")
         )),
@@ -131,19 +131,15 @@ async fn attempt(
         command::run(&argv, message, SEND_TIMEOUT).await?;
         return Ok(Delivery::default());
     }
-    let url = url(cx, &receiver).await?;
-    let envelope = Envelope {
-        from: receiver.from,
-        to: receiver.to,
-    };
-    peermon_notify::send(receiver.kind, &url, &envelope, message).await
+    integration(cx, &receiver).await?.send(message).await
 }
 
-async fn url(cx: &Context, receiver: &AlertReceiver) -> Result<Url, String> {
-    match receiver.target.strip_prefix(settings::SECRET) {
-        Some(name) => receiver.kind.parse_url(&config::secret(cx, name).await?),
-        None => receiver.kind.parse_url(&receiver.target),
+async fn integration(cx: &Context, receiver: &AlertReceiver) -> Result<Integration, String> {
+    let mut integration = receiver.integration();
+    if let Some(name) = receiver.target.strip_prefix(settings::SECRET) {
+        integration.target = config::secret(cx, name).await?;
     }
+    Ok(integration)
 }
 
 fn single(receiver: &str, alert: Arc<Alert>, sequence: u32) -> Notification {
@@ -151,21 +147,27 @@ fn single(receiver: &str, alert: Arc<Alert>, sequence: u32) -> Notification {
         id: alert.id.clone(),
         receiver: receiver.into(),
         group: Labels::from([("alertname".into(), alert.name.clone())]),
+        group_key: format!("{{}}:{{alertname={:?}}}", alert.name),
         alerts: vec![NotifiedAlert {
             alert,
             end: None,
             sequence,
         }],
+        ..Notification::default()
     }
 }
 
-fn message(cx: &Context, notification: Notification, link: Option<&str>) -> Message {
-    let base_url = match link {
+fn message(cx: &Context, notification: Notification, receiver: Option<&AlertReceiver>) -> Message {
+    let templates = settings::routing(cx).compile_templates();
+    let base_url = match receiver.and_then(|receiver| receiver.link.as_ref()) {
         Some(link) => link.trim_end_matches('/').into(),
         None => links::base_url(&cx.host.table()),
     };
     Message {
         notification,
+        routed_as: receiver.and_then(|receiver| receiver.routing.routed_as.clone()),
+        // A field that includes a missing template then reports it.
+        templates: templates.unwrap_or_else(|_| Templates::new([].into())),
         sender: cx.host.name(),
         base_url,
         time: now(),

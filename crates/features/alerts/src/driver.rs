@@ -33,6 +33,7 @@ pub(crate) async fn run(service: Arc<Service>) {
     let mut batches = cx.bus.subscribe();
     let mut settings = cx.settings.watch();
     let mut host_targets = cx.host_targets.subscribe();
+    let mut imports = cx.history_imports.subscribe();
     let mut table = cx.host.table_changes();
     let mut revoked = cx.host.revoked();
     revoked.mark_changed();
@@ -74,6 +75,7 @@ pub(crate) async fn run(service: Arc<Service>) {
                     driver.apply_settings();
                     break;
                 }
+                Ok(()) = imports.changed() => service.lock().handle_import(),
                 Ok(()) = revoked.changed() => {
                     service.lock().handle_revoked(revoked_nodes(&cx));
                 }

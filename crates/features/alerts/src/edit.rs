@@ -4,9 +4,10 @@ use crate::api::{
     AlertChange, AlertDifference, AlertEffect, AlertReceiver, AlertSettingKind, ApplyAlerts,
     CreateSilence, RemoveAlertSetting, SilenceView,
 };
-use crate::settings::{DRAIN_LIMIT, OWN_SILENCES, RECEIVERS, RULES, SILENCES};
+use crate::settings::{DRAIN_LIMIT, OWN_SILENCES, RECEIVERS, ROUTING, RULES, SILENCES};
 use crate::unmatched::Unmatched;
 use crate::{schedule, settings, validate, warnings};
+use peermon_alert::routing::{Router, RoutingConfig, Zone};
 use peermon_alert::{AlertRule, Silence, ZoneOffset, default_rules};
 use peermon_api::statement::NodeSetting;
 use peermon_api::{Caller, Error};
@@ -19,7 +20,9 @@ use std::collections::{BTreeMap, BTreeSet};
 
 /// Every node evaluates every rule, and each receiver has its own log.
 const RULES_MAX: usize = 1_000;
-const RECEIVERS_MAX: usize = 32;
+const RECEIVERS_MAX: usize = 256;
+/// A receiver has another log for each further route by which one alert can reach it.
+const DESTINATIONS_MAX: usize = 1_000;
 /// The JSON of all rules. It leaves half of the cluster settings to other features.
 const RULES_BYTES_MAX: usize = 1_500_000;
 
@@ -29,7 +32,6 @@ pub(crate) fn register(cx: &Context, unmatched: &Unmatched) {
     cx.router.call(&(cx.clone(), unmatched.clone()), apply);
     cx.router.call(cx, remove);
     cx.router.call(cx, silence);
-    warnings::register(cx);
 }
 
 async fn apply(
@@ -47,9 +49,25 @@ async fn apply(
         }
         tokio::task::yield_now().await;
     }
+    let routing = request
+        .routing
+        .clone()
+        .unwrap_or_else(|| settings::routing(&cx));
+    let templates = routing.check().and_then(|()| routing.compile_templates());
+    let templates = templates.map_err(|error| Error::BadRequest(format!("routing: {error}")))?;
+    let mut fields = Vec::new();
+    let options = request
+        .receivers
+        .values()
+        .flat_map(|receiver| receiver.options.values());
+    options.for_each(|value| collect_templates(value, &mut fields));
+    let zones = schedule::zones(&request.routing.clone().unwrap_or_default(), &fields).await;
+    let zones = zones.map_err(|error| Error::BadRequest(format!("routing: {error}")))?;
+    check_destinations(&cx, &request, &routing)?;
+
     let mut names = BTreeSet::new();
     for (name, receiver) in &request.receivers {
-        validate::receiver(&cx, name, receiver)
+        validate::receiver(&cx, name, receiver, &templates)
             .map_err(|error| Error::BadRequest(format!("receiver {name}: {error}")))?;
         names.extend(senders(receiver));
     }
@@ -57,7 +75,7 @@ async fn apply(
     warnings.splice(..0, warnings::of_request(&cx, &request).await);
 
     let listed = Selection::of(names, &cx.host.table()).refs;
-    let differences = cx.edit(&caller, &request, &listed).await?;
+    let differences = cx.edit(&caller, &request, &(listed, zones)).await?;
 
     let all = settings::rules_after(&cx, &request);
     warnings.extend(unmatched.notes(without_warning, &all).await);
@@ -68,11 +86,15 @@ async fn apply(
 }
 
 impl Edit for ApplyAlerts {
-    /// The members that have the names which the receivers list.
-    type Facts = NodeRefs;
+    /// The members that have the names which the receivers list, and the time zones of the routing.
+    type Facts = (NodeRefs, BTreeMap<String, Zone>);
     type Outcome = Vec<AlertDifference>;
 
-    fn edit(&self, listed: &NodeRefs, draft: &mut Draft<'_>) -> Result<Self::Outcome, Error> {
+    fn edit(
+        &self,
+        (listed, zones): &Self::Facts,
+        draft: &mut Draft<'_>,
+    ) -> Result<Self::Outcome, Error> {
         let defaults = default_rules();
         for (name, expected) in &self.expected {
             let stored = stored(draft, &format!("{RULES}{name}"));
@@ -89,6 +111,29 @@ impl Edit for ApplyAlerts {
         if self.prune {
             let names = draft.replica().values(RULES.as_str());
             changes.extend(names.map(|(name, _)| (format!("{RULES}{name}"), None)));
+        }
+        for (prefix, prunes) in [
+            (RULES.as_str(), self.prune_imported_rules),
+            (RECEIVERS.as_str(), self.prune_imported_receivers),
+        ] {
+            let keys = draft
+                .replica()
+                .values(prefix)
+                .map(|(name, _)| format!("{prefix}{name}"));
+            let is_imported =
+                |key: &String| stored(draft, key).is_some_and(|old| old["imported"] == true);
+            changes.extend(
+                keys.filter(|key| prunes && is_imported(key))
+                    .map(|key| (key, None)),
+            );
+        }
+        if let Some(routing) = &self.routing {
+            let routing = RoutingConfig {
+                zones: zones.clone(),
+                ..routing.clone()
+            };
+            let value = (routing != RoutingConfig::default()).then(|| json!(routing));
+            changes.insert(ROUTING.to_string(), value);
         }
         for (name, rule) in &self.rules {
             let rule = validate::completed(name, rule);
@@ -120,6 +165,33 @@ impl Edit for ApplyAlerts {
     }
 }
 
+fn collect_templates<'a>(value: &'a Value, found: &mut Vec<&'a str>) {
+    match value {
+        Value::String(text) if text.contains("{{") => found.push(text),
+        Value::Array(items) => items.iter().for_each(|item| collect_templates(item, found)),
+        Value::Object(fields) => fields
+            .values()
+            .for_each(|item| collect_templates(item, found)),
+        _ => {}
+    }
+}
+
+fn check_destinations(
+    cx: &Context,
+    request: &ApplyAlerts,
+    routing: &RoutingConfig,
+) -> Result<(), Error> {
+    let mut receivers = settings::receivers(cx);
+    receivers.retain(|_, receiver| !(receiver.imported && request.prune_imported_receivers));
+    receivers.extend(request.receivers.clone());
+    match Router::new(routing, &settings::routings(receivers)).destination_count() {
+        ..=DESTINATIONS_MAX => Ok(()),
+        _ => Err(Error::TooMany(
+            "too many routes with `continue` lead to the same receivers; combine some".into(),
+        )),
+    }
+}
+
 /// Returns the nodes that a receiver lists by name.
 fn senders(receiver: &AlertReceiver) -> BTreeSet<String> {
     let selector = receiver
@@ -147,6 +219,7 @@ fn difference(
     let (kind, name) = match (rule, key.strip_prefix(RECEIVERS.as_str())) {
         (Some(name), _) => ("rule", name),
         (_, Some(name)) => ("receiver", name),
+        _ if key == ROUTING.as_str() => ("setting", "routing"),
         _ => ("setting", "drain_limit"),
     };
     let default = rule.and_then(|name| Some(json!(defaults.get(name)?)));
@@ -165,6 +238,11 @@ fn difference(
     if let (Some(before), Some(Value::Object(after))) = (before, after) {
         let changed = after.iter().filter(|(field, new)| before[*field] != **new);
         fields.extend(changed.map(|(field, _)| field.clone()));
+        let earlier = before
+            .as_object()
+            .into_iter()
+            .flat_map(|before| before.keys());
+        fields.extend(earlier.filter(|field| !after.contains_key(*field)).cloned());
     }
     Some(AlertDifference {
         effect,
@@ -174,7 +252,7 @@ fn difference(
     })
 }
 
-async fn remove(
+pub(crate) async fn remove(
     cx: Context,
     caller: Caller,
     request: RemoveAlertSetting,
@@ -238,7 +316,7 @@ fn silence_key(draft: &Draft<'_>, id: &str) -> String {
     found.unwrap_or_else(|| format!("{SILENCES}{id}"))
 }
 
-async fn silence(
+pub(crate) async fn silence(
     cx: Context,
     caller: Caller,
     request: CreateSilence,
@@ -248,7 +326,11 @@ async fn silence(
         Some(nodes) => nodes.parse::<NodeSelector>()?.selection(&table),
         None => Selection::default(),
     };
-    let matched = Selection::of(request.matchers.values().cloned().collect(), &table).refs;
+    let matched = Selection::of(
+        request.matchers.iter().map(|m| m.value().into()).collect(),
+        &table,
+    )
+    .refs;
     let offsets = schedule::zone_offsets(&request, cx.expiry_clock.now()).await;
     let offsets = offsets.map_err(|error| Error::BadRequest(error.to_string()))?;
     cx.edit(&caller, &request, &(selection, matched, offsets))
@@ -273,6 +355,13 @@ impl Edit for CreateSilence {
             ));
         }
 
+        if let Some(label) = self.matchers.contradiction() {
+            return Err(Error::BadRequest(format!(
+                "an alert must match all matchers, and no value of {label} does; for either of two \
+                 values, write {label}=~\"a|b\""
+            )));
+        }
+
         let times = schedule::plan(self, offsets, draft.time());
         let mut silence = Silence {
             matchers: self.matchers.clone(),
@@ -280,11 +369,12 @@ impl Edit for CreateSilence {
             node_ids: refs,
             author: draft.principal().clone(),
             comment: self.comment.clone(),
+            created_by: self.created_by.clone(),
             ..times.map_err(|error| Error::BadRequest(error.to_string()))?
         };
         if let Some(name) = silence.matched_node() {
             let is_selected = silence.nodes.is_empty() || silence.nodes.contains(name);
-            let names = BTreeSet::from_iter(is_selected.then(|| name.clone()));
+            let names = BTreeSet::from_iter(is_selected.then(|| name.to_string()));
             silence.node_ids = draft.refs(&names, matched);
         }
 

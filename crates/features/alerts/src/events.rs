@@ -25,6 +25,17 @@ pub(crate) struct Attempt {
     /// The nodes that the alerts are about, unless there are too many.
     pub(crate) nodes: Option<BTreeSet<String>>,
     pub(crate) error: Option<String>,
+    /// Whether it was only recorded.
+    #[serde(default)]
+    pub(crate) is_recorded: bool,
+}
+
+/// What became of a message.
+#[derive(Clone, Copy)]
+pub(crate) enum Fate<'a> {
+    Sent,
+    Recorded,
+    Failed(&'a peermon_notify::Error),
 }
 
 impl Attempt {
@@ -41,6 +52,7 @@ impl Attempt {
             what += &format!(" about {nodes}");
         }
         match &self.error {
+            None if self.is_recorded => format!("would have sent {what} to {}", self.receiver),
             None => format!("sent {what} to {}", self.receiver),
             Some(error) => format!("could not send {what} to {}: {error}", self.receiver),
         }
@@ -79,36 +91,35 @@ pub(crate) fn record_note(cx: &Context, alert: &Alert, note: &Note) {
     record(cx, kind, alert, &format!("{} ({detail})", alert.message));
 }
 
-/// Stores one event for each rule in a message.
-pub(crate) fn record_attempt(
-    cx: &Context,
-    notification: &Notification,
-    error: Option<&peermon_notify::Error>,
-) {
-    let mut by_rule = BTreeMap::<&str, Vec<&Alert>>::new();
+/// Stores one event for each rule and state in a message.
+pub(crate) fn record_attempt(cx: &Context, notification: &Notification, fate: Fate<'_>) {
+    let (kind, error) = match fate {
+        Fate::Sent => ("sent", None),
+        Fate::Recorded => ("recorded", None),
+        Fate::Failed(error) => ("failed", Some(error)),
+    };
+    let mut by_rule = BTreeMap::<(&str, bool), Vec<&Alert>>::new();
     for notified in &notification.alerts {
         by_rule
-            .entry(&notified.alert.name)
+            .entry((&notified.alert.name, notified.end.is_none()))
             .or_default()
             .push(&notified.alert);
     }
-    for (name, alerts) in by_rule {
+    for ((name, is_firing), alerts) in by_rule {
         let nodes = BTreeSet::from_iter(alerts.iter().map(|alert| alert.node.clone()));
         let attempt = Attempt {
             alertname: name.into(),
             receiver: notification.receiver.clone(),
             id: notification.id.clone(),
-            is_firing: alerts[0].state.is_firing(),
+            is_firing,
+            is_recorded: matches!(fate, Fate::Recorded),
             alerts: alerts.len(),
             nodes: (nodes.len() <= NODES_MAX).then_some(nodes),
             error: error.map(ToString::to_string),
         };
         cx.emit(JournalEvent {
             time: now(),
-            kind: format!(
-                "{ATTEMPT_EVENTS}{}",
-                if error.is_some() { "failed" } else { "sent" }
-            ),
+            kind: format!("{ATTEMPT_EVENTS}{kind}"),
             node: cx.host.name(),
             message: format!("{name}: {}", attempt.describe()),
             data: serde_json::json!(attempt),

@@ -4,6 +4,7 @@
 //! receivers, and serves the endpoints in [`api`].
 
 mod actions;
+pub mod alertmanager;
 pub mod api;
 mod config;
 mod delivery;
@@ -17,6 +18,7 @@ mod preview;
 mod problems;
 mod query;
 mod recording;
+mod routes;
 mod schedule;
 mod service;
 mod settings;
@@ -46,6 +48,8 @@ fn start(cx: &Context) {
     edit::register(cx, &unmatched);
     preview::register(cx);
     why::register(cx);
+    routes::register(cx);
+    alertmanager::register(&service);
     cx.supervise("alerts", &service, driver::run);
     cx.supervise("rule checks", &unmatched, unmatched::Unmatched::report);
 }

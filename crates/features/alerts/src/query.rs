@@ -38,7 +38,11 @@ pub(crate) fn register(service: &Arc<Service>, unmatched: &Unmatched) {
     router.peer_call(service, send_trial);
 }
 
-async fn list(service: Arc<Service>, _: Caller, request: ListAlerts) -> Result<AlertList, Error> {
+pub(crate) async fn list(
+    service: Arc<Service>,
+    _: Caller,
+    request: ListAlerts,
+) -> Result<AlertList, Error> {
     let deadline = Instant::now() + LIST_WAIT;
     let mut is_new_list = true;
     while !request.local && Instant::now() < deadline {
@@ -133,8 +137,17 @@ async fn receivers(
 /// Removes the credentials, path and query of a URL. Any of them can be a secret.
 fn redact(mut receiver: AlertReceiver) -> AlertReceiver {
     if receiver.kind != ReceiverKind::Command && !receiver.target.starts_with(settings::SECRET) {
-        receiver.target = peermon_outbound::secret::redact_url(&receiver.target);
+        receiver.target = match receiver.kind.has_key() {
+            true => peermon_notify::Connection::HIDDEN.into(),
+            false => peermon_outbound::secret::redact_url(&receiver.target),
+        };
     }
+    receiver.connection.redact();
+    // A template can have a key in a link, and the other options are of no use without them.
+    receiver
+        .options
+        .values_mut()
+        .for_each(|value| *value = peermon_notify::Connection::HIDDEN.into());
     receiver
 }
 

@@ -1,8 +1,10 @@
 //! Converts the requested times of a silence to the form that every node evaluates alike.
 
 use crate::api::{CreateSilence, SilenceRepeat};
+use peermon_alert::routing::{RoutingConfig, Zone};
 use peermon_alert::{Recurrence, Silence, ZoneOffset};
 use peermon_model::Timestamp;
+use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Range;
 use std::path::Path;
 use std::time::Duration;
@@ -15,6 +17,10 @@ const LIFETIME_MAX: Duration = Duration::from_hours(5 * 365 * 24);
 const WINDOW_MAX: Duration = Duration::from_hours(7 * 24);
 /// Far more than any zone has in [`LIFETIME_MAX`].
 const OFFSETS_MAX: usize = 32;
+/// The years from 2025 to 2075, for which routes and templates have the offsets of a zone. They do not
+/// depend on the present, so that the same files give the same settings.
+const ROUTING_PERIOD: Range<Timestamp> =
+    Timestamp(1_735_689_600_000_000)..Timestamp(3_313_526_400_000_000);
 /// Seconds between the times at which a zone is examined. No offset applies more briefly.
 const SCAN_STEP: i64 = 86_400;
 
@@ -50,6 +56,47 @@ pub(crate) async fn zone_offsets(
     let zone = read_zone(&repeat.time_zone).await;
     let offsets = zone.and_then(|zone| offsets(&zone, now - WINDOW_MAX..until));
     offsets.ok_or_else(|| Error::UnknownZone(repeat.time_zone.clone()))
+}
+
+/// Returns the time zones that the intervals, the template files and the receivers' `fields` name.
+pub(crate) async fn zones(
+    config: &RoutingConfig,
+    fields: &[&str],
+) -> Result<BTreeMap<String, Zone>, Error> {
+    let intervals = config.time_intervals.values().flatten();
+    let mut names = BTreeSet::from_iter(intervals.filter_map(|interval| interval.location.clone()));
+    let mut templates = config.compile_templates();
+    if let Ok(templates) = &mut templates {
+        // Mistakes in them are reported with their receivers.
+        fields
+            .iter()
+            .for_each(|text| drop(templates.add_file(text)));
+    }
+    names.extend(
+        templates
+            .iter()
+            .flat_map(|templates| templates.used_zones().clone()),
+    );
+
+    let mut zones = BTreeMap::new();
+    for name in names {
+        let rules = read_zone(&name).await;
+        let zone = rules.and_then(|rules| {
+            let offsets = offsets(&rules, ROUTING_PERIOD)?;
+            let kinds = offsets
+                .iter()
+                .filter_map(|offset| rules.find_local_time_type(offset.0).ok());
+            let named =
+                kinds.map(|kind| (kind.ut_offset(), kind.time_zone_designation().to_string()));
+            let abbreviations = BTreeMap::from_iter(named.filter(|(_, name)| !name.is_empty()));
+            Some(Zone {
+                offsets,
+                abbreviations: abbreviations.into_iter().collect(),
+            })
+        });
+        zones.insert(name.clone(), zone.ok_or(Error::UnknownZone(name))?);
+    }
+    Ok(zones)
 }
 
 /// Returns a silence in which only the times are set.
@@ -100,6 +147,11 @@ fn longest_interval(repeat: &SilenceRepeat) -> Duration {
 async fn read_zone(name: &str) -> Option<TimeZone> {
     if name == "UTC" {
         return Some(TimeZone::utc());
+    } else if name == "Local" {
+        let data = tokio::fs::read("/etc/localtime").await;
+        return data.map_or(Some(TimeZone::utc()), |data| {
+            TimeZone::from_tz_data(&data).ok()
+        });
     }
     // The name comes from a client, so it must not lead out of the directory.
     let is_allowed = |c: char| c.is_ascii_alphanumeric() || "/_+-".contains(c);

@@ -1,6 +1,7 @@
 //! The node's [`Alerter`], and the tasks that carry out its outputs.
 
 use crate::actions::Actions;
+use crate::events::Fate;
 use crate::problems::Faults;
 use crate::recording::Recorder;
 use crate::{delivery, evaluate, events, settings, store};
@@ -142,6 +143,14 @@ impl Service {
     }
 
     async fn deliver(&self, attempt: AttemptId, notification: Notification) {
+        let receiver = settings::receivers(&self.cx).remove(&notification.receiver);
+        if receiver.is_some_and(|receiver| receiver.record_only) {
+            self.update(|alerter, moment| {
+                alerter.handle_sent(moment, attempt, SendOutcome::Accepted);
+            });
+            return events::record_attempt(&self.cx, &notification, Fate::Recorded);
+        }
+
         let delivery = delivery::send(&self.cx, &notification);
         let result = panic::catch_async(Box::pin(delivery))
             .await
@@ -158,7 +167,8 @@ impl Service {
             .lock()
             .handle_attempt(&notification.receiver, &result);
         self.update(|alerter, moment| alerter.handle_sent(moment, attempt, outcome));
-        events::record_attempt(&self.cx, &notification, result.as_ref().err());
+        let fate = result.as_ref().map_or_else(Fate::Failed, |_| Fate::Sent);
+        events::record_attempt(&self.cx, &notification, fate);
     }
 
     pub(crate) fn execute(self: &Arc<Self>, outputs: Vec<Output>) {

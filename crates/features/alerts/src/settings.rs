@@ -1,9 +1,10 @@
 //! The layout of alerting in cluster settings.
 
 use crate::api::{AlertReceiver, ApplyAlerts, ReceiverKind};
-use peermon_alert::{AlertRule, Policy, Silence, default_rules};
+use peermon_alert::routing::{Router, RoutingConfig};
+use peermon_alert::{AlertRule, Policy, Routing, Silence, default_rules};
 use peermon_api::statement::{FORGOTTEN, NodeSetting, ROSTER, SILENCE_PREFIX, SettingKey, UNDRAIN};
-use peermon_relabel::SITE_LABELS;
+use peermon_relabel::{SITE_LABELS, SiteLabels};
 use peermon_runtime::Context;
 use serde::de::DeserializeOwned;
 use std::collections::BTreeMap;
@@ -13,6 +14,7 @@ pub(crate) const RECEIVERS: SettingKey<AlertReceiver> = SettingKey::new("alert/r
 pub(crate) const SILENCES: SettingKey<Silence> = SettingKey::new(SILENCE_PREFIX);
 /// The silences that members wrote for themselves.
 pub(crate) const OWN_SILENCES: SettingKey<Silence> = SettingKey::new(NodeSetting::SILENCE_PREFIX);
+pub(crate) const ROUTING: SettingKey<RoutingConfig> = SettingKey::new("alert/routing");
 pub(crate) const DRAIN_LIMIT: SettingKey<usize> = SettingKey::new("alert/drain-limit");
 /// Starts a receiver's target if its URL is in a local file.
 pub(crate) const SECRET: &str = "secret:";
@@ -39,6 +41,7 @@ pub(crate) fn rules_after(cx: &Context, request: &ApplyAlerts) -> BTreeMap<Strin
         true => default_rules(),
         false => rules(cx),
     };
+    all.retain(|_, rule| !(rule.imported && request.prune_imported_rules));
     all.extend(request.rules.clone());
     all
 }
@@ -72,17 +75,30 @@ pub(crate) fn silences(cx: &Context) -> BTreeMap<String, Silence> {
     silences
 }
 
-pub(crate) fn policy(cx: &Context) -> Policy {
-    let receivers = receivers(cx).into_iter().map(|(name, mut receiver)| {
-        // A heartbeat needs notifiers but no alerts, and no alert has an empty name.
+pub(crate) fn routing(cx: &Context) -> RoutingConfig {
+    (cx.settings.watch().borrow().get(ROUTING, "")).unwrap_or_default()
+}
+
+pub(crate) fn router(cx: &Context, config: &RoutingConfig) -> Router {
+    Router::new(config, &routings(receivers(cx)))
+}
+
+pub(crate) fn site_labels(cx: &Context) -> SiteLabels {
+    (cx.settings.watch().borrow().get(SITE_LABELS, "")).unwrap_or_default()
+}
+
+pub(crate) fn routings(receivers: BTreeMap<String, AlertReceiver>) -> BTreeMap<String, Routing> {
+    let routings = receivers.into_iter().map(|(name, mut receiver)| {
+        // A heartbeat needs senders but no alerts, and no route has an empty name.
         if receiver.kind == ReceiverKind::Heartbeat {
-            receiver
-                .routing
-                .matchers
-                .insert("alertname".into(), String::new());
+            receiver.routing.routed_as = Some(String::new());
         }
         (name, receiver.routing)
     });
+    routings.collect()
+}
+
+pub(crate) fn policy(cx: &Context) -> Policy {
     let removed = list(cx, FORGOTTEN).into_keys();
     let roster = list(cx, ROSTER).into_iter();
     let replaced = roster.filter(|(_, entry)| entry.replaced_by.is_some());
@@ -94,10 +110,11 @@ pub(crate) fn policy(cx: &Context) -> Policy {
         removed: removed.filter_map(|key| key.parse().ok()).collect(),
         replaced: replaced.filter_map(|(key, _)| key.parse().ok()).collect(),
         rules: rules(cx),
-        receivers: receivers.collect(),
+        receivers: routings(receivers(cx)),
+        routing: routing(cx),
         silences: silences(cx),
         drain_limit: cx.settings.watch().borrow().get(DRAIN_LIMIT, ""),
-        site_labels: (cx.settings.watch().borrow().get(SITE_LABELS, "")).unwrap_or_default(),
+        site_labels: site_labels(cx),
         host_targets: cx.host_targets.borrow().clone(),
         undrain: (undrains.iter().filter_map(|key| get(cx, key)?.as_f64()))
             .reduce(f64::max)

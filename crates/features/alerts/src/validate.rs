@@ -3,10 +3,11 @@
 use crate::api::{AlertReceiver, ReceiverKind};
 use crate::metrics;
 use crate::settings::SECRET;
+use peermon_alert::prometheus::severity_mistake;
 use peermon_alert::{AlertRule, CompiledRule, MEMBER_METRICS, Routing, RuleError, default_rules};
-use peermon_model::names::{self, PUSHED_BY, Quoted};
-use peermon_model::{Labels, Point, Registry, Selector};
-use peermon_notify::Envelope;
+use peermon_model::input::LabelNames;
+use peermon_model::names::{self, INSTANCE, JOB, PUSHED_BY, Quoted};
+use peermon_model::{LabelSet, Labels, Point, Registry, Selector};
 use peermon_promql::Query;
 use peermon_runtime::{Context, NodeSelector};
 use std::borrow::Cow;
@@ -20,8 +21,13 @@ const LABEL_BYTES_MAX: usize = 1_024;
 const ANNOTATION_BYTES_MAX: usize = 4_096;
 /// Alertmanager resolves an alert that is not repeated, by default after five minutes.
 const KEEPALIVE: Duration = Duration::from_mins(1);
+/// An alert gets these labels after those of its rule.
+const ALERT_LABELS: LabelNames = LabelNames {
+    reserved: &["alertname", "node"],
+    ..LabelNames::ANY
+};
 
-/// Compiles a rule, and warns about misspelt metrics and ignored series.
+/// Compiles a rule, and warns about misspelt names and ignored series.
 pub(crate) fn rule(
     cx: &Context,
     name: &str,
@@ -35,6 +41,7 @@ pub(crate) fn rule(
     for (_, query) in queries(rule) {
         let selectors = query.selectors().into_iter();
         found.extend(selectors.filter_map(|selector| describe_ignored(cx, name, selector)));
+        found.extend(misspelt_label(cx, &query).map(|cause| format!("rule {name}: {cause}")));
     }
     let exists = |selector: &Selector| !cx.bus.select(std::slice::from_ref(selector)).is_empty();
     if let Some(error) = find_misspelling(name, rule, builtin, &exists) {
@@ -44,33 +51,80 @@ pub(crate) fn rule(
         }
         found.insert(error.to_string());
     }
+    found.extend(severity_mistake(rule).map(|cause| format!("rule {name}: {cause}")));
     warnings.extend(found);
     Ok(compiled)
 }
 
-/// Finds the first metric of a rule that is one keystroke away from one of `builtin`, unless its
-/// selector `exists`. The daemon refuses such a rule if it is not from a Prometheus rule file.
+/// Finds the first mistake that leaves a rule valid: a metric that is one keystroke away from one of
+/// `builtin` unless its selector `exists`, a threshold that does not suit its metric, or a malformed or
+/// reserved label name. The daemon refuses such a rule if it is not from a Prometheus rule file.
 pub fn find_misspelling(
     name: &str,
     rule: &AlertRule,
     builtin: &Registry,
     exists: &dyn Fn(&Selector) -> bool,
 ) -> Option<RuleError> {
+    let mistake = |field, cause: String| RuleError {
+        rule: name.into(),
+        field: Some(field),
+        cause,
+    };
     for (field, query) in queries(rule) {
         for selector in query.selectors() {
             if let Some(metric) = selector.name().filter(|name| !is_declared(builtin, name))
                 && let Some(error) = misspelling(builtin, &query, metric)
                 && !exists(selector)
             {
-                return Some(RuleError {
-                    rule: name.into(),
-                    field: Some(field),
-                    cause: error.to_string(),
-                });
+                return Some(mistake(field, error.to_string()));
             }
         }
+        if let Some(error) = query.out_of_range(builtin) {
+            return Some(mistake(field, error.to_string()));
+        }
     }
-    None
+
+    let allowed = if rule.record.is_some() {
+        LabelNames::ANY
+    } else {
+        ALERT_LABELS
+    };
+    let error = rule
+        .labels
+        .keys()
+        .find_map(|label| allowed.check(label).err())?;
+    Some(mistake("labels", error.to_string()))
+}
+
+/// Describes a label in a query that its series lack on this node, and that is close to one they have.
+fn misspelt_label(cx: &Context, query: &Query) -> Option<String> {
+    let used = query.label_names();
+    if used.is_empty() {
+        return None;
+    }
+    let names = Vec::from_iter(query.selectors().into_iter().filter_map(Selector::name));
+    let points = cx.bus.select(&Vec::from_iter(
+        names.iter().map(|name| Selector::named(name)),
+    ));
+    let table = cx.host.table();
+    let of_nodes = Vec::from_iter(table.nodes.iter().map(|node| node.record.target_labels()));
+
+    let mut known = BTreeSet::from([INSTANCE, JOB, PUSHED_BY, "zone"]);
+    known.extend(
+        points
+            .iter()
+            .flat_map(|point| point.series.key.labels.keys()),
+    );
+    known.extend(of_nodes.iter().flat_map(LabelSet::keys));
+    for metric in names.iter().filter_map(|name| cx.bus.builtin().find(name)) {
+        known.extend(metric.labels.iter().map(|label| &**label));
+    }
+    used.into_iter().find_map(|label| {
+        let intended = peermon_expr::mistyped(label, known.iter().copied())?;
+        Some(format!(
+            "found no series with the label {label}; did you mean {intended}?"
+        ))
+    })
 }
 
 /// Returns the valid queries of a rule as they were written, with the names of their fields.
@@ -167,8 +221,14 @@ pub(crate) fn with_pushed_by(selector: &Selector, value: &str) -> String {
 }
 
 /// Checks a receiver, and that its nodes exist.
-pub(crate) fn receiver(cx: &Context, name: &str, receiver: &AlertReceiver) -> Result<(), String> {
+pub(crate) fn receiver(
+    cx: &Context,
+    name: &str,
+    receiver: &AlertReceiver,
+    templates: &peermon_alert::template::Templates,
+) -> Result<(), String> {
     check_receiver(name, receiver)?;
+    receiver.integration().check(Some(templates))?;
     if let Some(Ok(nodes)) = receiver.nodes.as_deref().map(str::parse::<NodeSelector>) {
         nodes
             .require(&cx.host.table())
@@ -198,16 +258,12 @@ pub fn check_receiver(name: &str, receiver: &AlertReceiver) -> Result<(), String
             ));
         }
         Some(_) => {}
-        None => drop(receiver.kind.parse_url(&receiver.target)?),
-    }
-
-    if receiver.kind == ReceiverKind::Smtp {
-        Envelope {
-            from: receiver.from.clone(),
-            to: receiver.to.clone(),
+        None if receiver.target == peermon_notify::Connection::HIDDEN => {
+            return Err("give the key again; it is never shown".into());
         }
-        .check()?;
+        None => drop(receiver.integration().url()?),
     }
+    receiver.integration().check(None)?;
     if let Some(link) = &receiver.link {
         ReceiverKind::Webhook
             .parse_url(link)
@@ -219,11 +275,32 @@ pub fn check_receiver(name: &str, receiver: &AlertReceiver) -> Result<(), String
             .map_err(|error| error.to_string())?;
     }
 
-    let repeat = receiver.routing.repeat;
-    if !(Duration::from_secs(1)..=Duration::from_hours(7 * 24)).contains(&repeat.get()) {
-        return Err("the repeat interval must be from 1s to 7d".into());
+    check_routing(&receiver.routing)
+}
+
+fn check_routing(routing: &Routing) -> Result<(), String> {
+    let allowed = Duration::from_secs(1)..=Duration::from_hours(7 * 24);
+    let mut intervals = routing.group_interval.into_iter().chain([routing.repeat]);
+    if !intervals.all(|interval| allowed.contains(&interval.get())) {
+        return Err("the group interval and the repeat interval must be from 1s to 7d".into());
     }
-    Ok(())
+    if let Some(label) = routing.matchers.contradiction() {
+        return Err(format!(
+            "an alert must match all matchers, and no value of {label} does; for either of two \
+             values, write {label}=~\"a|b\""
+        ));
+    }
+    let without_route = Routing {
+        routed_as: routing.routed_as.clone(),
+        send_resolved: routing.send_resolved,
+        ..Routing::default()
+    };
+    if routing.routed_as.is_some() && *routing != without_route {
+        return Err(
+            "the route tree decides what it gets; leave out matchers, severity and timing".into(),
+        );
+    }
+    peermon_alert::routing::check_group_by(&routing.group_by).map_err(|error| error.to_string())
 }
 
 /// Replaces the default repeat interval of a receiver that expects to hear regularly.
@@ -232,7 +309,10 @@ pub(crate) fn keep_alive(receiver: &mut AlertReceiver) {
         receiver.kind,
         ReceiverKind::Alertmanager | ReceiverKind::Heartbeat
     );
-    if is_regular && receiver.routing.repeat == Routing::default().repeat {
+    if is_regular
+        && receiver.routing.routed_as.is_none()
+        && receiver.routing.repeat == Routing::default().repeat
+    {
         receiver.routing.repeat = KEEPALIVE.into();
     }
 }

@@ -1,49 +1,17 @@
 //! Finds valid receivers and actions that would have no effect.
 
 use crate::api::{AlertReceiver, ApplyAlerts, ReceiverKind};
-use crate::config::{self, Table};
 use crate::settings::{self, SECRET};
 use futures_util::future::join_all;
+use peermon_alert::routing::ALL_LABELS;
 use peermon_alert::{AlertRule, MEMBER_METRICS, Routing, UNREACHABLE};
-use peermon_api::{Call, Error, Route};
+use peermon_model::Matcher;
 use peermon_model::names::{INSTANCE, JOB};
-use peermon_model::{NodeId, glob};
-use peermon_runtime::{Context, NodeSelector, is_live};
-use serde::{Deserialize, Serialize};
+use peermon_runtime::{Context, LocalName, LocalTable, missing_local_names};
 use std::collections::{BTreeMap, BTreeSet};
-use std::time::Duration;
 
-/// The nodes that are asked for a command or secret. Configurations are mostly alike.
-const NODES_ASKED_MAX: usize = 32;
-/// How long saving waits for their answers.
-const ANSWER_TIMEOUT: Duration = Duration::from_secs(3);
 /// The most keystrokes by which a suggestion differs from an unknown name.
 const SUGGESTION_DISTANCE_MAX: usize = 2;
-
-type LocalName = (Table, String);
-
-/// Asks which of these names a node's configuration has.
-#[derive(Serialize, Deserialize)]
-struct FindAllowed(BTreeSet<LocalName>);
-
-impl Call for FindAllowed {
-    type Response = BTreeSet<LocalName>;
-    const ROUTE: Route = Route::peer_binary("alerts/allowed");
-}
-
-pub(crate) fn register(cx: &Context) {
-    cx.router.peer_call(cx, find_allowed);
-}
-
-async fn find_allowed(
-    cx: Context,
-    _: NodeId,
-    FindAllowed(mut names): FindAllowed,
-) -> Result<BTreeSet<LocalName>, Error> {
-    let allowed = config::local_names(&cx);
-    names.retain(|name| allowed.contains(name));
-    Ok(names)
-}
 
 /// Returns the warnings about the actions and receivers of a valid request.
 pub(crate) async fn of_request(cx: &Context, request: &ApplyAlerts) -> Vec<String> {
@@ -56,14 +24,31 @@ pub(crate) async fn of_request(cx: &Context, request: &ApplyAlerts) -> Vec<Strin
     rules.insert(UNREACHABLE.into(), AlertRule::default());
     rules.retain(|_, rule| rule.enabled && rule.record.is_none());
 
+    let routing = request
+        .routing
+        .clone()
+        .unwrap_or_else(|| settings::routing(cx));
     let receivers = request.receivers.iter();
     let targets = receivers.map(|(name, receiver)| of_target(cx, name, receiver));
     warnings.extend(join_all(targets).await.into_iter().flatten());
     for (name, receiver) in &request.receivers {
-        if receiver.kind != ReceiverKind::Heartbeat
-            && let Some(reason) = why_nothing_matches(cx, &rules, &receiver.routing)
-        {
-            warnings.push(format!("receiver {name} would get no alerts: {reason}"));
+        if let Some(routed_as) = &receiver.routing.routed_as {
+            if !routing.receivers.contains(routed_as) {
+                warnings.push(format!(
+                    "receiver {name} would get no alerts: the route tree has no receiver \
+                     {routed_as}; see `peermon alert route`"
+                ));
+            }
+        } else if receiver.kind != ReceiverKind::Heartbeat {
+            let reason = why_nothing_matches(cx, &rules, &receiver.routing);
+            warnings.extend(
+                reason.map(|reason| format!("receiver {name} would get no alerts: {reason}")),
+            );
+            let labels = receiver.routing.group_by.iter();
+            let unknown = labels.filter_map(|label| unknown_label(cx, &rules, label));
+            warnings.extend(
+                unknown.map(|problem| format!("receiver {name} cannot group by {problem}")),
+            );
         }
         tokio::task::yield_now().await;
     }
@@ -72,13 +57,15 @@ pub(crate) async fn of_request(cx: &Context, request: &ApplyAlerts) -> Vec<Strin
 
 async fn of_actions(cx: &Context, rules: &BTreeMap<String, AlertRule>) -> Vec<String> {
     let command = |rule: &AlertRule| {
-        let run = rule.action.run.clone().filter(|_| rule.enabled)?;
-        Some((Table::Commands, run))
+        let run = rule.action.run.as_ref().filter(|_| rule.enabled)?;
+        Some(local_name(LocalTable::Commands, run))
     };
-    let missing = missing(cx, None, rules.values().filter_map(command).collect()).await;
+    let missing = missing_local_names(cx, None, rules.values().filter_map(command).collect()).await;
 
     let describe = |(name, rule)| {
-        let (_, run) = command(rule).filter(|command| missing.contains(command))?;
+        let run = command(rule)
+            .filter(|command| missing.contains(command))?
+            .name;
         Some(format!(
             "the action of rule {name} cannot run: found no node that allows the command {run}; \
              add it under [alerts.commands] in the nodes' configuration"
@@ -88,53 +75,26 @@ async fn of_actions(cx: &Context, rules: &BTreeMap<String, AlertRule>) -> Vec<St
 }
 
 async fn of_target(cx: &Context, name: &str, receiver: &AlertReceiver) -> Option<String> {
-    let (table, section, target) = match receiver.kind {
-        ReceiverKind::Command => (Table::Commands, "commands", receiver.target.as_str()),
-        _ => (
-            Table::Secrets,
-            "secrets",
-            receiver.target.strip_prefix(SECRET)?,
-        ),
+    let (table, target) = match receiver.kind {
+        ReceiverKind::Command => (LocalTable::Commands, receiver.target.as_str()),
+        _ => (LocalTable::Secrets, receiver.target.strip_prefix(SECRET)?),
     };
     let senders = receiver.nodes.as_ref()?.parse().ok()?;
-    let missing = missing(cx, Some(senders), [(table, target.into())].into()).await;
+    let missing = missing_local_names(cx, Some(&senders), [local_name(table, target)].into()).await;
     (!missing.is_empty()).then(|| {
         format!(
             "receiver {name} cannot send: found no sending node that allows {target}; add it under \
-             [alerts.{section}] in their configuration"
+             [alerts.{table}] in their configuration"
         )
     })
 }
 
-/// Returns the names that none of the live `nodes` is found to have. The default is all nodes.
-async fn missing(
-    cx: &Context,
-    nodes: Option<NodeSelector>,
-    mut names: BTreeSet<LocalName>,
-) -> BTreeSet<LocalName> {
-    let table = cx.host.table();
-    let selected = match &nodes {
-        Some(nodes) => nodes.select(&table),
-        None => table.nodes.iter().collect(),
-    };
-    let live = selected.into_iter().filter(|node| is_live(node));
-    let mut ids = Vec::from_iter(live.map(|node| node.record.id));
-    if ids.contains(&cx.host.id()) {
-        names = &names - &config::local_names(cx);
+fn local_name(table: LocalTable, name: &str) -> LocalName {
+    LocalName {
+        section: crate::config::KEY.into(),
+        table,
+        name: name.into(),
     }
-    if names.is_empty() {
-        return names;
-    }
-
-    ids.truncate(NODES_ASKED_MAX);
-    let request = FindAllowed(names.clone());
-    let ask = |id| tokio::time::timeout(ANSWER_TIMEOUT, cx.peer_call(id, &request));
-    for answer in join_all(ids.into_iter().map(ask)).await {
-        if let Ok(Ok(allowed)) = answer {
-            names = &names - &allowed;
-        }
-    }
-    names
 }
 
 /// Explains why no alert of `rules` can pass `routing`, as far as this node can tell.
@@ -146,14 +106,15 @@ fn why_nothing_matches(
     let mut candidates = Vec::from_iter(rules.keys());
     candidates.retain(|name| rules[*name].severity >= routing.severity);
 
-    for (label, pattern) in &routing.matchers {
+    for matcher in routing.matchers.iter() {
+        let label = matcher.label();
         let inherited = Inherited::find(cx, label);
         let can_match = |name: &String| match own_label(name, &rules[name], label) {
-            Some(value) => value.contains("{{") || glob(pattern, value),
-            None => inherited.can_match(pattern) || creates_label(&rules[name].when, label),
+            Some(value) => value.contains("{{") || matcher.matches(value),
+            None => inherited.can_match(matcher) || creates_label(&rules[name].when, label),
         };
         if !rules.keys().any(can_match) {
-            return Some(describe_unknown(rules, &inherited, label, pattern));
+            return Some(describe_unknown(rules, &inherited, matcher));
         }
         candidates.retain(|name| can_match(name));
     }
@@ -165,27 +126,52 @@ fn why_nothing_matches(
 fn describe_unknown(
     rules: &BTreeMap<String, AlertRule>,
     inherited: &Inherited,
-    label: &str,
-    pattern: &str,
+    matcher: &Matcher,
 ) -> String {
+    let (label, operator, pattern) = (matcher.label(), matcher.operator(), matcher.value());
     let own = rules
         .iter()
         .filter_map(|(name, rule)| own_label(name, rule, label));
     let values = Vec::from_iter(own.chain(inherited.values.iter().map(String::as_str)));
     let suggestion = if values.is_empty() {
-        let of_rules = rules.values().flat_map(|rule| rule.labels.keys());
-        let names = ["alertname", "severity", "node", "zone", INSTANCE, JOB].into_iter();
-        let closest = closest(label, names.chain(of_rules.map(String::as_str)));
-        closest.map(|label| format!("{label}={pattern}"))
+        closest_label(rules, label).map(|label| format!("{label}{operator}{pattern}"))
     } else {
-        closest(pattern, values.into_iter()).map(|value| format!("{label}={value}"))
+        closest(pattern, values.into_iter()).map(|value| format!("{label}{operator}{value}"))
     };
 
     let advice = match suggestion {
         Some(matcher) => format!("did you mean {matcher}?"),
         None => "see the labels in `peermon alert rule list --json`".into(),
     };
-    format!("no rule, member or series of this node has the label {label}={pattern}; {advice}")
+    format!(
+        "no rule, member or series of this node has the label {label}{operator}{pattern}; {advice}"
+    )
+}
+
+/// Describes a label that no alert is known to have.
+fn unknown_label(cx: &Context, rules: &BTreeMap<String, AlertRule>, label: &str) -> Option<String> {
+    let inherited = Inherited::find(cx, label);
+    let has_it = |(name, rule): (&String, &AlertRule)| {
+        own_label(name, rule, label).is_some() || creates_label(&rule.when, label)
+    };
+    if label == ALL_LABELS
+        || inherited.is_open
+        || !inherited.values.is_empty()
+        || rules.iter().any(has_it)
+    {
+        return None;
+    }
+    let advice = closest_label(rules, label).map(|near| format!("; did you mean {near}?"));
+    Some(format!(
+        "{label}: no rule, member or series of this node has that label{}",
+        advice.unwrap_or_default()
+    ))
+}
+
+fn closest_label<'a>(rules: &'a BTreeMap<String, AlertRule>, label: &str) -> Option<&'a str> {
+    let of_rules = rules.values().flat_map(|rule| rule.labels.keys());
+    let names = ["alertname", "severity", "node", "zone", INSTANCE, JOB].into_iter();
+    closest(label, names.chain(of_rules.map(String::as_str)))
 }
 
 fn closest<'a>(text: &str, candidates: impl Iterator<Item = &'a str>) -> Option<&'a str> {
@@ -221,12 +207,15 @@ struct Inherited {
 impl Inherited {
     fn find(cx: &Context, label: &str) -> Inherited {
         let label = if label == "node" { INSTANCE } else { label };
-        let mut values = BTreeSet::new();
+        let mut values =
+            BTreeSet::from_iter(settings::site_labels(cx).external_labels.remove(label));
         for node in &cx.host.table().nodes {
             let labels = node.record.target_labels();
             values.extend(labels.get(label).map(String::from));
-            if label == INSTANCE {
-                values.insert(node.record.name.to_string());
+            match label {
+                INSTANCE => values.extend([node.record.name.to_string()]),
+                "zone" => values.extend([node.record.zone.to_string()]),
+                _ => {}
             }
         }
         for point in cx.bus.latest(|series| !series.key.label(label).is_empty()) {
@@ -244,8 +233,10 @@ impl Inherited {
         }
     }
 
-    fn can_match(&self, pattern: &str) -> bool {
-        self.is_open || glob(pattern, "") || self.values.iter().any(|value| glob(pattern, value))
+    fn can_match(&self, matcher: &Matcher) -> bool {
+        self.is_open
+            || matcher.matches("")
+            || self.values.iter().any(|value| matcher.matches(value))
     }
 }
 

@@ -88,6 +88,7 @@ async fn explain(cx: Context, caller: Caller, request: ExplainAlert) -> Result<A
     story.summary.extend(rules.iter().map(describe_rule));
     story.summary.extend(describe_present(&current));
     story.summary.extend(describe_receivers(
+        &cx,
         &cx.call(&ListAlertReceivers {}).await?,
         &alerts,
     ));
@@ -188,34 +189,63 @@ fn describe_present(alerts: &[Alert]) -> Vec<String> {
 }
 
 /// Says which receivers get `alerts`. Without any, it cannot be known.
-fn describe_receivers(receivers: &[AlertReceiverView], alerts: &[Alert]) -> Vec<String> {
+fn describe_receivers(
+    cx: &Context,
+    receivers: &[AlertReceiverView],
+    alerts: &[Alert],
+) -> Vec<String> {
     let receivers = receivers
         .iter()
         .filter(|view| view.receiver.kind != ReceiverKind::Heartbeat);
     if receivers.clone().next().is_none() {
         return vec!["There is no receiver. See `peermon alert receiver add --help`.".into()];
     }
+    let config = crate::settings::routing(cx);
+    let router = crate::settings::router(cx, &config);
+    let taken = Vec::from_iter(
+        alerts
+            .iter()
+            .map(|alert| router.matches(&alert.labels, alert.severity)),
+    );
     let describe = |view: &AlertReceiverView| {
         let (name, routing) = (&view.name, &view.receiver.routing);
-        let accepted = alerts.iter().filter(|alert| routing.accepts(alert)).count();
-        if accepted == 0 {
+        let reaches = |index: &&usize| router.receivers_of(**index).any(|other| other == name);
+        let routes = Vec::from_iter(
+            taken
+                .iter()
+                .filter_map(|routes| routes.iter().find(reaches)),
+        );
+        let accepted = routes.len();
+        let Some(route) = routes.first().map(|index| &router.routes()[**index]) else {
             let matchers = routing
                 .matchers
-                .iter()
-                .map(|(label, value)| format!(" and {label}={value}"));
+                .texts()
+                .into_iter()
+                .map(|text| format!(" and {text}"));
             let severity = routing.severity.name();
-            return format!(
+            // The tree has many receivers, and most alerts reach only a few.
+            return routing.routed_as.is_none().then(|| format!(
                 "The receiver {name} does not get it: it needs the severity {severity} or higher{}.",
                 String::from_iter(matchers)
-            );
-        }
+            ));
+        };
         let share = if accepted < alerts.len() {
             "some of its alerts"
         } else {
             "it"
         };
-        let wait = seconds(routing.group_wait.get());
-        match (&view.owner, &view.error) {
+        let wait = seconds(route.group_wait);
+        let muting = route.muting(&config, cx.expiry_clock.now());
+        Some(match (&view.owner, &view.error) {
+            _ if muting.is_some() => {
+                let muting = muting.unwrap_or_default();
+                format!("The route to the receiver {name} takes {share}, but is {muting}.")
+            }
+            _ if view.receiver.record_only => {
+                format!(
+                    "The receiver {name} would get {share}, but its messages are only recorded."
+                )
+            }
             (None, _) => {
                 format!("The receiver {name} gets {share}, but no node that may send to it is up.")
             }
@@ -225,12 +255,17 @@ fn describe_receivers(receivers: &[AlertReceiverView], alerts: &[Alert]) -> Vec<
             (Some(owner), None) => format!(
                 "The receiver {name} gets {share} from {owner}, after a group wait of {wait}."
             ),
-        }
+        })
     };
-    receivers
-        .filter(|_| !alerts.is_empty())
-        .map(describe)
-        .collect()
+    let mut sentences = Vec::from_iter(
+        receivers
+            .filter(|_| !alerts.is_empty())
+            .filter_map(describe),
+    );
+    if sentences.is_empty() && !alerts.is_empty() {
+        sentences.push("The route tree discards it. See `peermon alert route`.".into());
+    }
+    sentences
 }
 
 /// Merges the events into one list. Attempts are limited to those about `nodes`.

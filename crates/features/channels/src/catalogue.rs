@@ -4,6 +4,7 @@ use crate::targets;
 use peermon_api::channels::{ListMetrics, MetricList, MetricSeries, WatchSample, WatchSeries};
 use peermon_api::{Call, Caller, Error, Route};
 use peermon_channel::{Definition, Node, Plan};
+use peermon_expr::mistyped;
 use peermon_model::{NodeId, Point, Selector, SeriesKey, facts, names};
 use peermon_promql::Query;
 use peermon_runtime::{Bus, Context, NodeSelector};
@@ -71,6 +72,11 @@ pub(crate) fn validate(bus: &Bus, definition: &Definition) -> Result<(Plan, Node
         .unwrap_or("@all")
         .parse()?;
 
+    for query in plan.queries() {
+        if let Some(error) = query.out_of_range(bus.builtin()) {
+            return Err(Error::BadRequest(format!("invalid query: {error}")));
+        }
+    }
     if !definition.watch.allow_unknown {
         for query in plan.queries() {
             check_names(bus, query).map_err(Error::BadRequest)?;
@@ -92,7 +98,7 @@ fn check_names(bus: &Bus, query: &Query) -> Result<(), String> {
         }
         // This test is stricter than the query's own, because most unknown names are valid.
         let short = names::aliases().map(|(alias, _)| alias);
-        let Some(near) = nearest(name, built_in().chain(short)) else {
+        let Some(near) = mistyped(name, built_in().chain(short)) else {
             continue;
         };
         let others = used.iter().copied().filter(|other| *other != name);
@@ -126,7 +132,7 @@ pub(crate) fn describe_no_match(bus: &Bus, plan: &Plan) -> String {
     let names = bus.names(LISTED_MAX);
     let hint = selectors
         .first()
-        .and_then(|selector| nearest(selector.name()?, names.iter().map(String::as_str)));
+        .and_then(|selector| mistyped(selector.name()?, names.iter().map(String::as_str)));
     let hint = hint.map_or("see `peermon metrics`".into(), |name| {
         format!("did you mean {name}?")
     });
@@ -155,16 +161,6 @@ pub(crate) fn to_series(key: &SeriesKey) -> WatchSeries {
         metric: key.metric.clone(),
         labels: key.labels.to_map(),
     }
-}
-
-/// Returns a different name within one edit, or two edits for long names.
-fn nearest<'a>(name: &str, known: impl Iterator<Item = &'a str>) -> Option<&'a str> {
-    let edits_max = if name.len() < 12 { 1 } else { 2 };
-    let similar = known.filter(|known| known.len().abs_diff(name.len()) <= edits_max);
-    let (edits, known) = similar
-        .map(|known| (strsim::osa_distance(name, known), known))
-        .min()?;
-    (1..=edits_max).contains(&edits).then_some(known)
 }
 
 async fn list(cx: Context, _: Caller, request: ListMetrics) -> Result<MetricList, Error> {

@@ -72,9 +72,13 @@ pub fn import(text: &str) -> Result<Imported, Invalid> {
     let json: Value = serde_json::from_str(text.trim_start_matches('\u{feff}'))?;
     // Both Grafana's API and ours wrap the dashboard.
     let json = json.get("dashboard").unwrap_or(&json);
+    let resource = grafana::resource_spec(json);
+    let json = resource.unwrap_or(json);
 
     let mut report = Report::default();
-    let dashboard = if grafana::is_grafana(json) {
+    let dashboard = if grafana::v2::is_v2(json) {
+        grafana::v2::convert(json, &mut report)
+    } else if grafana::is_classic(json) || (resource.is_some() && json["rows"].is_array()) {
         grafana::convert(json, &mut report)
     } else if json["rows"].is_array() {
         serde_path_to_error::deserialize(json)?
@@ -84,6 +88,13 @@ pub fn import(text: &str) -> Result<Imported, Invalid> {
     dashboard.validate()?;
 
     for panel in dashboard.panels() {
+        let intervals = panel.queries.iter().map(|query| &query.min_interval);
+        for interval in intervals.chain([&panel.min_interval]) {
+            if let (_, Some(name)) = expand(interval, &dashboard) {
+                let problem = format!("a minimum interval uses the undefined variable ${name}");
+                report.add(&panel.title, problem);
+            }
+        }
         for query in &panel.queries {
             if let Some(problem) = query_problem(&query.expr, &dashboard) {
                 report.add(&panel.title, problem);
@@ -101,8 +112,20 @@ pub fn import(text: &str) -> Result<Imported, Invalid> {
 
 /// Parses a query with an example in the place of each variable.
 fn query_problem(expr: &str, dashboard: &Dashboard) -> Option<String> {
+    let (expanded, unknown) = expand(expr, dashboard);
+    // `label_replace` can refer to a named group in the same way.
+    if let Some(name) = unknown.filter(|name| !expr.contains(&format!("<{name}>"))) {
+        return Some(format!("a query uses the undefined variable ${name}"));
+    }
+    let error = Query::parse(&expanded).err()?.to_string();
+    let first_line = error.lines().next().unwrap_or_default();
+    Some(format!("a query cannot run: {first_line}"))
+}
+
+/// Replaces each variable with an example. Also returns the name of one that is undefined.
+fn expand(text: &str, dashboard: &Dashboard) -> (String, Option<String>) {
     let mut unknown = None;
-    let expanded = REFERENCE.replace_all(expr, |reference| {
+    let expanded = REFERENCE.replace_all(text, |reference| {
         let name = (1..=3).find_map(|group| reference.get(group));
         let name = name.unwrap_or_default();
         let variable = dashboard.variables.iter().find(|v| v.name == name);
@@ -120,12 +143,5 @@ fn query_problem(expr: &str, dashboard: &Dashboard) -> Option<String> {
             None => "x".into(),
         }
     });
-
-    // `label_replace` can refer to a named group in the same way.
-    if let Some(name) = unknown.filter(|name| !expr.contains(&format!("<{name}>"))) {
-        return Some(format!("a query uses the undefined variable ${name}"));
-    }
-    let error = Query::parse(&expanded).err()?.to_string();
-    let first_line = error.lines().next().unwrap_or_default();
-    Some(format!("a query cannot run: {first_line}"))
+    (expanded.to_string(), unknown)
 }

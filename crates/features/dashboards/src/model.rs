@@ -116,6 +116,9 @@ pub struct Panel {
     pub kind: PanelKind,
     /// The queries.
     pub queries: Vec<PanelQuery>,
+    /// The shortest step and `$__interval` of the queries, such as `10m` or a variable.
+    #[serde(default, skip_serializing_if = "is_default")]
+    pub min_interval: String,
     /// Limits the queries to a node name, node set or group.
     #[serde(default, skip_serializing_if = "is_default")]
     pub nodes: String,
@@ -200,6 +203,10 @@ pub struct PanelQuery {
     /// Whether to evaluate the query only at the end of the time range.
     #[serde(default, skip_serializing_if = "is_default")]
     pub instant: bool,
+    /// Replaces the panel's `min_interval`. It also counts as the scrape interval, so
+    /// `$__rate_interval` is at least four times as long.
+    #[serde(default, skip_serializing_if = "is_default")]
+    pub min_interval: String,
 }
 
 /// The colour of values from some level up.
@@ -275,8 +282,8 @@ pub enum Invalid {
     Json(#[from] serde_json::Error),
     /// The JSON is in neither format.
     #[error(
-        "this has no `panels` or `rows`; use Grafana's classic JSON model, or a file from \
-         `peermon dashboard export`"
+        "this has no `panels` or `rows`; use a dashboard that Grafana exported as JSON, or a \
+         file from `peermon dashboard export`"
     )]
     NotADashboard,
     /// A field is unknown or has the wrong type.
@@ -369,6 +376,14 @@ impl Panel {
             part,
             format!("can have at most {DECIMALS_MAX} decimals"),
         )?;
+        let of_queries = self.queries.iter().map(|query| &query.min_interval);
+        for interval in of_queries.chain([&self.min_interval]) {
+            require(
+                is_interval(interval),
+                part,
+                format!("has the invalid min_interval {interval:?}; write it like 30s or 10m"),
+            )?;
+        }
 
         let of_thresholds = self.thresholds.iter().map(|step| &step.colour);
         let of_overrides = self.overrides.iter().map(|rule| &rule.colour);
@@ -388,6 +403,11 @@ impl Panel {
 
 pub(crate) fn is_variable_name(name: &str) -> bool {
     !name.is_empty() && name.chars().all(|c| c.is_ascii_alphanumeric() || c == '_')
+}
+
+/// Returns whether `text` is empty, a duration, or has a variable.
+pub(crate) fn is_interval(text: &str) -> bool {
+    text.is_empty() || text.contains(['$', '[']) || peermon_promql::notation::duration(text).is_ok()
 }
 
 pub(crate) fn is_colour(text: &str) -> bool {

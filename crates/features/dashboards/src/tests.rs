@@ -207,6 +207,185 @@ fn import_names_what_it_cannot_show() {
     }
 }
 
+fn resource(version: &str, spec: &Value) -> Value {
+    let version = format!("dashboard.grafana.app/{version}");
+    json!({"apiVersion": version, "kind": "Dashboard", "metadata": {"name": "a"}, "spec": spec})
+}
+
+#[test]
+fn resources_give_the_same_dashboard_as_the_classic_model() {
+    let query = json!({"expr": "rate(x[$__rate_interval])", "interval": "$step"});
+    let field_config = json!({"defaults": {"unit": "Bps"}});
+    let classic = json!({
+        "title": "Backups",
+        "time": {"from": "now-2d", "to": "now"},
+        "templating": {"list": [
+            {"type": "query", "name": "job", "query": "label_values(up, job)", "hide": 2},
+            {"type": "textbox", "name": "step", "query": "5m"},
+        ]},
+        "panels": [{"type": "timeseries", "title": "Runs", "interval": ">10m", "repeat": "job",
+                    "gridPos": {"w": 8, "h": 5}, "targets": [query], "fieldConfig": field_config,
+                    "timeShift": "1d", "transformations": [{"id": "limit"}]}],
+    });
+    let v2 = |plugin: &dyn Fn(&str, &str, &Value) -> Value| {
+        json!({
+            "title": "Backups",
+            "timeSettings": {"from": "now-2d", "to": "now"},
+            "annotations": [{"kind": "AnnotationQuery", "spec": {"builtIn": true}}],
+            "variables": [
+                {"kind": "QueryVariable", "spec": {"name": "job", "hide": "hideVariable", "query":
+                    plugin("DataQuery", "prometheus", &json!({"query": "label_values(up, job)"}))}},
+                {"kind": "TextVariable", "spec": {"name": "step", "query": "5m"}},
+            ],
+            "elements": {"p": {"kind": "Panel", "spec": {
+                "title": "Runs",
+                "vizConfig": plugin("VizConfig", "timeseries", &json!({"fieldConfig": field_config})),
+                "data": {"kind": "QueryGroup", "spec": {
+                    "queryOptions": {"interval": "10m", "timeShift": "1d"},
+                    "transformations": [plugin("Transformation", "limit", &json!({}))],
+                    "queries": [
+                        {"spec": {"query": plugin("DataQuery", "prometheus", &query)}},
+                        {"spec": {"query": plugin("DataQuery", "prometheus", &query), "hidden": true}},
+                    ],
+                }},
+            }}},
+            "layout": {"kind": "GridLayout", "spec": {"items": [{"kind": "GridLayoutItem", "spec": {
+                "width": 8, "height": 5, "element": {"name": "p"}, "repeat": {"value": "job"},
+            }}]}},
+        })
+    };
+
+    let expected = imported(&classic);
+    let panel = &expected.0["rows"][0]["panels"][0];
+    assert_eq!(panel["min_interval"], "10m");
+    assert_eq!(panel["queries"][0]["min_interval"], "$step");
+    assert_eq!(expected.1.len(), 2, "{:?}", expected.1);
+
+    let alpha = v2(&|_, id, spec| json!({"kind": id, "spec": spec}));
+    let beta = v2(&|kind, id, spec| json!({"kind": kind, "group": id, "spec": spec}));
+    for (version, spec) in [("v1beta1", classic), ("v2alpha1", alpha), ("v2beta1", beta)] {
+        assert_eq!(imported(&resource(version, &spec)), expected, "{version}");
+    }
+}
+
+#[test]
+fn nested_layouts_become_rows() {
+    let element = |title| {
+        json!({"kind": "Panel", "spec": {
+            "title": title, "vizConfig": {"group": "stat"},
+            "data": {"spec": {"queries": [{"spec": {"query": {"group": "", "spec": {"expr": "x"}}}}]}},
+        }})
+    };
+    let grid = |names: &[&str]| {
+        let items = names
+            .iter()
+            .map(|name| json!({"spec": {"element": {"name": name}}}));
+        json!({"kind": "AutoGridLayout", "spec": {"maxColumnCount": 2, "items": Vec::from_iter(items)}})
+    };
+    let rows = json!({"kind": "RowsLayout", "spec": {"rows": [
+        {"spec": {"title": "Disks", "collapse": true, "layout": grid(&["a", "b"])}},
+        {"spec": {"title": "Hidden", "hideHeader": true, "layout": grid(&["c", "a", "gone", "shared"])}},
+    ]}});
+    let variable = json!({"kind": "SwitchVariable", "spec": {"name": "on", "current": "true"}});
+    let (dashboard, unsupported) = imported(&resource(
+        "v2beta1",
+        &json!({
+            "elements": {"a": element("A"), "b": element("B"), "c": element("C"), "shared":
+                {"kind": "LibraryPanel", "spec": {"title": "Shared", "libraryPanel": {"uid": "u"}}}},
+            "layout": {"kind": "TabsLayout", "spec": {"tabs": [{"spec": {
+                "title": "Hosts", "repeat": {"value": "on"}, "variables": [variable], "layout": rows,
+            }}]}},
+        }),
+    ));
+
+    let panel = |title| {
+        json!({"title": title, "type": "stat", "queries": [{"expr": "x"}],
+                               "width": 12, "height": 8, "unit": "none"})
+    };
+    let expected = json!({
+        "title": "Untitled",
+        "variables": [{"name": "on", "values": ["false", "true"], "selected": ["true"]}],
+        "rows": [
+            {"title": "Hosts / Disks", "collapsed": true, "repeat": "on", "panels": [panel("A"), panel("B")]},
+            {"title": "Hosts", "repeat": "on", "panels": [panel("C")]},
+        ],
+    });
+    assert_eq!(dashboard, expected);
+    let places = unsupported.iter().filter_map(|line| line.split(':').next());
+    assert_eq!(
+        Vec::from_iter(places),
+        ["a", "gone", "Shared", "the dashboard"]
+    );
+}
+
+#[test]
+fn ignored_options_that_change_numbers_are_listed() {
+    let with_query = |query: Value| json!({"targets": [{"expr": "x"}, query]});
+    let defaults = |fields: Value| json!({"fieldConfig": {"defaults": fields}});
+    let reduce = |fields: Value| json!({"options": {"reduceOptions": fields}});
+    for (kind, mut panel, expected) in [
+        ("stat", json!({"timeFrom": "1d"}), "own time range"),
+        ("stat", json!({"timeShift": "1d"}), "time shift"),
+        ("stat", json!({"maxDataPoints": 10}), "max data points"),
+        ("stat", json!({"interval": "often"}), "not understood"),
+        ("stat", json!({"interval": "$gone"}), "undefined variable"),
+        ("stat", reduce(json!({"values": true})), "all values"),
+        ("stat", reduce(json!({"calcs": ["min", "max"]})), "several"),
+        ("stat", reduce(json!({"calcs": ["delta"]})), "\"delta\""),
+        ("stat", defaults(json!({"noValue": "0"})), "missing values"),
+        (
+            "graph",
+            json!({"nullPointMode": "null as zero"}),
+            "missing values",
+        ),
+        ("graph", json!({"xaxis": {"mode": "series"}}), "X axis"),
+        (
+            "graph",
+            with_query(json!({"expr": "y", "intervalFactor": 2})),
+            "resolution",
+        ),
+        (
+            "graph",
+            with_query(json!({"expr": "y", "instant": true})),
+            "instant",
+        ),
+        (
+            "graph",
+            with_query(json!({"expr": "y", "format": "heatmap"})),
+            "cumulative",
+        ),
+        (
+            "graph",
+            with_query(json!({"datasource": "__expr__"})),
+            "expressions",
+        ),
+        (
+            "graph",
+            with_query(json!({"datasource": "Graphite"})),
+            "without PromQL",
+        ),
+        (
+            "timeseries",
+            defaults(json!({"custom": {"transform": "constant"}})),
+            "transform",
+        ),
+        (
+            "heatmap",
+            json!({"options": {"calculate": true}}),
+            "not calculated",
+        ),
+        ("table", json!({}), "last value"),
+    ] {
+        panel["type"] = kind.into();
+        if panel["targets"].is_null() {
+            panel["targets"] = json!([{"expr": "x"}]);
+        }
+        let (_, unsupported) = imported(&json!({"panels": [panel]}));
+        let is_listed = matches!(&unsupported[..], [line] if line.contains(expected));
+        assert!(is_listed, "{panel}: {unsupported:?}");
+    }
+}
+
 #[test]
 fn invalid_files_are_explained() {
     for (text, expected) in [

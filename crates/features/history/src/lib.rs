@@ -2,11 +2,12 @@
 //!
 //! Each node records its samples, events and top processes in its log, of which two other nodes
 //! keep a copy. Each module imports only those before it in this list:
-//! `store`, `recording`, `replication`, `reading`, `analyses`.
+//! `store`, `recording`, `import`, `replication`, `reading`, `analyses`.
 
 mod analyses;
 pub mod api;
 mod config;
+pub mod import;
 mod reading;
 mod recording;
 mod replication;
@@ -40,6 +41,7 @@ fn start(cx: &Context) {
     let config: Config = cx.config("history");
     let worker = Worker::start(cx, &config, recorder::main_metrics());
     let held = Held::start(cx, &worker);
+    import::register(cx, &config, &worker, &held);
     replication::export::register(cx, &worker);
     analyses::register(reading::register(cx, &worker, &held));
 

@@ -2,6 +2,7 @@
 
 use crate::api::ServiceRecord;
 use peermon_api::Error;
+use peermon_model::input::LabelNames;
 use std::time::Duration;
 
 /// Instances per node, which bounds a peer's response to about 1 MB.
@@ -35,11 +36,11 @@ pub(crate) fn record(record: &ServiceRecord) -> Result<(), Error> {
 
     require(labels.len() <= LABELS_MAX, "use at most 16 labels")?;
     for (key, value) in labels {
-        let is_key_byte = |b: u8| b.is_ascii_alphanumeric() || b"_-.".contains(&b);
-        require(
-            (1..=LABEL_BYTES_MAX).contains(&key.len()) && key.bytes().all(is_key_byte),
-            "invalid label key; use up to 63 letters, digits, dots, dashes and underscores",
-        )?;
+        let names = LabelNames {
+            bytes_max: LABEL_BYTES_MAX,
+            ..LabelNames::ANY
+        };
+        (names.check(key)).map_err(|error| Error::BadRequest(error.to_string()))?;
         require(
             value.len() <= LABEL_BYTES_MAX && !value.contains(char::is_control),
             "invalid label value; use up to 63 bytes without control characters",

@@ -74,7 +74,7 @@ impl std::fmt::Debug for SourceDefinition {
     }
 }
 
-/// Adds a source to the cluster settings.
+/// Adds a source to the cluster settings. The response has an `error` if the source cannot run yet.
 #[derive(Clone, Debug, Serialize, Deserialize, ToSchema)]
 pub struct AddSource {
     /// The source.
@@ -124,6 +124,9 @@ pub struct AppliedSources {
     pub removed: Vec<String>,
     /// Whether the external labels or the relabelling of alerts changed.
     pub site_labels_changed: bool,
+    /// Reasons why a source cannot run yet, such as a secret that no node has.
+    #[serde(default)]
+    pub warnings: Vec<String>,
 }
 
 /// Removes a source from the cluster settings.

@@ -6,6 +6,7 @@ use crate::api::{
 use crate::job::Job;
 use crate::manager::{Manager, SETTINGS_PREFIX};
 use crate::spec::Origin;
+use futures_util::future::join_all;
 use peermon_api::{Caller, Error};
 use peermon_relabel::SITE_LABELS;
 use peermon_runtime::{Draft, Edit};
@@ -32,7 +33,12 @@ async fn add(
     let job = validate(&request.source)?;
     check_here(&manager, &job)?;
     manager.cx.edit(&caller, &request, &()).await?;
-    Ok(job.view(None))
+
+    let warnings = job.warnings(&manager.cx).await;
+    Ok(SourceView {
+        error: (!warnings.is_empty()).then(|| warnings.join("; ")),
+        ..job.view(None)
+    })
 }
 
 async fn apply(
@@ -40,10 +46,19 @@ async fn apply(
     caller: Caller,
     request: ApplySources,
 ) -> Result<AppliedSources, Error> {
+    let mut jobs = Vec::new();
     for source in &request.sources {
-        check_here(&manager, &validate(source)?)?;
+        let job = validate(source)?;
+        check_here(&manager, &job)?;
+        jobs.push(job);
     }
-    manager.cx.edit(&caller, &request, &()).await
+    let applied = manager.cx.edit(&caller, &request, &()).await?;
+
+    let warnings = join_all(jobs.iter().map(|job| job.warnings(&manager.cx))).await;
+    Ok(AppliedSources {
+        warnings: warnings.concat(),
+        ..applied
+    })
 }
 
 async fn remove(manager: Arc<Manager>, caller: Caller, request: RemoveSource) -> Result<(), Error> {

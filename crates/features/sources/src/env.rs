@@ -171,7 +171,11 @@ impl Env {
         }
         let value = match path {
             Some(path) => secret::read(&path).await.map_err(|e| e.to_string())?,
-            None => secret.0.clone(),
+            None => secret
+                .0
+                .strip_prefix(Secret::STORED)
+                .unwrap_or(&secret.0)
+                .into(),
         };
 
         self.hide(&value);

@@ -34,7 +34,7 @@ mod trial;
 mod web;
 mod worker;
 
-pub use job::file::{Additions, FileError, PrometheusFile};
+pub use job::file::{Additions, FileError, PrometheusFile, StoredSecrets};
 pub use kinds::fuzzing;
 pub use trial::Trial;
 

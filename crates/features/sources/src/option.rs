@@ -21,6 +21,8 @@ impl Secret {
     pub(crate) const NAMED: &str = "secret:";
     /// Starts a path.
     pub(crate) const FILE: &str = "file:";
+    /// Starts a value that its author lets every member store.
+    pub(crate) const STORED: &str = "stored:";
 
     /// Returns the credential that the field `name` or the field `name_file` gives.
     pub(crate) fn either(

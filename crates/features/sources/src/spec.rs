@@ -6,6 +6,7 @@ use crate::job::config::{Period, ScrapeConfig};
 use crate::option::Secret;
 use crate::source::Source;
 use parking_lot::Mutex;
+use peermon_model::input::{InputError, LabelNames};
 use peermon_model::limits::NAME_BYTES_MAX;
 use peermon_model::names::{NODE_JOB, RESERVED_LABELS};
 use peermon_model::{AllowList, Labels, rendezvous};
@@ -29,6 +30,10 @@ const SERIES_MAX: u32 = 150_000;
 /// The labels of a definition are copied to each of its series.
 const LABELS_MAX: usize = 8;
 const LABEL_BYTES_MAX: usize = 128;
+const LABEL_NAMES: LabelNames = LabelNames {
+    reserved: &RESERVED_LABELS,
+    bytes_max: LABEL_BYTES_MAX,
+};
 /// The length of a DNS name.
 const INSTANCE_BYTES_MAX: usize = 253;
 /// How many times its `series_max` the targets of a job may have on one node together.
@@ -287,22 +292,22 @@ impl Spec {
 
     fn check_labels(&self) -> Result<(), String> {
         let labels = &self.definition.labels;
-        if let Some(name) = RESERVED_LABELS.iter().find(|n| labels.contains_key(**n)) {
-            return Err(format!(
-                "the daemon sets the label {name}; use the key `name` for the job, and the key \
-                 `instance` for the target"
-            ));
+        for name in labels.keys() {
+            LABEL_NAMES.check(name).map_err(|error| match error {
+                InputError::ReservedLabel(_) => format!(
+                    "the daemon sets the label {name}; use the key `job` for the job, and the key \
+                     `instance` for the target"
+                ),
+                error => error.to_string(),
+            })?;
         }
         let is_valid = |(name, value): (&String, &String)| {
-            name.starts_with(|c: char| c.is_ascii_alphabetic())
-                && name.chars().all(|c| c.is_ascii_alphanumeric() || c == '_')
-                && name.len() + value.len() <= LABEL_BYTES_MAX
-                && !value.contains(char::is_control)
+            name.len() + value.len() <= LABEL_BYTES_MAX && !value.contains(char::is_control)
         };
         if labels.len() > LABELS_MAX || !labels.iter().all(is_valid) {
             return Err(format!(
-                "invalid labels; use at most {LABELS_MAX} of up to {LABEL_BYTES_MAX} bytes, with \
-                 letters, digits and underscores in their names"
+                "invalid labels; use at most {LABELS_MAX} of up to {LABEL_BYTES_MAX} bytes, without \
+                 control characters"
             ));
         }
         Ok(())
@@ -443,7 +448,9 @@ pub(crate) fn check_credentials(
         if let Some(value) = options
             .pointer(&format!("/{path}"))
             .filter(|value| !value.is_null())
-            && !value.as_str().is_some_and(|v| v.starts_with(Secret::NAMED))
+            && !value
+                .as_str()
+                .is_some_and(|v| v.starts_with(Secret::NAMED) || v.starts_with(Secret::STORED))
         {
             return Err(format!(
                 "every member can read cluster settings, so {} must be secret:NAME; put the value \

@@ -41,10 +41,12 @@ type Certificate = TbsCertificateInner<Raw>;
 pub(crate) struct Trust {
     /// The certificates to trust in place of the system's authorities.
     pub(crate) ca_file: Option<PathBuf>,
+    /// The same as text.
+    pub(crate) ca: Option<String>,
     /// Whether to accept any certificate.
     pub(crate) insecure_skip_verify: bool,
-    /// The files with the client's certificate and key.
-    pub(crate) identity: Option<(PathBuf, PathBuf)>,
+    /// The client's certificate and key.
+    pub(crate) identity: Option<(Secret, Secret)>,
     pub(crate) needs_tls13: bool,
     /// The name that the certificate must have, in place of the server's.
     pub(crate) server_name: Option<ServerName<'static>>,
@@ -52,7 +54,9 @@ pub(crate) struct Trust {
 
 impl Trust {
     pub(crate) fn new(config: &TlsConfig) -> Result<Trust, String> {
-        if config.cert_file.is_some() != config.key_file.is_some() {
+        let certificate = Secret::either("cert", config.cert.clone(), config.cert_file.clone())?;
+        let key = Secret::either("key", config.key.clone(), config.key_file.clone())?;
+        if certificate.is_some() != key.is_some() {
             return Err("tls_config needs both cert_file and key_file, or neither".into());
         }
         let name = config
@@ -64,7 +68,8 @@ impl Trust {
             server_name: name.map_err(|_| "tls_config.server_name is not a host name")?,
             ca_file: config.ca_file.clone(),
             insecure_skip_verify: config.insecure_skip_verify.unwrap_or(false),
-            identity: config.cert_file.clone().zip(config.key_file.clone()),
+            identity: certificate.zip(key),
+            ca: config.ca.clone(),
             needs_tls13: config.min_version == Some(TlsVersion::Tls13),
         })
     }
@@ -91,7 +96,10 @@ impl Handshake {
             let access = env.access(&path);
             let read = peermon_runtime::blocking(move || read_ca_file(&path, access));
             verifier.named = read.await.map_err(|error| error.to_string())??;
-
+        } else if let Some(pem) = &trust.ca {
+            verifier.named = parse_authorities(pem.as_bytes());
+        }
+        if trust.ca_file.is_some() || trust.ca.is_some() {
             let mut roots = RootCertStore::empty();
             roots.add_parsable_certificates(verifier.named.iter().cloned());
             verifier.roots = Arc::new(roots);
@@ -107,8 +115,8 @@ impl Handshake {
                 .with_no_client_auth();
         }
         if let Some((certificate, key)) = &trust.identity {
-            let chain = env.secret(&Secret::in_file(certificate)).await?;
-            let key = env.secret(&Secret::in_file(key)).await?;
+            let chain = env.secret(certificate).await?;
+            let key = env.secret(key).await?;
             let chain = Vec::from_iter(
                 CertificateDer::pem_slice_iter(chain.as_bytes()).map_while(Result::ok),
             );
@@ -147,13 +155,16 @@ impl Handshake {
     }
 }
 
+/// Ignores the parser's errors, which would quote the text.
+fn parse_authorities(pem: &[u8]) -> Vec<CertificateDer<'static>> {
+    let certificates = CertificateDer::pem_slice_iter(pem).map_while(Result::ok);
+    certificates.filter(|der| parse(der).is_some()).collect()
+}
+
 fn read_ca_file(path: &Path, access: Access) -> Result<Vec<CertificateDer<'static>>, String> {
     let shown = path.display();
-    let certificates = peermon_localfile::read(path, access, CA_FILE_BYTES_MAX).map(|bytes| {
-        // The parser's errors would quote the file.
-        let certificates = CertificateDer::pem_slice_iter(&bytes).map_while(Result::ok);
-        Vec::from_iter(certificates.filter(|der| parse(der).is_some()))
-    });
+    let bytes = peermon_localfile::read(path, access, CA_FILE_BYTES_MAX);
+    let certificates = bytes.map(|bytes| parse_authorities(&bytes));
     match (certificates, access) {
         (Ok(certificates), _) if !certificates.is_empty() => Ok(certificates),
         (_, Access::Public) => Err(format!(

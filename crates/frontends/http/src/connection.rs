@@ -3,6 +3,7 @@
 use crate::access::Transport;
 use crate::app::{App, Scope};
 use crate::clients::{Connections, Slot};
+use crate::endpoints::{ALERTMANAGER_PREFIXES, convert_for_alertmanager};
 use crate::error::{ApiError, ErrorCode};
 use crate::stream::GuardedStream;
 use crate::unread::Unread;
@@ -305,6 +306,8 @@ async fn handle_request(
     counters.increment("requests");
     let is_browser = assets::accepts_html(request.headers());
     let is_prometheus = request.uri().path().starts_with(prometheus::PREFIX);
+    let is_alertmanager =
+        (ALERTMANAGER_PREFIXES.iter()).any(|prefix| request.uri().path().starts_with(prefix));
 
     let routed = AssertUnwindSafe(route(request, transport, acceptor, slot)).catch_unwind();
     let routed = routed.await.unwrap_or_else(|_| {
@@ -327,6 +330,8 @@ async fn handle_request(
     }
     if is_prometheus {
         response = prometheus::convert_error(response);
+    } else if is_alertmanager {
+        response = convert_for_alertmanager(response);
     }
 
     let headers = response.headers_mut();

@@ -28,6 +28,9 @@ const ALIASES: [(&str, &str); 4] = [
     ("write", "/prometheus/api/v1/write"),
 ];
 
+/// Where Alertmanager's API is served, so that its clients need either no path or one of their own.
+pub(crate) const ALERTMANAGER_PREFIXES: [&str; 2] = ["/api/v2/", "/alertmanager/api/v2/"];
+
 /// Builds a route for each endpoint.
 pub(crate) fn router(endpoints: &[EndpointInfo]) -> Router {
     endpoints.iter().fold(Router::new(), |router, &endpoint| {
@@ -47,10 +50,23 @@ pub(crate) fn router(endpoints: &[EndpointInfo]) -> Router {
         let router = aliases.fold(router, |router, (_, alias)| {
             router.route(alias, on(method, handler.clone()))
         });
+        let paths = alertmanager_path(endpoint.route.path, method).into_iter();
+        let paths = paths.flat_map(|path| ALERTMANAGER_PREFIXES.map(|prefix| (prefix, path)));
+        let router = paths.fold(router, |router, (prefix, (method, path))| {
+            router.route(&format!("{prefix}{path}"), on(method, handler.clone()))
+        });
         router.route(
             &format!("/api/v1/{}", endpoint.route.path),
             on(method, handler),
         )
+    })
+}
+
+/// Returns the method and the path that an endpoint has in Alertmanager's API.
+fn alertmanager_path(path: &str, method: MethodFilter) -> Option<(MethodFilter, &str)> {
+    Some(match path.strip_prefix("alertmanager/")? {
+        "silences/expire" => (MethodFilter::DELETE, "silence/{id}"),
+        path => (method, path.trim_end_matches("/post")),
     })
 }
 
@@ -107,11 +123,12 @@ async fn read_request(
     let body = Vec::from(scope.read_body(body, bytes_max).await?);
     match route.method {
         Method::Raw { .. } => {
+            let query = read_query(&route, &mut head).await?;
             let user_agent = head.headers.get(header::USER_AGENT);
             let user_agent = user_agent.and_then(|value| value.to_str().ok());
             let request = RawRequest {
                 body,
-                query: head.uri.query().unwrap_or_default().into(),
+                query: query.trim_start_matches('&').into(),
                 user_agent: user_agent.unwrap_or_default().into(),
             };
             Ok(codec::to_binary(&request)?)
@@ -162,4 +179,15 @@ fn respond(route: &Route, bytes: Vec<u8>) -> Result<Response, Error> {
         }
         _ => Ok(json_response(bytes)),
     }
+}
+
+/// Gives an error the body that Alertmanager's clients expect, which is a JSON string.
+pub(crate) fn convert_for_alertmanager(response: Response) -> Response {
+    let Some(error) = response.extensions().get::<ApiError>() else {
+        return response;
+    };
+    let body = crate::app::to_json(&error.message);
+    let (mut head, _) = response.into_parts();
+    head.headers.remove(header::CONTENT_LENGTH);
+    Response::from_parts(head, body.into())
 }

@@ -33,7 +33,7 @@ pub(crate) struct Args {
     #[command(flatten)]
     nodes: NodesArg,
     /// Compare the nodes of this job, and its work on each
-    #[arg(long, value_name = "ID")]
+    #[arg(long, value_name = "JOB")]
     job: Option<String>,
     /// Also compare this PromQL expression, such as a program's throughput
     #[arg(long, value_name = "QUERY")]

@@ -1,5 +1,6 @@
 use super::settings;
 use crate::Failure;
+use crate::cli::AllowEmptyArg;
 use crate::output::{Cell, Column, Output, Progress, Table};
 use peermon_admin::api::{GetConfig, NodeConfig, SetConfig};
 use peermon_api::{Connection, ConnectionExt};
@@ -69,6 +70,8 @@ enum Action {
         /// Also delete all other settings, which restores the state that was exported
         #[arg(long)]
         prune: bool,
+        #[command(flatten)]
+        allow_empty: AllowEmptyArg,
         /// Only list what would change
         #[arg(long)]
         dry_run: bool,
@@ -99,6 +102,7 @@ pub(crate) fn run(
         Some(Action::Import {
             file,
             prune,
+            allow_empty,
             dry_run,
         }) => {
             let request = peermon_admin::api::ImportSettings {
@@ -106,6 +110,9 @@ pub(crate) fn run(
                 prune: *prune,
                 dry_run: *dry_run,
             };
+            if *prune && request.settings.values().all(serde_json::Value::is_null) {
+                allow_empty.permit(file.display(), "settings")?;
+            }
             return settings::import(&request, args.json, daemon, output);
         }
         Some(Action::Set { key, value }) => (key.clone(), Some(value.clone())),

@@ -92,12 +92,16 @@ fn add(
 ) -> Result<(), Failure> {
     let duration = args.duration.as_ref().map(Duration::as_secs_f64);
     let silence = args.silence.as_ref().map(Duration::as_secs_f64);
+    let existing = daemon.call(&ListDrains {})?;
     let names = daemon.call(&Drain {
         nodes: args.nodes.get().unwrap_or_default().into(),
         reason: args.reason.as_deref().unwrap_or("no reason given").into(),
         seconds: duration,
         silence_seconds: silence,
     })?;
+    for old in existing.iter().filter(|old| names.contains(&old.node)) {
+        output.note_replaced(&format!("the drain of {} ({})", old.node, old.reason))?;
+    }
     let end = duration.map_or("until `peermon drain remove`".into(), |duration| {
         format!("for {}", seconds(duration))
     });

@@ -57,7 +57,7 @@ pub(super) const GROUPS: &[Group] = &[
     Group {
         heading: "Collect more data",
         everyday: "source",
-        others: "push channel module",
+        others: "import push channel module",
     },
     Group {
         heading: "Administer the cluster",
@@ -88,9 +88,12 @@ pub(crate) fn run(args: &Args) -> Result<(), Failure> {
 
 /// Parses a command line, or prints the help or the error that it leads to, and exits.
 pub(crate) fn parse_or_exit(listing: Listing, line: &[OsString]) -> clap::ArgMatches {
-    grouped_command(listing)
-        .try_get_matches_from(line)
-        .unwrap_or_else(|error| suggestions::add_to(error, &Cli::command(), line).exit())
+    let mut command = grouped_command(listing);
+    let matches = command
+        .try_get_matches_from_mut(line)
+        .unwrap_or_else(|error| suggestions::add_to(error, &Cli::command(), line).exit());
+    crate::cli::check_repeated_keys(&command, &matches).unwrap_or_else(|error| error.exit());
+    matches
 }
 
 /// Returns the command line with its help grouped by [`GROUPS`], which clap cannot do itself.

@@ -31,6 +31,7 @@ mod health;
 pub(crate) mod help;
 mod history;
 mod hostfile;
+mod import;
 mod invite;
 mod job;
 mod join;
@@ -123,6 +124,7 @@ pub(crate) enum Command {
     #[cfg(feature = "wasm")]
     Module(module::Args),
     Source(Box<source::Args>),
+    Import(Box<import::Args>),
     Query(query::Args),
     History(history::Args),
     Dashboard(dashboard::Args),
@@ -199,6 +201,7 @@ impl Command {
             #[cfg(feature = "wasm")]
             Command::Module(args) => module::run(args, connection, output),
             Command::Source(args) => source::run(*args, connection, output),
+            Command::Import(args) => import::run(&args, connection, output),
             Command::Groups(args) => groups::run(&args, &connect(connection)?, output),
             Command::Ssh(args) => ssh::run(&args, &connect(connection)?, output),
             Command::Run(args) => run::run(&args, &connect(connection)?, output),

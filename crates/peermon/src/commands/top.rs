@@ -123,7 +123,9 @@ fn perform(daemon: &dyn Api, action: Action) -> Result<String, Error> {
             reason,
         } => {
             let view = daemon.call(&CreateSilence {
-                matchers: (rule.into_iter().map(|rule| ("alertname".into(), rule))).collect(),
+                matchers: rule
+                    .map(|rule| peermon_model::Matchers::equal("alertname", &rule))
+                    .unwrap_or_default(),
                 nodes: node,
                 duration: duration.into(),
                 comment: reason,

@@ -135,6 +135,11 @@ impl Output<'_> {
         Ok(())
     }
 
+    /// Says on standard error that a command which adds something has overwritten `what`.
+    pub(crate) fn note_replaced(&mut self, what: &str) -> Result<(), Failure> {
+        self.hint(&sanitise(&format!("note: replaced {what}")))
+    }
+
     /// Prints a value as JSON, indented.
     pub(crate) fn json(&mut self, value: &impl Serialize) -> Result<(), Failure> {
         self.line(&serde_json::to_string_pretty(value).map_err(io::Error::from)?)

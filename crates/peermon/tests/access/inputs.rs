@@ -56,7 +56,7 @@ fn expensive_values(kind: &str, bytes: usize) -> Vec<Value> {
 fn plain_value(name: &str, kind: &str) -> Value {
     let text = match name {
         "selector" | "metric" | "query" => "cpu.busy",
-        "condition" | "expr" => "cpu.busy<2",
+        "condition" | "expr" => "cpu.busy<=1",
         _ => "unused",
     };
     match kind {

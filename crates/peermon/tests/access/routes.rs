@@ -47,6 +47,13 @@ fn every_route_enforces_its_role() -> anyhow::Result<()> {
 
             for (request, required) in operations(daemon) {
                 let request = request.replace("{node}", daemon.name());
+                // A user needs to be listed in `alerts.senders`, which is empty here.
+                let is_for_senders = request.ends_with("alertmanager/alerts/post");
+                let required = if is_for_senders {
+                    Some(Role::Admin)
+                } else {
+                    required
+                };
                 let check = |role: Option<Role>, refusal: u16, status: u16| {
                     let refused = [401, 403, 405, 500].contains(&status).then_some(status);
                     assert_eq!(

@@ -29,10 +29,11 @@ fn command_runs_twice_before_the_node_notifies_and_drains() -> Result<()> {
     );
     contains(&log, "\"alertname\":\"web\"")?;
     lab.expect(0, "alert history other", "n0 does not allow reboot")?;
-    contains(
-        &lab.messages("web")[0]["alerts"][0]["annotations"].to_string(),
-        "(PID ",
-    )?;
+    // Only a rule about a resource lists the processes that use it.
+    ensure!(!lab.messages("web")[0].to_string().contains("(PID "));
+    lab.run(0, "alert rule add memory --when 'mem.available > 0'")?;
+    lab.expect_messages("memory", &[("FIRING", "n0")])?;
+    contains(&lab.messages("memory")[0].to_string(), "(PID ")?;
 
     lab.expect(0, "nodes --json", "alert web")?;
     lab.expect_messages("other", &[("FIRING", "n0")])?;

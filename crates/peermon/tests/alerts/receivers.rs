@@ -7,10 +7,10 @@ use std::process::{Child, Command, Stdio};
 use std::time::Duration;
 
 /// Kills a server when dropped.
-struct Server(Child);
+pub(super) struct Server(Child);
 
 impl Server {
-    fn start(lab: &Lab, command: &mut Command) -> Result<Server> {
+    pub(super) fn start(lab: &Lab, command: &mut Command) -> Result<Server> {
         Ok(Server(
             command
                 .current_dir(lab.path(""))

@@ -10,7 +10,7 @@ use std::process::Command;
 use std::sync::mpsc;
 
 /// Serves HTTP until the test ends. `respond` gets each whole request, and returns the body.
-fn serve(respond: impl Fn(String) -> String + Send + 'static) -> Result<SocketAddr> {
+pub(super) fn serve(respond: impl Fn(String) -> String + Send + 'static) -> Result<SocketAddr> {
     let listener = TcpListener::bind("127.0.0.1:0")?;
     let address = listener.local_addr()?;
     let answer = move |mut stream: std::net::TcpStream| -> Result<()> {
@@ -44,7 +44,7 @@ fn apply(lab: &Lab, mut config: serde_json::Value, options: &str) -> Result<Stri
 }
 
 /// Starts Prometheus with `config`, and returns its address.
-fn start_prometheus(lab: &mut Lab, config: &serde_json::Value) -> Result<SocketAddr> {
+pub(super) fn start_prometheus(lab: &mut Lab, config: &serde_json::Value) -> Result<SocketAddr> {
     let address = free_address()?;
     let mut command = Command::new("prometheus");
     command.args([

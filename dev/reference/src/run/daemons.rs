@@ -190,11 +190,19 @@ impl<'a> Daemons<'a> {
             self.administer(1, &["alert", "apply", &path.to_string_lossy()])?;
         }
 
+        let path = self.directory.path().join("alertmanager.yml");
+        std::fs::write(
+            &path,
+            super::stack::alertmanager_config(self.scenario, services).to_string(),
+        )?;
+        self.administer(1, &["import", &path.to_string_lossy()])?;
+        // The file has no place for the senders of each receiver.
         for receiver in &self.scenario.receivers {
             let webhook = format!("--webhook={}", services.receiver_url(&receiver.name));
             let nodes = nodes_option(&receiver.senders);
-            let command = ["alert", "receiver", "add", &receiver.name];
-            let options = [&webhook, &nodes, "--group-wait=1s"];
+            let name = format!("{}.webhook", receiver.name);
+            let command = ["alert", "receiver", "add", &name];
+            let options = [&webhook, &nodes, "--replace", "--routed-as", &receiver.name];
             self.administer(1, &[&command[..], &options].concat())?;
         }
         for target in &self.scenario.targets {

@@ -108,7 +108,8 @@ fn targets(scenario: &Scenario, services: &Services) -> Vec<Value> {
     targets
 }
 
-fn alertmanager_config(scenario: &Scenario, services: &Services) -> Value {
+/// Returns the `alertmanager.yml` of either side, which differ only in the addresses of receivers.
+pub(super) fn alertmanager_config(scenario: &Scenario, services: &Services) -> Value {
     let mut routes = Vec::new();
     let mut receivers = vec![json!({"name": "nobody"})];
     for receiver in &scenario.receivers {

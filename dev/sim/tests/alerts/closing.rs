@@ -276,7 +276,7 @@ fn silence_with_a_matcher_for_the_node_follows_a_rename() {
     sim.change_policy(|policy| {
         for silence in policy.silences.values_mut() {
             let name = silence.nodes.pop_first().expect("it names the node");
-            silence.matchers.insert("node".into(), name);
+            silence.matchers = peermon_model::Matchers::equal("node", &name);
         }
     });
     sim.rename(host, "renamed");

@@ -62,10 +62,12 @@ pub(crate) fn send_changes(sim: &mut Sim, sender: usize, changes: &Value) {
 
 /// Tells all other hosts that `sender` is about to send `episode`.
 pub(crate) fn claim(sim: &mut Sim, sender: usize, episode: &Value) {
-    let claimed = json!({"alert": episode["alert"]["id"], "episode": episode["id"], "count": 0});
+    let claimed = json!({
+        "alert": episode["alert"]["id"], "episode": episode["id"], "is_firing": true, "count": 0,
+    });
     let claim = json!({
         "run": 1, "attempt": 0, "cursor": {"token": 0, "run": 0, "serial": 0}, "waited": u32::MAX,
-        "intent": {"receiver": RECEIVER, "is_firing": true, "alerts": [claimed]},
+        "intent": {"receiver": RECEIVER, "alerts": [claimed]},
     });
     let claim: ClaimAlerts = serde_json::from_value(claim).expect("a valid claim");
     let id = begin_to_lie(sim, sender);

@@ -9,6 +9,7 @@ mod host;
 mod hostile;
 mod invariants;
 mod receiver;
+mod routing;
 mod runner;
 mod scenario;
 mod sensors;

@@ -80,6 +80,37 @@ pub(super) struct ReadResponse {
     pub(super) results: Vec<SeriesList>,
 }
 
+/// A [`ReadRequest`] that asks for a streamed response.
+#[derive(Clone, PartialEq, prost::Message)]
+pub(super) struct ChunksRequest {
+    #[prost(message, repeated, tag = "1")]
+    pub(super) queries: Vec<Query>,
+    #[prost(int32, repeated, tag = "2")]
+    pub(super) response_types: Vec<i32>,
+}
+
+#[derive(Clone, PartialEq, prost::Message)]
+pub(super) struct ChunksFrame {
+    #[prost(message, repeated, tag = "1")]
+    pub(super) series: Vec<ChunkedSeries>,
+}
+
+#[derive(Clone, PartialEq, prost::Message)]
+pub(super) struct ChunkedSeries {
+    #[prost(message, repeated, tag = "1")]
+    pub(super) labels: Vec<Label>,
+    #[prost(message, repeated, tag = "2")]
+    pub(super) chunks: Vec<Chunk>,
+}
+
+#[derive(Clone, PartialEq, prost::Message)]
+pub(super) struct Chunk {
+    #[prost(int32, tag = "3")]
+    pub(super) encoding: i32,
+    #[prost(bytes = "vec", tag = "4")]
+    pub(super) data: Vec<u8>,
+}
+
 /// Encodes a message and compresses it in Snappy's block format.
 pub(super) fn encode(message: &impl prost::Message) -> Vec<u8> {
     snap::raw::Encoder::new()

@@ -16,7 +16,8 @@ pub use range::{RangeQuery, SeriesData};
 pub use records::{EventFilter, EventPage, ProcessList, StoredEvent};
 pub(crate) use records::{EventSearch, nearest_list, records_of};
 pub(crate) use scan::{Group, Scan, Snapshot};
-pub use tiers::{TierCursor, TierQuery, TieredSeries};
+pub(crate) use tiers::with_import_margin;
+pub use tiers::{IMPORT_MARGIN, TierCursor, TierQuery, TieredSeries};
 
 use peermon_model::{Selector, SeriesKey};
 use serde::{Deserialize, Serialize};

@@ -1,6 +1,6 @@
 //! Lists the series of several pages and the head together, in the order of their keys.
 
-use super::SeriesFilter;
+use super::{IMPORT_MARGIN, SeriesFilter};
 use crate::error::{Error, Result};
 use crate::head::Head;
 use crate::page::{
@@ -8,7 +8,7 @@ use crate::page::{
     without_target,
 };
 use parking_lot::Mutex;
-use peermon_log::{Choice, Number, Numbers, PageInfo, Tier};
+use peermon_log::{Choice, ImportId, Number, Numbers, PageInfo, Tier};
 use peermon_model::{NodeId, Principal, Selector, Series, SeriesId, SeriesKey};
 use peermon_timeseries::Bucket;
 use std::collections::VecDeque;
@@ -120,7 +120,8 @@ impl Scan {
             {
                 continue;
             }
-            let is_earlier = page.info().last < start;
+            let margin = page.info().import().map_or(0, |_| IMPORT_MARGIN);
+            let is_earlier = page.info().last < start.saturating_sub(margin);
             let sections = page.sections(|entry| {
                 scan.names.may_be_within(entry.first, entry.last)
                     && (entry.has_slow_series || !is_earlier)
@@ -379,6 +380,11 @@ impl Hit {
             Hit::Page(open, _) => Some(open.section.page.info()),
             Hit::Head(..) => None,
         }
+    }
+
+    /// Returns the server that the samples were imported from, if any.
+    pub(crate) fn import(&self) -> Option<ImportId> {
+        self.page()?.import()
     }
 
     /// Returns the width of the rollups in milliseconds, or zero for samples.

@@ -3,7 +3,7 @@
 use super::scan::Hit;
 use super::{Scan, SeriesFilter, Snapshot};
 use crate::error::{Error, Result};
-use peermon_log::Tier;
+use peermon_log::{ImportId, Tier};
 use peermon_model::{Selector, Series, SeriesKey};
 use peermon_timeseries::{Bucket, EARLIER_SAMPLES_MAX, LOOKBACK, Mode, Resampler, sort_samples};
 use serde::{Deserialize, Serialize};
@@ -16,6 +16,9 @@ use std::time::Instant;
 const PAGE_BYTES: usize = 256 << 10;
 /// Buckets of one series, which take 29 MB. The default retention keeps fewer.
 const SERIES_POINTS_MAX: usize = 400_000;
+/// A read also returns the imported samples up to this many milliseconds outside its times. They
+/// show whether the import has a value at its first and last moments.
+pub const IMPORT_MARGIN: i64 = LOOKBACK;
 
 /// A request for samples and rollups. All times are in milliseconds.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
@@ -41,6 +44,9 @@ pub struct TieredSeries {
     pub rollups: Vec<(i64, Bucket)>,
     /// The Unix milliseconds and values of the samples and end markers after that.
     pub samples: Vec<(i64, f64)>,
+    /// The server that the data was imported from. Only a [`TierCursor`] sets it.
+    #[serde(skip)]
+    pub import: Option<ImportId>,
 }
 
 impl TieredSeries {
@@ -50,6 +56,7 @@ impl TieredSeries {
             series,
             rollups: Vec::new(),
             samples: Vec::new(),
+            import: None,
         }
     }
 
@@ -126,7 +133,8 @@ fn single((time, value): (i64, f64)) -> (i64, Bucket) {
 
 /// The position of a [`TierQuery`] in a store. Dropping it ends the read.
 ///
-/// Each key appears once for each log that has it.
+/// Each key appears once for each log that has recorded it, and once for each of a log's imports that
+/// has it. Those of one log are adjacent in one page of results.
 pub struct TierCursor {
     pub(crate) query: TierQuery,
     is_wanted: Box<dyn Fn(&SeriesKey) -> bool + Send + Sync>,
@@ -173,9 +181,9 @@ impl TierCursor {
         while let Some(log) = self.logs.as_ref().and_then(VecDeque::front) {
             let copy_of = log.copy_of;
             match self.next_series() {
-                Ok(data) => {
-                    bytes += data.as_ref().map_or(0, TieredSeries::memory_bytes);
-                    page.extend(data.filter(|data| !data.is_empty()));
+                Ok(found) => {
+                    bytes += found.iter().map(TieredSeries::memory_bytes).sum::<usize>();
+                    page.extend(found.into_iter().filter(|data| !data.is_empty()));
                 }
                 Err(error) if Scan::can_skip(copy_of, &error) => self.next_log(),
                 Err(error) => return Err(error),
@@ -187,8 +195,8 @@ impl TierCursor {
         Ok(page)
     }
 
-    /// Advances by one series, and reads it if it is wanted.
-    fn next_series(&mut self) -> Result<Option<TieredSeries>> {
+    /// Advances by one series, and reads its recordings if it is wanted.
+    fn next_series(&mut self) -> Result<Vec<TieredSeries>> {
         let scan = match (
             &mut self.scan,
             self.logs.as_mut().and_then(VecDeque::front_mut),
@@ -200,14 +208,28 @@ impl TierCursor {
                 unstarted.insert(Scan::new(log, Some(selectors), *self.query.times.start())?)
             }
         };
-        let Some(group) = scan.next()? else {
+        let Some(mut group) = scan.next()? else {
             self.next_log();
-            return Ok(None);
+            return Ok(Vec::new());
         };
         let series = scan.describe(&group, &self.query.filter)?;
-        let series = series.filter(|series| (self.is_wanted)(&series.key));
-        let read = |series| read_series(&self.query, &Arc::new(series), &group.hits);
-        series.map(read).transpose()
+        let Some(series) = series.filter(|series| (self.is_wanted)(&series.key)) else {
+            return Ok(Vec::new());
+        };
+
+        let series = Arc::new(series);
+        let read = |hits: &[Hit]| {
+            let import = hits[0].import();
+            let times = match import {
+                Some(_) => with_import_margin(&self.query.times),
+                None => self.query.times.clone(),
+            };
+            let data = read_series(&series, hits, &times, self.query.lookback)?;
+            Ok(TieredSeries { import, ..data })
+        };
+        group.hits.sort_by_key(Hit::import);
+        let recordings = group.hits.chunk_by(|a, b| a.import() == b.import());
+        recordings.map(read).collect()
     }
 
     fn next_log(&mut self) {
@@ -223,18 +245,28 @@ impl std::fmt::Debug for TierCursor {
     }
 }
 
-/// Reads the range of `query`, and the last samples before it if it has few at its start.
-fn read_series(query: &TierQuery, series: &Arc<Series>, hits: &[Hit]) -> Result<TieredSeries> {
-    let data = read_range(series, hits, &query.times)?;
-    let start = *query.times.start();
+/// Extends `times` by [`IMPORT_MARGIN`] at both ends.
+pub(crate) fn with_import_margin(times: &RangeInclusive<i64>) -> RangeInclusive<i64> {
+    times.start().saturating_sub(IMPORT_MARGIN)..=times.end().saturating_add(IMPORT_MARGIN)
+}
+
+/// Reads `times`, and the last samples within `lookback` before them if there are few at the start.
+fn read_series(
+    series: &Arc<Series>,
+    hits: &[Hit],
+    times: &RangeInclusive<i64>,
+    lookback: i64,
+) -> Result<TieredSeries> {
+    let data = read_range(series, hits, times)?;
+    let start = *times.start();
     let first_two = data.buckets().take(2).map(|(_, bucket)| bucket);
     let early = first_two.filter(|bucket| bucket.first_time.saturating_sub(start) < LOOKBACK);
     let early_samples: u64 = early.map(|bucket| bucket.count).sum();
-    if query.lookback <= 0 || early_samples >= 2 {
+    if lookback <= 0 || early_samples >= 2 {
         return Ok(data);
     }
 
-    let times = start.saturating_sub(query.lookback)..=start.saturating_sub(1);
+    let times = start.saturating_sub(lookback)..=start.saturating_sub(1);
     let earlier = read_range(&data.series, hits, &times)?;
     if earlier.is_empty() {
         return Ok(data);

@@ -9,7 +9,7 @@ use crate::error::{Error, Result};
 use crate::merge::Merge;
 use crate::page::{Page, UNSIGNED};
 use peermon_api::RetentionView;
-use peermon_log::{Content, Cutoffs, Log, PageInfo, Tier, largest_log};
+use peermon_log::{Content, Cutoffs, Level, Log, PageInfo, Tier, largest_log};
 use std::time::Instant;
 
 /// The names of the tiers in the configuration.
@@ -28,6 +28,8 @@ const FULL_RATIO: f64 = 0.75;
 const CHECK_INTERVAL: i64 = 7 * 86_400;
 /// The bytes that are checked after each save, which keeps the check from competing with jobs.
 const CHECK_BYTES: u64 = 16 << 20;
+/// Seconds after its last page at which an import counts as interrupted.
+const IMPORT_PAUSE_MAX: u64 = 300;
 
 #[derive(Debug)]
 pub(super) struct Maintenance {
@@ -40,6 +42,8 @@ pub(super) struct Maintenance {
     merge: Option<Merge>,
     is_merge_due: bool,
     is_expiry_due: bool,
+    /// The last page of a running import, and the Unix second at which it arrived.
+    import: Option<(PageInfo, i64)>,
     /// For each tier, the Unix second of the newest own data that the size limit has deleted.
     evicted: [Option<i64>; 3],
     /// The pages that the present check has not read, newest last, and when it began.
@@ -58,6 +62,7 @@ impl Maintenance {
             merge: None,
             is_merge_due: true,
             is_expiry_due: true,
+            import: None,
             evicted: [None; 3],
             unchecked: Vec::new(),
             checked_at: None,
@@ -86,6 +91,27 @@ impl Maintenance {
         self.is_merge_due |= has_new_head;
         self.is_expiry_due |= has_new_head;
         self.check_allowance = CHECK_BYTES;
+    }
+
+    /// Takes an imported page and the Unix second, or `None` at the end of an import.
+    pub(super) fn handle_import(&mut self, last: Option<(&PageInfo, i64)>) {
+        self.import = last.map(|(info, now)| (info.clone(), now));
+        self.is_merge_due = true;
+        self.is_expiry_due = true;
+    }
+
+    /// Returns whether a running import is still filling the period that a page is merged into.
+    /// That period is in the past, so each page would otherwise get rollups of its own at once.
+    fn awaits_import(&self, info: &PageInfo, now: i64) -> bool {
+        let next = match info.level {
+            Level::Block => Level::Minutes,
+            _ => Level::Hours,
+        };
+        self.import.as_ref().is_some_and(|(last, arrived)| {
+            last.part == info.part
+                && last.created / next.span() == info.created / next.span()
+                && now.abs_diff(*arrived) < IMPORT_PAUSE_MAX
+        })
     }
 
     pub(super) fn cancel(&mut self) {
@@ -213,8 +239,10 @@ impl Store {
     fn start_merge(&mut self, now: i64) -> Result<()> {
         let bytes_max = MERGE_BYTES_MAX.min(self.maintenance.budget / MERGE_DIVISOR);
         let own = &self.logs.own().pages;
-        let Some((info, sources)) = own.next_merge(now, bytes_max, self.recorder.is_in_head())
-        else {
+        let is_in_head = self.recorder.is_in_head();
+        let is_open =
+            |info: &PageInfo| is_in_head(info) || self.maintenance.awaits_import(info, now);
+        let Some((info, sources)) = own.next_merge(now, bytes_max, is_open) else {
             self.maintenance.is_merge_due = false;
             return Ok(());
         };

@@ -2,6 +2,7 @@
 
 mod copies;
 mod damage;
+mod imports;
 mod logs;
 mod maintenance;
 mod reading;

@@ -6,7 +6,7 @@ use crate::error::{Error, Result};
 use crate::page::Page;
 use crate::read::{
     EventFilter, EventPage, EventSearch, ExportCursor, Listing, ProcessList, RangeQuery,
-    SeriesData, Snapshot, TierCursor, TieredSeries, nearest_list,
+    SeriesData, Snapshot, TierCursor, TieredSeries, nearest_list, with_import_margin,
 };
 use peermon_api::archive::ReadLog;
 use peermon_log::{Choice, Content, Number, Numbers, PageInfo};
@@ -139,7 +139,9 @@ impl Store {
         let is_pending = |info: &PageInfo| info.last >= since && !done.covers(&info.numbers);
         let own = self.logs.own();
         let is_in_head = self.recorder.is_in_head();
-        let is_wanted = |info: &PageInfo| is_pending(info) && !is_in_head(info);
+        // An external store cannot choose between imported and polled samples, or take old ones.
+        let is_wanted =
+            |info: &PageInfo| is_pending(info) && !is_in_head(info) && info.import().is_none();
         let samples = Snapshot {
             name: self.author.name.clone(),
             copy_of: None,
@@ -196,7 +198,10 @@ impl Store {
         let head = self.recorder.head();
         let snapshot = |(author, log): (&NodeId, &StoredLog)| {
             let is_own = *author == self.author.id;
-            let is_wanted = |info: &PageInfo| info.overlaps(times) && !(is_own && is_in_head(info));
+            let is_wanted = |info: &PageInfo| match info.import() {
+                Some(_) => info.overlaps(&with_import_margin(times)),
+                None => info.overlaps(times) && !(is_own && is_in_head(info)),
+            };
             let has_head = is_own && head.lock().first <= *times.end();
             Snapshot {
                 name: self.name_of(*author, log).into(),

@@ -94,6 +94,22 @@ impl Matcher {
         &self.label
     }
 
+    /// Returns the value or pattern as it was written.
+    pub fn value(&self) -> &str {
+        &self.value
+    }
+
+    /// Returns the operator. That of a wildcard is `=` or `!=`.
+    pub fn operator(&self) -> MatchOperator {
+        let is_pattern = matches!(self.test, Test::OneOf(_) | Test::Regex(_));
+        match (is_pattern, self.negated) {
+            (false, false) => MatchOperator::Equal,
+            (false, true) => MatchOperator::NotEqual,
+            (true, false) => MatchOperator::Regex,
+            (true, true) => MatchOperator::NotRegex,
+        }
+    }
+
     /// Returns whether a value of the label matches. A missing label has the empty value.
     pub fn matches(&self, value: &str) -> bool {
         let found = match &self.test {

@@ -4,6 +4,7 @@
 //! reinstalled, or that a rule was removed. Not knowing a node closes nothing for a week.
 
 use super::opening::UNREACHABLE;
+use super::posted::POSTED_LIFETIME;
 use super::sync::Links;
 use super::view::View;
 use crate::active::ActiveRule;
@@ -173,6 +174,10 @@ impl Closer {
                     .filter(|_| episode.id.origin == view.me());
                 own_recovery.or(cause.map(|cause| (view.moment.wall, Some(cause))))
             }
+            Kind::Posted => evidence.recovery(episode).or_else(|| {
+                let has_expired = now - absence.since >= POSTED_LIFETIME;
+                has_expired.then_some((view.moment.wall, Some(Cause::MissingData)))
+            }),
             Kind::Member => evidence.judge_member(episode, absence),
             Kind::Target => evidence
                 .recovery(episode)
@@ -206,6 +211,7 @@ impl Evidence<'_, '_> {
     fn has_rule(&self, episode: &Episode) -> bool {
         let name = &episode.alert.name;
         name == UNREACHABLE
+            || episode.kind == Kind::Posted
             || self.rules.named(name).next().is_some()
             || self.view.policy.alert_names().any(|n| n == name)
     }
@@ -330,7 +336,7 @@ impl Evidence<'_, '_> {
                 .filter(|node| node.record.id != episode.id.origin)
                 .collect(),
             Kind::Cluster => Vec::from_iter(self.rules.owner().and_then(|id| self.view.node(id))),
-            Kind::Member | Kind::Own => Vec::new(),
+            Kind::Member | Kind::Posted | Kind::Own => Vec::new(),
         }
     }
 
@@ -438,8 +444,9 @@ pub(super) fn end_of(
     reason: Option<String>,
     audible: Option<Duration>,
 ) -> End {
-    let receivers = view.policy.receivers.iter().filter(|(_, routing)| {
-        routing.accepts(&episode.alert) && audible >= Some(routing.group_wait.get())
+    let receivers = view.router.destinations().iter().filter(|(_, to)| {
+        let route = view.route(to, &episode.alert);
+        route.is_some_and(|route| audible >= Some(route.group_wait))
     });
     End {
         time: view.moment.wall.max(episode.alert.since),

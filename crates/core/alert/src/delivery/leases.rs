@@ -60,7 +60,6 @@ pub struct ClaimReply {
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub(super) struct Intent {
     pub(super) receiver: String,
-    pub(super) is_firing: bool,
     pub(super) alerts: Vec<Claimed>,
 }
 
@@ -68,6 +67,7 @@ pub(super) struct Intent {
 pub(super) struct Claimed {
     pub(super) alert: String,
     pub(super) episode: EpisodeId,
+    pub(super) is_firing: bool,
     /// The count of the sender's entry.
     pub(super) count: u64,
 }
@@ -179,7 +179,6 @@ impl Leases {
         let granted = alerts.filter(|c| c.alert.len() <= 64 && !reply.refused.contains(&c.alert));
         let intent = Intent {
             receiver: claim.intent.receiver.clone(),
-            is_firing: claim.intent.is_firing,
             alerts: granted
                 .take(CLAIMED_MAX.saturating_sub(held))
                 .cloned()
@@ -273,7 +272,7 @@ impl Intent {
     /// Notes that the message may have arrived, unless the log has a later one.
     fn leave_doubts(&self, now: Instant, log: &mut Log) {
         for claimed in &self.alerts {
-            let episode = log.episode(&claimed.episode).filter(|_| self.is_firing);
+            let episode = log.episode(&claimed.episode).filter(|_| claimed.is_firing);
             let episode = episode.filter(|e| e.alert.id == claimed.alert).cloned();
             log.update_entry(now, &self.receiver, &claimed.alert, |entry| {
                 if entry.count() <= claimed.count {

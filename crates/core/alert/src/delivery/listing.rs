@@ -25,7 +25,10 @@ pub(super) fn list(
     is_local: bool,
 ) -> AlertList {
     let mut alerts = BTreeMap::new();
+    let inhibitions = view.inhibitions(&delivery.log);
     let mut add = |alert: &Alert, muting: Option<String>| {
+        let source = inhibitions.source_of(&view.policy.routing.inhibit_rules, alert);
+        let muting = muting.or_else(|| Some(format!("inhibited by {}", source?)));
         let alert = Alert {
             suppressed: alert.suppressed.clone().or(muting),
             ..alert.clone()

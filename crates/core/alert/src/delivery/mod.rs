@@ -3,16 +3,20 @@
 //! | Module | Decides |
 //! | --- | --- |
 //! | `opening` | When this node's episodes begin and end |
+//! | `posted` | Which alerts of other programs fire |
 //! | `sync` | What is copied between nodes |
 //! | `closing` | When an episode ends whose origin cannot say so |
 //! | `plan` | What a receiver is owed about one alert |
-//! | `outbox`, `pace` | When that is sent, and with which other alerts |
+//! | `groups`, `outbox`, `pace` | When that is sent, and with which other alerts |
+//! | `compose` | What the message says |
 //! | `leases`, `notifier` | Which node sends it |
 //! | `retention` | When an episode leaves the log |
 //!
 //! See `docs/decisions/0025-alert-delivery.md`.
 
 mod closing;
+mod compose;
+mod groups;
 mod leases;
 mod listing;
 mod notifier;
@@ -20,6 +24,7 @@ mod opening;
 mod outbox;
 mod pace;
 mod plan;
+mod posted;
 mod retention;
 mod roles;
 mod sync;
@@ -29,8 +34,10 @@ pub(crate) use leases::SavedLease;
 pub use leases::{ClaimAlerts, ClaimReply};
 pub use notifier::ReceiverStatus;
 pub use opening::UNREACHABLE;
+pub use posted::{PostError, PostedAlert};
 pub(crate) use roles::Roles;
 pub use sync::SyncLog;
+pub use view::SILENCED_BY;
 pub(crate) use view::View;
 
 use crate::active::ActiveRule;
@@ -39,6 +46,7 @@ use crate::episode::{Kind, Run};
 use crate::log::{Changes, Delta, Log, MessageSubject, Stream};
 use crate::moment::Moment;
 use crate::protocol::{AttemptId, Note, Output, SendOutcome};
+use crate::routing::{Inhibitions, Router, receiver_of};
 use crate::rule::Scope;
 use crate::rules::Rules;
 use closing::{Closer, Evidence};
@@ -48,7 +56,8 @@ use opening::Opener;
 use peermon_api::{Alert, AlertList};
 use peermon_model::memory::Ledger;
 use peermon_model::pull::Progress;
-use peermon_model::{Instant, NodeEntry, NodeId};
+use peermon_model::{Instant, NodeEntry, NodeId, Principal};
+use posted::Posted;
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
@@ -65,10 +74,13 @@ const EXPIRY_CHANGES: u64 = 8_192;
 pub(crate) struct Delivery {
     log: Log,
     opener: Opener,
+    posted: Posted,
     closer: Closer,
+    inhibitions: Inhibitions,
     roles: Roles,
     links: Links,
     leases: Leases,
+    /// By the name of the destination, which the log and the roles call its receiver.
     notifiers: BTreeMap<String, Notifier>,
     next_round: Instant,
     /// When old records were last removed, and the log's serial number then.
@@ -92,7 +104,9 @@ impl Delivery {
             leases: Leases::new(now, me, leases, &mut log),
             log,
             opener: Opener::default(),
+            posted: Posted::default(),
             closer: Closer::default(),
+            inhibitions: Inhibitions::default(),
             roles: Roles::new(me),
             links: Links::new(run),
             notifiers: BTreeMap::new(),
@@ -120,7 +134,7 @@ impl Delivery {
         self.links.take_rejected()
     }
 
-    pub(crate) fn handle_policy(&mut self, old: &Policy, new: &Policy) {
+    pub(crate) fn handle_policy(&mut self, old: &Policy, new: &Policy, router: &Router) {
         if old.rules != new.rules {
             let remaining = BTreeSet::from_iter(new.alert_names());
             let removed = old.alert_names().filter(|name| !remaining.contains(name));
@@ -128,12 +142,12 @@ impl Delivery {
         }
         let removed = self
             .notifiers
-            .extract_if(.., |name, _| !new.receivers.contains_key(name));
+            .extract_if(.., |name, _| !router.destinations().contains_key(name));
         for (name, notifier) in removed {
             notifier.close(&mut self.leases);
             self.log.retain_receivers(|receiver| receiver != name);
         }
-        for name in new.receivers.keys() {
+        for name in router.destinations().keys() {
             self.notifiers
                 .entry(name.clone())
                 .or_insert_with(|| Notifier::new(name));
@@ -142,9 +156,17 @@ impl Delivery {
     }
 
     pub(crate) fn handle_receiver_change(&mut self, receiver: &str) {
-        if let Some(notifier) = self.notifiers.get_mut(receiver) {
-            notifier.handle_new_settings();
-        }
+        self.notifiers_of(receiver)
+            .for_each(Notifier::handle_new_settings);
+    }
+
+    pub(crate) fn handle_posted(
+        &mut self,
+        moment: &Moment<'_>,
+        sender: &Principal,
+        alert: PostedAlert,
+    ) -> Result<(), PostError> {
+        self.posted.add((moment.now, moment.wall), sender, alert)
     }
 
     pub(crate) fn handle_revoked(&mut self, now: Instant, revoked: &BTreeSet<NodeId>) {
@@ -190,8 +212,19 @@ impl Delivery {
                 .filter(|_| is_holder)
                 .map(Output::Record),
         );
+
+        let mut posted = self.posted.take_changes(view.now());
+        // A sender repeats the end of an alert for a while.
+        posted.retain(|alert| {
+            let mut episodes = self.log.episodes_of(&alert.id);
+            alert.state.is_firing() || episodes.any(|held| held.value.is_open())
+        });
+        let ended = posted.iter().map(|alert| &**alert).filter(is_resolved);
+        self.opener.end(view, ended, &mut self.log);
+        outputs.extend(posted.into_iter().map(Output::Record));
+
         self.opener
-            .follow_rules(view, rules, is_holder, &mut self.log);
+            .follow_rules(view, rules, &self.posted, is_holder, &mut self.log);
         released
     }
 
@@ -212,15 +245,22 @@ impl Delivery {
         self.leases.expire(view, &mut self.log);
 
         let mut changed = self.log.take_changed();
+        let mut plans_all = is_round;
+        if is_round || !changed.is_empty() {
+            let inhibitions = view.inhibitions(&self.log);
+            plans_all |= inhibitions != self.inhibitions;
+            self.inhibitions = inhibitions;
+        }
         let mut shared = Shared {
             log: &mut self.log,
             leases: &mut self.leases,
             links: &mut self.links,
+            inhibitions: &self.inhibitions,
             outputs,
         };
         for (name, notifier) in &mut self.notifiers {
             let is_sender = is_ready && self.roles.position(name).is_some();
-            notifier.plan(view, is_sender, &changed, is_round, &mut shared);
+            notifier.plan(view, is_sender, &changed, plans_all, &mut shared);
             let senders = if is_sender {
                 self.roles.senders(name)
             } else {
@@ -323,7 +363,7 @@ impl Delivery {
                 receiver,
                 alert: &claimed.alert,
                 episode: claimed.episode,
-                is_firing: claim.intent.is_firing,
+                is_firing: claimed.is_firing,
                 count: claimed.count,
             };
             if self
@@ -372,6 +412,7 @@ impl Delivery {
             log: &mut self.log,
             leases: &mut self.leases,
             links: &mut self.links,
+            inhibitions: &self.inhibitions,
             outputs,
         };
         if let Some(notifier) = self.notifiers.values_mut().find(|n| n.has_attempt(attempt)) {
@@ -380,7 +421,7 @@ impl Delivery {
     }
 
     pub(crate) fn handle_probe(&mut self, now: Instant, receiver: &str, outcome: SendOutcome) {
-        if let Some(notifier) = self.notifiers.get_mut(receiver) {
+        for notifier in self.notifiers_of(receiver) {
             notifier.handle_probe(now, outcome);
         }
     }
@@ -410,9 +451,12 @@ impl Delivery {
             .notifiers
             .iter()
             .filter(|(name, _)| self.roles.position(name).is_some());
-        notifiers
-            .map(|(name, notifier)| (name.clone(), notifier.status(now)))
-            .collect()
+        let mut statuses = BTreeMap::<String, ReceiverStatus>::new();
+        for (name, notifier) in notifiers {
+            let status = statuses.entry(receiver_of(name).into()).or_default();
+            status.add(notifier.status(now));
+        }
+        statuses
     }
 
     /// Returns the receivers that have no sender, if this node is the one to report that.
@@ -421,7 +465,7 @@ impl Delivery {
             .notifiers
             .keys()
             .filter(|_| self.roles.is_first_keeper());
-        names.filter(|name| self.roles.senders(name).is_empty())
+        names.filter(|name| receiver_of(name) == *name && self.roles.senders(name).is_empty())
     }
 
     /// Describes the alerts that have no room in the log.
@@ -432,6 +476,11 @@ impl Delivery {
         let all = own.chain(peers.filter(|_| self.roles.is_holder()));
         all.map(|alerts| format!("{alerts} are not sent, because the memory for alerts is full"))
             .collect()
+    }
+
+    fn notifiers_of(&mut self, receiver: &str) -> impl Iterator<Item = &mut Notifier> {
+        let all = self.notifiers.iter_mut();
+        all.filter_map(move |(name, notifier)| (receiver_of(name) == receiver).then_some(notifier))
     }
 
     fn receive(&mut self, view: &View<'_>, peer: NodeId, message: &SyncLog) -> bool {

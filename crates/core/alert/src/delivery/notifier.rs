@@ -4,21 +4,18 @@
 //! first claims its alerts from the other senders. One that does not answer is skipped: a duplicate
 //! is better than a loss.
 
+use super::compose::{Sent, compose};
 use super::leases::{ClaimAlerts, ClaimReply, Claimed, Intent, Leases};
 use super::outbox::{BLOCKED_MAX, Batch, Due, Openings, Outbox};
 use super::pace::{Pace, PathCheck};
 use super::plan::{Notice, Plan, Planner};
 use super::sync::Links;
 use super::view::View;
-use crate::config::Routing;
-use crate::describe::mark_closed;
-use crate::episode::{Kind, alert_size};
-use crate::fairness::{Claim, interleave};
-use crate::log::{Log, without_evidence};
+use crate::episode::Kind;
+use crate::log::Log;
 use crate::moment::rank;
-use crate::protocol::DropReason;
-use crate::protocol::{AttemptId, Note, Notification, NotifiedAlert, Output, SendOutcome};
-use peermon_api::{Alert, AlertState};
+use crate::protocol::{AttemptId, DropReason, Note, Output, SendOutcome};
+use crate::routing::{Inhibitions, receiver_of};
 use peermon_model::{Instant, NodeId};
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -34,6 +31,8 @@ pub(super) struct Notifier {
     receiver: String,
     is_sender: bool,
     outbox: Outbox,
+    /// The alerts that have been muted, and have not been due since.
+    muted: BTreeSet<String>,
     attempts: BTreeMap<AttemptId, Attempt>,
     pace: Pace,
     path: PathCheck,
@@ -45,6 +44,7 @@ pub(super) struct Shared<'a> {
     pub(super) log: &'a mut Log,
     pub(super) leases: &'a mut Leases,
     pub(super) links: &'a mut Links,
+    pub(super) inhibitions: &'a Inhibitions,
     pub(super) outputs: &'a mut Vec<Output>,
 }
 
@@ -68,7 +68,17 @@ struct Attempt {
     grantors: Vec<NodeId>,
     /// The senders that have not answered the claim, or `None` once the message is on its way.
     waiting: Option<BTreeSet<NodeId>>,
-    message: u64,
+    message: Sent,
+}
+
+impl ReceiverStatus {
+    /// Adds the state of another destination of the same receiver.
+    pub(super) fn add(&mut self, other: ReceiverStatus) {
+        self.owed += other.owed;
+        self.overdue = self.overdue.max(other.overdue);
+        self.is_failing |= other.is_failing;
+        self.refused.extend(other.refused);
+    }
 }
 
 impl Notifier {
@@ -77,6 +87,7 @@ impl Notifier {
             receiver: receiver.into(),
             is_sender: false,
             outbox: Outbox::default(),
+            muted: BTreeSet::new(),
             attempts: BTreeMap::new(),
             pace: Pace::default(),
             path: PathCheck::default(),
@@ -126,6 +137,7 @@ impl Notifier {
         let was_sender = std::mem::replace(&mut self.is_sender, is_sender);
         if !is_sender {
             self.outbox = Outbox::default();
+            self.muted.clear();
             return self.pace.handle_idle();
         }
 
@@ -133,30 +145,30 @@ impl Notifier {
         if is_round || !was_sender {
             alerts.extend(shared.log.alerts());
             alerts.extend(self.outbox.iter().map(|(alert, _)| alert));
+            alerts.extend(&self.muted);
         }
         if !was_sender {
             alerts.extend(shared.log.announced(&self.receiver));
         }
-        let routing = &view.policy.receivers[&self.receiver];
-        let planner = Planner {
-            view,
-            log: shared.log,
-            links: shared.links,
-            receiver: &self.receiver,
-            routing,
-        };
+        let planner = shared.planner(view, &self.receiver, &self.muted);
         let plans = alerts.into_iter().map(|alert| (alert, planner.plan(alert)));
         let has_effect = |(alert, plan): &(&String, Plan)| {
             !plan.notices.is_empty()
                 || !plan.settled.is_empty()
                 || plan.is_entry_outdated
+                || plan.is_muted != self.muted.contains(*alert)
                 || self.outbox.get(alert).is_some()
         };
-        let plans = Vec::from_iter(
+        let mut plans = Vec::from_iter(
             plans
                 .filter(has_effect)
                 .map(|(alert, plan)| (alert.clone(), plan)),
         );
+
+        for (alert, plan) in &mut plans {
+            self.outbox
+                .update(&planner, alert, std::mem::take(&mut plan.notices));
+        }
 
         // An episode that needs no message may be in one that is on its way.
         let leased = shared.leases.leased(&self.receiver, None);
@@ -165,7 +177,12 @@ impl Notifier {
             if !leased.contains(alert.as_str()) && !busy.contains(alert.as_str()) {
                 self.carry_out(view.now(), &alert, &plan, shared.log, shared.outputs);
             }
-            self.outbox.update(view, routing, &alert, plan.notices);
+            let is_waiting = self.outbox.get(&alert).map(|due| !due.is_ready(view.now()));
+            match (plan.is_muted, is_waiting) {
+                (true, None) => drop(self.muted.insert(alert)),
+                (_, Some(true)) => {}
+                _ => drop(self.muted.remove(&alert)),
+            }
         }
         if self.outbox.is_empty() {
             self.pace.handle_idle();
@@ -180,7 +197,9 @@ impl Notifier {
         if let Some(position) = senders.iter().position(|id| *id == view.me()) {
             let is_needed = || self.outbox.iter().any(|(_, due)| is_shared(view, due));
             if self.path.poll_probe(view, is_needed) {
-                shared.outputs.push(Output::Probe(self.receiver.clone()));
+                shared
+                    .outputs
+                    .push(Output::Probe(receiver_of(&self.receiver).into()));
             }
             for batch in self.take_batches(view, position, elapsed.min(STANDBY_DELAY), shared) {
                 self.claim(view, senders, batch, shared);
@@ -282,13 +301,9 @@ impl Notifier {
             }
         }
 
-        let notices = Vec::from_iter(alerts.iter().flat_map(|(_, notices)| notices));
-        let bytes = notices
-            .iter()
-            .map(|notice| alert_size(&notice.episode.alert))
-            .sum();
+        let sent = attempt.message;
         self.pace
-            .handle_outcome(now, outcome, (notices.len() > 1).then_some(bytes));
+            .handle_outcome(now, outcome, (sent.alerts > 1).then_some(sent.bytes));
         if view.minority_since.is_some()
             && matches!(outcome, SendOutcome::Unreachable | SendOutcome::Unconfirmed)
         {
@@ -296,10 +311,7 @@ impl Notifier {
         }
 
         let ids = Vec::from_iter(alerts.iter().map(|(alert, _)| alert.as_str()));
-        for alert in self
-            .outbox
-            .handle_outcome(now, &ids, notices.len(), outcome)
-        {
+        for alert in self.outbox.handle_outcome(now, &ids, sent.alerts, outcome) {
             let due = self.outbox.remove(alert).expect("it was refused");
             self.record_delivery(view, alert, &due.notices[..1], attempt.message, shared.log);
             let note = self.dropped(DropReason::Refused);
@@ -378,11 +390,11 @@ impl Notifier {
                 .first()
                 .copied()
                 .unwrap_or(notices[0].episode.id),
+            is_firing: notices[0].is_firing(),
             count: (shared.log.entry(&self.receiver, alert)).map_or(0, |held| held.value.count()),
         });
         let intent = Arc::new(Intent {
             receiver: self.receiver.clone(),
-            is_firing: batch.alerts[0].1[0].is_firing(),
             alerts: alerts.collect(),
         });
         let id = shared.leases.begin(view.now(), Arc::clone(&intent));
@@ -393,7 +405,7 @@ impl Notifier {
             started: view.now(),
             waiting: Some(grantors.iter().copied().collect()),
             grantors,
-            message: 0,
+            message: Sent::default(),
         };
         for peer in &attempt.grantors {
             let claim = ClaimAlerts {
@@ -428,20 +440,31 @@ impl Notifier {
             return;
         }
 
-        let routing = &view.policy.receivers[&self.receiver];
-        let (message, notification) = compose(
-            &self.receiver,
-            routing,
+        let planner = shared.planner(view, &self.receiver, &self.muted);
+        let composed = compose(
+            &planner,
             &attempt.batch,
             &self.outbox,
-            shared.log,
+            self.pace.bytes_max(now),
         );
+        let Some((message, notification)) = composed else {
+            return self.finish_without_message(view, id, shared);
+        };
         attempt.waiting = None;
         attempt.message = message;
         for (alert, _) in &attempt.batch.alerts {
             self.outbox.handle_attempt(now, alert);
         }
         shared.outputs.push(Output::Send(id, notification));
+    }
+
+    /// Records the ends of alerts for a receiver that does not want to hear of them.
+    fn finish_without_message(&mut self, view: &View<'_>, id: AttemptId, shared: &mut Shared<'_>) {
+        let attempt = self.end_attempt(id, shared).expect("it is in progress");
+        for (alert, notices) in &attempt.batch.alerts {
+            self.record_delivery(view, alert, notices, attempt.message, shared.log);
+            self.outbox.remove(alert);
+        }
     }
 
     fn end_attempt(&mut self, id: AttemptId, shared: &mut Shared<'_>) -> Option<Attempt> {
@@ -458,13 +481,14 @@ impl Notifier {
         view: &View<'_>,
         alert: &str,
         notices: &[Notice],
-        message: u64,
+        message: Sent,
         log: &mut Log,
     ) {
         let run = log.run();
         log.update_entry(view.now(), &self.receiver, alert, |entry| {
             entry.advance(run, view.moment.wall, view.is_time_confirmed);
-            entry.message = message;
+            entry.message = message.id;
+            entry.flush = message.flush.or(entry.flush);
             for Notice { episode, .. } in notices {
                 entry.sequence = entry.sequence.wrapping_add(1);
                 match &episode.end {
@@ -495,8 +519,28 @@ impl Notifier {
 
     fn dropped(&self, reason: DropReason) -> Note {
         Note::Dropped {
-            receiver: self.receiver.clone(),
+            receiver: receiver_of(&self.receiver).into(),
             reason,
+        }
+    }
+}
+
+impl Shared<'_> {
+    fn planner<'a, 'v>(
+        &'a self,
+        view: &'a View<'v>,
+        receiver: &'a str,
+        muted: &'a BTreeSet<String>,
+    ) -> Planner<'a, 'v> {
+        Planner {
+            view,
+            log: self.log,
+            links: self.links,
+            receiver,
+            destination: &view.router.destinations()[receiver],
+            inhibitions: self.inhibitions,
+            muted,
+            groups: Default::default(),
         }
     }
 }
@@ -530,73 +574,4 @@ fn must_wait(view: &View<'_>, links: &Links, is_path_open: bool, due: &Due) -> b
 fn is_shared(view: &View<'_>, due: &Due) -> bool {
     let mut episodes = due.notices.iter().map(|notice| &notice.episode);
     episodes.any(|episode| episode.kind != Kind::Own || !view.is_up(episode.id.origin))
-}
-
-/// Returns the message for a batch, and its ID as a number.
-///
-/// The ID covers episodes, whose IDs are never reused, and the last message about each alert.
-fn compose(
-    receiver: &str,
-    routing: &Routing,
-    batch: &Batch,
-    outbox: &Outbox,
-    log: &Log,
-) -> (u64, Notification) {
-    let mut alerts = Vec::new();
-    let mut changes = BTreeSet::new();
-    for (alert, notices) in &batch.alerts {
-        let entry = log.entry(receiver, alert).map(|held| &held.value);
-        let (mut sequence, previous) =
-            entry.map_or((0, 0), |entry| (entry.sequence, entry.message));
-        let is_shortened = outbox.get(alert).is_some_and(|due| due.is_shortened);
-        for notice in notices {
-            let id = notice.episode.id;
-            let status = notice.is_firing();
-            changes.insert(format!(
-                "{} {} {} {status} {previous}",
-                id.origin, id.run.0, id.number
-            ));
-            sequence = sequence.wrapping_add(1);
-            alerts.push(NotifiedAlert {
-                alert: present(notice, is_shortened),
-                end: notice.episode.end.as_ref().map(|end| end.time),
-                sequence,
-            });
-        }
-    }
-    let id = crate::stable_hash(changes.iter().map(String::as_str).chain([receiver]));
-
-    alerts.sort_by(|a, b| a.alert.node.cmp(&b.alert.node));
-    let notification = Notification {
-        id: format!("{id:016x}"),
-        receiver: receiver.into(),
-        group: routing.group(&alerts[0].alert),
-        // A message for people describes only its first alerts.
-        alerts: interleave(alerts, |notified| Claim::from(&*notified.alert)),
-    };
-    (id, notification)
-}
-
-/// Returns the alert as the receiver gets it.
-fn present(notice: &Notice, is_shortened: bool) -> Arc<Alert> {
-    let episode = &notice.episode;
-    if notice.is_firing() && !is_shortened {
-        return Arc::clone(&episode.alert);
-    }
-
-    let mut alert = match notice.is_announced || is_shortened {
-        true => without_evidence(&episode.alert),
-        false => Alert::clone(&episode.alert),
-    };
-    if is_shortened {
-        alert.annotations.clear();
-    }
-    if let Some(end) = &episode.end {
-        alert.state = AlertState::Resolved;
-        alert.suppressed = None;
-        if let Some(reason) = &end.reason {
-            mark_closed(&mut alert, reason);
-        }
-    }
-    Arc::new(alert)
 }

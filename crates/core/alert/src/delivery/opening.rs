@@ -1,6 +1,7 @@
 //! Keeps this node's episodes in step with the alerts of its rules. Only a reading opens one.
 
 use super::closing::{end_of, is_polled_by, pollers};
+use super::posted::Posted;
 use super::sync::Links;
 use super::view::View;
 use crate::clock::distance;
@@ -51,6 +52,7 @@ pub(super) struct Opener {
 #[derive(Debug)]
 struct Open {
     id: EpisodeId,
+    kind: Kind,
     /// The rule's alert from which the episode was last written.
     source: Option<Arc<Alert>>,
     opened: Instant,
@@ -68,6 +70,7 @@ struct Open {
 struct Candidate<'a> {
     firing: Firing<'a>,
     rule: Option<&'a CompiledRule>,
+    is_posted: bool,
 }
 
 impl Opener {
@@ -147,6 +150,7 @@ impl Opener {
         &mut self,
         view: &View<'_>,
         rules: &Rules,
+        posted: &Posted,
         is_holder: bool,
         log: &mut Log,
     ) {
@@ -161,6 +165,7 @@ impl Opener {
                     &Candidate {
                         firing,
                         rule: Some(rule),
+                        is_posted: false,
                     },
                     may_open,
                     log,
@@ -174,7 +179,26 @@ impl Opener {
                 holds_for: Some(view.local_time.since(alert.since)),
                 is_observed: true,
             };
-            self.follow(view, &Candidate { firing, rule: None }, is_holder, log);
+            let candidate = Candidate {
+                firing,
+                rule: None,
+                is_posted: false,
+            };
+            self.follow(view, &candidate, is_holder, log);
+        }
+        for alert in posted.firing() {
+            let firing = Firing {
+                alert,
+                member: None,
+                holds_for: Some(view.local_time.since(alert.since)),
+                is_observed: true,
+            };
+            let candidate = Candidate {
+                firing,
+                rule: None,
+                is_posted: true,
+            };
+            self.follow(view, &candidate, true, log);
         }
     }
 
@@ -240,8 +264,13 @@ impl Opener {
         open.pass = self.pass;
         let Some(episode) = log.episode(&open.id).filter(|episode| episode.is_open()) else {
             // That node may know better, and this node's readings may be about to agree.
+            // That does not hold for a target's episode that ended while the daemon was off.
+            let is_outdated =
+                open.id.run != log.run() && open.kind == Kind::Target && view.uptime < SETTLE;
             self.open.remove(&alert.id);
-            self.ended_elsewhere.insert(alert.id.clone(), view.now());
+            if !is_outdated {
+                self.ended_elsewhere.insert(alert.id.clone(), view.now());
+            }
             return;
         };
         if let Some(revised) = open.revise(view, candidate, episode) {
@@ -283,7 +312,7 @@ impl Opener {
             holds_for.filter(|_| may_open && since_end.is_none_or(|time| time >= SETTLE))?;
         let holds_for = holds_for.min(since_end.unwrap_or(holds_for));
         let start = view.moment.wall - holds_for;
-        let mut alert = view.outgoing(alert);
+        let mut alert = candidate.outgoing(view);
         if distance(start, alert.since) >= CLOCK_TOLERANCE {
             Arc::make_mut(&mut alert).since = start;
         }
@@ -348,6 +377,7 @@ impl Open {
     fn new(view: &View<'_>, episode: &Episode) -> Open {
         Open {
             id: episode.id,
+            kind: episode.kind,
             source: None,
             opened: view.now(),
             muting: None,
@@ -399,14 +429,14 @@ impl Open {
         let may_differ = match episode.kind {
             Kind::Own => alert.producer.is_some() && view.now() - self.opened < SETTLE,
             Kind::Member => episode.subject.map(|s| s.node) != candidate.firing.member,
-            Kind::Target | Kind::Cluster => false,
+            Kind::Target | Kind::Cluster | Kind::Posted => false,
         };
         if !is_new && !may_differ && is_observed == episode.is_observed && witnesses.is_none() {
             return None;
         }
 
         let mut revised = Episode {
-            alert: view.outgoing(alert),
+            alert: candidate.outgoing(view),
             is_observed,
             witnesses: witnesses.unwrap_or_else(|| episode.witnesses.clone()),
             ..episode.clone()
@@ -453,12 +483,21 @@ impl Open {
 }
 
 impl Candidate<'_> {
+    /// Returns the alert as receivers see it. The sender of a posted one has added its own labels.
+    fn outgoing(&self, view: &View<'_>) -> Arc<Alert> {
+        match self.is_posted {
+            true => Arc::clone(self.firing.alert),
+            false => view.outgoing(self.firing.alert),
+        }
+    }
+
     /// Sets what tells other nodes how to follow the episode.
     fn describe(&self, view: &View<'_>, episode: &mut Episode) {
         let me = view.node(view.me());
         let is_polled =
             episode.alert.producer.is_some() && me.is_some_and(|me| is_polled_by(me, episode));
         episode.kind = match self.rule.map_or(Scope::Members, CompiledRule::scope) {
+            _ if self.is_posted => Kind::Posted,
             Scope::Members => Kind::Member,
             Scope::Cluster => Kind::Cluster,
             Scope::Local if is_polled => Kind::Target,
@@ -482,7 +521,7 @@ impl Candidate<'_> {
                 episode.alert.node != view.moment.name
                     && self.rule.is_some_and(CompiledRule::reads_reachability)
             }
-            Kind::Own => false,
+            Kind::Posted | Kind::Own => false,
         }
     }
 }
@@ -501,7 +540,7 @@ fn has_lost_sight(view: &View<'_>, episode: &Episode, is_data_missing: bool) -> 
                 && !episode.is_ephemeral
                 && view.member_named(&episode.alert.node).is_none()
         }
-        Kind::Cluster | Kind::Own => false,
+        Kind::Cluster | Kind::Posted | Kind::Own => false,
     }
 }
 

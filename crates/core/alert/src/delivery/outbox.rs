@@ -1,9 +1,8 @@
 //! The messages that are due for one receiver: when each may be tried, and with which others.
 
+use super::groups::Change;
 use super::leases::ALERTS_PER_MESSAGE_MAX;
-use super::plan::Notice;
-use super::view::View;
-use crate::config::Routing;
+use super::plan::{Notice, Planner};
 use crate::episode::alert_size;
 use crate::fairness::{Claim, interleave};
 use crate::protocol::SendOutcome;
@@ -11,10 +10,6 @@ use peermon_model::{Instant, NodeId, Principal};
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-/// The wait for the rest of a group, of a change that has waited elsewhere.
-const GATHER: Duration = Duration::from_secs(1);
-/// The wait before resolving an alert whose episode is gone. Another sender has probably done so.
-const ENTRY_WAIT: Duration = Duration::from_secs(10);
 /// The wait after another sender has refused a claim.
 const CLAIM_RETRY: Duration = Duration::from_secs(1);
 /// Other senders can keep a node from an alert for this long. It then sends without their consent.
@@ -41,16 +36,18 @@ pub(super) struct Outbox {
 #[derive(Debug)]
 pub(super) struct Due {
     pub(super) notices: Vec<Notice>,
-    /// A hash of the labels of its group, and of whether it fires.
-    group: u64,
-    /// Since when the receiver has been owed a message about the alert.
-    owed_since: Instant,
+    /// Its group, and whether it fires if that needs a message of its own.
+    group: (u64, Option<bool>),
+    /// When this node learnt that it needs this message.
+    seen: Instant,
+    /// Since when the receiver has been owed an earlier message about the alert.
+    owed_since: Option<Instant>,
     ready_at: Instant,
     retry_at: Instant,
     attempted: Option<Instant>,
     blocked_for: Duration,
     /// The number of alerts that may share its message.
-    batch_max: usize,
+    pub(super) batch_max: usize,
     /// [`Outbox::accepted`] at its last failure.
     accepted_at_failure: Option<u64>,
     /// How often it has been refused by itself, and [`Outbox::accepted`] the first time.
@@ -98,46 +95,47 @@ impl Outbox {
     }
 
     /// Replaces the next message about an alert. It keeps its place if it says the same.
-    pub(super) fn update(
-        &mut self,
-        view: &View<'_>,
-        routing: &Routing,
-        alert: &str,
-        notices: Vec<Notice>,
-    ) {
+    pub(super) fn update(&mut self, planner: &Planner<'_, '_>, alert: &str, notices: Vec<Notice>) {
         let Some(first) = notices.first() else {
             self.due.remove(alert);
             return;
         };
+        let (view, now) = (planner.view, planner.view.now());
         let is_firing = first.is_firing();
-        let labels = &first.episode.alert.labels;
-        let values = routing
-            .group_by
-            .iter()
-            .map(|name| labels.get(name).map_or("", String::as_str));
-        let group = crate::stable_hash(values.chain([if is_firing { "firing" } else { "" }]));
+        let route = view.timing(planner.destination, &first.episode.alert);
+        let group = (
+            route.group_id(&first.episode.alert),
+            route.group_interval.is_none().then_some(is_firing),
+        );
+        let entry = planner.log.entry(planner.receiver, alert);
+        let ready_at = |seen: Instant| {
+            let change = Change {
+                notice: first,
+                route,
+                seen: view.moment.wall - (now - seen),
+                was_muted: planner.muted.contains(alert),
+                last_own: entry.and_then(|held| Some(held.value.flush?.time)),
+            };
+            seen + change.wait(|| planner.groups())
+        };
 
         let old = self.due.get_mut(alert);
-        let owed_since = old.as_ref().map(|old| old.owed_since);
+        let owed_since = old.as_ref().and_then(|old| old.owed_since(now));
         if let Some(old) = old.filter(|old| old.notices[0].is_firing() == is_firing) {
+            if route.group_interval.is_some() && now < old.ready_at {
+                old.ready_at = ready_at(old.seen).max(now);
+            }
             old.group = group;
             old.notices = notices;
             return;
         }
 
-        let wait = routing.group_wait.get();
-        let wait = if !is_firing && first.settles.is_empty() {
-            ENTRY_WAIT
-        } else {
-            wait.saturating_sub(view.moment.wall.since(first.time()))
-                .max(wait.min(GATHER))
-        };
-        let ready_at = view.now() + wait;
         let due = Due {
+            ready_at: ready_at(now),
             notices,
             group,
-            owed_since: owed_since.map_or(ready_at, |since| since.min(ready_at)),
-            ready_at,
+            seen: now,
+            owed_since,
             retry_at: Instant::ZERO,
             attempted: None,
             blocked_for: Duration::ZERO,
@@ -296,7 +294,22 @@ impl Outbox {
 impl Due {
     /// Returns for how long the message has been due.
     pub(super) fn overdue(&self, now: Instant) -> Duration {
-        now - self.owed_since
+        self.owed_since(now)
+            .map_or(Duration::ZERO, |since| now - since)
+    }
+
+    pub(super) fn is_ready(&self, now: Instant) -> bool {
+        now >= self.ready_at
+    }
+
+    /// Returns whether an earlier message about the alert was due, and was not delivered.
+    pub(super) fn was_missed(&self) -> bool {
+        self.owed_since.is_some()
+    }
+
+    fn owed_since(&self, now: Instant) -> Option<Instant> {
+        self.owed_since
+            .or(self.is_ready(now).then_some(self.ready_at))
     }
 
     /// Returns whether the receiver has refused this alert by itself.

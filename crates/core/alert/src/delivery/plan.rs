@@ -1,13 +1,16 @@
 //! What one receiver is owed about one alert.
 
+use super::groups::Groups;
 use super::sync::Links;
 use super::view::View;
-use crate::config::Routing;
 use crate::describe::Cause;
 use crate::episode::{End, Episode, EpisodeId, Kind};
 use crate::log::{Certainty, Entry, Held, Log};
 use crate::protocol::DropReason;
+use crate::routing::{Destination, Inhibitions, ResolvedRoute};
 use peermon_model::Timestamp;
+use std::cell::OnceCell;
+use std::collections::BTreeSet;
 use std::time::Duration;
 
 /// How long a minority's episode waits after its end for the other witnesses to return.
@@ -29,6 +32,8 @@ pub(super) struct Plan {
     pub(super) successor: Option<EpisodeId>,
     /// Whether the entry is from before a resolution that the other senders have forgotten.
     pub(super) is_entry_outdated: bool,
+    /// Whether the alert would be announced if it were not muted.
+    pub(super) is_muted: bool,
 }
 
 /// One episode as a receiver is to hear of it.
@@ -57,13 +62,16 @@ impl Notice {
 }
 
 /// One receiver's part of the log.
-#[derive(Clone, Copy)]
 pub(super) struct Planner<'a, 'v> {
     pub(super) view: &'a View<'v>,
     pub(super) log: &'a Log,
     pub(super) links: &'a Links,
     pub(super) receiver: &'a str,
-    pub(super) routing: &'a Routing,
+    pub(super) destination: &'a Destination,
+    pub(super) inhibitions: &'a Inhibitions,
+    /// The alerts that have been muted, and have not been due since.
+    pub(super) muted: &'a BTreeSet<String>,
+    pub(super) groups: OnceCell<Groups>,
 }
 
 /// The records about one alert.
@@ -87,6 +95,14 @@ impl<'a> Planner<'a, '_> {
             self.plan_present(&records, &mut plan);
         }
 
+        // An end that falls in a muted time is reported after it.
+        let now = self.view.moment.wall;
+        (plan.notices).retain(|notice| !self.is_route_muted(&notice.episode, now));
+        plan.is_muted = match records.open.first() {
+            Some(episode) => records.announced.is_none() && self.is_held_back(episode),
+            None => !records.ended.is_empty() && self.muted.contains(alert),
+        };
+
         // The members report everything but the end of a revoked node's own alerts.
         let me = self.view.me();
         if self.view.revoked.contains(&me) {
@@ -96,6 +112,61 @@ impl<'a> Planner<'a, '_> {
             });
         }
         plan
+    }
+
+    pub(super) fn groups(&self) -> &Groups {
+        let build = || {
+            Groups::new(
+                self.view,
+                self.destination,
+                self.log.entries_of(self.receiver),
+            )
+        };
+        self.groups.get_or_init(build)
+    }
+
+    /// Returns an alert that the receiver counts as firing, unless it has ended or is muted.
+    pub(super) fn unchanged(&self, alert: &str) -> Option<Notice> {
+        let records = self.records(alert);
+        let mut open = records.open.iter();
+        let episode = open.find(|episode| self.may_announce(&records, episode))?;
+        Some(Notice {
+            episode: with_start_of(episode, records.announced),
+            is_announced: true,
+            settles: Vec::new(),
+        })
+    }
+
+    fn route(&self, episode: &Episode) -> Option<&ResolvedRoute> {
+        self.view.route(self.destination, &episode.alert)
+    }
+
+    fn is_route_muted(&self, episode: &Episode, time: Timestamp) -> bool {
+        let config = &self.view.policy.routing;
+        (self.route(episode)).is_some_and(|route| route.muting(config, time).is_some())
+    }
+
+    fn is_inhibited(&self, episode: &Episode) -> bool {
+        let rules = &self.view.policy.routing.inhibit_rules;
+        self.inhibitions.source_of(rules, &episode.alert).is_some()
+    }
+
+    /// Returns whether it is muted in a way that its origin does not account for. With a group
+    /// interval, that includes a silence, after which it waits for the group's next message.
+    fn is_held_back(&self, episode: &Episode) -> bool {
+        self.route(episode).is_some_and(|route| {
+            self.is_inhibited(episode)
+                || self.is_route_muted(episode, self.view.moment.wall)
+                || (route.group_interval.is_some() && self.view.silence_of(episode).is_some())
+        })
+    }
+
+    /// Returns whether an episode that has ended never had the chance of a message.
+    fn was_muted(&self, episode: &Episode) -> bool {
+        let end = episode.end.as_ref().map_or(episode.fired, |end| end.time);
+        self.muted.contains(&episode.alert.id)
+            || self.is_inhibited(episode)
+            || (self.is_route_muted(episode, episode.fired) && self.is_route_muted(episode, end))
     }
 
     fn records(&self, alert: &str) -> Records<'a> {
@@ -200,6 +271,8 @@ impl<'a> Planner<'a, '_> {
             Err(Some(DropReason::Revoked))
         } else if self.view.silence_of(copies[0]).is_some() {
             Err(Some(DropReason::Silenced))
+        } else if self.was_muted(copies[0]) {
+            Err(Some(DropReason::Muted))
         } else {
             Ok(())
         }
@@ -295,11 +368,12 @@ impl<'a> Planner<'a, '_> {
             !self.is_observed(episode) && (episode.kind == Kind::Member || is_resolved)
         };
         let origin = episode.id.origin;
-        self.routing.accepts(&episode.alert)
+        self.route(episode).is_some()
             && (self.view.is_up(origin) || self.links.has_followed(origin))
             && self.view.is_listed(episode)
             && !is_outdated()
             && self.view.muting(episode).is_none()
+            && !self.is_inhibited(episode)
     }
 
     fn is_reminder_due(&self, records: &Records<'a>, episode: &Episode) -> bool {
@@ -318,7 +392,15 @@ impl<'a> Planner<'a, '_> {
             true => self.view.now() - *changed,
             false => now.since(entry.time),
         };
-        age >= self.routing.repeat.get() && self.is_observed(episode)
+        let route = self.view.timing(self.destination, &episode.alert);
+        let was_listed = || {
+            let group = self.groups().get(route.group_id(&episode.alert));
+            let listed = group
+                .and_then(|group| group.last_complete)
+                .filter(|time| *time <= now);
+            listed.is_some_and(|time| now.since(time) < route.repeat_interval)
+        };
+        age >= route.repeat_interval && self.is_observed(episode) && !was_listed()
     }
 
     fn is_observed(&self, episode: &Episode) -> bool {
@@ -327,8 +409,7 @@ impl<'a> Planner<'a, '_> {
 
     fn is_owed(&self, episode: &Episode) -> bool {
         let end = episode.end.as_ref();
-        end.is_some_and(|end| end.owed.contains(self.receiver))
-            && self.routing.accepts(&episode.alert)
+        end.is_some_and(|end| end.owed.contains(self.receiver)) && self.route(episode).is_some()
     }
 
     fn is_refuted(&self, episode: &Episode) -> bool {

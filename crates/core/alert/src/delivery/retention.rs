@@ -5,6 +5,7 @@ use crate::episode::{Episode, EpisodeId};
 use crate::log::{Held, Log, RETENTION};
 use crate::protocol::DropReason;
 use crate::protocol::{Note, Output};
+use crate::routing::receiver_of;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -72,10 +73,10 @@ fn is_settled(view: &View<'_>, held: &Held<Episode>) -> bool {
     let Some(end) = &episode.end else {
         return false;
     };
-    let receivers = &view.policy.receivers;
+    let receivers = view.router.destinations();
     let accepting = receivers
         .iter()
-        .filter(|(_, routing)| routing.accepts(&episode.alert));
+        .filter(|(_, to)| view.route(to, &episode.alert).is_some());
     let may_be_new = view.now() - held.changed < UNKNOWN_RECEIVER_WAIT;
     let owed = end
         .owed
@@ -99,7 +100,7 @@ fn drop_episode(
         .flat_map(|end| end.owed.difference(&episode.settled))
     {
         let note = Note::Dropped {
-            receiver: receiver.clone(),
+            receiver: receiver_of(receiver).into(),
             reason,
         };
         outputs.push(Output::Note(Arc::clone(&episode.alert), note));

@@ -40,7 +40,7 @@ const REFETCH: Duration = Duration::from_secs(30);
 /// How long the position in an unused peer's log is remembered.
 const IDLE_MAX: Duration = Duration::from_mins(10);
 /// More than a cluster can have.
-const RECEIVERS_MAX: usize = 64;
+const RECEIVERS_MAX: usize = 1_024;
 
 /// One side of an exchange of changes to the alert log.
 #[derive(Clone, Debug, Serialize, Deserialize)]

@@ -4,15 +4,19 @@ use crate::clock::SilenceTime;
 use crate::config::Policy;
 use crate::describe::Cause;
 use crate::episode::{Episode, Kind, Sighting};
+use crate::log::Log;
 use crate::members::is_lost;
 use crate::moment::{Moment, is_live};
+use crate::routing::{Destination, Inhibitions, ResolvedRoute, Router};
 use peermon_api::Alert;
 use peermon_model::{Instant, NodeEntry, NodeId, Timestamp};
-use std::cell::OnceCell;
+use std::cell::{OnceCell, RefCell};
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 
+/// Starts the reason why an alert is not sent, if the ID of a silence follows.
+pub const SILENCED_BY: &str = "silenced by ";
 /// The lost members that an episode names. One that returns is enough.
 const WITNESSES_MAX: usize = 5;
 
@@ -25,11 +29,17 @@ pub(crate) struct View<'a> {
     pub(crate) silence_time: SilenceTime,
     pub(crate) uptime: Duration,
     pub(crate) policy: &'a Policy,
+    pub(crate) router: &'a Router,
     pub(crate) revoked: &'a BTreeSet<NodeId>,
     /// Since when this node has seen no more members up than it has lost.
     pub(crate) minority_since: Option<Instant>,
     pub(crate) by_name: OnceCell<BTreeMap<&'a str, &'a NodeEntry>>,
+    pub(crate) routed: RefCell<Routed>,
 }
+
+/// The routes of the alerts that have been matched, by their addresses. Holding an alert keeps its
+/// address from being used again.
+pub(crate) type Routed = BTreeMap<*const Alert, (Arc<Alert>, Vec<usize>)>;
 
 impl<'a> View<'a> {
     pub(crate) fn now(&self) -> Instant {
@@ -73,7 +83,45 @@ impl<'a> View<'a> {
             outgoing.suppressed =
                 Some(format!("dropped by rule {number} of alert_relabel_configs"));
         }
+        let names = alert.labels.keys().chain(outgoing.labels.keys());
+        let changed = names.filter(|name| alert.labels.get(*name) != outgoing.labels.get(*name));
+        let before = |name: &String| {
+            (
+                name.clone(),
+                alert.labels.get(name).cloned().unwrap_or_default(),
+            )
+        };
+        outgoing.relabelled = changed.map(before).collect();
         Arc::new(outgoing)
+    }
+
+    /// Returns the route by which an alert reaches a destination.
+    pub(crate) fn route(&self, to: &Destination, alert: &Arc<Alert>) -> Option<&'a ResolvedRoute> {
+        let mut routed = self.routed.borrow_mut();
+        let (_, routes) = routed.entry(Arc::as_ptr(alert)).or_insert_with(|| {
+            let routes = self.router.matches(&alert.labels, alert.severity);
+            (Arc::clone(alert), routes)
+        });
+        let index = routes.iter().find(|index| to.has(**index))?;
+        Some(&self.router.routes()[*index])
+    }
+
+    /// Like [`View::route`], for an alert that the destination may have got by a former route.
+    pub(crate) fn timing(&self, to: &Destination, alert: &Arc<Alert>) -> &'a ResolvedRoute {
+        self.route(to, alert).unwrap_or(ResolvedRoute::former())
+    }
+
+    /// Returns which alerts inhibit others. One that only a lost node can end does not, or it could
+    /// hide the loss itself.
+    pub(crate) fn inhibitions(&self, log: &Log) -> Inhibitions {
+        let firing = log.episodes().filter(|episode| {
+            episode.is_open()
+                && episode.alert.suppressed.is_none()
+                && (episode.kind != Kind::Own || self.is_up(episode.id.origin))
+                && !episode.is_refuted(self.moment.table)
+        });
+        let rules = &self.policy.routing.inhibit_rules;
+        Inhibitions::new(rules, firing.map(|episode| &*episode.alert))
     }
 
     /// Returns why an episode causes no message.
@@ -105,7 +153,7 @@ impl<'a> View<'a> {
         let (table, time) = (self.moment.table, self.silence_time);
         let mut silences = self.policy.silences.values();
         let silence = silences.find(|s| s.covers(alert, origin, subject, table, time))?;
-        Some(format!("silenced by {}", silence.id))
+        Some(format!("{SILENCED_BY}{}", silence.id))
     }
 
     /// Returns the statement by which the member with this ID is no longer listed as `name`.

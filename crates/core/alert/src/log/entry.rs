@@ -31,6 +31,9 @@ pub(crate) struct Entry {
     /// When it was written, and whether another node had confirmed that clock.
     pub(crate) time: Timestamp,
     pub(crate) is_time_confirmed: bool,
+    /// The last message about the alert, if its route has a group interval.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(crate) flush: Option<Flush>,
     /// The episode that the receiver may count as firing. The copy outlasts the episode, so that the
     /// alert can always be resolved.
     #[serde(default, skip_serializing_if = "Option::is_none")]
@@ -46,6 +49,16 @@ pub(crate) struct Entry {
     /// The nodes that this copy came through.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub(super) via: Vec<NodeId>,
+}
+
+/// A message about a group. From these, every sender can tell when the next one is due.
+#[derive(Clone, Copy, Debug, PartialEq, Serialize, Deserialize)]
+pub(crate) struct Flush {
+    pub(crate) group: u64,
+    /// When the attempt began.
+    pub(crate) time: Timestamp,
+    /// Whether it listed all firing alerts of the group, and so served as their reminder.
+    pub(crate) is_complete: bool,
 }
 
 /// One write. Its count exceeds those of all writes that the writer knew.
@@ -188,6 +201,7 @@ impl Entry {
             },
             firing: own.firing.clone().or(merged.firing),
             past: own.past.clone(),
+            flush: own.flush,
             sequence: own.sequence,
             ..merged
         })

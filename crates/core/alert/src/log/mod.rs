@@ -9,7 +9,7 @@ mod entry;
 mod finished;
 mod merge;
 
-pub(crate) use entry::{Certainty, Entry, without_evidence};
+pub(crate) use entry::{Certainty, Entry, Flush, without_evidence};
 pub(crate) use merge::Trust;
 
 use crate::episode::{EPISODE_BASE_BYTES, Episode, EpisodeId, Run, alert_size};
@@ -213,6 +213,11 @@ impl Log {
 
     pub(crate) fn entry(&self, receiver: &str, alert: &str) -> Option<&Held<Entry>> {
         self.entries.get(receiver)?.get(alert)
+    }
+
+    pub(crate) fn entries_of(&self, receiver: &str) -> impl Iterator<Item = &Entry> {
+        let entries = self.entries.get(receiver).into_iter().flatten();
+        entries.map(|(_, held)| &held.value)
     }
 
     /// Returns the alerts that a receiver may count as firing.

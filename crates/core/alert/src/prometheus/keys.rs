@@ -20,7 +20,7 @@ pub fn assign_keys(
 ) -> Vec<String> {
     let mut keys = vec![None; rules.len()];
     // Unchanged rules go first, so that a new rule with the same name does not take their alerts.
-    for matches in [is_unchanged, is_same_rule] {
+    for matches in [is_unchanged, has_same_labels, is_same_rule] {
         for (new, key) in rules.iter().zip(&mut keys).filter(|(_, key)| key.is_none()) {
             let old = stored
                 .iter()
@@ -54,7 +54,11 @@ fn is_same_rule(new: &FileRule, key: &str, old: &AlertRule) -> bool {
 }
 
 fn is_unchanged(new: &FileRule, key: &str, old: &AlertRule) -> bool {
-    is_same_rule(new, key, old) && old.when == new.rule.when && old.labels == new.rule.labels
+    has_same_labels(new, key, old) && old.when == new.rule.when
+}
+
+fn has_same_labels(new: &FileRule, key: &str, old: &AlertRule) -> bool {
+    is_same_rule(new, key, old) && old.labels == new.rule.labels
 }
 
 fn free_key(name: &str, is_free: impl Fn(&str) -> bool) -> String {

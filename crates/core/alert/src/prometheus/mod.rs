@@ -7,7 +7,7 @@ mod tests;
 mod unit_test;
 
 pub use keys::assign_keys;
-pub use rule_file::{FileRule, RuleFile};
+pub use rule_file::{FileRule, RuleFile, severity, severity_mistake};
 pub use unit_test::{TestFailure, TestFile, TestReport};
 
 use peermon_promql::{Millis, notation};

@@ -258,7 +258,29 @@ fn to_pair((name, text): (&String, &Spanned<Option<String>>)) -> (String, String
     (name.clone(), text.value.clone().unwrap_or_default())
 }
 
-fn severity(label: &str) -> AlertSeverity {
+/// Explains why the label `severity` of a rule does not have the effect that it seems to have.
+pub fn severity_mistake(rule: &AlertRule) -> Option<String> {
+    let label = rule.labels.get("severity");
+    let label = label.filter(|label| rule.record.is_none() && !label.contains("{{"))?;
+    let actual = rule.severity.name();
+    let lower = label.to_lowercase();
+    let own = ["critical", "warning", "info"];
+    let is_known = [&own, CRITICAL, INFO]
+        .iter()
+        .any(|names| names.contains(&&*lower));
+    if is_known {
+        return (severity(label) != rule.severity).then(|| {
+            format!("its label says {label}, but it counts as {actual}; set `severity` instead")
+        });
+    }
+    let intended = peermon_expr::nearest(&lower, own)?;
+    Some(format!(
+        "the severity {label:?} is unknown, and counts as {actual}; did you mean {intended}?"
+    ))
+}
+
+/// Returns the severity that a value of the label `severity` counts as. An unknown one is a warning.
+pub fn severity(label: &str) -> AlertSeverity {
     let label = label.to_lowercase();
     if CRITICAL.contains(&label.as_str()) {
         AlertSeverity::Critical

@@ -1,8 +1,11 @@
-//! The functions of Prometheus's templates, and the limit on a template's work.
+//! The functions of Prometheus's and Alertmanager's templates, and the limit on a template's work.
 
-use super::{OUTPUT_BYTES_MAX, TemplateError, format, string};
+use super::{PRELUDE, TemplateError, format, methods, string};
+use crate::routing::Zone;
 use gotmpl::{Template, Value, url_encode};
 use peermon_model::Pattern;
+use peermon_model::Timestamp;
+use std::collections::BTreeMap;
 use std::fmt::Write;
 use std::net::IpAddr;
 use std::sync::atomic::{AtomicUsize, Ordering};
@@ -15,8 +18,6 @@ pub(super) const PRINT: &str = "<print>";
 /// Functions that need a store or a clock. They fail when called, so that the rule still fires.
 pub(super) const UNSUPPORTED: [&str; 3] = ["query", "now", "value"];
 
-/// The work of one expansion, counted in bytes handled. It takes a few milliseconds.
-const WORK_MAX: usize = 1 << 20;
 /// The work of handling any value.
 const STEP_WORK: usize = 100;
 /// The work of compiling a regular expression, besides its memory.
@@ -28,7 +29,45 @@ const BUILT_IN: &[&str] = &[
     "println", "slice", "urlquery",
 ];
 
-type Outcome = Result<Value, TemplateError>;
+/// A kind of template, with its functions and limits.
+pub(super) struct Dialect {
+    /// Declares its variables.
+    pub(super) prelude: &'static str,
+    functions: &'static [(&'static str, Function)],
+    /// Whether its values have methods, such as `.Alerts.Firing`.
+    pub(super) has_methods: bool,
+    pub(super) template_bytes_max: usize,
+    pub(super) output_bytes_max: usize,
+    /// The iterations of all loops together.
+    pub(super) iterations_max: u64,
+    /// The work of one expansion, counted in bytes handled.
+    work_max: usize,
+}
+
+/// Every alert carries a copy of the result. The longest useful loop is over the labels, and the work
+/// takes a few milliseconds.
+pub(super) const RULES: Dialect = Dialect {
+    prelude: PRELUDE,
+    functions: RULE_FUNCTIONS,
+    has_methods: false,
+    template_bytes_max: 4_096,
+    output_bytes_max: 8_192,
+    iterations_max: 1_000,
+    work_max: 1 << 20,
+};
+
+/// These loop over the labels of up to a thousand alerts.
+pub(super) const NOTIFICATIONS: Dialect = Dialect {
+    prelude: "",
+    functions: NOTIFICATION_FUNCTIONS,
+    has_methods: true,
+    template_bytes_max: 256 << 10,
+    output_bytes_max: 4 << 20,
+    iterations_max: 200_000,
+    work_max: 256 << 20,
+};
+
+pub(super) type Outcome = Result<Value, TemplateError>;
 
 /// A function, by the arguments that it takes.
 #[derive(Clone, Copy)]
@@ -38,7 +77,31 @@ enum Function {
     Any(fn(&Run, &[Value]) -> Outcome),
 }
 
-const FUNCTIONS: &[(&str, Function)] = &[
+const NOTIFICATION_FUNCTIONS: &[(&str, Function)] = &[
+    ("date", Function::Any(methods::date)),
+    (
+        "humanizeDuration",
+        Function::Any(methods::humanize_duration),
+    ),
+    ("join", Function::Any(join)),
+    ("match", Function::Any(is_match)),
+    ("printf", Function::Any(printf)),
+    ("reReplaceAll", Function::Any(replace_all)),
+    ("safeHtml", Function::Any(methods::safe_html)),
+    ("safeUrl", Function::Text(str::to_string)),
+    ("since", Function::Any(methods::since)),
+    (
+        "stringSlice",
+        Function::Any(|_, items| Ok(Value::List(items.into()))),
+    ),
+    ("title", Function::Text(|text| title(&text.to_lowercase()))),
+    ("toLower", Function::Text(str::to_lowercase)),
+    ("toUpper", Function::Text(str::to_uppercase)),
+    ("trimSpace", Function::Text(|text| text.trim().into())),
+    ("tz", Function::Any(methods::in_zone)),
+];
+
+const RULE_FUNCTIONS: &[(&str, Function)] = &[
     ("args", Function::Any(args)),
     ("externalURL", Function::Any(|_, _| Ok(string("")))),
     ("first", Function::Any(needs_query)),
@@ -87,21 +150,37 @@ const FUNCTIONS: &[(&str, Function)] = &[
 ];
 
 /// The state of one expansion.
-#[derive(Default)]
 pub(super) struct Run {
+    pub(super) dialect: &'static Dialect,
+    /// Whether values are escaped as they are printed.
+    pub(super) is_html: bool,
+    pub(super) now: Timestamp,
+    pub(super) zones: Arc<BTreeMap<String, Zone>>,
     work: AtomicUsize,
     failure: OnceLock<TemplateError>,
 }
 
 impl Run {
+    pub(super) fn new(dialect: &'static Dialect) -> Run {
+        Run {
+            dialect,
+            is_html: false,
+            now: Timestamp(0),
+            zones: Arc::default(),
+            work: AtomicUsize::new(0),
+            failure: OnceLock::new(),
+        }
+    }
+
     /// Returns the error of the function that ended the expansion.
     pub(super) fn failure(&self) -> Option<TemplateError> {
         self.failure.get().cloned()
     }
 
-    fn spend(&self, work: usize) -> Result<(), TemplateError> {
-        let before = self.work.fetch_add(work.min(WORK_MAX), Ordering::Relaxed);
-        if before.saturating_add(work) > WORK_MAX {
+    pub(super) fn spend(&self, work: usize) -> Result<(), TemplateError> {
+        let work_max = self.dialect.work_max;
+        let before = self.work.fetch_add(work.min(work_max), Ordering::Relaxed);
+        if before.saturating_add(work) > work_max {
             return Err(TemplateError::Limit);
         }
         Ok(())
@@ -109,19 +188,25 @@ impl Run {
 }
 
 /// Lists the functions that a template may call.
-pub(super) fn names() -> impl Iterator<Item = &'static str> {
-    let added = FUNCTIONS.iter().map(|(name, _)| *name);
+pub(super) fn names(dialect: &Dialect) -> impl Iterator<Item = &'static str> {
+    let added = dialect.functions.iter().map(|(name, _)| *name);
     added.chain(BUILT_IN.iter().copied())
 }
 
 pub(super) fn register(mut template: Template, run: &Arc<Run>) -> Template {
-    let hidden = [(GUARD, Function::Any(guard)), (PRINT, Function::Any(print))];
-    for (name, function) in FUNCTIONS.iter().copied().chain(hidden) {
+    let hidden = [
+        (GUARD, Function::Any(guard)),
+        (PRINT, Function::Any(print)),
+        (methods::CALL, Function::Any(methods::call)),
+    ];
+    for (name, function) in run.dialect.functions.iter().copied().chain(hidden) {
         let run = Arc::clone(run);
         template = template.func(name, move |arguments| {
             call(function, &run, arguments).map_err(|error| {
                 run.failure.get_or_init(|| match error {
-                    TemplateError::Execution(problem) => invalid(format!("`{name}` {problem}")),
+                    TemplateError::Execution(problem) if name != methods::CALL => {
+                        invalid(format!("`{name}` {problem}"))
+                    }
                     error => error,
                 });
                 gotmpl::TemplateError::Exec(name.into())
@@ -139,7 +224,7 @@ fn call(function: Function, run: &Run, arguments: &[Value]) -> Outcome {
     }
 }
 
-fn invalid(problem: impl Into<String>) -> TemplateError {
+pub(super) fn invalid(problem: impl Into<String>) -> TemplateError {
     TemplateError::Execution(problem.into())
 }
 
@@ -153,7 +238,7 @@ fn number(arguments: &[Value]) -> Result<f64, TemplateError> {
     }
 }
 
-fn texts<const N: usize>(arguments: &[Value]) -> Result<[&str; N], TemplateError> {
+pub(super) fn texts<const N: usize>(arguments: &[Value]) -> Result<[&str; N], TemplateError> {
     let texts: Option<Vec<&str>> = arguments.iter().map(Value::as_str).collect();
     texts
         .and_then(|texts| texts.try_into().ok())
@@ -178,11 +263,25 @@ fn guard(run: &Run, arguments: &[Value]) -> Outcome {
     Ok(value)
 }
 
-fn print(_: &Run, arguments: &[Value]) -> Outcome {
+fn print(run: &Run, arguments: &[Value]) -> Outcome {
     match arguments {
         [Value::Float(value)] => Ok(string(format::general(*value, None))),
+        [value] if run.dialect.has_methods => Ok(methods::print(run, value)),
         _ => Ok(arguments.first().cloned().unwrap_or(Value::Nil)),
     }
+}
+
+fn join(run: &Run, arguments: &[Value]) -> Outcome {
+    let [Value::String(separator), Value::List(items)] = arguments else {
+        return Err(invalid("needs a separator and a list"));
+    };
+    run.spend(items.iter().map(|item| size(item) + separator.len()).sum())?;
+    let texts: Option<Vec<&str>> = items.iter().map(Value::as_str).collect();
+    Ok(string(
+        texts
+            .ok_or_else(|| invalid("needs a list of texts"))?
+            .join(separator),
+    ))
 }
 
 /// Calls `gotmpl`'s `printf`, after paying for the longest text that it could write.
@@ -208,7 +307,8 @@ fn printf(run: &Run, arguments: &[Value]) -> Outcome {
         let _ = write!(call, " .arg{index}");
     }
     call.push_str("}}");
-    let text = gotmpl::execute(&call, &args(run, arguments)?);
+    let arguments = Vec::from_iter(arguments.iter().map(|value| methods::plain(run, value)));
+    let text = gotmpl::execute(&call, &args(run, &arguments)?);
     text.map(string)
         .map_err(|error| invalid(format!("failed: {error}")))
 }
@@ -262,7 +362,7 @@ fn replace_all(run: &Run, arguments: &[Value]) -> Outcome {
         result.push_str(&text[end..found.start]);
         result.push_str(&captures.expand(replacement));
         end = found.end;
-        if result.len() > OUTPUT_BYTES_MAX {
+        if result.len() > run.dialect.output_bytes_max {
             return Err(TemplateError::Limit);
         }
     }

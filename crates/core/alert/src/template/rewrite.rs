@@ -4,17 +4,32 @@
 //! guard adds both.
 
 use super::TemplateError;
-use super::functions::{self, GUARD, PRINT, UNSUPPORTED};
+use super::functions::{self, Dialect, GUARD, PRINT, UNSUPPORTED};
+use super::methods;
 use gotmpl::parse::{CommandNode, Expr, ListNode, Node, PipeNode, Pos, SmolStr};
 
-#[derive(Default)]
 pub(super) struct Rewriter {
+    dialect: &'static Dialect,
+    /// The names of the templates that are included.
+    pub(super) included: Vec<SmolStr>,
+    /// The time zones that `tz` is called with.
+    pub(super) zones: Vec<String>,
     /// The variables in scope.
     variables: Vec<SmolStr>,
     unsupported: Option<&'static str>,
 }
 
 impl Rewriter {
+    pub(super) fn new(dialect: &'static Dialect) -> Rewriter {
+        Rewriter {
+            dialect,
+            included: Vec::new(),
+            zones: Vec::new(),
+            variables: Vec::new(),
+            unsupported: None,
+        }
+    }
+
     /// Returns the first function seen that peermon lacks.
     pub(super) fn unsupported(&self) -> Option<&'static str> {
         self.unsupported
@@ -49,6 +64,7 @@ impl Rewriter {
             }
             Node::Template(template) => {
                 let pos = template.pos;
+                self.included.push(template.name.clone());
                 let argument = template.pipe.get_or_insert_with(|| pipe_of(Expr::Dot(pos)));
                 self.pipe(argument)?;
             }
@@ -59,6 +75,14 @@ impl Rewriter {
 
     fn pipe(&mut self, pipe: &mut PipeNode) -> Result<(), TemplateError> {
         for mut command in std::mem::take(&mut pipe.commands) {
+            if self.dialect.has_methods {
+                methods::lower(&mut command);
+            }
+            if let [Expr::Identifier(_, name), Expr::String(_, zone), ..] = &command.args[..]
+                && name.as_str() == "tz"
+            {
+                self.zones.push(zone.to_string());
+            }
             for (index, argument) in command.args.iter_mut().enumerate() {
                 self.expression(argument)?;
                 let reads_data = matches!(
@@ -83,6 +107,14 @@ impl Rewriter {
         let message = match expression {
             Expr::Pipe(_, pipe) => return self.pipe(pipe),
             Expr::Chain(_, inner, _) => return self.expression(inner),
+            Expr::Identifier(_, name) if name.as_str() == methods::CALL => return Ok(()),
+            Expr::Variable(_, name, _)
+                if self.dialect.has_methods
+                    && name.as_str() != "$"
+                    && !self.variables.contains(name) =>
+            {
+                format!("unknown variable {name}; a message has .Alerts and .CommonLabels")
+            }
             Expr::Variable(_, name, _)
                 if name.as_str() != "$" && !self.variables.contains(name) =>
             {
@@ -92,11 +124,12 @@ impl Rewriter {
                 "unknown function `labels`; did you mean `$labels`?".into()
             }
             Expr::Identifier(_, name)
-                if !functions::names().any(|known| known == name.as_str()) =>
+                if !functions::names(self.dialect).any(|known| known == name.as_str()) =>
             {
-                let known: Vec<&str> = functions::names().collect();
+                let known: Vec<&str> = functions::names(self.dialect).collect();
                 match peermon_expr::nearest(name, &known) {
                     Some(near) => format!("unknown function `{name}`; did you mean `{near}`?"),
+                    None if self.dialect.has_methods => format!("unknown function `{name}`"),
                     None => {
                         format!("unknown function `{name}`; for a label, write `$labels.{name}`")
                     }

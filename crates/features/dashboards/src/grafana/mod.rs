@@ -1,10 +1,12 @@
-//! Converts Grafana's JSON model, from version 4 on.
+//! Converts Grafana's classic JSON model from version 4 on, which is also the `spec` of a V1 resource.
 //!
 //! The model has no stable schema, and the same field has different types in different versions. So
 //! it is read as untyped JSON, where a field of another type counts as absent.
 
+mod ignored;
 mod panel;
 mod style;
+pub(crate) mod v2;
 mod variable;
 
 use crate::import::Report;
@@ -12,7 +14,14 @@ use crate::model::{RANGE_SECONDS_MAX, TITLE_CHARS_MAX};
 use crate::{Dashboard, Row};
 use serde_json::Value;
 
-pub(crate) fn is_grafana(json: &Value) -> bool {
+/// Returns the dashboard in a resource of Grafana's API.
+pub(crate) fn resource_spec(json: &Value) -> Option<&Value> {
+    let is_resource = text(&json["apiVersion"]).starts_with("dashboard.grafana.app/")
+        || json["kind"] == "Dashboard";
+    json.get("spec").filter(|_| is_resource)
+}
+
+pub(crate) fn is_classic(json: &Value) -> bool {
     let is_marked = ["schemaVersion", "templating", "uid"].map(|field| json.get(field).is_some());
     json["panels"].is_array() || (json["rows"].is_array() && is_marked.contains(&true))
 }
@@ -30,6 +39,9 @@ pub(crate) fn convert(json: &Value, report: &mut Report) -> Dashboard {
     if range_seconds.is_none() && json["time"].is_object() {
         report.add(place, "the initial time range becomes the last hour");
     }
+    if !text(&json["timepicker"]["nowDelay"]).is_empty() {
+        report.add(place, "the delay of now is ignored, so time ranges end now");
+    }
 
     let mut rows = rows(json, report);
     rows.extend(list(&json["rows"]).iter().map(|old| {
@@ -44,12 +56,11 @@ pub(crate) fn convert(json: &Value, report: &mut Report) -> Dashboard {
 
     let title = text(&json["title"]).replace(char::is_control, " ");
     let title = Some(title.trim()).filter(|title| !title.is_empty());
-    let variables = list(&json["templating"]["list"]).iter();
     Dashboard {
         title: (title.unwrap_or("Untitled").chars().take(TITLE_CHARS_MAX)).collect(),
         description: text(&json["description"]).into(),
         range_seconds,
-        variables: (variables.filter_map(|json| variable::convert(json, report))).collect(),
+        variables: variable::convert_all(list(&json["templating"]["list"]), report),
         rows,
     }
 }

@@ -1,8 +1,8 @@
 //! Panels, with the options of both the current types and the older `graph` and `singlestat`.
 
-use super::{first, list, number, style, text};
+use super::{first, ignored, list, number, style, text};
 use crate::import::Report;
-use crate::model::{COLUMNS, DECIMALS_MAX, HEIGHT_MAX, HEIGHT_MIN, QUERIES_MAX};
+use crate::model::{COLUMNS, DECIMALS_MAX, HEIGHT_MAX, HEIGHT_MIN, QUERIES_MAX, is_interval};
 use crate::{Override, Panel, PanelKind, PanelQuery, Reducer, Threshold};
 use serde_json::Value;
 use std::collections::BTreeMap;
@@ -55,6 +55,7 @@ pub(super) fn convert(json: &Value, row_height: &Value, report: &mut Report) -> 
         description: text(&json["description"]).into(),
         kind,
         queries,
+        min_interval: source.min_interval(&json["interval"]),
         width: width.map(|width| (width as u32).clamp(1, COLUMNS)),
         height: height.map(|height| (height.round() as u32).clamp(HEIGHT_MIN, HEIGHT_MAX)),
         unit,
@@ -73,7 +74,9 @@ pub(super) fn convert(json: &Value, row_height: &Value, report: &mut Report) -> 
     } else {
         panel.reduce = source.reduce();
     }
-    source.note_other_options();
+    for problem in ignored::options(json, defaults, &panel) {
+        source.note(problem);
+    }
     Some(panel)
 }
 
@@ -124,7 +127,12 @@ impl Source<'_> {
         let targets: Vec<_> = targets.filter(|target| target["hide"] != true).collect();
         let mut queries = Vec::new();
         for target in &targets {
-            let source = first(&[&target["datasource"]["type"], &json["datasource"]["type"]]);
+            let datasource = &target["datasource"];
+            if [datasource, &datasource["type"], &datasource["uid"]].contains(&&"__expr__".into()) {
+                self.note("expressions are left out; write them in PromQL");
+                continue;
+            }
+            let source = first(&[&datasource["type"], &json["datasource"]["type"]]);
             let source = source.as_str().unwrap_or("prometheus");
             if !source.contains("prometheus") && !source.contains("victoriametrics") {
                 self.note(format!(
@@ -134,6 +142,10 @@ impl Source<'_> {
             }
             let expr = text(&target["expr"]).trim();
             if expr.is_empty() {
+                // Before version 33, a data source had only a name.
+                if target.get("expr").is_none() && targets.len() > 1 {
+                    self.note("queries without PromQL are left out");
+                }
                 continue;
             }
 
@@ -145,10 +157,18 @@ impl Source<'_> {
                 (_, legend) => legend.into(),
             };
             let is_over_time = matches!(kind, PanelKind::Timeseries | PanelKind::Heatmap);
+            let is_instant = target["instant"] == true && target["range"] != true;
+            if is_instant && is_over_time {
+                self.note("instant queries are evaluated over the whole time range");
+            }
+            for problem in ignored::query_options(target, kind) {
+                self.note(problem);
+            }
             queries.push(PanelQuery {
                 expr: expr.into(),
                 legend,
-                instant: target["instant"] == true && !is_over_time,
+                instant: is_instant && !is_over_time,
+                min_interval: self.min_interval(&target["interval"]),
             });
         }
         if queries.len() > QUERIES_MAX {
@@ -158,6 +178,21 @@ impl Source<'_> {
             queries.truncate(QUERIES_MAX);
         }
         queries
+    }
+
+    /// Older versions write a minimum as `>10m`.
+    fn min_interval(&mut self, json: &Value) -> String {
+        let written = json
+            .as_number()
+            .map_or(text(json).into(), ToString::to_string);
+        let interval = written.trim().trim_start_matches('>').trim_start();
+        if is_interval(interval) {
+            return interval.into();
+        }
+        self.note(format!(
+            "the minimum interval {interval:?} is not understood"
+        ));
+        String::new()
     }
 
     fn unit(&mut self, id: &str) -> (String, Option<f64>) {
@@ -184,7 +219,8 @@ impl Source<'_> {
             &json["valueName"],
         ]);
         let reducer = name.as_str().and_then(|name| self.reducer(name));
-        reducer.unwrap_or_default()
+        let is_old = json["type"] == "singlestat";
+        reducer.unwrap_or(if is_old { Reducer::Mean } else { Reducer::Last })
     }
 
     fn set_chart_options(&mut self, panel: &mut Panel) {
@@ -192,9 +228,6 @@ impl Source<'_> {
         let custom = &self.defaults["custom"];
         let stacking = text(&custom["stacking"]["mode"]);
         panel.stacked = matches!(stacking, "normal" | "percent") || json["stack"] == true;
-        if stacking == "percent" || (panel.stacked && json["percentage"] == true) {
-            self.note("stacks show the values, and are not scaled to 100 %");
-        }
         let is_old_log = number(&json["yaxes"][0]["logBase"]).is_some_and(|base| base > 1.0);
         if is_old_log || text(&custom["scaleDistribution"]["type"]).contains("log") {
             self.note("logarithmic axes are drawn as linear ones");
@@ -294,11 +327,18 @@ impl Source<'_> {
                 for (value, result) in mapping["options"].as_object().into_iter().flatten() {
                     names.insert(value.clone(), text(&result["text"]).into());
                 }
-            } else if mapping["type"] != "special" {
+            } else if mapping["type"] == "special" {
+                if number(&mapping["options"]["result"]["text"]).is_some() {
+                    self.note(ignored::NUMBER_FOR_MISSING);
+                }
+            } else {
                 self.note("mappings of ranges and patterns to text are left out");
             }
         }
         // A missing value is always shown as missing.
+        if (names.get("null")).is_some_and(|name| name.trim().parse::<f64>().is_ok()) {
+            self.note(ignored::NUMBER_FOR_MISSING);
+        }
         names.retain(|value, name| value != "null" && !name.is_empty());
         names
     }
@@ -332,6 +372,14 @@ impl Source<'_> {
         let is_table = text(&self.json["type"]).starts_with("table");
         match text(&json["id"]) {
             _ if json["disabled"] == true => Vec::new(),
+            id if json["filter"].is_object() => {
+                self.note(format!("the transformation {id:?} is not applied"));
+                Vec::new()
+            }
+            "joinByField" if json["options"]["mode"] == "inner" => {
+                self.note("an inner join is not applied, so rows without a partner are shown");
+                Vec::new()
+            }
             // A table always joins its queries by their labels.
             "merge" | "joinByField" | "seriesToColumns" | "labelsToFields" if is_table => {
                 Vec::new()
@@ -339,6 +387,9 @@ impl Source<'_> {
             "organize" => {
                 let entries =
                     |field: &str| json["options"][field].as_object().into_iter().flatten();
+                if entries("includeByName").next().is_some() {
+                    self.note("a choice of columns to include is ignored, and all are shown");
+                }
                 let hidden = entries("excludeByName").map(|(name, is_hidden)| Override {
                     hidden: *is_hidden == true,
                     ..unchanged(name)
@@ -365,6 +416,15 @@ impl Source<'_> {
         }
         rule.colour = style::colour(text(&json["color"])).unwrap_or_default();
         rule.negative = json["transform"] == "negative-Y";
+        if json["transform"] == "constant" {
+            self.note("series are not replaced by a constant");
+        }
+        if json["nullPointMode"] == "null as zero" {
+            self.note(ignored::NUMBER_FOR_MISSING);
+        }
+        if !list(&json["valueMaps"]).is_empty() || !list(&json["rangeMaps"]).is_empty() {
+            self.note("overrides of \"mappings\" are not applied");
+        }
         rule.unstacked = json["stack"] == false;
         rule.dashed = json["dashes"] == true;
         rule.hidden = json["type"] == "hidden";
@@ -407,6 +467,9 @@ impl Source<'_> {
                 "custom.stacking" => {
                     let group = &self.defaults["custom"]["stacking"]["group"];
                     rule.unstacked = value["mode"] == "none" || value["group"] != *group;
+                    if value["mode"] == "percent" {
+                        self.note(ignored::PERCENT_STACKS);
+                    }
                 }
                 "custom.lineStyle" => rule.dashed = value["fill"] != "solid",
                 "custom.hideFrom" => rule.hidden = value["viz"] == true,
@@ -425,25 +488,6 @@ impl Source<'_> {
         let (unit, scale) = self.unit(id);
         rule.unit = Some(unit);
         rule.scale = scale;
-    }
-
-    fn note_other_options(&mut self) {
-        let json = self.json;
-        if !list(&json["links"]).is_empty() || !list(&self.defaults["links"]).is_empty() {
-            self.note("links are left out");
-        }
-        if !text(&json["timeFrom"]).is_empty() || !text(&json["timeShift"]).is_empty() {
-            self.note("a panel's own time range is replaced by the dashboard's");
-        }
-        if json["alert"].is_object() {
-            self.note("alerts are left out; add them with `peermon alert rule add`");
-        }
-        if !text(&self.defaults["displayName"]).is_empty() {
-            self.note("a display name for all series is replaced by the query's legend");
-        }
-        if !text(&json["options"]["reduceOptions"]["fields"]).is_empty() {
-            self.note("a choice of fields is ignored, and the value is shown");
-        }
     }
 }
 

@@ -5,8 +5,25 @@ use crate::Variable;
 use crate::import::Report;
 use crate::model::is_variable_name;
 use serde_json::Value;
+use std::collections::BTreeSet;
 
-pub(super) fn convert(json: &Value, report: &mut Report) -> Option<Variable> {
+pub(super) fn convert_all(list: &[Value], report: &mut Report) -> Vec<Variable> {
+    let mut names = BTreeSet::new();
+    let mut variables = Vec::new();
+    for json in list {
+        match convert(json, report) {
+            Some(variable) if names.insert(variable.name.clone()) => variables.push(variable),
+            Some(Variable { name, .. }) => report.add(
+                &format!("${name}"),
+                "of several variables with one name, the first applies to all panels",
+            ),
+            None => {}
+        }
+    }
+    variables
+}
+
+fn convert(json: &Value, report: &mut Report) -> Option<Variable> {
     let name = text(&json["name"]);
     let place = &format!("${name}");
     let query = text(first(&[&json["query"]["query"], &json["query"]])).trim();
@@ -26,12 +43,38 @@ pub(super) fn convert(json: &Value, report: &mut Report) -> Option<Variable> {
         "datasource" => return None,
         "query" => {
             variable.regex = text(&json["regex"]).into();
+            if !list(&json["staticOptions"]).is_empty() {
+                report.add(place, "the static options of a query variable are left out");
+            }
             if set_source(&mut variable, query).is_none() {
                 report.add(
                     place,
                     "the variable's query is not supported; type its value",
                 );
             }
+        }
+        "custom" if json["valuesFormat"] == "json" => {
+            let options = list(&json["options"]).iter();
+            variable.values = options.flat_map(|one| selection(&one["value"])).collect();
+            report.add(place, "options in JSON keep only their saved values");
+        }
+        "switch" => {
+            let options = list(&json["options"]).iter();
+            variable.values = options.flat_map(|one| selection(&one["value"])).collect();
+        }
+        "adhoc" => {
+            report.add(
+                place,
+                "ad hoc filters are not applied; add them to the queries",
+            );
+            return None;
+        }
+        "groupby" => {
+            report.add(
+                place,
+                "group by variables are not applied; add `by` to the queries",
+            );
+            return None;
         }
         "custom" | "interval" => {
             let options = query.split(',').map(|option| {
@@ -41,6 +84,10 @@ pub(super) fn convert(json: &Value, report: &mut Report) -> Option<Variable> {
             variable.values = options.filter(|value| !value.is_empty()).collect();
             if json["auto"] == true {
                 variable.values.insert(0, "$__rate_interval".into());
+                report.add(
+                    place,
+                    "an automatic interval is $__rate_interval, whatever its step count and minimum",
+                );
             }
         }
         kind @ ("constant" | "textbox") => {

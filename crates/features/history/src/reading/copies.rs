@@ -145,7 +145,7 @@ impl<'a> Copies<'a> {
         if data.is_empty() {
             return Ok(None);
         }
-        if is_polls(key) {
+        if is_polls(key) && !matches!(recorder, Recorder::Import(_)) {
             self.add_polls(recorder, data.clone())?;
         }
         if !(self.is_wanted)(key) {
@@ -236,7 +236,7 @@ impl<'a> Fetcher<'a> {
             .read_archive(need, &query.filter, times, deadline)
             .await?
         {
-            if let Some(instance) = copies.add(None, data)? {
+            if let Some(instance) = copies.add(Recorder::Unknown, data)? {
                 let holders = self.report.covered.entry(instance).or_default();
                 holders.insert(archive::NAME.into());
             }

@@ -97,6 +97,16 @@ pub(super) fn group_by_zone(table: &Snapshot, nodes: &[NodeId]) -> Vec<Vec<NodeI
     zones.chain(groups).collect()
 }
 
+/// What a node has of the samples that a query needs. The best evaluator comes first.
+#[derive(PartialEq, Eq, PartialOrd, Ord)]
+enum Share {
+    /// It polled or imported the instance until the middle of the range or later.
+    FirstHalf,
+    /// It records the instance now.
+    Present,
+    Little,
+}
+
 /// The state of one query on the asking node.
 struct Distribution<'a> {
     task: &'a Task,
@@ -171,9 +181,10 @@ impl Distribution<'_> {
             .filter(|name| self.choice.is_other(name))
         {
             let holders = self.holders_of(name);
-            // Replicas are not streamed, so they gain nothing. The present poller has the most.
+            // Replicas are not streamed, so they gain nothing. What the other recorders have must
+            // fit in the evaluator's memory.
             let recorders = holders.iter().filter(|holder| holder.origin == Origin::Own);
-            let best = recorders.min_by_key(|holder| !self.records_now(holder.node, name));
+            let best = recorders.min_by_key(|holder| self.share_of(holder.node, name));
             if let Some(&Holder { node, .. }) = best {
                 let entry = assignments.entry(node);
                 entry.or_insert(Assignment::new(node)).add(name, holders);
@@ -182,9 +193,20 @@ impl Distribution<'_> {
         self.evaluate(assignments).await
     }
 
-    fn records_now(&self, node: NodeId, instance: &str) -> bool {
-        let holdings = self.scope.table.node(&node).and_then(Holdings::of);
-        holdings.is_some_and(|holdings| holdings.current.may_contain(instance))
+    /// Guesses how much of the query's samples of an instance a node has.
+    fn share_of(&self, node: NodeId, instance: &str) -> Share {
+        let Some(holdings) = self.scope.table.node(&node).and_then(Holdings::of) else {
+            return Share::Little;
+        };
+        let middle = |need: &Need| need.times.start().midpoint(*need.times.end());
+        let covers_half = |need: &Need| holdings.until.as_millis() >= middle(need);
+        if holdings.former.may_contain(instance) && self.needs.iter().all(covers_half) {
+            Share::FirstHalf
+        } else if holdings.current.may_contain(instance) {
+            Share::Present
+        } else {
+            Share::Little
+        }
     }
 
     /// Evaluates the instances that no node has answered for, from replicas and the external store.

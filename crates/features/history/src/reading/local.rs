@@ -3,17 +3,18 @@
 use super::budget::{QueryBudget, before, engine_error};
 use super::choice::NodeLabels;
 use super::copies::{Copies, Fetcher, polls_selectors};
+use super::imported;
 use super::lost::Lost;
 use super::need::{self, Latest, Need};
 use super::outcome::{Outcome, Report, Survey};
-use super::runs::{self, Recordings};
+use super::runs::{self, Recorder, Recordings};
 use super::scope::unanswered;
 use super::series::{merge, to_stored};
 use super::task::{Assignment, Holder, Origin, Task, Work};
 use super::window::{SampleRead, Window, dividing_time, messages};
 use crate::store::worker::{HISTORY_OFF, READ_TIMEOUT};
 use peermon_api::Error;
-use peermon_model::{Point, Selector, SeriesKey, Timestamp};
+use peermon_model::{Point, Selector, Series, SeriesKey, Timestamp};
 use peermon_promql::{self as promql, Budget, Millis, Partial, Read, Storage, Visitor};
 use peermon_runtime::{Reservation, now};
 use peermon_storage::{
@@ -330,7 +331,7 @@ impl<'a> NodeStorage<'a> {
             .filter(|_| need.latest != Latest::Only);
         let mut lost_up = Vec::from_iter(lost_up.filter(|series| is_wanted(&series.key)));
 
-        let me = Some(self.assignment.node);
+        let me = Recorder::Node(self.assignment.node);
         let own_name = self.task.evaluator.cx.host.name();
         let mut emit = |key: &SeriesKey, own: Option<TieredSeries>, mut recordings: Recordings| {
             let point = latest.remove(key);
@@ -341,27 +342,25 @@ impl<'a> NodeStorage<'a> {
                 if own.series.is_built_in() && key.target == own_name {
                     keep_former_installations(&mut recordings, me, &own);
                 }
-                let copy = recordings.remove(&me);
-                recordings.insert(me, copy.iter().fold(own, merge));
+                add_recording(&mut recordings, me, own);
             }
             lost_up.retain(|series| series.key != *key);
 
-            let is_orphan = self.lost.is_orphan(recordings.keys());
-            let mut data = runs::combine(recordings, &runs.of(key));
-            if need.latest != Latest::Only {
-                data = self.lost.complete(data, &need.times, is_orphan);
-            }
             let is_live = point.is_some();
-            visit(Found { data, is_live })
+            let data = self.combine(need, recordings, &runs.of(key));
+            data.map_or(Ok(()), |data| visit(Found { data, is_live }))
         };
         if self.has_store(need) {
             let selectors = need.selectors.clone();
             let wanted = Arc::clone(&self.wanted);
             let cursor = TierCursor::new(query, move |key| wanted.matches(&selectors, key));
-            self.scan(cursor, &mut |data| {
-                let series = Arc::clone(&data.series);
-                let others = copies.remove(&series.key).unwrap_or_default();
-                emit(&series.key, Some(data), others)
+            self.scan(cursor, &mut |(series, mut stored)| {
+                let own = stored.remove(&me);
+                let mut others = copies.remove(&series.key).unwrap_or_default();
+                for (import, data) in stored {
+                    add_recording(&mut others, import, data);
+                }
+                emit(&series.key, own, others)
             })?;
         }
         for (key, recordings) in copies {
@@ -379,6 +378,30 @@ impl<'a> NodeStorage<'a> {
             let is_live = false;
             visit(Found { data, is_live })
         })
+    }
+
+    /// Returns the one series that readers see, unless the read has nothing of it.
+    fn combine(
+        &self,
+        need: &Need,
+        mut recordings: Recordings,
+        targets: &[&runs::Runs],
+    ) -> Option<TieredSeries> {
+        let imported = imported::take(&mut recordings);
+        let is_orphan = self.lost.is_orphan(recordings.keys());
+        let mut data = match recordings.is_empty() {
+            true => TieredSeries::new(Arc::clone(&imported.as_ref()?.series)),
+            false => runs::combine(recordings, targets),
+        };
+        if need.latest != Latest::Only {
+            data = self.lost.complete(data, &need.times, is_orphan);
+        }
+
+        let Some(imported) = imported else {
+            return Some(data);
+        };
+        let times = need.since().as_millis()..=*need.times.end();
+        Some(imported::combine(imported, data, &times)).filter(|data| !data.is_empty())
     }
 
     fn has_store(&self, need: &Need) -> bool {
@@ -402,9 +425,10 @@ impl<'a> NodeStorage<'a> {
             let mut query = query.clone();
             query.filter.selectors = polls_selectors();
             query.filter.targets = Some(targets);
-            let me = Some(self.assignment.node);
-            self.scan(TierCursor::new(query, |_| true), &mut |data| {
-                copies.add_polls(me, data).map_err(engine_error)
+            let me = Recorder::Node(self.assignment.node);
+            self.scan(TierCursor::new(query, |_| true), &mut |(_, mut stored)| {
+                let added = stored.remove(&me).map(|own| copies.add_polls(me, own));
+                added.unwrap_or(Ok(())).map_err(engine_error)
             })?;
         }
         Ok(copies)
@@ -440,7 +464,7 @@ impl<'a> NodeStorage<'a> {
     fn scan(
         &self,
         mut cursor: TierCursor,
-        visit: &mut Visit<'_, TieredSeries>,
+        visit: &mut Visit<'_, (Arc<Series>, Recordings)>,
     ) -> Result<(), promql::Error> {
         let mut memory = self.reservation();
         while !cursor.is_done() {
@@ -450,7 +474,7 @@ impl<'a> NodeStorage<'a> {
             // The reader's form of a series is a second copy.
             let bytes = 2 * bytes + cursor.memory_bytes();
             memory.resize(bytes).map_err(engine_error)?;
-            page.into_iter().try_for_each(&mut *visit)?;
+            runs::by_series(page, self.assignment.node).try_for_each(&mut *visit)?;
         }
         Ok(())
     }
@@ -487,15 +511,21 @@ impl Wanted {
     }
 }
 
+/// Adds a recording, and completes it from the copy that is there.
+fn add_recording(recordings: &mut Recordings, recorder: Recorder, data: TieredSeries) {
+    let copy = recordings.remove(&recorder);
+    recordings.insert(recorder, copy.iter().fold(data, merge));
+}
+
 /// Removes what other nodes claim about the times of a host's `own` samples. Only a former
-/// installation of the machine can have measured its series, and only before them.
-fn keep_former_installations(recordings: &mut Recordings, me: runs::Recorder, own: &TieredSeries) {
+/// installation of the machine or an imported server can have measured its series, and only before them.
+fn keep_former_installations(recordings: &mut Recordings, me: Recorder, own: &TieredSeries) {
     let start = own
         .buckets()
         .next()
         .map_or(Millis::MAX, |(_, first)| first.first_time);
     recordings.retain(|recorder, data| {
-        if recorder.is_some() && *recorder != me {
+        if *recorder != Recorder::Unknown && *recorder != me {
             data.rollups.retain(|(_, bucket)| bucket.time < start);
             data.samples.retain(|(time, _)| *time < start);
         }

@@ -122,7 +122,7 @@ impl Lost {
     /// Returns whether no running node recorded a series. One that a rule records about a lost member
     /// does not end with it.
     pub(super) fn is_orphan<'a>(&self, recorders: impl Iterator<Item = &'a Recorder>) -> bool {
-        let mut nodes = recorders.flatten().filter_map(|id| self.table.node(id));
+        let mut nodes = recorders.filter_map(|recorder| self.table.node(recorder.node()?));
         !self.since.is_empty() && nodes.all(|node| !node.state.is_live())
     }
 

@@ -8,6 +8,7 @@ mod distribute;
 mod evaluator;
 pub(crate) mod events;
 mod holders;
+mod imported;
 mod labels;
 mod local;
 mod lost;

@@ -1,8 +1,9 @@
 //! Serves the local store, with its rollups, to evaluations on other nodes and to [`ReadWindow`].
 
 use super::evaluator::Evaluator;
+use super::imported;
 use super::need::Latest;
-use super::runs::Recorder;
+use super::runs::{self, Recorder};
 use super::series::{summarise, transfer_width};
 use crate::store::worker::{HISTORY_OFF, READ_TIMEOUT};
 use futures_util::{StreamExt, TryStreamExt, stream};
@@ -55,8 +56,8 @@ pub(super) async fn serve_tiers(
     let me = evaluator.cx.host.id();
     Ok(send(evaluator, from, pages, move |data| Recording {
         recorder: match data.series.producer {
-            Some(Principal::Peer(author)) => Some(author),
-            _ => Some(me),
+            Some(Principal::Peer(author)) => Recorder::of(&data, author),
+            _ => Recorder::of(&data, me),
         },
         data: summarise(data, width),
     }))
@@ -81,8 +82,20 @@ pub(super) async fn serve_window(
         resolution: 0,
         lookback: 0,
     };
-    let pages = store_pages(&evaluator, from, query);
-    Ok(send(evaluator, from, pages, window_series))
+    let (me, times) = (evaluator.cx.host.id(), query.times.clone());
+    let pages = store_pages(&evaluator, from, query).map_ok(move |page| {
+        let all = runs::by_series(page, me).filter_map(|(series, mut recordings)| {
+            let imported = imported::take(&mut recordings);
+            let own = recordings.pop_first().map(|(_, own)| own);
+            let Some(imported) = imported else {
+                return own;
+            };
+            let own = own.unwrap_or_else(|| TieredSeries::new(series));
+            Some(imported::combine(imported, own, &times)).filter(|data| !data.is_empty())
+        });
+        all.collect()
+    });
+    Ok(send(evaluator, from, pages.boxed(), window_series))
 }
 
 fn window_series(data: TieredSeries) -> WindowSeries {

@@ -5,11 +5,15 @@
 //! twice and make a counter step back. The method resembles Thanos's deduplication, but it decides
 //! for a whole target, from its `up`, so that all series of a target change together.
 
+use peermon_log::ImportId;
 use peermon_model::float::STALE;
+use peermon_model::{NodeId, Series};
 use peermon_promql::Millis;
 use peermon_storage::TieredSeries;
 use peermon_timeseries::Bucket;
+use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
+use std::sync::Arc;
 
 /// The interval that is assumed if no recording has two samples.
 const INTERVAL_DEFAULT: Millis = 15_000;
@@ -18,11 +22,49 @@ const TIME_TOLERANCE: Millis = 10;
 /// Queries warn about a node whose clock differs by more.
 const CLOCK_ERROR_MAX: Millis = 15_000;
 
-/// The node that measured some samples, or `None` if a copy does not say.
-pub(super) type Recorder = Option<peermon_model::NodeId>;
+/// Who measured some samples.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug, Serialize, Deserialize)]
+pub(super) enum Recorder {
+    /// The copy does not say, as in the external store.
+    Unknown,
+    /// A member, or a former one.
+    Node(NodeId),
+    /// A server whose history was imported. See [`imported`](super::imported).
+    Import(ImportId),
+}
+
+impl Recorder {
+    /// Returns the recorder of a series that a store has read from the log of `author`.
+    pub(super) fn of(data: &TieredSeries, author: NodeId) -> Recorder {
+        data.import.map_or(Recorder::Node(author), Recorder::Import)
+    }
+
+    pub(super) fn node(&self) -> Option<&NodeId> {
+        match self {
+            Recorder::Node(id) => Some(id),
+            Recorder::Unknown | Recorder::Import(_) => None,
+        }
+    }
+}
 
 /// The recordings of one series.
 pub(super) type Recordings = BTreeMap<Recorder, TieredSeries>;
+
+/// Groups the results of a read of the log of `author` by their series.
+pub(super) fn by_series(
+    page: Vec<TieredSeries>,
+    author: NodeId,
+) -> impl Iterator<Item = (Arc<Series>, Recordings)> {
+    let mut page = page.into_iter().peekable();
+    std::iter::from_fn(move || {
+        let series = Arc::clone(&page.peek()?.series);
+        let mut recordings = Recordings::new();
+        while let Some(data) = page.next_if(|data| data.series.key == series.key) {
+            recordings.insert(Recorder::of(&data, author), data);
+        }
+        Some((series, recordings))
+    })
+}
 
 /// The recorder to read at each time.
 #[derive(Debug)]
@@ -88,8 +130,8 @@ impl Runs {
             true => Finding::Success,
             false => Finding::Failure,
         };
-        // The external store has the samples of all pollers mixed.
-        up.remove(&None);
+        // The external store has the samples of all pollers mixed, and an import is no poller.
+        up.retain(|recorder, _| recorder.node().is_some());
         (up.len() > 1).then(|| Runs::new(&up, finding))
     }
 
@@ -99,7 +141,7 @@ impl Runs {
         for (recorder, data) in recordings {
             all.extend(stretches(*recorder, data, interval, finding));
         }
-        all.sort_by_key(|one| (one.finding, one.recorder.is_none(), one.start));
+        all.sort_by_key(|one| (one.finding, one.recorder == Recorder::Unknown, one.start));
 
         let mut chosen = Chosen::default();
         for stretch in &all {
@@ -299,13 +341,12 @@ fn count_repeated(previous: &[(Millis, Bucket)], next: &[(Millis, Bucket)]) -> u
 }
 
 #[cfg(test)]
-mod tests {
+pub(super) mod tests {
     use super::*;
-    use peermon_model::{Kind, NodeId, Series, SeriesId, SeriesKey, Unit};
-    use std::sync::Arc;
+    use peermon_model::{Kind, SeriesId, SeriesKey, Unit};
 
-    /// Parses one recording for each text, of `second=value` pairs in which `x` is an end marker.
-    fn recordings(texts: &[&str]) -> Recordings {
+    /// Parses `second=value` pairs in which `x` is an end marker.
+    pub(crate) fn parse(text: &str) -> TieredSeries {
         let series = Arc::new(Series {
             id: SeriesId(0),
             key: SeriesKey::new("web", "x"),
@@ -313,27 +354,35 @@ mod tests {
             kind: Kind::Gauge,
             producer: None,
         });
-        let mut all = Recordings::new();
-        for (text, number) in texts.iter().zip(0..).filter(|(text, _)| !text.is_empty()) {
-            let mut data = TieredSeries::new(Arc::clone(&series));
-            for (second, value) in text.split(' ').filter_map(|pair| pair.split_once('=')) {
-                let time = second.parse::<Millis>().expect("a time") * 1000;
-                data.push(0, Bucket::sample(time, value.parse().unwrap_or(STALE)));
-            }
-            all.insert(Some(NodeId([number; 32])), data);
+        let mut data = TieredSeries::new(series);
+        for (second, value) in text.split(' ').filter_map(|pair| pair.split_once('=')) {
+            let time = second.parse::<Millis>().expect("a time") * 1000;
+            data.push(0, Bucket::sample(time, value.parse().unwrap_or(STALE)));
         }
-        all
+        data
+    }
+
+    /// Reverses [`parse`].
+    pub(crate) fn format(data: &TieredSeries) -> String {
+        let pairs = data.buckets().map(|(_, bucket)| match bucket.is_end() {
+            true => format!("{}=x", bucket.time / 1000),
+            false => format!("{}={}", bucket.time / 1000, bucket.last),
+        });
+        Vec::from_iter(pairs).join(" ")
+    }
+
+    /// Parses one recording for each text.
+    fn recordings(texts: &[&str]) -> Recordings {
+        let texts = texts.iter().zip(0..).filter(|(text, _)| !text.is_empty());
+        let recorder = |number| Recorder::Node(NodeId([number; 32]));
+        (texts.map(|(text, number)| (recorder(number), parse(text)))).collect()
     }
 
     #[track_caller]
     fn check(up: &[&str], series: &[&str], expected: &str) {
         let runs = Runs::of_target(recordings(up));
         let found = combine(recordings(series), &Vec::from_iter(&runs));
-        let pairs = found.buckets().map(|(_, bucket)| match bucket.is_end() {
-            true => format!("{}=x", bucket.time / 1000),
-            false => format!("{}={}", bucket.time / 1000, bucket.last),
-        });
-        assert_eq!(Vec::from_iter(pairs).join(" "), expected);
+        assert_eq!(format(&found), expected);
     }
 
     #[test]

@@ -1,20 +1,22 @@
 //! Tracks the other instances of which this node has series, and advertises them as [`Holdings`].
 
 use crate::store::worker::{Arrivals, Worker};
+use futures_util::{StreamExt, stream};
 use parking_lot::Mutex;
-use peermon_api::Error;
+use peermon_api::{Call, Error, Route};
 use peermon_model::names::JOB;
 use peermon_model::{Extension, NodeId, Selector, SeriesKey, Timestamp};
-use peermon_runtime::{BatchReceiver, Context, now};
+use peermon_runtime::{BatchReceiver, Context, is_live, now};
 use peermon_storage::{Listing, SeriesFilter, Store};
 use peermon_targets::{HeldJob, Holdings, ListHeld, Summary};
+use serde::{Deserialize, Serialize};
 use std::collections::{BTreeMap, BTreeSet};
 use std::hash::{BuildHasher, RandomState};
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::sync::broadcast::error::RecvError;
 use tokio::sync::{Notify, watch};
-use tokio::time::{sleep, timeout};
+use tokio::time::{Instant, sleep, timeout, timeout_at};
 
 /// An instance counts as being recorded for this long after a sample.
 const CURRENT: Duration = Duration::from_mins(5);
@@ -30,6 +32,31 @@ const RELOAD_RETRY: Duration = Duration::from_secs(10);
 const BYTES_MAX: usize = 4 << 20;
 /// The memory of a name besides its text.
 const NAME_BYTES: usize = 64;
+/// How long and how often other nodes are asked whether gossip has brought them the holdings, and
+/// how many at a time.
+const CONFIRM_TIMEOUT: Duration = Duration::from_secs(15);
+const CONFIRM_POLL: Duration = Duration::from_millis(100);
+const CONFIRM_CALLS_MAX: usize = 16;
+
+/// Asks a node which [`Holdings::version`] it knows of the caller.
+#[derive(Serialize, Deserialize)]
+struct KnownVersion {}
+
+impl Call for KnownVersion {
+    type Response = Option<u32>;
+    const ROUTE: Route = Route::peer("history/known-holdings");
+}
+
+/// The names in a page of imported history.
+#[derive(Default)]
+pub(crate) struct ImportedNames(Index);
+
+impl ImportedNames {
+    /// Notes a series that has no sample after `last`.
+    pub(crate) fn add(&mut self, key: &SeriesKey, last: Timestamp) {
+        self.0.add(key, Seen::former(last));
+    }
+}
 
 /// What this node holds. Clones share it.
 #[derive(Clone)]
@@ -39,6 +66,8 @@ struct Shared {
     cx: Context,
     index: Mutex<Index>,
     changed: Notify,
+    /// Locked while the own log is listed, because the result replaces the index.
+    listing: tokio::sync::Mutex<()>,
     /// The authors of the copies that belong in the index.
     exposed: watch::Sender<BTreeSet<NodeId>>,
     /// Makes the version. Its keys are random, so versions do not repeat after a restart.
@@ -54,6 +83,8 @@ struct Index {
     is_loading: bool,
     /// The instances that were last advertised as current.
     advertised: Summary,
+    /// The version that was last advertised, if there was anything to advertise.
+    version: Option<u32>,
 }
 
 #[derive(Default)]
@@ -79,11 +110,13 @@ impl Held {
             cx: cx.clone(),
             index: Mutex::new(index),
             changed: Notify::new(),
+            listing: tokio::sync::Mutex::default(),
             exposed: watch::Sender::default(),
             hasher: RandomState::new(),
         }));
         held.advertise(&mut held.0.index.lock());
         cx.router.peer_call(&held, Held::serve);
+        cx.router.peer_call(&held, Held::serve_version);
         // Subscribing here misses no sample that the listing of the log can miss.
         let batches = Arc::new(tokio::sync::Mutex::new(cx.bus.subscribe()));
         cx.supervise(
@@ -123,6 +156,46 @@ impl Held {
     /// Call it again when one has new pages.
     pub(crate) fn expose(&self, authors: BTreeSet<NodeId>) {
         self.0.exposed.send_replace(authors);
+    }
+
+    /// Advertises the series of a page that has been added to the own log.
+    pub(crate) async fn add_imported(&self, ImportedNames(names): ImportedNames) {
+        let _listing = self.0.listing.lock().await;
+        let mut index = self.0.index.lock();
+        index.extend(names, &self.0.cx.host.name());
+        self.advertise(&mut index);
+    }
+
+    /// Waits until all running nodes know what this one holds. Returns the names of those that have
+    /// not confirmed that in time.
+    pub(crate) async fn wait_until_known(&self) -> Vec<String> {
+        let deadline = Instant::now() + CONFIRM_TIMEOUT;
+        let table = self.0.cx.host.table();
+        let nodes = table.nodes.iter();
+        let nodes = nodes.filter(|node| is_live(node) && !node.record.listen_only);
+        let nodes = Vec::from_iter(nodes.map(|n| (n.record.id, n.record.name.to_string())));
+        let confirm = |(id, name)| async move {
+            let confirmed = timeout_at(deadline, self.wait_for_node(id)).await;
+            confirmed.is_err().then_some(name)
+        };
+        let answers = stream::iter(nodes).map(confirm);
+        let answers: Vec<_> = answers.buffer_unordered(CONFIRM_CALLS_MAX).collect().await;
+        answers.into_iter().flatten().collect()
+    }
+
+    async fn wait_for_node(&self, id: NodeId) {
+        loop {
+            let version = self.0.index.lock().version;
+            if self.0.cx.peer_call(id, &KnownVersion {}).await == Ok(version) {
+                return;
+            }
+            sleep(CONFIRM_POLL).await;
+        }
+    }
+
+    async fn serve_version(self, from: NodeId, _: KnownVersion) -> Result<Option<u32>, Error> {
+        let holdings = self.0.cx.host.table().node(&from).and_then(Holdings::of);
+        Ok(holdings.map(|holdings| holdings.version))
     }
 
     async fn serve(self, _: NodeId, request: ListHeld) -> Result<Option<Vec<HeldJob>>, Error> {
@@ -179,6 +252,7 @@ impl Held {
 
     async fn follow_own_log(self, worker: Worker) {
         loop {
+            let listing = self.0.listing.lock().await;
             let stored = self.read_log(&worker, None).await;
             let pause = match stored {
                 Ok(_) => RELOAD_INTERVAL,
@@ -193,6 +267,7 @@ impl Held {
                 }
                 self.advertise(&mut index);
             }
+            drop(listing);
             self.0.changed.notify_one();
             sleep(pause).await;
         }
@@ -322,13 +397,38 @@ impl Index {
                 job.metrics.extend(old.metrics);
             }
         }
-        stored.jobs.retain(|_, job| !job.instances.is_empty());
         stored.copies = std::mem::take(&mut self.copies);
-
-        let jobs = stored.jobs.iter();
-        let names = jobs.flat_map(|(name, job)| job.names().chain([name]));
-        stored.bytes = names.map(|name| name.len() + NAME_BYTES).sum();
+        stored.recount();
         *self = stored;
+    }
+
+    /// Adds the names of `other`, except for the instance `own_name`.
+    fn extend(&mut self, other: Index, own_name: &str) {
+        if self.is_full() {
+            return;
+        }
+        let is_incomplete = other.is_full();
+        for (name, mut new) in other.jobs {
+            new.instances.remove(own_name);
+            let job = self.jobs.entry(name).or_default();
+            job.metrics.append(&mut new.metrics);
+            for (instance, seen) in new.instances {
+                let known = job.instances.entry(instance).or_insert(seen);
+                known.last = known.last.max(seen.last);
+            }
+        }
+        self.recount();
+        if is_incomplete {
+            self.bytes = self.bytes.max(other.bytes);
+        }
+    }
+
+    /// Removes the jobs without instances, and counts the memory of the others.
+    fn recount(&mut self) {
+        self.jobs.retain(|_, job| !job.instances.is_empty());
+        let jobs = self.jobs.iter();
+        let names = jobs.flat_map(|(name, job)| job.names().chain([name]));
+        self.bytes = names.map(|name| name.len() + NAME_BYTES).sum();
     }
 
     /// Ends the instances that have had no sample for a while, and returns the value to advertise.
@@ -362,7 +462,9 @@ impl Index {
         }
         self.advertised = holdings.current;
         holdings.version = version as u32;
-        self.all_jobs().next().map(|_| holdings.encode())
+        let version = self.all_jobs().next().map(|_| holdings.version);
+        self.version = version;
+        version.map(|_| holdings.encode())
     }
 }
 

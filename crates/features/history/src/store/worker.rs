@@ -252,6 +252,18 @@ impl Worker {
         self.submit(StoreThread::save).await?
     }
 
+    /// Merges and deletes pages until no such work is due. Other jobs run meanwhile.
+    pub(crate) async fn maintain(&self) -> Result<(), Error> {
+        let slice = |store: &mut Store| store.maintain(Instant::now() + SLICE);
+        while self.run(slice).await? {}
+        Ok(())
+    }
+
+    /// Has the thread do that work between its jobs, instead of waiting for the next save.
+    pub(crate) async fn start_maintenance(&self) -> Result<(), Error> {
+        self.submit(|owner| owner.needs_maintenance = true).await
+    }
+
     async fn submit<T: Send + 'static>(
         &self,
         job: impl FnOnce(&mut StoreThread) -> T + Send + 'static,
@@ -470,6 +482,9 @@ impl StoreThread {
             Some(Ok(value)) => return Ok(value),
             Some(Err(error @ storage::Error::TooManyPoints(_))) => {
                 return Err(Error::TooMany(error.to_string()));
+            }
+            Some(Err(storage::Error::Import(error))) => {
+                return Err(Error::Conflict(error.to_string()));
             }
             Some(Err(error @ (storage::Error::Refused(_) | storage::Error::Malformed))) => {
                 return Err(Error::Unavailable(error.to_string()));

@@ -26,6 +26,7 @@ macro_rules! with_client {
             pub(crate) bearer_token: Option<Secret>,
             pub(crate) bearer_token_file: Option<PathBuf>,
             pub(crate) oauth2: Option<OAuth2>,
+            #[serde(deserialize_with = "or_default")]
             pub(crate) tls_config: TlsConfig,
             pub(crate) proxy_url: Option<String>,
             pub(crate) follow_redirects: Option<bool>,
@@ -58,6 +59,7 @@ with_client! {
         pub(crate) scrape_timeout: Option<Period>,
         pub(crate) scheme: Option<Scheme>,
         pub(crate) metrics_path: Option<String>,
+        #[serde(deserialize_with = "or_default")]
         pub(crate) params: BTreeMap<String, Vec<String>>,
         pub(crate) honor_labels: Option<bool>,
         pub(crate) honor_timestamps: Option<bool>,
@@ -67,21 +69,29 @@ with_client! {
         pub(crate) label_limit: Option<usize>,
         pub(crate) label_name_length_limit: Option<usize>,
         pub(crate) label_value_length_limit: Option<usize>,
+        #[serde(deserialize_with = "or_default")]
         pub(crate) metric_relabel_configs: Vec<Rule>,
 
         // These are also in `Lists`.
+        #[serde(deserialize_with = "or_default")]
         pub(crate) static_configs: Vec<StaticConfig>,
+        #[serde(deserialize_with = "or_default")]
         pub(crate) file_sd_configs: Vec<FileConfig>,
+        #[serde(deserialize_with = "or_default")]
         pub(crate) dns_sd_configs: Vec<DnsConfig>,
+        #[serde(deserialize_with = "or_default")]
         pub(crate) http_sd_configs: Vec<HttpConfig>,
+        #[serde(deserialize_with = "or_default")]
         pub(crate) relabel_configs: Vec<Rule>,
         pub(crate) target_limit: Option<usize>,
+        #[serde(deserialize_with = "or_default")]
         pub(crate) credential_hosts: Vec<String>,
 
         // Prometheus has neither these nor the previous one.
         pub(crate) nodes: Option<String>,
         pub(crate) from_members: Option<bool>,
         /// Patterns for the other hosts to which an exporter may redirect.
+        #[serde(deserialize_with = "or_default")]
         pub(crate) redirect_hosts: Vec<String>,
         pub(crate) password: Option<Secret>,
         pub(crate) token: Option<Secret>,
@@ -190,6 +200,7 @@ pub(crate) const CLIENT_SECRETS: &[&str] = &[
     "basic_auth/password",
     "authorization/credentials",
     "oauth2/client_secret",
+    "tls_config/key",
 ];
 
 #[derive(Clone, Default, PartialEq, Serialize, Deserialize)]
@@ -225,6 +236,9 @@ pub(crate) struct OAuth2 {
 #[derive(Clone, Default, PartialEq, Serialize, Deserialize)]
 #[serde(default, deny_unknown_fields)]
 pub(crate) struct TlsConfig {
+    pub(crate) ca: Option<String>,
+    pub(crate) cert: Option<Secret>,
+    pub(crate) key: Option<Secret>,
     pub(crate) ca_file: Option<PathBuf>,
     pub(crate) cert_file: Option<PathBuf>,
     pub(crate) key_file: Option<PathBuf>,
@@ -302,8 +316,8 @@ impl From<Size> for String {
     }
 }
 
-/// Go writes an empty list or map as null.
-fn or_default<'de, D, T>(deserializer: D) -> Result<T, D::Error>
+/// Go reads and writes an empty list or map as null.
+pub(super) fn or_default<'de, D, T>(deserializer: D) -> Result<T, D::Error>
 where
     D: serde::Deserializer<'de>,
     T: Deserialize<'de> + Default,

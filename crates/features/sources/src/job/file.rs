@@ -3,21 +3,36 @@
 use super::config::{Period, ScrapeConfig, Size, refuse_discovery};
 use super::{Job, SCRAPE};
 use crate::api::SourceDefinition;
+use crate::option::Secret;
 use crate::spec::Origin;
 use peermon_model::Labels;
 use peermon_model::names::NODE_JOB;
 use peermon_relabel::{Rule, SiteLabels};
 use serde::Deserialize;
-use serde::de::{DeserializeOwned, IgnoredAny};
+use serde::de::{
+    DeserializeOwned, DeserializeSeed, Deserializer, IgnoredAny, MapAccess, SeqAccess, Visitor,
+};
 use serde_json::Value;
 use serde_saphyr::Spanned;
 use std::collections::BTreeSet;
+use std::marker::PhantomData;
 use std::path::Path;
 use std::time::Duration;
 
 /// Prometheus's defaults, which differ from those of `peermon source add`.
 const DEFAULT_INTERVAL: Period = Period(Duration::from_mins(1));
 const DEFAULT_TIMEOUT: Period = Period(Duration::from_secs(10));
+
+/// The fields that hold a credential, at any level of a job.
+const SECRET_FIELDS: [&str; 5] = [
+    "bearer_token",
+    "client_secret",
+    "credentials",
+    "key",
+    "password",
+];
+/// The fields whose keys the author chooses.
+const FREE_MAPS: [&str; 3] = ["endpoint_params", "labels", "params"];
 
 /// The parts of a Prometheus configuration that are about scraping.
 #[derive(Debug)]
@@ -26,7 +41,17 @@ pub struct PrometheusFile {
     pub sources: Vec<SourceDefinition>,
     /// The external labels, and the relabelling of alerts.
     pub site_labels: SiteLabels,
-    /// What the file has that is not applied, and what applies differently.
+    /// The patterns of `rule_files`, each with its line.
+    pub rule_files: Vec<(u64, String)>,
+    /// The time between evaluations of the rules whose groups do not set one.
+    pub evaluation_interval: Duration,
+    /// Whether it names an Alertmanager.
+    pub has_alertmanagers: bool,
+    /// The jobs that are invalid or need what peermon lacks. They are not among `sources`.
+    pub refused_jobs: Vec<FileError>,
+    /// The sections that no cluster setting corresponds to.
+    pub unkept: Vec<FileError>,
+    /// What applies differently.
     pub notes: Vec<String>,
 }
 
@@ -41,6 +66,20 @@ pub struct Additions {
     pub from_members: Vec<String>,
     /// Patterns for the discovered hosts that may get credentials, unless a job has its own.
     pub credential_hosts: Vec<String>,
+    /// Which credentials every member stores, so that any can poll.
+    pub stored_secrets: StoredSecrets,
+}
+
+/// Which credentials of a file go into the cluster settings.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub enum StoredSecrets {
+    /// None. A job that has one written in it is refused.
+    #[default]
+    None,
+    /// Those that are written in the jobs.
+    Written,
+    /// Also the contents of the files with credentials and certificates that the jobs name.
+    All,
 }
 
 /// A mistake in a file.
@@ -59,11 +98,13 @@ pub struct FileError {
 #[serde(default, deny_unknown_fields)]
 struct File {
     global: Option<Global>,
-    scrape_configs: Vec<Spanned<ScrapeConfig>>,
+    /// [`Jobs`] reads them.
+    scrape_configs: IgnoredAny,
+    scrape_config_files: Option<Vec<Spanned<IgnoredAny>>>,
     alerting: Option<Alerting>,
-    rule_files: Vec<IgnoredAny>,
-    remote_write: Vec<IgnoredAny>,
-    remote_read: Vec<IgnoredAny>,
+    rule_files: Option<Vec<Spanned<String>>>,
+    remote_write: Option<Vec<Spanned<IgnoredAny>>>,
+    remote_read: Option<Vec<Spanned<IgnoredAny>>>,
     // These are about the Prometheus process.
     storage: IgnoredAny,
     tracing: IgnoredAny,
@@ -84,14 +125,16 @@ struct Global {
     label_limit: Option<usize>,
     label_name_length_limit: Option<usize>,
     label_value_length_limit: Option<usize>,
-    evaluation_interval: IgnoredAny,
+    evaluation_interval: Option<Period>,
     query_log_file: IgnoredAny,
 }
 
 #[derive(Default, Deserialize)]
 #[serde(default, deny_unknown_fields)]
 struct Alerting {
+    #[serde(deserialize_with = "super::config::or_default")]
     alert_relabel_configs: Vec<Rule>,
+    #[serde(deserialize_with = "super::config::or_default")]
     alertmanagers: Vec<IgnoredAny>,
 }
 
@@ -100,48 +143,63 @@ impl PrometheusFile {
     ///
     /// # Errors
     ///
-    /// Returns the first field that is invalid, or that peermon does not have.
+    /// Returns the first field outside the jobs that is invalid, or that peermon does not have.
     pub fn parse(text: &str, directory: &Path, additions: &Additions) -> Result<Self, FileError> {
         let file = from_yaml::<Option<File>>(text)?.unwrap_or_default();
         let global = file.global.unwrap_or_default();
         let alerting = file.alerting.unwrap_or_default();
-        let mut notes = Vec::from_iter(
-            [
-                (
-                    &file.rule_files,
-                    "rule_files is not applied; use `peermon alert apply`",
-                ),
-                (
-                    &alerting.alertmanagers,
-                    "alertmanagers is not applied; see `peermon alert receiver`",
-                ),
-                (
-                    &file.remote_write,
-                    "remote_write is not applied; use an [[export]] table",
-                ),
-                (&file.remote_read, "remote_read is not applied"),
-            ]
-            .into_iter()
-            .filter(|(entries, _)| !entries.is_empty())
-            .map(|(_, note)| note.to_string()),
-        );
+        let mut unkept = Vec::new();
+        for (field, entries, message) in [
+            (
+                "remote_write",
+                file.remote_write,
+                "each node sends its own series; add an [[export]] table to the nodes' configuration",
+            ),
+            (
+                "remote_read",
+                file.remote_read,
+                "peermon reads only the stores of its [[export]] tables",
+            ),
+            (
+                "scrape_config_files",
+                file.scrape_config_files,
+                "move these jobs into scrape_configs",
+            ),
+        ] {
+            unkept.extend(
+                entries
+                    .into_iter()
+                    .flatten()
+                    .enumerate()
+                    .map(|(index, entry)| FileError {
+                        line: entry.referenced.line(),
+                        field: format!("{field}[{index}]"),
+                        message: message.into(),
+                    }),
+            );
+        }
 
+        let (jobs, mut refused_jobs) = read_jobs(text)?;
+        let mut notes = Vec::new();
         let mut sources = Vec::new();
         let mut names = BTreeSet::new();
-        for (index, job) in file.scrape_configs.into_iter().enumerate() {
-            let line = job.referenced.line();
-            let invalid = |message| FileError {
-                line,
-                field: format!("scrape_configs[{index}]"),
-                message,
-            };
-            let source =
-                convert(job.value, &global, directory, additions, &mut notes).map_err(invalid)?;
-            if !names.insert(source.name.clone()) {
-                return Err(invalid("job_name: an earlier job has this name".into()));
+        for (index, job) in jobs {
+            let source = convert(job.value, &global, directory, additions, &mut notes);
+            let source = source.and_then(|source| match names.insert(source.name.clone()) {
+                true => Ok(source),
+                false => Err("job_name: an earlier job has this name".into()),
+            });
+            match source {
+                Ok(source) => sources.push(source),
+                Err(message) => refused_jobs.push(FileError {
+                    line: job.referenced.line(),
+                    field: format!("scrape_configs[{index}]"),
+                    message,
+                }),
             }
-            sources.push(source);
         }
+        refused_jobs.sort_by_key(|error| error.line);
+        let rule_files = file.rule_files.into_iter().flatten();
         let site_labels = SiteLabels {
             external_labels: global.external_labels,
             alert_relabel_configs: alerting.alert_relabel_configs,
@@ -149,8 +207,85 @@ impl PrometheusFile {
         Ok(PrometheusFile {
             sources,
             site_labels,
+            rule_files: rule_files
+                .map(|name| (name.referenced.line(), name.value))
+                .collect(),
+            evaluation_interval: global.evaluation_interval.unwrap_or(DEFAULT_INTERVAL).0,
+            has_alertmanagers: !alerting.alertmanagers.is_empty(),
+            refused_jobs,
+            unkept,
             notes,
         })
+    }
+}
+
+type NumberedJobs = Vec<(usize, Spanned<ScrapeConfig>)>;
+
+/// Returns the jobs that can be read, with their positions, and the first mistake in each other one.
+/// The parser stops at a mistake, so it starts again without that job.
+fn read_jobs(text: &str) -> Result<(NumberedJobs, Vec<FileError>), FileError> {
+    let mut skipped = BTreeSet::new();
+    let mut errors = Vec::new();
+    loop {
+        let error = match from_yaml_with(text, Jobs(&skipped)) {
+            Ok(jobs) => return Ok((jobs, errors)),
+            Err(error) => error,
+        };
+        let index = error.field.strip_prefix("scrape_configs[");
+        match index.and_then(|rest| rest.split(']').next()?.parse().ok()) {
+            Some(index) if skipped.insert(index) => errors.push(error),
+            _ => return Err(error),
+        }
+    }
+}
+
+/// Reads the jobs of a file or of a list, except for those at some positions.
+#[derive(Clone, Copy)]
+struct Jobs<'a>(&'a BTreeSet<usize>);
+
+impl<'de> DeserializeSeed<'de> for Jobs<'_> {
+    type Value = NumberedJobs;
+
+    fn deserialize<D: Deserializer<'de>>(self, deserializer: D) -> Result<NumberedJobs, D::Error> {
+        deserializer.deserialize_any(self)
+    }
+}
+
+impl<'de> Visitor<'de> for Jobs<'_> {
+    type Value = NumberedJobs;
+
+    fn expecting(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        f.write_str("a list of jobs")
+    }
+
+    fn visit_unit<E>(self) -> Result<NumberedJobs, E> {
+        Ok(Vec::new())
+    }
+
+    fn visit_map<A: MapAccess<'de>>(self, mut file: A) -> Result<NumberedJobs, A::Error> {
+        let mut jobs = Vec::new();
+        while let Some(key) = file.next_key::<String>()? {
+            match key.as_str() {
+                "scrape_configs" => jobs = file.next_value_seed(self)?,
+                "job_name" => return Err(serde::de::Error::custom("start each job with `- `")),
+                _ => drop(file.next_value::<IgnoredAny>()?),
+            }
+        }
+        Ok(jobs)
+    }
+
+    fn visit_seq<A: SeqAccess<'de>>(self, mut list: A) -> Result<NumberedJobs, A::Error> {
+        let mut jobs = Vec::new();
+        for index in 0.. {
+            if self.0.contains(&index) {
+                list.next_element::<IgnoredAny>()?;
+            } else if let Some(job) = list.next_element()? {
+                jobs.push((index, job));
+            } else {
+                break;
+            }
+        }
+        Ok(jobs)
     }
 }
 
@@ -209,12 +344,14 @@ fn convert(
     }
 
     let mut fields = serde_json::to_value(&job).map_err(|error| error.to_string())?;
+    store_secrets(&mut fields, directory, additions.stored_secrets)?;
     let reads_files = tidy(&mut fields, directory);
     if reads_files && job.nodes.is_none() {
         fields["nodes"] = additions.home.clone().into();
         notes.push(format!(
-            "only {} polls {name}, which reads credentials or certificates from files; to let others \
-             take over, give them the files and set `nodes`",
+            "only {} polls {name}, which reads credentials or certificates from files; they must be \
+             below its sources.directories, and other nodes take over if you give them the files \
+             and set --nodes",
             additions.home
         ));
     }
@@ -223,6 +360,44 @@ fn convert(
     let mut source: SourceDefinition = serde_json::from_value(fields).map_err(|e| e.to_string())?;
     source.name = Some(Job::new(source.clone(), Origin::Settings)?.name().into());
     Ok(source)
+}
+
+/// Marks the credentials as stored, and replaces the fields that end with `_file` if `which` says so.
+fn store_secrets(value: &mut Value, directory: &Path, which: StoredSecrets) -> Result<(), String> {
+    let fields = match value {
+        _ if which == StoredSecrets::None => return Ok(()),
+        Value::Array(items) => {
+            return items
+                .iter_mut()
+                .try_for_each(|item| store_secrets(item, directory, which));
+        }
+        Value::Object(fields) => fields,
+        _ => return Ok(()),
+    };
+    for name in SECRET_FIELDS.into_iter().chain(["ca", "cert"]) {
+        let field = format!("{name}_file");
+        let is_wanted = which == StoredSecrets::All && fields.get(name).is_none_or(Value::is_null);
+        if let Some(path) = fields
+            .get(&field)
+            .and_then(Value::as_str)
+            .filter(|_| is_wanted)
+        {
+            let text = std::fs::read_to_string(directory.join(path));
+            let text = text.map_err(|error| format!("{field}: cannot read {path}: {error}"))?;
+            let mark = if name == "ca" { "" } else { Secret::STORED };
+            fields.insert(name.into(), format!("{mark}{}", text.trim()).into());
+            fields.remove(&field);
+        } else if let Some(Value::String(text)) = fields.get_mut(name)
+            && name != "ca"
+            && !text.starts_with(Secret::NAMED)
+        {
+            text.insert_str(0, Secret::STORED);
+        }
+    }
+    let mut inner = fields
+        .iter_mut()
+        .filter(|(name, _)| !FREE_MAPS.contains(&name.as_str()));
+    inner.try_for_each(|(_, field)| store_secrets(field, directory, which))
 }
 
 /// Removes the fields that are not set, and makes paths absolute. Returns whether a field ends with
@@ -239,7 +414,7 @@ fn tidy(value: &mut Value, directory: &Path) -> bool {
     };
     for (name, field) in fields.iter_mut() {
         let paths = match (name.as_str(), &mut *field) {
-            ("labels" | "params" | "endpoint_params", _) => &mut [],
+            (name, _) if FREE_MAPS.contains(&name) => &mut [],
             ("files", Value::Array(paths)) => paths.as_mut_slice(),
             (name, path @ Value::String(_)) if name.ends_with("_file") => {
                 reads_files = true;
@@ -266,9 +441,16 @@ fn tidy(value: &mut Value, directory: &Path) -> bool {
 
 /// Parses YAML. The error can quote the text.
 pub(crate) fn from_yaml<T: DeserializeOwned>(text: &str) -> Result<T, FileError> {
+    from_yaml_with(text, PhantomData)
+}
+
+fn from_yaml_with<T>(
+    text: &str,
+    seed: impl for<'de> DeserializeSeed<'de, Value = T>,
+) -> Result<T, FileError> {
     let mut track = serde_path_to_error::Track::new();
     let result = serde_saphyr::with_deserializer_from_str(text, |yaml| {
-        T::deserialize(serde_path_to_error::Deserializer::new(yaml, &mut track))
+        seed.deserialize(serde_path_to_error::Deserializer::new(yaml, &mut track))
     });
     result.map_err(|error| {
         // A spanned value is a structure with this field.

@@ -2,6 +2,7 @@
 
 pub(crate) mod config;
 pub(crate) mod file;
+mod mistakes;
 pub(crate) mod placement;
 mod target;
 #[cfg(test)]
@@ -58,6 +59,7 @@ impl Job {
     /// Checks a definition, including the options of its kind, and fills in its defaults.
     pub(crate) fn new(definition: SourceDefinition, origin: Origin) -> Result<Job, String> {
         let job = Job::validate(definition, origin, None)?;
+        job.check_mistakes()?;
         for dropped in job.resolve(std::iter::empty()).dropped {
             let hint = match dropped.reason {
                 Reason::Invalid(_) => "",
@@ -124,7 +126,11 @@ impl Job {
 
         let options = Value::Object(definition.options.clone().into_iter().collect());
         let is_given = |path: String| options.pointer(&path).is_some();
-        let mut secrets = kind.secrets.iter();
+        // A server does not learn the key of a client certificate.
+        let mut secrets = kind
+            .secrets
+            .iter()
+            .filter(|path| !path.starts_with("tls_config"));
         let parameters = options.get("params").and_then(Value::as_object);
         let job = Job {
             has_credentials: parameters

@@ -211,7 +211,9 @@ fn parse(text: &str) -> Result<PrometheusFile, String> {
         home: "mon".into(),
         ..Additions::default()
     };
-    PrometheusFile::parse(text, "/etc/p".as_ref(), &additions).map_err(|error| error.to_string())
+    let file = PrometheusFile::parse(text, "/etc/p".as_ref(), &additions);
+    let file = file.and_then(|file| file.refused_jobs.first().cloned().map_or(Ok(file), Err));
+    file.map_err(|error| error.to_string())
 }
 
 /// Returns a table of nodes named `n0`, `n1` and so on, at `10.0.0.0` and so on.

@@ -155,7 +155,7 @@ async fn read_host(env: &Env) -> Result<(), String> {
         }
     };
     env.buffer().begin_poll(time);
-    env.fact(None, "description", "host metrics from the daemon");
+    env.fact(None, "description", peermon_targets::FROM_DAEMON);
     let points = bus.select(&selectors);
     for Point { series, value, .. } in points.iter().filter(|point| point.series.is_from_host()) {
         let sample = Sample {

@@ -84,7 +84,9 @@ impl Rule {
         let labels = self.labels.iter();
         let mut fixed = labels.filter(|(_, value)| !value.is_empty() && !value.contains("{{"));
         alert.name == self.shown_name()
-            && fixed.all(|(name, value)| alert.labels.get(name) == Some(value))
+            && fixed.all(|(name, value)| {
+                alert.relabelled.get(name).or(alert.labels.get(name)) == Some(value)
+            })
     }
 }
 
@@ -178,7 +180,7 @@ fn describe_rule(rule: &Rule, alerts: &[Alert], filter: &Filter) -> serde_json::
     described["keepFiringFor"] = rule.keep_firing_for.into();
     described["annotations"] = json!(rule.annotations);
     described["alerts"] = own.into_iter().map(describe_alert).collect();
-    if !rule.labels.contains_key("severity") {
+    if rule.group.is_none() && !rule.labels.contains_key("severity") {
         described["labels"]["severity"] = rule.severity.name().into();
     }
     described
@@ -192,7 +194,7 @@ fn describe_alert(alert: &Alert) -> serde_json::Value {
         }
     }
     json!({
-        "labels": alert.labels,
+        "labels": alert.rule_labels(),
         "annotations": annotations,
         "state": if alert.state.is_firing() { "firing" } else { "pending" },
         "activeAt": timestamp(Some(alert.since)),

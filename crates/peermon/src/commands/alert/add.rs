@@ -44,7 +44,7 @@ pub(super) struct Args {
     #[arg(long, value_name = "KEY=VALUE", value_parser = parse_label)]
     label: Vec<(String, String)>,
     /// Text for notifications, such as 'summary={{ $value | humanize }} left' (repeatable)
-    #[arg(long, value_name = "KEY=TEMPLATE", value_parser = parse_annotation)]
+    #[arg(long, value_name = "KEY=TEMPLATE", value_parser = parse_label)]
     annotation: Vec<(String, String)>,
     /// Message as a Go template, such as '{{ $labels.mountpoint }} is {{ $valueWithUnit }} full'
     #[arg(long, value_name = "TEMPLATE")]
@@ -138,11 +138,4 @@ pub(super) fn run(args: Args, client: &dyn Api, output: &mut Output<'_>) -> Resu
         ..ApplyAlerts::default()
     })?;
     print_change(&change, args.json, &format!("{verb} rule {name}."), output)
-}
-
-fn parse_annotation(text: &str) -> Result<(String, String), &'static str> {
-    match text.split_once('=') {
-        Some((name, template)) if !name.is_empty() => Ok((name.into(), template.into())),
-        _ => Err("expected KEY=TEMPLATE, such as 'summary=Low memory'"),
-    }
 }

@@ -1,9 +1,10 @@
 use super::files::{Diagnostic, Format, Source, locate};
-use super::shared::{count, print_notes};
+use super::shared::{count, describe_difference, print_notes};
 use crate::Failure;
+use crate::cli::AllowEmptyArg;
 use crate::output::Output;
 use peermon_alert::prometheus::{FileRule, assign_keys};
-use peermon_alerts::api::{AlertChange, AlertEffect, ApplyAlerts, ListAlertRules};
+use peermon_alerts::api::{AlertChange, ApplyAlerts, ListAlertRules};
 use peermon_api::{Api, ConnectionExt, Error};
 use std::collections::BTreeMap;
 use std::path::PathBuf;
@@ -29,6 +30,8 @@ pub(super) struct Args {
     /// Remove other rules, and restore the default rules that the files do not mention
     #[arg(long)]
     prune: bool,
+    #[command(flatten)]
+    allow_empty: AllowEmptyArg,
     /// Print what would be added, changed and removed, and change nothing
     #[arg(long)]
     dry_run: bool,
@@ -52,6 +55,13 @@ pub(super) fn run(args: &Args, client: &dyn Api, output: &mut Output<'_>) -> Res
         return Err(nothing_changed(&errors.join("\n")));
     }
     files.name_imported_rules(client)?;
+    if files.request.prune {
+        let first = args.files[0].display().to_string();
+        let without_rules = files.request.rules.is_empty().then_some(&first);
+        if let Some(file) = files.empty.first().or(without_rules) {
+            args.allow_empty.permit(file, "rules")?;
+        }
+    }
 
     let mut change = client.call(&files.request).map_err(|error| match error {
         Error::BadRequest(message) | Error::TooMany(message) => {
@@ -83,6 +93,8 @@ struct Files {
     origins: BTreeMap<String, (String, FileRule)>,
     /// The rules of Prometheus files that are not in the request yet, and their files.
     imported: Vec<(String, FileRule)>,
+    /// The files that define nothing.
+    empty: Vec<String>,
     errors: Vec<Diagnostic>,
     warnings: Vec<Diagnostic>,
 }
@@ -92,6 +104,13 @@ impl Files {
         let contents = source.rules();
         self.errors.extend(contents.errors);
         self.warnings.extend(contents.warnings);
+        let settings = &contents.settings;
+        if contents.rules.is_empty()
+            && settings.receivers.is_empty()
+            && settings.drain_limit.is_none()
+        {
+            self.empty.push(source.name.clone());
+        }
 
         let mut repeated = Vec::new();
         for rule in contents.rules {
@@ -119,6 +138,11 @@ impl Files {
             && self.request.drain_limit.replace(limit).is_some()
         {
             repeated.push("`drain_limit`".into());
+        }
+        if let Some(routing) = settings.routing
+            && self.request.routing.replace(routing).is_some()
+        {
+            repeated.push("`routing`".into());
         }
         self.request.prune |= settings.prune;
         self.request.dry_run |= settings.dry_run;
@@ -170,18 +194,7 @@ fn print_differences(
     output: &mut Output<'_>,
 ) -> Result<(), Failure> {
     for difference in &change.differences {
-        let (done, planned) = match difference.effect {
-            AlertEffect::Added => ("Added", "Would add"),
-            AlertEffect::Changed => ("Changed", "Would change"),
-            AlertEffect::Restored => ("Restored the default", "Would restore the default"),
-            AlertEffect::Removed => ("Removed", "Would remove"),
-        };
-        let verb = if request.dry_run { planned } else { done };
-        let mut line = format!("{verb} {} {}", difference.kind, difference.name);
-        if !difference.fields.is_empty() {
-            line += &format!(" ({})", difference.fields.join(", "));
-        }
-        output.line(&line)?;
+        output.line(&describe_difference(difference, request.dry_run))?;
     }
 
     let rules = count(request.rules.len(), "rule");

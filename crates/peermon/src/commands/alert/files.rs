@@ -14,12 +14,15 @@ use std::sync::LazyLock;
 /// The size of a file. It is several times what the cluster settings hold.
 const FILE_BYTES_MAX: u64 = 16 << 20;
 
+/// The sections by which the configuration files of Prometheus and Alertmanager are recognised.
+const CONFIGURATION_KEYS: [&str; 4] = ["alerting:", "global:", "route:", "scrape_configs:"];
+
 /// The metrics that every daemon has.
 static BUILTIN: LazyLock<Registry> = LazyLock::new(|| Registry::new(peermon_agent::metric_lists()));
 
 /// An error or a warning about a file.
 #[derive(Clone, Debug, Serialize)]
-pub(super) struct Diagnostic {
+pub(crate) struct Diagnostic {
     file: String,
     #[serde(flatten)]
     position: Option<Position>,
@@ -27,7 +30,7 @@ pub(super) struct Diagnostic {
 }
 
 impl Diagnostic {
-    pub(super) fn new(file: &str, problem: Problem) -> Diagnostic {
+    pub(crate) fn new(file: &str, problem: Problem) -> Diagnostic {
         Diagnostic {
             file: file.into(),
             position: Some(problem.position),
@@ -35,7 +38,21 @@ impl Diagnostic {
         }
     }
 
-    pub(super) fn without_position(file: &str, message: impl Into<String>) -> Diagnostic {
+    pub(crate) fn on_line(file: &str, line: u64, message: impl Into<String>) -> Diagnostic {
+        let position = Position {
+            line: line as _,
+            ..Position::START
+        };
+        Diagnostic::new(
+            file,
+            Problem {
+                position,
+                message: message.into(),
+            },
+        )
+    }
+
+    pub(crate) fn without_position(file: &str, message: impl Into<String>) -> Diagnostic {
         Diagnostic {
             file: file.into(),
             position: None,
@@ -54,33 +71,35 @@ impl fmt::Display for Diagnostic {
 }
 
 /// The text of a file.
-pub(super) struct Source {
+pub(crate) struct Source {
     /// The path, for messages.
-    pub(super) name: String,
-    pub(super) text: String,
-    pub(super) format: Format,
+    pub(crate) name: String,
+    pub(crate) text: String,
+    pub(crate) format: Format,
 }
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub(super) enum Format {
+pub(crate) enum Format {
     Toml,
     Prometheus,
     Tests,
+    /// A `prometheus.yml` or an `alertmanager.yml`.
+    Configuration,
 }
 
 /// The rules of a file.
 #[derive(Default)]
-pub(super) struct Contents {
-    pub(super) rules: Vec<FileRule>,
+pub(crate) struct Contents {
+    pub(crate) rules: Vec<FileRule>,
     /// What a TOML file has besides rules.
-    pub(super) settings: ApplyAlerts,
-    pub(super) errors: Vec<Diagnostic>,
-    pub(super) warnings: Vec<Diagnostic>,
+    pub(crate) settings: ApplyAlerts,
+    pub(crate) errors: Vec<Diagnostic>,
+    pub(crate) warnings: Vec<Diagnostic>,
 }
 
 impl Source {
     /// Reads a file, or standard input for `-`.
-    pub(super) fn read(path: &Path) -> Result<Source, Diagnostic> {
+    pub(crate) fn read(path: &Path) -> Result<Source, Diagnostic> {
         let name = path.display().to_string();
         let text = match name.as_str() {
             "-" => read_text(std::io::stdin()),
@@ -97,6 +116,11 @@ impl Source {
         };
         let format = if is_toml {
             Format::Toml
+        } else if text
+            .lines()
+            .any(|line| CONFIGURATION_KEYS.iter().any(|key| line.starts_with(key)))
+        {
+            Format::Configuration
         } else if TestFile::is_one(&text) {
             Format::Tests
         } else {
@@ -105,8 +129,13 @@ impl Source {
         Ok(Source { name, text, format })
     }
 
+    /// Returns whether [`Source::rules`] has no error about this rule of a Prometheus file.
+    pub(crate) fn accepts(rule: &FileRule) -> bool {
+        check(rule, Format::Prometheus).is_none()
+    }
+
     /// Parses the rules, and makes the checks that need no daemon.
-    pub(super) fn rules(&self) -> Contents {
+    pub(crate) fn rules(&self) -> Contents {
         let mut settings = ApplyAlerts::default();
         let mut file = RuleFile::default();
         match self.format {
@@ -115,6 +144,11 @@ impl Source {
                 Ok(parsed) => (file.rules, settings) = parsed,
                 Err(problem) => file.errors.push(problem),
             },
+            Format::Configuration => file.errors.push(Problem {
+                position: Position::START,
+                message: "this is a configuration file, not a rule file; use `peermon import`"
+                    .into(),
+            }),
             Format::Tests => file.errors.push(Problem {
                 position: Position::START,
                 message: "this file has tests, not rules; run it with `peermon alert check`".into(),
@@ -143,7 +177,7 @@ impl Source {
 
 /// Places the daemon's message about the rule that is stored as `key`. Returns `None` if the message
 /// is about something else.
-pub(super) fn locate(rule: &FileRule, key: &str, message: &str) -> Option<Problem> {
+pub(crate) fn locate(rule: &FileRule, key: &str, message: &str) -> Option<Problem> {
     let rest = message.strip_prefix(&format!("rule {key}"))?;
     let detail = rest.strip_prefix(", ").or(rest.strip_prefix(": "))?;
     let mut fields = rule.fields.iter();
@@ -166,7 +200,7 @@ fn check(rule: &FileRule, format: Format) -> Option<Problem> {
 }
 
 /// Finds a metric that looks like a misspelt built-in one. Only a daemon can know that it exists.
-pub(super) fn misspelling(rule: &FileRule) -> Option<Problem> {
+pub(crate) fn misspelling(rule: &FileRule) -> Option<Problem> {
     let error = peermon_alerts::find_misspelling(&rule.name, &rule.rule, &BUILTIN, &|_| false)?;
     Some(problem(rule, error))
 }

@@ -1,4 +1,4 @@
-use super::shared::{one_line, severity_cell, text_cell};
+use super::shared::{one_line, parse_matchers, severity_cell, text_cell};
 use crate::Failure;
 use crate::output::{Cell, Column, Output, Table, sanitise, seconds};
 use peermon_alerts::api::ListAlertReceivers;
@@ -9,6 +9,9 @@ use std::collections::BTreeMap;
 
 #[derive(clap::Args, Debug)]
 pub(super) struct Options {
+    /// Only the alerts that match, such as team=storage or 'job=~node.*' (repeatable)
+    #[arg(long = "match", value_name = "MATCHER")]
+    matchers: Vec<String>,
     /// Also show the trend, the top processes, annotations and what to check
     #[arg(long, short, conflicts_with = "json")]
     verbose: bool,
@@ -22,7 +25,9 @@ pub(super) fn run(
     client: &dyn Api,
     output: &mut Output<'_>,
 ) -> Result<(), Failure> {
-    let list = client.call(&ListAlerts::default())?;
+    let matchers = parse_matchers(&options.matchers, output)?;
+    let mut list = client.call(&ListAlerts::default())?;
+    list.alerts.retain(|alert| matchers.matches(&alert.labels));
     if !list.unreachable.is_empty() {
         let nodes = nodeset::fold(list.unreachable.iter().map(String::as_str)).text;
         output.hint(&format!("The alerts of {nodes} could not be fetched."))?;
@@ -45,6 +50,11 @@ pub(super) fn run(
     if receivers.is_empty() {
         output
             .hint("Nobody is notified of alerts yet. See `peermon alert receiver add --help`.")?;
+    }
+    if receivers.iter().any(|view| view.receiver.record_only) {
+        output.hint(
+            "Messages are recorded and not sent. To send them, import again without --record-only.",
+        )?;
     }
     for receiver in receivers {
         if let Some(error) = receiver.error {

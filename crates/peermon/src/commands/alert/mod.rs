@@ -3,14 +3,15 @@
 mod add;
 mod apply;
 mod check;
-mod files;
+pub(super) mod files;
 mod history;
 mod list;
 mod receiver;
 mod remove;
+mod route;
 mod rule;
 mod rules;
-mod shared;
+pub(super) mod shared;
 mod silence;
 mod test;
 mod why;
@@ -33,6 +34,7 @@ Examples:
   peermon alert why node-down
   peermon alert receiver add ops --webhook https://example.org/hook
   peermon alert rule add low-memory --when 'mem.available < 1GiB' --for 5m
+  peermon alert route team=storage severity=critical
   peermon alert apply rules/*.yml --dry-run
   peermon alert silence --nodes node7 --for 2h")]
 pub(crate) struct Args {
@@ -52,6 +54,7 @@ enum Command {
     Rule(rule::Args),
     Silence(silence::Args),
     Receiver(receiver::Args),
+    Route(route::Args),
     Apply(apply::Args),
     Check(check::Args),
 }
@@ -71,6 +74,7 @@ pub(crate) fn run(
         Command::Apply(args) => apply::run(&args, &client()?, output),
         Command::Check(args) => check::run(&args, output),
         Command::Silence(args) => silence::run(args, &client()?, output),
+        Command::Route(args) => route::run(&args, &client()?, output),
         Command::Receiver(args) => receiver::run(args, &client()?, output),
     }
 }

@@ -1,11 +1,11 @@
 use super::remove;
-use super::shared::{print_change, text_cell};
+use super::shared::{parse_matchers, print_change, text_cell};
 use crate::Failure;
-use crate::cli::parse_label;
-use crate::output::{Cell, Column, Output, Table, format_labels};
+use crate::cli::parse_pair;
+use crate::output::{Cell, Column, Output, Table};
 use peermon_alerts::api::{
-    AlertReceiver, AlertSettingKind, ApplyAlerts, ListAlertReceivers, ReceiverKind, Routing,
-    Seconds, TestAlertReceiver,
+    AlertEffect, AlertReceiver, AlertReceiverView, AlertSettingKind, ApplyAlerts,
+    ListAlertReceivers, OptionShape, ReceiverKind, Routing, Seconds, TestAlertReceiver,
 };
 use peermon_api::{AlertSeverity, Api, ConnectionExt};
 
@@ -53,7 +53,7 @@ enum Command {
     },
 }
 
-/// Add or replace a receiver
+/// Add a receiver, with a route of its own
 ///
 /// Every member stores the URL. To keep it on a few nodes, write secret:NAME instead, name its file
 /// under `alerts.secrets` in their configuration, and select them with --nodes.
@@ -63,6 +63,8 @@ Examples:
   peermon alert receiver add ops --webhook https://example.org/hook
   peermon alert receiver add mail --smtp smtp://relay --to ops@example.org
   peermon alert receiver add phone --ntfy http://ntfy/lab --severity critical
+  peermon alert receiver add pager --pagerduty KEY --match 'team=~db|storage'
+  peermon alert receiver add bot --telegram TOKEN --option chat_id=-1001234
   peermon alert receiver add chat --slack secret:chat --nodes 'login[1-3]'")]
 struct AddArgs {
     /// Name of the receiver
@@ -79,6 +81,12 @@ struct AddArgs {
     /// Publish to an ntfy topic
     #[arg(long, group = "kind", value_name = "URL")]
     ntfy: Option<String>,
+    /// Open and resolve incidents in PagerDuty, with this integration key
+    #[arg(long, group = "kind", value_name = "KEY")]
+    pagerduty: Option<String>,
+    /// Write to the Telegram chat in --option chat_id=NUMBER, as the bot with this token
+    #[arg(long, group = "kind", value_name = "TOKEN")]
+    telegram: Option<String>,
     /// Forward alerts to an Alertmanager
     #[arg(long, group = "kind", value_name = "URL")]
     alertmanager: Option<String>,
@@ -94,6 +102,12 @@ struct AddArgs {
     /// Sender of mail [default: the first recipient]
     #[arg(long, value_name = "ADDRESS", requires = "smtp")]
     from: Option<String>,
+    /// Field of the message, as in Alertmanager, such as 'text={{ .CommonLabels.team }}' (repeatable)
+    #[arg(long = "option", value_name = "KEY=VALUE", value_parser = parse_pair)]
+    options: Vec<(String, String)>,
+    /// Replace the receiver that has this name
+    #[arg(long)]
+    replace: bool,
     /// Node name, node set or group that may send [default: all]
     #[arg(long, short = 'w', value_name = "SET")]
     nodes: Option<String>,
@@ -103,10 +117,9 @@ struct AddArgs {
     /// Lowest severity to send: info, warning or critical
     #[arg(long, default_value = "info", help_heading = "Routing")]
     severity: AlertSeverity,
-    /// Send only alerts with this label; * matches any text (repeatable)
-    #[arg(long = "match", value_name = "KEY=VALUE", value_parser = parse_label)]
-    #[arg(help_heading = "Routing")]
-    matchers: Vec<(String, String)>,
+    /// Send only what matches, such as team=storage, 'team!=ops' or 'job=~node.*' (repeatable)
+    #[arg(long = "match", value_name = "MATCHER", help_heading = "Routing")]
+    matchers: Vec<String>,
     /// Alerts with the same values of these labels share a message [default: alertname]
     #[arg(
         long,
@@ -118,6 +131,15 @@ struct AddArgs {
     /// Time to wait for more alerts of a group [default: 5s]
     #[arg(long, value_name = "DURATION", help_heading = "Routing")]
     group_wait: Option<Seconds>,
+    /// Time between messages, which then list the whole group [default: send each change]
+    #[arg(long, value_name = "DURATION", help_heading = "Routing")]
+    group_interval: Option<Seconds>,
+    /// Do not say when an alert ends
+    #[arg(long, help_heading = "Routing")]
+    no_resolved: bool,
+    /// Send what the imported route tree gives to its receiver NAME, instead of adding a route
+    #[arg(long, value_name = "NAME", help_heading = "Routing")]
+    routed_as: Option<String>,
     /// Time between reminders [default: 4h; 1m for --alertmanager and --heartbeat]
     #[arg(long, value_name = "DURATION", help_heading = "Routing")]
     repeat: Option<Seconds>,
@@ -132,7 +154,10 @@ pub(super) fn run(args: Args, client: &dyn Api, output: &mut Output<'_>) -> Resu
         Command::List { json } => list(json, client, output),
         Command::Remove(args) => remove::run(args, AlertSettingKind::Receiver, client, output),
         Command::Test { name, all, json } => {
-            test(&TestAlertReceiver { name, all }, json, client, output)
+            for name in receivers_named(name, client)? {
+                test(&TestAlertReceiver { name, all }, json, client, output)?;
+            }
+            Ok(())
         }
     }
 }
@@ -143,6 +168,8 @@ fn add(args: AddArgs, client: &dyn Api, output: &mut Output<'_>) -> Result<(), F
         (ReceiverKind::Smtp, args.smtp),
         (ReceiverKind::Slack, args.slack),
         (ReceiverKind::Ntfy, args.ntfy),
+        (ReceiverKind::Pagerduty, args.pagerduty),
+        (ReceiverKind::Telegram, args.telegram),
         (ReceiverKind::Alertmanager, args.alertmanager),
         (ReceiverKind::Command, args.command),
         (ReceiverKind::Heartbeat, args.heartbeat),
@@ -155,39 +182,80 @@ fn add(args: AddArgs, client: &dyn Api, output: &mut Output<'_>) -> Result<(), F
     let defaults = Routing::default();
     let routing = Routing {
         severity: args.severity,
-        matchers: args.matchers.into_iter().collect(),
+        matchers: parse_matchers(&args.matchers, output)?,
+        routed_as: args.routed_as,
+        send_resolved: !args.no_resolved,
+        group_interval: args.group_interval,
         group_by: args.group_by.unwrap_or(defaults.group_by),
         group_wait: args.group_wait.unwrap_or(defaults.group_wait),
         repeat: args.repeat.unwrap_or(defaults.repeat),
     };
-    let AddArgs {
-        name,
-        to,
-        from,
-        nodes,
-        link,
-        ..
-    } = args;
+    let options = args.options.into_iter().map(|(name, text)| {
+        let value = option_value(kind, &name, text);
+        (name, value)
+    });
     let receiver = AlertReceiver {
-        kind,
-        target,
-        to,
-        from,
-        nodes,
-        node_ids: Default::default(),
-        link,
+        to: args.to,
+        from: args.from,
+        options: options.collect(),
+        nodes: args.nodes,
+        link: args.link,
         routing,
+        ..AlertReceiver::new(kind, target)
     };
-    let change = client.call(&ApplyAlerts {
+    let name = args.name;
+    let mut request = ApplyAlerts {
         receivers: [(name.clone(), receiver)].into(),
+        dry_run: true,
         ..ApplyAlerts::default()
-    })?;
+    };
+    if !args.replace {
+        let planned = client.call(&request)?.differences;
+        if planned
+            .iter()
+            .any(|change| change.effect == AlertEffect::Changed)
+        {
+            return Err(Failure::new(format!(
+                "the receiver {name} exists; choose another name, or add --replace"
+            )));
+        }
+    }
+
+    request.dry_run = false;
     print_change(
-        &change,
+        &client.call(&request)?,
         args.json,
         &format!("Saved receiver {name}. To try it: peermon alert receiver test {name}"),
         output,
     )
+}
+
+/// Reads the value of an option that is not a text as JSON. The daemon reports one that does not fit.
+fn option_value(kind: ReceiverKind, name: &str, text: String) -> serde_json::Value {
+    match kind.options().iter().find(|(known, _)| *known == name) {
+        Some((_, OptionShape::Text)) | None => text.into(),
+        Some(_) => serde_json::from_str(&text).unwrap_or(text.into()),
+    }
+}
+
+/// Says which alerts a receiver gets.
+fn describe_routing(view: &AlertReceiverView) -> String {
+    let routing = &view.receiver.routing;
+    let mut parts = Vec::from_iter(
+        routing
+            .routed_as
+            .iter()
+            .map(|name| format!("routes to {name}")),
+    );
+    if routing.severity > AlertSeverity::Info {
+        parts.push(format!("{} or worse", routing.severity.name()));
+    }
+    parts.extend(routing.matchers.texts());
+    if parts.is_empty() && view.receiver.kind != ReceiverKind::Heartbeat {
+        parts.push("all".into());
+    }
+    parts.extend(view.receiver.record_only.then(|| "only recorded".into()));
+    parts.join(", ")
 }
 
 fn list(json: bool, client: &dyn Api, output: &mut Output<'_>) -> Result<(), Failure> {
@@ -197,8 +265,7 @@ fn list(json: bool, client: &dyn Api, output: &mut Output<'_>) -> Result<(), Fai
         Column::text("NAME", 255),
         Column::text("KIND", 240),
         Column::text("TARGET", 230).shrinks_to(20),
-        Column::text("SEVERITY", 140),
-        Column::text("MATCH", 130),
+        Column::text("ALERTS", 160).wraps_to(20),
         Column::text("OWNER", 220),
         Column::text("STANDBYS", 150),
         Column::text("ERROR", 250).wraps_to(20),
@@ -208,8 +275,7 @@ fn list(json: bool, client: &dyn Api, output: &mut Output<'_>) -> Result<(), Fai
             Cell::new(&view.name),
             Cell::new(view.receiver.kind.name()),
             Cell::new(&view.receiver.target),
-            Cell::new(view.receiver.routing.severity.name()),
-            text_cell(&format_labels(&view.receiver.routing.matchers)),
+            text_cell(&describe_routing(view)),
             text_cell(view.owner.as_deref().unwrap_or_default()),
             text_cell(&view.standbys.join(",")),
             text_cell(view.error.as_deref().unwrap_or_default()),
@@ -221,6 +287,17 @@ fn list(json: bool, client: &dyn Api, output: &mut Output<'_>) -> Result<(), Fai
         table,
         "No receivers. See `peermon alert receiver add --help`.",
     )
+}
+
+/// Returns `name`, or else the receivers that have it in the route tree.
+fn receivers_named(name: String, client: &dyn Api) -> Result<Vec<String>, Failure> {
+    let mut views = client.call(&ListAlertReceivers {})?;
+    let is_known = views.iter().any(|view| view.name == name);
+    views.retain(|view| view.receiver.routing.routed_as.as_ref() == Some(&name));
+    Ok(match is_known || views.is_empty() {
+        true => vec![name],
+        false => views.into_iter().map(|view| view.name).collect(),
+    })
 }
 
 fn test(

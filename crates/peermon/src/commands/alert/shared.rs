@@ -3,8 +3,9 @@
 use crate::Failure;
 use crate::output::{Cell, Output, sanitise};
 use owo_colors::Style;
-use peermon_alerts::api::AlertChange;
+use peermon_alerts::api::{AlertChange, AlertDifference, AlertEffect};
 use peermon_api::AlertSeverity;
+use peermon_model::{Matchers, ParseMatcherError};
 
 pub(super) fn severity_cell(severity: AlertSeverity) -> Cell {
     Cell::new(severity.name()).styled(match severity {
@@ -29,7 +30,7 @@ pub(super) fn one_line(text: &str) -> String {
 }
 
 /// Returns a text such as `1 rule` or `2 rules`.
-pub(super) fn count(number: usize, noun: &str) -> String {
+pub(crate) fn count(number: usize, noun: &str) -> String {
     format!("{number} {noun}{}", if number == 1 { "" } else { "s" })
 }
 
@@ -46,10 +47,63 @@ pub(super) fn print_change(
     print_notes(&change.warnings, output)
 }
 
-pub(super) fn print_notes(notes: &[String], output: &mut Output<'_>) -> Result<(), Failure> {
+pub(crate) fn print_notes(notes: &[String], output: &mut Output<'_>) -> Result<(), Failure> {
     for note in notes {
         let lines: Vec<_> = note.lines().map(sanitise).collect();
         output.hint(&format!("note: {}", lines.join("\n")))?;
     }
     Ok(())
+}
+
+/// Returns a line such as `Changed rule low-memory (for, labels)`.
+pub(crate) fn describe_difference(difference: &AlertDifference, is_dry_run: bool) -> String {
+    let (done, planned) = match difference.effect {
+        AlertEffect::Added => ("Added", "Would add"),
+        AlertEffect::Changed => ("Changed", "Would change"),
+        AlertEffect::Restored => ("Restored the default", "Would restore the default"),
+        AlertEffect::Removed => ("Removed", "Would remove"),
+    };
+    let verb = if is_dry_run { planned } else { done };
+    let mut line = format!("{verb} {} {}", difference.kind, difference.name);
+    if !difference.fields.is_empty() {
+        line += &format!(" ({})", difference.fields.join(", "));
+    }
+    sanitise(&line)
+}
+
+/// Parses the values of `--match`. In one such as `mountpoint=/scratch*`, which has no quotes, `*`
+/// is any text.
+pub(super) fn parse_matchers(
+    texts: &[String],
+    output: &mut Output<'_>,
+) -> Result<Matchers, Failure> {
+    let invalid = |error: ParseMatcherError| Failure::new(format!("--match: {error}"));
+    let mut all = Matchers::default();
+    for text in texts {
+        let parsed: Matchers = text.parse().map_err(invalid)?;
+        if parsed.is_empty() {
+            return Err(invalid(ParseMatcherError::Form(text.clone())));
+        }
+        for matcher in parsed.iter() {
+            let (label, value) = (matcher.label(), matcher.value());
+            let is_plain = !matcher.operator().to_string().contains('~');
+            if !is_plain || !value.contains('*') || text.contains('"') {
+                all.add(label, matcher.operator(), value).map_err(invalid)?;
+            } else if matcher.required_value().is_some() && !value.contains(".*") {
+                all.add_wildcard(label, value).map_err(invalid)?;
+                let read = all.texts().pop().unwrap_or_default();
+                print_notes(
+                    &[format!(
+                        "{label}={value} is read as {read}; for a literal *, quote the value"
+                    )],
+                    output,
+                )?;
+            } else {
+                return Err(Failure::new(format!(
+                    "--match {text}: for a regular expression, use =~ or !~; for a literal *, quote the value"
+                )));
+            }
+        }
+    }
+    Ok(all)
 }

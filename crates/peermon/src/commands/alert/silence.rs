@@ -1,9 +1,8 @@
 use super::remove;
-use super::shared::text_cell;
+use super::shared::{parse_matchers, text_cell};
 use crate::Failure;
-use crate::cli::parse_label;
 use crate::clock::{format_time, local_zone_name, parse_future_time};
-use crate::output::{Cell, Column, Output, Table, format_labels};
+use crate::output::{Cell, Column, Output, Table};
 use peermon_alerts::api::{
     AlertSettingKind, CreateSilence, ListAlertRules, ListSilences, Seconds, SilenceRepeat,
     SilenceView, TimeOfDay, Weekday,
@@ -15,7 +14,7 @@ use std::collections::BTreeSet;
 
 /// Stop the notifications and actions of matching alerts for a while
 ///
-/// An alert must match the rule, the nodes and all labels that are given. * matches any text.
+/// An alert must match the rule, the nodes and all matchers that are given.
 #[derive(clap::Args, Debug)]
 #[command(
     args_conflicts_with_subcommands = true,
@@ -47,15 +46,15 @@ enum Command {
 
 #[derive(clap::Args, Debug)]
 struct AddArgs {
-    /// Name of the rule
+    /// Name of the rule; * is any text
     #[arg(required_unless_present_any = ["nodes", "matchers"])]
     rule: Option<String>,
     /// Node name, node set or group to silence
     #[arg(long, short = 'w', value_name = "SET", alias = "node")]
     nodes: Option<String>,
-    /// Label that the alert must have (repeatable)
-    #[arg(long = "match", value_name = "KEY=VALUE", value_parser = parse_label)]
-    matchers: Vec<(String, String)>,
+    /// What the alert must match, such as team=storage, 'team!=ops' or 'job=~node.*' (repeatable)
+    #[arg(long = "match", value_name = "MATCHER")]
+    matchers: Vec<String>,
     /// How long the silence lasts, each time if it recurs
     #[arg(long = "for", value_name = "DURATION", default_value = "2h")]
     duration: Seconds,
@@ -116,7 +115,8 @@ pub(super) fn run(args: Args, client: &dyn Api, output: &mut Output<'_>) -> Resu
 }
 
 fn add(args: AddArgs, client: &dyn Api, output: &mut Output<'_>) -> Result<(), Failure> {
-    for (label, _) in &args.matchers {
+    let mut matchers = parse_matchers(&args.matchers, output)?;
+    for label in matchers.iter().map(peermon_model::Matcher::label) {
         if let Some(intended) = misspelled_label(label) {
             output.hint(&format!(
                 "warning: alerts usually have no label {label}; did you mean {intended}?"
@@ -127,14 +127,17 @@ fn add(args: AddArgs, client: &dyn Api, output: &mut Output<'_>) -> Result<(), F
         && !client
             .call(&ListAlertRules {})?
             .iter()
-            .any(|rule| glob(pattern, &rule.name))
+            .any(|rule| glob(pattern, rule.rule.alert_name.as_ref().unwrap_or(&rule.name)))
     {
         return Err(Failure::new(format!(
             "no rule matches {pattern:?}; see `peermon alert rule list`, or use --nodes or --match"
         )));
     }
 
-    let by_rule = args.rule.map(|rule| ("alertname".into(), rule));
+    if let Some(rule) = &args.rule {
+        let added = matchers.add_wildcard("alertname", rule);
+        added.map_err(|error| Failure::new(error.to_string()))?;
+    }
     let mut repeat = None;
     if let Some(days) = args.every {
         let at = args.at.and_then(|start| start.of_day).ok_or_else(|| {
@@ -151,12 +154,13 @@ fn add(args: AddArgs, client: &dyn Api, output: &mut Output<'_>) -> Result<(), F
         });
     }
     let view = client.call(&CreateSilence {
-        matchers: args.matchers.into_iter().chain(by_rule).collect(),
+        matchers,
         nodes: args.nodes,
         duration: args.duration,
         start: args.at.filter(|_| repeat.is_none()).map(|start| start.time),
         repeat,
         comment: args.reason.unwrap_or_default(),
+        created_by: None,
     })?;
     warn_unknown_nodes(&view.silence.nodes, client, output)?;
     if args.json {
@@ -269,7 +273,7 @@ fn list(args: &ListArgs, client: &dyn Api, output: &mut Output<'_>) -> Result<()
             Cell::new(&silence.id),
             Cell::new(when),
             text_cell(&nodeset::fold(silence.nodes.iter().map(String::as_str)).text),
-            text_cell(&format_labels(&silence.matchers)),
+            text_cell(&silence.matchers.to_string()),
             Cell::new(silence.author.to_string()),
             text_cell(&silence.comment),
         ]);

@@ -1,12 +1,33 @@
-//! Gives the demo cluster a rule that fires, one that cannot, and a recurring silence.
+//! Gives the demo cluster a rule that fires, one that cannot, a route tree and a recurring silence.
 
 use super::cluster::Member;
 use crate::Failure;
+use peermon_alerts::alertmanager::AlertmanagerFile;
 use peermon_alerts::api::{AlertRule, ApplyAlerts, CreateSilence, SilenceRepeat, Weekday};
 use peermon_api::ConnectionExt;
 use std::time::Duration;
 
 const RUNBOOK: &str = "https://example.org/runbooks/example-queue";
+
+/// An `alertmanager.yml`. Its messages are only recorded.
+const ROUTES: &str = "\
+route:
+  receiver: admins
+  group_by: [alertname]
+  group_wait: 5s
+  routes:
+    - {matchers: [severity=critical], receiver: on-call, repeat_interval: 1h, continue: true}
+    - {matchers: ['queue=~.+'], receiver: batch-team, mute_time_intervals: [weekends]}
+    - {receiver: admins}
+inhibit_rules:
+  - {source_matchers: [alertname=node-down], target_matchers: [severity=warning], equal: [node]}
+time_intervals:
+  - {name: weekends, time_intervals: [{weekdays: [saturday, sunday]}]}
+receivers:
+  - {name: admins, webhook_configs: [{url: 'https://example.org/admins'}]}
+  - {name: batch-team, slack_configs: [{api_url: 'https://example.org/chat'}]}
+  - {name: on-call, pagerduty_configs: [{routing_key: example}]}
+";
 
 pub(super) fn seed(members: &[Member]) -> Result<(), Failure> {
     // Each node's example queue is ten jobs longer than that of the node before it.
@@ -30,12 +51,18 @@ pub(super) fn seed(members: &[Member]) -> Result<(), Failure> {
         ("example-unmatched".into(), unmatched),
     ]
     .into();
+    let mut routes = AlertmanagerFile::read(ROUTES, "/".as_ref()).expect("the example is YAML");
+    for receiver in routes.receivers.values_mut() {
+        receiver.record_only = true;
+    }
     members[0].client()?.call(&ApplyAlerts {
         rules,
+        routing: Some(routes.routing),
+        receivers: routes.receivers,
         ..ApplyAlerts::default()
     })?;
     members[0].client()?.call(&CreateSilence {
-        matchers: [("alertname".into(), "memory-pressure".into())].into(),
+        matchers: peermon_model::Matchers::equal("alertname", "memory-pressure"),
         duration: Duration::from_hours(2).into(),
         repeat: Some(SilenceRepeat {
             days: [Weekday::Sun].into(),

@@ -74,12 +74,16 @@ pub(super) fn deploy(
     output: &mut Output<'_>,
 ) -> Result<(), Failure> {
     let request = DeployModule::new(&args.file.name(), &args.file.read()?);
+    let existing = daemon.call(&ListModules { name: None })?;
     let module = daemon.call(&DeployModule {
         nodes: args.nodes.set,
         inputs: args.file.input,
         params: args.file.param.into_iter().collect(),
         ..request
     })?;
+    if existing.iter().any(|old| old.name == module.name) {
+        output.note_replaced(&format!("the module {} and its options", module.name))?;
+    }
     report(module, &args.wait, json, daemon, output)
 }
 

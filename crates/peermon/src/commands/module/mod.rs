@@ -91,6 +91,6 @@ impl FileArgs {
 }
 
 fn parse_param(text: &str) -> Result<(String, f64), String> {
-    let (name, value) = text.split_once('=').ok_or("expected KEY=VALUE")?;
+    let (name, value) = peermon_model::input::split_pair(text).map_err(|e| e.to_string())?;
     Ok((name.into(), peermon_channel::parse_quantity(value)?))
 }

@@ -81,7 +81,18 @@ pub(super) fn run(
         name: name.clone(),
         schedule,
     };
+    let mut is_replaced = false;
+    if let Some(schedule) = &request.schedule {
+        let nodes = Some(schedule.nodes.clone());
+        is_replaced = client
+            .call(&ShowMesh { nodes })?
+            .schedules
+            .contains_key(name);
+    }
     client.call(&request)?;
+    if is_replaced {
+        output.note_replaced(&format!("the schedule {name}"))?;
+    }
     output.result(json, &request, &format!("{verb} the schedule {name}."))
 }
 

@@ -32,6 +32,8 @@ pub(crate) fn parse_line(line: &str, template: &PushSample) -> Result<Option<Pus
 /// Parses `name{a=1,b="x,y"}` or `{"any name",a=1}` into `sample`.
 fn parse_series(text: &str, sample: &mut PushSample) -> Result<(), String> {
     let selector = text.parse::<Selector>().map_err(|e| e.to_string())?;
+    let names = selector.matchers().iter().map(|one| (one.label(), ()));
+    peermon_model::input::unique(names).map_err(|e| e.to_string())?;
     for matcher in selector.matchers() {
         let Some(value) = matcher.required_value() else {
             return Err(format!("expected {}=\"VALUE\"", matcher.label()));

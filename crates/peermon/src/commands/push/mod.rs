@@ -1,13 +1,14 @@
 mod line;
 
 use crate::Failure;
+use crate::cli::parse_label;
 use crate::duration::parse_seconds;
 use crate::output::{Output, sanitise};
 use line::{parse_line, parse_value};
 use peermon_access::api::WhoAmI;
 use peermon_api::channels::{Push, PushSample};
 use peermon_api::{Connection, ConnectionExt, Role};
-use peermon_model::names::{PUSHED_BY, Quoted};
+use peermon_model::names::{PUSHED_BY, Quoted, RESERVED_LABELS};
 use peermon_model::{Kind, Unit};
 use std::io::{BufRead, BufReader, Read};
 
@@ -67,6 +68,14 @@ pub(crate) fn run(
         kind: args.counter.then_some(Kind::Counter),
         help: args.description.clone(),
     };
+    for name in RESERVED_LABELS
+        .iter()
+        .filter(|name| template.labels.contains_key(**name))
+    {
+        output.hint(&format!(
+            "note: the daemon sets the label {name}, so this one becomes exported_{name}"
+        ))?;
+    }
     let send = |samples| {
         Ok(client
             .call(&Push {
@@ -160,13 +169,6 @@ fn read_line(input: &mut impl BufRead, line: &mut Vec<u8>) -> std::io::Result<us
         input.skip_until(b'\n')?;
     }
     Ok(length)
-}
-
-fn parse_label(text: &str) -> Result<(String, String), String> {
-    let (name, value) = text
-        .split_once('=')
-        .ok_or("expected a label such as queue=mail")?;
-    Ok((name.into(), value.into()))
 }
 
 fn parse_unit(text: &str) -> Result<Unit, serde_json::Error> {

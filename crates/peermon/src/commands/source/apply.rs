@@ -1,6 +1,7 @@
 //! `peermon source apply`.
 
 use crate::Failure;
+use crate::cli::AllowEmptyArg;
 use crate::output::{Output, sanitise};
 use peermon_api::{Connection, ConnectionExt};
 use peermon_sources::api::{AppliedSources, ApplySources};
@@ -31,6 +32,8 @@ pub(crate) struct Args {
     /// Also remove the jobs that came from this file and are no longer in it
     #[arg(long)]
     prune: bool,
+    #[command(flatten)]
+    allow_empty: AllowEmptyArg,
     /// Also replace a source from elsewhere, or drop a job's --nodes or --from-members
     #[arg(long)]
     replace: bool,
@@ -54,10 +57,26 @@ pub(crate) fn run(
         nodes: args.nodes,
         from_members: args.from_members,
         credential_hosts: args.credential_hosts,
+        ..Additions::default()
     };
     let mut file =
         PrometheusFile::parse(&text, path.parent().unwrap_or(Path::new("/")), &additions)
             .map_err(|error| Failure::new(sanitise(&format!("{shown}:{error}"))))?;
+
+    if !file.refused_jobs.is_empty() {
+        let errors = file
+            .refused_jobs
+            .iter()
+            .map(|error| sanitise(&format!("{shown}:{error}")));
+        return Err(Failure::new(Vec::from_iter(errors).join("\n")));
+    }
+    if !file.rule_files.is_empty() || file.has_alertmanagers {
+        file.notes.push(
+            "rules and Alertmanager's routes are not applied; `peermon import` applies all".into(),
+        );
+    }
+    file.notes
+        .extend(file.unkept.iter().map(|error| format!("{shown}:{error}")));
 
     let has_job = |name: &&String| {
         file.sources
@@ -69,7 +88,9 @@ pub(crate) fn run(
             "{shown} has no job {name}; correct --from-members"
         )));
     }
-    if file.sources.is_empty() && file.site_labels.is_empty() {
+    if file.sources.is_empty() && args.prune {
+        args.allow_empty.permit(&shown, "scrape_configs")?;
+    } else if file.sources.is_empty() && file.site_labels.is_empty() {
         return Err(Failure::new(format!(
             "{shown} has no scrape_configs; to remove a job, use `peermon source remove`"
         )));
@@ -86,7 +107,7 @@ pub(crate) fn run(
         dry_run: args.dry_run,
     })?;
 
-    for note in &file.notes {
+    for note in file.notes.iter().chain(&applied.warnings) {
         output.hint(&sanitise(&format!("note: {note}")))?;
     }
     match json {
@@ -96,7 +117,7 @@ pub(crate) fn run(
 }
 
 /// Returns the name of the node that the client is connected to.
-pub(super) fn local_node(client: &dyn Connection) -> Result<String, Failure> {
+pub(crate) fn local_node(client: &dyn Connection) -> Result<String, Failure> {
     Ok(peermon_api::report::<peermon_api::Status>(client, None)?
         .name
         .to_string())

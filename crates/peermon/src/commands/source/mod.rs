@@ -3,12 +3,15 @@
 mod apply;
 mod targets;
 
-use crate::cli::ConnectArgs;
+pub(super) use apply::local_node;
+
+use crate::cli::{ConnectArgs, parse_pair};
 use crate::connect::connect;
 use crate::output::{Cell, Column, Output, Table, sanitise, series_name};
 use crate::{Failure, signals};
 use owo_colors::Style;
 use peermon_api::ConnectionExt;
+use peermon_model::input::{self, InputError};
 use peermon_model::units;
 use peermon_sources::api::{
     AddSource, ListSources, RemoveSource, SourceDefinition, SourceState, SourceTest, SourceView,
@@ -104,8 +107,8 @@ struct Definition {
     #[arg(long, value_name = "DURATION", value_parser = check_duration)]
     timeout: Option<String>,
     /// Set any other key of a source; the value is TOML or plain text
-    #[arg(long, value_name = "KEY=VALUE")]
-    set: Vec<String>,
+    #[arg(long, value_name = "KEY=VALUE", value_parser = parse_pair)]
+    set: Vec<(String, String)>,
 }
 
 pub(crate) fn run(
@@ -121,6 +124,10 @@ pub(crate) fn run(
             replace,
         } => {
             let mut source = definition.parse()?;
+            if nodes.is_some() && source.nodes.is_some() {
+                let error = InputError::RepeatedKey("nodes".into());
+                return Err(Failure::new(format!("--set: {error}")));
+            }
             (source.nodes, source.each) = (nodes.or(source.nodes), each || source.each);
             let is_placed = source.each || source.nodes.is_some();
             let client = connect(connection)?;
@@ -133,6 +140,9 @@ pub(crate) fn run(
                     "warning: one node of the cluster will poll its own loopback address; add the \
                      source again with --replace and --each or --nodes",
                 )?;
+            }
+            if let Some(warning) = &view.error {
+                output.hint(&sanitise(&format!("warning: {warning}")))?;
             }
             if args.json {
                 return output.json(&view);
@@ -168,24 +178,28 @@ pub(crate) fn run(
 
 impl Definition {
     fn parse(self) -> Result<SourceDefinition, Failure> {
-        let mut table = serde_json::json!({
-            "kind": self.kind,
-            "target": self.targets.first().map_or("", String::as_str),
-            "targets": self.targets.get(1..).unwrap_or_default(),
-            "name": self.name,
-            "job": self.job,
-            "interval": self.interval,
-            "timeout": self.timeout,
-        });
-        // Serde would take a key and its alias for a repetition.
-        if let Some(fields) = table.as_object_mut() {
-            fields.retain(|_, value| !value.is_null());
+        let mut targets = self.targets.into_iter();
+        let flags = [
+            ("kind", Some(self.kind)),
+            ("target", targets.next()),
+            ("name", self.name),
+            ("job", self.job),
+            ("interval", self.interval),
+            ("timeout", self.timeout),
+        ];
+        let flags = flags.into_iter();
+        let mut fields = Vec::from_iter(flags.filter_map(|(key, text)| Some((key, text?.into()))));
+        if targets.len() > 0 {
+            fields.push(("targets", serde_json::Value::from_iter(targets)));
         }
-        for assignment in &self.set {
-            let (key, text) = (assignment.split_once('='))
-                .ok_or_else(|| Failure::new("--set needs KEY=VALUE, such as --set tls=true"))?;
-            table[key.trim()] = parse_value(text);
-        }
+        fields.extend(
+            self.set
+                .iter()
+                .map(|(key, text)| (key.as_str(), parse_value(text))),
+        );
+
+        let fields = input::unique(fields).map_err(|e| Failure::new(format!("--set: {e}")))?;
+        let table = serde_json::Value::from_iter(fields);
         serde_json::from_value(table).map_err(|e| Failure::new(format!("invalid --set: {e}")))
     }
 }

@@ -23,6 +23,7 @@ groups:
           summary: The last backup of {{ $labels.instance }} was {{ humanizeDuration $value }} ago
 END
 cat >/etc/prometheus/prometheus.yml <<'END'
+global: {scrape_interval: 5s, evaluation_interval: 5s}
 rule_files: [rules/*.yml]
 alerting: {alertmanagers: [{static_configs: [{targets: ['localhost:9093']}]}]}
 scrape_configs:
@@ -31,8 +32,11 @@ scrape_configs:
   - job_name: shop
     static_configs: [{targets: ['node-2:8080']}]
 END
-# Every mail that the test sees must come from peermon.
-echo '{route: {receiver: nobody}, receivers: [{name: nobody}]}' >/etc/prometheus/alertmanager.yml
+cat >/etc/prometheus/alertmanager.yml <<'END'
+global: {smtp_smarthost: 'mail.example.org:25', smtp_from: alerts@example.org, smtp_require_tls: false}
+route: {receiver: ops, group_by: [alertname], group_wait: 5s}
+receivers: [{name: ops, email_configs: [{to: ops@example.org}]}]
+END
 promtool check config /etc/prometheus/prometheus.yml
 
 cat >hosts.json <<'END'

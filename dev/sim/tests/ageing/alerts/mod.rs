@@ -106,7 +106,7 @@ impl Site {
 
         let silence = Silence {
             id: format!("{day:08x}"),
-            matchers: [("alertname".into(), "backup-late".into())].into(),
+            matchers: peermon_model::Matchers::equal("alertname", "backup-late"),
             created: self.cluster.wall(),
             until: self.cluster.wall() + DAY / 2,
             ..Silence::default()

@@ -61,7 +61,7 @@ pub(crate) struct Sim {
 pub(crate) struct Delivery {
     pub(crate) sender: usize,
     pub(crate) notification: Notification,
-    second: usize,
+    pub(crate) second: usize,
 }
 
 impl Sim {

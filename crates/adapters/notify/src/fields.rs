@@ -1,0 +1,188 @@
+//! Expands the options of a receiver for one message.
+
+use crate::message::Message;
+use crate::{Integration, OptionShape, webhook};
+use peermon_alert::template::{Data, Markup, TemplateError, Templates};
+use serde_json::Value;
+use std::sync::OnceLock;
+
+pub(crate) struct Fields<'a> {
+    pub(crate) integration: &'a Integration,
+    pub(crate) message: &'a Message,
+    data: OnceLock<Data>,
+    error: OnceLock<String>,
+}
+
+impl<'a> Fields<'a> {
+    pub(crate) fn new(integration: &'a Integration, message: &'a Message) -> Fields<'a> {
+        Fields {
+            integration,
+            message,
+            data: OnceLock::new(),
+            error: OnceLock::new(),
+        }
+    }
+
+    /// Returns whether the message has Alertmanager's form, instead of peermon's plain text.
+    pub(crate) fn are_used(&self) -> bool {
+        self.message.routed_as.is_some() || !self.integration.options.is_empty()
+    }
+
+    /// Returns an option as it was written.
+    pub(crate) fn written(&self, name: &str) -> Option<&'a str> {
+        self.integration.options.get(name)?.as_str()
+    }
+
+    pub(crate) fn flag(&self, name: &str) -> bool {
+        self.integration.options.get(name) == Some(&Value::Bool(true))
+    }
+
+    pub(crate) fn number(&self, name: &str) -> Option<i64> {
+        self.integration.options.get(name)?.as_i64()
+    }
+
+    /// Expands an option, or else the template with the name `default`, unless that is empty.
+    pub(crate) fn text(&self, name: &str, default: &str) -> String {
+        match self.written(name) {
+            Some(text) => self.expand(text, Markup::Text),
+            None if default.is_empty() => String::new(),
+            None => self.named(default, Markup::Text),
+        }
+    }
+
+    /// Returns a map or a list with all its texts expanded, or null if it is not set.
+    pub(crate) fn nested(&self, name: &str) -> Value {
+        let mut value = self
+            .integration
+            .options
+            .get(name)
+            .cloned()
+            .unwrap_or_default();
+        self.expand_all(&mut value);
+        value
+    }
+
+    pub(crate) fn named(&self, template: &str, markup: Markup) -> String {
+        self.expand(&format!("{{{{ template {template:?} . }}}}"), markup)
+    }
+
+    /// Alertmanager gives up a message whose template fails. Here the alerts still arrive.
+    pub(crate) fn expand(&self, text: &str, markup: Markup) -> String {
+        let templates = &self.message.templates;
+        let expanded = templates.expand(text, self.data(), markup);
+        expanded.unwrap_or_else(|error| {
+            let error = self
+                .error
+                .get_or_init(|| format!("a template failed: {error}"));
+            let data = Data {
+                text: format!(
+                    "{} ({error})\n{}",
+                    self.message.subject(),
+                    self.message.body()
+                ),
+                ..Data::default()
+            };
+            (templates.expand("{{ .Text }}", &data, markup)).unwrap_or_else(|_| error.clone())
+        })
+    }
+
+    pub(crate) fn data(&self) -> &Data {
+        self.data.get_or_init(|| webhook::data(self.message))
+    }
+
+    pub(crate) fn into_error(self) -> Option<String> {
+        self.error.into_inner()
+    }
+
+    fn expand_all(&self, value: &mut Value) {
+        match value {
+            Value::String(text) => *text = self.expand(text, Markup::Text),
+            Value::Array(items) => items.iter_mut().for_each(|item| self.expand_all(item)),
+            Value::Object(fields) => fields.values_mut().for_each(|item| self.expand_all(item)),
+            _ => {}
+        }
+    }
+}
+
+/// Checks the names, types and templates of the options.
+pub(crate) fn check(
+    integration: &Integration,
+    templates: Option<&Templates>,
+) -> Result<(), String> {
+    let known = integration.kind.options();
+    for (name, value) in &integration.options {
+        let Some((_, shape)) = known.iter().find(|(known, _)| known == name) else {
+            let names = Vec::from_iter(known.iter().map(|(name, _)| *name));
+            let kind = integration.kind.name();
+            return Err(match names.is_empty() {
+                true => format!("a {kind} receiver has no options"),
+                false => format!(
+                    "a {kind} receiver has no option {name}; use {}",
+                    names.join(", ")
+                ),
+            });
+        };
+        let (fits, expected) = match shape {
+            OptionShape::Text => (value.is_string(), "a text"),
+            OptionShape::Flag => (value.is_boolean(), "true or false"),
+            OptionShape::Number => (value.is_i64(), "an integer"),
+            OptionShape::Map => {
+                let values = value
+                    .as_object()
+                    .map(|map| map.values().all(Value::is_string));
+                (values == Some(true), "a map of texts")
+            }
+            OptionShape::List => (value.is_array(), "a list"),
+        };
+        if !fits {
+            return Err(format!("the option {name} must be {expected}"));
+        }
+        check_texts(value, templates).map_err(|error| format!("{name}: {error}"))?;
+    }
+    let mut addresses = integration.to.iter().chain(&integration.from);
+    addresses.try_for_each(|text| {
+        check_text(text, templates).map_err(|error| format!("{text}: {error}"))
+    })
+}
+
+fn check_texts(value: &Value, templates: Option<&Templates>) -> Result<(), TemplateError> {
+    match value {
+        Value::String(text) => check_text(text, templates),
+        Value::Array(items) => items
+            .iter()
+            .try_for_each(|item| check_texts(item, templates)),
+        Value::Object(fields) => fields
+            .values()
+            .try_for_each(|item| check_texts(item, templates)),
+        _ => Ok(()),
+    }
+}
+
+fn check_text(text: &str, templates: Option<&Templates>) -> Result<(), TemplateError> {
+    match templates {
+        _ if !text.contains("{{") => Ok(()),
+        Some(templates) => templates.check(text),
+        None => Templates::new([].into()).add_file(text),
+    }
+}
+
+/// Removes the fields of an object that are null, false or empty.
+pub(crate) fn without_empty(mut object: Value) -> Value {
+    if let Value::Object(fields) = &mut object {
+        fields.retain(|_, value| match value {
+            Value::Null | Value::Bool(false) => false,
+            Value::String(text) => !text.is_empty(),
+            Value::Array(items) => !items.is_empty(),
+            _ => true,
+        });
+    }
+    object
+}
+
+/// Cuts a text to a number of characters, the last of which is then an ellipsis.
+pub(crate) fn ellipsis(text: String, characters: usize) -> String {
+    match text.chars().nth(characters) {
+        Some(_) => text.chars().take(characters - 1).chain(['…']).collect(),
+        None => text,
+    }
+}

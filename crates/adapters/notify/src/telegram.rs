@@ -1,0 +1,55 @@
+//! The method `sendMessage` of Telegram's Bot API.
+
+use crate::Integration;
+use crate::fields::{Fields, ellipsis, without_empty};
+use peermon_alert::template::Markup;
+use serde_json::{Value, json};
+
+const API_URL: &str = "https://api.telegram.org";
+const TEXT_CHARACTERS_MAX: usize = 4_096;
+const DEFAULT_TEMPLATE: &str = "telegram.default.message";
+
+pub(crate) fn url(integration: &Integration) -> Result<String, String> {
+    let token = &integration.target;
+    if token.is_empty() || token.contains(['/', '?', '#', ' ']) {
+        return Err("expected the token of a Telegram bot, such as 123456:ABC".into());
+    }
+    let base = integration.options.get("api_url").and_then(Value::as_str);
+    Ok(format!(
+        "{}/bot{token}/sendMessage",
+        base.unwrap_or(API_URL).trim_end_matches('/')
+    ))
+}
+
+/// All values are texts, as in Alertmanager's requests.
+pub(crate) fn payload(fields: &Fields<'_>) -> Value {
+    let message = fields.message;
+    let own_text = || format!("{}\n\n{}", message.subject(), message.body());
+    let mut mode = fields.written("parse_mode").unwrap_or("HTML");
+    let markup = if mode == "HTML" {
+        Markup::Html
+    } else {
+        Markup::Text
+    };
+    let expanded = match fields.written("message") {
+        Some(template) => Some(fields.expand(template, markup)),
+        None => (message.routed_as.as_ref()).map(|_| fields.named(DEFAULT_TEMPLATE, markup)),
+    };
+
+    // Telegram refuses an empty text, and markup that is cut off.
+    let is_usable = |text: &String| {
+        !text.trim().is_empty() && (mode.is_empty() || text.chars().count() <= TEXT_CHARACTERS_MAX)
+    };
+    let text = expanded.filter(is_usable).unwrap_or_else(|| {
+        mode = "";
+        own_text()
+    });
+    without_empty(json!({
+        "chat_id": fields.number("chat_id").map(|id| id.to_string()),
+        "message_thread_id": fields.number("message_thread_id").map(|id| id.to_string()),
+        "text": ellipsis(text, TEXT_CHARACTERS_MAX),
+        "parse_mode": mode,
+        "disable_web_page_preview": "true",
+        "disable_notification": fields.flag("disable_notifications").then_some("true"),
+    }))
+}

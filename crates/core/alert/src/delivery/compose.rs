@@ -1,0 +1,172 @@
+//! Turns the changes that are due into a message.
+
+use super::outbox::{Batch, Due, Outbox};
+use super::plan::{Notice, Planner};
+use crate::describe::mark_closed;
+use crate::episode::alert_size;
+use crate::fairness::{Claim, interleave};
+use crate::log::{Flush, without_evidence};
+use crate::protocol::{Notification, NotifiedAlert};
+use crate::routing::{ResolvedRoute, receiver_of};
+use peermon_api::{Alert, AlertState};
+use std::collections::BTreeSet;
+use std::sync::Arc;
+
+/// What the log and the pacing need to know about a message.
+#[derive(Clone, Copy, Debug, Default)]
+pub(super) struct Sent {
+    /// Covers episodes, whose IDs are never reused, and the last message about each alert.
+    pub(super) id: u64,
+    pub(super) flush: Option<Flush>,
+    pub(super) alerts: usize,
+    pub(super) bytes: usize,
+}
+
+/// Returns the message for a batch, unless it has only ends that the receiver does not want.
+pub(super) fn compose(
+    planner: &Planner<'_, '_>,
+    batch: &Batch,
+    outbox: &Outbox,
+    bytes_max: usize,
+) -> Option<(Sent, Notification)> {
+    let first = &batch.alerts.first()?.1.first()?.episode.alert;
+    let route = planner.view.timing(planner.destination, first);
+    let (id, mut alerts) = changes(planner, route, batch, outbox);
+    if alerts.is_empty() {
+        return None;
+    }
+
+    let group = route.group_id(first);
+    let in_batch = BTreeSet::from_iter(batch.alerts.iter().map(|(alert, _)| alert));
+    let announced = planner
+        .groups()
+        .get(group)
+        .into_iter()
+        .flat_map(|group| &group.announced);
+    let others = announced.filter(|alert| !in_batch.contains(alert));
+    let others = Vec::from_iter(others.filter_map(|alert| planner.unchanged(alert)));
+
+    // After a refusal, the changes get through first.
+    let dues = in_batch.iter().filter_map(|alert| outbox.get(alert));
+    let room = dues
+        .map(|due| if due.is_shortened { 0 } else { due.batch_max })
+        .min();
+    let room = room
+        .filter(|_| route.group_interval.is_some())
+        .unwrap_or_default();
+    let mut bytes = alerts
+        .iter()
+        .map(|notified| alert_size(&notified.alert))
+        .sum();
+    let mut unchanged = Vec::new();
+    for notice in others.iter().take(room.saturating_sub(alerts.len())) {
+        let alert = &notice.episode.alert;
+        if bytes + alert_size(alert) > bytes_max {
+            break;
+        }
+        bytes += alert_size(alert);
+        let entry = planner.log.entry(planner.receiver, &alert.id);
+        unchanged.push(notified(
+            notice,
+            false,
+            entry.map_or(0, |held| held.value.sequence),
+        ));
+    }
+
+    let unlisted = others.len() - unchanged.len();
+    let sent = Sent {
+        id,
+        flush: route.group_interval.map(|_| Flush {
+            group,
+            time: planner.view.moment.wall,
+            is_complete: unlisted == 0,
+        }),
+        alerts: alerts.len() + unchanged.len(),
+        bytes,
+    };
+    alerts.sort_by(|a, b| a.alert.node.cmp(&b.alert.node));
+    let notification = Notification {
+        id: format!("{id:016x}"),
+        receiver: receiver_of(planner.receiver).into(),
+        group: route.group(&first.labels),
+        group_key: route.group_key(first),
+        // A message for people describes only its first alerts.
+        alerts: interleave(alerts, |notified| Claim::from(&*notified.alert)),
+        is_whole_group: route.group_interval.is_some(),
+        unchanged,
+        unlisted,
+    };
+    Some((sent, notification))
+}
+
+/// Returns the ID of the message, and the changes that the receiver wants.
+fn changes(
+    planner: &Planner<'_, '_>,
+    route: &ResolvedRoute,
+    batch: &Batch,
+    outbox: &Outbox,
+) -> (u64, Vec<NotifiedAlert>) {
+    let mut alerts = Vec::new();
+    let mut parts = BTreeSet::new();
+    for (alert, notices) in &batch.alerts {
+        let entry = planner
+            .log
+            .entry(planner.receiver, alert)
+            .map(|held| &held.value);
+        let (mut sequence, previous) =
+            entry.map_or((0, 0), |entry| (entry.sequence, entry.message));
+        let due = outbox.get(alert);
+        for notice in notices {
+            sequence = sequence.wrapping_add(1);
+            let was_missed = due.is_some_and(Due::was_missed) || has_outlasted(notice, route);
+            let status = notice.is_firing();
+            if status || planner.destination.send_resolved || (was_missed && !notice.is_announced) {
+                let id = notice.episode.id;
+                parts.insert(format!(
+                    "{} {} {} {status} {previous}",
+                    id.origin, id.run.0, id.number
+                ));
+                alerts.push(notified(
+                    notice,
+                    due.is_some_and(|due| due.is_shortened),
+                    sequence,
+                ));
+            }
+        }
+    }
+    let parts = parts.iter().map(String::as_str);
+    (crate::stable_hash(parts.chain([planner.receiver])), alerts)
+}
+
+/// Returns whether an episode fired for so long that a message about it must have been due.
+fn has_outlasted(notice: &Notice, route: &ResolvedRoute) -> bool {
+    let wait = route
+        .group_wait
+        .max(route.group_interval.unwrap_or_default());
+    notice.time().since(notice.episode.fired) > wait
+}
+
+/// Returns the alert as the receiver gets it.
+fn notified(notice: &Notice, is_shortened: bool, sequence: u32) -> NotifiedAlert {
+    let episode = &notice.episode;
+    let mut alert = Arc::clone(&episode.alert);
+    if is_shortened || (notice.is_announced && !notice.is_firing()) {
+        alert = Arc::new(without_evidence(&alert));
+    }
+    if is_shortened {
+        Arc::make_mut(&mut alert).annotations.clear();
+    }
+    if let Some(end) = &episode.end {
+        let alert: &mut Alert = Arc::make_mut(&mut alert);
+        alert.state = AlertState::Resolved;
+        alert.suppressed = None;
+        if let Some(reason) = &end.reason {
+            mark_closed(alert, reason);
+        }
+    }
+    NotifiedAlert {
+        alert,
+        end: episode.end.as_ref().map(|end| end.time),
+        sequence,
+    }
+}

@@ -1,0 +1,325 @@
+//! Reads an `alertmanager.yml`, with its template files and secrets.
+
+use super::receivers::{self, Global};
+use super::yaml::{Document, Fields, Node, Remark};
+use crate::api::AlertReceiver;
+use peermon_alert::routing::{
+    ALL_LABELS, InhibitRule, IntervalError, Route, RoutingConfig, TimeInterval,
+};
+use peermon_alert::template::{TemplateError, Templates};
+use peermon_model::{MatchOperator, Matchers, names};
+use std::collections::BTreeMap;
+use std::path::Path;
+
+/// What peermon keeps of an Alertmanager's configuration.
+#[derive(Debug, Default)]
+pub struct AlertmanagerFile {
+    /// The routes, inhibition rules, time intervals and templates.
+    pub routing: RoutingConfig,
+    /// One receiver for each integration, with a name such as `on-call.email`.
+    pub receivers: BTreeMap<String, AlertReceiver>,
+    /// What is invalid or cannot be kept. The route, rule or integration that has it is left out.
+    pub problems: Vec<Remark>,
+    /// What is kept, but may not do what its author meant.
+    pub notes: Vec<Remark>,
+}
+
+impl AlertmanagerFile {
+    /// Returns whether a text is meant for Alertmanager, even if it has mistakes.
+    pub fn is_one(text: &str) -> bool {
+        let starts = ["route", "receivers", "\"route\""];
+        let is_key = |line: &str, key| {
+            line.strip_prefix(key)
+                .is_some_and(|rest| rest.trim_start().starts_with(':'))
+        };
+        let has_key = |document: Document<'_>| {
+            document
+                .root()
+                .entries()
+                .iter()
+                .any(|(key, _)| starts.contains(key))
+        };
+        Document::parse(text).map_or_else(
+            |_| {
+                text.lines()
+                    .any(|line| starts.iter().any(|key| is_key(line, *key)))
+            },
+            has_key,
+        )
+    }
+
+    /// Parses the text of a file, and reads the files that it names, starting at `directory`.
+    ///
+    /// # Errors
+    ///
+    /// Fails if the text is not YAML. All other mistakes are in [`AlertmanagerFile::problems`].
+    pub fn read(text: &str, directory: &Path) -> Result<AlertmanagerFile, Remark> {
+        let document = Document::parse(text)?;
+        let mut fields = document.root().fields();
+        let mut file = AlertmanagerFile::default();
+
+        let templates = file.read_templates(&fields.items("templates"), directory);
+        let global = Global::read(fields.take("global").as_ref(), directory);
+        for node in fields.items("receivers") {
+            receivers::read(&node, &global, &templates, &mut file);
+        }
+        for node in [
+            fields.items("time_intervals"),
+            fields.items("mute_time_intervals"),
+        ]
+        .concat()
+        {
+            file.read_time_interval(&node);
+        }
+        for node in fields.items("inhibit_rules") {
+            let rule = node.flawless(|| Some(read_inhibit_rule(&node)));
+            file.routing.inhibit_rules.extend(rule);
+        }
+        if let Some(node) = fields.require("route") {
+            let root = file.read_route(&node);
+            file.routing.route = root.filter(|root| node.check(root.check_as_root()).is_some());
+        }
+        fields.finish();
+
+        file.problems = document.problems();
+        Ok(file)
+    }
+
+    fn read_templates(&mut self, patterns: &[Node<'_>], directory: &Path) -> Templates {
+        let mut templates = Templates::new([].into());
+        for node in patterns {
+            let escaped = glob::Pattern::escape(&directory.to_string_lossy());
+            let pattern = Path::new(&escaped).join(node.text().unwrap_or_default());
+            let paths = node.check(glob::glob(&pattern.to_string_lossy()));
+            let paths = Vec::from_iter(
+                paths
+                    .into_iter()
+                    .flatten()
+                    .filter_map(|path| node.check(path)),
+            );
+            if paths.is_empty() {
+                self.notes.push(node.remark("no file has this name"));
+            }
+            for path in paths {
+                let name = path
+                    .strip_prefix(directory)
+                    .unwrap_or(&path)
+                    .display()
+                    .to_string();
+                let text = std::fs::read_to_string(&path)
+                    .map_err(|error| format!("cannot read {name}: {error}"));
+                let Some(text) = node.check(text) else {
+                    continue;
+                };
+                let added = templates.add_file(&text).map_err(|error| match error {
+                    TemplateError::Syntax { line, message } => format!("{name}:{line}: {message}"),
+                    error => format!("{name}: {error}"),
+                });
+                self.routing
+                    .templates
+                    .extend(node.check(added).map(|()| (name, text)));
+            }
+        }
+        if let Some((name, node)) = templates.undefined().zip(patterns.first()) {
+            self.notes
+                .push(node.remark(TemplateError::Undefined(name.into())));
+        }
+        templates
+    }
+
+    fn read_time_interval(&mut self, node: &Node<'_>) {
+        let mut fields = node.fields();
+        let name = fields.require("name").and_then(|name| name.text());
+        let all = fields.items("time_intervals");
+        let intervals = all
+            .iter()
+            .filter_map(|node| node.flawless(|| Some(read_times(node))));
+        let intervals = intervals.collect();
+        fields.finish();
+        if let Some(name) = name
+            && self
+                .routing
+                .time_intervals
+                .insert(name, intervals)
+                .is_some()
+        {
+            node.fail::<()>("an earlier time interval has this name");
+        }
+    }
+
+    /// A route with a mistake is left out with its children, so its alerts take the next route.
+    fn read_route(&mut self, node: &Node<'_>) -> Option<Route> {
+        let mut fields = node.fields();
+        let children = fields.items("routes");
+        let route = node.flawless(|| {
+            let mut duration = |name| fields.take(name)?.duration().map(Into::into);
+            let route = Route {
+                group_wait: duration("group_wait"),
+                group_interval: duration("group_interval"),
+                repeat_interval: duration("repeat_interval"),
+                receiver: fields.text("receiver"),
+                matchers: read_matchers(&mut fields, ""),
+                continues: fields.flag("continue").unwrap_or_default(),
+                group_by: fields.take("group_by").map(|node| read_label_names(&node)),
+                mute_time_intervals: fields.texts("mute_time_intervals"),
+                active_time_intervals: fields.texts("active_time_intervals"),
+                routes: Vec::new(),
+            };
+            node.check(self.routing.check_route(&route)).map(|()| route)
+        });
+        fields.finish();
+
+        let routes = children
+            .iter()
+            .filter_map(|child| self.read_route(child))
+            .collect();
+        let mut route = Route { routes, ..route? };
+        if route.group_by.take_if(|labels| labels.is_empty()).is_some() && node.is_nested() {
+            let message =
+                "with an empty group_by, it groups like its parent, as in Alertmanager 0.25";
+            self.notes.push(node.remark(message));
+        }
+        if let Some(label) = route.matchers.contradiction() {
+            let message =
+                format!("it matches no alert, because no value of {label} meets all its matchers");
+            self.notes.push(node.remark(message));
+        }
+        Some(route)
+    }
+}
+
+fn read_inhibit_rule(node: &Node<'_>) -> InhibitRule {
+    let mut fields = node.fields();
+    fields.take("name");
+    let rule = InhibitRule {
+        source_matchers: read_matchers(&mut fields, "source_"),
+        target_matchers: read_matchers(&mut fields, "target_"),
+        equal: fields
+            .take("equal")
+            .map(|node| read_label_names(&node))
+            .unwrap_or_default(),
+    };
+    fields.finish();
+    rule
+}
+
+/// Reads `matchers`, and the older `match` and `match_re`.
+fn read_matchers(fields: &mut Fields<'_>, prefix: &str) -> Matchers {
+    let mut matchers = Matchers::default();
+    for (name, operator) in [
+        ("match", MatchOperator::Equal),
+        ("match_re", MatchOperator::Regex),
+    ] {
+        let entries = fields
+            .take(&format!("{prefix}{name}"))
+            .map(|node| node.entries());
+        for (label, node) in entries.into_iter().flatten() {
+            // Alertmanager's group keys have the pattern in this form.
+            let value = match (operator, node.text().unwrap_or_default()) {
+                (MatchOperator::Regex, pattern) => format!("^(?:{pattern})$"),
+                (_, value) => value,
+            };
+            node.check(matchers.add(label, operator, &value));
+        }
+    }
+    for node in fields.items(&format!("{prefix}matchers")) {
+        let parsed = node.text().unwrap_or_default().parse();
+        node.check(parsed.and_then(|parsed| matchers.append(parsed)));
+    }
+    matchers
+}
+
+fn read_label_names(node: &Node<'_>) -> Vec<String> {
+    let read = |node: &Node<'_>| match node.text()? {
+        name if name == ALL_LABELS || names::is_valid(&name) => Some(name),
+        name => node.fail(format!("{name:?} is not the name of a label")),
+    };
+    node.items().iter().filter_map(read).collect()
+}
+
+fn read_times(node: &Node<'_>) -> TimeInterval {
+    let mut fields = node.fields();
+    let mut ranges = |name, parse: fn(&str) -> Result<[i32; 2], IntervalError>| {
+        let items = fields.take(name)?.items();
+        Some(
+            items
+                .iter()
+                .filter_map(|node| node.check(parse(&node.text()?)))
+                .collect(),
+        )
+    };
+    let interval = TimeInterval {
+        weekdays: ranges("weekdays", TimeInterval::parse_weekdays),
+        days_of_month: ranges("days_of_month", TimeInterval::parse_days_of_month),
+        months: ranges("months", TimeInterval::parse_months),
+        years: ranges("years", TimeInterval::parse_years),
+        minutes: (fields.take("times"))
+            .map(|node| node.items().iter().filter_map(read_minutes).collect()),
+        location: fields.text("location"),
+    };
+    fields.finish();
+    interval
+}
+
+fn read_minutes(node: &Node<'_>) -> Option<[i32; 2]> {
+    let mut fields = node.fields();
+    let start = fields.require("start_time")?.text()?;
+    let end = fields.require("end_time")?.text()?;
+    fields.finish();
+    node.check(TimeInterval::parse_times(&start, &end))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    const SITE: &str = "\
+global: {smtp_smarthost: 'mail:25', smtp_from: a@x.org, smtp_auth_username: u, smtp_auth_password: 'p@ss'}
+route:
+  receiver: ops
+  routes:
+    - {match: {code: 010, paged: yes}, match_re: {job: a|b}, receiver: pager}
+    - {matchers: ['a=~('], routes: [{receiver: ops}]}
+    - {receiver: nobody}
+receivers:
+  - name: ops
+    email_configs:
+      - &mail {to: 'b@x.org, c@x.org'}
+      - {<<: *mail, text: '{{ template \"missing\" . }}'}
+  - name: pager
+    opsgenie_configs: [{api_key: k}]
+    webhook_configs: [{url: 'http://x', max_alert: 1}]
+";
+
+    #[test]
+    fn every_problem_has_its_line_and_the_rest_is_kept() {
+        let file = AlertmanagerFile::read(SITE, Path::new("/")).expect("it is YAML");
+        let problems = file
+            .problems
+            .iter()
+            .map(|p| (p.line, p.message.split(": ").next()));
+        let expected = [
+            (6, "route.routes[1].matchers[0]"),
+            (7, "route.routes[2]"),
+            (12, "receivers[0].email_configs[1]"),
+            (14, "receivers[1].opsgenie_configs"),
+            (15, "receivers[1].webhook_configs[0].max_alert"),
+        ];
+        assert_eq!(
+            Vec::from_iter(problems),
+            expected.map(|(line, path)| (line, Some(path)))
+        );
+
+        let routes = file.routing.route.expect("a root").routes;
+        let matchers = Vec::from_iter(routes.iter().map(|route| route.matchers.to_string()));
+        assert_eq!(matchers, [r#"code="010", paged="yes", job=~"^(?:a|b)$""#]);
+        assert_eq!(
+            Vec::from_iter(file.receivers.keys()),
+            ["ops.email", "pager.webhook"]
+        );
+        assert_eq!(
+            file.receivers["ops.email"].target,
+            "smtp://u:p%40ss@mail:25?tls=required"
+        );
+    }
+}

@@ -1,0 +1,323 @@
+//! Converts the integrations of Alertmanager's receivers.
+
+use super::file::AlertmanagerFile;
+use super::yaml::{Fields, Node};
+use crate::api::{AlertReceiver, OptionShape, ReceiverConnection, ReceiverKind};
+use peermon_alert::template::Templates;
+use serde_json::Value;
+use std::collections::BTreeMap;
+use std::path::Path;
+use url::Url;
+
+/// Leaves room for the kind and a number within the 64 bytes of a name.
+const STEM_BYTES_MAX: usize = 48;
+/// Each integration with its kind, and whether it sends resolved alerts by default.
+const KINDS: [(&str, ReceiverKind, bool); 5] = [
+    ("email", ReceiverKind::Smtp, false),
+    ("pagerduty", ReceiverKind::Pagerduty, true),
+    ("slack", ReceiverKind::Slack, false),
+    ("telegram", ReceiverKind::Telegram, true),
+    ("webhook", ReceiverKind::Webhook, true),
+];
+/// How the global settings start that apply to the integrations above, and to the others.
+const PREFIXES: [&str; 4] = ["pagerduty_", "slack_api_", "smtp_", "telegram_"];
+const OTHER_PREFIXES: [&str; 6] = [
+    "jira_",
+    "opsgenie_",
+    "rocketchat_",
+    "victorops_",
+    "webex_",
+    "wechat_",
+];
+
+/// The section `global`.
+pub(super) struct Global<'a> {
+    fields: BTreeMap<&'a str, Node<'a>>,
+    directory: &'a Path,
+}
+
+/// One integration, whose missing fields have global defaults.
+struct Reader<'a, 'g> {
+    fields: Fields<'a>,
+    global: &'g Global<'a>,
+    /// Starts the names of its global settings.
+    prefix: String,
+}
+
+impl<'a> Global<'a> {
+    pub(super) fn read(node: Option<&Node<'a>>, directory: &'a Path) -> Global<'a> {
+        let fields = BTreeMap::from_iter(node.into_iter().flat_map(Node::entries));
+        for (name, node) in &fields {
+            // The timeout is for senders that give no end, and Prometheus always gives one.
+            let is_known = matches!(*name, "http_config" | "resolve_timeout")
+                || PREFIXES
+                    .iter()
+                    .chain(&OTHER_PREFIXES)
+                    .any(|start| name.starts_with(start));
+            if !is_known {
+                node.fail::<()>("peermon does not have this field; correct or remove it");
+            }
+        }
+        Global { fields, directory }
+    }
+
+    fn read_file(&self, node: &Node<'_>) -> Option<String> {
+        let path = self.directory.join(node.text()?);
+        let text = std::fs::read_to_string(&path);
+        let text = text.map_err(|error| format!("cannot read {}: {error}", path.display()));
+        Some(node.check(text)?.trim().into())
+    }
+
+    /// Takes a secret, which is in the field `name` or in the file that `name_file` names.
+    fn secret(&self, fields: &mut Fields<'_>, name: &str) -> Option<String> {
+        let file = fields.take(&format!("{name}_file"));
+        fields.text(name).or_else(|| self.read_file(&file?))
+    }
+}
+
+/// Adds one entry of `receivers` to `file`.
+pub(super) fn read<'a>(
+    node: &Node<'a>,
+    global: &Global<'a>,
+    templates: &Templates,
+    file: &mut AlertmanagerFile,
+) {
+    let mut fields = node.fields();
+    let Some(name) = fields
+        .text("name")
+        .or_else(|| node.fail("`name` is missing"))
+    else {
+        return;
+    };
+    if !file.routing.receivers.insert(name.clone()) {
+        node.fail::<()>("an earlier receiver has this name");
+        return;
+    }
+
+    for (field, list) in fields.into_rest() {
+        let word = field.strip_suffix("_configs");
+        let Some((word, kind, send_resolved)) =
+            KINDS.into_iter().find(|(known, ..)| Some(*known) == word)
+        else {
+            if word.is_none() || !list.items().is_empty() {
+                list.fail::<()>("peermon has only email, pagerduty, slack, telegram and webhook; most services also take a webhook or mail");
+            }
+            continue;
+        };
+        for node in list.items() {
+            let mut reader = Reader {
+                fields: node.fields(),
+                global,
+                prefix: if word == "email" {
+                    "smtp".into()
+                } else {
+                    word.into()
+                },
+            };
+            let send_resolved = reader.fields.flag("send_resolved").unwrap_or(send_resolved);
+            let receiver = reader.receiver(kind);
+            reader.fields.finish();
+            let Some(mut receiver) = receiver else {
+                continue;
+            };
+
+            receiver.imported = true;
+            receiver.routing.routed_as = Some(name.clone());
+            receiver.routing.send_resolved = send_resolved;
+            let key = free_key(&name, word, &file.receivers);
+            let checked = crate::check_receiver(&key, &receiver);
+            if node
+                .check(checked.and_then(|()| receiver.integration().check(Some(templates))))
+                .is_some()
+            {
+                file.receivers.insert(key, receiver);
+            }
+        }
+    }
+}
+
+fn free_key(name: &str, kind: &str, taken: &BTreeMap<String, AlertReceiver>) -> String {
+    let mut stem = name.replace(
+        |c: char| !c.is_ascii_alphanumeric() && !"-_.:".contains(c),
+        "_",
+    );
+    stem.truncate(STEM_BYTES_MAX);
+    let numbered = (2..).map(|number| format!("{stem}.{kind}.{number}"));
+    let mut keys = std::iter::once(format!("{stem}.{kind}")).chain(numbered);
+    keys.find(|key| !taken.contains_key(key))
+        .expect("the numbers do not end")
+}
+
+impl<'a> Reader<'a, '_> {
+    fn receiver(&mut self, kind: ReceiverKind) -> Option<AlertReceiver> {
+        let mut receiver = AlertReceiver::new(kind, String::new());
+        for (name, shape) in kind.options() {
+            let node = match *name {
+                "url" | "api_url" => self.take(name),
+                _ => self.fields.take(name),
+            };
+            let value = node.map(|node| match shape {
+                OptionShape::Text => node.text().into(),
+                OptionShape::Flag => node.flag().into(),
+                OptionShape::Number => node.number().into(),
+                OptionShape::Map | OptionShape::List => node.json(),
+            });
+            let value = value.filter(|value| !value.is_null());
+            receiver
+                .options
+                .extend(value.map(|value: Value| (name.to_string(), value)));
+        }
+
+        if kind == ReceiverKind::Smtp {
+            receiver.to = Vec::from_iter(self.fields.text("to"));
+            receiver.from = self.take("from").and_then(|node| node.text());
+            if let Some(node) = self.take("tls_config") {
+                self.read_tls(&node, &mut receiver.connection);
+            }
+        } else if let Some(node) =
+            (self.fields.take("http_config")).or(self.global.fields.get("http_config").cloned())
+        {
+            self.read_http(&node, &mut receiver.connection);
+        }
+
+        let (name, target) = match kind {
+            ReceiverKind::Smtp => ("smarthost", self.mail_server()),
+            ReceiverKind::Slack => ("api_url", self.secret("api_url")),
+            ReceiverKind::Telegram => ("bot_token", self.secret("bot_token")),
+            ReceiverKind::Pagerduty => {
+                let service_key = self.secret("service_key");
+                if service_key.is_some() {
+                    receiver.options.insert("api_version".into(), 1.into());
+                    receiver.options.remove("url");
+                }
+                ("routing_key", service_key.or(self.secret("routing_key")))
+            }
+            _ => ("url", self.secret("url")),
+        };
+        receiver.target =
+            target.or_else(|| self.fields.node.fail(format!("it has no usable `{name}`")))?;
+        Some(receiver)
+    }
+
+    fn take(&mut self, name: &str) -> Option<Node<'a>> {
+        self.fields.take(name).or_else(|| self.global_field(name))
+    }
+
+    fn global_field(&self, name: &str) -> Option<Node<'a>> {
+        self.global
+            .fields
+            .get(format!("{}_{name}", self.prefix).as_str())
+            .cloned()
+    }
+
+    fn secret(&mut self, name: &str) -> Option<String> {
+        let own = self.global.secret(&mut self.fields, name);
+        own.or_else(|| {
+            self.global_field(name)?
+                .text()
+                .filter(|text| !text.is_empty())
+        })
+        .or_else(|| {
+            self.global
+                .read_file(&self.global_field(&format!("{name}_file"))?)
+        })
+    }
+
+    /// Returns a URL with all settings of the connection to a mail server.
+    fn mail_server(&mut self) -> Option<String> {
+        let mut text = |name| self.take(name)?.text().filter(|text| !text.is_empty());
+        let (hello, user) = (text("hello"), text("auth_username"));
+        let password = self.secret("auth_password");
+        let needs_tls = self
+            .take("require_tls")
+            .and_then(|node| node.flag())
+            .unwrap_or(true);
+        // Alertmanager prefers PLAIN or LOGIN only if the server has no CRAM-MD5, but all have those.
+        if let Some(node) = self.take("auth_secret").filter(|_| password.is_none()) {
+            node.fail::<()>("peermon has no CRAM-MD5; use auth_password");
+        }
+        let identity = self.take("auth_identity");
+        if let Some(node) = identity.filter(|node| {
+            node.text()
+                .filter(|text| !text.is_empty())
+                .is_some_and(|text| Some(text) != user)
+        }) {
+            node.fail::<()>("peermon logs in only as auth_username; remove it");
+        }
+
+        let node = self.take("smarthost")?;
+        let address = node.text()?;
+        let scheme = if address.ends_with(":465") {
+            "smtps"
+        } else {
+            "smtp"
+        };
+        let url = Url::parse(&format!("{scheme}://{address}"))
+            .ok()
+            .filter(|url| url.port().is_some());
+        let mut url = url.or_else(|| node.fail("expected HOST:PORT"))?;
+        if let Some((user, password)) = user.zip(password) {
+            // The setters keep `%`, which the mail library would decode.
+            url.set_username(&user.replace('%', "%25")).ok()?;
+            url.set_password(Some(&password.replace('%', "%25"))).ok()?;
+        }
+        hello.inspect(|name| url.set_path(name));
+        url.set_query(Some(if needs_tls || scheme == "smtps" {
+            "tls=required"
+        } else {
+            "tls=none"
+        }));
+        Some(url.into())
+    }
+
+    fn read_http(&self, node: &Node<'_>, connection: &mut ReceiverConnection) {
+        let mut fields = node.fields();
+        let global = self.global;
+        connection.authorization = global
+            .secret(&mut fields, "bearer_token")
+            .map(|token| format!("Bearer {token}"));
+        if let Some(mut login) = fields.take("basic_auth").map(|node| node.fields()) {
+            let mut part = |name| global.secret(&mut login, name).unwrap_or_default();
+            let pair = format!("{}:{}", part("username"), part("password"));
+            connection.authorization = Some(format!(
+                "Basic {}",
+                data_encoding::BASE64.encode(pair.as_bytes())
+            ));
+            login.finish();
+        }
+        if let Some(mut login) = fields.take("authorization").map(|node| node.fields()) {
+            let scheme = login.text("type").unwrap_or("Bearer".into());
+            connection.authorization = global
+                .secret(&mut login, "credentials")
+                .map(|text| format!("{scheme} {text}"));
+            login.finish();
+        }
+        if let Some(node) = fields.take("tls_config") {
+            self.read_tls(&node, connection);
+        }
+        connection.proxy_url = fields.text("proxy_url");
+        // A redirect is reported as a failure, because following it would turn the POST into a GET.
+        fields.flag("follow_redirects");
+        fields.flag("enable_http2");
+        fields.finish();
+    }
+
+    fn read_tls(&self, node: &Node<'_>, connection: &mut ReceiverConnection) {
+        let mut fields = node.fields();
+        let mut secret = |name| self.global.secret(&mut fields, name);
+        connection.ca = secret("ca");
+        connection.identity = match (secret("cert"), secret("key")) {
+            (Some(certificate), Some(key)) => Some(format!("{certificate}\n{key}")),
+            (None, None) => None,
+            _ => node.fail("it needs both cert_file and key_file, or neither"),
+        };
+        connection.insecure_skip_verify = fields.flag("insecure_skip_verify").unwrap_or_default();
+        if let Some(node) = fields
+            .take("min_version")
+            .filter(|node| node.text().as_deref() == Some("TLS13"))
+        {
+            node.fail::<()>("peermon also accepts TLS 1.2 from receivers; remove it");
+        }
+        fields.finish();
+    }
+}

@@ -1,0 +1,465 @@
+//! Makes the cluster follow a `prometheus.yml` and an `alertmanager.yml`.
+
+use super::{Args, overlap};
+use crate::Failure;
+use crate::commands::alert::files::{Diagnostic, Format, Source, locate};
+use crate::commands::alert::shared::{count, describe_difference, print_notes};
+use crate::commands::source::local_node;
+use crate::output::{Output, sanitise};
+use peermon_alert::prometheus::{FileRule, assign_keys};
+use peermon_alerts::alertmanager::AlertmanagerFile;
+use peermon_alerts::api::{
+    AlertDifference, AlertEffect, AlertRuleView, ApplyAlerts, ListAlertReceivers, ListAlertRules,
+};
+use peermon_api::{Api, ConnectionExt, Error};
+use peermon_sources::api::{AppliedSources, ApplySources};
+use peermon_sources::{Additions, FileError, PrometheusFile, StoredSecrets};
+use serde::Serialize;
+use std::collections::BTreeSet;
+use std::path::{Path, PathBuf};
+
+/// Marks the imported jobs. It is not the path of the file, which differs between checkouts.
+const ORIGIN: &str = "`peermon import`";
+
+#[derive(clap::Args, Debug)]
+#[command(next_help_heading = "Configuration")]
+#[group(id = "configuration", conflicts_with_all = ["history", "verify"])]
+pub(super) struct Options {
+    /// Import the rest if something cannot be kept, or if a file is empty
+    #[arg(long)]
+    partial: bool,
+    /// Record notifications in history instead of sending them, while Alertmanager still runs
+    #[arg(long)]
+    record_only: bool,
+    /// Job whose targets that are members give their own host metrics, in place of node_exporter
+    #[arg(long, value_name = "JOB")]
+    from_members: Vec<String>,
+    /// Node name, node set or group that may poll the jobs and send messages [default: all]
+    #[arg(long, short = 'w', value_name = "SET")]
+    nodes: Option<String>,
+    /// Pattern for the discovered hosts that may get a job's credentials, such as '*.example.org'
+    #[arg(long, value_name = "PATTERN")]
+    credential_hosts: Vec<String>,
+    /// Let jobs read their secret files at each scrape [default: every member stores the secrets]
+    #[arg(long)]
+    keep_secret_files: bool,
+    /// Also replace what was not imported and has the same name, or drop an earlier option
+    #[arg(long)]
+    replace: bool,
+}
+
+/// What the files ask for.
+#[derive(Default)]
+struct Site {
+    sources: Option<ApplySources>,
+    alerts: ApplyAlerts,
+    /// Each rule with its file, and with its name in `alerts` once that has been chosen.
+    rules: Vec<(String, FileRule)>,
+    keys: Vec<String>,
+    /// What cannot be kept.
+    problems: Vec<Diagnostic>,
+    notes: Vec<String>,
+}
+
+/// The result, as `--json` prints it.
+#[derive(Default, Serialize)]
+struct Report {
+    is_applied: bool,
+    differences: Vec<AlertDifference>,
+    problems: Vec<Diagnostic>,
+    overlaps: Vec<overlap::Overlap>,
+    notes: Vec<String>,
+}
+
+pub(super) fn run(args: &Args, client: &dyn Api, output: &mut Output<'_>) -> Result<(), Failure> {
+    let options = &args.configuration;
+    let mut site = Site::read(&args.files, options, &local_node(client)?)?;
+    let stored = client.call(&ListAlertRules {})?;
+    site.name_rules(&stored);
+    if !options.replace {
+        site.check_names(&stored, client)?;
+    }
+
+    // Both halves are checked before either is saved.
+    let mut report = site.apply(client, true)?;
+    let is_refused = !site.problems.is_empty() && !options.partial;
+    if !is_refused && !args.dry_run {
+        report = site.apply(client, false)?;
+    }
+    report.overlaps = overlap::find(&stored, &site.alerts.rules);
+    report.problems = std::mem::take(&mut site.problems);
+
+    match args.json {
+        true => output.json(&report)?,
+        false if is_refused && !args.dry_run => {}
+        false => print(&report, &site, !is_refused, output)?,
+    }
+    if !is_refused {
+        return Ok(());
+    }
+    let problems = Vec::from_iter(
+        report
+            .problems
+            .iter()
+            .map(|problem| sanitise(&problem.to_string())),
+    );
+    Err(Failure::new(format!(
+        "{} cannot be kept:\n{}\nNothing was changed. Edit the files, or add --partial to import the rest.",
+        count(problems.len(), "part"),
+        problems.join("\n"),
+    )))
+}
+
+impl Site {
+    fn read(files: &[PathBuf], options: &Options, home: &str) -> Result<Site, Failure> {
+        let mut site = Site::default();
+        let mut needs_alertmanager = false;
+        for path in files {
+            let source = Source::read(path).map_err(|error| fatal(&error))?;
+            let absolute = std::path::absolute(path).unwrap_or(path.clone());
+            let directory = absolute.parent().unwrap_or(Path::new("/"));
+            let is_alertmanager = AlertmanagerFile::is_one(&source.text);
+            let mistake = if source.text.lines().any(|line| line.starts_with("groups:")) {
+                "this is a rule file; list it under rule_files, or use `peermon alert apply`"
+            } else if is_alertmanager && site.alerts.routing.is_none() {
+                site.add_alertmanager(&source, directory, options)?;
+                continue;
+            } else if !is_alertmanager && site.sources.is_none() {
+                needs_alertmanager =
+                    site.add_prometheus(&source, directory, options, home.into())?;
+                continue;
+            } else {
+                "give at most one prometheus.yml and one alertmanager.yml"
+            };
+            return Err(fatal(&Diagnostic::without_position(&source.name, mistake)));
+        }
+
+        if site.alerts.routing.is_none() && options.record_only {
+            return Err(Failure::new(
+                "--record-only applies to the receivers; also give alertmanager.yml",
+            ));
+        } else if site.alerts.routing.is_none() && needs_alertmanager {
+            site.notes.push(
+                "routes and receivers stay as they are; to import them, also give alertmanager.yml"
+                    .into(),
+            );
+        }
+        Ok(site)
+    }
+
+    /// Returns whether the file names an Alertmanager.
+    fn add_prometheus(
+        &mut self,
+        source: &Source,
+        directory: &Path,
+        options: &Options,
+        home: String,
+    ) -> Result<bool, Failure> {
+        let located = |error: &FileError| {
+            Diagnostic::on_line(
+                &source.name,
+                error.line,
+                format!("{}: {}", error.field, error.message),
+            )
+        };
+        let additions = Additions {
+            home,
+            nodes: options.nodes.clone(),
+            from_members: options.from_members.clone(),
+            credential_hosts: options.credential_hosts.clone(),
+            stored_secrets: match options.keep_secret_files {
+                true => StoredSecrets::Written,
+                false => StoredSecrets::All,
+            },
+        };
+        let file = PrometheusFile::parse(&source.text, directory, &additions);
+        let mut file = file.map_err(|error| fatal(&located(&error)))?;
+        let jobs =
+            BTreeSet::from_iter(file.sources.iter().filter_map(|source| source.job.as_ref()));
+        if let Some(name) = options
+            .from_members
+            .iter()
+            .find(|name| !jobs.contains(name))
+        {
+            return Err(Failure::new(format!(
+                "{} has no job {name}; correct --from-members",
+                source.name
+            )));
+        }
+
+        self.problems
+            .extend(file.refused_jobs.iter().chain(&file.unkept).map(located));
+        self.notes.append(&mut file.notes);
+        self.add_rule_files(&source.name, &file, directory);
+        if file.sources.is_empty() && self.rules.is_empty() && self.problems.is_empty() {
+            let message = "it has no job and no rule, so all that were imported would be removed";
+            self.problems
+                .push(Diagnostic::without_position(&source.name, message));
+        }
+
+        for source in &mut file.sources {
+            source.applied_from = Some(ORIGIN.into());
+        }
+        self.alerts.prune_imported_rules = true;
+        self.sources = Some(ApplySources {
+            sources: file.sources,
+            site_labels: Some(file.site_labels),
+            prune: Some(ORIGIN.into()),
+            replace: options.replace,
+            dry_run: true,
+        });
+        Ok(file.has_alertmanagers)
+    }
+
+    fn add_rule_files(&mut self, name: &str, file: &PrometheusFile, directory: &Path) {
+        let escaped = glob::Pattern::escape(&directory.to_string_lossy());
+        let current = std::env::current_dir().unwrap_or_default();
+        let mut paths = BTreeSet::new();
+        for (line, pattern) in &file.rule_files {
+            let found = glob::glob(&Path::new(&escaped).join(pattern).to_string_lossy());
+            let found: Result<Vec<_>, _> = found.into_iter().flatten().collect();
+            let message = match found {
+                Ok(found) if !found.is_empty() => {
+                    paths.extend(found);
+                    continue;
+                }
+                Ok(_) => format!("rule_files: no file has the name {pattern}"),
+                Err(error) => format!("rule_files: {error}"),
+            };
+            // Prometheus accepts a pattern without files, but not a missing file.
+            let diagnostic = Diagnostic::on_line(name, *line, &message);
+            match pattern.contains(['*', '?', '[']) && message.contains("no file") {
+                true => self.notes.push(diagnostic.to_string()),
+                false => self.problems.push(diagnostic),
+            }
+        }
+
+        for path in paths {
+            match Source::read(path.strip_prefix(&current).unwrap_or(&path)) {
+                Ok(source) => self.add_rules(
+                    &Source {
+                        format: Format::Prometheus,
+                        ..source
+                    },
+                    file,
+                ),
+                Err(error) => self.problems.push(error),
+            }
+        }
+    }
+
+    fn add_rules(&mut self, source: &Source, file: &PrometheusFile) {
+        let contents = source.rules();
+        self.problems
+            .extend(contents.errors.into_iter().chain(contents.warnings));
+        for mut written in contents.rules.into_iter().filter(Source::accepts) {
+            written.rule.imported = true;
+            written
+                .rule
+                .interval
+                .get_or_insert(file.evaluation_interval.into());
+            // Prometheus does not hold an alert that comes and goes.
+            written.rule.flap_limit = 0;
+            self.rules.push((source.name.clone(), written));
+        }
+    }
+
+    fn add_alertmanager(
+        &mut self,
+        source: &Source,
+        directory: &Path,
+        options: &Options,
+    ) -> Result<(), Failure> {
+        let located = |remark: peermon_alerts::alertmanager::Remark| {
+            Diagnostic::on_line(&source.name, remark.line, remark.message)
+        };
+        let file = AlertmanagerFile::read(&source.text, directory);
+        let mut file = file.map_err(|remark| fatal(&located(remark)))?;
+        let problems = Vec::from_iter(file.problems.into_iter().map(located));
+        if file.routing.route.is_none() {
+            let all = Vec::from_iter(problems.iter().map(ToString::to_string));
+            return Err(fatal(&all.join("\n")));
+        }
+
+        self.problems.extend(problems);
+        self.notes.extend(
+            file.notes
+                .into_iter()
+                .map(|remark| located(remark).to_string()),
+        );
+        for receiver in file.receivers.values_mut() {
+            receiver.record_only = options.record_only;
+            receiver.nodes.clone_from(&options.nodes);
+        }
+        if options.record_only {
+            self.notes.push(
+                "messages are recorded and not sent; `peermon events --kind notification.recorded` \
+                 lists them, and importing without --record-only ends this".into(),
+            );
+        }
+        self.alerts.routing = Some(file.routing);
+        self.alerts.receivers = file.receivers;
+        self.alerts.prune_imported_receivers = true;
+        Ok(())
+    }
+
+    /// Chooses the names under which the rules are stored, so that each keeps its alerts.
+    fn name_rules(&mut self, stored: &[AlertRuleView]) {
+        let stored = stored
+            .iter()
+            .map(|view| (view.name.clone(), view.rule.clone()));
+        let (files, mut rules): (Vec<_>, Vec<_>) = self.rules.drain(..).unzip();
+        self.keys = assign_keys(&mut rules, &stored.collect(), BTreeSet::new(), false);
+        let definitions = rules.iter().map(|written| written.rule.clone());
+        self.alerts.rules = self.keys.iter().cloned().zip(definitions).collect();
+        self.rules = files.into_iter().zip(rules).collect();
+    }
+
+    /// Fails if a rule or receiver would replace one that somebody added in another way.
+    fn check_names(&self, stored: &[AlertRuleView], client: &dyn Api) -> Result<(), Failure> {
+        let rules = stored
+            .iter()
+            .filter(|view| view.rule.group.is_none() && self.alerts.rules.contains_key(&view.name));
+        let mut taken = Vec::from_iter(rules.map(|view| format!("the rule {} exists", view.name)));
+        for view in client.call(&ListAlertReceivers {})? {
+            match self.alerts.receivers.get(&view.name) {
+                Some(_) if !view.receiver.imported => {
+                    taken.push(format!("the receiver {} exists", view.name));
+                }
+                Some(new) if new.nodes.is_none() && view.receiver.nodes.is_some() => {
+                    taken.push(format!(
+                        "the receiver {} was imported with --nodes",
+                        view.name
+                    ));
+                }
+                _ => {}
+            }
+        }
+        match taken.first() {
+            Some(first) => Err(fatal(&format!("{first}; add --replace to replace it"))),
+            None => Ok(()),
+        }
+    }
+
+    fn apply(&mut self, client: &dyn Api, dry_run: bool) -> Result<Report, Failure> {
+        let mut report = Report {
+            is_applied: !dry_run,
+            notes: self.notes.clone(),
+            ..Report::default()
+        };
+        if let Some(request) = &mut self.sources {
+            request.dry_run = dry_run;
+            let mut applied = client.call(request).map_err(|error| fatal(&error))?;
+            report.notes.append(&mut applied.warnings);
+            report.differences = job_differences(applied);
+        }
+
+        self.alerts.dry_run = dry_run;
+        let change = client.call(&self.alerts).map_err(|error| match error {
+            _ if !dry_run && self.sources.is_some() => Failure::new(format!(
+                "{error}\nOnly the jobs were imported. Run the command again."
+            )),
+            Error::BadRequest(message) => fatal(&self.locate(message)),
+            error => fatal(&error),
+        })?;
+        report.differences.extend(change.differences);
+        // The series of a new job do not exist yet. `alert rule list` shows a rule that stays without.
+        let is_new = |difference: &AlertDifference| difference.kind == "job";
+        let is_early = report.differences.iter().any(is_new);
+        let warnings = change.warnings.into_iter();
+        (report.notes)
+            .extend(warnings.filter(|text| !(is_early && text.contains("matches no series"))));
+        Ok(report)
+    }
+
+    /// Adds the file and position to the daemon's message, if that is about a rule.
+    fn locate(&self, message: String) -> String {
+        let mut rules = self.keys.iter().zip(&self.rules);
+        let located = rules.find_map(|(key, (file, rule))| {
+            Some(Diagnostic::new(file, locate(rule, key, &message)?))
+        });
+        located.map_or(message, |diagnostic| diagnostic.to_string())
+    }
+}
+
+fn fatal(problem: &impl std::fmt::Display) -> Failure {
+    let lines = Vec::from_iter(problem.to_string().lines().map(sanitise));
+    Failure::new(format!("{}\nNothing was changed.", lines.join("\n")))
+}
+
+fn job_differences(applied: AppliedSources) -> Vec<AlertDifference> {
+    let difference = |effect, kind: &str, name, fields| AlertDifference {
+        effect,
+        kind: kind.into(),
+        name,
+        fields,
+    };
+    let added = applied
+        .added
+        .into_iter()
+        .map(|name| (AlertEffect::Added, name, Vec::new()));
+    let changed = applied
+        .changed
+        .into_iter()
+        .map(|(name, fields)| (AlertEffect::Changed, name, fields));
+    let removed = applied
+        .removed
+        .into_iter()
+        .map(|name| (AlertEffect::Removed, name, Vec::new()));
+    let jobs = added
+        .chain(changed)
+        .chain(removed)
+        .map(|(effect, name, fields)| difference(effect, "job", name, fields));
+    let labels = || {
+        difference(
+            AlertEffect::Changed,
+            "setting",
+            "external labels and alert relabelling".into(),
+            Vec::new(),
+        )
+    };
+    jobs.chain(applied.site_labels_changed.then(labels))
+        .collect()
+}
+
+fn print(
+    report: &Report,
+    site: &Site,
+    lists_problems: bool,
+    output: &mut Output<'_>,
+) -> Result<(), Failure> {
+    // Those that share a verb and need no details share a line.
+    let is_alike = |a: &AlertDifference, b: &AlertDifference| {
+        (a.effect, &a.kind, &a.fields) == (b.effect, &b.kind, &b.fields) && a.kind != "setting"
+    };
+    for alike in report.differences.chunk_by(is_alike) {
+        let mut all = alike[0].clone();
+        if alike.len() > 1 {
+            all.kind = format!("{}:", count(alike.len(), &all.kind));
+            all.name = Vec::from_iter(alike.iter().map(|one| one.name.as_str())).join(", ");
+        }
+        output.paragraph(&describe_difference(&all, !report.is_applied))?;
+    }
+
+    let jobs = site.sources.as_ref().map(|request| request.sources.len());
+    let mut parts = Vec::from_iter(jobs.map(|jobs| count(jobs, "job")));
+    parts.extend(jobs.map(|_| count(site.alerts.rules.len(), "rule")));
+    parts.extend(
+        site.alerts
+            .routing
+            .as_ref()
+            .map(|_| count(site.alerts.receivers.len(), "receiver")),
+    );
+    let changes = count(report.differences.len(), "change");
+    output.line(&match report.is_applied {
+        true => format!("Imported {}: {changes}.", parts.join(", ")),
+        false => format!("Checked {}: {changes} to apply.", parts.join(", ")),
+    })?;
+
+    for problem in report.problems.iter().filter(|_| lists_problems) {
+        output.hint(&sanitise(&format!("warning: not kept: {problem}")))?;
+    }
+    let mut notes = report.notes.clone();
+    notes.extend(report.overlaps.iter().map(ToString::to_string));
+    print_notes(&notes, output)
+}

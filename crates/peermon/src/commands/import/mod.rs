@@ -1,0 +1,73 @@
+//! `peermon import`.
+
+mod configuration;
+mod history;
+mod overlap;
+mod prometheus;
+mod verify;
+
+use crate::Failure;
+use crate::cli::ConnectArgs;
+use crate::connect::connect;
+use crate::output::Output;
+use prometheus::{Connection, Prometheus};
+use std::path::PathBuf;
+
+/// Switch from Prometheus and Alertmanager: their configuration, their history, and a comparison
+///
+/// Given prometheus.yml, alertmanager.yml or both, it also reads their rule files, target files,
+/// templates and secrets, and makes the cluster follow them. Run it on the node that has the files,
+/// and again after each edit. See docs/recipes/prometheus.md.
+#[derive(clap::Args, Debug)]
+#[command(group = clap::ArgGroup::new("step").required(true), after_help = "\
+Examples:
+  peermon import prometheus.yml alertmanager.yml --dry-run
+  peermon import prometheus.yml alertmanager.yml --record-only
+  peermon import --history http://prometheus:9090
+  peermon import --verify http://prometheus:9090")]
+pub(crate) struct Args {
+    /// Configuration files of Prometheus and Alertmanager, in any order
+    #[arg(value_name = "FILE", group = "step")]
+    files: Vec<PathBuf>,
+    /// Copy the history of the Prometheus at this address; run it again to resume
+    #[arg(long, value_name = "URL", group = "step")]
+    history: Option<String>,
+    /// Compare with the Prometheus at this address; fails unless it is safe to switch
+    #[arg(long, value_name = "URL", group = "step")]
+    verify: Option<String>,
+    /// Print what would be imported, and change nothing
+    #[arg(long)]
+    dry_run: bool,
+    /// Print JSON
+    #[arg(long)]
+    json: bool,
+    #[command(flatten)]
+    configuration: configuration::Options,
+    #[command(flatten, next_help_heading = "History")]
+    history_options: history::Options,
+    #[command(flatten)]
+    prometheus: Connection,
+}
+
+pub(crate) fn run(
+    args: &Args,
+    connection: &ConnectArgs,
+    output: &mut Output<'_>,
+) -> Result<(), Failure> {
+    let client = &connect(connection)?;
+    let prometheus = |url| Prometheus::new(url, &args.prometheus);
+    if let Some(url) = &args.history {
+        let import = history::Import {
+            prometheus: &prometheus(url)?,
+            client,
+            options: &args.history_options,
+            dry_run: args.dry_run,
+            json: args.json,
+        };
+        import.run(output)
+    } else if let Some(url) = &args.verify {
+        verify::run(&prometheus(url)?, client, args.json, output)
+    } else {
+        configuration::run(args, client, output)
+    }
+}

@@ -1,0 +1,230 @@
+//! Compares the labels of the series of each job and metric.
+
+use super::findings::{Difference, Effect, Round, Subjects};
+use super::sides::{Sides, Values, When, describe, label};
+use super::site::{Site, target_id};
+use crate::Failure;
+use peermon_model::names::{INSTANCE, JOB, NAME_LABEL, Quoted};
+use peermon_model::{LabelSet, Labels, Selector};
+use peermon_promql::Query;
+use std::collections::{BTreeMap, BTreeSet};
+
+/// The series that one query selects, which bounds the memory that both sides need.
+const BATCH_SERIES_MAX: usize = 10_000;
+/// The names in its selector, which keeps a URL within the limits of common proxies.
+const BATCH_NAMES_BYTES_MAX: usize = 3_000;
+/// Alerts are compared by themselves.
+const ALERT_METRICS: [&str; 2] = ["ALERTS", "ALERTS_FOR_STATE"];
+
+/// The number of series with each value of a label.
+type Counts = BTreeMap<String, usize>;
+
+pub(super) fn compare(sides: &Sides<'_>, site: &Site, open: &Subjects) -> Result<Round, Failure> {
+    let queries = site
+        .rules
+        .iter()
+        .filter_map(|rule| Some((&*rule.name, Query::parse(&rule.query).ok()?)));
+    let mut comparison = Comparison {
+        sides,
+        site,
+        queries: queries.collect(),
+        round: Round::default(),
+    };
+    // Recorded and pushed series may have no job.
+    for job in site.jobs.iter().map(String::as_str).chain([""]) {
+        comparison.job(job, open)?;
+    }
+    Ok(comparison.round)
+}
+
+struct Comparison<'a> {
+    sides: &'a Sides<'a>,
+    site: &'a Site,
+    /// The names and queries of Prometheus's rules.
+    queries: Vec<(&'a str, Query)>,
+    round: Round,
+}
+
+impl Comparison<'_> {
+    fn job(&mut self, job: &str, open: &Subjects) -> Result<(), Failure> {
+        let text = format!("{{{JOB}={}, {NAME_LABEL}!=\"\"}}", Quoted(job));
+        let all: Selector = text
+            .parse()
+            .map_err(|error| Failure::new(format!("job {job}: {error}")))?;
+
+        let mut metrics = self.count(&all, NAME_LABEL)?;
+        metrics.retain(|name, _| {
+            !ALERT_METRICS.contains(&name.as_str()) && open.contains(&subject(job, name))
+        });
+        for (names, count) in batches(&metrics) {
+            let selector = all.with_one_of(NAME_LABEL, names.into_iter());
+            if count <= BATCH_SERIES_MAX {
+                self.batch(job, &selector)?;
+                continue;
+            }
+            for (instances, _) in batches(&self.count(&selector, INSTANCE)?) {
+                self.batch(job, &selector.with_one_of(INSTANCE, instances.into_iter()))?;
+            }
+        }
+        Ok(())
+    }
+
+    /// Counts Prometheus's series.
+    fn count(&self, selector: &Selector, by: &str) -> Result<Counts, Failure> {
+        let query = format!("count by ({by}) ({})", selector.to_promql());
+        let groups = self.sides.theirs(&query, When::Now)?.into_iter();
+        let entry = |(labels, values): (Labels, Vec<f64>)| {
+            (
+                label(&labels, by).into(),
+                values.iter().sum::<f64>() as usize,
+            )
+        };
+        Ok(groups.map(entry).collect())
+    }
+
+    fn batch(&mut self, job: &str, selector: &Selector) -> Result<(), Failure> {
+        let query = selector.to_promql();
+        let theirs = self.comparable(self.sides.theirs(&query, When::Now)?);
+        let ours = self.comparable(self.sides.ours(&query, When::Now)?);
+        self.round.compared += theirs.len();
+
+        let our_metrics = BTreeSet::from_iter(ours.iter().map(metric_of_instance));
+        for labels in theirs.difference(&ours) {
+            let has_metric = our_metrics.contains(&metric_of_instance(labels));
+            // A recording rule can lack some of the exporter's devices, but not a whole host.
+            let is_unrecorded = !has_metric && self.is_recorded(labels);
+            let difference = match self.site.is_about_host(labels) && !is_unrecorded {
+                true => self.only_in_exporter(job, labels, has_metric),
+                false => self.missing(job, labels, has_metric),
+            };
+            self.add(difference, labels);
+        }
+        for labels in ours.difference(&theirs) {
+            if !self.site.is_about_host(labels) && !self.is_recorded(labels) {
+                let problem = "series are only in peermon";
+                let advice = "check the job's metric_relabel_configs";
+                let subject = subject(job, label(labels, NAME_LABEL));
+                self.add(
+                    Difference::new(Effect::Note, &subject, problem, advice),
+                    labels,
+                );
+            }
+        }
+        Ok(())
+    }
+
+    fn comparable(&self, values: Values) -> BTreeSet<Labels> {
+        let series = values
+            .into_keys()
+            .filter(|labels| !self.site.is_own(labels));
+        series
+            .map(|labels| self.site.normalise_labels(labels))
+            .collect()
+    }
+
+    fn add(&mut self, difference: Difference, labels: &Labels) {
+        self.round.differences.push(Difference {
+            target: Some(target_id(labels)),
+            ..difference.of(describe(labels))
+        });
+    }
+
+    fn missing(&self, job: &str, labels: &Labels, has_metric: bool) -> Difference {
+        let advice = if self.is_recorded(labels) {
+            "a recording rule makes them; check its differences, or wait until it has run"
+        } else if has_metric {
+            "peermon has this metric with other labels; check the job's relabelling and limits"
+        } else {
+            "check the job's relabelling and limits in `peermon source list`, or what writes them to Prometheus"
+        };
+        let subject = subject(job, label(labels, NAME_LABEL));
+        Difference::new(
+            Effect::Transient,
+            &subject,
+            "series are missing in peermon",
+            advice,
+        )
+    }
+
+    /// A daemon has most of node_exporter's metrics. The others matter if a rule needs them.
+    fn only_in_exporter(&self, job: &str, labels: &Labels, has_metric: bool) -> Difference {
+        const ADVICE: &str = "to keep them, scrape the exporter instead of using --from-members";
+        let set = LabelSet::from(labels.clone());
+        let reads =
+            |selector: &&Selector| selector.name().is_some() && selector.matches_labels(&set);
+        let reader = self
+            .queries
+            .iter()
+            .find(|(_, query)| query.selectors().iter().any(reads));
+        match reader.filter(|_| !has_metric) {
+            Some((rule, _)) => Difference::new(
+                Effect::Transient,
+                &subject(job, label(labels, NAME_LABEL)),
+                format!("the rule {rule} reads series that only the exporter has"),
+                ADVICE,
+            ),
+            None => Difference::new(
+                Effect::Note,
+                &format!("job {job}"),
+                "the exporter has series that the daemon lacks",
+                ADVICE,
+            ),
+        }
+    }
+
+    fn is_recorded(&self, labels: &Labels) -> bool {
+        let name = label(labels, NAME_LABEL);
+        (self.site.rules.iter()).any(|rule| rule.is_recording() && rule.name == name)
+    }
+}
+
+fn subject(job: &str, metric: &str) -> String {
+    match job {
+        "" => format!("metric {metric}"),
+        _ => format!("job {job}, metric {metric}"),
+    }
+}
+
+fn metric_of_instance(labels: &Labels) -> (&str, &str) {
+    (label(labels, NAME_LABEL), label(labels, INSTANCE))
+}
+
+/// Divides values among queries, and returns the number of series of each. Only a batch of one value
+/// can exceed the limits.
+fn batches(counts: &Counts) -> Vec<(Vec<&str>, usize)> {
+    let mut batches = Vec::<(Vec<&str>, usize)>::new();
+    let mut bytes = 0;
+    for (value, &count) in counts {
+        bytes += value.len() + 1;
+        match batches.last_mut() {
+            Some((values, total))
+                if *total + count <= BATCH_SERIES_MAX && bytes <= BATCH_NAMES_BYTES_MAX =>
+            {
+                values.push(value);
+                *total += count;
+            }
+            _ => {
+                batches.push((vec![value], count));
+                bytes = value.len() + 1;
+            }
+        }
+    }
+    batches
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn large_metric_has_a_batch_of_its_own() {
+        let counts = [("a", 1), ("b", 9_999), ("c", 50_000), ("d", 1), ("e", 1)];
+        let counts = counts.map(|(name, count)| (name.to_string(), count)).into();
+        let expected = [
+            (vec!["a", "b"], 10_000),
+            (vec!["c"], 50_000),
+            (vec!["d", "e"], 2),
+        ];
+        assert_eq!(batches(&counts), expected);
+    }
+}
