@@ -44,6 +44,11 @@ try {
   await click(page, "Create silence");
   await page.getByText("every mon, tue, wed, thu, fri, sat at 02:00 UTC").waitFor();
 
+  await openTab("Routes");
+  await page.getByLabel("Labels of an alert").fill("severity=critical");
+  await page.keyboard.press("Enter");
+  await page.getByText("This alert goes to hook").waitFor();
+
   await openTab("Receivers");
   await click(page, "New receiver");
   const form = page.getByRole("form", { name: "Receiver editor" });
@@ -69,7 +74,9 @@ try {
   await page.goto(`${url}/#token=${viewerToken}`);
   await page.getByRole("link", { name: "Alerts" }).first().click();
   await page.getByText("sign in as an admin").waitFor();
-  const controls = page.getByRole("button", { name: /^(New |Silence|End|Test|Edit|Remove)/ });
+  const controls = page.getByRole("button", {
+    name: /^(New |Silence|End|Test|Edit|Remove)/,
+  });
   for (const name of ["Current", "Silences", "Rules", "Receivers"]) {
     await openTab(name);
     await panel(name).locator("li").first().waitFor();

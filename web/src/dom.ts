@@ -33,9 +33,9 @@ export const nodeUrl = (id: string) => `#/node/${encodeURIComponent(id)}`;
 
 /** Replaces the route's query without adding a history entry. */
 export function setQuery(query: URLSearchParams): void {
-  const { view } = route.value;
+  const [path] = location.hash.split("?");
   const text = query.toString();
-  history.replaceState(null, "", `#/${view}${text ? `?${text}` : ""}`);
+  history.replaceState(null, "", `${path || "#/"}${text ? `?${text}` : ""}`);
   route.value = parseRoute();
 }
 

@@ -12,7 +12,9 @@ async function load(path) {
   const [{ output }] = await build({ configFile: false, logLevel: "error", build: options });
   return import(`data:text/javascript,${encodeURIComponent(output[0].code)}`);
 }
-const { expandQuery, expandText } = await load("../src/components/panels/variables.ts");
+const { expandQuery, expandText, timesOf, withMinInterval } = await load(
+  "../src/components/panels/variables.ts",
+);
 const lines = await load("../src/components/panels/lines.ts");
 const { placeMarkers } = await load("../src/components/panels/markers.ts");
 
@@ -32,6 +34,26 @@ test("variables are expanded and escaped as in Grafana", () => {
   ])
     assert.equal(expandQuery(text, bindings, { from: 0, to: 3600, step: 300 }), expected);
   assert.equal(expandText("$node of $all", bindings), "a.b, c of All");
+});
+
+test("minimum intervals lengthen the step and the intervals, but not the range", () => {
+  const bindings = new Map([["window", { values: ["1h30m"] }]]);
+  const period = { from: 0, to: 3600, step: 15 };
+  for (const [ofPanel, ofQuery, expected] of [
+    ["", "", "15s 120s 3600s"],
+    ["1s", "", "15s 120s 3600s"],
+    ["10m", "", "600s 630s 3600s"],
+    ["", "10m", "600s 2400s 3600s"],
+    ["10m", "1m", "60s 240s 3600s"],
+    ["10m", "$__interval", "600s 630s 3600s"],
+    ["$window", "", "5400s 5430s 3600s"],
+    ["$unknown", "soon", "15s 120s 3600s"],
+  ]) {
+    const own = withMinInterval(period, bindings, ofPanel, ofQuery);
+    assert.equal(expandQuery("$__interval $__rate_interval $__range", bindings, own), expected);
+  }
+  assert.deepEqual(timesOf({ ...period, step: 1500 }), [600, 2100, 3600]);
+  assert.deepEqual(timesOf({ ...period, step: 5400 }), [3600]);
 });
 
 test("a series is named by its legend, or by what tells it from the others", () => {

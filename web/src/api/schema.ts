@@ -18,6 +18,12 @@ export interface Responses {
       name: string;
       revoked: boolean;
     }[];
+    "alertmanager/alerts": unknown;
+    "alertmanager/alerts/groups": unknown;
+    "alertmanager/receivers": unknown;
+    "alertmanager/silence/{id}": unknown;
+    "alertmanager/silences": unknown;
+    "alertmanager/status": unknown;
     alerts: {
       alerts: Alert[];
       is_starting?: boolean;
@@ -31,11 +37,26 @@ export interface Responses {
       warnings: string[];
     };
     "alerts/receivers": ({
+      connection?: ReceiverConnection;
       from?: string | null;
-      kind: "webhook" | "smtp" | "slack" | "ntfy" | "alertmanager" | "command" | "heartbeat";
+      imported?: boolean;
+      kind:
+        | "webhook"
+        | "smtp"
+        | "slack"
+        | "ntfy"
+        | "pagerduty"
+        | "telegram"
+        | "alertmanager"
+        | "command"
+        | "heartbeat";
       link?: string | null;
       node_ids?: NodeRefs;
       nodes?: string | null;
+      options?: {
+        [k: string]: unknown;
+      };
+      record_only?: boolean;
       routing?: AlertRouting;
       target: string;
       to?: string[];
@@ -46,6 +67,14 @@ export interface Responses {
       owner?: string | null;
       standbys: string[];
     })[];
+    "alerts/routes": {
+      inhibit_rules: InhibitRule[];
+      is_dropped: boolean;
+      labels?: {
+        [k: string]: string;
+      } | null;
+      routes: AlertRouteView[];
+    };
     "alerts/rules": ({
       action?: AlertAction;
       advice?: string;
@@ -58,6 +87,7 @@ export interface Responses {
       flap_limit?: number;
       for?: number;
       group?: string | null;
+      imported?: boolean;
       interval?: number | null;
       keep_firing_for?: number;
       labels?: {
@@ -204,6 +234,13 @@ export interface Responses {
       events: JournalEvent[];
       truncated: boolean;
       unanswered: UnansweredNode[];
+    };
+    "history/import": {
+      free_bytes: number;
+      imported: ImportPeriod[];
+      node: string;
+      retention: number[];
+      size_max: number;
     };
     "history/metrics": string[];
     "history/processes": ProcessesResponse & {
@@ -473,6 +510,9 @@ export interface Responses {
       node: string;
       warnings: string[];
     };
+    "alertmanager/alerts/post": string;
+    "alertmanager/silences/expire": string;
+    "alertmanager/silences/post": string;
     "alerts/apply": {
       differences?: AlertDifference[];
       warnings: string[];
@@ -573,6 +613,17 @@ export interface Responses {
       reason: string;
       since: number;
     }[];
+    "history/import": {
+      bytes: number;
+      samples: number;
+    };
+    "history/import/finish": {
+      unconfirmed: string[];
+    };
+    "history/import/measure": {
+      bytes: number[];
+      samples: number;
+    };
     "invitations/revoke": {
       admin: boolean;
       author: string;
@@ -732,10 +783,13 @@ export interface Responses {
     };
     "sources/apply": {
       added: string[];
-      changed: string[];
+      changed: {
+        [k: string]: string[];
+      };
       removed: string[];
       site_labels_changed: boolean;
       unchanged: string[];
+      warnings?: string[];
     };
     "sources/remove": {
       [k: string]: unknown;
@@ -850,10 +904,14 @@ export interface Alert {
   labels: {
     [k: string]: string;
   };
+  link?: string | null;
   message: string;
   name: string;
   node: string;
   producer?: string | null;
+  relabelled?: {
+    [k: string]: string;
+  };
   severity: "info" | "warning" | "critical";
   since: number;
   state: "pending" | "firing" | "flapping" | "resolved";
@@ -886,17 +944,46 @@ export interface AlertEpisode {
   fired: number;
   resolved?: number | null;
 }
+export interface ReceiverConnection {
+  authorization?: string | null;
+  ca?: string | null;
+  identity?: string | null;
+  insecure_skip_verify?: boolean;
+  proxy_url?: string | null;
+}
 export interface NodeRefs {
   [k: string]: string;
 }
 export interface AlertRouting {
   group_by?: string[];
+  group_interval?: number | null;
   group_wait?: number;
-  match?: {
-    [k: string]: string;
-  };
+  match?: string[];
   repeat?: number;
+  routed_as?: string | null;
+  send_resolved?: boolean;
   severity?: "info" | "warning" | "critical";
+}
+export interface InhibitRule {
+  equal?: string[];
+  source_matchers?: string[];
+  target_matchers?: string[];
+}
+export interface AlertRouteView {
+  active_time_intervals: string[];
+  continue: boolean;
+  depth?: number | null;
+  group_by: string[];
+  group_interval?: number | null;
+  group_wait: number;
+  is_taken: boolean;
+  match: string[];
+  mute_time_intervals: string[];
+  muted?: string | null;
+  receiver: string;
+  receivers: string[];
+  repeat_interval: number;
+  severity: "info" | "warning" | "critical";
 }
 export interface AlertAction {
   attempts?: number;
@@ -910,10 +997,9 @@ export interface Silence {
   author: string;
   comment: string;
   created?: number;
+  created_by?: string | null;
   id: string;
-  match: {
-    [k: string]: string;
-  };
+  match: string[];
   member?: string | null;
   node_ids?: NodeRefs;
   nodes: string[];
@@ -1102,6 +1188,7 @@ export interface DashboardPanel {
   legend_values?: ("last" | "first" | "min" | "max" | "mean" | "sum")[];
   max?: number | null;
   min?: number | null;
+  min_interval?: string;
   nodes?: string;
   overrides?: PanelOverride[];
   queries: PanelQuery[];
@@ -1133,6 +1220,7 @@ export interface PanelQuery {
   expr: string;
   instant?: boolean;
   legend?: string;
+  min_interval?: string;
 }
 export interface PanelThreshold {
   colour: string;
@@ -1371,6 +1459,10 @@ export interface JournalEvent {
   message: string;
   node: string;
   time: number;
+}
+export interface ImportPeriod {
+  from: number;
+  to: number;
 }
 export interface ProcessesResponse {
   gpus: GpuProcessView[];

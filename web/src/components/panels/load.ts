@@ -9,7 +9,14 @@ import { toNumber } from "../../units";
 import { LARGE_CLUSTER } from "../history/api";
 import { namer, styleOf } from "./lines";
 import type { Frame, Line, Panel, Range, Values } from "./types";
-import { type Bindings, expandQuery, expandText } from "./variables";
+import {
+  type Bindings,
+  expandQuery,
+  expandText,
+  type Period,
+  timesOf,
+  withMinInterval,
+} from "./variables";
 
 /** What the panels of a page share. */
 export interface Scope {
@@ -29,7 +36,6 @@ export interface Loaded {
   endedAt?: number;
 }
 
-type Period = ReturnType<typeof periodOf>;
 type Result = Pick<Get["query"], "series" | "warnings"> & Partial<Get["query"]>;
 
 const STEPS = [1, 2, 5, 10, 15, 30, 60, 120, 300, 600, 900, 1800, 3600, 7200, 21_600, 43_200];
@@ -119,24 +125,27 @@ async function loadLatest(
     () => loaded,
   );
   const { times, lines } = earlier.frame;
-  const last = times.findLastIndex((_, i) => lines.some(({ values }) => values[i] !== null));
+  const last = times.findLastIndex((_, i) => lines.some(({ values }) => values[i] != null));
   if (last < 0) return loaded;
-  const frame = { times, lines: lines.filter(({ values }) => values[last] !== null) };
+  const frame = { times, lines: lines.filter(({ values }) => values[last] != null) };
   return { ...earlier, frame, endedAt: times[last] };
 }
 
 async function load(panel: Panel, scope: Scope, period: Period, signal: AbortSignal) {
-  const { from, to, step } = period;
-  const times = Array.from(
-    { length: Math.round((to - from) / step) + 1 },
-    (_, i) => from + i * step,
+  const periods = panel.queries.map(({ min_interval }) =>
+    withMinInterval(period, scope.bindings, panel.min_interval, min_interval),
   );
+  const grids = periods.map(timesOf);
+  // With the times of the period, the panel has the same axis as the others.
+  const times = [...new Set([timesOf(period), ...grids].flat())].sort((a, b) => a - b);
+  const positions = new Map(times.map((time, position) => [time, position]));
   const nodes = (panel.nodes && expandText(panel.nodes, scope.bindings)) || scope.nodes;
 
   const results = await Promise.all(
-    panel.queries.map(({ expr, instant }) => {
-      const text = expandQuery(expr, scope.bindings, period);
-      const when = instant ? { to } : period;
+    panel.queries.map(({ expr, instant }, index) => {
+      const { to, step } = periods[index]!;
+      const text = expandQuery(expr, scope.bindings, periods[index]!);
+      const when = instant ? { to } : { from: grids[index]![0], to, step };
       const stored = inTurn(() => query("query", { query: text, nodes, ...when }, signal));
       return scope.gossipOf ? orGossip(stored, text, scope, period, signal) : stored;
     }),
@@ -147,11 +156,13 @@ async function load(panel: Panel, scope: Scope, period: Period, signal: AbortSig
       expandText(panel.queries[index]!.legend ?? "", scope.bindings),
       series.map(({ labels }) => labels),
     );
+    const grid = grids[index]!;
     return series.map(({ labels, points, unit }): Line => {
-      const values: Values = times.map(() => null);
+      const values: Values = times.map(() => undefined);
+      for (const time of grid) values[positions.get(time)!] = null;
       for (const [time, value] of points) {
-        const position = Math.round((Number(time) - from) / step);
-        if (position >= 0 && position < times.length) values[position] = toNumber(value!);
+        const nearest = grid[Math.round((Number(time) - grid[0]!) / periods[index]!.step)];
+        if (nearest !== undefined) values[positions.get(nearest)!] = toNumber(value!);
       }
       const style = styleOf(panel, name(labels));
       const inherited = style.unit == null && { unit: panel.unit || unit, scale: panel.scale };

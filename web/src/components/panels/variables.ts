@@ -19,22 +19,64 @@ const REFERENCE = /\$(\w+)|\$\{(\w+)(?::(\w+))?\}|\[\[(\w+)\]\]/g;
 const RATE_WINDOW_MIN_SECONDS = 120;
 /** The longest interval between the samples of a host metric. */
 const SAMPLE_INTERVAL_SECONDS = 30;
+const UNIT_SECONDS: Record<string, number> = {
+  ms: 0.001,
+  s: 1,
+  m: 60,
+  h: 3600,
+  d: 86_400,
+  w: 7 * 86_400,
+  y: 365 * 86_400,
+};
 
 export const bind = (values: Record<string, string>): Bindings =>
   new Map(Object.entries(values).map(([name, value]) => [name, { values: [value] }]));
 
-/** Expands a query. `period` is in seconds. */
-export function expandQuery(
-  text: string,
+/** A time range and the step of a query, in seconds. */
+export interface Period {
+  from: number;
+  to: number;
+  step: number;
+  /** The time between the samples that the query reads, if the query gives it. */
+  scrape?: number;
+}
+
+/**
+ * Applies minimum intervals as Grafana does. That of the query replaces that of its panel, and also
+ * counts as the scrape interval.
+ */
+export function withMinInterval(
+  period: Period,
   bindings: Bindings,
-  period: { from: number; to: number; step: number },
-): string {
-  const { from, to, step } = period;
+  ofPanel = "",
+  ofQuery = "",
+): Period {
+  const atLeast = (text: string, base: Period) =>
+    Math.max(period.step, parseInterval(expandQuery(text, bindings, base)) ?? 0);
+  const inPanel = { ...period, step: atLeast(ofPanel, period) };
+  // An interval that follows from the time range is not a duration yet.
+  const scrape = parseInterval(replace(ofQuery, bindings, inQuery));
+  if (scrape) return { ...period, step: Math.max(period.step, scrape), scrape };
+  return { ...period, step: Math.max(inPanel.step, atLeast(ofQuery, inPanel)) };
+}
+
+/** Parses a duration such as `1h30m`, or a number of seconds, and rounds it up to a second. */
+function parseInterval(text: string): number | undefined {
+  const rest = text.replace(/^\s*>?\s*|\s+$/g, "");
+  const parts = [...rest.matchAll(/(\d+(?:\.\d+)?)(ms|[smhdwy]|$)/gy)];
+  if (!rest || parts.map(([part]) => part).join("") !== rest) return undefined;
+  const seconds = parts.map(([, count, unit]) => Number(count) * UNIT_SECONDS[unit || "s"]!);
+  return Math.ceil(seconds.reduce((a, b) => a + b));
+}
+
+/** Expands a query. */
+export function expandQuery(text: string, bindings: Bindings, period: Period): string {
+  const { from, to, step, scrape = SAMPLE_INTERVAL_SECONDS } = period;
   const span = Math.max(1, Math.round(to - from));
   const times = bind({
     __interval: `${step}s`,
     __interval_ms: `${step * 1000}`,
-    __rate_interval: `${Math.max(RATE_WINDOW_MIN_SECONDS, step + SAMPLE_INTERVAL_SECONDS)}s`,
+    __rate_interval: `${Math.max(RATE_WINDOW_MIN_SECONDS, 4 * scrape, step + scrape)}s`,
     __range: `${span}s`,
     __range_s: `${span}`,
     __range_ms: `${span * 1000}`,
@@ -84,4 +126,10 @@ function inQuery({ values, isPattern, literal }: Binding, format?: string): stri
 function alternatives(values: string[]): string {
   const escaped = values.map((value) => value.replace(/[\\^$.*+?()[\]{}|]/g, "\\$&"));
   return escaped.length === 1 ? escaped[0]! : `(${escaped.join("|")})`;
+}
+
+/** Returns the times at which a query is evaluated. The last is the end of the period. */
+export function timesOf({ from, to, step }: Period): number[] {
+  const count = Math.floor((to - from) / step + 1e-6);
+  return Array.from({ length: count + 1 }, (_, i) => to - (count - i) * step);
 }

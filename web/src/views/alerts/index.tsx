@@ -8,6 +8,7 @@ import { EventList } from "../../components/history/parts";
 import { route } from "../../dom";
 import { Active } from "./active";
 import { Receivers } from "./receivers";
+import { Routes } from "./routes";
 import { Rules } from "./rules";
 import { Silences } from "./silences";
 import { Why } from "./why";
@@ -20,6 +21,7 @@ const TABS: Record<string, { title: string; content: ComponentType }> = {
   "": { title: "Current", content: Active },
   silences: { title: "Silences", content: Silences },
   rules: { title: "Rules", content: Rules },
+  routes: { title: "Routes", content: Routes },
   receivers: { title: "Receivers", content: Receivers },
   history: { title: "History", content: History },
   why: { title: "Why", content: Why },

@@ -3,7 +3,7 @@
 import { useState } from "preact/hooks";
 import { control, useAction } from "../../api/endpoints";
 import { Prose } from "../../components";
-import { type Labels, type Receiver, SEVERITIES } from "./api";
+import { type Receiver, SEVERITIES } from "./api";
 
 type Kind = Receiver["kind"];
 
@@ -13,9 +13,17 @@ const KINDS: Record<Kind, [string, string]> = {
   smtp: ["Mail", "smtp://mail.example.org"],
   slack: ["Slack-compatible chat", "https://… or secret:NAME"],
   ntfy: ["ntfy", "https://ntfy.example.org/topic"],
+  pagerduty: ["PagerDuty", "the integration key, or secret:NAME"],
+  telegram: ["Telegram", "the token of the bot, or secret:NAME"],
   alertmanager: ["Alertmanager", "http://alertmanager:9093"],
   command: ["Command", "a name from [alerts.commands]"],
   heartbeat: ["Heartbeat", "https://example.org/ping"],
+};
+
+const TARGET_NAMES: Partial<Record<Kind, string>> = {
+  command: "Command name",
+  pagerduty: "Key",
+  telegram: "Token",
 };
 
 export function ReceiverForm(props: {
@@ -40,12 +48,13 @@ export function ReceiverForm(props: {
       target: field("target"),
       to: splitList(field("to")),
       from: field("from") || null,
+      options: kind === "telegram" ? { chat_id: Number(field("chat")) } : {},
       nodes: field("nodes") || null,
       link: field("link") || null,
       routing: {
         ...old?.routing,
         severity,
-        match: parseMatchers(field("match")),
+        match: [field("match")],
         // The default interval depends on the kind.
         repeat: kind === old?.kind ? old.routing?.repeat : undefined,
       },
@@ -76,7 +85,7 @@ export function ReceiverForm(props: {
         </select>
       </label>
       <label class="half">
-        {kind === "command" ? "Command name" : "URL"}
+        {TARGET_NAMES[kind] ?? "URL"}
         {old && !isTargetKnown && " (enter it again; it is kept secret)"}
         <input
           name="target"
@@ -96,6 +105,11 @@ export function ReceiverForm(props: {
           </label>
         </>
       )}
+      {kind === "telegram" && (
+        <label>
+          Chat ID <input name="chat" type="number" required />
+        </label>
+      )}
       <label>
         Lowest severity
         <select value={severity} onChange={(event) => setSeverity(event.currentTarget.value)}>
@@ -108,8 +122,8 @@ export function ReceiverForm(props: {
         Only with labels
         <input
           name="match"
-          defaultValue={formatMatchers(old?.routing?.match)}
-          placeholder="team=storage"
+          defaultValue={old?.routing?.match?.join(", ")}
+          placeholder="team=storage, job!=test"
         />
       </label>
       <label>
@@ -131,22 +145,6 @@ export function ReceiverForm(props: {
       )}
     </form>
   );
-}
-
-export const formatMatchers = (matchers: Labels = {}) =>
-  Object.entries(matchers)
-    .map(([name, value]) => `${name}=${value}`)
-    .join(", ");
-
-/** Parses pairs such as `a=1, b=2`. A value can contain a comma. */
-function parseMatchers(text: string): Labels {
-  const parts = text ? text.split(/,\s*(?=[^\s,=]+=)/) : [];
-  const pairs = parts.map((part) => {
-    const pair = /^([^\s=]+)=(.*)$/.exec(part.trim());
-    if (!pair) throw new Error(`Write labels as KEY=VALUE, not ${part}.`);
-    return [pair[1]!, pair[2]!] as const;
-  });
-  return Object.fromEntries(pairs);
 }
 
 const splitList = (text: string) => text.split(/\s*,\s*/).filter(Boolean);

@@ -5,7 +5,7 @@ import { control, useAction, useQuery } from "../../api/endpoints";
 import { mayAdminister } from "../../api/session";
 import { Prose, Status } from "../../components";
 import { REFRESH_MS, type Receiver } from "./api";
-import { formatMatchers, ReceiverForm } from "./receiver-form";
+import { ReceiverForm } from "./receiver-form";
 import { Warnings } from "./warnings";
 
 export function Receivers() {
@@ -61,10 +61,15 @@ function Row(props: { receiver: Receiver; onChange: (warnings: string[]) => void
     onChange(warnings);
   };
 
+  // The form would lose these settings, which the daemon does not show.
+  const hidden = Object.keys({ ...receiver.connection, ...receiver.options });
+  const fitsForm = !routing?.routed_as && hidden.every((name) => name === "chat_id");
   const problem = error ?? receiver.error ?? (owner ? null : "No node that may send is up.");
   const details = [
     routing?.severity !== "info" && `${routing?.severity} or worse`,
-    formatMatchers(routing?.match),
+    routing?.match?.join(", "),
+    routing?.routed_as && `gets the routes to ${routing.routed_as}`,
+    receiver.record_only && "messages are only recorded",
     owner && `sent by ${[owner, ...standbys].join(", or else ")}`,
   ];
   return (
@@ -81,9 +86,11 @@ function Row(props: { receiver: Receiver; onChange: (warnings: string[]) => void
           <button type="button" disabled={busy} onClick={() => run(test).then(setAccepted)}>
             Test
           </button>
-          <button type="button" aria-pressed={editing} onClick={() => setEditing(!editing)}>
-            Edit
-          </button>
+          {fitsForm && (
+            <button type="button" aria-pressed={editing} onClick={() => setEditing(!editing)}>
+              Edit
+            </button>
+          )}
           <button type="button" disabled={busy} onClick={() => run(remove)}>
             Remove
           </button>

@@ -63,9 +63,19 @@ export function SilenceForm({ labels, onDone }: { labels?: Labels; onDone: () =>
   const [when, setWhen] = useState("now");
   const submit = async (form: HTMLFormElement) => {
     const data = new FormData(form);
-    const { rule, nodes, duration, comment, start, at, zone, until } = Object.fromEntries(data);
-    const repeat = { days: data.getAll("day"), at, time_zone: zone, until: unixSeconds(until) };
-    const match = labels ?? (rule ? { alertname: rule } : {});
+    const { rule, nodes, matchers, duration, comment, start, at, zone, until } =
+      Object.fromEntries(data);
+    const repeat = {
+      days: data.getAll("day"),
+      at,
+      time_zone: zone,
+      until: unixSeconds(until),
+    };
+    const exact = Object.entries(labels ?? (rule ? { alertname: rule as string } : {}));
+    const match = [
+      ...exact.map(([name, value]) => `${quote(name)}=${quote(value)}`),
+      matchers ?? "",
+    ];
     await control("alerts/silences/create", {
       match,
       nodes: nodes || null,
@@ -91,6 +101,9 @@ export function SilenceForm({ labels, onDone }: { labels?: Labels; onDone: () =>
           </label>
           <label>
             Nodes <input name="nodes" placeholder="all, or n[1-8]" />
+          </label>
+          <label>
+            Labels <input name="matchers" placeholder="team=storage, job!=test" />
           </label>
         </>
       )}
@@ -165,8 +178,9 @@ function describeTimes({ active, window_start, window_end, recurrence }: Silence
 }
 
 function describe({ match, nodes }: Silence): string {
-  const { alertname, node, ...others } = match;
-  const where = node ?? (nodes.length > NAMES_MAX ? `${nodes.length} nodes` : nodes.join(", "));
-  const labels = Object.entries(others).map(([name, value]) => `${name}=${value}`);
-  return [`${alertname ?? "All rules"} on ${where || "all nodes"}`, ...labels].join(", ");
+  const where = nodes.length > NAMES_MAX ? `${nodes.length} nodes` : nodes.join(", ");
+  return `${match.join(", ") || "All alerts"}${where && ` on ${where}`}`;
 }
+
+/** Quotes a text as Alertmanager's matchers do, which have fewer escapes than JSON. */
+const quote = (text: string) => `"${text.replace(/[\\"]/g, "\\$&").replaceAll("\n", "\\n")}"`;

@@ -177,6 +177,14 @@ function Appearance({ panel, update }: Fields) {
           </select>
         </label>
       </div>
+      <label>
+        Shortest step
+        <input
+          placeholder="auto, or such as 10m"
+          value={panel.min_interval ?? ""}
+          onInput={(event) => update({ min_interval: event.currentTarget.value.trim() })}
+        />
+      </label>
       <div class="editor-row">
         <NumberField label="Minimum" value={panel.min} onChange={(min) => update({ min })} />
         <NumberField label="Maximum" value={panel.max} onChange={(max) => update({ max })} />
