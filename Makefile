@@ -250,6 +250,11 @@ bench-targets: $(if $(PEERMON),,build) ## Compare 2,000 targets on five nodes wi
 	@dev/xtask/deps.sh test
 	@dev/bench/targets.py "$(or $(PEERMON),$(TARGET)/release/peermon)" $(OPTIONS)
 
+.PHONY: bench-import
+bench-import: $(if $(PEERMON),,build) ## Measure the rate and memory of importing 14 million samples from Prometheus; OPTIONS="--help"
+	@dev/xtask/deps.sh test
+	@dev/bench/import.py "$(or $(PEERMON),$(TARGET)/release/peermon)" $(OPTIONS)
+
 .PHONY: bench-settings
 bench-settings: bench-build ## Measure the time for a setting to reach 100 local daemons (60 s)
 	@"$(TARGET)/release/peermon-bench" settings --peermon "$(TARGET)/release/peermon"
