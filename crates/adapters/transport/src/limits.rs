@@ -12,8 +12,9 @@ pub(crate) const ATTEMPT_DELAY: Duration = Duration::from_millis(250);
 pub(crate) const FALLBACK_DELAY: Duration = Duration::from_millis(500);
 /// A connection is closed after this long without an open stream.
 pub(crate) const IDLE_TIMEOUT: Duration = Duration::from_secs(30);
-/// The idle timeout of a connection that the peer dialled, which is more expensive to reopen.
-pub(crate) const REVERSE_IDLE_TIMEOUT: Duration = Duration::from_mins(10);
+/// The idle timeout of a connection that is used periodically: one whose predecessor was last used
+/// within this time. A connection that the peer dialled has it too, because it is expensive to reopen.
+pub(crate) const LONG_IDLE_TIMEOUT: Duration = Duration::from_mins(10);
 /// A ping is sent after this long without a frame. It also keeps NAT mappings alive.
 pub(crate) const PING_INTERVAL: Duration = Duration::from_secs(5);
 /// A connection is closed if a ping is not answered within this time.

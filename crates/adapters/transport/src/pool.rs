@@ -5,7 +5,7 @@ use crate::connection::{self, Connection, Io, Tunnel};
 use crate::directory::{Directory, Target};
 use crate::limits::{
     ATTEMPT_DELAY, CONNECT_TIMEOUT, CONNECTIONS_MAX, FALLBACK_DELAY, HANDSHAKE_TIMEOUT,
-    IDLE_CONNECTIONS_MAX, IDLE_TIMEOUT, REVERSE_IDLE_TIMEOUT,
+    IDLE_CONNECTIONS_MAX, IDLE_TIMEOUT, LONG_IDLE_TIMEOUT,
 };
 use crate::stream::Duplex;
 use crate::tls;
@@ -45,6 +45,8 @@ struct State {
     current: HashMap<NodeId, Entry>,
     /// All connections, including replaced ones with open streams, and the local ID that each uses.
     open: Vec<(Weak<Connection>, NodeId)>,
+    /// When each connection that was recently closed for being idle was last used.
+    expired: HashMap<NodeId, Instant>,
     /// Concurrent requests share an attempt.
     attempts: HashMap<(NodeId, Reach), WeakShared<Attempt>>,
 }
@@ -114,7 +116,7 @@ impl Pool {
     /// Connects to `peer` over a stream that it opened.
     pub(crate) async fn add_reverse(&self, peer: NodeId, io: Box<dyn Io>) {
         if let Some(connection) = self.handshake(peer, io).await {
-            self.insert(&connection, REVERSE_IDLE_TIMEOUT);
+            self.insert(&connection, LONG_IDLE_TIMEOUT);
             self.directory.count("peer.connected.dial_back");
             self.dialled_back.notify_waiters();
         }
@@ -135,12 +137,18 @@ impl Pool {
                 !connection.is_closed()
             })
         });
-        state.current.retain(|_, entry| {
+        let State {
+            current, expired, ..
+        } = &mut *state;
+        current.retain(|peer, entry| {
             if !entry.is_idle() {
                 entry.used = now;
             }
-            !entry.connection.is_closed() && now - entry.used < entry.idle_timeout
+            let has_expired = now - entry.used >= entry.idle_timeout;
+            expired.extend(has_expired.then_some((*peer, entry.used)));
+            !entry.connection.is_closed() && !has_expired
         });
+        expired.retain(|_, used| now - *used < LONG_IDLE_TIMEOUT);
     }
 
     /// Returns the current connection, joins an attempt in progress, or starts one.
@@ -181,7 +189,10 @@ impl Pool {
         let entry = Entry {
             connection: Arc::clone(connection),
             used: Instant::now(),
-            idle_timeout,
+            idle_timeout: match state.expired.remove(&connection.peer()) {
+                Some(_) => LONG_IDLE_TIMEOUT,
+                None => idle_timeout,
+            },
         };
         state.current.insert(connection.peer(), entry);
         state

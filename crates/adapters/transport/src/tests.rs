@@ -322,10 +322,11 @@ async fn streams_close_when_either_end_stops_being_a_member() -> Result<(), Erro
 }
 
 #[tokio::test]
-async fn only_connections_without_streams_are_idle() -> Result<(), Error> {
+async fn connection_stays_open_while_it_has_a_stream_or_is_used_periodically() -> Result<(), Error>
+{
     let network = Network::new();
     let mut items = Some(network.open(CLIENT, "silent", b"").await?);
-    for connections in [1, 2] {
+    for connections in [1, 2, 2] {
         for _ in 0..=IDLE_TIMEOUT.as_secs() {
             tokio::time::pause();
             tokio::time::advance(Duration::from_secs(1)).await;

@@ -71,12 +71,16 @@ fn node_id(public: &[u8]) -> Result<NodeId, Error> {
     Ok(NodeId(key.ok_or(CertificateError::BadEncoding)?))
 }
 
+/// Returns the algorithms for peers. X25519 costs a tenth of P-384, which would otherwise come first.
 #[expect(
     deprecated,
     reason = "gossip already uses ring; see docs/decisions/0019-raw-public-keys.md"
 )]
 fn provider() -> Arc<CryptoProvider> {
-    Arc::new(rustls::crypto::ring::default_provider())
+    Arc::new(CryptoProvider {
+        kx_groups: vec![rustls::crypto::ring::kx_group::X25519],
+        ..rustls::crypto::ring::default_provider()
+    })
 }
 
 #[derive(Clone, Debug)]
