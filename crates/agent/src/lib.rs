@@ -42,6 +42,7 @@ mod administration;
 mod allocator;
 mod budget;
 mod clock;
+mod code;
 mod collect;
 pub mod config;
 mod daemon;

@@ -25,7 +25,9 @@ use tokio::sync::oneshot;
 /// Maximum threads for blocking work. They start on demand.
 const WORKERS_MAX: usize = 64;
 /// An idle worker ends after this time, so that a burst does not hold its memory for good.
-const WORKER_IDLE_MAX: Duration = Duration::from_secs(3);
+const WORKER_IDLE_MAX: Duration = Duration::from_secs(10);
+/// The time between the empty jobs that keep one worker.
+const WORKER_PING_INTERVAL: Duration = Duration::from_secs(7);
 /// File descriptors for a connection to and from every node, and for API clients.
 const OPEN_FILES: u64 = 16_384;
 /// Interval between checks for expired series and connections.
@@ -34,7 +36,7 @@ const MAINTENANCE_INTERVAL: Duration = Duration::from_secs(1);
 /// rounds to publish again or to hand over, or else all their series would end for a moment.
 const PAUSE_MIN: Duration = Duration::from_secs(3);
 const ROUNDS_BEFORE_EXPIRY: u64 = 10;
-/// The time between returns of free memory to the kernel.
+/// The time between returns of free memory and of unused code to the kernel.
 const TRIM_INTERVAL: Duration = Duration::from_secs(30);
 
 /// The runtime's thread. Dropping it cancels all tasks and closes their sockets.
@@ -160,24 +162,32 @@ fn wire(
         }
     }
     cx.supervise("member events", &cx, journal::run);
-    let shared = Arc::clone(shared);
+    let (shared, owns_process) = (Arc::clone(shared), config.owns_process);
     cx.supervise("maintenance", &cx, move |cx| {
-        maintain(cx, Arc::clone(&shared), transport.clone())
+        maintain(cx, Arc::clone(&shared), transport.clone(), owns_process)
     });
     cx
 }
 
-async fn maintain(cx: Context, shared: Arc<Shared>, transport: Transport) {
+async fn maintain(cx: Context, shared: Arc<Shared>, transport: Transport, owns_process: bool) {
+    let mut ticker = cx.rounds.ticker(MAINTENANCE_INTERVAL);
     let mut trimmed = clock::now();
+    let mut pinged = None;
     let mut full_pools = crate::memory::FullPools::default();
     let mut vitals = cx.memory.reservation(Pool::Vitals, Principal::Daemon);
     let mut rounds_awake = ROUNDS_BEFORE_EXPIRY;
     loop {
         if clock::now().since(trimmed) >= TRIM_INTERVAL {
             crate::allocator::trim();
+            if owns_process {
+                crate::code::release();
+            }
             trimmed = clock::now();
         }
-        keep_one_worker();
+        if pinged.is_none_or(|at| clock::now().since(at) >= WORKER_PING_INTERVAL) {
+            keep_one_worker();
+            pinged = Some(clock::now());
+        }
         panics::report(&cx);
         if rounds_awake >= ROUNDS_BEFORE_EXPIRY {
             cx.bus.expire();
@@ -186,10 +196,12 @@ async fn maintain(cx: Context, shared: Arc<Shared>, transport: Transport) {
         full_pools.report(&cx, clock::now());
         transport.maintain();
         shared.collisions.expire(&shared, clock::now());
-        shared.publish_daemon_series(feed::daemon::INTERVAL);
+        // Ticks are not exact, and a later one would be a whole second late.
+        shared
+            .publish_daemon_series(feed::daemon::INTERVAL.saturating_sub(MAINTENANCE_INTERVAL / 2));
 
         let asleep = clock::now();
-        tokio::time::sleep(MAINTENANCE_INTERVAL).await;
+        ticker.tick().await;
         let was_paused = clock::now().since(asleep) >= PAUSE_MIN;
         rounds_awake = if was_paused { 0 } else { rounds_awake + 1_u64 };
     }

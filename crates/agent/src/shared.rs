@@ -31,6 +31,8 @@ pub(crate) const SUBSCRIBERS_MAX: usize = 1100;
 /// Collectors stay at their full rate for this long after samples are read. Clients that read less
 /// often may get older values.
 const SAMPLES_IDLE_AFTER: Duration = Duration::from_secs(90);
+/// The same after the start, so that the first rates are soon available.
+const SAMPLES_IDLE_AFTER_START: Duration = Duration::from_secs(30);
 
 /// Snapshots are published at the full rate for this long after one is read.
 const SNAPSHOT_IDLE_AFTER: Duration = Duration::from_secs(2);
@@ -44,8 +46,8 @@ pub(crate) struct Shared {
     pub(crate) snapshot_read_at: AtomicU64,
     /// The latest round of samples and its arrival time.
     pub(crate) samples: ArcSwapOption<(Arc<Samples>, Instant)>,
-    /// Time of the last read of `samples`, in microseconds since boot.
-    pub(crate) samples_read_at: AtomicU64,
+    /// Until when collectors run at their full rate, in microseconds.
+    pub(crate) samples_wanted_until: AtomicU64,
     pub(crate) workload_rounds: crate::peers::WorkloadRounds,
     pub(crate) faults: Faults,
     /// Notified when `faults` has events or unsaved changes.
@@ -127,7 +129,7 @@ impl Shared {
             workload_rounds: crate::peers::WorkloadRounds::default(),
             faults: Faults::default(),
             fault_news: Notify::new(),
-            samples_read_at: AtomicU64::new(now.as_micros()),
+            samples_wanted_until: AtomicU64::new((now + SAMPLES_IDLE_AFTER_START).as_micros()),
             status: ArcSwap::from_pointee(DaemonStatus::initial(id)),
             api: ArcSwap::default(),
             features: FeatureState::default(),
@@ -207,8 +209,8 @@ impl Shared {
 
     /// Returns the latest samples and records the read.
     pub(crate) fn read_samples(&self) -> Option<Arc<(Arc<Samples>, Instant)>> {
-        self.samples_read_at
-            .store(clock::now().as_micros(), Ordering::Relaxed);
+        let until = clock::now() + SAMPLES_IDLE_AFTER;
+        (self.samples_wanted_until).store(until.as_micros(), Ordering::Relaxed);
         self.samples.load_full()
     }
 
@@ -222,9 +224,7 @@ impl Shared {
 
     /// Returns whether samples were read recently.
     pub(crate) fn has_sample_readers(&self, now: Instant) -> bool {
-        now.since(Instant::from_micros(
-            self.samples_read_at.load(Ordering::Relaxed),
-        )) < SAMPLES_IDLE_AFTER
+        now.as_micros() < self.samples_wanted_until.load(Ordering::Relaxed)
     }
 
     /// Returns the latest snapshot without waiting, and keeps snapshots at the full rate for 2 s.
@@ -283,7 +283,6 @@ pub(crate) struct DaemonStatus {
     pub(crate) seeds_waiting: Vec<String>,
     pub(crate) cpu_ratio: Option<f64>,
     pub(crate) budget: CpuBudget,
-    pub(crate) resident_bytes: Option<u64>,
     /// Cluster keys, oldest first.
     pub(crate) keys: Vec<KeyStatus>,
     /// The advertised addresses.
@@ -310,7 +309,6 @@ impl DaemonStatus {
             seeds_waiting: Vec::new(),
             cpu_ratio: None,
             budget: CpuBudget::new(None),
-            resident_bytes: None,
             keys: Vec::new(),
             addresses: Vec::new(),
             unreached: Vec::new(),

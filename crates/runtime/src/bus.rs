@@ -191,6 +191,13 @@ impl Bus {
         Ok(series)
     }
 
+    /// Keeps series alive for `ttl` without a sample. Returns those that have already ended.
+    pub fn renew(&self, mut ids: Vec<SeriesId>, ttl: Duration) -> Vec<SeriesId> {
+        let (mut registry, now) = (self.registry.lock(), self.now());
+        ids.retain(|id| !registry.renew(*id, ttl, now));
+        ids
+    }
+
     /// Records newly measured samples and sends them to all consumers. Times are rounded down to
     /// the millisecond, and a [`Point::end`] removes its series.
     ///

@@ -32,6 +32,20 @@ const FAN_OUT_MAX: usize = 64;
 /// Time for features to save their state on a clean stop.
 const SHUTDOWN_TIMEOUT: Duration = Duration::from_secs(5);
 
+/// The first polls that a receiver can fall behind by.
+const FIRST_POLLS_MAX: usize = 1024;
+
+/// The first poll of a target since this node took it, or the end of one that was removed before that.
+#[derive(Debug)]
+pub struct FirstPoll {
+    /// The key of the target's `source_up`.
+    pub key: peermon_model::SeriesKey,
+    /// The time of its samples.
+    pub time: peermon_model::Timestamp,
+    /// Whether it succeeded.
+    pub is_up: bool,
+}
+
 /// A feature's handle to the daemon. Clones refer to the same daemon.
 #[derive(Clone)]
 pub struct Context {
@@ -49,8 +63,14 @@ pub struct Context {
     pub expiry_clock: ExpiryClock,
     /// The targets that stand for members. The sources set them, and readers of series follow them.
     pub host_targets: watch::Sender<peermon_model::HostTargets>,
+    /// The instance and job of each target that no running node may poll. The sources set them.
+    pub unpolled_targets: watch::Sender<std::collections::BTreeSet<(String, String)>>,
     /// Changes whenever samples of the past have been added to this node's history.
     pub history_imports: watch::Sender<()>,
+    /// The source of timers for periodic work.
+    pub rounds: crate::Rounds,
+    /// The sources announce here each target that this node has taken.
+    pub first_polls: broadcast::Sender<Arc<FirstPoll>>,
     events: broadcast::Sender<Arc<JournalEvent>>,
     problems: watch::Sender<BTreeMap<String, String>>,
     counters: watch::Sender<BTreeMap<&'static str, u64>>,
@@ -75,7 +95,10 @@ impl Context {
             memory,
             expiry_clock: ExpiryClock::default(),
             host_targets: watch::Sender::default(),
+            unpolled_targets: watch::Sender::default(),
             history_imports: watch::Sender::default(),
+            rounds: crate::Rounds::default(),
+            first_polls: broadcast::Sender::new(FIRST_POLLS_MAX),
             events: broadcast::Sender::new(EVENTS_MAX),
             problems: watch::Sender::default(),
             counters: watch::Sender::default(),

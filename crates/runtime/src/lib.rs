@@ -24,13 +24,14 @@ mod slots;
 mod table;
 mod task;
 pub mod testing;
+mod tick;
 mod tolerant;
 
 pub use bus::{
     Batch, BatchReceiver, Bus, Demand, DemandGuard, FastRound, FastSampling, SeriesSpec,
 };
 pub use clock::{Correction, ExpiryClock};
-pub use context::{CLOCK_LEAD_MAX, Context, now};
+pub use context::{CLOCK_LEAD_MAX, Context, FirstPoll, now};
 pub use feature::Feature;
 pub use host::Host;
 pub use local_names::{LocalName, LocalTable, missing_local_names, serve_local_names};
@@ -45,4 +46,5 @@ pub use settings::{Change, EditFn, Setting, Settings, SettingsMap};
 pub use slots::{Slot, Slots};
 pub use table::serve_table;
 pub use task::blocking;
+pub use tick::{Rounds, Ticker};
 pub use tolerant::decode_tolerantly;

@@ -3,6 +3,8 @@
 mod ageing;
 mod alerts;
 mod channels;
+mod cost;
+mod heap;
 mod jobs;
 mod pace;
 mod scenarios;

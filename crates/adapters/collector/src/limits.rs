@@ -27,9 +27,9 @@ pub const THROTTLED_INTERVAL_MAX: Duration = Duration::from_mins(2);
 pub const SUBSCRIBED_INTERVAL_MAX: Duration = Duration::from_secs(15);
 /// Largest factor by which the CPU budget lengthens an interval. Larger ones save almost nothing.
 pub const SLOWDOWN_MAX: u32 = 16;
-/// Number of per-device series above which a collector of vitals stops refreshing them in every
-/// round. It corresponds to about 75 CPUs, 40 disks or 35 network interfaces.
-pub const DEVICE_SERIES_PER_ROUND: usize = 1000;
+/// Number of series above which a collector of vitals does not refresh its details in every round
+/// for a reader. It corresponds to about 75 CPUs, 40 disks or 35 network interfaces.
+pub const DETAILS_PER_ROUND: usize = 1000;
 /// Maximum number of unhealthy devices that a collector reports in addition to its limit.
 pub const UNHEALTHY_DEVICES_MAX: usize = 1024;
 /// Time for which a device beyond a limit keeps its series after it recovers. Alert rules need

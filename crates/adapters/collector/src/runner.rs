@@ -2,7 +2,7 @@
 
 use crate::collect::custom::{CustomMetric, check_count};
 use crate::collect::{
-    COLLECTORS, Collector, Entry, Priority, ProcessPrivacy, Round, ScheduledBy, Setup,
+    COLLECTORS, Collector, Entry, Priority, ProcessPrivacy, Round, ScheduledBy, Setup, is_detail,
 };
 use crate::cost::measure_cpu;
 use crate::error::ConfigError;
@@ -16,7 +16,7 @@ use crate::limits::{
 use crate::metrics::{push_labelled, remove_duplicates};
 use crate::root::Root;
 use crate::run_metrics::{DURATION, FAILURES, OMITTED, ReportedDuration, SUCCESS};
-use crate::schedule::{Demand, DeviceSchedule, Schedule};
+use crate::schedule::{Demand, DetailSchedule, Schedule};
 use peermon_model::{CollectorReport, Facts, Instant, LabelValues, Sample, Samples, Selector};
 use std::collections::BTreeMap;
 use std::panic::{AssertUnwindSafe, catch_unwind};
@@ -74,6 +74,8 @@ pub struct Runner {
     demand: Demand,
     slots: Vec<Slot>,
     executor: TimeoutExecutor<usize, Task, Round, ()>,
+    /// When the metrics about the collectors' runs are new, besides after each failure.
+    run_metrics: DetailSchedule,
     rounds: u64,
     samples_expected: usize,
     /// The facts are the task's state, so a result that arrives after the timeout is not lost.
@@ -88,7 +90,7 @@ struct Slot {
     /// `None` while a worker thread owns the collector.
     task: Option<Task>,
     schedule: Schedule,
-    devices: DeviceSchedule,
+    details: DetailSchedule,
     omitted: usize,
     last_run: Option<Instant>,
     elapsed: Duration,
@@ -130,7 +132,7 @@ struct Task {
     collector: Box<dyn Collector>,
     before_run: Option<fn(&str)>,
     interval: Duration,
-    with_devices: bool,
+    with_details: bool,
     out: Vec<Sample>,
     /// Number of samples at the start of `out` that the last run kept from an earlier one.
     kept: usize,
@@ -190,12 +192,14 @@ impl Runner {
         let mut runner = Runner::from_entries(setup, entries, timeouts);
 
         let round = round.unwrap_or(DEFAULT_ROUND_INTERVAL);
+        runner.run_metrics = DetailSchedule::new(round);
         for slot in &mut runner.slots {
             if let Some(task) = &mut slot.task {
                 task.before_run = before_run;
             }
 
-            slot.devices.is_published = published.iter().any(|s| slot.entry.provides_per_device(s));
+            slot.details = DetailSchedule::new(round);
+            slot.details.is_published = published.iter().any(|s| slot.entry.provides_detail(s));
             let priority = if published.iter().any(|s| slot.entry.provides(s)) {
                 Priority::Published
             } else {
@@ -222,7 +226,7 @@ impl Runner {
             labels: [entry.name].into(),
             task: Some(Task::new(entry, &setup)),
             schedule: Schedule::new(&entry, entry.priority, None, DEFAULT_ROUND_INTERVAL),
-            devices: DeviceSchedule::default(),
+            details: DetailSchedule::new(DEFAULT_ROUND_INTERVAL),
             omitted: 0,
             last_run: None,
             elapsed: Duration::ZERO,
@@ -242,6 +246,7 @@ impl Runner {
         Runner {
             slots: entries.map(new_slot).collect(),
             executor: TimeoutExecutor::new("peermon-collect", Task::run, timeouts),
+            run_metrics: DetailSchedule::new(DEFAULT_ROUND_INTERVAL),
             rounds: 0,
             samples_expected: 0,
             facts_executor: TimeoutExecutor::new(
@@ -313,8 +318,8 @@ impl Runner {
                 let mut task = slot.task.take()?;
                 slot.last_run = Some(now);
                 task.interval = slot.schedule.interval(demand);
-                task.with_devices = !slot.entry.has_summary
-                    || slot.devices.try_refresh(now, demand, task.out.len());
+                task.with_details = !slot.entry.has_summary
+                    || slot.details.try_refresh(now, demand, task.out.len());
                 Some((i, task))
             })
             .collect()
@@ -469,6 +474,11 @@ impl Source for Runner {
             }
         }
 
+        let has_failure = round.reports.iter().any(|report| report.failure.is_some());
+        if !self.run_metrics.try_refresh(now, self.demand, 0) && !has_failure {
+            round.reused.end = round.list.len();
+        }
+
         self.samples_expected = round.list.len();
         round
     }
@@ -486,7 +496,7 @@ impl Source for Runner {
                 provided.map(|(_, interval)| *interval).min()
             };
             slot.schedule.set_wanted(shortest(Entry::provides));
-            slot.devices.wanted = shortest(Entry::provides_per_device);
+            slot.details.wanted = shortest(Entry::provides_detail);
 
             let is_fast = slot.entry.fast.is_some_and(|(metric, fast)| {
                 let mut wanted = wanted.iter().filter(|(_, interval)| *interval <= fast);
@@ -526,7 +536,7 @@ impl Task {
             collector: (entry.make)(setup),
             before_run: None,
             interval: Duration::ZERO,
-            with_devices: true,
+            with_details: true,
             out: Vec::new(),
             kept: 0,
             cost: Duration::ZERO,
@@ -544,9 +554,9 @@ impl Task {
 
     fn collect(&mut self, round: &Round) -> Result<(), String> {
         let mut round = round.with_interval(self.interval);
-        round.with_devices = self.with_devices;
+        round.with_details = self.with_details;
         self.out
-            .retain(|sample| !self.with_devices && !sample.metric.labels.is_empty());
+            .retain(|sample| !self.with_details && is_detail(&sample.metric));
         self.kept = self.out.len();
 
         match catch_unwind(AssertUnwindSafe(|| {
@@ -556,8 +566,13 @@ impl Task {
             self.collector.collect(&round, &mut self.out)
         })) {
             Ok(result) => {
-                if self.with_devices {
+                if self.with_details {
                     remove_duplicates(&mut self.out);
+                } else {
+                    let early = self
+                        .out
+                        .extract_if(self.kept.., |new| is_detail(&new.metric));
+                    early.for_each(drop);
                 }
                 result.map_err(|e| e.to_string())
             }

@@ -2,11 +2,14 @@
 
 use crate::collect::{Entry, Priority, ScheduledBy};
 use crate::limits::{
-    DEVICE_SERIES_PER_ROUND, IDLE_INTERVAL, KERNEL_TABLES_INTERVAL, PUBLISHED_INTERVAL_MAX,
-    SLOWDOWN_MAX, SUBSCRIBED_INTERVAL_MAX, THROTTLED_INTERVAL_MAX,
+    DETAILS_PER_ROUND, IDLE_INTERVAL, KERNEL_TABLES_INTERVAL, PUBLISHED_INTERVAL_MAX, SLOWDOWN_MAX,
+    SUBSCRIBED_INTERVAL_MAX, THROTTLED_INTERVAL_MAX,
 };
 use peermon_model::Instant;
 use std::time::Duration;
+
+/// Details are refreshed at least once in this many rounds, so that a short period applies to them too.
+const IDLE_ROUNDS: u32 = 15;
 
 /// The current demand for samples, which determines how often collectors run.
 #[derive(Clone, Copy, PartialEq, Debug)]
@@ -134,31 +137,43 @@ impl Schedule {
     }
 }
 
-/// When a collector with many devices refreshes their series. Its vitals follow its [`Schedule`].
-#[derive(Default)]
-pub(crate) struct DeviceSchedule {
+/// When a collector refreshes its [details](crate::collect::is_detail). Its vitals follow its
+/// [`Schedule`].
+pub(crate) struct DetailSchedule {
     /// Whether a custom vital selects one of the series, which must then always be fresh.
     pub(crate) is_published: bool,
     /// The shortest interval that a subscriber has asked for.
     pub(crate) wanted: Option<Duration>,
+    /// The interval while only history reads the series.
+    idle: Duration,
     last_refresh: Option<Instant>,
 }
 
-impl DeviceSchedule {
-    /// Returns whether this run refreshes the collector's `series` per-device series.
-    pub(crate) fn try_refresh(&mut self, now: Instant, demand: Demand, series: usize) -> bool {
-        let longest = if demand.has_readers {
-            KERNEL_TABLES_INTERVAL
-        } else {
-            SUBSCRIBED_INTERVAL_MAX
-        };
-        let interval = self.wanted.unwrap_or(longest).min(longest);
+impl DetailSchedule {
+    /// Creates a schedule for a runner whose rounds have the interval `round`.
+    pub(crate) fn new(round: Duration) -> DetailSchedule {
+        DetailSchedule {
+            is_published: false,
+            wanted: None,
+            idle: SUBSCRIBED_INTERVAL_MAX.min(round * IDLE_ROUNDS),
+            last_refresh: None,
+        }
+    }
 
-        let is_due = self.is_published
-            || series <= DEVICE_SERIES_PER_ROUND
-            || self
-                .last_refresh
-                .is_none_or(|at| has_elapsed(interval, now.since(at)));
+    /// Returns whether this run refreshes the details of a collector that has so many `series`.
+    pub(crate) fn try_refresh(&mut self, now: Instant, demand: Demand, series: usize) -> bool {
+        let wanted = self
+            .wanted
+            .filter(|wanted| *wanted < SUBSCRIBED_INTERVAL_MAX);
+        let for_readers = demand.has_readers.then_some(KERNEL_TABLES_INTERVAL);
+        let interval = match wanted.into_iter().chain(for_readers).min() {
+            _ if self.is_published => Duration::ZERO,
+            Some(_) if series <= DETAILS_PER_ROUND => Duration::ZERO,
+            Some(interval) => interval,
+            None => self.idle,
+        };
+
+        let is_due = (self.last_refresh).is_none_or(|at| has_elapsed(interval, now.since(at)));
         if is_due {
             self.last_refresh = Some(now);
         }

@@ -280,7 +280,7 @@ fn cpu_hog_is_ranked_first_after_two_rounds() {
 
 #[test]
 fn sweeps_stop_when_usage_is_explained_and_are_rate_limited_otherwise() {
-    for (explained, expected) in [(true, 0), (false, 5)] {
+    for (explained, expected) in [(true, 0), (false, 2)] {
         let mut host = idle_host();
         let mut sweeps = 0;
         for second in 0..70 {

@@ -48,6 +48,8 @@ pub(crate) struct Head {
     pub(crate) parts: BTreeMap<String, BTreeMap<Box<[u8]>, u32>>,
     /// The same by the address of the series, which is unique because its entry keeps it alive.
     by_address: HashMap<usize, u32>,
+    /// The index after that of the last sample. A producer publishes its series in a fixed order.
+    next: u32,
     series_of_producer: HashMap<Principal, usize>,
     /// For each part in the order of creation, its name and the number of its newest sample.
     newest: Vec<(String, Number)>,
@@ -78,6 +80,7 @@ impl Head {
             entries: Vec::new(),
             parts: BTreeMap::new(),
             by_address: HashMap::new(),
+            next: 0,
             series_of_producer: HashMap::new(),
             newest: Vec::new(),
             bytes: 0,
@@ -91,10 +94,9 @@ impl Head {
         if point.is_end() && naming.is_former(&point.series) {
             return;
         }
-        let index = match self.by_address.get(&address(&point.series)) {
-            Some(index) => *index,
-            None => self.register(&point.series, naming),
-        };
+        let index = self.find(&point.series);
+        let index = index.unwrap_or_else(|| self.register(&point.series, naming));
+        self.next = index + 1;
         let time = point.time.as_millis();
         self.first = self.first.min(time);
         self.rows += 1;
@@ -189,6 +191,13 @@ impl Head {
     /// Returns about how many samples there are.
     pub(crate) fn row_count(&self) -> u64 {
         self.rows
+    }
+
+    fn find(&self, series: &Arc<Series>) -> Option<u32> {
+        match self.entries.get(self.next as usize) {
+            Some(expected) if Arc::ptr_eq(&expected.series, series) => Some(self.next),
+            _ => self.by_address.get(&address(series)).copied(),
+        }
     }
 
     fn register(&mut self, series: &Arc<Series>, naming: &Naming) -> u32 {

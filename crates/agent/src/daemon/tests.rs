@@ -219,7 +219,7 @@ fn reports_device_statistics() {
     let a = cluster.start("a", &[]);
     let last_read = || {
         a.shared
-            .samples_read_at
+            .samples_wanted_until
             .load(std::sync::atomic::Ordering::Relaxed)
     };
     let before = last_read();

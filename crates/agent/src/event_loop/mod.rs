@@ -58,6 +58,9 @@ const DATAGRAMS_MAX: usize = 1_024;
 const TIMER_DELAY_MAX: Duration = Duration::from_millis(100);
 /// Interval between runs of the periodic tasks.
 const TICK: Duration = Duration::from_secs(1);
+/// How much earlier they run if the loop is awake anyway, and how long they wait for that.
+const TICK_EARLY: Duration = Duration::from_millis(50);
+const TICK_LATE: Duration = Duration::from_millis(250);
 
 /// The I/O driver that owns the node.
 pub(crate) struct EventLoop {
@@ -160,7 +163,7 @@ impl EventLoop {
         if self.network.deadline() <= now {
             self.dispatch(Self::check_addresses);
         }
-        if self.next_tick <= now {
+        if self.next_tick <= now + TICK_EARLY {
             self.dispatch(Self::tick);
         }
 
@@ -179,7 +182,7 @@ impl EventLoop {
         deadlines
             .into_iter()
             .flatten()
-            .fold(self.next_tick, Instant::min)
+            .fold(self.next_tick + TICK_LATE, Instant::min)
     }
 
     fn exit_at(&self) -> Option<Instant> {

@@ -3,7 +3,6 @@
 use super::network::Network;
 use crate::budget::CpuBudget;
 use crate::clock::{self, SuspendDetector};
-use crate::self_metrics;
 use crate::shared::{DaemonStatus, KeyStatus, LinkStatus};
 use peermon_model::{Incarnation, Instant};
 use peermon_node::{LinkRole, Node};
@@ -108,7 +107,6 @@ impl Stats {
                 .collect(),
             cpu_ratio,
             budget: budget.clone(),
-            resident_bytes: self_metrics::resident_bytes(),
             keys: keys.collect(),
             addresses: network.addresses().to_vec(),
             unreached: node.seeds_waiting(),

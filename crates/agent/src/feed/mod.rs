@@ -81,6 +81,7 @@ impl Feed {
             let period = self.period.max(status.pace.period);
             let refused = publisher.publish(clock::now(), &status.name, period, &round);
             self.cx.count("bus.dropped.host_series", refused);
+            self.cx.rounds.announce();
         }
     }
 }

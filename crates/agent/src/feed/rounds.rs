@@ -5,7 +5,7 @@ use peermon_collector::{COLLECTORS, ScheduledBy, changes_rarely};
 use peermon_model::Principal;
 use peermon_model::{CollectorReport, Instant, Kind, Metric, MetricRef, Sample, Samples, vitals};
 use peermon_runtime::Bus;
-use std::collections::HashMap;
+use std::collections::{HashMap, HashSet};
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -18,6 +18,8 @@ pub(super) struct RoundPublisher {
     cache: SeriesCache,
     /// The collector of each built-in metric, by metric name.
     collectors: HashMap<&'static str, &'static str>,
+    /// The collectors that report their own success and duration.
+    built_in: HashSet<&'static str>,
     /// The counters of self-scheduled collectors, with the collector's name.
     repeated_counters: Vec<(&'static Metric, &'static str)>,
 }
@@ -40,6 +42,7 @@ impl RoundPublisher {
             cache: SeriesCache::new(Arc::clone(&bus), Principal::Host, None),
             bus,
             collectors,
+            built_in: COLLECTORS.iter().map(|entry| entry.name).collect(),
             repeated_counters,
         }
     }
@@ -73,6 +76,7 @@ impl RoundPublisher {
         }
 
         let reports = round.reports.iter();
+        let reports = reports.filter(|report| !self.built_in.contains(report.collector));
         let statuses = reports.flat_map(|report| status(&self.bus, report));
         for sample in statuses.chain(health(round)) {
             self.cache.add(&sample, round.time);
@@ -101,9 +105,6 @@ fn find_report<'a>(round: &'a Samples, collector: &str) -> Option<&'a CollectorR
 
 /// Returns the success and duration of a source that does not report them itself, such as eBPF.
 fn status(bus: &Bus, report: &CollectorReport) -> Vec<Sample> {
-    if COLLECTORS.iter().any(|e| e.name == report.collector) {
-        return Vec::new();
-    }
     let success = f64::from(report.failure.is_none());
     let seconds = report.duration.as_secs_f64();
     let sample = |(name, value)| {

@@ -109,7 +109,7 @@ pub(crate) fn build(shared: &Shared, status: &DaemonStatus, now: Instant) -> Sta
             slowdown: status.budget.slowdown(),
             reason: status.budget.reason(),
         },
-        resident_bytes: status.resident_bytes,
+        resident_bytes: crate::self_metrics::resident_bytes(),
         clock_locked: status.clock_locked,
         clock_error_seconds: status.clock_error_seconds,
         seeds_waiting: status.seeds_waiting.clone(),

@@ -148,19 +148,40 @@ struct Output<'a> {
     refusal: Option<Error>,
 }
 
-impl io::Write for Output<'_> {
-    fn write(&mut self, data: &[u8]) -> io::Result<usize> {
-        let length = self.bytes.len() + data.len();
-        if let Some(memory) = self.memory.as_mut().filter(|_| length > self.charged) {
+impl Output<'_> {
+    #[cold]
+    fn charge(&mut self, length: usize) -> io::Result<()> {
+        if let Some(memory) = &mut self.memory {
             let step = (length - self.charged).max(FREE_BYTES);
             if let Err(refusal) = memory.grow(step) {
                 self.refusal = Some(refusal.into());
                 return Err(io::ErrorKind::OutOfMemory.into());
             }
             self.charged += step;
+        } else {
+            self.charged = usize::MAX;
         }
-        self.bytes.extend_from_slice(data);
-        Ok(data.len())
+        Ok(())
+    }
+}
+
+impl io::Write for Output<'_> {
+    fn write(&mut self, data: &[u8]) -> io::Result<usize> {
+        self.write_all(data).map(|()| data.len())
+    }
+
+    /// Most calls write one constant byte, which takes a few instructions if this is inlined.
+    #[inline]
+    fn write_all(&mut self, data: &[u8]) -> io::Result<()> {
+        let length = self.bytes.len() + data.len();
+        if length > self.charged {
+            self.charge(length)?;
+        }
+        match *data {
+            [byte] => self.bytes.push(byte),
+            _ => self.bytes.extend_from_slice(data),
+        }
+        Ok(())
     }
 
     fn flush(&mut self) -> io::Result<()> {

@@ -13,6 +13,10 @@ pub fn nearest<S: AsRef<str>>(word: &str, candidates: impl IntoIterator<Item = S
     let max_edits = (word.chars().count() / 3).max(1);
     let mut best: Option<(usize, S)> = None;
     for candidate in candidates.into_iter().take(SUGGESTIONS_TRIED_MAX) {
+        // Each character that only one of them has takes an edit, and counting those is far cheaper.
+        if surplus(word, candidate.as_ref()) > best.as_ref().map_or(max_edits, |b| b.0) {
+            continue;
+        }
         let edits = distance(word, candidate.as_ref());
         if edits <= max_edits && best.as_ref().is_none_or(|b| edits < b.0) {
             best = Some((edits, candidate));
@@ -33,6 +37,27 @@ pub fn mistyped<'a>(word: &str, known: impl IntoIterator<Item = &'a str>) -> Opt
     (1..=edits_max).contains(&edits).then_some(known)
 }
 
+/// Returns a lower bound of [`distance`]: the most ASCII characters that one word has beyond the other's.
+fn surplus(a: &str, b: &str) -> usize {
+    let mut counts = [0_i32; 128];
+    for (word, sign) in [(a, 1), (b, -1)] {
+        for byte in word
+            .bytes()
+            .take(METRIC_NAME_BYTES_MAX)
+            .filter(u8::is_ascii)
+        {
+            counts[usize::from(byte.to_ascii_lowercase())] += sign;
+        }
+    }
+    let beyond = |sign: i32| {
+        counts
+            .iter()
+            .map(|count| (count * sign).max(0))
+            .sum::<i32>()
+    };
+    beyond(1).max(beyond(-1)) as usize
+}
+
 /// Returns the case-insensitive edit distance, counting an adjacent transposition as one edit.
 fn distance(a: &str, b: &str) -> usize {
     let normalise =
@@ -49,6 +74,7 @@ mod tests {
         let check = |a, b, n| {
             assert_eq!(distance(a, b), n, "{a} {b}");
             assert_eq!(distance(b, a), n, "{b} {a}");
+            assert!(surplus(a, b) <= n, "{a} {b}");
         };
         check("", "", 0);
         check("", "abc", 3);

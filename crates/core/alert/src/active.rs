@@ -410,6 +410,13 @@ impl ActiveRule {
         self.evaluate(round, sharing, outputs)
     }
 
+    /// Makes a local recording rule query an instance for a while, even if this node has no samples of it.
+    pub(crate) fn inherit_instance(&mut self, instance: &str) {
+        if self.rule.scope() == Scope::Local && self.rule.rule().record.is_some() {
+            self.shared.inherit(instance);
+        }
+    }
+
     /// Starts the query for the shared instances of a local rule, if it is due.
     fn query_shared(&mut self, now: Instant, outputs: &mut Vec<Output>) {
         if self.shared.instances.is_empty() || self.shared.is_waiting || now < self.shared.due {

@@ -195,6 +195,20 @@ impl Alerter {
         self.rules.iter_mut().for_each(ActiveRule::refill_windows);
     }
 
+    /// Takes the instance and job of each target that exists, but that no running node may poll. Their alerts
+    /// stay open.
+    pub fn handle_unpolled(&mut self, targets: BTreeSet<(String, String)>) {
+        self.delivery.handle_unpolled(targets);
+    }
+
+    /// Takes the news that this node has taken a target over without getting samples of it. Recording
+    /// rules then end the series that the previous evaluator has left.
+    pub fn handle_empty_takeover(&mut self, instance: &str) {
+        for active in self.rules.iter_mut() {
+            active.inherit_instance(instance);
+        }
+    }
+
     /// Takes samples of this node's series, and returns whether any rule reads them.
     pub fn handle_points(&mut self, points: &[Point]) -> bool {
         points

@@ -7,6 +7,10 @@ use peermon_model::names::{INSTANCE, NAME_LABEL, NO_INSTANCE};
 use peermon_model::{Instant, LabelSet, Principal};
 use std::collections::{BTreeMap, BTreeSet};
 
+/// The queries for a target that was taken over without samples. The first can be too early to see
+/// that its series have ended.
+const INHERITED_RESULTS: u8 = 4;
+
 /// The instances that one evaluation of a rule is about.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub enum Coverage {
@@ -40,6 +44,8 @@ pub(crate) struct Shared {
     pub(crate) instances: BTreeSet<String>,
     /// Those for which a query has had a result.
     settled: BTreeSet<String>,
+    /// Those that are shared whatever samples this node has, and for how many more results.
+    inherited: BTreeMap<String, u8>,
     /// What this node's own samples give for them, without metric names.
     local: BTreeMap<LabelSet, Element>,
     pub(crate) is_waiting: bool,
@@ -49,7 +55,14 @@ pub(crate) struct Shared {
 }
 
 impl Shared {
-    pub(crate) fn set_instances(&mut self, instances: BTreeSet<String>) {
+    pub(crate) fn inherit(&mut self, instance: &str) {
+        self.inherited.insert(instance.into(), INHERITED_RESULTS);
+        self.settled.remove(instance);
+        self.set_instances(self.instances.clone());
+    }
+
+    pub(crate) fn set_instances(&mut self, mut instances: BTreeSet<String>) {
+        instances.extend(self.inherited.keys().cloned());
         self.settled.retain(|name| instances.contains(name));
         if !instances.is_subset(&self.instances) {
             self.due = Instant::ZERO;
@@ -91,6 +104,10 @@ impl Shared {
     ) -> Coverage {
         let covered = asked & &self.instances;
         self.settled.extend(covered.iter().cloned());
+        self.inherited.retain(|name, results| {
+            *results -= u8::from(covered.contains(name));
+            *results > 0
+        });
         self.error = None;
         let coverage = Coverage::Only(covered);
 

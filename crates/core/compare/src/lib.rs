@@ -1,7 +1,7 @@
 //! Finds the nodes that differ from those with the same hardware.
 //!
 //! A [`Comparer`] groups nodes by their facts and writes one PromQL query. The caller evaluates it
-//! over a [`Period`], for as many nodes at a time as it likes, and adds the results. `docs/compare.md`
+//! over a [`Period`], for as many nodes at a time as it likes, and adds the results. `docs/explanation/diagnosis.md`
 //! describes the rules.
 
 mod attributes;

@@ -27,6 +27,9 @@ const REPORT_INTERVAL: Duration = Duration::from_secs(2);
 const UPKEEP_INTERVAL: Duration = Duration::from_secs(10);
 /// The longest sampling interval that rules ask for. The default rules need no more.
 const SAMPLE_INTERVAL_MAX: Duration = Duration::from_secs(30);
+/// The same for other alerting rules. It is shorter than what history asks for, so the collectors of
+/// vitals give these rules every round.
+const ALERT_SAMPLE_INTERVAL_MAX: Duration = Duration::from_secs(10);
 
 pub(crate) async fn run(service: Arc<Service>) {
     let cx = service.cx.clone();
@@ -34,6 +37,9 @@ pub(crate) async fn run(service: Arc<Service>) {
     let mut settings = cx.settings.watch();
     let mut host_targets = cx.host_targets.subscribe();
     let mut imports = cx.history_imports.subscribe();
+    let mut unpolled = cx.unpolled_targets.subscribe();
+    unpolled.mark_changed();
+    let mut first_polls = cx.first_polls.subscribe();
     let mut table = cx.host.table_changes();
     let mut revoked = cx.host.revoked();
     revoked.mark_changed();
@@ -76,6 +82,12 @@ pub(crate) async fn run(service: Arc<Service>) {
                     break;
                 }
                 Ok(()) = imports.changed() => service.lock().handle_import(),
+                Ok(()) = unpolled.changed() => {
+                    service.lock().handle_unpolled(unpolled.borrow().clone());
+                }
+                Ok(poll) = first_polls.recv() => if !poll.is_up {
+                    service.lock().handle_empty_takeover(&poll.key.target);
+                },
                 Ok(()) = revoked.changed() => {
                     service.lock().handle_revoked(revoked_nodes(&cx));
                 }
@@ -233,8 +245,10 @@ fn demands(alerter: &Alerter) -> Vec<Demand> {
         };
         let interval = if defaults.get(rule.name()) == Some(rule.rule()) {
             SAMPLE_INTERVAL_MAX
-        } else {
+        } else if rule.rule().record.is_some() {
             (span / 5).clamp(Duration::from_secs(1), SAMPLE_INTERVAL_MAX)
+        } else {
+            (span / 5).clamp(Duration::from_secs(1), ALERT_SAMPLE_INTERVAL_MAX)
         };
         by_interval
             .entry(interval)

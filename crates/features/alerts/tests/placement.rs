@@ -3,10 +3,10 @@
 use peermon_alerts::api::ApplyAlerts;
 use peermon_api::query::Evaluate;
 use peermon_api::{Error, ListAlerts};
-use peermon_model::names::JOB;
+use peermon_model::names::{JOB, SOURCE_UP};
 use peermon_model::{Kind, Point, Principal, SeriesKey, Unit};
 use peermon_runtime::testing::{Cluster, eventually};
-use peermon_runtime::{Context, SeriesSpec, now};
+use peermon_runtime::{Context, FirstPoll, SeriesSpec, now};
 use serde_json::{Value, json};
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -123,5 +123,32 @@ async fn recorded_series_and_alerts_have_the_labels_of_their_query() -> Result<(
 
     let expected = r#"{"__name__": "db:used", "instance": "db:9100"}"#;
     assert_eq!(query(&cx, "db:used").await, [expected]);
+    Ok(())
+}
+
+#[tokio::test]
+async fn recorded_series_ends_although_the_next_poller_gets_no_samples() -> Result<(), Error> {
+    let cluster = cluster();
+    let cx = cluster.node(0);
+    let when = "last_over_time(used[4s])";
+    let rule = json!({"when": when, "record": "db:used", "interval": 1});
+    apply(&cx, json!({"last": rule})).await?;
+    eventually("the result", async || {
+        poll(&cluster.node(1), ["db:9100", "db", "used"], 0, 95.0);
+        query(&cx, "db:used").await.pop()
+    })
+    .await;
+    cluster.stop(1).await;
+    let has_ended = async |text| query(&cx, text).await.is_empty().then_some(());
+    eventually("the end of the input", async || has_ended(when).await).await;
+    assert!(has_ended("db:used").await.is_none());
+
+    let failed = FirstPoll {
+        key: SeriesKey::new("db:9100", SOURCE_UP),
+        time: now(),
+        is_up: false,
+    };
+    cluster.node(2).first_polls.send(failed.into()).ok();
+    eventually("the end of the result", async || has_ended("db:used").await).await;
     Ok(())
 }

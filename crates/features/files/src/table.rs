@@ -6,8 +6,11 @@ use peermon_options::syntax::{Boolean, Syntax};
 use peermon_runtime::Context;
 use peermon_shm::{Row, Writer, table_path};
 use std::io;
+use std::panic::{AssertUnwindSafe, catch_unwind, resume_unwind};
 use std::path::{Path, PathBuf};
+use std::sync::{Arc, Mutex, PoisonError, mpsc};
 use std::time::Duration;
+use tokio::sync::oneshot;
 
 /// Each update is also the heartbeat by which readers detect a dead daemon.
 const INTERVAL_MAX: Duration = Duration::from_secs(1);
@@ -34,21 +37,54 @@ pub fn share_table(cx: &Context, socket: PathBuf) {
     }
 }
 
-async fn run(cx: Context, socket: PathBuf) {
-    let mut writer = None;
-    loop {
-        let task_cx = cx.clone();
-        let socket = socket.clone();
-        let update = tokio::task::spawn_blocking(move || {
-            let problem = publish(&task_cx, &socket, &mut writer).err();
-            let describe = |error| format!("cannot write {:?}: {error}", table_path(&socket));
-            task_cx.set_problem(KEY, problem.map(describe));
-            writer
-        });
-        writer = update.await.unwrap_or_default();
+/// Holds the file while the daemon runs.
+type SharedWriter = Arc<Mutex<Option<Writer>>>;
 
-        let delay = time_to_next_table(&cx.host.table(), cx.host.now());
-        tokio::time::sleep(delay).await;
+/// Closes the file and ends the thread when the task is dropped.
+struct Running {
+    writer: SharedWriter,
+    stop: Option<mpsc::Sender<()>>,
+}
+
+/// Writes on a thread that keeps its own time, which needs one wake-up for each table.
+async fn run(cx: Context, socket: PathBuf) {
+    let (stop, stopped) = mpsc::channel();
+    let running = Running {
+        writer: Arc::default(),
+        stop: Some(stop),
+    };
+    let (writer, context) = (Arc::clone(&running.writer), cx.clone());
+    let work = move || write_tables(&context, &socket, &writer, &stopped);
+    let (ended, has_ended) = oneshot::channel();
+    let thread = std::thread::Builder::new().name("table".into());
+    match thread.spawn(|| ended.send(catch_unwind(AssertUnwindSafe(work)))) {
+        // The supervisor reports a panic, and starts again.
+        Ok(_) => has_ended
+            .await
+            .unwrap_or(Ok(()))
+            .unwrap_or_else(|panic| resume_unwind(panic)),
+        Err(error) => cx.set_problem(KEY, Some(format!("cannot start a thread: {error}"))),
+    }
+}
+
+fn write_tables(cx: &Context, socket: &Path, writer: &SharedWriter, stopped: &mpsc::Receiver<()>) {
+    let mut delay = Duration::ZERO;
+    while stopped.recv_timeout(delay) == Err(mpsc::RecvTimeoutError::Timeout) {
+        let mut writer = writer.lock().unwrap_or_else(PoisonError::into_inner);
+        let problem = publish(cx, socket, &mut writer).err();
+        let describe = |error| format!("cannot write {:?}: {error}", table_path(socket));
+        cx.set_problem(KEY, problem.map(describe));
+        delay = time_to_next_table(&cx.host.table(), cx.host.now());
+    }
+}
+
+impl Drop for Running {
+    fn drop(&mut self) {
+        self.stop = None;
+        // A write may hang. The thread then closes the file, unless the process ends first.
+        if let Ok(mut writer) = self.writer.try_lock() {
+            *writer = None;
+        }
     }
 }
 

@@ -48,6 +48,7 @@ fn start(cx: &Context) {
     if config.enabled {
         renames::start(cx, &worker);
         recorder::start(cx, &worker);
+        recording::resumed::start(cx, &worker);
         replication::start(cx, &worker, &held, config.replicate);
     }
     if !config.enabled || !config.replicate {

@@ -110,6 +110,10 @@ impl Recorder {
     }
 
     fn handle_batch(&self, points: &[Point]) {
+        // The samples of a batch have one producer, and a scrape can have very many.
+        if (points.first()).is_some_and(|first| !first.is_end() && !first.series.is_built_in()) {
+            return;
+        }
         let now = self.cx.host.now();
         let mut state = self.state.lock();
         let due = state.tracker.handle_batch(now, points);

@@ -9,7 +9,7 @@ use crate::job::{Job, Resolved, Target};
 use crate::manager::TargetId;
 use peermon_model::names::{NAME_LABEL, SOURCE_LABEL};
 use peermon_model::{LabelSet, NodeId, Principal, SeriesKey};
-use peermon_runtime::Bus;
+use peermon_runtime::{Context, FirstPoll, now};
 use peermon_targets::Summary;
 use std::collections::{BTreeSet, HashSet};
 use std::sync::Arc;
@@ -65,7 +65,7 @@ impl Removed {
     /// or they are among the `current` ones again.
     pub(crate) fn end<'a>(
         &mut self,
-        bus: &Bus,
+        cx: &Context,
         hosts: &Hosts<'_>,
         me: NodeId,
         polled: &BTreeSet<TargetId>,
@@ -81,10 +81,10 @@ impl Removed {
         for Batch { job, targets, .. } in &mut self.batches {
             targets.retain(|target| !current.contains(&target.labels));
             let placement = Placement::new(job, &[], hosts);
-            for target in targets.extract_if(.., |target| placement.access(target, me).is_some()) {
+            for target in targets.extract_if(.., |target| placement.is_ended_by(target, me)) {
                 if !polled.contains(&(job.name().into(), target.labels.clone())) {
                     tracing::debug!(source = job.name(), target = target.instance(), "ending");
-                    end_polls(bus, job.name(), &target);
+                    end_polls(cx, job.name(), &target);
                     ended.insert(target.instance().unwrap_or_default());
                     self.ended = Some((ended, Instant::now()));
                 }
@@ -93,15 +93,19 @@ impl Removed {
     }
 }
 
-fn end_polls(bus: &Bus, source: &str, target: &Target) {
+fn end_polls(cx: &Context, source: &str, target: &Target) {
     let key = |name: &str| {
         let mut labels = target.labels.to_map();
         labels.insert(NAME_LABEL.into(), name.into());
         SeriesKey::from_labels(labels)
     };
-    let keys = [
-        key(&TARGET_UP.name),
-        key(&SOURCE_UP.name).with_label(SOURCE_LABEL, source),
-    ];
-    bus.end_foreign(&Principal::Source(source.into()), keys);
+    let source_up = key(&SOURCE_UP.name).with_label(SOURCE_LABEL, source);
+    let keys = [key(&TARGET_UP.name), source_up.clone()];
+    (cx.bus).end_foreign(&Principal::Source(source.into()), keys);
+    let poll = FirstPoll {
+        key: source_up,
+        time: now().whole_millis(),
+        is_up: false,
+    };
+    cx.first_polls.send(Arc::new(poll)).ok();
 }

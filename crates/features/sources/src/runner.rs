@@ -169,6 +169,7 @@ impl Runner {
         ticks.set_missed_tick_behavior(MissedTickBehavior::Skip);
 
         let mut has_failed = false;
+        let mut is_first = self.env.buffer().last_polls().next().is_none();
         loop {
             ticks.tick().await;
             // A check that times out reports its target as down, but does not fail.
@@ -177,6 +178,11 @@ impl Runner {
             let result = self.pool.run(is_slow, self.poll_once(source)).await;
             has_failed = result.is_err();
             self.publish(result.err().as_deref());
+            if std::mem::take(&mut is_first) {
+                for poll in self.env.buffer().last_polls() {
+                    self.cx.first_polls.send(Arc::new(poll)).ok();
+                }
+            }
         }
     }
 

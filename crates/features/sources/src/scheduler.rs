@@ -10,6 +10,7 @@ use crate::removed::Removed;
 use crate::runner::{Pool, Runner};
 use crate::spec::Spec;
 use crate::worker::Worker;
+use peermon_model::names::{INSTANCE, JOB};
 use peermon_model::{Extension, HostTargets};
 use peermon_targets::Summary;
 use std::collections::{BTreeMap, BTreeSet};
@@ -56,8 +57,6 @@ struct Scheduler {
     polls: BTreeMap<TargetId, Task<Arc<Runner>>>,
     /// By the key of the mechanism.
     discoveries: BTreeMap<String, Task<Mechanism>>,
-    /// The sources whose targets another node can take over.
-    with_successor: BTreeSet<String>,
     /// The thread of all polls and discoveries.
     pollers: Weak<Worker>,
     advertised: Option<Summary>,
@@ -85,7 +84,8 @@ struct Plan {
     polls: BTreeMap<TargetId, (Target, Spec)>,
     /// The targets of other nodes, whose series continue there.
     elsewhere: BTreeSet<TargetId>,
-    with_successor: BTreeSet<String>,
+    /// The instance and job of each target that no running node may poll.
+    unpolled: BTreeSet<(String, String)>,
     host_targets: HostTargets,
 }
 
@@ -102,7 +102,6 @@ impl Scheduler {
             cluster: None,
             polls: BTreeMap::new(),
             discoveries: BTreeMap::new(),
-            with_successor: BTreeSet::new(),
             pollers: Weak::new(),
             advertised: None,
         }
@@ -139,8 +138,9 @@ impl Scheduler {
             };
         }
 
-        for (id, runner) in self.stop(|_, _| true).await {
-            if self.with_successor.contains(&id.0) {
+        // The targets are still there. Another node continues their series, or this one when it returns.
+        for (_, runner) in self.stop(|_, _| true).await {
+            if runner.env.spec().has_one_owner() {
                 runner.env.buffer().hand_over();
             }
         }
@@ -219,7 +219,8 @@ impl Scheduler {
         let mut problem = self.assign_discoveries(&cluster).err();
         let mut plan = self.plan(cluster.clone()).await;
         self.cluster = Some(cluster);
-        self.with_successor = std::mem::take(&mut plan.with_successor);
+        cx.unpolled_targets
+            .send_replace(std::mem::take(&mut plan.unpolled));
         cx.host_targets
             .send_if_modified(|old| std::mem::replace(old, plan.host_targets.clone()) != *old);
 
@@ -265,7 +266,7 @@ impl Scheduler {
             let (hosts, me) = (Hosts::new(&cluster), cx.host.id());
             let current = jobs.values().flat_map(|known| &known.resolved.targets);
             removed.end(
-                &cx.bus,
+                &cx,
                 &hosts,
                 me,
                 &polled,
@@ -429,8 +430,6 @@ impl Plan {
         let mut host_targets = Vec::new();
         for (name, Known { job, resolved, .. }) in jobs {
             let placement = Placement::new(job, &resolved.targets, hosts);
-            plan.with_successor
-                .extend(placement.has_successor().then(|| name.clone()));
             for target in &resolved.targets {
                 let member = placement.host_of(target);
                 host_targets.extend(member.map(|member| (member.into(), target.labels.clone())));
@@ -440,6 +439,9 @@ impl Plan {
                         .insert(id, (target.clone(), spec_for(job, target, access)));
                 } else if running.contains(&id) && placement.has_successor() {
                     plan.elsewhere.insert(id);
+                } else if placement.lacks_poller() {
+                    let label = |name| target.labels.get(name).unwrap_or_default().to_string();
+                    plan.unpolled.insert((label(INSTANCE), label(JOB)));
                 }
             }
         }

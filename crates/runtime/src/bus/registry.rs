@@ -309,13 +309,17 @@ impl Registry {
         self.entries.insert(series.id, entry);
     }
 
-    fn renew(&mut self, id: SeriesId, ttl: Duration, now: Instant) {
-        let entry = self.entries.get_mut(&id).expect("an indexed series");
+    /// Gives a series a new lifetime. Returns `false` if it has ended.
+    pub(super) fn renew(&mut self, id: SeriesId, ttl: Duration, now: Instant) -> bool {
+        let Some(entry) = self.entries.get_mut(&id) else {
+            return false;
+        };
         entry.ttl = ttl;
         entry.updated = now;
         if now + ttl < entry.check {
             self.move_check(id, now + ttl);
         }
+        true
     }
 
     fn move_check(&mut self, id: SeriesId, time: Instant) {

@@ -3,7 +3,6 @@
 
 mod alerts;
 mod fleet;
-mod heap;
 mod measurements;
 mod roster;
 mod settings;

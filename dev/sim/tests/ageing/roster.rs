@@ -3,9 +3,10 @@
 //! Gossip does not run. Each day, a new engine is given the present members, which is all that
 //! gossip lists once `gossip.remove_after` has passed.
 
+use super::DAY;
 use super::fleet::{Fleet, Member, Removal};
 use super::measurements::Measurements;
-use super::{DAY, heap};
+use crate::heap;
 use peermon_gossip::ClusterTime;
 use peermon_model::{Incarnation, Instant, NodeId};
 use peermon_node::{Command, Config, Identity, Node, Roster};

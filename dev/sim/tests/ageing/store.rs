@@ -2,7 +2,8 @@
 
 use super::fleet::{Fleet, Member, Removal};
 use super::measurements::Measurements;
-use super::{DAY, EPOCH, heap};
+use super::{DAY, EPOCH};
+use crate::heap;
 use peermon_api::JournalEvent;
 use peermon_log::Link;
 use peermon_model::{Kind, NodeId, Point, Series, SeriesId, SeriesKey, Timestamp, Unit};
@@ -121,10 +122,10 @@ fn measure_recent_read(
         resolution: 0,
         lookback: 0,
     };
-    let mut cursor = TierCursor::new(tiers, |_| true);
+    let mut cursor = store.start_read(TierCursor::new(tiers, |_| true));
     let mut steps = 0;
     while !cursor.is_done() {
-        store.read_tiers(&mut cursor, Instant::now())?;
+        cursor.read(Instant::now())?;
         steps += 1;
     }
     measurements.record(day, "store-recent-read-steps", steps);

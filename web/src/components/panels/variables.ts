@@ -15,7 +15,7 @@ export interface Binding {
 export type Bindings = Map<string, Binding>;
 
 const REFERENCE = /\$(\w+)|\$\{(\w+)(?::(\w+))?\}|\[\[(\w+)\]\]/g;
-/** A rate needs two samples, and the copy of a node that is down has one per minute. */
+/** A rate needs two samples, and old history has one per minute. */
 const RATE_WINDOW_MIN_SECONDS = 120;
 /** The longest interval between the samples of a host metric. */
 const SAMPLE_INTERVAL_SECONDS = 30;

@@ -123,7 +123,7 @@ impl Collector for Cpu {
                     totals = previous.and_then(|(_, old)| ratios(&old, &times));
                 }
                 Some(id) => {
-                    if round.with_devices {
+                    if round.with_details {
                         self.push_cpu(&lossy_str(id), times, out);
                     }
                     online += 1;

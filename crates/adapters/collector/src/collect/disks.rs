@@ -193,7 +193,7 @@ impl Collector for Disks {
             }
         }
 
-        if round.with_devices {
+        if round.with_details {
             let conditions = readings.iter().map(|r| (&r.device.labels, r.condition()));
             let selected = self.cap.select(round.now, conditions);
             for (reading, has_series) in readings.iter_mut().zip(selected) {

@@ -43,9 +43,9 @@ pub struct Round {
     /// The collector's current interval. Only collectors marked [`ScheduledBy::Collector`] need to
     /// observe it.
     pub interval: Duration,
-    /// Whether per-device samples are due. It is always true, except for collectors with
-    /// [`Entry::has_summary`] on large hosts, which must otherwise append no labelled samples.
-    pub with_devices: bool,
+    /// Whether [details](is_detail) are due. It is always true, except for collectors with
+    /// [`Entry::has_summary`], which can save the work for them.
+    pub with_details: bool,
     /// `/proc/stat`, which several collectors use.
     stat: Arc<SharedFile>,
 }
@@ -56,7 +56,7 @@ impl Round {
         Round {
             now,
             interval: Duration::ZERO,
-            with_devices: true,
+            with_details: true,
             stat: Arc::clone(&setup.stat),
         }
     }
@@ -166,7 +166,7 @@ pub struct Entry {
     pub priority: Priority,
     /// The component that enforces the interval.
     pub scheduled_by: ScheduledBy,
-    /// Whether the collector can report its host-wide metrics without those of each device.
+    /// Whether the collector reports its [details](is_detail) less often than its other metrics.
     pub has_summary: bool,
     /// A shorter interval, which applies while a subscriber wants this metric at least that often.
     pub fast: Option<(&'static Metric, Duration)>,
@@ -217,10 +217,10 @@ impl Entry {
         self.metrics.iter().any(|m| selector.matches_name(&m.name))
     }
 
-    /// Like [`Self::provides`], but only for metrics that have labels.
-    pub(crate) fn provides_per_device(&self, selector: &Selector) -> bool {
-        let mut labelled = self.metrics.iter().filter(|m| !m.labels.is_empty());
-        labelled.any(|m| selector.matches_name(&m.name))
+    /// Like [`Self::provides`], but only for [details](is_detail).
+    pub(crate) fn provides_detail(&self, selector: &Selector) -> bool {
+        let mut details = self.metrics.iter().filter(|m| is_detail(m));
+        details.any(|m| selector.matches_name(&m.name))
     }
 
     const fn with_interval(self, interval: Duration) -> Self {
@@ -288,10 +288,10 @@ macro_rules! collectors {
 // Collectors that can block on hardware or the network come last.
 collectors! {
     cpu.published().with_summary(),
-    load.published(),
-    procs.published(),
-    memory.published(),
-    pressure.published(),
+    load.published().with_summary(),
+    procs.published().with_summary(),
+    memory.published().with_summary(),
+    pressure.published().with_summary(),
     disks.published().with_summary(),
     tcp,
     sockets,
@@ -340,6 +340,11 @@ pub fn metric_lists() -> impl Iterator<Item = &'static [&'static Metric]> {
         .iter()
         .map(|e| e.metrics)
         .chain([crate::run_metrics::METRICS])
+}
+
+/// Returns whether `metric` is about one device, or is one of node_exporter's. No vital is.
+pub(crate) fn is_detail(metric: &Metric) -> bool {
+    !metric.labels.is_empty() || metric.name.starts_with(peermon_model::NODE_EXPORTER_PREFIX)
 }
 
 /// Returns whether `metric` has many series that seldom change, such as limits. Publishing them in

@@ -197,7 +197,7 @@ impl Collector for Net {
         }
 
         let totals = totals(&mut listed, round.now);
-        if round.with_devices {
+        if round.with_details {
             self.push_interfaces(&mut listed, round.now, out);
         }
         if let Some([received, sent]) = totals {

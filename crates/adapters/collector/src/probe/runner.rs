@@ -13,7 +13,10 @@ use std::sync::mpsc::{Receiver, RecvTimeoutError, Sender, channel};
 use std::time::{Duration, Instant};
 
 /// Interval between discoveries of targets, since mounts and name servers can change.
-const DISCOVERY_INTERVAL: Duration = Duration::from_secs(2);
+const DISCOVERY_INTERVAL: Duration = Duration::from_secs(10);
+/// The longest time for which a report waits for those of the other runs, so that they wake the
+/// receiver only once.
+const REPORT_DELAY_MAX: Duration = Duration::from_millis(20);
 
 /// Callback that receives reports. It returns `false` to stop the runner.
 type ReportFn = Box<dyn Fn(Report) -> bool + Send>;
@@ -139,6 +142,8 @@ struct Runner {
 impl Runner {
     fn serve(mut self, messages: &Receiver<Message>) {
         let mut next_discovery = Instant::now();
+        let mut reports = Vec::new();
+        let mut reports_due = None;
         loop {
             let now = Instant::now();
             if next_discovery <= now {
@@ -150,21 +155,32 @@ impl Runner {
                 }
             }
 
+            let is_idle = self.targets.iter().all(|target| target.probe.is_some());
+            if reports_due.take_if(|due| is_idle || *due <= now).is_some()
+                && !reports.drain(..).all(&self.report)
+            {
+                return;
+            }
+
             let stall_check = self.pool.grow_if_stalled(now, HUNG_PROBES_MAX);
             let wait = stall_check
                 .unwrap_or(Duration::MAX)
-                .min(next_discovery - now);
+                .min(reports_due.unwrap_or(next_discovery) - now);
             match messages.recv_timeout(wait) {
                 Ok(Message::Run(id)) => self.start_run(id),
                 Ok(Message::Done(id, probe, report)) => {
                     if let Some(target) = self.target(id) {
                         target.probe = Some(probe.unwrap_or_else(&target.make));
                     }
-                    if !(self.report)(report) {
-                        return;
-                    }
+                    reports.push(report);
+                    reports_due.get_or_insert(Instant::now() + REPORT_DELAY_MAX);
                 }
-                Ok(Message::Context(context)) => self.context = Arc::new(context),
+                Ok(Message::Context(context)) => {
+                    if context.peers.is_empty() != self.context.peers.is_empty() {
+                        next_discovery = now;
+                    }
+                    self.context = Arc::new(context);
+                }
                 Ok(Message::Shutdown) | Err(RecvTimeoutError::Disconnected) => return,
                 Err(RecvTimeoutError::Timeout) => {}
             }

@@ -3,6 +3,7 @@
 //! A page is a *body* and a signed *header*, which has the body's SHA-256. The body is a sequence of
 //! *sections* followed by their directory. Each has a CRC-32, so a read checks only what it needs.
 
+mod cache;
 mod file;
 mod header;
 mod key;
@@ -10,6 +11,7 @@ mod section;
 mod summary;
 mod writer;
 
+pub(crate) use cache::Cache;
 pub(crate) use file::{Appender, Files, NewFile, Unreadable};
 pub use header::{Author, Keys};
 pub(crate) use header::{Header, UNSIGNED, digest};
@@ -23,7 +25,7 @@ use parking_lot::Mutex;
 use peermon_log::{Level, PageInfo};
 use peermon_model::Selector;
 use std::ops::Range;
-use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, OnceLock};
 use summary::Summary;
 
@@ -36,6 +38,8 @@ pub(crate) struct Page(Arc<Shared>);
 
 #[derive(Debug)]
 struct Shared {
+    /// Unique within the process.
+    serial: u64,
     info: PageInfo,
     directory: Block,
     place: Mutex<Place>,
@@ -73,7 +77,9 @@ impl Page {
     }
 
     fn new(header: Header, place: Place) -> Page {
+        static SERIAL: AtomicU64 = AtomicU64::new(0);
         Page(Arc::new(Shared {
+            serial: SERIAL.fetch_add(1, Ordering::Relaxed),
             info: header.info,
             directory: header.directory,
             place: Mutex::new(place),
@@ -169,18 +175,21 @@ impl Page {
     /// Lists the sections for which `is_wanted` is true.
     pub(crate) fn sections(
         &self,
+        cache: &Cache,
         is_wanted: impl Fn(&section::Entry<'_>) -> bool,
     ) -> Result<Vec<Section>> {
         let directory = self.0.directory;
         let start = self.info().bytes.checked_sub(directory.bytes.into());
-        let bytes = self.read_block(start.ok_or(Error::Malformed)?, directory)?;
-        section::list(self, &bytes, is_wanted)
+        let start = start.ok_or(Error::Malformed)?;
+        let load = || Ok((self.read_block(start, directory)?, directory.bytes as usize));
+        let bytes = cache.get((self.0.serial, start), load)?;
+        section::list(self, cache, &bytes, is_wanted)
     }
 
     /// Decodes all series or records, and returns their number.
     pub(crate) fn decode_all(&self) -> Result<usize> {
         let mut count = 0;
-        for section in self.sections(|_| true)? {
+        for section in self.sections(&Cache::default(), |_| true)? {
             if self.info().content != peermon_log::Content::Samples {
                 count += section.records()?.len();
                 continue;

@@ -4,7 +4,7 @@
 //! each without the start that it shares with the one before. The second has a chunk of values for
 //! each, and the columns of times and numbers, which series that are sampled together share.
 
-use super::{Block, Page};
+use super::{Block, Cache, Page};
 use crate::error::{Error, Result};
 use flate2::{Compress, Compression, Decompress, FlushCompress, FlushDecompress, Status};
 use peermon_log::Number;
@@ -13,6 +13,7 @@ use peermon_timeseries::{Bucket, chunk};
 use serde::{Deserialize, Serialize};
 use std::cell::RefCell;
 use std::ops::Range;
+use std::sync::Arc;
 
 /// What a block can expand to. It is many times what a section needs.
 pub(super) const BLOCK_BYTES_MAX: usize = 8 << 20;
@@ -43,6 +44,7 @@ pub(crate) struct Entry<'a> {
 #[derive(Clone, Debug)]
 pub(crate) struct Section {
     pub(crate) page: Page,
+    cache: Cache,
     start: u64,
     keys: Block,
     data: Block,
@@ -83,11 +85,27 @@ pub(crate) struct Record {
     pub(crate) json: Vec<u8>,
 }
 
+/// The first block of a section, and where the keys start in it.
+#[derive(Debug)]
+struct KeyBlock {
+    table: KeyTable,
+    bytes: Vec<u8>,
+    start: usize,
+}
+
+/// The second block of a section.
+#[derive(Debug)]
+struct DataBlock {
+    table: DataTable,
+    bytes: Vec<u8>,
+    /// Where each column and each chunk starts, and where the last one ends.
+    offsets: Vec<u32>,
+}
+
 /// A position among the keys of a section.
 #[derive(Debug)]
 pub(crate) struct SectionKeys {
-    table: KeyTable,
-    block: Vec<u8>,
+    block: Arc<KeyBlock>,
     offset: usize,
     next: usize,
     key: Vec<u8>,
@@ -96,10 +114,7 @@ pub(crate) struct SectionKeys {
 /// The samples of a section.
 #[derive(Debug)]
 pub(crate) struct SectionData {
-    table: DataTable,
-    block: Vec<u8>,
-    /// Where each column and each chunk starts, and where the last one ends.
-    offsets: Vec<u32>,
+    block: Arc<DataBlock>,
     /// The columns that were decoded last.
     times: (Option<u16>, Vec<i64>),
     numbers: (Option<u16>, Vec<i64>),
@@ -107,6 +122,7 @@ pub(crate) struct SectionData {
 
 pub(super) fn list(
     page: &Page,
+    cache: &Cache,
     directory: &[u8],
     is_wanted: impl Fn(&Entry<'_>) -> bool,
 ) -> Result<Vec<Section>> {
@@ -118,6 +134,7 @@ pub(super) fn list(
         (entry, rest) = postcard::take_from_bytes(rest)?;
         sections.extend(is_wanted(&entry).then(|| Section {
             page: page.clone(),
+            cache: cache.clone(),
             start,
             keys: entry.keys,
             data: entry.data,
@@ -129,11 +146,20 @@ pub(super) fn list(
 
 impl Section {
     pub(crate) fn keys(&self) -> Result<SectionKeys> {
-        let block = unpack(self.page.read_block(self.start, self.keys)?)?;
-        let (table, rest) = postcard::take_from_bytes(&block)?;
+        let block = self.cache.get((self.page.0.serial, self.start), || {
+            let bytes = unpack(self.page.read_block(self.start, self.keys)?)?;
+            let (table, rest) = postcard::take_from_bytes(&bytes)?;
+            let start = bytes.len() - rest.len();
+            let block = KeyBlock {
+                table,
+                bytes,
+                start,
+            };
+            let size = block.memory_bytes();
+            Ok((block, size))
+        })?;
         Ok(SectionKeys {
-            table,
-            offset: block.len() - rest.len(),
+            offset: block.start,
             block,
             next: 0,
             key: Vec::new(),
@@ -141,18 +167,14 @@ impl Section {
     }
 
     pub(crate) fn data(&self) -> Result<SectionData> {
-        let block = self.data_block()?;
-        let (table, rest) = postcard::take_from_bytes::<DataTable>(&block)?;
-        let mut offset = (block.len() - rest.len()) as u32;
-        let mut offsets = vec![offset];
-        for length in table.column_lengths.iter().chain(&table.chunk_lengths) {
-            offset = offset.checked_add(*length).ok_or(Error::Malformed)?;
-            offsets.push(offset);
-        }
+        let start = self.start + u64::from(self.keys.bytes);
+        let block = self.cache.get((self.page.0.serial, start), || {
+            let block = DataBlock::parse(self.data_block()?)?;
+            let size = block.memory_bytes();
+            Ok((block, size))
+        })?;
         Ok(SectionData {
-            table,
             block,
-            offsets,
             times: Default::default(),
             numbers: Default::default(),
         })
@@ -182,15 +204,47 @@ impl Section {
     }
 }
 
+impl KeyBlock {
+    fn memory_bytes(&self) -> usize {
+        self.bytes.len() + 10 * self.table.type_indices.len()
+    }
+}
+
+impl DataBlock {
+    fn parse(bytes: Vec<u8>) -> Result<DataBlock> {
+        let (table, rest) = postcard::take_from_bytes::<DataTable>(&bytes)?;
+        let mut offset = (bytes.len() - rest.len()) as u32;
+        let mut offsets = vec![offset];
+        for length in table.column_lengths.iter().chain(&table.chunk_lengths) {
+            offset = offset.checked_add(*length).ok_or(Error::Malformed)?;
+            offsets.push(offset);
+        }
+        Ok(DataBlock {
+            table,
+            bytes,
+            offsets,
+        })
+    }
+
+    fn memory_bytes(&self) -> usize {
+        self.bytes.len() + 12 * self.table.times.len()
+    }
+}
+
 impl SectionKeys {
     /// Moves to the next series, and returns its index and its type.
     pub(crate) fn advance(&mut self) -> Result<Option<(usize, &SeriesType)>> {
         let index = self.next;
-        let Some(&shared) = self.table.shared_lengths.get(index) else {
+        let Some(&shared) = self.block.table.shared_lengths.get(index) else {
             return Ok(None);
         };
-        let length = *self.table.rest_lengths.get(index).ok_or(Error::Malformed)? as usize;
-        let rest = self.block.get(self.offset..self.offset + length);
+        let length = *self
+            .block
+            .table
+            .rest_lengths
+            .get(index)
+            .ok_or(Error::Malformed)? as usize;
+        let rest = self.block.bytes.get(self.offset..self.offset + length);
         self.key.truncate(shared as usize);
         self.key.extend(rest.ok_or(Error::Malformed)?);
         self.offset += length;
@@ -205,12 +259,16 @@ impl SectionKeys {
 
     /// Returns the type of the current series.
     pub(crate) fn series_type(&self) -> Option<&SeriesType> {
-        let index = self.table.type_indices.get(self.next.checked_sub(1)?)?;
-        self.table.types.get(usize::from(*index))
+        let index = self
+            .block
+            .table
+            .type_indices
+            .get(self.next.checked_sub(1)?)?;
+        self.block.table.types.get(usize::from(*index))
     }
 
     pub(crate) fn memory_bytes(&self) -> usize {
-        self.block.len() + 10 * self.table.type_indices.len()
+        self.block.memory_bytes()
     }
 }
 
@@ -224,13 +282,18 @@ impl SectionData {
     /// Appends the samples of a series that are within `times`. The page must have no rollups.
     pub(crate) fn samples(
         &mut self,
+        page: &peermon_log::PageInfo,
         series: usize,
         times: &std::ops::RangeInclusive<i64>,
         samples: &mut Vec<(i64, f64)>,
     ) -> Result<()> {
         self.load_times(series)?;
         let all = &self.times.1;
-        let wanted = all.iter().filter(|time| times.contains(time)).count();
+        let is_within = times.contains(&page.first) && times.contains(&page.last);
+        let wanted = match is_within {
+            true => all.len(),
+            false => all.iter().filter(|time| times.contains(time)).count(),
+        };
         if wanted == 0 {
             return Ok(());
         }
@@ -245,7 +308,7 @@ impl SectionData {
 
     /// Returns the number of each row of a series, as an index into the numbers of the page.
     pub(crate) fn numbers(&mut self, series: usize) -> Result<&[i64]> {
-        let column = self.table.numbers.get(series).copied();
+        let column = self.block.table.numbers.get(series).copied();
         if column.is_none() || column != self.numbers.0 {
             self.numbers = (column, self.column(column)?);
         }
@@ -254,11 +317,11 @@ impl SectionData {
 
     pub(crate) fn memory_bytes(&self) -> usize {
         let columns = self.times.1.len() + self.numbers.1.len();
-        self.block.len() + 12 * self.table.times.len() + 8 * columns
+        self.block.memory_bytes() + 8 * columns
     }
 
     fn load_times(&mut self, series: usize) -> Result<()> {
-        let column = self.table.times.get(series).copied();
+        let column = self.block.table.times.get(series).copied();
         if column.is_none() || column != self.times.0 {
             self.times = (column, self.column(column)?);
         }
@@ -271,15 +334,15 @@ impl SectionData {
     }
 
     fn chunk(&self, series: usize) -> Result<&[u8]> {
-        self.part(self.table.column_lengths.len() + series)
+        self.part(self.block.table.column_lengths.len() + series)
     }
 
     fn part(&self, index: usize) -> Result<&[u8]> {
-        let range: Range<usize> = match self.offsets.get(index..index + 2) {
+        let range: Range<usize> = match self.block.offsets.get(index..index + 2) {
             Some(&[start, end]) => start as usize..end as usize,
             _ => return Err(Error::Malformed),
         };
-        self.block.get(range).ok_or(Error::Malformed)
+        self.block.bytes.get(range).ok_or(Error::Malformed)
     }
 }
 

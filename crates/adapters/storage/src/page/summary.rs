@@ -3,6 +3,7 @@
 //! The last minutes of a copied log are dozens of small pages that each list every series. Without
 //! a summary, every query would decompress the keys of all of them.
 
+use super::Cache;
 use super::{Page, decode_key, metric_of};
 use crate::error::Result;
 use peermon_model::Selector;
@@ -24,7 +25,7 @@ impl Summary {
     pub(super) fn of(page: &Page) -> Result<Summary> {
         let mut metrics = BTreeSet::new();
         let mut jobs = BTreeSet::new();
-        for section in page.sections(|_| true)? {
+        for section in page.sections(&Cache::default(), |_| true)? {
             let mut keys = section.keys()?;
             while keys.advance()?.is_some() {
                 let name = metric_of(keys.key()).split_last().map(|(_, name)| name);

@@ -42,6 +42,15 @@ struct OpenSection {
     columns: Vec<u8>,
     /// The chunks of values, or the records.
     chunks: Vec<u8>,
+    last_rows: Rows,
+}
+
+/// The times and numbers of a series, and the indices of their columns in the section.
+#[derive(Default)]
+struct Rows {
+    times: Vec<i64>,
+    numbers: Vec<Number>,
+    columns: (u16, u16),
 }
 
 impl PageWriter {
@@ -81,11 +90,21 @@ impl PageWriter {
         for bucket in buckets {
             self.note_time(bucket.first_time, bucket.time);
         }
-        let times = self.column(buckets.iter().map(|bucket| bucket.time).collect());
-        let indices = numbers
-            .iter()
-            .map(|n| self.info.numbers.index_of(*n) as i64);
-        let numbers = self.column(indices.collect());
+        // Series that are sampled together have the columns of the one before.
+        let times = buckets.iter().map(|bucket| bucket.time);
+        let last = &self.section.last_rows;
+        if !times.clone().eq(last.times.iter().copied()) || numbers != last.numbers {
+            let indices = numbers
+                .iter()
+                .map(|n| self.info.numbers.index_of(*n) as i64);
+            let indices = indices.collect();
+            self.section.last_rows = Rows {
+                columns: (self.column(times.clone().collect()), self.column(indices)),
+                times: times.collect(),
+                numbers: numbers.into(),
+            };
+        }
+        let (times, numbers) = self.section.last_rows.columns;
 
         let section = &mut self.section;
         section.add_key(key, series_type);

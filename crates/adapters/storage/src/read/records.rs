@@ -1,6 +1,7 @@
 //! Reads events and process lists.
 
 use crate::error::Result;
+use crate::page::Cache;
 use crate::page::{Page, Record};
 use peermon_api::{JournalEvent, ProcessesResponse};
 use peermon_log::Choice;
@@ -81,7 +82,7 @@ impl ProcessList {
 
 /// Visits the records of a page, one section at a time.
 pub(crate) fn records_of(choice: &Choice<Page>, mut visit: impl FnMut(Record)) -> Result<()> {
-    for section in choice.page.sections(|_| true)? {
+    for section in choice.page.sections(&Cache::default(), |_| true)? {
         let records = section.records()?.into_iter();
         (records.filter(|record| !choice.repeated.contains(record.number))).for_each(&mut visit);
     }

@@ -4,7 +4,7 @@ use super::{IMPORT_MARGIN, SeriesFilter};
 use crate::error::{Error, Result};
 use crate::head::Head;
 use crate::page::{
-    Page, Section, SectionData, SectionKeys, SeriesType, decode_key, is_own, metric_of,
+    Cache, Page, Section, SectionData, SectionKeys, SeriesType, decode_key, is_own, metric_of,
     without_target,
 };
 use parking_lot::Mutex;
@@ -26,6 +26,7 @@ pub(crate) struct Snapshot {
     /// In the order of recording.
     pub(crate) pages: Vec<Choice<Page>>,
     pub(crate) head: Option<Arc<Mutex<Head>>>,
+    pub(crate) cache: Cache,
 }
 
 /// A position among the series of a [`Snapshot`].
@@ -122,7 +123,7 @@ impl Scan {
             }
             let margin = page.info().import().map_or(0, |_| IMPORT_MARGIN);
             let is_earlier = page.info().last < start.saturating_sub(margin);
-            let sections = page.sections(|entry| {
+            let sections = page.sections(&snapshot.cache, |entry| {
                 scan.names.may_be_within(entry.first, entry.last)
                     && (entry.has_slow_series || !is_earlier)
             });
@@ -420,7 +421,9 @@ impl Hit {
         match self {
             Hit::Page(open, index) if open.repeated.is_empty() => {
                 match open.section.page.info().overlaps(times) {
-                    true => open.with_data(|data| data.samples(*index, times, samples)),
+                    true => open.with_data(|data| {
+                        data.samples(open.section.page.info(), *index, times, samples)
+                    }),
                     false => Ok(()),
                 }
             }
@@ -511,6 +514,7 @@ impl Snapshot {
             copy_of: self.copy_of,
             pages: std::mem::take(&mut self.pages),
             head: self.head.take(),
+            cache: self.cache.clone(),
         }
     }
 }

@@ -138,8 +138,8 @@ fn single((time, value): (i64, f64)) -> (i64, Bucket) {
 pub struct TierCursor {
     pub(crate) query: TierQuery,
     is_wanted: Box<dyn Fn(&SeriesKey) -> bool + Send + Sync>,
-    /// The logs that remain, or `None` before the first page.
-    pub(crate) logs: Option<VecDeque<Snapshot>>,
+    /// The logs that remain.
+    pub(crate) logs: VecDeque<Snapshot>,
     scan: Option<Scan>,
 }
 
@@ -151,7 +151,8 @@ impl TierQuery {
 }
 
 impl TierCursor {
-    /// Starts to read the matching series for which `is_wanted` is true.
+    /// Selects the matching series for which `is_wanted` is true. Pass the result to
+    /// [`Store::start_read`](crate::Store::start_read).
     pub fn new(
         query: TierQuery,
         is_wanted: impl Fn(&SeriesKey) -> bool + Send + Sync + 'static,
@@ -159,14 +160,14 @@ impl TierCursor {
         TierCursor {
             query,
             is_wanted: Box::new(is_wanted),
-            logs: None,
+            logs: VecDeque::new(),
             scan: None,
         }
     }
 
     /// Returns whether all pages have been read.
     pub fn is_done(&self) -> bool {
-        self.logs.as_ref().is_some_and(VecDeque::is_empty)
+        self.logs.is_empty()
     }
 
     /// Estimates the memory of the sections that are being read, in bytes.
@@ -174,11 +175,17 @@ impl TierCursor {
         self.scan.as_ref().map_or(0, Scan::memory_bytes)
     }
 
-    /// Reads the next series, once the logs have been set.
-    pub(crate) fn read(&mut self, deadline: Instant) -> Result<Vec<TieredSeries>> {
+    /// Returns the next series that have data in the range, as it is stored. It stops soon after
+    /// `deadline`, but always advances. The page can be empty.
+    ///
+    /// # Errors
+    ///
+    /// Returns [`Error::TooManyPoints`] if one series has more than 400,000 rollups of hours. After
+    /// [`Error::Damaged`], call [`Store::remove_damaged`](crate::Store::remove_damaged).
+    pub fn read(&mut self, deadline: Instant) -> Result<Vec<TieredSeries>> {
         let mut page = Vec::new();
         let mut bytes = 0;
-        while let Some(log) = self.logs.as_ref().and_then(VecDeque::front) {
+        while let Some(log) = self.logs.front() {
             let copy_of = log.copy_of;
             match self.next_series() {
                 Ok(found) => {
@@ -197,10 +204,7 @@ impl TierCursor {
 
     /// Advances by one series, and reads its recordings if it is wanted.
     fn next_series(&mut self) -> Result<Vec<TieredSeries>> {
-        let scan = match (
-            &mut self.scan,
-            self.logs.as_mut().and_then(VecDeque::front_mut),
-        ) {
+        let scan = match (&mut self.scan, self.logs.front_mut()) {
             (Some(scan), _) => scan,
             (unstarted, log) => {
                 let log = log.map(Snapshot::take).unwrap_or_default();
@@ -234,7 +238,7 @@ impl TierCursor {
 
     fn next_log(&mut self) {
         self.scan = None;
-        self.logs.as_mut().and_then(VecDeque::pop_front);
+        self.logs.pop_front();
     }
 }
 
@@ -289,6 +293,11 @@ fn read_range(
             match rest.next() {
                 Some(hit) => data.read(hit, times, tier.width())?,
                 None => return Ok(data.sorted()),
+            }
+            // The second page is usually whole, and the others are of its size.
+            if hits.len() - rest.len() == 2 {
+                let expected = data.samples.len() * rest.len() * 3 / 4;
+                data.samples.reserve(expected.min(SERIES_POINTS_MAX));
             }
         }
     }

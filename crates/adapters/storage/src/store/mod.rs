@@ -13,6 +13,7 @@ pub use damage::Damage;
 pub use logs::LogSummary;
 
 use crate::error::Result;
+use crate::page::Cache;
 use crate::page::{Author, Files, UNSIGNED};
 use copies::Uploads;
 use damage::Losses;
@@ -62,6 +63,7 @@ pub struct Store {
     maintenance: Maintenance,
     uploads: Uploads,
     losses: Losses,
+    cache: Cache,
 }
 
 impl Store {
@@ -83,6 +85,7 @@ impl Store {
             recorder: Recorder::new(epoch, &author.name),
             maintenance: Maintenance::new(&logs, limits, now),
             uploads: Uploads::default(),
+            cache: Cache::new(),
             losses: Losses::new(random, damaged, now),
             author,
             logs,
@@ -171,6 +174,7 @@ impl Store {
             self.logs.start_shared_file(self.author.id);
         }
         self.maintenance.handle_save(now, has_new_head);
+        self.cache.clear_if_unused();
         written
     }
 

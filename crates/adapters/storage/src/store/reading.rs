@@ -3,10 +3,10 @@
 use super::logs::StoredLog;
 use super::{LOCAL, Store, UNHURRIED};
 use crate::error::{Error, Result};
-use crate::page::Page;
+use crate::page::{Cache, Page};
 use crate::read::{
     EventFilter, EventPage, EventSearch, ExportCursor, Listing, ProcessList, RangeQuery,
-    SeriesData, Snapshot, TierCursor, TieredSeries, nearest_list, with_import_margin,
+    SeriesData, Snapshot, TierCursor, nearest_list, with_import_margin,
 };
 use peermon_api::archive::ReadLog;
 use peermon_log::{Choice, Content, Number, Numbers, PageInfo};
@@ -22,37 +22,26 @@ const LIST_TOLERANCE: i64 = 15;
 const EXPORT_POINTS: f64 = 50_000.0;
 
 impl Store {
-    /// Returns the next series that have data in the range, as it is stored. It stops soon after
-    /// `deadline`, but always advances. The page can be empty.
-    ///
-    /// # Errors
-    ///
-    /// Returns [`Error::TooManyPoints`] if one series has more than 400,000 rollups of hours.
-    pub fn read_tiers(
-        &self,
-        cursor: &mut TierCursor,
-        deadline: Instant,
-    ) -> Result<Vec<TieredSeries>> {
+    /// Gives a read the pages that the logs have now. [`TierCursor::read`] can then run on any thread.
+    pub fn start_read(&self, mut cursor: TierCursor) -> TierCursor {
         let query = &cursor.query;
-        if cursor.logs.is_none() {
-            let is_enough = |info: &PageInfo| info.tier().width() <= query.resolution;
-            let is_read = |id| query.filter.replicas || id == self.author.id;
-            cursor.logs = Some(self.snapshots(is_read, &query.times_with_lookback(), is_enough));
-        }
-        cursor.read(deadline)
+        let is_enough = |info: &PageInfo| info.tier().width() <= query.resolution;
+        let is_read = |id| query.filter.replicas || id == self.author.id;
+        cursor.logs = self.snapshots(is_read, &query.times_with_lookback(), is_enough);
+        cursor
     }
 
-    /// Returns all series of a query at once. Use [`Store::read_tiers`] if there can be many.
+    /// Returns all series of a query at once. Use [`Store::start_read`] if there can be many.
     ///
     /// # Errors
     ///
     /// Returns [`Error::TooManyPoints`] if the result has more than `points_max` buckets.
     pub fn read(&self, query: &RangeQuery, points_max: usize) -> Result<Vec<SeriesData>> {
-        let mut cursor = TierCursor::new(query.tiers(), |_| true);
+        let mut cursor = self.start_read(TierCursor::new(query.tiers(), |_| true));
         let mut result = Vec::new();
         let mut points = 0;
         while !cursor.is_done() {
-            for data in self.read_tiers(&mut cursor, Instant::now() + UNHURRIED)? {
+            for data in cursor.read(Instant::now() + UNHURRIED)? {
                 let mut resampler = query.resampler(data.series.kind);
                 data.buckets()
                     .for_each(|(_, bucket)| resampler.push(bucket));
@@ -68,7 +57,7 @@ impl Store {
     }
 
     /// Returns a few more series, each with a time after which it has no sample. It stops like
-    /// [`Store::read_tiers`].
+    /// [`TierCursor::read`].
     pub fn list_series(
         &self,
         listing: &mut Listing,
@@ -147,6 +136,7 @@ impl Store {
             copy_of: None,
             pages: own.pages.cover(Content::Samples, is_wanted, |_| false),
             head: Some(Arc::clone(self.recorder.head())),
+            cache: Cache::default(),
         };
         let events = records(own, Content::Events, is_pending);
 
@@ -208,6 +198,7 @@ impl Store {
                 copy_of: (!is_own).then_some(*author),
                 pages: log.pages.cover(Content::Samples, is_wanted, &is_enough),
                 head: has_head.then(|| Arc::clone(head)),
+                cache: self.cache.clone(),
             }
         };
         let logs = self.logs.all.iter().filter(|(author, _)| is_read(**author));

@@ -39,10 +39,10 @@ fn read_all(store: &Store) -> Result<Vec<TieredSeries>, Error> {
         resolution: 0,
         lookback: 0,
     };
-    let mut cursor = TierCursor::new(query, |_| true);
+    let mut cursor = store.start_read(TierCursor::new(query, |_| true));
     let mut all = Vec::new();
     while !cursor.is_done() {
-        all.extend(store.read_tiers(&mut cursor, Instant::now())?);
+        all.extend(cursor.read(Instant::now())?);
     }
     Ok(all)
 }

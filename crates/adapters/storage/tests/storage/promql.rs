@@ -61,12 +61,12 @@ impl Storage for Stored {
             },
         };
         let selector = read.selector.clone();
-        let mut cursor = TierCursor::new(query, move |key| {
+        let mut cursor = self.store.start_read(TierCursor::new(query, move |key| {
             matches_series(&selector, key, &LabelSet::new())
-        });
+        }));
         while !cursor.is_done() {
             let deadline = Instant::now() + Duration::from_secs(1);
-            for data in self.store.read_tiers(&mut cursor, deadline).expect("read") {
+            for data in cursor.read(deadline).expect("read") {
                 let labels = series_labels(&data.series.key, &LabelSet::new());
                 visit(StoredSeries::from_parts(
                     labels,

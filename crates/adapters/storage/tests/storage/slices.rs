@@ -95,10 +95,10 @@ fn read_returns_each_series_once_while_its_samples_move() -> Result<(), Error> {
         resolution: 0,
         lookback: 0,
     };
-    let mut cursor = TierCursor::new(query, |_| true);
+    let mut cursor = store.start_read(TierCursor::new(query, |_| true));
     let mut found = Vec::new();
     while !cursor.is_done() {
-        let page = store.read_tiers(&mut cursor, Instant::now())?;
+        let page = cursor.read(Instant::now())?;
         assert!(page.len() <= 1);
         found.extend(page);
         // The pages that the read began with are replaced well before it ends.

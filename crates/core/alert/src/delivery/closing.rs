@@ -15,6 +15,7 @@ use crate::moment::is_live;
 use crate::rule::Scope;
 use crate::rules::Rules;
 use crate::summary::Summary;
+use peermon_model::names::JOB;
 use peermon_model::{Instant, MemberState, NodeEntry, NodeId, Timestamp};
 use peermon_targets::Summary as Polled;
 use std::collections::{BTreeMap, BTreeSet};
@@ -40,6 +41,8 @@ pub(super) struct Closer {
     unobserved: BTreeMap<EpisodeId, Absence>,
     /// The names of the alerts whose rules this node has seen being removed.
     removed_rules: BTreeSet<String>,
+    /// The instance and job of each target that no running node may poll.
+    pub(super) unpolled: BTreeSet<(String, String)>,
 }
 
 #[derive(Clone, Copy, Debug)]
@@ -141,6 +144,14 @@ impl Closer {
         judgement
     }
 
+    /// Returns whether an episode may be about a target that no running node may poll.
+    fn lacks_poller(&self, episode: &Episode) -> bool {
+        let alert = &episode.alert;
+        let following = self.unpolled.range((alert.node.clone(), String::new())..);
+        let mut targets = following.take_while(|(instance, _)| *instance == alert.node);
+        targets.any(|(_, job)| alert.labels.get(JOB).is_none_or(|own| own == job))
+    }
+
     fn verdict(
         &self,
         evidence: &Evidence<'_, '_>,
@@ -179,6 +190,7 @@ impl Closer {
                 has_expired.then_some((view.moment.wall, Some(Cause::MissingData)))
             }),
             Kind::Member => evidence.judge_member(episode, absence),
+            Kind::Target if self.lacks_poller(episode) => evidence.recovery(episode),
             Kind::Target => evidence
                 .recovery(episode)
                 .or_else(|| evidence.judge_target(episode, absence)),
@@ -395,8 +407,13 @@ impl Evidence<'_, '_> {
             .others(episode)
             .filter(|other| episode.is_same_event(other) && other.witnesses.is_empty());
         let ends = same.filter_map(|other| other.end.as_ref());
-        let recoveries = ends.filter(|end| end.reason.is_none() && end.time > episode.fired);
-        recoveries.map(|end| (end.time, None)).next()
+        let mut ends = ends.filter(|end| end.time > episode.fired);
+        ends.find_map(|end| match end.reason.as_deref() {
+            None => Some((end.time, None)),
+            // The node that took a target over has seen its series end.
+            Some(reason) => (episode.kind == Kind::Target && reason == Cause::MissingData.reason())
+                .then_some((end.time, Some(Cause::MissingData))),
+        })
     }
 
     /// Like [`View::departure`], except for a name that this node may have from an older record.

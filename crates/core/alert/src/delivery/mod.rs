@@ -155,6 +155,10 @@ impl Delivery {
         self.next_round = Instant::ZERO;
     }
 
+    pub(crate) fn handle_unpolled(&mut self, targets: BTreeSet<(String, String)>) {
+        self.closer.unpolled = targets;
+    }
+
     pub(crate) fn handle_receiver_change(&mut self, receiver: &str) {
         self.notifiers_of(receiver)
             .for_each(Notifier::handle_new_settings);

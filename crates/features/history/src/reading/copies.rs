@@ -116,11 +116,11 @@ impl<'a> Copies<'a> {
         self.polls.keys().cloned().collect()
     }
 
-    pub(super) fn take_runs(&mut self) -> TargetRuns {
+    pub(super) fn take_runs(&mut self, until: peermon_promql::Millis) -> TargetRuns {
         let mut all = BTreeMap::new();
         for (instance, targets) in std::mem::take(&mut self.polls) {
             let targets = targets.into_iter();
-            let runs = targets.map(|(labels, up)| (labels, Runs::of_target(up)));
+            let runs = targets.map(|(labels, up)| (labels, Runs::of_target(up, until)));
             all.insert(instance, runs.collect());
         }
         TargetRuns(all)

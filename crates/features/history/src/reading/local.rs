@@ -17,9 +17,7 @@ use peermon_api::Error;
 use peermon_model::{Point, Selector, Series, SeriesKey, Timestamp};
 use peermon_promql::{self as promql, Budget, Millis, Partial, Read, Storage, Visitor};
 use peermon_runtime::{Reservation, now};
-use peermon_storage::{
-    self as storage, Damage, Listing, SeriesFilter, Store, TierCursor, TierQuery, TieredSeries,
-};
+use peermon_storage::{Damage, Listing, SeriesFilter, Store, TierCursor, TierQuery, TieredSeries};
 use peermon_timeseries::Bucket;
 use std::cell::RefCell;
 use std::collections::{BTreeSet, HashMap};
@@ -191,10 +189,8 @@ impl<'a> NodeStorage<'a> {
             return Ok(damage != self.damage);
         }
         let times = Vec::from_iter(needs.iter().map(|need| need.times.clone()));
-        let check = self.resume(times, |store, times, _| {
-            Ok(times.iter().any(|one| store.has_lost(one)))
-        });
-        Ok(check?.0)
+        let has_lost = move |store: &mut Store| Ok(times.iter().any(|one| store.has_lost(one)));
+        self.wait_for_store(self.task.evaluator.worker.run(has_lost))
     }
 
     /// Lists the instances that have series or runs for the reads, without reading samples.
@@ -259,7 +255,8 @@ impl<'a> NodeStorage<'a> {
             Listing::new(filter).since(lookback.end, lookback.end.since(lookback.start));
         while !listing.is_done() {
             let page;
-            (page, listing) = self.resume(listing, Store::list_series)?;
+            (page, listing) =
+                self.wait_for_store(evaluator.worker.resume(listing, Store::list_series))?;
             for name in page.into_iter().map(|(series, _)| series.key.target) {
                 let bytes = name.len() + POINT_BYTES;
                 self.budget
@@ -269,21 +266,19 @@ impl<'a> NodeStorage<'a> {
         Ok(found)
     }
 
-    /// Runs one slice of a read on the store's thread. Members take turns.
-    fn resume<P: Send + 'static, T: Send + 'static>(
+    /// Waits for a job on the store's thread. Members take turns.
+    fn wait_for_store<T>(
         &self,
-        position: P,
-        read: fn(&Store, &mut P, std::time::Instant) -> Result<T, storage::Error>,
-    ) -> Result<(T, P), promql::Error> {
-        let evaluator = &self.task.evaluator;
+        job: impl Future<Output = Result<T, Error>>,
+    ) -> Result<T, promql::Error> {
         let asker = self.task.caller.peer().unwrap_or(self.assignment.node);
-        let slice = async {
-            let _turn = evaluator.worker.turn(asker).await;
-            evaluator.worker.resume(position, read).await
+        let in_turn = async {
+            let _turn = self.task.evaluator.worker.turn(asker).await;
+            job.await
         };
         self.budget.wait(async {
             let hung = |_| Error::Unavailable("the history store does not respond".into());
-            timeout(READ_TIMEOUT, slice).await.map_err(hung)?
+            timeout(READ_TIMEOUT, in_turn).await.map_err(hung)?
         })
     }
 
@@ -303,6 +298,11 @@ impl<'a> NodeStorage<'a> {
         if targets.is_empty() {
             return Ok(());
         }
+        let evaluator = &self.task.evaluator;
+        let own_name = evaluator.cx.host.name();
+        if targets.contains(&own_name) {
+            evaluator.charts.handle_read(&evaluator.cx, need);
+        }
         let selectors = need.selectors.iter();
         let query = TierQuery {
             filter: SeriesFilter {
@@ -319,7 +319,7 @@ impl<'a> NodeStorage<'a> {
 
         let is_wanted = |key: &SeriesKey| self.wanted.matches(&need.selectors, key);
         let mut copies = self.fetch(need, &query, &is_wanted)?;
-        let runs = copies.take_runs();
+        let runs = copies.take_runs(now().as_millis().min(*need.times.end()));
         let (mut copies, mut memory) = copies.into_parts();
 
         let points = self.latest(need, &query);
@@ -332,7 +332,6 @@ impl<'a> NodeStorage<'a> {
         let mut lost_up = Vec::from_iter(lost_up.filter(|series| is_wanted(&series.key)));
 
         let me = Recorder::Node(self.assignment.node);
-        let own_name = self.task.evaluator.cx.host.name();
         let mut emit = |key: &SeriesKey, own: Option<TieredSeries>, mut recordings: Recordings| {
             let point = latest.remove(key);
             if own.is_none() && point.is_none() && recordings.is_empty() {
@@ -460,20 +459,28 @@ impl<'a> NodeStorage<'a> {
         points
     }
 
-    /// Passes series of the own store to `visit`, holding one page at a time.
+    /// Passes series of the own store to `visit`, one at a time.
     fn scan(
         &self,
-        mut cursor: TierCursor,
+        cursor: TierCursor,
         visit: &mut Visit<'_, (Arc<Series>, Recordings)>,
     ) -> Result<(), promql::Error> {
         let mut memory = self.reservation();
+        let worker = &self.task.evaluator.worker;
+        let mut cursor = self.wait_for_store(worker.start_read(cursor))?;
         while !cursor.is_done() {
-            let page;
-            (page, cursor) = self.resume(cursor, Store::read_tiers)?;
+            self.budget.spend(1)?;
+            // With one series at a time, the next one can use its memory.
+            let page = match cursor.read(std::time::Instant::now()) {
+                Ok(page) => page,
+                Err(error) => self.wait_for_store(worker.handle_failed_read(error))?,
+            };
             let bytes: usize = page.iter().map(TieredSeries::memory_bytes).sum();
             // The reader's form of a series is a second copy.
             let bytes = 2 * bytes + cursor.memory_bytes();
-            memory.resize(bytes).map_err(engine_error)?;
+            if bytes > memory.bytes() {
+                memory.resize(bytes).map_err(engine_error)?;
+            }
             runs::by_series(page, self.assignment.node).try_for_each(&mut *visit)?;
         }
         Ok(())

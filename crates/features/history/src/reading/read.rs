@@ -5,13 +5,15 @@ use super::imported;
 use super::need::Latest;
 use super::runs::{self, Recorder};
 use super::series::{summarise, transfer_width};
+use crate::store::worker::Worker;
 use crate::store::worker::{HISTORY_OFF, READ_TIMEOUT};
 use futures_util::{StreamExt, TryStreamExt, stream};
 use peermon_api::query::{ReadWindow, WindowSeries};
 use peermon_api::{Error, Route, Stream, Subscribe};
 use peermon_model::{NodeId, Point, Principal};
+use peermon_runtime::Reservation;
 use peermon_runtime::{blocking, requester};
-use peermon_storage::{SeriesFilter, Store, TierCursor, TierQuery, TieredSeries};
+use peermon_storage::{SeriesFilter, TierCursor, TierQuery, TieredSeries};
 use peermon_timeseries::Bucket;
 use serde::{Deserialize, Serialize};
 use std::sync::Arc;
@@ -132,21 +134,30 @@ fn send<T: Send + 'static>(
 fn store_pages(evaluator: &Evaluator, peer: NodeId, query: TierQuery) -> Pages {
     let owner = requester(peer);
     let memory = evaluator.cx.memory.for_request(&owner);
-    let state = (TierCursor::new(query, |_| true), memory);
     let worker = evaluator.worker.clone();
-    let pages = stream::try_unfold(state, move |(cursor, mut memory)| {
-        let worker = worker.clone();
-        async move {
-            if cursor.is_done() {
-                return Ok(None);
-            }
-            let _turn = worker.turn(peer).await;
-            let (page, cursor) = worker.resume(cursor, Store::read_tiers).await?;
-            memory.resize(cursor.memory_bytes())?;
-            Ok(Some((page, (cursor, memory))))
-        }
-    });
+    let pages = async move {
+        let turn = worker.turn(peer).await;
+        let cursor = worker.start_read(TierCursor::new(query, |_| true)).await?;
+        drop(turn);
+        let next = move |state| next_page(worker.clone(), peer, state);
+        Ok::<_, Error>(stream::try_unfold((cursor, memory), next))
+    };
+    let pages = stream::once(pages).try_flatten();
     pages.boxed()
+}
+
+async fn next_page(
+    worker: Worker,
+    peer: NodeId,
+    (cursor, mut memory): (TierCursor, Reservation),
+) -> Result<Option<(Vec<TieredSeries>, (TierCursor, Reservation))>, Error> {
+    if cursor.is_done() {
+        return Ok(None);
+    }
+    let _turn = worker.turn(peer).await;
+    let (page, cursor) = worker.read_page(cursor).await?;
+    memory.resize(cursor.memory_bytes())?;
+    Ok(Some((page, (cursor, memory))))
 }
 
 fn latest_page(evaluator: &Evaluator, query: TierQuery) -> Pages {

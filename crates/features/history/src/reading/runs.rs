@@ -99,6 +99,8 @@ struct Stretch {
     finding: Finding,
     start: Millis,
     times: Vec<Millis>,
+    /// The time of the recorder's next poll.
+    next: Option<Millis>,
 }
 
 /// Returns the one series that queries see. There must be a recording.
@@ -116,7 +118,7 @@ pub(super) fn combine(mut recordings: Recordings, targets: &[&Runs]) -> TieredSe
         }
     }
     if recordings.len() > 1 {
-        return Runs::new(&recordings, |_| Finding::Success).select(&recordings);
+        return Runs::new(&recordings, |_| Finding::Success, Millis::MAX).select(&recordings);
     }
     let (_, only) = recordings.pop_first().expect("there is a recording");
     only
@@ -124,18 +126,18 @@ pub(super) fn combine(mut recordings: Recordings, targets: &[&Runs]) -> TieredSe
 
 impl Runs {
     /// Finds the runs of a target from the recordings of its `up`. Returns `None` if there is no
-    /// choice to make.
-    pub(super) fn of_target(mut up: Recordings) -> Option<Runs> {
+    /// choice to make. The recordings have all polls up to `until`.
+    pub(super) fn of_target(mut up: Recordings, until: Millis) -> Option<Runs> {
         let finding = |bucket: &Bucket| match bucket.max > 0.0 {
             true => Finding::Success,
             false => Finding::Failure,
         };
         // The external store has the samples of all pollers mixed, and an import is no poller.
         up.retain(|recorder, _| recorder.node().is_some());
-        (up.len() > 1).then(|| Runs::new(&up, finding))
+        (up.len() > 1).then(|| Runs::new(&up, finding, until))
     }
 
-    fn new(recordings: &Recordings, finding: fn(&Bucket) -> Finding) -> Runs {
+    fn new(recordings: &Recordings, finding: fn(&Bucket) -> Finding, until: Millis) -> Runs {
         let interval = usual_interval(recordings);
         let mut all = Vec::new();
         for (recorder, data) in recordings {
@@ -143,7 +145,10 @@ impl Runs {
         }
         all.sort_by_key(|one| (one.finding, one.recorder == Recorder::Unknown, one.start));
 
-        let mut chosen = Chosen::default();
+        let mut chosen = Chosen {
+            until,
+            ..Chosen::default()
+        };
         for stretch in &all {
             chosen.fill_gaps(stretch, interval);
         }
@@ -217,8 +222,10 @@ impl Runs {
 #[derive(Default)]
 struct Chosen {
     polls: BTreeMap<Millis, Recorder>,
-    /// The periods that they cover, by their last time.
-    periods: BTreeMap<Millis, (Run, Finding)>,
+    /// The periods that they cover, by their last time, and until when their recorder was silent then.
+    periods: BTreeMap<Millis, (Run, Finding, Millis)>,
+    /// The time up to which a missing poll was really missed.
+    until: Millis,
 }
 
 impl Chosen {
@@ -234,7 +241,8 @@ impl Chosen {
                 first: if is_start { stretch.start } else { part[0].0 },
                 last: part[part.len() - 1].0,
             };
-            self.periods.insert(run.last, (run, stretch.finding));
+            let silent_until = stretch.next.unwrap_or(self.until);
+            (self.periods).insert(run.last, (run, stretch.finding, silent_until));
             let polls = part.iter().map(|(time, _)| (*time, stretch.recorder));
             self.polls.extend(polls);
         }
@@ -244,12 +252,13 @@ impl Chosen {
         // A worse finding counts only once the better one has missed a poll.
         let wide = interval + interval / 2;
         let near = self.periods.range(time - wide..).map(|(_, period)| period);
-        let mut near = near.take_while(|(run, _)| run.first <= time + wide);
-        !near.any(|(run, finding)| {
+        let mut near = near.take_while(|(run, ..)| run.first <= time + wide);
+        !near.any(|(run, finding, silent_until)| {
             let (before, after) = match stretch.finding {
                 // The next recorder says at once that a series is gone.
                 Finding::End => (wide, 0),
                 same if same == *finding => (interval / 2, interval / 2),
+                _ if *silent_until > run.last + wide => (wide, interval / 2),
                 _ => (wide, wide),
             };
             run.recorder != stretch.recorder
@@ -290,12 +299,18 @@ fn stretches(
         let has_gap = bucket.first_time - previous > interval * 5 / 2;
         match all.last_mut() {
             Some(last) if last.finding == finding && !has_gap => last.times.push(bucket.time),
-            _ => all.push(Stretch {
-                recorder,
-                finding,
-                start: bucket.first_time,
-                times: vec![bucket.time],
-            }),
+            last => {
+                if let Some(last) = last {
+                    last.next = Some(bucket.first_time);
+                }
+                all.push(Stretch {
+                    recorder,
+                    finding,
+                    start: bucket.first_time,
+                    times: vec![bucket.time],
+                    next: None,
+                });
+            }
         }
         previous = bucket.time;
     }
@@ -337,7 +352,11 @@ fn count_repeated(previous: &[(Millis, Bucket)], next: &[(Millis, Bucket)]) -> u
             && passed.contains(&bucket.last)
             && bucket.last > passed.start
     };
-    next.iter().take_while(is_repeat).count()
+    let count = next.iter().take_while(is_repeat).count();
+    // A gauge that has passed its peak returns to those values too, but then falls.
+    let following = &next[..next.len().min(count + 1)];
+    let is_rising = following.is_sorted_by(|(_, a), (_, b)| a.last <= b.first || b.is_end());
+    if is_rising { count } else { 0 }
 }
 
 #[cfg(test)]
@@ -380,7 +399,7 @@ pub(super) mod tests {
 
     #[track_caller]
     fn check(up: &[&str], series: &[&str], expected: &str) {
-        let runs = Runs::of_target(recordings(up));
+        let runs = Runs::of_target(recordings(up), Millis::MAX);
         let found = combine(recordings(series), &Vec::from_iter(&runs));
         assert_eq!(format(&found), expected);
     }
@@ -407,6 +426,12 @@ pub(super) mod tests {
             &["0=5 10=6 20=x", "24=7 34=8 44=x"],
             "0=5 10=6 24=7 34=8 44=x",
         );
+    }
+
+    #[test]
+    fn failure_counts_from_the_first_poll_that_a_stopped_poller_missed() {
+        let up = ["0=1 10=1", "11=0 21=0 31=0"];
+        check(&up, &["0=7 10=7", ""], "0=7 10=7 21=x");
     }
 
     #[test]
@@ -440,5 +465,10 @@ pub(super) mod tests {
             &format!("{old} 14=109"),
         );
         check(&up, &[old, "10=1 12=3"], &format!("{old} 10=1 12=3"));
+        check(
+            &up,
+            &[old, "10=107 12=105"],
+            &format!("{old} 10=107 12=105"),
+        );
     }
 }

@@ -3,3 +3,4 @@
 pub(crate) mod holdings;
 pub(crate) mod recorder;
 pub(crate) mod renames;
+pub(crate) mod resumed;

@@ -13,7 +13,7 @@ use std::sync::Arc;
 use std::time::Duration;
 use tokio::sync::Notify;
 use tokio::sync::broadcast::error::RecvError;
-use tokio::time::{MissedTickBehavior, interval, sleep, timeout};
+use tokio::time::timeout;
 
 /// The time between process lists, and between the pages of main metrics that holders get.
 pub(crate) const TICK: Duration = Duration::from_secs(2);
@@ -42,7 +42,9 @@ pub(crate) static USER_MEMORY: Metric = Metric::gauge(
 .with_labels(&[USER_LABEL]);
 
 /// The main metrics besides the vitals and those above.
-const MAIN_METRICS: [&str; 3] = [
+const MAIN_METRICS: [&str; 4] = [
+    // Otherwise the seconds before a crash would count as downtime.
+    peermon_model::names::UP,
     MEMORY_TOTAL,
     "peermon_filesystem_used_ratio",
     "peermon_health_score_ratio",
@@ -149,8 +151,11 @@ fn forward<T: Send + 'static>(
 }
 
 async fn save_periodically(cx: Context, worker: Worker) {
+    let mut ticker = cx.rounds.ticker(SAVE_INTERVAL);
     loop {
-        sleep(SAVE_INTERVAL).await;
+        ticker.tick().await;
+        // Let the samples of the round reach the queue first.
+        tokio::task::yield_now().await;
         if timeout(SAVE_TIMEOUT, worker.save()).await.is_err() {
             let problem = "saving has taken more than a minute; check the disk";
             cx.set_problem("history", Some(problem.into()));
@@ -173,19 +178,19 @@ impl Sampler {
             selectors,
             interval: DEMAND_INTERVAL,
         });
-        let mut timer = interval(TICK);
-        timer.set_missed_tick_behavior(MissedTickBehavior::Skip);
+        let mut ticker = self.cx.rounds.ticker(TICK);
         let mut was_early = false;
         loop {
-            tokio::select! {
-                _ = timer.tick() => {}
-                // A noisy kernel must not use up the numbers of the head.
-                () = warned.notified(), if !std::mem::take(&mut was_early) => was_early = true,
-            }
             worker.append(self.sample(seconds(now())));
             // Let the published samples reach the queue first.
             tokio::task::yield_now().await;
             timeout(TICK, worker.tick()).await.ok();
+
+            tokio::select! {
+                () = ticker.tick() => {}
+                // A noisy kernel must not use up the numbers of the head.
+                () = warned.notified(), if !std::mem::take(&mut was_early) => was_early = true,
+            }
         }
     }
 

@@ -8,15 +8,17 @@ use peermon_api::{Error, JournalEvent};
 use peermon_log::PageId;
 use peermon_model::memory::{Pool, Reservation};
 use peermon_model::{NodeId, Point, Principal, units};
-use peermon_runtime::{Batch, Context, Host, Slot, Slots, now, panic};
-use peermon_storage::{self as storage, Author, Damage, Keys, Limits, ProcessList, Store};
+use peermon_runtime::{Batch, Context, Host, Slot, Slots, blocking, now, panic};
+use peermon_storage::{
+    self as storage, Author, Damage, Keys, Limits, ProcessList, Store, TierCursor, TieredSeries,
+};
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::PathBuf;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::{Duration, Instant};
 use tokio::sync::mpsc::error::TryRecvError;
-use tokio::sync::{mpsc, oneshot, watch};
+use tokio::sync::{Notify, mpsc, oneshot, watch};
 
 /// The error of a node without a store.
 pub(crate) const HISTORY_OFF: &str = "history is off; set history.enabled = true on that node";
@@ -84,6 +86,9 @@ pub(crate) struct Worker {
 #[derive(Default)]
 struct Signals {
     arrivals: watch::Sender<Arrivals>,
+    /// Says that `arrivals` has changed. A task then tells its receivers, because each one that
+    /// the thread told itself would wake the runtime again.
+    has_arrivals: Notify,
     has_holders: AtomicBool,
     is_restored: AtomicBool,
     damage: Mutex<Damage>,
@@ -119,6 +124,7 @@ impl Worker {
             return worker;
         }
 
+        cx.spawn(announce_arrivals(Arc::clone(&worker.signals)));
         let directory = cx.host.state_dir().join(&config.directory);
         let queue = Arc::clone(&worker.queue);
         let mut owner = StoreThread {
@@ -205,6 +211,32 @@ impl Worker {
         .await
     }
 
+    /// Gives a read the pages that the store has now. The caller decodes them, so that it delays
+    /// neither the recording nor other reads.
+    pub(crate) async fn start_read(&self, cursor: TierCursor) -> Result<TierCursor, Error> {
+        self.run(|store| Ok(store.start_read(cursor))).await
+    }
+
+    /// Returns the next series of a read that has been started, and the new position.
+    pub(crate) async fn read_page(
+        &self,
+        mut cursor: TierCursor,
+    ) -> Result<(Vec<TieredSeries>, TierCursor), Error> {
+        let read = move || Ok((cursor.read(Instant::now() + SLICE)?, cursor));
+        match blocking(read).await? {
+            Ok(result) => Ok(result),
+            Err(error) => self.handle_failed_read(error).await,
+        }
+    }
+
+    /// Lets the store react to the failure of a read, and returns the error for the caller.
+    pub(crate) async fn handle_failed_read<T: Send + 'static>(
+        &self,
+        error: storage::Error,
+    ) -> Result<T, Error> {
+        self.run(|_| Err(error)).await
+    }
+
     /// Returns the last page of each log, and notifications of new ones.
     pub(crate) fn arrivals(&self) -> watch::Receiver<Arrivals> {
         self.signals.arrivals.subscribe()
@@ -281,6 +313,13 @@ impl Worker {
     }
 }
 
+async fn announce_arrivals(signals: Arc<Signals>) {
+    loop {
+        signals.has_arrivals.notified().await;
+        signals.arrivals.send_modify(|_| ());
+    }
+}
+
 /// The state of the thread.
 struct StoreThread {
     /// The samples that the store has in memory.
@@ -349,7 +388,6 @@ impl StoreThread {
             if self.store.is_some() {
                 self.follow_identity();
                 self.withdraw_revoked();
-                self.account_for_store();
                 let waiting = std::mem::replace(&mut *queue.lock(), Queue::new(&self.cx));
                 for data in waiting.appends {
                     self.append(data);
@@ -418,8 +456,9 @@ impl StoreThread {
                 .eq(known.iter().map(|(id, page)| (*id, *page)));
             if !is_same {
                 *known = store.arrivals().collect();
+                self.signals.has_arrivals.notify_one();
             }
-            !is_same
+            false
         });
 
         let damage = store.damage();

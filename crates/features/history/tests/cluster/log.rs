@@ -3,11 +3,16 @@
 use super::{TestResult, ago, emit, publish, select, wait_for_replica};
 use peermon_api::Error;
 use peermon_api::archive::{LogPage, ReadLog};
+use peermon_api::query::Evaluate;
 use peermon_history::FEATURE;
 use peermon_history::api::SqlQuery;
+use peermon_model::names::SOURCE_UP;
+use peermon_model::{Kind, Point, Principal, SeriesKey, Timestamp, Unit};
 use peermon_runtime::Context;
 use peermon_runtime::testing::{Cluster, eventually};
+use peermon_runtime::{FirstPoll, SeriesSpec};
 use serde_json::json;
+use std::time::Duration;
 
 fn request(selector: &str) -> ReadLog {
     ReadLog {
@@ -129,5 +134,52 @@ async fn batch_is_not_repeated_before_a_lost_store_has_been_restored() -> TestRe
     cluster.crash(0);
     std::fs::remove_dir_all(cx.host.state_dir().join("history")).expect("the store exists");
     assert_eq!(values(&[read(&cluster.restart(0), &request).await]), [0.5]);
+    Ok(())
+}
+
+#[tokio::test]
+async fn series_that_a_target_lacks_after_a_restart_of_its_poller_ends() -> TestResult {
+    let poll = |cx: &Context, time: Timestamp, metrics: &[&str]| {
+        let key = |name: &str| SeriesKey::new("web", name).with_label("job", "app");
+        let point = |name: &&str| {
+            let spec = SeriesSpec {
+                key: key(name),
+                unit: Unit::None,
+                kind: Kind::Gauge,
+                help: "".into(),
+                ttl: Duration::from_hours(1),
+            };
+            let series = cx.bus.register(&Principal::Source("app".into()), spec);
+            let (series, value) = (series.expect("a new series"), 1.0);
+            Point {
+                series,
+                time,
+                value,
+            }
+        };
+        cx.bus
+            .publish([SOURCE_UP].iter().chain(metrics).map(point).collect());
+        let (key, is_up) = (key(SOURCE_UP), true);
+        cx.first_polls
+            .send(FirstPoll { key, time, is_up }.into())
+            .ok();
+    };
+
+    let cluster = Cluster::new(1, &[FEATURE]);
+    poll(&cluster.node(0), ago(20), &["app_kept", "app_gone"]);
+    tokio::task::yield_now().await;
+    cluster.stop(0).await;
+    let cx = cluster.restart(0);
+    poll(&cx, ago(10), &["app_kept"]);
+
+    let request = Evaluate {
+        query: "{__name__=~'app_.*'}".into(),
+        ..Evaluate::default()
+    };
+    let answer = eventually("the end of one series", async || {
+        let answer = cx.call(&request).await.ok()?;
+        (answer.series.len() == 1).then_some(answer)
+    });
+    assert_eq!(answer.await.series[0].labels["__name__"], "app_kept");
     Ok(())
 }

@@ -20,7 +20,7 @@ use peermon_api::JournalEvent;
 use peermon_model::Principal;
 use peermon_model::names::{self, SOURCE_LABEL, UP};
 use peermon_model::{Metric, SeriesKey, Timestamp, Unit};
-use peermon_runtime::Bus;
+use peermon_runtime::{Bus, FirstPoll};
 use peermon_targets::Summary;
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -366,6 +366,17 @@ impl Buffer {
         self.reports.publish(bus, time, ttl, &mut self.warnings);
         self.series.publish(bus, time, ttl, &mut self.warnings);
         self.lines.end_poll();
+    }
+
+    /// Describes the last poll of each target.
+    pub(crate) fn last_polls(&self) -> impl Iterator<Item = FirstPoll> {
+        let reports = self.reports.iter();
+        let polls = reports.filter(|(key, _)| key.metric == SOURCE_UP.name);
+        polls.map(|(key, entry)| FirstPoll {
+            key: key.clone(),
+            time: entry.last,
+            is_up: entry.value() > 0.0,
+        })
     }
 
     /// Makes [`Buffer::withdraw`] end the series only on this node, and not in history.

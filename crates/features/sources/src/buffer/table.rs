@@ -78,7 +78,7 @@ pub(crate) struct Entry {
     /// See [`Sample::has_own_time`].
     has_own_time: bool,
     /// The time of the last point that was published with this key.
-    last: Timestamp,
+    pub(super) last: Timestamp,
     /// The increase per second between a counter's last two samples.
     increase: Option<f64>,
     /// `None` for a polled series, whose samples do not depend on each other.

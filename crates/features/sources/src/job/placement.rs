@@ -255,6 +255,22 @@ impl<'a> Placement<'a> {
         self.job.spec.has_one_owner() && self.candidates.iter().any(|member| member.id != me)
     }
 
+    /// Returns whether `node` records the end of a removed target: the one that would poll it, or
+    /// else any one that is running.
+    pub(crate) fn is_ended_by(&self, target: &Target, node: NodeId) -> bool {
+        if !self.lacks_poller() {
+            return self.access(target, node).is_some();
+        }
+        let members = self.hosts.cluster.members.iter();
+        let alive = Vec::from_iter(members.filter(|member| member.is_alive));
+        is_first(self.job.name(), node, &alive)
+    }
+
+    /// Returns whether none of the nodes that may poll the job's targets is running.
+    pub(crate) fn lacks_poller(&self) -> bool {
+        self.job.spec.has_one_owner() && self.candidates.is_empty()
+    }
+
     /// Returns the name of the member whose host metrics `target` stands for.
     pub(crate) fn host_of(&self, target: &Target) -> Option<&'a str> {
         let member = self.member(target).filter(|_| self.job.is_from_members())?;

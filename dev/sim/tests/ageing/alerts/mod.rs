@@ -3,9 +3,10 @@
 
 mod cluster;
 
+use super::DAY;
 use super::fleet::{Fleet, Member, Removal};
 use super::measurements::Measurements;
-use super::{DAY, heap};
+use crate::heap;
 use cluster::{Cluster, RECEIVER, Traffic};
 use peermon_alert::{AlertRule, Policy, Routing, Silence, default_rules};
 use peermon_model::{Instant, Kind, Series, SeriesId, SeriesKey, Unit};

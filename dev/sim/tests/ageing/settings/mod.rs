@@ -5,7 +5,8 @@ mod site;
 mod writer;
 
 use super::measurements::Measurements;
-use super::{DAY, EPOCH, heap};
+use super::{DAY, EPOCH};
+use crate::heap;
 use content::Content;
 use peermon_model::Timestamp;
 use peermon_settings::{Replica, SignedEntry, Summary};

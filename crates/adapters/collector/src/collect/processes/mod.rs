@@ -76,7 +76,9 @@ struct Processes {
 /// The latest sample and rates of one process.
 struct TrackedProcess {
     sample: ProcessSample,
+    /// When `sample` was last known to be right, and when it was read.
     sampled_at: Instant,
+    read_at: Instant,
     command: Arc<str>,
     cpu: Option<f64>,
     read: Option<f64>,
@@ -240,7 +242,7 @@ impl Processes {
         if skip_kernel {
             pids.retain(|pid| self.tracked.get(pid).is_none_or(|p| !p.sample.kernel));
         }
-        pids.sort_by_cached_key(|pid| (self.tracked.get(pid).map(|p| p.sampled_at), Reverse(*pid)));
+        pids.sort_by_cached_key(|pid| (self.tracked.get(pid).map(|p| p.read_at), Reverse(*pid)));
         self.queue = pids.into();
         Ok(())
     }
@@ -261,6 +263,13 @@ impl Processes {
             && let Some(pid) = self.queue.pop_front()
         {
             if self.hot.contains(&pid) {
+                continue;
+            }
+            // The slow scan still reads such a process, because its memory can be reclaimed.
+            if let Some(process) = self.tracked.get_mut(&pid).filter(|_| self.is_sweeping)
+                && proc.has_slept(pid, &process.sample)
+            {
+                process.note_sleep(now);
                 continue;
             }
             count += 1;
@@ -338,6 +347,7 @@ impl TrackedProcess {
         TrackedProcess {
             sample,
             sampled_at: now,
+            read_at: now,
             command: command.into(),
             cpu: None,
             read: None,
@@ -345,6 +355,16 @@ impl TrackedProcess {
             new_ticks: sample.ticks,
             growth: 0.0,
         }
+    }
+
+    /// Records that the process has not run since its last sample.
+    fn note_sleep(&mut self, now: Instant) {
+        self.cpu = Some(0.0);
+        self.read = self.sample.io.map(|_| 0.0);
+        self.written = self.read;
+        self.new_ticks = 0;
+        self.growth = 0.0;
+        self.sampled_at = now;
     }
 
     fn update(&mut self, new: ProcessSample, now: Instant, command: &str, ticks_per_second: f64) {
@@ -361,6 +381,7 @@ impl TrackedProcess {
         self.new_ticks = new.ticks.saturating_sub(self.sample.ticks);
         self.growth = new.memory as f64 - self.sample.memory as f64;
         self.sample = new;
+        self.read_at = now;
         if *self.command != *command {
             self.command = command.into();
         }

@@ -1,6 +1,7 @@
 //! Listing and sampling of the processes in `/proc`.
 
 use crate::CollectError;
+use crate::cost::process_time;
 use crate::root::Root;
 use crate::text::{Text, parse_u64, split_fields};
 use rustix::fs::{AtFlags, Mode, OFlags, RawDir, openat, statat};
@@ -9,6 +10,7 @@ use std::fmt::Write;
 use std::mem::MaybeUninit;
 use std::os::fd::{AsFd, OwnedFd};
 use std::path::{Path, PathBuf};
+use std::time::Duration;
 
 /// One reading of a process.
 #[derive(Clone, Copy, Default, PartialEq, Debug)]
@@ -27,6 +29,8 @@ pub(super) struct ProcessSample {
     pub(super) threads: u32,
     /// Whether this is a kernel thread.
     pub(super) kernel: bool,
+    /// The result of [`ProcReader::cpu_time`] just before the reading.
+    cpu_time: Option<Duration>,
     /// Whether reading `/proc/PID/io` failed. If so, it is not retried.
     io_denied: bool,
 }
@@ -71,6 +75,8 @@ pub(super) struct ProcReader {
     dir: OwnedFd,
     path: PathBuf,
     page_bytes: u64,
+    /// Whether the PIDs are those of this process's namespace.
+    has_own_pids: bool,
     name: String,
     bytes: [u8; FILE_BYTES],
     command: String,
@@ -86,6 +92,7 @@ impl ProcReader {
             dir,
             path,
             page_bytes: root.page_bytes(),
+            has_own_pids: root.is_host() && !root.is_mounted_host(),
             name: String::new(),
             bytes: [0; FILE_BYTES],
             command: String::new(),
@@ -107,12 +114,24 @@ impl ProcReader {
         Ok(pids)
     }
 
+    /// Returns whether a process has certainly not run since `sample`. Asking costs a twentieth of
+    /// a new sample.
+    pub(super) fn has_slept(&self, pid: u32, sample: &ProcessSample) -> bool {
+        sample.cpu_time.is_some() && sample.cpu_time == self.cpu_time(pid)
+    }
+
+    /// Returns the exact CPU time of all threads of a process.
+    fn cpu_time(&self, pid: u32) -> Option<Duration> {
+        self.has_own_pids.then(|| process_time(pid))?
+    }
+
     /// Samples a process and updates [`Self::command`]. Returns `None` if the process has exited.
     pub(super) fn sample(
         &mut self,
         pid: u32,
         previous: Option<&ProcessSample>,
     ) -> Result<Option<ProcessSample>, CollectError> {
+        let cpu_time = self.cpu_time(pid);
         let Some(length) = self.read(pid, "/stat")?.filter(|l| *l > 0) else {
             return Ok(None);
         };
@@ -147,9 +166,12 @@ impl ProcReader {
             parent,
             threads,
             kernel,
+            cpu_time,
             io_denied,
         };
-        if !kernel && !sample.io_denied {
+        if let Some(same) = previous.filter(|old| cpu_time.is_some() && old.cpu_time == cpu_time) {
+            sample.io = same.io;
+        } else if !kernel && !sample.io_denied {
             match self.read(pid, "/io") {
                 Ok(Some(length)) => {
                     let path = self.path.join(&self.name);

@@ -66,7 +66,9 @@ fn pause(processes: usize, repeats: u32) -> Duration {
     let at_rate = |rate| Duration::from_secs_f64(processes as f64 / rate);
     let shortest = PROCESS_SWEEP_PAUSE.max(at_rate(PROCESS_SWEEP_RATE_MAX));
     let backoff = shortest.saturating_mul(2_u32.saturating_pow(repeats));
-    backoff.min(at_rate(PROCESS_SWEEP_RATE))
+    // Only a change is worth frequent sweeps, however few the processes are.
+    let floor = PROCESS_SWEEP_PAUSE * u32::from(repeats > 0);
+    backoff.min(at_rate(PROCESS_SWEEP_RATE)).max(floor)
 }
 
 #[cfg(test)]

@@ -6,7 +6,7 @@ use std::alloc::{GlobalAlloc, Layout, System};
 use std::cell::Cell;
 
 /// Calls `operation`, and returns its result and the bytes that it allocated, freed or not.
-pub(super) fn allocated_by<T>(operation: impl FnOnce() -> T) -> (T, usize) {
+pub(crate) fn allocated_by<T>(operation: impl FnOnce() -> T) -> (T, usize) {
     let before = ALLOCATED.get();
     let result = operation();
     (result, ALLOCATED.get().wrapping_sub(before))
@@ -14,15 +14,15 @@ pub(super) fn allocated_by<T>(operation: impl FnOnce() -> T) -> (T, usize) {
 
 /// The state of this thread's heap at one time.
 #[derive(Clone, Copy)]
-pub(super) struct Mark(usize);
+pub(crate) struct Mark(usize);
 
 impl Mark {
-    pub(super) fn now() -> Mark {
+    pub(crate) fn now() -> Mark {
         Mark(ALLOCATED.get().wrapping_sub(FREED.get()))
     }
 
     /// Returns the bytes that this thread has allocated since the mark, and not freed.
-    pub(super) fn retained(self) -> usize {
+    pub(crate) fn retained(self) -> usize {
         Mark::now().0.wrapping_sub(self.0)
     }
 }

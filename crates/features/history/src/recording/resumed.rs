@@ -1,0 +1,146 @@
+//! Ends the series that disappeared while this node had stopped polling their target.
+//!
+//! A poller that crashes or hands a target over stores no end markers. If another node continues, a
+//! read sees where its run begins. If the same node does, its log looks like one run, so it must
+//! have the markers itself.
+
+use crate::store::worker::{Append, Worker};
+use peermon_api::Error;
+use peermon_model::names::{SOURCE_LABEL, SOURCE_UP};
+use peermon_model::{Point, Selector, SeriesKey, Timestamp};
+use peermon_promql::{LOOKBACK, Millis};
+use peermon_runtime::{Context, FirstPoll, now};
+use peermon_storage::{SeriesFilter, TierCursor, TierQuery, TieredSeries};
+use std::collections::BTreeMap;
+use std::sync::Arc;
+use tokio::sync::Mutex;
+use tokio::sync::broadcast::Receiver;
+use tokio::time::{Instant, sleep};
+
+/// The pause after a search, as a multiple of its duration. Targets that start meanwhile share one.
+const PAUSE_FACTOR: u32 = 4;
+
+/// A target that this node has polled before.
+struct Resumed {
+    /// The earlier polls, and perhaps later ones.
+    polls: TieredSeries,
+    /// The first poll since the pause.
+    time: Timestamp,
+}
+
+/// Follows [`Context::first_polls`].
+pub(crate) fn start(cx: &Context, worker: &Worker) {
+    let polls = Arc::new(Mutex::new(cx.first_polls.subscribe()));
+    let state = (cx.clone(), worker.clone(), polls);
+    cx.supervise(
+        "resumed targets",
+        &state,
+        |(cx, worker, polls)| async move {
+            follow(&cx, &worker, &mut *polls.lock().await).await;
+        },
+    );
+}
+
+async fn follow(cx: &Context, worker: &Worker, polls: &mut Receiver<Arc<FirstPoll>>) {
+    loop {
+        let Ok(first) = polls.recv().await else {
+            tracing::warn!("series that resumed targets lack may last for five minutes");
+            continue;
+        };
+        let started = Instant::now();
+        let all = std::iter::successors(Some(first), |_| polls.try_recv().ok());
+        let times = all.map(|poll| (poll.key.clone(), poll.time)).collect();
+        if let Err(error) = end_lacking(cx, worker, times).await {
+            tracing::warn!(%error, "cannot end the series that resumed targets lack");
+        }
+        sleep(started.elapsed() * PAUSE_FACTOR).await;
+    }
+}
+
+async fn end_lacking(
+    cx: &Context,
+    worker: &Worker,
+    first_polls: BTreeMap<SeriesKey, Timestamp>,
+) -> Result<(), Error> {
+    // Let the recorder queue the samples of those polls.
+    tokio::task::yield_now().await;
+    let mut resumed = BTreeMap::<String, Vec<Resumed>>::new();
+    let instances = first_polls.keys().map(|key| key.target.clone()).collect();
+    read_recent(worker, Selector::named(SOURCE_UP), instances, |polls| {
+        let time = first_polls.get(&polls.series.key).copied();
+        let is_later = |time: &Timestamp| polls.samples[0].0 < time.as_millis();
+        if let Some(time) = time.filter(is_later) {
+            let targets = resumed.entry(polls.series.key.target.clone());
+            targets.or_default().push(Resumed { polls, time });
+        }
+    })
+    .await?;
+    if resumed.is_empty() {
+        return Ok(());
+    }
+
+    let mut markers = Vec::new();
+    let instances = resumed.keys().cloned().collect();
+    read_recent(worker, Selector::all(), instances, |data| {
+        let mut targets = resumed[&data.series.key.target].iter();
+        let target = targets.find(|target| target.lacks(&data));
+        markers.extend(target.map(|target| Point::end(Arc::clone(&data.series), target.time)));
+    })
+    .await?;
+    if markers.is_empty() {
+        return Ok(());
+    }
+    tracing::debug!(
+        count = markers.len(),
+        "ending the series that resumed targets lack"
+    );
+    worker.append(Append {
+        points: markers.into(),
+        ..Append::default()
+    });
+    cx.history_imports.send_replace(());
+    Ok(())
+}
+
+/// Visits the series of some instances that have samples within the lookback in the own log.
+async fn read_recent(
+    worker: &Worker,
+    selector: Selector,
+    instances: Vec<String>,
+    mut visit: impl FnMut(TieredSeries),
+) -> Result<(), Error> {
+    let query = TierQuery {
+        filter: SeriesFilter {
+            selectors: vec![selector],
+            targets: Some(instances),
+            replicas: false,
+        },
+        times: now().as_millis() - LOOKBACK..=Millis::MAX,
+        resolution: 0,
+        lookback: 0,
+    };
+    let mut cursor = worker.start_read(TierCursor::new(query, |_| true)).await?;
+    while !cursor.is_done() {
+        let page;
+        (page, cursor) = worker.read_page(cursor).await?;
+        let is_polled = |data: &TieredSeries| data.import.is_none() && !data.samples.is_empty();
+        page.into_iter().filter(is_polled).for_each(&mut visit);
+    }
+    Ok(())
+}
+
+impl Resumed {
+    /// Returns whether the last sample of a series is from a poll of this target before the pause.
+    fn lacks(&self, data: &TieredSeries) -> bool {
+        let Some((_, last)) = data.buckets().next_back() else {
+            return false;
+        };
+        let (own, other) = (&self.polls.series, &data.series);
+        let mut labels = own.key.labels.iter();
+        !last.is_end()
+            && last.time < self.time.as_millis()
+            && other.producer == own.producer
+            && labels.all(|(name, value)| name == SOURCE_LABEL || other.key.label(name) == value)
+            && (self.polls.samples.iter()).any(|(time, _)| *time == last.time)
+    }
+}
