@@ -80,6 +80,7 @@ impl Circumstances {
         let has_stopped = all.iter().any(|node| timeline.is_stopped(*node, so_far));
         self.note("poller-ever-changed", all.len() > 1);
         self.note("poller-ever-stopped", has_stopped);
+        self.note("no-poller-in-reach", lacks_poller(timeline, target, data));
 
         for node in past {
             self.note(
@@ -110,6 +111,12 @@ impl Circumstances {
         let is_info = series.any(|s| s.metric == metric && s.function == Function::Info);
         let faults = timeline.scenario.faults_of(&target.job);
         for fault in faults.filter(|fault| fault.at <= data.end) {
+            let is_setting = matches!(
+                fault.kind,
+                FaultKind::SourceRemoved { .. } | FaultKind::SourceMoved { .. }
+            );
+            let is_cut_off = timeline.is_partitioned(Span::at(fault.at));
+            self.note("edited-in-partition", is_setting && is_cut_off);
             let ends_series = match fault.kind {
                 FaultKind::TargetDown { .. } => metric != "up",
                 FaultKind::LabelChange { .. } => is_info,
@@ -127,6 +134,20 @@ impl Circumstances {
             }
         }
     }
+}
+
+/// Returns whether some running node could reach none of the nodes that may poll `target`.
+fn lacks_poller(timeline: Timeline<'_>, target: &Target, period: Span) -> bool {
+    let mut running = timeline.scenario.pollers_at(target, period.end).to_vec();
+    running.retain(|node| !timeline.is_stopped(*node, period));
+    let is_on_one_side = |(kind, span): (&FaultKind, Span)| match kind {
+        FaultKind::Partition { nodes, .. } if span.overlaps(period) => {
+            let inside = running.iter().filter(|node| nodes.contains(node)).count();
+            inside == 0 || inside == running.len()
+        }
+        _ => false,
+    };
+    running.is_empty() || timeline.faults().any(is_on_one_side)
 }
 
 fn last_scrape<'a>(timeline: Timeline<'a>, target: &Target, time: f64) -> Option<&'a Scrape> {

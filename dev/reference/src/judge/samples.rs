@@ -25,12 +25,14 @@ pub(super) struct Gap<'a> {
 /// Returns the gaps in what the node of `round` could read.
 pub(super) fn gaps<'a>(timeline: Timeline<'a>, round: &Round) -> Vec<Gap<'a>> {
     let interval = timeline.interval();
+    // The newest samples of a poller whose clock is behind have earlier times.
+    let end = round.time - (timeline.scenario.timestamp_error() - SCRAPE_LATENCY_MAX);
     let mut gaps = Vec::new();
     for answer in &round.samples {
         for labels in timeline.record.oracle.samples.series.keys() {
             let expected = sample_times(timeline, &timeline.record.oracle.samples, labels);
             let actual = sample_times(timeline, answer, labels);
-            for span in pauses(&actual, Span::new(0.0, round.time), interval) {
+            for span in pauses(&actual, Span::new(0.0, end), interval) {
                 let mut missing = expected.clone();
                 missing.retain(|time| span.contains(*time));
                 let (Some(first), Some(last)) = (missing.first(), missing.last()) else {
