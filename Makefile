@@ -157,7 +157,15 @@ audit: ## Check dependencies against the RustSec advisories (needs internet acce
 	dev/xtask/cargo-tool.sh deny --workspace --locked check advisories
 
 .PHONY: bench
-bench: bench-footprint bench-scale ## Run bench-footprint and bench-scale
+bench: bench-build ## Compare CPU, memory and queries with other monitors, in one table (14 min); PEERMON=FILE OPTIONS="--help"
+	@dev/xtask/deps.sh monitors
+	@dev/bench/summary.py "$(or $(PEERMON),$(TARGET)/release/peermon)" --bench "$(TARGET)/release/peermon-bench" $(OPTIONS)
+
+.PHONY: layout
+layout: web-if-possible ## Regenerate the list of functions that the linker puts together (7 min after the build; needs Valgrind)
+	$(CARGO) rustc --release --locked -p peermon --bin peermon -- -C strip=none
+	dev/bench/layout.py "$(TARGET)/release/peermon" >"$(TARGET)/layout.ld"
+	mv "$(TARGET)/layout.ld" crates/peermon/layout.ld
 
 .PHONY: bench-build
 bench-build:
@@ -253,7 +261,7 @@ bench-targets: $(if $(PEERMON),,build) ## Compare 2,000 targets on five nodes wi
 .PHONY: bench-import
 bench-import: $(if $(PEERMON),,build) ## Measure the rate and memory of importing 14 million samples from Prometheus; OPTIONS="--help"
 	@dev/xtask/deps.sh test
-	@dev/bench/import.py "$(or $(PEERMON),$(TARGET)/release/peermon)" $(OPTIONS)
+	@dev/bench/history_import.py "$(or $(PEERMON),$(TARGET)/release/peermon)" $(OPTIONS)
 
 .PHONY: bench-settings
 bench-settings: bench-build ## Measure the time for a setting to reach 100 local daemons (60 s)
