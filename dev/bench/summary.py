@@ -67,9 +67,11 @@ def idle(rig):
     row("The same CPU on a busy machine", ours.cpu, theirs.cpu, "{:.2%}", 0.25)
 
     names = set(metric_names(prometheus)) & set(metric_names(members[0]))
-    panels = [panel(name, 'instance=~"n0|127.*"') for name in sorted(names) if name.startswith("node_")]
-    ours, theirs = query_costs([members[0], prometheus], panels, began, time.time(), 15)
-    row("Queries on data as recorded, against Prometheus", ours, theirs, "{:.2f} s", 0.5)
+    members[0].instance, prometheus.instance = "n0", exporter.address
+    for title, matcher in (("", 'instance="$node"'), (", with a pattern", 'instance=~"$node|other.*"')):
+        panels = [panel(name, matcher) for name in sorted(names) if name.startswith("node_")]
+        ours, theirs = query_costs([members[0], prometheus], panels, began, time.time(), 15)
+        row(f"Queries on data as recorded{title}, against Prometheus", ours, theirs, "{:.2f} s", 0.5)
 
     for _ in range(8):
         urllib.request.urlopen(f"http://{members[0].address}/metrics").read()
@@ -229,8 +231,9 @@ def query_costs(servers, panels, first, last, step):
     costs = [0] * len(servers)
     for is_counted in (False, True, True, True):
         for index, server in enumerate(servers):
+            texts = [one.replace("$node", getattr(server, "instance", "")) for one in panels]
             before = cpu_seconds(server)
-            results = [call(server.url, "query_range", query=one, start=first, end=last, step=step) for one in panels]
+            results = [call(server.url, "query_range", query=text, start=first, end=last, step=step) for text in texts]
             costs[index] += (cpu_seconds(server) - before) * is_counted
             assert sum(bool(one["result"]) for one in results) > len(panels) / 2, f"{server.url} lacks data"
     return costs

@@ -221,17 +221,14 @@ impl Bus {
         refused
     }
 
-    /// Ends series that only another node has published, by sending a marker for each to the
-    /// consumers. A key that is live on this node is left alone.
-    pub fn end_foreign(&self, producer: &Principal, keys: impl IntoIterator<Item = SeriesKey>) {
+    /// Ends series that only another node or an earlier run has published, by sending a marker for
+    /// each to the consumers. Their IDs are ignored. A key that is live on this node is left alone.
+    pub fn end_foreign(&self, ends: impl IntoIterator<Item = (Series, peermon_model::Timestamp)>) {
         let mut registry = self.registry.lock();
-        let series = keys
+        let markers = ends
             .into_iter()
-            .filter_map(|key| registry.unregistered(producer, key));
-        let time = crate::now().whole_millis();
-        self.queue
-            .lock()
-            .send(series.map(|series| Point::end(series, time)).collect());
+            .filter_map(|(series, time)| Some(Point::end(registry.unregistered(series)?, time)));
+        self.queue.lock().send(markers.collect());
     }
 
     /// Receives every batch published from now on. Each series ends with a [`Point::end`].

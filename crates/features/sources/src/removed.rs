@@ -8,7 +8,7 @@ use crate::job::placement::{Hosts, Placement};
 use crate::job::{Job, Resolved, Target};
 use crate::manager::TargetId;
 use peermon_model::names::{NAME_LABEL, SOURCE_LABEL};
-use peermon_model::{LabelSet, NodeId, Principal, SeriesKey};
+use peermon_model::{LabelSet, NodeId, Principal, Series, SeriesId, SeriesKey};
 use peermon_runtime::{Context, FirstPoll, now};
 use peermon_targets::Summary;
 use std::collections::{BTreeSet, HashSet};
@@ -101,10 +101,18 @@ fn end_polls(cx: &Context, source: &str, target: &Target) {
     };
     let source_up = key(&SOURCE_UP.name).with_label(SOURCE_LABEL, source);
     let keys = [key(&TARGET_UP.name), source_up.clone()];
-    (cx.bus).end_foreign(&Principal::Source(source.into()), keys);
+    let time = now().whole_millis();
+    let series = keys.map(|key| Series {
+        id: SeriesId(0),
+        key,
+        unit: TARGET_UP.unit,
+        kind: TARGET_UP.kind,
+        producer: Some(Principal::Source(source.into())),
+    });
+    cx.bus.end_foreign(series.map(|series| (series, time)));
     let poll = FirstPoll {
         key: source_up,
-        time: now().whole_millis(),
+        time,
         is_up: false,
     };
     cx.first_polls.send(Arc::new(poll)).ok();

@@ -164,22 +164,11 @@ impl Registry {
         Ok(series)
     }
 
-    /// Returns a gauge with a new ID and without an entry, unless a live series has the key.
-    pub(super) fn unregistered(
-        &mut self,
-        producer: &Principal,
-        key: SeriesKey,
-    ) -> Option<Arc<Series>> {
+    /// Returns a series with a new ID and without an entry, unless a live one has its key.
+    pub(super) fn unregistered(&mut self, series: Series) -> Option<Arc<Series>> {
         self.next_id += 1;
-        self.find(&key).is_none().then(|| {
-            Arc::new(Series {
-                id: SeriesId(self.next_id),
-                key,
-                unit: peermon_model::Unit::None,
-                kind: peermon_model::Kind::Gauge,
-                producer: Some(producer.clone()),
-            })
-        })
+        let id = SeriesId(self.next_id);
+        (self.find(&series.key).is_none()).then(|| Arc::new(Series { id, ..series }))
     }
 
     /// Records the latest sample of a series. Returns `false` if the series has ended.

@@ -407,13 +407,8 @@ impl Evidence<'_, '_> {
             .others(episode)
             .filter(|other| episode.is_same_event(other) && other.witnesses.is_empty());
         let ends = same.filter_map(|other| other.end.as_ref());
-        let mut ends = ends.filter(|end| end.time > episode.fired);
-        ends.find_map(|end| match end.reason.as_deref() {
-            None => Some((end.time, None)),
-            // The node that took a target over has seen its series end.
-            Some(reason) => (episode.kind == Kind::Target && reason == Cause::MissingData.reason())
-                .then_some((end.time, Some(Cause::MissingData))),
-        })
+        let recoveries = ends.filter(|end| end.reason.is_none() && end.time > episode.fired);
+        recoveries.map(|end| (end.time, None)).next()
     }
 
     /// Like [`View::departure`], except for a name that this node may have from an older record.

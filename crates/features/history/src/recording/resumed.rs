@@ -4,10 +4,10 @@
 //! read sees where its run begins. If the same node does, its log looks like one run, so it must
 //! have the markers itself.
 
-use crate::store::worker::{Append, Worker};
+use crate::store::worker::Worker;
 use peermon_api::Error;
 use peermon_model::names::{SOURCE_LABEL, SOURCE_UP};
-use peermon_model::{Point, Selector, SeriesKey, Timestamp};
+use peermon_model::{Selector, Series, SeriesKey, Timestamp};
 use peermon_promql::{LOOKBACK, Millis};
 use peermon_runtime::{Context, FirstPoll, now};
 use peermon_storage::{SeriesFilter, TierCursor, TierQuery, TieredSeries};
@@ -84,7 +84,7 @@ async fn end_lacking(
     read_recent(worker, Selector::all(), instances, |data| {
         let mut targets = resumed[&data.series.key.target].iter();
         let target = targets.find(|target| target.lacks(&data));
-        markers.extend(target.map(|target| Point::end(Arc::clone(&data.series), target.time)));
+        markers.extend(target.map(|target| (Series::clone(&data.series), target.time)));
     })
     .await?;
     if markers.is_empty() {
@@ -94,11 +94,7 @@ async fn end_lacking(
         count = markers.len(),
         "ending the series that resumed targets lack"
     );
-    worker.append(Append {
-        points: markers.into(),
-        ..Append::default()
-    });
-    cx.history_imports.send_replace(());
+    cx.bus.end_foreign(markers);
     Ok(())
 }
 
