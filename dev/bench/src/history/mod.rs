@@ -188,6 +188,8 @@ impl Workload {
         let read = |selector: &str, range| -> Result<_> {
             let filter = SeriesFilter {
                 selectors: vec![selector.parse()?],
+                // Without the daemon's key, its own log counts as a copy.
+                replicas: true,
                 ..Default::default()
             };
             Ok(store.read(

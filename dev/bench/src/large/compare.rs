@@ -74,8 +74,7 @@ pub(super) fn host(options: &Options) -> Result<()> {
     node.daemon.stop()?;
     drop((prometheus, exporter, generator));
 
-    let store = node.daemon.state_dir().join("history");
-    let recording = retention::load(&store, end - options.duration()..end)?;
+    let recording = retention::load(&node.daemon, end - options.duration()..end)?;
     let together = Cost {
         cpu: costs[1].cpu + costs[2].cpu,
         resident: costs[1].resident + costs[2].resident,

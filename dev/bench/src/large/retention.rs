@@ -10,9 +10,9 @@ use peermon_model::Principal;
 use peermon_model::{Kind, Point, Selector, Series, Timestamp};
 use peermon_sim::Rng;
 use peermon_storage::{Limits, RangeQuery, SeriesData, SeriesFilter, Store};
+use peermon_testbed::Daemon;
 use peermon_testbed::TestDir;
 use std::ops::{Range, RangeInclusive};
-use std::path::Path;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -80,17 +80,22 @@ const TIERS: [Tier; 3] = [
 ];
 
 /// Reads the samples in `range` from the store of a stopped daemon.
-pub(super) fn load(directory: &Path, range: Range<Timestamp>) -> Result<Vec<SeriesData>> {
+pub(super) fn load(daemon: &Daemon, range: Range<Timestamp>) -> Result<Vec<SeriesData>> {
     let query = RangeQuery {
         filter: SeriesFilter {
             selectors: vec![Selector::all()],
-            ..SeriesFilter::default()
+            targets: Some(vec![daemon.name().into()]),
+            // Without the daemon's key, its own log counts as a copy.
+            replicas: true,
         },
         range,
         step: Duration::ZERO,
         totals: true,
     };
-    Ok(Store::open(directory, Limits::default())?.read(&query, usize::MAX)?)
+    let store = Store::open(&daemon.state_dir().join("history"), Limits::default())?;
+    let recording = store.read(&query, usize::MAX)?;
+    anyhow::ensure!(!recording.is_empty(), "the daemon has recorded nothing");
+    Ok(recording)
 }
 
 pub(super) fn estimate(recording: &[SeriesData], goal: &Goal) -> Result<Table> {

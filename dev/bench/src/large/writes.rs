@@ -47,7 +47,7 @@ pub(super) fn measure(options: &Options) -> Result<Table> {
     let end = peermon_runtime::now();
     node.daemon.stop()?;
     let start = end - Duration::from_secs(options.write_seconds as u64);
-    let recording = retention::load(&node.daemon.state_dir().join("history"), start..end)?;
+    let recording = retention::load(&node.daemon, start..end)?;
     retention::estimate(&recording, &retention::AS_COPY)?.print();
 
     let per_day =
