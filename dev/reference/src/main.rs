@@ -4,9 +4,9 @@
 
 use anyhow::{Context, Result, ensure};
 use clap::{Args, Parser, ValueEnum};
-use peermon_reference::api::format_labels;
+use peermon_reference::api::{Answer, format_labels};
 use peermon_reference::judge;
-use peermon_reference::record::Message;
+use peermon_reference::record::{Message, Record};
 use peermon_reference::run::Subject;
 use peermon_reference::scenario::Scenario;
 use peermon_reference::suite::{Case, Suite, find_peermon};
@@ -24,9 +24,12 @@ enum Command {
     Judge {
         /// Directory of the case
         directory: PathBuf,
-        /// Also print the messages that the receivers got from both sides
+        /// Also print the messages that the receivers got from both sides, and the lists of alerts
         #[arg(long)]
         messages: bool,
+        /// Also print the scrapes and each node's samples of the series whose labels contain this text
+        #[arg(long, value_name = "TEXT")]
+        samples: Option<String>,
     },
 }
 
@@ -67,7 +70,8 @@ fn main() -> Result<()> {
         Command::Judge {
             directory,
             messages,
-        } => judge_again(&directory, messages)?,
+            samples,
+        } => judge_again(&directory, messages, samples.as_deref())?,
     }
     Ok(())
 }
@@ -90,11 +94,22 @@ fn run(args: RunArgs) -> Result<()> {
     suite.check(&cases)
 }
 
-fn judge_again(directory: &Path, prints_messages: bool) -> Result<()> {
+fn judge_again(directory: &Path, prints_messages: bool, series: Option<&str>) -> Result<()> {
     let (case, record) = Case::load(directory)?;
     if prints_messages {
         print_messages("Alertmanager", &record.oracle.messages);
         print_messages("subject", &record.messages);
+        print_listings(&record);
+    }
+    if let Some(text) = series {
+        print_scrapes(&record, text);
+        print_samples(&record, "Prometheus", &record.oracle.samples, text);
+        for round in &record.rounds {
+            let side = format!("node {} at {} s", round.node, round.time);
+            for answer in &round.samples {
+                print_samples(&record, &side, answer, text);
+            }
+        }
     }
 
     let findings = judge::findings(&case.scenario, &record);
@@ -118,6 +133,36 @@ fn print_messages(side: &str, messages: &[Message]) {
             "{:.1} s, {side} on host {} to {}: {status} {labels}",
             message.time, message.sender, message.receiver
         );
+    }
+}
+
+fn print_listings(record: &Record) {
+    for listing in &record.listings {
+        for labels in &listing.firing {
+            let labels = format_labels(labels);
+            let time = listing.asked.start;
+            println!("{time:.1} s, node {} lists {labels}", listing.node);
+        }
+    }
+}
+
+/// Prints the time and the poller of each scrape of the jobs that `text` names.
+fn print_scrapes(record: &Record, text: &str) {
+    let scrapes = record.scrapes.iter().filter(|one| text.contains(&one.job));
+    let scrapes = scrapes.map(|one| format!("{:.1}:{}", one.time, one.poller));
+    println!("scrapes: {}", Vec::from_iter(scrapes).join(" "));
+}
+
+fn print_samples(record: &Record, side: &str, answer: &Answer, text: &str) {
+    for (labels, points) in &answer.series {
+        let labels = format_labels(labels);
+        if labels.contains(text) {
+            let points = points.iter();
+            let points =
+                points.map(|(time, value)| format!("{:.1}={value}", record.time_of(*time)));
+            let points = Vec::from_iter(points).join(" ");
+            println!("{side}: {labels} {points} {:?}", answer.warnings);
+        }
     }
 }
 
