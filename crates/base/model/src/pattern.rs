@@ -9,9 +9,10 @@ use regex_automata::nfa::thompson::{self, WhichCaptures};
 use regex_automata::util::captures;
 use regex_automata::{Input, Span};
 use regex_syntax::hir::{Hir, Look};
+use std::collections::VecDeque;
 use std::fmt;
 use std::ops::Range;
-use std::sync::{Arc, Mutex};
+use std::sync::{Arc, Mutex, PoisonError};
 
 /// The memory of a pattern and one search. It is enough for `.{0,1000}` or `\pL{30}`.
 const MEMORY_BYTES_MAX: usize = 1 << 20;
@@ -20,6 +21,13 @@ const BASE_BYTES: usize = 2 << 10;
 /// A search has two sets of states and a stack, and two copies of each group's bounds in each state.
 const SEARCH_BYTES_PER_STATE: usize = 32;
 const SEARCH_BYTES_PER_BOUND: usize = 2 * size_of::<usize>();
+/// The number of patterns in [`RECENT`], and the memory of each.
+const RECENT_MAX: usize = 32;
+const RECENT_BYTES_MAX: usize = 16 << 10;
+
+/// The last results of [`Pattern::matcher`], newest first. The queries of a dashboard repeat a few
+/// patterns, and compiling one costs more than a small query.
+static RECENT: Mutex<VecDeque<(String, Pattern)>> = Mutex::new(VecDeque::new());
 
 /// A regular expression in the [syntax of RE2](https://github.com/google/re2/wiki/Syntax), as Go
 /// implements it.
@@ -99,7 +107,18 @@ impl Pattern {
     ///
     /// The same as [`Pattern::new`].
     pub fn matcher(text: &str) -> Result<Pattern, PatternError> {
-        Pattern::compile(text, Extent::Whole, WhichCaptures::Implicit)
+        let recent = || RECENT.lock().unwrap_or_else(PoisonError::into_inner);
+        if let Some((_, pattern)) = recent().iter().find(|(known, _)| known == text) {
+            return Ok(pattern.clone());
+        }
+
+        let pattern = Pattern::compile(text, Extent::Whole, WhichCaptures::Implicit)?;
+        if pattern.memory_bytes() <= RECENT_BYTES_MAX {
+            let mut recent = recent();
+            recent.truncate(RECENT_MAX - 1);
+            recent.push_front((text.into(), pattern.clone()));
+        }
+        Ok(pattern)
     }
 
     fn compile(text: &str, extent: Extent, groups: WhichCaptures) -> Result<Pattern, PatternError> {
