@@ -14,7 +14,7 @@ const INTERVALS: std::ops::RangeInclusive<Duration> =
     Duration::from_secs(1)..=Duration::from_hours(24);
 
 /// The metrics that say whether a target answers.
-const REACHABILITY: [&str; 4] = [UP, "source.up", "source_up", "probe_success"];
+pub(crate) const REACHABILITY: [&str; 4] = [UP, "source.up", "source_up", "probe_success"];
 
 /// Where a rule is evaluated.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]

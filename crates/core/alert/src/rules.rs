@@ -7,7 +7,7 @@ use crate::describe::Cause;
 use crate::moment::{Moment, is_live, rank};
 use crate::observation::Observation;
 use crate::protocol::{EvaluateRule, Output};
-use crate::rule::{CompiledRule, Scope};
+use crate::rule::{CompiledRule, REACHABILITY, Scope};
 use crate::sharing::Sharing;
 use peermon_api::Alert;
 use peermon_model::memory::Ledger;
@@ -191,6 +191,19 @@ impl Rules {
     pub(crate) fn time_live(&self, now: Instant, node: &NodeEntry) -> Duration {
         let since = self.live_since.get(&node.record.id);
         since.map_or(node.in_state, |since| node.in_state.max(now - *since))
+    }
+
+    /// Returns when each instance was last polled, as far as rules read that. Of several targets with
+    /// one instance, the earliest counts.
+    pub(crate) fn last_polls(&self) -> BTreeMap<&str, Timestamp> {
+        let mut polls = BTreeMap::new();
+        for Route { series, latest, .. } in self.routes.values() {
+            if REACHABILITY.contains(&series.key.metric.as_str()) {
+                let time = polls.entry(series.key.target.as_str()).or_insert(*latest);
+                *time = (*time).min(*latest);
+            }
+        }
+        polls
     }
 
     pub(crate) fn handle_clock_step(&mut self, step: ClockStep) {

@@ -14,7 +14,8 @@ use crate::rule::{CompiledRule, Scope};
 use crate::rules::Rules;
 use crate::tracker::Firing;
 use peermon_api::{Alert, AlertState};
-use peermon_model::{Instant, NodeId};
+use peermon_model::{Instant, NodeId, Timestamp};
+use std::cell::LazyCell;
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
@@ -24,8 +25,10 @@ pub const UNREACHABLE: &str = "alerts-unreachable";
 
 /// Time for this node's table and readings to follow the end of a partition.
 const SETTLE: Duration = Duration::from_secs(20);
-/// The same for a target, which may be polled only every few minutes.
+/// The longest wait for the next poll of a target, and for the rule's window to pass.
 const TARGET_SETTLE: Duration = Duration::from_mins(5);
+/// [`Opener::last_minority`] can be earlier than the end of the minority by this much.
+const MINORITY_LAG: Duration = Duration::from_secs(2);
 /// Members that are lost for the same reason are noticed within this time of each other.
 const SAME_CAUSE: Duration = Duration::from_secs(10);
 /// An alert keeps the start by this node's clock if the agreed clock differs by less.
@@ -62,6 +65,8 @@ struct Open {
     audible_before: Duration,
     /// Since when its witnesses have been out of date.
     doubted_since: Option<Instant>,
+    /// Since when its readings have also been from after the partition.
+    settling_since: Option<Instant>,
     /// The last pass in which its alert fired.
     pass: u64,
 }
@@ -71,6 +76,8 @@ struct Candidate<'a> {
     firing: Firing<'a>,
     rule: Option<&'a CompiledRule>,
     is_posted: bool,
+    /// Whether all polls that its rule reads began after this node was last in a minority.
+    has_new_polls: bool,
 }
 
 impl Opener {
@@ -156,16 +163,23 @@ impl Opener {
     ) {
         self.pass += 1;
         self.refused = Excess::default();
+        let rejoined = self.rejoined(view);
+        let last_polls = LazyCell::new(|| rules.last_polls());
         for active in rules.iter() {
             let rule = active.rule();
             for firing in active.tracker().firing(view.local_time) {
                 let may_open = is_holder || rule.scope() != Scope::Members;
+                let has_new_polls = rejoined.is_some_and(|rejoined| {
+                    let last = last_polls.get(firing.alert.node.as_str());
+                    last.is_some_and(|last| *last - rule.window() > rejoined)
+                });
                 self.follow(
                     view,
                     &Candidate {
                         firing,
                         rule: Some(rule),
                         is_posted: false,
+                        has_new_polls,
                     },
                     may_open,
                     log,
@@ -183,6 +197,7 @@ impl Opener {
                 firing,
                 rule: None,
                 is_posted: false,
+                has_new_polls: false,
             };
             self.follow(view, &candidate, is_holder, log);
         }
@@ -197,6 +212,7 @@ impl Opener {
                 firing,
                 rule: None,
                 is_posted: true,
+                has_new_polls: false,
             };
             self.follow(view, &candidate, true, log);
         }
@@ -240,6 +256,13 @@ impl Opener {
                 episode.end = Some(end_of(view, episode, reason, None));
             });
         }
+    }
+
+    /// Returns when this node's minority ended, by its own clock, if that can still matter.
+    fn rejoined(&self, view: &View<'_>) -> Option<Timestamp> {
+        let elapsed = view.now() - self.last_minority.as_ref()?.0;
+        let is_recent = view.minority_since.is_none() && elapsed < 2 * TARGET_SETTLE;
+        is_recent.then(|| view.local_time - elapsed + MINORITY_LAG)
     }
 
     fn follow(
@@ -338,6 +361,7 @@ impl Opener {
             if let Some((time, witnesses)) = &self.last_minority
                 && episode.kind == Kind::Target
                 && episode.witnesses.is_empty()
+                && !candidate.has_new_polls
                 && view.now() - *time < (holds_for + SAME_CAUSE).min(TARGET_SETTLE)
             {
                 episode.witnesses.clone_from(witnesses);
@@ -384,6 +408,7 @@ impl Open {
             audible_since: view.muting(episode).is_none().then(|| view.now()),
             audible_before: Duration::ZERO,
             doubted_since: None,
+            settling_since: None,
             pass: 0,
         }
     }
@@ -468,15 +493,18 @@ impl Open {
         } else {
             let is_outdated = candidate.firing.holds_for.is_some()
                 && (view.minority_since.is_none() || episode.is_refuted(view.moment.table));
+            let is_waiting = episode.kind == Kind::Target && !candidate.has_new_polls;
             self.doubted_since = is_outdated.then(|| self.doubted_since.unwrap_or(now));
-            let wait = if episode.kind == Kind::Target {
-                TARGET_SETTLE
-            } else {
-                SETTLE
-            };
-            self.doubted_since
-                .take_if(|since| now - *since >= wait)
-                .is_some()
+            self.settling_since =
+                (is_outdated && !is_waiting).then(|| self.settling_since.unwrap_or(now));
+            let has_lasted = |since: Option<Instant>, wait| since.is_some_and(|t| now - t >= wait);
+            let is_due = has_lasted(self.settling_since, SETTLE)
+                || has_lasted(self.doubted_since, TARGET_SETTLE);
+            if is_due {
+                self.doubted_since = None;
+                self.settling_since = None;
+            }
+            is_due
         };
         is_due.then(|| view.witnesses(candidate.firing.member))
     }
