@@ -192,6 +192,7 @@ mod tests {
             ),
         ] {
             let evaluation = Evaluation {
+                incomplete: Vec::new(),
                 result_type,
                 time,
                 series: vec![series.clone()],

@@ -49,6 +49,18 @@ pub struct Evaluation {
     pub infos: Vec<String>,
     /// The nodes that did not answer.
     pub unanswered: Vec<UnansweredNode>,
+    /// The selected metrics that a rule recorded while nodes did not answer. Each also has a warning.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub incomplete: Vec<IncompleteRecord>,
+}
+
+/// A metric that a rule has recorded from an incomplete answer.
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize, ToSchema)]
+pub struct IncompleteRecord {
+    /// The name of the metric.
+    pub metric: String,
+    /// Some of the nodes that did not answer.
+    pub nodes: Vec<String>,
 }
 
 /// The type of a result, as Prometheus names it.

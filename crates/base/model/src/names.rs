@@ -27,6 +27,16 @@ pub const UP: &str = "up";
 pub const SOURCE_UP: &str = "source.up";
 /// The label of [`SOURCE_UP`] that holds the name of the source.
 pub const SOURCE_LABEL: &str = "source";
+/// The label of a [`SOURCE_UP`] about another instance or job than its target's. It names the target.
+pub const VIA_LABEL: &str = "via";
+/// The metric that has a sample for each result of a recording rule that lacked a node's answer.
+pub const RULE_INCOMPLETE: &str = "peermon_rule_incomplete";
+/// The instance of all series of [`RULE_INCOMPLETE`].
+pub const RULES_INSTANCE: &str = "peermon:rules";
+/// The label of [`RULE_INCOMPLETE`] that holds the name of the recorded metric.
+pub const RECORD_LABEL: &str = "record";
+/// The label of [`RULE_INCOMPLETE`] that holds the names of the missing nodes, separated by commas.
+pub const MISSING_LABEL: &str = "missing";
 /// The time between the samples of a member's [`UP`].
 pub const UP_INTERVAL: std::time::Duration = std::time::Duration::from_secs(5);
 

@@ -22,6 +22,8 @@ pub struct Holdings {
     pub until: Timestamp,
     /// Changes whenever the response to [`ListHeld`] does.
     pub version: u32,
+    /// No result that one of its rules has recorded from an incomplete answer is later.
+    pub incomplete_until: Timestamp,
 }
 
 impl Holdings {
@@ -34,12 +36,14 @@ impl Holdings {
         let (version, rest) = bytes.split_first_chunk()?;
         let (until, rest) = rest.split_first_chunk()?;
         let (current, rest) = rest.split_first_chunk::<BYTES>()?;
-        let (former, _) = rest.split_first_chunk::<BYTES>()?;
+        let (former, rest) = rest.split_first_chunk::<BYTES>()?;
+        let incomplete_until = rest.first_chunk().copied().unwrap_or_default();
         Some(Holdings {
             current: Summary(*current),
             former: Summary(*former),
             until: Timestamp(i64::from_le_bytes(*until)),
             version: u32::from_le_bytes(*version),
+            incomplete_until: Timestamp(i64::from_le_bytes(incomplete_until)),
         })
     }
 
@@ -71,7 +75,11 @@ impl Holdings {
     pub fn encode(&self) -> Vec<u8> {
         let version = self.version.to_le_bytes();
         let until = self.until.0.to_le_bytes();
-        [&version[..], &until, &self.current.0, &self.former.0].concat()
+        let mut bytes = [&version[..], &until, &self.current.0, &self.former.0].concat();
+        if self.incomplete_until != Timestamp::default() {
+            bytes.extend(self.incomplete_until.0.to_le_bytes());
+        }
+        bytes
     }
 }
 

@@ -410,10 +410,10 @@ impl ActiveRule {
         self.evaluate(round, sharing, outputs)
     }
 
-    /// Makes a local recording rule query an instance for a while, even if this node has no samples of it.
-    pub(crate) fn inherit_instance(&mut self, instance: &str) {
+    /// Makes a local recording rule query an instance that this node has begun to poll.
+    pub(crate) fn inherit_instance(&mut self, instance: &str, has_samples: bool) {
         if self.rule.scope() == Scope::Local && self.rule.rule().record.is_some() {
-            self.shared.inherit(instance);
+            self.shared.inherit(instance, has_samples);
         }
     }
 
@@ -454,7 +454,7 @@ impl ActiveRule {
         let mut observation = match result {
             Ok(observation) => observation,
             Err(error) => {
-                self.shared.error = Some(error.to_string());
+                self.shared.fail(asked, error.to_string());
                 return Vec::new();
             }
         };
@@ -469,7 +469,7 @@ impl ActiveRule {
         if let Some(error) =
             describe_lack(moment, &observation, is_missing).filter(|_| needs_others)
         {
-            self.shared.error = Some(error);
+            self.shared.fail(asked, error);
             return Vec::new();
         }
 
@@ -530,6 +530,7 @@ impl ActiveRule {
             coverage: Coverage::ALL,
             continued: Coverage::ALL,
             previous: Vec::new(),
+            missing: None,
         }
     }
 
@@ -616,6 +617,9 @@ impl ActiveRule {
         };
         let jobs = live.jobs();
         let is_gone = |name: &String| !jobs.contains_key(name.as_str());
+        if self.rule.rule().record.is_some() {
+            self.shared.confirm_departures(is_gone);
+        }
         let formerly_shared = self.shared.instances.iter().filter(|name| is_gone(name));
         let continued = formerly_shared.filter(|name| sharing.is_recorded_elsewhere(name));
         let moved = &mut self.output.moved;
@@ -629,10 +633,12 @@ impl ActiveRule {
             round.uptime < WARM_UP,
         ));
         // Alerts outlast their data, and so must the knowledge that it has moved.
-        match self.tracker.is_active() {
+        let mut continued = match self.tracker.is_active() {
             true => moved.clone(),
             false => std::mem::take(moved),
-        }
+        };
+        continued.extend(self.shared.take_continued());
+        continued
     }
 
     /// Returns whether series have recently been left out for lack of memory.
@@ -699,6 +705,8 @@ impl ActiveRule {
                 coverage,
                 continued: Coverage::Only(continued),
                 previous: observation.previous,
+                missing: (observation.time)
+                    .map(|_| &observation.unanswered | &observation.missing_in_records),
                 ..self.handover(round)
             }));
             return Vec::new();

@@ -201,11 +201,11 @@ impl Alerter {
         self.delivery.handle_unpolled(targets);
     }
 
-    /// Takes the news that this node has taken a target over without getting samples of it. Recording
-    /// rules then end the series that the previous evaluator has left.
-    pub fn handle_empty_takeover(&mut self, instance: &str) {
+    /// Takes the news that this node has begun to poll a target. Recording rules then end the series
+    /// that an earlier evaluator has left.
+    pub fn handle_first_poll(&mut self, instance: &str, has_samples: bool) {
         for active in self.rules.iter_mut() {
-            active.inherit_instance(instance);
+            active.inherit_instance(instance, has_samples);
         }
     }
 

@@ -50,6 +50,8 @@ pub struct Observation {
     pub clear: Outcome,
     /// The names of the nodes whose series are missing because they did not answer.
     pub unanswered: BTreeSet<String>,
+    /// The names of those that were missing when other rules recorded what this one has read.
+    pub missing_in_records: BTreeSet<String>,
     /// Whether it is known that `when` selects no series at all.
     pub lacks_input: bool,
     /// After a takeover, the series that the rule had written until now.

@@ -186,6 +186,8 @@ pub struct Recording {
     pub continued: Coverage,
     /// The series that another node had written. Those that are not among `elements` must end.
     pub previous: Vec<Element>,
+    /// If the result is from a query, the names of the nodes without whose answers it was computed.
+    pub missing: Option<BTreeSet<String>>,
 }
 
 /// One message to a receiver, about one group.

@@ -7,9 +7,10 @@ use peermon_model::names::{INSTANCE, NAME_LABEL, NO_INSTANCE};
 use peermon_model::{Instant, LabelSet, Principal};
 use std::collections::{BTreeMap, BTreeSet};
 
-/// The queries for a target that was taken over without samples. The first can be too early to see
-/// that its series have ended.
-const INHERITED_RESULTS: u8 = 4;
+/// The queries for a target that was taken over. The first can be too early to see that series have
+/// ended, and without samples, so can those before its failure counts.
+const RESULTS_WITH_SAMPLES: u8 = 2;
+const RESULTS_WITHOUT_SAMPLES: u8 = 4;
 
 /// The instances that one evaluation of a rule is about.
 #[derive(Clone, PartialEq, Eq, Debug)]
@@ -46,6 +47,10 @@ pub(crate) struct Shared {
     settled: BTreeSet<String>,
     /// Those that are shared whatever samples this node has, and for how many more results.
     inherited: BTreeMap<String, u8>,
+    /// Those of which this node has no more samples, and which have had their last query.
+    departed: BTreeSet<String>,
+    /// Those whose last result had series that this node's samples do not give.
+    with_foreign_results: BTreeSet<String>,
     /// What this node's own samples give for them, without metric names.
     local: BTreeMap<LabelSet, Element>,
     pub(crate) is_waiting: bool,
@@ -55,10 +60,44 @@ pub(crate) struct Shared {
 }
 
 impl Shared {
-    pub(crate) fn inherit(&mut self, instance: &str) {
-        self.inherited.insert(instance.into(), INHERITED_RESULTS);
+    /// Queries an instance that this node has begun to poll. The first result also has what the rule
+    /// had written before, on whichever node.
+    pub(crate) fn inherit(&mut self, instance: &str, has_samples: bool) {
+        let results = match has_samples {
+            true => RESULTS_WITH_SAMPLES,
+            false => RESULTS_WITHOUT_SAMPLES,
+        };
+        self.inherited.insert(instance.into(), results);
         self.settled.remove(instance);
-        self.set_instances(self.instances.clone());
+        self.departed.remove(instance);
+        self.instances.insert(instance.into());
+        self.due = Instant::ZERO;
+    }
+
+    /// Queries once more the instances that this node has lost. Only that shows whether their results
+    /// have ended, or continue on another node.
+    pub(crate) fn confirm_departures(&mut self, is_gone: impl Fn(&String) -> bool) {
+        self.departed
+            .retain(|name| is_gone(name) && self.instances.contains(name));
+        for name in self.instances.iter().filter(|name| is_gone(name)) {
+            if self.departed.insert(name.clone()) {
+                self.inherited.entry(name.clone()).or_insert(1);
+            }
+        }
+    }
+
+    /// Takes the failure of a query for `asked`.
+    pub(crate) fn fail(&mut self, asked: &BTreeSet<String>, error: String) {
+        // An instance that is only inherited must not wait for a store that may never answer.
+        self.count_result(asked);
+        self.error = Some(error);
+    }
+
+    fn count_result(&mut self, covered: &BTreeSet<String>) {
+        self.inherited.retain(|name, results| {
+            *results -= u8::from(covered.contains(name));
+            *results > 0
+        });
     }
 
     pub(crate) fn set_instances(&mut self, mut instances: BTreeSet<String>) {
@@ -71,6 +110,11 @@ impl Shared {
             self.error = None;
         }
         self.instances = instances;
+    }
+
+    /// Returns the instances that are no longer shared, and some of whose results other nodes continue.
+    pub(crate) fn take_continued(&mut self) -> impl Iterator<Item = String> {
+        (self.with_foreign_results).extract_if(.., |name| !self.instances.contains(name))
     }
 
     /// Returns whether another node may have evaluated one of the instances until now.
@@ -104,10 +148,9 @@ impl Shared {
     ) -> Coverage {
         let covered = asked & &self.instances;
         self.settled.extend(covered.iter().cloned());
-        self.inherited.retain(|name, results| {
-            *results -= u8::from(covered.contains(name));
-            *results > 0
-        });
+        self.count_result(&covered);
+        self.with_foreign_results
+            .retain(|name| !covered.contains(name));
         self.error = None;
         let coverage = Coverage::Only(covered);
 
@@ -125,6 +168,10 @@ impl Shared {
         // The producers of other nodes' series are not known, so these alone start no action.
         for element in &mut when.holds {
             let local = self.local.get(&without_name(&element.labels));
+            if local.is_none() {
+                let instance = element.labels.get(INSTANCE).unwrap_or(NO_INSTANCE);
+                self.with_foreign_results.insert(instance.into());
+            }
             element.is_from_listener = local.is_none_or(|local| local.is_from_listener);
             element.producer = match local {
                 Some(local) => local.producer.clone(),

@@ -85,8 +85,8 @@ pub(crate) async fn run(service: Arc<Service>) {
                 Ok(()) = unpolled.changed() => {
                     service.lock().handle_unpolled(unpolled.borrow().clone());
                 }
-                Ok(poll) = first_polls.recv() => if !poll.is_up {
-                    service.lock().handle_empty_takeover(&poll.key.target);
+                Ok(poll) = first_polls.recv() => if poll.key.target != cx.host.name() {
+                    service.lock().handle_first_poll(&poll.key.target, poll.is_up);
                 },
                 Ok(()) = revoked.changed() => {
                     service.lock().handle_revoked(revoked_nodes(&cx));

@@ -7,7 +7,7 @@ use peermon_alert::{
     CompiledRule, Condition, Element, EvaluateRule, FillWindows, Observation, Outcome, Window,
 };
 use peermon_api::Error;
-use peermon_api::query::Evaluate;
+use peermon_api::query::{Evaluate, IncompleteRecord};
 use peermon_model::names::{INSTANCE, NAME_LABEL, NO_INSTANCE};
 use peermon_model::{LabelSet, MatchOperator, Selector, Timestamp};
 use peermon_promql::Query;
@@ -79,6 +79,7 @@ pub(crate) async fn observe(cx: &Context, request: &EvaluateRule) -> Result<Obse
         time: now().whole_millis(),
         instances: (request.instances.as_ref()).filter(|names| names.len() <= INSTANCES_NAMED_MAX),
         unanswered: BTreeSet::new(),
+        incomplete: Vec::new(),
     };
     let rule = &request.rule;
     let mut when = if rule.rule().record.is_some() {
@@ -94,6 +95,10 @@ pub(crate) async fn observe(cx: &Context, request: &EvaluateRule) -> Result<Obse
         None => Outcome::default(),
     };
     let unanswered = std::mem::take(&mut queries.unanswered);
+    // A rule that reads its own results would otherwise pass the warning on for ever.
+    let records = queries.incomplete.drain(..);
+    let records = records.filter(|record| record.metric != recording::metric(rule.rule()));
+    let missing_in_records = records.flat_map(|record| record.nodes).collect();
 
     let mut previous = Vec::new();
     if let Some(period) = request.takeover {
@@ -113,6 +118,7 @@ pub(crate) async fn observe(cx: &Context, request: &EvaluateRule) -> Result<Obse
         when,
         clear,
         unanswered,
+        missing_in_records,
         previous,
         ..Observation::default()
     })
@@ -124,6 +130,7 @@ struct Queries<'a> {
     /// The instances to which every selector is limited.
     instances: Option<&'a BTreeSet<String>>,
     unanswered: BTreeSet<String>,
+    incomplete: Vec<IncompleteRecord>,
 }
 
 impl Queries<'_> {
@@ -214,6 +221,7 @@ impl Queries<'_> {
             )));
         }
 
+        self.incomplete.extend(evaluation.incomplete);
         let unanswered = evaluation.unanswered.into_iter();
         self.unanswered.extend(unanswered.map(|node| node.node));
         let elements = evaluation.series.into_iter().filter_map(|series| {

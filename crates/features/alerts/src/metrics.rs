@@ -2,6 +2,7 @@
 
 use peermon_alert::{Alerter, Moment, clock_skew};
 use peermon_model::Principal;
+use peermon_model::names::{MISSING_LABEL, RECORD_LABEL, RULE_INCOMPLETE};
 use peermon_model::{Metric, Notice, Point, Unit};
 use peermon_runtime::{Context, SeriesSpec};
 use std::collections::{BTreeMap, BTreeSet};
@@ -44,8 +45,16 @@ static SKEW: Metric = Metric::gauge(
     "How far the clock is ahead of other nodes in the zone.",
 );
 
+pub(crate) static INCOMPLETE: Metric = Metric::gauge(
+    RULE_INCOMPLETE,
+    Unit::Count,
+    "Number of nodes whose answers the last result of a recording rule lacked. Queries of that result have a warning.",
+)
+.with_labels(&[RECORD_LABEL, MISSING_LABEL, "evaluator"]);
+
 /// The metrics of this feature, some of which have series only at times.
-pub static ALL: [&Metric; 7] = [
+pub static ALL: [&Metric; 8] = [
+    &INCOMPLETE,
     &FIRING,
     &RULES,
     &OWED,

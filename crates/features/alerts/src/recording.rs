@@ -1,8 +1,9 @@
 //! Publishes the results of recording rules, and the `ALERTS` of alerting rules, on the bus.
 
+use crate::metrics::INCOMPLETE;
 use peermon_alert::{ALERTS, AlertRule, Element, Recording, Scope};
 use peermon_model::Principal;
-use peermon_model::names::{INSTANCE, NAME_LABEL, NO_INSTANCE};
+use peermon_model::names::{INSTANCE, NAME_LABEL, NO_INSTANCE, RULES_INSTANCE};
 use peermon_model::{Kind, Point, Series, SeriesKey};
 use peermon_runtime::{Context, SeriesSpec, now};
 use std::collections::BTreeMap;
@@ -13,12 +14,23 @@ use std::time::Duration;
 /// would stop returning it.
 const INTERVALS_TO_LIVE: u32 = 3;
 const TIME_TO_LIVE_MIN: Duration = Duration::from_millis(peermon_promql::LOOKBACK as u64);
+/// The missing nodes that a warning names.
+const MISSING_NAMED_MAX: usize = 5;
+/// Time for a slow query, beyond the interval of its rule.
+const QUERY_MARGIN: Duration = Duration::from_secs(5);
 /// The resolution of the times of samples.
 const TICK: Duration = Duration::from_millis(1);
 
-/// The series that each rule last published, by the name and scope of the rule.
+/// What each rule has published, by the name and scope of the rule.
 #[derive(Debug, Default)]
-pub(crate) struct Recorder(BTreeMap<(String, Scope), BTreeMap<SeriesKey, Recorded>>);
+pub(crate) struct Recorder(BTreeMap<(String, Scope), Published>);
+
+#[derive(Debug, Default)]
+struct Published {
+    results: BTreeMap<SeriesKey, Recorded>,
+    /// The series of [`INCOMPLETE`], while its results lack some nodes.
+    incomplete: Option<Arc<Series>>,
+}
 
 #[derive(Debug)]
 struct Recorded {
@@ -42,6 +54,10 @@ impl Recorder {
 
         let published = self.0.entry((name.into(), recording.rule.scope()));
         let published = published.or_default();
+        if let Err(error) = published.note_missing(cx, recording) {
+            problem = Some(error.to_string());
+        }
+        let published = &mut published.results;
         end_inherited(cx, recording, |key| {
             results.contains_key(key) || published.contains_key(key)
         });
@@ -92,19 +108,62 @@ impl Recorder {
 
     /// Ends the series of the rules that are gone, or record under another name.
     pub(crate) fn retain(&mut self, cx: &Context, rules: &BTreeMap<String, AlertRule>) {
-        let is_outdated = |(name, _): &(String, Scope), published: &mut BTreeMap<SeriesKey, _>| {
+        let is_outdated = |(name, _): &(String, Scope), published: &mut Published| {
             let rule = rules.get(name).filter(|rule| rule.enabled);
-            rule.is_none_or(|rule| published.keys().any(|key| key.metric != metric(rule)))
+            rule.is_none_or(|rule| {
+                published
+                    .results
+                    .keys()
+                    .any(|key| key.metric != metric(rule))
+            })
         };
         for ((name, _), published) in self.0.extract_if(.., is_outdated) {
             publish(
                 cx,
                 published
+                    .results
                     .into_values()
                     .map(|old| Point::end(old.series, now())),
             );
             cx.set_problem(&component(&name), None);
         }
+    }
+}
+
+impl Published {
+    /// Records which nodes a result lacks, from which later queries of it get their warning.
+    fn note_missing(
+        &mut self,
+        cx: &Context,
+        recording: &Recording,
+    ) -> Result<(), peermon_api::Error> {
+        let Some(missing) = &recording.missing else {
+            return Ok(());
+        };
+        let named = missing.iter().take(MISSING_NAMED_MAX);
+        let named = Vec::from_iter(named.map(String::as_str)).join(",");
+        let labels = [metric(recording.rule.rule()), &named, &cx.host.name()];
+        // It expires if the rule's next results need no query.
+        let ttl = recording.interval * 2 + QUERY_MARGIN;
+        let spec = SeriesSpec::of(&INCOMPLETE, RULES_INSTANCE, &labels, ttl);
+
+        let time = recording.time;
+        let outdated = self.incomplete.take_if(|series| series.key != spec.key);
+        publish(
+            cx,
+            outdated.map(|series| Point::end(series, time)).into_iter(),
+        );
+        if !missing.is_empty() {
+            let series = cx.bus.register(&Principal::Daemon, spec)?;
+            self.incomplete = Some(Arc::clone(&series));
+            let value = missing.len() as f64;
+            cx.bus.publish(vec![Point {
+                series,
+                time,
+                value,
+            }]);
+        }
+        Ok(())
     }
 }
 

@@ -152,3 +152,76 @@ async fn recorded_series_ends_although_the_next_poller_gets_no_samples() -> Resu
     eventually("the end of the result", async || has_ended("db:used").await).await;
     Ok(())
 }
+
+#[tokio::test]
+async fn result_that_was_recorded_without_a_node_keeps_its_warning() -> Result<(), Error> {
+    let cluster = cluster();
+    let cx = cluster.node(0);
+    poll(&cluster.node(0), ["web:9100", "web", "used"], 0, 5.0);
+    poll(&cluster.node(1), ["db:9100", "db", "used"], 0, 95.0);
+    let rules = json!({
+        "sum": {"when": "sum(used)", "record": "all:used", "interval": 1},
+        "twice": {"when": "2 * all:used", "record": "all:twice", "interval": 1},
+    });
+    apply(&cx, rules).await?;
+    let incomplete = async |query: &str| {
+        let request = Evaluate {
+            query: query.into(),
+            ..Evaluate::default()
+        };
+        let answer = cx.call(&request).await.ok()?;
+        let is_usable = !answer.series.is_empty() && answer.unanswered.is_empty();
+        is_usable.then_some(answer.incomplete)
+    };
+    let before = eventually("a result", async || incomplete("all:twice[1h]").await).await;
+    assert_eq!(before, []);
+
+    let name = cluster.node(1).host.name();
+    cluster.stop(1).await;
+    let marker = "peermon_rule_incomplete{record='all:twice'}";
+    eventually("a result without it", async || {
+        query(&cx, marker).await.pop()
+    })
+    .await;
+    cluster.restart(1);
+
+    let found = async || incomplete("all:twice[1h]").await?.pop();
+    let record = eventually("a warning", found).await;
+    assert_eq!(record.metric, "all:twice");
+    assert_eq!(record.nodes, [name]);
+    assert_eq!(incomplete("used[1h]").await, Some(Vec::new()));
+    let is_complete = async || incomplete("all:used").await?.is_empty().then_some(());
+    eventually("a complete result", is_complete).await;
+    Ok(())
+}
+
+#[tokio::test]
+async fn recorded_series_ends_if_its_input_has_while_the_poller_restarted() -> Result<(), Error> {
+    let cluster = cluster();
+    let cx = cluster.node(0);
+    let when = "last_over_time(used[4s])";
+    let rule = json!({"when": when, "record": "db:used", "interval": 1});
+    apply(&cx, json!({"last": rule})).await?;
+    eventually("the result", async || {
+        poll(&cluster.node(1), ["db:9100", "db", "used"], 0, 95.0);
+        query(&cx, "db:used").await.pop()
+    })
+    .await;
+    cluster.stop(1).await;
+    let has_ended = async |text| query(&cx, text).await.is_empty().then_some(());
+    eventually("the end of the input", async || has_ended(when).await).await;
+
+    let poller = cluster.restart(1);
+    poll(&poller, ["db:9100", "db", "other"], 0, 1.0);
+    eventually("the end of the result", async || {
+        let first = FirstPoll {
+            key: SeriesKey::new("db:9100", SOURCE_UP),
+            time: now(),
+            is_up: true,
+        };
+        poller.first_polls.send(first.into()).ok();
+        has_ended("db:used").await
+    })
+    .await;
+    Ok(())
+}

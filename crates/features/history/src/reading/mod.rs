@@ -10,6 +10,7 @@ mod evaluator;
 pub(crate) mod events;
 mod holders;
 mod imported;
+mod incomplete;
 mod labels;
 mod local;
 mod lost;

@@ -4,6 +4,7 @@ use super::budget::{api_error, engine_error};
 use super::choice::Choice;
 use super::distribute::{distribute, group_by_zone};
 use super::evaluator::TIMEOUT_MAX;
+use super::incomplete::{self, Check};
 use super::outcome::{Combination, Report};
 use super::rest::Rest;
 use super::scope::{Scope, duration};
@@ -12,7 +13,8 @@ use super::{Queries, labels, read, task};
 use peermon_api::history::UnansweredNode;
 use peermon_api::prometheus::{self, EvaluateAsPrometheus};
 use peermon_api::query::{
-    Evaluate, Evaluation, Explain, ExplainedPart, Explanation, ResultSeries, ResultType,
+    Evaluate, Evaluation, Explain, ExplainedPart, Explanation, IncompleteRecord, ResultSeries,
+    ResultType,
 };
 use peermon_api::{Caller, Error, codec};
 use peermon_model::{Timestamp, labels_bytes};
@@ -51,7 +53,7 @@ pub(crate) async fn evaluate(
     caller: Caller,
     request: Evaluate,
 ) -> Result<Evaluation, Error> {
-    run(&queries, &caller, &request, |evaluation, _| Ok(evaluation)).await
+    run(&queries, &caller, &request, UNCHANGED).await
 }
 
 async fn serve(queries: Queries, caller: Caller, request: Evaluate) -> Result<Vec<u8>, Error> {
@@ -74,6 +76,8 @@ async fn serve_as_prometheus(
 /// The last step of a query, which runs on its blocking thread.
 type Output<T> = fn(Evaluation, &mut Reservation) -> Result<T, Error>;
 
+const UNCHANGED: Output<Evaluation> = |evaluation, _| Ok(evaluation);
+
 async fn run<T: Send + 'static>(
     queries: &Queries,
     caller: &Caller,
@@ -83,22 +87,52 @@ async fn run<T: Send + 'static>(
     let limit = request.timeout.map(|seconds| duration("timeout", seconds));
     let deadline = Instant::now() + limit.transpose()?.unwrap_or(TIMEOUT_MAX).min(TIMEOUT_MAX);
     let work = async {
-        let prepared = Arc::new(Prepared::new(request).await?);
-        let nodes = request.nodes.as_deref();
-        let scope = queries.begin(caller, nodes, request.source).await?;
-        let task = Task::new(&scope, Work::Parts(prepared.plan.parts().to_vec()));
-
-        match attempt(&task, &scope, &prepared, deadline, output).await {
-            // The caller's other queries may have had the memory, so the large ones take turns.
-            Err(Error::TooMany(_)) => {
-                let _turn = queries.evaluator.retries.acquire(&caller.principal).await;
-                attempt(&task, &scope, &prepared, deadline, output).await
-            }
-            result => result,
-        }
+        let mut prepared = Prepared::new(request).await?;
+        prepared.incomplete = find_incomplete(queries, caller, &prepared, deadline).await?;
+        run_prepared(queries, caller, request, prepared, deadline, output).await
     };
     let result = timeout_at(deadline, Box::pin(work)).await;
     result.map_err(|_| api_error(promql::Error::Timeout))?
+}
+
+/// Lists the selected metrics that a rule has recorded from an incomplete answer.
+async fn find_incomplete(
+    queries: &Queries,
+    caller: &Caller,
+    prepared: &Prepared,
+    deadline: Instant,
+) -> Result<Vec<IncompleteRecord>, Error> {
+    let reads = || prepared.query.reads(prepared.grid).unwrap_or_default();
+    let Some(check) = Check::new(&queries.cx, reads) else {
+        return Ok(Vec::new());
+    };
+    let request = check.request();
+    let prepared = Prepared::new(&request).await?;
+    let answer = run_prepared(queries, caller, &request, prepared, deadline, UNCHANGED);
+    Ok(check.records(&Box::pin(answer).await?))
+}
+
+async fn run_prepared<T: Send + 'static>(
+    queries: &Queries,
+    caller: &Caller,
+    request: &Evaluate,
+    prepared: Prepared,
+    deadline: Instant,
+    output: Output<T>,
+) -> Result<T, Error> {
+    let prepared = Arc::new(prepared);
+    let nodes = request.nodes.as_deref();
+    let scope = queries.begin(caller, nodes, request.source).await?;
+    let task = Task::new(&scope, Work::Parts(prepared.plan.parts().to_vec()));
+
+    match attempt(&task, &scope, &prepared, deadline, output).await {
+        // The caller's other queries may have had the memory, so the large ones take turns.
+        Err(Error::TooMany(_)) => {
+            let _turn = queries.evaluator.retries.acquire(&caller.principal).await;
+            attempt(&task, &scope, &prepared, deadline, output).await
+        }
+        result => result,
+    }
 }
 
 async fn attempt<T: Send + 'static>(
@@ -137,6 +171,7 @@ struct Prepared {
     query: Query,
     grid: Grid,
     plan: Plan,
+    incomplete: Vec<IncompleteRecord>,
 }
 
 impl Prepared {
@@ -146,7 +181,12 @@ impl Prepared {
         let prepare = move || {
             let query = Query::parse(&text)?;
             let plan = query.plan(grid)?;
-            Ok(Prepared { query, grid, plan })
+            Ok(Prepared {
+                query,
+                grid,
+                plan,
+                incomplete: Vec::new(),
+            })
         };
         let prepared = match request.query.len() {
             ..=INLINE_QUERY_BYTES_MAX => prepare(),
@@ -187,6 +227,7 @@ impl Prepared {
             infos.extend(self.misspelling(cx, &report));
         }
         let warnings = report.unanswered.iter().map(warning);
+        let warnings = warnings.chain(self.incomplete.iter().map(incomplete::warning));
         Ok(Evaluation {
             result_type,
             time: Timestamp::from_millis(self.grid.end()),
@@ -195,6 +236,7 @@ impl Prepared {
             warnings: warnings.chain(answer.notes.warnings).collect(),
             infos,
             unanswered: report.unanswered,
+            incomplete: self.incomplete.clone(),
         })
     }
 

@@ -4,7 +4,7 @@ use crate::store::worker::{Arrivals, Worker};
 use futures_util::{StreamExt, stream};
 use parking_lot::Mutex;
 use peermon_api::{Call, Error, Route};
-use peermon_model::names::JOB;
+use peermon_model::names::{JOB, RULES_INSTANCE};
 use peermon_model::{Extension, NodeId, Selector, SeriesKey, Timestamp};
 use peermon_runtime::{BatchReceiver, Context, is_live, now};
 use peermon_storage::{Listing, SeriesFilter, Store};
@@ -240,7 +240,8 @@ impl Held {
             // A scrape lists the series of each metric together.
             let names = Some((&key.metric, &key.target, key.label(JOB)));
             if std::mem::replace(&mut previous, names) != names && index.add(key, seen) {
-                is_urgent |= !index.advertised.may_contain(&key.target);
+                is_urgent |=
+                    !index.advertised.may_contain(&key.target) || key.target == RULES_INSTANCE;
                 self.0.changed.notify_one();
             }
         }
@@ -449,6 +450,10 @@ impl Index {
             version = version.wrapping_add(hasher.hash_one((name, &job.metrics)));
             for (instance, seen) in &job.instances {
                 version = version.wrapping_add(hasher.hash_one((name, instance, seen.until())));
+                if instance == RULES_INSTANCE {
+                    let until = seen.until().unwrap_or(Timestamp(i64::MAX));
+                    holdings.incomplete_until = holdings.incomplete_until.max(until);
+                }
                 if seen.is_current {
                     holdings.current.insert(instance);
                 } else {

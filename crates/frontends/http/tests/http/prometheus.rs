@@ -101,6 +101,7 @@ async fn evaluate(calls: Arc<Calls>, _: Caller, request: Evaluate) -> Result<Eva
         points: vec![(time, f64::INFINITY)],
     };
     Ok(Evaluation {
+        incomplete: Vec::new(),
         result_type: ResultType::Vector,
         time,
         series: vec![series("a"), series("b")],

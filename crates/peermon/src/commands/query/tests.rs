@@ -25,6 +25,7 @@ fn vector(unit: Unit, series: &[(&str, f64)]) -> Evaluation {
         points: vec![(NOW, *value)],
     });
     Evaluation {
+        incomplete: Vec::new(),
         result_type: ResultType::Vector,
         time: NOW,
         series: series.collect(),
