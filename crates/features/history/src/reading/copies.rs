@@ -10,14 +10,15 @@ use super::runs::{Recorder, Recordings, Runs};
 use super::scope::unanswered;
 use super::series::{MINUTE, checked, merge, transfer_width, with_width};
 use super::task::{Holder, Holders, Origin, Task};
+use crate::replication::ring;
 use crate::store::worker::READ_TIMEOUT;
 use futures_util::{StreamExt, stream};
 use parking_lot::Mutex;
 use peermon_api::Error;
 use peermon_api::history::HistorySource;
 use peermon_api::select::SELECTORS_MAX;
-use peermon_model::names::{JOB, NAME_LABEL, NODE_JOB, SOURCE_LABEL, SOURCE_UP, UP};
-use peermon_model::{LabelSet, MatchOperator, Selector, SeriesKey, Timestamp};
+use peermon_model::names::{JOB, NAME_LABEL, NODE_JOB, SOURCE_LABEL, SOURCE_UP, UP, VIA_LABEL};
+use peermon_model::{LabelSet, MatchOperator, Selector, SeriesKey, Snapshot, Timestamp};
 use peermon_promql::Millis;
 use peermon_runtime::Reservation;
 use peermon_storage::{RangeQuery, SeriesData, SeriesFilter, TierQuery, TieredSeries};
@@ -35,30 +36,28 @@ const ARCHIVE_SUMMARIES: Millis = 1000;
 pub(super) const PROBE_TIMEOUT: Duration = Duration::from_secs(3);
 
 /// Selects the series that have a sample for each poll of a target. That is `up`, unless the job has
-/// the name of the members' own.
+/// the name of the members' own, or the series are about another instance or job than their target.
 pub(super) fn polls_selectors() -> Vec<Selector> {
-    let select = |(name, operator)| {
-        Selector::from_matchers([
-            (NAME_LABEL, MatchOperator::Equal, name),
-            (JOB, operator, NODE_JOB),
-        ])
-        .expect("built-in selectors are valid")
+    let select = |(name, matcher)| {
+        Selector::from_matchers([(NAME_LABEL, MatchOperator::Equal, name), matcher])
+            .expect("built-in selectors are valid")
     };
-    let both = [
-        (UP, MatchOperator::NotEqual),
-        (SOURCE_UP, MatchOperator::Equal),
+    let all = [
+        (UP, (JOB, MatchOperator::NotEqual, NODE_JOB)),
+        (SOURCE_UP, (JOB, MatchOperator::Equal, NODE_JOB)),
+        (SOURCE_UP, (VIA_LABEL, MatchOperator::NotEqual, "")),
     ];
-    both.map(select).into()
+    all.map(select).into()
 }
 
 /// Returns whether one of [`polls_selectors`] matches.
 fn is_polls(key: &SeriesKey) -> bool {
-    key.metric
-        == if key.label(JOB) == NODE_JOB {
-            SOURCE_UP
-        } else {
-            UP
-        }
+    let is_of_member = key.label(JOB) == NODE_JOB;
+    match key.metric.as_str() {
+        UP => !is_of_member,
+        SOURCE_UP => is_of_member || key.labels.contains_key(VIA_LABEL),
+        _ => false,
+    }
 }
 
 /// The series that were fetched for one read, with the copies of each recording merged.
@@ -84,8 +83,9 @@ impl TargetRuns {
         let has_all =
             |labels: &LabelSet| labels.iter().all(|(name, value)| key.label(name) == value);
         let closest = of_job.iter().filter(|(labels, _)| has_all(labels));
-        if let Some(closest) = closest.max_by_key(|(labels, _)| labels.len()) {
-            of_job = vec![*closest];
+        if let Some(&closest) = closest.max_by_key(|(labels, _)| labels.len()) {
+            of_job.retain(|(labels, _)| labels.contains_key(VIA_LABEL));
+            of_job.insert(0, closest);
         }
         of_job
             .iter()
@@ -193,6 +193,11 @@ impl<'a> Fetcher<'a> {
         }
     }
 
+    /// Returns whether other stores have series of the instances.
+    pub(super) fn has_holders(&self) -> bool {
+        !self.holders.is_empty()
+    }
+
     pub(super) fn into_report(self) -> Report {
         self.report
     }
@@ -213,10 +218,16 @@ impl<'a> Fetcher<'a> {
                 latest: need.latest,
             };
             let selectors = &mut request.query.filter.selectors;
-            if need.latest != Latest::Only && selectors.len() < SELECTORS_MAX - 1 {
-                selectors.extend(polls_selectors());
+            let polls = polls_selectors();
+            if need.latest != Latest::Only && selectors.len() + polls.len() <= SELECTORS_MAX {
+                selectors.extend(polls);
             }
-            self.read_holders(&request, deadline, copies).await?;
+            let holders = Vec::from_iter(self.holders.keys().copied());
+            let substitutes = self
+                .read_holders(holders, &request, deadline, copies)
+                .await?;
+            self.read_holders(substitutes, &request, deadline, copies)
+                .await?;
         }
 
         let has_failed = (self.report.unanswered.iter()).any(|entry| entry.node == archive::NAME);
@@ -277,23 +288,26 @@ impl<'a> Fetcher<'a> {
         }
     }
 
+    /// Reads some holders. Returns those that have replicas of the nodes that failed.
     async fn read_holders(
         &mut self,
+        holders: Vec<Holder>,
         request: &ReadTiers,
         deadline: Instant,
         copies: &mut Copies<'_>,
-    ) -> Result<(), Error> {
+    ) -> Result<Vec<Holder>, Error> {
         let copies = Mutex::new(copies);
         let read = async |holder: Holder| {
             let mut instances = BTreeSet::new();
             let result = self.read(holder, request, deadline, &copies, &mut instances);
             (holder, result.await, instances)
         };
-        let answers = stream::iter(self.holders.keys().copied()).map(read);
+        let answers = stream::iter(holders).map(read);
         let answers = answers.buffer_unordered(CONCURRENT_READS_MAX);
         let answers: Vec<_> = answers.collect().await;
 
         let table = self.task.evaluator.cx.host.table();
+        let mut substitutes = BTreeSet::new();
         for (holder, result, instances) in answers {
             let name = match table.node(&holder.node) {
                 Some(node) => node.record.name.to_string(),
@@ -303,7 +317,7 @@ impl<'a> Fetcher<'a> {
                 Ok(()) => {}
                 Err(error @ Error::TooMany(_)) => return Err(error),
                 Err(error) => {
-                    self.holders.remove(&holder);
+                    substitutes.extend(self.replace(&table, holder, &name));
                     // Most nodes that are asked for a replica have none.
                     if holder.origin == Origin::Own || !instances.is_empty() {
                         let entry = unanswered(&name, error.to_string());
@@ -316,7 +330,25 @@ impl<'a> Fetcher<'a> {
                 holders.insert(name.clone());
             }
         }
-        Ok(())
+        substitutes.retain(|holder| self.holders.contains_key(holder));
+        Ok(substitutes.into_iter().collect())
+    }
+
+    /// Gives the instances of a holder that has failed to the nodes with its replicas, and returns those.
+    fn replace(&mut self, table: &Snapshot, failed: Holder, name: &str) -> Vec<Holder> {
+        let instances = self.holders.remove(&failed).unwrap_or_default();
+        if failed.origin == Origin::Any {
+            return Vec::new();
+        }
+        let nodes = ring::holders(table, &[name.into()]).into_iter();
+        let origin = Origin::Any;
+        let others = nodes.filter(|node| *node != failed.node);
+        let substitutes = Vec::from_iter(others.map(|node| Holder { origin, node }));
+        for holder in &substitutes {
+            let known = self.holders.entry(*holder).or_default();
+            known.extend(instances.iter().cloned());
+        }
+        substitutes
     }
 
     /// Reads one holder, and notes the `instances` that it had.

@@ -304,6 +304,10 @@ impl<'a> NodeStorage<'a> {
             evaluator.charts.handle_read(&evaluator.cx, need);
         }
         let selectors = need.selectors.iter();
+        let margin = match self.fetcher.borrow().has_holders() {
+            true => runs::MARGIN,
+            false => 0,
+        };
         let query = TierQuery {
             filter: SeriesFilter {
                 selectors: selectors
@@ -312,7 +316,7 @@ impl<'a> NodeStorage<'a> {
                 targets: Some(targets),
                 replicas: false,
             },
-            times: need.times.clone(),
+            times: need.times.start() - margin..=*need.times.end(),
             resolution: need.resolution,
             lookback: need.lookback,
         };

@@ -21,6 +21,9 @@ const INTERVAL_DEFAULT: Millis = 15_000;
 const TIME_TOLERANCE: Millis = 10;
 /// Queries warn about a node whose clock differs by more.
 const CLOCK_ERROR_MAX: Millis = 15_000;
+/// A read of several recordings begins this much earlier. A change of run at the very start of a range
+/// could otherwise not be told from a reset; see [`count_repeated`].
+pub(super) const MARGIN: Millis = 3 * CLOCK_ERROR_MAX;
 
 /// Who measured some samples.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug, Serialize, Deserialize)]

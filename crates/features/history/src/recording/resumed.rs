@@ -6,7 +6,7 @@
 
 use crate::store::worker::Worker;
 use peermon_api::Error;
-use peermon_model::names::{SOURCE_LABEL, SOURCE_UP};
+use peermon_model::names::{JOB, SOURCE_LABEL, SOURCE_UP, VIA_LABEL};
 use peermon_model::{Selector, Series, SeriesKey, Timestamp};
 use peermon_promql::{LOOKBACK, Millis};
 use peermon_runtime::{Context, FirstPoll, now};
@@ -132,11 +132,14 @@ impl Resumed {
             return false;
         };
         let (own, other) = (&self.polls.series, &data.series);
-        let mut labels = own.key.labels.iter();
+        // Series with their own instance or job can also have their own values of the other labels.
+        let is_indirect = own.key.labels.contains_key(VIA_LABEL);
+        let is_shared = |name: &str| name == JOB || !(is_indirect || name == SOURCE_LABEL);
+        let mut labels = own.key.labels.iter().filter(|(name, _)| is_shared(name));
         !last.is_end()
             && last.time < self.time.as_millis()
             && other.producer == own.producer
-            && labels.all(|(name, value)| name == SOURCE_LABEL || other.key.label(name) == value)
+            && labels.all(|(name, value)| other.key.label(name) == value)
             && (self.polls.samples.iter()).any(|(time, _)| *time == last.time)
     }
 }
