@@ -133,6 +133,19 @@ pub fn apply(rules: &[Rule], labels: &mut Labels) -> Result<(), Dropped> {
 }
 
 impl Rule {
+    /// Returns whether the rule can set or remove the label `name`, for some input.
+    pub fn may_change(&self, name: &str) -> bool {
+        let target = &self.config.target_label;
+        match self.config.action {
+            Action::Keep | Action::Drop | Action::KeepEqual | Action::DropEqual => false,
+            Action::Replace => target == name || target.contains('$'),
+            Action::HashMod | Action::Lowercase | Action::Uppercase => target == name,
+            Action::LabelMap => true,
+            Action::LabelDrop => self.pattern.is_match(name),
+            Action::LabelKeep => !self.pattern.is_match(name),
+        }
+    }
+
     fn input(&self, labels: &Labels) -> String {
         let names = self.config.source_labels.iter();
         let values = Vec::from_iter(names.map(|name| value(labels, name)));

@@ -9,11 +9,13 @@
 #![cfg_attr(test, allow(clippy::unwrap_used))]
 
 pub mod api;
+mod balance;
 mod buffer;
 mod command;
 mod config;
 mod discovery;
 mod edit;
+mod endings;
 mod env;
 mod exposition;
 mod filter;
@@ -66,6 +68,7 @@ fn start(cx: &Context) {
     let manager = manager::Manager::new(cx);
     scheduler::start(&manager);
     kinds::batch::reservations::start(&manager);
+    balance::start(&manager);
     edit::start(&manager);
     query::start(&manager);
 }

@@ -22,7 +22,7 @@ pub(crate) type TargetId = (String, LabelSet);
 /// A stored definition as a job, or why this version cannot run it.
 type Stored = Result<Arc<Job>, String>;
 
-type WithTargets = (Arc<Job>, Arc<Resolved>);
+pub(crate) type WithTargets = (Arc<Job>, Arc<Resolved>);
 
 /// What the scheduler shares with the endpoints.
 pub(crate) struct Manager {
@@ -90,15 +90,15 @@ impl Manager {
         let all = stored.chain(self.file().into_iter().map(Arc::new));
         all.map(|job| (job.name().into(), job)).collect()
     }
-}
 
-/// Returns whether `node` polls a listed target of a job, according to this node's table.
-pub(crate) fn is_poller(job: &Job, node: NodeId, table: &Snapshot) -> bool {
-    let cluster = Cluster::new(table, [job].into_iter());
-    let hosts = Hosts::new(&cluster);
-    let targets = job.resolve(std::iter::empty()).targets;
-    let placement = Placement::new(job, &targets, &hosts);
-    targets
-        .iter()
-        .any(|target| placement.access(target, node).is_some())
+    /// Returns whether `node` polls a listed target of a job, according to this node's table.
+    pub(crate) fn is_poller(&self, job: &Job, node: NodeId, table: &Snapshot) -> bool {
+        let cluster = Cluster::new(table, [job].into_iter()).with_pins(self.discovery.pins());
+        let hosts = Hosts::new(&cluster);
+        let targets = job.resolve(std::iter::empty()).targets;
+        let placement = Placement::new(job, &targets, &hosts);
+        targets
+            .iter()
+            .any(|target| placement.access(target, node).is_some())
+    }
 }

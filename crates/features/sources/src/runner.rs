@@ -2,6 +2,7 @@
 
 use crate::api::{SourceState, SourceView};
 use crate::buffer::Jobs;
+use crate::endings::Endings;
 use crate::env::Env;
 use crate::job::Target;
 use crate::kinds;
@@ -39,6 +40,7 @@ pub(crate) struct Pool {
     /// Notified when the state or the targets of a source change.
     pub(crate) changed: Notify,
     pub(crate) jobs: Jobs,
+    pub(crate) endings: Endings,
 }
 
 impl Default for Pool {
@@ -48,6 +50,7 @@ impl Default for Pool {
             slow_polls: Semaphore::new(SLOW_POLLS_MAX),
             changed: Notify::new(),
             jobs: Jobs::default(),
+            endings: Endings::default(),
         }
     }
 }
@@ -83,6 +86,8 @@ struct Status {
     /// Without the fields that come from the job.
     view: SourceView,
     targets: Summary,
+    /// The number of series in the last poll, including those beyond a limit.
+    size: usize,
     warned: Instant,
 }
 
@@ -117,6 +122,7 @@ impl Runner {
         let status = Status {
             view: SourceView::default(),
             targets: Summary::default(),
+            size: 0,
             warned: Instant::now(),
         };
         Arc::new(Runner {
@@ -131,6 +137,11 @@ impl Runner {
     /// Returns the outcome of the last run, without the fields that come from the job.
     pub(crate) fn view(&self) -> SourceView {
         self.status.lock().view.clone()
+    }
+
+    /// Returns the target's load; see [`balance`](crate::balance).
+    pub(crate) fn load(&self) -> u64 {
+        crate::balance::load(self.status.lock().size, self.env.spec().interval)
     }
 
     /// Returns the state, and the instances of which it has series.
@@ -179,10 +190,21 @@ impl Runner {
             has_failed = result.is_err();
             self.publish(result.err().as_deref());
             if std::mem::take(&mut is_first) {
-                for poll in self.env.buffer().last_polls() {
-                    self.cx.first_polls.send(Arc::new(poll)).ok();
-                }
+                self.announce_first_poll();
             }
+        }
+    }
+
+    /// Has the series ended that an earlier poll left, and that this one lacks.
+    fn announce_first_poll(&self) {
+        let buffer = self.env.buffer();
+        let own = buffer.source_up_key(&buffer.target_name(None));
+        for poll in buffer.last_polls() {
+            if poll.key == own {
+                let endings = &self.pool.endings;
+                endings.take_over(self.env.spec(), own.clone(), poll.time);
+            }
+            self.cx.first_polls.send(Arc::new(poll)).ok();
         }
     }
 
@@ -231,6 +253,7 @@ impl Runner {
         polled.for_each(|name| targets.insert(name));
 
         let status = &mut *self.status.lock();
+        status.size = buffer.size();
         let view = &mut status.view;
         view.series = buffer.series.len();
         view.received = buffer.received;

@@ -1,7 +1,7 @@
 //! Starts and stops the targets and discoveries that are placed on this node.
 
 use crate::api::SourceState;
-use crate::discovery::{List, Mechanism};
+use crate::discovery::{List, Mechanism, PINS_KEY};
 use crate::env::Env;
 use crate::job::placement::{Access, Cluster, Hosts, Placement};
 use crate::job::{Job, Resolved, Target};
@@ -12,6 +12,7 @@ use crate::spec::Spec;
 use crate::worker::Worker;
 use peermon_model::names::{INSTANCE, JOB};
 use peermon_model::{Extension, HostTargets};
+use peermon_runtime::NodeSelector;
 use peermon_targets::Summary;
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Arc, Weak};
@@ -114,6 +115,10 @@ impl Scheduler {
         let mut config = cx.host.config();
         let mut lists = self.manager.discovery.lists();
         let mut table = cx.host.table_changes();
+        let _endings = AbortOnDropHandle::new(tokio::spawn({
+            let (cx, pool) = (cx.clone(), Arc::clone(&pool));
+            async move { pool.endings.run(&cx, &pool.changed).await }
+        }));
         let mut has_new_jobs = true;
         loop {
             if has_new_jobs {
@@ -151,6 +156,9 @@ impl Scheduler {
         let jobs = self.manager.jobs();
         let mechanisms = jobs.values().flat_map(|job| &job.mechanisms);
         let wanted = mechanisms.map(|one| (one.key.clone(), one.nodes.clone()));
+        let has_movable = jobs.values().any(|job| job.spec.has_one_owner());
+        let pins = has_movable.then(|| (PINS_KEY.into(), Some(NodeSelector::all())));
+        let wanted = wanted.chain(pins);
         self.manager.discovery.set_wanted(&wanted.collect());
         let names = jobs
             .values()
@@ -213,6 +221,7 @@ impl Scheduler {
         }
         let jobs = self.jobs.values().map(|known| &*known.job);
         let cluster = Cluster::new(&cx.host.table(), jobs.chain(self.removed.jobs()));
+        let cluster = cluster.with_pins(self.manager.discovery.pins());
         if self.cluster.as_ref() == Some(&cluster) {
             return;
         }
@@ -232,6 +241,7 @@ impl Scheduler {
         stopped.retain(|id, runner| {
             if plan.elsewhere.contains(id) {
                 runner.env.buffer().hand_over();
+                self.removed.handle_handover(id.clone());
             }
             plan.polls.contains_key(id)
         });
@@ -262,13 +272,14 @@ impl Scheduler {
         );
         let (cx, jobs) = (self.manager.cx.clone(), self.jobs.clone());
         let mut removed = std::mem::take(&mut self.removed);
+        let pool = Arc::clone(&self.pool);
         let work = peermon_runtime::blocking(move || {
             let (hosts, me) = (Hosts::new(&cluster), cx.host.id());
             let current = jobs.values().flat_map(|known| &known.resolved.targets);
             removed.end(
                 &cx,
+                &pool.endings,
                 &hosts,
-                me,
                 &polled,
                 current.map(|target| &target.labels),
             );
@@ -369,7 +380,7 @@ impl Scheduler {
 
     /// Advertises the targets, and shows what has failed in `peermon status`.
     fn report(&mut self) {
-        let mut summary = self.removed.ended();
+        let mut summary = self.pool.endings.instances();
         let mut failed = BTreeSet::new();
         for ((name, _), task) in &self.polls {
             let (state, targets) = task.subject.state();

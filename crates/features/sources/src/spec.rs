@@ -8,6 +8,7 @@ use crate::source::Source;
 use parking_lot::Mutex;
 use peermon_model::input::{InputError, LabelNames};
 use peermon_model::limits::NAME_BYTES_MAX;
+use peermon_model::names::{INSTANCE, JOB};
 use peermon_model::names::{NODE_JOB, RESERVED_LABELS};
 use peermon_model::{AllowList, Labels, rendezvous};
 use peermon_relabel::Rule;
@@ -255,6 +256,13 @@ impl Spec {
     /// Returns whether only one of the selected nodes runs the source.
     pub(crate) fn has_one_owner(&self) -> bool {
         self.nodes.is_some() && self.mode == Mode::Poll && !self.definition.each
+    }
+
+    /// Returns whether a scraped series can have another instance or job than its target.
+    pub(crate) fn may_scrape_others(&self) -> bool {
+        let changes_either = |rule: &Rule| rule.may_change(INSTANCE) || rule.may_change(JOB);
+        (self.scrape)
+            .is_some_and(|one| one.honor_labels || self.metric_rules.iter().any(changes_either))
     }
 
     /// Returns the target without the parts of a URL or command line that can be secret.

@@ -5,7 +5,9 @@ use crate::kinds::KINDS;
 use crate::sample::Sample;
 use crate::spec::Spec;
 use parking_lot::RwLock;
-use peermon_model::names::{self, INSTANCE, JOB, NAME_BYTES_MAX, NAME_LABEL, NO_JOB, NODE_JOB};
+use peermon_model::names::{
+    self, INSTANCE, JOB, NAME_BYTES_MAX, NAME_LABEL, NO_JOB, NODE_JOB, VIA_LABEL,
+};
 use peermon_model::{Escaping, Labels, Metric, Registry, SeriesKey, glob};
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -116,6 +118,11 @@ impl Keys {
         SeriesKey::from_labels(labels)
     }
 
+    /// Returns whether a series has the instance and job of the source's own target.
+    pub(super) fn is_of_target(&self, key: &SeriesKey) -> bool {
+        key.target == self.own_target && key.label(JOB) == self.spec.job
+    }
+
     /// Returns why a series fails the whole scrape, if it does.
     pub(super) fn check_limits(&self, key: &SeriesKey) -> Result<(), String> {
         let Some(scrape) = self.spec.scrape else {
@@ -199,6 +206,23 @@ impl Keys {
         let mut owners = KINDS.iter().filter(|kind| defines(kind.metrics)).peekable();
         owners.peek().is_some() && owners.all(|kind| kind.name != self.spec.kind())
     }
+}
+
+/// Returns the key of the `source.up` that shows in which polls a target had series of another instance
+/// or job. `target` is the key of its own `source.up`.
+pub(crate) fn indirect_key(target: &SeriesKey, instance: &str, job: &str) -> SeriesKey {
+    let mut labels = target.all_labels();
+    labels.extend([
+        (INSTANCE.into(), instance.into()),
+        (JOB.into(), job.into()),
+        (VIA_LABEL.into(), via(target)),
+    ]);
+    SeriesKey::from_labels(labels)
+}
+
+/// Returns the value of [`VIA_LABEL`] for a target.
+pub(crate) fn via(target: &SeriesKey) -> String {
+    format!("{}/{}", target.label(JOB), target.target)
 }
 
 /// Sets a label. A value that it already has moves to `exported_NAME`, so series stay distinct.

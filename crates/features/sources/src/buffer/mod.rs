@@ -8,7 +8,7 @@ mod table;
 mod tests;
 mod value;
 
-pub(crate) use keys::{Jobs, set_label};
+pub(crate) use keys::{Jobs, indirect_key, set_label, via};
 pub(crate) use table::Entry;
 pub(crate) use value::{Period, Update};
 
@@ -18,11 +18,11 @@ use keys::Keys;
 use lines::{Lines, Outcome};
 use peermon_api::JournalEvent;
 use peermon_model::Principal;
-use peermon_model::names::{self, SOURCE_LABEL, UP};
+use peermon_model::names::{self, JOB, SOURCE_LABEL, UP};
 use peermon_model::{Metric, SeriesKey, Timestamp, Unit};
 use peermon_runtime::{Bus, FirstPoll};
 use peermon_targets::Summary;
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 use table::Table;
@@ -196,6 +196,11 @@ impl Buffer {
         self.poll.samples_kept
     }
 
+    /// Returns the number of series that the source would have without its limits.
+    pub(crate) fn size(&self) -> usize {
+        self.series.len().max(self.poll.samples_kept)
+    }
+
     /// Records a sample, unless the filters drop it. `builtin` has the metrics of the host.
     pub(crate) fn record(
         &mut self,
@@ -277,8 +282,6 @@ impl Buffer {
         room.map_err(Refusal::Full)?;
         if self.spec.scrape.is_none() {
             self.touch(&key.target).map_err(Refusal::Full)?;
-        } else if is_new && key.target != self.keys.target(None) {
-            self.other_instances.insert(&key.target);
         }
 
         sample.time = sample.time.or(self.poll.start);
@@ -361,6 +364,7 @@ impl Buffer {
             if error.is_some() && !self.poll.is_full {
                 self.series.discard_waiting();
             }
+            self.report_other_instances();
         }
         // The reports come first, so that the samples cannot take their room on the node.
         self.reports.publish(bus, time, ttl, &mut self.warnings);
@@ -419,12 +423,7 @@ impl Buffer {
         }
 
         for (name, value) in states {
-            let key = self.keys.report_key(&name, &SOURCE_UP);
-            self.report(
-                key.with_label(SOURCE_LABEL, &self.spec.name),
-                &SOURCE_UP,
-                value,
-            );
+            self.report(self.source_up_key(&name), &SOURCE_UP, value);
             if !self.spec.is_listener() {
                 self.report(self.keys.report_key(&name, &TARGET_UP), &TARGET_UP, value);
             }
@@ -441,6 +440,32 @@ impl Buffer {
             let key = self.keys.report_key(self.keys.target(None), metric);
             self.report(key, metric, value);
         }
+    }
+
+    /// Gives each other instance and job of a scrape a `source.up`. Like the `up` of a target, it tells
+    /// queries which node polled when, and the next poller what this one has left.
+    fn report_other_instances(&mut self) {
+        if !self.spec.may_scrape_others() {
+            return;
+        }
+        let others = self
+            .series
+            .waiting()
+            .filter(|key| !self.keys.is_of_target(key));
+        let others = BTreeSet::from_iter(others.map(|key| (key.target.as_str(), key.label(JOB))));
+        let own = self.source_up_key(self.keys.target(None));
+        let others = others.into_iter().take(TARGETS_MAX);
+        let keys = Vec::from_iter(others.map(|(instance, job)| indirect_key(&own, instance, job)));
+        for key in keys {
+            self.other_instances.insert(&key.target);
+            self.report(key, &SOURCE_UP, 1.0);
+        }
+    }
+
+    /// Returns the key of a target's `source.up`.
+    pub(crate) fn source_up_key(&self, target: &str) -> SeriesKey {
+        let key = self.keys.report_key(target, &SOURCE_UP);
+        key.with_label(SOURCE_LABEL, &self.spec.name)
     }
 
     fn report(&mut self, key: SeriesKey, metric: &Metric, value: f64) {

@@ -168,6 +168,14 @@ impl Table {
         self.entries.values().map(|entry| (entry.key(), entry))
     }
 
+    /// Lists the series that have a sample to publish.
+    pub(super) fn waiting(&self) -> impl Iterator<Item = &SeriesKey> {
+        let entries = self.entries.values();
+        entries
+            .filter(|entry| entry.published.is_none())
+            .map(Entry::key)
+    }
+
     /// Removes and returns all series, sorted by key.
     pub(crate) fn take_all(&mut self) -> Vec<Entry> {
         self.used = Usage::default();

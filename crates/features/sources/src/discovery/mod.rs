@@ -9,7 +9,7 @@ mod store;
 #[cfg(test)]
 mod tests;
 
-pub(crate) use store::{List, Store};
+pub(crate) use store::{List, PINS_KEY, Store};
 
 use crate::env::Env;
 use crate::job::config::{CLIENT_SECRETS, DnsConfig, HttpConfig, Lists, Period, StaticConfig};

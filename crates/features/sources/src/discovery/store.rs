@@ -1,6 +1,7 @@
 //! Keeps the lists of discovered targets on disk, and copies them between nodes by digest and pull.
 
 use super::{Group, LIST_BYTES_MAX};
+use crate::job::placement::Pins;
 use async_trait::async_trait;
 use parking_lot::Mutex;
 use peermon_api::{Call, Error, Route};
@@ -29,6 +30,9 @@ const STARTING: Duration = Duration::from_mins(1);
 /// The problem of a node that cannot save the lists.
 const COMPONENT: &str = "discovery.file";
 
+/// The key of the list that has the [`Pins`] instead of targets.
+pub(crate) const PINS_KEY: &str = "pins";
+
 /// What one mechanism has found.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub(crate) struct List {
@@ -41,6 +45,8 @@ pub(crate) struct List {
     /// Why the last refresh failed.
     #[serde(default)]
     pub(crate) error: Option<String>,
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    pins: Arc<Pins>,
 }
 
 /// A list, and the form in which it is stored and sent.
@@ -128,6 +134,10 @@ impl Store {
         list.author == self.cx.host.id()
     }
 
+    pub(crate) fn is_wanted(&self, key: &str) -> bool {
+        self.wanted.lock().contains_key(key)
+    }
+
     /// Sets the lists to keep.
     pub(crate) fn set_wanted(&self, wanted: &Wanted) {
         let is_new = std::mem::replace(&mut *self.wanted.lock(), wanted.clone()) != *wanted;
@@ -152,7 +162,24 @@ impl Store {
             None => tracing::info!(key, targets = count, "the discovery has a new list"),
         }
 
-        let earliest = previous.map(|old| old.time + Duration::from_millis(1));
+        self.write(key, groups, error, Pins::new());
+    }
+
+    /// Returns the pollers that have been chosen for their load.
+    pub(crate) fn pins(&self) -> Arc<Pins> {
+        let lists = self.lists.borrow();
+        let held = lists.get(PINS_KEY);
+        held.map(|held| Arc::clone(&held.list.pins))
+            .unwrap_or_default()
+    }
+
+    pub(crate) fn publish_pins(&self, pins: Pins) {
+        self.write(PINS_KEY, Vec::new(), None, pins);
+    }
+
+    fn write(&self, key: &str, groups: Vec<Group>, error: Option<String>, pins: Pins) {
+        let previous = self.lists.borrow().get(key).map(|held| held.list.time);
+        let earliest = previous.map(|time| time + Duration::from_millis(1));
         let list = List {
             key: key.into(),
             author: self.cx.host.id(),
@@ -164,6 +191,7 @@ impl Store {
                 .whole_millis(),
             groups,
             error,
+            pins: Arc::new(pins),
         };
         let json = serde_json::to_string(&list).expect("a list has only text keys");
         let signature = self

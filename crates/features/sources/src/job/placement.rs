@@ -1,15 +1,20 @@
 //! Chooses the node that polls each target.
 //!
 //! Every node decides by itself, from the same job and table. Rendezvous hashing spreads the targets
-//! evenly, and moves only those of a node that comes or goes.
+//! evenly, and moves only those of a node that comes or goes. Where their sizes make that unfair,
+//! [`balance`](crate::balance) pins some to other nodes.
 
 use super::{Job, Target};
 use crate::manager::SETTINGS_PREFIX;
-use crate::spec::is_loopback;
+use crate::spec::{Spec, is_loopback};
 use peermon_model::{MemberState, NodeEntry, NodeId, Snapshot, Value, rendezvous};
 use peermon_runtime::NodeSelector;
 use std::collections::{BTreeMap, BTreeSet, HashMap};
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
+use std::sync::Arc;
+
+/// The nodes that poll in place of those that hashing chooses, by [`key`].
+pub(crate) type Pins = BTreeMap<String, NodeId>;
 
 /// What placement needs of the cluster table. It changes far less often.
 #[derive(Clone, PartialEq, Debug)]
@@ -18,6 +23,7 @@ pub(crate) struct Cluster {
     members: Vec<Member>,
     /// The members that each selector chooses, as positions in `members`.
     selections: BTreeMap<NodeSelector, Vec<usize>>,
+    pins: Arc<Pins>,
 }
 
 #[derive(Clone, PartialEq, Debug)]
@@ -48,6 +54,13 @@ pub(crate) struct Placement<'a> {
     home: Vec<&'a Member>,
     /// The members whose short name several hosts of the job have.
     ambiguous: BTreeSet<&'a str>,
+}
+
+/// Which nodes can poll a target that has one poller.
+enum Pollers<'a> {
+    /// The member that it runs on.
+    Own(&'a Member),
+    AnyOf(Vec<&'a Member>),
 }
 
 /// How a node polls a target.
@@ -81,7 +94,12 @@ impl Cluster {
             me: table.me,
             members,
             selections,
+            pins: Arc::default(),
         }
+    }
+
+    pub(crate) fn with_pins(self, pins: Arc<Pins>) -> Cluster {
+        Cluster { pins, ..self }
     }
 
     /// Returns whether this node does the work named `key`, which one of `nodes` must do. Without
@@ -206,14 +224,49 @@ impl<'a> Placement<'a> {
         if spec.nodes.is_none() {
             return (node == self.hosts.cluster.me).then_some(Access::Direct);
         }
-        let is_candidate = |id: NodeId| self.candidates.binary_search_by_key(&id, |m| m.id).is_ok();
-        if !spec.has_one_owner() || !is_candidate(node) {
-            return is_candidate(node).then_some(Access::Direct);
+        if !spec.has_one_owner() || !self.is_candidate(node) {
+            return self.is_candidate(node).then_some(Access::Direct);
         }
 
+        let (pollers, access) = self.pollers(target);
+        let is_poller = match pollers {
+            Pollers::Own(member) => member.id == node,
+            Pollers::AnyOf(nodes) => {
+                let key = key(spec, target);
+                let pin = self.hosts.cluster.pins.get(&key);
+                match pin.filter(|pin| nodes.iter().any(|member| member.id == **pin)) {
+                    Some(pin) => *pin == node,
+                    None => is_first(&key, node, &nodes),
+                }
+            }
+        };
+        is_poller.then_some(access)
+    }
+
+    /// Returns the running nodes to which `target` could be moved, unless it has a fixed place.
+    pub(crate) fn alternatives(&self, target: &Target) -> Option<Vec<NodeId>> {
+        match self
+            .job
+            .spec
+            .has_one_owner()
+            .then(|| self.pollers(target))?
+        {
+            (Pollers::AnyOf(nodes), _) => Some(nodes.iter().map(|member| member.id).collect()),
+            (Pollers::Own(_), _) => None,
+        }
+    }
+
+    fn is_candidate(&self, id: NodeId) -> bool {
+        self.candidates.binary_search_by_key(&id, |m| m.id).is_ok()
+    }
+
+    fn pollers(&self, target: &Target) -> (Pollers<'a>, Access) {
+        let spec = &self.job.spec;
         let is_on_home = self.is_on_home(target);
         let is_from_member = self.job.is_from_members();
-        let member = self.member(target).filter(|member| is_candidate(member.id));
+        let member = self
+            .member(target)
+            .filter(|member| self.is_candidate(member.id));
         if let Some(member) =
             member.filter(|_| spec.scrape.is_some() && (is_from_member || !is_on_home))
         {
@@ -222,7 +275,7 @@ impl<'a> Placement<'a> {
             } else {
                 Access::Direct
             };
-            return (member.id == node).then_some(access);
+            return (Pollers::Own(member), access);
         }
 
         // A check of a member must cross the network, and a node does not list itself as a target.
@@ -235,18 +288,14 @@ impl<'a> Placement<'a> {
         };
         let suitable = Vec::from_iter(self.candidates.iter().copied().filter(is_suitable));
         let (nodes, access) = match (suitable.is_empty(), self.job.home.as_ref()) {
-            (false, _) => (&suitable, Access::Direct),
-            (true, Some(home)) if is_on_home => {
-                (&self.candidates, Access::Unreachable(home.to_string()))
-            }
-            (true, _) => (&self.candidates, Access::Direct),
+            (false, _) => (suitable, Access::Direct),
+            (true, Some(home)) if is_on_home => (
+                self.candidates.clone(),
+                Access::Unreachable(home.to_string()),
+            ),
+            (true, _) => (self.candidates.clone(), Access::Direct),
         };
-        // The jobs of one instance then have one poller, on which their series can be joined.
-        let key = match target.instance().filter(|_| !spec.is_single) {
-            Some(instance) => instance.into(),
-            None => format!("{SETTINGS_PREFIX}{}", spec.name),
-        };
-        is_first(&key, node, nodes).then_some(access)
+        (Pollers::AnyOf(nodes), access)
     }
 
     /// Returns whether another node than this one may poll the job's targets.
@@ -297,6 +346,15 @@ impl<'a> Placement<'a> {
     fn is_on_home(&self, target: &Target) -> bool {
         let is_local = |host: &str| is_loopback(host) && self.hosts.exact(host).is_none();
         self.job.home.is_some() && target.host.as_deref().is_some_and(is_local)
+    }
+}
+
+/// Returns the name by which a target is placed. The jobs of one instance then have one poller, on which
+/// their series can be joined.
+pub(crate) fn key(spec: &Spec, target: &Target) -> String {
+    match target.instance().filter(|_| !spec.is_single) {
+        Some(instance) => instance.into(),
+        None => format!("{SETTINGS_PREFIX}{}", spec.name),
     }
 }
 

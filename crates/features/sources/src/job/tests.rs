@@ -1,5 +1,5 @@
 use super::file::{Additions, PrometheusFile};
-use super::placement::{Access, Cluster, Hosts, Placement};
+use super::placement::{Access, Cluster, Hosts, Pins, Placement};
 use super::*;
 use peermon_model::{MemberState, NodeId, Snapshot};
 use peermon_runtime::testing;
@@ -238,7 +238,11 @@ fn kill(table: &mut Snapshot, name: &str) {
 
 /// Returns the poller of each target. Exactly one node must claim it.
 fn pollers(job: &Job, table: &Snapshot) -> Vec<(String, Access)> {
-    let cluster = Cluster::new(table, [job].into_iter());
+    pinned_pollers(job, table, Pins::new())
+}
+
+fn pinned_pollers(job: &Job, table: &Snapshot, pins: Pins) -> Vec<(String, Access)> {
+    let cluster = Cluster::new(table, [job].into_iter()).with_pins(pins.into());
     let hosts = Hosts::new(&cluster);
     let targets = job.resolve([].iter()).targets;
     let placement = Placement::new(job, &targets, &hosts);
@@ -271,6 +275,26 @@ async fn targets_are_spread_evenly_and_only_those_of_a_dead_node_move() {
     for (old, new) in before.iter().zip(pollers(&job, &table)) {
         assert_eq!(old.0 == "n2", old.0 != new.0);
     }
+}
+
+#[tokio::test]
+async fn pin_moves_a_target_while_its_node_may_poll_it() {
+    let job = web(
+        json!({"target": "http://db:9100/", "targets": ["http://db:9101/"], "nodes": "n[0-2]"}),
+    );
+    let mut table = table(4);
+    let unpinned = pollers(&job, &table);
+    let other = if unpinned[0].0 == "n0" { "n1" } else { "n0" };
+    let pin = |table: &Snapshot, name: &str| {
+        let id = peermon_api::find_node(table, name).unwrap().record.id;
+        pinned_pollers(&job, table, [("db:9100".into(), id)].into())
+    };
+
+    assert_eq!(pin(&table, other)[0].0, other);
+    assert_eq!(pin(&table, other)[1], unpinned[1]);
+    assert_eq!(pin(&table, "n3"), unpinned);
+    kill(&mut table, other);
+    assert_eq!(pin(&table, other)[0], unpinned[0]);
 }
 
 #[tokio::test]

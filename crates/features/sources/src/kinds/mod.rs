@@ -61,6 +61,11 @@ pub(crate) fn build(spec: &Spec) -> Result<Box<dyn Source>, String> {
     }
 }
 
+/// Returns whether one poll of this kind reports on many hosts.
+pub(crate) fn reports_hosts(kind: &str) -> bool {
+    [ganglia::KIND.name, ldap::KIND.name].contains(&kind) || batch::is_scheduler(kind)
+}
+
 pub(crate) fn find(name: &str) -> Result<&'static Kind, String> {
     KINDS.iter().find(|kind| kind.name == name).ok_or_else(|| {
         let names: Vec<_> = KINDS.iter().map(|kind| kind.name).collect();

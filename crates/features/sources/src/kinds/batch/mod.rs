@@ -54,7 +54,7 @@ const fn kind<S: Scheduler>(name: &'static str) -> Kind {
 }
 
 /// Returns whether sources of this kind read a batch scheduler.
-fn is_scheduler(kind: &str) -> bool {
+pub(super) fn is_scheduler(kind: &str) -> bool {
     let schedulers = [htcondor::KIND, lsf::KIND, pbs::KIND, slurm::KIND];
     schedulers.iter().any(|scheduler| scheduler.name == kind)
 }

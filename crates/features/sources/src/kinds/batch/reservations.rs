@@ -8,7 +8,7 @@
 
 use super::Allocations;
 use crate::env::Env;
-use crate::manager::{self, Manager};
+use crate::manager::Manager;
 use futures_util::{StreamExt, stream};
 use peermon_api::gpus::GpuAllocation;
 use peermon_api::{Call, Error, Route};
@@ -75,7 +75,7 @@ async fn reserve(
 ) -> Result<(), Error> {
     let table = manager.cx.host.table();
     let job = manager.jobs().remove(&request.source).filter(|job| {
-        super::is_scheduler(job.spec.kind()) && manager::is_poller(job, author, &table)
+        super::is_scheduler(job.spec.kind()) && manager.is_poller(job, author, &table)
     });
     let Some(spec) = job.map(|job| Arc::clone(&job.spec)) else {
         manager.cx.count("sources.refused.reservations", 1);
