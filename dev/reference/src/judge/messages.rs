@@ -146,11 +146,12 @@ impl Conversation<'_> {
         (!is_new || is_repeated).then_some("duplicate-message")
     }
 
-    /// Returns whether the receiver had a fault in `period`.
+    /// Returns whether a fault of the receiver or a partition can have held up messages in `period`.
     fn is_held_up(&self, period: Span) -> bool {
         let mut faults = self.alert.timeline.faults();
         faults.any(|(kind, span)| {
-            kind.receiver() == Some(&self.receiver.name) && span.overlaps(period)
+            let is_partition = matches!(kind, FaultKind::Partition { .. });
+            (is_partition || kind.receiver() == Some(&self.receiver.name)) && span.overlaps(period)
         })
     }
 

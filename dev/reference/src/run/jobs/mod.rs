@@ -31,8 +31,6 @@ type Groups = Arc<Mutex<Option<Vec<Value>>>>;
 
 struct Comparison {
     oracle: Api,
-    /// The series to compare.
-    query: String,
 }
 
 /// The discovery of one run.
@@ -90,9 +88,8 @@ pub fn compare(seed: u32, binary: &Path, directory: &TestDir) -> Result<()> {
     std::fs::write(&file, &config)?;
     daemons.administer(1, &["source", "apply", &file.to_string_lossy()])?;
 
-    let mut comparison = Comparison {
+    let comparison = Comparison {
         oracle: prometheus.api(),
-        query: SERIES.into(),
     };
     comparison.wait("at the start", &daemons, &[1, 2, 3], discovery.round)?;
 
@@ -104,11 +101,9 @@ pub fn compare(seed: u32, binary: &Path, directory: &TestDir) -> Result<()> {
     discovery.change()?;
     comparison.wait("after a change", &daemons, &[1, 2, 3], discovery.round)?;
 
-    // This removes some targets of the dead poller. Their series with other instances last for the
-    // lookback; see `honoured-series-outlast-a-failover` in the list of known differences.
+    // This removes some targets of the dead poller.
     daemons.kill(3)?;
     discovery.change()?;
-    comparison.query = SERIES.replace("ALERTS.*", "ALERTS.*|pushed|remote");
     comparison.wait(
         "after a death and a change",
         &daemons,
@@ -130,7 +125,7 @@ pub fn compare(seed: u32, binary: &Path, directory: &TestDir) -> Result<()> {
 impl Comparison {
     /// Waits until the `nodes` agree with Prometheus about the targets of the `round`.
     fn wait(&self, when: &str, daemons: &Daemons<'_>, nodes: &[usize], round: usize) -> Result<()> {
-        let check = |node: &usize| check(&self.oracle, &daemons.api(*node), &self.query, round);
+        let check = |node: &usize| check(&self.oracle, &daemons.api(*node), SERIES, round);
         let all = || {
             nodes
                 .iter()
