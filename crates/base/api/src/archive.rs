@@ -1,5 +1,6 @@
 //! Requests between a node's own history and external stores.
 
+use crate::select::SelectedSeries;
 use crate::{Call, JournalEvent, Route};
 use peermon_model::{Kind, Selector, SeriesKey, Timestamp, Unit};
 use serde::{Deserialize, Serialize};
@@ -57,6 +58,21 @@ pub struct RawSeries {
     pub points: Vec<(Timestamp, f64)>,
 }
 
+impl From<SelectedSeries> for RawSeries {
+    fn from(series: SelectedSeries) -> Self {
+        Self {
+            key: SeriesKey {
+                target: series.node,
+                metric: series.metric,
+                labels: series.labels.into(),
+            },
+            unit: series.unit,
+            kind: series.kind,
+            points: series.points,
+        }
+    }
+}
+
 /// Reads samples from the cluster's external store.
 ///
 /// A node sends this to itself, and it is forwarded if another node has the connection. The
@@ -92,6 +108,7 @@ pub struct ArchivedSeries {
     /// Gauge or counter.
     pub kind: Kind,
     /// The buckets that contain samples, oldest first.
+    #[serde(with = "crate::packed")]
     pub buckets: Vec<ArchivedBucket>,
 }
 

@@ -1,11 +1,8 @@
 //! Queries over stored samples and events.
 
-use crate::query::ResultSeries;
 use crate::{Call, JournalEvent, Route};
-use peermon_model::names::{INSTANCE, JOB, NAME_LABEL, NODE_JOB};
-use peermon_model::{Float, Kind, LabelSet, Labels, Timestamp, Unit};
+use peermon_model::{Float, Kind, Labels, Timestamp, Unit};
 use serde::{Deserialize, Serialize};
-use std::collections::BTreeMap;
 use std::time::Duration;
 use utoipa::ToSchema;
 
@@ -125,40 +122,6 @@ pub struct HistorySeries {
     /// The linear prediction, if requested and there are enough points.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub forecast: Option<HistoryForecast>,
-}
-
-impl HistorySeries {
-    /// Converts one series of the result of `query`. `node_labels` has the zone and labels of each
-    /// node, by its name.
-    pub fn from_result(
-        result: ResultSeries,
-        query: &str,
-        node_labels: &BTreeMap<String, LabelSet>,
-    ) -> HistorySeries {
-        let mut labels = result.labels;
-        let metric = labels.remove(NAME_LABEL);
-        let node = labels.remove(INSTANCE);
-        if let Some(node) = &node {
-            let of_node = node_labels.get(node);
-            labels.retain(|name, value| {
-                let is_implied = (name == JOB && value == NODE_JOB)
-                    || of_node.is_some_and(|labels| labels.get(name) == Some(value));
-                let mut words = query.split(|c: char| !c.is_alphanumeric() && !"_.".contains(c));
-                !is_implied || words.any(|word| word == name)
-            });
-        }
-
-        HistorySeries {
-            node: node.unwrap_or_else(|| NO_NODE.into()),
-            metric: metric.unwrap_or_else(|| query.into()),
-            labels,
-            unit: result.unit,
-            kind: Kind::Gauge,
-            points: result.points,
-            bands: Vec::new(),
-            forecast: None,
-        }
-    }
 }
 
 /// Serialises the bounds of bands as [`Float`]s.

@@ -1,9 +1,11 @@
 //! PromQL queries over the series of the cluster, and the lists that help to write them.
 
-use crate::history::{HistorySource, QUERY_TIMEOUT, UnansweredNode};
+use crate::history::{HistorySeries, HistorySource, NO_NODE, QUERY_TIMEOUT, UnansweredNode};
 use crate::{Call, Route, Subscribe};
-use peermon_model::{Float, Kind, Labels, Selector, Series, Timestamp, Unit};
+use peermon_model::names::{INSTANCE, JOB, NAME_LABEL, NODE_JOB};
+use peermon_model::{Float, Kind, LabelSet, Labels, Selector, Series, Timestamp, Unit};
 use serde::{Deserialize, Serialize};
+use std::collections::BTreeMap;
 use std::sync::Arc;
 use utoipa::ToSchema;
 
@@ -89,6 +91,40 @@ pub struct ResultSeries {
     #[serde(with = "peermon_model::float::points")]
     #[schema(value_type = Vec<Vec<Float>>)]
     pub points: Vec<(Timestamp, f64)>,
+}
+
+impl HistorySeries {
+    /// Converts one series of the result of `query`. `node_labels` has the zone and labels of each
+    /// node, by its name.
+    pub fn from_result(
+        result: ResultSeries,
+        query: &str,
+        node_labels: &BTreeMap<String, LabelSet>,
+    ) -> HistorySeries {
+        let mut labels = result.labels;
+        let metric = labels.remove(NAME_LABEL);
+        let node = labels.remove(INSTANCE);
+        if let Some(node) = &node {
+            let of_node = node_labels.get(node);
+            labels.retain(|name, value| {
+                let is_implied = (name == JOB && value == NODE_JOB)
+                    || of_node.is_some_and(|labels| labels.get(name) == Some(value));
+                let mut words = query.split(|c: char| !c.is_alphanumeric() && !"_.".contains(c));
+                !is_implied || words.any(|word| word == name)
+            });
+        }
+
+        HistorySeries {
+            node: node.unwrap_or_else(|| NO_NODE.into()),
+            metric: metric.unwrap_or_else(|| query.into()),
+            labels,
+            unit: result.unit,
+            kind: Kind::Gauge,
+            points: result.points,
+            bands: Vec::new(),
+            forecast: None,
+        }
+    }
 }
 
 /// Shows how a query would be evaluated, without reading samples.
@@ -220,7 +256,9 @@ pub struct WindowSeries {
     pub producer: Option<peermon_model::Principal>,
     /// The width in milliseconds and the bucket of everything up to the last rollup, oldest first.
     /// A sample or an end marker has a width of zero.
+    #[serde(with = "crate::packed")]
     pub rollups: Vec<(i64, peermon_model::Bucket)>,
     /// The Unix milliseconds and values of the samples and end markers after that.
+    #[serde(with = "crate::packed")]
     pub samples: Vec<(i64, f64)>,
 }

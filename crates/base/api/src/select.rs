@@ -2,7 +2,7 @@
 
 use crate::history::{HistorySource, QUERY_TIMEOUT, UnansweredNode};
 use crate::{Call, Error, Route};
-use peermon_model::{Float, Kind, Labels, Selector, SeriesKey, Timestamp, Unit};
+use peermon_model::{Float, Kind, Labels, Selector, Timestamp, Unit};
 use serde::de::{self, SeqAccess, Visitor};
 use serde::{Deserialize, Deserializer, Serialize};
 use std::fmt;
@@ -66,21 +66,6 @@ pub struct SelectedSeries {
     #[serde(with = "peermon_model::float::points")]
     #[schema(value_type = Vec<Vec<Float>>)]
     pub points: Vec<(Timestamp, f64)>,
-}
-
-impl From<SelectedSeries> for crate::archive::RawSeries {
-    fn from(series: SelectedSeries) -> Self {
-        Self {
-            key: SeriesKey {
-                target: series.node,
-                metric: series.metric,
-                labels: series.labels.into(),
-            },
-            unit: series.unit,
-            kind: series.kind,
-            points: series.points,
-        }
-    }
 }
 
 /// Checks the number and memory of the selectors of one query.

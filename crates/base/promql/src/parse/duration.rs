@@ -1,7 +1,6 @@
 //! Duration expressions, such as `5m * 2`. They are constant, so the parser computes them.
 
-use super::literal::{is_word_char, prefix_length};
-use super::scan::skip_space;
+use super::literal::{is_word_char, prefix_length, skip_space};
 use super::syntax;
 use crate::Error;
 use crate::ast::{OPERATORS, Operator};

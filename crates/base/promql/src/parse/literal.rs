@@ -134,3 +134,14 @@ fn unescape(characters: &mut std::str::Chars<'_>, bytes: &mut Vec<u8>) -> Option
     bytes.push(byte);
     Some(())
 }
+
+/// Returns what follows the white space and comments at the start of `text`.
+pub(super) fn skip_space(mut text: &str) -> &str {
+    loop {
+        text = text.trim_start();
+        match text.strip_prefix('#') {
+            Some(comment) => text = comment.split_once('\n').map_or("", |(_, rest)| rest),
+            None => return text,
+        }
+    }
+}

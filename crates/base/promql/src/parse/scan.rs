@@ -5,7 +5,7 @@
 //! library lacks: it recurses for each token, and panics on a huge duration.
 
 use super::duration::DurationReader;
-use super::literal::{self, QUOTES, is_word_char, prefix_length};
+use super::literal::{self, QUOTES, is_word_char, prefix_length, skip_space};
 use super::{syntax, syntax_with_hint};
 use crate::Error;
 use crate::ast::{AGGREGATORS, OPERATORS};
@@ -429,16 +429,6 @@ impl<'a> Scanner<'a> {
 
     fn error(&self, length: usize, message: impl Into<String>) -> Error {
         syntax(self.text, self.at..self.at + length, message)
-    }
-}
-
-pub(super) fn skip_space(mut text: &str) -> &str {
-    loop {
-        text = text.trim_start();
-        match text.strip_prefix('#') {
-            Some(comment) => text = comment.split_once('\n').map_or("", |(_, rest)| rest),
-            None => return text,
-        }
     }
 }
 
