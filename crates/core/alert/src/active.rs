@@ -7,16 +7,16 @@ use crate::moment::Moment;
 use crate::observation::{Element, Observation};
 use crate::protocol::{EvaluateRule, FillWindows, Output, Recording};
 use crate::rule::{CompiledRule, Scope};
-use crate::rules::ClusterLabels;
+use crate::setting::{Doubt, Setting};
 use crate::shared::{Coverage, Shared};
 use crate::sharing::Sharing;
-use crate::tracker::{Doubt, Setting, Tracker};
+use crate::tracker::Tracker;
 use peermon_api::query::WindowSeries;
 use peermon_api::{Alert, AlertState};
-use peermon_model::HostTargets;
 use peermon_model::Principal;
 use peermon_model::memory::Ledger;
 use peermon_model::names::INSTANCE;
+use peermon_model::{HostTargets, Labels};
 use peermon_model::{Instant, LabelSet, MemberState, NodeEntry, Point, Selector, Unit};
 use peermon_promql::{Error, FixedBudget};
 use std::cell::LazyCell;
@@ -72,6 +72,13 @@ const EVALUATION_SAMPLES_MAX: usize = 20_000_000;
 /// A rule pauses for this long per [`SAMPLES_PER_PAUSE`] that it read, which bounds its CPU use.
 const PAUSE: Duration = Duration::from_millis(100);
 const SAMPLES_PER_PAUSE: usize = 200_000;
+
+/// The labels from the [`Policy`](crate::Policy) that evaluations need.
+#[derive(Debug, Default, PartialEq)]
+pub(crate) struct ClusterLabels {
+    pub(crate) external: Labels,
+    pub(crate) host_targets: HostTargets,
+}
 
 /// What all rules need to know in one step.
 pub(crate) struct Round<'a> {

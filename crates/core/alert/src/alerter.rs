@@ -1,18 +1,18 @@
 //! The alerting state machine of one node.
 
 use crate::active::ActiveRule;
+use crate::attempt::{AttemptId, SendOutcome};
 use crate::clock::{AgreedClock, ClockStep};
 use crate::config::Policy;
-use crate::delivery::{
-    ClaimAlerts, ClaimReply, Delivery, PostError, PostedAlert, ReceiverStatus, SyncLog, View,
-};
+use crate::delivery::{Delivery, PostError, PostedAlert, ReceiverStatus, View};
 use crate::drain::Drain;
 use crate::episode::Run;
 use crate::fairness::{Claim, interleave};
 use crate::live::Window;
+use crate::messages::{ClaimAlerts, ClaimReply, SyncLog};
 use crate::moment::Moment;
 use crate::observation::Observation;
-use crate::protocol::{AttemptId, EvaluateRule, FillWindows, Note, Output, SendOutcome};
+use crate::protocol::{EvaluateRule, FillWindows, Note, Output};
 use crate::routing::{Router, receiver_of};
 use crate::rule::Scope;
 use crate::rules::Rules;

@@ -1,8 +1,8 @@
 //! The labels, message and evidence of an alert.
 
 use crate::rule::{CompiledRule, Scope};
+use crate::setting::Setting;
 use crate::template;
-use crate::tracker::Setting;
 use peermon_api::{Alert, AlertEvidence, AlertState};
 use peermon_expr::nodeset;
 use peermon_model::names::{INSTANCE, JOB, NAME_LABEL, NODE_JOB, short_name};

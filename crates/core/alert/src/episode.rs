@@ -7,6 +7,8 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
 
+/// The name of the alert that stands for those that a node cannot report.
+pub const UNREACHABLE: &str = "alerts-unreachable";
 /// Two evaluators differ by less than this about when something happened.
 const SAME_TIME: Duration = Duration::from_secs(3);
 /// The size of an alert as JSON without its texts, and that of an episode without its alert.

@@ -8,6 +8,7 @@
 
 mod active;
 mod alerter;
+mod attempt;
 mod clock;
 mod config;
 mod delivery;
@@ -18,6 +19,7 @@ mod fairness;
 mod live;
 mod log;
 mod members;
+mod messages;
 mod moment;
 mod observation;
 pub mod prometheus;
@@ -28,30 +30,30 @@ pub mod routing;
 mod rule;
 mod rules;
 mod saved;
+mod setting;
 mod shared;
 mod sharing;
 mod state;
 mod summary;
 pub mod template;
 mod tracker;
+mod zone;
 
 pub use active::ALERTS;
 pub use active::ActiveRule;
 pub use alerter::Alerter;
+pub use attempt::{AttemptId, SEND_TIMEOUT, SendOutcome};
 pub use config::{AlertAction, AlertRule, Policy, Seconds, Silence, default_rules};
-pub use delivery::{
-    ClaimAlerts, ClaimReply, PostError, PostedAlert, ReceiverStatus, SILENCED_BY, SyncLog,
-    UNREACHABLE,
-};
+pub use delivery::{PostError, PostedAlert, ReceiverStatus, SILENCED_BY};
 pub use describe::CLOSED_BECAUSE;
-pub use episode::Run;
+pub use episode::{Run, UNREACHABLE};
 pub use live::Window;
 pub use members::MEMBER_METRICS;
+pub use messages::{ClaimAlerts, ClaimReply, SyncLog};
 pub use moment::Moment;
 pub use observation::{Condition, Element, Observation, Outcome};
 pub use protocol::{
-    AttemptId, DropReason, EvaluateRule, FillWindows, Note, Notification, NotifiedAlert, Output,
-    Recording, SEND_TIMEOUT, SendOutcome,
+    DropReason, EvaluateRule, FillWindows, Note, Notification, NotifiedAlert, Output, Recording,
 };
 pub use recurrence::{Recurrence, TimeOfDay, Weekday, ZoneOffset};
 pub use routing::Routing;

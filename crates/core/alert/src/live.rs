@@ -2,7 +2,6 @@
 
 use crate::observation::{Element, Observation, elements};
 use crate::rule::CompiledRule;
-use crate::sharing::Jobs;
 use peermon_api::query::{ReadWindow, WindowSeries};
 use peermon_model::HostTargets;
 use peermon_model::Principal;
@@ -18,6 +17,9 @@ const BUFFER_BYTES_MAX: usize = 12 << 20;
 
 /// The memory that a rule asks the ledger for at a time, and that it has even if the pool is full.
 const STEP_BYTES: usize = 16 << 10;
+
+/// The values of `job` that a rule has samples of, by instance.
+pub(crate) type Jobs<'a> = BTreeMap<&'a str, BTreeSet<&'a str>>;
 
 /// A window to fill from the node's store.
 #[derive(Clone, Debug)]

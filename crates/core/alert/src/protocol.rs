@@ -1,8 +1,9 @@
 //! The work that an alerter asks its caller to do, and its results.
 
+use crate::attempt::AttemptId;
 use crate::config::AlertAction;
-use crate::delivery::{ClaimAlerts, SyncLog};
 use crate::live::Window;
+use crate::messages::{ClaimAlerts, SyncLog};
 use crate::observation::Element;
 use crate::rule::CompiledRule;
 use crate::shared::Coverage;
@@ -13,9 +14,6 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
 
-/// The time limit for one attempt to deliver a message.
-pub const SEND_TIMEOUT: Duration = Duration::from_secs(15);
-
 /// Work for the caller of [`Alerter`](crate::Alerter). Every request must get a result.
 #[derive(Clone, Debug)]
 pub enum Output {
@@ -25,7 +23,7 @@ pub enum Output {
     Sync(NodeId, Box<SyncLog>),
     /// Send the request to a node, then call `handle_claim_reply`.
     Claim(NodeId, Arc<ClaimAlerts>),
-    /// Deliver a message within [`SEND_TIMEOUT`], then call `handle_sent`.
+    /// Deliver a message within [`SEND_TIMEOUT`](crate::SEND_TIMEOUT), then call `handle_sent`.
     Send(AttemptId, Notification),
     /// Find out whether a receiver can be reached, without sending it a message. Then call
     /// `handle_probe`.
@@ -45,40 +43,6 @@ pub enum Output {
     ListHeld(NodeId, ListHeld),
     /// Publish the series of a rule on the bus, and end those that it no longer has.
     Publish(Recording),
-}
-
-/// Identifies one attempt of a running daemon to send a message.
-#[derive(
-    Clone,
-    Copy,
-    Debug,
-    Default,
-    PartialEq,
-    Eq,
-    PartialOrd,
-    Ord,
-    serde::Serialize,
-    serde::Deserialize,
-)]
-pub struct AttemptId(pub(crate) u64);
-
-/// What became of a message or a probe.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum SendOutcome {
-    /// The receiver accepted it.
-    Accepted,
-    /// It was sent, but there was no answer. It may have arrived.
-    Unconfirmed,
-    /// There was no connection.
-    Unreachable,
-    /// The receiver cannot take it now, and may have said how long to wait.
-    TryLater(Option<Duration>),
-    /// The receiver had an error, which the content may or may not have caused.
-    Failed,
-    /// The receiver does not take a message of this size.
-    TooLarge,
-    /// The receiver does not take a message with this content.
-    Refused,
 }
 
 /// An event in the course of an alert, other than a change of its state.

@@ -1,6 +1,6 @@
 //! All rules of a node, and the routing of samples to them.
 
-use crate::active::{ActiveRule, Duty, Round};
+use crate::active::{ActiveRule, ClusterLabels, Duty, Round};
 use crate::clock::ClockStep;
 use crate::config::{AlertRule, Policy};
 use crate::describe::Cause;
@@ -13,8 +13,8 @@ use peermon_api::Alert;
 use peermon_model::memory::Ledger;
 use peermon_model::names::NAME_LABEL;
 use peermon_model::{
-    HostTargets, Instant, LabelSet, Labels, MemberState, Metric, NodeEntry, NodeId, Point,
-    Selector, Series, SeriesId, SeriesKey, Timestamp, Unit,
+    Instant, LabelSet, MemberState, Metric, NodeEntry, NodeId, Point, Selector, Series, SeriesId,
+    SeriesKey, Timestamp, Unit,
 };
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -63,13 +63,6 @@ pub(crate) struct Rules {
     isolation: Option<(bool, Instant)>,
     /// The alerts that fired, began to flap or were resolved since the last step.
     changes: Vec<(Scope, Arc<Alert>)>,
-}
-
-/// The labels from the [`Policy`] that evaluations need.
-#[derive(Debug, Default, PartialEq)]
-pub(crate) struct ClusterLabels {
-    pub(crate) external: Labels,
-    pub(crate) host_targets: HostTargets,
 }
 
 /// Where the samples of one series go.

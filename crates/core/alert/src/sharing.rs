@@ -5,6 +5,7 @@
 //! query for that instance. Gossip says which nodes may have such series. Each is asked for its jobs
 //! and metric names, and again only when they change.
 
+use crate::live::Jobs;
 use crate::moment::{Moment, is_live};
 use crate::protocol::Output;
 use crate::rule::CompiledRule;
@@ -19,9 +20,6 @@ use std::time::Duration;
 const REQUEST_PAUSE: Duration = Duration::from_secs(2);
 /// Starts the names of the metrics that only a node itself can report about itself.
 const RESERVED_PREFIX: &str = "peermon_";
-
-/// The values of `job` that a rule has samples of, by instance.
-pub(crate) type Jobs<'a> = BTreeMap<&'a str, BTreeSet<&'a str>>;
 
 /// What the other nodes hold.
 #[derive(Debug, Default)]

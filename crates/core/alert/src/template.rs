@@ -6,16 +6,17 @@ mod go_time;
 mod methods;
 mod notification;
 mod rewrite;
+mod run;
 #[cfg(test)]
 mod tests;
 
 pub use notification::{AlertData, Data, Markup, Templates};
 
-use functions::{Dialect, Run};
 use gotmpl::parse::{ListNode, Node, Parser};
 use gotmpl::{Template, Value};
 use peermon_model::{Float, Labels, Unit, units};
 use rewrite::Rewriter;
+use run::{Dialect, Run};
 use std::fmt;
 use std::sync::Arc;
 

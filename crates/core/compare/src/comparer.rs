@@ -4,6 +4,7 @@ use crate::PEERS_MIN;
 use crate::attributes::{Inventory, LABELLED, Tally, shorten};
 use crate::groups::{self, Group, Node};
 use crate::period::{Period, STEPS};
+use crate::question::Question;
 use crate::report::{Report, count, node_set};
 use crate::signals::{self, Basis, Part, Signal, Values};
 use crate::statistics::{self, Deviant, POINTS_MIN, Point, median};
@@ -26,17 +27,6 @@ const SERIES_BYTES: usize = 320;
 const POWER_EXCESS: f64 = 1.05;
 /// A rank with less than this share of the usual work, or more than its inverse, has another role.
 const ROLE_RATIO: f64 = 0.5;
-
-/// What to compare.
-#[derive(Clone, Debug, Default)]
-pub struct Question {
-    /// The name of the only node to report on.
-    pub node: Option<String>,
-    /// The ID of a job that all the nodes ran.
-    pub job: Option<String>,
-    /// Valid PromQL on one line, for a value that should be the same on similar nodes.
-    pub query: Option<String>,
-}
 
 /// A comparison in progress.
 pub struct Comparer {

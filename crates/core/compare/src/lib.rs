@@ -8,15 +8,17 @@ mod attributes;
 mod comparer;
 mod groups;
 mod period;
+mod question;
 mod report;
 mod signals;
 mod statistics;
 #[cfg(test)]
 mod tests;
 
-pub use comparer::{Comparer, Question};
+pub use comparer::Comparer;
 pub use groups::Node;
 pub use period::Period;
+pub use question::Question;
 
 /// The fewest nodes or GPUs among which one can be the odd one out.
 pub const PEERS_MIN: usize = 3;

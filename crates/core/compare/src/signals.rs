@@ -3,8 +3,8 @@
 //! Usage alone says nothing, because nodes run different programs. A clock is comparable under the
 //! same high load, and the work of a job at the same time.
 
-use crate::comparer::Question;
 use crate::period::{Period, STEPS};
+use crate::question::Question;
 use crate::statistics::{Condition, Measurement, Track};
 use peermon_model::Unit;
 

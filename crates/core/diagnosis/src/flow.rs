@@ -1,6 +1,5 @@
 //! One direction of a path, with the derived values that several rules need.
 
-use crate::model::{FULL, STALLED};
 use crate::units::{bit_rate, delay};
 use crate::{
     Direction, Domain, Endpoint, Finding, Leg, Measurements, OneWay, Severity, TcpInfo, Transfer,
@@ -10,6 +9,11 @@ use peermon_model::units::bytes;
 use std::fmt;
 use std::net::SocketAddr;
 
+/// A transfer that reaches this share of a limit has filled it.
+pub(crate) const FULL: f64 = 0.8;
+
+/// A transfer below this many bits per second has stalled.
+pub(crate) const STALLED: f64 = 50e3;
 /// A TCP buffer up to this size limits throughput even on a LAN.
 pub(crate) const TINY_BUFFER: f64 = 131_072.0;
 /// Faster packet trains show how fast the host sends, not what the path can carry.

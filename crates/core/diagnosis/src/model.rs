@@ -1,19 +1,15 @@
 //! Models of a path, and of the throughput that TCP can reach on it.
 
-use crate::flow::Flow;
+use crate::flow::{FULL, Flow};
 use crate::stream::{QUEUE_MIN, Slice, TAIL_SLICES, UdpStream, median};
 use crate::{Domain, Endpoint, Qdisc};
 
-/// A transfer that reaches this share of a limit has filled it.
-pub(crate) const FULL: f64 = 0.8;
 /// Seconds of queueing, without the test's own load, that indicate other traffic.
 pub(crate) const CONGESTION_QUEUE_MIN: f64 = 0.008;
 /// The share of a TCP buffer that holds data, at best. The rest is the kernel's overhead.
 pub(crate) const BUFFER_EFFICIENCY: f64 = 0.8;
 /// Fewer losses than this may be a single accident.
 pub(crate) const LOST_MIN: u32 = 3;
-/// A transfer below this many bits per second has stalled.
-pub(crate) const STALLED: f64 = 50e3;
 /// If the probes' loss rate would have cost TCP this many segments, chance does not spare most of them.
 const EXPECTED_LOSSES_MIN: f64 = 15.0;
 /// The IP and TCP headers of a segment, with timestamps.

@@ -1,6 +1,7 @@
 //! Totals of many jobs, and their ranking by unused allocation.
 
-use crate::summary::{JobState, Launch, Summary, add, are_short, higher, is_amount, is_run_id};
+use crate::amount::{add, higher, is_amount};
+use crate::summary::{JobState, Launch, Summary, are_short, is_run_id};
 use peermon_model::Timestamp;
 use serde::{Deserialize, Serialize};
 use std::collections::{BTreeMap, BTreeSet};

@@ -4,6 +4,9 @@
 //! [`JobReport::new`] combines the summaries of one job, and a [`Ledger`] ranks many jobs.
 
 mod advice;
+mod amount;
+mod combine;
+mod devices;
 mod gpus;
 mod ledger;
 mod report;

@@ -1,5 +1,6 @@
 //! The records that are stored for each job.
 
+use crate::amount::is_amount;
 use crate::gpus::{GPUS_MAX, GpuSummary};
 use peermon_model::Timestamp;
 use serde::{Deserialize, Serialize};
@@ -12,8 +13,6 @@ pub(crate) const MARKS_MAX: usize = 32;
 const TEXT_BYTES_MAX: usize = 256;
 /// The length of the node set of a [`Launch`], in bytes.
 const NODES_BYTES_MAX: usize = 1024;
-/// The largest amount in a summary. It keeps sums finite.
-const AMOUNT_MAX: f64 = 1e30;
 /// The error of a start time, which the kernel gives relative to the boot.
 const START_TOLERANCE: Duration = Duration::from_secs(1);
 
@@ -200,18 +199,4 @@ pub fn is_run_id(id: &str) -> bool {
 
 pub(crate) fn are_short(texts: [&str; 3]) -> bool {
     texts.iter().all(|text| text.len() <= TEXT_BYTES_MAX)
-}
-
-pub(crate) fn is_amount(value: f64) -> bool {
-    (0.0..=AMOUNT_MAX).contains(&value)
-}
-
-/// Adds two amounts. The sum is missing only if both are.
-pub(crate) fn add(a: Option<f64>, b: Option<f64>) -> Option<f64> {
-    a.into_iter().chain(b).reduce(|a, b| a + b)
-}
-
-/// Returns the higher of two amounts. It is missing only if both are.
-pub(crate) fn higher(a: Option<f64>, b: Option<f64>) -> Option<f64> {
-    a.into_iter().chain(b).reduce(f64::max)
 }

@@ -1,7 +1,8 @@
 //! Summarises the jobs of one node from their series.
 
-use crate::gpus::Devices;
-use crate::summary::{JobState, MARKS_MAX, Mark, Summary, higher, is_amount};
+use crate::amount::{higher, is_amount};
+use crate::devices::Devices;
+use crate::summary::{JobState, MARKS_MAX, Mark, Summary};
 use peermon_model::{Instant, Point, Timestamp};
 use std::collections::BTreeMap;
 use std::time::Duration;

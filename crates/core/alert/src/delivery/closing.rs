@@ -3,13 +3,12 @@
 //! That takes another node's reading, or a statement: that a node was removed, renamed or
 //! reinstalled, or that a rule was removed. Not knowing a node closes nothing for a week.
 
-use super::opening::UNREACHABLE;
 use super::posted::POSTED_LIFETIME;
 use super::sync::Links;
 use super::view::View;
 use crate::active::ActiveRule;
 use crate::describe::Cause;
-use crate::episode::{End, Episode, EpisodeId, Kind};
+use crate::episode::{End, Episode, EpisodeId, Kind, UNREACHABLE};
 use crate::log::{Log, RETENTION};
 use crate::moment::is_live;
 use crate::rule::Scope;

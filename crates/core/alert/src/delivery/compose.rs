@@ -1,7 +1,8 @@
 //! Turns the changes that are due into a message.
 
+use super::notice::Notice;
 use super::outbox::{Batch, Due, Outbox};
-use super::plan::{Notice, Planner};
+use super::plan::Planner;
 use crate::describe::mark_closed;
 use crate::episode::alert_size;
 use crate::fairness::{Claim, interleave};

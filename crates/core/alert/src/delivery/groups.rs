@@ -3,7 +3,7 @@
 //! Alertmanager gives each group a timer. Here the timer follows from the log, so that a standby
 //! continues where the owner stopped.
 
-use super::plan::Notice;
+use super::notice::Notice;
 use super::view::View;
 use crate::log::Entry;
 use crate::routing::{Destination, ResolvedRoute};

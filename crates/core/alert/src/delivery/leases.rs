@@ -3,12 +3,11 @@
 //! Before each attempt, a sender claims its alerts from the others, which then leave them alone. If
 //! it does not report back, the message may or may not have arrived, and the log is in doubt.
 
-use super::sync::Cursor;
 use super::view::View;
-use crate::episode::{EpisodeId, Run};
-use crate::log::{Changes, Log};
-use crate::protocol::AttemptId;
-use peermon_api::{Call, Route};
+use crate::attempt::AttemptId;
+use crate::episode::Run;
+use crate::log::Log;
+use crate::messages::{ClaimAlerts, ClaimReply, InProgress, Intent};
 use peermon_model::{Instant, NodeId};
 use serde::{Deserialize, Serialize};
 use std::collections::{BTreeMap, BTreeSet};
@@ -21,63 +20,6 @@ const LEASE: Duration = Duration::from_secs(25);
 pub(super) const ALERTS_PER_MESSAGE_MAX: usize = 500;
 /// The alerts that one peer can have claimed at a time.
 const CLAIMED_MAX: usize = 32 * ALERTS_PER_MESSAGE_MAX;
-
-/// Announces a message to another sender, which names the alerts that must be left out.
-#[derive(Clone, Debug, Serialize, Deserialize)]
-pub struct ClaimAlerts {
-    pub(super) run: Run,
-    pub(super) attempt: AttemptId,
-    /// How much of the other's log the caller has.
-    pub(super) cursor: Cursor,
-    /// The seconds for which others have kept the caller from sending. The longer wait goes first.
-    pub(super) waited: u32,
-    pub(super) intent: Arc<Intent>,
-}
-
-impl ClaimAlerts {
-    /// Returns the attempt that it announces.
-    pub fn attempt(&self) -> AttemptId {
-        self.attempt
-    }
-}
-
-impl Call for ClaimAlerts {
-    type Response = ClaimReply;
-    const ROUTE: Route = Route::peer("alerts/peer/claim");
-}
-
-/// The response to [`ClaimAlerts`].
-#[derive(Clone, Debug, Default, Serialize, Deserialize)]
-pub struct ClaimReply {
-    /// The IDs of the alerts that another node is sending, or about which the caller lacks news.
-    pub(super) refused: BTreeSet<String>,
-    /// Some of that news, which could otherwise wait behind many other changes.
-    #[serde(default, skip_serializing_if = "Changes::is_empty")]
-    pub(super) news: Changes,
-}
-
-/// What a message is about.
-#[derive(Clone, Debug, Serialize, Deserialize)]
-pub(super) struct Intent {
-    pub(super) receiver: String,
-    pub(super) alerts: Vec<Claimed>,
-}
-
-#[derive(Clone, Debug, Serialize, Deserialize)]
-pub(super) struct Claimed {
-    pub(super) alert: String,
-    pub(super) episode: EpisodeId,
-    pub(super) is_firing: bool,
-    /// The count of the sender's entry.
-    pub(super) count: u64,
-}
-
-/// The attempts of one node. All others below `next` have ended.
-#[derive(Clone, Debug, Serialize, Deserialize)]
-pub(super) struct InProgress {
-    open: BTreeSet<AttemptId>,
-    next: u64,
-}
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 struct LeaseId {

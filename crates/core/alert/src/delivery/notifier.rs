@@ -5,16 +5,19 @@
 //! is better than a loss.
 
 use super::compose::{Sent, compose};
-use super::leases::{ClaimAlerts, ClaimReply, Claimed, Intent, Leases};
+use super::leases::Leases;
+use super::notice::Notice;
 use super::outbox::{BLOCKED_MAX, Batch, Due, Openings, Outbox};
 use super::pace::{Pace, PathCheck};
-use super::plan::{Notice, Plan, Planner};
+use super::plan::{Plan, Planner};
 use super::sync::Links;
 use super::view::View;
+use crate::attempt::{AttemptId, SendOutcome};
 use crate::episode::Kind;
 use crate::log::Log;
+use crate::messages::{ClaimAlerts, ClaimReply, Claimed, Intent};
 use crate::moment::rank;
-use crate::protocol::{AttemptId, DropReason, Note, Output, SendOutcome};
+use crate::protocol::{DropReason, Note, Output};
 use crate::routing::{Inhibitions, receiver_of};
 use peermon_model::{Instant, NodeId};
 use std::collections::{BTreeMap, BTreeSet};

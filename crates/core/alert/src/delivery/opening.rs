@@ -6,7 +6,7 @@ use super::sync::Links;
 use super::view::View;
 use crate::clock::distance;
 use crate::describe::{CLOSED_BECAUSE, Cause};
-use crate::episode::{Episode, EpisodeId, Kind, Sighting};
+use crate::episode::{Episode, EpisodeId, Kind, Sighting, UNREACHABLE};
 use crate::fairness::Excess;
 use crate::log::Log;
 use crate::protocol::{Note, Output};
@@ -19,9 +19,6 @@ use std::cell::LazyCell;
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
-
-/// The name of the alert that stands for those that a node cannot report.
-pub const UNREACHABLE: &str = "alerts-unreachable";
 
 /// Time for this node's table and readings to follow the end of a partition.
 const SETTLE: Duration = Duration::from_secs(20);

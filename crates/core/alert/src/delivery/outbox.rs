@@ -2,10 +2,11 @@
 
 use super::groups::Change;
 use super::leases::ALERTS_PER_MESSAGE_MAX;
-use super::plan::{Notice, Planner};
+use super::notice::Notice;
+use super::plan::Planner;
+use crate::attempt::SendOutcome;
 use crate::episode::alert_size;
 use crate::fairness::{Claim, interleave};
-use crate::protocol::SendOutcome;
 use peermon_model::{Instant, NodeId, Principal};
 use std::collections::BTreeMap;
 use std::time::Duration;

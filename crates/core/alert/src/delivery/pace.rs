@@ -1,7 +1,7 @@
 //! How fast, and in what size, one receiver takes messages from this node.
 
 use super::view::View;
-use crate::protocol::SendOutcome;
+use crate::attempt::SendOutcome;
 use peermon_model::Instant;
 use std::ops::Range;
 use std::time::Duration;

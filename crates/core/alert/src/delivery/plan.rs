@@ -1,6 +1,7 @@
 //! What one receiver is owed about one alert.
 
 use super::groups::Groups;
+use super::notice::Notice;
 use super::sync::Links;
 use super::view::View;
 use crate::describe::Cause;
@@ -34,31 +35,6 @@ pub(super) struct Plan {
     pub(super) is_entry_outdated: bool,
     /// Whether the alert would be announced if it were not muted.
     pub(super) is_muted: bool,
-}
-
-/// One episode as a receiver is to hear of it.
-#[derive(Clone, Debug)]
-pub(super) struct Notice {
-    /// With its end, if the message resolves it.
-    pub(super) episode: Episode,
-    /// Whether the receiver may already count it as firing.
-    pub(super) is_announced: bool,
-    /// The records of the same event that its delivery settles. It is empty if none is left.
-    pub(super) settles: Vec<EpisodeId>,
-}
-
-impl Notice {
-    pub(super) fn is_firing(&self) -> bool {
-        self.episode.is_open()
-    }
-
-    /// Returns when the change happened that it reports.
-    pub(super) fn time(&self) -> Timestamp {
-        self.episode
-            .end
-            .as_ref()
-            .map_or(self.episode.fired, |end| end.time)
-    }
 }
 
 /// One receiver's part of the log.

@@ -4,18 +4,17 @@
 //! has changes that a peer lacks. Request and response have the same form: each says what its author
 //! wants and how far it has got, and carries the next page of what the other wants.
 
-use super::leases::InProgress;
 use super::roles::{Roles, Terms};
 use super::view::View;
 use crate::episode::{Run, alert_size};
 use crate::log::{Audience, Changes, Log, Stream, Trust};
+use crate::messages::{Cursor, InProgress, Page, SyncLog, Want};
 use crate::moment::is_live;
 use crate::protocol::Output;
 use crate::summary::Summary;
-use peermon_api::{Alert, AlertState, Call, Route};
+use peermon_api::{Alert, AlertState};
 use peermon_model::pull::{PULLS_MAX, Progress, Pull};
 use peermon_model::{Instant, NodeEntry, NodeId, Snapshot};
-use serde::{Deserialize, Serialize};
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
@@ -42,67 +41,11 @@ const IDLE_MAX: Duration = Duration::from_mins(10);
 /// More than a cluster can have.
 const RECEIVERS_MAX: usize = 1_024;
 
-/// One side of an exchange of changes to the alert log.
-#[derive(Clone, Debug, Serialize, Deserialize)]
-pub struct SyncLog {
-    pub(super) run: Run,
-    want: Want,
-    /// Missing until the author knows what the other wants.
-    page: Option<Page>,
-    pub(super) attempts: InProgress,
-    /// Asks for the other's pending alerts, which are not in the log.
-    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
-    pub(super) wants_pending: bool,
-    #[serde(default, skip_serializing_if = "Option::is_none")]
-    pending: Option<Vec<Arc<Alert>>>,
-}
-
-impl Call for SyncLog {
-    type Response = SyncLog;
-    const ROUTE: Route = Route::peer("alerts/peer/sync");
-}
-
 impl SyncLog {
     /// Adds as many pending alerts as fit.
     pub(super) fn add_pending<'a>(&mut self, alerts: impl Iterator<Item = &'a Arc<Alert>>) {
         self.pending = Some(pending_within_limit(alerts));
     }
-}
-
-#[derive(Clone, Debug, Serialize, Deserialize)]
-struct Want {
-    cursor: Cursor,
-    /// Whether it wants all episodes, and not only its own.
-    episodes: bool,
-    /// The receivers whose entries it wants.
-    receivers: BTreeSet<String>,
-}
-
-/// How much of a peer's log a node has.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Serialize, Deserialize)]
-pub(super) struct Cursor {
-    /// Changes whenever the node starts from the beginning, so that late pages do not count.
-    pub(super) token: u64,
-    run: Run,
-    serial: u64,
-}
-
-impl Cursor {
-    /// Returns the serial number up to which the node has the changes of this run.
-    pub(super) fn position(self, run: Run) -> u64 {
-        if self.run == run { self.serial } else { 0 }
-    }
-}
-
-#[derive(Clone, Debug, Serialize, Deserialize)]
-struct Page {
-    /// The token of the [`Want`] that it answers.
-    token: u64,
-    after: u64,
-    upto: u64,
-    is_last: bool,
-    #[serde(default, skip_serializing_if = "Changes::is_empty")]
-    changes: Changes,
 }
 
 /// The exchanges with all peers.

@@ -4,11 +4,12 @@ mod inhibition;
 mod router;
 mod time_interval;
 
+pub use crate::zone::Zone;
 pub use inhibition::InhibitRule;
 pub(crate) use inhibition::Inhibitions;
 pub(crate) use router::{Destination, receiver_of};
 pub use router::{ResolvedRoute, Router};
-pub use time_interval::{IntervalError, TimeInterval, Zone};
+pub use time_interval::{IntervalError, TimeInterval};
 
 use crate::Seconds;
 use crate::template::{TemplateError, Templates};

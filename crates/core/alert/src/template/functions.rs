@@ -1,15 +1,12 @@
 //! The functions of Prometheus's and Alertmanager's templates, and the limit on a template's work.
 
+use super::run::{Dialect, Function, Outcome, Run, invalid, texts};
 use super::{PRELUDE, TemplateError, format, methods, string};
-use crate::routing::Zone;
 use gotmpl::{Template, Value, url_encode};
 use peermon_model::Pattern;
-use peermon_model::Timestamp;
-use std::collections::BTreeMap;
 use std::fmt::Write;
 use std::net::IpAddr;
-use std::sync::atomic::{AtomicUsize, Ordering};
-use std::sync::{Arc, OnceLock};
+use std::sync::Arc;
 
 /// The function that receives each value. A template cannot name it.
 pub(super) const GUARD: &str = "<guard>";
@@ -28,21 +25,6 @@ const BUILT_IN: &[&str] = &[
     "and", "eq", "ge", "gt", "html", "index", "js", "le", "len", "lt", "ne", "not", "or", "print",
     "println", "slice", "urlquery",
 ];
-
-/// A kind of template, with its functions and limits.
-pub(super) struct Dialect {
-    /// Declares its variables.
-    pub(super) prelude: &'static str,
-    functions: &'static [(&'static str, Function)],
-    /// Whether its values have methods, such as `.Alerts.Firing`.
-    pub(super) has_methods: bool,
-    pub(super) template_bytes_max: usize,
-    pub(super) output_bytes_max: usize,
-    /// The iterations of all loops together.
-    pub(super) iterations_max: u64,
-    /// The work of one expansion, counted in bytes handled.
-    work_max: usize,
-}
 
 /// Every alert carries a copy of the result. The longest useful loop is over the labels, and the work
 /// takes a few milliseconds.
@@ -66,16 +48,6 @@ pub(super) const NOTIFICATIONS: Dialect = Dialect {
     iterations_max: 200_000,
     work_max: 256 << 20,
 };
-
-pub(super) type Outcome = Result<Value, TemplateError>;
-
-/// A function, by the arguments that it takes.
-#[derive(Clone, Copy)]
-enum Function {
-    Number(fn(f64) -> String),
-    Text(fn(&str) -> String),
-    Any(fn(&Run, &[Value]) -> Outcome),
-}
 
 const NOTIFICATION_FUNCTIONS: &[(&str, Function)] = &[
     ("date", Function::Any(methods::date)),
@@ -149,44 +121,6 @@ const RULE_FUNCTIONS: &[(&str, Function)] = &[
     ("value", Function::Any(needs_query)),
 ];
 
-/// The state of one expansion.
-pub(super) struct Run {
-    pub(super) dialect: &'static Dialect,
-    /// Whether values are escaped as they are printed.
-    pub(super) is_html: bool,
-    pub(super) now: Timestamp,
-    pub(super) zones: Arc<BTreeMap<String, Zone>>,
-    work: AtomicUsize,
-    failure: OnceLock<TemplateError>,
-}
-
-impl Run {
-    pub(super) fn new(dialect: &'static Dialect) -> Run {
-        Run {
-            dialect,
-            is_html: false,
-            now: Timestamp(0),
-            zones: Arc::default(),
-            work: AtomicUsize::new(0),
-            failure: OnceLock::new(),
-        }
-    }
-
-    /// Returns the error of the function that ended the expansion.
-    pub(super) fn failure(&self) -> Option<TemplateError> {
-        self.failure.get().cloned()
-    }
-
-    pub(super) fn spend(&self, work: usize) -> Result<(), TemplateError> {
-        let work_max = self.dialect.work_max;
-        let before = self.work.fetch_add(work.min(work_max), Ordering::Relaxed);
-        if before.saturating_add(work) > work_max {
-            return Err(TemplateError::Limit);
-        }
-        Ok(())
-    }
-}
-
 /// Lists the functions that a template may call.
 pub(super) fn names(dialect: &Dialect) -> impl Iterator<Item = &'static str> {
     let added = dialect.functions.iter().map(|(name, _)| *name);
@@ -224,10 +158,6 @@ fn call(function: Function, run: &Run, arguments: &[Value]) -> Outcome {
     }
 }
 
-pub(super) fn invalid(problem: impl Into<String>) -> TemplateError {
-    TemplateError::Execution(problem.into())
-}
-
 fn number(arguments: &[Value]) -> Result<f64, TemplateError> {
     match arguments {
         [Value::String(text)] => text
@@ -236,13 +166,6 @@ fn number(arguments: &[Value]) -> Result<f64, TemplateError> {
         [value] => value.as_float().ok_or_else(|| invalid("needs a number")),
         _ => Err(invalid("needs one argument")),
     }
-}
-
-pub(super) fn texts<const N: usize>(arguments: &[Value]) -> Result<[&str; N], TemplateError> {
-    let texts: Option<Vec<&str>> = arguments.iter().map(Value::as_str).collect();
-    texts
-        .and_then(|texts| texts.try_into().ok())
-        .ok_or_else(|| invalid(format!("needs {N} text argument(s)")))
 }
 
 /// Returns about how many bytes a value prints.

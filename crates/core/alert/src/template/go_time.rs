@@ -1,6 +1,6 @@
 //! Formats times with Go's layouts, which spell out 2006-01-02 15:04:05 in the zone -0700.
 
-use crate::routing::Zone;
+use crate::zone::Zone;
 use peermon_model::Timestamp;
 use time::OffsetDateTime;
 

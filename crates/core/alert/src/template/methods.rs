@@ -3,9 +3,9 @@
 //! `gotmpl` has only lists and maps, so a use of a method becomes a call of [`CALL`]. Times,
 //! durations and safe HTML are maps with a key that no template can name.
 
-use super::functions::{Outcome, Run, invalid, texts};
+use super::run::{Outcome, Run, invalid, texts};
 use super::{TemplateError, format, go_time, string};
-use crate::routing::Zone;
+use crate::zone::Zone;
 use gotmpl::Value;
 use gotmpl::parse::{CommandNode, Expr, PipeNode, Pos, SmolStr};
 use peermon_model::Timestamp;

@@ -1,9 +1,10 @@
 //! Alertmanager's notification templates.
 
-use super::functions::{NOTIFICATIONS, Run};
+use super::functions::NOTIFICATIONS;
 use super::methods::{self, LOCAL, NO_TIME};
+use super::run::Run;
 use super::{BODY, TemplateError, assemble, execute, map, parse, string};
-use crate::routing::Zone;
+use crate::zone::Zone;
 use gotmpl::Value;
 use gotmpl::parse::ListNode;
 use peermon_model::{Labels, Timestamp};

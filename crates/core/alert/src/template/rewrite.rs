@@ -4,8 +4,9 @@
 //! guard adds both.
 
 use super::TemplateError;
-use super::functions::{self, Dialect, GUARD, PRINT, UNSUPPORTED};
+use super::functions::{self, GUARD, PRINT, UNSUPPORTED};
 use super::methods;
+use super::run::Dialect;
 use gotmpl::parse::{CommandNode, Expr, ListNode, Node, PipeNode, Pos, SmolStr};
 
 pub(super) struct Rewriter {

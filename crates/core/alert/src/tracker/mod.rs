@@ -10,12 +10,13 @@ use crate::fairness::{Claim, interleave};
 use crate::moment::Moment;
 use crate::observation::{Element, Observation};
 use crate::rule::{CompiledRule, Scope};
+use crate::setting::{Doubt, Setting};
 use crate::shared::Coverage;
 use crate::state::{Lifecycle, Reading};
 use lookup::Lookup;
 use peermon_api::{Alert, AlertState};
 use peermon_model::names::{INSTANCE, NAME_LABEL};
-use peermon_model::{LabelSet, NodeEntry, NodeId, Timestamp, Unit};
+use peermon_model::{LabelSet, NodeId, Timestamp, Unit};
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -38,35 +39,6 @@ const MISSING_NODE_GRACE: Duration = Duration::from_mins(15);
 /// The size of a saved alert without its texts, and that of typical texts.
 const SAVED_BASE_BYTES: usize = 400;
 const TYPICAL_ALERT_BYTES: usize = 800;
-
-/// The circumstances of an evaluation.
-#[derive(Clone, Copy)]
-pub(crate) struct Setting<'a> {
-    pub(crate) external_labels: &'a peermon_model::Labels,
-    pub(crate) moment: &'a Moment<'a>,
-    pub(crate) rule: &'a CompiledRule,
-    /// Finds the member with a name.
-    pub(crate) member: &'a dyn Fn(&str) -> Option<&'a NodeEntry>,
-    /// Says how far the result for an instance can be trusted.
-    pub(crate) doubt: &'a dyn Fn(&str) -> Option<Doubt>,
-    /// The instances that the evaluation is about. The alerts of others stay as they are.
-    pub(crate) coverage: &'a Coverage,
-    /// Whether the previous evaluation lacked series that did not fit in memory.
-    pub(crate) was_incomplete: bool,
-    /// This node's uptime, if a member that has been gone for longer has had its alert since then.
-    pub(crate) uptime: Option<Duration>,
-}
-
-/// A reason not to trust a result.
-#[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub(crate) enum Doubt {
-    /// This node may be cut off, so nothing fires and nothing is resolved.
-    Isolated,
-    /// The series of a node are missing, so an empty result is no recovery.
-    MissingNode,
-    /// Some series did not fit in memory, so nothing is resolved.
-    Incomplete,
-}
 
 /// The alerts of one rule, by the labels of their series.
 #[derive(Debug, Default)]

@@ -1,7 +1,7 @@
 //! Packets are lost without congestion.
 
-use crate::flow::Flow;
-use crate::model::{FULL, LOST_MIN};
+use crate::flow::{FULL, Flow};
+use crate::model::LOST_MIN;
 use crate::stream::QUEUE_MIN;
 use crate::units::{bit_rate, delay};
 use crate::{Domain, Finding, Severity};

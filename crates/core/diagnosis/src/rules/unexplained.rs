@@ -1,7 +1,6 @@
 //! TCP is much slower than the models of the path allow.
 
-use crate::flow::Flow;
-use crate::model::STALLED;
+use crate::flow::{Flow, STALLED};
 use crate::units::bit_rate;
 use crate::{Domain, Finding, Severity};
 

@@ -1,0 +1,29 @@
+//! What a receiver is told about one episode.
+
+use crate::episode::{Episode, EpisodeId};
+use peermon_model::Timestamp;
+
+/// One episode as a receiver is to hear of it.
+#[derive(Clone, Debug)]
+pub(super) struct Notice {
+    /// With its end, if the message resolves it.
+    pub(super) episode: Episode,
+    /// Whether the receiver may already count it as firing.
+    pub(super) is_announced: bool,
+    /// The records of the same event that its delivery settles. It is empty if none is left.
+    pub(super) settles: Vec<EpisodeId>,
+}
+
+impl Notice {
+    pub(super) fn is_firing(&self) -> bool {
+        self.episode.is_open()
+    }
+
+    /// Returns when the change happened that it reports.
+    pub(super) fn time(&self) -> Timestamp {
+        self.episode
+            .end
+            .as_ref()
+            .map_or(self.episode.fired, |end| end.time)
+    }
+}
