@@ -73,7 +73,9 @@ pub async fn missing_local_names(
     }
 
     ids.truncate(NODES_ASKED_MAX);
-    let request = FindLocalNames(names.clone());
+    let request = FindLocalNames {
+        names: names.clone(),
+    };
     let ask = |id| tokio::time::timeout(ANSWER_TIMEOUT, cx.peer_call(id, &request));
     for answer in join_all(ids.into_iter().map(ask)).await {
         if let Ok(Ok(defined)) = answer {
@@ -85,7 +87,9 @@ pub async fn missing_local_names(
 
 /// Asks which of these names a node's configuration has.
 #[derive(Serialize, Deserialize)]
-struct FindLocalNames(BTreeSet<LocalName>);
+struct FindLocalNames {
+    names: BTreeSet<LocalName>,
+}
 
 impl Call for FindLocalNames {
     type Response = BTreeSet<LocalName>;
@@ -95,7 +99,7 @@ impl Call for FindLocalNames {
 async fn find(
     cx: Context,
     _: NodeId,
-    FindLocalNames(mut names): FindLocalNames,
+    FindLocalNames { mut names }: FindLocalNames,
 ) -> Result<BTreeSet<LocalName>, Error> {
     names.retain(|name| is_defined(&cx, name));
     Ok(names)

@@ -1,5 +1,6 @@
 //! Decodes stored JSON that a newer version may have written.
 
+use peermon_api::codec::fallback_variant;
 use serde::de::value::{MapAccessDeserializer, MapDeserializer, SeqDeserializer};
 use serde::de::{DeserializeOwned, IntoDeserializer, Visitor};
 use serde::{Deserializer, forward_to_deserialize_any};
@@ -7,7 +8,8 @@ use serde_json::{Error, Value};
 use std::cell::RefCell;
 
 /// Decodes `value` without the fields that its structs do not declare, even if they have
-/// `deny_unknown_fields`. Also returns the paths of those fields, such as `action.retries`.
+/// `deny_unknown_fields`. Also returns the paths of those fields, such as `action.retries`, and of
+/// those whose unknown variant was replaced by its [fallback](fallback_variant).
 ///
 /// Serde does not name the fields of flattened structs and of struct variants, so those follow
 /// their own attributes.
@@ -108,6 +110,12 @@ impl<'de> Deserializer<'de> for Tolerant<'de> {
         variants: &'static [&'static str],
         visitor: V,
     ) -> Result<V::Value, Error> {
+        if let Some(variant) = self.value.as_str()
+            && let Some(fallback) = fallback_variant(name, variants, variant)
+        {
+            self.ignored.borrow_mut().push(self.path);
+            return visitor.visit_enum(fallback.into_deserializer());
+        }
         match self.value {
             Value::Object(object) if object.len() == 1 => {
                 visitor.visit_enum(MapAccessDeserializer::new(self.entries(None)))
@@ -177,6 +185,16 @@ mod tests {
         let mut expected = ["option", "list.0", "map.key", "variants.1.Full"];
         expected.sort_unstable();
         assert_eq!(ignored, expected.map(|path| format!("{path}.new")));
+        Ok(())
+    }
+
+    #[test]
+    fn unknown_severity_is_replaced_and_named() -> Result<(), Error> {
+        use peermon_api::AlertSeverity;
+        let rule = json!({"severity": "emergency"});
+        let (decoded, ignored) = decode_tolerantly::<BTreeMap<String, AlertSeverity>>(&rule)?;
+        assert_eq!(decoded["severity"], AlertSeverity::Warning);
+        assert_eq!(ignored, ["severity"]);
         Ok(())
     }
 

@@ -68,8 +68,17 @@ pub(crate) async fn read(
         return Ok(Some(Ok(payload)));
     }
     // The parser's message would quote the payload.
-    let error = serde_json::from_slice(&payload).map_err(|_| io::Error::other("invalid error"))?;
+    let error = decode_error(&payload).ok_or_else(|| io::Error::other("invalid error"))?;
     Ok(Some(Err(printable(error))))
+}
+
+/// Decodes an error. One with a code of a newer version keeps its message.
+fn decode_error(json: &[u8]) -> Option<Error> {
+    if let Ok(error) = serde_json::from_slice(json) {
+        return Some(error);
+    }
+    let error: serde_json::Value = serde_json::from_slice(json).ok()?;
+    Some(Error::Unavailable(error["message"].as_str()?.into()))
 }
 
 /// Allocates as the data arrives, because the length is only a claim.

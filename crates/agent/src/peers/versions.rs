@@ -5,7 +5,7 @@ use peermon_runtime::{Context, is_live};
 
 /// The oldest supported version. Keep each version for a release after its successor appears.
 const OLDEST: u8 = 1;
-/// The newest supported version. New endpoints and optional JSON fields do not change it.
+/// The newest supported version. New endpoints and optional fields do not change it.
 const NEWEST: u8 = 1;
 
 pub(super) fn start(cx: &Context) {

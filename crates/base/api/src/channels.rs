@@ -78,7 +78,14 @@ pub struct WatchSample {
     #[schema(value_type = Float)]
     pub value: f64,
     /// The base unit.
+    #[serde(deserialize_with = "unit_or_none")]
     pub unit: Unit,
+}
+
+/// Reads the unit of a newer version as none. The codec's fallback does not reach flattened fields.
+fn unit_or_none<'de, D: serde::Deserializer<'de>>(decoder: D) -> Result<Unit, D::Error> {
+    let name = serde_json::Value::deserialize(decoder)?;
+    Ok(Unit::deserialize(name).unwrap_or(Unit::None))
 }
 
 /// A change in the state of a subscription.

@@ -2,17 +2,28 @@
 //!
 //! An endpoint's [`Method`] chooses the format. The choice is made in a `const` block, so that only
 //! that format is compiled for each message type.
+//!
+//! Both formats between nodes, JSON and MessagePack, name their fields. What a newer version has
+//! added is skipped, whereas the API refuses a field that it does not know.
 
 use crate::limited::Allowance;
 use crate::{Call, Error, Message, Method, Subscribe};
 use peermon_model::memory::Reservation;
+use rmp_serde::config::BytesMode;
+use serde::de::DeserializeOwned;
 use std::fmt::Display;
 use std::io;
+
+pub use crate::known::fallback_variant;
 
 /// Maximum memory of a decoded request from a peer, in bytes. A full notification log fits.
 pub const REQUEST_MEMORY_MAX: usize = 16 << 20;
 /// Maximum memory of a decoded response from a peer: three times its largest encoded size.
 const RESPONSE_MEMORY_MAX: usize = 48 << 20;
+/// Bounds the stack that a binary message can use. JSON's parser has its own limit.
+const DEPTH_MAX: usize = 64;
+/// The length of the reason why a binary message is invalid, which can quote the message.
+const CAUSE_CHARACTERS_MAX: usize = 300;
 
 /// The part of a response that is not charged, so that a client at its limit still gets small ones.
 const FREE_BYTES: usize = 128 << 10;
@@ -191,7 +202,13 @@ impl io::Write for Output<'_> {
 
 /// Like [`to_json`], in the format of [`Method::PeerBinary`] and [`Method::Raw`].
 pub fn to_binary<T: Message>(message: &T) -> Result<Vec<u8>, Error> {
-    postcard::to_stdvec(message).map_err(cannot_encode)
+    let mut bytes = Vec::with_capacity(128);
+    // A `Vec<u8>` would otherwise be a list of numbers.
+    let mut encoder = rmp_serde::Serializer::new(&mut bytes)
+        .with_struct_map()
+        .with_bytes(BytesMode::ForceIterables);
+    message.serialize(&mut encoder).map_err(cannot_encode)?;
+    Ok(bytes)
 }
 
 /// Decodes a JSON response of this daemon, for a caller that knows its endpoint only at run time.
@@ -202,6 +219,34 @@ pub fn from_json<T: Message>(bytes: &[u8]) -> Result<T, Error> {
 /// Like [`from_json`], in the format of [`Method::Raw`].
 pub fn from_binary<T: Message>(bytes: &[u8]) -> Result<T, Error> {
     decode_binary(bytes, Part::Response(&invalid_response), usize::MAX)
+}
+
+/// Decodes JSON that a newer version may have stored. Like a peer's message, it can have unknown
+/// fields, and unknown variants of the enums that have a [fallback](fallback_variant).
+///
+/// # Errors
+///
+/// Fails if the JSON is invalid, or if a known field is missing or invalid.
+pub fn from_stored_json<T: DeserializeOwned>(bytes: &[u8]) -> serde_json::Result<T> {
+    read_json(bytes, &Allowance::new(usize::MAX))
+}
+
+/// Checks that a peer's message is a `T`, and that no part of it would be skipped or replaced.
+///
+/// # Errors
+///
+/// Fails if it is invalid or has an unknown part.
+pub fn check_known<T: Message>(is_binary: bool, bytes: &[u8]) -> Result<(), Error> {
+    let allowance = Allowance::new(usize::MAX);
+    if is_binary {
+        read_binary::<T>(bytes, &allowance).map_err(Error::BadRequest)?;
+    } else {
+        read_json::<T>(bytes, &allowance).map_err(|cause| Error::BadRequest(cause.to_string()))?;
+    }
+    if allowance.has_unknown() {
+        return Err(Error::BadRequest("a field or variant is unknown".into()));
+    }
+    Ok(())
 }
 
 pub(crate) fn invalid_response(cause: &str) -> Error {
@@ -272,20 +317,37 @@ fn decode_json<T: Message>(bytes: &[u8], part: Part<'_>) -> Result<T, Error> {
 fn decode_peer_json<T: Message>(bytes: &[u8], part: Part<'_>) -> Result<T, Error> {
     let memory_max = part.memory_max(Method::Peer);
     let allowance = Allowance::new(memory_max);
-    let mut decoder = serde_json::Deserializer::from_slice(bytes);
-    match (T::deserialize(allowance.limit(&mut decoder)), decoder.end()) {
-        (Ok(message), Ok(())) if !allowance.is_exceeded() => Ok(message),
-        (Err(cause), _) | (_, Err(cause)) => Err(part.refused(&cause, &allowance, memory_max)),
-        _ => Err(part.refused(&"too large", &allowance, memory_max)),
+    match read_json(bytes, &allowance) {
+        Ok(message) if !allowance.is_exceeded() => Ok(message),
+        Ok(_) => Err(part.refused(&"too large", &allowance, memory_max)),
+        Err(cause) => Err(part.refused(&cause, &allowance, memory_max)),
     }
 }
 
 fn decode_binary<T: Message>(bytes: &[u8], part: Part<'_>, memory_max: usize) -> Result<T, Error> {
     let allowance = Allowance::new(memory_max);
-    let mut decoder = postcard::Deserializer::from_bytes(bytes);
-    match T::deserialize(allowance.limit(&mut decoder)) {
+    match read_binary(bytes, &allowance) {
         Ok(message) if !allowance.is_exceeded() => Ok(message),
         Ok(_) => Err(part.refused(&"too large", &allowance, memory_max)),
         Err(cause) => Err(part.refused(&cause, &allowance, memory_max)),
     }
+}
+
+fn read_json<T: DeserializeOwned>(bytes: &[u8], allowance: &Allowance) -> serde_json::Result<T> {
+    let mut decoder = serde_json::Deserializer::from_slice(bytes);
+    let message = T::deserialize(allowance.limit(&mut decoder))?;
+    decoder.end()?;
+    Ok(message)
+}
+
+fn read_binary<T: Message>(bytes: &[u8], allowance: &Allowance) -> Result<T, String> {
+    let mut decoder = rmp_serde::Deserializer::from_read_ref(bytes);
+    decoder.set_max_depth(DEPTH_MAX);
+    T::deserialize(allowance.limit(&mut decoder)).map_err(|cause| printable(&cause.to_string()))
+}
+
+/// Shortens a text that a non-member may have chosen, and removes escape sequences.
+fn printable(text: &str) -> String {
+    let characters = text.chars().filter(|character| !character.is_control());
+    characters.take(CAUSE_CHARACTERS_MAX).collect()
 }

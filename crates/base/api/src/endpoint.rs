@@ -81,7 +81,7 @@ pub enum Method {
     },
     /// Over a peer connection, as JSON.
     Peer,
-    /// Over a peer connection, in the postcard format, which cannot skip or flatten fields.
+    /// Over a peer connection, as MessagePack with named fields.
     PeerBinary,
 }
 
@@ -102,7 +102,7 @@ impl Method {
         matches!(self, Method::Query | Method::Text { .. })
     }
 
-    /// Returns whether bodies are in the postcard format instead of JSON.
+    /// Returns whether bodies are MessagePack instead of JSON.
     pub const fn is_binary(self) -> bool {
         matches!(self, Method::PeerBinary | Method::Raw { .. })
     }

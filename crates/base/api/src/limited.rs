@@ -1,9 +1,11 @@
 //! Limits the memory that a message takes once it is decoded.
 //!
-//! The size of a message does not bound that well enough: an empty string is one byte in postcard
+//! The size of a message does not bound that well enough: an empty string is one byte in MessagePack
 //! and 24 in memory, and a map with one entry takes several hundred. [`Limited`] wraps each of
-//! serde's decoding traits, and adds up an estimate for every collection and string.
+//! serde's decoding traits, and adds up an estimate for every collection and string. It also
+//! applies [`known`](crate::known) to every struct and enum.
 
+use crate::known::{Declaration, KnownFields, KnownVariants};
 use serde::de::{
     self, DeserializeSeed, Deserializer, EnumAccess, MapAccess, SeqAccess, VariantAccess, Visitor,
 };
@@ -16,17 +18,39 @@ const ALLOCATION_BYTES: usize = 32;
 const VEC_CAPACITY_MIN: usize = 4;
 /// The entries for which a `BTreeMap` first allocates.
 const MAP_CAPACITY_MIN: usize = 11;
+/// The memory of a [packed](crate::packed) list per encoded byte. A small integer grows from 1 to 8.
+const UNPACKED_BYTES_PER_BYTE: usize = 2;
 
-/// The bytes that a message may still take, or `None` if it has exceeded them.
-pub(crate) struct Allowance(Cell<Option<usize>>);
+/// The state of the decoding of one message.
+pub(crate) struct Allowance {
+    /// The bytes that the message may still take, or `None` if it has exceeded them.
+    left: Cell<Option<usize>>,
+    has_unknown: Cell<bool>,
+}
 
 impl Allowance {
     pub(crate) fn new(bytes: usize) -> Self {
-        Allowance(Cell::new(Some(bytes)))
+        Allowance {
+            left: Cell::new(Some(bytes)),
+            has_unknown: Cell::new(false),
+        }
     }
 
     pub(crate) fn is_exceeded(&self) -> bool {
-        self.0.get().is_none()
+        self.left.get().is_none()
+    }
+
+    /// Returns whether a field was skipped or a variant was replaced.
+    pub(crate) fn has_unknown(&self) -> bool {
+        self.has_unknown.get()
+    }
+
+    fn declare(&self, name: &'static str, members: &'static [&'static str]) -> Declaration<'_> {
+        Declaration {
+            name,
+            members,
+            has_unknown: &self.has_unknown,
+        }
     }
 
     /// Makes `inner` fail when the allowance is exceeded.
@@ -47,8 +71,8 @@ impl Allowance {
     }
 
     fn take<E: de::Error>(&self, bytes: usize) -> Result<(), E> {
-        let left = self.0.get().and_then(|left| left.checked_sub(bytes));
-        self.0.set(left);
+        let left = self.left.get().and_then(|left| left.checked_sub(bytes));
+        self.left.set(left);
         left.map(drop).ok_or_else(|| E::custom("too large"))
     }
 }
@@ -110,8 +134,7 @@ impl<'de, D: Deserializer<'de>> Deserializer<'de> for Limited<'_, D> {
         deserialize_bool deserialize_char deserialize_f32 deserialize_f64
         deserialize_i8 deserialize_i16 deserialize_i32 deserialize_i64 deserialize_i128
         deserialize_u8 deserialize_u16 deserialize_u32 deserialize_u64 deserialize_u128
-        deserialize_str deserialize_bytes deserialize_byte_buf deserialize_unit
-        deserialize_identifier deserialize_ignored_any
+        deserialize_str deserialize_unit deserialize_identifier deserialize_ignored_any
     }
 
     forward_containers! {
@@ -120,13 +143,35 @@ impl<'de, D: Deserializer<'de>> Deserializer<'de> for Limited<'_, D> {
 
     forward_containers! {
         limit:
+        deserialize_bytes()
+        deserialize_byte_buf()
         deserialize_option()
         deserialize_unit_struct(name: &'static str)
         deserialize_newtype_struct(name: &'static str)
         deserialize_tuple(length: usize)
         deserialize_tuple_struct(name: &'static str, length: usize)
-        deserialize_struct(name: &'static str, fields: &'static [&'static str])
-        deserialize_enum(name: &'static str, variants: &'static [&'static str])
+    }
+
+    fn deserialize_struct<V: Visitor<'de>>(
+        self,
+        name: &'static str,
+        fields: &'static [&'static str],
+        visitor: V,
+    ) -> Result<V::Value, D::Error> {
+        let declaration = self.allowance.declare(name, fields);
+        let visitor = KnownFields(declaration, self.allowance.limit(visitor));
+        self.inner.deserialize_struct(name, fields, visitor)
+    }
+
+    fn deserialize_enum<V: Visitor<'de>>(
+        self,
+        name: &'static str,
+        variants: &'static [&'static str],
+        visitor: V,
+    ) -> Result<V::Value, D::Error> {
+        let declaration = self.allowance.declare(name, variants);
+        let visitor = KnownVariants(declaration, self.allowance.limit(visitor));
+        self.inner.deserialize_enum(name, variants, visitor)
     }
 
     fn deserialize_string<V: Visitor<'de>>(self, visitor: V) -> Result<V::Value, D::Error> {
@@ -151,8 +196,13 @@ impl<'de, V: Visitor<'de>> Visitor<'de> for Limited<'_, V> {
         visit_bool(value: bool) visit_f64(value: f64)
         visit_i64(value: i64) visit_i128(value: i128) visit_u64(value: u64) visit_u128(value: u128)
         visit_str(value: &str) visit_borrowed_str(value: &'de str) visit_string(value: String)
-        visit_bytes(value: &[u8]) visit_borrowed_bytes(value: &'de [u8])
         visit_none() visit_unit()
+    }
+
+    fn visit_bytes<E: de::Error>(self, bytes: &[u8]) -> Result<V::Value, E> {
+        let unpacked = bytes.len().saturating_mul(UNPACKED_BYTES_PER_BYTE);
+        self.allowance.take::<E>(unpacked)?;
+        self.inner.visit_bytes(bytes)
     }
 
     fn visit_some<D: Deserializer<'de>>(self, inner: D) -> Result<V::Value, D::Error> {
@@ -260,9 +310,17 @@ impl<'de, A: VariantAccess<'de>> VariantAccess<'de> for Limited<'_, A> {
     }
 
     forward_containers! {
-        limit:
-        tuple_variant(length: usize)
-        struct_variant(fields: &'static [&'static str])
+        limit: tuple_variant(length: usize)
+    }
+
+    fn struct_variant<V: Visitor<'de>>(
+        self,
+        fields: &'static [&'static str],
+        visitor: V,
+    ) -> Result<V::Value, A::Error> {
+        let declaration = self.allowance.declare("", fields);
+        let visitor = KnownFields(declaration, self.allowance.limit(visitor));
+        self.inner.struct_variant(fields, visitor)
     }
 }
 
@@ -318,6 +376,14 @@ mod tests {
                 assert!(matches!(error, Some(Error::TooMany(_))), "{error:?}");
             }
         }
+    }
+
+    #[test]
+    fn deeply_nested_message_is_refused() {
+        const ARRAY_OF_ONE: u8 = 0x91;
+        let nested = |depth| [vec![ARRAY_OF_ONE; depth], vec![0]].concat();
+        assert!(decode_response::<Request<PEER_BINARY>>(&nested(10)).is_ok());
+        assert!(decode_response::<Request<PEER_BINARY>>(&nested(100_000)).is_err());
     }
 
     #[test]

@@ -24,6 +24,7 @@ pub struct Frame {
     reset: bool,
     series: Vec<Arc<Series>>,
     /// The series, the microseconds since the stream's previous sample, and the value.
+    #[serde(with = "peermon_api::packed")]
     samples: Vec<(SeriesId, i64, f64)>,
     /// The results for all parts of the queries that combine nodes, which replace earlier ones.
     pub(crate) partials: Option<Vec<Partial>>,

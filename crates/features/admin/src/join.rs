@@ -26,7 +26,7 @@ const RETRY: Backoff = Backoff::new(Duration::from_secs(1), Duration::from_secs(
 
 /// Asks for the key with which a member countersigns admissions.
 #[derive(Serialize, Deserialize)]
-struct GetAdmitter;
+struct GetAdmitter {}
 
 impl Call for GetAdmitter {
     type Response = NodeId;
@@ -209,7 +209,7 @@ async fn request_admission(
     token: &Token,
     address: SocketAddr,
 ) -> Result<Enrolment, Error> {
-    let (_, admitter) = admin.agent.call(address, &GetAdmitter).await?;
+    let (_, admitter) = admin.agent.call(address, &GetAdmitter {}).await?;
     let local = admin.agent.node_key().id();
     let name = admin.agent.name();
     let admission = admission_request(token.cluster, &token.key(), local, &name, admitter);

@@ -48,7 +48,8 @@ impl Receipt {
     }
 }
 
-/// The file format. A new version is a new variant.
+/// The file format, which is positional. A later version can append fields, which this one ignores.
+/// Anything else is a new variant, and a new format of the state directory.
 #[derive(Serialize, Deserialize)]
 enum Stored {
     V1 {

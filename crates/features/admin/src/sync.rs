@@ -65,7 +65,9 @@ impl Call for Pull {
 
 /// Announces the sender's new digest. The sender may already use a newer gossip key.
 #[derive(Serialize, Deserialize)]
-struct Changed(Option<u64>);
+struct Changed {
+    digest: Option<u64>,
+}
 
 impl Call for Changed {
     type Response = ();
@@ -272,7 +274,7 @@ async fn notify(Admin { cx, store, .. }: Admin) {
             .collect();
 
         let sender = cx.clone();
-        cx.spawn(async move { drop(sender.fan_out(peers, &Changed(digest)).await) });
+        cx.spawn(async move { drop(sender.fan_out(peers, &Changed { digest }).await) });
     }
 }
 
@@ -301,7 +303,7 @@ async fn advertise(Admin { cx, store, .. }: Admin) {
 async fn changed(
     (replicator, puller): (Arc<Replicator>, Puller),
     peer: NodeId,
-    Changed(digest): Changed,
+    Changed { digest }: Changed,
 ) -> Result<(), Error> {
     let Admin { cx, store, .. } = &replicator.admin;
     if cx.host.table().node(&peer).is_some() && digest != store.state().replica.digest() {

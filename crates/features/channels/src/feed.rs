@@ -296,7 +296,7 @@ impl Shared {
 
     /// Returns whether the source knows the lease.
     async fn renew(&self, peer: NodeId, lease: u64) -> Result<bool, Error> {
-        let cost = self.cx.peer_call(peer, &Renew(lease)).await?;
+        let cost = self.cx.peer_call(peer, &Renew { lease }).await?;
         self.fanout.lock().set_cost(peer, cost.unwrap_or_default());
         Ok(cost.is_some())
     }

@@ -53,7 +53,9 @@ impl Subscribe for Open {
 
 /// Renews a lease. Returns its cost as a fraction of one CPU, or `None` if it is unknown.
 #[derive(Serialize, Deserialize)]
-pub(crate) struct Renew(pub(crate) u64);
+pub(crate) struct Renew {
+    pub(crate) lease: u64,
+}
 
 impl Call for Renew {
     type Response = Option<f64>;
@@ -232,7 +234,11 @@ impl Server {
         Ok(stream::poll_fn(move |task| frames.poll_recv(task)).boxed())
     }
 
-    async fn renew(self: Arc<Self>, peer: NodeId, Renew(id): Renew) -> Result<Option<f64>, Error> {
+    async fn renew(
+        self: Arc<Self>,
+        peer: NodeId,
+        Renew { lease: id }: Renew,
+    ) -> Result<Option<f64>, Error> {
         Ok(self.leases.lock().get(&(peer, id)).map(|lease| {
             let mut lease = lease.lock();
             lease.source.handle_renewal(self.cx.host.now());

@@ -41,8 +41,10 @@ pub struct TieredSeries {
     pub series: Arc<Series>,
     /// The width in milliseconds and the bucket of everything up to the last rollup. A sample or an
     /// end marker has a width of zero.
+    #[serde(with = "peermon_api::packed")]
     pub rollups: Vec<(i64, Bucket)>,
     /// The Unix milliseconds and values of the samples and end markers after that.
+    #[serde(with = "peermon_api::packed")]
     pub samples: Vec<(i64, f64)>,
     /// The server that the data was imported from. Only a [`TierCursor`] sets it.
     #[serde(skip)]

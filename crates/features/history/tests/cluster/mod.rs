@@ -13,7 +13,7 @@ use peermon_api::select::Select;
 use peermon_api::{Error, JournalEvent, Route, Subscribe};
 use peermon_history::api::SqlQuery;
 use peermon_model::Principal;
-use peermon_model::{Kind, NodeId, Point, Series, SeriesKey, Timestamp, Unit, names};
+use peermon_model::{Kind, Point, Series, SeriesKey, Timestamp, Unit, names};
 use peermon_runtime::testing::{Cluster, eventually};
 use peermon_runtime::{Context, SeriesSpec, now};
 use peermon_storage::{SeriesFilter, TierQuery, TieredSeries};
@@ -125,12 +125,10 @@ impl Subscribe for Assignments {
     const ROUTE: Route = Route::peer_binary("history/evaluate");
 }
 
-/// A message of the answer. Its variants have the positions of the real ones.
+/// A message of the answer. Its variants have the names of the real ones.
 #[derive(serde::Serialize, serde::Deserialize)]
 enum Progress {
     Working,
-    Piece,
-    Done,
     Samples(TieredSeries),
 }
 
@@ -170,12 +168,21 @@ async fn wait_for_replica(cx: &Context) {
     .await;
 }
 
-/// Stands for the request with which a query reads one store. Its `latest` is the first variant.
+/// Stands for the request with which a query reads one store.
 #[derive(serde::Serialize, serde::Deserialize)]
-struct ReadTiers(TierQuery, u8);
+struct ReadTiers {
+    query: TierQuery,
+    latest: String,
+}
+
+/// The part of its answer that the tests read.
+#[derive(serde::Serialize, serde::Deserialize)]
+struct Recording {
+    data: TieredSeries,
+}
 
 impl Subscribe for ReadTiers {
-    type Item = (Option<NodeId>, TieredSeries);
+    type Item = Recording;
     const ROUTE: Route = Route::peer_binary("history/tiers");
 }
 
@@ -192,6 +199,7 @@ impl ReadTiers {
             resolution: 0,
             lookback: 0,
         };
-        ReadTiers(query, 0)
+        let latest = "Never".into();
+        ReadTiers { query, latest }
     }
 }
