@@ -41,6 +41,18 @@ pub enum StateError {
         /// Suggested next step.
         hint: &'static str,
     },
+    /// A version of peermon whose files this one cannot read has used the directory.
+    #[error(
+        "the state directory {} has the newer format {format}; upgrade peermon, or choose another \
+         directory with --state-dir DIR",
+        path.display()
+    )]
+    NewerFormat {
+        /// The state directory.
+        path: PathBuf,
+        /// The number in its `format` file.
+        format: u32,
+    },
     /// The configured cluster key file does not exist.
     #[error(
         "cluster key file {} does not exist; copy it from another node, or omit the option and \

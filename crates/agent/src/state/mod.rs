@@ -2,6 +2,7 @@
 //!
 //! | File | Contents |
 //! | --- | --- |
+//! | `format` | The version of the formats of all files, which is checked before any is read |
 //! | `node.key` | The node's private key, as 64 hexadecimal digits |
 //! | `cluster.keys` | The root secret, if this node created the cluster |
 //! | `settings` | Cluster settings and membership, from which the gossip key derives |
@@ -39,6 +40,11 @@ use std::path::{Path, PathBuf};
 /// them all.
 pub const PEERS_MAX: usize = 32;
 
+/// The version of the directory. It increases only for a change that an older daemon would misread
+/// or take for damage, since it prevents a rollback.
+const FORMAT_VERSION: u32 = 1;
+
+const FORMAT: &str = "format";
 const NODE_KEY: &str = "node.key";
 const CLUSTER_KEYS: &str = "cluster.keys";
 const INCARNATION: &str = "incarnation";
@@ -82,10 +88,12 @@ impl StateDir {
     ///
     /// # Errors
     ///
-    /// Fails if the directory is inaccessible, writable by other users or locked by another daemon.
+    /// Fails if the directory is inaccessible, writable by other users, locked by another daemon or
+    /// in a newer format.
     pub fn open(dir: &Path, cluster_key_file: Option<&Path>) -> Result<Self, StateError> {
         file::ensure_private_directory(dir)?;
         let lock = lock::Lock::acquire(dir)?;
+        check_format(dir)?;
         let key_file = cluster_key_file.map_or_else(|| dir.join(CLUSTER_KEYS), Path::to_path_buf);
         Ok(StateDir {
             dir: dir.to_path_buf(),
@@ -405,6 +413,24 @@ impl StateDir {
 /// Fails if the directory is locked by a running daemon or cannot be written.
 pub fn store_invitation(dir: &Path, token: &Token) -> Result<(), StateError> {
     StateDir::open(dir, None)?.write(INVITATION, format!("{token}\n"))
+}
+
+/// Refuses a directory of a newer format, and records the format of one that has none.
+fn check_format(dir: &Path) -> Result<(), StateError> {
+    let path = dir.join(FORMAT);
+    let text = std::fs::read_to_string(&path).unwrap_or_default();
+    match text.trim().parse::<u32>() {
+        Ok(format) if format > FORMAT_VERSION => Err(StateError::NewerFormat {
+            path: dir.to_path_buf(),
+            format,
+        }),
+        Ok(_) => Ok(()),
+        Err(_) => {
+            // The daemon also starts on a full or read-only disk.
+            drop(file::write(&path, &format!("{FORMAT_VERSION}\n")));
+            Ok(())
+        }
+    }
 }
 
 fn format_peers(peers: &[SocketAddr]) -> String {

@@ -59,6 +59,19 @@ fn directory_is_locked_while_open() {
 }
 
 #[test]
+fn directory_of_a_newer_format_is_refused_and_kept() {
+    let dir = TempDir::new();
+    let path = open(&dir).dir().to_path_buf();
+    let format = || fs::read_to_string(path.join(FORMAT)).expect("read the format");
+    assert_eq!(format(), "1\n");
+
+    fs::write(path.join(FORMAT), "2\n").expect("write the format");
+    let error = StateDir::open(&path, None).expect_err("a newer format");
+    assert!(error.to_string().contains("upgrade peermon"), "{error}");
+    assert_eq!(format(), "2\n");
+}
+
+#[test]
 fn insecure_permissions_are_rejected() {
     let dir = TempDir::new();
     let state = open(&dir);

@@ -45,7 +45,7 @@ fn read(path: &Path, state: &mut SavedState) -> io::Result<()> {
     let mut result = Ok(());
     let mut line = Vec::new();
     while reader.read_until(b'\n', &mut line)? > 0 {
-        match serde_json::from_slice(&line) {
+        match peermon_api::codec::from_stored_json(&line) {
             Ok(change) => state.extend(change),
             // A crash can interrupt the last write.
             Err(error) if error.is_eof() && !line.ends_with(b"\n") => {}

@@ -278,7 +278,7 @@ impl Registry {
         // The file would be out of date after a crash.
         std::fs::remove_file(path)?;
 
-        for saved in serde_json::from_slice::<Vec<SavedLease>>(&bytes)? {
+        for saved in peermon_api::codec::from_stored_json::<Vec<SavedLease>>(&bytes)? {
             let ttl = saved.request.ttl_seconds.unwrap_or(DEFAULT_TTL_SECONDS);
             let ttl = validate::duration("TTL", ttl).map_err(io::Error::other)?;
             let remaining = saved.expires.since(now()).min(ttl);
