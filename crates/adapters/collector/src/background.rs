@@ -2,7 +2,7 @@
 
 use crate::executor::{Outcome, TimeoutExecutor, Timeouts};
 use crate::limits::{BACKGROUND_WAIT, COLLECTOR_TIMEOUT};
-use crate::root::Root;
+use peermon_host::Root;
 
 /// A query that runs on its own thread, which starts with the first run.
 pub(crate) struct Background<S> {

@@ -3,9 +3,9 @@
 //! The limits are those of PID 1's cgroup and its ancestors. The daemon's own cgroup is irrelevant:
 //! a limit on its service does not apply to other programs on the node.
 
-use crate::file::read_trimmed;
 use crate::limits::CONTAINER_LIMITS_INTERVAL;
-use crate::root::Root;
+use peermon_host::Root;
+use peermon_host::file::read_trimmed;
 use peermon_model::Instant;
 use std::path::{Path, PathBuf};
 

@@ -6,7 +6,7 @@
 //!
 //! The state of a task always has exactly one owner: the caller, the queue or a worker.
 
-use crate::pool::Pool;
+use peermon_host::pool::Pool;
 use std::collections::VecDeque;
 use std::sync::{Arc, Condvar, Mutex, MutexGuard, PoisonError};
 use std::time::{Duration, Instant};

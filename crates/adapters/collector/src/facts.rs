@@ -3,11 +3,12 @@
 use crate::addresses::interface_addresses;
 use crate::container::{self, Limits, MemoryLimit};
 use crate::ethtool::{DriverInfo, driver_info};
-use crate::file::{read_bounded, read_trimmed};
 use crate::limits::{FACT_INTERFACES_MAX, FILE_BYTES_MAX};
-use crate::root::Root;
-use crate::sysfs::{is_link_up, speed_megabits};
-use crate::text::{lossy_str, parse_u64, split_fields};
+use peermon_host::Root;
+use peermon_host::file::{read_bounded, read_trimmed};
+use peermon_host::procfs::meminfo_bytes;
+use peermon_host::sysfs::{is_link_up, speed_megabits};
+use peermon_host::text::{lossy_str, parse_u64, split_fields};
 use peermon_model::{Facts, Value};
 use std::collections::HashSet;
 use std::fs;
@@ -178,14 +179,8 @@ fn read_topology(root: &Root, cores: &mut HashSet<(u64, u64)>, sockets: &mut Has
 
 fn add_memory_facts(root: &Root, limits: &Limits, facts: &mut Facts) {
     let text = read_or_empty(root, "proc/meminfo");
-    let field = |key: &[u8]| {
-        let line = text
-            .split(|b| *b == b'\n')
-            .find_map(|l| l.strip_prefix(key))?;
-        parse_u64(split_fields(line).next()?)?.checked_mul(1024)
-    };
     let capped = |key: &[u8], limit: Option<&MemoryLimit>| {
-        Some(field(key)?.min(limit.map_or(u64::MAX, |limit| limit.bytes)))
+        Some(meminfo_bytes(&text, key)?.min(limit.map_or(u64::MAX, |limit| limit.bytes)))
     };
     put_number(
         facts,

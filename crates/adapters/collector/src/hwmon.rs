@@ -3,11 +3,11 @@
 //! The `hwmonN` numbers depend on the order in which drivers load, so chips are identified by their
 //! device instead, using the same labels as node_exporter.
 
-use crate::CollectError;
-use crate::file::{read_trimmed, read_value};
-use crate::root::Root;
-use crate::sysfs::{entries, file_name, is_suspended, is_unavailable, numbered_entries};
-use crate::text::{Text, parse_u64};
+use peermon_host::CollectError;
+use peermon_host::Root;
+use peermon_host::file::{read_trimmed, read_value};
+use peermon_host::sysfs::{entries, file_name, is_suspended, is_unavailable, numbered_entries};
+use peermon_host::text::{Text, parse_u64};
 use peermon_model::{Metric, Sample};
 use std::collections::{BTreeMap, HashSet};
 use std::path::{Path, PathBuf};

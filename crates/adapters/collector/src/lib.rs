@@ -2,8 +2,7 @@
 //!
 //! Each collector is a module under `collect/` with an entry in [`COLLECTORS`]. The [`Runner`]
 //! schedules the collectors, abandons any that time out, and reports their duration and errors. The
-//! [`replay`] module provides an alternative [`Source`] that plays back a recorded host, and
-//! [`probe`] contains the active health checks.
+//! [`replay`] module provides an alternative [`Source`] that plays back a recorded host.
 //!
 //! ```
 //! use peermon_collector::{Config, Root, Runner, Source};
@@ -19,37 +18,32 @@
 //! ```
 
 mod addresses;
-mod adjtimex;
 mod background;
 mod cap;
 mod collect;
+mod config;
 mod container;
 mod cost;
 mod error;
 mod ethtool;
 mod executor;
 pub mod facts;
-pub mod faults;
-mod file;
+#[cfg(test)]
+mod fault_tests;
 pub mod fuzzing;
 mod hwmon;
 pub mod limits;
 mod metrics;
-mod mounts;
 mod oom;
-mod pool;
 mod privacy;
-pub mod probe;
 mod process_info;
 mod rate;
 pub mod replay;
-mod root;
 mod run_metrics;
 mod runner;
 mod sampler;
 mod schedule;
-mod sysfs;
-mod text;
+mod source;
 mod user_names;
 
 pub use addresses::interface_addresses;
@@ -59,14 +53,16 @@ pub use collect::systemd::UNIT_STATE;
 pub use collect::workloads::RunMarker;
 pub use collect::{
     COLLECTORS, Collector, Entry, Priority, ProcessPrivacy, Round, ScheduledBy, Setup,
-    changes_rarely, metric_lists,
+    changes_rarely, full_file_systems, metric_lists,
 };
+pub use config::Config;
 pub use cost::measure_cpu;
-pub use error::{CollectError, ConfigError};
+pub use error::ConfigError;
+pub use peermon_host::{CollectError, FileSystemSize, Root};
 pub use privacy::has_hidepid;
 pub use process_info::process_arguments;
-pub use root::{FileSystemSize, Root};
 pub use run_metrics::OMITTED;
-pub use runner::{Config, Runner, Source};
+pub use runner::Runner;
 pub use sampler::Sampler;
 pub use schedule::{Demand, interval_max};
+pub use source::Source;

@@ -3,12 +3,10 @@
 //! A limit on the devices reported applies only to the series of healthy devices. Collectors read
 //! every device for their summaries. CPUs, sensors and other hardware have no limit.
 
+pub use peermon_host::limits::{DISKS_MAX, FILE_BYTES_MAX};
+
 use std::time::Duration;
 
-/// Maximum size of a file read by a collector. `/proc/stat` is about 1 MB with 8,000 CPUs.
-pub const FILE_BYTES_MAX: usize = 4 << 20;
-/// Maximum size of a single-value file. sysfs files hold at most one page.
-pub const VALUE_FILE_BYTES_MAX: usize = 4096;
 /// Time after which a round stops waiting for a collector. Most take about 1 ms; the margin allows
 /// for heavily overloaded hosts.
 pub const COLLECTOR_TIMEOUT: Duration = Duration::from_millis(250);
@@ -65,8 +63,6 @@ pub const FILE_SYSTEMS_MAX: usize = 256;
 pub const INTERFACES_MAX: usize = 256;
 /// Interval for link speed, duplex and MTU, for which some drivers query the hardware.
 pub const LINK_INTERVAL: Duration = Duration::from_secs(15);
-/// Maximum number of disks reported. Large storage servers have a few hundred.
-pub const DISKS_MAX: usize = 1024;
 /// Interval for sensors, some of which take milliseconds to read.
 pub const SENSORS_INTERVAL: Duration = Duration::from_secs(10);
 /// Interval for hardware error counters and drive states, which rarely change.
@@ -213,11 +209,3 @@ pub const FACT_INTERFACES_MAX: usize = 8;
 pub const FACTS_TIMEOUT: Duration = Duration::from_millis(250);
 /// Maximum size of a replay trace, enough for one day at one line per second.
 pub const TRACE_BYTES_MAX: usize = 16 << 20;
-/// Maximum number of threads stuck in probes, enough for a few dead servers with several mounts
-/// each.
-pub const HUNG_PROBES_MAX: usize = 24;
-/// Maximum number of targets of each probe, such as mounts. One mount per server comes first.
-pub const PROBE_TARGETS_MAX: usize = 128;
-/// Stack size of this crate's threads. Loading NVML takes over 256 KiB in an unoptimised build, and
-/// only the pages in use take memory.
-pub(crate) const THREAD_STACK_BYTES: usize = 1 << 20;

@@ -4,9 +4,9 @@
 //! But the node runs out of memory only after allocations have stalled to reclaim some, and reclaim
 //! at a cgroup's limit does not count as a stall.
 
-use crate::file::read_trimmed;
-use crate::root::Root;
-use crate::sysfs::entries;
+use peermon_host::Root;
+use peermon_host::file::read_trimmed;
+use peermon_host::sysfs::entries;
 use peermon_model::Instant;
 use std::path::Path;
 use std::time::Duration;

@@ -1,12 +1,11 @@
 //! Decides whether the names of processes and their users may be published.
 
-use crate::collect::{ProcessPrivacy, Setup};
-use crate::file::read_bounded;
 use crate::limits::FILE_BYTES_MAX;
-use crate::mounts::unescape;
-use crate::root::Root;
-use crate::text::split_fields;
-use peermon_model::Instant;
+use peermon_host::Root;
+use peermon_host::file::read_bounded;
+use peermon_host::mounts::unescape;
+use peermon_host::text::split_fields;
+use peermon_model::{Instant, ProcessPrivacy};
 use std::os::unix::ffi::OsStrExt;
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
@@ -25,11 +24,11 @@ pub(crate) struct Privacy {
 pub(crate) type Hidepid = Arc<Mutex<Option<(Instant, bool)>>>;
 
 impl Privacy {
-    pub(crate) fn new(setup: &Setup) -> Privacy {
+    pub(crate) fn new(root: &Root, configured: ProcessPrivacy, hidepid: &Hidepid) -> Privacy {
         Privacy {
-            root: setup.root.clone(),
-            configured: setup.processes,
-            hidepid: Arc::clone(&setup.hidepid),
+            root: root.clone(),
+            configured,
+            hidepid: Arc::clone(hidepid),
         }
     }
 

@@ -1,8 +1,8 @@
 //! Facts about one process, from its files in `/proc`.
 
-use crate::file::{read_bounded, read_prefix};
-use crate::root::Root;
-use crate::text::{lossy_str, parse_u64, split_fields};
+use peermon_host::Root;
+use peermon_host::file::{read_bounded, read_prefix};
+use peermon_host::text::{lossy_str, parse_u64, split_fields};
 use peermon_model::{Workload, WorkloadIndex};
 use std::path::PathBuf;
 use std::sync::Arc;

@@ -18,9 +18,9 @@
 //! with its first value and its change per second. A line `fault COMPONENT KIND DEVICE REASON` there
 //! adds a hardware fault. Its evidence can follow, after ` | `.
 
-use crate::faults::{Fault, Faults, kinds};
 use crate::limits::TRACE_BYTES_MAX;
-use crate::runner::Source;
+use crate::source::Source;
+use peermon_faults::{Fault, Faults, kinds};
 use peermon_model::facts;
 use peermon_model::names::short_name;
 use peermon_model::vitals::{self, VITALS};

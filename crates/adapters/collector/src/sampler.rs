@@ -2,9 +2,9 @@
 
 use crate::collect::custom::CustomMetric;
 use crate::collect::{COLLECTORS, Collector, Entry, Round, Setup};
+use crate::config::Config;
 use crate::metrics::remove_duplicates;
-use crate::root::Root;
-use crate::runner::Config;
+use peermon_host::Root;
 use peermon_model::{Instant, Metric, Sample, Selector};
 use std::time::Duration;
 

@@ -3,9 +3,9 @@
 //! Directory services such as LDAP are not queried because they can block for seconds. Their users
 //! are shown by UID.
 
-use crate::file::read_bounded;
 use crate::limits::{FILE_BYTES_MAX, USER_NAMES_INTERVAL};
-use crate::text::{lossy_str, parse_u64};
+use peermon_host::file::read_bounded;
+use peermon_host::text::{lossy_str, parse_u64};
 use peermon_model::Instant;
 use std::collections::HashMap;
 use std::path::PathBuf;

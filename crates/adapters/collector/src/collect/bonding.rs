@@ -1,9 +1,9 @@
 //! Link state of the members of bonded network interfaces.
 
 use super::{Collector, Round, Setup};
-use crate::CollectError;
-use crate::file::read_trimmed;
 use crate::metrics::{metrics, push_labelled};
+use peermon_host::CollectError;
+use peermon_host::file::read_trimmed;
 use peermon_model::Unit::Count;
 use peermon_model::{Metric, Sample};
 use std::path::{Path, PathBuf};

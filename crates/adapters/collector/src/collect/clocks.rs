@@ -1,11 +1,12 @@
 //! CPU frequencies and thermal throttling, from `/sys/devices/system/cpu`.
 
 use super::{Collector, Round, Setup};
-use crate::error::{CollectError, FirstError};
+use crate::error::FirstError;
 use crate::limits::CLOCKS_TIME_PER_ROUND;
 use crate::metrics::{metrics, push, push_labelled};
-use crate::root::Root;
-use crate::sysfs::{numbered_entries, read_u64};
+use peermon_host::CollectError;
+use peermon_host::Root;
+use peermon_host::sysfs::{numbered_entries, read_u64};
 use peermon_model::Unit::{Count, Hertz};
 use peermon_model::{Instant, LabelValues, Metric, Sample};
 use std::collections::{BTreeMap, BTreeSet};

@@ -1,10 +1,10 @@
 //! Usage of the netfilter connection tracking table. New connections are dropped when it is full.
 
 use super::{Collector, Round, Setup};
-use crate::CollectError;
-use crate::file::PolledFile;
 use crate::metrics::{metrics, push};
-use crate::text::split_fields;
+use peermon_host::CollectError;
+use peermon_host::file::PolledFile;
+use peermon_host::text::split_fields;
 use peermon_model::Unit::{Count, Ratio};
 use peermon_model::{Metric, Sample};
 

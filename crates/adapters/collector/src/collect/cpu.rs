@@ -2,10 +2,12 @@
 
 use super::{Collector, Round, Setup};
 use crate::container::CachedLimits;
-use crate::error::{CollectError, FirstError};
+use crate::error::FirstError;
 use crate::metrics::{metrics, push, push_labelled, push_opt, vital};
 use crate::rate::{RateTracker, time_ratio};
-use crate::text::{Text, lossy_str, split_fields};
+use peermon_host::CollectError;
+use peermon_host::procfs::{CpuTimes, cpu_lines};
+use peermon_host::text::{lossy_str, split_fields};
 use peermon_model::Unit::{Ratio, Seconds};
 use peermon_model::{Instant, LabelValues, Metric, Sample};
 use std::collections::HashMap;
@@ -52,17 +54,9 @@ const MODES: [(&&Metric, &str); 10] = [
     (&GUEST_SECONDS, "user"),
     (&GUEST_SECONDS, "nice"),
 ];
-/// Number of required columns. Old and emulated kernels lack those after idle.
-const MODES_MIN: usize = 4;
 
 /// Time resolution of [`WindowedMax`].
 const BUCKET_WIDTH: Duration = Duration::from_secs(5);
-
-#[derive(Clone, Copy, Default, PartialEq, Debug)]
-struct Times {
-    ticks: [u64; 10],
-    count: usize,
-}
 
 /// Fractions of CPU time over one interval.
 struct Ratios {
@@ -75,7 +69,7 @@ struct Ratios {
 
 struct Cpu {
     ticks_per_second: f64,
-    previous: RateTracker<Times>,
+    previous: RateTracker<CpuTimes>,
     cpus: HashMap<String, CpuState>,
     limits: CachedLimits,
     container_seconds: RateTracker<f64>,
@@ -86,7 +80,7 @@ struct CpuState {
     labels: LabelValues,
     /// The labels of each counter, indexed like [`MODES`].
     mode_labels: [LabelValues; MODES.len()],
-    previous: Times,
+    previous: CpuTimes,
     /// Highest value seen of each counter. Scrapers would take any decrease for a reset.
     reported: [u64; 10],
 }
@@ -110,8 +104,8 @@ impl Collector for Cpu {
         let mut errors = FirstError::default();
         let mut totals = None;
         let mut online = 0;
-        for line in text.lines().take_while(|line| line.starts_with(b"cpu")) {
-            let Some(times) = errors.check(parse_times(&text, line)) else {
+        for line in cpu_lines(&text) {
+            let Some(times) = errors.check(CpuTimes::parse(&text, line)) else {
                 continue;
             };
             match split_fields(line)
@@ -168,7 +162,7 @@ impl Cpu {
         push_opt(out, SYSTEM_MAX, self.system_peak.value(now));
     }
 
-    fn push_cpu(&mut self, id: &str, times: Times, out: &mut Vec<Sample>) {
+    fn push_cpu(&mut self, id: &str, times: CpuTimes, out: &mut Vec<Sample>) {
         let cpu = self.cpus.entry(id.into()).or_insert_with(|| CpuState {
             labels: [id].into(),
             mode_labels: MODES.map(|(_, mode)| [id, mode].into()),
@@ -193,25 +187,10 @@ impl Cpu {
     }
 }
 
-fn parse_times(text: &Text<'_>, line: &[u8]) -> Result<Times, CollectError> {
-    let mut fields = split_fields(line);
-    let label = fields.next().unwrap_or_default();
-    let mut times = Times::default();
-    for (i, ticks) in times.ticks.iter_mut().enumerate() {
-        let field = fields.next();
-        if field.is_none() && i >= MODES_MIN {
-            break;
-        }
-        *ticks = text.parse_u64(field, format_args!("{} time {}", lossy_str(label), i + 1))?;
-        times.count = i + 1;
-    }
-    Ok(times)
-}
-
 /// Largest tolerated decrease in idle ticks. A larger one means that CPU hotplug reset a counter.
 const STEP_BACK_MAX: u64 = 300;
 
-fn is_reset(old: &Times, new: &Times) -> bool {
+fn is_reset(old: &CpuTimes, new: &CpuTimes) -> bool {
     old.ticks[3].saturating_sub(new.ticks[3]) >= STEP_BACK_MAX
 }
 
@@ -220,7 +199,7 @@ fn is_reset(old: &Times, new: &Times) -> bool {
 ///
 /// User time already includes guest time. Small decreases in idle and iowait, which the kernel
 /// sometimes reports, count as zero.
-fn ratios(old: &Times, new: &Times) -> Option<Ratios> {
+fn ratios(old: &CpuTimes, new: &CpuTimes) -> Option<Ratios> {
     if is_reset(old, new) {
         return None;
     }
@@ -284,7 +263,7 @@ mod tests {
 
     #[test]
     fn hotplug_counter_reset_is_not_reported_as_busy() {
-        let at = |system, idle| Times {
+        let at = |system, idle| CpuTimes {
             ticks: [133, 0, system, idle, 40, 6, 6, 21, 0, 0],
             count: 10,
         };

@@ -1,9 +1,10 @@
 //! Custom metrics, each read from a file that contains one number.
 
 use super::{Collector, Round, Setup};
-use crate::error::{CollectError, ConfigError, FirstError};
+use crate::error::{ConfigError, FirstError};
 use crate::limits::{CUSTOM_VALUES_MAX, FILE_BYTES_MAX};
-use crate::text::{Text, split_fields};
+use peermon_host::CollectError;
+use peermon_host::text::{Text, split_fields};
 use peermon_localfile::Access;
 use peermon_model::limits::METRIC_NAME_BYTES_MAX;
 use peermon_model::{Kind, Metric, MetricRef, Sample, Unit};

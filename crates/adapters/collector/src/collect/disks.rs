@@ -2,13 +2,14 @@
 
 use super::{Collector, Round, Setup};
 use crate::cap::{Condition, DeviceCap};
-use crate::error::{CollectError, FirstError};
-use crate::file::PolledFile;
+use crate::error::FirstError;
 use crate::limits::{DISK_SATURATED, DISKS_MAX};
 use crate::metrics::{metrics, push_labelled_opt, push_opt, vital};
 use crate::rate::{RateTracker, max_opt, per_second, time_ratio};
-use crate::root::Root;
-use crate::text::{Text, lossy_str, split_fields};
+use peermon_host::CollectError;
+use peermon_host::Root;
+use peermon_host::file::PolledFile;
+use peermon_host::text::{Text, lossy_str, split_fields};
 use peermon_model::Unit::{Bytes, BytesPerSecond, Count, PerSecond, Ratio, Seconds};
 use peermon_model::{Instant, LabelValues, Metric, Sample};
 use std::collections::HashMap;

@@ -1,13 +1,13 @@
 //! Drive health information available without privileges. The `smart` collector has the rest.
 
 use super::{Collector, Round, Setup};
-use crate::CollectError;
 use crate::cap::{Condition, DeviceCap};
-use crate::file::read_trimmed;
 use crate::limits::DISKS_MAX;
 use crate::metrics::{metrics, push_labelled};
-use crate::root::Root;
-use crate::sysfs::{entries, file_name, numbered_entries};
+use peermon_host::CollectError;
+use peermon_host::Root;
+use peermon_host::file::read_trimmed;
+use peermon_host::sysfs::{entries, file_name, numbered_entries};
 use peermon_model::Unit::{Count, None as NoUnit, Ratio};
 use peermon_model::{LabelValues, Metric, Sample};
 use std::path::Path;

@@ -1,12 +1,13 @@
 //! ECC memory error counts from the kernel's EDAC subsystem.
 
 use super::{Collector, Round, Setup};
-use crate::error::{CollectError, FirstError};
-use crate::faults::kinds::MEMORY_ECC;
-use crate::faults::{Fault, Faults};
+use crate::error::FirstError;
 use crate::metrics::{metrics, push, push_labelled};
-use crate::root::Root;
-use crate::sysfs::{numbered_entries, read_u64};
+use peermon_faults::kinds::MEMORY_ECC;
+use peermon_faults::{Fault, Faults};
+use peermon_host::CollectError;
+use peermon_host::Root;
+use peermon_host::sysfs::{numbered_entries, read_u64};
 use peermon_model::{Metric, Sample, Unit::Count};
 
 metrics! {

@@ -1,9 +1,9 @@
 //! State of the kernel's entropy pool. Since Linux 5.18 it is always full once initialised.
 
 use super::{Collector, Round, Setup};
-use crate::CollectError;
 use crate::metrics::{metrics, push_opt};
-use crate::sysfs::read_u64;
+use peermon_host::CollectError;
+use peermon_host::sysfs::read_u64;
 use peermon_model::Unit::Count;
 use peermon_model::{Metric, Sample};
 use std::path::PathBuf;

@@ -1,10 +1,11 @@
 //! Fan speeds and alarms from `/sys/class/hwmon`.
 
 use super::{Collector, Round, Setup};
-use crate::error::{CollectError, FirstError};
+use crate::error::FirstError;
 use crate::hwmon;
 use crate::metrics::metrics;
-use crate::root::Root;
+use peermon_host::CollectError;
+use peermon_host::Root;
 use peermon_model::Unit::{None as NoUnit, Rpm};
 use peermon_model::{Metric, Sample};
 

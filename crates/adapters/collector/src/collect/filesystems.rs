@@ -4,21 +4,21 @@
 //! timeout.
 
 use super::{Collector, Round, Setup};
-use crate::CollectError;
 use crate::cap::{Condition, DeviceCap};
 use crate::executor::{NotRun, Outcome, TimeoutExecutor, Timeouts};
-use crate::file::PolledFile;
 use crate::limits::{
     FILE_SYSTEM_FILLING, FILE_SYSTEM_FULL, FILE_SYSTEMS_MAX, HUNG_STATFS_LOCAL, HUNG_STATFS_MAX,
     STATFS_BATCH_TIMEOUT, STATFS_TIMEOUT,
 };
 use crate::metrics::{metrics, push, push_labelled, push_opt, vital};
-use crate::mounts::{
+use crate::rate::max_opt;
+use peermon_host::CollectError;
+use peermon_host::file::PolledFile;
+use peermon_host::mounts::{
     VisibleMounts, interleave, is_automounted, is_read_only, mountinfo_to_mounts, server, unescape,
 };
-use crate::rate::max_opt;
-use crate::root::{FileSystemSize, Root};
-use crate::text::split_fields;
+use peermon_host::text::split_fields;
+use peermon_host::{FileSystemSize, Root};
 use peermon_model::Unit::{Bytes, Count, None as NoUnit, Ratio};
 use peermon_model::{Instant, LabelValues, Metric, Sample};
 use std::collections::{HashMap, HashSet};
@@ -420,7 +420,7 @@ fn push_error(out: &mut Vec<Sample>, mount: &Mount) {
 }
 
 /// Returns the mount points of full file systems, or `None` if no usage was collected.
-pub(crate) fn full_file_systems(samples: &[Sample]) -> Option<Vec<String>> {
+pub fn full_file_systems(samples: &[Sample]) -> Option<Vec<String>> {
     let series = |metric: &'static Metric| samples.iter().filter(move |s| s.metric.is(metric));
     series(FULLEST).next()?;
 
@@ -485,7 +485,7 @@ fn parse(text: &[u8], init_mounts: &[u8]) -> Vec<Arc<Mount>> {
     });
     let init_mounts: HashMap<_, _> = init_mounts.collect();
 
-    let mut visible = VisibleMounts::new();
+    let mut visible = VisibleMounts::default();
     let mut autofs_dirs = HashSet::new();
     for line in text.split(|b| *b == b'\n') {
         let mut fields = split_fields(line);

@@ -2,13 +2,14 @@
 
 use super::{Collector, Round, Setup};
 use crate::cap::{Condition, DeviceCap};
-use crate::error::{CollectError, FirstError};
-use crate::file::read_trimmed;
+use crate::error::FirstError;
 use crate::limits::INFINIBAND_PORTS_MAX;
 use crate::metrics::{metrics, push_labelled, push_labelled_opt};
 use crate::rate::{RateTracker, per_second};
-use crate::root::Root;
-use crate::sysfs::{entries, file_name, numbered_entries, read_u64};
+use peermon_host::CollectError;
+use peermon_host::Root;
+use peermon_host::file::read_trimmed;
+use peermon_host::sysfs::{entries, file_name, numbered_entries, read_u64};
 use peermon_model::Unit::{Bytes, BytesPerSecond, Count, None as NoUnit};
 use peermon_model::{Instant, LabelValues, Metric, Sample};
 use std::collections::{BTreeMap, BTreeSet};

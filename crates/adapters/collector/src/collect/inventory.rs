@@ -1,14 +1,15 @@
 //! Finds the devices and memory that a machine has had and has lost, also across a reboot.
 
 use super::{Collector, Round, Setup};
-use crate::CollectError;
-use crate::faults::kinds::{
+use peermon_faults::kinds::{
     DRIVE_MISSING, DRIVE_OFFLINE, GPU_MISSING, MEMORY_MISSING, PCIE_MISSING,
 };
-use crate::faults::{Fault, Faults, Inventory, Item, drives};
-use crate::file::{read_prefix, read_trimmed};
-use crate::root::Root;
-use crate::sysfs::{entries, file_name, numbered_entries};
+use peermon_faults::{Fault, Faults, Inventory, Item, drives};
+use peermon_host::CollectError;
+use peermon_host::Root;
+use peermon_host::file::{read_prefix, read_trimmed};
+use peermon_host::procfs::meminfo_bytes;
+use peermon_host::sysfs::{entries, file_name, numbered_entries};
 use peermon_model::{Instant, Metric, Sample};
 use std::collections::BTreeMap;
 use std::path::Path;
@@ -123,6 +124,16 @@ impl Scanner {
         gone.retain(|id, _| !present.contains_key(id));
         // A replacement has another serial number, and a firmware update can change addresses.
         for (_, new) in present.iter().filter(|(id, _)| !expected.contains_key(*id)) {
+            // In the first scan of a machine, every device is new.
+            if !expected.is_empty() {
+                tracing::info!(
+                    class = %new.class,
+                    device = %new.name,
+                    description = ?new.description,
+                    "found a new device"
+                );
+            }
+
             let candidates = gone.iter().filter(|(_, item)| item.class == new.class);
             let replaced = candidates.max_by_key(|(_, item)| item.description == new.description);
             if let Some(id) = replaced.map(|(id, _)| id.clone()) {
@@ -233,9 +244,7 @@ fn read_pci(dir: &Path) -> Option<Item> {
 
 /// Returns `MemTotal`, which is the first line, in bytes.
 fn memory_total(root: &Root) -> Option<u64> {
-    let start = String::from_utf8(read_prefix(&root.path("proc/meminfo"), 64)?).ok()?;
-    let kib = start.strip_prefix("MemTotal:")?.split_whitespace().next()?;
-    kib.parse::<u64>().ok()?.checked_mul(1024)
+    meminfo_bytes(&read_prefix(&root.path("proc/meminfo"), 64)?, b"MemTotal:")
 }
 
 /// Returns whether a hypervisor can take memory away.

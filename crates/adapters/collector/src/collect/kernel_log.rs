@@ -2,16 +2,17 @@
 
 use super::workloads::WorkloadExchange;
 use super::{Collector, ProcessPrivacy, Round, Setup};
-use crate::CollectError;
-use crate::faults::kernel_log::{Access, KernelLog, Record, WARNING};
-use crate::faults::machine_check::Assembler;
-use crate::faults::patterns::{Finding, classify};
-use crate::faults::xid::{Action, Xid};
-use crate::faults::{Fault, Faults, drives, helper, kinds};
 use crate::privacy::Privacy;
 use crate::process_info::{ProcessInfo, find_workload};
-use crate::root::Root;
 use peermon_api::hardware::{KERNEL_WARNING, WORKLOAD_GPU_ERROR};
+use peermon_faults::kernel_log::{Access, KernelLog};
+use peermon_faults::machine_check::Assembler;
+use peermon_faults::patterns::{Finding, classify};
+use peermon_faults::record::{Record, WARNING};
+use peermon_faults::xid::{Action, Xid};
+use peermon_faults::{Fault, Faults, drives, helper, kinds};
+use peermon_host::CollectError;
+use peermon_host::Root;
 use peermon_model::{Instant, Metric, Sample, TokenBucket};
 use serde_json::json;
 use std::collections::BTreeMap;
@@ -53,7 +54,7 @@ pub(crate) fn make(setup: &Setup) -> Box<dyn Collector> {
         root: setup.root.clone(),
         faults: setup.faults.clone(),
         workloads: setup.workloads.clone(),
-        privacy: Privacy::new(setup),
+        privacy: setup.privacy(),
         log: None,
         access: None,
         machine_checks: Assembler::default(),

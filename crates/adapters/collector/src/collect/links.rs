@@ -1,12 +1,12 @@
 //! Finds physical network links that keep going down, and InfiniBand ports that stay down.
 
 use super::{Collector, Round, Setup};
-use crate::CollectError;
-use crate::faults::kinds::{LINK_DOWN, LINK_FLAPPING};
-use crate::faults::{Fault, Faults};
-use crate::file::read_trimmed;
-use crate::root::Root;
-use crate::sysfs::{entries, file_name};
+use peermon_faults::kinds::{LINK_DOWN, LINK_FLAPPING};
+use peermon_faults::{Fault, Faults};
+use peermon_host::CollectError;
+use peermon_host::Root;
+use peermon_host::file::read_trimmed;
+use peermon_host::sysfs::{entries, file_name};
 use peermon_model::{Instant, Metric, Sample};
 use std::collections::{BTreeMap, VecDeque};
 use std::path::Path;

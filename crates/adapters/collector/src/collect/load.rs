@@ -1,11 +1,11 @@
 //! Load averages, from `/proc/loadavg`.
 
 use super::{Collector, Round, Setup};
-use crate::CollectError;
 use crate::container::CachedLimits;
-use crate::file::PolledFile;
 use crate::metrics::{metrics, push, vital};
-use crate::text::split_fields;
+use peermon_host::CollectError;
+use peermon_host::file::PolledFile;
+use peermon_host::text::split_fields;
 use peermon_model::{Metric, Sample, Unit::Count};
 
 metrics! {

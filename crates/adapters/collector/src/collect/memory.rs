@@ -2,13 +2,14 @@
 
 use super::{Collector, Round, Setup};
 use crate::container::{CachedLimits, MemoryLimit};
-use crate::error::{CollectError, FirstError};
-use crate::file::{PolledFile, read_bounded};
+use crate::error::FirstError;
 use crate::limits::FILE_BYTES_MAX;
 use crate::metrics::{by_name_suffix, metrics, push, push_opt, vital};
 use crate::oom::NodeKills;
 use crate::rate::{RateTracker, per_second};
-use crate::text::{parse_u64, split_fields};
+use peermon_host::CollectError;
+use peermon_host::file::{PolledFile, read_bounded};
+use peermon_host::text::{parse_u64, split_fields};
 use peermon_model::Unit::{Bytes, BytesPerSecond, Count};
 use peermon_model::{Instant, Metric, Sample};
 
@@ -190,7 +191,8 @@ impl Memory {
             let Some(metric) = self.lines[index].1 else {
                 continue;
             };
-            let value = errors.check(text.parse_u64(fields.next(), crate::text::lossy_str(key)));
+            let value =
+                errors.check(text.parse_u64(fields.next(), peermon_host::text::lossy_str(key)));
             let scale = if fields.next() == Some(b"kB") {
                 1024
             } else {

@@ -1,16 +1,17 @@
 //! The [`Collector`] trait and the list of built-in collectors.
 
-pub(crate) use filesystems::full_file_systems;
+pub use filesystems::full_file_systems;
 pub use peermon_model::ProcessPrivacy;
 
 use crate::container::CachedLimits;
-use crate::error::CollectError;
-use crate::faults::Faults;
-use crate::file::PolledFile;
 use crate::limits::{self, SYSTEM_WINDOW_MAX};
-use crate::privacy::Hidepid;
-use crate::root::Root;
-use crate::text::Text;
+use crate::privacy::{Hidepid, Privacy};
+use peermon_faults::Faults;
+use peermon_host::CollectError;
+use peermon_host::Root;
+use peermon_host::file::PolledFile;
+use peermon_host::procfs::cpu_lines;
+use peermon_host::text::Text;
 use peermon_model::{Instant, Metric, Sample, Samples, Selector};
 use std::path::Path;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
@@ -84,8 +85,7 @@ impl Round {
             return 1.0;
         };
         let Ok(stat) = self.stat() else { return 1.0 };
-        let lines = stat.text().lines().skip(1);
-        let online = lines.take_while(|line| line.starts_with(b"cpu")).count();
+        let online = cpu_lines(&stat.text()).skip(1).count();
         (limit.cpus.ceil() / online as f64).min(1.0)
     }
 }
@@ -109,7 +109,7 @@ pub struct Setup {
     pub faults: Faults,
     pub(crate) gpus: gpu::GpuFacts,
     pub(crate) workloads: workloads::WorkloadExchange,
-    pub(crate) hidepid: Hidepid,
+    hidepid: Hidepid,
     stat: Arc<SharedFile>,
 }
 
@@ -144,6 +144,10 @@ impl Setup {
     pub fn with_system_window(mut self, window: Duration) -> Self {
         self.system_window = window;
         self
+    }
+
+    pub(crate) fn privacy(&self) -> Privacy {
+        Privacy::new(&self.root, self.processes, &self.hidepid)
     }
 
     pub(crate) fn polled_file(&self, path: &str) -> PolledFile {

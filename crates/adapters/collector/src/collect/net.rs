@@ -2,14 +2,15 @@
 
 use super::{Collector, Round, Setup};
 use crate::cap::{Condition, DeviceCap};
-use crate::error::{CollectError, FirstError};
-use crate::file::{PolledFile, read_trimmed};
+use crate::error::FirstError;
 use crate::limits::{INTERFACES_MAX, LINK_INTERVAL};
 use crate::metrics::{metrics, push, push_labelled, push_labelled_opt, vital};
 use crate::rate::{RateTracker, per_second};
-use crate::root::Root;
-use crate::sysfs::speed_megabits;
-use crate::text::{Text, lossy_str, split_fields};
+use peermon_host::CollectError;
+use peermon_host::Root;
+use peermon_host::file::{PolledFile, read_trimmed};
+use peermon_host::sysfs::speed_megabits;
+use peermon_host::text::{Text, lossy_str, split_fields};
 use peermon_model::Unit::{Bytes, BytesPerSecond, Count, None as NoUnit, PerSecond};
 use peermon_model::{Instant, LabelValues, Metric, Sample};
 use std::collections::HashMap;

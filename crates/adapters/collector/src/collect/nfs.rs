@@ -1,10 +1,10 @@
 //! NFS client and server counters, from `/proc/net/rpc/nfs` and `/proc/net/rpc/nfsd`.
 
 use super::{Collector, Round, Setup};
-use crate::CollectError;
-use crate::file::PolledFile;
 use crate::metrics::{metrics, push_labelled};
-use crate::text::{Text, split_fields};
+use peermon_host::CollectError;
+use peermon_host::file::PolledFile;
+use peermon_host::text::{Text, split_fields};
 use peermon_model::Unit::{Bytes, Count};
 use peermon_model::{Metric, Sample};
 

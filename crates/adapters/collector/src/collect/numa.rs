@@ -1,12 +1,13 @@
 //! Memory usage and allocation statistics per NUMA node.
 
 use super::{Collector, Round, Setup};
-use crate::error::{CollectError, FirstError};
-use crate::file::read_value;
+use crate::error::FirstError;
 use crate::metrics::{by_name_suffix, metrics, push, push_labelled};
-use crate::root::Root;
-use crate::sysfs::numbered_entries;
-use crate::text::{Text, lossy_str, split_fields};
+use peermon_host::CollectError;
+use peermon_host::Root;
+use peermon_host::file::read_value;
+use peermon_host::sysfs::numbered_entries;
+use peermon_host::text::{Text, lossy_str, split_fields};
 use peermon_model::Unit::{Bytes, Count};
 use peermon_model::{LabelValues, Metric, Sample};
 use std::path::Path;

@@ -1,12 +1,12 @@
 //! Kernel, distribution and firmware versions, from `uname(2)`, `os-release(5)` and sysfs.
 
 use super::{Collector, Round, Setup};
-use crate::CollectError;
-use crate::file::read_trimmed;
 use crate::limits::INFINIBAND_PORTS_MAX;
 use crate::metrics::{metrics, push_labelled};
-use crate::root::Root;
-use crate::sysfs::{entries, file_name};
+use peermon_host::CollectError;
+use peermon_host::Root;
+use peermon_host::file::read_trimmed;
+use peermon_host::sysfs::{entries, file_name};
 use peermon_model::Unit::None as NoUnit;
 use peermon_model::{LabelValues, Metric, Sample};
 use std::ffi::CStr;

@@ -3,9 +3,9 @@
 //! They are off by default, because a CPU has few counters and profilers need them too.
 
 use super::{Collector, Round, Setup};
-use crate::CollectError;
 use crate::metrics::{metrics, push};
-use crate::sysfs::numbered_entries;
+use peermon_host::CollectError;
+use peermon_host::sysfs::numbered_entries;
 use peermon_model::Unit::Count;
 use peermon_model::{Metric, Sample};
 use perf_event::events::{Event, Hardware};
@@ -133,7 +133,7 @@ impl Estimate {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::root::Root;
+    use peermon_host::Root;
     use perf_event::events::Software;
 
     #[test]

@@ -1,9 +1,9 @@
 //! Mains adapters and batteries, from `/sys/class/power_supply`.
 
 use super::{Collector, Round, Setup};
-use crate::CollectError;
 use crate::metrics::{metrics, push_labelled_opt};
-use crate::sysfs::{entries, file_name, read_u64};
+use peermon_host::CollectError;
+use peermon_host::sysfs::{entries, file_name, read_u64};
 use peermon_model::Unit::None as NoUnit;
 use peermon_model::{Metric, Sample};
 use std::path::PathBuf;

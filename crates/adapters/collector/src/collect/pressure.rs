@@ -1,11 +1,12 @@
 //! Pressure stall information (PSI): time that tasks spent waiting for CPU, memory and I/O.
 
 use super::{Collector, Round, Setup};
-use crate::error::{CollectError, FirstError};
-use crate::file::PolledFile;
+use crate::error::FirstError;
 use crate::metrics::{metrics, push, push_opt, vital};
 use crate::rate::{RateTracker, time_ratio};
-use crate::text::{Text, split_fields};
+use peermon_host::CollectError;
+use peermon_host::file::PolledFile;
+use peermon_host::text::{Text, split_fields};
 use peermon_model::Unit::{Ratio, Seconds};
 use peermon_model::{Metric, Sample};
 

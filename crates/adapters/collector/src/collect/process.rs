@@ -1,11 +1,11 @@
 //! Resource usage of the daemon's own process.
 
 use super::{Collector, Round, Setup};
-use crate::CollectError;
-use crate::file::PolledFile;
 use crate::metrics::{metrics, push, push_opt};
-use crate::root::Root;
-use crate::text::split_fields;
+use peermon_host::CollectError;
+use peermon_host::Root;
+use peermon_host::file::PolledFile;
+use peermon_host::text::split_fields;
 use peermon_model::Unit::{Bytes, Count, Ratio, Seconds};
 use peermon_model::{Instant, Metric, Sample};
 use rustix::process::{Resource, getrlimit};

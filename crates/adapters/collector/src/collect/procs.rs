@@ -1,12 +1,12 @@
 //! Process counts, context switches and interrupts.
 
 use super::{Collector, Round, Setup};
-use crate::CollectError;
 use crate::container::CachedLimits;
-use crate::file::PolledFile;
 use crate::metrics::{metrics, push, push_opt, vital};
 use crate::rate::{RateTracker, per_second};
-use crate::text::split_fields;
+use peermon_host::CollectError;
+use peermon_host::file::PolledFile;
+use peermon_host::text::split_fields;
 use peermon_model::Unit::{Count, PerSecond};
 use peermon_model::{Metric, Sample};
 

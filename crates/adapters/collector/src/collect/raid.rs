@@ -2,11 +2,12 @@
 
 use super::{Collector, Round, Setup};
 use crate::cap::{Condition, DeviceCap};
-use crate::error::{CollectError, FirstError};
-use crate::file::PolledFile;
+use crate::error::FirstError;
 use crate::limits::RAID_ARRAYS_MAX;
 use crate::metrics::{metrics, push, push_labelled};
-use crate::text::{Text, lossy_str, parse_f64, parse_u64, split_fields};
+use peermon_host::CollectError;
+use peermon_host::file::PolledFile;
+use peermon_host::text::{Text, lossy_str, parse_f64, parse_u64, split_fields};
 use peermon_model::Unit::{Count, None as NoUnit, Ratio};
 use peermon_model::{LabelValues, Metric, Sample};
 
@@ -231,7 +232,7 @@ fn parse_sync_progress(line: &[u8]) -> Option<f64> {
 mod tests {
     use super::*;
     use crate::metrics::value_of;
-    use crate::root::Root;
+    use peermon_host::Root;
     use peermon_model::Instant;
 
     fn collect(mdstat: &str) -> Vec<Sample> {

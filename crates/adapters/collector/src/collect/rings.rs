@@ -1,12 +1,12 @@
 //! Queue counts and ring sizes of network devices, which matter when tuning fast links.
 
 use super::{Collector, Round, Setup};
-use crate::CollectError;
 use crate::ethtool::rings;
 use crate::limits::RINGS_INTERFACES_MAX;
 use crate::metrics::{metrics, push_labelled};
-use crate::root::Root;
-use crate::sysfs::{entries, file_name, is_link_up, numbered_entries};
+use peermon_host::CollectError;
+use peermon_host::Root;
+use peermon_host::sysfs::{entries, file_name, is_link_up, numbered_entries};
 use peermon_model::{Metric, Sample, Unit::Count};
 
 metrics! {

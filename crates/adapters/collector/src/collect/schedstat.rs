@@ -1,10 +1,10 @@
 //! Per-CPU scheduler statistics, from `/proc/schedstat`.
 
 use super::{Collector, Round, Setup};
-use crate::CollectError;
-use crate::file::PolledFile;
 use crate::metrics::{metrics, push_labelled};
-use crate::text::{lossy_str, split_fields};
+use peermon_host::CollectError;
+use peermon_host::file::PolledFile;
+use peermon_host::text::{lossy_str, split_fields};
 use peermon_model::Unit::{Count, Seconds};
 use peermon_model::{Metric, Sample};
 

@@ -3,12 +3,13 @@
 //! These are separate from the temperatures, which are gossiped and so are read even when idle.
 
 use super::{Collector, Round, Setup};
-use crate::error::{CollectError, FirstError};
-use crate::file::read_trimmed;
+use crate::error::FirstError;
 use crate::hwmon::{self, Chip};
 use crate::metrics::{metrics, push_labelled, push_labelled_opt};
-use crate::root::Root;
-use crate::sysfs::numbered_entries;
+use peermon_host::CollectError;
+use peermon_host::Root;
+use peermon_host::file::read_trimmed;
+use peermon_host::sysfs::numbered_entries;
 use peermon_model::Unit::{Celsius, None as NoUnit};
 use peermon_model::{Metric, Sample};
 

@@ -1,19 +1,19 @@
 //! SMART and NVMe health, from the privileged helper or from `smartctl` itself.
 
 use super::{Collector, Round, Setup};
-use crate::CollectError;
 use crate::background::Background;
-use crate::faults::drive_health::Health;
-use crate::faults::growth::Growth;
-use crate::faults::helper::{self, ReportFile};
-use crate::faults::kinds::{
+use crate::metrics::{metrics, push_labelled, push_labelled_opt};
+use peermon_faults::drive_health::Health;
+use peermon_faults::growth::Growth;
+use peermon_faults::helper::{self, ReportFile};
+use peermon_faults::kinds::{
     DRIVE_FAILING, DRIVE_GROWING, DRIVE_MEDIA, DRIVE_SELF_TEST, DRIVE_UNRESPONSIVE, DRIVE_WORN,
     Kind,
 };
-use crate::faults::smartctl::{self, DriveReport, Poller, Survey};
-use crate::faults::{Fault, Faults, drives, wall_clock};
-use crate::metrics::{metrics, push_labelled, push_labelled_opt};
-use crate::root::Root;
+use peermon_faults::smartctl::{self, DriveReport, Poller, Survey};
+use peermon_faults::{Fault, Faults, drives, wall_clock};
+use peermon_host::CollectError;
+use peermon_host::Root;
 use peermon_model::Unit::{Celsius, Count, None as NoUnit, Ratio};
 use peermon_model::{Instant, LabelValues, Metric, Sample};
 use std::collections::BTreeMap;
@@ -259,16 +259,18 @@ fn describe(survey: &Survey, is_from_helper: bool) -> (String, Option<&'static s
         return (detail.into(), Some("install the package smartmontools"));
     }
 
-    let errors = Vec::from_iter(survey.drives.values().filter_map(|d| d.error.as_ref()));
-    if let Some(error) = errors.first() {
-        let fix = if smartctl::is_denied(error) && !is_from_helper {
+    let failed = Vec::from_iter(survey.drives.values().filter(|d| d.error.is_some()));
+    if let Some(drive) = failed.first()
+        && let Some(error) = &drive.error
+    {
+        let fix = if drive.is_denied && !is_from_helper {
             helper::START
         } else {
             "try `smartctl -H` on the drive"
         };
         let detail = format!(
             "not running for {} of {total} drives: {error}",
-            errors.len()
+            failed.len()
         );
         return (detail, Some(fix));
     }

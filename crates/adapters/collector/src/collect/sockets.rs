@@ -1,10 +1,10 @@
 //! System-wide socket and file descriptor counts.
 
 use super::{Collector, Round, Setup};
-use crate::CollectError;
-use crate::file::PolledFile;
 use crate::metrics::{metrics, push};
-use crate::text::split_fields;
+use peermon_host::CollectError;
+use peermon_host::file::PolledFile;
+use peermon_host::text::split_fields;
 use peermon_model::Unit::{Bytes, Count};
 use peermon_model::{Metric, Sample};
 

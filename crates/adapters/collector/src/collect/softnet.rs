@@ -1,10 +1,10 @@
 //! Per-CPU packet processing statistics, from `/proc/net/softnet_stat`.
 
 use super::{Collector, Round, Setup};
-use crate::CollectError;
-use crate::file::PolledFile;
 use crate::metrics::{metrics, push, push_labelled, push_labelled_opt};
-use crate::text::split_fields;
+use peermon_host::CollectError;
+use peermon_host::file::PolledFile;
+use peermon_host::text::{parse_hex, split_fields};
 use peermon_model::Unit::Count;
 use peermon_model::{LabelValues, Metric, Sample};
 
@@ -104,8 +104,4 @@ impl Collector for Softnet {
         push(out, SQUEEZED_ALL, totals[1]);
         Ok(())
     }
-}
-
-fn parse_hex(field: &[u8]) -> Option<u64> {
-    u64::from_str_radix(str::from_utf8(field).ok()?, 16).ok()
 }

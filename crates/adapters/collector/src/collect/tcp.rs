@@ -1,11 +1,11 @@
 //! TCP, UDP and IP counters, from `/proc/net/snmp` and `/proc/net/netstat`.
 
 use super::{Collector, Round, Setup};
-use crate::CollectError;
-use crate::file::PolledFile;
 use crate::metrics::{by_name_suffix, metrics, push, push_opt};
 use crate::rate::{RateTracker, per_second};
-use crate::text::{Text, lossy_str, split_fields};
+use peermon_host::CollectError;
+use peermon_host::file::PolledFile;
+use peermon_host::text::{Text, lossy_str, split_fields};
 use peermon_model::Unit::{Bytes, Count, PerSecond, Ratio};
 use peermon_model::{Metric, Sample};
 
@@ -162,7 +162,7 @@ fn read_pair(
         let token = values.find(|(i, _)| i == column).map(|(_, w)| w);
         let field = || lossy_str(split_fields(&pair.names).nth(*column).unwrap_or_default());
         let protocol = || lossy_str(split_fields(&pair.names).next().unwrap_or_default());
-        let value = token.and_then(crate::text::parse_u64);
+        let value = token.and_then(peermon_host::text::parse_u64);
         let value = value.ok_or_else(|| {
             text.parse_error(
                 token,

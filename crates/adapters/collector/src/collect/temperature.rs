@@ -1,12 +1,13 @@
 //! Temperatures from hwmon sensors and thermal zones.
 
 use super::{Collector, Round, Setup};
-use crate::error::{CollectError, FirstError};
-use crate::file::read_trimmed;
+use crate::error::FirstError;
 use crate::hwmon;
 use crate::metrics::{metrics, push_labelled_opt, push_opt, vital};
-use crate::root::Root;
-use crate::sysfs::numbered_entries;
+use peermon_host::CollectError;
+use peermon_host::Root;
+use peermon_host::file::read_trimmed;
+use peermon_host::sysfs::numbered_entries;
 use peermon_model::{Metric, Sample, Unit::Celsius};
 use std::ops::Range;
 use std::path::Path;

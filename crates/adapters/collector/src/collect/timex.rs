@@ -1,9 +1,9 @@
 //! Clock synchronisation metrics, from `adjtimex(2)`.
 
 use super::{Collector, Round, Setup};
-use crate::CollectError;
-use crate::adjtimex::read_raw;
 use crate::metrics::{metrics, push};
+use peermon_host::CollectError;
+use peermon_host::adjtimex::read_raw;
 use peermon_model::Unit::{Count, None as NoUnit, Ratio, Seconds};
 use peermon_model::{Metric, Sample};
 

@@ -1,10 +1,10 @@
 //! Memory queued in UDP sockets, from `/proc/net/udp` and `/proc/net/udp6`.
 
 use super::{Collector, Round, Setup};
-use crate::CollectError;
-use crate::file::PolledFile;
 use crate::metrics::{metrics, push_labelled};
-use crate::text::split_fields;
+use peermon_host::CollectError;
+use peermon_host::file::PolledFile;
+use peermon_host::text::split_fields;
 use peermon_model::Unit::Bytes;
 use peermon_model::{Metric, Sample};
 

@@ -1,11 +1,11 @@
 //! Logged-in users and sessions, from utmp or systemd-logind.
 
 use super::{Collector, Round, Setup};
-use crate::CollectError;
-use crate::file::{read_bounded, read_trimmed};
 use crate::limits::FILE_BYTES_MAX;
 use crate::metrics::{metrics, push, vital};
-use crate::root::Root;
+use peermon_host::CollectError;
+use peermon_host::Root;
+use peermon_host::file::{read_bounded, read_trimmed};
 use peermon_model::{Metric, Sample, Unit::Count};
 use rustix::process::{Pid, test_kill_process};
 use std::collections::HashSet;

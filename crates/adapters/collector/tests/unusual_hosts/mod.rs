@@ -4,9 +4,10 @@ mod workloads;
 
 use crate::select::Select;
 use peermon_collector::{
-    COLLECTORS, Collector, Config, FileSystemSize, Root, Round, Runner, Setup, Source, facts, probe,
+    COLLECTORS, Collector, Config, FileSystemSize, Root, Round, Runner, Setup, Source, facts,
+    full_file_systems,
 };
-use peermon_model::{Instant, Outcome, Samples, Selector, Value};
+use peermon_model::{Instant, Outcome, ProbeResult, Samples, Selector, Value};
 use std::collections::HashMap;
 use std::fs;
 use std::path::PathBuf;
@@ -355,6 +356,10 @@ fn limit_and_filters_keep_real_disks() {
     );
 }
 
+fn disk_space(samples: &Samples) -> Option<ProbeResult> {
+    full_file_systems(&samples.list).map(|full| peermon_probes::disk_space(&full))
+}
+
 #[test]
 fn faults_are_seen_among_a_thousand_mounts() {
     let mounts = |options: &str| {
@@ -366,7 +371,7 @@ fn faults_are_seen_among_a_thousand_mounts() {
     let samples = host.collect_until("filesystems", full);
     assert_eq!(samples.value_of("fs.used.max"), Some(1.0));
     assert!(
-        probe::disk_space(&samples)
+        disk_space(&samples)
             .unwrap()
             .message
             .contains("/data/c/full")
@@ -496,7 +501,7 @@ fn full_writable_local_file_systems_are_problems() {
         let samples = Host::new(&[("proc/mounts", &mounts)]).file_systems();
         assert_eq!(samples.value_of("fs.used.max"), Some(used), "{mount}");
 
-        let result = probe::disk_space(&samples).unwrap();
+        let result = disk_space(&samples).unwrap();
         assert_eq!(result.outcome == Outcome::Failed, culprit.is_some());
         assert!(result.message.contains(culprit.unwrap_or_default()));
     }

@@ -4,10 +4,10 @@ use super::kfd::{self, Agent};
 use super::pci::{self, Vendor};
 use super::readings::{self, Readings};
 use super::{Driver, Gpu, Identity, Problem};
-use crate::file::read_trimmed;
-use crate::root::Root;
-use crate::sysfs::{entries, is_suspended, numbered_entries};
 use peermon_api::gpus::AMD;
+use peermon_host::Root;
+use peermon_host::file::read_trimmed;
+use peermon_host::sysfs::{entries, is_suspended, numbered_entries};
 use std::collections::BTreeSet;
 use std::io::ErrorKind;
 use std::path::{Path, PathBuf};
@@ -249,7 +249,7 @@ fn read_gpu(device: &Path, identity: Identity) -> Gpu {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::faults::tests::Machine;
+    use crate::fault_tests::Machine;
 
     const CARD: &str = "sys/devices/0000:10:00.0";
 

@@ -5,15 +5,15 @@ use super::readings::{Readings, Recovery};
 use super::{Gpu, Problem};
 use crate::collect::Setup;
 use crate::collect::workloads::WorkloadExchange;
-use crate::faults::kinds::{
+use crate::metrics::push_labelled_opt;
+use crate::process_info::{ProcessInfo, find_workload};
+use peermon_faults::kinds::{
     GPU_ECC, GPU_FABRIC, GPU_INCOMPLETE, GPU_LOST, GPU_NVLINK_DOWN, GPU_PCIE_WIDTH,
     GPU_REBOOT_PENDING, GPU_REMAP_FAILED, GPU_REMAP_PENDING, GPU_RESET_PENDING, GPU_SLOWDOWN,
     GPU_UNREADABLE, Kind,
 };
-use crate::faults::{Fault, Faults, pci_address};
-use crate::metrics::push_labelled_opt;
-use crate::process_info::{ProcessInfo, find_workload};
-use crate::root::Root;
+use peermon_faults::{Fault, Faults, pci_address};
+use peermon_host::Root;
 use peermon_model::{Instant, LabelValues, Metric, Sample, Unit};
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -435,7 +435,7 @@ mod tests {
     use crate::collect::gpu::Identity;
     use crate::collect::gpu::pci::Lanes;
     use crate::collect::gpu::readings::{Nvlinks, read_amd};
-    use crate::faults::tests::Machine;
+    use crate::fault_tests::Machine;
 
     const PCI: [&str; 2] = ["00000000:3B:00.0", "0000:5e:00.0"];
     const CARD: &str = "NVIDIA H200 NVL";

@@ -3,13 +3,13 @@
 use super::Gpu;
 use crate::collect::workloads::WorkloadExchange;
 use crate::collect::{ProcessPrivacy, Setup};
-use crate::file::read_trimmed;
 use crate::limits::GPU_PROCESSES_MAX;
 use crate::privacy::Privacy;
 use crate::process_info::{ProcessInfo, find_workload};
-use crate::root::Root;
 use crate::user_names::UserNames;
 use peermon_api::gpus::HOLDER;
+use peermon_host::Root;
+use peermon_host::file::read_trimmed;
 use peermon_model::{GpuUsage, Instant, LabelValues, Sample, Workload};
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -29,7 +29,7 @@ impl Holders {
     pub(super) fn new(setup: &Setup) -> Self {
         Holders {
             root: setup.root.clone(),
-            privacy: Privacy::new(setup),
+            privacy: setup.privacy(),
             users: UserNames::new(setup.root.path("etc/passwd")),
             workloads: setup.workloads.clone(),
             usage: None,

@@ -1,10 +1,10 @@
 //! The view that ROCm has of AMD GPUs, from the files of its kernel driver, KFD.
 
 use super::GpuProcess;
-use crate::file::read_trimmed;
 use crate::limits::GPU_PROCESSES_MAX;
-use crate::root::Root;
-use crate::sysfs::{entries, numbered_entries};
+use peermon_host::Root;
+use peermon_host::file::read_trimmed;
+use peermon_host::sysfs::{entries, numbered_entries};
 use std::path::Path;
 
 const DIRECTORY: &str = "sys/class/kfd/kfd";

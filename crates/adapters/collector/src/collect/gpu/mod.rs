@@ -13,17 +13,17 @@ mod pci;
 mod readings;
 
 use super::{Collector, Round, Setup};
-use crate::CollectError;
 use crate::executor::{Outcome, TimeoutExecutor, Timeouts};
-use crate::faults::kinds::GPU_DRIVER;
-use crate::faults::{Fault, Faults};
-use crate::file::read_prefix;
 use crate::limits::{COLLECTOR_TIMEOUT, GPU_DETECT_INTERVAL, GPU_READING_TTL, GPU_TIMEOUT};
 use crate::metrics::{push, push_labelled, push_labelled_opt, push_opt, vital};
-use crate::root::Root;
 use holders::Holders;
 use inventory::Inventory;
 use peermon_api::gpus::{self as series, GpuState};
+use peermon_faults::kinds::GPU_DRIVER;
+use peermon_faults::{Fault, Faults};
+use peermon_host::CollectError;
+use peermon_host::Root;
+use peermon_host::file::read_prefix;
 use peermon_model::Unit::Count;
 use peermon_model::{Facts, Instant, Metric, Sample, Samples, Value};
 use readings::Readings;
@@ -528,7 +528,7 @@ fn push_vitals(gpus: &[&Gpu], out: &mut Vec<Sample>) {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::faults::tests::Machine;
+    use crate::fault_tests::Machine;
     use crate::metrics::value_of;
 
     /// Alternates between failing and reporting two GPUs, the second with missing values.

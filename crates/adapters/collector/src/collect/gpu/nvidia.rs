@@ -4,14 +4,14 @@ use super::nvml_status::Fabric;
 use super::pci::{self, Vendor};
 use super::readings::{self, Recovery};
 use super::{Driver, Gpu, GpuProcess, Identity, Problem};
-use crate::file::read_trimmed;
-use crate::root::Root;
 use nvml_wrapper::enum_wrappers::device::{Clock, ComputeMode, TemperatureSensor};
 use nvml_wrapper::enums::device::UsedGpuMemory;
 use nvml_wrapper::error::NvmlError;
 use nvml_wrapper::struct_wrappers::device::ProcessInfo;
 use nvml_wrapper::{Device, Nvml};
 use peermon_api::gpus::NVIDIA;
+use peermon_host::Root;
+use peermon_host::file::read_trimmed;
 use std::collections::HashSet;
 use std::ffi::OsStr;
 use std::fs::File;
@@ -349,7 +349,7 @@ fn convert_process(process: &ProcessInfo, is_compute: bool) -> GpuProcess {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::faults::tests::Machine;
+    use crate::fault_tests::Machine;
     use std::process::Command;
 
     /// Reads GPUs from the stand-in for NVML, which takes one line for each.

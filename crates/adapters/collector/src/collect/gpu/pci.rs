@@ -1,10 +1,10 @@
 //! What the PCI bus says about GPUs: which there are, and the lanes on their way to the CPU.
 
 use super::{Gpu, Identity, Problem};
-use crate::faults::pci_address;
-use crate::file::read_trimmed;
-use crate::root::Root;
-use crate::sysfs::{entries, file_name};
+use peermon_faults::pci_address;
+use peermon_host::Root;
+use peermon_host::file::read_trimmed;
+use peermon_host::sysfs::{entries, file_name};
 use std::path::Path;
 
 const DEVICES: &str = "sys/bus/pci/devices";
@@ -110,7 +110,7 @@ fn is_expected(dir: &Path, vendor: &Vendor, models: &[String]) -> bool {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::faults::tests::Machine;
+    use crate::fault_tests::Machine;
     use std::os::unix::fs::symlink;
 
     #[test]

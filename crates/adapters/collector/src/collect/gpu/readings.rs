@@ -2,8 +2,6 @@
 
 use super::nvml_status::{self, Fabric};
 use super::pci::Lanes;
-use crate::file::{read_prefix, read_trimmed};
-use crate::sysfs::{entries, file_name};
 use nvml_wrapper::Device;
 use nvml_wrapper::bitmasks::device::ThrottleReasons;
 use nvml_wrapper::enum_wrappers::device::{EccCounter, MemoryError};
@@ -14,6 +12,8 @@ use nvml_wrapper::sys_exports::field_id::{
     NVML_FI_DEV_REMAPPED_FAILURE, NVML_FI_DEV_REMAPPED_PENDING, NVML_FI_DEV_RESET_STATUS,
     NVML_FI_DEV_RETIRED_PENDING,
 };
+use peermon_host::file::{read_prefix, read_trimmed};
+use peermon_host::sysfs::{entries, file_name};
 use std::path::Path;
 
 /// The most NVLinks that a GPU has.

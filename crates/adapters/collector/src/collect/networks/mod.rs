@@ -6,13 +6,13 @@
 pub(crate) mod diag;
 
 use super::{Collector, Round, Setup};
-use crate::CollectError;
 use crate::limits::{
     CONNECTIONS_PER_ROUND, NETWORKS_GATHERED_MAX, NETWORKS_PAUSE_FACTOR, TOP_NETWORKS,
     TRACKED_CONNECTIONS_MAX,
 };
 use crate::metrics::{metrics, push, push_labelled};
 use diag::{Connection, Dump, TcpInfo};
+use peermon_host::CollectError;
 use peermon_model::Unit::{BytesPerSecond, Count, PerSecond, Ratio, Seconds};
 use peermon_model::{Instant, Metric, Sample};
 use rustix::io::Errno;

@@ -14,18 +14,18 @@ mod trigger;
 
 use super::workloads::WorkloadExchange;
 use super::{Collector, ProcessPrivacy, Round, Setup};
-use crate::CollectError;
-use crate::file::PolledFile;
 use crate::limits::{
     COLLECTOR_TIMEOUT, KERNEL_THREADS_SKIPPED, PROCESSES_INTERVAL, PROCESSES_MAX,
     PROCESSES_PER_ROUND, PROCESSES_PER_SWEEP,
 };
 use crate::metrics::{metrics, push, push_opt};
 use crate::privacy::Privacy;
-use crate::root::Root;
-use crate::text::{parse_u64, split_fields};
 use crate::user_names::UserNames;
 use names::ProcessNames;
+use peermon_host::CollectError;
+use peermon_host::Root;
+use peermon_host::file::PolledFile;
+use peermon_host::text::{parse_u64, split_fields};
 use peermon_model::Unit::{Count, Seconds};
 use peermon_model::{Instant, Metric, Sample, Samples, Usage};
 use procfs::{ProcReader, ProcessSample};
@@ -92,7 +92,7 @@ struct TrackedProcess {
 pub(super) fn make(setup: &Setup) -> Box<dyn Collector> {
     Box::new(Processes {
         root: setup.root.clone(),
-        privacy: Privacy::new(setup),
+        privacy: setup.privacy(),
         proc: None,
         tracked: HashMap::new(),
         hot: BTreeSet::new(),

@@ -3,7 +3,7 @@
 use super::{TrackedProcess, script};
 use crate::limits::PROCESS_NAMES_INTERVAL;
 use crate::process_info::{ProcessInfo, find_workload};
-use crate::root::Root;
+use peermon_host::Root;
 use peermon_model::{Instant, Usage, WorkloadIndex};
 use std::collections::HashMap;
 use std::sync::Arc;

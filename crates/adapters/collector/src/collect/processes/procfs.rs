@@ -1,9 +1,9 @@
 //! Listing and sampling of the processes in `/proc`.
 
-use crate::CollectError;
 use crate::cost::process_time;
-use crate::root::Root;
-use crate::text::{Text, parse_u64, split_fields};
+use peermon_host::CollectError;
+use peermon_host::Root;
+use peermon_host::text::{Text, parse_u64, split_fields};
 use rustix::fs::{AtFlags, Mode, OFlags, RawDir, openat, statat};
 use rustix::io::Errno;
 use std::fmt::Write;

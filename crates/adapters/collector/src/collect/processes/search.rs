@@ -3,12 +3,12 @@
 use super::names::ProcessNames;
 use super::procfs::ProcReader;
 use super::{TrackedProcess, rank};
-use crate::CollectError;
 use crate::collect::ProcessPrivacy;
-use crate::file::read_trimmed;
 use crate::limits::USER_PROCESSES_MAX;
-use crate::root::Root;
 use crate::user_names::UserNames;
+use peermon_host::CollectError;
+use peermon_host::Root;
+use peermon_host::file::read_trimmed;
 use peermon_model::{Instant, Usage, WorkloadIndex};
 use std::collections::HashMap;
 use std::sync::Arc;

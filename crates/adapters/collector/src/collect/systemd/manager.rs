@@ -1,7 +1,7 @@
 //! Asks systemd for the states of its units.
 
 use super::dbus::{Connection, Method};
-use crate::root::Root;
+use peermon_host::Root;
 use serde::Deserialize;
 use std::collections::BTreeMap;
 use std::io;

@@ -3,12 +3,13 @@
 use super::Reading;
 use super::stacks::Stacks;
 use crate::container::{NO_LIMIT, count_cpus};
-use crate::error::{CollectError, FirstError};
-use crate::file::{read_prefix, read_trimmed};
+use crate::error::FirstError;
 use crate::limits::{CGROUP_FILE_BYTES_MAX, CGROUPS_PER_WORKLOAD_MAX};
-use crate::root::Root;
-use crate::sysfs::is_unavailable;
-use crate::text::{Text, lossy_str, parse_u64, split_fields};
+use peermon_host::CollectError;
+use peermon_host::Root;
+use peermon_host::file::{read_prefix, read_trimmed};
+use peermon_host::sysfs::is_unavailable;
+use peermon_host::text::{Text, lossy_str, parse_u64, split_fields};
 use peermon_model::WorkloadKind;
 use rustix::fs::{Mode, OFlags};
 use rustix::io::Errno;

@@ -4,7 +4,7 @@
 use super::recognise::clean_name;
 use crate::background::Background;
 use crate::limits::{ENGINE_INTERVAL, ENGINE_RESPONSE_BYTES_MAX, LOCAL_SERVICE_TIMEOUT};
-use crate::root::Root;
+use peermon_host::Root;
 use peermon_model::Instant;
 use rustix::fs::{Access, access};
 use serde::Deserialize;

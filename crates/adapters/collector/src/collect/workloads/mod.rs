@@ -17,17 +17,17 @@ mod tracker;
 pub use run::RunMarker;
 
 use super::{Collector, ProcessPrivacy, Round, Setup};
-use crate::error::CollectError;
-use crate::faults::Faults;
 use crate::metrics::push_labelled_opt;
 use crate::privacy::Privacy;
 use crate::process_info::{ProcessInfo, find_workload};
-use crate::root::Root;
 use crate::user_names::UserNames;
 use peermon_api::workloads::{
     CPU, CPU_LIMIT, CPU_PRESSURE, GPU_ERRORS, GPUS, HEALTHY, IO_PRESSURE, MEMORY, MEMORY_LIMIT,
     MEMORY_PEAK, MEMORY_PRESSURE, OOM_KILLS, READ, START_TIME, THROTTLED, WRITTEN, label_values,
 };
+use peermon_faults::Faults;
+use peermon_host::CollectError;
+use peermon_host::Root;
 use peermon_model::{GpuUsage, LabelValues, Metric, Sample, Workload, WorkloadIndex, WorkloadKind};
 use run::RunJobs;
 use std::collections::{BTreeSet, HashMap};
@@ -183,7 +183,7 @@ struct Workloads {
 pub(super) fn make(setup: &Setup) -> Box<dyn Collector> {
     Box::new(Workloads {
         root: setup.root.clone(),
-        privacy: Privacy::new(setup),
+        privacy: setup.privacy(),
         users: UserNames::new(setup.root.path("etc/passwd")),
         exchange: setup.workloads.clone(),
         faults: setup.faults.clone(),

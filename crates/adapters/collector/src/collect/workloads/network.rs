@@ -1,11 +1,11 @@
 //! Reads the interfaces of a container's network namespace, through one of its processes.
 
 use super::cgroup::processes;
-use crate::file::read_bounded;
 use crate::limits::FILE_BYTES_MAX;
 use crate::process_info::ProcessInfo;
-use crate::root::Root;
-use crate::text::{lossy_str, parse_u64};
+use peermon_host::Root;
+use peermon_host::file::read_bounded;
+use peermon_host::text::{lossy_str, parse_u64};
 use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
 

@@ -5,11 +5,11 @@
 //! the shell's real user ID, so a user who forges a marker only misnames their own processes.
 
 use super::{GpuJob, Members, Reading, Report};
-use crate::file::{read_bounded, read_prefix};
 use crate::limits::FILE_BYTES_MAX;
 use crate::process_info::ProcessInfo;
-use crate::root::Root;
-use crate::text::{parse_u64, split_fields};
+use peermon_host::Root;
+use peermon_host::file::{read_bounded, read_prefix};
+use peermon_host::text::{parse_u64, split_fields};
 use peermon_model::{Workload, WorkloadKind};
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, HashMap};

@@ -1,8 +1,8 @@
 //! Counts I/O once, although the kernel counts it for a volume and again for each device below it.
 
-use crate::file::read_trimmed;
-use crate::root::Root;
-use crate::sysfs::entries;
+use peermon_host::Root;
+use peermon_host::file::read_trimmed;
+use peermon_host::sysfs::entries;
 use std::collections::{BTreeMap, HashMap};
 use std::path::{Path, PathBuf};
 
@@ -87,7 +87,7 @@ fn add_lower(dir: &Path, depth: usize, found: &mut Vec<String>) {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::faults::tests::Machine;
+    use crate::fault_tests::Machine;
 
     #[test]
     fn stacked_devices_count_once() {

@@ -9,13 +9,13 @@ use super::scan::{Found, scan};
 use super::{Members, Reading, Report, cadvisor};
 use crate::cap::{Condition, DeviceCap};
 use crate::collect::Round;
-use crate::error::CollectError;
 use crate::limits::{
     USER_CONTAINERS_MAX, USER_CONTAINERS_PER_SECOND, WORKLOAD_REFRESH_INTERVAL, WORKLOADS_MAX,
 };
 use crate::process_info::ProcessInfo;
-use crate::root::Root;
-use crate::text::parse_u64;
+use peermon_host::CollectError;
+use peermon_host::Root;
+use peermon_host::text::parse_u64;
 use peermon_model::{Instant, LabelValues, TokenBucket, Workload, WorkloadKind};
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, HashMap};

@@ -2,7 +2,7 @@
 //! `machine-NAME.scope`, `machine.slice/NAME.scope`, or a service such as `systemd-nspawn@NAME.service`.
 
 use super::{Identity, Inspection, Recogniser, between, unescape};
-use crate::file::read_trimmed;
+use peermon_host::file::read_trimmed;
 use peermon_model::WorkloadKind;
 
 pub(super) const RECOGNISER: Recogniser = Recogniser {

@@ -1,8 +1,8 @@
 //! Recognises workloads by the paths of their cgroups, with one module for each manager.
 
-use crate::file::read_bounded;
 use crate::limits::FILE_BYTES_MAX;
-use crate::root::Root;
+use peermon_host::Root;
+use peermon_host::file::read_bounded;
 use peermon_model::WorkloadKind;
 use serde::Deserialize;
 use std::path::{Path, PathBuf};

@@ -1,9 +1,9 @@
 //! Proxmox guests: `lxc/VMID` and `qemu.slice/VMID.scope`. Their names are in `/etc/pve`.
 
 use super::{Identity, Inspection, Recogniser, clean_name, is_number};
-use crate::file::read_bounded;
+use peermon_host::file::read_bounded;
 use crate::limits::FILE_BYTES_MAX;
-use crate::text::lossy_str;
+use peermon_host::text::lossy_str;
 use peermon_model::WorkloadKind;
 
 pub(super) const RECOGNISER: Recogniser = Recogniser {

@@ -1,0 +1,45 @@
+//! One hardware fault.
+
+use crate::kinds::Kind;
+use crate::text::one_line;
+
+/// What a check has found.
+#[derive(Clone, PartialEq, Debug)]
+pub struct Fault {
+    /// Decides its effect and how it ends.
+    pub kind: &'static Kind,
+    /// The device's name or PCI address.
+    pub device: String,
+    /// What is wrong. It is a label of an alert, so it should not contain a number that changes.
+    pub reason: String,
+    /// The reading or message that shows it, and where that comes from.
+    pub(crate) evidence: String,
+    /// How bad it is, such as a number of errors. A rise cancels an acknowledgement.
+    pub(crate) count: u64,
+}
+
+impl Fault {
+    /// Creates a fault. Each text is cut to one line of limited size.
+    pub fn new(kind: &'static Kind, device: &str, reason: &str, evidence: &str) -> Fault {
+        Fault {
+            kind,
+            device: one_line(device),
+            reason: one_line(reason),
+            evidence: one_line(evidence),
+            count: 0,
+        }
+    }
+
+    /// Sets how bad it is, such as a number of errors. A rise cancels an acknowledgement.
+    pub fn with_count(self, count: u64) -> Fault {
+        Fault { count, ..self }
+    }
+
+    pub(crate) fn is_same(&self, other: &Fault) -> bool {
+        std::ptr::eq(self.kind, other.kind) && self.device == other.device
+    }
+
+    pub(crate) fn has_same_labels(&self, other: &Fault) -> bool {
+        self.is_same(other) && self.reason == other.reason
+    }
+}
