@@ -1,12 +1,12 @@
 //! The search for MTU black holes between two members, in `peermon status --doctor`.
 
 use crate::local::Local;
+use crate::measure::{host, on_thread, route};
 use crate::permit::{can_be_peer, refuse};
 use futures_util::future::join_all;
 use peermon_api::{Call, Error, Route};
 use peermon_diagnosis::tuning::Check;
 use peermon_model::{NodeId, Record};
-use peermon_netprobe::{host, on_thread, route};
 use serde::{Deserialize, Serialize};
 use std::net::SocketAddr;
 use std::sync::Arc;

@@ -2,6 +2,7 @@
 
 use crate::api::{DoctorReport, RunDoctor};
 use crate::local::{Local, TEST_PORT, listen};
+use crate::measure::{Pattern, Reflector, on_thread, probe};
 use crate::permit::can_be_peer;
 use futures_util::future::join_all;
 use peermon_api::hardware::ReadHardware;
@@ -10,7 +11,6 @@ use peermon_api::{Call, Caller, Error, Route, find_node};
 use peermon_diagnosis::tuning::{self, Check};
 use peermon_diagnosis::units::delay;
 use peermon_model::{MemberState, NodeId, Record, Snapshot, Timestamp, rendezvous, units};
-use peermon_netprobe::{Pattern, Reflector, on_thread, probe};
 use peermon_runtime::{Context, is_live, live_peers, now};
 use serde::{Deserialize, Serialize};
 use std::io;

@@ -2,12 +2,12 @@
 
 use crate::budget::HourlyBudget;
 use crate::config::{self, Config};
+use crate::measure::{Reflector, host, on_thread, random, unspecified};
 use parking_lot::Mutex;
 use peermon_api::{Caller, Error, Role};
 use peermon_diagnosis::Endpoint;
 use peermon_model::Principal;
 use peermon_model::facts::Value;
-use peermon_netprobe::{Reflector, host, on_thread, random, unspecified};
 use peermon_runtime::Context;
 use std::collections::HashMap;
 use std::io::{self, ErrorKind};

@@ -4,6 +4,7 @@
 
 use crate::api::{MeshLink, MeshSchedule, MeshView, SetMeshSchedule, ShowMesh};
 use crate::local::Local;
+use crate::measure::{Pattern, Reflector, on_thread, probe};
 use crate::permit::can_be_peer;
 use futures_util::{StreamExt, stream};
 use parking_lot::Mutex;
@@ -14,7 +15,6 @@ use peermon_model::Principal;
 use peermon_model::{
     Extension, Metric, NodeEntry, NodeId, Point, Snapshot, Timestamp, Unit, rendezvous,
 };
-use peermon_netprobe::{Pattern, Reflector, on_thread, probe};
 use peermon_runtime::{Draft, Edit};
 use peermon_runtime::{NodeSelector, SeriesSpec, is_live, now};
 use serde::{Deserialize, Serialize};

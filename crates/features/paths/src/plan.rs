@@ -1,11 +1,11 @@
 //! Checks a request and turns it into addresses and a list of sub-tests.
 
 use crate::api::RunPathTest;
+use crate::measure::tcp::STREAMS_MAX;
 use crate::protocol::DURATIONS;
 use peermon_api::{Caller, Error, Role, find_node};
 use peermon_diagnosis::Direction::{self, Forward, Reverse};
 use peermon_model::{NodeEntry, NodeId, Snapshot};
-use peermon_netprobe::tcp::STREAMS_MAX;
 use peermon_runtime::is_live;
 use std::net::SocketAddr;
 use std::time::Duration;

@@ -1,9 +1,9 @@
 //! Messages from the coordinator of a test to its two ends.
 
+use crate::measure::tcp::Token;
 use peermon_api::{Call, Route, Subscribe};
 use peermon_diagnosis::Endpoint;
 use peermon_model::NodeId;
-use peermon_netprobe::tcp::Token;
 use serde::{Deserialize, Serialize};
 use std::net::{IpAddr, SocketAddr};
 use std::ops::RangeInclusive;

@@ -1,6 +1,9 @@
 //! One end of a test.
 
 use crate::local::{Local, TEST_PORT, listen, random_id};
+use crate::measure::host::{self, Counters};
+use crate::measure::tcp::{self, Load, Options};
+use crate::measure::{Pattern, disk, iperf3, on_thread, probe, random, route};
 use crate::permit;
 use crate::protocol::{Action, Open, Opened, ReadTarget, STEP_MARGIN, Step, Target};
 use futures_util::future::try_join_all;
@@ -9,9 +12,6 @@ use peermon_api::{Error, Stream};
 use peermon_diagnosis::stream::{self, OVERLOAD_FACTOR, Sender, UdpStream};
 use peermon_diagnosis::{Dns, HostFacts, Leg, Transfer};
 use peermon_model::NodeId;
-use peermon_netprobe::host::{self, Counters};
-use peermon_netprobe::tcp::{self, Load, Options};
-use peermon_netprobe::{Pattern, disk, iperf3, on_thread, probe, random, route};
 use serde_json::{Value, json};
 use std::io;
 use std::net::{IpAddr, SocketAddr, TcpStream};
@@ -412,8 +412,7 @@ fn stream_limits(packet_bytes: u32, load: Load) -> (u32, f64) {
 }
 
 async fn send_stream(target: Target, sender: Sender, load: Load) -> io::Result<UdpStream> {
-    on_thread(move |cancel| peermon_netprobe::stream(target.udp, sender, load.duration, cancel))
-        .await
+    on_thread(move |cancel| crate::measure::stream(target.udp, sender, load.duration, cancel)).await
 }
 
 async fn transfer(

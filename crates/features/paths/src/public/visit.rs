@@ -2,11 +2,11 @@
 
 use super::request::{Query, Request};
 use crate::local::Local;
+use crate::measure::host::Counters;
+use crate::measure::on_thread;
+use crate::measure::tcp::{self, Load};
 use crate::store::Store;
 use peermon_diagnosis::{Delay, Endpoint, HostFacts, Measurements, Probes, export};
-use peermon_netprobe::host::Counters;
-use peermon_netprobe::on_thread;
-use peermon_netprobe::tcp::{self, Load};
 use std::io;
 use std::net::SocketAddr;
 use std::time::Duration;

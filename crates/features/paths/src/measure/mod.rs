@@ -3,19 +3,18 @@
 //! Measurements block until they finish or are cancelled. Async callers run them with
 //! [`on_thread`].
 
-pub mod disk;
-pub mod fuzzing;
-pub mod host;
-pub mod iperf3;
+pub(crate) mod disk;
+pub(crate) mod host;
+pub(crate) mod iperf3;
 mod prober;
-mod qdisc;
+pub(crate) mod qdisc;
 mod reflector;
-pub mod route;
+pub(crate) mod route;
 mod sys;
-pub mod tcp;
+pub(crate) mod tcp;
 
-pub use prober::{Pattern, probe, stream};
-pub use reflector::Reflector;
+pub(crate) use prober::{Pattern, probe, stream};
+pub(crate) use reflector::Reflector;
 
 use std::io;
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
@@ -26,7 +25,7 @@ use tokio_util::sync::CancellationToken;
 /// # Errors
 ///
 /// Fails if `work` fails or the thread cannot be started.
-pub async fn on_thread<T: Send + 'static>(
+pub(crate) async fn on_thread<T: Send + 'static>(
     work: impl FnOnce(&CancellationToken) -> io::Result<T> + Send + 'static,
 ) -> io::Result<T> {
     let (sender, receiver) = tokio::sync::oneshot::channel();
@@ -43,14 +42,14 @@ pub async fn on_thread<T: Send + 'static>(
 /// # Errors
 ///
 /// Fails if the kernel provides no randomness.
-pub fn random<const N: usize>() -> io::Result<[u8; N]> {
+pub(crate) fn random<const N: usize>() -> io::Result<[u8; N]> {
     let mut bytes = [0; N];
     rustix::rand::getrandom(&mut bytes[..], rustix::rand::GetRandomFlags::empty())?;
     Ok(bytes)
 }
 
 /// Returns the wildcard address of the same family as `address`.
-pub fn unspecified(address: IpAddr) -> IpAddr {
+pub(crate) fn unspecified(address: IpAddr) -> IpAddr {
     if address.is_ipv4() {
         Ipv4Addr::UNSPECIFIED.into()
     } else {

@@ -1,6 +1,6 @@
 //! Throughput to and from an iperf3 server, through the installed `iperf3`.
 
-use crate::tcp::{self, Load};
+use super::tcp::{self, Load};
 use peermon_diagnosis::{Delay, Probes, TcpInfo, Transfer};
 use serde_json::Value;
 use std::net::SocketAddr;
@@ -11,7 +11,7 @@ use std::time::Duration;
 /// # Errors
 ///
 /// Returns a message if `iperf3` is missing or reports an error.
-pub async fn run(server: SocketAddr, load: Load, reverse: bool) -> Result<Transfer, String> {
+pub(crate) async fn run(server: SocketAddr, load: Load, reverse: bool) -> Result<Transfer, String> {
     let arguments = format!(
         "--json --connect-timeout 3500 -O 1 -i 0.5 -c {} -p {} -t {} -b {:.0} {}",
         server.ip(),
@@ -41,7 +41,7 @@ pub async fn run(server: SocketAddr, load: Load, reverse: bool) -> Result<Transf
 /// Times one TCP handshake, because iperf3 reports the round trip only under load.
 ///
 /// The server logs the connection as a failed test and reopens its port.
-pub async fn idle_rtt(server: SocketAddr) -> Option<Probes> {
+pub(crate) async fn idle_rtt(server: SocketAddr) -> Option<Probes> {
     let connect = tokio::net::TcpStream::connect(server);
     // After a second, the SYN is sent again and the time is not a round trip.
     let stream = tokio::time::timeout(Duration::from_secs(1), connect).await;

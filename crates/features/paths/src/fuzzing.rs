@@ -1,6 +1,6 @@
 //! The private parsers that `dev/fuzz` has targets for. Each returns whether it understood its input.
 
-use crate::{iperf3, qdisc};
+use crate::measure::{iperf3, qdisc};
 
 /// Parses the output of `iperf3 --json`, which repeats what the server reported.
 pub fn iperf3(output: &[u8]) -> bool {

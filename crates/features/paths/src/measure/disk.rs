@@ -18,18 +18,18 @@ const TIME_MAX: Duration = Duration::from_millis(1500);
 /// # Errors
 ///
 /// Fails if the directory is not writable or has less than 1 GiB free.
-pub fn measure(directory: &Path, cancel: &CancellationToken) -> io::Result<(f64, f64)> {
+pub(crate) fn measure(directory: &Path, cancel: &CancellationToken) -> io::Result<(f64, f64)> {
     let space = statvfs(directory)?;
     if space.f_bavail.saturating_mul(space.f_frsize) < 2 * BYTES_MAX {
         return Err(io::Error::other("less than 1 GiB is free"));
     }
     let path = directory.join(format!(
         ".peermon-{:x}",
-        u64::from_ne_bytes(crate::random()?)
+        u64::from_ne_bytes(crate::measure::random()?)
     ));
     let mut file = File::create_new(&path)?;
     std::fs::remove_file(&path)?;
-    let mut block = crate::payload(BLOCK_SIZE);
+    let mut block = crate::measure::payload(BLOCK_SIZE);
 
     let start = Instant::now();
     while start.elapsed() < TIME_MAX

@@ -1,6 +1,6 @@
 //! Reads queueing disciplines over rtnetlink, which needs no privileges.
 
-use crate::sys::field;
+use super::sys::field;
 use peermon_diagnosis::Qdisc;
 use rustix::net::{
     AddressFamily, RecvFlags, SendFlags, SocketFlags, SocketType, netdevice, recv, send,

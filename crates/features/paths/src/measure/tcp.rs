@@ -6,7 +6,7 @@
 //! Both send hashes of the secrets. Whoever chooses a token can therefore neither choose the bytes
 //! that a sender writes, nor make it take the greeting of another service for agreement.
 
-use crate::{on_thread, sys};
+use super::{on_thread, sys};
 use peermon_diagnosis::{Delay, TcpInfo, Transfer};
 use socket2::SockRef;
 use std::io::{self, ErrorKind, Read, Write};
@@ -19,7 +19,7 @@ use tokio::task::JoinSet;
 use tokio_util::sync::CancellationToken;
 
 /// Parallel streams in one transfer. Each takes a thread at both ends.
-pub const STREAMS_MAX: u32 = 16;
+pub(crate) const STREAMS_MAX: u32 = 16;
 /// Connections that a receiver serves at once, including those that have shown no token yet.
 const CONNECTIONS_MAX: usize = 2 * STREAMS_MAX as usize;
 /// Allows for two retransmissions of a SYN.
@@ -31,24 +31,24 @@ const QUEUEING_MAX: f64 = 0.2;
 const BLOCK_SIZE: usize = 128 << 10;
 
 /// The sender's secret and the receiver's secret for one test.
-pub type Token = [[u8; 16]; 2];
+pub(crate) type Token = [[u8; 16]; 2];
 
 /// The limits of a transfer.
 #[derive(Clone, Copy, Debug)]
-pub struct Load {
+pub(crate) struct Load {
     /// The length, of which the first third is a warm-up.
-    pub duration: Duration,
+    pub(crate) duration: Duration,
     /// The highest rate.
-    pub bits_per_second: Option<f64>,
+    pub(crate) bits_per_second: Option<f64>,
 }
 
 /// How a connection differs from the host's own settings.
 #[derive(Clone, Copy, Default, Debug)]
-pub struct Options {
+pub(crate) struct Options {
     /// Use Reno, which only slows down on loss and which Linux allows every user to select.
-    pub fill_queue: bool,
+    pub(crate) fill_queue: bool,
     /// The largest IP packet in bytes.
-    pub mtu: Option<u32>,
+    pub(crate) mtu: Option<u32>,
 }
 
 /// Connects to a receiver.
@@ -56,7 +56,11 @@ pub struct Options {
 /// # Errors
 ///
 /// Fails if the receiver cannot be reached or does not know `token`.
-pub async fn connect(target: SocketAddr, token: Token, options: Options) -> io::Result<TcpStream> {
+pub(crate) async fn connect(
+    target: SocketAddr,
+    token: Token,
+    options: Options,
+) -> io::Result<TcpStream> {
     let socket = if target.is_ipv4() {
         tokio::net::TcpSocket::new_v4()?
     } else {
@@ -83,7 +87,7 @@ pub async fn connect(target: SocketAddr, token: Token, options: Options) -> io::
 
 /// Discards the data of senders that know `token`, until the future is dropped. Records the
 /// address of the first of them in `first_source`.
-pub async fn serve(
+pub(crate) async fn serve(
     listener: tokio::net::TcpListener,
     token: Token,
     limit: Load,
@@ -114,7 +118,7 @@ pub async fn serve(
 /// # Errors
 ///
 /// Fails if the connection breaks.
-pub fn send(
+pub(crate) fn send(
     mut stream: &TcpStream,
     load: Load,
     cancel: &CancellationToken,
@@ -129,7 +133,7 @@ pub fn send(
     };
     pacer.apply(stream, None)?;
 
-    let block = crate::payload(BLOCK_SIZE);
+    let block = crate::measure::payload(BLOCK_SIZE);
     let mut latest = Sample::take(stream)?;
     let start = latest.time;
     let mut warm = latest.clone();
@@ -186,7 +190,7 @@ pub fn send(
 /// # Errors
 ///
 /// Fails if the connection breaks.
-pub fn receive(
+pub(crate) fn receive(
     mut stream: &TcpStream,
     load: Load,
     bytes_max: u64,
@@ -227,7 +231,7 @@ pub fn receive(
 }
 
 /// Adds up two transfers that ran at the same time.
-pub fn combine(mut total: Transfer, other: Transfer) -> Transfer {
+pub(crate) fn combine(mut total: Transfer, other: Transfer) -> Transfer {
     total.streams += other.streams;
     total.bytes += other.bytes;
     total.bits_per_second += other.bits_per_second;
@@ -239,7 +243,7 @@ pub fn combine(mut total: Transfer, other: Transfer) -> Transfer {
 }
 
 /// Returns the kernel's estimate of a connection's round-trip time in seconds.
-pub fn rtt(stream: &impl std::os::fd::AsRawFd) -> Option<f64> {
+pub(crate) fn rtt(stream: &impl std::os::fd::AsRawFd) -> Option<f64> {
     let micros = sys::field(&sys::tcp_info(stream).ok()?, Sample::RTT)?;
     Some(f64::from(u32::from_ne_bytes(micros)) / 1e6)
 }

@@ -53,7 +53,7 @@ pub(crate) fn bind_udp(address: SocketAddr) -> io::Result<UdpSocket> {
 
 /// Returns a socket like [`bind_udp`] that is connected to `target`.
 pub(crate) fn connect_udp(target: SocketAddr) -> io::Result<UdpSocket> {
-    let socket = bind_udp((crate::unspecified(target.ip()), 0).into())?;
+    let socket = bind_udp((crate::measure::unspecified(target.ip()), 0).into())?;
     socket.connect(target)?;
     Ok(socket)
 }
@@ -96,16 +96,6 @@ pub(crate) fn tcp_info(stream: &impl AsRawFd) -> io::Result<Vec<u8>> {
     check(result as isize)?;
     info.truncate(length as usize);
     Ok(info)
-}
-
-/// Returns the maximum error of the clock in seconds, or `None` if it is not synchronised.
-pub(crate) fn clock_error() -> Option<f64> {
-    // SAFETY: all-zero is a valid `timex`, and asks the kernel only to fill it in.
-    let (state, timex) = unsafe {
-        let mut timex: libc::timex = std::mem::zeroed();
-        (libc::adjtimex(&raw mut timex), timex)
-    };
-    (state >= 0 && state != libc::TIME_ERROR).then_some(timex.maxerror as f64 / 1e6)
 }
 
 /// Waits up to `timeout` for a datagram or a queued error. May return `None` early.

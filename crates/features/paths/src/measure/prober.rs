@@ -1,9 +1,10 @@
 //! A STAMP sender.
 
-use crate::sys::{self, PathError};
+use super::sys::{self, PathError};
 use peermon_diagnosis::Probes;
 use peermon_diagnosis::stamp::{self, NtpTime, PACKET_SIZE, Reply};
 use peermon_diagnosis::stream::{Sender, UdpStream};
+use peermon_host::adjtimex;
 use std::io;
 use std::net::{SocketAddr, UdpSocket};
 use std::time::{Duration, Instant};
@@ -22,20 +23,20 @@ const STREAM_PATIENCE: Duration = Duration::from_millis(100);
 
 /// A series of evenly spaced probes.
 #[derive(Clone, Copy, Debug)]
-pub struct Pattern {
+pub(crate) struct Pattern {
     /// How long to send.
-    pub duration: Duration,
+    pub(crate) duration: Duration,
     /// The time between probes.
-    pub interval: Duration,
+    pub(crate) interval: Duration,
     /// The UDP payload in bytes.
-    pub size: usize,
+    pub(crate) size: usize,
     /// Whether the reflector is known to number its own replies.
-    pub stateful: bool,
+    pub(crate) stateful: bool,
 }
 
 impl Pattern {
     /// Returns a pattern of the smallest probes, for one of our reflectors.
-    pub fn light(duration: Duration, interval: Duration) -> Pattern {
+    pub(crate) fn light(duration: Duration, interval: Duration) -> Pattern {
         Pattern {
             duration,
             interval,
@@ -50,7 +51,7 @@ impl Pattern {
 /// # Errors
 ///
 /// Fails if there is no route to `target`.
-pub fn probe(
+pub(crate) fn probe(
     target: SocketAddr,
     pattern: Pattern,
     cancel: &CancellationToken,
@@ -104,7 +105,7 @@ pub fn probe(
 /// # Errors
 ///
 /// Fails if there is no route to `target`.
-pub fn stream(
+pub(crate) fn stream(
     target: SocketAddr,
     mut sender: Sender,
     duration: Duration,
@@ -175,8 +176,8 @@ impl Prober {
     pub(crate) fn connect(target: SocketAddr) -> io::Result<Prober> {
         Ok(Prober {
             socket: sys::connect_udp(target)?,
-            session: crate::random()?,
-            clock_error: sys::clock_error(),
+            session: crate::measure::random()?,
+            clock_error: adjtimex::max_error_seconds(),
             sent: 0,
         })
     }

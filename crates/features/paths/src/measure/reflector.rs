@@ -1,7 +1,8 @@
 //! A stateful STAMP reflector.
 
-use crate::sys;
+use super::sys;
 use peermon_diagnosis::stamp;
+use peermon_host::adjtimex;
 use std::collections::HashMap;
 use std::io;
 use std::net::{Shutdown, SocketAddr, UdpSocket};
@@ -16,7 +17,7 @@ const SESSION_TIMEOUT: Duration = Duration::from_secs(30);
 
 /// Answers STAMP requests on a thread until dropped. No reply is larger than its request.
 #[derive(Debug)]
-pub struct Reflector {
+pub(crate) struct Reflector {
     socket: UdpSocket,
     port: u16,
     stop: CancellationToken,
@@ -29,7 +30,7 @@ impl Reflector {
     /// # Errors
     ///
     /// Fails if the address cannot be bound or the thread cannot be started.
-    pub fn start(
+    pub(crate) fn start(
         address: SocketAddr,
         on_overflow: impl Fn() + Send + 'static,
     ) -> io::Result<Reflector> {
@@ -50,7 +51,7 @@ impl Reflector {
     }
 
     /// Returns the UDP port.
-    pub fn port(&self) -> u16 {
+    pub(crate) fn port(&self) -> u16 {
         self.port
     }
 }
@@ -71,7 +72,7 @@ impl Drop for Reflector {
 fn serve(socket: &UdpSocket, stop: &CancellationToken, on_overflow: &dyn Fn()) {
     let mut sessions: HashMap<(SocketAddr, [u8; 2]), (u32, Instant)> = HashMap::new();
     let mut refreshed = Instant::now();
-    let mut clock_error = sys::clock_error();
+    let mut clock_error = adjtimex::max_error_seconds();
 
     while !stop.is_cancelled() {
         let Some(request) = sys::receive(socket, SESSION_TIMEOUT) else {
@@ -85,7 +86,7 @@ fn serve(socket: &UdpSocket, stop: &CancellationToken, on_overflow: &dyn Fn()) {
         if now - refreshed > Duration::from_secs(1) {
             sessions.retain(|_, (_, seen)| now - *seen < SESSION_TIMEOUT);
             refreshed = now;
-            clock_error = sys::clock_error();
+            clock_error = adjtimex::max_error_seconds();
         }
         if sessions.len() >= SESSIONS_MAX && !sessions.contains_key(&key) {
             on_overflow();

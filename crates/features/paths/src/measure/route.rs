@@ -1,7 +1,7 @@
 //! Traceroute, path MTU and capacity, measured with STAMP probes.
 
-use crate::prober::{Event, Prober, header_bytes};
-use crate::sys::{self, PathError};
+use super::prober::{Event, Prober, header_bytes};
+use super::sys::{self, PathError};
 use peermon_diagnosis::stamp::Reply;
 use peermon_diagnosis::{Hop, Route};
 use std::io;
@@ -21,7 +21,7 @@ const TRAIN_PACKETS: usize = 64;
 /// # Errors
 ///
 /// Fails if there is no route to `target`.
-pub fn explore(target: SocketAddr, interface_mtu: Option<u32>) -> io::Result<Route> {
+pub(crate) fn explore(target: SocketAddr, interface_mtu: Option<u32>) -> io::Result<Route> {
     let Some((mut explorer, first)) = Explorer::start(target)? else {
         return Ok(Route::default());
     };
@@ -49,7 +49,7 @@ pub fn explore(target: SocketAddr, interface_mtu: Option<u32>) -> io::Result<Rou
 /// # Errors
 ///
 /// Fails if there is no route to `target`, or it does not answer.
-pub fn black_hole(target: SocketAddr, interface_mtu: u32) -> io::Result<Option<u32>> {
+pub(crate) fn black_hole(target: SocketAddr, interface_mtu: u32) -> io::Result<Option<u32>> {
     let (mut explorer, _) = Explorer::start(target)?.ok_or(io::ErrorKind::TimedOut)?;
     let limit = interface_mtu.min(65535);
     let mtu = explorer.path_mtu(limit).ok_or(io::ErrorKind::TimedOut)?;
