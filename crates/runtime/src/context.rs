@@ -1,5 +1,6 @@
 //! A feature's handle to the daemon.
 
+use crate::file_server::{FileKind, FileServer};
 use crate::panic::{self, Restarts};
 use crate::{Bus, ExpiryClock, Host, Router, Settings};
 use futures_util::StreamExt;
@@ -71,6 +72,7 @@ pub struct Context {
     pub rounds: crate::Rounds,
     /// The sources announce here each target that this node has taken.
     pub first_polls: broadcast::Sender<Arc<FirstPoll>>,
+    file_server: FileServer,
     events: broadcast::Sender<Arc<JournalEvent>>,
     problems: watch::Sender<BTreeMap<String, String>>,
     counters: watch::Sender<BTreeMap<&'static str, u64>>,
@@ -99,6 +101,7 @@ impl Context {
             history_imports: watch::Sender::default(),
             rounds: crate::Rounds::default(),
             first_polls: broadcast::Sender::new(FIRST_POLLS_MAX),
+            file_server: FileServer::default(),
             events: broadcast::Sender::new(EVENTS_MAX),
             problems: watch::Sender::default(),
             counters: watch::Sender::default(),
@@ -177,6 +180,22 @@ impl Context {
             .buffer_unordered(FAN_OUT_MAX)
             .collect()
             .await
+    }
+
+    /// Lets every member copy files of one kind from this node, with a [`Download`](crate::Download).
+    ///
+    /// `read(name, offset, length)` returns up to `length` bytes, and none at the end of the file.
+    /// It runs on a worker thread, and must check `name`, which the peer chooses.
+    ///
+    /// # Panics
+    ///
+    /// Panics if the kind is already served.
+    pub fn serve_files(
+        &self,
+        kind: FileKind,
+        read: impl Fn(&str, u64, usize) -> Result<Vec<u8>, Error> + Send + Sync + 'static,
+    ) {
+        self.file_server.add(&self.router, kind, Arc::new(read));
     }
 
     /// Publishes an event, which history stores.

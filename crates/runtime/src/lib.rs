@@ -10,7 +10,9 @@
 mod bus;
 mod clock;
 mod context;
+mod download;
 mod feature;
+mod file_server;
 mod host;
 mod local_names;
 mod nodes;
@@ -19,6 +21,8 @@ pub mod panic;
 mod pull;
 mod requester;
 mod router;
+#[cfg(feature = "samples")]
+pub mod samples;
 mod settings;
 mod slots;
 mod table;
@@ -32,7 +36,9 @@ pub use bus::{
 };
 pub use clock::{Correction, ExpiryClock};
 pub use context::{CLOCK_LEAD_MAX, Context, FirstPoll, now};
+pub use download::{Download, DownloadError};
 pub use feature::Feature;
+pub use file_server::FileKind;
 pub use host::Host;
 pub use local_names::{LocalName, LocalTable, missing_local_names, serve_local_names};
 pub use nodes::{NodeSelector, Selection, is_live, live_peers};

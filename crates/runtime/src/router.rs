@@ -3,6 +3,8 @@
 use crate::offload::Offload;
 use crate::panic::{self, Panicked};
 use crate::requester::scope;
+#[cfg(feature = "samples")]
+use crate::samples::PeerMessage;
 use futures_util::{FutureExt, StreamExt, future, stream};
 use parking_lot::Mutex;
 use peermon_api::{
@@ -35,6 +37,8 @@ pub struct Router {
     is_stopped: AtomicBool,
     memory: Ledger,
     offload: Offload,
+    #[cfg(feature = "samples")]
+    peer_messages: Mutex<Vec<PeerMessage>>,
 }
 
 #[derive(PartialEq, Eq, PartialOrd, Ord)]
@@ -145,6 +149,11 @@ impl Router {
         R: Call,
         F: Future<Output = Result<R::Response, Error>> + Send + 'static,
     {
+        #[cfg(feature = "samples")]
+        self.peer_messages.lock().extend([
+            PeerMessage::of::<R>(R::ROUTE, "request"),
+            PeerMessage::of::<R::Response>(R::ROUTE, "response"),
+        ]);
         let ledger = self.memory.clone();
         self.serve(
             R::ROUTE,
@@ -166,6 +175,11 @@ impl Router {
         R: Subscribe,
         F: Future<Output = Result<Stream<R::Item>, Error>> + Send + 'static,
     {
+        #[cfg(feature = "samples")]
+        self.peer_messages.lock().extend([
+            PeerMessage::of::<R>(R::ROUTE, "request"),
+            PeerMessage::of::<R::Item>(R::ROUTE, "item"),
+        ]);
         self.serve(
             R::ROUTE,
             None,
@@ -175,6 +189,12 @@ impl Router {
                 reply_stream::<R>(handler(state, peer_id(&caller), request))
             },
         );
+    }
+
+    /// Lists the messages of the endpoints for members.
+    #[cfg(feature = "samples")]
+    pub fn peer_messages(&self) -> Vec<PeerMessage> {
+        self.peer_messages.lock().clone()
     }
 
     /// Drops all handlers, whose state usually refers back to the router.

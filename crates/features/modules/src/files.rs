@@ -3,10 +3,11 @@
 use crate::deployment::{Deployment, is_hash};
 use crate::manifest::FILE_BYTES_MAX;
 use data_encoding::HEXLOWER;
-use peermon_api::{Call, Error, Route};
+use peermon_api::Error;
 use peermon_model::{Backoff, NodeId, rendezvous};
-use peermon_runtime::{Context, blocking, live_peers, write_durably};
-use serde::{Deserialize, Serialize};
+use peermon_runtime::{
+    Context, Download, DownloadError, FileKind, blocking, live_peers, write_durably,
+};
 use std::fs::{self, File};
 use std::io::Read;
 use std::path::{Path, PathBuf};
@@ -18,16 +19,12 @@ use tokio::sync::{Mutex, MutexGuard};
 const PEERS_PER_ATTEMPT: usize = 3;
 const RETRY: Backoff = Backoff::new(Duration::from_millis(250), Duration::from_secs(30));
 
-/// Asks a peer for a file.
-#[derive(Serialize, Deserialize)]
-pub(crate) struct FetchFile {
-    pub(crate) sha256: String,
-}
-
-impl Call for FetchFile {
-    type Response = Vec<u8>;
-    const ROUTE: Route = Route::peer_binary("modules/file").timeout(Duration::from_secs(10));
-}
+/// The files of modules, which are named by their hash.
+pub(crate) const MODULE_FILES: FileKind = FileKind {
+    name: "module",
+    bytes_max: FILE_BYTES_MAX as u64,
+    timeout: Duration::from_secs(20),
+};
 
 /// The `modules` directory. Every read checks the hash, so a damaged file counts as missing.
 #[derive(Clone)]
@@ -45,7 +42,10 @@ impl Files {
             editing: Arc::default(),
             saving: Arc::default(),
         };
-        cx.router.peer_call(&files, Files::serve);
+        let directory = files.directory();
+        cx.serve_files(MODULE_FILES, move |sha256, offset, length| {
+            read_part(&directory, sha256, offset, length)
+        });
         files
     }
 
@@ -79,7 +79,7 @@ impl Files {
         let mut attempt = 0;
         let mut backoff = RETRY;
         loop {
-            if let Ok(bytes) = self.load(&deployment.sha256).await {
+            if let Some(bytes) = self.load(&deployment.sha256).await {
                 return bytes;
             }
 
@@ -118,27 +118,22 @@ impl Files {
         blocking(remove).await.ok();
     }
 
-    async fn serve(self, _: NodeId, request: FetchFile) -> Result<Vec<u8>, Error> {
-        self.load(&request.sha256).await
-    }
-
-    async fn load(&self, sha256: &str) -> Result<Vec<u8>, Error> {
+    async fn load(&self, sha256: &str) -> Option<Vec<u8>> {
         let directory = self.directory();
         let sha256 = sha256.to_string();
-        blocking(move || read(&directory, &sha256))
-            .await?
-            .ok_or_else(|| Error::NotFound("its copy is missing or altered".into()))
+        blocking(move || read(&directory, &sha256)).await.ok()?
     }
 
     async fn fetch(&self, peer: NodeId, sha256: &str) -> Result<Vec<u8>, Error> {
-        let request = FetchFile {
-            sha256: sha256.into(),
+        let download = Download::new(&self.cx, peer, MODULE_FILES, sha256);
+        let bytes = match download.read_to_end().await {
+            Ok(bytes) if hash(&bytes) == sha256 => bytes,
+            Ok(_) | Err(DownloadError::TooLarge(_)) => {
+                self.cx.count("modules.altered", 1);
+                return Err(Error::Unavailable("it sent an altered file".into()));
+            }
+            Err(error) => return Err(Error::Unavailable(error.to_string())),
         };
-        let bytes = self.cx.peer_call(peer, &request).await?;
-        if bytes.len() > FILE_BYTES_MAX || hash(&bytes) != sha256 {
-            self.cx.count("modules.altered", 1);
-            return Err(Error::Unavailable("it sent an altered file".into()));
-        }
         if let Err(error) = self.save(bytes.clone()).await {
             tracing::warn!(%error, "the module will be fetched again after a restart");
         }
@@ -170,6 +165,14 @@ impl Files {
 
 pub(crate) fn hash(bytes: &[u8]) -> String {
     HEXLOWER.encode(ring::digest::digest(&ring::digest::SHA256, bytes).as_ref())
+}
+
+fn read_part(directory: &Path, sha256: &str, offset: u64, length: usize) -> Result<Vec<u8>, Error> {
+    let file = read(directory, sha256)
+        .ok_or_else(|| Error::NotFound("its copy is missing or altered".into()))?;
+    let start = offset.min(file.len() as u64) as usize;
+    let end = file.len().min(start + length);
+    Ok(file[start..end].to_vec())
 }
 
 fn read(directory: &Path, sha256: &str) -> Option<Vec<u8>> {

@@ -1,7 +1,7 @@
 //! Runs the examples and misbehaving modules, alone and in an in-memory cluster.
 
 use crate::api::{DeployModule, ListModules, ModuleInstance, RemoveModule, SetModule};
-use crate::files::FetchFile;
+use crate::files::MODULE_FILES;
 use crate::{FEATURE, Trial};
 use anyhow::{Result, anyhow, ensure};
 use peermon_api::channels::WatchSample;
@@ -9,7 +9,7 @@ use peermon_api::{Caller, Error, Role};
 use peermon_model::Principal;
 use peermon_model::{Timestamp, Unit};
 use peermon_runtime::testing::{Cluster, eventually};
-use peermon_runtime::{Context, Feature};
+use peermon_runtime::{Context, Download, Feature};
 use peermon_testbed::{TestDir, require_program};
 use std::collections::BTreeMap;
 use std::path::PathBuf;
@@ -347,9 +347,9 @@ async fn altered_files_never_run() -> Result<()> {
     /// On n1, answers every request for a file with another module.
     const LYING_OR_HONEST: Feature = Feature {
         start: |cx| match cx.host.name().as_str() {
-            "n1" => cx
-                .router
-                .peer_call(&(), |(), _, _: FetchFile| async { Ok(STALL.to_vec()) }),
+            "n1" => cx.serve_files(MODULE_FILES, |_, offset, _| {
+                Ok(STALL[offset as usize..].to_vec())
+            }),
             _ => (FEATURE.start)(cx),
         },
         ..FEATURE
@@ -374,10 +374,9 @@ async fn altered_files_never_run() -> Result<()> {
     node.call(&request).await?;
     wait_for_states(&node, "n0=running").await;
 
-    let escape = FetchFile {
-        sha256: format!("../modules/{sha256}"),
-    };
-    assert!(node.peer_call(node.host.id(), &escape).await.is_err());
+    let escape = format!("../modules/{sha256}");
+    let download = Download::new(&node, node.host.id(), MODULE_FILES, &escape);
+    assert!(download.read_to_end().await.is_err());
     Ok(())
 }
 

@@ -1,44 +1,34 @@
 //! Follows the rollout on one node: waits for its turn, fetches the release and restarts.
 
 use crate::api::UpdatePhase;
-use crate::release::Release;
+use crate::release::{RELEASE_BYTES_MAX, Release};
 use crate::rollout::{Report, Rollout};
 use crate::store::{Attempt, Failure, Origin, State};
 use crate::{Updater, download, executable, health, launch};
-use peermon_api::{Call, Error, JournalEvent, Route};
+use peermon_api::{Error, JournalEvent};
 use peermon_model::{NodeId, rendezvous};
-use peermon_runtime::now;
-use serde::{Deserialize, Serialize};
+use peermon_runtime::{Download, FileKind, now};
 use std::env::consts::ARCH;
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::time::sleep;
 
-/// The size of one response, which is small enough not to delay the runtime's other tasks.
-const CHUNK_BYTES: u64 = 256 << 10;
 /// The updated nodes that are asked for the release in one round, before its source.
 const PEERS_MAX: usize = 3;
 const FETCH_ROUNDS: usize = 3;
 const FETCH_PAUSE: Duration = Duration::from_secs(3);
-/// The time limit for one peer's copy, so that a slow peer cannot stall the rollout.
-const FETCH_TIMEOUT: Duration = Duration::from_mins(10);
 /// The least time between evaluations of the table while the node waits for its turn.
 const TABLE_PAUSE: Duration = Duration::from_millis(250);
 
-/// Returns part of a release that a member has verified. It is empty at the end of the file.
-#[derive(Serialize, Deserialize)]
-struct ReadRelease {
-    release: Release,
-    offset: u64,
-}
-
-impl Call for ReadRelease {
-    type Response = Vec<u8>;
-    const ROUTE: Route = Route::peer_binary("updates/read").timeout(Duration::from_secs(20));
-}
+/// The executables that a member has verified, which are named by [`Release::id`].
+const RELEASE_FILES: FileKind = FileKind {
+    name: "release",
+    bytes_max: RELEASE_BYTES_MAX,
+    timeout: Duration::from_mins(10),
+};
 
 pub(crate) fn start(updater: &Arc<Updater>) {
-    updater.cx.router.peer_call(updater, read);
+    serve_releases(updater);
     if let Some(trial) = launch::trial() {
         return advertise(updater, Some((trial.rollout, UpdatePhase::Testing)));
     }
@@ -174,11 +164,8 @@ async fn fetch(updater: &Updater, rollout: &Rollout) -> Result<(), String> {
             sleep(FETCH_PAUSE).await;
         }
         for peer in sources(updater, rollout) {
-            let copy = fetch_from(updater, peer, &rollout.release);
-            let reason = match tokio::time::timeout(FETCH_TIMEOUT, copy).await {
-                Ok(Ok(())) => return Ok(()),
-                Ok(Err(reason)) => reason,
-                Err(_) => "timed out".into(),
+            let Err(reason) = fetch_from(updater, peer, &rollout.release).await else {
+                return Ok(());
             };
             tracing::debug!(?peer, reason, "cannot fetch the release");
             last_error = format!("from node {}: {reason}", peer.short());
@@ -202,32 +189,30 @@ fn sources(updater: &Updater, rollout: &Rollout) -> Vec<NodeId> {
 
 async fn fetch_from(updater: &Updater, peer: NodeId, release: &Release) -> Result<(), String> {
     let store = &updater.store;
+    let mut download = Download::new(&updater.cx, peer, RELEASE_FILES, &release.id());
     let mut offset = 0;
-    loop {
+    while let Some(bytes) = download.next_chunk().await.map_err(|e| e.to_string())? {
         let release = release.clone();
-        let request = ReadRelease { release, offset };
-        let bytes = updater.cx.peer_call(peer, &request).await;
-        let release = request.release;
-        let bytes = bytes.map_err(|e| e.to_string())?;
-        if bytes.is_empty() {
-            let keys = updater.config().public_keys();
-            return store
-                .run(move |store| store.complete(&release, Origin::Peer, &keys))
-                .await;
-        }
         offset = store
             .run(move |store| store.append(&release, Origin::Peer, offset, &bytes))
             .await?;
     }
+
+    let release = release.clone();
+    let keys = updater.config().public_keys();
+    store
+        .run(move |store| store.complete(&release, Origin::Peer, &keys))
+        .await
 }
 
-async fn read(updater: Arc<Updater>, _: NodeId, request: ReadRelease) -> Result<Vec<u8>, Error> {
-    let bytes = updater.store.run(move |store| {
+fn serve_releases(updater: &Updater) {
+    let store = updater.store.clone();
+    let cx = &updater.cx;
+    cx.serve_files(RELEASE_FILES, move |id, offset, length| {
         store
-            .read(&request.release, request.offset, CHUNK_BYTES)
-            .map_err(|error| format!("the node cannot read the release: {error}"))
+            .read(id, offset, length)
+            .map_err(|error| Error::NotFound(format!("the node cannot read the release: {error}")))
     });
-    bytes.await.map_err(Error::NotFound)
 }
 
 /// Records a failure, which stops the rollout on all nodes.

@@ -155,12 +155,16 @@ impl Store {
             .map_err(|error| format!("cannot rename {}: {error}", path.display()))
     }
 
-    /// Reads up to `length` bytes of a verified release.
-    pub(crate) fn read(&self, release: &Release, offset: u64, length: u64) -> io::Result<Vec<u8>> {
-        let mut file = File::open(self.executable(release))?;
+    /// Reads up to `length` bytes of the verified release with this [ID](Release::id).
+    pub(crate) fn read(&self, id: &str, offset: u64, length: usize) -> io::Result<Vec<u8>> {
+        // A peer chooses the ID, which must not lead out of the directory.
+        if !id.bytes().all(|byte| byte.is_ascii_hexdigit()) {
+            return Err(io::ErrorKind::InvalidFilename.into());
+        }
+        let mut file = File::open(self.0.join(id).join(EXECUTABLE))?;
         file.seek(SeekFrom::Start(offset))?;
         let mut bytes = Vec::new();
-        file.take(length).read_to_end(&mut bytes)?;
+        file.take(length as u64).read_to_end(&mut bytes)?;
         Ok(bytes)
     }
 
@@ -209,10 +213,23 @@ mod tests {
             assert!(store.append(&release, Origin::Peer, offset, b"d").is_err());
         }
         assert!(store.complete(&release, Origin::Peer, &[]).is_err());
-        assert!(store.read(&release, 0, 3).is_err());
+        assert!(store.read(&release.id(), 0, 3).is_err());
 
         store.prune(&[])?;
         assert_eq!(fs::read_dir(store.directory())?.count(), 0);
+        Ok(())
+    }
+
+    #[test]
+    fn peers_cannot_read_outside_the_directory() -> io::Result<()> {
+        let directory = tempfile::tempdir()?;
+        let store = Store::new(directory.path());
+        create_directory(store.directory())?;
+        fs::write(directory.path().join(EXECUTABLE), "private")?;
+
+        for id in ["..", &directory.path().to_string_lossy()] {
+            assert!(store.read(id, 0, 7).is_err(), "{id}");
+        }
         Ok(())
     }
 }
