@@ -14,6 +14,7 @@ mod files;
 mod manifest;
 mod output;
 mod runner;
+mod sandbox;
 mod service;
 mod supervisor;
 #[cfg(test)]

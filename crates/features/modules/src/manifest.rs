@@ -1,8 +1,8 @@
 //! A module's description of its inputs, parameters and metrics.
 
 use crate::api::ModuleKind;
+use crate::sandbox::Sandbox;
 use peermon_model::{Selector, Unit};
-use peermon_wasm::Sandbox;
 use serde::{Deserialize, Serialize};
 use std::collections::{BTreeMap, BTreeSet};
 

@@ -95,8 +95,8 @@ impl Outputs {
     pub(crate) fn sandbox(
         &self,
         file: &[u8],
-    ) -> Result<peermon_wasm::Sandbox, peermon_wasm::Fault> {
-        peermon_wasm::Sandbox::new(file, self.bus.memory(), self.producer.clone())
+    ) -> Result<crate::sandbox::Sandbox, crate::sandbox::Fault> {
+        crate::sandbox::Sandbox::new(file, self.bus.memory(), self.producer.clone())
     }
 
     pub(crate) fn new(bus: Arc<Bus>, module: &str, node: String, now: Instant) -> Outputs {

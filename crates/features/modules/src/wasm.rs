@@ -3,8 +3,8 @@
 use crate::engine::Engine;
 use crate::manifest::MetricDefinition;
 use crate::output::{OutputSpec, Outputs, PREFIX};
+use crate::sandbox::{Fault, Output, Sandbox};
 use peermon_model::{Instant, Point, Selector, Series, SeriesId, Timestamp, TokenBucket};
-use peermon_wasm::{Fault, Output, Sandbox};
 use std::collections::HashMap;
 use std::sync::Arc;
 use std::time::Duration;

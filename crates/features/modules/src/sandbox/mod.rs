@@ -15,15 +15,15 @@ use wasmi::{
 };
 
 /// The fuel for one call. One unit is about one instruction, so this is a few milliseconds.
-pub const CALL_FUEL_MAX: u64 = 1_000_000;
+pub(crate) const CALL_FUEL_MAX: u64 = 1_000_000;
 /// The size of a module's memory.
-pub const MEMORY_BYTES_MAX: usize = 8 << 20;
+pub(crate) const MEMORY_BYTES_MAX: usize = 8 << 20;
 /// Samples that one call may emit: one for each series that a module can have.
-pub const CALL_SAMPLES_MAX: usize = 4096;
+pub(crate) const CALL_SAMPLES_MAX: usize = 4096;
 /// Events that one call may emit. A module that needs more should summarise them.
-pub const CALL_EVENTS_MAX: usize = 64;
+pub(crate) const CALL_EVENTS_MAX: usize = 64;
 /// The length of an event's message, which is shown on one line.
-pub const MESSAGE_BYTES_MAX: usize = 256;
+pub(crate) const MESSAGE_BYTES_MAX: usize = 256;
 
 /// Bounds the search for the end of the manifest.
 const MANIFEST_BYTES_MAX: usize = 16 << 10;
@@ -31,7 +31,7 @@ const PAGE_BYTES: u64 = 64 << 10;
 
 /// The reason why a module cannot be loaded or cannot continue.
 #[derive(Clone, PartialEq, Eq, Debug, thiserror::Error)]
-pub enum Fault {
+pub(crate) enum Fault {
     /// The file is not valid WebAssembly, or its imports and exports do not match the ABI.
     #[error("invalid module: {0}; see docs/modules.md")]
     Invalid(String),
@@ -48,7 +48,7 @@ pub enum Fault {
 
 /// Something that a module emitted. The indices are not checked.
 #[derive(Clone, PartialEq, Debug)]
-pub enum Output {
+pub(crate) enum Output {
     /// A sample.
     Sample {
         /// The position of the metric in the manifest.
@@ -70,7 +70,7 @@ pub enum Output {
 }
 
 /// A running instance of a module. It should be dropped after a [`Fault`].
-pub struct Sandbox {
+pub(crate) struct Sandbox {
     store: Store<Guest>,
     manifest: String,
     on_sample: TypedFunc<(u32, f64, f64), ()>,
@@ -86,7 +86,7 @@ impl Sandbox {
     /// # Errors
     ///
     /// Fails if the module is invalid, or if its start function or `manifest` fails.
-    pub fn new(bytes: &[u8], ledger: &Ledger, owner: Principal) -> Result<Sandbox, Fault> {
+    pub(crate) fn new(bytes: &[u8], ledger: &Ledger, owner: Principal) -> Result<Sandbox, Fault> {
         let mut config = Config::default();
         config
             .consume_fuel(true)
@@ -122,41 +122,41 @@ impl Sandbox {
     }
 
     /// Returns the module's description of itself.
-    pub fn manifest(&self) -> &str {
+    pub(crate) fn manifest(&self) -> &str {
         &self.manifest
     }
 
     /// Sets the values that the module's `param` calls return.
-    pub fn set_params(&mut self, params: Vec<f64>) {
+    pub(crate) fn set_params(&mut self, params: Vec<f64>) {
         self.store.data_mut().params = params;
     }
 
     /// Announces that `series` now stands for a series that matches the selector at position
     /// `input`, or, with `None`, that it has ended.
-    pub fn on_series(&mut self, series: u32, input: Option<u16>) -> Result<(), Fault> {
+    pub(crate) fn on_series(&mut self, series: u32, input: Option<u16>) -> Result<(), Fault> {
         let input = input.map_or(-1, i32::from);
         self.on_series
             .map_or(Ok(()), |f| self.call("on_series", f, (series, input)))
     }
 
     /// Delivers a sample that was measured at `time`, in Unix seconds.
-    pub fn on_sample(&mut self, series: u32, time: f64, value: f64) -> Result<(), Fault> {
+    pub(crate) fn on_sample(&mut self, series: u32, time: f64, value: f64) -> Result<(), Fault> {
         self.call("on_sample", self.on_sample, (series, time, value))
     }
 
     /// Delivers the current time in Unix seconds.
-    pub fn on_tick(&mut self, time: f64) -> Result<(), Fault> {
+    pub(crate) fn on_tick(&mut self, time: f64) -> Result<(), Fault> {
         self.on_tick
             .map_or(Ok(()), |f| self.call("on_tick", f, time))
     }
 
     /// Removes and returns what the module has emitted. Call this after every handler.
-    pub fn outputs(&mut self) -> impl Iterator<Item = Output> {
+    pub(crate) fn outputs(&mut self) -> impl Iterator<Item = Output> {
         self.store.data_mut().outputs.drain(..)
     }
 
     /// Returns the fuel that handlers have used since the last call of this method.
-    pub fn take_fuel_used(&mut self) -> u64 {
+    pub(crate) fn take_fuel_used(&mut self) -> u64 {
         std::mem::take(&mut self.fuel_used)
     }
 

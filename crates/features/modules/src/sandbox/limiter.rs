@@ -1,6 +1,6 @@
 //! Limits the memory and tables of each module, and the memory of all modules together.
 
-use crate::MEMORY_BYTES_MAX;
+use crate::sandbox::MEMORY_BYTES_MAX;
 use peermon_model::Principal;
 use peermon_model::memory::{Ledger, Pool, Reservation};
 use wasmi::errors::{LimiterError, MemoryError, TableError};
@@ -12,14 +12,14 @@ const TABLE_ELEMENTS_MAX: usize = 10_000;
 const TABLES_MAX: usize = 2;
 
 /// The limits of one module. Dropping it returns the module's memory to the others.
-pub(crate) struct Limiter {
+pub(super) struct Limiter {
     own: StoreLimits,
     module: Principal,
     memory: Reservation,
 }
 
 impl Limiter {
-    pub(crate) fn new(ledger: &Ledger, module: Principal) -> Limiter {
+    pub(super) fn new(ledger: &Ledger, module: Principal) -> Limiter {
         let own = StoreLimitsBuilder::new()
             .memory_size(MEMORY_BYTES_MAX)
             .tables(TABLES_MAX)

@@ -1,23 +1,23 @@
 //! The functions that a module can import.
 
-use crate::limiter::Limiter;
-use crate::{CALL_EVENTS_MAX, CALL_SAMPLES_MAX, MESSAGE_BYTES_MAX, Output};
+use crate::sandbox::limiter::Limiter;
+use crate::sandbox::{CALL_EVENTS_MAX, CALL_SAMPLES_MAX, MESSAGE_BYTES_MAX, Output};
 use wasmi::{Caller, Engine, Error, Extern, Linker};
 
-pub(crate) const MODULE: &str = "peermon";
-pub(crate) const NAMES: [&str; 3] = ["param", "emit", "event"];
+pub(super) const MODULE: &str = "peermon";
+pub(super) const NAMES: [&str; 3] = ["param", "emit", "event"];
 
 /// The host's state for one module.
-pub(crate) struct Guest {
-    pub(crate) limits: Limiter,
-    pub(crate) params: Vec<f64>,
-    pub(crate) outputs: Vec<Output>,
+pub(super) struct Guest {
+    pub(super) limits: Limiter,
+    pub(super) params: Vec<f64>,
+    pub(super) outputs: Vec<Output>,
     call_samples: usize,
     call_events: usize,
 }
 
 impl Guest {
-    pub(crate) fn new(limits: Limiter) -> Guest {
+    pub(super) fn new(limits: Limiter) -> Guest {
         Guest {
             limits,
             params: Vec::new(),
@@ -27,13 +27,13 @@ impl Guest {
         }
     }
 
-    pub(crate) fn begin_call(&mut self) {
+    pub(super) fn begin_call(&mut self) {
         self.call_samples = 0;
         self.call_events = 0;
     }
 }
 
-pub(crate) fn linker(engine: &Engine) -> Linker<Guest> {
+pub(super) fn linker(engine: &Engine) -> Linker<Guest> {
     let mut linker = Linker::new(engine);
     linker
         .func_wrap(MODULE, "param", param)
@@ -71,7 +71,7 @@ fn event(
     let memory = caller.get_export("memory").and_then(Extern::into_memory);
     let message = memory
         .and_then(|memory| memory.data(&caller).get(address as usize..)?.get(..length))
-        .map(|bytes| crate::one_line(&String::from_utf8_lossy(bytes)))
+        .map(|bytes| crate::sandbox::one_line(&String::from_utf8_lossy(bytes)))
         .ok_or_else(|| Error::new("the message of an event is outside the module's memory"))?;
 
     let guest = caller.data_mut();
