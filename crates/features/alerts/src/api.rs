@@ -1,9 +1,9 @@
 //! Requests and responses. [`peermon_api::ListAlerts`] lists the alerts themselves.
 
+pub use crate::notify::{Connection as ReceiverConnection, OptionShape, ReceiverKind};
 pub use peermon_alert::replay::AlertEpisode;
 pub use peermon_alert::routing::{InhibitRule, RoutingConfig};
 pub use peermon_alert::{AlertAction, AlertRule, Routing, Seconds, Silence, TimeOfDay, Weekday};
-pub use peermon_notify::{Connection as ReceiverConnection, OptionShape, ReceiverKind};
 
 use peermon_api::AlertSeverity;
 use peermon_api::{Call, Role, Route};
@@ -203,8 +203,8 @@ impl AlertReceiver {
     }
 
     /// Returns how to reach it, with `target` as it is written.
-    pub(crate) fn integration(&self) -> peermon_notify::Integration {
-        peermon_notify::Integration {
+    pub(crate) fn integration(&self) -> crate::notify::Integration {
+        crate::notify::Integration {
             kind: self.kind,
             target: self.target.clone(),
             to: self.to.clone(),

@@ -1,12 +1,12 @@
 //! Sends notifications and runs actions.
 
 use crate::api::{AlertReceiver, ReceiverKind};
+use crate::notify::{Delivery, Error, Integration, Message, command};
 use crate::{config, events, links, settings};
 use peermon_alert::template::Templates;
 use peermon_alert::{AlertAction, Notification, NotifiedAlert, SEND_TIMEOUT, SendOutcome};
 use peermon_api::{Alert, AlertSeverity, AlertState};
 use peermon_model::Labels;
-use peermon_notify::{Delivery, Error, Integration, Message, command};
 use peermon_runtime::{Context, now};
 use std::sync::Arc;
 

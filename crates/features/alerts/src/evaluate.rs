@@ -1,13 +1,12 @@
 //! Reads stored series for rules: the windows of local rules, and the results that need other nodes.
 
 use crate::recording;
-use crate::service::Service;
 use futures_util::StreamExt;
 use peermon_alert::{
     CompiledRule, Condition, Element, EvaluateRule, FillWindows, Observation, Outcome, Window,
 };
 use peermon_api::Error;
-use peermon_api::query::{Evaluate, IncompleteRecord};
+use peermon_api::query::{Evaluate, IncompleteRecord, WindowSeries};
 use peermon_model::names::{INSTANCE, NAME_LABEL, NO_INSTANCE};
 use peermon_model::{LabelSet, MatchOperator, Selector, Timestamp};
 use peermon_promql::Query;
@@ -32,14 +31,18 @@ const INSTANCES_NAMED_MAX: usize = 100;
 const TAKEOVER_STEPS_MAX: u32 = 120;
 const TAKEOVER_STEP_MIN: Duration = Duration::from_secs(1);
 
-/// Passes the stored samples of a rule's windows to the alerter. A window that cannot be read stays
+/// Passes the stored samples of a rule's windows to `accept`. A window that cannot be read stays
 /// empty, and fills from the bus.
-pub(crate) async fn fill_windows(service: &Service, request: &FillWindows) {
+pub(crate) async fn fill_windows(
+    cx: &Context,
+    request: &FillWindows,
+    accept: impl Fn(&Window, &[WindowSeries]) + Sync,
+) {
     for window in &request.windows {
         let mut failure = None;
         let attempts = async {
             loop {
-                match fill_window(service, request, window).await {
+                match fill_window(cx, window, &accept).await {
                     // History is off.
                     Ok(()) | Err(Error::NotFound(_)) => return None,
                     Err(error @ Error::Unavailable(_)) => failure = Some(error),
@@ -52,22 +55,21 @@ pub(crate) async fn fill_windows(service: &Service, request: &FillWindows) {
         let timed_out = Error::Unavailable("the store did not answer".into());
         if let Some(error) = result.unwrap_or(failure.or(Some(timed_out))) {
             tracing::warn!(rule = request.rule.name(), %error, "a window starts empty");
-            service.cx.count("alerts.windows.failed", 1);
+            cx.count("alerts.windows.failed", 1);
         }
     }
 }
 
 async fn fill_window(
-    service: &Service,
-    request: &FillWindows,
+    cx: &Context,
     window: &Window,
+    accept: &(impl Fn(&Window, &[WindowSeries]) + Sync),
 ) -> Result<(), Error> {
-    let cx = &service.cx;
     let series = cx.peer_subscribe(cx.host.id(), &window.request).await?;
     let mut chunks = series.ready_chunks(SERIES_PER_CHUNK);
     while let Some(chunk) = chunks.next().await {
         let series: Vec<_> = chunk.into_iter().collect::<Result<_, _>>()?;
-        service.with(|alerter, _| alerter.handle_window(request, window, &series));
+        accept(window, &series);
     }
     Ok(())
 }

@@ -35,7 +35,7 @@ pub(crate) struct Attempt {
 pub(crate) enum Fate<'a> {
     Sent,
     Recorded,
-    Failed(&'a peermon_notify::Error),
+    Failed(&'a crate::notify::Error),
 }
 
 impl Attempt {

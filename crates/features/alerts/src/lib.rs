@@ -1,7 +1,7 @@
 //! Alerts and actions in the daemon.
 //!
-//! This crate connects [`peermon_alert`] to cluster settings, the sample bus, peer connections and
-//! receivers, and serves the endpoints in [`api`].
+//! This crate connects [`peermon_alert`] to cluster settings, the sample bus and peer connections,
+//! delivers notifications to receivers, and serves the endpoints in [`api`].
 
 mod actions;
 pub mod alertmanager;
@@ -14,6 +14,7 @@ mod evaluate;
 mod events;
 mod links;
 mod metrics;
+mod notify;
 mod preview;
 mod problems;
 mod query;

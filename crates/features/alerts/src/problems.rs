@@ -1,9 +1,9 @@
 //! The faults of alerting itself, as `peermon status` shows them.
 
 use crate::delivery;
+use crate::notify::{Delivery, Error};
 use peermon_alert::{Alerter, DropReason, Moment, Note, ReceiverStatus};
 use peermon_model::units;
-use peermon_notify::{Delivery, Error};
 use peermon_runtime::Context;
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;

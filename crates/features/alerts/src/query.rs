@@ -138,7 +138,7 @@ async fn receivers(
 fn redact(mut receiver: AlertReceiver) -> AlertReceiver {
     if receiver.kind != ReceiverKind::Command && !receiver.target.starts_with(settings::SECRET) {
         receiver.target = match receiver.kind.has_key() {
-            true => peermon_notify::Connection::HIDDEN.into(),
+            true => crate::notify::Connection::HIDDEN.into(),
             false => peermon_outbound::secret::redact_url(&receiver.target),
         };
     }
@@ -147,7 +147,7 @@ fn redact(mut receiver: AlertReceiver) -> AlertReceiver {
     receiver
         .options
         .values_mut()
-        .for_each(|value| *value = peermon_notify::Connection::HIDDEN.into());
+        .for_each(|value| *value = crate::notify::Connection::HIDDEN.into());
     receiver
 }
 

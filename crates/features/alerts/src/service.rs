@@ -155,7 +155,7 @@ impl Service {
         let result = panic::catch_async(Box::pin(delivery))
             .await
             .unwrap_or_else(|error| {
-                Err(peermon_notify::Error {
+                Err(crate::notify::Error {
                     message: format!("the delivery {error}"),
                     outcome: SendOutcome::Unconfirmed,
                 })
@@ -219,8 +219,10 @@ impl Service {
             }
             Output::FillWindows(request) => {
                 let _permit = self.reads.acquire().await;
-                let filled = panic::catch_async(Box::pin(evaluate::fill_windows(&self, &request)));
-                if let Err(error) = filled.await {
+                let filling = evaluate::fill_windows(cx, &request, |window, series| {
+                    self.with(|alerter, _| alerter.handle_window(&request, window, series));
+                });
+                if let Err(error) = panic::catch_async(Box::pin(filling)).await {
                     tracing::warn!(%error, "cannot fill the windows of a rule");
                 }
                 self.update(|alerter, _| alerter.handle_windows_filled(&request));

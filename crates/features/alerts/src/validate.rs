@@ -258,7 +258,7 @@ pub fn check_receiver(name: &str, receiver: &AlertReceiver) -> Result<(), String
             ));
         }
         Some(_) => {}
-        None if receiver.target == peermon_notify::Connection::HIDDEN => {
+        None if receiver.target == crate::notify::Connection::HIDDEN => {
             return Err("give the key again; it is never shown".into());
         }
         None => drop(receiver.integration().url()?),

@@ -61,7 +61,8 @@ impl AlertmanagerFile {
         let templates = file.read_templates(&fields.items("templates"), directory);
         let global = Global::read(fields.take("global").as_ref(), directory);
         for node in fields.items("receivers") {
-            receivers::read(&node, &global, &templates, &mut file);
+            let names = &mut file.routing.receivers;
+            receivers::read(&node, &global, &templates, names, &mut file.receivers);
         }
         for node in [
             fields.items("time_intervals"),

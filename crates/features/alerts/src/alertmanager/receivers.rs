@@ -1,11 +1,10 @@
 //! Converts the integrations of Alertmanager's receivers.
 
-use super::file::AlertmanagerFile;
 use super::yaml::{Fields, Node};
 use crate::api::{AlertReceiver, OptionShape, ReceiverConnection, ReceiverKind};
 use peermon_alert::template::Templates;
 use serde_json::Value;
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::path::Path;
 use url::Url;
 
@@ -75,12 +74,14 @@ impl<'a> Global<'a> {
     }
 }
 
-/// Adds one entry of `receivers` to `file`.
+/// Adds one entry of `receivers` to the `names` that routes can use, and its integrations to
+/// `receivers`.
 pub(super) fn read<'a>(
     node: &Node<'a>,
     global: &Global<'a>,
     templates: &Templates,
-    file: &mut AlertmanagerFile,
+    names: &mut BTreeSet<String>,
+    receivers: &mut BTreeMap<String, AlertReceiver>,
 ) {
     let mut fields = node.fields();
     let Some(name) = fields
@@ -89,7 +90,7 @@ pub(super) fn read<'a>(
     else {
         return;
     };
-    if !file.routing.receivers.insert(name.clone()) {
+    if !names.insert(name.clone()) {
         node.fail::<()>("an earlier receiver has this name");
         return;
     }
@@ -124,13 +125,13 @@ pub(super) fn read<'a>(
             receiver.imported = true;
             receiver.routing.routed_as = Some(name.clone());
             receiver.routing.send_resolved = send_resolved;
-            let key = free_key(&name, word, &file.receivers);
+            let key = free_key(&name, word, receivers);
             let checked = crate::check_receiver(&key, &receiver);
             if node
                 .check(checked.and_then(|()| receiver.integration().check(Some(templates))))
                 .is_some()
             {
-                file.receivers.insert(key, receiver);
+                receivers.insert(key, receiver);
             }
         }
     }

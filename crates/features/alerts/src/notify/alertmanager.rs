@@ -1,7 +1,7 @@
 //! Version 2 of Alertmanager's API.
 
-use crate::message::Message;
-use crate::webhook::{alert_fields, data};
+use crate::notify::message::Message;
+use crate::notify::webhook::{alert_fields, data};
 use reqwest::{Client, RequestBuilder};
 use url::Url;
 

@@ -1,8 +1,8 @@
 //! Commands, as receivers and as actions.
 
-use crate::Error;
-use crate::message::Message;
-use crate::webhook;
+use crate::notify::Error;
+use crate::notify::message::Message;
+use crate::notify::webhook;
 use peermon_alert::{NotifiedAlert, SendOutcome};
 use peermon_outbound::command;
 use std::time::Duration;
@@ -13,7 +13,11 @@ use std::time::Duration;
 /// # Errors
 ///
 /// Fails unless the command exits with status 0 within `timeout`.
-pub async fn run(argv: &[String], message: &Message, timeout: Duration) -> Result<(), Error> {
+pub(crate) async fn run(
+    argv: &[String],
+    message: &Message,
+    timeout: Duration,
+) -> Result<(), Error> {
     let mut variables = vec![
         ("ID".to_string(), message.notification.id.clone()),
         ("NAME".into(), message.rules()),

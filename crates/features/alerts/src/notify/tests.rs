@@ -1,7 +1,7 @@
 //! Deliveries to scripted servers.
 
-use crate::message::tests::message;
-use crate::{Delivery, Error, Integration, ReceiverKind};
+use crate::notify::message::tests::message;
+use crate::notify::{Delivery, Error, Integration, ReceiverKind};
 use peermon_alert::SendOutcome;
 use std::io::{self, BufRead, BufReader, Read, Write};
 use std::net::{SocketAddr, TcpListener, TcpStream};

@@ -1,6 +1,6 @@
 //! Publishing to an ntfy topic.
 
-use crate::message::{Message, truncate};
+use crate::notify::message::{Message, truncate};
 use peermon_api::AlertSeverity;
 use reqwest::{Client, RequestBuilder};
 use url::Url;

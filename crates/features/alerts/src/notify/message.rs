@@ -19,19 +19,19 @@ const USUAL_LABELS: [(&str, &str); 2] = [("job", "node"), ("zone", "default")];
 
 /// A notification and the circumstances in which it is sent.
 #[derive(Clone, Debug)]
-pub struct Message {
+pub(crate) struct Message {
     /// The alerts.
-    pub notification: Notification,
+    pub(crate) notification: Notification,
     /// The receiver's name in the route tree. If it has one, messages have Alertmanager's form.
-    pub routed_as: Option<String>,
+    pub(crate) routed_as: Option<String>,
     /// The templates that the receiver's options can include.
-    pub templates: Templates,
+    pub(crate) templates: Templates,
     /// The name of the sending node.
-    pub sender: String,
+    pub(crate) sender: String,
     /// The address of the web UI, without a trailing slash.
-    pub base_url: String,
+    pub(crate) base_url: String,
     /// The current time.
-    pub time: Timestamp,
+    pub(crate) time: Timestamp,
 }
 
 impl Message {
@@ -99,7 +99,7 @@ impl Message {
     }
 
     /// Returns a line such as `[FIRING] node-down: node[01-40]`.
-    pub fn subject(&self) -> String {
+    pub(crate) fn subject(&self) -> String {
         let subject = format!(
             "[{}] {}: {}",
             self.status().to_uppercase(),

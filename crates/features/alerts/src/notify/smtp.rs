@@ -1,9 +1,9 @@
 //! Mail.
 
-use crate::PROBE_TIMEOUT;
-use crate::fields::Fields;
-use crate::message::truncate;
-use crate::{Delivery, Error, Integration};
+use crate::notify::PROBE_TIMEOUT;
+use crate::notify::fields::Fields;
+use crate::notify::message::truncate;
+use crate::notify::{Delivery, Error, Integration};
 use lettre::message::header::{ContentType, HeaderName, HeaderValue};
 use lettre::message::{Mailbox, Mailboxes, MessageBuilder, MultiPart};
 use lettre::transport::smtp;

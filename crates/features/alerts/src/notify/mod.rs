@@ -3,7 +3,7 @@
 //! Each function makes one attempt. Errors never contain a URL, which can be a secret.
 
 mod alertmanager;
-pub mod command;
+pub(crate) mod command;
 mod connection;
 mod fields;
 mod kind;
@@ -20,7 +20,7 @@ mod webhook;
 
 pub use connection::Connection;
 pub use kind::{OptionShape, ReceiverKind};
-pub use message::Message;
+pub(crate) use message::Message;
 
 use fields::Fields;
 use peermon_alert::SendOutcome;
@@ -35,38 +35,38 @@ const PROBE_TIMEOUT: Duration = Duration::from_secs(6);
 
 /// How to reach one receiver, and how to write its messages.
 #[derive(Clone, Debug)]
-pub struct Integration {
+pub(crate) struct Integration {
     /// The protocol.
-    pub kind: ReceiverKind,
+    pub(crate) kind: ReceiverKind,
     /// The URL, or the key of PagerDuty or Telegram.
-    pub target: String,
+    pub(crate) target: String,
     /// The recipients of mail. Each is a template for a list of addresses.
-    pub to: Vec<String>,
+    pub(crate) to: Vec<String>,
     /// The sender of mail. The default is the first recipient.
-    pub from: Option<String>,
+    pub(crate) from: Option<String>,
     /// The fields that [`ReceiverKind::options`] lists. Their texts are templates.
-    pub options: BTreeMap<String, Value>,
+    pub(crate) options: BTreeMap<String, Value>,
     /// Authentication, TLS and the proxy.
-    pub connection: Connection,
+    pub(crate) connection: Connection,
 }
 
 /// A message that reached its receiver.
 #[derive(Debug, Default)]
-pub struct Delivery {
+pub(crate) struct Delivery {
     /// Describes each mail address that was refused while others were accepted.
-    pub refusals: Vec<String>,
+    pub(crate) refusals: Vec<String>,
     /// Describes the first template that failed. Its field had the error and the default text.
-    pub template_error: Option<String>,
+    pub(crate) template_error: Option<String>,
 }
 
 /// A failed attempt.
 #[derive(Debug, thiserror::Error)]
 #[error("{message}")]
-pub struct Error {
+pub(crate) struct Error {
     /// The cause.
-    pub message: String,
+    pub(crate) message: String,
     /// What it means for the next attempt. A wait that the server asks for is at most 5 minutes.
-    pub outcome: SendOutcome,
+    pub(crate) outcome: SendOutcome,
 }
 
 /// A failure that has nothing to do with the message, such as a mistake in the settings.
@@ -85,7 +85,7 @@ impl Integration {
     /// # Errors
     ///
     /// Returns the first mistake. `templates` are those that the options can include, if they are known.
-    pub fn check(&self, templates: Option<&Templates>) -> Result<(), String> {
+    pub(crate) fn check(&self, templates: Option<&Templates>) -> Result<(), String> {
         fields::check(self, templates)?;
         self.connection.check()?;
         match self.kind {
@@ -102,7 +102,7 @@ impl Integration {
     /// # Errors
     ///
     /// Fails if it is malformed or does not suit the kind of receiver.
-    pub fn url(&self) -> Result<Url, String> {
+    pub(crate) fn url(&self) -> Result<Url, String> {
         match self.kind {
             ReceiverKind::Pagerduty => self.kind.parse_url(pagerduty::url(self)?),
             ReceiverKind::Telegram => self.kind.parse_url(&telegram::url(self)?),
@@ -116,7 +116,7 @@ impl Integration {
     ///
     /// Fails unless the server accepts the message: for mail, to at least one address, and for chat
     /// and push services, at least in a shortened form.
-    pub async fn send(&self, message: &Message) -> Result<Delivery, Error> {
+    pub(crate) async fn send(&self, message: &Message) -> Result<Delivery, Error> {
         let url = self.url()?;
         let fields = Fields::new(self, message);
         let delivery = match self.kind {
@@ -131,7 +131,7 @@ impl Integration {
 
     /// Finds out whether the server can be reached, without sending it a message. If the settings are
     /// unusable, an attempt will say why.
-    pub async fn probe(&self) -> SendOutcome {
+    pub(crate) async fn probe(&self) -> SendOutcome {
         match (self.kind, self.url(), self.connection.client()) {
             (ReceiverKind::Command | ReceiverKind::Heartbeat, ..) => SendOutcome::Accepted,
             (ReceiverKind::Smtp, Ok(url), _) => Box::pin(smtp::probe(&url)).await,

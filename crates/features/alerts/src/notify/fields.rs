@@ -1,7 +1,7 @@
 //! Expands the options of a receiver for one message.
 
-use crate::message::Message;
-use crate::{Integration, OptionShape, webhook};
+use crate::notify::message::Message;
+use crate::notify::{Integration, OptionShape, webhook};
 use peermon_alert::template::{Data, Markup, TemplateError, Templates};
 use serde_json::Value;
 use std::sync::OnceLock;

@@ -1,6 +1,6 @@
 //! Version 4 of Alertmanager's webhook payload.
 
-use crate::message::{Message, rfc3339, values};
+use crate::notify::message::{Message, rfc3339, values};
 use peermon_alert::template::{AlertData, Data};
 use peermon_alert::{CLOSED_BECAUSE, NotifiedAlert};
 use peermon_api::Alert;

@@ -1,7 +1,7 @@
 //! Incoming webhooks of Slack and compatible services.
 
-use crate::fields::{Fields, ellipsis, without_empty};
-use crate::message::Message;
+use crate::notify::fields::{Fields, ellipsis, without_empty};
+use crate::notify::message::Message;
 use serde_json::{Value, json};
 
 const TITLE_CHARACTERS_MAX: usize = 1_024;

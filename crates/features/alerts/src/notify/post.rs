@@ -1,7 +1,7 @@
 //! Delivery over HTTP.
 
-use crate::message::Message;
-use crate::{Delivery, Error, PROBE_TIMEOUT};
+use crate::notify::message::Message;
+use crate::notify::{Delivery, Error, PROBE_TIMEOUT};
 use peermon_alert::SendOutcome;
 use peermon_outbound::http;
 use reqwest::header::{DATE, RETRY_AFTER};

@@ -1,7 +1,7 @@
 //! The method `sendMessage` of Telegram's Bot API.
 
-use crate::Integration;
-use crate::fields::{Fields, ellipsis, without_empty};
+use crate::notify::Integration;
+use crate::notify::fields::{Fields, ellipsis, without_empty};
 use peermon_alert::template::Markup;
 use serde_json::{Value, json};
 

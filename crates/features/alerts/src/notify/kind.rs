@@ -1,6 +1,6 @@
 //! The kinds of receiver, and their options.
 
-use crate::smtp;
+use crate::notify::smtp;
 use serde::{Deserialize, Serialize};
 use url::Url;
 

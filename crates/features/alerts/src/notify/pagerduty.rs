@@ -1,7 +1,7 @@
 //! PagerDuty's Events API, in version 2 or, with `api_version = 1`, in version 1.
 
-use crate::Integration;
-use crate::fields::{Fields, ellipsis, without_empty};
+use crate::notify::Integration;
+use crate::notify::fields::{Fields, ellipsis, without_empty};
 use peermon_alert::template::Markup;
 use serde_json::{Value, json};
 
