@@ -4,8 +4,8 @@
 //! asks the pollers for their loads, and publishes [`Pins`] for the few targets that should move. It keeps
 //! the earlier pins, so a target moves only to relieve a node.
 
-use crate::discovery::PINS_KEY;
-use crate::job::placement::{self, Cluster, Hosts, Pins, Placement};
+use crate::discovery::{PINS_KEY, Pins};
+use crate::job::placement::{self, Cluster, Hosts, Placement};
 use crate::manager::{Manager, WithTargets};
 use futures_util::{StreamExt, TryStreamExt, stream};
 use peermon_api::{Call, Error, Route};
@@ -21,10 +21,6 @@ use std::time::Duration;
 const INTERVAL: Duration = Duration::from_secs(30);
 /// A node that has stopped is expected back for this long, and no other target moves meanwhile.
 const RETURN_WAIT: Duration = Duration::from_mins(10);
-/// A series that is polled more often than this costs more CPU time. A slower one still takes memory.
-const USUAL_INTERVAL: Duration = Duration::from_secs(15);
-/// The load of a poll itself, in series.
-const POLL_LOAD: usize = 50;
 /// A node may have this many times the load of another, because each move splits a target's history.
 const RATIO_MAX: f64 = 1.2;
 /// A smaller difference between two nodes is not worth a move.
@@ -59,12 +55,6 @@ type Candidates = BTreeMap<String, Arc<[NodeId]>>;
 pub(crate) fn start(manager: &Arc<Manager>) {
     manager.cx.router.peer_call(manager, list_loads);
     manager.cx.supervise("target balance", manager, run);
-}
-
-/// Returns the load of a target, in series at the usual interval.
-pub(crate) fn load(series: usize, interval: Duration) -> u64 {
-    let frequency = USUAL_INTERVAL.div_duration_f64(interval).max(1.0);
-    ((series + POLL_LOAD) as f64 * frequency) as u64
 }
 
 async fn list_loads(
@@ -282,11 +272,5 @@ mod tests {
         assert_eq!(balanced(std::iter::repeat_n(500, 2_000)).2, 0);
         assert_eq!(balanced(std::iter::repeat_n(100, 7)).2, 0);
         assert_eq!(balanced(std::iter::once(100_000)).2, 0);
-    }
-
-    #[test]
-    fn frequent_polls_count_more_but_rare_ones_not_less() {
-        let loads = [1, 15, 300].map(|seconds| load(950, Duration::from_secs(seconds)));
-        assert_eq!(loads, [15_000, 1_000, 1_000]);
     }
 }

@@ -1,6 +1,7 @@
 //! The command line of a script or plugin, which runs locally or over ssh.
 
 use crate::env::Env;
+use crate::error::CommandError;
 use crate::spec::{Origin, Spec};
 use serde::Deserialize;
 use std::process::Output;
@@ -57,7 +58,7 @@ impl Command {
     }
 
     /// Runs the command. Any exit status of the command itself is a success.
-    pub(crate) async fn output(&self, env: &Env) -> Result<Output, String> {
+    pub(crate) async fn output(&self, env: &Env) -> Result<Output, CommandError> {
         let Some(destination) = &self.options.ssh else {
             return env.output(&self.argv).await;
         };
@@ -69,7 +70,10 @@ impl Command {
         argv.extend(["--".into(), destination.clone(), remote.join(" ")]);
         let output = env.output(&argv).await?;
         if output.status.code() == Some(SSH_FAILED) {
-            return Err(format!("ssh to {destination} failed: {}", message(&output)));
+            return Err(CommandError::Ssh {
+                destination: destination.clone(),
+                stderr: message(&output),
+            });
         }
         Ok(output)
     }

@@ -4,8 +4,8 @@ use crate::api::{
     AddSource, AppliedSources, ApplySources, RemoveSource, SourceDefinition, SourceView,
 };
 use crate::job::Job;
-use crate::manager::{Manager, SETTINGS_PREFIX};
-use crate::spec::Origin;
+use crate::manager::Manager;
+use crate::spec::{Origin, SETTINGS_PREFIX};
 use futures_util::future::join_all;
 use peermon_api::{Caller, Error};
 use peermon_relabel::SITE_LABELS;

@@ -1,6 +1,7 @@
 //! Lets a running source report results, read secrets, run commands and receive messages.
 
 use crate::buffer::{Buffer, Jobs, Refusal, Update};
+use crate::error::CommandError;
 use crate::option::Secret;
 use crate::permissions::{self, Permissions};
 use crate::sample::Sample;
@@ -225,27 +226,23 @@ impl Env {
     ///
     /// A source from the cluster settings may run only entries of `[sources.commands]`: the entry
     /// named `argv[0]` replaces it. The caller must not let a definition choose other arguments.
-    pub(crate) fn permit(&self, argv: &[String]) -> Result<Vec<String>, String> {
-        let (name, arguments) = argv.split_first().ok_or("the command is empty")?;
+    pub(crate) fn permit(&self, argv: &[String]) -> Result<Vec<String>, CommandError> {
+        let (name, arguments) = argv.split_first().ok_or(CommandError::Empty)?;
         match self.permissions().commands.remove(name) {
             Some(allowed) if !allowed.is_empty() => Ok([&allowed[..], arguments].concat()),
             _ if self.spec().origin == Origin::File => Ok(argv.to_vec()),
-            _ => Err(self.not_allowed(name, "commands")),
+            _ => Err(CommandError::NotAllowed(self.not_allowed(name, "commands"))),
         }
     }
 
     /// Runs a permitted command and returns its standard output, if it succeeds.
-    pub(crate) async fn run(&self, argv: &[String]) -> Result<Vec<u8>, String> {
-        command::run(&self.permit(argv)?, &[], &[], self.spec().timeout)
-            .await
-            .map_err(|error| error.to_string())
+    pub(crate) async fn run(&self, argv: &[String], input: &[u8]) -> Result<Vec<u8>, CommandError> {
+        Ok(command::run(&self.permit(argv)?, &[], input, self.spec().timeout).await?)
     }
 
-    /// Like [`Env::run`], for any exit status.
-    pub(crate) async fn output(&self, argv: &[String]) -> Result<Output, String> {
-        command::output(&self.permit(argv)?, &[], &[], self.spec().timeout)
-            .await
-            .map_err(|error| error.to_string())
+    /// Like [`Env::run`], without input and for any exit status.
+    pub(crate) async fn output(&self, argv: &[String]) -> Result<Output, CommandError> {
+        Ok(command::output(&self.permit(argv)?, &[], &[], self.spec().timeout).await?)
     }
 
     /// Binds a listener's UDP socket.

@@ -17,10 +17,12 @@ mod discovery;
 mod edit;
 mod endings;
 mod env;
+mod error;
 mod exposition;
 mod filter;
 mod job;
 mod kinds;
+mod leases;
 mod manager;
 mod option;
 mod permissions;
@@ -36,7 +38,8 @@ mod trial;
 mod web;
 mod worker;
 
-pub use job::file::{Additions, FileError, PrometheusFile, StoredSecrets};
+pub use job::file::{Additions, PrometheusFile, StoredSecrets};
+pub use job::yaml::FileError;
 pub use kinds::fuzzing;
 pub use trial::Trial;
 
@@ -67,7 +70,7 @@ pub fn kinds() -> impl Iterator<Item = &'static str> {
 fn start(cx: &Context) {
     let manager = manager::Manager::new(cx);
     scheduler::start(&manager);
-    kinds::batch::reservations::start(&manager);
+    leases::start(&manager);
     balance::start(&manager);
     edit::start(&manager);
     query::start(&manager);

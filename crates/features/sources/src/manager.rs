@@ -6,15 +6,12 @@ use crate::discovery::Store;
 use crate::job::placement::{Cluster, Hosts, Placement};
 use crate::job::{Job, Resolved};
 use crate::runner::Runner;
+use crate::spec::SETTINGS_PREFIX;
 use parking_lot::Mutex;
-use peermon_api::statement::SettingKey;
 use peermon_model::{LabelSet, NodeId, Snapshot};
 use peermon_runtime::Context;
 use std::collections::BTreeMap;
 use std::sync::Arc;
-
-/// Starts the key of each source in the cluster settings.
-pub(crate) const SETTINGS_PREFIX: SettingKey<SourceDefinition> = SettingKey::new("source/");
 
 /// Identifies a target: the name of its source, and its labels.
 pub(crate) type TargetId = (String, LabelSet);

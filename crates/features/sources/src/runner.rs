@@ -32,6 +32,10 @@ const LISTEN_DELAY: Duration = Duration::from_millis(100);
 const LISTEN_RETRY: Duration = Duration::from_secs(2);
 /// How long a listener's warnings are shown.
 const WARNING_RETENTION: Duration = Duration::from_mins(1);
+/// A series that is polled more often than this costs more CPU time. A slower one still takes memory.
+const USUAL_INTERVAL: Duration = Duration::from_secs(15);
+/// The load of a poll itself, in series.
+const POLL_LOAD: usize = 50;
 
 /// The state that the sources of one node share.
 pub(crate) struct Pool {
@@ -141,7 +145,7 @@ impl Runner {
 
     /// Returns the target's load; see [`balance`](crate::balance).
     pub(crate) fn load(&self) -> u64 {
-        crate::balance::load(self.status.lock().size, self.env.spec().interval)
+        load(self.status.lock().size, self.env.spec().interval)
     }
 
     /// Returns the state, and the instances of which it has series.
@@ -294,6 +298,12 @@ impl Drop for Runner {
     }
 }
 
+/// Returns the load of a target, in series at the usual interval.
+fn load(series: usize, interval: Duration) -> u64 {
+    let frequency = USUAL_INTERVAL.div_duration_f64(interval).max(1.0);
+    ((series + POLL_LOAD) as f64 * frequency) as u64
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -325,5 +335,11 @@ mod tests {
     async fn targets_that_die_together_give_way_before_they_time_out() {
         let (waited, _) = poll_dead_targets(3 * POLLS_MAX, false).await;
         assert!(waited < 4 * SLOW_POLL, "{waited:?}");
+    }
+
+    #[test]
+    fn frequent_polls_count_more_but_rare_ones_not_less() {
+        let loads = [1, 15, 300].map(|seconds| load(950, Duration::from_secs(seconds)));
+        assert_eq!(loads, [15_000, 1_000, 1_000]);
     }
 }

@@ -2,7 +2,7 @@
 
 use crate::buffer::one_line;
 use crate::env::Env;
-use crate::spec::{Mode, Spec};
+use crate::spec::{Identity, Mode, Spec};
 use async_trait::async_trait;
 use std::time::Duration;
 
@@ -54,6 +54,16 @@ pub(crate) struct Kind {
 
 /// Creates a source.
 pub(crate) type Build = fn(&Spec) -> Result<Box<dyn Source>, String>;
+
+/// Collects what a source says about its target.
+pub(crate) fn identity(source: &dyn Source) -> Identity<'_> {
+    Identity {
+        host: source.host(),
+        scraped_address: source.scraped_address(),
+        is_device: source.is_device(),
+        default_name: source.default_name(),
+    }
+}
 
 /// Polls once, within the timeout.
 pub(crate) async fn poll(source: &mut dyn Source, env: &Env) -> Result<(), String> {

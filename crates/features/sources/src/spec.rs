@@ -4,8 +4,8 @@ use crate::api::SourceDefinition;
 use crate::filter::Filter;
 use crate::job::config::{Period, ScrapeConfig};
 use crate::option::Secret;
-use crate::source::Source;
 use parking_lot::Mutex;
+use peermon_api::statement::SettingKey;
 use peermon_model::input::{InputError, LabelNames};
 use peermon_model::limits::NAME_BYTES_MAX;
 use peermon_model::names::{INSTANCE, JOB};
@@ -18,6 +18,9 @@ use std::collections::BTreeSet;
 use std::net::{IpAddr, Ipv4Addr, SocketAddr};
 use std::sync::Arc;
 use std::time::Duration;
+
+/// Starts the key of each source in the cluster settings.
+pub(crate) const SETTINGS_PREFIX: SettingKey<SourceDefinition> = SettingKey::new("source/");
 
 const DEFAULT_INTERVAL: Duration = Duration::from_secs(30);
 const DEFAULT_TIMEOUT: Duration = Duration::from_secs(10);
@@ -64,6 +67,22 @@ pub(crate) enum Mode {
     },
 }
 
+/// The metrics that one kind of source defines.
+pub(crate) struct KindMetrics {
+    pub(crate) kind: &'static str,
+    /// Names in which `*` is any text.
+    pub(crate) patterns: &'static [&'static str],
+}
+
+/// What a source says about its target, from which [`Spec::identify`] chooses the names. The
+/// methods of [`Source`](crate::source::Source) describe the fields.
+pub(crate) struct Identity<'a> {
+    pub(crate) host: Option<&'a str>,
+    pub(crate) scraped_address: Option<String>,
+    pub(crate) is_device: bool,
+    pub(crate) default_name: Option<&'a str>,
+}
+
 /// The unknown options of a stored definition.
 pub(crate) type Ignored = Arc<Mutex<BTreeSet<String>>>;
 
@@ -74,6 +93,8 @@ pub(crate) struct Spec {
     pub(crate) definition: SourceDefinition,
     pub(crate) origin: Origin,
     pub(crate) mode: Mode,
+    /// The metrics of all kinds. A listener may not use those of another kind.
+    pub(crate) kind_metrics: &'static [KindMetrics],
     pub(crate) name: String,
     /// The label `job`.
     pub(crate) job: String,
@@ -134,6 +155,7 @@ impl Spec {
         definition: SourceDefinition,
         origin: Origin,
         mode: Mode,
+        kind_metrics: &'static [KindMetrics],
         ignored: Option<Ignored>,
     ) -> Result<Spec, String> {
         let interval = duration("interval", definition.interval.as_deref(), DEFAULT_INTERVAL)?;
@@ -159,6 +181,7 @@ impl Spec {
         let spec = Spec {
             origin,
             mode,
+            kind_metrics,
             name: definition.name.clone().unwrap_or_default(),
             interval,
             timeout: duration("timeout", definition.timeout.as_deref(), timeout)?,
@@ -322,13 +345,17 @@ impl Spec {
     }
 
     /// Chooses the source's name and job, and its own target if it `is_single`.
-    pub(crate) fn identify(mut self, source: &dyn Source, is_single: bool) -> Result<Spec, String> {
+    pub(crate) fn identify(
+        mut self,
+        source: &Identity<'_>,
+        is_single: bool,
+    ) -> Result<Spec, String> {
         self.is_single = is_single;
         let job = self.definition.job.clone();
-        let remote = source.host().filter(|host| !is_loopback(host));
+        let remote = source.host.filter(|host| !is_loopback(host));
         if self.definition.name.is_none() {
             let name = remote
-                .or(source.default_name())
+                .or(source.default_name)
                 .filter(|name| *name != NODE_JOB);
             let name = match (&job, is_single) {
                 (Some(job), _) => job,
@@ -399,16 +426,17 @@ impl Spec {
         Ok(instance.into())
     }
 
-    fn default_instance(&self, source: &dyn Source) -> Option<String> {
+    fn default_instance(&self, source: &Identity<'_>) -> Option<String> {
         let is_named = self.definition.name.is_some();
-        match source.host() {
+        match source.host {
             _ if self.runs_on_each_node() => None,
             Some(host) if !is_loopback(host) => {
-                source.scraped_address().or_else(|| Some(self.name.clone()))
+                let address = source.scraped_address.clone();
+                address.or_else(|| Some(self.name.clone()))
             }
             // A loopback address is a different machine on each node, so it cannot be the name.
             Some(_) => {
-                let is_separate = is_named && (self.has_one_owner() || source.is_device());
+                let is_separate = is_named && (self.has_one_owner() || source.is_device);
                 is_separate.then(|| self.name.clone())
             }
             // The series of a command must stay the same when another node takes it over.
@@ -444,6 +472,14 @@ pub(crate) fn host_and_port(text: &str, default: Option<u16>) -> Result<(String,
         Some(port) if !host.is_empty() && !host.contains(['/', ' ']) => Ok((host.into(), port)),
         _ => Err(format!("invalid target {text:?}; write it as HOST:PORT")),
     }
+}
+
+/// Refuses a URL that contains a password.
+pub(crate) fn check_url(text: &str) -> Result<(), String> {
+    if url::Url::parse(text).is_ok_and(|url| url.password().is_some()) {
+        return Err("the URL contains a password; use the `password` option instead".into());
+    }
+    Ok(())
 }
 
 /// Refuses a credential in the cluster settings. `secrets` has the paths of those in `options`.
@@ -483,7 +519,7 @@ mod tests {
 
     fn validate(kind: &str, target: &str, origin: Origin) -> Result<Spec, String> {
         let definition = json!({"kind": kind, "target": target});
-        crate::kinds::validate(serde_json::from_value(definition).unwrap(), origin)
+        crate::job::validate(serde_json::from_value(definition).unwrap(), origin)
     }
 
     #[test]
@@ -518,7 +554,7 @@ mod tests {
             let keys = definition.as_object_mut().unwrap();
             keys.extend(extra.as_object().unwrap().clone());
             let definition = serde_json::from_value(definition).unwrap();
-            let spec = crate::kinds::validate(definition, Origin::File).unwrap();
+            let spec = crate::job::validate(definition, Origin::File).unwrap();
             let instance = spec.instance.as_deref().unwrap_or("here");
             assert_eq!(format!("{} {instance}", spec.name), expected);
         }
@@ -532,7 +568,7 @@ mod tests {
             ("instance", json!("n2")),
         ] {
             let definition = serde_json::from_value(json!({"kind": "statsd", key: value}));
-            assert!(crate::kinds::validate(definition.unwrap(), Origin::File).is_err());
+            assert!(crate::job::validate(definition.unwrap(), Origin::File).is_err());
         }
     }
 

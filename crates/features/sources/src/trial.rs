@@ -140,8 +140,8 @@ pub(crate) mod testing {
     /// Creates a source and its environment from a definition in JSON, on a node named `here`.
     pub(crate) fn source(definition: serde_json::Value) -> (Box<dyn Source>, Env) {
         let definition = serde_json::from_value(definition).expect("a definition");
-        let spec =
-            kinds::validate(definition, Origin::File).unwrap_or_else(|error| panic!("{error}"));
+        let spec = crate::job::validate(definition, Origin::File)
+            .unwrap_or_else(|error| panic!("{error}"));
         let source = kinds::build(&spec).expect("a valid source");
         (
             source,
@@ -158,7 +158,7 @@ pub(crate) mod testing {
     /// Polls a source from the cluster settings once, on a node with this configuration.
     pub(crate) async fn poll_setting(definition: serde_json::Value, config: &str) -> SourceTest {
         let definition = serde_json::from_value(definition).expect("a definition");
-        let spec = kinds::validate(definition, Origin::Settings).expect("a valid definition");
+        let spec = crate::job::validate(definition, Origin::Settings).expect("a valid definition");
         let mut source = kinds::build(&spec).expect("a valid source");
         let cluster = peermon_runtime::testing::Cluster::new(0, &[]);
         let env = Env::new(

@@ -1,6 +1,7 @@
 //! The HTTP client of the kinds that poll servers.
 
 use crate::env::Env;
+use crate::error::RequestError;
 use crate::job::config::{BasicAuth, ClientConfig, OAuth2};
 use crate::option::Secret;
 use crate::sample::Sample;
@@ -89,7 +90,7 @@ impl Server {
             .filter(|url| matches!(url.scheme(), "http" | "https"))
             .ok_or("the target must be a URL that starts with http:// or https://")?;
         let proxy = config.proxy_url.as_deref().map(|url| {
-            crate::job::check_url(url).map_err(|_| "proxy_url must not contain a password")?;
+            crate::spec::check_url(url).map_err(|_| "proxy_url must not contain a password")?;
             Proxy::all(url).map_err(|_| "proxy_url must be a URL such as http://proxy:3128")
         });
         Ok(Server {
@@ -124,19 +125,17 @@ impl Server {
         env: &Env,
         headers: &HeaderMap,
         other_hosts: &[String],
-    ) -> Result<Response, String> {
+    ) -> Result<Response, RequestError> {
         let mut url = self.url.clone();
         let mut address = None;
         for _ in 0..=REDIRECTS_MAX {
-            let (request, _) = self.request(env, &url, address).await?;
+            let request = self.request(env, &url, address).await;
+            let (request, _) = request.map_err(RequestError::Prepare)?;
             let response = request.headers(headers.clone()).send().await;
-            let route = if self.proxy.is_some() {
-                " (through proxy_url)"
-            } else {
-                ""
-            };
-            let response =
-                response.map_err(|error| format!("{}{route}", http::Error::from(error)))?;
+            let response = response.map_err(|error| match self.proxy {
+                Some(_) => RequestError::SendThroughProxy(error.into()),
+                None => RequestError::Send(error.into()),
+            })?;
             let location = response.headers().get(LOCATION);
             let is_redirect = self.follows_redirects && response.status().is_redirection();
             let Some(location) = location.filter(|_| is_redirect) else {
@@ -145,19 +144,22 @@ impl Server {
 
             address = address.or(response.remote_addr().map(|server| server.ip()));
             let next = location.to_str().ok().and_then(|text| url.join(text).ok());
-            let next = next.ok_or("the server redirects to an invalid URL")?;
+            let next = next.ok_or(RequestError::RedirectInvalid)?;
             self.check_redirect(&url, &next, other_hosts)?;
             url = next;
         }
-        Err(format!(
-            "the server redirects more than {REDIRECTS_MAX} times; check the URL"
-        ))
+        Err(RequestError::TooManyRedirects(REDIRECTS_MAX))
     }
 
     /// Keeps a server from making the daemon request an address that only the daemon can reach.
-    fn check_redirect(&self, from: &Url, to: &Url, other_hosts: &[String]) -> Result<(), String> {
+    fn check_redirect(
+        &self,
+        from: &Url,
+        to: &Url,
+        other_hosts: &[String],
+    ) -> Result<(), RequestError> {
         if to.scheme() != "https" && (to.scheme(), from.scheme()) != ("http", "http") {
-            return Err("the server redirects to a URL without TLS; check the target".into());
+            return Err(RequestError::RedirectWithoutTls);
         }
         let own = self.host().unwrap_or_default();
         let host = to.host_str().unwrap_or_default();
@@ -167,10 +169,7 @@ impl Server {
             host == own || other_hosts.iter().any(|pattern| glob(pattern, host))
         };
         if !is_allowed {
-            return Err(format!(
-                "the server redirects to another host, {host:.80}; use that in the target, or list \
-                 it in `redirect_hosts` unless it is a loopback address"
-            ));
+            return Err(RequestError::RedirectToOtherHost(host.into()));
         }
         Ok(())
     }

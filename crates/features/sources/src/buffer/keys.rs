@@ -1,7 +1,6 @@
 //! Gives each sample the key of its series, and decides which keys a source may use.
 
 use super::{REPORTS, SOURCE_UP, Warnings};
-use crate::kinds::KINDS;
 use crate::sample::Sample;
 use crate::spec::Spec;
 use parking_lot::RwLock;
@@ -203,8 +202,9 @@ impl Keys {
         let defines = |patterns: &[&str]| {
             (patterns.iter()).any(|pattern| glob(&pattern.replace('.', "_"), &name))
         };
-        let mut owners = KINDS.iter().filter(|kind| defines(kind.metrics)).peekable();
-        owners.peek().is_some() && owners.all(|kind| kind.name != self.spec.kind())
+        let kinds = self.spec.kind_metrics.iter();
+        let mut owners = kinds.filter(|one| defines(one.patterns)).peekable();
+        owners.peek().is_some() && owners.all(|one| one.kind != self.spec.kind())
     }
 }
 

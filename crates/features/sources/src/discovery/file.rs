@@ -2,7 +2,7 @@
 
 use super::{Group, LIST_BYTES_MAX, Refresh, invalid_list, parse_json};
 use crate::env::Env;
-use crate::job::file::from_yaml;
+use crate::job::yaml::from_yaml;
 use peermon_localfile::{Access, Directory, Error};
 use std::path::{Path, PathBuf};
 

@@ -9,12 +9,13 @@ mod store;
 #[cfg(test)]
 mod tests;
 
-pub(crate) use store::{List, PINS_KEY, Store};
+pub(crate) use store::{List, PINS_KEY, Pins, Store};
 
 use crate::env::Env;
-use crate::job::config::{CLIENT_SECRETS, DnsConfig, HttpConfig, Lists, Period, StaticConfig};
-use crate::job::{TARGETS_MAX, check_url};
-use crate::spec::{Origin, Spec, check_credentials};
+use crate::job::config::{
+    CLIENT_SECRETS, DnsConfig, HttpConfig, Lists, Period, StaticConfig, TARGETS_MAX,
+};
+use crate::spec::{Origin, Spec, check_credentials, check_url};
 use crate::web::Server;
 use peermon_model::{Labels, rendezvous};
 use peermon_outbound::http;
@@ -287,6 +288,13 @@ async fn fetch(config: &HttpConfig, interval: Duration, env: &Env) -> Result<Vec
 fn parse_json(bytes: &[u8]) -> Result<Vec<StaticConfig>, String> {
     let groups = serde_json::from_slice::<Option<_>>(bytes).map(Option::unwrap_or_default);
     groups.map_err(|error| invalid_list(error.line() as u64))
+}
+
+/// Returns whether `bytes` are a list in JSON or YAML. See [`crate::fuzzing`].
+pub(crate) fn fuzz(bytes: &[u8]) -> bool {
+    let text = String::from_utf8_lossy(bytes);
+    let yaml = crate::job::yaml::from_yaml::<Option<Vec<StaticConfig>>>(&text);
+    parse_json(bytes).is_ok() || yaml.is_ok()
 }
 
 fn invalid_list(line: u64) -> String {

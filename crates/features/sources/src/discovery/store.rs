@@ -1,7 +1,6 @@
 //! Keeps the lists of discovered targets on disk, and copies them between nodes by digest and pull.
 
 use super::{Group, LIST_BYTES_MAX};
-use crate::job::placement::Pins;
 use async_trait::async_trait;
 use parking_lot::Mutex;
 use peermon_api::{Call, Error, Route};
@@ -32,6 +31,10 @@ const COMPONENT: &str = "discovery.file";
 
 /// The key of the list that has the [`Pins`] instead of targets.
 pub(crate) const PINS_KEY: &str = "pins";
+
+/// The nodes that poll in place of those that hashing chooses, by
+/// [`key`](crate::job::placement::key).
+pub(crate) type Pins = BTreeMap<String, NodeId>;
 
 /// What one mechanism has found.
 #[derive(Clone, Debug, Serialize, Deserialize)]
@@ -98,7 +101,7 @@ impl List {
 
 impl Held {
     fn parse(signed: Signed) -> Option<Held> {
-        let list = serde_json::from_str(&signed.json).ok()?;
+        let list = peermon_api::codec::from_stored_json(signed.json.as_bytes()).ok()?;
         Some(Held { list, signed })
     }
 }

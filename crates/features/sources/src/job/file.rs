@@ -1,6 +1,7 @@
 //! Reads the jobs of a `prometheus.yml`.
 
-use super::config::{Period, ScrapeConfig, Size, refuse_discovery};
+use super::config::{Period, ScrapeConfig, Size};
+use super::yaml::{FileError, from_yaml, from_yaml_with};
 use super::{Job, SCRAPE};
 use crate::api::SourceDefinition;
 use crate::option::Secret;
@@ -9,13 +10,10 @@ use peermon_model::Labels;
 use peermon_model::names::NODE_JOB;
 use peermon_relabel::{Rule, SiteLabels};
 use serde::Deserialize;
-use serde::de::{
-    DeserializeOwned, DeserializeSeed, Deserializer, IgnoredAny, MapAccess, SeqAccess, Visitor,
-};
+use serde::de::{DeserializeSeed, Deserializer, IgnoredAny, MapAccess, SeqAccess, Visitor};
 use serde_json::Value;
 use serde_saphyr::Spanned;
 use std::collections::BTreeSet;
-use std::marker::PhantomData;
 use std::path::Path;
 use std::time::Duration;
 
@@ -80,18 +78,6 @@ pub enum StoredSecrets {
     Written,
     /// Also the contents of the files with credentials and certificates that the jobs name.
     All,
-}
-
-/// A mistake in a file.
-#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
-#[error("{line}: {field}: {message}")]
-pub struct FileError {
-    /// The line, from 1.
-    pub line: u64,
-    /// The path of the field, such as `scrape_configs[2].relabel_configs[0]`.
-    pub field: String,
-    /// What is wrong.
-    pub message: String,
 }
 
 #[derive(Default, Deserialize)]
@@ -231,10 +217,9 @@ fn read_jobs(text: &str) -> Result<(NumberedJobs, Vec<FileError>), FileError> {
             Ok(jobs) => return Ok((jobs, errors)),
             Err(error) => error,
         };
-        let index = error.field.strip_prefix("scrape_configs[");
-        match index.and_then(|rest| rest.split(']').next()?.parse().ok()) {
-            Some(index) if skipped.insert(index) => errors.push(error),
-            _ => return Err(error),
+        match error.job_index() {
+            Some(index) if skipped.insert(index) => errors.push(error.into()),
+            _ => return Err(error.into()),
         }
     }
 }
@@ -437,39 +422,4 @@ fn tidy(value: &mut Value, directory: &Path) -> bool {
         _ => true,
     });
     reads_files
-}
-
-/// Parses YAML. The error can quote the text.
-pub(crate) fn from_yaml<T: DeserializeOwned>(text: &str) -> Result<T, FileError> {
-    from_yaml_with(text, PhantomData)
-}
-
-fn from_yaml_with<T>(
-    text: &str,
-    seed: impl for<'de> DeserializeSeed<'de, Value = T>,
-) -> Result<T, FileError> {
-    let mut track = serde_path_to_error::Track::new();
-    let result = serde_saphyr::with_deserializer_from_str(text, |yaml| {
-        seed.deserialize(serde_path_to_error::Deserializer::new(yaml, &mut track))
-    });
-    result.map_err(|error| {
-        // A spanned value is a structure with this field.
-        let field = track.path().to_string().replace("].value", "]");
-        let message = error.without_snippet().to_string();
-        let message = message.split(" at line ").next().unwrap_or_default();
-        // The rest is advice for programmers.
-        let message = message.split(", set DuplicateKeyPolicy").next().unwrap_or_default();
-        let message = message.replace("cannot deserialize null into string; use Option<String>", "it has no value");
-        let unknown = message.strip_prefix("unknown field `").and_then(|rest| rest.split('`').next());
-        let explain = |name| {
-            refuse_discovery(name).unwrap_or_else(|| {
-                format!("peermon has no field `{name}` here; correct or remove it, and see docs/scraping.md")
-            })
-        };
-        FileError {
-            line: error.location().map_or(1, |location| location.line().max(1)),
-            message: unknown.map_or(message.clone(), explain),
-            field,
-        }
-    })
 }

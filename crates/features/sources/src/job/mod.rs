@@ -7,15 +7,16 @@ pub(crate) mod placement;
 mod target;
 #[cfg(test)]
 mod tests;
+pub(crate) mod yaml;
 
 pub(crate) use target::{Resolved, Target};
 
 use crate::api::{SourceDefinition, SourceView};
 use crate::discovery::{Group, Mechanism, Method};
 use crate::kinds;
-use crate::source::{Kind, Source};
-use crate::spec::{Ignored, Origin, Spec, check_credentials};
-use config::{Lists, ScrapeConfig, refuse_discovery};
+use crate::source::{Kind, Source, identity};
+use crate::spec::{Ignored, Origin, Spec, check_credentials, check_url};
+use config::{Lists, ScrapeConfig, TARGETS_MAX, refuse_discovery};
 use peermon_expr::nodeset;
 use peermon_relabel::Rule;
 use peermon_runtime::NodeSelector;
@@ -24,8 +25,6 @@ use std::ops::Range;
 use std::sync::Arc;
 use target::{Reason, may_be_secret};
 
-/// Every node holds the labels of all targets, which take about 1 KiB each.
-pub(crate) const TARGETS_MAX: usize = 20_000;
 /// The length of a list of rules. Each new series passes all that apply to metrics.
 const RULES_MAX: usize = 100;
 /// The kinds whose definitions can have lists of targets, each with an example of an address.
@@ -118,7 +117,7 @@ impl Job {
 
         let is_single = written.len() <= 1 && !is_job;
         let (spec, source) = common_spec(common, origin, kind, ignored)?;
-        let spec = Arc::new(spec.identify(&*source, is_single)?);
+        let spec = Arc::new(spec.identify(&identity(&*source), is_single)?);
         let lists: Lists = spec.decode(&lists)?;
         check_rules("relabel_configs", &lists.relabel_configs)?;
         let home = definition.home.as_deref().map(str::parse).transpose();
@@ -215,6 +214,13 @@ impl Job {
     }
 }
 
+/// Returns the settings of the first target that a definition lists.
+pub(crate) fn validate(definition: SourceDefinition, origin: Origin) -> Result<Spec, String> {
+    let job = Job::new(definition, origin)?;
+    let targets = job.resolve(std::iter::empty()).targets;
+    Ok(job.spec_of(targets.first().ok_or("it has no target")?))
+}
+
 /// Checks the settings that all targets have.
 fn common_spec(
     mut definition: SourceDefinition,
@@ -227,7 +233,7 @@ fn common_spec(
     let options = Value::Object(definition.options.clone().into_iter().collect());
     check_credentials(&options, kind.secrets, origin)?;
 
-    let mut spec = Spec::new(definition, origin, kind.mode, ignored)?;
+    let mut spec = Spec::new(definition, origin, kind.mode, &kinds::METRICS, ignored)?;
     if let Some(rules) = rules {
         let fields = serde_json::json!({ "metric_relabel_configs": rules });
         let rules = spec.decode::<ScrapeConfig>(&fields)?.metric_relabel_configs;
@@ -246,13 +252,6 @@ fn check_rules(field: &str, rules: &[Rule]) -> Result<(), String> {
         return Err(format!(
             "{field} can have {RULES_MAX} rules; combine some with `|`"
         ));
-    }
-    Ok(())
-}
-
-pub(crate) fn check_url(text: &str) -> Result<(), String> {
-    if url::Url::parse(text).is_ok_and(|url| url.password().is_some()) {
-        return Err("the URL contains a password; use the `password` option instead".into());
     }
     Ok(())
 }

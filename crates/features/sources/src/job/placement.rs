@@ -5,16 +5,13 @@
 //! [`balance`](crate::balance) pins some to other nodes.
 
 use super::{Job, Target};
-use crate::manager::SETTINGS_PREFIX;
-use crate::spec::{Spec, is_loopback};
+use crate::discovery::Pins;
+use crate::spec::{SETTINGS_PREFIX, Spec, is_loopback};
 use peermon_model::{MemberState, NodeEntry, NodeId, Snapshot, Value, rendezvous};
 use peermon_runtime::NodeSelector;
 use std::collections::{BTreeMap, BTreeSet, HashMap};
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
 use std::sync::Arc;
-
-/// The nodes that poll in place of those that hashing chooses, by [`key`].
-pub(crate) type Pins = BTreeMap<String, NodeId>;
 
 /// What placement needs of the cluster table. It changes far less often.
 #[derive(Clone, PartialEq, Debug)]

@@ -1,7 +1,7 @@
 //! Turns the addresses of a job into targets, with the labels that Prometheus would give them.
 
-use super::config::{Period, Scheme, ScrapeConfig};
-use super::{Job, TARGETS_MAX};
+use super::Job;
+use super::config::{Period, Scheme, ScrapeConfig, TARGETS_MAX};
 use crate::discovery::Group;
 use crate::spec::Spec;
 use peermon_model::names::{INSTANCE, JOB, PUSHED_BY};

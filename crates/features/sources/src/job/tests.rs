@@ -1,6 +1,7 @@
 use super::file::{Additions, PrometheusFile};
-use super::placement::{Access, Cluster, Hosts, Pins, Placement};
+use super::placement::{Access, Cluster, Hosts, Placement};
 use super::*;
+use crate::discovery::Pins;
 use peermon_model::{MemberState, NodeId, Snapshot};
 use peermon_runtime::testing;
 use serde_json::json;

@@ -17,7 +17,7 @@ pub const SEPARATOR: u8 = 0x1e;
 ///
 /// Panics if the definition is invalid, or if its kind has no parser of its own.
 pub async fn read(definition: SourceDefinition, input: &[u8]) -> SourceTest {
-    let spec = super::validate(definition.clone(), Origin::File).expect("a valid definition");
+    let spec = crate::job::validate(definition.clone(), Origin::File).expect("a valid definition");
     let env = &Env::new(Arc::new(spec), "here", None, Jobs::default());
     let text = String::from_utf8_lossy(input);
     let parts = Vec::from_iter(input.split(|byte| *byte == SEPARATOR));
@@ -47,4 +47,9 @@ pub async fn read(definition: SourceDefinition, input: &[u8]) -> SourceTest {
         kind => panic!("{kind} has no parser to fuzz"),
     };
     env.report(result)
+}
+
+/// Returns whether `input` is a list of targets, as a file or HTTP discovery has it.
+pub fn is_target_list(input: &[u8]) -> bool {
+    crate::discovery::fuzz(input)
 }

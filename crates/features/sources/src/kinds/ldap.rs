@@ -79,10 +79,7 @@ impl Source for Ldap {
             Some(secret) => env.secret(secret).await?,
             None => String::new(),
         };
-        let argv = env.permit(&self.argv)?;
-        let timeout = env.spec().timeout;
-        let ldif = peermon_outbound::command::run(&argv, &[], password.as_bytes(), timeout).await;
-        let ldif = ldif.map_err(|error| error.to_string())?;
+        let ldif = env.run(&self.argv, password.as_bytes()).await?;
         let env = env.clone();
         super::blocking(move || parse(&String::from_utf8_lossy(&ldif), &env)).await
     }

@@ -16,10 +16,9 @@ mod statsd;
 mod tcp;
 mod textfile;
 
-use crate::api::SourceDefinition;
-use crate::job::Job;
 use crate::source::{Kind, Source};
-use crate::spec::{Origin, Spec};
+use crate::spec::{KindMetrics, Spec};
+use std::sync::LazyLock;
 
 /// All kinds, sorted by name.
 #[rustfmt::skip]
@@ -46,12 +45,14 @@ pub(crate) const KINDS: &[Kind] = &[
     textfile::KIND,
 ];
 
-/// Returns the settings of the first target that a definition lists.
-pub(crate) fn validate(definition: SourceDefinition, origin: Origin) -> Result<Spec, String> {
-    let job = Job::new(definition, origin)?;
-    let targets = job.resolve(std::iter::empty()).targets;
-    Ok(job.spec_of(targets.first().ok_or("it has no target")?))
-}
+/// The metrics that each kind defines.
+pub(crate) static METRICS: LazyLock<Vec<KindMetrics>> = LazyLock::new(|| {
+    let metrics = |kind: &Kind| KindMetrics {
+        kind: kind.name,
+        patterns: kind.metrics,
+    };
+    KINDS.iter().map(metrics).collect()
+});
 
 /// Creates the source that `spec` describes.
 pub(crate) fn build(spec: &Spec) -> Result<Box<dyn Source>, String> {

@@ -1,6 +1,6 @@
 //! IBM Spectrum LSF, through `bhosts`, `bqueues`, `bjobs` and `lsload`.
 
-use super::{Commands, JobState, Node, Scheduler, State, Totals, report_queue};
+use super::{Commands, JobState, Node, ProgramError, Scheduler, State, Totals, report_queue};
 use crate::env::Env;
 use crate::sample::Sample;
 use crate::source::Kind;
@@ -12,6 +12,8 @@ pub(crate) const KIND: Kind = super::kind::<Lsf>("lsf");
 
 /// The default format cuts names, leaves columns blank and spreads a job over several lines.
 const JOB_FORMAT: &str = "jobid stat queue delimiter='|'";
+/// What `bjobs` prints instead of an empty table, as an error or as its output.
+const NO_JOBS: &str = "No unfinished job";
 /// The header's columns that are read. LSF prints about a dozen.
 const COLUMNS_MAX: usize = 32;
 
@@ -67,15 +69,7 @@ impl Scheduler for Lsf {
         }
         cpus.report_cpus(env)?;
 
-        let arguments = ["-u", "all", "-o", JOB_FORMAT];
-        let rows = match commands
-            .run("bjobs", &arguments, |text| table(text, "JOBID"))
-            .await
-        {
-            Err(error) if error.contains("No unfinished job") => Vec::new(),
-            rows => rows?,
-        };
-        for row in rows {
+        for row in list_jobs(commands).await? {
             let state = match row.text("STAT") {
                 "PEND" | "WAIT" | "PROV" => JobState::Pending,
                 "RUN" => JobState::Running,
@@ -96,6 +90,25 @@ impl Scheduler for Lsf {
         }
         Ok(())
     }
+}
+
+async fn list_jobs(commands: &Commands<'_>) -> Result<Vec<Row>, ProgramError> {
+    let arguments = ["-u", "all", "-o", JOB_FORMAT];
+    match commands.run("bjobs", &arguments, job_table).await {
+        Err(ProgramError::Run { cause, .. })
+            if cause.stderr().is_some_and(|text| text.contains(NO_JOBS)) =>
+        {
+            Ok(Vec::new())
+        }
+        rows => rows,
+    }
+}
+
+fn job_table(text: &str) -> Result<Vec<Row>, String> {
+    if text.lines().any(|line| line.starts_with(NO_JOBS)) {
+        return Ok(Vec::new());
+    }
+    table(text, "JOBID")
 }
 
 /// Parses a table whose header starts with `first`. Bars or spaces separate its columns.

@@ -10,6 +10,7 @@ mod slurm_gpus;
 mod tests;
 
 use crate::env::Env;
+use crate::error::CommandError;
 use crate::sample::Sample;
 use crate::source::{Kind, Source};
 use crate::spec::{Mode, Spec};
@@ -54,7 +55,7 @@ const fn kind<S: Scheduler>(name: &'static str) -> Kind {
 }
 
 /// Returns whether sources of this kind read a batch scheduler.
-pub(super) fn is_scheduler(kind: &str) -> bool {
+pub(crate) fn is_scheduler(kind: &str) -> bool {
     let schedulers = [htcondor::KIND, lsf::KIND, pbs::KIND, slurm::KIND];
     schedulers.iter().any(|scheduler| scheduler.name == kind)
 }
@@ -187,16 +188,41 @@ impl Commands<'_> {
         program: &str,
         arguments: &[&str],
         parse: fn(&str) -> Result<T, String>,
-    ) -> Result<T, String> {
+    ) -> Result<T, ProgramError> {
         let output = match &self.outputs {
             Some(outputs) => Ok(outputs.lock().next().copied().unwrap_or_default().to_vec()),
-            None => self.env.run(&self.argv(program, arguments)).await,
+            None => self.env.run(&self.argv(program, arguments), &[]).await,
         };
-        let parsed = match output {
-            Ok(output) => super::blocking(move || parse(&String::from_utf8_lossy(&output))).await,
-            Err(error) => Err(error),
-        };
-        parsed.map_err(|error| format!("{program}: {error}"))
+        let output = output.map_err(|cause| ProgramError::Run {
+            program: program.into(),
+            cause,
+        })?;
+
+        let parsed = super::blocking(move || parse(&String::from_utf8_lossy(&output))).await;
+        parsed.map_err(|reason| ProgramError::Output {
+            program: program.into(),
+            reason,
+        })
+    }
+}
+
+/// The reason why one of the scheduler's programs gave no result.
+#[derive(Debug, thiserror::Error)]
+enum ProgramError {
+    #[error("{program}: {cause}")]
+    Run {
+        program: String,
+        #[source]
+        cause: CommandError,
+    },
+    /// The program succeeded, but its output cannot be parsed.
+    #[error("{program}: {reason}")]
+    Output { program: String, reason: String },
+}
+
+impl From<ProgramError> for String {
+    fn from(error: ProgramError) -> String {
+        error.to_string()
     }
 }
 
@@ -252,7 +278,7 @@ impl<S: Scheduler> Source for Batch<S> {
 }
 
 /// Returns whether the source reads the allocation of GPUs.
-fn has_gpu_allocations(spec: &Spec) -> bool {
+pub(crate) fn has_gpu_allocations(spec: &Spec) -> bool {
     spec.kind() == slurm::KIND.name
 }
 

@@ -90,7 +90,7 @@ async fn list(
     let json = [arguments, &["-F", "json"]].concat();
     match commands.run(program, &json, parse_json).await {
         Ok(objects) => Ok(objects),
-        Err(_) => commands.run(program, arguments, parse_text).await,
+        Err(_) => Ok(commands.run(program, arguments, parse_text).await?),
     }
 }
 

@@ -30,7 +30,7 @@ impl Scheduler for Slurm {
         {
             Ok(nodes) => Ok(nodes),
             // JSON needs Slurm 21.08 and an optional plugin.
-            Err(_) => commands.run("sinfo", &text, parse_text).await,
+            Err(_) => Ok(commands.run("sinfo", &text, parse_text).await?),
         }
     }
 
