@@ -1,12 +1,12 @@
 //! The collector thread. The event loop sends it requests and never blocks on the results.
 
 use crate::config::{Config, ValueSource, VitalConfig};
-use crate::feed::RoundTimes;
+use crate::round_times::RoundTimes;
 use crate::{clock, ebpf, realtime};
-use peermon_collector::faults::Faults;
 use peermon_collector::limits::TRACE_BYTES_MAX;
 use peermon_collector::replay::{self, Replay, TraceError};
 use peermon_collector::{CustomMetric, Demand, Runner, Source};
+use peermon_faults::Faults;
 use peermon_model::{CollectorReport, Facts, Instant, Samples, Selector};
 use peermon_runtime::{Bus, panic};
 use std::io::{self, Read};

@@ -44,8 +44,10 @@ mod budget;
 mod clock;
 mod code;
 mod collect;
+mod collisions;
 pub mod config;
 mod daemon;
+mod daemon_status;
 mod ebpf;
 mod event_loop;
 mod fact_definitions;
@@ -62,6 +64,7 @@ mod panics;
 mod peers;
 mod realtime;
 mod redact;
+mod round_times;
 mod runtime;
 mod self_metrics;
 mod service;
@@ -72,6 +75,7 @@ pub mod state;
 mod systemd;
 #[cfg(test)]
 mod testing;
+mod workload_rounds;
 
 pub use collect::SourceError;
 pub use config::{Config, ConfigError, Features, Overrides};

@@ -29,7 +29,7 @@ pub(crate) enum Message {
     /// A write to the state directory failed.
     StoreFailed(StateError),
     /// A self-probe report, tagged with the start time of the prober that produced it.
-    Probe(Instant, peermon_collector::probe::Report),
+    Probe(Instant, peermon_probes::Report),
     /// An HTTP probe of a peer finished, with the fault if it failed.
     HttpProbed(NodeId, Option<peermon_model::PeerFault>),
     /// A feature changed the extensions of the local record.

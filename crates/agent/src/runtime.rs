@@ -195,10 +195,10 @@ async fn maintain(cx: Context, shared: Arc<Shared>, transport: Transport, owns_p
         account_for_vitals(&shared, &mut vitals);
         full_pools.report(&cx, clock::now());
         transport.maintain();
-        shared.collisions.expire(&shared, clock::now());
+        shared.collisions.expire(&cx, clock::now());
         // Ticks are not exact, and a later one would be a whole second late.
-        shared
-            .publish_daemon_series(feed::daemon::INTERVAL.saturating_sub(MAINTENANCE_INTERVAL / 2));
+        let age_max = feed::daemon::INTERVAL.saturating_sub(MAINTENANCE_INTERVAL / 2);
+        crate::service::status::publish_series(&shared, age_max);
 
         let asleep = clock::now();
         ticker.tick().await;

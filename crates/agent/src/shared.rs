@@ -2,23 +2,23 @@
 //!
 //! Snapshots, samples and status are replaced atomically, so reading them never blocks the loop.
 
-use crate::budget::CpuBudget;
 use crate::clock;
+use crate::collisions::Collisions;
 use crate::config::VitalConfig;
-use crate::feed::Collisions;
+use crate::daemon_status::DaemonStatus;
 use crate::feed::daemon::DaemonPublisher;
 use crate::located::LocatedNodes;
 use crate::mailbox::Sender;
 use crate::message::Message;
+use crate::workload_rounds::WorkloadRounds;
 use arc_swap::{ArcSwap, ArcSwapOption};
 use peermon_api::{Event, EventSink, EventStream};
-use peermon_collector::faults::Faults;
-use peermon_model::{Extension, Facts, Instant, NodeId, Registry, Samples, Snapshot, Timestamp};
+use peermon_faults::Faults;
+use peermon_model::{Extension, Instant, NodeId, Registry, Samples, Snapshot};
 use peermon_node::gpus::GpuPool;
-use peermon_node::{ClaimLedger, EXTENSION_BYTES_MAX, PaceInfo};
+use peermon_node::{ClaimLedger, EXTENSION_BYTES_MAX};
 use peermon_runtime::{Bus, Context};
 use std::collections::{BTreeMap, BTreeSet};
-use std::net::SocketAddr;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError};
 use std::time::Duration;
@@ -48,7 +48,7 @@ pub(crate) struct Shared {
     pub(crate) samples: ArcSwapOption<(Arc<Samples>, Instant)>,
     /// Until when collectors run at their full rate, in microseconds.
     pub(crate) samples_wanted_until: AtomicU64,
-    pub(crate) workload_rounds: crate::peers::WorkloadRounds,
+    pub(crate) workload_rounds: WorkloadRounds,
     pub(crate) faults: Faults,
     /// Notified when `faults` has events or unsaved changes.
     pub(crate) fault_news: Notify,
@@ -126,7 +126,7 @@ impl Shared {
             snapshot: ArcSwap::from_pointee(Snapshot::empty(id)),
             snapshot_read_at: AtomicU64::default(),
             samples: ArcSwapOption::empty(),
-            workload_rounds: crate::peers::WorkloadRounds::default(),
+            workload_rounds: WorkloadRounds::default(),
             faults: Faults::default(),
             fault_news: Notify::new(),
             samples_wanted_until: AtomicU64::new((now + SAMPLES_IDLE_AFTER_START).as_micros()),
@@ -214,12 +214,11 @@ impl Shared {
         self.samples.load_full()
     }
 
-    /// Publishes the daemon's own series, unless the last samples are newer than `age_max`.
-    pub(crate) fn publish_daemon_series(&self, age_max: Duration) {
+    /// Locks the publisher of the daemon's own series.
+    pub(crate) fn daemon_series(&self) -> MutexGuard<'_, DaemonPublisher> {
         // Poisoning is harmless: the next round replaces one that was interrupted.
         let publisher = self.daemon_series.lock();
-        let mut publisher = publisher.unwrap_or_else(PoisonError::into_inner);
-        publisher.publish(self, age_max);
+        publisher.unwrap_or_else(PoisonError::into_inner)
     }
 
     /// Returns whether samples were read recently.
@@ -263,74 +262,6 @@ impl std::fmt::Debug for CounterSource {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         f.write_str("CounterSource")
     }
-}
-
-/// The daemon's status, refreshed about once a second.
-#[derive(Clone, Debug)]
-pub(crate) struct DaemonStatus {
-    /// When the counters were read.
-    pub(crate) time: Timestamp,
-    pub(crate) id: NodeId,
-    pub(crate) name: String,
-    pub(crate) facts: Facts,
-    pub(crate) incarnation: u32,
-    pub(crate) pace: PaceInfo,
-    pub(crate) listen: Vec<SocketAddr>,
-    pub(crate) counters: Vec<(&'static str, u64)>,
-    pub(crate) links: Vec<LinkStatus>,
-    pub(crate) clock_locked: bool,
-    pub(crate) clock_error_seconds: f64,
-    pub(crate) seeds_waiting: Vec<String>,
-    pub(crate) cpu_ratio: Option<f64>,
-    pub(crate) budget: CpuBudget,
-    /// Cluster keys, oldest first.
-    pub(crate) keys: Vec<KeyStatus>,
-    /// The advertised addresses.
-    pub(crate) addresses: Vec<SocketAddr>,
-    /// Addresses that may use a different gossip key.
-    pub(crate) unreached: Vec<SocketAddr>,
-}
-
-impl DaemonStatus {
-    /// Returns a placeholder for use until the event loop publishes a status.
-    fn initial(id: NodeId) -> Self {
-        DaemonStatus {
-            time: Timestamp::default(),
-            id,
-            name: String::new(),
-            facts: Facts::default(),
-            incarnation: 0,
-            pace: PaceInfo::default(),
-            listen: Vec::new(),
-            counters: Vec::new(),
-            links: Vec::new(),
-            clock_locked: false,
-            clock_error_seconds: 0.0,
-            seeds_waiting: Vec::new(),
-            cpu_ratio: None,
-            budget: CpuBudget::new(None),
-            keys: Vec::new(),
-            addresses: Vec::new(),
-            unreached: Vec::new(),
-        }
-    }
-}
-
-/// Status of the link to one peer.
-#[derive(Clone, Debug)]
-pub(crate) struct LinkStatus {
-    pub(crate) name: String,
-    pub(crate) address: SocketAddr,
-    pub(crate) rtt: Option<Duration>,
-    pub(crate) role: &'static str,
-}
-
-/// Status of one cluster key.
-#[derive(Clone, PartialEq, Eq, Debug)]
-pub(crate) struct KeyStatus {
-    pub(crate) id: u8,
-    pub(crate) sending: bool,
-    pub(crate) fingerprint: String,
 }
 
 /// Delivers events to subscribers without blocking. A slow subscriber loses events and receives a

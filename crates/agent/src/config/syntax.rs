@@ -2,7 +2,7 @@
 
 use super::error::closest_match;
 use super::seed::Seed;
-use peermon_collector::{COLLECTORS, ProcessPrivacy, probe};
+use peermon_collector::{COLLECTORS, ProcessPrivacy};
 use peermon_model::units;
 use peermon_options::syntax::{
     AnyPath, Choice, DAY, OneOf, Syntax, Textual, Time, describe, format_duration, from_str,
@@ -122,7 +122,11 @@ impl Syntax for ProbeName {
     type Output = String;
 
     fn parse(value: &Value) -> Result<String, String> {
-        let names: Vec<_> = probe::KINDS.iter().map(|k| k.name).chain(["all"]).collect();
+        let names: Vec<_> = peermon_probes::KINDS
+            .iter()
+            .map(|k| k.name)
+            .chain(["all"])
+            .collect();
         known_name("self-probe", value, &names)
     }
 

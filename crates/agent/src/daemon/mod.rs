@@ -36,7 +36,7 @@ impl Daemon {
         if config.owns_process {
             crate::panics::install_hook();
         }
-        let faults = peermon_collector::faults::Faults::default();
+        let faults = peermon_faults::Faults::default();
         let source = crate::collect::build_source(&config, &faults)?;
         Self::launch(event_loop::start(config, source, faults)?)
     }

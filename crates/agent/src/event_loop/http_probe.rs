@@ -3,8 +3,8 @@
 
 use crate::mailbox::Sender;
 use crate::message::Message;
-use peermon_collector::probe::probe_http;
 use peermon_node::HttpProbe;
+use peermon_probes::probe_http;
 use std::sync::mpsc::{SyncSender, sync_channel};
 
 /// The C library's resolver keeps large buffers on the stack.

@@ -5,9 +5,9 @@ use crate::config::{Config, ValueSource};
 use crate::mailbox::Sender;
 use crate::message::Message;
 use peermon_collector::OMITTED;
-use peermon_collector::probe::{self, KINDS, ProbeContext, Probes, Report};
 use peermon_model::{Instant, LabelValues, Sample, Samples, Snapshot};
 use peermon_node::{Node, PeerSampler, ProbeTarget};
+use peermon_probes::{KINDS, ProbeContext, Probes, Report};
 
 /// Handle to the self-probe threads.
 pub(super) struct SelfProbes {
@@ -126,8 +126,12 @@ impl SelfProbes {
             let labels = LabelValues::from([name, instance.map_or("", |target| &**target)]);
             let sample = |metric, value| Sample::labelled(metric, &labels, value);
             let failed = state.history.failed() + state.history.late();
-            samples.list.push(sample(&probe::FAILED, f64::from(failed)));
-            let duration = state.mean.map(|mean| sample(&probe::DURATION, mean));
+            samples
+                .list
+                .push(sample(&peermon_probes::FAILED, f64::from(failed)));
+            let duration = state
+                .mean
+                .map(|mean| sample(&peermon_probes::DURATION, mean));
             samples.list.extend(duration);
         }
         let omitted = self.probes.as_ref().map_or(0, Probes::omitted);
@@ -138,7 +142,11 @@ impl SelfProbes {
         node.add_health_metrics(now, samples);
 
         if self.probes.is_some() {
-            let results = [probe::system_cpu(samples), probe::disk_space(samples)];
+            let full = peermon_collector::full_file_systems(&samples.list);
+            let results = [
+                peermon_probes::system_cpu(samples),
+                full.as_deref().map(peermon_probes::disk_space),
+            ];
             for result in results.into_iter().flatten() {
                 if !self.disabled.iter().any(|name| name == result.probe) {
                     node.handle_probe(now, &result);

@@ -8,7 +8,7 @@ use crate::systemd::SystemdNotifier;
 use peermon_admin::ConfigOverrides;
 use peermon_admin::api::ConfigValue;
 use peermon_collector::Source;
-use peermon_collector::faults::Faults;
+use peermon_faults::Faults;
 use std::collections::VecDeque;
 use std::sync::Arc;
 

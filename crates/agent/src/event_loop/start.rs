@@ -26,8 +26,8 @@ use crate::signals::Signals;
 use crate::state::{StateDir, StateError};
 use crate::systemd::SystemdNotifier;
 use crate::{clock, ebpf, self_metrics};
-use peermon_collector::faults::Faults;
-use peermon_collector::{Source, probe};
+use peermon_collector::Source;
+use peermon_faults::Faults;
 use peermon_model::{Facts, Metric, NodeId, Registry};
 use peermon_node::{Counters, HEALTH_METRICS, Roster};
 use std::io;
@@ -218,7 +218,13 @@ pub fn metric_lists() -> impl Iterator<Item = &'static [&'static Metric]> {
     let counters = Counters::default();
     let own = self_metrics::metrics(counters.iter().map(|(name, help, _)| (name, help)));
     let status = crate::feed::daemon::METRICS;
-    let others = [ebpf::METRICS, own, status, HEALTH_METRICS, probe::metrics()];
+    let others = [
+        ebpf::METRICS,
+        own,
+        status,
+        HEALTH_METRICS,
+        peermon_probes::metrics(),
+    ];
     peermon_collector::metric_lists().chain(others)
 }
 

@@ -3,7 +3,7 @@
 use super::network::Network;
 use crate::budget::CpuBudget;
 use crate::clock::{self, SuspendDetector};
-use crate::shared::{DaemonStatus, KeyStatus, LinkStatus};
+use crate::daemon_status::{DaemonStatus, KeyStatus, LinkStatus};
 use peermon_model::{Incarnation, Instant};
 use peermon_node::{LinkRole, Node};
 use std::time::Duration;

@@ -1,8 +1,8 @@
 //! Publishes what the daemon knows about itself: `up`, facts, status, counters and problems.
 
 use super::series::SeriesCache;
-use crate::shared::{DaemonStatus, Shared};
-use crate::{clock, self_metrics};
+use crate::daemon_status::DaemonStatus;
+use crate::self_metrics;
 use peermon_api::Status;
 use peermon_model::Principal;
 use peermon_model::Unit::{Bytes, Count, None as NoUnit, Seconds};
@@ -66,6 +66,15 @@ metrics! {
         .with_labels(&["component"]);
 }
 
+/// What the daemon's series are made from.
+pub(crate) struct DaemonState<'a> {
+    pub(crate) status: &'a Status,
+    pub(crate) event_loop: &'a DaemonStatus,
+    pub(crate) registry: &'a Registry,
+    /// The time since the collectors last finished a round.
+    pub(crate) samples_age: Option<Duration>,
+}
+
 pub(crate) struct DaemonPublisher {
     cache: SeriesCache,
     published: Option<Instant>,
@@ -95,39 +104,40 @@ impl DaemonPublisher {
         }
     }
 
-    /// Publishes a sample of each series, unless the last ones are newer than `age_max`.
-    pub(crate) fn publish(&mut self, shared: &Shared, age_max: Duration) {
-        let now = clock::now();
-        let is_due = self.published.is_none_or(|at| now.since(at) >= age_max);
-        let Some(cx) = shared.context().filter(|_| is_due) else {
-            return;
-        };
+    /// Returns whether the last samples are at least `age_max` old.
+    pub(crate) fn is_due(&self, now: Instant, age_max: Duration) -> bool {
+        self.published.is_none_or(|at| now.since(at) >= age_max)
+    }
+
+    /// Publishes a sample of each series. Returns how many the bus refused.
+    pub(crate) fn publish(&mut self, now: Instant, state: &DaemonState<'_>) -> u64 {
+        let DaemonState {
+            status,
+            event_loop,
+            registry,
+            samples_age,
+        } = *state;
         self.published = Some(now);
 
         let time = peermon_runtime::now().whole_millis();
-        let event_loop = shared.status.load_full();
-        let status = crate::service::status::build(shared, &event_loop, now);
         self.cache.begin(now, &status.name, INTERVAL);
 
-        let mut samples = gauges(&status);
+        let mut samples = gauges(status);
         samples.push(Sample::new(&TIME, time.as_seconds()));
-        if let Some(latest) = &*shared.samples.load() {
-            samples.push(Sample::new(&SAMPLES_AGE, now.since(latest.1).as_secs_f64()));
+        if let Some(age) = samples_age {
+            samples.push(Sample::new(&SAMPLES_AGE, age.as_secs_f64()));
         }
         samples.extend(problems(&mut self.failing, &status.problems));
         samples.extend(memory(&status.memory));
         for sample in &samples {
             self.cache.add(sample, time);
         }
-        for sample in facts(&event_loop.facts, &shared.registry) {
+        for sample in facts(&event_loop.facts, registry) {
             self.cache.add_changed(&sample, time, FACTS_INTERVAL);
         }
-        self.add_counters(&status, &event_loop, &shared.registry, time);
+        self.add_counters(status, event_loop, registry, time);
 
-        let refused = self.cache.publish(time, |_| false);
-        if refused > 0 {
-            cx.count("bus.dropped.daemon_series", refused);
-        }
+        self.cache.publish(time, |_| false)
     }
 
     fn add_counters(

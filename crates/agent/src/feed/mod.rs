@@ -1,14 +1,9 @@
 //! Connects the host's collectors and the daemon's own metrics to the sample bus.
 
-mod collisions;
 pub(crate) mod daemon;
 mod fast;
 mod rounds;
 mod series;
-mod time;
-
-pub(crate) use collisions::Collisions;
-pub(crate) use time::RoundTimes;
 
 use crate::config::{Config, ValueSource};
 use crate::shared::Shared;

@@ -7,7 +7,7 @@ use peermon_api::hardware::{
     NodeHardware, ReadHardware,
 };
 use peermon_api::{Caller, Error, JournalEvent, find_node};
-use peermon_collector::faults::Faults;
+use peermon_faults::Faults;
 use peermon_localfile::write_durably;
 use peermon_model::NodeId;
 use peermon_runtime::{Context, blocking};

@@ -14,8 +14,6 @@ mod reports;
 mod versions;
 mod workloads;
 
-pub(crate) use workloads::WorkloadRounds;
-
 pub(crate) use directory::PeerDirectory;
 pub(crate) use membership::Membership;
 

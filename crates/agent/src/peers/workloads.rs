@@ -2,6 +2,7 @@
 
 use super::fan_out::FanOut;
 use crate::shared::Shared;
+use crate::workload_rounds::WorkloadRounds;
 use peermon_api::workloads::{
     self as metrics, ListWorkloads, WorkloadKind, WorkloadList, WorkloadView,
 };
@@ -11,7 +12,7 @@ use peermon_model::{LabelValues, NodeId, Sample, Samples, Timestamp};
 use peermon_runtime::Context;
 use serde::{Deserialize, Serialize};
 use std::collections::{BTreeMap, HashMap};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 
 /// Workloads in one response, divided evenly among the nodes. Each takes about 1 KB while the
 /// response is encoded.
@@ -29,25 +30,6 @@ struct ListLocal {
 impl Call for ListLocal {
     type Response = WorkloadList;
     const ROUTE: Route = Route::peer("workloads").costly();
-}
-
-/// The last two rounds that measured workloads, oldest first. Rates are calculated from them.
-#[derive(Debug, Default)]
-pub(crate) struct WorkloadRounds(Mutex<[Option<Arc<Samples>>; 2]>);
-
-impl WorkloadRounds {
-    pub(crate) fn record(&self, round: &Arc<Samples>) {
-        let before = round.list.iter().take(round.reused.start);
-        let mut fresh = before.chain(round.list.iter().skip(round.reused.end));
-        if fresh.any(|sample| sample.metric.is(&metrics::CPU)) {
-            let mut rounds = self.lock();
-            *rounds = [rounds[1].take(), Some(Arc::clone(round))];
-        }
-    }
-
-    fn lock(&self) -> MutexGuard<'_, [Option<Arc<Samples>>; 2]> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
-    }
 }
 
 pub(super) fn register(cx: &Context, shared: &Arc<Shared>) {
@@ -171,7 +153,7 @@ struct Rates(HashMap<(String, LabelValues), f64>);
 
 impl Rates {
     fn new(rounds: &WorkloadRounds) -> Rates {
-        let [Some(earlier), Some(later)] = rounds.lock().clone() else {
+        let [Some(earlier), Some(later)] = rounds.latest() else {
             return Rates::default();
         };
         let seconds = later.time.since(earlier.time).as_secs_f64();

@@ -122,7 +122,7 @@ impl Local for LocalService {
     fn latest(&self) -> Vec<Point> {
         self.0.read_samples();
         // A scraper takes the values as current.
-        self.0.publish_daemon_series(Duration::from_secs(1));
+        status::publish_series(&self.0, Duration::from_secs(1));
         self.0.bus.latest(|_| true)
     }
 
@@ -131,7 +131,9 @@ impl Local for LocalService {
     }
 
     fn report_collisions(&self, count: usize, example: &str) {
-        self.0.collisions.report(&self.0, count, example);
+        if let Some(cx) = self.0.context() {
+            self.0.collisions.report(&cx, count, example);
+        }
     }
 
     fn live(&self, reader: &mut LiveReader, query: &LiveQuery) -> Result<LiveUpdate, Error> {

@@ -1,9 +1,34 @@
-use crate::shared::{DaemonStatus, Shared};
+use crate::clock;
+use crate::daemon_status::DaemonStatus;
+use crate::feed::daemon::DaemonState;
+use crate::shared::Shared;
 use peermon_api::{BudgetView, CollectorView, LinkView, PaceView, State, Status};
 use peermon_model::{Instant, MemberState};
 use std::collections::BTreeMap;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
+
+/// Publishes the daemon's own series, unless the last samples are newer than `age_max`.
+pub(crate) fn publish_series(shared: &Shared, age_max: Duration) {
+    let mut publisher = shared.daemon_series();
+    let now = clock::now();
+    let Some(cx) = shared.context().filter(|_| publisher.is_due(now, age_max)) else {
+        return;
+    };
+
+    let event_loop = shared.status.load_full();
+    let samples = shared.samples.load_full();
+    let state = DaemonState {
+        status: &build(shared, &event_loop, now),
+        event_loop: &event_loop,
+        registry: &shared.registry,
+        samples_age: samples.map(|latest| now.since(latest.1)),
+    };
+    let refused = publisher.publish(now, &state);
+    if refused > 0 {
+        cx.count("bus.dropped.daemon_series", refused);
+    }
+}
 
 /// Builds the status response from the latest published state. This does not count as reading the
 /// snapshot.

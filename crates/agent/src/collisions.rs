@@ -1,8 +1,8 @@
 //! Shows in `peermon status` that `/metrics` has had to rename series.
 
 use crate::clock;
-use crate::shared::Shared;
 use peermon_model::Instant;
+use peermon_runtime::Context;
 use std::sync::{Mutex, PoisonError};
 use std::time::Duration;
 
@@ -17,8 +17,7 @@ pub(crate) struct Collisions(Mutex<Option<Instant>>);
 
 impl Collisions {
     /// Counts the collisions of one response, of which `example` describes one.
-    pub(crate) fn report(&self, shared: &Shared, count: usize, example: &str) {
-        let Some(cx) = shared.context() else { return };
+    pub(crate) fn report(&self, cx: &Context, count: usize, example: &str) {
         let mut reported = self.0.lock().unwrap_or_else(PoisonError::into_inner);
         *reported = Some(clock::now());
         cx.count("metrics.collisions", count as u64);
@@ -30,10 +29,10 @@ impl Collisions {
     }
 
     /// Clears the problem if there has been no collision for a while.
-    pub(crate) fn expire(&self, shared: &Shared, now: Instant) {
+    pub(crate) fn expire(&self, cx: &Context, now: Instant) {
         let mut reported = self.0.lock().unwrap_or_else(PoisonError::into_inner);
         if reported.take_if(|at| now.since(*at) >= RETENTION).is_some() {
-            shared.set_problem(COMPONENT, None);
+            cx.set_problem(COMPONENT, None);
         }
     }
 }
