@@ -53,9 +53,18 @@ pub(crate) struct Section {
 /// What a series has besides its key and samples.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub(crate) struct SeriesType {
+    #[serde(deserialize_with = "unit_or_none")]
     pub(crate) unit: Unit,
     pub(crate) kind: Kind,
     pub(crate) producer: Option<Principal>,
+}
+
+/// Reads the position of a unit. One that a later version has appended is no unit.
+fn unit_or_none<'de, D: serde::Deserializer<'de>>(
+    decoder: D,
+) -> std::result::Result<Unit, D::Error> {
+    let position = serde::de::value::U32Deserializer::<D::Error>::new(u32::deserialize(decoder)?);
+    Ok(Unit::deserialize(position).unwrap_or(Unit::None))
 }
 
 /// The start of the first block, with a row for each series. The rest of each key follows it.

@@ -1,13 +1,14 @@
 //! Sends pages to other stores, and receives theirs. [`Link`] decides what to send.
 
-use super::logs::StoredLog;
-use super::{LogSummary, Store};
+use super::damage::Losses;
+use super::logs::{Logs, StoredLog};
+use super::maintenance::Maintenance;
 use crate::error::{Error, Result};
-use crate::page::{Header, NewFile, Page, digest};
+use crate::page::{Author, Header, NewFile, Page, digest};
 use peermon_log::{Level, Link, OFFERS_MAX, PageId, PageInfo, Plan, Receipt};
 use peermon_model::NodeId;
 use serde::{Deserialize, Serialize};
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 
 /// Small pages of a running author stay in memory up to this size. It soon replaces them with a
 /// merged one, so writing them would only wear the disk.
@@ -29,7 +30,7 @@ const PAGE_DIVISOR: u64 = 4;
 pub struct Shipment {
     /// The author of the log.
     pub author: NodeId,
-    /// The sender's [`Store::generation`].
+    /// The sender's [`Store::generation`](super::Store::generation).
     pub generation: u64,
     /// The receiver's generation, if the sender has no further page that it wants.
     pub caught_up_with: Option<u64>,
@@ -64,123 +65,93 @@ struct Upload {
     updated: i64,
 }
 
-impl Store {
-    /// Returns a number that changes whenever the store may have lost pages.
-    pub fn generation(&self) -> u64 {
-        self.losses.generation()
-    }
+/// Returns the next request of a link that sends `log` from a store of this `generation`.
+pub(super) fn ship(
+    author: NodeId,
+    log: &StoredLog,
+    link: &Link,
+    allows_backlog: bool,
+    generation: u64,
+) -> Result<(Plan, Shipment)> {
+    let plan = link.plan(&log.pages, allows_backlog);
+    let page = |id: PageId| log.pages.get(id).expect("a plan has only pages of its log");
 
-    /// Lists the logs.
-    pub fn summaries(&self) -> Vec<LogSummary> {
-        let all = self.logs.all.iter();
-        let mut summaries = Vec::from_iter(all.map(|(author, log)| log.summary(*author)));
-        for own in summaries
-            .iter_mut()
-            .filter(|log| log.author == self.author.id)
-        {
-            own.name.clone_from(&self.author.name);
+    let mut pieces = Vec::new();
+    for piece in &plan.pieces {
+        let page = page(piece.page);
+        if piece.bytes.start == 0 {
+            // The receiver would refuse a damaged page for ever.
+            page.check()?;
         }
-        summaries
+        pieces.push((
+            page.signed_header()?,
+            piece.bytes.start,
+            page.read(piece.bytes.clone())?,
+        ));
     }
+    let shipment = Shipment {
+        author,
+        generation,
+        caught_up_with: link.caught_up_with(),
+        sponsors: log.sponsors.clone(),
+        offers: plan
+            .offers
+            .iter()
+            .map(|id| page(*id).info().clone())
+            .collect(),
+        pieces,
+    };
+    Ok((plan, shipment))
+}
 
-    /// Returns the last page to arrive in each log.
-    pub fn arrivals(&self) -> impl Iterator<Item = (NodeId, PageId)> {
-        self.logs.arrivals()
-    }
-
-    /// Takes the present name of the author of a copy, if it is a member, and whether it is running.
-    /// The pages of one that is not are all written.
-    pub fn set_author_state(
-        &mut self,
-        author: NodeId,
-        name: Option<&str>,
-        is_running: bool,
-    ) -> Result<()> {
-        let Some(log) = self
-            .logs
-            .all
-            .get_mut(&author)
-            .filter(|_| author != self.author.id)
-        else {
-            return Ok(());
-        };
-        log.is_author_running = is_running;
-        if let Some(name) = name {
-            name.clone_into(&mut log.name);
+/// Writes the small pages that another node has sent, unless they can wait to be replaced.
+pub(super) fn write_copy(logs: &mut Logs, losses: &mut Losses, author: NodeId) -> Result<()> {
+    let Some(log) = logs.all.get(&author) else {
+        return Ok(());
+    };
+    if author == logs.own_id() {
+        logs.write(author, Level::Saved)
+    } else if !log.is_author_running || log.memory_bytes() > UNWRITTEN_BYTES_MAX {
+        let written = logs.write(author, Level::Live);
+        if written.is_err() && logs.all[&author].memory_bytes() > 4 * UNWRITTEN_BYTES_MAX {
+            // The sender's request fails, so it still has these.
+            logs.discard(author, |log| log.remove_if(|page| page.memory_bytes() > 0));
+            losses.change_generation();
         }
-        self.write_copy(author)
+        written
+    } else {
+        Ok(())
     }
+}
 
-    /// Deletes the copy of a log.
-    pub fn delete_copy(&mut self, author: NodeId) {
-        self.uploads.0.retain(|(_, of), _| *of != author);
-        self.logs.delete(author);
-        self.losses.change_generation();
-    }
+/// The parts of a store that a [`Shipment`] changes.
+pub(super) struct Receiver<'s> {
+    author: &'s Author,
+    logs: &'s mut Logs,
+    maintenance: &'s mut Maintenance,
+    uploads: &'s mut Uploads,
+    losses: &'s mut Losses,
+}
 
-    /// Deletes the copies that these nodes have written or sponsored.
-    pub fn withdraw(&mut self, nodes: &BTreeSet<NodeId>) {
-        let is_withdrawn = |(author, log): &(&NodeId, &StoredLog)| {
-            **author != self.author.id
-                && log
-                    .sponsors
-                    .iter()
-                    .chain([*author])
-                    .any(|id| nodes.contains(id))
-        };
-        let withdrawn = self.logs.all.iter().filter(is_withdrawn);
-        for author in Vec::from_iter(withdrawn.map(|(author, _)| *author)) {
-            self.delete_copy(author);
-        }
-    }
-
-    /// Returns the next request of a link, or `None` if the store no longer has the log.
-    pub fn ship(
-        &self,
-        author: NodeId,
-        link: &Link,
-        allows_backlog: bool,
-    ) -> Result<Option<(Plan, Shipment)>> {
-        let Some(log) = self.logs.all.get(&author) else {
-            return Ok(None);
-        };
-        let plan = link.plan(&log.pages, allows_backlog);
-        let page = |id: PageId| log.pages.get(id).expect("a plan has only pages of its log");
-
-        let mut pieces = Vec::new();
-        for piece in &plan.pieces {
-            let page = page(piece.page);
-            if piece.bytes.start == 0 {
-                // The receiver would refuse a damaged page for ever.
-                page.check()?;
-            }
-            pieces.push((
-                page.signed_header()?,
-                piece.bytes.start,
-                page.read(piece.bytes.clone())?,
-            ));
-        }
-        let shipment = Shipment {
+impl<'s> Receiver<'s> {
+    pub(super) fn new(
+        author: &'s Author,
+        logs: &'s mut Logs,
+        maintenance: &'s mut Maintenance,
+        uploads: &'s mut Uploads,
+        losses: &'s mut Losses,
+    ) -> Receiver<'s> {
+        Receiver {
             author,
-            generation: self.generation(),
-            caught_up_with: link.caught_up_with(),
-            sponsors: log.sponsors.clone(),
-            offers: plan
-                .offers
-                .iter()
-                .map(|id| page(*id).info().clone())
-                .collect(),
-            pieces,
-        };
-        Ok(Some((plan, shipment)))
+            logs,
+            maintenance,
+            uploads,
+            losses,
+        }
     }
 
-    /// Stores the pieces of a request, and says which of its offers are wanted.
-    ///
-    /// # Errors
-    ///
-    /// Returns [`Error::Refused`] if a page is not signed by the author, or exceeds a limit.
-    pub fn receive(&mut self, shipment: Shipment, delivery: Delivery) -> Result<Receipt> {
+    /// See [`Store::receive`](super::Store::receive).
+    pub(super) fn receive(&mut self, shipment: Shipment, delivery: Delivery) -> Result<Receipt> {
         let author = shipment.author;
         if shipment.offers.len() > OFFERS_MAX {
             return Err(Error::Refused("the request offers too many"));
@@ -191,21 +162,21 @@ impl Store {
         for (signed, offset, bytes) in shipment.pieces {
             self.receive_piece(author, signed, offset, &bytes, delivery)?;
         }
-        self.write_copy(author)?;
-        if author == self.author.id && shipment.caught_up_with == Some(self.generation()) {
-            self.handle_restored();
+        write_copy(self.logs, self.losses, author)?;
+        if author == self.author.id && shipment.caught_up_with == Some(self.losses.generation()) {
+            self.losses.handle_restored();
         }
-        self.losses.review(&self.logs, delivery.now);
+        self.losses.review(self.logs, delivery.now);
 
         let empty = StoredLog::default();
         let log = self.logs.all.get(&author).unwrap_or(&empty);
         let is_full = !shipment.offers.is_empty() && self.has_its_share(author, log);
-        let is_wanted = |info| log.pages.wants(info, &self.maintenance.cutoffs, is_full);
+        let is_wanted = |info| log.pages.wants(info, self.maintenance.cutoffs(), is_full);
         let wanted = (0..)
             .zip(&shipment.offers)
             .filter(|(_, info)| is_wanted(info));
         Ok(Receipt {
-            generation: self.generation(),
+            generation: self.losses.generation(),
             wanted: wanted.map(|(index, _)| index).collect(),
         })
     }
@@ -222,7 +193,7 @@ impl Store {
             true => sizes.sum(),
             false => sizes.max().unwrap_or_default(),
         };
-        self.maintenance.is_full(&self.logs) && log.pages.bytes() >= share / 4 * 3
+        self.maintenance.is_full(self.logs) && log.pages.bytes() >= share / 4 * 3
     }
 
     fn create_copy(&mut self, shipment: &Shipment, delivery: Delivery) -> Result<()> {
@@ -272,7 +243,7 @@ impl Store {
                 _ => self.uploads.resume(key, &signed, offset)?,
             };
             self.maintenance
-                .make_room(&mut self.logs, offset + bytes.len() as u64, delivery.now);
+                .make_room(self.logs, offset + bytes.len() as u64, delivery.now);
             upload.file.write(bytes)?;
             upload.hash.update(bytes);
             if upload.file.body_bytes() < header.info.bytes {
@@ -310,30 +281,14 @@ impl Store {
             return Ok(());
         }))
     }
-
-    /// Writes the small pages that another node has sent, unless they can wait to be replaced.
-    fn write_copy(&mut self, author: NodeId) -> Result<()> {
-        let Some(log) = self.logs.all.get(&author) else {
-            return Ok(());
-        };
-        if author == self.author.id {
-            self.logs.write(author, Level::Saved)
-        } else if !log.is_author_running || log.memory_bytes() > UNWRITTEN_BYTES_MAX {
-            let written = self.logs.write(author, Level::Live);
-            if written.is_err() && self.logs.all[&author].memory_bytes() > 4 * UNWRITTEN_BYTES_MAX {
-                // The sender's request fails, so it still has these.
-                self.logs
-                    .discard(author, |log| log.remove_if(|page| page.memory_bytes() > 0));
-                self.losses.change_generation();
-            }
-            written
-        } else {
-            Ok(())
-        }
-    }
 }
 
 impl Uploads {
+    /// Drops the partly received pages of a log.
+    pub(super) fn cancel(&mut self, author: NodeId) {
+        self.0.retain(|(_, of), _| *of != author);
+    }
+
     fn resume(&mut self, key: (NodeId, NodeId), signed: &[u8], offset: u64) -> Result<Upload> {
         let upload = self.0.remove(&key);
         let upload = upload.filter(|one| one.signed == signed && one.file.body_bytes() == offset);

@@ -1,6 +1,5 @@
 //! Remembers the pages that were lost to damage, until another node has sent them again.
 
-use super::Store;
 use super::logs::Logs;
 use crate::page::{Page, Unreadable};
 use peermon_log::PageInfo;
@@ -53,10 +52,41 @@ impl Losses {
         self.generation = self.generation.wrapping_add(1);
     }
 
+    pub(super) fn damage(&self) -> Damage {
+        Damage {
+            found: self.found,
+            missing: self.lost.len() as u64 + self.unknown,
+        }
+    }
+
+    /// Returns whether the log of this node, `own`, may lack a page within `times`.
+    pub(super) fn has_lost(&self, own: NodeId, times: &RangeInclusive<i64>) -> bool {
+        let mut lost = self.lost.iter().filter(|(author, _)| *author == own);
+        self.unknown > 0 || lost.any(|(_, info)| info.overlaps(times))
+    }
+
+    /// Takes the news that a holder has sent all pages of this node's log that it lacked.
+    pub(super) fn handle_restored(&mut self) {
+        let pages = std::mem::take(&mut self.unknown);
+        if pages > 0 {
+            tracing::info!(
+                pages,
+                "a holder has returned its copies of unreadable pages"
+            );
+        }
+    }
+
     /// Removes the pages that reads have marked as damaged.
     pub(super) fn collect(&mut self, logs: &mut Logs, now: i64) {
         for author in Vec::from_iter(logs.all.keys().copied()) {
             for info in logs.discard(author, |log| log.remove_if(Page::is_damaged)) {
+                tracing::warn!(
+                    author = %author.short(),
+                    from_ms = info.first,
+                    to_ms = info.last,
+                    bytes = info.bytes,
+                    "removed a damaged page"
+                );
                 match self.lost.len() < LOST_MAX {
                     true => self.lost.push((author, info)),
                     false => self.unknown += 1,
@@ -71,7 +101,19 @@ impl Losses {
     /// Forgets the pages that have been replaced, and old damage.
     pub(super) fn review(&mut self, logs: &Logs, now: i64) {
         self.lost.retain(|(author, info)| {
-            (logs.all.get(author)).is_some_and(|log| !log.pages.has(info))
+            let Some(log) = logs.all.get(author) else {
+                return false;
+            };
+            let is_replaced = log.pages.has(info);
+            if is_replaced {
+                tracing::info!(
+                    author = %author.short(),
+                    from_ms = info.first,
+                    to_ms = info.last,
+                    "repaired a damaged page"
+                );
+            }
+            !is_replaced
         });
         let is_repaired = self.lost.is_empty() && self.unknown == 0;
         let notice = if is_repaired {
@@ -82,36 +124,5 @@ impl Losses {
         if now.abs_diff(self.found_at) > notice as u64 {
             *self = Losses::new(self.generation, Unreadable::default(), now);
         }
-    }
-}
-
-impl Store {
-    /// Returns the damage of the last hour, or of the last day if pages are still missing.
-    pub fn damage(&self) -> Damage {
-        Damage {
-            found: self.losses.found,
-            missing: self.losses.lost.len() as u64 + self.losses.unknown,
-        }
-    }
-
-    /// Returns whether this node's own data within `times`, in Unix milliseconds, may lack a page
-    /// that was damaged.
-    pub fn has_lost(&self, times: &RangeInclusive<i64>) -> bool {
-        let mut own = self
-            .losses
-            .lost
-            .iter()
-            .filter(|(author, _)| *author == self.author.id);
-        self.losses.unknown > 0 || own.any(|(_, info)| info.overlaps(times))
-    }
-
-    /// Removes the pages that reads have found damaged, so that other nodes send them again.
-    pub fn remove_damaged(&mut self, now: i64) {
-        self.losses.collect(&mut self.logs, now);
-    }
-
-    /// Takes the news that a holder has sent all pages of this node's log that it lacked.
-    pub(super) fn handle_restored(&mut self) {
-        self.losses.unknown = 0;
     }
 }

@@ -4,13 +4,13 @@
 //! appears in one step, so after a crash its merge is simply repeated.
 
 use super::logs::Logs;
-use super::{Limits, Store};
+use super::recorder::Recorder;
 use crate::error::{Error, Result};
 use crate::merge::Merge;
-use crate::page::{Page, UNSIGNED};
+use crate::page::{Author, Page, UNSIGNED};
 use peermon_api::RetentionView;
 use peermon_log::{Content, Cutoffs, Level, Log, PageInfo, Tier, largest_log};
-use std::time::Instant;
+use std::time::{Duration, Instant};
 
 /// The names of the tiers in the configuration.
 const TIER_NAMES: [&str; 3] = ["raw", "minute", "hour"];
@@ -31,12 +31,31 @@ const CHECK_BYTES: u64 = 16 << 20;
 /// Seconds after its last page at which an import counts as interrupted.
 const IMPORT_PAUSE_MAX: u64 = 300;
 
+/// How much a store keeps.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub struct Limits {
+    /// The retention of samples, of 1-minute rollups and of 1-hour rollups. Process lists are kept
+    /// as long as samples, and events as long as 1-hour rollups.
+    pub retention: [Duration; 3],
+    /// The size of all files in the directory, in bytes.
+    pub size_max: u64,
+}
+
+impl Default for Limits {
+    fn default() -> Limits {
+        Limits {
+            retention: [2, 60, 730].map(|days| Duration::from_hours(days * 24)),
+            size_max: 1 << 30,
+        }
+    }
+}
+
 #[derive(Debug)]
 pub(super) struct Maintenance {
     limits: Limits,
     /// The bytes that the pages may take.
     budget: u64,
-    pub(super) cutoffs: Cutoffs,
+    cutoffs: Cutoffs,
     /// The time of the last save, in Unix seconds. No work is due before the first.
     now: Option<i64>,
     merge: Option<Merge>,
@@ -46,6 +65,8 @@ pub(super) struct Maintenance {
     import: Option<(PageInfo, i64)>,
     /// For each tier, the Unix second of the newest own data that the size limit has deleted.
     evicted: [Option<i64>; 3],
+    /// Whether the size limit has deleted pages since the store last had room.
+    is_limited: bool,
     /// The pages that the present check has not read, newest last, and when it began.
     unchecked: Vec<Page>,
     checked_at: Option<i64>,
@@ -64,6 +85,7 @@ impl Maintenance {
             is_expiry_due: true,
             import: None,
             evicted: [None; 3],
+            is_limited: false,
             unchecked: Vec::new(),
             checked_at: None,
             check_allowance: 0,
@@ -76,6 +98,10 @@ impl Maintenance {
 
     pub(super) fn budget(&self) -> u64 {
         self.budget
+    }
+
+    pub(super) fn cutoffs(&self) -> &Cutoffs {
+        &self.cutoffs
     }
 
     pub(super) fn head_bytes_max(&self) -> usize {
@@ -138,6 +164,18 @@ impl Maintenance {
             if evicted.is_empty() {
                 break;
             }
+
+            if !std::mem::replace(&mut self.is_limited, true) {
+                tracing::info!(
+                    size_max = self.limits.size_max,
+                    "the history is full; deleting the oldest pages"
+                );
+            }
+            tracing::debug!(
+                author = %largest.unwrap_or(own).short(),
+                pages = evicted.len(),
+                "deleted pages to meet the size limit"
+            );
         }
     }
 
@@ -151,10 +189,15 @@ impl Maintenance {
                 logs.delete(author);
             }
         }
+
+        if self.is_limited && !self.is_full(logs) {
+            self.is_limited = false;
+            tracing::info!(bytes = logs.bytes(), "the history has room again");
+        }
     }
 
     /// Checks one page, and returns whether there was one to check.
-    fn check_next(&mut self, logs: &Logs, now: i64) -> Result<bool> {
+    pub(super) fn check_next(&mut self, logs: &Logs, now: i64) -> Result<bool> {
         if self
             .checked_at
             .is_none_or(|time| now.abs_diff(time) > CHECK_INTERVAL as u64)
@@ -171,38 +214,17 @@ impl Maintenance {
         self.check_allowance = self.check_allowance.saturating_sub(page.info().bytes);
         page.check().map(|()| true)
     }
-}
 
-impl Store {
-    /// Merges, deletes and checks pages, as far as that was due at the last save. It stops soon
-    /// after `deadline`, but always advances. Returns whether work may remain.
-    pub fn maintain(&mut self, deadline: Instant) -> Result<bool> {
-        let Some(now) = self.maintenance.now else {
-            return Ok(false);
-        };
-        loop {
-            match self.step(now, deadline) {
-                Ok(true) => {}
-                Ok(false) => return Ok(false),
-                Err(Error::Damaged) => self.remove_damaged(now),
-                Err(error) => return Err(error),
-            }
-            if Instant::now() >= deadline {
-                return Ok(true);
-            }
-        }
-    }
-
-    /// Returns the retention of each tier at the Unix second `now`, finest first.
-    pub fn retention(&self, now: i64) -> Vec<RetentionView> {
+    /// See [`Store::retention`](super::Store::retention).
+    pub(super) fn retention(&self, logs: &Logs, now: i64) -> Vec<RetentionView> {
         let Maintenance {
             limits, cutoffs, ..
-        } = &self.maintenance;
-        let own: &Log<Page> = &self.logs.own().pages;
-        let is_full = self.maintenance.is_full(&self.logs);
+        } = self;
+        let own: &Log<Page> = &logs.own().pages;
+        let is_full = self.is_full(logs);
         let describe = |tier: Tier| {
             let reach = own.reach(tier, cutoffs);
-            let evicted = self.maintenance.evicted[tier as usize];
+            let evicted = self.evicted[tier as usize];
             let since = reach.map_or(now, |reach| reach.since.max(evicted.unwrap_or(i64::MIN)));
             let achieved_seconds = (now - since).max(0) as f64;
             let configured_seconds = limits.retention[tier as usize].as_secs_f64();
@@ -217,49 +239,60 @@ impl Store {
         Tier::ALL.map(describe).into()
     }
 
-    /// Does the most urgent piece of work. Returns false if there is none.
-    fn step(&mut self, now: i64, deadline: Instant) -> Result<bool> {
-        let unfinished = self.maintenance.merge.as_ref().map_or(0, Merge::bytes);
-        self.maintenance.make_room(&mut self.logs, unfinished, now);
+    /// Does the most urgent merging or deleting. Returns false if there is none to do.
+    pub(super) fn step(
+        &mut self,
+        logs: &mut Logs,
+        author: &Author,
+        recorder: &Recorder,
+        now: i64,
+        deadline: Instant,
+    ) -> Result<bool> {
+        let unfinished = self.merge.as_ref().map_or(0, Merge::bytes);
+        self.make_room(logs, unfinished, now);
 
-        if let Some(merge) = self.maintenance.merge.take() {
-            self.continue_merge(merge, deadline)?;
-        } else if self.maintenance.is_merge_due {
-            self.start_merge(now)?;
-        } else if std::mem::take(&mut self.maintenance.is_expiry_due) {
-            self.maintenance.expire(&mut self.logs, now);
+        if let Some(merge) = self.merge.take() {
+            self.continue_merge(logs, author, merge, deadline)?;
+        } else if self.is_merge_due {
+            self.start_merge(logs, recorder, now)?;
+        } else if std::mem::take(&mut self.is_expiry_due) {
+            self.expire(logs, now);
         } else {
-            self.losses.review(&self.logs, now);
-            // Nothing else reads what is being loaded for a daemon.
-            return Ok(self.author.id != UNSIGNED && self.maintenance.check_next(&self.logs, now)?);
+            return Ok(false);
         }
         Ok(true)
     }
 
-    fn start_merge(&mut self, now: i64) -> Result<()> {
-        let bytes_max = MERGE_BYTES_MAX.min(self.maintenance.budget / MERGE_DIVISOR);
-        let own = &self.logs.own().pages;
-        let is_in_head = self.recorder.is_in_head();
-        let is_open =
-            |info: &PageInfo| is_in_head(info) || self.maintenance.awaits_import(info, now);
+    fn start_merge(&mut self, logs: &mut Logs, recorder: &Recorder, now: i64) -> Result<()> {
+        let bytes_max = MERGE_BYTES_MAX.min(self.budget / MERGE_DIVISOR);
+        let own = &logs.own().pages;
+        let is_in_head = recorder.is_in_head();
+        let is_open = |info: &PageInfo| is_in_head(info) || self.awaits_import(info, now);
         let Some((info, sources)) = own.next_merge(now, bytes_max, is_open) else {
-            self.maintenance.is_merge_due = false;
+            self.is_merge_due = false;
             return Ok(());
         };
         let pages = Vec::from_iter(sources.iter().map(|choice| choice.page.clone()));
-        let file = self.logs.files.create(self.author.id)?;
+        let author = logs.own_id();
+        let file = logs.files.create(author)?;
         let merge = Merge::new(info, sources, file);
-        self.maintenance.merge = Some(merge.map_err(|error| blame(error, &pages))?);
+        self.merge = Some(merge.map_err(|error| blame(error, &pages))?);
         Ok(())
     }
 
-    fn continue_merge(&mut self, mut merge: Merge, deadline: Instant) -> Result<()> {
+    fn continue_merge(
+        &mut self,
+        logs: &mut Logs,
+        author: &Author,
+        mut merge: Merge,
+        deadline: Instant,
+    ) -> Result<()> {
         let is_complete = merge.advance(deadline);
         if is_complete.map_err(|error| blame(error, merge.sources()))? {
-            let page = merge.finish(&self.author, self.author.id != UNSIGNED)?;
-            self.logs.insert(self.author.id, page);
+            let page = merge.finish(author, author.id != UNSIGNED)?;
+            logs.insert(author.id, page);
         } else {
-            self.maintenance.merge = Some(merge);
+            self.merge = Some(merge);
         }
         Ok(())
     }

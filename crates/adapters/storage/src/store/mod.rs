@@ -1,4 +1,4 @@
-//! The store's interface. Its submodules add the methods for one concern each.
+//! The store's interface. Each submodule owns the state and the rules of one concern.
 
 mod copies;
 mod damage;
@@ -11,46 +11,30 @@ mod recorder;
 pub use copies::{Delivery, Shipment};
 pub use damage::Damage;
 pub use logs::LogSummary;
+pub use maintenance::Limits;
+pub use reading::LOCAL;
 
-use crate::error::Result;
-use crate::page::Cache;
-use crate::page::{Author, Files, UNSIGNED};
-use copies::Uploads;
+use crate::error::{Error, ImportError, Result};
+use crate::import::ImportedPage;
+use crate::page::{Author, Cache, Files, UNSIGNED};
+use crate::read::{
+    EventFilter, EventPage, ExportCursor, Listing, ProcessList, RangeQuery, SeriesData, TierCursor,
+};
+use copies::{Receiver, Uploads};
 use damage::Losses;
-use logs::Logs;
+use logs::{Logs, StoredLog};
 use maintenance::Maintenance;
-use peermon_api::JournalEvent;
-use peermon_log::{Epoch, Level};
-use peermon_model::{NodeId, Point};
+use peermon_api::archive::ReadLog;
+use peermon_api::{JournalEvent, RetentionView};
+use peermon_log::{Epoch, ImportId, Level, Link, PageId, Plan, Receipt};
+use peermon_model::{NodeId, Point, Series, Timestamp};
+use reading::{Reader, UNHURRIED};
 use recorder::Recorder;
 use std::collections::BTreeSet;
 use std::hash::{BuildHasher, RandomState};
+use std::ops::{Range, RangeInclusive};
 use std::path::Path;
-use std::time::{Duration, Instant};
-
-/// The origin of the events that this node recorded itself.
-pub const LOCAL: &str = "";
-/// The length of a slice for callers that do nothing between slices.
-const UNHURRIED: Duration = Duration::from_secs(1);
-
-/// How much a store keeps.
-#[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub struct Limits {
-    /// The retention of samples, of 1-minute rollups and of 1-hour rollups. Process lists are kept
-    /// as long as samples, and events as long as 1-hour rollups.
-    pub retention: [Duration; 3],
-    /// The size of all files in the directory, in bytes.
-    pub size_max: u64,
-}
-
-impl Default for Limits {
-    fn default() -> Limits {
-        Limits {
-            retention: [2, 60, 730].map(|days| Duration::from_hours(days * 24)),
-            size_max: 1 << 30,
-        }
-    }
-}
+use std::time::Instant;
 
 /// The history of one node. Appended data is readable at once, and durable after [`Store::save`].
 ///
@@ -139,7 +123,7 @@ impl Store {
     }
 
     /// Appends a process list. One is kept for each save, or for every 15 s.
-    pub fn append_processes(&mut self, list: crate::ProcessList) {
+    pub fn append_processes(&mut self, list: ProcessList) {
         self.recorder.append_processes(list);
     }
 
@@ -215,5 +199,259 @@ impl Store {
     /// Returns how many samples, events and process lists were dropped since the last call.
     pub fn take_dropped(&mut self) -> u64 {
         std::mem::take(&mut self.recorder.dropped)
+    }
+
+    /// Gives a read the pages that the logs have now. [`TierCursor::read`] can then run on any thread.
+    pub fn start_read(&self, cursor: TierCursor) -> TierCursor {
+        self.reader().start_read(cursor)
+    }
+
+    /// Returns all series of a query at once. Use [`Store::start_read`] if there can be many.
+    ///
+    /// # Errors
+    ///
+    /// Returns [`Error::TooManyPoints`] if the result has more than `points_max` buckets.
+    pub fn read(&self, query: &RangeQuery, points_max: usize) -> Result<Vec<SeriesData>> {
+        self.reader().read(query, points_max)
+    }
+
+    /// Returns a few more series, each with a time after which it has no sample. It stops like
+    /// [`TierCursor::read`].
+    pub fn list_series(
+        &self,
+        listing: &mut Listing,
+        deadline: Instant,
+    ) -> Result<Vec<(Series, Timestamp)>> {
+        self.reader().list_series(listing, deadline)
+    }
+
+    /// Like [`Store::list_series`], but only with the first series of each metric in each log.
+    pub fn list_metrics(&self, listing: &mut Listing, deadline: Instant) -> Result<Vec<Series>> {
+        self.reader().list_metrics(listing, deadline)
+    }
+
+    /// Returns the matching events of all logs, newest first.
+    pub fn search_events(&self, filter: &EventFilter) -> Result<EventPage> {
+        self.reader().search_events(filter)
+    }
+
+    /// Returns the process list of the node `name` that is closest to the Unix second `time`, and
+    /// less than 15 s later. It can be from a former installation of that node.
+    pub fn processes_near(&self, name: &str, time: i64) -> Result<Option<ProcessList>> {
+        self.reader().processes_near(name, time)
+    }
+
+    /// Starts to read the first numbers of this node's log that an export lacks. `now` is in Unix
+    /// seconds.
+    pub fn start_export(&mut self, request: ReadLog, now: i64) -> ExportCursor {
+        // Events that cannot be written stay in memory, and the next save reports that.
+        self.tick(now, false).ok();
+        self.reader().start_export(request)
+    }
+
+    /// Merges, deletes and checks pages, as far as that was due at the last save. It stops soon
+    /// after `deadline`, but always advances. Returns whether work may remain.
+    pub fn maintain(&mut self, deadline: Instant) -> Result<bool> {
+        let Some(now) = self.maintenance.saved_at() else {
+            return Ok(false);
+        };
+        loop {
+            match self.step(now, deadline) {
+                Ok(true) => {}
+                Ok(false) => return Ok(false),
+                Err(Error::Damaged) => self.remove_damaged(now),
+                Err(error) => return Err(error),
+            }
+            if Instant::now() >= deadline {
+                return Ok(true);
+            }
+        }
+    }
+
+    /// Returns the retention of each tier at the Unix second `now`, finest first.
+    pub fn retention(&self, now: i64) -> Vec<RetentionView> {
+        self.maintenance.retention(&self.logs, now)
+    }
+
+    /// Returns the damage of the last hour, or of the last day if pages are still missing.
+    pub fn damage(&self) -> Damage {
+        self.losses.damage()
+    }
+
+    /// Returns whether this node's own data within `times`, in Unix milliseconds, may lack a page
+    /// that was damaged.
+    pub fn has_lost(&self, times: &RangeInclusive<i64>) -> bool {
+        self.losses.has_lost(self.author.id, times)
+    }
+
+    /// Removes the pages that reads have found damaged, so that other nodes send them again.
+    pub fn remove_damaged(&mut self, now: i64) {
+        self.losses.collect(&mut self.logs, now);
+    }
+
+    /// Returns a number that changes whenever the store may have lost pages.
+    pub fn generation(&self) -> u64 {
+        self.losses.generation()
+    }
+
+    /// Lists the logs.
+    pub fn summaries(&self) -> Vec<LogSummary> {
+        let all = self.logs.all.iter();
+        let mut summaries = Vec::from_iter(all.map(|(author, log)| log.summary(*author)));
+        for own in summaries
+            .iter_mut()
+            .filter(|log| log.author == self.author.id)
+        {
+            own.name.clone_from(&self.author.name);
+        }
+        summaries
+    }
+
+    /// Returns the last page to arrive in each log.
+    pub fn arrivals(&self) -> impl Iterator<Item = (NodeId, PageId)> {
+        self.logs.arrivals()
+    }
+
+    /// Takes the present name of the author of a copy, if it is a member, and whether it is running.
+    /// The pages of one that is not are all written.
+    pub fn set_author_state(
+        &mut self,
+        author: NodeId,
+        name: Option<&str>,
+        is_running: bool,
+    ) -> Result<()> {
+        let Some(log) = self
+            .logs
+            .all
+            .get_mut(&author)
+            .filter(|_| author != self.author.id)
+        else {
+            return Ok(());
+        };
+        log.is_author_running = is_running;
+        if let Some(name) = name {
+            name.clone_into(&mut log.name);
+        }
+        copies::write_copy(&mut self.logs, &mut self.losses, author)
+    }
+
+    /// Deletes the copy of a log.
+    pub fn delete_copy(&mut self, author: NodeId) {
+        self.uploads.cancel(author);
+        self.logs.delete(author);
+        self.losses.change_generation();
+    }
+
+    /// Deletes the copies that these nodes have written or sponsored.
+    pub fn withdraw(&mut self, nodes: &BTreeSet<NodeId>) {
+        let is_withdrawn = |(author, log): &(&NodeId, &StoredLog)| {
+            **author != self.author.id
+                && log
+                    .sponsors
+                    .iter()
+                    .chain([*author])
+                    .any(|id| nodes.contains(id))
+        };
+        let withdrawn = self.logs.all.iter().filter(is_withdrawn);
+        for author in Vec::from_iter(withdrawn.map(|(author, _)| *author)) {
+            tracing::info!(author = %author.short(), "deleting a copy that a revoked node wrote or passed on");
+            self.delete_copy(author);
+        }
+    }
+
+    /// Returns the next request of a link, or `None` if the store no longer has the log.
+    pub fn ship(
+        &self,
+        author: NodeId,
+        link: &Link,
+        allows_backlog: bool,
+    ) -> Result<Option<(Plan, Shipment)>> {
+        let Some(log) = self.logs.all.get(&author) else {
+            return Ok(None);
+        };
+        copies::ship(author, log, link, allows_backlog, self.generation()).map(Some)
+    }
+
+    /// Stores the pieces of a request, and says which of its offers are wanted.
+    ///
+    /// # Errors
+    ///
+    /// Returns [`Error::Refused`] if a page is not signed by the author, or exceeds a limit.
+    pub fn receive(&mut self, shipment: Shipment, delivery: Delivery) -> Result<Receipt> {
+        let mut receiver = Receiver::new(
+            &self.author,
+            &mut self.logs,
+            &mut self.maintenance,
+            &mut self.uploads,
+            &mut self.losses,
+        );
+        receiver.receive(shipment, delivery)
+    }
+
+    /// Lists the Unix seconds for which this node's log has the history of a server.
+    pub fn imported(&self, id: ImportId) -> Vec<Range<u32>> {
+        imports::periods(&self.logs.own().pages, id)
+    }
+
+    /// Returns the bytes that can be added before the size limit deletes anything.
+    pub fn free_bytes(&self) -> u64 {
+        self.maintenance.budget().saturating_sub(self.logs.bytes())
+    }
+
+    /// Starts the page that will have all that a server recorded in some Unix seconds.
+    ///
+    /// # Errors
+    ///
+    /// Returns an [`ImportError`] if the log has any of those seconds, or too many other servers.
+    pub fn start_import(&mut self, id: ImportId, seconds: Range<u32>) -> Result<ImportedPage> {
+        imports::admit(&self.logs.own().pages, id, &seconds)?;
+        let file = self.logs.files.create(self.author.id)?;
+        Ok(ImportedPage::new(id, seconds, file))
+    }
+
+    /// Adds the page to the log at the Unix second `now`, so that it survives a power failure, and
+    /// returns its size. Call [`Store::maintain`] afterwards.
+    ///
+    /// # Errors
+    ///
+    /// Fails like [`Store::start_import`], and if other data would have to be deleted.
+    pub fn commit_import(&mut self, page: ImportedPage, now: i64) -> Result<u64> {
+        imports::admit(&self.logs.own().pages, page.id, &page.seconds)?;
+        let Some(page) = page.finish(&self.author)? else {
+            return Ok(0);
+        };
+        let bytes = page.info().bytes;
+        if bytes > self.free_bytes() {
+            page.discard();
+            return Err(ImportError::Full.into());
+        }
+        self.maintenance.handle_import(Some((page.info(), now)));
+        self.logs.insert(self.author.id, page);
+        self.logs.files.sync()?;
+        Ok(bytes)
+    }
+
+    /// Lets the last imported pages be merged. Otherwise they wait a few minutes for their
+    /// neighbours. Call [`Store::maintain`] afterwards.
+    pub fn finish_import(&mut self) {
+        self.maintenance.handle_import(None);
+    }
+
+    /// Does the most urgent piece of maintenance. Returns false if there is none.
+    fn step(&mut self, now: i64, deadline: Instant) -> Result<bool> {
+        let logs = &mut self.logs;
+        if self
+            .maintenance
+            .step(logs, &self.author, &self.recorder, now, deadline)?
+        {
+            return Ok(true);
+        }
+        self.losses.review(logs, now);
+        // Nothing else reads what is being loaded for a daemon.
+        Ok(self.author.id != UNSIGNED && self.maintenance.check_next(logs, now)?)
+    }
+
+    fn reader(&self) -> Reader<'_> {
+        Reader::new(&self.author, &self.logs, &self.recorder, &self.cache)
     }
 }

@@ -1,9 +1,9 @@
 //! Chooses the pages for each kind of read.
 
-use super::logs::StoredLog;
-use super::{LOCAL, Store, UNHURRIED};
+use super::logs::{Logs, StoredLog};
+use super::recorder::Recorder;
 use crate::error::{Error, Result};
-use crate::page::{Cache, Page};
+use crate::page::{Author, Cache, Page};
 use crate::read::{
     EventFilter, EventPage, EventSearch, ExportCursor, Listing, ProcessList, RangeQuery,
     SeriesData, Snapshot, TierCursor, nearest_list, with_import_margin,
@@ -14,16 +14,42 @@ use peermon_model::{NodeId, Series, Timestamp};
 use std::collections::VecDeque;
 use std::ops::{Range, RangeInclusive};
 use std::sync::Arc;
-use std::time::Instant;
+use std::time::{Duration, Instant};
 
+/// The origin of the events that this node recorded itself.
+pub const LOCAL: &str = "";
+/// The length of a slice for callers that do nothing between slices.
+pub(super) const UNHURRIED: Duration = Duration::from_secs(1);
 /// Seconds after the wanted time in which a process list still counts.
 const LIST_TOLERANCE: i64 = 15;
 /// The samples that a batch of an export should have.
 const EXPORT_POINTS: f64 = 50_000.0;
 
-impl Store {
-    /// Gives a read the pages that the logs have now. [`TierCursor::read`] can then run on any thread.
-    pub fn start_read(&self, mut cursor: TierCursor) -> TierCursor {
+/// A view of all that a store can read: its pages, and the data that is not in a page yet.
+pub(super) struct Reader<'s> {
+    author: &'s Author,
+    logs: &'s Logs,
+    recorder: &'s Recorder,
+    cache: &'s Cache,
+}
+
+impl<'s> Reader<'s> {
+    pub(super) fn new(
+        author: &'s Author,
+        logs: &'s Logs,
+        recorder: &'s Recorder,
+        cache: &'s Cache,
+    ) -> Reader<'s> {
+        Reader {
+            author,
+            logs,
+            recorder,
+            cache,
+        }
+    }
+
+    /// See [`Store::start_read`](super::Store::start_read).
+    pub(super) fn start_read(&self, mut cursor: TierCursor) -> TierCursor {
         let query = &cursor.query;
         let is_enough = |info: &PageInfo| info.tier().width() <= query.resolution;
         let is_read = |id| query.filter.replicas || id == self.author.id;
@@ -31,12 +57,8 @@ impl Store {
         cursor
     }
 
-    /// Returns all series of a query at once. Use [`Store::start_read`] if there can be many.
-    ///
-    /// # Errors
-    ///
-    /// Returns [`Error::TooManyPoints`] if the result has more than `points_max` buckets.
-    pub fn read(&self, query: &RangeQuery, points_max: usize) -> Result<Vec<SeriesData>> {
+    /// See [`Store::read`](super::Store::read).
+    pub(super) fn read(&self, query: &RangeQuery, points_max: usize) -> Result<Vec<SeriesData>> {
         let mut cursor = self.start_read(TierCursor::new(query.tiers(), |_| true));
         let mut result = Vec::new();
         let mut points = 0;
@@ -56,9 +78,8 @@ impl Store {
         Ok(result)
     }
 
-    /// Returns a few more series, each with a time after which it has no sample. It stops like
-    /// [`TierCursor::read`].
-    pub fn list_series(
+    /// See [`Store::list_series`](super::Store::list_series).
+    pub(super) fn list_series(
         &self,
         listing: &mut Listing,
         deadline: Instant,
@@ -71,14 +92,18 @@ impl Store {
         Ok(found.map(|(series, end)| (series, time(end))).collect())
     }
 
-    /// Like [`Store::list_series`], but only with the first series of each metric in each log.
-    pub fn list_metrics(&self, listing: &mut Listing, deadline: Instant) -> Result<Vec<Series>> {
+    /// See [`Store::list_metrics`](super::Store::list_metrics).
+    pub(super) fn list_metrics(
+        &self,
+        listing: &mut Listing,
+        deadline: Instant,
+    ) -> Result<Vec<Series>> {
         let found = self.start_listing(listing).read(true, deadline)?;
         Ok(found.into_iter().map(|(series, _)| series).collect())
     }
 
-    /// Returns the matching events of all logs, newest first.
-    pub fn search_events(&self, filter: &EventFilter) -> Result<EventPage> {
+    /// See [`Store::search_events`](super::Store::search_events).
+    pub(super) fn search_events(&self, filter: &EventFilter) -> Result<EventPage> {
         let times = filter.range.start.as_millis()..=filter.range.end.as_millis();
         let mut pages = Vec::new();
         for (author, log) in &self.logs.all {
@@ -96,9 +121,8 @@ impl Store {
         Ok(search.finish())
     }
 
-    /// Returns the process list of the node `name` that is closest to the Unix second `time`, and
-    /// less than 15 s later. It can be from a former installation of that node.
-    pub fn processes_near(&self, name: &str, time: i64) -> Result<Option<ProcessList>> {
+    /// See [`Store::processes_near`](super::Store::processes_near).
+    pub(super) fn processes_near(&self, name: &str, time: i64) -> Result<Option<ProcessList>> {
         let end = time.saturating_add(LIST_TOLERANCE);
         let mut pages = Vec::new();
         for (author, log) in &self.logs.all {
@@ -117,12 +141,8 @@ impl Store {
         nearest_list(pages, unsaved, time, end)
     }
 
-    /// Starts to read the first numbers of this node's log that an export lacks. `now` is in Unix
-    /// seconds.
-    pub fn start_export(&mut self, request: ReadLog, now: i64) -> ExportCursor {
-        // Events that cannot be written stay in memory, and the next save reports that.
-        self.tick(now, false).ok();
-
+    /// See [`Store::start_export`](super::Store::start_export).
+    pub(super) fn start_export(&self, request: ReadLog) -> ExportCursor {
         let done = Numbers::from(request.done.clone());
         let since = request.since.map_or(i64::MIN, Timestamp::as_millis);
         let is_pending = |info: &PageInfo| info.last >= since && !done.covers(&info.numbers);
