@@ -20,6 +20,8 @@ const WRITE_TIMEOUT: Duration = Duration::from_mins(1);
 const BATCH_DURATION_MAX: Duration = Duration::from_mins(2);
 /// How long `peermon status` shows a rejection or a collision after the last batch that had one.
 const NOTICE_DURATION: Duration = Duration::from_mins(10);
+/// An export is behind once it has had more to send for this long. A few such rounds are normal.
+const BACKLOG_NOTICE: Duration = Duration::from_mins(1);
 
 /// One running export.
 pub(crate) struct Exporter {
@@ -50,13 +52,23 @@ impl Exporter {
 
     /// Exports until the future is dropped.
     pub(crate) async fn run(self) {
+        tracing::info!(
+            export = self.export.name,
+            interval = ?self.export.options.interval,
+            "export started"
+        );
         let watchdog = report_hangs(self.cx.clone(), self.component(), self.is_busy.subscribe());
         tokio::join!(watchdog, self.copy());
     }
 
     async fn copy(mut self) {
+        let mut backlog = Backlog::default();
         loop {
-            let is_behind = self.round().await.unwrap_or_else(|error| {
+            let result = self.round().await;
+            if let Ok(is_behind) = result {
+                backlog.update(&self.export.name, is_behind);
+            }
+            let is_behind = result.unwrap_or_else(|error| {
                 self.cx.count("export.failed_writes", 1);
                 self.problem = Some(format!("cannot write, will retry: {error}"));
                 false
@@ -269,6 +281,33 @@ impl Drop for Exporter {
     fn drop(&mut self) {
         self.cx.set_problem(&self.component(), None);
         self.expire_notices(Instant::now() + NOTICE_DURATION);
+    }
+}
+
+/// Logs when an export falls behind, and when it has caught up.
+#[derive(Default)]
+struct Backlog {
+    since: Option<Instant>,
+    is_logged: bool,
+}
+
+impl Backlog {
+    /// Takes the result of a round that was written.
+    fn update(&mut self, export: &str, is_behind: bool) {
+        let seconds = self.since.map_or(0, |since| since.elapsed().as_secs());
+        if !is_behind {
+            if self.is_logged {
+                tracing::info!(export, seconds, "export has caught up");
+            }
+            *self = Backlog::default();
+            return;
+        }
+
+        self.since.get_or_insert_with(Instant::now);
+        if !self.is_logged && seconds >= BACKLOG_NOTICE.as_secs() {
+            self.is_logged = true;
+            tracing::info!(export, seconds, "export is behind; sending without pauses");
+        }
     }
 }
 

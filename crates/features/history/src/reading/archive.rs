@@ -1,6 +1,7 @@
 //! Reads the external store.
 
-use super::scope::{SECONDS_MAX, unanswered};
+use super::scope::unanswered;
+use super::window::SECONDS_MAX;
 use crate::recording::renames::Renames;
 use peermon_api::archive::{ArchivedBucket, ArchivedSeries, ReadArchive};
 use peermon_api::history::{HistorySource, UnansweredNode};

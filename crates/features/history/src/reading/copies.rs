@@ -3,13 +3,13 @@
 use super::archive;
 use super::budget::api_error;
 use super::need::{Latest, Need};
-use super::outcome::Report;
+use super::outcome::{Origin, Report};
 use super::probes::Probes;
 use super::read::{ReadTiers, Recording};
 use super::runs::{Recorder, Recordings, Runs};
 use super::scope::unanswered;
 use super::series::{MINUTE, checked, merge, transfer_width, with_width};
-use super::task::{Holder, Holders, Origin, Task};
+use super::task::{Holder, Holders, Task};
 use crate::replication::ring;
 use crate::store::worker::READ_TIMEOUT;
 use futures_util::{StreamExt, stream};

@@ -1,7 +1,6 @@
 //! The results of a query's parts, and their combination.
 
 use super::budget::{QueryBudget, api_error};
-use super::task::Origin;
 use peermon_api::Error;
 use peermon_api::history::UnansweredNode;
 use peermon_model::NodeId;
@@ -11,6 +10,15 @@ use std::collections::{BTreeMap, BTreeSet};
 
 /// Smaller results are combined on the runtime thread, which is faster than changing threads.
 const INLINE_BYTES_MAX: usize = 256 << 10;
+
+/// Which series of a store are meant.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug, Serialize, Deserialize)]
+pub(super) enum Origin {
+    /// Those that its node recorded.
+    Own,
+    /// Its replicas too.
+    Any,
+}
 
 /// The complete answer of one node or zone.
 pub(super) struct Outcome {

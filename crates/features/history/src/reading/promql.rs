@@ -7,10 +7,9 @@ use super::evaluator::TIMEOUT_MAX;
 use super::incomplete::{self, Check};
 use super::outcome::{Combination, Report};
 use super::rest::Rest;
-use super::scope::{Scope, duration};
+use super::scope::{Scope, duration, warning};
 use super::task::{Task, Work};
 use super::{Queries, labels, read, task};
-use peermon_api::history::UnansweredNode;
 use peermon_api::prometheus::{self, EvaluateAsPrometheus};
 use peermon_api::query::{
     Evaluate, Evaluation, Explain, ExplainedPart, Explanation, IncompleteRecord, ResultSeries,
@@ -269,16 +268,6 @@ fn grid(request: &Evaluate) -> Result<Grid, Error> {
         }
     };
     grid.map_err(api_error)
-}
-
-/// Describes a node that did not answer.
-pub(crate) fn warning(entry: &UnansweredNode) -> String {
-    let consequence = match entry.covered_by.as_slice() {
-        [] => "the result may be incomplete".into(),
-        holders => format!("the result has what {} had about it", holders.join(", ")),
-    };
-    let UnansweredNode { node, error, .. } = entry;
-    format!("{node} did not answer ({error}), so {consequence}")
 }
 
 async fn explain(

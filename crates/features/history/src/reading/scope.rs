@@ -2,6 +2,7 @@
 
 use super::evaluator::Evaluator;
 use super::probes::Probes;
+use super::window::SECONDS_MAX;
 use futures_util::{Stream, StreamExt, stream};
 use peermon_api::history::{HistorySource, UnansweredNode};
 use peermon_api::{Call, Error};
@@ -12,9 +13,6 @@ use std::collections::BTreeSet;
 use std::ops::Range;
 use std::sync::Arc;
 use std::time::Duration;
-
-/// About a century. It bounds times and durations, so that sums of them cannot overflow.
-pub(crate) const SECONDS_MAX: i64 = 3600 << 20;
 
 /// Nodes that are called at the same time. Each answer can be a megabyte.
 const CONCURRENT_CALLS_MAX: usize = 16;
@@ -224,6 +222,16 @@ impl Scope {
             _ => Ok(()),
         }
     }
+}
+
+/// Describes a node that did not answer.
+pub(crate) fn warning(entry: &UnansweredNode) -> String {
+    let consequence = match entry.covered_by.as_slice() {
+        [] => "the result may be incomplete".into(),
+        holders => format!("the result has what {} had about it", holders.join(", ")),
+    };
+    let UnansweredNode { node, error, .. } = entry;
+    format!("{node} did not answer ({error}), so {consequence}")
 }
 
 pub(crate) fn unanswered(node: &str, error: String) -> UnansweredNode {

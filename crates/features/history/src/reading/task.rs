@@ -3,7 +3,7 @@
 use super::budget::{QueryBudget, api_error, before};
 use super::evaluator::{Evaluator, TIMEOUT_MAX};
 use super::need::Need;
-use super::outcome::{Combination, Outcome, Report};
+use super::outcome::{Combination, Origin, Outcome, Report};
 use super::probes::Probes;
 use super::scope::Scope;
 use super::series::checked;
@@ -83,15 +83,6 @@ pub(super) type Holders = BTreeMap<Holder, BTreeSet<String>>;
 pub(super) struct Holder {
     pub(super) origin: Origin,
     pub(super) node: NodeId,
-}
-
-/// Which series of a store are meant.
-#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug, Serialize, Deserialize)]
-pub(super) enum Origin {
-    /// Those that its node recorded.
-    Own,
-    /// Its replicas too.
-    Any,
 }
 
 /// What to do with the series of each instance.

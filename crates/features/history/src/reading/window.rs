@@ -10,10 +10,12 @@ use std::ops::{Range, RangeInclusive};
 use std::sync::Arc;
 use std::time::Duration;
 
+/// About a century. It bounds times and durations, so that sums of them cannot overflow.
+pub(crate) const SECONDS_MAX: i64 = 3600 << 20;
 /// Points per message, which bounds the buffers of a query that reads many nodes.
 const MESSAGE_POINTS: usize = 4096;
 /// About a century, in milliseconds. It bounds a peer's times, so that sums cannot overflow.
-const TIME_MAX: Millis = 2 * 1000 * super::scope::SECONDS_MAX;
+const TIME_MAX: Millis = 2 * 1000 * SECONDS_MAX;
 
 /// A request for series.
 #[derive(Clone, Debug, Serialize, Deserialize)]

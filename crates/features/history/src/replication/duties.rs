@@ -1,6 +1,6 @@
 //! Decides what this node does with each log that it has, and reports the copies.
 
-use super::state::{Outgoing, Replication, State, Transfer};
+use super::state::{Outgoing, Replication, State, Transfer, name};
 use super::{ring, sender};
 use crate::recording::holdings::Held;
 use crate::store::worker::{Arrivals, Worker};
@@ -70,6 +70,17 @@ struct Duties {
     /// From when the own log may be sent, once that is known.
     sends_from: Option<Instant>,
     started: Instant,
+    /// Whether the last review could not write the pages of another node.
+    is_write_failing: bool,
+}
+
+/// What the store says in a review.
+struct Inventory {
+    logs: Vec<LogSummary>,
+    /// Whether the node was renamed while it was stopped.
+    is_renamed: bool,
+    /// Why the last pages of another node could not be written.
+    write_error: Option<peermon_storage::Error>,
 }
 
 /// One log at the time of a review.
@@ -88,6 +99,7 @@ impl Duties {
             unneeded: BTreeMap::new(),
             sends_from: None,
             started: Instant::now(),
+            is_write_failing: false,
         }
     }
 
@@ -131,19 +143,21 @@ impl Duties {
             false => Ring::new([]),
         };
         let known = table.clone();
-        let (logs, is_renamed) = self
+        let inventory = self
             .shared
             .worker
-            .run(move |store| update_authors(store, &known))
+            .run(move |store| Ok(update_authors(store, &known)))
             .await?;
-        let delay = if is_renamed {
+        self.log_write(inventory.write_error);
+        let delay = if inventory.is_renamed {
             CLONE_DELAY
         } else {
             Duration::ZERO
         };
         self.sends_from.get_or_insert(Instant::now() + delay);
 
-        let entries = Vec::from_iter(logs.into_iter().map(|log| Entry::new(log, &table, &ring)));
+        let logs = inventory.logs.into_iter();
+        let entries = Vec::from_iter(logs.map(|log| Entry::new(log, &table, &ring)));
         self.start_senders(&table, &entries).await;
         self.release(&entries).await?;
 
@@ -174,6 +188,18 @@ impl Duties {
         Ok(exposed)
     }
 
+    /// Logs when writing the pages of other nodes starts to fail, and when it recovers.
+    fn log_write(&mut self, error: Option<peermon_storage::Error>) {
+        let was_failing = std::mem::replace(&mut self.is_write_failing, error.is_some());
+        match error {
+            Some(error) if !was_failing => {
+                tracing::warn!(%error, "cannot write the last pages of another node");
+            }
+            None if was_failing => tracing::info!("the pages of other nodes are written again"),
+            _ => {}
+        }
+    }
+
     /// Returns whether no holder can still have pages that this node lost before its start.
     fn is_restored(&self, table: &Snapshot, entries: &[Entry], state: &State) -> bool {
         let own = entries.iter().filter(|entry| entry.log.author == table.me);
@@ -202,6 +228,7 @@ impl Duties {
             );
         }
 
+        self.log_changes(table, &wanted);
         let ended = Vec::from_iter(self.senders.extract_if(.., |key, _| !wanted.contains(key)));
         self.shared.state.send_if_modified(|state| {
             for ((transfer, _), _) in &ended {
@@ -225,14 +252,32 @@ impl Duties {
             self.shared.worker.save().await.ok();
         }
         for key @ (transfer, _) in wanted {
-            let (author, receiver) = (transfer.0.short(), transfer.1.short());
-            tracing::debug!(%author, %receiver, "sending a log");
             let run = move |shared| sender::run(shared, transfer);
             let task = self
                 .shared
                 .cx
                 .supervise("history sender", &self.shared, run);
             self.senders.insert(key, AbortOnDropHandle::new(task));
+        }
+    }
+
+    /// Logs the holders that `wanted` adds and drops. One that has only restarted is no change.
+    fn log_changes(&self, table: &Snapshot, wanted: &BTreeSet<(Transfer, Incarnation)>) {
+        let before = to_holders(self.senders.keys());
+        let after = to_holders(wanted.iter());
+        for &(author, holder) in after.difference(&before) {
+            tracing::info!(
+                author = name(table, author),
+                holder = name(table, holder),
+                "copying history to a holder"
+            );
+        }
+        for &(author, holder) in before.difference(&after) {
+            tracing::info!(
+                author = name(table, author),
+                holder = name(table, holder),
+                "no longer copying history to a holder"
+            );
         }
     }
 
@@ -268,24 +313,35 @@ impl Duties {
     }
 }
 
-/// Tells the store which authors are running. Returns its logs, and whether the node was renamed
-/// while it was stopped.
-fn update_authors(
-    store: &mut Store,
-    table: &Snapshot,
-) -> Result<(Vec<LogSummary>, bool), peermon_storage::Error> {
+/// Returns the transfers of these senders, except those that return pages to their author.
+fn to_holders<'a>(
+    senders: impl Iterator<Item = &'a (Transfer, Incarnation)>,
+) -> BTreeSet<Transfer> {
+    let transfers = senders.map(|(transfer, _)| *transfer);
+    transfers
+        .filter(|(author, target)| author != target)
+        .collect()
+}
+
+/// Tells the store which authors are running.
+fn update_authors(store: &mut Store, table: &Snapshot) -> Inventory {
+    let mut write_error = None;
     for author in Vec::from_iter(store.arrivals().map(|(author, _)| author)) {
         let node = table.node(&author);
         let name = node.map(|node| node.record.name.as_str());
         // The pages of a node that may have failed are written at once.
         let is_alive = node.is_some_and(|node| node.state == peermon_model::MemberState::Alive);
         if let Err(error) = store.set_author_state(author, name, is_alive) {
-            tracing::warn!(%error, "cannot write the last pages of another node");
+            write_error = Some(error);
         }
     }
     let name = table.node(&table.me).map(|me| me.record.name.as_str());
     let is_renamed = (store.previous_name().zip(name)).is_some_and(|(old, new)| old != new);
-    Ok((store.summaries(), is_renamed))
+    Inventory {
+        logs: store.summaries(),
+        is_renamed,
+        write_error,
+    }
 }
 
 impl Entry {
@@ -369,10 +425,4 @@ fn problem(table: &Snapshot, entries: &[Entry], state: &State) -> Option<String>
             "the history of {log} cannot be copied to {target}: {error}"
         ))
     })
-}
-
-fn name(table: &Snapshot, id: NodeId) -> String {
-    table
-        .node(&id)
-        .map_or_else(|| id.short(), |node| node.record.name.to_string())
 }

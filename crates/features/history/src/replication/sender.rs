@@ -1,6 +1,6 @@
 //! Runs one [`Link`]: it sends one node the pages of one log that it lacks.
 
-use super::state::{Outgoing, Replication, SendPages, State, Transfer};
+use super::state::{Outgoing, Replication, SendPages, State, Transfer, name};
 use crate::store::worker::Arrivals;
 use peermon_api::Error;
 use peermon_log::Link;
@@ -24,6 +24,14 @@ struct Sender {
     link: Link,
     status: Outgoing,
     started: Instant,
+    /// What the log last said about the holder, so that each change appears once.
+    logged: Option<Progress>,
+}
+
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Progress {
+    Complete,
+    Failing,
 }
 
 /// Sends until the future is dropped.
@@ -35,6 +43,7 @@ pub(super) async fn run(shared: Replication, transfer: Transfer) {
         link: Link::new(is_author, REQUEST_BYTES),
         status: Outgoing::default(),
         started: Instant::now(),
+        logged: None,
     };
     let mut backoff = RETRY;
     loop {
@@ -86,9 +95,9 @@ impl Sender {
 
     fn handle_success(&mut self, keeps: bool) {
         let is_caught_up = self.link.is_caught_up();
-        if is_caught_up && !self.status.is_caught_up {
-            let (author, receiver) = (self.transfer.0.short(), self.transfer.1.short());
-            tracing::debug!(%author, %receiver, "a node has all pages of a log");
+        if is_caught_up && self.is_news(Progress::Complete) {
+            let (author, holder) = self.names();
+            tracing::info!(author, holder, "a holder has a complete copy of history");
         }
         self.publish(Outgoing {
             is_caught_up,
@@ -103,8 +112,12 @@ impl Sender {
     }
 
     fn handle_failure(&mut self, error: &Error) {
-        let (author, receiver) = (self.transfer.0.short(), self.transfer.1.short());
-        tracing::debug!(%author, %receiver, %error, "cannot send pages");
+        let (author, receiver) = self.names();
+        if self.is_news(Progress::Failing) {
+            tracing::warn!(author, holder = receiver, %error, "cannot copy history to a holder; retrying");
+        } else {
+            tracing::debug!(author, receiver, %error, "cannot send pages");
+        }
         self.shared.cx.count("history.replica.interruptions", 1);
         self.link.handle_failure();
         let since = self
@@ -116,6 +129,19 @@ impl Sender {
             failure: Some((since, error.to_string())),
             ..Outgoing::default()
         });
+    }
+
+    /// Records the progress, and returns whether it is a change in the state of a holder. Returning
+    /// pages to their author is routine, and fails whenever the author restarts.
+    fn is_news(&mut self, progress: Progress) -> bool {
+        let (author, receiver) = self.transfer;
+        author != receiver && self.logged.replace(progress) != Some(progress)
+    }
+
+    /// Returns the names of the author and the receiver.
+    fn names(&self) -> (String, String) {
+        let table = self.shared.cx.host.table();
+        (name(&table, self.transfer.0), name(&table, self.transfer.1))
     }
 
     fn publish(&mut self, status: Outgoing) {

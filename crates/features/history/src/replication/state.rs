@@ -4,7 +4,7 @@ use crate::seconds;
 use crate::store::worker::{READ_TIMEOUT, Worker};
 use peermon_api::{Call, Error, Route};
 use peermon_log::{PageId, Receipt};
-use peermon_model::{NodeId, Principal};
+use peermon_model::{NodeId, Principal, Snapshot};
 use peermon_runtime::{Context, Slots, now};
 use peermon_storage::{Delivery, Shipment};
 use serde::{Deserialize, Serialize};
@@ -123,4 +123,11 @@ impl Replication {
         let keeps = self.state.borrow().kept.contains(&author);
         Ok(Answer { receipt, keeps })
     }
+}
+
+/// Returns the name of a node, or its short ID if the table does not list it.
+pub(super) fn name(table: &Snapshot, id: NodeId) -> String {
+    table
+        .node(&id)
+        .map_or_else(|| id.short(), |node| node.record.name.to_string())
 }

@@ -464,12 +464,6 @@ impl StoreThread {
         let damage = store.damage();
         let before = std::mem::replace(&mut *self.signals.damage.lock(), damage);
         if damage != before {
-            tracing::warn!(
-                damage.found,
-                damage.missing,
-                "the state of damaged pages has changed"
-            );
-
             self.cx.count(
                 "history.damaged_pages",
                 damage.found.saturating_sub(before.found),
@@ -503,7 +497,12 @@ impl StoreThread {
         let author = Author { id, name, keys };
         match Store::open_as(&self.directory, self.limits, author, seconds(now())) {
             Ok(mut store) => {
-                tracing::debug!(bytes = store.used_bytes(), "opened the history store");
+                tracing::info!(
+                    directory = %self.directory.display(),
+                    bytes = store.used_bytes(),
+                    logs = store.arrivals().count(),
+                    "opened the history store"
+                );
                 store.set_main_metrics(self.main_metrics.clone());
                 self.store = Some(store);
                 self.revoked.mark_changed();

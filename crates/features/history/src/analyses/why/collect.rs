@@ -8,9 +8,9 @@ use crate::api::{
     Explanation, Period, REPORTED_BY, ResourceReport, StoredProcessesQuery, WhyQuery,
 };
 use crate::reading::probes::{PROBE_TIMEOUT, Probes};
-use crate::reading::scope::{SECONDS_MAX, Scope};
+use crate::reading::scope::Scope;
 use crate::reading::select::{Selected, select};
-use crate::reading::window::Window;
+use crate::reading::window::{SECONDS_MAX, Window};
 use crate::reading::{Queries, events, processes};
 use crate::recording::recorder::{HEARTBEAT, MEMORY_TOTAL};
 use crate::store::worker::READ_TIMEOUT;
