@@ -69,6 +69,10 @@ reference: ## Regenerate docs/reference and docs/differences.md
 	UPDATE_REFERENCE=1 cargo test --locked -p peermon --bin peermon commands::reference
 	UPDATE_REFERENCE=1 cargo test --locked -p peermon-differences --lib page
 
+.PHONY: frozen
+frozen: ## Add samples of new peer messages, and the state directory of a new version, to the frozen data
+	UPDATE_FROZEN=1 cargo test --locked -p peermon --bin peermon --test integration frozen::
+
 .PHONY: check-docs
 check-docs: ## Check the links and test names in the documentation (needs Python)
 	dev/xtask/book.py check

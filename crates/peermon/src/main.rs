@@ -15,6 +15,8 @@ mod each_node;
 mod edits;
 mod failure;
 mod features;
+#[cfg(all(test, feature = "updates", feature = "wasm"))]
+mod frozen;
 mod gpu_claims;
 mod group;
 mod hosts;

@@ -10,6 +10,7 @@ mod dns;
 mod ebpf;
 mod export;
 mod files;
+mod frozen;
 mod health;
 mod history;
 mod modules;
