@@ -73,9 +73,9 @@ pub(crate) const KERNEL_FILE: Target = Target {
 /// A process's name can put text of a user's choice into the kernel's messages.
 pub(crate) const KERNEL_LOG: Target = Target {
     name: "kernel-log",
-    run: |input| fuzzing::kernel_log(&String::from_utf8_lossy(input)).then_some(()),
+    run: |input| peermon_faults::fuzzing::kernel_log(&String::from_utf8_lossy(input)).then_some(()),
     seeds: || {
-        let examples = include_str!("../../../crates/adapters/collector/src/faults/patterns.txt");
+        let examples = include_str!("../../../crates/adapters/faults/src/patterns.txt");
         let examples = examples.lines().filter_map(|line| line.split_once(" <- "));
         let record = |(_, message)| format!("3,7,9000,-;{message}").into_bytes();
         examples.map(record).collect()
@@ -84,7 +84,7 @@ pub(crate) const KERNEL_LOG: Target = Target {
 
 pub(crate) const NETLINK_QDISC: Target = Target {
     name: "netlink-qdisc",
-    run: |input| peermon_netprobe::fuzzing::qdisc(input).then_some(()),
+    run: |input| peermon_paths::fuzzing::qdisc(input).then_some(()),
     seeds: || {
         let kind = attribute(1, b"tbf\0");
         let options = attribute(2, &attribute(1, &[1; 36]));
@@ -111,7 +111,7 @@ pub(crate) const RUN_MARKER: Target = Target {
 
 pub(crate) const SMARTCTL: Target = Target {
     name: "smartctl",
-    run: |input| fuzzing::smartctl(input).then_some(()),
+    run: |input| peermon_faults::fuzzing::smartctl(input).then_some(()),
     seeds: || {
         texts(&[
             r#"{"smart_status": {"passed": false}, "serial_number": "S1", "temperature": {"current": 40},

@@ -19,6 +19,13 @@ pub(crate) mod read;
 mod request;
 #[path = "../../../crates/adapters/backends/src/prometheus/wire.rs"]
 mod wire;
+#[path = "../../../crates/features/history/src/import/xor.rs"]
+mod xor;
+
+/// Decodes a chunk of samples in Prometheus's XOR format.
+pub(crate) fn decode_xor_chunk(chunk: &[u8]) -> Option<()> {
+    xor::decode(chunk, &mut Vec::new()).ok()
+}
 
 /// Returns whether a request to the public path test server is well formed.
 pub(crate) async fn read_public_request(stream: tokio::net::TcpStream) -> bool {

@@ -8,6 +8,7 @@ mod included;
 mod languages;
 mod modules;
 mod paths;
+mod prometheus;
 mod requests;
 mod samples;
 mod settings;
@@ -61,10 +62,19 @@ pub const TARGETS: &[Target] = &[
     paths::MEASUREMENTS,
     paths::PUBLIC_REQUEST,
     paths::STAMP,
+    prometheus::ALERTMANAGER_FILE,
+    prometheus::MATCHERS,
+    prometheus::NOTIFICATION_TEMPLATE,
+    prometheus::PROMETHEUS_FILE,
+    prometheus::RELABEL_RULES,
+    prometheus::REMOTE_CHUNKS,
+    prometheus::REMOTE_WRITE,
+    prometheus::TARGET_LIST,
     requests::API_QUERY,
     requests::CHANNEL_FRAME,
     requests::CONTROL_FILE,
     requests::PEER_FRAME,
+    requests::PEER_MESSAGE,
     requests::REMOTE_READ,
     requests::WATCH,
     settings::ENTRY,

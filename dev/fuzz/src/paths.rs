@@ -11,7 +11,7 @@ use std::time::Duration;
 
 pub(crate) const IPERF3: Target = Target {
     name: "iperf3",
-    run: |input| peermon_netprobe::fuzzing::iperf3(input).then_some(()),
+    run: |input| peermon_paths::fuzzing::iperf3(input).then_some(()),
     seeds: || {
         let result = r#"{"start": {"tcp_mss_default": 1448},
             "intervals": [{"streams": [{"rtt": 90}]}, {"streams": [{"rtt": 70}]}],

@@ -3,14 +3,17 @@
 use crate::included::control::Control;
 use crate::included::{budget, frame, read};
 use crate::{Target, block_on, samples, text, texts};
-use peermon_api::archive::RawSeries;
+use peermon_alert::SyncLog;
+use peermon_api::archive::{RawSeries, ReadLog};
 use peermon_api::channels::{Wait, Watch};
+use peermon_api::query::{ReadWindow, WindowSeries};
 use peermon_api::select::Select;
 use peermon_api::{BestQuery, Error, LiveQuery, NodesQuery, SeriesQuery, codec};
 use peermon_channel::{
     Combination, Definition, Frame, Link, LinkEvent, Node, Origin, Plan, Source,
 };
-use peermon_model::{Escaping, Instant};
+use peermon_model::{Bucket, Escaping, Instant};
+use peermon_storage::Shipment;
 
 pub(crate) const API_QUERY: Target = Target {
     name: "api-query",
@@ -53,13 +56,11 @@ pub(crate) const WATCH: Target = Target {
 
 pub(crate) const CHANNEL_FRAME: Target = Target {
     name: "channel-frame",
-    run: |mut input| {
+    run: |input| {
         let mut link = Link::new(Instant::ZERO);
         link.poll_action(Instant::ZERO);
-        while !input.is_empty() {
-            let (frame, rest) = postcard::take_from_bytes::<Frame>(input).ok()?;
+        for frame in codec::from_binary::<Vec<Frame>>(input).ok()? {
             link.handle_frame(Instant::ZERO, frame);
-            input = rest;
         }
 
         let mut combination = Combination::new(&Plan::new(&mixed_watch()).ok()?)?;
@@ -76,8 +77,7 @@ pub(crate) const CHANNEL_FRAME: Target = Target {
     },
     seeds: || {
         let frames = frames(&mixed_watch()).expect("a valid subscription");
-        let encode = |frame| postcard::to_stdvec(frame).expect("frames serialise");
-        vec![frames.iter().flat_map(encode).collect()]
+        vec![codec::to_binary(&frames).expect("frames serialise")]
     },
 };
 
@@ -131,6 +131,36 @@ pub(crate) const PEER_FRAME: Target = Target {
             items
                 .map(|item| frame::encode(item, ITEM_BYTES_MAX))
                 .concat(),
+        ]
+    },
+};
+
+/// Both formats between nodes, with packed lists, unknown parts and the limit on memory.
+pub(crate) const PEER_MESSAGE: Target = Target {
+    name: "peer-message",
+    run: |input| {
+        let accepted = [
+            codec::decode_subscription::<ReadWindow>(input).is_ok(),
+            codec::decode_item::<ReadWindow>(input).is_ok(),
+            codec::from_binary::<Shipment>(input).is_ok(),
+            codec::decode_request::<SyncLog>(input).is_ok(),
+            codec::decode_response::<ReadLog>(input).is_ok(),
+        ];
+        accepted.contains(&true).then_some(())
+    },
+    seeds: || {
+        let series = WindowSeries {
+            series: samples::points(1).remove(0).series,
+            producer: None,
+            rollups: vec![(60_000, Bucket::sample(1, 0.5))],
+            samples: vec![(2, 0.25)],
+        };
+        let log = r#"{"events": [], "numbers": {"start": 1, "end": 2}, "more": true, "new": [{}],
+            "series": [{"key": {"target": "n1", "metric": "a", "labels": {"b": "c"}},
+                "unit": "volts", "kind": "gauge", "points": [[1.5, "NaN"]]}]}"#;
+        vec![
+            codec::to_binary(&series).expect("series serialise"),
+            log.into(),
         ]
     },
 };
