@@ -6560,7 +6560,7 @@ SECTIONS {
 .text._ZN4core3ptr110drop_in_place$LT$hyper_util..service..oneshot..Oneshot$LT$reqwest..connect..Connector$C$http..uri..Uri$GT$$GT$17h*
 .text._ZN4core3ptr110drop_in_place$LT$reqwest..connect..ConnectorService..connect_with_maybe_proxy..$u7b$$u7b$closure$u7d$$u7d$$GT$17h*
 .text._ZN4core3ptr111drop_in_place$LT$alloc..vec..Vec$LT$$LP$alloc..sync..Arc$LT$str$GT$$C$axum..util..PercentDecodedStr$RP$$GT$$GT$17h*
-.text._ZN4core3ptr114drop_in_place$LT$core..option..Option$LT$wasmi..store..CallHookWrapper$LT$peermon_wasm..imports..Guest$GT$$GT$$GT$17h*
+.text._ZN4core3ptr126drop_in_place$LT$core..option..Option$LT$wasmi..store..CallHookWrapper$LT$peermon_modules..sandbox..imports..Guest$GT$$GT$$GT$17h*
 .text._ZN4core3ptr114drop_in_place$LT$peermon_http..app..Scope..read_body..$u7b$$u7b$closure$u7d$$u7d$..$u7b$$u7b$closure$u7d$$u7d$$GT$17h*
 .text._ZN4core3ptr114drop_in_place$LT$tower..retry..Retry$LT$reqwest..retry..Policy$C$reqwest..async_impl..client..HyperService$GT$$GT$17h*
 .text._ZN4core3ptr115drop_in_place$LT$hyper_util..client..legacy..connect..http..ConnectingTcp..connect..$u7b$$u7b$closure$u7d$$u7d$$GT$17h*

@@ -1,7 +1,7 @@
 //! Lets a command that reports on one node take a node set or group.
 
 use crate::Failure;
-use crate::commands::nodes::retain_nodeset;
+use crate::group::retain_nodeset;
 use crate::output::{Output, sanitise};
 use owo_colors::Style;
 use peermon_api::{NodesQuery, Service};

@@ -17,6 +17,10 @@ enum Layer {
     Node,
     LocalFile,
     Outbound,
+    /// The readers of `/proc` and `/sys`.
+    Host,
+    /// Hardware faults, which collectors and self-probes both use.
+    Faults,
     Adapter,
     Runtime,
     Feature,
@@ -37,6 +41,8 @@ const DIRECTORIES: &[(&str, Layer)] = &[
     ("crates/node", Layer::Node),
     ("crates/adapters/localfile", Layer::LocalFile),
     ("crates/adapters/outbound", Layer::Outbound),
+    ("crates/adapters/host", Layer::Host),
+    ("crates/adapters/faults", Layer::Faults),
     ("crates/adapters", Layer::Adapter),
     ("crates/runtime", Layer::Runtime),
     ("crates/features", Layer::Feature),
@@ -65,6 +71,7 @@ const SANS_IO_LIBRARIES: &[&str] = &[
     "regex-automata",
     "regex-syntax",
     "ring",
+    "rmp-serde",
     "serde",
     "serde-saphyr",
     "serde_html_form",

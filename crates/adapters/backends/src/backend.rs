@@ -1,6 +1,6 @@
 //! The traits that backends implement, and the parts that all stores share.
 
-use crate::search::Candidates;
+use crate::candidates::Candidates;
 use async_trait::async_trait;
 use peermon_api::JournalEvent;
 use peermon_api::archive::{ArchivedBucket, LogPage, ReadArchive, ReadArchivedEvents};

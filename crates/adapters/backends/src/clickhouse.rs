@@ -7,8 +7,8 @@ use crate::backend::{
     Access, Error, Store, StoredSeries, WriteReport, Writer, end_bucket, id, json, nullable,
     step_micros,
 };
+use crate::candidates::{Candidates, Filter};
 use crate::endpoint::Endpoint;
-use crate::search::{Candidates, Filter};
 use async_trait::async_trait;
 use peermon_api::JournalEvent;
 use peermon_api::archive::{ArchivedBucket, LogPage, ReadArchive, ReadArchivedEvents};

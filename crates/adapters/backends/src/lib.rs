@@ -3,6 +3,7 @@
 //! A [`Writer`] receives samples and events. A [`Store`] is a writer that can be read back.
 
 mod backend;
+mod candidates;
 mod clickhouse;
 mod command;
 mod endpoint;
@@ -13,10 +14,11 @@ mod search;
 mod split;
 
 pub use backend::{Access, Error, Rejection, Store, StoredSeries, WriteReport, Writer};
+pub use candidates::{Candidates, Filter};
 pub use command::Command;
 pub use endpoint::Endpoint;
 pub use otlp::Otlp;
-pub use search::{Candidates, Filter, read};
+pub use search::read;
 
 use std::sync::Arc;
 

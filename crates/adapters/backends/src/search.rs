@@ -1,6 +1,7 @@
 //! Reads the series that match a query from a store.
 
 use crate::backend::{Error, Store, StoredSeries, step_micros};
+use crate::candidates::{Candidates, Filter};
 use peermon_api::archive::{ArchivedBucket, ArchivedSeries, ReadArchive};
 use peermon_model::names::{INSTANCE, JOB, NAME_LABEL, NODE_JOB};
 use peermon_model::{Labels, Selector, labels_bytes};
@@ -57,30 +58,6 @@ pub async fn read(store: &dyn Store, query: &ReadArchive) -> Result<Vec<Archived
         };
         candidates.after = after;
     }
-}
-
-/// One page of the series that may match a query.
-#[derive(Debug)]
-pub struct Candidates<'a> {
-    /// A series must pass one of these.
-    pub filters: Vec<Filter<'a>>,
-    /// The names of the targets. Empty means all.
-    pub targets: &'a [String],
-    /// The page has only greater IDs.
-    pub after: i64,
-    /// The most rows in the page.
-    pub limit: usize,
-}
-
-/// The part of a selector that every database can evaluate. The default passes all series.
-#[derive(Debug, Default, PartialEq)]
-pub struct Filter<'a> {
-    /// The start of the metric name.
-    pub prefix: &'a str,
-    /// Whether `prefix` is the whole name.
-    pub is_whole_name: bool,
-    /// Labels that the series must have.
-    pub labels: Labels,
 }
 
 /// Returns filters that pass at least the series that `selectors` match.

@@ -1,11 +1,11 @@
 //! Reads a dashboard file, and lists what cannot be shown.
 
+use crate::report::Report;
 use crate::{Dashboard, Invalid, grafana};
 use peermon_model::Pattern;
 use peermon_promql::Query;
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
-use std::collections::BTreeMap;
 use std::sync::LazyLock;
 use utoipa::ToSchema;
 
@@ -47,22 +47,6 @@ pub struct Unsupported {
     pub places: Vec<String>,
 }
 
-/// The places of each problem.
-#[derive(Default)]
-pub(crate) struct Report(BTreeMap<String, Vec<String>>);
-
-impl Report {
-    pub(crate) fn add(&mut self, place: &str, problem: impl Into<String>) {
-        // Both can quote the file, and are printed on terminals.
-        let printable = |text: &str| text.replace(char::is_control, " ");
-        let place = printable(if place.is_empty() { "untitled" } else { place });
-        let places = self.0.entry(printable(&problem.into())).or_default();
-        if places.last() != Some(&place) {
-            places.push(place);
-        }
-    }
-}
-
 /// Reads the JSON of a Grafana dashboard, or of a [`Dashboard`].
 ///
 /// # Errors
@@ -101,7 +85,8 @@ pub fn import(text: &str) -> Result<Imported, Invalid> {
             }
         }
     }
-    let unsupported = (report.0.into_iter())
+    let unsupported = report
+        .into_problems()
         .map(|(problem, places)| Unsupported { problem, places })
         .collect();
     Ok(Imported {

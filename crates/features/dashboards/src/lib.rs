@@ -8,6 +8,7 @@ pub mod api;
 mod grafana;
 mod import;
 mod model;
+mod report;
 mod stored;
 #[cfg(test)]
 mod tests;

@@ -1,11 +1,11 @@
 //! Identifies the caller of a request.
 
 use crate::challenge::Challenges;
+use crate::config::Config;
 use crate::error::ApiError;
-use crate::server::Config;
 use crate::sessions::{Login, Sessions, session_id};
 use crate::users::Users;
-use crate::{assets, login, origin, proxy};
+use crate::{assets, origin, proxy};
 use axum::http::request::Parts;
 use axum::http::{HeaderMap, StatusCode, Version, header};
 use peermon_api::signing::{CHALLENGE_PATH, RequestProof};
@@ -104,7 +104,7 @@ impl Access {
         let proof = authorization(&request.headers, RequestProof::SCHEME);
         // The login page is part of the web UI, whose files say nothing about the cluster.
         let is_public = PUBLIC_PATHS.contains(&path) || (path != "/" && assets::exists(path));
-        let is_key_login = path == login::PATH && proof.is_some();
+        let is_key_login = path == origin::LOGIN_PATH && proof.is_some();
         if self.needs_token(transport) && is_public && !is_key_login {
             return Ok((ANONYMOUS, Credential::None));
         }

@@ -7,7 +7,7 @@ use crate::limits;
 use axum::body::{Body, Bytes, HttpBody};
 use axum::extract::FromRequestParts;
 use axum::http::request::Parts;
-use axum::http::{StatusCode, header};
+use axum::http::{HeaderMap, HeaderValue, StatusCode, header};
 use axum::response::{IntoResponse, Response};
 use http_body_util::{BodyExt, LengthLimitError, Limited};
 use peermon_api::{Caller, Dispatch, Error, Local, Role};
@@ -184,4 +184,12 @@ pub(crate) fn to_json(value: &impl Serialize) -> Vec<u8> {
 pub(crate) fn json_response(mut json: Vec<u8>) -> Response {
     json.push(b'\n');
     ([(header::CONTENT_TYPE, "application/json")], json).into_response()
+}
+
+/// Returns the `Accept` header, or an empty string if there is none.
+pub(crate) fn accept(headers: &HeaderMap) -> &str {
+    headers
+        .get(header::ACCEPT)
+        .and_then(|v: &HeaderValue| v.to_str().ok())
+        .unwrap_or_default()
 }

@@ -5,6 +5,7 @@ use crate::app::{App, Scope};
 use crate::clients::{Connections, Slot};
 use crate::endpoints::{ALERTMANAGER_PREFIXES, convert_for_alertmanager};
 use crate::error::{ApiError, ErrorCode};
+use crate::origin::LOGIN_PATH;
 use crate::stream::GuardedStream;
 use crate::unread::Unread;
 use crate::{assets, limits, login, prometheus};
@@ -321,7 +322,7 @@ async fn handle_request(
     let mut response = match routed {
         Ok(response) => response,
         Err(error) if error.status == StatusCode::UNAUTHORIZED && is_browser => {
-            login::redirect(login::PATH)
+            login::redirect(LOGIN_PATH)
         }
         Err(error) => error.into_response(),
     };

@@ -1,10 +1,9 @@
 //! Serves the daemon's typed endpoints below `/api/v1/`.
 
-use crate::app::{Scope, json_response};
+use crate::app::{Scope, accept, json_response};
 use crate::error::ApiError;
 use crate::limits;
 use crate::metrics::{self, Format};
-use crate::routes::accept;
 use crate::shape::Shape;
 use crate::sse::StreamPermit;
 use axum::Router;

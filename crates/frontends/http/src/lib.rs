@@ -23,6 +23,7 @@ mod app;
 mod assets;
 mod challenge;
 mod clients;
+mod config;
 mod connection;
 mod endpoints;
 mod error;
@@ -45,6 +46,7 @@ mod unread;
 mod users;
 
 pub use assets::has_web_ui;
+pub use config::Config;
 pub use listen::StartError;
-pub use server::{Backend, Config, ListenerState, Server};
+pub use server::{Backend, ListenerState, Server};
 pub use tls::Certificate;

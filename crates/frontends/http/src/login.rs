@@ -2,14 +2,12 @@
 
 use crate::access::{Access, Credential, Transport};
 use crate::error::ApiError;
+use crate::origin::LOGIN_PATH;
 use crate::sessions::{Login, cookie_name, session_id};
 use axum::http::{HeaderMap, HeaderValue, StatusCode, header};
 use axum::response::{IntoResponse, Response};
 use peermon_api::Error;
 use std::time::SystemTime;
-
-/// Path of the login page.
-pub(crate) const PATH: &str = "/login";
 
 /// The submitted login form. A request that an administrator key has signed needs none.
 #[derive(serde::Deserialize, utoipa::ToSchema)]
@@ -72,7 +70,7 @@ pub(crate) fn log_out(access: &Access, transport: Transport, headers: &HeaderMap
     );
     with_cookie(
         redirect(if access.needs_token(transport) {
-            PATH
+            LOGIN_PATH
         } else {
             "/"
         }),

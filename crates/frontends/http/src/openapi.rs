@@ -2,6 +2,7 @@
 
 use crate::access::PUBLIC_PATHS;
 use crate::prometheus;
+use crate::shape::optional_inner;
 use peermon_api::{EndpointInfo, Method, Role, Route, Schemas};
 use serde_json::{Value, json};
 
@@ -208,14 +209,6 @@ fn without_null(mut schema: Value) -> Value {
         schema["type"] = kind.clone();
     }
     optional_inner(&schema).unwrap_or(&schema).clone()
-}
-
-/// Returns the schema of `T` if `schema` is that of `Option<T>`, for a named type `T`.
-pub(crate) fn optional_inner(schema: &Value) -> Option<&Value> {
-    match schema["oneOf"].as_array()?.as_slice() {
-        [null, inner] | [inner, null] if null["type"] == "null" => Some(inner),
-        _ => None,
-    }
 }
 
 /// Follows `schema` if it is a reference.

@@ -2,15 +2,16 @@
 //! that browsers send.
 
 use crate::error::ApiError;
-use crate::login;
 use axum::http::{HeaderMap, HeaderValue, Method, StatusCode, header};
 
 /// Says whether a request is same-origin. Browsers send it only to HTTPS and loopback URLs.
 const SITE: &str = "sec-fetch-site";
 const MODE: &str = "sec-fetch-mode";
 const DESTINATION: &str = "sec-fetch-dest";
+/// Path of the login page.
+pub(crate) const LOGIN_PATH: &str = "/login";
 /// The pages that another site may link to. They do no work on behalf of the request.
-const LINKABLE_PATHS: [&str; 2] = ["/", login::PATH];
+const LINKABLE_PATHS: [&str; 2] = ["/", LOGIN_PATH];
 
 /// Rejects requests that the browser marks as cross-origin, except links to the web UI.
 pub(crate) fn check_fetch_metadata(

@@ -1,7 +1,7 @@
 //! The routes that are not API endpoints. Their doc comments become the summaries in the OpenAPI
 //! document.
 
-use crate::app::{Scope, json_response, to_json};
+use crate::app::{Scope, accept, json_response, to_json};
 use crate::error::{ApiError, ErrorBody};
 use crate::metrics::{self, Format};
 use crate::{assets, endpoints, limits, login, openapi, origin, prometheus};
@@ -308,11 +308,4 @@ async fn method_not_allowed(method: Method, uri: Uri) -> ApiError {
         "method_not_allowed",
         message,
     )
-}
-
-pub(crate) fn accept(headers: &HeaderMap) -> &str {
-    headers
-        .get(header::ACCEPT)
-        .and_then(|v: &HeaderValue| v.to_str().ok())
-        .unwrap_or_default()
 }

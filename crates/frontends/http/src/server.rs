@@ -3,19 +3,17 @@
 use crate::access::Access;
 use crate::app::App;
 use crate::clients::{Connections, Quotas};
+use crate::config::Config;
 use crate::connection::{Acceptor, Listener};
 use crate::listen::{self, SocketFile, StartError};
-use crate::tls::Certificate;
 use crate::unread::Unread;
 use crate::{limits, routes};
 use parking_lot::Mutex;
 use peermon_api::{Authenticate, Dispatch, Local};
-use peermon_model::IpPrefix;
 use rustix::process::{Resource, getrlimit};
 use std::collections::BTreeMap;
 use std::io::ErrorKind;
 use std::net::SocketAddr;
-use std::path::PathBuf;
 use std::sync::{Arc, mpsc};
 use std::time::Duration;
 use tokio::runtime::Handle;
@@ -23,30 +21,6 @@ use tokio::sync::watch;
 
 /// Time between attempts to bind a port that is in use.
 const BIND_RETRY_INTERVAL: Duration = Duration::from_secs(1);
-
-/// Listen addresses and authentication settings.
-#[derive(Clone, Debug, Default)]
-pub struct Config {
-    /// Addresses for plain HTTP. Port 0 selects a free port.
-    pub tcp: Vec<SocketAddr>,
-    /// The address and certificate for HTTPS.
-    pub https: Option<(SocketAddr, Certificate)>,
-    /// Path of the Unix socket, if any.
-    pub unix: Option<PathBuf>,
-    /// A token with the admin role. Setting one also turns off anonymous access on loopback.
-    pub token: Option<String>,
-    /// The secret of a reverse proxy that may name the user and role. Setting one also turns off
-    /// anonymous access on loopback.
-    pub proxy_secret: Option<String>,
-    /// The group whose members have the admin role on the Unix socket.
-    pub admin_group: Option<String>,
-    /// The networks whose clients have the viewer role without credentials.
-    pub anonymous_viewers: Vec<IpPrefix>,
-    /// The file in which browser sessions survive a restart.
-    pub sessions_file: Option<PathBuf>,
-    /// Time limits.
-    pub timeouts: limits::Timeouts,
-}
 
 /// The daemon behind a server.
 pub struct Backend {

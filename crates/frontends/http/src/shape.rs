@@ -103,7 +103,7 @@ impl Shape {
             }
             return shape;
         }
-        if let Some(inner) = crate::openapi::optional_inner(schema) {
+        if let Some(inner) = optional_inner(schema) {
             return self.with(inner, named, depth);
         }
 
@@ -149,6 +149,14 @@ impl Kind {
 
 fn not_an_object(name: &str) -> Error {
     Error::BadRequest(format!("invalid request: {name} must be a JSON object"))
+}
+
+/// Returns the schema of `T` if `schema` is that of `Option<T>`, for a named type `T`.
+pub(crate) fn optional_inner(schema: &Value) -> Option<&Value> {
+    match schema["oneOf"].as_array()?.as_slice() {
+        [null, inner] | [inner, null] if null["type"] == "null" => Some(inner),
+        _ => None,
+    }
 }
 
 #[cfg(test)]

@@ -8,7 +8,7 @@ use owo_colors::Style;
 use peermon_api::hardware::{AcknowledgeFaults, FaultEffect, FaultView, ListFaults};
 use peermon_api::{Connection, ConnectionExt};
 use peermon_collector::Root;
-use peermon_collector::faults::helper;
+use peermon_faults::helper;
 use peermon_runtime::now;
 
 /// List or acknowledge hardware faults

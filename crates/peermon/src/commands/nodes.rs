@@ -6,7 +6,7 @@ use crate::output::{Cell, Column, Output, Screen, Table, age, bytes, number, per
 use crate::sort::sort_nodes;
 use clap::ValueEnum;
 use owo_colors::Style;
-use peermon_api::{Api, FactValue, NodeView, NodesQuery, Service, State};
+use peermon_api::{Api, FactValue, NodeView, NodesQuery, State};
 use peermon_expr::nodeset;
 use peermon_model::units::vital_rate;
 use peermon_tui::thresholds::CAPACITY;
@@ -150,7 +150,7 @@ fn list(args: &ListArgs, service: &dyn Api, output: &mut Output<'_>) -> Result<(
         order: args.order.clone(),
     })?;
     if let Some(set) = args.nodes.get() {
-        retain_nodeset(&mut nodes, set, service)?;
+        group::retain_nodeset(&mut nodes, set, service)?;
     }
     if let Some(spec) = &args.sort {
         sort_nodes(&mut nodes, spec)?;
@@ -198,105 +198,6 @@ fn list(args: &ListArgs, service: &dyn Api, output: &mut Output<'_>) -> Result<(
         ),
         _ => Ok(()),
     }
-}
-
-/// Retains the nodes in the node set `set`. Fails if the set contains an unknown name.
-pub(crate) fn retain_nodeset(
-    nodes: &mut Vec<NodeView>,
-    set: &str,
-    service: &dyn Service,
-) -> Result<(), Failure> {
-    let all = service.nodes(&NodesQuery {
-        all: true,
-        ..NodesQuery::default()
-    })?;
-    let known: BTreeSet<&str> = all.iter().map(|n| n.name.as_str()).collect();
-    // As in the daemon, a group that stands alone needs no `@`, unless a node has its name.
-    let is_group = set == "all"
-        || (set.contains('=') && !set.contains('@'))
-        || group::BUILTIN_GROUPS.iter().any(|group| group.0 == set)
-        || all
-            .iter()
-            .any(|node| group::from_labels(node).contains(set));
-    let set = &if (is_group || set == "*") && !known.contains(set) {
-        format!("@{set}")
-    } else {
-        set.to_string()
-    };
-
-    let mut group_error = None;
-    let names = nodeset::unfold_with(set, |group| match group_members(group, service) {
-        Ok(names) => Some(names),
-        Err(e) => {
-            group_error.get_or_insert(e);
-            None
-        }
-    });
-    let names: BTreeSet<String> = match (group_error, names) {
-        // The group error is more specific than the parser's.
-        (Some(e), _) => return Err(e),
-        (None, names) => names
-            .map_err(|e| Failure::new(format!("invalid node set {set:?}: {e}")))?
-            .into_iter()
-            .collect(),
-    };
-
-    nodes.retain(|n| names.contains(&n.name));
-
-    // A node that exists but was removed by another filter is not an error.
-    let unknown = nodeset::fold(
-        names
-            .iter()
-            .map(String::as_str)
-            .filter(|n| !known.contains(n)),
-    )
-    .text;
-    if unknown.is_empty() {
-        Ok(())
-    } else {
-        Err(Failure::new(format!(
-            "no node is named {unknown}; see `peermon nodes --all`"
-        )))
-    }
-}
-
-/// Returns the names of a group's members. `all` and ClusterShell's `*` mean all nodes.
-///
-/// Fails if a member shares its name with a non-member, because the name would select both.
-fn group_members(group: &str, service: &dyn Service) -> Result<Vec<String>, Failure> {
-    let all = service.nodes(&NodesQuery::default())?;
-    if matches!(group, "*" | "all") {
-        return Ok(all.into_iter().map(|n| n.name).collect());
-    }
-
-    let condition = group::condition(group);
-    group::ensure_exists(service, group, &condition)?;
-    let mut members = service.nodes(&NodesQuery {
-        conditions: vec![condition],
-        ..NodesQuery::default()
-    })?;
-    // Ignore the dead entry that a reinstalled machine leaves under the same name.
-    members.retain(|m| is_live(m) || !all.iter().any(|n| is_live(n) && n.name == m.name));
-
-    if let Some(other) = find_name_conflict(&all, &members) {
-        return Err(Failure::new(format!(
-            "the name {} is used both inside and outside group {group}; use --group {group}",
-            sanitise(&other.name)
-        )));
-    }
-    Ok(members.into_iter().map(|n| n.name).collect())
-}
-
-fn is_live(node: &NodeView) -> bool {
-    !matches!(node.state, State::Down | State::Left)
-}
-
-/// Returns a live non-member that has the same name as a member.
-fn find_name_conflict<'a>(all: &'a [NodeView], members: &[NodeView]) -> Option<&'a NodeView> {
-    let ids: BTreeSet<&str> = members.iter().map(|n| n.id.as_str()).collect();
-    let names: BTreeSet<&str> = members.iter().map(|n| n.name.as_str()).collect();
-    all.iter()
-        .find(|n| is_live(n) && names.contains(n.name.as_str()) && !ids.contains(n.id.as_str()))
 }
 
 /// Prints the names as a node set, or nothing if the list is empty.
@@ -575,25 +476,6 @@ mod tests {
         assert!(
             error.starts_with("invalid node set \"here-[1-\": column 6"),
             "{error}"
-        );
-    }
-
-    #[test]
-    fn name_shared_with_a_live_non_member_conflicts() {
-        let mut all = FakeService::duplicate_names()
-            .nodes(&NodesQuery::default())
-            .expect("node list");
-        assert_eq!(find_name_conflict(&all, &all), None);
-        let members = [all[0].clone()];
-        assert_eq!(
-            find_name_conflict(&all, &members).map(|n| &n.id),
-            Some(&all[1].id)
-        );
-        all[1].state = State::Down;
-        assert_eq!(
-            find_name_conflict(&all, &members),
-            None,
-            "dead nodes do not conflict"
         );
     }
 

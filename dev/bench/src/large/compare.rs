@@ -1,8 +1,9 @@
 //! Measures the CPU and memory use of peermon and of other monitors at the same time.
 
+use super::background::Background;
 use super::exporter::Exporter;
 use super::host::{Size, SyntheticHost};
-use super::rig::{self, Background, Node, SCRAPE_INTERVAL, Scraper, Setup};
+use super::rig::{self, Node, SCRAPE_INTERVAL, Scraper, Setup};
 use super::{Options, retention, verdict};
 use crate::footprint::free_address;
 use anyhow::{Result, ensure};

@@ -1,6 +1,6 @@
 //! A Prometheus exporter on loopback with any number of series.
 
-use super::rig::Background;
+use super::background::Background;
 use anyhow::Result;
 use peermon_sim::Rng;
 use std::fmt::Write as _;

@@ -1,6 +1,7 @@
 //! Many series, a large host and churn: the cost beside other monitors, and the memory limit.
 
 mod acceptance;
+mod background;
 mod compare;
 mod containers;
 mod exporter;

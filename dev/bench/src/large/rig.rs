@@ -13,9 +13,7 @@ use std::io::{Read, Write};
 use std::net::{SocketAddr, TcpStream};
 use std::path::{Path, PathBuf};
 use std::process::{Command, Stdio};
-use std::sync::mpsc::{self, RecvTimeoutError};
-use std::thread::JoinHandle;
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 pub(super) const TIMEOUT: Duration = Duration::from_mins(1);
 /// The interval at which the generated exporter is scraped.
@@ -186,44 +184,4 @@ pub(super) fn get(address: SocketAddr, path: &str) -> Result<String> {
     let (head, body) = response.split_once("\r\n\r\n").context("no response")?;
     ensure!(head.split(' ').nth(1) == Some("200"), "{path}: {head}");
     Ok(body.into())
-}
-
-/// A thread that repeats some work until it is dropped.
-pub(super) struct Background {
-    stop: mpsc::Sender<()>,
-    thread: Option<JoinHandle<()>>,
-}
-
-impl Background {
-    pub(super) fn repeat(
-        interval: Duration,
-        mut work: impl FnMut() -> Result<()> + Send + 'static,
-    ) -> Background {
-        let (stop, stopped) = mpsc::channel();
-        let thread = std::thread::spawn(move || {
-            let mut due = Instant::now();
-            loop {
-                due += interval;
-                let pause = due.saturating_duration_since(Instant::now());
-                if stopped.recv_timeout(pause) != Err(RecvTimeoutError::Timeout) {
-                    return;
-                }
-                if let Err(error) = work() {
-                    println!("a generator failed, so the results are not valid: {error:#}");
-                    return;
-                }
-            }
-        });
-        Background {
-            stop,
-            thread: Some(thread),
-        }
-    }
-}
-
-impl Drop for Background {
-    fn drop(&mut self) {
-        self.stop.send(()).ok();
-        self.thread.take().map(JoinHandle::join);
-    }
 }

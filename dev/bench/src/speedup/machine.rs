@@ -1,7 +1,7 @@
 //! A cgroup that acts as a small machine.
 
 use super::MEMORY;
-use super::work::{Load, Task};
+use super::task::{Load, Task};
 use anyhow::{Context, Result, ensure};
 use peermon_client::{Client, Target};
 use peermon_testbed::{TestDir, WITHOUT_PROBES};

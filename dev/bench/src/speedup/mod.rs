@@ -4,6 +4,7 @@
 //! round deals the loads out again, and then runs each kind of job under both policies.
 
 mod machine;
+mod task;
 mod work;
 
 use anyhow::{Context, Result, ensure};
@@ -15,7 +16,8 @@ use rand_xoshiro::Xoshiro256PlusPlus;
 use rand_xoshiro::rand_core::{RngCore, SeedableRng};
 use std::path::PathBuf;
 use std::time::{Duration, Instant};
-use work::{Job, Load};
+use task::Load;
+use work::Job;
 
 pub(crate) use work::run as run_worker;
 

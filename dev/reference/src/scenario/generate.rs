@@ -1,5 +1,6 @@
 //! Makes a scenario from a seed.
 
+use super::placement::{placement, some_nodes};
 use super::{AlertingRule, Function, Receiver, RecordingRule, Scenario, Series, Target, schedule};
 use crate::api::Labels;
 use crate::grammar::{Grammar, Kind, Metric, Query, Read, Sampling};
@@ -215,18 +216,6 @@ fn function(metric: &str, hold: f64, random: &mut Random) -> Function {
             }
         }
     }
-}
-
-/// Returns all nodes, as is the default, or a few of them.
-pub(super) fn placement(nodes: usize, random: &mut Random) -> Vec<usize> {
-    let count = *random.pick(&[1, 2, 2, nodes, nodes, nodes]);
-    some_nodes(nodes, count, random)
-}
-
-pub(super) fn some_nodes(nodes: usize, count: usize, random: &mut Random) -> Vec<usize> {
-    let mut chosen = random.sample(&Vec::from_iter(1..=nodes), count);
-    chosen.sort_unstable();
-    chosen
 }
 
 fn receivers(nodes: usize, random: &mut Random) -> Vec<Receiver> {

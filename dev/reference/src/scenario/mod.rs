@@ -5,6 +5,7 @@
 mod exposition;
 mod fault;
 mod generate;
+mod placement;
 mod schedule;
 
 pub use exposition::{Function, Series};

@@ -1,6 +1,6 @@
 //! Generates the schedule of faults.
 
-use super::generate::{placement, some_nodes};
+use super::placement::{placement, some_nodes};
 use super::{Fault, FaultKind, Function, Scenario, Target};
 use crate::random::Random;
 use crate::span::Span;

@@ -9,8 +9,8 @@ mod style;
 pub(crate) mod v2;
 mod variable;
 
-use crate::import::Report;
 use crate::model::{RANGE_SECONDS_MAX, TITLE_CHARS_MAX};
+use crate::report::Report;
 use crate::{Dashboard, Row};
 use serde_json::Value;
 

@@ -1,8 +1,8 @@
 //! Panels, with the options of both the current types and the older `graph` and `singlestat`.
 
 use super::{first, ignored, list, number, style, text};
-use crate::import::Report;
 use crate::model::{COLUMNS, DECIMALS_MAX, HEIGHT_MAX, HEIGHT_MIN, QUERIES_MAX, is_interval};
+use crate::report::Report;
 use crate::{Override, Panel, PanelKind, PanelQuery, Reducer, Threshold};
 use serde_json::Value;
 use std::collections::BTreeMap;

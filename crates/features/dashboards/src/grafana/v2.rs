@@ -3,8 +3,8 @@
 //! In `v2alpha1`, the `kind` of a query or visualisation names its plugin. Later, the `group` does.
 
 use super::{first, list, number, panel, text};
-use crate::import::Report;
 use crate::model::{COLUMNS, TITLE_CHARS_MAX};
+use crate::report::Report;
 use crate::{Dashboard, Row};
 use serde_json::{Value, json};
 use std::collections::BTreeSet;

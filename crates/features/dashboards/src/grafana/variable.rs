@@ -2,8 +2,8 @@
 
 use super::{first, list, text};
 use crate::Variable;
-use crate::import::Report;
 use crate::model::is_variable_name;
+use crate::report::Report;
 use serde_json::Value;
 use std::collections::BTreeSet;
 

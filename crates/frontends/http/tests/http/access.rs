@@ -98,7 +98,7 @@ fn token_is_required_on_tcp_except_for_healthz() {
     assert!(env.server().counters()["unauthorised"] >= 7);
 }
 
-/// Peers request this URL every few seconds (see the HTTP probe in `peermon-collector`).
+/// Peers request this URL every few seconds (see the HTTP probe in `peermon-probes`).
 #[test]
 fn peer_probe_is_not_counted_as_a_failed_login() {
     let env = setup_with(

@@ -22,7 +22,7 @@ enum Use {
 }
 
 const SOLVER: [&str; 3] = ["4713", "sample-solver", "grace"];
-const SERIAL: [&str; 3] = [super::workloads::INEFFICIENT_JOB, "sample-serial", "ada"];
+const SERIAL: [&str; 3] = [super::INEFFICIENT_JOB, "sample-serial", "ada"];
 
 const NODES: [Node; 2] = [
     Node {

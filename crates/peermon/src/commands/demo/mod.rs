@@ -24,6 +24,9 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::{Duration, Instant};
 
+/// The job that uses few of its CPUs.
+const INEFFICIENT_JOB: &str = "4712";
+
 /// Start a demo cluster on this machine
 ///
 /// Each node is a separate daemon on loopback. Two publish this machine's real metrics, and the
@@ -267,7 +270,7 @@ fn print_overview(members: &[Member], token: &str, output: &mut Output<'_>) -> R
         None => format!("why {}", first.name),
     };
     let job = match members.iter().any(|m| m.trace.is_some()) {
-        true => format!("job {}", workloads::INEFFICIENT_JOB),
+        true => format!("job {INEFFICIENT_JOB}"),
         false => "job".into(),
     };
     output.line(&format!(

@@ -1,14 +1,12 @@
 //! Gives the demo's replaying nodes invented workloads: an inefficient job on two nodes, an
 //! efficient one, a container, a failed unit, and two jobs that have ended.
 
+use super::INEFFICIENT_JOB;
 use peermon_api::JournalEvent;
 use peermon_job::{JobState, Mark, Summary};
 use peermon_model::Timestamp;
 use peermon_runtime::now;
 use std::time::Duration;
-
-/// The job that uses few of its CPUs.
-pub(super) const INEFFICIENT_JOB: &str = "4712";
 
 const GIB: f64 = (1 << 30) as f64;
 const CONTAINER_ID: &str = "5f2b8c0d41e97a63b1d0c4e8f7a29b35c6d1e0f48a7b92c3d4e5f60718293a4b";

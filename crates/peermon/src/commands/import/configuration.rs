@@ -218,19 +218,22 @@ impl Site {
         for (line, pattern) in &file.rule_files {
             let found = glob::glob(&Path::new(&escaped).join(pattern).to_string_lossy());
             let found: Result<Vec<_>, _> = found.into_iter().flatten().collect();
-            let message = match found {
-                Ok(found) if !found.is_empty() => {
-                    paths.extend(found);
-                    continue;
+            match found {
+                Ok(found) if !found.is_empty() => paths.extend(found),
+                Ok(_) => {
+                    let message = format!("rule_files: no file has the name {pattern}");
+                    let diagnostic = Diagnostic::on_line(name, *line, message);
+                    // Prometheus accepts a pattern without files, but not a missing file.
+                    match pattern.contains(['*', '?', '[']) {
+                        true => self.notes.push(diagnostic.to_string()),
+                        false => self.problems.push(diagnostic),
+                    }
                 }
-                Ok(_) => format!("rule_files: no file has the name {pattern}"),
-                Err(error) => format!("rule_files: {error}"),
-            };
-            // Prometheus accepts a pattern without files, but not a missing file.
-            let diagnostic = Diagnostic::on_line(name, *line, &message);
-            match pattern.contains(['*', '?', '[']) && message.contains("no file") {
-                true => self.notes.push(diagnostic.to_string()),
-                false => self.problems.push(diagnostic),
+                Err(error) => {
+                    let message = format!("rule_files: {error}");
+                    self.problems
+                        .push(Diagnostic::on_line(name, *line, message));
+                }
             }
         }
 

@@ -66,7 +66,7 @@ pub(super) fn run(args: &Args, client: &Client, output: &mut Output<'_>) -> Resu
     };
     if let Some(set) = &args.nodes {
         let mut nodes = client.nodes(&NodesQuery::default())?;
-        crate::commands::nodes::retain_nodeset(&mut nodes, set, client)?;
+        crate::group::retain_nodeset(&mut nodes, set, client)?;
         cancellation.cancel_on(&Vec::from_iter(nodes.into_iter().map(to_target)), output)?;
         return cancellation.conclude(None, output);
     }

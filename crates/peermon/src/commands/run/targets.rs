@@ -92,7 +92,7 @@ impl<'a> Placement<'a> {
         let mut allowed = None;
         if let Some(set) = &args.nodes {
             let mut nodes = all_nodes(api)?;
-            crate::commands::nodes::retain_nodeset(&mut nodes, set, api)?;
+            crate::group::retain_nodeset(&mut nodes, set, api)?;
             let names = BTreeSet::from_iter(nodes.into_iter().map(|node| node.name));
             if names.is_empty() {
                 return Err(no_matching_nodes());
@@ -286,7 +286,7 @@ fn named_nodes(args: &Args, service: &dyn Api) -> Result<Vec<NodeView>, Failure>
     let mut found = service.nodes(&query)?;
     let is_gone = |n: &NodeView| matches!(n.state, State::Down | State::Left);
     if let Some(set) = &args.nodes {
-        crate::commands::nodes::retain_nodeset(&mut found, set, service)?;
+        crate::group::retain_nodeset(&mut found, set, service)?;
         // A reinstalled machine leaves a dead entry with the same name. Do not run there twice.
         let live_names = service
             .nodes(&NodesQuery::default())?
