@@ -392,6 +392,7 @@ export interface Responses {
     };
     "prometheus/targets": ScrapeTarget[];
     query: {
+      incomplete?: IncompleteRecord[];
       infos: string[];
       result_type: "scalar" | "string" | "vector" | "matrix";
       series: ResultSeries[];
@@ -1744,6 +1745,10 @@ export interface ScrapeTarget {
     [k: string]: string;
   };
   targets: string[];
+}
+export interface IncompleteRecord {
+  metric: string;
+  nodes: string[];
 }
 export interface ResultSeries {
   labels: {
