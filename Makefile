@@ -167,8 +167,9 @@ bench: bench-build ## Compare CPU, memory and queries with other monitors, in on
 
 .PHONY: layout
 layout: web-if-possible ## Regenerate the list of functions that the linker puts together (7 min after the build; needs Valgrind)
-	$(CARGO) rustc --release --locked -p peermon --bin peermon -- -C strip=none
-	dev/bench/layout.py "$(TARGET)/release/peermon" >"$(TARGET)/layout.ld"
+	@dev/xtask/deps.sh dist
+	packaging/dist.sh --unstripped
+	dev/bench/layout.py "$(TARGET)/$$(uname -m)-unknown-linux-gnu/release/peermon" >"$(TARGET)/layout.ld"
 	mv "$(TARGET)/layout.ld" crates/peermon/layout.ld
 
 .PHONY: bench-build

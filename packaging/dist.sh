@@ -2,6 +2,9 @@
 # Compiles peermon for glibc 2.28 and packages it in target/dist. `make dist` runs this.
 #
 # Usage: packaging/dist.sh [x86_64] [aarch64]
+#        packaging/dist.sh --unstripped [RUSTC_FLAG...]
+#
+# The second form only compiles this machine's binary, with its symbols, for `make layout` and profiles.
 #
 # The default is every architecture for which Rust's standard library is installed. Zig is the C
 # compiler and linker, because it can target any architecture and glibc version.
@@ -28,6 +31,17 @@ licences() {
         done
 }
 
+install_tools() {
+    [ -x "$target/zig/bin/pip" ] || python3 -m venv "$target/zig"
+    "$target/zig/bin/pip" install --quiet "${tools[@]}"
+    export PATH="$target/zig/bin:$PATH"
+}
+
+if [ "${1:-}" = --unstripped ]; then
+    install_tools
+    exec cargo-zigbuild rustc --release --locked -p peermon --bin peermon \
+        --target "$host-unknown-linux-gnu.$glibc" -- -C strip=none "${@:2}"
+fi
 if [ $# = 0 ]; then
     for arch in x86_64 aarch64; do
         if has_std "$arch"; then
@@ -44,9 +58,7 @@ for arch; do
     }
 done
 
-[ -x "$target/zig/bin/pip" ] || python3 -m venv "$target/zig"
-"$target/zig/bin/pip" install --quiet "${tools[@]}"
-export PATH="$target/zig/bin:$PATH"
+install_tools
 
 # The host's binary is always built, because it generates the manual pages and completions.
 binary() { echo "$target/$1-unknown-linux-gnu/release/peermon"; }
