@@ -537,7 +537,7 @@ impl ActiveRule {
             coverage: Coverage::ALL,
             continued: Coverage::ALL,
             previous: Vec::new(),
-            missing: None,
+            missing: Some(BTreeSet::new()),
         }
     }
 

@@ -150,7 +150,8 @@ pub struct Recording {
     pub continued: Coverage,
     /// The series that another node had written. Those that are not among `elements` must end.
     pub previous: Vec<Element>,
-    /// If the result is from a query, the names of the nodes without whose answers it was computed.
+    /// The names of the nodes without whose answers the result was computed. `None` if it needed no
+    /// query, whose last result then still stands.
     pub missing: Option<BTreeSet<String>>,
 }
 
