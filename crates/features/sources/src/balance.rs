@@ -76,13 +76,10 @@ async fn run(manager: Arc<Manager>) {
         while !manager.discovery.is_wanted(PINS_KEY) {
             lists.changed().await.ok();
         }
-        let mut ticker = manager.cx.rounds.ticker(INTERVAL);
+        // The pause also lets the nodes apply the previous pins, and measure the targets that they got.
         tokio::time::sleep(INTERVAL).await;
-        while manager.discovery.is_wanted(PINS_KEY) {
-            if let Err(error) = balance(&manager).await {
-                tracing::debug!(%error, "cannot compare the loads of the pollers");
-            }
-            ticker.tick().await;
+        if let Err(error) = balance(&manager).await {
+            tracing::debug!(%error, "cannot compare the loads of the pollers");
         }
     }
 }
