@@ -10,10 +10,14 @@ use serde::{Deserialize, Serialize};
 use std::collections::{HashMap, HashSet};
 use std::sync::Arc;
 use std::time::Duration;
+use tokio::time::{Instant, sleep};
 
 /// The failed nodes that are asked for their reason, which bounds the connections of one query.
 const REASONS_MAX: usize = 16;
 const REASON_CHARS_MAX: usize = 500;
+/// A node that has just rolled back gossips its failure before it accepts connections.
+const REASON_WAIT: Duration = Duration::from_secs(3);
+const REASON_RETRY: Duration = Duration::from_millis(250);
 
 /// Returns why a member last gave up on a rollout.
 #[derive(Serialize, Deserialize)]
@@ -37,6 +41,27 @@ async fn failure(updater: Arc<Updater>, _: NodeId, _: GetFailure) -> Result<Opti
     Ok(updater.failure.lock().clone().map(|failure| failure.reason))
 }
 
+/// Asks nodes why their updates have failed. The result is by [`NodeId::nid`].
+async fn find_reasons(updater: &Updater, mut nodes: Vec<NodeId>) -> HashMap<u64, Option<String>> {
+    let shorten = |text: String| text.chars().take(REASON_CHARS_MAX).collect::<String>();
+    let deadline = Instant::now() + REASON_WAIT;
+    let mut reasons = HashMap::new();
+    loop {
+        let responses = updater
+            .cx
+            .fan_out(std::mem::take(&mut nodes), &GetFailure {});
+        for (id, response) in responses.await {
+            nodes.extend(response.is_err().then_some(id));
+            let reason = response.unwrap_or_else(|error| Some(format!("unknown reason: {error}")));
+            reasons.insert(id.nid(), reason.map(shorten));
+        }
+        if nodes.is_empty() || Instant::now() >= deadline {
+            return reasons;
+        }
+        sleep(REASON_RETRY).await;
+    }
+}
+
 pub(crate) async fn status(updater: &Updater) -> UpdateStatus {
     let table = updater.cx.host.table();
     let rollout = Rollout::current(&updater.cx);
@@ -49,12 +74,7 @@ pub(crate) async fn status(updater: &Updater) -> UpdateStatus {
         .filter_map(|p| Some(p.entry?.record.id))
         .take(REASONS_MAX)
         .collect();
-    let mut reasons = HashMap::new();
-    for (id, response) in updater.cx.fan_out(failed, &GetFailure {}).await {
-        let reason = response.unwrap_or_else(|error| Some(format!("unknown reason: {error}")));
-        let shorten = |text: String| text.chars().take(REASON_CHARS_MAX).collect::<String>();
-        reasons.insert(id.nid(), reason.map(shorten));
-    }
+    let mut reasons = find_reasons(updater, failed).await;
 
     let mut nodes: Vec<_> = participants
         .iter()
