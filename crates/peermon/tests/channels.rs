@@ -267,7 +267,8 @@ fn watch_wait_and_push_survive_bad_lines_and_a_restart_of_their_daemon() {
 
             until("both subscriptions", || {
                 Ok(run(daemon, "channel list", "")?.matches("app.x").count() == 2)
-            })?;
+            })
+            .with_context(|| std::fs::read_to_string(log.path()).unwrap_or_default())?;
             daemon.kill()?;
             writeln!(input, "0")?;
             until("the failed push", || logged("line 4: "))?;
